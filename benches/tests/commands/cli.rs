@@ -1,9 +1,6 @@
 //! The binary as scripts see it: exit statuses, files it leaves and does not leave, JSON keys.
 
 use std::fs;
-use std::process::Stdio;
-use std::thread;
-use std::time::{Duration, Instant};
 
 use crate::support::{Running, as_its_schema_says, bench, dir, json, logs_below, names, ran, text};
 use serde_json::Value;
@@ -133,22 +130,13 @@ fn help_and_version_are_no_errors() {
 #[test]
 fn a_signal_ends_a_run_and_its_files_go() {
     let dir = dir("stopped");
-    let mut sweep = Running::start(
-        bench(&dir)
-            .args(["ceiling", "--total", "4MiB", "--rounds", "1000", "--json", "out.json"])
-            .stdout(Stdio::null())
-            .stderr(Stdio::null()),
-    );
-    let deadline = Instant::now() + Duration::from_secs(60);
+    let mut sweep = Running::start(&dir, "ceiling --total 4MiB --rounds 1000 --json out.json");
     let is_working = || {
         let mut places = names(&dir).into_iter();
         // Behind the sequential writes and reads of the first round.
         places.any(|place| dir.join(place).join("ceiling/synced").exists())
     };
-    while !is_working() {
-        assert!(Instant::now() < deadline, "the run did not begin");
-        thread::sleep(Duration::from_millis(5));
-    }
+    sweep.until("it syncs", is_working);
     assert_eq!(sweep.stop(), Some(130));
     // What was measured until then is told, and nothing else is left.
     assert_eq!(names(&dir), ["out.json"]);

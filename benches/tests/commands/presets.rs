@@ -4,7 +4,7 @@ use std::fs;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::support::{Running, as_its_schema_says, bench, dir, json, logs_below, names, ran};
+use crate::support::{Running, as_its_schema_says, dir, json, logs_below, names, ran};
 use serde_json::Value;
 
 /// What makes every preset small.
@@ -228,15 +228,13 @@ fn a_disk_without_room_is_said_before_anything_is_written() {
 #[test]
 fn a_run_is_stopped_while_its_partitions_are_made() {
     let dir = dir("stopped-early");
-    let flags = "run --partitions 1000 --total 1MiB --dir here --keep --json out.json";
-    let mut run = Running::start(bench(&dir).args(flags.split_whitespace()));
+    // Each partition gets two batches a round at least: of the default's size they need 22 GB.
+    let flags = "run --partitions 1000 --total 1MiB --rounds 1 --batch-messages 1 --dir here \
+                 --keep --json out.json";
+    let mut run = Running::start(&dir, flags);
     let partitions = dir.join("here/round-0/streams/0/topics/0/partitions");
     let made = || fs::read_dir(&partitions).map_or(0, Iterator::count);
-    let deadline = Instant::now() + Duration::from_secs(240);
-    while made() == 0 {
-        assert!(Instant::now() < deadline, "no partition is made");
-        thread::sleep(Duration::from_millis(1));
-    }
+    run.until("a partition is made", || made() > 0);
     assert_eq!(run.stop(), Some(130));
     // Some at a time, and no more once it is stopped.
     assert!(made() < 1000, "all of them were made");
@@ -248,12 +246,9 @@ fn a_run_is_stopped_while_its_partitions_are_made() {
 fn a_stopped_run_tells_what_it_measured_and_leaves_nothing() {
     let dir = dir("stopped-run");
     let flags = "run --duration 10min --rate 1000msg --batch-messages 1 --dir here --json out.json";
-    let mut run = Running::start(bench(&dir).args(flags.split_whitespace()));
-    let deadline = Instant::now() + Duration::from_secs(240);
-    while logs_below(&dir).iter().all(|log| fs::metadata(log).unwrap().len() == 0) {
-        assert!(Instant::now() < deadline, "the run did not begin");
-        thread::sleep(Duration::from_millis(5));
-    }
+    let mut run = Running::start(&dir, flags);
+    let has_bytes = |log| fs::metadata(log).is_ok_and(|log| log.len() > 0);
+    run.until("it appends", || logs_below(&dir).into_iter().any(has_bytes));
     // Behind the warm-up: some answers are counted.
     thread::sleep(Duration::from_millis(700));
     assert_eq!(run.stop(), Some(130));

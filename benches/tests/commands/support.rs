@@ -2,7 +2,9 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Output};
+use std::process::{Child, Command, Output, Stdio};
+use std::thread;
+use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
@@ -36,24 +38,45 @@ pub(crate) fn ran(working_dir: &Path, words: &str, code: i32) -> String {
 }
 
 /// The binary at work; it ends with this value at the latest, also where a test fails.
-pub(crate) struct Running(Child);
+pub(crate) struct Running {
+    child: Child,
+    stderr: PathBuf,
+}
 
 impl Running {
-    pub(crate) fn start(command: &mut Command) -> Running {
-        Running(command.spawn().unwrap())
+    /// Starts it with these words.
+    pub(crate) fn start(working_dir: &Path, words: &str) -> Running {
+        let path = working_dir.with_extension("stderr");
+        let mut command = bench(working_dir);
+        command.args(words.split_whitespace()).stdout(Stdio::null());
+        let child = command.stderr(fs::File::create(&path).unwrap()).spawn().unwrap();
+        Running { child, stderr: path }
+    }
+
+    /// Waits until `is_so`. Fails, with what the binary said, as soon as that has ended instead.
+    pub(crate) fn until(&mut self, what: &str, is_so: impl Fn() -> bool) {
+        let deadline = Instant::now() + Duration::from_secs(240);
+        while !is_so() {
+            let ended = self.child.try_wait().unwrap();
+            if ended.is_some() || Instant::now() > deadline {
+                let said = fs::read_to_string(&self.stderr).unwrap();
+                panic!("waited in vain until {what}; its end: {ended:?}; it said: {said}");
+            }
+            thread::sleep(Duration::from_millis(1));
+        }
     }
 
     /// Sends SIGINT and waits for the end: the exit status.
     pub(crate) fn stop(&mut self) -> Option<i32> {
-        kill_process(Pid::from_child(&self.0), Signal::INT).unwrap();
-        self.0.wait().unwrap().code()
+        kill_process(Pid::from_child(&self.child), Signal::INT).unwrap();
+        self.child.wait().unwrap().code()
     }
 }
 
 impl Drop for Running {
     fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
+        let _ = self.child.kill();
+        let _ = self.child.wait();
     }
 }
 
