@@ -240,7 +240,9 @@ fn a_file_takes_its_segment_and_an_idle_partition_next_to_nothing() {
                 let most = (1 << 20) + (64 << 10);
                 assert!(taken <= most && len <= most, "{name}: {taken} of {len} bytes");
                 for (taken, len) in sealed.iter().map(blocks) {
-                    assert!(taken <= len.next_multiple_of(4096), "{name}: {taken} of {len} bytes");
+                    // ext4 takes a block for the extents of a file that ever had more than four.
+                    let most = len.next_multiple_of(4096) + 4096;
+                    assert!(taken <= most, "{name}: {taken} of {len} bytes");
                     assert!(len >= 1 << 20, "{name}: {len} bytes");
                 }
             }
