@@ -47,6 +47,14 @@ pub(crate) struct Memory<S> {
     from: u64,
 }
 
+/// Gives back what a list that was long is far from needing; a steady one is left alone.
+fn shrink<T>(list: &mut VecDeque<T>) {
+    const SHORT: usize = 16;
+    if list.capacity() > SHORT.max(8 * list.len()) {
+        list.shrink_to(2 * list.len());
+    }
+}
+
 impl<S: SharedBytes> Memory<S> {
     /// An empty memory for a segment whose logical end is `end`.
     pub(crate) fn new(end: u64) -> Self {
@@ -105,6 +113,9 @@ impl<S: SharedBytes> Memory<S> {
         while self.batches.front().is_some_and(|batch| batch.position < self.from) {
             self.batches.pop_front();
         }
+        // The cache's budget bounds what is listed, and so must bound the lists.
+        shrink(&mut self.chunks);
+        shrink(&mut self.batches);
     }
 
     /// Drops the batches that begin at or above `position`, the end of one, and the chunks that

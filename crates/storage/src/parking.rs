@@ -21,6 +21,7 @@ impl<P: Platform, A: Answer> Holder for Inner<P, A> {
             Some(_) => {}
         }
         if !self.appender.borrow_mut().begin_parking() {
+            self.hasten();
             return Park::NotNow;
         }
         let active = self.file.borrow_mut().take();
@@ -95,11 +96,22 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         self.shared.actives().hold(holder);
     }
 
+    /// Who waits for a handle does not wait for this partition's `flush_after`.
+    fn hasten(self: &Rc<Self>) {
+        if self.appender.borrow_mut().hasten() {
+            self.pump_apart();
+        }
+    }
+
     /// Somebody waits for a handle and this partition may have come to rest: looks who has, when
     /// the task that brought it here has ended.
     pub(crate) fn look_for_rest(self: &Rc<Self>) {
         let actives = self.shared.actives();
-        if !actives.wants() || !self.appender.borrow().is_at_rest() || !actives.begin_look() {
+        if !actives.wants() {
+            return;
+        }
+        self.hasten();
+        if !self.appender.borrow().is_at_rest() || !actives.begin_look() {
             return;
         }
         let (actives, spawn) = (Rc::clone(actives), self.shared.platform().spawn());

@@ -161,6 +161,14 @@ impl<P: Platform, A: Answer> Inner<P, A> {
                     closing.ended(result);
                 });
             }
+            Action::Regroup => {
+                self.spawn_step(Appender::regrouped, async move {
+                    inner.answer();
+                    inner.shared.platform().spawn().yield_now().await;
+                    inner.appender.borrow_mut().regrouped();
+                    inner.pump();
+                });
+            }
             Action::FlushTimer => {
                 let sleep = clock.sleep(self.config.flush_after);
                 self.spawn(async move {

@@ -14,6 +14,10 @@ const STEP_MAX: u64 = 64 << 20;
 /// the device a second write of every byte: stay a little ahead, no more.
 const STEP_MAX_ZEROED: u64 = 4 << 20;
 
+/// Steps of this length and more end at multiples of it. From the second on they are exact powers of
+/// two, which ext4 places aligned on the device: writes that are aligned in the file stay so.
+const ALIGNED: u64 = 1 << 20;
+
 pub(crate) struct Space {
     reserved: u64,
     step: u64,
@@ -54,8 +58,11 @@ impl Space {
 
     fn target(&self, end: u64) -> u64 {
         let step = if self.whole { self.segment_bytes } else { self.step };
+        let from = if step >= ALIGNED && end < self.reserved + step { self.reserved } else { end };
+        let to = from + step;
+        let to = if step >= ALIGNED { to.next_multiple_of(ALIGNED) } else { to };
         // Never beyond the segment, but for a last batch that crosses its end.
-        align_up(end.max(self.segment_bytes.min(end.saturating_add(step))))
+        align_up(end.max(self.segment_bytes.min(to)))
     }
 
     pub(crate) fn granted(&mut self, to: u64) {

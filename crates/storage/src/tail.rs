@@ -75,24 +75,19 @@ impl<B: Buf> Tail<B> {
         self.window.is_some() && self.room() == 0
     }
 
-    /// Capacity of the window; 0 without one.
-    pub(crate) fn capacity(&self) -> usize {
-        self.window.as_ref().map_or(0, |window| window.capacity)
-    }
-
     /// Bytes that a window opened now would hold before any new byte.
     pub(crate) fn carry_len(&self) -> usize {
         (self.end - align_down(self.end)) as usize
     }
 
-    /// Opens a window on `buf` (its whole capacity) at the block of the logical end. Only with a
-    /// clean tail: a window that holds nothing new may be replaced by a larger one.
-    pub(crate) fn open(&mut self, mut buf: B) {
+    /// Opens a window on up to `usable` bytes of `buf`, whole blocks, at the block of the logical end.
+    /// Only with a clean tail: a window that holds nothing new may be replaced by a larger one.
+    pub(crate) fn open(&mut self, mut buf: B, usable: usize) {
         assert!(!self.is_dirty(), "a window with undispatched bytes cannot be replaced");
         let (start, carry) = (align_down(self.end), self.carry_len());
         let bytes = buf.as_mut();
         bytes[..carry].copy_from_slice(&self.carry[..carry]);
-        let capacity = bytes.len();
+        let capacity = bytes.len().min(usable);
         self.window = Some(Window { buf, start, capacity });
     }
 
@@ -125,14 +120,14 @@ impl<B: Buf> Tail<B> {
         if !self.is_dirty() {
             return None;
         }
-        let Window { mut buf, start, capacity } = self.window.take()?;
+        let Window { mut buf, start, .. } = self.window.take()?;
         let used = (self.end - start) as usize;
         let padded = (align_up(self.end) - start) as usize;
         // Buffers come with another write's bytes in them: they must not reach the file.
         buf.as_mut()[used..padded].fill(0);
         let kept = self.carry_len();
         self.carry[..kept].copy_from_slice(&buf.as_ref()[used - kept..used]);
-        let (from, end, held) = (self.sent, self.end, capacity);
+        let (from, end, held) = (self.sent, self.end, buf.as_ref().len());
         let cut = Cut { bytes: buf.freeze(padded), start, from, end, held };
         self.sent = self.end;
         Some(cut)
@@ -181,7 +176,7 @@ mod tests {
     fn the_worked_example_of_4094_and_10() {
         let mut tail = Tail::new(4094, &[7; 4094]);
         assert_eq!((tail.room(), tail.is_dirty()), (0, false));
-        tail.open(buf(2));
+        tail.open(buf(2), usize::MAX);
         assert_eq!(tail.room(), 8192 - 4094);
         assert_eq!(tail.copy(&[9; 10]), 10);
         assert_eq!(tail.unsent(), &[9; 10]);
@@ -191,7 +186,7 @@ mod tests {
         assert_eq!(&cut.bytes[4094..4104], &[9; 10]);
         assert!(cut.bytes[4104..].iter().all(|b| *b == 0), "padding is zeroed");
         assert_eq!((tail.carry_len(), tail.sent(), tail.end()), (8, 4104, 4104));
-        tail.open(buf(1));
+        tail.open(buf(1), usize::MAX);
         tail.copy(&[3]);
         let cut = tail.cut().unwrap();
         assert_eq!((cut.start, cut.from, cut.end), (4096, 4104, 4105));
@@ -201,7 +196,7 @@ mod tests {
     #[test]
     fn a_full_window_carries_nothing() {
         let mut tail = Tail::new(0, &[]);
-        tail.open(buf(1));
+        tail.open(buf(1), usize::MAX);
         assert_eq!(tail.copy(&[1; 5000]), 4096);
         assert!(tail.is_full());
         let cut = tail.cut().unwrap();
@@ -213,8 +208,8 @@ mod tests {
     #[test]
     fn a_clean_window_may_be_replaced_by_a_larger_one() {
         let mut tail = Tail::new(10, &[1; 10]);
-        tail.open(buf(1));
-        tail.open(buf(4));
+        tail.open(buf(1), usize::MAX);
+        tail.open(buf(4), usize::MAX);
         assert_eq!(tail.room(), 4 * 4096 - 10);
         tail.copy(&[2; 5]);
         assert_eq!(

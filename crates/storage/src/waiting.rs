@@ -88,6 +88,12 @@ impl<A> Waiting<A> {
         Waiting { written: VecDeque::new(), durable: VecDeque::new() }
     }
 
+    /// Gives back the memory that nobody waits in.
+    pub(crate) fn shrink(&mut self) {
+        self.written.shrink_to_fit();
+        self.durable.shrink_to_fit();
+    }
+
     /// Adds a waiter for `written` or `durable`; offsets of calls ascend.
     pub(crate) fn push(&mut self, ack: Ack, end_offset: u64, waiter: Waiter<A>) {
         let queue = match ack {

@@ -70,6 +70,11 @@ impl<S> Writes<S> {
         self.first
     }
 
+    /// Gives back the memory that no write stands in.
+    pub(crate) fn shrink(&mut self) {
+        self.queue.shrink_to_fit();
+    }
+
     /// Puts a cut at the end.
     pub(crate) fn push(&mut self, cut: Cut<S>) {
         if let Some(last) = self.queue.back() {

@@ -310,3 +310,23 @@ fn a_parked_log_is_closed_in_order_and_an_untouched_one_without_a_write() {
         assert_eq!(before[3], after[3], "no sync of a directory");
     });
 }
+
+#[test]
+fn nobody_waits_for_a_handle_until_another_partitions_flush_after_has_passed() {
+    let sim = Sim::new(5);
+    let config = LogConfig { flush_after: Duration::from_secs(60), ..LogConfig::default() };
+    sim.run(async {
+        let platform = sim.platform();
+        let (logs, _) = open_all(platform, 5, 1, &config).await;
+        let send = |log| append(log, &batch(1, &[100]), Ack::Appended);
+        let replies: Vec<Reply> = logs.iter().map(send).collect();
+        platform.clock().sleep(Duration::from_secs(1)).await;
+        assert_eq!(replies.iter().filter_map(Reply::ok).count(), 5, "all at once");
+        for log in &logs {
+            let reply = send(log);
+            platform.clock().sleep(Duration::from_secs(1)).await;
+            assert!(reply.ok().is_some(), "one after the other");
+        }
+        close_all(&logs).await;
+    });
+}

@@ -12,6 +12,7 @@ mod emptying;
 mod examples;
 mod file_systems;
 mod full_disk;
+mod group_commit;
 mod groups;
 mod leaks;
 mod life;

@@ -15,6 +15,7 @@ impl<D: Disk, A> Appender<D, A> {
     /// A write has landed. True where `written` moved.
     pub(crate) fn wrote(&mut self, id: u64) -> bool {
         let Some(position) = self.writes.done(id) else { return false };
+        let (before, answers) = (self.written.position, self.ready.len());
         let mut moved = false;
         while self.ends.front().is_some_and(|end| end.position <= position)
             && let Some(end) = self.ends.pop_front()
@@ -32,6 +33,7 @@ impl<D: Disk, A> Appender<D, A> {
             self.set_durable(self.written);
         }
         self.answer();
+        self.regroup.landed(self.ready.len() - answers, self.written.position - before);
         true
     }
 
@@ -118,7 +120,6 @@ impl<D: Disk, A> Appender<D, A> {
         self.set_durable(mark);
         self.tail = Tail::new(0, &[]);
         self.space = Space::new(reserved, &self.config);
-        self.next_capacity = 0;
         self.answer();
     }
 
@@ -130,6 +131,10 @@ impl<D: Disk, A> Appender<D, A> {
     /// The task that sealed is over: index and mark are stored, or it stopped at an error.
     pub(crate) fn seal_ended(&mut self) {
         self.busy.sealing = false;
+    }
+
+    pub(crate) fn regrouped(&mut self) {
+        self.regroup.end();
     }
 
     pub(crate) fn flush_due(&mut self) {

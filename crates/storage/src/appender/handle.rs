@@ -37,9 +37,21 @@ impl<D: Disk, A> Appender<D, A> {
         true
     }
 
-    /// The file is closed, and may be opened again.
+    /// Others wait for the handle: bytes that only wait for `flush_after` go now. True where that is
+    /// news.
+    pub(crate) fn hasten(&mut self) -> bool {
+        self.tail.is_dirty() && !std::mem::replace(&mut self.flush_now, true)
+    }
+
+    /// The file is closed, and may be opened again. The queues go with it: else every partition would
+    /// keep what its longest burst has needed, however many partitions there are.
     pub(crate) fn parked(&mut self) {
         self.busy.parking = false;
+        self.pending.shrink_to_fit();
+        self.ends.shrink_to_fit();
+        self.ready.shrink_to_fit();
+        self.waiting.shrink();
+        self.writes.shrink();
     }
 
     /// The file is open again.

@@ -7,12 +7,16 @@
 //! says more than the earlier ones have.
 //!
 //! When bytes leave: a full window at once, next to others in flight; the partial rest only when
-//! nothing is in flight and someone waits for it, a threshold was reached, or `flush_after` has
-//! passed. So while a write is out, what arrives gathers, and one write then answers all of it.
+//! nothing is in flight and someone waits for it, a threshold was reached, `flush_after` has passed,
+//! or another partition waits for the handle. So while a write is out, what arrives gathers, and one
+//! write then answers all of it.
+//! `sizing` says how long a window is, `regroup` when that write waits a turn for more.
 
 mod completion;
 mod handle;
 mod placing;
+mod regroup;
+mod sizing;
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -23,6 +27,8 @@ use bytes::Bytes;
 use corelog_format::{BATCH_HEADER_LEN, Mark};
 use corelog_io::Disk;
 
+use self::regroup::Regroup;
+use self::sizing::Sizing;
 use crate::canary::{self, Canary};
 use crate::index::SparseIndex;
 use crate::memory::{BatchPlace, Chunk, Memory};
@@ -49,6 +55,8 @@ pub(crate) enum Action<S> {
     Seal,
     /// Nothing is in flight and nothing comes: close the files.
     Close,
+    /// Give the answers, let the tasks run that they wake, then [`Appender::regrouped`].
+    Regroup,
     /// Come back after `flush_after`: [`Appender::flush_due`].
     FlushTimer,
     /// No buffer, or no time to stamp: come back a little later ([`Appender::retry`]).
@@ -94,7 +102,8 @@ struct Busy {
 pub(crate) struct Appender<D: Disk, A> {
     partition_id: u32,
     config: Rc<LogConfig>,
-    window_bytes_max: usize,
+    sizing: Sizing,
+    regroup: Regroup,
     pending: VecDeque<Pending<A>>,
     pending_bytes: usize,
     current: Option<Current<A>>,
@@ -109,9 +118,6 @@ pub(crate) struct Appender<D: Disk, A> {
     watermarks: Watermarks,
     space: Space,
     busy: Busy,
-    /// Twice the capacity of the last window that was cut because it was full (a stream wants
-    /// larger writes); 0 after a partial one.
-    next_capacity: usize,
     /// Messages in the tail that no write covers.
     unsent_messages: u64,
     flush_now: bool,
@@ -142,7 +148,8 @@ impl<D: Disk, A> Appender<D, A> {
     ) -> Self {
         Appender {
             partition_id,
-            window_bytes_max: limits.write_bytes,
+            sizing: Sizing::new(limits.write_bytes, config.flush_after),
+            regroup: Regroup::Resting(0),
             pending: VecDeque::new(),
             pending_bytes: 0,
             current: None,
@@ -157,7 +164,6 @@ impl<D: Disk, A> Appender<D, A> {
             space: Space::new(end.position, &config),
             config,
             busy: Busy::default(),
-            next_capacity: 0,
             unsent_messages: 0,
             flush_now: false,
             rolling: false,
@@ -234,6 +240,7 @@ impl<D: Disk, A> Appender<D, A> {
             (None, work) => {
                 if let Pending::Append { batch, .. } = &work {
                     self.pending_bytes += batch.len();
+                    self.regroup.came();
                 }
                 self.pending.push_back(work);
             }
@@ -273,9 +280,11 @@ impl<D: Disk, A> Appender<D, A> {
                 Step::Do(action) => return Some(action),
                 Step::Blocked => {}
             }
+            if self.regroup.begin() {
+                return Some(Action::Regroup);
+            }
             if self.partial_is_due() {
                 self.cut(lent.memory);
-                self.next_capacity = 0;
                 self.flush_now = false;
                 continue;
             }
@@ -373,7 +382,7 @@ impl<D: Disk, A> Appender<D, A> {
     }
 
     fn partial_is_due(&self) -> bool {
-        if !self.tail.is_dirty() || !self.writes.is_empty() {
+        if !self.tail.is_dirty() || !self.writes.is_empty() || self.regroup.holds() {
             return false;
         }
         let unsent_bytes = self.tail.end() - self.tail.sent();
@@ -421,8 +430,10 @@ impl<D: Disk, A> Appender<D, A> {
 
     /// Moves the tail's new bytes to the write queue and to the memory that readers use.
     fn cut(&mut self, memory: &RefCell<Memory<D::Bytes>>) {
+        let was_full = self.tail.is_full();
         let Some(cut) = self.tail.cut() else { return };
         let (start, from, end, held) = (cut.start, cut.from, cut.end, cut.held);
+        self.sizing.cut(end - from, held, was_full);
         let chunk = Chunk { bytes: cut.bytes.clone(), start, from, end, held };
         memory.borrow_mut().push_chunk(chunk);
         // What stands in front of the new bytes was copied out of the block before.

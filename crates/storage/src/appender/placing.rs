@@ -1,7 +1,7 @@
 //! Stamping and copying: a batch gets its offset and time, and its bytes go into the tail.
 
 use corelog_format::{BATCH_HEADER_LEN, IndexEntry, Mark};
-use corelog_io::{BLOCK, Disk};
+use corelog_io::{BLOCK, Disk, align_down};
 
 use super::{Action, Appender, Current, Lent, Step};
 use crate::memory::BatchPlace;
@@ -46,7 +46,6 @@ impl<D: Disk, A> Appender<D, A> {
 
     pub(super) fn copy(&mut self, lent: &Lent<'_, D>) -> Step<D::Bytes> {
         if self.tail.is_full() {
-            self.next_capacity = self.tail.capacity() * 2;
             self.cut(lent.memory);
             return Step::Moved;
         }
@@ -74,14 +73,12 @@ impl<D: Disk, A> Appender<D, A> {
 
     /// Opens a window for `left` bytes and what waits behind them. False where no buffer is free.
     fn open_window(&mut self, lent: &Lent<'_, D>, left: usize) -> bool {
-        let wanted = self.tail.carry_len() + left + self.pending_bytes;
-        let largest = self.window_bytes_max;
-        let wanted = wanted.max(self.next_capacity).clamp(BLOCK, largest);
-        let mut capacity = wanted.next_power_of_two().min(largest);
+        let (start, carry) = (align_down(self.tail.end()), self.tail.carry_len());
+        let (mut capacity, usable) = self.sizing.next(start, carry, left + self.pending_bytes);
         loop {
             match (lent.alloc)(capacity) {
                 Some(buf) => {
-                    self.tail.open(buf);
+                    self.tail.open(buf, usable);
                     return true;
                 }
                 // Scarce memory: a smaller window still makes progress.

@@ -1,0 +1,32 @@
+//! Group commit where the order of tasks is a real executor's.
+
+use corelog::{Ack, ShardContext, TopicConfig};
+use futures_lite::future::block_on;
+
+use crate::support::{P, batch, fresh_dir, with_topic};
+
+#[test]
+fn producers_on_the_shard_share_one_write_and_do_not_take_turns() {
+    const PRODUCERS: u64 = 16;
+    const ROUNDS: u64 = 400;
+    let config = TopicConfig { enforce_fsync: true, ..TopicConfig::default() };
+    let (engine, client) = with_topic(&fresh_dir("group_commit"), 1, config);
+    let (ends, ended) = std::sync::mpsc::channel();
+    let start = move |shard: ShardContext| async move {
+        for tag in 0..PRODUCERS {
+            let (context, ends, bytes) = (shard.clone(), ends.clone(), batch(tag, 1, 50));
+            shard.spawn(async move {
+                for _ in 0..ROUNDS {
+                    context.append(P, bytes.clone(), Ack::Durable).await.expect("it fits");
+                }
+                ends.send(()).expect("the test waits");
+            });
+        }
+    };
+    block_on(engine.run_on_shard(0, start)).expect("it is open");
+    assert_eq!(ended.iter().count() as u64, PRODUCERS);
+    let writes = client.stats_blocking().expect("it is open").shards[0].counts.writes;
+    // Two groups that take turns make two writes a round.
+    assert!(writes < ROUNDS * 3 / 2, "{writes} writes in {ROUNDS} rounds");
+    engine.close_blocking().expect("nothing failed");
+}
