@@ -41,6 +41,8 @@ struct OpenFile {
     how: Open,
     /// What it was at the opening, until anything was done.
     len: Cell<Option<u64>>,
+    /// The same until anything but a read was done, of a file that no other handle appends to.
+    end: Cell<Option<u64>>,
     shard: Rc<ShardIo>,
     flights: InFlight,
 }
@@ -62,12 +64,19 @@ impl RealFile {
         how: Open,
         len: u64,
     ) -> RealFile {
+        let end = Cell::new((how.lock || how.short).then_some(len));
         let (flights, len) = (InFlight::default(), Cell::new(Some(len)));
-        let file = OpenFile { handle: Some(handle), path: path.into(), how, len, shard, flights };
+        let file =
+            OpenFile { handle: Some(handle), path: path.into(), how, len, end, shard, flights };
         RealFile { file: Rc::new(file) }
     }
 
     fn running(&self) -> io::Result<Running> {
+        self.file.end.set(None);
+        self.reading()
+    }
+
+    fn reading(&self) -> io::Result<Running> {
         self.file.len.set(None);
         let file = Rc::clone(&self.file);
         let (of_file, of_shard) = (file.flights.begin(), file.shard.begin()?);
@@ -164,7 +173,7 @@ impl File for RealFile {
         let failed = |source| self.error(IoOp::Read, source).at(at);
         check_blocks(at, len).map_err(failed)?;
         let charge = self.file.shard.read_charge(len).await.map_err(failed)?;
-        let running = self.running().map_err(failed)?;
+        let running = self.reading().map_err(failed)?;
         let operation = running.timed(IoOp::Read, Some(at));
         let read = async move {
             let read = running.read(at, len, charge).await;
@@ -297,7 +306,7 @@ impl Running {
 
     async fn read(&self, at: u64, len: usize, charge: Charge) -> io::Result<RealBytes> {
         let once = async |at, len| self.handle().read(at, len).await;
-        Ok(match read_all(at, len, once).await? {
+        Ok(match read_all(at, len, self.file.end.get(), once).await? {
             Whole::One(piece) => self.shard().boxes.of_read(piece, charge),
             Whole::Joined(bytes) => self.shard().boxes.copy_of(&bytes, charge),
         })

@@ -22,17 +22,19 @@ pub(super) enum Whole<R> {
 /// A call of full length is complete. Any other may have been cut short, anywhere: the rest is asked
 /// for again from the last whole block on, as O_DIRECT wants it, and only an answer that brings
 /// nothing more says that the file has ended. Believing less would take a short read for the end of
-/// a log, and a recovery would cut what follows.
+/// a log, and a recovery would cut what follows. Where the file is known to be `file_len` bytes long,
+/// an answer that ends just there is believed.
 pub(super) async fn read_all<R: AsRef<[u8]>>(
     at: u64,
     len: usize,
+    file_len: Option<u64>,
     once: impl AsyncFn(u64, usize) -> io::Result<R>,
 ) -> io::Result<Whole<R>> {
     let first = uninterrupted(&once, at, len).await?;
     let mut joined = Vec::new();
     for _ in 0..CALLS_MAX {
         let done = joined.len().max(first.as_ref().len());
-        if done >= len {
+        if done >= len || file_len == Some(at + done as u64) {
             break;
         }
         let from = done / BLOCK * BLOCK;
@@ -126,7 +128,12 @@ mod tests {
 
     /// Reads `[0, len)` of a file of `size` bytes; each call is cut to the next of `cuts`, 0 for an
     /// interruption. Answers how many calls there were, and the bytes.
-    fn read(size: usize, len: usize, cuts: &[usize]) -> (usize, Whole<Vec<u8>>) {
+    fn read(
+        size: usize,
+        len: usize,
+        cuts: &[usize],
+        known: Option<u64>,
+    ) -> (usize, Whole<Vec<u8>>) {
         let (file, calls) = (file(size), RefCell::new(0));
         let once = async |at: u64, len: usize| {
             let cut = cuts.get(*calls.borrow()).copied();
@@ -138,7 +145,7 @@ mod tests {
             let to = (from + len.min(cut.unwrap_or(len))).min(size);
             Ok(file[from..to].to_vec())
         };
-        let whole = now(read_all(0, len, once)).expect("it reads");
+        let whole = now(read_all(0, len, known, once)).expect("it reads");
         (calls.take(), whole)
     }
 
@@ -164,8 +171,16 @@ mod tests {
             (9 * B, 4 * B, &[0, B, 0], 4, Whole::Joined(f[..4 * B].to_vec())),
         ];
         for (size, len, cuts, calls, want) in cases {
-            assert_eq!(read(size, len, cuts), (calls, want), "{size} {len} {cuts:?}");
+            assert_eq!(read(size, len, cuts, None), (calls, want), "{size} {len} {cuts:?}");
         }
+    }
+
+    #[test]
+    fn a_known_end_is_not_asked_about_and_any_other_is() {
+        let (size, known) = (2 * B + 7, Some(2 * B as u64 + 7));
+        assert_eq!(read(size, 4 * B, &[], known), (1, Whole::One(file(size))));
+        assert_eq!(read(size, 4 * B, &[B + 7], known), (2, Whole::Joined(file(size))));
+        assert_eq!(read(3 * B, 4 * B, &[size + 1], known), (3, Whole::Joined(file(3 * B))));
     }
 
     /// Writes `len` bytes; each call answers the next of `answers`, then all that is left. Answers
@@ -214,10 +229,10 @@ mod tests {
         assert_eq!(from.len(), CALLS_MAX);
         assert_eq!(result.expect_err("too slow").kind(), io::ErrorKind::WriteZero);
         let once = async |_, _| Err::<Vec<u8>, _>(errno(libc::EIO));
-        let error = now(read_all(0, B, once)).expect_err("an error ends it");
+        let error = now(read_all(0, B, None, once)).expect_err("an error ends it");
         assert_eq!(error.raw_os_error(), Some(libc::EIO));
         let once = async |_, _| Err::<Vec<u8>, _>(errno(libc::EINTR));
-        let error = now(read_all(0, B, once)).expect_err("interrupted");
+        let error = now(read_all(0, B, None, once)).expect_err("interrupted");
         assert_eq!(error.raw_os_error(), Some(libc::EINTR));
     }
 }

@@ -166,7 +166,7 @@ impl Local {
 
     /// Wakes who waits for operations that have ended.
     fn note_ended(&self) {
-        let before = self.count(Queues::ending);
+        let before = self.anticipation.as_ref().map(|it| (it, self.count(Queues::ending)));
         let mut run = [Ended { key: 0, result: 0 }; RUN];
         loop {
             let count = match &mut *self.queues.borrow_mut() {
@@ -178,7 +178,7 @@ impl Local {
                 break;
             }
         }
-        if let Some(anticipation) = &self.anticipation
+        if let Some((anticipation, before)) = before
             && self.count(Queues::ending) < before
         {
             anticipation.ended(Instant::now());
