@@ -246,6 +246,7 @@ impl Broker {
             }
             listener::look_after_connections(&here);
             listener::stop_when(&here, stopped);
+            listener::take_arrivals(&here)?;
             listener::start(&here, address)
         });
         let started = block_on(started).map_err(StartError::Shard)?;

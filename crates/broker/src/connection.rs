@@ -10,6 +10,7 @@ use bytes::Bytes;
 use crate::answer::Answer;
 use crate::frame::{FrameError, HEADER_LEN, Request, eviction, frame_len, reply};
 use crate::limits::{Ended, Life, OWN_BODY, Room};
+use crate::moving::{Arrivals, Moving};
 use crate::serve::{self, Here};
 use crate::session::Session;
 use crate::socket::Socket;
@@ -60,7 +61,30 @@ impl From<io::Error> for ConnectionError {
     }
 }
 
-/// Serves a connection until its client ends it, or the broker stops. Dropped, it ends at once.
+/// How a connection has left its shard in order.
+pub(crate) enum Left {
+    /// Its client has ended it.
+    Closed,
+    /// It goes on on another shard.
+    Moved,
+}
+
+/// The session of a new connection.
+///
+/// # Errors
+/// There are too many.
+pub(crate) fn admit(here: &Here, peer: SocketAddr) -> Result<Session, ConnectionError> {
+    let may = &here.shared.may;
+    if here.lives.count() > may.connections_per_shard {
+        return Err(ConnectionError::TooMany(may.connections_per_shard));
+    }
+    let seat = here.shared.clients.seat(peer, may.connections);
+    let seat = seat.ok_or(ConnectionError::TooMany(may.connections))?;
+    Ok(Session::new(seat, peer, here.groups.clone()))
+}
+
+/// Serves a connection until its client ends it, it moves, or the broker stops. Dropped, it ends at
+/// once.
 ///
 /// # Errors
 /// Those of the socket, and a frame whose length nobody can believe.
@@ -68,15 +92,9 @@ pub(crate) async fn run(
     here: &Rc<Here>,
     life: &Life,
     mut socket: Socket,
-    peer: SocketAddr,
-) -> Result<(), ConnectionError> {
+    mut session: Session,
+) -> Result<Left, ConnectionError> {
     let may = &here.shared.may;
-    if here.lives.count() > may.connections_per_shard {
-        return Err(ConnectionError::TooMany(may.connections_per_shard));
-    }
-    let seat = here.shared.clients.seat(peer, may.connections);
-    let seat = seat.ok_or(ConnectionError::TooMany(may.connections))?;
-    let mut session = Session::new(seat, peer, here.groups.clone());
     let counters = here.counters();
     let mut in_turn = 0..IN_ONE_GO;
     loop {
@@ -90,7 +108,7 @@ pub(crate) async fn run(
             return Err(ConnectionError::Ended(Ended::Stopping));
         }
         life.idle();
-        let Some(header) = socket.header().await? else { return Ok(()) };
+        let Some(header) = socket.header().await? else { return Ok(Left::Closed) };
         let header: &[u8; HEADER_LEN] = header[..].try_into().expect("so many bytes were received");
         let len = frame_len(header, may.frame_bytes).map_err(ConnectionError::Frame)?;
         let mut request = Request::decode(header);
@@ -120,15 +138,32 @@ pub(crate) async fn run(
                 life.stranger(session.login.is_none());
                 drop(room);
                 life.replying();
+                let bytes = len + answer.views_len();
                 socket.send(frame(here, &request, &session, answer)).await?;
+                if let Some(there) = better_shard(here, &mut session, bytes) {
+                    there.send(Moving { socket: socket.detach()?, session });
+                    return Ok(Left::Moved);
+                }
             }
             // Nobody can be answered: the header may not even say to whom.
             Err(why) => {
                 counters.passed_over.add(1);
-                here.shared.events.frame_passed_over(peer, &why);
+                here.shared.events.frame_passed_over(session.peer, &why);
             }
         }
     }
+}
+
+/// Where the connection goes on behind a request and a reply of `bytes`, unless that is here.
+fn better_shard<'a>(here: &'a Here, session: &mut Session, bytes: usize) -> Option<&'a Arrivals> {
+    let partition = session.habit.answered(bytes)?;
+    let shared = &*here.shared;
+    // Where a shard can be full, nobody moves: it would have to end who was served so far.
+    if here.shard.owns(partition) || shared.may.connections_per_shard < shared.may.connections {
+        return None;
+    }
+    let there = shared.arrivals[partition.owner(shared.arrivals.len())].get()?;
+    session.habit.follow(partition, &shared.followers).then_some(there)
 }
 
 /// The answer, and the memory that it takes until it is sent. Nothing is polled for a client before

@@ -5,7 +5,7 @@
 //!
 //! | step | file | what happens |
 //! | --- | --- | --- |
-//! | connection | `listener` | each shard listens on the same address; a connection stays on the shard that accepted it |
+//! | connection | `listener`, `moving` | each shard listens on the same address; a connection stays on the shard that accepted it, or moves to the owner of the partition that it keeps asking for |
 //! | bytes | `sockets`, `socket` | one set of all sockets of a shard wakes who waits; received once, into the memory that the engine then takes over |
 //! | frame | `frame`, `connection` | a header of 256 bytes is taken apart, the body follows; one frame at a time |
 //! | command | `operation`, `command` | which one, and what stands in it |
@@ -29,6 +29,7 @@ mod frame;
 mod limits;
 mod listener;
 mod log;
+mod moving;
 mod operation;
 mod process;
 mod protocol;

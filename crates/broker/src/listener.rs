@@ -1,6 +1,7 @@
-//! The listener of one shard: it accepts, and each connection is a task of the same shard.
+//! The listener of one shard: it accepts, and each connection begins as a task of the same shard.
 //!
-//! All shards listen on one address; the kernel deals the connections out.
+//! All shards listen on one address; the kernel deals the connections out, and some move on: see
+//! [`moving`](crate::moving).
 
 use std::io;
 use std::net::SocketAddr;
@@ -14,9 +15,11 @@ use rustix::net::{
     AddressFamily, SocketFlags, SocketType, accept_with, bind, listen, socket_with, sockopt,
 };
 
-use crate::connection::{self, ConnectionError};
+use crate::connection::{self, ConnectionError, Left};
 use crate::limits::{Lives, Living};
+use crate::moving::{Arrivals, Moving};
 use crate::serve::Here;
+use crate::session::Session;
 use crate::socket::Socket;
 use crate::sockets::Watched;
 
@@ -152,32 +155,67 @@ fn serve(here: &Rc<Here>, accepted: OwnedFd) {
             return here.shared.events.connection_lost(&error);
         }
     };
+    match connection::admit(here, peer) {
+        Ok(session) => live(here, living, socket, session),
+        Err(error) => left(here, peer, Err(error)),
+    }
+}
+
+/// Serves the connections that move here, until the engine closes: also while the broker stops, as
+/// they have to be ended in order like all others.
+///
+/// # Errors
+/// There is no descriptor left.
+pub(crate) fn take_arrivals(here: &Rc<Here>) -> io::Result<()> {
+    let arrivals = Arrivals::new()?;
+    let watched = here.sockets.add(arrivals.as_fd())?;
     let serving = Rc::clone(here);
     here.shard.spawn(async move {
-        let events = &serving.shared.events;
-        let ended = live(&serving, &living, socket, peer).await;
-        let counters = serving.counters();
-        match &ended {
-            Ok(()) => counters.ended(Ok(())),
-            Err(ConnectionError::Ended(why)) => counters.ended(Err(Some(*why))),
-            Err(ConnectionError::TooMany(_)) => counters.refused.add(1),
-            Err(_) => counters.ended(Err(None)),
+        let arrivals = serving.shared.arrivals[serving.shard.index()].get_or_init(|| arrivals);
+        loop {
+            watched.readable().await;
+            watched.was_emptied();
+            arrivals.take().into_iter().for_each(|moving| arrive(&serving, moving));
         }
-        match ended {
-            Err(error @ ConnectionError::TooMany(_)) => events.connection_refused(peer, &error),
-            Err(error) if !error.is_of_a_stop() => events.connection_ended(peer, &error),
-            _ => {}
-        }
+    });
+    Ok(())
+}
+
+fn arrive(here: &Rc<Here>, Moving { socket, session }: Moving) {
+    here.counters().moved_in.add(1);
+    let living = here.lives.begin();
+    living.life().stranger(session.login.is_none());
+    // Not idle: a stop must leave it the time to take the answer that it was sent last.
+    living.life().serving();
+    match socket.attach(&here.sockets, Rc::clone(living.life())) {
+        Ok(socket) => live(here, living, socket, session),
+        Err(error) => left(here, session.peer, Err(error.into())),
+    }
+}
+
+/// Serves a connection until it has left, or until the word comes that it has to end.
+fn live(here: &Rc<Here>, living: Living, socket: Socket, session: Session) {
+    let (serving, peer) = (Rc::clone(here), session.peer);
+    here.shard.spawn(async move {
+        let ended = async { Err(ConnectionError::Ended(living.life().ended().await)) };
+        let how = or(ended, connection::run(&serving, living.life(), socket, session)).await;
+        left(&serving, peer, how);
     });
 }
 
-/// Serves a connection until it is over, or until the word comes that it has to be.
-async fn live(
-    here: &Rc<Here>,
-    living: &Living,
-    socket: Socket,
-    peer: SocketAddr,
-) -> Result<(), ConnectionError> {
-    let ended = async { Err(ConnectionError::Ended(living.life().ended().await)) };
-    or(ended, connection::run(here, living.life(), socket, peer)).await
+/// Counts and tells how a connection has left this shard.
+fn left(here: &Here, peer: SocketAddr, how: Result<Left, ConnectionError>) {
+    let (counters, events) = (here.counters(), &here.shared.events);
+    match &how {
+        Ok(Left::Moved) => {}
+        Ok(Left::Closed) => counters.ended(Ok(())),
+        Err(ConnectionError::Ended(why)) => counters.ended(Err(Some(*why))),
+        Err(ConnectionError::TooMany(_)) => counters.refused.add(1),
+        Err(_) => counters.ended(Err(None)),
+    }
+    match how {
+        Err(error @ ConnectionError::TooMany(_)) => events.connection_refused(peer, &error),
+        Err(error) if !error.is_of_a_stop() => events.connection_ended(peer, &error),
+        _ => {}
+    }
 }

@@ -2,9 +2,10 @@
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
-use std::rc::Rc;
+use std::sync::Arc;
 
 use crate::clients::Seat;
+use crate::moving::Habit;
 use crate::operation::Operation;
 use corelog::consumers::{ClientId, Groups};
 
@@ -21,12 +22,13 @@ pub(crate) struct Session {
     pub(crate) login: Option<LoggedIn>,
     /// Where a group's next poll without a partition begins.
     pub(crate) turn: usize,
+    pub(crate) habit: Habit,
 }
 
 impl Session {
     /// A connection on which nobody is logged in.
     pub(crate) fn new(seat: Seat, peer: SocketAddr, groups: Groups) -> Session {
-        Session { seat, peer, groups, login: None, turn: 0 }
+        Session { seat, peer, groups, login: None, turn: 0, habit: Habit::default() }
     }
 
     /// Ends the login, and the client's memberships where it is not logged in elsewhere.
@@ -65,7 +67,7 @@ impl LoggedIn {
     }
 
     /// Keeps the answer of a change.
-    pub(crate) fn keep(&mut self, change: Change, reply: Rc<[u8]>) {
+    pub(crate) fn keep(&mut self, change: Change, reply: Arc<[u8]>) {
         self.changes.keep(change, reply);
     }
 }
@@ -86,7 +88,7 @@ pub(crate) enum Before {
     /// It is new.
     Never,
     /// It was carried out; this was the reply.
-    Answered(Rc<[u8]>),
+    Answered(Arc<[u8]>),
     /// It was carried out; its reply is not kept any more.
     Forgotten,
     /// Another one was carried out under its number.
@@ -97,7 +99,7 @@ pub(crate) enum Before {
 #[derive(Default)]
 struct Changes {
     last: u64,
-    replies: VecDeque<(Change, Rc<[u8]>)>,
+    replies: VecDeque<(Change, Arc<[u8]>)>,
 }
 
 impl Changes {
@@ -106,13 +108,13 @@ impl Changes {
             return Before::Never;
         }
         match self.replies.iter().find(|(kept, _)| kept.number == change.number) {
-            Some((kept, reply)) if *kept == change => Before::Answered(Rc::clone(reply)),
+            Some((kept, reply)) if *kept == change => Before::Answered(Arc::clone(reply)),
             Some(_) => Before::Other,
             None => Before::Forgotten,
         }
     }
 
-    fn keep(&mut self, change: Change, reply: Rc<[u8]>) {
+    fn keep(&mut self, change: Change, reply: Arc<[u8]>) {
         if self.replies.len() == REPLIES_MAX {
             self.replies.pop_front();
         }
@@ -131,10 +133,10 @@ mod tests {
         let mut changes = Changes::default();
         assert_eq!(changes.before(change(1)), Before::Never);
         for number in 1..=6_u8 {
-            changes.keep(change(number.into()), Rc::from([number]));
+            changes.keep(change(number.into()), Arc::from([number]));
         }
-        assert_eq!(changes.before(change(6)), Before::Answered(Rc::from([6])));
-        assert_eq!(changes.before(change(2)), Before::Answered(Rc::from([2])));
+        assert_eq!(changes.before(change(6)), Before::Answered(Arc::from([6])));
+        assert_eq!(changes.before(change(2)), Before::Answered(Arc::from([2])));
         assert_eq!(changes.before(change(1)), Before::Forgotten, "five are kept");
         assert_eq!(changes.before(change(7)), Before::Never);
         assert_eq!(changes.before(Change { body: 8, ..change(6) }), Before::Other);

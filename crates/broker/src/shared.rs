@@ -2,8 +2,8 @@
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::SystemTime;
 
 use crate::answer::Stats;
@@ -11,6 +11,7 @@ use crate::clients::Clients;
 use crate::credentials::Gate;
 use crate::limits::ClientsMay;
 use crate::log::Events;
+use crate::moving::{Arrivals, Followers};
 use crate::process;
 use crate::scrape::Counters;
 
@@ -26,6 +27,9 @@ pub(crate) struct Shared {
     pub(crate) events: Events,
     /// Of each shard.
     pub(crate) counters: Box<[Counters]>,
+    /// Of each shard, from when it serves.
+    pub(crate) arrivals: Box<[OnceLock<Arrivals>]>,
+    pub(crate) followers: Arc<Followers>,
     is_stopping: AtomicBool,
 }
 
@@ -49,6 +53,8 @@ impl Shared {
             began: SystemTime::now(),
             events: Events::default(),
             counters: (0..shards).map(|_| Counters::default()).collect(),
+            arrivals: (0..shards).map(|_| OnceLock::new()).collect(),
+            followers: Arc::default(),
             is_stopping: AtomicBool::new(false),
         }
     }

@@ -50,6 +50,24 @@ pub(crate) struct Socket {
     received: BytesMut,
 }
 
+/// A connection's socket on no shard.
+pub(crate) struct Detached {
+    socket: OwnedFd,
+    received: BytesMut,
+}
+
+impl Detached {
+    /// Goes on among `sockets`.
+    ///
+    /// # Errors
+    /// Those of [`Sockets::add`].
+    pub(crate) fn attach(self, sockets: &Rc<Sockets>, life: Rc<Life>) -> io::Result<Socket> {
+        let Detached { socket, received } = self;
+        let watched = sockets.add(socket.as_fd())?;
+        Ok(Socket { watched, socket, life, received })
+    }
+}
+
 impl Socket {
     /// Takes over a connection that does not block.
     ///
@@ -63,8 +81,17 @@ impl Socket {
         // Answers are whole; there is nothing to gather them with.
         sockopt::set_tcp_nodelay(&socket, true)?;
         notice_silence(&socket)?;
-        let watched = sockets.add(socket.as_fd())?;
-        Ok(Socket { watched, socket, life, received: BytesMut::new() })
+        Detached { socket, received: BytesMut::new() }.attach(sockets, life)
+    }
+
+    /// Leaves its shard, with what was received and not asked for yet.
+    ///
+    /// # Errors
+    /// Those of [`Watched::leave`].
+    pub(crate) fn detach(self) -> io::Result<Detached> {
+        let Socket { watched, socket, received, .. } = self;
+        watched.leave(socket.as_fd())?;
+        Ok(Detached { socket, received })
     }
 
     pub(crate) fn peer(&self) -> io::Result<SocketAddr> {
@@ -232,8 +259,11 @@ impl Socket {
     }
 
     fn transmit(&self, window: &[Bytes]) -> Result<usize, Errno> {
-        let slices: Vec<IoSlice<'_>> = window.iter().map(|view| IoSlice::new(view)).collect();
         let flags = SendFlags::DONTWAIT | SendFlags::NOSIGNAL;
+        if let [only] = window {
+            return rustix::net::send(&self.socket, only, flags);
+        }
+        let slices: Vec<IoSlice<'_>> = window.iter().map(|view| IoSlice::new(view)).collect();
         sendmsg(&self.socket, &slices, &mut SendAncillaryBuffer::default(), flags)
     }
 }

@@ -184,6 +184,14 @@ impl Side {
 }
 
 impl Watched {
+    /// Takes `socket`, which is the watched one and stays open, out of the set.
+    ///
+    /// # Errors
+    /// The kernel's.
+    pub(crate) fn leave(self, socket: BorrowedFd<'_>) -> io::Result<()> {
+        Ok(epoll::delete(&self.sockets.epoll, socket)?)
+    }
+
     /// True where nobody knows that there is nothing to receive.
     pub(crate) fn is_readable(&self) -> bool {
         self.place.reads.is_ready.get()

@@ -48,6 +48,7 @@ pub struct ClientsMay {
     /// open. Default 8,192.
     pub connections: usize,
     /// Connections of one shard; the kernel deals them out. Default: no limit but the other one.
+    /// Below `connections`, no connection moves to the shard of its partition.
     pub connections_per_shard: usize,
     /// Longest frame with its header, bytes: 64 KiB to 64 MiB, the default. A longer one ends its
     /// connection.

@@ -19,6 +19,11 @@ const REFUSED: Of = (
     Kind::Counter,
     "Connections ended at once, as there were as many as there may be.",
 );
+const MOVED: Of = (
+    "corelog_broker_connections_moved_total",
+    Kind::Counter,
+    "Connections that moved to this shard, which owns the partition they keep asking for.",
+);
 const ENDED: Of =
     ("corelog_broker_connections_ended_total", Kind::Counter, "Connections that are over, by why.");
 const RECEIVED: Of =
@@ -69,6 +74,7 @@ fn put_shard(families: &mut Families, number: &str, of: &Counters) {
     };
     one(ACCEPTED, &of.accepted);
     one(REFUSED, &of.refused);
+    one(MOVED, &of.moved_in);
     one(RECEIVED, &of.received_bytes);
     one(SENT, &of.sent_bytes);
     one(PASSED_OVER, &of.passed_over);

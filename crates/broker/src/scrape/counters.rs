@@ -48,6 +48,8 @@ pub(super) const ENDS: [(&str, Option<Ended>); 7] = [
 pub(crate) struct Counters {
     pub(crate) accepted: Count,
     pub(crate) refused: Count,
+    /// Connections taken over from other shards.
+    pub(crate) moved_in: Count,
     /// In the order of [`ENDS`].
     pub(super) ended: [Count; ENDS.len()],
     pub(crate) received_bytes: Count,

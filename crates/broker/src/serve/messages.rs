@@ -20,7 +20,7 @@ const NOT_YOURS: u32 = u32::MAX;
 const IN_TURN_MAX: usize = 64;
 
 /// SEND_MESSAGES. Answered when the topic says so: durable first with `enforce_fsync`.
-pub(super) async fn send(here: &Here, body: &Bytes) -> Answered {
+pub(super) async fn send(here: &Here, session: &mut Session, body: &Bytes) -> Answered {
     const NO_TARGET: Failure = Failure::Refused(Status::RESOURCE_NOT_FOUND);
     let Ok(command) = SendMessages::decode(body) else { return Err(NO_TARGET) };
     let SendMessages { topic, partitioning, messages, is_tight, batch } = command;
@@ -30,6 +30,7 @@ pub(super) async fn send(here: &Here, body: &Bytes) -> Answered {
     if !is_tight || count_of(&batch) != Some(messages) {
         return Err(Failure::Refused(Status::INVALID_COMMAND));
     }
+    session.habit.asks(partition);
     match here.shard.append(partition, batch, Ack::Appended).await {
         Ok(appended) => Ok(Answer::plain(confirmation(partition, appended.base_offset))),
         Err(error) => {
@@ -58,6 +59,7 @@ pub(super) async fn poll(here: &Here, session: &mut Session, body: &[u8]) -> Ans
             let Some(query) = query(here, &command, who) else {
                 return nothing(here, partition).await;
             };
+            session.habit.asks(partition);
             match here.shard.poll(partition, query).await {
                 Ok(records) => Ok(of_records(partition.partition, records)),
                 Err(error) => failed(here, partition, &error).await,
@@ -83,6 +85,7 @@ async fn poll_as_member(
     let Some(partition) = command.partition else {
         return poll_in_turn(here, session, command, member).await;
     };
+    session.habit.asks(PartitionId::new(member.group.stream, member.group.topic, partition));
     poll_partition(here, command, member, partition).await
 }
 

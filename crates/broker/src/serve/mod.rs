@@ -125,7 +125,9 @@ pub(crate) async fn answer(
         Operation::Register => login::login(here, session, request, &body).await,
         Operation::Logout => login::logout(session),
         _ if session.login.is_none() => Answer::Evict(Eviction::NoSession),
-        Operation::SendMessages => messages::send(here, &body).await.unwrap_or_else(Answer::from),
+        Operation::SendMessages => {
+            messages::send(here, session, &body).await.unwrap_or_else(Answer::from)
+        }
         Operation::StoreConsumerOffset => {
             offsets::store(here, session, &body).await.unwrap_or_else(Answer::from)
         }

@@ -12,6 +12,7 @@ mod groups;
 mod hostile;
 mod limits;
 mod messages;
+mod moving;
 mod names;
 mod program;
 mod recorded;
