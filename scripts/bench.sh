@@ -8,6 +8,8 @@
 #
 # Each benchmark runs three times: on glommio with the allocator that puts buffers on 2 MiB pages,
 # without that, and on the ring runtime.
+# ROUNDS, 15 unless given, are those of append, poll and durable; partitions has a fifth of them, the
+# others a third.
 # --save makes the results the committed ones: for a change that is meant, on the same machine.
 # Exit status: 0 no row is worse, 1 one is worse or gone, 2 wrong usage.
 set -euo pipefail
@@ -31,19 +33,25 @@ if [[ ${#benches[@]} -eq 0 ]]; then
 fi
 
 # Built before anything is measured.
-cargo bench --locked --quiet -p corelog-bench --no-run --benches
+cargo bench --locked --quiet -p corelog-bench --no-run "${benches[@]/#/--bench=}"
 cargo build --locked --quiet --release -p corelog-bench
 results=${CARGO_TARGET_DIR:-$PWD/target}/bench-results
 rm -rf "$results"
 mkdir -p "$results"
 before=()
 for bench in "${benches[@]}"; do
+    # Rows without a ceiling swing less, and a round of `partitions` takes minutes.
+    case $bench in
+        append | poll | durable) most=$rounds ;;
+        partitions) most=$(((rounds + 4) / 5)) ;;
+        *) most=$(((rounds + 2) / 3)) ;;
+    esac
     for variant in "" system ring; do
         flags=()
         [[ $variant == system ]] && flags=(--system-alloc)
         [[ $variant == ring ]] && flags=(--runtime ring)
         name=$bench${variant:+-$variant}.json
-        cargo bench --locked --quiet -p corelog-bench --bench "$bench" -- --rounds "$rounds" \
+        cargo bench --locked --quiet -p corelog-bench --bench "$bench" -- --rounds "$most" \
             --json "$results/$name" "${flags[@]}"
         [[ -s $committed/$name ]] && before+=("$committed/$name")
     done

@@ -1,6 +1,10 @@
 //! Append: 1,000 messages of 1 KB a batch, verified at admission, answered when written, beside what
 //! the raw ring writes at the same size and depth to a fresh, allocated file.
 //!
+//! Sealing a segment syncs it, which empties the device's cache. So both sides sync or neither does:
+//! rows of written batches end inside of the first segment, and one more goes across a seal and ends,
+//! as its ceiling does, when all is durable.
+//!
 //! `--sweep` looks for the best size and depth of the engine's writes instead.
 
 use std::process::ExitCode;
@@ -26,8 +30,8 @@ struct Args {
     #[command(flatten)]
     common: Options,
 
-    /// MiB a phase appends
-    #[arg(long, value_name = "N", default_value_t = 1024,
+    /// MiB a phase appends; a quarter more where it ends when all is durable
+    #[arg(long, value_name = "N", default_value_t = 1000,
           value_parser = clap::value_parser!(u64).range(1..=1 << 20))]
     mib: u64,
 
@@ -61,6 +65,7 @@ struct Way {
     what: &'static str,
     reach: &'static str,
     partitions: u32,
+    until_durable: bool,
     write_bytes: usize,
     writes_in_flight: usize,
 }
@@ -71,6 +76,7 @@ fn measure(run: &Run<'_>, args: &Args) -> Result<Vec<Table>, Failed> {
         what,
         reach,
         partitions,
+        until_durable: false,
         write_bytes: usual.single_write_bytes,
         writes_in_flight: usual.writes_in_flight,
     };
@@ -78,8 +84,9 @@ fn measure(run: &Run<'_>, args: &Args) -> Result<Vec<Table>, Failed> {
     let mut table = Table::new("append, 1,000 x 1 KB a batch, answered when written");
     if !args.sweep {
         let four = way("4 partitions, 1 producer on another thread", "", 4);
+        let across = way("1 partition, across a seal, until all is durable", "", 1);
         for round in run.rounds() {
-            for way in [one, four] {
+            for way in [one, four, Way { until_durable: true, ..across }] {
                 pair(run, args, round, way, way.what, &mut table)?;
             }
         }
@@ -108,12 +115,16 @@ fn pair(
 ) -> Result<(), Failed> {
     let batches = micro::batches(1000, run.pick(1000, 100))?;
     let bytes = run.pick(args.mib << 20, 4 << 20);
+    let bytes = if way.until_durable { bytes + bytes / 4 } else { bytes };
     let count = bytes.div_ceil(batches[0].len() as u64);
     let shape = Shape { block: way.write_bytes, depth: way.writes_in_flight, rings: 1 };
     let (wrote, (appended, cpu)) = run.pair(
         round,
         || {
-            let wrote = run.ceiling.write_once(bytes, shape)?;
+            let wrote = match way.until_durable {
+                true => run.ceiling.write_durably(bytes, shape)?,
+                false => run.ceiling.write_once(bytes, shape)?,
+            };
             run.ceiling.remove_files(1)?;
             Ok(wrote)
         },
@@ -151,6 +162,9 @@ fn append(
     let (elapsed, cpu) = engine.metered(|| {
         let start = Instant::now();
         produce(&engine, args, way.partitions, batches, count, &run.interrupt)?;
+        if way.until_durable {
+            engine.client().flush_blocking(partition(0, 0), Ack::Durable)?;
+        }
         Ok(start.elapsed())
     })?;
     engine.close()?;

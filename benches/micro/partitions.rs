@@ -15,6 +15,7 @@ use clap::{Parser, ValueEnum};
 use corelog::calls::Call;
 use corelog::error::Unavailable;
 use corelog::{Ack, Client, TopicConfig};
+use corelog_bench::ceiling::Shape;
 use corelog_bench::micro::{
     self, BenchAlloc, Failed, HasOptions, Options, Ratio, Row, Run, Sample, Table, Unit, child,
     partition, process,
@@ -37,6 +38,8 @@ const LARGE: u32 = 100;
 const STANDARD: u32 = 1000;
 /// Partitions that get one of those in a pair: those that gave up their handles longest ago.
 const VISITED: u32 = 2000;
+/// Files that the raw rings write to: they fit the usual limit of 1,024 descriptors.
+const RAW_FILES: usize = 800;
 /// Calls that the producer has outstanding, and their bytes.
 const OUTSTANDING: usize = 512;
 const OUTSTANDING_BYTES: usize = 64 << 20;
@@ -53,7 +56,7 @@ struct Args {
 
     /// Only these rows of the appends to all beside the appends to 8; all of them by default
     #[arg(long, value_name = "ROW", value_delimiter = ',',
-          value_parser = ["append", "scattered", "large", "standard"])]
+          value_parser = ["append", "ten", "scattered", "large", "standard"])]
     rows: Vec<String>,
 
     /// Neither kills nor recovers
@@ -111,11 +114,23 @@ fn measure(run: &Run<'_>, args: &Args) -> Result<Vec<Table>, Failed> {
         let steps = [Step::Create, Step::Append, Step::Kill, Step::Recover];
         for step in &steps[..if args.no_kill { 2 } else { 4 }] {
             run.place.settle()?;
-            tell(&mut table, &observe(run, args, &dir, *step, partitions)?);
+            let mut told = observe(run, args, &dir, *step, partitions)?;
+            if let Some(&(_, few)) = told.iter().find(|(name, _)| name == "ten_of_few") {
+                told.extend([("raw".into(), raw(run)?), ("raw_of_few".into(), few)]);
+            }
+            tell(&mut table, &told);
         }
         run.place.remove_round(0)?;
     }
     Ok(vec![table])
+}
+
+/// The most that a write for each visit allows: a raw ring for each shard, writes a second.
+fn raw(run: &Run<'_>) -> Result<f64, Failed> {
+    let rings = thread::available_parallelism()?.get();
+    run.place.settle()?;
+    let files = run.pick(RAW_FILES, 8).div_ceil(rings);
+    Ok(run.ceiling.scattered(files, Shape { block: 12 << 10, depth: 128, rings })?)
 }
 
 /// Puts what a process told into its rows: each row's figure, and what stands beside it.
@@ -133,7 +148,7 @@ fn tell(table: &mut Table, told: &child::Told) {
 }
 
 /// A row: what the measured process calls it, its unit, its name, what it is to reach.
-const ROWS: [(&str, Unit, &str, &str); 15] = [
+const ROWS: [(&str, Unit, &str, &str); 18] = [
     ("create", Unit::Ms, "created, by requests of 1,000", ""),
     ("create_longest", Unit::Ms, "the longest of those requests", ""),
     ("close", Unit::Ms, "closed, appended to a moment ago", ""),
@@ -141,11 +156,14 @@ const ROWS: [(&str, Unit, &str, &str); 15] = [
     ("open_killed", Unit::Ms, "opened after SIGKILL", "5,000 ms; 2,000 ms"),
     ("resident_clean", Unit::Mib, "idle: resident memory", "512 MiB; 256 MiB"),
     ("resident_killed", Unit::Mib, "idle after a recovery: resident memory", "512 MiB; 256 MiB"),
+    ("resident_used", Unit::Mib, "behind all appends: resident memory", ""),
     ("empty", Unit::Mib, "no partition at all: resident memory", ""),
     ("descriptors", Unit::Number, "idle: open files", "4,096"),
     ("idle_cpu", Unit::Number, "idle: CPU, % of one core", ""),
     ("first", Unit::PerS, "first batches of 1 KB, ten in a row to a partition", ""),
     ("append", Unit::PerS, "batches of 1 KB, ten in a row to a partition", "60 %; 80 %"),
+    ("ten", Unit::PerS, "batches of 10 x 1 KB, one to each partition in turn", "60 %; 80 %"),
+    ("raw", Unit::PerS, "no engine: a write of 12 KiB for each such batch, files open", ""),
     ("scattered", Unit::PerS, "batches of 1 KB, one to each partition in turn", "60 %; 80 %"),
     ("large", Unit::PerS, "batches of 100 x 1 KB, one to each partition in turn", "60 %; 80 %"),
     (
@@ -193,6 +211,7 @@ fn be_measured(args: &Args) -> Result<(), Failed> {
                 child::say("idle_cpu", busy * 100.0);
                 child::say("descriptors", process::open_descriptors()? as f64);
                 compare(&engine.client(), partitions, &args.rows)?;
+                child::say("resident_used", mib(process::resident_bytes()?));
             }
         }
     }
@@ -251,6 +270,7 @@ fn compare(client: &Client, partitions: u32, rows: &[String]) -> Result<(), Fail
     let small = partitions * BATCHES;
     let ways = [
         ("append", 1, BATCHES, small),
+        ("ten", BATCHES, 1, 2 * partitions),
         ("scattered", 1, 1, small),
         ("large", LARGE, 1, partitions),
         ("standard", STANDARD, 1, partitions.min(VISITED)),

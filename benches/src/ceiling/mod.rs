@@ -9,6 +9,7 @@ mod buffers;
 mod file;
 mod probe;
 mod ring;
+mod scattered;
 mod sequential;
 pub(crate) mod sweep;
 mod synced;
@@ -74,7 +75,19 @@ impl Ceiling {
     /// Sequential write of `bytes` (rounded up to whole requests) to fresh, allocated files.
     /// Written, not durable: the engine's `Ack::Written` promises the same. Synced off the clock.
     pub fn write_once(&self, bytes: u64, shape: Shape) -> Result<Measured, CeilingError> {
-        sequential::write(self, bytes, shape)
+        Ok(sequential::write(self, bytes, shape)?.0)
+    }
+
+    /// `write_once` with its one sync on the clock: what the device sustains behind its cache.
+    pub fn write_durably(&self, bytes: u64, shape: Shape) -> Result<Measured, CeilingError> {
+        let (written, sync) = sequential::write(self, bytes, shape)?;
+        Ok(Measured { elapsed: written.elapsed + sync, ..written })
+    }
+
+    /// Writes a second where each ring appends to `files` fresh, allocated files (at least 1) in turn,
+    /// one request at a time to each.
+    pub fn scattered(&self, files: usize, shape: Shape) -> Result<f64, CeilingError> {
+        scattered::measure(self, files, shape)
     }
 
     /// Cold sequential read of what `write_once` with the same arguments wrote.

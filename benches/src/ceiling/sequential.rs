@@ -21,12 +21,18 @@ enum Way {
     Read,
 }
 
-pub(super) fn write(ceiling: &Ceiling, bytes: u64, shape: Shape) -> Result<Measured, CeilingError> {
+/// The writes, and how long the sync behind them took.
+pub(super) fn write(
+    ceiling: &Ceiling,
+    bytes: u64,
+    shape: Shape,
+) -> Result<(Measured, Duration), CeilingError> {
     let jobs = jobs(shape, Way::Write, |ring| ceiling.sequential_path(ring));
     let measured = measured(bytes, shape, &run(ceiling, bytes, shape, &jobs)?);
-    // Off the clock: the next phase must not wait for what the device still holds back.
+    let written = Instant::now();
+    // Always: the next phase must not wait for what the device still holds back.
     sync(&jobs)?;
-    Ok(measured)
+    Ok((measured, written.elapsed()))
 }
 
 pub(super) fn read(
@@ -239,7 +245,7 @@ fn stamp(block: &mut [u8]) -> &mut [u8; 8] {
 
 /// Pins this thread to the `index`-th CPU it may use, as the engine pins its shards; more rings
 /// than CPUs share. A refusal is no error: the figure is then an unpinned thread's.
-fn pin(index: usize) {
+pub(super) fn pin(index: usize) {
     let Ok(allowed) = sched_getaffinity(None) else { return };
     let cpus: Vec<usize> = (0..CpuSet::MAX_CPU).filter(|cpu| allowed.is_set(*cpu)).collect();
     let Some(cpu) = cpus.get(index % cpus.len().max(1)) else { return };
