@@ -1,15 +1,14 @@
 #!/usr/bin/env bash
 # Measures everything that docs/performance.md states, with the settings that it states, and prints
 # the tables in Markdown; then says which rows are not what the committed results have
-# (benches/results), beyond the noise. Takes most of an hour on a disk of 3 GB/s; nothing else
+# (benches/results), beyond the noise. Takes over an hour on a disk of 3 GB/s; nothing else
 # should run.
 #
 #   scripts/bench.sh [--save] [ROUNDS] [BENCH...]
 #
 # Each benchmark runs three times: on glommio with the allocator that puts buffers on 2 MiB pages,
 # without that, and on the ring runtime.
-# ROUNDS, 15 unless given, are those of append, poll and durable; partitions has a fifth of them, the
-# others a third.
+# ROUNDS are 15 unless given, of partitions 7 at most.
 # --save makes the results the committed ones: for a change that is meant, on the same machine.
 # Exit status: 0 no row is worse, 1 one is worse or gone, 2 wrong usage.
 set -euo pipefail
@@ -40,12 +39,9 @@ rm -rf "$results"
 mkdir -p "$results"
 before=()
 for bench in "${benches[@]}"; do
-    # Rows without a ceiling swing less, and a round of `partitions` takes minutes.
-    case $bench in
-        append | poll | durable) most=$rounds ;;
-        partitions) most=$(((rounds + 4) / 5)) ;;
-        *) most=$(((rounds + 2) / 3)) ;;
-    esac
+    # A round of `partitions` takes minutes; seven on each side are the fewest that `moved` can judge.
+    most=$rounds
+    [[ $bench == partitions ]] && most=$((rounds < 7 ? rounds : 7))
     for variant in "" system ring; do
         flags=()
         [[ $variant == system ]] && flags=(--system-alloc)
