@@ -259,6 +259,12 @@ impl Engine {
 fn judge_damage(world: &World, partition: usize, report: &OpenReport) {
     let oracle = &world.parts[partition].oracle;
     let lied = oracle.borrow().expects_damage();
+    if report.damage.first() == Some(&OpenDamage::Manifest)
+        && world.allowed.borrow().injected_any(IoOp::Remove)
+        && let Some((first, _)) = crate::mischief::segments(world, partition).into_iter().min()
+    {
+        oracle.borrow_mut().may_begin_again_at(first);
+    }
     for damage in &report.damage {
         match damage {
             // The device did not give the rest of the segment back then; it is not lost.

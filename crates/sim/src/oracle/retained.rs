@@ -78,6 +78,12 @@ impl Oracle {
         }
     }
 
+    /// The manifest is lost, and the oldest file, which perhaps could not be removed, begins at `first`:
+    /// nothing says any more that it was dropped.
+    pub(crate) fn may_begin_again_at(&mut self, first: u64) {
+        self.retained.start = self.retained.start.min(first);
+    }
+
     /// Where it begins, as it was told last.
     pub(crate) fn start(&self) -> u64 {
         self.retained.start
