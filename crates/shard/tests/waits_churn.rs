@@ -1,6 +1,7 @@
 //! A million polls that wait in vain, or whose callers give up: none of them is left behind. Alone in
 //! its process, whose memory is looked at.
 
+#[path = "shard/common/mod.rs"]
 mod common;
 
 use std::time::Duration;

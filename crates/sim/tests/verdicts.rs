@@ -2,7 +2,7 @@
 //! never disagree, and both are held to what the test itself knows to stand there. And what a repair
 //! leaves is opened and served as the repair said.
 
-#[path = "../../storage/tests/common/mod.rs"]
+#[path = "../../storage/tests/storage/common/mod.rs"]
 mod common;
 
 use std::collections::BTreeMap;

@@ -31,7 +31,7 @@ pub(crate) const CLASSES: &[(&str, &str, &[u32])] = &[
 ];
 
 /// Paths without a crate are below this one.
-const HERE: &str = "crates/storage/tests/";
+const HERE: &str = "crates/storage/tests/storage/";
 /// How a reason begins, where there is no test because nothing could fail.
 const BY_CONSTRUCTION: &str = "By construction: ";
 
@@ -115,7 +115,7 @@ mod tests {
     fn findings(rows: &[&str]) -> Vec<String> {
         let text = "fn helper() {}\n#[test]\nfn one() { two() }\n";
         let sources = [
-            Source::new("crates/storage/tests/a.rs", text),
+            Source::new("crates/storage/tests/storage/a.rs", text),
             Source::new(
                 "crates/x/src/b.rs",
                 "#[test]\n#[should_panic]\nfn two() {}\nfn three() {}",

@@ -122,7 +122,7 @@ mod tests {
         assert_eq!(check("crates/storage/src/a.rs"), [1, 2]);
         assert_eq!(check("crates/shard/src/a/b.rs"), [1, 2]);
         assert!(check("crates/engine/src/a.rs").is_empty());
-        assert!(check("crates/storage/tests/a.rs").is_empty());
+        assert!(check("crates/storage/tests/storage/a.rs").is_empty());
     }
 
     #[test]
