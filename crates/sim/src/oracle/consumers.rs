@@ -9,7 +9,7 @@
 //! | never above the end of a log that was opened, and for good | `Consumers::opened` |
 //! | auto-commit never goes back | [`Oracle::auto_stored`] |
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use corelog_storage::ConsumerKey;
 
@@ -20,7 +20,7 @@ use super::{Broken, Oracle};
 const AGED_US: u64 = 2_000_000;
 
 /// What may be stored for somebody.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Value {
     Nothing,
     At(u64),
@@ -229,12 +229,8 @@ impl Oracle {
                 after.push(value);
             }
         }
-        let mut seen: Vec<Value> = Vec::new();
-        after.retain(|value| {
-            let is_new = !seen.contains(value);
-            seen.push(*value);
-            is_new
-        });
+        let mut seen = BTreeSet::new();
+        after.retain(|value| seen.insert(*value));
         stored.set.truncate(attempt);
         stored.now = stored.set.len();
         stored.set.extend(after.into_iter().map(|value| Set { value, at_us }));
