@@ -9,7 +9,9 @@ use corelog_io::align_up;
 use crate::LogConfig;
 
 const STEP_MIN: u64 = 64 << 10;
-const STEP_MAX: u64 = 64 << 20;
+/// The largest piece that ext4 takes from its buddy lists, which are aligned. A longer one goes
+/// wherever it fits, mostly right behind a block group's bitmaps.
+const STEP_MAX: u64 = 32 << 20;
 /// With `enforce_fsync` the steps are filled with zeros (see `Partition::allocate`), which costs
 /// the device a second write of every byte: stay a little ahead, no more.
 const STEP_MAX_ZEROED: u64 = 4 << 20;
@@ -58,9 +60,12 @@ impl Space {
 
     fn target(&self, end: u64) -> u64 {
         let step = if self.whole { self.segment_bytes } else { self.step };
-        let from = if step >= ALIGNED && end < self.reserved + step { self.reserved } else { end };
-        let to = from + step;
-        let to = if step >= ALIGNED { to.next_multiple_of(ALIGNED) } else { to };
+        let to = if step < ALIGNED {
+            end + step
+        } else {
+            let from = if end < self.reserved + step { self.reserved } else { end };
+            (from + step).next_multiple_of(ALIGNED)
+        };
         // Never beyond the segment, but for a last batch that crosses its end.
         align_up(end.max(self.segment_bytes.min(to)))
     }
@@ -104,6 +109,17 @@ mod tests {
         assert_eq!(end, config.segment_bytes, "steps end with the segment");
         assert_eq!(space.needed(end + 1), Some(end + 4096), "a last batch may cross it");
         assert_eq!(space.ahead(end), None);
+    }
+
+    #[test]
+    fn the_steps_of_a_stream_are_pieces_that_ext4_aligns() {
+        let mut space = Space::new(0, &LogConfig::default());
+        while space.reserved() < 256 << 20 {
+            let from = space.reserved();
+            space.granted(space.needed(from + 1000).unwrap());
+            let step = space.reserved() - from;
+            assert!(from < ALIGNED || (step.is_power_of_two() && step <= 32 << 20), "{step}");
+        }
     }
 
     #[test]
