@@ -105,7 +105,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
             alloc: &|len| self.shared.alloc(len),
             memory: &self.memory,
             index: &self.index,
-            now_us: clock.now_us(),
+            now_us: &|| clock.now_us(),
             ceiling_us: clock.ceiling_us(),
             room: self.shared.has_room(),
             has_file: self.file.borrow().is_some(),

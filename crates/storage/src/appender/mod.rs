@@ -68,7 +68,8 @@ pub(crate) struct Lent<'a, D: Disk> {
     pub(crate) alloc: &'a dyn Fn(usize) -> Option<D::Buf>,
     pub(crate) memory: &'a RefCell<Memory<D::Bytes>>,
     pub(crate) index: &'a RefCell<SparseIndex>,
-    pub(crate) now_us: u64,
+    /// Asked only for a stamp: most steps need no time.
+    pub(crate) now_us: &'a dyn Fn() -> u64,
     pub(crate) ceiling_us: u64,
     /// A write may go out now, by what all partitions together have in flight.
     pub(crate) room: bool,

@@ -28,7 +28,7 @@ impl<D: Disk, A> Appender<D, A> {
             self.refuse_front(AppendError::OffsetsExhausted { next_offset: base_offset });
             return Step::Moved;
         };
-        let base_timestamp = lent.now_us.max(self.appended.last_timestamp.saturating_add(1));
+        let base_timestamp = (lent.now_us)().max(self.appended.last_timestamp.saturating_add(1));
         if base_timestamp > lent.ceiling_us {
             return self.retry_later();
         }
