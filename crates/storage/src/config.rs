@@ -123,7 +123,7 @@ pub struct SharedLimits {
     /// index, that is longer is read whole). Default 1 MiB.
     pub read_bytes: usize,
     /// Bytes read ahead of one sequential reader, within half of `cache_bytes` for all of them; 0
-    /// reads nothing ahead. Default 16 MiB.
+    /// reads nothing ahead. Default 8 MiB.
     pub read_ahead_bytes: usize,
     /// Buffers that polls hold while they wait for more, bytes; beyond it a poll ends with what it
     /// has. Default 32 MiB.
@@ -145,7 +145,7 @@ impl Default for SharedLimits {
             writes_in_flight: 8,
             flying_bytes: 8 << 20,
             read_bytes: 1 << 20,
-            read_ahead_bytes: 16 << 20,
+            read_ahead_bytes: 8 << 20,
             held_bytes: 32 << 20,
             consumers: 10_000,
             loaded_indexes: 64,

@@ -95,6 +95,21 @@ impl<P: Platform, A: Answer> Cursor<P, A> {
         }
     }
 
+    /// Takes a window that is read to its end out of the cache, where the reader is alone and its
+    /// `run` in this segment is longer than the cache: the device fills a few buffers again and again
+    /// faster than many in turn, and what others read meanwhile stays.
+    pub(super) fn drop_behind(&self, run: u64) {
+        let Source { inner, segment, .. } = &self.source;
+        let cache = inner.shared.limits().cache_bytes as u64;
+        if let Some(window) = &self.window
+            && self.position >= window.to()
+            && run > cache
+            && !inner.hints.borrow().is_followed(*segment, self.position, cache)
+        {
+            inner.life.forget(*segment, window);
+        }
+    }
+
     /// The next batch; `None` at the end of what is written. Cancel-safe.
     pub(super) async fn next(
         &mut self,

@@ -24,6 +24,7 @@ pub(super) async fn serve<P: Platform, A: Answer>(
 ) -> Result<(), PollError> {
     let wanted = selection.next();
     let hint = inner.hints.borrow_mut().take(wanted, segment);
+    let _reading = inner.hints.borrow().begin_reading();
     let mut run = hint.map_or(0, |hint| hint.run);
     let source = Source::open(inner, segment).await?;
     let start = find(&source, hint, wanted);
@@ -46,6 +47,9 @@ pub(super) async fn serve<P: Platform, A: Answer>(
             false if next > batch.header.base_offset => Some((batch.header.base_offset, begin)),
             false => goes_on,
         };
+        if batch.header.end_offset() == Some(next) {
+            cursor.drop_behind(run);
+        }
         // A sealed file has no length of its own to stop at: its last batch ends it.
         let is_last = after.is_some() && batch.header.end_offset() == after;
         if is_last || selection.is_done() || ends_here(selection, &cursor, held) {

@@ -2,6 +2,7 @@
 //! and is known for one.
 
 use std::collections::VecDeque;
+use std::rc::Rc;
 
 /// Most places remembered for one partition: as many readers keep their place.
 const HINTS_MAX: usize = 32;
@@ -25,6 +26,8 @@ pub(crate) struct Hint {
 #[derive(Default)]
 pub(crate) struct Hints {
     recent: VecDeque<Hint>,
+    /// Held by each poll that reads files: it has taken its hint, so nobody knows where it is.
+    reading: Rc<()>,
 }
 
 impl Hints {
@@ -40,6 +43,19 @@ impl Hints {
             self.recent.pop_front();
         }
         self.recent.push_back(hint);
+    }
+
+    /// Counts a poll that reads files, until the answer is dropped.
+    pub(crate) fn begin_reading(&self) -> Rc<()> {
+        Rc::clone(&self.reading)
+    }
+
+    /// True where the one poll that reads may have another reader within `distance` bytes behind it,
+    /// being at `position` of `segment`.
+    pub(crate) fn is_followed(&self, segment: u64, position: u64, distance: u64) -> bool {
+        let near = position.saturating_sub(distance)..=position;
+        Rc::strong_count(&self.reading) > 2
+            || self.recent.iter().any(|h| h.segment == segment && near.contains(&h.position))
     }
 
     /// Forgets the places in segments below `first`: they are trimmed away.
@@ -66,6 +82,22 @@ mod tests {
         assert_eq!(hints.take(1, 0), Some(hint(1, 0)));
         assert_eq!(hints.take(1, 0), None, "taken");
         assert_eq!(hints.take(2, 9), None, "another segment");
+    }
+
+    #[test]
+    fn a_reader_is_followed_by_a_hint_close_behind_it_or_by_any_other_poll() {
+        let mut hints = Hints::default();
+        let _own = hints.begin_reading();
+        hints.put(hint(7, 5));
+        for (segment, position, is) in
+            [(5, 699, false), (5, 700, true), (5, 800, true), (5, 801, false), (6, 750, false)]
+        {
+            assert_eq!(hints.is_followed(segment, position, 100), is, "{position} of {segment}");
+        }
+        let other = hints.begin_reading();
+        assert!(hints.is_followed(6, 750, 100));
+        drop(other);
+        assert!(!hints.is_followed(6, 750, 100));
     }
 
     #[test]

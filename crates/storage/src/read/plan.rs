@@ -122,7 +122,7 @@ impl Want {
         let size = size.min(window_max.next_power_of_two()).max(BLOCK as u64);
         // A longer step is one long batch, which is read whole in any case; or steps are that long,
         // and then only who reads all of it wants it.
-        let long = if step <= size.max(self.run) { ahead_max.max(size) } else { size };
+        let long = if step <= size.max(self.run) { (2 * ahead_max).max(size) } else { size };
         Reach { size, long, ahead, until }
     }
 }

@@ -124,6 +124,44 @@ fn ten_readers_behind_one_another_cost_one_read() {
 }
 
 #[test]
+fn a_lone_scan_that_has_outrun_the_cache_pushes_nothing_more_out_of_it() {
+    let sim = Sim::new(3);
+    let model = log_of_6_mb(&sim);
+    sim.run(async {
+        let limits = SharedLimits { cache_bytes: 1 << 20, ..limits(256 << 10) };
+        let (log, _) = open_with(&sim, limits).await;
+        let other = async || poll(&log, From::Offset(0), 1, 1).await.unwrap();
+        let mut next = 0;
+        while next < 100 {
+            next = poll(&log, From::Offset(next), u32::MAX, 100_000).await.unwrap().next;
+        }
+        other().await;
+        read(&log, &model, next, BATCHES).await.unwrap();
+        let (bytes, file) = (log.stats().disk_read_bytes, BATCHES * (BATCH as u64 + 304));
+        assert!(bytes < file + file / 10, "nothing went too early: {bytes} bytes of {file}");
+        other().await;
+        assert_eq!(read_since(&log, bytes), 0);
+    });
+}
+
+#[test]
+fn a_long_scan_keeps_its_windows_for_a_reader_behind_it() {
+    let sim = Sim::new(3);
+    log_of_6_mb(&sim);
+    sim.run(async {
+        let limits = SharedLimits { cache_bytes: 2 << 20, ..limits(256 << 10) };
+        let (log, _) = open_with(&sim, limits).await;
+        for leader in 0..BATCHES {
+            for offset in [Some(leader), leader.checked_sub(20)].into_iter().flatten() {
+                poll(&log, From::Offset(offset), 1, 1).await.unwrap();
+            }
+        }
+        let (bytes, file) = (log.stats().disk_read_bytes, BATCHES * (BATCH as u64 + 304));
+        assert!(bytes < file + file / 10, "{bytes} bytes of {file}");
+    });
+}
+
+#[test]
 fn polls_at_once_share_a_read() {
     let sim = Sim::new(4);
     log_of_6_mb(&sim);
