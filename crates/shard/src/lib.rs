@@ -8,6 +8,7 @@
 //! | the shuffle: which shard owns the partition | `placement` |
 //! | the one crossing, and the wake of a shard that sleeps | `mailbox`, `wake`, `request` |
 //! | the owner hands it to its partition | `shard`, `partitions`, `life`, `tasks` |
+//! | a poll is answered at once from memory, or by a task | `polls` |
 //! | a poll waits for messages, until it has some, its time is over or its caller gives up | `waits` |
 //! | the answer comes back, or `Closed` where the shard is gone | `reply`, `slab`, `free`, `records` |
 //! | who waits for it on a shard is woken there | `home`, `here` |
@@ -67,6 +68,7 @@ mod limits;
 mod mailbox;
 mod partitions;
 mod placement;
+mod polls;
 mod producer;
 mod records;
 mod reopen;

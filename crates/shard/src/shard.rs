@@ -14,26 +14,25 @@ use std::task::Waker;
 
 use corelog_io::task::then;
 use corelog_io::{Disk, Platform, Spawn};
-use corelog_storage::{
-    LogConfig, OpenReport, Place, PollQuery, Polled, Served, Shared, SharedLimits,
-};
+use corelog_storage::{LogConfig, OpenReport, Place, Shared, SharedLimits};
 
 use crate::context::ShardContext;
 use crate::here::{self, Glance};
 use crate::home::wake;
-use crate::partitions::{Open, Partitions, Routed};
-use crate::records::{Lend, Records};
+use crate::partitions::{Partitions, Routed};
+use crate::polls::AtOnce;
+use crate::records::Lend;
 use crate::reply::Reply;
 use crate::request::{AppendReply, Ask, Opening, Request};
 use crate::retention::Retentions;
 use crate::shards::{ByMailbox, Handle, Route, Seat};
 use crate::tasks::{Tasks, caught, contained};
 use crate::thread::ShardThread;
-use crate::timing::{Observer, ShardNotice, Timed, Took, Watch};
+use crate::timing::{Observer, ShardNotice, Took, Watch};
 use crate::waits::Waits;
 use crate::{
     AppendError, ClientLimits, CloseReport, ControlError, FailureReason, OffsetError,
-    PartitionFailure, PartitionId, PollError, Unavailable,
+    PartitionFailure, PartitionId, Unavailable,
 };
 
 pub(crate) type BytesOf<P> = <<P as Platform>::Disk as Disk>::Bytes;
@@ -49,13 +48,14 @@ pub struct Shard<P: Platform, L: Lend<BytesOf<P>>> {
 pub(crate) struct State<P: Platform, L> {
     pub(crate) seat: Seat,
     pub(crate) shared: Shared<P>,
-    lender: L,
+    pub(crate) lender: L,
     pub(crate) partitions: RefCell<Partitions<P>>,
     pub(crate) tasks: Tasks,
     /// The loop's, while it waits for its mailbox.
     resting: RefCell<Option<Waker>>,
     /// Polls that wait for messages.
-    waits: Rc<Waits>,
+    pub(crate) waits: Rc<Waits>,
+    pub(crate) at_once: AtOnce,
     /// Openings that wait for one of `limits.openings` places, and how many have one.
     pub(crate) openings: RefCell<VecDeque<Opening>>,
     pub(crate) opening: Cell<usize>,
@@ -108,6 +108,7 @@ impl<P: Platform, L: Lend<BytesOf<P>>> Shard<P, L> {
             tasks: Tasks::default(),
             resting: RefCell::default(),
             waits: Rc::default(),
+            at_once: AtOnce::default(),
             openings: RefCell::default(),
             opening: Cell::new(0),
             end: RefCell::default(),
@@ -146,6 +147,7 @@ impl<P: Platform, L: Lend<BytesOf<P>>> Shard<P, L> {
         let entered = here::enter(&state.seat.handle.home, Rc::new(Rc::clone(state)));
         while !state.is_ending() {
             state.rest().await;
+            state.at_once.begin_run();
             // Under load the mailbox is never empty: others get their turn between two runs. After
             // one that copied much the device may have run dry: it gets what is ready for it.
             if state.drain().bytes >= state.seat.limits.run_bytes {
@@ -323,60 +325,6 @@ impl<P: Platform, L: Lend<BytesOf<P>>> State<P, L> {
             });
         });
     }
-
-    /// The poll is answered: tells how long it took, or that there is damage. One that waited for
-    /// messages says nothing about the shard.
-    fn polled(
-        &self,
-        id: PartitionId,
-        polled: Result<Polled<BytesOf<P>>, corelog_storage::PollError>,
-        timed: Option<Timed>,
-    ) -> Result<Records, corelog_storage::PollError> {
-        use corelog_storage::PollError::{Corrupt, Unreadable};
-        match &polled {
-            Ok(polled) => {
-                let what = match polled.served {
-                    Served::FromMemory => Some(Took::PollOfMemory),
-                    Served::FromFiles => Some(Took::PollOfFiles),
-                    Served::Waited => None,
-                };
-                what.zip(timed).into_iter().for_each(|(what, timed)| timed.took(what));
-            }
-            Err(error @ (Corrupt { .. } | Unreadable { .. })) => {
-                self.watch.notice(id, &ShardNotice::Damaged(error));
-            }
-            Err(_) => {}
-        }
-        polled.map(|polled| Records::lend(polled, &self.lender))
-    }
-
-    fn poll(
-        self: &Rc<Self>,
-        id: PartitionId,
-        partition: Open<P>,
-        mut query: PollQuery,
-        timed: Option<Timed>,
-        reply: Reply<Records, PollError>,
-    ) {
-        query.max_bytes = query.max_bytes.min(self.seat.limits.poll_bytes);
-        let state = Rc::clone(self);
-        self.spawn(async move {
-            let lent = async { state.polled(id, partition.poll(query).await, timed) };
-            let polled = match query.max_wait.is_zero() {
-                true => Some(caught(lent).await),
-                false => state.waits.unless_given_up(&reply, caught(lent)).await,
-            };
-            if let Some(polled) = polled {
-                reply.send(match polled {
-                    Ok(result) => result.map_err(PollError::from),
-                    Err(message) => Err(PollError::PartitionFailed(state.fail(id, message))),
-                });
-            }
-            // The end of a task is a cheap moment to see what came in meanwhile: a shard that is
-            // busy with reads would come to its mailbox late otherwise.
-            state.drain();
-        });
-    }
 }
 
 impl<P: Platform, L: Lend<BytesOf<P>>> Glance for Rc<State<P, L>> {
@@ -388,6 +336,7 @@ impl<P: Platform, L: Lend<BytesOf<P>>> Glance for Rc<State<P, L>> {
         }
         // Served here and now: behind all other tasks the loop would come late. One run only, what
         // is more is the loop's.
+        self.at_once.begin_run();
         let is_long = self.drain().bytes >= self.seat.limits.run_bytes;
         if is_long || !self.seat.inbox.is_empty() {
             let resting = self.resting.take();

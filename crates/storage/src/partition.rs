@@ -230,14 +230,24 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         tally.add(|c| &c.polls, 1);
         let polled = crate::read::poll(&self.inner, query).await;
         match &polled {
-            Ok(polled) if polled.messages > 0 => {
-                tally.add(|c| &c.polled_messages, polled.messages.into());
-                tally.add(|c| &c.polled_bytes, polled.len() as u64);
-            }
-            Ok(_) => {}
+            Ok(polled) => self.count_served(polled),
             Err(_) => tally.add(|c| &c.poll_errors, 1),
         }
         polled
+    }
+
+    /// What [`Partition::poll`] would answer, where that begins at a message in the memory of the
+    /// log's end and cuts no long batch. Else `None`: nothing is done or counted then.
+    pub fn poll_memory(&self, query: PollQuery) -> Option<Polled<BytesOf<P>>> {
+        let polled = crate::read::poll_memory(&self.inner, query)?;
+        self.inner.tally.add(|c| &c.polls, 1);
+        self.count_served(&polled);
+        Some(polled)
+    }
+
+    fn count_served(&self, polled: &Polled<BytesOf<P>>) {
+        self.inner.tally.add(|c| &c.polled_messages, polled.messages.into());
+        self.inner.tally.add(|c| &c.polled_bytes, polled.len() as u64);
     }
 
     /// Where the log stands.

@@ -24,7 +24,8 @@ pub(super) struct Begun {
 
 /// A member's poll on its way: await it under any runtime, or [`MemberPoll::wait`]. As long as it
 /// is there, its partition does not go to another member, within the time that
-/// `Limits::group_patience` gives. Dropping it is the end of it: nothing was served.
+/// `Limits::group_patience` gives. Dropping it is the end of it: nothing counts as served, though
+/// a poll with auto-commit may have stored its offset.
 #[must_use = "the answer has the messages"]
 pub struct MemberPoll {
     state: Polling,

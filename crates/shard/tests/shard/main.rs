@@ -6,6 +6,7 @@ mod glance;
 mod gone;
 mod on_shard;
 mod overload;
+mod polls_at_once;
 mod reopening;
 mod retention;
 mod serving;

@@ -10,6 +10,16 @@ use crate::Answer;
 use crate::memory::BatchPlace;
 use crate::partition::{BytesOf, Inner};
 
+/// Bytes of a batch up to which a part of it is made in a few microseconds.
+const QUICK_TO_CUT: u64 = 64 << 10;
+
+/// True where `offset` lies inside of a long batch: all of that is walked, and perhaps copied.
+pub(super) fn is_slow_to_cut<P: Platform, A: Answer>(inner: &Inner<P, A>, offset: u64) -> bool {
+    let memory = inner.memory.borrow();
+    let place = memory.find_offset(offset).map(|index| memory.batches()[index]);
+    place.is_some_and(|place| place.base_offset < offset && place.len > QUICK_TO_CUT)
+}
+
 /// Serves as much as the selection takes, where its next offset is in memory. Memory reaches up to
 /// the end of the log, so the poll is complete then.
 pub(super) fn serve<P: Platform, A: Answer>(

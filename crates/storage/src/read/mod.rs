@@ -156,10 +156,48 @@ pub(crate) async fn poll<P: Platform, A: Answer>(
     } else {
         Box::pin(poll_waiting(inner, query)).await?
     };
+    commit(inner, query, &polled);
+    Ok(polled)
+}
+
+/// The poll, where it begins at a message that is in memory and takes little time. Anything else,
+/// an error too, is left to [`poll`].
+pub(crate) fn poll_memory<P: Platform, A: Answer>(
+    inner: &Rc<Inner<P, A>>,
+    query: PollQuery,
+) -> Option<Polled<BytesOf<P>>> {
+    let (start, end) = range(inner).ok()?;
+    let Begin::At(from) = plan::begin(looked_up(inner, query.from).ok()?, start, end) else {
+        return None;
+    };
+    if query.max_messages == 0 || source(inner, from, end) != Source::Memory {
+        return None;
+    }
+    let mut selection = Selection::new(from, end, query.max_messages, query.max_bytes);
+    if [from, selection.until()].into_iter().any(|cut| memory::is_slow_to_cut(inner, cut)) {
+        return None;
+    }
+    memory::serve(inner, &mut selection);
+    let polled = selection.finish();
+    commit(inner, query, &polled);
+    Some(polled)
+}
+
+fn commit<P: Platform, A: Answer>(
+    inner: &Rc<Inner<P, A>>,
+    query: PollQuery,
+    polled: &Polled<BytesOf<P>>,
+) {
     if let (Some(who), true) = (query.commit, polled.messages > 0) {
         inner.commit_offset(who, polled.next_offset - 1);
     }
-    Ok(polled)
+}
+
+/// `from`, with the place behind a consumer's offset instead of its name.
+fn looked_up<P: Platform, A: Answer>(inner: &Inner<P, A>, from: From) -> Result<From, PollError> {
+    let From::Next(who) = from else { return Ok(from) };
+    let stored = inner.consumers.get(who).map_err(PollError::Offsets)?;
+    Ok(stored.map_or(From::First, |stored| From::Offset(stored.saturating_add(1))))
 }
 
 /// The poll, again whenever more may be there, until it gets something or its time is over.
@@ -192,12 +230,7 @@ async fn poll_once<P: Platform, A: Answer>(
     inner: &Rc<Inner<P, A>>,
     mut query: PollQuery,
 ) -> Result<Polled<BytesOf<P>>, PollError> {
-    if let From::Next(who) = query.from {
-        query.from = match inner.consumers.get(who).map_err(PollError::Offsets)? {
-            Some(stored) => From::Offset(stored.saturating_add(1)),
-            None => From::First,
-        };
-    }
+    query.from = looked_up(inner, query.from)?;
     loop {
         let (start, end) = range(inner)?;
         match from_start(inner, query, start, end).await {

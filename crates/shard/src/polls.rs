@@ -1,0 +1,143 @@
+//! A poll on its shard: answered at once where memory has its messages, else by a task.
+
+use std::cell::{Cell, RefCell};
+use std::collections::HashMap;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use corelog_io::Platform;
+use corelog_storage::{From, PollQuery, Polled, Served};
+
+use crate::partitions::Open;
+use crate::records::{Lend, Records};
+use crate::reply::Reply;
+use crate::shard::{BytesOf, State};
+use crate::tasks::{caught, contained};
+use crate::timing::{ShardNotice, Timed, Took};
+use crate::{PartitionId, PollError};
+
+/// Bytes that are answered at once in a row. The next poll is a task, so that a loop of polls on
+/// the shard lets others run.
+const RUN_BYTES: usize = 4 << 20;
+/// What a smaller poll counts for, bytes.
+const POLL_BYTES_MIN: usize = 64 << 10;
+
+/// Whether a poll may do without a task.
+#[derive(Default)]
+pub(crate) struct AtOnce {
+    bytes: Cell<usize>,
+    /// Tasks of each partition whose polls read or commit a consumer's offset. No other such poll
+    /// overtakes them: one may commit where the next begins.
+    ordered: RefCell<HashMap<PartitionId, usize>>,
+}
+
+fn is_ordered(query: &PollQuery) -> bool {
+    query.commit.is_some() || matches!(query.from, From::Next(_))
+}
+
+impl AtOnce {
+    /// Other tasks have had their turn.
+    pub(crate) fn begin_run(&self) {
+        self.bytes.set(0);
+    }
+
+    fn allows(&self, id: PartitionId, query: &PollQuery) -> bool {
+        let would_overtake = is_ordered(query) && self.ordered.borrow().contains_key(&id);
+        self.bytes.get() < RUN_BYTES && !would_overtake
+    }
+
+    fn task_begins(&self, id: PartitionId, query: &PollQuery) {
+        if is_ordered(query) {
+            *self.ordered.borrow_mut().entry(id).or_default() += 1;
+        }
+    }
+
+    fn task_ends(&self, id: PartitionId, query: &PollQuery) {
+        let mut ordered = self.ordered.borrow_mut();
+        if is_ordered(query)
+            && let Some(count @ 2..) = ordered.remove(&id)
+        {
+            ordered.insert(id, count - 1);
+        }
+        self.begin_run();
+    }
+
+    fn served(&self, bytes: usize) {
+        self.bytes.update(|sum| sum + bytes.max(POLL_BYTES_MIN));
+    }
+}
+
+impl<P: Platform, L: Lend<BytesOf<P>>> State<P, L> {
+    pub(crate) fn poll(
+        self: &Rc<Self>,
+        id: PartitionId,
+        partition: Open<P>,
+        mut query: PollQuery,
+        mut timed: Option<Timed>,
+        reply: Reply<Records, PollError>,
+    ) {
+        query.max_bytes = query.max_bytes.min(self.seat.limits.poll_bytes);
+        if self.at_once.allows(id, &query) {
+            let serve = || Some(self.polled(id, Ok(partition.poll_memory(query)?), timed.take()));
+            if let Some(polled) = contained(serve).transpose() {
+                self.at_once.served(polled.iter().flatten().map(Records::len).sum());
+                return self.answer_poll(id, polled, reply);
+            }
+        }
+        self.at_once.task_begins(id, &query);
+        let state = Rc::clone(self);
+        self.spawn(async move {
+            let lent = async { state.polled(id, partition.poll(query).await, timed) };
+            let polled = match query.max_wait.is_zero() {
+                true => Some(caught(lent).await),
+                false => state.waits.unless_given_up(&reply, caught(lent)).await,
+            };
+            state.at_once.task_ends(id, &query);
+            if let Some(polled) = polled {
+                state.answer_poll(id, polled, reply);
+            }
+            // The end of a task is a cheap moment to see what came in meanwhile: a shard that is
+            // busy with reads would come to its mailbox late otherwise.
+            state.drain();
+        });
+    }
+
+    /// The poll is answered: tells how long it took, or that there is damage. One that waited for
+    /// messages says nothing about the shard.
+    fn polled(
+        &self,
+        id: PartitionId,
+        polled: Result<Polled<BytesOf<P>>, corelog_storage::PollError>,
+        timed: Option<Timed>,
+    ) -> Result<Records, corelog_storage::PollError> {
+        use corelog_storage::PollError::{Corrupt, Unreadable};
+        match &polled {
+            Ok(polled) => {
+                let what = match polled.served {
+                    Served::FromMemory => Some(Took::PollOfMemory),
+                    Served::FromFiles => Some(Took::PollOfFiles),
+                    Served::Waited => None,
+                };
+                what.zip(timed).into_iter().for_each(|(what, timed)| timed.took(what));
+            }
+            Err(error @ (Corrupt { .. } | Unreadable { .. })) => {
+                self.watch.notice(id, &ShardNotice::Damaged(error));
+            }
+            Err(_) => {}
+        }
+        polled.map(|polled| Records::lend(polled, &self.lender))
+    }
+
+    /// The outer error is the message of a panic.
+    fn answer_poll(
+        &self,
+        id: PartitionId,
+        polled: Result<Result<Records, corelog_storage::PollError>, Arc<str>>,
+        reply: Reply<Records, PollError>,
+    ) {
+        reply.send(match polled {
+            Ok(result) => result.map_err(PollError::from),
+            Err(message) => Err(PollError::PartitionFailed(self.fail(id, message))),
+        });
+    }
+}
