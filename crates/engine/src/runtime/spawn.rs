@@ -108,7 +108,7 @@ impl<F: Future> Future for Glancing<F> {
     type Output = F::Output;
 
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<F::Output> {
-        corelog_shard::glance();
+        super::ring::for_others(corelog_shard::glance);
         self.project().task.poll(cx)
     }
 }

@@ -37,7 +37,7 @@ pub(super) use buffer::Buffer;
 pub(super) use executor::{Executor, Options};
 pub(super) use file::File;
 pub(super) use readable::readable;
-pub(super) use tasks::spawn;
+pub(super) use tasks::{for_others, spawn};
 pub(super) use timers::sleep;
 pub(super) use turns::{turn_to_io, turns, yield_now};
 

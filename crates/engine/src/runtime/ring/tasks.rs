@@ -7,7 +7,7 @@
 
 #![allow(unsafe_code, reason = "a pinned task that is dropped by hand: docs/unsafe.md")]
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::future::Future;
 use std::mem::ManuallyDrop;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -122,11 +122,29 @@ pub(in crate::runtime) fn spawn(task: impl Future<Output = ()> + 'static) {
     local.queue.borrow_mut().push_back(ready);
 }
 
+thread_local! {
+    static FOR_OTHERS: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Calls `wakes`, which acts for other threads: the tasks that it wakes run as soon as those do
+/// that another thread has woken itself. On a thread of another runtime it is a plain call.
+pub(in crate::runtime) fn for_others(wakes: impl FnOnce()) {
+    struct Restore(bool);
+    impl Drop for Restore {
+        fn drop(&mut self) {
+            FOR_OTHERS.set(self.0);
+        }
+    }
+    let _restore = Restore(FOR_OTHERS.replace(true));
+    wakes();
+}
+
 /// Where a task goes that was woken on this thread.
 fn schedule(remote: &Arc<Remote>, ready: Ready) {
     let elsewhere = match local::current() {
         Some(local) if Arc::ptr_eq(&local.remote, remote) => {
-            local.queue.borrow_mut().push_back(ready);
+            let queue = if FOR_OTHERS.get() { &local.visitors } else { &local.queue };
+            queue.borrow_mut().push_back(ready);
             None
         }
         _ => Some(ready),

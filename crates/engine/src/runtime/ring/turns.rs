@@ -255,7 +255,8 @@ impl Local {
     }
 }
 
-/// Lets the tasks run that are ready now, and goes on behind them.
+/// Lets the tasks run that are ready now, and goes on behind them; by turns with those that were
+/// woken by or for other threads.
 pub(in crate::runtime) fn yield_now() -> impl Future<Output = ()> + 'static {
     let mut yielded = false;
     std::future::poll_fn(move |cx| {

@@ -6,7 +6,7 @@ use std::rc::Rc;
 use std::task::Poll;
 
 use super::{executor, reached, run};
-use crate::runtime::ring::{Executor, Options, spawn, turn_to_io, turns, yield_now};
+use crate::runtime::ring::{Executor, Options, for_others, spawn, turn_to_io, turns, yield_now};
 
 #[test]
 fn tasks_run_in_the_order_in_which_they_were_spawned_and_not_inside_the_spawner() {
@@ -42,6 +42,32 @@ fn who_yields_goes_behind_those_that_are_ready() {
         reached(&ended, 3).await;
     });
     assert_eq!(*seen.borrow(), "abcabcabc");
+}
+
+#[test]
+fn who_is_woken_for_another_thread_does_not_stand_behind_all_that_are_ready() {
+    let (ran, places) = (Rc::new(Cell::new(0)), Rc::new(RefCell::new(Vec::new())));
+    run(async {
+        let [visitor, resident] = [(); 2].map(|()| {
+            let (wake, woken) = oneshot::channel::<()>();
+            let (ran, places) = (Rc::clone(&ran), Rc::clone(&places));
+            spawn(async move {
+                ran.set(ran.get() + 1);
+                woken.await.unwrap();
+                places.borrow_mut().push(ran.replace(ran.get() + 1));
+            });
+            wake
+        });
+        reached(&ran, 2).await;
+        ran.set(0);
+        for ran in std::iter::repeat_n(Rc::clone(&ran), 10) {
+            spawn(async move { ran.set(ran.get() + 1) });
+        }
+        for_others(|| visitor.send(()).unwrap());
+        resident.send(()).unwrap();
+        reached(&ran, 12).await;
+    });
+    assert!(matches!(places.borrow()[..], [0 | 1, 11]), "{places:?}");
 }
 
 #[test]
