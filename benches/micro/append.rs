@@ -5,7 +5,8 @@
 //! rows of written batches end inside of the first segment, and one more goes across a seal and ends,
 //! as its ceiling does, when all is durable.
 //!
-//! `--sweep` looks for the best size and depth of the engine's writes instead.
+//! `--sweep` looks for the best size and depth of the engine's writes instead. `--chores` divides the
+//! distance between ceiling and engine: the raw ring takes on the engine's work piece by piece.
 
 use std::process::ExitCode;
 use std::time::Instant;
@@ -13,7 +14,7 @@ use std::time::Instant;
 use bytes::Bytes;
 use clap::Parser;
 use corelog::{Ack, Limits, TopicConfig};
-use corelog_bench::ceiling::Shape;
+use corelog_bench::ceiling::{Chores, Shape};
 use corelog_bench::interrupt::Interrupt;
 use corelog_bench::micro::{
     self, BenchAlloc, Cpu, Failed, HasOptions, OneShard, Options, Ratio, Row, Run, Sample, Table,
@@ -43,6 +44,10 @@ struct Args {
     /// Try other sizes and depths of the engine's writes
     #[arg(long)]
     sweep: bool,
+
+    /// Show what each part of the engine's work costs the raw ring
+    #[arg(long, conflicts_with = "sweep")]
+    chores: bool,
 }
 
 impl HasOptions for Args {
@@ -82,6 +87,10 @@ fn measure(run: &Run<'_>, args: &Args) -> Result<Vec<Table>, Failed> {
     };
     let one = way("1 partition, 1 producer on another thread", "90 %", 1);
     let mut table = Table::new("append, 1,000 x 1 KB a batch, answered when written");
+    if args.chores {
+        run.rounds().try_for_each(|round| chores(run, args, round, one, &mut table))?;
+        return Ok(vec![table]);
+    }
     if !args.sweep {
         let four = way("4 partitions, 1 producer on another thread", "", 4);
         let across = way("1 partition, across a seal, until all is durable", "", 1);
@@ -137,6 +146,50 @@ fn pair(
         beside: Some(mb_per_s(wrote.bytes, wrote.elapsed)),
         cpu: Some(cpu),
     });
+    Ok(())
+}
+
+/// The ceiling, the ring with more and more chores, and the engine: once each, another one first in
+/// each round.
+fn chores(
+    run: &Run<'_>,
+    args: &Args,
+    round: u32,
+    way: Way,
+    table: &mut Table,
+) -> Result<(), Failed> {
+    let batches = micro::batches(1000, run.pick(1000, 100))?;
+    let bytes = run.pick(args.mib << 20, 4 << 20);
+    let shape = Shape { block: way.write_bytes, depth: way.writes_in_flight, rings: 1 };
+    // What is kept for readers, what is in flight, and as much that is ready behind it.
+    let memory = Limits::default().cache_bytes + 2 * shape.block * shape.depth;
+    let keeps = Chores { memory, ..Chores::default() };
+    let copies = Chores { sources: batches.len(), ..keeps };
+    let allocates = Chores { allocation_step: Some(32 << 20), ..copies };
+    let sides = [Some(Chores::default()), Some(keeps), Some(copies), Some(allocates), None];
+    let mut rates = sides.map(|_| 0.0);
+    for side in (0..sides.len()).map(|turn| (turn + round as usize) % sides.len()) {
+        run.place.settle()?;
+        rates[side] = match sides[side] {
+            Some(chores) => {
+                let wrote = run.ceiling.write_with(bytes, shape, chores)?;
+                run.ceiling.remove_files(1)?;
+                mb_per_s(wrote.bytes, wrote.elapsed)
+            }
+            None => append(run, args, way, &batches, bytes.div_ceil(batches[0].len() as u64))?.0,
+        };
+    }
+    let [ceiling, keeps, copies, allocates, engine] = rates;
+    for (what, engine, beside) in [
+        ("no engine: the ring, going round in as much memory", keeps, ceiling),
+        ("no engine: and each block copied there first", copies, ceiling),
+        ("no engine: and the file allocated in steps", allocates, ceiling),
+        ("the engine", engine, ceiling),
+        ("the engine, of the ring with these three", engine, allocates),
+    ] {
+        let new = |row: Row| row.unit(Unit::MbPerS).beside("ring's writes", Ratio::Percent);
+        table.row(what, new).add(Sample { engine, beside: Some(beside), cpu: None });
+    }
     Ok(())
 }
 

@@ -14,11 +14,16 @@ use super::{CeilingError, Step};
 pub(super) fn create(path: &Path, bytes: u64) -> Result<File, CeilingError> {
     remove(path)?;
     let file = open_with(path, OFlags::RDWR | OFlags::CREATE | OFlags::EXCL)?;
-    fallocate(&file, FallocateFlags::empty(), 0, bytes)
-        .map_err(|error| CeilingError::new(Step::Allocate, path, error.into()))?;
+    allocate(&file, path, bytes)?;
     // Pays for the journal, and for what the removal may discard, before the clock starts.
     file.sync_all().map_err(|error| CeilingError::new(Step::Sync, path, error))?;
     Ok(file)
+}
+
+/// Allocates the first `bytes` bytes.
+pub(super) fn allocate(file: &File, path: &Path, bytes: u64) -> Result<(), CeilingError> {
+    fallocate(file, FallocateFlags::empty(), 0, bytes)
+        .map_err(|error| CeilingError::new(Step::Allocate, path, error.into()))
 }
 
 /// An existing file to read and write.

@@ -14,6 +14,7 @@ mod sequential;
 pub(crate) mod sweep;
 mod synced;
 mod synced_many;
+mod together;
 
 use std::fmt;
 use std::io;
@@ -40,6 +41,17 @@ pub struct Shape {
     pub depth: usize,
     /// Rings, each on a thread and a file of its own; the engine's counterpart is its shards.
     pub rings: usize,
+}
+
+/// What an engine does beside its writes, and the ceiling does not; by default nothing.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Chores {
+    /// Bytes of buffers that take turns; never fewer buffers than are in flight.
+    pub memory: usize,
+    /// Each block is copied into its buffer first, from so many different ones in turn.
+    pub sources: usize,
+    /// The file is allocated on the clock, so many bytes at a time: a multiple of the block.
+    pub allocation_step: Option<u64>,
 }
 
 /// One sequential phase, measured.
@@ -75,12 +87,22 @@ impl Ceiling {
     /// Sequential write of `bytes` (rounded up to whole requests) to fresh, allocated files.
     /// Written, not durable: the engine's `Ack::Written` promises the same. Synced off the clock.
     pub fn write_once(&self, bytes: u64, shape: Shape) -> Result<Measured, CeilingError> {
-        Ok(sequential::write(self, bytes, shape)?.0)
+        self.write_with(bytes, shape, Chores::default())
+    }
+
+    /// `write_once` with some of an engine's work: what that costs without any engine.
+    pub fn write_with(
+        &self,
+        bytes: u64,
+        shape: Shape,
+        chores: Chores,
+    ) -> Result<Measured, CeilingError> {
+        Ok(sequential::write(self, bytes, shape, chores)?.0)
     }
 
     /// `write_once` with its one sync on the clock: what the device sustains behind its cache.
     pub fn write_durably(&self, bytes: u64, shape: Shape) -> Result<Measured, CeilingError> {
-        let (written, sync) = sequential::write(self, bytes, shape)?;
+        let (written, sync) = sequential::write(self, bytes, shape, Chores::default())?;
         Ok(Measured { elapsed: written.elapsed + sync, ..written })
     }
 

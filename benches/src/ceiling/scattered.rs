@@ -4,13 +4,10 @@
 
 use std::collections::VecDeque;
 use std::path::PathBuf;
-use std::sync::Barrier;
-use std::thread;
-use std::time::Instant;
 
 use super::buffers::Slots;
 use super::ring::{Ring, Sync};
-use super::{Ceiling, CeilingError, Shape, Step, file, sequential};
+use super::{Ceiling, CeilingError, Shape, Step, file, together};
 use crate::rng::Rng;
 
 /// Writes that each file gets.
@@ -20,25 +17,13 @@ const VISITS: usize = 16;
 pub(super) fn measure(ceiling: &Ceiling, files: usize, shape: Shape) -> Result<f64, CeilingError> {
     let path = |number| ceiling.dir.join(format!("scattered-{number}"));
     let paths: Vec<PathBuf> = (0..files * shape.rings).map(path).collect();
-    let barrier = &Barrier::new(shape.rings);
-    let spans: Result<Vec<_>, _> = thread::scope(|scope| {
-        let one = |(number, paths)| {
-            scope.spawn(move || {
-                sequential::pin(number);
-                let ring = prepare(paths, shape.block);
-                // Also one that failed to prepare: the others must not wait for ever.
-                barrier.wait();
-                let (mut ring, start) = (ring?, Instant::now());
-                visit(&mut ring, paths, shape).map(|()| (start, Instant::now()))
-            })
-        };
-        let threads: Vec<_> = paths.chunks(files).enumerate().map(one).collect();
-        threads.into_iter().map(|one| one.join().expect("a probe thread panicked")).collect()
-    });
+    let spans = together::run(
+        &paths.chunks(files).collect::<Vec<_>>(),
+        |paths| prepare(paths, shape.block),
+        |paths, ring| visit(ceiling, ring, paths, shape),
+    );
     paths.iter().try_for_each(|path| file::remove(path))?;
-    let whole = spans?.into_iter().reduce(|a, b| (a.0.min(b.0), a.1.max(b.1)));
-    let (start, end) = whole.expect("at least one ring");
-    Ok((paths.len() * VISITS) as f64 / (end - start).as_secs_f64())
+    Ok((paths.len() * VISITS) as f64 / together::elapsed(&spans?).as_secs_f64())
 }
 
 /// Fresh, allocated files, a slot for each.
@@ -52,7 +37,12 @@ fn prepare(paths: &[PathBuf], block: usize) -> Result<Ring, CeilingError> {
     Ok(ring)
 }
 
-fn visit(ring: &mut Ring, paths: &[PathBuf], shape: Shape) -> Result<(), CeilingError> {
+fn visit(
+    ceiling: &Ceiling,
+    ring: &mut Ring,
+    paths: &[PathBuf],
+    shape: Shape,
+) -> Result<(), CeilingError> {
     let mut positions = vec![0; paths.len()];
     let mut idle: VecDeque<usize> = (0..paths.len()).collect();
     while !idle.is_empty() || ring.in_flight() > 0 {
@@ -61,6 +51,7 @@ fn visit(ring: &mut Ring, paths: &[PathBuf], shape: Shape) -> Result<(), Ceiling
         {
             ring.write(slot, positions[slot], Sync::No);
         }
+        ceiling.check_interrupt(&paths[0])?;
         ring.submit(1).map_err(|error| CeilingError::new(Step::Ring, &paths[0], error))?;
         while let Some(done) = ring.ended() {
             let (position, path) = (positions[done.slot], &paths[done.slot]);
@@ -72,4 +63,37 @@ fn visit(ring: &mut Ring, paths: &[PathBuf], shape: Shape) -> Result<(), Ceiling
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+    use crate::interrupt::Interrupt;
+    use crate::place::tests::test_dir;
+
+    const SHAPE: Shape = Shape { block: 12 << 10, depth: 2, rings: 2 };
+
+    #[test]
+    fn each_file_gets_the_writes_that_are_counted() {
+        let dir = test_dir("scattered");
+        let ceiling = Ceiling::new(dir.ceiling_dir().unwrap(), Interrupt::default());
+        let paths = ["a", "b", "c"].map(|name| ceiling.dir.join(name));
+        visit(&ceiling, &mut prepare(&paths, SHAPE.block).unwrap(), &paths, SHAPE).unwrap();
+        for (path, seed) in paths.iter().zip(0..) {
+            let mut block = vec![0; SHAPE.block];
+            Rng::new(seed).fill(&mut block);
+            assert!(fs::read(path).unwrap() == block.repeat(VISITS), "{path:?}");
+        }
+    }
+
+    #[test]
+    fn an_interrupt_ends_it_and_leaves_no_file() {
+        let (dir, interrupt) = (test_dir("scattered-stopped"), Interrupt::default());
+        interrupt.raise();
+        let ceiling = Ceiling::new(dir.ceiling_dir().unwrap(), interrupt);
+        assert_eq!(ceiling.scattered(3, SHAPE).unwrap_err().step, Step::Interrupted);
+        assert_eq!(fs::read_dir(&ceiling.dir).unwrap().count(), 0);
+    }
 }

@@ -3,15 +3,12 @@
 use std::collections::VecDeque;
 use std::io;
 use std::path::PathBuf;
-use std::sync::Barrier;
-use std::thread;
 use std::time::{Duration, Instant};
 
-use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
-
 use super::buffers::Slots;
-use super::ring::{Granted, Ring, Sync};
-use super::{Ceiling, CeilingError, Measured, Shape, Step, file};
+use super::ring::{Ring, Sync};
+use super::together::{self, Span};
+use super::{Ceiling, CeilingError, Chores, Measured, Shape, Step, file};
 use crate::rng::Rng;
 
 /// Which way the bytes go.
@@ -26,8 +23,15 @@ pub(super) fn write(
     ceiling: &Ceiling,
     bytes: u64,
     shape: Shape,
+    chores: Chores,
 ) -> Result<(Measured, Duration), CeilingError> {
-    let jobs = jobs(shape, Way::Write, |ring| ceiling.sequential_path(ring));
+    let mut jobs = jobs(shape, Way::Write, |ring| ceiling.sequential_path(ring));
+    for job in &mut jobs {
+        job.slots = shape.depth.max(chores.memory / shape.block);
+        job.step = chores.allocation_step;
+        job.source = vec![0; chores.sources * shape.block];
+        Rng::new(u64::MAX).fill(&mut job.source);
+    }
     let measured = measured(bytes, shape, &run(ceiling, bytes, shape, &jobs)?);
     let written = Instant::now();
     // Always: the next phase must not wait for what the device still holds back.
@@ -68,10 +72,15 @@ struct Job {
     way: Way,
     /// Buffers that take turns; more than are in flight make a ring that goes round in them.
     slots: usize,
+    /// Blocks that are copied into the buffers in turn; without any, nothing is.
+    source: Vec<u8>,
+    /// See [`Chores::allocation_step`].
+    step: Option<u64>,
 }
 
 fn jobs(shape: Shape, way: Way, path: impl Fn(usize) -> PathBuf) -> Vec<Job> {
-    (0..shape.rings).map(|ring| Job { path: path(ring), way, slots: shape.depth }).collect()
+    let job = |path| Job { path, way, slots: shape.depth, source: Vec::new(), step: None };
+    (0..shape.rings).map(path).map(job).collect()
 }
 
 fn sync(jobs: &[Job]) -> Result<(), CeilingError> {
@@ -79,13 +88,6 @@ fn sync(jobs: &[Job]) -> Result<(), CeilingError> {
         let synced = file::reopen(path)?.sync_all();
         synced.map_err(|error| CeilingError::new(Step::Sync, path, error))
     })
-}
-
-/// What one ring did.
-struct Span {
-    start: Instant,
-    end: Instant,
-    granted: Granted,
 }
 
 /// Does all jobs at once, a thread and a ring each; their spans are in the order of the jobs.
@@ -97,16 +99,12 @@ fn run(
 ) -> Result<Vec<Span>, CeilingError> {
     assert!(bytes > 0 && shape.depth > 0 && shape.rings > 0);
     let blocks = blocks_each(bytes, shape);
-    let barrier = Barrier::new(jobs.len());
-    let spans: Vec<Result<Span, CeilingError>> = thread::scope(|scope| {
-        let barrier = &barrier;
-        let one = |(number, job)| {
-            scope.spawn(move || one_ring(ceiling, number, blocks, shape, job, barrier))
-        };
-        let threads: Vec<_> = jobs.iter().enumerate().map(one).collect();
-        threads.into_iter().map(|one| one.join().expect("a probe thread panicked")).collect()
-    });
-    spans.into_iter().collect()
+    let block = shape.block as u64;
+    together::run(
+        jobs,
+        |job| prepare(job, blocks, shape),
+        |job, ring| Probe { ceiling, job, ring, block, copied: 0 }.move_all(blocks, shape.depth),
+    )
 }
 
 fn blocks_each(bytes: u64, shape: Shape) -> u64 {
@@ -115,31 +113,11 @@ fn blocks_each(bytes: u64, shape: Shape) -> u64 {
 
 /// The figure of rings that moved `bytes` together.
 fn measured(bytes: u64, shape: Shape, spans: &[Span]) -> Measured {
-    let start = spans.iter().map(|span| span.start).min().expect("at least one ring");
-    let end = spans.iter().map(|span| span.end).max().expect("at least one ring");
     Measured {
         bytes: blocks_each(bytes, shape) * shape.block as u64 * shape.rings as u64,
-        elapsed: end.duration_since(start).max(Duration::from_nanos(1)),
+        elapsed: together::elapsed(spans),
         granted: spans[0].granted,
     }
-}
-
-fn one_ring(
-    ceiling: &Ceiling,
-    number: usize,
-    blocks: u64,
-    shape: Shape,
-    job: &Job,
-    barrier: &Barrier,
-) -> Result<Span, CeilingError> {
-    pin(number);
-    let ready = prepare(job, blocks, shape);
-    // All rings pass, also one that failed to prepare: the others must not wait for ever.
-    barrier.wait();
-    let mut probe = Probe { ceiling, job, ring: ready?, block: shape.block as u64 };
-    let start = Instant::now();
-    probe.move_all(blocks, shape.depth)?;
-    Ok(Span { start, end: Instant::now(), granted: probe.ring.granted() })
 }
 
 /// Everything that costs time and is not the device's: file, memory, contents, ring.
@@ -147,7 +125,7 @@ fn prepare(job: &Job, blocks: u64, shape: Shape) -> Result<Ring, CeilingError> {
     let path = &job.path;
     let bytes = blocks * shape.block as u64;
     let file = match job.way {
-        Way::Write => file::create(path, bytes)?,
+        Way::Write => file::create(path, job.step.unwrap_or(bytes))?,
         Way::Read => file::reopen(path)?,
     };
     let count = job.slots.min(usize::try_from(blocks).unwrap_or(usize::MAX));
@@ -165,8 +143,10 @@ fn prepare(job: &Job, blocks: u64, shape: Shape) -> Result<Ring, CeilingError> {
 struct Probe<'a> {
     ceiling: &'a Ceiling,
     job: &'a Job,
-    ring: Ring,
+    ring: &'a mut Ring,
     block: u64,
+    /// Blocks that were copied into their buffers.
+    copied: u64,
 }
 
 impl Probe<'_> {
@@ -182,11 +162,18 @@ impl Probe<'_> {
                 && let Some(slot) = idle.pop_front()
             {
                 positions[slot] = next * self.block;
+                self.allocate(positions[slot])?;
+                self.copy(next, slot);
                 next += 1;
                 self.ask(slot, positions[slot]);
             }
             if self.ring.in_flight() == 0 {
                 return Ok(());
+            }
+            if !self.job.source.is_empty() {
+                // As the engine does it: the next blocks are copied while the device works.
+                self.ring.submit(0).map_err(|error| self.failed(positions[0], error))?;
+                (next..blocks).zip(&idle).take(depth).for_each(|(at, slot)| self.copy(at, *slot));
             }
             let waited = self.ring.submit(1);
             waited.map_err(|error| self.failed(positions[0], error))?;
@@ -196,6 +183,26 @@ impl Probe<'_> {
                 idle.push_back(done.slot);
             }
             self.ceiling.check_interrupt(&self.job.path)?;
+        }
+    }
+
+    /// Allocates the step that begins at `position`, where one does.
+    fn allocate(&self, position: u64) -> Result<(), CeilingError> {
+        match self.job.step {
+            Some(step) if position.is_multiple_of(step) => {
+                file::allocate(&self.ring.files()[0], &self.job.path, position + step)
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Fills `slot` for the block of this `number`, unless that is done.
+    fn copy(&mut self, number: u64, slot: usize) {
+        let source = &self.job.source;
+        if number == self.copied && !source.is_empty() {
+            let from = (number * self.block % source.len() as u64) as usize;
+            self.ring.idle_slot(slot).copy_from_slice(&source[from..][..self.block as usize]);
+            self.copied += 1;
         }
     }
 
@@ -243,17 +250,6 @@ fn stamp(block: &mut [u8]) -> &mut [u8; 8] {
     block.first_chunk_mut().expect("a block is at least 4096 bytes")
 }
 
-/// Pins this thread to the `index`-th CPU it may use, as the engine pins its shards; more rings
-/// than CPUs share. A refusal is no error: the figure is then an unpinned thread's.
-pub(super) fn pin(index: usize) {
-    let Ok(allowed) = sched_getaffinity(None) else { return };
-    let cpus: Vec<usize> = (0..CpuSet::MAX_CPU).filter(|cpu| allowed.is_set(*cpu)).collect();
-    let Some(cpu) = cpus.get(index % cpus.len().max(1)) else { return };
-    let mut one = CpuSet::new();
-    one.set(*cpu);
-    let _ = sched_setaffinity(None, &one);
-}
-
 #[cfg(test)]
 mod tests {
     use std::fs;
@@ -293,6 +289,20 @@ mod tests {
             ceiling.remove_files(rings).unwrap();
         }
         assert_eq!(fs::read_dir(dir.ceiling_dir().unwrap()).unwrap().count(), 0);
+    }
+
+    #[test]
+    fn with_chores_each_block_is_its_source_and_the_file_grows_in_steps() {
+        let dir = test_dir("sequential-chores");
+        let ceiling = Ceiling::new(dir.ceiling_dir().unwrap(), Interrupt::default());
+        let shape = Shape { block: 4 * KIB, depth: 2, rings: 1 };
+        let chores = Chores { memory: 20 * KIB, sources: 3, allocation_step: Some(32 << 10) };
+        assert_eq!(ceiling.write_with(80 << 10, shape, chores).unwrap().bytes, 80 << 10);
+        let bytes = fs::read(ceiling.sequential_path(0)).unwrap();
+        assert_eq!(bytes.len(), 96 * KIB);
+        let blocks: Vec<_> = bytes.chunks(4 * KIB).take(20).map(|block| &block[8..]).collect();
+        assert!(blocks.windows(4).all(|four| four[0] == four[3] && four[0] != four[1]));
+        ceiling.read_once(80 << 10, shape).unwrap();
     }
 
     #[test]
