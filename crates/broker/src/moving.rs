@@ -1,7 +1,7 @@
 //! A connection moves to the shard that owns the partition which it keeps asking for.
 //!
 //! The kernel deals connections out blindly. For a small request the way to another shard and back,
-//! with a wake each way, costs as much as all the rest. So a connection that has made [`RUN`] small
+//! with a wake each way, costs up to a third of all. So a connection that has made [`RUN`] small
 //! requests in a row for one partition of another shard is handed over, between two frames, with its
 //! login and with what was received behind the last frame. Its client notices nothing.
 //!

@@ -3,6 +3,7 @@
 
 #[path = "real/chosen.rs"]
 mod chosen;
+mod process;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -17,6 +18,7 @@ use corelog::{
     Ack, BatchBuilder, Client, Engine, EngineBuilder, Limits, Message, PartitionId, Poll,
     TopicConfig,
 };
+use process::resident;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 const SHARDS: usize = 2;
@@ -50,14 +52,6 @@ fn limits() -> Limits {
         polls_in_flight: POLLS,
         ..Limits::default()
     }
-}
-
-/// Resident memory of this process, bytes.
-fn resident() -> u64 {
-    let status = fs::read_to_string("/proc/self/status").expect("Linux tells it");
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).expect("a line of it");
-    let kib: u64 = line.trim().trim_end_matches(" kB").parse().expect("a number of kB");
-    kib << 10
 }
 
 /// Open files, the one that counts left out.

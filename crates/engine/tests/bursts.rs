@@ -1,23 +1,22 @@
 //! A partition does not keep what its longest burst has needed. Alone in its process, whose memory is
 //! looked at.
 
+#[path = "real/chosen.rs"]
+mod chosen;
+mod process;
+
 use std::ops::Range;
 
 use bytes::Bytes;
 use corelog::{Ack, BatchBuilder, Engine, Limits, Message, PartitionId, TopicConfig};
-
-fn resident_kib() -> u64 {
-    let status = std::fs::read_to_string("/proc/self/status").expect("Linux tells it");
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).expect("a line of it");
-    line.trim().trim_end_matches(" kB").parse().expect("a number of kB")
-}
 
 #[test]
 fn memory_does_not_grow_with_the_partitions_that_once_were_busy() {
     let dir = std::path::Path::new(env!("CARGO_TARGET_TMPDIR")).join("bursts");
     let _ = std::fs::remove_dir_all(&dir);
     let limits = Limits { active_files: 4, cache_bytes: 4 << 20, ..Limits::default() };
-    let engine = Engine::builder(&dir).shards(1).limits(limits).open().expect("it is new");
+    let builder = Engine::builder(&dir).runtime(chosen::runtime()).shards(1);
+    let engine = builder.limits(limits).open().expect("it is new");
     let (client, config) = (engine.client(), TopicConfig { partitions: 500, ..Default::default() });
     client.catalog().create_stream("only").wait().expect("it is new");
     client.catalog().create_topic(0, "only", config).wait().expect("it is new");
@@ -31,7 +30,7 @@ fn memory_does_not_grow_with_the_partitions_that_once_were_busy() {
                 call.wait().expect("it fits");
             }
         }
-        resident_kib()
+        process::resident() >> 10
     };
     let warm = bursts(0..100);
     let grown = bursts(100..500).saturating_sub(warm);

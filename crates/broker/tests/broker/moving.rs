@@ -67,6 +67,33 @@ fn a_consumer_moves_too_and_a_stop_finds_it_there() {
 }
 
 #[test]
+fn one_that_moves_while_the_broker_stops_gets_its_answer_and_is_ended_in_order() {
+    let (mut broker, mut client) = started(usize::MAX);
+    keep_sending(&mut client, 0);
+    (0..62).for_each(|_| assert_eq!(send(&mut client, &to(1), &["x"]).status(), 0));
+    // The request that moves it has begun when the one before it is answered.
+    let body = send_body(&to(1), 1, &batch(&["x"]));
+    let frames = [client.frame(160, 0, &body), client.frame(160, 0, &body)].concat();
+    let (begun, rest) = frames.split_at(frames.len() - 1);
+    client.send_raw(begun);
+    assert_eq!(client.receive().status(), 0);
+    // One on the shard that it will move to: its end shows that the stop has arrived there.
+    let mut idle = broker.log_in();
+    keep_sending(&mut idle, 3);
+    let before = moves(&broker);
+    broker.drain();
+    assert!(idle.try_receive().is_err());
+    client.send_raw(rest);
+    assert_eq!(client.receive().status(), 0);
+    assert_eq!(client.try_receive().unwrap_err().kind(), std::io::ErrorKind::UnexpectedEof);
+    assert_eq!(moves(&broker) - before, 1.0);
+    drop(client);
+    broker.restart();
+    let body = poll_body(&ME, Some(1), From::First, 100, false);
+    assert_eq!(polled(&broker.log_in().question(100, &body)).messages.len(), 64);
+}
+
+#[test]
 fn a_partition_that_all_use_does_not_draw_all_to_its_shard() {
     let (broker, _) = started(usize::MAX);
     let mut clients: Vec<Client> = (0..7).map(|_| broker.log_in()).collect();
