@@ -40,7 +40,7 @@ async fn front(world: &World, partition: usize) {
     let Some(door) = world.door(partition) else { return };
     let part = &world.parts[partition];
     let rule = world.params.partition(partition).retention;
-    let known = part.oracle.borrow().known_end();
+    let known = part.oracle.borrow().observed();
     if !rule.keeps_all() {
         part.oracle.borrow_mut().start_rests();
     }

@@ -15,7 +15,7 @@ use corelog_storage::Watermarks;
 use crate::allowed::Allowed;
 use crate::door::{Cause, Door};
 use crate::history::History;
-use crate::oracle::{Broken, Oracle};
+use crate::oracle::{Broken, Observed, Oracle};
 use crate::params::{Params, Wrongs};
 use crate::probes::{Probe, Probes};
 
@@ -128,10 +128,13 @@ impl World {
             && !self.allowed.borrow().buffers
     }
 
-    /// Holds where a partition says it stands against what is known. `known` is the end that was
-    /// known before it was asked. False where that is broken.
-    pub(crate) fn judge_marks(&self, partition: usize, marks: Watermarks, known: u64) -> bool {
+    /// Holds where a partition says it stands against what is known. `known` is what was
+    /// observed before it was asked. False where that is broken.
+    pub(crate) fn judge_marks(&self, partition: usize, marks: Watermarks, known: Observed) -> bool {
         let before = self.parts[partition].oracle.borrow().start();
+        if marks.start() != before {
+            self.note(&format!("p{partition} reports {marks:?}, requested after {known:?}"));
+        }
         let latest_us = self.latest_us();
         let told = self.parts[partition].oracle.borrow_mut().watermarks(marks, known, latest_us);
         if marks.start() > before && self.parts[partition].ruled.get() {

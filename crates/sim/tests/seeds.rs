@@ -28,3 +28,11 @@ fn the_same_seed_is_the_same_run() {
     let (one, other) = (run(1, 0).unwrap(), run(2, 0).unwrap());
     assert_ne!(one.hash, other.hash, "the hash sees what happens");
 }
+
+/// Two concurrent requests for watermarks straddle a deletion, and their callers resume in reverse
+/// order.
+#[test]
+fn responses_to_concurrent_requests_may_arrive_in_either_order() {
+    let ran = run(77_123_893, 20).unwrap_or_else(|failure| panic!("{failure}"));
+    assert!(ran.events > 3_000);
+}

@@ -71,7 +71,7 @@ async fn flush(world: &World, partition: usize, rng: &mut Rng) {
 
 async fn ask(world: &World, partition: usize) {
     let Some(door) = world.door(partition) else { return };
-    let known = world.parts[partition].oracle.borrow().known_end();
+    let known = world.parts[partition].oracle.borrow().observed();
     let Some(marks) = door.watermarks().await else { return };
     world.judge_marks(partition, marks, known);
 }

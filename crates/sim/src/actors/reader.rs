@@ -56,7 +56,7 @@ pub(super) async fn poll(
 ) -> Option<u64> {
     let part = &world.parts[partition];
     let fsync = world.params.partition(partition).config.enforce_fsync;
-    let known = part.oracle.borrow().known_end();
+    let known = part.oracle.borrow().observed();
     let life = part.oracle.borrow().incarnation();
     let marks = door.watermarks().await?;
     if part.oracle.borrow().incarnation() != life || !world.judge_marks(partition, marks, known) {
@@ -309,7 +309,7 @@ fn judge(world: &World, partition: usize, from: From, answer: &Read) -> Option<u
 pub(crate) async fn read_all(world: &World, partition: usize, rng: &mut Rng) {
     let Some(door) = world.door(partition) else { return };
     let fsync = world.params.partition(partition).config.enforce_fsync;
-    let known = world.parts[partition].oracle.borrow().known_end();
+    let known = world.parts[partition].oracle.borrow().observed();
     let marks = loop {
         match door.watermarks().await {
             Some(marks) => break marks,

@@ -2,7 +2,7 @@
 
 use corelog_storage::{Ack, Watermarks};
 
-use super::{Broken, Fate, Oracle};
+use super::{Broken, Fate, Observed, Oracle};
 
 /// How a life ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -99,7 +99,7 @@ impl Oracle {
         self.safe_from_cut = self.safe_from_cut.min(end);
         openness.put_down = self.consumers.opened(end, lost, latest_us);
         self.barrier_may_rise();
-        self.watermarks(marks, 0, latest_us)?;
+        self.watermarks(marks, Observed { start: self.start(), end: 0 }, latest_us)?;
         self.opening_is_over();
         self.opened_at = end;
         self.first_call = self.calls;

@@ -94,6 +94,14 @@ pub(crate) struct Oracle {
     damage: damage::Damage,
 }
 
+/// The bounds of a log when a request was issued. Concurrent callers may receive their responses
+/// in either order, so only responses received before a request constrain it.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Observed {
+    pub(crate) start: u64,
+    pub(crate) end: u64,
+}
+
 impl Oracle {
     pub(crate) fn new(partition_id: u32, enforce_fsync: bool) -> Self {
         Oracle {
@@ -191,11 +199,16 @@ impl Oracle {
         }
     }
 
-    /// The partition says where it stands; it was asked when the log was known up to `known`.
+    /// What a request that is issued now must observe at least.
+    pub(crate) fn observed(&self) -> Observed {
+        Observed { start: self.start(), end: self.known_end() }
+    }
+
+    /// Checks the response to a request for watermarks that was issued after `before` was observed.
     pub(crate) fn watermarks(
         &mut self,
         marks: Watermarks,
-        known: u64,
+        before: Observed,
         latest_us: u64,
     ) -> Result<(), Broken> {
         let (start, durable) = (marks.start(), marks.durable());
@@ -203,7 +216,8 @@ impl Oracle {
         if start > durable || durable > written || written > appended {
             return Err(format!("watermarks out of order: {marks:?}"));
         }
-        self.check_start(start, latest_us)?;
+        self.check_start(start, before.start, latest_us)?;
+        let known = before.end;
         // Behind damage the marks may stand above offsets that nothing was ever stored at.
         let most = if self.damage.has_any() { self.known_end() } else { u64::MAX };
         self.promise(written.min(most), Ack::Written);

@@ -58,7 +58,7 @@ impl Oracle {
 
     /// A trim or a deletion has ended: the start is durable.
     pub(crate) fn trimmed(&mut self, start: u64, latest_us: u64) -> Result<(), Broken> {
-        self.check_start(start, latest_us)
+        self.check_start(start, self.start(), latest_us)
     }
 
     /// Whether the message at `offset` may have been let go: it lies below the start, or a step that
@@ -98,13 +98,19 @@ impl Oracle {
         self.log.contains_key(&start) || is_gap && is_open
     }
 
-    /// The log is told to begin at `start`. No clock was ever beyond `latest_us`.
-    pub(super) fn check_start(&mut self, start: u64, latest_us: u64) -> Result<(), Broken> {
+    /// The log is reported to begin at `start`, and began at `before` when the request was issued.
+    /// No clock was ever beyond `latest_us`.
+    pub(super) fn check_start(
+        &mut self,
+        start: u64,
+        before: u64,
+        latest_us: u64,
+    ) -> Result<(), Broken> {
         let least = self.retained.start;
-        if start < least {
-            return Err(format!("the log begins at {start}, but it began at {least} before"));
+        if start < before.min(least) {
+            return Err(format!("the log begins at {start}, but it began at {before} before"));
         }
-        if start == least {
+        if start <= least {
             return Ok(());
         }
         if start < self.known_end() && !self.may_begin_at(start) && !self.damage.has_any() {

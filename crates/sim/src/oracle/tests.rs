@@ -170,7 +170,7 @@ fn the_start_moves_only_where_it_may() {
         let mut oracle = answered([Ack::Durable; 3]);
         oracle.start_rests();
         ask(&mut oracle);
-        oracle.check_start(start, latest_us)
+        oracle.trimmed(start, latest_us)
     };
     moved(|_| {}, 0, 99).unwrap();
     moved(|_| {}, 1, 99).unwrap_err();
@@ -193,8 +193,11 @@ fn the_start_moves_only_where_it_may() {
     // Never back.
     let mut oracle = answered([Ack::Durable; 3]);
     oracle.trim_asked(2);
-    oracle.check_start(2, 99).unwrap();
-    oracle.check_start(1, 99).unwrap_err();
+    oracle.trimmed(2, 99).unwrap();
+    oracle.trimmed(1, 99).unwrap_err();
+    oracle.check_start(1, 1, 99).expect("requested before the start was seen to move");
+    oracle.check_start(0, 1, 99).expect_err("older than the request");
+    assert_eq!(oracle.start(), 2, "a late response does not move the start back");
 }
 
 #[test]
@@ -205,7 +208,7 @@ fn what_somebody_has_not_read_stays() {
         oracle.offset_stored(who(1), attempt, false);
         oracle.start_rests();
         oracle.deletion_asked();
-        oracle.check_start(start, 99)
+        oracle.trimmed(start, 99)
     };
     moved(0, 1).unwrap();
     moved(0, 2).unwrap_err();
@@ -218,7 +221,7 @@ fn what_somebody_has_not_read_stays() {
     }
     oracle.start_rests();
     oracle.deletion_asked();
-    oracle.check_start(2, 99).unwrap_err();
+    oracle.trimmed(2, 99).unwrap_err();
 }
 
 #[test]
@@ -231,7 +234,7 @@ fn a_log_begins_where_a_batch_does() {
             oracle.answered(call, told(*offset, 10 + *offset)).unwrap();
         }
         oracle.deletion_asked();
-        oracle.check_start(start, 99)
+        oracle.trimmed(start, 99)
     };
     begins(&[0, 1, 2], 1).unwrap();
     // A batch that nobody was told of, and nobody has read, stands at 1.
