@@ -58,7 +58,10 @@ pub use batch::{
     FRAME_HEADER_LEN, Frame, Frames, Message, Slice, UnverifiedBatch, admit, admit_with,
 };
 pub use index::{INDEX_ENTRY_LEN, IndexEntry};
-pub use names::{FileKind, index_file_name, parse_file_name, segment_file_name};
+pub use names::{
+    FileKind, gap_file_name, index_file_name, parse_file_name, parse_gap_file_name,
+    segment_file_name,
+};
 pub use resync::{SearchBudget, may_follow, next_header};
 pub use scan::{Expect, Findings, Scan, Step, first_nonzero, scan};
 

@@ -1,5 +1,7 @@
 //! File names of a partition: the first offset in 20 digits, then what the file holds.
 
+use std::ops::Range;
+
 /// What a file of a partition holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FileKind {
@@ -46,6 +48,18 @@ pub fn parse_file_name(name: &str) -> Option<(u64, FileKind)> {
         return None;
     }
     Some((digits.parse().ok()?, kind))
+}
+
+/// Name of the empty file with which a repair records that `offsets` are lost for good.
+pub fn gap_file_name(offsets: &Range<u64>) -> String {
+    format!("{:0DIGITS$}-{:0DIGITS$}.gap", offsets.start, offsets.end)
+}
+
+/// The offsets in a name made by [`gap_file_name`].
+pub fn parse_gap_file_name(name: &str) -> Option<Range<u64>> {
+    let (start, end) = name.strip_suffix(".gap")?.split_once('-')?;
+    let offsets = start.parse().ok()?..end.parse().ok()?;
+    (!offsets.is_empty() && gap_file_name(&offsets) == name).then_some(offsets)
 }
 
 #[cfg(test)]

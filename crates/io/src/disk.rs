@@ -143,6 +143,12 @@ pub trait File: 'static {
     /// the new bytes read as zeros. Fails with `is_full` and changes no data where space is out.
     fn allocate(&self, len: u64) -> impl Future<Output = Result<(), IoError>>;
 
+    /// As [`File::allocate`], for a file whose first `reserved` bytes already have their space.
+    /// XFS needs free space for the whole range of a request, allocated or not.
+    fn extend(&self, _reserved: u64, len: u64) -> impl Future<Output = Result<(), IoError>> {
+        self.allocate(len)
+    }
+
     /// Sets the length exactly (any byte count); bytes gained read as zeros.
     fn set_len(&self, len: u64) -> impl Future<Output = Result<(), IoError>>;
 

@@ -10,6 +10,12 @@ pub trait Clock: Clone + 'static {
     /// Microseconds since the Unix epoch. May repeat and may go back: stamping puts that right.
     fn now_us(&self) -> u64;
 
+    /// The time by which data expires: [`Clock::now_us`] without forward jumps that are too recent
+    /// to trust, because a deletion cannot be undone.
+    fn settled_us(&self) -> u64 {
+        self.now_us()
+    }
+
     /// The highest timestamp that may be stamped now: a durable promise that no lower clock will be
     /// used after a crash. Only ever grows while the engine is open.
     fn ceiling_us(&self) -> u64;

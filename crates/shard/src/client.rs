@@ -41,6 +41,7 @@ pub type WatermarksCall = Call<Watermarks, PollError>;
 pub struct Client {
     shards: Shards,
     budget: Arc<Budget>,
+    epoch: Option<u64>,
 }
 
 /// A batch that is not on its way: bytes as they came, or admitted already.
@@ -70,7 +71,18 @@ impl Outgoing {
 impl Client {
     pub(crate) fn new(shards: Shards, limits: &ClientLimits) -> Self {
         let budget = Budget::new(limits.requests_in_flight, limits.bytes_in_flight);
-        Client { shards, budget: Arc::new(budget) }
+        Client { shards, budget: Arc::new(budget), epoch: None }
+    }
+
+    /// A clone whose calls fail with `UnknownPartition` for every id that is
+    /// [retired](Shards::retire) from now on, even after the id is reused.
+    #[must_use]
+    pub fn pinned(&self) -> Self {
+        Client { epoch: Some(self.epoch(&ByMailbox)), ..self.clone() }
+    }
+
+    pub(crate) fn epoch(&self, route: &impl Route) -> u64 {
+        route.epoch().or(self.epoch).unwrap_or_else(|| self.shards.epoch())
     }
 
     /// Appends `bytes`, exactly one batch as a producer builds it (message-batches.md), to
@@ -169,13 +181,13 @@ impl Client {
     ) -> Call<Trimmed, ControlError> {
         let (handle, client) = (self.shards.owner_of(partition), Some(&self.budget));
         handle.call(&handle.trims, client, &ByMailbox, |reply| {
-            Request::Ask(partition, Ask::DeleteSegments { count, reply })
+            Request::Ask(partition, self.epoch(&ByMailbox), Ask::DeleteSegments { count, reply })
         })
     }
 
     /// A handle whose appends keep their order across `Busy`. It shares this client's limits.
     pub fn producer(&self, partition: PartitionId) -> Producer {
-        Producer::new(self.clone(), partition)
+        Producer::new(self.pinned(), partition)
     }
 
     /// Requests and bytes of this client that are not answered yet.
@@ -196,7 +208,7 @@ impl Client {
         batch: Outgoing,
         ack: Ack,
     ) -> (AppendCall, Option<Outgoing>) {
-        let handle = self.shards.owner_of(partition);
+        let (handle, epoch) = (self.shards.owner_of(partition), self.epoch(route));
         // Room before admission: an overloaded engine must not verify what it will refuse.
         let room = match route.is_full(handle) {
             true => Err(Unavailable::Busy),
@@ -215,7 +227,7 @@ impl Client {
             Err(why) => return (Call::refused(why.into()), Some(Outgoing::Admitted(batch))),
         };
         let ask = Ask::Append { batch, ack, asked: handle.asked(), reply };
-        match route.deliver(handle, Request::Ask(partition, ask)) {
+        match route.deliver(handle, Request::Ask(partition, epoch, ask)) {
             None => (call, None),
             Some((request, why)) => {
                 drop(call);
@@ -228,7 +240,7 @@ impl Client {
     pub(crate) fn flush_by(&self, route: &impl Route, id: PartitionId, ack: Ack) -> FlushCall {
         let (handle, client) = (self.shards.owner_of(id), Some(&self.budget));
         handle.call(&handle.flushes, client, route, |reply| {
-            Request::Ask(id, Ask::Flush { ack, reply })
+            Request::Ask(id, self.epoch(route), Ask::Flush { ack, reply })
         })
     }
 
@@ -241,7 +253,7 @@ impl Client {
         let (handle, client) = (self.shards.owner_of(id), Some(&self.budget));
         let asked = handle.asked();
         handle.call(&handle.polls, client, route, |reply| {
-            Request::Ask(id, Ask::Poll { query, asked, reply })
+            Request::Ask(id, self.epoch(route), Ask::Poll { query, asked, reply })
         })
     }
 
@@ -255,7 +267,7 @@ impl Client {
     ) -> Call<(), OffsetError> {
         let (handle, client) = (self.shards.owner_of(id), Some(&self.budget));
         handle.call(&handle.stores, client, route, |reply| {
-            Request::Ask(id, Ask::StoreOffset { who, offset, ack, reply })
+            Request::Ask(id, self.epoch(route), Ask::StoreOffset { who, offset, ack, reply })
         })
     }
 
@@ -267,14 +279,14 @@ impl Client {
     ) -> Call<Option<u64>, OffsetError> {
         let (handle, client) = (self.shards.owner_of(id), Some(&self.budget));
         handle.call(&handle.offsets, client, route, |reply| {
-            Request::Ask(id, Ask::Offset { who, reply })
+            Request::Ask(id, self.epoch(route), Ask::Offset { who, reply })
         })
     }
 
     pub(crate) fn watermarks_by(&self, route: &impl Route, id: PartitionId) -> WatermarksCall {
         let (handle, client) = (self.shards.owner_of(id), Some(&self.budget));
         handle.call(&handle.watermarks, client, route, |reply| {
-            Request::Ask(id, Ask::Watermarks { reply })
+            Request::Ask(id, self.epoch(route), Ask::Watermarks { reply })
         })
     }
 }

@@ -9,8 +9,10 @@ use corelog_storage::{Ack, ConsumerKey, PollQuery};
 
 use crate::client::{AppendCall, FlushCall, Outgoing, PollCall, WatermarksCall};
 use crate::records::Lend;
+use crate::request::Request;
 use crate::shard::{BytesOf, State};
-use crate::{Call, Client, ClientLimits, OffsetError, PartitionId};
+use crate::shards::{Handle, Route};
+use crate::{Call, Client, ClientLimits, OffsetError, PartitionId, Unavailable};
 
 /// A shard from inside: as [`Client`], but partitions of this shard are called directly, without
 /// mailbox and wake; those of others cross. Cheap to clone; local to the shard's thread.
@@ -19,19 +21,44 @@ use crate::{Call, Client, ClientLimits, OffsetError, PartitionId};
 /// through contexts of its shard keep the order of the calls.
 pub struct ShardContext<P: Platform, L: Lend<BytesOf<P>>> {
     state: Rc<State<P, L>>,
-    client: Client,
+    client: Rc<Client>,
+    epoch: Option<u64>,
+}
+
+impl<P: Platform, L: Lend<BytesOf<P>>> Route for ShardContext<P, L> {
+    fn deliver(&self, to: &Handle, request: Request) -> Option<(Request, Unavailable)> {
+        self.state.deliver(to, request)
+    }
+
+    fn is_full(&self, to: &Handle) -> bool {
+        self.state.is_full(to)
+    }
+
+    fn epoch(&self) -> Option<u64> {
+        self.epoch
+    }
 }
 
 impl<P: Platform, L: Lend<BytesOf<P>>> Clone for ShardContext<P, L> {
     fn clone(&self) -> Self {
-        ShardContext { state: Rc::clone(&self.state), client: self.client.clone() }
+        ShardContext {
+            state: Rc::clone(&self.state),
+            client: Rc::clone(&self.client),
+            epoch: self.epoch,
+        }
     }
 }
 
 impl<P: Platform, L: Lend<BytesOf<P>>> ShardContext<P, L> {
     pub(crate) fn new(state: Rc<State<P, L>>, limits: &ClientLimits) -> Self {
         let client = state.seat.shards.client(limits);
-        ShardContext { state, client }
+        ShardContext { state, client: Rc::new(client), epoch: None }
+    }
+
+    /// As [`Client::pinned`]. Writes to no memory that other threads share.
+    #[must_use]
+    pub fn pinned(&self) -> Self {
+        ShardContext { epoch: Some(self.client.epoch(self)), ..self.clone() }
     }
 
     /// The shard's number.
@@ -46,17 +73,17 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardContext<P, L> {
 
     /// As [`Client::append`].
     pub fn append(&self, partition: PartitionId, bytes: Bytes, ack: Ack) -> AppendCall {
-        self.client.append_by(&self.state, partition, Outgoing::Raw(bytes), ack).0
+        self.client.append_by(self, partition, Outgoing::Raw(bytes), ack).0
     }
 
     /// As [`Client::flush`].
     pub fn flush(&self, partition: PartitionId, ack: Ack) -> FlushCall {
-        self.client.flush_by(&self.state, partition, ack)
+        self.client.flush_by(self, partition, ack)
     }
 
     /// As [`Client::poll`].
     pub fn poll(&self, partition: PartitionId, query: PollQuery) -> PollCall {
-        self.client.poll_by(&self.state, partition, query)
+        self.client.poll_by(self, partition, query)
     }
 
     /// As [`Client::store_offset`].
@@ -67,7 +94,7 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardContext<P, L> {
         offset: u64,
         ack: Ack,
     ) -> Call<(), OffsetError> {
-        self.client.store_by(&self.state, partition, who, Some(offset), ack)
+        self.client.store_by(self, partition, who, Some(offset), ack)
     }
 
     /// As [`Client::delete_offset`].
@@ -77,7 +104,7 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardContext<P, L> {
         who: ConsumerKey,
         ack: Ack,
     ) -> Call<(), OffsetError> {
-        self.client.store_by(&self.state, partition, who, None, ack)
+        self.client.store_by(self, partition, who, None, ack)
     }
 
     /// As [`Client::offset`].
@@ -86,12 +113,12 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardContext<P, L> {
         partition: PartitionId,
         who: ConsumerKey,
     ) -> Call<Option<u64>, OffsetError> {
-        self.client.offset_by(&self.state, partition, who)
+        self.client.offset_by(self, partition, who)
     }
 
     /// As [`Client::watermarks`].
     pub fn watermarks(&self, partition: PartitionId) -> WatermarksCall {
-        self.client.watermarks_by(&self.state, partition)
+        self.client.watermarks_by(self, partition)
     }
 
     /// The client that shares this context's limits, for code that leaves the shard. Its calls

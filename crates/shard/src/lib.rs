@@ -58,6 +58,7 @@
 
 mod client;
 mod context;
+mod epoch;
 mod error;
 mod figures;
 mod free;
@@ -101,6 +102,6 @@ pub use reply::Call;
 pub use request::Follow;
 pub use shard::Shard;
 pub use shards::{Seat, Shards};
-pub use stats::{CloseReport, ShardStats};
+pub use stats::{CloseReport, ConsumerLag, ShardStats};
 pub use thread::ShardThread;
 pub use timing::{Observer, ShardNotice, Ticks, Took};

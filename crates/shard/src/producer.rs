@@ -22,6 +22,9 @@ use crate::{AppendError, Client, PartitionId};
 ///
 /// Only `Busy` keeps a batch. An append that was taken in and failed later (no space, a fault) is
 /// answered as such, and appends that were made after it may be stored.
+///
+/// Once its partition is deleted, a producer fails with `UnknownPartition`, even if the id is
+/// reused. It keeps working after a purge.
 pub struct Producer {
     client: Client,
     partition: PartitionId,

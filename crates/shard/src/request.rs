@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use corelog_storage::{
     Ack, AdmittedBatch, Answer, Appended, ConsumerKey, Figures, LogConfig, OpenReport, Place,
-    PollQuery, Retention, Trimmed, Watermarks,
+    Policy, PollQuery, Retention, Trimmed, Watermarks,
 };
 
 use crate::reply::Reply;
@@ -16,8 +16,10 @@ use crate::{
 
 /// One request. The batch's bytes move by reference; nothing here is longer than a few cache lines.
 pub(crate) enum Request {
-    /// What a partition is asked.
-    Ask(PartitionId, Ask),
+    /// What a partition is asked, and the caller's epoch.
+    Ask(PartitionId, u64, Ask),
+    /// The partition was deleted in this epoch.
+    Retire(PartitionId, u64),
     Open(Box<Opening>),
     Close {
         partition: PartitionId,
@@ -81,6 +83,8 @@ pub(crate) enum Ask {
     },
     /// Nobody waits for it.
     Follow(Follow),
+    /// Has no response either.
+    Policy(Policy),
 }
 
 /// What a partition is told of its topic, whenever that changes.
@@ -106,7 +110,7 @@ impl Request {
     /// Bytes of the batch to append; 0 for everything else.
     pub(crate) fn batch_len(&self) -> usize {
         match self {
-            Request::Ask(_, Ask::Append { batch, .. }) => batch.len(),
+            Request::Ask(_, _, Ask::Append { batch, .. }) => batch.len(),
             _ => 0,
         }
     }
@@ -114,7 +118,7 @@ impl Request {
     /// When it was made, where it is timed.
     pub(crate) fn asked(&self) -> Option<Asked> {
         match self {
-            Request::Ask(_, Ask::Append { asked, .. } | Ask::Poll { asked, .. }) => *asked,
+            Request::Ask(_, _, Ask::Append { asked, .. } | Ask::Poll { asked, .. }) => *asked,
             _ => None,
         }
     }
@@ -122,14 +126,14 @@ impl Request {
     /// Answers without doing anything. A batch that was not appended comes back.
     pub(crate) fn refuse(self, why: Unavailable) -> Option<AdmittedBatch> {
         match self {
-            Request::Ask(_, ask) => return ask.refuse(why),
+            Request::Ask(_, _, ask) => return ask.refuse(why),
             Request::Open(opening) => opening.reply.send(Err(why.into())),
             Request::Close { reply, .. } => reply.send(Err(why.into())),
             Request::Reopen { reply, .. } => reply.send(Err(why.into())),
             Request::Stats { reply, .. } => reply.send(Err(why.into())),
             Request::Figures { reply, .. } => reply.send(Err(why.into())),
             Request::CloseAll { reply } => reply.send(Err(why.into())),
-            Request::GaveUp(_) => {}
+            Request::GaveUp(_) | Request::Retire(..) => {}
         }
         None
     }
@@ -149,7 +153,7 @@ impl Ask {
             Ask::StoreOffset { reply, .. } => reply.send(Err(why.into())),
             Ask::Offset { reply, .. } => reply.send(Err(why.into())),
             Ask::DeleteSegments { reply, .. } => reply.send(Err(why.into())),
-            Ask::Follow(_) => {}
+            Ask::Follow(_) | Ask::Policy(_) => {}
         }
         None
     }

@@ -17,6 +17,7 @@ use corelog_io::{Disk, Platform, Spawn};
 use corelog_storage::{LogConfig, OpenReport, Place, Shared, SharedLimits};
 
 use crate::context::ShardContext;
+use crate::epoch::Retired;
 use crate::here::{self, Glance};
 use crate::home::wake;
 use crate::partitions::{Partitions, Routed};
@@ -50,6 +51,7 @@ pub(crate) struct State<P: Platform, L> {
     pub(crate) shared: Shared<P>,
     pub(crate) lender: L,
     pub(crate) partitions: RefCell<Partitions<P>>,
+    retired: RefCell<Retired>,
     pub(crate) tasks: Tasks,
     /// The loop's, while it waits for its mailbox.
     resting: RefCell<Option<Waker>>,
@@ -105,6 +107,7 @@ impl<P: Platform, L: Lend<BytesOf<P>>> Shard<P, L> {
             shared: Shared::new(platform, limits),
             lender,
             partitions: RefCell::new(Partitions::new()),
+            retired: RefCell::default(),
             tasks: Tasks::default(),
             resting: RefCell::default(),
             waits: Rc::default(),
@@ -248,7 +251,11 @@ impl<P: Platform, L: Lend<BytesOf<P>>> State<P, L> {
     pub(crate) fn serve(self: &Rc<Self>, request: Request) {
         self.requests.set(self.requests.get() + 1);
         match request {
-            Request::Ask(partition, ask) => self.ask(partition, ask),
+            Request::Ask(id, epoch, ask) if self.retired.borrow().since(id, epoch) => {
+                ask.refuse(Unavailable::UnknownPartition(id));
+            }
+            Request::Ask(partition, _, ask) => self.ask(partition, ask),
+            Request::Retire(id, epoch) => self.retired.borrow_mut().insert(id, epoch),
             Request::Open(opening) => self.open(*opening),
             Request::Close { partition, reply } => self.close(partition, reply),
             Request::Reopen { partition, reply } => self.reopen(partition, reply),
@@ -302,6 +309,7 @@ impl<P: Platform, L: Lend<BytesOf<P>>> State<P, L> {
                 contained(|| partition.keep_groups(&follow.groups, follow.next_group))
                     .map(|()| self.set_retention(id, follow.retention))
             }
+            Ask::Policy(policy) => contained(|| partition.set_policy(policy)),
             Ask::Watermarks { reply } => {
                 contained(|| partition.watermarks()).map(|marks| reply.send(Ok(marks)))
             }

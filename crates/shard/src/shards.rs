@@ -3,7 +3,9 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use corelog_storage::{Figures, LogConfig, OpenReport, Place, Scratch, Trimmed, Watermarks};
+use corelog_storage::{
+    Figures, LogConfig, OpenReport, Place, Policy, Scratch, Trimmed, Watermarks,
+};
 
 use crate::home::Home;
 use crate::limits::{Budget, ShardLimits};
@@ -27,6 +29,8 @@ const STATS_IN_FLIGHT: usize = 16;
 #[derive(Clone)]
 pub struct Shards {
     handles: Arc<[Arc<Handle>]>,
+    /// See [`crate::epoch`].
+    epoch: Arc<AtomicU64>,
 }
 
 /// One shard's side of [`Shards`], to be moved into the shard's thread and made a
@@ -80,7 +84,7 @@ impl Shards {
     fn with(count: usize, limits: &ShardLimits, ticks: Option<Ticks>) -> (Shards, Vec<Seat>) {
         let (handles, inboxes): (Vec<_>, Vec<_>) =
             (0..count.max(1)).map(|index| Handle::new(index, limits, ticks)).unzip();
-        let shards = Shards { handles: handles.into() };
+        let shards = Shards { handles: handles.into(), epoch: Arc::default() };
         let seats = inboxes
             .into_iter()
             .zip(shards.handles.iter())
@@ -145,7 +149,32 @@ impl Shards {
     /// # Errors
     /// `Busy` where the mailbox is full: tell it again. A partition that is not served forgets it.
     pub fn follow(&self, partition: PartitionId, follow: Follow) -> Result<(), Unavailable> {
-        let request = Request::Ask(partition, Ask::Follow(follow));
+        self.notify(partition, Request::Ask(partition, self.epoch(), Ask::Follow(follow)))
+    }
+
+    /// Sets a partition's policy.
+    ///
+    /// # Errors
+    /// As [`Shards::follow`].
+    pub fn set_policy(&self, partition: PartitionId, policy: Policy) -> Result<(), Unavailable> {
+        self.notify(partition, Request::Ask(partition, self.epoch(), Ask::Policy(policy)))
+    }
+
+    /// Declares `partition` deleted: producers, pinned clients and requests that predate this call
+    /// never reach a partition that is opened under the same id later.
+    ///
+    /// # Errors
+    /// `Busy` if the mailbox is full: call again.
+    pub fn retire(&self, partition: PartitionId) -> Result<(), Unavailable> {
+        let epoch = self.epoch.fetch_add(1, Ordering::AcqRel) + 1;
+        self.notify(partition, Request::Retire(partition, epoch))
+    }
+
+    pub(crate) fn epoch(&self) -> u64 {
+        self.epoch.load(Ordering::Acquire)
+    }
+
+    fn notify(&self, partition: PartitionId, request: Request) -> Result<(), Unavailable> {
         match ByMailbox.deliver(self.owner_of(partition), request) {
             None => Ok(()),
             Some((_, why)) => Err(why),
@@ -221,6 +250,11 @@ pub(crate) trait Route {
 
     /// True where a delivery would very likely be refused now. Saves the work that precedes it.
     fn is_full(&self, to: &Handle) -> bool;
+
+    /// The epoch that requests on this route are pinned to.
+    fn epoch(&self) -> Option<u64> {
+        None
+    }
 }
 
 /// From any thread: through the mailbox.

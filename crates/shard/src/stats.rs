@@ -1,9 +1,10 @@
 //! What a shard tells about itself.
 
+use std::cmp::Reverse;
 use std::rc::Rc;
 
 use corelog_io::Platform;
-use corelog_storage::{CloseError, Counts, PartitionStats};
+use corelog_storage::{CloseError, ConsumerKey, Counts, PartitionStats};
 
 use crate::records::Lend;
 use crate::reply::Reply;
@@ -12,6 +13,21 @@ use crate::{ControlError, PartitionFailure, PartitionId};
 
 /// Partitions between two looks of the shard at what else there is to do.
 const RUN: usize = 64;
+
+/// Consumers whose lag a shard reports.
+const LAGS_MAX: usize = 1024;
+
+/// How far a consumer or group is behind in one partition.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ConsumerLag {
+    /// The partition.
+    pub partition: PartitionId,
+    /// The consumer or group.
+    pub consumer: ConsumerKey,
+    /// Retained messages after its stored offset.
+    pub messages: u64,
+}
 
 /// Counters of one shard since it began, and its queues now.
 #[derive(Debug, Clone)]
@@ -28,6 +44,8 @@ pub struct ShardStats {
     pub poisoned: usize,
     /// Open partitions, by id. None where only totals were asked for.
     pub partitions: Vec<(PartitionId, PartitionStats)>,
+    /// The 1,024 largest consumer lags, in no order. Empty if only totals were requested.
+    pub consumers: Vec<ConsumerLag>,
     /// Partitions that could not be opened or failed since, by id.
     pub failed: Vec<PartitionFailure>,
     /// Requests served, from the mailbox and from code on the shard.
@@ -83,17 +101,30 @@ impl<P: Platform, L: Lend<BytesOf<P>>> State<P, L> {
             let ids = state.partitions.borrow().open_ids();
             state.yield_now().await;
             let mut all = Vec::with_capacity(ids.len());
+            let mut consumers = Vec::new();
             for run in ids.chunks(RUN) {
                 {
                     let partitions = state.partitions.borrow();
                     let known = run.iter().filter_map(|id| Some((*id, partitions.any(*id)?)));
-                    all.extend(known.map(|(id, partition)| (id, partition.stats())));
+                    for (id, partition) in known {
+                        all.push((id, partition.stats()));
+                        let (start, end) =
+                            (partition.watermarks().start(), partition.readable_end());
+                        for (consumer, offset) in partition.consumer_offsets() {
+                            let messages = end.saturating_sub(start.max(offset + 1));
+                            consumers.push(ConsumerLag { partition: id, consumer, messages });
+                        }
+                    }
+                    if consumers.len() > LAGS_MAX {
+                        consumers.select_nth_unstable_by_key(LAGS_MAX, |lag| Reverse(lag.messages));
+                        consumers.truncate(LAGS_MAX);
+                    }
                 }
                 state.yield_now().await;
             }
             let totals = state.totals();
             let tasks = totals.tasks - 1;
-            reply.send(Ok(ShardStats { partitions: all, tasks, ..totals }));
+            reply.send(Ok(ShardStats { partitions: all, consumers, tasks, ..totals }));
         });
     }
 
@@ -106,6 +137,7 @@ impl<P: Platform, L: Lend<BytesOf<P>>> State<P, L> {
             open: shared.open_partitions(),
             poisoned: shared.poisoned_partitions(),
             partitions: Vec::new(),
+            consumers: Vec::new(),
             failed: self.partitions.borrow().failures(),
             requests: self.requests.get(),
             runs: self.runs.get(),

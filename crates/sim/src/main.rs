@@ -45,7 +45,9 @@ fn main() -> ExitCode {
     let campaign = Campaign {
         from: args.seed.unwrap_or(args.from),
         count: args.count.unwrap_or(count),
-        until: args.minutes.map(|minutes| begin + Duration::from_secs_f64(minutes * 60.0)),
+        until: args
+            .minutes
+            .map(|minutes| begin + Duration::from_secs_f64(0_f64.max(minutes * 60.0).min(1e9))),
         threads: args.threads.unwrap_or(cpus),
         events: args.events,
     };

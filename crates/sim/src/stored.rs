@@ -1,7 +1,7 @@
 //! The door's calls for stored offsets and for the front of the log, and how they end.
 
 use corelog_shard::{ControlError, Follow, Unavailable};
-use corelog_storage::{Ack, ConsumerKey, OffsetError, Retention, TrimError, Trimmed};
+use corelog_storage::{Ack, ConsumerKey, OffsetError, Policy, Retention, TrimError, Trimmed};
 
 use crate::door::{Cause, Control, Door, refused, unopened};
 
@@ -80,6 +80,16 @@ impl Door {
     pub(crate) async fn retain(&self, rule: Retention) -> Option<Result<Trimmed, Control>> {
         let Door::Direct(log) = self else { return None };
         Some(log.retain(rule).await.map_err(|error| not_trimmed(&error)))
+    }
+
+    /// Sets the partition's policy, unless its shard is busy.
+    pub(crate) fn set_policy(&self, policy: Policy) {
+        let (client, id) = match self {
+            Door::Direct(log) => return log.set_policy(policy),
+            Door::Client(client, id) => (client, id),
+            Door::Context(context, id) => (context.client(), id),
+        };
+        let _ = client.shards().set_policy(*id, policy);
     }
 
     /// Tells the partition of its topic. False where it has to be told again.

@@ -57,6 +57,8 @@ pub(crate) struct World {
     probes: RefCell<Probes>,
     failure: RefCell<Option<Broken>>,
     main: RefCell<Option<Waker>>,
+    /// Segments roll by age, and size limits apply at every seal.
+    pub(crate) eager_retention: bool,
     /// The highest that the clock has ever shown.
     latest_us: Cell<u64>,
 }
@@ -80,6 +82,7 @@ impl World {
             read_only: Cell::new(false),
         };
         Rc::new(World {
+            eager_retention: seed.is_multiple_of(2),
             sim,
             parts: params.partitions.iter().enumerate().map(part).collect(),
             params,

@@ -222,6 +222,11 @@ pub enum OpenError {
         /// What is wrong with it.
         why: ManifestError,
     },
+    /// The directory must exist and does not.
+    Missing {
+        /// The partition's directory.
+        dir: PathBuf,
+    },
     /// The directory belongs to an earlier or later partition of the same id.
     OtherIncarnation {
         /// The partition's directory.
@@ -244,11 +249,17 @@ impl fmt::Display for OpenError {
                 write!(f, "{} is locked by another writer; close it and retry", path.display())
             }
             OpenError::Manifest { path, why } => write!(f, "{}: {why}", path.display()),
+            OpenError::Missing { dir } => write!(
+                f,
+                "{} is missing: put back the directory, or create an empty one to begin at \
+                 offset 0, and open again",
+                dir.display()
+            ),
             OpenError::OtherIncarnation { dir, found, expected } => write!(
                 f,
                 "{} holds incarnation {found}, expected {expected}: put back the files that belong \
-                 there (they may have changed places with another partition's, or the catalog is \
-                 an old copy), or move the directory away to begin with an empty one",
+                 there, run `corelog-broker --rebuild-catalog` if the catalog is an old copy, or \
+                 move the directory away",
                 dir.display()
             ),
         }

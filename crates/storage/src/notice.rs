@@ -4,7 +4,7 @@ use std::rc::Rc;
 
 use corelog_io::{IoError, Platform};
 
-use crate::{Fault, Shared};
+use crate::{ConsumerKey, Fault, RetentionHold, Shared};
 
 /// News of a partition.
 #[derive(Debug)]
@@ -38,6 +38,27 @@ pub enum Notice<'a> {
         bytes: u64,
         /// First offset of the next one.
         next: u64,
+    },
+    /// A poll continued after offsets that cannot be served.
+    GapSkipped {
+        /// The requested offset; `None` for a lookup by time.
+        from: Option<u64>,
+        /// The offset at which it continued.
+        resume: u64,
+    },
+    /// A consumer keeps retention from deleting segments. Repeated every ten minutes.
+    RetentionBlocked(RetentionHold),
+    /// Retention deleted messages that a consumer had not read.
+    ConsumerOvertaken {
+        /// The consumer that is furthest behind.
+        consumer: ConsumerKey,
+        /// Its stored offset.
+        offset: u64,
+    },
+    /// Batches are stamped ahead of the wall clock, because an earlier batch was.
+    TimestampsAhead {
+        /// The difference, in microseconds.
+        by_us: u64,
     },
     /// Segments were dropped at the front of the log.
     Dropped {

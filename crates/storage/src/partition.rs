@@ -4,6 +4,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::future::Future;
+use std::ops::Range;
 use std::path::PathBuf;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -17,8 +18,9 @@ use crate::consumers::{Consumers, Listed};
 use crate::index::SparseIndex;
 use crate::marks::Marks;
 use crate::memory::Memory;
-use crate::read::{Foreign, Hints};
+use crate::read::{Foreign, Gaps, Hints};
 use crate::reindex::Reindexed;
+use crate::retention::Blocked;
 use crate::segments::{Segments, log_path};
 use crate::shared::Life;
 use crate::signal::{Promise, Signal};
@@ -26,13 +28,14 @@ use crate::stats::{Now, Tally};
 use crate::waiting::Pending;
 use crate::{
     Ack, AdmittedBatch, Answer, AppendError, CloseError, Fault, LogConfig, OpenDamage, OpenError,
-    OpenReport, PartitionStats, PollError, PollQuery, Polled, Shared, Watermarks,
+    OpenReport, PartitionStats, Policy, PollError, PollQuery, Polled, Shared, Watermarks,
 };
 
 /// Where a partition lives and which one it is.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Place {
-    /// An existing directory above `dir`; directories between the two are created, durably.
+    /// An existing directory above `dir`; directories between the two are created, durably. If it is
+    /// `dir` itself, a missing directory is an error.
     pub root: PathBuf,
     /// The partition's directory.
     pub dir: PathBuf,
@@ -72,6 +75,11 @@ pub(crate) struct Inner<P: Platform, A: Answer> {
     pub(crate) marks: Marks,
     pub(crate) hints: RefCell<Hints>,
     pub(crate) foreign: Foreign,
+    pub(crate) gaps: Gaps,
+    pub(crate) policy: Cell<Policy>,
+    pub(crate) blocked: Blocked,
+    /// The last stamp was ahead of the wall clock, which was reported.
+    pub(crate) stamps_ahead: Cell<bool>,
     pub(crate) reindexed: Reindexed,
     pub(crate) consumers: Consumers,
     /// No poll waits any more: the partition is about to close.
@@ -103,10 +111,14 @@ pub(crate) struct Opened<P: Platform> {
     pub(crate) marks: Marks,
     /// What there is of consumers' offsets.
     pub(crate) listed: Listed,
+    /// Offsets that a repair has recorded as lost.
+    pub(crate) gaps: Vec<Range<u64>>,
     /// Batches below this offset may be another server's, and their times may go back.
     pub(crate) adopted_end: u64,
     /// Why the partition takes no appends.
     pub(crate) fault: Option<IoError>,
+    /// Where the durable part ends if that is before `end`. Only with a fault.
+    pub(crate) unsynced_from: Option<Mark>,
 }
 
 /// Recovers the log, once more where descriptors had run out and others could give some back:
@@ -140,7 +152,31 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             report.damage.push(OpenDamage::ConsumerOffsets);
         }
         let (consumers, must_store) = Consumers::new(found, table, opened.end.next_offset);
-        opened.end.last_timestamp = opened.end.last_timestamp.max(shared.stamped_us());
+        report.stored_groups = consumers.group_ids();
+        opened.end.last_timestamp = opened.end.last_timestamp.max(shared.stamped_us(&place));
+        let inner = Self::assemble(shared, place, config, opened, consumers);
+        // Before an append could give an offset that counts as consumed.
+        if must_store
+            && inner.appender.borrow().fault().is_none()
+            && let Err(error) = inner.store_offsets_now().await
+        {
+            inner.poison(error);
+            report.read_only = true;
+        }
+        if !must_store {
+            inner.store_offsets_soon();
+        }
+        inner.offsets_unread();
+        Ok((Partition { inner }, report))
+    }
+
+    fn assemble(
+        shared: Shared<P>,
+        place: Place,
+        config: LogConfig,
+        opened: Opened<P>,
+        consumers: Consumers,
+    ) -> Rc<Inner<P, A>> {
         let config = Rc::new(config);
         let life = shared.begin_life();
         let appender = Appender::new(
@@ -151,7 +187,8 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             opened.start,
             opened.end,
             &opened.last_block,
-        );
+        )
+        .durable_to(opened.unsynced_from.unwrap_or(opened.end));
         let inner = Inner {
             memory: Rc::new(RefCell::new(Memory::new(opened.end.position))),
             appender: RefCell::new(appender),
@@ -162,6 +199,10 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             marks: opened.marks,
             hints: RefCell::default(),
             foreign: Foreign::new(opened.adopted_end, shared.platform().clock().now_us()),
+            gaps: Gaps::new(opened.gaps),
+            policy: Cell::default(),
+            blocked: Blocked::default(),
+            stamps_ahead: Cell::new(false),
             reindexed: Reindexed::default(),
             consumers,
             waits_end: Cell::new(false),
@@ -182,19 +223,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         }
         let inner = Rc::new(inner);
         opened.file.into_iter().for_each(|file| inner.enter(file));
-        // Before an append could give an offset that counts as consumed.
-        if must_store
-            && inner.appender.borrow().fault().is_none()
-            && let Err(error) = inner.store_offsets_now().await
-        {
-            inner.poison(error);
-            report.read_only = true;
-        }
-        if !must_store {
-            inner.store_offsets_soon();
-        }
-        inner.offsets_unread();
-        Ok((Partition { inner }, report))
+        inner
     }
 
     /// Appends `batch` behind everything whose `append` was called before. Never waits: `answer`
@@ -308,6 +337,8 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             writes_in_flight: appender.writes_in_flight(),
             waiting_appends: appender.waiting_appends(),
             poisoned: appender.fault().is_some(),
+            storage_full: inner.full.get(),
+            retention_hold: inner.blocked.hold(),
         };
         PartitionStats::new(now, inner.tally.read())
     }

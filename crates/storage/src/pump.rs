@@ -3,6 +3,7 @@
 //! The appender decides, this file awaits; each I/O is a task of its own that is never cancelled,
 //! and its end comes back into [`Inner::pump`].
 
+use std::cell::Cell;
 use std::future::Future;
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
@@ -21,6 +22,9 @@ use crate::{Answer, Fault, Notice};
 
 /// How long to wait for a buffer or for the clock's ceiling before looking again.
 const RETRY_AFTER: Duration = Duration::from_millis(1);
+/// Stamps that lead the wall clock by more than this are reported.
+const AHEAD_WARNING_US: u64 = 10_000_000;
+
 /// Zeros are written ahead of the tail in pieces of this size.
 const ZERO_BYTES: usize = 256 << 10;
 
@@ -101,16 +105,29 @@ impl<P: Platform, A: Answer> Inner<P, A> {
 
     fn next_action(&self) -> Option<Action<BytesOf<P>>> {
         let clock = self.shared.platform().clock();
+        let wall_us = Cell::new(None);
         let lent = Lent {
             alloc: &|len| self.shared.alloc(len),
             memory: &self.memory,
             index: &self.index,
-            now_us: &|| clock.now_us(),
+            now_us: &|| {
+                let now_us = clock.now_us();
+                wall_us.set(Some(now_us));
+                now_us
+            },
             ceiling_us: clock.ceiling_us(),
             room: self.shared.has_room(),
             has_file: self.file.borrow().is_some(),
         };
-        self.appender.borrow_mut().next(&lent)
+        let action = self.appender.borrow_mut().next(&lent);
+        if let Some(wall_us) = wall_us.get() {
+            let by_us = self.appender.borrow().appended().last_timestamp.saturating_sub(wall_us);
+            let is_ahead = by_us > AHEAD_WARNING_US;
+            if !self.stamps_ahead.replace(is_ahead) && is_ahead {
+                self.shared.tell(&Notice::TimestampsAhead { by_us });
+            }
+        }
+        action
     }
 
     /// Runs a step of this partition. A step that panics, which is our bug, poisons the partition:
@@ -264,7 +281,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
     async fn allocate(self: &Rc<Self>, to: u64) {
         let Some(file) = self.active_file() else { return };
         let from = align_up(self.appender.borrow().reserved());
-        let fault = match file.allocate(to).await {
+        let fault = match file.extend(from, to).await {
             Ok(()) => self.write_zeros(&file, from, to).await.err(),
             Err(error) if error.is_full() => {
                 let told = error.duplicate();
@@ -306,7 +323,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
     /// The first fault latches: the partition takes no more appends until it is reopened.
     pub(crate) fn poison(&self, error: IoError) {
         let since_us = self.shared.platform().clock().now_us();
-        self.shared.lost_time(self.appender.borrow().appended().last_timestamp);
+        self.shared.lost_time(&self.place, self.appender.borrow().appended().last_timestamp);
         let is_first = self.appender.borrow().fault().is_none();
         let fault = Arc::new(Fault { since_us, error });
         self.appender.borrow_mut().poison(Arc::clone(&fault));

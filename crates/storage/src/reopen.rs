@@ -39,7 +39,9 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         let inner = &self.inner;
         let config = inner.config.as_ref().clone();
         let opened = Partition::open(inner.shared.clone(), inner.place.clone(), config).await;
-        opened.map_err(ReopenError::Open)
+        let (partition, report) = opened.map_err(ReopenError::Open)?;
+        partition.set_policy(inner.policy.get());
+        Ok((partition, report))
     }
 
     /// Closed, and nobody is about to: the files are let go.

@@ -1,15 +1,60 @@
 //! Which of the oldest segments go: by age, by size, or so many of them. Never the active one, and
-//! never what a consumer has not read yet.
+//! what a consumer has not read yet only if the [`Policy`](crate::Policy) allows it.
 
+use std::cell::Cell;
 use std::time::Duration;
 
 use corelog_io::{Clock, Platform};
 
 use crate::read::latest_foreign;
-use crate::{Answer, Partition, SealedSegment, TrimError, Trimmed};
+use crate::{Answer, ConsumerKey, Notice, Partition, SealedSegment, TrimError, Trimmed};
 
 /// Most segments that one pass drops: the rest follows with the next.
 const SEGMENTS_A_PASS: usize = 16;
+
+/// How often blocked retention is reported, in microseconds.
+const REPORT_EVERY_US: u64 = 600_000_000;
+
+/// A consumer that keeps retention from deleting segments.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct RetentionHold {
+    /// The consumer or group with the lowest stored offset.
+    pub consumer: ConsumerKey,
+    /// That offset.
+    pub offset: u64,
+    /// Bytes of the segments that would be deleted otherwise.
+    pub bytes: u64,
+}
+
+/// The hold that the last retention pass found, and when one was last reported.
+#[derive(Default)]
+pub(crate) struct Blocked {
+    hold: Cell<Option<RetentionHold>>,
+    reported: Cell<Option<(ConsumerKey, u64)>>,
+}
+
+impl Blocked {
+    pub(crate) fn hold(&self) -> Option<RetentionHold> {
+        self.hold.get()
+    }
+
+    pub(crate) fn clear(&self) {
+        self.hold.set(None);
+    }
+
+    /// Records `hold`. True if it is to be reported.
+    fn record(&self, hold: RetentionHold, now_us: u64) -> bool {
+        self.hold.set(Some(hold));
+        let is_due = self.reported.get().is_none_or(|(consumer, at_us)| {
+            consumer != hold.consumer || now_us.abs_diff(at_us) >= REPORT_EVERY_US
+        });
+        if is_due {
+            self.reported.set(Some((hold.consumer, now_us)));
+        }
+        is_due
+    }
+}
 
 /// Until when a partition keeps its messages. The default keeps them for ever.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -30,19 +75,79 @@ impl Retention {
 impl<P: Platform, A: Answer> Partition<P, A> {
     /// Drops what `rule` lets go, oldest first, and what a trim does ([`Partition::trim`]): up to 16
     /// segments, none of which holds a message above the lowest offset that a consumer or group
-    /// has stored.
+    /// has stored. The partition's [`Policy`](crate::Policy) adds to these rules.
     ///
     /// # Errors
     /// As [`Partition::trim`].
     pub async fn retain(&self, rule: Retention) -> Result<Trimmed, TrimError> {
-        if rule.keeps_all() {
+        let policy = self.inner.policy.get();
+        if rule.keeps_all() && policy.sealed_bytes.is_none() {
             return Ok(self.nothing_trimmed());
         }
+        if let (Some(expiry), true) = (rule.expiry, policy.roll_by_age) {
+            self.roll_if_expired(expiry).await;
+        }
         let sealed = self.sealed_segments().await;
-        let now_us = self.inner.shared.platform().clock().now_us();
-        let expired = self.expired(&sealed, rule.expiry, now_us).await;
-        let over = over(&sealed, rule.sealed_bytes);
-        self.drop_oldest(&sealed, expired.max(over.min(SEGMENTS_A_PASS))).await
+        let now_us = self.inner.shared.platform().clock().settled_us();
+        let by_age = self.expired(&sealed, rule.expiry, now_us).await;
+        let by_size = over(&sealed, rule.sealed_bytes);
+        let by_policy = over(&sealed, policy.sealed_bytes).min(sealed.len().saturating_sub(1));
+        let count = by_age.max(by_size.min(SEGMENTS_A_PASS)).max(by_policy);
+        if policy.ignore_consumers {
+            return self.drop_unread(&sealed[..count]).await;
+        }
+        let due = expired(&sealed, rule.expiry, now_us).max(by_size).max(by_policy);
+        match self.hold_on(&sealed[..due]) {
+            // The pass after a seal does not know the expiry, so it cannot tell what is held.
+            _ if rule.keeps_all() => {}
+            Some(hold) if self.inner.blocked.record(hold, now_us) => {
+                self.inner.shared.tell(&Notice::RetentionBlocked(hold));
+            }
+            Some(_) => {}
+            None => self.inner.blocked.clear(),
+        }
+        self.drop_oldest(&sealed, count).await
+    }
+
+    /// Seals the active segment once its first batch has expired, so that a quiet log expires too.
+    /// Waits up to a second for the seal, so that the same pass can drop the segment.
+    async fn roll_if_expired(&self, expiry: Duration) {
+        let inner = &self.inner;
+        let clock = inner.shared.platform().clock();
+        let now_us = clock.settled_us();
+        let last_us = inner.appender.borrow().appended().last_timestamp;
+        let first_us = inner.index.borrow().entries().first().map(|entry| entry.base_timestamp);
+        let age_us = now_us.saturating_sub(first_us.unwrap_or(last_us).min(last_us));
+        if Duration::from_micros(age_us) >= expiry {
+            inner.appender.borrow_mut().roll_early();
+            inner.pump();
+            for _ in (0..1000).take_while(|_| inner.appender.borrow().is_rolling()) {
+                clock.sleep(Duration::from_millis(1)).await;
+            }
+        }
+    }
+
+    /// The slowest consumer, if it has not read all of `due`.
+    fn hold_on(&self, due: &[SealedSegment]) -> Option<RetentionHold> {
+        let end = due.last()?.end_offset;
+        let offsets = self.consumer_offsets().into_iter();
+        let (consumer, offset) = offsets.min_by_key(|(_, offset)| *offset)?;
+        let unread = due.iter().filter(|segment| segment.end_offset > offset + 1);
+        let bytes = unread.filter_map(|segment| segment.bytes).sum();
+        (end > offset + 1).then_some(RetentionHold { consumer, offset, bytes })
+    }
+
+    /// Drops `due` whoever has not read it, and reports the slowest consumer when it is overtaken.
+    async fn drop_unread(&self, due: &[SealedSegment]) -> Result<Trimmed, TrimError> {
+        let Some(last) = due.last() else { return Ok(self.nothing_trimmed()) };
+        let unread = self.watermarks().start()..last.end_offset;
+        let trimmed = self.trim(last.end_offset).await?;
+        let offsets = self.consumer_offsets().into_iter();
+        let overtaken = offsets.filter(|(_, offset)| unread.contains(&(offset + 1)));
+        if let Some((consumer, offset)) = overtaken.min_by_key(|(_, offset)| *offset) {
+            self.inner.shared.tell(&Notice::ConsumerOvertaken { consumer, offset });
+        }
+        Ok(trimmed)
     }
 
     /// Drops the `count` oldest sealed segments, or as many as there are and consumers have read.

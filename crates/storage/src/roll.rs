@@ -18,7 +18,7 @@ use crate::index::SparseIndex;
 use crate::partition::{FileOf, Inner};
 use crate::sealed::Facts;
 use crate::segments::log_path;
-use crate::{Answer, CloseError, LogConfig, Notice};
+use crate::{Answer, CloseError, LogConfig, Notice, Partition, Retention};
 
 /// Seals the active segment and begins the next. Appends go on as soon as it has begun; a close
 /// waits until index and mark are stored, too.
@@ -27,6 +27,10 @@ pub(crate) async fn seal<P: Platform, A: Answer>(inner: &Rc<Inner<P, A>>) {
     if let Some(index) = seal_and_begin(inner, end).await {
         inner.pump();
         crate::marks::rolled(inner, end.segment, &index).await;
+        if inner.policy.get().sealed_bytes.is_some() {
+            // The next seal waits for this. The periodic pass retries and reports a failure.
+            let _ = Partition { inner: Rc::clone(inner) }.retain(Retention::default()).await;
+        }
     }
     inner.appender.borrow_mut().seal_ended();
     inner.pump();
@@ -190,7 +194,7 @@ pub(crate) async fn close<P: Platform, A: Answer>(
     // above the ceiling is none of ours.
     let stamped = inner.appender.borrow().appended().last_timestamp;
     if stamped <= inner.shared.platform().clock().ceiling_us() {
-        inner.shared.lost_time(stamped);
+        inner.shared.lost_time(&inner.place, stamped);
     }
     inner.life.end();
     result

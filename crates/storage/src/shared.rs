@@ -6,12 +6,13 @@ mod cache;
 
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::rc::{Rc, Weak};
 use std::time::Duration;
 
 use corelog_io::{BLOCK, Clock, Disk, File, IoError, IoOp, Open, Platform, Spawn, align_up};
 
+use crate::Place;
 use crate::actives::Actives;
 use crate::index::SparseIndex;
 use crate::memory::Memory;
@@ -63,8 +64,8 @@ struct Inner<P: Platform> {
     room: Room,
     /// A block kept for whoever cannot do without one: readers may hold all the others.
     spare: RefCell<Option<<P::Disk as Disk>::Buf>>,
-    /// The highest time that was stamped in a partition that had a fault or was closed.
-    stamped_us: Cell<u64>,
+    /// Incarnation and last timestamp of each partition that had a fault or was closed.
+    stamped_us: RefCell<HashMap<PathBuf, (u64, u64)>>,
     /// What all partitions have counted since the shard began.
     counters: Rc<Counters>,
     /// Partitions that have a fault now.
@@ -93,7 +94,7 @@ impl<P: Platform> Shared<P> {
             reindex: RefCell::default(),
             room: Room::default(),
             spare: RefCell::default(),
-            stamped_us: Cell::new(0),
+            stamped_us: RefCell::default(),
             counters: Rc::default(),
             poisoned: Cell::new(0),
             platform,
@@ -279,13 +280,17 @@ impl<P: Platform> Shared<P> {
 
     /// A partition has a fault, or is closed, and had stamped up to `time_us`: what it loses of that is
     /// in no log, and in this process no new clock begins above it.
-    pub(crate) fn lost_time(&self, time_us: u64) {
-        self.inner.stamped_us.set(self.inner.stamped_us.get().max(time_us));
+    pub(crate) fn lost_time(&self, place: &Place, time_us: u64) {
+        let last = (place.incarnation, self.stamped_us(place).max(time_us));
+        self.inner.stamped_us.borrow_mut().insert(place.dir.clone(), last);
     }
 
-    /// A partition that is opened stamps above this.
-    pub(crate) fn stamped_us(&self) -> u64 {
-        self.inner.stamped_us.get()
+    /// The partition at `place` stamps above this when it is opened again.
+    pub(crate) fn stamped_us(&self, place: &Place) -> u64 {
+        match self.inner.stamped_us.borrow().get(&place.dir) {
+            Some(&(incarnation, time_us)) if incarnation == place.incarnation => time_us,
+            _ => 0,
+        }
     }
 
     /// A partition is opened.

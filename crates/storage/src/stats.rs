@@ -4,7 +4,7 @@
 use std::cell::Cell;
 use std::rc::Rc;
 
-use crate::Watermarks;
+use crate::{RetentionHold, Watermarks};
 
 macro_rules! counts {
     ($($(#[$doc:meta])* $name:ident,)*) => {
@@ -42,18 +42,23 @@ macro_rules! counts {
             pub waiting_appends: usize,
             /// The partition takes no more appends.
             pub poisoned: bool,
+            /// The last attempt to allocate space for an append failed.
+            pub storage_full: bool,
+            /// The consumer that kept the last retention pass from deleting segments.
+            pub retention_hold: Option<RetentionHold>,
         }
 
         impl PartitionStats {
             pub(crate) fn new(now: Now, counts: Counts) -> Self {
-                let Now { watermarks, segments, writes_in_flight, waiting_appends, poisoned } = now;
                 PartitionStats {
-                    watermarks,
-                    segments,
+                    watermarks: now.watermarks,
+                    segments: now.segments,
                     $($name: counts.$name,)*
-                    writes_in_flight,
-                    waiting_appends,
-                    poisoned,
+                    writes_in_flight: now.writes_in_flight,
+                    waiting_appends: now.waiting_appends,
+                    poisoned: now.poisoned,
+                    storage_full: now.storage_full,
+                    retention_hold: now.retention_hold,
                 }
             }
 
@@ -72,6 +77,8 @@ pub(crate) struct Now {
     pub(crate) writes_in_flight: usize,
     pub(crate) waiting_appends: usize,
     pub(crate) poisoned: bool,
+    pub(crate) storage_full: bool,
+    pub(crate) retention_hold: Option<RetentionHold>,
 }
 
 counts! {

@@ -6,7 +6,7 @@ use std::rc::Rc;
 use corelog_format::ConsumerKind;
 use corelog_io::sim::Rng;
 use corelog_shard::Follow;
-use corelog_storage::{Ack, Trimmed};
+use corelog_storage::{Ack, Policy, Trimmed};
 
 use crate::door::{Control, Door, Outcome};
 use crate::mischief;
@@ -103,6 +103,13 @@ async fn retain(world: &World, partition: usize, rng: &mut Rng) {
     }
     if !params.retention.keeps_all() {
         part.oracle.borrow_mut().rule_is(params.retention);
+    }
+    if world.eager_retention {
+        let mut policy = Policy::default();
+        policy.roll_by_age = true;
+        // Once a shard applies the rule by itself, the oracle expects the start to move at any time.
+        policy.sealed_bytes = params.retention.sealed_bytes.filter(|_| part.ruled.get());
+        door.set_policy(policy);
     }
     if let Some(result) = door.retain(params.retention).await {
         world.note(&format!("p{partition} retention: {result:?}"));

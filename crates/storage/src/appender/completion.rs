@@ -104,6 +104,9 @@ impl<D: Disk, A> Appender<D, A> {
     /// tries again.
     pub(crate) fn roll_failed(&mut self, error: IoError) {
         self.rolling = false;
+        if !matches!(self.pending.front(), Some(Pending::Append { .. })) {
+            return;
+        }
         let error = Arc::new(error);
         self.refuse_front(match error.is_full() {
             true => AppendError::StorageFull(error),
@@ -115,7 +118,7 @@ impl<D: Disk, A> Appender<D, A> {
     pub(crate) fn rolled(&mut self, mark: Mark, reserved: u64) {
         assert!(self.writes.is_empty() && self.ends.is_empty(), "a seal waits for all writes");
         assert_eq!(mark.next_offset, self.appended.next_offset);
-        self.rolling = false;
+        (self.rolling, self.retired) = (false, false);
         (self.appended, self.written) = (mark, mark);
         self.set_durable(mark);
         self.tail = Tail::new(0, &[]);

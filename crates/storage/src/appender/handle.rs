@@ -62,6 +62,7 @@ impl<D: Disk, A> Appender<D, A> {
     /// The file could not be opened again. Whoever needed it is answered; the next one tries anew.
     pub(crate) fn no_file(&mut self, error: Arc<IoError>) {
         self.busy.opening = false;
+        self.rolling = false;
         // Only a flush can wait for a sync without having kept the handle.
         self.waiting.refuse_durable(&error, &mut self.ready);
         if matches!(self.pending.front(), Some(Pending::Append { .. })) {

@@ -123,6 +123,9 @@ pub(crate) struct Appender<D: Disk, A> {
     unsent_messages: u64,
     flush_now: bool,
     rolling: bool,
+    /// The active segment takes no more batches although it is not full. A failed roll may leave the
+    /// next segment's file, which this segment must not grow past.
+    retired: bool,
     closing: bool,
     closed: bool,
     fault: Option<Arc<Fault>>,
@@ -168,12 +171,23 @@ impl<D: Disk, A> Appender<D, A> {
             unsent_messages: 0,
             flush_now: false,
             rolling: false,
+            retired: false,
             closing: false,
             closed: false,
             fault: None,
             ready: VecDeque::new(),
             tally,
         }
+    }
+
+    /// This new appender, with a log that is known to be durable only up to `mark`.
+    pub(crate) fn durable_to(mut self, mark: Mark) -> Self {
+        let (start, end) = (self.watermarks.start(), self.written.next_offset);
+        self.watermarks = Watermarks::new(start, mark.next_offset.max(start));
+        self.watermarks.set_appended(end);
+        self.watermarks.set_written(end);
+        self.durable = mark;
+        self
     }
 
     pub(crate) fn watermarks(&self) -> Watermarks {
@@ -248,6 +262,17 @@ impl<D: Disk, A> Appender<D, A> {
         }
     }
 
+    pub(crate) fn is_rolling(&self) -> bool {
+        (self.rolling || self.busy.sealing) && self.refusal().is_none()
+    }
+
+    /// Seals the active segment before it is full, unless it is empty.
+    pub(crate) fn roll_early(&mut self) {
+        if self.appended.position > 0 && self.refusal().is_none() && !self.busy.sealing {
+            (self.rolling, self.retired) = (true, true);
+        }
+    }
+
     /// Refuses work, with `why` where nothing else speaks against it.
     pub(crate) fn refuse(&mut self, work: Pending<A>, why: AppendError) {
         let error = self.refusal().unwrap_or(why);
@@ -297,6 +322,9 @@ impl<D: Disk, A> Appender<D, A> {
                 return Some(Action::Sync(self.written));
             }
             if self.rolling && self.is_quiet() {
+                if !lent.has_file {
+                    return self.open_file();
+                }
                 self.busy.sealing = true;
                 return Some(Action::Seal);
             }

@@ -12,7 +12,7 @@ impl<D: Disk, A> Appender<D, A> {
     /// Stamps the batch at the front of the queue, if there is room, space and time for it.
     pub(super) fn place(&mut self, lent: &Lent<'_, D>, len: u64, count: u32) -> Step<D::Bytes> {
         let end = self.tail.end();
-        if end >= self.config.segment_bytes {
+        if end >= self.config.segment_bytes || self.retired {
             self.rolling = true;
             return Step::Moved;
         }

@@ -16,6 +16,7 @@ mod unread;
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
+use std::fmt;
 use std::future::Future;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -65,6 +66,15 @@ impl ConsumerKey {
 
     fn sort(self) -> (u8, u32) {
         (self.kind.code(), self.id)
+    }
+}
+
+impl fmt::Display for ConsumerKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.kind {
+            ConsumerKind::Consumer => write!(f, "consumer {}", self.id),
+            ConsumerKind::ConsumerGroup => write!(f, "group {}", self.id),
+        }
     }
 }
 
@@ -131,6 +141,17 @@ impl Consumers {
             Some(_) => Some(0),
             None => state.offsets.values().map(|(_, offset)| *offset).min(),
         }
+    }
+
+    /// Every consumer and group with its stored offset.
+    pub(crate) fn all(&self) -> Vec<(ConsumerKey, u64)> {
+        let entries = self.state.borrow().entries().into_iter();
+        entries.map(|OffsetEntry { kind, id, offset }| (ConsumerKey { kind, id }, offset)).collect()
+    }
+
+    pub(crate) fn group_ids(&self) -> Vec<u32> {
+        let keys = self.all().into_iter().map(|(who, _)| who);
+        keys.filter(|who| who.kind == ConsumerKind::ConsumerGroup).map(|who| who.id).collect()
     }
 
     /// The lowest offset that is in force now, or would be again after a crash.
@@ -230,6 +251,11 @@ impl State {
 }
 
 impl<P: Platform, A: Answer> Partition<P, A> {
+    /// Every consumer and group with its stored offset.
+    pub fn consumer_offsets(&self) -> Vec<(ConsumerKey, u64)> {
+        self.inner.consumers.all()
+    }
+
     /// What `who` has stored; `None` where it has stored nothing.
     pub fn consumer_offset(&self, who: ConsumerKey) -> Result<Option<u64>, OffsetError> {
         let state = self.inner.consumers.state.borrow();
@@ -334,12 +360,10 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         changed: Result<u64, OffsetError>,
         ack: Ack,
     ) -> impl Future<Output = Result<(), OffsetError>> + use<P, A> {
+        let always_durable = self.config.enforce_fsync || self.policy.get().durable_offsets;
         let waits = match changed {
             Err(error) => Err(error),
-            Ok(_)
-                if ack == Ack::Appended && !self.config.enforce_fsync
-                    || canary::is(Canary::EarlyOffset) =>
-            {
+            Ok(_) if ack == Ack::Appended && !always_durable || canary::is(Canary::EarlyOffset) => {
                 self.store_offsets_soon();
                 Ok(None)
             }

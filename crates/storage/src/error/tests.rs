@@ -105,12 +105,14 @@ fn open_errors() -> Vec<(OpenError, &'static [&'static str])> {
         | OpenError::Config(_)
         | OpenError::Locked { .. }
         | OpenError::Manifest { .. }
+        | OpenError::Missing { .. }
         | OpenError::OtherIncarnation { .. } => {}
     };
     let newer = ManifestError::UnknownVersion { record: "manifest", found: 9 };
     let config = ConfigError { option: "segment_size", value: 1, min: 2, max: 3 };
     vec![
         (OpenError::Io(io_error()), IO),
+        (OpenError::Missing { dir: "/data/p".into() }, &["/data/p"]),
         (OpenError::Config(config), &["segment_size = 1", "from 2 to 3"]),
         (OpenError::Locked { path: PATH.into() }, &[PATH]),
         (OpenError::Manifest { path: PATH.into(), why: newer }, &[PATH, "version 9"]),

@@ -4,6 +4,7 @@ mod cursor;
 mod damage;
 mod disk;
 mod foreign;
+mod gaps;
 mod hints;
 mod memory;
 mod plan;
@@ -24,6 +25,7 @@ use corelog_format::BATCH_HEADER_LEN;
 use corelog_io::{Clock, Platform, SharedBytes};
 
 pub(crate) use foreign::{Foreign, latest_foreign};
+pub(crate) use gaps::Gaps;
 pub(crate) use hints::Hints;
 #[cfg(test)]
 pub(crate) use plan::Cut;
@@ -33,7 +35,7 @@ pub(crate) use windows::Windows;
 
 use crate::partition::{BytesOf, Inner};
 use crate::signal::first_of;
-use crate::{Answer, ConsumerKey, PollError};
+use crate::{Answer, ConsumerKey, Notice, PollError};
 use plan::{Begin, Source};
 use select::Selection;
 
@@ -236,6 +238,18 @@ async fn poll_once<P: Platform, A: Answer>(
         match from_start(inner, query, start, end).await {
             // What it was about to read was trimmed away meanwhile: it begins at the new start.
             Err(_) if range(inner)?.0 > start => {}
+            Err(error) => {
+                let wanted = match plan::begin(query.from, start, end) {
+                    Begin::At(offset) => Some(offset),
+                    Begin::Time(_) => None,
+                };
+                let resume = inner.gaps.resume(inner.policy.get().on_gap, wanted, &error);
+                let Some(resume) = resume else { return Err(error) };
+                if inner.gaps.is_new(resume) {
+                    inner.shared.tell(&Notice::GapSkipped { from: wanted, resume });
+                }
+                query.from = From::Offset(resume);
+            }
             done => return done,
         }
     }

@@ -21,6 +21,10 @@ use crate::partition::{FileOf, Opened};
 use crate::segments::{Segment, Segments, log_path};
 use crate::{LogConfig, OpenError, Place, Shared};
 
+/// A batch found after damage is taken for a payload if its timestamp leads both the clock and the
+/// log before it by more than this: one day.
+const CLOCK_STEP_MAX_US: u64 = 86_400_000_000;
+
 /// Where the log goes on.
 struct End<F> {
     mark: Mark,
@@ -44,7 +48,14 @@ pub(super) async fn act<P: Platform>(
     mut walked: Walked<FileOf<P>>,
     mut report: OpenReport,
 ) -> Result<(Opened<P>, OpenReport), OpenError> {
-    let len = rewrite::in_doubt(shared, place, &survey, &walked, &mut report).await?;
+    let rewritten = rewrite::in_doubt(shared, place, &survey, &walked, &mut report).await;
+    // A copy-on-write file system needs space even to rewrite. Without it the log is read-only, and
+    // durable only up to the mark.
+    let (len, unsynced_from) = match (&rewritten, walked.row.verdict) {
+        (Ok(len), _) => (*len, None),
+        (Err(_), Verdict::NewSegment) => (walked.len, None),
+        (Err(_), _) => (walked.len, survey.mark()),
+    };
     let mut end = End {
         mark: walked.end,
         index: walked.index.clone(),
@@ -54,8 +65,10 @@ pub(super) async fn act<P: Platform>(
         is_free: false,
         is_named: survey.is_named(walked.end.segment),
     };
-    let done = match walked.row.verdict {
-        Verdict::NewSegment => {
+    let done = match (rewritten, walked.row.verdict) {
+        (Err(error), _) if unsynced_from.is_none() => return Err(error),
+        (Err(error), _) => Err(error),
+        (_, Verdict::NewSegment) => {
             behind(shared, place, config, &mut walked, &mut end, &mut report).await
         }
         _ => here(shared, place, config, &survey, &mut walked, &mut end, &mut report).await,
@@ -67,7 +80,8 @@ pub(super) async fn act<P: Platform>(
         Err(error) => return Err(error),
     };
     let opened = finish(shared, place, survey, end, fault, &mut report).await?;
-    Ok((opened, report))
+    report.unsynced = unsynced_from.is_some();
+    Ok((Opened { unsynced_from, ..opened }, report))
 }
 
 /// The log goes on where the walk stopped: everything behind is cut or taken away.
@@ -123,7 +137,10 @@ async fn behind<P: Platform>(
     // time above the clock's ceiling is none of ours: a payload that looks like a batch must not hold up
     // the stamps. Up to the ceiling it may be: the clock may have gone back since.
     let clock = shared.platform().clock();
-    let youngest = walked.found.last_timestamp.max(clock.now_us()).min(clock.ceiling_us());
+    let now_us = clock.now_us();
+    let plausible = walked.known.last_timestamp.max(now_us).saturating_add(CLOCK_STEP_MAX_US);
+    let found = Some(walked.found.last_timestamp).filter(|found| *found <= plausible);
+    let youngest = found.unwrap_or(0).max(now_us).min(clock.ceiling_us());
     let last_timestamp = walked.known.last_timestamp.max(youngest);
     end.mark = Mark { segment: at, position: 0, next_offset: at, last_timestamp };
     (end.index, end.file, end.len) = (SparseIndex::default(), None, 0);
@@ -164,14 +181,11 @@ async fn finish<P: Platform>(
         segments.push(mark.segment);
     }
     report.read_only = fault.is_some();
-    let mut last_block = Vec::new();
-    if let Some(file) = &file {
-        if fault.is_none() && len != mark.position {
-            file.set_len(mark.position).await?;
-            file.sync().await?;
-        }
-        last_block = self::last_block(file.as_ref(), mark.position).await?;
+    if let Some(file) = file.as_ref().filter(|_| fault.is_none() && len != mark.position) {
+        file.set_len(mark.position).await?;
+        file.sync().await?;
     }
+    let last_block = last_block(file.as_deref(), mark.position).await?;
     // Without a manifest the first file says where the log begins; with one, a file that is missing
     // in front is missed.
     let start = survey.start().unwrap_or(segments[0]);
@@ -206,16 +220,26 @@ async fn finish<P: Platform>(
     };
     let segments = Segments::new(segments.into_iter().map(Segment::new).collect());
     let (adopted_end, marks) = (marker.adopted_end(), Marks::new(marker));
-    let (end, listed) = (mark, survey.listed);
-    Ok(Opened { segments, index, file, start, end, last_block, marks, listed, adopted_end, fault })
+    Ok(Opened {
+        segments,
+        index,
+        file,
+        start,
+        end: mark,
+        unsynced_from: None,
+        last_block,
+        marks,
+        listed: survey.listed,
+        gaps: survey.gaps,
+        adopted_end,
+        fault,
+    })
 }
 
 /// The bytes of the block that holds `end`, up to `end`.
-async fn last_block<F: File>(file: &F, end: u64) -> Result<Vec<u8>, OpenError> {
+async fn last_block<F: File>(file: Option<&F>, end: u64) -> Result<Vec<u8>, OpenError> {
     let kept = (end - align_down(end)) as usize;
-    if kept == 0 {
-        return Ok(Vec::new());
-    }
+    let Some(file) = file.filter(|_| kept > 0) else { return Ok(Vec::new()) };
     let bytes = file.read_at(align_down(end), BLOCK).await?;
     // The walk has just read them: a file that is shorter now is changed by someone else.
     assert!(bytes.as_ref().len() >= kept, "the log's last block was read a moment ago");

@@ -43,8 +43,10 @@ pub(super) async fn create<P: Platform>(
         last_block: Vec::new(),
         marks: Marks::new(marker),
         listed,
+        gaps: Vec::new(),
         adopted_end: 0,
         fault: None,
+        unsynced_from: None,
     };
     Ok(opened)
 }

@@ -52,6 +52,8 @@ pub struct OpenReport {
     /// What had to be done could not be, for want of space perhaps. Nothing was cut, everything that verifies is
     /// served, appends are refused: free space and reopen.
     pub read_only: bool,
+    /// With `read_only`: the batches above the durable mark are served, but could not be made durable.
+    pub unsynced: bool,
     /// Batches found above the durable mark.
     pub recovered_batches: u64,
     /// Bytes above the durable mark that were written again, since a sync may have failed on them.
@@ -69,6 +71,8 @@ pub struct OpenReport {
     pub ignored: Vec<OsString>,
     /// Blank files that do not continue the log: made ahead of need, and removed now.
     pub blank_removed: u64,
+    /// Ids of the consumer groups that have a stored offset.
+    pub stored_groups: Vec<u32>,
     /// Bytes of log that were read.
     pub bytes_read: u64,
 }

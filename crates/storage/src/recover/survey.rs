@@ -1,9 +1,10 @@
 //! What stands in a partition's directory.
 
 use std::ffi::OsString;
+use std::ops::Range;
 use std::path::PathBuf;
 
-use corelog_format::{FileKind, Mark, parse_file_name};
+use corelog_format::{FileKind, Mark, gap_file_name, parse_file_name, parse_gap_file_name};
 use corelog_io::{Disk, File, Open};
 
 use super::table::Place as Against;
@@ -25,6 +26,8 @@ pub(super) struct Survey {
     pub(super) leftovers: Vec<PathBuf>,
     pub(super) ignored: Vec<OsString>,
     pub(super) listed: Listed,
+    /// Offsets that a repair has recorded as lost.
+    pub(super) gaps: Vec<Range<u64>>,
     /// Something was cut off or moved away here once, perhaps by an opening that did not come to
     /// make it durable.
     pub(super) quarantine: bool,
@@ -38,6 +41,9 @@ impl Survey {
     pub(super) async fn take<D: Disk>(disk: &D, place: &Place) -> Result<Survey, OpenError> {
         let mut survey = Survey::default();
         let names = match disk.list(&place.dir).await {
+            Err(error) if error.is_not_found() && place.dir == place.root => {
+                return Err(OpenError::Missing { dir: place.dir.clone() });
+            }
             Err(error) if error.is_not_found() => return Ok(Survey { is_new: true, ..survey }),
             listed => listed?,
         };
@@ -55,7 +61,10 @@ impl Survey {
                 }
                 _ if name == CONSUMERS_TEMPORARY && !is_no_file => {}
                 _ if name == REFERENCE_DIR && is_no_file => survey.listed.reference = true,
-                _ => survey.ignored.push(name),
+                _ => match name.to_str().and_then(parse_gap_file_name) {
+                    Some(gap) => survey.gaps.push(gap),
+                    None => survey.ignored.push(name),
+                },
             }
         }
         survey.logs.sort_unstable();
@@ -99,6 +108,8 @@ impl Survey {
         let logs = self.logs.iter().copied().filter(below);
         self.leftovers.extend(logs.map(|log| log_path(&place.dir, log)));
         self.logs.retain(|log| !below(log));
+        let gaps = self.gaps.extract_if(.., |gap| gap.end <= start);
+        self.leftovers.extend(gaps.map(|gap| place.dir.join(gap_file_name(&gap))));
     }
 
     /// No log, or only an empty one of offset 0. An empty one of another name says that there was

@@ -34,6 +34,7 @@ mod opening_interrupted;
 mod options;
 mod order;
 mod panics;
+mod policy;
 mod poll_again;
 mod read_ahead;
 mod reads_meanwhile;

@@ -1,0 +1,43 @@
+//! Settings of a partition that can change while it is open.
+
+use corelog_io::Platform;
+
+use crate::{Answer, Partition};
+
+/// What a poll does at offsets that cannot be served. Every skipped range is reported.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum OnGap {
+    /// Fail with the offset at which reading can resume.
+    #[default]
+    Fail,
+    /// Continue after a gap that `corelog-dump repair --apply` has recorded; fail at any other.
+    SkipRepaired,
+    /// Continue after any corrupt, unreadable or missing batch.
+    Skip,
+}
+
+/// Settings of a partition that can change while it is open. They survive [`Partition::reopen`].
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Policy {
+    /// [`Partition::retain`] seals the active segment once its first batch has expired.
+    pub roll_by_age: bool,
+    /// A limit on sealed bytes that is enforced at every seal, so appends cannot outrun it. The
+    /// newest sealed segment always stays: tailing readers may still be in it.
+    pub sealed_bytes: Option<u64>,
+    /// Retention also deletes messages that consumers have not read.
+    pub ignore_consumers: bool,
+    /// A consumer offset is durable before it is acknowledged, whichever `Ack` was requested.
+    pub durable_offsets: bool,
+    /// What a poll does at offsets that cannot be served.
+    pub on_gap: OnGap,
+}
+
+impl<P: Platform, A: Answer> Partition<P, A> {
+    /// Applies `policy` from now on.
+    pub fn set_policy(&self, policy: Policy) {
+        self.inner.policy.set(policy);
+        self.inner.blocked.clear();
+    }
+}

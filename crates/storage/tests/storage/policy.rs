@@ -1,0 +1,109 @@
+//! Rolling by age, size limits, consumers that block retention, and clock steps.
+
+use std::time::Duration;
+
+use corelog_io::Clock;
+use corelog_io::sim::Sim;
+use corelog_storage::{Ack, From, Place, Policy, Retention, Shared, SharedLimits};
+
+use crate::common::*;
+
+const HOUR: Duration = Duration::from_secs(3_600);
+const EXPIRY: Retention = Retention { expiry: Some(HOUR), sealed_bytes: None };
+
+fn set(log: &Log, change: impl FnOnce(&mut Policy)) {
+    let mut policy = Policy::default();
+    change(&mut policy);
+    log.set_policy(policy);
+}
+
+async fn passes(sim: &Sim, log: &Log) {
+    for _ in 0..3 {
+        log.retain(EXPIRY).await.unwrap();
+        sim.clock().sleep(Duration::from_secs(1)).await;
+    }
+}
+
+#[test]
+fn a_quiet_log_expires_and_keeps_its_offsets() {
+    let sim = Sim::new(1);
+    sim.run(async {
+        let log = log_of(&sim, 5).await;
+        set(&log, |policy| policy.roll_by_age = true);
+        passes(&sim, &log).await;
+        assert_eq!(logs(&sim), [0]);
+        sim.clock().sleep(HOUR).await;
+        log.retain(EXPIRY).await.unwrap();
+        assert_eq!(logs(&sim), [5]);
+        assert_eq!(poll(&log, From::First, 9, 1).await.unwrap().messages, 0);
+        log.close().await.unwrap();
+        let log = open(sim.platform(), small_segments()).await;
+        assert_eq!(append_wait(&log, &batch(1, &[1]), Ack::Durable).await.base_offset, 5);
+    });
+}
+
+#[test]
+fn a_size_limit_holds_between_passes_and_spares_the_newest_sealed_segment() {
+    for (limit_mib, kept) in [(0, 2), (4, 4)] {
+        let sim = Sim::new(2);
+        sim.run(async {
+            let log = open(sim.platform(), small_segments()).await;
+            set(&log, |policy| policy.sealed_bytes = Some(limit_mib << 20));
+            for tag in 0..200 {
+                append_wait(&log, &batch(tag, &[100_000]), Ack::Appended).await;
+                assert!(logs(&sim).len() <= kept + 1, "{:?}", logs(&sim));
+            }
+            log.close().await.unwrap();
+            assert_eq!(logs(&sim).len(), kept);
+        });
+    }
+}
+
+#[test]
+fn a_consumer_holds_retention_until_it_is_ignored() {
+    let sim = Sim::new(3);
+    sim.run(async {
+        let log = log_of(&sim, 5).await;
+        log.store_offset(consumer(8), 4, Ack::Durable).await.unwrap();
+        log.store_offset(consumer(9), 1, Ack::Durable).await.unwrap();
+        set(&log, |policy| policy.roll_by_age = true);
+        sim.clock().sleep(HOUR).await;
+        passes(&sim, &log).await;
+        let hold = log.stats().retention_hold.unwrap();
+        assert_eq!((hold.consumer, hold.offset, hold.bytes), (consumer(9), 1, log.stats().bytes));
+        set(&log, |policy| policy.ignore_consumers = true);
+        passes(&sim, &log).await;
+        assert_eq!((logs(&sim), log.stats().retention_hold), (vec![5], None));
+    });
+}
+
+#[test]
+fn durable_offsets_are_on_the_disk_when_acknowledged() {
+    let sim = Sim::new(4);
+    sim.run(async {
+        let log = log_of(&sim, 5).await;
+        set(&log, |policy| policy.durable_offsets = true);
+        log.store_offset(consumer(1), 3, Ack::Appended).await.unwrap();
+        assert!(sim.disk().exists(place().dir.join("consumer_offsets")));
+    });
+}
+
+#[test]
+fn a_clock_jump_stays_in_the_partition_that_was_written() {
+    const YEAR_US: i64 = 365 * 86_400_000_000;
+    let sim = Sim::new(5);
+    sim.run(async {
+        let shared = Shared::new(sim.platform().clone(), SharedLimits::default());
+        let stamp = async |place| {
+            let (log, _) = Log::open(shared.clone(), place, small_segments()).await.unwrap();
+            let appended = append_wait(&log, &batch(1, &[1]), Ack::Durable).await;
+            log.close().await.unwrap();
+            appended.base_timestamp
+        };
+        sim.clock().step(YEAR_US);
+        let ahead = stamp(place()).await;
+        sim.clock().step(-YEAR_US);
+        assert!(stamp(Place { dir: "/other".into(), ..place() }).await <= sim.clock().now_us());
+        assert!(stamp(place()).await > ahead);
+    });
+}
