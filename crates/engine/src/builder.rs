@@ -6,23 +6,23 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use corelog_shard::{ControlError, PartitionId, ShardThread, Shards};
-use corelog_storage::OpenReport;
+use corelog_storage::{OnGap, OpenReport};
 
 use crate::Engine;
-use crate::catalog::CatalogKeeper;
-use crate::clock_keeper::{Bounds, ClockKeeper};
+use crate::catalog::{CatalogKeeper, now_us, refuse_if_lost};
+use crate::clock_record;
 use crate::control::{Control, Panics};
 use crate::data_dir::DataDir;
 use crate::error::OpenError;
 use crate::guests::Door;
-use crate::limits::{InvalidLimit, Limits};
+use crate::limits::{FOREVER, InvalidLimit, Limits};
 use crate::lock::DirLock;
+use crate::machine::Resources;
 use crate::observe::{Events, ticks};
-use crate::opening::{Opened, Opener};
+use crate::opening::{Opened, Rules};
 use crate::progress::{Listener, Meter, OpenProgress};
 use crate::runtime::{DirectIo, PoolPages, Runtime, RuntimeOptions, ShardThreads, StartError};
 use crate::shard_main;
-use crate::trash::Trash;
 use crate::works::Works;
 
 /// What a device that is well takes for nothing, a write of 16 MiB behind others included.
@@ -46,6 +46,8 @@ pub struct EngineBuilder {
     limits: Limits,
     slow_io: Duration,
     listener: Option<Listener>,
+    resources: Option<Resources>,
+    rules: Rules,
 }
 
 /// What opening the engine found.
@@ -58,6 +60,11 @@ pub struct OpenSummary {
     /// nothing of it was there, or that could not be opened, by id. Data that is damaged is
     /// reported by its partition and never stops another.
     pub not_clean: Vec<(PartitionId, Result<OpenReport, ControlError>)>,
+    /// Directories that hold data the catalog does not list. They are neither served nor deleted:
+    /// see [`rebuild_catalog`](crate::streams::rebuild_catalog).
+    pub unlisted: Vec<PathBuf>,
+    /// The limits in force, after scaling to the machine.
+    pub limits: Limits,
     /// The file system refused O_DIRECT, and [`DirectIo::Preferred`] lets the engine go on
     /// through the page cache: memory use and speed are the kernel's.
     pub without_direct_io: bool,
@@ -82,6 +89,8 @@ impl EngineBuilder {
             limits: Limits::default(),
             slow_io: SLOW_IO,
             listener: None,
+            resources: None,
+            rules: Rules::default(),
         }
     }
 
@@ -92,7 +101,7 @@ impl EngineBuilder {
         self
     }
 
-    /// How many shards. Default: one for each CPU that the engine may use. More than that is fine
+    /// How many shards. Default: one per usable CPU, within [`Resources::shards`]. More are fine
     /// for tests; such shards share the CPUs. An engine may be opened with another number every
     /// time.
     pub fn shards(mut self, shards: usize) -> Self {
@@ -121,7 +130,7 @@ impl EngineBuilder {
     /// Let fewer shards run than there are CPUs, as the kernel needs one to end the I/O on. No effect
     /// on shards that are not pinned.
     pub fn spin(mut self, spin: Duration) -> Self {
-        self.spin = spin;
+        self.spin = spin.min(FOREVER);
         self
     }
 
@@ -156,11 +165,43 @@ impl EngineBuilder {
         self
     }
 
+    /// The engine's share of the machine, to which the default shard count and limits are scaled.
+    /// Default: [`Resources::detect`].
+    pub fn resources(mut self, resources: Resources) -> Self {
+        self.resources = Some(resources);
+        self
+    }
+
+    /// Never guess when the catalog and the directories disagree. Default false.
+    ///
+    /// | case | false | true |
+    /// | --- | --- | --- |
+    /// | a partition's directory is missing or outdated | it restarts empty | it is not served |
+    /// | unlisted segments without a manifest | the next topic with that id adopts them | the id is reserved |
+    /// | offsets of a group that was never created | dropped | the group is added to the catalog |
+    pub fn strict_directories(mut self, strict: bool) -> Self {
+        self.rules.strict = strict;
+        self
+    }
+
+    /// What polls do at offsets that cannot be served. Default: [`OnGap::Fail`].
+    pub fn on_gap(mut self, on_gap: OnGap) -> Self {
+        self.rules.policy.on_gap = on_gap;
+        self
+    }
+
+    /// Lets retention delete messages that consumers have not read. Default false: the lowest stored
+    /// offset holds it back.
+    pub fn retention_ignores_consumers(mut self, ignore: bool) -> Self {
+        self.rules.policy.ignore_consumers = ignore;
+        self
+    }
+
     /// File operations that take so long are told as slow (`io_slow`), and as hanging (`io_hangs`)
     /// when they take ten times as long: see `docs/operations.md`. At least a millisecond. Default
     /// 500 ms.
     pub fn slow_io(mut self, slow_io: Duration) -> Self {
-        self.slow_io = slow_io.max(Duration::from_millis(1));
+        self.slow_io = slow_io.clamp(Duration::from_millis(1), FOREVER);
         self
     }
 
@@ -182,53 +223,57 @@ impl EngineBuilder {
     ///
     /// # Errors
     /// See [`OpenError`]; what a partition finds is no error but in [`Engine::opened`].
-    pub fn open(self) -> Result<Engine, OpenError> {
+    pub fn open(mut self) -> Result<Engine, OpenError> {
         if ShardThread::is_current() {
             return Err(OpenError::OnShard);
         }
         let began = Instant::now();
         self.limits.validate()?;
-        let count = self.count()?;
+        let resources = self.resources.unwrap_or_else(Resources::detect);
+        let (count, is_reduced) = self.count(&resources)?;
         let dir = DataDir::create(&self.path).map_err(OpenError::Directory)?;
         let lock = DirLock::take(&dir)?;
 
         let events = Events::new(dir.root(), self.slow_io);
+        let fitted = resources.fit(self.limits.clone(), count);
+        if is_reduced || fitted != self.limits {
+            events.defaults_scaled(&resources, count, &fitted);
+        }
+        self.limits = fitted;
+        let floor_us = clock_record::take_floor_us(&dir.clock(), now_us())?;
+        events.clock_record_ahead(&dir.clock(), floor_us.saturating_sub(now_us()));
         let (shards, seats) = Shards::timed(count, &self.limits.shard(), ticks);
         let doors: Arc<[Door]> = (0..count).map(|_| Door::default()).collect();
-        let (bounds, panics) = (Bounds::default(), Arc::new(Panics::default()));
+        let panics = Arc::new(Panics::default());
         let main = shard_main::main(seats, Arc::clone(&doors), &self.limits, &panics);
-        let options = self.options(&dir, &bounds, &shards, &doors, &panics, &events);
+        let options = self.options(&dir, floor_us, &shards, &doors, &panics, &events);
         let runtime = ShardThreads::start(options, main)?;
         let facts = runtime.facts().clone();
         // From here on an error closes what runs: see `Starting`.
         let starting = Starting { shards: &shards, runtime: Some(runtime) };
-        let (clock, clock_is_new) = ClockKeeper::open(&dir.clock(), &bounds, &events)?;
+        refuse_if_lost(&dir, self.rules.strict)?;
         let catalog = CatalogKeeper::open(&dir.catalog(), self.limits.groups(), &events)?;
         let runtime = starting.done();
 
-        let clock = Arc::new(clock);
-        let meter = Meter::default();
-        let (works, opened) = {
-            let model = catalog.model();
-            let opener = Opener::new(dir.clone(), shards.clone(), Arc::clone(&clock), clock_is_new);
-            let trash = Trash::new(dir.clone(), model.first_incarnation());
-            let works = Works::new(dir, shards.clone(), opener, trash);
-            let open = || works.open_catalog(&model, &meter);
-            let opened = summary(meter.watch(self.listener.as_ref(), open));
-            (works, opened)
-        };
+        let meter = Arc::new(Meter::default());
+        let works = Arc::new(Works::new(dir, shards.clone(), self.rules, events.clone()));
+        let (opened, unlisted) = meter.watch(self.listener.as_ref(), || {
+            let (works, meter) = (Arc::clone(&works), Arc::clone(&meter));
+            catalog.run_first(move |desk| works.open_catalog(desk, &meter))
+        });
         let opened = OpenSummary {
+            unlisted,
+            limits: self.limits.clone(),
             without_direct_io: !facts.direct,
             runtime: self.runtime,
             shards: facts.shards.iter().map(|shard| (shard.place.cpu(), shard.pages)).collect(),
-            ..opened
+            ..summary(opened)
         };
         let control = Control {
             shards,
             doors: Arc::clone(&doors),
             catalog,
-            works: Arc::new(works),
-            clock,
+            works,
             panics,
             direct_io: facts.direct,
             runtime: self.runtime,
@@ -244,24 +289,25 @@ impl EngineBuilder {
         }
     }
 
-    fn count(&self) -> Result<usize, OpenError> {
+    /// The shard count, and whether scarce resources have reduced it.
+    fn count(&self, resources: &Resources) -> Result<(usize, bool), OpenError> {
         let usable = crate::runtime::usable_cpus(self.cpus.as_deref()).map_err(StartError::Cpus)?;
         if usable.is_empty() {
             let allowed = "CPUs that the process may use (its affinity, its cpuset)".to_owned();
             return Err(InvalidLimit { option: "cpus", value: 0, allowed }.into());
         }
-        let count = self.shards.unwrap_or(usable.len());
+        let count = self.shards.unwrap_or_else(|| resources.shards(usable.len()));
         if !(1..=SHARDS_MAX).contains(&count) {
             let allowed = format!("a value from 1 to {SHARDS_MAX}");
             return Err(InvalidLimit { option: "shards", value: count, allowed }.into());
         }
-        Ok(count)
+        Ok((count, self.shards.is_none() && count < usable.len()))
     }
 
     fn options(
         &self,
         dir: &DataDir,
-        bounds: &Bounds,
+        floor_us: u64,
         shards: &Shards,
         doors: &Arc<[Door]>,
         panics: &Arc<Panics>,
@@ -282,9 +328,8 @@ impl EngineBuilder {
             huge_pages: self.huge_pages,
             memory: self.limits.memory(),
             file_threads: self.limits.file_threads,
-            lease_patience: self.limits.lease_patience,
-            ceiling: Arc::clone(&bounds.ceiling),
-            floor: Arc::clone(&bounds.floor),
+            lease_patience: self.limits.lease_patience.min(FOREVER),
+            floor_us,
             on_panic: Arc::new(move |shard, message| {
                 panics.note(shard, message);
                 told.task_panicked(shard, message);

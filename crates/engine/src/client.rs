@@ -69,6 +69,14 @@ impl Client {
         self.shard.append_blocking(partition, batch.into(), ack)
     }
 
+    /// A clone whose calls fail with `UnknownPartition` for every partition that is deleted from now
+    /// on, even after its id is reused. Pin before looking up an id in the [`Catalog`], and the id
+    /// cannot come to mean another topic. A [`Producer`] is always pinned.
+    #[must_use]
+    pub fn pinned(&self) -> Client {
+        Client::new(self.shard.pinned(), Arc::clone(&self.control))
+    }
+
     /// A handle for one producer's appends to `partition`, in order even across `Busy`.
     pub fn producer(&self, partition: PartitionId) -> Producer {
         self.shard.producer(partition)
@@ -265,6 +273,7 @@ impl Client {
                 }
                 done => done.map_err(ReopenError::Partition),
             }
+            .and_then(|report| control.all_durable(partition, report))
         }
     }
 
@@ -279,13 +288,15 @@ impl Client {
         if ShardThread::is_current() {
             return Err(Unavailable::OnShard.into());
         }
-        match self.control.shards.reopen(partition).wait() {
+        let control = &self.control;
+        match control.shards.reopen(partition).wait() {
             Err(error) if is_not_served(&error) => {
-                let opening = self.control.open_failed(partition)?;
+                let opening = control.open_failed(partition)?;
                 opening.recv().unwrap_or_else(|_| Err(Unavailable::Closed.into()))
             }
             done => done.map_err(ReopenError::Partition),
         }
+        .and_then(|report| control.all_durable(partition, report))
     }
 
     /// What partitions hold: segments, bytes, messages, the last offset, by id. Those that are not

@@ -5,4 +5,4 @@ pub use crate::groups::{
     MemberStore,
 };
 pub use corelog_format::ConsumerKind;
-pub use corelog_storage::ConsumerKey;
+pub use corelog_storage::{ConsumerKey, OnGap};

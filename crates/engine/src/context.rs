@@ -59,6 +59,12 @@ impl ShardContext {
         ShardContext { inner, guests }
     }
 
+    /// As [`Client::pinned`](crate::Client::pinned); cheap enough to call per request.
+    #[must_use]
+    pub fn pinned(&self) -> ShardContext {
+        ShardContext::new(self.inner.pinned(), self.guests.clone())
+    }
+
     /// The shard's number.
     pub fn index(&self) -> usize {
         self.inner.index()

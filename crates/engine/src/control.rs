@@ -7,7 +7,6 @@ use corelog_shard::{Call, ControlError, PartitionId, Scope, ShardStats, Shards, 
 use corelog_storage::{Figures, OpenReport};
 
 use crate::catalog::{CatalogKeeper, ChangeError, Desk, Model, NotTaken, Plan};
-use crate::clock_keeper::ClockKeeper;
 use crate::context::ShardContext;
 use crate::error::ReopenError;
 use crate::guests::Door;
@@ -22,7 +21,6 @@ pub(crate) struct Control {
     pub(crate) doors: Arc<[Door]>,
     pub(crate) catalog: CatalogKeeper,
     pub(crate) works: Arc<Works>,
-    pub(crate) clock: Arc<ClockKeeper>,
     pub(crate) panics: Arc<Panics>,
     pub(crate) direct_io: bool,
     pub(crate) runtime: Runtime,
@@ -87,10 +85,14 @@ impl Control {
         let (done, answer) = oneshot::channel();
         let works = Arc::clone(&self.works);
         let job = move |desk: &Desk| {
-            let changed = desk.change(plan);
+            let changed = desk.change(|model| {
+                let (answer, plan) = plan(model)?;
+                Ok((answer, plan.forgetting(works.removed())))
+            });
             let _ = done.send(changed.and_then(|(answer, plan)| {
-                works.carry_out(&plan)?;
-                Ok(answer)
+                let carried_out = works.carry_out(&desk.model(), &plan);
+                works.record_openings(desk);
+                carried_out.map(|()| answer)
             }));
         };
         match self.catalog.run(job) {
@@ -113,6 +115,19 @@ impl Control {
             Ok(()) => Ok(answer),
             Err(NotTaken::Busy) => Err(Unavailable::Busy.into()),
             Err(NotTaken::Closed) => Err(Unavailable::Closed.into()),
+        }
+    }
+
+    /// A reopening succeeds only if the whole log is durable. Otherwise the partition stays readable.
+    pub(crate) fn all_durable(
+        &self,
+        id: PartitionId,
+        report: OpenReport,
+    ) -> Result<OpenReport, ReopenError> {
+        if report.unsynced {
+            Err(ReopenError::Partition(self.works.disk_full(id)))
+        } else {
+            Ok(report)
         }
     }
 
@@ -152,7 +167,6 @@ impl Control {
             latencies.push(report.latencies);
             io.push(report.io);
         }
-        let (clock_failures, clock_failure) = self.clock.failures();
         let (panics, panic) = self.panics.told();
         EngineStats {
             shards,
@@ -161,8 +175,8 @@ impl Control {
             io,
             direct_io: self.direct_io,
             runtime: self.runtime,
-            clock_failures,
-            clock_failure,
+            clock_failures: 0,
+            clock_failure: None,
             panics,
             panic,
         }
@@ -172,6 +186,7 @@ impl Control {
 fn open_failed(desk: &Desk, works: &Works, id: PartitionId) -> Result<OpenReport, ReopenError> {
     let entry = desk.model().entry(id);
     let entry = entry.ok_or(Unavailable::UnknownPartition(id))?;
-    let opened = works.open_all(vec![entry]).pop().map(|(_, result)| result);
+    let opened = works.open_all(&desk.model(), vec![entry]).pop().map(|(_, result)| result);
+    works.record_openings(desk);
     opened.expect("one entry has one answer").map_err(ReopenError::Partition)
 }

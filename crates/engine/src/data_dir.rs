@@ -2,19 +2,34 @@
 //!
 //! ```text
 //! {data}/LOCK            held while the engine is open
-//! {data}/clock           the clock record
+//! {data}/clock           the clock record of format 1, if any
 //! {data}/catalog.redb    the catalog
 //! {data}/streams/{stream}/topics/{topic}/partitions/{partition}/...
 //! {data}/trash/...       directories of partitions that no longer exist
 //! ```
 
 use std::fs::{self, DirBuilder, File};
-use std::io;
-use std::os::unix::fs::DirBuilderExt;
+use std::io::{self, Read};
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
+use corelog_format::{FileKind, Manifest, SLOT_LEN, parse_file_name};
 use corelog_io::{IoError, IoOp};
 use corelog_shard::PartitionId;
+use corelog_storage::MANIFEST_FILE;
+
+/// What a partition's directory holds.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Contents {
+    /// No messages and no manifest, or no directory.
+    Nothing,
+    /// Segments without a manifest, as an Iggy server writes them.
+    Foreign,
+    /// A manifest that cannot be decoded.
+    Damaged,
+    /// This incarnation.
+    Incarnation(u64),
+}
 
 /// The data directory of one engine, as an absolute path: the process may change its working
 /// directory while the engine is open.
@@ -53,55 +68,44 @@ impl DataDir {
         self.root.join("trash")
     }
 
-    /// Moves the directory of a life of a partition to the trash, durably. Where there is none,
-    /// nothing happens.
-    pub(crate) fn to_trash(&self, id: PartitionId, incarnation: u64) -> Result<(), IoError> {
-        let (from, trash) = (self.partition(id), self.trash());
-        create_dirs(&trash)?;
-        let PartitionId { stream, topic, partition } = id;
-        let name = format!("{stream}-{topic}-{partition}-{incarnation}");
-        let mut to = trash.join(&name);
-        // A copy of the same life may be there already: keep both.
-        for number in 1.. {
-            if !to.exists() {
-                break;
-            }
-            to = trash.join(format!("{name}.{number}"));
-        }
-        match fs::rename(&from, &to) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-            renamed => renamed.map_err(|source| IoError::new(IoOp::Rename, &from, source))?,
-        }
-        sync_dir(&trash)?;
-        from.parent().map_or(Ok(()), sync_dir)
-    }
-
-    /// The life whose directory the trash holds under `name`.
-    pub(crate) fn trashed_life(name: &str) -> Option<u64> {
-        let (life, _) = name.split_once('.').unwrap_or((name, ""));
-        let mut numbers = life.split('-').map(|number| number.parse::<u64>().ok());
-        let (Some(_), Some(_), Some(_), Some(life), None) =
-            (numbers.next()?, numbers.next()?, numbers.next()?, numbers.next()?, numbers.next())
-        else {
-            return None;
+    /// Reads the manifest of a partition's directory, or lists it if there is none.
+    pub(crate) fn contents(&self, id: PartitionId) -> Result<Contents, IoError> {
+        let dir = self.partition(id);
+        let slots = read_small(&dir.join(MANIFEST_FILE), 2 * SLOT_LEN)?;
+        let (a, b) = slots.split_at(SLOT_LEN.min(slots.len()));
+        let holds_messages = |entry: &fs::DirEntry| {
+            let name = entry.file_name().to_str().and_then(parse_file_name);
+            matches!(name, Some((first, FileKind::Log))
+            if first > 0 || !entry.metadata().is_ok_and(|file| file.len() == 0))
         };
-        Some(life)
+        Ok(match Manifest::pick(a, b) {
+            Ok(Some((manifest, _))) => Contents::Incarnation(manifest.incarnation),
+            Err(_) => Contents::Damaged,
+            Ok(None) if list(&dir)?.iter().any(holds_messages) => Contents::Foreign,
+            Ok(None) => Contents::Nothing,
+        })
     }
 
     /// The partitions that have a directory, whoever made it. What has no number for a name is no
     /// partition's.
-    pub(crate) fn partitions(&self) -> Result<Vec<PartitionId>, IoError> {
-        let mut found = Vec::new();
+    /// A directory that cannot be listed is an error in its place.
+    pub(crate) fn partitions(&self) -> (Vec<PartitionId>, Vec<IoError>) {
+        let (mut found, mut errors) = (Vec::new(), Vec::new());
+        let mut ids =
+            |dir: &Path| numbers_in(dir).map_err(|error| errors.push(error)).unwrap_or_default();
         let streams = self.root.join("streams");
-        for stream in numbers_in(&streams)? {
+        for stream in ids(&streams) {
             let topics = streams.join(stream.to_string()).join("topics");
-            for topic in numbers_in(&topics)? {
-                let partitions = topics.join(topic.to_string()).join("partitions");
-                let ids = numbers_in(&partitions)?.into_iter();
-                found.extend(ids.map(|partition| PartitionId { stream, topic, partition }));
+            for topic in ids(&topics) {
+                let partitions = ids(&topics.join(topic.to_string()).join("partitions"));
+                found.extend(partitions.into_iter().map(|partition| PartitionId {
+                    stream,
+                    topic,
+                    partition,
+                }));
             }
         }
-        Ok(found)
+        (found, errors)
     }
 
     /// Removes the directories above a partition's that are empty now. As far as it goes: they are
@@ -118,26 +122,59 @@ impl DataDir {
 
     /// The directory of a partition. Made of numbers only: no name ever becomes a path.
     pub(crate) fn partition(&self, id: PartitionId) -> PathBuf {
-        let PartitionId { stream, topic, partition } = id;
-        self.root.join(format!("streams/{stream}/topics/{topic}/partitions/{partition}"))
+        self.root.join(partition_path(id))
     }
 }
 
-/// The directories in `dir` whose names are numbers as we write them; none where it is missing.
+/// The directory of a partition, relative to the data directory.
+pub(crate) fn partition_path(id: PartitionId) -> String {
+    let PartitionId { stream, topic, partition } = id;
+    format!("streams/{stream}/topics/{topic}/partitions/{partition}")
+}
+
+/// True for a full disk or an exhausted quota.
+pub(crate) fn is_full(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
+}
+
+/// The first `max` bytes of a regular file; empty if it does not exist.
+pub(crate) fn read_small(path: &Path, max: usize) -> Result<Vec<u8>, IoError> {
+    let mut bytes = Vec::new();
+    // Opening a pipe would block.
+    let flags = libc::O_NOFOLLOW | libc::O_NONBLOCK;
+    let read =
+        File::options().read(true).custom_flags(flags).open(path).and_then(|file| {
+            match file.metadata()?.is_file() {
+                true => file.take(max as u64).read_to_end(&mut bytes),
+                false => Err(io::Error::new(io::ErrorKind::InvalidInput, "not a regular file")),
+            }
+        });
+    match read {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => {
+            Err(IoError::new(IoOp::Read, path, error))
+        }
+        _ => Ok(bytes),
+    }
+}
+
+/// The entries of `dir`; none if there is no such directory.
+pub(crate) fn list(dir: &Path) -> Result<Vec<fs::DirEntry>, IoError> {
+    use io::ErrorKind::{NotADirectory, NotFound};
+    match fs::read_dir(dir).and_then(Iterator::collect) {
+        Err(error) if matches!(error.kind(), NotFound | NotADirectory) => Ok(Vec::new()),
+        listed => listed.map_err(|source| IoError::new(IoOp::List, dir, source)),
+    }
+}
+
+/// The directories, and links to directories, in `dir` whose names are ids.
 fn numbers_in(dir: &Path) -> Result<Vec<u32>, IoError> {
-    let failed = |source| IoError::new(IoOp::List, dir, source);
-    let entries = match fs::read_dir(dir) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
-        entries => entries.map_err(failed)?,
-    };
     let mut numbers = Vec::new();
-    for entry in entries {
-        let entry = entry.map_err(failed)?;
+    for entry in list(dir)? {
         let name = entry.file_name();
         let number = name.to_str().and_then(|name| name.parse::<u32>().ok());
         if let Some(number) = number
             && name.to_str() == Some(&number.to_string())
-            && entry.file_type().map_err(failed)?.is_dir()
+            && (entry.file_type().is_ok_and(|kind| kind.is_dir()) || entry.path().is_dir())
         {
             numbers.push(number);
         }

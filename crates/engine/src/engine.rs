@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use corelog_shard::{ClientLimits, CloseReport, ControlError, ShardThread, Shards, Unavailable};
 
 use crate::builder::{EngineBuilder, OpenSummary};
+use crate::catalog::Plan;
 use crate::client::Client;
 use crate::context::ShardContext;
 use crate::control::Control;
@@ -195,10 +196,20 @@ fn closer_died() -> CloseError {
 }
 
 /// The end, in order: no new topics; the shards serve what they have and close their partitions;
-/// their threads leave; only then the clock goes back to the present and the lock is let go.
+/// their threads leave; only then the lock is let go.
 fn close(open: Open) -> Result<(), CloseError> {
     let Open { control, runtime, lock } = open;
     let (began, events) = (Instant::now(), control.events.clone());
+    // A tombstone that outlived its deletion would condemn a directory restored from a backup.
+    let works = Arc::clone(&control.works);
+    let _ = control.catalog.run(move |desk| {
+        works.close();
+        let plan = Plan::default().forgetting(works.removed());
+        if !plan.is_empty() {
+            // The catalog logs a failure.
+            let _ = desk.change(|_| Ok(((), plan)));
+        }
+    });
     control.catalog.close();
     control.works.close();
     let reports = close_shards(&control.shards);
@@ -218,19 +229,10 @@ fn close(open: Open) -> Result<(), CloseError> {
             ShardEnd::MainPanicked(why) | ShardEnd::ExecutorLost(why) => shards.push((shard, why)),
         }
     }
-    // Where something may be lost, the record stays ahead of every stamp.
-    let in_order = partitions.is_empty() && shards.is_empty();
-    let clock = match in_order {
-        true => control.clock.close().err(),
-        false => {
-            control.clock.stop();
-            None
-        }
-    };
     drop(lock);
-    let result = match (in_order, &clock) {
-        (true, None) => Ok(()),
-        _ => Err(CloseError::Incomplete { partitions, shards, clock }),
+    let result = match partitions.is_empty() && shards.is_empty() {
+        true => Ok(()),
+        false => Err(CloseError::Incomplete { partitions, shards, clock: None }),
     };
     events.engine_closed(&result, began.elapsed());
     result

@@ -19,7 +19,7 @@ use std::fmt;
 use std::io;
 
 pub use crate::catalog::{CatalogError, CatalogItem, ChangeError};
-pub use crate::clock_keeper::ClockError;
+pub use crate::clock_record::ClockError;
 pub use crate::groups::{GroupError, GroupOffsetError, GroupPollError};
 pub use crate::limits::InvalidLimit;
 pub use crate::lock::LockError;
@@ -51,7 +51,7 @@ pub enum OpenError {
     /// The listener of [`EngineBuilder::on_progress`](crate::EngineBuilder::on_progress) asked for
     /// it. What was opened until then was closed in order.
     Cancelled,
-    /// The data directory cannot be created.
+    /// The data directory cannot be created or listed.
     Directory(IoError),
     /// The data directory is in use, or cannot be locked.
     Lock(LockError),
@@ -105,7 +105,7 @@ pub enum CloseError {
         partitions: Vec<(PartitionId, corelog_storage::CloseError)>,
         /// Shards that ended by a bug, with what is known.
         shards: Vec<(usize, String)>,
-        /// The clock record could not be put back; the next opening starts a few seconds ahead.
+        /// Always `None`: closing does not write a clock record.
         clock: Option<IoError>,
     },
     /// The thread that closes could not be started or ended by a bug. The engine may be open still,
@@ -161,7 +161,7 @@ impl fmt::Display for OpenError {
             OpenError::Limit(error) => error.fmt(f),
             OpenError::OnShard => on_shard(f),
             OpenError::Cancelled => f.write_str("the opening was cancelled by who listens to it"),
-            OpenError::Directory(error) => write!(f, "no data directory: {error}"),
+            OpenError::Directory(error) => write!(f, "cannot use the data directory: {error}"),
             OpenError::Lock(error) => error.fmt(f),
             OpenError::Start(error) => error.fmt(f),
             OpenError::Clock(error) => error.fmt(f),

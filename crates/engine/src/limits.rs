@@ -13,13 +13,16 @@ use crate::runtime::{FILE_THREADS_MAX, MemoryLimits};
 
 const KIB: usize = 1 << 10;
 const MIB: usize = 1 << 20;
+/// Longer durations are clamped to this, 100 years, so that adding one to an instant cannot overflow.
+pub(crate) const FOREVER: Duration = Duration::from_secs(100 * 365 * 86_400);
 /// No limit is higher.
 const MAX: usize = 1 << 40;
 
 /// What the engine may use, fixed when it opens. Where a limit is reached callers are answered
 /// `Busy`, or wait, or get copies instead of views, as each field says; nothing grows beyond.
 ///
-/// Numbers are for EACH shard, unless they say otherwise.
+/// Numbers are for EACH shard, unless they say otherwise. Defaults for buffers and files are scaled
+/// down to the machine: see [`Resources::fit`](crate::machine::Resources::fit).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Limits {
     /// Buffers that the kernel has registered, bytes: locked memory, allocated at open. A power of
@@ -160,15 +163,13 @@ impl Limits {
             let allowed = "a power of two from 65536 (64 KiB) to 2^36".to_owned();
             return refused("registered_bytes", registered, allowed);
         }
-        let promised = self.cache_bytes.saturating_add(self.lease_bytes);
         let single = self.single_write_bytes;
         if !single.is_power_of_two() || !(4 * KIB..=16 * MIB).contains(&single) {
             let allowed = "a power of two from 4096 (4 KiB) to 16777216 (16 MiB)".to_owned();
             return refused("single_write_bytes", single, allowed);
         }
-        let two_writes = 2 * single;
         let ranges = [
-            ("write_bytes", self.write_bytes, (4 * MIB).max(promised.saturating_add(two_writes))),
+            ("write_bytes", self.write_bytes, self.write_bytes_min()),
             ("leases", self.leases, 0),
             ("writes_in_flight", self.writes_in_flight, 1),
             ("open_files", self.open_files, 1),
@@ -209,6 +210,11 @@ impl Limits {
             return refused("file_threads", self.file_threads, allowed);
         }
         Ok(())
+    }
+
+    pub(crate) fn write_bytes_min(&self) -> usize {
+        let promised = self.cache_bytes.saturating_add(self.lease_bytes);
+        (4 * MIB).max(promised.saturating_add(self.single_write_bytes.saturating_mul(2)))
     }
 
     /// With less, a poll could wait for ever: leases, which their holder may never give back, keep
@@ -260,7 +266,7 @@ impl Limits {
             // A member's id in its group is a u32.
             members: self.group_members.min(u32::MAX as usize),
             partitions: self.group_partitions,
-            patience: self.group_patience,
+            patience: self.group_patience.min(FOREVER),
         }
     }
 

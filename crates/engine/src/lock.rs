@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 use corelog_io::{IoError, IoOp};
 use rustix::fs::{FlockOperation, OFlags, flock};
 
-use crate::data_dir::DataDir;
+use crate::data_dir::{DataDir, is_full};
 
 /// A process id has at most 10 digits; more than this is not read from a lock file.
 const PID_BYTES_MAX: u64 = 32;
@@ -57,7 +57,12 @@ impl DirLock {
         if !lock(&file, &path)? {
             return Err(LockError::Held { dir: root.to_owned(), pid: holder(&path) });
         }
-        sign(&file).map_err(|source| IoError::new(IoOp::Write, &path, source))?;
+        // The process id only improves an error message; a full disk must still open.
+        if let Err(source) = sign(&file)
+            && !is_full(&source)
+        {
+            return Err(IoError::new(IoOp::Write, &path, source).into());
+        }
         Ok(DirLock { file, dir: directory })
     }
 }

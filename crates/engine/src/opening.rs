@@ -1,23 +1,23 @@
 //! Opening partitions: the owner shard makes or recovers the directory; one that belongs to another
 //! incarnation is moved out of the way first.
 
-use std::collections::{HashSet, VecDeque};
+use std::collections::{BTreeSet, HashSet, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use corelog_io::IoError;
 use corelog_shard::{
-    Call, Client, ClientLimits, ControlError, FailureReason, Follow, PartitionFailure, PartitionId,
-    Shards, Unavailable,
+    Call, ControlError, FailureReason, Follow, PartitionFailure, PartitionId, Shards, Unavailable,
 };
-use corelog_storage::{OpenError, OpenReport, Place, PollQuery};
+use corelog_storage::{OpenError, OpenReport, Place, Policy};
 
-use crate::catalog::Entry;
-use crate::clock_keeper::ClockKeeper;
+use crate::catalog::{Ended, Entry, Model};
 use crate::data_dir::DataDir;
-use crate::poll::Poll;
+use crate::groups::GroupId;
+use crate::observe::Events;
 use crate::progress::Meter;
+use crate::trash::Trash;
 
 /// Openings on their way at a time, all shards together; each shard limits its own further.
 const IN_FLIGHT_MAX: usize = 512;
@@ -33,57 +33,78 @@ const LOCKED_WAIT: Duration = Duration::from_millis(5);
 pub(crate) struct Opener {
     dir: DataDir,
     shards: Shards,
-    client: Client,
-    clock: Arc<ClockKeeper>,
-    /// The clock record is younger than the data: it says nothing about old timestamps.
-    clock_is_new: bool,
+    rules: Rules,
+    events: Events,
+    known: Mutex<Known>,
+}
+
+/// Engine-wide settings that apply to every partition.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Rules {
+    /// See [`EngineBuilder::strict_directories`](crate::EngineBuilder::strict_directories).
+    pub(crate) strict: bool,
+    /// The part of each partition's policy that does not depend on its topic.
+    pub(crate) policy: Policy,
+}
+
+#[derive(Default)]
+struct Known {
     /// Incarnations of all partitions that there are.
-    live: Mutex<HashSet<u64>>,
+    live: HashSet<u64>,
+    /// Those whose directory may not have been created yet.
+    uncreated: BTreeSet<u64>,
+    /// Groups that have stored offsets and are newer than the catalog.
+    groups: BTreeSet<GroupId>,
 }
 
 /// How the opening of one partition went.
 pub(crate) type Opened = (PartitionId, Result<OpenReport, ControlError>);
 
 impl Opener {
-    pub(crate) fn new(
-        dir: DataDir,
-        shards: Shards,
-        clock: Arc<ClockKeeper>,
-        clock_is_new: bool,
-    ) -> Opener {
-        let client = shards.client(&ClientLimits::default());
-        Opener { dir, shards, client, clock, clock_is_new, live: Mutex::default() }
+    pub(crate) fn new(dir: DataDir, shards: Shards, rules: Rules, events: Events) -> Opener {
+        Opener { dir, shards, rules, events, known: Mutex::default() }
     }
 
     /// Opens `entries` side by side, and tells how each went, in the order given. A partition that
     /// cannot be opened never stops the others. Where `meter` is stopped the rest is left out.
-    pub(crate) fn open_all(&self, entries: Vec<Entry>, meter: &Meter) -> Vec<Opened> {
+    pub(crate) fn open_all(
+        &self,
+        model: &Model,
+        trash: &Trash,
+        entries: Vec<Entry>,
+        meter: &Meter,
+    ) -> Vec<Opened> {
         meter.expect(entries.len());
         let mut results = Vec::with_capacity(entries.len());
-        self.live().extend(entries.iter().map(|entry| entry.incarnation));
+        let incarnations = entries.iter().map(|entry| entry.incarnation);
+        self.known().live.extend(incarnations.clone());
+        self.known().uncreated.extend(incarnations.filter(|life| !model.was_created(*life)));
         let mut flying: VecDeque<(Entry, Call<OpenReport, ControlError>)> = VecDeque::new();
         for entry in entries {
             if flying.len() == IN_FLIGHT_MAX
                 && let Some((entry, call)) = flying.pop_front()
             {
-                results.push(self.land(&entry, call, meter));
+                results.push(self.land(model, trash, &entry, call, meter));
             }
             if meter.is_stopped() {
                 break;
             }
-            let call = self.begin(&entry);
+            let call = self.begin(model, &entry);
             flying.push_back((entry, call));
         }
         for (entry, call) in flying {
-            results.push(self.land(&entry, call, meter));
+            results.push(self.land(model, trash, &entry, call, meter));
         }
         results
     }
 
-    fn begin(&self, entry: &Entry) -> Call<OpenReport, ControlError> {
+    fn begin(&self, model: &Model, entry: &Entry) -> Call<OpenReport, ControlError> {
+        let dir = self.dir.partition(entry.id);
+        // Storage creates only the directories below the root.
+        let must_exist = self.rules.strict && model.was_created(entry.incarnation);
         let place = Place {
-            root: self.dir.root().to_owned(),
-            dir: self.dir.partition(entry.id),
+            root: if must_exist { dir.clone() } else { self.dir.root().to_owned() },
+            dir,
             partition_id: entry.id.partition,
             incarnation: entry.incarnation,
         };
@@ -96,74 +117,112 @@ impl Opener {
         }
     }
 
-    fn land(&self, entry: &Entry, call: Call<OpenReport, ControlError>, meter: &Meter) -> Opened {
-        let mut result = wait(call, || self.begin(entry));
+    fn land(
+        &self,
+        model: &Model,
+        trash: &Trash,
+        entry: &Entry,
+        call: Call<OpenReport, ControlError>,
+        meter: &Meter,
+    ) -> Opened {
+        let (id, begin) = (entry.id, || self.begin(model, entry));
+        let mut result = wait(call, begin);
         let patience = Instant::now() + LOCKED_PATIENCE;
         while matches!(open_error(&result), Some(OpenError::Locked { .. }))
             && Instant::now() < patience
             && !meter.is_stopped()
         {
             thread::sleep(LOCKED_WAIT);
-            result = wait(self.begin(entry), || self.begin(entry));
+            result = wait(begin(), begin);
         }
-        if let Some(&OpenError::OtherIncarnation { found, .. }) = open_error(&result)
-            && self.is_over(entry, found)
+        let was_created = model.was_created(entry.incarnation);
+        if let Some(incarnation) = other_incarnation(&result)
+            && self.is_over(entry, incarnation)
+            && !(self.rules.strict && was_created)
         {
-            result = match self.dir.to_trash(entry.id, found) {
-                Ok(()) => wait(self.begin(entry), || self.begin(entry)),
-                Err(error) => Err(unopened(entry.id, error)),
+            let found = Ended { id, incarnation };
+            let cleared = match model.is_deleted(found) {
+                true => trash.discard(found).map(|()| trash.remove(vec![found])),
+                false => trash.keep(found).map(|path| self.events.directory_set_aside(id, &path)),
             };
+            result =
+                cleared.map_err(|error| unopened(id, error)).and_then(|()| wait(begin(), begin));
         }
-        // A crash may have kept it from hearing of the last change.
-        if result.is_ok() {
-            self.tell(entry.id, &entry.follow);
-        }
-        if let Ok(report) = &result
-            && (report.adopted || self.clock_is_new)
-        {
-            self.lift_clock(entry.id);
+        if let Ok(report) = &result {
+            let dir = self.dir.partition(id);
+            if report.created && (was_created || model.creations_unknown()) {
+                self.events.partition_lost(&dir);
+            }
+            report.ignored.iter().for_each(|name| self.events.file_ignored(&dir.join(name)));
+            self.known().uncreated.remove(&entry.incarnation);
+            // A crash may have kept it from hearing of the last change.
+            self.tell(model, id, &self.with_newer_groups(entry, report));
         }
         meter.count();
-        (entry.id, result)
+        (id, result)
+    }
+
+    /// The entry's groups plus those that an older copy of the catalog cannot know. Their offsets
+    /// would otherwise be deleted.
+    fn with_newer_groups(&self, entry: &Entry, report: &OpenReport) -> Follow {
+        let (mut follow, PartitionId { stream, topic, .. }) = (entry.follow.clone(), entry.id);
+        let is_newer = |group: &u32| (entry.follow.next_group..u32::MAX).contains(group);
+        let newer: Vec<u32> = report.stored_groups.iter().copied().filter(is_newer).collect();
+        if self.rules.strict && !newer.is_empty() {
+            self.known().groups.extend(newer.iter().map(|id| GroupId::new(stream, topic, *id)));
+            follow.groups = follow.groups.iter().copied().chain(newer).collect();
+        }
+        follow
+    }
+
+    /// The lowest incarnation that may have no directory yet, and the groups found since the last call.
+    pub(crate) fn findings(&self) -> (Option<u64>, BTreeSet<GroupId>) {
+        let mut known = self.known();
+        (known.uncreated.first().copied(), std::mem::take(&mut known.groups))
     }
 
     /// Tells a partition of its topic. One that is not served is told when it is opened.
-    pub(crate) fn tell(&self, id: PartitionId, follow: &Follow) {
-        while let Err(Unavailable::Busy) = self.shards.follow(id, follow.clone()) {
-            thread::sleep(BUSY_WAIT);
+    pub(crate) fn tell(&self, model: &Model, id: PartitionId, follow: &Follow) {
+        if let Some(options) = model.options(id.stream, id.topic) {
+            let policy = options.policy(self.rules.policy);
+            until_accepted(|| self.shards.set_policy(id, policy));
         }
+        until_accepted(|| self.shards.follow(id, follow.clone()));
     }
 
     /// True where nothing of incarnation `found` is wanted any more: it is an earlier one than that
     /// of `entry`, and no other partition's. A later one says that the catalog is an old copy, and
     /// another's that files changed places: then nobody but a person can tell what belongs where.
     fn is_over(&self, entry: &Entry, found: u64) -> bool {
-        found < entry.incarnation && !self.live().contains(&found)
+        found < entry.incarnation && !self.known().live.contains(&found)
     }
 
     /// These lives are over.
     pub(crate) fn forget(&self, incarnations: impl IntoIterator<Item = u64>) {
-        let mut live = self.live();
+        let mut known = self.known();
         for incarnation in incarnations {
-            live.remove(&incarnation);
+            known.live.remove(&incarnation);
+            known.uncreated.remove(&incarnation);
         }
     }
 
-    fn live(&self) -> MutexGuard<'_, HashSet<u64>> {
-        self.live.lock().unwrap_or_else(PoisonError::into_inner)
+    fn known(&self) -> MutexGuard<'_, Known> {
+        self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
 
-    /// Stamps must come behind what is stored. Ours are below the clock record; those of files that
-    /// came from elsewhere need not be. Where the record cannot be written now the clock is lifted
-    /// all the same, that is counted, and new stamps wait until it can: the partition is served.
-    fn lift_clock(&self, id: PartitionId) {
-        let last: PollQuery = Poll::last(1).max_bytes(1).into();
-        // What cannot be read has no stamp that could be compared; polls tell about it.
-        let Ok(records) = self.client.poll(id, last).wait() else { return };
-        let stamps = records.batches().filter_map(Result::ok).map(|b| b.header().base_timestamp);
-        if let Some(last) = stamps.max() {
-            let _ = self.clock.lift(last);
-        }
+/// Repeats a notification while the shard's mailbox is full.
+pub(crate) fn until_accepted(send: impl Fn() -> Result<(), Unavailable>) {
+    while let Err(Unavailable::Busy) = send() {
+        thread::sleep(BUSY_WAIT);
+    }
+}
+
+/// The incarnation that was found in place of the expected one.
+pub(crate) fn other_incarnation(result: &Result<OpenReport, ControlError>) -> Option<u64> {
+    match open_error(result)? {
+        OpenError::OtherIncarnation { found, .. } => Some(*found),
+        _ => None,
     }
 }
 

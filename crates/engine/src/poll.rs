@@ -65,7 +65,7 @@ impl Poll {
     /// Waits so long for messages where there are none, and ends with the first that come. Costs
     /// one of the polls that may be in flight meanwhile, and nothing else.
     pub fn max_wait(mut self, wait: Duration) -> Poll {
-        self.query.max_wait = wait;
+        self.query.max_wait = wait.min(crate::limits::FOREVER);
         self
     }
 

@@ -5,9 +5,9 @@ pub use crate::observe::{IoStats, Latencies, Latency, Timed};
 pub use crate::progress::OpenProgress;
 use crate::runtime::Runtime;
 pub use crate::runtime::{MemoryUse, PoolPages, SmallBecause};
-pub use corelog_shard::{Scope, ShardStats};
+pub use corelog_shard::{ConsumerLag, Scope, ShardStats};
 pub use corelog_storage::{
-    Counts, Figures, OpenDamage, OpenReport, PartitionStats, Trimmed, Watermarks,
+    Counts, Figures, OpenDamage, OpenReport, PartitionStats, RetentionHold, Trimmed, Watermarks,
 };
 
 /// Counters of an engine.
@@ -27,10 +27,9 @@ pub struct EngineStats {
     pub direct_io: bool,
     /// What drives the shards.
     pub runtime: Runtime,
-    /// How often the clock record could not be written. While it cannot, appends go on for a few
-    /// seconds, then wait.
+    /// Always 0: the engine does not write a clock record.
     pub clock_failures: u64,
-    /// The reason of the last one.
+    /// Always `None`.
     pub clock_failure: Option<String>,
     /// Tasks on shards that panicked: partitions' (the partition is out of service then) and the
     /// embedder's.

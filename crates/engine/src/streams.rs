@@ -10,7 +10,10 @@ use crate::catalog::{Model, Plan};
 use crate::change::Change;
 use crate::control::Control;
 use crate::error::{ChangeError, FormatError};
-pub use crate::topic::{OptionDescription, OptionScope, TopicOptions, describe_options};
+pub use crate::rebuild::{AdoptedTopic, Rebuilt, rebuild_catalog};
+pub use crate::topic::{
+    OptionDescription, OptionKeys, OptionScope, TopicOptions, describe_options,
+};
 
 /// What there is: streams, their topics, and the partitions and consumer groups of those. From
 /// [`Client::catalog`](crate::Client::catalog).
@@ -243,6 +246,11 @@ impl Catalog {
         let (stream, topic) = (stream.into(), topic.into());
         let model = self.control.catalog.model();
         model.topic_info(stream.identifier().ok()?, topic.identifier().ok()?)
+    }
+
+    /// The options of a partition's topic. Unlike [`Catalog::topic`], this copies no list.
+    pub fn options(&self, partition: PartitionId) -> Option<Arc<TopicOptions>> {
+        self.control.catalog.model().options(partition.stream, partition.topic).cloned()
     }
 
     /// The topics of a stream, by id; nothing where there is no such stream.

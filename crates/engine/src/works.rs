@@ -1,19 +1,18 @@
 //! What follows a change of the catalog: partitions are closed, opened, and what is left of them
 //! goes. For threads that may block. Which steps there are is `catalog/protocol.rs`'s.
 
-use std::fs;
-use std::io::Read;
+use std::collections::BTreeSet;
+use std::path::PathBuf;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use corelog_format::Manifest;
-use corelog_io::IoError;
+use corelog_io::{IoError, IoOp};
 use corelog_shard::{Call, ControlError, PartitionId, Shards, Unavailable};
-use corelog_storage::MANIFEST_FILE;
 
-use crate::catalog::{ChangeError, Ended, Entry, Model, Plan, Step, after, opening};
-use crate::data_dir::DataDir;
-use crate::opening::{Opened, Opener, unopened};
+use crate::catalog::{ChangeError, Desk, Ended, Entry, Model, Plan, Step, after, opening};
+use crate::data_dir::{Contents, DataDir, list};
+use crate::observe::Events;
+use crate::opening::{Opened, Opener, Rules, other_incarnation, unopened, until_accepted};
 use crate::progress::Meter;
 use crate::trash::Trash;
 
@@ -23,8 +22,6 @@ const IN_FLIGHT_MAX: usize = 512;
 const BUSY_WAIT: Duration = Duration::from_millis(1);
 /// A partition that is being opened or reopened is closed behind that; so long it is waited for.
 const CLOSE_PATIENCE: Duration = Duration::from_secs(60);
-/// Both slots of a manifest.
-const MANIFEST_BYTES: u64 = 8192;
 
 /// What becomes of a directory whose manifest says nothing.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -41,67 +38,126 @@ pub(crate) struct Works {
     shards: Shards,
     opener: Opener,
     trash: Trash,
+    rules: Rules,
+    events: Events,
 }
 
 impl Works {
-    pub(crate) fn new(dir: DataDir, shards: Shards, opener: Opener, trash: Trash) -> Works {
-        Works { dir, shards, opener, trash }
+    pub(crate) fn new(dir: DataDir, shards: Shards, rules: Rules, events: Events) -> Works {
+        let opener = Opener::new(dir.clone(), shards.clone(), rules, events.clone());
+        Works { trash: Trash::new(dir.clone()), dir, shards, opener, rules, events }
     }
 
-    /// Opens everything that is in the catalog, and moves away what is left of what is not. Tells
-    /// how each opening went. What cannot be moved away is no harm: the next opening tries again.
-    pub(crate) fn open_catalog(&self, model: &Model, meter: &Meter) -> Vec<Opened> {
-        let found = self.dir.partitions().unwrap_or_default();
-        let orphans = found.into_iter().filter(|id| !model.has(*id));
-        let steps = opening(model, orphans.map(|id| (id, self.life_of(id))));
-        let mut entries = Vec::new();
-        for step in steps {
+    /// Completes recorded deletions and opens every partition of the catalog. Also returns the
+    /// directories that the catalog does not list: they stay as they are, and their ids are reserved.
+    pub(crate) fn open_catalog(&self, desk: &Desk, meter: &Meter) -> (Vec<Opened>, Vec<PathBuf>) {
+        let model = desk.model();
+        let (mut entries, mut discarded) = (Vec::new(), Vec::new());
+        for step in opening(&model) {
             match step {
-                Step::MoveAway(ended) => drop(self.move_away(ended, Unreadable::Stays)),
+                // Already moved: what is in its place now was put there afterwards.
+                Step::MoveAway(ended) if self.trash.path(ended).exists() => discarded.push(ended),
+                // The next startup retries a failure.
+                Step::MoveAway(ended) => {
+                    discarded.extend(self.move_away(ended, Unreadable::Stays).ok().map(|()| ended));
+                }
                 Step::Open(entry) => entries.push(entry),
                 Step::Close(_) => {}
             }
         }
-        let opened = self.opener.open_all(entries, meter);
-        self.trash.empty();
-        opened
+        let mut strangers = self.unlisted(&model);
+        let mut paths: Vec<_> = strangers.iter().map(|(id, _)| self.dir.partition(*id)).collect();
+        let opened = self.opener.open_all(&model, &self.trash, entries, meter);
+        let deleted: BTreeSet<_> = model.deleted().map(|ended| self.trash.path(ended)).collect();
+        let in_trash = list(&self.dir.trash()).unwrap_or_default().into_iter();
+        paths.extend(in_trash.map(|entry| entry.path()).filter(|path| !deleted.contains(path)));
+        paths.iter().for_each(|path| self.events.directory_unlisted(path));
+        drop(model);
+        self.trash.remove(discarded);
+        strangers.retain(|(_, contents)| self.rules.strict || *contents != Contents::Foreign);
+        strangers.extend(opened.iter().filter_map(|(id, result)| {
+            Some((*id, Contents::Incarnation(other_incarnation(result)?)))
+        }));
+        desk.reserve(&strangers);
+        self.record_openings(desk);
+        (opened, paths)
+    }
+
+    /// Directories that hold data and have no row. One that cannot be read counts as damaged.
+    fn unlisted(&self, model: &Model) -> Vec<(PartitionId, Contents)> {
+        let (found, errors) = self.dir.partitions();
+        errors.iter().for_each(|error| self.events.directory_unreadable(error));
+        let orphans = found.into_iter().filter(|id| !model.has(*id));
+        let orphans = orphans.map(|id| (id, self.dir.contents(id).unwrap_or(Contents::Damaged)));
+        orphans.filter(|(id, contents)| model.is_data(*id, *contents)).collect()
+    }
+
+    /// Stores in the catalog what opening partitions has shown. A failure is logged by the catalog,
+    /// and the next startup finds the same again.
+    pub(crate) fn record_openings(&self, desk: &Desk) {
+        let (uncreated, groups) = self.opener.findings();
+        let plan = desk.model().after_openings(uncreated, &groups);
+        if !plan.is_empty() && desk.change(|_| Ok(((), plan))).is_ok() {
+            groups.iter().for_each(|group| self.events.group_recovered(*group));
+        }
+    }
+
+    /// The deletions that were completed since the last call.
+    pub(crate) fn removed(&self) -> Vec<Ended> {
+        self.trash.removed()
     }
 
     /// Does what `plan`, which is in the catalog, asks for. All of it, whatever fails; the first
     /// failure is the error.
-    pub(crate) fn carry_out(&self, plan: &Plan) -> Result<(), ChangeError> {
-        let (mut closes, mut begun, mut failed) = (Vec::new(), Vec::new(), None);
+    pub(crate) fn carry_out(&self, model: &Model, plan: &Plan) -> Result<(), ChangeError> {
+        let (mut closes, mut begun, mut discarded) = (Vec::new(), Vec::new(), Vec::new());
+        let mut failed = None;
         self.opener.forget(plan.ended.iter().map(|ended| ended.incarnation));
         for step in after(plan) {
             match step {
                 Step::Close(id) => closes.push(id),
                 Step::MoveAway(ended) => {
                     self.close_all(std::mem::take(&mut closes));
-                    if let Err(error) = self.move_away(ended, Unreadable::Goes) {
-                        let (partition, why) = (ended.id, unopened(ended.id, error));
-                        failed.get_or_insert(ChangeError::Partition { partition, why });
+                    if !model.has(ended.id) {
+                        until_accepted(|| self.shards.retire(ended.id));
+                    }
+                    match self.move_away(ended, Unreadable::Goes) {
+                        Ok(()) if model.has(ended.id) => discarded.push(ended),
+                        Ok(()) => {
+                            self.trash.unlink_emptied(ended.id);
+                            discarded.push(ended);
+                        }
+                        Err(error) => {
+                            let (partition, why) = (ended.id, unopened(ended.id, error));
+                            failed.get_or_insert(ChangeError::Partition { partition, why });
+                        }
                     }
                 }
                 Step::Open(entry) => begun.push(entry),
             }
         }
-        for (partition, opened) in self.opener.open_all(begun, &Meter::default()) {
+        self.trash.remove(discarded);
+        for (partition, opened) in self.open_all(model, begun) {
             if let Err(why) = opened {
                 failed.get_or_insert(ChangeError::Partition { partition, why });
             }
         }
         for (partition, follow) in &plan.follows {
-            self.opener.tell(*partition, follow);
-        }
-        if !plan.ended.is_empty() {
-            self.trash.empty();
+            self.opener.tell(model, *partition, follow);
         }
         failed.map_or(Ok(()), Err)
     }
 
     /// Opens `entries`, and tells how each went.
-    pub(crate) fn open_all(&self, entries: Vec<Entry>) -> Vec<Opened> {
-        self.opener.open_all(entries, &Meter::default())
+    pub(crate) fn open_all(&self, model: &Model, entries: Vec<Entry>) -> Vec<Opened> {
+        self.opener.open_all(model, &self.trash, entries, &Meter::default())
+    }
+
+    pub(crate) fn disk_full(&self, id: PartitionId) -> ControlError {
+        unopened(
+            id,
+            IoError::new(IoOp::Write, self.dir.partition(id), rustix::io::Errno::NOSPC.into()),
+        )
     }
 
     /// Ends the emptying of the trash.
@@ -137,25 +193,11 @@ impl Works {
 
     fn move_away(&self, ended: Ended, unreadable: Unreadable) -> Result<(), IoError> {
         // The id may have a younger life already, or files that somebody else put there.
-        let goes = match self.life_of(ended.id) {
-            Some(life) => life == ended.incarnation,
-            None => unreadable == Unreadable::Goes,
+        let goes = match self.dir.contents(ended.id) {
+            Ok(Contents::Incarnation(found)) => found == ended.incarnation,
+            Err(error) if unreadable == Unreadable::Stays => return Err(error),
+            _ => unreadable == Unreadable::Goes,
         };
-        if goes {
-            self.dir.to_trash(ended.id, ended.incarnation)?;
-            self.dir.remove_empty_above(ended.id);
-        }
-        Ok(())
-    }
-
-    /// The life that the manifest in a partition's directory names.
-    fn life_of(&self, id: PartitionId) -> Option<u64> {
-        let path = self.dir.partition(id).join(MANIFEST_FILE);
-        let mut slots = Vec::new();
-        let read = fs::File::open(&path)
-            .and_then(|file| file.take(MANIFEST_BYTES).read_to_end(&mut slots));
-        read.ok()?;
-        let (a, b) = slots.split_at_checked(MANIFEST_BYTES as usize / 2)?;
-        Manifest::pick(a, b).ok()?.map(|(manifest, _)| manifest.incarnation)
+        if goes { self.trash.discard(ended) } else { Ok(()) }
     }
 }

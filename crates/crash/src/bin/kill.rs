@@ -80,7 +80,9 @@ fn main() -> ExitCode {
         dir: args.dir,
         seed: args.seed,
         rounds: args.rounds.unwrap_or(if args.minutes.is_some() { u64::MAX } else { 100 }),
-        until: args.minutes.map(|minutes| begin + Duration::from_secs_f64(minutes * 60.0)),
+        until: args
+            .minutes
+            .map(|minutes| begin + Duration::from_secs_f64(0_f64.max(minutes * 60.0).min(1e9))),
         partitions: args.partitions,
         shards: args.shards,
         producers: args.producers,

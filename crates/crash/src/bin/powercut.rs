@@ -138,7 +138,8 @@ fn begin(run: Run) -> Result<(), Failed> {
     }
     let began = Instant::now();
     let rounds = run.rounds.unwrap_or(if run.minutes.is_some() { u64::MAX } else { 10 });
-    let minutes = run.minutes.map(|minutes| Duration::from_secs_f64(minutes * 60.0));
+    let minutes =
+        run.minutes.map(|minutes| Duration::from_secs_f64(0_f64.max(minutes * 60.0).min(1e9)));
     let mut done = Ok(());
     'all: for seed in (run.seed..).take(rounds.try_into().unwrap_or(usize::MAX)) {
         for (rig, tally) in &mut rigs {

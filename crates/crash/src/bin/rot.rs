@@ -100,7 +100,8 @@ fn main() -> ExitCode {
 fn run(args: &Args) -> Result<bool, Error> {
     let dir = args.dir.as_deref().ok_or("--dir is missing")?;
     let endings = args.ending.map_or(vec![End::Clean, End::Killed], |end| vec![end]);
-    let until = args.minutes.map(|minutes| Duration::from_secs_f64(minutes * 60.0));
+    let until =
+        args.minutes.map(|minutes| Duration::from_secs_f64(0_f64.max(minutes * 60.0).min(1e9)));
     for end in &endings {
         let scratch = dir.join(end.name());
         let _ = std::fs::remove_dir_all(&scratch);

@@ -24,14 +24,12 @@ const ERRORS: &[(Op, Kind, &[i32])] = {
         (Op::Write, Kind::Log, &[EIO, EIO, ENOSPC, EDQUOT, EROFS, EINTR, EAGAIN]),
         (Op::Write, Kind::Index, &[EIO, ENOSPC]),
         (Op::Write, Kind::Manifest, &[EIO, ENOSPC, EROFS]),
-        (Op::Write, Kind::Clock, &[EIO, ENOSPC]),
         (Op::Write, Kind::Other, &[EIO, ENOSPC, EROFS]),
         (Op::Read, Kind::Log, &[EIO, EIO, EINTR, EAGAIN]),
         (Op::Read, Kind::Index, &[EIO]),
         (Op::Fdatasync, Kind::Log, &[EIO, ENOSPC, EDQUOT]),
         (Op::Fsync, Kind::Log, &[EIO]),
         (Op::Fdatasync, Kind::Manifest, &[EIO]),
-        (Op::Fdatasync, Kind::Clock, &[EIO]),
         (Op::Fdatasync, Kind::Other, &[EIO, ENOSPC]),
         (Op::SyncDir, Kind::Dir, &[EIO]),
         (Op::Open, Kind::Log, &[EMFILE, ENFILE, EACCES, EIO]),
@@ -107,8 +105,7 @@ fn rule(random: &mut Random) -> Rule {
         2 => When::Nth(random.below(20)),
         _ => When::From(random.below(20)),
     });
-    // The clock record is no partition's.
-    match kind != Kind::Clock && !random.once_in(4) {
+    match !random.once_in(4) {
         true => rule.of(random.below(u64::from(PARTITIONS)) as u32),
         false => rule,
     }

@@ -141,26 +141,6 @@ fn writes_that_are_slow_and_such_that_hang() {
 }
 
 #[test]
-fn a_clock_record_that_cannot_be_stored_for_a_while() {
-    let mounted = mounted();
-    let engine = builder(&mounted.data).open().expect("a healthy disk");
-    mounted.disk.begin(&[fails(Op::Write, Kind::Clock, libc::EIO)]);
-    let failed = await_told(&mounted.data, "clock_not_stored");
-    let clock = mounted.data.join("clock").display().to_string();
-    assert!(failed.has("error", &clock) && failed.has("error", "os error 5"), "{failed:?}");
-    assert!(told(&mounted.data, "clock_stored_again").is_empty());
-    mounted.disk.end();
-    let again = await_told(&mounted.data, "clock_stored_again").number("failures");
-    let failures = engine.client().totals_blocking().expect("it lives").clock_failures;
-    assert!(again >= 1 && again == failures, "{again} of {failures}");
-    // The record is stored every second: what comes behind is nothing to tell.
-    thread::sleep(Duration::from_millis(2_500));
-    assert_eq!(told(&mounted.data, "clock_stored_again").len(), 1);
-    assert_eq!(told(&mounted.data, "clock_not_stored").len() as u64, failures);
-    engine.close_blocking().expect("nothing is wrong");
-}
-
-#[test]
 fn a_catalog_that_fails_and_is_written_anew() {
     let mounted = mounted();
     let (engine, client) = with_topic(builder(&mounted.data));

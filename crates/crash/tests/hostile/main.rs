@@ -2,7 +2,6 @@
 
 mod bounds;
 mod campaign;
-mod clock;
 mod devices;
 mod disk;
 mod opening;

@@ -148,15 +148,16 @@ fn what_belongs_to_one_partition_keeps_no_other_from_being_served() {
 #[test]
 fn what_the_whole_engine_needs_is_a_clear_error() {
     let left = left();
+    run(&left, errno(Op::Write, Kind::Lock, libc::ENOSPC), true);
+    run(&left, errno(Op::Write, Kind::Other, libc::ENOSPC), true);
+    std::fs::write(left.mounted.backing.join("clock"), [0; 8192]).unwrap();
     let rules = [
         errno(Op::Open, Kind::Lock, libc::EIO),
-        errno(Op::Write, Kind::Lock, libc::ENOSPC),
+        errno(Op::Write, Kind::Lock, libc::EIO),
         errno(Op::Create, Kind::Other, libc::EROFS),
         errno(Op::Write, Kind::Other, libc::EIO),
         errno(Op::Open, Kind::Clock, libc::EMFILE),
         errno(Op::Read, Kind::Clock, libc::EIO),
-        errno(Op::Write, Kind::Clock, libc::EDQUOT),
-        errno(Op::Fdatasync, Kind::Clock, libc::EIO),
         errno(Op::Open, Kind::Catalog, libc::EMFILE),
         errno(Op::Read, Kind::Catalog, libc::EIO),
     ];

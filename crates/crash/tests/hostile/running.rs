@@ -184,7 +184,6 @@ fn no_space_and_no_descriptors_are_refusals_that_end_by_themselves() {
 
 #[test]
 fn what_is_no_log_hurts_no_append_and_no_poll() {
-    const EIO: Answer = Answer::Errno(libc::EIO);
     run_all(&[
         row(
             [
@@ -196,8 +195,6 @@ fn what_is_no_log_hurts_no_append_and_no_poll() {
         ),
         row([errno(Op::Create, Kind::Index, libc::EIO)], Nothing, Nothing),
         row([errno(Op::Write, Kind::Manifest, libc::EIO)], Nothing, Nothing),
-        row([Rule::new(Op::Fdatasync, Kind::Clock, EIO).when(When::Nth(0))], Nothing, Nothing),
-        row([Rule::new(Op::Write, Kind::Clock, EIO).when(When::Nth(0))], Nothing, Nothing),
     ]);
 }
 

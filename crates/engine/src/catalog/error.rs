@@ -34,6 +34,13 @@ pub enum CatalogError {
         /// Its version.
         found: u32,
     },
+    /// A rebuild cannot adopt a directory; nothing was changed.
+    NotAdopted {
+        /// The partition whose place the directory has.
+        partition: PartitionId,
+        /// What is wrong, and what to do.
+        why: String,
+    },
     /// Not what a catalog holds.
     Damaged {
         /// The file, where it is known.
@@ -126,6 +133,11 @@ pub enum ChangeError {
         /// How many there are.
         there: u32,
     },
+    /// The directory of a new partition holds data that the catalog does not list.
+    Unlisted {
+        /// The partition.
+        partition: PartitionId,
+    },
     /// An option of the topic.
     Option(OptionError),
     /// A setting of the topic's logs that is no option of the specification.
@@ -197,6 +209,12 @@ impl fmt::Display for ChangeError {
             ChangeError::TooFewPartitions { asked, there } => {
                 write!(f, "{asked} partitions cannot go: there are {there}")
             }
+            ChangeError::Unlisted { partition } => write!(
+                f,
+                "{} holds data that the catalog does not list: run `corelog-broker \
+                 --rebuild-catalog` to adopt it, or move it away and restart",
+                crate::data_dir::partition_path(*partition)
+            ),
             ChangeError::Option(error) => error.fmt(f),
             ChangeError::Config(error) => error.fmt(f),
             ChangeError::Busy => f.write_str("too many requests wait for the catalog; call again"),
@@ -255,11 +273,13 @@ impl fmt::Display for CatalogError {
             ),
             CatalogError::Damaged { path, why } => write!(
                 f,
-                "{} is damaged: {why}; put back a copy of it (the logs were not touched); \
-                 without one, move `streams` and it away, create the topics anew, and read the \
-                 logs with corelog-dump",
+                "cannot use {}: {why}. The logs are untouched: put back a copy of the catalog, or \
+                 run `corelog-broker --rebuild-catalog`",
                 path.display()
             ),
+            CatalogError::NotAdopted { partition, why } => {
+                write!(f, "cannot adopt {}: {why}", crate::data_dir::partition_path(*partition))
+            }
         }
     }
 }
@@ -271,6 +291,7 @@ impl std::error::Error for CatalogError {
             CatalogError::Store(error) => Some(error.as_ref()),
             CatalogError::Newer { .. }
             | CatalogError::Older { .. }
+            | CatalogError::NotAdopted { .. }
             | CatalogError::Damaged { .. } => None,
         }
     }

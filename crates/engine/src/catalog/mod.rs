@@ -9,9 +9,13 @@
 //! | `model`, `named` | all of it in memory; `look` reads it for embedders |
 //! | `plan` | what a change comes to: `row`s, and lives that end and begin |
 //! | `protocol` | what directories do then, and at an opening |
+//! | `adopt` | rows for directories and groups that the catalog does not list |
+//! | `headroom` | disk space that lets a deletion be recorded on a full disk |
 //! | `store`, `record`, `key` | the tables, the bytes of their rows, their keys |
 
+mod adopt;
 mod error;
+mod headroom;
 mod key;
 mod look;
 mod model;
@@ -39,11 +43,32 @@ pub(crate) use plan::{Ended, Plan};
 pub(crate) use protocol::{Step, after, opening};
 use store::Store;
 
+use crate::data_dir::{Contents, DataDir};
 use crate::groups::{GroupLimits, Seats};
 use crate::observe::Events;
 
 /// Jobs that wait for the catalog's thread; more are answered `Busy`.
 const JOBS_MAX: usize = 256;
+
+/// No catalog reaches this incarnation, so higher ones cannot collide with its own.
+const INCARNATION_MAX: u64 = 1 << 63;
+
+/// Refuses to start an empty catalog beside data that it would hide.
+pub(crate) fn refuse_if_lost(dir: &DataDir, strict: bool) -> Result<(), CatalogError> {
+    let path = dir.catalog();
+    if path.exists() {
+        return Ok(());
+    }
+    let needs_catalog = |id: &PartitionId| match dir.contents(*id) {
+        Ok(Contents::Nothing) => false,
+        Ok(Contents::Foreign) => strict,
+        _ => true,
+    };
+    dir.partitions().0.into_iter().find(needs_catalog).map_or(Ok(()), |id| {
+        let why = format!("it is missing, and {} holds data", dir.partition(id).display());
+        Err(CatalogError::Damaged { path, why })
+    })
+}
 
 /// A partition as the catalog knows it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -85,7 +110,10 @@ impl Desk {
     fn open(path: &Path, seats: Arc<Seats>, events: Events) -> Result<Desk, CatalogError> {
         let store = Store::open(path, now_us(), events)?;
         let model = Model::load(store.rows()?, seats);
-        let model = model.map_err(|why| CatalogError::Damaged { path: path.to_owned(), why })?;
+        let mut model =
+            model.map_err(|why| CatalogError::Damaged { path: path.to_owned(), why })?;
+        // An old copy of the catalog must not reissue the incarnations of the one it replaces.
+        model.next_incarnation = model.next_incarnation.max(now_us());
         Ok(Desk { store, model: Arc::new(RwLock::new(model)) })
     }
 
@@ -104,6 +132,17 @@ impl Desk {
         }
         drop(model);
         Ok((answer, plan))
+    }
+
+    /// Keeps the ids and incarnations of directories that the catalog does not list from being issued.
+    pub(crate) fn reserve(&self, found: &[(PartitionId, Contents)]) {
+        let mut model = self.model.write().unwrap_or_else(PoisonError::into_inner);
+        for (id, contents) in found {
+            model.reserved.insert(*id);
+            if let Contents::Incarnation(life @ ..INCARNATION_MAX) = *contents {
+                model.next_incarnation = model.next_incarnation.max(life + 1);
+            }
+        }
     }
 
     pub(crate) fn model(&self) -> RwLockReadGuard<'_, Model> {
@@ -159,6 +198,16 @@ impl CatalogKeeper {
             TrySendError::Full(_) => NotTaken::Busy,
             TrySendError::Disconnected(_) => NotTaken::Closed,
         })
+    }
+
+    /// Runs `job` on a catalog that nobody else uses yet, and waits for its result.
+    pub(crate) fn run_first<T: Send + 'static>(
+        &self,
+        job: impl FnOnce(&Desk) -> T + Send + 'static,
+    ) -> T {
+        let (done, result) = mpsc::channel();
+        self.run(move |desk| drop(done.send(job(desk)))).expect("the queue is empty");
+        result.recv().expect("the job does not panic")
     }
 
     /// Takes no more jobs, does those that wait, and ends the thread.

@@ -1,17 +1,20 @@
 //! The catalog in memory: made from its rows, and changed by the rows of each change once they are
 //! durable. Everybody looks things up here; only the catalog's thread changes it.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU32;
 
 use corelog_format::Identifier;
 use corelog_shard::{Follow, PartitionId};
 
-use super::Entry;
 use super::named::{HasName, Named};
 use super::record::{GroupRecord, PartitionRecord, StreamRecord, TopicRecord};
 use super::row::Row;
+use super::{Ended, Entry};
+use crate::data_dir::Contents;
 use crate::groups::{GroupId, Roster, Seats};
+use crate::topic::TopicOptions;
 
 /// Streams with all that is below them.
 #[derive(Debug, Default)]
@@ -20,6 +23,14 @@ pub(crate) struct Model {
     /// The first incarnation that this catalog gave.
     pub(super) first_incarnation: u64,
     pub(super) next_incarnation: u64,
+    /// One above the highest incarnation that this catalog has stored as issued.
+    pub(super) issued_below: u64,
+    /// See [`Row::CreatedBelow`].
+    pub(super) created_below: u64,
+    /// Tombstones: the only directories that may be deleted.
+    deleted: BTreeSet<Ended>,
+    /// Ids whose directories hold data that the catalog does not list. Not stored.
+    pub(super) reserved: BTreeSet<PartitionId>,
     /// Memberships in consumer groups, all of them.
     seats: Arc<Seats>,
 }
@@ -92,7 +103,10 @@ impl Model {
     pub(super) fn apply(&mut self, row: Row) -> Result<(), String> {
         match row {
             Row::FirstIncarnation(first) => self.first_incarnation = first,
-            Row::NextIncarnation(next) => self.next_incarnation = next,
+            Row::NextIncarnation(next) => (self.next_incarnation, self.issued_below) = (next, next),
+            Row::CreatedBelow(below) => self.created_below = below,
+            Row::Deleted(ended) => drop(self.deleted.insert(ended)),
+            Row::Removed(ended) => drop(self.deleted.remove(&ended)),
             Row::Stream { id, record: None } => {
                 self.streams.remove(id).ok_or_else(|| format!("there is no stream {id}"))?;
             }
@@ -133,7 +147,9 @@ impl Model {
         let mut rows = vec![
             Row::FirstIncarnation(self.first_incarnation),
             Row::NextIncarnation(self.next_incarnation),
+            Row::CreatedBelow(self.created_below),
         ];
+        rows.extend(self.deleted().map(Row::Deleted));
         for (id, stream) in self.streams.iter() {
             rows.push(Row::Stream { id, record: Some(stream.record.clone()) });
         }
@@ -219,14 +235,36 @@ impl Model {
         entries
     }
 
-    /// The first incarnation that this catalog gave: what has an older one is not its own.
-    pub(crate) fn first_incarnation(&self) -> u64 {
-        self.first_incarnation
+    /// The deletions that may be incomplete.
+    pub(crate) fn deleted(&self) -> impl Iterator<Item = Ended> {
+        self.deleted.iter().copied()
     }
 
-    /// True where this catalog gave `incarnation` to a partition, whether it still has it or not.
-    pub(crate) fn gave(&self, incarnation: u64) -> bool {
-        (self.first_incarnation..self.next_incarnation).contains(&incarnation)
+    pub(crate) fn is_deleted(&self, ended: Ended) -> bool {
+        self.deleted.contains(&ended)
+    }
+
+    /// True if a directory with these contents holds data that is not recorded as deleted.
+    pub(crate) fn is_data(&self, id: PartitionId, contents: Contents) -> bool {
+        match contents {
+            Contents::Nothing => false,
+            Contents::Incarnation(incarnation) => !self.is_deleted(Ended { id, incarnation }),
+            Contents::Foreign | Contents::Damaged => true,
+        }
+    }
+
+    /// True if the directory of this incarnation is known to have existed.
+    pub(crate) fn was_created(&self, incarnation: u64) -> bool {
+        incarnation < self.created_below
+    }
+
+    /// True until a version 2 catalog, which does not record creations, has been upgraded.
+    pub(crate) fn creations_unknown(&self) -> bool {
+        self.created_below == 0
+    }
+
+    pub(crate) fn options(&self, stream: u32, topic: u32) -> Option<&Arc<TopicOptions>> {
+        Some(&self.streams.get(stream)?.topics.get(topic)?.record.options)
     }
 
     /// True where there is such a partition.

@@ -51,6 +51,12 @@ impl<T: HasName> Named<T> {
         self.gaps.first().copied().unwrap_or(self.next)
     }
 
+    /// The lowest free id that `is_reserved` does not exclude.
+    pub(super) fn lowest_unreserved(&self, is_reserved: impl Fn(u32) -> bool) -> u32 {
+        let is_free = |id: &u32| self.get(*id).is_none() && !is_reserved(*id);
+        (self.lowest_free()..u32::MAX).find(is_free).unwrap_or(u32::MAX)
+    }
+
     pub(super) fn len(&self) -> usize {
         self.by_id.len()
     }

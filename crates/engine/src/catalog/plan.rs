@@ -12,7 +12,7 @@ use super::model::{Model, Stream, Topic};
 use super::record::{GroupRecord, PartitionRecord, StreamRecord, TopicRecord};
 use super::row::Row;
 use crate::topic::{
-    PARTITIONS_MAX, PARTITIONS_PER_REQUEST_MAX, STREAMS_MAX, TOPICS_MAX, TopicOptions,
+    Legacy, PARTITIONS_MAX, PARTITIONS_PER_REQUEST_MAX, STREAMS_MAX, TOPICS_MAX, TopicOptions,
 };
 
 /// What a change comes to. The rows are one transaction; when they are durable, what ended is taken
@@ -30,7 +30,7 @@ pub(crate) struct Plan {
 }
 
 /// A partition's life that is over.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Ended {
     pub(crate) id: PartitionId,
     pub(crate) incarnation: u64,
@@ -49,7 +49,10 @@ impl Model {
                 id,
             });
         }
-        let id = free(CatalogItem::Stream, self.streams.lowest_free(), STREAMS_MAX)?;
+        let is_reserved =
+            |id| self.reserved_from(PartitionId::new(id, 0, 0)).is_some_and(|at| at.stream == id);
+        let id =
+            free(CatalogItem::Stream, self.streams.lowest_unreserved(is_reserved), STREAMS_MAX)?;
         let record = Some(StreamRecord { created_us: now_us, name });
         Ok((id, Plan { rows: vec![Row::Stream { id, record }], ..Plan::default() }))
     }
@@ -111,8 +114,13 @@ impl Model {
         let count = options.config().partitions;
         // A topic may begin without partitions.
         per_request(count, 0)?;
-        let id = free(CatalogItem::Topic, stream.topics.lowest_free(), TOPICS_MAX)?;
-        let options = Arc::new(options.clone());
+        let is_reserved = |id| {
+            let next = self.reserved_from(PartitionId::new(stream_id, id, 0));
+            next.is_some_and(|at| (at.stream, at.topic) == (stream_id, id))
+        };
+        let id =
+            free(CatalogItem::Topic, stream.topics.lowest_unreserved(is_reserved), TOPICS_MAX)?;
+        let options = Arc::new(options.clone().with_legacy(Legacy::default()));
         let record = TopicRecord { created_us: now_us, name, options, next_group: 0 };
         let mut plan = Plan::default();
         let row = Row::Topic { stream: stream_id, id, record: Some(record.clone()) };
@@ -187,6 +195,11 @@ impl Model {
         let after = before + count;
         if after > PARTITIONS_MAX {
             return Err(ChangeError::Full { what: CatalogItem::Partition, max: PARTITIONS_MAX });
+        }
+        if let Some(partition) = self.reserved_from(PartitionId::new(stream_id, id, before))
+            && partition < PartitionId::new(stream_id, id, after)
+        {
+            return Err(ChangeError::Unlisted { partition });
         }
         let record = topic.record.with_partitions(after);
         record.options.config().check_together()?;
@@ -270,12 +283,32 @@ impl Model {
         Ok(((), plan))
     }
 
+    /// The first reserved id at or after `id`.
+    fn reserved_from(&self, id: PartitionId) -> Option<PartitionId> {
+        self.reserved.range(id..).next().copied()
+    }
+
     fn stream(&self, stream: Identifier<'_>) -> Result<(u32, &Stream), ChangeError> {
         self.find_stream(stream).ok_or_else(|| unknown(CatalogItem::Stream, stream))
     }
 }
 
 impl Plan {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.rows.is_empty()
+    }
+
+    /// This plan, which also drops the tombstones of completed deletions.
+    pub(crate) fn forgetting(mut self, removed: Vec<Ended>) -> Plan {
+        self.rows.splice(..0, removed.into_iter().map(Row::Removed));
+        self
+    }
+
+    fn end(&mut self, ended: Ended) {
+        self.rows.push(Row::Deleted(ended));
+        self.ended.push(ended);
+    }
+
     fn begin(
         &mut self,
         stream: u32,
@@ -312,7 +345,7 @@ impl Plan {
     fn end_partitions(&mut self, stream: u32, topic: u32, item: &Topic, from: u32) {
         let first = self.ended.len();
         for Entry { id, incarnation, .. } in item.entries(stream, topic, from) {
-            self.ended.push(Ended { id, incarnation });
+            self.end(Ended { id, incarnation });
         }
         let gone = self.ended[first..].iter().rev();
         self.rows.extend(gone.map(|ended| Row::Partition { id: ended.id, record: None }));
@@ -328,7 +361,7 @@ impl Plan {
 
     fn purge_topic(&mut self, stream: u32, id: u32, topic: &Topic, lives: &mut Lives) {
         for (old, record) in topic.entries(stream, id, 0).zip(&topic.partitions) {
-            self.ended.push(Ended { id: old.id, incarnation: old.incarnation });
+            self.end(Ended { id: old.id, incarnation: old.incarnation });
             let incarnation = lives.next();
             let record = Some(PartitionRecord { incarnation, ..*record });
             self.rows.push(Row::Partition { id: old.id, record });

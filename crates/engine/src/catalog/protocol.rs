@@ -6,12 +6,10 @@
 //! | left behind | the next opening |
 //! | --- | --- |
 //! | a row whose directory is not there | makes it, empty |
-//! | a row whose directory is of an earlier life of the id | moves that to the trash, makes a new one |
-//! | a directory without a row | moves it to the trash |
-//! | something in the trash | removes it |
+//! | a directory that has a tombstone | moves it to the trash |
+//! | an entry of the trash that has a tombstone | removes it |
 //!
-//! Incarnations tell lives apart. Only directories of this catalog's own time are touched: after a
-//! catalog was lost, or beside files that came from elsewhere, everything stays where it is.
+//! A tombstone names an id and an incarnation. Nothing is deleted without one.
 
 use corelog_shard::PartitionId;
 
@@ -38,19 +36,9 @@ pub(crate) fn after(plan: &Plan) -> Vec<Step> {
     closes.chain(moves).chain(opens).collect()
 }
 
-/// What an opening asks for where these directories were `found`: ids, and the lives that their
-/// manifests name.
-pub(crate) fn opening(
-    model: &Model,
-    found: impl IntoIterator<Item = (PartitionId, Option<u64>)>,
-) -> Vec<Step> {
-    let orphans = found.into_iter().filter_map(|(id, incarnation)| {
-        let incarnation = incarnation.filter(|life| model.gave(*life))?;
-        (!model.has(id)).then_some(Step::MoveAway(Ended { id, incarnation }))
-    });
-    let mut steps: Vec<_> = orphans.collect();
-    steps.extend(model.entries().into_iter().map(Step::Open));
-    steps
+/// What startup has to do: complete recorded deletions, then open every partition.
+pub(crate) fn opening(model: &Model) -> Vec<Step> {
+    model.deleted().map(Step::MoveAway).chain(model.entries().into_iter().map(Step::Open)).collect()
 }
 
 #[cfg(test)]

@@ -10,7 +10,7 @@ use corelog_format::{Compression, Name, OptionsBlock};
 use corelog_storage::LogConfig;
 
 use super::CatalogError;
-use crate::topic::{NO_LIMIT, PARTITIONS_MAX, TopicConfig, TopicOptions};
+use crate::topic::{Legacy, NO_LIMIT, PARTITIONS_MAX, TopicConfig, TopicOptions};
 
 /// The version that this build writes and the only one it reads.
 pub(super) const VERSION: u16 = 2;
@@ -71,6 +71,8 @@ mod partition {
 const ENFORCE_FSYNC: u64 = 1;
 const PREALLOCATE: u64 = 2;
 const VERIFY_READS: u64 = 4;
+const ROLL_BY_AGE: u64 = 8;
+const EXACT_SIZE: u64 = 16;
 
 /// What the catalog keeps of a stream.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -217,7 +219,9 @@ impl TopicRecord {
         let flag = |set: bool, flag: u64| if set { flag } else { 0 };
         let flags = flag(config.enforce_fsync, ENFORCE_FSYNC)
             | flag(config.preallocate_segments, PREALLOCATE)
-            | flag(config.verify_reads, VERIFY_READS);
+            | flag(config.verify_reads, VERIFY_READS)
+            | flag(!self.options.legacy().expiry, ROLL_BY_AGE)
+            | flag(!self.options.legacy().size, EXACT_SIZE);
         let mut bytes = vec![0; topic::LEN];
         let mut put = |field: Field, value: u64| field.put(&mut bytes, value);
         put(topic::VERSION, u64::from(VERSION));
@@ -247,7 +251,7 @@ impl TopicRecord {
         let get = |field: Field| field.get(bytes);
         let damaged = |why: String| CatalogError::damaged(format!("a topic record {why}"));
         let flags = get(topic::FLAGS);
-        if flags & !(ENFORCE_FSYNC | PREALLOCATE | VERIFY_READS) != 0 {
+        if flags & !(ENFORCE_FSYNC | PREALLOCATE | VERIFY_READS | ROLL_BY_AGE | EXACT_SIZE) != 0 {
             return Err(damaged(format!("has the flags {flags:#x}")));
         }
         let (name, explicit) = name_and_rest("topic", &bytes[topic::LEN..], get(topic::NAME_LEN))?;
@@ -283,7 +287,11 @@ impl TopicRecord {
             return Err(damaged(format!("has {} partitions", config.partitions)));
         }
         let options = TopicOptions::stored(config, &explicit)
-            .ok_or_else(|| damaged("has options that topics do not have".to_owned()))?;
+            .ok_or_else(|| damaged("has options that topics do not have".to_owned()))?
+            .with_legacy(Legacy {
+                expiry: flags & ROLL_BY_AGE == 0,
+                size: flags & EXACT_SIZE == 0,
+            });
         Ok(TopicRecord {
             created_us: get(topic::CREATED_US),
             name,

@@ -3,6 +3,7 @@
 
 use corelog_shard::PartitionId;
 
+use super::Ended;
 use super::record::{GroupRecord, PartitionRecord, StreamRecord, TopicRecord};
 
 /// One row; without a record, the row goes.
@@ -31,4 +32,10 @@ pub(crate) enum Row {
     FirstIncarnation(u64),
     /// The incarnation that the next partition gets.
     NextIncarnation(u64),
+    /// Every partition with a lower incarnation has had its directory created.
+    CreatedBelow(u64),
+    /// A tombstone: this directory is to be deleted.
+    Deleted(Ended),
+    /// The deletion is complete: its tombstone goes.
+    Removed(Ended),
 }

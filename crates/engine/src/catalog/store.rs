@@ -20,12 +20,14 @@ use redb::{
 
 use super::record::{GroupRecord, PartitionRecord, StreamRecord, TopicRecord};
 use super::row::Row;
-use super::{CatalogError, key};
+use super::{CatalogError, Ended, headroom, key};
 use crate::data_dir::sync_dir;
 use crate::observe::Events;
 
 /// The catalog's version: which tables there are and what their keys mean.
-const VERSION: u64 = 2;
+const VERSION: u64 = 3;
+/// The oldest version that is read. It has no tombstones; its first change upgrades it.
+const VERSION_MIN: u64 = 2;
 /// Pages of the catalog in memory.
 const CACHE_BYTES: usize = 16 << 20;
 
@@ -36,6 +38,11 @@ const TOPICS: TableDefinition<'_, u32, &[u8]> = TableDefinition::new("topics");
 const PARTITIONS: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("partitions");
 const GROUPS: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("groups");
 
+/// Tombstones: a partition's key and its incarnation.
+const DELETED: TableDefinition<'_, (u64, u64), ()> = TableDefinition::new("deleted");
+
+/// See [`Row::CreatedBelow`].
+const META_CREATED_BELOW: &str = "created_below";
 const META_VERSION: &str = "version";
 /// The first incarnation that was given. Directories of older ones are not this catalog's.
 const META_FIRST_INCARNATION: &str = "first_incarnation";
@@ -59,18 +66,21 @@ impl Store {
             Ok(meta) if meta.is_file() => {}
             Ok(_) => return Err(damaged(path, "it is no regular file")),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                if let Some(lost) = path.parent().and_then(engine_wrote) {
-                    let why = format!("it is missing, and {} needs it", lost.display());
-                    return Err(damaged(path, &why));
-                }
                 create(path, &empty(now_us))?;
             }
             Err(error) => return Err(IoError::new(IoOp::Open, path, error).into()),
         }
-        let database = open(path)?;
+        let database = open(path).or_else(|error| match error {
+            CatalogError::Io(error) if error.is_full() => {
+                headroom::release(path);
+                open(path)
+            }
+            error => Err(error),
+        })?;
         let store = Store { database: RefCell::new(None), path: path.to_owned(), events };
         store.check_version(&database)?;
         store.database.replace(Some(database));
+        headroom::keep(path);
         Ok(store)
     }
 
@@ -79,13 +89,13 @@ impl Store {
         let meta = read.open_table(META).map_err(|e| self.failed(e))?;
         let version = meta.get(META_VERSION).map_err(|e| self.failed(e))?.map(|v| v.value());
         match version {
-            Some(VERSION) => Ok(()),
+            Some(VERSION_MIN..=VERSION) => Ok(()),
             Some(found) if found > VERSION => Err(CatalogError::Newer {
                 what: "catalog",
                 found: u32::try_from(found).unwrap_or(u32::MAX),
                 known: VERSION as u32,
             }),
-            Some(found @ 1..VERSION) => Err(CatalogError::Older { found: found as u32 }),
+            Some(found @ 1..VERSION_MIN) => Err(CatalogError::Older { found: found as u32 }),
             found => Err(self.damaged(format!("its version is {found:?}"))),
         }
     }
@@ -107,6 +117,15 @@ impl Store {
         }
         rows.extend([Row::FirstIncarnation(first), Row::NextIncarnation(next)]);
 
+        let created = meta.get(META_CREATED_BELOW).map_err(|e| self.failed(e))?;
+        rows.extend(created.map(|below| Row::CreatedBelow(below.value())));
+        if number(META_VERSION)? > VERSION_MIN {
+            let deleted = read.open_table(DELETED).map_err(|e| self.failed(e))?;
+            for row in deleted.iter().map_err(|e| self.failed(e))? {
+                let (partition, incarnation) = row.map_err(|e| self.failed(e))?.0.value();
+                rows.push(Row::Deleted(Ended { id: key::partition_id(partition), incarnation }));
+            }
+        }
         let streams = read.open_table(STREAMS).map_err(|e| self.failed(e))?;
         for row in streams.iter().map_err(|e| self.failed(e))? {
             let (id, record) = row.map_err(|e| self.failed(e))?;
@@ -147,6 +166,9 @@ impl Store {
         rows: &[Row],
         all: impl Fn() -> Vec<Row>,
     ) -> Result<(), CatalogError> {
+        if rows.iter().any(|row| matches!(row, Row::Deleted(_))) {
+            headroom::release(&self.path);
+        }
         // Put back only when all is well: a panic leaves nothing that is half done behind either.
         let database = match self.database.take() {
             Some(database) => database,
@@ -160,6 +182,7 @@ impl Store {
         } else {
             self.database.replace(Some(database));
         }
+        headroom::keep(&self.path);
         changed.map_err(|error| self.failed(error))
     }
 
@@ -207,10 +230,16 @@ fn put(write: &WriteTransaction, rows: &[Row]) -> Result<(), redb::Error> {
     let mut topics = write.open_table(TOPICS)?;
     let mut partitions = write.open_table(PARTITIONS)?;
     let mut groups = write.open_table(GROUPS)?;
+    let mut deleted = write.open_table(DELETED)?;
+    let tombstone = |ended: &Ended| (key::partition(ended.id), ended.incarnation);
+    meta.insert(META_VERSION, VERSION)?;
     for row in rows {
         match row {
             Row::FirstIncarnation(first) => drop(meta.insert(META_FIRST_INCARNATION, first)?),
             Row::NextIncarnation(next) => drop(meta.insert(META_NEXT_INCARNATION, next)?),
+            Row::CreatedBelow(below) => drop(meta.insert(META_CREATED_BELOW, below)?),
+            Row::Deleted(ended) => drop(deleted.insert(tombstone(ended), ())?),
+            Row::Removed(ended) => drop(deleted.remove(tombstone(ended))?),
             Row::Stream { id, record: None } => drop(streams.remove(id)?),
             Row::Stream { id, record: Some(record) } => {
                 streams.insert(id, &record.encode()[..])?;
@@ -242,16 +271,13 @@ fn damaged(path: &Path, why: &str) -> CatalogError {
     CatalogError::Damaged { path: path.to_owned(), why: why.to_owned() }
 }
 
-/// The manifest of a partition below `data_dir`, where there is one: an engine with a catalog wrote
-/// it. The reference server's files, which are adopted, have none.
-fn engine_wrote(data_dir: &Path) -> Option<PathBuf> {
-    let below = |dir: PathBuf| {
-        let entries = fs::read_dir(dir).into_iter().flatten().flatten();
-        entries.map(|entry| entry.path())
-    };
-    let topics = below(data_dir.join("streams")).flat_map(|stream| below(stream.join("topics")));
-    let partitions = topics.flat_map(|topic| below(topic.join("partitions")));
-    partitions.map(|partition| partition.join("manifest")).find(|path| path.is_file())
+impl Drop for Store {
+    /// Closing may truncate the file, which frees the space allocated after its end.
+    fn drop(&mut self) {
+        if self.database.take().is_some() {
+            headroom::keep(&self.path);
+        }
+    }
 }
 
 fn builder() -> Builder {
@@ -290,14 +316,13 @@ fn create(path: &Path, rows: &[Row]) -> Result<(), CatalogError> {
 ///
 /// Incarnations begin at the time of creation: after a catalog was lost and a new one is made, no
 /// old directory passes for a partition of the new one.
-fn empty(now_us: u64) -> [Row; 2] {
-    [Row::FirstIncarnation(now_us.max(1)), Row::NextIncarnation(now_us.max(1))]
+fn empty(now_us: u64) -> [Row; 3] {
+    [Row::FirstIncarnation, Row::NextIncarnation, Row::CreatedBelow].map(|row| row(now_us.max(1)))
 }
 
 fn fill(path: &Path, rows: &[Row]) -> Result<(), redb::Error> {
     let database = builder().create(path)?;
     let write = database.begin_write()?;
-    write.open_table(META)?.insert(META_VERSION, VERSION)?;
     put(&write, rows)?;
     write.commit()?;
     database.close()?;

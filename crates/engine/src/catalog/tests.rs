@@ -48,7 +48,7 @@ fn what_was_created_is_there_after_a_reopen_with_incarnations_of_its_own() {
     .unwrap();
     assert_eq!((first.len(), second.len(), group), (3, 1_000, (1, 0, 0)));
     assert!(first.iter().all(|entry| entry.config.enforce_fsync));
-    let before = format!("{:?}", catalog.model());
+    let (before, next) = (format!("{:?}", catalog.model()), catalog.model().next_incarnation);
     drop(catalog);
 
     let catalog = open(&path).unwrap();
@@ -57,6 +57,11 @@ fn what_was_created_is_there_after_a_reopen_with_incarnations_of_its_own() {
     };
     assert!(lives(&entries(&catalog)) == lives(&[&first[..], &second[..]].concat()));
     assert_eq!(entries(&catalog)[3].follow.groups[..], [0], "it is told of the group");
+    // Opening moves the counter up to the clock.
+    let moved = catalog.model().next_incarnation;
+    assert!(moved >= next);
+    let field = |value| format!("next_incarnation: {value}");
+    let before = before.replace(&field(next), &field(moved));
     assert_eq!(sorted(&format!("{:?}", catalog.model())), sorted(&before));
     let third = create(&catalog, "third", 1);
     let mut incarnations: Vec<u64> =
@@ -120,8 +125,8 @@ fn a_new_catalog_begins_with_new_incarnations() {
     let catalog = open(&path).unwrap();
     let second = create(&catalog, "a", 1);
     assert!(second[0].incarnation > first[0].incarnation);
-    assert!(!catalog.model().gave(first[0].incarnation));
-    assert!(catalog.model().gave(second[0].incarnation));
+    let first_issued = catalog.model().first_incarnation;
+    assert!(first[0].incarnation < first_issued && first_issued <= second[0].incarnation);
 }
 
 #[test]
@@ -206,14 +211,15 @@ fn a_catalog_of_another_version_is_refused_and_left_alone() {
         drop(database);
         open(&path).map(drop)
     };
-    let error = version(3).unwrap_err();
-    assert!(matches!(error, CatalogError::Newer { found: 3, known: 2, .. }), "{error}");
-    assert!(error.to_string().contains("version 3"), "{error}");
+    let error = version(4).unwrap_err();
+    assert!(matches!(error, CatalogError::Newer { found: 4, known: 3, .. }), "{error}");
+    assert!(error.to_string().contains("version 4"), "{error}");
     let error = version(1).unwrap_err();
     assert!(matches!(error, CatalogError::Older { found: 1 }), "{error}");
     let error = version(0).unwrap_err();
     assert!(matches!(error, CatalogError::Damaged { .. }), "{error}");
     version(2).unwrap();
+    version(3).unwrap();
 }
 
 /// A change whose rows cannot be made durable changes nothing in memory.

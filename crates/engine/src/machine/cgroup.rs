@@ -5,24 +5,53 @@
 
 use std::path::{Path, PathBuf};
 
-use serde_json::{Value, json};
+/// A limit that may be absent.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub enum Quota<T> {
+    /// At most this.
+    At(T),
+    /// No limit.
+    Max,
+}
 
-use super::text::{Limit, read};
+impl<T: Copy + PartialOrd> Quota<T> {
+    /// The stricter of the two.
+    #[must_use]
+    pub fn min(self, other: Quota<T>) -> Quota<T> {
+        match (self, other) {
+            (Quota::At(a), Quota::At(b)) => Quota::At(if b < a { b } else { a }),
+            (Quota::Max, other) | (other, Quota::Max) => other,
+        }
+    }
+
+    /// True if the limit is below `value`.
+    pub fn is_below(self, value: T) -> bool {
+        matches!(self, Quota::At(at) if at < value)
+    }
+}
+
+/// The trimmed text of a kernel file; `None` if it is absent, unreadable or empty.
+fn read(path: impl AsRef<Path>) -> Option<String> {
+    let text = std::fs::read_to_string(path).ok()?.trim_end().to_owned();
+    (!text.is_empty()).then_some(text)
+}
 
 /// What the groups allow; None where no group with that controller can be seen.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub(crate) struct Cgroup {
+#[non_exhaustive]
+pub struct Cgroup {
     /// `v1`, `v2`, or `v1 and v2` where both have a say.
-    pub(crate) version: Option<&'static str>,
-    pub(crate) memory_bytes: Option<Limit<u64>>,
+    pub version: Option<&'static str>,
+    /// The hard limit on memory.
+    pub memory_bytes: Option<Quota<u64>>,
     /// Memory above which the group is slowed down; version 2 only.
-    pub(crate) memory_high_bytes: Option<Limit<u64>>,
+    pub memory_high_bytes: Option<Quota<u64>>,
     /// CPUs' worth of time.
-    pub(crate) cpus: Option<Limit<f64>>,
+    pub cpus: Option<Quota<f64>>,
     /// CPUs that may be used, e.g. `0-3,8`.
-    pub(crate) cpuset: Option<String>,
+    pub cpuset: Option<String>,
     /// Limits on block I/O, one line a device as the kernel has them; empty for none.
-    pub(crate) io: Option<Vec<String>>,
+    pub io: Option<Vec<String>>,
 }
 
 /// Where version 1 writes "no limit" for memory: the largest multiple of a page.
@@ -30,13 +59,13 @@ const V1_MEMORY_MAX: u64 = i64::MAX as u64 - 65_535;
 
 impl Cgroup {
     /// Of this process, with cgroup file systems below `/sys/fs/cgroup`.
-    pub(super) fn look() -> Cgroup {
+    pub fn look() -> Cgroup {
         let own = read("/proc/self/cgroup").unwrap_or_default();
         Cgroup::read(Path::new("/sys/fs/cgroup"), &own)
     }
 
     /// The same from the text of `/proc/self/cgroup` and the directory of the file systems.
-    fn read(root: &Path, own: &str) -> Cgroup {
+    pub fn read(root: &Path, own: &str) -> Cgroup {
         let lines: Vec<(&str, &str)> = own
             .lines()
             .filter_map(|line| {
@@ -63,20 +92,9 @@ impl Cgroup {
         };
         cgroup
     }
-
-    pub(super) fn to_json(&self) -> Value {
-        json!({
-            "version": self.version,
-            "memory_bytes": self.memory_bytes.map(Limit::json),
-            "memory_high_bytes": self.memory_high_bytes.map(Limit::json),
-            "cpus": self.cpus.map(Limit::json),
-            "cpuset": self.cpuset,
-            "io": self.io,
-        })
-    }
 }
 
-fn strictest<T: Copy + PartialOrd>(a: Option<Limit<T>>, b: Option<Limit<T>>) -> Option<Limit<T>> {
+fn strictest<T: Copy + PartialOrd>(a: Option<Quota<T>>, b: Option<Quota<T>>) -> Option<Quota<T>> {
     match (a, b) {
         (Some(a), Some(b)) => Some(a.min(b)),
         (a, b) => a.or(b),
@@ -94,9 +112,9 @@ fn upwards(mount: &Path, group: &str) -> Vec<PathBuf> {
 /// The strictest of what `parse` makes of a file in these directories.
 fn limit<T: Copy + PartialOrd>(
     dirs: &[PathBuf],
-    parse: impl Fn(&Path) -> Option<Limit<T>>,
-) -> Option<Limit<T>> {
-    dirs.iter().filter_map(|dir| parse(dir)).reduce(Limit::min)
+    parse: impl Fn(&Path) -> Option<Quota<T>>,
+) -> Option<Quota<T>> {
+    dirs.iter().filter_map(|dir| parse(dir)).reduce(Quota::min)
 }
 
 /// Lines of I/O limits in these directories; None where no directory has the file.
@@ -132,19 +150,19 @@ impl V2 {
         self.dirs.iter().any(|dir| read(dir.join("cgroup.controllers")).is_some())
     }
 
-    fn memory(&self, name: &str) -> Option<Limit<u64>> {
+    fn memory(&self, name: &str) -> Option<Quota<u64>> {
         limit(&self.dirs, |dir| match read(dir.join(name))?.as_str() {
-            "max" => Some(Limit::Max),
-            bytes => bytes.parse().ok().map(Limit::At),
+            "max" => Some(Quota::Max),
+            bytes => bytes.parse().ok().map(Quota::At),
         })
     }
 
     /// `cpu.max`: quota and period in microseconds.
-    fn cpus(&self) -> Option<Limit<f64>> {
+    fn cpus(&self) -> Option<Quota<f64>> {
         limit(&self.dirs, |dir| {
             let text = read(dir.join("cpu.max"))?;
             match text.split_once(' ')? {
-                ("max", _) => Some(Limit::Max),
+                ("max", _) => Some(Quota::Max),
                 (quota, period) => share(quota, period),
             }
         })
@@ -180,18 +198,18 @@ impl V1<'_> {
         ["memory", "cpu", "blkio"].iter().any(|controller| !self.dirs(controller).is_empty())
     }
 
-    fn memory(&self) -> Option<Limit<u64>> {
+    fn memory(&self) -> Option<Quota<u64>> {
         limit(&self.dirs("memory"), |dir| {
             let bytes = read(dir.join("memory.limit_in_bytes"))?.parse().ok()?;
-            Some(if bytes >= V1_MEMORY_MAX { Limit::Max } else { Limit::At(bytes) })
+            Some(if bytes >= V1_MEMORY_MAX { Quota::Max } else { Quota::At(bytes) })
         })
     }
 
-    fn cpus(&self) -> Option<Limit<f64>> {
+    fn cpus(&self) -> Option<Quota<f64>> {
         limit(&self.dirs("cpu"), |dir| {
             let quota = read(dir.join("cpu.cfs_quota_us"))?;
             if quota.starts_with('-') {
-                return Some(Limit::Max);
+                return Some(Quota::Max);
             }
             share(&quota, &read(dir.join("cpu.cfs_period_us"))?)
         })
@@ -217,9 +235,9 @@ impl V1<'_> {
     }
 }
 
-fn share(quota: &str, period: &str) -> Option<Limit<f64>> {
+fn share(quota: &str, period: &str) -> Option<Quota<f64>> {
     let (quota, period): (f64, f64) = (quota.parse().ok()?, period.parse().ok()?);
-    (period > 0.0).then(|| Limit::At(quota / period))
+    (period > 0.0).then(|| Quota::At(quota / period))
 }
 
 #[cfg(test)]
@@ -228,10 +246,10 @@ mod tests {
 
     use super::*;
 
-    fn tree(name: &str, files: &[(&str, &str)]) -> crate::place::Place {
-        let place = crate::place::tests::test_dir(name);
+    fn tree(name: &str, files: &[(&str, &str)]) -> tempfile::TempDir {
+        let place = tempfile::TempDir::with_prefix(name).unwrap();
         for (file, text) in files {
-            let path = place.path().join("ceiling").join(file);
+            let path = place.path().join("cgroup").join(file);
             fs::create_dir_all(path.parent().unwrap()).unwrap();
             fs::write(path, text).unwrap();
         }
@@ -254,21 +272,16 @@ mod tests {
                 ("a/b/cpuset.cpus.effective", "0-1\n"),
             ],
         );
-        let seen = Cgroup::read(&place.path().join("ceiling"), "0::/a/b\n");
+        let seen = Cgroup::read(&place.path().join("cgroup"), "0::/a/b\n");
         let expected = Cgroup {
             version: Some("v2"),
-            memory_bytes: Some(Limit::At(1000)),
-            memory_high_bytes: Some(Limit::Max),
-            cpus: Some(Limit::At(1.5)),
+            memory_bytes: Some(Quota::At(1000)),
+            memory_high_bytes: Some(Quota::Max),
+            cpus: Some(Quota::At(1.5)),
             cpuset: Some("0-1".into()),
             io: Some(vec!["io.max 254:0 rbps=max wbps=1048576 riops=max wiops=max".into()]),
         };
         assert_eq!(seen, expected);
-        let json = seen.to_json();
-        assert_eq!(
-            (&json["memory_bytes"], &json["memory_high_bytes"]),
-            (&json!(1000), &json!("max"))
-        );
     }
 
     #[test]
@@ -288,24 +301,24 @@ mod tests {
         let own = "4:memory:/x\n3:cpu,cpuacct:/x\n2:blkio:/x\n1:cpuset:/\n0::/\n";
         let expected = Cgroup {
             version: Some("v1"),
-            memory_bytes: Some(Limit::Max),
+            memory_bytes: Some(Quota::Max),
             memory_high_bytes: None,
-            cpus: Some(Limit::At(0.5)),
+            cpus: Some(Quota::At(0.5)),
             cpuset: Some("0-7".into()),
             io: Some(vec!["blkio.throttle.write_bps_device 254:0 1000".into()]),
         };
-        assert_eq!(Cgroup::read(&place.path().join("ceiling"), own), expected);
+        assert_eq!(Cgroup::read(&place.path().join("cgroup"), own), expected);
     }
 
     #[test]
     fn what_cannot_be_seen_is_unknown_and_not_unlimited() {
         let place = tree("cgroup-none", &[("other", "")]);
-        let root = place.path().join("ceiling");
+        let root = place.path().join("cgroup");
         assert_eq!(Cgroup::read(&root, "0::/a\n"), Cgroup::default());
         assert_eq!(Cgroup::read(&root, ""), Cgroup::default());
         // A container's view: the path from outside is not there, its root is.
         let place = tree("cgroup-container", &[("memory/memory.limit_in_bytes", "4096\n")]);
-        let seen = Cgroup::read(&place.path().join("ceiling"), "3:memory:/docker/0123\n");
-        assert_eq!(seen.memory_bytes, Some(Limit::At(4096)));
+        let seen = Cgroup::read(&place.path().join("cgroup"), "3:memory:/docker/0123\n");
+        assert_eq!(seen.memory_bytes, Some(Quota::At(4096)));
     }
 }

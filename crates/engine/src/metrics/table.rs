@@ -56,7 +56,7 @@ pub(super) const ENGINE: &[Metric<EngineStats>] = &[
     counter("corelog_panics_total", Count, |e| e.panics,
         "Panics of tasks on shards."),
     counter("corelog_clock_failures_total", Count, |e| e.clock_failures,
-        "Attempts to store the clock record that failed."),
+        "Always 0; kept for existing dashboards."),
     gauge("corelog_direct_io", Count, |e| e.direct_io.into(),
         "1 where files are opened with O_DIRECT, 0 where the file system refused it."),
 ];
@@ -72,7 +72,7 @@ pub(super) const COUNTS: &[Metric<Counts>] = &[
     counter("corelog_append_errors_total", Count, |c| c.append_errors,
         "Appends answered with an error by a partition."),
     counter("corelog_append_stalls_total", Count, |c| c.stalls,
-        "Times an append waited a millisecond for a buffer or for the clock record."),
+        "Times an append waited a millisecond for a buffer."),
     counter("corelog_write_waits_total", Count, |c| c.room_waits,
         "Times a write was ready and the shard had enough in flight."),
     counter("corelog_log_writes_total", Count, |c| c.writes,

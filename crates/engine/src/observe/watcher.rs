@@ -29,6 +29,12 @@ impl Watcher {
             Notice::OffsetsUnread(error) => events.offsets_unread(shard, id, error),
             Notice::OffsetsRead { damaged } => events.offsets_read(shard, id, *damaged),
             Notice::NoFile(error) => events.no_file(shard, id, error),
+            Notice::GapSkipped { from, resume } => events.gap_skipped(shard, id, *from, *resume),
+            Notice::RetentionBlocked(hold) => events.retention_blocked(shard, id, *hold),
+            Notice::ConsumerOvertaken { consumer, offset } => {
+                events.consumer_overtaken(shard, id, *consumer, *offset)
+            }
+            Notice::TimestampsAhead { by_us } => events.timestamps_ahead(shard, id, *by_us),
             Notice::MarkLags(error) => events.mark_lags(shard, id, error),
             Notice::Sealed { segment, bytes, next } => {
                 events.segment_sealed(shard, id, *segment, *bytes, *next);

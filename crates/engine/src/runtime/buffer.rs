@@ -207,7 +207,7 @@ impl AsRef<[u8]> for Piece {
 
 impl Memory for DmaBuffer {
     fn alloc(len: usize) -> DmaBuffer {
-        glommio::allocate_dma_buffer(len)
+        super::glommio::buffers::allocate(len)
     }
 
     fn bytes(&self) -> &[u8] {

@@ -3,6 +3,8 @@
 use std::fmt;
 use std::str::FromStr;
 
+use super::uring::{self, UringError};
+
 /// What drives the shards of an engine: their tasks, their timers, their file I/O. Chosen when the
 /// engine is opened ([`EngineBuilder::runtime`](crate::EngineBuilder::runtime)).
 ///
@@ -31,6 +33,20 @@ pub struct UnknownRuntime {
 impl Runtime {
     /// Both.
     pub const ALL: [Runtime; 2] = [Runtime::Glommio, Runtime::Ring];
+
+    /// [`Runtime::Ring`], which is faster and needs less locked memory, unless the kernel is too old
+    /// for it.
+    pub fn best_available() -> Runtime {
+        Runtime::after_probe(&uring::check(Runtime::Ring))
+    }
+
+    /// Any other failure would stop glommio too, and is reported when the engine opens.
+    fn after_probe(ring: &Result<(), UringError>) -> Runtime {
+        match ring {
+            Err(UringError::Missing { .. }) => Runtime::Glommio,
+            _ => Runtime::Ring,
+        }
+    }
 
     /// Its name, in lower case, as command lines and results have it.
     pub const fn name(self) -> &'static str {
@@ -68,6 +84,13 @@ impl std::error::Error for UnknownRuntime {}
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_old_kernel_gets_the_runtime_that_it_can_drive() {
+        let old = UringError::Missing { runtime: Runtime::Ring, operations: vec!["POLL_ADD"] };
+        assert_eq!(Runtime::after_probe(&Err(old)), Runtime::Glommio);
+        assert_eq!(Runtime::after_probe(&Err(UringError::Memlock { limit: 0 })), Runtime::Ring);
+    }
 
     #[test]
     fn names_go_there_and_back() {

@@ -9,6 +9,8 @@ use std::path::{Path, PathBuf};
 use corelog_io::BLOCK;
 use rustix::fs::{MemfdFlags, Mode, OFlags};
 
+use crate::data_dir::is_full;
+
 /// What to do on a file system that refuses O_DIRECT.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
@@ -82,8 +84,22 @@ fn failed(dir: &Path, step: &'static str, source: io::Error) -> DirectIoError {
     DirectIoError::Failed { dir: dir.to_owned(), step, source }
 }
 
-/// Block by block through a file that is removed as soon as it is open.
+/// The probe. A full disk must still open, so that data can be deleted: then the lock file shows
+/// whether the flag is accepted, and glommio gets a file in memory.
 fn attempt(dir: &Path, direct: OFlags) -> Result<OwnedFd, (&'static str, io::Error)> {
+    match round_trip(dir, direct) {
+        Err((_, error)) if is_full(&error) => {
+            let flags = OFlags::RDONLY | OFlags::CLOEXEC | OFlags::NOFOLLOW | direct;
+            rustix::fs::open(dir.join("LOCK"), flags, Mode::empty())
+                .map_err(|e| ("open", e.into()))?;
+            memory_file().map_err(|error| ("open", error))
+        }
+        probed => probed,
+    }
+}
+
+/// One block through a file that is removed as soon as it is open.
+fn round_trip(dir: &Path, direct: OFlags) -> Result<OwnedFd, (&'static str, io::Error)> {
     let path = dir.join(format!(".probe-{}", std::process::id()));
     let flags = OFlags::RDWR | OFlags::CREATE | OFlags::TRUNC | OFlags::CLOEXEC | OFlags::NOFOLLOW;
     let opened = rustix::fs::open(&path, flags | direct, Mode::from_raw_mode(0o600));

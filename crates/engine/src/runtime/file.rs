@@ -239,7 +239,11 @@ impl File for RealFile {
     }
 
     async fn allocate(&self, len: u64) -> Result<(), IoError> {
-        self.on_file_thread(IoOp::Allocate, move |fd| fileops::allocate(fd, len)).await
+        self.extend(0, len).await
+    }
+
+    async fn extend(&self, reserved: u64, len: u64) -> Result<(), IoError> {
+        self.on_file_thread(IoOp::Allocate, move |fd| fileops::allocate(fd, reserved, len)).await
     }
 
     async fn set_len(&self, len: u64) -> Result<(), IoError> {

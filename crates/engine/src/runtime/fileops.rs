@@ -74,16 +74,16 @@ pub(super) fn opened(
     Ok((fd, stat.st_size.cast_unsigned()))
 }
 
-/// Reserves the first `len` bytes and raises the length to `len` where it is less.
+/// Reserves the bytes `from..len` and raises the length to `len` where it is less.
 ///
 /// A file system without fallocate (some FUSE ones, NFS before 4.2) gets zeros written from its end
 /// on: that reserves just as well, holes further down excepted, which an engine that only appends
 /// does not leave.
-pub(crate) fn allocate(fd: BorrowedFd<'_>, len: u64) -> io::Result<()> {
-    if len == 0 {
-        return Ok(());
-    }
-    match retry(|| rustix::fs::fallocate(fd, FallocateFlags::empty(), 0, len)) {
+pub(crate) fn allocate(fd: BorrowedFd<'_>, from: u64, len: u64) -> io::Result<()> {
+    let Some(last) = len.checked_sub(1) else { return Ok(()) };
+    // An empty range would not raise the length.
+    let from = from.min(last);
+    match retry(|| rustix::fs::fallocate(fd, FallocateFlags::empty(), from, len - from)) {
         Err(e) if e.raw_os_error() == Some(libc::EOPNOTSUPP) => write_zeros(fd, len),
         other => other,
     }

@@ -6,7 +6,6 @@ use std::os::fd::AsRawFd;
 use std::path::PathBuf;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
 use std::sync::mpsc;
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
@@ -64,10 +63,8 @@ pub(crate) struct RuntimeOptions {
     pub(crate) file_threads: usize,
     /// How long a shard that ends waits for leases before it leaks their memory.
     pub(crate) lease_patience: Duration,
-    /// What clocks show at least; raised by the engine's clock keeper, as is `ceiling`.
-    pub(crate) floor: Arc<AtomicU64>,
-    /// Nothing is stamped above it.
-    pub(crate) ceiling: Arc<AtomicU64>,
+    /// What clocks show at least.
+    pub(crate) floor_us: u64,
     /// Told of file operations that are slow or hang.
     pub(crate) events: Events,
     /// Told of every panic in a task.

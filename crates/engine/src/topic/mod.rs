@@ -13,7 +13,8 @@ use corelog_storage::{ConfigError, LogConfig, Retention};
 
 pub use error::OptionError;
 pub(crate) use option::NO_LIMIT;
-pub use option::{OptionDescription, OptionScope, describe_options};
+pub use option::{OptionDescription, OptionKeys, OptionScope, describe_options};
+pub(crate) use options::Legacy;
 pub use options::TopicOptions;
 
 /// Stream ids are below this.
@@ -36,12 +37,12 @@ pub struct TopicConfig {
     /// What producers say of their payloads. Stored and told; nothing is compressed by it. Default
     /// none.
     pub compression_algorithm: Compression,
-    /// Sealed segments whose last batch is older than this are deleted. At least 1 us, whole
-    /// microseconds. Default `None`: never.
+    /// A segment is sealed when its first batch is older than this, and deleted when its last one
+    /// is. At least 1 us, whole microseconds. Default `None`: never.
     pub message_expiry: Option<Duration>,
     /// The oldest sealed segments of a partition are deleted while all its sealed ones have more
-    /// bytes than this divided by the partitions (and more than a segment with the largest
-    /// message). At least `segment_bytes`. Default `None`: no limit.
+    /// bytes than this divided by the partitions (the newest sealed segment stays).
+    /// At least `segment_bytes`. Default `None`: no limit.
     pub max_topic_size: Option<u64>,
     /// A segment that has reached this many bytes is sealed before the next batch. A multiple of
     /// 512 in 1 MiB..=1 GiB. Default 1 GiB.

@@ -7,6 +7,39 @@ use corelog_storage::SEGMENT_BYTES_MAX;
 /// The value that stands for "never" in `message_expiry` and for "unlimited" in `max_topic_size`.
 pub(crate) const NO_LIMIT: u64 = u64::MAX;
 
+pub(super) const REPLICATED: &str = "replicated";
+pub(super) const PERSISTED: &str = "persisted";
+
+/// The keys under which durability is reported. Both sets are always accepted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum OptionKeys {
+    /// `enforce_fsync`, as in the specification and Iggy 0.11.0-edge.4.
+    EnforceFsync,
+    /// `durability` and `consumer_offset_durability`, as in Iggy 0.11.0.
+    Durability,
+}
+
+impl OptionKeys {
+    /// As [`describe_options`], with these keys.
+    pub fn describe(self, scope: OptionScope) -> Vec<OptionDescription> {
+        match scope {
+            OptionScope::Stream | OptionScope::User => Vec::new(),
+            OptionScope::Topic => self.options().map(describe).collect(),
+        }
+    }
+
+    pub(super) fn options(self) -> impl Iterator<Item = TopicOption> {
+        TopicOption::ALL.into_iter().filter(move |option| match option {
+            TopicOption::EnforceFsync => self == OptionKeys::EnforceFsync,
+            TopicOption::Durability | TopicOption::ConsumerOffsetDurability => {
+                self == OptionKeys::Durability
+            }
+            _ => true,
+        })
+    }
+}
+
 /// A key of the catalog.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum TopicOption {
@@ -15,6 +48,8 @@ pub(crate) enum TopicOption {
     MaxTopicSize,
     SegmentSize,
     EnforceFsync,
+    Durability,
+    ConsumerOffsetDurability,
     MessagesRequiredToSave,
     SizeOfMessagesRequiredToSave,
     PreallocateSegments,
@@ -22,12 +57,14 @@ pub(crate) enum TopicOption {
 
 impl TopicOption {
     /// All, in the order in which they are described.
-    pub(crate) const ALL: [TopicOption; 8] = [
+    pub(crate) const ALL: [TopicOption; 10] = [
         TopicOption::CompressionAlgorithm,
         TopicOption::MessageExpiry,
         TopicOption::MaxTopicSize,
         TopicOption::SegmentSize,
         TopicOption::EnforceFsync,
+        TopicOption::Durability,
+        TopicOption::ConsumerOffsetDurability,
         TopicOption::MessagesRequiredToSave,
         TopicOption::SizeOfMessagesRequiredToSave,
         TopicOption::PreallocateSegments,
@@ -45,6 +82,8 @@ impl TopicOption {
             TopicOption::MaxTopicSize => "max_topic_size",
             TopicOption::SegmentSize => "segment_size",
             TopicOption::EnforceFsync => "enforce_fsync",
+            TopicOption::Durability => "durability",
+            TopicOption::ConsumerOffsetDurability => "consumer_offset_durability",
             TopicOption::MessagesRequiredToSave => "messages_required_to_save",
             TopicOption::SizeOfMessagesRequiredToSave => "size_of_messages_required_to_save",
             TopicOption::PreallocateSegments => "preallocate_segments",
@@ -70,6 +109,9 @@ impl TopicOption {
             TopicOption::EnforceFsync | TopicOption::PreallocateSegments => {
                 HeaderValue::Bool(false)
             }
+            TopicOption::Durability | TopicOption::ConsumerOffsetDurability => {
+                HeaderValue::String(REPLICATED)
+            }
             TopicOption::MessagesRequiredToSave => HeaderValue::Uint32(1024),
             TopicOption::SizeOfMessagesRequiredToSave => HeaderValue::Uint64(1 << 20),
         }
@@ -90,6 +132,9 @@ impl TopicOption {
                 "a multiple of 512 from 1048576 to 1073741824 bytes, or a size such as \"128 MiB\""
             }
             TopicOption::EnforceFsync | TopicOption::PreallocateSegments => "true or false",
+            TopicOption::Durability | TopicOption::ConsumerOffsetDurability => {
+                "\"replicated\" or \"persisted\""
+            }
             TopicOption::MessagesRequiredToSave => "a number from 1 to 16777216",
             TopicOption::SizeOfMessagesRequiredToSave => {
                 "at most 1073741824 bytes, or a size such as \"1 MiB\""
@@ -114,6 +159,12 @@ impl TopicOption {
                 "A segment of this many bytes is sealed: a multiple of 512 in 1 MiB to 1 GiB"
             }
             TopicOption::EnforceFsync => "An append is answered when it is durable, and not before",
+            TopicOption::Durability => {
+                "When a send is acknowledged: replicated (in memory) or persisted (durable)"
+            }
+            TopicOption::ConsumerOffsetDurability => {
+                "When an offset is acknowledged: replicated (in memory) or persisted (durable)"
+            }
             TopicOption::MessagesRequiredToSave => {
                 "So many buffered messages are written at the latest: 1 to 16777216"
             }
@@ -158,10 +209,7 @@ pub struct OptionDescription {
 
 /// The options that `scope` has, in the order in which the reference server tells them.
 pub fn describe_options(scope: OptionScope) -> Vec<OptionDescription> {
-    match scope {
-        OptionScope::Stream | OptionScope::User => Vec::new(),
-        OptionScope::Topic => TopicOption::ALL.into_iter().map(describe).collect(),
-    }
+    OptionKeys::EnforceFsync.describe(scope)
 }
 
 fn describe(option: TopicOption) -> OptionDescription {

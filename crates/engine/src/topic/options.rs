@@ -9,9 +9,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use corelog_format::{HeaderValue, OptionsBlock, OptionsBuilder};
+use corelog_storage::Policy;
 
 use super::error::OptionError;
-use super::option::{NO_LIMIT, TopicOption};
+use super::option::{NO_LIMIT, OptionKeys, PERSISTED, TopicOption};
 use super::value::Meaning;
 use super::{PREALLOCATED_BYTES_MAX, TopicConfig};
 
@@ -20,12 +21,27 @@ use super::{PREALLOCATED_BYTES_MAX, TopicConfig};
 pub struct TopicOptions {
     config: TopicConfig,
     explicit: Explicit,
+    legacy: Legacy,
+}
+
+/// Retention options that keep the looser meaning of format 1 until they are next updated, so that
+/// an upgrade deletes nothing.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct Legacy {
+    /// The active segment never expires.
+    pub(crate) expiry: bool,
+    /// Each partition keeps at least a segment plus 64 MiB.
+    pub(crate) size: bool,
 }
 
 /// What was asked for: kind and bytes of each value, by its key. Blocks are told in this order.
 type Explicit = BTreeMap<&'static str, (u8, Box<[u8]>)>;
 
 impl TopicOptions {
+    fn bare(config: TopicConfig) -> Self {
+        TopicOptions { config, explicit: Explicit::new(), legacy: Legacy::default() }
+    }
+
     /// Resolves the options block of a creation of `partitions` partitions. Values are kept in
     /// their canonical kinds. 0 for a number of bytes or of microseconds is as if its key was not
     /// there.
@@ -35,12 +51,21 @@ impl TopicOptions {
     /// together; see [`OptionError`].
     pub fn resolve(partitions: u32, block: &OptionsBlock<'_>) -> Result<Self, OptionError> {
         let config = TopicConfig { partitions, ..TopicConfig::default() };
-        let mut options = TopicOptions { config, explicit: Explicit::new() };
+        let mut options = TopicOptions::bare(config);
         for (key, value) in block.iter() {
             let option = known(key)?;
             let meaning = option.meaning(value).ok_or_else(|| refused(option, value))?;
             if meaning == Meaning::ServerDefault {
                 continue;
+            }
+            if options.is_asked_by_alias(option) && options.config.get(option) != meaning {
+                let allowed = "the same for both: persisted is enforce_fsync = true";
+                let found = "contradictory values".to_owned();
+                return Err(OptionError::Value {
+                    key: "durability, enforce_fsync",
+                    found,
+                    allowed,
+                });
             }
             options.config.set(option, meaning);
             options.ask(option, meaning.canonical(option));
@@ -64,6 +89,8 @@ impl TopicOptions {
             }
             let meaning = option.meaning(value).ok_or_else(|| refused(option, value))?;
             if meaning != Meaning::ServerDefault {
+                options.legacy.expiry &= option != TopicOption::MessageExpiry;
+                options.legacy.size &= option != TopicOption::MaxTopicSize;
                 options.config.set(option, meaning);
             }
             options.ask(option, value);
@@ -85,19 +112,62 @@ impl TopicOptions {
 
     /// The defaults of all other keys, as an encoded options block, sorted by key.
     pub fn derived(&self) -> Vec<u8> {
-        let mut others: Vec<_> = TopicOption::ALL
-            .into_iter()
-            .filter(|option| !self.explicit.contains_key(option.key()))
-            .map(|option| (option.key(), option.default_value()))
-            .collect();
-        others.sort_unstable_by_key(|(key, _)| *key);
-        encode(others.into_iter())
+        self.blocks(OptionKeys::EnforceFsync).1
+    }
+
+    /// The explicit and the derived options block, with durability expressed in `keys`.
+    pub fn blocks(&self, keys: OptionKeys) -> (Vec<u8>, Vec<u8>) {
+        let (mut explicit, mut derived) = (BTreeMap::new(), BTreeMap::new());
+        for option in keys.options() {
+            let key = option.key();
+            match self.explicit.get(key) {
+                Some((code, bytes)) => explicit.insert(key, HeaderValue::from_parts(*code, bytes)),
+                None if self.is_asked_by_alias(option) => {
+                    explicit.insert(key, self.config.get(option).canonical(option))
+                }
+                None => derived.insert(key, option.default_value()),
+            };
+        }
+        (encode(explicit.into_iter()), encode(derived.into_iter()))
+    }
+
+    /// Whether `consumer_offset_durability` is `persisted`; `None` if it was not given.
+    pub fn persisted_offsets(&self) -> Option<bool> {
+        let (_, value) = self.explicit.get(TopicOption::ConsumerOffsetDurability.key())?;
+        Some(**value == *PERSISTED.as_bytes())
+    }
+
+    /// `durability` and `enforce_fsync` are two keys for one setting.
+    fn is_asked_by_alias(&self, option: TopicOption) -> bool {
+        let alias = match option {
+            TopicOption::Durability => TopicOption::EnforceFsync,
+            TopicOption::EnforceFsync => TopicOption::Durability,
+            _ => return false,
+        };
+        self.explicit.contains_key(alias.key())
+    }
+
+    /// The engine-wide `policy` with this topic's settings.
+    pub(crate) fn policy(&self, mut policy: Policy) -> Policy {
+        let size = self.config.max_topic_size.filter(|_| !self.legacy.size);
+        policy.sealed_bytes = size.map(|bytes| bytes / u64::from(self.config.partitions.max(1)));
+        policy.roll_by_age = !self.legacy.expiry;
+        policy.durable_offsets = self.persisted_offsets() == Some(true);
+        policy
+    }
+
+    pub(crate) fn legacy(&self) -> Legacy {
+        self.legacy
+    }
+
+    pub(crate) fn with_legacy(self, legacy: Legacy) -> Self {
+        TopicOptions { legacy, ..self }
     }
 
     /// What is stored, read back. `explicit` is a block of [`TopicOptions::explicit`]; nothing
     /// where it names keys that topics do not have.
     pub(crate) fn stored(config: TopicConfig, explicit: &OptionsBlock<'_>) -> Option<Self> {
-        let mut options = TopicOptions { config, explicit: Explicit::new() };
+        let mut options = TopicOptions::bare(config);
         for (key, value) in explicit.iter() {
             options.ask(TopicOption::of_key(key)?, value);
         }
@@ -121,8 +191,8 @@ impl TopicOptions {
 impl From<TopicConfig> for TopicOptions {
     fn from(config: TopicConfig) -> Self {
         let defaults = TopicConfig::default();
-        let mut options = TopicOptions { config, explicit: Explicit::new() };
-        for option in TopicOption::ALL {
+        let mut options = TopicOptions::bare(config);
+        for option in OptionKeys::EnforceFsync.options() {
             let value = options.config.get(option);
             if value != defaults.get(option) {
                 options.ask(option, value.canonical(option));
@@ -142,7 +212,10 @@ impl TopicConfig {
             }
             TopicOption::MaxTopicSize => Meaning::Number(self.max_topic_size.unwrap_or(NO_LIMIT)),
             TopicOption::SegmentSize => Meaning::Number(self.segment_bytes),
-            TopicOption::EnforceFsync => Meaning::Flag(self.enforce_fsync),
+            TopicOption::EnforceFsync | TopicOption::Durability => {
+                Meaning::Flag(self.enforce_fsync)
+            }
+            TopicOption::ConsumerOffsetDurability => Meaning::ServerDefault,
             TopicOption::MessagesRequiredToSave => {
                 Meaning::Number(self.messages_required_to_save.into())
             }
@@ -166,7 +239,11 @@ impl TopicConfig {
                 self.max_topic_size = limit(bytes);
             }
             (TopicOption::SegmentSize, Meaning::Number(bytes)) => self.segment_bytes = bytes,
-            (TopicOption::EnforceFsync, Meaning::Flag(flag)) => self.enforce_fsync = flag,
+            (TopicOption::EnforceFsync | TopicOption::Durability, Meaning::Flag(flag)) => {
+                self.enforce_fsync = flag
+            }
+            // Kept among the explicit options only: `TopicConfig` cannot gain a field.
+            (TopicOption::ConsumerOffsetDurability, _) => {}
             (TopicOption::MessagesRequiredToSave, Meaning::Number(messages)) => {
                 self.messages_required_to_save =
                     u32::try_from(messages).expect("checked against its maximum");
@@ -210,7 +287,7 @@ fn refused(option: TopicOption, value: HeaderValue<'_>) -> OptionError {
 fn encode<'a>(values: impl Iterator<Item = (&'static str, HeaderValue<'a>)>) -> Vec<u8> {
     let mut block = OptionsBuilder::new();
     for (key, value) in values {
-        block.push(key, value).expect("eight keys of known length");
+        block.push(key, value).expect("a few keys of known length");
     }
     block.block().bytes().to_vec()
 }

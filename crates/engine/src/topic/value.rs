@@ -7,7 +7,7 @@ use bytesize::ByteSize;
 use corelog_format::{Compression, HeaderValue};
 use corelog_storage::{SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN};
 
-use super::option::{NO_LIMIT, TopicOption};
+use super::option::{NO_LIMIT, PERSISTED, REPLICATED, TopicOption};
 
 const MESSAGES_MAX: u32 = 16_777_216;
 const SAVE_BYTES_MAX: u64 = 1 << 30;
@@ -33,6 +33,9 @@ impl TopicOption {
             TopicOption::CompressionAlgorithm => compression(value).map(Meaning::Compression),
             TopicOption::EnforceFsync | TopicOption::PreallocateSegments => {
                 flag(value).map(Meaning::Flag)
+            }
+            TopicOption::Durability | TopicOption::ConsumerOffsetDurability => {
+                is_persisted(value).map(Meaning::Flag)
             }
             TopicOption::MessageExpiry => expiry(value).map(or_default),
             TopicOption::MaxTopicSize => topic_size(value).map(or_default),
@@ -63,6 +66,9 @@ impl Meaning {
     pub(super) fn canonical(self, option: TopicOption) -> HeaderValue<'static> {
         match (self, option.default_value()) {
             (Meaning::Compression(algorithm), _) => HeaderValue::String(algorithm.name()),
+            (Meaning::Flag(flag), HeaderValue::String(_)) => {
+                HeaderValue::String(if flag { PERSISTED } else { REPLICATED })
+            }
             (Meaning::Flag(flag), _) => HeaderValue::Bool(flag),
             (Meaning::Number(number), HeaderValue::Uint32(_)) => {
                 HeaderValue::Uint32(u32::try_from(number).expect("checked against its maximum"))
@@ -90,6 +96,14 @@ fn flag(value: HeaderValue<'_>) -> Option<bool> {
         HeaderValue::Bool(flag) => Some(flag),
         HeaderValue::String("true") => Some(true),
         HeaderValue::String("false") => Some(false),
+        _ => None,
+    }
+}
+
+fn is_persisted(value: HeaderValue<'_>) -> Option<bool> {
+    match value {
+        HeaderValue::String(text) if text.eq_ignore_ascii_case(PERSISTED) => Some(true),
+        HeaderValue::String(text) if text.eq_ignore_ascii_case(REPLICATED) => Some(false),
         _ => None,
     }
 }

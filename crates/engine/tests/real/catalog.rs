@@ -225,10 +225,9 @@ fn names_never_become_paths() {
     engine.close_blocking().expect("nothing is wrong");
 }
 
-/// What a crash between the catalog and the directories leaves is cleared at the next opening; what
-/// this catalog never made is left alone.
+/// Only a tombstone lets a directory be deleted; `protocol.rs` covers those.
 #[test]
-fn leftovers_go_and_files_of_others_stay() {
+fn copies_and_files_of_others_are_reported_and_stay() {
     let dir = fresh_dir("catalog_leftovers");
     let engine = builder(&dir, 1).open().expect("a fresh directory opens");
     let client = engine.client();
@@ -245,7 +244,6 @@ fn leftovers_go_and_files_of_others_stay() {
             fs::copy(file.path(), to.join(file.file_name())).expect("it can be copied");
         }
     };
-    // As after a crash behind the commit of a deletion.
     copy("7");
     // Without a manifest it may be anybody's.
     copy("8");
@@ -255,15 +253,16 @@ fn leftovers_go_and_files_of_others_stay() {
     let (engine, client) = reopened(&dir, 1);
     assert_eq!(engine.opened().partitions, 2);
     assert_eq!(served(&client, P), 1);
+    assert_eq!(engine.opened().unlisted, ["7", "8"].map(|name| partitions.join(name)));
     emptied(&dir);
-    assert_eq!(names(&partitions, ""), ["0", "1", "8", "notes"]);
+    assert_eq!(names(&partitions, ""), ["0", "1", "7", "8", "notes"]);
     engine.close_blocking().expect("nothing is wrong");
 
     // Without its catalog nothing is taken for a leftover.
     fs::remove_file(dir.join("catalog.redb")).expect("it is there");
     let error = builder(&dir, 1).open().map(drop).expect_err("the data needs it");
     assert!(error.to_string().contains("catalog.redb"), "{error}");
-    assert_eq!(names(&partitions, ""), ["0", "1", "8", "notes"]);
+    assert_eq!(names(&partitions, ""), ["0", "1", "7", "8", "notes"]);
 }
 
 /// Data of an older engine lies where a topic is created: it is kept, in the trash.

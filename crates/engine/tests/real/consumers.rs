@@ -180,11 +180,10 @@ fn an_updated_expiry_acts_and_waits_for_consumers() {
     catalog.update_topic(0, 0, &name, &patch.block()).wait().expect("it may be changed");
     // Two passes at least.
     thread::sleep(Duration::from_millis(2_500));
-    assert_eq!(segments(&dir), before, "the group has read one message");
+    assert_eq!(segments(&dir), before + 1, "rolled by age; the group has read one message");
     catalog.delete_group(0, 0, "readers").wait().expect("it is there");
     until("all sealed segments go", || segments(&dir) == 1);
-    let first = client.poll_blocking(P, Poll::first()).expect("it is served").first_offset();
-    assert!(first.is_some_and(|first| first > 0), "{first:?}");
+    assert!(client.poll_blocking(P, Poll::first()).expect("it is served").is_empty());
     engine.close_blocking().expect("nothing is wrong");
 
     // The options are those of later lives, too.

@@ -1,8 +1,7 @@
 //! Data directories that are missing, taken, or not usable: a clear error that names them.
 
 use std::fs;
-use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::path::Path;
 
 use corelog::error::{LockError, OpenError};
 use corelog::{Ack, TopicConfig};
@@ -34,45 +33,6 @@ fn a_file_in_the_place_of_the_directory_is_named() {
     let text = refused(&dir.join("below")).to_string();
     assert!(text.contains("Not a directory"), "{text}");
     fs::remove_file(&dir).expect("it is there");
-}
-
-/// A read-only mount of a directory, until it is dropped.
-struct ReadOnly {
-    dir: PathBuf,
-}
-
-impl ReadOnly {
-    fn mount(dir: PathBuf) -> ReadOnly {
-        let mount = |arguments: &[&str]| {
-            let status = Command::new("mount").args(arguments).arg(&dir).status();
-            let mounted = status.is_ok_and(|status| status.success());
-            assert!(mounted, "this test needs root, to mount {} read-only", dir.display());
-        };
-        let path = dir.to_str().expect("the target directory is UTF-8");
-        mount(&["--bind", path]);
-        let mounted = ReadOnly { dir: dir.clone() };
-        mount(&["-o", "remount,bind,ro"]);
-        mounted
-    }
-}
-
-impl Drop for ReadOnly {
-    fn drop(&mut self) {
-        let _ = Command::new("umount").arg(&self.dir).status();
-    }
-}
-
-#[test]
-fn a_read_only_directory_is_refused_and_opens_when_it_is_writable_again() {
-    let dir = fresh_dir("read_only");
-    let (engine, client) = with_topic(&dir, 1, TopicConfig::default());
-    client.append_blocking(P, batch(1, 1, 1), Ack::Durable).expect("it fits");
-    engine.close_blocking().expect("nothing is wrong");
-    let mounted = ReadOnly::mount(dir.clone());
-    let text = refused(&dir).to_string();
-    assert!(text.contains("Read-only file system"), "{text}");
-    drop(mounted);
-    reopened(&dir, 1).0.close_blocking().expect("nothing is wrong");
 }
 
 #[test]

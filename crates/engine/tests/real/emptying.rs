@@ -7,11 +7,10 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use corelog::consumers::{ConsumerKey, ConsumerKind};
-use corelog::error::{AppendError, ChangeError, OffsetError, PollError, storage};
+use corelog::error::{AppendError, PollError, storage};
 use corelog::{Ack, Client, PartitionId, Poll, TopicConfig};
 use corelog_format::BatchHeader;
 
-use crate::small_disk::{self, refuse_writes};
 use crate::support::{
     P, batch, batches, builder, fresh_dir, partition_dir, reopened, small_segments, with_topic,
 };
@@ -104,52 +103,6 @@ fn readers_and_waiting_polls_see_nothing_of_what_was_emptied() {
         assert!(begun.elapsed() < Duration::from_secs(600));
     });
     assert!(client.poll_blocking(P, Poll::first()).is_err());
-    engine.close_blocking().expect("nothing is wrong");
-}
-
-/// A purge that is in the catalog and fails at the directory says so; nothing of the old log is
-/// served, and the next opening ends it.
-#[test]
-fn a_purge_that_fails_half_way_is_told_and_ended_later() {
-    let dir = fresh_dir("emptying_fails");
-    let (disk, _mounted) = small_disk::ext4(&dir, 24);
-    let data = disk.join("data");
-    let (engine, client) = with_topic(&data, 1, TopicConfig::default());
-    for tag in 0..5 {
-        client.append_blocking(P, batch(tag, 1, 100), Ack::Durable).expect("it fits");
-    }
-    client.store_offset(P, CONSUMER, 4, Ack::Durable).wait().expect("it is there");
-    let partition = partition_dir(&data, P);
-    refuse_writes(&partition, true);
-    let error = client.catalog().purge_topic(0, 0).wait().unwrap_err();
-    assert!(matches!(error, ChangeError::Partition { partition: P, .. }), "{error}");
-    assert!(error.to_string().contains("partitions/0"), "it says where: {error}");
-    assert!(client.poll_blocking(P, Poll::first()).is_err(), "the old log is not served");
-    assert!(matches!(client.offset(P, CONSUMER).wait(), Err(OffsetError::Unavailable(_))));
-    // Another attempt fails the same way, and one opening does not get further.
-    assert!(client.catalog().purge_topic(0, 0).wait().is_err());
-    drop(engine.close_blocking());
-    let engine = builder(&data, 1).open().expect("one partition holds up nothing");
-    assert!(engine.client().poll_blocking(P, Poll::first()).is_err());
-    drop(engine.close_blocking());
-    refuse_writes(&partition, false);
-    let engine = builder(&data, 1).open().expect("nothing is in the way");
-    let client = engine.client();
-    assert!(client.poll_blocking(P, Poll::first()).expect("it is served").is_empty());
-    assert_eq!(client.offset(P, CONSUMER).wait().expect("it is known"), None);
-    let appended = client.append_blocking(P, batch(9, 1, 9), Ack::Durable).expect("it fits");
-    assert_eq!(appended.base_offset, 0);
-    engine.close_blocking().expect("nothing is wrong");
-    let (engine, client) = reopened(&data, 1);
-    assert_eq!(client.poll_blocking(P, Poll::first()).expect("it is served").messages(), 1);
-    // Without an opening in between, too: lives that never got a directory are over as well.
-    refuse_writes(&partition, true);
-    for _ in 0..2 {
-        assert!(client.catalog().purge_topic(0, 0).wait().is_err());
-    }
-    refuse_writes(&partition, false);
-    client.catalog().purge_topic(0, 0).wait().expect("nothing is in the way");
-    assert!(client.poll_blocking(P, Poll::first()).expect("it is served").is_empty());
     engine.close_blocking().expect("nothing is wrong");
 }
 

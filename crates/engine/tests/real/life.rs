@@ -288,8 +288,7 @@ fn time_starts_at_the_ceiling_of_a_crash() {
     engine.close_blocking().expect("nothing is wrong");
     let ceiling_us = now_us() + HOUR_US;
     let record = ClockRecord { sequence: 1 << 40, ceiling_us };
-    let clock = fs::OpenOptions::new().write(true).open(dir.join("clock")).expect("it is there");
-    clock.write_all_at(&record.encode(), 0).expect("it can be written");
+    fs::write(dir.join("clock"), record.encode()).expect("it can be written");
     let (engine, client) = reopened(&dir, 1);
     let second = append(&client, 2);
     assert!(second.appended.base_timestamp >= ceiling_us);
@@ -310,8 +309,7 @@ fn appends_go_on_behind_stamps_from_the_future() {
     append(&client, 0);
     engine.close_blocking().expect("nothing is wrong");
     let record = ClockRecord { sequence: 1 << 40, ceiling_us: now_us() + HOUR_US };
-    let clock = fs::OpenOptions::new().write(true).open(dir.join("clock")).expect("it is there");
-    clock.write_all_at(&record.encode(), 0).expect("it can be written");
+    fs::write(dir.join("clock"), record.encode()).expect("it can be written");
     let (engine, client) = reopened(&dir, 1);
     let ahead = append(&client, 1);
     engine.close_blocking().expect("nothing is wrong");
@@ -323,7 +321,7 @@ fn appends_go_on_behind_stamps_from_the_future() {
     engine.close_blocking().expect("nothing is wrong");
 
     // Adopted: neither clock, nor catalog, nor manifest.
-    for file in ["clock", "catalog.redb", "streams/0/topics/0/partitions/0/manifest"] {
+    for file in ["catalog.redb", "streams/0/topics/0/partitions/0/manifest"] {
         fs::remove_file(dir.join(file)).expect("it is there");
     }
     let (engine, client) = with_topic(&dir, 1, TopicConfig::default());

@@ -42,7 +42,7 @@ fn limit_files(to: u64) {
 #[test]
 fn few_descriptors_are_refusals_and_no_end() {
     let name = "limits::few_descriptors_are_refusals_and_no_end";
-    let Some(dir) = in_child(name, &["prlimit", "--nofile=64:4096"]) else { return };
+    let Some(dir) = in_child(name, &["prlimit", "--nofile=64:1024"]) else { return };
     let (engine, client) = with_topic(&dir, 1, small_segments());
     let mut sent: Vec<_> = (0..2_000).map(|tag| append(&client, tag)).collect();
     assert!(names(&partition_dir(&dir, P), ".log").len() > 100, "a hundred sealed segments");
@@ -82,7 +82,7 @@ fn few_descriptors_are_refusals_and_no_end() {
         }
     }
     drop(taken);
-    limit_files(4_096);
+    limit_files(1_024);
     sent.extend((3_000..3_040).map(|tag| append(&client, tag)));
     assert_same(P, &sent, &poll_all(&client, P, 0, 1 << 20));
     let again = client.catalog().create_topic(0, "again", config()).wait();

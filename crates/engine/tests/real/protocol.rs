@@ -159,6 +159,7 @@ fn a_crash_behind_any_step_leaves_nothing_that_is_served_and_should_not_be() {
         let (engine, client) = reopened(&after, 1);
         change(&client).unwrap_or_else(|error| panic!("{what}: {error}"));
         let wanted = served(&client);
+        let catalog = fs::read(after.join("catalog.redb")).expect("it is there");
         engine.close_blocking().expect("nothing is wrong");
         let (old, new) = (lives(&before), lives(&after));
         let ended = old.iter().filter(|(place, life)| new.get(*place) != Some(life));
@@ -172,9 +173,7 @@ fn a_crash_behind_any_step_leaves_nothing_that_is_served_and_should_not_be() {
             let data = root.join("crashed");
             let _ = fs::remove_dir_all(&data);
             copy(&before, &data);
-            for file in ["catalog.redb", "clock"] {
-                fs::copy(after.join(file), data.join(file)).expect("it is there");
-            }
+            fs::write(data.join("catalog.redb"), &catalog).expect("it is there");
             steps[..taken].iter().for_each(|step| take(step, &data, &after));
             for opening in 0..2 {
                 let engine = builder(&data, 1 + opening).open();

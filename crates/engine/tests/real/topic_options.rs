@@ -103,15 +103,15 @@ fn what_is_too_old_or_too_much_goes() {
     assert_eq!(segments(&dir, PLAIN), 4);
     engine.close_blocking().expect("nothing is wrong");
 
-    // Less than a segment and the largest batch is not deleted, so it takes that much.
+    // The newest sealed segment stays even if it exceeds the limit.
     let large = TopicConfig { max_topic_size: Some(1 << 20), ..calm() };
     let (engine, client, dir) = both("max_size", calm(), large);
     for tag in 0..75 {
         append(&client, PLAIN, tag, 1 << 20, Ack::Appended);
         append(&client, OTHER, tag, 1 << 20, Ack::Appended);
     }
-    until("the oldest segments go", || segments(&dir, OTHER) < 70);
-    assert!(segments(&dir, OTHER) >= 64, "and no others");
+    until("the oldest segments go", || segments(&dir, OTHER) <= 2);
+    assert_eq!(segments(&dir, OTHER), 2, "and no others");
     assert_eq!(segments(&dir, PLAIN), 75);
     engine.close_blocking().expect("nothing is wrong");
     let _ = fs::remove_dir_all(dir);

@@ -39,13 +39,8 @@ impl Machine {
             Step::Close(id) => drop(self.served.remove(&id)),
             Step::MoveAway(ended) => self.throw_away(ended.id, ended.incarnation),
             Step::Open(entry) => {
-                // As the opener does: a directory of another life goes first.
-                if let Some(found) = self.dirs.get(&entry.id).copied()
-                    && found != entry.incarnation
-                {
-                    self.throw_away(entry.id, found);
-                }
-                self.dirs.insert(entry.id, entry.incarnation);
+                let found = self.dirs.insert(entry.id, entry.incarnation);
+                assert!(found.is_none_or(|found| found == entry.incarnation), "no tombstone");
                 self.served.insert(entry.id, entry.incarnation);
             }
         }
@@ -63,9 +58,7 @@ impl Machine {
     fn crash_and_open(&mut self) {
         self.served.clear();
         let model = self.model();
-        for step in
-            opening(&model, self.dirs.clone().into_iter().map(|(id, life)| (id, Some(life))))
-        {
+        for step in opening(&model) {
             self.take(step);
         }
     }
@@ -167,18 +160,7 @@ fn a_crash_behind_any_step_leaves_nothing_half_done() {
 }
 
 #[test]
-fn directories_of_another_time_stay_where_they_are() {
-    let machine = Machine::new();
-    let found = [
-        (PartitionId::new(0, 0, 0), Some(99)),
-        (PartitionId::new(0, 0, 1), None),
-        (PartitionId::new(9, 9, 9), Some(100)),
-    ];
-    assert_eq!(opening(&machine.model(), found), []);
-}
-
-#[test]
-fn a_life_that_is_over_goes_and_one_that_is_not_stays() {
+fn only_what_has_a_tombstone_goes() {
     let mut machine = Machine::new();
     for (_, change) in &CHANGES[..2] {
         let plan = change(&machine.model()).unwrap();
@@ -186,10 +168,12 @@ fn a_life_that_is_over_goes_and_one_that_is_not_stays() {
         machine.rows.extend(plan.rows);
         steps.into_iter().for_each(|step| machine.take(step));
     }
-    let orphan = PartitionId::new(0, 0, 7);
-    let found = [(PartitionId::new(0, 0, 0), Some(100)), (orphan, Some(101))];
-    let steps = opening(&machine.model(), found);
-    assert_eq!(steps[0], Step::MoveAway(Ended { id: orphan, incarnation: 101 }));
-    assert_eq!(steps.len(), 4);
-    assert!(steps[1..].iter().all(|step| matches!(step, Step::Open(_))));
+    machine.dirs.insert(PartitionId::new(0, 0, 7), 101);
+    machine.dirs.insert(PartitionId::new(9, 9, 9), 99);
+    let (_, plan) = machine.model().remove_partitions(id(0), id(0), 1).unwrap();
+    machine.rows.extend(plan.rows);
+    machine.crash_and_open();
+    assert_eq!((&machine.trash[..], machine.dirs.len()), (&[102][..], 4));
+    machine.rows.extend(Plan::default().forgetting(plan.ended).rows);
+    assert_eq!(machine.model().deleted().count(), 0);
 }

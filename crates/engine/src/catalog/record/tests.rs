@@ -21,6 +21,7 @@ fn topic_record() -> TopicRecord {
     let mut block = OptionsBuilder::new();
     block.push("enforce_fsync", HeaderValue::Bool(true)).unwrap();
     let options = TopicOptions::stored(config, &block.block()).unwrap();
+    let options = options.with_legacy(Legacy { expiry: true, size: true });
     TopicRecord { created_us: 9, name: "té".into(), options: Arc::new(options), next_group: 12 }
 }
 
@@ -135,7 +136,7 @@ fn every_wrong_record_is_refused() {
     // time, the options' length, a byte of the name, an option's key.
     for (at, value) in [
         (0, 0),
-        (2, 8),
+        (2, 32),
         (7, 1),
         (16, 1),
         (24, 0),

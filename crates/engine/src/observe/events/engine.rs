@@ -4,12 +4,12 @@ use std::fmt::Display;
 use std::path::Path;
 use std::time::Duration;
 
-use corelog_io::IoError;
-
 use super::disk::millis;
 use super::{Events, tell};
+use crate::Limits;
 use crate::builder::OpenSummary;
 use crate::error::{CatalogError, CloseError};
+use crate::machine::Resources;
 
 impl Events {
     pub(crate) fn engine_opened(&self, shards: usize, summary: &OpenSummary, took: Duration) {
@@ -40,14 +40,26 @@ impl Events {
             { shard, panic = message, }, "a task on a shard panicked, the shard lives");
     }
 
-    pub(crate) fn clock_not_stored(&self, error: &IoError) {
-        tell!(self, "clock_not_stored", "corelog::clock", ERROR, { error = %error, },
-            "the clock record could not be stored, appends stop when what it allows is used up");
+    pub(crate) fn clock_jumped(&self, by_ms: i64) {
+        tell!(self, "clock_jumped", "corelog::clock", WARN, { by_ms, },
+            "the wall clock jumped; retention ignores a forward jump for 30 s");
     }
 
-    pub(crate) fn clock_stored_again(&self, failures: u64) {
-        tell!(self, "clock_stored_again", "corelog::clock", INFO,
-            { failures, }, "the clock record could be stored again");
+    /// A lead of a few seconds is what a crash leaves, and is not reported.
+    pub(crate) fn clock_record_ahead(&self, path: &Path, by_us: u64) {
+        if by_us > 60_000_000 {
+            tell!(self, "clock_record_ahead", "corelog::clock", WARN,
+                { path = %path.display(), by_ms = by_us / 1000, },
+                "all timestamps start in the future; if the wall clock is right, delete this file");
+        }
+    }
+
+    pub(crate) fn defaults_scaled(&self, resources: &Resources, shards: usize, limits: &Limits) {
+        let Limits { active_files, open_files, write_bytes, cache_bytes, .. } = *limits;
+        tell!(self, "defaults_scaled", "corelog::engine", INFO,
+            { memory_bytes = resources.memory_bytes, descriptors = resources.open_files, shards,
+              active_files, open_files, write_bytes, cache_bytes, },
+            "defaults were reduced to fit the limits on CPUs, memory or open files");
     }
 
     pub(crate) fn catalog_failed(&self, path: &Path, error: &impl Display) {

@@ -6,6 +6,7 @@
 //! go out in [`WINDOW`], so that a bad disk under ten thousand partitions floods nobody; the next one
 //! says how many were kept back, as its field `suppressed`.
 
+mod directories;
 mod disk;
 mod engine;
 mod partition;
@@ -148,8 +149,12 @@ mod tests {
 
     #[test]
     fn the_document_lists_every_event_and_no_other() {
-        let sources =
-            [include_str!("partition.rs"), include_str!("disk.rs"), include_str!("engine.rs")];
+        let sources = [
+            include_str!("partition.rs"),
+            include_str!("disk.rs"),
+            include_str!("engine.rs"),
+            include_str!("directories.rs"),
+        ];
         let document = include_str!("../../../../../docs/operations.md");
         let rows = document.lines().filter(|line| line.contains("| `corelog::"));
         let listed = rows.map(|line| {

@@ -2,7 +2,9 @@
 
 use corelog_io::IoError;
 use corelog_shard::{FailureReason, PartitionId};
-use corelog_storage::{Fault, OpenDamage, OpenReport, PollError, TrimError};
+use corelog_storage::{
+    ConsumerKey, Fault, OpenDamage, OpenReport, PollError, RetentionHold, TrimError,
+};
 
 use super::{Events, tell};
 
@@ -113,6 +115,40 @@ impl Events {
             { since_us = *since_us, op = error.op.name(), path = %error.path.display(),
               error = %error, },
             "a write or a sync failed, the partition takes no more appends until it is reopened");
+    }
+
+    pub(crate) fn gap_skipped(
+        &self,
+        shard: usize,
+        id: PartitionId,
+        from: Option<u64>,
+        resume_offset: u64,
+    ) {
+        tell_of!(self, shard, id, "gap_skipped", "corelog::damage", WARN,
+            { from, resume_offset, }, "a poll skipped messages that are damaged or lost");
+    }
+
+    pub(crate) fn retention_blocked(&self, shard: usize, id: PartitionId, hold: RetentionHold) {
+        tell_of!(self, shard, id, "retention_blocked", "corelog::segment", WARN,
+            { consumer = %hold.consumer, offset = hold.offset, bytes = hold.bytes, },
+            "a stored offset keeps retention from deleting segments; advance or delete it");
+    }
+
+    pub(crate) fn consumer_overtaken(
+        &self,
+        shard: usize,
+        id: PartitionId,
+        consumer: ConsumerKey,
+        offset: u64,
+    ) {
+        tell_of!(self, shard, id, "consumer_overtaken", "corelog::segment", WARN,
+            { consumer = %consumer, offset, }, "retention deleted unread messages");
+    }
+
+    pub(crate) fn timestamps_ahead(&self, shard: usize, id: PartitionId, by_us: u64) {
+        tell_of!(self, shard, id, "timestamps_ahead", "corelog::clock", WARN,
+            { by_ms = by_us / 1000, },
+            "this partition's timestamps lead the wall clock, so its messages expire late");
     }
 
     pub(crate) fn mark_lags(&self, shard: usize, id: PartitionId, error: &IoError) {

@@ -113,7 +113,9 @@ fn make(seat: &mut Seat) -> Result<(Made, usize), StartError> {
     }
     .map_err(StartError::Executor)?;
     let (path, heart) = (seat.template.clone(), Arc::clone(&seat.heart));
+    let pool_len = seat.options.io_memory;
     let opened = executor.run(async move {
+        super::buffers::initialise_pool(pool_len);
         let timers = Timers::start(heart)?;
         let template = OpenOptions::new().read(true).write(true).dma_open(path).await;
         let address = glommio::allocate_dma_buffer(BLOCK).as_ptr().addr();

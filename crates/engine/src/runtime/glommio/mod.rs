@@ -8,10 +8,12 @@
 //! | `watch` | a thread that wakes executors whose pulse has stopped all the same |
 //! | `counts` | what the executor has done so far |
 //! | `fd` | raw descriptors |
+//! | `buffers` | its buffers, initialised |
 //! | `huge_pool` | its buffer pool, on 2 MiB pages |
 //! | `readable` | waits for descriptors that are none of its files |
 //! | `error` | its errors, reduced to the system's |
 
+pub(super) mod buffers;
 pub(super) mod counts;
 pub(super) mod error;
 pub(super) mod executor;

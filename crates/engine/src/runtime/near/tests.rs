@@ -10,7 +10,7 @@ use tempfile::TempDir;
 use super::*;
 
 fn dir() -> TempDir {
-    let base = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../target");
+    let base = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../target/tmp");
     fs::create_dir_all(&base).expect("it is writable");
     // The name without `..`, which the engine's paths do not have either.
     tempfile::tempdir_in(base.canonicalize().expect("it is there")).expect("a directory")

@@ -6,7 +6,6 @@ mod dropped;
 mod ends;
 mod files;
 mod foreign;
-mod fuse;
 mod handles;
 mod lost;
 #[path = "../../../tests/real/own_dir.rs"]
@@ -17,7 +16,6 @@ mod timers;
 
 use std::future::Future;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -70,8 +68,7 @@ fn options(runtime: Runtime, dir: &Path, shards: usize) -> RuntimeOptions {
         },
         file_threads: 1,
         lease_patience: Duration::from_secs(5),
-        floor: Arc::new(AtomicU64::new(0)),
-        ceiling: Arc::new(AtomicU64::new(0)),
+        floor_us: 0,
         events: Events::of_test(),
         on_panic: Arc::new(|shard, text| panic!("shard {shard}: {text}")),
         on_end: Arc::new(|_| ()),

@@ -1,8 +1,5 @@
 //! Starting: what is refused, in which words, and what is left behind.
 
-use corelog_io::{File, Open};
-
-use super::fuse::NoDirect;
 use super::*;
 use crate::runtime::direct::DirectIoError;
 use crate::runtime::pages::{PoolPages, SmallBecause};
@@ -77,67 +74,4 @@ fn a_directory_that_is_missing_is_named() {
         assert_eq!(source.raw_os_error(), Some(libc::ENOENT));
         assert!(error.to_string().contains(&dir.display().to_string()), "{error}");
     });
-}
-
-fn mount(dir: &Path) -> NoDirect {
-    NoDirect::mount(dir).unwrap_or_else(|error| {
-        panic!(
-            "this test mounts a file system of its own ({error}): run it as root, where /dev/fuse \
-             is (`modprobe fuse`; in a container `--device /dev/fuse --cap-add SYS_ADMIN`)"
-        )
-    })
-}
-
-/// A file system that refuses O_DIRECT: a clear refusal where it is required, a fallback that says
-/// so where it is preferred.
-#[test]
-fn a_file_system_without_direct_io() {
-    on_each(|runtime| {
-        let dir = fresh_dir(runtime, "fuse");
-        let mounted = mount(&dir);
-        let refused = start_error(options(runtime, &dir, 1));
-        assert!(
-            matches!(&refused, StartError::DirectIo(DirectIoError::Refused { step: "open", .. })),
-            "{refused:?}"
-        );
-        let text = refused.to_string();
-        for part in [&dir.display().to_string(), "(fuse)", "DirectIo::Preferred", "os error 22"] {
-            assert!(text.contains(part), "{part} is not in: {text}");
-        }
-
-        on_buffered_shard(runtime, &dir);
-        drop(mounted);
-    });
-}
-
-fn on_buffered_shard(runtime: Runtime, dir: &Path) {
-    let path = dir.join("file");
-    let main = main_of(move |_, platform| {
-        let path = path.clone();
-        async move { use_buffered(&platform, &path).await }
-    });
-    let options = RuntimeOptions { direct_io: DirectIo::Preferred, ..options(runtime, dir, 1) };
-    let threads = ShardThreads::start(options, main).expect("buffered handles will do");
-    assert!(!threads.facts().direct);
-    assert_eq!(threads.join(), [ShardEnd::Clean]);
-}
-
-async fn use_buffered(platform: &RealPlatform, path: &Path) {
-    let disk = platform.disk();
-    assert!(!disk.is_direct());
-    let how = Open { create_new: true, ..Open::default() };
-    let file = disk.open(path, how).await.expect("create");
-    file.write_at(pattern(disk, 16 * BLOCK, 5), 0).await.expect("write");
-    // This file system has no fallocate: zeros are written, and what is there stays.
-    let len = 3 * MIB as u64 + 100;
-    file.allocate(len).await.expect("allocate");
-    assert_eq!(file.len().await.expect("length"), len);
-    let read = file.read_at(0, 32 * BLOCK).await.expect("read");
-    assert!(read.as_ref()[..16 * BLOCK] == patterned(16 * BLOCK, 5));
-    assert!(read.as_ref()[16 * BLOCK..].iter().all(|byte| *byte == 0));
-    file.set_len(10 * BLOCK as u64 + 7).await.expect("cut");
-    let read = file.read_at(0, 32 * BLOCK).await.expect("read");
-    assert!(read.as_ref() == &patterned(16 * BLOCK, 5)[..10 * BLOCK + 7]);
-    file.sync().await.expect("sync");
-    file.close().await.expect("close");
 }

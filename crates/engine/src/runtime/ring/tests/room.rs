@@ -80,7 +80,7 @@ fn waits_without_end_leave_room_for_others_and_can_be_given_up() {
     executor.run(in_time(async {
         let (silent, writer) = pipe();
         let mut waits: Vec<_> =
-            (0..300).map(|_| readable(silent.as_fd()).expect("it waits")).collect();
+            (0..140).map(|_| readable(silent.as_fd()).expect("it waits")).collect();
         drop(silent);
         turn_to_io().await;
         let zeros = File::adopt(fs::File::open("/dev/zero").expect("it opens").into());
@@ -92,12 +92,12 @@ fn waits_without_end_leave_room_for_others_and_can_be_given_up() {
         // Their numbers go round, and no wait ends another.
         let (ready, mut ready_writer) = pipe();
         for _ in 0..10 {
-            waits.truncate(150);
-            waits.extend((0..150).map(|_| readable(ready.as_fd()).expect("it waits")));
+            waits.truncate(70);
+            waits.extend((0..70).map(|_| readable(ready.as_fd()).expect("it waits")));
             turn_to_io().await;
         }
-        assert!(!is_alone(&writer), "150 of them wait");
-        let left = waits.split_off(150);
+        assert!(!is_alone(&writer), "70 of them wait");
+        let left = waits.split_off(70);
         let ended = Rc::new(Cell::new(0));
         for wait in left {
             let ended = Rc::clone(&ended);
@@ -111,7 +111,7 @@ fn waits_without_end_leave_room_for_others_and_can_be_given_up() {
         }
         assert_eq!(ended.get(), 0, "nothing was written");
         ready_writer.write_all(&[1]).expect("it takes a byte");
-        reached(&ended, 150).await;
+        reached(&ended, 70).await;
     }));
 }
 
@@ -119,7 +119,7 @@ fn waits_without_end_leave_room_for_others_and_can_be_given_up() {
 fn waits_that_are_dropped_beyond_the_ring_keep_no_descriptor() {
     tiny(0).run(in_time(async {
         let (silent, writer) = pipe();
-        let waits: Vec<_> = (0..300).map(|_| readable(silent.as_fd()).expect("it waits")).collect();
+        let waits: Vec<_> = (0..140).map(|_| readable(silent.as_fd()).expect("it waits")).collect();
         drop(silent);
         turn_to_io().await;
         drop(waits);

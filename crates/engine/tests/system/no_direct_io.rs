@@ -22,7 +22,9 @@ fn it_is_refused_by_name_or_goes_on_aloud() {
         matches!(error, OpenError::Start(StartError::DirectIo(DirectIoError::Refused { .. })));
     assert!(refused, "{error:?}");
     let text = error.to_string();
-    for part in [dir.to_str().expect("UTF-8"), "fuse", "O_DIRECT", "DirectIo::Preferred"] {
+    for part in
+        [dir.to_str().expect("UTF-8"), "fuse", "O_DIRECT", "DirectIo::Preferred", "os error 22"]
+    {
         assert!(text.contains(part), "{part} is missing: {text}");
     }
 
@@ -32,6 +34,17 @@ fn it_is_refused_by_name_or_goes_on_aloud() {
     let client = engine.client();
     let config = TopicConfig { segment_bytes: 1 << 20, ..TopicConfig::default() };
     crate::support::create_topic(&client, config);
+    // This file system has no fallocate, so zeros are written.
+    let config = TopicConfig {
+        segment_bytes: 3 << 20,
+        preallocate_segments: true,
+        ..TopicConfig::default()
+    };
+    let (_, topic) = client.catalog().create_topic(0, "preallocated", config).wait().unwrap();
+    let other = corelog::PartitionId { topic, ..P };
+    client.append_blocking(other, batch(1, 1, 1), Ack::Written).unwrap();
+    let log = crate::support::partition_dir(&dir, other).join("00000000000000000000.log");
+    assert!(fs::read(log).unwrap()[4096..] == vec![0; (3 << 20) - 4096]);
     let append = |tag| {
         let bytes = batch(tag, 2, 20_000);
         let ack = if tag % 3 == 0 { Ack::Durable } else { Ack::Written };

@@ -281,21 +281,6 @@ impl Filesystem for RefusingFs {
         }
     }
 
-    fn fallocate(
-        &self,
-        _: &Request,
-        ino: INodeNo,
-        _: FileHandle,
-        offset: u64,
-        length: u64,
-        _mode: i32,
-        reply: ReplyEmpty,
-    ) {
-        let end = (offset + length) as usize;
-        let grown = self.nodes().file(ino).map(|bytes| bytes.resize(bytes.len().max(end), 0));
-        done(grown, reply);
-    }
-
     fn flush(&self, _: &Request, _: INodeNo, _: FileHandle, _: LockOwner, reply: ReplyEmpty) {
         reply.ok();
     }

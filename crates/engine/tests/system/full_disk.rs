@@ -108,3 +108,46 @@ fn a_write_that_fails_poisons_and_the_partition_is_reopened_in_place() {
         engine.close_blocking().expect("nothing is wrong");
     }
 }
+
+#[test]
+fn an_engine_starts_reads_and_deletes_on_a_full_disk() {
+    for (kind, mib) in [("ext4", 64), ("xfs", 320), ("btrfs", 256)] {
+        let dir = fresh_dir(&format!("start_full_{kind}"));
+        let (disk, _mounted) = small_disk::on_sectors(&dir, kind, &[], mib, 512);
+        let data = disk.join("data");
+        let (engine, client) = with_topic(&data, 1, TopicConfig::default());
+        let manifest = partition_dir(&data, P).join("manifest");
+        let first_mark = fs::read(&manifest).unwrap();
+        let sent: Vec<_> =
+            (0..300).map(|tag| append(&client, tag, Ack::Written).unwrap()).collect();
+        engine.close_blocking().unwrap();
+        fs::write(disk.join("more"), []).unwrap();
+        // As after a kill: the mark is before all batches, which recovery tries to rewrite.
+        fs::write(&manifest, first_mark).unwrap();
+        fill(&disk.join("filler"));
+        let engine = crate::support::builder(&data, 1).open().unwrap();
+        let client = engine.client();
+        assert_same(P, &sent, &poll_all(&client, P, 0, 1 << 20));
+        fill(&disk.join("more"));
+        client
+            .catalog()
+            .delete_topic(0, 0)
+            .wait()
+            .unwrap_or_else(|error| panic!("{kind}: {error}"));
+        let began = std::time::Instant::now();
+        while fs::write(disk.join("freed"), vec![1; 12 << 20]).is_err() {
+            assert!(began.elapsed().as_secs() < 60, "{kind}: no space came back");
+        }
+        engine.close_blocking().unwrap();
+    }
+}
+
+#[test]
+fn a_segment_may_outgrow_the_free_space_of_xfs() {
+    let (disk, _mounted) = small_disk::on_sectors(&fresh_dir("xfs_space"), "xfs", &[], 320, 512);
+    let (_engine, client) = with_topic(&disk.join("data"), 1, TopicConfig::default());
+    let bytes = batch(1, 1, 1 << 20);
+    while client.append_blocking(P, bytes.clone(), Ack::Written).is_ok() {}
+    let left = rustix::fs::statvfs(&disk).unwrap();
+    assert!(left.f_bavail * left.f_frsize < 8 << 20, "{} blocks are free", left.f_bavail);
+}

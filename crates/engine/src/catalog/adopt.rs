@@ -1,0 +1,158 @@
+//! Plans the rows for directories and consumer groups that the catalog does not list.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::Arc;
+
+use corelog_shard::PartitionId;
+
+use super::named::{HasName, Named};
+use super::record::{GroupRecord, PartitionRecord, StreamRecord, TopicRecord};
+use super::row::Row;
+use super::{CatalogError, Ended, Model, Plan, now_us};
+use crate::data_dir::{Contents, partition_path};
+use crate::groups::GroupId;
+use crate::topic::{
+    PARTITIONS_MAX, PARTITIONS_PER_REQUEST_MAX, STREAMS_MAX, TOPICS_MAX, TopicOptions,
+};
+
+type Directories = [(PartitionId, Contents)];
+/// By stream and topic, the number of partitions that have no directory and start empty.
+type Adopted = BTreeMap<(u32, u32), u32>;
+
+impl Model {
+    /// Records that every incarnation below `uncreated` has its directory, and adds `groups`.
+    pub(crate) fn after_openings(
+        &self,
+        uncreated: Option<u64>,
+        groups: &BTreeSet<GroupId>,
+    ) -> Plan {
+        let mut plan = Plan::default();
+        let below = uncreated.unwrap_or(self.issued_below);
+        if below > self.created_below {
+            plan.rows.push(Row::CreatedBelow(below));
+        }
+        for &GroupId { stream, topic: topic_id, group: id } in groups {
+            let topic = self.streams.get(stream).and_then(|stream| stream.topics.get(topic_id));
+            let Some(topic) = topic.filter(|topic| id >= topic.record.next_group) else { continue };
+            let record = Some(TopicRecord { next_group: id + 1, ..topic.record.clone() });
+            plan.rows.push(Row::Topic { stream, id: topic_id, record });
+            let name = unused_name(Some(&topic.groups), "group", id);
+            let record = Some(GroupRecord { created_us: now_us(), name });
+            plan.rows.push(Row::Group { stream, topic: topic_id, id, record });
+        }
+        plan
+    }
+
+    /// Makes the catalog list every directory in `found`, which is sorted by id. Returns the topics
+    /// that change.
+    pub(crate) fn adopt(
+        &self,
+        found: &Directories,
+        options: &TopicOptions,
+    ) -> Result<(Adopted, Plan), CatalogError> {
+        let owners: HashMap<_, _> =
+            self.entries().into_iter().map(|entry| (entry.incarnation, entry.id)).collect();
+        let (mut strangers, mut plan) = (Vec::new(), Plan::default());
+        for &(partition, contents) in found {
+            match contents {
+                Contents::Incarnation(incarnation) => match owners.get(&incarnation) {
+                    Some(owner) if *owner == partition => continue,
+                    Some(owner) => {
+                        let why =
+                            format!("it belongs at {}; move it there", partition_path(*owner));
+                        return Err(CatalogError::NotAdopted { partition, why });
+                    }
+                    // It may be a backup of a deleted partition.
+                    None => plan.rows.push(Row::Removed(Ended { id: partition, incarnation })),
+                },
+                Contents::Foreign | Contents::Damaged if !self.has(partition) => {}
+                _ => continue,
+            }
+            strangers.push((partition, contents));
+        }
+        let (mut topics, mut next) = (BTreeMap::new(), self.next_incarnation);
+        for dirs in strangers.chunk_by(|(a, _), (b, _)| (a.stream, a.topic) == (b.stream, b.topic))
+        {
+            let empty = self.adopt_topic(dirs, found, options, &mut next, &mut plan.rows)?;
+            topics.insert((dirs[0].0.stream, dirs[0].0.topic), empty);
+        }
+        plan.rows.push(Row::NextIncarnation(next));
+        Ok((topics, plan))
+    }
+
+    /// Adds the rows for the unlisted directories of one topic; returns how many are missing.
+    fn adopt_topic(
+        &self,
+        dirs: &Directories,
+        found: &Directories,
+        options: &TopicOptions,
+        next: &mut u64,
+        rows: &mut Vec<Row>,
+    ) -> Result<u32, CatalogError> {
+        let (last, created_us) = (dirs[dirs.len() - 1].0, now_us());
+        let PartitionId { stream, topic: id, partition } = last;
+        let topics = self.streams.get(stream).map(|stream| &stream.topics);
+        let listed = topics.and_then(|topics| topics.get(id)).map(|topic| &topic.record);
+        // If partition 0 was replaced, the id may have passed to another topic, which must inherit
+        // neither name, retention, groups nor partitions without a directory.
+        let is_replaced = dirs[0].0.partition == 0;
+        let mut before = listed.map_or(0, TopicRecord::partitions);
+        if let Some(topic) = topics.and_then(|topics| topics.get(id)).filter(|_| is_replaced) {
+            let groups = topic.groups.iter().map(|(group, _)| group);
+            rows.extend(groups.map(|group| Row::Group {
+                stream,
+                topic: id,
+                id: group,
+                record: None,
+            }));
+            let ids = (0..before).rev().map(|number| PartitionId::new(stream, id, number));
+            for id in ids.take_while(|id| found.binary_search_by_key(id, |(id, _)| *id).is_err()) {
+                rows.push(Row::Partition { id, record: None });
+                before -= 1;
+            }
+        }
+        let count = before.max(partition.saturating_add(1));
+        let added = dirs.iter().filter(|(id, _)| id.partition >= before).count() as u32;
+        let missing = count - before - added;
+        if stream >= STREAMS_MAX
+            || id >= TOPICS_MAX
+            || count > PARTITIONS_MAX
+            || missing > PARTITIONS_PER_REQUEST_MAX
+        {
+            let why = "its id is out of range; move it away".to_owned();
+            return Err(CatalogError::NotAdopted { partition: last, why });
+        }
+        if topics.is_none() {
+            let name = unused_name(Some(&self.streams), "stream", stream);
+            rows.push(Row::Stream { id: stream, record: Some(StreamRecord { created_us, name }) });
+        }
+        let record = listed.filter(|_| !is_replaced).cloned().unwrap_or_else(|| {
+            let (name, options) = (unused_name(topics, "topic", id), Arc::new(options.clone()));
+            TopicRecord { created_us, name, options, next_group: 0 }
+        });
+        let record = record.with_partitions(count);
+        if let Err(error) = record.options.config().validate() {
+            return Err(CatalogError::NotAdopted { partition: last, why: error.to_string() });
+        }
+        rows.push(Row::Topic { stream, id, record: Some(record) });
+        for number in 0..count {
+            let found = dirs.binary_search_by_key(&number, |(id, _)| id.partition);
+            let incarnation = match found.map(|at| dirs[at].1) {
+                Ok(Contents::Incarnation(life)) => life,
+                _ if number < before => continue,
+                _ => std::mem::replace(next, *next + 1),
+            };
+            let record = Some(PartitionRecord { incarnation, created_us });
+            rows.push(Row::Partition { id: PartitionId::new(stream, id, number), record });
+        }
+        Ok(missing)
+    }
+}
+
+/// `topic-3`, or `topic-3-2` if that is taken.
+fn unused_name<T: HasName>(siblings: Option<&Named<T>>, kind: &str, id: u32) -> Arc<str> {
+    let others = (2_u64..).map(|copy| format!("{kind}-{id}-{copy}"));
+    let mut names = std::iter::once(format!("{kind}-{id}")).chain(others);
+    let is_unused = |name: &String| siblings.is_none_or(|named| named.id_of(name).is_none());
+    names.find(is_unused).expect("there are unused names").into()
+}

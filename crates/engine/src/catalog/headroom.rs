@@ -1,0 +1,52 @@
+//! Disk space that is set aside so that a deletion can be recorded on a full disk. Best effort: a
+//! catalog without it works until the disk is full.
+
+use std::fs::{self, File};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::path::Path;
+
+use rustix::fs::{FallocateFlags, fallocate, statfs};
+
+/// Size of the reserve file.
+const RESERVE_BYTES: u64 = 8 << 20;
+const BTRFS: u32 = 0x9123_683E;
+
+/// Allocates the catalog's file and as much again, since the store grows by doubling. A
+/// copy-on-write file system needs free space even to overwrite, so it gets a reserve file instead.
+pub(super) fn keep(catalog: &Path) {
+    let Ok(disk) = statfs(catalog) else { return };
+    let mut options = File::options();
+    options.write(true).custom_flags(libc::O_NOFOLLOW | libc::O_NONBLOCK);
+    if disk.f_type as u32 != BTRFS {
+        if let Ok(file) = options.open(catalog)
+            && let Ok(about) = file.metadata()
+            && about.blocks() * 512 < 2 * about.len()
+        {
+            let _ = fallocate(&file, FallocateFlags::KEEP_SIZE, 0, 2 * about.len());
+        }
+    } else if free_bytes(catalog) >= 4 * RESERVE_BYTES
+        && let Ok(file) = options.create(true).open(catalog.with_extension("reserve"))
+    {
+        let _ = fallocate(&file, FallocateFlags::empty(), 0, RESERVE_BYTES);
+    }
+}
+
+/// Frees half of the reserve file if the disk is full. Appends may take what is freed, so the rest
+/// is kept for later changes.
+pub(super) fn release(catalog: &Path) {
+    let path = catalog.with_extension("reserve");
+    if let Ok(about) = fs::symlink_metadata(&path)
+        && about.is_file()
+        && free_bytes(catalog) < RESERVE_BYTES / 4
+        && let Ok(file) = File::options().write(true).open(&path)
+    {
+        // The file is one extent, which btrfs frees only as a whole and only at a sync.
+        let _ = file.set_len(0);
+        let _ = rustix::fs::syncfs(&file);
+        let _ = fallocate(&file, FallocateFlags::empty(), 0, about.len() / 2);
+    }
+}
+
+fn free_bytes(path: &Path) -> u64 {
+    rustix::fs::statvfs(path).map_or(u64::MAX, |disk| disk.f_bavail.saturating_mul(disk.f_frsize))
+}

@@ -1,0 +1,154 @@
+//! The CPUs, memory and descriptors that the process may use, and the defaults that fit them.
+
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+
+use super::{Cgroup, Quota};
+use crate::Limits;
+
+const MIB: usize = 1 << 20;
+/// Memory per shard with which the default buffers are used; they take about half of it.
+const SHARD_MEMORY: usize = 256 * MIB;
+/// The default shard count leaves each shard at least this much memory.
+const SHARD_MEMORY_MIN: usize = 128 * MIB;
+/// Descriptors per shard with which the default file limits are used.
+const SHARD_FILES: usize = 2048;
+/// The default shard count leaves each shard at least this many descriptors.
+const SHARD_FILES_MIN: usize = 64;
+/// Descriptors of a shard's rings and timers.
+const RUNTIME_FILES: usize = 16;
+/// Descriptors of the catalog, the locks and the host program.
+const OTHER_FILES: usize = 32;
+
+/// What an engine may use of the machine. Its default shard count and limits are scaled to fit.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Resources {
+    /// The cgroup's CPU quota, rounded up; `usize::MAX` without one.
+    pub cpus: usize,
+    /// Physical memory or the cgroup's limit, whichever is lower.
+    pub memory_bytes: usize,
+    /// The soft limit on open files.
+    pub open_files: usize,
+}
+
+impl Resources {
+    /// The resources of this process.
+    pub fn detect() -> Resources {
+        let system = rustix::system::sysinfo();
+        let memory = system.totalram.saturating_mul(system.mem_unit.into());
+        Resources::within(&Cgroup::look(), memory, getrlimit(Resource::Nofile).current)
+    }
+
+    fn within(cgroup: &Cgroup, mut memory: u64, files: Option<u64>) -> Resources {
+        for quota in [cgroup.memory_bytes, cgroup.memory_high_bytes] {
+            if let Some(Quota::At(bytes)) = quota {
+                memory = memory.min(bytes);
+            }
+        }
+        let cpus = match cgroup.cpus {
+            Some(Quota::At(cpus)) => cpus.ceil() as usize,
+            _ => usize::MAX,
+        };
+        let open_files = files.map_or(usize::MAX, |files| files as usize);
+        Resources { cpus, memory_bytes: memory as usize, open_files }
+    }
+
+    /// The default shard count with `cpus` usable CPUs.
+    pub fn shards(&self, cpus: usize) -> usize {
+        let by_memory = self.memory_bytes / SHARD_MEMORY_MIN;
+        cpus.min(self.cpus).min(by_memory).min(self.open_files / SHARD_FILES_MIN).max(1)
+    }
+
+    /// `limits` for `shards` shards, with the values that are at their defaults scaled down to fit.
+    pub fn fit(&self, mut limits: Limits, shards: usize) -> Limits {
+        let (default, shards) = (Limits::default(), shards.max(1));
+        let files = self.open_files.saturating_sub(OTHER_FILES) / shards;
+        let files = files.saturating_sub(RUNTIME_FILES).min(SHARD_FILES);
+        for (value, default) in [
+            (&mut limits.active_files, default.active_files),
+            (&mut limits.open_files, default.open_files),
+            (&mut limits.openings, default.openings),
+        ] {
+            if *value == default {
+                *value = (default * files / SHARD_FILES).max(1);
+            }
+        }
+        let memory = (self.memory_bytes / shards).max(1);
+        let divisor = SHARD_MEMORY.div_ceil(memory).next_power_of_two().min(16);
+        for (value, default) in [
+            (&mut limits.registered_bytes, default.registered_bytes),
+            (&mut limits.cache_bytes, default.cache_bytes),
+            (&mut limits.lease_bytes, default.lease_bytes),
+            (&mut limits.append_bytes_in_flight, default.append_bytes_in_flight),
+        ] {
+            if *value == default {
+                *value /= divisor;
+            }
+        }
+        if limits.write_bytes == default.write_bytes {
+            let least = limits.write_bytes_min().min(default.write_bytes);
+            limits.write_bytes = (default.write_bytes / divisor).max(least);
+        }
+        limits
+    }
+}
+
+/// Raises the soft limits on open files and locked memory to the hard limits, and describes each
+/// change. For a program's `main`: the engine itself never changes the limits of its host.
+pub fn raise_soft_limits() -> Vec<String> {
+    let raise = |(resource, name): (Resource, &str)| {
+        let Rlimit { current, maximum } = getrlimit(resource);
+        let from = current.filter(|_| current != maximum)?;
+        setrlimit(resource, Rlimit { current: maximum, maximum }).ok()?;
+        let to = maximum.map_or("unlimited".to_owned(), |to| to.to_string());
+        Some(format!("raised the soft limit on {name} from {from} to {to}"))
+    };
+    let resources = [(Resource::Nofile, "open files"), (Resource::Memlock, "locked memory")];
+    resources.into_iter().filter_map(raise).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn in_cgroup(cpu: &str, memory: &str, files: u64) -> Resources {
+        let root = tempfile::tempdir().unwrap();
+        for (name, text) in
+            [("cgroup.controllers", "cpu"), ("cpu.max", cpu), ("memory.max", memory)]
+        {
+            std::fs::write(root.path().join(name), text).unwrap();
+        }
+        Resources::within(&Cgroup::read(root.path(), "0::/\n"), 64 << 30, Some(files))
+    }
+
+    #[test]
+    fn shards_follow_the_scarcest_resource() {
+        assert_eq!(in_cgroup("max 100000", "max", 1 << 20).shards(32), 32);
+        assert_eq!(in_cgroup("150000 100000", "max", 1 << 20).shards(32), 2);
+        assert_eq!(in_cgroup("max 100000", "536870912", 1 << 20).shards(32), 4);
+        assert_eq!(in_cgroup("max 100000", "max", 512).shards(32), 8);
+        assert_eq!(in_cgroup("1000 100000", "0", 0).shards(32), 1);
+    }
+
+    #[test]
+    fn scaled_limits_fit_and_are_valid() {
+        for shards in [1, 4, 32] {
+            let limits = in_cgroup("max 100000", "536870912", 1024).fit(Limits::default(), shards);
+            limits.validate().unwrap();
+            assert!(shards * limits.registered_bytes <= 128 * MIB, "{limits:?}");
+            assert!(shards * limits.write_bytes <= 256 * MIB, "{limits:?}");
+            let files = limits.active_files + limits.open_files + 3 * limits.openings;
+            assert!(shards * (files + RUNTIME_FILES) < 1024, "{limits:?}");
+        }
+    }
+
+    #[test]
+    fn explicit_values_and_large_machines_are_not_scaled() {
+        let large = in_cgroup("max 100000", "max", 1 << 20);
+        assert_eq!(large.fit(Limits::default(), 32), Limits::default());
+        let chosen = Limits { active_files: 900, cache_bytes: 30 * MIB, ..Limits::default() };
+        let limits = in_cgroup("max 100000", "1", 64).fit(chosen, 4);
+        limits.validate().unwrap();
+        assert_eq!((limits.active_files, limits.cache_bytes), (900, 30 * MIB));
+    }
+}

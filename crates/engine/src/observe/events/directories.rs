@@ -1,0 +1,43 @@
+//! Events for disagreements between the catalog and the directories.
+
+use std::path::Path;
+
+use corelog_io::IoError;
+use corelog_shard::PartitionId;
+
+use super::{Events, tell};
+use crate::groups::GroupId;
+
+impl Events {
+    pub(crate) fn directory_unlisted(&self, path: &Path) {
+        tell!(self, "directory_unlisted", "corelog::catalog", ERROR, { path = %path.display(), },
+            "the catalog does not list this data, so it is neither served nor deleted; \
+             `corelog-broker --rebuild-catalog` adopts what is under streams/");
+    }
+
+    pub(crate) fn directory_unreadable(&self, error: &IoError) {
+        tell!(self, "directory_unreadable", "corelog::catalog", ERROR, { error = %error, },
+            "a directory could not be compared with the catalog");
+    }
+
+    pub(crate) fn directory_set_aside(&self, id: PartitionId, path: &Path) {
+        tell!(self, "directory_set_aside", "corelog::catalog", ERROR,
+            { from = %id, path = %path.display(), },
+            "data that the catalog does not list was in a partition's place; it is kept here");
+    }
+
+    pub(crate) fn partition_lost(&self, path: &Path) {
+        tell!(self, "partition_lost", "corelog::open", ERROR, { path = %path.display(), },
+            "a partition's files are missing; it restarts empty at offset 0");
+    }
+
+    pub(crate) fn file_ignored(&self, path: &Path) {
+        tell!(self, "file_ignored", "corelog::open", WARN, { path = %path.display(), },
+            "not a regular file of the partition; links to files are not followed");
+    }
+
+    pub(crate) fn group_recovered(&self, id: GroupId) {
+        tell!(self, "group_recovered", "corelog::catalog", WARN, { group = %id, },
+            "a group with stored offsets was missing from the catalog and was added");
+    }
+}

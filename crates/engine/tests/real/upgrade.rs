@@ -1,0 +1,83 @@
+//! Data directories of every released format open whole. `tests/fixtures/README.md` lists their
+//! contents.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use corelog::consumers::ConsumerKey;
+use corelog::format::{HeaderValue, Identifier, OptionsBuilder};
+use corelog::{Ack, Client, PartitionId};
+
+use crate::support::{P, batch, builder, fresh_dir, poll_all};
+
+const EXPIRING: PartitionId = PartitionId::new(0, 1, 0);
+const CAPPED: PartitionId = PartitionId::new(0, 2, 0);
+
+fn unpack(format: u32, test: &str) -> PathBuf {
+    let dir = fresh_dir(&format!("upgrade_{test}_{format}"));
+    std::fs::create_dir_all(&dir).unwrap();
+    let archive = Path::new(env!("CARGO_MANIFEST_DIR"))
+        .join(format!("tests/fixtures/format-{format}.tar.gz"));
+    assert!(
+        Command::new("tar").arg("xzf").arg(archive).current_dir(&dir).status().unwrap().success()
+    );
+    dir
+}
+
+fn start(client: &Client, id: PartitionId) -> u64 {
+    client.watermarks_blocking(id).unwrap().start()
+}
+
+#[test]
+fn every_format_opens_whole_after_a_close_and_after_a_kill() {
+    for format in 1..=2 {
+        let dir = unpack(format, "whole");
+        for (ending, appended) in [("closed", 0), ("closed", 1), ("killed", 0), ("killed", 1)] {
+            let engine = builder(&dir.join(ending), 2).strict_directories(true).open().unwrap();
+            let (client, opened) = (engine.client(), engine.opened());
+            assert_eq!((opened.partitions, opened.unlisted.len()), (4, 0), "{opened:?}");
+            assert!(
+                client.catalog().topic("shop", "orders").unwrap().options.config().enforce_fsync
+            );
+            assert!(client.catalog().group("shop", "orders", "billing").is_some());
+            let consumer = ConsumerKey::consumer(Identifier::Numeric(1));
+            assert_eq!(client.offset(P, consumer).wait().unwrap(), Some(3));
+            for partition in 0..2 {
+                let id = PartitionId { partition, ..P };
+                let stored = poll_all(&client, id, 0, 1 << 20);
+                assert_eq!(stored.len(), 11 + appended);
+                for (offset, batch) in stored[..11].iter().enumerate() {
+                    assert!(batch.ends_with(format!("orders/{partition}/{offset}").as_bytes()));
+                }
+                client.append_blocking(id, batch(1, 1, 1), Ack::Durable).unwrap();
+            }
+            engine.close_blocking().unwrap();
+        }
+    }
+}
+
+#[test]
+fn old_retention_options_delete_nothing_new_until_each_is_updated() {
+    let dir = unpack(1, "retention").join("closed");
+    let update = |client: &Client, topic, key, value| {
+        let mut patch = OptionsBuilder::new();
+        patch.push(key, HeaderValue::String(value)).unwrap();
+        client.catalog().update_topic("shop", topic, topic, &patch.block()).wait().unwrap();
+    };
+    let engine = builder(&dir, 1).open().unwrap();
+    update(&engine.client(), "expiring", "max_topic_size", "9GiB");
+    update(&engine.client(), "capped", "message_expiry", "never_expire");
+    engine.close_blocking().unwrap();
+    let engine = builder(&dir, 1).open().unwrap();
+    let client = engine.client();
+    std::thread::sleep(Duration::from_secs(3));
+    assert_eq!([EXPIRING, CAPPED].map(|id| poll_all(&client, id, 0, 1 << 20).len()), [10, 40]);
+    update(&client, "expiring", "message_expiry", "1s");
+    update(&client, "capped", "max_topic_size", "1MiB");
+    let began = Instant::now();
+    while (start(&client, EXPIRING), start(&client, CAPPED)) != (10, 22) {
+        assert!(began.elapsed() < Duration::from_secs(30), "the updates have no effect");
+        std::thread::sleep(Duration::from_millis(50));
+    }
+}

@@ -1,0 +1,16 @@
+//! The engine on file systems that the tests mount. Needs root, loop devices and /dev/fuse.
+
+#[path = "../real/chosen.rs"]
+mod chosen;
+mod file_systems;
+mod full_disk;
+mod mounts;
+mod no_direct_io;
+#[path = "../real/own_dir.rs"]
+mod own_dir;
+mod refusing_fs;
+mod small_disk;
+mod space;
+#[expect(dead_code, reason = "shared with the default tier")]
+#[path = "../real/support.rs"]
+mod support;
