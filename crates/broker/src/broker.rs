@@ -9,15 +9,17 @@ use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use corelog::error::{CloseError, OpenError, RunError, StartError as ShardsError, UringError};
-use corelog::machine::{DirectIo, Runtime};
+use corelog::consumers::OnGap;
+use corelog::error::{CloseError, OpenError, RunError};
+use corelog::machine::{DirectIo, Resources, Runtime, raise_soft_limits};
 use futures_lite::future::block_on;
-use rustix::net::getsockname;
-use rustix::process::{Resource, getrlimit};
 
 use crate::credentials::{self, Gate, PasswordFileError};
+use crate::health::Supervisor;
 use crate::limits::ClientsMay;
 use crate::listener;
+use crate::log::Events;
+use crate::port::Port;
 use crate::root::RootPassword;
 use crate::scrape::Exporter;
 use crate::serve::Here;
@@ -55,6 +57,13 @@ pub struct Config {
     pub clients: ClientsMay,
     /// Where metrics are served, by HTTP; `None` for nowhere, the default.
     pub metrics: Option<SocketAddr>,
+    /// Polls continue after damaged messages without waiting for a repair. Default false.
+    pub skip_damage: bool,
+    /// Retention also deletes messages that consumers have not read. Default false.
+    pub retention_ignores_consumers: bool,
+    /// Raise the process's soft limits on open files and locked memory. Default false; the
+    /// `corelog-broker` program sets it.
+    pub raise_soft_limits: bool,
 }
 
 impl Config {
@@ -71,13 +80,30 @@ impl Config {
             engine: Limits::default(),
             clients: ClientsMay::default(),
             metrics: None,
+            skip_damage: false,
+            retention_ignores_consumers: false,
+            raise_soft_limits: false,
         }
+    }
+
+    fn builder(&self, resources: Resources) -> EngineBuilder {
+        let builder = Engine::builder(&self.data)
+            .runtime(self.runtime.unwrap_or_else(Runtime::best_available))
+            .resources(resources)
+            .limits(self.engine.clone())
+            .direct_io(self.direct_io)
+            .strict_directories(true)
+            .on_gap(if self.skip_damage { OnGap::Skip } else { OnGap::SkipRepaired })
+            .retention_ignores_consumers(self.retention_ignores_consumers);
+        let builder = self.shards.into_iter().fold(builder, EngineBuilder::shards);
+        self.cpus.clone().into_iter().fold(builder, EngineBuilder::cpus)
     }
 }
 
 /// A broker that runs. Dropping it stops it, without a word.
 #[must_use = "dropping the broker stops it"]
 pub struct Broker {
+    supervisor: Supervisor,
     engine: Engine,
     shared: Arc<Shared>,
     exporter: Option<Exporter>,
@@ -149,35 +175,36 @@ impl Broker {
     /// # Errors
     /// See [`StartError`].
     pub fn start(config: Config) -> Result<Broker, StartError> {
-        let mut may = config.clients;
+        let mut may = config.clients.clone();
         may.check().map_err(|(name, why)| StartError::Limit { name, why })?;
-        may.connections = may.connections.min(half_of_the_files());
+        let mut changes = if config.raise_soft_limits { raise_soft_limits() } else { Vec::new() };
+        let mut resources = Resources::detect();
+        changes.extend(may.fit(&mut resources));
+        changes.iter().for_each(|change| Events::default().limit_adjusted(change));
         let refused = |address, option| move |error| StartError::Listen { address, option, error };
-        // Until all shards listen.
-        let reserved = reserve(config.listen).map_err(refused(config.listen, "listen"))?;
+        let port = Port::bind(config.listen).map_err(refused(config.listen, "listen"))?;
         let bind = |address| TcpListener::bind(address).map_err(refused(address, "metrics"));
         let metrics = config.metrics.map(bind).transpose()?;
         let poll_bytes = config.engine.poll_bytes;
-        let builder =
-            Engine::builder(&config.data).limits(config.engine).direct_io(config.direct_io);
-        let builder = config.shards.map_or(builder.clone(), |shards| builder.shards(shards));
-        let builder = config.cpus.map_or(builder.clone(), |cpus| builder.cpus(cpus));
-        let engine = open(&builder, config.runtime).map_err(StartError::Engine)?;
+        let engine = config.builder(resources).open().map_err(StartError::Engine)?;
         let mut settled = credentials::settle(&config.data, config.password.as_ref())
             .map_err(StartError::Password)?;
         let (made, is_changed) = (settled.made.take(), settled.is_changed);
         let gate = Gate::start(settled, may.failed_logins).map_err(StartError::Thread)?;
         let shards = engine.shards();
-        let shared = Shared::new(reserved.address, config.data, gate, may, poll_bytes, shards);
+        let shared =
+            Arc::new(Shared::new(port.address, config.data, gate, may, poll_bytes, shards));
+        let supervisor =
+            Supervisor::start(engine.client(), Arc::clone(&shared)).map_err(StartError::Thread)?;
         let mut broker =
-            Broker { engine, shared: Arc::new(shared), exporter: None, made, stops: Vec::new() };
+            Broker { supervisor, engine, shared, exporter: None, made, stops: Vec::new() };
         if is_changed {
             broker.shared.events.password_changed();
         }
-        for shard in 0..shards {
-            broker.listen_on(shard)?;
+        let sockets = port.listen(shards).map_err(refused(config.listen, "listen"))?;
+        for (shard, socket) in sockets.into_iter().enumerate() {
+            broker.listen_on(shard, socket)?;
         }
-        drop(reserved);
         if let Some(listener) = metrics {
             let (client, shared) = (broker.engine.client(), Arc::clone(&broker.shared));
             let exporter = Exporter::start(listener, client, shared).map_err(StartError::Thread)?;
@@ -214,8 +241,8 @@ impl Broker {
             // A shard that is gone accepts nothing.
             let _ = stop.send(());
         }
-        let end = Instant::now() + grace;
-        while connections() > 0 && Instant::now() < end && !is_urgent() {
+        let began = Instant::now();
+        while connections() > 0 && began.elapsed() < grace && !is_urgent() {
             thread::sleep(LOOK_EVERY);
         }
         let left = connections();
@@ -228,12 +255,12 @@ impl Broker {
     /// # Errors
     /// See [`CloseError`].
     pub fn stop(self) -> Result<(), CloseError> {
-        let Broker { engine, exporter, .. } = self;
-        drop(exporter);
+        let Broker { engine, exporter, supervisor, .. } = self;
+        drop((exporter, supervisor));
         engine.close_blocking()
     }
 
-    fn listen_on(&mut self, shard: usize) -> Result<(), StartError> {
+    fn listen_on(&mut self, shard: usize, socket: OwnedFd) -> Result<(), StartError> {
         let (client, shared) = (self.engine.client(), Arc::clone(&self.shared));
         let (stop, stopped) = oneshot::channel();
         self.stops.push(stop);
@@ -247,75 +274,34 @@ impl Broker {
             listener::look_after_connections(&here);
             listener::stop_when(&here, stopped);
             listener::take_arrivals(&here)?;
-            listener::start(&here, address)
+            listener::start(&here, socket)
         });
         let started = block_on(started).map_err(StartError::Shard)?;
         started.map_err(|error| StartError::Listen { address, option: "listen", error })
     }
 }
 
-/// Opens the engine on `runtime`, or on what the kernel can drive.
-fn open(builder: &EngineBuilder, runtime: Option<Runtime>) -> Result<Engine, OpenError> {
-    let opened = builder.clone().runtime(runtime.unwrap_or(Runtime::Ring)).open();
-    match opened {
-        Err(error) if runtime.is_none() && is_too_new(&error) => {
-            builder.clone().runtime(Runtime::Glommio).open()
-        }
-        opened => opened,
-    }
-}
-
-/// True where the kernel has an io_uring, and not all that [`Runtime::Ring`] asks of it.
-fn is_too_new(error: &OpenError) -> bool {
-    matches!(error, OpenError::Start(ShardsError::Uring(UringError::Missing { .. })))
-}
-
-/// Connections that there may be at most. The other half of the files is the engine's, whose appends
-/// would fail without.
-fn half_of_the_files() -> usize {
-    let files = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
-    usize::try_from(files / 2).unwrap_or(usize::MAX)
-}
-
-/// An address that nobody else gets while this is kept.
-struct Reserved {
-    _socket: OwnedFd,
-    address: SocketAddr,
-}
-
-/// Takes an address for listeners that share it, as those of the shards do.
-fn reserve(address: SocketAddr) -> io::Result<Reserved> {
-    // Sharing lets another process share it, too, without a word: a listener that does not is asked
-    // first whether somebody is there.
-    if address.port() != 0 {
-        drop(TcpListener::bind(address)?);
-    }
-    let socket = listener::bound(address)?;
-    let address = SocketAddr::try_from(getsockname(&socket)?)?;
-    Ok(Reserved { _socket: socket, address })
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// A kernel that refuses io_uring as a whole is told of, and so is one that lacks what was asked
-    /// for by name.
     #[test]
-    fn an_old_kernel_gets_the_runtime_that_it_can_drive() {
-        let missing = |runtime| UringError::Missing { runtime, operations: vec!["POLL_ADD"] };
-        let start = |error| OpenError::Start(ShardsError::Uring(error));
-        assert!(is_too_new(&start(missing(Runtime::Ring))));
-        assert!(!is_too_new(&start(UringError::Memlock { limit: 0 })));
-        assert!(!is_too_new(&OpenError::Cancelled));
-        let directory = tempfile::tempdir_in(".").unwrap();
-        let builder = Engine::builder(directory.path()).shards(1).direct_io(DirectIo::Preferred);
+    fn the_runtime_is_ring_unless_another_is_chosen() {
+        let directory = tempfile::tempdir().unwrap();
+        let config = Config {
+            shards: Some(1),
+            direct_io: DirectIo::Preferred,
+            ..Config::new(directory.path())
+        };
         for (asked, got) in [
             (None, Runtime::Ring),
             (Some(Runtime::Glommio), Runtime::Glommio),
             (Some(Runtime::Ring), Runtime::Ring),
         ] {
-            let engine = open(&builder, asked).unwrap();
+            let engine = Config { runtime: asked, ..config.clone() }
+                .builder(Resources::detect())
+                .open()
+                .unwrap();
             assert_eq!(engine.opened().runtime, got, "{asked:?}");
             engine.close_blocking().unwrap();
         }

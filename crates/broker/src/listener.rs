@@ -11,9 +11,7 @@ use std::time::Duration;
 
 use futures_lite::future::or;
 use rustix::io::Errno;
-use rustix::net::{
-    AddressFamily, SocketFlags, SocketType, accept_with, bind, listen, socket_with, sockopt,
-};
+use rustix::net::{SocketFlags, accept_with};
 
 use crate::connection::{self, ConnectionError, Left};
 use crate::limits::{Lives, Living};
@@ -27,18 +25,15 @@ use crate::sockets::Watched;
 /// would fail as well.
 const ACCEPT_AGAIN: Duration = Duration::from_millis(50);
 
-/// Connections that wait to be accepted.
-const WAITING_MAX: i32 = 1024;
-
 /// Between two looks for silent members.
 const LOOK_EVERY: Duration = Duration::from_secs(10);
 
 /// Listens, and serves whoever connects until the broker stops.
 ///
 /// # Errors
-/// The address cannot be listened on.
-pub(crate) fn start(here: &Rc<Here>, address: SocketAddr) -> io::Result<()> {
-    let listener = Listener::bind(here, address)?;
+/// The socket cannot be watched.
+pub(crate) fn start(here: &Rc<Here>, socket: OwnedFd) -> io::Result<()> {
+    let listener = Listener { watched: here.sockets.add(socket.as_fd())?, socket };
     let serving = Rc::clone(here);
     here.shard.spawn(async move {
         let accept = async {
@@ -69,14 +64,6 @@ struct Listener {
 }
 
 impl Listener {
-    /// One of many on `address`: see [`bound`].
-    fn bind(here: &Here, address: SocketAddr) -> io::Result<Listener> {
-        let socket = bound(address)?;
-        listen(&socket, WAITING_MAX)?;
-        let watched = here.sockets.add(socket.as_fd())?;
-        Ok(Listener { watched, socket })
-    }
-
     async fn accept(&self) -> io::Result<OwnedFd> {
         loop {
             self.watched.readable().await;
@@ -87,19 +74,6 @@ impl Listener {
             }
         }
     }
-}
-
-/// A socket on `address`, which it shares with others of this user that ask for it.
-///
-/// # Errors
-/// The address cannot be had.
-pub(crate) fn bound(address: SocketAddr) -> io::Result<OwnedFd> {
-    let family = if address.is_ipv4() { AddressFamily::INET } else { AddressFamily::INET6 };
-    let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
-    let socket = socket_with(family, SocketType::STREAM, flags, None)?;
-    sockopt::set_socket_reuseport(&socket, true)?;
-    bind(&socket, &address)?;
-    Ok(socket)
 }
 
 /// Ends connections that take too long for something, until the engine closes.

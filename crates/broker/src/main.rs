@@ -1,7 +1,10 @@
 //! The broker as a program.
 
+use std::path::Path;
 use std::process::ExitCode;
 
+use corelog::TopicConfig;
+use corelog::streams::{AdoptedTopic, rebuild_catalog};
 use corelog_broker::config::{self, ConfigError, Settings};
 use corelog_broker::{Broker, PASSWORD_VARIABLE, log_to_stderr};
 use signal_hook::consts::{SIGINT, SIGTERM};
@@ -36,7 +39,33 @@ fn told(error: &dyn std::error::Error, code: u8) -> ExitCode {
     ExitCode::from(code)
 }
 
-fn run(settings: Settings) -> Result<(), Box<dyn std::error::Error>> {
+fn rebuild(data: &Path, config: TopicConfig) -> Result<(), Box<dyn std::error::Error>> {
+    let rebuilt = rebuild_catalog(data, config)?;
+    for AdoptedTopic { stream, topic, missing, .. } in &rebuilt.topics {
+        let (path, count) =
+            (format!("streams/{}/topics/{}", stream.id, topic.id), topic.partitions.len());
+        println!(
+            "{path}: stream {:?}, topic {:?}, partitions: {count}, missing: {missing}",
+            stream.name, topic.name
+        );
+    }
+    if let Some(previous) = &rebuilt.previous {
+        println!("The previous catalog is kept as {}.", previous.display());
+    }
+    match rebuilt.topics.is_empty() {
+        true => println!("The catalog lists every partition directory."),
+        false => {
+            println!("Set names and retention with `iggy stream update` and `iggy topic update`.")
+        }
+    }
+    Ok(())
+}
+
+fn run(mut settings: Settings) -> Result<(), Box<dyn std::error::Error>> {
+    if let Some(config) = settings.rebuild.take() {
+        return rebuild(&settings.broker.data, config);
+    }
+    settings.broker.raise_soft_limits = true;
     let mut signals = Signals::new([SIGINT, SIGTERM])?;
     let log = log_to_stderr(settings.log_level, settings.log_format)?;
     let ended = serve(settings, &mut signals);

@@ -66,7 +66,8 @@ fn since_epoch(time: SystemTime) -> Duration {
     time.duration_since(UNIX_EPOCH).unwrap_or_default()
 }
 
-fn disk(data: &Path) -> (u64, u64) {
+/// Free and total bytes of the file system that holds `data`.
+pub(crate) fn disk(data: &Path) -> (u64, u64) {
     rustix::fs::statvfs(data)
         .map_or((0, 0), |fs| (fs.f_bavail * fs.f_frsize, fs.f_blocks * fs.f_frsize))
 }

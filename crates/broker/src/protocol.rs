@@ -1,5 +1,7 @@
 //! The protocol that is spoken here.
 
+use corelog::streams::OptionKeys;
+
 /// 0.11.0, as a login carries it: `major << 20 | minor << 10 | patch`.
 pub(crate) const VERSION: u32 = 11 << 10;
 
@@ -15,6 +17,15 @@ pub(crate) const SERVER_VERSION_NUMBER: u32 = 9_000;
 /// Whether a client of this version is understood: from the oldest on, and not of a later minor.
 pub(crate) const fn is_spoken(version: u32) -> bool {
     version >= VERSION_MIN && version >> 10 <= VERSION >> 10
+}
+
+/// The option keys that a client expects in replies. Only its SDK version tells a pre-release of
+/// 0.11 from the release.
+pub(crate) fn option_keys(sdk_version: &str) -> OptionKeys {
+    match sdk_version.contains("-edge.") || sdk_version.contains(".dev") {
+        true => OptionKeys::EnforceFsync,
+        false => OptionKeys::Durability,
+    }
 }
 
 #[cfg(test)]

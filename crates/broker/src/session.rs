@@ -7,7 +7,8 @@ use std::sync::Arc;
 use crate::clients::Seat;
 use crate::moving::Habit;
 use crate::operation::Operation;
-use corelog::consumers::{ClientId, Groups};
+use corelog::consumers::{ClientId, ConsumerKey, Groups};
+use corelog::streams::OptionKeys;
 
 /// Replies that are kept for a client that asks again.
 const REPLIES_MAX: usize = 5;
@@ -23,12 +24,25 @@ pub(crate) struct Session {
     /// Where a group's next poll without a partition begins.
     pub(crate) turn: usize,
     pub(crate) habit: Habit,
+    /// The option keys that its client knows.
+    pub(crate) keys: OptionKeys,
+    /// The named consumer that it used last.
+    pub(crate) consumer: Option<ConsumerKey>,
 }
 
 impl Session {
     /// A connection on which nobody is logged in.
     pub(crate) fn new(seat: Seat, peer: SocketAddr, groups: Groups) -> Session {
-        Session { seat, peer, groups, login: None, turn: 0, habit: Habit::default() }
+        Session {
+            seat,
+            peer,
+            groups,
+            login: None,
+            turn: 0,
+            habit: Habit::default(),
+            keys: OptionKeys::Durability,
+            consumer: None,
+        }
     }
 
     /// Ends the login, and the client's memberships where it is not logged in elsewhere.

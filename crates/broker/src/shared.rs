@@ -9,6 +9,7 @@ use std::time::SystemTime;
 use crate::answer::Stats;
 use crate::clients::Clients;
 use crate::credentials::Gate;
+use crate::health::{Health, Names};
 use crate::limits::ClientsMay;
 use crate::log::Events;
 use crate::moving::{Arrivals, Followers};
@@ -30,6 +31,8 @@ pub(crate) struct Shared {
     /// Of each shard, from when it serves.
     pub(crate) arrivals: Box<[OnceLock<Arrivals>]>,
     pub(crate) followers: Arc<Followers>,
+    pub(crate) health: Health,
+    pub(crate) names: Names,
     is_stopping: AtomicBool,
 }
 
@@ -55,6 +58,8 @@ impl Shared {
             counters: (0..shards).map(|_| Counters::default()).collect(),
             arrivals: (0..shards).map(|_| OnceLock::new()).collect(),
             followers: Arc::default(),
+            health: Health::default(),
+            names: Names::default(),
             is_stopping: AtomicBool::new(false),
         }
     }

@@ -43,6 +43,7 @@ codes! {
     PARTITION_NOT_FOUND = 3007,
     PARTITION_IDS_EXHAUSTED = 3013,
     OFFSET_NOT_FOUND = 3021,
+    CANNOT_READ = 4011,
     MESSAGE_CHECKSUM = 4027,
     BATCH_CHECKSUM = 4039,
     OPTION_KEY = 4041,
@@ -121,7 +122,9 @@ pub(crate) fn of_append(error: &AppendError) -> Status {
             FormatErrorKind::Checksum { .. } => Status::MESSAGE_CHECKSUM,
             _ => Status::INVALID_COMMAND,
         },
-        AppendError::Busy | AppendError::Closed => Status::NOT_ACCEPTED,
+        AppendError::Busy => Status::NOT_ACCEPTED,
+        // The batch may be stored, and 58 promises that it is not.
+        AppendError::Closed => Status::NOT_DONE,
         AppendError::UnknownPartition(_) => Status::RESOURCE_NOT_FOUND,
         // Space and descriptors come back, and the client tries again meanwhile.
         AppendError::Storage(
@@ -134,12 +137,14 @@ pub(crate) fn of_append(error: &AppendError) -> Status {
     }
 }
 
-/// A poll that was not served, where the reference server does not answer with an empty one.
-pub(crate) fn of_poll(error: &PollError) -> Option<Status> {
+/// A poll that was not served.
+pub(crate) fn of_poll(error: &PollError) -> Status {
     match error {
-        PollError::Busy | PollError::Closed => Some(Status::NOT_ACCEPTED),
-        PollError::UnknownPartition(_) => Some(Status::PARTITION_NOT_FOUND),
-        _ => None,
+        PollError::Busy => Status::NOT_ACCEPTED,
+        // Its auto-commit may be stored.
+        PollError::Closed => Status::NOT_DONE,
+        PollError::UnknownPartition(_) => Status::PARTITION_NOT_FOUND,
+        _ => Status::CANNOT_READ,
     }
 }
 
@@ -150,7 +155,7 @@ pub(crate) fn of_offset(error: &OffsetError) -> Status {
             storage::OffsetError::OutOfRange { .. } => Status::INVALID_OFFSET,
             storage::OffsetError::NothingStored => Status::OFFSET_NOT_FOUND,
             storage::OffsetError::GroupIsGone { .. } => Status::RESOURCE_NOT_FOUND,
-            storage::OffsetError::Closed => Status::NOT_ACCEPTED,
+            storage::OffsetError::Closed => Status::NOT_DONE,
             _ => Status::ERROR,
         },
         OffsetError::Unavailable(why) => of_unavailable(why),
@@ -161,7 +166,8 @@ pub(crate) fn of_offset(error: &OffsetError) -> Status {
 /// A request that no shard took.
 fn of_unavailable(why: &Unavailable) -> Status {
     match why {
-        Unavailable::Busy | Unavailable::Closed => Status::NOT_ACCEPTED,
+        Unavailable::Busy => Status::NOT_ACCEPTED,
+        Unavailable::Closed => Status::NOT_DONE,
         Unavailable::UnknownPartition(_) => Status::RESOURCE_NOT_FOUND,
         _ => Status::ERROR,
     }
@@ -188,6 +194,15 @@ pub(crate) fn of_group(error: &GroupError) -> Status {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_request_that_may_have_been_applied_is_never_reported_as_not_accepted() {
+        assert_eq!(of_append(&AppendError::Closed), Status(57));
+        assert_eq!(of_poll(&PollError::Closed), Status(57));
+        assert_eq!(of_offset(&Unavailable::Closed.into()), Status(57));
+        assert_eq!(of_offset(&OffsetError::Storage(storage::OffsetError::Closed)), Status(57));
+        assert_eq!(of_control(&Unavailable::Closed.into()), Status(57));
+    }
 
     /// A client sends the very same request again: a reply that was kept would refuse it for ever.
     #[test]

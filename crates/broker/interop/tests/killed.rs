@@ -120,7 +120,8 @@ async fn nothing_that_was_answered_is_lost() {
     client.create_stream("shop").await.unwrap();
     let options = TopicCreateOptions {
         partitions_count: Some(PARTITIONS),
-        enforce_fsync: Some(true),
+        durability: Durability::Persisted,
+        consumer_offset_durability: Durability::Persisted,
         ..TopicCreateOptions::default()
     };
     client.create_topic(&id("shop"), "orders", &options).await.unwrap();

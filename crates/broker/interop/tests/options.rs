@@ -16,7 +16,8 @@ async fn every_option_is_taken_told_and_kept() {
         message_expiry: Some(IggyExpiry::ExpireDuration(IggyDuration::ONE_SECOND)),
         max_topic_size: Some(MaxTopicSize::Custom(IggyByteSize::from(1 << 30))),
         segment_size: Some(IggyByteSize::from(1 << 20)),
-        enforce_fsync: Some(true),
+        durability: Durability::Persisted,
+        consumer_offset_durability: Durability::Persisted,
         messages_required_to_save: Some(7),
         size_of_messages_required_to_save: Some(IggyByteSize::from(4096)),
         preallocate_segments: Some(true),
@@ -61,6 +62,7 @@ async fn what_is_not_allowed_is_refused_by_name() {
     assert_eq!(refused(raw("no_such_option", "1")).await, 4041);
     assert_eq!(refused(raw("segment_size", "1000")).await, 4042);
     assert_eq!(refused(raw("enforce_fsync", "perhaps")).await, 4042);
+    assert_eq!(refused(raw("enforce_fsync", "true")).await, 4042, "contradicts replicated");
     assert_eq!(refused(raw("max_topic_size", "1 MiB")).await, 1019);
     let many = TopicCreateOptions { partitions_count: Some(1001), ..TopicCreateOptions::default() };
     assert_eq!(refused(many).await, 2015);

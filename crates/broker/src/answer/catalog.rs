@@ -4,7 +4,7 @@ use super::{put_long, put_name, put_u32, put_u64};
 use corelog::PartitionId;
 use corelog::consumers::{Assignment, MemberInfo};
 use corelog::stats::Figures;
-use corelog::streams::{GroupInfo, StreamInfo, TopicInfo};
+use corelog::streams::{GroupInfo, OptionKeys, StreamInfo, TopicInfo};
 
 /// What is in something: bytes and messages.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -34,7 +34,12 @@ pub(crate) fn stream(out: &mut Vec<u8>, info: &StreamInfo, topics: u32, holding:
 }
 
 /// A topic, without its partitions.
-pub(crate) fn topic_header(out: &mut Vec<u8>, info: &TopicInfo, holding: Holding) {
+pub(crate) fn topic_header(
+    out: &mut Vec<u8>,
+    keys: OptionKeys,
+    info: &TopicInfo,
+    holding: Holding,
+) {
     let config = info.options.config();
     let expiry = config.message_expiry.map_or(u64::MAX, |expiry| expiry.as_micros() as u64);
     put_u32(out, info.id);
@@ -46,8 +51,9 @@ pub(crate) fn topic_header(out: &mut Vec<u8>, info: &TopicInfo, holding: Holding
     put_u64(out, holding.bytes);
     put_u64(out, holding.messages);
     put_name(out, &info.name);
-    put_long(out, &info.options.explicit());
-    put_long(out, &info.options.derived());
+    let (explicit, derived) = info.options.blocks(keys);
+    put_long(out, &explicit);
+    put_long(out, &derived);
 }
 
 /// A partition; `figures` is `None` for one that was made just now, or is not served.

@@ -49,6 +49,7 @@ fn parse(text: &str) -> Result<Vec<Entry>, (usize, String)> {
         let option = options::find(key).ok_or_else(|| (line, unknown(key)))?;
         let text = match value.get_ref() {
             DeValue::String(text) => text.to_string(),
+            DeValue::Boolean(flag) if options::OPTIONS[option].value == "BOOL" => flag.to_string(),
             DeValue::Integer(number) => i128::from_str_radix(number.as_str(), number.radix())
                 .map_err(|_| (line, format!("{key}: too large a number")))?
                 .to_string(),

@@ -4,6 +4,7 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 
 use clap::{Arg, ArgAction, ArgMatches, Command};
+use corelog::TopicConfig;
 
 use super::ConfigError;
 use super::options::{OPTIONS, defaults};
@@ -48,6 +49,11 @@ impl Flags {
         self.matches.get_one::<PathBuf>("config").cloned()
     }
 
+    pub(super) fn rebuild(&self) -> Option<TopicConfig> {
+        let durability = self.matches.get_one::<String>("rebuild-catalog")?;
+        Some(TopicConfig { enforce_fsync: durability == "persisted", ..TopicConfig::default() })
+    }
+
     pub(super) fn print(&self) -> bool {
         self.matches.get_flag("print-config")
     }
@@ -57,6 +63,10 @@ fn command() -> Command {
     let defaults = defaults();
     let options = OPTIONS.iter().map(|option| {
         let arg = Arg::new(option.key).long(option.flag()).value_name(option.value);
+        let arg = match option.value {
+            "BOOL" => arg.num_args(0..=1).default_missing_value("true"),
+            _ => arg,
+        };
         arg.help(option.long_help(&defaults))
     });
     let config = Arg::new("config")
@@ -68,6 +78,16 @@ fn command() -> Command {
         .long("print-config")
         .action(ArgAction::SetTrue)
         .help("Print what holds, and from where, as such a file; start nothing");
+    let rebuild = Arg::new("rebuild-catalog")
+        .long("rebuild-catalog")
+        .value_name("DURABILITY")
+        .value_parser(["persisted", "replicated"])
+        .num_args(0..=1)
+        .default_missing_value("persisted")
+        .help(
+            "Add every partition directory to the catalog and exit: for a lost or outdated \
+             catalog, or an Iggy server's data. Adopted topics are persisted unless specified",
+        );
     debug_assert!(LONG_ABOUT.contains(PASSWORD_VARIABLE));
     Command::new("corelog-broker")
         .version(env!("CARGO_PKG_VERSION"))
@@ -79,6 +99,7 @@ fn command() -> Command {
         .args_override_self(true)
         .arg(config)
         .arg(print)
+        .arg(rebuild)
         .args(options)
 }
 

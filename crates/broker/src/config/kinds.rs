@@ -69,6 +69,20 @@ impl Kind for usize {
     }
 }
 
+impl Kind for bool {
+    fn parse(text: &str) -> Result<bool, String> {
+        match text.to_ascii_lowercase().as_str() {
+            "true" | "yes" | "on" | "1" => Ok(true),
+            "false" | "no" | "off" | "0" => Ok(false),
+            _ => Err(format!("{text:?}: expected true or false")),
+        }
+    }
+
+    fn show(&self) -> Option<String> {
+        Some(self.to_string())
+    }
+}
+
 impl Kind for Open {
     fn parse(text: &str) -> Result<Open, String> {
         usize::parse(text).map(Open)

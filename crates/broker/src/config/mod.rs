@@ -42,6 +42,8 @@ pub struct Settings {
     sources: Vec<Source>,
     /// True where the operator wants to see all this instead of a broker.
     pub print: bool,
+    /// Rebuild the catalog instead of serving, and give adopted topics this configuration.
+    pub rebuild: Option<corelog::TopicConfig>,
 }
 
 /// Where the value of an option is from. The last one that has any holds.

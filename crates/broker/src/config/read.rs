@@ -19,7 +19,7 @@ pub fn read(
     variable: impl Fn(&str) -> Option<OsString>,
 ) -> Result<Settings, ConfigError> {
     let flags = Flags::parse(args)?;
-    let mut settings = Settings { print: flags.print(), ..defaults() };
+    let mut settings = Settings { print: flags.print(), rebuild: flags.rebuild(), ..defaults() };
     let named = flags.config().or_else(|| variable("CORELOG_CONFIG").map(PathBuf::from));
     if let Some(path) = named {
         for entry in file::read(&path)? {

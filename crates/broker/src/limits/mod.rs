@@ -18,6 +18,8 @@ mod signal;
 
 use std::time::Duration;
 
+use corelog::machine::Resources;
+
 pub(crate) use budget::{Budget, Room, Told};
 pub(crate) use frames::Frames;
 pub(crate) use life::{Ended, Life};
@@ -95,6 +97,35 @@ impl Default for ClientsMay {
 }
 
 impl ClientsMay {
+    /// Scales the limits down to `machine`, leaves the engine's share there, and describes each change.
+    pub(crate) fn fit(&mut self, machine: &mut Resources) -> Vec<String> {
+        let (default, memory) = (ClientsMay::default(), (machine.memory_bytes / 8).max(MIB));
+        let unless_chosen = |value, default| if value == default { memory } else { value };
+        let limits = [
+            ("connections", machine.open_files / 2, &mut self.connections),
+            (
+                "frame_memory",
+                unless_chosen(self.frame_memory, default.frame_memory),
+                &mut self.frame_memory,
+            ),
+            (
+                "reply_memory",
+                unless_chosen(self.reply_memory, default.reply_memory),
+                &mut self.reply_memory,
+            ),
+        ];
+        let mut changes = Vec::new();
+        for (name, max, value) in limits {
+            if *value > max {
+                changes.push(format!("reduced {name} from {value} to {max}"));
+                *value = max;
+            }
+        }
+        machine.open_files -= self.connections;
+        machine.memory_bytes -= machine.memory_bytes / 4;
+        changes
+    }
+
     /// What is wrong with it, by the name of the field.
     pub(crate) fn check(&self) -> Result<(), (&'static str, String)> {
         let counts = [

@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 
 use super::pace::Pace;
 use corelog::PartitionId;
-use corelog::consumers::ClientId;
+use corelog::consumers::{ClientId, ConsumerKey};
 
 /// Tells one event of the kind `$name`, if somebody wants it and not too many were told.
 macro_rules! tell {
@@ -43,6 +43,9 @@ pub(crate) struct Events {
     poll_failed: Pace,
     password_changed: Pace,
     scrape_failed: Pace,
+    change_failed: Pace,
+    limit_adjusted: Pace,
+    consumer_blocks_retention: Pace,
 }
 
 impl Events {
@@ -101,6 +104,25 @@ impl Events {
 
     pub(crate) fn poll_failed(&self, partition: PartitionId, error: &dyn Display) {
         tell!(self, poll_failed, WARN, { %partition, error = %error, }, "a poll was not served");
+    }
+
+    pub(crate) fn change_failed(&self, error: &dyn Display) {
+        tell!(self, change_failed, ERROR, { error = %error, }, "a catalog change failed");
+    }
+
+    pub(crate) fn limit_adjusted(&self, change: &str) {
+        tell!(self, limit_adjusted, INFO, { change, }, "a limit was adjusted to the machine");
+    }
+
+    pub(crate) fn consumer_blocks_retention(
+        &self,
+        partition: PartitionId,
+        consumer: ConsumerKey,
+        consumer_name: Option<&str>,
+    ) {
+        tell!(self, consumer_blocks_retention, WARN, { %partition, %consumer, consumer_name, },
+            "this consumer blocks the topic's retention; advance or delete its offset, or start \
+             with --retention-ignores-consumers");
     }
 
     pub(crate) fn password_changed(&self) {

@@ -2,6 +2,9 @@
 
 use std::sync::atomic::Ordering;
 
+use corelog::consumers::ConsumerKind;
+use corelog::stats::EngineStats;
+
 use super::counters::{Count, Counters, ENDS};
 use super::text::{Families, Kind, Value};
 use crate::limits::Told;
@@ -55,6 +58,45 @@ const CONNECTIONS: Of = ("corelog_broker_connections", Kind::Gauge, "Connections
 const STOPPING: Of =
     ("corelog_broker_stopping", Kind::Gauge, "1 from the first signal to stop, 0 before.");
 const BUILD: Of = ("corelog_build_info", Kind::Gauge, "1, with the version of the broker.");
+
+const LAG: Of = (
+    "corelog_broker_consumer_lag_messages",
+    Kind::Gauge,
+    "Retained messages after a consumer's stored offset.",
+);
+const HELD: Of = (
+    "corelog_broker_retention_held_bytes",
+    Kind::Gauge,
+    "Bytes that retention would delete if consumers had read them.",
+);
+
+/// Adds consumer lag and the bytes that it keeps from retention.
+pub(super) fn put_consumers(families: &mut Families, stats: &EngineStats) {
+    for shard in &stats.shards {
+        let holds = shard.partitions.iter().filter_map(|(_, partition)| partition.retention_hold);
+        let held = Value::Whole(holds.map(|hold| hold.bytes).sum());
+        families.put(HELD, &[("shard", &shard.shard.to_string())], held);
+        for lag in &shard.consumers {
+            let ids = [
+                lag.partition.stream,
+                lag.partition.topic,
+                lag.partition.partition,
+                lag.consumer.id,
+            ];
+            let ids = ids.map(|id| id.to_string());
+            let kind =
+                if lag.consumer.kind == ConsumerKind::Consumer { "consumer" } else { "group" };
+            let labels = [
+                ("stream", &*ids[0]),
+                ("topic", &ids[1]),
+                ("partition", &ids[2]),
+                ("kind", kind),
+                ("id", &ids[3]),
+            ];
+            families.put(LAG, &labels, Value::Whole(lag.messages));
+        }
+    }
+}
 
 /// Puts them into `families`.
 pub(super) fn put(families: &mut Families, shared: &Shared) {

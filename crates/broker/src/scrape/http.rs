@@ -1,4 +1,4 @@
-//! Who asks for metrics: HTTP/1 with two paths, on threads of its own. A slow client costs one of
+//! Who asks for metrics: HTTP/1 with three paths, on threads of its own. A slow client costs one of
 //! the threads for two seconds, and no client costs more memory than a request may be long.
 
 use std::fmt::Write as _;
@@ -13,6 +13,7 @@ use std::thread::{self, Thread};
 use std::time::{Duration, Instant};
 
 use corelog::Client;
+use corelog::stats::EngineStats;
 
 use super::broker;
 use super::recorder::Published;
@@ -111,7 +112,11 @@ fn answer(mut socket: TcpStream, inner: &Inner) -> io::Result<()> {
             false => ("200 OK", TEXT, "serving\n".to_owned()),
             true => ("503 Service Unavailable", TEXT, "stopping\n".to_owned()),
         },
-        Some(Ok(_)) => ("404 Not Found", TEXT, "there are /metrics and /health\n".to_owned()),
+        Some(Ok("/ready")) => match inner.ready() {
+            Ok(()) => ("200 OK", TEXT, "ready\n".to_owned()),
+            Err(why) => ("503 Service Unavailable", TEXT, format!("{why}\n")),
+        },
+        Some(Ok(_)) => ("404 Not Found", TEXT, "try /metrics, /health or /ready\n".to_owned()),
         Some(Err(status)) => (status, TEXT, String::new()),
         None => ("431 Request Header Fields Too Large", TEXT, String::new()),
     };
@@ -175,12 +180,24 @@ fn left(end: Instant) -> io::Result<Duration> {
 }
 
 impl Inner {
+    fn stats(&self) -> Result<EngineStats, String> {
+        let stats = within(FIGURES_MAX, self.client.stats());
+        stats.ok_or("a shard did not respond in time")?.map_err(|error| error.to_string())
+    }
+
+    fn ready(&self) -> Result<(), String> {
+        if self.shared.is_stopping() {
+            return Err("stopping".to_owned());
+        }
+        let reasons = self.shared.health.reasons(&self.stats()?, &self.shared.data);
+        if reasons.is_empty() { Ok(()) } else { Err(reasons.join("\n")) }
+    }
+
     fn metrics(&self) -> Result<String, String> {
-        let stats = within(FIGURES_MAX, self.client.totals())
-            .ok_or("a shard did not tell its figures in time")?
-            .map_err(|error| error.to_string())?;
+        let stats = self.stats()?;
         let mut broker = Families::default();
         broker::put(&mut broker, &self.shared);
+        broker::put_consumers(&mut broker, &stats);
         let mut published = self.published.lock().unwrap_or_else(PoisonError::into_inner);
         Ok(published.take(&stats, |engine| format!("{engine}{broker}")))
     }

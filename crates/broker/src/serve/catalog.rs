@@ -9,7 +9,7 @@ use crate::status::{self, Failure, Status};
 use corelog::error::OptionError;
 use corelog::format::OptionsBlock;
 use corelog::stats::{Figures, Scope};
-use corelog::streams::{TopicInfo, TopicOptions};
+use corelog::streams::{OptionKeys, TopicInfo, TopicOptions};
 use corelog::{PartitionId, TopicConfig};
 
 /// What there is in partitions, and in the topics and streams of them. Summed up once: there may be
@@ -45,7 +45,7 @@ impl Held {
 pub(super) async fn create_stream(here: &Here, body: &[u8]) -> Answered {
     let CreateStream { name, options } = CreateStream::decode(body)?;
     none_of(&options)?;
-    let made = here.catalog.create_stream(name).await.map_err(|e| status::of_change(&e))?;
+    let made = here.catalog.create_stream(name).await.map_err(|e| here.not_changed(&e))?;
     let mut payload = Vec::new();
     answer::stream(&mut payload, &made, 0, Holding::default());
     Ok(Answer::done(&payload))
@@ -54,28 +54,28 @@ pub(super) async fn create_stream(here: &Here, body: &[u8]) -> Answered {
 pub(super) async fn update_stream(here: &Here, body: &[u8]) -> Answered {
     let UpdateStream { stream, name, options } = UpdateStream::decode(body)?;
     none_of(&options)?;
-    done(here.catalog.rename_stream(stream, name).await)
+    done(here, here.catalog.rename_stream(stream, name).await)
 }
 
 pub(super) async fn delete_stream(here: &Here, body: &[u8]) -> Answered {
-    done(here.catalog.delete_stream(command::stream(body)?).await)
+    done(here, here.catalog.delete_stream(command::stream(body)?).await)
 }
 
 pub(super) async fn purge_stream(here: &Here, body: &[u8]) -> Answered {
-    done(here.catalog.purge_stream(command::stream(body)?).await)
+    done(here, here.catalog.purge_stream(command::stream(body)?).await)
 }
 
-pub(super) async fn create_topic(here: &Here, body: &[u8]) -> Answered {
+pub(super) async fn create_topic(here: &Here, keys: OptionKeys, body: &[u8]) -> Answered {
     let CreateTopic { stream, partitions, name, options } = CreateTopic::decode(body)?;
     partitions::bounded(partitions, 0)?;
     let options = TopicOptions::resolve(partitions, &options)
         .map_err(|error| status::of_change(&error.into()))?;
     let made = here.catalog.create_topic(stream, name, options).await;
-    let (stream, topic) = made.map_err(|e| status::of_change(&e))?;
+    let (stream, topic) = made.map_err(|e| here.not_changed(&e))?;
     // Somebody may have deleted it meanwhile.
     let made = here.catalog.topic(stream, topic).ok_or(Failure::Result(Status::TOPIC_NOT_FOUND))?;
     let mut payload = Vec::new();
-    put_topic(&mut payload, &made, None);
+    put_topic(&mut payload, keys, &made, None);
     Ok(Answer::done(&payload))
 }
 
@@ -92,21 +92,21 @@ pub(super) async fn update_topic(here: &Here, body: &[u8]) -> Answered {
     {
         return Err(status::of_change(&error.into()));
     }
-    done(here.catalog.update_topic(stream, topic, name, &options).await)
+    done(here, here.catalog.update_topic(stream, topic, name, &options).await)
 }
 
 pub(super) async fn delete_topic(here: &Here, body: &[u8]) -> Answered {
     let TopicPath { stream, topic } = TopicPath::decode(body)?;
-    done(here.catalog.delete_topic(stream, topic).await)
+    done(here, here.catalog.delete_topic(stream, topic).await)
 }
 
 pub(super) async fn purge_topic(here: &Here, body: &[u8]) -> Answered {
     let TopicPath { stream, topic } = TopicPath::decode(body)?;
-    done(here.catalog.purge_topic(stream, topic).await)
+    done(here, here.catalog.purge_topic(stream, topic).await)
 }
 
 /// Nothing where there is no such stream.
-pub(super) async fn get_stream(here: &Here, body: &[u8]) -> Answered {
+pub(super) async fn get_stream(here: &Here, keys: OptionKeys, body: &[u8]) -> Answered {
     let Some(info) = here.catalog.stream(command::stream(body)?) else {
         return Ok(Answer::empty());
     };
@@ -116,7 +116,7 @@ pub(super) async fn get_stream(here: &Here, body: &[u8]) -> Answered {
     // As many as follow: one may have come or gone since the stream was looked up.
     let topics_count = u32::try_from(topics.len()).expect("4,096 at most");
     answer::stream(&mut out, &info, topics_count, held.stream(info.id));
-    topics.iter().for_each(|topic| put_header(&mut out, topic, &held));
+    topics.iter().for_each(|topic| put_header(&mut out, keys, topic, &held));
     Ok(Answer::plain(out))
 }
 
@@ -130,16 +130,16 @@ pub(super) async fn get_streams(here: &Here) -> Answered {
 }
 
 /// Nothing where there is no such topic.
-pub(super) async fn get_topic(here: &Here, body: &[u8]) -> Answered {
+pub(super) async fn get_topic(here: &Here, keys: OptionKeys, body: &[u8]) -> Answered {
     let Ok(info) = here.topic(TopicPath::decode(body)?) else { return Ok(Answer::empty()) };
     let held = held(here, Scope::Topic { stream: info.stream, topic: info.id }).await?;
     let mut out = Vec::new();
-    put_topic(&mut out, &info, Some(&held));
+    put_topic(&mut out, keys, &info, Some(&held));
     Ok(Answer::plain(out))
 }
 
 /// None where there is no such stream.
-pub(super) async fn get_topics(here: &Here, body: &[u8]) -> Answered {
+pub(super) async fn get_topics(here: &Here, keys: OptionKeys, body: &[u8]) -> Answered {
     let topics = here.catalog.topics(command::stream(body)?).unwrap_or_default();
     let held = match topics.first() {
         Some(topic) => held(here, Scope::Stream(topic.stream)).await?,
@@ -147,19 +147,19 @@ pub(super) async fn get_topics(here: &Here, body: &[u8]) -> Answered {
     };
     let mut out = Vec::new();
     put_u32(&mut out, u32::try_from(topics.len()).expect("4,096 at most"));
-    topics.iter().for_each(|topic| put_header(&mut out, topic, &held));
+    topics.iter().for_each(|topic| put_header(&mut out, keys, topic, &held));
     Ok(Answer::plain(out))
 }
 
-fn put_header(out: &mut Vec<u8>, info: &TopicInfo, held: &Held) {
-    answer::topic_header(out, info, held.topic(info));
+fn put_header(out: &mut Vec<u8>, keys: OptionKeys, info: &TopicInfo, held: &Held) {
+    answer::topic_header(out, keys, info, held.topic(info));
 }
 
 /// A topic with its partitions; without what they hold where it was made just now.
-fn put_topic(out: &mut Vec<u8>, info: &TopicInfo, held: Option<&Held>) {
+fn put_topic(out: &mut Vec<u8>, keys: OptionKeys, info: &TopicInfo, held: Option<&Held>) {
     match held {
-        Some(held) => put_header(out, info, held),
-        None => answer::topic_header(out, info, Holding::default()),
+        Some(held) => put_header(out, keys, info, held),
+        None => answer::topic_header(out, keys, info, Holding::default()),
     }
     for (number, created_us) in (0_u32..).zip(&info.partitions) {
         let id = PartitionId::new(info.stream, info.id, number);
@@ -182,9 +182,9 @@ fn none_of(options: &OptionsBlock<'_>) -> Result<(), Failure> {
 }
 
 /// A change that has nothing to tell.
-pub(super) fn done<T>(made: Result<T, corelog::error::ChangeError>) -> Answered {
+pub(super) fn done<T>(here: &Here, made: Result<T, corelog::error::ChangeError>) -> Answered {
     match made {
         Ok(_) => Ok(Answer::done(&[])),
-        Err(error) => Err(status::of_change(&error)),
+        Err(error) => Err(here.not_changed(&error)),
     }
 }

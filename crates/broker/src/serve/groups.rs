@@ -22,7 +22,7 @@ pub(super) async fn create(here: &Here, body: &[u8]) -> Answered {
 
 pub(super) async fn delete(here: &Here, body: &[u8]) -> Answered {
     let GroupPath { topic, group } = GroupPath::decode(body)?;
-    done(here.catalog.delete_group(topic.stream, topic.topic, group).await)
+    done(here, here.catalog.delete_group(topic.stream, topic.topic, group).await)
 }
 
 /// Nothing where there is no such group; an error where there is no such topic.

@@ -4,6 +4,7 @@ use super::Here;
 use crate::answer::{self, Answer};
 use crate::command::{self, Secret};
 use crate::frame::{Eviction, Request};
+use crate::operation::Operation;
 use crate::protocol;
 use crate::scrape::Login;
 use crate::session::{LoggedIn, Session};
@@ -57,11 +58,19 @@ async fn checked(here: &Here, session: &mut Session, request: &Request, body: &[
             let client = ClientId(request.client);
             let number = session.seat.log_in(client);
             session.login = Some(LoggedIn::new(client, number));
+            session.keys = protocol::option_keys(sdk_version);
             events.logged_in(session.peer, sdk, sdk_version);
             number
         }
     };
     Answer::plain(answer::login(session_number))
+}
+
+/// True for a login of another protocol version, whose header may use the checksum field for
+/// something else.
+pub(super) fn is_of_other_version(request: &Request, body: &[u8]) -> bool {
+    request.operation == Operation::Register
+        && command::Login::decode(body).is_ok_and(|login| !protocol::is_spoken(login.version))
 }
 
 /// A logout, answered also where nobody is logged in.

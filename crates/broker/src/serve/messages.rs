@@ -24,6 +24,7 @@ pub(super) async fn send(here: &Here, session: &mut Session, body: &Bytes) -> An
     const NO_TARGET: Failure = Failure::Refused(Status::RESOURCE_NOT_FOUND);
     let Ok(command) = SendMessages::decode(body) else { return Err(NO_TARGET) };
     let SendMessages { topic, partitioning, messages, is_tight, batch } = command;
+    let shard = here.shard.pinned();
     let routed = here.catalog.route(topic.stream, topic.topic, &partitioning);
     let partition = routed.ok_or(NO_TARGET)?;
     let batch = body.slice(batch);
@@ -31,10 +32,11 @@ pub(super) async fn send(here: &Here, session: &mut Session, body: &Bytes) -> An
         return Err(Failure::Refused(Status::INVALID_COMMAND));
     }
     session.habit.asks(partition);
-    match here.shard.append(partition, batch, Ack::Appended).await {
+    match shard.append(partition, batch, Ack::Appended).await {
         Ok(appended) => Ok(Answer::plain(confirmation(partition, appended.base_offset))),
         Err(error) => {
             here.shared.events.append_refused(partition, &error);
+            here.shared.health.append_failed(&error);
             Err(Failure::Refused(status::of_append(&error)))
         }
     }
@@ -47,22 +49,21 @@ fn count_of(batch: &[u8]) -> Option<u32> {
     Some(u32::from_le_bytes(field.try_into().expect("four bytes were taken")))
 }
 
-/// POLL_MESSAGES. What cannot be read or served is an empty poll, as clients of the reference server
-/// know it.
+/// POLL_MESSAGES. A request that cannot be decoded gets an empty poll, as from the reference server.
 pub(super) async fn poll(here: &Here, session: &mut Session, body: &[u8]) -> Answered {
     let Ok(command) = PollMessages::decode(body) else { return Ok(served(0, 0, None)) };
     match command.consumer.kind {
         ConsumerKind::Consumer => {
-            let who = ConsumerKey::consumer(command.consumer.id);
+            let (who, shard) = (here.consumer(session, command.consumer.id), here.shard.pinned());
             let partition = here.partition(command.topic, command.partition.unwrap_or(0));
             let partition = partition.map_err(Failure::Refused)?;
             let Some(query) = query(here, &command, who) else {
                 return nothing(here, partition).await;
             };
             session.habit.asks(partition);
-            match here.shard.poll(partition, query).await {
+            match shard.poll(partition, query).await {
                 Ok(records) => Ok(of_records(partition.partition, records)),
-                Err(error) => failed(here, partition, &error).await,
+                Err(error) => failed(here, partition, &error),
             }
         }
         ConsumerKind::ConsumerGroup => poll_as_member(here, session, &command).await,
@@ -119,14 +120,14 @@ async fn poll_partition(
     member: Member,
     partition: u32,
 ) -> Answered {
-    let Member { group, .. } = member;
+    let (group, shard) = (member.group, here.shard.pinned());
     let id = group_partition(here, group, partition)?;
     let Some(query) = query(here, command, group.consumer()) else {
         return nothing(here, id).await;
     };
-    match here.shard.poll_as(&here.groups, member, partition, query).await {
+    match shard.poll_as(&here.groups, member, partition, query).await {
         Ok(records) => Ok(of_records(partition, records)),
-        Err(GroupPollError::Poll(error)) => failed(here, id, &error).await,
+        Err(GroupPollError::Poll(error)) => failed(here, id, &error),
         Err(_) => Ok(served(NOT_YOURS, 0, None)),
     }
 }
@@ -158,13 +159,9 @@ async fn nothing(here: &Here, partition: PartitionId) -> Answered {
     Ok(served(partition.partition, last, None))
 }
 
-/// Damage and faults of the disk are noted here and read as "nothing" by clients.
-async fn failed(here: &Here, partition: PartitionId, error: &PollError) -> Answered {
+fn failed(here: &Here, partition: PartitionId, error: &PollError) -> Answered {
     here.shared.events.poll_failed(partition, error);
-    match status::of_poll(error) {
-        Some(status) => Err(Failure::Refused(status)),
-        None => nothing(here, partition).await,
-    }
+    Err(Failure::Refused(status::of_poll(error)))
 }
 
 fn of_records(partition: u32, records: Records) -> Answer {
@@ -184,9 +181,10 @@ fn served(partition: u32, last_offset: u64, records: Option<Records>) -> Answer 
 /// FLUSH_UNSAVED_BUFFER: to the device, and through it where that is asked for.
 pub(super) async fn flush(here: &Here, body: &[u8]) -> Answered {
     let Flush { topic, partition, is_durable } = Flush::decode(body)?;
+    let shard = here.shard.pinned();
     let id = here.partition(topic, partition).map_err(Failure::Refused)?;
     let ack = if is_durable { Ack::Durable } else { Ack::Written };
-    match here.shard.flush(id, ack).await {
+    match shard.flush(id, ack).await {
         Ok(()) => Ok(Answer::empty()),
         Err(error) => Err(Failure::Refused(status::of_append(&error))),
     }

@@ -32,8 +32,9 @@ use crate::scrape::Counters;
 use crate::session::{Before, Change, Session};
 use crate::shared::Shared;
 use crate::sockets::Sockets;
-use crate::status::{Failure, Status};
-use corelog::consumers::Groups;
+use crate::status::{self, Failure, Status};
+use corelog::consumers::{ConsumerKey, Groups};
+use corelog::error::ChangeError;
 use corelog::format::Identifier;
 use corelog::format::checksum::xxh3;
 use corelog::streams::{Catalog, TopicInfo};
@@ -110,7 +111,10 @@ pub(crate) async fn answer(
     request: &Request,
     body: Bytes,
 ) -> Answer {
-    if request.checksum != 0 && request.checksum != u128::from(xxh3(&body)) {
+    if request.checksum != 0
+        && request.checksum != u128::from(xxh3(&body))
+        && !login::is_of_other_version(request, &body)
+    {
         return Answer::refused(Status::INVALID_FORMAT);
     }
     if !session.seat.beat() {
@@ -177,10 +181,10 @@ async fn question(here: &Here, session: &mut Session, code: u32, body: &Bytes) -
         Question::PollMessages => messages::poll(here, session, body).await,
         Question::GetConsumerOffset => offsets::get(here, body).await,
         Question::FlushUnsavedBuffer => messages::flush(here, body).await,
-        Question::GetStream => catalog::get_stream(here, body).await,
+        Question::GetStream => catalog::get_stream(here, session.keys, body).await,
         Question::GetStreams => catalog::get_streams(here).await,
-        Question::GetTopic => catalog::get_topic(here, body).await,
-        Question::GetTopics => catalog::get_topics(here, body).await,
+        Question::GetTopic => catalog::get_topic(here, session.keys, body).await,
+        Question::GetTopics => catalog::get_topics(here, session.keys, body).await,
         Question::GetConsumerGroup => groups::get(here, body),
         Question::GetConsumerGroups => groups::get_all(here, body),
         Question::SyncConsumerGroup => groups::sync(here, session, body),
@@ -204,7 +208,7 @@ async fn change(here: &Here, session: &mut Session, change: Change, body: &[u8])
         Operation::UpdateStream => catalog::update_stream(here, body).await,
         Operation::DeleteStream => catalog::delete_stream(here, body).await,
         Operation::PurgeStream => catalog::purge_stream(here, body).await,
-        Operation::CreateTopic => catalog::create_topic(here, body).await,
+        Operation::CreateTopic => catalog::create_topic(here, session.keys, body).await,
         Operation::UpdateTopic => catalog::update_topic(here, body).await,
         Operation::DeleteTopic => catalog::delete_topic(here, body).await,
         Operation::PurgeTopic => catalog::purge_topic(here, body).await,
@@ -237,6 +241,26 @@ async fn change(here: &Here, session: &mut Session, change: Change, body: &[u8])
 }
 
 impl Here {
+    /// The key of a consumer. Only the hash of a name is stored, so the name is kept for warnings.
+    fn consumer(&self, session: &mut Session, id: Identifier<'_>) -> ConsumerKey {
+        let key = ConsumerKey::consumer(id);
+        if let Identifier::String(name) = id
+            && session.consumer.replace(key) != Some(key)
+        {
+            self.shared.names.remember(key, name.as_str());
+        }
+        key
+    }
+
+    /// The failure for a catalog change. Status 1 tells the client nothing, so its cause is logged.
+    fn not_changed(&self, error: &ChangeError) -> Failure {
+        let failure = status::of_change(error);
+        if failure == Failure::Result(Status::ERROR) {
+            self.shared.events.change_failed(error);
+        }
+        failure
+    }
+
     /// The topic of a path.
     fn topic(&self, path: TopicPath<'_>) -> Result<TopicInfo, Status> {
         self.catalog.topic(path.stream, path.topic).ok_or_else(|| self.missing(path.stream))

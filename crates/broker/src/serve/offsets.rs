@@ -21,29 +21,32 @@ struct Target {
     who: ConsumerKey,
 }
 
-pub(super) async fn store(here: &Here, session: &Session, body: &[u8]) -> Answered {
+pub(super) async fn store(here: &Here, session: &mut Session, body: &[u8]) -> Answered {
     let command = StoreOffset::decode(body).map_err(|Undecodable| NO_TARGET)?;
     put(here, session, &command.path, Some(command.offset)).await
 }
 
-pub(super) async fn delete(here: &Here, session: &Session, body: &[u8]) -> Answered {
+pub(super) async fn delete(here: &Here, session: &mut Session, body: &[u8]) -> Answered {
     let path = OffsetPath::decode_delete(body).map_err(|Undecodable| NO_TARGET)?;
     put(here, session, &path, None).await
 }
 
-/// Stores an offset, or deletes what is stored where there is none. Durable before it is answered: a
-/// consumer that goes on behind it must not find itself in front of it after a power cut.
+/// Stores an offset, or deletes what is stored where there is none. It is durable before the
+/// acknowledgement unless the topic was created with `consumer_offset_durability = replicated`.
 async fn put(
     here: &Here,
-    session: &Session,
+    session: &mut Session,
     path: &OffsetPath<'_>,
     offset: Option<u64>,
 ) -> Answered {
+    let (shard, groups) = (here.shard.pinned(), &here.groups);
     let Target { partition, group, who } = target(here, path).ok_or(NO_TARGET)?;
-    let Here { shard, groups, .. } = here;
-    let (number, ack) = (partition.partition, Ack::Durable);
+    let persisted = here.catalog.options(partition).and_then(|options| options.persisted_offsets());
+    let ack = if persisted == Some(false) { Ack::Appended } else { Ack::Durable };
+    let number = partition.partition;
     let done = match group {
         None => {
+            here.consumer(session, path.consumer.id);
             let call = match offset {
                 Some(offset) => shard.store_offset(partition, who, offset, ack),
                 None => shard.delete_offset(partition, who, ack),
@@ -66,6 +69,7 @@ async fn put(
 pub(super) async fn get(here: &Here, body: &[u8]) -> Answered {
     let Ok(mut path) = OffsetPath::decode(body) else { return Ok(Answer::empty()) };
     path.partition.get_or_insert(0);
+    let shard = here.shard.pinned();
     let Some(Target { partition, who, .. }) = target(here, &path) else {
         return match here.topic(path.topic) {
             // The topic is there, and so is the group of one: its partition is not.
@@ -73,7 +77,7 @@ pub(super) async fn get(here: &Here, body: &[u8]) -> Answered {
             _ => Ok(Answer::empty()),
         };
     };
-    let stored = here.shard.offset(partition, who).await;
+    let stored = shard.offset(partition, who).await;
     let Some(stored) = stored.map_err(|e| Failure::Refused(status::of_offset(&e)))? else {
         return Ok(Answer::empty());
     };
@@ -88,13 +92,10 @@ pub(super) async fn get(here: &Here, body: &[u8]) -> Answered {
 /// The offset of the last message that polls can see; 0 where there is none, as clients know it.
 pub(super) async fn last_offset(here: &Here, partition: PartitionId) -> Result<u64, Failure> {
     let marks = here.shard.watermarks(partition).await;
-    let marks = marks.map_err(|error| {
-        // The reference server has an answer for a partition that it cannot read: nothing.
-        Failure::Refused(status::of_poll(&error).unwrap_or(Status::ERROR))
-    })?;
+    let marks = marks.map_err(|error| Failure::Refused(status::of_poll(&error)))?;
     // Polls of a topic with `enforce_fsync` end at what is durable.
-    let topic = here.catalog.topic(partition.stream, partition.topic);
-    let is_synced = topic.is_some_and(|topic| topic.options.config().enforce_fsync);
+    let options = here.catalog.options(partition);
+    let is_synced = options.is_some_and(|options| options.config().enforce_fsync);
     let end = if is_synced { marks.durable() } else { marks.appended() };
     Ok(end.saturating_sub(1))
 }

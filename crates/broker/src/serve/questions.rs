@@ -9,7 +9,7 @@ use crate::session::Session;
 use crate::status::{self, Failure, Status};
 use corelog::format::Identifier;
 use corelog::stats::Scope;
-use corelog::streams::{OptionScope, describe_options};
+use corelog::streams::{OptionKeys, OptionScope};
 
 pub(super) async fn answer(
     here: &Here,
@@ -20,7 +20,7 @@ pub(super) async fn answer(
     match question {
         Question::GetStats => stats(here).await,
         Question::GetClusterMetadata => Ok(Answer::plain(answer::cluster(here.shared.listen))),
-        Question::DescribeOptions => options(body),
+        Question::DescribeOptions => options(session.keys, body),
         Question::GetMe => one_client(here, session.seat.id()),
         Question::GetClient => one_client(here, Reader::new(body).u32()?),
         Question::GetClients => Ok(clients(here)),
@@ -36,16 +36,16 @@ pub(super) async fn answer(
     }
 }
 
-fn options(body: &[u8]) -> Answered {
+fn options(keys: OptionKeys, body: &[u8]) -> Answered {
     let scope = match Reader::new(body).u8()? {
         1 => OptionScope::Topic,
         2 => OptionScope::Stream,
         3 => OptionScope::User,
         _ => return Err(Undecodable.into()),
     };
-    let options = describe_options(scope);
+    let options = keys.describe(scope);
     let mut out = Vec::new();
-    put_u32(&mut out, u32::try_from(options.len()).expect("there are eight"));
+    put_u32(&mut out, u32::try_from(options.len()).expect("nine at most"));
     options.iter().for_each(|option| answer::option(&mut out, option));
     Ok(Answer::plain(out))
 }

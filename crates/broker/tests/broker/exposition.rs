@@ -1,34 +1,14 @@
 //! Metrics as a server for them reads them: by the rules of the format, each line.
 
 use std::collections::{BTreeMap, HashSet};
-use std::io::{Read, Write};
-use std::net::{SocketAddr, TcpStream};
-use std::time::Duration;
+use std::net::TcpStream;
 
 use crate::messages::{From, ME, create, poll_body, send, to};
+use crate::observe::{asked, get};
 use crate::running::Running;
 
 fn with_metrics() -> Running {
     Running::start_with(|config| config.metrics = Some("127.0.0.1:0".parse().unwrap()))
-}
-
-/// Sends `request` and answers all that comes.
-fn asked(address: SocketAddr, request: &str) -> String {
-    let mut socket = TcpStream::connect(address).unwrap();
-    socket.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
-    socket.write_all(request.as_bytes()).unwrap();
-    let mut answer = String::new();
-    socket.read_to_string(&mut answer).unwrap();
-    answer
-}
-
-/// Status and body.
-fn get(address: SocketAddr, path: &str) -> (u16, String) {
-    let answer = asked(address, &format!("GET {path} HTTP/1.1\r\nHost: x\r\n\r\n"));
-    let (head, body) = answer.split_once("\r\n\r\n").unwrap();
-    let length = format!("Content-Length: {}", body.len());
-    assert!(head.lines().any(|line| line == length), "{head}");
-    (head.split(' ').nth(1).unwrap().parse().unwrap(), body.to_owned())
 }
 
 /// Values by name and labels.
@@ -127,7 +107,9 @@ fn what_was_done_is_told_by_the_rules_of_the_format() {
     for _ in 0..10 {
         assert_eq!(send(&mut client, &to(1), &["a", "b"]).status(), 0);
     }
-    client.question(100, &poll_body(&ME, Some(1), From::First, 100, false));
+    for partition in 0..2 {
+        client.question(100, &poll_body(&ME, Some(partition), From::First, 100, false));
+    }
     assert_eq!(client.ask(130, &[2, 1, b'x']).result(), 1009);
     assert_eq!(client.question(9999, &[]).status(), 3);
     assert_eq!(broker.connect().log_in("wrong").eviction(), 9);
@@ -140,7 +122,7 @@ fn what_was_done_is_told_by_the_rules_of_the_format() {
         ("corelog_append_seconds_count", &["ack=\"appended\""], 10.0),
         ("corelog_append_seconds_bucket", &["ack=\"appended\"", "le=\"+Inf\""], 10.0),
         ("corelog_broker_requests_total", &["command=\"SendMessages\""], 10.0),
-        ("corelog_broker_requests_total", &["command=\"PollMessages\""], 1.0),
+        ("corelog_broker_requests_total", &["command=\"PollMessages\""], 2.0),
         ("corelog_broker_requests_total", &["command=\"unknown\""], 1.0),
         ("corelog_broker_errors_total", &["code=\"1009\""], 1.0),
         ("corelog_broker_errors_total", &["code=\"3\""], 1.0),

@@ -126,6 +126,15 @@ fn texts(polled: &Polled) -> Vec<&str> {
     polled.messages.iter().map(|(_, text)| text.as_str()).collect()
 }
 
+/// An options block of text values.
+pub(crate) fn block(options: &[(&str, &str)]) -> Vec<u8> {
+    let mut block = corelog::format::OptionsBuilder::new();
+    for (key, value) in options {
+        block.push(key, corelog::format::HeaderValue::String(value)).unwrap();
+    }
+    block.block().bytes().to_vec()
+}
+
 #[test]
 fn messages_come_back_by_every_strategy_also_after_a_restart() {
     come_back(Runtime::Glommio);

@@ -26,12 +26,10 @@ impl Running {
         Running::start_in(env!("CARGO_TARGET_TMPDIR").as_ref(), change)
     }
 
-    /// On a directory in `place`.
-    pub(crate) fn start_on(place: &std::path::Path) -> Running {
-        Running::start_in(place, |_| ())
-    }
-
-    fn start_in(place: &std::path::Path, change: impl Fn(&mut Config) + 'static) -> Running {
+    pub(crate) fn start_in(
+        place: &std::path::Path,
+        change: impl Fn(&mut Config) + 'static,
+    ) -> Running {
         let directory = tempfile::tempdir_in(place).unwrap();
         let broker = Some(start(&directory, &change));
         Running { broker, directory, change: Box::new(change) }
@@ -65,8 +63,16 @@ impl Running {
 
     /// Stops the broker and starts another one on the same directory.
     pub(crate) fn restart(&mut self) {
+        self.restart_with(|_| ());
+    }
+
+    /// The same; `between` runs while no broker does, and may configure the next one.
+    pub(crate) fn restart_with(&mut self, between: impl Fn(&mut Config)) {
         self.broker.take().unwrap().stop().unwrap();
-        self.broker = Some(start(&self.directory, &self.change));
+        self.broker = Some(start(&self.directory, &|config| {
+            (self.change)(config);
+            between(config);
+        }));
     }
 }
 

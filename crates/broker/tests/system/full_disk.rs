@@ -10,6 +10,8 @@ use tempfile::TempDir;
 
 use crate::client::Client;
 use crate::messages::{From, ME, batch, create, poll_body, polled, send_body, to};
+use crate::observe::get;
+use crate::observe::until;
 use crate::running::Running;
 
 /// What the disk has, bytes; and what of it somebody else takes.
@@ -23,19 +25,19 @@ const PAYLOAD: usize = 4000;
 /// Until when space that has come back is used.
 const PATIENCE: Duration = Duration::from_secs(20);
 
-/// An ext4 of its own on a loop device; unmounted when this is dropped.
+/// A file system of its own on a loop device; unmounted when this is dropped.
 pub(crate) struct Disk {
     point: PathBuf,
     _directory: TempDir,
 }
 
 impl Disk {
-    fn mount() -> Disk {
+    fn mount(mkfs: &[&str], bytes: u64) -> Disk {
         let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
         let (image, point) = (directory.path().join("image"), directory.path().join("point"));
         fs::create_dir(&point).unwrap();
-        fs::File::create(&image).unwrap().set_len(DISK_BYTES).unwrap();
-        run(Command::new("mkfs.ext4").args(["-q", "-F", "-m", "0"]).arg(&image));
+        fs::File::create(&image).unwrap().set_len(bytes).unwrap();
+        run(Command::new(mkfs[0]).args(&mkfs[1..]).arg(&image));
         run(Command::new("mount").args(["-o", "loop"]).args([&image, &point]));
         Disk { point, _directory: directory }
     }
@@ -87,10 +89,11 @@ fn check(client: &mut Client) -> u64 {
 #[test]
 fn a_full_disk_refuses_sends_and_nothing_else() {
     // Longer than the broker, which is dropped first.
-    let disk = Disk::mount();
+    let disk = Disk::mount(&["mkfs.ext4", "-q", "-F", "-m", "0"], DISK_BYTES);
     let taken = disk.point().join("taken");
     run(Command::new("fallocate").arg("-l").arg(TAKEN_BYTES.to_string()).arg(&taken));
-    let broker = Running::start_on(disk.point());
+    let broker =
+        Running::start_in(disk.point(), |config| config.metrics = Some(([127, 0, 0, 1], 0).into()));
     let mut client = broker.log_in();
     create(&mut client, 1, &[]);
     let mut sent = 0;
@@ -107,7 +110,11 @@ fn a_full_disk_refuses_sends_and_nothing_else() {
     assert!(sent > 0, "there was no space from the start");
     assert_eq!(check(&mut client), sent, "polls go on");
     assert_eq!(send(&mut client, sent), 58, "it is full still");
+    let http = broker.broker().metrics().unwrap();
+    let (status, why) = get(http, "/ready");
+    assert!(status == 503 && why.contains("is full"), "{why}");
     fs::remove_file(&taken).unwrap();
+    until("ready without traffic", || get(http, "/ready").0 == 200);
     let since = Instant::now();
     while send(&mut client, sent) != 0 {
         assert!(since.elapsed() < PATIENCE, "space has come back, and is not used");
@@ -119,4 +126,29 @@ fn a_full_disk_refuses_sends_and_nothing_else() {
         sent += u64::from(MESSAGES);
     }
     assert_eq!(check(&mut client), sent);
+}
+
+/// Rewriting the tail block needs new space on btrfs, so a full disk fails a write.
+#[test]
+fn a_partition_that_a_full_btrfs_poisoned_comes_back() {
+    let disk = Disk::mount(&["mkfs.btrfs", "-q"], 160 << 20);
+    let broker =
+        Running::start_in(disk.point(), |config| config.metrics = Some(([127, 0, 0, 1], 0).into()));
+    let mut client = broker.log_in();
+    create(&mut client, 1, &crate::messages::block(&[("durability", "persisted")]));
+    assert_eq!(send(&mut client, 0), 0);
+    let taken = disk.point().join("taken");
+    fs::write(&taken, vec![1; 160 << 20]).expect_err("it fills the disk");
+    let mut sent = u64::from(MESSAGES);
+    until("poisoned", || {
+        let status = crate::messages::send(&mut client, &to(0), &[&payload(sent)]).status();
+        sent += u64::from(status == 0);
+        status == 1
+    });
+    fs::remove_file(&taken).unwrap();
+    run(Command::new("sync").arg("-f").arg(disk.point()));
+    until("ready", || get(broker.broker().metrics().unwrap(), "/ready").0 == 200);
+    let stored = check(&mut client);
+    assert!(stored >= sent);
+    assert_eq!(send(&mut client, stored), 0);
 }

@@ -1,0 +1,76 @@
+//! Whether the broker can do its work (`/ready`), and the supervisor that restores it.
+
+mod names;
+mod supervisor;
+
+use std::path::Path;
+use std::sync::{Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use corelog::PartitionId;
+use corelog::error::{AppendError, storage};
+use corelog::stats::EngineStats;
+
+pub(crate) use names::Names;
+pub(crate) use supervisor::Supervisor;
+
+use crate::frame::FRAME_MAX;
+
+/// A send that storage refused makes the broker unready for this long.
+const FAILURE_COUNTS_FOR: Duration = Duration::from_secs(3);
+/// A disk with less free space is full.
+const FREE_BYTES_MIN: u64 = 1 << 20;
+/// Reasons in one response.
+const REASONS_MAX: usize = 20;
+
+/// What readiness depends on besides the engine's statistics.
+#[derive(Default)]
+pub(crate) struct Health {
+    last_failure: Mutex<Option<(Instant, storage::AppendError)>>,
+}
+
+impl Health {
+    /// Notes a send that failed through a fault of storage.
+    pub(crate) fn append_failed(&self, error: &AppendError) {
+        if let AppendError::Storage(error) = error
+            && !matches!(error, storage::AppendError::Closed)
+        {
+            let mut last = self.last_failure.lock().unwrap_or_else(PoisonError::into_inner);
+            *last = Some((Instant::now(), error.clone()));
+        }
+    }
+
+    /// Why the broker is not ready. Each reason ends with its cause, without needing traffic: a load
+    /// balancer sends none meanwhile.
+    pub(crate) fn reasons(&self, stats: &EngineStats, data: &Path) -> Vec<String> {
+        let mut reasons = Vec::new();
+        let partitions = || stats.shards.iter().flat_map(|shard| &shard.partitions);
+        // A partition may be linked to another disk.
+        let refused =
+            partitions().filter(|(_, partition)| partition.storage_full).map(|(id, _)| {
+                let PartitionId { stream, topic, partition } = id;
+                let dir = format!("streams/{stream}/topics/{topic}/partitions/{partition}");
+                (data.join(dir), FRAME_MAX as u64)
+            });
+        let mut disks = refused.take(REASONS_MAX).chain([(data.to_owned(), FREE_BYTES_MIN)]);
+        reasons.extend(disks.find_map(|(dir, needed)| {
+            let (free, total) = crate::process::disk(&dir);
+            let is_full = free < needed.min(total / 8);
+            is_full.then(|| format!("the disk of {} is full: {free} bytes free", dir.display()))
+        }));
+        if let Some((at, error)) =
+            &*self.last_failure.lock().unwrap_or_else(PoisonError::into_inner)
+            && at.elapsed() < FAILURE_COUNTS_FOR
+        {
+            reasons.push(format!("sends fail: {error}"));
+        }
+        if stats.io.iter().any(|io| io.hanging > 0) {
+            reasons.push("a disk operation hangs".to_owned());
+        }
+        let failed = stats.shards.iter().flat_map(|shard| &shard.failed).map(ToString::to_string);
+        let poisoned = partitions().filter(|(_, partition)| partition.poisoned);
+        let poisoned = poisoned.map(|(id, _)| format!("{id} takes no sends after an I/O error"));
+        reasons.extend(failed.chain(poisoned).take(REASONS_MAX));
+        reasons
+    }
+}

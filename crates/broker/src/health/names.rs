@@ -1,0 +1,39 @@
+//! The names of consumers and groups, for warnings.
+
+use std::collections::HashMap;
+use std::sync::{Mutex, PoisonError};
+
+use corelog::PartitionId;
+use corelog::consumers::{ConsumerKey, ConsumerKind};
+use corelog::streams::Catalog;
+
+const NAMES_MAX: usize = 16_384;
+
+/// Consumer names seen since the start. Storage keeps only their hashes.
+#[derive(Default)]
+pub(crate) struct Names(Mutex<HashMap<ConsumerKey, String>>);
+
+impl Names {
+    pub(crate) fn remember(&self, key: ConsumerKey, name: &str) {
+        let mut names = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if names.len() < NAMES_MAX {
+            names.entry(key).or_insert_with(|| name.to_owned());
+        }
+    }
+
+    pub(super) fn of(
+        &self,
+        catalog: &Catalog,
+        id: PartitionId,
+        key: ConsumerKey,
+    ) -> Option<String> {
+        match key.kind {
+            ConsumerKind::Consumer => {
+                self.0.lock().unwrap_or_else(PoisonError::into_inner).get(&key).cloned()
+            }
+            ConsumerKind::ConsumerGroup => {
+                Some(catalog.group(id.stream, id.topic, key.id)?.name.to_string())
+            }
+        }
+    }
+}

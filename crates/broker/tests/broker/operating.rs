@@ -1,0 +1,190 @@
+//! Restarts, low limits, damage and abandoned consumers, as an operator meets them.
+
+use std::fs;
+use std::io::{BufRead, BufReader, Read};
+use std::path::Path;
+use std::process::{Command, Stdio};
+
+use rustix::process::Signal;
+use tempfile::TempDir;
+
+use crate::client::{Client, join, named};
+use crate::messages::block;
+use crate::messages::{From, ME, create, poll_body, polled, send, to};
+use crate::observe::get;
+use crate::observe::until;
+use crate::program::{Program, address, signal, started, terminate};
+use crate::running::Running;
+
+const PARTITION: &str = "streams/0/topics/0/partitions/0";
+
+fn directory() -> TempDir {
+    tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap()
+}
+
+fn with_flags(data: &Path, flags: &[&str]) -> Program {
+    started(data, |command| {
+        command.args(flags);
+    })
+}
+
+fn log_in(program: &mut Program) -> Client {
+    let mut client = Client::connect(address(program));
+    client.log_in("iggy").done();
+    client
+}
+
+/// 40 messages, 11 per segment of 1 MiB.
+fn send_forty(client: &mut Client) {
+    for _ in 0..40 {
+        assert_eq!(send(client, &to(0), &[&".".repeat(100_000)]).status(), 0);
+    }
+}
+
+/// The offsets that a `Next` consumer gets, and the status that ends them.
+fn consume(broker: &Running, consumer: &str) -> (Vec<u64>, u32) {
+    let (mut client, mut offsets) = (broker.log_in(), Vec::new());
+    loop {
+        let body = poll_body(&join([&[1], &named(consumer)]), Some(0), From::Next, 7, true);
+        let reply = client.question(100, &body);
+        if reply.status() != 0 || polled(&reply).messages.is_empty() {
+            return (offsets, reply.status());
+        }
+        offsets.extend(polled(&reply).messages.iter().map(|(offset, _)| offset));
+    }
+}
+
+#[test]
+fn a_gap_is_an_error_until_it_is_repaired_or_skipped() {
+    for lost in [13..14, 21..22, 11..22, 0..11] {
+        let mut broker = Running::start();
+        create(&mut broker.log_in(), 1, &block(&[("segment_size", "1MiB")]));
+        send_forty(&mut broker.log_in());
+        broker.restart_with(|config| {
+            let log = config.data.join(format!("{PARTITION}/{:020}.log", lost.start / 11 * 11));
+            let mut bytes = fs::read(&log).unwrap();
+            bytes[lost.start as usize % 11 * 100_304 + 500] ^= 1;
+            match lost.end - lost.start {
+                1 => fs::write(log, bytes).unwrap(),
+                _ => fs::remove_file(log).unwrap(),
+            }
+        });
+        assert_eq!(consume(&broker, "a"), ((0..lost.start).collect(), 4011));
+        broker.restart_with(|config| config.skip_damage = true);
+        assert_eq!(consume(&broker, "b"), ((0..lost.start).chain(lost.end..40).collect(), 0));
+        broker.restart_with(|config| {
+            drop(corelog_dump::repair(&config.data.join(PARTITION), true).unwrap())
+        });
+        assert_eq!(consume(&broker, "a"), ((lost.end..40).collect(), 0));
+    }
+}
+
+#[test]
+fn a_partition_that_is_not_served_fails_polls_and_readiness() {
+    let mut broker = Running::start_with(|config| config.metrics = Some(config.listen));
+    create(&mut broker.log_in(), 1, &[]);
+    assert_eq!(get(broker.broker().metrics().unwrap(), "/ready"), (200, "ready\n".to_owned()));
+    broker.restart_with(|config| fs::remove_dir_all(config.data.join(PARTITION)).unwrap());
+    let (status, why) = get(broker.broker().metrics().unwrap(), "/ready");
+    assert!(status == 503 && why.contains(PARTITION), "{why}");
+    assert_eq!(consume(&broker, "a"), (Vec::new(), 4011));
+}
+
+/// A consumer that reads one message and never returns, in a topic that outgrows its limit.
+fn abandon(client: &mut Client, consumer: &[u8]) {
+    create(client, 1, &block(&[("segment_size", "1MiB"), ("max_topic_size", "1MiB")]));
+    send(client, &to(0), &["first"]);
+    polled(&client.question(100, &poll_body(consumer, Some(0), From::Next, 1, true)));
+    send_forty(client);
+}
+
+#[test]
+fn an_abandoned_consumer_shows_in_metrics_and_can_be_overruled() {
+    let mut broker = Running::start_with(|config| config.metrics = Some(config.listen));
+    abandon(&mut broker.log_in(), &ME);
+    let metrics = || get(broker.broker().metrics().unwrap(), "/metrics").1;
+    let is_held = |line: &str| {
+        line.starts_with("corelog_broker_retention_held_bytes") && line.ends_with(" 2206997")
+    };
+    until("held", || metrics().lines().any(is_held));
+    assert!(metrics().contains(r#"partition="0",kind="consumer",id="1"} 40"#));
+    broker.restart_with(|config| config.retention_ignores_consumers = true);
+    let (mut client, next) = (broker.log_in(), poll_body(&ME, Some(0), From::Next, 1, false));
+    until("deleted", || polled(&client.question(100, &next)).messages[0].0 == 23);
+}
+
+#[test]
+fn an_abandoned_consumer_is_named_in_the_log() {
+    let data = directory();
+    let log = data.path().join("log");
+    let mut program = started(data.path(), |command| {
+        command.stderr(fs::File::create(&log).unwrap());
+    });
+    abandon(&mut log_in(&mut program), &join([&[1], &named("nightly-export")]));
+    until("named", || fs::read_to_string(&log).unwrap().contains("nightly-export"));
+}
+
+#[test]
+fn the_port_is_free_at_once_after_a_stop_with_a_client_connected() {
+    let (data, mut listen) = (directory(), "127.0.0.1:0".to_owned());
+    let mut clients = Vec::new();
+    for stop in [Signal::TERM, Signal::KILL, Signal::TERM] {
+        let mut program = with_flags(data.path(), &["--listen", &listen, "--shards", "2"]);
+        clients.push(log_in(&mut program));
+        listen = clients[clients.len() - 1].socket().peer_addr().unwrap().to_string();
+        signal(&program, stop);
+        assert_eq!(program.0.wait().unwrap().success(), stop == Signal::TERM);
+    }
+}
+
+#[test]
+fn a_thousand_partitions_work_under_low_limits() {
+    let data = directory();
+    let mut command = Command::new("sh");
+    let script =
+        r#"ulimit -n 1024 && ulimit -Sn 256 && exec "$0" --listen 127.0.0.1:0 --data "$1""#;
+    command.args(["-c", script, env!("CARGO_BIN_EXE_corelog-broker")]).arg(data.path());
+    command.env("CORELOG_ROOT_PASSWORD", "iggy").stdout(Stdio::piped()).stderr(Stdio::piped());
+    let mut program = Program(command.spawn().unwrap());
+    let mut client = log_in(&mut program);
+    create(&mut client, 1000, &[]);
+    for partition in 0..1000 {
+        assert_eq!(send(&mut client, &to(partition), &["x"]).status(), 0);
+    }
+    let log = terminate(program);
+    assert!(log.contains("from 256 to 1024") && !log.contains("WARN"), "{log}");
+    assert_eq!(log.matches("defaults_scaled").count(), 1);
+}
+
+#[test]
+fn no_extreme_value_of_any_option_panics() {
+    let help = Command::new(env!("CARGO_BIN_EXE_corelog-broker")).arg("--help").output().unwrap();
+    let help = String::from_utf8(help.stdout).unwrap();
+    let mut served = 0;
+    for (flag, kind) in help.lines().filter_map(|line| line.trim().split_once(' ')) {
+        let values: &[&str] = match kind {
+            "<N>" | "<SIZE>" => &["0", "1", "1099511627776", "18446744073709551615"],
+            "<TIME>" => &["0s", "18446744073709551615s"],
+            _ => &[],
+        };
+        for value in values {
+            let data = directory();
+            let mut program = with_flags(data.path(), &[flag, value]);
+            let (mut line, mut log) = (String::new(), String::new());
+            BufReader::new(program.0.stdout.as_mut().unwrap()).read_line(&mut line).unwrap();
+            if let Some(address) = line.trim().strip_prefix("listening on ") {
+                let mut client = Client::connect(address.parse().unwrap());
+                client.log_in("iggy").done();
+                create(&mut client, 1, &[]);
+                send(&mut client, &to(0), &[&".".repeat(100_000)]);
+                client.question(100, &poll_body(&ME, Some(0), From::Next, 1, true));
+                signal(&program, Signal::TERM);
+                served += 1;
+            }
+            program.0.stderr.as_mut().unwrap().read_to_string(&mut log).unwrap();
+            let code = program.0.wait().unwrap().code();
+            assert!(matches!(code, Some(0..=2)) && !log.contains("panic"), "{flag} {value}: {log}");
+        }
+    }
+    assert!(served > 20, "{served}");
+}

@@ -1,0 +1,65 @@
+//! What released and newer Iggy clients send that edge.4 did not.
+
+use corelog::format::{HeaderValue, OptionsBuilder};
+
+use crate::client::{join, name, named};
+use crate::messages::{STREAM, block, create, topic};
+use crate::running::{PASSWORD, Running};
+use crate::shapes::fields;
+
+fn login(version: u32, sdk_version: &str) -> Vec<u8> {
+    join([
+        &version.to_le_bytes(),
+        &name("rust-sdk"),
+        &name(sdk_version),
+        &name("iggy"),
+        &name(PASSWORD),
+        &[0; 4],
+    ])
+}
+
+#[test]
+fn durability_is_stored_and_reported_in_each_clients_keys() {
+    let mut broker = Running::start();
+    let offsets = ("consumer_offset_durability", "replicated");
+    create(&mut broker.log_in(), 1, &block(&[("durability", "PERSISTED"), offsets]));
+    broker.restart();
+    let mut old = OptionsBuilder::new();
+    old.push("enforce_fsync", HeaderValue::Bool(true)).unwrap();
+    for (sdk, keys, explicit) in [
+        ("0.11.0", 9, block(&[offsets, ("durability", "persisted")])),
+        ("0.11.0-edge.4", 8, old.block().bytes().to_vec()),
+    ] {
+        let mut client = broker.connect();
+        client.ask(1, &login(11 << 10, sdk)).done();
+        let topic = fields(2, 300, &client.question(300, &topic()).body);
+        assert!(topic.contains(&("explicit options".to_owned(), explicit)), "{sdk}: {topic:?}");
+        assert_eq!(client.question(13, &[1]).body[0], keys);
+    }
+}
+
+#[test]
+fn contradictory_or_unknown_durability_is_refused() {
+    let broker = Running::start();
+    let mut client = broker.log_in();
+    create(&mut client, 1, &block(&[("durability", "persisted"), ("enforce_fsync", "true")]));
+    for options in [
+        &[("durability", "replicated"), ("enforce_fsync", "true")][..],
+        &[("enforce_fsync", "false"), ("durability", "persisted")],
+        &[("consumer_offset_durability", "true")],
+    ] {
+        let body = join([&named(STREAM), &[1, 0, 0, 0], &name("t"), &block(options)]);
+        assert_eq!(client.ask(132, &body).status(), 4042, "{options:?}");
+    }
+}
+
+#[test]
+fn a_login_of_protocol_0_12_gets_the_version_error() {
+    let broker = Running::start();
+    let mut client = broker.connect();
+    let mut frame = client.frame(1, 0, &login(12 << 10, "0.11.1-edge.5"));
+    // A random request id where 0.11 has the checksum.
+    frame[144..160].fill(0xA7);
+    client.send_raw(&frame);
+    assert_eq!(client.receive().eviction(), 14);
+}

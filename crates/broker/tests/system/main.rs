@@ -1,0 +1,14 @@
+//! The broker on small disks and with many connections. Needs root and 4,096 open files.
+
+#[expect(dead_code, reason = "shared with the default tier")]
+#[path = "../broker/client.rs"]
+mod client;
+mod connections;
+mod full_disk;
+#[path = "../broker/messages.rs"]
+mod messages;
+#[path = "../broker/observe.rs"]
+mod observe;
+#[expect(dead_code, reason = "shared with the default tier")]
+#[path = "../broker/running.rs"]
+mod running;
