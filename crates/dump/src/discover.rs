@@ -4,11 +4,12 @@
 //! carry exactly the name of a segment and be a regular file: quarantined copies, leftovers and
 //! planted links are named on standard error and never read as data.
 
+use std::collections::BTreeSet;
 use std::ffi::OsStr;
 use std::fs::{DirEntry, FileType};
 use std::path::{Path, PathBuf};
 
-use corelog_format::{FileKind, parse_file_name};
+use corelog_format::{FileKind, parse_file_name, parse_gap_file_name};
 
 use crate::failure::{Failure, Shown};
 use crate::source::Links;
@@ -59,6 +60,8 @@ pub(crate) struct Found {
     pub(crate) partitions: Vec<Partition>,
     /// Entries that were passed over, one line each.
     pub(crate) ignored: Vec<String>,
+    /// The named paths that are an engine's data directory, canonical.
+    pub(crate) homes: BTreeSet<PathBuf>,
     /// Paths that do not work.
     pub(crate) failures: Vec<Failure>,
 }
@@ -136,6 +139,9 @@ impl Found {
 
     /// A directory that was named: any level of a data directory, or any place with segments.
     fn directory(&mut self, dir: &Path) -> Result<(), Failure> {
+        if KNOWN_IN_DATA.iter().any(|name| dir.join(name).exists()) {
+            self.homes.extend(std::fs::canonicalize(dir));
+        }
         if let Some(level) = LEVELS.iter().find(|level| dir.join(level).is_dir()) {
             return self.numbered(&dir.join(level));
         }
@@ -166,7 +172,13 @@ impl Found {
         let mut children = Vec::new();
         for (entry, kind) in list(dir)? {
             match entry.file_name().to_str().and_then(decimal) {
-                Some(id) if kind.is_dir() => children.push((id, entry.path())),
+                // The engine follows links to directories; one that dangles is an error.
+                Some(id) if kind.is_dir() || entry.path().is_dir() => {
+                    children.push((id, entry.path()))
+                }
+                Some(_) if kind.is_symlink() => {
+                    self.failures.push(Failure::not_ours(&entry.path(), "a link to no directory"))
+                }
                 Some(_) => self.ignore(&entry.path(), "not a directory"),
                 None => self.ignore(&entry.path(), "its name is not an id"),
             }
@@ -174,7 +186,9 @@ impl Found {
         children.sort();
         for (_, child) in children {
             // One that cannot be read does not hide the others.
-            let looked = match LEVELS.iter().find(|level| child.join(level).is_dir()) {
+            // Only deeper levels count, so links cannot form a cycle.
+            let mut deeper = LEVELS.iter().skip_while(|level| !dir.ends_with(level)).skip(1);
+            let looked = match deeper.find(|level| child.join(level).is_dir()) {
                 _ if is_partitions => self.partition(&child),
                 Some(level) => self.numbered(&child.join(level)),
                 None => Ok(()),
@@ -199,6 +213,7 @@ impl Found {
                     segments.push(Segment { path, named_offset, links: Links::Refuse });
                 }
                 Some((offset, FileKind::Index)) => indexes.push((offset, path)),
+                None if name.to_str().and_then(parse_gap_file_name).is_some() => {}
                 None if KNOWN_IN_PARTITION.iter().any(|known| name == *known) => {}
                 None => self.ignore(&path, "not the name of a segment file"),
             }
@@ -250,8 +265,9 @@ fn list(dir: &Path) -> Result<Vec<(DirEntry, FileType)>, Failure> {
 /// The id of the partition whose directory this is, when its place says so: `partitions/7`.
 fn partition_id(dir: &Path) -> Option<u64> {
     // A relative name (".", "0") hides the place; its absolute path shows it.
-    let dir = std::fs::canonicalize(dir).ok()?;
-    (dir.parent()?.file_name()? == "partitions").then(|| decimal(dir.file_name()?.to_str()?))?
+    [std::path::absolute(dir), std::fs::canonicalize(dir)].into_iter().flatten().find_map(|dir| {
+        (dir.parent()?.file_name()? == "partitions").then(|| decimal(dir.file_name()?.to_str()?))?
+    })
 }
 
 /// An id as we write it: decimal digits, no sign, no leading zero.

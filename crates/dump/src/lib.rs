@@ -16,6 +16,7 @@ mod about;
 mod annotate;
 mod args;
 mod base64;
+mod catalog;
 mod chain;
 mod decode;
 mod diff;

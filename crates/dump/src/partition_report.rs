@@ -54,6 +54,14 @@ impl PartitionReport {
         }
     }
 
+    /// True if the manifest is lost, or stored offsets are. A torn manifest slot alone loses nothing.
+    pub(crate) fn is_damaged(&self) -> bool {
+        self.findings.iter().any(|(what, _)| match *what {
+            "manifest_damaged" => self.manifest.is_lost(),
+            what => what.starts_with("consumer_offsets_"),
+        })
+    }
+
     /// The data directory that it stands in.
     pub(crate) fn data_dir(&self) -> Option<PathBuf> {
         records::data_dir(&self.path)
@@ -66,7 +74,13 @@ impl PartitionReport {
             self.findings.extend(troubles.into_iter().map(|why| (what, why)));
         };
         note("manifest_damaged", self.manifest.troubles());
-        note("consumer_offsets_damaged", self.table.troubles());
+        let mut troubles = self.table.troubles();
+        if let Stored::Slots([SlotIs::Empty, SlotIs::Empty], _) = self.table {
+            // The file gets its name only after its first table is durable.
+            troubles.push("is empty".to_owned());
+        }
+        let named = troubles.iter().map(|why| format!("consumer_offsets {why}"));
+        note("consumer_offsets_damaged", named.collect());
         note("consumer_offsets_damaged", std::mem::take(&mut self.reference.troubles));
         let life = self.manifest.value().map(|manifest| manifest.incarnation);
         if let (Some(table), Some(life)) = (self.table.value(), life)
@@ -227,6 +241,9 @@ pub(crate) fn home_json(out: Out<'_>, home: &Home) -> io::Result<()> {
     clock.maybe("ceiling_us", home.clock.value().map(|clock| clock.ceiling_us))?;
     clock.end()?;
     object.maybe("catalog_bytes", home.catalog_bytes)?;
+    if let Some(damage) = &home.catalog_damage {
+        object.text("catalog_damage", damage)?;
+    }
     object.end()
 }
 
@@ -258,8 +275,9 @@ impl Display for Home {
         for trouble in self.clock.troubles() {
             writeln!(f, "          {path}: finding: the clock record's {trouble}")?;
         }
-        if self.catalog_bytes.is_none() {
-            writeln!(f, "          {path}: finding: an engine's directory without a catalog")?;
+        if let Some(damage) = &self.catalog_damage {
+            let remedy = "restore a copy, or run `corelog-broker --rebuild-catalog`";
+            writeln!(f, "corrupt   {path}: catalog.redb {damage}; {remedy}")?;
         }
         Ok(())
     }

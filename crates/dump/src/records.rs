@@ -1,5 +1,5 @@
 //! What stands beside the segments: a partition's manifest and its stored offsets, and the files of
-//! the data directory. None of it makes a verdict; it is told, slot by slot.
+//! the data directory. Each is reported slot by slot.
 
 use std::fs::{self, File};
 use std::io::{self, Read};
@@ -67,6 +67,11 @@ impl<T> Stored<T> {
         }
     }
 
+    /// True if the file holds something and no slot of it can be used.
+    pub(crate) fn is_lost(&self) -> bool {
+        self.value().is_none() && !self.troubles().is_empty()
+    }
+
     pub(crate) fn value(&self) -> Option<&T> {
         match self {
             Stored::Slots(_, value) => value.as_ref(),
@@ -103,7 +108,7 @@ impl<T> Stored<T> {
 }
 
 /// The content of a small regular file; `None` where there is none. Links are not followed.
-fn content(path: &Path, len_max: u64) -> io::Result<Option<Vec<u8>>> {
+pub(crate) fn content(path: &Path, len_max: u64) -> io::Result<Option<Vec<u8>>> {
     match fs::symlink_metadata(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(error),
@@ -174,8 +179,7 @@ pub(crate) fn reference_offsets(dir: &Path) -> ReferenceOffsets {
     found
 }
 
-/// The files of a data directory beside its streams, as far as they tell anything without the
-/// engine: the catalog is a store that only the engine opens.
+/// The files of a data directory beside its streams.
 #[derive(Debug)]
 pub(crate) struct Home {
     pub(crate) path: PathBuf,
@@ -183,6 +187,8 @@ pub(crate) struct Home {
     pub(crate) clock: Stored<ClockRecord>,
     /// Bytes of the catalog; `None` where there is none.
     pub(crate) catalog_bytes: Option<u64>,
+    /// What is wrong with the catalog.
+    pub(crate) catalog_damage: Option<String>,
 }
 
 /// The lock file of a data directory.
@@ -209,7 +215,12 @@ impl Lock {
 
 /// The data directory that the partition in `dir` stands in: six names above it.
 pub(crate) fn data_dir(dir: &Path) -> Option<PathBuf> {
-    let dir = fs::canonicalize(dir).ok()?;
+    // A partition that is a link to another disk shows its place only in the path as given.
+    let spellings = [std::path::absolute(dir), fs::canonicalize(dir)];
+    fs::canonicalize(spellings.into_iter().flatten().find_map(|dir| six_above(&dir))?).ok()
+}
+
+fn six_above(dir: &Path) -> Option<PathBuf> {
     let mut names = dir.ancestors().skip(1).step_by(2);
     let levels = ["partitions", "topics", "streams"];
     let fits = levels
@@ -232,7 +243,10 @@ pub(crate) fn home(path: &Path) -> Option<Home> {
     let catalog_bytes = about("catalog.redb").map(|about| about.len());
     let is_engines =
         lock != Lock::Missing || catalog_bytes.is_some() || !matches!(clock, Stored::Missing);
-    is_engines.then(|| Home { path: path.to_path_buf(), lock, clock, catalog_bytes })
+    is_engines.then(|| {
+        let catalog_damage = crate::catalog::damage(&path.join("catalog.redb"), lock == Lock::Held);
+        Home { path: path.to_path_buf(), lock, clock, catalog_bytes, catalog_damage }
+    })
 }
 
 #[cfg(test)]

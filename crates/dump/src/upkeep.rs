@@ -52,8 +52,9 @@ impl Upkeep {
     pub(crate) fn run(self, session: &mut Session) -> Result<(), Failure> {
         match self {
             Upkeep::Verify { found, how } => {
+                let homes = found.homes.clone();
                 let partitions = announced(session, found)?;
-                verify::run(session, &partitions, how)
+                verify::run(session, &partitions, &homes, how)
             }
             Upkeep::Index { found, how, rebuild } => {
                 let partitions = announced(session, found)?;

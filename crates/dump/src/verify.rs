@@ -55,21 +55,26 @@ enum Done<'w> {
 }
 
 /// Verifies the segments of all partitions. Memory grows with the number of segments in a
-/// partition, not with their bytes, and with the number of partitions where JSON is written.
+/// partition, not with their bytes, and with the number of partitions where JSON is written. A damaged
+/// catalog sets the exit status only for the data directories that were named, `named_homes`.
 pub(crate) fn run(
     session: &mut Session,
     partitions: &[Partition],
+    named_homes: &BTreeSet<PathBuf>,
     how: How,
 ) -> Result<(), Failure> {
     let mut separator = "\n";
     let mut beside: Vec<u8> = Vec::new();
-    let mut homes = BTreeSet::new();
+    let mut homes = named_homes.clone();
     if how.json {
         write!(session.out, "{{\"schema\":1,\"files\":[")?;
     }
     let access = session.access;
     each_partition(session, access, partitions, how, &mut |session, reports, about| {
         homes.extend(about.data_dir());
+        if about.is_damaged() {
+            session.damage();
+        }
         for report in &reports {
             if report.verdict != Verdict::Clean {
                 session.damage();
@@ -90,12 +95,16 @@ pub(crate) fn run(
         }
         Ok(())
     })?;
-    let homes = homes.iter().filter_map(|path: &PathBuf| records::home(path));
+    let homes: Vec<_> = homes.iter().filter_map(|path| records::home(path)).collect();
+    let mut named = homes.iter().filter(|home| named_homes.contains(&home.path));
+    if named.any(|home| home.catalog_damage.is_some() || home.clock.is_lost()) {
+        session.damage();
+    }
     if how.json {
         write!(session.out, "],\n\"partitions\":[")?;
         session.out.write_all(&beside)?;
         write!(session.out, "],\n\"data\":[")?;
-        for (number, home) in homes.enumerate() {
+        for (number, home) in homes.into_iter().enumerate() {
             write!(session.out, "{}", if number == 0 { "\n" } else { ",\n" })?;
             partition_report::home_json(&mut session.out, &home)?;
         }

@@ -4,7 +4,9 @@
 
 use std::path::{Path, PathBuf};
 
-use corelog_format::{FileKind, Manifest, SLOT_LEN, Slot, index_file_name, segment_file_name};
+use corelog_format::{
+    FileKind, Manifest, SLOT_LEN, Slot, gap_file_name, index_file_name, segment_file_name,
+};
 
 use super::files::Place;
 use super::plan::{Plan, Replace, Run};
@@ -40,6 +42,10 @@ pub(crate) fn apply(
         kept.extend(place.keep(&name)?);
         place.install(&empty, &name)?;
         step("the empty segment is there")?;
+    }
+    for name in plan.gaps.iter().map(gap_file_name) {
+        place.install(&place.write(&name, &[])?, &name)?;
+        step("a gap is recorded")?;
     }
     if let Some(manifest) = &plan.manifest {
         store(&place, manifest)?;

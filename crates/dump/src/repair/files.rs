@@ -4,7 +4,7 @@
 use std::fs::{self, File};
 use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::ops::Range;
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
 
 use crate::failure::Failure;
@@ -31,8 +31,17 @@ impl Place {
             Err(error) if error.kind() != io::ErrorKind::AlreadyExists => {
                 return Err(Failure::io(&quarantine, "create")(error));
             }
-            _ => sync_dir(dir)?,
+            Err(_) => {}
+            Ok(()) => {
+                let inherited =
+                    File::open(&quarantine).and_then(|new| inherit(&new, &fs::metadata(dir)?));
+                if let Err(error) = inherited {
+                    let _ = fs::remove_dir(&quarantine);
+                    return Err(Failure::io(&quarantine, "set the owner of")(error));
+                }
+            }
         }
+        sync_dir(dir)?;
         let entries = fs::read_dir(&quarantine).map_err(Failure::io(&quarantine, "list"))?;
         for path in entries.flatten().map(|entry| entry.path()) {
             if path.to_string_lossy().ends_with(UNFINISHED) {
@@ -58,12 +67,23 @@ impl Place {
     /// Writes `bytes` for a file that will have this name, durably; [`Place::install`] puts it there.
     pub(crate) fn write(&self, name: &str, bytes: &[u8]) -> Result<PathBuf, Failure> {
         let path = self.unfinished(name);
-        let written = File::create(&path).and_then(|mut file| {
+        let written = File::create_new(&path).and_then(|mut file| {
+            inherit(&file, &self.model(name)?)?;
             file.write_all(bytes)?;
             file.sync_all()
         });
         written.map_err(Failure::io(&path, "write"))?;
         Ok(path)
+    }
+
+    /// The file whose owner and mode a new file of this name gets: the one that it replaces, else
+    /// another of the partition.
+    fn model(&self, name: &str) -> io::Result<fs::Metadata> {
+        let others = fs::read_dir(&self.dir)?.flatten().map(|entry| entry.path());
+        let logs = others.filter(|path| path.extension().is_some_and(|kind| kind == "log"));
+        let paths = [self.path(name), self.path("manifest")].into_iter().chain(logs);
+        let mut files = paths.filter_map(|path| fs::symlink_metadata(path).ok());
+        files.find(fs::Metadata::is_file).map_or_else(|| fs::metadata(&self.dir), Ok)
     }
 
     /// The same with the bytes `range` of the file at `from`.
@@ -169,12 +189,26 @@ fn copy_range(from: &Path, range: &Range<u64>, to: &Path) -> Result<(), Failure>
 fn try_copy_range(from: &Path, range: &Range<u64>, to: &Path) -> io::Result<()> {
     let mut source = File::open(from)?;
     source.seek(SeekFrom::Start(range.start))?;
-    let mut target = File::create(to)?;
+    let mut target = File::create_new(to)?;
+    inherit(&target, &source.metadata()?)?;
     let len = range.end - range.start;
     if io::copy(&mut source.take(len), &mut target)? != len {
         return Err(io::Error::other("the original became shorter while it was copied"));
     }
     target.sync_all()
+}
+
+/// Gives `file` the owner and mode of `model`, so that a repair as root does not lock the broker out.
+fn inherit(file: &File, model: &fs::Metadata) -> io::Result<()> {
+    let now = file.metadata()?;
+    // An owner need not be a member of the file's group, and keeps its access without it.
+    if let Err(error) = fchown(file, Some(model.uid()), Some(model.gid()))
+        && now.uid() != model.uid()
+    {
+        return Err(io::Error::other(format!("{error}; run as root or as user {}", model.uid())));
+    }
+    let mode = model.mode() & if now.is_dir() { 0o7777 } else { 0o666 };
+    file.set_permissions(fs::Permissions::from_mode(mode))
 }
 
 /// Makes the names in a directory durable.

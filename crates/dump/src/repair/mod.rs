@@ -22,7 +22,7 @@ mod tests;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
-use corelog_format::{index_file_name, segment_file_name};
+use corelog_format::{gap_file_name, index_file_name, segment_file_name};
 
 use crate::discover::Partition;
 use crate::durable::{Doubt, Durable};
@@ -187,6 +187,12 @@ impl Done {
             item.number("segment", manifest.mark.segment)?;
             item.number("position", manifest.mark.position)?;
             item.number("next_offset", manifest.mark.next_offset)?;
+            item.end()?;
+        }
+        for gap in &self.plan.gaps {
+            let mut item = Object::begin(actions.item()?)?;
+            item.text("action", "record_gap")?;
+            item.text("path", &self.dir.join(gap_file_name(gap)).to_string_lossy())?;
             item.end()?;
         }
         actions.end()?;

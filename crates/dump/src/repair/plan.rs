@@ -8,7 +8,7 @@
 use std::ops::Range;
 use std::path::PathBuf;
 
-use corelog_format::{BatchHeader, Manifest, Mark, segment_file_name};
+use corelog_format::{BatchHeader, Manifest, Mark, gap_file_name, segment_file_name};
 
 use crate::discover::{Partition, Segment};
 use crate::durable::Durable;
@@ -88,6 +88,8 @@ pub(crate) struct Plan {
     pub(crate) manifest: Option<Manifest>,
     /// Offsets that no batch holds afterwards although later ones do.
     pub(crate) lost: Vec<Offsets>,
+    /// Lost offsets that are not yet recorded as a gap that consumers may skip.
+    pub(crate) gaps: Vec<Range<u64>>,
     /// What is not as it should be and stays so, for people.
     pub(crate) left: Vec<String>,
 }
@@ -95,8 +97,12 @@ pub(crate) struct Plan {
 impl Plan {
     /// True where there is nothing to do.
     pub(crate) fn is_empty(&self) -> bool {
-        let Plan { replace, reindex, begin, manifest, .. } = self;
-        replace.is_empty() && reindex.is_empty() && begin.is_none() && manifest.is_none()
+        let Plan { replace, reindex, begin, manifest, gaps, .. } = self;
+        gaps.is_empty()
+            && replace.is_empty()
+            && reindex.is_empty()
+            && begin.is_none()
+            && manifest.is_none()
     }
 }
 
@@ -168,6 +174,11 @@ pub(crate) fn plan(
     plan.remains(&after);
     if let Some(manifest) = durable.manifest() {
         plan.mark(manifest, &after, mark_fits, time_back_to);
+    }
+    // A file that was left as it is may still hold what seems lost.
+    if plan.left.is_empty() {
+        let lost = plan.lost.iter().filter_map(|lost| Some(lost.from..lost.to?));
+        plan.gaps = lost.filter(|gap| !partition.dir.join(gap_file_name(gap)).exists()).collect();
     }
     Ok(plan)
 }
@@ -393,6 +404,9 @@ impl Plan {
         if let Some(begin) = self.begin {
             let name = segment_file_name(begin);
             lines.push(format!("{name}: created empty, so that no offset is given twice"));
+        }
+        for gap in &self.gaps {
+            lines.push(format!("{}: lets consumers continue after the gap", gap_file_name(gap)));
         }
         if let Some(manifest) = &self.manifest {
             let Mark { segment, position, next_offset, .. } = manifest.mark;

@@ -126,6 +126,7 @@ fn what_is_no_segment_is_named_and_left_alone() {
     for name in known.iter().chain(&["quarantine/00000000000000000000.log"]) {
         scratch.file(&format!("p/{name}"), b"");
     }
+    scratch.file("p/offsets/groups/1", &0_u64.to_le_bytes());
     let partition = scratch.path().join("p");
     for verb in VERBS {
         let args = verb.iter().map(OsStr::new).chain([partition.as_os_str()]);
@@ -159,8 +160,7 @@ fn a_link_in_a_directory_is_not_followed() {
 #[test]
 fn every_level_of_a_data_directory() {
     let scratch = Scratch::new();
-    scratch.file("LOCK", b"");
-    scratch.file("catalog.redb", b"not ours to read");
+    drop(corelog::Engine::builder(scratch.path()).shards(1).open().expect("a catalog"));
     let place = |s: u32, t: u32, p: u64| format!("streams/{s}/topics/{t}/partitions/{p}");
     for (stream, topic, partition) in
         [(0, 0, 0), (0, 0, 1), (0, 0, 10), (0, 0, 2), (0, 1, 0), (3, 0, 0)]

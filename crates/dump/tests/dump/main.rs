@@ -2,6 +2,7 @@
 
 mod about;
 mod damage;
+mod data_dir;
 mod decode;
 mod diff;
 mod extract;

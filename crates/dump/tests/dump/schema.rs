@@ -158,7 +158,7 @@ fn verify_is_as_its_schema_says() {
         // A payload's byte shows only where every frame's checksum is compared.
         let verdict = if level == "full" { "corrupt" } else { "clean" };
         assert_eq!(files[0]["verdict"], verdict, "{level}");
-        assert_eq!(ran.code, Some(i32::from(level == "full")));
+        assert_eq!(ran.code, Some(1), "the records are junk at every level");
         assert_eq!(files[1]["index"], "stale");
         let unchecked = ["checksums", "frame_checksums"];
         let said = files[0]["not_checked"][0]["what"].as_str().unwrap_or("nothing");

@@ -262,6 +262,10 @@ fn verified(scratch: &Scratch) -> Value {
     assert_fits(&document, "verify");
     let is_clean = document["files"].as_array().expect("a list").iter();
     let is_clean = is_clean.into_iter().all(|file| file["verdict"] == "clean");
+    let about = &document["partitions"][0];
+    let is_clean = is_clean
+        && about["manifest"]["state"] != "damaged"
+        && !about["findings"].to_string().contains("consumer_offsets_damaged");
     assert_eq!(ran.code, Some(i32::from(!is_clean)), "{document}");
     serde_json::from_str(&document.to_string().replace(path, ".")).expect("JSON")
 }

@@ -1,0 +1,8 @@
+//! Tests of the inspector and the dissector that need root or tshark.
+
+mod owners;
+mod pcap;
+#[expect(dead_code, reason = "shared with the default tier")]
+#[path = "../dump/support.rs"]
+mod support;
+mod tshark;
