@@ -6,6 +6,8 @@ use std::thread;
 use std::time::SystemTime;
 
 use clap::Parser;
+use corelog::Limits;
+use corelog::machine::{Resources, raise_soft_limits};
 
 use crate::args::{CeilingArgs, Cli, Command, CrashArgs, OutputArgs, RunArgs, VerifyArgs};
 use crate::ceiling::{Ceiling, CeilingError, Step, sweep};
@@ -21,7 +23,7 @@ use crate::progress::Progress;
 use crate::report::Report;
 use crate::run::{self, Ended};
 use crate::run_error::RunError;
-use crate::{account, after, descriptors};
+use crate::{account, after};
 
 /// Bytes that came back differ from those that were sent.
 const EXIT_DIFFERENT: u8 = 1;
@@ -71,9 +73,9 @@ fn exit_code(error: &(dyn Error + 'static)) -> u8 {
 fn run_engine(args: &RunArgs) -> Result<ExitCode, Box<dyn Error>> {
     let cpus = thread::available_parallelism().map_or(1, usize::from);
     let settings = args.settings(cpus)?;
-    descriptors::make_room(&settings)?;
     let interrupt = Interrupt::on_signals()?;
     let outputs = Outputs::check(args.place.json.as_deref(), &args.output)?;
+    fit_machine(settings.shards, args.place.quiet || outputs.json_to_stdout());
     account::arm();
     // Longer than the place, whose files go at its end.
     let _slow = when_slow(&interrupt);
@@ -101,11 +103,25 @@ fn run_engine(args: &RunArgs) -> Result<ExitCode, Box<dyn Error>> {
     Ok(after(outcome.ended))
 }
 
+/// Raises the soft limits, and reports that and any engine defaults that are scaled down.
+fn fit_machine(shards: u16, quiet: bool) {
+    let mut notes = raise_soft_limits();
+    let limits = Resources::detect().fit(Limits::default(), shards.into());
+    if limits != Limits::default() {
+        let (files, mib) = (limits.active_files + limits.open_files, limits.write_bytes >> 20);
+        notes.push(format!("scaled to the machine: {files} open files and {mib} MiB per shard"));
+    }
+    if !quiet && !notes.is_empty() {
+        eprintln!("corelog-bench: {}", notes.join("; "));
+    }
+}
+
 fn kill_processes(args: &CrashArgs) -> Result<ExitCode, Box<dyn Error>> {
     let cpus = thread::available_parallelism().map_or(1, usize::from);
     let settings = args.settings(cpus)?;
     let interrupt = Interrupt::on_signals()?;
     let outputs = Outputs::check(args.place.json.as_deref(), &OutputArgs::default())?;
+    fit_machine(settings.shards, args.place.quiet || outputs.json_to_stdout());
     // Longer than the place, whose files go at its end.
     let _slow = when_slow(&interrupt);
     let mut place = Place::take(args.place.dir.as_deref(), args.place.keep)?;

@@ -17,7 +17,6 @@ mod command;
 mod compare;
 pub mod content;
 mod crash;
-mod descriptors;
 mod doctor;
 mod engine_load;
 pub mod interrupt;

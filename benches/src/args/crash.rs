@@ -31,7 +31,7 @@ pub(crate) struct CrashArgs {
     pub(crate) batches: u64,
 
     /// What the engine runs on: glommio or ring
-    #[arg(long, value_name = "NAME", default_value_t)]
+    #[arg(long, value_name = "NAME", default_value_t = Runtime::best_available())]
     runtime: Runtime,
 
     /// Shards of the engine [default: half of the CPUs]

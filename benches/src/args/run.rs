@@ -43,7 +43,7 @@ pub(crate) struct RunArgs {
     pub(crate) verify: bool,
 
     /// What the engine runs on: glommio or ring
-    #[arg(long, value_name = "NAME", default_value_t)]
+    #[arg(long, value_name = "NAME", default_value_t = Runtime::best_available())]
     pub(crate) runtime: Runtime,
 
     /// Shards of the engine, and rings of the ceiling [default: half of the CPUs, the producers

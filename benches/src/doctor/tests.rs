@@ -28,7 +28,11 @@ fn fit() -> Facts {
             }),
             refusal: None,
         },
-        cgroup: Cgroup { memory_bytes: Some(Limit::Max), ..Cgroup::default() },
+        cgroup: {
+            let mut cgroup = Cgroup::default();
+            cgroup.memory_bytes = Some(Limit::Max);
+            cgroup
+        },
         file_system: Some(Mount {
             kind: "ext4".into(),
             options: "rw,relatime;rw,discard".into(),

@@ -6,7 +6,7 @@ use std::thread;
 
 use serde_json::{Map, Value, json};
 
-use super::text::{Limit, chosen, field, kib, read, read_number};
+use super::text::{Limit, chosen, field, kib, limit_json, read, read_number};
 
 /// What computes, and how fast it may.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -105,8 +105,8 @@ impl Memory {
         into.insert("memory_bytes".into(), json!(self.total_bytes));
         into.insert("transparent_huge_pages".into(), json!(self.transparent_huge_pages));
         into.insert("huge_pages_free".into(), json!(self.huge_pages_free));
-        into.insert("memlock_bytes".into(), json!(self.memlock_bytes.map(Limit::json)));
-        into.insert("open_files".into(), json!(self.open_files.map(Limit::json)));
+        into.insert("memlock_bytes".into(), json!(self.memlock_bytes.map(limit_json)));
+        into.insert("open_files".into(), json!(self.open_files.map(limit_json)));
     }
 }
 

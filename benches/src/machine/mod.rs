@@ -13,7 +13,7 @@ use serde_json::{Map, Value, json};
 
 use crate::ceiling::{Abilities, abilities};
 
-pub(crate) use cgroup::Cgroup;
+pub(crate) use corelog::machine::Cgroup;
 pub(crate) use cpu::{Cpu, Memory};
 pub(crate) use device::{Device, device_dir};
 pub(crate) use mount::{Alignment, Mount, Space};
@@ -73,7 +73,7 @@ impl Machine {
         facts.insert("os".into(), json!(self.os));
         facts.insert("architecture".into(), json!(std::env::consts::ARCH));
         facts.insert("io_uring".into(), self.uring.to_json());
-        facts.insert("cgroup".into(), self.cgroup.to_json());
+        facts.insert("cgroup".into(), cgroup::to_json(&self.cgroup));
         facts.insert("file_system".into(), json!(mount.map(|mount| &mount.kind)));
         facts.insert("mount_options".into(), json!(mount.map(|mount| &mount.options)));
         facts.insert("mount_source".into(), json!(mount.map(|mount| &mount.source)));

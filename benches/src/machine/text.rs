@@ -3,6 +3,7 @@
 use std::fs;
 use std::path::Path;
 
+pub(crate) use corelog::machine::Quota as Limit;
 use serde_json::{Value, json};
 
 /// The text of a small kernel file without its last newline; None when absent, unreadable or empty.
@@ -35,37 +36,11 @@ pub(super) fn chosen(text: &str) -> Option<String> {
     Some(rest.split_once(']')?.0.to_owned())
 }
 
-/// A limit that may be none at all.
-#[derive(Debug, Clone, Copy, PartialEq)]
-pub(crate) enum Limit<T> {
-    /// At most this.
-    At(T),
-    /// No limit.
-    Max,
-}
-
-impl<T: Copy + PartialOrd> Limit<T> {
-    /// The stricter one.
-    pub(super) fn min(self, other: Limit<T>) -> Limit<T> {
-        match (self, other) {
-            (Limit::At(a), Limit::At(b)) => Limit::At(if b < a { b } else { a }),
-            (Limit::Max, other) | (other, Limit::Max) => other,
-        }
-    }
-
-    /// True when the limit is known to be below `value`.
-    pub(crate) fn is_below(self, value: T) -> bool {
-        matches!(self, Limit::At(at) if at < value)
-    }
-}
-
-impl<T: Into<Value>> Limit<T> {
-    /// A number, or `"max"`.
-    pub(super) fn json(self) -> Value {
-        match self {
-            Limit::At(at) => at.into(),
-            Limit::Max => json!("max"),
-        }
+/// A number, or `"max"`.
+pub(super) fn limit_json<T: Into<Value>>(limit: Limit<T>) -> Value {
+    match limit {
+        Limit::At(at) => at.into(),
+        Limit::Max => json!("max"),
     }
 }
 

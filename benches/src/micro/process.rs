@@ -32,7 +32,8 @@ pub fn cpu_time() -> Duration {
 /// Lets this process open `descriptors` files and not more.
 pub fn limit_descriptors(descriptors: u64) -> Result<(), Failed> {
     let maximum = getrlimit(Resource::Nofile).maximum;
-    setrlimit(Resource::Nofile, Rlimit { current: Some(descriptors), maximum })?;
+    let current = Some(descriptors.min(maximum.unwrap_or(u64::MAX)));
+    setrlimit(Resource::Nofile, Rlimit { current, maximum })?;
     Ok(())
 }
 

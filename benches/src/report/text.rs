@@ -17,8 +17,9 @@ impl Report<'_> {
         writeln!(out, "{}", machine.line())?;
         writeln!(
             out,
-            "{}, rounds {}{}",
+            "{}, runtime {}, rounds {}{}",
             settings.line(outcome.batch_bytes),
+            settings.runtime,
             outcome.rounds,
             ended_words(outcome.ended),
         )?;

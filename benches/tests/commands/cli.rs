@@ -159,3 +159,14 @@ fn kept_files_stay_and_the_next_run_may_have_the_directory() {
     assert_eq!(output.status.code(), Some(0), "{}", text(&output));
     assert!(names(&dir.join("mine")).is_empty());
 }
+
+#[test]
+fn a_run_scales_down_to_low_hard_limits() {
+    let script =
+        "ulimit -n 1024 && ulimit -l 64 && exec \"$0\" run --shards 4 --total 16MiB --rounds 1";
+    let mut command = std::process::Command::new("sh");
+    command.args(["-c", script, env!("CARGO_BIN_EXE_corelog-bench")]);
+    let output = command.current_dir(dir("low-limits")).output().unwrap();
+    assert!(output.status.success(), "{}", text(&output));
+    assert_eq!(text(&output).matches("scaled to the machine").count(), 1);
+}

@@ -59,7 +59,7 @@ fn either_runtime_runs_and_is_named() {
 #[test]
 fn mixed() {
     let (json, printed) = run_preset("mixed", SMALL_BATCHES);
-    assert_eq!(json["settings"]["runtime"], "glommio");
+    assert_eq!(json["settings"]["runtime"], "ring");
     positive(&json, "/append/mb_per_s");
     positive(&json, "/poll/mb_per_s");
     for phase in ["tail", "catch_up"] {
