@@ -300,13 +300,13 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         self.pump();
     }
 
-    /// `enforce_fsync` writes go to blocks that were written before: then a synced write changes
+    /// Small synced writes go to blocks that were written before: then a synced write changes
     /// no metadata. The zeros, and the file's length, are durable before the tail reaches them.
     async fn write_zeros(&self, file: &FileOf<P>, from: u64, to: u64) -> Result<(), IoError> {
         if !self.config.enforce_fsync {
             return Ok(());
         }
-        let mut at = from;
+        let mut at = if self.appender.borrow().wants_zeros() { from } else { to };
         while at < to {
             let len = (to - at).min(ZERO_BYTES as u64) as usize;
             // Without a buffer the blocks stay unwritten: slower, not wrong.

@@ -12,10 +12,12 @@ const STEP_MIN: u64 = 64 << 10;
 /// The largest piece that ext4 takes from its buddy lists, which are aligned. A longer one goes
 /// wherever it fits, mostly right behind a block group's bitmaps.
 const STEP_MAX: u64 = 32 << 20;
-/// With `enforce_fsync` the steps are filled with zeros (see `Partition::allocate`), which costs
+/// For small synced batches the steps are filled with zeros (see `Partition::allocate`), which costs
 /// the device a second write of every byte: stay a little ahead, no more.
 const STEP_MAX_ZEROED: u64 = 4 << 20;
 
+/// Zeros save a metadata update per write. From this mean batch length on, they cost more than that.
+const ZEROED_BELOW: u64 = 128 << 10;
 /// Steps of this length and more end at multiples of it. From the second on they are exact powers of
 /// two, which ext4 places aligned on the device: writes that are aligned in the file stay so.
 const ALIGNED: u64 = 1 << 20;
@@ -23,7 +25,9 @@ const ALIGNED: u64 = 1 << 20;
 pub(crate) struct Space {
     reserved: u64,
     step: u64,
-    step_max: u64,
+    is_synced: bool,
+    /// Moving average of recent batch lengths.
+    batch_bytes: u64,
     segment_bytes: u64,
     /// The last request found no space: ask for no more than is needed.
     tight: bool,
@@ -35,8 +39,31 @@ impl Space {
     /// A file of which `reserved` bytes are allocated.
     pub(crate) fn new(reserved: u64, config: &LogConfig) -> Self {
         let (segment_bytes, whole) = (config.segment_bytes, config.preallocate_segments);
-        let step_max = if config.enforce_fsync { STEP_MAX_ZEROED } else { STEP_MAX };
-        Space { reserved, step: STEP_MIN, step_max, segment_bytes, tight: false, whole }
+        Space {
+            reserved,
+            step: STEP_MIN,
+            is_synced: config.enforce_fsync,
+            batch_bytes: 0,
+            segment_bytes,
+            tight: false,
+            whole,
+        }
+    }
+
+    /// Notes the length of the next batch.
+    pub(crate) fn note(&mut self, len: u64) {
+        self.batch_bytes =
+            if self.batch_bytes == 0 { len } else { (3 * self.batch_bytes + len) / 4 };
+        self.step = self.step.min(self.step_max());
+    }
+
+    /// True if new space is worth filling with zeros.
+    pub(crate) fn wants_zeros(&self) -> bool {
+        self.is_synced && self.batch_bytes < ZEROED_BELOW
+    }
+
+    fn step_max(&self) -> u64 {
+        if self.wants_zeros() { STEP_MAX_ZEROED } else { STEP_MAX }
     }
 
     pub(crate) fn reserved(&self) -> u64 {
@@ -72,7 +99,7 @@ impl Space {
 
     pub(crate) fn granted(&mut self, to: u64) {
         self.reserved = self.reserved.max(to);
-        self.step = (self.step * 4).min(self.step_max);
+        self.step = (self.step * 4).min(self.step_max());
         self.tight = false;
     }
 

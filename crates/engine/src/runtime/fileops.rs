@@ -48,7 +48,8 @@ pub(super) fn open_flags(how: Open, direct: bool) -> OFlags {
     let mut flags = OFlags::CLOEXEC | OFlags::NOFOLLOW | OFlags::NONBLOCK;
     flags |= if how.write || how.create_new { OFlags::RDWR } else { OFlags::RDONLY };
     flags.set(OFlags::CREATE | OFlags::EXCL, how.create_new);
-    flags.set(OFlags::DSYNC, how.dsync);
+    // rustix's `OFlags::DSYNC` is `O_SYNC`, which also flushes timestamps and rules out FUA.
+    flags.set(OFlags::from_bits_retain(libc::O_DSYNC.cast_unsigned()), how.dsync);
     flags.set(OFlags::DIRECT, direct);
     flags
 }
@@ -152,4 +153,18 @@ pub(crate) fn remove_dir(dir: &Path) -> Result<(), IoError> {
 /// Removes a file.
 pub(crate) fn remove(path: &Path) -> Result<(), IoError> {
     fs::remove_file(path).map_err(|source| IoError::new(IoOp::Remove, path, source))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_synced_handle_has_o_dsync_and_not_o_sync() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let (fd, _) =
+            open(file.path(), Open { write: true, dsync: true, ..Open::default() }, false).unwrap();
+        let flags = rustix::fs::fcntl_getfl(fd).unwrap().bits().cast_signed();
+        assert_eq!(flags & libc::O_SYNC, libc::O_DSYNC);
+    }
 }

@@ -226,6 +226,10 @@ impl<D: Disk, A> Appender<D, A> {
         self.closed
     }
 
+    pub(crate) fn wants_zeros(&self) -> bool {
+        self.space.wants_zeros()
+    }
+
     /// Bytes of the active file that are allocated.
     pub(crate) fn reserved(&self) -> u64 {
         self.space.reserved()

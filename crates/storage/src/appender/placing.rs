@@ -35,6 +35,7 @@ impl<D: Disk, A> Appender<D, A> {
         let Some(Pending::Append { batch, ack, answer }) = self.pending.pop_front() else {
             panic!("the front of the queue was an append");
         };
+        self.space.note(len);
         self.pending_bytes -= batch.len();
         let (header, bytes) = batch.stamp(self.partition_id, base_offset, base_timestamp);
         let place =

@@ -70,3 +70,17 @@ fn a_burst_like_the_last_is_one_write_unless_a_wrong_guess_would_hold_memory_for
     assert_eq!(writes_of_bursts(Duration::from_millis(5)), 10);
     assert!(writes_of_bursts(Duration::from_secs(1)) >= 20);
 }
+
+#[test]
+fn large_durable_batches_are_written_once() {
+    let sim = Sim::new(9);
+    sim.run(async {
+        let log =
+            open(sim.platform(), LogConfig { enforce_fsync: true, ..LogConfig::default() }).await;
+        for tag in 0..20 {
+            append_wait(&log, &batch(tag, &[1_000_000]), Ack::Durable).await;
+        }
+        let stats = log.stats();
+        assert!(stats.bytes_written + stats.bytes_zeroed <= stats.bytes * 11 / 10, "{stats:?}");
+    });
+}
