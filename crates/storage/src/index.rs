@@ -48,6 +48,14 @@ impl SparseIndex {
         SparseIndex { entries, saved, longer: false }
     }
 
+    /// Up to `count` entries, from the one at or before `position`.
+    pub(crate) fn excerpt(&self, position: u64, count: usize) -> SparseIndex {
+        let first =
+            self.entries.partition_point(|entry| entry.position <= position).saturating_sub(1);
+        let entries = self.entries[first..].iter().take(count).copied().collect();
+        SparseIndex { entries, ..SparseIndex::default() }
+    }
+
     pub(crate) fn entries(&self) -> &[IndexEntry] {
         &self.entries
     }

@@ -18,7 +18,7 @@ use crate::consumers::{Consumers, Listed};
 use crate::index::SparseIndex;
 use crate::marks::Marks;
 use crate::memory::Memory;
-use crate::read::{Foreign, Gaps, Hints};
+use crate::read::{Foreign, Gaps, Hints, Slices};
 use crate::reindex::Reindexed;
 use crate::retention::Blocked;
 use crate::segments::{Segments, log_path};
@@ -74,6 +74,7 @@ pub(crate) struct Inner<P: Platform, A: Answer> {
     pub(crate) segments: RefCell<Segments>,
     pub(crate) marks: Marks,
     pub(crate) hints: RefCell<Hints>,
+    pub(crate) slices: Slices,
     pub(crate) foreign: Foreign,
     pub(crate) gaps: Gaps,
     pub(crate) policy: Cell<Policy>,
@@ -198,6 +199,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             segments: RefCell::new(opened.segments),
             marks: opened.marks,
             hints: RefCell::default(),
+            slices: Slices::default(),
             foreign: Foreign::new(opened.adopted_end, shared.platform().clock().now_us()),
             gaps: Gaps::new(opened.gaps),
             policy: Cell::default(),

@@ -3,6 +3,7 @@
 
 mod by_life;
 mod cache;
+mod readers;
 
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
@@ -16,7 +17,7 @@ use crate::Place;
 use crate::actives::Actives;
 use crate::index::SparseIndex;
 use crate::memory::Memory;
-use crate::read::Window;
+use crate::read::{Stage, Window};
 use crate::room::Room;
 use crate::stats::{Counters, Tally};
 use crate::{Counts, Observer, SharedLimits};
@@ -259,6 +260,35 @@ impl<P: Platform> Shared<P> {
         Some(turn)
     }
 
+    /// Advances the cache's time for a poll of files, and returns the tick.
+    pub(crate) fn read_tick(&self) -> u64 {
+        let mut cache = self.inner.cache.borrow_mut();
+        let tick = cache.readers.advance(self.platform().clock().now_us());
+        cache.windows.advance(tick);
+        tick
+    }
+
+    /// Counts a sequential reader's first poll in this tick.
+    pub(crate) fn count_reader(&self) {
+        self.inner.cache.borrow_mut().readers.add();
+    }
+
+    /// Sequential readers that polled recently; at least one.
+    pub(crate) fn readers(&self) -> usize {
+        self.inner.cache.borrow().readers.count()
+    }
+
+    /// Each sequential reader's share of the cache, bytes.
+    pub(crate) fn read_share(&self) -> u64 {
+        self.inner.cache.borrow().read_share() as u64
+    }
+
+    /// Notes that a poll was served from a tail.
+    pub(crate) fn tail_was_read(&self) {
+        let mut cache = self.inner.cache.borrow_mut();
+        cache.tail_read = cache.readers.tick();
+    }
+
     /// Gives up what is over the budget. Bytes are dropped outside of the borrow: giving memory
     /// back may run code that comes here.
     fn trim_cache(&self) {
@@ -377,23 +407,18 @@ impl<P: Platform> Life<P> {
         }
     }
 
-    /// The window that holds `position`, being read or ready. It counts as used with `touch`.
-    pub(crate) fn window(
-        &self,
-        segment: u64,
-        position: u64,
-        touch: bool,
-    ) -> Option<Rc<Window<Bytes<P>>>> {
-        let windows = &mut self.shared.inner.cache.borrow_mut().windows;
-        let window = Rc::clone(windows.find(self.number, segment, position)?);
-        if touch {
-            windows.touch(self.number, segment, &window);
-        }
-        Some(window)
+    /// The window that holds `position`, being read or ready.  
+    pub(crate) fn window(&self, segment: u64, position: u64) -> Option<Rc<Window<Bytes<P>>>> {
+        self.shared.inner.cache.borrow().windows.find(self.number, segment, position).cloned()
+    }
+
+    /// Records how much `window` is still needed.
+    pub(crate) fn touch(&self, segment: u64, window: &Rc<Window<Bytes<P>>>, stage: Stage) {
+        self.shared.inner.cache.borrow_mut().windows.touch(self.number, segment, window, stage);
     }
 
     /// Begins to read `window` from `file`, for everyone who will want it. False where it is read
-    /// `ahead` and there is no room for it among those that wait for their readers.
+    /// ahead and there is no room for it among those that wait for their readers.
     ///
     /// The read is a task of its own: who asked for it may be gone before it ends.
     pub(crate) fn read(
@@ -401,9 +426,11 @@ impl<P: Platform> Life<P> {
         segment: u64,
         window: &Rc<Window<Bytes<P>>>,
         file: &Rc<FileOf<P>>,
-        ahead: bool,
+        stage: Stage,
     ) -> bool {
-        if ahead && !(self.keeps(segment) && self.shared.inner.cache.borrow().has_room(window)) {
+        if stage == Stage::Ahead
+            && !(self.keeps(segment) && self.shared.inner.cache.borrow().has_room(window))
+        {
             return false;
         }
         if window.cost() > self.shared.limits().cache_bytes {
@@ -411,7 +438,7 @@ impl<P: Platform> Life<P> {
             self.shared.drop_windows();
         } else if self.keeps(segment) {
             let mut cache = self.shared.inner.cache.borrow_mut();
-            let before = cache.windows.insert(self.number, segment, window, !ahead);
+            let before = cache.windows.insert(self.number, segment, window, stage);
             // Giving memory back may run code that comes here: see `trim_cache`.
             drop(cache);
             drop(before);

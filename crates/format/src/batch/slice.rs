@@ -4,7 +4,8 @@ use std::ops::Range;
 
 use crate::checksum::Pieces;
 
-use super::{BATCH_HEADER_LEN, Batch, BatchHeader};
+use super::{BATCH_HEADER_LEN, Batch, BatchHeader, FRAME_HEADER_LEN};
+use crate::layout::frame_header;
 
 /// A header of its own and the frames it goes with; put together they are a batch that verifies.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -29,24 +30,40 @@ impl Batch<'_> {
         if frames.is_empty() || frames.end > self.header().message_count {
             return None;
         }
-        let message_count = frames.end - frames.start;
-        let mut walked = self.frames();
-        let before: usize =
-            walked.by_ref().take(frames.start as usize).map(|frame| frame.bytes().len()).sum();
-        let selected = walked.take(message_count as usize);
-        let bytes: usize = selected.clone().map(|frame| frame.bytes().len()).sum();
+        let frame_at =
+            |at: usize| *self.bytes()[at..].first_chunk().expect("the layout is verified");
+        Some(Slice::locate(self.header(), BATCH_HEADER_LEN, frames, frame_at))
+    }
+}
 
-        let mut header = BatchHeader {
-            batch_length: (BATCH_HEADER_LEN + bytes) as u64,
-            message_count,
-            ..*self.header()
+impl Slice {
+    /// As [`Batch::slice`], for a batch with a verified layout that need not be contiguous in memory.
+    /// `frames` counts from the frame at byte `from` of the batch, and `frame_at` returns the frame
+    /// header at a byte. Only the headers from there to the end of the slice are read.
+    pub fn locate(
+        stored: &BatchHeader,
+        from: usize,
+        frames: Range<u32>,
+        frame_at: impl Fn(usize) -> [u8; FRAME_HEADER_LEN],
+    ) -> Slice {
+        let after = |at: usize| {
+            let frame = frame_at(at);
+            let lengths = [frame_header::PAYLOAD_LENGTH, frame_header::USER_HEADERS_LENGTH];
+            at + FRAME_HEADER_LEN
+                + lengths.iter().map(|field| field.u32(&frame) as usize).sum::<usize>()
         };
-        let mut sums = Pieces::new();
+        let message_count = frames.end - frames.start;
+        let start = (0..frames.start).fold(from, |at, _| after(at));
+        let end = frames.fold(start, |at, _| after(at));
+        let batch_length = (BATCH_HEADER_LEN + end - start) as u64;
+        let mut header = BatchHeader { batch_length, message_count, ..*stored };
+        let (mut sums, mut at) = (Pieces::new(), start);
         sums.push(&header.covered());
-        selected.for_each(|frame| sums.push(frame.checksum_bytes()));
+        while at < end {
+            sums.push(&frame_header::CHECKSUM.u64(&frame_at(at)).to_le_bytes());
+            at = after(at);
+        }
         header.batch_checksum = sums.finish();
-
-        let start = BATCH_HEADER_LEN + before;
-        Some(Slice { header: header.encode(), frames: start..start + bytes, message_count })
+        Slice { header: header.encode(), frames: start..end, message_count }
     }
 }

@@ -11,6 +11,7 @@ use corelog_format::{
 };
 use corelog_io::{Platform, Spawn};
 
+use super::Stage;
 use super::plan::Want;
 use super::source::{Source, Start};
 use super::walker::{Damage, ReadFault};
@@ -95,18 +96,19 @@ impl<P: Platform, A: Answer> Cursor<P, A> {
         }
     }
 
-    /// Takes a window that is read to its end out of the cache, where the reader is alone and its
-    /// `run` in this segment is longer than the cache: the device fills a few buffers again and again
-    /// faster than many in turn, and what others read meanwhile stays.
-    pub(super) fn drop_behind(&self, run: u64) {
+    /// Releases the window if it is read to its end, as it is when the batch `is_last` of its segment.
+    /// It leaves the cache if no reader follows and the `run` is longer than the cache: the device
+    /// fills a few buffers again and again faster than many in turn, and what others read stays.
+    pub(super) fn drop_behind(&self, run: u64, is_last: bool) {
         let Source { inner, segment, .. } = &self.source;
         let cache = inner.shared.limits().cache_bytes as u64;
-        if let Some(window) = &self.window
-            && self.position >= window.to()
-            && run > cache
-            && !inner.hints.borrow().is_followed(*segment, self.position, cache)
-        {
-            inner.life.forget(*segment, window);
+        let Some(window) = self.window.as_ref().filter(|w| is_last || self.position >= w.to())
+        else {
+            return;
+        };
+        match run > cache && !inner.hints.borrow().is_followed(*segment, self.position, cache) {
+            true => inner.life.forget(*segment, window),
+            false => inner.life.touch(*segment, window, Stage::Spent),
         }
     }
 
@@ -160,7 +162,9 @@ impl<P: Platform, A: Answer> Cursor<P, A> {
             return Ok(Rc::clone(window));
         }
         // Held while another is waited for, it would be one that nobody counts: see `Held`.
-        self.window = None;
+        if let Some(left) = self.window.take() {
+            self.source.inner.life.touch(self.source.segment, &left, Stage::Spent);
+        }
         let window = self.source.window(self.position, need, want).await.map_err(ReadFault::Io)?;
         self.window = Some(Rc::clone(&window));
         Ok(window)

@@ -10,6 +10,7 @@ use super::hints::Hint;
 use super::plan::Want;
 use super::select::{Selection, Take};
 use super::source::{Source, Start};
+use super::{IDLE_TICKS, Slices};
 use crate::partition::{BytesOf, Inner};
 use crate::shared::Held;
 use crate::{Answer, PollError};
@@ -25,52 +26,78 @@ pub(super) async fn serve<P: Platform, A: Answer>(
     let wanted = selection.next();
     let hint = inner.hints.borrow_mut().take(wanted, segment);
     let _reading = inner.hints.borrow().begin_reading();
-    let mut run = hint.map_or(0, |hint| hint.run);
-    let source = Source::open(inner, segment).await?;
-    let start = find(&source, hint, wanted);
+    let (mut looked_up, mut reader) = (hint.is_none(), resumed(inner, hint));
+    let source = Source::resume(inner, segment, &reader).await?;
+    let start = match looked_up {
+        true => find(&source, wanted),
+        false => Start { position: reader.position, offset: reader.base_offset, hint: false },
+    };
     let way = if start.hint { inner.config.index_step } else { 0 };
-    let mut want = want(selection, way, run);
+    let mut want = want(selection, way, &reader);
     let (mut cursor, mut found, from) = first(source, start, &want, wanted).await?;
-    let mut looked_up = hint.is_none();
     let after = inner.segments.borrow().after(segment);
     let mut goes_on = None;
     while let Some(batch) = found {
         let (begin, end) = (cursor.position() - batch.header.batch_length, cursor.position());
-        let taken = take(selection, &batch, cursor.window_cost(), held);
-        if taken && std::mem::take(&mut looked_up) {
+        let taken = take(selection, &inner.slices, &batch, cursor.window_cost(), held);
+        if taken > 0 && std::mem::take(&mut looked_up) {
             crate::reindex::looked_up(inner, segment, begin - from.position, from.lied);
         }
         let next = selection.next();
-        run += if taken { batch.header.batch_length } else { 0 };
-        goes_on = match batch.header.end_offset() == Some(next) {
+        (reader.run, reader.pace) = (reader.run + taken, reader.pace + taken);
+        reader.batch_bytes = batch.header.batch_length;
+        let is_finished = batch.header.end_offset() == Some(next);
+        goes_on = match is_finished {
             true => Some((next, end)),
             false if next > batch.header.base_offset => Some((batch.header.base_offset, begin)),
             false => goes_on,
         };
-        if batch.header.end_offset() == Some(next) {
-            cursor.drop_behind(run);
-        }
         // A sealed file has no length of its own to stop at: its last batch ends it.
         let is_last = after.is_some() && batch.header.end_offset() == after;
+        if is_finished {
+            cursor.drop_behind(reader.run, is_last);
+        }
         if is_last || selection.is_done() || ends_here(selection, &cursor, held) {
             break;
         }
         // What was taken of it is counted; the rest may go.
         drop(batch);
-        want = self::want(selection, 0, run);
+        want = self::want(selection, 0, &reader);
         (cursor, found) = self::next(cursor, &want, wanted).await?;
     }
     let next = selection.next();
     if let Some((base_offset, position)) = goes_on {
-        inner.hints.borrow_mut().put(Hint { next, segment, position, base_offset, run });
-        if hint.is_some() {
-            cursor.read_ahead(&Want { bytes: 0, run, ..want });
+        if reader.is_counted {
+            cursor.read_ahead(&Want { bytes: 0, run: reader.pace, ..want });
         }
+        let index = cursor.source().excerpt(position);
+        inner.hints.borrow_mut().put(Hint {
+            next,
+            segment,
+            position,
+            base_offset,
+            index,
+            ..reader
+        });
     }
     if next > wanted || selection.is_done() {
         return Ok(());
     }
     Err(ended_early(segment, cursor.position(), after))
+}
+
+/// The reader's state for this poll. It counts as sequential if it continues soon after its last one.
+fn resumed<P: Platform, A: Answer>(inner: &Inner<P, A>, hint: Option<Hint>) -> Hint {
+    let tick = inner.shared.read_tick();
+    let Some(hint) = hint else { return Hint { tick, ..Hint::default() } };
+    let idle = tick - hint.tick;
+    if idle >= IDLE_TICKS {
+        return Hint { tick, pace: 0, is_counted: false, ..hint };
+    }
+    if idle > 0 || !hint.is_counted {
+        inner.shared.count_reader();
+    }
+    Hint { tick, pace: (hint.pace >> idle).max(1), is_counted: true, ..hint }
 }
 
 /// Where a walk began.
@@ -123,38 +150,48 @@ async fn next<P: Platform, A: Answer>(
 }
 
 /// The nearest known batch start at or below `offset`.
-fn find<P: Platform, A: Answer>(source: &Source<P, A>, hint: Option<Hint>, offset: u64) -> Start {
-    if let Some(Hint { position, base_offset, .. }) = hint {
-        return Start { position, offset: base_offset, hint: false };
-    }
+fn find<P: Platform, A: Answer>(source: &Source<P, A>, offset: u64) -> Start {
     let entry = source.look(|index| index.at_offset(offset));
     entry.filter(|entry| entry.position > 0).map_or(source.origin(), Start::of)
 }
 
-fn want<S: corelog_io::SharedBytes>(selection: &Selection<S>, way: u64, run: u64) -> Want {
-    Want { bytes: selection.bytes_left() as u64, until: selection.until(), way, run }
+fn want<S: corelog_io::SharedBytes>(selection: &Selection<S>, way: u64, reader: &Hint) -> Want {
+    let (bytes, until) = (selection.bytes_left() as u64, selection.until());
+    match reader.is_counted {
+        // A poll's byte limit says little about what it will take; the reader's pace does.
+        true => Want { bytes: bytes.min(reader.pace), until, way, run: reader.pace },
+        false => Want { bytes, until, way, run: 0 },
+    }
 }
 
-/// True where the poll took something of the batch.
+/// The bytes that the poll took of the batch.
 fn take<P: Platform>(
     selection: &mut Selection<BytesOf<P>>,
+    slices: &Slices,
     batch: &Stored<BytesOf<P>>,
     cost: usize,
     held: &mut Held<P>,
-) -> bool {
+) -> u64 {
     let header = &batch.header;
     let had = selection.pieces();
-    match selection.take(header.base_offset, header.message_count, header.batch_length) {
-        Take::Whole => selection.view(&batch.bytes, batch.range.clone()),
+    let start = batch.range.start;
+    let range = match selection.take(header.base_offset, header.message_count, header.batch_length)
+    {
+        Take::Whole => batch.range.clone(),
         Take::Part(messages) => {
-            selection.part(&batch.bytes, batch.range.clone(), messages.clone());
+            let bytes = &batch.bytes.as_ref()[batch.range.clone()];
+            let slice =
+                slices.cut(messages, |at, into| into.copy_from_slice(&bytes[at..][..into.len()]));
+            selection.header(&slice);
+            start + slice.frames.start..start + slice.frames.end
         }
-        Take::Skip | Take::Stop => return false,
-    }
+        Take::Skip | Take::Stop => return 0,
+    };
+    selection.view(&batch.bytes, range.clone());
     if selection.pieces() > had {
         held.add(cost);
     }
-    true
+    range.len() as u64
 }
 
 /// True where the poll has enough, or ought not to wait for more.

@@ -4,11 +4,18 @@
 use std::collections::VecDeque;
 use std::rc::Rc;
 
+use super::IDLE_TICKS;
+use crate::index::SparseIndex;
+
 /// Most places remembered for one partition: as many readers keep their place.
-const HINTS_MAX: usize = 32;
+const HINTS_MAX: usize = 512;
+/// Beyond this many, the places of idle readers are forgotten.
+const IDLE_HINTS_MAX: usize = 32;
+/// The most recent places, which may hold an index excerpt of 6 KiB each.
+const EXCERPTS_MAX: usize = 4;
 
 /// Where a poll ended: a batch that verified, or the end of one, stands at `position`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Hint {
     /// The offset from which the reader will go on.
     pub(crate) next: u64,
@@ -20,6 +27,16 @@ pub(crate) struct Hint {
     pub(crate) base_offset: u64,
     /// Bytes that the reader has read in sequence.
     pub(crate) run: u64,
+    /// The same, halved at every tick: about what it reads in one to two seconds.
+    pub(crate) pace: u64,
+    /// Length of the last batch that it read.
+    pub(crate) batch_bytes: u64,
+    /// The shard's tick at its last poll.
+    pub(crate) tick: u64,
+    /// It is among the readers counted in that tick.
+    pub(crate) is_counted: bool,
+    /// The next entries of the segment's index, if the shard cannot keep every reader's index.
+    pub(crate) index: Option<Rc<SparseIndex>>,
 }
 
 /// The most recently used ends of polls. A hint is right or absent: a log never moves a batch.
@@ -34,15 +51,24 @@ impl Hints {
     /// Where the batch that holds `next` begins in `segment`. Takes the hint: the reader that uses
     /// it leaves a new one. Of several readers at the same place each takes its own.
     pub(crate) fn take(&mut self, next: u64, segment: u64) -> Option<Hint> {
-        let found = self.recent.iter().rposition(|h| h.next == next && h.segment == segment)?;
-        self.recent.remove(found)
+        let continues = |h: &Hint| h.next == next && (h.segment == segment || next == segment);
+        let hint = self.recent.remove(self.recent.iter().position(continues)?)?;
+        Some(match hint.segment == segment {
+            true => hint,
+            false => Hint { segment, position: 0, base_offset: next, index: None, ..hint },
+        })
     }
 
     pub(crate) fn put(&mut self, hint: Hint) {
-        if self.recent.len() == HINTS_MAX {
+        while self.recent.len() >= HINTS_MAX
+            || self.recent.len() >= IDLE_HINTS_MAX && self.recent[0].tick + IDLE_TICKS < hint.tick
+        {
             self.recent.pop_front();
         }
         self.recent.push_back(hint);
+        if let Some(older) = self.recent.iter_mut().nth_back(EXCERPTS_MAX) {
+            older.index = None;
+        }
     }
 
     /// Counts a poll that reads files, until the answer is dropped.
@@ -69,7 +95,7 @@ mod tests {
     use super::*;
 
     fn hint(next: u64, segment: u64) -> Hint {
-        Hint { next, segment, position: next * 100, base_offset: next, run: 5 }
+        Hint { next, segment, position: next * 100, base_offset: next, run: 5, ..Hint::default() }
     }
 
     #[test]

@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use corelog_io::Platform;
 
 use super::select::{Selection, Take};
@@ -13,7 +13,7 @@ use crate::partition::{BytesOf, Inner};
 /// Bytes of a batch up to which a part of it is made in a few microseconds.
 const QUICK_TO_CUT: u64 = 64 << 10;
 
-/// True where `offset` lies inside of a long batch: all of that is walked, and perhaps copied.
+/// True where `offset` lies inside of a long batch: all of that may have to be walked.
 pub(super) fn is_slow_to_cut<P: Platform, A: Answer>(inner: &Inner<P, A>, offset: u64) -> bool {
     let memory = inner.memory.borrow();
     let place = memory.find_offset(offset).map(|index| memory.batches()[index]);
@@ -28,6 +28,7 @@ pub(super) fn serve<P: Platform, A: Answer>(
 ) {
     let memory = inner.memory.borrow();
     let Some(first) = memory.find_offset(selection.next()) else { return };
+    inner.shared.tail_was_read();
     let mut run: Option<Range<u64>> = None;
     for place in memory.batches().range(first..) {
         match selection.take(place.base_offset, place.message_count, place.len) {
@@ -61,10 +62,10 @@ fn add<P: Platform, A: Answer>(
 ) {
     let memory = inner.memory.borrow();
     let rest = memory.cover(run.start, run.end, |bytes, range| selection.view(bytes, range));
-    selection.copied(Bytes::from(unsent(inner, rest..run.end)));
+    selection.copied(with_unsent(inner, rest..run.end, Bytes::copy_from_slice));
 }
 
-/// Adds some messages of one batch: by view where one buffer holds all of it.
+/// Adds some messages of one batch.
 fn add_part<P: Platform, A: Answer>(
     inner: &Inner<P, A>,
     selection: &mut Selection<BytesOf<P>>,
@@ -72,34 +73,33 @@ fn add_part<P: Platform, A: Answer>(
     messages: Range<u32>,
 ) {
     let memory = inner.memory.borrow();
-    let (mut pieces, mut only) = (0, None);
-    let rest = memory.cover(place.position, place.end(), |bytes, range| {
-        pieces += 1;
-        only = Some((bytes.clone(), range));
+    let slice = inner.slices.cut(messages, |at, into| {
+        let from = place.position + at as u64;
+        let (to, mut filled) = (from + into.len() as u64, 0);
+        let rest = memory.cover(from, to, |bytes, range| {
+            into[filled..][..range.len()].copy_from_slice(&bytes.as_ref()[range.clone()]);
+            filled += range.len();
+        });
+        with_unsent(inner, rest..to, |bytes| into[filled..].copy_from_slice(bytes));
     });
-    if let Some((bytes, range)) = only
-        && pieces == 1
-        && rest == place.end()
-    {
-        return selection.part(&bytes, range, messages);
-    }
-    let mut joined = BytesMut::with_capacity(place.len as usize);
-    memory.cover(place.position, place.end(), |bytes, range| {
-        joined.extend_from_slice(&bytes.as_ref()[range]);
-    });
-    joined.extend_from_slice(unsent(inner, rest..place.end()).as_ref());
-    selection.copied_part(joined.freeze(), messages);
+    selection.header(&slice);
+    let position = |at: usize| place.position + at as u64;
+    add(inner, selection, position(slice.frames.start)..position(slice.frames.end));
 }
 
 /// Bytes that no write covers yet. The borrow is short: nothing awaits while it is held.
-fn unsent<P: Platform, A: Answer>(inner: &Inner<P, A>, positions: Range<u64>) -> Vec<u8> {
+fn with_unsent<P: Platform, A: Answer, T>(
+    inner: &Inner<P, A>,
+    positions: Range<u64>,
+    look: impl FnOnce(&[u8]) -> T,
+) -> T {
     if positions.is_empty() {
-        return Vec::new();
+        return look(&[]);
     }
     let appender = inner.appender.borrow();
     let sent = appender.tail().sent();
     let range = (positions.start - sent) as usize..(positions.end - sent) as usize;
-    appender.tail().unsent()[range].to_vec()
+    look(&appender.tail().unsent()[range])
 }
 
 /// Offset of the first batch in memory at or after `time`, where no batch outside of memory can

@@ -9,6 +9,7 @@ mod hints;
 mod memory;
 mod plan;
 mod select;
+mod slices;
 mod source;
 mod time;
 mod walker;
@@ -29,9 +30,10 @@ pub(crate) use gaps::Gaps;
 pub(crate) use hints::Hints;
 #[cfg(test)]
 pub(crate) use plan::Cut;
+pub(crate) use slices::Slices;
 pub(crate) use walker::{Damage, ReadFault, Walker};
 pub(crate) use window::Window;
-pub(crate) use windows::Windows;
+pub(crate) use windows::{IDLE_TICKS, Stage, Windows};
 
 use crate::partition::{BytesOf, Inner};
 use crate::signal::first_of;

@@ -91,8 +91,7 @@ pub(crate) struct Want {
     pub(crate) until: u64,
     /// Bytes on the way from an index entry to the first batch that it takes: these at most.
     pub(crate) way: u64,
-    /// Bytes that the reader has read in sequence up to here, by polls before this one; 0 where it
-    /// is not known to be sequential.
+    /// Bytes that the reader has read in sequence recently; 0 where it is not known to be sequential.
     pub(crate) run: u64,
 }
 
@@ -107,6 +106,27 @@ pub(crate) struct Reach {
     ahead: u64,
     /// Offset from which on nothing is wanted.
     until: u64,
+    /// Windows have this length instead of ending at index entries, which lie too far apart.
+    stride: Option<u64>,
+    /// The reader's batches are known to fit into `size`.
+    is_ample: bool,
+}
+
+impl Reach {
+    /// This reach for a reader that may keep `share` bytes in the cache and whose last batch had
+    /// `batch` bytes (0 if unknown). Buffers come in powers of two, so a window may cost twice its
+    /// length.
+    pub(crate) fn within(self, share: u64, batch: u64) -> Reach {
+        let whole = 1 << share.max(WINDOW_MIN / 2).ilog2();
+        if whole <= WINDOW_MIN && batch > 0 {
+            let stride = Some(((whole - BLOCK as u64) / batch).max(1) * batch);
+            return Reach { stride, ahead: 0, ..self };
+        }
+        let size = self.size.min((whole / 2).max(2 * WINDOW_MIN));
+        let cost = size.max((batch + BLOCK as u64).next_power_of_two());
+        let ahead = (share / cost).saturating_sub(1) * cost / 2;
+        Reach { size, ahead: self.ahead.min(ahead), is_ample: batch > 0 && cost == size, ..self }
+    }
 }
 
 impl Want {
@@ -123,7 +143,7 @@ impl Want {
         // A longer step is one long batch, which is read whole in any case; or steps are that long,
         // and then only who reads all of it wants it.
         let long = if step <= size.max(self.run) { (2 * ahead_max).max(size) } else { size };
-        Reach { size, long, ahead, until }
+        Reach { size, long, ahead, until, stride: None, is_ample: false }
     }
 }
 
@@ -144,7 +164,9 @@ pub(crate) fn window(
     let fits = |to: u64, len: u64| align_up(to).saturating_sub(base) <= len;
     let first = entries.first().map(|entry| entry.position).filter(|first| *first < end);
     let fitting = entries.partition_point(|e| e.position <= stop && fits(e.position, reach.size));
-    let cut = if fits(stop, reach.size) {
+    let cut = if let Some(stride) = reach.stride {
+        Cut { from: position, to: (position + stride).min(end), whole: false }
+    } else if fits(stop, reach.size) {
         Cut { from: position, to: stop, whole: true }
     } else if let Some(last) = fitting.checked_sub(1) {
         Cut { from: position, to: entries[last].position, whole: true }
@@ -152,7 +174,8 @@ pub(crate) fn window(
         Cut { from: position, to: first, whole: true }
     } else {
         // A batch as long as the window begins and ends inside of blocks: one more on either side.
-        let to = (base + reach.size + 2 * BLOCK as u64).min(end);
+        let slack = if reach.is_ample { 0 } else { 2 * BLOCK as u64 };
+        let to = (base + reach.size + slack).min(end);
         Cut { from: position, to, whole: false }
     };
     let need = position.saturating_add(at_least).min(end);

@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use bytes::Bytes;
-use corelog_format::UnverifiedBatch;
+use corelog_format::Slice;
 use corelog_io::SharedBytes;
 
 use super::{Piece, Polled, Served};
@@ -137,18 +137,9 @@ impl<S: SharedBytes> Selection<S> {
         }
     }
 
-    /// Adds a part of the verified batch at `batch` of `bytes`: a new header and its frames.
-    pub(crate) fn part(&mut self, bytes: &S, batch: Range<usize>, messages: Range<u32>) {
-        let (header, frames) = sliced(&bytes.as_ref()[batch.clone()], messages);
-        self.pieces.push(Piece::Header(header));
-        self.view(bytes, batch.start + frames.start..batch.start + frames.end);
-    }
-
-    /// Adds a part of a batch whose bytes had to be put together.
-    pub(crate) fn copied_part(&mut self, batch: Bytes, messages: Range<u32>) {
-        let (header, frames) = sliced(&batch, messages);
-        self.pieces.push(Piece::Header(header));
-        self.copied(batch.slice(frames));
+    /// Adds the header of a slice; its frames follow.
+    pub(crate) fn header(&mut self, slice: &Slice) {
+        self.pieces.push(Piece::Header(Box::new(slice.header)));
     }
 
     pub(crate) fn finish(self) -> Polled<S> {
@@ -161,14 +152,6 @@ impl<S: SharedBytes> Selection<S> {
             served: Served::FromMemory,
         }
     }
-}
-
-/// The batch was admitted or verified before: that it can be sliced is ours to keep.
-fn sliced(batch: &[u8], messages: Range<u32>) -> (Box<[u8; 256]>, Range<usize>) {
-    let batch = UnverifiedBatch::new(batch).and_then(UnverifiedBatch::verify_layout);
-    let slice = batch.ok().and_then(|batch| batch.slice(messages));
-    let slice = slice.expect("a verified batch holds the messages that its header counts");
-    (Box::new(slice.header), slice.frames)
 }
 
 #[cfg(test)]

@@ -5,12 +5,17 @@ use std::rc::Rc;
 use corelog_format::IndexEntry;
 use corelog_io::{File, IoError, Open, Platform, align_down, align_up};
 
+use super::Stage;
+use super::hints::Hint;
 use super::plan::{self, Cut, Reach, Want};
 use super::window::Window;
 use crate::index::{self, SparseIndex};
 use crate::partition::{BytesOf, FileOf, Inner};
 use crate::segments::index_path;
 use crate::{Answer, PollError};
+
+/// Index entries that a reader carries from poll to poll: 16 MiB of log by default.
+const EXCERPT_ENTRIES: usize = 256;
 
 /// A place to start reading a segment: a batch begins at `position`, with `offset`.
 #[derive(Debug, Clone, Copy)]
@@ -39,22 +44,55 @@ pub(super) struct Source<P: Platform, A: Answer> {
     file: Rc<FileOf<P>>,
     /// Of a sealed segment.
     index: Rc<SparseIndex>,
+    /// Length of the last batch that the reader has read; 0 if unknown.
+    batch_bytes: u64,
 }
 
 impl<P: Platform, A: Answer> Source<P, A> {
     pub(super) async fn open(inner: &Rc<Inner<P, A>>, segment: u64) -> Result<Self, PollError> {
+        Self::resume(inner, segment, &Hint::default()).await
+    }
+
+    /// The index entries for the reader's next poll, if there are more readers than loaded indexes:
+    /// each poll would load a whole index otherwise.
+    pub(super) fn excerpt(&self, position: u64) -> Option<Rc<SparseIndex>> {
+        let (shared, entries) = (&self.inner.shared, self.index.entries());
+        if entries.is_empty() || shared.readers() <= shared.limits().loaded_indexes / 2 {
+            return None;
+        }
+        match entries.len() {
+            // An excerpt that is nearly used up.
+            EXCERPT_ENTRIES if entries[EXCERPT_ENTRIES * 7 / 8].position < position => None,
+            ..=EXCERPT_ENTRIES => Some(Rc::clone(&self.index)),
+            _ => Some(Rc::new(self.index.excerpt(position, EXCERPT_ENTRIES))),
+        }
+    }
+
+    /// The segment for a reader that continues at `hint`.
+    pub(super) async fn resume(
+        inner: &Rc<Inner<P, A>>,
+        segment: u64,
+        hint: &Hint,
+    ) -> Result<Self, PollError> {
         let is_active = || segment == inner.segments.borrow().active();
         let end = match is_active() {
             true => inner.appender.borrow().written().position,
             false => u64::MAX,
         };
         let file = inner.life.reader(segment, &inner.log_path(segment)).await?;
-        let index = match inner.life.index(segment) {
+        let index = match hint.index.clone().or_else(|| inner.life.index(segment)) {
             Some(index) => index,
             None if is_active() => Rc::default(),
             None => Self::load_index(inner, segment).await,
         };
-        Ok(Source { inner: Rc::clone(inner), segment, end, file, index })
+        Ok(Source {
+            inner: Rc::clone(inner),
+            segment,
+            end,
+            file,
+            index,
+            batch_bytes: hint.batch_bytes,
+        })
     }
 
     /// What cannot be loaded is empty, which is always correct.
@@ -113,13 +151,20 @@ impl<P: Platform, A: Answer> Source<P, A> {
     ) -> Result<Rc<Window<BytesOf<P>>>, IoError> {
         let mut least = false;
         loop {
-            let found = self.inner.life.window(self.segment, position, true);
-            let found = found.filter(|w| w.covers(position, at_least) && !w.is_failed());
+            let found = self.inner.life.window(self.segment, position);
+            let found = found.filter(|window| {
+                let is_useful = window.covers(position, at_least) && !window.is_failed();
+                if !is_useful {
+                    self.inner.life.touch(self.segment, window, Stage::Spent);
+                }
+                is_useful
+            });
             let is_ours = found.is_none();
             let window = match found {
                 Some(window) => window,
                 None => self.read_now(position, at_least, least, want),
             };
+            self.inner.life.touch(self.segment, &window, stage(want));
             self.read_ahead(&window, position, want);
             if window.bytes().is_some() {
                 self.inner.shared.reads_sent().await;
@@ -148,7 +193,7 @@ impl<P: Platform, A: Answer> Source<P, A> {
 
     /// The window with a batch at `position`, where it is ready and holds `at_least` bytes of it.
     pub(super) fn ready(&self, position: u64, at_least: u64) -> Option<Rc<Window<BytesOf<P>>>> {
-        let window = self.inner.life.window(self.segment, position, false)?;
+        let window = self.inner.life.window(self.segment, position)?;
         (window.covers(position, at_least) && window.bytes().is_some()).then_some(window)
     }
 
@@ -161,7 +206,9 @@ impl<P: Platform, A: Answer> Source<P, A> {
     }
 
     fn reach(&self, want: &Want) -> Reach {
-        want.reach(self.inner.shared.limits(), self.inner.config.index_step)
+        let shared = &self.inner.shared;
+        want.reach(shared.limits(), self.inner.config.index_step)
+            .within(shared.read_share(), self.batch_bytes)
     }
 
     /// Begins to read a window with a batch at `position`; one with nothing but `at_least` bytes of
@@ -179,7 +226,7 @@ impl<P: Platform, A: Answer> Source<P, A> {
             false => self.look(|index| plan::window(index, self.end, position, at_least, reach)),
         };
         let window = Rc::new(Window::new(cut, self.end));
-        self.inner.life.read(self.segment, &window, &self.file, false);
+        self.inner.life.read(self.segment, &window, &self.file, stage(want));
         window
     }
 
@@ -193,16 +240,21 @@ impl<P: Platform, A: Answer> Source<P, A> {
         let there = |at| match at < window.to() {
             true => Some((window.to(), true)),
             false => {
-                let window = self.inner.life.window(self.segment, at, false)?;
+                let window = self.inner.life.window(self.segment, at)?;
                 Some((window.to(), window.is_whole()))
             }
         };
         let next = || self.look(|index| plan::missing(index, self.end, position, reach, there));
         while let Some(cut) = next() {
             let window = Rc::new(Window::new(cut, self.end));
-            if !self.inner.life.read(self.segment, &window, &self.file, true) {
+            if !self.inner.life.read(self.segment, &window, &self.file, Stage::Ahead) {
                 return;
             }
         }
     }
+}
+
+/// Only a sequential reader is expected back in its window.
+fn stage(want: &Want) -> Stage {
+    if want.run > 0 { Stage::Current } else { Stage::Spent }
 }

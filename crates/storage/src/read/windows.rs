@@ -1,8 +1,7 @@
 //! The windows that a shard keeps, and which of them goes first.
 //!
-//! A window that was read ahead is kept until its reader comes, and goes after it like any other:
-//! the oldest first, as readers that follow one another want the newest. A reader that never comes
-//! must not hold its windows for ever: an unread one goes when many came after it.
+//! Windows that a reader still needs outlast those that were read to their end. A reader that stops
+//! loses that claim after [`IDLE_TICKS`].
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -11,8 +10,8 @@ use corelog_io::SharedBytes;
 
 use super::window::Window;
 
-/// An unread window is given up when this many came after it.
-const UNREAD_PATIENCE: u64 = 64;
+/// A reader that has not polled for this many ticks (seconds) is idle.
+pub(crate) const IDLE_TICKS: u64 = 5;
 /// Windows looked at in search of one that holds a position: those that begin last before it.
 /// Windows of one segment overlap only where polls began at odd places.
 const LOOKED_AT: usize = 8;
@@ -23,34 +22,64 @@ type Place = (u64, u64, u64);
 /// The windows of all partitions of a shard.
 pub(crate) struct Windows<S> {
     kept: BTreeMap<Place, Kept<S>>,
-    /// By number, the oldest first.
-    used: BTreeMap<u64, Place>,
-    unread: BTreeMap<u64, Place>,
+    /// Per stage: by number, the least recently used first.
+    order: [BTreeMap<u64, Place>; 3],
+    /// Per stage: memory of its windows.
+    bytes: [usize; 3],
     next: u64,
-    bytes: usize,
-    unread_bytes: usize,
+    tick: u64,
+}
+
+/// How much a window is still needed, in the order of eviction.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Stage {
+    /// No sequential reader is known to need it.
+    Spent,
+    /// It was read ahead, and its reader has not reached it.
+    Ahead,
+    /// A sequential reader is in it.
+    Current,
 }
 
 struct Kept<S> {
     window: Rc<Window<S>>,
     number: u64,
-    is_used: bool,
+    tick: u64,
+    stage: Stage,
 }
 
 impl<S: SharedBytes> Windows<S> {
     pub(crate) fn new() -> Self {
-        let (used, unread) = (BTreeMap::new(), BTreeMap::new());
-        Windows { kept: BTreeMap::new(), used, unread, next: 0, bytes: 0, unread_bytes: 0 }
+        Windows {
+            kept: BTreeMap::new(),
+            order: Default::default(),
+            bytes: [0; 3],
+            next: 0,
+            tick: 0,
+        }
     }
 
     /// Memory of the windows, bytes.
     pub(crate) fn bytes(&self) -> usize {
-        self.bytes
+        self.bytes.iter().sum()
     }
 
-    /// Memory of those that were read ahead and not used yet, bytes.
-    pub(crate) fn unread_bytes(&self) -> usize {
-        self.unread_bytes
+    /// Memory of those in `stage`, bytes.
+    pub(crate) fn bytes_in(&self, stage: Stage) -> usize {
+        self.bytes[stage as usize]
+    }
+
+    /// Advances the time: the windows of idle readers become spent.
+    pub(crate) fn advance(&mut self, tick: u64) {
+        self.tick = tick;
+        for stage in [Stage::Ahead, Stage::Current] {
+            while let Some((_, &place)) = self.order[stage as usize].first_key_value()
+                && self.kept[&place].tick + IDLE_TICKS < tick
+            {
+                let window = Rc::clone(&self.kept[&place].window);
+                self.insert(place.0, place.1, &window, Stage::Spent);
+            }
+        }
     }
 
     /// The window in which a batch at `position` is looked for.
@@ -60,17 +89,12 @@ impl<S: SharedBytes> Windows<S> {
         windows.find(|window| position < window.to())
     }
 
-    /// Somebody reads in `window`.
-    pub(crate) fn touch(&mut self, life: u64, segment: u64, window: &Rc<Window<S>>) {
-        let place = (life, segment, window.from());
-        let Some(kept) = self.kept.get_mut(&place) else { return };
-        if kept.is_used || !Rc::ptr_eq(&kept.window, window) {
-            return;
+    /// Moves `window`, if it is kept, to `stage`.
+    pub(crate) fn touch(&mut self, life: u64, segment: u64, window: &Rc<Window<S>>, stage: Stage) {
+        let Some(kept) = self.kept.get(&(life, segment, window.from())) else { return };
+        if Rc::ptr_eq(&kept.window, window) && (kept.stage, kept.tick) != (stage, self.tick) {
+            self.insert(life, segment, window, stage);
         }
-        kept.is_used = true;
-        self.unread.remove(&kept.number);
-        self.used.insert(kept.number, place);
-        self.unread_bytes -= window.cost();
     }
 
     /// Keeps a window, in place of one that began there; that one is given back.
@@ -79,20 +103,15 @@ impl<S: SharedBytes> Windows<S> {
         life: u64,
         segment: u64,
         window: &Rc<Window<S>>,
-        is_used: bool,
+        stage: Stage,
     ) -> Option<Rc<Window<S>>> {
         let place = (life, segment, window.from());
         let before = self.take(place);
         let number = self.next;
         self.next += 1;
-        self.bytes += window.cost();
-        if is_used {
-            self.used.insert(number, place);
-        } else {
-            self.unread.insert(number, place);
-            self.unread_bytes += window.cost();
-        }
-        self.kept.insert(place, Kept { window: Rc::clone(window), number, is_used });
+        self.bytes[stage as usize] += window.cost();
+        self.order[stage as usize].insert(number, place);
+        self.kept.insert(place, Kept { window: Rc::clone(window), number, tick: self.tick, stage });
         before
     }
 
@@ -110,10 +129,11 @@ impl<S: SharedBytes> Windows<S> {
 
     /// Gives up the window that is worth least.
     pub(crate) fn evict(&mut self) -> Option<Rc<Window<S>>> {
-        let unread = self.unread.first_key_value();
-        let old = unread.filter(|(number, _)| self.next - **number > UNREAD_PATIENCE);
-        let place = old.or_else(|| self.used.first_key_value()).or(unread).map(|(_, place)| *place);
-        self.take(place?)
+        // Of needed windows the newest goes. Readers take turns, so dropping the oldest would make
+        // every one of them miss as soon as they do not all fit.
+        let [spent, ahead, current] = &self.order;
+        let least = spent.first_key_value().or(ahead.last_key_value()).or(current.last_key_value());
+        self.take(*least?.1)
     }
 
     /// Gives up the windows of a life in segments below `first`.
@@ -124,14 +144,9 @@ impl<S: SharedBytes> Windows<S> {
     }
 
     fn take(&mut self, place: Place) -> Option<Rc<Window<S>>> {
-        let Kept { window, number, is_used } = self.kept.remove(&place)?;
-        self.bytes -= window.cost();
-        if is_used {
-            self.used.remove(&number);
-        } else {
-            self.unread.remove(&number);
-            self.unread_bytes -= window.cost();
-        }
+        let Kept { window, number, stage, .. } = self.kept.remove(&place)?;
+        self.bytes[stage as usize] -= window.cost();
+        self.order[stage as usize].remove(&number);
         Some(window)
     }
 }
@@ -145,7 +160,7 @@ mod tests {
 
     fn add(windows: &mut Plain, life: u64, from: u64, to: u64, is_used: bool) {
         let window = Rc::new(Window::new(Cut { from, to, whole: true }, u64::MAX));
-        windows.insert(life, 0, &window, is_used);
+        windows.insert(life, 0, &window, if is_used { Stage::Spent } else { Stage::Ahead });
     }
 
     fn evicted(windows: &mut Plain) -> Option<u64> {
@@ -176,33 +191,24 @@ mod tests {
     }
 
     #[test]
-    fn used_windows_go_before_unread_ones_and_each_kind_oldest_first() {
+    fn spent_windows_go_first_then_the_furthest_ahead_then_current_ones() {
         let mut windows = Plain::new();
-        add(&mut windows, 1, 0, 4_096, false);
-        add(&mut windows, 1, 4_096, 8_192, false);
-        add(&mut windows, 1, 8_192, 12_288, true);
-        assert_eq!((windows.bytes(), windows.unread_bytes()), (12_288, 8_192));
-        let second = Rc::clone(windows.find(1, 0, 4_096).unwrap());
-        windows.touch(1, 0, &second);
-        windows.touch(1, 0, &second);
-        assert_eq!(windows.unread_bytes(), 4_096);
-        assert_eq!(evicted(&mut windows), Some(4_096));
-        assert_eq!(evicted(&mut windows), Some(8_192));
-        assert_eq!(evicted(&mut windows), Some(0), "unread ones only where nothing else is left");
-        assert_eq!((windows.bytes(), windows.unread_bytes(), evicted(&mut windows)), (0, 0, None));
+        (0..5).for_each(|n| add(&mut windows, 1, n << 12, (n + 1) << 12, n >= 3));
+        let first = Rc::clone(windows.find(1, 0, 0).unwrap());
+        windows.touch(1, 0, &first, Stage::Current);
+        assert_eq!(windows.bytes, [8_192, 8_192, 4_096]);
+        assert_eq!([(); 5].map(|()| evicted(&mut windows).unwrap() >> 12), [3, 4, 2, 1, 0]);
+        assert_eq!((windows.bytes(), evicted(&mut windows)), (0, None));
     }
 
     #[test]
     fn a_window_whose_reader_never_comes_is_given_up() {
         let mut windows = Plain::new();
         add(&mut windows, 9, 0, 4_096, false);
-        for n in 1..UNREAD_PATIENCE {
-            add(&mut windows, 1, n << 12, (n + 1) << 12, true);
-            assert_eq!(evicted(&mut windows), Some(n << 12), "it is waited for");
-        }
-        add(&mut windows, 1, 0, 4_096, true);
-        assert_eq!(windows.evict().map(|w| w.from()), Some(0));
-        assert!(windows.find(9, 0, 0).is_none(), "not any longer");
+        windows.advance(IDLE_TICKS);
+        assert_eq!(windows.bytes_in(Stage::Spent), 0, "it is waited for");
+        windows.advance(IDLE_TICKS + 1);
+        assert_eq!(windows.bytes_in(Stage::Spent), 4_096, "not any longer");
     }
 
     #[test]
@@ -210,16 +216,16 @@ mod tests {
         let mut windows = Plain::new();
         let cut = Cut { from: 0, to: 4_096, whole: true };
         for (life, segment) in [(1, 0), (1, 10), (1, 20), (2, 0)] {
-            windows.insert(life, segment, &Rc::new(Window::new(cut, u64::MAX)), false);
+            windows.insert(life, segment, &Rc::new(Window::new(cut, u64::MAX)), Stage::Ahead);
         }
         let again = Rc::new(Window::new(Cut { to: 8_192, ..cut }, u64::MAX));
-        let before = windows.insert(2, 0, &again, true).unwrap();
+        let before = windows.insert(2, 0, &again, Stage::Spent).unwrap();
         assert_eq!((before.to(), windows.bytes()), (4_096, 3 * 4_096 + 8_192));
         assert!(windows.remove(2, 0, &before).is_none(), "not the one that is kept");
         assert_eq!(windows.trim(1, 20).len(), 2);
         assert!(windows.find(1, 20, 0).is_some() && windows.find(2, 0, 0).is_some());
         assert_eq!(windows.trim(1, u64::MAX).len(), 1);
         assert!(windows.remove(2, 0, &again).is_some());
-        assert_eq!((windows.bytes(), windows.unread_bytes()), (0, 0));
+        assert_eq!((windows.bytes(), windows.bytes_in(Stage::Ahead)), (0, 0));
     }
 }

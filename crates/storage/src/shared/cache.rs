@@ -3,6 +3,7 @@
 //!
 //! Either kind may use what the other does not need, and is left its half where both want more: a
 //! consumer that reads old data does not push the tails out, nor appends what was read ahead.
+//! While nobody reads the tails, windows that are still needed may leave them only an eighth.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -10,8 +11,9 @@ use std::rc::{Rc, Weak};
 
 use corelog_io::SharedBytes;
 
+use super::readers::Readers;
 use crate::memory::Memory;
-use crate::read::{Window, Windows};
+use crate::read::{IDLE_TICKS, Stage, Window, Windows};
 
 pub(super) struct Cache<S> {
     limit: usize,
@@ -19,6 +21,9 @@ pub(super) struct Cache<S> {
     chunks: VecDeque<CachedChunk<S>>,
     chunk_bytes: usize,
     pub(super) windows: Windows<S>,
+    pub(super) readers: Readers,
+    /// The tick at which a poll was last served from a tail.
+    pub(super) tail_read: u64,
 }
 
 struct CachedChunk<S> {
@@ -49,7 +54,14 @@ impl<S: SharedBytes> Evicted<S> {
 
 impl<S: SharedBytes> Cache<S> {
     pub(super) fn new(limit: usize) -> Self {
-        Cache { limit, chunks: VecDeque::new(), chunk_bytes: 0, windows: Windows::new() }
+        Cache {
+            limit,
+            chunks: VecDeque::new(),
+            chunk_bytes: 0,
+            windows: Windows::new(),
+            readers: Readers::default(),
+            tail_read: 0,
+        }
     }
 
     pub(super) fn bytes(&self) -> usize {
@@ -66,10 +78,26 @@ impl<S: SharedBytes> Cache<S> {
         self.chunks.push_back(CachedChunk { memory: Rc::downgrade(memory), number, bytes });
     }
 
-    /// True where `window` may be read ahead: what is read ahead and waits for its reader stays
-    /// within the windows' half, so that nothing of it is pushed out before it was used.
+    /// The memory that windows may take while they are needed.
+    pub(super) fn window_budget(&self) -> usize {
+        let is_tailed = self.readers.tick() <= self.tail_read + IDLE_TICKS;
+        self.limit - self.chunk_bytes.min(self.limit / if is_tailed { 2 } else { 8 })
+    }
+
+    /// Each sequential reader's share. Short scans inflate the count of readers, so there is a floor
+    /// while most of the budget is unused.
+    pub(super) fn read_share(&self) -> usize {
+        let budget = self.window_budget();
+        let needed = self.windows.bytes() - self.windows.bytes_in(Stage::Spent);
+        let floor = if needed < budget / 2 { budget.min(128 << 10) } else { 0 };
+        (budget / self.readers.count()).max(floor)
+    }
+
+    /// True if `window` can be read ahead without evicting a window that is still needed.
     pub(super) fn has_room(&self, window: &Window<S>) -> bool {
-        self.windows.unread_bytes() + window.cost() <= self.limit / 2
+        let ahead = self.windows.bytes_in(Stage::Ahead) + window.cost();
+        ahead <= self.limit / 2
+            && ahead + self.windows.bytes_in(Stage::Current) <= self.window_budget()
     }
 
     /// Gives up one thing, where the budget is exceeded.
@@ -77,7 +105,11 @@ impl<S: SharedBytes> Cache<S> {
         if self.bytes() <= self.limit {
             return None;
         }
-        if self.windows.bytes() > self.limit / 2 || self.chunks.is_empty() {
+        let allowed = match self.windows.bytes_in(Stage::Spent) {
+            0 => self.window_budget(),
+            _ => self.limit / 2,
+        };
+        if self.windows.bytes() > allowed || self.chunks.is_empty() {
             return self.windows.evict().map(Evicted::Window);
         }
         self.evict_chunk()
@@ -131,7 +163,7 @@ mod tests {
                 cache.push_chunk(&memory, number, 4096);
             }
             for n in 0..windows {
-                cache.windows.insert(1, 0, &window(n * 4096, 1), true);
+                cache.windows.insert(1, 0, &window(n * 4096, 1), Stage::Spent);
             }
             assert_eq!(excess(&mut cache), gone, "{chunks} chunks, {windows} windows");
         }
@@ -142,9 +174,9 @@ mod tests {
         let mut cache = Plain::new(8 * 4096);
         assert!(cache.has_room(&window(0, 4)) && !cache.has_room(&window(0, 5)));
         let first = window(0, 3);
-        cache.windows.insert(1, 0, &first, false);
+        cache.windows.insert(1, 0, &first, Stage::Ahead);
         assert!(!cache.has_room(&window(4 * 4096, 1)), "three blocks cost four");
-        cache.windows.touch(1, 0, &first);
+        cache.windows.touch(1, 0, &first, Stage::Current);
         assert!(cache.has_room(&window(4 * 4096, 4)));
     }
 }

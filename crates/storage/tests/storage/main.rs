@@ -23,6 +23,7 @@ mod first_mark;
 mod foreign_times;
 mod held_buffers;
 mod lying_index;
+mod many_readers;
 mod meanwhile_random;
 mod newest_segment;
 mod offsets_settle;

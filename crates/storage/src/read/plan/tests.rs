@@ -21,7 +21,7 @@ fn index(positions: &[u64]) -> SparseIndex {
 }
 
 fn reach(size: u64, long: u64, ahead: u64, until: u64) -> Reach {
-    Reach { size, long, ahead, until }
+    Reach { size, long, ahead, until, stride: None, is_ample: false }
 }
 
 #[test]
@@ -154,7 +154,7 @@ fn how_far_to_read_follows_what_was_read() {
     for (bytes, way, run, size, ahead, bounded) in cases {
         let reach = Want { bytes, until: 77, way, run }.reach(&limits, 64 * K);
         let until = if bounded { 77 } else { u64::MAX };
-        let expected = Reach { size, long: 8 << 20, ahead, until };
+        let expected = Reach { size, long: 8 << 20, ahead, until, stride: None, is_ample: false };
         assert_eq!(reach, expected, "{bytes} bytes, {way} on the way, after {run}");
     }
     let none = SharedLimits { read_bytes: 4 << 10, read_ahead_bytes: 0, ..limits };

@@ -1,0 +1,69 @@
+//! Slices batches for polls. A reader that takes a batch in many small polls continues at the frame
+//! where its last one ended, so the batch is walked once.
+
+use std::cell::RefCell;
+use std::collections::VecDeque;
+use std::ops::Range;
+
+use corelog_format::{BATCH_HEADER_LEN, BatchHeader, Slice};
+
+/// Ends of slices that one partition remembers.
+const ENDS_MAX: usize = 64;
+
+/// Where recent slices ended: an offset, and the position of its frame in its batch.
+#[derive(Default)]
+pub(crate) struct Slices {
+    ends: RefCell<VecDeque<(u64, usize)>>,
+}
+
+impl Slices {
+    /// Slices a batch that was admitted or verified. `read` copies its bytes from a position.
+    pub(super) fn cut(&self, messages: Range<u32>, read: impl Fn(usize, &mut [u8])) -> Slice {
+        let mut header = [0; BATCH_HEADER_LEN];
+        read(0, &mut header);
+        let header = BatchHeader::parse(&header).expect("the batch was verified");
+        let offset = |index: u32| header.base_offset + u64::from(index);
+        let mut ends = self.ends.borrow_mut();
+        let known = ends.iter().position(|(end, _)| *end == offset(messages.start));
+        let (from, frames) = match known.and_then(|known| ends.remove(known)) {
+            Some((_, position)) => (position, 0..messages.end - messages.start),
+            None => (BATCH_HEADER_LEN, messages.clone()),
+        };
+        let slice = Slice::locate(&header, from, frames, |at| {
+            let mut frame = [0; _];
+            read(at, &mut frame);
+            frame
+        });
+        if messages.end < header.message_count {
+            ends.truncate(ENDS_MAX - 1);
+            ends.push_front((offset(messages.end), slice.frames.end));
+        }
+        slice
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use corelog_format::{BatchBuilder, Message, UnverifiedBatch};
+
+    use super::*;
+
+    #[test]
+    fn consecutive_slices_do_not_walk_the_batch_again() {
+        let mut builder = BatchBuilder::new();
+        (0..1000).for_each(|n| builder.push(Message::new(&vec![1; 1 + n % 7])).unwrap());
+        let bytes = builder.finish().unwrap();
+        let batch = UnverifiedBatch::new(&bytes).unwrap().verify_layout().unwrap();
+        let (slices, reads) = (Slices::default(), Cell::new(0));
+        for first in (0..1000).step_by(10) {
+            let slice = slices.cut(first..first + 10, |at, into| {
+                reads.update(|reads| reads + 1);
+                into.copy_from_slice(&bytes[at..][..into.len()]);
+            });
+            assert_eq!(Some(slice), batch.slice(first..first + 10));
+        }
+        assert!(reads.get() < 4000, "{reads:?}");
+    }
+}

@@ -1,0 +1,37 @@
+//! Counts the sequential readers of a shard, among which the cache is divided.
+
+/// Readers counted in this tick and the one before. A tick is a second of the wall clock, which
+/// may jump either way.
+#[derive(Default)]
+pub(super) struct Readers {
+    second: u64,
+    tick: u64,
+    current: usize,
+    previous: usize,
+}
+
+impl Readers {
+    /// The tick at `now_us`.
+    pub(super) fn advance(&mut self, now_us: u64) -> u64 {
+        let second = now_us / 1_000_000;
+        let passed = std::mem::replace(&mut self.second, second).abs_diff(second).min(60);
+        if passed > 0 {
+            self.tick += passed;
+            self.previous = std::mem::take(&mut self.current) >> (passed - 1);
+        }
+        self.tick
+    }
+
+    /// Counts a reader's first poll in this tick.
+    pub(super) fn add(&mut self) {
+        self.current += 1;
+    }
+
+    pub(super) fn tick(&self) -> u64 {
+        self.tick
+    }
+
+    pub(super) fn count(&self) -> usize {
+        self.current.max(self.previous).max(1)
+    }
+}

@@ -1,0 +1,89 @@
+//! Device bytes read per stored byte consumed, with many sequential readers in the default cache.
+
+use std::cell::Cell;
+use std::rc::Rc;
+use std::time::Duration;
+
+use corelog_io::sim::{Rng, Sim};
+use corelog_io::{Clock, IoOp, Platform, Spawn};
+use corelog_storage::{Ack, From, LogConfig, Place, Shared, SharedLimits};
+
+use crate::common::*;
+
+/// Each reader takes `messages` of 1,000 bytes of its own, `per_poll` at a time, with random pauses.
+fn check(partitions: u64, readers: u64, per_batch: u64, per_poll: u32, messages: u64) {
+    let sim = Sim::new(readers + per_batch);
+    sim.run(async {
+        let shared = Shared::new(sim.platform().clone(), SharedLimits::default());
+        let (bytes, mut logs) = (batch(1, &vec![1000; per_batch as usize]), Vec::new());
+        let config = if partitions > 64 {
+            LogConfig { segment_bytes: 1 << 20, ..LogConfig::default() }
+        } else {
+            LogConfig::default()
+        };
+        for number in 0..partitions {
+            let place = Place { dir: format!("/{number}").into(), ..place() };
+            let open =
+                async || Log::open(shared.clone(), place.clone(), config.clone()).await.unwrap().0;
+            let log = open().await;
+            for _ in 0..readers / partitions * messages / per_batch {
+                append(&log, &bytes, Ack::Appended);
+            }
+            log.close().await.unwrap();
+            logs.push(open().await);
+        }
+        let (finished, reads_before) = (Rc::new(Cell::new(0)), sim.disk().count(IoOp::Read));
+        for reader in 0..readers {
+            let log = logs[(reader % partitions) as usize].clone();
+            let (clock, finished) = (sim.clock().clone(), Rc::clone(&finished));
+            sim.platform().spawn().spawn(async move {
+                let (mut rng, first) = (Rng::new(reader), reader / partitions * messages);
+                let mut next = first;
+                while next < first + messages {
+                    clock.sleep(Duration::from_micros(rng.below(2_000))).await;
+                    next = log
+                        .poll(query(From::Offset(next), per_poll, 8 << 20))
+                        .await
+                        .unwrap()
+                        .next_offset;
+                }
+                finished.update(|count| count + 1);
+            });
+        }
+        for _ in 0..600 {
+            sim.clock().sleep(Duration::from_secs(1)).await;
+        }
+        assert_eq!(finished.get(), readers);
+        let (counts, stored) =
+            (shared.counts(), readers * messages / per_batch * bytes.len() as u64);
+        let ratio = counts.disk_read_bytes as f64 / stored as f64;
+        let index_reads = sim.disk().count(IoOp::Read) - reads_before - counts.disk_reads;
+        let shape =
+            format!("{readers} readers, {per_batch} / {per_poll}: {ratio:.2}, {index_reads}");
+        println!("{shape}");
+        assert!((1.0..=1.25).contains(&ratio) && index_reads <= 3 * readers, "{shape}");
+    });
+}
+
+#[test]
+fn a_few_readers_do_not_evict_each_other() {
+    check(1, 1, 100, 100, 40_000);
+    check(4, 4, 100, 100, 20_000);
+    check(8, 8, 1_000, 10, 10_000);
+    check(8, 8, 1, 1, 6_000);
+    check(12, 12, 1_000, 5_000, 10_000);
+}
+
+#[test]
+fn many_readers_share_the_cache() {
+    check(32, 32, 100, 100, 4_000);
+    check(64, 64, 100, 7, 2_000);
+    check(200, 200, 100, 10, 1_200);
+    check(256, 256, 20, 5, 1_200);
+    check(256, 256, 1, 10, 1_000);
+}
+
+#[test]
+fn many_readers_of_one_partition_keep_their_places() {
+    check(1, 128, 10, 10, 1_500);
+}
