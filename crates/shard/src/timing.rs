@@ -2,8 +2,8 @@
 //!
 //! A look at the clock costs some 25 ns, and a poll of the memory tail a microsecond. So not every
 //! request of a busy thread is timed: a thread whose requests follow each other within
-//! [`RARE_NS`] times one in [`ONE_IN`] of them, any other one times all. What is told is a fair
-//! sample of what happens; how much happens is counted elsewhere, and exactly.
+//! [`RARE_NS`] times one in [`ONE_IN`] of them, any other one times all. Each sample is weighted by
+//! the requests that it stands for; how much happens is counted elsewhere, and exactly.
 
 use std::cell::Cell;
 use std::num::NonZeroU64;
@@ -62,13 +62,29 @@ pub trait Observer: 'static {
     /// Something took so many nanoseconds.
     fn took(&self, what: Took, ns: u64);
 
+    /// The same for a sample that stands for `weight` requests. The default ignores the weight.
+    fn took_weighted(&self, what: Took, ns: u64, weight: u32) {
+        let _ = weight;
+        self.took(what, ns);
+    }
+
     /// Something has happened to a partition.
     fn notice(&self, partition: PartitionId, notice: &ShardNotice<'_>);
 }
 
-/// When a request was made that is timed.
+/// When a request was made that is timed. The lowest bit is set if it stands for [`ONE_IN`] requests.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Asked(NonZeroU64);
+
+impl Asked {
+    fn at(self) -> u64 {
+        self.0.get() >> 1
+    }
+
+    fn weight(self) -> u32 {
+        if self.0.get() & 1 == 1 { ONE_IN } else { 1 }
+    }
+}
 
 /// The clock and who is told; neither costs anything where nobody is.
 #[derive(Clone)]
@@ -96,7 +112,7 @@ impl Watch {
     /// Tells how long it is since `asked`.
     pub(crate) fn took(&self, what: Took, asked: Asked) {
         if let (Some(ticks), Some(observer)) = (self.ticks, &self.observer) {
-            observer.took(what, ticks().saturating_sub(asked.0.get()));
+            observer.took_weighted(what, ticks().saturating_sub(asked.at()), asked.weight());
         }
     }
 
@@ -167,13 +183,26 @@ impl Sampler {
         let apart = now.saturating_sub(self.last) / u64::from(self.skipped + 1);
         let skipped = if apart < RARE_NS { ONE_IN - 1 } else { 0 };
         *self = Sampler { last: now, skipped, left: skipped };
-        NonZeroU64::new(now)
+        NonZeroU64::new(now << 1 | u64::from(skipped > 0))
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn weights_add_up_to_the_requests_of_busy_and_calm_phases() {
+        let (mut now, mut sampler) = (1 << 40, Sampler { last: 0, skipped: 0, left: 0 });
+        for apart in [10, 10 * RARE_NS, 10] {
+            let samples = (0..8000).filter_map(|_| {
+                now += apart;
+                sampler.next(|| now)
+            });
+            let total: u32 = samples.map(|sample| Asked(sample).weight()).sum();
+            assert!(total.abs_diff(8000) < ONE_IN, "{total}");
+        }
+    }
 
     /// How many of `requests` that are `apart` nanoseconds from each other are timed.
     fn timed(sampler: &mut Sampler, now: &mut u64, requests: u64, apart: u64) -> u64 {

@@ -19,7 +19,7 @@ const DIGITS: u8 = 2;
 #[non_exhaustive]
 pub enum Timed {
     /// An append with `Ack::Appended`, from its admission to its answer. As all requests, of a
-    /// thread that makes more than 50,000 a second, one in eight is timed.
+    /// thread that makes more than 50,000 a second, one in eight is timed and counted eight times.
     AppendAppended,
     /// One with `Ack::Written`.
     AppendWritten,

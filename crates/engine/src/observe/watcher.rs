@@ -49,6 +49,10 @@ impl Watcher {
 
 impl Observer for Watcher {
     fn took(&self, what: Took, ns: u64) {
+        self.took_weighted(what, ns, 1);
+    }
+
+    fn took_weighted(&self, what: Took, ns: u64, weight: u32) {
         let what = match what {
             Took::Crossing => Timed::Crossing,
             Took::Append(Ack::Appended) => Timed::AppendAppended,
@@ -58,7 +62,7 @@ impl Observer for Watcher {
             Took::PollOfFiles => Timed::PollFiles,
             _ => return,
         };
-        self.meter.took(what, ns);
+        (0..weight).for_each(|_| self.meter.took(what, ns));
     }
 
     fn notice(&self, id: PartitionId, notice: &ShardNotice<'_>) {
