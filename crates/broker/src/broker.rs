@@ -179,6 +179,7 @@ impl Broker {
         may.check().map_err(|(name, why)| StartError::Limit { name, why })?;
         let mut changes = if config.raise_soft_limits { raise_soft_limits() } else { Vec::new() };
         let mut resources = Resources::detect();
+        let memory_bytes = resources.memory_bytes;
         changes.extend(may.fit(&mut resources));
         changes.iter().for_each(|change| Events::default().limit_adjusted(change));
         let refused = |address, option| move |error| StartError::Listen { address, option, error };
@@ -192,6 +193,7 @@ impl Broker {
         let (made, is_changed) = (settled.made.take(), settled.is_changed);
         let gate = Gate::start(settled, may.failed_logins).map_err(StartError::Thread)?;
         let shards = engine.shards();
+        may.grow(shards, memory_bytes);
         let shared =
             Arc::new(Shared::new(port.address, config.data, gate, may, poll_bytes, shards));
         let supervisor =

@@ -327,7 +327,7 @@ impl EngineBuilder {
             io_memory: self.limits.registered_bytes,
             huge_pages: self.huge_pages,
             memory: self.limits.memory(),
-            file_threads: self.limits.file_threads,
+            file_threads: self.limits.file_threads_for(shards.count()),
             lease_patience: self.limits.lease_patience.min(FOREVER),
             floor_us,
             on_panic: Arc::new(move |shard, message| {

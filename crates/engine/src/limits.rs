@@ -78,7 +78,7 @@ pub struct Limits {
     /// Threads for file operations that may block (open, allocate, cut, rename), for ALL shards
     /// together; 1 to 63. Where operations hang and others wait for them more are started, up to
     /// 64 in all; beyond, polls and rolls that want a file opened are answered with an error.
-    /// Default 2.
+    /// The default, 2, grows to one per shard, up to 32.
     pub file_threads: usize,
     /// Memberships in consumer groups, of the WHOLE engine; `TooMany` beyond. Each takes some 300
     /// bytes. Default 16,384.
@@ -212,6 +212,13 @@ impl Limits {
         Ok(())
     }
 
+    pub(crate) fn file_threads_for(&self, shards: usize) -> usize {
+        match self.file_threads == Limits::default().file_threads {
+            true => shards.clamp(self.file_threads, FILE_THREADS_MAX / 2),
+            false => self.file_threads,
+        }
+    }
+
     pub(crate) fn write_bytes_min(&self) -> usize {
         let promised = self.cache_bytes.saturating_add(self.lease_bytes);
         (4 * MIB).max(promised.saturating_add(self.single_write_bytes.saturating_mul(2)))
@@ -281,6 +288,15 @@ impl Limits {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn default_file_threads_grow_with_the_shards() {
+        assert_eq!(
+            [1, 8, 200].map(|shards| Limits::default().file_threads_for(shards)),
+            [2, 8, 32]
+        );
+        assert_eq!(Limits { file_threads: 3, ..Limits::default() }.file_threads_for(8), 3);
+    }
 
     #[test]
     fn the_defaults_are_allowed_and_each_wrong_value_is_named() {

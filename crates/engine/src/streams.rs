@@ -6,6 +6,7 @@ use std::sync::Arc;
 use corelog_format::{Identifier, Name, OptionsBlock, Partitioning};
 use corelog_shard::PartitionId;
 
+pub use crate::catalog::Router;
 use crate::catalog::{Model, Plan};
 use crate::change::Change;
 use crate::control::Control;
@@ -265,13 +266,14 @@ impl Catalog {
         topic: impl Into<Ident>,
         group: impl Into<Ident>,
     ) -> Option<GroupInfo> {
-        let group = group.into();
-        let group = group.identifier().ok()?;
-        let groups = self.groups(stream, topic)?;
-        groups.into_iter().find(|info| match group {
-            Identifier::Numeric(id) => info.id == id,
-            Identifier::String(name) => *info.name == *name.as_str(),
-        })
+        let (stream, topic, group) = (stream.into(), topic.into(), group.into());
+        let (stream, topic) = (stream.identifier().ok()?, topic.identifier().ok()?);
+        self.control.catalog.model().group_info(stream, topic, group.identifier().ok()?)
+    }
+
+    /// A router for one thread, such as a shard.
+    pub fn router(&self) -> Router {
+        Router::new(Arc::clone(&self.control))
     }
 
     /// The consumer groups of a topic, by id; nothing where there is no such topic.

@@ -63,7 +63,8 @@ pub struct ClientsMay {
     /// Memory for replies that clients have not taken yet, bytes, of all shards together, each of
     /// which has its part. A poll takes what it may get before it begins (`poll_bytes` of the
     /// engine's limits), and waits where there is less. Only a batch that is longer than that goes
-    /// beyond: there is none where `frame_bytes` is not above `poll_bytes`. Default 256 MiB.
+    /// beyond: there is none where `frame_bytes` is not above `poll_bytes`. The default, 256 MiB,
+    /// grows to 128 MiB per shard, up to an eighth of the memory.
     pub reply_memory: usize,
     /// Logins from one address (of IPv6: one network of 64 bits) that may fail in a minute. Beyond,
     /// none from there is looked at until the next one may fail. Default 20.
@@ -97,6 +98,12 @@ impl Default for ClientsMay {
 }
 
 impl ClientsMay {
+    /// Grows the default reply memory, so that more shards do not mean fewer concurrent polls on each.
+    pub(crate) fn grow(&mut self, shards: usize, memory_bytes: usize) {
+        if self.reply_memory == ClientsMay::default().reply_memory {
+            self.reply_memory = (shards * 128 * MIB).min(memory_bytes / 8).max(self.reply_memory);
+        }
+    }
     /// Scales the limits down to `machine`, leaves the engine's share there, and describes each change.
     pub(crate) fn fit(&mut self, machine: &mut Resources) -> Vec<String> {
         let (default, memory) = (ClientsMay::default(), (machine.memory_bytes / 8).max(MIB));
@@ -160,6 +167,20 @@ impl ClientsMay {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn default_reply_memory_grows_with_the_shards() {
+        for (given, shards, memory, grown) in [
+            (256, 1, 65_536, 256),
+            (256, 32, 65_536, 4096),
+            (256, 32, 8192, 1024),
+            (64, 32, 8192, 64),
+        ] {
+            let mut may = ClientsMay { reply_memory: given * MIB, ..ClientsMay::default() };
+            may.grow(shards, memory * MIB);
+            assert_eq!(may.reply_memory, grown * MIB);
+        }
+    }
 
     #[test]
     fn the_defaults_are_allowed_and_each_wrong_value_is_named() {

@@ -25,7 +25,7 @@ pub(super) async fn send(here: &Here, session: &mut Session, body: &Bytes) -> An
     let Ok(command) = SendMessages::decode(body) else { return Err(NO_TARGET) };
     let SendMessages { topic, partitioning, messages, is_tight, batch } = command;
     let shard = here.shard.pinned();
-    let routed = here.catalog.route(topic.stream, topic.topic, &partitioning);
+    let routed = here.router.route(topic.stream, topic.topic, &partitioning);
     let partition = routed.ok_or(NO_TARGET)?;
     let batch = body.slice(batch);
     if !is_tight || count_of(&batch) != Some(messages) {
@@ -76,9 +76,9 @@ async fn poll_as_member(
     command: &PollMessages<'_>,
 ) -> Answered {
     let path = command.topic;
-    here.topic(path).map_err(Failure::Refused)?;
     let refused = || Ok(served(NOT_YOURS, 0, None));
     let Some(info) = here.catalog.group(path.stream, path.topic, command.consumer.id) else {
+        here.topic(path).map_err(Failure::Refused)?;
         return refused();
     };
     let Some(login) = &session.login else { return refused() };

@@ -35,9 +35,9 @@ use crate::sockets::Sockets;
 use crate::status::{self, Failure, Status};
 use corelog::consumers::{ConsumerKey, Groups};
 use corelog::error::ChangeError;
-use corelog::format::Identifier;
 use corelog::format::checksum::xxh3;
-use corelog::streams::{Catalog, TopicInfo};
+use corelog::format::{Identifier, Partitioning};
+use corelog::streams::{Catalog, Router, TopicInfo};
 use corelog::{Client, PartitionId, ShardContext};
 
 /// Bytes of a poll's reply: what one frame may have, less its headers.
@@ -48,6 +48,7 @@ pub(crate) struct Here {
     pub(crate) shard: ShardContext,
     pub(crate) client: Client,
     pub(crate) catalog: Catalog,
+    router: Router,
     pub(crate) groups: Groups,
     pub(crate) sockets: Rc<Sockets>,
     pub(crate) shared: Arc<Shared>,
@@ -78,6 +79,7 @@ impl Here {
         Rc::new(Here {
             shard,
             client,
+            router: catalog.router(),
             catalog,
             groups,
             sockets,
@@ -268,7 +270,8 @@ impl Here {
 
     /// A partition of a path's topic.
     fn partition(&self, path: TopicPath<'_>, partition: u32) -> Result<PartitionId, Status> {
-        let found = self.catalog.partition(path.stream, path.topic, partition);
+        let found =
+            self.router.route(path.stream, path.topic, &Partitioning::PartitionId(partition));
         found.ok_or_else(|| match self.catalog.topic(path.stream, path.topic) {
             Some(_) => Status::PARTITION_NOT_FOUND,
             None => self.missing(path.stream),

@@ -1,13 +1,13 @@
 //! Lookups in the catalog, as embedders get them.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU32, Ordering};
 
 use corelog_format::checksum::xxh32;
 use corelog_format::{Identifier, Partitioning};
 use corelog_shard::PartitionId;
 
-use super::model::{Model, Stream, Topic};
+use super::model::{Group, Model, Stream, Topic};
 use crate::streams::{GroupInfo, StreamInfo, TopicInfo};
 
 impl Model {
@@ -42,14 +42,22 @@ impl Model {
     ) -> Option<Vec<GroupInfo>> {
         let (stream_id, stream) = self.find_stream(stream)?;
         let (topic_id, topic) = stream.find_topic(topic)?;
-        let info = |(id, group): (u32, &super::model::Group)| GroupInfo {
-            stream: stream_id,
-            topic: topic_id,
-            id,
-            name: Arc::clone(&group.record.name),
-            created_us: group.record.created_us,
+        Some(topic.groups.iter().map(|(id, group)| group.info(stream_id, topic_id, id)).collect())
+    }
+
+    pub(crate) fn group_info(
+        &self,
+        stream: Identifier<'_>,
+        topic: Identifier<'_>,
+        group: Identifier<'_>,
+    ) -> Option<GroupInfo> {
+        let (stream_id, stream) = self.find_stream(stream)?;
+        let (topic_id, topic) = stream.find_topic(topic)?;
+        let id = match group {
+            Identifier::Numeric(id) => id,
+            Identifier::String(name) => topic.groups.id_of(name.as_str())?,
         };
-        Some(topic.groups.iter().map(info).collect())
+        Some(topic.groups.get(id)?.info(stream_id, topic_id, id))
     }
 
     pub(crate) fn route(
@@ -61,13 +69,7 @@ impl Model {
         let (stream_id, stream) = self.find_stream(stream)?;
         let (topic_id, topic) = stream.find_topic(topic)?;
         let count = u32::try_from(topic.partitions.len()).expect("at most a million");
-        let partition = match partitioning {
-            Partitioning::PartitionId(id) => Some(*id).filter(|id| *id < count)?,
-            Partitioning::MessagesKey(key) => xxh32(key.as_bytes()).checked_rem(count)?,
-            Partitioning::Balanced => {
-                topic.routed.fetch_add(1, Ordering::Relaxed).checked_rem(count)?
-            }
-        };
+        let partition = choose(partitioning, count, &topic.routed)?;
         Some(PartitionId::new(stream_id, topic_id, partition))
     }
 
@@ -81,6 +83,26 @@ impl Model {
         let (topic_id, topic) = stream.find_topic(topic)?;
         let there = (partition as usize) < topic.partitions.len();
         there.then(|| PartitionId::new(stream_id, topic_id, partition))
+    }
+}
+
+/// One of `count` partitions; `routed` counts the balanced batches of the topic.
+pub(super) fn choose(
+    partitioning: &Partitioning<'_>,
+    count: u32,
+    routed: &AtomicU32,
+) -> Option<u32> {
+    match partitioning {
+        Partitioning::PartitionId(id) => Some(*id).filter(|id| *id < count),
+        Partitioning::MessagesKey(key) => xxh32(key.as_bytes()).checked_rem(count),
+        Partitioning::Balanced => routed.fetch_add(1, Ordering::Relaxed).checked_rem(count),
+    }
+}
+
+impl Group {
+    fn info(&self, stream: u32, topic: u32, id: u32) -> GroupInfo {
+        let (name, created_us) = (Arc::clone(&self.record.name), self.record.created_us);
+        GroupInfo { stream, topic, id, name, created_us }
     }
 }
 

@@ -24,10 +24,12 @@ mod plan;
 mod protocol;
 mod record;
 mod row;
+mod snapshot;
 mod store;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{self, Receiver, SyncSender, TrySendError};
 use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard};
 use std::thread::{self, JoinHandle};
@@ -41,6 +43,7 @@ pub use error::{CatalogError, CatalogItem, ChangeError};
 pub(crate) use model::Model;
 pub(crate) use plan::{Ended, Plan};
 pub(crate) use protocol::{Step, after, opening};
+pub use snapshot::Router;
 use store::Store;
 
 use crate::data_dir::{Contents, DataDir};
@@ -87,6 +90,8 @@ type Job = Box<dyn FnOnce(&Desk) + Send>;
 #[derive(Debug)]
 pub(crate) struct CatalogKeeper {
     model: Arc<RwLock<Model>>,
+    /// Counts the changes of the model, so that a snapshot can tell that it is stale.
+    changes: Arc<AtomicU64>,
     /// `None` once closed.
     jobs: Mutex<Option<SyncSender<Job>>>,
     thread: Mutex<Option<JoinHandle<()>>>,
@@ -97,6 +102,8 @@ pub(crate) struct CatalogKeeper {
 pub(crate) struct Desk {
     store: Store,
     model: Arc<RwLock<Model>>,
+    /// Counts the changes of the model, so that a snapshot can tell that it is stale.
+    changes: Arc<AtomicU64>,
 }
 
 /// Why a job was not taken.
@@ -114,7 +121,7 @@ impl Desk {
             model.map_err(|why| CatalogError::Damaged { path: path.to_owned(), why })?;
         // An old copy of the catalog must not reissue the incarnations of the one it replaces.
         model.next_incarnation = model.next_incarnation.max(now_us());
-        Ok(Desk { store, model: Arc::new(RwLock::new(model)) })
+        Ok(Desk { store, model: Arc::new(RwLock::new(model)), changes: Arc::default() })
     }
 
     /// Makes the change that `plan` comes to: it is durable, and everybody sees it, when this
@@ -130,6 +137,7 @@ impl Desk {
         for row in std::mem::take(&mut plan.rows) {
             model.apply(row).expect("the rows of a plan fit the model that it was made of");
         }
+        self.changes.fetch_add(1, Ordering::Release);
         drop(model);
         Ok((answer, plan))
     }
@@ -176,13 +184,13 @@ impl CatalogKeeper {
                         return drop(opened.send(Err(CatalogError::Damaged { path: file, why })));
                     }
                 };
-                let _ = opened.send(Ok(Arc::clone(&desk.model)));
+                let _ = opened.send(Ok((Arc::clone(&desk.model), Arc::clone(&desk.changes))));
                 serve(&desk, &inbox);
             })
             .map_err(|source| IoError::new(IoOp::Open, path, source))?;
-        let model = answer.recv().expect("the thread answers before it ends")?;
+        let (model, changes) = answer.recv().expect("the thread answers before it ends")?;
         let (jobs, thread) = (Mutex::new(Some(jobs)), Mutex::new(Some(thread)));
-        Ok(CatalogKeeper { model, jobs, thread })
+        Ok(CatalogKeeper { model, changes, jobs, thread })
     }
 
     /// What there is now. Held for a look, never across a wait.

@@ -47,7 +47,7 @@ pub(super) struct Topic {
     pub(super) partitions: Vec<PartitionRecord>,
     pub(super) groups: Named<Group>,
     /// Batches that went round its partitions.
-    pub(super) routed: AtomicU32,
+    pub(super) routed: Arc<AtomicU32>,
 }
 
 #[derive(Debug)]
@@ -293,7 +293,7 @@ impl Stream {
                     record,
                     partitions: Vec::new(),
                     groups: Named::default(),
-                    routed: AtomicU32::new(0),
+                    routed: Arc::default(),
                 };
                 self.topics.insert(id, topic)
             }

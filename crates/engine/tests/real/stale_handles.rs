@@ -41,3 +41,18 @@ fn a_request_routed_before_a_deletion_fails_from_any_shard() {
         assert!(matches!(refused, Ok(Err(AppendError::UnknownPartition(P)))), "{refused:?}");
     }
 }
+
+#[test]
+fn a_router_follows_the_catalog() {
+    use corelog::format::{Identifier::Numeric, Partitioning};
+    let (_engine, client) =
+        crate::support::with_topic(&fresh_dir("router"), 1, TopicConfig::default());
+    let catalog = client.catalog();
+    let router = catalog.router();
+    let route = |how| router.route(Numeric(0), Numeric(0), &how).map(|id| id.partition);
+    assert_eq!(route(Partitioning::PartitionId(1)), None);
+    catalog.add_partitions(0, 0, 1).wait().unwrap();
+    assert_eq!([Partitioning::Balanced; 3].map(route), [0, 1, 0].map(Some));
+    catalog.delete_topic(0, 0).wait().unwrap();
+    assert_eq!(route(Partitioning::Balanced), None);
+}
