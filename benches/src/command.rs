@@ -38,6 +38,7 @@ const NOTHING: &str = "corelog-bench: stopped before anything was measured";
 /// Runs what the command line asks for.
 pub fn main() -> ExitCode {
     let done = match Cli::parse().command {
+        Command::Run(args) if args.preset == run::preset::Preset::Sweep => run_sweep(&args),
         Command::Run(args) => run_engine(&args),
         Command::Ceiling(args) => measure_ceiling(&args),
         Command::Crash(args) => kill_processes(&args),
@@ -101,6 +102,34 @@ fn run_engine(args: &RunArgs) -> Result<ExitCode, Box<dyn Error>> {
     outputs.write(&report)?;
     tell_kept(&place);
     Ok(after(outcome.ended))
+}
+
+fn run_sweep(args: &RunArgs) -> Result<ExitCode, Box<dyn Error>> {
+    let grid = run::sweep::grid(args, thread::available_parallelism().map_or(1, usize::from))?;
+    let interrupt = Interrupt::on_signals()?;
+    let outputs = Outputs::check(args.place.json.as_deref(), &args.output)?;
+    let quiet = args.place.quiet || outputs.json_to_stdout();
+    let say = |line: &str| if quiet { Ok(()) } else { print(|out| writeln!(out, "{line}")) };
+    fit_machine(grid[0].shards, quiet);
+    account::arm();
+    let _slow = when_slow(&interrupt);
+    say(&format!("runtime {}, shards {}\n{}", args.runtime, grid[0].shards, run::sweep::HEADING))?;
+    let (mut points, mut ended) = (Vec::new(), Ended::Complete);
+    for settings in &grid {
+        let mut place = Place::take(args.place.dir.as_deref(), false)?;
+        let ran =
+            run::run(&Corelog, settings, &place, &interrupt, &Live::default(), &mut |_, _, _| ());
+        let outcome = with_evidence(ran, &mut place)?;
+        ended = outcome.ended;
+        if ended == Ended::Interrupted {
+            break;
+        }
+        let point = run::sweep::Point::new(settings, &outcome);
+        say(&point.to_string())?;
+        points.push(point);
+    }
+    outputs.write_sweep(&points)?;
+    Ok(after(ended))
 }
 
 /// Raises the soft limits, and reports that and any engine defaults that are scaled down.

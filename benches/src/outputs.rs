@@ -9,6 +9,7 @@ use serde_json::Value;
 
 use crate::args::OutputArgs;
 use crate::report::{Report, html};
+use crate::run::sweep::Point;
 
 /// As the name of a file: standard output.
 const STDOUT: &str = "-";
@@ -57,6 +58,13 @@ impl Outputs {
                 .map_err(|error| format!("cannot write to standard output: {error}"));
         }
         write(path, |out| writeln!(out, "{value:#}"))
+    }
+
+    /// Writes the JSON and the page of a sweep.
+    pub(crate) fn write_sweep(&self, points: &[Point]) -> Result<(), String> {
+        self.write_json(&points.iter().map(Point::to_json).collect())?;
+        let Some(path) = &self.html else { return Ok(()) };
+        write(path, |out| out.write_all(html::sweep::page(points).as_bytes()))
     }
 
     /// Writes everything that a run was asked for, JSON first: it has all the others need.

@@ -235,6 +235,11 @@ impl Used {
         (appended > 0).then_some(self.device?.written_bytes as f64 / appended as f64)
     }
 
+    /// Bytes that the process read from the device per byte served; None if none was served.
+    pub(crate) fn read_amplification(&self, served: u64) -> Option<f64> {
+        (served > 0).then_some(self.process_read_bytes? as f64 / served as f64)
+    }
+
     /// For reports; `appended` is the payload of a phase that appends, `moved` what any phase
     /// appended or read.
     pub(crate) fn to_json(&self, moved: u64, appended: Option<u64>) -> Value {

@@ -21,6 +21,7 @@ pub(crate) use self::output::OutputArgs;
 pub(crate) use self::percentiles::Percentiles;
 pub(crate) use self::place::PlaceArgs;
 pub(crate) use self::run::RunArgs;
+pub(crate) use self::units::Span;
 pub(crate) use self::verify::VerifyArgs;
 use crate::ceiling::BLOCK_BYTES;
 use crate::crash::ChildArgs;

@@ -117,6 +117,11 @@ fn print_usage(out: &mut dyn Write, phase: &Phase) -> io::Result<()> {
     {
         words.push(format!("{times:.2} bytes to the device a byte appended"));
     }
+    if matches!(phase.name, "poll" | "catch_up")
+        && let Some(times) = used.read_amplification(phase.bytes())
+    {
+        words.push(format!("{times:.2} bytes read per byte served"));
+    }
     if let Some(peak) = used.peak_rss_bytes {
         words.push(format!("peak memory {}", size::human(peak)));
     }

@@ -7,6 +7,7 @@
 pub(crate) mod preset;
 mod round;
 mod settings;
+pub(crate) mod sweep;
 
 use std::time::{Duration, Instant};
 

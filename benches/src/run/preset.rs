@@ -23,6 +23,8 @@ pub(crate) enum Preset {
     Shuffle,
     /// As standard, then the files are read back without the engine and every byte is compared
     Verify,
+    /// One short run per batch size and number of readers and partitions; --html draws the chart
+    Sweep,
 }
 
 /// What a round does, in this order.
@@ -86,6 +88,7 @@ impl Preset {
             Preset::Recovery => "recovery",
             Preset::Shuffle => "shuffle",
             Preset::Verify => "verify",
+            Preset::Sweep => "sweep",
         }
     }
 
@@ -106,6 +109,9 @@ impl Preset {
         };
         match self {
             Preset::Standard => standard,
+            Preset::Sweep => {
+                Workload { steps: &[Append, Poll], total_bytes: 1_000_000_000, ..standard }
+            }
             Preset::Fsync => {
                 Workload { steps: &[Durable, DurableShared, DurableSpread], ..standard }
             }

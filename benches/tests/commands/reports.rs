@@ -235,3 +235,17 @@ fn the_schema_is_printed() {
     }
     assert!(prints(&dir, 2, "schema report").contains("possible values"));
 }
+
+#[test]
+fn a_sweep_reports_and_draws_every_point() {
+    let dir = dir("sweep");
+    let line = "run sweep --total 8M --partitions 4 --json - --html sweep.html";
+    let output = bench(&dir, &line.split_whitespace().collect::<Vec<_>>());
+    assert_eq!(output.status.code(), Some(0), "{output:?}");
+    let points: Vec<Value> = serde_json::from_slice(&output.stdout).unwrap();
+    let readers: Vec<_> = points.iter().map(|point| point["readers"].clone()).collect();
+    assert_eq!(readers, [1, 4, 1, 4, 1, 4]);
+    assert!(points.iter().all(|point| point["poll"]["mb_per_s"].as_f64() > Some(0.0)));
+    let page = std::fs::read_to_string(dir.join("sweep.html")).unwrap();
+    assert_eq!(page.matches("<circle").count(), 3 * points.len());
+}

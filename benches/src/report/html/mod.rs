@@ -6,6 +6,7 @@
 mod charts;
 mod markup;
 mod plot;
+pub(crate) mod sweep;
 
 use std::fmt::Write;
 
@@ -54,7 +55,11 @@ pub(crate) fn page(run: &Value) -> String {
     section("The ceiling", Some(facts(&run["ceiling"], "not measured")));
     section("The machine", Some(facts(&run["machine"], "unknown")));
     section("How to read this", Some(HOW_TO_READ.to_owned()));
-    let title = escape(&title(run));
+    document(&title(run), &body)
+}
+
+fn document(title: &str, body: &str) -> String {
+    let title = escape(title);
     format!(
         "<!DOCTYPE html>\n<html lang=\"en\">\n<head>\n<meta charset=\"utf-8\">\n<meta \
          name=\"viewport\" content=\"width=device-width, initial-scale=1\">\n\

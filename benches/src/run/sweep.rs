@@ -1,0 +1,107 @@
+//! The `sweep` preset: the same appends and cold polls over a grid of batch sizes, readers and
+//! partitions, so that a cliff shows.
+
+use std::fmt;
+
+use serde_json::{Value, json};
+
+use super::{Outcome, Settings};
+use crate::account::Used;
+use crate::args::{RunArgs, Span};
+use crate::results::Phase;
+
+const BATCH_MESSAGES: [u32; 3] = [10, 100, 1000];
+const READERS: [u32; 5] = [1, 4, 16, 64, 256];
+
+/// The heading above the printed points.
+pub(crate) const HEADING: &str =
+    "batch partitions readers  append MB/s  of raw  poll MB/s  of raw  read per byte";
+
+/// The runs of the sweep. A flag fixes its dimension; each reader needs a partition.
+pub(crate) fn grid(args: &RunArgs, cpus: usize) -> Result<Vec<Settings>, String> {
+    if args.place.keep || args.output.hdr.is_some() || args.output.csv.is_some() {
+        return Err("sweep does not take --keep, --hdr or --csv".to_owned());
+    }
+    let swept = BATCH_MESSAGES.map(|messages| Span(messages..messages + 1)).to_vec();
+    let batches = args.batch_messages.clone().map_or(swept, |given| vec![given]);
+    let mut shapes = READERS
+        .map(|count| {
+            let partitions = args.partitions.unwrap_or(count);
+            (partitions, args.consumers.unwrap_or(count).min(partitions))
+        })
+        .to_vec();
+    shapes.dedup();
+    let mut grid = Vec::new();
+    for batch in batches {
+        for &(partitions, readers) in &shapes {
+            let point = RunArgs {
+                batch_messages: Some(batch.clone()),
+                partitions: Some(partitions),
+                consumers: Some(readers),
+                rounds: args.rounds.or(Some(1)),
+                ..args.clone()
+            };
+            grid.push(point.settings(cpus)?);
+        }
+    }
+    Ok(grid)
+}
+
+/// The result of one run of the sweep. What was not measured is NaN.
+pub(crate) struct Point {
+    pub(crate) batch_messages: u32,
+    pub(crate) partitions: u32,
+    pub(crate) readers: u32,
+    pub(crate) append: Speed,
+    pub(crate) poll: Speed,
+    pub(crate) read_amplification: f64,
+}
+
+/// A phase's throughput.
+pub(crate) struct Speed {
+    pub(crate) mb_per_s: f64,
+    pub(crate) of_ceiling: f64,
+}
+
+impl Point {
+    pub(crate) fn new(settings: &Settings, outcome: &Outcome) -> Point {
+        let of = |name, figure: fn(&Phase) -> Option<f64>| {
+            outcome.phase(name).and_then(figure).unwrap_or(f64::NAN)
+        };
+        let speed =
+            |name| Speed { mb_per_s: of(name, Phase::engine), of_ceiling: of(name, Phase::ratio) };
+        Point {
+            batch_messages: settings.sizes.messages.start,
+            partitions: settings.partitions,
+            readers: settings.consumers,
+            append: speed("append"),
+            poll: speed("poll"),
+            read_amplification: of("poll", |phase| {
+                Used::merged(phase.rounds.iter().map(|round| &round.used))?
+                    .read_amplification(phase.bytes())
+            }),
+        }
+    }
+
+    pub(crate) fn to_json(&self) -> Value {
+        let speed = |of: &Speed| json!({ "mb_per_s": of.mb_per_s, "of_ceiling": of.of_ceiling });
+        json!({
+            "batch_messages": self.batch_messages,
+            "partitions": self.partitions,
+            "readers": self.readers,
+            "append": speed(&self.append),
+            "poll": speed(&self.poll),
+            "read_amplification": self.read_amplification,
+        })
+    }
+}
+
+impl fmt::Display for Point {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:5} {:10} {:7}", self.batch_messages, self.partitions, self.readers)?;
+        for (speed, width) in [(&self.append, 13), (&self.poll, 11)] {
+            write!(f, "{:width$.0} {:5.0} %", speed.mb_per_s, speed.of_ceiling * 100.0)?;
+        }
+        write!(f, "{:15.2}", self.read_amplification)
+    }
+}
