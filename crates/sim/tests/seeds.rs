@@ -36,3 +36,10 @@ fn responses_to_concurrent_requests_may_arrive_in_either_order() {
     let ran = run(77_123_893, 20).unwrap_or_else(|failure| panic!("{failure}"));
     assert!(ran.events > 3_000);
 }
+
+/// The offsets cannot be opened at first, and the retry meets read errors that pass.
+#[test]
+fn a_failed_retry_does_not_reset_stored_offsets() {
+    let ran = run(912_251_663, 20).unwrap_or_else(|failure| panic!("{failure}"));
+    assert!(ran.events > 1_000);
+}

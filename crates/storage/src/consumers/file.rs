@@ -50,6 +50,8 @@ pub(crate) enum Found {
 /// What of it the partition's directory lists.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Listed {
+    /// The offsets could not be read when the partition was opened.
+    is_retry: bool,
     /// [`CONSUMERS_FILE`].
     pub(crate) own: bool,
     /// [`REFERENCE_DIR`].
@@ -58,7 +60,7 @@ pub(crate) struct Listed {
 
 impl Listed {
     /// Nobody has looked.
-    pub(crate) const PERHAPS: Listed = Listed { own: true, reference: true };
+    pub(crate) const PERHAPS: Listed = Listed { is_retry: true, own: true, reference: true };
 }
 
 /// Reads what is stored in `dir`, as far as it is `listed` there: of ten thousand partitions most
@@ -101,7 +103,7 @@ async fn load_once<D: Disk>(
         return (found, table, false);
     }
     let path = dir.join(CONSUMERS_FILE);
-    let bytes = match read_file(disk, &path, 2 * slot_max() as u64).await {
+    let bytes = match read_file(disk, &path, 2 * slot_max() as u64, listed.is_retry).await {
         Ok(bytes) => bytes,
         Err(error) if error.is_not_found() => {
             return (found_by_reference(disk, dir).await, table, false);
@@ -138,8 +140,14 @@ fn slot_max() -> usize {
 }
 
 /// The bytes of a file of at most `max` bytes; of a longer one nothing, which is no table. A part
-/// that the device does not give back counts as damaged.
-async fn read_file<D: Disk>(disk: &D, path: &Path, max: u64) -> Result<Vec<u8>, IoError> {
+/// that the device does not give back counts as damaged, except on a retry: that follows an I/O error,
+/// which may pass, and must not reset the consumers of a running partition.
+async fn read_file<D: Disk>(
+    disk: &D,
+    path: &Path,
+    max: u64,
+    is_retry: bool,
+) -> Result<Vec<u8>, IoError> {
     let file = disk.open(path, Open { short: true, ..Open::default() }).await?;
     let len = file.len().await?;
     let mut bytes = Vec::new();
@@ -148,7 +156,7 @@ async fn read_file<D: Disk>(disk: &D, path: &Path, max: u64) -> Result<Vec<u8>, 
         match file.read_at(at, step).await {
             Ok(read) if read.as_ref().is_empty() => break,
             Ok(read) => bytes.extend_from_slice(read.as_ref()),
-            Err(error) if error.is_unreadable() => {
+            Err(error) if error.is_unreadable() && !is_retry => {
                 let gone = (step as u64).min(len - at) as usize;
                 bytes.resize(bytes.len() + gone, 0xFF);
             }
@@ -176,7 +184,7 @@ async fn adopt<D: Disk>(disk: &D, dir: &Path) -> Result<Vec<OffsetEntry>, IoErro
             let Some(id) = id.filter(|_| !is_dir && entries.len() < OFFSET_ENTRIES_MAX) else {
                 continue;
             };
-            let bytes = read_file(disk, &dir.join(&name), OFFSET_RECORD_LEN as u64).await?;
+            let bytes = read_file(disk, &dir.join(&name), OFFSET_RECORD_LEN as u64, false).await?;
             if let Ok(OffsetRecord { offset }) = OffsetRecord::decode(&bytes) {
                 entries.push(OffsetEntry { kind, id, offset });
             }
