@@ -139,7 +139,9 @@ async fn nothing_that_was_answered_is_lost() {
         tokio::time::sleep(Duration::from_millis(150 + 83 * round)).await;
         broker.kill_and_restart();
         for task in tasks {
-            task.await.unwrap();
+            // The SDK would reconnect to the old port for ever.
+            task.abort();
+            task.await.unwrap_or_else(|error| assert!(error.is_cancelled(), "{error}"));
         }
         let client = broker.client().await;
         for (partition, known) in (0..).zip(&all) {

@@ -148,7 +148,7 @@ async fn the_broker_tells_of_itself() {
     let stats = client.get_stats().await.unwrap();
     assert!(stats.memory_usage.as_bytes_u64() > 0 && stats.clients_count == 1);
     let options = client.describe_options(OptionsScope::Topic).await.unwrap();
-    assert_eq!(options.len(), 8);
+    assert_eq!(options.len(), 9);
     let cluster = client.get_cluster_metadata().await.unwrap();
     assert_eq!(cluster.nodes.len(), 1);
     let users = client.get_users().await.unwrap();

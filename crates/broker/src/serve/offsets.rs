@@ -32,7 +32,7 @@ pub(super) async fn delete(here: &Here, session: &mut Session, body: &[u8]) -> A
 }
 
 /// Stores an offset, or deletes what is stored where there is none. It is durable before the
-/// acknowledgement unless the topic was created with `consumer_offset_durability = replicated`.
+/// acknowledgement with either `consumer_offset_durability`: no replica would keep it otherwise.
 async fn put(
     here: &Here,
     session: &mut Session,
@@ -41,9 +41,7 @@ async fn put(
 ) -> Answered {
     let (shard, groups) = (here.shard.pinned(), &here.groups);
     let Target { partition, group, who } = target(here, path).ok_or(NO_TARGET)?;
-    let persisted = here.catalog.options(partition).and_then(|options| options.persisted_offsets());
-    let ack = if persisted == Some(false) { Ack::Appended } else { Ack::Durable };
-    let number = partition.partition;
+    let (number, ack) = (partition.partition, Ack::Durable);
     let done = match group {
         None => {
             here.consumer(session, path.consumer.id);
