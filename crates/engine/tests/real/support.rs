@@ -67,6 +67,8 @@ pub(crate) fn small() -> Limits {
         lease_bytes: 4 << 20,
         leases: 256,
         file_threads: 1,
+        active_files: 64,
+        openings: 8,
         ..Limits::default()
     }
 }
