@@ -43,3 +43,10 @@ fn a_failed_retry_does_not_reset_stored_offsets() {
     let ran = run(912_251_663, 20).unwrap_or_else(|failure| panic!("{failure}"));
     assert!(ran.events > 1_000);
 }
+
+/// Recovery of a synced topic finds no space to rewrite what is above the mark.
+#[test]
+fn a_full_disk_hides_no_batch_of_a_synced_topic() {
+    let ran = run(912_252_584, 20).unwrap_or_else(|failure| panic!("{failure}"));
+    assert!(ran.events > 20);
+}

@@ -54,7 +54,8 @@ pub(super) async fn act<P: Platform>(
     let (len, unsynced_from) = match (&rewritten, walked.row.verdict) {
         (Ok(len), _) => (*len, None),
         (Err(_), Verdict::NewSegment) => (walked.len, None),
-        (Err(_), _) => (walked.len, survey.mark()),
+        // Polls of a synced topic would end at the mark and hide acknowledged batches.
+        (Err(_), _) => (walked.len, survey.mark().filter(|_| !config.enforce_fsync)),
     };
     let mut end = End {
         mark: walked.end,
