@@ -25,7 +25,8 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     pub async fn figures(&self) -> Figures {
         let looked = self.sealed_segments().await;
         // From here on nothing waits: all of it is of one moment.
-        let (segments, appender) = (self.inner.segments.borrow(), self.inner.appender.borrow());
+        let (segments, appender) =
+            (self.inner.view.segments.borrow(), self.inner.appender.borrow());
         // Of one whose end is damaged the length is not kept.
         let looked_at = |first: u64| {
             let place = looked.binary_search_by_key(&first, |segment| segment.first_offset);

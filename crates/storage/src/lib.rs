@@ -41,6 +41,7 @@ mod notice;
 mod parking;
 mod partition;
 mod policy;
+mod poll;
 mod pump;
 mod read;
 mod recover;

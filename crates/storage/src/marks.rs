@@ -9,8 +9,9 @@ use corelog_io::{Clock, File, IoError, Open, Platform};
 
 use crate::index::{self, IndexWrite, SparseIndex};
 use crate::marker::Marker;
-use crate::partition::{BytesOf, Inner};
+use crate::partition::Inner;
 use crate::segments::index_path;
+use crate::shared::BytesOf;
 use crate::signal::Signal;
 use crate::{Answer, Notice};
 
@@ -164,7 +165,7 @@ async fn save_sealed<P: Platform, A: Answer>(
     durable: bool,
 ) {
     // It may have been trimmed away meanwhile: an index without its log would stay for good.
-    let is_kept = inner.segments.borrow().first() <= sealed;
+    let is_kept = inner.view.segments.borrow().first() <= sealed;
     if is_kept && let Some(write) = index.save(|len| inner.shared.alloc(len)) {
         let _ = write_index(inner, sealed, write, durable).await;
     }
@@ -216,13 +217,13 @@ async fn save_index<P: Platform, A: Answer>(
     inner: &Rc<Inner<P, A>>,
     durable: bool,
 ) -> Result<(), IoError> {
-    let active = inner.segments.borrow().active();
-    let write = inner.index.borrow().save(|len| inner.shared.alloc(len));
+    let active = inner.view.segments.borrow().active();
+    let write = inner.view.index.borrow().save(|len| inner.shared.alloc(len));
     let Some(write) = write else { return Ok(()) };
     let entries = write_index(inner, active, write, durable).await?;
     // A roll may have put the next segment's index in its place.
-    if inner.segments.borrow().active() == active {
-        inner.index.borrow_mut().mark_saved(entries);
+    if inner.view.segments.borrow().active() == active {
+        inner.view.index.borrow_mut().mark_saved(entries);
     }
     Ok(())
 }

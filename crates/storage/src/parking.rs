@@ -8,7 +8,8 @@ use corelog_io::{File, IoError, Open, Platform, Spawn};
 
 use crate::actives::{Active, Holder, Park, Permit};
 use crate::appender::Appender;
-use crate::partition::{FileOf, Inner};
+use crate::partition::Inner;
+use crate::shared::FileOf;
 use crate::{Answer, Notice};
 
 impl<P: Platform, A: Answer> Holder for Inner<P, A> {
@@ -71,12 +72,12 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         appender.reserved() == end.position
             && appender.durable() == end
             && self.marks.stored() == end
-            && !self.index.borrow().is_unsaved()
+            && !self.view.index.borrow().is_unsaved()
     }
 
     /// The active file, opened anew and locked.
     pub(crate) async fn open_active(&self) -> Result<FileOf<P>, IoError> {
-        let path = self.log_path(self.segments.borrow().active());
+        let path = self.view.log_path(self.view.segments.borrow().active());
         let dsync = self.config.enforce_fsync;
         let how = Open { write: true, dsync, lock: true, ..Open::default() };
         self.shared.open(&path, how).await

@@ -10,7 +10,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use corelog_format::Mark;
-use corelog_io::{Clock, Disk, IoError, Platform};
+use corelog_io::{Clock, IoError, Platform};
 
 use crate::actives::Active;
 use crate::appender::Appender;
@@ -18,17 +18,17 @@ use crate::consumers::{Consumers, Listed};
 use crate::index::SparseIndex;
 use crate::marks::Marks;
 use crate::memory::Memory;
-use crate::read::{Foreign, Gaps, Hints, Slices};
+use crate::read::{Foreign, Gaps, LogEnd, LogView, Slices};
 use crate::reindex::Reindexed;
 use crate::retention::Blocked;
-use crate::segments::{Segments, log_path};
-use crate::shared::Life;
+use crate::segments::Segments;
+use crate::shared::FileOf;
 use crate::signal::{Promise, Signal};
 use crate::stats::{Now, Tally};
 use crate::waiting::Pending;
 use crate::{
     Ack, AdmittedBatch, Answer, AppendError, CloseError, Fault, LogConfig, OpenDamage, OpenError,
-    OpenReport, PartitionStats, Policy, PollError, PollQuery, Polled, Shared, Watermarks,
+    OpenReport, PartitionStats, Policy, Shared, Watermarks,
 };
 
 /// Where a partition lives and which one it is.
@@ -45,9 +45,6 @@ pub struct Place {
     pub incarnation: u64,
 }
 
-pub(crate) type BytesOf<P> = <<P as Platform>::Disk as Disk>::Bytes;
-pub(crate) type FileOf<P> = <<P as Platform>::Disk as Disk>::File;
-
 /// One partition's log. Cheap to clone; local to its thread.
 pub struct Partition<P: Platform, A: Answer> {
     pub(crate) inner: Rc<Inner<P, A>>,
@@ -61,21 +58,14 @@ impl<P: Platform, A: Answer> Clone for Partition<P, A> {
 
 pub(crate) struct Inner<P: Platform, A: Answer> {
     pub(crate) shared: Shared<P>,
-    pub(crate) place: Place,
+    pub(crate) place: Rc<Place>,
     pub(crate) config: Rc<LogConfig>,
-    pub(crate) appender: RefCell<Appender<P::Disk, A>>,
-    pub(crate) memory: Rc<RefCell<Memory<BytesOf<P>>>>,
-    /// Index of the active segment.
-    pub(crate) index: RefCell<SparseIndex>,
+    pub(crate) appender: Rc<RefCell<Appender<P::Disk, A>>>,
     /// The active segment's file; `None` while parked, with a fault at the opening, once closed.
     pub(crate) file: RefCell<Option<Active<FileOf<P>>>>,
     /// The file was used since others have asked for it last.
     pub(crate) used: Cell<bool>,
-    pub(crate) segments: RefCell<Segments>,
     pub(crate) marks: Marks,
-    pub(crate) hints: RefCell<Hints>,
-    pub(crate) slices: Slices,
-    pub(crate) foreign: Foreign,
     pub(crate) gaps: Gaps,
     pub(crate) policy: Cell<Policy>,
     pub(crate) blocked: Blocked,
@@ -96,7 +86,7 @@ pub(crate) struct Inner<P: Platform, A: Answer> {
     pub(crate) tally: Tally,
     /// Appends are refused for want of space: that was told.
     pub(crate) full: Cell<bool>,
-    pub(crate) life: Life<P>,
+    pub(crate) view: Rc<LogView<P>>,
 }
 
 /// What recovery or creation hands over to a running partition.
@@ -178,7 +168,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         opened: Opened<P>,
         consumers: Consumers,
     ) -> Rc<Inner<P, A>> {
-        let config = Rc::new(config);
+        let (place, config) = (Rc::new(place), Rc::new(config));
         let life = shared.begin_life();
         let appender = Appender::new(
             place.partition_id,
@@ -190,17 +180,27 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             &opened.last_block,
         )
         .durable_to(opened.unsynced_from.unwrap_or(opened.end));
-        let inner = Inner {
-            memory: Rc::new(RefCell::new(Memory::new(opened.end.position))),
-            appender: RefCell::new(appender),
-            index: RefCell::new(opened.index),
-            file: RefCell::new(None),
-            used: Cell::new(false),
+        let appender = Rc::new(RefCell::new(appender));
+        let view = LogView {
+            shared: shared.clone(),
+            place: Rc::clone(&place),
+            config: Rc::clone(&config),
+            tally: life.tally().clone(),
+            end: appender.clone(),
             segments: RefCell::new(opened.segments),
-            marks: opened.marks,
+            index: RefCell::new(opened.index),
+            memory: Rc::new(RefCell::new(Memory::new(opened.end.position))),
             hints: RefCell::default(),
             slices: Slices::default(),
             foreign: Foreign::new(opened.adopted_end, shared.platform().clock().now_us()),
+            poor_index: Cell::new(None),
+            life,
+        };
+        let inner = Inner {
+            appender,
+            file: RefCell::new(None),
+            used: Cell::new(false),
+            marks: opened.marks,
             gaps: Gaps::new(opened.gaps),
             policy: Cell::default(),
             blocked: Blocked::default(),
@@ -213,9 +213,9 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             answering: Cell::new(false),
             closing: RefCell::default(),
             cached: Cell::new(0),
-            tally: life.tally().clone(),
+            tally: view.tally.clone(),
             full: Cell::new(false),
-            life,
+            view: Rc::new(view),
             shared,
             place,
             config,
@@ -248,37 +248,6 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         self.inner.appender.borrow_mut().push(Pending::Flush { ack, promise });
         self.inner.pump();
         async move { done.await.unwrap_or(Err(AppendError::Closed)) }
-    }
-
-    /// Whole batches from the place that `query` names, at most as much as it allows and at least
-    /// one batch where there is one. Batches are as they were stored; one that is selected in part
-    /// gets a recomputed header (message-batches.md) and keeps its frames.
-    ///
-    /// Damage behind the first served batch ends the answer early; damage at its start is the
-    /// error. Cancel-safe.
-    pub async fn poll(&self, query: PollQuery) -> Result<Polled<BytesOf<P>>, PollError> {
-        let tally = &self.inner.tally;
-        tally.add(|c| &c.polls, 1);
-        let polled = crate::read::poll(&self.inner, query).await;
-        match &polled {
-            Ok(polled) => self.count_served(polled),
-            Err(_) => tally.add(|c| &c.poll_errors, 1),
-        }
-        polled
-    }
-
-    /// What [`Partition::poll`] would answer, where that begins at a message in the memory of the
-    /// log's end and cuts no long batch. Else `None`: nothing is done or counted then.
-    pub fn poll_memory(&self, query: PollQuery) -> Option<Polled<BytesOf<P>>> {
-        let polled = crate::read::poll_memory(&self.inner, query)?;
-        self.inner.tally.add(|c| &c.polls, 1);
-        self.count_served(&polled);
-        Some(polled)
-    }
-
-    fn count_served(&self, polled: &Polled<BytesOf<P>>) {
-        self.inner.tally.add(|c| &c.polled_messages, polled.messages.into());
-        self.inner.tally.add(|c| &c.polled_bytes, polled.len() as u64);
     }
 
     /// Where the log stands.
@@ -335,7 +304,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         let appender = inner.appender.borrow();
         let now = Now {
             watermarks: appender.watermarks(),
-            segments: inner.segments.borrow().len(),
+            segments: inner.view.segments.borrow().len(),
             writes_in_flight: appender.writes_in_flight(),
             waiting_appends: appender.waiting_appends(),
             poisoned: appender.fault().is_some(),
@@ -347,23 +316,12 @@ impl<P: Platform, A: Answer> Partition<P, A> {
 }
 
 impl<P: Platform, A: Answer> Inner<P, A> {
-    /// Where polls end. A batch that is longer than the pool may stand partly on the disk and
-    /// partly in the tail: it, and what follows, is shown when it is written.
     pub(crate) fn readable_end(&self) -> u64 {
-        let appender = self.appender.borrow();
-        let (end, written) = (appender.readable_end(), appender.written().next_offset);
-        if end > written && !self.memory.borrow().reaches_down_to(written) {
-            return written;
-        }
-        end
+        self.view.readable_end(self.appender.extent())
     }
 
     /// The active file. Only asked for while the partition is open and not parked.
     pub(crate) fn active_file(&self) -> Option<Rc<FileOf<P>>> {
         self.file.borrow().as_ref().map(|active| Rc::clone(&active.file))
-    }
-
-    pub(crate) fn log_path(&self, segment: u64) -> PathBuf {
-        log_path(&self.place.dir, segment)
     }
 }

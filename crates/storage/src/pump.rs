@@ -15,8 +15,9 @@ use corelog_io::{BLOCK, Buf, Clock, File, IoError, Platform, Spawn, align_up};
 
 use crate::appender::{Action, Appender, Lent};
 use crate::canary::{self, Canary};
-use crate::partition::{BytesOf, FileOf, Inner};
+use crate::partition::Inner;
 use crate::room::Writer;
+use crate::shared::{BytesOf, FileOf};
 use crate::watch::{Closing, Giving, Watch};
 use crate::{Answer, Fault, Notice};
 
@@ -108,8 +109,8 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         let wall_us = Cell::new(None);
         let lent = Lent {
             alloc: &|len| self.shared.alloc(len),
-            memory: &self.memory,
-            index: &self.index,
+            memory: &self.view.memory,
+            index: &self.view.index,
             now_us: &|| {
                 let now_us = clock.now_us();
                 wall_us.set(Some(now_us));
@@ -244,11 +245,11 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         let written = self.appender.borrow().written().position;
         loop {
             let number = self.cached.get();
-            let next = self.memory.borrow().chunk(number).map(|chunk| (chunk.end, chunk.held));
-            let evicted = number < self.memory.borrow().first_chunk();
+            let next = self.view.memory.borrow().chunk(number).map(|chunk| (chunk.end, chunk.held));
+            let evicted = number < self.view.memory.borrow().first_chunk();
             match next {
                 Some((end, held)) if end <= written => {
-                    self.shared.cache(&self.memory, number, held);
+                    self.shared.cache(&self.view.memory, number, held);
                 }
                 None if evicted => {}
                 _ => return,
@@ -329,7 +330,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         self.appender.borrow_mut().poison(Arc::clone(&fault));
         self.give_up_unwritten();
         if is_first {
-            self.life.poisoned();
+            self.view.life.poisoned();
             self.shared.tell(&Notice::Poisoned(&fault));
         }
     }
@@ -352,7 +353,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
     fn give_up_unwritten(&self) {
         let written = self.appender.borrow_mut().give_up_unwritten();
         if let Some(written) = written {
-            self.memory.borrow_mut().cut(written.position);
+            self.view.memory.borrow_mut().cut(written.position);
         }
     }
 }

@@ -27,26 +27,19 @@ pub(crate) struct Reindexed {
     segments: RefCell<BTreeSet<u64>>,
 }
 
-/// A batch in `segment` was found `way` bytes behind the place that its index named; `lied` where
-/// the index named others before that hold no batch.
-pub(crate) fn looked_up<P: Platform, A: Answer>(
-    inner: &Rc<Inner<P, A>>,
-    segment: u64,
-    way: u64,
-    lied: bool,
-) {
-    let is_useful = !lied && way < 2 * inner.config.index_step;
-    if is_useful || inner.reindexed.segments.borrow().contains(&segment) {
+/// Begins to rebuild the index of `segment`, unless it is active or that was tried before.
+pub(crate) fn begin<P: Platform, A: Answer>(inner: &Rc<Inner<P, A>>, segment: u64) {
+    if inner.reindexed.segments.borrow().contains(&segment) {
         return;
     }
-    let Some(after) = inner.segments.borrow().after(segment) else { return };
+    let Some(after) = inner.view.segments.borrow().after(segment) else { return };
     let Some(turn) = inner.shared.begin_reindex() else { return };
     inner.reindexed.segments.borrow_mut().insert(segment);
     let task = Rc::clone(inner);
     inner.spawn(async move {
         if let Some(index) = walk(&task, segment, after).await {
             let index = Rc::new(index);
-            task.life.keep_index(segment, &index);
+            task.view.life.keep_index(segment, &index);
             crate::marks::reindexed(&task, segment, &index).await;
         }
         drop(turn);
@@ -60,7 +53,7 @@ async fn walk<P: Platform, A: Answer>(
     segment: u64,
     after: u64,
 ) -> Option<SparseIndex> {
-    let file = inner.life.reader(segment, &inner.log_path(segment)).await.ok()?;
+    let file = inner.view.life.reader(segment, &inner.view.log_path(segment)).await.ok()?;
     let expect = Expect {
         partition_id: Some(u64::from(inner.place.partition_id)),
         next_offset: Some(segment),

@@ -38,7 +38,8 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         }
         let inner = &self.inner;
         let config = inner.config.as_ref().clone();
-        let opened = Partition::open(inner.shared.clone(), inner.place.clone(), config).await;
+        let opened =
+            Partition::open(inner.shared.clone(), inner.place.as_ref().clone(), config).await;
         let (partition, report) = opened.map_err(ReopenError::Open)?;
         partition.set_policy(inner.policy.get());
         Ok((partition, report))

@@ -116,7 +116,8 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         let clock = inner.shared.platform().clock();
         let now_us = clock.settled_us();
         let last_us = inner.appender.borrow().appended().last_timestamp;
-        let first_us = inner.index.borrow().entries().first().map(|entry| entry.base_timestamp);
+        let first_us =
+            inner.view.index.borrow().entries().first().map(|entry| entry.base_timestamp);
         let age_us = now_us.saturating_sub(first_us.unwrap_or(last_us).min(last_us));
         if Duration::from_micros(age_us) >= expiry {
             inner.appender.borrow_mut().roll_early();
@@ -168,7 +169,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         expiry: Option<Duration>,
         now_us: u64,
     ) -> usize {
-        let foreign = &self.inner.foreign;
+        let foreign = &self.inner.view.foreign;
         let by_end = expired(sealed, expiry, now_us).min(SEGMENTS_A_PASS);
         let mut has_walked = false;
         for (place, segment) in sealed[..by_end].iter().enumerate() {
@@ -179,7 +180,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             if is_new && std::mem::replace(&mut has_walked, true) {
                 return place;
             }
-            let latest = latest_foreign(&self.inner, segment.first_offset).await;
+            let latest = latest_foreign(&self.inner.view, segment.first_offset).await;
             // What cannot be looked at now stays for now.
             let Ok(latest) = latest else { return place };
             let last_timestamp = segment.last_timestamp.max(latest);

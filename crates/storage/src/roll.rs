@@ -15,9 +15,10 @@ use corelog_io::{Clock, Disk, File, IoError, IoOp, Open, Platform};
 
 use crate::actives::Active;
 use crate::index::SparseIndex;
-use crate::partition::{FileOf, Inner};
+use crate::partition::Inner;
 use crate::sealed::Facts;
 use crate::segments::log_path;
+use crate::shared::FileOf;
 use crate::{Answer, CloseError, LogConfig, Notice, Partition, Retention};
 
 /// Seals the active segment and begins the next. Appends go on as soon as it has begun; a close
@@ -93,14 +94,14 @@ fn begin<P: Platform, A: Answer>(
     file: FileOf<P>,
 ) -> Rc<SparseIndex> {
     let mark = Mark { segment: sealed.next_offset, position: 0, ..sealed };
-    let index = Rc::new(inner.index.take());
+    let index = Rc::new(inner.view.index.take());
     {
-        let mut segments = inner.segments.borrow_mut();
+        let mut segments = inner.view.segments.borrow_mut();
         segments.set_facts(sealed.segment, Facts::sealed_at(sealed));
         segments.push(mark.segment);
     }
-    inner.life.keep_index(sealed.segment, &index);
-    inner.memory.borrow_mut().start_segment();
+    inner.view.life.keep_index(sealed.segment, &index);
+    inner.view.memory.borrow_mut().start_segment();
     if let Some(active) = &mut *inner.file.borrow_mut() {
         active.file = Rc::new(file);
     }
@@ -196,7 +197,7 @@ pub(crate) async fn close<P: Platform, A: Answer>(
     if stamped <= inner.shared.platform().clock().ceiling_us() {
         inner.shared.lost_time(&inner.place, stamped);
     }
-    inner.life.end();
+    inner.view.life.end();
     result
 }
 

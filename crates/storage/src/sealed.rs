@@ -52,22 +52,22 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     /// Cancel-safe.
     pub async fn sealed_segments(&self) -> Vec<SealedSegment> {
         let inner = &self.inner;
-        let firsts: Vec<u64> = inner.segments.borrow().all().collect();
+        let firsts: Vec<u64> = inner.view.segments.borrow().all().collect();
         let mut sealed = Vec::with_capacity(firsts.len());
         for pair in firsts.windows(2) {
             let (first_offset, end_offset) = (pair[0], pair[1]);
-            let known = inner.segments.borrow().facts(first_offset);
+            let known = inner.view.segments.borrow().facts(first_offset);
             let (bytes, last_timestamp) = match known {
                 Some(facts) => (Some(facts.bytes), Some(facts.last_timestamp)),
                 None => look(inner, first_offset, end_offset).await.unwrap_or((None, None)),
             };
             // It may have been trimmed away while others were looked at.
-            if first_offset < inner.segments.borrow().first() {
+            if first_offset < inner.view.segments.borrow().first() {
                 continue;
             }
             if let (Some(bytes), Some(last_timestamp)) = (bytes, last_timestamp) {
                 let facts = Facts { bytes, last_timestamp };
-                inner.segments.borrow_mut().set_facts(first_offset, facts);
+                inner.view.segments.borrow_mut().set_facts(first_offset, facts);
             }
             let youngest = inner.appender.borrow().appended().last_timestamp;
             let last_timestamp = last_timestamp.unwrap_or(youngest);
@@ -84,7 +84,7 @@ async fn look<P: Platform, A: Answer>(
     end: u64,
 ) -> Result<(Option<u64>, Option<u64>), IoError> {
     let disk = inner.shared.platform().disk();
-    let file = Rc::new(disk.open(&inner.log_path(first), Open::default()).await?);
+    let file = Rc::new(disk.open(&inner.view.log_path(first), Open::default()).await?);
     let len = file.len().await?;
     let path = index_path(&inner.place.dir, first);
     let opened = disk.open(&path, index::OPEN).await;

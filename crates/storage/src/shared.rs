@@ -31,9 +31,9 @@ const ALLOC_PAUSE: Duration = Duration::from_millis(1);
 /// Handles that are closed where descriptors have run out: a file needs two while it is opened.
 const HANDLES_BACK: usize = 4;
 
-type Bytes<P> = <<P as Platform>::Disk as Disk>::Bytes;
-type FileOf<P> = <<P as Platform>::Disk as Disk>::File;
-type MemoryOf<P> = RefCell<Memory<Bytes<P>>>;
+pub(crate) type BytesOf<P> = <<P as Platform>::Disk as Disk>::Bytes;
+pub(crate) type FileOf<P> = <<P as Platform>::Disk as Disk>::File;
+type MemoryOf<P> = RefCell<Memory<BytesOf<P>>>;
 
 /// One a shard; cheap to clone.
 pub struct Shared<P: Platform> {
@@ -51,7 +51,7 @@ impl<P: Platform> Clone for Shared<P> {
 struct Inner<P: Platform> {
     platform: P,
     limits: SharedLimits,
-    cache: RefCell<Cache<Bytes<P>>>,
+    cache: RefCell<Cache<BytesOf<P>>>,
     handles: RefCell<ByLife<FileOf<P>>>,
     actives: Rc<Actives>,
     indexes: RefCell<ByLife<SparseIndex>>,
@@ -408,12 +408,12 @@ impl<P: Platform> Life<P> {
     }
 
     /// The window that holds `position`, being read or ready.  
-    pub(crate) fn window(&self, segment: u64, position: u64) -> Option<Rc<Window<Bytes<P>>>> {
+    pub(crate) fn window(&self, segment: u64, position: u64) -> Option<Rc<Window<BytesOf<P>>>> {
         self.shared.inner.cache.borrow().windows.find(self.number, segment, position).cloned()
     }
 
     /// Records how much `window` is still needed.
-    pub(crate) fn touch(&self, segment: u64, window: &Rc<Window<Bytes<P>>>, stage: Stage) {
+    pub(crate) fn touch(&self, segment: u64, window: &Rc<Window<BytesOf<P>>>, stage: Stage) {
         self.shared.inner.cache.borrow_mut().windows.touch(self.number, segment, window, stage);
     }
 
@@ -424,7 +424,7 @@ impl<P: Platform> Life<P> {
     pub(crate) fn read(
         &self,
         segment: u64,
-        window: &Rc<Window<Bytes<P>>>,
+        window: &Rc<Window<BytesOf<P>>>,
         file: &Rc<FileOf<P>>,
         stage: Stage,
     ) -> bool {
@@ -456,7 +456,7 @@ impl<P: Platform> Life<P> {
     }
 
     /// Forgets a window whose bytes are of no use; the next one who wants them reads anew.
-    pub(crate) fn forget(&self, segment: u64, window: &Rc<Window<Bytes<P>>>) {
+    pub(crate) fn forget(&self, segment: u64, window: &Rc<Window<BytesOf<P>>>) {
         let mut cache = self.shared.inner.cache.borrow_mut();
         let kept = cache.windows.remove(self.number, segment, window);
         drop(cache);

@@ -88,7 +88,8 @@ async fn trim<P: Platform, A: Answer>(
     let read_to = |lowest: Option<u64>| lowest.map_or(u64::MAX, |lowest| lowest.saturating_add(1));
     if spares {
         let up_to = up_to.min(read_to(inner.consumers.lowest()));
-        let may_go = inner.segments.borrow().first_kept(up_to) != inner.segments.borrow().first();
+        let may_go =
+            inner.view.segments.borrow().first_kept(up_to) != inner.view.segments.borrow().first();
         if may_go {
             // A crash must not take back what lets them go.
             inner.offsets_stored().await;
@@ -117,21 +118,22 @@ async fn trim_with<P: Platform, A: Answer>(
         return Err(TrimError::Poisoned(fault));
     }
     // A segment that is not durable to its end is not sealed, whatever stands behind it.
-    let first = inner.segments.borrow().first_kept(up_to.min(durable.segment));
-    if first == inner.segments.borrow().first() {
+    let first = inner.view.segments.borrow().first_kept(up_to.min(durable.segment));
+    if first == inner.view.segments.borrow().first() {
         return Ok(Trimmed { start, segments: 0 });
     }
     if canary::is(Canary::EarlyUnlink) {
-        let early: Vec<u64> = inner.segments.borrow().all().take_while(|s| *s < first).collect();
+        let early: Vec<u64> =
+            inner.view.segments.borrow().all().take_while(|s| *s < first).collect();
         let _ = remove(inner, &early).await;
     }
     let stored = marker.store_trimmed(&inner.shared, first, durable).await;
     stored.map_err(TrimError::Manifest)?;
     inner.appender.borrow_mut().trimmed(first);
-    let dropped = inner.segments.borrow_mut().trim(first);
-    inner.hints.borrow_mut().trim(first);
-    inner.foreign.trim(first);
-    inner.life.trim(first);
+    let dropped = inner.view.segments.borrow_mut().trim(first);
+    inner.view.hints.borrow_mut().trim(first);
+    inner.view.foreign.trim(first);
+    inner.view.life.trim(first);
     inner.tally.add(|c| &c.dropped_segments, dropped.len() as u64);
     inner.shared.tell(&Notice::Dropped { start: first, segments: dropped.len() });
     let removed = remove(inner, &dropped).await;

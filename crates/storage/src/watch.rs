@@ -71,7 +71,7 @@ impl<P: Platform, A: Answer> Drop for Closing<P, A> {
         if promise.is_some() {
             let file = self.inner.file.borrow_mut().take();
             drop(file);
-            self.inner.life.end();
+            self.inner.view.life.end();
         }
     }
 }

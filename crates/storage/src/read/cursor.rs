@@ -16,8 +16,7 @@ use super::plan::Want;
 use super::source::{Source, Start};
 use super::walker::{Damage, ReadFault};
 use super::window::Window;
-use crate::Answer;
-use crate::partition::BytesOf;
+use crate::shared::BytesOf;
 
 /// Work between two turns of other tasks, in bytes to check: some 100 us. A message costs as much
 /// as this many bytes of payload, and a 1 MiB batch of 1,000 messages is a slice of its own.
@@ -35,8 +34,8 @@ pub(super) struct Stored<S> {
 }
 
 /// A place in a segment, between two batches.
-pub(super) struct Cursor<P: Platform, A: Answer> {
-    source: Source<P, A>,
+pub(super) struct Cursor<P: Platform> {
+    source: Source<P>,
     position: u64,
     offset: u64,
     /// A batch is known to begin at `position`: what others have verified there need not be again.
@@ -45,8 +44,8 @@ pub(super) struct Cursor<P: Platform, A: Answer> {
     work: u64,
 }
 
-impl<P: Platform, A: Answer> Cursor<P, A> {
-    pub(super) fn new(source: Source<P, A>, start: Start) -> Self {
+impl<P: Platform> Cursor<P> {
+    pub(super) fn new(source: Source<P>, start: Start) -> Self {
         let Start { position, offset, hint } = start;
         Cursor { source, position, offset, known: !hint, window: None, work: 0 }
     }
@@ -56,7 +55,7 @@ impl<P: Platform, A: Answer> Cursor<P, A> {
         Cursor::new(self.source, start)
     }
 
-    pub(super) fn source(&self) -> &Source<P, A> {
+    pub(super) fn source(&self) -> &Source<P> {
         &self.source
     }
 
@@ -100,15 +99,15 @@ impl<P: Platform, A: Answer> Cursor<P, A> {
     /// It leaves the cache if no reader follows and the `run` is longer than the cache: the device
     /// fills a few buffers again and again faster than many in turn, and what others read stays.
     pub(super) fn drop_behind(&self, run: u64, is_last: bool) {
-        let Source { inner, segment, .. } = &self.source;
-        let cache = inner.shared.limits().cache_bytes as u64;
+        let Source { view, segment, .. } = &self.source;
+        let cache = view.shared.limits().cache_bytes as u64;
         let Some(window) = self.window.as_ref().filter(|w| is_last || self.position >= w.to())
         else {
             return;
         };
-        match run > cache && !inner.hints.borrow().is_followed(*segment, self.position, cache) {
-            true => inner.life.forget(*segment, window),
-            false => inner.life.touch(*segment, window, Stage::Spent),
+        match run > cache && !view.hints.borrow().is_followed(*segment, self.position, cache) {
+            true => view.life.forget(*segment, window),
+            false => view.life.touch(*segment, window, Stage::Spent),
         }
     }
 
@@ -119,7 +118,7 @@ impl<P: Platform, A: Answer> Cursor<P, A> {
     ) -> Result<Option<Stored<BytesOf<P>>>, ReadFault> {
         if self.work >= SLICE {
             self.work = 0;
-            self.source.inner.shared.platform().spawn().yield_now().await;
+            self.source.view.shared.platform().spawn().yield_now().await;
         }
         let left = self.source.end.saturating_sub(self.position);
         if left == 0 {
@@ -141,7 +140,7 @@ impl<P: Platform, A: Answer> Cursor<P, A> {
                 }
                 Err(why) => {
                     // It may be the read that was wrong, and not the file.
-                    self.source.inner.life.forget(self.source.segment, &window);
+                    self.source.view.life.forget(self.source.segment, &window);
                     self.window = None;
                     let damage = Damage { at: self.position, why, below_mark: true };
                     return Err(ReadFault::Damage(damage));
@@ -163,7 +162,7 @@ impl<P: Platform, A: Answer> Cursor<P, A> {
         }
         // Held while another is waited for, it would be one that nobody counts: see `Held`.
         if let Some(left) = self.window.take() {
-            self.source.inner.life.touch(self.source.segment, &left, Stage::Spent);
+            self.source.view.life.touch(self.source.segment, &left, Stage::Spent);
         }
         let window = self.source.window(self.position, need, want).await.map_err(ReadFault::Io)?;
         self.window = Some(Rc::clone(&window));
@@ -207,16 +206,16 @@ impl<P: Platform, A: Answer> Cursor<P, A> {
 
     /// The one scan that all of the engine shares says whether this is a batch of this place.
     fn check(&self, rest: &[u8]) -> Result<(), FormatError> {
-        let inner = &self.source.inner;
+        let view = &self.source.view;
         let expect = Expect {
-            partition_id: Some(u64::from(inner.place.partition_id)),
+            partition_id: Some(u64::from(view.place.partition_id)),
             next_offset: Some(self.offset),
             after_timestamp: None,
             // Adopted files of the reference server may hold time that went back.
             time_may_go_back: true,
         };
         let scan = Scan::new(self.position, self.source.end, u64::MAX, expect);
-        let mut scan = if inner.config.verify_reads { scan } else { scan.layout_only() };
+        let mut scan = if view.config.verify_reads { scan } else { scan.layout_only() };
         match scan.next(rest) {
             Step::Batch { .. } => Ok(()),
             Step::Torn { why, .. } | Step::Corrupt { why, .. } => Err(why),

@@ -10,7 +10,7 @@ use super::cursor::Cursor;
 use super::plan::Want;
 use super::source::{Source, Start};
 use super::walker::{Damage, ReadFault};
-use crate::{Answer, PollError};
+use crate::PollError;
 
 /// One batch is looked at, and nothing behind it.
 pub(super) const ONE_BATCH: Want = Want { bytes: 0, until: 0, way: 0, run: 0 };
@@ -24,11 +24,11 @@ const LOOK_BYTES_MAX: u64 = BATCH_BYTES_MAX + LOOK_BYTES;
 
 /// Goes on behind what stopped `cursor`, where what is `wanted` stands there; otherwise the poll's
 /// error.
-pub(super) async fn past<P: Platform, A: Answer>(
-    cursor: Cursor<P, A>,
+pub(super) async fn past<P: Platform>(
+    cursor: Cursor<P>,
     fault: ReadFault,
     wanted: u64,
-) -> Result<Cursor<P, A>, PollError> {
+) -> Result<Cursor<P>, PollError> {
     if !fault.is_of_place() {
         return Err(error(&cursor, fault, None));
     }
@@ -39,25 +39,18 @@ pub(super) async fn past<P: Platform, A: Answer>(
 }
 
 /// The poll's error for the fault that stopped `cursor`, with the place where reading may go on.
-pub(super) async fn failed<P: Platform, A: Answer>(
-    cursor: &Cursor<P, A>,
-    fault: ReadFault,
-) -> PollError {
+pub(super) async fn failed<P: Platform>(cursor: &Cursor<P>, fault: ReadFault) -> PollError {
     let behind = if fault.is_of_place() { behind(cursor).await } else { None };
     error(cursor, fault, behind)
 }
 
-fn error<P: Platform, A: Answer>(
-    cursor: &Cursor<P, A>,
-    fault: ReadFault,
-    behind: Option<Start>,
-) -> PollError {
-    let (inner, segment) = (&cursor.source().inner, cursor.source().segment);
-    let next_segment = || inner.segments.borrow().after(segment);
+fn error<P: Platform>(cursor: &Cursor<P>, fault: ReadFault, behind: Option<Start>) -> PollError {
+    let (view, segment) = (&cursor.source().view, cursor.source().segment);
+    let next_segment = || view.segments.borrow().after(segment);
     let resume_offset = behind.map(|start| start.offset).or_else(next_segment);
     match fault {
         ReadFault::Damage(Damage { at: position, why, .. }) => {
-            inner.tally.add(|c| &c.corrupt_reads, 1);
+            view.tally.add(|c| &c.corrupt_reads, 1);
             PollError::Corrupt { segment, position, resume_offset, why }
         }
         ReadFault::Io(error) if error.is_unreadable() => {
@@ -73,15 +66,15 @@ fn error<P: Platform, A: Answer>(
 /// Otherwise, between there and the next place that the index names, a batch counts only if
 /// batches lead from it to just that place, whole or with whole headers: one that stands in a
 /// message's payload does not pass for a batch of the log.
-pub(super) async fn behind<P: Platform, A: Answer>(cursor: &Cursor<P, A>) -> Option<Start> {
+pub(super) async fn behind<P: Platform>(cursor: &Cursor<P>) -> Option<Start> {
     let position = cursor.position();
-    let (inner, segment) = (&cursor.source().inner, cursor.source().segment);
+    let (view, segment) = (&cursor.source().view, cursor.source().segment);
     if let Some(start) = stated(cursor).await {
         return Some(start);
     }
     let named = named(cursor.source(), cursor.offset(), position).await;
-    let source = Source::open(inner, segment).await.ok()?;
-    let after = inner.segments.borrow().after(segment);
+    let source = Source::open(view, segment).await.ok()?;
+    let after = view.segments.borrow().after(segment);
     let last = match (named, after) {
         (Some(start), _) => Last { position: Some(start.position), offset: Some(start.offset) },
         // A sealed file has no length of its own to stop at.
@@ -94,10 +87,10 @@ pub(super) async fn behind<P: Platform, A: Answer>(cursor: &Cursor<P, A>) -> Opt
 
 /// The batch that the damaged one where `cursor` stopped leads to, by its header and by those of
 /// damaged ones behind it: each states its place's offset and where the next one begins.
-async fn stated<P: Platform, A: Answer>(cursor: &Cursor<P, A>) -> Option<Start> {
+async fn stated<P: Platform>(cursor: &Cursor<P>) -> Option<Start> {
     let (source, segment) = (cursor.source(), cursor.source().segment);
     let mut next = stated_end(source, cursor.position(), cursor.offset()).await?;
-    let again = Source::open(&source.inner, segment).await.ok()?;
+    let again = Source::open(&source.view, segment).await.ok()?;
     let mut cursor = Cursor::new(again, next);
     for _ in 0..TRIED_MAX {
         match cursor.next(&ONE_BATCH).await {
@@ -114,26 +107,18 @@ async fn stated<P: Platform, A: Answer>(cursor: &Cursor<P, A>) -> Option<Start> 
 
 /// Where the batch at `position` ends and which offset comes there, if a header stands there that
 /// states this place's partition and `offset`. The rest of it may be damaged.
-async fn stated_end<P: Platform, A: Answer>(
-    source: &Source<P, A>,
-    position: u64,
-    offset: u64,
-) -> Option<Start> {
+async fn stated_end<P: Platform>(source: &Source<P>, position: u64, offset: u64) -> Option<Start> {
     let bytes = source.bytes(position, BATCH_HEADER_LEN as u64).await.ok()?;
     let header = BatchHeader::parse(&bytes).ok()?;
-    let partition_id = u64::from(source.inner.place.partition_id);
+    let partition_id = u64::from(source.view.place.partition_id);
     let fits = header.partition_id == partition_id && header.base_offset == offset;
     let (end, next) = (position.checked_add(header.batch_length)?, header.end_offset()?);
     (fits && end <= source.end).then_some(Start { position: end, offset: next, hint: true })
 }
 
 /// The first index entry behind `position`, where `offset` should be, whose batch verifies.
-async fn named<P: Platform, A: Answer>(
-    source: &Source<P, A>,
-    offset: u64,
-    mut position: u64,
-) -> Option<Start> {
-    let again = Source::open(&source.inner, source.segment).await.ok()?;
+async fn named<P: Platform>(source: &Source<P>, offset: u64, mut position: u64) -> Option<Start> {
+    let again = Source::open(&source.view, source.segment).await.ok()?;
     let mut cursor = Cursor::new(again, source.origin());
     for _ in 0..TRIED_MAX {
         let entry = cursor.source().look(|index| index.after_position(position))?;
@@ -156,13 +141,13 @@ struct Last {
 /// The first batch at or behind `position`, where one with `offset` should stand, from which
 /// batches lead to `last`. One that stands just there is in nobody's payload: some are missing
 /// before it.
-async fn search<P: Platform, A: Answer>(
-    source: Source<P, A>,
+async fn search<P: Platform>(
+    source: Source<P>,
     offset: u64,
     position: u64,
     last: Last,
 ) -> Option<Start> {
-    let partition_id = u64::from(source.inner.place.partition_id);
+    let partition_id = u64::from(source.view.place.partition_id);
     let end = last.position.unwrap_or(u64::MAX).min(position.saturating_add(LOOK_BYTES_MAX));
     let mut budget = SearchBudget::of_file(end - position);
     let mut cursor = Cursor::new(source, Start { position, offset, hint: true });
@@ -213,9 +198,9 @@ struct Look {
 impl Look {
     /// The next bytes from `at` up to `end` at most, and where they begin. What the device does not
     /// give back is stepped over block by block.
-    async fn next<P: Platform, A: Answer>(
+    async fn next<P: Platform>(
         &mut self,
-        source: &Source<P, A>,
+        source: &Source<P>,
         mut at: u64,
         end: u64,
     ) -> Option<(u64, Vec<u8>)> {
@@ -240,10 +225,7 @@ impl Look {
 
 /// True where a whole batch stands at `cursor`, and from there batches lead to just `last`: whole
 /// ones, and damaged ones whose headers are whole. Gives the cursor back where that was decided.
-async fn lead_to<P: Platform, A: Answer>(
-    mut cursor: Cursor<P, A>,
-    last: Last,
-) -> (Cursor<P, A>, bool) {
+async fn lead_to<P: Platform>(mut cursor: Cursor<P>, last: Last) -> (Cursor<P>, bool) {
     let mut is_first = true;
     loop {
         match cursor.next(&ONE_BATCH).await {

@@ -4,6 +4,7 @@ use std::rc::Rc;
 
 use corelog_io::Platform;
 
+use super::LogView;
 use super::cursor::{Cursor, Stored};
 use super::damage::{ended_early, failed, past};
 use super::hints::Hint;
@@ -11,37 +12,36 @@ use super::plan::Want;
 use super::select::{Selection, Take};
 use super::source::{Source, Start};
 use super::{IDLE_TICKS, Slices};
-use crate::partition::{BytesOf, Inner};
-use crate::shared::Held;
-use crate::{Answer, PollError};
+use crate::PollError;
+use crate::shared::{BytesOf, Held};
 
 /// Serves batches from `segment`, which holds the selection's next offset: at least one, or the
 /// reason why not.
-pub(super) async fn serve<P: Platform, A: Answer>(
-    inner: &Rc<Inner<P, A>>,
+pub(super) async fn serve<P: Platform>(
+    view: &Rc<LogView<P>>,
     segment: u64,
     selection: &mut Selection<BytesOf<P>>,
     held: &mut Held<P>,
 ) -> Result<(), PollError> {
     let wanted = selection.next();
-    let hint = inner.hints.borrow_mut().take(wanted, segment);
-    let _reading = inner.hints.borrow().begin_reading();
-    let (mut looked_up, mut reader) = (hint.is_none(), resumed(inner, hint));
-    let source = Source::resume(inner, segment, &reader).await?;
+    let hint = view.hints.borrow_mut().take(wanted, segment);
+    let _reading = view.hints.borrow().begin_reading();
+    let (mut looked_up, mut reader) = (hint.is_none(), resumed(view, hint));
+    let source = Source::resume(view, segment, &reader).await?;
     let start = match looked_up {
         true => find(&source, wanted),
         false => Start { position: reader.position, offset: reader.base_offset, hint: false },
     };
-    let way = if start.hint { inner.config.index_step } else { 0 };
+    let way = if start.hint { view.config.index_step } else { 0 };
     let mut want = want(selection, way, &reader);
     let (mut cursor, mut found, from) = first(source, start, &want, wanted).await?;
-    let after = inner.segments.borrow().after(segment);
+    let after = view.segments.borrow().after(segment);
     let mut goes_on = None;
     while let Some(batch) = found {
         let (begin, end) = (cursor.position() - batch.header.batch_length, cursor.position());
-        let taken = take(selection, &inner.slices, &batch, cursor.window_cost(), held);
+        let taken = take(selection, &view.slices, &batch, cursor.window_cost(), held);
         if taken > 0 && std::mem::take(&mut looked_up) {
-            crate::reindex::looked_up(inner, segment, begin - from.position, from.lied);
+            view.looked_up(segment, begin - from.position, from.lied);
         }
         let next = selection.next();
         (reader.run, reader.pace) = (reader.run + taken, reader.pace + taken);
@@ -71,14 +71,7 @@ pub(super) async fn serve<P: Platform, A: Answer>(
             cursor.read_ahead(&Want { bytes: 0, run: reader.pace, ..want });
         }
         let index = cursor.source().excerpt(position);
-        inner.hints.borrow_mut().put(Hint {
-            next,
-            segment,
-            position,
-            base_offset,
-            index,
-            ..reader
-        });
+        view.hints.borrow_mut().put(Hint { next, segment, position, base_offset, index, ..reader });
     }
     if next > wanted || selection.is_done() {
         return Ok(());
@@ -87,15 +80,15 @@ pub(super) async fn serve<P: Platform, A: Answer>(
 }
 
 /// The reader's state for this poll. It counts as sequential if it continues soon after its last one.
-fn resumed<P: Platform, A: Answer>(inner: &Inner<P, A>, hint: Option<Hint>) -> Hint {
-    let tick = inner.shared.read_tick();
+fn resumed<P: Platform>(view: &LogView<P>, hint: Option<Hint>) -> Hint {
+    let tick = view.shared.read_tick();
     let Some(hint) = hint else { return Hint { tick, ..Hint::default() } };
     let idle = tick - hint.tick;
     if idle >= IDLE_TICKS {
         return Hint { tick, pace: 0, is_counted: false, ..hint };
     }
     if idle > 0 || !hint.is_counted {
-        inner.shared.count_reader();
+        view.shared.count_reader();
     }
     Hint { tick, pace: (hint.pace >> idle).max(1), is_counted: true, ..hint }
 }
@@ -109,12 +102,12 @@ struct Began {
 
 /// The batch that holds what is wanted, or one before it. Where the index lied it goes back to an
 /// entry before, in the end to the segment's start.
-async fn first<P: Platform, A: Answer>(
-    source: Source<P, A>,
+async fn first<P: Platform>(
+    source: Source<P>,
     mut start: Start,
     want: &Want,
     wanted: u64,
-) -> Result<(Cursor<P, A>, Option<Stored<BytesOf<P>>>, Began), PollError> {
+) -> Result<(Cursor<P>, Option<Stored<BytesOf<P>>>, Began), PollError> {
     let mut cursor = Cursor::new(source, start);
     let mut lies = 0;
     while start.hint {
@@ -135,11 +128,11 @@ async fn first<P: Platform, A: Answer>(
 }
 
 /// The next batch; where damage stands before what is `wanted`, the first one behind it.
-async fn next<P: Platform, A: Answer>(
-    mut cursor: Cursor<P, A>,
+async fn next<P: Platform>(
+    mut cursor: Cursor<P>,
     want: &Want,
     wanted: u64,
-) -> Result<(Cursor<P, A>, Option<Stored<BytesOf<P>>>), PollError> {
+) -> Result<(Cursor<P>, Option<Stored<BytesOf<P>>>), PollError> {
     loop {
         match cursor.next(want).await {
             Ok(found) => return Ok((cursor, found)),
@@ -150,7 +143,7 @@ async fn next<P: Platform, A: Answer>(
 }
 
 /// The nearest known batch start at or below `offset`.
-fn find<P: Platform, A: Answer>(source: &Source<P, A>, offset: u64) -> Start {
+fn find<P: Platform>(source: &Source<P>, offset: u64) -> Start {
     let entry = source.look(|index| index.at_offset(offset));
     entry.filter(|entry| entry.position > 0).map_or(source.origin(), Start::of)
 }
@@ -195,9 +188,9 @@ fn take<P: Platform>(
 }
 
 /// True where the poll has enough, or ought not to wait for more.
-fn ends_here<P: Platform, A: Answer>(
+fn ends_here<P: Platform>(
     selection: &mut Selection<BytesOf<P>>,
-    cursor: &Cursor<P, A>,
+    cursor: &Cursor<P>,
     held: &Held<P>,
 ) -> bool {
     let len = cursor.peek_len();

@@ -11,13 +11,13 @@ use std::rc::Rc;
 use corelog_format::Expect;
 use corelog_io::Platform;
 
+use super::LogView;
 use super::cursor::Cursor;
 use super::damage;
 use super::source::{Source, Start};
 use super::walker::{ReadFault, Walker};
-use crate::partition::Inner;
+use crate::PollError;
 use crate::signal::Signal;
-use crate::{Answer, PollError};
 
 /// Read at once.
 const READ_BYTES: usize = 256 << 10;
@@ -149,11 +149,11 @@ impl Times {
 }
 
 /// How time goes in the foreign part of `segment`. Cancel-safe.
-pub(super) async fn times<P: Platform, A: Answer>(
-    inner: &Rc<Inner<P, A>>,
+pub(super) async fn times<P: Platform>(
+    view: &Rc<LogView<P>>,
     segment: u64,
 ) -> Result<Rc<Times>, PollError> {
-    let foreign = &inner.foreign;
+    let foreign = &view.foreign;
     loop {
         if let Some(times) = foreign.times(segment) {
             return Ok(times);
@@ -164,8 +164,8 @@ pub(super) async fn times<P: Platform, A: Answer>(
             continue;
         }
         let _walking = Walking(foreign);
-        let times = Rc::new(walk(inner, segment).await?);
-        if !times.unread && segment >= inner.segments.borrow().first() {
+        let times = Rc::new(walk(view, segment).await?);
+        if !times.unread && segment >= view.segments.borrow().first() {
             foreign.known.borrow_mut().insert(segment, Rc::clone(&times));
         }
         return Ok(times);
@@ -174,37 +174,34 @@ pub(super) async fn times<P: Platform, A: Answer>(
 
 /// No foreign batch of `segment` is younger than this: one that cannot be read is taken for as young
 /// as the opening of the log. Walks the segment once. Cancel-safe.
-pub(crate) async fn latest_foreign<P: Platform, A: Answer>(
-    inner: &Rc<Inner<P, A>>,
+pub(crate) async fn latest_foreign<P: Platform>(
+    view: &Rc<LogView<P>>,
     segment: u64,
 ) -> Result<u64, PollError> {
-    let foreign = &inner.foreign;
+    let foreign = &view.foreign;
     if let Some(latest) = foreign.latest(segment) {
         return Ok(latest);
     }
-    let times = times(inner, segment).await?;
+    let times = times(view, segment).await?;
     let unread = if times.holes { foreign.opened_us } else { 0 };
     let latest = times.highest.unwrap_or(0).max(unread);
-    if segment >= inner.segments.borrow().first() {
+    if segment >= view.segments.borrow().first() {
         foreign.latest.borrow_mut().insert(segment, latest);
     }
     Ok(latest)
 }
 
 /// Walks the batches of `segment` below the end. Damage is stepped over.
-async fn walk<P: Platform, A: Answer>(
-    inner: &Rc<Inner<P, A>>,
-    segment: u64,
-) -> Result<Times, PollError> {
-    let after = inner.segments.borrow().after(segment);
-    let mut times = Times::new(inner.config.index_step);
+async fn walk<P: Platform>(view: &Rc<LogView<P>>, segment: u64) -> Result<Times, PollError> {
+    let after = view.segments.borrow().after(segment);
+    let mut times = Times::new(view.config.index_step);
     let mut from = Some(Start { position: 0, offset: segment, hint: false });
     let mut behind_damage = false;
     while let Some(start) = from.take() {
-        let file = inner.life.reader(segment, &inner.log_path(segment)).await?;
-        let source = Source::open(inner, segment).await?;
+        let file = view.life.reader(segment, &view.log_path(segment)).await?;
+        let source = Source::open(view, segment).await?;
         let expect = Expect {
-            partition_id: Some(u64::from(inner.place.partition_id)),
+            partition_id: Some(u64::from(view.place.partition_id)),
             next_offset: Some(start.offset),
             after_timestamp: None,
             time_may_go_back: true,
@@ -214,7 +211,7 @@ async fn walk<P: Platform, A: Answer>(
         let mut next = start.offset;
         loop {
             match walker.next().await {
-                Ok(Some(found)) if found.header.base_offset < inner.foreign.end => {
+                Ok(Some(found)) if found.header.base_offset < view.foreign.end => {
                     let header = found.header;
                     // Damage just before a batch may hide the one that is asked for: whoever looks
                     // for this one begins there.

@@ -19,7 +19,7 @@ impl Gaps {
 
     /// The offset at which a poll continues after `error`, if it may. `wanted` is `None` for a
     /// lookup by time.
-    pub(super) fn resume(
+    pub(crate) fn resume(
         &self,
         rule: OnGap,
         wanted: Option<u64>,
@@ -44,7 +44,7 @@ impl Gaps {
 
     /// False for a repeat of the last skip: a reader waiting at a gap at the end of the log skips
     /// it with every poll.
-    pub(super) fn is_new(&self, resume: u64) -> bool {
+    pub(crate) fn is_new(&self, resume: u64) -> bool {
         self.last_skipped.replace(Some(resume)) != Some(resume)
     }
 }

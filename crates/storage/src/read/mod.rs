@@ -12,18 +12,18 @@ mod select;
 mod slices;
 mod source;
 mod time;
+mod view;
 mod walker;
 mod window;
 mod windows;
 
 use std::ops::Range;
-use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use corelog_format::BATCH_HEADER_LEN;
-use corelog_io::{Clock, Platform, SharedBytes};
+use corelog_io::{Platform, SharedBytes};
 
 pub(crate) use foreign::{Foreign, latest_foreign};
 pub(crate) use gaps::Gaps;
@@ -31,13 +31,13 @@ pub(crate) use hints::Hints;
 #[cfg(test)]
 pub(crate) use plan::Cut;
 pub(crate) use slices::Slices;
+pub(crate) use view::{Extent, LogEnd, LogView};
 pub(crate) use walker::{Damage, ReadFault, Walker};
 pub(crate) use window::Window;
 pub(crate) use windows::{IDLE_TICKS, Stage, Windows};
 
-use crate::partition::{BytesOf, Inner};
-use crate::signal::first_of;
-use crate::{Answer, ConsumerKey, Notice, PollError};
+use crate::shared::BytesOf;
+use crate::{ConsumerKey, PollError};
 use plan::{Begin, Source};
 use select::Selection;
 
@@ -55,6 +55,16 @@ pub enum From {
     /// The message behind the one whose offset this consumer has stored; the first retained one
     /// where it has stored nothing.
     Next(ConsumerKey),
+}
+
+impl From {
+    /// The first offset of a poll in a log readable from `start` to `end`; `None` for a lookup by time.
+    pub(crate) fn offset(self, start: u64, end: u64) -> Option<u64> {
+        match plan::begin(self, start, end) {
+            Begin::At(offset) => Some(offset),
+            Begin::Time(_) => None,
+        }
+    }
 }
 
 /// What one poll asks for.
@@ -151,115 +161,28 @@ impl<B: SharedBytes> AsRef<[u8]> for Piece<B> {
     }
 }
 
-pub(crate) async fn poll<P: Platform, A: Answer>(
-    inner: &Rc<Inner<P, A>>,
-    query: PollQuery,
-) -> Result<Polled<BytesOf<P>>, PollError> {
-    let polled = if query.max_wait.is_zero() || query.max_messages == 0 {
-        poll_once(inner, query).await?
-    } else {
-        Box::pin(poll_waiting(inner, query)).await?
-    };
-    commit(inner, query, &polled);
-    Ok(polled)
-}
-
-/// The poll, where it begins at a message that is in memory and takes little time. Anything else,
-/// an error too, is left to [`poll`].
-pub(crate) fn poll_memory<P: Platform, A: Answer>(
-    inner: &Rc<Inner<P, A>>,
+/// The poll, if it begins at a message in memory and cuts no long batch. `query.from` is not
+/// [`From::Next`].
+pub(crate) fn poll_memory<P: Platform>(
+    view: &LogView<P>,
     query: PollQuery,
 ) -> Option<Polled<BytesOf<P>>> {
-    let (start, end) = range(inner).ok()?;
-    let Begin::At(from) = plan::begin(looked_up(inner, query.from).ok()?, start, end) else {
-        return None;
-    };
-    if query.max_messages == 0 || source(inner, from, end) != Source::Memory {
+    let (start, end) = view.readable().ok()?;
+    let from = query.from.offset(start, end)?;
+    if query.max_messages == 0 || source(view, from, end) != Source::Memory {
         return None;
     }
     let mut selection = Selection::new(from, end, query.max_messages, query.max_bytes);
-    if [from, selection.until()].into_iter().any(|cut| memory::is_slow_to_cut(inner, cut)) {
+    if [from, selection.until()].into_iter().any(|cut| memory::is_slow_to_cut(view, cut)) {
         return None;
     }
-    memory::serve(inner, &mut selection);
-    let polled = selection.finish();
-    commit(inner, query, &polled);
-    Some(polled)
+    memory::serve(view, &mut selection);
+    Some(selection.finish())
 }
 
-fn commit<P: Platform, A: Answer>(
-    inner: &Rc<Inner<P, A>>,
-    query: PollQuery,
-    polled: &Polled<BytesOf<P>>,
-) {
-    if let (Some(who), true) = (query.commit, polled.messages > 0) {
-        inner.commit_offset(who, polled.next_offset - 1);
-    }
-}
-
-/// `from`, with the place behind a consumer's offset instead of its name.
-fn looked_up<P: Platform, A: Answer>(inner: &Inner<P, A>, from: From) -> Result<From, PollError> {
-    let From::Next(who) = from else { return Ok(from) };
-    let stored = inner.consumers.get(who).map_err(PollError::Offsets)?;
-    Ok(stored.map_or(From::First, |stored| From::Offset(stored.saturating_add(1))))
-}
-
-/// The poll, again whenever more may be there, until it gets something or its time is over.
-async fn poll_waiting<P: Platform, A: Answer>(
-    inner: &Rc<Inner<P, A>>,
-    query: PollQuery,
-) -> Result<Polled<BytesOf<P>>, PollError> {
-    let mut over = pin!(inner.shared.platform().clock().sleep(query.max_wait));
-    let (mut is_over, mut has_waited) = (false, false);
-    loop {
-        let changed = inner.changed.wait();
-        let mut polled = poll_once(inner, query).await?;
-        if has_waited {
-            polled.served = Served::Waited;
-        }
-        // One that waits must not hold up a close.
-        if polled.messages > 0 || is_over || inner.waits_end.get() {
-            return Ok(polled);
-        }
-        first_of(changed, async {
-            over.as_mut().await;
-            is_over = true;
-        })
-        .await;
-        has_waited = true;
-    }
-}
-
-async fn poll_once<P: Platform, A: Answer>(
-    inner: &Rc<Inner<P, A>>,
-    mut query: PollQuery,
-) -> Result<Polled<BytesOf<P>>, PollError> {
-    query.from = looked_up(inner, query.from)?;
-    loop {
-        let (start, end) = range(inner)?;
-        match from_start(inner, query, start, end).await {
-            // What it was about to read was trimmed away meanwhile: it begins at the new start.
-            Err(_) if range(inner)?.0 > start => {}
-            Err(error) => {
-                let wanted = match plan::begin(query.from, start, end) {
-                    Begin::At(offset) => Some(offset),
-                    Begin::Time(_) => None,
-                };
-                let resume = inner.gaps.resume(inner.policy.get().on_gap, wanted, &error);
-                let Some(resume) = resume else { return Err(error) };
-                if inner.gaps.is_new(resume) {
-                    inner.shared.tell(&Notice::GapSkipped { from: wanted, resume });
-                }
-                query.from = From::Offset(resume);
-            }
-            done => return done,
-        }
-    }
-}
-
-/// The poll, in the log from `start` to `end`.
-async fn from_start<P: Platform, A: Answer>(
-    inner: &Rc<Inner<P, A>>,
+/// The poll, in the log from `start` to `end`. `query.from` is not [`From::Next`].
+pub(crate) async fn poll<P: Platform>(
+    view: &Rc<LogView<P>>,
     query: PollQuery,
     start: u64,
     end: u64,
@@ -268,22 +191,22 @@ async fn from_start<P: Platform, A: Answer>(
         Begin::At(offset) => offset,
         // What waits for the disk is boxed, here and below: a poll of the tail's memory is a small
         // future, which is moved a few times on its way into a task.
-        Begin::Time(time) => Box::pin(first_at(inner, time, start, end)).await?,
+        Begin::Time(time) => Box::pin(first_at(view, time, start, end)).await?,
     };
     let mut selection = Selection::new(from, end, query.max_messages, query.max_bytes);
-    let (mut held, mut served) = (inner.shared.hold(), Served::FromMemory);
+    let (mut held, mut served) = (view.shared.hold(), Served::FromMemory);
     while !selection.is_done() {
-        let step = match source(inner, selection.next(), end) {
+        let step = match source(view, selection.next(), end) {
             Source::Nobody => break,
             Source::Memory => {
-                memory::serve(inner, &mut selection);
+                memory::serve(view, &mut selection);
                 break;
             }
             // The next segment is waited for: see `Held::is_too_much`.
             Source::Segment(_) if selection.has_any() && held.is_too_much() => break,
             Source::Segment(segment) => {
                 served = Served::FromFiles;
-                Box::pin(disk::serve(inner, segment, &mut selection, &mut held)).await
+                Box::pin(disk::serve(view, segment, &mut selection, &mut held)).await
             }
             Source::Hole(first) => Err(damage::hole(selection.next(), first)),
         };
@@ -298,38 +221,29 @@ async fn from_start<P: Platform, A: Answer>(
 }
 
 /// Who serves `offset` now.
-fn source<P: Platform, A: Answer>(inner: &Inner<P, A>, offset: u64, end: u64) -> Source {
-    let memory = inner.memory.borrow().batches().front().map(|batch| batch.base_offset);
-    let segments = inner.segments.borrow();
+fn source<P: Platform>(view: &LogView<P>, offset: u64, end: u64) -> Source {
+    let memory = view.memory.borrow().batches().front().map(|batch| batch.base_offset);
+    let segments = view.segments.borrow();
     plan::source(offset, end, memory, segments.holding(offset), segments.first())
 }
 
-/// First retained offset and the end of what may be read.
-fn range<P: Platform, A: Answer>(inner: &Inner<P, A>) -> Result<(u64, u64), PollError> {
-    let appender = inner.appender.borrow();
-    if appender.is_closed() {
-        return Err(PollError::Closed);
-    }
-    Ok((appender.watermarks().start(), inner.readable_end()))
-}
-
 /// Offset of the first batch at or after `time`; `end` where there is none.
-async fn first_at<P: Platform, A: Answer>(
-    inner: &Rc<Inner<P, A>>,
+async fn first_at<P: Platform>(
+    view: &Rc<LogView<P>>,
     time: u64,
     start: u64,
     end: u64,
 ) -> Result<u64, PollError> {
-    let torn = match time::first_foreign(inner, time, start).await? {
+    let torn = match time::first_foreign(view, time, start).await? {
         time::Foreign::Found(offset) => return Ok(offset),
         time::Foreign::None(torn) => torn,
     };
-    let ours = start.max(inner.foreign.end());
-    let found = first_of_ours(inner, time, ours, end).await?;
+    let ours = start.max(view.foreign.end());
+    let found = first_of_ours(view, time, ours, end).await?;
     // What cannot be read just before it, or before nothing, may hide the one that is asked for.
     match torn {
         Some((segment, times)) if found <= ours || found >= end => {
-            let hidden = time::first_in(inner, segment, &times, time).await?;
+            let hidden = time::first_in(view, segment, &times, time).await?;
             Ok(hidden.unwrap_or(found).max(start))
         }
         _ => Ok(found),
@@ -337,28 +251,28 @@ async fn first_at<P: Platform, A: Answer>(
 }
 
 /// Offset of the first of our batches at or after `time`; `end` where there is none.
-async fn first_of_ours<P: Platform, A: Answer>(
-    inner: &Rc<Inner<P, A>>,
+async fn first_of_ours<P: Platform>(
+    view: &Rc<LogView<P>>,
     time: u64,
     start: u64,
     end: u64,
 ) -> Result<u64, PollError> {
     loop {
-        if time > inner.appender.borrow().appended().last_timestamp {
+        if time > view.end.extent().last_timestamp {
             return Ok(end);
         }
-        if let Some(offset) = memory::first_at(inner, time, start) {
+        if let Some(offset) = memory::first_at(view, time, start) {
             return Ok(offset);
         }
-        let written = inner.appender.borrow().written().next_offset;
-        if let Some(offset) = time::first_of_ours(inner, time, start).await? {
+        let written = view.end.extent().written.next_offset;
+        if let Some(offset) = time::first_of_ours(view, time, start).await? {
             return Ok(offset);
         }
         // It stands behind what was written then: in memory, unless it was written meanwhile.
-        if let Some(offset) = memory::first_behind(inner, time, written) {
+        if let Some(offset) = memory::first_behind(view, time, written) {
             return Ok(offset);
         }
-        if inner.appender.borrow().written().next_offset == written {
+        if view.end.extent().written.next_offset == written {
             return Ok(end);
         }
     }

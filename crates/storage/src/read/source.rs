@@ -5,14 +5,15 @@ use std::rc::Rc;
 use corelog_format::IndexEntry;
 use corelog_io::{File, IoError, Open, Platform, align_down, align_up};
 
+use super::LogView;
 use super::Stage;
 use super::hints::Hint;
 use super::plan::{self, Cut, Reach, Want};
 use super::window::Window;
+use crate::PollError;
 use crate::index::{self, SparseIndex};
-use crate::partition::{BytesOf, FileOf, Inner};
 use crate::segments::index_path;
-use crate::{Answer, PollError};
+use crate::shared::{BytesOf, FileOf};
 
 /// Index entries that a reader carries from poll to poll: 16 MiB of log by default.
 const EXCERPT_ENTRIES: usize = 256;
@@ -33,8 +34,8 @@ impl Start {
 }
 
 /// One segment, open for reading.
-pub(super) struct Source<P: Platform, A: Answer> {
-    pub(super) inner: Rc<Inner<P, A>>,
+pub(super) struct Source<P: Platform> {
+    pub(super) view: Rc<LogView<P>>,
     /// Its first offset.
     pub(super) segment: u64,
     /// Where its readable bytes end: in the active one, where the device has them; a sealed one
@@ -48,15 +49,15 @@ pub(super) struct Source<P: Platform, A: Answer> {
     batch_bytes: u64,
 }
 
-impl<P: Platform, A: Answer> Source<P, A> {
-    pub(super) async fn open(inner: &Rc<Inner<P, A>>, segment: u64) -> Result<Self, PollError> {
-        Self::resume(inner, segment, &Hint::default()).await
+impl<P: Platform> Source<P> {
+    pub(super) async fn open(view: &Rc<LogView<P>>, segment: u64) -> Result<Self, PollError> {
+        Self::resume(view, segment, &Hint::default()).await
     }
 
     /// The index entries for the reader's next poll, if there are more readers than loaded indexes:
     /// each poll would load a whole index otherwise.
     pub(super) fn excerpt(&self, position: u64) -> Option<Rc<SparseIndex>> {
-        let (shared, entries) = (&self.inner.shared, self.index.entries());
+        let (shared, entries) = (&self.view.shared, self.index.entries());
         if entries.is_empty() || shared.readers() <= shared.limits().loaded_indexes / 2 {
             return None;
         }
@@ -70,23 +71,23 @@ impl<P: Platform, A: Answer> Source<P, A> {
 
     /// The segment for a reader that continues at `hint`.
     pub(super) async fn resume(
-        inner: &Rc<Inner<P, A>>,
+        view: &Rc<LogView<P>>,
         segment: u64,
         hint: &Hint,
     ) -> Result<Self, PollError> {
-        let is_active = || segment == inner.segments.borrow().active();
+        let is_active = || segment == view.segments.borrow().active();
         let end = match is_active() {
-            true => inner.appender.borrow().written().position,
+            true => view.end.extent().written.position,
             false => u64::MAX,
         };
-        let file = inner.life.reader(segment, &inner.log_path(segment)).await?;
-        let index = match hint.index.clone().or_else(|| inner.life.index(segment)) {
+        let file = view.life.reader(segment, &view.log_path(segment)).await?;
+        let index = match hint.index.clone().or_else(|| view.life.index(segment)) {
             Some(index) => index,
             None if is_active() => Rc::default(),
-            None => Self::load_index(inner, segment).await,
+            None => Self::load_index(view, segment).await,
         };
         Ok(Source {
-            inner: Rc::clone(inner),
+            view: Rc::clone(view),
             segment,
             end,
             file,
@@ -96,24 +97,24 @@ impl<P: Platform, A: Answer> Source<P, A> {
     }
 
     /// What cannot be loaded is empty, which is always correct.
-    async fn load_index(inner: &Rc<Inner<P, A>>, segment: u64) -> Rc<SparseIndex> {
-        let path = index_path(&inner.place.dir, segment);
-        let opened = inner.shared.open(&path, Open::default()).await;
-        let loaded = index::load(opened, inner.config.index_step).await;
+    async fn load_index(view: &Rc<LogView<P>>, segment: u64) -> Rc<SparseIndex> {
+        let path = index_path(&view.place.dir, segment);
+        let opened = view.shared.open(&path, Open::default()).await;
+        let loaded = index::load(opened, view.config.index_step).await;
         let Some(index) = loaded else { return Rc::default() };
         let index = Rc::new(index);
-        inner.life.keep_index(segment, &index);
+        view.life.keep_index(segment, &index);
         index
     }
 
     /// Looks into the index. The active one's is looked into where it is: it grows, and may hold
     /// ten thousands of entries. (When the segment was sealed meanwhile, the one that was kept.)
     pub(super) fn look<T>(&self, look: impl FnOnce(&SparseIndex) -> T) -> T {
-        if self.segment == self.inner.segments.borrow().active() {
-            return look(&self.inner.index.borrow());
+        if self.segment == self.view.segments.borrow().active() {
+            return look(&self.view.index.borrow());
         }
         if self.index.entries().is_empty()
-            && let Some(index) = self.inner.life.index(self.segment)
+            && let Some(index) = self.view.life.index(self.segment)
         {
             return look(&index);
         }
@@ -151,11 +152,11 @@ impl<P: Platform, A: Answer> Source<P, A> {
     ) -> Result<Rc<Window<BytesOf<P>>>, IoError> {
         let mut least = false;
         loop {
-            let found = self.inner.life.window(self.segment, position);
+            let found = self.view.life.window(self.segment, position);
             let found = found.filter(|window| {
                 let is_useful = window.covers(position, at_least) && !window.is_failed();
                 if !is_useful {
-                    self.inner.life.touch(self.segment, window, Stage::Spent);
+                    self.view.life.touch(self.segment, window, Stage::Spent);
                 }
                 is_useful
             });
@@ -164,17 +165,17 @@ impl<P: Platform, A: Answer> Source<P, A> {
                 Some(window) => window,
                 None => self.read_now(position, at_least, least, want),
             };
-            self.inner.life.touch(self.segment, &window, stage(want));
+            self.view.life.touch(self.segment, &window, stage(want));
             self.read_ahead(&window, position, want);
             if window.bytes().is_some() {
-                self.inner.shared.reads_sent().await;
+                self.view.shared.reads_sent().await;
             } else {
                 window.ended().await;
             }
             if window.bytes().is_some() {
                 return Ok(window);
             }
-            self.inner.life.forget(self.segment, &window);
+            self.view.life.forget(self.segment, &window);
             // Whoever shares the read leaves the error to the one who asked for it.
             let error = is_ours.then(|| window.take_error()).flatten();
             // A sector ahead may be the one that cannot be read: only the batch itself counts.
@@ -182,7 +183,7 @@ impl<P: Platform, A: Answer> Source<P, A> {
             least |= is_ours;
             if is_ours && !is_ahead {
                 let broken = || {
-                    let path = self.inner.log_path(self.segment);
+                    let path = self.view.log_path(self.segment);
                     let text = std::io::Error::other("the read was given up");
                     IoError::new(corelog_io::IoOp::Read, path, text)
                 };
@@ -193,7 +194,7 @@ impl<P: Platform, A: Answer> Source<P, A> {
 
     /// The window with a batch at `position`, where it is ready and holds `at_least` bytes of it.
     pub(super) fn ready(&self, position: u64, at_least: u64) -> Option<Rc<Window<BytesOf<P>>>> {
-        let window = self.inner.life.window(self.segment, position)?;
+        let window = self.view.life.window(self.segment, position)?;
         (window.covers(position, at_least) && window.bytes().is_some()).then_some(window)
     }
 
@@ -206,8 +207,8 @@ impl<P: Platform, A: Answer> Source<P, A> {
     }
 
     fn reach(&self, want: &Want) -> Reach {
-        let shared = &self.inner.shared;
-        want.reach(shared.limits(), self.inner.config.index_step)
+        let shared = &self.view.shared;
+        want.reach(shared.limits(), self.view.config.index_step)
             .within(shared.read_share(), self.batch_bytes)
     }
 
@@ -226,7 +227,7 @@ impl<P: Platform, A: Answer> Source<P, A> {
             false => self.look(|index| plan::window(index, self.end, position, at_least, reach)),
         };
         let window = Rc::new(Window::new(cut, self.end));
-        self.inner.life.read(self.segment, &window, &self.file, stage(want));
+        self.view.life.read(self.segment, &window, &self.file, stage(want));
         window
     }
 
@@ -240,14 +241,14 @@ impl<P: Platform, A: Answer> Source<P, A> {
         let there = |at| match at < window.to() {
             true => Some((window.to(), true)),
             false => {
-                let window = self.inner.life.window(self.segment, at)?;
+                let window = self.view.life.window(self.segment, at)?;
                 Some((window.to(), window.is_whole()))
             }
         };
         let next = || self.look(|index| plan::missing(index, self.end, position, reach, there));
         while let Some(cut) = next() {
             let window = Rc::new(Window::new(cut, self.end));
-            if !self.inner.life.read(self.segment, &window, &self.file, Stage::Ahead) {
+            if !self.view.life.read(self.segment, &window, &self.file, Stage::Ahead) {
                 return;
             }
         }

@@ -9,13 +9,13 @@ use std::rc::Rc;
 
 use corelog_io::Platform;
 
+use super::LogView;
 use super::cursor::Cursor;
 use super::damage::{ONE_BATCH, failed, hole};
 use super::foreign::{self, Times};
 use super::plan::Want;
 use super::source::{Source, Start};
-use crate::partition::Inner;
-use crate::{Answer, PollError};
+use crate::PollError;
 
 /// What is known of the foreign batches.
 pub(super) enum Foreign {
@@ -26,27 +26,27 @@ pub(super) enum Foreign {
 }
 
 /// The first batch at or after `time` among those that another server has stamped.
-pub(super) async fn first_foreign<P: Platform, A: Answer>(
-    inner: &Rc<Inner<P, A>>,
+pub(super) async fn first_foreign<P: Platform>(
+    view: &Rc<LogView<P>>,
     time: u64,
     start: u64,
 ) -> Result<Foreign, PollError> {
-    let end = inner.foreign.end();
+    let end = view.foreign.end();
     if start >= end {
         return Ok(Foreign::None(None));
     }
     let segments: Vec<u64> =
-        inner.segments.borrow().all().take_while(|segment| *segment < end).collect();
+        view.segments.borrow().all().take_while(|segment| *segment < end).collect();
     let mut torn: Option<(u64, Rc<Times>)> = None;
     for segment in segments {
-        let times = foreign::times(inner, segment).await?;
+        let times = foreign::times(view, segment).await?;
         if times.reach(time) {
-            let mut found = first_in(inner, segment, &times, time).await?;
+            let mut found = first_in(view, segment, &times, time).await?;
             if let (Some((before, times)), true) = (&torn, found == Some(segment)) {
-                found = first_in(inner, *before, times, time).await?.or(found);
+                found = first_in(view, *before, times, time).await?.or(found);
             }
             if let Some(offset) = found {
-                return retained(inner, offset, start).map(Foreign::Found);
+                return retained(view, offset, start).map(Foreign::Found);
             }
         }
         torn = times.is_torn().then_some((segment, times));
@@ -55,62 +55,58 @@ pub(super) async fn first_foreign<P: Platform, A: Answer>(
 }
 
 /// Offset of the first batch of `segment` at or after `time`, of which these are the `times`.
-pub(super) async fn first_in<P: Platform, A: Answer>(
-    inner: &Rc<Inner<P, A>>,
+pub(super) async fn first_in<P: Platform>(
+    view: &Rc<LogView<P>>,
     segment: u64,
     times: &Times,
     time: u64,
 ) -> Result<Option<u64>, PollError> {
-    let source = Source::open(inner, segment).await?;
+    let source = Source::open(view, segment).await?;
     let from = times.start(time).unwrap_or(source.origin());
     first_from(source, from, time).await
 }
 
 /// Offset of the first batch at or after `time` among ours in the segment files, as far as they are
 /// written. No foreign one is: that was asked before.
-pub(super) async fn first_of_ours<P: Platform, A: Answer>(
-    inner: &Rc<Inner<P, A>>,
+pub(super) async fn first_of_ours<P: Platform>(
+    view: &Rc<LogView<P>>,
     time: u64,
     start: u64,
 ) -> Result<Option<u64>, PollError> {
-    let mut segments: Vec<u64> = inner.segments.borrow().all().collect();
+    let mut segments: Vec<u64> = view.segments.borrow().all().collect();
     // The last foreign batches may share a segment with the first of ours; it begins before `time`.
-    let foreign = segments.partition_point(|segment| *segment < inner.foreign.end());
+    let foreign = segments.partition_point(|segment| *segment < view.foreign.end());
     segments.drain(..foreign.saturating_sub(1));
     // The last segment that is known to begin before `time` holds the batch, or one behind it
     // begins with it.
     let (mut low, mut high) = (foreign.min(1), segments.len());
     while low < high {
         let middle = low + (high - low) / 2;
-        match first_time(inner, &segments[middle..high]).await? {
+        match first_time(view, &segments[middle..high]).await? {
             Some((at, first)) if first < time => low = middle + at + 1,
             _ => high = middle,
         }
     }
     for segment in segments.split_off(low.saturating_sub(1)) {
-        let source = Source::open(inner, segment).await?;
+        let source = Source::open(view, segment).await?;
         let from = ours(&source, time);
         if let Some(offset) = first_from(source, from, time).await? {
-            return retained(inner, offset, start).map(Some);
+            return retained(view, offset, start).map(Some);
         }
     }
     Ok(None)
 }
 
 /// The offset from which a poll serves the batch with `offset`.
-fn retained<P: Platform, A: Answer>(
-    inner: &Inner<P, A>,
-    offset: u64,
-    start: u64,
-) -> Result<u64, PollError> {
-    let first = inner.segments.borrow().first();
+fn retained<P: Platform>(view: &LogView<P>, offset: u64, start: u64) -> Result<u64, PollError> {
+    let first = view.segments.borrow().first();
     // The files that are missing in front may hold an earlier one.
     if offset == first && start < first { Err(hole(start, first)) } else { Ok(offset.max(start)) }
 }
 
 /// A place in the segment that none of our batches at or after `time` stands before.
-fn ours<P: Platform, A: Answer>(source: &Source<P, A>, time: u64) -> Start {
-    let foreign = &source.inner.foreign;
+fn ours<P: Platform>(source: &Source<P>, time: u64) -> Start {
+    let foreign = &source.view.foreign;
     let older = source.look(|index| index.before_time(foreign.end(), time)).map(Start::of);
     let behind_foreign = || foreign.times(source.segment)?.start(u64::MAX);
     older.or_else(behind_foreign).unwrap_or(source.origin())
@@ -118,12 +114,12 @@ fn ours<P: Platform, A: Answer>(source: &Source<P, A>, time: u64) -> Start {
 
 /// The first of `segments` whose first batch can be read, and that batch's time; `None` where none
 /// can, or there is none.
-async fn first_time<P: Platform, A: Answer>(
-    inner: &Rc<Inner<P, A>>,
+async fn first_time<P: Platform>(
+    view: &Rc<LogView<P>>,
     segments: &[u64],
 ) -> Result<Option<(usize, u64)>, PollError> {
     for (at, segment) in segments.iter().enumerate() {
-        let source = Source::open(inner, *segment).await?;
+        let source = Source::open(view, *segment).await?;
         let origin = source.origin();
         let mut cursor = Cursor::new(source, origin);
         match cursor.next(&ONE_BATCH).await {
@@ -136,14 +132,14 @@ async fn first_time<P: Platform, A: Answer>(
 }
 
 /// Offset of the first batch at or after `time` from `start` on.
-async fn first_from<P: Platform, A: Answer>(
-    source: Source<P, A>,
+async fn first_from<P: Platform>(
+    source: Source<P>,
     mut start: Start,
     time: u64,
 ) -> Result<Option<u64>, PollError> {
-    let inner = Rc::clone(&source.inner);
-    let after = inner.segments.borrow().after(source.segment);
-    let want = Want { bytes: inner.config.index_step, until: u64::MAX, way: 0, run: 0 };
+    let view = Rc::clone(&source.view);
+    let after = view.segments.borrow().after(source.segment);
+    let want = Want { bytes: view.config.index_step, until: u64::MAX, way: 0, run: 0 };
     let mut cursor = Cursor::new(source, start);
     let (mut is_first, mut lies) = (true, 0);
     loop {

@@ -17,8 +17,9 @@ use super::{OpenReport, create, quarantine, rewrite};
 use crate::index::SparseIndex;
 use crate::marker::Marker;
 use crate::marks::Marks;
-use crate::partition::{FileOf, Opened};
+use crate::partition::Opened;
 use crate::segments::{Segment, Segments, log_path};
+use crate::shared::FileOf;
 use crate::{LogConfig, OpenError, Place, Shared};
 
 /// A batch found after damage is taken for a payload if its timestamp leads both the clock and the

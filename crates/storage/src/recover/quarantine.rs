@@ -14,8 +14,8 @@ use corelog_io::{Buf, Disk, File, IoError, Open, Platform, align_down, align_up}
 use super::OpenReport;
 use super::resync::{Later, Searched};
 use super::survey::QUARANTINE_DIR;
-use crate::partition::FileOf;
 use crate::segments::{index_path, log_path};
+use crate::shared::FileOf;
 use crate::{OpenError, Place, Shared};
 
 /// Bytes copied at once.

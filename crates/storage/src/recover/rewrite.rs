@@ -26,9 +26,9 @@ use super::OpenReport;
 use super::survey::Survey;
 use super::table::Verdict;
 use super::walk::{Above, Walked};
-use crate::partition::{BytesOf, FileOf};
 use crate::read::{Damage, ReadFault, Walker};
 use crate::segments::log_path;
+use crate::shared::{BytesOf, FileOf};
 use crate::{OpenError, Place, Shared};
 
 /// Bytes read and written at once; less where buffers are short.

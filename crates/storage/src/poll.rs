@@ -1,0 +1,147 @@
+//! A partition's polls: consumer offsets, long polling and gaps around a read of the [`LogView`].
+//!
+//! [`LogView`]: crate::read::LogView
+
+use std::cell::{Ref, RefCell};
+use std::ops::Range;
+use std::pin::pin;
+use std::rc::Rc;
+
+use corelog_io::{Clock, Disk, Platform};
+
+use crate::appender::Appender;
+use crate::partition::{Inner, Partition};
+use crate::read::{self, Extent, From, LogEnd, PollQuery, Polled, Served};
+use crate::shared::BytesOf;
+use crate::signal::first_of;
+use crate::{Answer, Notice, PollError};
+
+impl<P: Platform, A: Answer> Partition<P, A> {
+    /// Whole batches from the place that `query` names, at most as much as it allows and at least
+    /// one batch where there is one. Batches are as they were stored; one that is selected in part
+    /// gets a recomputed header (message-batches.md) and keeps its frames.
+    ///
+    /// Damage behind the first served batch ends the answer early; damage at its start is the
+    /// error. Cancel-safe.
+    pub async fn poll(&self, query: PollQuery) -> Result<Polled<BytesOf<P>>, PollError> {
+        let tally = &self.inner.tally;
+        tally.add(|c| &c.polls, 1);
+        let polled = self.inner.poll(query).await;
+        match &polled {
+            Ok(polled) => self.count_served(polled),
+            Err(_) => tally.add(|c| &c.poll_errors, 1),
+        }
+        polled
+    }
+
+    /// What [`Partition::poll`] would answer, where that begins at a message in the memory of the
+    /// log's end and cuts no long batch. Else `None`: nothing is done or counted then.
+    pub fn poll_memory(&self, query: PollQuery) -> Option<Polled<BytesOf<P>>> {
+        let polled = read::poll_memory(&self.inner.view, self.inner.resolved(query).ok()?)?;
+        self.inner.commit(query, &polled);
+        self.inner.tally.add(|c| &c.polls, 1);
+        self.count_served(&polled);
+        Some(polled)
+    }
+
+    fn count_served(&self, polled: &Polled<BytesOf<P>>) {
+        self.inner.tally.add(|c| &c.polled_messages, polled.messages.into());
+        self.inner.tally.add(|c| &c.polled_bytes, polled.len() as u64);
+    }
+}
+
+impl<P: Platform, A: Answer> Inner<P, A> {
+    async fn poll(self: &Rc<Self>, query: PollQuery) -> Result<Polled<BytesOf<P>>, PollError> {
+        let polled = if query.max_wait.is_zero() || query.max_messages == 0 {
+            self.poll_once(query).await?
+        } else {
+            Box::pin(self.poll_waiting(query)).await?
+        };
+        self.commit(query, &polled);
+        Ok(polled)
+    }
+
+    fn commit(self: &Rc<Self>, query: PollQuery, polled: &Polled<BytesOf<P>>) {
+        if let (Some(who), true) = (query.commit, polled.messages > 0) {
+            self.commit_offset(who, polled.next_offset - 1);
+        }
+    }
+
+    /// `query`, starting after a consumer's stored offset instead of naming the consumer.
+    fn resolved(&self, query: PollQuery) -> Result<PollQuery, PollError> {
+        let From::Next(who) = query.from else { return Ok(query) };
+        let stored = self.consumers.get(who).map_err(PollError::Offsets)?;
+        let from = stored.map_or(From::First, |stored| From::Offset(stored.saturating_add(1)));
+        Ok(PollQuery { from, ..query })
+    }
+
+    /// Repeats the poll whenever the log grows, until it returns messages or times out.
+    async fn poll_waiting(
+        self: &Rc<Self>,
+        query: PollQuery,
+    ) -> Result<Polled<BytesOf<P>>, PollError> {
+        let mut over = pin!(self.shared.platform().clock().sleep(query.max_wait));
+        let (mut is_over, mut has_waited) = (false, false);
+        loop {
+            let changed = self.changed.wait();
+            let mut polled = self.poll_once(query).await?;
+            if has_waited {
+                polled.served = Served::Waited;
+            }
+            // A waiting poll must not hold up a close.
+            if polled.messages > 0 || is_over || self.waits_end.get() {
+                return Ok(polled);
+            }
+            first_of(changed, async {
+                over.as_mut().await;
+                is_over = true;
+            })
+            .await;
+            has_waited = true;
+        }
+    }
+
+    async fn poll_once(self: &Rc<Self>, query: PollQuery) -> Result<Polled<BytesOf<P>>, PollError> {
+        let mut query = self.resolved(query)?;
+        loop {
+            let (start, end) = self.view.readable()?;
+            let polled = read::poll(&self.view, query, start, end).await;
+            if let Some(segment) = self.view.poor_index.take() {
+                crate::reindex::begin(self, segment);
+            }
+            let Err(error) = polled else { return polled };
+            // Retention deleted what it was about to read: it begins at the new start.
+            if self.view.readable()?.0 > start {
+                continue;
+            }
+            let wanted = query.from.offset(start, end);
+            let resume = self.gaps.resume(self.policy.get().on_gap, wanted, &error);
+            let Some(resume) = resume else { return Err(error) };
+            if self.gaps.is_new(resume) {
+                self.shared.tell(&Notice::GapSkipped { from: wanted, resume });
+            }
+            query.from = From::Offset(resume);
+        }
+    }
+}
+
+impl<D: Disk, A> LogEnd for RefCell<Appender<D, A>> {
+    fn extent(&self) -> Extent {
+        let appender = self.borrow();
+        Extent {
+            start: appender.watermarks().start(),
+            visible: appender.readable_end(),
+            written: appender.written(),
+            last_timestamp: appender.appended().last_timestamp,
+            is_closed: appender.is_closed(),
+        }
+    }
+
+    fn unsent(&self, positions: Range<u64>) -> Ref<'_, [u8]> {
+        Ref::map(self.borrow(), |appender| {
+            let sent = appender.tail().sent();
+            &appender.tail().unsent()
+                [(positions.start - sent) as usize..(positions.end - sent) as usize]
+        })
+    }
+}

@@ -1,0 +1,92 @@
+//! The part of a partition that polls read: segments, index, cached tail and the end of the log.
+
+use std::cell::{Cell, Ref, RefCell};
+use std::ops::Range;
+use std::path::PathBuf;
+use std::rc::Rc;
+
+use corelog_format::Mark;
+use corelog_io::Platform;
+
+use super::{Foreign, Hints, Slices};
+use crate::index::SparseIndex;
+use crate::memory::Memory;
+use crate::segments::{Segments, log_path};
+use crate::shared::{BytesOf, Life};
+use crate::stats::Tally;
+use crate::{LogConfig, Place, PollError, Shared};
+
+/// Read-only access to the write side of a log.
+pub(crate) trait LogEnd {
+    /// The bounds of the log now.
+    fn extent(&self) -> Extent;
+
+    /// Bytes of the active segment that no write covers yet. Do not hold them across an await.
+    fn unsent(&self, positions: Range<u64>) -> Ref<'_, [u8]>;
+}
+
+/// The bounds of a log at one moment.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Extent {
+    /// First retained offset.
+    pub(crate) start: u64,
+    /// The offset below which the topic's durability allows polls.
+    pub(crate) visible: u64,
+    /// End of what the device has.
+    pub(crate) written: Mark,
+    /// Timestamp of the last appended batch.
+    pub(crate) last_timestamp: u64,
+    pub(crate) is_closed: bool,
+}
+
+/// A log as its readers see it. Nothing reachable from here can append.
+pub(crate) struct LogView<P: Platform> {
+    pub(crate) shared: Shared<P>,
+    pub(crate) place: Rc<Place>,
+    pub(crate) config: Rc<LogConfig>,
+    pub(crate) tally: Tally,
+    pub(crate) end: Rc<dyn LogEnd>,
+    pub(crate) segments: RefCell<Segments>,
+    /// Index of the active segment.
+    pub(crate) index: RefCell<SparseIndex>,
+    pub(crate) memory: Rc<RefCell<Memory<BytesOf<P>>>>,
+    pub(crate) hints: RefCell<Hints>,
+    pub(crate) slices: Slices,
+    pub(crate) foreign: Foreign,
+    /// A segment whose index failed a lookup. The partition takes it and rebuilds the index.
+    pub(crate) poor_index: Cell<Option<u64>>,
+    pub(crate) life: Life<P>,
+}
+
+impl<P: Platform> LogView<P> {
+    /// First retained offset and the end of what may be read.
+    pub(crate) fn readable(&self) -> Result<(u64, u64), PollError> {
+        let extent = self.end.extent();
+        if extent.is_closed {
+            return Err(PollError::Closed);
+        }
+        Ok((extent.start, self.readable_end(extent)))
+    }
+
+    /// Where polls end. A batch that is longer than the pool may be partly on the disk and partly in
+    /// the tail: it, and what follows, becomes readable when it is written.
+    pub(crate) fn readable_end(&self, extent: Extent) -> u64 {
+        let written = extent.written.next_offset;
+        if extent.visible > written && !self.memory.borrow().reaches_down_to(written) {
+            return written;
+        }
+        extent.visible
+    }
+
+    /// Notes that a batch of `segment` was found `distance` bytes after its index entry; `lied` if
+    /// other entries pointed at no batch.
+    pub(super) fn looked_up(&self, segment: u64, distance: u64, lied: bool) {
+        if lied || distance >= 2 * self.config.index_step {
+            self.poor_index.set(Some(segment));
+        }
+    }
+
+    pub(crate) fn log_path(&self, segment: u64) -> PathBuf {
+        log_path(&self.place.dir, segment)
+    }
+}
