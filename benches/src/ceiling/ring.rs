@@ -278,7 +278,19 @@ mod tests {
     #[test]
     fn bytes_go_and_come_back_registered_or_not_in_every_way_of_syncing() {
         for register_buffers in [true, false] {
-            let (mut ring, _place) = ring(&format!("ring-{register_buffers}"), register_buffers);
+            // Without root, concurrent tests share one budget of locked memory: wait for a turn.
+            let attempt = || ring(&format!("ring-{register_buffers}"), register_buffers);
+            let (mut ring, _place) = (0..1200)
+                .find_map(|_| {
+                    let made = attempt();
+                    if made.0.granted().registered_buffers == register_buffers {
+                        return Some(made);
+                    }
+                    drop(made);
+                    std::thread::sleep(std::time::Duration::from_millis(100));
+                    None
+                })
+                .unwrap_or_else(attempt);
             assert_eq!(ring.granted().registered_buffers, register_buffers);
             for (number, sync) in [Sync::No, Sync::Dsync, Sync::LinkedFdatasync].iter().enumerate()
             {
