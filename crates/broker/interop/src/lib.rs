@@ -162,6 +162,15 @@ pub fn cpu_seconds(pid: u32) -> f64 {
     ticks as f64 / TICKS_PER_SECOND
 }
 
+/// Bytes that a process has read from block devices.
+///
+/// # Panics
+/// When there is no such process.
+pub fn device_read_bytes(pid: u32) -> u64 {
+    let io = std::fs::read_to_string(format!("/proc/{pid}/io")).unwrap();
+    io.lines().find_map(|line| line.strip_prefix("read_bytes: ")).unwrap().parse().unwrap()
+}
+
 /// Memory of a process, bytes.
 #[derive(Debug, Clone, Copy)]
 pub struct Memory {

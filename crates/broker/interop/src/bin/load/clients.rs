@@ -11,6 +11,9 @@ use crate::window::{Outcome, Requests, measure};
 /// What a producer leaves to consumers, bytes: more than any memory of the broker holds.
 const STORED: u64 = 2_000_000_000;
 
+/// At most this many batches are stored, so that small ones do not take minutes to send.
+const STORED_BATCHES: u64 = 250_000;
+
 /// Batches at the end of a partition that are polled again and again.
 const AT_THE_END: u64 = 8;
 
@@ -48,7 +51,7 @@ impl Client {
             shape,
             stream: id(&format!("stream-{number}")),
             topic: id("topic"),
-            messages: shape::messages(number, shape.batch),
+            messages: shape::messages(number, shape.stored_batch),
             next: 0,
             begin: 0,
             end: u64::MAX,
@@ -68,13 +71,13 @@ impl Client {
         let to = Partitioning::partition_id(0);
         let Client { client, stream, topic, messages, .. } = self;
         client.send_messages(stream, topic, &to, messages).await.unwrap();
-        self.sent += u64::from(self.shape.batch);
+        self.sent += u64::from(self.shape.stored_batch);
     }
 
     async fn poll(&mut self) {
         let polled = self.polled(self.next).await;
         if self.is_checked {
-            shape::check(&polled, self.next, self.number, self.shape.batch);
+            shape::check(&polled, self.next, self.number, self.shape.stored_batch);
         }
         assert_eq!(polled.messages.len(), self.shape.batch as usize, "at {}", self.next);
         self.next += u64::from(self.shape.batch);
@@ -117,10 +120,17 @@ impl Client {
     }
 }
 
+fn start_broker(args: &Args) -> Broker {
+    let shards = args.shards.to_string();
+    let cache = args.cache.iter().flat_map(|size| ["--engine-cache-bytes", size]);
+    Broker::start_with(&["--shards", &shards].into_iter().chain(cache).collect::<Vec<_>>())
+}
+
 /// A shape against a broker.
 pub async fn against_broker(shape: &Shape, args: &Args) -> Outcome {
-    let broker = Broker::start_with(&["--shards", &args.shards.to_string()]);
-    let clients = clients(broker.address(), *shape, STORED).await;
+    let broker = start_broker(args);
+    let stored = STORED.min(STORED_BATCHES * u64::from(shape.stored_batch) * PAYLOAD as u64);
+    let clients = clients(broker.address(), *shape, stored).await;
     let (outcome, clients) = measure(&args.limit, broker.pid(), shape.payload(), clients).await;
     if shape.does == Does::Sends {
         for client in &clients {
@@ -132,7 +142,7 @@ pub async fn against_broker(shape: &Shape, args: &Args) -> Outcome {
 
 /// A shape against a server that answers at once with what a broker has answered before.
 pub async fn against_nothing(shape: &Shape, args: &Args) -> Outcome {
-    let broker = Broker::start_with(&["--shards", &args.shards.to_string()]);
+    let broker = start_broker(args);
     // A topic to send to, or one with a batch to poll.
     drop(clients(broker.address(), *shape, 0).await);
     let peer = Peer::nothing(broker.address());

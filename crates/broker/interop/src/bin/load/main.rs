@@ -29,6 +29,7 @@ Usage: load [OPTIONS], with CORELOG_BROKER as scripts/load.sh sets it
   --seconds N    and how long it goes on at most [4]
   --shape NAME   only this one; may be repeated
   --shards N     shards of the broker [2]
+  --cache SIZE   read cache per shard [the broker's default]
   --broker-only  without the echo and the server that does nothing
   --json FILE    every round";
 
@@ -38,6 +39,7 @@ struct Args {
     limit: window::Limit,
     shapes: Vec<String>,
     shards: usize,
+    cache: Option<String>,
     is_broker_only: bool,
     json: Option<String>,
 }
@@ -87,6 +89,7 @@ fn parse(words: Vec<String>) -> Result<Args, String> {
         limit: window::Limit { bytes: 1_000_000_000, time: Duration::from_secs(4) },
         shapes: Vec::new(),
         shards: 2,
+        cache: None,
         is_broker_only: false,
         json: None,
     };
@@ -103,6 +106,7 @@ fn parse(words: Vec<String>) -> Result<Args, String> {
             "--gigabytes" => args.limit.bytes = (number()? * 1e9) as u64,
             "--seconds" => args.limit.time = Duration::from_secs_f64(number()?),
             "--shards" => args.shards = number()? as usize,
+            "--cache" => args.cache = Some(value),
             "--shape" => args.shapes.push(value),
             "--json" => args.json = Some(value),
             _ => return Err(format!("{word}: unknown")),

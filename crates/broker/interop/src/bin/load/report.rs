@@ -25,7 +25,7 @@ impl Row {
 type Figure = fn(&Outcome) -> f64;
 
 /// The figures, with the names they have in JSON.
-const FIGURES: [(&str, Figure); 10] = [
+const FIGURES: [(&str, Figure); 11] = [
     ("mb_per_s", |outcome| outcome.bytes as f64 / 1e6 / outcome.seconds),
     ("requests_per_s", |outcome| outcome.requests as f64 / outcome.seconds),
     ("p50_us", |outcome| outcome.latencies_us.value_at_quantile(0.5) as f64),
@@ -34,6 +34,7 @@ const FIGURES: [(&str, Figure); 10] = [
     ("max_us", |outcome| outcome.latencies_us.max() as f64),
     ("server_cpu_s_per_gb", |outcome| 1e9 * outcome.server_cpu / outcome.bytes as f64),
     ("client_cpu_s_per_gb", |outcome| 1e9 * outcome.client_cpu / outcome.bytes as f64),
+    ("read_amplification", |outcome| outcome.read_amplification),
     ("rss_mb", |outcome| outcome.memory.resident as f64 / 1e6),
     ("rss_max_mb", |outcome| outcome.memory.most as f64 / 1e6),
 ];
@@ -50,9 +51,9 @@ fn median(outcomes: &[Outcome], name: &str) -> f64 {
 pub fn print(rows: &[Row]) {
     println!(
         "| shape | MB/s | messages/s | p50 us | p99 us | p99.9 us | CPU s/GB | clients' | \
-         RSS MB (most) | idle server: MB/s, p99, CPU s/GB, clients' | echo: the same |"
+         read per byte | RSS MB (most) | idle server: MB/s, p99, CPU s/GB, clients' | echo: the same |"
     );
-    println!("|{}", " --- |".repeat(11));
+    println!("|{}", " --- |".repeat(12));
     for row in rows {
         let of = |name| median(&row.broker, name);
         let beside = |outcomes: &[Outcome]| {
@@ -66,8 +67,8 @@ pub fn print(rows: &[Row]) {
             )
         };
         println!(
-            "| {} | {:.0} | {:.0} | {:.0} | {:.0} | {:.0} | {:.2} | {:.2} | {:.0} ({:.0}) | {} | \
-             {} |",
+            "| {} | {:.0} | {:.0} | {:.0} | {:.0} | {:.0} | {:.2} | {:.2} | {:.2} | \
+             {:.0} ({:.0}) | {} | {} |",
             row.name,
             of("mb_per_s"),
             of("requests_per_s") * f64::from(row.batch),
@@ -76,6 +77,7 @@ pub fn print(rows: &[Row]) {
             of("p999_us"),
             of("server_cpu_s_per_gb"),
             of("client_cpu_s_per_gb"),
+            of("read_amplification"),
             of("rss_mb"),
             of("rss_max_mb"),
             beside(&row.nothing),

@@ -27,24 +27,38 @@ pub enum Does {
 pub struct Shape {
     pub name: &'static str,
     pub clients: usize,
+    /// Messages per measured request.
     pub batch: u32,
+    /// Messages per batch in the log.
+    pub stored_batch: u32,
     pub does: Does,
 }
 
-pub const SHAPES: [Shape; 7] = [
-    Shape { name: "2 producers x 1,000", clients: 2, batch: 1000, does: Does::Sends },
-    Shape { name: "2 consumers x 1,000", clients: 2, batch: 1000, does: Does::Polls },
-    Shape {
-        name: "2 consumers x 1,000 in memory",
-        clients: 2,
-        batch: 1000,
-        does: Does::PollsTheEnd,
-    },
-    Shape { name: "8 producers x 1", clients: 8, batch: 1, does: Does::Sends },
-    Shape { name: "8 producers x 10", clients: 8, batch: 10, does: Does::Sends },
-    Shape { name: "8 producers x 100", clients: 8, batch: 100, does: Does::Sends },
-    Shape { name: "8 producers x 1,000", clients: 8, batch: 1000, does: Does::Sends },
+pub const SHAPES: [Shape; 15] = [
+    producers("2 producers x 1,000", 2, 1000),
+    consumers("2 consumers x 1,000", 2, 1000, 1000),
+    Shape { does: Does::PollsTheEnd, ..consumers("2 consumers x 1,000 in memory", 2, 1000, 1000) },
+    consumers("2 consumers x 100", 2, 100, 100),
+    consumers("4 consumers x 100", 4, 100, 100),
+    consumers("8 consumers x 100", 8, 100, 100),
+    consumers("32 consumers x 100", 32, 100, 100),
+    consumers("64 consumers x 100", 64, 100, 100),
+    consumers("256 consumers x 100", 256, 100, 100),
+    consumers("8 consumers x 10 of 1,000", 8, 10, 1000),
+    consumers("8 consumers x 1", 8, 1, 1),
+    producers("8 producers x 1", 8, 1),
+    producers("8 producers x 10", 8, 10),
+    producers("8 producers x 100", 8, 100),
+    producers("8 producers x 1,000", 8, 1000),
 ];
+
+const fn producers(name: &'static str, clients: usize, batch: u32) -> Shape {
+    Shape { name, clients, batch, stored_batch: batch, does: Does::Sends }
+}
+
+const fn consumers(name: &'static str, clients: usize, batch: u32, stored_batch: u32) -> Shape {
+    Shape { name, clients, batch, stored_batch, does: Does::Polls }
+}
 
 impl Shape {
     /// Bytes of a request and of its reply, as they go over the wire.

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use corelog_interop::{Memory, cpu_seconds, memory};
+use corelog_interop::{Memory, cpu_seconds, device_read_bytes, memory};
 use hdrhistogram::Histogram;
 use tokio::time::{sleep, timeout};
 
@@ -38,6 +38,8 @@ pub struct Outcome {
     /// CPU time of the other process, and of this one.
     pub server_cpu: f64,
     pub client_cpu: f64,
+    /// Bytes that the other process read from the device per payload byte, warm-up included.
+    pub read_amplification: f64,
     /// Of the other process at the end.
     pub memory: Memory,
     pub latencies_us: Histogram<u64>,
@@ -62,7 +64,7 @@ pub async fn measure<C: Requests>(
     payload: u64,
     clients: Vec<C>,
 ) -> (Outcome, Vec<C>) {
-    let progress = Arc::new(Progress::default());
+    let (progress, read_before) = (Arc::new(Progress::default()), device_read_bytes(pid));
     let tasks: Vec<_> =
         clients.into_iter().map(|client| tokio::spawn(drive(client, progress.clone()))).collect();
     sleep(WARM_UP).await;
@@ -77,12 +79,14 @@ pub async fn measure<C: Requests>(
     let (seconds, requests, cpu_after) =
         (begin.elapsed().as_secs_f64(), requests() - before, cpu());
     progress.ends.store(true, Ordering::Relaxed);
+    let served = progress.requests.load(Ordering::Relaxed) * payload;
     let mut outcome = Outcome {
         requests,
         bytes: requests * payload,
         seconds,
         server_cpu: cpu_after.0 - cpu_before.0,
         client_cpu: cpu_after.1 - cpu_before.1,
+        read_amplification: (device_read_bytes(pid) - read_before) as f64 / served as f64,
         memory: memory(pid),
         latencies_us: Histogram::new(3).unwrap(),
     };
