@@ -3,6 +3,7 @@
 #[path = "../real/chosen.rs"]
 mod chosen;
 mod file_systems;
+mod flushes;
 mod full_disk;
 mod mounts;
 mod no_direct_io;
