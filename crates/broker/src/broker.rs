@@ -64,6 +64,9 @@ pub struct Config {
     /// Raise the process's soft limits on open files and locked memory. Default false; the
     /// `corelog-broker` program sets it.
     pub raise_soft_limits: bool,
+    /// Size the engine's cache from the available memory: see [`EngineBuilder::grow_cache`]. Default
+    /// false; the `corelog-broker` program sets it unless `engine_cache_bytes` is given.
+    pub grow_cache: bool,
 }
 
 impl Config {
@@ -83,6 +86,7 @@ impl Config {
             skip_damage: false,
             retention_ignores_consumers: false,
             raise_soft_limits: false,
+            grow_cache: false,
         }
     }
 
@@ -91,6 +95,7 @@ impl Config {
             .runtime(self.runtime.unwrap_or_else(Runtime::best_available))
             .resources(resources)
             .limits(self.engine.clone())
+            .grow_cache(self.grow_cache)
             .direct_io(self.direct_io)
             .strict_directories(true)
             .on_gap(if self.skip_damage { OnGap::Skip } else { OnGap::SkipRepaired })

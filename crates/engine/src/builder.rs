@@ -47,6 +47,7 @@ pub struct EngineBuilder {
     slow_io: Duration,
     listener: Option<Listener>,
     resources: Option<Resources>,
+    grow_cache: bool,
     rules: Rules,
 }
 
@@ -90,6 +91,7 @@ impl EngineBuilder {
             slow_io: SLOW_IO,
             listener: None,
             resources: None,
+            grow_cache: false,
             rules: Rules::default(),
         }
     }
@@ -172,6 +174,14 @@ impl EngineBuilder {
         self
     }
 
+    /// Lets the cache take a sixteenth of the memory, up to 256 MiB per shard, if `cache_bytes`,
+    /// `write_bytes` and `read_bytes` are at their defaults. For a process that has the machine to
+    /// itself. Default false.
+    pub fn grow_cache(mut self, grow: bool) -> Self {
+        self.grow_cache = grow;
+        self
+    }
+
     /// Never guess when the catalog and the directories disagree. Default false.
     ///
     /// | case | false | true |
@@ -239,7 +249,7 @@ impl EngineBuilder {
         if is_reduced || fitted != self.limits {
             events.defaults_scaled(&resources, count, &fitted);
         }
-        self.limits = fitted;
+        self.limits = if self.grow_cache { resources.grow_cache(fitted, count) } else { fitted };
         let floor_us = clock_record::take_floor_us(&dir.clock(), now_us())?;
         events.clock_record_ahead(&dir.clock(), floor_us.saturating_sub(now_us()));
         let (shards, seats) = Shards::timed(count, &self.limits.shard(), ticks);

@@ -140,7 +140,7 @@ pub(super) const OPTIONS: &[Opt] = &[
     option!("engine_read_bytes", "SIZE", in Size, broker.engine.read_bytes,
         "A shard's buffers that polls read into"),
     option!("engine_cache_bytes", "SIZE", in Size, broker.engine.cache_bytes,
-        "A shard's buffers kept for readers"),
+        "Read cache per shard; unless set, it grows to a 16th of the memory, 256MiB per shard at most"),
     option!("engine_lease_bytes", "SIZE", in Size, broker.engine.lease_bytes,
         "A shard's buffers lent to replies; beyond, replies are copies"),
     option!("engine_append_bytes_in_flight", "SIZE", in Size, broker.engine.append_bytes_in_flight,

@@ -5,7 +5,7 @@ use std::fmt::Write;
 use std::path::PathBuf;
 
 use super::flags::Flags;
-use super::options::{OPTIONS, Opt, defaults};
+use super::options::{OPTIONS, Opt, defaults, find};
 use super::{ConfigError, Settings, Source, file};
 use crate::{PASSWORD_VARIABLE, RootPassword};
 
@@ -42,6 +42,8 @@ pub fn read(
             set(&mut settings, place, Source::CommandLine, name, OsStr::new(text))?;
         }
     }
+    settings.broker.grow_cache =
+        find("engine_cache_bytes").is_some_and(|place| settings.sources[place] == Source::Default);
     settings.broker.password =
         variable(PASSWORD_VARIABLE).map(|text| password(&text)).transpose()?;
     if settings.broker.data.as_os_str().is_empty() {
@@ -113,6 +115,13 @@ mod tests {
 
     fn refused(args: &[&str], env: &[(&str, &str)]) -> String {
         read_all(args, env).expect_err("something is wrong").to_string()
+    }
+
+    #[test]
+    fn the_cache_grows_unless_its_size_is_given() {
+        assert!(read_all(&["--data", "d"], &[]).unwrap().broker.grow_cache);
+        let given = read_all(&["--data", "d", "--engine-cache-bytes", "32MiB"], &[]).unwrap();
+        assert!(!given.broker.grow_cache);
     }
 
     #[test]

@@ -10,6 +10,8 @@ const MIB: usize = 1 << 20;
 const SHARD_MEMORY: usize = 256 * MIB;
 /// The default shard count leaves each shard at least this much memory.
 const SHARD_MEMORY_MIN: usize = 128 * MIB;
+/// A grown cache is at most this large per shard.
+const GROWN_CACHE_MAX: usize = 256 * MIB;
 /// Descriptors per shard with which the default file limits are used.
 const SHARD_FILES: usize = 2048;
 /// The default shard count leaves each shard at least this many descriptors.
@@ -91,6 +93,23 @@ impl Resources {
         }
         limits
     }
+
+    /// `limits` with a sixteenth of the memory as cache, up to 256 MiB per shard, if that is more
+    /// than the default and the buffer limits are at their defaults.
+    pub(crate) fn grow_cache(&self, limits: Limits, shards: usize) -> Limits {
+        let buffers = |limits: &Limits| (limits.cache_bytes, limits.write_bytes, limits.read_bytes);
+        if buffers(&limits) != buffers(&Limits::default()) {
+            return limits;
+        }
+        let cache_bytes = (self.memory_bytes / 16 / shards.max(1)).min(GROWN_CACHE_MAX);
+        let more = cache_bytes.saturating_sub(limits.cache_bytes) / MIB * MIB;
+        Limits {
+            cache_bytes: limits.cache_bytes + more,
+            write_bytes: limits.write_bytes + more,
+            read_bytes: limits.read_bytes + more,
+            ..limits
+        }
+    }
 }
 
 /// Raises the soft limits on open files and locked memory to the hard limits, and describes each
@@ -140,6 +159,19 @@ mod tests {
             let files = limits.active_files + limits.open_files + 3 * limits.openings;
             assert!(shards * (files + RUNTIME_FILES) < 1024, "{limits:?}");
         }
+    }
+
+    #[test]
+    fn the_cache_grows_with_memory_unless_a_buffer_limit_is_set() {
+        let cache = |memory, limits, shards| {
+            let limits = in_cgroup("max 100000", memory, 1 << 20).grow_cache(limits, shards);
+            limits.validate().unwrap();
+            limits.cache_bytes / MIB
+        };
+        assert_eq!(cache("max", Limits::default(), 2), 256);
+        assert_eq!(cache("max", Limits::default(), 64), 64);
+        assert_eq!(cache("536870912", Limits::default(), 2), 32);
+        assert_eq!(cache("max", Limits { write_bytes: 60 * MIB, ..Limits::default() }, 2), 32);
     }
 
     #[test]
