@@ -8,7 +8,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::rc::{Rc, Weak};
 
-use corelog_io::{Platform, Spawn};
+use corelog_io::{Clock, Platform, Spawn};
 
 use crate::Shared;
 
@@ -19,6 +19,8 @@ pub(crate) struct Room {
     flying_bytes: Cell<usize>,
     /// The thread's turns when a log write was sent last.
     sent_in: Cell<Option<u64>>,
+    /// When a log write last completed.
+    landed_us: Cell<u64>,
     /// The thread's turns when a read for polls was begun last.
     read_in: Cell<Option<u64>>,
     /// Who has a write ready and found no room for it, first come first served. Weak, as each of
@@ -42,6 +44,11 @@ impl<P: Platform> Shared<P> {
     /// True where a log write may go out beside others of its partition.
     pub(crate) fn has_room(&self) -> bool {
         self.room().flying_bytes.get() < self.limits().flying_bytes
+    }
+
+    /// When a log write last completed, by the wall clock.
+    pub(crate) fn last_write_us(&self) -> u64 {
+        self.room().landed_us.get()
     }
 
     /// Bytes of log writes in flight.
@@ -97,6 +104,7 @@ impl<P: Platform> Flight<P> {
     pub(crate) fn landed(self) {
         let shared = self.shared.clone();
         drop(self);
+        shared.room().landed_us.set(shared.platform().clock().now_us());
         shared.serve_grounded();
     }
 }

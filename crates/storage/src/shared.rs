@@ -3,6 +3,7 @@
 
 mod by_life;
 mod cache;
+mod read_queue;
 mod readers;
 
 use std::cell::{Cell, RefCell};
@@ -23,6 +24,7 @@ use crate::stats::{Counters, Tally};
 use crate::{Counts, Observer, SharedLimits};
 use by_life::ByLife;
 use cache::Cache;
+use read_queue::{Admitted, ReadQueue};
 
 /// How often, and how far apart, a buffer is asked for that something waits for: one second.
 const ALLOC_TRIES: u32 = 1000;
@@ -63,6 +65,7 @@ struct Inner<P: Platform> {
     /// Held by whoever makes an index again: one at a time.
     reindex: RefCell<Weak<()>>,
     room: Room,
+    reads: ReadQueue<P>,
     /// A block kept for whoever cannot do without one: readers may hold all the others.
     spare: RefCell<Option<<P::Disk as Disk>::Buf>>,
     /// Incarnation and last timestamp of each partition that had a fault or was closed.
@@ -94,6 +97,7 @@ impl<P: Platform> Shared<P> {
             lives: Cell::new(0),
             reindex: RefCell::default(),
             room: Room::default(),
+            reads: ReadQueue::default(),
             spare: RefCell::default(),
             stamped_us: RefCell::default(),
             counters: Rc::default(),
@@ -427,9 +431,11 @@ impl<P: Platform> Life<P> {
         window: &Rc<Window<BytesOf<P>>>,
         file: &Rc<FileOf<P>>,
         stage: Stage,
+        is_urgent: bool,
     ) -> bool {
+        let has_room = || self.shared.inner.cache.borrow().has_room(window);
         if stage == Stage::Ahead
-            && !(self.keeps(segment) && self.shared.inner.cache.borrow().has_room(window))
+            && (!self.keeps(segment) || !has_room() || self.shared.has_read_backlog())
         {
             return false;
         }
@@ -446,9 +452,10 @@ impl<P: Platform> Life<P> {
         self.shared.trim_cache();
         let (window, file) = (Rc::clone(window), Rc::clone(file));
         let tally = self.tally.clone();
-        self.shared.read_begun();
+        let admitted = self.shared.admit_read(window.len(), is_urgent);
         self.shared.platform().spawn().spawn(async move {
-            let len = window.read(file).await;
+            let admitted = admitted.await;
+            let len = window.read(file, || admitted.into_iter().for_each(Admitted::ended)).await;
             tally.add(|c| &c.disk_reads, 1);
             tally.add(|c| &c.disk_read_bytes, len as u64);
         });

@@ -96,7 +96,7 @@ impl<P: Platform> Cursor<P> {
     }
 
     /// Releases the window if it is read to its end, as it is when the batch `is_last` of its segment.
-    /// It leaves the cache if no reader follows and the `run` is longer than the cache: the device
+    /// It leaves the cache if no reader follows and the `run` exceeds the reader's share: the device
     /// fills a few buffers again and again faster than many in turn, and what others read stays.
     pub(super) fn drop_behind(&self, run: u64, is_last: bool) {
         let Source { view, segment, .. } = &self.source;
@@ -105,7 +105,9 @@ impl<P: Platform> Cursor<P> {
         else {
             return;
         };
-        match run > cache && !view.hints.borrow().is_followed(*segment, self.position, cache) {
+        match run.saturating_mul(view.shared.readers() as u64) > cache
+            && !view.hints.borrow().is_followed(*segment, self.position, cache)
+        {
             true => view.life.forget(*segment, window),
             false => view.life.touch(*segment, window, Stage::Spent),
         }
@@ -161,10 +163,15 @@ impl<P: Platform> Cursor<P> {
             return Ok(Rc::clone(window));
         }
         // Held while another is waited for, it would be one that nobody counts: see `Held`.
+        let is_urgent = self.window.is_some();
         if let Some(left) = self.window.take() {
             self.source.view.life.touch(self.source.segment, &left, Stage::Spent);
         }
-        let window = self.source.window(self.position, need, want).await.map_err(ReadFault::Io)?;
+        let window = self
+            .source
+            .window(self.position, need, want, is_urgent)
+            .await
+            .map_err(ReadFault::Io)?;
         self.window = Some(Rc::clone(&window));
         Ok(window)
     }

@@ -113,6 +113,11 @@ pub(crate) struct Reach {
 }
 
 impl Reach {
+    /// This reach with windows of at most `size` bytes, rounded up to a power of two.
+    pub(crate) fn at_most(self, size: u64) -> Reach {
+        Reach { size: self.size.min(size.next_power_of_two().max(BLOCK as u64)), ..self }
+    }
+
     /// This reach for a reader that may keep `share` bytes in the cache and whose last batch had
     /// `batch` bytes (0 if unknown). Buffers come in powers of two, so a window may cost twice its
     /// length.
@@ -180,6 +185,21 @@ pub(crate) fn window(
     };
     let need = position.saturating_add(at_least).min(end);
     if cut.to < need { Cut { from: position, to: need, whole: true } } else { cut }
+}
+
+/// The longest window at `position`, of at most `size` bytes, that the poll reads to its end.
+pub(crate) fn taken(
+    index: &SparseIndex,
+    end: u64,
+    position: u64,
+    want: &Want,
+    size: u64,
+) -> Option<Cut> {
+    let limit = position.saturating_add(want.bytes).min(align_down(position) + size).min(end);
+    let entries = index.entries();
+    let count = entries.partition_point(|e| e.position <= limit && e.base_offset <= want.until);
+    let to = entries[..count].last()?.position;
+    (to > position).then_some(Cut { from: position, to, whole: true })
 }
 
 /// The next window to read ahead for a reader at `position`, behind those that are there:

@@ -139,7 +139,7 @@ impl<P: Platform> Source<P> {
     }
 
     /// The window with a batch at `position`, of which `at_least` bytes are needed, ready; and
-    /// begins to read what is wanted behind it.
+    /// begins to read what is wanted behind it. A poll that already holds buffers `is_urgent`.
     ///
     /// # Errors
     /// The error of a read that was made for this call: one that was read ahead and failed is read
@@ -149,6 +149,7 @@ impl<P: Platform> Source<P> {
         position: u64,
         at_least: u64,
         want: &Want,
+        is_urgent: bool,
     ) -> Result<Rc<Window<BytesOf<P>>>, IoError> {
         let mut least = false;
         loop {
@@ -162,16 +163,15 @@ impl<P: Platform> Source<P> {
             });
             let is_ours = found.is_none();
             let window = match found {
-                Some(window) => window,
-                None => self.read_now(position, at_least, least, want),
+                Some(window) => {
+                    self.view.life.touch(self.segment, &window, stage(want));
+                    window
+                }
+                None => self.read_now(position, at_least, least, want, is_urgent),
             };
-            self.view.life.touch(self.segment, &window, stage(want));
             self.read_ahead(&window, position, want);
-            if window.bytes().is_some() {
-                self.view.shared.reads_sent().await;
-            } else {
-                window.ended().await;
-            }
+            window.ended().await;
+            self.view.shared.reads_sent().await;
             if window.bytes().is_some() {
                 return Ok(window);
             }
@@ -209,7 +209,13 @@ impl<P: Platform> Source<P> {
     fn reach(&self, want: &Want) -> Reach {
         let shared = &self.view.shared;
         want.reach(shared.limits(), self.view.config.index_step)
+            .at_most(self.window_max())
             .within(shared.read_share(), self.batch_bytes)
+    }
+
+    fn window_max(&self) -> u64 {
+        let shared = &self.view.shared;
+        shared.limits().read_bytes.min(1 << shared.read_budget().ilog2()) as u64
     }
 
     /// Begins to read a window with a batch at `position`; one with nothing but `at_least` bytes of
@@ -220,14 +226,22 @@ impl<P: Platform> Source<P> {
         at_least: u64,
         least: bool,
         want: &Want,
+        is_urgent: bool,
     ) -> Rc<Window<BytesOf<P>>> {
         let reach = self.reach(want);
         let cut = match least {
             true => Cut { from: position, to: position + at_least, whole: false },
             false => self.look(|index| plan::window(index, self.end, position, at_least, reach)),
         };
+        // What this poll reads to its end needs no share of the cache.
+        let taken =
+            self.look(|index| plan::taken(index, self.end, position, want, self.window_max()));
+        let (cut, stage) = match taken.filter(|taken| !least && taken.to > cut.to) {
+            Some(taken) => (taken, Stage::Spent),
+            None => (cut, stage(want)),
+        };
         let window = Rc::new(Window::new(cut, self.end));
-        self.view.life.read(self.segment, &window, &self.file, stage(want));
+        self.view.life.read(self.segment, &window, &self.file, stage, is_urgent);
         window
     }
 
@@ -248,7 +262,7 @@ impl<P: Platform> Source<P> {
         let next = || self.look(|index| plan::missing(index, self.end, position, reach, there));
         while let Some(cut) = next() {
             let window = Rc::new(Window::new(cut, self.end));
-            if !self.view.life.read(self.segment, &window, &self.file, Stage::Ahead) {
+            if !self.view.life.read(self.segment, &window, &self.file, Stage::Ahead, false) {
                 return;
             }
         }

@@ -120,10 +120,15 @@ impl<S: SharedBytes> Window<S> {
         }
     }
 
-    /// Reads the window. Whoever waits is woken, also where the task ends before its time.
-    pub(crate) async fn read<F: File<Bytes = S>>(self: Rc<Self>, file: Rc<F>) -> usize {
+    /// Reads the window, calls `ended`, and then wakes whoever waits, even if the task is dropped.
+    pub(crate) async fn read<F: File<Bytes = S>>(
+        self: Rc<Self>,
+        file: Rc<F>,
+        ended: impl FnOnce(),
+    ) -> usize {
         let reading = Reading(&self);
         let read = file.read_at(self.start(), self.len()).await;
+        ended();
         let len = read.as_ref().map_or(0, |bytes| bytes.as_ref().len());
         reading.ends(match read {
             Ok(bytes) => State::Ready(bytes),

@@ -38,6 +38,7 @@ mod panics;
 mod policy;
 mod poll_again;
 mod read_ahead;
+mod read_queue;
 mod reads_meanwhile;
 mod recovery_table;
 mod reopening;

@@ -1,0 +1,103 @@
+//! A shard's reads take turns at the device.
+
+use std::cell::Cell;
+use std::rc::Rc;
+use std::time::Duration;
+
+use corelog_io::sim::{Fault, Sim, SimPlatform};
+use corelog_io::{Clock, IoOp, Platform, Spawn};
+use corelog_storage::{Ack, From, LogConfig, Place, Shared, SharedLimits};
+
+use crate::common::*;
+
+/// Logs in `/0/`, `/1/` and so on, each with `batches` of 100 KB, none of them cached.
+async fn cold_logs(sim: &Sim, count: u64, batches: u64) -> (Shared<SimPlatform>, Vec<Log>) {
+    let shared = Shared::new(sim.platform().clone(), SharedLimits::default());
+    let (bytes, mut logs) = (batch(1, &[1000; 100]), Vec::new());
+    for number in 0..count {
+        let place = Place { dir: format!("/{number}").into(), ..place() };
+        let open = async || Log::open(shared.clone(), place.clone(), LogConfig::default()).await;
+        let log = open().await.unwrap().0;
+        (0..batches).for_each(|_| _ = append(&log, &bytes, Ack::Appended));
+        log.close().await.unwrap();
+        logs.push(open().await.unwrap().0);
+    }
+    (shared, logs)
+}
+
+/// Reads each log to its end in polls of 2 MiB. Returns the count of readers that have finished.
+fn read_all(sim: &Sim, logs: &[Log]) -> Rc<Cell<usize>> {
+    let finished = Rc::new(Cell::new(0));
+    for log in logs {
+        let (log, finished) = (log.clone(), Rc::clone(&finished));
+        sim.platform().spawn().spawn(async move {
+            let mut next = 0;
+            while next < log.readable_end() {
+                let polled = log.poll(query(From::Offset(next), u32::MAX, 2 << 20)).await;
+                next = polled.unwrap().next_offset;
+            }
+            finished.update(|count| count + 1);
+        });
+    }
+    finished
+}
+
+#[test]
+fn many_readers_with_large_polls_get_large_reads() {
+    let sim = Sim::new(1);
+    sim.run(async {
+        let (shared, logs) = cold_logs(&sim, 64, 60).await;
+        let finished = read_all(&sim, &logs);
+        sim.clock().sleep(Duration::from_secs(60)).await;
+        assert_eq!(finished.get(), 64);
+        let counts = shared.counts();
+        assert!(counts.disk_read_bytes <= counts.polled_bytes * 5 / 4, "{counts:?}");
+        assert!(counts.disk_read_bytes / counts.disk_reads >= 500_000, "{counts:?}");
+    });
+}
+
+#[test]
+fn reads_that_hang_do_not_block_other_partitions() {
+    let sim = Sim::new(2);
+    sim.run(async {
+        let (_, logs) = cold_logs(&sim, 2, 100).await;
+        let hang = Fault::stall().of(IoOp::Read).on("/0/00000000000000000000.log").for_ever();
+        let hang = sim.disk().inject(hang);
+        let (log, stuck) = (logs[0].clone(), Rc::new(Cell::new(true)));
+        let done = Rc::clone(&stuck);
+        sim.platform().spawn().spawn(async move {
+            log.poll(query(From::First, u32::MAX, 8 << 20)).await.unwrap();
+            done.set(false);
+        });
+        sim.clock().sleep(Duration::from_millis(10)).await;
+        let finished = read_all(&sim, &logs[1..]);
+        sim.clock().sleep(Duration::from_secs(5)).await;
+        assert_eq!((finished.get(), stuck.get()), (1, true));
+        sim.disk().lift(hang);
+        sim.clock().sleep(Duration::from_secs(5)).await;
+        assert!(!stuck.get());
+    });
+}
+
+#[test]
+fn few_reads_are_in_flight_and_fewer_beside_a_write() {
+    let started = |is_writing: bool| {
+        let sim = Sim::new(3);
+        sim.run(async {
+            let (_, logs) = cold_logs(&sim, 16, 20).await;
+            sim.clock().sleep(Duration::from_secs(1)).await;
+            let slow = |op| Fault::delay(Duration::from_secs(1)).of(op).on(".log").for_ever();
+            sim.disk().inject(slow(IoOp::Read));
+            sim.disk().inject(slow(IoOp::Write));
+            if is_writing {
+                append(&logs[0], &batch(2, &[100]), Ack::Written);
+                sim.clock().sleep(Duration::from_millis(100)).await;
+            }
+            let before = sim.disk().count(IoOp::Read);
+            read_all(&sim, &logs[1..]);
+            sim.clock().sleep(Duration::from_millis(40)).await;
+            sim.disk().count(IoOp::Read) - before
+        })
+    };
+    assert_eq!((started(false), started(true)), (5, 2));
+}
