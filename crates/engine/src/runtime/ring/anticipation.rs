@@ -7,6 +7,9 @@
 //! That is worth it where few operations are under way and their time is short and steady. How long
 //! they take, how far that varies and how late this core wakes is learned from the sleeps
 //! themselves. Where an end did not come in time, some sleeps go by as they would without this.
+//!
+//! A caller on another thread often sends its next request right after an acknowledgement, so the
+//! loop also lingers briefly after its last operation, and backs off when nothing comes.
 
 use std::cell::Cell;
 use std::time::{Duration, Instant};
@@ -23,6 +26,12 @@ const WINDOW: Duration = Duration::from_micros(90);
 /// Sleeps that go by after one that ended in vain.
 const REST: u32 = 16;
 
+/// How long the loop looks for a request after its last operation has ended.
+pub(super) const LINGER: Duration = Duration::from_micros(80);
+
+/// Most occasions to linger that are skipped after one in vain.
+const BACKOFF_MAX: u32 = 255;
+
 /// What a loop has learned of its operations and its sleeps. All times are what one thread saw.
 #[derive(Default)]
 pub(super) struct Anticipation {
@@ -34,6 +43,11 @@ pub(super) struct Anticipation {
     lag: Cell<Duration>,
     /// Waits that are left to go by, this one included.
     rest: Cell<u32>,
+    /// A short operation has ended since the loop was last idle.
+    just_ended: Cell<bool>,
+    /// Occasions to linger that are left to skip, and how many the next miss adds.
+    skip: Cell<u32>,
+    backoff: Cell<u32>,
 }
 
 /// What the loop does where it has nothing to run.
@@ -45,6 +59,8 @@ pub(super) enum Step {
     SleepUntil(Instant),
     /// It looks out for so long, and tells [`Anticipation::missed`] where nothing came.
     LookFor(Duration),
+    /// It looks for a request for [`LINGER`], and calls [`Anticipation::lingered`].
+    Linger,
 }
 
 impl Anticipation {
@@ -52,7 +68,9 @@ impl Anticipation {
     pub(super) fn step(&self, under_way: usize, now: Instant) -> Step {
         if under_way == 0 {
             self.since.set(None);
-            return Step::Sleep;
+            let lingers =
+                self.just_ended.take() && self.skip.replace(self.skip.get().saturating_sub(1)) == 0;
+            return if lingers { Step::Linger } else { Step::Sleep };
         }
         let since = self.since.get().unwrap_or_else(|| self.begin(now));
         if under_way > FEW || self.rest.get() > 0 {
@@ -88,10 +106,18 @@ impl Anticipation {
         self.rest.set(REST);
     }
 
+    /// Records whether lingering found work in time.
+    pub(super) fn lingered(&self, found: bool) {
+        let backoff = self.backoff.get();
+        self.skip.set(if found { 0 } else { backoff });
+        self.backoff.set(if found { backoff / 2 } else { (2 * backoff + 1).min(BACKOFF_MAX) });
+    }
+
     /// An operation has ended by `now`.
     pub(super) fn ended(&self, now: Instant) {
         let Some(since) = self.since.take() else { return };
         let took = now.saturating_duration_since(since).min(2 * LONGEST);
+        self.just_ended.set(took <= LONGEST);
         self.usual.set(Some(match self.usual.get() {
             None => (took, took / 4),
             Some((usual, off)) => (towards(usual, took), towards(off, took.abs_diff(usual))),
@@ -167,7 +193,7 @@ mod tests {
         let unsteady: Vec<u64> = (0..40).map(|n| if n % 2 == 0 { 40 } else { 300 }).collect();
         let cases: [(&str, &[u64], usize); 6] = [
             ("nothing is known yet", &[], 1),
-            ("nothing is under way", &[80; 40], 0),
+            ("nothing is under way after a long one", &[900], 0),
             ("many are under way", &[80; 40], FEW + 1),
             ("long ones", &[900; 40], 1),
             ("unsteady ones", &unsteady, 1),
@@ -195,6 +221,28 @@ mod tests {
             step == Step::Sleep
         });
         assert_eq!(slept.count() as u32, REST - 1);
+    }
+
+    #[test]
+    fn the_loop_lingers_once_after_an_operation_and_backs_off_when_nothing_comes() {
+        let (anticipation, mut now) = learned(&[]);
+        let mut lingers_in_1000 = |found| {
+            let lingers = (0..1000).filter(|_| {
+                anticipation.step(1, now);
+                now += US(80);
+                anticipation.ended(now);
+                let lingers = anticipation.step(0, now) == Step::Linger;
+                if lingers {
+                    anticipation.lingered(found);
+                }
+                assert_eq!(anticipation.step(0, now), Step::Sleep);
+                lingers
+            });
+            lingers.count()
+        };
+        assert_eq!(lingers_in_1000(true), 1000);
+        assert!(lingers_in_1000(false) <= 12);
+        assert!(lingers_in_1000(true) >= 1000 - BACKOFF_MAX as usize);
     }
 
     #[test]

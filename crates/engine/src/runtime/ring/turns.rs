@@ -11,7 +11,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
-use super::anticipation::Step;
+use super::anticipation::{LINGER, Step};
 use super::local::{self, Local};
 use super::queues::{Ended, Queues, Wait};
 use super::tasks::{Ready, guarded};
@@ -111,6 +111,18 @@ impl Local {
                 Step::SleepUntil(at) => early = Some((anticipation, at)),
                 Step::LookFor(time) if self.look_out(time, is_idle) => return,
                 Step::LookFor(_) => anticipation.missed(),
+                Step::Linger => {
+                    // Yields, because the caller may need this very CPU to send its request.
+                    let began = Instant::now();
+                    let found = self.look_out(LINGER, &|| {
+                        std::thread::yield_now();
+                        is_idle()
+                    });
+                    anticipation.lingered(found && began.elapsed() < 2 * LINGER);
+                    if found {
+                        return;
+                    }
+                }
             }
         }
         self.remote.fall_asleep();
