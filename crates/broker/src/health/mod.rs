@@ -1,6 +1,7 @@
 //! Whether the broker can do its work (`/ready`), and the supervisor that restores it.
 
 mod names;
+mod refusals;
 mod supervisor;
 
 use std::path::Path;
@@ -12,11 +13,12 @@ use corelog::error::{AppendError, storage};
 use corelog::stats::EngineStats;
 
 pub(crate) use names::Names;
+use refusals::Refusals;
 pub(crate) use supervisor::Supervisor;
 
 use crate::frame::FRAME_MAX;
 
-/// A send that storage refused makes the broker unready for this long.
+/// A send that storage refused makes the broker unready for at least this long.
 const FAILURE_COUNTS_FOR: Duration = Duration::from_secs(3);
 /// A disk with less free space is full.
 const FREE_BYTES_MIN: u64 = 1 << 20;
@@ -27,17 +29,24 @@ const REASONS_MAX: usize = 20;
 #[derive(Default)]
 pub(crate) struct Health {
     last_failure: Mutex<Option<(Instant, storage::AppendError)>>,
+    refusals: Refusals,
 }
 
 impl Health {
     /// Notes a send that failed through a fault of storage.
-    pub(crate) fn append_failed(&self, error: &AppendError) {
+    pub(crate) fn append_failed(&self, partition: PartitionId, error: &AppendError) {
         if let AppendError::Storage(error) = error
             && !matches!(error, storage::AppendError::Closed)
         {
+            self.refusals.record(partition, error);
             let mut last = self.last_failure.lock().unwrap_or_else(PoisonError::into_inner);
             *last = Some((Instant::now(), error.clone()));
         }
+    }
+
+    /// Notes a send that was stored.
+    pub(crate) fn append_succeeded(&self, partition: PartitionId) {
+        self.refusals.clear(partition);
     }
 
     /// Why the broker is not ready. Each reason ends with its cause, without needing traffic: a load
@@ -58,12 +67,10 @@ impl Health {
             let is_full = free < needed.min(total / 8);
             is_full.then(|| format!("the disk of {} is full: {free} bytes free", dir.display()))
         }));
-        if let Some((at, error)) =
-            &*self.last_failure.lock().unwrap_or_else(PoisonError::into_inner)
-            && at.elapsed() < FAILURE_COUNTS_FOR
-        {
-            reasons.push(format!("sends fail: {error}"));
-        }
+        let last = self.last_failure.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let recent = last.filter(|(at, _)| at.elapsed() < FAILURE_COUNTS_FOR);
+        let failure = recent.map(|(_, error)| error).or_else(|| self.refusals.lasting(stats));
+        reasons.extend(failure.map(|error| format!("sends fail: {error}")));
         if stats.io.iter().any(|io| io.hanging > 0) {
             reasons.push("a disk operation hangs".to_owned());
         }

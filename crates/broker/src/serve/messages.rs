@@ -33,10 +33,13 @@ pub(super) async fn send(here: &Here, session: &mut Session, body: &Bytes) -> An
     }
     session.habit.asks(partition);
     match shard.append(partition, batch, Ack::Appended).await {
-        Ok(appended) => Ok(Answer::plain(confirmation(partition, appended.base_offset))),
+        Ok(appended) => {
+            here.shared.health.append_succeeded(partition);
+            Ok(Answer::plain(confirmation(partition, appended.base_offset)))
+        }
         Err(error) => {
             here.shared.events.append_refused(partition, &error);
-            here.shared.health.append_failed(&error);
+            here.shared.health.append_failed(partition, &error);
             Err(Failure::Refused(status::of_append(&error)))
         }
     }

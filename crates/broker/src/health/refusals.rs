@@ -1,0 +1,103 @@
+//! Partitions that refused a send because of a file. The engine's statistics do not show that state,
+//! so each is remembered until a send succeeds or a probe of the file does.
+
+use std::collections::HashMap;
+use std::fs::File;
+use std::io::{self, Read};
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, PoisonError};
+
+use corelog::PartitionId;
+use corelog::error::storage::AppendError;
+use corelog::format::parse_file_name;
+use corelog::stats::EngineStats;
+use rustix::fs::{Access, Mode, OFlags};
+use rustix::io::Errno;
+
+#[derive(Default)]
+pub(super) struct Refusals {
+    /// False while `errors` is empty, so that a successful send takes no lock.
+    any: AtomicBool,
+    errors: Mutex<HashMap<PartitionId, AppendError>>,
+}
+
+impl Refusals {
+    pub(super) fn record(&self, partition: PartitionId, error: &AppendError) {
+        use AppendError::{NoFile, NoSegment, Offsets};
+        if matches!(error, NoSegment(_) | NoFile(_) | Offsets(_)) {
+            self.with(|errors| errors.insert(partition, error.clone()));
+        }
+    }
+
+    pub(super) fn clear(&self, partition: PartitionId) {
+        if self.any.load(Ordering::Relaxed) {
+            self.with(|errors| errors.remove(&partition));
+        }
+    }
+
+    /// A refusal whose cause remains. Forgets those found to be resolved. Blocks on file I/O.
+    pub(super) fn lasting(&self, stats: &EngineStats) -> Option<AppendError> {
+        let mut errors = self.with(|errors| errors.clone());
+        for (id, partition) in stats.shards.iter().flat_map(|shard| &shard.partitions) {
+            let Some(error) = errors.remove(id) else { continue };
+            let marks = partition.watermarks;
+            if probe(&error, |first| (marks.start()..=marks.appended()).contains(&first)).is_err() {
+                return Some(error);
+            }
+            self.clear(*id);
+        }
+        // The rest were deleted, or are reported as not served.
+        errors.into_keys().for_each(|id| self.clear(id));
+        None
+    }
+
+    fn with<T>(&self, change: impl FnOnce(&mut HashMap<PartitionId, AppendError>) -> T) -> T {
+        let mut errors = self.errors.lock().unwrap_or_else(PoisonError::into_inner);
+        let result = change(&mut errors);
+        self.any.store(!errors.is_empty(), Ordering::Relaxed);
+        result
+    }
+}
+
+/// Repeats the operation that failed, without changing a file. `in_log` tells whether the segment
+/// with that first offset is still part of the log.
+fn probe(error: &AppendError, in_log: impl Fn(u64) -> bool) -> io::Result<()> {
+    let open = |path: &Path| File::options().read(true).write(true).open(path);
+    let is_obsolete = |path: &Path| {
+        let name = path.file_name().and_then(|name| parse_file_name(name.to_str()?));
+        name.is_some_and(|(first, _)| !in_log(first))
+    };
+    match error {
+        AppendError::NoSegment(error) | AppendError::NoFile(error) if is_obsolete(&error.path) => {
+            Ok(())
+        }
+        // Storage takes over a file that has the next segment's name only if it is empty.
+        AppendError::NoSegment(error)
+            if error.path.metadata().is_ok_and(|file| file.is_file() && file.len() > 0) =>
+        {
+            Err(io::ErrorKind::AlreadyExists.into())
+        }
+        AppendError::NoSegment(error) if error.path.extension().is_none() => {
+            can_create_in(&error.path)
+        }
+        AppendError::NoSegment(error) if !error.path.exists() => {
+            can_create_in(error.path.parent().unwrap_or(&error.path))
+        }
+        AppendError::NoSegment(error) | AppendError::NoFile(error) => open(&error.path).map(drop),
+        AppendError::Offsets(error) if error.path.is_dir() => error.path.read_dir().map(drop),
+        AppendError::Offsets(error) if error.path.try_exists()? => {
+            File::open(&error.path)?.read(&mut [0]).map(drop)
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Creates an unnamed file in `dir`, or checks the permissions where the file system has none.
+fn can_create_in(dir: &Path) -> io::Result<()> {
+    let flags = OFlags::TMPFILE | OFlags::WRONLY | OFlags::CLOEXEC;
+    match rustix::fs::open(dir, flags, Mode::RUSR | Mode::WUSR) {
+        Err(Errno::OPNOTSUPP) => Ok(rustix::fs::access(dir, Access::WRITE_OK | Access::EXEC_OK)?),
+        created => Ok(created.map(drop)?),
+    }
+}
