@@ -49,6 +49,16 @@ fn rebuild(data: &Path, config: TopicConfig) -> Result<(), Box<dyn std::error::E
             stream.name, topic.name
         );
     }
+    for (previous, stream) in &rebuilt.renamed {
+        println!(
+            "streams/{}: renamed from {previous:?} to {:?}, because its adopted topics may belong \
+             to another stream",
+            stream.id, stream.name
+        );
+    }
+    for path in &rebuilt.missing {
+        println!("{}: listed, but the directory is missing or empty", path.display());
+    }
     if let Some(previous) = &rebuilt.previous {
         println!("The previous catalog is kept as {}.", previous.display());
     }

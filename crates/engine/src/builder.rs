@@ -186,9 +186,12 @@ impl EngineBuilder {
     ///
     /// | case | false | true |
     /// | --- | --- | --- |
-    /// | a partition's directory is missing or outdated | it restarts empty | it is not served |
+    /// | a partition's directory is missing, empty or outdated | it restarts empty | it is not served |
     /// | unlisted segments without a manifest | the next topic with that id adopts them | the id is reserved |
     /// | offsets of a group that was never created | dropped | the group is added to the catalog |
+    ///
+    /// To let a partition whose files are lost restart at offset 0, create the directory
+    /// `accept-loss` in its directory and open it again.
     pub fn strict_directories(mut self, strict: bool) -> Self {
         self.rules.strict = strict;
         self
@@ -266,7 +269,8 @@ impl EngineBuilder {
         let runtime = starting.done();
 
         let meter = Arc::new(Meter::default());
-        let works = Arc::new(Works::new(dir, shards.clone(), self.rules, events.clone()));
+        let works =
+            Arc::new(Works::new(dir, shards.clone(), self.rules, catalog.jobs(), events.clone()));
         let (opened, unlisted) = meter.watch(self.listener.as_ref(), || {
             let (works, meter) = (Arc::clone(&works), Arc::clone(&meter));
             catalog.run_first(move |desk| works.open_catalog(desk, &meter))
@@ -340,6 +344,7 @@ impl EngineBuilder {
             file_threads: self.limits.file_threads_for(shards.count()),
             lease_patience: self.limits.lease_patience.min(FOREVER),
             floor_us,
+            previous_run_us: dir.catalog_modified_us(),
             on_panic: Arc::new(move |shard, message| {
                 panics.note(shard, message);
                 told.task_panicked(shard, message);

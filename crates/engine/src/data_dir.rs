@@ -12,6 +12,7 @@ use std::fs::{self, DirBuilder, File};
 use std::io::{self, Read};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
+use std::time::UNIX_EPOCH;
 
 use corelog_format::{FileKind, Manifest, SLOT_LEN, parse_file_name};
 use corelog_io::{IoError, IoOp};
@@ -62,6 +63,12 @@ impl DataDir {
 
     pub(crate) fn catalog(&self) -> PathBuf {
         self.root.join("catalog.redb")
+    }
+
+    /// When the catalog was last written. Every start, change and clean stop writes it.
+    pub(crate) fn catalog_modified_us(&self) -> Option<u64> {
+        let modified = fs::metadata(self.catalog()).and_then(|file| file.modified()).ok()?;
+        u64::try_from(modified.duration_since(UNIX_EPOCH).ok()?.as_micros()).ok()
     }
 
     pub(crate) fn trash(&self) -> PathBuf {

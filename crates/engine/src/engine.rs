@@ -10,7 +10,6 @@ use std::time::{Duration, Instant};
 use corelog_shard::{ClientLimits, CloseReport, ControlError, ShardThread, Shards, Unavailable};
 
 use crate::builder::{EngineBuilder, OpenSummary};
-use crate::catalog::Plan;
 use crate::client::Client;
 use crate::context::ShardContext;
 use crate::control::Control;
@@ -204,11 +203,7 @@ fn close(open: Open) -> Result<(), CloseError> {
     let works = Arc::clone(&control.works);
     let _ = control.catalog.run(move |desk| {
         works.close();
-        let plan = Plan::default().forgetting(works.removed());
-        if !plan.is_empty() {
-            // The catalog logs a failure.
-            let _ = desk.change(|_| Ok(((), plan)));
-        }
+        desk.forget(works.removed());
     });
     control.catalog.close();
     control.works.close();

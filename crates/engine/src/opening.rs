@@ -2,6 +2,8 @@
 //! incarnation is moved out of the way first.
 
 use std::collections::{BTreeSet, HashSet, VecDeque};
+use std::fs;
+use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -10,10 +12,10 @@ use corelog_io::IoError;
 use corelog_shard::{
     Call, ControlError, FailureReason, Follow, PartitionFailure, PartitionId, Shards, Unavailable,
 };
-use corelog_storage::{OpenError, OpenReport, Place, Policy};
+use corelog_storage::{MANIFEST_FILE, OpenError, OpenReport, Place, Policy};
 
 use crate::catalog::{Ended, Entry, Model};
-use crate::data_dir::DataDir;
+use crate::data_dir::{Contents, DataDir, sync_dir};
 use crate::groups::GroupId;
 use crate::observe::Events;
 use crate::progress::Meter;
@@ -27,6 +29,8 @@ const BUSY_WAIT: Duration = Duration::from_millis(1);
 /// which may be after its death. So long that is waited for, and so often looked.
 const LOCKED_PATIENCE: Duration = Duration::from_secs(10);
 const LOCKED_WAIT: Duration = Duration::from_millis(5);
+/// An entry of this name in a partition's empty directory lets it restart at offset 0, once.
+const ACCEPT_LOSS: &str = "accept-loss";
 
 /// Opens partitions and sees to what an opening needs from outside of its shard. For threads that
 /// may block.
@@ -99,9 +103,15 @@ impl Opener {
     }
 
     fn begin(&self, model: &Model, entry: &Entry) -> Call<OpenReport, ControlError> {
-        let dir = self.dir.partition(entry.id);
+        let mut dir = self.dir.partition(entry.id);
         // Storage creates only the directories below the root.
         let must_exist = self.rules.strict && model.was_created(entry.incarnation);
+        if must_exist && self.is_lost(entry.id) {
+            self.events.partition_unavailable(&dir);
+            // Storage would initialise an empty directory. Given the absent marker instead, it fails
+            // with an error that names what to create, and the shard records the partition as failed.
+            dir.push(ACCEPT_LOSS);
+        }
         let place = Place {
             root: if must_exist { dir.clone() } else { self.dir.root().to_owned() },
             dir,
@@ -115,6 +125,15 @@ impl Opener {
                 _ => return call,
             }
         }
+    }
+
+    /// True if the partition's directory holds no log and the operator has not accepted that.
+    fn is_lost(&self, id: PartitionId) -> bool {
+        let dir = self.dir.partition(id);
+        // Checked first, so that a normal start reads no manifest twice.
+        !fs::metadata(dir.join(MANIFEST_FILE)).is_ok_and(|manifest| manifest.len() > 0)
+            && matches!(self.dir.contents(id), Ok(Contents::Nothing))
+            && !dir.join(ACCEPT_LOSS).exists()
     }
 
     fn land(
@@ -142,14 +161,18 @@ impl Opener {
         {
             let found = Ended { id, incarnation };
             let cleared = match model.is_deleted(found) {
-                true => trash.discard(found).map(|()| trash.remove(vec![found])),
+                true => trash.discard(model, found).map(|()| {
+                    self.events.deletion_resumed(&self.dir.partition(id));
+                    trash.remove(vec![found]);
+                }),
                 false => trash.keep(found).map(|path| self.events.directory_set_aside(id, &path)),
             };
             result =
                 cleared.map_err(|error| unopened(id, error)).and_then(|()| wait(begin(), begin));
         }
-        if let Ok(report) = &result {
+        if let Ok(report) = &mut result {
             let dir = self.dir.partition(id);
+            report.ignored.retain(|name| name != ACCEPT_LOSS || !remove_marker(&dir));
             if report.created && (was_created || model.creations_unknown()) {
                 self.events.partition_lost(&dir);
             }
@@ -209,6 +232,12 @@ impl Opener {
     fn known(&self) -> MutexGuard<'_, Known> {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+/// Removes the [`ACCEPT_LOSS`] marker of `dir`, so that it does not cover a later loss.
+fn remove_marker(dir: &Path) -> bool {
+    let marker = dir.join(ACCEPT_LOSS);
+    fs::remove_dir(&marker).or_else(|_| fs::remove_file(&marker)).is_ok() && sync_dir(dir).is_ok()
 }
 
 /// Repeats a notification while the shard's mailbox is full.

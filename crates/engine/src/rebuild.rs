@@ -11,7 +11,7 @@ use corelog_format::{ConsumerKind, Identifier, OFFSET_ENTRIES_MAX, OffsetTable};
 use corelog_io::{IoError, IoOp};
 use corelog_shard::PartitionId;
 
-use crate::catalog::{CatalogKeeper, Desk, Plan};
+use crate::catalog::{CatalogKeeper, Desk, Model, Plan};
 use crate::data_dir::{Contents, DataDir, list, read_small, sync_dir};
 use crate::error::{CatalogError, ChangeError, OpenError};
 use crate::groups::{GroupId, GroupLimits};
@@ -27,6 +27,11 @@ pub struct Rebuilt {
     pub topics: Vec<AdoptedTopic>,
     /// Where the previous catalog is kept, if there was one and it was replaced.
     pub previous: Option<PathBuf>,
+    /// Streams that lost their name because the adopted topics may be another stream's: the previous
+    /// name, and the stream as it is listed now.
+    pub renamed: Vec<(String, StreamInfo)>,
+    /// The directories of listed partitions that are missing or empty.
+    pub missing: Vec<PathBuf>,
 }
 
 /// A topic that a rebuild added or changed.
@@ -46,6 +51,7 @@ pub struct AdoptedTopic {
 ///
 /// What a readable catalog lists is kept. Directories record neither names nor options, so adopted
 /// items are named `stream-0`, `topic-0` and `group-0` after their ids, and topics get `options`.
+/// A listed stream is renamed likewise if an adopted topic cannot be shown to belong to it.
 /// The new catalog replaces the old one atomically.
 ///
 /// # Errors
@@ -71,14 +77,17 @@ pub fn rebuild_catalog(
     let (found, groups) = scan(&dir).map_err(OpenError::Directory)?;
     let (catalog, draft) = (dir.catalog(), dir.catalog().with_extension("rebuild"));
     let adopted = open_draft(&dir, &draft).and_then(|(keeper, is_copy)| {
-        Ok((keeper.run_first(move |desk| adopt(desk, &found, &groups, &options))?, is_copy))
+        let streams = keeper.model().stream_infos();
+        let topics = keeper.run_first(move |desk| adopt(desk, &found, &groups, &options))?;
+        let rebuilt = report(&keeper.model(), &dir, streams, topics);
+        Ok((rebuilt, is_copy))
     });
     let _ = give(&catalog.with_extension("reserve"));
-    let topics = match adopted {
-        Ok((topics, is_copy)) if !is_copy || !topics.is_empty() => topics,
+    let rebuilt = match adopted {
+        Ok((rebuilt, is_copy)) if !is_copy || !rebuilt.topics.is_empty() => rebuilt,
         unchanged => {
             let _ = fs::remove_file(&draft);
-            return unchanged.map(|_| Rebuilt::default());
+            return unchanged.map(|(rebuilt, _)| rebuilt);
         }
     };
     give(&draft)?;
@@ -90,7 +99,27 @@ pub fn rebuild_catalog(
     }
     fs::rename(&draft, &catalog).map_err(failed(IoOp::Rename, &catalog))?;
     sync_dir(dir.root()).map_err(OpenError::Directory)?;
-    Ok(Rebuilt { topics, previous })
+    Ok(Rebuilt { previous, ..rebuilt })
+}
+
+/// Compares the rebuilt `model` with the streams from `before` and with the directories.
+fn report(
+    model: &Model,
+    dir: &DataDir,
+    before: Vec<StreamInfo>,
+    topics: Vec<AdoptedTopic>,
+) -> Rebuilt {
+    let renamed = before.into_iter().filter_map(|old| {
+        let new = model.stream_info(Identifier::Numeric(old.id))?;
+        (new.name != old.name).then(|| (old.name.to_string(), new))
+    });
+    let missing = model.entries().into_iter().filter_map(|entry| {
+        let path = dir.partition(entry.id);
+        let is_emptied = model.was_created(entry.incarnation)
+            && matches!(dir.contents(entry.id), Ok(Contents::Nothing));
+        (is_emptied || !path.is_dir()).then_some(path)
+    });
+    Rebuilt { topics, previous: None, renamed: renamed.collect(), missing: missing.collect() }
 }
 
 fn failed(op: IoOp, path: &Path) -> impl FnOnce(io::Error) -> OpenError {

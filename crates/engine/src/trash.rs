@@ -1,9 +1,11 @@
 //! Deletes the directories of deleted partitions. A directory is renamed into `trash/` and removed
 //! on a background thread, so that no catalog change waits for large files to be freed. Only what
-//! the catalog records as deleted is ever removed.
+//! the catalog records as deleted is ever removed, and nothing that a link leads to outside the
+//! data directory.
 
 use std::fs;
 use std::io;
+use std::os::unix::fs::{MetadataExt, symlink};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -17,8 +19,9 @@ use corelog_storage::MANIFEST_FILE;
 use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
 
-use crate::catalog::Ended;
+use crate::catalog::{Ended, Jobs, Model, NotTaken};
 use crate::data_dir::{Contents, DataDir, create_dirs, list, sync_dir};
+use crate::observe::Events;
 
 /// What a partition's directory holds besides segments, gap records and the manifest.
 const OWN_NAMES: [&str; 4] = ["consumer_offsets", "consumer_offsets.tmp", "offsets", "quarantine"];
@@ -26,6 +29,8 @@ const OWN_NAMES: [&str; 4] = ["consumer_offsets", "consumer_offsets.tmp", "offse
 /// The trash of one data directory.
 pub(crate) struct Trash {
     dir: DataDir,
+    jobs: Jobs,
+    events: Events,
     stop: Arc<AtomicBool>,
     /// Deletions that are complete and durable, which the catalog may forget.
     removed: Arc<Mutex<Vec<Ended>>>,
@@ -33,8 +38,9 @@ pub(crate) struct Trash {
 }
 
 impl Trash {
-    pub(crate) fn new(dir: DataDir) -> Trash {
-        Trash { dir, stop: Arc::default(), removed: Arc::default(), remover: Mutex::default() }
+    pub(crate) fn new(dir: DataDir, jobs: Jobs, events: Events) -> Trash {
+        let (stop, removed, remover) = Default::default();
+        Trash { dir, jobs, events, stop, removed, remover }
     }
 
     /// Where the directory of `ended` waits for its removal.
@@ -45,7 +51,7 @@ impl Trash {
 
     /// Clears the place of a deleted partition, durably. A directory that cannot be moved (a link, a
     /// mount point, another file system, a full disk) is emptied where it is.
-    pub(crate) fn discard(&self, ended: Ended) -> Result<(), IoError> {
+    pub(crate) fn discard(&self, model: &Model, ended: Ended) -> Result<(), IoError> {
         use io::ErrorKind::{AlreadyExists, CrossesDevices, DirectoryNotEmpty, ResourceBusy};
         let from = self.dir.partition(ended.id);
         let is_immovable = |error: &IoError| {
@@ -53,7 +59,12 @@ impl Trash {
             error.is_full()
                 || matches!(kind, AlreadyExists | CrossesDevices | DirectoryNotEmpty | ResourceBusy)
         };
-        self.check_unshared(&from)?;
+        if let Some(real) = self.outside(&from) {
+            check_unshared(&from)?;
+            let left = self.detach(model, ended, real)?;
+            self.events.directory_left(ended.id, &left);
+            return Ok(());
+        }
         if from.is_symlink() {
             return empty_in_place(&from);
         }
@@ -65,26 +76,40 @@ impl Trash {
         Ok(())
     }
 
-    /// Fails if `dir` is linked from outside the data directory and another engine writes to it, as
-    /// after a copy that kept the links.
-    fn check_unshared(&self, dir: &Path) -> Result<(), IoError> {
-        match (dir.canonicalize(), self.dir.root().canonicalize()) {
-            (Ok(real), Ok(root)) if !real.starts_with(&root) => {}
-            _ => return Ok(()),
-        }
-        let paths = list(dir)?.into_iter().map(|entry| entry.path());
-        let logs = paths.filter(|path| path.extension() == Some("log".as_ref()) && path.is_file());
-        let Some(active) = logs.max().and_then(|path| fs::File::open(path).ok()) else {
-            return Ok(());
+    /// The real path of `dir`, if a link takes it out of the data directory.
+    fn outside(&self, dir: &Path) -> Option<PathBuf> {
+        let root = self.dir.root().canonicalize().ok()?;
+        dir.canonicalize().ok().filter(|real| !real.starts_with(root))
+    }
+
+    /// Clears the place of a partition whose files are at `real`, outside the data directory, and
+    /// returns where they are now. They are kept because a copy of the data directory may share them.
+    fn detach(&self, model: &Model, ended: Ended, real: PathBuf) -> Result<PathBuf, IoError> {
+        let Ended { id, incarnation } = ended;
+        let from = self.dir.partition(id);
+        // The partition, `partitions` and the topic, then `topics` and the stream.
+        let unused = match model.options(id.stream, id.topic) {
+            Some(_) => 1,
+            None if model.has_stream(id.stream) => 3,
+            None => 5,
         };
-        // A read of our own may hold the lock for a moment after the close.
-        for _ in 0..100 {
-            if flock(&active, FlockOperation::NonBlockingLockShared) != Err(Errno::WOULDBLOCK) {
-                return Ok(());
+        let levels: Vec<_> = from.ancestors().take(unused).collect();
+        // The highest link that serves nothing else, unless it lies in shared space itself.
+        let link = levels.into_iter().rfind(|level| level.is_symlink());
+        let link = link.and_then(|link| Some((link, link.parent()?)));
+        if let Some((link, parent)) = link.filter(|(_, parent)| self.outside(parent).is_none()) {
+            let target = link.canonicalize().unwrap_or(real);
+            fs::remove_file(link).map_err(|source| IoError::new(IoOp::Remove, link, source))?;
+            if model.has(id) {
+                relink(link, &target, incarnation);
             }
-            thread::sleep(Duration::from_millis(5));
+            sync_dir(parent)?;
+            return Ok(target);
         }
-        Err(IoError::new(IoOp::Remove, dir, io::Error::other("another engine writes to it")))
+        let to = unused_sibling(&from, "deleted", incarnation);
+        fs::rename(&from, &to).map_err(|source| IoError::new(IoOp::Rename, &from, source))?;
+        from.parent().map_or(Ok(()), sync_dir)?;
+        Ok(to.canonicalize().unwrap_or(to))
     }
 
     /// Removes the link of a deleted partition, so that it does not pass to the next owner of the id.
@@ -126,7 +151,7 @@ impl Trash {
         }
         let mut work: Vec<_> =
             discarded.into_iter().map(|ended| (ended, self.path(ended))).collect();
-        let (before, trash) = (remover.take(), self.dir.trash());
+        let (before, trash, jobs) = (remover.take(), self.dir.trash(), self.jobs.clone());
         let (stop, removed) = (Arc::clone(&self.stop), Arc::clone(&self.removed));
         let spawned = thread::Builder::new().name("corelog-trash".to_owned()).spawn(move || {
             if let Some(before) = before {
@@ -134,8 +159,9 @@ impl Trash {
             }
             work.retain(|(_, path)| remove_tree(path, &stop));
             if sync_dir(&trash).err().is_none_or(|error| error.is_not_found()) {
-                let mut removed = removed.lock().unwrap_or_else(PoisonError::into_inner);
-                removed.extend(work.into_iter().map(|(ended, _)| ended));
+                let done = work.into_iter().map(|(ended, _)| ended);
+                removed.lock().unwrap_or_else(PoisonError::into_inner).extend(done);
+                drop_tombstones(&jobs, &removed, &stop);
             }
         });
         *remover = spawned.ok();
@@ -143,7 +169,7 @@ impl Trash {
 
     /// The deletions that were completed since the last call.
     pub(crate) fn removed(&self) -> Vec<Ended> {
-        std::mem::take(&mut self.removed.lock().unwrap_or_else(PoisonError::into_inner))
+        take(&self.removed)
     }
 
     /// Stops the removal between two files.
@@ -160,6 +186,54 @@ impl Drop for Trash {
     fn drop(&mut self) {
         self.close();
     }
+}
+
+/// Has the catalog drop the tombstones of `removed` without waiting for its next change.
+fn drop_tombstones(jobs: &Jobs, removed: &Arc<Mutex<Vec<Ended>>>, stop: &AtomicBool) {
+    while !stop.load(Ordering::Relaxed) {
+        let removed = Arc::clone(removed);
+        if jobs.run(move |desk| desk.forget(take(&removed))) != Err(NotTaken::Busy) {
+            break;
+        }
+        thread::sleep(Duration::from_millis(5));
+    }
+}
+
+fn take(removed: &Mutex<Vec<Ended>>) -> Vec<Ended> {
+    std::mem::take(&mut removed.lock().unwrap_or_else(PoisonError::into_inner))
+}
+
+/// Fails if another engine writes to `dir`, as after a copy that kept the links.
+fn check_unshared(dir: &Path) -> Result<(), IoError> {
+    let paths = list(dir)?.into_iter().map(|entry| entry.path());
+    let logs = paths.filter(|path| path.extension() == Some("log".as_ref()) && path.is_file());
+    let Some(active) = logs.max().and_then(|path| fs::File::open(path).ok()) else {
+        return Ok(());
+    };
+    // A read of our own may hold the lock for a moment after the close.
+    for _ in 0..100 {
+        if flock(&active, FlockOperation::NonBlockingLockShared) != Err(Errno::WOULDBLOCK) {
+            return Ok(());
+        }
+        thread::sleep(Duration::from_millis(5));
+    }
+    Err(IoError::new(IoOp::Remove, dir, io::Error::other("another engine writes to it")))
+}
+
+/// Links a purged partition to a new directory beside `old`, so that it keeps its device. If that
+/// is not possible, the partition continues in the data directory.
+fn relink(link: &Path, old: &Path, incarnation: u64) {
+    let new = unused_sibling(old, "after", incarnation);
+    let device = |path: &Path| fs::metadata(path).map(|found| found.dev()).ok();
+    if old.parent().and_then(device) == device(old) && create_dirs(&new).is_ok() {
+        let _ = symlink(new, link);
+    }
+}
+
+/// `path` with the extension `{label}-{number}`, or a higher number if that exists.
+fn unused_sibling(path: &Path, label: &str, number: u64) -> PathBuf {
+    let mut names = (number..).map(|number| path.with_extension(format!("{label}-{number}")));
+    names.find(|name| name.symlink_metadata().is_err()).expect("there are unused names")
 }
 
 /// Removes `dir` file by file, so that a close need not wait for all of it. True if it is gone.

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use corelog_io::{IoError, IoOp};
 use corelog_shard::{Call, ControlError, PartitionId, Shards, Unavailable};
 
-use crate::catalog::{ChangeError, Desk, Ended, Entry, Model, Plan, Step, after, opening};
+use crate::catalog::{ChangeError, Desk, Ended, Entry, Jobs, Model, Plan, Step, after, opening};
 use crate::data_dir::{Contents, DataDir, list};
 use crate::observe::Events;
 use crate::opening::{Opened, Opener, Rules, other_incarnation, unopened, until_accepted};
@@ -43,9 +43,22 @@ pub(crate) struct Works {
 }
 
 impl Works {
-    pub(crate) fn new(dir: DataDir, shards: Shards, rules: Rules, events: Events) -> Works {
+    pub(crate) fn new(
+        dir: DataDir,
+        shards: Shards,
+        rules: Rules,
+        jobs: Jobs,
+        events: Events,
+    ) -> Works {
         let opener = Opener::new(dir.clone(), shards.clone(), rules, events.clone());
-        Works { trash: Trash::new(dir.clone()), dir, shards, opener, rules, events }
+        Works {
+            trash: Trash::new(dir.clone(), jobs, events.clone()),
+            dir,
+            shards,
+            opener,
+            rules,
+            events,
+        }
     }
 
     /// Completes recorded deletions and opens every partition of the catalog. Also returns the
@@ -56,10 +69,19 @@ impl Works {
         for step in opening(&model) {
             match step {
                 // Already moved: what is in its place now was put there afterwards.
-                Step::MoveAway(ended) if self.trash.path(ended).exists() => discarded.push(ended),
-                // The next startup retries a failure.
+                Step::MoveAway(ended) if self.trash.path(ended).exists() => {
+                    self.events.deletion_resumed(&self.trash.path(ended));
+                    discarded.push(ended);
+                }
                 Step::MoveAway(ended) => {
-                    discarded.extend(self.move_away(ended, Unreadable::Stays).ok().map(|()| ended));
+                    // The next startup retries a failure.
+                    let Ok(moved) = self.move_away(&model, ended, Unreadable::Stays) else {
+                        continue;
+                    };
+                    if moved {
+                        self.events.deletion_resumed(&self.dir.partition(ended.id));
+                    }
+                    discarded.push(ended);
                 }
                 Step::Open(entry) => entries.push(entry),
                 Step::Close(_) => {}
@@ -121,9 +143,9 @@ impl Works {
                     if !model.has(ended.id) {
                         until_accepted(|| self.shards.retire(ended.id));
                     }
-                    match self.move_away(ended, Unreadable::Goes) {
-                        Ok(()) if model.has(ended.id) => discarded.push(ended),
-                        Ok(()) => {
+                    match self.move_away(model, ended, Unreadable::Goes) {
+                        Ok(_) if model.has(ended.id) => discarded.push(ended),
+                        Ok(_) => {
                             self.trash.unlink_emptied(ended.id);
                             discarded.push(ended);
                         }
@@ -191,13 +213,19 @@ impl Works {
         }
     }
 
-    fn move_away(&self, ended: Ended, unreadable: Unreadable) -> Result<(), IoError> {
+    /// False if the directory is not that of `ended`, and stays.
+    fn move_away(
+        &self,
+        model: &Model,
+        ended: Ended,
+        unreadable: Unreadable,
+    ) -> Result<bool, IoError> {
         // The id may have a younger life already, or files that somebody else put there.
         let goes = match self.dir.contents(ended.id) {
             Ok(Contents::Incarnation(found)) => found == ended.incarnation,
             Err(error) if unreadable == Unreadable::Stays => return Err(error),
             _ => unreadable == Unreadable::Goes,
         };
-        if goes { self.trash.discard(ended) } else { Ok(()) }
+        if goes { self.trash.discard(model, ended).map(|()| true) } else { Ok(false) }
     }
 }

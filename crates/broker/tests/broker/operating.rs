@@ -4,11 +4,13 @@ use std::fs;
 use std::io::{BufRead, BufReader, Read};
 use std::path::Path;
 use std::process::{Command, Stdio};
+use std::thread::sleep;
+use std::time::Duration;
 
 use rustix::process::Signal;
 use tempfile::TempDir;
 
-use crate::client::{Client, join, named};
+use crate::client::{Client, join, name, named};
 use crate::messages::block;
 use crate::messages::{From, ME, create, poll_body, polled, send, to};
 use crate::observe::get;
@@ -187,4 +189,111 @@ fn no_extreme_value_of_any_option_panics() {
         }
     }
     assert!(served > 20, "{served}");
+}
+
+fn copy(from: &Path, to: &Path) {
+    assert!(Command::new("cp").arg("-aT").args([from, to]).status().unwrap().success());
+}
+
+/// Starts the broker on `data` and creates a topic with one message.
+fn with_one_message(data: &Path) -> (Program, Client) {
+    let mut program = with_flags(data, &[]);
+    let mut client = log_in(&mut program);
+    create(&mut client, 1, &block(&[("durability", "persisted")]));
+    assert_eq!(send(&mut client, &to(0), &["x"]).status(), 0);
+    (program, client)
+}
+
+const DELETE_STREAM: u8 = 130;
+const STREAM_0: [u8; 6] = [1, 4, 0, 0, 0, 0];
+
+fn start_and_stop(data: &Path) -> String {
+    let mut program = with_flags(data, &[]);
+    address(&mut program);
+    terminate(program)
+}
+
+#[test]
+fn a_backup_that_is_restored_after_a_kill_is_kept() {
+    let (data, backup) = (directory(), directory());
+    let (program, mut client) = with_one_message(data.path());
+    copy(&data.path().join("streams"), backup.path());
+    client.ask(DELETE_STREAM, &STREAM_0).done();
+    until("removed", || fs::read_dir(data.path().join("trash")).unwrap().next().is_none());
+    sleep(Duration::from_secs(2));
+    drop(program);
+    copy(backup.path(), &data.path().join("streams"));
+    let log = start_and_stop(data.path());
+    assert!(data.path().join(PARTITION).is_dir() && log.contains("directory_unlisted"), "{log}");
+}
+
+#[test]
+fn a_deletion_that_a_start_completes_is_logged() {
+    let data = directory();
+    let (program, mut client) = with_one_message(data.path());
+    // A file in place of the trash makes the deletion fail after its commit.
+    fs::write(data.path().join("trash"), "").unwrap();
+    client.ask(DELETE_STREAM, &STREAM_0);
+    drop(program);
+    fs::remove_file(data.path().join("trash")).unwrap();
+    let log = start_and_stop(data.path());
+    assert!(!data.path().join(PARTITION).exists());
+    assert!(log.lines().any(|line| line.contains("deletion_resumed") && line.contains(PARTITION)));
+}
+
+#[test]
+fn linked_data_that_a_deletion_leaves_is_logged() {
+    let (data, elsewhere) = (directory(), directory());
+    terminate(with_one_message(data.path()).0);
+    let (link, target) = (data.path().join(PARTITION), elsewhere.path().join("moved-log"));
+    fs::rename(&link, &target).unwrap();
+    std::os::unix::fs::symlink(&target, &link).unwrap();
+    let mut program = with_flags(data.path(), &[]);
+    log_in(&mut program).ask(DELETE_STREAM, &STREAM_0).done();
+    let log = terminate(program);
+    assert!(log.lines().any(|line| line.contains("directory_left") && line.contains("moved-log")));
+}
+
+#[test]
+fn a_rebuild_reports_renamed_streams_and_missing_directories() {
+    let data = directory();
+    let catalog = data.path().join("catalog.redb");
+    let rebuild = || {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_corelog-broker"));
+        let output = command.arg("--rebuild-catalog").arg("--data").arg(data.path()).output();
+        String::from_utf8(output.unwrap().stdout).unwrap()
+    };
+    let (program, mut client) = with_one_message(data.path());
+    client.ask(129, &join([&STREAM_0, &name("alice")])).done();
+    terminate(program);
+    let saved = fs::read(&catalog).unwrap();
+    let mut program = with_flags(data.path(), &[]);
+    log_in(&mut program).ask(DELETE_STREAM, &STREAM_0).done();
+    terminate(program);
+    terminate(with_one_message(data.path()).0);
+    fs::write(&catalog, saved).unwrap();
+    let said = rebuild();
+    assert!(said.contains(r#"renamed from "alice" to "stream-0""#), "{said}");
+    fs::remove_dir_all(data.path().join(PARTITION)).unwrap();
+    let said = rebuild();
+    assert!(said.contains(&format!("{PARTITION}: listed, but")), "{said}");
+}
+
+#[test]
+fn readiness_returns_only_when_a_segment_can_be_created_again() {
+    let broker = Running::start_with(|config| config.metrics = Some(config.listen));
+    let ready = || get(broker.broker().metrics().unwrap(), "/ready");
+    let mut client = broker.log_in();
+    create(&mut client, 1, &block(&[("segment_size", "1MiB")]));
+    assert_eq!(send(&mut client, &to(0), &["first"]).status(), 0);
+    // Unlike a change of mode, this also stops root.
+    let partition = broker.directory().join("data").join(PARTITION);
+    fs::rename(&partition, partition.with_extension("away")).unwrap();
+    until("refused", || send(&mut client, &to(0), &[&".".repeat(100_000)]).status() != 0);
+    sleep(Duration::from_secs(4));
+    let (status, why) = ready();
+    assert!(status == 503 && why.contains("sends fail") && why.contains(PARTITION), "{why}");
+    fs::rename(partition.with_extension("away"), &partition).unwrap();
+    until("ready without a send", || ready().0 == 200);
+    assert_eq!(send(&mut client, &to(0), &["last"]).status(), 0);
 }

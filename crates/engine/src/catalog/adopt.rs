@@ -58,8 +58,13 @@ impl Model {
                 Contents::Incarnation(incarnation) => match owners.get(&incarnation) {
                     Some(owner) if *owner == partition => continue,
                     Some(owner) => {
-                        let why =
-                            format!("it belongs at {}; move it there", partition_path(*owner));
+                        let path = partition_path(*owner);
+                        let why = match found.contains(&(*owner, contents)) {
+                            true => {
+                                format!("it is a copy of {path}; move one of them out of streams/")
+                            }
+                            false => format!("it belongs at {path}; move it there"),
+                        };
                         return Err(CatalogError::NotAdopted { partition, why });
                     }
                     // It may be a backup of a deleted partition.
@@ -70,6 +75,9 @@ impl Model {
             }
             strangers.push((partition, contents));
         }
+        for dirs in strangers.chunk_by(|(a, _), (b, _)| a.stream == b.stream) {
+            plan.rows.extend(self.rename_unless_owner(dirs, found, &owners));
+        }
         let (mut topics, mut next) = (BTreeMap::new(), self.next_incarnation);
         for dirs in strangers.chunk_by(|(a, _), (b, _)| (a.stream, a.topic) == (b.stream, b.topic))
         {
@@ -78,6 +86,33 @@ impl Model {
         }
         plan.rows.push(Row::NextIncarnation(next));
         Ok((topics, plan))
+    }
+
+    /// Gives a listed stream a neutral name unless `dirs`, its unlisted directories, provably belong
+    /// to it. A listed partition that survives proves that the id has not passed to another stream
+    /// since it was created, which covers every later incarnation.
+    fn rename_unless_owner(
+        &self,
+        dirs: &Directories,
+        found: &Directories,
+        owners: &HashMap<u64, PartitionId>,
+    ) -> Option<Row> {
+        let id = dirs[0].0.stream;
+        let listed = &self.streams.get(id)?.record;
+        let surviving = found.iter().filter_map(|(partition, contents)| match contents {
+            Contents::Incarnation(life) if partition.stream == id && owners.contains_key(life) => {
+                Some(*life)
+            }
+            _ => None,
+        });
+        let is_owner = surviving.min().is_some_and(|oldest| {
+            !dirs.iter().any(|dir| matches!(dir.1, Contents::Incarnation(life) if life < oldest))
+        });
+        if is_owner || *listed.name == format!("stream-{id}") {
+            return None;
+        }
+        let name = unused_name(Some(&self.streams), "stream", id);
+        Some(Row::Stream { id, record: Some(StreamRecord { name, ..listed.clone() }) })
     }
 
     /// Adds the rows for the unlisted directories of one topic; returns how many are missing.

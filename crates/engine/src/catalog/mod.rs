@@ -92,9 +92,24 @@ pub(crate) struct CatalogKeeper {
     model: Arc<RwLock<Model>>,
     /// Counts the changes of the model, so that a snapshot can tell that it is stale.
     changes: Arc<AtomicU64>,
-    /// `None` once closed.
-    jobs: Mutex<Option<SyncSender<Job>>>,
+    jobs: Jobs,
     thread: Mutex<Option<JoinHandle<()>>>,
+}
+
+/// The queue of the catalog's thread; `None` once closed. A clone does not keep the thread alive.
+#[derive(Debug, Clone)]
+pub(crate) struct Jobs(Arc<Mutex<Option<SyncSender<Job>>>>);
+
+impl Jobs {
+    /// Queues `job` behind all others. Never waits.
+    pub(crate) fn run(&self, job: impl FnOnce(&Desk) + Send + 'static) -> Result<(), NotTaken> {
+        let jobs = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let jobs = jobs.as_ref().ok_or(NotTaken::Closed)?;
+        jobs.try_send(Box::new(job)).map_err(|refused| match refused {
+            TrySendError::Full(_) => NotTaken::Busy,
+            TrySendError::Disconnected(_) => NotTaken::Closed,
+        })
+    }
 }
 
 /// What the catalog's thread works with.
@@ -140,6 +155,14 @@ impl Desk {
         self.changes.fetch_add(1, Ordering::Release);
         drop(model);
         Ok((answer, plan))
+    }
+
+    /// Drops the tombstones of completed deletions, which would otherwise delete a directory that
+    /// is restored from a backup. The catalog logs a failure.
+    pub(crate) fn forget(&self, removed: Vec<Ended>) {
+        if !removed.is_empty() {
+            let _ = self.change(|_| Ok(((), Plan::default().forgetting(removed))));
+        }
     }
 
     /// Keeps the ids and incarnations of directories that the catalog does not list from being issued.
@@ -189,7 +212,7 @@ impl CatalogKeeper {
             })
             .map_err(|source| IoError::new(IoOp::Open, path, source))?;
         let (model, changes) = answer.recv().expect("the thread answers before it ends")?;
-        let (jobs, thread) = (Mutex::new(Some(jobs)), Mutex::new(Some(thread)));
+        let (jobs, thread) = (Jobs(Arc::new(Mutex::new(Some(jobs)))), Mutex::new(Some(thread)));
         Ok(CatalogKeeper { model, changes, jobs, thread })
     }
 
@@ -200,12 +223,11 @@ impl CatalogKeeper {
 
     /// Queues `job` behind all others. Never waits.
     pub(crate) fn run(&self, job: impl FnOnce(&Desk) + Send + 'static) -> Result<(), NotTaken> {
-        let jobs = self.jobs.lock().unwrap_or_else(PoisonError::into_inner);
-        let jobs = jobs.as_ref().ok_or(NotTaken::Closed)?;
-        jobs.try_send(Box::new(job)).map_err(|refused| match refused {
-            TrySendError::Full(_) => NotTaken::Busy,
-            TrySendError::Disconnected(_) => NotTaken::Closed,
-        })
+        self.jobs.run(job)
+    }
+
+    pub(crate) fn jobs(&self) -> Jobs {
+        self.jobs.clone()
     }
 
     /// Runs `job` on a catalog that nobody else uses yet, and waits for its result.
@@ -220,7 +242,7 @@ impl CatalogKeeper {
 
     /// Takes no more jobs, does those that wait, and ends the thread.
     pub(crate) fn close(&self) {
-        drop(self.jobs.lock().unwrap_or_else(PoisonError::into_inner).take());
+        drop(self.jobs.0.lock().unwrap_or_else(PoisonError::into_inner).take());
         let thread = self.thread.lock().unwrap_or_else(PoisonError::into_inner).take();
         if let Some(thread) = thread {
             let _ = thread.join();

@@ -267,6 +267,10 @@ impl Model {
         Some(&self.streams.get(stream)?.topics.get(topic)?.record.options)
     }
 
+    pub(crate) fn has_stream(&self, stream: u32) -> bool {
+        self.streams.get(stream).is_some()
+    }
+
     /// True where there is such a partition.
     pub(crate) fn has(&self, id: PartitionId) -> bool {
         let topic = self.streams.get(id.stream).and_then(|stream| stream.topics.get(id.topic));

@@ -17,6 +17,8 @@ const JUMP_US: u64 = 1_000_000;
 const SETTLE_US: u64 = 30_000_000;
 /// Nothing expires this soon after a boot, when time synchronisation may not have set the clock yet.
 const BOOT_US: u64 = 60_000_000;
+/// A clock that starts further than this ahead of the previous run is treated as having jumped.
+const DOWNTIME_US: u64 = 600_000_000;
 
 /// The clock of a shard.
 #[derive(Clone)]
@@ -43,6 +45,14 @@ impl Reading {
         Reading { wall, boot, settled: wall, trusted_from: boot }
     }
 
+    /// This first reading, given a wall time from the previous run.
+    fn after_run(self, previous: Option<u64>) -> Reading {
+        match previous.filter(|previous| self.wall.saturating_sub(*previous) > DOWNTIME_US) {
+            Some(settled) => Reading { settled, trusted_from: self.boot + SETTLE_US, ..self },
+            None => self,
+        }
+    }
+
     fn for_retention(self) -> u64 {
         if self.boot < BOOT_US { 0 } else { self.settled }
     }
@@ -62,9 +72,15 @@ impl Reading {
 }
 
 impl RealClock {
-    /// A clock that shows at least `floor_us`.
-    pub(super) fn new(runtime: Runtime, floor_us: u64, events: Events) -> Self {
-        let last = Rc::new(Cell::new(Reading::first(wall_us(), boot_us())));
+    /// A clock that shows at least `floor_us`. `previous_run_us` is a wall time from the previous run.
+    pub(super) fn new(
+        runtime: Runtime,
+        floor_us: u64,
+        previous_run_us: Option<u64>,
+        events: Events,
+    ) -> Self {
+        let last =
+            Rc::new(Cell::new(Reading::first(wall_us(), boot_us()).after_run(previous_run_us)));
         RealClock { runtime, floor_us, last, events }
     }
 

@@ -145,7 +145,7 @@ fn serve<E: Executor>(shard: Ready<E>, main: &ShardMain) -> ShardEnd {
     let spawn = RealSpawn::new(runtime, seat.number, Arc::clone(&options.on_panic));
     let platform = RealPlatform::new(
         RealDisk::new(Rc::clone(&io)),
-        RealClock::new(runtime, options.floor_us, options.events.clone()),
+        RealClock::new(runtime, options.floor_us, options.previous_run_us, options.events.clone()),
         spawn.clone(),
     );
     let turned = catch_unwind(AssertUnwindSafe(|| {

@@ -65,6 +65,8 @@ pub(crate) struct RuntimeOptions {
     pub(crate) lease_patience: Duration,
     /// What clocks show at least.
     pub(crate) floor_us: u64,
+    /// A wall time from the previous run, if there was one.
+    pub(crate) previous_run_us: Option<u64>,
     /// Told of file operations that are slow or hang.
     pub(crate) events: Events,
     /// Told of every panic in a task.

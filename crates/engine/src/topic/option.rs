@@ -163,7 +163,8 @@ impl TopicOption {
                 "When a send is acknowledged: replicated (in memory) or persisted (durable)"
             }
             TopicOption::ConsumerOffsetDurability => {
-                "When an offset is acknowledged: replicated (in memory) or persisted (durable)"
+                "replicated or persisted: with either, the broker acknowledges an offset when it \
+                 is durable"
             }
             TopicOption::MessagesRequiredToSave => {
                 "So many buffered messages are written at the latest: 1 to 16777216"

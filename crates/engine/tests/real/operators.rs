@@ -4,13 +4,15 @@
 use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::Path;
+use std::thread::sleep;
+use std::time::{Duration, Instant, SystemTime};
 
 use corelog::consumers::ConsumerKey;
 use corelog::error::ChangeError;
 use corelog::streams::rebuild_catalog;
 use corelog::{Ack, Client, Engine, PartitionId, TopicConfig};
 
-use crate::support::{P, batch, builder, fresh_dir, names, partition_dir, poll_all};
+use crate::support::{P, batch, builder, fresh_dir, names, partition_dir, poll_all, with_topic};
 
 fn open(dir: &Path) -> Engine {
     builder(dir, 2).strict_directories(true).open().unwrap()
@@ -84,7 +86,7 @@ fn a_reused_id_is_not_served_under_its_old_name() {
     assert_eq!(open(&dir).opened().partitions, 0);
     forgotten(&dir, |client| client.catalog().delete_stream("s").wait().unwrap());
     rebuild_catalog(&dir, TopicConfig::default()).unwrap();
-    assert_eq!(served(&dir), ["s/topic-0=2"]);
+    assert_eq!(served(&dir), ["stream-0/topic-0=2"]);
 }
 
 #[test]
@@ -162,10 +164,11 @@ fn a_moved_directory_is_named_and_works_through_a_link() {
     fs::rename(&partition, &elsewhere).unwrap();
     symlink(&elsewhere, &partition).unwrap();
     fs::write(elsewhere.join("notes"), "the operator's").unwrap();
+    let before = names(&elsewhere, "");
     open(&dir).client().catalog().purge_topic("s", "t").wait().unwrap();
     assert!(served(&dir) == ["s/t=0"] && partition.is_symlink());
     open(&dir).client().catalog().delete_topic("s", "t").wait().unwrap();
-    assert_eq!(names(&elsewhere, ""), ["notes"]);
+    assert_eq!(names(&elsewhere, ""), before);
 }
 
 fn copy(from: &Path, to: &Path) {
@@ -183,7 +186,7 @@ fn the_backup_of_a_deleted_topic_can_be_restored() {
     copy(&dir.with_file_name("backup"), &dir.join("streams"));
     assert!(served(&dir).is_empty());
     rebuild_catalog(&dir, TopicConfig::default()).unwrap();
-    assert_eq!(served(&dir), ["s/topic-0=2"]);
+    assert_eq!(served(&dir), ["stream-0/topic-0=2"]);
 }
 
 #[test]
@@ -221,4 +224,120 @@ fn a_rebuilt_topic_inherits_nothing_from_the_previous_owner_of_its_id() {
     assert_eq!(catalog.topic(0, 0).unwrap().partitions.len(), 1);
     assert_eq!(&*catalog.group(0, 0, 0).unwrap().name, "group-0");
     assert_eq!(engine.client().offset(P, ConsumerKey::group(0)).wait().unwrap(), Some(1));
+}
+
+#[test]
+fn a_deletion_in_a_copy_leaves_the_linked_data_of_a_stopped_original() {
+    // The link is the partition, `partitions`, the topic, `topics` or the stream.
+    for level in 0..5 {
+        let dir = fresh_dir(&format!("stopped_original_{level}")).join("data");
+        let (other, elsewhere) = (dir.with_file_name("copy"), dir.with_file_name("elsewhere"));
+        fill(&open(&dir).client(), "t", 2);
+        let link = partition_dir(&dir, P).ancestors().nth(level).unwrap().to_owned();
+        fs::rename(&link, &elsewhere).unwrap();
+        symlink(&elsewhere, &link).unwrap();
+        copy(&dir, &other);
+        open(&other).client().catalog().delete_stream("s").wait().unwrap();
+        fill(&open(&other).client(), "t", 1);
+        assert_eq!(served(&other), ["s/t=1"]);
+        assert_eq!(served(&dir), ["s/t=2"]);
+    }
+}
+
+#[test]
+fn a_purge_below_a_linked_topic_sets_the_old_log_aside() {
+    let dir = fresh_dir("linked_topic").join("data");
+    let (topic, elsewhere) = (dir.join("streams/0/topics/0"), dir.with_file_name("elsewhere"));
+    fill(&open(&dir).client(), "t", 2);
+    fs::rename(&topic, &elsewhere).unwrap();
+    symlink(&elsewhere, &topic).unwrap();
+    let log = "00000000000000000000.log";
+    let written = fs::read(partition_dir(&dir, P).join(log)).unwrap();
+    open(&dir).client().catalog().purge_topic("s", "t").wait().unwrap();
+    assert!(served(&dir) == ["s/t=0"] && topic.is_symlink());
+    let partitions = elsewhere.join("partitions");
+    let [_, aside] = &names(&partitions, "")[..] else { panic!("the old log is gone") };
+    assert_eq!(fs::read(partitions.join(aside).join(log)).unwrap(), written);
+}
+
+#[test]
+fn a_rebuild_keeps_a_stream_name_only_for_topics_that_belong_to_it() {
+    let dir = fresh_dir("restored_into_another_stream").join("data");
+    let (topic, backup) = (dir.join("streams/0/topics/1"), dir.with_file_name("backup"));
+    fill(&open(&dir).client(), "a", 1);
+    fill(&open(&dir).client(), "b", 2);
+    copy(&topic, &backup);
+    open(&dir).client().catalog().delete_stream("s").wait().unwrap();
+    fill(&open(&dir).client(), "newer", 3);
+    copy(&backup, &topic);
+    rebuild_catalog(&dir, TopicConfig::default()).unwrap();
+    assert_eq!(served(&dir), ["stream-0/newer=3", "stream-0/topic-1=2"]);
+}
+
+#[test]
+fn a_rebuild_tells_a_copied_directory_from_a_moved_one() {
+    let dir = fresh_dir("copied_partition");
+    fill(&open(&dir).client(), "t", 1);
+    let error = || rebuild_catalog(&dir, TopicConfig::default()).unwrap_err().to_string();
+    copy(&dir.join("streams/0/topics/0"), &dir.join("streams/0/topics/1"));
+    assert!(error().contains("a copy of streams/0/topics/0/partitions/0"), "{}", error());
+    fs::remove_dir_all(dir.join("streams/0/topics/0")).unwrap();
+    assert!(error().contains("move it there"), "{}", error());
+}
+
+#[test]
+fn an_emptied_directory_is_not_served_until_the_loss_is_accepted() {
+    let dir = fresh_dir("emptied_partition");
+    let (partition, marker) = (partition_dir(&dir, P), partition_dir(&dir, P).join("accept-loss"));
+    let empty = || fs::remove_dir_all(&partition).and_then(|()| fs::create_dir(&partition));
+    fill(&open(&dir).client(), "t", 2);
+    empty().unwrap();
+    let engine = open(&dir);
+    assert!(engine.client().reopen_partition_blocking(P).is_err());
+    let error = engine.client().watermarks_blocking(P).unwrap_err().to_string();
+    assert!(error.contains(partition.to_str().unwrap()), "{error}");
+    assert!(error.contains("accept-loss") && names(&partition, "").is_empty(), "{error}");
+    drop(engine);
+    fs::write(&marker, "").unwrap();
+    assert!(served(&dir) == ["s/t=0"] && !marker.exists());
+    empty().unwrap();
+    assert_eq!(open(&dir).opened().partitions, 0);
+    assert_eq!(builder(&dir, 1).open().unwrap().opened().partitions, 1);
+}
+
+#[test]
+fn an_interrupted_creation_is_completed_in_an_empty_directory() {
+    let dir = fresh_dir("interrupted_creation");
+    let (engine, partition) = (open(&dir), partition_dir(&dir, P));
+    let catalog = engine.client().catalog();
+    catalog.create_stream("s").wait().unwrap();
+    // The catalog commits, and the directory cannot follow.
+    fs::write(dir.join("streams"), "").unwrap();
+    catalog.create_topic("s", "t", TopicConfig::default()).wait().unwrap_err();
+    drop(engine);
+    fs::remove_file(dir.join("streams")).unwrap();
+    fs::create_dir_all(partition).unwrap();
+    assert_eq!(served(&dir), ["s/t=0"]);
+}
+
+#[test]
+fn expiry_waits_after_a_start_with_the_clock_far_ahead() {
+    let dir = fresh_dir("clock_ahead_at_start");
+    let expiry = Duration::from_secs(2);
+    let config = TopicConfig { message_expiry: Some(expiry), ..TopicConfig::default() };
+    let (engine, client) = with_topic(&dir, 1, config);
+    client.append_blocking(P, batch(0, 1, 10), Ack::Written).unwrap();
+    drop(engine);
+    let catalog = fs::File::open(dir.join("catalog.redb")).unwrap();
+    catalog.set_modified(SystemTime::now() - Duration::from_secs(365 * 86_400)).unwrap();
+    let start = |engine: &Engine| engine.client().watermarks_blocking(P).unwrap().start();
+    let engine = open(&dir);
+    sleep(2 * expiry);
+    assert_eq!(start(&engine), 0);
+    drop(engine);
+    let (engine, began) = (open(&dir), Instant::now());
+    while start(&engine) == 0 {
+        assert!(began.elapsed() < Duration::from_secs(20), "a normal restart does not wait");
+        sleep(Duration::from_millis(20));
+    }
 }

@@ -25,8 +25,8 @@ const CHANGES: [(&str, Change); 8] = [
     ("delete a stream", |c| c.catalog().delete_stream("s").wait()),
     ("purge a stream", |c| c.catalog().purge_stream("s").wait()),
     ("delete and create again", |c| {
-        c.catalog().delete_topic(0, "x").wait()?;
-        c.catalog().create_topic(0, "z", topic(2)).wait().map(drop)
+        let deleted = c.catalog().delete_topic(0, "x").wait();
+        deleted.and(c.catalog().create_topic(0, "z", topic(2)).wait().map(drop))
     }),
 ];
 
@@ -147,6 +147,19 @@ fn cleared(data: &Path, wanted: &BTreeMap<PathBuf, u64>, what: &str) {
     assert_eq!(&lives(data), wanted, "{what}: directories and their lives");
 }
 
+/// Applies `change` to `data` and returns the catalog from before any deletion was completed.
+fn committed_catalog(data: &Path, change: Change) -> Vec<u8> {
+    let (engine, client) = reopened(data, 1);
+    // A file in place of the trash makes deletions fail after the commit, so tombstones stay.
+    fs::write(data.join("trash"), "").expect("nothing was deleted yet");
+    let _ = change(&client);
+    let catalog = fs::read(data.join("catalog.redb")).expect("it is there");
+    drop(engine);
+    fs::remove_file(data.join("trash")).expect("it is there");
+    drop(builder(data, 1).open().expect("the start completes the change"));
+    catalog
+}
+
 #[test]
 fn a_crash_behind_any_step_leaves_nothing_that_is_served_and_should_not_be() {
     let root = fresh_dir("protocol");
@@ -154,13 +167,15 @@ fn a_crash_behind_any_step_leaves_nothing_that_is_served_and_should_not_be() {
     begin(&before);
     let mut crashes = 0;
     for (number, (what, change)) in CHANGES.iter().enumerate() {
-        let after = root.join(format!("after_{number}"));
-        copy(&before, &after);
-        let (engine, client) = reopened(&after, 1);
+        let [live, after] = ["live", "after"].map(|name| root.join(format!("{name}_{number}")));
+        copy(&before, &live);
+        let (engine, client) = reopened(&live, 1);
         change(&client).unwrap_or_else(|error| panic!("{what}: {error}"));
         let wanted = served(&client);
-        let catalog = fs::read(after.join("catalog.redb")).expect("it is there");
         engine.close_blocking().expect("nothing is wrong");
+        copy(&before, &after);
+        let catalog = committed_catalog(&after, *change);
+        assert!(lives(&after).keys().eq(lives(&live).keys()), "{what}");
         let (old, new) = (lives(&before), lives(&after));
         let ended = old.iter().filter(|(place, life)| new.get(*place) != Some(life));
         let begun = new.iter().filter(|(place, life)| old.get(*place) != Some(life));

@@ -26,6 +26,24 @@ impl Events {
             "data that the catalog does not list was in a partition's place; it is kept here");
     }
 
+    pub(crate) fn deletion_resumed(&self, path: &Path) {
+        tell!(self, "deletion_resumed", "corelog::catalog", WARN, { path = %path.display(), },
+            "the catalog records this directory as deleted, so it is removed");
+    }
+
+    pub(crate) fn directory_left(&self, id: PartitionId, path: &Path) {
+        tell!(self, "directory_left", "corelog::catalog", WARN,
+            { from = %id, path = %path.display(), },
+            "a deleted partition's files are outside the data directory and were kept; remove \
+             them unless another data directory links to them");
+    }
+
+    pub(crate) fn partition_unavailable(&self, path: &Path) {
+        tell!(self, "partition_unavailable", "corelog::open", ERROR, { path = %path.display(), },
+            "a partition's directory is missing or empty; mount or restore it, or create the \
+             directory `accept-loss` in it to begin at offset 0, and restart");
+    }
+
     pub(crate) fn partition_lost(&self, path: &Path) {
         tell!(self, "partition_lost", "corelog::open", ERROR, { path = %path.display(), },
             "a partition's files are missing; it restarts empty at offset 0");

@@ -69,6 +69,7 @@ fn options(runtime: Runtime, dir: &Path, shards: usize) -> RuntimeOptions {
         file_threads: 1,
         lease_patience: Duration::from_secs(5),
         floor_us: 0,
+        previous_run_us: None,
         events: Events::of_test(),
         on_panic: Arc::new(|shard, text| panic!("shard {shard}: {text}")),
         on_end: Arc::new(|_| ()),
