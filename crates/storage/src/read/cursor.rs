@@ -105,9 +105,11 @@ impl<P: Platform> Cursor<P> {
         else {
             return;
         };
-        match run.saturating_mul(view.shared.readers() as u64) > cache
-            && !view.hints.borrow().is_followed(*segment, self.position, cache)
-        {
+        let hints = view.hints.borrow();
+        let readers = if hints.is_empty() { view.shared.readers() as u64 } else { 1 };
+        let drops = run > cache / readers && !hints.is_followed(*segment, self.position, cache);
+        drop(hints);
+        match drops {
             true => view.life.forget(*segment, window),
             false => view.life.touch(*segment, window, Stage::Spent),
         }

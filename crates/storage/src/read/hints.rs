@@ -71,6 +71,11 @@ impl Hints {
         }
     }
 
+    /// True if no other reader of the partition is known.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.recent.is_empty()
+    }
+
     /// Counts a poll that reads files, until the answer is dropped.
     pub(crate) fn begin_reading(&self) -> Rc<()> {
         Rc::clone(&self.reading)
