@@ -17,14 +17,14 @@ use futures_lite::future::block_on;
 use crate::credentials::{self, Gate, PasswordFileError};
 use crate::health::Supervisor;
 use crate::limits::ClientsMay;
-use crate::listener;
 use crate::log::Events;
-use crate::port::Port;
+use crate::net::listener;
+use crate::net::port::Port;
+use crate::net::sockets::Sockets;
 use crate::root::RootPassword;
 use crate::scrape::Exporter;
 use crate::serve::Here;
 use crate::shared::Shared;
-use crate::sockets::Sockets;
 use corelog::{Engine, EngineBuilder, Limits, ShardContext};
 
 /// Between two looks whether all connections are over.

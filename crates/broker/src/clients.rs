@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
-use crate::answer::Connected;
+use crate::wire::answer::Connected;
 use corelog::consumers::ClientId;
 
 /// The connections, and the logins on them.

@@ -1,48 +1,37 @@
-//! A single-node broker for the clients of Apache Iggy's protocol 0.11, on the public interface of
-//! the engine `corelog`.
+//! A single-node broker for clients of Apache Iggy's protocol 0.11, built on the public API of the
+//! `corelog` engine.
 //!
-//! # The life of a request
+//! # Request path
 //!
-//! | step | file | what happens |
+//! | step | module | what happens |
 //! | --- | --- | --- |
-//! | connection | `listener`, `moving` | each shard listens on the same address; a connection stays on the shard that accepted it, or moves to the owner of the partition that it keeps asking for |
-//! | bytes | `sockets`, `socket` | one set of all sockets of a shard wakes who waits; received once, into the memory that the engine then takes over |
-//! | frame | `frame`, `connection` | a header of 256 bytes is taken apart, the body follows; one frame at a time |
-//! | command | `operation`, `command` | which one, and what stands in it |
-//! | answer | `serve` | the engine is asked: a batch is admitted here and crosses to its owner, a poll comes back as views of the owner's memory |
-//! | status | `status` | the engine's errors as numbers of the wire |
-//! | reply | `answer`, `socket` | a header and a body; polled batches go out as they lie in memory |
+//! | accept | `net::listener`, `net::migration` | every shard listens on the same address; a connection may migrate to the shard that owns the partition it uses |
+//! | receive | `net::sockets`, `net::socket` | bytes are received once, into a buffer that the engine then takes over |
+//! | frame | `net::connection`, `wire::frame` | the 256-byte header is decoded, then the body is read; one frame at a time |
+//! | decode | `wire::operation`, `wire::command` | the body is decoded into a command |
+//! | serve | `serve` | a batch is validated and sent to its owning shard; a poll returns views of that shard's memory |
+//! | reply | `wire::answer`, `wire::status`, `net::socket` | the result or error is encoded; polled batches are sent without copying |
 //!
-//! `clients` and `session` know who is connected and as whom, `credentials` who may be. `limits`
-//! bounds what clients may use and ends those that take too long; `log` and `scrape` tell the
-//! operator, whose words `config` reads.
+//! `clients` and `session` track connections and logins, and `credentials` checks passwords.
+//! `limits` enforces memory limits and timeouts. `config` reads the options; `log`, `scrape` and
+//! `health` provide logs, metrics and readiness.
 #![forbid(unsafe_code)]
 
-mod answer;
 mod broker;
 mod clients;
-mod command;
 pub mod config;
-mod connection;
 mod credentials;
-mod frame;
 mod health;
 mod limits;
-mod listener;
 mod log;
-mod moving;
-mod operation;
-mod port;
+mod net;
 mod process;
-mod protocol;
 mod root;
 mod scrape;
 mod serve;
 mod session;
 mod shared;
-mod socket;
-mod sockets;
-mod status;
+mod wire;
 
 #[doc(hidden)]
 pub mod probe;

@@ -1,12 +1,12 @@
 //! Everything that takes a client's bytes apart, in one call: for the fuzzer, and for a test that
 //! does the same with a seed. Not part of what the crate offers.
 
-use crate::command::{
+use crate::wire::command::{
     self, CreateGroup, CreateStream, CreateTopic, DeleteSegments, Flush, GroupPath, Login,
     OffsetPath, Partitions, PollMessages, SendMessages, StoreOffset, TopicPath, UpdateStream,
     UpdateTopic,
 };
-use crate::frame::{FRAME_MAX, HEADER_LEN, Request, frame_len};
+use crate::wire::frame::{FRAME_MAX, HEADER_LEN, Request, frame_len};
 
 /// Takes `bytes` as frames behind each other, as far as there are any, and every body as the body of
 /// every command. Answers how many bodies were some command's.

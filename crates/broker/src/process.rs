@@ -5,7 +5,7 @@ use std::fs;
 use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use crate::answer::Stats;
+use crate::wire::answer::Stats;
 
 /// The figures of this process and its machine; `data` stands on the disk that is told of.
 pub(crate) fn stats(data: &Path, began: SystemTime) -> Stats {

@@ -5,8 +5,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use crate::clients::Seat;
-use crate::moving::Habit;
-use crate::operation::Operation;
+use crate::net::migration::Habit;
+use crate::wire::operation::Operation;
 use corelog::consumers::{ClientId, ConsumerKey, Groups};
 use corelog::streams::OptionKeys;
 

@@ -6,15 +6,15 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::SystemTime;
 
-use crate::answer::Stats;
 use crate::clients::Clients;
 use crate::credentials::Gate;
 use crate::health::{Health, Names};
 use crate::limits::ClientsMay;
 use crate::log::Events;
-use crate::moving::{Arrivals, Followers};
+use crate::net::migration::{Arrivals, Followers};
 use crate::process;
 use crate::scrape::Counters;
+use crate::wire::answer::Stats;
 
 pub(crate) struct Shared {
     pub(crate) listen: SocketAddr,

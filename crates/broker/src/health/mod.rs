@@ -16,7 +16,7 @@ pub(crate) use names::Names;
 use refusals::Refusals;
 pub(crate) use supervisor::Supervisor;
 
-use crate::frame::FRAME_MAX;
+use crate::wire::frame::FRAME_MAX;
 
 /// A send that storage refused makes the broker unready for at least this long.
 const FAILURE_COUNTS_FOR: Duration = Duration::from_secs(3);

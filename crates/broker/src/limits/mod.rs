@@ -26,7 +26,7 @@ pub(crate) use life::{Ended, Life};
 pub(crate) use lives::{Lives, Living};
 pub(crate) use signal::Signal;
 
-use crate::frame::{FRAME_MAX, HEADER_LEN};
+use crate::wire::frame::{FRAME_MAX, HEADER_LEN};
 
 const KIB: usize = 1 << 10;
 const MIB: usize = 1 << 20;

@@ -8,10 +8,10 @@ use corelog::stats::EngineStats;
 use super::counters::{Count, Counters, ENDS};
 use super::text::{Families, Kind, Value};
 use crate::limits::Told;
-use crate::operation::{Operation, Question};
 use crate::process;
 use crate::shared::Shared;
-use crate::status::Status;
+use crate::wire::operation::{Operation, Question};
+use crate::wire::status::Status;
 
 type Of = (&'static str, Kind, &'static str);
 

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::limits::{Ended, Told};
-use crate::operation::{Operation, Question};
-use crate::status::Status;
+use crate::wire::operation::{Operation, Question};
+use crate::wire::status::Status;
 
 /// A number that one thread counts up.
 #[derive(Default)]

@@ -3,9 +3,9 @@
 use std::collections::HashMap;
 
 use super::{Answered, Here, partitions};
-use crate::answer::{self, Answer, Holding, put_u32};
-use crate::command::{self, CreateStream, CreateTopic, TopicPath, UpdateStream, UpdateTopic};
-use crate::status::{self, Failure, Status};
+use crate::wire::answer::{self, Answer, Holding, put_u32};
+use crate::wire::command::{self, CreateStream, CreateTopic, TopicPath, UpdateStream, UpdateTopic};
+use crate::wire::status::{self, Failure, Status};
 use corelog::error::OptionError;
 use corelog::format::OptionsBlock;
 use corelog::stats::{Figures, Scope};

@@ -2,10 +2,10 @@
 
 use super::catalog::done;
 use super::{Answered, Here};
-use crate::answer::{self, Answer};
-use crate::command::{CreateGroup, GroupPath, TopicPath};
 use crate::session::Session;
-use crate::status::{self, Failure, Status};
+use crate::wire::answer::{self, Answer};
+use crate::wire::command::{CreateGroup, GroupPath, TopicPath};
+use crate::wire::status::{self, Failure, Status};
 use corelog::consumers::{ClientId, GroupId, Member};
 use corelog::streams::GroupInfo;
 

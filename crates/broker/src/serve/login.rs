@@ -1,14 +1,14 @@
 //! Logins and logouts.
 
 use super::Here;
-use crate::answer::{self, Answer};
-use crate::command::{self, Secret};
-use crate::frame::{Eviction, Request};
-use crate::operation::Operation;
-use crate::protocol;
 use crate::scrape::Login;
 use crate::session::{LoggedIn, Session};
-use crate::status::Status;
+use crate::wire::answer::{self, Answer};
+use crate::wire::command::{self, Secret};
+use crate::wire::frame::{Eviction, Request};
+use crate::wire::operation::Operation;
+use crate::wire::protocol;
+use crate::wire::status::Status;
 use corelog::consumers::ClientId;
 
 /// A login. One on a connection that has one already shows the password again and changes nothing.

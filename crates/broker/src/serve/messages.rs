@@ -4,10 +4,10 @@ use bytes::Bytes;
 use corelog::error::{GroupPollError, PollError};
 
 use super::{Answered, Here, groups, offsets};
-use crate::answer::{Answer, Body, confirmation, put_u32, put_u64};
-use crate::command::{Flush, PollMessages, SendMessages};
 use crate::session::Session;
-use crate::status::{self, Failure, Status};
+use crate::wire::answer::{Answer, Body, confirmation, put_u32, put_u64};
+use crate::wire::command::{Flush, PollMessages, SendMessages};
+use crate::wire::status::{self, Failure, Status};
 use corelog::consumers::{ConsumerKey, ConsumerKind, GroupId, Member};
 use corelog::format::{PollingKind, PollingStrategy};
 use corelog::{Ack, PartitionId, Poll, Records};

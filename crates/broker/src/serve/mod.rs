@@ -23,16 +23,16 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::answer::Answer;
-use crate::command::{TopicPath, Undecodable};
-use crate::frame::{Eviction, FRAME_MAX, Request};
 use crate::limits::{Budget, Frames, Lives};
-use crate::operation::{Operation, Question, is_replicated_code};
+use crate::net::sockets::Sockets;
 use crate::scrape::Counters;
 use crate::session::{Before, Change, Session};
 use crate::shared::Shared;
-use crate::sockets::Sockets;
-use crate::status::{self, Failure, Status};
+use crate::wire::answer::Answer;
+use crate::wire::command::{TopicPath, Undecodable};
+use crate::wire::frame::{Eviction, FRAME_MAX, Request};
+use crate::wire::operation::{Operation, Question, is_replicated_code};
+use crate::wire::status::{self, Failure, Status};
 use corelog::consumers::{ConsumerKey, Groups};
 use corelog::error::ChangeError;
 use corelog::format::checksum::xxh3;

@@ -3,10 +3,10 @@
 use corelog::error::GroupOffsetError;
 
 use super::{Answered, Here, groups};
-use crate::answer::{Answer, put_u32, put_u64};
-use crate::command::{OffsetPath, StoreOffset, Undecodable};
 use crate::session::Session;
-use crate::status::{self, Failure, Status};
+use crate::wire::answer::{Answer, put_u32, put_u64};
+use crate::wire::command::{OffsetPath, StoreOffset, Undecodable};
+use crate::wire::status::{self, Failure, Status};
 use corelog::consumers::{ConsumerKey, ConsumerKind, GroupId, Member};
 use corelog::{Ack, PartitionId};
 

@@ -2,9 +2,9 @@
 
 use super::catalog::done;
 use super::{Answered, Here};
-use crate::answer::Answer;
-use crate::command::{DeleteSegments, Partitions};
-use crate::status::{self, Failure, Status};
+use crate::wire::answer::Answer;
+use crate::wire::command::{DeleteSegments, Partitions};
+use crate::wire::status::{self, Failure, Status};
 
 pub(super) async fn create(here: &Here, body: &[u8]) -> Answered {
     let Partitions { topic, count } = Partitions::decode(body)?;

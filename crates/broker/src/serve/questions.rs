@@ -1,12 +1,12 @@
 //! About the broker, its clients and its user.
 
 use super::{Answered, Here};
-use crate::answer::{self, Answer, Connected, Stats, put_u32};
-use crate::command::{Reader, Undecodable};
-use crate::operation::Question;
 use crate::root::{ROOT_ID, ROOT_NAME};
 use crate::session::Session;
-use crate::status::{self, Failure, Status};
+use crate::wire::answer::{self, Answer, Connected, Stats, put_u32};
+use crate::wire::command::{Reader, Undecodable};
+use crate::wire::operation::Question;
+use crate::wire::status::{self, Failure, Status};
 use corelog::format::Identifier;
 use corelog::stats::Scope;
 use corelog::streams::{OptionKeys, OptionScope};

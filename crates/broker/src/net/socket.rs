@@ -19,9 +19,9 @@ use rustix::net::{
     sockopt,
 };
 
-use crate::frame::HEADER_LEN;
 use crate::limits::{AT_ONCE, Life};
-use crate::sockets::{Sockets, Watched};
+use crate::net::sockets::{Sockets, Watched};
+use crate::wire::frame::HEADER_LEN;
 
 /// Views of one call to `sendmsg`; the kernel takes 1,024.
 const VIEWS_MAX: usize = 64;

@@ -5,8 +5,8 @@ mod system;
 
 use bytes::Bytes;
 
-use crate::frame::Eviction;
-use crate::status::{Failure, Status};
+use crate::wire::frame::Eviction;
+use crate::wire::status::{Failure, Status};
 
 pub(crate) use catalog::{
     Holding, assignment, confirmation, group, group_members, partition, stream, topic_header,

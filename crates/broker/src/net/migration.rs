@@ -17,8 +17,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use corelog::PartitionId;
 use rustix::event::{EventfdFlags, eventfd};
 
+use crate::net::socket::Detached;
 use crate::session::Session;
-use crate::socket::Detached;
 
 /// Requests in a row that move a connection. Enough that a move, a few system calls, pays.
 const RUN: u32 = 64;

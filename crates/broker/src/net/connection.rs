@@ -7,13 +7,13 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 
-use crate::answer::Answer;
-use crate::frame::{FrameError, HEADER_LEN, Request, eviction, frame_len, reply};
 use crate::limits::{Ended, Life, OWN_BODY, Room};
-use crate::moving::{Arrivals, Moving};
+use crate::net::migration::{Arrivals, Moving};
+use crate::net::socket::Socket;
 use crate::serve::{self, Here};
 use crate::session::Session;
-use crate::socket::Socket;
+use crate::wire::answer::Answer;
+use crate::wire::frame::{FrameError, HEADER_LEN, Request, eviction, frame_len, reply};
 
 /// Requests that are served in one go where a client has sent many. Nothing of them may ever wait,
 /// and other connections want their turn.

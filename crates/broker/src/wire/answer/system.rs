@@ -3,8 +3,8 @@
 use std::net::SocketAddr;
 
 use super::{put_long, put_name, put_u32, put_u64};
-use crate::protocol::{SERVER_VERSION, SERVER_VERSION_NUMBER, VERSION};
 use crate::root::ROOT_ID;
+use crate::wire::protocol::{SERVER_VERSION, SERVER_VERSION_NUMBER, VERSION};
 use corelog::consumers::GroupId;
 use corelog::streams::OptionDescription;
 

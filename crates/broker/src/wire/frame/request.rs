@@ -3,7 +3,7 @@
 use std::fmt;
 
 use super::{FRAME_MAX, HEADER_LEN, at, command};
-use crate::operation::{Operation, Question};
+use crate::wire::operation::{Operation, Question};
 
 /// What a client asks, but for the body.
 #[derive(Debug, Clone, Copy)]

@@ -1,7 +1,7 @@
 //! The listener of one shard: it accepts, and each connection begins as a task of the same shard.
 //!
 //! All shards listen on one address; the kernel deals the connections out, and some move on: see
-//! [`moving`](crate::moving).
+//! [`migration`](crate::net::migration).
 
 use std::io;
 use std::net::SocketAddr;
@@ -13,13 +13,13 @@ use futures_lite::future::or;
 use rustix::io::Errno;
 use rustix::net::{SocketFlags, accept_with};
 
-use crate::connection::{self, ConnectionError, Left};
 use crate::limits::{Lives, Living};
-use crate::moving::{Arrivals, Moving};
+use crate::net::connection::{self, ConnectionError, Left};
+use crate::net::migration::{Arrivals, Moving};
+use crate::net::socket::Socket;
+use crate::net::sockets::Watched;
 use crate::serve::Here;
 use crate::session::Session;
-use crate::socket::Socket;
-use crate::sockets::Watched;
 
 /// Rest after a connection that could not be accepted: where descriptors are used up, the next try
 /// would fail as well.

@@ -1,0 +1,17 @@
+//! The Iggy wire protocol: encoding and decoding, without I/O.
+//!
+//! | module | contents |
+//! | --- | --- |
+//! | `frame` | the 256-byte request and reply headers |
+//! | `operation` | operation and command codes |
+//! | `command` | request bodies |
+//! | `answer` | response bodies |
+//! | `status` | error codes, and how engine errors map to them |
+//! | `protocol` | protocol and server versions |
+
+pub(crate) mod answer;
+pub(crate) mod command;
+pub(crate) mod frame;
+pub(crate) mod operation;
+pub(crate) mod protocol;
+pub(crate) mod status;
