@@ -58,7 +58,7 @@ impl IoOp {
 }
 
 /// A failed disk operation, with the operating system's error kept whole.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub struct IoError {
     /// What was attempted.
     pub op: IoOp,
@@ -96,17 +96,16 @@ impl IoError {
         matches!(self.source.raw_os_error(), Some(ENFILE | EMFILE))
     }
 
-    /// What whoever runs the process can do about it, as an order. By the system's answer: a disk is
-    /// not to blame for every error of a file.
+    /// What the operator should do about it, as an imperative phrase chosen by the system's error code.
     pub fn remedy(&self) -> &'static str {
         match self.source.kind() {
             _ if self.is_out_of_files() => "raise the limit of open files (RLIMIT_NOFILE)",
             _ if self.is_full() => "free space",
             io::ErrorKind::PermissionDenied | io::ErrorKind::ReadOnlyFilesystem => {
-                "let the process write there"
+                "give the process write access"
             }
             io::ErrorKind::OutOfMemory => "free memory",
-            _ => "mend the disk",
+            _ => "check the disk",
         }
     }
 
@@ -150,12 +149,6 @@ impl fmt::Display for IoError {
     }
 }
 
-impl std::error::Error for IoError {
-    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
-        Some(&self.source)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -163,13 +156,13 @@ mod tests {
     #[test]
     fn the_remedy_is_for_what_the_system_said() {
         for (errno, remedy) in [
-            (5, "mend the disk"),
+            (5, "check the disk"),
             (12, "free memory"),
-            (13, "let the process write there"),
+            (13, "give the process write access"),
             (23, "raise the limit of open files (RLIMIT_NOFILE)"),
             (24, "raise the limit of open files (RLIMIT_NOFILE)"),
             (28, "free space"),
-            (30, "let the process write there"),
+            (30, "give the process write access"),
             (122, "free space"),
         ] {
             let error = IoError::new(IoOp::Open, "a.log", io::Error::from_raw_os_error(errno));

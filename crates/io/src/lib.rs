@@ -1,4 +1,4 @@
-//! The seam below Corelog's logic and above the operating system.
+//! The I/O abstraction between Corelog's logic and the operating system.
 //!
 //! Storage and shard code is written once, against four small traits, and runs unchanged on a real
 //! disk (the engine's runtime) and on the simulated one ([`sim`]):
@@ -6,11 +6,11 @@
 //! | trait | stands for |
 //! | --- | --- |
 //! | [`Disk`] | a directory tree with O_DIRECT files, and the buffers that fit them |
-//! | [`File`] | one open file: positional, aligned reads and writes, sync, allocate, cut |
+//! | [`File`] | one open file: positional, aligned reads and writes, sync, allocate, truncate |
 //! | [`Clock`] | wall time in microseconds, sleeping |
 //! | [`Spawn`] | tasks on this thread |
 //!
-//! Both pass one suite of examples of what the traits promise ([`contract`]).
+//! Both implementations pass the same conformance suite ([`contract`]).
 //!
 //! Futures of these traits are local to their thread. Unless a method says otherwise, dropping a
 //! future does not undo the operation: a write that was started may still land.

@@ -107,7 +107,7 @@ impl<F: Future<Output = ()>> Future for Named<F> {
                     .downcast_ref::<String>()
                     .map(String::as_str)
                     .or_else(|| payload.downcast_ref::<&str>().copied())
-                    .unwrap_or("a panic without a text");
+                    .unwrap_or("a panic without a message");
                 panic!("contract case {}: {said}", self.name);
             }
         }

@@ -62,7 +62,7 @@ impl SimClock {
         Duration::from_micros(self.executor.now_us())
     }
 
-    /// The next life's clock starts at this life's ceiling (design section 7).
+    /// The next life's clock starts at this life's ceiling.
     pub(super) fn end_life(&self) {
         let ceiling = self.wall.ceiling_us.get();
         self.wall.floor_us.set(self.wall.floor_us.get().max(ceiling));

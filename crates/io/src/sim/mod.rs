@@ -42,7 +42,7 @@
 //! | a length (`set_len`, `allocate`, a write past the end) | as a plain write | the first so many of the waiting changes: a journal keeps their order |
 //! | a name (create, remove, rename) | a `sync_dir` of the holding directory that began after it has returned Ok; a rename wants both directories | each kept or not; changes of one name keep their order; a rename is whole or nothing |
 //!
-//! - A sector is old or new, never a mixture (design section 8). A cut tears writes at 512 bytes
+//! - A sector is old or new, never a mixture. A cut tears writes at 512 bytes
 //!   or at 4 KiB, drawn for each file, and is drawn for each file to keep nothing, all or some.
 //! - A sync of a file does not make its name durable: a new file whose directory was not synced may
 //!   vanish with everything in it.
@@ -170,7 +170,7 @@ impl Sim {
                 value
             }
             Err(Stopped::Halted) => {
-                panic!("seed {}: a halt in a run that must end: run_until_halt", self.seed)
+                panic!("seed {}: the simulation halted; use run_until_halt", self.seed)
             }
             Err(stopped) => self.stuck(&stopped),
         }
@@ -212,7 +212,7 @@ impl Sim {
     fn stuck(&self, stopped: &Stopped) -> ! {
         let why = match stopped {
             Stopped::Deadlock => "deadlock: nothing can run, and no timer or I/O will end",
-            Stopped::Endless | Stopped::Halted => "no end in sight: more polls than allowed",
+            Stopped::Endless | Stopped::Halted => "no end in sight: the poll limit was exceeded",
         };
         panic!(
             "seed {}: {why}\n{}{}{}",

@@ -54,7 +54,7 @@ impl<T> Future for Answer<T> {
 
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<T>> {
         match self.slot.answer.take() {
-            Some(_) if self.slot.panics.get() => panic!("as a fault was to bring about"),
+            Some(_) if self.slot.panics.get() => panic!("panic injected by a simulated fault"),
             Some(answer) => Poll::Ready(answer),
             None => {
                 self.slot.waker.set(Some(cx.waker().clone()));

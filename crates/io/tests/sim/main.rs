@@ -1,5 +1,6 @@
 //! Tests of the simulated world itself: what it keeps, what it takes, what it catches.
 
+mod contract;
 mod durability;
 mod faults;
 mod images;
