@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use corelog_format::FormatError;
 
-use crate::PartitionId;
+use crate::placement::PartitionId;
 
 /// Why a request was not served at all, whatever it asked for.
 #[derive(Debug, Clone)]

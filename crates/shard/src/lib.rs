@@ -56,52 +56,30 @@
 //! traits of `corelog-io`, real or simulated, and buffers leave their shard through [`Lend`].
 #![forbid(unsafe_code)]
 
-mod client;
-mod context;
-mod epoch;
+mod api;
 mod error;
-mod figures;
-mod free;
-mod here;
-mod home;
-mod life;
 mod limits;
-mod mailbox;
-mod partitions;
 mod placement;
-mod polls;
-mod producer;
-mod records;
-mod reopen;
-mod reply;
-mod request;
-mod retention;
-mod shard;
-mod shards;
-mod slab;
-mod stats;
-mod sync;
-mod tasks;
 mod thread;
 mod timing;
-mod waits;
-mod wake;
+mod transport;
+mod worker;
 
-pub use client::{AppendCall, Client, FlushCall, PollCall, WatermarksCall};
-pub use context::ShardContext;
+pub use api::client::{AppendCall, Client, FlushCall, PollCall, WatermarksCall};
+pub use api::context::ShardContext;
+pub use api::producer::Producer;
 pub use error::{
     AppendError, ControlError, FailureReason, OffsetError, PartitionFailure, PollError, Unavailable,
 };
-pub use figures::Scope;
-pub use here::glance;
 pub use limits::{ClientLimits, ShardLimits};
 pub use placement::PartitionId;
-pub use producer::Producer;
-pub use records::{Batches, CopyOut, Lend, RecordBatch, Records};
-pub use reply::Call;
-pub use request::Follow;
-pub use shard::Shard;
-pub use shards::{Seat, Shards};
-pub use stats::{CloseReport, ConsumerLag, ShardStats};
 pub use thread::ShardThread;
 pub use timing::{Observer, ShardNotice, Ticks, Took};
+pub use transport::current::glance;
+pub use transport::records::{Batches, CopyOut, Lend, RecordBatch, Records};
+pub use transport::reply::Call;
+pub use transport::request::Follow;
+pub use transport::router::{Seat, Shards};
+pub use worker::figures::Scope;
+pub use worker::shard::Shard;
+pub use worker::stats::{CloseReport, ConsumerLag, ShardStats};

@@ -11,7 +11,8 @@ use std::rc::Rc;
 
 use corelog_storage::{Ack, OpenReport, PollError, TrimError};
 
-use crate::{PartitionFailure, PartitionId};
+use crate::error::PartitionFailure;
+use crate::placement::PartitionId;
 
 /// Of a busy thread's requests one in so many is timed.
 const ONE_IN: u32 = 8;

@@ -3,10 +3,10 @@
 //! The files under test are compiled here a second time, over loom's atomics.
 #![cfg(loom)]
 
-#[path = "../src/free.rs"]
+#[path = "../src/transport/free.rs"]
 mod free;
-#[path = "../src/home.rs"]
-mod home;
+#[path = "../src/transport/remote_wake.rs"]
+mod remote_wake;
 mod sync {
     pub(crate) use loom::sync::Mutex;
     pub(crate) use loom::sync::atomic::{
@@ -56,12 +56,14 @@ mod sync {
         }
     }
 }
-mod tasks {
-    pub(crate) fn contained<T>(work: impl FnOnce() -> T) -> std::thread::Result<T> {
-        Ok(work())
+mod worker {
+    pub(crate) mod tasks {
+        pub(crate) fn contained<T>(work: impl FnOnce() -> T) -> std::thread::Result<T> {
+            Ok(work())
+        }
     }
 }
-#[path = "../src/wake.rs"]
+#[path = "../src/transport/wake.rs"]
 mod wake;
 
 use std::sync::Arc;
@@ -182,7 +184,7 @@ fn answers(tasks: usize, looks: usize, depth: usize) {
     model.preemption_bound = Some(3);
     model.check(move || {
         let sleep = Arc::new(wake::Sleep::new());
-        let home = loom::sync::Arc::new(home::Home::new(depth, Arc::clone(&sleep)));
+        let home = loom::sync::Arc::new(remote_wake::Home::new(depth, Arc::clone(&sleep)));
         let tasks: Vec<_> = (0..tasks).map(|_| Arc::new(Task(Notify::new()))).collect();
         let wakers: Vec<_> = tasks.iter().map(|task| Waker::from(Arc::clone(task))).collect();
         let other = loom::sync::Arc::clone(&home);

@@ -6,10 +6,11 @@ use std::rc::Rc;
 use corelog_io::Platform;
 use corelog_storage::{CloseError, ConsumerKey, Counts, PartitionStats};
 
-use crate::records::Lend;
-use crate::reply::Reply;
-use crate::shard::{BytesOf, State};
-use crate::{ControlError, PartitionFailure, PartitionId};
+use crate::error::{ControlError, PartitionFailure};
+use crate::placement::PartitionId;
+use crate::transport::records::Lend;
+use crate::transport::reply::Reply;
+use crate::worker::shard::{BytesOf, State};
 
 /// Partitions between two looks of the shard at what else there is to do.
 const RUN: usize = 64;

@@ -5,7 +5,7 @@ use std::task::{Wake, Waker};
 use std::thread;
 
 use super::*;
-use crate::PollError;
+use crate::error::PollError;
 
 type Table = Replies<u32, PollError>;
 

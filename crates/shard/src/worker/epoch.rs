@@ -5,7 +5,7 @@
 
 use std::collections::HashMap;
 
-use crate::PartitionId;
+use crate::placement::PartitionId;
 
 /// The epoch in which each id was last retired on one shard. Ids are reused lowest first, so this
 /// is bounded by the ids that were ever in use.

@@ -7,15 +7,15 @@ use corelog_storage::{
     Ack, AdmittedBatch, Appended, ConsumerKey, PollQuery, Scratch, Trimmed, Watermarks,
 };
 
-use crate::limits::Budget;
-use crate::reply::Call;
-use crate::request::{Ask, Request};
-use crate::shards::{ByMailbox, Route, Shards};
+use crate::api::producer::Producer;
+use crate::error::{AppendError, ControlError, OffsetError, PollError, Unavailable};
+use crate::limits::{Budget, ClientLimits};
+use crate::placement::PartitionId;
 use crate::thread::ShardThread;
-use crate::{
-    AppendError, ClientLimits, ControlError, OffsetError, PartitionId, PollError, Producer,
-    Records, Unavailable,
-};
+use crate::transport::records::Records;
+use crate::transport::reply::Call;
+use crate::transport::request::{Ask, Request};
+use crate::transport::router::{ByMailbox, Route, Shards};
 
 /// An append on its way.
 pub type AppendCall = Call<Appended, AppendError>;

@@ -14,10 +14,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Poll, Waker};
 
-use crate::Unavailable;
-use crate::mailbox::{Refused, Sender};
-use crate::reply::{Reply, Tell};
-use crate::request::Request;
+use crate::error::Unavailable;
+use crate::transport::mailbox::{Refused, Sender};
+use crate::transport::reply::{Reply, Tell};
+use crate::transport::request::Request;
 
 /// What a caller that gives up does.
 pub(crate) fn tell(mailbox: Sender<Request>, missed: Arc<AtomicBool>) -> Tell {

@@ -5,8 +5,8 @@
 
 use std::sync::{OnceLock, PoisonError};
 
-use crate::free::FreeStack;
-use crate::sync::{AtomicU32, Mutex};
+use crate::transport::free::FreeStack;
+use crate::transport::sync::{AtomicU32, Mutex};
 
 /// The first chunk and up to 11 doublings: 2048 times the capacity.
 const CHUNKS: usize = 12;

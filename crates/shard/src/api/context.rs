@@ -7,12 +7,15 @@ use bytes::Bytes;
 use corelog_io::{Platform, Spawn};
 use corelog_storage::{Ack, ConsumerKey, PollQuery};
 
-use crate::client::{AppendCall, FlushCall, Outgoing, PollCall, WatermarksCall};
-use crate::records::Lend;
-use crate::request::Request;
-use crate::shard::{BytesOf, State};
-use crate::shards::{Handle, Route};
-use crate::{Call, Client, ClientLimits, OffsetError, PartitionId, Unavailable};
+use crate::api::client::{AppendCall, Client, FlushCall, Outgoing, PollCall, WatermarksCall};
+use crate::error::{OffsetError, Unavailable};
+use crate::limits::ClientLimits;
+use crate::placement::PartitionId;
+use crate::transport::records::Lend;
+use crate::transport::reply::Call;
+use crate::transport::request::Request;
+use crate::transport::router::{Handle, Route};
+use crate::worker::shard::{BytesOf, State};
 
 /// A shard from inside: as [`Client`], but partitions of this shard are called directly, without
 /// mailbox and wake; those of others cross. Cheap to clone; local to the shard's thread.

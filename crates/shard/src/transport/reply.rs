@@ -22,11 +22,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll};
 
-use crate::Unavailable;
-use crate::here::Waiter;
+use crate::error::Unavailable;
 use crate::limits::{Budget, Permit};
-use crate::slab::Slab;
 use crate::thread::{ShardThread, block_on};
+use crate::transport::current::Waiter;
+use crate::transport::slab::Slab;
 
 /// The slots of one kind of request to one shard.
 pub(crate) struct Replies<V, E> {

@@ -3,7 +3,7 @@
 //! A runtime takes a wake from another thread in when it turns to its I/O. A shard that is busy does
 //! that late, so whoever waits on a shard is not woken by the thread that answers: his waker goes
 //! into the queue of his shard, which looks into it at the end of each task ([`crate::glance`]) and
-//! wakes him there. A shard that sleeps is woken by the rule of its mailbox ([`crate::wake`]).
+//! wakes him there. A shard that sleeps is woken by the rule of its mailbox ([`crate::transport::wake`]).
 //!
 //! | shard, as it ends | answering thread |
 //! | --- | --- |
@@ -17,9 +17,9 @@
 use std::sync::Arc;
 use std::task::Waker;
 
-use crate::sync::{AtomicBool, Ordering, Queue, fence};
-use crate::tasks::contained;
-use crate::wake::Sleep;
+use super::sync::{AtomicBool, Ordering, Queue, fence};
+use super::wake::Sleep;
+use crate::worker::tasks::contained;
 
 /// Where those who wait on one shard are woken. One shard looks, any number of threads answer.
 pub(crate) struct Home {

@@ -1,7 +1,7 @@
 //! A stack of free slot numbers that any thread takes from and gives back to, without a lock and
 //! without allocating. Last in, first out: the slot that was used last is the one in the cache.
 
-use crate::sync::{AtomicU32, AtomicU64, Ordering};
+use super::sync::{AtomicU32, AtomicU64, Ordering};
 
 /// No slot. Slot numbers are below it.
 const NONE: u32 = u32::MAX;

@@ -3,10 +3,11 @@
 use bytes::Bytes;
 use corelog_storage::Ack;
 
-use crate::client::{AppendCall, Outgoing};
-use crate::reply::Call;
-use crate::shards::ByMailbox;
-use crate::{AppendError, Client, PartitionId};
+use crate::api::client::{AppendCall, Client, Outgoing};
+use crate::error::AppendError;
+use crate::placement::PartitionId;
+use crate::transport::reply::Call;
+use crate::transport::router::ByMailbox;
 
 /// Appends to one partition in the order of the calls.
 ///

@@ -10,13 +10,14 @@ use std::time::Duration;
 use corelog_io::{Clock, Platform, Spawn};
 use corelog_storage::{Retention, TrimError, Trimmed};
 
-use crate::partitions::Open;
-use crate::records::Lend;
-use crate::reply::Reply;
-use crate::shard::{BytesOf, State};
-use crate::tasks::caught;
+use crate::error::{ControlError, OffsetError, PartitionFailure, Unavailable};
+use crate::placement::PartitionId;
 use crate::timing::ShardNotice;
-use crate::{ControlError, OffsetError, PartitionFailure, PartitionId, Unavailable};
+use crate::transport::records::Lend;
+use crate::transport::reply::Reply;
+use crate::worker::partitions::Open;
+use crate::worker::shard::{BytesOf, State};
+use crate::worker::tasks::caught;
 
 const PASS_EVERY: Duration = Duration::from_millis(900);
 

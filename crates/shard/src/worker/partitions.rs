@@ -5,8 +5,9 @@ use std::collections::HashMap;
 use corelog_io::Platform;
 use corelog_storage::Partition;
 
-use crate::request::{AppendReply, Ask};
-use crate::{ControlError, FailureReason, PartitionFailure, PartitionId, Unavailable};
+use crate::error::{ControlError, FailureReason, PartitionFailure, Unavailable};
+use crate::placement::PartitionId;
+use crate::transport::request::{AppendReply, Ask};
 
 pub(crate) type Open<P> = Partition<P, AppendReply>;
 

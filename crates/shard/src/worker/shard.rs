@@ -16,25 +16,27 @@ use corelog_io::task::then;
 use corelog_io::{Disk, Platform, Spawn};
 use corelog_storage::{LogConfig, OpenReport, Place, Shared, SharedLimits};
 
-use crate::context::ShardContext;
-use crate::epoch::Retired;
-use crate::here::{self, Glance};
-use crate::home::wake;
-use crate::partitions::{Partitions, Routed};
-use crate::polls::AtOnce;
-use crate::records::Lend;
-use crate::reply::Reply;
-use crate::request::{AppendReply, Ask, Opening, Request};
-use crate::retention::Retentions;
-use crate::shards::{ByMailbox, Handle, Route, Seat};
-use crate::tasks::{Tasks, caught, contained};
+use crate::api::context::ShardContext;
+use crate::error::{
+    AppendError, ControlError, FailureReason, OffsetError, PartitionFailure, Unavailable,
+};
+use crate::limits::ClientLimits;
+use crate::placement::PartitionId;
 use crate::thread::ShardThread;
 use crate::timing::{Observer, ShardNotice, Took, Watch};
-use crate::waits::Waits;
-use crate::{
-    AppendError, ClientLimits, CloseReport, ControlError, FailureReason, OffsetError,
-    PartitionFailure, PartitionId, Unavailable,
-};
+use crate::transport::current::{self, Glance};
+use crate::transport::records::Lend;
+use crate::transport::remote_wake::wake;
+use crate::transport::reply::Reply;
+use crate::transport::request::{AppendReply, Ask, Opening, Request};
+use crate::transport::router::{ByMailbox, Handle, Route, Seat};
+use crate::worker::epoch::Retired;
+use crate::worker::partitions::{Partitions, Routed};
+use crate::worker::polls::AtOnce;
+use crate::worker::retention::Retentions;
+use crate::worker::stats::CloseReport;
+use crate::worker::tasks::{Tasks, caught, contained};
+use crate::worker::waits::Waits;
 
 pub(crate) type BytesOf<P> = <<P as Platform>::Disk as Disk>::Bytes;
 
@@ -147,7 +149,7 @@ impl<P: Platform, L: Lend<BytesOf<P>>> Shard<P, L> {
     pub async fn run(self) {
         let _mark = ShardThread::enter();
         let state = &self.state;
-        let entered = here::enter(&state.seat.handle.home, Rc::new(Rc::clone(state)));
+        let entered = current::enter(&state.seat.handle.home, Rc::new(Rc::clone(state)));
         while !state.is_ending() {
             state.rest().await;
             state.at_once.begin_run();

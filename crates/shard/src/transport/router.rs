@@ -7,17 +7,19 @@ use corelog_storage::{
     Figures, LogConfig, OpenReport, Place, Policy, Scratch, Trimmed, Watermarks,
 };
 
-use crate::home::Home;
-use crate::limits::{Budget, ShardLimits};
-use crate::mailbox::{Receiver, Refused, Sender, mailbox};
-use crate::reply::{Call, Replies, Reply};
-use crate::request::{Ask, Follow, Opening, Request};
+use crate::api::client::Client;
+use crate::error::{AppendError, ControlError, OffsetError, PollError, Unavailable};
+use crate::limits::{Budget, ClientLimits, ShardLimits};
+use crate::placement::PartitionId;
 use crate::timing::{Asked, Ticks, asked};
-use crate::waits;
-use crate::{
-    AppendError, Client, ClientLimits, CloseReport, ControlError, OffsetError, PartitionId,
-    PollError, Records, Scope, ShardStats, Unavailable,
-};
+use crate::transport::mailbox::{Receiver, Refused, Sender, mailbox};
+use crate::transport::records::Records;
+use crate::transport::remote_wake::Home;
+use crate::transport::reply::{Call, Replies, Reply};
+use crate::transport::request::{Ask, Follow, Opening, Request};
+use crate::worker::figures::Scope;
+use crate::worker::stats::{CloseReport, ShardStats};
+use crate::worker::waits;
 
 /// Requests in flight for which there is no limit of their own: openings, flushes and the like.
 const CONTROLS_IN_FLIGHT: usize = 1024;
@@ -29,7 +31,7 @@ const STATS_IN_FLIGHT: usize = 16;
 #[derive(Clone)]
 pub struct Shards {
     handles: Arc<[Arc<Handle>]>,
-    /// See [`crate::epoch`].
+    /// Counts deletions; see `worker/epoch.rs`.
     epoch: Arc<AtomicU64>,
 }
 

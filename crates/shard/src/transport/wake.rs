@@ -19,7 +19,7 @@
 use std::sync::PoisonError;
 use std::task::Waker;
 
-use crate::sync::{AtomicBool, Mutex, Ordering, fence};
+use super::sync::{AtomicBool, Mutex, Ordering, fence};
 
 /// The receiver's sleep, seen by both sides. One receiver, any number of senders.
 pub(crate) struct Sleep {

@@ -12,14 +12,16 @@ use std::time::Duration;
 use corelog_io::{Clock, Platform};
 use corelog_storage::{CloseError, LogConfig, OpenReport, Partition, Place};
 
-use crate::partitions::Open;
-use crate::records::Lend;
-use crate::reply::Reply;
-use crate::request::Opening;
-use crate::shard::{BytesOf, State};
-use crate::tasks::{Tasks, caught};
+use crate::error::{ControlError, FailureReason, PartitionFailure, Unavailable};
+use crate::placement::PartitionId;
 use crate::timing::ShardNotice;
-use crate::{CloseReport, ControlError, FailureReason, PartitionFailure, PartitionId, Unavailable};
+use crate::transport::records::Lend;
+use crate::transport::reply::Reply;
+use crate::transport::request::Opening;
+use crate::worker::partitions::Open;
+use crate::worker::shard::{BytesOf, State};
+use crate::worker::stats::CloseReport;
+use crate::worker::tasks::{Tasks, caught};
 
 /// How long the end of a shard waits for requests that are under way before it begins to close.
 const END_PATIENCE: Duration = Duration::from_secs(1);

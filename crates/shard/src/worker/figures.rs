@@ -5,11 +5,12 @@ use std::rc::Rc;
 use corelog_io::Platform;
 use corelog_storage::Figures;
 
-use crate::records::Lend;
-use crate::reply::Reply;
-use crate::shard::{BytesOf, State};
-use crate::tasks::caught;
-use crate::{ControlError, PartitionId};
+use crate::error::ControlError;
+use crate::placement::PartitionId;
+use crate::transport::records::Lend;
+use crate::transport::reply::Reply;
+use crate::worker::shard::{BytesOf, State};
+use crate::worker::tasks::caught;
 
 /// Partitions between two looks of the shard at what else there is to do.
 const RUN: usize = 64;

@@ -7,12 +7,13 @@ use corelog_storage::{
     Policy, PollQuery, Retention, Trimmed, Watermarks,
 };
 
-use crate::reply::Reply;
+use crate::error::{AppendError, ControlError, OffsetError, PollError, Unavailable};
+use crate::placement::PartitionId;
 use crate::timing::{Asked, Timed, Took};
-use crate::{
-    AppendError, CloseReport, ControlError, OffsetError, PartitionId, PollError, Records, Scope,
-    ShardStats, Unavailable,
-};
+use crate::transport::records::Records;
+use crate::transport::reply::Reply;
+use crate::worker::figures::Scope;
+use crate::worker::stats::{CloseReport, ShardStats};
 
 /// One request. The batch's bytes move by reference; nothing here is longer than a few cache lines.
 pub(crate) enum Request {

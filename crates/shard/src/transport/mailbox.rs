@@ -1,7 +1,7 @@
 //! A shard's mailbox: a bounded queue that any thread pushes into and one shard drains in runs.
 //!
 //! Order: what one thread pushed arrives in the order of its pushes. A push never waits: a full
-//! queue gives the message back. The wake rule is [`crate::wake`]'s.
+//! queue gives the message back. The wake rule is [`crate::transport::wake`]'s.
 
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use std::task::Poll;
 
 use crossbeam_channel as channel;
 
-use crate::wake::Sleep;
+use crate::transport::wake::Sleep;
 
 /// A mailbox for at most `depth` messages (at least 1), allocated here and now.
 pub(crate) fn mailbox<T>(depth: usize) -> (Sender<T>, Receiver<T>) {

@@ -1,5 +1,5 @@
-//! The atomics, locks and queues of the crossing. The loom test puts its own in place of these, so
-//! that [`crate::wake`], [`crate::home`] and [`crate::free`] are checked as they are, not as a copy.
+//! The transport's atomics, locks and queues. The loom test substitutes its own, so that it checks the
+//! real [`super::wake`], [`super::remote_wake`] and [`super::free`] rather than a copy.
 
 pub(crate) use std::sync::Mutex;
 pub(crate) use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering, fence};

@@ -5,7 +5,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::task::Waker;
 
-use crate::home::{Home, wake};
+use crate::transport::remote_wake::{Home, wake};
 
 thread_local! {
     static HERE: RefCell<Option<Here>> = const { RefCell::new(None) };

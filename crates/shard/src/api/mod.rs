@@ -1,0 +1,9 @@
+//! The entry points for appends, polls and consumer offsets.
+//!
+//! `client` works from any thread, `context` from a shard's own thread, and `producer` keeps one
+//! partition's appends in order under backpressure. This is the top layer: it uses `worker` and
+//! `transport`.
+
+pub(crate) mod client;
+pub(crate) mod context;
+pub(crate) mod producer;

@@ -1,0 +1,19 @@
+//! Carries requests to the owning shard and responses back to the caller.
+//!
+//! `router` picks the shard, `request` travels through its `mailbox`, and the response returns
+//! through a `reply` slot. This layer knows neither `worker` nor `api`.
+//!
+//! `tests/loom.rs` compiles `free`, `wake` and `remote_wake` against loom's atomics, so these three
+//! import their siblings through `super`.
+
+pub(crate) mod current;
+mod free;
+pub(crate) mod mailbox;
+pub(crate) mod records;
+pub(crate) mod remote_wake;
+pub(crate) mod reply;
+pub(crate) mod request;
+pub(crate) mod router;
+mod slab;
+mod sync;
+mod wake;

@@ -1,0 +1,16 @@
+//! The code that runs on a shard's thread and owns its partitions.
+//!
+//! `shard` holds the state and the loop that drains the mailbox; the other modules each serve one
+//! kind of request or background work. This layer uses `transport` and does not know `api`.
+
+mod epoch;
+pub(crate) mod figures;
+mod lifecycle;
+mod partitions;
+mod polls;
+mod reopen;
+mod retention;
+pub(crate) mod shard;
+pub(crate) mod stats;
+pub(crate) mod tasks;
+pub(crate) mod waits;
