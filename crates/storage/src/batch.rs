@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use bytes::Bytes;
 use corelog_format::{Admitted, BATCH_HEADER_LEN, FormatError, admit_with};
 
-use crate::AppendError;
+use crate::error::AppendError;
 
 /// When an append is answered.
 ///

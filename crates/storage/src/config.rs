@@ -1,6 +1,7 @@
 //! What a topic asks of its partitions' logs, and what a shard's partitions may use together.
 
 use std::fmt;
+use std::path::PathBuf;
 use std::time::Duration;
 
 /// Smallest segment that may be configured, bytes.
@@ -75,6 +76,20 @@ impl LogConfig {
         within("flush_after (microseconds)", flush_us, 1, 60_000_000)?;
         within("index_step", self.index_step, 4 << 10, 1 << 30)
     }
+}
+
+/// Where a partition lives and which one it is.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Place {
+    /// An existing directory above `dir`; directories between the two are created, durably. If it is
+    /// `dir` itself, a missing directory is an error.
+    pub root: PathBuf,
+    /// The partition's directory.
+    pub dir: PathBuf,
+    /// The id that is stamped into every batch.
+    pub partition_id: u32,
+    /// Raised whenever the id begins a new life; a directory of another incarnation is refused.
+    pub incarnation: u64,
 }
 
 /// An option outside of its limits.

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use corelog_format::{FormatError, ManifestError};
 use corelog_io::IoError;
 
-use crate::ConfigError;
+use crate::config::ConfigError;
 
 /// The first fault of a partition; later operations point back to it.
 #[derive(Debug)]

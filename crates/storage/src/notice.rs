@@ -1,10 +1,10 @@
 //! What a partition has to tell at once, whether or not anybody asks it for something.
 
-use std::rc::Rc;
+use corelog_io::IoError;
 
-use corelog_io::{IoError, Platform};
-
-use crate::{ConsumerKey, Fault, RetentionHold, Shared};
+use crate::consumer_key::ConsumerKey;
+use crate::error::Fault;
+use crate::policy::RetentionHold;
 
 /// News of a partition.
 #[derive(Debug)]
@@ -74,20 +74,4 @@ pub enum Notice<'a> {
 pub trait Observer: 'static {
     /// Something has happened.
     fn notice(&self, notice: &Notice<'_>);
-}
-
-impl<P: Platform> Shared<P> {
-    /// The same, for a partition that tells `observer` what happens to it.
-    #[must_use]
-    pub fn observed_by(&self, observer: Rc<dyn Observer>) -> Self {
-        let mut shared = self.clone();
-        shared.observer = Some(observer);
-        shared
-    }
-
-    pub(crate) fn tell(&self, notice: &Notice<'_>) {
-        if let Some(observer) = &self.observer {
-            observer.notice(notice);
-        }
-    }
 }

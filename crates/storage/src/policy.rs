@@ -1,8 +1,6 @@
 //! Settings of a partition that can change while it is open.
 
-use corelog_io::Platform;
-
-use crate::{Answer, Partition};
+use crate::consumer_key::ConsumerKey;
 
 /// What a poll does at offsets that cannot be served. Every skipped range is reported.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -17,11 +15,11 @@ pub enum OnGap {
     Skip,
 }
 
-/// Settings of a partition that can change while it is open. They survive [`Partition::reopen`].
+/// Settings of a partition that can change while it is open. They survive [`Partition::reopen`](crate::Partition::reopen).
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Policy {
-    /// [`Partition::retain`] seals the active segment once its first batch has expired.
+    /// [`Partition::retain`](crate::Partition::retain) seals the active segment once its first batch has expired.
     pub roll_by_age: bool,
     /// A limit on sealed bytes that is enforced at every seal, so appends cannot outrun it. The
     /// newest sealed segment always stays: tailing readers may still be in it.
@@ -34,10 +32,14 @@ pub struct Policy {
     pub on_gap: OnGap,
 }
 
-impl<P: Platform, A: Answer> Partition<P, A> {
-    /// Applies `policy` from now on.
-    pub fn set_policy(&self, policy: Policy) {
-        self.inner.policy.set(policy);
-        self.inner.blocked.clear();
-    }
+/// A consumer that keeps retention from deleting segments.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct RetentionHold {
+    /// The consumer or group with the lowest stored offset.
+    pub consumer: ConsumerKey,
+    /// That offset.
+    pub offset: u64,
+    /// Bytes of the segments that would be deleted otherwise.
+    pub bytes: u64,
 }

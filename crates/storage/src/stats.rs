@@ -4,7 +4,8 @@
 use std::cell::Cell;
 use std::rc::Rc;
 
-use crate::{RetentionHold, Watermarks};
+use crate::policy::RetentionHold;
+use crate::watermarks::Watermarks;
 
 macro_rules! counts {
     ($($(#[$doc:meta])* $name:ident,)*) => {

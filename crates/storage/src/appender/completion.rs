@@ -6,10 +6,10 @@ use corelog_format::Mark;
 use corelog_io::{Disk, IoError, align_up};
 
 use super::Appender;
-use crate::space::Space;
-use crate::tail::Tail;
-use crate::waiting::{Pending, Ready};
-use crate::{AppendError, Fault};
+use super::prealloc::Space;
+use super::tail::Tail;
+use super::waiting::{Pending, Ready};
+use crate::error::{AppendError, Fault};
 
 impl<D: Disk, A> Appender<D, A> {
     /// A write has landed. True where `written` moved.

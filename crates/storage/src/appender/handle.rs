@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use corelog_io::{Disk, IoError};
 
+use super::waiting::Pending;
 use super::{Action, Appender};
-use crate::AppendError;
-use crate::waiting::Pending;
+use crate::error::AppendError;
 
 impl<D: Disk, A> Appender<D, A> {
     /// Asks for the handle, once.

@@ -15,8 +15,12 @@
 mod completion;
 mod handle;
 mod placing;
+mod prealloc;
 mod regroup;
 mod sizing;
+mod tail;
+pub(crate) mod waiting;
+mod writes;
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -27,17 +31,20 @@ use bytes::Bytes;
 use corelog_format::{BATCH_HEADER_LEN, Mark};
 use corelog_io::Disk;
 
+use self::prealloc::Space;
 use self::regroup::Regroup;
 use self::sizing::Sizing;
+use self::tail::Tail;
+use self::waiting::{Pending, Ready, Waiter, Waiting};
+use self::writes::{Next, Writes};
+use crate::batch::Ack;
 use crate::canary::{self, Canary};
-use crate::index::SparseIndex;
-use crate::memory::{BatchPlace, Chunk, Memory};
-use crate::space::Space;
+use crate::config::{LogConfig, SharedLimits};
+use crate::error::{AppendError, Fault};
+use crate::resources::tail_cache::{BatchPlace, Chunk, Memory};
+use crate::segment::index::SparseIndex;
 use crate::stats::Tally;
-use crate::tail::Tail;
-use crate::waiting::{Pending, Ready, Waiter, Waiting};
-use crate::writes::{Next, Writes};
-use crate::{Ack, AppendError, Fault, LogConfig, SharedLimits, Watermarks};
+use crate::watermarks::Watermarks;
 
 /// What the partition must do for its appender.
 pub(crate) enum Action<S> {

@@ -3,10 +3,11 @@
 use corelog_format::{BATCH_HEADER_LEN, IndexEntry, Mark};
 use corelog_io::{BLOCK, Disk, align_down};
 
+use super::waiting::{Pending, Waiter};
 use super::{Action, Appender, Current, Lent, Step};
-use crate::memory::BatchPlace;
-use crate::waiting::{Pending, Waiter};
-use crate::{AppendError, Appended};
+use crate::batch::Appended;
+use crate::error::AppendError;
+use crate::resources::tail_cache::BatchPlace;
 
 impl<D: Disk, A> Appender<D, A> {
     /// Stamps the batch at the front of the queue, if there is room, space and time for it.

@@ -8,7 +8,7 @@ use corelog_format::{
 };
 use corelog_io::{Buf, Disk, File, IoError, IoOp, Open, Platform};
 
-use crate::Shared;
+use crate::resources::Shared;
 
 /// Its name in a partition's directory.
 pub(crate) const CONSUMERS_FILE: &str = "consumer_offsets";

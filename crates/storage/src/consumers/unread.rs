@@ -11,9 +11,9 @@ use std::time::Duration;
 
 use corelog_io::{Clock, IoError, Platform, Spawn};
 
-use super::{Consumers, Listed, Storing, load};
-use crate::partition::Inner;
-use crate::{Answer, Notice};
+use super::store::Storing;
+use super::{Consumers, Listed, Owner, StoresOffsets, load};
+use crate::notice::Notice;
 
 /// The time between two attempts.
 const READ_AGAIN_AFTER: Duration = Duration::from_secs(1);
@@ -32,36 +32,37 @@ impl Consumers {
     }
 }
 
-impl<P: Platform, A: Answer> Inner<P, A> {
+/// Retries the offsets of an [`Owner`] that could not read them.
+pub(crate) trait RereadsOffsets: Owner {
     /// Tells of offsets that could not be read, and sees that they are read again.
-    pub(crate) fn offsets_unread(self: &Rc<Self>) {
-        let Some(why) = self.consumers.unread() else { return };
-        self.shared.tell(&Notice::OffsetsUnread(&why));
+    fn offsets_unread(self: &Rc<Self>) {
+        let Some(why) = self.consumers().unread() else { return };
+        self.shared().tell(&Notice::OffsetsUnread(&why));
         self.read_offsets_later();
     }
 
     /// Holds nothing of the partition meanwhile: it may be closed, or go.
     fn read_offsets_later(self: &Rc<Self>) {
         {
-            let state = self.consumers.state.borrow();
+            let state = self.consumers().state.borrow();
             if state.ended || state.unread.as_ref().is_none_or(|unread| !unread.again) {
                 return;
             }
         }
-        let platform = self.shared.platform();
+        let platform = self.shared().platform();
         let (sleep, weak) = (platform.clock().sleep(READ_AGAIN_AFTER), Rc::downgrade(self));
         platform.spawn().spawn(async move {
             sleep.await;
             if let Some(inner) = weak.upgrade() {
                 let of = Rc::clone(&inner);
-                inner.spawn(async move { of.read_offsets_again().await });
+                inner.spawn_guarded(async move { of.read_offsets_again().await });
             }
         });
     }
 
     async fn read_offsets_again(self: &Rc<Self>) {
         {
-            let mut state = self.consumers.state.borrow_mut();
+            let mut state = self.consumers().state.borrow_mut();
             if state.ended {
                 return;
             }
@@ -69,11 +70,11 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         }
         // A close waits for the end of it.
         let mut storing = Storing { inner: Rc::clone(self), table: None };
-        let place = &self.place;
+        let place = self.place();
         let (found, table, damaged) =
-            load(&self.shared, &place.dir, place.incarnation, Listed::PERHAPS).await;
+            load(self.shared(), &place.dir, place.incarnation, Listed::PERHAPS).await;
         let must_store = {
-            let mut state = self.consumers.state.borrow_mut();
+            let mut state = self.consumers().state.borrow_mut();
             state.table = Some(table);
             state.take_over(found)
         };
@@ -86,11 +87,13 @@ impl<P: Platform, A: Answer> Inner<P, A> {
             return self.read_offsets_later();
         }
         {
-            let mut state = self.consumers.state.borrow_mut();
+            let mut state = self.consumers().state.borrow_mut();
             state.unread = None;
             state.drop_groups();
         }
         self.store_offsets_soon();
-        self.shared.tell(&Notice::OffsetsRead { damaged });
+        self.shared().tell(&Notice::OffsetsRead { damaged });
     }
 }
+
+impl<O: Owner> RereadsOffsets for O {}

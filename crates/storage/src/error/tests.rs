@@ -6,7 +6,7 @@ use corelog_format::FormatErrorKind;
 use corelog_io::IoOp;
 
 use super::*;
-use crate::OffsetError;
+use crate::consumers::OffsetError;
 
 const PATH: &str = "/data/streams/1/topics/2/partitions/3/00000000000000000042.log";
 

@@ -11,12 +11,12 @@ use corelog_format::{
 };
 use corelog_io::{Platform, Spawn};
 
-use super::Stage;
 use super::plan::Want;
 use super::source::{Source, Start};
-use super::walker::{Damage, ReadFault};
-use super::window::Window;
-use crate::shared::BytesOf;
+use crate::resources::BytesOf;
+use crate::resources::window::Window;
+use crate::resources::windows::Stage;
+use crate::segment::scanner::{Damage, ReadFault};
 
 /// Work between two turns of other tasks, in bytes to check: some 100 us. A message costs as much
 /// as this many bytes of payload, and a 1 MiB batch of 1,000 messages is a slice of its own.

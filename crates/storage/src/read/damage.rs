@@ -9,8 +9,8 @@ use corelog_io::{BLOCK, Platform, align_down};
 use super::cursor::Cursor;
 use super::plan::Want;
 use super::source::{Source, Start};
-use super::walker::{Damage, ReadFault};
-use crate::PollError;
+use crate::error::PollError;
+use crate::segment::scanner::{Damage, ReadFault};
 
 /// One batch is looked at, and nothing behind it.
 pub(super) const ONE_BATCH: Want = Want { bytes: 0, until: 0, way: 0, run: 0 };

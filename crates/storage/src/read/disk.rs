@@ -5,15 +5,16 @@ use std::rc::Rc;
 use corelog_io::Platform;
 
 use super::LogView;
+use super::Slices;
 use super::cursor::{Cursor, Stored};
 use super::damage::{ended_early, failed, past};
 use super::hints::Hint;
 use super::plan::Want;
 use super::select::{Selection, Take};
 use super::source::{Source, Start};
-use super::{IDLE_TICKS, Slices};
-use crate::PollError;
-use crate::shared::{BytesOf, Held};
+use crate::error::PollError;
+use crate::resources::windows::IDLE_TICKS;
+use crate::resources::{BytesOf, Held};
 
 /// Serves batches from `segment`, which holds the selection's next offset: at least one, or the
 /// reason why not.

@@ -15,8 +15,8 @@ use super::LogView;
 use super::cursor::Cursor;
 use super::damage;
 use super::source::{Source, Start};
-use super::walker::{ReadFault, Walker};
-use crate::PollError;
+use crate::error::PollError;
+use crate::segment::scanner::{ReadFault, Walker};
 use crate::signal::Signal;
 
 /// Read at once.

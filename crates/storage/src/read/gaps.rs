@@ -3,7 +3,8 @@
 use std::cell::Cell;
 use std::ops::Range;
 
-use crate::{OnGap, PollError};
+use crate::error::PollError;
+use crate::policy::OnGap;
 
 /// The gaps of one partition.
 pub(crate) struct Gaps {

@@ -4,8 +4,8 @@
 use std::collections::VecDeque;
 use std::rc::Rc;
 
-use super::IDLE_TICKS;
-use crate::index::SparseIndex;
+use crate::resources::windows::IDLE_TICKS;
+use crate::segment::index::SparseIndex;
 
 /// Most places remembered for one partition: as many readers keep their place.
 const HINTS_MAX: usize = 512;

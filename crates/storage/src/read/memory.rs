@@ -7,8 +7,8 @@ use corelog_io::Platform;
 
 use super::LogView;
 use super::select::{Selection, Take};
-use crate::memory::BatchPlace;
-use crate::shared::BytesOf;
+use crate::resources::BytesOf;
+use crate::resources::tail_cache::BatchPlace;
 
 /// Bytes of a batch up to which a part of it is made in a few microseconds.
 const QUICK_TO_CUT: u64 = 64 << 10;

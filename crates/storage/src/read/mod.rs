@@ -13,9 +13,6 @@ mod slices;
 mod source;
 mod time;
 mod view;
-mod walker;
-mod window;
-mod windows;
 
 use std::ops::Range;
 use std::rc::Rc;
@@ -28,16 +25,12 @@ use corelog_io::{Platform, SharedBytes};
 pub(crate) use foreign::{Foreign, latest_foreign};
 pub(crate) use gaps::Gaps;
 pub(crate) use hints::Hints;
-#[cfg(test)]
-pub(crate) use plan::Cut;
 pub(crate) use slices::Slices;
 pub(crate) use view::{Extent, LogEnd, LogView};
-pub(crate) use walker::{Damage, ReadFault, Walker};
-pub(crate) use window::Window;
-pub(crate) use windows::{IDLE_TICKS, Stage, Windows};
 
-use crate::shared::BytesOf;
-use crate::{ConsumerKey, PollError};
+use crate::consumer_key::ConsumerKey;
+use crate::error::PollError;
+use crate::resources::BytesOf;
 use plan::{Begin, Source};
 use select::Selection;
 

@@ -12,8 +12,9 @@
 use corelog_io::{BLOCK, align_down, align_up};
 
 use super::From;
-use crate::SharedLimits;
-use crate::index::SparseIndex;
+use crate::config::SharedLimits;
+use crate::resources::window::Cut;
+use crate::segment::index::SparseIndex;
 
 /// Windows are not cut smaller than this where there is more to read.
 const WINDOW_MIN: u64 = 64 << 10;
@@ -68,18 +69,6 @@ pub(crate) fn source(
         return Source::Memory;
     }
     segment.map_or(Source::Hole(first), Source::Segment)
-}
-
-/// One window to read: exact positions in the file.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Cut {
-    /// A batch begins here.
-    pub(crate) from: u64,
-    /// Where the next window begins.
-    pub(crate) to: u64,
-    /// A batch begins at `to`, as far as the index says. Otherwise only the reader will know where
-    /// the next one begins, and nothing is read ahead behind.
-    pub(crate) whole: bool,
 }
 
 /// What a reader at a batch's first byte wants.

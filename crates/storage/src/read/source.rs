@@ -6,14 +6,14 @@ use corelog_format::IndexEntry;
 use corelog_io::{File, IoError, Open, Platform, align_down, align_up};
 
 use super::LogView;
-use super::Stage;
 use super::hints::Hint;
-use super::plan::{self, Cut, Reach, Want};
-use super::window::Window;
-use crate::PollError;
-use crate::index::{self, SparseIndex};
-use crate::segments::index_path;
-use crate::shared::{BytesOf, FileOf};
+use super::plan::{self, Reach, Want};
+use crate::error::PollError;
+use crate::resources::window::{Cut, Window};
+use crate::resources::windows::Stage;
+use crate::resources::{BytesOf, FileOf};
+use crate::segment::index::{self, SparseIndex};
+use crate::segment::set::index_path;
 
 /// Index entries that a reader carries from poll to poll: 16 MiB of log by default.
 const EXCERPT_ENTRIES: usize = 256;

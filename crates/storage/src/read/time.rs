@@ -15,7 +15,7 @@ use super::damage::{ONE_BATCH, failed, hole};
 use super::foreign::{self, Times};
 use super::plan::Want;
 use super::source::{Source, Start};
-use crate::PollError;
+use crate::error::PollError;
 
 /// What is known of the foreign batches.
 pub(super) enum Foreign {

@@ -9,12 +9,13 @@ use corelog_format::Mark;
 use corelog_io::Platform;
 
 use super::{Foreign, Hints, Slices};
-use crate::index::SparseIndex;
-use crate::memory::Memory;
-use crate::segments::{Segments, log_path};
-use crate::shared::{BytesOf, Life};
+use crate::config::{LogConfig, Place};
+use crate::error::PollError;
+use crate::resources::tail_cache::Memory;
+use crate::resources::{BytesOf, Life, Shared};
+use crate::segment::index::SparseIndex;
+use crate::segment::set::{Segments, log_path};
 use crate::stats::Tally;
-use crate::{LogConfig, Place, PollError, Shared};
 
 /// Read-only access to the write side of a log.
 pub(crate) trait LogEnd {

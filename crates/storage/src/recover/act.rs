@@ -9,18 +9,18 @@ use std::rc::Rc;
 use corelog_format::Mark;
 use corelog_io::{BLOCK, Clock, Disk, File, IoError, Platform, align_down};
 
+use super::Opened;
+use super::manifest::Marker;
 use super::resync::Later;
 use super::survey::Survey;
 use super::table::Verdict;
 use super::walk::Walked;
 use super::{OpenReport, create, quarantine, rewrite};
-use crate::index::SparseIndex;
-use crate::marker::Marker;
-use crate::marks::Marks;
-use crate::partition::Opened;
-use crate::segments::{Segment, Segments, log_path};
-use crate::shared::FileOf;
-use crate::{LogConfig, OpenError, Place, Shared};
+use crate::config::{LogConfig, Place};
+use crate::error::OpenError;
+use crate::resources::{FileOf, Shared};
+use crate::segment::index::SparseIndex;
+use crate::segment::set::{Segment, Segments, log_path};
 
 /// A batch found after damage is taken for a payload if its timestamp leads both the clock and the
 /// log before it by more than this: one day.
@@ -230,7 +230,7 @@ async fn finish<P: Platform>(
         end: mark,
         unsynced_from: None,
         last_block,
-        marks,
+        marker,
         listed: survey.listed,
         gaps: survey.gaps,
         adopted_end,

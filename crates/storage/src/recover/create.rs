@@ -6,14 +6,15 @@ use std::rc::Rc;
 use corelog_format::Mark;
 use corelog_io::{Disk, IoError, Platform};
 
+use super::Opened;
+use super::manifest::Marker;
+use crate::config::{LogConfig, Place};
 use crate::consumers::Listed;
-use crate::index::SparseIndex;
-use crate::marker::Marker;
-use crate::marks::Marks;
-use crate::partition::Opened;
-use crate::roll::{self, Create};
-use crate::segments::{Segment, Segments, log_path};
-use crate::{LogConfig, OpenError, Place, Shared};
+use crate::error::OpenError;
+use crate::resources::Shared;
+use crate::segment::create::{self as segment, Create};
+use crate::segment::index::SparseIndex;
+use crate::segment::set::{Segment, Segments, log_path};
 
 /// Creates the directories, the first segment and the manifest, in that order: what a crash leaves
 /// of it is created again. All of it is durable on return.
@@ -41,7 +42,7 @@ pub(super) async fn create<P: Platform>(
         start: 0,
         end,
         last_block: Vec::new(),
-        marks: Marks::new(marker),
+        marker,
         listed,
         gaps: Vec::new(),
         adopted_end: 0,
@@ -91,7 +92,7 @@ pub(super) async fn segment<D: Disk>(
     first_offset: u64,
     config: &LogConfig,
 ) -> Result<D::File, OpenError> {
-    match roll::create(disk, &place.dir, first_offset, config).await {
+    match segment::create(disk, &place.dir, first_offset, config).await {
         Ok(file) => Ok(file),
         Err(Create::NotNow(error) | Create::Fault(error)) => Err(error.into()),
     }

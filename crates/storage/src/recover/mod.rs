@@ -14,6 +14,7 @@
 
 mod act;
 mod create;
+pub(crate) mod manifest;
 mod quarantine;
 mod report;
 mod resync;
@@ -24,12 +25,44 @@ mod walk;
 
 pub use report::{OpenDamage, OpenReport};
 
-use corelog_io::{Disk, Platform};
+use std::ops::Range;
+use std::rc::Rc;
 
-use crate::partition::Opened;
-use crate::{LogConfig, OpenError, Place, Shared};
+use corelog_format::Mark;
+use corelog_io::{Disk, IoError, Platform};
+
+use crate::config::{LogConfig, Place};
+use crate::consumers::Listed;
+use crate::error::OpenError;
+use crate::resources::{FileOf, Shared};
+use crate::segment::index::SparseIndex;
+use crate::segment::set::Segments;
+use manifest::Marker;
 use survey::Survey;
 use table::{Behind, Facts, Stop};
+
+/// What recovery or creation hands over to a running partition.
+pub(crate) struct Opened<P: Platform> {
+    pub(crate) segments: Segments,
+    pub(crate) index: SparseIndex,
+    /// The active segment's file; `None` only with a fault.
+    pub(crate) file: Option<Rc<FileOf<P>>>,
+    pub(crate) start: u64,
+    pub(crate) end: Mark,
+    /// Bytes of the active file from the block boundary up to its end.
+    pub(crate) last_block: Vec<u8>,
+    pub(crate) marker: Marker,
+    /// What there is of consumers' offsets.
+    pub(crate) listed: Listed,
+    /// Offsets that a repair has recorded as lost.
+    pub(crate) gaps: Vec<Range<u64>>,
+    /// Batches below this offset may be another server's, and their times may go back.
+    pub(crate) adopted_end: u64,
+    /// Why the partition takes no appends.
+    pub(crate) fault: Option<IoError>,
+    /// Where the durable part ends if that is before `end`. Only with a fault.
+    pub(crate) unsynced_from: Option<Mark>,
+}
 
 pub(crate) async fn open<P: Platform>(
     shared: &Shared<P>,

@@ -14,9 +14,10 @@ use corelog_io::{Buf, Disk, File, IoError, Open, Platform, align_down, align_up}
 use super::OpenReport;
 use super::resync::{Later, Searched};
 use super::survey::QUARANTINE_DIR;
-use crate::segments::{index_path, log_path};
-use crate::shared::FileOf;
-use crate::{OpenError, Place, Shared};
+use crate::config::Place;
+use crate::error::OpenError;
+use crate::resources::{FileOf, Shared};
+use crate::segment::set::{index_path, log_path};
 
 /// Bytes copied at once.
 const COPY_BYTES: u64 = 256 << 10;

@@ -17,10 +17,10 @@ use corelog_format::{
 };
 use corelog_io::{BLOCK, Disk, File, Open, align_down, align_up};
 
-use crate::config::SEGMENT_BYTES_MAX;
-use crate::read::{ReadFault, Walker};
-use crate::segments::log_path;
-use crate::{OpenError, Place};
+use crate::config::{Place, SEGMENT_BYTES_MAX};
+use crate::error::OpenError;
+use crate::segment::scanner::{ReadFault, Walker};
+use crate::segment::set::log_path;
 
 /// Blocks searched at once: 1 MiB.
 const AHEAD_BLOCKS: u64 = (1 << 20) / BLOCK as u64;

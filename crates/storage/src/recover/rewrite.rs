@@ -26,10 +26,11 @@ use super::OpenReport;
 use super::survey::Survey;
 use super::table::Verdict;
 use super::walk::{Above, Walked};
-use crate::read::{Damage, ReadFault, Walker};
-use crate::segments::log_path;
-use crate::shared::{BytesOf, FileOf};
-use crate::{OpenError, Place, Shared};
+use crate::config::Place;
+use crate::error::OpenError;
+use crate::resources::{BytesOf, FileOf, Shared};
+use crate::segment::scanner::{Damage, ReadFault, Walker};
+use crate::segment::set::log_path;
 
 /// Bytes read and written at once; less where buffers are short.
 const COPY_BYTES: usize = 256 << 10;

@@ -7,11 +7,12 @@ use std::path::PathBuf;
 use corelog_format::{FileKind, Mark, gap_file_name, parse_file_name, parse_gap_file_name};
 use corelog_io::{Disk, File, Open};
 
+use super::manifest::{Found, LoadError, MANIFEST_FILE, Marker};
 use super::table::Place as Against;
+use crate::config::Place;
 use crate::consumers::{CONSUMERS_FILE, CONSUMERS_TEMPORARY, Listed, REFERENCE_DIR};
-use crate::marker::{Found, LoadError, MANIFEST_FILE, Marker};
-use crate::segments::{index_path, log_path};
-use crate::{OpenError, Place};
+use crate::error::OpenError;
+use crate::segment::set::{index_path, log_path};
 
 /// Directory beside the segments for what was cut or moved away.
 pub(crate) const QUARANTINE_DIR: &str = "quarantine";

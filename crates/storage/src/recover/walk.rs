@@ -11,10 +11,11 @@ use super::survey::Survey;
 use super::table::{Behind, Facts, Row, Stop, Verdict, decide};
 use super::{OpenDamage, OpenReport};
 use crate::canary::{self, Canary};
-use crate::index::{self, SparseIndex};
-use crate::read::{Damage, ReadFault, Walker};
-use crate::segments::{index_path, log_path};
-use crate::{LogConfig, OpenError, Place};
+use crate::config::{LogConfig, Place};
+use crate::error::OpenError;
+use crate::segment::index::{self, SparseIndex};
+use crate::segment::scanner::{Damage, ReadFault, Walker};
+use crate::segment::set::{index_path, log_path};
 
 /// Bytes read at once.
 const READ_BYTES: usize = 1 << 20;

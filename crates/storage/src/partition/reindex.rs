@@ -13,22 +13,22 @@ use std::rc::Rc;
 use corelog_format::{Expect, IndexEntry};
 use corelog_io::Platform;
 
-use crate::Answer;
-use crate::index::SparseIndex;
-use crate::partition::Inner;
-use crate::read::Walker;
+use super::Inner;
+use crate::batch::Answer;
+use crate::segment::index::SparseIndex;
+use crate::segment::scanner::Walker;
 
 /// Read at once.
 const READ_BYTES: usize = 256 << 10;
 
 /// Segments whose index was made again, or could not be.
 #[derive(Default)]
-pub(crate) struct Reindexed {
+pub(super) struct Reindexed {
     segments: RefCell<BTreeSet<u64>>,
 }
 
 /// Begins to rebuild the index of `segment`, unless it is active or that was tried before.
-pub(crate) fn begin<P: Platform, A: Answer>(inner: &Rc<Inner<P, A>>, segment: u64) {
+pub(super) fn begin<P: Platform, A: Answer>(inner: &Rc<Inner<P, A>>, segment: u64) {
     if inner.reindexed.segments.borrow().contains(&segment) {
         return;
     }
@@ -40,7 +40,7 @@ pub(crate) fn begin<P: Platform, A: Answer>(inner: &Rc<Inner<P, A>>, segment: u6
         if let Some(index) = walk(&task, segment, after).await {
             let index = Rc::new(index);
             task.view.life.keep_index(segment, &index);
-            crate::marks::reindexed(&task, segment, &index).await;
+            super::checkpoint::reindexed(&task, segment, &index).await;
         }
         drop(turn);
     });

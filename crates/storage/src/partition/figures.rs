@@ -2,7 +2,8 @@
 
 use corelog_io::Platform;
 
-use crate::{Answer, Partition};
+use super::Partition;
+use crate::batch::Answer;
 
 /// What a log holds now. What retention, a trim or a purge has dropped does not count any more.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]

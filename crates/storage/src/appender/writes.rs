@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 
 use corelog_io::align_up;
 
-use crate::tail::Cut;
+use super::tail::Cut;
 
 /// One write's way. The only transitions are downwards.
 enum State<S> {

@@ -6,7 +6,7 @@
 
 use corelog_io::align_up;
 
-use crate::LogConfig;
+use crate::config::LogConfig;
 
 const STEP_MIN: u64 = 64 << 10;
 /// The largest piece that ext4 takes from its buddy lists, which are aligned. A longer one goes

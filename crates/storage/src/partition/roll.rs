@@ -7,27 +7,29 @@
 //! mark moves. A crash between any two leaves what recovery expects: a complete segment, and perhaps an
 //! empty one behind it.
 
-use std::io;
 use std::rc::Rc;
 
 use corelog_format::Mark;
-use corelog_io::{Clock, Disk, File, IoError, IoOp, Open, Platform};
+use corelog_io::{Clock, Disk, File, IoError, Platform};
 
-use crate::actives::Active;
-use crate::index::SparseIndex;
-use crate::partition::Inner;
-use crate::sealed::Facts;
-use crate::segments::log_path;
-use crate::shared::FileOf;
-use crate::{Answer, CloseError, LogConfig, Notice, Partition, Retention};
+use super::{Inner, Partition, Retention};
+use crate::batch::Answer;
+use crate::consumers::StoresOffsets;
+use crate::error::CloseError;
+use crate::notice::Notice;
+use crate::resources::FileOf;
+use crate::resources::open_files::Active;
+use crate::segment::create::{Create, create};
+use crate::segment::index::SparseIndex;
+use crate::segment::set::Facts;
 
 /// Seals the active segment and begins the next. Appends go on as soon as it has begun; a close
 /// waits until index and mark are stored, too.
-pub(crate) async fn seal<P: Platform, A: Answer>(inner: &Rc<Inner<P, A>>) {
+pub(super) async fn seal<P: Platform, A: Answer>(inner: &Rc<Inner<P, A>>) {
     let end = inner.appender.borrow().appended();
     if let Some(index) = seal_and_begin(inner, end).await {
         inner.pump();
-        crate::marks::rolled(inner, end.segment, &index).await;
+        super::checkpoint::rolled(inner, end.segment, &index).await;
         if inner.policy.get().sealed_bytes.is_some() {
             // The next seal waits for this. The periodic pass retries and reports a failure.
             let _ = Partition { inner: Rc::clone(inner) }.retain(Retention::default()).await;
@@ -113,63 +115,8 @@ fn begin<P: Platform, A: Answer>(
     index
 }
 
-/// Why the next segment's file is not there.
-pub(crate) enum Create {
-    /// Nothing has changed; the next attempt may succeed.
-    NotNow(IoError),
-    /// It is unknown what a crash would leave.
-    Fault(IoError),
-}
-
-/// Creates an empty segment file, locked, with its name durable. A file of that name can only be
-/// left by an attempt that failed, and is used if it is empty.
-pub(crate) async fn create<D: Disk>(
-    disk: &D,
-    dir: &std::path::Path,
-    first_offset: u64,
-    config: &LogConfig,
-) -> Result<D::File, Create> {
-    let path = log_path(dir, first_offset);
-    let dsync = config.enforce_fsync;
-    let how = Open { write: true, create_new: true, dsync, lock: true, ..Open::default() };
-    let (file, left) = match disk.open(&path, how).await {
-        Err(error) if error.source.kind() == io::ErrorKind::AlreadyExists => {
-            let how = Open { create_new: false, ..how };
-            (disk.open(&path, how).await.map_err(Create::NotNow)?, Some(error))
-        }
-        opened => (opened.map_err(Create::NotNow)?, None),
-    };
-    match name(disk, dir, &file, left).await {
-        Ok(()) => Ok(file),
-        Err(why) => {
-            // Its lock goes with it, and not some time later: the next attempt takes it.
-            let _ = file.close().await;
-            Err(why)
-        }
-    }
-}
-
-/// Makes the name of `file` durable; of one that was `left` by another attempt, if it is empty.
-async fn name<D: Disk>(
-    disk: &D,
-    dir: &std::path::Path,
-    file: &D::File,
-    left: Option<IoError>,
-) -> Result<(), Create> {
-    if let Some(exists) = left
-        && file.len().await.map_err(Create::NotNow)? > 0
-    {
-        return Err(Create::NotNow(exists));
-    }
-    file.sync().await.map_err(Create::Fault)?;
-    disk.sync_dir(dir).await.map_err(|error| match error.op {
-        IoOp::Open => Create::NotNow(error),
-        _ => Create::Fault(error),
-    })
-}
-
 /// Everything was dispatched and has landed, or the partition is poisoned: leave it in order.
-pub(crate) async fn close<P: Platform, A: Answer>(
+pub(super) async fn close<P: Platform, A: Answer>(
     inner: &Rc<Inner<P, A>>,
 ) -> Result<(), CloseError> {
     let offsets = inner.close_offsets().await;
@@ -178,7 +125,7 @@ pub(crate) async fn close<P: Platform, A: Answer>(
         Some(fault) => {
             // Whoever stores the mark does so before the next life does. Where it cannot be stored
             // it lags, which is always allowed.
-            let _ = crate::marks::close(inner, None).await;
+            let _ = super::checkpoint::close(inner, None).await;
             Err(CloseError::Poisoned(fault))
         }
         None => close_in_order(inner).await.and(offsets.map_err(CloseError::from)),
@@ -204,14 +151,14 @@ pub(crate) async fn close<P: Platform, A: Answer>(
 async fn close_in_order<P: Platform, A: Answer>(inner: &Rc<Inner<P, A>>) -> Result<(), CloseError> {
     let end = inner.appender.borrow().appended();
     if inner.is_in_order(end) {
-        return Ok(crate::marks::close(inner, Some(end)).await?);
+        return Ok(super::checkpoint::close(inner, Some(end)).await?);
     }
     if let Err(error) = finish_file(inner, end).await {
-        let _ = crate::marks::close(inner, None).await;
+        let _ = super::checkpoint::close(inner, None).await;
         return Err(error.into());
     }
     inner.appender.borrow_mut().sealed(end);
-    crate::marks::close(inner, Some(end)).await?;
+    super::checkpoint::close(inner, Some(end)).await?;
     inner.shared.platform().disk().sync_dir(&inner.place.dir).await?;
     Ok(())
 }

@@ -3,14 +3,14 @@
 
 use std::rc::Rc;
 
-use corelog_format::{Expect, IndexEntry, Mark};
+use corelog_format::{Expect, IndexEntry};
 use corelog_io::{Disk, File, IoError, Open, Platform};
 
-use crate::Answer;
-use crate::index;
-use crate::partition::{Inner, Partition};
-use crate::read::{ReadFault, Walker};
-use crate::segments::index_path;
+use super::{Inner, Partition};
+use crate::batch::Answer;
+use crate::segment::index;
+use crate::segment::scanner::{ReadFault, Walker};
+use crate::segment::set::{Facts, index_path};
 
 /// Bytes read at once on the way from the last index entry to the segment's end.
 const READ_BYTES: usize = 64 << 10;
@@ -30,20 +30,6 @@ pub struct SealedSegment {
     /// that another server has stamped, whose times may go back, the latest behind the last entry
     /// of its index: [`Partition::retain`] looks at those before it, too.
     pub last_timestamp: u64,
-}
-
-/// What a sealed segment is beside its name. It never changes.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Facts {
-    pub(crate) bytes: u64,
-    last_timestamp: u64,
-}
-
-impl Facts {
-    /// Of a segment that ends at `mark`.
-    pub(crate) fn sealed_at(mark: Mark) -> Self {
-        Facts { bytes: mark.position, last_timestamp: mark.last_timestamp }
-    }
 }
 
 impl<P: Platform, A: Answer> Partition<P, A> {

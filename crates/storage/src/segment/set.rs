@@ -2,9 +2,21 @@
 
 use std::path::{Path, PathBuf};
 
-use corelog_format::{index_file_name, segment_file_name};
+use corelog_format::{Mark, index_file_name, segment_file_name};
 
-use crate::sealed::Facts;
+/// What a sealed segment is beside its name. It never changes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Facts {
+    pub(crate) bytes: u64,
+    pub(crate) last_timestamp: u64,
+}
+
+impl Facts {
+    /// Of a segment that ends at `mark`.
+    pub(crate) fn sealed_at(mark: Mark) -> Self {
+        Facts { bytes: mark.position, last_timestamp: mark.last_timestamp }
+    }
+}
 
 /// One segment. Its name is its first offset.
 pub(crate) struct Segment {

@@ -1,53 +1,55 @@
 //! One partition: what its owner asks of it, and what its parts share.
 //!
-//! Everything lives on one thread. The appender decides what happens next; `pump.rs` does it.
+//! Everything lives on one thread. The appender decides what happens next; `driver` does it.
+
+mod checkpoint;
+mod driver;
+mod figures;
+mod offsets;
+mod panic_guard;
+mod parking;
+mod poll;
+mod reindex;
+mod reopen;
+mod retention;
+mod roll;
+mod sealed;
+mod trim;
+
+pub use figures::Figures;
+pub use retention::Retention;
+pub use sealed::SealedSegment;
+pub use trim::Trimmed;
 
 use std::cell::{Cell, RefCell};
 use std::future::Future;
-use std::ops::Range;
-use std::path::PathBuf;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use corelog_format::Mark;
-use corelog_io::{Clock, IoError, Platform};
+use corelog_io::{Clock, Platform};
 
-use crate::actives::Active;
+use self::checkpoint::Marks;
+use self::reindex::Reindexed;
+use self::retention::Blocked;
 use crate::appender::Appender;
-use crate::consumers::{Consumers, Listed};
-use crate::index::SparseIndex;
-use crate::marks::Marks;
-use crate::memory::Memory;
+use crate::appender::waiting::Pending;
+use crate::batch::{Ack, AdmittedBatch, Answer};
+use crate::config::{LogConfig, Place};
+use crate::consumers::{Consumers, RereadsOffsets, StoresOffsets};
+use crate::error::{AppendError, CloseError, Fault, OpenError};
+use crate::policy::Policy;
 use crate::read::{Foreign, Gaps, LogEnd, LogView, Slices};
-use crate::reindex::Reindexed;
-use crate::retention::Blocked;
-use crate::segments::Segments;
-use crate::shared::FileOf;
+use crate::recover::{OpenDamage, OpenReport, Opened};
+use crate::resources::open_files::Active;
+use crate::resources::tail_cache::Memory;
+use crate::resources::{FileOf, Shared};
 use crate::signal::{Promise, Signal};
-use crate::stats::{Now, Tally};
-use crate::waiting::Pending;
-use crate::{
-    Ack, AdmittedBatch, Answer, AppendError, CloseError, Fault, LogConfig, OpenDamage, OpenError,
-    OpenReport, PartitionStats, Policy, Shared, Watermarks,
-};
-
-/// Where a partition lives and which one it is.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Place {
-    /// An existing directory above `dir`; directories between the two are created, durably. If it is
-    /// `dir` itself, a missing directory is an error.
-    pub root: PathBuf,
-    /// The partition's directory.
-    pub dir: PathBuf,
-    /// The id that is stamped into every batch.
-    pub partition_id: u32,
-    /// Raised whenever the id begins a new life; a directory of another incarnation is refused.
-    pub incarnation: u64,
-}
+use crate::stats::{Now, PartitionStats, Tally};
+use crate::watermarks::Watermarks;
 
 /// One partition's log. Cheap to clone; local to its thread.
 pub struct Partition<P: Platform, A: Answer> {
-    pub(crate) inner: Rc<Inner<P, A>>,
+    inner: Rc<Inner<P, A>>,
 }
 
 impl<P: Platform, A: Answer> Clone for Partition<P, A> {
@@ -56,60 +58,37 @@ impl<P: Platform, A: Answer> Clone for Partition<P, A> {
     }
 }
 
-pub(crate) struct Inner<P: Platform, A: Answer> {
-    pub(crate) shared: Shared<P>,
-    pub(crate) place: Rc<Place>,
-    pub(crate) config: Rc<LogConfig>,
-    pub(crate) appender: Rc<RefCell<Appender<P::Disk, A>>>,
+struct Inner<P: Platform, A: Answer> {
+    shared: Shared<P>,
+    place: Rc<Place>,
+    config: Rc<LogConfig>,
+    appender: Rc<RefCell<Appender<P::Disk, A>>>,
     /// The active segment's file; `None` while parked, with a fault at the opening, once closed.
-    pub(crate) file: RefCell<Option<Active<FileOf<P>>>>,
+    file: RefCell<Option<Active<FileOf<P>>>>,
     /// The file was used since others have asked for it last.
-    pub(crate) used: Cell<bool>,
-    pub(crate) marks: Marks,
-    pub(crate) gaps: Gaps,
-    pub(crate) policy: Cell<Policy>,
-    pub(crate) blocked: Blocked,
+    used: Cell<bool>,
+    marks: Marks,
+    gaps: Gaps,
+    policy: Cell<Policy>,
+    blocked: Blocked,
     /// The last stamp was ahead of the wall clock, which was reported.
-    pub(crate) stamps_ahead: Cell<bool>,
-    pub(crate) reindexed: Reindexed,
-    pub(crate) consumers: Consumers,
+    stamps_ahead: Cell<bool>,
+    reindexed: Reindexed,
+    consumers: Consumers,
     /// No poll waits any more: the partition is about to close.
-    pub(crate) waits_end: Cell<bool>,
-    pub(crate) changed: Rc<Signal>,
+    waits_end: Cell<bool>,
+    changed: Rc<Signal>,
     /// Where polls ended when `changed` was raised last.
-    pub(crate) announced: Cell<u64>,
+    announced: Cell<u64>,
     /// A task gives the answers that are due.
-    pub(crate) answering: Cell<bool>,
-    pub(crate) closing: RefCell<Option<Promise<Result<(), CloseError>>>>,
+    answering: Cell<bool>,
+    closing: RefCell<Option<Promise<Result<(), CloseError>>>>,
     /// Number of the first chunk that is not under the cache's budget yet.
-    pub(crate) cached: Cell<u64>,
-    pub(crate) tally: Tally,
+    cached: Cell<u64>,
+    tally: Tally,
     /// Appends are refused for want of space: that was told.
-    pub(crate) full: Cell<bool>,
-    pub(crate) view: Rc<LogView<P>>,
-}
-
-/// What recovery or creation hands over to a running partition.
-pub(crate) struct Opened<P: Platform> {
-    pub(crate) segments: Segments,
-    pub(crate) index: SparseIndex,
-    /// The active segment's file; `None` only with a fault.
-    pub(crate) file: Option<Rc<FileOf<P>>>,
-    pub(crate) start: u64,
-    pub(crate) end: Mark,
-    /// Bytes of the active file from the block boundary up to its end.
-    pub(crate) last_block: Vec<u8>,
-    pub(crate) marks: Marks,
-    /// What there is of consumers' offsets.
-    pub(crate) listed: Listed,
-    /// Offsets that a repair has recorded as lost.
-    pub(crate) gaps: Vec<Range<u64>>,
-    /// Batches below this offset may be another server's, and their times may go back.
-    pub(crate) adopted_end: u64,
-    /// Why the partition takes no appends.
-    pub(crate) fault: Option<IoError>,
-    /// Where the durable part ends if that is before `end`. Only with a fault.
-    pub(crate) unsynced_from: Option<Mark>,
+    full: Cell<bool>,
+    view: Rc<LogView<P>>,
 }
 
 /// Recovers the log, once more where descriptors had run out and others could give some back:
@@ -200,7 +179,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             appender,
             file: RefCell::new(None),
             used: Cell::new(false),
-            marks: opened.marks,
+            marks: Marks::new(opened.marker),
             gaps: Gaps::new(opened.gaps),
             policy: Cell::default(),
             blocked: Blocked::default(),
@@ -316,12 +295,12 @@ impl<P: Platform, A: Answer> Partition<P, A> {
 }
 
 impl<P: Platform, A: Answer> Inner<P, A> {
-    pub(crate) fn readable_end(&self) -> u64 {
+    fn readable_end(&self) -> u64 {
         self.view.readable_end(self.appender.extent())
     }
 
     /// The active file. Only asked for while the partition is open and not parked.
-    pub(crate) fn active_file(&self) -> Option<Rc<FileOf<P>>> {
+    fn active_file(&self) -> Option<Rc<FileOf<P>>> {
         self.file.borrow().as_ref().map(|active| Rc::clone(&active.file))
     }
 }

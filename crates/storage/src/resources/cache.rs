@@ -12,8 +12,9 @@ use std::rc::{Rc, Weak};
 use corelog_io::SharedBytes;
 
 use super::readers::Readers;
-use crate::memory::Memory;
-use crate::read::{IDLE_TICKS, Stage, Window, Windows};
+use super::tail_cache::Memory;
+use super::window::Window;
+use super::windows::{IDLE_TICKS, Stage, Windows};
 
 pub(super) struct Cache<S> {
     limit: usize,
@@ -126,7 +127,7 @@ impl<S: SharedBytes> Cache<S> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::read::Cut;
+    use crate::resources::window::Cut;
 
     type Plain = Cache<Rc<[u8]>>;
 

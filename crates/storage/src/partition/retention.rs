@@ -1,13 +1,18 @@
 //! Which of the oldest segments go: by age, by size, or so many of them. Never the active one, and
-//! what a consumer has not read yet only if the [`Policy`](crate::Policy) allows it.
+//! what a consumer has not read yet only if the [`Policy`] allows it.
 
 use std::cell::Cell;
 use std::time::Duration;
 
 use corelog_io::{Clock, Platform};
 
+use super::{Partition, SealedSegment, Trimmed};
+use crate::batch::Answer;
+use crate::consumer_key::ConsumerKey;
+use crate::error::TrimError;
+use crate::notice::Notice;
+use crate::policy::{Policy, RetentionHold};
 use crate::read::latest_foreign;
-use crate::{Answer, ConsumerKey, Notice, Partition, SealedSegment, TrimError, Trimmed};
 
 /// Most segments that one pass drops: the rest follows with the next.
 const SEGMENTS_A_PASS: usize = 16;
@@ -15,31 +20,19 @@ const SEGMENTS_A_PASS: usize = 16;
 /// How often blocked retention is reported, in microseconds.
 const REPORT_EVERY_US: u64 = 600_000_000;
 
-/// A consumer that keeps retention from deleting segments.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct RetentionHold {
-    /// The consumer or group with the lowest stored offset.
-    pub consumer: ConsumerKey,
-    /// That offset.
-    pub offset: u64,
-    /// Bytes of the segments that would be deleted otherwise.
-    pub bytes: u64,
-}
-
 /// The hold that the last retention pass found, and when one was last reported.
 #[derive(Default)]
-pub(crate) struct Blocked {
+pub(super) struct Blocked {
     hold: Cell<Option<RetentionHold>>,
     reported: Cell<Option<(ConsumerKey, u64)>>,
 }
 
 impl Blocked {
-    pub(crate) fn hold(&self) -> Option<RetentionHold> {
+    pub(super) fn hold(&self) -> Option<RetentionHold> {
         self.hold.get()
     }
 
-    pub(crate) fn clear(&self) {
+    pub(super) fn clear(&self) {
         self.hold.set(None);
     }
 
@@ -73,9 +66,15 @@ impl Retention {
 }
 
 impl<P: Platform, A: Answer> Partition<P, A> {
+    /// Applies `policy` from now on.
+    pub fn set_policy(&self, policy: Policy) {
+        self.inner.policy.set(policy);
+        self.inner.blocked.clear();
+    }
+
     /// Drops what `rule` lets go, oldest first, and what a trim does ([`Partition::trim`]): up to 16
     /// segments, none of which holds a message above the lowest offset that a consumer or group
-    /// has stored. The partition's [`Policy`](crate::Policy) adds to these rules.
+    /// has stored. The partition's [`Policy`] adds to these rules.
     ///
     /// # Errors
     /// As [`Partition::trim`].

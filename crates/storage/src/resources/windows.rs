@@ -154,7 +154,7 @@ impl<S: SharedBytes> Windows<S> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::read::plan::Cut;
+    use crate::resources::window::Cut;
 
     type Plain = Windows<Rc<[u8]>>;
 

@@ -6,8 +6,19 @@ use std::rc::Rc;
 
 use corelog_io::{File, IoError, SharedBytes, align_down, align_up};
 
-use super::plan::Cut;
 use crate::signal::Signal;
+
+/// One window to read: exact positions in the file.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Cut {
+    /// A batch begins here.
+    pub(crate) from: u64,
+    /// Where the next window begins.
+    pub(crate) to: u64,
+    /// A batch begins at `to`, as far as the index says. Otherwise only the reader will know where
+    /// the next one begins, and nothing is read ahead behind.
+    pub(crate) whole: bool,
+}
 
 /// Bytes of a segment from a batch's first byte on, rounded out to blocks.
 ///

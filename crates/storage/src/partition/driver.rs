@@ -13,13 +13,15 @@ use corelog_format::Mark;
 use corelog_io::task::then;
 use corelog_io::{BLOCK, Buf, Clock, File, IoError, Platform, Spawn, align_up};
 
+use super::Inner;
+use super::panic_guard::{Closing, Giving, Watch};
 use crate::appender::{Action, Appender, Lent};
+use crate::batch::Answer;
 use crate::canary::{self, Canary};
-use crate::partition::Inner;
-use crate::room::Writer;
-use crate::shared::{BytesOf, FileOf};
-use crate::watch::{Closing, Giving, Watch};
-use crate::{Answer, Fault, Notice};
+use crate::error::Fault;
+use crate::notice::Notice;
+use crate::resources::write_budget::Writer;
+use crate::resources::{BytesOf, FileOf};
 
 /// How long to wait for a buffer or for the clock's ceiling before looking again.
 const RETRY_AFTER: Duration = Duration::from_millis(1);
@@ -38,7 +40,7 @@ impl<P: Platform, A: Answer> Writer for Inner<P, A> {
 
 impl<P: Platform, A: Answer> Inner<P, A> {
     /// Does everything that can be done now.
-    pub(crate) fn pump(self: &Rc<Self>) {
+    pub(super) fn pump(self: &Rc<Self>) {
         loop {
             // Nothing is borrowed while an action or an answer runs: a runtime may run a task
             // inside of the spawn. The action goes first, so that a panic of an answer loses none.
@@ -84,7 +86,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
 
     /// Goes on in a task of its own: nothing is done, and nobody is called, from inside of a panic,
     /// which may be that of a thread that takes its whole executor down.
-    pub(crate) fn pump_apart(self: &Rc<Self>) {
+    pub(super) fn pump_apart(self: &Rc<Self>) {
         let inner = Rc::clone(self);
         self.spawn(async move { inner.pump() });
     }
@@ -133,13 +135,13 @@ impl<P: Platform, A: Answer> Inner<P, A> {
 
     /// Runs a step of this partition. A step that panics, which is our bug, poisons the partition:
     /// what waits for it is answered, and nothing is appended behind a state that nobody knows.
-    pub(crate) fn spawn(self: &Rc<Self>, task: impl Future<Output = ()> + 'static) {
+    pub(super) fn spawn(self: &Rc<Self>, task: impl Future<Output = ()> + 'static) {
         self.spawn_step(|_| {}, task);
     }
 
     /// As [`Inner::spawn`], a step that the appender counts as under way: after a panic `stopped` says
     /// that it is not any more, else a close would wait for the end of it.
-    pub(crate) fn spawn_step(
+    pub(super) fn spawn_step(
         self: &Rc<Self>,
         stopped: fn(&mut Appender<P::Disk, A>),
         task: impl Future<Output = ()> + 'static,
@@ -169,13 +171,13 @@ impl<P: Platform, A: Answer> Inner<P, A> {
             }
             Action::Seal => {
                 self.spawn_step(Appender::seal_ended, async move {
-                    crate::roll::seal(&inner).await;
+                    super::roll::seal(&inner).await;
                 });
             }
             Action::Close => {
                 let closing = Closing::new(inner);
                 self.spawn(async move {
-                    let result = crate::roll::close(closing.partition()).await;
+                    let result = super::roll::close(closing.partition()).await;
                     closing.ended(result);
                 });
             }
@@ -229,7 +231,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
                 self.cache_written();
                 self.give_up_unwritten();
                 if moved && self.config.enforce_fsync {
-                    crate::marks::durable_moved(self);
+                    super::checkpoint::durable_moved(self);
                 }
             }
             Err(error) => {
@@ -268,7 +270,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         match synced {
             Ok(()) => {
                 self.appender.borrow_mut().synced(Some(mark));
-                crate::marks::durable_moved(self);
+                super::checkpoint::durable_moved(self);
             }
             // A failed sync may have dropped what it was to keep: it is never tried again.
             Err(error) => {
@@ -322,7 +324,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
     }
 
     /// The first fault latches: the partition takes no more appends until it is reopened.
-    pub(crate) fn poison(&self, error: IoError) {
+    pub(super) fn poison(&self, error: IoError) {
         let since_us = self.shared.platform().clock().now_us();
         self.shared.lost_time(&self.place, self.appender.borrow().appended().last_timestamp);
         let is_first = self.appender.borrow().fault().is_none();
@@ -336,14 +338,14 @@ impl<P: Platform, A: Answer> Inner<P, A> {
     }
 
     /// An append was refused for want of space.
-    pub(crate) fn refused_for_space(&self, error: &IoError) {
+    pub(super) fn refused_for_space(&self, error: &IoError) {
         if !self.full.replace(true) {
             self.shared.tell(&Notice::StorageFull(error));
         }
     }
 
     /// Space was found.
-    pub(crate) fn has_space(&self) {
+    pub(super) fn has_space(&self) {
         if self.full.replace(false) {
             self.shared.tell(&Notice::SpaceIsBack);
         }

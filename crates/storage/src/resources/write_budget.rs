@@ -10,7 +10,7 @@ use std::rc::{Rc, Weak};
 
 use corelog_io::{Clock, Platform, Spawn};
 
-use crate::Shared;
+use super::Shared;
 
 /// The state of it, one a shard.
 #[derive(Default)]

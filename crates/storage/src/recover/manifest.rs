@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use corelog_format::{Manifest, ManifestError, Mark, SLOT_LEN, Slot};
 use corelog_io::{Buf, Disk, File, IoError, Open, Platform};
 
-use crate::Shared;
+use crate::resources::Shared;
 
 /// Name of the manifest in a partition's directory: slot A at byte 0, slot B at 4096.
 pub const MANIFEST_FILE: &str = "manifest";

@@ -19,12 +19,15 @@ use std::rc::Rc;
 
 use corelog_io::{Disk, IoError, IoOp, Platform};
 
+use super::{Inner, Partition};
+use crate::batch::Answer;
 use crate::canary::{self, Canary};
-use crate::marker::Marker;
-use crate::partition::{Inner, Partition};
-use crate::segments::{index_path, log_path};
+use crate::consumers::StoresOffsets;
+use crate::error::TrimError;
+use crate::notice::Notice;
+use crate::recover::manifest::Marker;
+use crate::segment::set::{index_path, log_path};
 use crate::signal::Promise;
-use crate::{Answer, Notice, TrimError};
 
 /// What a trim has come to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -52,7 +55,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     }
 
     /// [`Partition::trim`], but what somebody who stores offsets has not read stays.
-    pub(crate) fn trim_read(
+    pub(super) fn trim_read(
         &self,
         up_to: u64,
     ) -> impl Future<Output = Result<Trimmed, TrimError>> + use<P, A> {

@@ -9,12 +9,15 @@ use std::rc::Rc;
 
 use corelog_io::{Clock, Disk, Platform};
 
+use super::{Inner, Partition};
 use crate::appender::Appender;
-use crate::partition::{Inner, Partition};
+use crate::batch::Answer;
+use crate::consumers::StoresOffsets;
+use crate::error::PollError;
+use crate::notice::Notice;
 use crate::read::{self, Extent, From, LogEnd, PollQuery, Polled, Served};
-use crate::shared::BytesOf;
+use crate::resources::BytesOf;
 use crate::signal::first_of;
-use crate::{Answer, Notice, PollError};
 
 impl<P: Platform, A: Answer> Partition<P, A> {
     /// Whole batches from the place that `query` names, at most as much as it allows and at least
@@ -107,7 +110,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
             let (start, end) = self.view.readable()?;
             let polled = read::poll(&self.view, query, start, end).await;
             if let Some(segment) = self.view.poor_index.take() {
-                crate::reindex::begin(self, segment);
+                super::reindex::begin(self, segment);
             }
             let Err(error) = polled else { return polled };
             // Retention deleted what it was about to read: it begins at the new start.

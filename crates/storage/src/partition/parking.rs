@@ -6,11 +6,12 @@ use std::sync::Arc;
 use corelog_format::Mark;
 use corelog_io::{File, IoError, Open, Platform, Spawn};
 
-use crate::actives::{Active, Holder, Park, Permit};
+use super::Inner;
 use crate::appender::Appender;
-use crate::partition::Inner;
-use crate::shared::FileOf;
-use crate::{Answer, Notice};
+use crate::batch::Answer;
+use crate::notice::Notice;
+use crate::resources::FileOf;
+use crate::resources::open_files::{Active, Holder, Park, Permit};
 
 impl<P: Platform, A: Answer> Holder for Inner<P, A> {
     fn park(self: Rc<Self>) -> Park {
@@ -49,7 +50,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
     }
 
     /// Gets a handle for the active segment again, for what waits for one.
-    pub(crate) async fn unpark(self: &Rc<Self>) {
+    pub(super) async fn unpark(self: &Rc<Self>) {
         let permit = self.shared.actives().permit().await;
         match self.open_active().await {
             Ok(file) => {
@@ -67,7 +68,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
 
     /// True where the log at `end` is as a close leaves it: of exact length, durable, its mark and
     /// index stored. So is one that was opened and not appended to.
-    pub(crate) fn is_in_order(&self, end: Mark) -> bool {
+    pub(super) fn is_in_order(&self, end: Mark) -> bool {
         let appender = self.appender.borrow();
         appender.reserved() == end.position
             && appender.durable() == end
@@ -76,7 +77,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
     }
 
     /// The active file, opened anew and locked.
-    pub(crate) async fn open_active(&self) -> Result<FileOf<P>, IoError> {
+    pub(super) async fn open_active(&self) -> Result<FileOf<P>, IoError> {
         let path = self.view.log_path(self.view.segments.borrow().active());
         let dsync = self.config.enforce_fsync;
         let how = Open { write: true, dsync, lock: true, ..Open::default() };
@@ -84,14 +85,14 @@ impl<P: Platform, A: Answer> Inner<P, A> {
     }
 
     /// `file` is the active segment's, open since the opening of the partition.
-    pub(crate) fn enter(self: &Rc<Self>, file: Rc<FileOf<P>>) {
+    pub(super) fn enter(self: &Rc<Self>, file: Rc<FileOf<P>>) {
         let actives = self.shared.actives();
         self.hold(file, actives.enter());
         actives.park_surplus();
     }
 
     /// `file` is the active segment's, by `permit`.
-    pub(crate) fn hold(self: &Rc<Self>, file: Rc<FileOf<P>>, permit: Permit) {
+    pub(super) fn hold(self: &Rc<Self>, file: Rc<FileOf<P>>, permit: Permit) {
         *self.file.borrow_mut() = Some(Active { file, permit });
         let holder: Weak<Self> = Rc::downgrade(self);
         self.shared.actives().hold(holder);
@@ -106,7 +107,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
 
     /// Somebody waits for a handle and this partition may have come to rest: looks who has, when
     /// the task that brought it here has ended.
-    pub(crate) fn look_for_rest(self: &Rc<Self>) {
+    pub(super) fn look_for_rest(self: &Rc<Self>) {
         let actives = self.shared.actives();
         if !actives.wants() {
             return;

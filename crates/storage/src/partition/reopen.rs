@@ -7,8 +7,10 @@
 
 use corelog_io::Platform;
 
-use crate::partition::Partition;
-use crate::{Answer, CloseError, OpenReport, ReopenError};
+use super::Partition;
+use crate::batch::Answer;
+use crate::error::{CloseError, ReopenError};
+use crate::recover::OpenReport;
 
 impl<P: Platform, A: Answer> Partition<P, A> {
     /// Ends the life of this partition, which had a fault, and begins a new one in the same place

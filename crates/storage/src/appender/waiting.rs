@@ -5,8 +5,9 @@ use std::sync::Arc;
 
 use corelog_io::IoError;
 
+use crate::batch::{Ack, AdmittedBatch, Answer, Appended};
+use crate::error::AppendError;
 use crate::signal::Promise;
-use crate::{Ack, AdmittedBatch, Answer, AppendError, Appended};
 
 /// Work in the order in which it was called.
 pub(crate) enum Pending<A> {

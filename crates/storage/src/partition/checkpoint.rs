@@ -7,20 +7,21 @@ use std::time::Duration;
 use corelog_format::Mark;
 use corelog_io::{Clock, File, IoError, Open, Platform};
 
-use crate::index::{self, IndexWrite, SparseIndex};
-use crate::marker::Marker;
-use crate::partition::Inner;
-use crate::segments::index_path;
-use crate::shared::BytesOf;
+use super::Inner;
+use crate::batch::Answer;
+use crate::notice::Notice;
+use crate::recover::manifest::Marker;
+use crate::resources::BytesOf;
+use crate::segment::index::{self, IndexWrite, SparseIndex};
+use crate::segment::set::index_path;
 use crate::signal::Signal;
-use crate::{Answer, Notice};
 
 const LAG_BYTES_MAX: u64 = 64 << 20;
 const LAG_TIME_MAX: Duration = Duration::from_secs(1);
 
 /// The marker, and whether someone is storing it or about to. Whoever has the marker may also write
 /// index files: so no two tasks write one.
-pub(crate) struct Marks {
+pub(super) struct Marks {
     marker: RefCell<Held>,
     back: Rc<Signal>,
     stored: Cell<Mark>,
@@ -41,7 +42,7 @@ enum Held {
 }
 
 impl Marks {
-    pub(crate) fn new(marker: Marker) -> Self {
+    pub(super) fn new(marker: Marker) -> Self {
         Marks {
             stored: Cell::new(marker.mark()),
             marker: RefCell::new(Held::Here(marker)),
@@ -53,7 +54,7 @@ impl Marks {
     }
 
     /// Takes the marker, waiting for whoever has it; `None` after the end.
-    pub(crate) async fn take(&self) -> Option<Taken<'_>> {
+    pub(super) async fn take(&self) -> Option<Taken<'_>> {
         loop {
             let back = self.back.wait();
             let held = self.marker.replace(Held::Out);
@@ -69,7 +70,7 @@ impl Marks {
     }
 
     /// The mark as it is stored.
-    pub(crate) fn stored(&self) -> Mark {
+    pub(super) fn stored(&self) -> Mark {
         self.stored.get()
     }
 
@@ -86,13 +87,13 @@ impl Marks {
 
 /// The marker while someone has it. It goes back when this is dropped, by a panic as well: a close
 /// waits for it.
-pub(crate) struct Taken<'a> {
+pub(super) struct Taken<'a> {
     marks: &'a Marks,
     marker: Option<Marker>,
 }
 
 impl Taken<'_> {
-    pub(crate) fn marker(&mut self) -> &mut Marker {
+    pub(super) fn marker(&mut self) -> &mut Marker {
         self.marker.as_mut().expect("only the drop takes it")
     }
 }
@@ -108,7 +109,7 @@ impl Drop for Taken<'_> {
 }
 
 /// `durable` has moved: see that the mark follows.
-pub(crate) fn durable_moved<P: Platform, A: Answer>(inner: &Rc<Inner<P, A>>) {
+pub(super) fn durable_moved<P: Platform, A: Answer>(inner: &Rc<Inner<P, A>>) {
     let durable = inner.appender.borrow().durable();
     let marks = &inner.marks;
     let stored = marks.stored.get();
@@ -134,7 +135,7 @@ pub(crate) fn durable_moved<P: Platform, A: Answer>(inner: &Rc<Inner<P, A>>) {
 }
 
 /// The segment before the active one is sealed: stores its index, and the mark.
-pub(crate) async fn rolled<P: Platform, A: Answer>(
+pub(super) async fn rolled<P: Platform, A: Answer>(
     inner: &Rc<Inner<P, A>>,
     sealed: u64,
     index: &SparseIndex,
@@ -147,7 +148,7 @@ pub(crate) async fn rolled<P: Platform, A: Answer>(
 }
 
 /// The index of a sealed segment was made again: stores it.
-pub(crate) async fn reindexed<P: Platform, A: Answer>(
+pub(super) async fn reindexed<P: Platform, A: Answer>(
     inner: &Rc<Inner<P, A>>,
     sealed: u64,
     index: &SparseIndex,
@@ -174,7 +175,7 @@ async fn save_sealed<P: Platform, A: Answer>(
 /// The partition closes: stores index and mark at `end`, and nothing after. Without one, after a
 /// fault, at what was durable, as far as the disk lets it: what stands below is not cut then,
 /// whatever the fault has done to it.
-pub(crate) async fn close<P: Platform, A: Answer>(
+pub(super) async fn close<P: Platform, A: Answer>(
     inner: &Rc<Inner<P, A>>,
     end: Option<Mark>,
 ) -> Result<(), IoError> {

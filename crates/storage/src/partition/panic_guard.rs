@@ -5,24 +5,25 @@ use std::rc::Rc;
 
 use corelog_io::{IoError, IoOp, Platform};
 
+use super::Inner;
 use crate::appender::Appender;
-use crate::partition::Inner;
-use crate::{Answer, CloseError};
+use crate::batch::Answer;
+use crate::error::CloseError;
 
 /// Poisons the partition when it is dropped by a panic.
-pub(crate) struct Watch<P: Platform, A: Answer> {
-    pub(crate) inner: Rc<Inner<P, A>>,
+pub(super) struct Watch<P: Platform, A: Answer> {
+    pub(super) inner: Rc<Inner<P, A>>,
     stopped: fn(&mut Appender<P::Disk, A>),
 }
 
 impl<P: Platform, A: Answer> Watch<P, A> {
     /// `stopped` tells the appender that what this watches is not under way any more.
-    pub(crate) fn new(inner: Rc<Inner<P, A>>, stopped: fn(&mut Appender<P::Disk, A>)) -> Self {
+    pub(super) fn new(inner: Rc<Inner<P, A>>, stopped: fn(&mut Appender<P::Disk, A>)) -> Self {
         Watch { inner, stopped }
     }
 
     /// It came to its end.
-    pub(crate) fn ended(self) {}
+    pub(super) fn ended(self) {}
 }
 
 impl<P: Platform, A: Answer> Drop for Watch<P, A> {
@@ -43,21 +44,21 @@ impl<P: Platform, A: Answer> Drop for Watch<P, A> {
 
 /// A close that is under way. Dropped by a panic it lets the files go, and whoever waits for the close
 /// is not left waiting.
-pub(crate) struct Closing<P: Platform, A: Answer> {
+pub(super) struct Closing<P: Platform, A: Answer> {
     inner: Rc<Inner<P, A>>,
 }
 
 impl<P: Platform, A: Answer> Closing<P, A> {
-    pub(crate) fn new(inner: Rc<Inner<P, A>>) -> Self {
+    pub(super) fn new(inner: Rc<Inner<P, A>>) -> Self {
         Closing { inner }
     }
 
-    pub(crate) fn partition(&self) -> &Rc<Inner<P, A>> {
+    pub(super) fn partition(&self) -> &Rc<Inner<P, A>> {
         &self.inner
     }
 
     /// It came to this end.
-    pub(crate) fn ended(self, result: Result<(), CloseError>) {
+    pub(super) fn ended(self, result: Result<(), CloseError>) {
         let promise = self.inner.closing.borrow_mut().take();
         if let Some(promise) = promise {
             promise.give(result);
@@ -77,12 +78,12 @@ impl<P: Platform, A: Answer> Drop for Closing<P, A> {
 }
 
 /// Sees that what is due is given where an answer panics.
-pub(crate) struct Giving<'a, P: Platform, A: Answer> {
+pub(super) struct Giving<'a, P: Platform, A: Answer> {
     inner: &'a Rc<Inner<P, A>>,
 }
 
 impl<'a, P: Platform, A: Answer> Giving<'a, P, A> {
-    pub(crate) fn new(inner: &'a Rc<Inner<P, A>>) -> Self {
+    pub(super) fn new(inner: &'a Rc<Inner<P, A>>) -> Self {
         Giving { inner }
     }
 }

@@ -1,10 +1,15 @@
 //! What the partitions of one shard share: the platform, the cache of buffers, the open handles and
 //! the loaded indexes of segments. All of it bounded by limits that are fixed at open.
 
-mod by_life;
 mod cache;
+mod lru;
+pub(crate) mod open_files;
 mod read_queue;
 mod readers;
+pub(crate) mod tail_cache;
+pub(crate) mod window;
+pub(crate) mod windows;
+pub(crate) mod write_budget;
 
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
@@ -14,16 +19,17 @@ use std::time::Duration;
 
 use corelog_io::{BLOCK, Clock, Disk, File, IoError, IoOp, Open, Platform, Spawn, align_up};
 
-use crate::Place;
-use crate::actives::Actives;
-use crate::index::SparseIndex;
-use crate::memory::Memory;
-use crate::read::{Stage, Window};
-use crate::room::Room;
-use crate::stats::{Counters, Tally};
-use crate::{Counts, Observer, SharedLimits};
-use by_life::ByLife;
+use self::open_files::Actives;
+use self::tail_cache::Memory;
+use self::window::Window;
+use self::windows::Stage;
+use self::write_budget::Room;
+use crate::config::{Place, SharedLimits};
+use crate::notice::{Notice, Observer};
+use crate::segment::index::SparseIndex;
+use crate::stats::{Counters, Counts, Tally};
 use cache::Cache;
+use lru::ByLife;
 use read_queue::{Admitted, ReadQueue};
 
 /// How often, and how far apart, a buffer is asked for that something waits for: one second.
@@ -340,6 +346,22 @@ impl<P: Platform> Shared<P> {
     /// Nothing is held by a poll that begins.
     pub(crate) fn hold(&self) -> Held<P> {
         Held { shared: self.clone(), bytes: 0 }
+    }
+}
+
+impl<P: Platform> Shared<P> {
+    /// The same, for a partition that tells `observer` what happens to it.
+    #[must_use]
+    pub fn observed_by(&self, observer: Rc<dyn Observer>) -> Self {
+        let mut shared = self.clone();
+        shared.observer = Some(observer);
+        shared
+    }
+
+    pub(crate) fn tell(&self, notice: &Notice<'_>) {
+        if let Some(observer) = &self.observer {
+            observer.notice(notice);
+        }
     }
 }
 

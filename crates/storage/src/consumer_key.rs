@@ -1,0 +1,45 @@
+//! Identifies a consumer or a consumer group within a partition.
+
+use std::fmt;
+
+use corelog_format::checksum::xxh32;
+use corelog_format::{ConsumerKind, Identifier};
+
+/// A consumer, or a consumer group.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub struct ConsumerKey {
+    /// Which of the two; their ids have nothing to do with each other.
+    pub kind: ConsumerKind,
+    /// A consumer's number, or the XXH32 (seed 0) of its name; a group's id.
+    pub id: u32,
+}
+
+impl ConsumerKey {
+    /// A consumer by its number, or by its name, which counts as its XXH32 (seed 0), as clients and
+    /// the reference server have it: a number that is equal to it is the same consumer.
+    pub fn consumer(id: Identifier<'_>) -> Self {
+        let id = match id {
+            Identifier::Numeric(id) => id,
+            Identifier::String(name) => xxh32(name.as_str().as_bytes()),
+        };
+        ConsumerKey { kind: ConsumerKind::Consumer, id }
+    }
+
+    /// A consumer group by its id in the topic.
+    pub const fn group(id: u32) -> Self {
+        ConsumerKey { kind: ConsumerKind::ConsumerGroup, id }
+    }
+
+    pub(crate) fn sort(self) -> (u8, u32) {
+        (self.kind.code(), self.id)
+    }
+}
+
+impl fmt::Display for ConsumerKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.kind {
+            ConsumerKind::Consumer => write!(f, "consumer {}", self.id),
+            ConsumerKind::ConsumerGroup => write!(f, "group {}", self.id),
+        }
+    }
+}

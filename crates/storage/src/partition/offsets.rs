@@ -1,0 +1,98 @@
+//! The partition's interface to consumer offsets.
+
+use std::rc::Rc;
+use std::sync::Arc;
+
+use corelog_io::{IoError, Platform};
+
+use super::{Inner, Partition};
+use crate::batch::{Ack, Answer};
+use crate::config::Place;
+use crate::consumer_key::ConsumerKey;
+use crate::consumers::{Consumers, OffsetError, Owner, StoresOffsets};
+use crate::resources::Shared;
+
+impl<P: Platform, A: Answer> Partition<P, A> {
+    /// Every consumer and group with its stored offset.
+    pub fn consumer_offsets(&self) -> Vec<(ConsumerKey, u64)> {
+        self.inner.consumers.all()
+    }
+
+    /// What `who` has stored; `None` where it has stored nothing.
+    pub fn consumer_offset(&self, who: ConsumerKey) -> Result<Option<u64>, OffsetError> {
+        self.inner.consumers.offset(who)
+    }
+
+    /// Stores `offset`, that of the last message `who` is done with; it may go back. In force when
+    /// this returns. Ends at once with [`Ack::Appended`]: it is durable within a second then; with
+    /// the others when it is durable. Dropping the future does not take it back.
+    ///
+    /// # Errors
+    /// An offset at or above the end of what polls see, and one more consumer than the shard allows,
+    /// change nothing. After [`OffsetError::Io`] the offset is in force and not durable; it is tried
+    /// again.
+    pub fn store_offset(
+        &self,
+        who: ConsumerKey,
+        offset: u64,
+        ack: Ack,
+    ) -> impl Future<Output = Result<(), OffsetError>> + use<P, A> {
+        let changed = self.inner.put_offset(who, offset);
+        self.inner.answer_offset(changed, ack)
+    }
+
+    /// Forgets what `who` has stored. As [`Partition::store_offset`].
+    ///
+    /// # Errors
+    /// As there; [`OffsetError::NothingStored`] where there was nothing.
+    pub fn delete_offset(
+        &self,
+        who: ConsumerKey,
+        ack: Ack,
+    ) -> impl Future<Output = Result<(), OffsetError>> + use<P, A> {
+        let changed = self.inner.consumers.remove(who);
+        self.inner.answer_offset(changed, ack)
+    }
+
+    /// Forgets what consumer groups have stored that are none of `alive`: they are gone, and those
+    /// with an id below `next` never come again, so nothing is stored for them any more. Durable
+    /// within a second.
+    pub fn keep_groups(&self, alive: &Arc<[u32]>, next: u32) {
+        if self.inner.consumers.keep_groups(alive, next) {
+            self.inner.store_offsets_soon();
+        }
+    }
+}
+
+impl<P: Platform, A: Answer> Owner for Inner<P, A> {
+    type Platform = P;
+
+    fn consumers(&self) -> &Consumers {
+        &self.consumers
+    }
+
+    fn shared(&self) -> &Shared<P> {
+        &self.shared
+    }
+
+    fn place(&self) -> &Place {
+        &self.place
+    }
+
+    fn end_offset(&self) -> u64 {
+        self.readable_end()
+    }
+
+    fn has_durable_offsets(&self) -> bool {
+        self.config.enforce_fsync || self.policy.get().durable_offsets
+    }
+
+    fn spawn_guarded(self: &Rc<Self>, task: impl Future<Output = ()> + 'static) {
+        self.spawn(task);
+    }
+
+    fn fail(self: &Rc<Self>, error: IoError) {
+        self.poison(error);
+        self.pump();
+    }
+}
