@@ -4,7 +4,7 @@ use corelog_format::{
     Admitted, FormatError, FormatErrorKind as Kind, UnverifiedBatch, admit, admit_with,
 };
 
-use crate::make::{self, Random, SMALL_FRAME_1 as FRAME_1, frame_starts, put_u32, put_u64, reseal};
+use super::make::{self, Random, SMALL_FRAME_1 as FRAME_1, frame_starts, put_u32, put_u64, reseal};
 
 /// A change to the small batch, and the refusal it has to meet.
 struct Case {

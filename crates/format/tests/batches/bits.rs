@@ -3,7 +3,7 @@
 
 use corelog_format::{Expect, FormatError, Step, UnverifiedBatch, admit, scan};
 
-use crate::make;
+use super::make;
 
 /// Calls `judge` with every batch that differs from `batch` in one bit.
 fn each_flip(batch: &[u8], mut judge: impl FnMut(&[u8], usize)) {

@@ -5,7 +5,7 @@ use corelog_format::{
     USER_HEADERS_BYTES_MAX, UnverifiedBatch, UserHeadersBuilder, admit,
 };
 
-use crate::make::{self, Random};
+use super::make::{self, Random};
 
 #[test]
 fn the_batchs_time_is_the_earliest_messages() {

@@ -3,7 +3,7 @@
 
 use corelog_format::{Expect, FormatErrorKind as Kind, Step, scan};
 
-use crate::make::{self, Random, put_u32, put_u64, reseal};
+use super::make::{self, Random, put_u32, put_u64, reseal};
 
 /// A segment of `count` batches and where each begins; the last entry is its end.
 pub(crate) fn segment(random: &mut Random, count: u64, messages_max: u64) -> (Vec<u8>, Vec<usize>) {

@@ -2,7 +2,7 @@
 
 use corelog_format::{Expect, Findings, FormatErrorKind as Kind, Step, scan};
 
-use crate::make::{self, put_u32, reseal};
+use super::make::{self, put_u32, reseal};
 
 /// The small batch (two messages) as stored at this partition, offset and time.
 fn batch(partition: u64, offset: u64, time: u64) -> Vec<u8> {

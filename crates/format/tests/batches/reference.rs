@@ -8,7 +8,7 @@ use iggy_binary_protocol::batch::{
     BatchIntegrity, BatchRef, decode_batch_slice, decode_batch_slice_with,
 };
 
-use crate::make::{self, Random, frame_starts, put_u32, put_u64, reseal, u32_at};
+use super::make::{self, Random, frame_starts, put_u32, put_u64, reseal, u32_at};
 
 /// Whether the specification refuses what the reference implementation lets through. Walks the
 /// bytes on its own; only asked where the reference accepts, so the lengths are right.

@@ -2,7 +2,7 @@
 
 use corelog_format::{BATCH_HEADER_LEN, Batch, BatchBuilder, Message, UnverifiedBatch};
 
-use crate::make::{self, Random, SMALL_FRAME_1, put_u32, reseal};
+use super::make::{self, Random, SMALL_FRAME_1, put_u32, reseal};
 
 fn verified(bytes: &[u8]) -> Batch<'_> {
     UnverifiedBatch::new(bytes).and_then(UnverifiedBatch::verify).expect("a good batch")

@@ -2,8 +2,8 @@
 
 use corelog_format::{BATCH_BYTES_MAX, Findings, FormatError, FormatErrorKind, Scan, Step, scan};
 
-use crate::damage::{place, segment};
-use crate::make::{Random, put_u64};
+use super::damage::{place, segment};
+use super::make::{Random, put_u64};
 
 /// A step without its borrow.
 #[derive(Debug, PartialEq)]

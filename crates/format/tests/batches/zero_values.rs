@@ -4,8 +4,8 @@
 use corelog_format::checksum::xxh3;
 use corelog_format::{BatchBuilder, Expect, Message, Step, UnverifiedBatch, admit, scan};
 
-use crate::make::{self, reseal};
-use crate::zero_hash::{SECRET_0, make_zero};
+use super::make::{self, reseal};
+use super::zero_hash::{SECRET_0, make_zero};
 
 /// One message whose frame checksum is 0, by its id.
 fn frame_checksum_zero() -> Vec<u8> {

@@ -5,8 +5,8 @@ use corelog_format::{
     Batch, BatchBuilder, FormatError, FormatErrorKind as Kind, Message, UnverifiedBatch, admit,
 };
 
-use crate::rows::Row;
-use crate::{json, rows};
+use super::rows::Row;
+use super::{json, rows};
 
 fn batch_rows(good: bool) -> impl Iterator<Item = Row> {
     rows::all().into_iter().filter(move |row| row.kind == "batch" && row.value.is_some() == good)

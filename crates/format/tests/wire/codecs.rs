@@ -6,7 +6,7 @@ use corelog_format::{
 };
 use serde_json::{Value, json};
 
-use crate::json;
+use super::json;
 
 /// A whole input, or the reason why not.
 type Decode<T> = fn(&[u8]) -> Result<T, FormatError>;

@@ -3,8 +3,8 @@
 
 use corelog_format::{FormatError, OptionsBlock, UserHeaders};
 
-use crate::codecs::{self, CODECS, Codec};
-use crate::rows;
+use super::codecs::{self, CODECS, Codec};
+use super::rows;
 
 /// Deterministic random numbers (xorshift64).
 struct Random(u64);

@@ -6,7 +6,7 @@ use corelog_format::{
 };
 use serde_json::{Value, json};
 
-use crate::rows::hex;
+use super::rows::hex;
 
 pub(crate) fn identifier(id: &Identifier<'_>) -> Value {
     match id {

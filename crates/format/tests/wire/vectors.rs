@@ -2,7 +2,7 @@
 
 use corelog_format::{FormatError, FormatErrorKind as Kind};
 
-use crate::{codecs, rows};
+use super::{codecs, rows};
 
 #[test]
 fn good_rows_decode_to_their_value_and_encode_to_their_bytes() {

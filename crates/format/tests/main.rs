@@ -1,0 +1,7 @@
+//! The integration tests that can share a process. The allocation tests replace the global allocator
+//! and are separate targets in `Cargo.toml`.
+
+mod batches;
+mod format_doc;
+mod records;
+mod wire;
