@@ -3,10 +3,10 @@
 use std::io::{self, BufWriter, ErrorKind, Write};
 use std::process::ExitCode;
 
-use crate::discover::Segment;
 use crate::failure::{Failure, Shown};
+use crate::output::style::Style;
 use crate::source::Access;
-use crate::style::Style;
+use crate::source::discover::Segment;
 
 /// Exit codes, as `--help` states them.
 const CLEAN: u8 = 0;

@@ -2,7 +2,11 @@
 //! O_DIRECT where an engine may be writing or where that was asked for.
 
 mod ahead;
+pub(crate) mod discover;
+pub(crate) mod live;
+pub(crate) mod map;
 mod reader;
+pub(crate) mod sigbus;
 #[cfg(test)]
 mod tests;
 mod whole;
@@ -18,9 +22,9 @@ use rustix::fs::{Mode, OFlags, SeekFrom};
 use corelog_format::first_nonzero;
 
 use crate::failure::Failure;
-use crate::live::{self, Held};
-use crate::map::{Mapping, Pattern};
-use crate::progress::Progress;
+use crate::output::progress::Progress;
+use crate::source::live::{self, Held};
+use crate::source::map::{Mapping, Pattern};
 
 use reader::{Of, Reader};
 use whole::Whole;

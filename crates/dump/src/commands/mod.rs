@@ -1,0 +1,20 @@
+//! The commands, one folder each, with their flags in `args.rs`.
+//!
+//! `args` defines the top-level command line and `select_args` the shared selection flags. `job` and
+//! `upkeep` resolve parsed arguments and dispatch them. The `index` commands are in `repair`.
+
+pub(crate) mod about;
+pub(crate) mod args;
+pub(crate) mod decode;
+pub(crate) mod diff;
+pub(crate) mod extract;
+pub(crate) mod follow;
+pub(crate) mod hex;
+pub(crate) mod job;
+pub(crate) mod ls;
+pub(crate) mod repair;
+pub(crate) mod select_args;
+pub(crate) mod show;
+pub(crate) mod stats;
+pub(crate) mod upkeep;
+pub(crate) mod verify;

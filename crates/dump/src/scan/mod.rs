@@ -1,0 +1,19 @@
+//! Interprets the files of a partition.
+//!
+//! `walk` verifies the batches of one segment and uses `resync` to continue after damage; `seek` and
+//! `reverse` choose where to start and in which direction; `visit` applies a `select`ion across
+//! segments. The other modules read indexes, the manifest, consumer offsets and the catalog.
+
+pub(crate) mod catalog;
+pub(crate) mod durable;
+pub(crate) mod headers;
+pub(crate) mod index_build;
+pub(crate) mod index_check;
+pub(crate) mod ranges;
+pub(crate) mod records;
+pub(crate) mod resync;
+pub(crate) mod reverse;
+pub(crate) mod seek;
+pub(crate) mod select;
+pub(crate) mod visit;
+pub(crate) mod walk;
