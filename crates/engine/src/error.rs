@@ -19,10 +19,10 @@ use std::fmt;
 use std::io;
 
 pub use crate::catalog::{CatalogError, CatalogItem, ChangeError};
-pub use crate::clock_record::ClockError;
+pub use crate::data_dir::clock_record::ClockError;
+pub use crate::data_dir::lock::LockError;
 pub use crate::groups::{GroupError, GroupOffsetError, GroupPollError};
 pub use crate::limits::InvalidLimit;
-pub use crate::lock::LockError;
 pub use crate::runtime::{DirectIoError, StartError, UringError, UringFacts};
 pub use crate::topic::OptionError;
 pub use corelog_format::{BuildError, FormatError, FormatErrorKind};

@@ -119,45 +119,31 @@
 //! `..Default::default()`, as they gain fields too.
 #![deny(unsafe_code)]
 
-mod builder;
+mod api;
 pub mod calls;
 mod catalog;
-mod change;
-mod client;
-mod clock_record;
 pub mod consumers;
-mod context;
-mod control;
 mod data_dir;
-mod engine;
 pub mod error;
 mod groups;
-mod guests;
+mod jobs;
+mod lifecycle;
 mod limits;
-mod lock;
 pub mod machine;
 #[cfg(feature = "metrics")]
 pub mod metrics;
 mod observe;
-mod opening;
-mod poll;
-mod progress;
-mod rebuild;
-mod run;
 mod runtime;
-mod shard_main;
 pub mod stats;
 pub mod streams;
 mod topic;
-mod trash;
-mod works;
 
-pub use builder::EngineBuilder;
-pub use client::Client;
-pub use context::ShardContext;
-pub use engine::Engine;
+pub use api::builder::EngineBuilder;
+pub use api::client::Client;
+pub use api::context::ShardContext;
+pub use api::engine::Engine;
+pub use api::poll::Poll;
 pub use limits::Limits;
-pub use poll::Poll;
 pub use topic::TopicConfig;
 
 pub use corelog_format::{BatchBuilder, Message};

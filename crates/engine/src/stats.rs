@@ -1,8 +1,8 @@
 //! What the engine tells about itself.
 
-pub use crate::builder::OpenSummary;
+pub use crate::api::builder::OpenSummary;
+pub use crate::lifecycle::progress::OpenProgress;
 pub use crate::observe::{IoStats, Latencies, Latency, Timed};
-pub use crate::progress::OpenProgress;
 use crate::runtime::Runtime;
 pub use crate::runtime::{MemoryUse, PoolPages, SmallBecause};
 pub use corelog_shard::{ConsumerLag, Scope, ShardStats};

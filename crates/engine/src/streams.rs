@@ -6,12 +6,12 @@ use std::sync::Arc;
 use corelog_format::{Identifier, Name, OptionsBlock, Partitioning};
 use corelog_shard::PartitionId;
 
+use crate::api::change::Change;
+use crate::api::control::Control;
 pub use crate::catalog::Router;
 use crate::catalog::{Model, Plan};
-use crate::change::Change;
-use crate::control::Control;
 use crate::error::{ChangeError, FormatError};
-pub use crate::rebuild::{AdoptedTopic, Rebuilt, rebuild_catalog};
+pub use crate::lifecycle::rebuild::{AdoptedTopic, Rebuilt, rebuild_catalog};
 pub use crate::topic::{
     OptionDescription, OptionKeys, OptionScope, TopicOptions, describe_options,
 };

@@ -9,7 +9,7 @@ use corelog_format::{Identifier, Partitioning};
 use corelog_shard::PartitionId;
 
 use super::look::choose;
-use crate::control::Control;
+use crate::api::control::Control;
 
 /// Topics in one snapshot; it starts over beyond that.
 const TOPICS_MAX: usize = 4096;

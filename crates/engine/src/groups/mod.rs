@@ -23,8 +23,8 @@ use std::sync::Arc;
 use corelog_shard::{Call, OffsetError, PartitionId, PollCall, PollError, Unavailable};
 use corelog_storage::{ConsumerKey, PollQuery};
 
-use crate::control::Control;
-use crate::poll::Poll;
+use crate::api::control::Control;
+use crate::api::poll::Poll;
 
 use calls::Begun;
 pub use calls::{MemberPoll, MemberStore};

@@ -3,7 +3,7 @@
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use super::{Cgroup, Quota};
-use crate::Limits;
+use crate::limits::Limits;
 
 const MIB: usize = 1 << 20;
 /// Memory per shard with which the default buffers are used; they take about half of it.

@@ -7,7 +7,7 @@ use corelog_shard::{FailureReason, Observer, PartitionId, ShardNotice, Took};
 use corelog_storage::{Ack, Notice};
 
 use super::{Meter, Timed};
-use crate::control::Panics;
+use crate::api::control::Panics;
 
 /// Of one shard, on its thread.
 pub(crate) struct Watcher {

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::str::FromStr;
 
-use super::uring::{self, UringError};
+use super::executor::uring::{self, UringError};
 
 /// What drives the shards of an engine: their tasks, their timers, their file I/O. Chosen when the
 /// engine is opened ([`EngineBuilder::runtime`](crate::EngineBuilder::runtime)).

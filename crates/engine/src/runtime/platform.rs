@@ -2,9 +2,9 @@
 
 use corelog_io::Platform;
 
-use super::clock::RealClock;
-use super::disk::RealDisk;
-use super::spawn::RealSpawn;
+use super::executor::clock::RealClock;
+use super::executor::spawn::RealSpawn;
+use super::fs::disk::RealDisk;
 
 /// The real platform: io_uring by one of the runtimes, O_DIRECT.
 #[derive(Clone)]

@@ -4,8 +4,8 @@ use std::fmt;
 use std::io;
 use std::time::Duration;
 
-use super::direct::DirectIoError;
-use super::uring::UringError;
+use super::executor::uring::UringError;
+use super::fs::direct::DirectIoError;
 
 /// The runtime did not start; nothing of it is left behind.
 #[derive(Debug)]

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use super::disk::millis;
 use super::{Events, tell};
-use crate::Limits;
-use crate::builder::OpenSummary;
+use crate::api::builder::OpenSummary;
 use crate::error::{CatalogError, CloseError};
+use crate::limits::Limits;
 use crate::machine::Resources;
 
 impl Events {

@@ -15,11 +15,11 @@ use super::error::os_error;
 use super::huge_pool;
 use super::timers::Timers;
 use super::watch::Heart;
-use crate::runtime::handle::Adopter;
-use crate::runtime::life::{Executor, Seat};
-use crate::runtime::pages::{PoolPages, SmallBecause};
-use crate::runtime::placement::Place;
-use crate::runtime::spawn::RealSpawn;
+use crate::runtime::executor::life::{Executor, Seat};
+use crate::runtime::executor::placement::Place;
+use crate::runtime::executor::spawn::RealSpawn;
+use crate::runtime::fs::handle::Adopter;
+use crate::runtime::memory::pages::{PoolPages, SmallBecause};
 use crate::runtime::start_error::StartError;
 
 /// A task queue runs this long before the executor turns to I/O (stock: 100 ms, and a read waits

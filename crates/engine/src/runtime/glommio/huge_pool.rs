@@ -13,8 +13,8 @@ use std::fs;
 use std::io;
 use std::os::fd::RawFd;
 
-use crate::runtime::huge_alloc::HUGE;
-use crate::runtime::pages::{PoolPages, SmallBecause, is_huge_but_for, is_switched_off};
+use crate::runtime::memory::huge_alloc::HUGE;
+use crate::runtime::memory::pages::{PoolPages, SmallBecause, is_huge_but_for, is_switched_off};
 
 /// A pool as the kernel has it registered.
 #[derive(Debug, PartialEq, Eq)]

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use glommio::TaskQueueHandle;
 
-use crate::runtime::spawn::contained;
+use crate::runtime::executor::spawn::contained;
 
 /// Queues `task`, and leaves no handle to it.
 pub(in crate::runtime) fn queue(task: impl Future<Output = ()> + 'static) {

@@ -25,7 +25,7 @@ use super::remote::Remote;
 use super::tasks::{Alive, guarded};
 use super::timers::Timers;
 use super::turns::DRAIN_PATIENCE;
-use crate::runtime::pages::PoolPages;
+use crate::runtime::memory::pages::PoolPages;
 
 /// How an executor is made.
 #[derive(Clone, Copy, Debug)]

@@ -11,8 +11,8 @@ use corelog_io::BLOCK;
 use rustix::mm::{Advice, MapFlags, ProtFlags, madvise, mmap_anonymous, munmap};
 
 use super::buddy::{Buddy, ORDER_MAX};
-use crate::runtime::huge_alloc::HUGE;
-use crate::runtime::pages::{self, PoolPages, SmallBecause};
+use crate::runtime::memory::huge_alloc::HUGE;
+use crate::runtime::memory::pages::{self, PoolPages, SmallBecause};
 
 /// As much as the kernel registers in one piece.
 const PIECE: usize = BLOCK << ORDER_MAX;

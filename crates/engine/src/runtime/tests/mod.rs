@@ -21,12 +21,12 @@ use std::time::Duration;
 
 use corelog_io::{BLOCK, Buf, Disk, Platform};
 
-use super::buffer::RealBytes;
 use super::choice::Runtime;
-use super::direct::{self, DirectIo};
-use super::disk::{MemoryLimits, RealDisk};
+use super::executor::threads::{RuntimeOptions, ShardEnd, ShardMain, ShardThreads};
+use super::fs::direct::{self, DirectIo};
+use super::fs::disk::{MemoryLimits, RealDisk};
+use super::memory::buffer::RealBytes;
 use super::platform::RealPlatform;
-use super::threads::{RuntimeOptions, ShardEnd, ShardMain, ShardThreads};
 use crate::observe::Events;
 
 const MIB: usize = 1 << 20;

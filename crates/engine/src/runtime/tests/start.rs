@@ -1,9 +1,9 @@
 //! Starting: what is refused, in which words, and what is left behind.
 
 use super::*;
-use crate::runtime::direct::DirectIoError;
-use crate::runtime::pages::{PoolPages, SmallBecause};
-use crate::runtime::placement::Place;
+use crate::runtime::executor::placement::Place;
+use crate::runtime::fs::direct::DirectIoError;
+use crate::runtime::memory::pages::{PoolPages, SmallBecause};
 use crate::runtime::start_error::StartError;
 
 fn nothing() -> ShardMain {

@@ -1,0 +1,241 @@
+//! The data directory: what lies where, and the few directory operations the engine does itself.
+//!
+//! ```text
+//! {data}/LOCK            held while the engine is open
+//! {data}/clock           the clock record of format 1, if any
+//! {data}/catalog.redb    the catalog
+//! {data}/streams/{stream}/topics/{topic}/partitions/{partition}/...
+//! {data}/trash/...       directories of partitions that no longer exist
+//! ```
+
+pub(crate) mod clock_record;
+pub(crate) mod lock;
+
+use std::fs::{self, DirBuilder, File};
+use std::io::{self, Read};
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+use std::time::UNIX_EPOCH;
+
+use corelog_format::{FileKind, Manifest, SLOT_LEN, parse_file_name};
+use corelog_io::{IoError, IoOp};
+use corelog_shard::PartitionId;
+use corelog_storage::MANIFEST_FILE;
+
+/// What a partition's directory holds.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Contents {
+    /// No messages and no manifest, or no directory.
+    Nothing,
+    /// Segments without a manifest, as an Iggy server writes them.
+    Foreign,
+    /// A manifest that cannot be decoded.
+    Damaged,
+    /// This incarnation.
+    Incarnation(u64),
+}
+
+/// The data directory of one engine, as an absolute path: the process may change its working
+/// directory while the engine is open.
+#[derive(Debug, Clone)]
+pub(crate) struct DataDir {
+    root: PathBuf,
+}
+
+impl DataDir {
+    /// The directory at `path`, created with its parents where it is missing. What is created is
+    /// durable when this returns.
+    pub(crate) fn create(path: &Path) -> Result<DataDir, IoError> {
+        let failed = |source| IoError::new(IoOp::CreateDir, path, source);
+        let root = std::path::absolute(path).map_err(failed)?;
+        create_dirs(&root)?;
+        Ok(DataDir { root })
+    }
+
+    pub(crate) fn root(&self) -> &Path {
+        &self.root
+    }
+
+    pub(crate) fn lock(&self) -> PathBuf {
+        self.root.join("LOCK")
+    }
+
+    pub(crate) fn clock(&self) -> PathBuf {
+        self.root.join("clock")
+    }
+
+    pub(crate) fn catalog(&self) -> PathBuf {
+        self.root.join("catalog.redb")
+    }
+
+    /// When the catalog was last written. Every start, change and clean stop writes it.
+    pub(crate) fn catalog_modified_us(&self) -> Option<u64> {
+        let modified = fs::metadata(self.catalog()).and_then(|file| file.modified()).ok()?;
+        u64::try_from(modified.duration_since(UNIX_EPOCH).ok()?.as_micros()).ok()
+    }
+
+    pub(crate) fn trash(&self) -> PathBuf {
+        self.root.join("trash")
+    }
+
+    /// Reads the manifest of a partition's directory, or lists it if there is none.
+    pub(crate) fn contents(&self, id: PartitionId) -> Result<Contents, IoError> {
+        let dir = self.partition(id);
+        let slots = read_small(&dir.join(MANIFEST_FILE), 2 * SLOT_LEN)?;
+        let (a, b) = slots.split_at(SLOT_LEN.min(slots.len()));
+        let holds_messages = |entry: &fs::DirEntry| {
+            let name = entry.file_name().to_str().and_then(parse_file_name);
+            matches!(name, Some((first, FileKind::Log))
+            if first > 0 || !entry.metadata().is_ok_and(|file| file.len() == 0))
+        };
+        Ok(match Manifest::pick(a, b) {
+            Ok(Some((manifest, _))) => Contents::Incarnation(manifest.incarnation),
+            Err(_) => Contents::Damaged,
+            Ok(None) if list(&dir)?.iter().any(holds_messages) => Contents::Foreign,
+            Ok(None) => Contents::Nothing,
+        })
+    }
+
+    /// The partitions that have a directory, whoever made it. What has no number for a name is no
+    /// partition's.
+    /// A directory that cannot be listed is an error in its place.
+    pub(crate) fn partitions(&self) -> (Vec<PartitionId>, Vec<IoError>) {
+        let (mut found, mut errors) = (Vec::new(), Vec::new());
+        let mut ids =
+            |dir: &Path| numbers_in(dir).map_err(|error| errors.push(error)).unwrap_or_default();
+        let streams = self.root.join("streams");
+        for stream in ids(&streams) {
+            let topics = streams.join(stream.to_string()).join("topics");
+            for topic in ids(&topics) {
+                let partitions = ids(&topics.join(topic.to_string()).join("partitions"));
+                found.extend(partitions.into_iter().map(|partition| PartitionId {
+                    stream,
+                    topic,
+                    partition,
+                }));
+            }
+        }
+        (found, errors)
+    }
+
+    /// Removes the directories above a partition's that are empty now. As far as it goes: they are
+    /// no harm.
+    pub(crate) fn remove_empty_above(&self, id: PartitionId) {
+        let partition = self.partition(id);
+        let above = partition.ancestors().skip(1);
+        for dir in above.take_while(|dir| *dir != self.root) {
+            if fs::remove_dir(dir).is_err() {
+                break;
+            }
+        }
+    }
+
+    /// The directory of a partition. Made of numbers only: no name ever becomes a path.
+    pub(crate) fn partition(&self, id: PartitionId) -> PathBuf {
+        self.root.join(partition_path(id))
+    }
+}
+
+/// The directory of a partition, relative to the data directory.
+pub(crate) fn partition_path(id: PartitionId) -> String {
+    let PartitionId { stream, topic, partition } = id;
+    format!("streams/{stream}/topics/{topic}/partitions/{partition}")
+}
+
+/// True for a full disk or an exhausted quota.
+pub(crate) fn is_full(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
+}
+
+/// The first `max` bytes of a regular file; empty if it does not exist.
+pub(crate) fn read_small(path: &Path, max: usize) -> Result<Vec<u8>, IoError> {
+    let mut bytes = Vec::new();
+    // Opening a pipe would block.
+    let flags = libc::O_NOFOLLOW | libc::O_NONBLOCK;
+    let read =
+        File::options().read(true).custom_flags(flags).open(path).and_then(|file| {
+            match file.metadata()?.is_file() {
+                true => file.take(max as u64).read_to_end(&mut bytes),
+                false => Err(io::Error::new(io::ErrorKind::InvalidInput, "not a regular file")),
+            }
+        });
+    match read {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => {
+            Err(IoError::new(IoOp::Read, path, error))
+        }
+        _ => Ok(bytes),
+    }
+}
+
+/// The entries of `dir`; none if there is no such directory.
+pub(crate) fn list(dir: &Path) -> Result<Vec<fs::DirEntry>, IoError> {
+    use io::ErrorKind::{NotADirectory, NotFound};
+    match fs::read_dir(dir).and_then(Iterator::collect) {
+        Err(error) if matches!(error.kind(), NotFound | NotADirectory) => Ok(Vec::new()),
+        listed => listed.map_err(|source| IoError::new(IoOp::List, dir, source)),
+    }
+}
+
+/// The directories, and links to directories, in `dir` whose names are ids.
+fn numbers_in(dir: &Path) -> Result<Vec<u32>, IoError> {
+    let mut numbers = Vec::new();
+    for entry in list(dir)? {
+        let name = entry.file_name();
+        let number = name.to_str().and_then(|name| name.parse::<u32>().ok());
+        if let Some(number) = number
+            && name.to_str() == Some(&number.to_string())
+            && (entry.file_type().is_ok_and(|kind| kind.is_dir()) || entry.path().is_dir())
+        {
+            numbers.push(number);
+        }
+    }
+    numbers.sort_unstable();
+    Ok(numbers)
+}
+
+/// Makes the entries of `dir` durable.
+pub(crate) fn sync_dir(dir: &Path) -> Result<(), IoError> {
+    let synced = File::open(dir).and_then(|dir| dir.sync_all());
+    synced.map_err(|source| IoError::new(IoOp::SyncDir, dir, source))
+}
+
+/// Creates `dir` and the missing directories above it, each durable in its parent.
+pub(crate) fn create_dirs(dir: &Path) -> Result<(), IoError> {
+    if dir.is_dir() {
+        return Ok(());
+    }
+    let parent = dir.parent();
+    if let Some(parent) = parent {
+        create_dirs(parent)?;
+    }
+    match DirBuilder::new().mode(0o755).create(dir) {
+        // Not a directory, then: opening it says so.
+        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
+        Err(error) => Err(IoError::new(IoOp::CreateDir, dir, error)),
+        Ok(()) => parent.map_or(Ok(()), sync_dir),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_partition_lies_where_the_reference_server_looks_for_it() {
+        let dir = DataDir { root: PathBuf::from("/data") };
+        let path = dir.partition(PartitionId::new(3, 14, 159));
+        assert_eq!(path, Path::new("/data/streams/3/topics/14/partitions/159"));
+    }
+
+    #[test]
+    fn missing_directories_are_created_and_a_file_in_the_way_is_named() {
+        let dir = tempfile::tempdir().unwrap();
+        let deep = dir.path().join("a/b/c");
+        assert_eq!(DataDir::create(&deep).unwrap().root(), deep);
+        DataDir::create(&deep).unwrap();
+        std::fs::write(dir.path().join("file"), b"").unwrap();
+        let error = DataDir::create(&dir.path().join("file/below")).unwrap_err();
+        assert_eq!(error.source.kind(), io::ErrorKind::NotADirectory);
+        assert!(error.to_string().contains("file/below"), "{error}");
+    }
+}

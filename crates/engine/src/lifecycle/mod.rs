@@ -1,0 +1,14 @@
+//! Opens, closes and deletes partitions so that the directories match the catalog.
+//!
+//! | file | contents |
+//! | --- | --- |
+//! | `reconcile` | applies the catalog to the partitions at startup and after each change |
+//! | `opening`, `progress` | opens partitions concurrently and reports progress |
+//! | `trash` | removes the directories of deleted partitions |
+//! | `rebuild` | rebuilds the catalog from the partition directories |
+
+pub(crate) mod opening;
+pub(crate) mod progress;
+pub(crate) mod rebuild;
+pub(crate) mod reconcile;
+pub(crate) mod trash;

@@ -1,0 +1,290 @@
+//! Opening partitions: the owner shard makes or recovers the directory; one that belongs to another
+//! incarnation is moved out of the way first.
+
+use std::collections::{BTreeSet, HashSet, VecDeque};
+use std::fs;
+use std::path::Path;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use corelog_io::IoError;
+use corelog_shard::{
+    Call, ControlError, FailureReason, Follow, PartitionFailure, PartitionId, Shards, Unavailable,
+};
+use corelog_storage::{MANIFEST_FILE, OpenError, OpenReport, Place, Policy};
+
+use crate::catalog::{Ended, Entry, Model};
+use crate::data_dir::{Contents, DataDir, sync_dir};
+use crate::groups::GroupId;
+use crate::lifecycle::progress::Meter;
+use crate::lifecycle::trash::Trash;
+use crate::observe::Events;
+
+/// Openings on their way at a time, all shards together; each shard limits its own further.
+const IN_FLIGHT_MAX: usize = 512;
+/// How long to wait where a mailbox has no room.
+const BUSY_WAIT: Duration = Duration::from_millis(1);
+/// A process that was killed holds its segments' locks until the kernel has ended its last writes,
+/// which may be after its death. So long that is waited for, and so often looked.
+const LOCKED_PATIENCE: Duration = Duration::from_secs(10);
+const LOCKED_WAIT: Duration = Duration::from_millis(5);
+/// An entry of this name in a partition's empty directory lets it restart at offset 0, once.
+const ACCEPT_LOSS: &str = "accept-loss";
+
+/// Opens partitions and sees to what an opening needs from outside of its shard. For threads that
+/// may block.
+pub(crate) struct Opener {
+    dir: DataDir,
+    shards: Shards,
+    rules: Rules,
+    events: Events,
+    known: Mutex<Known>,
+}
+
+/// Engine-wide settings that apply to every partition.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Rules {
+    /// See [`EngineBuilder::strict_directories`](crate::EngineBuilder::strict_directories).
+    pub(crate) strict: bool,
+    /// The part of each partition's policy that does not depend on its topic.
+    pub(crate) policy: Policy,
+}
+
+#[derive(Default)]
+struct Known {
+    /// Incarnations of all partitions that there are.
+    live: HashSet<u64>,
+    /// Those whose directory may not have been created yet.
+    uncreated: BTreeSet<u64>,
+    /// Groups that have stored offsets and are newer than the catalog.
+    groups: BTreeSet<GroupId>,
+}
+
+/// How the opening of one partition went.
+pub(crate) type Opened = (PartitionId, Result<OpenReport, ControlError>);
+
+impl Opener {
+    pub(crate) fn new(dir: DataDir, shards: Shards, rules: Rules, events: Events) -> Opener {
+        Opener { dir, shards, rules, events, known: Mutex::default() }
+    }
+
+    /// Opens `entries` side by side, and tells how each went, in the order given. A partition that
+    /// cannot be opened never stops the others. Where `meter` is stopped the rest is left out.
+    pub(crate) fn open_all(
+        &self,
+        model: &Model,
+        trash: &Trash,
+        entries: Vec<Entry>,
+        meter: &Meter,
+    ) -> Vec<Opened> {
+        meter.expect(entries.len());
+        let mut results = Vec::with_capacity(entries.len());
+        let incarnations = entries.iter().map(|entry| entry.incarnation);
+        self.known().live.extend(incarnations.clone());
+        self.known().uncreated.extend(incarnations.filter(|life| !model.was_created(*life)));
+        let mut flying: VecDeque<(Entry, Call<OpenReport, ControlError>)> = VecDeque::new();
+        for entry in entries {
+            if flying.len() == IN_FLIGHT_MAX
+                && let Some((entry, call)) = flying.pop_front()
+            {
+                results.push(self.land(model, trash, &entry, call, meter));
+            }
+            if meter.is_stopped() {
+                break;
+            }
+            let call = self.begin(model, &entry);
+            flying.push_back((entry, call));
+        }
+        for (entry, call) in flying {
+            results.push(self.land(model, trash, &entry, call, meter));
+        }
+        results
+    }
+
+    fn begin(&self, model: &Model, entry: &Entry) -> Call<OpenReport, ControlError> {
+        let mut dir = self.dir.partition(entry.id);
+        // Storage creates only the directories below the root.
+        let must_exist = self.rules.strict && model.was_created(entry.incarnation);
+        if must_exist && self.is_lost(entry.id) {
+            self.events.partition_unavailable(&dir);
+            // Storage would initialise an empty directory. Given the absent marker instead, it fails
+            // with an error that names what to create, and the shard records the partition as failed.
+            dir.push(ACCEPT_LOSS);
+        }
+        let place = Place {
+            root: if must_exist { dir.clone() } else { self.dir.root().to_owned() },
+            dir,
+            partition_id: entry.id.partition,
+            incarnation: entry.incarnation,
+        };
+        loop {
+            let call = self.shards.open(entry.id, place.clone(), entry.config.clone());
+            match call.refusal() {
+                Some(ControlError::Unavailable(Unavailable::Busy)) => thread::sleep(BUSY_WAIT),
+                _ => return call,
+            }
+        }
+    }
+
+    /// True if the partition's directory holds no log and the operator has not accepted that.
+    fn is_lost(&self, id: PartitionId) -> bool {
+        let dir = self.dir.partition(id);
+        // Checked first, so that a normal start reads no manifest twice.
+        !fs::metadata(dir.join(MANIFEST_FILE)).is_ok_and(|manifest| manifest.len() > 0)
+            && matches!(self.dir.contents(id), Ok(Contents::Nothing))
+            && !dir.join(ACCEPT_LOSS).exists()
+    }
+
+    fn land(
+        &self,
+        model: &Model,
+        trash: &Trash,
+        entry: &Entry,
+        call: Call<OpenReport, ControlError>,
+        meter: &Meter,
+    ) -> Opened {
+        let (id, begin) = (entry.id, || self.begin(model, entry));
+        let mut result = wait(call, begin);
+        let patience = Instant::now() + LOCKED_PATIENCE;
+        while matches!(open_error(&result), Some(OpenError::Locked { .. }))
+            && Instant::now() < patience
+            && !meter.is_stopped()
+        {
+            thread::sleep(LOCKED_WAIT);
+            result = wait(begin(), begin);
+        }
+        let was_created = model.was_created(entry.incarnation);
+        if let Some(incarnation) = other_incarnation(&result)
+            && self.is_over(entry, incarnation)
+            && !(self.rules.strict && was_created)
+        {
+            let found = Ended { id, incarnation };
+            let cleared = match model.is_deleted(found) {
+                true => trash.discard(model, found).map(|()| {
+                    self.events.deletion_resumed(&self.dir.partition(id));
+                    trash.remove(vec![found]);
+                }),
+                false => trash.keep(found).map(|path| self.events.directory_set_aside(id, &path)),
+            };
+            result =
+                cleared.map_err(|error| unopened(id, error)).and_then(|()| wait(begin(), begin));
+        }
+        if let Ok(report) = &mut result {
+            let dir = self.dir.partition(id);
+            report.ignored.retain(|name| name != ACCEPT_LOSS || !remove_marker(&dir));
+            if report.created && (was_created || model.creations_unknown()) {
+                self.events.partition_lost(&dir);
+            }
+            report.ignored.iter().for_each(|name| self.events.file_ignored(&dir.join(name)));
+            self.known().uncreated.remove(&entry.incarnation);
+            // A crash may have kept it from hearing of the last change.
+            self.tell(model, id, &self.with_newer_groups(entry, report));
+        }
+        meter.count();
+        (id, result)
+    }
+
+    /// The entry's groups plus those that an older copy of the catalog cannot know. Their offsets
+    /// would otherwise be deleted.
+    fn with_newer_groups(&self, entry: &Entry, report: &OpenReport) -> Follow {
+        let (mut follow, PartitionId { stream, topic, .. }) = (entry.follow.clone(), entry.id);
+        let is_newer = |group: &u32| (entry.follow.next_group..u32::MAX).contains(group);
+        let newer: Vec<u32> = report.stored_groups.iter().copied().filter(is_newer).collect();
+        if self.rules.strict && !newer.is_empty() {
+            self.known().groups.extend(newer.iter().map(|id| GroupId::new(stream, topic, *id)));
+            follow.groups = follow.groups.iter().copied().chain(newer).collect();
+        }
+        follow
+    }
+
+    /// The lowest incarnation that may have no directory yet, and the groups found since the last call.
+    pub(crate) fn findings(&self) -> (Option<u64>, BTreeSet<GroupId>) {
+        let mut known = self.known();
+        (known.uncreated.first().copied(), std::mem::take(&mut known.groups))
+    }
+
+    /// Tells a partition of its topic. One that is not served is told when it is opened.
+    pub(crate) fn tell(&self, model: &Model, id: PartitionId, follow: &Follow) {
+        if let Some(options) = model.options(id.stream, id.topic) {
+            let policy = options.policy(self.rules.policy);
+            until_accepted(|| self.shards.set_policy(id, policy));
+        }
+        until_accepted(|| self.shards.follow(id, follow.clone()));
+    }
+
+    /// True where nothing of incarnation `found` is wanted any more: it is an earlier one than that
+    /// of `entry`, and no other partition's. A later one says that the catalog is an old copy, and
+    /// another's that files changed places: then nobody but a person can tell what belongs where.
+    fn is_over(&self, entry: &Entry, found: u64) -> bool {
+        found < entry.incarnation && !self.known().live.contains(&found)
+    }
+
+    /// These lives are over.
+    pub(crate) fn forget(&self, incarnations: impl IntoIterator<Item = u64>) {
+        let mut known = self.known();
+        for incarnation in incarnations {
+            known.live.remove(&incarnation);
+            known.uncreated.remove(&incarnation);
+        }
+    }
+
+    fn known(&self) -> MutexGuard<'_, Known> {
+        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Removes the [`ACCEPT_LOSS`] marker of `dir`, so that it does not cover a later loss.
+fn remove_marker(dir: &Path) -> bool {
+    let marker = dir.join(ACCEPT_LOSS);
+    fs::remove_dir(&marker).or_else(|_| fs::remove_file(&marker)).is_ok() && sync_dir(dir).is_ok()
+}
+
+/// Repeats a notification while the shard's mailbox is full.
+pub(crate) fn until_accepted(send: impl Fn() -> Result<(), Unavailable>) {
+    while let Err(Unavailable::Busy) = send() {
+        thread::sleep(BUSY_WAIT);
+    }
+}
+
+/// The incarnation that was found in place of the expected one.
+pub(crate) fn other_incarnation(result: &Result<OpenReport, ControlError>) -> Option<u64> {
+    match open_error(result)? {
+        OpenError::OtherIncarnation { found, .. } => Some(*found),
+        _ => None,
+    }
+}
+
+/// Waits for `call`; one that a full mailbox refused on its way is made again.
+fn wait(
+    mut call: Call<OpenReport, ControlError>,
+    again: impl Fn() -> Call<OpenReport, ControlError>,
+) -> Result<OpenReport, ControlError> {
+    loop {
+        match call.wait() {
+            Err(ControlError::Unavailable(Unavailable::Busy)) => {
+                thread::sleep(BUSY_WAIT);
+                call = again();
+            }
+            other => return other,
+        }
+    }
+}
+
+/// Why storage could not open the partition, where that is the reason.
+fn open_error(result: &Result<OpenReport, ControlError>) -> Option<&OpenError> {
+    match result {
+        Err(ControlError::Unavailable(Unavailable::PartitionFailed(failure))) => {
+            match &failure.reason {
+                FailureReason::Open(error) => Some(error),
+                _ => None,
+            }
+        }
+        _ => None,
+    }
+}
+
+pub(crate) fn unopened(partition: PartitionId, error: IoError) -> ControlError {
+    let reason = FailureReason::Open(Arc::new(OpenError::Io(error)));
+    Unavailable::PartitionFailed(PartitionFailure { partition, reason }).into()
+}

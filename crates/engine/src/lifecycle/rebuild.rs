@@ -1,0 +1,210 @@
+//! Rebuilds a lost, damaged or outdated catalog from the partition directories.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::io;
+use std::os::unix::fs::{MetadataExt, lchown};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use corelog_format::{ConsumerKind, Identifier, OFFSET_ENTRIES_MAX, OffsetTable};
+use corelog_io::{IoError, IoOp};
+use corelog_shard::PartitionId;
+
+use crate::catalog::{CatalogKeeper, Desk, Model, Plan};
+use crate::data_dir::lock::DirLock;
+use crate::data_dir::{Contents, DataDir, list, read_small, sync_dir};
+use crate::error::{CatalogError, ChangeError, OpenError};
+use crate::groups::{GroupId, GroupLimits};
+use crate::observe::Events;
+use crate::streams::{StreamInfo, TopicInfo, TopicOptions};
+
+/// What [`rebuild_catalog`] did.
+#[derive(Debug, Default)]
+#[non_exhaustive]
+pub struct Rebuilt {
+    /// The topics that were added or changed.
+    pub topics: Vec<AdoptedTopic>,
+    /// Where the previous catalog is kept, if there was one and it was replaced.
+    pub previous: Option<PathBuf>,
+    /// Streams that lost their name because the adopted topics may be another stream's: the previous
+    /// name, and the stream as it is listed now.
+    pub renamed: Vec<(String, StreamInfo)>,
+    /// The directories of listed partitions that are missing or empty.
+    pub missing: Vec<PathBuf>,
+}
+
+/// A topic that a rebuild added or changed.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct AdoptedTopic {
+    /// Its stream.
+    pub stream: StreamInfo,
+    /// The topic as it is listed now.
+    pub topic: TopicInfo,
+    /// Its partitions that had no directory and start empty.
+    pub missing: u32,
+}
+
+/// Makes the catalog of the data directory `path` list every partition directory, including those of
+/// an Iggy server. No engine may have it open, and no partition's files are changed.
+///
+/// What a readable catalog lists is kept. Directories record neither names nor options, so adopted
+/// items are named `stream-0`, `topic-0` and `group-0` after their ids, and topics get `options`.
+/// A listed stream is renamed likewise if an adopted topic cannot be shown to belong to it.
+/// The new catalog replaces the old one atomically.
+///
+/// # Errors
+/// The directory is locked or cannot be read, its catalog is of a newer release, or a partition's
+/// directory is misplaced. The catalog is unchanged then.
+pub fn rebuild_catalog(
+    path: impl AsRef<Path>,
+    options: impl Into<TopicOptions>,
+) -> Result<Rebuilt, OpenError> {
+    let (path, options) = (path.as_ref(), options.into());
+    let streams = path.join("streams");
+    let owner = fs::metadata(&streams).map_err(failed(IoOp::Open, &streams))?;
+    // Run as root, this must not lock the broker's user out.
+    let give = |file: &Path| match rustix::process::geteuid().is_root() {
+        true => {
+            lchown(file, Some(owner.uid()), Some(owner.gid())).map_err(failed(IoOp::Write, file))
+        }
+        false => Ok(()),
+    };
+    let dir = DataDir::create(path).map_err(OpenError::Directory)?;
+    let _lock = DirLock::take(&dir)?;
+    give(&dir.lock())?;
+    let (found, groups) = scan(&dir).map_err(OpenError::Directory)?;
+    let (catalog, draft) = (dir.catalog(), dir.catalog().with_extension("rebuild"));
+    let adopted = open_draft(&dir, &draft).and_then(|(keeper, is_copy)| {
+        let streams = keeper.model().stream_infos();
+        let topics = keeper.run_first(move |desk| adopt(desk, &found, &groups, &options))?;
+        let rebuilt = report(&keeper.model(), &dir, streams, topics);
+        Ok((rebuilt, is_copy))
+    });
+    let _ = give(&catalog.with_extension("reserve"));
+    let rebuilt = match adopted {
+        Ok((rebuilt, is_copy)) if !is_copy || !rebuilt.topics.is_empty() => rebuilt,
+        unchanged => {
+            let _ = fs::remove_file(&draft);
+            return unchanged.map(|(rebuilt, _)| rebuilt);
+        }
+    };
+    give(&draft)?;
+    let mut names = (1_u64..).map(|copy| catalog.with_extension(format!("redb.old-{copy}")));
+    let previous = names.find(|name| !name.exists()).filter(|_| catalog.is_file());
+    if let Some(previous) = &previous {
+        let kept = fs::hard_link(&catalog, previous).or_else(|_| fs::rename(&catalog, previous));
+        kept.map_err(failed(IoOp::Rename, previous))?;
+    }
+    fs::rename(&draft, &catalog).map_err(failed(IoOp::Rename, &catalog))?;
+    sync_dir(dir.root()).map_err(OpenError::Directory)?;
+    Ok(Rebuilt { previous, ..rebuilt })
+}
+
+/// Compares the rebuilt `model` with the streams from `before` and with the directories.
+fn report(
+    model: &Model,
+    dir: &DataDir,
+    before: Vec<StreamInfo>,
+    topics: Vec<AdoptedTopic>,
+) -> Rebuilt {
+    let renamed = before.into_iter().filter_map(|old| {
+        let new = model.stream_info(Identifier::Numeric(old.id))?;
+        (new.name != old.name).then(|| (old.name.to_string(), new))
+    });
+    let missing = model.entries().into_iter().filter_map(|entry| {
+        let path = dir.partition(entry.id);
+        let is_emptied = model.was_created(entry.incarnation)
+            && matches!(dir.contents(entry.id), Ok(Contents::Nothing));
+        (is_emptied || !path.is_dir()).then_some(path)
+    });
+    Rebuilt { topics, previous: None, renamed: renamed.collect(), missing: missing.collect() }
+}
+
+fn failed(op: IoOp, path: &Path) -> impl FnOnce(io::Error) -> OpenError {
+    move |source| OpenError::Directory(IoError::new(op, path, source))
+}
+
+/// Opens a copy of the catalog (true), or an empty one if the catalog is missing or damaged.
+fn open_draft(dir: &DataDir, draft: &Path) -> Result<(CatalogKeeper, bool), OpenError> {
+    let events = Events::new(dir.root(), Duration::MAX);
+    let open = || CatalogKeeper::open(draft, GroupLimits::default(), &events);
+    let _ = fs::remove_file(draft);
+    if dir.catalog().is_file() {
+        fs::copy(dir.catalog(), draft).map_err(failed(IoOp::Read, &dir.catalog()))?;
+        match open() {
+            Err(CatalogError::Damaged { .. } | CatalogError::Store(_)) => {}
+            opened => return Ok((opened?, true)),
+        }
+        fs::remove_file(draft).map_err(failed(IoOp::Remove, draft))?;
+    }
+    Ok((open()?, false))
+}
+
+type Scanned = (Vec<(PartitionId, Contents)>, BTreeSet<GroupId>);
+
+/// Every partition directory, and the groups that have offsets in them.
+fn scan(dir: &DataDir) -> Result<Scanned, IoError> {
+    let (ids, mut errors) = dir.partitions();
+    errors.pop().map_or(Ok(()), Err)?;
+    let (mut found, mut groups) = (Vec::new(), BTreeSet::new());
+    for id in ids {
+        let path = dir.partition(id);
+        found.push(match dir.contents(id)? {
+            // An Iggy partition without messages still counts for routing by key.
+            Contents::Nothing if !list(&path)?.is_empty() => (id, Contents::Foreign),
+            contents => (id, contents),
+        });
+        let table = read_small(
+            &path.join("consumer_offsets"),
+            2 * OffsetTable::slot_len(OFFSET_ENTRIES_MAX),
+        )?;
+        let stored: Vec<u32> = match OffsetTable::pick(&table) {
+            Ok(Some((table, ..))) => {
+                let entries = table.entries.into_iter();
+                entries
+                    .filter(|entry| entry.kind == ConsumerKind::ConsumerGroup)
+                    .map(|entry| entry.id)
+                    .collect()
+            }
+            _ => {
+                let files = list(&path.join("offsets/groups"))?.into_iter();
+                files.filter_map(|file| file.file_name().to_str()?.parse().ok()).collect()
+            }
+        };
+        let stored = stored.into_iter().filter(|group| *group < u32::MAX);
+        groups.extend(stored.map(|group| GroupId::new(id.stream, id.topic, group)));
+    }
+    Ok((found, groups))
+}
+
+fn adopt(
+    desk: &Desk,
+    found: &[(PartitionId, Contents)],
+    groups: &BTreeSet<GroupId>,
+    options: &TopicOptions,
+) -> Result<Vec<AdoptedTopic>, CatalogError> {
+    let apply = |plan: Plan| match desk.change(|_| Ok(((), plan))) {
+        Ok(_) => Ok(()),
+        Err(ChangeError::Catalog(error)) => Err(error),
+        Err(other) => Err(CatalogError::Store(other.into())),
+    };
+    desk.reserve(found);
+    let (mut topics, plan) = desk.model().adopt(found, options)?;
+    apply(plan)?;
+    let is_listed = |group: &&GroupId| desk.model().roster(**group).is_some();
+    let unlisted: Vec<_> = groups.iter().filter(|group| !is_listed(group)).collect();
+    let plan = desk.model().after_openings(Some(0), groups);
+    apply(plan)?;
+    for group in unlisted.into_iter().filter(is_listed) {
+        topics.entry((group.stream, group.topic)).or_default();
+    }
+    let model = desk.model();
+    let describe = |((stream, topic), missing): ((u32, u32), u32)| {
+        let (stream, topic) = (Identifier::Numeric(stream), Identifier::Numeric(topic));
+        let topic = model.topic_info(stream, topic)?;
+        Some(AdoptedTopic { stream: model.stream_info(stream)?, topic, missing })
+    };
+    Ok(topics.into_iter().filter_map(describe).collect())
+}

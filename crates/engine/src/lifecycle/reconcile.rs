@@ -1,0 +1,233 @@
+//! What follows a change of the catalog: partitions are closed, opened, and what is left of them
+//! goes. For threads that may block. Which steps there are is `catalog/protocol.rs`'s.
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use corelog_io::{IoError, IoOp};
+use corelog_shard::{Call, ControlError, PartitionId, Shards, Unavailable};
+
+use crate::catalog::{ChangeError, Desk, Ended, Entry, Jobs, Model, Plan, Step, after, opening};
+use crate::data_dir::{Contents, DataDir, list};
+use crate::lifecycle::opening::{
+    Opened, Opener, Rules, other_incarnation, unopened, until_accepted,
+};
+use crate::lifecycle::progress::Meter;
+use crate::lifecycle::trash::Trash;
+use crate::observe::Events;
+
+/// Closings on their way at a time.
+const IN_FLIGHT_MAX: usize = 512;
+/// How long to wait before a full mailbox is asked again, or a partition that is being opened.
+const BUSY_WAIT: Duration = Duration::from_millis(1);
+/// A partition that is being opened or reopened is closed behind that; so long it is waited for.
+const CLOSE_PATIENCE: Duration = Duration::from_secs(60);
+
+/// What becomes of a directory whose manifest says nothing.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Unreadable {
+    /// It was this partition's until now. Left there it would be taken for the log of the next life.
+    Goes,
+    /// It may be anybody's.
+    Stays,
+}
+
+/// Makes partitions follow the catalog.
+pub(crate) struct Works {
+    dir: DataDir,
+    shards: Shards,
+    opener: Opener,
+    trash: Trash,
+    rules: Rules,
+    events: Events,
+}
+
+impl Works {
+    pub(crate) fn new(
+        dir: DataDir,
+        shards: Shards,
+        rules: Rules,
+        jobs: Jobs,
+        events: Events,
+    ) -> Works {
+        let opener = Opener::new(dir.clone(), shards.clone(), rules, events.clone());
+        Works {
+            trash: Trash::new(dir.clone(), jobs, events.clone()),
+            dir,
+            shards,
+            opener,
+            rules,
+            events,
+        }
+    }
+
+    /// Completes recorded deletions and opens every partition of the catalog. Also returns the
+    /// directories that the catalog does not list: they stay as they are, and their ids are reserved.
+    pub(crate) fn open_catalog(&self, desk: &Desk, meter: &Meter) -> (Vec<Opened>, Vec<PathBuf>) {
+        let model = desk.model();
+        let (mut entries, mut discarded) = (Vec::new(), Vec::new());
+        for step in opening(&model) {
+            match step {
+                // Already moved: what is in its place now was put there afterwards.
+                Step::MoveAway(ended) if self.trash.path(ended).exists() => {
+                    self.events.deletion_resumed(&self.trash.path(ended));
+                    discarded.push(ended);
+                }
+                Step::MoveAway(ended) => {
+                    // The next startup retries a failure.
+                    let Ok(moved) = self.move_away(&model, ended, Unreadable::Stays) else {
+                        continue;
+                    };
+                    if moved {
+                        self.events.deletion_resumed(&self.dir.partition(ended.id));
+                    }
+                    discarded.push(ended);
+                }
+                Step::Open(entry) => entries.push(entry),
+                Step::Close(_) => {}
+            }
+        }
+        let mut strangers = self.unlisted(&model);
+        let mut paths: Vec<_> = strangers.iter().map(|(id, _)| self.dir.partition(*id)).collect();
+        let opened = self.opener.open_all(&model, &self.trash, entries, meter);
+        let deleted: BTreeSet<_> = model.deleted().map(|ended| self.trash.path(ended)).collect();
+        let in_trash = list(&self.dir.trash()).unwrap_or_default().into_iter();
+        paths.extend(in_trash.map(|entry| entry.path()).filter(|path| !deleted.contains(path)));
+        paths.iter().for_each(|path| self.events.directory_unlisted(path));
+        drop(model);
+        self.trash.remove(discarded);
+        strangers.retain(|(_, contents)| self.rules.strict || *contents != Contents::Foreign);
+        strangers.extend(opened.iter().filter_map(|(id, result)| {
+            Some((*id, Contents::Incarnation(other_incarnation(result)?)))
+        }));
+        desk.reserve(&strangers);
+        self.record_openings(desk);
+        (opened, paths)
+    }
+
+    /// Directories that hold data and have no row. One that cannot be read counts as damaged.
+    fn unlisted(&self, model: &Model) -> Vec<(PartitionId, Contents)> {
+        let (found, errors) = self.dir.partitions();
+        errors.iter().for_each(|error| self.events.directory_unreadable(error));
+        let orphans = found.into_iter().filter(|id| !model.has(*id));
+        let orphans = orphans.map(|id| (id, self.dir.contents(id).unwrap_or(Contents::Damaged)));
+        orphans.filter(|(id, contents)| model.is_data(*id, *contents)).collect()
+    }
+
+    /// Stores in the catalog what opening partitions has shown. A failure is logged by the catalog,
+    /// and the next startup finds the same again.
+    pub(crate) fn record_openings(&self, desk: &Desk) {
+        let (uncreated, groups) = self.opener.findings();
+        let plan = desk.model().after_openings(uncreated, &groups);
+        if !plan.is_empty() && desk.change(|_| Ok(((), plan))).is_ok() {
+            groups.iter().for_each(|group| self.events.group_recovered(*group));
+        }
+    }
+
+    /// The deletions that were completed since the last call.
+    pub(crate) fn removed(&self) -> Vec<Ended> {
+        self.trash.removed()
+    }
+
+    /// Does what `plan`, which is in the catalog, asks for. All of it, whatever fails; the first
+    /// failure is the error.
+    pub(crate) fn carry_out(&self, model: &Model, plan: &Plan) -> Result<(), ChangeError> {
+        let (mut closes, mut begun, mut discarded) = (Vec::new(), Vec::new(), Vec::new());
+        let mut failed = None;
+        self.opener.forget(plan.ended.iter().map(|ended| ended.incarnation));
+        for step in after(plan) {
+            match step {
+                Step::Close(id) => closes.push(id),
+                Step::MoveAway(ended) => {
+                    self.close_all(std::mem::take(&mut closes));
+                    if !model.has(ended.id) {
+                        until_accepted(|| self.shards.retire(ended.id));
+                    }
+                    match self.move_away(model, ended, Unreadable::Goes) {
+                        Ok(_) if model.has(ended.id) => discarded.push(ended),
+                        Ok(_) => {
+                            self.trash.unlink_emptied(ended.id);
+                            discarded.push(ended);
+                        }
+                        Err(error) => {
+                            let (partition, why) = (ended.id, unopened(ended.id, error));
+                            failed.get_or_insert(ChangeError::Partition { partition, why });
+                        }
+                    }
+                }
+                Step::Open(entry) => begun.push(entry),
+            }
+        }
+        self.trash.remove(discarded);
+        for (partition, opened) in self.open_all(model, begun) {
+            if let Err(why) = opened {
+                failed.get_or_insert(ChangeError::Partition { partition, why });
+            }
+        }
+        for (partition, follow) in &plan.follows {
+            self.opener.tell(model, *partition, follow);
+        }
+        failed.map_or(Ok(()), Err)
+    }
+
+    /// Opens `entries`, and tells how each went.
+    pub(crate) fn open_all(&self, model: &Model, entries: Vec<Entry>) -> Vec<Opened> {
+        self.opener.open_all(model, &self.trash, entries, &Meter::default())
+    }
+
+    pub(crate) fn disk_full(&self, id: PartitionId) -> ControlError {
+        unopened(
+            id,
+            IoError::new(IoOp::Write, self.dir.partition(id), rustix::io::Errno::NOSPC.into()),
+        )
+    }
+
+    /// Ends the emptying of the trash.
+    pub(crate) fn close(&self) {
+        self.trash.close();
+    }
+
+    /// Takes partitions out of service. How a closing went does not matter: their data goes.
+    fn close_all(&self, ids: Vec<PartitionId>) {
+        for run in ids.chunks(IN_FLIGHT_MAX) {
+            let calls: Vec<_> = run.iter().map(|id| (*id, self.shards.close(*id))).collect();
+            for (id, call) in calls {
+                self.close_one(id, call);
+            }
+        }
+    }
+
+    fn close_one(&self, id: PartitionId, mut call: Call<(), ControlError>) {
+        let patience = Instant::now() + CLOSE_PATIENCE;
+        while let Err(error) = call.wait() {
+            let again = match error {
+                ControlError::Unavailable(Unavailable::Busy) => true,
+                ControlError::InUse(_) => Instant::now() < patience,
+                _ => false,
+            };
+            if !again {
+                break;
+            }
+            thread::sleep(BUSY_WAIT);
+            call = self.shards.close(id);
+        }
+    }
+
+    /// False if the directory is not that of `ended`, and stays.
+    fn move_away(
+        &self,
+        model: &Model,
+        ended: Ended,
+        unreadable: Unreadable,
+    ) -> Result<bool, IoError> {
+        // The id may have a younger life already, or files that somebody else put there.
+        let goes = match self.dir.contents(ended.id) {
+            Ok(Contents::Incarnation(found)) => found == ended.incarnation,
+            Err(error) if unreadable == Unreadable::Stays => return Err(error),
+            _ => unreadable == Unreadable::Goes,
+        };
+        if goes { self.trash.discard(model, ended).map(|()| true) } else { Ok(false) }
+    }
+}

@@ -1,0 +1,20 @@
+//! Shard threads, tasks and timers on either runtime.
+//!
+//! | file | contents |
+//! | --- | --- |
+//! | `threads`, `life` | starts all shard threads or none, then drains and joins them |
+//! | `spawn`, `clock` | the `corelog-io` traits, implemented |
+//! | `tasks` | dispatches spawns and sleeps to the thread's runtime |
+//! | `ring_executor` | runs a shard on the `ring` executor |
+//! | `placement`, `affinity` | CPU selection for shards and io_uring workers |
+//! | `uring` | the io_uring probe at startup |
+
+pub(super) mod affinity;
+pub(super) mod clock;
+pub(super) mod life;
+pub(super) mod placement;
+pub(super) mod ring_executor;
+pub(super) mod spawn;
+pub(super) mod tasks;
+pub(super) mod threads;
+pub(super) mod uring;

@@ -1,0 +1,22 @@
+//! Files and directories. Reads and writes use io_uring; calls that may block use a thread pool.
+//!
+//! | file | contents |
+//! | --- | --- |
+//! | `disk`, `file` | the `corelog-io` traits, implemented |
+//! | `handle` | single I/O calls on either runtime |
+//! | `transfer` | retries short reads and writes |
+//! | `inflight` | counts operations in flight |
+//! | `file_threads`, `fileops`, `fd` | the thread pool and its blocking calls |
+//! | `near` | opens and closes files on the shard when that cannot block |
+//! | `direct` | the O_DIRECT probe at startup |
+
+pub(super) mod direct;
+pub(super) mod disk;
+pub(super) mod fd;
+pub(super) mod file;
+pub(super) mod file_threads;
+pub(super) mod fileops;
+pub(super) mod handle;
+pub(super) mod inflight;
+pub(super) mod near;
+pub(super) mod transfer;

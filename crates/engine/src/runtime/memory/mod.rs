@@ -1,0 +1,15 @@
+//! I/O buffers and their accounting.
+//!
+//! | file | contents |
+//! | --- | --- |
+//! | `buffer`, `boxes` | aligned buffers from the registered pool, and their reuse |
+//! | `budget` | per-shard memory limits |
+//! | `lease` | lends buffers to other threads without copying |
+//! | `huge_alloc`, `pages` | places the pool on 2 MiB pages |
+
+pub(super) mod boxes;
+pub(super) mod budget;
+pub(super) mod buffer;
+pub(super) mod huge_alloc;
+pub(super) mod lease;
+pub(super) mod pages;
