@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use crate::account::Used;
 use crate::latency::Latency;
-use crate::seconds::Seconds;
+use crate::stats::seconds::Seconds;
 use crate::stats::{median, median_interval};
 
 /// Length of an interval of a [`Series`].

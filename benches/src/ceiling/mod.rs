@@ -1,4 +1,4 @@
-//! The device's ceiling: what a raw ring does on the same disk in the same run, no engine code.
+//! The raw I/O baseline: io_uring on the same disk in the same run, without any engine code.
 //!
 //! O_DIRECT, a registered file and registered buffers on 2 MiB pages, the completion path the
 //! kernel offers cheapest. Files are laid out as the engine's: fresh, allocated, not yet written.
@@ -7,6 +7,7 @@
 
 mod buffers;
 mod file;
+pub(crate) mod pairs;
 mod probe;
 mod ring;
 mod scattered;

@@ -13,7 +13,7 @@ mod text;
 use serde_json::{Value, json};
 
 use crate::report::SCHEMA;
-use crate::shift::shift;
+use crate::stats::shift::shift;
 
 pub(crate) use environment::Difference;
 pub(crate) use gate::{Gate, Held};

@@ -13,8 +13,8 @@ use serde_json::{Value, json};
 use super::environment::{self, Difference};
 use super::{Verdict, verdict};
 use crate::report::SCHEMA;
-use crate::shift::shift;
 use crate::stats::median;
+use crate::stats::shift::shift;
 
 /// Rows by their name: bench, table, what, allocator, runtime.
 type Rows = BTreeMap<String, Measured>;

@@ -12,7 +12,7 @@ use std::time::Duration;
 use super::child::{ANSWER_LEN, ChildArgs, write_sent};
 use crate::args::APPEND_UNTIL_KILLED;
 use crate::interrupt::{Interrupt, Interrupted};
-use crate::plan::Sent;
+use crate::phases::plan::Sent;
 use crate::run::Settings;
 use crate::run_error::RunError;
 

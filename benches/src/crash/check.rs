@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use crate::check::Checker;
 use crate::outstanding::Outstanding;
 use crate::phases::Stage;
-use crate::plan::Sent;
+use crate::phases::plan::Sent;
 use crate::run_error::RunError;
 use crate::subject::{Engine, Records, Topic};
 

@@ -10,13 +10,13 @@ use corelog::machine::Runtime;
 use rustix::process::{Signal, set_parent_process_death_signal};
 
 use crate::content::{BatchId, Content, Sizes};
-use crate::engine_load::Corelog;
 use crate::interrupt::Interrupt;
 use crate::live::Live;
 use crate::phases::Stage;
+use crate::phases::plan::{Plan, Sent};
 use crate::phases::produce::{self, Go, Load};
-use crate::plan::{Plan, Sent};
 use crate::run_error::RunError;
+use crate::subject::engine::Corelog;
 use crate::subject::{Ack, Demand, LogOptions, Opener, Topic};
 
 /// Bytes of a line of the child: producer, partition, sequence.

@@ -14,16 +14,16 @@ use std::path::Path;
 use std::time::Instant;
 
 use crate::content::Content;
-use crate::engine_load::Corelog;
 use crate::interrupt::Interrupt;
 use crate::latency::Latency;
 use crate::live::Live;
 use crate::phases::Stage;
+use crate::phases::plan::Sent;
 use crate::place::Place;
-use crate::plan::Sent;
 use crate::rng::Rng;
 use crate::run::{Ended, Settings};
 use crate::run_error::RunError;
+use crate::subject::engine::Corelog;
 use crate::subject::{Demand, Engine, Opener};
 
 pub(crate) use self::appender::{Appender, Killed};

@@ -6,10 +6,10 @@ use corelog::machine::Runtime;
 
 use crate::ceiling::{Ceiling, CeilingError, Step};
 use crate::content::{BatchId, Content, Outbox};
-use crate::engine_load::Corelog;
 use crate::interrupt::Interrupt;
 use crate::outstanding::Outstanding;
 use crate::place::Place;
+use crate::subject::engine::Corelog;
 use crate::subject::{Ack, Demand, Engine, EngineError, LogOptions, Opener, Topic};
 
 /// Synced writes of the trial, by each method.

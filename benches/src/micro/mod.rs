@@ -164,7 +164,7 @@ impl Run<'_> {
         ceiling: impl FnOnce() -> Result<C, Failed>,
         engine: impl FnOnce() -> Result<E, Failed>,
     ) -> Result<(C, E), Failed> {
-        crate::pairs::pair(&self.place, round, ceiling, engine)
+        crate::ceiling::pairs::pair(&self.place, round, ceiling, engine)
     }
 
     /// The data directory number `number`, emptied.

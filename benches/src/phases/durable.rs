@@ -10,7 +10,7 @@ use super::{LOOK, Stage};
 use crate::check::Checker;
 use crate::content::{BatchId, Outbox};
 use crate::outstanding::Outstanding;
-use crate::plan::{Plan, Sent};
+use crate::phases::plan::{Plan, Sent};
 use crate::run_error::RunError;
 use crate::subject::{Engine, Topic};
 

@@ -16,7 +16,7 @@ use super::Stage;
 use super::moved::{Moved, Operation};
 use crate::ceiling::{Ring, Slots};
 use crate::check::{Checker, InFile, Mismatch, What};
-use crate::plan::Sent;
+use crate::phases::plan::Sent;
 use crate::run_error::RunError;
 
 /// Bytes of one read.

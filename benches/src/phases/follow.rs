@@ -10,7 +10,7 @@ use super::{LOOK, Stage};
 use crate::check::Checker;
 use crate::content::BatchId;
 use crate::outstanding::Outstanding;
-use crate::plan::Sent;
+use crate::phases::plan::Sent;
 use crate::run_error::RunError;
 use crate::subject::{Engine, EngineError, Records, Topic};
 

@@ -2,6 +2,7 @@
 //!
 //! | file | holds |
 //! | --- | --- |
+//! | `plan` | which producer appends what to which partition |
 //! | `produce` | producers, in a closed loop or on a schedule |
 //! | `schedule` | when appends are due: evenly, at random, in bursts |
 //! | `follow` | consumers of what is being appended: at the end of the log, or catching up with it |
@@ -16,6 +17,7 @@ pub(crate) mod durable;
 pub(crate) mod files;
 pub(crate) mod follow;
 pub(crate) mod moved;
+pub(crate) mod plan;
 pub(crate) mod poll;
 pub(crate) mod produce;
 pub(crate) mod schedule;

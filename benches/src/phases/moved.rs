@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use crate::latency::Latency;
 use crate::results::Series;
-use crate::seconds::Seconds;
+use crate::stats::seconds::Seconds;
 
 /// An operation that was sent.
 #[derive(Debug, Clone, Copy)]

@@ -11,7 +11,7 @@ use super::moved::{Moved, Operation};
 use super::{LOOK, Stage};
 use crate::check::{Checker, Mismatch, What};
 use crate::outstanding::Outstanding;
-use crate::plan::Sent;
+use crate::phases::plan::Sent;
 use crate::run_error::RunError;
 use crate::subject::{Engine, Records, Topic};
 

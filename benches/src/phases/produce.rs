@@ -19,7 +19,7 @@ use super::schedule::{Schedule, Starts};
 use super::{LOOK, PATIENCE, Stage};
 use crate::content::{BatchId, Outbox};
 use crate::outstanding::Outstanding;
-use crate::plan::{Deal, Plan, Sent};
+use crate::phases::plan::{Deal, Plan, Sent};
 use crate::run_error::RunError;
 use crate::subject::{Engine, EngineError, Topic};
 

@@ -12,7 +12,7 @@ use super::schedule::{Arrivals, Schedule};
 use crate::content::Content;
 use crate::interrupt::Interrupt;
 use crate::live::Live;
-use crate::plan::{Plan, Sent};
+use crate::phases::plan::{Plan, Sent};
 use crate::run_error::RunError;
 use crate::subject::{Engine, EngineError, Records, Topic};
 

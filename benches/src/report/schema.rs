@@ -59,11 +59,11 @@ mod tests {
     use super::check::violations;
     use super::*;
     use crate::args::{Cli, Command, Percentiles};
-    use crate::engine_load::Corelog;
     use crate::interrupt::Interrupt;
     use crate::live::Live;
     use crate::machine::Machine;
     use crate::report::Report;
+    use crate::subject::engine::Corelog;
 
     fn schema() -> Value {
         Document::Run.schema()

@@ -16,7 +16,7 @@ use crate::ceiling::{Granted, Pages, Synced};
 use crate::latency::Latency;
 use crate::results::{Pacing, PhaseRound, Series};
 use crate::run::Ended;
-use crate::seconds::Seconds;
+use crate::stats::seconds::Seconds;
 
 /// 1 to 1000 milliseconds, one sample each.
 fn latency() -> Latency {

@@ -4,6 +4,7 @@
 //! rounds', so that a device that drifts drifts out of it. `preset` and `settings` say what a round
 //! does, `round` does it.
 
+pub(crate) mod kept;
 pub(crate) mod preset;
 mod round;
 mod settings;
@@ -18,8 +19,8 @@ use crate::ceiling::{Ceiling, Granted, Synced};
 use crate::content::Content;
 use crate::interrupt::Interrupt;
 use crate::live::Live;
+use crate::phases::plan::Plan;
 use crate::place::Place;
-use crate::plan::Plan;
 use crate::results::Phase;
 use crate::run_error::RunError;
 use crate::subject::Opener;

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use super::{Outcome, Runner, State, uninterrupted};
+use crate::ceiling::pairs::pair;
 use crate::ceiling::{BLOCK_BYTES, CeilingError, Layout, Many, Method};
-use crate::pairs::pair;
 use crate::phases::durable;
-use crate::plan::Plan;
+use crate::phases::plan::Plan;
 use crate::run::MANY_TIME;
 use crate::run_error::RunError;
 use crate::subject::Opener;

@@ -1,4 +1,7 @@
-//! The command: which measurement, in which directory, and what its exit status says.
+//! Command dispatch: selects the measurement and its directory, and sets the exit status.
+
+mod offline;
+mod outputs;
 
 use std::error::Error;
 use std::process::ExitCode;
@@ -9,21 +12,21 @@ use clap::Parser;
 use corelog::Limits;
 use corelog::machine::{Resources, raise_soft_limits};
 
+use crate::account;
 use crate::args::{CeilingArgs, Cli, Command, CrashArgs, OutputArgs, RunArgs, VerifyArgs};
 use crate::ceiling::{Ceiling, CeilingError, Step, sweep};
+use crate::cli::outputs::{Outputs, print};
 use crate::crash;
-use crate::engine_load::Corelog;
 use crate::interrupt::{Interrupt, Slow};
-use crate::kept::{Checked, Kept};
 use crate::live::Live;
 use crate::machine::Machine;
-use crate::outputs::{Outputs, print};
 use crate::place::Place;
 use crate::progress::Progress;
 use crate::report::Report;
+use crate::run::kept::{Checked, Kept};
 use crate::run::{self, Ended};
 use crate::run_error::RunError;
-use crate::{account, after};
+use crate::subject::engine::Corelog;
 
 /// Bytes that came back differ from those that were sent.
 const EXIT_DIFFERENT: u8 = 1;
@@ -46,11 +49,11 @@ pub fn main() -> ExitCode {
         Command::AppendUntilKilled(args) => {
             crash::append_until_killed(&args).map(|()| ExitCode::SUCCESS).map_err(Into::into)
         }
-        Command::Compare(args) => after::compare(&args),
-        Command::Moved(args) => after::moved(&args),
-        Command::Doctor(args) => after::doctor(&args),
-        Command::Report(args) => after::report(&args),
-        Command::Schema(args) => after::schema(&args),
+        Command::Compare(args) => offline::compare(&args),
+        Command::Moved(args) => offline::moved(&args),
+        Command::Doctor(args) => offline::doctor(&args),
+        Command::Report(args) => offline::report(&args),
+        Command::Schema(args) => offline::schema(&args),
     };
     match done {
         Ok(code) => code,

@@ -1,4 +1,6 @@
-//! What `run` needs of an engine: the seam between measuring and the engine's public API.
+//! The engine interface that workloads drive. `engine` implements it on the public Corelog API.
+
+pub(crate) mod engine;
 
 use std::error::Error;
 use std::future::Future;

@@ -8,10 +8,10 @@ use std::process::ExitCode;
 use serde_json::Value;
 
 use crate::args::{CompareArgs, DoctorArgs, Files, MovedArgs, ReportArgs, SchemaArgs};
+use crate::cli::outputs::{print, read_json, write};
 use crate::compare::{self, Side};
 use crate::doctor;
 use crate::interrupt::Interrupt;
-use crate::outputs::{print, read_json, write};
 use crate::report::html;
 
 /// A condition holds, or the machine is not fit.

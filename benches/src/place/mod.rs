@@ -1,7 +1,9 @@
-//! The directory a run works in: ours by its marker, locked, and cleaned up after.
+//! The working directory of a run: identified by a marker file, locked, and cleaned up afterwards.
 //!
 //! A benchmark that is pointed at the wrong directory must not hurt it: DIR has to be absent, empty
 //! or marked by an earlier run, and only entries with our names are ever removed from it.
+
+mod removal;
 
 use std::fmt;
 use std::fs::{self, File};
@@ -11,7 +13,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use rustix::fs::{FlockOperation, flock, fstatvfs};
 
-use crate::removal::remove_tree;
+use self::removal::remove_tree;
 
 /// The file that makes a directory ours.
 const MARKER: &str = "corelog-bench.marker";

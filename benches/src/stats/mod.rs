@@ -1,4 +1,8 @@
-//! Medians of paired rounds and their intervals: what turns noisy pairs into one ratio.
+//! Statistics: medians and confidence intervals of paired rounds, per-second histograms (`seconds`)
+//! and the difference between two samples (`shift`).
+
+pub(crate) mod seconds;
+pub(crate) mod shift;
 
 /// The middle value, the mean of the two middle ones for an even count; None when empty.
 pub fn median(values: &[f64]) -> Option<f64> {
