@@ -1,22 +1,17 @@
-//! Many partitions on one core, and the crossing between cores.
+//! Runs many partitions on one core and routes requests between cores.
 //!
-//! The life of a request, file by file:
+//! Each layer imports only those below it:
 //!
-//! | step | file |
+//! | layer | responsibility |
 //! | --- | --- |
-//! | bytes are verified where they arrive, and take their share of the limits | `client`, `producer`, `limits` |
-//! | the shuffle: which shard owns the partition | `placement` |
-//! | the one crossing, and the wake of a shard that sleeps | `mailbox`, `wake`, `request` |
-//! | the owner hands it to its partition | `shard`, `partitions`, `life`, `tasks` |
-//! | a poll is answered at once from memory, or by a task | `polls` |
-//! | a poll waits for messages, until it has some, its time is over or its caller gives up | `waits` |
-//! | the answer comes back, or `Closed` where the shard is gone | `reply`, `slab`, `free`, `records` |
-//! | who waits for it on a shard is woken there | `home`, `here` |
-//! | how long that took, what has happened, how much of it | `timing`, `stats`, `figures` |
+//! | `api/` | validates a request on the calling thread and charges it to the limits |
+//! | `worker/` | owns the partitions on the shard's thread and serves requests |
+//! | `transport/` | carries requests to the owning shard and responses back |
+//! | files in `src/` | errors, limits, partition placement, timing, panic containment |
 //!
-//! [`Shards::new`] makes the outside and a [`Seat`] for each shard. On its own thread each seat
-//! becomes a [`Shard`], which runs until it is closed. [`Client`]s append and poll from any thread,
-//! [`ShardContext`]s from the shards themselves.
+//! [`Shards::new`] returns a handle to all shards and one [`Seat`] per shard. Move each seat to its
+//! thread and turn it into a [`Shard`], which runs until it is closed. A [`Client`] appends and polls
+//! from any thread, a [`ShardContext`] from a shard's own thread.
 //!
 //! One shard on the simulated platform, used from the same thread:
 //!
@@ -59,6 +54,7 @@
 mod api;
 mod error;
 mod limits;
+mod panics;
 mod placement;
 mod thread;
 mod timing;
@@ -76,10 +72,9 @@ pub use placement::PartitionId;
 pub use thread::ShardThread;
 pub use timing::{Observer, ShardNotice, Ticks, Took};
 pub use transport::current::glance;
+pub use transport::payload::{CloseReport, ConsumerLag, Scope, ShardStats};
 pub use transport::records::{Batches, CopyOut, Lend, RecordBatch, Records};
 pub use transport::reply::Call;
 pub use transport::request::Follow;
 pub use transport::router::{Seat, Shards};
-pub use worker::figures::Scope;
 pub use worker::shard::Shard;
-pub use worker::stats::{CloseReport, ConsumerLag, ShardStats};

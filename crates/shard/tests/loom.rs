@@ -56,11 +56,9 @@ mod sync {
         }
     }
 }
-mod worker {
-    pub(crate) mod tasks {
-        pub(crate) fn contained<T>(work: impl FnOnce() -> T) -> std::thread::Result<T> {
-            Ok(work())
-        }
+mod panics {
+    pub(crate) fn contained<T>(work: impl FnOnce() -> T) -> std::thread::Result<T> {
+        Ok(work())
     }
 }
 #[path = "../src/transport/wake.rs"]

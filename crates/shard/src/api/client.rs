@@ -68,8 +68,15 @@ impl Outgoing {
     }
 }
 
+impl Shards {
+    /// A client with limits of its own.
+    pub fn client(&self, limits: &ClientLimits) -> Client {
+        Client::new(self.clone(), limits)
+    }
+}
+
 impl Client {
-    pub(crate) fn new(shards: Shards, limits: &ClientLimits) -> Self {
+    fn new(shards: Shards, limits: &ClientLimits) -> Self {
         let budget = Budget::new(limits.requests_in_flight, limits.bytes_in_flight);
         Client { shards, budget: Arc::new(budget), epoch: None }
     }
@@ -85,7 +92,7 @@ impl Client {
         route.epoch().or(self.epoch).unwrap_or_else(|| self.shards.epoch())
     }
 
-    /// Appends `bytes`, exactly one batch as a producer builds it (message-batches.md), to
+    /// Appends `bytes`, exactly one batch as a producer builds it, to
     /// `partition`. The bytes are verified here, on the calling thread, and cross by reference.
     ///
     /// Answered when `ack` is reached. Unsound bytes are `Refused` with the field and its position,

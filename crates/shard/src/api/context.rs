@@ -15,7 +15,7 @@ use crate::transport::records::Lend;
 use crate::transport::reply::Call;
 use crate::transport::request::Request;
 use crate::transport::router::{Handle, Route};
-use crate::worker::shard::{BytesOf, State};
+use crate::worker::shard::{BytesOf, Shard, State};
 
 /// A shard from inside: as [`Client`], but partitions of this shard are called directly, without
 /// mailbox and wake; those of others cross. Cheap to clone; local to the shard's thread.
@@ -52,8 +52,15 @@ impl<P: Platform, L: Lend<BytesOf<P>>> Clone for ShardContext<P, L> {
     }
 }
 
+impl<P: Platform, L: Lend<BytesOf<P>>> Shard<P, L> {
+    /// Access for code that runs on this shard, with limits of its own.
+    pub fn context(&self, limits: &ClientLimits) -> ShardContext<P, L> {
+        ShardContext::new(Rc::clone(&self.state), limits)
+    }
+}
+
 impl<P: Platform, L: Lend<BytesOf<P>>> ShardContext<P, L> {
-    pub(crate) fn new(state: Rc<State<P, L>>, limits: &ClientLimits) -> Self {
+    fn new(state: Rc<State<P, L>>, limits: &ClientLimits) -> Self {
         let client = state.seat.shards.client(limits);
         ShardContext { state, client: Rc::new(client), epoch: None }
     }

@@ -148,7 +148,7 @@ pub struct RecordBatch<'a> {
 }
 
 impl RecordBatch<'_> {
-    /// The batch as it is stored (message-batches.md), header included.
+    /// The batch as it is stored, header included.
     pub fn bytes(&self) -> &[u8] {
         &self.bytes
     }

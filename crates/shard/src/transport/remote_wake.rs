@@ -19,7 +19,7 @@ use std::task::Waker;
 
 use super::sync::{AtomicBool, Ordering, Queue, fence};
 use super::wake::Sleep;
-use crate::worker::tasks::contained;
+use crate::panics::contained;
 
 /// Where those who wait on one shard are woken. One shard looks, any number of threads answer.
 pub(crate) struct Home {

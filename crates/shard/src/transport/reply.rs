@@ -3,7 +3,7 @@
 //! A request carries a [`Reply`], its caller holds a [`Call`]; both point to one slot. The slot, not
 //! the request, keeps the caller's waker and its share of the limits, so that
 //! [`Replies::fail_all`] answers everyone even where the shard's executor died with the requests
-//! inside, or was leaked with them (design section 4).
+//! inside, or was leaked with them.
 //!
 //! | slot | the shard answers | the caller drops its call | `fail_all` |
 //! | --- | --- | --- | --- |

@@ -10,10 +10,9 @@ use corelog_storage::{
 use crate::error::{AppendError, ControlError, OffsetError, PollError, Unavailable};
 use crate::placement::PartitionId;
 use crate::timing::{Asked, Timed, Took};
+use crate::transport::payload::{CloseReport, Scope, ShardStats};
 use crate::transport::records::Records;
 use crate::transport::reply::Reply;
-use crate::worker::figures::Scope;
-use crate::worker::stats::{CloseReport, ShardStats};
 
 /// One request. The batch's bytes move by reference; nothing here is longer than a few cache lines.
 pub(crate) enum Request {

@@ -7,19 +7,16 @@ use corelog_storage::{
     Figures, LogConfig, OpenReport, Place, Policy, Scratch, Trimmed, Watermarks,
 };
 
-use crate::api::client::Client;
 use crate::error::{AppendError, ControlError, OffsetError, PollError, Unavailable};
-use crate::limits::{Budget, ClientLimits, ShardLimits};
+use crate::limits::{Budget, ShardLimits};
 use crate::placement::PartitionId;
 use crate::timing::{Asked, Ticks, asked};
 use crate::transport::mailbox::{Receiver, Refused, Sender, mailbox};
+use crate::transport::payload::{CloseReport, Scope, ShardStats};
 use crate::transport::records::Records;
 use crate::transport::remote_wake::Home;
-use crate::transport::reply::{Call, Replies, Reply};
+use crate::transport::reply::{Call, Replies, Reply, Tell};
 use crate::transport::request::{Ask, Follow, Opening, Request};
-use crate::worker::figures::Scope;
-use crate::worker::stats::{CloseReport, ShardStats};
-use crate::worker::waits;
 
 /// Requests in flight for which there is no limit of their own: openings, flushes and the like.
 const CONTROLS_IN_FLIGHT: usize = 1024;
@@ -108,11 +105,6 @@ impl Shards {
     /// The number of the shard that owns `partition`.
     pub fn owner(&self, partition: PartitionId) -> usize {
         partition.owner(self.count())
-    }
-
-    /// A client with limits of its own.
-    pub fn client(&self, limits: &ClientLimits) -> Client {
-        Client::new(self.clone(), limits)
     }
 
     /// Opens a partition on the shard that owns it: recovers what is in `place`, or creates it.
@@ -306,7 +298,7 @@ impl Handle {
     ) -> (Arc<Self>, Receiver<Request>) {
         let (sender, inbox) = mailbox(limits.mailbox_requests);
         let missed = Arc::new(AtomicBool::new(false));
-        let tell = waits::tell(sender.clone(), Arc::clone(&missed));
+        let tell = on_cancel(sender.clone(), Arc::clone(&missed));
         let home = Home::new(limits.mailbox_requests, inbox.sleep());
         let handle = Handle {
             index,
@@ -399,6 +391,15 @@ impl Handle {
         self.figures.fail_all();
         self.ends.fail_all();
     }
+}
+
+/// Notifies the shard that a caller dropped a long poll. Sets `missed` if the mailbox is full.
+fn on_cancel(mailbox: Sender<Request>, missed: Arc<AtomicBool>) -> Tell {
+    Box::new(move |slot| {
+        if let Err(Refused::Full(_)) = mailbox.try_send(Request::GaveUp(slot)) {
+            missed.store(true, Ordering::Release);
+        }
+    })
 }
 
 fn controls<V, E: From<Unavailable>>() -> Arc<Replies<V, E>> {

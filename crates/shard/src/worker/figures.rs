@@ -6,45 +6,15 @@ use corelog_io::Platform;
 use corelog_storage::Figures;
 
 use crate::error::ControlError;
+use crate::panics::caught;
 use crate::placement::PartitionId;
+use crate::transport::payload::Scope;
 use crate::transport::records::Lend;
 use crate::transport::reply::Reply;
 use crate::worker::shard::{BytesOf, State};
-use crate::worker::tasks::caught;
 
 /// Partitions between two looks of the shard at what else there is to do.
 const RUN: usize = 64;
-
-/// Of which partitions figures are asked for.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-#[non_exhaustive]
-pub enum Scope {
-    /// All of them.
-    All,
-    /// Those of a stream.
-    Stream(u32),
-    /// Those of a topic.
-    Topic {
-        /// Its stream.
-        stream: u32,
-        /// Its id in that.
-        topic: u32,
-    },
-    /// This one.
-    Partition(PartitionId),
-}
-
-impl Scope {
-    /// True where `id` is meant.
-    pub fn holds(self, id: PartitionId) -> bool {
-        match self {
-            Scope::All => true,
-            Scope::Stream(stream) => id.stream == stream,
-            Scope::Topic { stream, topic } => (id.stream, id.topic) == (stream, topic),
-            Scope::Partition(partition) => id == partition,
-        }
-    }
-}
 
 impl<P: Platform, L: Lend<BytesOf<P>>> State<P, L> {
     /// Answers `reply` with what the open partitions of `scope` hold, by id.

@@ -13,15 +13,16 @@ use corelog_io::{Clock, Platform};
 use corelog_storage::{CloseError, LogConfig, OpenReport, Partition, Place};
 
 use crate::error::{ControlError, FailureReason, PartitionFailure, Unavailable};
+use crate::panics::caught;
 use crate::placement::PartitionId;
 use crate::timing::ShardNotice;
+use crate::transport::payload::CloseReport;
 use crate::transport::records::Lend;
 use crate::transport::reply::Reply;
 use crate::transport::request::Opening;
 use crate::worker::partitions::Open;
 use crate::worker::shard::{BytesOf, State};
-use crate::worker::stats::CloseReport;
-use crate::worker::tasks::{Tasks, caught};
+use crate::worker::tasks::Tasks;
 
 /// How long the end of a shard waits for requests that are under way before it begins to close.
 const END_PATIENCE: Duration = Duration::from_secs(1);

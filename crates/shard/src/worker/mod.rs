@@ -4,13 +4,13 @@
 //! kind of request or background work. This layer uses `transport` and does not know `api`.
 
 mod epoch;
-pub(crate) mod figures;
+mod figures;
 mod lifecycle;
 mod partitions;
 mod polls;
 mod reopen;
 mod retention;
 pub(crate) mod shard;
-pub(crate) mod stats;
-pub(crate) mod tasks;
-pub(crate) mod waits;
+mod stats;
+mod tasks;
+mod waits;

@@ -9,13 +9,13 @@ use corelog_io::Platform;
 use corelog_storage::{From, PollQuery, Polled, Served};
 
 use crate::error::PollError;
+use crate::panics::{caught, contained};
 use crate::placement::PartitionId;
 use crate::timing::{ShardNotice, Timed, Took};
 use crate::transport::records::{Lend, Records};
 use crate::transport::reply::Reply;
 use crate::worker::partitions::Open;
 use crate::worker::shard::{BytesOf, State};
-use crate::worker::tasks::{caught, contained};
 
 /// Bytes that are answered at once in a row. The next poll is a task, so that a loop of polls on
 /// the shard lets others run.

@@ -7,12 +7,12 @@ use corelog_io::Platform;
 use corelog_storage::{OpenReport, ReopenError};
 
 use crate::error::{ControlError, FailureReason, Unavailable};
+use crate::panics::caught;
 use crate::placement::PartitionId;
 use crate::transport::records::Lend;
 use crate::transport::reply::Reply;
 use crate::worker::partitions::Open;
 use crate::worker::shard::{BytesOf, State};
-use crate::worker::tasks::caught;
 
 impl<P: Platform, L: Lend<BytesOf<P>>> State<P, L> {
     /// Begins the end of the old life, if there was a fault.

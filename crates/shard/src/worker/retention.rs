@@ -11,13 +11,13 @@ use corelog_io::{Clock, Platform, Spawn};
 use corelog_storage::{Retention, TrimError, Trimmed};
 
 use crate::error::{ControlError, OffsetError, PartitionFailure, Unavailable};
+use crate::panics::caught;
 use crate::placement::PartitionId;
 use crate::timing::ShardNotice;
 use crate::transport::records::Lend;
 use crate::transport::reply::Reply;
 use crate::worker::partitions::Open;
 use crate::worker::shard::{BytesOf, State};
-use crate::worker::tasks::caught;
 
 const PASS_EVERY: Duration = Duration::from_millis(900);
 

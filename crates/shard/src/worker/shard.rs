@@ -16,15 +16,15 @@ use corelog_io::task::then;
 use corelog_io::{Disk, Platform, Spawn};
 use corelog_storage::{LogConfig, OpenReport, Place, Shared, SharedLimits};
 
-use crate::api::context::ShardContext;
 use crate::error::{
     AppendError, ControlError, FailureReason, OffsetError, PartitionFailure, Unavailable,
 };
-use crate::limits::ClientLimits;
+use crate::panics::{caught, contained};
 use crate::placement::PartitionId;
 use crate::thread::ShardThread;
 use crate::timing::{Observer, ShardNotice, Took, Watch};
 use crate::transport::current::{self, Glance};
+use crate::transport::payload::CloseReport;
 use crate::transport::records::Lend;
 use crate::transport::remote_wake::wake;
 use crate::transport::reply::Reply;
@@ -34,8 +34,7 @@ use crate::worker::epoch::Retired;
 use crate::worker::partitions::{Partitions, Routed};
 use crate::worker::polls::AtOnce;
 use crate::worker::retention::Retentions;
-use crate::worker::stats::CloseReport;
-use crate::worker::tasks::{Tasks, caught, contained};
+use crate::worker::tasks::Tasks;
 use crate::worker::waits::Waits;
 
 pub(crate) type BytesOf<P> = <<P as Platform>::Disk as Disk>::Bytes;
@@ -45,7 +44,7 @@ pub(crate) type BytesOf<P> = <<P as Platform>::Disk as Disk>::Bytes;
 /// Dropped without having run to its end, all who wait for it are answered `Closed`; what was
 /// appended and not written yet is then as after a crash.
 pub struct Shard<P: Platform, L: Lend<BytesOf<P>>> {
-    state: Rc<State<P, L>>,
+    pub(crate) state: Rc<State<P, L>>,
 }
 
 pub(crate) struct State<P: Platform, L> {
@@ -127,11 +126,6 @@ impl<P: Platform, L: Lend<BytesOf<P>>> Shard<P, L> {
     /// The shard's number.
     pub fn index(&self) -> usize {
         self.state.index()
-    }
-
-    /// Access for code that runs on this shard, with limits of its own.
-    pub fn context(&self, limits: &ClientLimits) -> ShardContext<P, L> {
-        ShardContext::new(Rc::clone(&self.state), limits)
     }
 
     /// Opens many partitions before the shard runs, `ShardLimits::openings` at a time, and tells

@@ -4,10 +4,9 @@ use std::cmp::Reverse;
 use std::rc::Rc;
 
 use corelog_io::Platform;
-use corelog_storage::{CloseError, ConsumerKey, Counts, PartitionStats};
 
-use crate::error::{ControlError, PartitionFailure};
-use crate::placement::PartitionId;
+use crate::error::ControlError;
+use crate::transport::payload::{ConsumerLag, ShardStats};
 use crate::transport::records::Lend;
 use crate::transport::reply::Reply;
 use crate::worker::shard::{BytesOf, State};
@@ -17,78 +16,6 @@ const RUN: usize = 64;
 
 /// Consumers whose lag a shard reports.
 const LAGS_MAX: usize = 1024;
-
-/// How far a consumer or group is behind in one partition.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct ConsumerLag {
-    /// The partition.
-    pub partition: PartitionId,
-    /// The consumer or group.
-    pub consumer: ConsumerKey,
-    /// Retained messages after its stored offset.
-    pub messages: u64,
-}
-
-/// Counters of one shard since it began, and its queues now.
-#[derive(Debug, Clone)]
-#[non_exhaustive]
-pub struct ShardStats {
-    /// The shard's number.
-    pub shard: usize,
-    /// What all its partitions have counted since the shard began, those that are closed or deleted
-    /// included: it never goes back.
-    pub counts: Counts,
-    /// Partitions that are open, poisoned ones included.
-    pub open: usize,
-    /// Partitions that take no appends since a fault.
-    pub poisoned: usize,
-    /// Open partitions, by id. None where only totals were asked for.
-    pub partitions: Vec<(PartitionId, PartitionStats)>,
-    /// The 1,024 largest consumer lags, in no order. Empty if only totals were requested.
-    pub consumers: Vec<ConsumerLag>,
-    /// Partitions that could not be opened or failed since, by id.
-    pub failed: Vec<PartitionFailure>,
-    /// Requests served, from the mailbox and from code on the shard.
-    pub requests: u64,
-    /// Runs in which the mailbox was drained; `requests / runs` is how well they gather.
-    pub runs: u64,
-    /// Requests in the mailbox now.
-    pub mailbox: usize,
-    /// Appends not answered yet.
-    pub appends_in_flight: usize,
-    /// Their bytes.
-    pub append_bytes_in_flight: usize,
-    /// Polls not answered yet.
-    pub polls_in_flight: usize,
-    /// Appends and polls that the shard's limits of requests and bytes in flight refused. A full
-    /// mailbox, and a client's own limits, are not in it.
-    pub refused: u64,
-    /// Requests that found the mailbox full.
-    pub mailbox_full: u64,
-    /// Tasks of the shard that run now, without the one that looks at its partitions for this.
-    pub tasks: usize,
-    /// Bytes of log writes in flight.
-    pub write_bytes_in_flight: usize,
-    /// Bytes of written buffers kept for readers.
-    pub cached_bytes: usize,
-    /// Open handles for reading segments.
-    pub open_handles: usize,
-    /// Open handles of active segments, for writing.
-    pub active_handles: usize,
-}
-
-/// What closing a shard found.
-#[derive(Debug, Default)]
-#[non_exhaustive]
-pub struct CloseReport {
-    /// Partitions that closed in order.
-    pub closed: usize,
-    /// Partitions whose end is not in order; the next opening recovers them.
-    pub failed: Vec<(PartitionId, CloseError)>,
-    /// Partitions that were out of service before.
-    pub out_of_service: Vec<PartitionFailure>,
-}
 
 impl<P: Platform, L: Lend<BytesOf<P>>> State<P, L> {
     /// Answers `reply` with the shard's counters, and with those of each partition where these are

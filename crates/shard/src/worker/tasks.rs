@@ -1,40 +1,9 @@
-//! Tasks of a shard: counted, so that a close can wait for them, and contained, so that a panic
-//! ends one of them and nothing else.
+//! Counts a shard's running tasks, so that a close can wait for them.
 
-use std::any::Any;
 use std::cell::{Cell, RefCell};
-use std::future::{Future, poll_fn};
-use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::future::poll_fn;
 use std::rc::Rc;
-use std::sync::Arc;
 use std::task::{Poll, Waker};
-
-use corelog_io::task;
-
-/// Runs `task` to its end or to its panic, whose message is the error.
-pub(crate) fn caught<T>(
-    task: impl Future<Output = T>,
-) -> impl Future<Output = Result<T, Arc<str>>> {
-    task::caught(task, |panic| message(panic.as_ref()))
-}
-
-/// Calls `work`; the message of its panic is the error.
-///
-/// Unwind safety: whoever catches takes the partition that panicked out of service, so that nobody
-/// sees what it left half done.
-pub(crate) fn contained<T>(work: impl FnOnce() -> T) -> Result<T, Arc<str>> {
-    catch_unwind(AssertUnwindSafe(work)).map_err(|panic| message(panic.as_ref()))
-}
-
-fn message(panic: &(dyn Any + Send)) -> Arc<str> {
-    if let Some(text) = panic.downcast_ref::<&str>() {
-        Arc::from(*text)
-    } else if let Some(text) = panic.downcast_ref::<String>() {
-        Arc::from(text.as_str())
-    } else {
-        Arc::from("a panic without a message")
-    }
-}
 
 /// How many tasks run.
 #[derive(Clone, Default)]

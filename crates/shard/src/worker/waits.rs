@@ -10,23 +10,11 @@ use std::cell::RefCell;
 use std::collections::HashMap;
 use std::future::{Future, poll_fn};
 use std::pin::pin;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Poll, Waker};
 
 use crate::error::Unavailable;
-use crate::transport::mailbox::{Refused, Sender};
-use crate::transport::reply::{Reply, Tell};
-use crate::transport::request::Request;
-
-/// What a caller that gives up does.
-pub(crate) fn tell(mailbox: Sender<Request>, missed: Arc<AtomicBool>) -> Tell {
-    Box::new(move |slot| {
-        if let Err(Refused::Full(_)) = mailbox.try_send(Request::GaveUp(slot)) {
-            missed.store(true, Ordering::Release);
-        }
-    })
-}
+use crate::transport::reply::Reply;
 
 /// Those that wait on this shard, by the slots of their replies.
 #[derive(Default)]
