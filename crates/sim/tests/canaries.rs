@@ -5,7 +5,7 @@
 use corelog_sim::Failure;
 use corelog_storage::canary::{Canary, set};
 
-/// Seeds within which each mistake must show. Without the mistake all of them pass (`seeds.rs`).
+/// Seeds within which each mistake must show. Without the mistake all of them pass (`sim/seeds.rs`).
 const SEEDS: u64 = 300;
 
 /// The first seed that fails with `canary` built in, which must fail the same way twice.

@@ -2,21 +2,19 @@
 //! never disagree, and both are held to what the test itself knows to stand there. And what a repair
 //! leaves is opened and served as the repair said.
 
-#[path = "../../storage/tests/storage/common/mod.rs"]
-mod common;
-
 use std::collections::BTreeMap;
 use std::fs;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-use common::{
-    Log, PARTITION, append_wait, as_stored, batch, index_file, log_file, place, poll, try_open,
-};
 use corelog_dump::{FileVerdict, Verdict, Verdicts, repair, verdicts};
 use corelog_format::{IndexEntry, Manifest, Mark, SLOT_LEN, index_file_name, segment_file_name};
 use corelog_io::sim::{Rng, Sim};
 use corelog_storage::{Ack, From, LogConfig, OpenReport, PollError};
+
+use crate::common::{
+    Log, PARTITION, append_wait, as_stored, batch, index_file, log_file, place, poll, try_open,
+};
 
 /// Seeds of each kind, where `CORELOG_SEEDS` names no others.
 const ROUNDS: u64 = 4_000;

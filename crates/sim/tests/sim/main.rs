@@ -1,0 +1,7 @@
+//! The simulator's default tests. `canaries.rs` is a binary of its own because it needs a feature.
+
+#[path = "../../../storage/tests/storage/common/mod.rs"]
+mod common;
+mod day;
+mod seeds;
+mod verdicts;
