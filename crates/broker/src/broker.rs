@@ -1,6 +1,5 @@
 //! A broker as its owner holds it: started, asked where it listens, stopped.
 
-use std::fmt;
 use std::io;
 use std::net::{SocketAddr, TcpListener};
 use std::os::fd::OwnedFd;
@@ -117,61 +116,41 @@ pub struct Broker {
     stops: Vec<oneshot::Sender<()>>,
 }
 
-/// Why a broker did not start. Nothing of it runs.
-#[derive(Debug)]
+/// Why a broker failed to start. Nothing is left running.
+#[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum StartError {
-    /// The engine did not open.
-    Engine(OpenError),
-    /// The address cannot be listened on.
+    /// The engine failed to open.
+    #[error("{0}")]
+    Engine(#[source] OpenError),
+    /// Binding or listening failed.
+    #[error("cannot listen on {address}: {error}; choose another address with --{option}")]
     Listen {
         /// The address.
         address: SocketAddr,
-        /// What it is for: the option that says it.
+        /// The option that sets the address.
         option: &'static str,
-        /// Why.
+        /// The cause.
+        #[source]
         error: io::Error,
     },
-    /// A limit cannot be worked with.
+    /// A limit is out of range.
+    #[error("{name}: {why}")]
     Limit {
         /// Its name in [`ClientsMay`].
         name: &'static str,
-        /// What was asked for, and what is allowed.
+        /// The given value and the allowed range.
         why: String,
     },
     /// The hash of the root user's password cannot be read or stored.
-    Password(PasswordFileError),
-    /// A shard did not take its listener.
-    Shard(RunError),
-    /// There is no thread for logins or for metrics.
-    Thread(io::Error),
-}
-
-impl fmt::Display for StartError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            StartError::Engine(error) => error.fmt(f),
-            StartError::Listen { address, option, error } => {
-                write!(f, "cannot listen on {address}: {error}; choose another with --{option}")
-            }
-            StartError::Limit { name, why } => write!(f, "{name}: {why}"),
-            StartError::Password(error) => error.fmt(f),
-            StartError::Shard(error) => error.fmt(f),
-            StartError::Thread(error) => write!(f, "cannot start a thread: {error}"),
-        }
-    }
-}
-
-impl std::error::Error for StartError {
-    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
-        match self {
-            StartError::Engine(error) => Some(error),
-            StartError::Listen { error, .. } | StartError::Thread(error) => Some(error),
-            StartError::Limit { .. } => None,
-            StartError::Password(error) => Some(error),
-            StartError::Shard(error) => Some(error),
-        }
-    }
+    #[error("{0}")]
+    Password(#[source] PasswordFileError),
+    /// A shard failed to start its listener.
+    #[error("{0}")]
+    Shard(#[source] RunError),
+    /// A helper thread failed to start.
+    #[error("cannot start a thread: {0}")]
+    Thread(#[source] io::Error),
 }
 
 impl Broker {

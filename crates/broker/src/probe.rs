@@ -65,42 +65,34 @@ fn named(name: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use fastrand::Rng;
+
     use super::*;
 
-    /// SplitMix64: the same bytes every time.
-    fn random(state: &mut u64) -> u64 {
-        *state = state.wrapping_add(0x9E37_79B9_7F4A_7C15);
-        let mut z = *state;
-        z = (z ^ (z >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
-        z ^ (z >> 31)
-    }
-
     /// Mostly such bytes as stand in commands: kinds, flags and short lengths.
-    fn bytes(state: &mut u64) -> Vec<u8> {
-        let len = random(state) % 120;
-        let byte = |state: &mut u64| match random(state) % 4 {
-            0 => random(state) as u8,
+    fn bytes(rng: &mut Rng) -> Vec<u8> {
+        let len = rng.usize(..120);
+        let byte = |rng: &mut Rng| match rng.u8(..4) {
+            0 => rng.u8(..),
             1 => b'a',
-            _ => (random(state) % 5) as u8,
+            _ => rng.u8(..5),
         };
-        (0..len).map(|_| byte(state)).collect()
+        (0..len).map(|_| byte(rng)).collect()
     }
 
     #[test]
     fn a_hundred_thousand_frames_of_anything_are_taken_apart() {
-        let (mut state, mut found) = (1, 0);
+        let (mut rng, mut found) = (Rng::with_seed(1), 0);
         for _ in 0..100_000 {
-            let body = bytes(&mut state);
+            let body = bytes(&mut rng);
             let mut frame = [0; HEADER_LEN].to_vec();
             frame[48..52].copy_from_slice(&((HEADER_LEN + body.len()) as u32).to_le_bytes());
             for _ in 0..20 {
-                let at = 52 + (random(&mut state) % 204) as usize;
-                frame[at] = random(&mut state) as u8;
+                frame[rng.usize(52..HEADER_LEN)] = rng.u8(..);
             }
             frame.extend(&body);
-            if random(&mut state).is_multiple_of(8) {
-                frame.truncate((random(&mut state) % frame.len() as u64) as usize);
+            if rng.u8(..8) == 0 {
+                frame.truncate(rng.usize(..frame.len()));
             }
             found += take_apart(&frame);
         }

@@ -15,7 +15,8 @@ pub const PASSWORD_VARIABLE: &str = "CORELOG_ROOT_PASSWORD";
 pub struct RootPassword(String);
 
 /// Not a password.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("the password must be 3 to 100 bytes long, got {found}")]
 pub struct PasswordLength {
     /// Its length, bytes.
     pub found: usize,
@@ -74,14 +75,6 @@ impl fmt::Debug for RootPassword {
         f.write_str("RootPassword")
     }
 }
-
-impl fmt::Display for PasswordLength {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "a password of {} bytes: choose one of 3 to 100", self.found)
-    }
-}
-
-impl std::error::Error for PasswordLength {}
 
 #[cfg(test)]
 mod tests {

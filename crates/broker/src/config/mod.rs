@@ -18,7 +18,6 @@ mod kinds;
 mod options;
 mod read;
 
-use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -55,54 +54,32 @@ enum Source {
     CommandLine,
 }
 
-/// What an operator said that cannot be.
-#[derive(Debug)]
+/// Invalid configuration.
+#[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ConfigError {
-    /// The command line; also where it asks for help or for the version.
-    Flags(Box<clap::Error>),
-    /// The file cannot be read, or is no TOML, or has a key or a value that cannot be.
+    /// The command line is invalid, or requests the help or the version.
+    #[error("{0}")]
+    Flags(#[source] Box<clap::Error>),
+    /// The file is unreadable, is not TOML, or has an invalid key or value.
+    #[error("{}{}: {why}", path.display(), line.map_or(String::new(), |n| format!(":{n}")))]
     File {
-        /// Which one.
+        /// The file.
         path: PathBuf,
-        /// The line, where it is about one.
+        /// The line, if the error is on one.
         line: Option<usize>,
         /// What is wrong.
         why: String,
     },
-    /// A value of a flag or of a variable.
+    /// A flag or environment variable has an invalid value.
+    #[error("{name}: {why}")]
     Value {
         /// The flag or the variable.
         name: String,
         /// What is wrong.
         why: String,
     },
-    /// There is no data directory.
+    /// No data directory is configured.
+    #[error("no data directory: set --data, CORELOG_DATA, or `data` in the --config file")]
     NoData,
-}
-
-impl fmt::Display for ConfigError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            ConfigError::Flags(error) => error.fmt(f),
-            ConfigError::File { path, line: Some(line), why } => {
-                write!(f, "{}:{line}: {why}", path.display())
-            }
-            ConfigError::File { path, line: None, why } => write!(f, "{}: {why}", path.display()),
-            ConfigError::Value { name, why } => write!(f, "{name}: {why}"),
-            ConfigError::NoData => f.write_str(
-                "no data directory: give one by --data, by CORELOG_DATA, or by data in the file of \
-                 --config",
-            ),
-        }
-    }
-}
-
-impl std::error::Error for ConfigError {
-    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
-        match self {
-            ConfigError::Flags(error) => Some(error),
-            _ => None,
-        }
-    }
 }

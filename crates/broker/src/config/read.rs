@@ -186,7 +186,7 @@ mod tests {
         let text = refused(&["--data", "/d"], &[("CORELOG_SHARDS", "many")]);
         assert_eq!(text, "CORELOG_SHARDS: \"many\" is no whole number");
         let text = refused(&["--data", "/d"], &[("CORELOG_ROOT_PASSWORD", "ab")]);
-        assert_eq!(text, "CORELOG_ROOT_PASSWORD: a password of 2 bytes: choose one of 3 to 100");
+        assert_eq!(text, "CORELOG_ROOT_PASSWORD: the password must be 3 to 100 bytes long, got 2");
         assert!(refused(&["--root-password", "x"], &[]).contains("unexpected argument"));
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("x.toml");

@@ -7,7 +7,6 @@
 //! | no | yes | the stored one |
 //! | no | no | one that is made up, stored, and shown once |
 
-use std::fmt;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
@@ -21,16 +20,16 @@ const NAME: &str = "root-password";
 const NEW_NAME: &str = "root-password.new";
 
 /// The hash of the root user's password cannot be read or stored.
-#[derive(Debug)]
-pub struct PasswordFileError {
-    path: PathBuf,
-    what: What,
-}
+#[derive(Debug, thiserror::Error)]
+#[error(transparent)]
+pub struct PasswordFileError(Cause);
 
-#[derive(Debug)]
-enum What {
-    Io(&'static str, io::Error),
-    Rotten,
+#[derive(Debug, thiserror::Error)]
+enum Cause {
+    #[error("cannot {action} the root password ({}): {source}", path.display())]
+    Io { action: &'static str, path: PathBuf, source: io::Error },
+    #[error("invalid password hash in {}: set CORELOG_ROOT_PASSWORD to replace it", .0.display())]
+    Invalid(PathBuf),
 }
 
 /// Which password holds.
@@ -52,16 +51,17 @@ pub(crate) fn settle(
     given: Option<&RootPassword>,
 ) -> Result<Settled, PasswordFileError> {
     let path = data.join(NAME);
-    let failed = |did, error| PasswordFileError { path: path.clone(), what: What::Io(did, error) };
+    let failed =
+        |action, source| PasswordFileError(Cause::Io { action, path: path.clone(), source });
     let stored = match fs::read_to_string(&path) {
         Ok(text) => Some(Hash::read(&text)),
         Err(error) if error.kind() == io::ErrorKind::NotFound => None,
         Err(error) => return Err(failed("read", error)),
     };
-    let rotten = || PasswordFileError { path: path.clone(), what: What::Rotten };
+    let invalid = || PasswordFileError(Cause::Invalid(path.clone()));
     let (password, is_made, is_changed) = match (given, stored) {
         (None, Some(stored)) => {
-            let hash = stored.ok_or_else(rotten)?;
+            let hash = stored.ok_or_else(invalid)?;
             return Ok(Settled { hash, made: None, is_changed: false });
         }
         (Some(given), Some(Some(mut hash))) => {
@@ -72,7 +72,7 @@ pub(crate) fn settle(
         }
         (Some(given), stored) => (given.clone(), false, stored.is_some()),
         (None, None) => {
-            let made = RootPassword::generated().map_err(|error| failed("make up", error))?;
+            let made = RootPassword::generated().map_err(|error| failed("generate", error))?;
             (made, true, false)
         }
     };
@@ -93,29 +93,6 @@ fn store(data: &Path, hash: &Hash) -> io::Result<()> {
     file.sync_all()?;
     fs::rename(&new, data.join(NAME))?;
     File::open(data)?.sync_all()
-}
-
-impl fmt::Display for PasswordFileError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let path = self.path.display();
-        match &self.what {
-            What::Io(did, error) => write!(f, "cannot {did} the password in {path}: {error}"),
-            What::Rotten => write!(
-                f,
-                "{path} holds no hash of a password: give one by CORELOG_ROOT_PASSWORD, which \
-                 replaces it"
-            ),
-        }
-    }
-}
-
-impl std::error::Error for PasswordFileError {
-    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
-        match &self.what {
-            What::Io(_, error) => Some(error),
-            What::Rotten => None,
-        }
-    }
 }
 
 #[cfg(test)]

@@ -3,7 +3,6 @@
 //! and gives the word that ends it.
 
 use std::cell::Cell;
-use std::fmt;
 
 use super::signal::Signal;
 
@@ -11,6 +10,7 @@ use super::signal::Signal;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Phase {
     /// Nothing: its client has asked nothing.
+    #[error("timed out waiting for a request (idle_timeout)")]
     Idle,
     /// The first byte of a frame has come, the last one has not.
     Receiving,
@@ -23,17 +23,22 @@ pub(super) enum Phase {
 }
 
 /// Why a connection was ended that its client did not end.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Ended {
     /// Nobody has logged in.
+    #[error("timed out waiting for a login (login_timeout)")]
     NoLogin,
     /// No frame came.
+    #[error("timed out waiting for a request (idle_timeout)")]
     Idle,
     /// A frame was begun and did not go on.
+    #[error("timed out receiving a frame (frame_timeout)")]
     SlowFrame,
     /// A reply was not taken.
+    #[error("timed out sending a reply (reply_timeout)")]
     SlowReply,
     /// The broker stops.
+    #[error("the broker is shutting down")]
     Stopping,
 }
 
@@ -137,16 +142,4 @@ pub(super) struct Seen {
     pub(super) turn: u64,
     pub(super) moved: u64,
     pub(super) is_stranger: bool,
-}
-
-impl fmt::Display for Ended {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Ended::NoLogin => "nobody has logged in in time (login_timeout)",
-            Ended::Idle => "no frame came in time (idle_timeout)",
-            Ended::SlowFrame => "a frame was not whole in time (frame_timeout)",
-            Ended::SlowReply => "a reply was not taken in time (reply_timeout)",
-            Ended::Stopping => "the broker stops",
-        })
-    }
 }

@@ -20,7 +20,7 @@ use std::str::FromStr;
 
 pub(crate) use events::Events;
 
-use subscriber::Lines;
+use subscriber::subscriber;
 use writer::Writer;
 
 /// Which events are logged: those of this level and of the graver ones.
@@ -65,18 +65,11 @@ const LEVELS: [(&str, LogLevel); 6] = [
 const FORMATS: [(&str, LogFormat); 2] = [("text", LogFormat::Text), ("json", LogFormat::Json)];
 
 /// A word that is none of those that are known.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("expected one of {known}")]
 pub struct UnknownWord {
     known: &'static str,
 }
-
-impl fmt::Display for UnknownWord {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "expected one of {}", self.known)
-    }
-}
-
-impl std::error::Error for UnknownWord {}
 
 impl FromStr for LogLevel {
     type Err = UnknownWord;
@@ -128,7 +121,7 @@ impl Log {
 /// There is no thread for it, or the process has a subscriber already.
 pub fn log_to_stderr(level: LogLevel, format: LogFormat) -> io::Result<Log> {
     let writer = Writer::start(io::stderr())?;
-    let lines = Lines::new(level, format, writer.clone());
+    let lines = subscriber(level, format, writer.clone());
     tracing::subscriber::set_global_default(lines).map_err(io::Error::other)?;
     Ok(Log { writer })
 }

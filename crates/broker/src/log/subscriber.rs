@@ -1,68 +1,44 @@
-//! The subscriber of the program: every event of the process becomes a line, if its level is wanted.
+//! The program's subscriber: filters events by level, formats them and queues them for the writer.
 
 use std::time::SystemTime;
 
 use tracing::level_filters::LevelFilter;
-use tracing::span::{Attributes, Id, Record};
-use tracing::subscriber::Interest;
-use tracing::{Event, Metadata, Subscriber};
+use tracing::{Event, Subscriber};
+use tracing_subscriber::filter::filter_fn;
+use tracing_subscriber::layer::{Context, Layer, SubscriberExt};
 
 use super::line::line;
 use super::writer::Writer;
 use super::{LogFormat, LogLevel};
 
-pub(super) struct Lines {
-    level: LevelFilter,
+pub(super) fn subscriber(
+    level: LogLevel,
+    format: LogFormat,
+    writer: Writer,
+) -> impl Subscriber + Send + Sync {
+    let level = match level {
+        LogLevel::Off => LevelFilter::OFF,
+        LogLevel::Error => LevelFilter::ERROR,
+        LogLevel::Warn => LevelFilter::WARN,
+        LogLevel::Info => LevelFilter::INFO,
+        LogLevel::Debug => LevelFilter::DEBUG,
+        LogLevel::Trace => LevelFilter::TRACE,
+    };
+    // Spans of dependencies are never printed, so they are not recorded either.
+    let filter = filter_fn(move |metadata| !metadata.is_span() && *metadata.level() <= level);
+    let lines = Lines { format, writer };
+    tracing_subscriber::registry().with(lines).with(filter.with_max_level_hint(level))
+}
+
+struct Lines {
     format: LogFormat,
     writer: Writer,
 }
 
-impl Lines {
-    pub(super) fn new(level: LogLevel, format: LogFormat, writer: Writer) -> Lines {
-        let level = match level {
-            LogLevel::Off => LevelFilter::OFF,
-            LogLevel::Error => LevelFilter::ERROR,
-            LogLevel::Warn => LevelFilter::WARN,
-            LogLevel::Info => LevelFilter::INFO,
-            LogLevel::Debug => LevelFilter::DEBUG,
-            LogLevel::Trace => LevelFilter::TRACE,
-        };
-        Lines { level, format, writer }
-    }
-
-    /// Events, and questions whether one would be wanted, which are neither events nor spans. Neither
-    /// broker nor engine has spans.
-    fn wants(&self, metadata: &Metadata<'_>) -> bool {
-        !metadata.is_span() && *metadata.level() <= self.level
-    }
-}
-
-impl Subscriber for Lines {
-    /// Asked once for each place that tells something.
-    fn register_callsite(&self, metadata: &'static Metadata<'static>) -> Interest {
-        if self.wants(metadata) { Interest::always() } else { Interest::never() }
-    }
-
-    fn enabled(&self, metadata: &Metadata<'_>) -> bool {
-        self.wants(metadata)
-    }
-
-    fn max_level_hint(&self) -> Option<LevelFilter> {
-        Some(self.level)
-    }
-
-    fn event(&self, event: &Event<'_>) {
+impl<S: Subscriber> Layer<S> for Lines {
+    fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
         self.writer.line(line(event, self.format, SystemTime::now()));
     }
-
-    fn new_span(&self, _: &Attributes<'_>) -> Id {
-        Id::from_u64(1)
-    }
-
-    fn record(&self, _: &Id, _: &Record<'_>) {}
-    fn record_follows_from(&self, _: &Id, _: &Id) {}
-    fn enter(&self, _: &Id) {}
-    fn exit(&self, _: &Id) {}
 }
 
 #[cfg(test)]
@@ -91,7 +67,7 @@ mod tests {
     fn logged(format: LogFormat) -> String {
         let kept = Kept::default();
         let writer = Writer::start(kept.clone()).unwrap();
-        let lines = Lines::new(LogLevel::Info, format, writer.clone());
+        let lines = subscriber(LogLevel::Info, format, writer.clone());
         tracing::subscriber::with_default(lines, || {
             debug!(name: "quiet", target: "t", "not wanted");
             assert!(tracing::enabled!(target: "t", tracing::Level::INFO), "who asks first is told");

@@ -1,5 +1,8 @@
-//! A thread that writes lines. Standard error may be a pipe that nobody reads: who logs never waits
-//! for it, and what does not fit into the queue is counted instead.
+//! The log writer thread. Standard error may be a pipe that nobody reads, so logging never blocks:
+//! lines that do not fit in the queue are dropped and counted.
+//!
+//! `tracing-appender` does not fit here. Its only flush stops the thread, and prints to standard
+//! output when the queue is full, which blocks shutdown if both streams share the stalled pipe.
 
 use std::io::{self, Write};
 use std::sync::Arc;

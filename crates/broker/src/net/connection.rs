@@ -1,6 +1,5 @@
 //! One connection: frames in, answers out, one after the other.
 
-use std::fmt;
 use std::io;
 use std::net::SocketAddr;
 use std::rc::Rc;
@@ -20,14 +19,21 @@ use crate::wire::frame::{FrameError, HEADER_LEN, Request, eviction, frame_len, r
 const IN_ONE_GO: u32 = 16;
 
 /// Why a connection ended that its client did not end.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub(crate) enum ConnectionError {
-    Io(io::Error),
+    #[error(transparent)]
+    Io(#[from] io::Error),
     /// What follows cannot be told apart.
+    #[error(transparent)]
     Frame(FrameError),
     /// There are as many connections as there may be.
+    #[error(
+        "connection limit of {0} reached; raise --connections, --connections-per-shard or the \
+         open file limit"
+    )]
     TooMany(usize),
     /// It took too long for something, or the broker stops.
+    #[error(transparent)]
     Ended(Ended),
 }
 
@@ -35,29 +41,6 @@ impl ConnectionError {
     /// True where nothing is wrong with the connection.
     pub(crate) fn is_of_a_stop(&self) -> bool {
         matches!(self, ConnectionError::Ended(Ended::Stopping))
-    }
-}
-
-impl fmt::Display for ConnectionError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            ConnectionError::Io(error) => error.fmt(f),
-            ConnectionError::Frame(error) => error.fmt(f),
-            ConnectionError::TooMany(max) => {
-                write!(
-                    f,
-                    "there are {max} already (connections, connections_per_shard, half of \
-                    what files the process may open)"
-                )
-            }
-            ConnectionError::Ended(why) => why.fmt(f),
-        }
-    }
-}
-
-impl From<io::Error> for ConnectionError {
-    fn from(error: io::Error) -> Self {
-        ConnectionError::Io(error)
     }
 }
 

@@ -6,75 +6,78 @@ use corelog::consumers::ConsumerKind;
 use corelog::stats::EngineStats;
 
 use super::counters::{Count, Counters, ENDS};
-use super::text::{Families, Kind, Value};
+use super::text::{Families, Kind, Metric};
 use crate::limits::Told;
 use crate::process;
 use crate::shared::Shared;
 use crate::wire::operation::{Operation, Question};
 use crate::wire::status::Status;
 
-type Of = (&'static str, Kind, &'static str);
-
-const ACCEPTED: Of =
+const ACCEPTED: Metric =
     ("corelog_broker_connections_accepted_total", Kind::Counter, "Connections accepted.");
-const REFUSED: Of = (
+const REFUSED: Metric = (
     "corelog_broker_connections_refused_total",
     Kind::Counter,
     "Connections ended at once, as there were as many as there may be.",
 );
-const MOVED: Of = (
+const MOVED: Metric = (
     "corelog_broker_connections_moved_total",
     Kind::Counter,
     "Connections that moved to this shard, which owns the partition they keep asking for.",
 );
-const ENDED: Of =
+const ENDED: Metric =
     ("corelog_broker_connections_ended_total", Kind::Counter, "Connections that are over, by why.");
-const RECEIVED: Of =
+const RECEIVED: Metric =
     ("corelog_broker_received_bytes_total", Kind::Counter, "Bytes of frames received.");
-const SENT: Of = ("corelog_broker_sent_bytes_total", Kind::Counter, "Bytes of frames sent.");
-const REQUESTS: Of =
+const SENT: Metric = ("corelog_broker_sent_bytes_total", Kind::Counter, "Bytes of frames sent.");
+const REQUESTS: Metric =
     ("corelog_broker_requests_total", Kind::Counter, "Requests that have an answer, by command.");
-const PASSED_OVER: Of = (
+const PASSED_OVER: Metric = (
     "corelog_broker_frames_passed_over_total",
     Kind::Counter,
     "Frames without an answer, as their header says nothing.",
 );
-const ERRORS: Of =
+const ERRORS: Metric =
     ("corelog_broker_errors_total", Kind::Counter, "Answers that are errors, by code of the wire.");
-const EVICTIONS: Of =
+const EVICTIONS: Metric =
     ("corelog_broker_evictions_total", Kind::Counter, "Answers that put a client out.");
-const LOGINS: Of = ("corelog_broker_logins_total", Kind::Counter, "Logins, by result.");
-const MEMORY: Of = (
+const LOGINS: Metric = ("corelog_broker_logins_total", Kind::Counter, "Logins, by result.");
+const MEMORY: Metric = (
     "corelog_broker_memory_bytes",
     Kind::Gauge,
     "Bytes of frames and replies in use, of what there may be.",
 );
-const WAITS: Of = (
+const WAITS: Metric = (
     "corelog_broker_memory_waits_total",
     Kind::Counter,
     "Times a frame or a reply waited for such memory.",
 );
-const CONNECTIONS: Of = ("corelog_broker_connections", Kind::Gauge, "Connections now.");
-const STOPPING: Of =
+const CONNECTIONS: Metric = ("corelog_broker_connections", Kind::Gauge, "Connections now.");
+const STOPPING: Metric =
     ("corelog_broker_stopping", Kind::Gauge, "1 from the first signal to stop, 0 before.");
-const BUILD: Of = ("corelog_build_info", Kind::Gauge, "1, with the version of the broker.");
+const BUILD: Metric = ("corelog_build_info", Kind::Gauge, "1, with the version of the broker.");
 
-const LAG: Of = (
+const LAG: Metric = (
     "corelog_broker_consumer_lag_messages",
     Kind::Gauge,
     "Retained messages after a consumer's stored offset.",
 );
-const HELD: Of = (
+const HELD: Metric = (
     "corelog_broker_retention_held_bytes",
     Kind::Gauge,
     "Bytes that retention would delete if consumers had read them.",
 );
 
+const RESIDENT: Metric =
+    ("process_resident_memory_bytes", Kind::Gauge, "Resident memory in bytes.");
+const OPEN_FDS: Metric = ("process_open_fds", Kind::Gauge, "Open file descriptors.");
+const MAX_FDS: Metric = ("process_max_fds", Kind::Gauge, "Limit on open file descriptors.");
+
 /// Adds consumer lag and the bytes that it keeps from retention.
-pub(super) fn put_consumers(families: &mut Families, stats: &EngineStats) {
+fn put_consumers(families: &Families, stats: &EngineStats) {
     for shard in &stats.shards {
         let holds = shard.partitions.iter().filter_map(|(_, partition)| partition.retention_hold);
-        let held = Value::Whole(holds.map(|hold| hold.bytes).sum());
+        let held = holds.map(|hold| hold.bytes).sum();
         families.put(HELD, &[("shard", &shard.shard.to_string())], held);
         for lag in &shard.consumers {
             let ids = [
@@ -93,26 +96,30 @@ pub(super) fn put_consumers(families: &mut Families, stats: &EngineStats) {
                 ("kind", kind),
                 ("id", &ids[3]),
             ];
-            families.put(LAG, &labels, Value::Whole(lag.messages));
+            families.put(LAG, &labels, lag.messages);
         }
     }
 }
 
-/// Puts them into `families`.
-pub(super) fn put(families: &mut Families, shared: &Shared) {
+/// Renders the broker's and the process's metrics. Every scrape starts with an empty set, so the
+/// series of deleted consumers and partitions disappear.
+pub(super) fn render(shared: &Shared, stats: &EngineStats) -> String {
+    let families = &Families::default();
+    put_consumers(families, stats);
     for (number, shard) in shared.counters.iter().enumerate() {
         put_shard(families, &number.to_string(), shard);
     }
-    families.put(CONNECTIONS, &[], Value::Whole(shared.clients.count() as u64));
-    families.put(STOPPING, &[], Value::Whole(shared.is_stopping().into()));
-    families.put(BUILD, &[("version", env!("CARGO_PKG_VERSION"))], Value::Whole(1));
-    put_process(families, shared);
+    families.put(CONNECTIONS, &[], shared.clients.count() as u64);
+    families.put(STOPPING, &[], shared.is_stopping().into());
+    families.put(BUILD, &[("version", env!("CARGO_PKG_VERSION"))], 1);
+    let fractional = put_process(families, shared);
+    families.render() + &fractional
 }
 
-fn put_shard(families: &mut Families, number: &str, of: &Counters) {
+fn put_shard(families: &Families, number: &str, of: &Counters) {
     let shard = ("shard", number);
-    let mut one = |metric: Of, count: &Count| {
-        families.put(metric, &[shard], Value::Whole(count.get()));
+    let one = |metric: Metric, count: &Count| {
+        families.put(metric, &[shard], count.get());
     };
     one(ACCEPTED, &of.accepted);
     one(REFUSED, &of.refused);
@@ -121,8 +128,8 @@ fn put_shard(families: &mut Families, number: &str, of: &Counters) {
     one(SENT, &of.sent_bytes);
     one(PASSED_OVER, &of.passed_over);
     one(EVICTIONS, &of.evictions);
-    let mut each = |metric: Of, key: &str, word: &str, count: &Count| {
-        families.put(metric, &[shard, (key, word)], Value::Whole(count.get()));
+    let each = |metric: Metric, key: &'static str, word: &str, count: &Count| {
+        families.put(metric, &[shard, (key, word)], count.get());
     };
     for ((why, _), count) in ENDS.iter().zip(&of.ended) {
         each(ENDED, "why", why, count);
@@ -146,34 +153,25 @@ fn put_shard(families: &mut Families, number: &str, of: &Counters) {
     for (what, told) in [("frames", &of.frames), ("replies", &of.replies)] {
         let Told { used, waits } = &**told;
         let labels = [shard, ("what", what)];
-        families.put(MEMORY, &labels, Value::Whole(used.load(Ordering::Relaxed)));
-        families.put(WAITS, &labels, Value::Whole(waits.load(Ordering::Relaxed)));
+        families.put(MEMORY, &labels, used.load(Ordering::Relaxed));
+        families.put(WAITS, &labels, waits.load(Ordering::Relaxed));
     }
 }
 
-/// By the names that all exporters have for them.
-fn put_process(families: &mut Families, shared: &Shared) {
-    let process = process::usage(shared.began);
-    let metrics: [(Of, Value); 5] = [
-        (
-            ("process_cpu_seconds_total", Kind::Counter, "CPU time used, user and system."),
-            Value::Real(process.cpu_seconds),
-        ),
-        (
-            ("process_resident_memory_bytes", Kind::Gauge, "Memory in RAM."),
-            Value::Whole(process.resident_bytes),
-        ),
-        (("process_open_fds", Kind::Gauge, "Open files."), Value::Whole(process.open_files)),
-        (
-            ("process_max_fds", Kind::Gauge, "Files that may be open."),
-            Value::Whole(process.open_files_max),
-        ),
-        (
-            ("process_start_time_seconds", Kind::Gauge, "Start, seconds since 1970."),
-            Value::Real(process.start_seconds),
-        ),
-    ];
-    for (of, value) in metrics {
-        families.put(of, &[], value);
-    }
+/// The standard `process_*` metrics. Returns the two with fractional values as text, because the
+/// exporter's counters are integers.
+fn put_process(families: &Families, shared: &Shared) -> String {
+    let usage = process::usage(shared.began);
+    families.put(RESIDENT, &[], usage.resident_bytes);
+    families.put(OPEN_FDS, &[], usage.open_files);
+    families.put(MAX_FDS, &[], usage.open_files_max);
+    format!(
+        "# HELP process_cpu_seconds_total Total user and system CPU time in seconds.\n\
+         # TYPE process_cpu_seconds_total counter\n\
+         process_cpu_seconds_total {}\n\
+         # HELP process_start_time_seconds Process start time in seconds since the Unix epoch.\n\
+         # TYPE process_start_time_seconds gauge\n\
+         process_start_time_seconds {}\n",
+        usage.cpu_seconds, usage.start_seconds
+    )
 }

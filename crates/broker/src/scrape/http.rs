@@ -17,7 +17,6 @@ use corelog::stats::EngineStats;
 
 use super::broker;
 use super::recorder::Published;
-use super::text::Families;
 use crate::shared::Shared;
 
 /// Requests are served side by side on so many threads.
@@ -99,26 +98,25 @@ fn serve(listener: &TcpListener, inner: &Inner) {
 
 fn answer(mut socket: TcpStream, inner: &Inner) -> io::Result<()> {
     let end = Instant::now() + PATIENCE;
-    let request = request(&mut socket, end)?;
-    let (status, kind, body) = match request.as_deref().map(parsed) {
-        Some(Ok("/metrics")) => match inner.metrics() {
+    let path = read_path(&mut socket, end)?;
+    let (status, kind, body) = match path.as_deref() {
+        Ok("/metrics") => match inner.metrics() {
             Ok(text) => ("200 OK", "text/plain; version=0.0.4; charset=utf-8", text),
             Err(why) => {
                 inner.shared.events.scrape_failed(&why);
                 ("503 Service Unavailable", TEXT, format!("{why}\n"))
             }
         },
-        Some(Ok("/health")) => match inner.shared.is_stopping() {
+        Ok("/health") => match inner.shared.is_stopping() {
             false => ("200 OK", TEXT, "serving\n".to_owned()),
             true => ("503 Service Unavailable", TEXT, "stopping\n".to_owned()),
         },
-        Some(Ok("/ready")) => match inner.ready() {
+        Ok("/ready") => match inner.ready() {
             Ok(()) => ("200 OK", TEXT, "ready\n".to_owned()),
             Err(why) => ("503 Service Unavailable", TEXT, format!("{why}\n")),
         },
-        Some(Ok(_)) => ("404 Not Found", TEXT, "try /metrics, /health or /ready\n".to_owned()),
-        Some(Err(status)) => (status, TEXT, String::new()),
-        None => ("431 Request Header Fields Too Large", TEXT, String::new()),
+        Ok(_) => ("404 Not Found", TEXT, "try /metrics, /health or /ready\n".to_owned()),
+        Err(status) => (*status, TEXT, String::new()),
     };
     let mut head = format!("HTTP/1.1 {status}\r\nContent-Type: {kind}\r\n");
     let _ = write!(head, "Content-Length: {}\r\nConnection: close\r\n\r\n", body.len());
@@ -132,36 +130,36 @@ fn answer(mut socket: TcpStream, inner: &Inner) -> io::Result<()> {
 
 const TEXT: &str = "text/plain; charset=utf-8";
 
-/// The head of a request, up to its empty line; `None` where it is too long.
-fn request(socket: &mut TcpStream, end: Instant) -> io::Result<Option<Vec<u8>>> {
-    let mut head = Vec::new();
-    let mut some = [0; 1024];
-    while !head.windows(4).any(|four| four == b"\r\n\r\n") {
-        if head.len() > REQUEST_MAX {
-            return Ok(None);
-        }
+const BAD_REQUEST: &str = "400 Bad Request";
+const TOO_LARGE: &str = "431 Request Header Fields Too Large";
+
+/// Reads a request head. Returns its path, or the status to reject it with.
+fn read_path(socket: &mut TcpStream, end: Instant) -> io::Result<Result<String, &'static str>> {
+    let (mut head, mut len) = ([0; REQUEST_MAX], 0);
+    while len < REQUEST_MAX {
         socket.set_read_timeout(Some(left(end)?))?;
-        match socket.read(&mut some)? {
+        match socket.read(&mut head[len..])? {
             0 => return Err(io::ErrorKind::UnexpectedEof.into()),
-            got => head.extend_from_slice(&some[..got]),
+            got => len += got,
+        }
+        if let Some(path) = parse(&head[..len]).transpose() {
+            return Ok(path.map(str::to_owned));
         }
     }
-    Ok(Some(head))
+    Ok(Err(TOO_LARGE))
 }
 
-/// The path that is asked for, without its query, or the status of the refusal.
-fn parsed(head: &[u8]) -> Result<&str, &'static str> {
-    const BAD: &str = "400 Bad Request";
-    let line = head.split(|byte| *byte == b'\r').next().unwrap_or_default();
-    let line = std::str::from_utf8(line).map_err(|_| BAD)?;
-    let mut words = line.split(' ');
-    let (method, path, version) = (words.next(), words.next(), words.next());
-    match (method, path, version, words.next()) {
-        (Some(method), Some(path), Some("HTTP/1.0" | "HTTP/1.1"), None) => match method {
-            "GET" => Ok(path.split('?').next().unwrap_or_default()),
-            _ => Err("405 Method Not Allowed"),
-        },
-        _ => Err(BAD),
+/// The path of a GET request without its query, or `None` while `head` is incomplete.
+fn parse(head: &[u8]) -> Result<Option<&str>, &'static str> {
+    // A header takes at least three bytes, so only `REQUEST_MAX` limits their number.
+    let mut headers = vec![httparse::EMPTY_HEADER; head.len() / 3];
+    let mut request = httparse::Request::new(&mut headers);
+    if request.parse(head).map_err(|_| BAD_REQUEST)?.is_partial() {
+        return Ok(None);
+    }
+    match request.method {
+        Some("GET") => Ok(request.path.and_then(|path| path.split('?').next())),
+        _ => Err("405 Method Not Allowed"),
     }
 }
 
@@ -195,11 +193,8 @@ impl Inner {
 
     fn metrics(&self) -> Result<String, String> {
         let stats = self.stats()?;
-        let mut broker = Families::default();
-        broker::put(&mut broker, &self.shared);
-        broker::put_consumers(&mut broker, &stats);
-        let mut published = self.published.lock().unwrap_or_else(PoisonError::into_inner);
-        Ok(published.take(&stats, |engine| format!("{engine}{broker}")))
+        let engine = self.published.lock().unwrap_or_else(PoisonError::into_inner).render(&stats);
+        Ok(engine + &broker::render(&self.shared, &stats))
     }
 }
 
@@ -227,13 +222,16 @@ mod tests {
 
     #[test]
     fn requests_are_read_strictly() {
-        assert_eq!(parsed(b"GET /metrics HTTP/1.1\r\nHost: x\r\n\r\n"), Ok("/metrics"));
-        assert_eq!(parsed(b"GET /metrics?a=b HTTP/1.0\r\n\r\n"), Ok("/metrics"));
-        assert_eq!(parsed(b"POST /metrics HTTP/1.1\r\n\r\n"), Err("405 Method Not Allowed"));
-        for bad in ["GET /metrics\r\n\r\n", "GET  / HTTP/1.1\r\n\r\n", "GET / HTTP/2\r\n\r\n", ""] {
-            assert_eq!(parsed(bad.as_bytes()), Err("400 Bad Request"), "{bad}");
+        assert_eq!(parse(b"GET /metrics HTTP/1.1\r\nHost: x\r\n\r\n"), Ok(Some("/metrics")));
+        assert_eq!(parse(b"GET /metrics?a=b HTTP/1.0\r\n\r\n"), Ok(Some("/metrics")));
+        assert_eq!(parse(b"POST /metrics HTTP/1.1\r\n\r\n"), Err("405 Method Not Allowed"));
+        for bad in ["GET /metrics\r\n\r\n", "GET  / HTTP/1.1\r\n\r\n", "GET / HTTP/2\r\n\r\n"] {
+            assert_eq!(parse(bad.as_bytes()), Err("400 Bad Request"), "{bad}");
         }
-        assert_eq!(parsed(b"GET /\xff HTTP/1.1\r\n\r\n"), Err("400 Bad Request"));
+        for incomplete in ["", "GET /metrics HTTP/1.1\r\nHost: x\r\n"] {
+            assert_eq!(parse(incomplete.as_bytes()), Ok(None), "{incomplete}");
+        }
+        assert_eq!(parse(b"GET /\xff HTTP/1.1\r\n\r\n"), Err("400 Bad Request"));
     }
 
     #[test]

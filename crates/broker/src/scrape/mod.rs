@@ -1,15 +1,16 @@
-//! Metrics in the text format of Prometheus: the engine's, the broker's, the process's.
+//! The HTTP endpoint, with engine, broker and process metrics in Prometheus text format.
 //!
-//! | file | what it is |
+//! | module | contents |
 //! | --- | --- |
-//! | `counters` | what the connections of a shard have counted |
-//! | `broker` | the broker's counters as metrics |
-//! | `recorder` | takes what the engine publishes |
-//! | `text` | families of metrics as text |
-//! | `http` | who asks for it |
+//! | `counters` | per-shard connection and request counters |
+//! | `broker` | the broker's and the process's metrics |
+//! | `recorder` | the engine's metrics |
+//! | `text`, `histogram` | rendering |
+//! | `http` | serves `/metrics`, `/health` and `/ready` |
 
 mod broker;
 mod counters;
+mod histogram;
 mod http;
 mod recorder;
 mod text;

@@ -1,137 +1,63 @@
-//! Takes what the engine publishes. It stands on the path of one scrape at a time, so that a lock
-//! around all of it does no harm.
+//! The engine's metrics. They accumulate from scrape to scrape, because the engine publishes deltas.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::cell::RefCell;
 
-use ::metrics::{
-    Counter, CounterFn, Gauge, GaugeFn, Histogram, HistogramFn, Key, KeyName, Metadata, Recorder,
-    SharedString, Unit, with_local_recorder,
-};
 use corelog::metrics::Publisher;
 use corelog::stats::EngineStats;
+use metrics::{
+    Counter, Gauge, Histogram, Key, KeyName, Metadata, Recorder, SharedString, Unit,
+    with_local_recorder,
+};
 
-use super::text::{Families, Kind, Times, Value, labelled};
+use super::histogram::Histograms;
+use super::text::Families;
 
-/// The engine's metrics, as they were published last.
+/// Everything that the engine has published so far.
 #[derive(Default)]
 pub(super) struct Published {
     publisher: Publisher,
-    table: Table,
+    recorder: EngineRecorder,
 }
-
-type Table = Arc<Mutex<Families>>;
 
 impl Published {
-    /// Takes in what is new, and hands all of it to `look`.
-    pub(super) fn take<T>(&mut self, stats: &EngineStats, look: impl FnOnce(&Families) -> T) -> T {
-        let recorder = Tables(Arc::clone(&self.table));
-        with_local_recorder(&recorder, || self.publisher.publish(stats));
-        look(&lock(&self.table))
+    /// Adds what is new in `stats` and renders the totals.
+    pub(super) fn render(&mut self, stats: &EngineStats) -> String {
+        with_local_recorder(&self.recorder, || self.publisher.publish(stats));
+        let mut text = self.recorder.families.render();
+        self.recorder.histograms.borrow().render(&mut text);
+        text
     }
 }
 
-fn lock(table: &Table) -> MutexGuard<'_, Families> {
-    table.lock().unwrap_or_else(PoisonError::into_inner)
+/// Routes counters and gauges to the exporter, and histograms to [`Histograms`].
+#[derive(Default)]
+struct EngineRecorder {
+    families: Families,
+    histograms: RefCell<Histograms>,
 }
 
-struct Tables(Table);
-
-impl Tables {
-    fn describe(&self, key: &KeyName, kind: Kind, text: &SharedString) {
-        lock(&self.0).family(key.as_str(), kind, text);
+impl Recorder for EngineRecorder {
+    fn describe_counter(&self, key: KeyName, unit: Option<Unit>, help: SharedString) {
+        self.families.recorder.describe_counter(key, unit, help);
     }
 
-    fn series(&self, key: &Key, kind: Kind) -> Arc<Series> {
-        let labels: Vec<_> = key.labels().map(|label| (label.key(), label.value())).collect();
-        let (name, labels) = (key.name().to_owned(), labelled(&labels));
-        Arc::new(Series { table: Arc::clone(&self.0), name, kind, labels })
-    }
-}
-
-impl Recorder for Tables {
-    fn describe_counter(&self, key: KeyName, _: Option<Unit>, text: SharedString) {
-        self.describe(&key, Kind::Counter, &text);
+    fn describe_gauge(&self, key: KeyName, unit: Option<Unit>, help: SharedString) {
+        self.families.recorder.describe_gauge(key, unit, help);
     }
 
-    fn describe_gauge(&self, key: KeyName, _: Option<Unit>, text: SharedString) {
-        self.describe(&key, Kind::Gauge, &text);
+    fn describe_histogram(&self, key: KeyName, _: Option<Unit>, help: SharedString) {
+        self.histograms.borrow_mut().describe(key.as_str(), &help);
     }
 
-    fn describe_histogram(&self, key: KeyName, _: Option<Unit>, text: SharedString) {
-        self.describe(&key, Kind::Histogram, &text);
+    fn register_counter(&self, key: &Key, metadata: &Metadata<'_>) -> Counter {
+        self.families.recorder.register_counter(key, metadata)
     }
 
-    fn register_counter(&self, key: &Key, _: &Metadata<'_>) -> Counter {
-        Counter::from_arc(self.series(key, Kind::Counter))
-    }
-
-    fn register_gauge(&self, key: &Key, _: &Metadata<'_>) -> Gauge {
-        Gauge::from_arc(self.series(key, Kind::Gauge))
+    fn register_gauge(&self, key: &Key, metadata: &Metadata<'_>) -> Gauge {
+        self.families.recorder.register_gauge(key, metadata)
     }
 
     fn register_histogram(&self, key: &Key, _: &Metadata<'_>) -> Histogram {
-        Histogram::from_arc(self.series(key, Kind::Histogram))
-    }
-}
-
-/// One series on its way into the table.
-struct Series {
-    table: Table,
-    name: String,
-    kind: Kind,
-    labels: String,
-}
-
-impl Series {
-    fn with(&self, none: Value, change: impl FnOnce(&mut Value)) {
-        let mut families = lock(&self.table);
-        let family = families.family(&self.name, self.kind, "");
-        change(family.series.entry(self.labels.clone()).or_insert(none));
-    }
-}
-
-impl CounterFn for Series {
-    fn increment(&self, more: u64) {
-        self.with(Value::Whole(0), |value| {
-            if let Value::Whole(value) = value {
-                *value = value.wrapping_add(more);
-            }
-        });
-    }
-
-    fn absolute(&self, now: u64) {
-        self.with(Value::Whole(0), |value| *value = Value::Whole(now));
-    }
-}
-
-impl GaugeFn for Series {
-    fn increment(&self, more: f64) {
-        self.with(Value::Real(0.0), |value| {
-            if let Value::Real(value) = value {
-                *value += more;
-            }
-        });
-    }
-
-    fn decrement(&self, less: f64) {
-        GaugeFn::increment(self, -less);
-    }
-
-    fn set(&self, now: f64) {
-        self.with(Value::Real(0.0), |value| *value = Value::Real(now));
-    }
-}
-
-impl HistogramFn for Series {
-    fn record(&self, seconds: f64) {
-        self.record_many(seconds, 1);
-    }
-
-    fn record_many(&self, seconds: f64, count: usize) {
-        self.with(Value::Times(Times::default()), |value| {
-            if let Value::Times(times) = value {
-                times.add(seconds, count as u64);
-            }
-        });
+        self.histograms.borrow_mut().register(key)
     }
 }

@@ -5,6 +5,8 @@ use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
 use std::process::Command;
 
+use fastrand::Rng;
+
 use crate::client::{Client, HEADER, join, name, named};
 use crate::messages::{From, ME, batch, create, poll_body, send_body, to, topic};
 use crate::program::{Program, address, resident, started, terminate};
@@ -15,25 +17,8 @@ const CLIENTS: u64 = 4;
 /// Frames that are sent before their answers are looked at.
 const IN_ONE_GO: usize = 50;
 
-/// SplitMix64: the same frames every time.
-struct Random(u64);
-
-impl Random {
-    fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9E37_79B9_7F4A_7C15);
-        let mut z = self.0;
-        z = (z ^ (z >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
-        z ^ (z >> 31)
-    }
-
-    fn below(&mut self, end: usize) -> usize {
-        (self.next() % end as u64) as usize
-    }
-
-    fn pick<T: Clone>(&mut self, all: &[T]) -> T {
-        all[self.below(all.len())].clone()
-    }
+fn pick<T: Clone>(random: &mut Rng, all: &[T]) -> T {
+    all[random.usize(..all.len())].clone()
 }
 
 /// Requests that are sound, as something to begin with.
@@ -88,52 +73,52 @@ fn sound() -> Vec<(u8, u32, Vec<u8>)> {
 
 /// A frame of anything: a sound one, bent more or less. Whole at any rate: one that is none ends the
 /// connection, which other tests look at.
-fn frame(random: &mut Random, client: &Client, sound: &[(u8, u32, Vec<u8>)]) -> Vec<u8> {
-    let (mut operation, mut code, mut body) = random.pick(sound);
-    if random.below(4) == 0 {
-        operation = random.next() as u8;
+fn frame(random: &mut Rng, client: &Client, sound: &[(u8, u32, Vec<u8>)]) -> Vec<u8> {
+    let (mut operation, mut code, mut body) = pick(random, sound);
+    if random.usize(..4) == 0 {
+        operation = random.u8(..);
     }
-    if random.below(8) == 0 {
-        code = random.pick(&[0, 1, 41, 601, 201, 38, 11, 4711]);
+    if random.usize(..8) == 0 {
+        code = pick(random, &[0, 1, 41, 601, 201, 38, 11, 4711]);
     }
     // Changes that are made take the disk's time: most of these are cut, and are none.
-    if (128..160).contains(&operation) && random.below(40) != 0 {
-        body.truncate(random.below(body.len().max(1)));
+    if (128..160).contains(&operation) && random.usize(..40) != 0 {
+        body.truncate(random.usize(..body.len().max(1)));
     }
-    for _ in 0..random.below(4) {
-        match random.below(5) {
+    for _ in 0..random.usize(..4) {
+        match random.usize(..5) {
             0 if !body.is_empty() => {
-                let at = random.below(body.len());
-                body[at] = random.pick(&[0, 1, 2, 4, 127, 128, 254, 255]);
+                let at = random.usize(..body.len());
+                body[at] = pick(random, &[0, 1, 2, 4, 127, 128, 254, 255]);
             }
-            1 if !body.is_empty() => body.truncate(random.below(body.len())),
+            1 if !body.is_empty() => body.truncate(random.usize(..body.len())),
             2 if body.len() >= 4 => {
-                let at = random.below(body.len() - 3);
-                let long = random.pick(&[0_u32, 1, 255, 1 << 16, 1 << 31, u32::MAX]);
+                let at = random.usize(..body.len() - 3);
+                let long = pick(random, &[0_u32, 1, 255, 1 << 16, 1 << 31, u32::MAX]);
                 body[at..at + 4].copy_from_slice(&long.to_le_bytes());
             }
-            3 => body.extend((0..random.below(200)).map(|at| at as u8)),
+            3 => body.extend((0..random.usize(..200)).map(|at| at as u8)),
             _ => {}
         }
     }
     // A logout is asked for now and then only, or most of it would be strangers'.
-    if matches!(operation, 1 | 3) && random.below(50) != 0 {
+    if matches!(operation, 1 | 3) && random.usize(..50) != 0 {
         operation = 2;
     }
     let mut frame = client.frame(operation, code, &body);
     // A new number each, and a checksum that is none of the body's is refused before anything else.
-    frame[168..176].copy_from_slice(&random.next().to_le_bytes());
+    frame[168..176].copy_from_slice(&random.u64(..).to_le_bytes());
     frame[144..160].fill(0);
-    if random.below(10) == 0 {
-        let at = random.pick(&[0, 48 + 12, 61, 70, 128, 144, 160, 177, 184, 192, 200, 255]);
-        frame[at] ^= random.next() as u8;
+    if random.usize(..10) == 0 {
+        let at = pick(random, &[0, 48 + 12, 61, 70, 128, 144, 160, 177, 184, 192, 200, 255]);
+        frame[at] ^= random.u8(..);
     }
     frame
 }
 
 /// Sends frames in runs with a greeting behind each, and reads until its answer is there.
 fn attack(client: &mut Client, seed: u64) {
-    let (mut random, sound) = (Random(seed), sound());
+    let (mut random, sound) = (Rng::with_seed(seed), sound());
     for run in 0..(FRAMES / IN_ONE_GO) as u64 {
         let mut bytes = Vec::new();
         for _ in 0..IN_ONE_GO {
@@ -198,13 +183,14 @@ fn rubbish_ends_its_own_connection() {
     let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let mut process: Program = started(directory.path(), |_| ());
     let address = address(&mut process);
-    let mut random = Random(7);
+    let mut random = Rng::with_seed(7);
     for _ in 0..300 {
         let mut socket = TcpStream::connect(address).unwrap();
-        let mut bytes: Vec<u8> = (0..random.below(2000)).map(|_| random.next() as u8).collect();
-        if random.below(2) == 0 && bytes.len() >= HEADER {
+        let mut bytes: Vec<u8> = (0..random.usize(..2000)).map(|_| random.u8(..)).collect();
+        if random.usize(..2) == 0 && bytes.len() >= HEADER {
             // One that may be a frame, of any length.
-            let size = random.pick(&[0_u32, 255, 256, 300, 1 << 20, 64 << 20, (64 << 20) + 1]);
+            let size =
+                pick(&mut random, &[0_u32, 255, 256, 300, 1 << 20, 64 << 20, (64 << 20) + 1]);
             bytes[48..52].copy_from_slice(&size.to_le_bytes());
         }
         // It may be ended before all is sent.

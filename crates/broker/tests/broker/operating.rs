@@ -116,6 +116,18 @@ fn an_abandoned_consumer_shows_in_metrics_and_can_be_overruled() {
 }
 
 #[test]
+fn the_lag_series_of_a_deleted_stream_disappear() {
+    let broker = Running::start_with(|config| config.metrics = Some(config.listen));
+    let mut client = broker.log_in();
+    abandon(&mut client, &ME);
+    let metrics = || get(broker.broker().metrics().unwrap(), "/metrics").1;
+    let has_lag = || metrics().contains("corelog_broker_consumer_lag_messages{");
+    until("reported", has_lag);
+    client.ask(DELETE_STREAM, &STREAM_0).done();
+    until("gone", || !has_lag());
+}
+
+#[test]
 fn an_abandoned_consumer_is_named_in_the_log() {
     let data = directory();
     let log = data.path().join("log");

@@ -1,7 +1,5 @@
 //! A client's header, taken apart and checked.
 
-use std::fmt;
-
 use super::{FRAME_MAX, HEADER_LEN, at, command};
 use crate::wire::operation::{Operation, Question};
 
@@ -23,9 +21,10 @@ pub(crate) struct Request {
 }
 
 /// A header that is none. The reference server drops the frame.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum FrameError {
     /// `size` is below a header's length or above the limit: what follows cannot be told apart.
+    #[error("invalid frame size {size}: expected {HEADER_LEN} to {max} bytes")]
     Size {
         /// What it says.
         size: u32,
@@ -33,29 +32,17 @@ pub(crate) enum FrameError {
         max: usize,
     },
     /// Not a request.
+    #[error("unexpected command {0}: expected {request} (request)", request = command::REQUEST)]
     Command(u8),
     /// Not an operation.
+    #[error("unknown operation {0}")]
     Operation(u8),
     /// No client id.
+    #[error("invalid client id 0")]
     NoClient,
     /// A login with a session or a number, or anything else without.
+    #[error("invalid session or request number for this operation")]
     Session,
-}
-
-impl fmt::Display for FrameError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            FrameError::Size { size, max } => {
-                write!(f, "a frame of {size} bytes; {HEADER_LEN} to {max} are allowed")
-            }
-            FrameError::Command(command) => {
-                write!(f, "command {command} where {} (request) was expected", command::REQUEST)
-            }
-            FrameError::Operation(operation) => write!(f, "unknown operation {operation}"),
-            FrameError::NoClient => f.write_str("client id 0"),
-            FrameError::Session => f.write_str("session or request number where none belongs"),
-        }
-    }
 }
 
 /// Length of the whole frame that begins with `header`, bytes: `max` at most.
