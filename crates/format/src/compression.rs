@@ -1,4 +1,4 @@
-//! The `compression_algorithm` of a topic, by code and by name (encodings.md, "Compression").
+//! The `compression_algorithm` of a topic, by code and by name.
 
 /// What a topic says about its payloads. Nothing is compressed by it: clients may.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]

@@ -1,4 +1,4 @@
-//! Who reads: one consumer or a group, `[kind u8][identifier]` (encodings.md, "Consumer").
+//! Who reads: one consumer or a group, `[kind u8][identifier]`.
 
 use crate::reader::Reader;
 use crate::{FormatError, FormatErrorKind, Identifier};

@@ -1,13 +1,12 @@
 //! One error for all decoding: which field, at which byte of the input, and what is wrong with it.
 
-use std::fmt;
-
-/// Input that the specification refuses.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+/// Input that violates the format.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("{field} at byte {at}: {kind}")]
 pub struct FormatError {
     /// Byte position of the field in the input that was given.
     pub at: u64,
-    /// The field's name as the specification writes it, e.g. `batch_length`.
+    /// The field's name as in `docs/format.md`, e.g. `batch_length`.
     pub field: &'static str,
     /// What is wrong.
     pub kind: FormatErrorKind,
@@ -28,10 +27,11 @@ impl FormatError {
 }
 
 /// What is wrong with a field.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum FormatErrorKind {
     /// The input ends before the field does.
+    #[error("truncated, {needed} bytes needed, {have} left")]
     Truncated {
         /// Bytes the field needs.
         needed: u64,
@@ -39,11 +39,13 @@ pub enum FormatErrorKind {
         have: u64,
     },
     /// Bytes are left after the last field.
+    #[error("{extra} unexpected trailing bytes")]
     Trailing {
         /// How many.
         extra: u64,
     },
     /// A number outside of its limits.
+    #[error("{found} is outside the range {min}..={max}")]
     OutOfRange {
         /// The number found.
         found: u64,
@@ -53,11 +55,13 @@ pub enum FormatErrorKind {
         max: u64,
     },
     /// A kind or code byte that has no meaning here.
+    #[error("unknown code {found}")]
     UnknownCode {
         /// The code found.
         found: u64,
     },
     /// Two statements of the input contradict each other, or the place it stands in.
+    #[error("expected {expected}, found {found}")]
     Mismatch {
         /// What it should be.
         expected: u64,
@@ -65,13 +69,16 @@ pub enum FormatErrorKind {
         found: u64,
     },
     /// Text that is not UTF-8.
+    #[error("not UTF-8")]
     NotUtf8,
     /// A byte that must be zero is not.
+    #[error("reserved byte must be zero, found {found:#04x}")]
     NotZero {
         /// The byte found.
         found: u8,
     },
     /// A stored checksum does not fit the bytes.
+    #[error("checksum mismatch: computed {expected:#018x}, stored {found:#018x}")]
     Checksum {
         /// Computed from the bytes.
         expected: u64,
@@ -79,45 +86,15 @@ pub enum FormatErrorKind {
         found: u64,
     },
     /// A key without a value.
+    #[error("key without a value")]
     KeyWithoutValue,
     /// A key that stands twice in a block.
+    #[error("duplicate key")]
     DuplicateKey,
     /// A key of a kind other than string.
+    #[error("key has kind {found}, but keys must be strings (kind 2)")]
     KeyNotString {
         /// The kind code found.
         found: u8,
     },
 }
-
-impl fmt::Display for FormatError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} at byte {}: ", self.field, self.at)?;
-        match self.kind {
-            FormatErrorKind::Truncated { needed, have } => {
-                write!(f, "truncated, {needed} bytes needed, {have} left")
-            }
-            FormatErrorKind::Trailing { extra } => write!(f, "{extra} bytes too many"),
-            FormatErrorKind::OutOfRange { found, min, max } => {
-                write!(f, "{found} is not in {min}..={max}")
-            }
-            FormatErrorKind::UnknownCode { found } => write!(f, "unknown code {found}"),
-            FormatErrorKind::Mismatch { expected, found } => {
-                write!(f, "expected {expected}, found {found}")
-            }
-            FormatErrorKind::NotUtf8 => write!(f, "not UTF-8"),
-            FormatErrorKind::NotZero { found } => {
-                write!(f, "reserved byte must be zero, found {found:#04x}")
-            }
-            FormatErrorKind::Checksum { expected, found } => {
-                write!(f, "checksum over the bytes is {expected:#018x}, stored is {found:#018x}")
-            }
-            FormatErrorKind::KeyWithoutValue => write!(f, "key without a value"),
-            FormatErrorKind::DuplicateKey => write!(f, "the key stands twice"),
-            FormatErrorKind::KeyNotString { found } => {
-                write!(f, "key of kind {found}, keys are strings (kind 2)")
-            }
-        }
-    }
-}
-
-impl std::error::Error for FormatError {}

@@ -1,5 +1,4 @@
-//! The fifteen kinds of typed values that user headers and options hold (encodings.md, "Header
-//! kinds").
+//! The fifteen kinds of typed values that user headers and options hold.
 
 /// A kind with a meaning. Other codes travel too: see [`HeaderValue::Unknown`](crate::HeaderValue).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]

@@ -1,5 +1,4 @@
-//! Typed values of user headers and options, read from and written as a field's kind and data
-//! (encodings.md, "Header kinds").
+//! Typed values of user headers and options, read from and written as a field's kind and data.
 
 use crate::{FormatError, FormatErrorKind, HeaderKind, tlv};
 

@@ -1,5 +1,4 @@
-//! A stream, topic, user or group by number or by name: `[kind u8][length u8][value]`
-//! (encodings.md, "Identifier").
+//! A stream, topic, user or group by number or by name: `[kind u8][length u8][value]`.
 
 use crate::reader::Reader;
 use crate::{FormatError, FormatErrorKind, Name};

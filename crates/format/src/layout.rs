@@ -12,7 +12,7 @@ pub struct Field {
     pub at: usize,
     /// Width in bytes.
     pub size: usize,
-    /// The name the specification gives it; errors use it too.
+    /// Its name in `docs/format.md`; errors use it too.
     pub name: &'static str,
     /// How the bytes are read: `u8`, `u16`, `u32`, `u64`, `u128` (all little-endian) or `bytes`.
     pub kind: &'static str,
@@ -79,7 +79,7 @@ impl Field {
     }
 }
 
-/// The batch header: specification, "Batch header (256 bytes)".
+/// The batch header (256 bytes).
 pub mod batch_header {
     use super::Field;
 
@@ -171,7 +171,7 @@ pub mod tagged_field {
     const _: () = super::tiles(&FIELDS, LEN);
 }
 
-/// The head of a message frame: specification, "Message frame header (48 bytes)".
+/// The head of a message frame (48 bytes).
 pub mod frame_header {
     use super::Field;
 

@@ -1,4 +1,4 @@
-//! The bytes of Corelog: both specifications, our own records, and the one scan of a segment.
+//! Corelog's byte formats: Iggy's wire encodings and batches, metadata records and the segment scan.
 //!
 //! Everything here is pure: bytes in, values or a [`FormatError`] out. Decoding borrows, and no
 //! length is believed before it was checked against the bytes that are there. `docs/format.md`
@@ -8,7 +8,7 @@
 mod error;
 mod le;
 
-// Shared encodings (encodings.md), the smallest first.
+// Shared encodings, the smallest first.
 mod compression;
 mod consumer;
 mod header_kind;
@@ -23,7 +23,7 @@ mod reader;
 mod tlv;
 mod user_headers;
 
-// Batches (message-batches.md) and the files made of them.
+// Batches and the files made of them.
 mod batch;
 pub mod checksum;
 mod index;
@@ -62,7 +62,7 @@ pub use names::{
     FileKind, gap_file_name, index_file_name, parse_file_name, parse_gap_file_name,
     segment_file_name,
 };
-pub use resync::{SearchBudget, may_follow, next_header};
+pub use resync::{Anchor, Continuity, SearchBudget, may_be_payload, may_follow, next_header};
 pub use scan::{Expect, Findings, Scan, Step, first_nonzero, scan};
 
 pub use clock_record::ClockRecord;

@@ -1,4 +1,4 @@
-//! Names of streams, topics, groups, users and tokens: `[length u8][UTF-8]` (encodings.md, "Name").
+//! Names of streams, topics, groups, users and tokens: `[length u8][UTF-8]`.
 
 use std::fmt;
 

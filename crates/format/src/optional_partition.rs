@@ -1,5 +1,4 @@
-//! A partition id that may be left out: `[flag u8][partition_id u32]`, always five bytes
-//! (encodings.md, "Optional partition id").
+//! A partition id that may be left out: `[flag u8][partition_id u32]`, always five bytes.
 
 use crate::reader::Reader;
 use crate::{FormatError, FormatErrorKind};

@@ -1,5 +1,5 @@
 //! The options block that ends create and update commands: user-header encoding, with keys that
-//! are unique and limits on both counts (encodings.md, "Options block").
+//! are unique and limits on both counts.
 
 use crate::tlv::Pairs;
 use crate::user_headers::{key_text, put_pair};

@@ -1,4 +1,4 @@
-//! How a send picks its partition: `[kind u8][length u8][value]` (encodings.md, "Partitioning").
+//! How a send picks its partition: `[kind u8][length u8][value]`.
 
 use crate::reader::Reader;
 use crate::{FormatError, FormatErrorKind};

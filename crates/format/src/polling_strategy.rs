@@ -1,5 +1,4 @@
-//! Where a poll starts: `[kind u8][value u64]`, always nine bytes (encodings.md, "Polling
-//! strategy").
+//! Where a poll starts: `[kind u8][value u64]`, always nine bytes.
 
 use crate::reader::Reader;
 use crate::{FormatError, FormatErrorKind};

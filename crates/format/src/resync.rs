@@ -1,4 +1,8 @@
-//! Finding batches again behind damage: where a header could stand, and how much work to spend.
+//! Resynchronisation: finding batches again after damage.
+//!
+//! [`next_header`] locates candidates, [`Anchor::classify`] and [`may_be_payload`] classify them, and
+//! [`SearchBudget`] bounds the work. Which classes to accept is the caller's policy: recovery must
+//! never reuse an offset, while the dump tool must not mistake a payload for a batch of the log.
 
 use crate::scan::first_nonzero;
 use crate::{BATCH_BYTES_MAX, BATCH_HEADER_LEN, BatchHeader, FRAME_HEADER_LEN};
@@ -32,6 +36,57 @@ pub fn may_follow(next_offset: u64, lost: u64, base_offset: u64) -> bool {
             let bytes = frames.and_then(|frames| frames.checked_add(BATCH_HEADER_LEN as u64));
             bytes.is_some_and(|bytes| bytes <= lost)
         }
+    }
+}
+
+/// Whether a batch that starts `skipped` bytes after a batch boundary could be embedded in a message
+/// payload. No payload starts before one batch header and one frame header.
+pub fn may_be_payload(skipped: u64) -> bool {
+    skipped >= (BATCH_HEADER_LEN + FRAME_HEADER_LEN) as u64
+}
+
+/// The state of the log at the last batch boundary before damage.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Anchor {
+    /// The partition that the log belongs to.
+    pub partition_id: u64,
+    /// The offset that the next batch would have had.
+    pub next_offset: u64,
+}
+
+/// How a candidate header relates to an [`Anchor`]. Says nothing about its checksums.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Continuity {
+    /// It belongs to another partition.
+    OtherPartition,
+    /// Its base offset is below the anchor's next offset.
+    Earlier,
+    /// The skipped bytes could have been whole batches holding the missing offsets: see [`may_follow`].
+    Follows,
+    /// It does not follow, but the skipped bytes could hold a frame header per missing offset.
+    Reachable,
+    /// More offsets are missing than the skipped bytes could hold.
+    OutOfReach,
+}
+
+impl Anchor {
+    /// Classifies a header found `skipped` bytes after the anchor.
+    pub fn classify(&self, header: &BatchHeader, skipped: u64) -> Continuity {
+        if header.partition_id != self.partition_id {
+            return Continuity::OtherPartition;
+        }
+        match header.base_offset.checked_sub(self.next_offset) {
+            None => Continuity::Earlier,
+            _ if may_follow(self.next_offset, skipped, header.base_offset) => Continuity::Follows,
+            Some(missing) if missing <= skipped / FRAME_HEADER_LEN as u64 => Continuity::Reachable,
+            Some(_) => Continuity::OutOfReach,
+        }
+    }
+
+    /// Whether the header could come later in the same log, at any distance.
+    pub fn precedes(&self, header: &BatchHeader) -> bool {
+        !matches!(self.classify(header, 0), Continuity::OtherPartition | Continuity::Earlier)
     }
 }
 
@@ -107,6 +162,30 @@ mod tests {
         ] {
             assert_eq!(may_follow(10, lost, base), may, "{lost} {base}");
         }
+    }
+
+    #[test]
+    fn candidates_are_classified_by_partition_offset_and_distance() {
+        let mut builder = BatchBuilder::new();
+        builder.push(Message::new(b"x")).unwrap();
+        let mut header = BatchHeader::parse(&builder.finish().unwrap()).unwrap();
+        let anchor = Anchor { partition_id: 7, next_offset: 10 };
+        for (partition_id, base_offset, skipped, class, precedes) in [
+            (8, 10, 0, Continuity::OtherPartition, false),
+            (7, 9, 1_000, Continuity::Earlier, false),
+            (7, 10, 0, Continuity::Follows, true),
+            (7, 10, 1, Continuity::Reachable, true),
+            (7, 11, 47, Continuity::OutOfReach, true),
+            (7, 11, 48, Continuity::Reachable, true),
+            (7, 11, 303, Continuity::Reachable, true),
+            (7, 11, 304, Continuity::Follows, true),
+            (7, u64::MAX, u64::MAX, Continuity::OutOfReach, true),
+        ] {
+            (header.partition_id, header.base_offset) = (partition_id, base_offset);
+            assert_eq!(anchor.classify(&header, skipped), class, "{base_offset} {skipped}");
+            assert_eq!(anchor.precedes(&header), precedes, "{base_offset}");
+        }
+        assert!(!may_be_payload(303) && may_be_payload(304));
     }
 
     #[test]

@@ -5,8 +5,6 @@
 //! first 512 bytes: where a logical sector is old or new after a power loss (`docs/durability.md`),
 //! a slot is old or new too. The checksum covers all 4 KiB all the same, against what is not.
 
-use std::fmt;
-
 use crate::layout::{Field, slot_header as at};
 use crate::{FormatError, FormatErrorKind, checksum};
 
@@ -45,10 +43,11 @@ impl Slot {
 }
 
 /// Why neither slot gives the record.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum SlotError {
     /// Neither slot can be read, and at least one of them was written to.
+    #[error("neither slot of the {record} can be read: slot A: {}; slot B: {}", .faults[0], .faults[1])]
     BothDamaged {
         /// Which record.
         record: &'static str,
@@ -56,6 +55,10 @@ pub enum SlotError {
         faults: Box<[FormatError; 2]>,
     },
     /// An intact slot of a format version that this build does not know.
+    #[error(
+        "the {record} has format version {found}, but this build supports version {VERSION}; \
+         open it with the release that wrote it or a newer one"
+    )]
     UnknownVersion {
         /// Which record.
         record: &'static str,
@@ -63,24 +66,6 @@ pub enum SlotError {
         found: u32,
     },
 }
-
-impl fmt::Display for SlotError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            SlotError::BothDamaged { record, faults } => {
-                let [a, b] = &**faults;
-                write!(f, "neither slot of the {record} can be read: slot A: {a}; slot B: {b}")
-            }
-            SlotError::UnknownVersion { record, found } => write!(
-                f,
-                "the {record} has format version {found}, this build knows version {VERSION}; \
-                 open it with the release that wrote it or a newer one"
-            ),
-        }
-    }
-}
-
-impl std::error::Error for SlotError {}
 
 /// A record kept in two slots.
 pub(crate) trait Record: Sized {

@@ -1,5 +1,5 @@
 //! The flat run of fields that user headers and options share: `[kind u8][length u32][data]`, in
-//! pairs of key and value (encodings.md, "User headers block").
+//! pairs of key and value.
 //!
 //! This is structure only: no kind is zero, every length is 1..=255, fields pair up and the last
 //! one ends where the bytes end. Whether a key is a string is the typed view's question.

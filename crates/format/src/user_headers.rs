@@ -1,7 +1,6 @@
-//! The block of user headers behind a payload: keys that are strings, values of any kind
-//! (encodings.md, "User headers block").
+//! The block of user headers behind a payload: keys that are strings, values of any kind.
 //!
-//! Two strictnesses, as design.md section 9 decides: admission checks the structure, because real
+//! There are two levels of validation: admission checks the structure, because real
 //! clients may send keys of other kinds; the typed view refuses such a key.
 
 use std::iter::FusedIterator;
@@ -10,7 +9,7 @@ use crate::tlv::{self, Field, Pairs};
 use crate::{FormatError, FormatErrorKind, HeaderKind, HeaderValue};
 
 /// The most bytes of user headers that [`UserHeadersBuilder`] makes, the limit of the reference
-/// clients. The specification sets none, so decoding does not either.
+/// clients. The format sets none, so decoding does not either.
 pub const USER_HEADERS_BYTES_MAX: usize = 100_000;
 
 /// A block of user headers, borrowed. Iterating gives `Result<(key, value)>`, and only errors of
@@ -151,7 +150,7 @@ impl UserHeadersBuilder {
 
     /// Adds a header. Refused, with the block as it was: a key or data that is not 1..=255 bytes
     /// long, an unknown value under a code that has a meaning, and a block that would grow past
-    /// [`USER_HEADERS_BYTES_MAX`]. A key may stand twice: the specification allows it.
+    /// [`USER_HEADERS_BYTES_MAX`]. A key may stand twice: the format allows it.
     pub fn push(&mut self, key: &str, value: HeaderValue<'_>) -> Result<(), FormatError> {
         put_pair(&mut self.block, USER_HEADERS_BYTES_MAX, key, &value)
     }

@@ -10,7 +10,7 @@ use super::header::COVERED_LEN;
 use super::walk::walk;
 use super::{BATCH_HEADER_LEN, BatchHeader, UnverifiedBatch};
 
-/// A batch that may be appended: everything the specification asks of a producer holds.
+/// A batch that may be appended: it meets every rule for producers.
 ///
 /// It does not hold the batch's bytes; whoever admitted them keeps the two together.
 #[derive(Debug)]

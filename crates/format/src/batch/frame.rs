@@ -60,7 +60,7 @@ impl<'a> Frame<'a> {
         Ok(())
     }
 
-    /// Checks the structure of the user headers (specification "User headers block").
+    /// Checks the structure of the user headers.
     #[inline(always)]
     pub(super) fn check_user_headers(&self, base: usize) -> Result<(), FormatError> {
         if self.payload_end == self.bytes.len() {

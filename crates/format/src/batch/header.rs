@@ -110,7 +110,7 @@ impl BatchHeader {
         self.base_offset.checked_add(u64::from(self.message_count))
     }
 
-    /// What the batch checksum starts with, in the specification's order: the five u64 fields
+    /// What the batch checksum starts with, in the format's order: the five u64 fields
     /// before the checksum stand in that order already, then the message count.
     pub(crate) fn covered(&self) -> [u8; COVERED_LEN] {
         let record = self.encode();

@@ -1,4 +1,4 @@
-//! The batch: the one layout in which messages travel and rest. Specification "Message batches".
+//! The batch: the one layout in which messages travel and rest.
 //!
 //! Read the files in the order of a batch's life: `builder` makes one, `admit` lets it in and
 //! stamps it, `unverified` brings bytes back from a disk or a socket, `verified` reads them and

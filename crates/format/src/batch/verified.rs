@@ -40,7 +40,7 @@ impl<'a> Batch<'a> {
         self.found.deltas_are_index
     }
 
-    /// Whether every user headers block has the structure that the specification asks for. Only a
+    /// Whether every user headers block has the structure that the format requires. Only a
     /// batch that the reference server stored can say no.
     pub fn user_headers_well_formed(&self) -> bool {
         self.found.user_headers_well_formed

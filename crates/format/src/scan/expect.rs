@@ -24,7 +24,7 @@ pub struct Findings {
     pub deltas_not_index: bool,
     /// `base_timestamp` is not later than that of the batch before.
     pub time_went_back: bool,
-    /// A user headers block does not have the structure that the specification asks for.
+    /// A user headers block does not have the structure that the format requires.
     pub user_headers_malformed: bool,
 }
 
