@@ -1,6 +1,5 @@
 //! What a topic asks of its partitions' logs, and what a shard's partitions may use together.
 
-use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -93,7 +92,8 @@ pub struct Place {
 }
 
 /// An option outside of its limits.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{option} = {value} is not allowed: choose a value from {min} to {max}")]
 pub struct ConfigError {
     /// The option's name.
     pub option: &'static str,
@@ -104,15 +104,6 @@ pub struct ConfigError {
     /// The largest allowed value.
     pub max: u64,
 }
-
-impl fmt::Display for ConfigError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let ConfigError { option, value, min, max } = self;
-        write!(f, "{option} = {value} is not allowed: choose a value from {min} to {max}")
-    }
-}
-
-impl std::error::Error for ConfigError {}
 
 /// What all partitions of one shard may use together; fixed at open.
 #[derive(Debug, Clone, PartialEq, Eq)]

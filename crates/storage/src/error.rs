@@ -1,4 +1,7 @@
-//! What can go wrong, one small enum an operation.
+//! What can go wrong, one small enum per operation.
+//!
+//! Errors that share their cause through an `Arc` implement `source` by hand: `thiserror` would return
+//! the `Arc`, which callers cannot downcast to `IoError`.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -66,14 +69,14 @@ impl fmt::Display for AppendError {
                 let remedy = error.remedy();
                 write!(
                     f,
-                    "no file for the next segment, nothing stored; {remedy} and retry: {error}"
+                    "cannot create the next segment, nothing stored; {remedy} and retry: {error}"
                 )
             }
             AppendError::NoFile(error) => {
                 let remedy = error.remedy();
                 write!(
                     f,
-                    "the log's file cannot be opened, nothing stored; {remedy} and retry: {error}"
+                    "cannot open the active segment, nothing stored; {remedy} and retry: {error}"
                 )
             }
             AppendError::Offsets(error) => {
@@ -85,7 +88,7 @@ impl fmt::Display for AppendError {
                 )
             }
             AppendError::Poisoned(fault) => {
-                write!(f, "the partition takes no appends since a fault; reopen it: {fault}")
+                write!(f, "the partition refuses appends after a fault; reopen it: {fault}")
             }
             AppendError::Closed => {
                 f.write_str("the partition is closed, nothing stored; open it again and retry")
@@ -93,7 +96,7 @@ impl fmt::Display for AppendError {
             AppendError::OffsetsExhausted { next_offset } => {
                 write!(
                     f,
-                    "no offsets are left from {next_offset} on for so many messages, nothing stored; \
+                    "too few offsets remain from {next_offset} for the batch, nothing stored; \
                      append to another partition"
                 )
             }
@@ -154,7 +157,7 @@ impl fmt::Display for PollError {
             PollError::Corrupt { segment, position, resume_offset, why } => {
                 write!(f, "{segment:020}.log is damaged at byte {position}: {why}; ")?;
                 match resume_offset {
-                    Some(offset) => write!(f, "poll from offset {offset} on to step over it"),
+                    Some(offset) => write!(f, "poll from offset {offset} to skip the damage"),
                     None => f.write_str(
                         "nothing readable follows; restore the file, or poll what is appended next",
                     ),
@@ -166,17 +169,17 @@ impl fmt::Display for PollError {
                     "{segment:020}.log cannot be read at byte {position}: {error}; poll again"
                 )?;
                 match resume_offset {
-                    Some(offset) => write!(f, ", or from offset {offset} on to step over it"),
+                    Some(offset) => write!(f, ", or from offset {offset} to skip it"),
                     None => f.write_str("; nothing readable follows"),
                 }
             }
             PollError::Io(error) => {
                 let remedy = error.remedy();
-                write!(f, "what is there could not be read; {remedy} and poll again: {error}")
+                write!(f, "cannot read the log; {remedy} and poll again: {error}")
             }
             PollError::Offsets(error) => write!(
                 f,
-                "what the consumer has stored could not be read; {} and poll again: {error}",
+                "cannot read the consumer's offset; {} and poll again: {error}",
                 error.remedy()
             ),
             PollError::Closed => f.write_str("the partition is closed; open it again to poll"),
@@ -203,31 +206,42 @@ impl From<IoError> for PollError {
 
 /// Why a partition could not be opened. Damage of its data is never a reason: that is reported by
 /// `OpenReport` and by the polls that meet it.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum OpenError {
     /// The disk failed.
-    Io(IoError),
+    #[error("{0}; {remedy} and open again", remedy = .0.remedy())]
+    Io(#[source] IoError),
     /// An option is outside of its limits. Nothing was touched.
-    Config(ConfigError),
+    #[error("{0}")]
+    Config(#[source] ConfigError),
     /// Another handle, perhaps of a dying process, still writes this partition. Try again.
+    #[error("{} is locked by another writer; stop that writer and retry", path.display())]
     Locked {
         /// The file that is locked.
         path: PathBuf,
     },
     /// The manifest was written by a newer version. Nothing was changed; use that version.
+    #[error("{}: {why}", path.display())]
     Manifest {
         /// The manifest's path.
         path: PathBuf,
         /// What is wrong with it.
+        #[source]
         why: ManifestError,
     },
     /// The directory must exist and does not.
+    #[error("{} is missing: put back the directory, or create it to start again at offset 0", dir.display())]
     Missing {
         /// The partition's directory.
         dir: PathBuf,
     },
     /// The directory belongs to an earlier or later partition of the same id.
+    #[error(
+        "{} holds incarnation {found}, expected {expected}: put back the right files, run \
+         `corelog-broker --rebuild-catalog` if the catalog is an old copy, or move the directory away",
+        dir.display()
+    )]
     OtherIncarnation {
         /// The partition's directory.
         dir: PathBuf,
@@ -236,45 +250,6 @@ pub enum OpenError {
         /// The incarnation that was to be opened.
         expected: u64,
     },
-}
-
-impl fmt::Display for OpenError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            OpenError::Io(error) => {
-                write!(f, "{} and open again: {error}", error.remedy())
-            }
-            OpenError::Config(error) => error.fmt(f),
-            OpenError::Locked { path } => {
-                write!(f, "{} is locked by another writer; close it and retry", path.display())
-            }
-            OpenError::Manifest { path, why } => write!(f, "{}: {why}", path.display()),
-            OpenError::Missing { dir } => write!(
-                f,
-                "{} is missing: put back the directory, or create an empty one to begin at \
-                 offset 0, and open again",
-                dir.display()
-            ),
-            OpenError::OtherIncarnation { dir, found, expected } => write!(
-                f,
-                "{} holds incarnation {found}, expected {expected}: put back the files that belong \
-                 there, run `corelog-broker --rebuild-catalog` if the catalog is an old copy, or \
-                 move the directory away",
-                dir.display()
-            ),
-        }
-    }
-}
-
-impl std::error::Error for OpenError {
-    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
-        match self {
-            OpenError::Io(error) => Some(error),
-            OpenError::Config(error) => Some(error),
-            OpenError::Manifest { why, .. } => Some(why),
-            _ => None,
-        }
-    }
 }
 
 impl From<IoError> for OpenError {
@@ -287,38 +262,18 @@ impl From<IoError> for OpenError {
 }
 
 /// Why a partition was not reopened after a fault.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ReopenError {
     /// The partition has had no fault. Nothing was done; go on using it.
+    #[error("the partition has no fault, so it was not reopened; keep using it")]
     NotPoisoned,
     /// The partition is closed or closing. Open it instead.
+    #[error("the partition is closed; open it instead")]
     Closed,
     /// The old life has ended, and recovery failed. Nothing is served until opening succeeds.
-    Open(OpenError),
-}
-
-impl fmt::Display for ReopenError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            ReopenError::NotPoisoned => {
-                f.write_str("the partition has had no fault, nothing was done; go on using it")
-            }
-            ReopenError::Closed => f.write_str("the partition is closed; open it instead"),
-            ReopenError::Open(error) => {
-                write!(f, "the partition is closed and not recovered: {error}")
-            }
-        }
-    }
-}
-
-impl std::error::Error for ReopenError {
-    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
-        match self {
-            ReopenError::Open(error) => Some(error),
-            ReopenError::NotPoisoned | ReopenError::Closed => None,
-        }
-    }
+    #[error("recovery failed and the partition stays closed: {0}")]
+    Open(#[source] OpenError),
 }
 
 /// Why the front of a log was not trimmed, or not all of it is gone.
@@ -348,16 +303,18 @@ impl fmt::Display for TrimError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             TrimError::Manifest(error) => {
-                write!(f, "the new start is not stored, nothing was removed; retry: {error}")
+                write!(f, "cannot store the new start offset, nothing was removed; retry: {error}")
             }
             TrimError::Remove { start, error } => write!(
                 f,
-                "the log begins at {start} now, the next opening removes what is left: {error}"
+                "the log begins at {start} now; the next startup removes the remaining files: {error}"
             ),
             TrimError::Poisoned(fault) => {
-                write!(f, "nothing is trimmed since a fault; reopen the partition: {fault}")
+                write!(f, "cannot delete segments after a fault; reopen the partition: {fault}")
             }
-            TrimError::Closed => f.write_str("the partition is closed; open it again to trim"),
+            TrimError::Closed => {
+                f.write_str("the partition is closed; open it again to delete segments")
+            }
         }
     }
 }
@@ -392,9 +349,9 @@ impl fmt::Display for CloseError {
                 write!(f, "closed after a fault; open it again to recover: {fault}")
             }
             CloseError::Io(error) => {
-                write!(f, "closed, but not in order; open it again to recover: {error}")
+                write!(f, "the partition was not closed cleanly; open it again to recover: {error}")
             }
-            CloseError::Closed => f.write_str("the partition was closed before; do nothing more"),
+            CloseError::Closed => f.write_str("the partition is already closed"),
         }
     }
 }

@@ -107,6 +107,12 @@ struct Busy {
     parking: bool,
 }
 
+/// Ends a step of [`Busy`]. A panic guard may end one that has ended already.
+#[track_caller]
+fn end_step(in_flight: &mut bool) {
+    assert!(std::mem::take(in_flight) || std::thread::panicking(), "the step was not in flight");
+}
+
 pub(crate) struct Appender<D: Disk, A> {
     partition_id: u32,
     config: Rc<LogConfig>,
@@ -480,5 +486,20 @@ impl<D: Disk, A> Appender<D, A> {
         self.tally.add(|c| &c.bytes_carried, from - start);
         self.unsent_messages = 0;
         self.writes.push(cut);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use corelog_io::sim::SimDisk;
+
+    use super::*;
+
+    #[test]
+    #[should_panic(expected = "the step was not in flight")]
+    fn a_completion_without_its_step_is_a_bug() {
+        let end = Mark { segment: 0, position: 0, next_offset: 0, last_timestamp: 0 };
+        let (limits, tally) = (SharedLimits::default(), Tally::beside(&Rc::default()));
+        Appender::<SimDisk, ()>::new(0, Rc::default(), &limits, tally, 0, end, &[]).synced(None);
     }
 }

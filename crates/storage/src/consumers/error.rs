@@ -44,37 +44,27 @@ impl fmt::Display for OffsetError {
             OffsetError::OutOfRange { offset, last: Some(last) } => {
                 write!(
                     f,
-                    "offset {offset} is not there to be stored, the last message has {last}: choose \
-                     one up to that"
+                    "cannot store offset {offset}: the last message has {last}; choose at most that"
                 )
             }
             OffsetError::OutOfRange { offset, last: None } => {
-                write!(
-                    f,
-                    "offset {offset} is not there to be stored, there is no message yet: append \
-                     to the log first"
-                )
+                write!(f, "cannot store offset {offset}: the log has no messages yet")
             }
-            OffsetError::NothingStored => {
-                f.write_str("this consumer has stored no offset; do nothing")
-            }
+            OffsetError::NothingStored => f.write_str("this consumer has no stored offset"),
             OffsetError::GroupIsGone { id } => {
-                write!(f, "consumer group {id} was deleted; choose one that is there")
+                write!(f, "consumer group {id} was deleted; choose an existing group")
             }
             OffsetError::TooMany { max } => {
                 write!(f, "{max} consumers have stored an offset here; delete some of them first")
             }
             OffsetError::Unreadable(error) => write!(
                 f,
-                "the stored offsets could not be read; {} and retry, or update where a newer \
+                "the stored offsets could not be read; {} and retry, or upgrade if a newer \
                  release wrote them: {error}",
                 error.remedy()
             ),
             OffsetError::Io(error) => {
-                write!(
-                    f,
-                    "the offset counts but is not durable yet; retry, or wait a second: {error}"
-                )
+                write!(f, "the offset is set but not durable yet; retry: {error}")
             }
             OffsetError::Closed => {
                 f.write_str("the partition is closed; open it again to store offsets")

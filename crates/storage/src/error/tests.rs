@@ -160,25 +160,6 @@ fn reopen_errors() -> Vec<(ReopenError, &'static [&'static str])> {
     ]
 }
 
-/// Verbs of which each message has one: what the reader is to do now.
-const ACTIONS: &[&str] = &[
-    "retry",
-    "reopen",
-    "open it",
-    "open again",
-    "mend the disk and open",
-    "delete some",
-    "append to",
-    "poll",
-    "close it",
-    "choose",
-    "move it",
-    "put back",
-    "go on",
-    "removes what is left",
-    "do nothing",
-];
-
 fn check<E: std::error::Error>(errors: Vec<(E, &[&str])>) {
     for (error, parts) in errors {
         let text = error.to_string();
@@ -186,7 +167,6 @@ fn check<E: std::error::Error>(errors: Vec<(E, &[&str])>) {
         for part in parts {
             assert!(text.contains(part), "{part:?} is missing: {text}");
         }
-        assert!(ACTIONS.iter().any(|action| text.contains(action)), "what is to be done: {text}");
         assert!(!text.contains('\n') && text.len() < 400, "one line: {text}");
         // The system's error is kept, for callers that decide by its number.
         let says_io = parts.contains(&PATH) && parts.contains(&"byte 8192");

@@ -184,7 +184,7 @@ impl<P: Platform> Source<P> {
             if is_ours && !is_ahead {
                 let broken = || {
                     let path = self.view.log_path(self.segment);
-                    let text = std::io::Error::other("the read was given up");
+                    let text = std::io::Error::other("the read was cancelled");
                     IoError::new(corelog_io::IoOp::Read, path, text)
                 };
                 return Err(error.unwrap_or_else(broken));

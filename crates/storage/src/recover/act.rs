@@ -221,7 +221,7 @@ async fn finish<P: Platform>(
         }
     };
     let segments = Segments::new(segments.into_iter().map(Segment::new).collect());
-    let (adopted_end, marks) = (marker.adopted_end(), Marks::new(marker));
+    let adopted_end = marker.adopted_end();
     Ok(Opened {
         segments,
         index,

@@ -12,8 +12,8 @@ use std::ops::Range;
 use std::rc::Rc;
 
 use corelog_format::{
-    BATCH_BYTES_MAX, BATCH_HEADER_LEN, BatchHeader, Expect, FRAME_HEADER_LEN, Mark, SearchBudget,
-    first_nonzero, next_header,
+    Anchor, BATCH_BYTES_MAX, BATCH_HEADER_LEN, BatchHeader, Continuity, Expect, FRAME_HEADER_LEN,
+    Mark, SearchBudget, first_nonzero, may_be_payload, next_header,
 };
 use corelog_io::{BLOCK, Disk, File, Open, align_down, align_up};
 
@@ -148,13 +148,7 @@ impl Progress {
 
     /// Whether no batch that begins at the anchor or behind can carry one at `position`.
     fn is_no_payload(&self, position: u64) -> bool {
-        position - self.anchor.0 < (BATCH_HEADER_LEN + FRAME_HEADER_LEN) as u64
-    }
-
-    /// Whether the bytes before `position` can hold what lies before this offset.
-    fn reaches(&self, base_offset: u64, position: u64) -> bool {
-        let (from, offset) = self.anchor;
-        base_offset.saturating_sub(offset) <= offsets_in(&(from..position))
+        !may_be_payload(position - self.anchor.0)
     }
 
     /// The device did not give back bytes from `at` to `end`: says where to go on. They are asked
@@ -295,15 +289,18 @@ impl<F: File> Search<F> {
         progress: &Progress,
         strays: bool,
     ) -> Option<(usize, bool)> {
+        let (anchored_at, next_offset) = progress.anchor;
+        let anchor = Anchor { partition_id: u64::from(self.partition_id), next_offset };
         let mut from = 0;
         loop {
             let place = from + next_header(window.get(from..)?)?;
             let header = BatchHeader::parse(&window[place..]).ok()?;
             let position = at + place as u64;
             let is_no_payload = progress.is_no_payload(position);
-            let is_stray = !is_no_payload && !progress.reaches(header.base_offset, position);
+            let class = anchor.classify(&header, position - anchored_at);
+            let is_stray = !is_no_payload && class == Continuity::OutOfReach;
             let end = position.checked_add(header.batch_length);
-            if header.partition_id == u64::from(self.partition_id)
+            if class != Continuity::OtherPartition
                 && (is_no_payload || header.base_offset >= self.next_offset)
                 && (strays || !is_stray)
                 && end.is_some_and(|end| end <= self.range.end)

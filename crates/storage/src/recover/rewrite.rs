@@ -223,7 +223,7 @@ impl<P: Platform> Part<'_, P> {
 
 /// A batch that the walk has verified does not verify now.
 fn changed(path: &Path, Damage { at, why, .. }: Damage) -> IoError {
-    let text = format!("read again it is not what it was a moment ago ({why}); open again");
+    let text = format!("the bytes changed between two reads ({why}); open again");
     IoError::new(IoOp::Read, path, std::io::Error::other(text)).at(at)
 }
 

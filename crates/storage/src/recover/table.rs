@@ -86,7 +86,7 @@ pub(super) const TABLE: &[Row] = &[
         place: &[Place::NoManifest],
         behind: ANY,
         verdict: Verdict::Create,
-        why: "nothing was ever stored here; what an interrupted creation left is used",
+        why: "no data exists; files left by an interrupted creation are reused",
     },
     Row {
         name: "whole",
@@ -94,7 +94,7 @@ pub(super) const TABLE: &[Row] = &[
         place: &[Place::Above],
         behind: &[Behind::Nothing, Behind::Blank],
         verdict: Verdict::Keep,
-        why: "every byte is accounted for; files made ahead of need are removed",
+        why: "the log is intact; preallocated empty files are removed",
     },
     Row {
         name: "adopted",
@@ -102,7 +102,7 @@ pub(super) const TABLE: &[Row] = &[
         place: NO_MARK,
         behind: &[Behind::Nothing],
         verdict: Verdict::Keep,
-        why: "a log without a mark, and nothing wrong with it: from now on it has one",
+        why: "the log is intact and has no manifest; one is created",
     },
     Row {
         name: "torn tail",
@@ -110,7 +110,7 @@ pub(super) const TABLE: &[Row] = &[
         place: &[Place::Above],
         behind: ANY,
         verdict: Verdict::Cut,
-        why: "an interrupted write; what lost its place must not come back under new batches",
+        why: "a write was interrupted; its remains must not reappear after new batches",
     },
     Row {
         name: "stray segment",
@@ -118,7 +118,7 @@ pub(super) const TABLE: &[Row] = &[
         place: &[Place::Above],
         behind: &[Behind::Bytes],
         verdict: Verdict::Cut,
-        why: "a later file that does not continue the log has lost its place like a torn tail",
+        why: "a later file does not continue the log, so it is treated like a torn tail",
     },
     Row {
         name: "begun again",
@@ -126,7 +126,7 @@ pub(super) const TABLE: &[Row] = &[
         place: &[Place::Above],
         behind: ANY,
         verdict: Verdict::Cut,
-        why: "the mark stands at the start of the missing file, so nothing synced was in it",
+        why: "the mark is at the start of the missing file, so it held no synced data",
     },
     Row {
         name: "corrupt",
@@ -134,7 +134,7 @@ pub(super) const TABLE: &[Row] = &[
         place: &[Place::Below],
         behind: ANY,
         verdict: Verdict::NewSegment,
-        why: "synced bytes have changed: no crash does that, so nothing of it is cut or mended",
+        why: "synced bytes changed, which no crash causes; nothing is truncated or repaired",
     },
     Row {
         name: "cut short",
@@ -142,7 +142,7 @@ pub(super) const TABLE: &[Row] = &[
         place: &[Place::Below],
         behind: ANY,
         verdict: Verdict::NewSegment,
-        why: "the log ends before the mark: synced batches are gone, their offsets stay taken",
+        why: "the log ends before the mark: synced batches are lost and their offsets are not reused",
     },
     Row {
         name: "missing segment",
@@ -150,7 +150,7 @@ pub(super) const TABLE: &[Row] = &[
         place: &[Place::Below],
         behind: ANY,
         verdict: Verdict::NewSegment,
-        why: "the file that the mark stands in is gone, its offsets stay taken",
+        why: "the file that holds the mark is missing; its offsets are not reused",
     },
     Row {
         name: "unreadable",
@@ -158,7 +158,7 @@ pub(super) const TABLE: &[Row] = &[
         place: ANY_PLACE,
         behind: ANY,
         verdict: Verdict::NewSegment,
-        why: "an error is no proof of a torn write: acknowledged batches may stand there",
+        why: "a read error does not prove a torn write: acknowledged batches may be there",
     },
     Row {
         name: "incomplete batch",
@@ -166,7 +166,7 @@ pub(super) const TABLE: &[Row] = &[
         place: NO_MARK,
         behind: &[Behind::Nothing],
         verdict: Verdict::Cut,
-        why: "the one thing that may be cut without a mark: the last batch, which never ended",
+        why: "without a mark, only an incomplete last batch may be truncated",
     },
     Row {
         name: "incomplete batch inside",
@@ -174,7 +174,7 @@ pub(super) const TABLE: &[Row] = &[
         place: NO_MARK,
         behind: &[Behind::Blank, Behind::Bytes],
         verdict: Verdict::NewSegment,
-        why: "something stands behind it, so it is not the last batch but a damaged length",
+        why: "data follows it, so its length is damaged rather than torn",
     },
     Row {
         name: "damage without a mark",
@@ -182,7 +182,7 @@ pub(super) const TABLE: &[Row] = &[
         place: NO_MARK,
         behind: ANY,
         verdict: Verdict::NewSegment,
-        why: "nothing tells a torn write from damage, so it counts as damage",
+        why: "without a mark, a torn write cannot be told from damage, so it counts as damage",
     },
     Row {
         name: "gap without a mark",
@@ -190,7 +190,7 @@ pub(super) const TABLE: &[Row] = &[
         place: NO_MARK,
         behind: &[Behind::Blank, Behind::Bytes],
         verdict: Verdict::NewSegment,
-        why: "a later file's name says that more was stored than is there",
+        why: "a later file's name shows that stored batches are missing",
     },
     Row {
         name: "no log left",
@@ -198,7 +198,7 @@ pub(super) const TABLE: &[Row] = &[
         place: &[Place::ManifestLost],
         behind: ANY,
         verdict: Verdict::NewSegment,
-        why: "a manifest was here, and no log: it begins again, and that is reported",
+        why: "a manifest exists without a log: the log restarts, and this is reported",
     },
 ];
 
@@ -265,7 +265,7 @@ mod tests {
     /// The table as the document shows it.
     fn markdown() -> String {
         let mut lines = vec![
-            "| row | the walk stops | the manifest says | behind it | done | why |".to_owned(),
+            "| row | the walk stops | position | data after it | action | reason |".to_owned(),
             "| --- | --- | --- | --- | --- | --- |".to_owned(),
         ];
         for row in TABLE {
@@ -290,7 +290,7 @@ mod tests {
             let done = match row.verdict {
                 Verdict::Create => "create",
                 Verdict::Keep => "keep",
-                Verdict::Cut => "cut",
+                Verdict::Cut => "truncate",
                 Verdict::NewSegment => "new segment",
             };
             let (name, why) = (row.name, row.why);
