@@ -1,0 +1,6 @@
+//! Stored consumer offsets.
+
+mod consumers;
+mod consumers_meanwhile;
+mod offsets_settle;
+mod offsets_unread;

@@ -1,0 +1,17 @@
+//! Recovery after crashes and damage.
+
+mod crashes;
+mod damage;
+mod derived_files;
+mod durable_mark;
+mod every_step;
+mod first_mark;
+mod newest_segment;
+mod opening;
+mod opening_costs;
+mod opening_faults;
+mod opening_interrupted;
+mod recovery_table;
+mod reopening;
+mod resync_cost;
+mod rubbish;
