@@ -1,4 +1,4 @@
-//! Requests that are on their way, and what comes back.
+//! Requests in flight, and their results.
 
 pub use crate::api::change::Change;
 pub use corelog_shard::{Batches, Call, Producer, RecordBatch};

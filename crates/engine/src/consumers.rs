@@ -1,8 +1,7 @@
-//! Who reads, and how far it is: stored offsets, and the members of consumer groups.
+//! Stored consumer offsets and consumer group membership.
 
-pub use crate::groups::{
-    Assignment, ClientId, GroupDetails, GroupId, Groups, Member, MemberInfo, MemberPoll,
-    MemberStore,
-};
+pub use crate::api::group_calls::{MemberPoll, MemberStore};
+pub use crate::api::groups::Groups;
+pub use crate::groups::{Assignment, ClientId, GroupDetails, GroupId, Member, MemberInfo};
 pub use corelog_format::ConsumerKind;
 pub use corelog_storage::{ConsumerKey, OnGap};

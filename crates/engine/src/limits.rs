@@ -1,6 +1,5 @@
 //! Everything that is limited, with its default, fixed when the engine opens.
 
-use std::fmt;
 use std::time::Duration;
 
 use corelog_format::BATCH_BYTES_MAX;
@@ -133,7 +132,8 @@ fn largest_read() -> usize {
 }
 
 /// A limit that cannot be worked with. Nothing was touched.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{option} = {value} is not allowed: choose {allowed}")]
 #[non_exhaustive]
 pub struct InvalidLimit {
     /// The option: a field of `Limits`, or "shards".
@@ -143,15 +143,6 @@ pub struct InvalidLimit {
     /// What is allowed.
     pub allowed: String,
 }
-
-impl fmt::Display for InvalidLimit {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let InvalidLimit { option, value, allowed } = self;
-        write!(f, "{option} = {value} is not allowed: choose {allowed}")
-    }
-}
-
-impl std::error::Error for InvalidLimit {}
 
 impl Limits {
     /// Refuses a plan that could not make progress, or could not be allocated.

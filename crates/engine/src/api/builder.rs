@@ -8,21 +8,22 @@ use std::time::{Duration, Instant};
 use corelog_shard::{ControlError, PartitionId, ShardThread, Shards};
 use corelog_storage::{OnGap, OpenReport};
 
-use crate::api::control::{Control, Panics};
+use crate::api::context::ShardContext;
+use crate::api::control::Control;
 use crate::api::engine::Engine;
 use crate::api::shard_main;
 use crate::catalog::{CatalogKeeper, now_us, refuse_if_lost};
 use crate::data_dir::DataDir;
 use crate::data_dir::clock_record;
 use crate::data_dir::lock::DirLock;
-use crate::error::OpenError;
 use crate::jobs::guests::Door;
+use crate::lifecycle::error::OpenError;
 use crate::lifecycle::opening::{Opened, Rules};
 use crate::lifecycle::progress::{Listener, Meter, OpenProgress};
 use crate::lifecycle::reconcile::Works;
 use crate::limits::{FOREVER, InvalidLimit, Limits};
 use crate::machine::Resources;
-use crate::observe::{Events, ticks};
+use crate::observe::{Events, Panics, ScaledDefaults, is_clean, ticks};
 use crate::runtime::{DirectIo, PoolPages, Runtime, RuntimeOptions, ShardThreads, StartError};
 
 /// What a device that is well takes for nothing, a write of 16 MiB behind others included.
@@ -73,6 +74,13 @@ pub struct OpenSummary {
     pub runtime: Runtime,
     /// Of each shard, by number: its CPU (`None`: it runs anywhere) and what its buffers lie on.
     pub shards: Vec<(Option<usize>, PoolPages)>,
+}
+
+impl OpenSummary {
+    fn log(&self, events: &Events, shards: usize, took: Duration) {
+        let (not_clean, direct_io) = (self.not_clean.len(), !self.without_direct_io);
+        events.engine_opened(shards, self.partitions, not_clean, self.runtime, direct_io, took);
+    }
 }
 
 impl EngineBuilder {
@@ -250,13 +258,13 @@ impl EngineBuilder {
         let events = Events::new(dir.root(), self.slow_io);
         let fitted = resources.fit(self.limits.clone(), count);
         if is_reduced || fitted != self.limits {
-            events.defaults_scaled(&resources, count, &fitted);
+            events.defaults_scaled(&scaled(&resources, count, &fitted));
         }
         self.limits = if self.grow_cache { resources.grow_cache(fitted, count) } else { fitted };
         let floor_us = clock_record::take_floor_us(&dir.clock(), now_us())?;
         events.clock_record_ahead(&dir.clock(), floor_us.saturating_sub(now_us()));
         let (shards, seats) = Shards::timed(count, &self.limits.shard(), ticks);
-        let doors: Arc<[Door]> = (0..count).map(|_| Door::default()).collect();
+        let doors: Arc<[Door<ShardContext>]> = (0..count).map(|_| Door::default()).collect();
         let panics = Arc::new(Panics::default());
         let main = shard_main::main(seats, Arc::clone(&doors), &self.limits, &panics);
         let options = self.options(&dir, floor_us, &shards, &doors, &panics, &events);
@@ -293,7 +301,7 @@ impl EngineBuilder {
             runtime: self.runtime,
             events,
         };
-        control.events.engine_opened(count, &opened, began.elapsed());
+        opened.log(&control.events, count, began.elapsed());
         let client_limits = self.limits.client();
         let engine = Engine::new(Arc::new(control), runtime, lock, client_limits, opened);
         match meter.is_stopped() {
@@ -323,7 +331,7 @@ impl EngineBuilder {
         dir: &DataDir,
         floor_us: u64,
         shards: &Shards,
-        doors: &Arc<[Door]>,
+        doors: &Arc<[Door<ShardContext>]>,
         panics: &Arc<Panics>,
         events: &Events,
     ) -> RuntimeOptions {
@@ -389,14 +397,16 @@ fn summary(opened: Vec<Opened>) -> OpenSummary {
     OpenSummary { partitions, not_clean, ..OpenSummary::default() }
 }
 
-/// As a clean close leaves it. One that had to be created was lost: partitions are created when their
-/// topic is.
-pub(crate) fn is_clean(report: &OpenReport) -> bool {
-    !report.adopted
-        && !report.created
-        && report.recovered_batches == 0
-        && report.cut_bytes == 0
-        && report.quarantined.is_empty()
-        && report.damage.is_empty()
-        && report.ignored.is_empty()
+fn scaled(resources: &Resources, shards: usize, limits: &Limits) -> ScaledDefaults {
+    let Limits { active_files, open_files, write_bytes, cache_bytes, .. } = *limits;
+    let (memory_bytes, descriptors) = (resources.memory_bytes, resources.open_files);
+    ScaledDefaults {
+        memory_bytes,
+        descriptors,
+        shards,
+        active_files,
+        open_files,
+        write_bytes,
+        cache_bytes,
+    }
 }

@@ -5,7 +5,7 @@ use std::pin::Pin;
 
 use corelog_shard::ShardThread;
 
-use crate::error::ChangeError;
+use crate::catalog::ChangeError;
 
 type Answer<T> = oneshot::Receiver<Result<T, ChangeError>>;
 

@@ -5,17 +5,19 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use corelog_shard::{
-    AppendCall, Call, FlushCall, PartitionId, PollCall, Producer, Records, Scope, ShardThread,
-    WatermarksCall,
+    AppendCall, AppendError, Call, ControlError, FlushCall, OffsetError, PartitionId, PollCall,
+    PollError, Producer, Records, Scope, ShardThread, Unavailable, WatermarksCall,
 };
 use corelog_storage::{Ack, Appended, ConsumerKey, Figures, OpenReport, Trimmed, Watermarks};
 
+use crate::api::catalog::Catalog;
 use crate::api::control::{AskedShard, Control};
+use crate::api::error::ReopenError;
+use crate::api::group_calls::{MemberPoll, MemberStore};
+use crate::api::groups::Groups;
 use crate::api::poll::Poll;
-use crate::error::{AppendError, ControlError, OffsetError, PollError, ReopenError, Unavailable};
-use crate::groups::{Groups, Member, MemberPoll, MemberStore};
-use crate::stats::EngineStats;
-use crate::streams::Catalog;
+use crate::api::stats::EngineStats;
+use crate::groups::Member;
 
 /// Appends to and polls from all partitions, and leads to the [`Catalog`] of them. Clone + Send +
 /// Sync; clones share one set of limits (`Limits::client_..`).

@@ -14,8 +14,10 @@ use corelog_shard::{
 use corelog_storage::{Ack, ConsumerKey};
 
 use crate::api::control::ShardReport;
+use crate::api::group_calls::{MemberPoll, MemberStore};
+use crate::api::groups::Groups;
 use crate::api::poll::Poll;
-use crate::groups::{Groups, Member, MemberPoll, MemberStore};
+use crate::groups::Member;
 use crate::jobs::guests::Guests;
 use crate::runtime::{MemoryUse, RealBytes, RealDisk, RealPlatform};
 

@@ -1,24 +1,23 @@
 //! What is done once for the whole engine: the catalog is changed, and everything is asked how it is.
 
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use corelog_shard::{Call, ControlError, PartitionId, Scope, ShardStats, Shards, Unavailable};
 use corelog_storage::{Figures, OpenReport};
 
 use crate::api::context::ShardContext;
+use crate::api::error::ReopenError;
+use crate::api::stats::EngineStats;
 use crate::catalog::{CatalogKeeper, ChangeError, Desk, Model, NotTaken, Plan};
-use crate::error::ReopenError;
 use crate::jobs::guests::Door;
 use crate::lifecycle::reconcile::Works;
-use crate::observe::{Events, IoStats, Latencies};
+use crate::observe::{Events, IoStats, Latencies, Panics};
 use crate::runtime::{MemoryUse, Runtime};
-use crate::stats::EngineStats;
 
 /// The engine behind its clients.
 pub(crate) struct Control {
     pub(crate) shards: Shards,
-    pub(crate) doors: Arc<[Door]>,
+    pub(crate) doors: Arc<[Door<ShardContext>]>,
     pub(crate) catalog: CatalogKeeper,
     pub(crate) works: Arc<Works>,
     pub(crate) panics: Arc<Panics>,
@@ -51,27 +50,6 @@ impl AskedShard {
         let stats = self.stats.wait()?;
         let report = self.report.recv().map_err(|_| ControlError::from(Unavailable::Closed))?;
         Ok((stats, report))
-    }
-}
-
-/// Panics of tasks on shards, for the statistics.
-#[derive(Debug, Default)]
-pub(crate) struct Panics {
-    count: AtomicU64,
-    last: Mutex<Option<String>>,
-}
-
-impl Panics {
-    pub(crate) fn note(&self, shard: usize, message: &str) {
-        self.count.fetch_add(1, Ordering::Relaxed);
-        let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
-        *last = Some(format!("shard {shard}: {message}"));
-    }
-
-    /// How many there were, and the message of the last one.
-    pub(crate) fn told(&self) -> (u64, Option<String>) {
-        let last = self.last.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        (self.count.load(Ordering::Relaxed), last)
     }
 }
 
@@ -145,7 +123,7 @@ impl Control {
 
     /// Asks every shard how it is, and each of its partitions where these are wanted, too.
     pub(crate) fn ask_stats(&self, partitions: bool) -> Vec<AskedShard> {
-        let ask = |(shard, door): (usize, &Door)| {
+        let ask = |(shard, door): (usize, &Door<_>)| {
             let (done, report) = oneshot::channel();
             let look = move |context: ShardContext| drop(done.send(context.report()));
             // Refused or dropped, it shows as an answer that never comes.

@@ -13,10 +13,10 @@ use crate::api::builder::{EngineBuilder, OpenSummary};
 use crate::api::client::Client;
 use crate::api::context::ShardContext;
 use crate::api::control::Control;
+use crate::api::error::CloseError;
 use crate::data_dir::lock::DirLock;
-use crate::error::{CloseError, RunError};
 use crate::jobs::guests::{Door, Refused};
-use crate::jobs::run::{self, Answer};
+use crate::jobs::run::{self, Answer, RunError};
 use crate::runtime::{ShardEnd, ShardThreads};
 
 /// How long to wait before a full mailbox is asked again to take the request to close.

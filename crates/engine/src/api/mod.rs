@@ -4,15 +4,24 @@
 //! | --- | --- |
 //! | `builder`, `engine` | opening and closing the engine |
 //! | `client`, `context` | calls from any thread, and from code that runs on a shard |
+//! | `catalog`, `router` | streams and topics; lock-free routing for one thread |
+//! | `groups`, `group_calls` | consumer group membership; a member's polls and stores |
+//! | `stats`, `error` | engine statistics; errors of closing and reopening |
 //! | `poll`, `change` | poll parameters; the result of a catalog change |
 //! | `control` | state shared by all clients of one engine |
 //! | `shard_main` | the main task of each shard thread |
 
 pub(crate) mod builder;
+pub(crate) mod catalog;
 pub(crate) mod change;
 pub(crate) mod client;
 pub(crate) mod context;
 pub(crate) mod control;
 pub(crate) mod engine;
+pub(crate) mod error;
+pub(crate) mod group_calls;
+pub(crate) mod groups;
 pub(crate) mod poll;
+pub(crate) mod router;
 pub(crate) mod shard_main;
+pub(crate) mod stats;

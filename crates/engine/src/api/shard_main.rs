@@ -9,16 +9,15 @@ use corelog_io::{Platform, Spawn};
 use corelog_shard::{Seat, Shard, ShardThread};
 
 use crate::api::context::{Lender, ShardContext};
-use crate::api::control::Panics;
 use crate::jobs::guests::{Door, Guests};
 use crate::limits::Limits;
-use crate::observe::Watcher;
+use crate::observe::{Panics, Watcher};
 use crate::runtime::{RealPlatform, ShardMain};
 
 /// The main function of all shards: shard `n` takes seat `n` and the door `n`.
 pub(crate) fn main(
     seats: Vec<Seat>,
-    doors: Arc<[Door]>,
+    doors: Arc<[Door<ShardContext>]>,
     limits: &Limits,
     panics: &Arc<Panics>,
 ) -> ShardMain {
@@ -37,7 +36,7 @@ async fn live(
     index: usize,
     seat: Seat,
     platform: RealPlatform,
-    doors: Arc<[Door]>,
+    doors: Arc<[Door<ShardContext>]>,
     limits: Limits,
     panics: Arc<Panics>,
 ) {
@@ -68,7 +67,7 @@ async fn live(
 }
 
 struct CloseDoor {
-    doors: Arc<[Door]>,
+    doors: Arc<[Door<ShardContext>]>,
     index: usize,
 }
 

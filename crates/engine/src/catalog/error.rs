@@ -8,19 +8,26 @@ use corelog_io::IoError;
 use corelog_shard::{ControlError, PartitionId};
 use corelog_storage::ConfigError;
 
+use crate::data_dir::partition_path;
 use crate::topic::{InvalidTopic, OptionError};
 
 /// The catalog cannot be read or changed. Where a change was asked for, nothing of it was made. But
 /// where the engine ends while the disk still fails, the change may be found as a whole by the next
 /// opening. Changes work again when the disk does.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum CatalogError {
     /// The disk failed.
-    Io(IoError),
+    #[error("{0}")]
+    Io(#[from] IoError),
     /// The store below the catalog failed.
-    Store(Box<dyn std::error::Error + Send + Sync>),
+    #[error("catalog database error: {0}")]
+    Store(#[source] Box<dyn std::error::Error + Send + Sync>),
     /// Written by a newer release; nothing was changed.
+    #[error(
+        "the {what} has version {found}, but this build reads up to {known}; open it with the \
+         release that wrote it or a newer one"
+    )]
     Newer {
         /// What is newer: the catalog or one of its records.
         what: &'static str,
@@ -30,11 +37,16 @@ pub enum CatalogError {
         known: u32,
     },
     /// Written by an early release, before streams had names; nothing was changed.
+    #[error(
+        "the catalog has version {found}, from a release before 0.2, which this build cannot \
+         read; use that release to copy the logs into a new topic"
+    )]
     Older {
         /// Its version.
         found: u32,
     },
     /// A rebuild cannot adopt a directory; nothing was changed.
+    #[error("cannot adopt {}: {why}", partition_path(*.partition))]
     NotAdopted {
         /// The partition whose place the directory has.
         partition: PartitionId,
@@ -42,6 +54,10 @@ pub enum CatalogError {
         why: String,
     },
     /// Not what a catalog holds.
+    #[error(
+        "cannot use {path}: {why}. The logs are untouched: restore a copy of the catalog, or \
+         run `corelog-broker --rebuild-catalog`"
+    )]
     Damaged {
         /// The file, where it is known.
         path: PathBuf,
@@ -69,9 +85,9 @@ impl CatalogItem {
     fn plural(self) -> &'static str {
         match self {
             CatalogItem::Stream => "streams",
-            CatalogItem::Topic => "topics of a stream",
-            CatalogItem::Partition => "partitions of a topic",
-            CatalogItem::ConsumerGroup => "consumer groups of a topic",
+            CatalogItem::Topic => "topics per stream",
+            CatalogItem::Partition => "partitions per topic",
+            CatalogItem::ConsumerGroup => "consumer groups per topic",
         }
     }
 }
@@ -89,12 +105,14 @@ impl fmt::Display for CatalogItem {
 
 /// A stream, topic, partition or consumer group was not created, changed or deleted. But for the
 /// last variants nothing was changed.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ChangeError {
     /// Not a name: 1 to 255 bytes of UTF-8.
-    Name(FormatError),
+    #[error("invalid name: {0}")]
+    Name(#[from] FormatError),
     /// There is no such stream, topic or consumer group.
+    #[error("{what} {identifier} does not exist")]
     Unknown {
         /// Which of them.
         what: CatalogItem,
@@ -102,6 +120,7 @@ pub enum ChangeError {
         identifier: String,
     },
     /// Another one has the name.
+    #[error("the name {name:?} is already used by {what} {id}; choose another")]
     NameTaken {
         /// What it is.
         what: CatalogItem,
@@ -111,6 +130,7 @@ pub enum ChangeError {
         id: u32,
     },
     /// There are as many as there can be.
+    #[error("the limit of {max} {} is reached; delete one first", .what.plural())]
     Full {
         /// Of what.
         what: CatalogItem,
@@ -118,6 +138,7 @@ pub enum ChangeError {
         max: u32,
     },
     /// More partitions than one request may name, or none.
+    #[error("invalid partition count {asked}: one request takes {min} to {max}")]
     PartitionsPerRequest {
         /// What was asked for.
         asked: u32,
@@ -127,6 +148,7 @@ pub enum ChangeError {
         max: u32,
     },
     /// More partitions should go than there are.
+    #[error("cannot delete {asked} partitions: the topic has {there}")]
     TooFewPartitions {
         /// What was asked for.
         asked: u32,
@@ -134,43 +156,44 @@ pub enum ChangeError {
         there: u32,
     },
     /// The directory of a new partition holds data that the catalog does not list.
+    #[error(
+        "{} holds data that the catalog does not list: run `corelog-broker --rebuild-catalog` \
+         to adopt it, or move it away and restart",
+        partition_path(*.partition)
+    )]
     Unlisted {
         /// The partition.
         partition: PartitionId,
     },
     /// An option of the topic.
-    Option(OptionError),
-    /// A setting of the topic's logs that is no option of the specification.
-    Config(ConfigError),
+    #[error("{0}")]
+    Option(#[from] OptionError),
+    /// A log setting that is not a topic option.
+    #[error("{0}")]
+    Config(#[source] ConfigError),
     /// Too many requests wait for the catalog. Call again later.
+    #[error("the catalog's request queue is full; retry later")]
     Busy,
     /// A blocking call on a shard's own thread.
+    #[error("a blocking call on a shard thread would deadlock; await it instead")]
     OnShard,
     /// The engine is closed. What was on its way was done as a whole or not at all.
+    #[error("the engine is closed")]
     Closed,
     /// The catalog failed and nothing was changed: ask again when the disk works. Where the engine
     /// ends before that, the next opening may find the change made, as a whole.
-    Catalog(CatalogError),
+    #[error("{0}")]
+    Catalog(#[from] CatalogError),
     /// The change was made, but a partition of it is not served (the first one is named); reopening
     /// it, or the next opening of the engine, tries again.
+    #[error("the change was applied, but {partition} is unavailable: {why}")]
     Partition {
         /// The partition.
         partition: PartitionId,
         /// Why.
+        #[source]
         why: ControlError,
     },
-}
-
-impl From<FormatError> for ChangeError {
-    fn from(error: FormatError) -> Self {
-        ChangeError::Name(error)
-    }
-}
-
-impl From<OptionError> for ChangeError {
-    fn from(error: OptionError) -> Self {
-        ChangeError::Option(error)
-    }
 }
 
 impl From<InvalidTopic> for ChangeError {
@@ -182,117 +205,9 @@ impl From<InvalidTopic> for ChangeError {
     }
 }
 
-impl From<CatalogError> for ChangeError {
-    fn from(error: CatalogError) -> Self {
-        ChangeError::Catalog(error)
-    }
-}
-
-impl fmt::Display for ChangeError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            ChangeError::Name(error) => write!(f, "not a name: {error}"),
-            ChangeError::Unknown { what, identifier } => {
-                write!(f, "there is no {what} {identifier}")
-            }
-            ChangeError::NameTaken { what, name, id } => {
-                write!(f, "{what} {id} has the name {name:?} already; choose another")
-            }
-            ChangeError::Full { what, max } => write!(
-                f,
-                "there are {max} {} already, which is the limit; delete one first",
-                what.plural()
-            ),
-            ChangeError::PartitionsPerRequest { asked, min, max } => {
-                write!(f, "{asked} partitions in one request: ask for {min} to {max}")
-            }
-            ChangeError::TooFewPartitions { asked, there } => {
-                write!(f, "{asked} partitions cannot go: there are {there}")
-            }
-            ChangeError::Unlisted { partition } => write!(
-                f,
-                "{} holds data that the catalog does not list: run `corelog-broker \
-                 --rebuild-catalog` to adopt it, or move it away and restart",
-                crate::data_dir::partition_path(*partition)
-            ),
-            ChangeError::Option(error) => error.fmt(f),
-            ChangeError::Config(error) => error.fmt(f),
-            ChangeError::Busy => f.write_str("too many requests wait for the catalog; call again"),
-            ChangeError::OnShard => f.write_str(
-                "a blocking call on a shard's own thread would wait for itself; await it instead",
-            ),
-            ChangeError::Closed => f.write_str("the engine is closed"),
-            ChangeError::Catalog(error) => error.fmt(f),
-            ChangeError::Partition { partition, why } => {
-                write!(f, "the change was made, but {partition} is not served: {why}")
-            }
-        }
-    }
-}
-
-impl std::error::Error for ChangeError {
-    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
-        match self {
-            ChangeError::Name(error) => Some(error),
-            ChangeError::Option(error) => Some(error),
-            ChangeError::Config(error) => Some(error),
-            ChangeError::Catalog(error) => Some(error),
-            ChangeError::Partition { why, .. } => Some(why),
-            _ => None,
-        }
-    }
-}
-
 impl CatalogError {
     /// Damage that was found; the file's name comes in where it is known.
     pub(super) fn damaged(why: String) -> CatalogError {
         CatalogError::Damaged { path: PathBuf::from("catalog.redb"), why }
-    }
-}
-
-impl From<IoError> for CatalogError {
-    fn from(error: IoError) -> Self {
-        CatalogError::Io(error)
-    }
-}
-
-impl fmt::Display for CatalogError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            CatalogError::Io(error) => error.fmt(f),
-            CatalogError::Store(error) => write!(f, "the catalog's store failed: {error}"),
-            CatalogError::Newer { what, found, known } => write!(
-                f,
-                "the {what} has version {found}, this build reads up to {known}; open it with the \
-                 release that wrote it or a newer one"
-            ),
-            CatalogError::Older { found } => write!(
-                f,
-                "the catalog has version {found}, of a release before 0.2, which this build does \
-                 not read; the logs can be copied into a new topic with that release"
-            ),
-            CatalogError::Damaged { path, why } => write!(
-                f,
-                "cannot use {}: {why}. The logs are untouched: put back a copy of the catalog, or \
-                 run `corelog-broker --rebuild-catalog`",
-                path.display()
-            ),
-            CatalogError::NotAdopted { partition, why } => {
-                write!(f, "cannot adopt {}: {why}", crate::data_dir::partition_path(*partition))
-            }
-        }
-    }
-}
-
-impl std::error::Error for CatalogError {
-    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
-        match self {
-            CatalogError::Io(error) => Some(error),
-            CatalogError::Store(error) => Some(error.as_ref()),
-            CatalogError::Newer { .. }
-            | CatalogError::Older { .. }
-            | CatalogError::NotAdopted { .. }
-            | CatalogError::Damaged { .. } => None,
-        }
     }
 }

@@ -7,8 +7,23 @@ use corelog_format::checksum::xxh32;
 use corelog_format::{Identifier, Partitioning};
 use corelog_shard::PartitionId;
 
+use super::info::{GroupInfo, StreamInfo, TopicInfo};
 use super::model::{Group, Model, Stream, Topic};
-use crate::streams::{GroupInfo, StreamInfo, TopicInfo};
+
+/// What is needed to choose a partition of one topic without the catalog's lock.
+pub(crate) struct Route {
+    stream: u32,
+    topic: u32,
+    partitions: u32,
+    routed: Arc<AtomicU32>,
+}
+
+impl Route {
+    pub(crate) fn choose(&self, partitioning: &Partitioning<'_>) -> Option<PartitionId> {
+        let partition = choose(partitioning, self.partitions, &self.routed)?;
+        Some(PartitionId::new(self.stream, self.topic, partition))
+    }
+}
 
 impl Model {
     pub(crate) fn stream_info(&self, stream: Identifier<'_>) -> Option<StreamInfo> {
@@ -73,6 +88,13 @@ impl Model {
         Some(PartitionId::new(stream_id, topic_id, partition))
     }
 
+    pub(crate) fn route_of(&self, stream: Identifier<'_>, topic: Identifier<'_>) -> Option<Route> {
+        let (stream, parent) = self.find_stream(stream)?;
+        let (topic, found) = parent.find_topic(topic)?;
+        let (partitions, routed) = (found.record.partitions(), Arc::clone(&found.routed));
+        Some(Route { stream, topic, partitions, routed })
+    }
+
     pub(crate) fn partition(
         &self,
         stream: Identifier<'_>,
@@ -87,11 +109,7 @@ impl Model {
 }
 
 /// One of `count` partitions; `routed` counts the balanced batches of the topic.
-pub(super) fn choose(
-    partitioning: &Partitioning<'_>,
-    count: u32,
-    routed: &AtomicU32,
-) -> Option<u32> {
+fn choose(partitioning: &Partitioning<'_>, count: u32, routed: &AtomicU32) -> Option<u32> {
     match partitioning {
         Partitioning::PartitionId(id) => Some(*id).filter(|id| *id < count),
         Partitioning::MessagesKey(key) => xxh32(key.as_bytes()).checked_rem(count),

@@ -16,6 +16,7 @@
 mod adopt;
 mod error;
 mod headroom;
+mod info;
 mod key;
 mod look;
 mod model;
@@ -24,7 +25,6 @@ mod plan;
 mod protocol;
 mod record;
 mod row;
-mod snapshot;
 mod store;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -40,10 +40,11 @@ use corelog_shard::{Follow, PartitionId};
 use corelog_storage::LogConfig;
 
 pub use error::{CatalogError, CatalogItem, ChangeError};
+pub use info::{GroupInfo, StreamInfo, TopicInfo};
+pub(crate) use look::Route;
 pub(crate) use model::Model;
 pub(crate) use plan::{Ended, Plan};
 pub(crate) use protocol::{Step, after, opening};
-pub use snapshot::Router;
 use store::Store;
 
 use crate::data_dir::{Contents, DataDir};
@@ -91,7 +92,7 @@ type Job = Box<dyn FnOnce(&Desk) + Send>;
 pub(crate) struct CatalogKeeper {
     model: Arc<RwLock<Model>>,
     /// Counts the changes of the model, so that a snapshot can tell that it is stale.
-    changes: Arc<AtomicU64>,
+    pub(crate) changes: Arc<AtomicU64>,
     jobs: Jobs,
     thread: Mutex<Option<JoinHandle<()>>>,
 }

@@ -1,7 +1,6 @@
 //! Reads `{data}/clock`, which format 1 kept above every timestamp it had issued. Where the file
 //! exists, timestamps start at its value until the wall clock has passed it.
 
-use std::fmt;
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
@@ -13,16 +12,19 @@ use corelog_io::IoError;
 use crate::data_dir::read_small;
 
 /// The engine's time could not be found out.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ClockError {
     /// The record cannot be read or written.
-    Io(IoError),
+    #[error("{0}")]
+    Io(#[source] IoError),
     /// The record is not one that this version can use.
+    #[error("{path}: {why}{}", advice(.why))]
     Record {
         /// The file that holds it.
         path: PathBuf,
         /// What is wrong with it.
+        #[source]
         why: SlotError,
     },
 }
@@ -66,26 +68,9 @@ impl From<IoError> for ClockError {
     }
 }
 
-impl fmt::Display for ClockError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            ClockError::Io(error) => error.fmt(f),
-            ClockError::Record { path, why: why @ SlotError::BothDamaged { .. } } => write!(
-                f,
-                "{}: {why}; where the system's clock is right, move the file away: timestamps \
-                 then start from that clock",
-                path.display()
-            ),
-            ClockError::Record { path, why } => write!(f, "{}: {why}", path.display()),
-        }
-    }
-}
-
-impl std::error::Error for ClockError {
-    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
-        match self {
-            ClockError::Io(error) => Some(error),
-            ClockError::Record { why, .. } => Some(why),
-        }
+fn advice(why: &SlotError) -> &'static str {
+    match why {
+        SlotError::BothDamaged { .. } => "; if the system clock is correct, move the file away",
+        _ => "",
     }
 }

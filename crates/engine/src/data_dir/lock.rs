@@ -6,7 +6,6 @@
 //! open file descriptions, so they work between threads of one process too, and a dead process
 //! loses them with its last descriptor. `LOCK` itself is never removed.
 
-use std::fmt;
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read, Write};
 use std::os::unix::fs::OpenOptionsExt;
@@ -28,10 +27,14 @@ pub(crate) struct DirLock {
 }
 
 /// The data directory could not be locked.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum LockError {
     /// Another engine, in this or another process, has the directory open.
+    #[error(
+        "{dir} is open in another engine{}: close that one first",
+        .pid.map_or(String::new(), |pid| format!(" (process {pid})"))
+    )]
     Held {
         /// The data directory.
         dir: PathBuf,
@@ -39,7 +42,8 @@ pub enum LockError {
         pid: Option<u32>,
     },
     /// The directory or its lock file cannot be opened, written or locked.
-    Io(IoError),
+    #[error("{0}")]
+    Io(#[source] IoError),
 }
 
 impl DirLock {
@@ -112,31 +116,6 @@ fn holder(path: &Path) -> Option<u32> {
 impl From<IoError> for LockError {
     fn from(error: IoError) -> Self {
         LockError::Io(error)
-    }
-}
-
-impl fmt::Display for LockError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            LockError::Held { dir, pid: Some(pid) } => write!(
-                f,
-                "{} is open in another engine (process {pid}): close that one first",
-                dir.display()
-            ),
-            LockError::Held { dir, pid: None } => {
-                write!(f, "{} is open in another engine: close that one first", dir.display())
-            }
-            LockError::Io(error) => error.fmt(f),
-        }
-    }
-}
-
-impl std::error::Error for LockError {
-    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
-        match self {
-            LockError::Held { .. } => None,
-            LockError::Io(error) => Some(error),
-        }
     }
 }
 

@@ -128,7 +128,7 @@ impl Roster {
         Arc::new(Roster { id, seats: Arc::clone(seats), group })
     }
 
-    pub(super) fn join(&self, client: ClientId) -> Result<Assignment, GroupError> {
+    pub(crate) fn join(&self, client: ClientId) -> Result<Assignment, GroupError> {
         let mut group = self.lock();
         if !group.has(client) {
             self.seats.take(self.member(client))?;
@@ -143,7 +143,7 @@ impl Roster {
         Ok(group.sync(client).expect("it is a member now"))
     }
 
-    pub(super) fn leave(&self, client: ClientId) -> Result<(), GroupError> {
+    pub(crate) fn leave(&self, client: ClientId) -> Result<(), GroupError> {
         let mut group = self.lock();
         if !group.leave(client) {
             return Err(GroupError::NotMember(self.member(client)));
@@ -155,11 +155,11 @@ impl Roster {
         Ok(())
     }
 
-    pub(super) fn sync(&self, client: ClientId) -> Result<Assignment, GroupError> {
+    pub(crate) fn sync(&self, client: ClientId) -> Result<Assignment, GroupError> {
         self.lock().sync(client).map_err(|_| GroupError::NotMember(self.member(client)))
     }
 
-    pub(super) fn details(&self) -> GroupDetails {
+    pub(crate) fn details(&self) -> GroupDetails {
         let group = self.lock();
         GroupDetails {
             generation: group.generation(),
@@ -168,7 +168,7 @@ impl Roster {
         }
     }
 
-    pub(super) fn begin_poll(
+    pub(crate) fn begin_poll(
         &self,
         client: ClientId,
         partition: u32,
@@ -177,12 +177,12 @@ impl Roster {
         begun.map_err(|fence| self.refusal(fence, client, partition))
     }
 
-    pub(super) fn learn(&self, partition: u32, turn: Turn, stored: Option<u64>) {
+    pub(crate) fn learn(&self, partition: u32, turn: Turn, stored: Option<u64>) {
         self.lock().learn(partition, turn, stored);
     }
 
     /// Refused where the partition went elsewhere meanwhile.
-    pub(super) fn end_poll(
+    pub(crate) fn end_poll(
         &self,
         client: ClientId,
         partition: u32,
@@ -198,12 +198,12 @@ impl Roster {
         Err(self.refusal(fence, client, partition))
     }
 
-    pub(super) fn begin_store(&self, client: ClientId, partition: u32) -> Result<Turn, GroupError> {
+    pub(crate) fn begin_store(&self, client: ClientId, partition: u32) -> Result<Turn, GroupError> {
         let begun = self.lock().begin_store(client, partition);
         begun.map_err(|fence| self.refusal(fence, client, partition))
     }
 
-    pub(super) fn end_store(&self, partition: u32, turn: Turn, stored: Option<Option<u64>>) {
+    pub(crate) fn end_store(&self, partition: u32, turn: Turn, stored: Option<Option<u64>>) {
         self.lock().end_store(partition, turn, stored);
     }
 

@@ -13,26 +13,32 @@ use std::rc::Rc;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::task::{Poll, Waker};
 
-use crate::api::context::ShardContext;
 use crate::jobs::run::{Answer, GiveUp};
 
 /// Jobs that wait for one shard; more are answered `Busy`.
 const WAITING_MAX: usize = 1024;
 
-/// A job: called on the shard, the future runs there.
-pub(crate) type Job = Box<dyn FnOnce(ShardContext) -> Task + Send>;
+/// A job: called on the shard with its context `C`; the future runs there.
+pub(crate) type Job<C> = Box<dyn FnOnce(C) -> Task + Send>;
 /// A task of a guest.
 pub(crate) type Task = Pin<Box<dyn Future<Output = ()>>>;
 
 /// The way onto a shard from other threads.
-#[derive(Default)]
-pub(crate) struct Door {
-    state: Mutex<Waiting>,
+pub(crate) struct Door<C> {
+    state: Mutex<Waiting<C>>,
 }
 
-#[derive(Default)]
-struct Waiting {
-    jobs: VecDeque<Job>,
+impl<C> Default for Door<C> {
+    fn default() -> Self {
+        let (jobs, answers) = (VecDeque::new(), Vec::new());
+        Door {
+            state: Mutex::new(Waiting { jobs, waker: None, closed: false, answers, looked_at: 0 }),
+        }
+    }
+}
+
+struct Waiting<C> {
+    jobs: VecDeque<Job<C>>,
     waker: Option<Waker>,
     closed: bool,
     /// Where jobs answer that went in. Those that are gone are taken off when there are `looked_at`.
@@ -40,7 +46,7 @@ struct Waiting {
     looked_at: usize,
 }
 
-impl Waiting {
+impl<C> Waiting<C> {
     fn remember(&mut self, answer: Weak<dyn GiveUp>) {
         if self.answers.len() >= self.looked_at {
             self.answers.retain(|answer| answer.strong_count() > 0);
@@ -57,9 +63,9 @@ pub(crate) enum Refused {
     Closed,
 }
 
-impl Door {
+impl<C> Door<C> {
     /// Puts a job in. Never waits.
-    pub(crate) fn enter(&self, job: Job) -> Result<(), Refused> {
+    pub(crate) fn enter(&self, job: Job<C>) -> Result<(), Refused> {
         let mut state = self.lock();
         if state.closed {
             return Err(Refused::Closed);
@@ -77,7 +83,7 @@ impl Door {
     /// [`Door::enter`], for a job that answers at `answer`: [`Door::fail`] tells whoever waits there.
     pub(crate) fn enter_answering<T: Send + 'static>(
         &self,
-        job: Job,
+        job: Job<C>,
         answer: &Arc<Answer<T>>,
     ) -> Result<(), Refused> {
         // Before the job goes in: the shard may end at any time behind that.
@@ -87,7 +93,7 @@ impl Door {
     }
 
     /// The next job; `None` once the door is closed. One task at a time may await this.
-    pub(crate) async fn next(&self) -> Option<Job> {
+    pub(crate) async fn next(&self) -> Option<Job<C>> {
         poll_fn(|cx| {
             let mut state = self.lock();
             if let Some(job) = state.jobs.pop_front() {
@@ -122,7 +128,7 @@ impl Door {
         answers.iter().filter_map(Weak::upgrade).for_each(|answer| answer.give_up());
     }
 
-    fn lock(&self) -> MutexGuard<'_, Waiting> {
+    fn lock(&self) -> MutexGuard<'_, Waiting<C>> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -292,7 +298,7 @@ mod tests {
     #[test]
     fn the_door_lets_in_until_it_is_closed_or_full() {
         let door = Door::default();
-        let job = || -> Job { Box::new(|_| Box::pin(async {})) };
+        let job = || -> Job<()> { Box::new(|_| Box::pin(async {})) };
         for _ in 0..WAITING_MAX {
             door.enter(job()).unwrap();
         }
@@ -306,7 +312,7 @@ mod tests {
     #[test]
     fn who_waits_for_a_job_hears_of_the_end_though_the_job_is_never_dropped() {
         let door = Door::default();
-        let job = || -> Job { Box::new(|_| Box::pin(async {})) };
+        let job = || -> Job<()> { Box::new(|_| Box::pin(async {})) };
         let (done, answer) = oneshot::channel::<u8>();
         let place = Answer::new(done);
         door.enter_answering(job(), &place).unwrap();

@@ -6,9 +6,30 @@ use std::pin::Pin;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll};
 
-use crate::api::context::ShardContext;
-use crate::error::RunError;
 use crate::jobs::guests::Job;
+
+/// Code was not run on a shard, or not to its end.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum RunError {
+    /// There is no such shard.
+    #[error("shard {index} does not exist; there are {shards}, numbered from 0")]
+    NoSuchShard {
+        /// The number that was asked for.
+        index: usize,
+        /// Shards that there are, numbered from 0.
+        shards: usize,
+    },
+    /// Too much waits to be run there. Nothing was done; call again later.
+    #[error("the shard's job queue is full; retry later")]
+    Busy,
+    /// The engine is closed, or was closed before the code had ended.
+    #[error("the engine was closed before the task finished")]
+    Closed,
+    /// The code panicked.
+    #[error("the task panicked; the shard is still running")]
+    Panicked,
+}
 
 /// Where code on a shard answers. Code and door share it: an executor that dies never drops the code,
 /// and whoever waits for the answer is to hear of it all the same.
@@ -46,11 +67,12 @@ impl<T: Send> GiveUp for Answer<T> {
 }
 
 /// `code`, which answers at `answer`, or drops it.
-pub(crate) fn job<T, F>(
-    code: impl FnOnce(ShardContext) -> F + Send + 'static,
+pub(crate) fn job<C, T, F>(
+    code: impl FnOnce(C) -> F + Send + 'static,
     answer: &Arc<Answer<Result<T, RunError>>>,
-) -> Job
+) -> Job<C>
 where
+    C: 'static,
     T: Send + 'static,
     F: Future<Output = T> + 'static,
 {

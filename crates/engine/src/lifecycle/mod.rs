@@ -6,7 +6,9 @@
 //! | `opening`, `progress` | opens partitions concurrently and reports progress |
 //! | `trash` | removes the directories of deleted partitions |
 //! | `rebuild` | rebuilds the catalog from the partition directories |
+//! | `error` | why an engine did not open |
 
+pub(crate) mod error;
 pub(crate) mod opening;
 pub(crate) mod progress;
 pub(crate) mod rebuild;

@@ -11,13 +11,15 @@ use corelog_format::{ConsumerKind, Identifier, OFFSET_ENTRIES_MAX, OffsetTable};
 use corelog_io::{IoError, IoOp};
 use corelog_shard::PartitionId;
 
-use crate::catalog::{CatalogKeeper, Desk, Model, Plan};
+use crate::catalog::{
+    CatalogError, CatalogKeeper, ChangeError, Desk, Model, Plan, StreamInfo, TopicInfo,
+};
 use crate::data_dir::lock::DirLock;
 use crate::data_dir::{Contents, DataDir, list, read_small, sync_dir};
-use crate::error::{CatalogError, ChangeError, OpenError};
 use crate::groups::{GroupId, GroupLimits};
+use crate::lifecycle::error::OpenError;
 use crate::observe::Events;
-use crate::streams::{StreamInfo, TopicInfo, TopicOptions};
+use crate::topic::TopicOptions;
 
 /// What [`rebuild_catalog`] did.
 #[derive(Debug, Default)]

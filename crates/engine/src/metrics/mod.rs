@@ -25,7 +25,8 @@ use std::collections::HashMap;
 use ::metrics::{Key, Label, Level, Metadata, Recorder, with_recorder};
 use corelog_shard::PartitionId;
 
-use crate::stats::{EngineStats, Latencies};
+use crate::api::stats::EngineStats;
+use crate::observe::Latencies;
 use table::{COUNTS, ENGINE, FILES, Kind, LATENCIES, MEMORY, Metric, OF_PARTITION, SHARD};
 
 static METADATA: Metadata<'static> = Metadata::new(module_path!(), Level::INFO, None);

@@ -4,7 +4,9 @@ use ::metrics::{KeyName, Recorder, Unit};
 use corelog_shard::ShardStats;
 use corelog_storage::{Counts, PartitionStats};
 
-use crate::stats::{EngineStats, IoStats, MemoryUse, Timed};
+use crate::api::stats::EngineStats;
+use crate::observe::{IoStats, Timed};
+use crate::runtime::MemoryUse;
 
 /// What a value does over time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

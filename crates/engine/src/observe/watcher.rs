@@ -6,8 +6,8 @@ use std::sync::Arc;
 use corelog_shard::{FailureReason, Observer, PartitionId, ShardNotice, Took};
 use corelog_storage::{Ack, Notice};
 
+use super::panics::Panics;
 use super::{Meter, Timed};
-use crate::api::control::Panics;
 
 /// Of one shard, on its thread.
 pub(crate) struct Watcher {

@@ -25,7 +25,8 @@ pub enum Runtime {
 }
 
 /// A word that names no [`Runtime`].
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("unknown runtime {word:?}: choose {} or {}", Runtime::ALL[0], Runtime::ALL[1])]
 pub struct UnknownRuntime {
     word: String,
 }
@@ -71,15 +72,6 @@ impl FromStr for Runtime {
         named.ok_or_else(|| UnknownRuntime { word: word.to_owned() })
     }
 }
-
-impl fmt::Display for UnknownRuntime {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let [one, other] = Runtime::ALL;
-        write!(f, "there is no runtime {:?}: choose {one} or {other}", self.word)
-    }
-}
-
-impl std::error::Error for UnknownRuntime {}
 
 #[cfg(test)]
 mod tests {

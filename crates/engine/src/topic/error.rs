@@ -1,24 +1,25 @@
 //! Why options are refused. Nothing was created or changed.
 
-use std::fmt;
-
 use super::PREALLOCATED_BYTES_MAX;
 
 /// An options block, or a [`TopicConfig`](crate::TopicConfig), that is not allowed.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum OptionError {
     /// A key that is not in the catalog.
+    #[error("unknown topic option {key:?}; `describe_options` lists the supported ones")]
     Unknown {
         /// The key.
         key: String,
     },
     /// A key that only a creation may have.
+    #[error("{key} is fixed when a topic is created; create another topic")]
     Fixed {
         /// The key.
         key: &'static str,
     },
     /// A value of another kind, of unknown text or outside of its limits.
+    #[error("{key} = {found} is not allowed: choose {allowed}")]
     Value {
         /// Its key.
         key: &'static str,
@@ -28,6 +29,10 @@ pub enum OptionError {
         allowed: &'static str,
     },
     /// A topic that may not be as large as one segment of it.
+    #[error(
+        "max_topic_size = {max_topic_size} is less than segment_size = {segment_size}: the \
+         active segment is never deleted"
+    )]
     TopicSize {
         /// What was asked for, bytes.
         max_topic_size: u64,
@@ -35,6 +40,11 @@ pub enum OptionError {
         segment_size: u64,
     },
     /// More would be allocated ahead than is allowed.
+    #[error(
+        "preallocate_segments with {partitions} partitions of {segment_size} bytes would \
+         allocate more than {PREALLOCATED_BYTES_MAX} bytes: choose smaller segments or fewer \
+         partitions"
+    )]
     Preallocation {
         /// A segment, bytes.
         segment_size: u64,
@@ -42,32 +52,3 @@ pub enum OptionError {
         partitions: u32,
     },
 }
-
-impl fmt::Display for OptionError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            OptionError::Unknown { key } => {
-                write!(f, "topics have no option {key:?}; `describe_options` tells which there are")
-            }
-            OptionError::Fixed { key } => {
-                write!(f, "{key} is fixed when a topic is created; create another topic")
-            }
-            OptionError::Value { key, found, allowed } => {
-                write!(f, "{key} = {found} is not allowed: choose {allowed}")
-            }
-            OptionError::TopicSize { max_topic_size, segment_size } => write!(
-                f,
-                "max_topic_size = {max_topic_size} is less than segment_size = {segment_size}: \
-                 the active segment always stays"
-            ),
-            OptionError::Preallocation { segment_size, partitions } => write!(
-                f,
-                "preallocate_segments with {partitions} partitions of {segment_size} bytes would \
-                 allocate more than {PREALLOCATED_BYTES_MAX} bytes: choose smaller segments or \
-                 fewer partitions"
-            ),
-        }
-    }
-}
-
-impl std::error::Error for OptionError {}

@@ -118,7 +118,7 @@ impl TopicConfig {
 /// A configuration that no topic can have.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum InvalidTopic {
-    /// An option of the specification.
+    /// A topic option.
     Option(OptionError),
     /// A setting of the logs beside it.
     Config(ConfigError),

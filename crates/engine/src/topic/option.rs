@@ -14,7 +14,7 @@ pub(super) const PERSISTED: &str = "persisted";
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum OptionKeys {
-    /// `enforce_fsync`, as in the specification and Iggy 0.11.0-edge.4.
+    /// `enforce_fsync`, as in Iggy 0.11.0-edge.4.
     EnforceFsync,
     /// `durability` and `consumer_offset_durability`, as in Iggy 0.11.0.
     Durability,

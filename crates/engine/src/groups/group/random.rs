@@ -1,20 +1,10 @@
 //! Groups under random steps from a seed, held against what must be true after each of them.
 
+use fastrand::Rng;
+
 use super::*;
 
 const TIMEOUT_US: u64 = 100;
-
-/// xorshift64*.
-struct Rng(u64);
-
-impl Rng {
-    fn below(&mut self, end: u64) -> u64 {
-        self.0 ^= self.0 >> 12;
-        self.0 ^= self.0 << 25;
-        self.0 ^= self.0 >> 27;
-        self.0.wrapping_mul(0x2545_F491_4F6C_DD1D) % end
-    }
-}
 
 /// A group, and polls and stores that have begun there.
 struct World {
@@ -28,15 +18,15 @@ struct World {
 
 impl World {
     fn new(seed: u64) -> World {
-        let mut rng = Rng(seed);
-        let group = Group::new(rng.below(12) as u32, TIMEOUT_US);
+        let mut rng = Rng::with_seed(seed);
+        let group = Group::new(rng.u32(..12), TIMEOUT_US);
         World { rng, group, now_us: 0, polls: vec![], stores: vec![], generation: 0 }
     }
 
     fn step(&mut self) {
-        let client = ClientId(u128::from(self.rng.below(6)));
-        let partition = self.rng.below(12) as u32;
-        match self.rng.below(30) {
+        let client = ClientId(u128::from(self.rng.u64(..6)));
+        let partition = self.rng.u32(..12);
+        match self.rng.u64(..30) {
             0..=2 => {
                 let before = (self.group.has(client), self.group.generation());
                 self.group.join(client, self.now_us);
@@ -47,8 +37,8 @@ impl World {
                 let was = self.group.has(client);
                 assert_eq!(self.group.leave(client), was);
             }
-            4 if self.rng.below(4) == 0 => {
-                let count = self.rng.below(12) as u32;
+            4 if self.rng.u64(..4) == 0 => {
+                let count = self.rng.u32(..12);
                 self.group.set_partitions(count);
             }
             4..=12 => {
@@ -62,8 +52,8 @@ impl World {
             }
             13..=20 => {
                 if let Some((partition, turn)) = pick(&mut self.rng, &mut self.polls) {
-                    let last = (self.rng.below(3) > 0).then(|| self.rng.below(50));
-                    let has_stored = self.rng.below(4) == 0;
+                    let last = (self.rng.u64(..3) > 0).then(|| self.rng.u64(..50));
+                    let has_stored = self.rng.u64(..4) == 0;
                     self.group.end_poll(partition, turn, last, has_stored);
                 }
             }
@@ -74,16 +64,16 @@ impl World {
             }
             24..=26 => {
                 if let Some((partition, turn)) = pick(&mut self.rng, &mut self.stores) {
-                    let stored = match self.rng.below(8) {
+                    let stored = match self.rng.u64(..8) {
                         0 => None,
                         1 => Some(None),
-                        _ => Some(Some(self.rng.below(50))),
+                        _ => Some(Some(self.rng.u64(..50))),
                     };
                     self.group.end_store(partition, turn, stored);
                 }
             }
-            27 if self.rng.below(8) == 0 => self.group.purged(partition),
-            _ => self.now_us += self.rng.below(TIMEOUT_US / 4),
+            27 if self.rng.u64(..8) == 0 => self.group.purged(partition),
+            _ => self.now_us += self.rng.u64(..TIMEOUT_US / 4),
         }
         self.group.tick(self.now_us);
     }
@@ -153,7 +143,7 @@ impl World {
 }
 
 fn pick<T>(rng: &mut Rng, from: &mut Vec<T>) -> Option<T> {
-    let place = (!from.is_empty()).then(|| rng.below(from.len() as u64) as usize)?;
+    let place = (!from.is_empty()).then(|| rng.usize(..from.len()))?;
     Some(from.swap_remove(place))
 }
 
@@ -167,7 +157,7 @@ fn what_must_be_true_is_true_after_every_step_of_many_groups() {
             world.check();
             world.check_polls();
             left += u64::from(world.group.due_us != u64::MAX);
-            if world.rng.below(60) == 0 {
+            if world.rng.u64(..60) == 0 {
                 world.check_rest();
             }
         }

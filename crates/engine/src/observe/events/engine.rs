@@ -6,21 +6,35 @@ use std::time::Duration;
 
 use super::disk::millis;
 use super::{Events, tell};
-use crate::api::builder::OpenSummary;
-use crate::error::{CatalogError, CloseError};
-use crate::limits::Limits;
-use crate::machine::Resources;
+
+/// The fields of the event `defaults_scaled`: the machine's limits, and the engine's after scaling.
+pub(crate) struct ScaledDefaults {
+    pub(crate) memory_bytes: usize,
+    pub(crate) descriptors: usize,
+    pub(crate) shards: usize,
+    pub(crate) active_files: usize,
+    pub(crate) open_files: usize,
+    pub(crate) write_bytes: usize,
+    pub(crate) cache_bytes: usize,
+}
 
 impl Events {
-    pub(crate) fn engine_opened(&self, shards: usize, summary: &OpenSummary, took: Duration) {
-        let (partitions, not_clean) = (summary.partitions, summary.not_clean.len());
-        let (direct_io, took_ms) = (!summary.without_direct_io, millis(took));
+    pub(crate) fn engine_opened(
+        &self,
+        shards: usize,
+        partitions: usize,
+        not_clean: usize,
+        runtime: impl Display,
+        direct_io: bool,
+        took: Duration,
+    ) {
+        let took_ms = millis(took);
         tell!(self, "engine_opened", "corelog::engine", INFO,
-            { shards, partitions, not_clean, runtime = %summary.runtime, direct_io, took_ms, },
+            { shards, partitions, not_clean, runtime = %runtime, direct_io, took_ms, },
             "the engine is open");
     }
 
-    pub(crate) fn engine_closed(&self, result: &Result<(), CloseError>, took: Duration) {
+    pub(crate) fn engine_closed(&self, result: &Result<(), impl Display>, took: Duration) {
         let took_ms = millis(took);
         match result {
             Ok(()) => {
@@ -54,10 +68,11 @@ impl Events {
         }
     }
 
-    pub(crate) fn defaults_scaled(&self, resources: &Resources, shards: usize, limits: &Limits) {
-        let Limits { active_files, open_files, write_bytes, cache_bytes, .. } = *limits;
+    pub(crate) fn defaults_scaled(&self, scaled: &ScaledDefaults) {
+        let ScaledDefaults { memory_bytes, descriptors, shards, .. } = *scaled;
+        let ScaledDefaults { active_files, open_files, write_bytes, cache_bytes, .. } = *scaled;
         tell!(self, "defaults_scaled", "corelog::engine", INFO,
-            { memory_bytes = resources.memory_bytes, descriptors = resources.open_files, shards,
+            { memory_bytes, descriptors, shards,
               active_files, open_files, write_bytes, cache_bytes, },
             "defaults were reduced to fit the limits on CPUs, memory or open files");
     }
@@ -73,7 +88,7 @@ impl Events {
             { path = %path.display(), }, "the catalog was written anew, from memory");
     }
 
-    pub(crate) fn catalog_not_renewed(&self, path: &Path, error: &CatalogError) {
+    pub(crate) fn catalog_not_renewed(&self, path: &Path, error: &impl Display) {
         tell!(self, "catalog_not_renewed", "corelog::catalog", ERROR,
             { path = %path.display(), error = %error, },
             "the catalog could not be written anew, the next change tries again");

@@ -16,6 +16,8 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+pub(crate) use engine::ScaledDefaults;
+
 /// Events of one kind in a window.
 const TOLD_MAX: u32 = 20;
 const WINDOW: Duration = Duration::from_secs(10);

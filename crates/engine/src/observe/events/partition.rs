@@ -28,7 +28,7 @@ impl Events {
         reopened: bool,
     ) {
         let (row, bytes_read) = (report.row, report.bytes_read);
-        if crate::api::builder::is_clean(report) && !reopened {
+        if crate::observe::is_clean(report) && !reopened {
             tell_of!(self, shard, id, "partition_opened", "corelog::open", DEBUG,
                 { row, bytes_read, }, "a partition was opened as it was closed");
             return;

@@ -1,6 +1,5 @@
 //! The start-up probe of io_uring: a clear refusal, before glommio can panic or exit the process.
 
-use std::fmt;
 use std::fs;
 use std::io;
 
@@ -53,10 +52,11 @@ const OF_RING: [(u8, &str); 7] = [
 ];
 
 /// io_uring cannot be used here, and why.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum UringError {
     /// The kernel refused a ring.
+    #[error("io_uring cannot be used ({source}): {}", remedy(.source, .facts))]
     Refused {
         /// Its answer.
         source: io::Error,
@@ -64,6 +64,10 @@ pub enum UringError {
         facts: Facts,
     },
     /// The kernel lacks what the chosen runtime needs.
+    #[error(
+        "the kernel's io_uring lacks {}: the runtime {runtime} needs Linux {} or newer",
+        .operations.join(", "), first_linux(*.runtime)
+    )]
     Missing {
         /// The runtime.
         runtime: Runtime,
@@ -71,6 +75,10 @@ pub enum UringError {
         operations: Vec<&'static str>,
     },
     /// RLIMIT_MEMLOCK is too low.
+    #[error(
+        "RLIMIT_MEMLOCK is {limit} bytes, at least {MEMLOCK_MIN} are needed: raise it \
+         (`ulimit -l`, systemd LimitMEMLOCK=, docker --ulimit memlock=)"
+    )]
     Memlock {
         /// The limit, in bytes.
         limit: u64,
@@ -132,72 +140,38 @@ fn first_linux(runtime: Runtime) -> &'static str {
     }
 }
 
-impl fmt::Display for UringError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            UringError::Refused { source, facts } => {
-                write!(f, "io_uring cannot be used ({source}): ")?;
-                remedy(f, source, facts)
-            }
-            UringError::Missing { runtime, operations } => write!(
-                f,
-                "the kernel's io_uring lacks {}: the runtime {runtime} needs Linux {} or newer",
-                operations.join(", "),
-                first_linux(*runtime)
-            ),
-            UringError::Memlock { limit } => write!(
-                f,
-                "RLIMIT_MEMLOCK is {limit} bytes, at least {MEMLOCK_MIN} are needed: raise it \
-                 (`ulimit -l`, systemd LimitMEMLOCK=, docker --ulimit memlock=)"
-            ),
-        }
-    }
-}
-
-fn remedy(f: &mut fmt::Formatter<'_>, source: &io::Error, facts: &Facts) -> fmt::Result {
+fn remedy(source: &io::Error, facts: &Facts) -> String {
     match (source.raw_os_error(), facts.disabled) {
-        (Some(libc::EPERM), Some(value @ 1..)) => write!(
-            f,
+        (Some(libc::EPERM), Some(value @ 1..)) => format!(
             "the sysctl kernel.io_uring_disabled is {value}: set it to 0 (or 1 and put this user \
              into kernel.io_uring_group)"
         ),
-        (Some(libc::EPERM), _) => write!(
-            f,
+        (Some(libc::EPERM), _) => {
             "a security policy forbids it, usually a container's seccomp profile: allow \
              io_uring_setup, io_uring_enter and io_uring_register there"
-        ),
-        (Some(libc::ENOSYS), _) => write!(
-            f,
+                .to_owned()
+        }
+        (Some(libc::ENOSYS), _) => {
             "the kernel was built without io_uring, is older than 5.8, or a seccomp profile hides \
              it: allow io_uring_setup, io_uring_enter and io_uring_register there"
-        ),
-        (Some(libc::ENOMEM), _) => write!(
-            f,
+                .to_owned()
+        }
+        (Some(libc::ENOMEM), _) => format!(
             "locked memory is used up; RLIMIT_MEMLOCK is {}: raise it (`ulimit -l`, systemd \
              LimitMEMLOCK=, docker --ulimit memlock=)",
             limit(facts.memlock)
         ),
-        (Some(libc::EMFILE), _) => write!(
-            f,
+        (Some(libc::EMFILE), _) => format!(
             "file descriptors are used up; RLIMIT_NOFILE is {}: raise it (`ulimit -n`, systemd \
              LimitNOFILE=)",
             limit(facts.files)
         ),
-        _ => write!(f, "see io_uring_setup(2)"),
+        _ => "see io_uring_setup(2)".to_owned(),
     }
 }
 
 fn limit(value: Option<u64>) -> String {
     value.map_or_else(|| "unlimited".to_owned(), |value| value.to_string())
-}
-
-impl std::error::Error for UringError {
-    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
-        match self {
-            UringError::Refused { source, .. } => Some(source),
-            UringError::Missing { .. } | UringError::Memlock { .. } => None,
-        }
-    }
 }
 
 #[cfg(test)]

@@ -1,7 +1,6 @@
 //! The start-up probe of O_DIRECT: one block written to the data directory and read back, before
 //! the first segment needs it.
 
-use std::fmt;
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 use std::path::{Path, PathBuf};
@@ -33,10 +32,15 @@ pub(in crate::runtime) struct Probed {
 }
 
 /// The data directory cannot be used.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum DirectIoError {
     /// The file system refuses O_DIRECT, and [`DirectIo::Required`] was asked for.
+    #[error(
+        "the file system of {dir} ({file_system}) rejects O_DIRECT on {step} ({source}): move \
+         the data directory to one that supports it (ext4, xfs, btrfs), or choose \
+         DirectIo::Preferred to use the page cache"
+    )]
     Refused {
         /// The data directory.
         dir: PathBuf,
@@ -48,6 +52,7 @@ pub enum DirectIoError {
         source: io::Error,
     },
     /// The probe failed for a reason of its own: no such directory, read-only, full, broken.
+    #[error("cannot {step} a probe file in {dir}: {source}")]
     Failed {
         /// The data directory.
         dir: PathBuf,
@@ -145,31 +150,4 @@ fn file_system(dir: &Path) -> String {
         other => return format!("type {other:#x}"),
     };
     name.to_owned()
-}
-
-impl fmt::Display for DirectIoError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            DirectIoError::Refused { dir, file_system, step, source } => write!(
-                f,
-                "the file system of {} ({file_system}) refuses O_DIRECT at the first {step} \
-                 ({source}): put the data directory on one that takes it (ext4, xfs, btrfs), or \
-                 choose DirectIo::Preferred to go through the page cache",
-                dir.display()
-            ),
-            DirectIoError::Failed { dir, step, source } => {
-                write!(f, "cannot {step} a probe file in {}: {source}", dir.display())
-            }
-        }
-    }
-}
-
-impl std::error::Error for DirectIoError {
-    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
-        match self {
-            DirectIoError::Refused { source, .. } | DirectIoError::Failed { source, .. } => {
-                Some(source)
-            }
-        }
-    }
 }

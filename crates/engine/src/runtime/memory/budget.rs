@@ -2,7 +2,6 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
-use std::fmt;
 use std::future::poll_fn;
 use std::rc::Rc;
 use std::task::{Poll, Waker};
@@ -37,22 +36,14 @@ pub(crate) struct Charge {
 }
 
 /// The request can never be met: it is larger than the whole budget.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("a buffer of {bytes} bytes exceeds the shard's budget of {limit}")]
 pub(crate) struct OverLimit {
     /// Bytes the request would occupy.
     pub(crate) bytes: usize,
     /// Bytes of the budget.
     pub(crate) limit: usize,
 }
-
-impl fmt::Display for OverLimit {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let OverLimit { bytes, limit } = self;
-        write!(f, "needs {bytes} bytes of buffer, the shard's whole budget is {limit}")
-    }
-}
-
-impl std::error::Error for OverLimit {}
 
 /// What a buffer of `len` bytes occupies. The pool is a buddy allocator that knows powers of two
 /// only: a buffer of 1 MiB + 4 KiB takes 2 MiB of it, and is charged so.

@@ -117,10 +117,10 @@ mod tests {
     #[test]
     fn random_use_never_overlaps_and_loses_nothing() {
         let mut buddy = Buddy::new(300);
-        let (mut taken, mut owner, mut seed) = (Vec::new(), vec![false; 300], 7_u64);
+        let (mut taken, mut owner) = (Vec::new(), vec![false; 300]);
+        let mut rng = fastrand::Rng::with_seed(7);
         for _ in 0..20_000 {
-            seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
-            let pick = (seed >> 33) as usize;
+            let pick = rng.usize(..);
             if !pick.is_multiple_of(3) {
                 let order = (pick / 3 % 5) as u8;
                 let Some(at) = buddy.take(order) else { continue };

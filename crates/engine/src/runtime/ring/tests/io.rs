@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use corelog_io::BLOCK;
 use tempfile::TempDir;
 
-use super::{poll_once, reached, run, tiny};
+use super::{poll_once, reached, registered, run, tiny};
 use crate::runtime::ring::{Buffer, Executor, File, Options, sleep, spawn, turn_to_io};
 
 pub(super) fn dir() -> TempDir {
@@ -66,10 +66,8 @@ async fn round_trip(file: &File) {
 
 #[test]
 fn bytes_come_back_from_registered_and_other_memory_and_files() {
-    for (pool, files) in [(0, 0), (1 << 20, 0), (0, 8), (8 << 20, 8)] {
-        let options = Options { pool, files, ..Options::default() };
-        let executor = Executor::new(options).expect("a ring");
-        assert!(executor.unregistered().is_none(), "{:?}", executor.unregistered());
+    for (pool, files) in [(0, 0), (32 * BLOCK, 0), (0, 8), (64 * BLOCK, 8)] {
+        let executor = registered(Options { pool, files, ..Options::default() });
         let dir = dir();
         executor.run(async {
             let file = File::adopt(open(&dir.path().join("a"))).expect("adopted");
@@ -144,7 +142,8 @@ fn pipe() -> Pipe {
 
 #[test]
 fn a_dropped_read_keeps_its_buffer_until_the_kernel_is_done() {
-    let executor = tiny(16 * BLOCK);
+    let executor =
+        registered(Options { entries: 2, pool: 16 * BLOCK, files: 1, ..Options::default() });
     executor.run(async {
         let Pipe { reader, mut writer } = pipe();
         let reader = Rc::new(reader);

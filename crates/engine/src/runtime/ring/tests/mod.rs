@@ -24,6 +24,24 @@ fn tiny(pool: usize) -> Executor {
     Executor::new(options).expect("the tests need io_uring")
 }
 
+/// An executor whose pool is registered with its ring. Without CAP_IPC_LOCK, registration is charged
+/// to RLIMIT_MEMLOCK, which all rings of the user share and which the kernel refunds some time after
+/// a ring is closed. So the pool must be small, and a refusal is retried for up to a minute.
+fn registered(options: Options) -> Executor {
+    let start = Instant::now();
+    loop {
+        let refusal = match Executor::new(options) {
+            Ok(executor) => match executor.unregistered() {
+                None => return executor,
+                Some(error) => error.to_string(),
+            },
+            Err(error) => error.to_string(),
+        };
+        assert!(start.elapsed() < Duration::from_secs(60), "the pool is not registered: {refusal}");
+        std::thread::sleep(Duration::from_millis(20));
+    }
+}
+
 /// Runs `main`, which is to end within a minute.
 fn run<T>(main: impl Future<Output = T>) -> T {
     executor().run(in_time(main))

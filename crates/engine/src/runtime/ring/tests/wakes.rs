@@ -57,12 +57,11 @@ fn player(
         let options = Options { spin, messages, ..Options::default() };
         let executor = Executor::new(options).expect("a ring");
         let play = async move {
-            let mut seed = rounds ^ pause;
+            let mut rng = fastrand::Rng::with_seed(rounds ^ pause);
             for round in 1..=rounds {
                 theirs.reach(round).await;
                 if round.is_multiple_of(pause) {
-                    seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
-                    (0..seed >> 53).for_each(|_| std::hint::spin_loop());
+                    (0..rng.u32(..2048)).for_each(|_| std::hint::spin_loop());
                 }
                 mine.raise();
             }

@@ -3,13 +3,13 @@
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use corelog_format::{Identifier, Partitioning};
 use corelog_shard::PartitionId;
 
-use super::look::choose;
 use crate::api::control::Control;
+use crate::catalog::Route;
 
 /// Topics in one snapshot; it starts over beyond that.
 const TOPICS_MAX: usize = 4096;
@@ -22,13 +22,6 @@ pub struct Router {
     seen: Cell<u64>,
     key: RefCell<Vec<u8>>,
     topics: RefCell<BTreeMap<Vec<u8>, Route>>,
-}
-
-struct Route {
-    stream: u32,
-    topic: u32,
-    partitions: u32,
-    routed: Arc<AtomicU32>,
 }
 
 impl Router {
@@ -68,21 +61,10 @@ impl Router {
         }
         let route = match topics.get(&*key) {
             Some(route) => route,
-            None => topics.entry(key.clone()).or_insert(self.look_up(stream, topic)?),
+            None => topics
+                .entry(key.clone())
+                .or_insert(self.control.catalog.model().route_of(stream, topic)?),
         };
-        let partition = choose(partitioning, route.partitions, &route.routed)?;
-        Some(PartitionId::new(route.stream, route.topic, partition))
-    }
-
-    fn look_up(&self, stream: Identifier<'_>, topic: Identifier<'_>) -> Option<Route> {
-        let model = self.control.catalog.model();
-        let (stream, parent) = model.find_stream(stream)?;
-        let (topic, found) = parent.find_topic(topic)?;
-        Some(Route {
-            stream,
-            topic,
-            partitions: found.record.partitions(),
-            routed: Arc::clone(&found.routed),
-        })
+        route.choose(partitioning)
     }
 }

@@ -7,12 +7,9 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use corelog_shard::{Call, OffsetError, PollCall, PollError, Records};
+use corelog_storage as storage;
 
-use super::ClientId;
-use super::error::{GroupOffsetError, GroupPollError};
-use super::group::Turn;
-use super::seats::Roster;
-use crate::error::storage;
+use crate::groups::{ClientId, GroupOffsetError, GroupPollError, Roster, Turn};
 
 /// What a member has begun with a partition.
 pub(super) struct Begun {

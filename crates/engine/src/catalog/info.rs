@@ -1,0 +1,53 @@
+//! Descriptions of streams, topics and consumer groups, as lookups return them.
+
+use std::sync::Arc;
+
+use crate::topic::TopicOptions;
+
+/// A stream.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct StreamInfo {
+    /// Its id.
+    pub id: u32,
+    /// Its name.
+    pub name: Arc<str>,
+    /// When it was created, microseconds since the Unix epoch.
+    pub created_us: u64,
+    /// How many topics it has.
+    pub topics: u32,
+}
+
+/// A topic.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct TopicInfo {
+    /// Its stream's id.
+    pub stream: u32,
+    /// Its id.
+    pub id: u32,
+    /// Its name.
+    pub name: Arc<str>,
+    /// When it was created, microseconds since the Unix epoch.
+    pub created_us: u64,
+    /// When each of its partitions was created, by number.
+    pub partitions: Vec<u64>,
+    /// Its options: those in force, and which of them were asked for.
+    pub options: Arc<TopicOptions>,
+}
+
+/// A consumer group.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct GroupInfo {
+    /// Its stream's id.
+    pub stream: u32,
+    /// Its topic's id.
+    pub topic: u32,
+    /// Its id, never used again in its topic.
+    pub id: u32,
+    /// Its name.
+    pub name: Arc<str>,
+    /// When it was created, microseconds since the Unix epoch.
+    pub created_us: u64,
+}

@@ -1,0 +1,25 @@
+//! Counts the panics of tasks on shards.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Mutex, PoisonError};
+
+/// Panics of tasks on shards, for the statistics.
+#[derive(Debug, Default)]
+pub(crate) struct Panics {
+    count: AtomicU64,
+    last: Mutex<Option<String>>,
+}
+
+impl Panics {
+    pub(crate) fn note(&self, shard: usize, message: &str) {
+        self.count.fetch_add(1, Ordering::Relaxed);
+        let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
+        *last = Some(format!("shard {shard}: {message}"));
+    }
+
+    /// How many there were, and the message of the last one.
+    pub(crate) fn told(&self) -> (u64, Option<String>) {
+        let last = self.last.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        (self.count.load(Ordering::Relaxed), last)
+    }
+}
