@@ -1,7 +1,7 @@
-//! What a call can be answered with, one small enum for appends, polls and control.
+//! The errors of appends, polls, control requests and consumer offsets.
 //!
-//! Every message says what to do. What one shard answers for all operations is [`Unavailable`];
-//! each enum takes its variants over, so that callers match on one level.
+//! [`Unavailable`] lists the failures common to all operations. The append and poll errors repeat its
+//! variants, so that callers match on one level.
 
 use std::fmt;
 use std::sync::Arc;
@@ -11,19 +11,24 @@ use corelog_format::FormatError;
 use crate::placement::PartitionId;
 
 /// Why a request was not served at all, whatever it asked for.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, thiserror::Error)]
 #[non_exhaustive]
 pub enum Unavailable {
     /// A mailbox, or a limit of requests or bytes in flight, is full. Nothing was done.
+    #[error("too much is in flight, the request was not started; wait for responses and retry")]
     Busy,
     /// The shard is closing or gone.
+    #[error("the shard is closed; requests in flight may or may not have completed")]
     Closed,
     /// A blocking call on a shard's own thread.
+    #[error("a blocking call on a shard's own thread would deadlock; await it instead")]
     OnShard,
     /// The shard has no such partition.
+    #[error("{0} is not open; create or open it first")]
     UnknownPartition(PartitionId),
     /// The partition could not be opened, or failed since.
-    PartitionFailed(PartitionFailure),
+    #[error("{0}")]
+    PartitionFailed(#[source] PartitionFailure),
 }
 
 /// A partition that its shard does not serve, and why. Other partitions are not affected.
@@ -53,7 +58,7 @@ impl fmt::Display for PartitionFailure {
                 write!(f, "{partition} could not be opened: {error}")
             }
             FailureReason::Panicked(message) => {
-                write!(f, "{partition} is out of service since a bug (open it again): {message}")
+                write!(f, "{partition} is out of service after a panic; open it again: {message}")
             }
         }
     }
@@ -68,58 +73,37 @@ impl std::error::Error for PartitionFailure {
     }
 }
 
-impl fmt::Display for Unavailable {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Unavailable::Busy => f.write_str(
-                "too much is in flight, nothing was done; wait for answers, then call again",
-            ),
-            Unavailable::Closed => f.write_str(
-                "the shard is closed; what was on its way may or may not have been done",
-            ),
-            Unavailable::OnShard => f.write_str(
-                "a blocking call on a shard's own thread would wait for itself; await it instead",
-            ),
-            Unavailable::UnknownPartition(partition) => {
-                write!(f, "{partition} is not open; create or open it first")
-            }
-            Unavailable::PartitionFailed(failure) => failure.fmt(f),
-        }
-    }
-}
-
-impl std::error::Error for Unavailable {
-    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
-        match self {
-            Unavailable::PartitionFailed(failure) => Some(failure),
-            _ => None,
-        }
-    }
-}
-
 /// Why a batch was not appended, or a flush did not reach its ack.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, thiserror::Error)]
 #[non_exhaustive]
 pub enum AppendError {
     /// The bytes are not one whole, sound batch. Nothing was stored; no shard was asked.
-    Refused(FormatError),
+    #[error("invalid batch, nothing was stored: {0}")]
+    Refused(#[source] FormatError),
     /// A mailbox, or a limit of requests or bytes in flight, is full. Nothing was stored.
+    #[error("{}", Unavailable::Busy)]
     Busy,
     /// An earlier append of this producer was refused for `Busy` and not retried yet. Nothing was
     /// stored.
+    #[error("an earlier append of this producer was rejected as busy; retry or skip it first")]
     OutOfTurn,
     /// The shard has no such partition. Nothing was stored.
+    #[error("{}", Unavailable::UnknownPartition(*.0))]
     UnknownPartition(PartitionId),
     /// The partition could not be opened, or failed since. A batch that was on its way when it
     /// failed may or may not be stored.
-    PartitionFailed(PartitionFailure),
+    #[error("{0}")]
+    PartitionFailed(#[source] PartitionFailure),
     /// The shard is closing or gone. A batch that was on its way may or may not be stored.
+    #[error("{}", Unavailable::Closed)]
     Closed,
     /// A blocking call on a shard's own thread. Where the call was the append itself, nothing was
     /// stored; where it waited for one that was made before, that goes its way.
+    #[error("{}", Unavailable::OnShard)]
     OnShard,
     /// The partition refused or failed.
-    Storage(corelog_storage::AppendError),
+    #[error("{0}")]
+    Storage(#[from] corelog_storage::AppendError),
 }
 
 impl From<Unavailable> for AppendError {
@@ -134,58 +118,28 @@ impl From<Unavailable> for AppendError {
     }
 }
 
-impl From<corelog_storage::AppendError> for AppendError {
-    fn from(error: corelog_storage::AppendError) -> Self {
-        AppendError::Storage(error)
-    }
-}
-
-impl fmt::Display for AppendError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            AppendError::Refused(error) => {
-                write!(f, "the batch is refused, nothing was stored; mend its {error}")
-            }
-            AppendError::Busy => Unavailable::Busy.fmt(f),
-            AppendError::OutOfTurn => f.write_str(
-                "an earlier append of this producer was refused as busy; retry or skip it first",
-            ),
-            AppendError::UnknownPartition(id) => Unavailable::UnknownPartition(*id).fmt(f),
-            AppendError::PartitionFailed(failure) => failure.fmt(f),
-            AppendError::Closed => Unavailable::Closed.fmt(f),
-            AppendError::OnShard => Unavailable::OnShard.fmt(f),
-            AppendError::Storage(error) => error.fmt(f),
-        }
-    }
-}
-
-impl std::error::Error for AppendError {
-    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
-        match self {
-            AppendError::Refused(error) => Some(error),
-            AppendError::PartitionFailed(failure) => Some(failure),
-            AppendError::Storage(error) => Some(error),
-            _ => None,
-        }
-    }
-}
-
 /// Why a poll, or a question for the watermarks, was not served.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum PollError {
     /// A mailbox or the limit of polls in flight is full.
+    #[error("{}", Unavailable::Busy)]
     Busy,
     /// The shard has no such partition.
+    #[error("{}", Unavailable::UnknownPartition(*.0))]
     UnknownPartition(PartitionId),
     /// The partition could not be opened, or failed since.
-    PartitionFailed(PartitionFailure),
+    #[error("{0}")]
+    PartitionFailed(#[source] PartitionFailure),
     /// The shard is closing or gone.
+    #[error("the shard is closed; reopen the engine to poll")]
     Closed,
     /// A blocking call on a shard's own thread.
+    #[error("{}", Unavailable::OnShard)]
     OnShard,
     /// The partition could not serve it.
-    Storage(corelog_storage::PollError),
+    #[error("{0}")]
+    Storage(#[from] corelog_storage::PollError),
 }
 
 impl From<Unavailable> for PollError {
@@ -200,116 +154,37 @@ impl From<Unavailable> for PollError {
     }
 }
 
-impl From<corelog_storage::PollError> for PollError {
-    fn from(error: corelog_storage::PollError) -> Self {
-        PollError::Storage(error)
-    }
-}
-
-impl fmt::Display for PollError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            PollError::Busy => Unavailable::Busy.fmt(f),
-            PollError::UnknownPartition(id) => Unavailable::UnknownPartition(*id).fmt(f),
-            PollError::PartitionFailed(failure) => failure.fmt(f),
-            PollError::Closed => f.write_str("the shard is closed; open the engine again to poll"),
-            PollError::OnShard => Unavailable::OnShard.fmt(f),
-            PollError::Storage(error) => error.fmt(f),
-        }
-    }
-}
-
-impl std::error::Error for PollError {
-    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
-        match self {
-            PollError::PartitionFailed(failure) => Some(failure),
-            PollError::Storage(error) => Some(error),
-            _ => None,
-        }
-    }
-}
-
 /// Why a partition was not opened, reopened or closed, or a shard did not answer about itself.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ControlError {
     /// The shard could not be asked, or has no such partition, or it failed. A failed opening is
     /// `PartitionFailed`.
-    Unavailable(Unavailable),
+    #[error("{0}")]
+    Unavailable(#[from] Unavailable),
     /// The partition is open, or being opened or closed.
+    #[error("{0} is already open, opening or closing; wait, or close it first")]
     InUse(PartitionId),
     /// The partition was to be reopened and has had no fault. Nothing was done.
+    #[error("{0} was not reopened because it has not failed; keep using it")]
     NotPoisoned(PartitionId),
     /// The partition is closed, but its end is not in order; the next opening recovers it.
-    Close(corelog_storage::CloseError),
+    #[error("{0}")]
+    Close(#[source] corelog_storage::CloseError),
     /// Segments were not deleted.
-    Trim(corelog_storage::TrimError),
-}
-
-impl From<Unavailable> for ControlError {
-    fn from(why: Unavailable) -> Self {
-        ControlError::Unavailable(why)
-    }
-}
-
-impl fmt::Display for ControlError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            ControlError::Unavailable(why) => why.fmt(f),
-            ControlError::InUse(partition) => {
-                write!(f, "{partition} is open, or being opened or closed; wait, or close it first")
-            }
-            ControlError::NotPoisoned(partition) => {
-                write!(f, "{partition} has had no fault, nothing was done; go on using it")
-            }
-            ControlError::Close(error) => error.fmt(f),
-            ControlError::Trim(error) => error.fmt(f),
-        }
-    }
-}
-
-impl std::error::Error for ControlError {
-    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
-        match self {
-            ControlError::Unavailable(why) => Some(why),
-            ControlError::InUse(_) | ControlError::NotPoisoned(_) => None,
-            ControlError::Close(error) => Some(error),
-            ControlError::Trim(error) => Some(error),
-        }
-    }
+    #[error("{0}")]
+    Trim(#[source] corelog_storage::TrimError),
 }
 
 /// Why a consumer's offset was not stored, deleted or told.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum OffsetError {
     /// The shard could not be asked, or has no such partition, or it failed. Where it was asked to
     /// store, it may have done so if it failed meanwhile, and has not otherwise.
-    Unavailable(Unavailable),
+    #[error("{0}")]
+    Unavailable(#[from] Unavailable),
     /// The partition's answer.
-    Storage(corelog_storage::OffsetError),
-}
-
-impl From<Unavailable> for OffsetError {
-    fn from(why: Unavailable) -> Self {
-        OffsetError::Unavailable(why)
-    }
-}
-
-impl fmt::Display for OffsetError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            OffsetError::Unavailable(why) => why.fmt(f),
-            OffsetError::Storage(error) => error.fmt(f),
-        }
-    }
-}
-
-impl std::error::Error for OffsetError {
-    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
-        match self {
-            OffsetError::Unavailable(why) => Some(why),
-            OffsetError::Storage(error) => Some(error),
-        }
-    }
+    #[error("{0}")]
+    Storage(#[source] corelog_storage::OffsetError),
 }
