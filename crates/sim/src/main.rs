@@ -1,4 +1,4 @@
-//! `corelog-sim`: one seed again, or many seeds for some minutes.
+//! `corelog-sim`: replays one seed, or runs many.
 
 use std::num::NonZero;
 use std::process::ExitCode;
@@ -7,28 +7,28 @@ use std::time::{Duration, Instant};
 use clap::Parser;
 use corelog_sim::{Campaign, Outcome};
 
-/// Runs storage and shard in a simulated world that misbehaves, and holds them to their contract.
+/// Run the storage and shard layers under simulated faults and check their guarantees.
 ///
-/// Exit 0 when every seed kept it, 1 when one did not.
+/// Each seed is a deterministic run. Exits with 0 if every seed passes and 1 if one fails.
 #[derive(Parser)]
 #[command(name = "corelog-sim", version)]
 struct Args {
-    /// Run this one seed.
+    /// Run only this seed.
     #[arg(long, conflicts_with_all = ["from", "count", "minutes"])]
     seed: Option<u64>,
-    /// Run seeds from this one on.
+    /// First seed to run.
     #[arg(long, default_value_t = 0)]
     from: u64,
-    /// So many seeds at most.
+    /// Maximum number of seeds [default: 100, or unlimited with --minutes].
     #[arg(long)]
     count: Option<u64>,
-    /// For so many minutes at most.
+    /// Start no more seeds after this many minutes.
     #[arg(long)]
     minutes: Option<f64>,
-    /// Threads; one a CPU unless said.
+    /// Number of threads [default: one per CPU].
     #[arg(long)]
     threads: Option<usize>,
-    /// Events that are shown of a run that fails.
+    /// Number of most recent events to print for a failed seed.
     #[arg(long, default_value_t = 60)]
     events: usize,
 }
@@ -54,7 +54,7 @@ fn main() -> ExitCode {
     let Outcome { seeds, probes, failure } = campaign.run();
     print!("{probes}");
     let seconds = begin.elapsed().as_secs_f64();
-    println!("{seeds} seeds in {seconds:.0} s, {:.1} a second", seeds as f64 / seconds);
+    println!("{seeds} seeds in {seconds:.0} s, {:.1} per second", seeds as f64 / seconds);
     match failure {
         None => ExitCode::SUCCESS,
         Some(failure) => {

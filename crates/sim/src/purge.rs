@@ -1,4 +1,4 @@
-//! A partition is emptied, as the engine does it (design section 9): the catalog has the new life of
+//! A partition is emptied, as the engine does it: the catalog has the new life of
 //! the id first, then the old one is closed, its directory goes to the trash, and the new one
 //! begins. The catalog is a number here that no crash takes back.
 

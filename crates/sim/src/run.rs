@@ -63,7 +63,7 @@ pub struct Failure {
 impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Failure { seed, broken, history, params, .. } = self;
-        writeln!(f, "{params}\n\nthe last events:\n{history}")?;
+        writeln!(f, "{params}\n\nlast events:\n{history}")?;
         writeln!(f, "seed {seed}: {broken}")?;
         write!(f, "replay: cargo run --release -p corelog-sim -- --seed {seed}")
     }
@@ -80,7 +80,7 @@ pub fn run(seed: u64, events: usize) -> Result<Report, Box<Failure>> {
     #[cfg(feature = "canary")]
     let canary = corelog_storage::canary::get();
     // On a thread of its own, or a seed of a campaign would not replay: a shard that crashed stays
-    // entered on its thread (`shard/src/here.rs`), which decides who wakes whom in the next run.
+    // entered on its thread (`transport/current.rs`), which decides who wakes whom in the next run.
     let apart = move || {
         #[cfg(feature = "canary")]
         corelog_storage::canary::set(canary);

@@ -1,6 +1,6 @@
 //! What one partition owes, as plain code that knows the contract and nothing of its makers.
 //!
-//! | the contract (docs/design.md, docs/durability.md) | here |
+//! | the contract (docs/architecture.md, docs/durability.md) | here |
 //! | --- | --- |
 //! | an answered batch has the offset and time it was answered with; calls keep their order | [`Oracle::answered`] |
 //! | offsets and times grow, without overlap, and are never used again | [`Oracle::answered`] |
