@@ -1,8 +1,8 @@
-//! What a rule says: where, and what to do about it.
+//! A rule violation and its location.
 
 use std::fmt;
 
-/// A breach of one rule.
+/// A violation of one rule.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Finding {
     /// Path from the top of the tree.
@@ -25,8 +25,13 @@ impl fmt::Display for Finding {
     }
 }
 
-/// Fails with every finding, one a line.
+/// Fails with every finding, one per line.
 pub(crate) fn none(findings: impl IntoIterator<Item = Finding>) {
     let lines: Vec<_> = findings.into_iter().map(|finding| finding.to_string()).collect();
     assert!(lines.is_empty(), "{} finding(s):\n{}", lines.len(), lines.join("\n"));
+}
+
+/// The line numbers of `findings`, for the rules' own tests.
+pub(crate) fn lines(findings: &[Finding]) -> Vec<usize> {
+    findings.iter().map(|finding| finding.line).collect()
 }

@@ -1,6 +1,6 @@
 //! One Rust file as the rules see it: its text, and its code with comments and literals blanked.
 
-/// A file of the tree. Positions in `code` and `comments` are positions in `text`.
+/// A file of the tree. Positions in `code` are positions in `text`.
 pub(crate) struct Source {
     /// Path from the top of the tree, with `/`.
     pub(crate) path: String,
@@ -8,8 +8,6 @@ pub(crate) struct Source {
     pub(crate) text: String,
     /// The text with comments and the insides of string and char literals turned into spaces.
     pub(crate) code: String,
-    /// The text with everything but comments turned into spaces.
-    pub(crate) comments: String,
 }
 
 /// A word or one punctuation mark of the code, and where it stands.
@@ -21,23 +19,22 @@ pub(crate) struct Token<'a> {
 
 impl Source {
     pub(crate) fn new(path: &str, text: &str) -> Source {
-        let (mut code, mut comments) = (text.as_bytes().to_vec(), text.as_bytes().to_vec());
+        let mut code = text.as_bytes().to_vec();
         let mut at = 0;
         while at < text.len() {
             let (kind, end) = piece(text, at);
             match kind {
-                Piece::Code => blank(&mut comments[at..end]),
+                Piece::Code => {}
                 Piece::Comment => blank(&mut code[at..end]),
                 Piece::Literal => {
                     blank(&mut code[at..end]);
-                    blank(&mut comments[at..end]);
                     // The ends stay, so that a literal is not mistaken for empty space.
                     (code[at], code[end - 1]) = (b'"', b'"');
                 }
             }
             at = end;
         }
-        Source { path: path.into(), text: text.into(), code: utf8(code), comments: utf8(comments) }
+        Source { path: path.into(), text: text.into(), code: utf8(code) }
     }
 
     /// The line of a position, from 1.
@@ -69,18 +66,13 @@ impl Source {
             let end = body(&tokens, start).map_or(tokens.len() - 1, |(_, end)| end);
             blank(&mut code[tokens[start].at..=tokens[end].at]);
         }
-        Source {
-            path: self.path.clone(),
-            text: self.text.clone(),
-            code: utf8(code),
-            comments: self.comments.clone(),
-        }
+        Source { path: self.path.clone(), text: self.text.clone(), code: utf8(code) }
     }
 }
 
 /// The tokens where the next item's body begins and ends; an item without one begins and ends at
 /// its semicolon. Braces inside of parentheses or brackets belong to types, not to the body.
-pub(crate) fn body(tokens: &[Token<'_>], from: usize) -> Option<(usize, usize)> {
+fn body(tokens: &[Token<'_>], from: usize) -> Option<(usize, usize)> {
     let (mut nested, mut braces, mut begin) = (0i32, 0i32, None);
     for (i, token) in tokens.iter().enumerate().skip(from) {
         match token.text {
@@ -252,13 +244,6 @@ mod tests {
             assert_eq!(code(text), text);
         }
         assert_eq!(code(r#"attr"x""#), r#"attr" ""#, "a prefix begins a word");
-    }
-
-    #[test]
-    fn comments_are_all_that_is_left_in_the_comments() {
-        let source = Source::new("x.rs", "let a = \"// no\"; // yes\n");
-        assert_eq!(source.comments.trim(), "// yes");
-        assert_eq!(source.comments.len(), source.text.len());
     }
 
     #[test]

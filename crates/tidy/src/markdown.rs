@@ -1,4 +1,4 @@
-//! Markdown as far as the rules need it: headings, links, and the tables that ARE rules.
+//! Relative links in Markdown point to files and headings that exist.
 
 use std::collections::BTreeSet;
 
@@ -21,42 +21,9 @@ fn heading(line: &str) -> Option<(usize, &str)> {
     (depth > 0).then(|| words.strip_prefix(' ')).flatten().map(|words| (depth, words.trim()))
 }
 
-/// The rows of the first table under the heading `title`, cell by cell, without the table's head.
-/// An error where there is no such heading or no such table: a rule that vanished is no rule.
-pub(crate) fn table(text: &str, title: &str) -> Result<Vec<Vec<String>>, String> {
-    let mut lines = prose(text).map(|(_, line)| line);
-    lines
-        .by_ref()
-        .find(|line| heading(line).is_some_and(|(_, words)| words == title))
-        .ok_or_else(|| format!("no heading \"{title}\""))?;
-    let rows: Vec<Vec<String>> = lines
-        .take_while(|line| heading(line).is_none())
-        .skip_while(|line| !line.starts_with('|'))
-        .take_while(|line| line.starts_with('|'))
-        .map(|line| line.trim_matches('|').split('|').map(|cell| cell.trim().into()).collect())
-        .collect();
-    match rows.len() {
-        0..=2 => Err(format!("no table under the heading \"{title}\"")),
-        _ => Ok(rows.into_iter().skip(2).collect()),
-    }
-}
-
 /// The code spans of a cell: `` `a`, `b` `` gives a and b.
 pub(crate) fn spans(cell: &str) -> Vec<String> {
     cell.split('`').skip(1).step_by(2).map(String::from).collect()
-}
-
-/// Exactly one heading of the first level in a document, and it comes first.
-pub(crate) fn one_title(path: &str, text: &str) -> Vec<Finding> {
-    let titles: Vec<_> = prose(text)
-        .filter(|(_, line)| heading(line).is_some_and(|(depth, _)| depth == 1))
-        .collect();
-    match titles[..] {
-        [(1, _)] => vec![],
-        [] => vec![Finding::new(path, 1, "no title; the first line is `# Title`")],
-        [(line, _)] => vec![Finding::new(path, line, "the title is not on the first line")],
-        [_, (line, _), ..] => vec![Finding::new(path, line, "a second title; use `##`")],
-    }
 }
 
 /// Every relative link points at something: `exists` says whether a path from the top is there,
@@ -75,12 +42,12 @@ pub(crate) fn links(
         let (file, anchor) = target.split_once('#').unwrap_or((target, ""));
         let file = if file.is_empty() { Some(path.into()) } else { resolve(path, file) };
         let Some(file) = file.filter(|file| file == path || exists(file)) else {
-            findings.push(Finding::new(path, line, format!("the link {target} leads nowhere")));
+            findings.push(Finding::new(path, line, format!("broken link: {target}")));
             continue;
         };
         let other = if file == path { Some(text.into()) } else { document(&file) };
         if !anchor.is_empty() && !other.is_some_and(|other| anchors(&other).contains(anchor)) {
-            findings.push(Finding::new(path, line, format!("no heading for the link {target}")));
+            findings.push(Finding::new(path, line, format!("no such heading: {target}")));
         }
     }
     findings
@@ -121,33 +88,6 @@ fn anchors(text: &str) -> BTreeSet<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    const RULES: &str = "# T\n\n## Other\n\n| x | y |\n| --- | --- |\n| no | no |\n\n## Arrows\n\
-        text\n\n| a | b |\n| --- | --- |\n| `one` | `x`, `y` |\n| `two` | nothing |\n\nend\n";
-
-    #[test]
-    fn a_table_is_found_under_its_heading_alone() {
-        let rows = table(RULES, "Arrows").unwrap();
-        assert_eq!(rows, [["`one`", "`x`, `y`"], ["`two`", "nothing"]]);
-        assert_eq!(spans(&rows[0][1]), ["x", "y"]);
-        assert!(spans("nothing").is_empty());
-    }
-
-    #[test]
-    fn a_table_that_vanished_is_an_error() {
-        assert!(table(RULES, "Owners").is_err());
-        assert!(
-            table("# T\n## Arrows\nprose\n## Owners\n| a |\n|---|\n| b |\n", "Arrows").is_err()
-        );
-    }
-
-    #[test]
-    fn a_document_has_one_title_on_its_first_line() {
-        assert!(one_title("a.md", "# A\n\n```sh\n# a comment\n```\n## B\n").is_empty());
-        assert_eq!(one_title("a.md", "# A\n# B\n")[0].line, 2);
-        assert_eq!(one_title("a.md", "text\n# B\n")[0].line, 2);
-        assert_eq!(one_title("a.md", "## B\n")[0].line, 1);
-    }
 
     #[test]
     fn links_resolve_or_are_found() {

@@ -1,4 +1,4 @@
-//! Unsafe code: the files that hold it are the files that docs/unsafe.md lists, and no others.
+//! docs/unsafe.md lists exactly the files that contain unsafe code.
 
 use std::collections::BTreeSet;
 
@@ -37,13 +37,13 @@ pub(crate) fn list_matches(sources: &[Source], document: &str) -> Vec<Finding> {
             findings.push(Finding::new(
                 &source.path,
                 line,
-                "unsafe code, and no row in docs/unsafe.md",
+                "unsafe code needs a row in docs/unsafe.md",
             ));
         }
     }
     let gone = listed.difference(&seen);
     findings.extend(gone.map(|path| {
-        Finding::new("docs/unsafe.md", 1, format!("{path} holds no unsafe code: take out its row"))
+        Finding::new("docs/unsafe.md", 1, format!("{path} has no unsafe code; remove its row"))
     }));
     findings
 }

@@ -1,4 +1,4 @@
-//! The tree: every file of ours, read once.
+//! Loads every hand-written file of the repository once.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -14,8 +14,6 @@ pub(crate) struct Document {
 
 #[derive(Default)]
 pub(crate) struct Tree {
-    /// Names at the top level.
-    pub(crate) top: Vec<String>,
     /// Every Rust file.
     pub(crate) sources: Vec<Source>,
     /// Every other file that people write: manifests, documents, scripts.
@@ -29,8 +27,7 @@ const WRITTEN: &[&str] = &["toml", "md", "sh", "py", "yml", "yaml"];
 
 impl Tree {
     fn load() -> Tree {
-        let top = names(&top()).into_iter().map(|(name, _)| name).filter(|name| !produced(name));
-        let mut tree = Tree { top: top.collect(), ..Tree::default() };
+        let mut tree = Tree::default();
         tree.folder(Path::new(""));
         tree
     }

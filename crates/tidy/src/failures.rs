@@ -1,0 +1,66 @@
+//! Every test that docs/known-failures.md names as `file.rs::function` exists.
+
+use crate::finding::Finding;
+use crate::markdown;
+use crate::source::{Source, begins};
+
+pub(crate) const PAGE: &str = "docs/known-failures.md";
+
+/// Paths that name no crate are relative to this folder.
+const DEFAULT_DIR: &str = "crates/storage/tests/storage/";
+
+/// Reports each named test that is not in `sources`, and a page that names none.
+pub(crate) fn missing_tests(text: &str, sources: &[Source]) -> Vec<Finding> {
+    let spans = (1..).zip(text.lines()).flat_map(|(line, content)| {
+        markdown::spans(content).into_iter().map(move |span| (line, span))
+    });
+    let named: Vec<_> = spans.filter(|(_, span)| span.contains(".rs::")).collect();
+    if named.is_empty() {
+        return vec![Finding::new(PAGE, 1, "the page names no test")];
+    }
+    let missing = named.iter().filter(|(_, test)| !exists(test, sources));
+    missing.map(|(line, test)| Finding::new(PAGE, *line, format!("no such test: {test}"))).collect()
+}
+
+/// Whether `file::function` is a test.
+fn exists(test: &str, sources: &[Source]) -> bool {
+    let Some((file, function)) = test.split_once("::") else { return false };
+    let is_whole = ["crates/", "benches/"].iter().any(|top| file.starts_with(top));
+    let path = match is_whole {
+        true => file.to_owned(),
+        false => format!("{DEFAULT_DIR}{file}"),
+    };
+    let Some(source) = sources.iter().find(|source| source.path == path) else { return false };
+    let tokens = source.tokens();
+    (0..tokens.len()).any(|i| {
+        begins(&tokens[i..], "# [ test ]")
+            && tokens[i + 4..].iter().position(|token| token.text == "fn").is_some_and(|fun| {
+                // Another attribute may stand in between, another body not.
+                let between = &tokens[i + 4..i + 4 + fun];
+                between.iter().all(|token| !["{", "}", ";"].contains(&token.text))
+                    && tokens.get(i + 5 + fun).is_some_and(|name| name.text == function)
+            })
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::finding::lines;
+
+    #[test]
+    fn a_name_that_is_not_a_test_is_reported() {
+        let sources = [
+            Source::new(&format!("{DEFAULT_DIR}a.rs"), "fn helper() {} #[test] fn one() { two() }"),
+            Source::new("crates/x/b.rs", "#[test] #[should_panic] fn two() {} fn three() {}"),
+        ];
+        let check = |text: &str| lines(&missing_tests(text, &sources));
+        assert!(check("| `a.rs::one`; `crates/x/b.rs::two` |").is_empty());
+        for wrong in
+            ["a.rs::gone", "a.rs::helper", "a.rs::two", "b.rs::two", "crates/x/b.rs::three"]
+        {
+            assert_eq!(check(&format!("# T\n| `{wrong}` |")), [2], "{wrong}");
+        }
+        assert_eq!(check("# T\n"), [1]);
+    }
+}

@@ -1,0 +1,106 @@
+//! File size and header, ignored tests, machine paths and registry hosts.
+
+use crate::finding::Finding;
+use crate::source::{Source, begins};
+
+const FILE_LINES_MAX: usize = 600;
+
+/// A source file is short and starts with `//!`. A fuzz target may start with `#![no_main]`.
+pub(crate) fn shape(source: &Source) -> Vec<Finding> {
+    let Source { path, text, .. } = source;
+    let mut findings = Vec::new();
+    let is_fuzz_target = path.contains("/fuzz/") && text.starts_with("#![no_main]");
+    if !is_fuzz_target && !text.starts_with("//! ") {
+        findings.push(Finding::new(
+            path,
+            1,
+            "start the file with a `//!` line that states its purpose",
+        ));
+    }
+    let lines = text.lines().count();
+    if lines > FILE_LINES_MAX {
+        let what = format!("{lines} lines, at most {FILE_LINES_MAX} are allowed; split the file");
+        findings.push(Finding::new(path, lines, what));
+    }
+    findings
+}
+
+/// No test is switched off with `#[ignore]`.
+pub(crate) fn ignored_tests(source: &Source) -> Vec<Finding> {
+    let tokens = source.tokens();
+    let ignored = (0..tokens.len()).filter(|i| begins(&tokens[*i..], "# [ ignore"));
+    let what = "ignored test; fix it or remove it";
+    ignored.map(|i| Finding::new(&source.path, source.line(tokens[i].at), what)).collect()
+}
+
+/// Folders that exist on one machine only, and hosts that a registry's own client knows by itself.
+/// Written in halves, so that the list does not find itself.
+const PLACES: &[&str] = &[
+    concat!("/wo", "rk/"),
+    concat!("/fa", "rm/"),
+    concat!("/ho", "me/"),
+    concat!("/ro", "ot/"),
+    concat!("/tm", "p/"),
+];
+const HOSTS: &[&str] = &[
+    concat!("crates", ".io/"),
+    concat!("index.", "crates"),
+    concat!("static.", "crates"),
+    concat!("pypi", ".org"),
+    concat!("registry.", "npm"),
+    concat!("deb.", "debian"),
+];
+
+/// No path of one machine, no registry host.
+pub(crate) fn places(path: &str, text: &str) -> Vec<Finding> {
+    // A folder of the tree may have such a name; a place of a machine has nothing before it.
+    let inner = |c: char| c.is_alphanumeric() || matches!(c, '_' | '-' | '.' | '}' | ')' | '>');
+    let mut findings = Vec::new();
+    for (i, line) in text.lines().enumerate() {
+        for place in PLACES {
+            let outer = |(at, _): &(usize, &str)| !line[..*at].ends_with(inner);
+            if line.match_indices(place).any(|found| outer(&found)) {
+                findings.push(Finding::new(
+                    path,
+                    i + 1,
+                    format!("{place} is a machine-specific path"),
+                ));
+            }
+        }
+        for host in HOSTS.iter().filter(|host| line.contains(**host)) {
+            findings.push(Finding::new(path, i + 1, format!("{host} is a registry host")));
+        }
+    }
+    findings
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::finding::lines;
+
+    #[test]
+    fn a_long_file_or_a_missing_header_is_reported() {
+        let check = |path, text: &str| lines(&shape(&Source::new(path, text)));
+        assert!(check("a.rs", &"//! x\n".repeat(600)).is_empty());
+        assert_eq!(check("a.rs", &"//! x\n".repeat(601)), [601]);
+        assert!(check("crates/a/fuzz/fuzz_targets/x.rs", "#![no_main]\n").is_empty());
+        for text in ["", "// a\n", "//!\n", "#![no_main]\n", "\n//! a\n"] {
+            assert_eq!(check("a.rs", text), [1], "{text}");
+        }
+    }
+
+    #[test]
+    fn an_ignored_test_is_reported() {
+        let text = "// #[ignore]\n#[ignore]\n#[ignore = \"x\"]\n";
+        assert_eq!(lines(&ignored_tests(&Source::new("a.rs", text))), [2, 3]);
+    }
+
+    #[test]
+    fn machine_paths_and_registry_hosts_are_reported() {
+        for place in PLACES.iter().chain(HOSTS) {
+            assert_eq!(lines(&places("a.md", &format!("a\nsee \"{place}x\"\n"))), [2], "{place}");
+        }
+        assert!(places("a.md", "target/tmp/x ${dir}/tmp/x\n").is_empty());
+    }
+}

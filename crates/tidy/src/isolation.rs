@@ -1,0 +1,94 @@
+//! Storage and shard reach the operating system only through `corelog-io`.
+
+use crate::finding::Finding;
+use crate::source::{Source, begins};
+
+/// Where storage may read a file's length: any number of times in a folder, once in a file.
+/// Files are preallocated, so their length is not the end of their data.
+const FILE_LENGTH_READERS: &[&str] = &[
+    "recover/",              // derives the logical end, which nothing else knows yet
+    "consumers/file.rs",     // bounds the read of a table that has its own length and checksum
+    "partition/sealed.rs",   // the size of a sealed segment, for retention
+    "segment/create.rs",     // an existing file may be reused for a new segment if it is empty
+    "segment/index/load.rs", // bounds the read of an index, which is only a hint
+];
+
+/// Calls that the simulator cannot intercept, as token patterns.
+const DIRECT_IO: &[&str] = &[
+    "std : : fs",
+    "std : : net",
+    "std : : process",
+    "thread : : sleep",
+    "thread : : spawn",
+    "Instant : : now",
+    "SystemTime : : now",
+];
+
+/// Storage and shard use none of [`DIRECT_IO`] outside their tests.
+pub(crate) fn direct_io(source: &Source) -> Vec<Finding> {
+    let above = ["crates/storage/src/", "crates/shard/src/"];
+    if source.is_test() || !above.iter().any(|path| source.path.starts_with(path)) {
+        return vec![];
+    }
+    let shipped = source.shipped();
+    let tokens = shipped.tokens();
+    let mut findings = Vec::new();
+    for (i, token) in tokens.iter().enumerate() {
+        for pattern in DIRECT_IO.iter().filter(|pattern| begins(&tokens[i..], pattern)) {
+            let what =
+                format!("{} bypasses corelog-io and the simulator", { pattern.replace(' ', "") });
+            findings.push(Finding::new(&source.path, source.line(token.at), what));
+        }
+    }
+    findings
+}
+
+/// Storage reads file lengths only in [`FILE_LENGTH_READERS`].
+pub(crate) fn file_lengths(source: &Source) -> Vec<Finding> {
+    let path = source.path.as_str();
+    let Some(file) = path.strip_prefix("crates/storage/src/") else { return vec![] };
+    let in_folder = |reader: &&str| reader.ends_with('/') && file.starts_with(reader);
+    if source.is_test() || FILE_LENGTH_READERS.iter().any(in_folder) {
+        return vec![];
+    }
+    let allowed = usize::from(FILE_LENGTH_READERS.contains(&file));
+    let shipped = source.shipped();
+    let tokens = shipped.tokens();
+    let asks = tokens.iter().enumerate().filter(|(i, token)| {
+        begins(&tokens[*i..], ". len ( ) . await") || token.text == "metadata"
+    });
+    let what = "a file's length is not the end of its data; see FILE_LENGTH_READERS";
+    asks.skip(allowed).map(|(_, token)| Finding::new(path, source.line(token.at), what)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::finding::lines;
+
+    #[test]
+    fn direct_io_in_storage_or_shard_is_reported() {
+        let text = "use std::fs;\nfn f() { std::time::Instant::now(); }\n\
+            #[cfg(test)]\nmod tests { use std::fs; }\n";
+        let check = |path| lines(&direct_io(&Source::new(path, text)));
+        assert_eq!(check("crates/storage/src/a.rs"), [1, 2]);
+        assert_eq!(check("crates/shard/src/a/b.rs"), [1, 2]);
+        assert!(check("crates/engine/src/a.rs").is_empty());
+        assert!(check("crates/storage/tests/storage/a.rs").is_empty());
+    }
+
+    #[test]
+    fn a_file_length_read_elsewhere_is_reported() {
+        let ask = "async fn end(f: &F) { f\n.len()\n.await }\n";
+        let check = |path: &str, text: &str| {
+            file_lengths(&Source::new(&format!("crates/storage/{path}"), text)).len()
+        };
+        assert_eq!(check("src/recover/scan.rs", &ask.repeat(3)), 0);
+        assert_eq!(check("src/segment/create.rs", ask), 0);
+        assert_eq!(check("src/segment/create.rs", &ask.repeat(3)), 2);
+        assert_eq!(check("src/appender.rs", ask), 1);
+        assert_eq!(check("src/read.rs", "fn f() { x.metadata()?.len() }"), 1);
+        assert_eq!(check("tests/a.rs", ask), 0);
+        assert_eq!(check("src/read.rs", "fn f() { vec.len() }"), 0);
+    }
+}

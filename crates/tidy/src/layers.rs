@@ -1,0 +1,152 @@
+//! The top-level modules of storage, shard and engine import one way.
+//!
+//! A module may use itself and the modules before it in its crate's list. Files directly in `src/`
+//! that are not listed form the base, below everything else. Test code and `lib.rs` are exempt.
+
+use std::collections::HashMap;
+
+use crate::finding::Finding;
+use crate::source::{Source, Token, begins};
+
+/// The source folder of each layered crate and its top-level modules, lowest first.
+pub(crate) const CRATES: &[(&str, &[&str])] = &[
+    (
+        "crates/storage/src/",
+        &["segment", "resources", "appender", "consumers", "read", "recover", "partition"],
+    ),
+    ("crates/shard/src/", &["transport", "worker", "api"]),
+];
+
+/// Reports every path in the crate at `src` that leads to a higher layer, and an outdated `order`.
+pub(crate) fn check(src: &str, order: &[&str], sources: &[Source]) -> Vec<Finding> {
+    let files: Vec<_> = sources
+        .iter()
+        .filter(|source| !source.is_test())
+        .filter_map(|source| Some((source.path.strip_prefix(src)?.strip_suffix(".rs")?, source)))
+        .collect();
+    let lib = files.iter().find(|(file, _)| *file == "lib");
+    let exports = lib.map(|(_, lib)| reexports(lib)).unwrap_or_default();
+    // `None`, the base, sorts below every listed layer.
+    let layer = |module: &str| order.iter().position(|listed| *listed == module);
+    let mut findings = Vec::new();
+    for module in order.iter().filter(|module| files.iter().all(|(file, _)| top(file) != **module))
+    {
+        findings.push(Finding::new(file!(), 1, format!("{src}{module} does not exist")));
+    }
+    for (file, source) in files.iter().filter(|(file, _)| *file != "lib") {
+        let own = top(file);
+        if own != *file && layer(own).is_none() {
+            findings.push(Finding::new(&source.path, 1, format!("add {own} to {}", file!())));
+            continue;
+        }
+        let depth = file.trim_end_matches("/mod").split('/').count();
+        let shipped = source.shipped();
+        for name in root_names(&shipped.tokens(), depth) {
+            let used = exports.get(name.text).map_or(name.text, String::as_str);
+            if layer(used) > layer(own) {
+                let what = format!("{own} may not use {used}, which is a higher layer");
+                findings.push(Finding::new(&source.path, source.line(name.at), what));
+            }
+        }
+    }
+    findings
+}
+
+fn top(file: &str) -> &str {
+    file.split_once('/').map_or(file, |(folder, _)| folder)
+}
+
+/// Maps each name that `lib.rs` imports to the first segment of its path.
+fn reexports(lib: &Source) -> HashMap<String, String> {
+    let mut exports = HashMap::new();
+    for statement in lib.shipped().tokens().split(|token| token.text == ";") {
+        let path = statement.iter().map(|token| token.text).skip_while(|text| *text != "use");
+        let path: Vec<_> = path.skip_while(|t| ["use", "crate", "self", ":"].contains(t)).collect();
+        for (i, name) in path.iter().enumerate() {
+            if matches!(path.get(i + 1), None | Some(&("," | "}"))) {
+                exports.insert((*name).to_owned(), path[0].to_owned());
+            }
+        }
+    }
+    exports
+}
+
+/// The first segment of every path that starts at the crate root, either with `crate` or with as
+/// many `super`s as the file's module is deep. A group gives one name for each of its entries.
+fn root_names<'a>(tokens: &[Token<'a>], depth: usize) -> Vec<Token<'a>> {
+    let supers = vec!["super : :"; depth].join(" ");
+    let mut names = Vec::new();
+    for i in 0..tokens.len() {
+        let path = match &tokens[i..] {
+            rest if begins(rest, "crate : :") => &rest[3..],
+            rest if begins(rest, &supers) => &rest[3 * depth..],
+            _ => continue,
+        };
+        if !begins(path, "{") {
+            names.extend(path.first());
+            continue;
+        }
+        let mut nesting = 0;
+        for pair in path.windows(2) {
+            nesting += i32::from(pair[0].text == "{") - i32::from(pair[0].text == "}");
+            match (nesting, pair[0].text) {
+                (0, _) => break,
+                (1, "{" | ",") => names.push(pair[1]),
+                _ => {}
+            }
+        }
+    }
+    names
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::finding::lines;
+
+    fn found(file: &str, text: &str) -> Vec<usize> {
+        let sources = [
+            Source::new("src/lib.rs", "pub use high::a::{High, X as Y};\npub use low::Low;"),
+            Source::new("src/low/other.rs", ""),
+            Source::new("src/high/other.rs", ""),
+            Source::new(&format!("src/{file}"), text),
+        ];
+        lines(&check("src/", &["low", "high"], &sources))
+    }
+
+    #[test]
+    fn a_path_to_a_higher_layer_is_reported() {
+        for text in [
+            "use crate::high::X;",
+            "fn f() { crate::high::g() }",
+            "use crate::{low::{a, b}, high::{c, d}, base};",
+            "use crate::High;",
+            "use crate::{Low, Y};",
+            "use super::super::high::X;",
+        ] {
+            assert_eq!(found("low/a.rs", &format!("\n{text}")), [2], "{text}");
+            assert!(found("high/a.rs", text).is_empty(), "{text}");
+        }
+        assert_eq!(found("low/mod.rs", "use super::high;"), [1]);
+        assert_eq!(found("base.rs", "use crate::other_base;\nuse crate::low::X;"), [2]);
+    }
+
+    #[test]
+    fn tests_comments_and_inner_names_are_exempt() {
+        for text in [
+            "#[cfg(test)]\nmod tests { use crate::high::X; }",
+            "/// [`crate::high`]",
+            "use crate::{low::{high, a}, base::high};",
+            "use super::high;",
+        ] {
+            assert!(found("low/a.rs", text).is_empty(), "{text}");
+        }
+        assert!(found("low/tests.rs", "use crate::high::X;").is_empty());
+    }
+
+    #[test]
+    fn an_outdated_list_is_reported() {
+        assert_eq!(found("unlisted/a.rs", ""), [1]);
+        assert_eq!(check("src/", &["gone"], &[]).len(), 1);
+    }
+}

@@ -1,0 +1,190 @@
+//! Which crate may depend on which, and which crates may use a heavy dependency.
+
+use toml::Spanned;
+use toml::de::{DeTable, DeValue};
+
+use crate::finding::Finding;
+
+/// Each of our crates, and those of ours that it may depend on. Dev-dependencies are unrestricted.
+const OURS: &[(&str, &[&str])] = &[
+    ("corelog-format", &[]),
+    ("corelog-io", &[]),
+    ("corelog-storage", &["corelog-format", "corelog-io"]),
+    ("corelog-shard", &["corelog-format", "corelog-io", "corelog-storage"]),
+    ("corelog", &["corelog-format", "corelog-io", "corelog-storage", "corelog-shard"]),
+    ("corelog-dump", &["corelog-format", "corelog-io"]),
+    ("corelog-sim", &["corelog-format", "corelog-io", "corelog-storage", "corelog-shard"]),
+    ("corelog-crash", &["corelog", "corelog-dump", "corelog-format"]),
+    ("corelog-broker", &["corelog", "corelog-format"]),
+    ("corelog-bench", &["corelog", "corelog-format"]),
+    ("corelog-peers", &["corelog"]),
+    ("corelog-interop", &[]),
+    ("corelog-tidy", &[]),
+];
+
+/// Each heavy dependency, and the crates that may declare it, even for tests.
+const HEAVY: &[(&str, &[&str])] = &[
+    ("argon2", &["corelog-broker"]),
+    ("async-task", &["corelog"]),
+    (
+        "clap",
+        &[
+            "corelog-bench",
+            "corelog-broker",
+            "corelog-crash",
+            "corelog-dump",
+            "corelog-peers",
+            "corelog-sim",
+        ],
+    ),
+    ("clap_complete", &["corelog-dump"]),
+    ("clap_mangen", &["corelog-dump"]),
+    ("crossbeam-channel", &["corelog-shard"]),
+    ("glommio", &["corelog"]),
+    ("hdrhistogram", &["corelog", "corelog-bench", "corelog-interop", "corelog-peers"]),
+    ("indicatif", &["corelog-bench"]),
+    ("io-uring", &["corelog", "corelog-bench"]),
+    ("memmap2", &["corelog-dump"]),
+    ("metrics", &["corelog", "corelog-broker"]),
+    ("nix", &["corelog-bench", "corelog-peers"]),
+    ("pin-project-lite", &["corelog", "corelog-io"]),
+    ("redb", &["corelog", "corelog-dump"]),
+    ("regex", &["corelog-dump"]),
+    ("toml", &["corelog-broker", "corelog-tidy"]),
+    ("tracing", &["corelog", "corelog-broker", "corelog-crash"]),
+    ("twox-hash", &["corelog-format"]),
+    ("xxhash-rust", &["corelog-format"]),
+];
+
+fn lookup(list: &[(&str, &'static [&'static str])], name: &str) -> Option<&'static [&'static str]> {
+    list.iter().find(|(key, _)| *key == name).map(|(_, values)| *values)
+}
+
+fn parse<'a>(path: &str, text: &'a str) -> DeValue<'a> {
+    let table = DeTable::parse(text).unwrap_or_else(|error| panic!("{path}: {error}"));
+    DeValue::Table(table.into_inner())
+}
+
+fn get<'a, 'i>(value: &'a DeValue<'i>, keys: &[&str]) -> Option<&'a DeValue<'i>> {
+    keys.iter().try_fold(value, |value, key| value.get(*key).map(Spanned::get_ref))
+}
+
+struct Dependency<'a> {
+    name: &'a str,
+    line: usize,
+    is_dev: bool,
+    is_renamed: bool,
+}
+
+/// The dependencies of every kind and target, and those that a workspace declares.
+fn declared<'a>(manifest: &'a DeValue<'_>, text: &str) -> Vec<Dependency<'a>> {
+    let targets = get(manifest, &["target"]).and_then(DeValue::as_table);
+    let targets = targets.into_iter().flatten().map(|(_, target)| target.get_ref());
+    let mut found = Vec::new();
+    for scope in targets.chain([manifest]).chain(get(manifest, &["workspace"])) {
+        for kind in ["dependencies", "build-dependencies", "dev-dependencies"] {
+            let table = get(scope, &[kind]).and_then(DeValue::as_table);
+            found.extend(table.into_iter().flatten().map(|(name, value)| Dependency {
+                name: name.get_ref(),
+                line: text[..name.span().start].matches('\n').count() + 1,
+                is_dev: kind == "dev-dependencies",
+                is_renamed: value.get_ref().get("package").is_some(),
+            }));
+        }
+    }
+    found
+}
+
+/// Checks one manifest against [`OURS`] and [`HEAVY`].
+pub(crate) fn dependencies(path: &str, text: &str) -> Vec<Finding> {
+    let manifest = parse(path, text);
+    let declared = declared(&manifest, text);
+    // A renamed dependency would evade both lists.
+    let renamed = declared.iter().filter(|dependency| dependency.is_renamed);
+    let mut findings: Vec<_> = renamed
+        .map(|d| Finding::new(path, d.line, format!("{} is renamed; use the package name", d.name)))
+        .collect();
+    let Some(package) = get(&manifest, &["package", "name"]).and_then(DeValue::as_str) else {
+        return findings;
+    };
+    // A fuzz crate may use the crate that it tests, and whatever that may use.
+    let host = package.strip_suffix("-fuzz").unwrap_or(package);
+    let Some(allowed) = lookup(OURS, host) else {
+        return vec![Finding::new(path, 1, format!("add {package} to OURS in {}", file!()))];
+    };
+    for Dependency { name, line, is_dev, .. } in declared {
+        let is_allowed = match lookup(OURS, name) {
+            Some(_) => is_dev || name == host || allowed.contains(&name),
+            None => lookup(HEAVY, name).is_none_or(|users| users.contains(&host)),
+        };
+        if !is_allowed {
+            let what = format!("{package} may not depend on {name}; see {}", file!());
+            findings.push(Finding::new(path, line, what));
+        }
+    }
+    findings
+}
+
+/// Every member inherits the workspace's lints, which include the ban on unsafe code.
+pub(crate) fn lints(path: &str, text: &str) -> Vec<Finding> {
+    let manifest = parse(path, text);
+    let inherits = get(&manifest, &["lints", "workspace"]).and_then(DeValue::as_bool);
+    if inherits == Some(true) || manifest.get("workspace").is_some() {
+        return vec![];
+    }
+    vec![Finding::new(path, 1, "add `[lints] workspace = true`")]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::finding::lines;
+
+    /// The lines reported in the manifest of `corelog-{name}`. `tables` starts on line 3.
+    fn check(name: &str, tables: &str) -> Vec<usize> {
+        let text = format!("[package]\nname = \"corelog-{name}\"\n{tables}");
+        lines(&dependencies("x/Cargo.toml", &text))
+    }
+
+    #[test]
+    fn an_upward_dependency_is_reported() {
+        assert!(check("shard", "[dependencies]\ncorelog-io.workspace = true").is_empty());
+        assert!(check("io", "[dev-dependencies]\ncorelog.workspace = true").is_empty());
+        for table in ["dependencies", "build-dependencies", "target.'cfg(unix)'.dependencies"] {
+            assert_eq!(check("io", &format!("[{table}]\ncorelog.workspace = true")), [4]);
+        }
+        assert_eq!(check("io", "[dependencies.corelog]\nversion = '1'"), [3]);
+        assert_eq!(check("unlisted", ""), [1]);
+    }
+
+    #[test]
+    fn a_heavy_dependency_in_another_crate_is_reported() {
+        assert!(check("dump", "[dependencies]\nredb = '1'\nlight = '1'").is_empty());
+        assert_eq!(check("io", "[dependencies]\nredb.workspace = true"), [4]);
+        assert_eq!(check("io", "[dev-dependencies]\nredb = '1'"), [4]);
+    }
+
+    #[test]
+    fn a_fuzz_crate_may_use_only_what_its_host_may() {
+        let allowed = "[dependencies]\ncorelog-shard = '1'\ncorelog-io = '1'";
+        assert!(check("shard-fuzz", allowed).is_empty());
+        assert_eq!(check("shard-fuzz", "[dependencies]\ncorelog = '1'"), [4]);
+    }
+
+    #[test]
+    fn a_renamed_dependency_is_reported() {
+        assert_eq!(check("io", "[dependencies]\nlight = { package = 'redb' }"), [4]);
+        assert_eq!(check("io", "[dependencies.light]\npackage = 'redb'"), [3]);
+        let workspace = "[workspace.dependencies]\nlight = { package = 'redb' }";
+        assert_eq!(lines(&dependencies("Cargo.toml", workspace)), [2]);
+    }
+
+    #[test]
+    fn a_member_without_the_workspace_lints_is_reported() {
+        let found = |tables| lints("x/Cargo.toml", &format!("[package]\n{tables}")).len();
+        assert_eq!(found("[lints]\nworkspace = true"), 0);
+        assert_eq!(found("[workspace]"), 0);
+        assert_eq!(found("[lints]\nworkspace = false"), 1);
+        assert_eq!(found(""), 1);
+    }
+}
