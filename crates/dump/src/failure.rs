@@ -5,9 +5,10 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 /// Why something could not be done. Each message names the path and what to do.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub(crate) enum Failure {
     /// The operating system refused an operation on a file or directory.
+    #[error("{}: cannot {doing}: {source}", Shown(.path))]
     Io {
         /// The file or directory.
         path: PathBuf,
@@ -17,6 +18,7 @@ pub(crate) enum Failure {
         source: io::Error,
     },
     /// A path that is not what the command works on.
+    #[error("{}: {why}", Shown(.path))]
     NotOurs {
         /// The path as it was named.
         path: PathBuf,
@@ -24,6 +26,11 @@ pub(crate) enum Failure {
         why: String,
     },
     /// The file became shorter than it was when it was opened.
+    #[error(
+        "{}: the file shrank from {was} to {ends} bytes while being read, possibly truncated by an \
+         engine; run the command again",
+        Shown(.path)
+    )]
     Shrank {
         /// The file.
         path: PathBuf,
@@ -33,6 +40,7 @@ pub(crate) enum Failure {
         ends: u64,
     },
     /// A command that was to be fed did not start or did not succeed.
+    #[error("--pipe {command:?}: {why}")]
     Command {
         /// As it was given to the shell.
         command: String,
@@ -40,9 +48,11 @@ pub(crate) enum Failure {
         why: String,
     },
     /// Standard input cannot be read.
-    Input(io::Error),
+    #[error("cannot read standard input: {0}")]
+    Input(#[source] io::Error),
     /// Standard output broke. A closed pipe is success and ends the process quietly.
-    Stream(io::Error),
+    #[error("cannot write the output: {0}")]
+    Stream(#[from] io::Error),
 }
 
 impl Failure {
@@ -94,44 +104,6 @@ impl Failure {
     /// True where the file is simply not there (any more).
     pub(crate) fn is_not_found(&self) -> bool {
         matches!(self, Failure::Io { source, .. } if source.kind() == io::ErrorKind::NotFound)
-    }
-}
-
-/// Failures of writing to standard output, so that `?` works in everything that prints.
-impl From<io::Error> for Failure {
-    fn from(error: io::Error) -> Failure {
-        Failure::Stream(error)
-    }
-}
-
-impl fmt::Display for Failure {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Failure::Io { path, doing, source } => {
-                write!(f, "{}: cannot {doing}: {source}", Shown(path))
-            }
-            Failure::NotOurs { path, why } => write!(f, "{}: {why}", Shown(path)),
-            Failure::Shrank { path, was, ends } => write!(
-                f,
-                "{}: the file shrank from {was} to {ends} bytes while it was read; an engine may \
-                 have cut it, run the command again",
-                Shown(path)
-            ),
-            Failure::Command { command, why } => write!(f, "--pipe {command:?}: {why}"),
-            Failure::Input(source) => write!(f, "cannot read standard input: {source}"),
-            Failure::Stream(source) => write!(f, "cannot write the output: {source}"),
-        }
-    }
-}
-
-impl std::error::Error for Failure {
-    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
-        match self {
-            Failure::Io { source, .. } | Failure::Input(source) | Failure::Stream(source) => {
-                Some(source)
-            }
-            Failure::NotOurs { .. } | Failure::Shrank { .. } | Failure::Command { .. } => None,
-        }
     }
 }
 

@@ -1,7 +1,6 @@
 //! Formatting shared by the commands: JSON, text rows, annotated bytes, times, units and colours.
 
 pub(crate) mod annotate;
-pub(crate) mod base64;
 pub(crate) mod json;
 pub(crate) mod progress;
 pub(crate) mod render;

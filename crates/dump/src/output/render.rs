@@ -3,76 +3,46 @@
 //! Numbers up to 64 bits are JSON numbers, wider ones and checksums decimal strings, bytes hex.
 
 use std::fmt::{self, Display};
-use std::io;
 
 use corelog_format::{
-    BatchHeader, Consumer, ConsumerKind, Frame, HeaderValue, Identifier, Name, OptionalPartition,
-    Partitioning, PollingKind, PollingStrategy, UserHeaders,
+    BatchHeader, Consumer, ConsumerKind, FormatError, Frame, HeaderValue, Identifier, Partitioning,
+    PollingKind, PollingStrategy, UserHeaders,
 };
+use serde::Serialize;
+use serde_json::{Value, json};
 
-use crate::output::json::{self, List, Object, Out};
-
-/// `{"name": s}`
-pub(crate) fn name(out: Out<'_>, name: &Name<'_>) -> io::Result<()> {
-    let mut object = Object::begin(out)?;
-    object.text("name", name.as_str())?;
-    object.end()
-}
+use crate::output::json::{Float, Hex, Seq, Text};
 
 /// `{"kind": "numeric" | "string", "value": ..}`
-pub(crate) fn identifier(out: Out<'_>, id: &Identifier<'_>) -> io::Result<()> {
-    let mut object = Object::begin(out)?;
+pub(crate) fn identifier(id: &Identifier<'_>) -> Value {
     match id {
-        Identifier::Numeric(value) => {
-            object.text("kind", "numeric")?;
-            object.number("value", u64::from(*value))?;
-        }
-        Identifier::String(value) => {
-            object.text("kind", "string")?;
-            object.text("value", value.as_str())?;
-        }
+        Identifier::Numeric(value) => json!({"kind": "numeric", "value": value}),
+        Identifier::String(value) => json!({"kind": "string", "value": value.as_str()}),
     }
-    object.end()
 }
 
 /// `{"kind": "consumer" | "consumer_group", "id": identifier}`
-pub(crate) fn consumer(out: Out<'_>, consumer: &Consumer<'_>) -> io::Result<()> {
-    let mut object = Object::begin(out)?;
+pub(crate) fn consumer(consumer: &Consumer<'_>) -> Value {
     let kind = match consumer.kind {
         ConsumerKind::Consumer => "consumer",
         ConsumerKind::ConsumerGroup => "consumer_group",
     };
-    object.text("kind", kind)?;
-    identifier(object.field("id")?, &consumer.id)?;
-    object.end()
-}
-
-/// `{"partition_id": u32 | null}`
-pub(crate) fn optional_partition(out: Out<'_>, id: OptionalPartition) -> io::Result<()> {
-    let mut object = Object::begin(out)?;
-    object.maybe("partition_id", id.0.map(u64::from))?;
-    object.end()
+    json!({"kind": kind, "id": identifier(&consumer.id)})
 }
 
 /// `{"kind": "balanced"}`, or `"partition_id"` or `"messages_key"` with a value.
-pub(crate) fn partitioning(out: Out<'_>, partitioning: &Partitioning<'_>) -> io::Result<()> {
-    let mut object = Object::begin(out)?;
+pub(crate) fn partitioning(partitioning: &Partitioning<'_>) -> Value {
     match partitioning {
-        Partitioning::Balanced => object.text("kind", "balanced")?,
-        Partitioning::PartitionId(id) => {
-            object.text("kind", "partition_id")?;
-            object.number("value", u64::from(*id))?;
-        }
+        Partitioning::Balanced => json!({"kind": "balanced"}),
+        Partitioning::PartitionId(id) => json!({"kind": "partition_id", "value": id}),
         Partitioning::MessagesKey(key) => {
-            object.text("kind", "messages_key")?;
-            object.hex("value", key.as_bytes())?;
+            json!({"kind": "messages_key", "value": Hex(key.as_bytes())})
         }
     }
-    object.end()
 }
 
 /// `{"kind": "offset" | "timestamp" | "first" | "last" | "next", "value": u64}`
-pub(crate) fn polling_strategy(out: Out<'_>, strategy: PollingStrategy) -> io::Result<()> {
+pub(crate) fn polling_strategy(strategy: PollingStrategy) -> Value {
     let kind = match strategy.kind {
         PollingKind::Offset => "offset",
         PollingKind::Timestamp => "timestamp",
@@ -80,104 +50,145 @@ pub(crate) fn polling_strategy(out: Out<'_>, strategy: PollingStrategy) -> io::R
         PollingKind::Last => "last",
         PollingKind::Next => "next",
     };
-    let mut object = Object::begin(out)?;
-    object.text("kind", kind)?;
-    object.number("value", strategy.value)?;
-    object.end()
+    json!({"kind": kind, "value": strategy.value})
+}
+
+/// One entry in a list of user headers or options.
+#[derive(Serialize)]
+#[serde(untagged)]
+enum Entry<'a> {
+    Pair {
+        key: Key<'a>,
+        #[serde(flatten)]
+        value: Typed<'a>,
+    },
+    Malformed {
+        error: Text<FormatError>,
+        block: Hex<'a>,
+    },
+}
+
+#[derive(Serialize)]
+#[serde(untagged)]
+enum Key<'a> {
+    String(&'a str),
+    Other(Typed<'a>),
+}
+
+#[derive(Serialize)]
+struct Typed<'a> {
+    kind: &'static str,
+    /// Only for a kind that has no name.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    code: Option<u8>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    value: Option<Scalar<'a>>,
+    /// Replaces `value` if the data does not fit the kind.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    invalid: Option<Scalar<'a>>,
+}
+
+#[derive(Serialize)]
+#[serde(untagged)]
+enum Scalar<'a> {
+    Bytes(Hex<'a>),
+    String(&'a str),
+    Bool(bool),
+    Int(i64),
+    Uint(u64),
+    WideInt(Text<i128>),
+    WideUint(Text<u128>),
+    Float(Float),
+}
+
+fn typed(of: HeaderValue<'_>) -> Typed<'_> {
+    let scalar = Some(match of {
+        HeaderValue::Raw(bytes)
+        | HeaderValue::Unknown { bytes, .. }
+        | HeaderValue::Invalid { bytes, .. } => Scalar::Bytes(Hex(bytes)),
+        HeaderValue::String(text) => Scalar::String(text),
+        HeaderValue::Bool(value) => Scalar::Bool(value),
+        HeaderValue::Int8(value) => Scalar::Int(value.into()),
+        HeaderValue::Int16(value) => Scalar::Int(value.into()),
+        HeaderValue::Int32(value) => Scalar::Int(value.into()),
+        HeaderValue::Int64(value) => Scalar::Int(value),
+        HeaderValue::Uint8(value) => Scalar::Uint(value.into()),
+        HeaderValue::Uint16(value) => Scalar::Uint(value.into()),
+        HeaderValue::Uint32(value) => Scalar::Uint(value.into()),
+        HeaderValue::Uint64(value) => Scalar::Uint(value),
+        HeaderValue::Int128(value) => Scalar::WideInt(Text(value)),
+        HeaderValue::Uint128(value) => Scalar::WideUint(Text(value)),
+        HeaderValue::Float32(value) => Scalar::Float(Float(value.into())),
+        HeaderValue::Float64(value) => Scalar::Float(Float(value)),
+    });
+    let is_invalid = matches!(of, HeaderValue::Invalid { .. });
+    let (value, invalid) = if is_invalid { (None, scalar) } else { (scalar, None) };
+    let kind = of.kind().map_or("unknown", |kind| kind.name());
+    Typed { kind, code: of.kind().is_none().then(|| of.code()), value, invalid }
 }
 
 /// One `{"key", "kind", "value"}`.
-pub(crate) fn header(out: Out<'_>, key: &str, value: &HeaderValue<'_>) -> io::Result<()> {
-    let mut object = Object::begin(out)?;
-    object.text("key", key)?;
-    typed(&mut object, value)?;
-    object.end()
+pub(crate) fn header<'a>(key: &'a str, value: HeaderValue<'a>) -> impl Serialize {
+    Entry::Pair { key: Key::String(key), value: typed(value) }
 }
 
-/// The fields `"kind"` and `"value"` of a typed value; `"invalid"` in place of `"value"` where the
-/// data does not fit the kind, and a `"code"` where the kind has no name.
-fn typed(object: &mut Object<'_>, value: &HeaderValue<'_>) -> io::Result<()> {
-    match value.kind() {
-        Some(kind) => object.text("kind", kind.name())?,
-        None => {
-            object.text("kind", "unknown")?;
-            object.number("code", u64::from(value.code()))?;
+/// The user headers of a stored message as a list. Nothing is omitted: a key that is not a string is
+/// an object like a value, and a malformed block ends with `{"error": .., "block": hex}`.
+pub(crate) fn stored_headers(headers: UserHeaders<'_>) -> impl Serialize {
+    Seq(move || {
+        headers.untyped().map(move |pair| match pair {
+            Ok((HeaderValue::String(key), value)) => {
+                Entry::Pair { key: Key::String(key), value: typed(value) }
+            }
+            Ok((key, value)) => Entry::Pair { key: Key::Other(typed(key)), value: typed(value) },
+            Err(error) => Entry::Malformed { error: Text(error), block: Hex(headers.bytes()) },
+        })
+    })
+}
+
+/// The fields of a batch header.
+#[derive(Serialize)]
+pub(crate) struct BatchFields {
+    partition_id: u64,
+    base_offset: u64,
+    base_timestamp: u64,
+    origin_timestamp: u64,
+    batch_length: u64,
+    batch_checksum: Text<u64>,
+    message_count: u32,
+}
+
+impl From<&BatchHeader> for BatchFields {
+    fn from(header: &BatchHeader) -> Self {
+        BatchFields {
+            partition_id: header.partition_id,
+            base_offset: header.base_offset,
+            base_timestamp: header.base_timestamp,
+            origin_timestamp: header.origin_timestamp,
+            batch_length: header.batch_length,
+            batch_checksum: Text(header.batch_checksum),
+            message_count: header.message_count,
         }
     }
-    match value {
-        HeaderValue::Invalid { bytes, .. } => object.hex("invalid", bytes),
-        HeaderValue::Raw(bytes) | HeaderValue::Unknown { bytes, .. } => object.hex("value", bytes),
-        HeaderValue::String(text) => object.text("value", text),
-        HeaderValue::Int128(value) => object.decimal("value", value),
-        HeaderValue::Uint128(value) => object.decimal("value", value),
-        HeaderValue::Float32(value) => json::float(object.field("value")?, f64::from(*value)),
-        HeaderValue::Float64(value) => json::float(object.field("value")?, *value),
-        HeaderValue::Bool(value) => plain(object, value),
-        HeaderValue::Int8(value) => plain(object, value),
-        HeaderValue::Int16(value) => plain(object, value),
-        HeaderValue::Int32(value) => plain(object, value),
-        HeaderValue::Int64(value) => plain(object, value),
-        HeaderValue::Uint8(value) => plain(object, value),
-        HeaderValue::Uint16(value) => plain(object, value),
-        HeaderValue::Uint32(value) => plain(object, value),
-        HeaderValue::Uint64(value) => plain(object, value),
+}
+
+/// The fields of a message, without its payload.
+pub(crate) fn message<'a>(header: &BatchHeader, frame: &Frame<'a>) -> impl Serialize + use<'a> {
+    #[derive(Serialize)]
+    struct Message<H> {
+        id: Text<u128>,
+        offset: u64,
+        origin_timestamp: u64,
+        payload_length: usize,
+        user_headers: H,
     }
-}
-
-/// A value whose text is its JSON.
-fn plain(object: &mut Object<'_>, value: &impl Display) -> io::Result<()> {
-    let out = object.field("value")?;
-    write!(out, "{value}")
-}
-
-/// The user headers of a stored message as a list. Nothing is left out: a key of another kind is
-/// an object like a value, and where the structure breaks the whole block
-/// stands as `{"error": .., "block": hex}`.
-pub(crate) fn stored_headers(out: Out<'_>, headers: UserHeaders<'_>) -> io::Result<()> {
-    let mut list = List::begin(out)?;
-    for pair in headers.untyped() {
-        match pair {
-            Ok((HeaderValue::String(key), value)) => header(list.item()?, key, &value)?,
-            Ok((key, value)) => {
-                let mut object = Object::begin(list.item()?)?;
-                let mut key_object = Object::begin(object.field("key")?)?;
-                typed(&mut key_object, &key)?;
-                key_object.end()?;
-                typed(&mut object, &value)?;
-                object.end()?;
-            }
-            Err(error) => {
-                let mut object = Object::begin(list.item()?)?;
-                object.decimal("error", error)?;
-                object.hex("block", headers.bytes())?;
-                object.end()?;
-            }
-        }
+    Message {
+        id: Text(frame.id()),
+        offset: offset(header, frame),
+        origin_timestamp: origin(header, frame),
+        payload_length: frame.payload().len(),
+        user_headers: stored_headers(frame.user_headers()),
     }
-    list.end()
-}
-
-/// The fields of a batch header by their names.
-pub(crate) fn batch_fields(object: &mut Object<'_>, header: &BatchHeader) -> io::Result<()> {
-    object.number("partition_id", header.partition_id)?;
-    object.number("base_offset", header.base_offset)?;
-    object.number("base_timestamp", header.base_timestamp)?;
-    object.number("origin_timestamp", header.origin_timestamp)?;
-    object.number("batch_length", header.batch_length)?;
-    object.decimal("batch_checksum", header.batch_checksum)?;
-    object.number("message_count", u64::from(header.message_count))
-}
-
-/// The fields of a message but its user headers.
-pub(crate) fn message_fields(
-    object: &mut Object<'_>,
-    header: &BatchHeader,
-    frame: &Frame<'_>,
-) -> io::Result<()> {
-    object.decimal("id", frame.id())?;
-    object.number("offset", offset(header, frame))?;
-    object.number("origin_timestamp", origin(header, frame))?;
-    object.number("payload_length", frame.payload().len() as u64)
 }
 
 /// A message's offset. Deltas of a stored batch may be anything: it saturates, never wraps.
@@ -235,14 +246,5 @@ impl Display for HumanValue<'_> {
             HeaderValue::Float32(value) => write!(f, "{value}"),
             HeaderValue::Float64(value) => write!(f, "{value}"),
         }
-    }
-}
-
-/// Bytes as hex.
-struct Hex<'a>(&'a [u8]);
-
-impl Display for Hex<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
     }
 }

@@ -1,15 +1,18 @@
 //! Lines for batches and messages, for people and as NDJSON: what `show`, `follow` and `extract`
 //! print.
 
+use std::borrow::Cow;
 use std::io::{self, Write};
 use std::path::Path;
 
+use base64::display::Base64Display;
+use base64::engine::general_purpose::{GeneralPurpose, STANDARD};
+use clap::ValueEnum;
 use corelog_format::{BatchHeader, Frame};
+use serde::Serialize;
 
-use crate::commands::show::args::Payload;
-use crate::output::base64;
-use crate::output::json::{self, Object, Out};
-use crate::output::render::{self, HumanHeaders};
+use crate::output::json::{self, Hex, Out, Text};
+use crate::output::render::{self, BatchFields, HumanHeaders};
 use crate::output::style::{Colour, Style};
 use crate::output::time::Utc;
 
@@ -27,6 +30,57 @@ pub(crate) struct Shape {
     pub(crate) payload: Payload,
 }
 
+/// How payloads are printed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Payload {
+    /// As UTF-8; what is none becomes U+FFFD, and control characters are escaped.
+    Text,
+    /// Two digits a byte.
+    Hex,
+    /// RFC 4648, with padding.
+    Base64,
+    /// Only their length.
+    None,
+}
+
+#[derive(Serialize)]
+struct BatchRow<'a> {
+    schema: u64,
+    path: Cow<'a, str>,
+    position: u64,
+    #[serde(flatten)]
+    header: BatchFields,
+}
+
+#[derive(Serialize)]
+struct MessageRow<'a, M> {
+    schema: u64,
+    partition_id: u64,
+    batch_position: u64,
+    base_timestamp: u64,
+    #[serde(flatten)]
+    message: M,
+    #[serde(flatten)]
+    payload: Option<Encoded<'a>>,
+}
+
+#[derive(Serialize)]
+#[serde(tag = "payload_encoding", content = "payload", rename_all = "lowercase")]
+enum Encoded<'a> {
+    Text(Cow<'a, str>),
+    Hex(Hex<'a>),
+    Base64(Text<Base64Display<'a, 'static, GeneralPurpose>>),
+}
+
+fn encode(payload: &[u8], shape: Payload) -> Option<Encoded<'_>> {
+    match shape {
+        Payload::Text => Some(Encoded::Text(String::from_utf8_lossy(payload))),
+        Payload::Hex => Some(Encoded::Hex(Hex(payload))),
+        Payload::Base64 => Some(Encoded::Base64(Text(Base64Display::new(payload, &STANDARD)))),
+        Payload::None => None,
+    }
+}
+
 /// A batch at file position `at`.
 pub(crate) fn batch(
     out: &mut dyn Write,
@@ -37,13 +91,8 @@ pub(crate) fn batch(
     style: Style,
 ) -> io::Result<()> {
     if shape.ndjson {
-        let mut object = Object::begin(out)?;
-        object.number("schema", SCHEMA)?;
-        object.text("path", &path.to_string_lossy())?;
-        object.number("position", at)?;
-        render::batch_fields(&mut object, header)?;
-        object.end()?;
-        return out.write_all(b"\n");
+        let (path, header) = (path.to_string_lossy(), header.into());
+        return json::line(out, &BatchRow { schema: SCHEMA, path, position: at, header });
     }
     let name = |name| style.paint(Colour::Name, name);
     writeln!(
@@ -77,16 +126,15 @@ pub(crate) fn message(
     style: Style,
 ) -> io::Result<()> {
     if shape.ndjson {
-        let mut object = Object::begin(out)?;
-        object.number("schema", SCHEMA)?;
-        object.number("partition_id", header.partition_id)?;
-        object.number("batch_position", at)?;
-        object.number("base_timestamp", header.base_timestamp)?;
-        render::message_fields(&mut object, header, frame)?;
-        render::stored_headers(object.field("user_headers")?, frame.user_headers())?;
-        json_payload(&mut object, frame.payload(), shape.payload)?;
-        object.end()?;
-        return out.write_all(b"\n");
+        let row = MessageRow {
+            schema: SCHEMA,
+            partition_id: header.partition_id,
+            batch_position: at,
+            base_timestamp: header.base_timestamp,
+            message: render::message(header, frame),
+            payload: encode(frame.payload(), shape.payload),
+        };
+        return json::line(out, &row);
     }
     let name = |name| style.paint(Colour::Name, name);
     write!(
@@ -110,39 +158,33 @@ pub(crate) fn message(
     out.write_all(b"\n")
 }
 
-/// `"payload_encoding"` and `"payload"`, where payloads are wanted.
-fn json_payload(object: &mut Object<'_>, payload: &[u8], shape: Payload) -> io::Result<()> {
-    let encoding = match shape {
-        Payload::None => return Ok(()),
-        Payload::Text => "text",
-        Payload::Hex => "hex",
-        Payload::Base64 => "base64",
-    };
-    object.text("payload_encoding", encoding)?;
-    let out = object.field("payload")?;
-    match shape {
-        Payload::Hex => json::hex(out, payload),
-        Payload::Text => json::text(out, &String::from_utf8_lossy(payload)),
-        Payload::Base64 | Payload::None => {
-            out.write_all(b"\"")?;
-            base64::write(out, payload)?;
-            out.write_all(b"\"")
+fn human_payload(out: Out<'_>, payload: &[u8], shape: Payload, style: Style) -> io::Result<()> {
+    match encode(payload, shape) {
+        None => Ok(()),
+        // Debug escapes what could drive a terminal.
+        Some(Encoded::Text(text)) => {
+            write!(out, " {}", style.paint(Colour::Data, format_args!("{text:?}")))
         }
+        Some(Encoded::Hex(hex)) => write!(out, " {hex}"),
+        Some(Encoded::Base64(Text(base64))) => write!(out, " {base64}"),
     }
 }
 
-fn human_payload(out: Out<'_>, payload: &[u8], shape: Payload, style: Style) -> io::Result<()> {
-    match shape {
-        Payload::None => return Ok(()),
-        // Debug escapes what could drive a terminal.
-        Payload::Text => {
-            let text = String::from_utf8_lossy(payload);
-            return write!(out, " {}", style.paint(Colour::Data, format_args!("{text:?}")));
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn base64_is_rfc_4648_with_padding() {
+        let text = |bytes: &[u8]| {
+            let mut out = Vec::new();
+            human_payload(&mut out, bytes, Payload::Base64, Style::default()).expect("written");
+            String::from_utf8(out).expect("ASCII").split_off(1)
+        };
+        let expected = ["", "Zg==", "Zm8=", "Zm9v", "Zm9vYg==", "Zm9vYmE=", "Zm9vYmFy"];
+        for (len, expected) in expected.iter().enumerate() {
+            assert_eq!(text(&b"foobar"[..len]), *expected);
         }
-        Payload::Hex | Payload::Base64 => out.write_all(b" ")?,
-    }
-    match shape {
-        Payload::Hex => json::raw_hex(out, payload),
-        _ => base64::write(out, payload),
+        assert_eq!(text(&[0xFF; 193]), format!("{}/w==", "/".repeat(256)));
     }
 }

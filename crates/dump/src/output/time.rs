@@ -1,6 +1,11 @@
 //! Microseconds since the Unix epoch as RFC 3339 in UTC, and back.
 
 use std::fmt;
+use std::sync::LazyLock;
+
+use jiff::SignedDuration;
+use jiff::civil::Date;
+use regex::Regex;
 
 /// Prints as `2026-11-29T21:55:44.844316Z`. Years beyond 9999 print with all their digits: a u64
 /// of microseconds reaches the year 586,524, and a damaged header may hold any.
@@ -11,8 +16,7 @@ const US_PER_SECOND: u64 = 1_000_000;
 const SECONDS_PER_DAY: u64 = 86_400;
 /// Days of 400 Gregorian years: after these the calendar repeats.
 const DAYS_PER_ERA: u64 = 146_097;
-/// Days from 0000-03-01 to 1970-01-01.
-const EPOCH_FROM_MARCH_0: u64 = 719_468;
+const EPOCH: Date = jiff::civil::date(1970, 1, 1);
 
 impl fmt::Display for Utc {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -27,97 +31,37 @@ impl fmt::Display for Utc {
     }
 }
 
-/// Year, month and day of a day counted from 1970-01-01.
-///
-/// Years are counted from March, so that the leap day is the last day of its year and every month
-/// but the last has its usual length: month m (March = 0) begins on day (153 m + 2) / 5.
+/// Year, month and day of a day counted from 1970-01-01. jiff stops at the year 9999, so whole eras
+/// are added separately.
 fn civil(days: u64) -> (u64, u64, u64) {
-    let days = days + EPOCH_FROM_MARCH_0;
-    let (era, day_of_era) = (days / DAYS_PER_ERA, days % DAYS_PER_ERA);
-    // 1,460 days in four years but the last day of the fourth, 36,524 in a century but its last
-    // leap day, 146,096 the very last day: take those out, then a year is 365 days.
-    let year_of_era =
-        (day_of_era - day_of_era / 1_460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
-    let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-    let month_from_march = (5 * day_of_year + 2) / 153;
-    let day = day_of_year - (153 * month_from_march + 2) / 5 + 1;
-    let month = if month_from_march < 10 { month_from_march + 3 } else { month_from_march - 9 };
-    (era * 400 + year_of_era + u64::from(month <= 2), month, day)
+    let date = EPOCH + SignedDuration::from_hours(24 * (days % DAYS_PER_ERA) as i64);
+    (days / DAYS_PER_ERA * 400 + date.year() as u64, date.month() as u64, date.day() as u64)
 }
 
-/// The day, counted from 1970-01-01, of a date in 1970 or later; the way back of [`civil`].
-fn days(year: u64, month: u64, day: u64) -> u64 {
-    let year = year - u64::from(month <= 2);
-    let (era, year_of_era) = (year / 400, year % 400);
-    let month_from_march = (month + 9) % 12;
-    let day_of_year = (153 * month_from_march + 2) / 5 + day - 1;
-    let day_of_era = year_of_era * 365 + year_of_era / 4 - year_of_era / 100 + day_of_year;
-    era * DAYS_PER_ERA + day_of_era - EPOCH_FROM_MARCH_0
-}
+/// RFC 3339 with an optional time. jiff's timestamp parser accepts other ISO 8601 forms too and
+/// clamps second 60 to 59, so only the date is left to it.
+static RFC_3339: LazyLock<Regex> = LazyLock::new(|| {
+    let pattern = r"(?x) ^(?<date>[0-9]{4}-[0-9]{2}-[0-9]{2})
+        (?: [Tt\x20] (?<h>[01][0-9]|2[0-3]) : (?<m>[0-5][0-9]) : (?<s>[0-5][0-9]|60)
+            (?: \. (?<fraction>[0-9]+) )?
+            (?: [Zz] | (?<sign>[+-]) (?<zone_h>[01][0-9]|2[0-3]) : (?<zone_m>[0-5][0-9]) )
+        )?$";
+    Regex::new(pattern).expect("the pattern is valid")
+});
 
 /// Microseconds of `2026-11-29T20:22:24.844316Z`, of the same with an offset such as `+01:00`, or
-/// of a date alone. What is finer than a microsecond is dropped. Nothing before 1970.
+/// of a date alone. Digits finer than a microsecond are dropped. Times before 1970 are rejected.
 pub(crate) fn parse(text: &str) -> Option<u64> {
-    let mut rest = text;
-    let (year, month, day) =
-        (digits(&mut rest, 4)?, after(&mut rest, '-')?, after(&mut rest, '-')?);
-    // Back and forth: a day that a month does not have comes back as another.
-    if year < 1970 || !(1..=12).contains(&month) || !(1..=31).contains(&day) {
-        return None;
-    }
-    let date = days(year, month, day);
-    if civil(date) != (year, month, day) {
-        return None;
-    }
-    let midnight = date * SECONDS_PER_DAY * US_PER_SECOND;
-    if rest.is_empty() {
-        return Some(midnight);
-    }
-    rest = rest.strip_prefix(['T', 't', ' '])?;
-    let hour = digits(&mut rest, 2)?;
-    let (minute, second) = (after(&mut rest, ':')?, after(&mut rest, ':')?);
-    if hour > 23 || minute > 59 || second > 60 {
-        return None;
-    }
-    let fraction = fraction_us(&mut rest)?;
-    let east = offset_seconds(rest)?;
-    let of_day = ((hour * 60 + minute) * 60 + second) * US_PER_SECOND + fraction;
-    (midnight + of_day).checked_add_signed(-east * US_PER_SECOND as i64)
-}
-
-/// Takes `count` digits off `rest`.
-fn digits(rest: &mut &str, count: usize) -> Option<u64> {
-    let (number, behind) = rest.split_at_checked(count)?;
-    *rest = behind;
-    number.bytes().all(|byte| byte.is_ascii_digit()).then(|| number.parse().ok())?
-}
-
-/// Takes `mark` and two digits off `rest`.
-fn after(rest: &mut &str, mark: char) -> Option<u64> {
-    *rest = rest.strip_prefix(mark)?;
-    digits(rest, 2)
-}
-
-/// Takes a fraction of a second off `rest`, if there is one.
-fn fraction_us(rest: &mut &str) -> Option<u64> {
-    let Some(behind) = rest.strip_prefix('.') else { return Some(0) };
-    let count = behind.bytes().take_while(u8::is_ascii_digit).count();
-    let (fraction, behind) = behind.split_at(count);
-    *rest = behind;
-    let six: String = fraction.chars().chain("000000".chars()).take(6).collect();
-    (count > 0).then(|| six.parse().ok())?
-}
-
-/// Seconds east of Greenwich of `Z`, `+01:00` or `-08:00`.
-fn offset_seconds(mut rest: &str) -> Option<i64> {
-    if matches!(rest, "Z" | "z") {
-        return Some(0);
-    }
-    let sign = if rest.starts_with('-') { -1 } else { 1 };
-    rest = rest.strip_prefix(['+', '-'])?;
-    let (hours, minutes) = (digits(&mut rest, 2)?, after(&mut rest, ':')?);
-    let ok = rest.is_empty() && hours < 24 && minutes < 60;
-    ok.then_some(sign * (hours * 3600 + minutes * 60) as i64)
+    let parts = RFC_3339.captures(text)?;
+    let part = |name| parts.name(name).map_or("0", |part| part.as_str());
+    let number = |name| part(name).parse::<i64>().ok();
+    let date = part("date").parse::<Date>().ok().filter(|date| *date >= EPOCH)?;
+    let zone = number("zone_h")? * 60 + number("zone_m")?;
+    let east = if part("sign") == "-" { -zone } else { zone };
+    let minutes = number("h")? * 60 + number("m")? - east;
+    let seconds = date.duration_since(EPOCH).as_secs() + minutes * 60 + number("s")?;
+    let fraction: u64 = format!("{:0<6.6}", part("fraction")).parse().ok()?;
+    Some(u64::try_from(seconds).ok()? * US_PER_SECOND + fraction)
 }
 
 #[cfg(test)]
@@ -130,8 +74,8 @@ mod tests {
             assert_eq!(parse(&Utc(us).to_string()), Some(us));
         }
         for day in 0..2 * DAYS_PER_ERA {
-            let (year, month, of_month) = civil(day);
-            assert_eq!(days(year, month, of_month), day);
+            let us = day * SECONDS_PER_DAY * US_PER_SECOND;
+            assert_eq!(parse(&Utc(us).to_string()[..10]), Some(us));
         }
         let noon = 43_200 * US_PER_SECOND;
         for (text, us) in [
@@ -139,6 +83,7 @@ mod tests {
             ("1970-01-01T12:00:00Z", noon),
             ("1970-01-01 12:00:00.0000009z", noon),
             ("1970-01-01t12:00:00.25Z", noon + 250_000),
+            ("1970-01-01T11:59:60Z", noon),
             ("1970-01-01T13:30:00+01:30", noon),
             ("1970-01-01T04:00:00-08:00", noon),
         ] {
@@ -149,6 +94,7 @@ mod tests {
             "1970",
             "1970-1-1",
             "1969-12-31",
+            "1970-01-01T00:00:00+00:01",
             "2026-02-29",
             "2026-13-01",
             "2026-00-10",

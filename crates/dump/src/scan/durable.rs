@@ -5,8 +5,10 @@ use std::path::Path;
 
 use corelog_format::{Manifest, Mark, SLOT_LEN, SlotError};
 
-use crate::failure::Failure;
-use crate::source::discover::Segment;
+use crate::failure::{Failure, Shown};
+use crate::scan::walk::Known;
+use crate::session::Session;
+use crate::source::discover::{Partition, Segment};
 use crate::source::{Access, Links, Source};
 
 /// The durable mark of one partition, if it has a readable one.
@@ -106,5 +108,46 @@ impl Durable {
     /// The first offset that retention has kept; segments that end below it are leftovers.
     pub(crate) fn first_retained(&self) -> Option<u64> {
         self.manifest.as_ref().map(|m| m.first_offset)
+    }
+}
+
+/// What is known about a segment from its name, its place and the manifest.
+pub(crate) fn known(partition: &Partition, segment: &Segment, durable: &Durable) -> Known {
+    Known {
+        partition_id: partition.id,
+        first_offset: segment.named_offset,
+        durable_to: durable.below(segment),
+        time_rises_from: durable.ours_from(segment),
+    }
+}
+
+/// Reads the partition's manifest and says what is wrong with it. A partition without one is fine:
+/// the reference server writes none.
+pub(crate) fn load(session: &mut Session, dir: &Path) -> Result<Durable, Failure> {
+    let path = dir.join("manifest");
+    match Durable::read(dir) {
+        Ok((durable, doubt)) => {
+            if let Some(doubt) = doubt {
+                tell_doubt(session, &path, &doubt)?;
+            }
+            Ok(durable)
+        }
+        Err(failure) => {
+            session.fail(failure)?;
+            Ok(Durable::nothing())
+        }
+    }
+}
+
+/// Reports why the manifest at `path` has no usable mark.
+pub(crate) fn tell_doubt(session: &mut Session, path: &Path, doubt: &Doubt) -> Result<(), Failure> {
+    match doubt {
+        Doubt::Damaged(why) => {
+            let path = Shown(path);
+            session.say(format_args!(
+                "{path}: {why}; nothing says what was durable, damage at a tail counts as torn"
+            ))
+        }
+        Doubt::UnknownVersion(why) => session.fail(Failure::not_ours(path, why.clone())),
     }
 }

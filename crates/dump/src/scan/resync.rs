@@ -1,8 +1,8 @@
 //! Behind damage: where does the next batch begin that still verifies? Bounded work on any bytes.
 
 use corelog_format::{
-    BATCH_BYTES_MAX, BATCH_HEADER_LEN, BatchHeader, Expect, FRAME_HEADER_LEN, FormatErrorKind,
-    Frame, Scan, SearchBudget, Step, may_follow, next_header,
+    Anchor, BATCH_BYTES_MAX, BATCH_HEADER_LEN, BatchHeader, Continuity, Expect, FRAME_HEADER_LEN,
+    FormatErrorKind, Frame, Scan, SearchBudget, Step, may_be_payload, next_header,
 };
 
 use crate::failure::Failure;
@@ -10,15 +10,6 @@ use crate::source::Source;
 
 const HEADER: u64 = BATCH_HEADER_LEN as u64;
 const FRAME: u64 = FRAME_HEADER_LEN as u64;
-
-/// What the batches before the damage said; what comes behind it must go on from there.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Anchor {
-    /// The partition that they carry.
-    pub(crate) partition_id: u64,
-    /// The offset that the next one would have had.
-    pub(crate) next_offset: u64,
-}
 
 /// The answer of a search.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -194,12 +185,12 @@ impl Candidate {
             let end = run_end(source, *at, header, own_end + 1)?;
             return Ok(if end > *own_end { Is::TheLogs } else { Is::Carried { end } });
         }
-        if at - next_begins < HEADER + FRAME {
+        if !may_be_payload(at - next_begins) {
             return Ok(Is::TheLogs);
         }
         let doubting = !effort.doubts.is_used_up();
         let Some(anchor) = anchor.filter(|_| doubting) else { return Ok(Is::TheLogs) };
-        if may_follow(anchor.next_offset, at - from, header.base_offset) {
+        if anchor.classify(header, at - from) == Continuity::Follows {
             return Ok(Is::TheLogs);
         }
         let end = run_end(source, *at, header, u64::MAX)?;
@@ -300,9 +291,7 @@ fn header_at(
 
 /// Whether a batch with this header may come behind the anchor.
 fn goes_on(header: &BatchHeader, anchor: Option<Anchor>) -> bool {
-    anchor.is_none_or(|anchor| {
-        header.partition_id == anchor.partition_id && header.base_offset >= anchor.next_offset
-    })
+    anchor.is_none_or(|anchor| anchor.precedes(header))
 }
 
 /// The header of the batch at `at`, if it verifies and goes on from the anchor.

@@ -3,9 +3,8 @@
 
 use corelog_format::Batch;
 
-use crate::commands::verify;
 use crate::failure::{Failure, Shown};
-use crate::scan::durable::Durable;
+use crate::scan::durable::{self, Durable};
 use crate::scan::reverse::Reversed;
 use crate::scan::seek::Index;
 use crate::scan::select::Selection;
@@ -51,7 +50,7 @@ pub(crate) fn each_batch(
         ordered.reverse();
     }
     for partition in ordered {
-        let durable = verify::durable(session, &partition.dir)?;
+        let durable = durable::load(session, &partition.dir)?;
         let mut segments = wanted(partition, selection);
         if order == Order::Backwards {
             segments.reverse();
@@ -127,7 +126,7 @@ impl Visit<'_> {
         on: &mut OnBatch<'_>,
     ) -> Result<Flow, Failure> {
         let Visit { partition, segment, durable, selection, .. } = *self;
-        let known = verify::known(partition, segment, durable);
+        let known = durable::known(partition, segment, durable);
         let times_rise = durable.times_rise_in(segment);
         let narrow = selection.offsets.start > 0 || times_rise && selection.times.start > 0;
         let mut index = match narrow || order == Order::Backwards {

@@ -2,12 +2,12 @@
 //! to what is still readable. Decides what the damage means; knows no bytes itself.
 
 use corelog_format::{
-    BATCH_HEADER_LEN, Batch, BatchHeader, Expect, Findings, FormatError, FormatErrorKind, Scan,
-    Step,
+    Anchor, BATCH_HEADER_LEN, Batch, BatchHeader, Expect, Findings, FormatError, FormatErrorKind,
+    Scan, Step,
 };
 
 use crate::failure::Failure;
-use crate::scan::resync::{self, Anchor, Effort, Next};
+use crate::scan::resync::{self, Effort, Next};
 use crate::source::Source;
 
 /// What is known about a segment before its first byte is read.

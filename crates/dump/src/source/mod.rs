@@ -1,5 +1,7 @@
-//! The bytes of one file, through windows: mapped where that is safe, read elsewhere, and with
-//! O_DIRECT where an engine may be writing or where that was asked for.
+//! File access: `discover` finds segment files, and [`Source`] reads one through windows.
+//!
+//! A file is memory-mapped where that is safe (`map`, guarded by `sigbus`) and read otherwise. O_DIRECT
+//! is used on request and for files that an engine holds (`live`).
 
 mod ahead;
 pub(crate) mod discover;
@@ -23,9 +25,9 @@ use corelog_format::first_nonzero;
 
 use crate::failure::Failure;
 use crate::output::progress::Progress;
-use crate::source::live::{self, Held};
-use crate::source::map::{Mapping, Pattern};
 
+use live::Held;
+use map::{Mapping, Pattern};
 use reader::{Of, Reader};
 use whole::Whole;
 

@@ -1,7 +1,7 @@
-//! Two signals: SIGBUS, which a mapped file that was cut brings, and the wish to end.
+//! Survives SIGBUS when a mapped file is truncated while it is being read.
 #![expect(
     unsafe_code,
-    reason = "signal handlers, and zeros in the place of a mapping that is gone"
+    reason = "a signal handler, and zeros in the place of a mapping that is gone"
 )]
 
 use std::ptr;
@@ -25,8 +25,6 @@ static TABLE: [Place; PLACES] = [const {
 }; PLACES];
 
 static PAGE_BYTES: AtomicUsize = AtomicUsize::new(4096);
-
-static ASKED_TO_END: AtomicBool = AtomicBool::new(false);
 
 /// Keeps SIGBUS in one range of memory from ending the process: a touch of a page that the file
 /// behind it has lost finds zeros, and [`Guard::was_cut`] says so from then on.
@@ -101,25 +99,9 @@ extern "C" fn on_bus_error(signal: c_int, info: *mut siginfo_t, _context: *mut c
     handle(signal, libc::SIG_DFL, 0);
 }
 
-/// From here on SIGINT and SIGTERM are noticed, not obeyed; a second one ends the process at once.
-pub(crate) fn notice_end() {
-    for signal in [libc::SIGINT, libc::SIGTERM] {
-        handle(signal, on_end as *const () as usize, libc::SA_RESETHAND);
-    }
-}
-
-/// Whether such a signal came.
-pub(crate) fn asked_to_end() -> bool {
-    ASKED_TO_END.load(Ordering::Relaxed)
-}
-
-extern "C" fn on_end(_signal: c_int) {
-    ASKED_TO_END.store(true, Ordering::Relaxed);
-}
-
-/// Installs `handler`, one of the functions above or SIG_DFL.
+/// Installs `handler`, [`on_bus_error`] or SIG_DFL.
 fn handle(signal: c_int, handler: usize, flags: c_int) {
-    // SAFETY: all zeros is a valid sigaction; the handlers do only what a handler may.
+    // SAFETY: all zeros is a valid sigaction; the handler does only what a handler may.
     unsafe {
         let mut action: libc::sigaction = std::mem::zeroed();
         action.sa_sigaction = handler;

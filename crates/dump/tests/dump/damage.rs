@@ -489,14 +489,9 @@ fn a_file_made_to_cost_more_ends_the_search() {
 
 #[test]
 fn rubbish_of_any_kind_is_judged() {
-    let mut state = 1_u64;
-    let mut random = || {
-        state =
-            state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-        (state >> 56) as u8
-    };
+    let mut random = fastrand::Rng::with_seed(1);
     for len in [1, 7, 255, 256, 257, 4096, 300_000] {
-        let bytes: Vec<u8> = (0..len).map(|_| random() | 1).collect();
+        let bytes: Vec<u8> = (0..len).map(|_| random.u8(..) | 1).collect();
         assert_verdict(&judge(&bytes), "torn_tail", 0, Some(0));
         let mostly_zeros: Vec<u8> =
             bytes.iter().map(|b| if b % 64 == 1 { *b } else { 0 }).chain([1]).collect();

@@ -1,112 +1,39 @@
-//! The outputs of the commands against the schemas that the program prints, and a validator that is
-//! as small as these schemas allow: what it does not know it refuses.
+//! Validates the output of each command against the schema that the program prints.
 
 use serde_json::{Value, json};
 
 use crate::support::{Scratch, Segment, dump, dump_with_input, real_log, vectors};
 
-/// Words of a schema that say nothing about the value.
-const SILENT: [&str; 5] = ["$schema", "title", "description", "$defs", "$comment"];
+/// A schema that the program prints, compiled.
+struct Schema(boon::Schemas, boon::SchemaIndex);
 
-/// Why `value` is not as `schema` says; `root` holds the definitions.
-fn refusal(value: &Value, schema: &Value, root: &Value) -> Option<String> {
-    let rules = schema.as_object().expect("a schema is an object");
-    rules.iter().filter(|(word, _)| !SILENT.contains(&word.as_str())).find_map(|(word, rule)| {
-        let is_fine = match word.as_str() {
-            "$ref" => {
-                let path = rule.as_str().and_then(|path| path.strip_prefix('#'));
-                let target = path.and_then(|path| root.pointer(path)).expect("a definition");
-                return refusal(value, target, root);
-            }
-            "anyOf" => {
-                let any = rule.as_array().expect("a list");
-                let refusals: Vec<_> = any.iter().map(|one| refusal(value, one, root)).collect();
-                match refusals.iter().any(Option::is_none) {
-                    true => return None,
-                    false => return Some(format!("{value} fits none: {refusals:?}")),
-                }
-            }
-            "properties" => return properties(value, schema, root),
-            "additionalProperties" => {
-                assert_eq!(rule, false, "the validator knows no other");
-                let known = schema["properties"].as_object().expect("properties");
-                value.as_object().is_none_or(|all| all.keys().all(|key| known.contains_key(key)))
-            }
-            "items" => {
-                let items = value.as_array().into_iter().flatten();
-                return items.filter_map(|item| refusal(item, rule, root)).next();
-            }
-            "required" => {
-                let names = rule.as_array().expect("a list").iter().filter_map(Value::as_str);
-                names.into_iter().all(|name| !value.is_object() || value.get(name).is_some())
-            }
-            "type" => has_type(value, rule),
-            "enum" => rule.as_array().expect("a list").contains(value),
-            "const" => rule == value,
-            "minimum" => value.as_u64().is_none_or(|v| Some(v) >= rule.as_u64()),
-            "maximum" => value.as_u64().is_none_or(|v| Some(v) <= rule.as_u64()),
-            "pattern" => value.as_str().is_none_or(|text| fits(text, rule.as_str())),
-            other => panic!("the validator does not know {other:?}"),
-        };
-        (!is_fine).then(|| format!("{value} breaks {word}: {rule}"))
-    })
-}
-
-fn properties(value: &Value, schema: &Value, root: &Value) -> Option<String> {
-    let known = schema["properties"].as_object().expect("properties");
-    known.iter().find_map(|(name, rule)| {
-        let found = value.get(name)?;
-        refusal(found, rule, root).map(|why| format!("{name}: {why}"))
-    })
-}
-
-fn has_type(value: &Value, rule: &Value) -> bool {
-    let is = |name: &Value| match name.as_str().expect("a name") {
-        "object" => value.is_object(),
-        "array" => value.is_array(),
-        "string" => value.is_string(),
-        "integer" => value.is_u64() || value.is_i64(),
-        "number" => value.is_number(),
-        "boolean" => value.is_boolean(),
-        "null" => value.is_null(),
-        other => panic!("the validator does not know the type {other}"),
-    };
-    rule.as_array().map_or_else(|| is(rule), |any| any.iter().any(is))
-}
-
-/// The two patterns that the schemas have.
-fn fits(text: &str, pattern: Option<&str>) -> bool {
-    match pattern.expect("a pattern") {
-        "^-?[0-9]+$" => {
-            let digits = text.strip_prefix('-').unwrap_or(text);
-            !digits.is_empty() && digits.bytes().all(|b| b.is_ascii_digit())
-        }
-        "^([0-9a-f][0-9a-f])*$" => {
-            text.len().is_multiple_of(2)
-                && text.bytes().all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f'))
-        }
-        other => panic!("the validator does not know {other}"),
+impl Schema {
+    fn of(output: &str) -> Schema {
+        const ID: &str = "urn:corelog-dump:schema";
+        let (mut compiler, mut schemas) = (boon::Compiler::new(), boon::Schemas::new());
+        compiler.add_resource(ID, dump(["schema", output]).expect(0).json()).expect("a schema");
+        let index = compiler.compile(ID, &mut schemas).expect("a valid schema");
+        Schema(schemas, index)
     }
-}
 
-/// The schema that the program prints.
-pub(crate) fn schema(output: &str) -> Value {
-    dump(["schema", output]).expect(0).json()
+    /// Why `value` is invalid, if it is.
+    fn refusal(&self, value: &Value) -> Option<String> {
+        self.0.validate(value, self.1).err().map(|error| format!("{error:#}"))
+    }
 }
 
 /// Fails where `value` is not as the schema of `output` says.
 pub(crate) fn assert_fits(value: &Value, output: &str) {
-    let schema = schema(output);
-    if let Some(why) = refusal(value, &schema, &schema) {
+    if let Some(why) = Schema::of(output).refusal(value) {
         panic!("the output of {output} is not as its schema says: {why}\n{value}");
     }
 }
 
 #[test]
 fn the_validator_refuses_what_does_not_fit() {
-    let schema = schema("verify");
+    let schema = Schema::of("verify");
     let good = json!({"schema": 1, "files": [], "partitions": [], "data": []});
-    assert_eq!(refusal(&good, &schema, &schema), None);
+    assert_eq!(schema.refusal(&good), None);
     for (name, value) in [
         ("schema", json!(2)),
         ("files", json!({})),
@@ -116,12 +43,12 @@ fn the_validator_refuses_what_does_not_fit() {
     ] {
         let mut bad = good.clone();
         bad[name] = value;
-        assert!(refusal(&bad, &schema, &schema).is_some(), "{bad}");
+        assert!(schema.refusal(&bad).is_some(), "{bad}");
     }
     for name in ["schema", "files", "partitions", "data"] {
         let mut bad = good.clone();
         bad.as_object_mut().expect("an object").remove(name);
-        assert!(refusal(&bad, &schema, &schema).is_some(), "{bad}");
+        assert!(schema.refusal(&bad).is_some(), "{bad}");
     }
 }
 
@@ -232,7 +159,7 @@ fn readings_are_as_their_schemas_say() {
 #[test]
 fn decoded_values_are_as_their_schema_says() {
     let rows = std::fs::read_to_string(vectors().join("wire.jsonl")).expect("the vectors");
-    let schema = schema("decode");
+    let schema = Schema::of("decode");
     let mut by_type = std::collections::BTreeMap::<String, String>::new();
     for row in rows.lines() {
         let row: Value = serde_json::from_str(row).expect("JSON");
@@ -244,7 +171,7 @@ fn decoded_values_are_as_their_schema_says() {
     assert_eq!(by_type.len(), 9);
     for (name, lines) in by_type {
         for value in dump_with_input(["decode", &name], lines.as_bytes()).expect(0).lines() {
-            assert_eq!(refusal(&value, &schema, &schema), None, "{name}: {value}");
+            assert_eq!(schema.refusal(&value), None, "{name}: {value}");
         }
     }
 }

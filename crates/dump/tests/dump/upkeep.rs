@@ -113,10 +113,10 @@ fn a_file_beside_others_is_not_repaired_on_its_own() {
     fs::create_dir(scratch.path().join("e")).expect("created");
     std::os::unix::fs::symlink(&unnamed, &linked).expect("linked");
     for (path, says) in [
-        (&beside_manifest, "the manifest beside it"),
-        (&beside_another, "00000000000000000004.log stands beside it"),
+        (&beside_manifest, "its partition has a manifest"),
+        (&beside_another, "00000000000000000004.log is in the same directory"),
         (&unnamed, "rename it to 00000000000000000000.log"),
-        (&nothing, "neither does its first batch"),
+        (&nothing, "its first batch is unreadable"),
         (&linked, "it is a link"),
     ] {
         for args in [&["repair"][..], &["repair", "--apply"]] {

@@ -2,10 +2,10 @@
 
 use std::fs::File;
 use std::io::Read;
+use std::path::Path;
 use std::process::{Command, Stdio};
-use std::time::{Duration, Instant};
 
-use crate::support::{Scratch, Segment, binary, dump, with_path};
+use crate::support::{Ran, Scratch, Segment, binary, dump, with_path};
 
 /// What reads, in as many ways as there are.
 const COMMANDS: [&[&str]; 9] = [
@@ -20,6 +20,30 @@ const COMMANDS: [&[&str]; 9] = [
     &["verify"],
 ];
 
+/// Runs the program after the shell commands in `setup`, and asserts that it skipped the hole: reading
+/// a tebibyte takes that many bytes through `read`, or over 500,000 faults of even the largest pages.
+fn run_skipping_holes(setup: &str, args: &[&str], path: &Path) -> Ran {
+    // The shell's counters include those of the children that it has waited for.
+    let script = format!(
+        "({setup} exec \"$@\"); code=$?
+         awk '/^rchar/ {{ print $2 }}' /proc/$$/io >&2
+         awk '{{ print $11 + $13 }}' /proc/$$/stat >&2
+         exit $code"
+    );
+    let output = Command::new("sh")
+        .args(["-c", &script, "sh", env!("CARGO_BIN_EXE_corelog-dump")])
+        .args(with_path(args, path))
+        .output()
+        .expect("it runs");
+    let text = |bytes| String::from_utf8_lossy(bytes).into_owned();
+    let ran =
+        Ran { code: output.status.code(), out: text(&output.stdout), err: text(&output.stderr) };
+    let mut counts = ran.err.lines().rev().map(|line| line.parse::<u64>().expect(&ran.err));
+    let (faults, bytes) = (counts.next().expect("faults"), counts.next().expect("bytes"));
+    assert!(faults < 100_000 && bytes < 1 << 30, "{args:?}: {faults} faults, {bytes} bytes read");
+    ran
+}
+
 /// A tebibyte of hole behind a few batches costs neither time nor memory.
 #[test]
 fn a_sparse_tebibyte() {
@@ -28,22 +52,11 @@ fn a_sparse_tebibyte() {
     File::options().write(true).open(&path).and_then(|f| f.set_len(1 << 40)).expect("sparse");
     for command in COMMANDS {
         for flags in [&[][..], &["--no-mmap"], &["--direct"]] {
-            let script = match flags {
-                // A mapping takes as much of the address space.
-                [] => "exec \"$@\"",
-                _ => "ulimit -v 65536 && exec \"$@\"",
-            };
-            let began = Instant::now();
-            let output = Command::new("sh")
-                .args(["-c", script, "sh", env!("CARGO_BIN_EXE_corelog-dump")])
-                .args(command)
-                .args(flags)
-                .arg(&path)
-                .output()
-                .expect("it runs");
-            assert_eq!(output.status.code(), Some(0), "{command:?} {flags:?}: {output:?}");
-            assert!(!output.stdout.is_empty());
-            assert!(began.elapsed() < Duration::from_secs(60), "{command:?} {flags:?}");
+            // A mapping takes as much of the address space.
+            let setup = if flags.is_empty() { "" } else { "ulimit -v 65536 &&" };
+            let ran = run_skipping_holes(setup, &[command, flags].concat(), &path);
+            assert_eq!(ran.code, Some(0), "{command:?} {flags:?}: {ran:?}");
+            assert!(!ran.out.is_empty());
         }
     }
     let diff = dump([std::ffi::OsStr::new("diff"), path.as_os_str(), path.as_os_str()]).expect(0);
@@ -76,11 +89,9 @@ fn a_sparse_tebibyte_between_batches() {
     std::os::unix::fs::FileExt::write_all_at(&file, &behind, 1 << 39).expect("written");
     file.set_len(1 << 40).expect("sparse");
     for command in COMMANDS {
-        let began = Instant::now();
-        let ran = dump(with_path(command, &path));
+        let ran = run_skipping_holes("", command, &path);
         // The hole is damage for whoever comes to it.
         assert!(ran.code < Some(2) && !ran.err.contains("panicked"), "{command:?}: {ran:?}");
-        assert!(began.elapsed() < Duration::from_secs(30), "{command:?}");
     }
     let ran = dump(with_path(&["show", "--ndjson"], &path)).expect(1);
     assert_eq!(ran.lines().len(), 3, "{ran:?}");

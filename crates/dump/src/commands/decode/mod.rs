@@ -9,11 +9,13 @@ use corelog_format::{
     BATCH_BYTES_MAX, BATCH_HEADER_LEN, Batch, Consumer, FormatError, Identifier, Name,
     OptionalPartition, OptionsBlock, Partitioning, PollingStrategy, UnverifiedBatch, UserHeaders,
 };
+use serde::Serialize;
+use serde_json::json;
 
 use crate::commands::decode::args::WireType;
 use crate::failure::Failure;
-use crate::output::json::{List, Object, Out};
-use crate::output::render;
+use crate::output::json::{self, Out, Seq};
+use crate::output::render::{self, BatchFields};
 use crate::session::Session;
 
 /// Longest line that is taken: the largest batch in hex, and a little white space.
@@ -63,36 +65,30 @@ fn answer(out: Out<'_>, wire_type: WireType, line: &mut [u8]) -> io::Result<bool
 }
 
 fn refusal(out: Out<'_>, why: String) -> io::Result<()> {
-    let mut object = Object::begin(out)?;
-    object.text("error", &why)?;
-    object.end()?;
-    out.write_all(b"\n")
+    json::line(out, &json!({"error": why}))
 }
 
 /// Writes the value of `bytes`: the outer result is the decoder's, the inner one the writer's.
 /// Nothing is written before it is known that there is a value.
 fn value(out: Out<'_>, wire_type: WireType, bytes: &[u8]) -> Result<io::Result<()>, FormatError> {
-    Ok(match wire_type {
-        WireType::Name => render::name(out, &Name::decode(bytes)?),
-        WireType::Identifier => render::identifier(out, &Identifier::decode(bytes)?),
-        WireType::Consumer => render::consumer(out, &Consumer::decode(bytes)?),
-        WireType::OptionalPartition => {
-            render::optional_partition(out, OptionalPartition::decode(bytes)?)
+    let value = match wire_type {
+        WireType::Name => json!({"name": Name::decode(bytes)?.as_str()}),
+        WireType::Identifier => render::identifier(&Identifier::decode(bytes)?),
+        WireType::Consumer => render::consumer(&Consumer::decode(bytes)?),
+        WireType::OptionalPartition => json!({"partition_id": OptionalPartition::decode(bytes)?.0}),
+        WireType::Partitioning => render::partitioning(&Partitioning::decode(bytes)?),
+        WireType::PollingStrategy => render::polling_strategy(PollingStrategy::decode(bytes)?),
+        WireType::UserHeaders => {
+            return Ok(json::write(out, &render::stored_headers(UserHeaders::decode(bytes)?)));
         }
-        WireType::Partitioning => render::partitioning(out, &Partitioning::decode(bytes)?),
-        WireType::PollingStrategy => render::polling_strategy(out, PollingStrategy::decode(bytes)?),
-        WireType::UserHeaders => render::stored_headers(out, UserHeaders::decode(bytes)?),
-        WireType::OptionsBlock => options(out, OptionsBlock::decode(bytes)?),
-        WireType::Batch => batch(out, typed_batch(bytes)?),
-    })
+        WireType::OptionsBlock => return Ok(options(out, OptionsBlock::decode(bytes)?)),
+        WireType::Batch => return Ok(batch(out, typed_batch(bytes)?)),
+    };
+    Ok(json::write(out, &value))
 }
 
 fn options(out: Out<'_>, block: OptionsBlock<'_>) -> io::Result<()> {
-    let mut list = List::begin(out)?;
-    for (key, value) in block.iter() {
-        render::header(list.item()?, key, &value)?;
-    }
-    list.end()
+    json::write(out, &Seq(|| block.iter().map(|(key, value)| render::header(key, value))))
 }
 
 /// A batch that verifies and whose user headers all have keys that are strings.
@@ -108,18 +104,15 @@ fn typed_batch(bytes: &[u8]) -> Result<Batch<'_>, FormatError> {
 }
 
 fn batch(out: Out<'_>, batch: Batch<'_>) -> io::Result<()> {
-    let header = batch.header();
-    let mut object = Object::begin(out)?;
-    render::batch_fields(&mut object, header)?;
-    let mut messages = List::begin(object.field("messages")?)?;
-    for frame in batch.frames() {
-        let mut message = Object::begin(messages.item()?)?;
-        render::message_fields(&mut message, header, &frame)?;
-        render::stored_headers(message.field("user_headers")?, frame.user_headers())?;
-        message.end()?;
+    #[derive(Serialize)]
+    struct Decoded<M> {
+        #[serde(flatten)]
+        header: BatchFields,
+        messages: M,
     }
-    messages.end()?;
-    object.end()
+    let header = batch.header();
+    let messages = Seq(|| batch.frames().map(|frame| render::message(header, &frame)));
+    json::write(out, &Decoded { header: header.into(), messages })
 }
 
 /// What reading a line came to.

@@ -3,15 +3,16 @@
 pub(crate) mod args;
 
 use std::io::{self, Write};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use corelog_format::{BATCH_HEADER_LEN, Batch, BatchHeader, first_nonzero};
+use serde_json::{Value, json};
 
-use crate::commands::verify;
 use crate::failure::{Failure, Shown};
 use crate::output::annotate::{self, Part, Piece};
-use crate::output::json::{Object, Out};
+use crate::output::json::{self, Hex, Out};
 use crate::output::style::Colour;
+use crate::scan::durable;
 use crate::scan::seek::Index;
 use crate::scan::walk::{Event, Flow, Known, Start, walk_from};
 use crate::session::Session;
@@ -64,7 +65,7 @@ pub(crate) fn run(
     session.damage();
     let (one, other) = (left.named(session)?, right.named(session)?);
     match json {
-        true => as_json(&mut session.out, left.compared, &one, &other)?,
+        true => as_json(&mut session.out, left.compared, Some((&one, &other)))?,
         false => as_text(session, left.compared, &one, &other)?,
     }
     Ok(())
@@ -156,8 +157,8 @@ impl<'a> Log<'a> {
         let Some((segment, source)) = &mut self.open else {
             return Ok(Side { path: dir, place: None });
         };
-        let durable = crate::scan::durable::Durable::nothing();
-        let known = verify::known(partition, segment, &durable);
+        let durable = durable::Durable::nothing();
+        let known = durable::known(partition, segment, &durable);
         let index = Index::open(&segment.path, segment.links, session.access);
         let start = match index {
             Some(mut index) => index.at_most(source, known, at, u64::MAX)?,
@@ -239,10 +240,7 @@ impl Place {
 
 fn equal(session: &mut Session, compared: u64, json: bool) -> Result<(), Failure> {
     match json {
-        true => writeln!(
-            session.out,
-            "{{\"schema\":{SCHEMA},\"equal\":true,\"bytes\":{compared},\"a\":null,\"b\":null}}"
-        )?,
+        true => as_json(&mut session.out, compared, None)?,
         false => writeln!(session.out, "the same, {compared} bytes")?,
     }
     Ok(())
@@ -274,29 +272,26 @@ fn as_text(session: &mut Session, compared: u64, a: &Side, b: &Side) -> Result<(
     Ok(())
 }
 
-fn as_json(out: Out<'_>, compared: u64, a: &Side, b: &Side) -> io::Result<()> {
-    let mut object = Object::begin(&mut *out)?;
-    object.number("schema", SCHEMA)?;
-    object.flag("equal", false)?;
-    object.number("bytes", compared)?;
-    for (name, side) in [("a", a), ("b", b)] {
-        let mut one = Object::begin(object.field(name)?)?;
-        side_fields(&mut one, &side.path, side.place.as_ref())?;
-        one.end()?;
-    }
-    object.end()?;
-    out.write_all(b"\n")
+fn as_json(out: Out<'_>, compared: u64, sides: Option<(&Side, &Side)>) -> io::Result<()> {
+    let document = json!({
+        "schema": SCHEMA,
+        "equal": sides.is_none(),
+        "bytes": compared,
+        "a": sides.map(|(a, _)| side_json(a)),
+        "b": sides.map(|(_, b)| side_json(b)),
+    });
+    json::line(out, &document)
 }
 
-fn side_fields(object: &mut Object<'_>, path: &Path, place: Option<&Place>) -> io::Result<()> {
-    object.text("path", &path.to_string_lossy())?;
-    object.flag("ended", place.is_none())?;
-    object.maybe("position", place.map(|place| place.position))?;
-    object.maybe("offset", place.and_then(|place| place.offset))?;
-    match place.and_then(|place| place.field) {
-        Some(field) => object.text("field", field)?,
-        None => object.field("field")?.write_all(b"null")?,
-    }
-    object.text("value", place.map_or("", |place| &place.value))?;
-    object.hex("hex", place.map_or(&[], |place| &place.bytes))
+fn side_json(side: &Side) -> Value {
+    let place = side.place.as_ref();
+    json!({
+        "path": side.path.to_string_lossy(),
+        "ended": place.is_none(),
+        "position": place.map(|place| place.position),
+        "offset": place.and_then(|place| place.offset),
+        "field": place.and_then(|place| place.field),
+        "value": place.map_or("", |place| &place.value),
+        "hex": Hex(place.map_or(&[], |place| &place.bytes)),
+    })
 }

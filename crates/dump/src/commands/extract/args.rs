@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::{Args, ValueEnum};
 
 use crate::commands::select_args::SelectArgs;
-use crate::commands::show::args::Payload;
+use crate::output::rows::Payload;
 
 /// Copy what is selected: whole batches as they are, messages as NDJSON, or payloads through a
 /// command.

@@ -11,9 +11,8 @@ use std::path::{Path, PathBuf};
 use corelog_format::segment_file_name;
 
 use crate::commands::extract::args::{Format, Framing};
-use crate::commands::show::args::Payload;
 use crate::failure::{Failure, Shown};
-use crate::output::rows::{self, Shape};
+use crate::output::rows::{self, Payload, Shape};
 use crate::output::style::Style;
 use crate::scan::select::Selection;
 use crate::scan::visit::{Order, each_batch};

@@ -8,23 +8,26 @@ pub(crate) mod args;
 
 use std::io::{ErrorKind, Write};
 use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use corelog_format::{BATCH_HEADER_LEN, BatchHeader, Expect, Scan, Step, first_nonzero};
+use corelog_format::{Anchor, BATCH_HEADER_LEN, BatchHeader, Expect, Scan, Step, first_nonzero};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
+use signal_hook::consts::{SIGINT, SIGTERM};
+use signal_hook::flag;
 
 use crate::commands::show::Rows;
 use crate::failure::{Failure, Shown};
-use crate::scan::durable::Durable;
-use crate::scan::resync::{self, Anchor, Effort, Next};
+use crate::scan::durable::{self, Durable};
+use crate::scan::resync::{self, Effort, Next};
 use crate::scan::seek::Index;
 use crate::scan::select::Selection;
 use crate::scan::visit::At;
 use crate::scan::walk::{Event, Flow, Known, Start, walk_from};
 use crate::session::Session;
 use crate::source::discover::{self, Partition, Segment};
-use crate::source::sigbus;
 use crate::source::{Access, Source};
 
 /// How often is looked whether something came.
@@ -65,7 +68,7 @@ pub(crate) fn run(
     from: From,
     mut rows: Rows,
 ) -> Result<(), Failure> {
-    sigbus::notice_end();
+    let stop = stop_on_signal();
     if let From::Offset(offset) = from {
         rows.selection.offsets.start = rows.selection.offsets.start.max(offset);
     }
@@ -75,12 +78,12 @@ pub(crate) fn run(
         let mut moved = false;
         while calm(tail.next_batch(session, &mut rows))? {
             moved = true;
-            if rows.limit == 0 || sigbus::asked_to_end() {
+            if rows.limit == 0 || stop.load(Ordering::Relaxed) {
                 return Ok(());
             }
         }
         session.out.flush()?;
-        if sigbus::asked_to_end() {
+        if stop.load(Ordering::Relaxed) {
             return Ok(());
         }
         let stuck = *stuck_since.get_or_insert_with(Instant::now);
@@ -101,6 +104,18 @@ pub(crate) fn run(
         wait()?;
         tail.source.refresh()?;
     }
+}
+
+/// Returns a flag that the first SIGINT or SIGTERM sets. A second one terminates the process.
+fn stop_on_signal() -> Arc<AtomicBool> {
+    let stop = Arc::new(AtomicBool::new(false));
+    for signal in [SIGINT, SIGTERM] {
+        // Actions run in registration order, so the first sees the flag as the previous signal left it.
+        flag::register_conditional_default(signal, Arc::clone(&stop))
+            .and_then(|_| flag::register(signal, Arc::clone(&stop)))
+            .expect("SIGINT and SIGTERM can be handled");
+    }
+    stop
 }
 
 /// Waits until it is time to look again. Ends at once, as a write would, where nobody reads the
@@ -313,7 +328,7 @@ fn open(session: &Session, segment: &Segment) -> Result<Source, Failure> {
 
 fn known(partition: &Partition, segment: &Segment) -> Known {
     let nothing = Durable::nothing();
-    crate::commands::verify::known(partition, segment, &nothing)
+    durable::known(partition, segment, &nothing)
 }
 
 /// Where the batches end that are there now.

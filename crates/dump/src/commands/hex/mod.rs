@@ -10,9 +10,9 @@ use std::path::Path;
 use corelog_format::layout::{Field, batch_header, index_entry, manifest};
 use corelog_format::{BATCH_BYTES_MAX, BatchHeader, FormatError};
 
-use crate::commands::verify;
 use crate::failure::{Failure, Shown};
 use crate::output::annotate::{self, BATCH_BYTES_MIN};
+use crate::scan::durable;
 use crate::scan::seek::Index;
 use crate::scan::select::Selection;
 use crate::scan::visit::wanted;
@@ -55,7 +55,7 @@ pub(crate) fn run(
         Target::Position(_) => Selection::everything(),
     };
     for partition in partitions {
-        let durable = verify::durable(session, &partition.dir)?;
+        let durable = durable::load(session, &partition.dir)?;
         let segments = wanted(partition, &selection);
         if let (Target::Position(_), [_, _, ..]) = (target, &segments[..]) {
             let why = "holds several segments; --at counts the bytes of one, name that file";
@@ -70,7 +70,7 @@ pub(crate) fn run(
                 }
                 Err(failure) => return Err(failure),
             };
-            let known = verify::known(partition, segment, &durable);
+            let known = durable::known(partition, segment, &durable);
             let hex = Hex { access: session.access, segment, target };
             let found = source.again_if_cut(|source| hex.find(source, known, &selection))?;
             if let Some(found) = found {

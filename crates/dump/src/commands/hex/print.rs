@@ -5,11 +5,12 @@ use std::io::{self, Write};
 use std::path::Path;
 
 use corelog_format::FormatError;
+use serde::Serialize;
 
 use super::Look;
 use crate::failure::{Failure, Shown};
 use crate::output::annotate::{Part, Piece};
-use crate::output::json::{self, Object};
+use crate::output::json::{self, Hex};
 use crate::output::style::Colour;
 use crate::session::Session;
 
@@ -76,7 +77,7 @@ impl<'s> Printer<'s> {
         let out = &mut session.out;
         if look.json {
             write!(out, "{{\"schema\":{SCHEMA},\"path\":")?;
-            json::text(out, &path.to_string_lossy())?;
+            json::write(out, &path.to_string_lossy())?;
             write!(out, ",\"position\":{base},\"fields\":[")?;
         } else {
             let what = if wanted.is_some() { "batch" } else { "record" };
@@ -250,26 +251,37 @@ impl<'s> Printer<'s> {
         let out = &mut self.session.out;
         write!(out, "{}", self.separator)?;
         self.separator = ",\n";
-        let mut object = Object::begin(out)?;
-        object.number("position", self.base + piece.at as u64)?;
-        object.number("size", piece.len as u64)?;
         let (part, frame) = match piece.part {
             Part::Batch => ("batch", None),
             Part::Frame(index) => ("frame", Some(u64::from(index))),
             Part::Record(_) => ("record", None),
             Part::Rest => ("rest", None),
         };
-        object.text("part", part)?;
-        object.maybe("frame", frame)?;
-        object.text("field", piece.name)?;
-        object.text("value", &piece.value)?;
-        object.hex("hex", some)?;
-        match &piece.wrong {
-            Some(why) => object.text("wrong", why)?,
-            None => object.field("wrong")?.write_all(b"null")?,
-        }
-        object.end()
+        let field = Field {
+            position: self.base + piece.at as u64,
+            size: piece.len,
+            part,
+            frame,
+            field: piece.name,
+            value: &piece.value,
+            hex: Hex(some),
+            wrong: piece.wrong.as_deref(),
+        };
+        json::write(out, &field)
     }
+}
+
+/// One element of the document's `fields`.
+#[derive(Serialize)]
+struct Field<'a> {
+    position: u64,
+    size: usize,
+    part: &'static str,
+    frame: Option<u64>,
+    field: &'static str,
+    value: &'a str,
+    hex: Hex<'a>,
+    wrong: Option<&'a str>,
 }
 
 fn hex_row(row: &[u8]) -> String {

@@ -6,9 +6,10 @@ use std::io::{self, Write};
 use std::path::Path;
 
 use corelog_format::{BatchHeader, FileKind, FormatError, parse_file_name};
+use serde_json::{Value, json};
 
 use crate::failure::{Failure, Shown};
-use crate::output::json::{Object, Out};
+use crate::output::json::{self, Out};
 use crate::output::style::{Colour, Style};
 use crate::output::time::Utc;
 use crate::scan::headers::{Hopped, each_header};
@@ -62,7 +63,7 @@ pub(crate) fn run(
             if json {
                 write!(session.out, "{separator}")?;
                 separator = ",\n";
-                listed.json(&mut session.out)?;
+                json::write(&mut session.out, &listed.json())?;
             } else {
                 listed.line(&mut session.out, session.style)?;
             }
@@ -211,34 +212,26 @@ impl Listed<'_> {
         )
     }
 
-    fn json(&self, out: Out<'_>) -> io::Result<()> {
-        let mut object = Object::begin(out)?;
-        object.text("path", &self.segment.path.to_string_lossy())?;
-        object.maybe("partition_id", self.partition.id)?;
-        object.maybe("base_offset", self.base())?;
-        object.maybe("last_offset", self.last_offset())?;
-        object.maybe("first_timestamp", self.first.map(|header| header.base_timestamp))?;
-        object.maybe("last_timestamp", self.last.map(|header| header.base_timestamp))?;
-        object.number("bytes", self.bytes)?;
-        object.number("batches", self.batches)?;
-        object.number("messages", self.messages)?;
-        object.text("state", self.state())?;
-        object.flag("held", self.held)?;
-        object.text("index", self.index.word())?;
-        let zeros = if self.broken.is_some() { 0 } else { self.bytes - self.end };
-        object.number("zero_tail", zeros)?;
-        let out = object.field("broken")?;
-        match &self.broken {
-            None => out.write_all(b"null")?,
-            Some(why) => {
-                let mut broken = Object::begin(out)?;
-                broken.number("position", self.end)?;
-                broken.text("field", why.field)?;
-                broken.text("detail", &why.to_string())?;
-                broken.end()?;
-            }
-        }
-        object.end()
+    fn json(&self) -> Value {
+        let broken = self.broken.map(
+            |why| json!({"position": self.end, "field": why.field, "detail": why.to_string()}),
+        );
+        json!({
+            "path": self.segment.path.to_string_lossy(),
+            "partition_id": self.partition.id,
+            "base_offset": self.base(),
+            "last_offset": self.last_offset(),
+            "first_timestamp": self.first.map(|header| header.base_timestamp),
+            "last_timestamp": self.last.map(|header| header.base_timestamp),
+            "bytes": self.bytes,
+            "batches": self.batches,
+            "messages": self.messages,
+            "state": self.state(),
+            "held": self.held,
+            "index": self.index.word(),
+            "zero_tail": if broken.is_some() { 0 } else { self.bytes - self.end },
+            "broken": broken,
+        })
     }
 }
 

@@ -6,7 +6,6 @@
 //! lose what they and the manifest say was there.
 
 use std::borrow::Cow;
-use std::fmt;
 use std::path::{Path, PathBuf};
 
 use corelog_format::{BATCH_HEADER_LEN, BatchHeader, segment_file_name};
@@ -16,16 +15,47 @@ use crate::source::discover::{self, Partition, Segment};
 use crate::source::{Access, Source};
 
 /// Why a file is not repaired on its own, and what to do instead.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum NotAlone {
     /// A manifest stands beside it.
+    #[error(
+        "{}: cannot be repaired on its own: its partition has a manifest; pass the partition \
+         directory",
+        Shown(.0)
+    )]
     Manifest(PathBuf),
     /// This segment stands beside it and was not named.
+    #[error(
+        "{}: cannot be repaired on its own: {} is in the same directory; pass the directory, \
+         or copy the file to an empty one",
+        Shown(.0),
+        Shown(.1)
+    )]
     Neighbour(PathBuf, PathBuf),
     /// It is a symbolic link, or was moved meanwhile.
+    #[error(
+        "{}: cannot be repaired on its own: it is a link or no longer exists; pass the \
+         directory that contains the file",
+        Shown(.0)
+    )]
     Elsewhere(PathBuf),
     /// Its name does not say where it begins; the name that would, if its first batch says so.
+    #[error(
+        "{}: cannot be repaired on its own: its name has no base offset{}",
+        Shown(.0),
+        rename_hint(.1.as_deref())
+    )]
     Unnamed(PathBuf, Option<String>),
+}
+
+fn rename_hint(name: Option<&str>) -> String {
+    match name {
+        Some(name) => format!("; rename it to {name}"),
+        None => {
+            " and its first batch is unreadable; rename it to its base offset (20 digits) plus .log"
+                .to_owned()
+        }
+    }
 }
 
 /// A file whose name does not say where it begins.
@@ -71,36 +101,4 @@ fn beside(partition: &Partition) -> Result<Partition, NotAlone> {
         return Err(NotAlone::Elsewhere(gone.path.clone()));
     }
     Ok(there)
-}
-
-impl fmt::Display for NotAlone {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let path = match self {
-            NotAlone::Manifest(path)
-            | NotAlone::Neighbour(path, _)
-            | NotAlone::Elsewhere(path)
-            | NotAlone::Unnamed(path, _) => path,
-        };
-        write!(f, "{}: not repaired on its own: ", Shown(path))?;
-        match self {
-            NotAlone::Manifest(_) => f.write_str(
-                "the manifest beside it says what was durable; name the partition's directory",
-            ),
-            NotAlone::Neighbour(_, other) => write!(
-                f,
-                "{} stands beside it; name the directory, or copy the file to one of its own",
-                Shown(other)
-            ),
-            NotAlone::Elsewhere(_) => f.write_str(
-                "it is a link, or not there any more; name the directory that the file is in",
-            ),
-            NotAlone::Unnamed(_, Some(name)) => {
-                write!(f, "its name does not say where it begins; rename it to {name}")
-            }
-            NotAlone::Unnamed(_, None) => f.write_str(
-                "its name does not say where it begins, and neither does its first batch; rename \
-                 it to that offset, 20 digits and .log",
-            ),
-        }
-    }
 }

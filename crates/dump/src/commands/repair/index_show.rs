@@ -4,9 +4,10 @@ use std::io::{self, Write};
 use std::path::Path;
 
 use corelog_format::{INDEX_ENTRY_LEN, IndexEntry};
+use serde::Serialize;
 
 use crate::failure::{Failure, Shown};
-use crate::output::json::Object;
+use crate::output::json;
 use crate::output::style::{Colour, Style};
 use crate::output::time::Utc;
 use crate::scan::index_check::beside;
@@ -79,12 +80,15 @@ fn text(out: &mut dyn Write, entry: &IndexEntry, style: Style) -> io::Result<()>
 }
 
 fn object(out: &mut dyn Write, path: &Path, entry: &IndexEntry) -> io::Result<()> {
-    let mut object = Object::begin(out)?;
-    object.number("schema", SCHEMA)?;
-    object.text("path", &path.to_string_lossy())?;
-    object.number("base_offset", entry.base_offset)?;
-    object.number("base_timestamp", entry.base_timestamp)?;
-    object.number("position", entry.position)?;
-    object.end()?;
-    out.write_all(b"\n")
+    #[derive(Serialize)]
+    struct Row<'a> {
+        schema: u64,
+        path: &'a str,
+        base_offset: u64,
+        base_timestamp: u64,
+        position: u64,
+    }
+    let IndexEntry { base_offset, base_timestamp, position } = *entry;
+    let path = &path.to_string_lossy();
+    json::line(out, &Row { schema: SCHEMA, path, base_offset, base_timestamp, position })
 }

@@ -21,15 +21,16 @@ mod plan;
 #[cfg(test)]
 mod tests;
 
-use std::io::{self, Write};
+use std::io::Write;
 use std::path::{Path, PathBuf};
 
 use corelog_format::{gap_file_name, index_file_name, segment_file_name};
+use serde_json::{Value, json};
 
 use crate::commands::verify;
 use crate::commands::verify::partition_report::Offsets;
 use crate::failure::{Failure, Shown};
-use crate::output::json::{List, Object, Out};
+use crate::output::json;
 use crate::scan::durable::{Doubt, Durable};
 use crate::scan::index_check::IndexState;
 use crate::session::Session;
@@ -37,7 +38,7 @@ use crate::source::Access;
 use crate::source::discover::Partition;
 use files::Place;
 use lock::Taken;
-use plan::Plan;
+use plan::{Plan, Replace};
 
 /// How a command that may change files is run.
 #[derive(Debug, Clone, Copy)]
@@ -81,7 +82,7 @@ pub(crate) fn run(
                 if !done.plan.is_empty() && done.kept.is_none() {
                     session.damage();
                 }
-                documents.push(session, |out| done.json(out), &*done)?;
+                documents.push(session, || done.json(), &*done)?;
             }
             Ok(Outcome::Held(path)) => refuse(session, &path)?,
             Err(failure) => session.fail(failure)?,
@@ -140,89 +141,56 @@ fn locks(
 }
 
 impl Done {
-    fn json(&self, out: Out<'_>) -> io::Result<()> {
-        let mut object = Object::begin(out)?;
-        object.text("path", &self.dir.to_string_lossy())?;
-        write!(object.field("applied")?, "{}", self.kept.is_some())?;
-        let mut actions = List::begin(object.field("actions")?)?;
-        for replace in &self.plan.replace {
-            let mut item = Object::begin(actions.item()?)?;
-            let word = match (replace.is_cut(), replace.runs.is_empty()) {
-                (true, _) => "cut",
-                (_, true) => "quarantine",
-                _ => "salvage",
-            };
-            item.text("action", word)?;
-            item.text("path", &replace.path.to_string_lossy())?;
-            item.text("why", &replace.why)?;
-            item.number("bytes", replace.len)?;
-            let mut segments = List::begin(item.field("segments")?)?;
-            for run in &replace.runs {
-                let mut kept = Object::begin(segments.item()?)?;
-                kept.text("file", &segment_file_name(run.offsets.start))?;
-                kept.number("from_position", run.range.start)?;
-                kept.number("to_position", run.range.end)?;
-                kept.number("batches", run.batches)?;
-                kept.number("first_offset", run.offsets.start)?;
-                kept.number("last_offset", run.offsets.end - 1)?;
-                kept.end()?;
-            }
-            segments.end()?;
-            item.end()?;
+    fn json(&self) -> Value {
+        let plan = &self.plan;
+        let action = |action: &str, name: &str| json!({"action": action, "path": self.dir.join(name).to_string_lossy()});
+        let mut actions: Vec<_> = plan.replace.iter().map(replace_json).collect();
+        let indexes = plan.reindex.iter().map(|log| index_file_name(*log));
+        actions.extend(indexes.map(|name| action("rebuild_index", &name)));
+        actions.extend(plan.begin.map(|begin| action("create_segment", &segment_file_name(begin))));
+        if let Some(manifest) = &plan.manifest {
+            let mut item = action("move_mark", "manifest");
+            item["segment"] = json!(manifest.mark.segment);
+            item["position"] = json!(manifest.mark.position);
+            item["next_offset"] = json!(manifest.mark.next_offset);
+            actions.push(item);
         }
-        for log in &self.plan.reindex {
-            let mut item = Object::begin(actions.item()?)?;
-            item.text("action", "rebuild_index")?;
-            item.text("path", &self.dir.join(index_file_name(*log)).to_string_lossy())?;
-            item.end()?;
-        }
-        if let Some(begin) = self.plan.begin {
-            let mut item = Object::begin(actions.item()?)?;
-            item.text("action", "create_segment")?;
-            item.text("path", &self.dir.join(segment_file_name(begin)).to_string_lossy())?;
-            item.end()?;
-        }
-        if let Some(manifest) = &self.plan.manifest {
-            let mut item = Object::begin(actions.item()?)?;
-            item.text("action", "move_mark")?;
-            item.text("path", &self.dir.join("manifest").to_string_lossy())?;
-            item.number("segment", manifest.mark.segment)?;
-            item.number("position", manifest.mark.position)?;
-            item.number("next_offset", manifest.mark.next_offset)?;
-            item.end()?;
-        }
-        for gap in &self.plan.gaps {
-            let mut item = Object::begin(actions.item()?)?;
-            item.text("action", "record_gap")?;
-            item.text("path", &self.dir.join(gap_file_name(gap)).to_string_lossy())?;
-            item.end()?;
-        }
-        actions.end()?;
-        self.rest_json(&mut object)?;
-        object.end()
+        actions.extend(plan.gaps.iter().map(|gap| action("record_gap", &gap_file_name(gap))));
+        let quarantined = self.kept.iter().flatten().map(|path| path.to_string_lossy());
+        json!({
+            "path": self.dir.to_string_lossy(),
+            "applied": self.kept.is_some(),
+            "actions": actions,
+            "lost": plan.lost,
+            "left": plan.left,
+            "quarantined": Value::from_iter(quarantined),
+        })
     }
+}
 
-    /// What is lost, what stays as it is, and what is in quarantine.
-    fn rest_json(&self, object: &mut Object<'_>) -> io::Result<()> {
-        let mut lost = List::begin(object.field("lost")?)?;
-        for Offsets { from, to } in &self.plan.lost {
-            let mut item = Object::begin(lost.item()?)?;
-            item.number("from", *from)?;
-            item.maybe("to", *to)?;
-            item.end()?;
-        }
-        lost.end()?;
-        let mut left = List::begin(object.field("left")?)?;
-        for line in &self.plan.left {
-            crate::output::json::text(left.item()?, line)?;
-        }
-        left.end()?;
-        let mut kept = List::begin(object.field("quarantined")?)?;
-        for path in self.kept.iter().flatten() {
-            crate::output::json::text(kept.item()?, &path.to_string_lossy())?;
-        }
-        kept.end()
-    }
+fn replace_json(replace: &Replace) -> Value {
+    let action = match (replace.is_cut(), replace.runs.is_empty()) {
+        (true, _) => "cut",
+        (_, true) => "quarantine",
+        _ => "salvage",
+    };
+    let segments = replace.runs.iter().map(|run| {
+        json!({
+            "file": segment_file_name(run.offsets.start),
+            "from_position": run.range.start,
+            "to_position": run.range.end,
+            "batches": run.batches,
+            "first_offset": run.offsets.start,
+            "last_offset": run.offsets.end - 1,
+        })
+    });
+    json!({
+        "action": action,
+        "path": replace.path.to_string_lossy(),
+        "why": replace.why,
+        "bytes": replace.len,
+        "segments": Value::from_iter(segments),
+    })
 }
 
 impl std::fmt::Display for Done {
@@ -308,13 +276,13 @@ impl Documents {
     fn push(
         &mut self,
         session: &mut Session,
-        json: impl FnOnce(Out<'_>) -> io::Result<()>,
+        json: impl FnOnce() -> Value,
         text: &dyn std::fmt::Display,
     ) -> Result<(), Failure> {
         if self.json {
             write!(session.out, "{}", self.separator)?;
             self.separator = ",\n";
-            json(&mut session.out)?;
+            json::write(&mut session.out, &json())?;
         } else {
             write!(session.out, "{text}")?;
         }
@@ -372,13 +340,7 @@ pub(crate) fn indexes(
             }
             let path = report.path.with_extension("index");
             let state = if made { "rebuilt" } else { report.index.word() };
-            let json = |out: Out<'_>| {
-                let mut object = Object::begin(out)?;
-                object.text("path", &path.to_string_lossy())?;
-                object.text("index", state)?;
-                object.number("batches", report.batches)?;
-                object.end()
-            };
+            let json = || json!({"path": path.to_string_lossy(), "index": state, "batches": report.batches});
             let is_due = rebuild && !is_useful && !made && report.named_offset.is_some();
             let hint = if is_due { "; --apply makes it anew" } else { "" };
             documents.push(session, json, &format!("{state:<9} {}{hint}\n", Shown(&path)))?;

@@ -10,10 +10,9 @@ use std::path::PathBuf;
 
 use corelog_format::{BatchHeader, Manifest, Mark, gap_file_name, segment_file_name};
 
-use crate::commands::verify;
 use crate::commands::verify::partition_report::Offsets;
 use crate::failure::{Failure, Shown};
-use crate::scan::durable::Durable;
+use crate::scan::durable::{self, Durable};
 use crate::scan::index_check::{IndexCheck, IndexState};
 use crate::scan::walk::{Event, Flow, Known, Verdict, walk};
 use crate::source::discover::{Partition, Segment};
@@ -258,7 +257,7 @@ fn survey(
     let known = Known {
         durable_to: 0,
         time_rises_from: u64::MAX,
-        ..verify::known(partition, segment, durable)
+        ..durable::known(partition, segment, durable)
     };
     let walked = walk(&mut source, known, &mut |event| {
         match event {

@@ -2,10 +2,10 @@
 
 use std::path::PathBuf;
 
-use clap::{Args, ValueEnum};
+use clap::Args;
 
 use crate::commands::select_args::SelectArgs;
-use crate::output::rows::Shape;
+use crate::output::rows::{Payload, Shape};
 
 /// Print batches, or messages, of segment files. Everything printed was verified.
 ///
@@ -55,17 +55,4 @@ impl RowArgs {
     pub(crate) fn shape(&self) -> Shape {
         Shape { messages: self.messages, ndjson: self.ndjson, payload: self.payload }
     }
-}
-
-/// How payloads are printed.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Payload {
-    /// As UTF-8; what is none becomes U+FFFD, and control characters are escaped.
-    Text,
-    /// Two digits a byte.
-    Hex,
-    /// RFC 4648, with padding.
-    Base64,
-    /// Only their length.
-    None,
 }

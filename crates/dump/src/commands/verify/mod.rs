@@ -11,15 +11,15 @@ pub(crate) mod verdicts;
 
 use std::collections::BTreeSet;
 use std::io::Write;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::OnceLock;
 
 use self::partition_report::PartitionReport;
 use self::report::Report;
 use self::segment_report::segment_report;
-pub(crate) use crate::commands::verify::segment_report::known;
-use crate::failure::{Failure, Shown};
-use crate::scan::durable::{Doubt, Durable};
+use crate::failure::Failure;
+use crate::output::json;
+use crate::scan::durable::{Doubt, Durable, tell_doubt};
 use crate::scan::records;
 use crate::scan::walk::{Level, Verdict};
 use crate::session::Session;
@@ -88,14 +88,14 @@ pub(crate) fn run(
             if how.json {
                 write!(session.out, "{separator}")?;
                 separator = ",\n";
-                report::json(&mut session.out, report)?;
+                json::write(&mut session.out, &report::json(report))?;
             } else {
                 write!(session.out, "{report}")?;
             }
         }
         if how.json {
             beside.extend_from_slice(if beside.is_empty() { b"\n" } else { b",\n" });
-            partition_report::json(&mut beside, &about)?;
+            json::write(&mut beside, &partition_report::json(&about))?;
         } else {
             write!(session.out, "{about}")?;
         }
@@ -112,7 +112,7 @@ pub(crate) fn run(
         write!(session.out, "],\n\"data\":[")?;
         for (number, home) in homes.into_iter().enumerate() {
             write!(session.out, "{}", if number == 0 { "\n" } else { ",\n" })?;
-            partition_report::home_json(&mut session.out, &home)?;
+            json::write(&mut session.out, &partition_report::home_json(&home))?;
         }
         writeln!(session.out, "]}}")?;
     } else {
@@ -263,35 +263,5 @@ fn done<'w>(item: &Item<'w>, access: Access, level: Level) -> Done<'w> {
             let report = segment_report(access, work.partition, segment, work.durable(), level);
             Done::Segment(segment, report.map(Box::new))
         }
-    }
-}
-
-/// Reads the partition's manifest and says what is wrong with it. A partition without one is fine:
-/// the reference server writes none.
-pub(crate) fn durable(session: &mut Session, dir: &Path) -> Result<Durable, Failure> {
-    let path = dir.join("manifest");
-    match Durable::read(dir) {
-        Ok((durable, doubt)) => {
-            if let Some(doubt) = doubt {
-                tell_doubt(session, &path, &doubt)?;
-            }
-            Ok(durable)
-        }
-        Err(failure) => {
-            session.fail(failure)?;
-            Ok(Durable::nothing())
-        }
-    }
-}
-
-fn tell_doubt(session: &mut Session, path: &Path, doubt: &Doubt) -> Result<(), Failure> {
-    match doubt {
-        Doubt::Damaged(why) => {
-            let path = Shown(path);
-            session.say(format_args!(
-                "{path}: {why}; nothing says what was durable, damage at a tail counts as torn"
-            ))
-        }
-        Doubt::UnknownVersion(why) => session.fail(Failure::not_ours(path, why.clone())),
     }
 }

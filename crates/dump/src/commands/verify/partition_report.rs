@@ -2,21 +2,21 @@
 //! directory around it.
 
 use std::fmt::{self, Display};
-use std::io;
 use std::path::PathBuf;
 
 use corelog_format::{Manifest, OffsetTable};
+use serde::Serialize;
+use serde_json::{Value, json};
 
 use crate::commands::verify::report::Report;
 use crate::failure::Shown;
-use crate::output::json::{List, Object, Out};
 use crate::scan::records::{self, Home, ReferenceOffsets, SlotIs, Stored};
 
 /// Holes, overlaps, names and troubles that are listed; of more only that there are.
 const LISTED_MAX: usize = 1_000;
 
 /// Offsets `from..to`; `to` is `None` where nothing says how far they go.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 pub(crate) struct Offsets {
     pub(crate) from: u64,
     pub(crate) to: Option<u64>,
@@ -150,101 +150,70 @@ fn push(list: &mut Vec<Offsets>, one: Offsets) {
     }
 }
 
-/// Writes the report as one object of the document's `partitions`.
-pub(crate) fn json(out: Out<'_>, report: &PartitionReport) -> io::Result<()> {
-    let mut object = Object::begin(out)?;
-    object.text("path", &report.path.to_string_lossy())?;
-    object.maybe("partition_id", report.id)?;
-    manifest_json(object.field("manifest")?, &report.manifest)?;
-    let mut offsets = Object::begin(object.field("consumer_offsets")?)?;
-    offsets.text("state", report.table.word())?;
-    slots_json(&mut offsets, &report.table)?;
-    let entries = report.table.value().map(|table| table.entries.len() as u64);
-    offsets.maybe("entries", entries)?;
-    offsets.maybe("incarnation", report.table.value().map(|table| table.incarnation))?;
-    offsets.number("reference_files", report.reference.files)?;
-    offsets.end()?;
-    for (name, list) in [("holes", &report.holes), ("overlaps", &report.overlaps)] {
-        let mut items = List::begin(object.field(name)?)?;
-        for Offsets { from, to } in list {
-            let mut item = Object::begin(items.item()?)?;
-            item.number("from", *from)?;
-            item.maybe("to", *to)?;
-            item.end()?;
-        }
-        items.end()?;
-    }
-    let mut ignored = List::begin(object.field("ignored")?)?;
-    for line in report.ignored.iter().take(LISTED_MAX) {
-        crate::output::json::text(ignored.item()?, line)?;
-    }
-    ignored.end()?;
-    let mut findings = List::begin(object.field("findings")?)?;
-    for (what, detail) in report.findings.iter().take(LISTED_MAX) {
-        let mut item = Object::begin(findings.item()?)?;
-        item.text("finding", what)?;
-        item.text("detail", detail)?;
-        item.end()?;
-    }
-    findings.end()?;
-    object.end()
+/// The report as one element of the document's `partitions`.
+pub(crate) fn json(report: &PartitionReport) -> Value {
+    let table = report.table.value();
+    let findings = report.findings.iter().take(LISTED_MAX);
+    let findings = findings.map(|(what, detail)| json!({"finding": what, "detail": detail}));
+    json!({
+        "path": report.path.to_string_lossy(),
+        "partition_id": report.id,
+        "manifest": manifest_json(&report.manifest),
+        "consumer_offsets": {
+            "state": report.table.word(),
+            "slots": slots_json(&report.table),
+            "entries": table.map(|table| table.entries.len()),
+            "incarnation": table.map(|table| table.incarnation),
+            "reference_files": report.reference.files,
+        },
+        "holes": report.holes,
+        "overlaps": report.overlaps,
+        "ignored": report.ignored[..report.ignored.len().min(LISTED_MAX)],
+        "findings": Value::from_iter(findings),
+    })
 }
 
-fn manifest_json(out: Out<'_>, stored: &Stored<Manifest>) -> io::Result<()> {
-    let mut object = Object::begin(out)?;
-    object.text("state", stored.word())?;
-    slots_json(&mut object, stored)?;
+fn manifest_json(stored: &Stored<Manifest>) -> Value {
+    let mut object = json!({"state": stored.word(), "slots": slots_json(stored)});
     if let Some(manifest) = stored.value() {
-        object.number("incarnation", manifest.incarnation)?;
-        object.number("first_offset", manifest.first_offset)?;
-        object.number("adopted_end", manifest.adopted_end)?;
-        let mut mark = Object::begin(object.field("mark")?)?;
-        mark.number("segment", manifest.mark.segment)?;
-        mark.number("position", manifest.mark.position)?;
-        mark.number("next_offset", manifest.mark.next_offset)?;
-        mark.number("last_timestamp", manifest.mark.last_timestamp)?;
-        mark.end()?;
+        object["incarnation"] = json!(manifest.incarnation);
+        object["first_offset"] = json!(manifest.first_offset);
+        object["adopted_end"] = json!(manifest.adopted_end);
+        object["mark"] = json!({
+            "segment": manifest.mark.segment,
+            "position": manifest.mark.position,
+            "next_offset": manifest.mark.next_offset,
+            "last_timestamp": manifest.mark.last_timestamp,
+        });
     }
-    object.end()
+    object
 }
 
-fn slots_json<T>(object: &mut Object<'_>, stored: &Stored<T>) -> io::Result<()> {
-    let mut slots = List::begin(object.field("slots")?)?;
-    if let Stored::Slots(both, _) = stored {
-        for slot in both {
-            let mut item = Object::begin(slots.item()?)?;
-            match slot {
-                SlotIs::Empty => item.text("state", "empty")?,
-                SlotIs::Valid(sequence) => {
-                    item.text("state", "valid")?;
-                    item.number("sequence", *sequence)?;
-                }
-                SlotIs::Damaged(why) => {
-                    item.text("state", "damaged")?;
-                    item.text("detail", why)?;
-                }
-            }
-            item.end()?;
-        }
-    }
-    slots.end()
+fn slots_json<T>(stored: &Stored<T>) -> Value {
+    let Stored::Slots(both, _) = stored else { return json!([]) };
+    Value::from_iter(both.iter().map(|slot| match slot {
+        SlotIs::Empty => json!({"state": "empty"}),
+        SlotIs::Valid(sequence) => json!({"state": "valid", "sequence": sequence}),
+        SlotIs::Damaged(why) => json!({"state": "damaged", "detail": why}),
+    }))
 }
 
-/// Writes what stands in a data directory as one object of the document's `data`.
-pub(crate) fn home_json(out: Out<'_>, home: &Home) -> io::Result<()> {
-    let mut object = Object::begin(out)?;
-    object.text("path", &home.path.to_string_lossy())?;
-    object.text("lock", home.lock.word())?;
-    let mut clock = Object::begin(object.field("clock")?)?;
-    clock.text("state", home.clock.word())?;
-    slots_json(&mut clock, &home.clock)?;
-    clock.maybe("ceiling_us", home.clock.value().map(|clock| clock.ceiling_us))?;
-    clock.end()?;
-    object.maybe("catalog_bytes", home.catalog_bytes)?;
+/// A data directory as one element of the document's `data`.
+pub(crate) fn home_json(home: &Home) -> Value {
+    let mut object = json!({
+        "path": home.path.to_string_lossy(),
+        "lock": home.lock.word(),
+        "clock": {
+            "state": home.clock.word(),
+            "slots": slots_json(&home.clock),
+            "ceiling_us": home.clock.value().map(|clock| clock.ceiling_us),
+        },
+        "catalog_bytes": home.catalog_bytes,
+    });
     if let Some(damage) = &home.catalog_damage {
-        object.text("catalog_damage", damage)?;
+        object["catalog_damage"] = json!(damage);
     }
-    object.end()
+    object
 }
 
 /// For people: a line for each thing that is not as it should be, and none else.

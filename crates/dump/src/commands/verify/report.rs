@@ -1,14 +1,15 @@
 //! What `verify` has to say about one file, as JSON and as text.
 
 use std::fmt::{self, Display};
-use std::io;
 use std::path::{Path, PathBuf};
 
 use corelog_format::{FormatError, FormatErrorKind};
+use serde::Serialize;
+use serde_json::{Value, json};
 
 use crate::commands::verify::partition_report::Offsets;
 use crate::failure::Shown;
-use crate::output::json::{List, Object, Out};
+use crate::output::json::Text;
 use crate::scan::index_check::IndexState;
 use crate::scan::walk::{Level, Verdict};
 
@@ -159,14 +160,15 @@ pub(crate) struct Fault {
 }
 
 /// One side of a contradiction.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[serde(untagged)]
 pub(crate) enum Said {
     /// Nothing to be said.
     Nothing,
     /// A number.
     Number(u64),
     /// A checksum: a decimal string, as everywhere.
-    Checksum(u64),
+    Checksum(Text<u64>),
     /// Words.
     Words(String),
 }
@@ -195,7 +197,9 @@ fn sides(kind: FormatErrorKind) -> (Said, Said) {
         Kind::Mismatch { expected, found } => (Said::Number(expected), Said::Number(found)),
         Kind::NotUtf8 => (words("UTF-8"), Said::Nothing),
         Kind::NotZero { found } => (Said::Number(0), Said::Number(u64::from(found))),
-        Kind::Checksum { expected, found } => (Said::Checksum(expected), Said::Checksum(found)),
+        Kind::Checksum { expected, found } => {
+            (Said::Checksum(Text(expected)), Said::Checksum(Text(found)))
+        }
         Kind::KeyWithoutValue => (words("a value"), Said::Nothing),
         Kind::DuplicateKey => (words("each key once"), Said::Nothing),
         Kind::KeyNotString { found } => (Said::Number(2), Said::Number(u64::from(found))),
@@ -215,78 +219,60 @@ impl Verdict {
     }
 }
 
-/// Writes the report as one object of the document's `files`.
-pub(crate) fn json(out: Out<'_>, report: &Report) -> io::Result<()> {
-    let mut object = Object::begin(out)?;
-    object.text("path", &report.path.to_string_lossy())?;
-    object.text("verdict", report.verdict.word())?;
-    object.number("batches", report.batches)?;
-    object.number("messages", report.messages)?;
-    object.maybe("first_offset", report.first_offset)?;
-    object.maybe("last_offset", report.last_offset)?;
-    object.number("bytes", report.bytes)?;
-    object.number("zero_tail", report.zero_tail)?;
-    object.text("index", report.index.word())?;
-    let mut findings = List::begin(object.field("findings")?)?;
-    for finding in &report.findings.kept {
-        json_finding(findings.item()?, finding)?;
-    }
+/// The report as one element of the document's `files`.
+pub(crate) fn json(report: &Report) -> Value {
+    let mut findings: Vec<_> = report.findings.kept.iter().map(finding_json).collect();
     for (what, more) in
         [("more_findings", report.findings.more), ("more_faults", report.faults.more)]
     {
         if more > 0 {
             let detail = format!("{more} more, not listed");
-            json_finding(findings.item()?, &Finding { what, place: None, detail })?;
+            findings.push(finding_json(&Finding { what, place: None, detail }));
         }
     }
-    findings.end()?;
-    let mut faults = List::begin(object.field("faults")?)?;
-    for fault in &report.faults.kept {
-        let mut item = Object::begin(faults.item()?)?;
-        item.number("position", fault.position)?;
-        item.maybe("offset", fault.offset)?;
-        item.text("field", fault.field)?;
-        said(item.field("expected")?, &fault.expected)?;
-        said(item.field("found")?, &fault.found)?;
-        item.text("detail", &fault.detail)?;
-        item.maybe("resumes_at", fault.resumes.map(|(position, _)| position))?;
-        item.maybe("resumes_with", fault.resumes.map(|(_, offset)| offset))?;
-        item.end()?;
-    }
-    faults.end()?;
-    object.text("level", report.level.word())?;
-    let mut unchecked = List::begin(object.field("not_checked")?)?;
-    for Unchecked { what, range, detail } in &report.not_checked {
-        let mut item = Object::begin(unchecked.item()?)?;
-        item.text("what", what)?;
-        if let Some((position, end)) = range {
-            item.number("position", *position)?;
-            item.number("end", *end)?;
+    json!({
+        "path": report.path.to_string_lossy(),
+        "verdict": report.verdict.word(),
+        "batches": report.batches,
+        "messages": report.messages,
+        "first_offset": report.first_offset,
+        "last_offset": report.last_offset,
+        "bytes": report.bytes,
+        "zero_tail": report.zero_tail,
+        "index": report.index.word(),
+        "findings": findings,
+        "faults": Value::from_iter(report.faults.kept.iter().map(fault_json)),
+        "level": report.level.word(),
+        "not_checked": Value::from_iter(report.not_checked.iter().map(unchecked_json)),
+    })
+}
+
+fn finding_json(Finding { what, place, detail }: &Finding) -> Value {
+    match place {
+        Some((position, offset)) => {
+            json!({"finding": what, "position": position, "offset": offset, "detail": detail})
         }
-        item.text("detail", detail)?;
-        item.end()?;
+        None => json!({"finding": what, "detail": detail}),
     }
-    unchecked.end()?;
-    object.end()
 }
 
-fn json_finding(out: Out<'_>, finding: &Finding) -> io::Result<()> {
-    let mut item = Object::begin(out)?;
-    item.text("finding", finding.what)?;
-    if let Some((position, offset)) = finding.place {
-        item.number("position", position)?;
-        item.number("offset", offset)?;
-    }
-    item.text("detail", &finding.detail)?;
-    item.end()
+fn fault_json(fault: &Fault) -> Value {
+    json!({
+        "position": fault.position,
+        "offset": fault.offset,
+        "field": fault.field,
+        "expected": fault.expected,
+        "found": fault.found,
+        "detail": fault.detail,
+        "resumes_at": fault.resumes.map(|(position, _)| position),
+        "resumes_with": fault.resumes.map(|(_, offset)| offset),
+    })
 }
 
-fn said(out: Out<'_>, said: &Said) -> io::Result<()> {
-    match said {
-        Said::Nothing => out.write_all(b"null"),
-        Said::Number(value) => write!(out, "{value}"),
-        Said::Checksum(value) => write!(out, "\"{value}\""),
-        Said::Words(words) => crate::output::json::text(out, words),
+fn unchecked_json(Unchecked { what, range, detail }: &Unchecked) -> Value {
+    match range {
+        Some((at, end)) => json!({"what": what, "position": at, "end": end, "detail": detail}),
+        None => json!({"what": what, "detail": detail}),
     }
 }
 

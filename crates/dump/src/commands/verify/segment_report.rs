@@ -6,7 +6,7 @@ use corelog_format::{BatchHeader, Findings};
 use crate::commands::verify::partition_report::Offsets;
 use crate::commands::verify::report::{Fault, Finding, Report, Unchecked};
 use crate::failure::Failure;
-use crate::scan::durable::Durable;
+use crate::scan::durable::{Durable, known};
 use crate::scan::index_check::{IndexCheck, IndexState};
 use crate::scan::walk::{Event, Flow, Known, Level, Verdict, walk_at};
 use crate::source::discover::{Partition, Segment};
@@ -14,16 +14,6 @@ use crate::source::{Access, Source};
 
 /// Offsets that damage took and are listed of one file.
 const LOST_MAX: usize = 1_000;
-
-/// What is known about a segment from its name, its place and the manifest.
-pub(crate) fn known(partition: &Partition, segment: &Segment, durable: &Durable) -> Known {
-    Known {
-        partition_id: partition.id,
-        first_offset: segment.named_offset,
-        durable_to: durable.below(segment),
-        time_rises_from: durable.ours_from(segment),
-    }
-}
 
 /// Walks one file.
 pub(crate) fn segment_report(
