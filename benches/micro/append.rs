@@ -31,21 +31,21 @@ struct Args {
     #[command(flatten)]
     common: Options,
 
-    /// MiB a phase appends; a quarter more where it ends when all is durable
+    /// MiB appended per phase; 25 % more in phases that end when all data is durable
     #[arg(long, value_name = "N", default_value_t = 1000,
           value_parser = clap::value_parser!(u64).range(1..=1 << 20))]
     mib: u64,
 
-    /// Appends a producer has outstanding
+    /// Appends in flight per producer
     #[arg(long, value_name = "N", default_value_t = 16,
           value_parser = clap::value_parser!(u16).range(1..=1024))]
     in_flight: u16,
 
-    /// Try other sizes and depths of the engine's writes
+    /// Also measure other write sizes and queue depths
     #[arg(long)]
     sweep: bool,
 
-    /// Show what each part of the engine's work costs the raw ring
+    /// Measure the cost of each part of the engine's work on the raw ring
     #[arg(long, conflicts_with = "sweep")]
     chores: bool,
 }

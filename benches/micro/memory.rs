@@ -54,7 +54,7 @@ fn measure(run: &Run<'_>, _: &Options) -> Result<Vec<Table>, Failed> {
     let (read, copied) = (engine.stats(partition(0, 0))?.disk_read_bytes, engine.copied()?);
     if read > 0 || copied > 0 {
         return Err(
-            format!("{read} bytes from the disk, {copied} copies for want of leases").into()
+            format!("{read} bytes from the disk, {copied} copies for lack of leases").into()
         );
     }
     engine.close()?;

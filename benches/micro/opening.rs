@@ -30,7 +30,8 @@ struct Args {
     #[command(flatten)]
     common: Options,
 
-    /// The measured process: opens this directory, tells how long it took, and ends as --end says
+    /// Run as the measured process: open this directory, print the time taken, and exit as set by
+    /// --end
     #[arg(long, hide = true)]
     open: Option<PathBuf>,
 
@@ -38,7 +39,7 @@ struct Args {
     #[arg(long, hide = true, value_enum, default_value_t = End::Close)]
     end: End,
 
-    /// Sealed segments that the measured process makes first
+    /// Sealed segments that the measured process creates first
     #[arg(long, hide = true, default_value_t = 0)]
     make: u32,
 }
@@ -48,7 +49,7 @@ struct Args {
 enum End {
     /// Closes the engine.
     Close,
-    /// Is killed behind an append that was answered as written.
+    /// Is killed after an append was acknowledged as written.
     Kill,
 }
 
@@ -179,7 +180,7 @@ fn open(run: &Run<'_>, dir: &Path, end: End, make: u32) -> Result<f64, Failed> {
     program.arg("--end").arg(if end == End::Kill { "kill" } else { "close" });
     let told = child::observe(program)?;
     let opened = told.into_iter().find(|(name, _)| name == "opened");
-    Ok(opened.ok_or("the measured process said nothing")?.1)
+    Ok(opened.ok_or("the measured process printed no result")?.1)
 }
 
 /// The least that opening must do: read the directory, open and stat each log.

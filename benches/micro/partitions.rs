@@ -49,21 +49,21 @@ struct Args {
     #[command(flatten)]
     common: Options,
 
-    /// Partitions
+    /// Number of partitions
     #[arg(long, value_name = "N", default_value_t = 10_000,
           value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     partitions: u32,
 
-    /// Only these rows of the appends to all beside the appends to 8; all of them by default
+    /// Run only these rows of the comparison between all partitions and 8 [default: all]
     #[arg(long, value_name = "ROW", value_delimiter = ',',
           value_parser = ["append", "ten", "scattered", "large", "standard"])]
     rows: Vec<String>,
 
-    /// Neither kills nor recovers
+    /// Skip the kill and recovery measurements
     #[arg(long)]
     no_kill: bool,
 
-    /// The measured process: opens this directory and does what --step says
+    /// Run as the measured process: open this directory and perform --step
     #[arg(long, hide = true)]
     open: Option<PathBuf>,
 
@@ -177,7 +177,7 @@ const ROWS: [(&str, Unit, &str, &str); 18] = [
 /// The measured process.
 fn be_measured(args: &Args) -> Result<(), Failed> {
     let (step, partitions) = (args.step, args.partitions);
-    let dir = args.open.as_deref().ok_or("no directory was named")?;
+    let dir = args.open.as_deref().ok_or("no directory was given")?;
     process::limit_descriptors(DESCRIPTORS)?;
     let start = Instant::now();
     let engine = micro::engine(dir).open()?;
@@ -369,7 +369,7 @@ fn observe(
     }
     let told = child::observe(program)?;
     if told.is_empty() && step != Step::Kill {
-        return Err("the measured process said nothing".into());
+        return Err("the measured process printed no result".into());
     }
     Ok(told)
 }

@@ -29,12 +29,12 @@ struct Args {
           value_parser = clap::value_parser!(u64).range(1..=1 << 20))]
     mib: u64,
 
-    /// KiB of one of the ceiling's reads
+    /// KiB per read of the raw I/O baseline
     #[arg(long, value_name = "N", default_value_t = 256,
           value_parser = clap::value_parser!(u32).range(4..=1 << 20))]
     ceiling_kib: u32,
 
-    /// Reads that the ceiling has in flight
+    /// Reads in flight for the raw I/O baseline
     #[arg(long, value_name = "N", default_value_t = 8,
           value_parser = clap::value_parser!(u16).range(1..=1024))]
     ceiling_depth: u16,

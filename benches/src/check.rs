@@ -71,23 +71,24 @@ impl fmt::Display for Mismatch {
                 write!(f, "message id {found:#034x} was not sent in this run to this partition")
             }
             What::Order { producer, expected, found } => {
-                write!(f, "producer {producer}'s batch {expected} is next, found its batch {found}")
+                write!(f, "expected batch {expected} of producer {producer}, found batch {found}")
             }
             What::Frame { position, expected, found } => write!(
                 f,
-                "byte {position} of the batch's frames: {expected:#04x} is due, found {found:#04x}"
+                "byte {position} of the batch's frames: expected {expected:#04x}, found \
+                 {found:#04x}"
             ),
             What::Missing { appended } => {
-                write!(f, "no more messages come, {appended} were appended")
+                write!(f, "the log ends early: {appended} messages were appended")
             }
             What::Lost { producer, acked, found } => write!(
                 f,
-                "producer {producer} was answered for {acked} batches, and {found} are there"
+                "producer {producer} had {acked} batches acknowledged, but {found} were found"
             ),
-            What::Invalid { error } => write!(f, "the batch is not valid: {error}"),
-            What::Cut => write!(f, "the reply ends inside of a batch"),
+            What::Invalid { error } => write!(f, "invalid batch: {error}"),
+            What::Cut => write!(f, "the response ends inside a batch"),
             What::NextOffset { said } => {
-                write!(f, "the reply ends here and says that offset {said} is next")
+                write!(f, "the response ends here but reports {said} as the next offset")
             }
         }
     }

@@ -67,7 +67,7 @@ impl fmt::Display for Speed {
         let digits = if bytes < 10e6 { 1 } else { 0 };
         write!(f, ", {:.digits$} MB/s", bytes / 1e6)?;
         match messages {
-            0.0 => f.write_str(" by the raw ring"),
+            0.0 => f.write_str(" (raw)"),
             few if few < 10e3 => write!(f, ", {few:.0} messages/s"),
             some if some < 10e6 => write!(f, ", {:.0} k messages/s", some / 1e3),
             many => write!(f, ", {:.1} M messages/s", many / 1e6),
@@ -91,7 +91,7 @@ mod tests {
         };
         assert_eq!(look(0, 0, 0), "");
         assert_eq!(look(250, 0, 0), "");
-        assert_eq!(look(500, 100_000_000, 0), ", 200 MB/s by the raw ring");
+        assert_eq!(look(500, 100_000_000, 0), ", 200 MB/s (raw)");
         assert_eq!(look(1000, 400_000_000, 5_000), ", 500 MB/s, 5000 messages/s");
         // The start is more than a second ago: from 500 ms on.
         assert_eq!(look(1500, 100_000_000, 1_000_000), ", 500 MB/s, 1005 k messages/s");

@@ -12,7 +12,7 @@ use crate::live::{Live, Speed};
 /// How often the clock on the line moves.
 const TICK: Duration = Duration::from_millis(250);
 
-const TEMPLATE: &str = "{wide_bar} {msg}{speed}, {elapsed} gone{left}";
+const TEMPLATE: &str = "{wide_bar} {msg}{speed}, {elapsed} elapsed{left}";
 
 /// A line that is redrawn in place, on stderr. Dropping it removes it.
 #[derive(Debug)]
@@ -87,7 +87,7 @@ fn style(live: Live) -> ProgressStyle {
 /// How long it will still take; nothing before the first step has ended, which would be no time.
 fn left(state: &ProgressState, to: &mut dyn fmt::Write) {
     if state.pos() > 0 {
-        let _ = write!(to, ", about {:#} to go", HumanDuration(state.eta()));
+        let _ = write!(to, ", about {:#} left", HumanDuration(state.eta()));
     }
 }
 

@@ -18,7 +18,7 @@ pub(crate) const INTERVAL: Duration = Duration::from_millis(100);
 pub(crate) struct Phase {
     /// Its word in every output; a JSON key.
     pub(crate) name: &'static str,
-    /// What one operation is and what its answer promised, for people: "a batch, answered when
+    /// What one operation is and what its answer promised, for people: "batch, acknowledged when
     /// written".
     pub(crate) operation: &'static str,
     /// The promise alone, for scripts: "written". Empty for reads.

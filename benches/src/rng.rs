@@ -1,22 +1,21 @@
 //! Seeded random bytes: fast, good enough to defeat compression, and the same on every machine.
 
+use rand_xoshiro::SplitMix64;
+use rand_xoshiro::rand_core::{RngCore, SeedableRng};
+
 /// SplitMix64: the whole state is the seed plus a counter, so a stream can start anywhere.
 #[derive(Debug, Clone)]
-pub(crate) struct Rng(u64);
+pub(crate) struct Rng(SplitMix64);
 
 impl Rng {
     /// The stream of `seed`.
     pub(crate) fn new(seed: u64) -> Rng {
-        Rng(seed)
+        Rng(SplitMix64::from_seed(seed.to_le_bytes()))
     }
 
     /// The next number.
     pub(crate) fn draw(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut mixed = self.0;
-        mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        mixed ^ (mixed >> 31)
+        self.0.next_u64()
     }
 
     /// A number of the half-open range, which is not empty (asserted). A range of one number draws
@@ -26,7 +25,7 @@ impl Rng {
         if end - start == 1 { start } else { start + self.draw() % (end - start) }
     }
 
-    /// Fills `bytes` with the stream.
+    /// Fills `bytes` with the stream. `fill_bytes` would use different bytes for a short tail.
     pub(crate) fn fill(&mut self, bytes: &mut [u8]) {
         for chunk in bytes.chunks_mut(8) {
             chunk.copy_from_slice(&self.draw().to_le_bytes()[..chunk.len()]);

@@ -1,7 +1,6 @@
 //! Why a run could not be finished, and what its exit status says about it.
 
 use std::error::Error;
-use std::fmt;
 use std::io;
 use std::path::Path;
 
@@ -15,19 +14,26 @@ use crate::place::PlaceError;
 use crate::subject::EngineError;
 
 /// A run that could not be finished.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub(crate) enum RunError {
     /// The messages cannot be made into batches.
+    #[error("building batches: {0}")]
     Content(BuildError),
     /// The directory.
+    #[error("{0}")]
     Place(PlaceError),
     /// The raw ring.
+    #[error("raw I/O baseline: {0}")]
     Ceiling(CeilingError),
     /// The engine refused or failed.
-    Engine { doing: String, source: EngineError },
+    // `r#source` keeps the cause out of `Error::source`: the message already includes it.
+    #[error("{doing}: {source}{}", advice(.source.as_ref()))]
+    Engine { doing: String, r#source: EngineError },
     /// The bytes that came back are not the ones that were sent.
+    #[error("data mismatch: {0}")]
     Mismatch(Mismatch),
     /// The user stopped it.
+    #[error("stopped")]
     Interrupted,
 }
 
@@ -50,21 +56,6 @@ impl RunError {
     }
 }
 
-impl fmt::Display for RunError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            RunError::Content(error) => write!(f, "building batches: {error}"),
-            RunError::Place(error) => error.fmt(f),
-            RunError::Ceiling(error) => write!(f, "the ceiling: {error}"),
-            RunError::Engine { doing, source } => {
-                write!(f, "{doing}: {source}{}", advice(source.as_ref()))
-            }
-            RunError::Mismatch(mismatch) => write!(f, "bytes differ: {mismatch}"),
-            RunError::Interrupted => write!(f, "stopped"),
-        }
-    }
-}
-
 /// What to do about a limit of this process, which the engine may meet at any file.
 fn advice(error: &(dyn Error + 'static)) -> &'static str {
     let mut cause = Some(error);
@@ -74,19 +65,11 @@ fn advice(error: &(dyn Error + 'static)) -> &'static str {
         cause = error.source();
     }
     match errno.map(Errno::from_raw_os_error) {
-        Some(Errno::MFILE) => {
-            "; raise the limit of open files (`ulimit -n`) or use fewer \
-                               --partitions"
-        }
-        Some(Errno::NOSPC) => {
-            "; the disk filled up meanwhile: free some space, lower --total or \
-                               name another --dir"
-        }
+        Some(Errno::MFILE) => "; raise the open file limit (`ulimit -n`) or lower --partitions",
+        Some(Errno::NOSPC) => "; free some disk space, lower --total or use another --dir",
         _ => "",
     }
 }
-
-impl Error for RunError {}
 
 impl From<BuildError> for RunError {
     fn from(error: BuildError) -> RunError {

@@ -2,6 +2,8 @@
 
 use std::str::FromStr;
 
+use bytesize::ByteSize;
+
 /// A number of bytes as a user writes it: `4096`, `64KiB`, `2G`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Size(pub(crate) u64);
@@ -10,33 +12,19 @@ impl FromStr for Size {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Size, String> {
-        let digits = text.bytes().take_while(u8::is_ascii_digit).count();
-        let (number, unit) = text.split_at(digits);
-        let unit_bytes: u64 = match unit.to_ascii_lowercase().as_str() {
-            "" | "b" => 1,
-            "k" | "kb" => 1000,
-            "m" | "mb" => 1_000_000,
-            "g" | "gb" => 1_000_000_000,
-            "t" | "tb" => 1_000_000_000_000,
-            "ki" | "kib" => 1 << 10,
-            "mi" | "mib" => 1 << 20,
-            "gi" | "gib" => 1 << 30,
-            "ti" | "tib" => 1 << 40,
-            _ => return Err(format!("`{unit}` is no unit; {EXAMPLES}")),
+        let is_number = text.starts_with(|c: char| c.is_ascii_digit());
+        let Some(ByteSize(bytes)) = text.parse().ok().filter(|_| is_number) else {
+            return Err(format!("`{text}` is not a size; {EXAMPLES}"));
         };
-        if number.is_empty() {
-            return Err(format!("no number; {EXAMPLES}"));
+        // `ByteSize` saturates on overflow.
+        if bytes == u64::MAX && text.trim_end_matches(['b', 'B']).parse() != Ok(u64::MAX) {
+            return Err(format!("`{text}` is more than {} bytes", u64::MAX));
         }
-        number
-            .parse::<u64>()
-            .ok()
-            .and_then(|number| number.checked_mul(unit_bytes))
-            .map(Size)
-            .ok_or_else(|| format!("more than {} bytes", u64::MAX))
+        Ok(Size(bytes))
     }
 }
 
-const EXAMPLES: &str = "write 4096, 64KiB or 64Ki (1024), 2G or 2GB (10^9)";
+const EXAMPLES: &str = "use a value such as 4096, 64KiB (powers of 1024) or 2G (powers of 1000)";
 
 /// Bytes for people: the largest unit of three digits before the point, decimal.
 pub(crate) fn human(bytes: u64) -> String {
@@ -72,6 +60,9 @@ mod tests {
             ("3M", 3_000_000),
             ("2G", 2_000_000_000),
             ("1T", 1_000_000_000_000),
+            ("1.5G", 1_500_000_000),
+            ("1 G", 1_000_000_000),
+            ("18446744073709551615B", u64::MAX),
             ("1Ki", 1024),
             ("64KiB", 65_536),
             ("256mib", 268_435_456),
@@ -90,8 +81,7 @@ mod tests {
             "G",
             "-1",
             "+1",
-            "1.5G",
-            "1 G",
+            "18446744073709551616B",
             "0x10",
             "1KKiB",
             "1Q",

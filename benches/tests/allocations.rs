@@ -98,7 +98,7 @@ fn ours(
     let mut ours: BTreeMap<Blamed, u32> = BTreeMap::new();
     for author in traces.iter().filter_map(blame) {
         // Space for 64 MiB of log at a time is asked of the file threads, off the append's path.
-        if author.is_ours() && !author.place.starts_with("runtime/file_threads.rs:") {
+        if author.is_ours() && !author.place.starts_with("runtime/fs/file_threads.rs:") {
             *ours.entry(author).or_default() += 1;
         }
     }

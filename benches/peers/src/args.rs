@@ -7,7 +7,7 @@ use clap::{Args, Parser, Subcommand};
 use crate::logs::Kind;
 use crate::work::Class;
 
-/// Other embedded logs and Corelog: the same bytes, the same promise, in turns.
+/// Compare Corelog with other embedded logs, using the same data and durability guarantee
 #[derive(Debug, Parser)]
 #[command(max_term_width = 100)]
 pub(crate) struct Cli {
@@ -17,36 +17,36 @@ pub(crate) struct Cli {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Measures and prints one Markdown table a class
+    /// Run the benchmark and print one Markdown table per class
     Run(RunArgs),
-    /// One log, once, in a process of its own; prints JSON
+    /// Measure one log once in a separate process and print JSON
     #[command(hide = true)]
     Child(ChildArgs),
 }
 
 #[derive(Debug, Clone, Args)]
 pub(crate) struct RunArgs {
-    /// Empty or absent directory on the disk in question; what is written there is removed
+    /// New or empty directory on the disk to measure; its contents are removed afterwards
     #[arg(long, value_name = "DIR")]
     pub(crate) dir: PathBuf,
 
-    /// Classes, all unless given
+    /// Classes to run [default: all]
     #[arg(long = "class", value_name = "CLASS", value_delimiter = ',')]
     pub(crate) classes: Vec<Class>,
 
-    /// Logs, all unless given
+    /// Logs to measure [default: all]
     #[arg(long = "log", value_name = "LOG", value_delimiter = ',')]
     pub(crate) logs: Vec<Kind>,
 
-    /// Rounds, each every log once, the first one changing; figures are medians over them
+    /// Number of rounds; each measures every log in rotating order, and results are medians
     #[arg(long, value_name = "N", default_value_t = 5)]
     pub(crate) rounds: u32,
 
-    /// Batches of each log in a round, a thousandth of the class's: 1000 is all, less is a trial
+    /// Batches per log and round, in thousandths of the class's full count
     #[arg(long, value_name = "PERMILLE", default_value_t = 1000)]
     pub(crate) scale: u32,
 
-    /// Where all rounds go as JSON
+    /// Write the results of all rounds to FILE as JSON
     #[arg(long, value_name = "FILE")]
     pub(crate) json: Option<PathBuf>,
 }
@@ -61,7 +61,7 @@ pub(crate) struct ChildArgs {
     pub(crate) dir: PathBuf,
     #[arg(long)]
     pub(crate) scale: u32,
-    /// Leaves out reading back: only its own calls are then counted by who counts them.
+    /// Skip reading back, so that system call counts cover only the appends
     #[arg(long)]
     pub(crate) append_only: bool,
 }

@@ -16,13 +16,13 @@ const HEAD: usize = 16;
 /// set side by side.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, ValueEnum)]
 pub(crate) enum Class {
-    /// The batch survives the end of the process; one producer.
+    /// Batches survive a process crash; one producer.
     Written,
-    /// The same; eight producers.
+    /// Batches survive a process crash; eight producers.
     WrittenMany,
-    /// The batch survives the power; one producer, each batch synced alone.
+    /// Batches survive a power failure; one producer, one sync per batch.
     Durable,
-    /// The same; sixteen producers, who may share a sync.
+    /// Batches survive a power failure; sixteen producers that may share a sync.
     DurableMany,
 }
 

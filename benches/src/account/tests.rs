@@ -3,6 +3,8 @@
 use std::fs::OpenOptions;
 use std::io::Write;
 
+use rustix::time::{ClockId, clock_gettime};
+
 use super::*;
 
 /// A test's own directory on the build's disk.
@@ -137,8 +139,10 @@ fn work_is_charged_to_its_phase() {
         file.write_all(block).unwrap();
     }
     file.sync_all().unwrap();
-    let busy = Instant::now();
-    while busy.elapsed() < Duration::from_millis(30) {}
+    // Spin on CPU time: on a busy machine, wall time passes without any.
+    let cpu = || Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).unwrap();
+    let until = cpu() + Duration::from_millis(30);
+    while cpu() < until {}
     let usage = meter.stop();
     drop(memory);
     std::fs::remove_file(&path).unwrap();

@@ -12,11 +12,11 @@ pub(crate) struct CeilingArgs {
     #[command(flatten)]
     pub(crate) place: PlaceArgs,
 
-    /// Bytes of each measurement, at most 16,384 requests of it
+    /// Bytes per measurement, capped at 16,384 requests
     #[arg(long, value_name = "SIZE", default_value = "512M")]
     pub(crate) total: Size,
 
-    /// Block sizes to try
+    /// Block sizes to measure
     #[arg(
         long,
         value_name = "SIZE,..",
@@ -25,35 +25,35 @@ pub(crate) struct CeilingArgs {
     )]
     pub(crate) blocks: Vec<Size>,
 
-    /// Queue depths to try
+    /// Queue depths to measure
     #[arg(long, value_name = "N,..", value_delimiter = ',', default_value = "1,4,16",
           value_parser = clap::value_parser!(u16).range(1..=1024))]
     pub(crate) depths: Vec<u16>,
 
-    /// Rings, each a thread with a file of its own
+    /// Number of rings, each with its own thread and file
     #[arg(long, value_name = "N", default_value_t = 1,
           value_parser = clap::value_parser!(u16).range(1..=1024))]
     pub(crate) rings: u16,
 
-    /// Rounds, each all sizes and depths once; figures are medians over them
+    /// Number of rounds; each covers every size and depth, and results are medians
     #[arg(long, value_name = "N", default_value_t = 5,
           value_parser = clap::value_parser!(u32).range(1..=1000))]
     pub(crate) rounds: u32,
 
-    /// Synced writes a round, by each method
+    /// Synced writes per round and sync method
     #[arg(long, value_name = "N", default_value_t = 500)]
     pub(crate) synced_samples: u32,
 
-    /// Block sizes of synced writes to try, with many in flight
+    /// Block sizes for concurrent synced writes
     #[arg(long, value_name = "SIZE,..", value_delimiter = ',', default_value = "4KiB,64KiB")]
     pub(crate) synced_blocks: Vec<Size>,
 
-    /// Queue depths of them
+    /// Queue depths for concurrent synced writes
     #[arg(long, value_name = "N,..", value_delimiter = ',', default_value = "1,8,64",
           value_parser = clap::value_parser!(u16).range(1..=1024))]
     pub(crate) synced_depths: Vec<u16>,
 
-    /// Time of each of them in a round, for each method; 0s leaves them out
+    /// Duration of each concurrent synced write measurement; 0s skips them
     #[arg(long, value_name = "TIME", default_value = "200ms")]
     pub(crate) synced_time: Time,
 }
@@ -62,7 +62,7 @@ impl CeilingArgs {
     /// What clap cannot see.
     pub(crate) fn check(&self) -> Result<(), String> {
         if self.total.0 == 0 {
-            return Err("--total must be more than 0".to_owned());
+            return Err("--total must be greater than 0".to_owned());
         }
         self.blocks.iter().try_for_each(|block| check_block("--blocks", *block).map(drop))?;
         let synced = self.synced_blocks.iter();

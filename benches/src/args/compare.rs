@@ -11,22 +11,23 @@ use crate::report::schema::Document;
 /// Two sides, and what must not have changed.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct CompareArgs {
-    /// Result of `run --json` before the change; several of one side with commas
+    /// Result of `run --json` before the change; separate several files with commas
     #[arg(value_name = "A")]
     pub(crate) a: Files,
 
-    /// The same after it
+    /// Results after the change, in the same form
     #[arg(value_name = "B")]
     pub(crate) b: Files,
 
-    /// Exit with 1 when this holds, as `append.mb_per_s<-5%` or `durable.p99>10%`; may be repeated
+    /// Exit with status 1 if EXPR holds, such as `append.mb_per_s<-5%` or `durable.p99>10%`;
+    /// repeatable
     ///
-    /// A percentage is of A, a plain number is in the figure's own unit. A change that may be noise
-    /// is none.
+    /// A percentage is relative to A; a plain number is in the metric's unit. Changes within the
+    /// noise are ignored.
     #[arg(long, value_name = "EXPR")]
     pub(crate) fail_if: Vec<Gate>,
 
-    /// Confidence of the intervals, in percent
+    /// Confidence level of the intervals, in percent
     #[arg(long, value_name = "PERCENT", default_value = "99", value_parser = confidence)]
     pub(crate) confidence: f64,
 
@@ -38,19 +39,19 @@ pub(crate) struct CompareArgs {
 /// Results of the benchmarks in benches/micro, before and after.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct MovedArgs {
-    /// Results of `--json` before the change: a file, several with commas, or a directory of them
+    /// Results of `--json` before the change: a file, a comma-separated list or a directory
     #[arg(value_name = "A")]
     pub(crate) a: Files,
 
-    /// The same after it
+    /// Results after the change, in the same form
     #[arg(value_name = "B")]
     pub(crate) b: Files,
 
-    /// Confidence of the intervals, in percent; with a hundred rows, one of 99 is always wrong
+    /// Confidence level in percent; at 99, expect one false result per hundred rows
     #[arg(long, value_name = "PERCENT", default_value = "99.9", value_parser = confidence)]
     pub(crate) confidence: f64,
 
-    /// Changes below this are none, however sure they are, in percent
+    /// Ignore changes smaller than this percentage, even if they are significant
     #[arg(long, value_name = "PERCENT", default_value_t = 5.0)]
     pub(crate) least: f64,
 
@@ -70,7 +71,7 @@ impl FromStr for Files {
         let files: Vec<PathBuf> = text.split(',').map(PathBuf::from).collect();
         match files.iter().all(|file| !file.as_os_str().is_empty()) {
             true => Ok(Files(files)),
-            false => Err("a name is empty".to_owned()),
+            false => Err("a file name is empty".to_owned()),
         }
     }
 }
@@ -78,7 +79,7 @@ impl FromStr for Files {
 /// Where to look.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct DoctorArgs {
-    /// Directory on the disk in question; it must exist, and is left as it was
+    /// An existing directory on the disk to check; it is left unchanged
     #[arg(long, value_name = "DIR", default_value = ".")]
     pub(crate) dir: PathBuf,
 
@@ -94,7 +95,7 @@ pub(crate) struct ReportArgs {
     #[arg(value_name = "RESULT")]
     pub(crate) result: PathBuf,
 
-    /// Where the page goes
+    /// Write the HTML report to FILE
     #[arg(long, value_name = "FILE")]
     pub(crate) html: PathBuf,
 }
@@ -102,7 +103,7 @@ pub(crate) struct ReportArgs {
 /// Which schema.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct SchemaArgs {
-    /// The command
+    /// Command whose JSON output to describe
     #[arg(value_enum, value_name = "COMMAND", default_value = "run")]
     pub(crate) of: Document,
 }
@@ -110,7 +111,7 @@ pub(crate) struct SchemaArgs {
 fn confidence(text: &str) -> Result<f64, String> {
     match text.parse::<f64>() {
         Ok(percent) if (50.0..100.0).contains(&percent) => Ok(percent / 100.0),
-        _ => Err("a percentage from 50 up to, but not, 100".to_owned()),
+        _ => Err("expected a percentage of at least 50 and below 100".to_owned()),
     }
 }
 
@@ -135,10 +136,10 @@ mod tests {
         assert_eq!((args.confidence, args.json), (0.95, false));
         for (flags, word) in [
             ("a", "<B>"),
-            ("a, b", "a name is empty"),
+            ("a, b", "a file name is empty"),
             ("a b --confidence 100", "a percentage"),
             ("a b --confidence NaN", "a percentage"),
-            ("a b --fail-if p99", "write it as"),
+            ("a b --fail-if p99", "use the form"),
         ] {
             let error = parse(flags).unwrap_err();
             assert!(error.contains(word), "{flags}: {error}");

@@ -20,57 +20,57 @@ pub(crate) struct CrashArgs {
     #[command(flatten)]
     pub(crate) place: PlaceArgs,
 
-    /// Processes that are killed, one after the other, on the same data
+    /// Number of writer processes to kill in sequence, all on the same data
     #[arg(long, value_name = "N", default_value_t = 20,
           value_parser = clap::value_parser!(u32).range(1..=100_000))]
     pub(crate) lives: u32,
 
-    /// Batches that a process appends if it lives so long; it is killed at a random one
+    /// Maximum batches per process; it is killed at a random batch
     #[arg(long, value_name = "N", default_value_t = 2000,
           value_parser = clap::value_parser!(u64).range(1..=1_000_000))]
     pub(crate) batches: u64,
 
-    /// What the engine runs on: glommio or ring
+    /// Engine runtime: glommio or ring
     #[arg(long, value_name = "NAME", default_value_t = Runtime::best_available())]
     runtime: Runtime,
 
-    /// Shards of the engine [default: half of the CPUs]
+    /// Number of shards [default: half of the CPUs]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=1024))]
     shards: Option<u16>,
 
-    /// Partitions of the topic
+    /// Number of partitions
     #[arg(long, value_name = "N", default_value_t = 4,
           value_parser = clap::value_parser!(u32).range(1..=1000))]
     partitions: u32,
 
-    /// Producers, each appends to every partition
+    /// Number of producers; each appends to every partition
     #[arg(long, value_name = "N", default_value_t = 2,
           value_parser = clap::value_parser!(u16).range(1..=256))]
     producers: u16,
 
-    /// Appends a producer has outstanding
+    /// Appends in flight per producer
     #[arg(long, value_name = "N", default_value_t = 4,
           value_parser = clap::value_parser!(u16).range(1..=1024))]
     in_flight: u16,
 
-    /// Messages in a batch, or a range A..B of them
+    /// Messages per batch, or a range A..B
     #[arg(long, value_name = "N|A..B", default_value = "1..20")]
     batch_messages: Span<u32>,
 
-    /// Payload bytes of a message, or a range A..B of them
+    /// Payload bytes per message, or a range A..B
     #[arg(long, value_name = "SIZE|A..B", default_value = "1..2000")]
     message_size: Span<u64>,
 
-    /// User headers of a message
+    /// User headers per message
     #[arg(long, value_name = "N", default_value_t = 0,
           value_parser = clap::value_parser!(u16).range(0..=100))]
     headers: u16,
 
-    /// When an append is answered: appended promises nothing that a kill leaves
+    /// When an append is acknowledged; appended requires --enforce-fsync
     #[arg(long, value_enum, default_value = "written")]
     ack: Ack,
 
-    /// Seed of the contents, and of when each process is killed
+    /// Seed for message contents and kill points
     #[arg(long, value_name = "N", default_value_t = 1)]
     seed: u64,
 
@@ -85,14 +85,15 @@ impl CrashArgs {
         let log = self.log.options();
         if self.ack == Ack::Appended && !log.enforce_fsync {
             return Err(
-                "--ack appended promises nothing that a kill leaves; use written or durable"
+                "--ack appended does not guarantee that data survives a kill; use written or \
+                 durable"
                     .to_owned(),
             );
         }
         if log.has_retention() {
-            return Err(
-                "--retention-size and --retention-time delete what is to be checked".to_owned()
-            );
+            return Err("--retention-size and --retention-time delete the data to be verified; \
+                        omit them"
+                .to_owned());
         }
         let shards = self.shards.unwrap_or_else(|| default_shards(cpus));
         Ok(Settings {

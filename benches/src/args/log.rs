@@ -8,41 +8,41 @@ use crate::subject::LogOptions;
 
 /// How the topic's logs are kept; what is not given is the engine's default.
 #[derive(Debug, Clone, Default, Args)]
-#[command(next_help_heading = "Options of the topic")]
+#[command(next_help_heading = "Topic options")]
 pub(crate) struct LogArgs {
-    /// Every append is durable before it is answered, whatever --ack says
+    /// Make every append durable before acknowledging it, regardless of --ack
     #[arg(long)]
     enforce_fsync: bool,
 
-    /// A segment of this size is sealed: a multiple of 512 from 1MiB to 1GiB
+    /// Seal segments at this size: a multiple of 512 from 1MiB to 1GiB
     #[arg(long, value_name = "SIZE", value_parser = segment_size)]
     segment_size: Option<Size>,
 
-    /// Buffered messages that are sent to the device at the latest
+    /// Start a write once this many messages are buffered
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=16_777_216))]
     messages_required_to_save: Option<u32>,
 
-    /// Buffered bytes that are sent to the device at the latest
+    /// Start a write once this many bytes are buffered
     #[arg(long, value_name = "SIZE", value_parser = save_size)]
     size_of_messages_required_to_save: Option<Size>,
 
-    /// After this time buffered bytes are sent to the device at the latest
+    /// Start a write once data has been buffered for this long
     #[arg(long, value_name = "TIME", value_parser = flush_after)]
     flush_after: Option<Time>,
 
-    /// Reserve a whole segment's space when it is created
+    /// Preallocate each segment in full when it is created
     #[arg(long)]
     preallocate: bool,
 
-    /// Delete the oldest sealed segments while the topic has more bytes than this
+    /// Delete the oldest sealed segments while the topic exceeds this size
     #[arg(long, value_name = "SIZE")]
     retention_size: Option<Size>,
 
-    /// Delete sealed segments that are older than this
+    /// Delete sealed segments older than this
     #[arg(long, value_name = "TIME")]
     retention_time: Option<Time>,
 
-    /// Serve polls without comparing checksums
+    /// Serve polls without verifying checksums
     #[arg(long)]
     no_verify_reads: bool,
 }
@@ -69,12 +69,16 @@ impl LogArgs {
 fn segment_size(text: &str) -> Result<Size, String> {
     let size: Size = text.parse()?;
     let is_fit = (1 << 20..=1 << 30).contains(&size.0) && size.0.is_multiple_of(512);
-    if is_fit { Ok(size) } else { Err("a multiple of 512 from 1MiB to 1GiB".to_owned()) }
+    if is_fit { Ok(size) } else { Err("expected a multiple of 512 from 1MiB to 1GiB".to_owned()) }
 }
 
 fn save_size(text: &str) -> Result<Size, String> {
     let size: Size = text.parse()?;
-    if (1..=1 << 30).contains(&size.0) { Ok(size) } else { Err("from 1 byte to 1GiB".to_owned()) }
+    if (1..=1 << 30).contains(&size.0) {
+        Ok(size)
+    } else {
+        Err("expected a size from 1 byte to 1GiB".to_owned())
+    }
 }
 
 fn flush_after(text: &str) -> Result<Time, String> {
@@ -82,5 +86,5 @@ fn flush_after(text: &str) -> Result<Time, String> {
     if (1..=60_000_000).contains(&time.0.as_micros()) {
         return Ok(time);
     }
-    Err("from 1us to 60s".to_owned())
+    Err("expected a duration from 1us to 60s".to_owned())
 }

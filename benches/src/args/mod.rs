@@ -27,7 +27,7 @@ use crate::ceiling::BLOCK_BYTES;
 use crate::crash::ChildArgs;
 use crate::size::Size;
 
-/// Measures Corelog beside the ceiling of the disk it runs on, in one run.
+/// Benchmark Corelog against the raw I/O baseline of the same disk, in one run
 #[derive(Debug, Parser)]
 #[command(name = "corelog-bench", version, max_term_width = 100)]
 pub(crate) struct Cli {
@@ -37,42 +37,40 @@ pub(crate) struct Cli {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Appends, polls back and checks every byte, beside what a raw ring does on the same disk
+    /// Append, poll and verify every byte, and compare with raw io_uring on the same disk
     ///
-    /// Exit status: 0 measured, 1 bytes that came back differ, 2 usage or I/O error, 130 stopped.
+    /// Exit status: 0 success, 1 data mismatch, 2 usage or I/O error, 130 interrupted.
     Run(Box<RunArgs>),
-    /// Measures the disk alone: a raw ring by block size and depth, and small synced writes
+    /// Measure the raw I/O baseline: throughput by block size and queue depth, and synced writes
     Ceiling(CeilingArgs),
-    /// Kills processes that append, one after the other, and checks that what they were answered
-    /// for is there
+    /// Repeatedly kill a writer and verify that every acknowledged append survives
     ///
-    /// Exit status: as that of run; 1 when something is missing or differs.
+    /// Exit status: 0 success, 1 missing or different data, 2 usage or I/O error, 130 interrupted.
     Crash(CrashArgs),
-    /// Reads back what a run with --keep left, without the engine: every byte, and both layers of
-    /// checksums
+    /// Verify every byte and checksum in the files of `run --keep`, without the engine
     ///
-    /// Exit status: as that of run; 1 when something is missing or differs.
+    /// Exit status: 0 success, 1 missing or different data, 2 usage or I/O error, 130 interrupted.
     Verify(VerifyArgs),
     /// The process that `crash` and `run recovery` kill
     #[command(name = APPEND_UNTIL_KILLED, hide = true)]
     AppendUntilKilled(ChildArgs),
-    /// Says what changed from one result to another, and what is only noise
+    /// Compare two results and separate real changes from noise
     ///
-    /// Exit status: 0 compared, 1 a --fail-if holds, 2 usage, or a figure that --fail-if names is
-    /// not there.
+    /// Exit status: 0 success, 1 a --fail-if condition holds, 2 usage error or a --fail-if metric
+    /// is missing.
     Compare(CompareArgs),
-    /// Says which rows of the benchmarks in benches/micro are not what they were
+    /// List the micro-benchmark rows that changed between two sets of results
     ///
-    /// Exit status: 0 none is worse, 1 one is worse or gone, 2 usage, or no results.
+    /// Exit status: 0 no regression, 1 a row is worse or missing, 2 usage error or no results.
     Moved(MovedArgs),
-    /// Says whether this machine and a directory are fit, and what to do where they are not
+    /// Check that this machine and a directory are suitable, and suggest fixes
     ///
-    /// Exit status: 0 fit (things may be poor), 1 the engine cannot work here, 2 usage or I/O
-    /// error.
+    /// Exit status: 0 suitable (possibly with warnings), 1 the engine cannot run here, 2 usage or
+    /// I/O error.
     Doctor(DoctorArgs),
-    /// Makes the page for browsers from a result
+    /// Render a JSON result as an HTML report
     Report(ReportArgs),
-    /// Prints the JSON Schema of what a command writes with --json
+    /// Print the JSON Schema of a command's --json output
     Schema(SchemaArgs),
 }
 
@@ -86,7 +84,8 @@ fn check_block(flag: &str, block: Size) -> Result<usize, String> {
         return Ok(block.0 as usize);
     }
     Err(format!(
-        "{flag} {}: a block is a multiple of {BLOCK_BYTES} (O_DIRECT), at most 1GiB",
+        "{flag} {}: the block size must be a multiple of {BLOCK_BYTES} (O_DIRECT) and at most \
+         1GiB",
         block.0
     ))
 }
@@ -107,7 +106,7 @@ mod tests {
         for (command, flags) in [("run", 9), ("crash", 9)] {
             let mut cli = Cli::command();
             let command = cli.find_subcommand_mut(command).unwrap();
-            let headed = |arg: &&clap::Arg| arg.get_help_heading() == Some("Options of the topic");
+            let headed = |arg: &&clap::Arg| arg.get_help_heading() == Some("Topic options");
             let named: Vec<_> =
                 command.get_arguments().filter(headed).map(clap::Arg::get_id).collect();
             assert_eq!(named.len(), flags, "{named:?}");

@@ -15,7 +15,7 @@ pub(crate) struct OutputArgs {
     #[arg(long, value_name = "FILE", help_heading = "Results")]
     pub(crate) csv: Option<PathBuf>,
 
-    /// Write a report for browsers to FILE, one page that needs no network
+    /// Write a self-contained HTML report to FILE
     #[arg(long, value_name = "FILE", help_heading = "Results")]
     pub(crate) html: Option<PathBuf>,
 }

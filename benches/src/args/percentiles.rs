@@ -24,14 +24,14 @@ impl FromStr for Percentiles {
     fn from_str(text: &str) -> Result<Percentiles, String> {
         let one = |text: &str| {
             let percent = text.trim().parse::<f64>().ok().filter(|one| (0.0..100.0).contains(one));
-            percent.ok_or_else(|| format!("`{text}` is no number from 0 to below 100"))
+            percent.ok_or_else(|| format!("`{text}` is not a number from 0 to below 100"))
         };
         let all = text.split(',').map(one).collect::<Result<Vec<_>, _>>()?;
         if !all.is_sorted_by(|a, b| a < b) {
-            return Err("write each once, the smallest first: 50,90,99,99.9".to_owned());
+            return Err("list each once, smallest first, for example 50,90,99,99.9".to_owned());
         }
         if all.len() > COUNT_MAX {
-            return Err(format!("at most {COUNT_MAX} of them"));
+            return Err(format!("at most {COUNT_MAX} percentiles are allowed"));
         }
         Ok(Percentiles(all))
     }
@@ -64,12 +64,12 @@ mod tests {
     #[test]
     fn nonsense_is_refused() {
         for (text, word) in [
-            ("", "`` is no number"),
-            ("50,", "`` is no number"),
-            ("p50", "`p50` is no number"),
+            ("", "`` is not a number"),
+            ("50,", "`` is not a number"),
+            ("p50", "`p50` is not a number"),
             ("100", "below 100"),
             ("-1", "from 0"),
-            ("NaN", "no number"),
+            ("NaN", "not a number"),
             ("99,50", "smallest first"),
             ("50,50", "each once"),
             ("1,2,3,4,5,6,7,8,9,10,11,12,13", "at most 12"),

@@ -7,20 +7,20 @@ use clap::Args;
 /// Where to work; both commands have these.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct PlaceArgs {
-    /// Directory to work in: absent, empty, or left by an earlier run [default: a fresh one in the
-    /// working directory, removed afterwards]
+    /// Working directory: new, empty, or left by an earlier run [default: a temporary directory in
+    /// the current one]
     #[arg(long, value_name = "DIR")]
     pub(crate) dir: Option<PathBuf>,
 
-    /// Keep the files
+    /// Keep the data files after the run
     #[arg(long)]
     pub(crate) keep: bool,
 
-    /// Print nothing but errors: no progress, no text; results go to the files asked for
+    /// Print only errors; output files are still written
     #[arg(short, long)]
     pub(crate) quiet: bool,
 
-    /// Write the results as JSON to FILE, or with - to stdout instead of the text
+    /// Write the results as JSON to FILE; - prints JSON instead of the text report
     #[arg(long, value_name = "FILE")]
     pub(crate) json: Option<PathBuf>,
 }

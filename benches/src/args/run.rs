@@ -22,7 +22,7 @@ const USER_HEADER_BYTES: u64 = 2 * 5 + 9 + 8;
 
 #[derive(Debug, Clone, Args)]
 pub(crate) struct RunArgs {
-    /// Workload; the flags below change it
+    /// Workload preset; flags override its settings
     #[arg(value_enum, default_value_t, value_name = "PRESET")]
     pub(crate) preset: Preset,
 
@@ -32,79 +32,79 @@ pub(crate) struct RunArgs {
     #[command(flatten)]
     pub(crate) output: OutputArgs,
 
-    /// Percentiles of the latencies in the text, each from 0 to below 100, the smallest first; the
-    /// maximum stands behind them [default: 50,99,99.9]
+    /// Latency percentiles in the text report, ascending, from 0 to below 100; the maximum is
+    /// always shown [default: 50,99,99.9]
     #[arg(long, value_name = "P,P,..", help_heading = "Results")]
     pub(crate) percentiles: Option<Percentiles>,
 
-    /// Read the files back without the engine at the end of each round, page cache dropped, and
-    /// compare every byte and both layers of checksums
+    /// After each round, drop the page cache and verify every byte and checksum in the files,
+    /// without the engine
     #[arg(long)]
     pub(crate) verify: bool,
 
-    /// What the engine runs on: glommio or ring
+    /// Engine runtime: glommio or ring
     #[arg(long, value_name = "NAME", default_value_t = Runtime::best_available())]
     pub(crate) runtime: Runtime,
 
-    /// Shards of the engine, and rings of the ceiling [default: half of the CPUs, the producers
-    /// have the others]
+    /// Number of shards, and of rings for the raw I/O baseline [default: half of the CPUs]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=1024))]
     pub(crate) shards: Option<u16>,
 
-    /// Partitions of the topic, at most 10000 [default: 4]
+    /// Number of partitions, at most 10000 [default: 4]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=10_000))]
     pub(crate) partitions: Option<u32>,
 
-    /// Bytes to append, over all rounds: K, M, G = 1000; KiB, MiB, GiB = 1024 [default: 4500M]
+    /// Total bytes to append over all rounds; K, M, G are powers of 1000 and KiB, MiB, GiB powers
+    /// of 1024 [default: 4500M]
     #[arg(long, value_name = "SIZE", conflicts_with = "duration")]
     pub(crate) total: Option<Size>,
 
-    /// Append for so long in each round instead, or until the disk is full: 10s, 2m
+    /// Append for this long per round, or until the disk is full, instead of --total: 10s, 2m
     #[arg(long, value_name = "TIME")]
     pub(crate) duration: Option<Time>,
 
-    /// What is answered in so much time after the start of the appends does not count
+    /// Exclude appends acknowledged during this initial period from the results
     #[arg(long, value_name = "TIME", default_value = "0s")]
     pub(crate) warm_up: Time,
 
-    /// Send so much a second, whatever the answers (an open loop; latencies run from the intended
-    /// start): 200M bytes, or 50000msg [default: as fast as answers come, a closed loop]
+    /// Send at a fixed rate per second, in bytes (200M) or messages (50000msg). This is an open
+    /// loop: latency is measured from the scheduled start [default: closed loop, as fast as appends
+    /// are acknowledged]
     #[arg(long, value_name = "RATE")]
     pub(crate) rate: Option<Rate>,
 
-    /// How the starts of --rate lie in time
+    /// Distribution of send times with --rate
     #[arg(long, value_enum, default_value = "even", requires = "rate")]
     pub(crate) arrivals: Arrivals,
 
-    /// Appends of a producer that --rate has due at the same moment
+    /// Appends per producer that --rate schedules at the same instant
     #[arg(long, value_name = "N", default_value_t = 1, requires = "rate",
           value_parser = clap::value_parser!(u32).range(1..=10_000))]
     pub(crate) burst: u32,
 
-    /// Messages in a batch, or a range A..B of them, drawn for each batch [default: 1000]
+    /// Messages per batch, or a range A..B sampled per batch [default: 1000]
     #[arg(long, value_name = "N|A..B")]
     pub(crate) batch_messages: Option<Span<u32>>,
 
-    /// Payload bytes of a message, or a range A..B of them, drawn for each message [default: 1K]
+    /// Payload bytes per message, or a range A..B sampled per message [default: 1K]
     #[arg(long, value_name = "SIZE|A..B")]
     pub(crate) message_size: Option<Span<u64>>,
 
-    /// User headers of a message
+    /// User headers per message
     #[arg(long, value_name = "N", default_value_t = 0,
           value_parser = clap::value_parser!(u16).range(0..=100))]
     pub(crate) headers: u16,
 
-    /// How much of a payload is random, in percent; the rest is zeros, for disks and file systems
-    /// that compress
+    /// Percentage of each payload that is random; the rest is zeros (for storage that compresses)
     #[arg(long, value_name = "PERCENT", default_value_t = 100,
           value_parser = clap::value_parser!(u8).range(0..=100))]
     pub(crate) entropy: u8,
 
-    /// When an append is answered
+    /// When an append is acknowledged
     #[arg(long, value_enum, default_value = "written")]
     pub(crate) ack: Ack,
 
-    /// Producers, each a thread that appends to its own share of the partitions [default: 4]
+    /// Number of producer threads; each appends to its own subset of the partitions [default: 4]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=4096))]
     pub(crate) producers: Option<u16>,
 
@@ -112,55 +112,55 @@ pub(crate) struct RunArgs {
     #[arg(long)]
     pub(crate) shuffle: bool,
 
-    /// As --shuffle, and partitions are not alike: number K gets in proportion to (K+1)^-S (Zipf;
-    /// 0.99 is what YCSB has)
+    /// Like --shuffle, with a Zipf distribution: partition K has weight (K+1)^-S (YCSB uses 0.99)
     #[arg(long, value_name = "S", value_parser = skew)]
     pub(crate) skew: Option<f64>,
 
-    /// Appends a producer has outstanding [default: 4]
+    /// Appends in flight per producer [default: 4]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=1024))]
     pub(crate) in_flight: Option<u16>,
 
-    /// Consumers that read everything back, from the disk [default: as many as producers]
+    /// Consumers that read everything back from disk [default: the number of producers]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1000))]
     pub(crate) consumers: Option<u32>,
 
-    /// Consumers that wait at the end of the log while producers append [default: 0]
+    /// Consumers that follow the end of the log during appends [default: 0]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(0..=1000))]
     pub(crate) tail: Option<u32>,
 
-    /// Consumers that catch up, from the disk, with as much as is appended meanwhile [default: 0]
+    /// Consumers that read a backlog from disk during appends; the backlog is as large as the
+    /// appended data [default: 0]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(0..=1000))]
     pub(crate) catch_up: Option<u32>,
 
-    /// Rounds, each all phases once; ratios are medians over them [default: 9, fewer on a disk so
-    /// slow that they would take a minute; that holds for --total too; 1 with --duration]
+    /// Number of rounds; each runs every phase, and ratios are medians [default: 9, or 1 with
+    /// --duration; without --rounds and --total, the run ends after about a minute]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1000))]
     pub(crate) rounds: Option<u32>,
 
-    /// Most bytes of a poll's reply
+    /// Maximum bytes per poll response
     #[arg(long, value_name = "SIZE", default_value = "2MiB")]
     pub(crate) poll_size: Size,
 
-    /// Durable appends a round, and synced writes of the ceiling by each method; 0 leaves both out
+    /// Durable appends per round, and raw synced writes per sync method; 0 skips both
     #[arg(long, value_name = "N", default_value_t = 300)]
     pub(crate) durable_samples: u32,
 
-    /// Producers of the preset fsync, where they are many
+    /// Number of producers in the concurrent phases of the fsync preset
     #[arg(long, value_name = "N", default_value_t = 64,
           value_parser = clap::value_parser!(u16).range(1..=512))]
     pub(crate) durable_producers: u16,
 
-    /// Bytes of one request of the ceiling
+    /// Request size of the raw I/O baseline
     #[arg(long, value_name = "SIZE", default_value = "1MiB")]
     pub(crate) ceiling_block: Size,
 
-    /// Requests in flight on each ring of the ceiling
+    /// Requests in flight per ring for the raw I/O baseline
     #[arg(long, value_name = "N", default_value_t = 4,
           value_parser = clap::value_parser!(u16).range(1..=1024))]
     pub(crate) ceiling_depth: u16,
 
-    /// Seed of the messages' contents
+    /// Seed for message contents
     #[arg(long, value_name = "N", default_value_t = 1)]
     pub(crate) seed: u64,
 
@@ -192,17 +192,17 @@ impl RunArgs {
         let workload = self.preset.workload();
         let total = self.total.map_or(workload.total_bytes, |total| total.0);
         if total == 0 {
-            return Err("--total must be more than 0".to_owned());
+            return Err("--total must be greater than 0".to_owned());
         }
         if self.poll_size.0 == 0 {
-            return Err("--poll-size must be more than 0".to_owned());
+            return Err("--poll-size must be greater than 0".to_owned());
         }
         let block = check_block("--ceiling-block", self.ceiling_block)?;
         let shards = self.shards.unwrap_or_else(|| default_shards(cpus));
         if usize::from(shards) > SHARDS_A_CPU * cpus {
             return Err(format!(
-                "--shards {shards}: this machine has {cpus} CPUs, and more than {SHARDS_A_CPU} \
-                 shards a CPU only wait for each other; lower --shards"
+                "--shards {shards} exceeds {SHARDS_A_CPU} shards per CPU on this machine's \
+                 {cpus} CPUs; lower --shards"
             ));
         }
         let producers = self.producers.unwrap_or(workload.producers);
@@ -269,7 +269,7 @@ impl RunArgs {
 
 fn skew(text: &str) -> Result<f64, String> {
     let exponent = text.parse::<f64>().ok().filter(|exponent| (0.0..=10.0).contains(exponent));
-    exponent.ok_or_else(|| "a number from 0 to 10".to_owned())
+    exponent.ok_or_else(|| "expected a number from 0 to 10".to_owned())
 }
 
 /// Sizes that a batch can have; refuses others.
@@ -279,7 +279,7 @@ pub(super) fn sizes(
     headers: u16,
 ) -> Result<Sizes, String> {
     if messages.start == 0 {
-        return Err("--batch-messages: a batch has at least one message".to_owned());
+        return Err("--batch-messages must be at least 1".to_owned());
     }
     let limit = corelog_format::BATCH_BYTES_MAX;
     let (count, bytes) = (messages.end - 1, payload.end - 1);
@@ -293,8 +293,8 @@ pub(super) fn sizes(
             Ok(Sizes { messages, payload, headers, entropy_percent: 100 })
         }
         _ => Err(format!(
-            "{count} messages of {bytes} bytes are more than a batch may hold ({limit} bytes); \
-             lower --batch-messages or --message-size"
+            "{count} messages of {bytes} bytes exceed the batch limit of {limit} bytes; lower \
+             --batch-messages or --message-size"
         )),
     }
 }
@@ -308,41 +308,43 @@ pub(super) fn default_shards(cpus: usize) -> u16 {
 fn check_together(settings: &Settings) -> Result<(), String> {
     let Settings { preset, steps, log, ack, .. } = settings;
     if steps.is_empty() {
-        return Err("nothing is left to measure; raise --durable-samples".to_owned());
+        return Err("nothing to measure; raise --durable-samples".to_owned());
     }
     let appends = steps.contains(&Step::Append);
     if !appends && (settings.duration.is_some() || settings.rate.is_some()) {
         let preset = preset.name();
-        return Err(format!("--duration and --rate are for appends, which {preset} does not have"));
+        return Err(format!(
+            "--duration and --rate apply to the append phase, which the {preset} preset does not \
+             have"
+        ));
     }
     if log.has_retention() && settings.tail + settings.catch_up > 0 {
-        return Err("--retention-size and --retention-time delete what --tail and --catch-up \
-                    read; leave one of them out"
+        return Err("--retention-size and --retention-time delete the data that --tail and \
+                    --catch-up read; use either retention or those consumers"
             .to_owned());
     }
     if steps.contains(&Step::Opening) && *ack == Ack::Appended && !log.enforce_fsync {
-        return Err(
-            "--ack appended promises nothing that survives a kill, which recovery checks; \
-                    use written or durable"
-                .to_owned(),
-        );
+        return Err("--ack appended does not guarantee that data survives a kill, which the \
+                    recovery preset verifies; use written or durable"
+            .to_owned());
     }
     let (producers, partitions) = (settings.producers, settings.partitions);
     if settings.tail + settings.catch_up > 0 && partitions > FOLLOWED_MAX {
         return Err(format!(
-            "--partitions {partitions} with --tail or --catch-up: their consumers wait at every \
-             partition, and beyond {FOLLOWED_MAX} that is all that would be measured"
+            "--partitions {partitions} is too many for --tail or --catch-up, whose consumers \
+             wait at every partition; use at most {FOLLOWED_MAX}"
         ));
     }
     if u64::from(producers).pow(2) * u64::from(partitions) > COUNTS_MAX {
         return Err(format!(
-            "--producers {producers} and --partitions {partitions}: each producer counts what all \
-             of them sent to each partition, and that would take gigabytes; lower one of them"
+            "--producers {producers} with --partitions {partitions} needs gigabytes of memory \
+             for per-partition counters; lower one of them"
         ));
     }
     if settings.rate.is_some() && settings.duration.is_none() && settings.time_limit.is_some() {
         return Err(
-            "--rate needs --duration or --total: at a low rate the default would take long"
+            "--rate needs --duration or --total: the default total would take too long at a low \
+             rate"
                 .to_owned(),
         );
     }
@@ -435,7 +437,7 @@ mod tests {
     fn nonsense_is_refused_with_its_flag() {
         for (flags, word) in [
             ("--total 0", "--total"),
-            ("--total 1X", "no unit"),
+            ("--total 1X", "not a size"),
             ("--shards 0", "--shards"),
             ("--partitions 0", "--partitions"),
             ("--producers 0", "--producers"),

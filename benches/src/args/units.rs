@@ -16,7 +16,9 @@ impl FromStr for Span<u32> {
 
     fn from_str(text: &str) -> Result<Span<u32>, String> {
         let number = |text: &str| {
-            text.parse::<u32>().map_err(|_| format!("`{text}` is no number; write 10 or 1..10"))
+            text.parse::<u32>().map_err(|_| {
+                format!("`{text}` is not a number; use a value such as 10 or a range such as 1..10")
+            })
         };
         span(text, number, |value| value.checked_add(1))
     }
@@ -46,7 +48,7 @@ fn span<T: PartialOrd + Copy>(
     if range.start < range.end {
         return Ok(Span(range));
     }
-    Err(format!("{text} is empty: A..B is all from A up to, but not including, B"))
+    Err(format!("the range {text} is empty: A..B includes A and excludes B"))
 }
 
 /// A time: `250ms`, `10s`, `2m`, `1h`, `30us`.
@@ -57,19 +59,10 @@ impl FromStr for Time {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Time, String> {
-        let digits = text.bytes().take_while(u8::is_ascii_digit).count();
-        let (number, unit) = text.split_at(digits);
-        let unit_us: u64 = match unit {
-            "us" => 1,
-            "ms" => 1000,
-            "s" => 1_000_000,
-            "m" | "min" => 60_000_000,
-            "h" => 3_600_000_000,
-            _ => return Err("write 250ms, 10s, 2m or 1h".to_owned()),
-        };
-        let us = number.parse::<u64>().ok().and_then(|number| number.checked_mul(unit_us));
-        let us = us.ok_or("write 250ms, 10s, 2m or 1h")?;
-        Ok(Time(Duration::from_micros(us)))
+        // The bound keeps deadline arithmetic from overflowing.
+        let is_bounded = |time: &Duration| u64::try_from(time.as_micros()).is_ok();
+        let time = humantime::parse_duration(text).ok().filter(is_bounded);
+        time.map(Time).ok_or_else(|| "expected a duration such as 250ms, 10s, 2m or 1h".to_owned())
     }
 }
 
@@ -82,11 +75,13 @@ impl FromStr for Rate {
             None => text.parse::<Size>().map(|bytes| Rate::Bytes(bytes.0)),
         };
         match rate {
-            Ok(Rate::Bytes(0) | Rate::Messages(0)) => Err("0 a second sends nothing".to_owned()),
-            Ok(rate) => Ok(rate),
-            Err(error) => {
-                Err(format!("{error}; a rate is 200M (bytes a second) or 50000msg (messages)"))
+            Ok(Rate::Bytes(0) | Rate::Messages(0)) => {
+                Err("the rate must be greater than 0".to_owned())
             }
+            Ok(rate) => Ok(rate),
+            Err(error) => Err(format!(
+                "{error}; a rate is 200M (bytes per second) or 50000msg (messages per second)"
+            )),
         }
     }
 }
@@ -116,7 +111,8 @@ mod tests {
             ["30us", "250ms", "10s", "2m", "2min", "1h", "0s"].map(|text| time(text).unwrap()),
             [30, 250_000, 10_000_000, 120_000_000, 120_000_000, 3_600_000_000, 0]
         );
-        for text in ["", "5", "s", "-1s", "1.5s", "1d", "18446744073709551615h"] {
+        assert_eq!((time("1.5s"), time("1d")), (Ok(1_500_000), Ok(86_400_000_000)));
+        for text in ["", "5", "s", "-1s", "18446744073709551615s", "18446744073709551615h"] {
             assert!(time(text).is_err(), "{text}");
         }
     }

@@ -10,15 +10,15 @@ pub(crate) struct VerifyArgs {
     #[arg(value_name = "DIR")]
     pub(crate) dir: PathBuf,
 
-    /// Print nothing but errors: no progress, no text; results go to the file asked for
+    /// Print only errors; output files are still written
     #[arg(short, long)]
     pub(crate) quiet: bool,
 
-    /// Write the results as JSON to FILE, or with - to stdout instead of the text
+    /// Write the results as JSON to FILE; - prints JSON instead of the text report
     #[arg(long, value_name = "FILE")]
     pub(crate) json: Option<PathBuf>,
 
-    /// Partitions that are read at once
+    /// Number of partitions to read concurrently
     #[arg(long, value_name = "N", default_value_t = 2,
           value_parser = clap::value_parser!(u32).range(1..=64))]
     pub(crate) readers: u32,

@@ -212,7 +212,7 @@ pub enum Step {
 }
 
 /// The probe could not measure.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub struct CeilingError {
     /// What failed.
     pub step: Step,
@@ -241,17 +241,11 @@ impl fmt::Display for CeilingError {
             Step::Allocate => write!(f, "allocating {path}: {source}"),
             Step::Map => write!(f, "mapping buffers for {path}: {source}"),
             Step::Ring => write!(f, "{source} (for {path})"),
-            Step::Write { position } => write!(f, "writing {path} at {position}: {source}"),
-            Step::Read { position } => write!(f, "reading {path} at {position}: {source}"),
+            Step::Write { position } => write!(f, "writing {path} at byte {position}: {source}"),
+            Step::Read { position } => write!(f, "reading {path} at byte {position}: {source}"),
             Step::Sync => write!(f, "syncing {path}: {source}"),
             Step::Remove => write!(f, "removing {path}: {source}"),
             Step::Interrupted => write!(f, "stopped by the user"),
         }
-    }
-}
-
-impl std::error::Error for CeilingError {
-    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
-        Some(&self.source)
     }
 }

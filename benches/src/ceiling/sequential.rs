@@ -225,12 +225,12 @@ impl Probe<'_> {
     ) -> Result<(), CeilingError> {
         let moved = result.map_err(|error| self.failed(position, error))?;
         if u64::from(moved) != self.block {
-            let what = format!("{moved} bytes of {} were moved", self.block);
+            let what = format!("only {moved} bytes of {} were transferred", self.block);
             return Err(self.failed(position, io::Error::other(what)));
         }
         if self.job.way == Way::Read && *stamp(self.ring.idle_slot(slot)) != position.to_le_bytes()
         {
-            let what = "the block read back is not the block written there";
+            let what = "the block read back differs from the block written";
             return Err(self.failed(position, io::Error::new(io::ErrorKind::InvalidData, what)));
         }
         Ok(())

@@ -136,11 +136,11 @@ impl Sweep {
         writeln!(out, "{}", machine.line())?;
         writeln!(
             out,
-            "raw io_uring, O_DIRECT, fresh allocated files, one request = one block; {}; medians \
+            "raw io_uring, O_DIRECT, new preallocated files, one block per request; {}; medians \
              of {} rounds{}\n",
             self.granted.map_or_else(|| "nothing measured".to_owned(), describe),
             self.rounds,
-            if self.ended == Ended::Interrupted { " (then stopped)" } else { "" },
+            if self.ended == Ended::Interrupted { " (interrupted)" } else { "" },
         )?;
         writeln!(out, "{:>9} {:>6} {:>14} {:>14}", "block", "depth", "write MB/s", "read MB/s")?;
         for cell in self.cells.iter().filter(|cell| !cell.read_mb_per_s.is_empty()) {
@@ -154,7 +154,7 @@ impl Sweep {
             )?;
         }
         if self.synced.dsync.count() > 0 {
-            writeln!(out, "\n4 KiB synced write, one at a time, on written blocks")?;
+            writeln!(out, "\n4 KiB synced overwrites, one at a time")?;
             for (name, latency) in
                 [("RWF_DSYNC", &self.synced.dsync), ("write+fdatasync", &self.synced.linked)]
             {
@@ -176,11 +176,11 @@ impl Sweep {
         if measured().next().is_none() {
             return Ok(());
         }
-        writeln!(out, "\nsynced writes, many in flight on one file, on written blocks")?;
+        writeln!(out, "\nconcurrent synced overwrites of one file")?;
         writeln!(
             out,
             "{:>9} {:>6} {:>16} {:>10} {:>10} {:>10} {:>10}",
-            "block", "depth", "method", "a second", "MB/s", "p50 us", "p99 us"
+            "block", "depth", "method", "writes/s", "MB/s", "p50 us", "p99 us"
         )?;
         for ManyCell { many, per_s, latency } in measured() {
             let per_s = median(per_s).unwrap_or(0.0);

@@ -36,7 +36,7 @@ const EXIT_FAILED: u8 = 2;
 const EXIT_STOPPED: u8 = 130;
 
 /// Where there is nothing to report.
-const NOTHING: &str = "corelog-bench: stopped before anything was measured";
+const NOTHING: &str = "corelog-bench: interrupted before anything was measured";
 
 /// Runs what the command line asks for.
 pub fn main() -> ExitCode {
@@ -177,7 +177,7 @@ fn verify_kept(args: &VerifyArgs) -> Result<ExitCode, Box<dyn Error>> {
     let place = Place::revisit(&args.dir)?;
     let kept = Kept::load_all(&place)?;
     if kept.is_empty() {
-        return Err(format!("{} holds no whole round", place.path().display()).into());
+        return Err(format!("{} contains no complete round", place.path().display()).into());
     }
     let quiet = args.quiet || outputs.json_to_stdout();
     let live = Live::default();
@@ -235,8 +235,8 @@ fn after(ended: Ended) -> ExitCode {
 fn when_slow(interrupt: &Interrupt) -> Slow {
     interrupt.when_slow(|| {
         eprintln!(
-            "corelog-bench: stopping; what the engine has begun must end, and the files must go. A \
-             second signal ends this at once and leaves them"
+            "corelog-bench: stopping after in-flight operations and cleanup; a second signal \
+             exits immediately and leaves the files"
         );
     })
 }
@@ -245,13 +245,13 @@ fn when_slow(interrupt: &Interrupt) -> Slow {
 fn with_evidence<T>(ran: Result<T, RunError>, place: &mut Place) -> Result<T, RunError> {
     if let Err(RunError::Mismatch(_)) = ran {
         place.keep_evidence();
-        eprintln!("corelog-bench: the files stay in {}", place.path().display());
+        eprintln!("corelog-bench: files kept in {}", place.path().display());
     }
     ran
 }
 
 fn tell_kept(place: &Place) {
     if place.keeps() {
-        eprintln!("corelog-bench: the files stay in {}", place.path().display());
+        eprintln!("corelog-bench: files kept in {}", place.path().display());
     }
 }

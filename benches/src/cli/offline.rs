@@ -22,7 +22,7 @@ pub(crate) fn compare(args: &CompareArgs) -> Result<ExitCode, Box<dyn Error>> {
     let (a, b) = (side(&args.a)?, side(&args.b)?);
     let comparison = compare::compare(&a, &b, args.confidence);
     if comparison.rows.is_empty() {
-        return Err("neither side has a figure of `run`".into());
+        return Err("neither side contains `run` metrics".into());
     }
     let mut held = Vec::new();
     for gate in &args.fail_if {
@@ -47,7 +47,7 @@ fn read_run(path: &Path) -> Result<Value, String> {
     let run = read_json(path)?;
     match run["phases"].is_array() {
         true => Ok(run),
-        false => Err(format!("{} is no result of `run`: it has no phases", path.display())),
+        false => Err(format!("{} is not a result of `run`: it has no phases", path.display())),
     }
 }
 
@@ -81,7 +81,7 @@ fn json_files(Files(paths): &Files) -> Result<Vec<PathBuf>, String> {
             files.extend(file.extension().is_some_and(|end| end == "json").then_some(file));
         }
         if files.len() == before {
-            return Err(format!("{} has no result in it (*.json)", path.display()));
+            return Err(format!("{} contains no results (*.json)", path.display()));
         }
         files[before..].sort();
     }
@@ -92,7 +92,9 @@ fn json_files(Files(paths): &Files) -> Result<Vec<PathBuf>, String> {
 pub(crate) fn doctor(args: &DoctorArgs) -> Result<ExitCode, Box<dyn Error>> {
     if !args.dir.is_dir() {
         let dir = args.dir.display();
-        return Err(format!("{dir} is no directory; name one on the disk that is meant").into());
+        return Err(
+            format!("{dir} is not a directory; pass a directory on the disk to check").into()
+        );
     }
     let interrupt = Interrupt::on_signals()?;
     let diagnosis = doctor::examine(&args.dir, &interrupt)?;

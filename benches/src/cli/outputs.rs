@@ -30,7 +30,7 @@ impl Outputs {
         let outputs = Outputs { json: json.map(Path::to_owned), hdr, csv, html };
         let files = [&outputs.hdr, &outputs.csv, &outputs.html];
         if files.into_iter().flatten().any(|path| path.as_os_str() == STDOUT) {
-            return Err("only --json may go to standard output (-)".to_owned());
+            return Err("only --json can write to standard output (-)".to_owned());
         }
         let json = outputs.json.as_ref().filter(|_| !outputs.json_to_stdout());
         let mut all: Vec<&PathBuf> = json.into_iter().chain(files.into_iter().flatten()).collect();
@@ -40,7 +40,10 @@ impl Outputs {
         })?;
         all.sort();
         match all.windows(2).find(|pair| pair[0] == pair[1]) {
-            Some(pair) => Err(format!("two results cannot both go to {}", pair[0].display())),
+            Some(pair) => Err(format!(
+                "two outputs cannot both go to {}; use different files",
+                pair[0].display()
+            )),
             None => Ok(outputs),
         }
     }
@@ -62,7 +65,7 @@ impl Outputs {
 
     /// Writes the JSON and the page of a sweep.
     pub(crate) fn write_sweep(&self, points: &[Point]) -> Result<(), String> {
-        self.write_json(&points.iter().map(Point::to_json).collect())?;
+        self.write_json(&serde_json::json!(points))?;
         let Some(path) = &self.html else { return Ok(()) };
         write(path, |out| out.write_all(html::sweep::page(points).as_bytes()))
     }
@@ -110,15 +113,18 @@ pub(crate) fn read_json(path: &Path) -> Result<Value, String> {
     let bytes =
         fs::read(path).map_err(|error| format!("cannot read {}: {error}", path.display()))?;
     let value: Value = serde_json::from_slice(&bytes)
-        .map_err(|error| format!("{} is no JSON: {error}", path.display()))?;
+        .map_err(|error| format!("{} is not valid JSON: {error}", path.display()))?;
     let schema = u64::from(crate::report::SCHEMA);
     match value["schema"].as_u64() {
         Some(found) if found == schema => Ok(value),
         Some(found) => Err(format!(
-            "{} has schema {found}, this program reads {schema}; use the program that wrote it",
+            "{} has schema {found}, but this version reads schema {schema}; use the version that \
+             wrote it",
             path.display()
         )),
-        None => Err(format!("{} is no result of corelog-bench: no schema", path.display())),
+        None => {
+            Err(format!("{} is not a corelog-bench result: it has no schema field", path.display()))
+        }
     }
 }
 
@@ -158,7 +164,7 @@ mod tests {
         let place = crate::place::tests::test_dir("outputs-read");
         let path = place.path().join("result");
         for (text, word) in [
-            ("{", "no JSON"),
+            ("{", "not valid JSON"),
             ("[]", "no schema"),
             ("{\"schema\": 2}", "has schema 2"),
             ("{\"schema\": \"1\"}", "no schema"),

@@ -13,7 +13,7 @@ const VOLATILE: [&str; 6] = [
 ];
 
 /// A fact that is not the same on both sides.
-#[derive(Debug, Clone, PartialEq)]
+#[derive(Debug, Clone, PartialEq, serde::Serialize)]
 pub(crate) struct Difference {
     pub(crate) key: String,
     pub(crate) a: Value,

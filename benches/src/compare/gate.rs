@@ -1,6 +1,5 @@
 //! `--fail-if`: conditions under which a comparison ends with exit status 1.
 
-use std::fmt;
 use std::str::FromStr;
 
 use super::{Comparison, Row};
@@ -35,13 +34,13 @@ impl Operator {
     }
 }
 
-const EXAMPLE: &str = "write it as `append.mb_per_s<-5%` or `durable.latency_us.p99>10%`";
+const EXAMPLE: &str = "use the form `append.mb_per_s<-5%` or `durable.latency_us.p99>10%`";
 
 impl FromStr for Gate {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Gate, String> {
-        let at = text.find(['<', '>']).ok_or_else(|| format!("neither < nor >; {EXAMPLE}"))?;
+        let at = text.find(['<', '>']).ok_or_else(|| format!("missing < or >; {EXAMPLE}"))?;
         let (key, rest) = text.split_at(at);
         let (operator, limit) = match rest.as_bytes() {
             [b'<', b'=', ..] => (Operator::LessOrEqual, &rest[2..]),
@@ -51,12 +50,12 @@ impl FromStr for Gate {
         };
         let (key, limit) = (key.trim(), limit.trim());
         if key.is_empty() {
-            return Err(format!("no figure before the sign; {EXAMPLE}"));
+            return Err(format!("missing metric before the operator; {EXAMPLE}"));
         }
         let number = limit.strip_suffix('%').map(str::trim_end);
         let parsed = number.unwrap_or(limit).parse::<f64>().ok().filter(|limit| limit.is_finite());
         let limit_value =
-            parsed.ok_or_else(|| format!("`{limit}` is no number or percentage; {EXAMPLE}"))?;
+            parsed.ok_or_else(|| format!("`{limit}` is not a number or percentage; {EXAMPLE}"))?;
         Ok(Gate {
             text: text.to_owned(),
             key: key.to_owned(),
@@ -68,7 +67,7 @@ impl FromStr for Gate {
 }
 
 /// What became of a condition for one figure.
-#[derive(Debug, Clone, PartialEq)]
+#[derive(Debug, Clone, PartialEq, serde::Serialize)]
 pub(crate) struct Held {
     pub(crate) expression: String,
     pub(crate) key: String,
@@ -78,16 +77,9 @@ pub(crate) struct Held {
 }
 
 /// A condition that cannot be decided.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
 pub(crate) struct Undecided(String);
-
-impl fmt::Display for Undecided {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt(f)
-    }
-}
-
-impl std::error::Error for Undecided {}
 
 impl Gate {
     /// Decides the condition for each figure that it names: one by its whole key, or all whose key
@@ -97,7 +89,7 @@ impl Gate {
         if rows.is_empty() {
             let keys: Vec<&str> = comparison.rows.iter().map(|row| row.key.as_str()).collect();
             let what = format!(
-                "--fail-if {}: neither result has {}; there are {}",
+                "--fail-if {}: neither result has {}; available metrics: {}",
                 self.text,
                 self.key,
                 keys.join(", ")
@@ -122,7 +114,11 @@ impl Gate {
         let (Some(a), Some(b)) = (row.a, row.b) else { return Err(missing()) };
         let change = if self.is_percent { row.change_percent() } else { Some(b - a) };
         let change = change.ok_or_else(|| {
-            Undecided(format!("--fail-if {}: {} was 0, which has no percent", self.text, row.key))
+            Undecided(format!(
+                "--fail-if {}: {} was 0, so a percentage change is undefined; use an absolute \
+                 limit",
+                self.text, row.key
+            ))
         })?;
         let is_beyond = self.operator.holds(change, self.limit);
         // Where there is an interval, a change that may be none is not one.

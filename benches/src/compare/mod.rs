@@ -108,15 +108,15 @@ pub(crate) fn compare(a: &Side, b: &Side, confidence: f64) -> Comparison {
     }
     if !edited.is_empty() {
         let keys = edited.join(", ");
-        warnings.push(format!("the rounds do not give the figure, so it has no interval: {keys}"));
+        warnings.push(format!("no per-round values, and therefore no interval, for: {keys}"));
     }
     warnings.extend(disk_changed(&rows));
     for side in [a, b] {
         if side.runs.iter().any(|run| run["program"]["optimised"] == json!(false)) {
-            warnings.push(format!("{} is of a build that is not optimised", side.name));
+            warnings.push(format!("{} comes from an unoptimised build", side.name));
         }
         if side.runs.iter().any(|run| run["ended"] == json!("interrupted")) {
-            warnings.push(format!("{} was stopped before its end", side.name));
+            warnings.push(format!("{} comes from an interrupted run", side.name));
         }
     }
     let repeats = if are_runs { "runs" } else { "rounds" };
@@ -153,7 +153,7 @@ fn disk_changed(rows: &[Row]) -> Option<String> {
         .collect();
     (!changed.is_empty()).then(|| {
         format!(
-            "the disk itself was another one ({}): go by the rows of `ratio`, which take it out",
+            "the raw I/O baseline changed ({}): use the `ratio` rows, which correct for it",
             changed.join(", ")
         )
     })
@@ -174,11 +174,6 @@ impl Comparison {
                 "verdict": row.verdict.word(),
             })
         };
-        let gate = |held: &Held| {
-            json!({ "expression": held.expression, "key": held.key, "holds": held.holds,
-                    "why": held.why })
-        };
-        let difference = |one: &Difference| json!({ "key": one.key, "a": one.a, "b": one.b });
         json!({
             "schema": SCHEMA,
             "a": self.a,
@@ -187,9 +182,9 @@ impl Comparison {
             "repeats": self.repeats,
             "method": "Hodges-Lehmann, unpaired, interval of the Mann-Whitney test",
             "warnings": self.warnings,
-            "differences": self.differences.iter().map(difference).collect::<Vec<_>>(),
+            "differences": self.differences,
             "rows": self.rows.iter().map(row).collect::<Vec<_>>(),
-            "fail_if": gates.iter().map(gate).collect::<Vec<_>>(),
+            "fail_if": gates,
         })
     }
 }

@@ -106,10 +106,12 @@ fn rows(documents: &[Value]) -> Result<Rows, String> {
         let (Some(bench), Some(tables)) =
             (document["bench"].as_str(), document["tables"].as_array())
         else {
-            return Err("no result of a benchmark in benches/micro: no bench, no tables".to_owned());
+            return Err("not a micro-benchmark result: `bench` or `tables` is missing".to_owned());
         };
         if document["quick"] == true {
-            return Err(format!("the result of {bench} is a quick look, which measures nothing"));
+            return Err(format!(
+                "the result of {bench} comes from a --quick run and cannot be compared"
+            ));
         }
         let word = |key: &str| document[key].as_str().unwrap_or("?");
         let (allocator, runtime) = (word("allocator"), word("runtime"));
@@ -174,14 +176,14 @@ impl Moved {
                 (Verdict::NoDifference, ..) => still += 1,
                 (Verdict::NotKnown, ..) => {
                     unknown += 1;
-                    writeln!(out, "unknown {}: too few rounds to tell", row.name)?;
+                    writeln!(out, "unknown {}: too few rounds", row.name)?;
                 }
             }
         }
         writeln!(
             out,
-            "{} rows: {still} did not move, {unknown} unknown (engine over what stands beside it, \
-             or the engine's figure; {} %, changes below {} % left out)",
+            "{} rows: {still} unchanged, {unknown} unknown (ratio to the baseline if there is \
+             one, otherwise the engine's value; {} % confidence, changes below {} % ignored)",
             self.rows.len(),
             self.confidence * 100.0,
             self.least * 100.0,
@@ -200,13 +202,12 @@ impl Moved {
                 "verdict": row.verdict.word(),
             })
         };
-        let difference = |one: &Difference| json!({ "key": one.key, "a": one.a, "b": one.b });
         json!({
             "schema": SCHEMA,
             "confidence": self.confidence,
             "least_percent": self.least * 100.0,
             "worse": self.has_worse(),
-            "differences": self.differences.iter().map(difference).collect::<Vec<_>>(),
+            "differences": self.differences,
             "rows": self.rows.iter().map(row).collect::<Vec<_>>(),
         })
     }
@@ -249,7 +250,7 @@ mod tests {
     fn rows_that_moved_beyond_the_noise_are_named() {
         let old = result("1 KB", "MB/s", 1000.0, true);
         let (worse, text) = told(&old, &old);
-        assert!(!worse && text.contains("1 rows: 1 did not move, 0 unknown"), "{text}");
+        assert!(!worse && text.contains("1 rows: 1 unchanged, 0 unknown"), "{text}");
         let (worse, text) = told(&old, &result("1 KB", "MB/s", 900.0, true));
         assert!(
             worse
@@ -259,7 +260,7 @@ mod tests {
         assert!(!worse && text.starts_with("better  append: t: 1 KB (own, ring)"), "{text}");
         // Sure, and too small to matter.
         let (worse, text) = told(&old, &result("1 KB", "MB/s", 980.0, true));
-        assert!(!worse && text.contains("1 did not move"), "{text}");
+        assert!(!worse && text.contains("1 unchanged"), "{text}");
     }
 
     #[test]
@@ -287,7 +288,7 @@ mod tests {
     fn what_was_0_and_is_not_has_moved() {
         let (none, some) = (result("all", "1", 0.0, false), result("all", "1", 3.0, false));
         let (worse, text) = told(&none, &none);
-        assert!(!worse && text.contains("1 did not move"), "{text}");
+        assert!(!worse && text.contains("1 unchanged"), "{text}");
         let (worse, text) = told(&none, &some);
         assert!(
             worse && text.starts_with("worse   append: t: all (own, ring): 0.000 to 3.0"),
@@ -321,8 +322,8 @@ mod tests {
         let old = result("1 KB", "MB/s", 1000.0, true);
         let mut quick = old.clone();
         quick["quick"] = json!(true);
-        assert!(fault(&old, &quick).contains("quick look"));
-        assert!(fault(&json!({"schema": 1}), &old).contains("no bench"));
+        assert!(fault(&old, &quick).contains("--quick run"));
+        assert!(fault(&json!({"schema": 1}), &old).contains("not a micro-benchmark result"));
         let mut few = old.clone();
         few["tables"][0]["rows"][0]["rounds"] = json!({"engine": [1.0], "beside": [2.0]});
         let (worse, text) = told(&old, &few);

@@ -154,7 +154,9 @@ fn a_disk_that_changed_is_told_from_an_engine_that_did() {
     let comparison = compare(&side("a", a), &side("b", b), 0.99);
     assert_eq!(row(&comparison, "append.mb_per_s").verdict, Verdict::Worse);
     assert_eq!(row(&comparison, "ratio.append").verdict, Verdict::NoDifference);
-    assert!(comparison.warnings.iter().any(|warning| warning.contains("the disk itself")));
+    assert!(
+        comparison.warnings.iter().any(|warning| warning.contains("the raw I/O baseline changed"))
+    );
 }
 
 #[test]
@@ -202,19 +204,20 @@ fn conditions_are_read_and_anything_else_is_refused() {
     assert!(holds("append.mb_per_s<-99") && !holds("append.mb_per_s<-101"));
     assert!(holds("ratio.append<-0.04"));
     for (text, word) in [
-        ("append.mb_per_s", "neither < nor >"),
-        ("append.mb_per_s=5%", "neither < nor >"),
-        ("<5%", "no figure"),
-        ("append.mb_per_s<", "no number"),
-        ("append.mb_per_s<five%", "no number"),
-        ("append.mb_per_s<inf%", "no number"),
-        ("append.mb_per_s<<5%", "no number"),
+        ("append.mb_per_s", "missing < or >"),
+        ("append.mb_per_s=5%", "missing < or >"),
+        ("<5%", "missing metric"),
+        ("append.mb_per_s<", "not a number"),
+        ("append.mb_per_s<five%", "not a number"),
+        ("append.mb_per_s<inf%", "not a number"),
+        ("append.mb_per_s<<5%", "not a number"),
     ] {
         let error = text.parse::<Gate>().unwrap_err();
-        assert!(error.contains(word) && error.contains("write it as"), "{text}: {error}");
+        assert!(error.contains(word) && error.contains("use the form"), "{text}: {error}");
     }
     // What cannot be decided is no pass.
-    for (text, word) in [("append.mb<5%", "neither result has"), ("mb_per<5%", "there are append")]
+    for (text, word) in
+        [("append.mb<5%", "neither result has"), ("mb_per<5%", "available metrics: append")]
     {
         let undecided = text.parse::<Gate>().unwrap().judge(&comparison).unwrap_err();
         assert!(undecided.to_string().contains(word), "{text}: {undecided}");

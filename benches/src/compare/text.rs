@@ -16,8 +16,8 @@ impl Comparison {
         writeln!(out, "A  {}\nB  {}", self.a, self.b)?;
         writeln!(
             out,
-            "Change from A to B; intervals hold the true change with {percent} %, from the {} of \
-             both, unpaired (Hodges-Lehmann, Mann-Whitney).",
+            "Change from A to B with {percent} % confidence intervals, from the unpaired {} of \
+             both (Hodges-Lehmann, Mann-Whitney).",
             self.repeats
         )?;
         for warning in &self.warnings {
@@ -31,7 +31,7 @@ impl Comparison {
             }
             let more = self.differences.len().saturating_sub(DIFFERENCES_SHOWN);
             if more > 0 {
-                writeln!(out, "  and {more} more; --json has them")?;
+                writeln!(out, "  and {more} more; use --json to list all")?;
             }
         }
         let width = self.rows.iter().map(|row| row.key.len()).max().unwrap_or(0);

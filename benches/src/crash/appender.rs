@@ -46,7 +46,7 @@ impl Appender<'_> {
         interrupt: &Interrupt,
     ) -> Result<Killed, RunError> {
         let failed = |source: io::Error| RunError::Engine {
-            doing: "running the process that is to be killed".to_owned(),
+            doing: "running the writer process".to_owned(),
             source: source.into(),
         };
         let mut child = Command::new(env::current_exe().map_err(failed)?)
@@ -74,7 +74,7 @@ impl Appender<'_> {
             End::Killed => Ok(Killed { acked: acked.map_err(failed)? }),
             End::Stopped => Err(Interrupted.into()),
             End::ByItself(status) => {
-                Err(failed(io::Error::other(format!("it ended by itself: {status}"))))
+                Err(failed(io::Error::other(format!("it exited before it was killed: {status}"))))
             }
         }
     }

@@ -149,7 +149,7 @@ pub(crate) fn append_until_killed(args: &ChildArgs) -> Result<(), RunError> {
 }
 
 fn talking(source: io::Error) -> RunError {
-    let doing = "reading what was sent before".to_owned();
+    let doing = "reading the counts of earlier batches".to_owned();
     RunError::Engine { doing, source: source.into() }
 }
 

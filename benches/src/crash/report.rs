@@ -14,17 +14,17 @@ impl Outcome {
     pub(crate) fn print(&self, settings: &Settings, out: &mut dyn Write) -> io::Result<()> {
         writeln!(
             out,
-            "{} processes killed{}, {} batches answered when {}, none of them missing; {} more were \
-             there",
+            "{} processes killed{}, {} batches acknowledged when {}, none missing; {} \
+             unacknowledged batches also survived",
             self.lives,
-            if self.ended == Ended::Interrupted { " (then stopped)" } else { "" },
+            if self.ended == Ended::Interrupted { " (interrupted)" } else { "" },
             self.acked,
             settings.promise(),
             self.beyond,
         )?;
         writeln!(
             out,
-            "{} messages ({}) read back, every byte compared; opening p50 {:.1} ms, max {:.1} ms",
+            "{} messages ({}) read back and verified; startup p50 {:.1} ms, max {:.1} ms",
             self.messages,
             size::human(self.bytes),
             self.opening.percentile_us(50.0) / 1e3,

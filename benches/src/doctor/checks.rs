@@ -5,7 +5,7 @@ use super::{Check, Facts, Standing};
 use crate::machine::{Limit, Machine};
 use crate::size::{human, human_block};
 
-/// Locked memory below which the engine's runtime does not start.
+/// Locked memory below which the glommio runtime does not start. The ring runtime still does.
 const MEMLOCK_MIN: u64 = 512 * 1024;
 /// Locked memory with which the ceiling's buffers can be registered as well.
 const MEMLOCK_GOOD: u64 = 8 << 20;
@@ -33,7 +33,8 @@ pub(super) fn checks(facts: &Facts) -> Vec<Check> {
         alignment(machine),
         file_system(machine),
         engine(facts),
-        on_ring(facts),
+        runtime("runtime ring", facts.trial.on_ring.as_ref(), "it needs Linux 5.13 or newer"),
+        runtime("runtime glommio", facts.trial.on_glommio.as_ref(), "use the ring runtime"),
         write_cache(facts),
         scheduler(machine),
         space(machine),
@@ -58,7 +59,7 @@ impl Check {
 }
 
 fn unknown(name: &'static str) -> Check {
-    check(name, Standing::Unknown, "the kernel does not say")
+    check(name, Standing::Unknown, "not reported by the kernel")
 }
 
 fn uring(machine: &Machine) -> Check {
@@ -75,17 +76,16 @@ fn uring(machine: &Machine) -> Check {
     };
     let refused = check(name, Standing::Unfit, format!("refused: {refusal}"));
     match uring.disabled {
-        Some(2) => refused.advise("sysctl kernel.io_uring_disabled=0 (it is 2: nobody may)"),
+        Some(2) => refused
+            .advise("sysctl kernel.io_uring_disabled=0 (currently 2: disabled for all users)"),
         Some(1) => refused.advise(
             "sysctl kernel.io_uring_disabled=0, or join the group of kernel.io_uring_group",
         ),
         Some(_) => refused.advise(
-            "a container's seccomp profile forbids it, as Docker's does: allow io_uring_setup, \
+            "a seccomp profile, such as Docker's default, blocks it: allow io_uring_setup, \
              io_uring_enter and io_uring_register",
         ),
-        None => {
-            refused.advise("Linux 5.8 or newer is needed, and a seccomp profile that allows it")
-        }
+        None => refused.advise("use Linux 5.8 or newer and a seccomp profile that allows io_uring"),
     }
 }
 
@@ -94,11 +94,11 @@ fn operations(machine: &Machine) -> Check {
     let Some(abilities) = &machine.uring.abilities else { return unknown(name) };
     let needed = abilities.needed_operations;
     if abilities.missing_operations.is_empty() {
-        return check(name, Standing::Fit, format!("all {needed} that are needed"));
+        return check(name, Standing::Fit, format!("all {needed} required operations supported"));
     }
     let missing = abilities.missing_operations.join(", ");
-    check(name, Standing::Unfit, format!("missing of {needed}: {missing}"))
-        .advise("use a newer kernel: 5.8 has them all")
+    check(name, Standing::Unfit, format!("missing (of {needed} required): {missing}"))
+        .advise("use a newer kernel: Linux 5.8 supports all of them")
 }
 
 fn task_work(machine: &Machine) -> Check {
@@ -108,20 +108,19 @@ fn task_work(machine: &Machine) -> Check {
         return check(name, Standing::Fit, "DEFER_TASKRUN");
     }
     check(name, Standing::Poor, "no DEFER_TASKRUN: each completion interrupts the program")
-        .advise("Linux 6.1 or newer has it")
+        .advise("use Linux 6.1 or newer")
 }
 
 fn direct_io(facts: &Facts) -> Check {
     let name = "O_DIRECT";
     match &facts.trial.ring {
-        Ring::Works { .. } => check(name, Standing::Fit, "writes and reads"),
+        Ring::Works { .. } => check(name, Standing::Fit, "writes and reads work"),
         Ring::NoDirectIo(error) => {
             check(name, Standing::Unfit, error.clone()).advise("choose a directory on ext4 or XFS")
         }
-        Ring::Failed(error) => {
-            check(name, Standing::Unfit, error.clone()).advise("see the lines above and below")
-        }
-        Ring::NotTried => check(name, Standing::Unknown, "not tried"),
+        Ring::Failed(error) => check(name, Standing::Unfit, error.clone())
+            .advise("see the other failing lines of this report"),
+        Ring::NotTried => check(name, Standing::Unknown, "not tested"),
     }
 }
 
@@ -131,11 +130,11 @@ fn alignment(machine: &Machine) -> Check {
         return check(
             name,
             Standing::Unknown,
-            "statx does not tell (Linux 6.1 does, on ext4, XFS)",
+            "not reported by statx (needs Linux 6.1 and ext4 or XFS)",
         );
     };
     let found = format!(
-        "{} for positions, {} for memory",
+        "{} for file offsets, {} for memory",
         human_block(align.offset),
         human_block(align.memory)
     );
@@ -143,7 +142,7 @@ fn alignment(machine: &Machine) -> Check {
         return check(name, Standing::Fit, found);
     }
     check(name, Standing::Unfit, found)
-        .advise("blocks of 4 KiB are written: use a device with sectors of at most 4 KiB")
+        .advise("the engine writes 4 KiB blocks: use a device with sectors of at most 4 KiB")
 }
 
 fn file_system(machine: &Machine) -> Check {
@@ -155,49 +154,45 @@ fn file_system(machine: &Machine) -> Check {
     match mount.kind.as_str() {
         "ext4" | "xfs" if has("nobarrier") || has("barrier=0") => {
             check(name, Standing::Unfit, format!("{found}, mounted without barriers"))
-                .advise("remount with barriers: without them nothing is durable")
+                .advise("remount with barriers: durability depends on them")
         }
-        "ext4" | "xfs" if has("sync") || has("dirsync") => {
-            poor("mounted with sync").advise("remount without it: the engine syncs what must be")
-        }
+        "ext4" | "xfs" if has("sync") || has("dirsync") => poor("mounted with sync")
+            .advise("remount without sync and dirsync: the engine issues its own syncs"),
         "ext4" if has("data=journal") => {
-            poor("data=journal writes everything twice, and not directly")
+            poor("data=journal writes all data twice and disables direct I/O")
                 .advise("remount with data=ordered")
         }
         "ext4" | "xfs" => check(name, Standing::Fit, found),
-        "btrfs" | "zfs" | "bcachefs" => poor("copy on write makes every overwrite an allocation")
-            .advise("ext4 or XFS; on btrfs at least chattr +C on the empty directory"),
-        "tmpfs" | "ramfs" => poor("memory, not a disk: nothing survives")
+        "btrfs" | "zfs" | "bcachefs" => poor("copy-on-write allocates on every overwrite")
+            .advise("use ext4 or XFS; on btrfs, at least run chattr +C on the empty directory"),
+        "tmpfs" | "ramfs" => poor("memory-backed, so no data is durable")
             .advise("measure on the disk that will be used"),
         "overlay" => {
-            poor("the upper layer of a container").advise("mount a volume and point --dir at it")
+            poor("a container's writable layer").advise("mount a volume and point --dir at it")
         }
         "nfs" | "nfs4" | "cifs" | "smb3" | "9p" | "virtiofs" | "fuse" | "fuseblk" | "ceph" => {
-            poor("a network or another program stands in between")
-                .advise("use a disk of this machine")
+            poor("a network or user-space file system")
+                .advise("use a disk attached to this machine")
         }
-        _ => poor("not one that is tested").advise("ext4 and XFS are"),
+        _ => poor("untested file system").advise("use ext4 or XFS"),
     }
 }
 
 fn engine(facts: &Facts) -> Check {
     let name = "engine";
     match &facts.trial.engine {
-        Some(Ok(())) => {
-            check(name, Standing::Fit, "opened, made a batch durable, read it back, closed")
-        }
+        Some(Ok(())) => check(name, Standing::Fit, "stored a durable batch and read it back"),
         Some(Err(error)) => check(name, Standing::Unfit, error.clone()),
-        None => check(name, Standing::Unknown, "not tried"),
+        None => check(name, Standing::Unknown, "not tested"),
     }
 }
 
-fn on_ring(facts: &Facts) -> Check {
-    let name = "runtime ring";
-    match &facts.trial.on_ring {
-        Some(Ok(())) => check(name, Standing::Fit, "the same, on the engine's other runtime"),
-        Some(Err(error)) => check(name, Standing::Poor, error.clone())
-            .advise("stay with the default, or use Linux 5.13 or newer"),
-        None => check(name, Standing::Unknown, "not tried"),
+/// A runtime that fails is only a warning: `engine` fails if it is the default one.
+fn runtime(name: &'static str, trial: Option<&Result<(), String>>, advice: &str) -> Check {
+    match trial {
+        Some(Ok(())) => check(name, Standing::Fit, "works"),
+        Some(Err(error)) => check(name, Standing::Poor, error.clone()).advise(advice),
+        None => check(name, Standing::Unknown, "not tested"),
     }
 }
 
@@ -207,7 +202,7 @@ fn write_cache(facts: &Facts) -> Check {
     let cache = device.and_then(|device| device.write_cache.as_deref());
     let fua = device.and_then(|device| device.fua).map(|fua| fua > 0);
     let Ring::Works { synced_p50_us, .. } = facts.trial.ring else {
-        return check(name, Standing::Unknown, "not tried");
+        return check(name, Standing::Unknown, "not tested");
     };
     let fua_words = match fua {
         Some(true) => "with FUA",
@@ -220,13 +215,14 @@ fn write_cache(facts: &Facts) -> Check {
     );
     if synced_p50_us < SYNC_SUSPICIOUS_US {
         return check(name, Standing::Poor, found).advise(
-            "too quick for a device: memory, or a layer below that ignores syncs (a virtual disk \
-             with cache=unsafe). Do not trust it with data",
+            "too fast for a real device: the storage is memory-backed or ignores syncs (such as \
+             a virtual disk with cache=unsafe); do not rely on its durability",
         );
     }
     if cache == Some("write back") && fua == Some(false) {
         return check(name, Standing::Fit, found).advise(
-            "each durable append pays for a flush: FUA or a protected cache makes it quicker",
+            "each durable append needs a cache flush: a device with FUA or power-loss protection \
+             is faster",
         );
     }
     check(name, Standing::Fit, found)
@@ -235,7 +231,7 @@ fn write_cache(facts: &Facts) -> Check {
 fn scheduler(machine: &Machine) -> Check {
     let name = "I/O scheduler";
     let Some(device) = &machine.device else {
-        return check(name, Standing::Unknown, "no block device below");
+        return check(name, Standing::Unknown, "no underlying block device");
     };
     let Some(scheduler) = &device.scheduler else { return unknown(name) };
     let queue = device.name.as_deref().unwrap_or("DISK");
@@ -257,7 +253,7 @@ fn space(machine: &Machine) -> Check {
     }
     if used > USED_PERCENT_GOOD {
         return check(name, Standing::Poor, format!("{found}, {used:.0} % full"))
-            .advise("SSDs and file systems that are nearly full are slow: free some space");
+            .advise("free some space: nearly full SSDs and file systems are slow");
     }
     check(name, Standing::Fit, found)
 }
@@ -272,7 +268,10 @@ fn memlock(facts: &Facts) -> Check {
     let advice = "ulimit -l unlimited, LimitMEMLOCK=infinity, or docker run --ulimit memlock=-1";
     let refused = matches!(facts.trial.ring, Ring::Works { registered_buffers: false, .. });
     if limit.is_below(MEMLOCK_MIN) {
-        return check(name, Standing::Unfit, found).advise(advice);
+        let needs_glommio = matches!(facts.trial.on_ring, Some(Err(_)));
+        let standing = if needs_glommio { Standing::Unfit } else { Standing::Poor };
+        let found = format!("{found}: too low for registered buffers and the glommio runtime");
+        return check(name, standing, found).advise(advice);
     }
     if refused {
         let found = format!("{found}: buffers cannot be registered");
@@ -291,7 +290,8 @@ fn open_files(machine: &Machine) -> Check {
         Some(Limit::Max) => check(name, Standing::Fit, "no limit"),
         Some(limit @ Limit::At(files)) if limit.is_below(FILES_GOOD) => {
             check(name, Standing::Poor, format!("at most {files}")).advise(format!(
-                "ulimit -n {FILES_GOOD} or more, or LimitNOFILE: fewer work, and are reopened often"
+                "set ulimit -n or LimitNOFILE to {FILES_GOOD} or more: a lower limit works, but \
+                 files are reopened more often"
             ))
         }
         Some(Limit::At(files)) => check(name, Standing::Fit, format!("at most {files}")),
@@ -306,8 +306,8 @@ fn huge_pages(machine: &Machine) -> Check {
             check(name, Standing::Fit, format!("transparent, {choice}"))
         }
         Some(choice) => check(name, Standing::Poor, format!("transparent, {choice}")).advise(
-            "echo madvise > /sys/kernel/mm/transparent_hugepage/enabled: large requests then reach \
-             the device in one piece",
+            "echo madvise > /sys/kernel/mm/transparent_hugepage/enabled, so that large requests \
+             reach the device unsplit",
         ),
     }
 }
@@ -326,7 +326,7 @@ fn memory(machine: &Machine) -> Check {
     };
     if bytes < MEMORY_GOOD {
         return check(name, Standing::Poor, found)
-            .advise("lower the engine's limits (Limits) or give it more memory");
+            .advise("lower the engine's Limits or add memory");
     }
     check(name, Standing::Fit, found)
 }
@@ -342,13 +342,13 @@ fn cpu(machine: &Machine) -> Check {
         return check(
             name,
             Standing::Poor,
-            format!("{cpus}, of which a control group allows {quota}"),
+            format!("{cpus}, limited to {quota} by the control group"),
         )
-        .advise("a quota stops all shards at once when it is used up: raise it, or use cpusets");
+        .advise("an exhausted quota pauses all shards: raise the quota or use cpusets");
     }
     if cpus == 1 {
         return check(name, Standing::Poor, "1")
-            .advise("producers and the shard share it: figures are those of both");
+            .advise("producers and the shard share one CPU, so results include the cost of both");
     }
     check(name, Standing::Fit, cpus.to_string())
 }
@@ -357,12 +357,12 @@ fn governor(machine: &Machine) -> Check {
     let name = "CPU frequency";
     match machine.cpu.governor.as_deref() {
         None if machine.cpu.is_virtual == Some(true) => {
-            check(name, Standing::Unknown, "the hypervisor's business")
+            check(name, Standing::Unknown, "controlled by the hypervisor")
         }
         None => unknown(name),
         Some(governor @ ("powersave" | "conservative" | "ondemand")) => {
             check(name, Standing::Poor, governor)
-                .advise("cpupower frequency-set -g performance, for figures that can be repeated")
+                .advise("cpupower frequency-set -g performance, for repeatable results")
         }
         Some(governor) => check(name, Standing::Fit, governor),
     }

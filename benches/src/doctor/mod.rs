@@ -99,8 +99,10 @@ impl Diagnosis {
         let count = |standing| self.checks.iter().filter(|one| one.standing == standing).count();
         let verdict = match (count(Standing::Unfit), count(Standing::Poor)) {
             (0, 0) => "fit".to_owned(),
-            (0, poor) => format!("fit, with {poor} of {} things poor", self.checks.len()),
-            (unfit, _) => format!("NOT fit: {unfit} of {} things", self.checks.len()),
+            (0, poor) => {
+                format!("suitable, with warnings in {poor} of {} checks", self.checks.len())
+            }
+            (unfit, _) => format!("NOT suitable: {unfit} of {} checks failed", self.checks.len()),
         };
         writeln!(out, "\n{} is {verdict}.", self.dir)
     }

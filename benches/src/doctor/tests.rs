@@ -50,7 +50,8 @@ fn fit() -> Facts {
         ..Machine::default()
     };
     let ring = Ring::Works { synced_p50_us: 40.0, registered_buffers: true };
-    Facts { machine, trial: Trial { ring, engine: Some(Ok(())), on_ring: Some(Ok(())) } }
+    let works = || Some(Ok(()));
+    Facts { machine, trial: Trial { ring, engine: works(), on_ring: works(), on_glommio: works() } }
 }
 
 fn judged(facts: &Facts) -> BTreeMap<&'static str, Check> {
@@ -102,7 +103,7 @@ fn each_fault_is_named_and_nothing_else() {
         (|f| device(f).scheduler = Some("bfq".into()), "I/O scheduler", Poor, "echo none"),
         (|f| space(f).available_bytes = 1 << 30, "space", Unfit, "free at least"),
         (|f| space(f).available_bytes = 5 << 30, "space", Poor, "nearly full"),
-        (|f| f.machine.memory.memlock_bytes = at(65_536), "locked memory", Unfit, "ulimit -l"),
+        (|f| f.machine.memory.memlock_bytes = at(65_536), "locked memory", Poor, "ulimit -l"),
         (|f| f.machine.memory.memlock_bytes = at(1 << 20), "locked memory", Poor, "memlock=-1"),
         (|f| f.machine.memory.open_files = at(1024), "open files", Poor, "ulimit -n"),
         (
@@ -136,6 +137,17 @@ fn each_fault_is_named_and_nothing_else() {
 }
 
 #[test]
+fn little_locked_memory_is_unfit_only_without_the_ring_runtime() {
+    let mut facts = fit();
+    facts.machine.memory.memlock_bytes = at(65_536);
+    facts.trial.on_glommio = Some(Err("RLIMIT_MEMLOCK is 65536 bytes".into()));
+    assert!(checks(&facts).iter().all(|check| check.standing != Standing::Unfit));
+    assert_eq!(judged(&facts)["runtime glommio"].standing, Standing::Poor);
+    facts.trial.on_ring = Some(Err("unsupported".into()));
+    assert_eq!(judged(&facts)["locked memory"].standing, Standing::Unfit);
+}
+
+#[test]
 fn a_flush_for_each_append_is_mentioned_and_is_no_fault() {
     let mut facts = fit();
     device(&mut facts).write_cache = Some("write back".into());
@@ -158,7 +170,7 @@ fn the_screen_and_the_json_say_the_same() {
     let text = String::from_utf8(text).unwrap();
     assert!(text.contains("UNFIT    space                1.07 GB free of 107.37 GB\n"), "{text}");
     assert!(text.contains("                              -> free at least 2.15 GB\n"), "{text}");
-    assert!(text.ends_with("/data is NOT fit: 1 of 17 things.\n"), "{text}");
+    assert!(text.ends_with("/data is NOT suitable: 1 of 18 checks failed.\n"), "{text}");
     assert!(text.lines().count() <= 24, "more than one screen:\n{text}");
 
     let json = diagnosis.to_json();
@@ -179,7 +191,10 @@ fn the_disk_of_the_build_is_tried_and_left_as_it_was() {
     let names = || std::fs::read_dir(place.path()).unwrap().count();
     let before = names();
     let diagnosis = examine(place.path(), &Interrupt::default()).unwrap();
-    for name in ["io_uring", "io_uring operations", "O_DIRECT", "engine", "runtime ring"] {
+    let runtimes = ["runtime ring", "runtime glommio"];
+    for name in
+        ["io_uring", "io_uring operations", "O_DIRECT", "engine"].into_iter().chain(runtimes)
+    {
         let check = diagnosis.checks.iter().find(|check| check.name == name).unwrap();
         assert_eq!(check.standing, Standing::Fit, "{check:?}");
     }

@@ -20,10 +20,12 @@ const BUDGET: Duration = Duration::from_secs(1);
 #[derive(Debug, Clone, Default)]
 pub(super) struct Trial {
     pub(super) ring: Ring,
-    /// The engine opened a directory, made a batch durable and read it back; else its words.
+    /// Whether the engine, on its default runtime, could store a durable batch and read it back.
     pub(super) engine: Option<Result<(), String>>,
-    /// The same on its other runtime.
+    /// The same on the ring runtime.
     pub(super) on_ring: Option<Result<(), String>>,
+    /// The same on the glommio runtime.
+    pub(super) on_glommio: Option<Result<(), String>>,
 }
 
 /// What a raw ring could do.
@@ -53,8 +55,10 @@ impl Trial {
             let engine = || try_engine(place, number, runtime, interrupt);
             works.then(|| engine().map_err(|error| error.to_string()))
         };
-        let (engine, on_ring) = (tried(0, Runtime::Glommio), tried(1, Runtime::Ring));
-        Trial { ring, engine, on_ring }
+        let (on_glommio, on_ring) = (tried(0, Runtime::Glommio), tried(1, Runtime::Ring));
+        let is_ring_default = Runtime::best_available() == Runtime::Ring;
+        let engine = if is_ring_default { on_ring.clone() } else { on_glommio.clone() };
+        Trial { ring, engine, on_ring, on_glommio }
     }
 }
 
@@ -105,7 +109,9 @@ fn try_engine(
     engine.close()?;
     match bytes == content.batch_len_max() {
         true => Ok(()),
-        false => Err(format!("{bytes} bytes of {} came back", content.batch_len_max()).into()),
+        false => {
+            Err(format!("read back {bytes} bytes, expected {}", content.batch_len_max()).into())
+        }
     }
 }
 

@@ -70,13 +70,15 @@ pub fn observe(mut command: Command) -> Result<Told, Failed> {
                 child.0.kill()?;
                 is_killed = true;
             }
-            None => return Err(format!("a measured process said `{line}`").into()),
+            None => {
+                return Err(format!("unexpected output from the measured process: `{line}`").into());
+            }
         }
     }
     let status = child.0.wait()?;
     match is_killed || status.success() {
         true => Ok(told),
-        false => Err(format!("a measured process ended with {status}").into()),
+        false => Err(format!("the measured process ended with {status}").into()),
     }
 }
 

@@ -136,7 +136,7 @@ fn tell(out: &mut dyn Write, run: &Run<'_>, machine: &Machine, tables: &[Table])
     let (rounds, runtime) = (run.options.rounds(), run.options.runtime);
     writeln!(out, "<!-- {}; on {runtime}; {rounds} rounds; {} -->", run.name, machine.line())?;
     if run.options.quick {
-        writeln!(out, "\nA quick look whether everything works: the figures mean nothing.")?;
+        writeln!(out, "\nSmoke test only: these figures are not meaningful.")?;
     }
     for table in tables {
         table.print(run.options.allocator(), out)?;

@@ -8,24 +8,24 @@ use corelog::machine::Runtime;
 /// Flags of a micro benchmark.
 #[derive(Debug, Clone, Parser)]
 pub struct Options {
-    /// Rounds, each engine and ceiling once, in turns; figures are medians over them
+    /// Number of rounds; each measures the engine and the raw I/O baseline, and results are medians
     #[arg(long, value_name = "N", default_value_t = 15,
           value_parser = clap::value_parser!(u32).range(1..=1000))]
     rounds: u32,
 
-    /// Only see whether everything works: one round, little data, figures that mean nothing
+    /// Smoke test: one round with little data; the figures are not meaningful
     #[arg(long)]
     pub quick: bool,
 
-    /// Without the allocator that puts buffers on 2 MiB pages: the engine then moves them itself
+    /// Use the system allocator; the engine then moves buffers to 2 MiB pages itself
     #[arg(long)]
     pub system_alloc: bool,
 
-    /// What the engine runs on: glommio or ring
+    /// Engine runtime: glommio or ring
     #[arg(long, value_name = "NAME", default_value_t)]
     pub runtime: Runtime,
 
-    /// Directory to work in: absent, empty, or left by an earlier run [default: below target/]
+    /// Working directory: new, empty, or left by an earlier run [default: under target/]
     #[arg(long, value_name = "DIR")]
     pub dir: Option<PathBuf>,
 

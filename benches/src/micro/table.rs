@@ -100,7 +100,7 @@ impl Table {
         writeln!(out, "\n**{}** ({allocator})\n", self.title)?;
         writeln!(
             out,
-            "| what | engine | beside it | ratio (95 % interval) | to reach | shard's CPU left | \
+            "| case | engine | baseline | ratio (95 % interval) | target | shard CPU idle | \
              process CPU |"
         )?;
         writeln!(out, "| --- | --- | --- | --- | --- | --- | --- |")?;

@@ -212,7 +212,7 @@ impl Reader<'_> {
             }
             Ok(header) if header.batch_length <= left => Ok(header.batch_length as usize),
             Ok(header) => {
-                let error = format!("{} bytes long, {left} are left", header.batch_length);
+                let error = format!("{} bytes long, but only {left} remain", header.batch_length);
                 Err(self.mismatch(What::Invalid { error }))
             }
             Err(error) => Err(self.mismatch(What::Invalid { error: error.to_string() })),

@@ -157,7 +157,7 @@ impl<'a, E: Engine> Follower<'a, E> {
         let Place { partition, checker, until } = &mut self.places[number];
         let before = checker.next_offset();
         let records = records.map_err(|source| RunError::Engine {
-            doing: format!("polling partition {partition} at {before} while it is appended to"),
+            doing: format!("polling partition {partition} at offset {before} during appends"),
             source,
         })?;
         let mut bytes = 0;

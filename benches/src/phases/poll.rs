@@ -101,7 +101,7 @@ pub(crate) fn read_log<'a, E: Engine>(
         let answered = Instant::now();
         let (before, seen) = (checker.next_offset(), checker.seen());
         let records = records.map_err(|source| RunError::Engine {
-            doing: format!("polling partition {partition} at {before}"),
+            doing: format!("polling partition {partition} at offset {before}"),
             source,
         })?;
         let next = records.next_offset();

@@ -7,10 +7,10 @@ use crate::rng::Rng;
 /// How the moments at which appends are due lie in time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, clap::ValueEnum)]
 pub(crate) enum Arrivals {
-    /// Evenly, as a metronome
+    /// At fixed intervals
     #[default]
     Even,
-    /// At random, as independent users send (exponential gaps with the same mean)
+    /// At exponentially distributed intervals with the same mean
     Poisson,
 }
 

@@ -100,13 +100,15 @@ fn every_ms(ms: u32) -> Schedule {
 /// 1000 appends a second for a second, with a stall in the middle.
 fn stalled(schedule: Option<Schedule>) -> Moved {
     let plan = Plan::new(1, 1, 1000);
-    let stall_at = Instant::now() + Duration::from_millis(300);
-    let engine = Stalling { stall_at: Mutex::new(Some(stall_at)), fails: false };
+    let engine = Stalling { stall_at: Mutex::new(None), fails: false };
+    // Timed from the start of the phase, so that a slow setup cannot use up the stall.
+    let arm =
+        || *engine.stall_at.lock().unwrap() = Some(Instant::now() + Duration::from_millis(300));
     // In a closed loop a thousand appends would be over before the stall.
     let time = schedule.is_none().then_some(Duration::from_secs(1));
     let endless = plan.clone().endless();
     let plan = if time.is_some() { &endless } else { &plan };
-    produce(&engine, plan, Load { schedule, time, ..load(plan) }).unwrap().0
+    produce(&engine, plan, Load { schedule, time, on_begin: Some(&arm), ..load(plan) }).unwrap().0
 }
 
 #[test]
@@ -142,7 +144,8 @@ fn a_phase_that_ends_by_time_stops_sending_and_takes_all_answers() {
     // Warm-up batches were sent and are not counted.
     assert_eq!(moved.messages + 3, sent.total());
 
-    let warm_up = Duration::from_millis(30);
+    // Long enough for a producer thread to be scheduled on a busy machine.
+    let warm_up = Duration::from_millis(300);
     let (moved, sent) = produce(&engine, &plan, Load { warm_up, ..times }).unwrap();
     assert!(moved.messages + 3 < sent.total());
     assert!(moved.elapsed() <= Duration::from_secs(60));

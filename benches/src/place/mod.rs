@@ -235,25 +235,26 @@ impl fmt::Display for PlaceError {
         match &self.why {
             Why::NotOurs => write!(
                 f,
-                "{path} is not empty and not a directory of corelog-bench (it holds no {MARKER}); \
-                 name an empty or absent directory"
+                "{path} is not empty and not a corelog-bench directory (no {MARKER} file); use \
+                 an empty or new directory"
             ),
             Why::NotKept => write!(
                 f,
-                "{path} was not kept by corelog-bench (it holds no {MARKER}); name the --dir of a \
+                "{path} is not a corelog-bench directory (no {MARKER} file); pass the --dir of a \
                  run with --keep"
             ),
             Why::InUse => write!(
                 f,
-                "{path} is in use by another corelog-bench; wait for its end or name another --dir"
+                "{path} is in use by another corelog-bench; wait for it to finish or use another \
+                 --dir"
             ),
-            Why::Make(source) => write!(f, "cannot make {path}: {source}"),
-            Why::Look(source) => write!(f, "cannot look into {path}: {source}"),
+            Why::Make(source) => write!(f, "cannot create {path}: {source}"),
+            Why::Look(source) => write!(f, "cannot read {path}: {source}"),
             Why::Clean(source) => write!(f, "cannot clean up {path}: {source}"),
             Why::Settle(source) => write!(f, "cannot flush the file system of {path}: {source}"),
             Why::NoSpace { needed, available, lower } => write!(
                 f,
-                "{} needed in {path} and {} available; {}name another --dir",
+                "{} needed in {path} but only {} available; {}use another --dir",
                 crate::size::human(*needed),
                 crate::size::human(*available),
                 lower.map_or(String::new(), |flag| format!("lower {flag} or "))
@@ -330,7 +331,10 @@ pub(crate) mod tests {
         let path = outside("place-foreign");
         fs::create_dir(path.join("round-1")).unwrap();
         let error = Place::take(Some(&path), false).unwrap_err();
-        assert!(error.to_string().contains("not empty and not a directory of"), "{error}");
+        assert!(
+            error.to_string().contains("not empty and not a corelog-bench directory"),
+            "{error}"
+        );
         assert_eq!(names(&path), ["round-1"]);
 
         // A file with the marker's name and other words in it is no marker.
@@ -380,8 +384,8 @@ pub(crate) mod tests {
         let place = test_dir("place-space");
         place.need_space(1, None).unwrap();
         let error = place.need_space(u64::MAX, Some("--total")).unwrap_err().to_string();
-        assert!(error.contains("lower --total or name another --dir"), "{error}");
+        assert!(error.contains("lower --total or use another --dir"), "{error}");
         let error = place.need_space(u64::MAX, None).unwrap_err().to_string();
-        assert!(!error.contains("lower") && error.contains("; name another --dir"), "{error}");
+        assert!(!error.contains("lower") && error.contains("; use another --dir"), "{error}");
     }
 }

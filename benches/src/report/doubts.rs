@@ -45,7 +45,7 @@ impl Report<'_> {
         let shortest = rounds.map(|round| round.elapsed).min()?;
         (shortest < PHASE_MIN).then(|| {
             format!(
-                "The phases took {:.1} ms: too short to trust MB/s. Raise --total or lower \
+                "The phases took {:.1} ms: too short for reliable MB/s. Raise --total or lower \
                  --rounds.",
                 shortest.as_secs_f64() * 1e3,
             )
@@ -62,8 +62,8 @@ impl Report<'_> {
         let flushes = used.device?.flushes;
         (flushes == 0 && phase.messages() > 0).then(|| {
             format!(
-                "The durable phase was answered without one flush of the device's write-back \
-                 cache: what it measured was not durable. Look at the mount options ({}).",
+                "The durable phase completed without flushing the device's write-back cache, so \
+                 its data was not durable. Check the mount options ({}).",
                 self.machine.file_system.as_ref().map_or("unknown", |mount| &mount.options),
             )
         })
@@ -89,9 +89,8 @@ fn unsteady_phase(phase: &Phase) -> Option<String> {
     let (first, last) = (rate(&slots[..in_first]), rate(&slots[before_last..]));
     ((first - last).abs() > STEADY_SPREAD * first.max(last)).then(|| {
         format!(
-            "{} was not steady: {first:.0} MB/s in the first third of its longest round, {last:.0} in \
-             the last. Leave the beginning out with --warm-up, or let it settle with a longer \
-             --duration.",
+            "{} was not steady: {first:.0} MB/s in the first third of its longest round, \
+             {last:.0} in the last. Exclude the start with --warm-up, or use a longer --duration.",
             phase.name,
         )
     })
@@ -110,8 +109,9 @@ fn fallen_behind(phase: &Phase, burst: f64) -> Option<String> {
     let answered = count / elapsed;
     is_behind.then(|| {
         format!(
-            "{} fell behind its schedule: {operations_per_s:.0} a second were due and {answered:.0} were \
-             answered, so its latencies grow with the length of the run. Lower --rate.",
+            "{} fell behind its schedule: {operations_per_s:.0} operations per second were \
+             scheduled and {answered:.0} acknowledged, so latencies grow with the length of the \
+             run. Lower --rate.",
             phase.name,
         )
     })
@@ -128,8 +128,8 @@ fn unsteady_ceiling(phase: &Phase) -> Option<String> {
     let spread = median(&off)?;
     (spread > CEILING_SPREAD).then(|| {
         format!(
-            "The ceiling of {} swung by {:.0} % between rounds ({}): the disk is shared or \
-             throttled. Raise --rounds, or measure when it is quiet.",
+            "The raw I/O baseline of {} varied by {:.0} % between rounds ({}): the disk may be \
+             shared or throttled. Raise --rounds, or measure when the disk is idle.",
             phase.name,
             spread * 100.0,
             phase.ceiling,

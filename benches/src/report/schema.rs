@@ -79,7 +79,7 @@ mod tests {
         whole["settings"] = json!({});
         whole["machine"]["architecture"] = json!("x86_64");
         let schema = schema();
-        assert_eq!(violations(&schema, &schema, &whole, ""), [""; 0]);
+        assert_eq!(violations(&schema, &whole, ""), [""; 0]);
     }
 
     /// Every phase that there is, on the real engine and disk: no key that the schema does not
@@ -92,7 +92,7 @@ mod tests {
         for words in ["standard --verify", "fsync", "mixed", "small-batches --rate 2000msg"] {
             let json = run(&format!("corelog-bench run {words} {small}"));
             let schema = schema();
-            assert_eq!(violations(&schema, &schema, &json, words), [""; 0]);
+            assert_eq!(violations(&schema, &json, words), [""; 0]);
             for phase in json["phases"].as_array().unwrap() {
                 let phase = phase.as_str().unwrap();
                 assert!(json[phase]["mb_per_s"].as_f64().unwrap() > 0.0, "{words}: {phase}");
@@ -134,15 +134,21 @@ mod tests {
         let broken = |change: fn(&mut Value)| {
             let mut value = golden.clone();
             change(&mut value);
-            violations(&schema, &schema, &value, "").join("\n")
+            violations(&schema, &value, "").join("\n")
         };
         for (change, word) in [
             ((|value| value["schema"] = json!(2)) as fn(&mut Value), "/schema"),
             (|value| value["append"]["mb_per_s"] = json!("fast"), "/append/mb_per_s"),
             (|value| value["append"]["loop"] = json!("both"), "/append/loop"),
             (|value| value["append"]["rounds"][0]["bytes"] = json!(-1), "/append/rounds/0/bytes"),
-            (|value| value["machine"]["device"]["odd"] = json!(1), "/machine/device/odd"),
-            (|value| drop(value.as_object_mut().unwrap().remove("ratio")), "no ratio"),
+            (
+                |value| value["machine"]["device"]["odd"] = json!(1),
+                "/machine/device: additionalProperties 'odd'",
+            ),
+            (
+                |value| drop(value.as_object_mut().unwrap().remove("ratio")),
+                "missing properties 'ratio'",
+            ),
             (|value| value["durable"]["latency_us"] = Value::Null, "/durable/latency_us"),
         ] {
             let found = broken(change);

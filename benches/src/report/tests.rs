@@ -221,7 +221,7 @@ fn phases_that_are_too_short_are_doubted() {
         assert_eq!(json["doubts"].as_array().unwrap().len(), text.matches("too short").count());
         text
     };
-    let words = "took 49.0 ms: too short to trust MB/s. Raise --total or lower --rounds.\n";
+    let words = "took 49.0 ms: too short for reliable MB/s. Raise --total or lower --rounds.\n";
     assert!(doubt(49).ends_with(words));
     assert!(!doubt(50).contains("too short"));
 }
@@ -236,7 +236,7 @@ fn a_ceiling_that_swings_is_doubted() {
         report(&outcome, |report| report.doubts())
     };
     let swung = doubts([1000.0, 500.0, 1500.0, 1000.0, 400.0]);
-    assert!(swung.len() == 1 && swung[0].contains("ceiling of poll swung by 50 %"), "{swung:?}");
+    assert!(swung.len() == 1 && swung[0].contains("baseline of poll varied by 50 %"), "{swung:?}");
     assert!(doubts([1000.0, 900.0, 1100.0, 1000.0, 100.0]).is_empty());
 }
 
@@ -277,7 +277,10 @@ fn a_schedule_that_is_not_kept_is_doubted() {
     };
     assert!(doubts(1400.0).is_empty());
     let behind = doubts(3000.0);
-    assert!(behind[0].contains("3000 a second were due and 1333 were answered"), "{behind:?}");
+    assert!(
+        behind[0].contains("3000 operations per second were scheduled and 1333 acknowledged"),
+        "{behind:?}"
+    );
 }
 
 #[test]

@@ -26,7 +26,8 @@ impl Report<'_> {
         if let Some(granted) = outcome.granted {
             writeln!(
                 out,
-                "ceiling: raw rings {}, requests {} x {} each, O_DIRECT, fresh allocated files; {}",
+                "raw I/O baseline: rings {}, requests {} x {} each, O_DIRECT, new preallocated \
+                 files; {}",
                 settings.shape.rings,
                 settings.shape.depth,
                 size::human_block(settings.shape.block as u64),
@@ -53,20 +54,20 @@ impl Report<'_> {
         match (phase.ceiling_figure(), phase.ratio()) {
             (Some(ceiling), Some(ratio)) if phase.figure.lower_is_better() => writeln!(
                 out,
-                "{name:<8} {engine:.0} {unit}, {ratio:.2} x the ceiling ({}: {ceiling:.0} {unit})\
-                 {}; {:.1} % of the ceiling",
+                "{name:<8} {engine:.0} {unit}, {ratio:.2} x raw ({}: {ceiling:.0} {unit}){}; \
+                 {:.1} % of raw",
                 self.ceiling_words(phase),
                 interval_words(interval, |value| format!("{value:.2}")),
                 ratio.recip() * 100.0,
             )?,
             (Some(ceiling), Some(ratio)) => writeln!(
                 out,
-                "{name:<8} {engine:.0} {unit}, {:.1} % of the ceiling ({}: {ceiling:.0} {unit}){}",
+                "{name:<8} {engine:.0} {unit}, {:.1} % of raw ({}: {ceiling:.0} {unit}){}",
                 ratio * 100.0,
                 phase.ceiling,
                 interval_words(interval, |value| format!("{:.1} %", value * 100.0)),
             )?,
-            _ => writeln!(out, "{name:<8} {engine:.0} {unit}, the ceiling was not reached")?,
+            _ => writeln!(out, "{name:<8} {engine:.0} {unit}, raw I/O baseline not measured")?,
         }
         self.print_latency(out, phase)?;
         print_usage(out, phase)
@@ -88,13 +89,13 @@ impl Report<'_> {
         let line = |out: &mut dyn Write, latency: &Latency, what: &str| {
             let (line, count) = (self.percentiles.line(latency), latency.count());
             // The count is how much a percentile is worth.
-            writeln!(out, "{:<8} {line} {what} ({count} of them)", "")
+            writeln!(out, "{:<8} {line} per {what} ({count} samples)", "")
         };
         let Some(response) = phase.response() else {
             return line(out, &phase.service(), phase.operation);
         };
         line(out, &response, &format!("{}, from its intended start", phase.operation))?;
-        line(out, &phase.service(), "of it from its real start (what a closed loop would show)")
+        line(out, &phase.service(), "operation, from its real start (service time)")
     }
 }
 
@@ -108,14 +109,14 @@ fn print_usage(out: &mut dyn Write, phase: &Phase) -> io::Result<()> {
         let operations = phase.service().count().max(1);
         let cost = match used.cpu_s_per_gb(phase.bytes()) {
             Some(per_gb) if phase.figure == Figure::MbPerS => format!("{per_gb:.2} s/GB"),
-            _ => format!("{:.0} us an operation", cpu.as_secs_f64() * 1e6 / operations as f64),
+            _ => format!("{:.0} us per operation", cpu.as_secs_f64() * 1e6 / operations as f64),
         };
         words.push(format!("CPU {percent:.0} % of a core, {cost}"));
     }
     if !phase.answered_when.is_empty()
         && let Some(times) = used.write_amplification(phase.bytes())
     {
-        words.push(format!("{times:.2} bytes to the device a byte appended"));
+        words.push(format!("{times:.2} device bytes per byte appended"));
     }
     if matches!(phase.name, "poll" | "catch_up")
         && let Some(times) = used.read_amplification(phase.bytes())
@@ -141,7 +142,7 @@ fn interval_words(interval: Option<(f64, f64)>, one: impl Fn(f64) -> String) -> 
 fn ended_words(ended: Ended) -> &'static str {
     match ended {
         Ended::Complete => "",
-        Ended::TimeLimit => " (then the time was up; --rounds or --total sets it aside)",
-        Ended::Interrupted => " (then stopped)",
+        Ended::TimeLimit => " (time limit reached; set --rounds or --total to override it)",
+        Ended::Interrupted => " (interrupted)",
     }
 }

@@ -145,8 +145,8 @@ impl CheckedRound {
         let CheckedRound { round, messages, bytes, elapsed } = self;
         writeln!(
             out,
-            "round {round}: {messages} messages ({}) are as they were sent, both layers of \
-             checksums hold; {:.0} MB/s",
+            "round {round}: {messages} messages ({}) match what was sent, batch and message \
+             checksums are valid; {:.0} MB/s",
             size::human(*bytes),
             mb_per_s(*bytes, *elapsed),
         )

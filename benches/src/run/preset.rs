@@ -5,23 +5,22 @@ use std::ops::Range;
 /// A workload.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, clap::ValueEnum)]
 pub(crate) enum Preset {
-    /// Large batches appended, polled back cold, and small ones that are durable before the answer
+    /// Large appends, cold polls, then small durable appends
     #[default]
     Standard,
-    /// Small batches that are durable before the answer: one producer alone, 64 on one partition,
-    /// 64 on a partition each
+    /// Small durable appends: one producer, 64 on one partition, and 64 on a partition each
     Fsync,
-    /// Appends while consumers wait at the end of the log and others catch up from the disk
+    /// Appends while some consumers follow the end of the log and others catch up from disk
     Mixed,
     /// 1000 partitions
     ManyPartitions,
     /// Batches of 1 to 9 messages of 16 to 255 bytes
     SmallBatches,
-    /// How long opening takes: after a clean close, and after the process was killed
+    /// Startup time after a clean close and after a kill
     Recovery,
     /// Every producer appends to every partition, in random order
     Shuffle,
-    /// As standard, then the files are read back without the engine and every byte is compared
+    /// Like standard, then verify every byte in the files without the engine
     Verify,
     /// One short run per batch size and number of readers and partitions; --html draws the chart
     Sweep,

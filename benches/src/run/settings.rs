@@ -148,31 +148,30 @@ impl Settings {
         let many = usize::from(self.durable_producers);
         match step {
             Step::Append => self.append_phases(batches_per_s),
-            Step::Poll => vec![read("poll", "a poll; cold, every byte checked")],
+            Step::Poll => vec![read("poll", "cold poll, every byte checked")],
             Step::Verify => vec![read(
                 "verify",
-                "a read of the files without the engine; page cache dropped and bypassed, every \
-                 byte and both layers of checksums checked",
+                "direct file read, bypassing the engine and the page cache; every byte and \
+                 checksum checked",
             )],
             Step::Durable => vec![durable(
                 "durable",
-                "an append of one small batch, alone, answered when durable (enforce_fsync)",
+                "small append from a single producer, acknowledged when durable (enforce_fsync)",
                 Figure::P50Us,
                 "synced write, one at a time",
                 1,
             )],
             Step::DurableShared => vec![durable(
                 "durable_shared",
-                "an append of one small batch to the one partition of all producers, answered when \
-                 durable (enforce_fsync)",
+                "small append to a shared partition, acknowledged when durable (enforce_fsync)",
                 Figure::OperationsPerS,
                 "synced writes, one at a time; appends that share one go beyond",
                 many,
             )],
             Step::DurableSpread => vec![durable(
                 "durable_spread",
-                "an append of one small batch to the producer's own partition, answered when \
-                 durable (enforce_fsync)",
+                "small append to the producer's own partition, acknowledged when durable \
+                 (enforce_fsync)",
                 Figure::OperationsPerS,
                 "synced writes, as many at a time",
                 many,
@@ -192,10 +191,10 @@ impl Settings {
             _ => ("sequential write beside a read", "sequential read beside a write"),
         };
         let operation = match (self.ack, self.log.enforce_fsync) {
-            (Ack::Appended, false) => "a batch, answered when appended",
-            (Ack::Written, false) => "a batch, answered when written",
-            (Ack::Durable, false) => "a batch, answered when durable",
-            (_, true) => "a batch, answered when durable (enforce_fsync)",
+            (Ack::Appended, false) => "batch, acknowledged when appended",
+            (Ack::Written, false) => "batch, acknowledged when written",
+            (Ack::Durable, false) => "batch, acknowledged when durable",
+            (_, true) => "batch, acknowledged when durable (enforce_fsync)",
         };
         let append = Phase {
             answered_when: self.promise(),
@@ -204,16 +203,11 @@ impl Settings {
         };
         let tail = Phase {
             pacing,
-            ..phase(
-                "tail",
-                "a batch, from its append into a consumer's hands",
-                Figure::MbPerS,
-                write,
-            )
+            ..phase("tail", "batch, from append to delivery to a consumer", Figure::MbPerS, write)
         };
         let catch_up = Phase {
             pacing: Pacing::Closed { outstanding: self.partitions as usize },
-            ..phase("catch_up", "a poll from the disk while appends go on", Figure::MbPerS, read)
+            ..phase("catch_up", "poll from disk during appends", Figure::MbPerS, read)
         };
         let consumers = [(tail, self.tail), (catch_up, self.catch_up)];
         let consumers = consumers.into_iter().filter(|(_, count)| *count > 0);
@@ -256,7 +250,7 @@ impl Settings {
         };
         let entropy = match entropy_percent {
             100 => String::new(),
-            percent => format!(", {percent} % of them random"),
+            percent => format!(", {percent} % random"),
         };
         let skew = if self.skew == 0.0 { String::new() } else { format!(" (skew {})", self.skew) };
         format!(
@@ -384,8 +378,8 @@ fn phase(
 
 fn opening(name: &'static str) -> Phase {
     let operation = match name {
-        "open_clean" => "opening after a clean close",
-        _ => "opening after the process was killed; what was answered is there, every byte checked",
+        "open_clean" => "startup after a clean close",
+        _ => "startup after a kill; every acknowledged byte checked",
     };
     phase(name, operation, Figure::Ms, "a sequential read of as many bytes as opening reads")
 }

@@ -3,7 +3,7 @@
 
 use std::fmt;
 
-use serde_json::{Value, json};
+use serde::Serialize;
 
 use super::{Outcome, Settings};
 use crate::account::Used;
@@ -20,7 +20,7 @@ pub(crate) const HEADING: &str =
 /// The runs of the sweep. A flag fixes its dimension; each reader needs a partition.
 pub(crate) fn grid(args: &RunArgs, cpus: usize) -> Result<Vec<Settings>, String> {
     if args.place.keep || args.output.hdr.is_some() || args.output.csv.is_some() {
-        return Err("sweep does not take --keep, --hdr or --csv".to_owned());
+        return Err("the sweep preset does not support --keep, --hdr or --csv".to_owned());
     }
     let swept = BATCH_MESSAGES.map(|messages| Span(messages..messages + 1)).to_vec();
     let batches = args.batch_messages.clone().map_or(swept, |given| vec![given]);
@@ -48,6 +48,7 @@ pub(crate) fn grid(args: &RunArgs, cpus: usize) -> Result<Vec<Settings>, String>
 }
 
 /// The result of one run of the sweep. What was not measured is NaN.
+#[derive(Serialize)]
 pub(crate) struct Point {
     pub(crate) batch_messages: u32,
     pub(crate) partitions: u32,
@@ -58,6 +59,7 @@ pub(crate) struct Point {
 }
 
 /// A phase's throughput.
+#[derive(Serialize)]
 pub(crate) struct Speed {
     pub(crate) mb_per_s: f64,
     pub(crate) of_ceiling: f64,
@@ -81,18 +83,6 @@ impl Point {
                     .read_amplification(phase.bytes())
             }),
         }
-    }
-
-    pub(crate) fn to_json(&self) -> Value {
-        let speed = |of: &Speed| json!({ "mb_per_s": of.mb_per_s, "of_ceiling": of.of_ceiling });
-        json!({
-            "batch_messages": self.batch_messages,
-            "partitions": self.partitions,
-            "readers": self.readers,
-            "append": speed(&self.append),
-            "poll": speed(&self.poll),
-            "read_amplification": self.read_amplification,
-        })
     }
 }
 

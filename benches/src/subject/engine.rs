@@ -39,7 +39,7 @@ impl Opener for Corelog {
             if demand.after_kill && found.is_ok() {
                 continue;
             }
-            let what = format!("{partition} is not as the clean close left it: {found:?}");
+            let what = format!("{partition} changed after a clean close: {found:?}");
             return Err(what.into());
         }
         let client = engine.client();

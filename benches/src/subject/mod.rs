@@ -51,11 +51,11 @@ pub(crate) struct Demand {
 /// When an append is answered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum Ack {
-    /// In memory, with its offset
+    /// Buffered in memory, with its offset assigned
     Appended,
-    /// In the device, as far as the kernel says
+    /// The kernel has completed the write to the device
     Written,
-    /// Synced
+    /// Synced to stable storage
     Durable,
 }
 

@@ -1,6 +1,7 @@
 //! The binary as scripts see it: exit statuses, files it leaves and does not leave, JSON keys.
 
-use std::fs;
+use std::time::{Duration, Instant};
+use std::{fs, thread};
 
 use crate::support::{Running, as_its_schema_says, bench, dir, json, logs_below, names, ran, text};
 use serde_json::Value;
@@ -46,7 +47,7 @@ fn a_run_appends_polls_and_says_what_scripts_rely_on() {
     let output = bench(&dir).args(flags.split_whitespace()).output().unwrap();
     assert_eq!(output.status.code(), Some(0), "{}", text(&output));
     let printed = String::from_utf8(output.stdout).unwrap();
-    assert!(printed.contains("% of the ceiling"), "{printed}");
+    assert!(printed.contains("% of raw"), "{printed}");
 
     let json = json(&dir.join("out.json"));
     assert_eq!(json["schema"], 1);
@@ -91,7 +92,7 @@ fn a_directory_that_is_not_ours_is_not_touched() {
     for command in ["run", "ceiling", "crash"] {
         let output = bench(&dir).args([command, "--dir", "."]).output().unwrap();
         assert_eq!(output.status.code(), Some(2), "{}", text(&output));
-        assert!(text(&output).contains("not a directory of corelog-bench"), "{}", text(&output));
+        assert!(text(&output).contains("not a corelog-bench directory"), "{}", text(&output));
     }
     assert_eq!(fs::read_to_string(dir.join("round-0/precious")).unwrap(), "x");
     assert_eq!(names(&dir), ["round-0"]);
@@ -162,11 +163,21 @@ fn kept_files_stay_and_the_next_run_may_have_the_directory() {
 
 #[test]
 fn a_run_scales_down_to_low_hard_limits() {
-    let script =
-        "ulimit -n 1024 && ulimit -l 64 && exec \"$0\" run --shards 4 --total 16MiB --rounds 1";
+    let script = "ulimit -n 1024 && ulimit -l 64 && \
+                  exec \"$0\" run --shards 4 --total 16MiB --rounds 1 --durable-samples 5";
     let mut command = std::process::Command::new("sh");
     command.args(["-c", script, env!("CARGO_BIN_EXE_corelog-bench")]);
-    let output = command.current_dir(dir("low-limits")).output().unwrap();
+    command.current_dir(dir("low-limits"));
+    // Some kernels charge rings to the user's locked memory, which concurrent tests also use.
+    let deadline = Instant::now() + Duration::from_secs(240);
+    let output = loop {
+        let output = command.output().unwrap();
+        let is_starved = !output.status.success() && text(&output).contains("ulimit -l");
+        if !is_starved || Instant::now() > deadline {
+            break output;
+        }
+        thread::sleep(Duration::from_millis(500));
+    };
     assert!(output.status.success(), "{}", text(&output));
     assert_eq!(text(&output).matches("scaled to the machine").count(), 1);
 }

@@ -23,7 +23,7 @@ fn run_preset(preset: &str, flags: &str) -> (Value, String) {
     let dir = dir(&format!("preset-{preset}"));
     let flags = format!("run {preset} {SMALL} {flags} --dir here --json out.json");
     let printed = ran(&dir, &flags, 0);
-    assert!(printed.contains("of the ceiling") || printed.contains("x the ceiling"), "{printed}");
+    assert!(printed.contains("% of raw") || printed.contains("x raw"), "{printed}");
     assert_eq!(names(&dir), ["out.json"]);
     let json = json(&dir.join("out.json"));
     assert_eq!((&json["schema"], &json["ended"]), (&1.into(), &"complete".into()));
@@ -127,7 +127,7 @@ fn an_open_loop_can_be_random_in_bursts_and_uneven() {
     let printed = ran(&dir, flags, 0);
     assert!(printed.contains("(open loop, poisson arrivals of 5)"), "{printed}");
     assert!(printed.contains("partitions 8 (skew 0.99)"), "{printed}");
-    assert!(printed.contains("20 % of them random"), "{printed}");
+    assert!(printed.contains("20 % random"), "{printed}");
     let json = json(&dir.join("out.json"));
     let settings = &json["settings"];
     assert_eq!((&settings["arrivals"], &settings["burst"]), (&"poisson".into(), &5.into()));
@@ -172,7 +172,7 @@ fn damage_in_kept_files_is_found_and_named() {
     let dir = dir("damage");
     ran(&dir, &format!("run {SMALL} {SMALL_BATCHES} --dir here --keep"), 0);
     let printed = ran(&dir, "verify here", 0);
-    assert!(printed.contains("both layers of checksums hold"), "{printed}");
+    assert!(printed.contains("batch and message checksums are valid"), "{printed}");
     let log = logs_below(&dir.join("here"))
         .into_iter()
         .find(|log| log.to_string_lossy().contains("topics/0/"))
@@ -183,7 +183,7 @@ fn damage_in_kept_files_is_found_and_named() {
         bytes[at] ^= 1;
         fs::write(&log, &bytes).unwrap();
         let printed = ran(&dir, "verify here", 1);
-        assert!(printed.contains("bytes differ: partition"), "{printed}");
+        assert!(printed.contains("data mismatch: partition"), "{printed}");
         assert!(printed.contains(log.file_name().unwrap().to_str().unwrap()), "{printed}");
     }
     fs::write(&log, &good).unwrap();

@@ -39,7 +39,7 @@ fn a_run_leaves_what_it_was_asked_for_and_nothing_else() {
     let dir = dir("run");
     let flags = format!("{RUN} --json a.json --hdr a.hlog --csv a.csv --html a.html");
     let text = prints(&dir, 0, &flags);
-    assert!(text.contains("% of the ceiling"), "{text}");
+    assert!(text.contains("% of raw"), "{text}");
     assert_eq!(names(&dir), ["a.csv", "a.hlog", "a.html", "a.json"]);
 
     let run = read(&dir.join("a.json"));
@@ -162,12 +162,12 @@ fn a_comparison_that_cannot_be_made_is_no_pass() {
     for (words, what) in [
         ("compare a", "<B>"),
         ("compare a none", "cannot read none"),
-        ("compare a text", "is no JSON"),
+        ("compare a text", "is not valid JSON"),
         ("compare newer a", "has schema 2"),
-        ("compare empty empty", "neither side has a figure"),
-        ("compare a other", "other is no result of `run`"),
-        ("report other --html page", "other is no result of `run`"),
-        ("compare a a --fail-if faster", "neither < nor >"),
+        ("compare empty empty", "neither side contains `run` metrics"),
+        ("compare a other", "other is not a result of `run`"),
+        ("report other --html page", "other is not a result of `run`"),
+        ("compare a a --fail-if faster", "missing < or >"),
         ("compare a a --fail-if append.mb<5%", "neither result has append.mb"),
         ("compare a a --confidence 2", "a percentage"),
     ] {
@@ -192,7 +192,7 @@ fn rows_of_benchmarks_that_moved_end_with_1() {
     result("new", 1001.0);
     result("slow", 800.0);
     result("fast", 1200.0);
-    assert!(prints(&dir, 0, "moved old new").contains("1 did not move"));
+    assert!(prints(&dir, 0, "moved old new").contains("1 unchanged"));
     assert!(prints(&dir, 1, "moved old slow").starts_with("worse   append: t: 1 KB"));
     assert!(prints(&dir, 0, "moved old/append.json fast").starts_with("better"));
     prints(&dir, 0, "moved old slow --least 30");
@@ -201,10 +201,10 @@ fn rows_of_benchmarks_that_moved_end_with_1() {
     as_its_schema_says("moved", &json);
 
     fs::create_dir(dir.join("empty")).unwrap();
-    assert!(prints(&dir, 2, "moved old empty").contains("no result in it"));
+    assert!(prints(&dir, 2, "moved old empty").contains("contains no results"));
     assert!(prints(&dir, 2, "moved none new").contains("cannot read none"));
     fs::write(dir.join("run.json"), "{\"schema\": 1}").unwrap();
-    assert!(prints(&dir, 2, "moved run.json new").contains("no bench"));
+    assert!(prints(&dir, 2, "moved run.json new").contains("not a micro-benchmark result"));
 }
 
 #[test]
@@ -212,7 +212,7 @@ fn the_doctor_tells_what_is_here_and_leaves_nothing() {
     let dir = dir("doctor");
     fs::write(dir.join("somebodys"), "x").unwrap();
     let text = prints(&dir, 0, "doctor");
-    for thing in ["io_uring", "O_DIRECT", "locked memory", "file system", "engine", "is fit"] {
+    for thing in ["io_uring", "O_DIRECT", "locked memory", "file system", "engine", "is suitable"] {
         assert!(text.contains(thing), "no {thing}:\n{text}");
     }
     let json: Value = serde_json::from_str(&prints(&dir, 0, "doctor --dir . --json")).unwrap();
@@ -220,7 +220,7 @@ fn the_doctor_tells_what_is_here_and_leaves_nothing() {
     assert!(json["checks"].as_array().unwrap().len() > 10);
     as_its_schema_says("doctor", &json);
     assert_eq!(names(&dir), ["somebodys"]);
-    assert!(prints(&dir, 2, "doctor --dir none").contains("none is no directory"));
+    assert!(prints(&dir, 2, "doctor --dir none").contains("none is not a directory"));
 }
 
 #[test]

@@ -84,7 +84,7 @@ impl Drop for Running {
 pub(crate) fn as_its_schema_says(command: &str, document: &Value) {
     let printed = bench(Path::new(".")).args(["schema", command]).output().unwrap().stdout;
     let schema: Value = serde_json::from_slice(&printed).unwrap();
-    let found = schema::violations(&schema, &schema, document, command);
+    let found = schema::violations(&schema, document, command);
     assert_eq!(found, [""; 0]);
 }
 

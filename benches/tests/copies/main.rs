@@ -32,9 +32,9 @@ fn messages_are_copied_once_to_the_device_and_never_to_a_consumer() {
 
     let mut rows = Vec::new();
     for (ack, what) in [
-        (Ack::Appended, "append, answered when appended"),
-        (Ack::Written, "append, answered when written"),
-        (Ack::Durable, "append, answered when durable"),
+        (Ack::Appended, "append, acknowledged when appended"),
+        (Ack::Written, "append, acknowledged when written"),
+        (Ack::Durable, "append, acknowledged when durable"),
     ] {
         let sent = batch(1000, 1000);
         let (bytes, copied) = interpose::copied(|| {
@@ -47,7 +47,7 @@ fn messages_are_copied_once_to_the_device_and_never_to_a_consumer() {
     }
     let small = batch(10, 100);
     let (bytes, copied) = interpose::copied(|| append(&client, &small, Ack::Written));
-    rows.push(("append of 10 x 100 B, answered when written", f64::NAN, bytes, copied));
+    rows.push(("append of 10 x 100 B, acknowledged when written", f64::NAN, bytes, copied));
 
     let appended: u64 = rows.iter().map(|row| row.2).sum();
     let (bytes, copied) = interpose::copied(|| poll_newest(&client));
@@ -64,7 +64,7 @@ fn messages_are_copied_once_to_the_device_and_never_to_a_consumer() {
     engine.close_blocking().unwrap();
     fs::remove_dir_all(dir).unwrap();
 
-    println!("| path | bytes | copied | copies of a byte |\n| --- | --- | --- | --- |");
+    println!("| path | bytes | copied | copies per byte |\n| --- | --- | --- | --- |");
     for (what, _, bytes, copied) in &rows {
         println!("| {what} | {bytes} | {copied} | {:.3} |", *copied as f64 / *bytes as f64);
     }
@@ -73,7 +73,7 @@ fn messages_are_copied_once_to_the_device_and_never_to_a_consumer() {
         // How often a small batch's block is written again depends on the disk.
         if !due.is_nan() {
             let is_due = (copies - due).abs() < SLACK;
-            assert!(is_due, "{what}: {copies:.3} copies of a byte, {due} are due");
+            assert!(is_due, "{what}: {copies:.3} copies per byte, expected {due}");
         }
     }
 }

@@ -36,7 +36,7 @@ pub(crate) trait Log: Send + Sync {
 pub(crate) enum Kind {
     Corelog,
     CorelogRing,
-    /// Durable as one append asks for it, in a topic that is not made for that.
+    /// Durability requested per append, on a topic without enforce_fsync.
     CorelogAsked,
     RawDirect,
     RawBuffered,

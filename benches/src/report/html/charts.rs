@@ -96,7 +96,7 @@ pub(super) fn throughput(phases: &[Phase<'_>]) -> Option<String> {
     if high == 0.0 {
         return None;
     }
-    let x = Axis::linear("seconds measured, round after round", end);
+    let x = Axis::linear("measured seconds, rounds concatenated", end);
     let mut plot = Plot::new(x, Axis::linear("MB/s", high));
     for (phase, [engine, ceilings]) in &shown {
         let dashed = format!("{} dashed", phase.class());
@@ -104,9 +104,9 @@ pub(super) fn throughput(phases: &[Phase<'_>]) -> Option<String> {
         plot.line(&phase.class(), engine);
         plot.name(&phase.class(), phase.name);
         let ceiling = text(phase.json, "/figure/ceiling_is");
-        plot.name(&dashed, &format!("its ceiling: {ceiling}"));
+        plot.name(&dashed, &format!("raw I/O baseline: {ceiling}"));
     }
-    Some(plot.draw("Throughput over time, with the ceiling of each round"))
+    Some(plot.draw("Throughput over time, with the raw I/O baseline of each round"))
 }
 
 /// Each round's share of the ceiling that was measured beside it.
@@ -137,7 +137,7 @@ pub(super) fn rounds(phases: &[Phase<'_>]) -> Option<String> {
         (0..).map(|n| 1.0 + f64::from(n) * step).take_while(|at| *at <= last).collect();
     let ticks = ticks.into_iter().map(|at| (at, format!("{at:.0}"))).collect();
     let x = Axis::with_ticks("round", 0.5, last + 0.5, ticks);
-    let mut plot = Plot::new(x, Axis::linear("% of the ceiling", high.max(100.0)));
+    let mut plot = Plot::new(x, Axis::linear("% of raw", high.max(100.0)));
     plot.line("limit dashed", &[(0.5, 100.0), (last + 0.5, 100.0)]);
     for (phase, points) in &shares {
         plot.line(&format!("{} thin", phase.class()), points);
@@ -147,8 +147,8 @@ pub(super) fn rounds(phases: &[Phase<'_>]) -> Option<String> {
         }
         plot.name(&phase.class(), phase.name);
     }
-    plot.name("limit dashed", "the ceiling");
-    Some(plot.draw("Share of the ceiling in each round"))
+    plot.name("limit dashed", "raw I/O baseline");
+    Some(plot.draw("Percentage of the raw I/O baseline per round"))
 }
 
 /// Latency by percentile; every nine takes the same room.
@@ -168,7 +168,7 @@ pub(super) fn latency(run: &Value, phases: &[Phase<'_>]) -> Option<String> {
         })
         .collect();
     let synced = curve(&run["ceiling"]["sync_write_percentiles_us"]);
-    curves.push(("limit dashed".to_owned(), "the ceiling's synced write".to_owned(), synced));
+    curves.push(("limit dashed".to_owned(), "raw synced write".to_owned(), synced));
     curves.retain(|(_, _, points)| points.len() > 1);
     // The maximum has no place among the percentiles: it goes where one sample in all lies.
     let deepest = curves
@@ -187,7 +187,7 @@ pub(super) fn latency(run: &Value, phases: &[Phase<'_>]) -> Option<String> {
         .filter(|percent| nines(*percent) <= deepest + 1e-9)
         .map(|percent| (nines(percent), format!("{percent} %")))
         .collect();
-    let x = Axis::with_ticks("share of operations that were at least as fast", 0.0, deepest, ticks);
+    let x = Axis::with_ticks("percentile", 0.0, deepest, ticks);
     let mut plot = Plot::new(x, Axis::logarithmic("microseconds", low, high));
     for (class, name, points) in &curves {
         let points: Vec<_> =
@@ -232,9 +232,9 @@ pub(super) fn cpu(phases: &[Phase<'_>]) -> Option<String> {
     (!known.is_empty()).then(|| {
         format!(
             "<table class=\"bars\"><tbody>{rows}</tbody></table>\n<ul class=\"legend\"><li><span \
-             class=\"swatch user\"></span>user code</li><li><span class=\"swatch system\"></span>\
-             kernel</li></ul>\n<p class=\"note\">A full bar is {} % of a core; all threads of the \
-             process, the load's own included.</p>\n",
+             class=\"swatch user\"></span>user code</li><li><span class=\"swatch \
+             system\"></span>kernel</li></ul>\n<p class=\"note\">A full bar is {} % of a core. \
+             All threads of the process count, including the load generator.</p>\n",
             figure(full)
         )
     })

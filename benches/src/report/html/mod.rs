@@ -19,15 +19,14 @@ const STYLE: &str = include_str!("style.css");
 
 /// What the page explains at its end.
 const HOW_TO_READ: &str = "\
-<p>A phase of the engine and the same of a raw io_uring without an engine, the ceiling, are \
-measured in turns on the same disk, so that a disk that drifts drifts for both. A share of the \
-ceiling is the median of the rounds' shares; the interval holds the true median with 95 %.</p>
-<p>Percentiles are those of all samples in one histogram, never averages of percentiles. In a \
-closed loop the next operation waits for an answer, so latencies are service times; in an open \
-loop they run from the moment at which the schedule wanted the operation to begin.</p>
-<p>What a phase cost is about the whole process, its producers and consumers included; bytes of \
-the device are everybody's. System calls are those that the kernel counts for a process: what goes \
-through io_uring is not among them.</p>
+<p>Each engine phase alternates with the same I/O on a raw io_uring (the raw I/O baseline) on the \
+same disk, so changes in disk speed affect both. The percentage of raw is the median over the \
+rounds, with a 95 % confidence interval.</p>
+<p>Percentiles come from one histogram of all samples and are never averaged. In a closed loop \
+each operation waits for an earlier one to complete, so latencies are service times. In an open \
+loop they are measured from the scheduled start.</p>
+<p>Resource usage covers the whole process, including producers and consumers. Device counters \
+include other processes. System call counts exclude operations submitted through io_uring.</p>
 ";
 
 /// The whole page for the JSON of a run.
@@ -46,15 +45,15 @@ pub(crate) fn page(run: &Value) -> String {
         }
     };
     section("Throughput over time", charts::throughput(&phases));
-    section("Share of the ceiling, round by round", charts::rounds(&phases));
+    section("Percentage of the raw I/O baseline per round", charts::rounds(&phases));
     section("Latency", charts::latency(run, &phases));
     section("CPU", charts::cpu(&phases));
     section("Figures", (!phases.is_empty()).then(|| figures(&phases)));
-    section("What it cost", (!phases.is_empty()).then(|| costs(&phases)));
-    section("The run", Some(facts(&run["settings"], "not set")));
-    section("The ceiling", Some(facts(&run["ceiling"], "not measured")));
-    section("The machine", Some(facts(&run["machine"], "unknown")));
-    section("How to read this", Some(HOW_TO_READ.to_owned()));
+    section("Resource usage", (!phases.is_empty()).then(|| costs(&phases)));
+    section("Settings", Some(facts(&run["settings"], "not set")));
+    section("Raw I/O baseline", Some(facts(&run["ceiling"], "not measured")));
+    section("Machine", Some(facts(&run["machine"], "unknown")));
+    section("Methodology", Some(HOW_TO_READ.to_owned()));
     document(&title(run), &body)
 }
 
@@ -92,7 +91,7 @@ fn header(run: &Value) -> String {
         known(format!("{}{}", cpus.unwrap_or_default(), text(machine, "/cpu_model"))),
         known(text(machine, "/kernel").to_owned()).map(|kernel| format!("Linux {kernel}")),
         known(format!("corelog-bench {}{commit}", text(run, "/program/version"))),
-        (text(run, "/ended") == "interrupted").then(|| "stopped before its end".to_owned()),
+        (text(run, "/ended") == "interrupted").then(|| "interrupted".to_owned()),
     ];
     let parts: Vec<String> = parts.into_iter().flatten().collect();
     let _ = writeln!(header, "<p class=\"sub\">{}</p></header>", escape(&parts.join(" \u{b7} ")));
@@ -101,20 +100,9 @@ fn header(run: &Value) -> String {
 
 /// A moment as `2026-11-30 10:48 UTC`.
 fn date(unix_s: f64) -> String {
-    let seconds = unix_s.clamp(0.0, 253_402_300_799.0) as i64;
-    let (days, of_day) = (seconds / 86_400, seconds % 86_400);
-    // Howard Hinnant's civil_from_days, with years that begin in March.
-    let shifted = days + 719_468;
-    let era = shifted / 146_097;
-    let day_of_era = shifted % 146_097;
-    let year_of_era =
-        (day_of_era - day_of_era / 1460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
-    let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-    let shifted_month = (5 * day_of_year + 2) / 153;
-    let day = day_of_year - (153 * shifted_month + 2) / 5 + 1;
-    let month = if shifted_month < 10 { shifted_month + 3 } else { shifted_month - 9 };
-    let year = year_of_era + era * 400 + i64::from(month <= 2);
-    format!("{year:04}-{month:02}-{day:02} {:02}:{:02} UTC", of_day / 3600, of_day / 60 % 60)
+    let since_epoch = jiff::SignedDuration::from_secs(unix_s.clamp(0.0, 253_402_300_799.0) as i64);
+    let epoch = jiff::civil::date(1970, 1, 1).at(0, 0, 0, 0);
+    epoch.saturating_add(since_epoch).strftime("%Y-%m-%d %H:%M UTC").to_string()
 }
 
 /// One card a phase: its figure, how much of the ceiling that is, and how long operations took.
@@ -133,21 +121,21 @@ fn cards(phases: &[Phase<'_>]) -> String {
         if let Some(share) = number(json, "/figure/of_ceiling") {
             let _ = writeln!(
                 cards,
-                "<div class=\"meter\"><span class=\"b{colour}\" style=\"width:{:.1}%\"></span>\
-                 </div><p>{} % of the ceiling, {}\u{a0}{}{}</p>",
+                "<div class=\"meter\"><span class=\"b{colour}\" \
+                 style=\"width:{:.1}%\"></span></div><p>{} % of raw, {}\u{a0}{}{}</p>",
                 (share * 100.0).clamp(0.0, 100.0),
                 figure(share * 100.0),
                 figure_of(&json["figure"]["ceiling"]),
                 escape(unit),
-                if lower_is_better { ": less is better" } else { "" },
+                if lower_is_better { ": lower is better" } else { "" },
             );
         }
         let latency = &json["latency_us"];
         let _ = writeln!(
             cards,
             // A figure stays with its name where the line breaks.
-            "<p>p50\u{a0}{}, p99\u{a0}{}, p99.9\u{a0}{}, at\u{a0}most\u{a0}{}\u{a0}us</p>\
-             <p class=\"note\">{}</p></div>",
+            "<p>p50\u{a0}{}, p99\u{a0}{}, p99.9\u{a0}{}, max\u{a0}{}\u{a0}us</p><p \
+             class=\"note\">{}</p></div>",
             figure_of(&latency["p50"]),
             figure_of(&latency["p99"]),
             figure_of(&latency["p999"]),
@@ -163,38 +151,38 @@ type Row = (&'static str, &'static str);
 
 const FIGURES: [Row; 14] = [
     ("MB/s", "/mb_per_s"),
-    ("messages a second", "/messages_per_s"),
-    ("operations a second", "/operations_per_s"),
+    ("messages per second", "/messages_per_s"),
+    ("operations per second", "/operations_per_s"),
     ("operations", "/operations"),
-    ("MB moved", "/bytes"),
+    ("MB transferred", "/bytes"),
     ("seconds measured", "/elapsed_s"),
     ("p50, us", "/latency_us/p50"),
     ("p90, us", "/latency_us/p90"),
     ("p99, us", "/latency_us/p99"),
     ("p99.9, us", "/latency_us/p999"),
-    ("longest, us", "/latency_us/max"),
+    ("max, us", "/latency_us/max"),
     ("service time p50, us", "/service_latency_us/p50"),
     ("service time p99, us", "/service_latency_us/p99"),
-    ("share of the ceiling, %", "/figure/of_ceiling"),
+    ("% of raw I/O baseline", "/figure/of_ceiling"),
 ];
 
 const COSTS: [Row; 17] = [
     ("CPU, % of a core", "/usage/cpu_percent"),
-    ("CPU, seconds a GB", "/usage/cpu_s_per_gb"),
+    ("CPU, seconds per GB", "/usage/cpu_s_per_gb"),
     ("context switches, voluntary", "/usage/context_switches_voluntary"),
     ("context switches, involuntary", "/usage/context_switches_involuntary"),
     ("page faults, minor", "/usage/page_faults_minor"),
     ("page faults, major", "/usage/page_faults_major"),
     ("read system calls (without io_uring)", "/usage/read_syscalls_without_io_uring"),
     ("write system calls (without io_uring)", "/usage/write_syscalls_without_io_uring"),
-    ("MB the process wrote", "/usage/process_written_bytes"),
-    ("MB the device wrote", "/usage/device_written_bytes"),
-    ("MB the device read", "/usage/device_read_bytes"),
-    ("writes of the device", "/usage/device_writes"),
-    ("flushes of the device", "/usage/device_flushes"),
-    ("device bytes a byte appended", "/usage/device_bytes_per_appended_byte"),
+    ("process writes, MB", "/usage/process_written_bytes"),
+    ("device writes, MB", "/usage/device_written_bytes"),
+    ("device reads, MB", "/usage/device_read_bytes"),
+    ("device write requests", "/usage/device_writes"),
+    ("device flushes", "/usage/device_flushes"),
+    ("device bytes per byte appended", "/usage/device_bytes_per_appended_byte"),
     ("peak memory, MB", "/usage/peak_rss_bytes"),
-    ("page cache grew by, MB", "/usage/page_cache_growth_bytes"),
+    ("page cache growth, MB", "/usage/page_cache_growth_bytes"),
     ("instructions", "/usage/instructions"),
 ];
 

@@ -82,7 +82,7 @@ impl<O: Opener> Runner<'_, O> {
         let is_short = settings.duration.is_some_and(|time| append.elapsed() < time / 2);
         if is_short && !self.interrupt.is_raised() {
             outcome.notes.push(format!(
-                "round {}: the disk had no more room, the appends ended after {:.1} s",
+                "round {}: the disk is full, appends stopped after {:.1} s",
                 state.number,
                 append.elapsed().as_secs_f64()
             ));

@@ -274,8 +274,8 @@ fn ring_rate(phase: &str, rates: &[f64], notes: &mut Vec<String>) -> Option<f64>
         && (before - after).abs() > RING_CHANGED * before.max(*after)
     {
         notes.push(format!(
-            "The ring did {before:.0} MB/s before {phase} and {after:.0} MB/s after it: the disk changed \
-             meanwhile, and so the share of the ceiling holds for no moment of it."
+            "The raw I/O baseline was {before:.0} MB/s before {phase} and {after:.0} MB/s after \
+             it: the disk's speed changed, so the percentage of raw is unreliable."
         ));
     }
     overall_rate(rates)
