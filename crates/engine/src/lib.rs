@@ -1,5 +1,6 @@
-//! A storage engine for message brokers: an append-only log a partition, a core a shard, files past
-//! the page cache, and one byte layout from the producer to the disk and back.
+//! A storage engine for message brokers. Each partition is an append-only log, owned by one shard
+//! (a thread per core). Files bypass the page cache, and batches have the same byte layout in the
+//! producer, on disk and in the consumer.
 //!
 //! ```
 //! use corelog::{Ack, BatchBuilder, Engine, Message, PartitionId, Poll, TopicConfig};
@@ -26,97 +27,99 @@
 //!         assert_eq!(frame.payload(), b"world");
 //!     }
 //! }
-//! drop(records); // gives its memory back to the shard
+//! drop(records); // returns the buffer to the shard
 //! engine.close_blocking()?;
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 //!
-//! # The ways in
+//! # Entry points
 //!
-//! | from | with |
+//! | caller | API |
 //! | --- | --- |
-//! | a thread that may wait | [`Client`], the `.._blocking` calls |
-//! | a task of any async runtime | [`Client`], the calls without; each answers a future |
-//! | code on a shard (a broker's connections) | [`ShardContext`], from [`Engine::run_on_shard`] |
-//! | one producer that needs its order kept under overload | [`calls::Producer`], from [`Client::producer`] |
+//! | a thread that may block | the `_blocking` methods of [`Client`] |
+//! | a task on any async runtime | the methods of [`Client`] that return futures |
+//! | code on a shard, such as a broker's connections | [`ShardContext`], from [`Engine::run_on_shard`] |
+//! | a producer that needs ordering under backpressure | [`calls::Producer`], from [`Client::producer`] |
 //!
-//! What most programs need stands here; the rest by subject: [`streams`] (what there is, and its
-//! options), [`consumers`] (stored offsets, groups), [`calls`] (what is on its way), [`error`],
-//! [`stats`], [`machine`], and [`mod@format`], the bytes themselves.
+//! The most common types are at the crate root. The others are grouped by subject: [`streams`] (the
+//! catalog and topic options), [`consumers`] (stored offsets and groups), [`calls`] (requests in
+//! flight), [`error`], [`stats`], [`machine`] and [`mod@format`] (the byte layouts).
 //!
-//! # What an answer is worth
+//! # Acknowledgement levels
 //!
-//! | ack | the batch is | survives | polls see it |
+//! | level | the batch is | survives | visible to polls |
 //! | --- | --- | --- | --- |
-//! | [`Ack::Appended`] | in the shard's memory, with its offset | nothing yet; it goes to the device within `flush_after` | yes |
-//! | [`Ack::Written`] | in the device, as far as the kernel says | the end of the process | yes |
-//! | [`Ack::Durable`] | synced after it was written | power loss | yes |
+//! | [`Ack::Appended`] | in the shard's memory, with its offset assigned | no crash; it is written within `flush_after` | yes |
+//! | [`Ack::Written`] | written to the device, but not synced | a process crash | yes |
+//! | [`Ack::Durable`] | written and synced | power loss | yes |
 //!
-//! A topic with `enforce_fsync` raises every ack to `Durable`, and polls end at what is durable
-//! there.
+//! On a topic with `enforce_fsync`, every append is acknowledged as `Durable`, and polls return only
+//! durable messages.
 //!
-//! # The life of a batch
+//! # The path of a batch
 //!
-//! | step | where | what happens | how it can refuse |
+//! | step | where | what happens | errors |
 //! | --- | --- | --- | --- |
-//! | bytes arrive | any thread, any runtime, or a shard | viewed, not copied | `Refused` |
-//! | admission | the same thread | one pass: layout, counts, reserved zeros, user headers, all checksums | `Refused`: field and byte; nothing is stored |
-//! | shuffle | the same thread | partition -> owning shard | |
-//! | mailbox | one a shard | the one crossing; the bytes move by reference | `Busy`: full; never blocks a shard |
-//! | owner | the shard | stamps partition, offset and time, and the batch checksum anew | `UnknownPartition`, `StorageFull`, `Poisoned`, `Closed` |
-//! | appender | storage | the one copy, into the aligned tail buffer | a pool that is used up: it waits |
-//! | file | the disk | O_DIRECT writes, several in flight, and group sync | the first I/O error is kept: `Poisoned` |
-//! | index | storage | `written`, then `durable` move; waiting appends are answered | |
-//! | poll | the shard | from the tail in memory or from the disk, verified, cut to size | `Corrupt`: segment and position |
-//! | reply | the caller | views of the shard's memory; dropping them gives it back | |
+//! | submit | the caller's thread or shard | the bytes are referenced, not copied | `Refused` |
+//! | validate | the same thread | one pass checks layout, counts, reserved bytes, user headers and checksums | `Refused`, with field and byte; nothing is stored |
+//! | route | the same thread | the partition determines the owning shard | |
+//! | enqueue | the shard's mailbox | the only cross-thread hand-off, by reference | `Busy` if it is full; a shard never blocks |
+//! | stamp | the owning shard | sets partition, offset and timestamp, and updates the batch checksum | `UnknownPartition`, `StorageFull`, `Poisoned`, `Closed` |
+//! | buffer | storage | the only copy, into the aligned tail buffer | none; it waits if the pool is exhausted |
+//! | write | the disk | concurrent O_DIRECT writes and group commit | `Poisoned`, with the first I/O error |
+//! | acknowledge | storage | the `written` and `durable` watermarks advance and waiting appends complete | |
+//! | poll | the owning shard | reads from the tail buffer or the disk, verifies, and applies the size limit | `Corrupt`, with segment and position |
+//! | reply | the caller | records reference the shard's buffers until they are dropped | |
 //!
 //! # Consumers
 //!
-//! [`Client::catalog`] leads to streams, topics, partitions and consumer groups, by id or name.
-//! What a consumer or a group is done with is an offset that it stores in the partition
-//! ([`Client::store_offset`], [`Poll::auto_commit`]); [`Poll::next`] goes on behind it, and
-//! [`Poll::max_wait`] waits for messages without asking again and again. Reading moves nothing by
-//! itself.
+//! [`Client::catalog`] looks up streams, topics, partitions and consumer groups by id or name. A
+//! consumer or group records its progress by storing an offset in the partition
+//! ([`Client::store_offset`], [`Poll::auto_commit`]); reading alone does not advance it.
+//! [`Poll::next`] resumes after the stored offset, and [`Poll::max_wait`] enables long polling.
 //!
-//! [`consumers::Groups`] deals the partitions of a topic to the members of a consumer group, and fences
-//! their polls and stores ([`Client::poll_as`], [`Client::store_offset_as`]).
+//! [`consumers::Groups`] assigns the partitions of a topic to the members of a consumer group, and
+//! fences their polls and stores ([`Client::poll_as`], [`Client::store_offset_as`]).
 //!
-//! # Dropped futures
+//! # Cancellation
 //!
-//! Every call takes its place in the order when it is made, not when its future is first polled.
-//! Dropping the future gives up the answer, never the request, and leaves nothing behind:
+//! A request is queued, in order, when the call is made, not when its future is first polled. Dropping
+//! the future discards the result. It does not cancel the request, and it leaks nothing:
 //!
-//! | dropped | what becomes of it |
+//! | dropped future | effect |
 //! | --- | --- |
-//! | `append` | may be stored, or not; where it is, whole and in its place |
-//! | `flush` | the flush goes on; nobody hears of its end |
-//! | `poll` | what it would have got goes home; with [`Poll::auto_commit`] it may be stored as done all the same |
-//! | `poll_as` | over at once for the group; as `poll` otherwise |
-//! | `store_offset`, `delete_offset`, `delete_segments` | done, or not |
-//! | `watermarks`, `offset`, `figures`, `stats`, `totals` | nothing |
-//! | changes of [`streams::Catalog`] | made as a whole, or not at all |
-//! | `reopen_partition` | goes on; a partition that could not be opened may stay closed |
-//! | [`Engine::run_on_shard`] | the code runs on |
-//! | [`Engine::close`] | the engine closes |
+//! | `append` | the batch is stored completely and in order, or not at all |
+//! | `flush` | the flush continues |
+//! | `poll` | the records are released; with [`Poll::auto_commit`] their offset may still be stored |
+//! | `poll_as` | as `poll`; the group treats the poll as finished immediately |
+//! | `store_offset`, `delete_offset`, `delete_segments` | may or may not take effect |
+//! | `watermarks`, `offset`, `figures`, `stats`, `totals` | none |
+//! | a change through [`streams::Catalog`] | applied completely or not at all |
+//! | `reopen_partition` | continues; a partition that failed to open may stay closed |
+//! | [`Engine::run_on_shard`] | the task keeps running |
+//! | [`Engine::close`] | the engine still closes |
 //!
-//! # At the limits
+//! # Limits and backpressure
 //!
-//! Everything has a limit; none makes a call wait for another one's, or loses what was taken in.
+//! Every resource is bounded. Reaching a limit never loses data that was already accepted.
 //!
-//! | what is used up | what happens |
+//! | exhausted resource | behaviour |
 //! | --- | --- |
-//! | requests or bytes in flight, a mailbox ([`Limits`]) | `Busy` at once, nothing was done |
-//! | buffers | appends and polls wait; records beyond the leases are copies |
-//! | a segment ([`TopicConfig::segment_bytes`]) | it is sealed and another one begun, as `figures` tell; nothing wraps around |
-//! | a topic ([`TopicConfig::max_topic_size`], [`TopicConfig::message_expiry`]) | its oldest sealed segments are deleted, never beyond what a consumer has stored, and the first offset moves up |
-//! | the disk | `StorageFull` before anything is stamped; with space again appends go on by themselves |
-//! | offsets of consumers, memberships | an error that says which |
+//! | requests or bytes in flight, or a mailbox ([`Limits`]) | the call fails immediately with `Busy` and has no effect |
+//! | buffers | appends and polls wait; records beyond the lease limit are copied |
+//! | a segment ([`TopicConfig::segment_bytes`]) | it is sealed and a new one starts; nothing is overwritten |
+//! | a topic ([`TopicConfig::max_topic_size`], [`TopicConfig::message_expiry`]) | the oldest sealed segments are deleted, never past a stored consumer offset, and the first offset advances |
+//! | disk space | `StorageFull` before an offset is assigned; appends succeed again when space is freed |
+//! | consumer offsets or group memberships | an error that names the limit |
 //!
-//! Errors stand in [`error`], one small enum for each call; counters and times in [`stats`], for
-//! exporters by the feature `metrics`. What an operator must know goes to `tracing`, see
-//! `docs/operations.md`; no subscriber is installed here. What may gain fields or variants is
-//! marked `non_exhaustive`; [`Limits`] and [`TopicConfig`] are to be written with
-//! `..Default::default()`, as they gain fields too.
+//! # Errors and observability
+//!
+//! [`error`] has one enum per operation. [`stats`] has counters and latencies, and the `metrics`
+//! feature publishes them to exporters. Operational events go to `tracing` and are listed in
+//! `docs/operations.md`; this crate installs no subscriber.
+//!
+//! Types that may gain fields or variants are `non_exhaustive`. [`Limits`] and [`TopicConfig`] may
+//! gain fields too, so construct them with `..Default::default()`.
 #![deny(unsafe_code)]
 
 mod api;

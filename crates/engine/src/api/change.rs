@@ -11,7 +11,7 @@ type Answer<T> = oneshot::Receiver<Result<T, ChangeError>>;
 
 /// A change of the catalog that is on its way: `.await` it under any runtime, or [`Change::wait`]
 /// on a thread that may block. Dropping it gives up the answer, not the change.
-#[must_use = "the answer says whether it was done"]
+#[must_use = "the result reports whether the change was applied"]
 pub struct Change<T> {
     asked: Result<Answer<T>, ChangeError>,
 }

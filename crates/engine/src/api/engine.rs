@@ -191,7 +191,7 @@ impl Drop for Engine {
 }
 
 fn closer_died() -> CloseError {
-    CloseError::Thread(io::Error::other("the closing thread ended by a bug"))
+    CloseError::Thread(io::Error::other("the shutdown thread panicked"))
 }
 
 /// The end, in order: no new topics; the shards serve what they have and close their partitions;

@@ -23,7 +23,7 @@ pub(super) struct Begun {
 /// is there, its partition does not go to another member, within the time that
 /// `Limits::group_patience` gives. Dropping it is the end of it: nothing counts as served, though
 /// a poll with auto-commit may have stored its offset.
-#[must_use = "the answer has the messages"]
+#[must_use = "the result contains the messages"]
 pub struct MemberPoll {
     state: Polling,
 }
@@ -101,7 +101,7 @@ impl Future for MemberPoll {
         }
         match std::mem::replace(&mut self.state, Polling::Done) {
             Polling::Refused(error) => Poll::Ready(Err(error)),
-            _ => panic!("a poll was polled after it had answered"),
+            _ => panic!("MemberPoll polled after completion"),
         }
     }
 }
@@ -144,7 +144,7 @@ impl Drop for Running {
 /// A member's store on its way: await it under any runtime, or [`MemberStore::wait`]. Dropping it
 /// gives up the answer, not the store; the group does not know then what is stored, and a partition
 /// that is to go to another member goes when its time is up.
-#[must_use = "the answer says whether it is stored"]
+#[must_use = "the result reports whether the offset was stored"]
 pub struct MemberStore {
     state: Storing,
 }
@@ -203,7 +203,7 @@ impl Future for MemberStore {
         match (std::mem::replace(&mut self.state, Storing::Done), answer) {
             (Storing::Refused(error), _) => Poll::Ready(Err(error)),
             (Storing::Going(_, telling), Some(answer)) => Poll::Ready(telling.tell(answer)),
-            _ => panic!("a store was polled after it had answered"),
+            _ => panic!("MemberStore polled after completion"),
         }
     }
 }

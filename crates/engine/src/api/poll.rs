@@ -17,7 +17,7 @@ const BYTES_DEFAULT: usize = 1 << 20;
 /// let next = Poll::offset(17).max_messages(100).max_bytes(64 << 10);
 /// ```
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[must_use = "this is a question, it is asked with `Client::poll`"]
+#[must_use = "a Poll does nothing until it is passed to `Client::poll`"]
 pub struct Poll {
     query: PollQuery,
 }

@@ -112,7 +112,7 @@ pub enum ChangeError {
     #[error("invalid name: {0}")]
     Name(#[from] FormatError),
     /// There is no such stream, topic or consumer group.
-    #[error("{what} {identifier} does not exist")]
+    #[error("there is no {what} {identifier}")]
     Unknown {
         /// Which of them.
         what: CatalogItem,

@@ -113,7 +113,7 @@ impl Model {
             Row::Stream { id, record: Some(record) } => self.put_stream(id, record)?,
             Row::Topic { stream, id, record } => {
                 self.stream_mut(stream)?.put_topic(id, record).ok_or_else(|| {
-                    format!("stream {stream}, topic {id} has a name twice, or is not there")
+                    format!("stream {stream}, topic {id} is missing or has a duplicate name")
                 })?;
             }
             Row::Partition { id, record } => self.put_partition(id, record)?,
@@ -133,8 +133,8 @@ impl Model {
                 };
                 if !placed {
                     return Err(format!(
-                        "stream {stream}, topic {topic}, group {id} has a name twice, or is not \
-                         there"
+                        "stream {stream}, topic {topic}, group {id} is missing or has a \
+                         duplicate name"
                     ));
                 }
             }
@@ -176,7 +176,7 @@ impl Model {
         } else {
             self.streams.insert(id, Stream { record, topics: Named::default() })
         };
-        if placed { Ok(()) } else { Err(format!("stream {id} has the name of another one")) }
+        if placed { Ok(()) } else { Err(format!("stream {id} has a duplicate name")) }
     }
 
     fn put_partition(
@@ -195,7 +195,7 @@ impl Model {
                 topic.groups.iter().for_each(|(_, group)| group.roster.purged(id.partition));
             }
             None if place + 1 == count => drop(partitions.pop()),
-            _ => return Err(format!("{id} is out of the order of its topic's partitions")),
+            _ => return Err(format!("{id} is out of sequence among its topic's partitions")),
         }
         Ok(())
     }

@@ -158,7 +158,7 @@ fn name_and_rest<'a>(
         let name = Name::new(std::str::from_utf8(name).ok()?).ok()?;
         Some((name.as_str().into(), rest))
     });
-    name.ok_or_else(|| CatalogError::damaged(format!("a {record} record has no sound name")))
+    name.ok_or_else(|| CatalogError::damaged(format!("a {record} record has an invalid name")))
 }
 
 /// A record of a time and a name.
@@ -259,7 +259,7 @@ impl TopicRecord {
             return Err(damaged(format!("has {} bytes of options", explicit.len())));
         }
         let explicit = OptionsBlock::decode(explicit)
-            .map_err(|error| damaged(format!("has no sound options: {error}")))?;
+            .map_err(|error| damaged(format!("has invalid options: {error}")))?;
         let code = get(topic::COMPRESSION);
         let compression_algorithm = u8::try_from(code)
             .ok()
@@ -287,7 +287,7 @@ impl TopicRecord {
             return Err(damaged(format!("has {} partitions", config.partitions)));
         }
         let options = TopicOptions::stored(config, &explicit)
-            .ok_or_else(|| damaged("has options that topics do not have".to_owned()))?
+            .ok_or_else(|| damaged("has unknown options".to_owned()))?
             .with_legacy(Legacy {
                 expiry: flags & ROLL_BY_AGE == 0,
                 size: flags & EXACT_SIZE == 0,

@@ -64,7 +64,7 @@ impl Store {
         // Not followed: a link that leads nowhere is no reason to begin an empty catalog.
         match fs::symlink_metadata(path) {
             Ok(meta) if meta.is_file() => {}
-            Ok(_) => return Err(damaged(path, "it is no regular file")),
+            Ok(_) => return Err(damaged(path, "it is not a regular file")),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 create(path, &empty(now_us))?;
             }
@@ -347,7 +347,7 @@ fn failed(path: &Path, error: impl Into<redb::Error>) -> CatalogError {
         }
         redb::Error::UpgradeRequired(found) => CatalogError::Damaged {
             path: path.to_owned(),
-            why: format!("its store has the format {found}, which this build does not read"),
+            why: format!("its database format is {found}, which this build cannot read"),
         },
         other => CatalogError::Store(Box::new(other)),
     }

@@ -67,7 +67,7 @@ impl Seats {
         let mut taken = self.lock();
         let max = self.limits.members;
         if taken.members >= max {
-            return Err(GroupError::TooMany { what: "members of groups", max });
+            return Err(GroupError::TooMany { what: "group members", max });
         }
         taken.members += 1;
         taken.by_client.entry(member.client).or_default().insert(member.group);
@@ -91,7 +91,7 @@ impl Seats {
         let others = taken.partitions - before as usize;
         let (sum, max) = (others + after as usize, self.limits.partitions);
         if after > before && sum > max {
-            return Err(GroupError::TooMany { what: "partitions of groups with members", max });
+            return Err(GroupError::TooMany { what: "partitions in groups with members", max });
         }
         taken.partitions = sum;
         Ok(())

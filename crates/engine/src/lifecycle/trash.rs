@@ -217,7 +217,7 @@ fn check_unshared(dir: &Path) -> Result<(), IoError> {
         }
         thread::sleep(Duration::from_millis(5));
     }
-    Err(IoError::new(IoOp::Remove, dir, io::Error::other("another engine writes to it")))
+    Err(IoError::new(IoOp::Remove, dir, io::Error::other("another engine is writing to it")))
 }
 
 /// Links a purged partition to a new directory beside `old`, so that it keeps its device. If that

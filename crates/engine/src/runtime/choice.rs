@@ -90,6 +90,6 @@ mod tests {
             assert_eq!(runtime.to_string().parse(), Ok(runtime));
         }
         let unknown = "tokio".parse::<Runtime>().unwrap_err().to_string();
-        assert_eq!(unknown, "there is no runtime \"tokio\": choose glommio or ring");
+        assert_eq!(unknown, "unknown runtime \"tokio\": choose glommio or ring");
     }
 }

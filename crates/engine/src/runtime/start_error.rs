@@ -38,8 +38,8 @@ pub enum StartError {
     },
     /// A shard's thread did not become ready, nor did those that were started in its place.
     #[error(
-        "shard {shard} was not ready after {} s: reduce the load on the machine, the number \
-         of shards or the registered memory per shard",
+        "shard {shard} was not ready after {} s: reduce the load on the machine, or use \
+         fewer shards or less registered memory per shard",
         .waited.as_secs()
     )]
     NotReady {

@@ -145,20 +145,21 @@ impl TopicOption {
     const fn what_for(self) -> &'static str {
         match self {
             TopicOption::CompressionAlgorithm => {
-                "What producers say of their payloads: none or gzip. Stored and told, not acted on"
+                "Compression declared by producers: none or gzip. Stored and reported, but not \
+                 applied"
             }
             TopicOption::MessageExpiry => {
                 "Messages older than this are deleted, whole segments at a time: microseconds or a \
                  duration (7 days)"
             }
             TopicOption::MaxTopicSize => {
-                "The oldest segments are deleted above this: bytes or a size (10 GiB), at least \
-                 segment_size"
+                "The oldest segments are deleted above this size: bytes or a size (10 GiB), at \
+                 least segment_size"
             }
             TopicOption::SegmentSize => {
-                "A segment of this many bytes is sealed: a multiple of 512 in 1 MiB to 1 GiB"
+                "Size at which a segment is sealed: a multiple of 512 from 1 MiB to 1 GiB"
             }
-            TopicOption::EnforceFsync => "An append is answered when it is durable, and not before",
+            TopicOption::EnforceFsync => "Acknowledge an append only after it is durable",
             TopicOption::Durability => {
                 "When a send is acknowledged: replicated (in memory) or persisted (durable)"
             }
@@ -167,14 +168,14 @@ impl TopicOption {
                  is durable"
             }
             TopicOption::MessagesRequiredToSave => {
-                "So many buffered messages are written at the latest: 1 to 16777216"
+                "Number of buffered messages that triggers a write: 1 to 16777216"
             }
             TopicOption::SizeOfMessagesRequiredToSave => {
-                "So many buffered bytes are written at the latest: up to 1 GiB"
+                "Number of buffered bytes that triggers a write: up to 1 GiB"
             }
             TopicOption::PreallocateSegments => {
-                "A whole segment is allocated when it begins; segment_size times the partitions is \
-                 at most 64 GiB"
+                "Allocate each segment in full when it is created; segment_size times the \
+                 partition count is at most 64 GiB"
             }
         }
     }

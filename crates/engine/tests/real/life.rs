@@ -270,7 +270,7 @@ fn a_missing_catalog_is_named_and_not_begun_anew() {
     let (catalog, copy) = (dir.join("catalog.redb"), dir.join("copy"));
     fs::rename(&catalog, &copy).expect("it is closed");
     let error = builder(&dir, 1).open().map(drop).expect_err("its catalog is missing").to_string();
-    assert!(error.contains("catalog.redb") && error.contains("put back"), "{error}");
+    assert!(error.contains("catalog.redb") && error.contains("restore a copy"), "{error}");
     assert!(!catalog.exists());
     fs::rename(&copy, &catalog).expect("it is there");
     let (engine, client) = reopened(&dir, 1);

@@ -99,7 +99,7 @@ fn partitions_come_behind_and_go_from_the_end() {
     let numbers: Vec<_> = removed.ended.iter().map(|ended| ended.id.partition).collect();
     assert_eq!((numbers, removed.begun), (vec![1, 2, 3, 4], vec![]));
     assert_eq!(model.entries().len(), 1);
-    refused(model.remove_partitions(id(0), id(0), 2), &["2 partitions cannot go", "there are 1"]);
+    refused(model.remove_partitions(id(0), id(0), 2), &["cannot delete 2 partitions", "the topic has 1"]);
     for count in [0, 1_001] {
         refused(model.add_partitions(id(0), id(0), count, 1), &["1 to 1000"]);
         refused(model.remove_partitions(id(0), id(0), count), &["1 to 1000"]);
@@ -157,7 +157,7 @@ fn a_topic_has_at_most_a_million_partitions() {
     let record =
         model.streams.get(0).unwrap().topics.get(0).unwrap().record.with_partitions(999_999);
     model.apply(Row::Topic { stream: 0, id: 0, record: Some(record) }).unwrap();
-    refused(model.add_partitions(id(0), id(0), 2, 1), &["1000000 partitions of a topic"]);
+    refused(model.add_partitions(id(0), id(0), 2, 1), &["1000000 partitions per topic"]);
 }
 
 #[test]
@@ -166,7 +166,7 @@ fn there_are_at_most_so_many_topics_and_streams() {
     for number in 1..TOPICS_MAX {
         make(&mut model, |m| m.create_topic(id(0), &number.to_string(), &options(0), 1));
     }
-    refused(model.create_topic(id(0), "more", &options(0), 1), &["4096 topics of a stream"]);
+    refused(model.create_topic(id(0), "more", &options(0), 1), &["4096 topics per stream"]);
     make(&mut model, |m| m.delete_topic(id(0), id(17)));
     let ((_, topic), _) = make(&mut model, |m| m.create_topic(id(0), "more", &options(0), 1));
     assert_eq!(topic, 17);

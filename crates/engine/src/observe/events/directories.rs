@@ -17,18 +17,18 @@ impl Events {
 
     pub(crate) fn directory_unreadable(&self, error: &IoError) {
         tell!(self, "directory_unreadable", "corelog::catalog", ERROR, { error = %error, },
-            "a directory could not be compared with the catalog");
+            "cannot compare a directory with the catalog");
     }
 
     pub(crate) fn directory_set_aside(&self, id: PartitionId, path: &Path) {
         tell!(self, "directory_set_aside", "corelog::catalog", ERROR,
             { from = %id, path = %path.display(), },
-            "data that the catalog does not list was in a partition's place; it is kept here");
+            "moved data that the catalog does not list out of a partition's directory");
     }
 
     pub(crate) fn deletion_resumed(&self, path: &Path) {
         tell!(self, "deletion_resumed", "corelog::catalog", WARN, { path = %path.display(), },
-            "the catalog records this directory as deleted, so it is removed");
+            "removing a directory that the catalog records as deleted");
     }
 
     pub(crate) fn directory_left(&self, id: PartitionId, path: &Path) {
@@ -56,6 +56,6 @@ impl Events {
 
     pub(crate) fn group_recovered(&self, id: GroupId) {
         tell!(self, "group_recovered", "corelog::catalog", WARN, { group = %id, },
-            "a group with stored offsets was missing from the catalog and was added");
+            "restored a consumer group that has stored offsets but was missing from the catalog");
     }
 }

@@ -21,7 +21,7 @@ impl Events {
         let (op, took_ms) = (op.name(), millis(took));
         tell!(self, "io_slow", "corelog::io", WARN,
             { shard, op, path = %path.display(), position, took_ms, hung, },
-            "a file operation was slow");
+            "slow file operation");
     }
 
     pub(crate) fn io_hangs(
@@ -35,7 +35,7 @@ impl Events {
         let (op, since_ms) = (op.name(), millis(since));
         tell!(self, "io_hangs", "corelog::io", ERROR,
             { shard, op, path = %path.display(), position, since_ms, },
-            "a file operation does not end");
+            "file operation is hanging");
     }
 }
 

@@ -31,7 +31,7 @@ impl Events {
         let took_ms = millis(took);
         tell!(self, "engine_opened", "corelog::engine", INFO,
             { shards, partitions, not_clean, runtime = %runtime, direct_io, took_ms, },
-            "the engine is open");
+            "engine opened");
     }
 
     pub(crate) fn engine_closed(&self, result: &Result<(), impl Display>, took: Duration) {
@@ -39,11 +39,11 @@ impl Events {
         match result {
             Ok(()) => {
                 tell!(self, "engine_closed", "corelog::engine", INFO,
-                    { took_ms, }, "the engine is closed, in order");
+                    { took_ms, }, "engine closed cleanly");
             }
             Err(error) => {
                 tell!(self, "engine_closed_badly", "corelog::engine", ERROR,
-                    { took_ms, error = %error, }, "the engine is closed, but not in order");
+                    { took_ms, error = %error, }, "engine closed with errors");
             }
         }
     }
@@ -51,7 +51,7 @@ impl Events {
     /// Code on a shard, the embedder's or the engine's own.
     pub(crate) fn task_panicked(&self, shard: usize, message: &str) {
         tell!(self, "task_panicked", "corelog::panic", ERROR,
-            { shard, panic = message, }, "a task on a shard panicked, the shard lives");
+            { shard, panic = message, }, "task panicked; the shard is still running");
     }
 
     pub(crate) fn clock_jumped(&self, by_ms: i64) {
@@ -80,17 +80,17 @@ impl Events {
     pub(crate) fn catalog_failed(&self, path: &Path, error: &impl Display) {
         tell!(self, "catalog_failed", "corelog::catalog", ERROR,
             { path = %path.display(), error = %error, },
-            "a change of the catalog failed, its file is written anew");
+            "catalog change failed; rewriting the catalog file");
     }
 
     pub(crate) fn catalog_renewed(&self, path: &Path) {
         tell!(self, "catalog_renewed", "corelog::catalog", WARN,
-            { path = %path.display(), }, "the catalog was written anew, from memory");
+            { path = %path.display(), }, "catalog file rewritten from memory");
     }
 
     pub(crate) fn catalog_not_renewed(&self, path: &Path, error: &impl Display) {
         tell!(self, "catalog_not_renewed", "corelog::catalog", ERROR,
             { path = %path.display(), error = %error, },
-            "the catalog could not be written anew, the next change tries again");
+            "cannot rewrite the catalog file; the next change will retry");
     }
 }

@@ -30,7 +30,7 @@ impl Events {
         let (row, bytes_read) = (report.row, report.bytes_read);
         if crate::observe::is_clean(report) && !reopened {
             tell_of!(self, shard, id, "partition_opened", "corelog::open", DEBUG,
-                { row, bytes_read, }, "a partition was opened as it was closed");
+                { row, bytes_read, }, "partition opened after a clean shutdown");
             return;
         }
         if report.created {
@@ -42,7 +42,7 @@ impl Events {
                 "corelog::open",
                 INFO,
                 {},
-                "a partition was created"
+                "partition created"
             );
             return;
         }
@@ -51,11 +51,11 @@ impl Events {
         tell_of!(self, shard, id, "partition_recovered", "corelog::open", INFO,
             { reopened, row, recovered_batches, rewritten_bytes, cut_bytes, read_only,
               bytes_read, },
-            "a partition was recovered");
+            "partition recovered");
         for path in &report.quarantined {
             let path = path.display();
             tell_of!(self, shard, id, "quarantined", "corelog::open", WARN,
-                { path = %path, }, "whole batches were cut off or moved away, a copy is kept");
+                { path = %path, }, "recovery removed complete batches; a copy is in quarantine");
         }
         for damage in &report.damage {
             self.damage_found(shard, id, damage);
@@ -76,7 +76,7 @@ impl Events {
             _ => ("other", None, None),
         };
         tell_of!(self, shard, id, "damage_found", "corelog::damage", ERROR,
-            { what, segment, position, }, "damage was found while a partition was opened");
+            { what, segment, position, }, "corruption found while opening a partition");
     }
 
     pub(crate) fn partition_not_opened(
@@ -87,12 +87,12 @@ impl Events {
     ) {
         let FailureReason::Open(error) = reason else { return };
         tell_of!(self, shard, id, "partition_not_opened", "corelog::open", ERROR,
-            { error = %error, }, "a partition could not be opened, it is not served");
+            { error = %error, }, "cannot open partition; it is unavailable");
     }
 
     pub(crate) fn partition_panicked(&self, shard: usize, id: PartitionId, message: &str) {
         tell_of!(self, shard, id, "partition_panicked", "corelog::panic", ERROR,
-            { panic = message, }, "the code of a partition panicked, it is out of service");
+            { panic = message, }, "partition task panicked; the partition is unavailable");
     }
 
     pub(crate) fn damage_read(&self, shard: usize, id: PartitionId, error: &PollError) {
@@ -106,7 +106,8 @@ impl Events {
             _ => return,
         };
         tell_of!(self, shard, id, "damage_read", "corelog::damage", ERROR,
-            { what, segment, position, resume_offset, error = %error, }, "a poll met damage");
+            { what, segment, position, resume_offset, error = %error, },
+                "poll hit corrupt or unreadable data");
     }
 
     pub(crate) fn partition_poisoned(&self, shard: usize, id: PartitionId, fault: &Fault) {
@@ -114,7 +115,7 @@ impl Events {
         tell_of!(self, shard, id, "partition_poisoned", "corelog::fault", ERROR,
             { since_us = *since_us, op = error.op.name(), path = %error.path.display(),
               error = %error, },
-            "a write or a sync failed, the partition takes no more appends until it is reopened");
+            "write or sync failed; the partition rejects appends until it is reopened");
     }
 
     pub(crate) fn gap_skipped(
@@ -125,7 +126,7 @@ impl Events {
         resume_offset: u64,
     ) {
         tell_of!(self, shard, id, "gap_skipped", "corelog::damage", WARN,
-            { from, resume_offset, }, "a poll skipped messages that are damaged or lost");
+            { from, resume_offset, }, "poll skipped corrupt or missing messages");
     }
 
     pub(crate) fn retention_blocked(&self, shard: usize, id: PartitionId, hold: RetentionHold) {
@@ -148,29 +149,30 @@ impl Events {
     pub(crate) fn timestamps_ahead(&self, shard: usize, id: PartitionId, by_us: u64) {
         tell_of!(self, shard, id, "timestamps_ahead", "corelog::clock", WARN,
             { by_ms = by_us / 1000, },
-            "this partition's timestamps lead the wall clock, so its messages expire late");
+            "this partition's timestamps are ahead of the wall clock, so its messages expire late");
     }
 
     pub(crate) fn mark_lags(&self, shard: usize, id: PartitionId, error: &IoError) {
         tell_of!(self, shard, id, "mark_lags", "corelog::fault", WARN,
-            { error = %error, }, "the durable mark could not be stored, an opening reads more");
+            { error = %error, },
+                "cannot store the durable mark; the next recovery will scan more data");
     }
 
     pub(crate) fn offsets_unread(&self, shard: usize, id: PartitionId, error: &IoError) {
         tell_of!(self, shard, id, "offsets_unread", "corelog::fault", ERROR,
             { path = %error.path.display(), error = %error, },
-            "the stored consumer offsets cannot be read, appends are refused until they are");
+            "cannot read the stored consumer offsets; appends are rejected until they can be read");
     }
 
     pub(crate) fn offsets_read(&self, shard: usize, id: PartitionId, damaged: bool) {
         tell_of!(self, shard, id, "offsets_read", "corelog::fault", INFO,
-            { damaged, }, "the stored consumer offsets were read at last");
+            { damaged, }, "stored consumer offsets are readable again");
     }
 
     pub(crate) fn storage_full(&self, shard: usize, id: PartitionId, error: &IoError) {
         tell_of!(self, shard, id, "storage_full", "corelog::space", WARN,
             { path = %error.path.display(), error = %error, },
-            "appends are refused for want of space");
+            "disk is full; appends are rejected");
     }
 
     pub(crate) fn storage_back(&self, shard: usize, id: PartitionId) {
@@ -182,14 +184,14 @@ impl Events {
             "corelog::space",
             INFO,
             {},
-            "there is space again"
+            "disk space is available again"
         );
     }
 
     pub(crate) fn no_file(&self, shard: usize, id: PartitionId, error: &IoError) {
         tell_of!(self, shard, id, "no_file", "corelog::fault", WARN,
             { path = %error.path.display(), error = %error, },
-            "an append is refused, its file could not be opened or made");
+            "append rejected: cannot open or create the segment file");
     }
 
     pub(crate) fn segment_sealed(
@@ -201,7 +203,7 @@ impl Events {
         next: u64,
     ) {
         tell_of!(self, shard, id, "segment_sealed", "corelog::segment", DEBUG,
-            { segment, bytes, next, }, "a segment was sealed and the next one begun");
+            { segment, bytes, next, }, "segment sealed; started the next one");
     }
 
     pub(crate) fn segments_dropped(
@@ -212,11 +214,11 @@ impl Events {
         segments: usize,
     ) {
         tell_of!(self, shard, id, "segments_dropped", "corelog::segment", INFO,
-            { start, segments, }, "segments were deleted at the front of a log");
+            { start, segments, }, "deleted the oldest segments");
     }
 
     pub(crate) fn segments_stay(&self, shard: usize, id: PartitionId, error: &TrimError) {
         tell_of!(self, shard, id, "segments_stay", "corelog::segment", WARN,
-            { error = %error, }, "retention could not delete segments, it tries again");
+            { error = %error, }, "retention cannot delete segments; it will retry");
     }
 }

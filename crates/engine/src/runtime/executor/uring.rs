@@ -143,8 +143,8 @@ fn first_linux(runtime: Runtime) -> &'static str {
 fn remedy(source: &io::Error, facts: &Facts) -> String {
     match (source.raw_os_error(), facts.disabled) {
         (Some(libc::EPERM), Some(value @ 1..)) => format!(
-            "the sysctl kernel.io_uring_disabled is {value}: set it to 0 (or 1 and put this user \
-             into kernel.io_uring_group)"
+            "the sysctl kernel.io_uring_disabled is {value}: set it to 0 (or 1 and add this user \
+             to kernel.io_uring_group)"
         ),
         (Some(libc::EPERM), _) => {
             "a security policy forbids it, usually a container's seccomp profile: allow \
@@ -157,12 +157,12 @@ fn remedy(source: &io::Error, facts: &Facts) -> String {
                 .to_owned()
         }
         (Some(libc::ENOMEM), _) => format!(
-            "locked memory is used up; RLIMIT_MEMLOCK is {}: raise it (`ulimit -l`, systemd \
+            "locked memory is exhausted; RLIMIT_MEMLOCK is {}: raise it (`ulimit -l`, systemd \
              LimitMEMLOCK=, docker --ulimit memlock=)",
             limit(facts.memlock)
         ),
         (Some(libc::EMFILE), _) => format!(
-            "file descriptors are used up; RLIMIT_NOFILE is {}: raise it (`ulimit -n`, systemd \
+            "out of file descriptors; RLIMIT_NOFILE is {}: raise it (`ulimit -n`, systemd \
              LimitNOFILE=)",
             limit(facts.files)
         ),

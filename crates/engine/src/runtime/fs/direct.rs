@@ -119,7 +119,10 @@ fn round_trip(dir: &Path, direct: OFlags) -> Result<OwnedFd, (&'static str, io::
     block.fill(0);
     let read = rustix::io::pread(&file, &mut *block, 0).map_err(|e| ("read", e.into()))?;
     if written != BLOCK || read != BLOCK || block.iter().any(|byte| *byte != 0x5A) {
-        return Err(("compare", io::Error::other("the block did not come back as it was written")));
+        return Err((
+            "compare",
+            io::Error::other("the block read back differs from the block written"),
+        ));
     }
     Ok(file)
 }

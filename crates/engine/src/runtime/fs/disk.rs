@@ -138,7 +138,7 @@ impl ShardIo {
     pub(in crate::runtime) fn begin(&self) -> io::Result<Flight> {
         match self.phase.get() {
             Phase::Open => Ok(self.flights.begin()),
-            Phase::Ending | Phase::Left => Err(io::Error::other("the shard is ending")),
+            Phase::Ending | Phase::Left => Err(io::Error::other("the shard is shutting down")),
         }
     }
 

@@ -267,8 +267,9 @@ impl File for RealFile {
         self.file.flights.idle().await;
         let path = Rc::clone(&self.file.path);
         let failed = |source| IoError::new(IoOp::Close, &path, source);
-        let mut file = Rc::try_unwrap(self.file)
-            .map_err(|_| failed(io::Error::other("an operation on it began while it closed")))?;
+        let mut file = Rc::try_unwrap(self.file).map_err(|_| {
+            failed(io::Error::other("an operation started while the file was closing"))
+        })?;
         let handle = file.handle.take().expect("only the last owner takes it");
         let shard = Rc::clone(&file.shard);
         let (runtime, how, flight) = (shard.runtime, file.how, shard.flights.begin());
@@ -288,7 +289,10 @@ fn check_blocks(at: u64, len: usize) -> io::Result<()> {
         return Err(io::Error::new(io::ErrorKind::InvalidInput, text));
     }
     if at.checked_add(len as u64).is_none_or(|end| end > i64::MAX as u64) {
-        return Err(io::Error::new(io::ErrorKind::InvalidInput, "beyond the largest file"));
+        return Err(io::Error::new(
+            io::ErrorKind::InvalidInput,
+            "the position exceeds the maximum file size",
+        ));
     }
     Ok(())
 }

@@ -248,7 +248,9 @@ impl FileOps {
         match answer.await {
             Ok(Ok(done)) => Ok(done),
             Ok(Err(panic)) => Err(io::Error::other(panic_text("file operation", &*panic))),
-            Err(oneshot::RecvError) => Err(io::Error::other("a file-operations thread was lost")),
+            Err(oneshot::RecvError) => {
+                Err(io::Error::other("a file-operations thread exited unexpectedly"))
+            }
         }
     }
 
@@ -294,7 +296,7 @@ impl FileOps {
     ) -> Result<T, IoError> {
         if self.pool.queue().is_stuck() {
             let text =
-                format!("{THREADS_MAX} file operations hang; try again when the disk answers");
+                format!("{THREADS_MAX} file operations are hanging; retry when the disk responds");
             let busy = io::Error::new(io::ErrorKind::WouldBlock, text);
             return Err(IoError::new(op, path, busy));
         }

@@ -77,7 +77,7 @@ pub(in crate::runtime) async fn write_all(
             // Whole blocks only: one that was cut in the middle is written again.
             Ok(count) => match count / BLOCK * BLOCK {
                 0 => {
-                    let text = "the device took no further block";
+                    let text = "the write made no progress";
                     return Err(io::Error::new(io::ErrorKind::WriteZero, text));
                 }
                 moved => done += moved,
@@ -90,9 +90,7 @@ pub(in crate::runtime) async fn write_all(
         }
     }
     // As for a read: the last interruption itself.
-    Err(last.unwrap_or_else(|| {
-        io::Error::new(io::ErrorKind::WriteZero, "the device took a few blocks at a time only")
-    }))
+    Err(last.unwrap_or_else(|| io::Error::new(io::ErrorKind::WriteZero, "too many short writes")))
 }
 
 /// What says nothing about the file: the same call is made again.

@@ -128,7 +128,10 @@ impl RealBuf {
     /// A buffer of `len` bytes against `budget`, or `None` where that is used up. Call it on an
     /// executor's thread. Contents are whatever the memory held before.
     pub(in crate::runtime) fn alloc(budget: &Budget, boxes: &Boxes, len: usize) -> Option<RealBuf> {
-        assert!(len > 0 && len.is_multiple_of(BLOCK), "a buffer of {len} bytes is not of blocks");
+        assert!(
+            len > 0 && len.is_multiple_of(BLOCK),
+            "a buffer of {len} bytes is not a whole number of blocks"
+        );
         let charge = budget.try_take(len)?;
         Some(RealBuf { shared: boxes.lend(len, charge) })
     }

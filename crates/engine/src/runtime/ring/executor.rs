@@ -75,7 +75,7 @@ impl Executor {
     /// An executor for this thread, which has none yet.
     pub(in crate::runtime) fn new(options: Options) -> io::Result<Executor> {
         if local::current().is_some() {
-            return Err(io::Error::other("this thread has a ring executor already"));
+            return Err(io::Error::other("this thread already has a ring executor"));
         }
         let event = eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?;
         let queues = Queues::new(options.entries, options.files, event.as_raw_fd())?;

@@ -138,7 +138,10 @@ impl Memory {
     /// `len` bytes of `pool`, or beyond it where it has no piece of that size. Contents are
     /// whatever the memory held before.
     pub(super) fn new(pool: Option<&Rc<Pool>>, len: usize) -> Memory {
-        assert!(len > 0 && len.is_multiple_of(BLOCK), "a buffer of {len} bytes is not of blocks");
+        assert!(
+            len > 0 && len.is_multiple_of(BLOCK),
+            "a buffer of {len} bytes is not a whole number of blocks"
+        );
         pool.and_then(|pool| Memory::of_pool(pool, len)).unwrap_or_else(|| Memory::beyond(len))
     }
 

@@ -172,7 +172,7 @@ impl Local {
             None => Ok(()),
         };
         if let Err(error) = entered {
-            panic!("the kernel refuses the ring: {error}");
+            panic!("io_uring_enter failed: {error}");
         }
     }
 

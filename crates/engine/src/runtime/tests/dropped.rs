@@ -125,6 +125,6 @@ fn nothing_begins_on_a_shard_that_ends() {
             }
         });
         let text = refused.lock().expect("no panic").take().expect("the task was answered");
-        assert!(text.contains("the shard is ending"), "{text}");
+        assert!(text.contains("the shard is shutting down"), "{text}");
     });
 }

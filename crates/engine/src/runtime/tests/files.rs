@@ -72,7 +72,7 @@ fn errors_name_operation_path_and_position_and_keep_the_number() {
         let error = file.read_at(1, BLOCK).await.err().expect("not a block");
         assert_eq!((error.op, error.at), (IoOp::Read, Some(1)));
         let error = file.read_at(0, 64 * MIB).await.err().expect("larger than the budget");
-        assert!(error.to_string().contains("whole budget is 4194304"), "{error}");
+        assert!(error.to_string().contains("budget of 4194304"), "{error}");
         file.close().await.expect("close");
     });
 }

@@ -135,7 +135,7 @@ fn dies_alone(runtime: Runtime) {
             let text = shards.iter().map(|(_, why)| why.as_str()).collect::<String>();
             let why = match runtime {
                 Runtime::Glommio => "past the engine",
-                Runtime::Ring => "the kernel refuses the ring",
+                Runtime::Ring => "io_uring_enter failed",
             };
             assert!(text.contains(why), "{text}");
         }

@@ -92,7 +92,7 @@ fn when_as_many_hang_as_can_openings_are_refused_and_nothing_is_lost() {
         panic!("it would wait for 64 that hang");
     };
     assert_eq!(error.source.kind(), io::ErrorKind::WouldBlock);
-    assert!(error.to_string().contains("64 file operations hang"), "{error}");
+    assert!(error.to_string().contains("64 file operations are hanging"), "{error}");
     drop(over);
     for answer in answers {
         answer.recv_timeout(LONG).expect("done when the others are");
