@@ -129,7 +129,7 @@ impl Content {
     pub fn identify(&self, partition: PartitionId, bytes: &[u8]) -> Result<Stored, Unlike> {
         let unlike = |expected: &str, found: String| Unlike { expected: expected.into(), found };
         let verified = UnverifiedBatch::new(bytes).and_then(UnverifiedBatch::verify_stored);
-        let batch = verified.map_err(|error| unlike("a sound batch", error.to_string()))?;
+        let batch = verified.map_err(|error| unlike("a valid batch", error.to_string()))?;
         let header = *batch.header();
         let first = batch.frames().next().map_or(0, |frame| frame.id());
         let key = BatchKey::of_message(first);

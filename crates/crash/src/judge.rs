@@ -123,7 +123,7 @@ pub fn judge_aloud(
         let engine = open(history, dir, checks.shards + 1)?;
         if let Some((id, opened)) = engine.opened().not_clean.first() {
             let found = format!("{opened:?}");
-            let broken = history.broken("a clean opening after a clean close", found);
+            let broken = history.broken("a clean startup after a clean shutdown", found);
             return Err(Broken { partition: Some(*id), ..broken });
         }
         // The history knows each batch, its place and time by now, and allows nothing else.
@@ -150,7 +150,7 @@ fn findings(history: &History, engine: &Engine) -> Result<Verdict, Broken> {
             .as_ref()
             .map_err(|error| of(history.broken("a partition that opens after a crash", error)))?;
         if !report.damage.is_empty() || report.read_only {
-            return Err(of(history.broken("no damage by a crash", format!("{report:?}"))));
+            return Err(of(history.broken("no corruption after a crash", format!("{report:?}"))));
         }
         verdict.recovered += u64::from(report.recovered_batches > 0);
         verdict.cut_bytes += report.cut_bytes;
@@ -178,14 +178,14 @@ fn served_partitions(history: &History, client: &Client) -> Result<Vec<Partition
 
 /// Looks at the stream whose topics come and go.
 fn find(history: &mut History, client: &Client) -> Result<(), Broken> {
-    let shown = "what can be, whatever was changed";
+    let shown = "a state consistent with the changes made";
     let found = look(client, history.content()).map_err(|what| history.broken(shown, what))?;
     history.found(&found)
 }
 
 /// Reads a whole partition. Answers the number of batches.
 fn read(history: &mut History, client: &Client, id: PartitionId) -> Result<u64, Broken> {
-    let template = history.broken("everything served after an opening", "");
+    let template = history.broken("everything readable after startup", "");
     let unserved = |offset, error: &dyn fmt::Display| Broken {
         partition: Some(id),
         offset,
@@ -194,7 +194,7 @@ fn read(history: &mut History, client: &Client, id: PartitionId) -> Result<u64, 
     };
     let marks = client.watermarks_blocking(id).map_err(|error| unserved(None, &error))?;
     if marks.durable() != marks.appended() {
-        return Err(unserved(None, &format!("not all of it durable: {marks:?}")));
+        return Err(unserved(None, &format!("not fully durable: {marks:?}")));
     }
     let mut reading = history.reading(id, marks.start())?;
     loop {
@@ -235,10 +235,10 @@ fn append(
             offset: Some(end),
             ..history.broken(expected, found)
         };
-        let works = "an append that works after an opening, and is served";
+        let works = "a successful, readable append after startup";
         let appended = call.wait().map_err(|error| broken(works, &error))?;
         if appended.base_offset != end {
-            let found = format!("the answer {appended:?}");
+            let found = format!("the response {appended:?}");
             return Err(broken("the next offset for the first new batch", &found));
         }
         let records = client.poll_blocking(partition, Poll::offset(end));
@@ -255,5 +255,5 @@ fn append(
 }
 
 fn close(history: &History, engine: Engine) -> Result<(), Broken> {
-    engine.close_blocking().map_err(|error| history.broken("a close in order", error))
+    engine.close_blocking().map_err(|error| history.broken("a clean shutdown", error))
 }

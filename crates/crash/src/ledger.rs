@@ -127,7 +127,8 @@ pub struct Ledger {
 }
 
 /// A line that is none of a ledger.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("invalid ledger entry: {line:?}")]
 pub struct NoEntry {
     /// The line.
     pub line: String,
@@ -309,14 +310,6 @@ pub(crate) fn level_name(level: Ack) -> &'static str {
 pub(crate) fn level(word: &str) -> Option<Ack> {
     [Ack::Appended, Ack::Written, Ack::Durable].into_iter().find(|level| level_name(*level) == word)
 }
-
-impl fmt::Display for NoEntry {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "no entry of a ledger: {:?}", self.line)
-    }
-}
-
-impl std::error::Error for NoEntry {}
 
 #[cfg(test)]
 mod tests {

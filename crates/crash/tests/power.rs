@@ -35,7 +35,7 @@ fn promises_survive_on(fs: &str, runtime: &str) {
     let done = powercut(&args, &work);
     let text = text(&done);
     assert!(done.status.success(), "{text}");
-    for what in ["promises", "of them cut while", "loose writes", "batches read", "recovered"] {
+    for what in ["acknowledgements", "of them cut during", "unflushed writes", "batches read", "recovered"] {
         let what = if what == "recovered" { "partitions recovered" } else { what };
         assert!(count(&text, &format!(" {what}")) > 0, "no {what}: this proves nothing: {text}");
     }
@@ -64,11 +64,11 @@ fn a_disk_whose_flush_does_nothing_is_found_out_and_again_from_what_was_kept() {
     let done = powercut(&["run", "--fs", "ext4", "--cuts", "40", "--lies", "1"], &work);
     let said = text(&done);
     assert_eq!(done.status.code(), Some(1), "{said}");
-    assert!(said.contains("a promise is broken"), "{said}");
-    assert!(said.contains("which was promised"), "{said}");
+    assert!(said.contains("guarantee violated"), "{said}");
+    assert!(said.contains("which was acknowledged"), "{said}");
     let kept = said.split("corelog-powercut replay ").nth(1).and_then(|rest| rest.lines().next());
     let kept = kept.unwrap_or_else(|| panic!("how to see it again: {said}"));
     let again = powercut(&["replay", kept], &work);
     assert_eq!(again.status.code(), Some(1), "{}", text(&again));
-    assert!(text(&again).contains("which was promised"), "{}", text(&again));
+    assert!(text(&again).contains("which was acknowledged"), "{}", text(&again));
 }

@@ -1,4 +1,4 @@
-//! `corelog-hostile`: an engine runs on a disk that misbehaves at random times.
+//! `corelog-hostile`: runs an engine on a disk that injects random faults.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -9,28 +9,28 @@ use corelog::machine::Runtime;
 use corelog_crash::hostile::Campaign;
 use corelog_crash::runtime;
 
-/// Runs an engine with producers and consumers on a FUSE disk that answers errors, short reads,
-/// delays or nothing, drawn from a seed, and demands that nothing acknowledged is lost and that
-/// everything goes on when the trouble ends. Only root can.
+/// Run producers and consumers on a FUSE disk that injects errors, short reads, delays and hangs.
+/// Verify that no acknowledged data is lost and that the engine resumes when the faults end.
+/// Requires root.
 ///
-/// Exit 0 when every promise was kept, 1 when one was broken (the files are left in `backing`), 2
-/// when the rig could not work, 101 when something hung.
+/// Exit status: 0 if all checks pass, 1 on a violation (the files are kept in `backing`), 2 if the
+/// test harness fails, 101 on a hang.
 #[derive(Parser)]
 #[command(name = "corelog-hostile", version)]
 struct Args {
-    /// Where to work: `backing` and `point` in it are ours.
+    /// Working directory; its `backing` and `point` subdirectories are overwritten
     #[arg(long)]
     dir: PathBuf,
-    /// Rounds at most. 20 unless minutes are given.
+    /// Maximum number of rounds [default: 20 without --minutes]
     #[arg(long)]
     rounds: Option<u64>,
-    /// Minutes at most.
+    /// Time limit in minutes
     #[arg(long)]
     minutes: Option<f64>,
-    /// Seed of the first round; each next one has the next seed.
+    /// Seed of the first round; incremented for each further one
     #[arg(long, default_value_t = 0)]
     seed: u64,
-    /// What the engine runs on: `glommio` or `ring`. The engine's default unless given.
+    /// Runtime: `glommio` or `ring` [default: the engine's default]
     #[arg(long)]
     runtime: Option<Runtime>,
 }
@@ -50,7 +50,7 @@ fn main() -> ExitCode {
     let (summary, done) = campaign.run();
     println!("{summary}");
     let (seed, runtime) = (args.seed, runtime::chosen());
-    println!("seeds from {seed} on, on {runtime}, {:.0} s", begin.elapsed().as_secs_f64());
+    println!("seeds from {seed}, runtime {runtime}, {:.0} s", begin.elapsed().as_secs_f64());
     match done {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {

@@ -1,5 +1,4 @@
-//! `corelog-kill`: a process that appends is killed, again and again, and what it was answered is
-//! looked for.
+//! `corelog-kill`: repeatedly kills a writer and verifies what it acknowledged.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -10,50 +9,49 @@ use corelog::machine::Runtime;
 use corelog_crash::kill::{Campaign, Life};
 use corelog_crash::runtime;
 
-/// Kills a process that appends, at moments drawn from a seed, and holds what the engine shows
-/// afterwards to what was answered.
+/// Repeatedly kill a writer and verify that every acknowledged append survives.
 ///
-/// Exit 0 when every promise was kept, 1 when one was broken (the directory is left as evidence:
-/// `data` as the judge left it, `ledger` with all that was said), 2 when the rig could not work.
+/// Exit status: 0 if all checks pass, 1 on a violation (`data` and the event log `ledger` are kept),
+/// 2 if the test harness fails.
 #[derive(Parser)]
 #[command(name = "corelog-kill", version)]
 struct Args {
-    /// Where to work: on a file system with O_DIRECT. `data`, `killed` and `ledger` in it are ours.
+    /// Working directory with O_DIRECT support; its `data`, `killed` and `ledger` are overwritten
     #[arg(long)]
     dir: PathBuf,
-    /// Rounds at most. 100 unless minutes are given.
+    /// Maximum number of rounds [default: 100 without --minutes]
     #[arg(long)]
     rounds: Option<u64>,
-    /// Minutes at most.
+    /// Time limit in minutes
     #[arg(long)]
     minutes: Option<f64>,
-    /// Seed of the first directory; each next one has the next seed.
+    /// Seed of the first directory; incremented for each further one
     #[arg(long, default_value_t = 0)]
     seed: u64,
-    /// Partitions of each of the three topics.
+    /// Partitions in each of the three topics
     #[arg(long, default_value_t = 2)]
     partitions: u32,
-    /// Shards of the engine that is killed.
+    /// Shards in the writer's engine
     #[arg(long, default_value_t = 2)]
     shards: usize,
-    /// Producers of each of the three kinds.
+    /// Producers of each of the three kinds
     #[arg(long, default_value_t = 1)]
     producers: u32,
-    /// What the engines run on: `glommio` or `ring`. The engine's default unless given.
+    /// Runtime: `glommio` or `ring` [default: the engine's default]
     #[arg(long)]
     runtime: Option<Runtime>,
-    /// Keep a copy of the data as the killed process left it, in `killed`.
+    /// Copy the data to `killed` before recovery
     #[arg(long)]
     copies: bool,
 }
 
-/// One life, as the campaign starts it.
+/// Run one writer process (used internally)
 #[derive(Parser)]
 #[command(name = "corelog-kill life")]
 struct LifeArgs {
     #[command(flatten)]
     life: Life,
-    /// What the engine runs on.
+    /// Runtime of the engine
     #[arg(long)]
     runtime: Runtime,
 }
@@ -71,7 +69,7 @@ fn main() -> ExitCode {
     let exe = match std::env::current_exe() {
         Ok(exe) => exe,
         Err(error) => {
-            eprintln!("corelog-kill: cannot find its own program: {error}");
+            eprintln!("corelog-kill: cannot locate its own executable: {error}");
             return ExitCode::from(2);
         }
     };

@@ -1,5 +1,4 @@
-//! `corelog-powercut`: cuts the power of a real file system under an engine, at any moment, and looks
-//! for what was acknowledged.
+//! `corelog-powercut`: simulates power cuts under a real file system and verifies acknowledged data.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -16,64 +15,64 @@ use corelog_crash::power::{verify, writer};
 use corelog_crash::runtime;
 use rustix::process::{Signal, set_parent_process_death_signal};
 
-/// Cuts the power of a real file system under an engine, at places drawn from a seed, and holds what
-/// an engine finds afterwards to what was answered before. Only root can.
+/// Simulate power cuts under a real file system and verify that all data acknowledged as durable
+/// survives. Requires root.
 ///
-/// Exit 0 when every promise was kept, 1 when one was broken, 2 when the rig could not work.
+/// Exit status: 0 if all checks pass, 1 on a violation, 2 if the test harness fails.
 #[derive(Parser)]
 #[command(name = "corelog-powercut", version)]
 struct Args {
     #[command(subcommand)]
     what: What,
-    /// What the engines run on: `glommio` or `ring`. The engine's default unless given.
+    /// Runtime: `glommio` or `ring` [default: the engine's default]
     #[arg(long, global = true)]
     runtime: Option<Runtime>,
 }
 
 #[derive(Subcommand)]
 enum What {
-    /// Records engines at work, cuts, judges.
+    /// Record a workload, cut the power at random points and verify each image
     Run(Run),
-    /// Judges once more what a failure has left.
+    /// Verify the image saved by a failed run again
     Replay {
-        /// The directory that the failure names.
+        /// Directory named in the failure report
         dir: PathBuf,
-        /// For everything temporary.
+        /// Directory for temporary files
         #[arg(long, default_value = "target/powercut")]
         work: PathBuf,
     },
-    /// The recorded process.
+    /// Run the recorded writer (used internally)
     #[command(hide = true)]
     Write { seed: u64, dir: PathBuf },
-    /// The process that judges.
+    /// Run the checker (used internally)
     #[command(hide = true)]
     Verify { seed: u64, dir: PathBuf, ledger: PathBuf },
 }
 
 #[derive(clap::Args)]
 struct Run {
-    /// The file system. Both by turns unless given.
+    /// File system [default: alternate between both]
     #[arg(long)]
     fs: Option<FileSystem>,
-    /// Seed of the first recording; each next one has the next seed.
+    /// Seed of the first recording; incremented for each further one
     #[arg(long, default_value_t = 0)]
     seed: u64,
-    /// Recordings on each file system at most. 10 unless minutes are given.
+    /// Maximum number of recordings per file system [default: 10 without --minutes]
     #[arg(long)]
     rounds: Option<u64>,
-    /// Minutes at most.
+    /// Time limit in minutes
     #[arg(long)]
     minutes: Option<f64>,
-    /// Cuts of each recording; one of three is itself cut again while it is judged.
+    /// Power cuts per recording; one in three is cut again during recovery
     #[arg(long, default_value_t = 24)]
     cuts: usize,
-    /// For everything temporary. Devices are kept in memory.
+    /// Directory for temporary files; devices are kept in memory
     #[arg(long, default_value = "target/powercut")]
     work: PathBuf,
-    /// Where a failure leaves its image and its ledger. The same as `work` unless given.
+    /// Directory for the image and ledger of a failure [default: same as --work]
     #[arg(long)]
     keep: Option<PathBuf>,
-    /// Checks the rig: so many flushes before each cut did nothing. A promise must be found broken.
+    /// Self-test: ignore this many flushes before each cut, which must cause a violation
     #[arg(long, default_value_t = 0)]
     lies: usize,
 }
@@ -113,7 +112,10 @@ fn child(run: impl FnOnce() -> Result<(), String>) -> Result<(), Failed> {
 
 fn program() -> Result<PathBuf, Trouble> {
     let found = std::env::current_exe();
-    found.map_err(|error| Trouble { doing: "find its own program".into(), what: error.to_string() })
+    found.map_err(|error| Trouble {
+        doing: "locate its own executable".into(),
+        what: error.to_string(),
+    })
 }
 
 /// An absolute path, so that it is the same for every process.
@@ -153,7 +155,7 @@ fn begin(run: Run) -> Result<(), Failed> {
         println!("{}: {tally}", rig.fs.name());
     }
     let (seed, runtime) = (run.seed, runtime::chosen());
-    println!("seeds from {seed} on, on {runtime}, {:.0} s", began.elapsed().as_secs_f64());
+    println!("seeds from {seed}, runtime {runtime}, {:.0} s", began.elapsed().as_secs_f64());
     done
 }
 
@@ -161,6 +163,6 @@ fn again(dir: &std::path::Path, work: &std::path::Path) -> Result<(), Failed> {
     machine::check(&[])?;
     machine::apart()?;
     replay(&program()?, &directory(work.to_owned())?, dir)?;
-    println!("every promise was kept this time");
+    println!("no violation found in this replay");
     Ok(())
 }

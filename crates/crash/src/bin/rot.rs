@@ -1,4 +1,4 @@
-//! `corelog-rot`: bit rot and misplaced files, for as long as is asked for.
+//! `corelog-rot`: injects bit rot and misplaced files into a data directory.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -9,46 +9,48 @@ use corelog::machine::Runtime;
 use corelog_crash::rot::{Campaign, Case, Ending, Failure, Outcome, Specimen, write_and_wait};
 use corelog_crash::runtime;
 
-/// Harms a data directory that the engine wrote, one thing at a time, and holds the engine to what
-/// it promises. Exit 0 when it kept every promise, 1 when it did not.
+/// Corrupt a data directory, one fault at a time, and verify that the engine reports the corruption
+/// and serves the intact data.
+///
+/// Exit status: 0 if all checks pass, 1 otherwise.
 #[derive(Parser)]
 #[command(name = "corelog-rot", version, subcommand_negates_reqs = true)]
 struct Args {
-    /// Directory for the data, on a file system with O_DIRECT; emptied before and after.
+    /// Data directory with O_DIRECT support; emptied before and after the run
     #[arg(long, required = true)]
     dir: Option<PathBuf>,
-    /// How the life that wrote the data ended; both unless said.
+    /// How the writer of the data exited [default: both]
     #[arg(long)]
     ending: Option<End>,
-    /// One case, as a failure prints it.
+    /// Run one case, as printed in a failure report
     #[arg(long, conflicts_with_all = ["minutes", "every"])]
     case: Option<String>,
-    /// Drawn cases for so many minutes.
+    /// Run random cases for this many minutes
     #[arg(long, conflicts_with = "every")]
     minutes: Option<f64>,
-    /// Every case there is.
+    /// Run every case
     #[arg(long)]
     every: bool,
-    /// Stop after so many failures.
+    /// Stop after this many failures
     #[arg(long, default_value_t = 1)]
     failures: usize,
-    /// Rounds of drawn cases for each ending, where no minutes are given.
+    /// Rounds of random cases per ending, without --minutes
     #[arg(long, default_value_t = 50)]
     rounds: u64,
-    /// What the engines run on: `glommio` or `ring`. The engine's default unless given.
+    /// Runtime: `glommio` or `ring` [default: the engine's default]
     #[arg(long, global = true)]
     runtime: Option<Runtime>,
-    /// What is drawn.
+    /// Seed for the random cases
     #[arg(long, default_value_t = 1)]
     seed: u64,
     #[command(subcommand)]
     child: Option<Child>,
 }
 
-/// What the program asks of itself.
+/// Subcommands used internally.
 #[derive(Subcommand)]
 enum Child {
-    /// Writes a data directory.
+    /// Write a data directory (used internally)
     #[command(hide = true)]
     Write { dir: PathBuf, ending: End },
 }
@@ -137,8 +139,8 @@ fn say(end: End, outcome: Outcome, took: Duration, failures: &[Failure]) {
     let Outcome { cases, openings, refusals } = outcome;
     let (ending, seconds) = (end.name(), took.as_secs());
     println!(
-        "{ending}: {cases} cases, {openings} openings in {seconds} s; {refusals} were refused, \
-         naming the file"
+        "{ending}: {cases} cases, {openings} startups in {seconds} s; {refusals} failed with an \
+         error that names the file"
     );
     for failure in failures {
         println!("{failure} --ending {ending} {}", runtime::flag());

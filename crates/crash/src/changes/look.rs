@@ -20,7 +20,7 @@ pub fn look(client: &Client, content: Content) -> Result<Found, String> {
     let topics = client.catalog().topics(STREAM).unwrap_or_default();
     for topic in &topics {
         let number = topic.name.strip_prefix("name ").and_then(|number| number.parse().ok());
-        let name = number.ok_or_else(|| format!("a topic is called {:?}", topic.name))?;
+        let name = number.ok_or_else(|| format!("a topic is named {:?}", topic.name))?;
         let count = topic.partitions.len() as u32;
         let ids = (0..count).map(|partition| PartitionId::new(STREAM, topic.id, partition));
         let partitions = ids.map(|id| read(client, content, id)).collect::<Result<_, _>>()?;
@@ -43,14 +43,14 @@ pub fn look(client: &Client, content: Content) -> Result<Found, String> {
 pub(super) fn is_unknown(client: &Client, id: PartitionId) -> Result<(), String> {
     match client.watermarks_blocking(id) {
         Err(PollError::UnknownPartition(_) | PollError::Closed) => Ok(()),
-        other => Err(format!("{id} is not there, and answers {other:?}")),
+        other => Err(format!("{id} does not exist, but returns {other:?}")),
     }
 }
 
 fn read(client: &Client, content: Content, id: PartitionId) -> Result<FoundPartition, String> {
     let marks = client.watermarks_blocking(id).map_err(|error| format!("{id}: {error}"))?;
     if marks.durable() != marks.appended() {
-        return Err(format!("{id}: not all of it durable: {marks:?}"));
+        return Err(format!("{id}: not fully durable: {marks:?}"));
     }
     let (start, end) = (marks.start(), marks.appended());
     let mut shown = FoundPartition { start, end, ..FoundPartition::default() };

@@ -170,7 +170,7 @@ impl<'a> Operator<'a> {
                     ..TopicConfig::default()
                 };
                 let ids = catalog.create_topic(STREAM, &topic_name(name), config).wait()?;
-                assert_eq!(ids, (STREAM, topic), "the lowest id that is free");
+                assert_eq!(ids, (STREAM, topic), "the lowest free id");
             }
             Change::Rename { topic, name } => {
                 let nothing = OptionsBuilder::new();
@@ -194,13 +194,13 @@ impl<'a> Operator<'a> {
     fn check(&self, change: &Change) -> Result<(), String> {
         match *change {
             Change::Create { topic, .. } | Change::Purge { topic } => {
-                let info = self.client.catalog().topic(STREAM, topic).ok_or("it is not there")?;
+                let info = self.client.catalog().topic(STREAM, topic).ok_or("it does not exist")?;
                 for partition in 0..info.partitions.len() as u32 {
                     let id = PartitionId::new(STREAM, topic, partition);
                     match self.client.watermarks_blocking(id) {
                         Ok(marks) if (marks.start(), marks.appended()) == (0, 0) => {}
                         Err(corelog::error::PollError::Closed) => {}
-                        other => return Err(format!("{id} answers {other:?}")),
+                        other => return Err(format!("{id} returns {other:?}")),
                     }
                 }
                 Ok(())
@@ -210,7 +210,7 @@ impl<'a> Operator<'a> {
                 all.into_iter().try_for_each(|id| is_unknown(self.client, id))
             }
             Change::Remove { topic, .. } => {
-                let info = self.client.catalog().topic(STREAM, topic).ok_or("it is not there")?;
+                let info = self.client.catalog().topic(STREAM, topic).ok_or("it does not exist")?;
                 let gone = PartitionId::new(STREAM, topic, info.partitions.len() as u32);
                 is_unknown(self.client, gone)
             }
@@ -311,6 +311,6 @@ fn ended(error: ChangeError) -> End {
         | ChangeError::Partition { why: ControlError::Unavailable(Unavailable::Closed), .. } => {
             End::Closed
         }
-        error => End::Wrong(format!("a change is answered: {error}")),
+        error => End::Wrong(format!("a change failed: {error}")),
     }
 }

@@ -138,7 +138,10 @@ impl Log {
             None => self.this_life.push(key),
             Some(Offer { fate: Fate::Nowhere, .. }) => {}
             Some(earlier) => {
-                return Err(Fault::new("a rig that offers no batch twice", format!("{earlier:?}")));
+                return Err(Fault::new(
+                    "a harness that submits no batch twice",
+                    format!("{earlier:?}"),
+                ));
             }
         }
         self.orders += 1;
@@ -148,22 +151,22 @@ impl Log {
     pub(super) fn acked(&mut self, key: BatchKey, appended: Appended) -> Result<(), Fault> {
         let Appended { base_offset: base, base_timestamp: time, message_count } = appended;
         let Some(offer) = self.offers.get_mut(&key) else {
-            return Err(Fault::at(base, "an answer to something offered", format!("{key:?}")));
+            return Err(Fault::at(base, "a response to a submitted batch", format!("{key:?}")));
         };
         if offer.fate != Fate::Open {
             let found = format!("another one to {key:?}, which is {:?}", offer.fate);
-            return Err(Fault::at(base, "one answer to each offer", found));
+            return Err(Fault::at(base, "one response per submitted batch", found));
         }
         offer.fate = Fate::Stored(base);
         let level = offer.level;
         let end = base + u64::from(message_count);
         if base < self.opened_at {
             let expected = format!("new offsets, from {} on", self.opened_at);
-            return Err(Fault::at(base, expected, format!("the answer to {key:?}")));
+            return Err(Fault::at(base, expected, format!("the response to {key:?}")));
         }
         if time <= self.opened_time {
-            let expected = format!("a time after {}, given away before", self.opened_time);
-            return Err(Fault::at(base, expected, format!("{time} in the answer to {key:?}")));
+            let expected = format!("a time after {}, which was assigned earlier", self.opened_time);
+            return Err(Fault::at(base, expected, format!("{time} in the response to {key:?}")));
         }
         self.insert(base, Known { key, end, time })?;
         self.promise(end, level);
@@ -179,7 +182,7 @@ impl Log {
             let in_order = (*at < base) == (other.time < known.time);
             if !(apart && in_order) || *at == base {
                 let found = format!("{known:?} there, beside {other:?} at {at}");
-                return Err(Fault::at(base, "offsets given away once, times in order", found));
+                return Err(Fault::at(base, "unique offsets and ordered timestamps", found));
             }
         }
         self.time_max = self.time_max.max(known.time);
@@ -244,20 +247,24 @@ impl Log {
             Known { key, end: base + u64::from(header.message_count), time: header.base_timestamp };
         for (at, answered) in self.log.range(base..known.end) {
             if (*at, answered.key, answered.end) != (base, key, known.end) {
-                let expected = format!("{answered:?}, as it was answered");
+                let expected = format!("{answered:?}, as acknowledged");
                 return Err(Fault::at(*at, expected, format!("{known:?} at offset {base}")));
             }
             if answered.time != known.time {
-                let expected = format!("{key:?} of time {}, as it was answered", answered.time);
+                let expected = format!("{key:?} of time {}, as acknowledged", answered.time);
                 return Err(Fault::at(base, expected, format!("time {}", known.time)));
             }
         }
         let Some(offer) = self.offers.get_mut(&key) else {
-            return Err(Fault::at(base, "what was offered", format!("{key:?}, which never was")));
+            return Err(Fault::at(
+                base,
+                "a submitted batch",
+                format!("{key:?}, which was never submitted"),
+            ));
         };
         if base >= offer.below {
             let expected = format!("{key:?} below {} or nowhere", offer.below);
-            return Err(Fault::at(base, expected, "it, although a crash had taken it"));
+            return Err(Fault::at(base, expected, "the batch, although it was lost in a crash"));
         }
         match offer.fate {
             Fate::Open | Fate::Failed => offer.fate = Fate::Stored(base),
@@ -267,8 +274,8 @@ impl Log {
                 return Err(Fault::at(base, format!("{key:?} at offset {at} only"), found));
             }
             Fate::Nowhere => {
-                let found = format!("{key:?}, which was refused, or not there after a crash");
-                return Err(Fault::at(base, "nothing that is gone for good", found));
+                let found = format!("{key:?}, which was rejected, or missing after a crash");
+                return Err(Fault::at(base, "no batch that was rejected or lost", found));
             }
         }
         self.time_max = self.time_max.max(known.time);
@@ -306,7 +313,7 @@ impl Log {
             let kept = self.kept_by_kill;
             let lost = self.log.range(end..).find(|(_, known)| known.end <= kept);
             let lost = lost.map_or(String::new(), |(_, known)| format!(", {:?} first", known.key));
-            let expected = format!("everything below {kept}, which was promised{lost}");
+            let expected = format!("everything below {kept}, which was acknowledged{lost}");
             return Err(Fault::at(end, expected, format!("the log ends at {end}")));
         }
         for (_, known) in self.log.split_off(&end) {
@@ -337,7 +344,7 @@ impl Log {
                 && fate == Fate::Open
                 && order < *later
             {
-                let expected = format!("{key:?} before it, which was offered earlier");
+                let expected = format!("{key:?} before it, which was submitted earlier");
                 return Err(Fault::at(*base, expected, "a batch from the middle is missing"));
             }
         }
@@ -390,7 +397,7 @@ impl<'a> Reading<'a> {
         if let Some(last) = self.orders.insert(known.key.producer, order)
             && last >= order
         {
-            let found = format!("{:?} behind one that was offered later", known.key);
+            let found = format!("{:?} after one that was submitted later", known.key);
             return Err(Fault::at(next, "the order of each producer", found));
         }
         (self.next, self.time) = (known.end, known.time);

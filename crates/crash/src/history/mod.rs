@@ -150,7 +150,9 @@ impl History {
             {
                 self.in_world(|world| world.note(event))
             }
-            Event::Broken(ref what) => Err(self.broken("no word about broken promises", what)),
+            Event::Broken(ref what) => {
+                Err(self.broken("no violation reported by the writer", what))
+            }
             Event::Recovered { partition, end } => self.with(partition, |log| log.recovered(end)),
             Event::Offered { partition, key, level } => {
                 self.with(partition, |log| log.offered(key, level))
@@ -266,7 +268,7 @@ fn raised(enforce_fsync: bool, level: Ack) -> Ack {
 impl fmt::Display for Broken {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Broken { seed, round, partition, offset, expected, found, replay } = self;
-        write!(f, "a promise is broken: seed {seed:#x}, round {round}")?;
+        write!(f, "guarantee violated: seed {seed:#x}, round {round}")?;
         if let Some(partition) = partition {
             write!(f, ", {partition}")?;
         }

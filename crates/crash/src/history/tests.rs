@@ -128,7 +128,7 @@ fn what_was_written_is_lost() {
     world.appended(0..3, Ack::Written);
     world.lose(1);
     let end = world.next;
-    World::found(world.after(Crash::Kill), end, "which was promised");
+    World::found(world.after(Crash::Kill), end, "which was acknowledged");
 }
 
 #[test]
@@ -223,7 +223,7 @@ fn a_batch_was_altered_and_its_checksums_made_right() {
     world.appended(0..2, Ack::Written);
     *world.stored[1].last_mut().expect("it has bytes") ^= 1;
     let start = end_of(&world.stored[0]);
-    World::found(world.after(Crash::Kill), start, "a sound batch");
+    World::found(world.after(Crash::Kill), start, "a valid batch");
 }
 
 #[test]
@@ -284,7 +284,7 @@ fn a_batch_from_the_middle_of_a_producer_is_missing() {
 fn a_batch_is_there_that_nobody_offered() {
     let mut world = World::new(PLAIN);
     world.store(key(0));
-    World::found(world.after(Crash::Kill), 0, "never was");
+    World::found(world.after(Crash::Kill), 0, "never submitted");
 }
 
 #[test]
@@ -303,7 +303,7 @@ fn a_refused_batch_is_there() {
     let refused = Event::Refused { partition: PLAIN, key: key(0) };
     world.history.note(&refused).expect("it was offered");
     world.store(key(0));
-    World::found(world.after(Crash::Kill), 0, "gone for good");
+    World::found(world.after(Crash::Kill), 0, "rejected or lost");
 
     // Offered again it may be.
     let mut world = World::new(PLAIN);
@@ -322,7 +322,7 @@ fn a_batch_comes_back_after_a_crash_had_taken_it() {
     let end = world.next;
     world.time = 200;
     world.store(key(1));
-    World::found(world.after(Crash::Kill), end, "gone for good");
+    World::found(world.after(Crash::Kill), end, "rejected or lost");
 }
 
 /// Two lives without a reading between them: the second one's opening says what the first one left.
@@ -346,7 +346,7 @@ fn a_life_goes_on_where_the_last_opening_ended() {
         assert_eq!(world.after(Crash::Kill), Ok(6 - lost as u64), "{lost}");
     }
     let (recovered, world) = opened(3);
-    World::found(recovered.map(|()| 0), world.next, "which was promised");
+    World::found(recovered.map(|()| 0), world.next, "which was acknowledged");
     // What the first crash took comes back behind the second life's batches.
     for (lost, nth) in [(2, 2), (1, 3)] {
         let (_, mut world) = opened(lost);
@@ -354,13 +354,13 @@ fn a_life_goes_on_where_the_last_opening_ended() {
         world.appended(4..5, Ack::Written);
         let end = world.next;
         world.store(key(nth));
-        World::found(world.after(Crash::Kill), end, "although a crash had taken it");
+        World::found(world.after(Crash::Kill), end, "although it was lost in a crash");
     }
     // And what the second opening showed is lost.
     let (_, mut world) = opened(0);
     world.lose(1);
     let end = world.next;
-    World::found(world.after(Crash::PowerCut), end, "which was promised");
+    World::found(world.after(Crash::PowerCut), end, "which was acknowledged");
 }
 
 #[test]
@@ -386,7 +386,7 @@ fn two_answers_overlap() {
     world.answer(key(0), appended).expect("it is the first");
     let inside = Appended { base_offset: 4, base_timestamp: 101, message_count: 5 };
     let broken = world.answer(key(1), inside).expect_err("it is a lie");
-    assert!(broken.expected.contains("given away once"), "{broken}");
+    assert!(broken.expected.contains("unique offsets"), "{broken}");
 }
 
 #[test]
@@ -416,10 +416,10 @@ fn a_history_that_was_retold_demands_the_same() {
     retold(&world).after(Crash::PowerCut).expect("all is there, the new one never came");
     let mut less = retold(&world);
     less.lose(1);
-    World::found(less.after(Crash::PowerCut), less.next, "was promised");
+    World::found(less.after(Crash::PowerCut), less.next, "was acknowledged");
     let mut back = retold(&world);
     back.store(key(3));
-    World::found(back.after(Crash::PowerCut), lost.next, "never was");
+    World::found(back.after(Crash::PowerCut), lost.next, "never submitted");
     let mut new = retold(&world);
     new.store(key(9));
     new.after(Crash::PowerCut).expect("it was offered");

@@ -94,7 +94,7 @@ impl World {
             }
             // It stays in doubt.
             Event::Failed { .. } => Ok(()),
-            other => Err((None, Fault::new("what an operator says", format!("{other:?}")))),
+            other => Err((None, Fault::new("a valid operator entry", format!("{other:?}")))),
         }
     }
 
@@ -103,7 +103,7 @@ impl World {
             Some(first) if first == *ask => Ok(()),
             first => {
                 let found = format!("one to {ask:?}");
-                Err((None, Fault::new(format!("an answer to {first:?}, asked first"), found)))
+                Err((None, Fault::new(format!("a response to {first:?}, requested first"), found)))
             }
         }
     }
@@ -253,7 +253,7 @@ fn part_of(topics: &mut Topics, id: PartitionId) -> Result<(bool, &mut Part), Wr
     let topic = topics.get_mut(&id.topic);
     let sync = topic.as_ref().is_some_and(|topic| topic.enforce_fsync);
     let part = topic.and_then(|topic| topic.partitions.get_mut(id.partition as usize));
-    let part = part.ok_or_else(|| (Some(id), Fault::new("a partition that there is", "none")))?;
+    let part = part.ok_or_else(|| (Some(id), Fault::new("an existing partition", "none")))?;
     Ok((sync, part))
 }
 
@@ -270,8 +270,8 @@ fn apply(topics: &mut Topics, change: &Change, answered: Option<u64>) -> Result<
             let partitions = fresh(*partitions).collect();
             let new = Topic { name: *name, enforce_fsync: *enforce_fsync, partitions };
             if topics.insert(*topic, new).is_some() {
-                let found = format!("topic {topic}, which there was");
-                return Err((None, Fault::new("an id that is free", found)));
+                let found = format!("topic {topic}, which existed");
+                return Err((None, Fault::new("a free id", found)));
             }
         }
         Change::Rename { topic, name } => of(topics, topic)?.name = *name,

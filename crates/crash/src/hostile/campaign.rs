@@ -17,11 +17,10 @@ use std::time::{Duration, Instant};
 
 use corelog::{Client, Engine, PartitionId};
 
-use super::fs::Disk;
-use super::rules::Answer;
 use super::stage::{builder, create_topics, histories};
 use super::traffic::{Counts, Seen, Traffic, read_all};
 use super::trouble::{self, Trouble};
+use super::{Answer, Disk};
 use crate::history::{Crash, History};
 use crate::random::Random;
 use crate::runtime;
@@ -75,7 +74,12 @@ pub struct Summary {
 }
 
 /// Why a campaign ended early.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "{what}\n{log}  rerun this seed (timing will differ): corelog-hostile --dir DIR --seed {seed} \
+     --rounds 1 {}",
+    runtime::flag()
+)]
 pub struct Failure {
     seed: u64,
     what: String,
@@ -234,7 +238,7 @@ impl<'a> Round<'a> {
     fn open(&mut self, in_trouble: bool, summary: &mut Summary) -> Result<Engine, String> {
         if in_trouble {
             let trouble = trouble::of_opening(&mut self.random);
-            self.note("an opening in trouble".to_owned());
+            self.note("startup during faults".to_owned());
             self.begin(&trouble);
             summary.at_the_ends += 1;
             let opened = builder(self.dir).open();
@@ -245,13 +249,13 @@ impl<'a> Round<'a> {
                     let text = error.to_string();
                     let named = self.errors.iter().any(|known| text.contains(known.as_str()));
                     if !named {
-                        return Err(format!("an opening in trouble says: {text}"));
+                        return Err(format!("startup error during faults: {text}"));
                     }
                     summary.unopened += 1;
                 }
             }
         }
-        builder(self.dir).open().map_err(|error| format!("an opening in calm: {error}"))
+        builder(self.dir).open().map_err(|error| format!("startup without faults: {error}"))
     }
 
     /// Everything that was promised is there, now or after reopening what trouble kept closed.
@@ -260,14 +264,14 @@ impl<'a> Round<'a> {
         for (id, opened) in &engine.opened().not_clean {
             let closed = match opened {
                 Ok(report) if !report.damage.is_empty() => {
-                    return Err(format!("{id}: damage by trouble that has passed: {report:?}"));
+                    return Err(format!("{id}: corruption after a transient fault: {report:?}"));
                 }
                 Ok(report) => report.read_only,
                 Err(_) => true,
             };
             if closed {
                 let again = client.reopen_partition_blocking(*id);
-                again.map_err(|error| format!("{id}: reopening it in calm: {error}"))?;
+                again.map_err(|error| format!("{id}: reopening without faults: {error}"))?;
             }
         }
         for (id, history) in known {
@@ -280,10 +284,12 @@ impl<'a> Round<'a> {
     /// Closes the engine, now and then in trouble: then it may say that its end is not in order.
     fn close(&mut self, engine: Engine, summary: &mut Summary) -> Result<(), String> {
         if !self.random.once_in(3) {
-            return engine.close_blocking().map_err(|error| format!("a close in calm: {error}"));
+            return engine
+                .close_blocking()
+                .map_err(|error| format!("shutdown without faults: {error}"));
         }
         let trouble = trouble::drawn(&mut self.random);
-        self.note("a close in trouble".to_owned());
+        self.note("shutdown during faults".to_owned());
         self.begin(&trouble);
         summary.at_the_ends += 1;
         thread::scope(|scope| {
@@ -301,7 +307,7 @@ impl<'a> Round<'a> {
             let is_named = self.errors.iter().any(|known| text.contains(known.as_str()));
             let is_busy = text.contains("too much is in flight");
             if !(is_named || is_busy) || !ACTIONS.iter().any(|action| text.contains(action)) {
-                return Err(format!("an error that does not say what and what to do: {text}"));
+                return Err(format!("an error without a cause and a remedy: {text}"));
             }
         }
         Ok(())
@@ -340,10 +346,7 @@ impl Running {
                 return Ok(());
             }
             if Instant::now() > patience || !self.traffic.goes_on() {
-                return Err(format!(
-                    "with the trouble gone not all goes on:\n{}",
-                    behind.join("\n")
-                ));
+                return Err(format!("no progress after the faults ended:\n{}", behind.join("\n")));
             }
             thread::sleep(Duration::from_millis(1));
         }
@@ -364,17 +367,17 @@ impl fmt::Display for Summary {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Summary { rounds, troubles, at_the_ends, hits, acked, .. } = self;
         let Summary { refused, poisoned, reopened, poll_errors, unopened, .. } = self;
-        write!(f, "{rounds} rounds, {troubles} times of trouble and {at_the_ends} openings and")?;
-        writeln!(f, " closes in it, {hits} operations hit")?;
-        write!(f, "  {acked} appends acknowledged, {refused} refused, {poisoned} poisoned;")?;
+        write!(f, "{rounds} rounds, {troubles} fault periods and {at_the_ends} startups and")?;
+        writeln!(f, " shutdowns during faults, {hits} operations affected")?;
+        write!(f, "  {acked} appends acknowledged, {refused} rejected, {poisoned} poisoned;")?;
         write!(f, " {reopened} partitions reopened, {poll_errors} polls failed, {unopened}")?;
-        f.write_str(" openings refused")
+        f.write_str(" startups failed")
     }
 }
 
 impl Failure {
     fn of_rig(seed: u64, error: &io::Error) -> Failure {
-        let what = format!("the rig cannot go on: {error}");
+        let what = format!("test harness failed: {error}");
         Failure { seed, what, log: String::new(), is_broken_promise: false }
     }
 
@@ -383,14 +386,3 @@ impl Failure {
         self.is_broken_promise
     }
 }
-
-impl fmt::Display for Failure {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Failure { seed, what, log, .. } = self;
-        write!(f, "{what}\n{log}")?;
-        write!(f, "  this seed again, with other timing: corelog-hostile --dir DIR --seed {seed}")?;
-        write!(f, " --rounds 1 {}", runtime::flag())
-    }
-}
-
-impl std::error::Error for Failure {}

@@ -270,7 +270,7 @@ impl Pair {
                 count(&seen.poisoned);
                 Ok(true)
             }
-            other => Err(self.broken("an answer of the right kind", other)),
+            other => Err(self.broken("a response of the right kind", other)),
         }
     }
 
@@ -285,7 +285,7 @@ impl Pair {
                 Ok(true)
             }
             Ok(report) => {
-                Err(self.broken("no damage by a fault that has passed", format!("{report:?}")))
+                Err(self.broken("no corruption after a transient fault", format!("{report:?}")))
             }
             Err(error) => {
                 self.seen.message(error.to_string());
@@ -351,7 +351,7 @@ pub fn read_all(history: &mut History, client: &Client, id: PartitionId) -> Resu
         |error: &dyn std::fmt::Display| Broken { found: error.to_string(), ..template.clone() };
     let marks = client.watermarks_blocking(id).map_err(|error| unserved(&error))?;
     if marks.durable() != marks.appended() {
-        return Err(unserved(&format!("not all of it durable: {marks:?}")));
+        return Err(unserved(&format!("not fully durable: {marks:?}")));
     }
     let mut reading = history.reading(id, marks.start())?;
     loop {

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use crate::random::Random;
 
-use super::rules::{Answer, Kind, Op, Rule, When};
 use super::stage::PARTITIONS;
+use super::{Answer, Kind, Op, Rule, When};
 
 /// Rules that hold together for a while.
 #[derive(Debug, Clone, PartialEq, Eq)]

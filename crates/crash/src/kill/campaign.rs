@@ -73,13 +73,15 @@ pub struct Summary {
 }
 
 /// Why a campaign ended early.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Failure {
     /// A promise was broken. The directory holds the evidence.
-    Broken(Box<Broken>),
+    #[error("{0}")]
+    Broken(#[source] Box<Broken>),
     /// The rig itself could not go on.
-    Io(PathBuf, io::Error),
+    #[error("test harness failed: {0}: {1}")]
+    Io(PathBuf, #[source] io::Error),
 }
 
 /// One directory and its rounds.
@@ -163,8 +165,7 @@ impl Campaign {
         let Campaign { partitions, shards, producers, .. } = self;
         format!(
             "corelog-kill --dir DIR --copies --seed {seed} --rounds {} --partitions {partitions} \
-             --shards {shards} --producers {producers} {} (moments are drawn again, chance remains: \
-             repeat it)",
+             --shards {shards} --producers {producers} {} (timing varies; repeat if it passes)",
             round + 1,
             runtime::flag()
         )
@@ -212,7 +213,7 @@ impl Generation<'_> {
     /// The judge, in a thread: its engine may panic or hang.
     fn judged(&mut self, checks: Checks) -> Result<Verdict, Broken> {
         let (history, data) = (&mut self.history, self.campaign.data());
-        let hangs = history.broken("a judge that comes to an end", "it hangs");
+        let hangs = history.broken("a checker that terminates", "it hangs");
         let panicked = history.broken("an engine that does not panic", "a panic, shown above");
         thread::scope(|scope| {
             let (done, ended) = channel::<()>();
@@ -255,7 +256,7 @@ impl Generation<'_> {
         match lived.wrong {
             None => Ok(()),
             Some(wrong) => {
-                let expected = "a process that lives until it is killed or has closed";
+                let expected = "a process that runs until it is killed or shuts down";
                 Err(self.history.broken(expected, wrong).into())
             }
         }
@@ -297,13 +298,19 @@ impl fmt::Display for Summary {
         let Summary { recovered, cut_bytes, quarantined, trimmed, .. } = self;
         writeln!(f, "{rounds} rounds")?;
         for (name, count) in moments {
-            writeln!(f, "  {count:6} lives ended {name}")?;
+            writeln!(f, "  {count:6} runs ended {name}")?;
         }
-        writeln!(f, "  {offered} batches offered, {acked} answered, {read} read and compared")?;
-        writeln!(f, "  {changed} changes of the catalog, stored offsets and trims answered")?;
-        writeln!(f, "  {trimmed} trims behind which a log begins later")?;
-        writeln!(f, "  {recovered} partitions had something above the mark")?;
-        write!(f, "  {cut_bytes} bytes cut, {quarantined} files in quarantine")
+        writeln!(
+            f,
+            "  {offered} batches submitted, {acked} acknowledged, {read} read and compared"
+        )?;
+        writeln!(
+            f,
+            "  {changed} catalog changes, offset stores and prefix truncations acknowledged"
+        )?;
+        writeln!(f, "  {trimmed} prefix truncations advanced the start of a log")?;
+        writeln!(f, "  {recovered} partitions had data above the durable mark")?;
+        write!(f, "  {cut_bytes} bytes truncated, {quarantined} files in quarantine")
     }
 }
 
@@ -317,25 +324,5 @@ impl Failure {
 impl From<Broken> for Failure {
     fn from(broken: Broken) -> Failure {
         Failure::Broken(Box::new(broken))
-    }
-}
-
-impl fmt::Display for Failure {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Failure::Broken(broken) => broken.fmt(f),
-            Failure::Io(path, error) => {
-                write!(f, "the rig cannot go on: {}: {error}", path.display())
-            }
-        }
-    }
-}
-
-impl std::error::Error for Failure {
-    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
-        match self {
-            Failure::Broken(broken) => Some(broken),
-            Failure::Io(_, error) => Some(error),
-        }
     }
 }

@@ -88,7 +88,7 @@ impl Life {
         let engine = match open_after_crash(&small_engine(&self.data, self.shards)) {
             Ok(engine) => engine,
             Err(error) => {
-                return Event::Broken(format!("the engine does not open: {error}")).print();
+                return Event::Broken(format!("cannot open the engine: {error}")).print();
             }
         };
         if self.only_open {
@@ -152,7 +152,7 @@ impl Life {
         Event::Closing.print();
         match engine.close_blocking() {
             Ok(()) => Event::Closed.print(),
-            Err(error) => Event::Broken(format!("the engine does not close: {error}")).print(),
+            Err(error) => Event::Broken(format!("cannot close the engine: {error}")).print(),
         }
         stage.end();
         for thread in threads {

@@ -92,11 +92,11 @@ impl Moment {
     pub(super) fn name(self) -> &'static str {
         match self {
             Moment::Opening(_) => "while opening",
-            Moment::Answer(..) => "after an answer",
-            Moment::Change(..) => "in a change",
+            Moment::Answer(..) => "after an acknowledgement",
+            Moment::Change(..) => "during a change",
             Moment::Running(_) => "while running",
             Moment::Closing(..) => "while closing",
-            Moment::Closed(_) => "not killed, closed",
+            Moment::Closed(_) => "with a clean shutdown",
         }
     }
 
@@ -120,11 +120,11 @@ mod tests {
         let lives = || plans.iter().flat_map(|plan| &plan.lives);
         for name in [
             "while opening",
-            "after an answer",
-            "in a change",
+            "after an acknowledgement",
+            "during a change",
             "while running",
             "while closing",
-            "not killed, closed",
+            "with a clean shutdown",
         ] {
             assert!(lives().any(|life| life.moment.name() == name), "{name}");
         }

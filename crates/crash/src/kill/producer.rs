@@ -45,7 +45,7 @@ fn say(stage: &Stage, asked: Asked, answer: Result<Appended, AppendError>) -> bo
             false
         }
         Err(error) => {
-            Event::Broken(format!("{partition}: {key:?} was answered: {error}")).print();
+            Event::Broken(format!("{partition}: {key:?} failed: {error}")).print();
             false
         }
     }
@@ -93,7 +93,7 @@ fn flush(
         Err(AppendError::Busy) => {}
         Err(AppendError::Closed) => return false,
         Err(error) => {
-            Event::Broken(format!("{partition}: a flush was answered: {error}")).print();
+            Event::Broken(format!("{partition}: a flush failed: {error}")).print();
             return false;
         }
     }

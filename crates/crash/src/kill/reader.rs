@@ -38,7 +38,7 @@ pub(super) fn read(client: &Client, stage: &Stage) {
             Err(PollError::Busy) => thread::sleep(PAUSE),
             Err(PollError::Closed) => return,
             Err(error) => {
-                let what = format!("{partition}: a poll from {from:?} was answered: {error}");
+                let what = format!("{partition}: a poll from {from:?} failed: {error}");
                 return Event::Broken(what).print();
             }
         }
@@ -65,6 +65,6 @@ fn check(
     }
     match next == records.next_offset() {
         true => Ok(next),
-        false => Err(format!("ended at {next} and says {}", records.next_offset())),
+        false => Err(format!("ended at {next} but reports {}", records.next_offset())),
     }
 }

@@ -163,9 +163,9 @@ impl Listener {
 fn wrong_end(end: &End, status: ExitStatus, ledger: &Ledger) -> Option<String> {
     let closed = ledger.entries.iter().any(|entry| entry.event == Event::Closed);
     match end {
-        End::Hangs => Some("it hung, and said nothing more".to_owned()),
+        End::Hangs => Some("the writer hung".to_owned()),
         _ if status.signal() == Some(SIGKILL) && matches!(end, End::Kill) => None,
         _ if status.success() && closed => None,
-        _ => Some(format!("it ended by itself: {status}")),
+        _ => Some(format!("the writer exited unexpectedly: {status}")),
     }
 }

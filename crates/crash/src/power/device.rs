@@ -148,7 +148,7 @@ impl Device {
             let said = fs::read_to_string(&path);
             let said = said.map_err(|error| Trouble::new("read", &path, &error))?;
             if said.trim() != wanted {
-                let what = format!("says {:?}; the rig needs {wanted:?}", said.trim());
+                let what = format!("reports {:?}; the harness needs {wanted:?}", said.trim());
                 return Err(Trouble { doing: format!("look at {}", path.display()), what });
             }
         }

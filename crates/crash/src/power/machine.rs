@@ -10,7 +10,8 @@ use std::process::Command;
 const APART: &str = "CORELOG_POWERCUT_APART";
 
 /// The machine did not do what the rig needs: nothing is said about the engine.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
+#[error("the test harness could not {doing}: {what}")]
 pub struct Trouble {
     /// What was tried.
     pub doing: String,
@@ -24,14 +25,6 @@ impl Trouble {
         Trouble { doing: format!("{verb} {}", path.display()), what: error.to_string() }
     }
 }
-
-impl fmt::Display for Trouble {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "the rig could not {}: {}", self.doing, self.what)
-    }
-}
-
-impl std::error::Error for Trouble {}
 
 /// Runs `command` to its end and returns what it wrote to its standard output.
 ///
@@ -55,15 +48,12 @@ pub fn run(command: &mut Command) -> Result<String, Trouble> {
 /// What is missing, and what to do.
 pub fn check(programs: &[&str]) -> Result<(), Trouble> {
     let trouble = |what: &str| {
-        Err(Trouble {
-            doing: "cut the power of a real file system".to_owned(),
-            what: what.to_owned(),
-        })
+        Err(Trouble { doing: "simulate a power cut".to_owned(), what: what.to_owned() })
     };
     if !rustix::process::geteuid().is_root() {
         return trouble(
-            "it mounts file systems and attaches loop devices, and only root may; run it as root, \
-             in a container with CAP_SYS_ADMIN, /dev/fuse and /dev/loop-control",
+            "mounting file systems and attaching loop devices requires root; in a container it \
+             also requires CAP_SYS_ADMIN, /dev/fuse and /dev/loop-control",
         );
     }
     for (device, module) in [("/dev/fuse", "fuse"), ("/dev/loop-control", "loop")] {
@@ -92,7 +82,7 @@ pub fn apart() -> Result<(), Trouble> {
     }
     let program = std::env::current_exe();
     let trouble = |error: io::Error| Trouble {
-        doing: "begin in a mount namespace of its own".to_owned(),
+        doing: "start in a private mount namespace".to_owned(),
         what: error.to_string(),
     };
     let mut unshare = Command::new("unshare");

@@ -251,14 +251,15 @@ impl Rig {
         );
         if !cuts.is_empty() {
             report += &format!(
-                "\n  cut at (place:shape:seed) {}\n  this image again: corelog-powercut replay {}",
+                "\n  cut at (place:shape:seed) {}\n  replay this image: corelog-powercut replay \
+                 {}",
                 cuts.join(", then "),
                 self.kept(seed).display()
             );
         }
         report += &format!(
-            "\n  this seed again, with other timing: corelog-powercut run --fs {} --seed {seed} \
-             --rounds 1 --cuts {}\n  (each of them with {}, as here)",
+            "\n  rerun this seed (timing will differ): corelog-powercut run --fs {} --seed \
+             {seed} --rounds 1 --cuts {}\n  (add {} to either command)",
             self.fs.name(),
             self.cuts,
             runtime::flag()

@@ -44,15 +44,17 @@ impl fmt::Display for Tally {
         let Tally { batches, recovered, cut_bytes, quarantined, .. } = self;
         write!(
             f,
-            "{recordings} recordings with {answers} promises; {images} images, {nested} of them"
+            "{recordings} recordings with {answers} acknowledgements; {images} images, {nested} \
+             of them"
         )?;
         write!(
             f,
-            " cut while another was judged, {loose} loose writes in all; {batches} batches read,"
+            " cut during recovery, {loose} unflushed writes in total; {batches} batches read,"
         )?;
         write!(
             f,
-            " {recovered} partitions recovered, {cut_bytes} bytes cut, {quarantined} files in"
+            " {recovered} partitions recovered, {cut_bytes} bytes truncated, {quarantined} files \
+             in"
         )?;
         f.write_str(" quarantine")
     }

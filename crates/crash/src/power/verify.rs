@@ -40,7 +40,7 @@ fn hold(plan: &Plan, dir: &Path, ledger: &Ledger) -> Result<Verdict, Broken> {
         && let Some(id) = plan.partitions().map(|(id, _)| id).find(|id| history.known_end(*id) == 0)
     {
         let broken =
-            history.broken("every partition whose creation was answered", "an unknown one");
+            history.broken("every partition whose creation was acknowledged", "an unknown one");
         return Err(Broken { partition: Some(id), ..broken });
     }
     Ok(verdict)

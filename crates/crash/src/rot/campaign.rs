@@ -264,7 +264,7 @@ fn names_a_file(error: &OpenError) -> bool {
 
 /// The rig itself failed.
 fn rig(case: &str, error: &io::Error) -> Failure {
-    Failure { case: case.to_owned(), why: format!("the rig: {error}") }
+    Failure { case: case.to_owned(), why: format!("test harness failed: {error}") }
 }
 
 /// Panics on threads of the engine. The catalog's thread contains those of the store below it.
@@ -298,7 +298,7 @@ impl Watched {
         let cases = Arc::new(cases);
         let watch = thread::spawn(move || {
             if let Err(RecvTimeoutError::Timeout) = ended.recv_timeout(PATIENCE) {
-                eprintln!("this hangs, in one of:\n{cases}");
+                eprintln!("one of these cases hangs:\n{cases}");
                 std::process::exit(1);
             }
         });

@@ -60,6 +60,6 @@ impl FromStr for Case {
     fn from_str(text: &str) -> Result<Case, String> {
         let wound = Wound::parse(text).map(Harm::Wound);
         let harm = wound.or_else(|| Misplaced::parse(text).map(Harm::Misplaced));
-        harm.map(Case).ok_or_else(|| format!("no case is called {text:?}"))
+        harm.map(Case).ok_or_else(|| format!("unknown case {text:?}"))
     }
 }

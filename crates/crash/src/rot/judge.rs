@@ -92,10 +92,10 @@ impl<'a> Trial<'a> {
         match opening {
             Opening::Refused(error) => return self.refused(client, error),
             Opening::Report(report) if report.created && !self.expect.may_begin_again => {
-                return Err(format!("it began again, although its files were there: {report:?}"));
+                return Err(format!("it restarted empty although its files exist: {report:?}"));
             }
             Opening::Report(report) if self.expect.is_harmless() && !report.damage.is_empty() => {
-                return Err(format!("its log is whole, and was found damaged: {report:?}"));
+                return Err(format!("its log is intact but was reported as corrupt: {report:?}"));
             }
             Opening::Clean | Opening::Report(_) => {}
         }
@@ -128,13 +128,14 @@ impl<'a> Trial<'a> {
         match &self.dumped {
             // No file is left that could say so.
             Dumped::Clean if missing > 0 && !self.expect.may_vanish => {
-                Err(format!("the dump calls it clean, and {missing} batches are not served"))
+                Err(format!("corelog-dump reports it clean, but {missing} batches are not served"))
             }
-            Dumped::Clean if named => {
-                Err(format!("the dump calls it clean, and {:?} are named as damaged", read.named))
-            }
+            Dumped::Clean if named => Err(format!(
+                "corelog-dump reports it clean, but {:?} are reported as corrupt",
+                read.named
+            )),
             Dumped::Harmed(what) if missing == 0 && !named && !reported => Err(format!(
-                "the dump says that {what}, and the engine serves all without a word: {:?}",
+                "corelog-dump reports that {what}, but the engine reports nothing: {:?}",
                 report_of(opening)
             )),
             _ => Ok(()),
@@ -152,7 +153,7 @@ impl<'a> Trial<'a> {
         }
         match client.poll_blocking(self.partition.id, Poll::first()) {
             Err(PollError::PartitionFailed(_)) => Ok(()),
-            other => Err(format!("not opened, and a poll is answered {other:?}")),
+            other => Err(format!("not opened, but a poll returned {other:?}")),
         }
     }
 
@@ -164,7 +165,7 @@ impl<'a> Trial<'a> {
     fn settle(&mut self, dir: &Path, opening: &Opening<'_>, read: &Reading) -> Result<(), Broken> {
         let (named, served) = (&read.named, &read.served);
         if self.expect.is_harmless() && !named.is_empty() {
-            return Err(format!("its log is whole, and {named:?} were named as damaged"));
+            return Err(format!("its log is intact, but {named:?} were reported as corrupt"));
         }
         let report = match opening {
             Opening::Report(report) => Some(*report),
@@ -180,7 +181,7 @@ impl<'a> Trial<'a> {
             if named.iter().any(|gap| gap.start <= base && stored.end_offset <= gap.end) {
                 match is_hurt {
                     true => continue,
-                    false => return Err(format!("offset {base} is intact, and stepped over")),
+                    false => return Err(format!("offset {base} is intact but was skipped")),
                 }
             }
             if report.is_some_and(|report| report.created) && self.expect.may_begin_again {
@@ -189,17 +190,19 @@ impl<'a> Trial<'a> {
             }
             let may_cut = number.zip(self.expect.cut_from).is_some_and(|(it, from)| it >= from);
             if !may_cut || !self.is_first_life {
-                return Err(format!("offset {base} is missing, and nothing says so"));
+                return Err(format!("offset {base} is missing without a reported gap"));
             }
             if is_hurt && self.expect.may_vanish {
                 cut.insert(base);
                 continue;
             }
             let Some(report) = report.filter(|r| r.cut_bytes > 0 || !r.damage.is_empty()) else {
-                return Err(format!("offset {base} was cut, and the opening does not say so"));
+                return Err(format!("offset {base} was truncated without a report"));
             };
             if !is_hurt && !kept_aside(dir, self.partition, stored) {
-                return Err(format!("offset {base} was cut and not kept aside: {report:?}"));
+                return Err(format!(
+                    "offset {base} was truncated without a copy in quarantine: {report:?}"
+                ));
             }
             cut.insert(base);
         }
@@ -252,7 +255,7 @@ impl<'a> Trial<'a> {
         let appended = appended.map_err(|error| format!("an append: {error}"))?;
         if appended.base_offset < self.end {
             let (given, end) = (appended.base_offset, self.end);
-            return Err(format!("offset {given} was given a second time, {end} is the end"));
+            return Err(format!("offset {given} was assigned twice, {end} is the end"));
         }
         if appended.base_timestamp <= self.time {
             return Err(format!("time went back to {}", appended.base_timestamp));
@@ -292,7 +295,7 @@ impl<'a> Trial<'a> {
                         let batch = batch.map_err(|why| format!("served from {at} on: {why}"))?;
                         let base = batch.header().base_offset;
                         if base != next {
-                            return Err(format!("{base} follows {next}, and nothing says so"));
+                            return Err(format!("{base} follows {next} without a reported gap"));
                         }
                         same(owed.get(&base).copied(), batch.bytes(), base)?;
                         next = base + u64::from(batch.header().message_count);
@@ -312,7 +315,7 @@ impl<'a> Trial<'a> {
                 Err(error) => return Err(format!("a poll at {at}: {error}")),
             };
             if to.is_some_and(|to| to <= at) {
-                return Err(format!("damage at {at} is to be stepped over to {to:?}"));
+                return Err(format!("damage at {at} has the invalid resume offset {to:?}"));
             }
             reading.named.push(at..to.unwrap_or(u64::MAX));
             let Some(to) = to else { return Ok(reading) };
@@ -331,7 +334,7 @@ fn report_of<'a>(opening: &Opening<'a>) -> Option<&'a OpenReport> {
 /// What is served is what was stored; of an appended batch the stamps are the engine's.
 fn same(owed: Option<&Stored>, bytes: &[u8], base: u64) -> Result<(), Broken> {
     let Some(owed) = owed else {
-        return Err(format!("a batch at offset {base} is served that is not owed"));
+        return Err(format!("a batch at offset {base} is served unexpectedly"));
     };
     let is_same = match header(&owed.bytes).map(|header| header.base_timestamp) {
         Some(time) if time == owed.time => owed.bytes == bytes,
@@ -339,7 +342,7 @@ fn same(owed: Option<&Stored>, bytes: &[u8], base: u64) -> Result<(), Broken> {
     };
     match is_same {
         true => Ok(()),
-        false => Err(format!("the batch at offset {base} is served with other bytes")),
+        false => Err(format!("the batch at offset {base} is served with different bytes")),
     }
 }
 

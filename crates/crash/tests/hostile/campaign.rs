@@ -27,7 +27,7 @@ fn campaign(runtime: &str) {
     assert!(output.status.success(), "{said}\n{complained}");
     // A rig that hits nothing proves nothing.
     assert!(said.starts_with("5 rounds"), "{said}");
-    for never in [" 0 operations hit", " 0 poisoned", " 0 partitions reopened"] {
+    for never in [" 0 operations affected", " 0 poisoned", " 0 partitions reopened"] {
         assert!(!said.contains(never), "{said}");
     }
 }

@@ -7,8 +7,8 @@ use std::path::Path;
 
 use corelog::machine::DirectIo;
 use corelog::{Ack, Engine, TopicConfig};
+use corelog_testkit::small_disk;
 
-use crate::small_disk;
 use crate::support::{
     P, Sent, assert_same, batch, builder, create_topic, fresh_dir, names, partition_dir, poll_all,
     small_segments,

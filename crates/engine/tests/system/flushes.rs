@@ -7,8 +7,8 @@ use std::process::Command;
 use std::time::Duration;
 
 use corelog::{Ack, TopicConfig};
+use corelog_testkit::small_disk;
 
-use crate::small_disk;
 use crate::support::{P, batch, fresh_dir, with_topic};
 
 /// Reads, writes and flushes that the device of `path` has completed.

@@ -4,8 +4,8 @@ use std::fs;
 
 use corelog::error::{AppendError, ControlError, ReopenError, storage};
 use corelog::{Ack, Client, TopicConfig};
+use corelog_testkit::small_disk::{self, fill};
 
-use crate::small_disk::{self, fill};
 use crate::support::{
     P, Sent, assert_same, batch, fresh_dir, partition_dir, poll_all, reopened, with_topic,
 };

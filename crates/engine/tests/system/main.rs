@@ -9,8 +9,6 @@ mod mounts;
 mod no_direct_io;
 #[path = "../real/own_dir.rs"]
 mod own_dir;
-mod refusing_fs;
-mod small_disk;
 mod space;
 #[expect(dead_code, reason = "shared with the default tier")]
 #[path = "../real/support.rs"]

@@ -8,8 +8,8 @@ use std::process::Command;
 use corelog::consumers::{ConsumerKey, ConsumerKind};
 use corelog::error::{ChangeError, OffsetError};
 use corelog::{Ack, Poll, TopicConfig};
+use corelog_testkit::small_disk::{self, refuse_writes};
 
-use crate::small_disk::{self, refuse_writes};
 use crate::support::{P, batch, builder, fresh_dir, names, partition_dir, reopened, with_topic};
 
 const CONSUMER: ConsumerKey = ConsumerKey { kind: ConsumerKind::Consumer, id: 1 };

@@ -6,15 +6,18 @@ use std::fs;
 use corelog::error::{DirectIoError, OpenError, StartError};
 use corelog::machine::DirectIo;
 use corelog::{Ack, TopicConfig};
+use corelog_testkit::fuse::{Answer, Disk, Op, Rule};
 
-use crate::refusing_fs;
 use crate::support::{P, Sent, assert_same, batch, builder, fresh_dir, poll_all};
 
 #[test]
 fn it_is_refused_by_name_or_goes_on_aloud() {
-    let mount_point = fresh_dir("no_direct_io");
+    let base = fresh_dir("no_direct_io");
+    let [backing, mount_point] = ["backing", "point"].map(|name| base.join(name));
+    fs::create_dir_all(&backing).expect("the target is writable");
     fs::create_dir_all(&mount_point).expect("the target is writable");
-    let mounted = refusing_fs::mount(&mount_point);
+    let mounted = Disk::mount_without_direct_io(&backing, &mount_point).expect("it mounts");
+    mounted.begin(&[Rule::any(Op::Allocate, Answer::Errno(libc::EOPNOTSUPP))]);
     let dir = mount_point.join("data");
 
     let error = builder(&dir, 1).open().map(drop).expect_err("O_DIRECT is required by default");

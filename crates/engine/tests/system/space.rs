@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 
 use corelog::{Ack, Client, Engine, PartitionId, Poll, Records, TopicConfig};
 use corelog_format::{HeaderValue, OptionsBuilder};
+use corelog_testkit::small_disk::{self, Mounted};
 
-use crate::small_disk::{self, Mounted};
 use crate::support::{P, batch, batches, fresh_dir, small_segments, with_topic};
 
 /// Appended to each partition: ten segments and more.

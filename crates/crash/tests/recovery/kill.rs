@@ -25,19 +25,19 @@ fn campaign(name: &str, seed: u64, options: &[&str]) {
     // A rig that kills nobody, or finds nothing to recover, proves nothing.
     assert!(said.starts_with(&format!("{ROUNDS} rounds\n")), "{said}");
     for reached in [
-        "lives ended after an answer",
-        "lives ended in a change",
-        "lives ended while running",
-        "lives ended while opening",
-        "lives ended while recovering",
-        "lives ended while closing",
-        "lives ended not killed, closed",
+        "runs ended after an acknowledgement",
+        "runs ended during a change",
+        "runs ended while running",
+        "runs ended while opening",
+        "runs ended while recovering",
+        "runs ended while closing",
+        "runs ended with a clean shutdown",
     ] {
         assert!(said.contains(reached), "{reached} in {said}");
     }
-    assert!(!said.contains(" 0 changes of the catalog"), "{said}");
-    assert!(!said.contains(" 0 trims"), "{said}");
-    assert!(!said.contains(" 0 partitions had something above the mark"), "{said}");
+    assert!(!said.contains(" 0 catalog changes"), "{said}");
+    assert!(!said.contains(" 0 prefix truncations"), "{said}");
+    assert!(!said.contains(" 0 partitions had data above the durable mark"), "{said}");
 }
 
 #[test]

@@ -54,15 +54,29 @@ impl Disk {
     /// # Errors
     /// Says so where the caller may not mount, or has no /dev/fuse.
     pub fn mount(backing: &Path, point: &Path) -> io::Result<Disk> {
+        Disk::mount_with(backing, point, true)
+    }
+
+    /// As [`Disk::mount`], but opening a file with O_DIRECT fails with EINVAL, as on some network
+    /// file systems, and other I/O uses the page cache.
+    ///
+    /// # Errors
+    /// As [`Disk::mount`].
+    pub fn mount_without_direct_io(backing: &Path, point: &Path) -> io::Result<Disk> {
+        Disk::mount_with(backing, point, false)
+    }
+
+    fn mount_with(backing: &Path, point: &Path, direct_io: bool) -> io::Result<Disk> {
         let rules = Arc::new(Rules::default());
         let (nodes, own) = (Mutex::new(Nodes::new(backing)), Arc::clone(&rules));
-        let inner = Inner { nodes, rules: own };
+        let inner = Inner { nodes, rules: own, direct_io };
         let mut config = Config::default();
         config.mount_options = vec![MountOption::FSName("corelog-hostile".to_owned())];
         config.n_threads = Some(SERVERS);
         let session = fuser::spawn_mount(Passing(Arc::new(inner)), point, &config);
         let session = session.map_err(|error| {
-            let text = format!("a hostile disk needs root and /dev/fuse: {error}");
+            let text =
+                format!("mounting the fault-injecting disk needs root and /dev/fuse: {error}");
             io::Error::new(error.kind(), text)
         })?;
         Ok(Disk { rules, point: point.to_owned(), _session: session })
@@ -91,7 +105,7 @@ impl Disk {
         let (rules, point, what) = (Arc::clone(&self.rules), self.point.clone(), what.into());
         thread::spawn(move || {
             if gone.recv_timeout(limit) == Err(mpsc::RecvTimeoutError::Timeout) {
-                eprintln!("{what}: not at its end after {limit:?}; held: {}", rules.held());
+                eprintln!("{what}: timed out after {limit:?}; held: {}", rules.held());
                 rules.end();
                 let _ = Command::new("umount").arg("-l").arg(&point).status();
                 std::process::exit(101);
@@ -108,7 +122,7 @@ impl Disk {
 }
 
 /// See [`Disk::watch`].
-#[must_use = "dropped, it watches no more"]
+#[must_use = "the watchdog stops when dropped"]
 pub struct Watch {
     _alive: mpsc::Sender<()>,
 }
@@ -126,9 +140,19 @@ struct Passing(Arc<Inner>);
 struct Inner {
     nodes: Mutex<Nodes>,
     rules: Arc<Rules>,
+    direct_io: bool,
 }
 
 impl Inner {
+    /// The reply flags for a file that is opened with `flags`.
+    fn open_flags(&self, flags: i32) -> Result<FopenFlags, Errno> {
+        match self.direct_io {
+            true => Ok(OPENED),
+            false if flags & libc::O_DIRECT != 0 => Err(Errno::EINVAL),
+            false => Ok(FopenFlags::FOPEN_NOFLUSH),
+        }
+    }
+
     fn nodes(&self) -> MutexGuard<'_, Nodes> {
         self.nodes.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -344,10 +368,14 @@ impl Filesystem for Passing {
         self.plain(Op::Rename, subject, reply, move |inner| inner.rename(&from, &to));
     }
 
-    fn open(&self, _: &Request, ino: INodeNo, _: OpenFlags, reply: ReplyOpen) {
+    fn open(&self, _: &Request, ino: INodeNo, flags: OpenFlags, reply: ReplyOpen) {
+        let opened = match self.0.open_flags(flags.0) {
+            Ok(opened) => opened,
+            Err(error) => return reply.error(error),
+        };
         self.serve(Op::Open, self.subject(ino), move |inner, told| {
             match told.and_then(|_| inner.nodes().file(ino)) {
-                Ok(_) => reply.opened(FileHandle(0), OPENED),
+                Ok(_) => reply.opened(FileHandle(0), opened),
                 Err(error) => reply.error(error),
             }
         });
@@ -371,12 +399,16 @@ impl Filesystem for Passing {
         reply: ReplyCreate,
     ) {
         let path = path!(self, parent, name, reply);
+        let opened = match self.0.open_flags(flags) {
+            Ok(opened) => opened,
+            Err(error) => return reply.error(error),
+        };
         self.serve(Op::Create, Subject::file(&path), move |inner, told| {
             let mut how = OpenOptions::new();
             how.read(true).write(true).create(true).mode(mode);
             how.create_new(flags & libc::O_EXCL != 0);
             match told.and_then(|_| inner.nodes().find(path, Some(&how))) {
-                Ok(attr) => reply.created(&TTL, &attr, Generation(0), FileHandle(0), OPENED),
+                Ok(attr) => reply.created(&TTL, &attr, Generation(0), FileHandle(0), opened),
                 Err(error) => reply.error(error),
             }
         });

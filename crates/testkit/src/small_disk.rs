@@ -4,12 +4,39 @@ use std::fs::{self, File};
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use rustix::mount::UnmountFlags;
 
 /// Mounts, and the loop device below them, that end with this.
-pub(crate) struct Mounted {
+pub struct Mounted {
     /// The first was mounted first.
     points: Vec<PathBuf>,
     device: Option<String>,
+}
+
+impl Mounted {
+    /// Unmounts the file system of a loop device and mounts it again, which replays its journal.
+    /// Waits for files that the kernel has not closed yet.
+    pub fn remount(&self) {
+        let (Some(device), [point]) = (&self.device, self.points.as_slice()) else {
+            panic!("only a single mount of a loop device can be remounted");
+        };
+        let deadline = Instant::now() + Duration::from_secs(20);
+        while let Err(error) = rustix::mount::unmount(point, UnmountFlags::empty()) {
+            assert!(Instant::now() < deadline, "{error}: {:?}", open_files(point));
+            thread::sleep(Duration::from_millis(20));
+        }
+        run(Command::new("mount").arg(device).arg(point));
+    }
+}
+
+/// Files below `point` that this process has open.
+fn open_files(point: &Path) -> Vec<PathBuf> {
+    let entries = fs::read_dir("/proc/self/fd").expect("there is /proc");
+    let links = entries.filter_map(|entry| fs::read_link(entry.ok()?.path()).ok());
+    links.filter(|path| path.starts_with(point)).collect()
 }
 
 impl Drop for Mounted {
@@ -25,7 +52,7 @@ impl Drop for Mounted {
 }
 
 /// Runs a program to its end and gives what it printed.
-fn run(command: &mut Command) -> String {
+pub fn run(command: &mut Command) -> String {
     let done = command.output().unwrap_or_else(|error| panic!("{command:?}: {error}"));
     let text = String::from_utf8_lossy(&done.stderr);
     assert!(done.status.success(), "this test needs root and loop devices: {command:?}: {text}");
@@ -33,14 +60,14 @@ fn run(command: &mut Command) -> String {
 }
 
 /// An ext4 of `mib` MiB below `dir`: where it is mounted, and its end.
-pub(crate) fn ext4(dir: &Path, mib: u64) -> (PathBuf, Mounted) {
+pub fn ext4(dir: &Path, mib: u64) -> (PathBuf, Mounted) {
     let (point, mounted) = on_sectors(dir, "ext4", &["-m", "0"], mib, 512);
     (point, mounted)
 }
 
 /// A file system of `kind` and `mib` MiB below `dir`, on a device with sectors of `sector` bytes:
 /// where it is mounted, and its end. `options` are for its making.
-pub(crate) fn on_sectors(
+pub fn on_sectors(
     dir: &Path,
     kind: &str,
     options: &[&str],
@@ -62,7 +89,7 @@ pub(crate) fn on_sectors(
 }
 
 /// A tmpfs below `dir`: where it is mounted, and its end.
-pub(crate) fn tmpfs(dir: &Path, mib: u64) -> (PathBuf, Mounted) {
+pub fn tmpfs(dir: &Path, mib: u64) -> (PathBuf, Mounted) {
     let point = dir.join("disk");
     fs::create_dir_all(&point).expect("the target is writable");
     let options = format!("size={mib}m");
@@ -71,7 +98,7 @@ pub(crate) fn tmpfs(dir: &Path, mib: u64) -> (PathBuf, Mounted) {
 }
 
 /// An overlay on an ext4 below `dir`: where it is mounted, and the end of both.
-pub(crate) fn overlay(dir: &Path, mib: u64) -> (PathBuf, Mounted) {
+pub fn overlay(dir: &Path, mib: u64) -> (PathBuf, Mounted) {
     let (below, mut mounted) = ext4(dir, mib);
     let point = dir.join("overlay");
     let [lower, upper, work] = ["lower", "upper", "work"].map(|name| below.join(name));
@@ -86,7 +113,7 @@ pub(crate) fn overlay(dir: &Path, mib: u64) -> (PathBuf, Mounted) {
 }
 
 /// Fills the file system of `path` with a file of that name, to its last block.
-pub(crate) fn fill(path: &Path) {
+pub fn fill(path: &Path) {
     let mut file = File::create(path).expect("the file system has an inode left");
     for chunk in [1 << 20, 4096] {
         let bytes = vec![1; chunk];
@@ -98,6 +125,6 @@ pub(crate) fn fill(path: &Path) {
 
 /// Makes `file` immutable, or mutable again: the kernel refuses writes to it also through handles
 /// that are open.
-pub(crate) fn refuse_writes(file: &Path, refuse: bool) {
+pub fn refuse_writes(file: &Path, refuse: bool) {
     run(Command::new("chattr").arg(if refuse { "+i" } else { "-i" }).arg(file));
 }

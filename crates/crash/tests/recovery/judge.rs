@@ -76,7 +76,7 @@ fn a_log_that_went_back_in_time_is_found() {
     assert!(judge(&mut other.clone(), &dir, ALL).is_ok());
     other.crashed(Crash::Kill);
     let broken = judge(&mut history, &dir, ALL).expect_err("times differ");
-    assert!(broken.expected.contains("as it was answered"), "{broken}");
+    assert!(broken.expected.contains("as acknowledged"), "{broken}");
 }
 
 #[test]

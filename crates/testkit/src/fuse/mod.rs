@@ -1,0 +1,14 @@
+//! A FUSE disk that passes operations through to a directory and injects faults on demand.
+//!
+//! | file | contents |
+//! | --- | --- |
+//! | `fs` | the file system, and mounting it |
+//! | `rules` | which operation on which file fails or is delayed |
+//! | `nodes` | inodes for the files of the backing directory |
+
+mod fs;
+mod nodes;
+mod rules;
+
+pub use fs::{Disk, Watch};
+pub use rules::{Answer, Kind, Op, Rule, When};

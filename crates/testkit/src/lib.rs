@@ -1,0 +1,7 @@
+//! File system fixtures shared by the tests of several crates. Mounting them requires root.
+//!
+//! Depend on this crate by path and without a version, so that `cargo package` drops the dependency.
+#![forbid(unsafe_code)]
+
+pub mod fuse;
+pub mod small_disk;
