@@ -35,7 +35,9 @@ fn promises_survive_on(fs: &str, runtime: &str) {
     let done = powercut(&args, &work);
     let text = text(&done);
     assert!(done.status.success(), "{text}");
-    for what in ["acknowledgements", "of them cut during", "unflushed writes", "batches read", "recovered"] {
+    for what in
+        ["acknowledgements", "of them cut during", "unflushed writes", "batches read", "recovered"]
+    {
         let what = if what == "recovered" { "partitions recovered" } else { what };
         assert!(count(&text, &format!(" {what}")) > 0, "no {what}: this proves nothing: {text}");
     }

@@ -99,7 +99,10 @@ fn partitions_come_behind_and_go_from_the_end() {
     let numbers: Vec<_> = removed.ended.iter().map(|ended| ended.id.partition).collect();
     assert_eq!((numbers, removed.begun), (vec![1, 2, 3, 4], vec![]));
     assert_eq!(model.entries().len(), 1);
-    refused(model.remove_partitions(id(0), id(0), 2), &["cannot delete 2 partitions", "the topic has 1"]);
+    refused(
+        model.remove_partitions(id(0), id(0), 2),
+        &["cannot delete 2 partitions", "the topic has 1"],
+    );
     for count in [0, 1_001] {
         refused(model.add_partitions(id(0), id(0), count, 1), &["1 to 1000"]);
         refused(model.remove_partitions(id(0), id(0), count), &["1 to 1000"]);
