@@ -107,7 +107,7 @@ impl Session {
     /// been listed a moment later.
     pub(crate) fn fail_of(&mut self, segment: &Segment, failure: Failure) -> Result<(), Failure> {
         if segment.vanished(&failure) {
-            return self.say(format_args!("{}: gone since it was listed", Shown(&segment.path)));
+            return self.say(format_args!("{}: deleted after it was listed", Shown(&segment.path)));
         }
         self.fail(failure)
     }

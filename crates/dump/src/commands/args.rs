@@ -2,33 +2,33 @@
 
 use clap::{Parser, Subcommand};
 
+use crate::commands::about::args::{CompletionsArgs, ManArgs, SchemaArgs};
+use crate::commands::decode::args::DecodeArgs;
+use crate::commands::diff::args::DiffArgs;
+use crate::commands::extract::args::ExtractArgs;
+use crate::commands::follow::args::FollowArgs;
+use crate::commands::hex::args::HexArgs;
+use crate::commands::ls::args::LsArgs;
+use crate::commands::repair::args::{IndexArgs, RepairArgs};
+use crate::commands::show::args::ShowArgs;
+use crate::commands::stats::args::StatsArgs;
+use crate::commands::verify::args::VerifyArgs;
 use crate::output::style::When;
-use CRATE::commands::about::args::{CompletionsArgs, ManArgs, SchemaArgs};
-use CRATE::commands::decode::args::DecodeArgs;
-use CRATE::commands::diff::args::DiffArgs;
-use CRATE::commands::extract::args::ExtractArgs;
-use CRATE::commands::follow::args::FollowArgs;
-use CRATE::commands::hex::args::HexArgs;
-use CRATE::commands::ls::args::LsArgs;
-use CRATE::commands::repair::args::{IndexArgs, RepairArgs};
-use CRATE::commands::show::args::ShowArgs;
-use CRATE::commands::stats::args::StatsArgs;
-use CRATE::commands::verify::args::VerifyArgs;
 
-/// Looks inside Corelog and Iggy segment files. Changes nothing without --apply.
+/// Inspect and repair Corelog and Iggy segment files. Nothing is modified without --apply.
 #[derive(Debug, Parser)]
 #[command(name = "corelog-dump", version, after_help = EXIT_CODES)]
 pub(crate) struct Args {
     #[command(subcommand)]
     pub(crate) command: Command,
-    /// Read files with pread instead of mapping them (files that an engine holds always are).
+    /// Read files with pread instead of mmap. Files held by an engine are never mapped.
     #[arg(long, global = true)]
     pub(crate) no_mmap: bool,
-    /// Read every file with O_DIRECT and leave the page cache as it is (files that an engine holds
-    /// always are).
+    /// Bypass the page cache with O_DIRECT. Files held by an engine are always read this way.
     #[arg(long, global = true)]
     pub(crate) direct: bool,
-    /// Colours: auto (where standard output is a terminal and NO_COLOR is not set), always, never.
+    /// When to use colour: auto (if standard output is a terminal and NO_COLOR is unset), always or
+    /// never.
     #[arg(
         long,
         global = true,

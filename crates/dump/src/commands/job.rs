@@ -127,7 +127,7 @@ impl Job {
                     ([a], [b]) => diff::run(session, a, b, json),
                     ([], _) | (_, []) => Ok(()),
                     ([_, more, ..], _) | (_, [_, more, ..]) => {
-                        let why = "more than one partition: name one on each side";
+                        let why = "more than one partition; pass one on each side";
                         Err(Failure::not_ours(&more.dir, why))
                     }
                 }

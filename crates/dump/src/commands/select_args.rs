@@ -11,29 +11,29 @@ use crate::scan::select::{KeyMatch, Selection};
 /// Flags that select.
 #[derive(Debug, Args)]
 pub(crate) struct SelectArgs {
-    /// Only these offsets: A..B (B is not included), A.., ..B, or one offset.
+    /// Select offsets: A..B (excluding B), A.., ..B or a single offset.
     #[arg(long, value_name = "A..B", value_parser = ranges::offsets, allow_hyphen_values = true)]
     offset: Option<Range<u64>>,
-    /// Only batches that the server stamped in this time: A..B, A.. or ..B, each RFC 3339, a date,
-    /// relative (-1h, -15m, now) or microseconds.
+    /// Select batches by server timestamp: A..B, A.. or ..B. Each bound is an RFC 3339 time, a
+    /// date, a relative time (-1h, -15m, now) or microseconds since 1970.
     #[arg(long, value_name = "A..B", value_parser = ranges::moments, allow_hyphen_values = true)]
     time: Option<Moments>,
-    /// Only messages with this id (several may be given).
+    /// Select messages with this id. Repeat to match any of several.
     #[arg(long, value_name = "ID", value_parser = id)]
     id: Vec<u128>,
-    /// Only messages with this user header, or with this value of it (all that are given).
+    /// Select messages with this user header key, or key and value. Repeat to require several.
     #[arg(long, value_name = "K[=V]", value_parser = KeyMatch::parse)]
     key: Vec<KeyMatch>,
-    /// Only messages whose payload matches this regular expression.
+    /// Select messages whose payload matches this regular expression.
     #[arg(long, value_name = "REGEX")]
     grep: Option<Regex>,
-    /// Only messages whose payload does not match this regular expression.
+    /// Select messages whose payload does not match this regular expression.
     #[arg(long, value_name = "REGEX")]
     not_grep: Option<Regex>,
 }
 
 fn id(text: &str) -> Result<u128, String> {
-    text.parse().map_err(|_| "an id is a number in decimal, of 128 bits at most".to_string())
+    text.parse().map_err(|_| "expected a decimal number of at most 128 bits".to_string())
 }
 
 impl SelectArgs {

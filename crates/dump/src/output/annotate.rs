@@ -53,7 +53,7 @@ pub(crate) type OnPiece<'f> = dyn FnMut(Piece) + 'f;
 /// its length. Work is linear in `bytes`; memory is some bytes for each frame.
 pub(crate) fn batch(bytes: &[u8], on: &mut OnPiece<'_>) {
     let Some((header, body)) = bytes.split_at_checked(batch_header::LEN) else {
-        on(rest(0, bytes.len(), "batch_header", "the header is cut off"));
+        on(rest(0, bytes.len(), "batch_header", "truncated header"));
         return;
     };
     let frames = Frames::walk(header, body);
@@ -69,8 +69,8 @@ pub(crate) fn batch(bytes: &[u8], on: &mut OnPiece<'_>) {
     }
     if frames.end < body.len() {
         let why = match frames.are_all_there() {
-            true => "bytes behind the last frame",
-            false => "no frame fits here",
+            true => "bytes after the last frame",
+            false => "not a valid frame",
         };
         on(rest(batch_header::LEN + frames.end, body.len() - frames.end, "rest", why));
     }
@@ -109,15 +109,15 @@ impl Frames {
                     (BATCH_BYTES_MIN as u128, (batch_header::LEN + body.len()) as u128);
                 match value() {
                     v if v < least || v > u128::from(BATCH_BYTES_MAX) => {
-                        Some(format!("not in {least}..={BATCH_BYTES_MAX}"))
+                        Some(format!("outside the range {least}..={BATCH_BYTES_MAX}"))
                     }
-                    v if v > have => Some(format!("only {have} bytes are there")),
+                    v if v > have => Some(format!("only {have} bytes available")),
                     _ => None,
                 }
             }
             batch_header::MESSAGE_COUNT => match self.ranges.len() {
-                _ if self.count == 0 => Some("a batch has a message".to_string()),
-                fit if !self.are_all_there() => Some(format!("{fit} frames fit")),
+                _ if self.count == 0 => Some("a batch needs at least one message".to_string()),
+                fit if !self.are_all_there() => Some(format!("found {fit} frames")),
                 _ => None,
             },
             batch_header::BATCH_CHECKSUM if self.count > 0 && self.are_all_there() => {
@@ -126,7 +126,10 @@ impl Frames {
             }
             batch_header::RESERVED => {
                 let bytes = &header[field.at..field.end()];
-                bytes.iter().any(|byte| *byte != 0).then(|| "reserved bytes are zero".to_string())
+                bytes
+                    .iter()
+                    .any(|byte| *byte != 0)
+                    .then(|| "reserved bytes must be zero".to_string())
             }
             _ => None,
         }
@@ -155,13 +158,13 @@ fn reserved(header: &[u8], on: &mut OnPiece<'_>) {
         if from < to {
             let part = Field { at: from, size: to - from, ..field };
             let odd = header[from..to].iter().any(|byte| *byte != 0);
-            let wrong = odd.then(|| "reserved bytes are zero".to_string());
+            let wrong = odd.then(|| "reserved bytes must be zero".to_string());
             on(fixed(header, 0, &part, Part::Batch, wrong));
         }
     };
     for known in named {
         gap(at, known.at, on);
-        let wrong = "a newer producer's section; an engine refuses it".to_string();
+        let wrong = "section from a newer producer; the engine rejects it".to_string();
         on(fixed(header, 0, known, Part::Batch, Some(wrong)));
         at = known.end();
     }
@@ -178,7 +181,9 @@ fn frame(bytes: &[u8], at: usize, index: u32, on: &mut OnPiece<'_>) {
                 let computed = u128::from(checksum::xxh3(&bytes[field.end()..]));
                 (computed != value).then(|| wrong_checksum(computed))
             }
-            frame_header::RESERVED => (value != 0).then(|| "reserved bytes are zero".to_string()),
+            frame_header::RESERVED => {
+                (value != 0).then(|| "reserved bytes must be zero".to_string())
+            }
             _ => None,
         };
         on(fixed(bytes, at, &field, part, wrong));
@@ -215,7 +220,7 @@ fn user_headers(block: &[u8], at: usize, part: Part, on: &mut OnPiece<'_>) {
         };
         let end = tagged_field::LEN + length;
         if !(1..=255).contains(&length) || end > left.len() || left[0] == 0 {
-            let why = "not a kind that is not zero, a length of 1 to 255, and so many bytes";
+            let why = "expected a non-zero kind, a length of 1 to 255, and that many bytes";
             on(Piece { part, ..rest(at + from, left.len(), "user_headers", why) });
             return;
         }
@@ -245,7 +250,7 @@ pub(crate) fn records(bytes: &[u8], fields: &[Field], len: usize, on: &mut OnPie
     for (record, which) in bytes.chunks(len).zip(0..) {
         let at = which as usize * len;
         if record.len() < len {
-            on(rest(at, record.len(), "rest", "the record is cut off"));
+            on(rest(at, record.len(), "rest", "truncated record"));
             return;
         }
         for field in fields {
@@ -283,7 +288,7 @@ fn rest(at: usize, len: usize, name: &'static str, why: &str) -> Piece {
 }
 
 fn wrong_checksum(computed: u128) -> String {
-    format!("over the bytes it is {computed:#018x}")
+    format!("computed checksum is {computed:#018x}")
 }
 
 /// The little-endian number in a field; zero where it is wider than any number.

@@ -33,13 +33,13 @@ pub(crate) struct Shape {
 /// How payloads are printed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Payload {
-    /// As UTF-8; what is none becomes U+FFFD, and control characters are escaped.
+    /// UTF-8, with invalid bytes replaced by U+FFFD and control characters escaped.
     Text,
-    /// Two digits a byte.
+    /// Two hex digits per byte.
     Hex,
     /// RFC 4648, with padding.
     Base64,
-    /// Only their length.
+    /// Only the payload length.
     None,
 }
 

@@ -9,7 +9,7 @@ use clap::ValueEnum;
 /// When to use colours.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, ValueEnum)]
 pub(crate) enum When {
-    /// Where standard output is a terminal and NO_COLOR is not set.
+    /// If standard output is a terminal and NO_COLOR is unset.
     #[default]
     Auto,
     /// Always.

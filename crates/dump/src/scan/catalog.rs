@@ -40,6 +40,6 @@ fn check(bytes: Vec<u8>) -> Result<(), Box<dyn Error>> {
     builder.set_cache_size(16 << 20).set_check_integrity_on_open(true);
     let database = builder.create_with_backend(copy)?;
     let meta = database.begin_read()?.open_table(TableDefinition::<&str, u64>::new("meta"))?;
-    meta.get("version")?.ok_or("it has no version")?;
+    meta.get("version")?.ok_or("no format version")?;
     Ok(())
 }

@@ -145,7 +145,8 @@ pub(crate) fn tell_doubt(session: &mut Session, path: &Path, doubt: &Doubt) -> R
         Doubt::Damaged(why) => {
             let path = Shown(path);
             session.say(format_args!(
-                "{path}: {why}; nothing says what was durable, damage at a tail counts as torn"
+                "{path}: {why}; without a durable mark, damage at the end of a file is reported \
+                 as a torn tail"
             ))
         }
         Doubt::UnknownVersion(why) => session.fail(Failure::not_ours(path, why.clone())),

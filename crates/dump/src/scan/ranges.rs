@@ -8,7 +8,8 @@ use crate::output::time;
 /// message has that offset.
 pub(crate) fn offsets(text: &str) -> Result<Range<u64>, String> {
     let number = |text: &str| {
-        text.parse::<u64>().map_err(|_| format!("\"{text}\" is not an offset: give digits only"))
+        text.parse::<u64>()
+            .map_err(|_| format!("\"{text}\" is not an offset; use decimal digits only"))
     };
     match text.split_once("..") {
         None => {
@@ -55,7 +56,7 @@ impl Moment {
 /// A range of times.
 pub(crate) fn moments(text: &str) -> Result<Moments, String> {
     let Some((start, end)) = text.split_once("..") else {
-        return Err("a range of times is A..B, A.. or ..B".to_string());
+        return Err("expected a time range: A..B, A.. or ..B".to_string());
     };
     let start = open(start, Moment::At(0), moment)?;
     let end = open(end, Moment::At(u64::MAX), moment)?;
@@ -77,9 +78,10 @@ pub(crate) fn moment(text: &str) -> Result<Moment, String> {
             "m" | "min" => 60 * US,
             "h" => 3600 * US,
             "d" => 86_400 * US,
-            _ => return Err(format!("\"{text}\": units are us, ms, s, m, h and d")),
+            _ => return Err(format!("\"{text}\" has an unknown unit; use us, ms, s, m, h or d")),
         };
-        let count: u64 = digits.parse().map_err(|_| format!("\"{text}\" has no number"))?;
+        let count: u64 =
+            digits.parse().map_err(|_| format!("\"{text}\" needs a number before the unit"))?;
         return Ok(Moment::Ago(count.saturating_mul(unit)));
     }
     if text == "now" {
@@ -90,7 +92,7 @@ pub(crate) fn moment(text: &str) -> Result<Moment, String> {
     }
     time::parse(text).map(Moment::At).ok_or_else(|| {
         format!(
-            "\"{text}\" is not a time: give 2026-11-29T20:22:24Z, a date, -1h, now, or microseconds"
+            "\"{text}\" is not a time; use 2026-11-29T20:22:24Z, a date, -1h, now or microseconds"
         )
     })
 }
@@ -102,7 +104,7 @@ fn open<T>(text: &str, open: T, parse: impl Fn(&str) -> Result<T, String>) -> Re
 
 fn ordered(range: Range<u64>) -> Result<Range<u64>, String> {
     if range.start > range.end {
-        return Err(format!("{} is after {}", range.start, range.end));
+        return Err(format!("the range start {} is after its end {}", range.start, range.end));
     }
     Ok(range)
 }

@@ -80,7 +80,7 @@ impl KeyMatch {
             None => (text, None),
         };
         if key.is_empty() {
-            return Err("the key is missing: K or K=V".to_string());
+            return Err("missing key; use K or K=V".to_string());
         }
         Ok(KeyMatch { key: key.to_string(), value })
     }

@@ -50,11 +50,11 @@ pub(crate) enum Event<'a> {
 /// How closely batches are looked at. Layout and place in the log are always checked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
 pub(crate) enum Level {
-    /// No checksum is compared.
+    /// Check the structure only, without checksums.
     Layout,
-    /// Each batch's checksum, over its header and the checksums that its frames state.
+    /// Also check batch checksums, which cover the header and the stored frame checksums.
     Batch,
-    /// Also each frame's, over every byte of its message.
+    /// Also check frame checksums, which cover every byte of each message.
     Full,
 }
 

@@ -113,7 +113,7 @@ impl Found {
         let named_offset = match name.to_str().and_then(parse_file_name) {
             Some((offset, FileKind::Log)) => Some(offset),
             Some((_, FileKind::Index)) => {
-                let why = "an index; name the .log file beside it, its index is checked with it";
+                let why = "this is an index file; pass its .log file, which checks both";
                 return Err(Failure::not_ours(path, why));
             }
             None if path.extension() == Some(OsStr::new("log")) => None,
@@ -159,8 +159,7 @@ impl Found {
             // Some other directory: what else is in it is no news.
             self.partitions.pop();
             self.ignored.truncate(ignored);
-            let why = "no segment files here (20 digits and .log), and no streams, topics or \
-                       partitions";
+            let why = "no streams, topics, partitions or segment files (20 digits plus .log) found";
             return Err(Failure::not_ours(dir, why));
         }
         Ok(())
@@ -176,11 +175,11 @@ impl Found {
                 Some(id) if kind.is_dir() || entry.path().is_dir() => {
                     children.push((id, entry.path()))
                 }
-                Some(_) if kind.is_symlink() => {
-                    self.failures.push(Failure::not_ours(&entry.path(), "a link to no directory"))
-                }
+                Some(_) if kind.is_symlink() => self
+                    .failures
+                    .push(Failure::not_ours(&entry.path(), "link does not point to a directory")),
                 Some(_) => self.ignore(&entry.path(), "not a directory"),
-                None => self.ignore(&entry.path(), "its name is not an id"),
+                None => self.ignore(&entry.path(), "name is not a numeric id"),
             }
         }
         children.sort();
@@ -215,7 +214,7 @@ impl Found {
                 Some((offset, FileKind::Index)) => indexes.push((offset, path)),
                 None if name.to_str().and_then(parse_gap_file_name).is_some() => {}
                 None if KNOWN_IN_PARTITION.iter().any(|known| name == *known) => {}
-                None => self.ignore(&path, "not the name of a segment file"),
+                None => self.ignore(&path, "not a segment file name"),
             }
         }
         segments.sort_by_key(|segment| segment.named_offset);
@@ -223,7 +222,7 @@ impl Found {
             segments.binary_search_by_key(&Some(*offset), |s| s.named_offset).is_err()
         });
         for (_, path) in indexes {
-            self.ignore(&path, "an index without its log");
+            self.ignore(&path, "index file without a log file");
         }
         let (dir, id) = (dir.to_path_buf(), partition_id(dir));
         let ignored = self.ignored[ignored_before..].to_vec();

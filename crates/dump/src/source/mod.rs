@@ -320,7 +320,7 @@ fn direct(file: &File, path: &Path, asked: bool) -> Result<(), Failure> {
         Ok(()) => Ok(()),
         Err(_) if !asked => Ok(()),
         Err(errno) => {
-            let why = format!("its file system refuses O_DIRECT ({errno}); leave --direct away");
+            let why = format!("the file system does not support O_DIRECT ({errno}); omit --direct");
             Err(Failure::not_ours(path, why))
         }
     }

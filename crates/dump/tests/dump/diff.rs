@@ -12,7 +12,7 @@ fn diff(a: &Path, b: &Path) -> Ran {
 
 fn different(a: &Path, b: &Path) -> Value {
     let text = dump([Path::new("diff"), a, b]).expect(1).out;
-    assert!(text.starts_with("they differ"), "{text}");
+    assert!(text.starts_with("logs differ"), "{text}");
     let document = diff(a, b).expect(1).json();
     assert_eq!((&document["schema"], &document["equal"]), (&1.into(), &false.into()));
     document
@@ -40,7 +40,7 @@ fn the_same_log_in_other_files() {
             assert_eq!(document["bytes"], whole.bytes.len());
         }
     }
-    assert!(dump([Path::new("diff"), &a, &b]).expect(0).out.starts_with("the same"));
+    assert!(dump([Path::new("diff"), &a, &b]).expect(0).out.starts_with("identical"));
 }
 
 #[test]

@@ -157,7 +157,7 @@ fn a_purge_begins_anew() {
     active.write(&new, new.bytes.len());
     follower.expect(0..3);
     let (code, err) = follower.end();
-    assert!(code == Some(0) && err.contains("begins again with 0"), "{err}");
+    assert!(code == Some(0) && err.contains("restarting at offset 0"), "{err}");
 }
 
 #[test]

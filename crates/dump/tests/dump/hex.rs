@@ -126,7 +126,10 @@ fn what_is_not_there_is_said() {
     // A byte of which file?
     Segment::new(0, 4, &[1]).write(&scratch, "p");
     assert!(
-        hex(&["--at", "0"], &scratch.path().join("p")).expect(2).err.contains("name that file")
+        hex(&["--at", "0"], &scratch.path().join("p"))
+            .expect(2)
+            .err
+            .contains("a single segment file")
     );
     hex(&["--offset", "4"], &scratch.path().join("p")).expect(0);
     for args in [&[][..], &["--offset", "1", "--at", "1"]] {

@@ -152,7 +152,7 @@ fn the_entries_as_they_stand() {
         second.starts_with(&format!("@{} offset 9 time 20", segment.batches[1].start)),
         "{ran:?}"
     );
-    assert!(ran.err.contains("5 bytes are no whole entry"), "{ran:?}");
+    assert!(ran.err.contains("incomplete entry of 5 bytes"), "{ran:?}");
     let lines = dump(["index", "show", "--ndjson", log]).expect(0).lines();
     for (line, entry) in lines.iter().zip(&segment.index) {
         assert_fits(line, "index-entry");

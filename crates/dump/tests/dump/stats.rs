@@ -85,7 +85,7 @@ fn a_drawing_is_written_once_and_over_nothing() {
     assert!(drawing.starts_with("<svg ") && drawing.ends_with("</svg>\n"));
     assert_eq!(drawing.matches("<rect").count(), drawing.matches("</title></rect>").count() + 1);
     assert_eq!(drawing.matches("<text").count(), drawing.matches("</text>").count());
-    assert!(drawing.contains("bytes of a batch: mean") && drawing.contains("bytes a second"));
+    assert!(drawing.contains("batch size: mean") && drawing.contains("bytes per second"));
     // Neither over a drawing nor, by a slip, over a segment.
     let before = std::fs::read(&log).expect("read");
     for path in [name, log.to_str().expect("UTF-8")] {

@@ -80,7 +80,7 @@ fn a_file_that_is_all_of_its_log_is_repaired() {
     assert_eq!(plan["partitions"][0]["actions"][0]["action"], "salvage");
     assert_eq!(fs::read(&log).expect("read"), segment.bytes, "a plan changes nothing");
     let done = dump(["repair", "--apply", path]).expect(0);
-    assert!(done.out.contains("offsets 42 to 43 stay lost"), "{done:?}");
+    assert!(done.out.contains("offsets 42 to 43 cannot be recovered"), "{done:?}");
     let [first, _, last] = &segment.batches[..] else { panic!("three batches") };
     assert_eq!(fs::read(&log).expect("read"), whole[first.clone()]);
     let second = log.with_file_name(format!("{:020}.log", 44));

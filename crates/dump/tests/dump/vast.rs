@@ -60,7 +60,7 @@ fn a_sparse_tebibyte() {
         }
     }
     let diff = dump([std::ffi::OsStr::new("diff"), path.as_os_str(), path.as_os_str()]).expect(0);
-    assert!(diff.out.starts_with("the same"));
+    assert!(diff.out.starts_with("identical"));
 }
 
 /// A tebibyte that begins with rubbish: a search behind damage is bounded as well.
@@ -75,7 +75,7 @@ fn a_sparse_tebibyte_of_damage() {
         assert!(!ran.err.contains("panicked"));
     }
     let diff = dump([std::ffi::OsStr::new("diff"), path.as_os_str(), path.as_os_str()]).expect(0);
-    assert!(diff.out.starts_with("the same"));
+    assert!(diff.out.starts_with("identical"));
 }
 
 /// The hole is in the middle: what stands behind it is found, in no time and no memory.

@@ -284,6 +284,10 @@ fn what_verify_says_of_every_kind_of_damage() {
             }
         }
     }
+    if std::env::var_os("CORELOG_UPDATE").is_some() {
+        let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/dump/zoo.txt");
+        return fs::write(path, text).expect("written");
+    }
     let expected = include_str!("zoo.txt");
     if text != expected {
         let path = Path::new(env!("CARGO_TARGET_TMPDIR")).join("zoo.txt");

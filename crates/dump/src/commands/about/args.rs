@@ -1,4 +1,4 @@
-//! `schema`, `completions` and `man` as they were typed.
+//! Arguments of `schema`, `completions` and `man`.
 
 use clap::{Args, ValueEnum};
 use clap_complete::Shell;
@@ -8,7 +8,7 @@ use clap_complete::Shell;
 /// Example: corelog-dump schema verify
 #[derive(Debug, Args)]
 pub(crate) struct SchemaArgs {
-    /// The output.
+    /// The output whose schema to print.
     #[arg(value_name = "OUTPUT")]
     pub(crate) output: Output,
 }
@@ -42,7 +42,7 @@ pub(crate) enum Output {
     FollowMessage,
     /// A line of `extract --format ndjson`.
     Extract,
-    /// `decode`: a line, or the value.
+    /// A value printed by `decode`.
     Decode,
 }
 
@@ -51,17 +51,17 @@ pub(crate) enum Output {
 /// Example: corelog-dump completions bash > /usr/share/bash-completion/completions/corelog-dump
 #[derive(Debug, Args)]
 pub(crate) struct CompletionsArgs {
-    /// The shell.
+    /// The shell to generate completions for.
     #[arg(value_name = "SHELL")]
     pub(crate) shell: Shell,
 }
 
-/// Print the manual page, of the program or of one command.
+/// Print the manual page for the program or for one command.
 ///
 /// Example: corelog-dump man verify | man -l -
 #[derive(Debug, Args)]
 pub(crate) struct ManArgs {
-    /// The command; its words one after the other.
+    /// The command, such as `verify` or `index check`.
     #[arg(value_name = "COMMAND")]
     pub(crate) command: Vec<String>,
 }

@@ -54,7 +54,7 @@ pub(crate) fn man(session: &mut Session, words: &[String]) -> Result<(), Failure
         command = match command.find_subcommand(word) {
             Some(found) => found.clone(),
             None => {
-                let why = "no such command; corelog-dump --help lists them";
+                let why = "unknown command; see corelog-dump --help";
                 return Err(Failure::not_ours(Path::new(word), why));
             }
         };

@@ -1,23 +1,24 @@
-//! `decode` as it was typed.
+//! Arguments of `decode`.
 
 use clap::{Args, ValueEnum};
 
-/// Decode bytes of one wire type, given as hex.
+/// Decode a hex-encoded value of a wire protocol type.
 ///
-/// With HEX, prints the value. Without it, answers each line of standard input with one line
-/// of JSON; a blank line is zero bytes, and what is refused is answered {"error": ".."}.
+/// With HEX, prints that value as JSON. Otherwise reads one value per line from standard input and
+/// prints one line of JSON for each. A blank line is zero bytes. Invalid input prints {"error":
+/// ".."}.
 ///
 /// Example: corelog-dump decode identifier 010401000000
 #[derive(Debug, Args)]
 pub(crate) struct DecodeArgs {
-    /// The type.
+    /// The wire type.
     #[arg(value_name = "TYPE")]
     pub(crate) wire_type: WireType,
-    /// The bytes.
+    /// The bytes, in hex.
     pub(crate) hex: Option<String>,
 }
 
-/// The types that `decode` knows, by their names in the specification.
+/// The wire types that `decode` supports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 #[value(rename_all = "snake_case")]
 pub(crate) enum WireType {
@@ -27,7 +28,7 @@ pub(crate) enum WireType {
     Identifier,
     /// Consumer or consumer group.
     Consumer,
-    /// Five bytes, partition id or none.
+    /// Optional partition id (five bytes).
     OptionalPartition,
     /// How a producer picks the partition.
     Partitioning,

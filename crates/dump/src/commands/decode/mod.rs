@@ -52,7 +52,7 @@ pub(crate) fn lines(session: &mut Session, wire_type: WireType) -> Result<(), Fa
 /// Prints the value of one line of hex, or why there is none. Says whether there was one.
 fn answer(out: Out<'_>, wire_type: WireType, line: &mut [u8]) -> io::Result<bool> {
     let refused = match unhex(line) {
-        Err(place) => format!("not hex at character {place}"),
+        Err(place) => format!("invalid hex at character {place}"),
         Ok(bytes) => match value(out, wire_type, bytes) {
             Ok(written) => {
                 written?;

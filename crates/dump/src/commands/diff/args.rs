@@ -1,24 +1,24 @@
-//! `diff` as it was typed.
+//! Arguments of `diff`.
 
 use std::path::PathBuf;
 
 use clap::Args;
 
-/// Compare two segments, or two partitions, byte by byte, and name the first difference.
+/// Compare two segments or partitions byte by byte and report the first difference.
 ///
-/// Partitions are compared as what their segments hold one after the other, wherever those begin
-/// and end. Zeros behind the last batch do not count. Exit code 1 when they differ.
+/// A partition is compared as the concatenation of its segments, so segment boundaries do not
+/// matter. Zeros after the last batch are ignored. Exits with 1 if the logs differ.
 ///
 /// Example: corelog-dump diff a/streams/0/topics/0/partitions/0 b/streams/0/topics/0/partitions/0
 #[derive(Debug, Args)]
 pub(crate) struct DiffArgs {
-    /// A segment file or the directory of a partition.
+    /// A segment file or partition directory.
     #[arg(value_name = "A")]
     pub(crate) a: PathBuf,
-    /// Another.
+    /// The segment file or partition directory to compare it with.
     #[arg(value_name = "B")]
     pub(crate) b: PathBuf,
-    /// One JSON document instead of text.
+    /// Print one JSON document instead of text.
     #[arg(long)]
     pub(crate) json: bool,
 }

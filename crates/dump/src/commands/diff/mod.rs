@@ -100,7 +100,7 @@ impl<'a> Log<'a> {
                     continue;
                 }
                 Err(failure) if segment.vanished(&failure) => {
-                    let why = "was removed while the logs were compared; run the command again";
+                    let why = "deleted during the comparison; run the command again";
                     return Err(Failure::not_ours(&segment.path, why));
                 }
                 source => source?,
@@ -211,7 +211,7 @@ struct Place {
 
 impl Place {
     fn nowhere(position: u64) -> Place {
-        let (value, bytes) = ("in no batch that verifies".to_string(), Vec::new());
+        let (value, bytes) = ("not in a valid batch".to_string(), Vec::new());
         Place { position, offset: None, field: None, value, bytes }
     }
 
@@ -241,7 +241,7 @@ impl Place {
 fn equal(session: &mut Session, compared: u64, json: bool) -> Result<(), Failure> {
     match json {
         true => as_json(&mut session.out, compared, None)?,
-        false => writeln!(session.out, "the same, {compared} bytes")?,
+        false => writeln!(session.out, "identical, {compared} bytes")?,
     }
     Ok(())
 }
@@ -251,15 +251,15 @@ fn as_text(session: &mut Session, compared: u64, a: &Side, b: &Side) -> Result<(
     let named = [a, b].into_iter().filter_map(|side| side.place.as_ref());
     let what = named.clone().find_map(|place| place.field.zip(place.offset));
     let what = match what {
-        Some((field, offset)) => format!("they differ in {field} at offset {offset}"),
-        None => "they differ".to_string(),
+        Some((field, offset)) => format!("logs differ in {field} at offset {offset}"),
+        None => "logs differ".to_string(),
     };
     let out = &mut session.out;
-    writeln!(out, "{}, behind {compared} bytes that are the same", style.paint(Colour::Bad, what))?;
+    writeln!(out, "{}, after {compared} identical bytes", style.paint(Colour::Bad, what))?;
     for (name, side) in [("A", a), ("B", b)] {
         let path = Shown(&side.path);
         match &side.place {
-            None => writeln!(out, "  {name} {path}: ends")?,
+            None => writeln!(out, "  {name} {path}: end of log")?,
             Some(place) => {
                 let hex: Vec<String> = place.bytes.iter().map(|b| format!("{b:02x}")).collect();
                 let (position, hex) = (place.position, hex.join(" "));

@@ -32,7 +32,7 @@ pub(super) fn feed(
         .spawn()
         .map_err(|error| failed("start the shell", error))?;
     let Some(stdin) = child.stdin.take() else {
-        return Err(failed("feed it", io::Error::other("no pipe")));
+        return Err(failed("write to the command", io::Error::other("no pipe")));
     };
     let mut feeder = Some(BufWriter::with_capacity(1 << 16, stdin));
     let walked = each_batch(session, partitions, selection, Order::Forwards, &mut |_, _, batch| {
@@ -43,17 +43,19 @@ pub(super) fn feed(
                 Ok(()) => {}
                 // It has seen enough.
                 Err(error) if error.kind() == ErrorKind::BrokenPipe => close(&mut feeder),
-                Err(error) => return Err(failed("feed it", error)),
+                Err(error) => return Err(failed("write to the command", error)),
             }
         }
         Ok(Flow::Continue)
     });
     let fed = match feeder.take().map(|mut pipe| pipe.flush()) {
-        Some(Err(error)) if error.kind() != ErrorKind::BrokenPipe => Err(failed("feed it", error)),
+        Some(Err(error)) if error.kind() != ErrorKind::BrokenPipe => {
+            Err(failed("write to the command", error))
+        }
         _ => Ok(()),
     };
     // Its pipe is closed: it ends, whatever happened to us.
-    let status = child.wait().map_err(|error| failed("wait for it", error))?;
+    let status = child.wait().map_err(|error| failed("wait for the command", error))?;
     walked?;
     fed?;
     match said(status) {
@@ -88,8 +90,8 @@ fn close(feeder: &mut Option<BufWriter<ChildStdin>>) {
 fn said(status: ExitStatus) -> Option<String> {
     match (status.code(), status.signal()) {
         (Some(0), _) => None,
-        (Some(code), _) => Some(format!("it ended with exit code {code}")),
-        (None, Some(signal)) => Some(format!("it was ended by signal {signal}")),
-        (None, None) => Some(format!("it ended with {status}")),
+        (Some(code), _) => Some(format!("failed with exit code {code}")),
+        (None, Some(signal)) => Some(format!("killed by signal {signal}")),
+        (None, None) => Some(format!("failed with {status}")),
     }
 }

@@ -41,7 +41,8 @@ pub(crate) fn run(
             command::feed(session, partitions, selection, &command, framing)
         }
         Target::Copy { format: Format::Raw, output: None, .. } if io::stdout().is_terminal() => {
-            let why = "raw batches would not do a terminal good; give --output, or --format ndjson";
+            let why =
+                "refusing to write binary batches to a terminal; use --output or --format ndjson";
             Err(Failure::not_ours(Path::new("standard output"), why))
         }
         Target::Copy { format: Format::Raw, output, .. } => {
@@ -74,7 +75,8 @@ fn batches(
     })?;
     if gaps > 0 {
         session.say(format_args!(
-            "{gaps} of the batches do not follow the one in front: as one segment they are no log"
+            "{gaps} of the batches do not follow the previous one, so the output is not a valid \
+             segment"
         ))?;
     }
     output.end(session)
@@ -142,9 +144,10 @@ impl Output {
     fn end(self, session: &mut Session) -> Result<(), Failure> {
         match self {
             Output::Stdout => Ok(()),
-            Output::Named(path) => {
-                session.say(format_args!("{}: not written, nothing is selected", Shown(&path)))
-            }
+            Output::Named(path) => session.say(format_args!(
+                "{}: not written because nothing matched the selection",
+                Shown(&path)
+            )),
             Output::Open(path, mut file) => {
                 file.flush().map_err(|error| Failure::io(&path, "write")(error))?;
                 session.say(format_args!("{}: written", Shown(&path)))

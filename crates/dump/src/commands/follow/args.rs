@@ -1,4 +1,4 @@
-//! `follow` as it was typed.
+//! Arguments of `follow`.
 
 use std::path::PathBuf;
 
@@ -8,19 +8,18 @@ use crate::commands::follow::From;
 use crate::commands::select_args::SelectArgs;
 use crate::commands::show::args::RowArgs;
 
-/// Print what comes into a partition, as it comes, until Ctrl-C (which is success).
+/// Print new batches or messages as they are appended to a partition. Ctrl-C exits successfully.
 ///
-/// Every batch is verified before it is printed. Files are read around the page cache, as their
-/// engine writes them, and nothing is locked. What is printed has been written, but need not be
-/// durable yet.
+/// Every batch is verified before it is printed. Files are read with O_DIRECT and are not locked.
+/// Printed data has been written but may not be durable yet.
 ///
 /// Example: corelog-dump follow --messages --payload text --from 1200 streams/0/topics/0/partitions/0
 #[derive(Debug, Args)]
 pub(crate) struct FollowArgs {
-    /// The directory of a partition.
+    /// A partition directory.
     #[arg(required = true, value_name = "PARTITION")]
     pub(crate) path: PathBuf,
-    /// Where to begin: start, end, or an offset.
+    /// Where to start: start, end or an offset.
     #[arg(long, value_name = "WHERE", default_value = "end", value_parser = From::parse)]
     pub(crate) from: From,
     #[command(flatten)]

@@ -56,7 +56,7 @@ impl From {
             text => text
                 .parse()
                 .map(From::Offset)
-                .map_err(|_| format!("\"{text}\": give start, end or an offset")),
+                .map_err(|_| format!("expected start, end or an offset, found \"{text}\"")),
         }
     }
 }
@@ -164,7 +164,10 @@ impl Tail {
         }
         let mut partitions = found.partitions;
         let (Some(partition), 0) = (partitions.pop(), partitions.len()) else {
-            return Err(Failure::not_ours(dir, "not one partition: name one to follow"));
+            return Err(Failure::not_ours(
+                dir,
+                "not a single partition; pass one partition directory",
+            ));
         };
         let segments = &partition.segments;
         let begins = |s: &Segment| s.named_offset.is_none_or(|at| at <= selection.offsets.start);
@@ -174,7 +177,7 @@ impl Tail {
             From::Offset(_) => segments.iter().rev().find(|s| begins(s)).or(segments.first()),
         };
         let Some(segment) = segment.cloned() else {
-            return Err(Failure::not_ours(dir, "no segment is there yet"));
+            return Err(Failure::not_ours(dir, "the partition has no segments yet"));
         };
         let mut source = open(session, &segment)?;
         let known = known(&partition, &segment);
@@ -270,14 +273,18 @@ impl Tail {
         let next = next.clone();
         match (expected, next.named_offset) {
             (Some(expected), Some(begins)) if expected < begins => {
-                let why = if is_there { "are not in the log" } else { "were removed meanwhile" };
+                let why = if is_there {
+                    "are missing from the log"
+                } else {
+                    "were deleted before they could be read"
+                };
                 if is_there {
                     session.damage();
                 }
                 session.say(format_args!("offsets {expected} to {} {why}", begins - 1))?;
             }
             (Some(expected), Some(begins)) if expected > begins => {
-                session.say(format_args!("the log was emptied: it begins again with {begins}"))?;
+                session.say(format_args!("the log was purged; restarting at offset {begins}"))?;
             }
             _ => {}
         }
@@ -307,7 +314,7 @@ impl Tail {
         };
         session.damage();
         let (path, why) = (Shown(&self.segment.path), &self.why);
-        session.say(format_args!("{path}: damage at {at}: {why}; going on at {next}"))?;
+        session.say(format_args!("{path}: damage at {at}: {why}; resuming at {next}"))?;
         self.here = Start { at: next, next_offset: None, ..self.here };
         self.why.clear();
         Ok(true)

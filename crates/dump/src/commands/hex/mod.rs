@@ -58,7 +58,7 @@ pub(crate) fn run(
         let durable = durable::load(session, &partition.dir)?;
         let segments = wanted(partition, &selection);
         if let (Target::Position(_), [_, _, ..]) = (target, &segments[..]) {
-            let why = "holds several segments; --at counts the bytes of one, name that file";
+            let why = "contains several segments; --at needs a single segment file";
             return Err(Failure::not_ours(&partition.dir, why));
         }
         for segment in segments {
@@ -83,9 +83,12 @@ pub(crate) fn run(
         path,
         match target {
             Target::Offset(offset) => {
-                format!("no batch holds offset {offset}; ls shows what is there")
+                format!(
+                    "no batch contains offset {offset}; run corelog-dump ls to see the offset \
+                     ranges"
+                )
             }
-            Target::Position(at) => format!("byte {at} is behind the last batch"),
+            Target::Position(at) => format!("byte {at} is after the last batch"),
         },
     ))
 }
@@ -105,7 +108,7 @@ pub(crate) fn record(
     let access = Access { map: false, ..session.access };
     let mut source = Source::open(path, Links::Follow, access)?;
     if at >= source.len() {
-        let why = format!("byte {at} is behind its end, {}", source.len());
+        let why = format!("byte {at} is past the end of the file ({} bytes)", source.len());
         return Err(Failure::not_ours(path, why));
     }
     let begins = at - at % len as u64;

@@ -179,7 +179,7 @@ impl<'s> Printer<'s> {
             true => format!("frame {first}"),
             false => format!("frames {first} to {last}"),
         };
-        let line = format!("{frames}: {bytes} bytes, nothing wrong (--all shows them)");
+        let line = format!("{frames}: {bytes} bytes, valid (use --all to show)");
         writeln!(self.session.out, "{}", self.session.style.paint(Colour::Dim, line))
     }
 
@@ -215,14 +215,14 @@ impl<'s> Printer<'s> {
         if some.len() < all.len() && !zeros {
             writeln!(
                 out,
-                "  {:>12}  {} bytes more (--all shows them)",
+                "  {:>12}  {} more bytes (use --all to show)",
                 "",
                 all.len() - some.len()
             )?;
         }
         if let Some(why) = &piece.wrong {
             let mark = "^^ ".repeat(all.len().min(ROW_BYTES));
-            let line = format!("{:<47}  wrong: {why}", mark.trim_end());
+            let line = format!("{:<47}  invalid: {why}", mark.trim_end());
             writeln!(out, "  {:>12}  {}", "", style.paint(Colour::Bad, line))?;
         }
         Ok(())
@@ -242,7 +242,7 @@ impl<'s> Printer<'s> {
             }
             Part::Batch => "header".to_string(),
             Part::Record(_) => return Ok(()),
-            Part::Rest => "no frame".to_string(),
+            Part::Rest => "unparsed bytes".to_string(),
         };
         writeln!(self.session.out, "{}", self.session.style.paint(Colour::Title, title))
     }

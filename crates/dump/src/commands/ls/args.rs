@@ -1,13 +1,13 @@
-//! `ls` as it was typed.
+//! Arguments of `ls`.
 
 use std::path::PathBuf;
 
 use clap::Args;
 
-/// List segments: offsets, times, sizes, counts, index state. Reads headers only.
+/// List segments with their offsets, times, sizes, counts and index state. Reads only headers.
 ///
-/// A segment is sealed when a later one stands beside it, else active; with a star when a process
-/// holds it.
+/// A segment is sealed if its partition has a later one, and active otherwise. An asterisk marks a
+/// segment that a process has locked.
 ///
 /// Example: corelog-dump ls /var/lib/corelog
 #[derive(Debug, Args)]
@@ -15,7 +15,7 @@ pub(crate) struct LsArgs {
     /// Data directories, topics, partitions or .log files.
     #[arg(required = true, value_name = "PATH")]
     pub(crate) paths: Vec<PathBuf>,
-    /// One JSON document instead of a table.
+    /// Print one JSON document instead of a table.
     #[arg(long)]
     pub(crate) json: bool,
 }

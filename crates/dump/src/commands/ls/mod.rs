@@ -70,8 +70,9 @@ pub(crate) fn run(
             if let Some(why) = listed.broken {
                 session.damage();
                 let (path, end) = (Shown(&segment.path), listed.end);
-                session
-                    .say(format_args!("{path}: not a batch at {end}: {why}; verify tells more"))?;
+                session.say(format_args!(
+                    "{path}: invalid batch at {end}: {why}; run corelog-dump verify for details"
+                ))?;
             }
         }
     }

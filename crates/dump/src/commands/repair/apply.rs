@@ -106,7 +106,7 @@ fn check(copy: &Path, partition: &Partition, run: &Run) -> Result<(), Failure> {
     if walked.verdict == Verdict::Clean && batches == run.batches {
         return Ok(());
     }
-    let why = "the copy does not hold what was read a moment ago; nothing was changed, try again";
+    let why = "the copy differs from the data just read; nothing was changed, try again";
     Err(Failure::not_ours(copy, why))
 }
 

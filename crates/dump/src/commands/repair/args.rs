@@ -1,32 +1,32 @@
-//! `repair` and `index` as they were typed.
+//! Arguments of `repair` and `index`.
 
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 
-/// Repair damaged partitions and files: say what would be done, and with --apply do it.
+/// Print a repair plan for damaged partitions or files, and carry it out with --apply.
 ///
-/// A torn tail is cut, readable batches around damage become segments of their own, an index that
-/// is of no use is made anew. The original always goes to the quarantine directory beside it first.
-/// Refused (exit code 3) while an engine has the data directory or a segment open, and for a single
-/// file that stands beside a manifest or other segments: what is right for it depends on them.
-/// Without --apply the exit code says whether there is anything to do: 0 no, 1 yes.
+/// Truncates torn tails, saves the readable batches around damage as separate segments and rebuilds
+/// unusable indexes. The original file is always saved in the partition's quarantine directory
+/// first. Exits with 3 if an engine has the data directory or a segment open, or if a single file
+/// is given whose directory also has a manifest or other segments. Without --apply, exits with 1 if
+/// a repair is needed and 0 if not.
 ///
 /// Example: corelog-dump repair /var/lib/corelog/streams/0/topics/1/partitions/2
 #[derive(Debug, Args)]
 pub(crate) struct RepairArgs {
-    /// Data directories, topics or partitions; or .log files that are all of their log.
+    /// Data directories, topics, partitions, or .log files that make up a complete log.
     #[arg(required = true, value_name = "PATH")]
     pub(crate) paths: Vec<PathBuf>,
-    /// Change the files.
+    /// Modify the files instead of only printing the plan.
     #[arg(long)]
     pub(crate) apply: bool,
-    /// One JSON document instead of text.
+    /// Print one JSON document instead of text.
     #[arg(long)]
     pub(crate) json: bool,
 }
 
-/// Check the indexes of logs, make those anew that are of no use, or print what is in them.
+/// Check, rebuild or print segment indexes.
 ///
 /// Example: corelog-dump index check /var/lib/corelog
 #[derive(Debug, Args)]
@@ -38,15 +38,15 @@ pub(crate) struct IndexArgs {
 /// What to do with indexes.
 #[derive(Debug, Subcommand)]
 pub(crate) enum IndexCommand {
-    /// Say of each index whether it is true. Exit code 1 where one is not, or is missing.
+    /// Check each index against its log. Exits with 1 if any is missing, stale or invalid.
     ///
     /// Example: corelog-dump index check --json /var/lib/corelog
     Check(IndexCheckArgs),
-    /// Make indexes anew that are missing, stale or bad; with --apply only, else say which.
+    /// List missing, stale or invalid indexes, and rebuild them with --apply.
     ///
     /// Example: corelog-dump index rebuild --apply /var/lib/corelog/streams/0/topics/1/partitions/2
     Rebuild(IndexRebuildArgs),
-    /// Print the entries as they stand, true or not: where a batch begins, its offset and its time.
+    /// Print each index entry (position, offset and time) without validating it.
     ///
     /// Example: corelog-dump index show /var/lib/corelog/streams/0/topics/1/partitions/2
     Show(IndexShowArgs),
@@ -58,7 +58,7 @@ pub(crate) struct IndexShowArgs {
     /// Data directories, topics, partitions or .log files.
     #[arg(required = true, value_name = "PATH")]
     pub(crate) paths: Vec<PathBuf>,
-    /// A JSON object on each line instead of text.
+    /// Print one JSON object per line instead of text.
     #[arg(long)]
     pub(crate) ndjson: bool,
 }
@@ -69,7 +69,7 @@ pub(crate) struct IndexCheckArgs {
     /// Data directories, topics, partitions or .log files.
     #[arg(required = true, value_name = "PATH")]
     pub(crate) paths: Vec<PathBuf>,
-    /// One JSON document instead of text.
+    /// Print one JSON document instead of text.
     #[arg(long)]
     pub(crate) json: bool,
 }
@@ -80,10 +80,10 @@ pub(crate) struct IndexRebuildArgs {
     /// Data directories, topics, partitions or .log files.
     #[arg(required = true, value_name = "PATH")]
     pub(crate) paths: Vec<PathBuf>,
-    /// Change the files.
+    /// Modify the files instead of only printing the plan.
     #[arg(long)]
     pub(crate) apply: bool,
-    /// One JSON document instead of text.
+    /// Print one JSON document instead of text.
     #[arg(long)]
     pub(crate) json: bool,
 }

@@ -193,7 +193,7 @@ fn try_copy_range(from: &Path, range: &Range<u64>, to: &Path) -> io::Result<()> 
     inherit(&target, &source.metadata()?)?;
     let len = range.end - range.start;
     if io::copy(&mut source.take(len), &mut target)? != len {
-        return Err(io::Error::other("the original became shorter while it was copied"));
+        return Err(io::Error::other("the original shrank while being copied"));
     }
     target.sync_all()
 }

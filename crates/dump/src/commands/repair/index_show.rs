@@ -62,7 +62,8 @@ fn entries(
     }
     match source.len().saturating_sub(at) {
         0 => Ok(()),
-        rest => session.say(format_args!("{}: {rest} bytes are no whole entry", Shown(path))),
+        rest => session
+            .say(format_args!("{}: incomplete entry of {rest} bytes at the end", Shown(path))),
     }
 }
 

@@ -143,7 +143,10 @@ fn locks(
 impl Done {
     fn json(&self) -> Value {
         let plan = &self.plan;
-        let action = |action: &str, name: &str| json!({"action": action, "path": self.dir.join(name).to_string_lossy()});
+        let action = |action: &str, name: &str| {
+            let path = self.dir.join(name);
+            json!({"action": action, "path": path.to_string_lossy()})
+        };
         let mut actions: Vec<_> = plan.replace.iter().map(replace_json).collect();
         let indexes = plan.reindex.iter().map(|log| index_file_name(*log));
         actions.extend(indexes.map(|name| action("rebuild_index", &name)));
@@ -198,7 +201,9 @@ impl std::fmt::Display for Done {
         let dir = Shown(&self.dir);
         match (self.plan.is_empty(), &self.kept) {
             (true, _) => writeln!(f, "{dir}: nothing to repair")?,
-            (_, None) => writeln!(f, "{dir}: would be repaired; --apply does it")?,
+            (_, None) => {
+                writeln!(f, "{dir}: needs repair; run with --apply to make these changes")?
+            }
             (_, Some(_)) => writeln!(f, "{dir}: repaired")?,
         }
         for line in self.plan.lines() {
@@ -206,15 +211,15 @@ impl std::fmt::Display for Done {
         }
         for Offsets { from, to } in &self.plan.lost {
             match to {
-                Some(to) => writeln!(f, "    offsets {from} to {} stay lost", to - 1)?,
-                None => writeln!(f, "    offsets from {from} on stay lost")?,
+                Some(to) => writeln!(f, "    offsets {from} to {} cannot be recovered", to - 1)?,
+                None => writeln!(f, "    offsets {from} and later cannot be recovered")?,
             }
         }
         for line in &self.plan.left {
             writeln!(f, "    {line}")?;
         }
         for path in self.kept.iter().flatten() {
-            writeln!(f, "    kept: {}", Shown(path))?;
+            writeln!(f, "    quarantined: {}", Shown(path))?;
         }
         Ok(())
     }
@@ -242,7 +247,7 @@ pub fn repair(dir: &Path, apply: bool) -> Result<Repair, String> {
     let partition = match (&found.failures[..], &found.partitions[..]) {
         ([], [partition]) => partition,
         ([failure, ..], _) => return Err(failure.to_string()),
-        _ => return Err(format!("{}: not one partition", Shown(dir))),
+        _ => return Err(format!("{}: not a single partition", Shown(dir))),
     };
     match one(partition, apply) {
         Ok(Outcome::Done(done)) => {
@@ -340,9 +345,10 @@ pub(crate) fn indexes(
             }
             let path = report.path.with_extension("index");
             let state = if made { "rebuilt" } else { report.index.word() };
-            let json = || json!({"path": path.to_string_lossy(), "index": state, "batches": report.batches});
+            let (name, batches) = (path.to_string_lossy(), report.batches);
+            let json = || json!({"path": name, "index": state, "batches": batches});
             let is_due = rebuild && !is_useful && !made && report.named_offset.is_some();
-            let hint = if is_due { "; --apply makes it anew" } else { "" };
+            let hint = if is_due { "; run with --apply to rebuild it" } else { "" };
             documents.push(session, json, &format!("{state:<9} {}{hint}\n", Shown(&path)))?;
         }
     }

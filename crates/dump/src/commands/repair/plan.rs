@@ -160,7 +160,7 @@ pub(crate) fn plan(
             named,
             len: survey.len,
             runs: survey.runs,
-            why: survey.why.unwrap_or_else(|| "its batches are not its own".to_string()),
+            why: survey.why.unwrap_or_else(|| "its batches belong to another segment".to_string()),
         });
     }
     plan.leave_what_would_take_anothers_place();
@@ -191,15 +191,16 @@ impl Survey {
     /// Whether it has to stay although it is not whole; says why.
     fn is_left(&self, plan: &mut Plan, segment: &Segment) -> bool {
         let why = if self.unreadable {
-            "some of it cannot be read, and may be the next time".to_string()
+            "parts of it are unreadable, and the error may be temporary".to_string()
         } else if self.too_many {
-            "it is in more than 10,000 pieces: extract what you need".to_string()
+            "it has more than 10,000 fragments; use corelog-dump extract to recover data"
+                .to_string()
         } else if let Some(foreign) = self.foreign {
-            format!("its batches are those of partition {foreign}: it stands in the wrong place")
+            format!("its batches belong to partition {foreign}, so it is in the wrong directory")
         } else {
             return false;
         };
-        plan.left.push(format!("{}: left as it is: {why}", Shown(&segment.path)));
+        plan.left.push(format!("{}: left unchanged: {why}", Shown(&segment.path)));
         true
     }
 
@@ -300,8 +301,8 @@ impl Plan {
         self.left.extend(stays.iter().map(|replace| {
             let path = Shown(&replace.path);
             format!(
-                "{path}: left as it is: its batches belong under the name of another damaged file; \
-                 move one of the two out of the directory and run again"
+                "{path}: left unchanged: its batches need the name of another damaged file; move \
+                 one of the two out of the directory and run again"
             )
         }));
     }
@@ -313,7 +314,7 @@ impl Plan {
             if end < start {
                 self.lost.push(Offsets { from: end, to: Some(start) });
             } else if end > start {
-                self.left.push(format!("offsets {start} to {} stand in two files", end - 1));
+                self.left.push(format!("offsets {start} to {} are stored in two files", end - 1));
             }
         }
     }
@@ -381,36 +382,37 @@ impl Plan {
         for replace in &self.replace {
             let path = Shown(&replace.path);
             lines.push(format!("{path}: {}", replace.why));
-            lines.push(format!(
-                "{path}: the original goes to quarantine, all {} bytes",
-                replace.len
-            ));
+            lines.push(format!("{path}: quarantine the original ({} bytes)", replace.len));
             for run in &replace.runs {
                 let (name, kept) = (segment_file_name(run.offsets.start), &run.range);
                 let (from, to) = (run.offsets.start, run.offsets.end - 1);
                 lines.push(format!(
-                    "{path}: bytes {} to {} become {name}: {} batches, offsets {from} to {to}",
+                    "{path}: keep bytes {} to {} as {name}: {} batches, offsets {from} to {to}",
                     kept.start, kept.end, run.batches
                 ));
             }
             if replace.runs.is_empty() {
-                lines.push(format!("{path}: nothing of it can be read, nothing takes its place"));
+                lines.push(format!("{path}: no readable batches, so it is not replaced"));
             }
         }
         for log in &self.reindex {
-            lines.push(format!("{}: its index is made anew", segment_file_name(*log)));
+            lines.push(format!("{}: rebuild the index", segment_file_name(*log)));
         }
         if let Some(begin) = self.begin {
             let name = segment_file_name(begin);
-            lines.push(format!("{name}: created empty, so that no offset is given twice"));
+            lines.push(format!("{name}: create an empty segment so that no offset is reused"));
         }
         for gap in &self.gaps {
-            lines.push(format!("{}: lets consumers continue after the gap", gap_file_name(gap)));
+            lines.push(format!(
+                "{}: record the gap so that consumers can continue after it",
+                gap_file_name(gap)
+            ));
         }
         if let Some(manifest) = &self.manifest {
             let Mark { segment, position, next_offset, .. } = manifest.mark;
             lines.push(format!(
-                "manifest: its mark moves to {position} in {}, next offset {next_offset}",
+                "manifest: move the durable mark to byte {position} of {}, next offset \
+                 {next_offset}",
                 segment_file_name(segment)
             ));
         }

@@ -1,4 +1,4 @@
-//! `stats` as it was typed.
+//! Arguments of `stats`.
 
 use std::path::PathBuf;
 
@@ -6,11 +6,10 @@ use clap::Args;
 
 use crate::commands::select_args::SelectArgs;
 
-/// Draw how large batches and messages are, how far apart, how long under way, and how many bytes
-/// a second came.
+/// Chart batch and message sizes, time between batches, producer-to-server delay and throughput.
 ///
-/// The delay of a message is from the producer's time to the server's; clocks that disagree make
-/// some negative, which are counted apart. Percentiles are exact to an eighth.
+/// A message's delay is its server timestamp minus its origin timestamp. Negative delays, caused by
+/// clock skew, are counted separately. Percentiles are accurate to within 12.5%.
 ///
 /// Example: corelog-dump stats --time -1h.. --svg hour.svg streams/0/topics/0
 #[derive(Debug, Args)]
@@ -20,10 +19,10 @@ pub(crate) struct StatsArgs {
     pub(crate) paths: Vec<PathBuf>,
     #[command(flatten)]
     pub(crate) select: SelectArgs,
-    /// Write the drawings to this file, which must not exist yet.
+    /// Write the charts to this SVG file, which must not exist.
     #[arg(long, value_name = "FILE")]
     pub(crate) svg: Option<PathBuf>,
-    /// One JSON document instead of drawings.
+    /// Print one JSON document instead of charts.
     #[arg(long)]
     pub(crate) json: bool,
 }

@@ -61,17 +61,25 @@ fn summary(stats: &Stats, out: Out<'_>, style: Style) -> io::Result<()> {
         let share = |bytes: u64| bytes as f64 * 100.0 / stats.bytes.max(1) as f64;
         writeln!(
             out,
-            "  payloads {:.1} %, user headers {:.1} %; entropy of payloads {:.2} bits a byte",
+            "  payloads {:.1} %, user headers {:.1} %; payload entropy {:.2} bits per byte",
             share(stats.payload_bytes),
             share(stats.user_header_bytes),
             stats.entropy_bits(),
         )?;
     }
     if stats.time_went_back > 0 {
-        writeln!(out, "  {} batches stamped before the one in front", stats.time_went_back)?;
+        writeln!(
+            out,
+            "  {} batches have an earlier timestamp than the previous batch",
+            stats.time_went_back
+        )?;
     }
     if stats.from_the_future > 0 {
-        writeln!(out, "  {} messages stamped before their producer's time", stats.from_the_future)?;
+        writeln!(
+            out,
+            "  {} messages have a server timestamp before their origin timestamp",
+            stats.from_the_future
+        )?;
     }
     Ok(())
 }
@@ -79,7 +87,7 @@ fn summary(stats: &Stats, out: Out<'_>, style: Style) -> io::Result<()> {
 fn rate(stats: &Stats, out: Out<'_>, style: Style) -> io::Result<()> {
     let rates = stats.rate.rates();
     let Some(most) = rates.iter().max().filter(|most| **most > 0) else { return Ok(()) };
-    let title = style.paint(Colour::Title, "bytes a second");
+    let title = style.paint(Colour::Title, "bytes per second");
     let width = Micros(stats.rate.width_us());
     writeln!(out, "\n{title}  up to {}, each column {width}", Bytes(*most))?;
     let column = |rate: &u64| match u128::from(*rate) * 8 / u128::from(*most) {

@@ -162,11 +162,11 @@ impl Stats {
     /// The histograms with their names in JSON, titles, and what they count.
     fn histograms(&self) -> [(&'static str, &'static str, Unit, &Histogram); 5] {
         [
-            ("batch_bytes", "bytes of a batch", Unit::Bytes, &self.batch_bytes),
-            ("batch_messages", "messages of a batch", Unit::Messages, &self.batch_messages),
-            ("payload_bytes", "bytes of a payload", Unit::Bytes, &self.payload_sizes),
-            ("gap_us", "from a batch to the next", Unit::Micros, &self.gaps_us),
-            ("delay_us", "from the producer to the server", Unit::Micros, &self.delays_us),
+            ("batch_bytes", "batch size", Unit::Bytes, &self.batch_bytes),
+            ("batch_messages", "messages per batch", Unit::Messages, &self.batch_messages),
+            ("payload_bytes", "payload size", Unit::Bytes, &self.payload_sizes),
+            ("gap_us", "time between batches", Unit::Micros, &self.gaps_us),
+            ("delay_us", "producer-to-server delay", Unit::Micros, &self.delays_us),
         ]
     }
 }

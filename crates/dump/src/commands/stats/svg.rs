@@ -61,7 +61,7 @@ pub(super) fn write(stats: &Stats, file: File) -> io::Result<()> {
     let (start, width) = (stats.rate.start().unwrap_or(0), stats.rate.width_us());
     let rates = stats.rate.rates();
     let most = rates.iter().max().copied().unwrap_or(0);
-    let title = format!("bytes a second, up to {}, each bar {}", Bytes(most), Micros(width));
+    let title = format!("bytes per second, up to {}, each bar {}", Bytes(most), Micros(width));
     let bars = rates.into_iter().zip(0..).map(|(value, number)| Bar {
         value,
         label: String::new(),

@@ -1,4 +1,4 @@
-//! `verify` as it was typed.
+//! Arguments of `verify`.
 
 use std::path::PathBuf;
 
@@ -6,11 +6,11 @@ use clap::Args;
 
 use crate::scan::walk::Level;
 
-/// Check every checksum and every rule; one verdict for each file.
+/// Verify all checksums and format rules, and print a verdict for each file.
 ///
-/// A file is clean, or it has a torn tail (damage with nothing readable after it, as a crash
-/// leaves it), or it is corrupt (damage with readable batches after it, or below what the
-/// partition's manifest knows to be durable).
+/// The verdict is clean, torn_tail (damage with nothing readable after it, as left by a crash) or
+/// corrupt (damage followed by readable batches, or below the durable mark in the partition's
+/// manifest).
 ///
 /// Example: corelog-dump verify --json /var/lib/corelog | jq '.files[] | select(.verdict != "clean")'
 #[derive(Debug, Args)]
@@ -18,13 +18,13 @@ pub(crate) struct VerifyArgs {
     /// Data directories, topics, partitions or .log files.
     #[arg(required = true, value_name = "PATH")]
     pub(crate) paths: Vec<PathBuf>,
-    /// One JSON document instead of text.
+    /// Print one JSON document instead of text.
     #[arg(long)]
     pub(crate) json: bool,
-    /// How closely to look.
+    /// Which checksums to verify.
     #[arg(long, value_enum, default_value_t = Level::Full)]
     pub(crate) level: Level,
-    /// Files to work on at once; by default as many as there are CPUs.
+    /// Number of files to verify in parallel. Defaults to the number of CPUs.
     #[arg(long, value_name = "N")]
     pub(crate) jobs: Option<std::num::NonZeroUsize>,
 }

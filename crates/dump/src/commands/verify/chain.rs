@@ -35,8 +35,9 @@ pub(crate) fn hold_together(reports: &mut Vec<Report>, dir: &Path, durable: &Dur
     if let Some(first_retained) = durable.first_retained() {
         for report in reports.iter_mut() {
             if report.last_offset.is_some_and(|last| last < first_retained) {
-                let detail =
-                    format!("all of it is below the first retained offset, {first_retained}");
+                let detail = format!(
+                    "the whole segment is below the first retained offset {first_retained}"
+                );
                 report.findings.push(Finding { what: "not_retained", place: None, detail });
             }
         }
@@ -60,9 +61,9 @@ fn broken_chain(report: &Report, begins: Option<u64>) -> Fault {
     let (expected, found) = (say(ends), say(begins));
     let detail = match (ends, begins) {
         (Some(ends), Some(begins)) => {
-            format!("the next segment begins with offset {begins}, this one ends before {ends}")
+            format!("the next segment starts at offset {begins}, but this one ends before {ends}")
         }
-        _ => "the next segment cannot follow this one".to_string(),
+        _ => "the next segment is not contiguous with this one".to_string(),
     };
     let position = report.bytes - report.zero_tail;
     let (offset, field, resumes) = (ends, "next_segment", None);
@@ -91,7 +92,9 @@ fn ends_before_the_mark(reports: &mut [Report], number: usize, dir: &Path, durab
         field: "next_segment",
         expected: Said::Number(begins),
         found: Said::Number(ends),
-        detail: format!("the log ends before {ends}, and all before {begins} was durable"),
+        detail: format!(
+            "the log ends before offset {ends}, but offsets before {begins} were durable"
+        ),
         resumes: None,
     });
 }
@@ -111,8 +114,7 @@ fn lost_segment(path: &Path, offset: u64) -> Report {
         field: "segment",
         expected: Said::Words("present".to_string()),
         found: Said::Words("missing".to_string()),
-        detail: "the manifest says that it is part of the log, but there is no such file"
-            .to_string(),
+        detail: "the manifest refers to this segment, but the file is missing".to_string(),
         resumes: None,
     });
     report

@@ -136,7 +136,7 @@ pub(crate) fn partition_reports(
         found = Some((reports, about));
         Ok(())
     })?;
-    found.ok_or_else(|| Failure::not_ours(&partition.dir, "not looked at"))
+    found.ok_or_else(|| Failure::not_ours(&partition.dir, "not checked"))
 }
 
 /// What is done with the reports on a partition.

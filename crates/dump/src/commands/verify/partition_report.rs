@@ -87,7 +87,9 @@ impl PartitionReport {
             && table.incarnation != life
         {
             let other = table.incarnation;
-            let why = format!("stored in incarnation {other}, the manifest names {life}");
+            let why = format!(
+                "consumer offsets are from incarnation {other}, but the manifest has {life}"
+            );
             note("consumer_offsets_of_another_life", vec![why]);
         }
         // What was stored beyond the log's end is clamped at the next opening.
@@ -98,7 +100,7 @@ impl PartitionReport {
         if let (Some(highest), Some(end)) = (highest, end)
             && highest >= end.max(1)
         {
-            let why = format!("offset {highest} is stored, the log ends before {end}");
+            let why = format!("consumer offset {highest} is stored, but the log ends before {end}");
             note("consumer_offset_beyond_the_end", vec![why]);
         }
     }
@@ -220,13 +222,14 @@ pub(crate) fn home_json(home: &Home) -> Value {
 impl Display for PartitionReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let path = Shown(&self.path);
-        for (what, list) in [("lost or unreadable", &self.holes), ("held twice", &self.overlaps)] {
+        for (what, list) in [("lost or unreadable", &self.holes), ("stored twice", &self.overlaps)]
+        {
             for Offsets { from, to } in list {
                 match to {
                     Some(to) => {
                         writeln!(f, "          {path}: offsets {from} to {} {what}", to - 1)?
                     }
-                    None => writeln!(f, "          {path}: offsets from {from} on {what}")?,
+                    None => writeln!(f, "          {path}: offsets {from} and later {what}")?,
                 }
             }
         }

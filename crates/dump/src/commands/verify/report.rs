@@ -287,22 +287,22 @@ impl Display for Report {
         }
         write!(f, ", {} bytes", self.bytes)?;
         if self.zero_tail > 0 {
-            write!(f, " (the last {} zeros)", self.zero_tail)?;
+            write!(f, " ({} trailing zeros)", self.zero_tail)?;
         }
         writeln!(f, ", index {}", self.index.word())?;
         for fault in &self.faults.kept {
             write!(f, "          damage at {}", fault.position)?;
             if let Some(offset) = fault.offset {
-                write!(f, ", offset {offset} expected there")?;
+                write!(f, ", expected offset {offset}")?;
             }
             write!(f, ": {}", fault.detail)?;
             match fault.resumes {
-                Some((at, offset)) => writeln!(f, "; goes on at {at} with offset {offset}")?,
+                Some((at, offset)) => writeln!(f, "; resumes at {at} with offset {offset}")?,
                 None => writeln!(f)?,
             }
         }
         if self.faults.more > 0 {
-            writeln!(f, "          and damage at {} more places", self.faults.more)?;
+            writeln!(f, "          and damage at {} more positions", self.faults.more)?;
         }
         for finding in &self.findings.kept {
             write!(f, "          finding: {}", finding.detail)?;

@@ -65,11 +65,12 @@ fn report_of(
         report.note("index_unreadable", failure.to_string());
     }
     if let Some(from) = walked.unchecked_from {
-        let detail = format!("gave up looking for batches at {from}: too many bytes look like one");
+        let detail =
+            format!("search for valid batches stopped at {from}: too many false candidates");
         report.note("unchecked", detail);
     }
     if source.is_live() {
-        let detail = "a process holds this file: its tail may be in motion";
+        let detail = "another process has this file locked and may be writing its tail";
         report.note("held", detail.to_string());
     }
     report.not_checked = unchecked(source, known, &report, walked.unchecked_from);
@@ -89,26 +90,26 @@ fn unchecked(
         list.push(Unchecked { what, range, detail: detail.to_string() });
     };
     match report.level {
-        Level::Layout => add("checksums", None, "no checksum, at level layout"),
-        Level::Batch => add("frame_checksums", None, "the frames' checksums, at level batch"),
+        Level::Layout => add("checksums", None, "all checksums (level layout)"),
+        Level::Batch => add("frame_checksums", None, "frame checksums (level batch)"),
         Level::Full => {}
     }
     if report.index == IndexState::Missing {
-        add("index", None, "the index: there is none");
+        add("index", None, "index: the file is missing");
     }
     if known.partition_id.is_none() {
-        add("partition_id", None, "whose partition it is: its place does not say");
+        add("partition_id", None, "partition id: not given by the path");
     }
     if known.first_offset.is_none() {
-        add("first_offset", None, "where it begins: its name does not say");
+        add("first_offset", None, "base offset: not given by the file name");
     }
     for lost in source.unreadable() {
         let end = lost.end.min(source.len());
-        add("bytes", Some((lost.start, end)), "the device does not give these bytes back");
+        add("bytes", Some((lost.start, end)), "the device cannot read these bytes");
     }
     if let Some(from) = gave_up_at {
         let range = Some((from, source.len()));
-        add("bytes", range, "the search behind damage gave up: too many bytes look like a batch");
+        add("bytes", range, "search for valid batches stopped: too many false candidates");
     }
     list
 }
@@ -127,8 +128,12 @@ impl Report {
         let Findings { deltas_not_index, time_went_back, user_headers_malformed } = findings;
         let odd = [
             (deltas_not_index, "deltas_not_index", "offset deltas are not 0, 1, 2, .."),
-            (time_went_back, "time_went_back", "base timestamp is not later than the one before"),
-            (user_headers_malformed, "user_headers_malformed", "user headers break the structure"),
+            (
+                time_went_back,
+                "time_went_back",
+                "base timestamp is not later than the previous batch's",
+            ),
+            (user_headers_malformed, "user_headers_malformed", "malformed user headers"),
         ];
         for (_, what, detail) in odd.into_iter().filter(|(is, ..)| *is) {
             let place = Some((at, header.base_offset));
