@@ -15,6 +15,29 @@ pub(crate) const CRATES: &[(&str, &[&str])] = &[
         &["segment", "resources", "appender", "consumers", "read", "recover", "partition"],
     ),
     ("crates/shard/src/", &["transport", "worker", "api"]),
+    (
+        "crates/engine/src/",
+        &[
+            "topic",
+            "data_dir",
+            "groups",
+            "jobs",
+            "observe",
+            "runtime",
+            "catalog",
+            "limits",
+            "machine",
+            "lifecycle",
+            "api",
+            // The public modules, on top of everything that they expose.
+            "calls",
+            "consumers",
+            "error",
+            "stats",
+            "streams",
+            "metrics",
+        ],
+    ),
 ];
 
 /// Reports every path in the crate at `src` that leads to a higher layer, and an outdated `order`.

@@ -14,11 +14,12 @@ const OURS: &[(&str, &[&str])] = &[
     ("corelog", &["corelog-format", "corelog-io", "corelog-storage", "corelog-shard"]),
     ("corelog-dump", &["corelog-format", "corelog-io"]),
     ("corelog-sim", &["corelog-format", "corelog-io", "corelog-storage", "corelog-shard"]),
-    ("corelog-crash", &["corelog", "corelog-dump", "corelog-format"]),
+    ("corelog-crash", &["corelog", "corelog-dump", "corelog-format", "corelog-testkit"]),
     ("corelog-broker", &["corelog", "corelog-format"]),
     ("corelog-bench", &["corelog", "corelog-format"]),
     ("corelog-peers", &["corelog"]),
     ("corelog-interop", &[]),
+    ("corelog-testkit", &[]),
     ("corelog-tidy", &[]),
 ];
 
