@@ -88,8 +88,8 @@ fn serve(settings: Settings, signals: &mut Signals) -> Result<(), Box<dyn std::e
     let mut broker = Broker::start(settings.broker)?;
     if let Some(password) = broker.made_password() {
         eprintln!(
-            "corelog-broker: {PASSWORD_VARIABLE} is not set and no password is stored; from now on \
-             the password of user iggy is {}",
+            "corelog-broker: {PASSWORD_VARIABLE} is not set and no password is stored. Save this \
+             now, it is shown only once: the generated password for user iggy is {}",
             password.reveal()
         );
     }

@@ -66,7 +66,7 @@ pub(crate) fn random<const N: usize>() -> std::io::Result<[u8; N]> {
     let got = rustix::rand::getrandom(&mut random, rustix::rand::GetRandomFlags::empty())?;
     match got == N {
         true => Ok(random),
-        false => Err(std::io::Error::other("the kernel gave too few random bytes")),
+        false => Err(std::io::Error::other("getrandom returned too few bytes")),
     }
 }
 

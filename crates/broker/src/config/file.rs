@@ -30,7 +30,7 @@ pub(super) fn read(path: &Path) -> Result<Vec<Entry>, ConfigError> {
     let file = File::open(path).and_then(|file| file.take(LEN_MAX + 1).read_to_string(&mut text));
     file.map_err(|error| failed(None, error.to_string()))?;
     if text.len() as u64 > LEN_MAX {
-        return Err(failed(None, format!("longer than {LEN_MAX} bytes")));
+        return Err(failed(None, format!("the file is larger than {LEN_MAX} bytes")));
     }
     parse(&text).map_err(|(line, why)| failed(Some(line), why))
 }
@@ -51,11 +51,14 @@ fn parse(text: &str) -> Result<Vec<Entry>, (usize, String)> {
             DeValue::String(text) => text.to_string(),
             DeValue::Boolean(flag) if options::OPTIONS[option].value == "BOOL" => flag.to_string(),
             DeValue::Integer(number) => i128::from_str_radix(number.as_str(), number.radix())
-                .map_err(|_| (line, format!("{key}: too large a number")))?
+                .map_err(|_| (line, format!("{key}: the number is too large")))?
                 .to_string(),
             other => {
                 let kind = other.type_str();
-                return Err((line, format!("{key}: {kind} where a string or a number belongs")));
+                return Err((
+                    line,
+                    format!("{key}: expected a string or an integer, found {kind}"),
+                ));
             }
         };
         Ok(Entry { option, line, text })
@@ -65,10 +68,10 @@ fn parse(text: &str) -> Result<Vec<Entry>, (usize, String)> {
 
 fn unknown(key: &str) -> String {
     match key {
-        "root_password" | "password" => format!(
-            "unknown key {key:?}: the password comes from CORELOG_ROOT_PASSWORD, never from a file"
-        ),
-        _ => format!("unknown key {key:?}: corelog-broker --help lists the options"),
+        "root_password" | "password" => {
+            format!("unknown key {key:?}: set the password with the CORELOG_ROOT_PASSWORD variable")
+        }
+        _ => format!("unknown key {key:?}: see corelog-broker --help"),
     }
 }
 

@@ -10,23 +10,23 @@ use super::ConfigError;
 use super::options::{OPTIONS, defaults};
 use crate::PASSWORD_VARIABLE;
 
-const ABOUT: &str = "A single-node broker for Apache Iggy's clients, on the Corelog storage engine";
+const ABOUT: &str = "A single-node broker for Apache Iggy clients, on the Corelog storage engine";
 
 const LONG_ABOUT: &str = "\
-A single-node broker for Apache Iggy's clients, on the Corelog storage engine.
+A single-node broker for Apache Iggy clients, on the Corelog storage engine.
 
-The one user is \"iggy\". Its password comes from CORELOG_ROOT_PASSWORD and is kept as a hash in the \
-data directory. Where none was ever given, one is made up and printed once, on standard error.
+The only user is \"iggy\". Set its password with CORELOG_ROOT_PASSWORD; a hash is stored in the data
+directory. If no password is set or stored, one is generated and printed once to standard error.
 
-Every option is also a variable of the environment and a key of the file of --config: --log-level, \
-CORELOG_LOG_LEVEL, log_level. The command line holds before the environment, that before the file.";
+Options can be set by flag (--log-level), environment variable (CORELOG_LOG_LEVEL) or key in the
+--config file (log_level). Flags override the environment, which overrides the file.";
 
 const EXAMPLE: &str = "\
 Example: CORELOG_ROOT_PASSWORD=iggy corelog-broker --data /var/lib/corelog
 
-SIGTERM and SIGINT stop it in order, a second one without waiting for connections. It ends with 0 \
-then, with 1 where it could not start or not close everything, with 2 where it was told wrong \
-things.";
+SIGTERM or SIGINT starts a graceful shutdown. A second signal stops waiting for connections.
+
+Exit status: 0 after a clean shutdown, 1 if startup or shutdown failed, 2 for invalid options.";
 
 /// What stands on the command line.
 pub(super) struct Flags {
@@ -73,11 +73,11 @@ fn command() -> Command {
         .long("config")
         .value_name("FILE")
         .value_parser(clap::value_parser!(PathBuf))
-        .help("File with options, in TOML [env: CORELOG_CONFIG]");
+        .help("Read options from this TOML file [env: CORELOG_CONFIG]");
     let print = Arg::new("print-config")
         .long("print-config")
         .action(ArgAction::SetTrue)
-        .help("Print what holds, and from where, as such a file; start nothing");
+        .help("Print the effective options and their sources as TOML, then exit");
     let rebuild = Arg::new("rebuild-catalog")
         .long("rebuild-catalog")
         .value_name("DURABILITY")
@@ -85,8 +85,9 @@ fn command() -> Command {
         .num_args(0..=1)
         .default_missing_value("persisted")
         .help(
-            "Add every partition directory to the catalog and exit: for a lost or outdated \
-             catalog, or an Iggy server's data. Adopted topics are persisted unless specified",
+            "Add every partition directory to the catalog, then exit. Use this for a lost or \
+             outdated catalog, or to import an Iggy server's data. Adopted topics get this \
+             durability (persisted if omitted)",
         );
     debug_assert!(LONG_ABOUT.contains(PASSWORD_VARIABLE));
     Command::new("corelog-broker")

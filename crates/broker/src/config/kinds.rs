@@ -41,7 +41,7 @@ fn quoted(text: impl Display) -> Option<String> {
 
 impl Kind for PathBuf {
     fn parse(text: &str) -> Result<PathBuf, String> {
-        if text.is_empty() { Err("a path is expected".to_owned()) } else { Ok(text.into()) }
+        if text.is_empty() { Err("the path is empty".to_owned()) } else { Ok(text.into()) }
     }
 
     fn show(&self) -> Option<String> {
@@ -51,7 +51,9 @@ impl Kind for PathBuf {
 
 impl Kind for SocketAddr {
     fn parse(text: &str) -> Result<SocketAddr, String> {
-        text.parse().map_err(|_| format!("{text:?} is no address: write 127.0.0.1:8090, [::]:8090"))
+        text.parse().map_err(|_| {
+            format!("{text:?}: expected an address such as 127.0.0.1:8090 or [::]:8090")
+        })
     }
 
     fn show(&self) -> Option<String> {
@@ -61,7 +63,7 @@ impl Kind for SocketAddr {
 
 impl Kind for usize {
     fn parse(text: &str) -> Result<usize, String> {
-        text.parse().map_err(|_| format!("{text:?} is no whole number"))
+        text.parse().map_err(|_| format!("{text:?}: expected a non-negative integer"))
     }
 
     fn show(&self) -> Option<String> {
@@ -106,7 +108,7 @@ impl<T: Kind> Kind for Option<T> {
 impl Kind for Size {
     fn parse(text: &str) -> Result<Size, String> {
         let wrong =
-            || format!("{text:?} is no size: write 64MiB, 1 GiB, 500 kB or a number of bytes");
+            || format!("{text:?}: expected a size such as 64MiB, 500kB or a number of bytes");
         let size = ByteSize::from_str(text).map_err(|_| wrong())?;
         usize::try_from(size.as_u64()).map(Size).map_err(|_| wrong())
     }
@@ -124,7 +126,7 @@ impl Kind for Size {
 impl Kind for Duration {
     fn parse(text: &str) -> Result<Duration, String> {
         let time = humantime::parse_duration(text);
-        time.map_err(|_| format!("{text:?} is no time: write 30s, 500ms, 5min"))
+        time.map_err(|_| format!("{text:?}: expected a duration such as 500ms, 30s or 5min"))
     }
 
     fn show(&self) -> Option<String> {
@@ -174,7 +176,7 @@ impl Kind for Vec<usize> {
     fn parse(text: &str) -> Result<Vec<usize>, String> {
         /// No machine has more.
         const MAX: usize = 1 << 16;
-        let wrong = || format!("{text:?} names no CPUs: write 0,2-5");
+        let wrong = || format!("{text:?}: expected a CPU list such as 0,2-5");
         let mut cpus = Vec::new();
         for part in text.split(',') {
             let (first, last) = part.split_once('-').unwrap_or((part, part));

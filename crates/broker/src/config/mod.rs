@@ -1,16 +1,15 @@
-//! How an operator says what he wants: flags, variables of the environment, a file.
+//! Configuration from flags, environment variables and a TOML file.
 //!
-//! | file | what it is |
+//! | module | contents |
 //! | --- | --- |
-//! | `options` | the table of all options: the one place that knows them |
-//! | `kinds` | sizes, times, addresses: text to values and back |
-//! | `file` | the file, in TOML: keys and values with their lines |
+//! | `options` | the table of all options |
+//! | `kinds` | parsing and formatting of sizes, durations and addresses |
+//! | `file` | the TOML file |
 //! | `flags` | the command line |
-//! | `read` | all of them together; what holds, and from where |
+//! | `read` | merges the sources |
 //!
-//! An option `log_level` is `--log-level` on the command line, `CORELOG_LOG_LEVEL` in the environment
-//! and `log_level` in the file. The command line holds before the environment, the environment before
-//! the file, the file before the default.
+//! The option `log_level` is `--log-level` on the command line, `CORELOG_LOG_LEVEL` in the environment
+//! and `log_level` in the file. Flags override the environment, which overrides the file.
 
 mod file;
 mod flags;

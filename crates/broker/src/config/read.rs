@@ -61,7 +61,7 @@ fn set(
 ) -> Result<(), ConfigError> {
     let set = match text.to_str() {
         Some(text) => (OPTIONS[place].set)(settings, text),
-        None => Err("it is no UTF-8".to_owned()),
+        None => Err("the value is not valid UTF-8".to_owned()),
     };
     settings.sources[place] = source;
     set.map_err(|why| ConfigError::Value { name, why })
@@ -70,17 +70,19 @@ fn set(
 /// What is wrong with it is told without a word of it.
 fn password(text: &OsStr) -> Result<RootPassword, ConfigError> {
     let failed = |why| ConfigError::Value { name: PASSWORD_VARIABLE.to_owned(), why };
-    let text = text.to_str().ok_or_else(|| failed("it is no UTF-8".to_owned()))?;
+    let text = text.to_str().ok_or_else(|| failed("the value is not valid UTF-8".to_owned()))?;
     RootPassword::new(text).map_err(|error| failed(error.to_string()))
 }
 
 impl Settings {
-    /// What holds, and from where, as a file that would say the same. Without the password.
+    /// The effective options and their sources, as a TOML file. The password is omitted.
     pub fn printed(&self) -> String {
-        let mut out = String::from("# What holds, and from where it is.\n");
+        let mut out = String::from(
+            "# Effective configuration. Each comment names the source of the value.\n",
+        );
         let from = |option: &Opt, source| match source {
-            Source::Default => "the default".to_owned(),
-            Source::File { line } => format!("line {line} of the file"),
+            Source::Default => "default".to_owned(),
+            Source::File { line } => format!("config file, line {line}"),
             Source::Environment => option.variable(),
             Source::CommandLine => format!("--{}", option.flag()),
         };
@@ -88,15 +90,15 @@ impl Settings {
             let from = from(option, *source);
             let written = match (option.show)(self) {
                 Some(value) => writeln!(out, "{} = {value} # {from}", option.key),
-                None => writeln!(out, "# {} is not set: {}", option.key, option.help),
+                None => writeln!(out, "# {} is not set. {}", option.key, option.help),
             };
             written.expect("a string takes everything");
         }
         let password = match self.broker.password {
             Some(_) => "from CORELOG_ROOT_PASSWORD, not shown",
-            None => "the stored one, or one that is made up",
+            None => "as stored, or generated on first start",
         };
-        out.push_str(&format!("# The password of the user iggy: {password}.\n"));
+        out.push_str(&format!("# Password for user iggy: {password}.\n"));
         out
     }
 }
@@ -144,12 +146,12 @@ mod tests {
         assert_eq!((clients.frame_timeout, clients.reply_timeout), (secs(1), secs(30)));
         let printed = settings.printed();
         for line in [
-            "data = \"/file\" # line 1 of the file",
+            "data = \"/file\" # config file, line 1",
             "login_timeout = \"3s\" # --login-timeout",
             "idle_timeout = \"2s\" # CORELOG_IDLE_TIMEOUT",
-            "frame_timeout = \"1s\" # line 4 of the file",
-            "reply_timeout = \"30s\" # the default",
-            "frame_bytes = \"64MiB\" # the default",
+            "frame_timeout = \"1s\" # config file, line 4",
+            "reply_timeout = \"30s\" # default",
+            "frame_bytes = \"64MiB\" # default",
         ] {
             assert!(printed.lines().any(|found| found == line), "{line}\n{printed}");
         }
@@ -184,7 +186,7 @@ mod tests {
         assert!(refused(&[], &[]).contains("--data"));
         assert!(refused(&["--data", "/d", "--listen", "here"], &[]).starts_with("--listen: "));
         let text = refused(&["--data", "/d"], &[("CORELOG_SHARDS", "many")]);
-        assert_eq!(text, "CORELOG_SHARDS: \"many\" is no whole number");
+        assert_eq!(text, "CORELOG_SHARDS: \"many\": expected a non-negative integer");
         let text = refused(&["--data", "/d"], &[("CORELOG_ROOT_PASSWORD", "ab")]);
         assert_eq!(text, "CORELOG_ROOT_PASSWORD: the password must be 3 to 100 bytes long, got 2");
         assert!(refused(&["--root-password", "x"], &[]).contains("unexpected argument"));

@@ -44,8 +44,8 @@ impl NotHeard {
     /// For the operator.
     pub(crate) const fn why(self) -> &'static str {
         match self {
-            NotHeard::Busy => "too many logins at a time",
-            NotHeard::Failures => "too many failed logins from its address (failed_logins)",
+            NotHeard::Busy => "too many concurrent logins",
+            NotHeard::Failures => "too many failed logins from this address (failed_logins)",
         }
     }
 }

@@ -65,18 +65,19 @@ impl Health {
         reasons.extend(disks.find_map(|(dir, needed)| {
             let (free, total) = crate::process::disk(&dir);
             let is_full = free < needed.min(total / 8);
-            is_full.then(|| format!("the disk of {} is full: {free} bytes free", dir.display()))
+            is_full
+                .then(|| format!("the disk holding {} is full: {free} bytes free", dir.display()))
         }));
         let last = self.last_failure.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let recent = last.filter(|(at, _)| at.elapsed() < FAILURE_COUNTS_FOR);
         let failure = recent.map(|(_, error)| error).or_else(|| self.refusals.lasting(stats));
-        reasons.extend(failure.map(|error| format!("sends fail: {error}")));
+        reasons.extend(failure.map(|error| format!("appends are failing: {error}")));
         if stats.io.iter().any(|io| io.hanging > 0) {
-            reasons.push("a disk operation hangs".to_owned());
+            reasons.push("a disk operation is stalled".to_owned());
         }
         let failed = stats.shards.iter().flat_map(|shard| &shard.failed).map(ToString::to_string);
         let poisoned = partitions().filter(|(_, partition)| partition.poisoned);
-        let poisoned = poisoned.map(|(id, _)| format!("{id} takes no sends after an I/O error"));
+        let poisoned = poisoned.map(|(id, _)| format!("{id} rejects appends after an I/O error"));
         reasons.extend(failed.chain(poisoned).take(REASONS_MAX));
         reasons
     }

@@ -10,7 +10,6 @@ use super::signal::Signal;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Phase {
     /// Nothing: its client has asked nothing.
-    #[error("timed out waiting for a request (idle_timeout)")]
     Idle,
     /// The first byte of a frame has come, the last one has not.
     Receiving,

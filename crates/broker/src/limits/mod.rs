@@ -145,8 +145,8 @@ impl ClientsMay {
         ];
         for (name, value, min, max) in counts {
             if !(min..=max).contains(&value) {
-                let to = if max == usize::MAX { "more".to_owned() } else { max.to_string() };
-                return Err((name, format!("{value} is not allowed: choose {min} to {to}")));
+                let to = if max == usize::MAX { "or more".to_owned() } else { format!("to {max}") };
+                return Err((name, format!("{value} is out of range: expected {min} {to}")));
             }
         }
         let times = [
@@ -157,7 +157,7 @@ impl ClientsMay {
         ];
         for (name, time) in times {
             if time < Duration::from_millis(10) {
-                return Err((name, format!("{time:?} is not allowed: choose 10ms or more")));
+                return Err((name, format!("{time:?} is out of range: expected 10ms or more")));
             }
         }
         Ok(())

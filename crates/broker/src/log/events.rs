@@ -50,68 +50,68 @@ pub(crate) struct Events {
 
 impl Events {
     pub(crate) fn broker_listening(&self, address: SocketAddr, shards: usize) {
-        tell!(self, broker_listening, INFO, { %address, shards, }, "clients can connect");
+        tell!(self, broker_listening, INFO, { %address, shards, }, "accepting connections");
     }
 
     pub(crate) fn broker_draining(&self, connections: usize) {
         tell!(self, broker_draining, INFO, { connections, },
-            "no connection is accepted any more, what is under way is finished");
+            "shutting down: waiting for in-flight requests");
     }
 
     /// `left`: connections that were cut off.
     pub(crate) fn broker_stopped(&self, left: usize) {
-        tell!(self, broker_stopped, INFO, { left, }, "all connections are over");
+        tell!(self, broker_stopped, INFO, { left, }, "finished draining connections");
     }
 
     /// By a limit.
     pub(crate) fn connection_refused(&self, peer: SocketAddr, why: &dyn Display) {
         tell!(self, connection_refused, WARN, { %peer, why = %why, },
-            "a connection was refused");
+            "connection refused");
     }
 
     /// Before it was one.
     pub(crate) fn connection_lost(&self, error: &dyn Display) {
-        tell!(self, connection_lost, WARN, { error = %error, }, "no connection accepted");
+        tell!(self, connection_lost, WARN, { error = %error, }, "failed to accept a connection");
     }
 
     /// Not by its client, or not in order.
     pub(crate) fn connection_ended(&self, peer: SocketAddr, why: &dyn Display) {
-        tell!(self, connection_ended, WARN, { %peer, why = %why, }, "a connection was ended");
+        tell!(self, connection_ended, WARN, { %peer, why = %why, }, "connection closed");
     }
 
     pub(crate) fn frame_passed_over(&self, peer: SocketAddr, error: &dyn Display) {
         tell!(self, frame_passed_over, WARN, { %peer, error = %error, },
-            "a frame says nothing and has no answer");
+            "ignored a frame with an invalid header");
     }
 
     pub(crate) fn logged_in(&self, peer: SocketAddr, sdk: &str, sdk_version: &str) {
-        tell!(self, logged_in, INFO, { %peer, sdk, sdk_version, }, "a client has logged in");
+        tell!(self, logged_in, INFO, { %peer, sdk, sdk_version, }, "client logged in");
     }
 
     pub(crate) fn login_refused(&self, peer: SocketAddr, why: &'static str) {
-        tell!(self, login_refused, WARN, { %peer, why, }, "a login was refused");
+        tell!(self, login_refused, WARN, { %peer, why, }, "login rejected");
     }
 
     pub(crate) fn member_silent(&self, client: ClientId) {
         tell!(self, member_silent, WARN, { %client, },
-            "a member was silent for too long, its groups go on");
+            "consumer group member timed out; rebalancing its groups");
     }
 
     pub(crate) fn append_refused(&self, partition: PartitionId, error: &dyn Display) {
         tell!(self, append_refused, WARN, { %partition, error = %error, },
-            "a batch was not appended");
+            "append failed");
     }
 
     pub(crate) fn poll_failed(&self, partition: PartitionId, error: &dyn Display) {
-        tell!(self, poll_failed, WARN, { %partition, error = %error, }, "a poll was not served");
+        tell!(self, poll_failed, WARN, { %partition, error = %error, }, "poll failed");
     }
 
     pub(crate) fn change_failed(&self, error: &dyn Display) {
-        tell!(self, change_failed, ERROR, { error = %error, }, "a catalog change failed");
+        tell!(self, change_failed, ERROR, { error = %error, }, "catalog change failed");
     }
 
     pub(crate) fn limit_adjusted(&self, change: &str) {
-        tell!(self, limit_adjusted, INFO, { change, }, "a limit was adjusted to the machine");
+        tell!(self, limit_adjusted, INFO, { change, }, "adjusted a limit to fit this machine");
     }
 
     pub(crate) fn consumer_blocks_retention(
@@ -126,10 +126,10 @@ impl Events {
     }
 
     pub(crate) fn password_changed(&self) {
-        tell!(self, password_changed, WARN, {}, "the root user has a new password");
+        tell!(self, password_changed, WARN, {}, "root password changed");
     }
 
     pub(crate) fn scrape_failed(&self, error: &dyn Display) {
-        tell!(self, scrape_failed, WARN, { error = %error, }, "no metrics were given");
+        tell!(self, scrape_failed, WARN, { error = %error, }, "failed to collect metrics");
     }
 }

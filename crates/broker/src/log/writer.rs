@@ -77,7 +77,7 @@ fn write(mut out: impl Write, pieces: &Receiver<Piece>, lost: &AtomicU64) {
         }
         match lost.swap(0, Ordering::Relaxed) {
             0 => {}
-            lines => drop(writeln!(out, "({lines} lines of the log were lost)")),
+            lines => drop(writeln!(out, "({lines} log lines dropped)")),
         }
     }
 }
@@ -119,7 +119,7 @@ mod tests {
         assert_eq!(lines[0], "0\n");
         let told = lines.iter().filter(|line| line.parse::<f64>().is_err()).count();
         assert!(lines.len() - told <= WAITING_MAX + 2, "{} lines were kept", lines.len());
-        assert!(lines.concat().contains("of the log were lost"));
+        assert!(lines.concat().contains("log lines dropped"));
     }
 
     #[test]

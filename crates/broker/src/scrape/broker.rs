@@ -18,44 +18,45 @@ const ACCEPTED: Metric =
 const REFUSED: Metric = (
     "corelog_broker_connections_refused_total",
     Kind::Counter,
-    "Connections ended at once, as there were as many as there may be.",
+    "Connections refused because the connection limit was reached.",
 );
 const MOVED: Metric = (
     "corelog_broker_connections_moved_total",
     Kind::Counter,
-    "Connections that moved to this shard, which owns the partition they keep asking for.",
+    "Connections migrated to this shard because it owns the partition they use.",
 );
 const ENDED: Metric =
-    ("corelog_broker_connections_ended_total", Kind::Counter, "Connections that are over, by why.");
+    ("corelog_broker_connections_ended_total", Kind::Counter, "Connections closed, by reason.");
 const RECEIVED: Metric =
-    ("corelog_broker_received_bytes_total", Kind::Counter, "Bytes of frames received.");
-const SENT: Metric = ("corelog_broker_sent_bytes_total", Kind::Counter, "Bytes of frames sent.");
+    ("corelog_broker_received_bytes_total", Kind::Counter, "Frame bytes received.");
+const SENT: Metric = ("corelog_broker_sent_bytes_total", Kind::Counter, "Frame bytes sent.");
 const REQUESTS: Metric =
-    ("corelog_broker_requests_total", Kind::Counter, "Requests that have an answer, by command.");
+    ("corelog_broker_requests_total", Kind::Counter, "Requests handled, by command.");
 const PASSED_OVER: Metric = (
     "corelog_broker_frames_passed_over_total",
     Kind::Counter,
-    "Frames without an answer, as their header says nothing.",
+    "Frames ignored because their header is invalid.",
 );
 const ERRORS: Metric =
-    ("corelog_broker_errors_total", Kind::Counter, "Answers that are errors, by code of the wire.");
+    ("corelog_broker_errors_total", Kind::Counter, "Error responses, by protocol error code.");
 const EVICTIONS: Metric =
-    ("corelog_broker_evictions_total", Kind::Counter, "Answers that put a client out.");
-const LOGINS: Metric = ("corelog_broker_logins_total", Kind::Counter, "Logins, by result.");
+    ("corelog_broker_evictions_total", Kind::Counter, "Eviction responses sent to clients.");
+const LOGINS: Metric = ("corelog_broker_logins_total", Kind::Counter, "Login attempts, by result.");
 const MEMORY: Metric = (
     "corelog_broker_memory_bytes",
     Kind::Gauge,
-    "Bytes of frames and replies in use, of what there may be.",
+    "Bytes of the frame and reply memory budgets in use.",
 );
 const WAITS: Metric = (
     "corelog_broker_memory_waits_total",
     Kind::Counter,
-    "Times a frame or a reply waited for such memory.",
+    "Times a frame or reply waited for its memory budget.",
 );
-const CONNECTIONS: Metric = ("corelog_broker_connections", Kind::Gauge, "Connections now.");
+const CONNECTIONS: Metric = ("corelog_broker_connections", Kind::Gauge, "Open connections.");
 const STOPPING: Metric =
-    ("corelog_broker_stopping", Kind::Gauge, "1 from the first signal to stop, 0 before.");
-const BUILD: Metric = ("corelog_build_info", Kind::Gauge, "1, with the version of the broker.");
+    ("corelog_broker_stopping", Kind::Gauge, "1 while the broker is shutting down, otherwise 0.");
+const BUILD: Metric =
+    ("corelog_build_info", Kind::Gauge, "Always 1; the label holds the broker version.");
 
 const LAG: Metric = (
     "corelog_broker_consumer_lag_messages",

@@ -180,7 +180,7 @@ fn left(end: Instant) -> io::Result<Duration> {
 impl Inner {
     fn stats(&self) -> Result<EngineStats, String> {
         let stats = within(FIGURES_MAX, self.client.stats());
-        stats.ok_or("a shard did not respond in time")?.map_err(|error| error.to_string())
+        stats.ok_or("timed out waiting for shard statistics")?.map_err(|error| error.to_string())
     }
 
     fn ready(&self) -> Result<(), String> {

@@ -42,7 +42,7 @@ async fn checked(here: &Here, session: &mut Session, request: &Request, body: &[
             match here.shared.gate.admits(session.peer.ip(), user, password).await {
                 Ok(true) => {}
                 Ok(false) => {
-                    events.login_refused(session.peer, "wrong user or password");
+                    events.login_refused(session.peer, "invalid username or password");
                     return Answer::Evict(Eviction::Credentials);
                 }
                 Err(why) => {

@@ -304,7 +304,10 @@ fn readiness_returns_only_when_a_segment_can_be_created_again() {
     until("refused", || send(&mut client, &to(0), &[&".".repeat(100_000)]).status() != 0);
     sleep(Duration::from_secs(4));
     let (status, why) = ready();
-    assert!(status == 503 && why.contains("sends fail") && why.contains(PARTITION), "{why}");
+    assert!(
+        status == 503 && why.contains("appends are failing") && why.contains(PARTITION),
+        "{why}"
+    );
     fs::rename(partition.with_extension("away"), &partition).unwrap();
     until("ready without a send", || ready().0 == 200);
     assert_eq!(send(&mut client, &to(0), &["last"]).status(), 0);

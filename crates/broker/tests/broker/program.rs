@@ -100,7 +100,7 @@ fn a_password_is_made_up_where_none_is_given() {
     // It is said before the program says that it listens.
     let errors = BufReader::new(process.0.stderr.take().unwrap());
     let mut lines = errors.lines().map(Result::unwrap);
-    let line = lines.find(|line| line.contains("password of user iggy is")).unwrap();
+    let line = lines.find(|line| line.contains("password for user iggy is")).unwrap();
     let password = line.rsplit(' ').next().unwrap();
     let mut client = connect(&mut process);
     assert_eq!(client.log_in("iggy").eviction(), 9);
@@ -112,7 +112,7 @@ fn a_password_is_made_up_where_none_is_given() {
     let mut process = Program(program(directory.path(), None).spawn().unwrap());
     connect(&mut process).log_in(password).done();
     let said = terminate(process);
-    assert!(!said.contains(password) && !said.contains("password of user"), "{said}");
+    assert!(!said.contains(password) && !said.contains("password for user"), "{said}");
     let mut process = started(directory.path(), |_| ());
     let mut client = connect(&mut process);
     assert_eq!(client.log_in(password).eviction(), 9);
@@ -154,7 +154,7 @@ fn what_holds_is_printed_and_what_is_unknown_is_told_by_line() {
     let output = run("idle_timeout = \"7s\"\n");
     assert!(output.status.success());
     let text = String::from_utf8(output.stdout).unwrap();
-    assert!(text.contains("idle_timeout = \"7s\" # line 1 of the file"), "{text}");
+    assert!(text.contains("idle_timeout = \"7s\" # config file, line 1"), "{text}");
     assert!(text.contains("shards = 1 # --shards") && !text.contains("top-secret"), "{text}");
     assert!(!directory.path().join("data").exists(), "nothing was started");
     let output = run("\nidle_time = \"7s\"\n");
@@ -276,7 +276,7 @@ fn a_process_without_descriptors_rests_and_goes_on() {
     for client in &mut waiting {
         client.log_in("iggy").done();
     }
-    assert!(terminate(process).contains("no connection accepted"));
+    assert!(terminate(process).contains("failed to accept a connection"));
 }
 
 /// Half of the descriptors is the engine's.

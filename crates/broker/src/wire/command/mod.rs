@@ -1,8 +1,8 @@
 //! Bodies of requests, taken apart. Pure: bytes in, values out; what cannot be read is
 //! [`Undecodable`], whatever is wrong with it, as the wire has one code for it.
 //!
-//! Lengths are believed only as far as there are bytes. What follows a command is ignored, but
-//! behind options, which go to the end (`encodings.md`).
+//! Lengths are believed only as far as there are bytes. Trailing bytes are ignored, except in
+//! commands whose options extend to the end of the body.
 
 use corelog::format::{Consumer, Identifier, Name, OptionalPartition, OptionsBlock};
 
