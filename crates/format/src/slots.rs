@@ -47,7 +47,11 @@ impl Slot {
 #[non_exhaustive]
 pub enum SlotError {
     /// Neither slot can be read, and at least one of them was written to.
-    #[error("neither slot of the {record} can be read: slot A: {}; slot B: {}", .faults[0], .faults[1])]
+    #[error(
+        "neither slot of the {record} can be read: slot A: {}; slot B: {}",
+        .faults[0],
+        .faults[1]
+    )]
     BothDamaged {
         /// Which record.
         record: &'static str,
