@@ -182,9 +182,9 @@ impl EngineBuilder {
         self
     }
 
-    /// Lets the cache take a sixteenth of the memory, up to 256 MiB per shard, if `cache_bytes`,
-    /// `write_bytes` and `read_bytes` are at their defaults. For a process that has the machine to
-    /// itself. Default false.
+    /// Grows each shard's cache to 96 MiB and its buffer pool to 128 MiB, if the pools then take at
+    /// most a sixteenth of the memory and the buffer limits are at their defaults. For a process that
+    /// has the machine to itself. Default false.
     pub fn grow_cache(mut self, grow: bool) -> Self {
         self.grow_cache = grow;
         self

@@ -10,8 +10,8 @@ const MIB: usize = 1 << 20;
 const SHARD_MEMORY: usize = 256 * MIB;
 /// The default shard count leaves each shard at least this much memory.
 const SHARD_MEMORY_MIN: usize = 128 * MIB;
-/// A grown cache is at most this large per shard.
-const GROWN_CACHE_MAX: usize = 256 * MIB;
+/// A grown buffer pool is at most this large per shard. It is resident from the start.
+const GROWN_POOL_MAX: usize = 128 * MIB;
 /// Descriptors per shard with which the default file limits are used.
 const SHARD_FILES: usize = 2048;
 /// The default shard count leaves each shard at least this many descriptors.
@@ -94,16 +94,19 @@ impl Resources {
         limits
     }
 
-    /// `limits` with a sixteenth of the memory as cache, up to 256 MiB per shard, if that is more
-    /// than the default and the buffer limits are at their defaults.
+    /// `limits` with a larger cache, if the buffer limits are at their defaults and a sixteenth of the
+    /// memory has room for it. The pool grows with it: buffers outside the pool cost page faults.
     pub(crate) fn grow_cache(&self, limits: Limits, shards: usize) -> Limits {
-        let buffers = |limits: &Limits| (limits.cache_bytes, limits.write_bytes, limits.read_bytes);
+        let buffers =
+            |of: &Limits| (of.cache_bytes, of.write_bytes, of.read_bytes, of.registered_bytes);
         if buffers(&limits) != buffers(&Limits::default()) {
             return limits;
         }
-        let cache_bytes = (self.memory_bytes / 16 / shards.max(1)).min(GROWN_CACHE_MAX);
-        let more = cache_bytes.saturating_sub(limits.cache_bytes) / MIB * MIB;
+        let pool =
+            (self.memory_bytes / 16 / shards.max(1)).clamp(limits.registered_bytes, GROWN_POOL_MAX);
+        let more = (1 << pool.ilog2()) - limits.registered_bytes;
         Limits {
+            registered_bytes: limits.registered_bytes + more,
             cache_bytes: limits.cache_bytes + more,
             write_bytes: limits.write_bytes + more,
             read_bytes: limits.read_bytes + more,
@@ -168,8 +171,8 @@ mod tests {
             limits.validate().unwrap();
             limits.cache_bytes / MIB
         };
-        assert_eq!(cache("max", Limits::default(), 2), 256);
-        assert_eq!(cache("max", Limits::default(), 64), 64);
+        assert_eq!(cache("max", Limits::default(), 2), 96);
+        assert_eq!(cache("max", Limits::default(), 64), 32);
         assert_eq!(cache("536870912", Limits::default(), 2), 32);
         assert_eq!(cache("max", Limits { write_bytes: 60 * MIB, ..Limits::default() }, 2), 32);
     }

@@ -180,7 +180,7 @@ fn check<E: std::error::Error>(errors: Vec<(E, &[&str])>) {
     }
 }
 
-/// Who has no descriptors left is not sent to mend a disk.
+/// Who has no descriptors left is not sent to check a disk.
 #[test]
 fn without_descriptors_the_advice_is_to_raise_the_limit() {
     let error = || IoError::new(IoOp::Open, PATH, io::Error::from_raw_os_error(24));
@@ -196,7 +196,7 @@ fn without_descriptors_the_advice_is_to_raise_the_limit() {
         ReopenError::Open(OpenError::Io(error())).to_string(),
     ] {
         assert!(text.contains("raise the limit of open files (RLIMIT_NOFILE) and "), "{text}");
-        assert!(!text.contains("mend"), "{text}");
+        assert!(!text.contains("check the disk"), "{text}");
     }
 }
 

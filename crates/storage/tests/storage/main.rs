@@ -1,3 +1,4 @@
+//! The tests of this crate, as one program: its code is generic, and each program compiles all of it.
 
 mod append;
 mod common;
