@@ -1,6 +1,6 @@
 //! A checksum may be 0, as any other number: it never means that nothing was written.
 
-#[path = "../../../format/tests/batches/zero_hash.rs"]
+#[path = "../../../../format/tests/batches/zero_hash.rs"]
 mod zero_hash;
 
 use crate::common::*;
