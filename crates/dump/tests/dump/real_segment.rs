@@ -16,7 +16,7 @@ fn it_verifies_clean() {
         "last_offset": 1547, "bytes": 705_197, "zero_tail": 0, "index": "ok",
         "findings": [], "faults": [], "level": "full",
         "not_checked": [{
-            "what": "partition_id", "detail": "whose partition it is: its place does not say"
+            "what": "partition_id", "detail": "partition id: not given by the path"
         }]
     });
     assert_eq!(report, expected);
