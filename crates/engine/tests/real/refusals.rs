@@ -125,7 +125,7 @@ fn topics_that_cannot_be_are_refused_and_leave_nothing() {
     let config = TopicConfig::default;
     let catalog = client.catalog();
     let impossible = [
-        (TopicConfig { partitions: 1_001, ..config() }, "1001 partitions"),
+        (TopicConfig { partitions: 1_001, ..config() }, "partition count 1001"),
         (TopicConfig { segment_bytes: 1000, ..config() }, "segment_size = 1000"),
         (TopicConfig { max_topic_size: Some(1), ..config() }, "max_topic_size = 1"),
         (TopicConfig { index_step: 1, ..config() }, "index_step = 1"),
