@@ -140,7 +140,7 @@ pub(super) const OPTIONS: &[Opt] = &[
     option!("engine_read_bytes", "SIZE", in Size, broker.engine.read_bytes,
         "Memory for disk reads, per shard"),
     option!("engine_cache_bytes", "SIZE", in Size, broker.engine.cache_bytes,
-        "Read cache per shard; if unset, 96MiB when there is 2GiB of memory per shard"),
+        "Read cache per shard; 96MiB if no buffer size is set and memory is 2GiB per shard"),
     option!("engine_lease_bytes", "SIZE", in Size, broker.engine.lease_bytes,
         "Memory lent to zero-copy replies, per shard; further replies are copied"),
     option!("engine_append_bytes_in_flight", "SIZE", in Size, broker.engine.append_bytes_in_flight,

@@ -88,7 +88,9 @@ impl Settings {
         };
         for (option, source) in OPTIONS.iter().zip(&self.sources) {
             let from = from(option, *source);
-            let written = match (option.show)(self) {
+            // Printed as a value, the default would switch growth off in a saved file.
+            let grows = option.key == "engine_cache_bytes" && self.broker.grow_cache;
+            let written = match (option.show)(self).filter(|_| !grows) {
                 Some(value) => writeln!(out, "{} = {value} # {from}", option.key),
                 None => writeln!(out, "# {} is not set. {}", option.key, option.help),
             };
@@ -121,7 +123,8 @@ mod tests {
 
     #[test]
     fn the_cache_grows_unless_its_size_is_given() {
-        assert!(read_all(&["--data", "d"], &[]).unwrap().broker.grow_cache);
+        let unset = read_all(&["--data", "d"], &[]).unwrap();
+        assert!(unset.broker.grow_cache && unset.printed().contains("# engine_cache_bytes is not"));
         let given = read_all(&["--data", "d", "--engine-cache-bytes", "32MiB"], &[]).unwrap();
         assert!(!given.broker.grow_cache);
     }

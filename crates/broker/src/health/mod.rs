@@ -49,6 +49,11 @@ impl Health {
         self.refusals.clear(partition);
     }
 
+    /// Forgets refusals whose cause is gone: while any is stored, every send takes a lock.
+    pub(crate) fn expire_refusals(&self, stats: &EngineStats) {
+        self.refusals.lasting(stats);
+    }
+
     /// Why the broker is not ready. Each reason ends with its cause, without needing traffic: a load
     /// balancer sends none meanwhile.
     pub(crate) fn reasons(&self, stats: &EngineStats, data: &Path) -> Vec<String> {

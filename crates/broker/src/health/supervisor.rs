@@ -52,6 +52,7 @@ impl Supervisor {
                 if let Ok(stats) = client.stats_blocking() {
                     state.reopen(&client, &stats);
                     state.name_blockers(&client, &shared, &stats);
+                    shared.health.expire_refusals(&stats);
                 }
             }
         })?;

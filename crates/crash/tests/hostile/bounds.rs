@@ -82,13 +82,17 @@ fn a_catalog_that_cannot_be_written_goes_on_when_it_can() {
         vec![on(Op::Write, libc::EIO).when(When::Nth(0)), on(Op::Create, libc::EMFILE)],
     ];
     let create = |name: &str| catalog.create_topic(0, name, TopicConfig::default()).wait();
-    for (nth, rules) in troubles.iter().enumerate() {
+    // A deletion ends with a catalog commit in the background, which would use up a single error. So
+    // the single errors come first, and their topics are deleted later.
+    let mut to_delete = Vec::new();
+    for (nth, rules) in troubles.iter().enumerate().rev() {
+        let is_lasting = rules.iter().any(|rule| rule.when == When::Always);
         let (kept, goes, lost) = (name(nth, "kept"), name(nth, "goes"), name(nth, "lost"));
         create(&goes).expect("the disk is healthy");
         mounted.disk.begin(rules);
         let text = create(&lost).expect_err("it cannot be written").to_string();
         assert!(text.contains("catalog") && text.contains("os error"), "{rules:?}: {text}");
-        if rules.iter().any(|rule| rule.when == When::Always) {
+        if is_lasting {
             let error = catalog.delete_topic(0, &*goes).wait().expect_err("nor can this");
             assert!(error.to_string().contains("os error"), "{rules:?}: {error}");
         }
@@ -97,8 +101,11 @@ fn a_catalog_that_cannot_be_written_goes_on_when_it_can() {
         running.wait(&start, |_, new| unhurt(new, 2)).unwrap_or_else(|behind| panic!("{behind}"));
         mounted.disk.end();
         create(&kept).unwrap_or_else(|error| panic!("the trouble is over: {rules:?}: {error}"));
-        catalog.delete_topic(0, &*goes).wait().expect("and this works again");
-        assert!(catalog.topic(0, &*goes).is_none() && catalog.topic(0, &*lost).is_none());
+        to_delete.push((goes, lost));
+        for (goes, lost) in to_delete.extract_if(.., |_| rules[0].when == When::Always) {
+            catalog.delete_topic(0, &*goes).wait().expect("and this works again");
+            assert!(catalog.topic(0, &*goes).is_none() && catalog.topic(0, &*lost).is_none());
+        }
     }
     let names = |client: &Client| -> Vec<Arc<str>> {
         let topics = client.catalog().topics(0).expect("the stream is there");

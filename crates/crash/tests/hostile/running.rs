@@ -205,7 +205,7 @@ fn failed_reads_are_answers_and_harm_nothing() {
 
 /// Without `fdatasync` and `fallocate` of the log: FUSE holds the inode's lock meanwhile, and
 /// io_uring waits for it with the next write, on the thread that submits. Other file systems refuse
-/// to wait there. What they do is tried on the simulated disk (`crates/storage/tests/storage/faults_slow.rs`).
+/// to wait there. What they do is tried on the simulated disk (`crates/storage/tests/storage/fault/faults_slow.rs`).
 #[test]
 fn what_hangs_holds_up_its_own_partition_only() {
     run_all(&[

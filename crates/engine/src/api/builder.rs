@@ -316,7 +316,8 @@ impl EngineBuilder {
         let usable = crate::runtime::usable_cpus(self.cpus.as_deref()).map_err(StartError::Cpus)?;
         if usable.is_empty() {
             let allowed = "CPUs that the process may use (its affinity, its cpuset)".to_owned();
-            return Err(InvalidLimit { option: "cpus", value: 0, allowed }.into());
+            let value = self.cpus.iter().flatten().next().copied().unwrap_or(0);
+            return Err(InvalidLimit { option: "cpus", value, allowed }.into());
         }
         let count = self.shards.unwrap_or_else(|| resources.shards(usable.len()));
         if !(1..=SHARDS_MAX).contains(&count) {

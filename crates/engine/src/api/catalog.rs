@@ -84,7 +84,7 @@ impl Catalog {
         self.change(move |model| model.purge_stream(stream.identifier()?))
     }
 
-    /// Creates a topic with its partitions. Answers the stream's id and the topic's.
+    /// Creates a topic with its partitions. Returns the stream's id and the topic's.
     pub fn create_topic(
         &self,
         stream: impl Into<Ident>,

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use corelog_format::Mark;
 use corelog_io::{Disk, IoError, align_up};
 
+use super::Appender;
 use super::prealloc::Space;
 use super::tail::Tail;
 use super::waiting::{Pending, Ready};
-use super::{Appender, end_step};
 use crate::error::{AppendError, Fault};
 
 impl<D: Disk, A> Appender<D, A> {
@@ -44,7 +44,7 @@ impl<D: Disk, A> Appender<D, A> {
 
     /// A sync that covered `mark` has returned; with `None` it failed.
     pub(crate) fn synced(&mut self, mark: Option<Mark>) {
-        end_step(&mut self.busy.syncing);
+        self.end_step(|busy| &mut busy.syncing);
         if let Some(mark) = mark {
             self.set_durable(mark);
             self.answer();
@@ -68,7 +68,7 @@ impl<D: Disk, A> Appender<D, A> {
 
     /// The file has space up to `to`; with `None` the attempt was a fault.
     pub(crate) fn allocated(&mut self, to: Option<u64>) {
-        end_step(&mut self.busy.allocating);
+        self.end_step(|busy| &mut busy.allocating);
         if let Some(to) = to {
             self.space.granted(to);
         }
@@ -76,7 +76,7 @@ impl<D: Disk, A> Appender<D, A> {
 
     /// There is no space up to `to`. Whoever cannot do with less is answered: then it is true.
     pub(crate) fn full(&mut self, to: u64, error: IoError) -> bool {
-        end_step(&mut self.busy.allocating);
+        self.end_step(|busy| &mut busy.allocating);
         let least = match self.pending.front() {
             Some(Pending::Append { batch, .. }) => {
                 let need = align_up(self.tail.end() + batch.len() as u64);
@@ -135,7 +135,7 @@ impl<D: Disk, A> Appender<D, A> {
 
     /// The task that sealed is over: index and mark are stored, or it stopped at an error.
     pub(crate) fn seal_ended(&mut self) {
-        end_step(&mut self.busy.sealing);
+        self.end_step(|busy| &mut busy.sealing);
     }
 
     pub(crate) fn regrouped(&mut self) {
@@ -143,17 +143,17 @@ impl<D: Disk, A> Appender<D, A> {
     }
 
     pub(crate) fn flush_due(&mut self) {
-        end_step(&mut self.busy.flush_timer);
+        self.end_step(|busy| &mut busy.flush_timer);
         self.flush_now = self.tail.is_dirty();
     }
 
     /// The shard has room for a write again.
     pub(crate) fn room(&mut self) {
-        end_step(&mut self.busy.awaiting_room);
+        self.end_step(|busy| &mut busy.awaiting_room);
     }
 
     pub(crate) fn retry(&mut self) {
-        end_step(&mut self.busy.retrying);
+        self.end_step(|busy| &mut busy.retrying);
     }
 
     /// Step `what` of the disk failed for good: no more appends, nobody is told that anything

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use corelog_io::{Disk, IoError};
 
 use super::waiting::Pending;
-use super::{Action, Appender, end_step};
+use super::{Action, Appender};
 use crate::error::AppendError;
 
 impl<D: Disk, A> Appender<D, A> {
@@ -46,7 +46,7 @@ impl<D: Disk, A> Appender<D, A> {
     /// The file is closed, and may be opened again. The queues go with it: else every partition would
     /// keep what its longest burst has needed, however many partitions there are.
     pub(crate) fn parked(&mut self) {
-        end_step(&mut self.busy.parking);
+        self.end_step(|busy| &mut busy.parking);
         self.pending.shrink_to_fit();
         self.ends.shrink_to_fit();
         self.ready.shrink_to_fit();
@@ -56,12 +56,12 @@ impl<D: Disk, A> Appender<D, A> {
 
     /// The file is open again.
     pub(crate) fn file_opened(&mut self) {
-        end_step(&mut self.busy.opening);
+        self.end_step(|busy| &mut busy.opening);
     }
 
     /// The file could not be opened again. Whoever needed it is answered; the next one tries anew.
     pub(crate) fn no_file(&mut self, error: Arc<IoError>) {
-        end_step(&mut self.busy.opening);
+        self.end_step(|busy| &mut busy.opening);
         self.rolling = false;
         // Only a flush can wait for a sync without having kept the handle.
         self.waiting.refuse_durable(&error, &mut self.ready);

@@ -107,12 +107,6 @@ struct Busy {
     parking: bool,
 }
 
-/// Ends a step of [`Busy`]. A panic guard may end one that has ended already.
-#[track_caller]
-fn end_step(in_flight: &mut bool) {
-    assert!(std::mem::take(in_flight) || std::thread::panicking(), "the step was not in flight");
-}
-
 pub(crate) struct Appender<D: Disk, A> {
     partition_id: u32,
     config: Rc<LogConfig>,
@@ -380,6 +374,13 @@ impl<D: Disk, A> Appender<D, A> {
                 self.place(lent, len, count)
             }
         }
+    }
+
+    /// Ends a step of [`Busy`]. After a panic, its guard may already have ended it.
+    #[track_caller]
+    fn end_step(&mut self, step: fn(&mut Busy) -> &mut bool) {
+        let has_failed = self.fault.is_some() || std::thread::panicking();
+        assert!(std::mem::take(step(&mut self.busy)) || has_failed, "the step was not in flight");
     }
 
     fn raise(&self, ack: Ack) -> Ack {

@@ -4,7 +4,7 @@
 //!   last two partial writes, a burst.
 //! - A stream wants long writes: behind a full window comes one of twice its length.
 //! - The longest writes end at multiples of their length in the file, so that they do not straddle the
-//!   stripes, erase blocks or large pages of what is below (`docs/performance.md`, "Append").
+//!   stripes, erase blocks or large pages of what is below.
 
 use std::time::Duration;
 

@@ -19,29 +19,27 @@ const BUDGET: usize = 4 << 20;
 const BUDGET_BESIDE_WRITES: usize = 256 << 10;
 /// The shard counts as writing for this long after a write: a producer's next batch is on its way.
 const WRITING_FOR_US: u64 = 1_000;
-/// If no read completes for this long, those in flight stop counting: a hung file must not block
-/// the reads of others.
+/// While reads wait, one that has been in flight for one to two of these periods stops counting: a
+/// hung file must not block the reads of others.
 const STALLED_AFTER: Duration = Duration::from_millis(50);
 
 /// The reads of one shard.
 pub(super) struct ReadQueue<P: Platform> {
-    flying_bytes: Cell<usize>,
+    /// Bytes in flight that were admitted in this period, and in the one before.
+    flying_bytes: [Cell<usize>; 2],
     waiting_bytes: Cell<usize>,
     waiting: RefCell<VecDeque<(usize, Promise<Admitted<P>>)>>,
-    /// Changes when the reads in flight stop counting.
-    epoch: Cell<u64>,
-    has_progressed: Cell<bool>,
+    period: Cell<u64>,
     is_watched: Cell<bool>,
 }
 
 impl<P: Platform> Default for ReadQueue<P> {
     fn default() -> Self {
         ReadQueue {
-            flying_bytes: Cell::new(0),
+            flying_bytes: Default::default(),
             waiting_bytes: Cell::new(0),
             waiting: RefCell::default(),
-            epoch: Cell::new(0),
-            has_progressed: Cell::new(false),
+            period: Cell::new(0),
             is_watched: Cell::new(false),
         }
     }
@@ -51,7 +49,7 @@ impl<P: Platform> Default for ReadQueue<P> {
 pub(crate) struct Admitted<P: Platform> {
     shared: Shared<P>,
     bytes: usize,
-    epoch: u64,
+    period: u64,
 }
 
 impl<P: Platform> Shared<P> {
@@ -90,24 +88,22 @@ impl<P: Platform> Shared<P> {
 
     fn start_reads(&self) {
         let queue = &self.inner.reads;
-        while queue.waiting_bytes.get() > 0 && queue.flying_bytes.get() < self.read_budget() {
+        let [new, old] = &queue.flying_bytes;
+        while queue.waiting_bytes.get() > 0 && new.get() + old.get() < self.read_budget() {
             let Some((bytes, promise)) = queue.waiting.borrow_mut().pop_front() else { return };
             queue.waiting_bytes.update(|waiting| waiting - bytes);
-            queue.flying_bytes.update(|flying| flying + bytes);
+            new.update(|flying| flying + bytes);
             self.read_begun();
-            promise.give(Admitted { shared: self.clone(), bytes, epoch: queue.epoch.get() });
+            promise.give(Admitted { shared: self.clone(), bytes, period: queue.period.get() });
         }
     }
 
     async fn watch_reads(self) {
         let queue = &self.inner.reads;
         while queue.waiting_bytes.get() > 0 {
-            queue.has_progressed.set(false);
             self.platform().clock().sleep(STALLED_AFTER).await;
-            if !queue.has_progressed.get() {
-                queue.epoch.update(|epoch| epoch + 1);
-                queue.flying_bytes.set(0);
-            }
+            queue.period.update(|period| period + 1);
+            queue.flying_bytes[1].set(queue.flying_bytes[0].take());
             self.start_reads();
         }
         queue.is_watched.set(false);
@@ -126,9 +122,8 @@ impl<P: Platform> Admitted<P> {
 impl<P: Platform> Drop for Admitted<P> {
     fn drop(&mut self) {
         let queue = &self.shared.inner.reads;
-        queue.has_progressed.set(true);
-        if self.epoch == queue.epoch.get() {
-            queue.flying_bytes.update(|flying| flying - self.bytes);
+        if let Some(flying) = queue.flying_bytes.get((queue.period.get() - self.period) as usize) {
+            flying.update(|flying| flying - self.bytes);
         }
     }
 }
