@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Measures everything that docs/performance.md states, with the settings that it states, and prints
-# the tables in Markdown; then says which rows are not what the committed results have
+# Runs the micro-benchmarks and prints their tables in Markdown; then names the rows that differ from
+# the committed results
 # (benches/results), beyond the noise. Takes over an hour on a disk of 3 GB/s; nothing else
 # should run.
 #
