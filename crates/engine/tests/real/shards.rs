@@ -172,7 +172,7 @@ fn cpus_and_shards_that_cannot_be_are_refused_before_anything_is_touched() {
     let refusals = [
         (builder(&dir, 0).open().map(drop), "shards = 0"),
         (builder(&dir, 1_000_000).open().map(drop), "shards = 1000000"),
-        (builder(&dir, 1).cpus([1_000]).open().map(drop), "cpus = 0"),
+        (builder(&dir, 1).cpus([1_000]).open().map(drop), "cpus = 1000"),
         (builder(&dir, 1).limits(limits).open().map(drop), "mailbox_requests = 0"),
     ];
     for (refused, names) in refusals {
