@@ -19,8 +19,9 @@ const STEADY: u32 = 300;
 
 /// So many times so many appends are looked at until they allocate nothing. A list whose length
 /// hangs on how fast the device answers may grow once more after any warm-up; what allocates for an
-/// append does it every time.
-const WINDOWS: u32 = 4;
+/// append does it every time. On a busy disk a window can also last a second, and then includes the
+/// periodic store of the durable mark.
+const WINDOWS: u32 = 12;
 
 /// A way to append, on a topic of its own.
 struct Case {
