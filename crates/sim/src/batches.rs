@@ -41,11 +41,10 @@ impl ProducerBatch {
             let len = rng.below(each + 1) as usize;
             // Runs of zeros look like the unwritten end of a log, and must not pass for it.
             let zeros = rng.chance(1, 16);
-            while payload.len() < len {
-                let word = if zeros { 0 } else { rng.next_u64() };
-                payload.extend_from_slice(&word.to_le_bytes());
+            payload.resize(len, 0);
+            if !zeros {
+                rng.fill(&mut payload);
             }
-            payload.truncate(len);
             let message = Message::new(&payload)
                 .id(message_id(number, place))
                 .origin_timestamp(1_000 + rng.below(1_000));

@@ -268,7 +268,7 @@ pub(crate) fn unopened(reason: &FailureReason) -> Option<Cause> {
 }
 
 fn got_of_polled<B: corelog_io::SharedBytes>(polled: Polled<B>) -> Got {
-    let bytes = polled.pieces.iter().flat_map(|piece| piece.as_ref().iter().copied()).collect();
+    let bytes = polled.pieces.iter().map(AsRef::as_ref).collect::<Vec<&[u8]>>().concat();
     let Polled { messages, first_offset, next_offset, .. } = polled;
     Got { bytes, messages, first: first_offset, next: next_offset }
 }

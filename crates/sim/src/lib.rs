@@ -39,4 +39,4 @@ mod world;
 
 pub use campaign::{Campaign, Outcome};
 pub use probes::{Probe, Probes};
-pub use run::{Failure, Report, run};
+pub use run::{Failure, Report, run, run_after};

@@ -77,13 +77,22 @@ impl std::error::Error for Failure {}
 /// The first broken promise, or the first panic of storage, shard or the simulated disk, with the
 /// last `events` events before it.
 pub fn run(seed: u64, events: usize) -> Result<Report, Box<Failure>> {
-    #[cfg(feature = "canary")]
-    let canary = corelog_storage::canary::get();
+    run_after(|| {}, seed, events)
+}
+
+/// [`run`], after `prepare` has run on the simulation's thread.
+///
+/// # Errors
+/// As [`run`].
+pub fn run_after(
+    prepare: impl FnOnce() + Send + 'static,
+    seed: u64,
+    events: usize,
+) -> Result<Report, Box<Failure>> {
     // On a thread of its own, or a seed of a campaign would not replay: a shard that crashed stays
     // entered on its thread (`transport/current.rs`), which decides who wakes whom in the next run.
     let apart = move || {
-        #[cfg(feature = "canary")]
-        corelog_storage::canary::set(canary);
+        prepare();
         run_here(seed, events)
     };
     thread::spawn(apart).join().unwrap_or_else(|panic| resume_unwind(panic))

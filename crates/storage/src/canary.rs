@@ -4,7 +4,7 @@
 //! every other build [`is`] is the constant `false`. A bug is switched on for the calling thread.
 //!
 //! To add one: a variant that says what goes wrong, `canary::is(..)` at the place where the mistake
-//! would be made, and a line in `crates/sim/tests/canaries.rs`.
+//! would be made, and a line in `crates/sim/tests/sim/canaries.rs`.
 
 /// A mistake.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -34,12 +34,6 @@ thread_local! {
 #[cfg(feature = "canary")]
 pub fn set(canary: Option<Canary>) {
     SET.set(canary);
-}
-
-/// The mistake that is switched on for this thread.
-#[cfg(feature = "canary")]
-pub fn get() -> Option<Canary> {
-    SET.get()
 }
 
 #[cfg(feature = "canary")]

@@ -44,8 +44,9 @@ impl SimDisk {
         let mut state = self.inner.state.borrow_mut();
         let mut content = Content::default();
         content.replace(bytes);
+        let space = content.space();
         state.tree.plant(path, Node::File(content))?;
-        state.recount();
+        state.used += space;
         Ok(())
     }
 

@@ -22,6 +22,15 @@ impl Rng {
         z ^ (z >> 31)
     }
 
+    /// Fills `bytes` with the next numbers, eight bytes each.
+    pub fn fill(&mut self, bytes: &mut [u8]) {
+        let (words, rest) = bytes.as_chunks_mut();
+        words.fill_with(|| self.next_u64().to_le_bytes());
+        if !rest.is_empty() {
+            rest.copy_from_slice(&self.next_u64().to_le_bytes()[..rest.len()]);
+        }
+    }
+
     /// A number in `0..bound`.
     ///
     /// # Panics

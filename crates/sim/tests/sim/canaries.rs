@@ -1,6 +1,5 @@
 //! The simulator catches the mistakes that it exists for, within seconds; see docs/testing.md for how
-//! to add one. Needs the feature `canary`; without it there is nothing to catch.
-#![cfg(feature = "canary")]
+//! to add one.
 
 use corelog_sim::Failure;
 use corelog_storage::canary::{Canary, set};
@@ -10,12 +9,11 @@ const SEEDS: u64 = 300;
 
 /// The first seed that fails with `canary` built in, which must fail the same way twice.
 fn caught(canary: Canary) -> Failure {
-    set(Some(canary));
-    let failed = (0..SEEDS).find_map(|seed| corelog_sim::run(seed, 60).err());
+    let run = |seed| corelog_sim::run_after(move || set(Some(canary)), seed, 60);
+    let failed = (0..SEEDS).find_map(|seed| run(seed).err());
     let Some(failure) = failed else { panic!("{canary:?} is not caught in {SEEDS} seeds") };
-    let again = corelog_sim::run(failure.seed, 60).expect_err("a seed is a complete report");
+    let again = run(failure.seed).expect_err("a seed is a complete report");
     assert_eq!((again.hash, &again.broken), (failure.hash, &failure.broken));
-    set(None);
     let fine = corelog_sim::run(failure.seed, 60);
     assert!(fine.is_ok(), "it is the mistake that was caught: {}", fine.unwrap_err());
     assert!(failure.to_string().ends_with(&format!("-- --seed {}", failure.seed)));
