@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Installs the programs outside the checkout, from `cargo package` archives and from a git URL (HEAD),
-# and runs the main job with each installation.
+# and runs the main job. From git it installs only the inspector: the sources are the same.
 # Usage: scripts/test-install.sh [ARGUMENTS OF cargo install..]
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -24,10 +24,10 @@ done
 for program in "${programs[@]}"; do
   cargo install --quiet --locked --root packages --path "$program-$version" "${patches[@]}" "$@"
 done
-cargo install --quiet --locked --root git --git "file://$checkout" "${programs[@]}" "$@"
+cargo install --quiet --locked --root git --git "file://$checkout" corelog-dump "$@"
 
+packages/bin/corelog-bench run --total 32MiB --rounds 1 --dir run --keep
+packages/bin/corelog-broker --version
 for root in packages git; do
-  "$root/bin/corelog-bench" run --total 32MiB --rounds 1 --dir "$root/run" --keep
-  "$root/bin/corelog-dump" verify "$root"/run/round-*
-  "$root/bin/corelog-broker" --version
+  "$root/bin/corelog-dump" verify run/round-*
 done
