@@ -147,8 +147,8 @@ pub mod producer_section {
         Field::new(52, 1, "idempotent_producer", "u8", "not zero: the section is there");
     /// The producer.
     pub const PRODUCER_ID: Field = Field::new(56, 8, "producer_id", "u64", "the producer");
-    /// Its life.
-    pub const EPOCH: Field = Field::new(64, 2, "producer_epoch", "u16", "its life");
+    /// Its epoch.
+    pub const EPOCH: Field = Field::new(64, 2, "producer_epoch", "u16", "its epoch");
     /// Where its batch begins.
     pub const BASE_SEQUENCE: Field =
         Field::new(68, 4, "base_sequence", "u32", "sequence number of the first message");
@@ -389,7 +389,7 @@ pub mod offset_table {
     pub const LEN: usize = 48;
     /// The partition's incarnation.
     pub const INCARNATION: Field =
-        Field::new(32, 8, "incarnation", "u64", "the life of the partition that it belongs to");
+        Field::new(32, 8, "incarnation", "u64", "of the partition that it belongs to");
     /// How many entries follow.
     pub const ENTRIES: Field =
         Field::new(40, 4, "entries", "u32", "how many entries follow; then zeros up to the end");

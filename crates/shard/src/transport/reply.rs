@@ -212,7 +212,7 @@ impl<V, E: From<Unavailable>> Drop for Reply<V, E> {
 ///
 /// The request took its place in the order when the call was made, not when this is first polled.
 /// Dropping it gives up the answer and nothing else: a dropped append may still be stored.
-#[must_use = "the request is on its way; its answer is here"]
+#[must_use = "the request is already queued; await this or call `wait` for its result"]
 pub struct Call<V, E> {
     state: Stage<V, E>,
 }
