@@ -1,5 +1,5 @@
 #!/bin/sh
-# The system tier: tests that need root (mounts, loop devices, FUSE) or tshark.
+# The system tier: tests that need root (mounts, loop devices, FUSE) or tshark, and the kill and bit-rot campaigns.
 # Usage: scripts/test-system.sh [ARGUMENTS OF cargo test..]
 set -eu
 cd "$(dirname "$0")/.."
@@ -8,4 +8,5 @@ if [ "$(id -u)" != 0 ]; then
     exit 2
 fi
 # With --workspace, this reuses the build of the default tier.
-exec cargo test --workspace --locked --test system --test events --test hostile --test power "$@"
+exec cargo test --workspace --locked --test system --test events --test hostile --test power \
+    --test kill --test rot "$@"

@@ -145,6 +145,9 @@ impl Content {
         if header != stamped {
             return Err(unlike(&format!("{key:?} with {stamped:?}"), format!("{header:?}")));
         }
+        if bytes[BATCH_HEADER_LEN..] == offered[BATCH_HEADER_LEN..] {
+            return Ok(Stored { key, header });
+        }
         match (BATCH_HEADER_LEN..bytes.len()).find(|at| bytes[*at] != offered[*at]) {
             None => Ok(Stored { key, header }),
             Some(at) => {

@@ -53,12 +53,12 @@ impl Random {
 
     /// Appends `len` bytes to `out`.
     pub fn fill(&mut self, out: &mut Vec<u8>, len: usize) {
-        let end = out.len() + len;
-        out.reserve(len + 7);
-        while out.len() < end {
-            out.extend_from_slice(&self.draw().to_le_bytes());
+        let start = out.len();
+        out.resize(start + len.next_multiple_of(8), 0);
+        for word in out[start..].as_chunks_mut().0 {
+            *word = self.draw().to_le_bytes();
         }
-        out.truncate(end);
+        out.truncate(start + len);
     }
 }
 

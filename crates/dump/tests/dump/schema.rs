@@ -1,5 +1,8 @@
 //! Validates the output of each command against the schema that the program prints.
 
+use std::cell::RefCell;
+use std::collections::HashMap;
+
 use serde_json::{Value, json};
 
 use crate::support::{Scratch, Segment, dump, dump_with_input, real_log, vectors};
@@ -24,7 +27,11 @@ impl Schema {
 
 /// Fails where `value` is not as the schema of `output` says.
 pub(crate) fn assert_fits(value: &Value, output: &str) {
-    if let Some(why) = Schema::of(output).refusal(value) {
+    thread_local!(static COMPILED: RefCell<HashMap<String, Schema>> = RefCell::default());
+    let refusal = COMPILED.with_borrow_mut(|compiled| {
+        compiled.entry(output.to_owned()).or_insert_with(|| Schema::of(output)).refusal(value)
+    });
+    if let Some(why) = refusal {
         panic!("the output of {output} is not as its schema says: {why}\n{value}");
     }
 }

@@ -87,7 +87,8 @@ pub fn batch(tag: u64, payloads: &[usize]) -> Bytes {
     let mut builder = BatchBuilder::new();
     let mut rng = Rng::new(tag);
     for (i, len) in payloads.iter().enumerate() {
-        let payload: Vec<u8> = (0..*len).map(|_| rng.next_u64() as u8).collect();
+        let mut payload = vec![0; *len];
+        rng.fill(&mut payload);
         let message = Message::new(&payload)
             .id(u128::from(tag) << 32 | i as u128)
             .origin_timestamp(1_000 + i as u64);

@@ -97,7 +97,7 @@ fn harm(sim: &Sim, end: u64, rng: &mut Rng) {
             _ => {
                 let mut bytes = vec![0; rng.between(1, 512) as usize];
                 if rng.chance(3, 4) {
-                    bytes.fill_with(|| rng.next_u64() as u8);
+                    rng.fill(&mut bytes);
                 }
                 bytes.truncate((len - at) as usize);
                 sim.disk().overwrite(log_file(0), at, &bytes).unwrap();
