@@ -11,7 +11,8 @@
 //! | `poll_as` | [`GroupPollError`] |
 //! | `store_offset_as`, `delete_offset_as` | [`GroupOffsetError`] |
 //! | `reopen_partition` | [`ReopenError`] |
-//! | `stats`, `figures` | [`ControlError`] |
+//! | `stats`, `figures`, `trim_to`, and truncating or resetting a log | [`ControlError`] |
+//! | `backup` | [`BackupError`] |
 //! | `run_on_shard` | [`RunError`] |
 //! | `close` | [`CloseError`] |
 
@@ -21,6 +22,7 @@ pub use crate::data_dir::clock_record::ClockError;
 pub use crate::data_dir::lock::LockError;
 pub use crate::groups::{GroupError, GroupOffsetError, GroupPollError};
 pub use crate::jobs::run::RunError;
+pub use crate::lifecycle::backup::BackupError;
 pub use crate::lifecycle::error::OpenError;
 pub use crate::limits::InvalidLimit;
 pub use crate::runtime::{DirectIoError, StartError, UringError, UringFacts};
@@ -35,6 +37,6 @@ pub use corelog_storage::ConfigError;
 /// The errors of one partition's log: what [`AppendError::Storage`] and its like hold.
 pub mod storage {
     pub use corelog_storage::{
-        AppendError, CloseError, Fault, OffsetError, OpenError, PollError, TrimError,
+        AppendError, CloseError, Fault, LogError, OffsetError, OpenError, PollError, TrimError,
     };
 }

@@ -123,6 +123,7 @@
 #![deny(unsafe_code)]
 
 mod api;
+pub mod backup;
 pub mod calls;
 mod catalog;
 pub mod consumers;
@@ -136,6 +137,7 @@ pub mod machine;
 #[cfg(feature = "metrics")]
 pub mod metrics;
 mod observe;
+pub mod replication;
 mod runtime;
 pub mod stats;
 pub mod streams;

@@ -2,6 +2,9 @@
 
 use std::ops::Range;
 
+/// A data directory that holds a file of this name is a backup that was not completed.
+pub const INCOMPLETE_BACKUP_FILE: &str = "BACKUP-INCOMPLETE";
+
 /// What a file of a partition holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FileKind {

@@ -174,6 +174,9 @@ pub enum ControlError {
     /// Segments were not deleted.
     #[error("{0}")]
     Trim(#[source] corelog_storage::TrimError),
+    /// The log was not truncated, reset or prepared for a backup. It is unchanged.
+    #[error("{0}")]
+    Log(#[source] corelog_storage::LogError),
 }
 
 /// Why a consumer's offset was not stored, deleted or told.

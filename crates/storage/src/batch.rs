@@ -3,7 +3,7 @@
 use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
-use corelog_format::{Admitted, BATCH_HEADER_LEN, FormatError, admit_with};
+use corelog_format::{Admitted, BATCH_HEADER_LEN, BatchHeader, FormatError, admit_with};
 
 use crate::error::AppendError;
 
@@ -59,6 +59,7 @@ pub struct AdmittedBatch {
     admitted: Admitted,
     bytes: Bytes,
     scratch: Option<Scratch>,
+    is_stamped: bool,
 }
 
 impl AdmittedBatch {
@@ -66,14 +67,26 @@ impl AdmittedBatch {
     /// checksums in one pass (message-batches.md). Refused bytes name the field and its position.
     pub fn admit(bytes: Bytes) -> Result<Self, FormatError> {
         let admitted = admit_with(&bytes, Vec::new())?;
-        Ok(AdmittedBatch { admitted, bytes, scratch: None })
+        Ok(AdmittedBatch { admitted, bytes, scratch: None, is_stamped: false })
     }
 
     /// [`AdmittedBatch::admit`] in memory of `scratch`. It goes back there when the batch is
     /// stamped, and is freed where that never happens.
     pub fn admit_in(bytes: Bytes, scratch: &Scratch) -> Result<Self, FormatError> {
         let admitted = admit_with(&bytes, scratch.take())?;
-        Ok(AdmittedBatch { admitted, bytes, scratch: Some(scratch.clone()) })
+        Ok(AdmittedBatch { admitted, bytes, scratch: Some(scratch.clone()), is_stamped: false })
+    }
+
+    /// Keeps the partition, offset and timestamp in the batch's header: it is stored verbatim, and
+    /// only if it continues the log.
+    #[must_use]
+    pub fn already_stamped(self) -> Self {
+        AdmittedBatch { is_stamped: true, ..self }
+    }
+
+    /// The header, if the batch keeps it.
+    pub(crate) fn kept_header(&self) -> Option<&BatchHeader> {
+        self.is_stamped.then(|| self.admitted.header())
     }
 
     /// Length of the batch in bytes, header included.

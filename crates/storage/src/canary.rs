@@ -23,6 +23,10 @@ pub enum Canary {
     EarlyUnlink,
     /// A consumer's offset is answered as durable when it is in memory.
     EarlyOffset,
+    /// A truncation is acknowledged before the shortened segment is synced.
+    UnsyncedCut,
+    /// A truncation removes batches that the durable mark still covers.
+    HighMark,
 }
 
 #[cfg(feature = "canary")]

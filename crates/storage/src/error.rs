@@ -57,6 +57,29 @@ pub enum AppendError {
         /// The offset the batch would have started at.
         next_offset: u64,
     },
+    /// A replica accepts only stamped batches. Nothing was stored.
+    NotStamped,
+    /// The stamped batch belongs to a partition with another number. Nothing was stored.
+    WrongPartition {
+        /// This partition's number.
+        expected: u32,
+        /// The number in the batch.
+        found: u64,
+    },
+    /// The stamped batch does not begin at the end of the log. Nothing was stored.
+    WrongOffset {
+        /// The end of the log.
+        expected: u64,
+        /// The batch's `base_offset`.
+        found: u64,
+    },
+    /// The stamped batch is not later than the last one, or is above `i64::MAX`. Nothing was stored.
+    WrongTimestamp {
+        /// The timestamp of the log's last batch.
+        last: u64,
+        /// The batch's `base_timestamp`.
+        found: u64,
+    },
 }
 
 impl fmt::Display for AppendError {
@@ -100,6 +123,23 @@ impl fmt::Display for AppendError {
                      append to another partition"
                 )
             }
+            AppendError::NotStamped => {
+                f.write_str("a replica accepts only stamped batches; use `append_stamped`")
+            }
+            AppendError::WrongPartition { expected, found } => write!(
+                f,
+                "the batch is stamped for partition {found}, not {expected}; append it there"
+            ),
+            AppendError::WrongOffset { expected, found } => write!(
+                f,
+                "the batch begins at offset {found}, but the log ends at {expected}; send the \
+                 batch that begins there, or truncate or reset the log"
+            ),
+            AppendError::WrongTimestamp { last, found } => write!(
+                f,
+                "the batch's timestamp {found} must be above the log's last, {last}, and below \
+                 2^63; the logs have diverged, or the stamp is wrong"
+            ),
         }
     }
 }
@@ -297,6 +337,8 @@ pub enum TrimError {
     Poisoned(Arc<Fault>),
     /// The partition is closed. Nothing was removed, unless the close came while this was running.
     Closed,
+    /// A backup is copying the partition. Nothing was removed.
+    BackupRunning,
 }
 
 impl fmt::Display for TrimError {
@@ -315,6 +357,7 @@ impl fmt::Display for TrimError {
             TrimError::Closed => {
                 f.write_str("the partition is closed; open it again to delete segments")
             }
+            TrimError::BackupRunning => LogError::BackupRunning.fmt(f),
         }
     }
 }
@@ -324,9 +367,61 @@ impl std::error::Error for TrimError {
         match self {
             TrimError::Manifest(error) | TrimError::Remove { error, .. } => Some(error),
             TrimError::Poisoned(fault) => Some(&fault.error),
-            TrimError::Closed => None,
+            TrimError::Closed | TrimError::BackupRunning => None,
         }
     }
+}
+
+/// Why a log was not truncated, reset or prepared for a backup. It is unchanged.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum LogError {
+    /// Polls may have seen the messages that would be replaced.
+    #[error(
+        "offset {offset} is below the visible end, {visible}; only a replica's hidden messages \
+         can be replaced"
+    )]
+    Visible {
+        /// The requested offset.
+        offset: u64,
+        /// The visible end.
+        visible: u64,
+    },
+    /// The log does not contain the offset.
+    #[error("cannot truncate to offset {offset}: the log spans {start} to {end}; reset it instead")]
+    OutOfRange {
+        /// The requested offset.
+        offset: u64,
+        /// The first retained offset.
+        start: u64,
+        /// The end of the log.
+        end: u64,
+    },
+    /// Batches are never split.
+    #[error("offset {offset} is inside the batch from {start} to {end}; truncate to either end")]
+    InsideBatch {
+        /// The requested offset.
+        offset: u64,
+        /// The batch's first offset.
+        start: u64,
+        /// The offset after its last message.
+        end: u64,
+    },
+    /// The batch that should end at the offset is missing or damaged.
+    #[error("the batch before offset {offset} is damaged; truncate to an earlier offset or reset")]
+    Damaged {
+        /// The requested offset.
+        offset: u64,
+    },
+    /// A backup is copying the partition.
+    #[error("a backup is copying the partition; retry when it has finished")]
+    BackupRunning,
+    /// The partition is poisoned or closed, or its consumer offsets are unreadable.
+    #[error("{0}")]
+    Unusable(#[from] AppendError),
+    /// The log could not be read.
+    #[error("cannot read the log; {remedy} and retry: {0}", remedy = .0.remedy())]
+    Io(#[from] IoError),
 }
 
 /// Why a close did not leave everything durable and in order. The handles are given back all the

@@ -43,9 +43,13 @@ pub use config::{
 };
 pub use consumer_key::ConsumerKey;
 pub use consumers::OffsetError;
-pub use error::{AppendError, CloseError, Fault, OpenError, PollError, ReopenError, TrimError};
+pub use error::{
+    AppendError, CloseError, Fault, LogError, OpenError, PollError, ReopenError, TrimError,
+};
 pub use notice::{Notice, Observer};
-pub use partition::{Figures, Partition, Retention, SealedSegment, Trimmed};
+pub use partition::{
+    Cut, CutPlan, Figures, LogBounds, Partition, Retention, SealedSegment, Snapshot, Trimmed,
+};
 pub use policy::{OnGap, Policy, RetentionHold};
 pub use read::{From, Piece, PollQuery, Polled, Served};
 pub use recover::manifest::MANIFEST_FILE;

@@ -30,9 +30,11 @@ pub(crate) const CRATES: &[(&str, &[&str])] = &[
             "lifecycle",
             "api",
             // The public modules, on top of everything that they expose.
+            "backup",
             "calls",
             "consumers",
             "error",
+            "replication",
             "stats",
             "streams",
             "metrics",

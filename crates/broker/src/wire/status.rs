@@ -106,7 +106,7 @@ pub(crate) fn of_change(error: &ChangeError) -> Failure {
             _ => Status::OPTION_VALUE,
         }),
         ChangeError::Config(_) => Failure::Refused(Status::OPTION_VALUE),
-        ChangeError::Busy => found(Status::NOT_ACCEPTED),
+        ChangeError::Busy | ChangeError::BackupRunning => found(Status::NOT_ACCEPTED),
         ChangeError::Closed => found(Status::NOT_DONE),
         _ => found(Status::ERROR),
     }

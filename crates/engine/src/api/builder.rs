@@ -17,6 +17,7 @@ use crate::data_dir::DataDir;
 use crate::data_dir::clock_record;
 use crate::data_dir::lock::DirLock;
 use crate::jobs::guests::Door;
+use crate::lifecycle::backup::refuse_incomplete;
 use crate::lifecycle::error::OpenError;
 use crate::lifecycle::opening::{Opened, Rules};
 use crate::lifecycle::progress::{Listener, Meter, OpenProgress};
@@ -49,6 +50,7 @@ pub struct EngineBuilder {
     listener: Option<Listener>,
     resources: Option<Resources>,
     grow_cache: bool,
+    replica: bool,
     rules: Rules,
 }
 
@@ -100,6 +102,7 @@ impl EngineBuilder {
             listener: None,
             resources: None,
             grow_cache: false,
+            replica: false,
             rules: Rules::default(),
         }
     }
@@ -205,6 +208,13 @@ impl EngineBuilder {
         self
     }
 
+    /// Opens every partition as a [replica](crate::replication): it accepts only stamped batches, and
+    /// hides messages until they are made visible. The files do not record this. Default false.
+    pub fn replica(mut self, replica: bool) -> Self {
+        self.replica = replica;
+        self
+    }
+
     /// What polls do at offsets that cannot be served. Default: [`OnGap::Fail`].
     pub fn on_gap(mut self, on_gap: OnGap) -> Self {
         self.rules.policy.on_gap = on_gap;
@@ -253,6 +263,7 @@ impl EngineBuilder {
         let resources = self.resources.unwrap_or_else(Resources::detect);
         let (count, is_reduced) = self.count(&resources)?;
         let dir = DataDir::create(&self.path).map_err(OpenError::Directory)?;
+        refuse_incomplete(&dir)?;
         let lock = DirLock::take(&dir)?;
 
         let events = Events::new(dir.root(), self.slow_io);
@@ -266,7 +277,7 @@ impl EngineBuilder {
         let (shards, seats) = Shards::timed(count, &self.limits.shard(), ticks);
         let doors: Arc<[Door<ShardContext>]> = (0..count).map(|_| Door::default()).collect();
         let panics = Arc::new(Panics::default());
-        let main = shard_main::main(seats, Arc::clone(&doors), &self.limits, &panics);
+        let main = shard_main::main(seats, Arc::clone(&doors), &self.limits, self.replica, &panics);
         let options = self.options(&dir, floor_us, &shards, &doors, &panics, &events);
         let runtime = ShardThreads::start(options, main)?;
         let facts = runtime.facts().clone();
@@ -297,6 +308,7 @@ impl EngineBuilder {
             catalog,
             works,
             panics,
+            backing_up: Arc::default(),
             direct_io: facts.direct,
             runtime: self.runtime,
             events,

@@ -32,8 +32,8 @@ use crate::groups::Member;
 /// calling thread; on a shard's own thread they answer `OnShard` and do nothing.
 #[derive(Clone)]
 pub struct Client {
-    shard: corelog_shard::Client,
-    control: Arc<Control>,
+    pub(super) shard: corelog_shard::Client,
+    pub(super) control: Arc<Control>,
 }
 
 impl Client {
@@ -203,6 +203,13 @@ impl Client {
         count: u32,
     ) -> Call<Trimmed, ControlError> {
         self.shard.delete_segments(partition, count)
+    }
+
+    /// Deletes the sealed segments whose messages are all below `offset`, whether or not consumers
+    /// have read them. [`Trimmed::start`] is the new first offset: `offset`, or the beginning of the
+    /// segment that holds it. A replica keeps what is not visible yet.
+    pub fn trim_to(&self, partition: PartitionId, offset: u64) -> Call<Trimmed, ControlError> {
+        self.shard.trim(partition, offset)
     }
 
     /// How far the log of `partition` has come.

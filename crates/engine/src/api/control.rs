@@ -1,6 +1,7 @@
 //! What is done once for the whole engine: the catalog is changed, and everything is asked how it is.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use corelog_shard::{Call, ControlError, PartitionId, Scope, ShardStats, Shards, Unavailable};
 use corelog_storage::{Figures, OpenReport};
@@ -21,6 +22,8 @@ pub(crate) struct Control {
     pub(crate) catalog: CatalogKeeper,
     pub(crate) works: Arc<Works>,
     pub(crate) panics: Arc<Panics>,
+    /// A backup is running, so no partition may be deleted or purged.
+    pub(crate) backing_up: Arc<AtomicBool>,
     pub(crate) direct_io: bool,
     pub(crate) runtime: Runtime,
     pub(crate) events: Events,
@@ -61,10 +64,13 @@ impl Control {
         plan: impl FnOnce(&Model) -> Result<(T, Plan), ChangeError> + Send + 'static,
     ) -> Result<oneshot::Receiver<Result<T, ChangeError>>, ChangeError> {
         let (done, answer) = oneshot::channel();
-        let works = Arc::clone(&self.works);
+        let (works, backing_up) = (Arc::clone(&self.works), Arc::clone(&self.backing_up));
         let job = move |desk: &Desk| {
             let changed = desk.change(|model| {
                 let (answer, plan) = plan(model)?;
+                if !plan.ended.is_empty() && backing_up.load(Ordering::Acquire) {
+                    return Err(ChangeError::BackupRunning);
+                }
                 Ok((answer, plan.forgetting(works.removed())))
             });
             let _ = done.send(changed.and_then(|(answer, plan)| {

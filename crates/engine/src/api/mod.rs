@@ -8,9 +8,11 @@
 //! | `groups`, `group_calls` | consumer group membership; a member's polls and stores |
 //! | `stats`, `error` | engine statistics; errors of closing and reopening |
 //! | `poll`, `change` | poll parameters; the result of a catalog change |
+//! | `log`, `backup` | the primitives for replication; online backups |
 //! | `control` | state shared by all clients of one engine |
 //! | `shard_main` | the main task of each shard thread |
 
+pub(crate) mod backup;
 pub(crate) mod builder;
 pub(crate) mod catalog;
 pub(crate) mod change;
@@ -21,6 +23,7 @@ pub(crate) mod engine;
 pub(crate) mod error;
 pub(crate) mod group_calls;
 pub(crate) mod groups;
+pub(crate) mod log;
 pub(crate) mod poll;
 pub(crate) mod router;
 pub(crate) mod shard_main;

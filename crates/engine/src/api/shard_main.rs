@@ -19,6 +19,7 @@ pub(crate) fn main(
     seats: Vec<Seat>,
     doors: Arc<[Door<ShardContext>]>,
     limits: &Limits,
+    replica: bool,
     panics: &Arc<Panics>,
 ) -> ShardMain {
     let seats: Vec<_> = seats.into_iter().map(|seat| Mutex::new(Some(seat))).collect();
@@ -27,7 +28,7 @@ pub(crate) fn main(
         let seat = seats[index].lock().unwrap_or_else(PoisonError::into_inner).take();
         let seat = seat.expect("the runtime calls main once for each shard");
         let (doors, panics) = (Arc::clone(&doors), Arc::clone(&panics));
-        let life = live(index, seat, platform, doors, limits.clone(), panics);
+        let life = live(index, seat, platform, doors, limits.clone(), replica, panics);
         Box::pin(life) as Pin<Box<dyn Future<Output = ()>>>
     })
 }
@@ -38,6 +39,7 @@ async fn live(
     platform: RealPlatform,
     doors: Arc<[Door<ShardContext>]>,
     limits: Limits,
+    replica: bool,
     panics: Arc<Panics>,
 ) {
     let _mark = ShardThread::enter();
@@ -47,6 +49,9 @@ async fn live(
     let spawn = platform.spawn().clone();
     let watcher = Rc::new(Watcher::new(Rc::clone(platform.disk().meter()), panics));
     let shard = Shard::observed(seat, platform, lender, limits.shared(), watcher);
+    if replica {
+        shard.open_as_replicas();
+    }
     let guests = Guests::default();
     let context = shard.context(&limits.client());
     let porter = {

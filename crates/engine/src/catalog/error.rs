@@ -56,7 +56,7 @@ pub enum CatalogError {
     /// Not what a catalog holds.
     #[error(
         "cannot use {path}: {why}. The logs are untouched: restore a copy of the catalog, or \
-         run `corelog-broker --rebuild-catalog`"
+         run `corelog-broker --rebuild-catalog` with the same `--data`"
     )]
     Damaged {
         /// The file, where it is known.
@@ -174,6 +174,9 @@ pub enum ChangeError {
     /// Too many requests wait for the catalog. Call again later.
     #[error("the catalog's request queue is full; retry later")]
     Busy,
+    /// The change would delete messages that a running backup may still have to copy.
+    #[error("cannot delete or purge partitions while a backup runs; retry when it has finished")]
+    BackupRunning,
     /// A blocking call on a shard's own thread.
     #[error("a blocking call on a shard thread would deadlock; await it instead")]
     OnShard,

@@ -10,10 +10,12 @@
 //! | `plan` | what a change comes to: `row`s, and lives that end and begin |
 //! | `protocol` | what directories do then, and at an opening |
 //! | `adopt` | rows for directories and groups that the catalog does not list |
+//! | `copy` | the catalog of a backup |
 //! | `headroom` | disk space that lets a deletion be recorded on a full disk |
 //! | `store`, `record`, `key` | the tables, the bytes of their rows, their keys |
 
 mod adopt;
+mod copy;
 mod error;
 mod headroom;
 mod info;
@@ -39,6 +41,7 @@ use corelog_io::{IoError, IoOp};
 use corelog_shard::{Follow, PartitionId};
 use corelog_storage::LogConfig;
 
+pub(crate) use copy::CatalogCopy;
 pub use error::{CatalogError, CatalogItem, ChangeError};
 pub use info::{GroupInfo, StreamInfo, TopicInfo};
 pub(crate) use look::Route;
@@ -102,6 +105,10 @@ pub(crate) struct CatalogKeeper {
 pub(crate) struct Jobs(Arc<Mutex<Option<SyncSender<Job>>>>);
 
 impl Jobs {
+    pub(crate) fn is_closed(&self) -> bool {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).is_none()
+    }
+
     /// Queues `job` behind all others. Never waits.
     pub(crate) fn run(&self, job: impl FnOnce(&Desk) + Send + 'static) -> Result<(), NotTaken> {
         let jobs = self.0.lock().unwrap_or_else(PoisonError::into_inner);

@@ -294,7 +294,7 @@ fn open(path: &Path) -> Result<Database, CatalogError> {
 }
 
 /// A catalog of `rows` under that name, complete and durable, whatever was there.
-fn create(path: &Path, rows: &[Row]) -> Result<(), CatalogError> {
+pub(super) fn create(path: &Path, rows: &[Row]) -> Result<(), CatalogError> {
     let temporary = path.with_extension("tmp");
     match fs::remove_file(&temporary) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => {

@@ -25,6 +25,12 @@ pub enum OpenError {
     /// The data directory cannot be created or listed.
     #[error("cannot use the data directory: {0}")]
     Directory(#[source] IoError),
+    /// The data directory is a backup that was interrupted.
+    #[error("{} is an incomplete backup; delete it and use a complete one", path.display())]
+    IncompleteBackup {
+        /// The directory.
+        path: std::path::PathBuf,
+    },
     /// The data directory is in use, or cannot be locked.
     #[error("{0}")]
     Lock(#[from] LockError),

@@ -6,8 +6,11 @@
 //! | `opening`, `progress` | opens partitions concurrently and reports progress |
 //! | `trash` | removes the directories of deleted partitions |
 //! | `rebuild` | rebuilds the catalog from the partition directories |
+//! | `backup`, `copy` | copies a running engine's data directory; copies one partition |
 //! | `error` | why an engine did not open |
 
+pub(crate) mod backup;
+mod copy;
 pub(crate) mod error;
 pub(crate) mod opening;
 pub(crate) mod progress;

@@ -74,6 +74,7 @@ pub fn rebuild_catalog(
         false => Ok(()),
     };
     let dir = DataDir::create(path).map_err(OpenError::Directory)?;
+    super::backup::refuse_incomplete(&dir)?;
     let _lock = DirLock::take(&dir)?;
     give(&dir.lock())?;
     let (found, groups) = scan(&dir).map_err(OpenError::Directory)?;

@@ -126,6 +126,10 @@ impl Works {
         }
     }
 
+    pub(crate) fn dir(&self) -> &DataDir {
+        &self.dir
+    }
+
     /// The deletions that were completed since the last call.
     pub(crate) fn removed(&self) -> Vec<Ended> {
         self.trash.removed()

@@ -2,6 +2,7 @@
 //! directory, O_DIRECT, io_uring, no mocks.
 
 mod adopt;
+mod backup;
 mod callers;
 mod catalog;
 mod chosen;
@@ -24,6 +25,7 @@ mod processes;
 mod protocol;
 mod refusals;
 mod removed_files;
+mod replication;
 mod runtimes;
 mod shards;
 mod stale_handles;

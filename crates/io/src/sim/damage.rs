@@ -92,6 +92,17 @@ impl SimDisk {
         Ok(())
     }
 
+    /// Makes the file count as having a second name, as if a backup had linked it.
+    ///
+    /// # Errors
+    /// There is no such file.
+    pub fn hard_link(&self, path: impl AsRef<Path>) -> io::Result<()> {
+        let mut state = self.inner.state.borrow_mut();
+        let ino = state.tree.find(path.as_ref())?;
+        state.hard_links.insert(ino);
+        Ok(())
+    }
+
     fn change(&self, path: &Path, range: Range<u64>, to: impl Fn(u64, u8) -> u8) -> io::Result<()> {
         self.with_file(path, |content| {
             assert!(

@@ -190,6 +190,11 @@ impl File for SimFile {
         answer.await.map_err(|e| IoError::new(IoOp::SetLen, &self.path, e))
     }
 
+    async fn is_linked(&self) -> Result<bool, IoError> {
+        let Some(ino) = self.ino() else { return Err(self.stale(IoOp::SetLen)) };
+        Ok(self.disk.inner.state.borrow().hard_links.contains(&ino))
+    }
+
     async fn close(self) -> Result<(), IoError> {
         let in_flight = {
             let mut state = self.disk.inner.state.borrow_mut();

@@ -92,6 +92,8 @@ pub(super) struct DiskState {
     pub(super) ops: BTreeMap<u64, Op>,
     /// Unlinked nodes that a handle or a power cut could still bring back.
     orphans: BTreeSet<Ino>,
+    /// Files that count as having a second name.
+    pub(super) hard_links: BTreeSet<Ino>,
     pub(super) faults: Faults,
     pub(super) trace: Trace,
     pub(super) rng: Rng,
@@ -112,6 +114,7 @@ impl DiskState {
             locks: BTreeMap::new(),
             ops: BTreeMap::new(),
             orphans: BTreeSet::new(),
+            hard_links: BTreeSet::new(),
             faults: Faults::default(),
             trace: Trace::default(),
             rng,

@@ -40,20 +40,22 @@ pub type WatermarksCall = Call<Watermarks, PollError>;
 #[derive(Clone)]
 pub struct Client {
     shards: Shards,
-    budget: Arc<Budget>,
+    pub(super) budget: Arc<Budget>,
     epoch: Option<u64>,
 }
 
 /// A batch that is not on its way: bytes as they came, or admitted already.
 pub(crate) enum Outgoing {
     Raw(Bytes),
+    /// Keeps its header.
+    Stamped(Bytes),
     Admitted(AdmittedBatch),
 }
 
 impl Outgoing {
     fn len(&self) -> usize {
         match self {
-            Outgoing::Raw(bytes) => bytes.len(),
+            Outgoing::Raw(bytes) | Outgoing::Stamped(bytes) => bytes.len(),
             Outgoing::Admitted(batch) => batch.len(),
         }
     }
@@ -62,6 +64,9 @@ impl Outgoing {
         match self {
             Outgoing::Raw(bytes) => {
                 AdmittedBatch::admit_in(bytes, scratch).map_err(AppendError::Refused)
+            }
+            Outgoing::Stamped(bytes) => {
+                Outgoing::Raw(bytes).admit(scratch).map(AdmittedBatch::already_stamped)
             }
             Outgoing::Admitted(batch) => Ok(batch),
         }
@@ -260,7 +265,7 @@ impl Client {
         let (handle, client) = (self.shards.owner_of(id), Some(&self.budget));
         let asked = handle.asked();
         handle.call(&handle.polls, client, route, |reply| {
-            Request::Ask(id, self.epoch(route), Ask::Poll { query, asked, reply })
+            Request::Ask(id, self.epoch(route), Ask::Poll { query, whole: false, asked, reply })
         })
     }
 

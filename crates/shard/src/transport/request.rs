@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use corelog_storage::{
-    Ack, AdmittedBatch, Answer, Appended, ConsumerKey, Figures, LogConfig, OpenReport, Place,
-    Policy, PollQuery, Retention, Trimmed, Watermarks,
+    Ack, AdmittedBatch, Answer, Appended, ConsumerKey, Cut, Figures, LogBounds, LogConfig,
+    OpenReport, Place, Policy, PollQuery, Retention, Snapshot, Trimmed, Watermarks,
 };
 
 use crate::error::{AppendError, ControlError, OffsetError, PollError, Unavailable};
@@ -60,6 +60,8 @@ pub(crate) enum Ask {
     },
     Poll {
         query: PollQuery,
+        /// Whole batches for replication, instead of a consumer's messages.
+        whole: bool,
         asked: Option<Asked>,
         reply: Reply<Records, PollError>,
     },
@@ -80,6 +82,22 @@ pub(crate) enum Ask {
     DeleteSegments {
         count: u32,
         reply: Reply<Trimmed, ControlError>,
+    },
+    Trim {
+        up_to: u64,
+        reply: Reply<Trimmed, ControlError>,
+    },
+    /// Raises the visible end, which 0 leaves as it is.
+    SetVisible {
+        end: u64,
+        reply: Reply<LogBounds, ControlError>,
+    },
+    Cut {
+        cut: Cut,
+        reply: Reply<LogBounds, ControlError>,
+    },
+    Snapshot {
+        reply: Reply<Box<Snapshot>, ControlError>,
     },
     /// Nobody waits for it.
     Follow(Follow),
@@ -152,7 +170,11 @@ impl Ask {
             Ask::Watermarks { reply } => reply.send(Err(why.into())),
             Ask::StoreOffset { reply, .. } => reply.send(Err(why.into())),
             Ask::Offset { reply, .. } => reply.send(Err(why.into())),
-            Ask::DeleteSegments { reply, .. } => reply.send(Err(why.into())),
+            Ask::DeleteSegments { reply, .. } | Ask::Trim { reply, .. } => {
+                reply.send(Err(why.into()))
+            }
+            Ask::SetVisible { reply, .. } | Ask::Cut { reply, .. } => reply.send(Err(why.into())),
+            Ask::Snapshot { reply } => reply.send(Err(why.into())),
             Ask::Follow(_) | Ask::Policy(_) => {}
         }
         None

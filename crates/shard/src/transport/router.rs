@@ -61,6 +61,8 @@ pub(crate) struct Handle {
     pub(crate) stores: Arc<Replies<(), OffsetError>>,
     pub(crate) offsets: Arc<Replies<Option<u64>, OffsetError>>,
     pub(crate) trims: Arc<Replies<Trimmed, ControlError>>,
+    pub(crate) bounds: Arc<Replies<corelog_storage::LogBounds, ControlError>>,
+    pub(crate) snapshots: Arc<Replies<Box<corelog_storage::Snapshot>, ControlError>>,
     opens: Arc<Replies<OpenReport, ControlError>>,
     closes: Arc<Replies<(), ControlError>>,
     stats: Arc<Replies<ShardStats, ControlError>>,
@@ -315,6 +317,8 @@ impl Handle {
             stores: controls(),
             offsets: controls(),
             trims: controls(),
+            bounds: controls(),
+            snapshots: controls(),
             opens: controls(),
             closes: controls(),
             stats: Replies::new(STATS_IN_FLIGHT, usize::MAX),
@@ -369,6 +373,8 @@ impl Handle {
         self.stores.close();
         self.offsets.close();
         self.trims.close();
+        self.bounds.close();
+        self.snapshots.close();
         self.opens.close();
         self.closes.close();
         self.stats.close();
@@ -385,6 +391,8 @@ impl Handle {
         self.stores.fail_all();
         self.offsets.fail_all();
         self.trims.fail_all();
+        self.bounds.fail_all();
+        self.snapshots.fail_all();
         self.opens.fail_all();
         self.closes.fail_all();
         self.stats.fail_all();

@@ -3,6 +3,7 @@
 //! `shard` holds the state and the loop that drains the mailbox; the other modules each serve one
 //! kind of request or background work. This layer uses `transport` and does not know `api`.
 
+mod cut;
 mod epoch;
 mod figures;
 mod lifecycle;

@@ -70,6 +70,15 @@ impl<P: Platform> Partitions<P> {
         }
     }
 
+    /// Makes requests to an open partition wait, until [`Partitions::opened`] is called.
+    pub(crate) fn pause(&mut self, id: PartitionId) -> Result<(), ControlError> {
+        let Some(entry @ Entry::Open(_)) = self.entries.get_mut(&id) else {
+            return Err(ControlError::InUse(id));
+        };
+        *entry = Entry::Opening(Vec::new());
+        Ok(())
+    }
+
     /// The opening is done, well or not. What waited for it comes back, to be routed again.
     pub(crate) fn opened(
         &mut self,

@@ -14,6 +14,7 @@ use crate::placement::PartitionId;
 use crate::timing::{ShardNotice, Timed, Took};
 use crate::transport::records::{Lend, Records};
 use crate::transport::reply::Reply;
+use crate::transport::request::Ask;
 use crate::worker::partitions::Open;
 use crate::worker::shard::{BytesOf, State};
 
@@ -74,11 +75,12 @@ impl<P: Platform, L: Lend<BytesOf<P>>> State<P, L> {
         id: PartitionId,
         partition: Open<P>,
         mut query: PollQuery,
+        whole: bool,
         mut timed: Option<Timed>,
         reply: Reply<Records, PollError>,
     ) {
         query.max_bytes = query.max_bytes.min(self.seat.limits.poll_bytes);
-        if self.at_once.allows(id, &query) {
+        if !whole && self.at_once.allows(id, &query) {
             let serve = || Some(self.polled(id, Ok(partition.poll_memory(query)?), timed.take()));
             if let Some(polled) = contained(serve).transpose() {
                 self.at_once.served(polled.iter().flatten().map(Records::len).sum());
@@ -88,14 +90,24 @@ impl<P: Platform, L: Lend<BytesOf<P>>> State<P, L> {
         self.at_once.task_begins(id, &query);
         let state = Rc::clone(self);
         self.spawn(async move {
-            let lent = async { state.polled(id, partition.poll(query).await, timed) };
+            let lent = async {
+                let polled = match whole {
+                    false => partition.poll(query).await,
+                    true => Box::pin(partition.read_batches(query)).await,
+                };
+                state.polled(id, polled, timed)
+            };
             let polled = match query.max_wait.is_zero() {
                 true => Some(caught(lent).await),
                 false => state.waits.unless_given_up(&reply, caught(lent)).await,
             };
             state.at_once.task_ends(id, &query);
-            if let Some(polled) = polled {
-                state.answer_poll(id, polled, reply);
+            match polled {
+                Some(Ok(Err(corelog_storage::PollError::Closed))) if partition.is_replaced() => {
+                    state.ask(id, Ask::Poll { query, whole, asked: None, reply });
+                }
+                Some(polled) => state.answer_poll(id, polled, reply),
+                None => {}
             }
             // The end of a task is a cheap moment to see what came in meanwhile: a shard that is
             // busy with reads would come to its mailbox late otherwise.

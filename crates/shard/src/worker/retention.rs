@@ -8,7 +8,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use corelog_io::{Clock, Platform, Spawn};
-use corelog_storage::{Retention, TrimError, Trimmed};
+use corelog_storage::{Retention, TrimError};
 
 use crate::error::{ControlError, OffsetError, PartitionFailure, Unavailable};
 use crate::panics::caught;
@@ -16,7 +16,6 @@ use crate::placement::PartitionId;
 use crate::timing::ShardNotice;
 use crate::transport::records::Lend;
 use crate::transport::reply::Reply;
-use crate::worker::partitions::Open;
 use crate::worker::shard::{BytesOf, State};
 
 const PASS_EVERY: Duration = Duration::from_millis(900);
@@ -71,7 +70,10 @@ impl<P: Platform, L: Lend<BytesOf<P>>> State<P, L> {
             let running = self.tasks.enter();
             // What could not be removed now is tried again the next time.
             match caught(partition.retain(rule)).await {
-                Ok(Ok(_) | Err(TrimError::Closed | TrimError::Poisoned(_))) => {}
+                Ok(
+                    Ok(_)
+                    | Err(TrimError::Closed | TrimError::Poisoned(_) | TrimError::BackupRunning),
+                ) => {}
                 Ok(Err(error)) => self.watch.notice(id, &ShardNotice::NotTrimmed(&error)),
                 Err(message) => drop(self.fail(id, message)),
             }
@@ -86,17 +88,18 @@ impl<P: Platform, L: Lend<BytesOf<P>>> State<P, L> {
         goes_on
     }
 
-    pub(crate) fn delete_segments(
+    /// Answers `reply` when `work` on partition `id` has ended.
+    pub(crate) fn control<V: 'static, E: 'static>(
         self: &Rc<Self>,
         id: PartitionId,
-        partition: Open<P>,
-        count: u32,
-        reply: Reply<Trimmed, ControlError>,
+        work: impl Future<Output = Result<V, E>> + 'static,
+        error: fn(E) -> ControlError,
+        reply: Reply<V, ControlError>,
     ) {
         let state = Rc::clone(self);
         self.spawn(async move {
-            reply.send(match caught(partition.delete_segments(count)).await {
-                Ok(result) => result.map_err(ControlError::Trim),
+            reply.send(match caught(work).await {
+                Ok(result) => result.map_err(error),
                 Err(message) => Err(failed(state.fail(id, message)).into()),
             });
         });

@@ -123,6 +123,11 @@ impl<P: Platform, L: Lend<BytesOf<P>>> Shard<P, L> {
         Shard { state: Rc::new(state) }
     }
 
+    /// See [`Shared::open_as_replicas`].
+    pub fn open_as_replicas(&self) {
+        self.state.shared.open_as_replicas();
+    }
+
     /// The shard's number.
     pub fn index(&self) -> usize {
         self.state.index()
@@ -287,8 +292,8 @@ impl<P: Platform, L: Lend<BytesOf<P>>> State<P, L> {
             Ask::Flush { ack, reply } => {
                 contained(|| partition.flush(ack)).map(|flushed| self.flush(id, flushed, reply))
             }
-            Ask::Poll { query, asked, reply } => {
-                self.poll(id, partition, query, self.watch.timed(asked), reply);
+            Ask::Poll { query, whole, asked, reply } => {
+                self.poll(id, partition, query, whole, self.watch.timed(asked), reply);
                 Ok(())
             }
             Ask::StoreOffset { who, offset, ack, reply } => contained(|| match offset {
@@ -298,9 +303,24 @@ impl<P: Platform, L: Lend<BytesOf<P>>> State<P, L> {
             Ask::Offset { who, reply } => contained(|| partition.consumer_offset(who))
                 .map(|stored| reply.send(stored.map_err(OffsetError::Storage))),
             Ask::DeleteSegments { count, reply } => {
-                self.delete_segments(id, partition, count, reply);
+                let deleted = async move { partition.delete_segments(count).await };
+                self.control(id, deleted, ControlError::Trim, reply);
                 Ok(())
             }
+            Ask::Trim { up_to, reply } => contained(|| partition.trim(up_to))
+                .map(|trimmed| self.control(id, trimmed, ControlError::Trim, reply)),
+            Ask::SetVisible { end, reply } => contained(|| {
+                partition.set_visible(end);
+                reply.send(Ok(partition.bounds()));
+            }),
+            Ask::Cut { cut, reply } => {
+                self.cut(id, partition, cut, reply);
+                Ok(())
+            }
+            Ask::Snapshot { reply } => contained(|| partition.snapshot()).map(|taken| {
+                let taken = async move { taken.await.map(Box::new) };
+                self.control(id, taken, ControlError::Log, reply);
+            }),
             Ask::Follow(follow) => {
                 contained(|| partition.keep_groups(&follow.groups, follow.next_group))
                     .map(|()| self.set_retention(id, follow.retention))

@@ -124,6 +124,8 @@ pub(crate) struct Appender<D: Disk, A> {
     written: Mark,
     durable: Mark,
     watermarks: Watermarks,
+    /// New timestamps are above this, even if the batches that had it were lost or truncated.
+    floor_us: u64,
     space: Space,
     busy: Busy,
     /// Messages in the tail that no write covers.
@@ -172,6 +174,7 @@ impl<D: Disk, A> Appender<D, A> {
             written: end,
             durable: end,
             watermarks: Watermarks::new(start, end.next_offset),
+            floor_us: 0,
             space: Space::new(end.position, &config),
             config,
             busy: Busy::default(),
@@ -195,6 +198,11 @@ impl<D: Disk, A> Appender<D, A> {
         self.watermarks.set_written(end);
         self.durable = mark;
         self
+    }
+
+    /// This new appender, issuing only timestamps above `floor_us`.
+    pub(crate) fn stamping_after(self, floor_us: u64) -> Self {
+        Appender { floor_us, ..self }
     }
 
     pub(crate) fn watermarks(&self) -> Watermarks {
@@ -371,7 +379,13 @@ impl<D: Disk, A> Appender<D, A> {
             }
             Some(Pending::Append { batch, .. }) => {
                 let (len, count) = (batch.len() as u64, batch.message_count());
-                self.place(lent, len, count)
+                match batch.kept_header().map(|header| self.continues(header)).transpose() {
+                    Ok(kept_us) => self.place(lent, len, count, kept_us),
+                    Err(error) => {
+                        self.refuse_front(error);
+                        Step::Moved
+                    }
+                }
             }
         }
     }

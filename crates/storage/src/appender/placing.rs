@@ -1,6 +1,6 @@
 //! Stamping and copying: a batch gets its offset and time, and its bytes go into the tail.
 
-use corelog_format::{BATCH_HEADER_LEN, IndexEntry, Mark};
+use corelog_format::{BATCH_HEADER_LEN, BatchHeader, IndexEntry, Mark};
 use corelog_io::{BLOCK, Disk, align_down};
 
 use super::waiting::{Pending, Waiter};
@@ -10,8 +10,37 @@ use crate::error::AppendError;
 use crate::resources::tail_cache::BatchPlace;
 
 impl<D: Disk, A> Appender<D, A> {
-    /// Stamps the batch at the front of the queue, if there is room, space and time for it.
-    pub(super) fn place(&mut self, lent: &Lent<'_, D>, len: u64, count: u32) -> Step<D::Bytes> {
+    /// The timestamp of a batch that is already stamped, if it continues the log.
+    pub(super) fn continues(&self, header: &BatchHeader) -> Result<u64, AppendError> {
+        let Mark { next_offset, last_timestamp: last, .. } = self.appended;
+        if header.partition_id != u64::from(self.partition_id) {
+            let (expected, found) = (self.partition_id, header.partition_id);
+            return Err(AppendError::WrongPartition { expected, found });
+        }
+        if header.base_offset != next_offset {
+            return Err(AppendError::WrongOffset {
+                expected: next_offset,
+                found: header.base_offset,
+            });
+        }
+        // The upper limit leaves room for later timestamps.
+        match header.base_timestamp {
+            found if found <= last || found > i64::MAX as u64 => {
+                Err(AppendError::WrongTimestamp { last, found })
+            }
+            found => Ok(found),
+        }
+    }
+
+    /// Stamps the batch at the front of the queue, if there is room, space and time for it. `kept_us`
+    /// is the timestamp of one that is already stamped.
+    pub(super) fn place(
+        &mut self,
+        lent: &Lent<'_, D>,
+        len: u64,
+        count: u32,
+        kept_us: Option<u64>,
+    ) -> Step<D::Bytes> {
         let end = self.tail.end();
         if end >= self.config.segment_bytes || self.retired {
             self.rolling = true;
@@ -29,8 +58,9 @@ impl<D: Disk, A> Appender<D, A> {
             self.refuse_front(AppendError::OffsetsExhausted { next_offset: base_offset });
             return Step::Moved;
         };
-        let base_timestamp = (lent.now_us)().max(self.appended.last_timestamp.saturating_add(1));
-        if base_timestamp > lent.ceiling_us {
+        let earliest = self.appended.last_timestamp.max(self.floor_us).saturating_add(1);
+        let base_timestamp = kept_us.unwrap_or_else(|| (lent.now_us)().max(earliest));
+        if kept_us.is_none() && base_timestamp > lent.ceiling_us {
             return self.retry_later();
         }
         let Some(Pending::Append { batch, ack, answer }) = self.pending.pop_front() else {

@@ -98,9 +98,14 @@ impl Consumers {
         }
     }
 
+    /// The stored offsets, in the order of their file.
+    pub(crate) fn entries(&self) -> Vec<OffsetEntry> {
+        self.state.borrow().entries()
+    }
+
     /// Every consumer and group with its stored offset.
     pub(crate) fn all(&self) -> Vec<(ConsumerKey, u64)> {
-        let entries = self.state.borrow().entries().into_iter();
+        let entries = self.entries().into_iter();
         entries.map(|OffsetEntry { kind, id, offset }| (ConsumerKey { kind, id }, offset)).collect()
     }
 

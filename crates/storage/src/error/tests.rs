@@ -33,7 +33,11 @@ fn append_errors() -> Vec<(AppendError, &'static [&'static str])> {
         | AppendError::Offsets(_)
         | AppendError::Poisoned(_)
         | AppendError::Closed
-        | AppendError::OffsetsExhausted { .. } => {}
+        | AppendError::OffsetsExhausted { .. }
+        | AppendError::NotStamped
+        | AppendError::WrongPartition { .. }
+        | AppendError::WrongOffset { .. }
+        | AppendError::WrongTimestamp { .. } => {}
     };
     vec![
         (AppendError::StorageFull(Arc::new(io_error())), IO),
@@ -43,6 +47,10 @@ fn append_errors() -> Vec<(AppendError, &'static [&'static str])> {
         (AppendError::Poisoned(fault()), FAULT),
         (AppendError::Closed, NOWHERE),
         (AppendError::OffsetsExhausted { next_offset: u64::MAX }, &["from 18446744073709551615"]),
+        (AppendError::NotStamped, &["append_stamped"]),
+        (AppendError::WrongPartition { expected: 1, found: 2 }, &["partition 2, not 1"]),
+        (AppendError::WrongOffset { expected: 1, found: 2 }, &["offset 2", "ends at 1"]),
+        (AppendError::WrongTimestamp { last: 2, found: 1 }, &["timestamp 1", "last, 2"]),
     ]
 }
 
@@ -139,13 +147,15 @@ fn trim_errors() -> Vec<(TrimError, &'static [&'static str])> {
         TrimError::Manifest(_)
         | TrimError::Remove { .. }
         | TrimError::Poisoned(_)
-        | TrimError::Closed => {}
+        | TrimError::Closed
+        | TrimError::BackupRunning => {}
     };
     vec![
         (TrimError::Manifest(io_error()), IO),
         (TrimError::Remove { start: 42, error: io_error() }, &["begins at 42", PATH, "byte 8192"]),
         (TrimError::Poisoned(fault()), FAULT),
         (TrimError::Closed, NOWHERE),
+        (TrimError::BackupRunning, &["backup", "retry"]),
     ]
 }
 

@@ -147,6 +147,15 @@ pub(super) async fn rolled<P: Platform, A: Answer>(
     let _ = store(inner, taken, mark, false).await;
 }
 
+/// Stores the mark and the active index now, and returns the mark. `None` if the partition is closed.
+pub(super) async fn now<P: Platform, A: Answer>(inner: &Rc<Inner<P, A>>) -> Option<Mark> {
+    let taken = inner.marks.take().await?;
+    let mark = inner.appender.borrow().durable();
+    // A lagging mark is always allowed.
+    let _ = store(inner, taken, mark, false).await;
+    Some(mark)
+}
+
 /// The index of a sealed segment was made again: stores it.
 pub(super) async fn reindexed<P: Platform, A: Answer>(
     inner: &Rc<Inner<P, A>>,

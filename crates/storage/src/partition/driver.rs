@@ -20,6 +20,7 @@ use crate::batch::Answer;
 use crate::canary::{self, Canary};
 use crate::error::Fault;
 use crate::notice::Notice;
+use crate::read::LogEnd;
 use crate::resources::write_budget::Writer;
 use crate::resources::{BytesOf, FileOf};
 
@@ -64,7 +65,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
             }
         }
         self.look_for_rest();
-        let readable = self.readable_end();
+        let readable = self.view.readable_end(self.appender.extent());
         if self.announced.replace(readable) != readable {
             self.changed.raise();
         }

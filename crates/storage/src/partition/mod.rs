@@ -3,6 +3,7 @@
 //! Everything lives on one thread. The appender decides what happens next; `driver` does it.
 
 mod checkpoint;
+mod cut;
 mod driver;
 mod figures;
 mod offsets;
@@ -11,20 +12,25 @@ mod parking;
 mod poll;
 mod reindex;
 mod reopen;
+mod replica;
 mod retention;
 mod roll;
 mod sealed;
+mod snapshot;
 mod trim;
 
+pub use cut::{Cut, CutPlan};
 pub use figures::Figures;
+pub use replica::LogBounds;
 pub use retention::Retention;
 pub use sealed::SealedSegment;
+pub use snapshot::Snapshot;
 pub use trim::Trimmed;
 
 use std::cell::{Cell, RefCell};
 use std::future::Future;
 use std::rc::Rc;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use corelog_io::{Clock, Platform};
 
@@ -38,7 +44,7 @@ use crate::config::{LogConfig, Place};
 use crate::consumers::{Consumers, RereadsOffsets, StoresOffsets};
 use crate::error::{AppendError, CloseError, Fault, OpenError};
 use crate::policy::Policy;
-use crate::read::{Foreign, Gaps, LogEnd, LogView, Slices};
+use crate::read::{Foreign, Gaps, LogEnd, LogView, Reader, Slices};
 use crate::recover::{OpenDamage, OpenReport, Opened};
 use crate::resources::open_files::Active;
 use crate::resources::tail_cache::Memory;
@@ -88,6 +94,10 @@ struct Inner<P: Platform, A: Answer> {
     tally: Tally,
     /// Appends are refused for want of space: that was told.
     full: Cell<bool>,
+    /// Alive while a [`Snapshot`] needs the files to stay.
+    pin: RefCell<Weak<()>>,
+    /// Closed for a truncation or reset: a new [`Partition`] takes its place.
+    is_replaced: Cell<bool>,
     view: Rc<LogView<P>>,
 }
 
@@ -115,7 +125,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         config: LogConfig,
     ) -> Result<(Self, OpenReport), OpenError> {
         config.validate().map_err(OpenError::Config)?;
-        let (mut opened, mut report) = recover(&shared, &place, &config).await?;
+        let (opened, mut report) = recover(&shared, &place, &config).await?;
         let (found, table, damaged) =
             crate::consumers::load(&shared, &place.dir, place.incarnation, opened.listed).await;
         if damaged {
@@ -123,7 +133,6 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         }
         let (consumers, must_store) = Consumers::new(found, table, opened.end.next_offset);
         report.stored_groups = consumers.group_ids();
-        opened.end.last_timestamp = opened.end.last_timestamp.max(shared.stamped_us(&place));
         let inner = Self::assemble(shared, place, config, opened, consumers);
         // Before an append could give an offset that counts as consumed.
         if must_store
@@ -158,6 +167,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             opened.end,
             &opened.last_block,
         )
+        .stamping_after(shared.stamped_us(&place))
         .durable_to(opened.unsynced_from.unwrap_or(opened.end));
         let appender = Rc::new(RefCell::new(appender));
         let view = LogView {
@@ -173,6 +183,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             slices: Slices::default(),
             foreign: Foreign::new(opened.adopted_end, shared.platform().clock().now_us()),
             poor_index: Cell::new(None),
+            visible: Cell::new(if shared.has_replicas() { 0 } else { u64::MAX }),
             life,
         };
         let inner = Inner {
@@ -194,6 +205,8 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             cached: Cell::new(0),
             tally: view.tally.clone(),
             full: Cell::new(false),
+            pin: RefCell::default(),
+            is_replaced: Cell::new(false),
             view: Rc::new(view),
             shared,
             place,
@@ -212,10 +225,17 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     /// next turn where the call has sent a write, which goes first.
     pub fn append(&self, batch: AdmittedBatch, ack: Ack, answer: A) {
         self.inner.used.set(true);
+        let refusal = match self.inner.consumers.unread() {
+            Some(why) => Some(AppendError::Offsets(why)),
+            None if self.inner.shared.has_replicas() && batch.kept_header().is_none() => {
+                Some(AppendError::NotStamped)
+            }
+            None => None,
+        };
         let work = Pending::Append { batch, ack, answer };
-        match self.inner.consumers.unread() {
+        match refusal {
             None => self.inner.appender.borrow_mut().push(work),
-            Some(why) => self.inner.appender.borrow_mut().refuse(work, AppendError::Offsets(why)),
+            Some(why) => self.inner.appender.borrow_mut().refuse(work, why),
         }
         self.inner.pump();
     }
@@ -296,7 +316,8 @@ impl<P: Platform, A: Answer> Partition<P, A> {
 
 impl<P: Platform, A: Answer> Inner<P, A> {
     fn readable_end(&self) -> u64 {
-        self.view.readable_end(self.appender.extent())
+        let extent = self.appender.extent();
+        self.view.readable_end(extent).min(self.view.limit(Reader::Consumer, extent.start))
     }
 
     /// The active file. Only asked for while the partition is open and not parked.

@@ -15,7 +15,7 @@ use crate::batch::Answer;
 use crate::consumers::StoresOffsets;
 use crate::error::PollError;
 use crate::notice::Notice;
-use crate::read::{self, Extent, From, LogEnd, PollQuery, Polled, Served};
+use crate::read::{self, Extent, From, LogEnd, PollQuery, Polled, Reader, Served};
 use crate::resources::BytesOf;
 use crate::signal::first_of;
 
@@ -27,9 +27,23 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     /// Damage behind the first served batch ends the answer early; damage at its start is the
     /// error. Cancel-safe.
     pub async fn poll(&self, query: PollQuery) -> Result<Polled<BytesOf<P>>, PollError> {
+        self.poll_as(Reader::Consumer, query).await
+    }
+
+    /// As [`Partition::poll`], for replication: every batch is whole and as stored, also above the
+    /// visible end. It commits no offset and skips no gap. Cancel-safe.
+    pub async fn read_batches(&self, query: PollQuery) -> Result<Polled<BytesOf<P>>, PollError> {
+        self.poll_as(Reader::Replicator, PollQuery { commit: None, ..query }).await
+    }
+
+    async fn poll_as(
+        &self,
+        reader: Reader,
+        query: PollQuery,
+    ) -> Result<Polled<BytesOf<P>>, PollError> {
         let tally = &self.inner.tally;
         tally.add(|c| &c.polls, 1);
-        let polled = self.inner.poll(query).await;
+        let polled = self.inner.poll(reader, query).await;
         match &polled {
             Ok(polled) => self.count_served(polled),
             Err(_) => tally.add(|c| &c.poll_errors, 1),
@@ -54,11 +68,15 @@ impl<P: Platform, A: Answer> Partition<P, A> {
 }
 
 impl<P: Platform, A: Answer> Inner<P, A> {
-    async fn poll(self: &Rc<Self>, query: PollQuery) -> Result<Polled<BytesOf<P>>, PollError> {
+    async fn poll(
+        self: &Rc<Self>,
+        reader: Reader,
+        query: PollQuery,
+    ) -> Result<Polled<BytesOf<P>>, PollError> {
         let polled = if query.max_wait.is_zero() || query.max_messages == 0 {
-            self.poll_once(query).await?
+            self.poll_once(reader, query).await?
         } else {
-            Box::pin(self.poll_waiting(query)).await?
+            Box::pin(self.poll_waiting(reader, query)).await?
         };
         self.commit(query, &polled);
         Ok(polled)
@@ -81,13 +99,14 @@ impl<P: Platform, A: Answer> Inner<P, A> {
     /// Repeats the poll whenever the log grows, until it returns messages or times out.
     async fn poll_waiting(
         self: &Rc<Self>,
+        reader: Reader,
         query: PollQuery,
     ) -> Result<Polled<BytesOf<P>>, PollError> {
         let mut over = pin!(self.shared.platform().clock().sleep(query.max_wait));
         let (mut is_over, mut has_waited) = (false, false);
         loop {
             let changed = self.changed.wait();
-            let mut polled = self.poll_once(query).await?;
+            let mut polled = self.poll_once(reader, query).await?;
             if has_waited {
                 polled.served = Served::Waited;
             }
@@ -104,22 +123,28 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         }
     }
 
-    async fn poll_once(self: &Rc<Self>, query: PollQuery) -> Result<Polled<BytesOf<P>>, PollError> {
+    async fn poll_once(
+        self: &Rc<Self>,
+        reader: Reader,
+        query: PollQuery,
+    ) -> Result<Polled<BytesOf<P>>, PollError> {
         let mut query = self.resolved(query)?;
         loop {
-            let (start, end) = self.view.readable()?;
-            let polled = read::poll(&self.view, query, start, end).await;
+            let (start, end) = self.view.readable(reader)?;
+            let polled = read::poll(&self.view, query, reader, start, end).await;
             if let Some(segment) = self.view.poor_index.take() {
                 super::reindex::begin(self, segment);
             }
             let Err(error) = polled else { return polled };
             // Retention deleted what it was about to read: it begins at the new start.
-            if self.view.readable()?.0 > start {
+            if self.view.readable(reader)?.0 > start {
                 continue;
             }
             let wanted = query.from.offset(start, end);
             let resume = self.gaps.resume(self.policy.get().on_gap, wanted, &error);
-            let Some(resume) = resume else { return Err(error) };
+            let Some(resume) = resume.filter(|_| reader == Reader::Consumer) else {
+                return Err(error);
+            };
             if self.gaps.is_new(resume) {
                 self.shared.tell(&Notice::GapSkipped { from: wanted, resume });
             }

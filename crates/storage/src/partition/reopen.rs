@@ -9,7 +9,7 @@ use corelog_io::Platform;
 
 use super::Partition;
 use crate::batch::Answer;
-use crate::error::{CloseError, ReopenError};
+use crate::error::{CloseError, OpenError, ReopenError};
 use crate::recover::OpenReport;
 
 impl<P: Platform, A: Answer> Partition<P, A> {
@@ -38,12 +38,17 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             // That it was closed after a fault is what is wanted here.
             _ => {}
         }
+        self.successor().await.map_err(ReopenError::Open)
+    }
+
+    /// Opens this closed partition again, with the state that is not in its files.
+    pub(super) async fn successor(&self) -> Result<(Self, OpenReport), OpenError> {
         let inner = &self.inner;
-        let config = inner.config.as_ref().clone();
-        let opened =
-            Partition::open(inner.shared.clone(), inner.place.as_ref().clone(), config).await;
-        let (partition, report) = opened.map_err(ReopenError::Open)?;
+        let (place, config) = (inner.place.as_ref().clone(), inner.config.as_ref().clone());
+        let (partition, report) = Partition::open(inner.shared.clone(), place, config).await?;
         partition.set_policy(inner.policy.get());
+        partition.inner.view.visible.set(inner.view.visible.get());
+        partition.inner.pin.replace(inner.pin.borrow().clone());
         Ok((partition, report))
     }
 

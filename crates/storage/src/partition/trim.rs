@@ -121,9 +121,13 @@ async fn trim_with<P: Platform, A: Answer>(
         return Err(TrimError::Poisoned(fault));
     }
     // A segment that is not durable to its end is not sealed, whatever stands behind it.
-    let first = inner.view.segments.borrow().first_kept(up_to.min(durable.segment));
+    let up_to = up_to.min(durable.segment).min(inner.view.visible.get());
+    let first = inner.view.segments.borrow().first_kept(up_to);
     if first == inner.view.segments.borrow().first() {
         return Ok(Trimmed { start, segments: 0 });
+    }
+    if inner.is_pinned() {
+        return Err(TrimError::BackupRunning);
     }
     if canary::is(Canary::EarlyUnlink) {
         let early: Vec<u64> =

@@ -18,6 +18,10 @@ impl Gaps {
         Gaps { repaired, last_skipped: Cell::new(None) }
     }
 
+    pub(crate) fn repaired(&self) -> &[Range<u64>] {
+        &self.repaired
+    }
+
     /// The offset at which a poll continues after `error`, if it may. `wanted` is `None` for a
     /// lookup by time.
     pub(crate) fn resume(

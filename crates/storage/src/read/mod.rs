@@ -26,7 +26,7 @@ pub(crate) use foreign::{Foreign, latest_foreign};
 pub(crate) use gaps::Gaps;
 pub(crate) use hints::Hints;
 pub(crate) use slices::Slices;
-pub(crate) use view::{Extent, LogEnd, LogView};
+pub(crate) use view::{Extent, LogEnd, LogView, Reader};
 
 use crate::consumer_key::ConsumerKey;
 use crate::error::PollError;
@@ -160,7 +160,7 @@ pub(crate) fn poll_memory<P: Platform>(
     view: &LogView<P>,
     query: PollQuery,
 ) -> Option<Polled<BytesOf<P>>> {
-    let (start, end) = view.readable().ok()?;
+    let (start, end) = view.readable(Reader::Consumer).ok()?;
     let from = query.from.offset(start, end)?;
     if query.max_messages == 0 || source(view, from, end) != Source::Memory {
         return None;
@@ -177,6 +177,7 @@ pub(crate) fn poll_memory<P: Platform>(
 pub(crate) async fn poll<P: Platform>(
     view: &Rc<LogView<P>>,
     query: PollQuery,
+    reader: Reader,
     start: u64,
     end: u64,
 ) -> Result<Polled<BytesOf<P>>, PollError> {
@@ -184,9 +185,12 @@ pub(crate) async fn poll<P: Platform>(
         Begin::At(offset) => offset,
         // What waits for the disk is boxed, here and below: a poll of the tail's memory is a small
         // future, which is moved a few times on its way into a task.
-        Begin::Time(time) => Box::pin(first_at(view, time, start, end)).await?,
+        Begin::Time(time) => {
+            Box::pin(first_at(view, time, start, end)).await?.min(view.limit(reader, start))
+        }
     };
     let mut selection = Selection::new(from, end, query.max_messages, query.max_bytes);
+    selection.keeps_batches_whole = reader == Reader::Replicator;
     let (mut held, mut served) = (view.shared.hold(), Served::FromMemory);
     while !selection.is_done() {
         let step = match source(view, selection.next(), end) {

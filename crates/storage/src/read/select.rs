@@ -34,6 +34,8 @@ pub(crate) struct Selection<S> {
     messages: u32,
     stopped: bool,
     pieces: Vec<Piece<S>>,
+    /// Takes all of every batch that it takes a message of.
+    pub(crate) keeps_batches_whole: bool,
 }
 
 impl<S: SharedBytes> Selection<S> {
@@ -47,6 +49,7 @@ impl<S: SharedBytes> Selection<S> {
             messages: 0,
             stopped: false,
             pieces: Vec::new(),
+            keeps_batches_whole: false,
         }
     }
 
@@ -108,11 +111,12 @@ impl<S: SharedBytes> Selection<S> {
             self.stopped = true;
             return Take::Stop;
         }
+        let (low, high) = if self.keeps_batches_whole { (base, batch_end) } else { (low, high) };
         // Within one batch: both differences fit.
         let (from, to) = ((low - base) as u32, (high - base) as u32);
         self.first.get_or_insert(low);
         self.messages += to - from;
-        self.messages_left -= to - from;
+        self.messages_left = self.messages_left.saturating_sub(to - from);
         self.bytes_left = self.bytes_left.saturating_sub(len);
         self.next = high;
         if to - from == count { Take::Whole } else { Take::Part(from..to) }

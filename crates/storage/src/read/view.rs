@@ -26,6 +26,15 @@ pub(crate) trait LogEnd {
     fn unsent(&self, positions: Range<u64>) -> Ref<'_, [u8]>;
 }
 
+/// Who reads a log.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Reader {
+    /// Gets the selected messages, below the visible end.
+    Consumer,
+    /// Gets whole batches, also above the visible end, and never skips a gap.
+    Replicator,
+}
+
 /// The bounds of a log at one moment.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Extent {
@@ -56,20 +65,31 @@ pub(crate) struct LogView<P: Platform> {
     pub(crate) foreign: Foreign,
     /// A segment whose index failed a lookup. The partition takes it and rebuilds the index.
     pub(crate) poor_index: Cell<Option<u64>>,
+    /// Polls see nothing from this offset on. `u64::MAX` unless the partition is a replica.
+    pub(crate) visible: Cell<u64>,
     pub(crate) life: Life<P>,
 }
 
 impl<P: Platform> LogView<P> {
     /// First retained offset and the end of what may be read.
-    pub(crate) fn readable(&self) -> Result<(u64, u64), PollError> {
+    pub(crate) fn readable(&self, reader: Reader) -> Result<(u64, u64), PollError> {
         let extent = self.end.extent();
         if extent.is_closed {
             return Err(PollError::Closed);
         }
-        Ok((extent.start, self.readable_end(extent)))
+        let end = self.readable_end(extent);
+        Ok((extent.start, end.min(self.limit(reader, extent.start))))
     }
 
-    /// Where polls end. A batch that is longer than the pool may be partly on the disk and partly in
+    /// The offset from which a log that begins at `start` is hidden from `reader`.
+    pub(crate) fn limit(&self, reader: Reader, start: u64) -> u64 {
+        match reader {
+            Reader::Consumer => self.visible.get().max(start),
+            Reader::Replicator => u64::MAX,
+        }
+    }
+
+    /// Where stored batches can be read. A batch that is longer than the pool may be partly on the disk and partly in
     /// the tail: it, and what follows, becomes readable when it is written.
     pub(crate) fn readable_end(&self, extent: Extent) -> u64 {
         let written = extent.written.next_offset;

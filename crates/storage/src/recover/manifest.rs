@@ -115,6 +115,20 @@ impl Marker {
         self.store_trimmed(shared, self.manifest.first_offset, mark).await
     }
 
+    /// Stores the manifest of a log that now spans `first_offset` to `end`, in both slots: a damaged
+    /// slot must not bring back a higher mark.
+    pub(crate) async fn store_cut<P: Platform>(
+        &mut self,
+        shared: &Shared<P>,
+        first_offset: u64,
+        end: Mark,
+    ) -> Result<(), IoError> {
+        let adopted_end = self.manifest.adopted_end.min(end.next_offset);
+        self.manifest.adopted_end = if first_offset == end.next_offset { 0 } else { adopted_end };
+        self.store_trimmed(shared, first_offset, end).await?;
+        self.store(shared, end).await
+    }
+
     /// Stores the manifest with a new first retained offset and mark, durably, in the slot that
     /// does not hold the last one. Creates the file where it is missing (the caller syncs the
     /// directory). After an error the next store tries the same slot again: what was to be stored

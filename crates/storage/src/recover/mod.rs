@@ -8,6 +8,8 @@
 //! | it is done, and made durable | `act`, `rewrite`, `quarantine`, `create` |
 //! | what was found and done is told | `report` |
 //!
+//! `shorten` truncates or resets a closed log, and `unlink` copies a segment that a backup shares.
+//!
 //! Every step is idempotent and leaves a state that the next attempt reads the same way: cuts are
 //! synced before the mark moves, and the mark is the last thing that changes. A partition that was
 //! closed is opened without a write.
@@ -19,8 +21,10 @@ mod quarantine;
 mod report;
 mod resync;
 mod rewrite;
+pub(crate) mod shorten;
 mod survey;
 mod table;
+mod unlink;
 mod walk;
 
 pub use report::{OpenDamage, OpenReport};
@@ -98,6 +102,6 @@ pub(crate) async fn open<P: Platform>(
     }
     report.adopted = survey.marker.is_none();
     report.left = quarantine::remove_leftovers(disk, place, &survey.leftovers).await?;
-    let walked = walk::walk(disk, place, config, &survey, &mut report).await?;
+    let walked = walk::walk(shared, place, config, &survey, &mut report).await?;
     act::act(shared, place, config, survey, walked, report).await
 }

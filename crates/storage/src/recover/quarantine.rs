@@ -120,7 +120,7 @@ pub(super) async fn remove_leftovers<D: Disk>(
     Ok(left)
 }
 
-async fn remove_if_there<D: Disk>(disk: &D, path: &Path) -> Result<(), IoError> {
+pub(super) async fn remove_if_there<D: Disk>(disk: &D, path: &Path) -> Result<(), IoError> {
     match disk.remove(path).await {
         Err(error) if !error.is_not_found() => Err(error),
         _ => Ok(()),
@@ -207,7 +207,7 @@ fn part(blocks: &impl AsRef<[u8]>, at: u64, len: u64) -> &[u8] {
 }
 
 /// Copies `range` of `from` to a new file, durably, in place of one of that name.
-async fn copy<P: Platform>(
+pub(super) async fn copy<P: Platform>(
     shared: &Shared<P>,
     from: &FileOf<P>,
     range: Range<u64>,

@@ -9,6 +9,7 @@ use corelog_io::{Disk, File, Open};
 
 use super::manifest::{Found, LoadError, MANIFEST_FILE, Marker};
 use super::table::Place as Against;
+use super::unlink::COPY_FILE;
 use crate::config::Place;
 use crate::consumers::{CONSUMERS_FILE, CONSUMERS_TEMPORARY, Listed, REFERENCE_DIR};
 use crate::error::OpenError;
@@ -48,7 +49,7 @@ impl Survey {
             Err(error) if error.is_not_found() => return Ok(Survey { is_new: true, ..survey }),
             listed => listed?,
         };
-        let mut indexes = Vec::new();
+        let (mut indexes, mut has_copy) = (Vec::new(), false);
         for (name, is_no_file) in names {
             match (name.to_str().and_then(parse_file_name), is_no_file) {
                 (Some((first_offset, FileKind::Log)), false) => survey.logs.push(first_offset),
@@ -60,6 +61,7 @@ impl Survey {
                     survey.listed.own = true;
                     survey.ignored.extend(is_no_file.then_some(name));
                 }
+                _ if name == COPY_FILE && !is_no_file => has_copy = true,
                 _ if name == CONSUMERS_TEMPORARY && !is_no_file => {}
                 _ if name == REFERENCE_DIR && is_no_file => survey.listed.reference = true,
                 _ => match name.to_str().and_then(parse_gap_file_name) {
@@ -79,6 +81,7 @@ impl Survey {
         }
         survey.check_incarnation(place)?;
         survey.set_leftovers_apart(place, &indexes);
+        survey.leftovers.extend(has_copy.then(|| place.dir.join(COPY_FILE)));
         survey.is_new = survey.marker.is_none()
             && !survey.manifest_damaged
             && survey.holds_nothing(disk, place).await?;

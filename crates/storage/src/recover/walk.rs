@@ -4,15 +4,16 @@ use std::ops::Range;
 use std::rc::Rc;
 
 use corelog_format::{Expect, FormatError, FormatErrorKind, IndexEntry, Mark};
-use corelog_io::{Disk, File, Open};
+use corelog_io::{Disk, File, Open, Platform};
 
 use super::resync::{self, Later, Reached, Search, Searched};
 use super::survey::Survey;
 use super::table::{Behind, Facts, Row, Stop, Verdict, decide};
-use super::{OpenDamage, OpenReport};
+use super::{OpenDamage, OpenReport, unlink};
 use crate::canary::{self, Canary};
 use crate::config::{LogConfig, Place};
 use crate::error::OpenError;
+use crate::resources::{FileOf, Shared};
 use crate::segment::index::{self, SparseIndex};
 use crate::segment::scanner::{Damage, ReadFault, Walker};
 use crate::segment::set::{index_path, log_path};
@@ -108,14 +109,14 @@ struct Way<F> {
     behind: Vec<Later>,
 }
 
-pub(super) async fn walk<D: Disk>(
-    disk: &D,
+pub(super) async fn walk<P: Platform>(
+    shared: &Shared<P>,
     place: &Place,
     config: &LogConfig,
     survey: &Survey,
     report: &mut OpenReport,
-) -> Result<Walked<D::File>, OpenError> {
-    let way = files(disk, place, config, survey, report).await?;
+) -> Result<Walked<FileOf<P>>, OpenError> {
+    let way = files(shared, place, config, survey, report).await?;
     let rest = rest(place, survey, &way, report).await?;
     let known = survey.mark().map_or_else(Reached::default, Reached::at).and(Reached::at(way.end));
     let found = found(&way, rest);
@@ -152,14 +153,14 @@ async fn rest<F: File>(
 
 /// Walks file by file, as long as each continues the one before. A blank file that does not was
 /// made ahead of need: it is stepped over.
-async fn files<D: Disk>(
-    disk: &D,
+async fn files<P: Platform>(
+    shared: &Shared<P>,
     place: &Place,
     config: &LogConfig,
     survey: &Survey,
     report: &mut OpenReport,
-) -> Result<Way<D::File>, OpenError> {
-    let logs = &survey.logs;
+) -> Result<Way<FileOf<P>>, OpenError> {
+    let (disk, logs) = (shared.platform().disk(), &survey.logs);
     let origin = origin(survey);
     let first = logs.partition_point(|segment| *segment < origin.segment);
     let (kept, above, behind) = (logs[..first].to_vec(), Vec::new(), Vec::new());
@@ -175,7 +176,7 @@ async fn files<D: Disk>(
             way.behind.push(resync::later(disk, place, *segment, &mut report.bytes_read).await?);
             continue;
         }
-        let part = one(disk, place, config, survey, *segment, way.end, report).await?;
+        let part = one(shared, place, config, survey, *segment, way.end, report).await?;
         (way.end, way.halt) = (part.end, part.halt);
         way.kept.push(*segment);
         if let Some((from, next_offset)) = survey.in_doubt(*segment) {
@@ -247,21 +248,28 @@ fn note<F>(row: &'static Row, way: &Way<F>, rest: Searched, report: &mut OpenRep
 }
 
 /// Walks one segment from the mark on, or from its start where it lies above.
-async fn one<D: Disk>(
-    disk: &D,
+async fn one<P: Platform>(
+    shared: &Shared<P>,
     place: &Place,
     config: &LogConfig,
     survey: &Survey,
     segment: u64,
     before: Mark,
     report: &mut OpenReport,
-) -> Result<Part<D::File>, OpenError> {
+) -> Result<Part<FileOf<P>>, OpenError> {
     let dsync = config.enforce_fsync;
     let how = Open { write: true, dsync, lock: true, ..Open::default() };
-    let file = Rc::new(disk.open(&log_path(&place.dir, segment), how).await?);
+    let (disk, path) = (shared.platform().disk(), log_path(&place.dir, segment));
+    let mut file = disk.open(&path, how).await?;
     let len = file.len().await?;
     let mark = survey.mark().filter(|mark| mark.segment == segment);
     let durable_to = mark.map_or(0, |mark| mark.position);
+    // Recovery may rewrite or cut what is above the mark, which must not change a backup.
+    if len > durable_to && file.is_linked().await? {
+        unlink::replace_by_copy(shared, place, segment, file, len).await?;
+        file = disk.open(&path, how).await?;
+    }
+    let file = Rc::new(file);
     let path = index_path(&place.dir, segment);
     let opened = disk.open(&path, index::OPEN).await;
     let mut index = index::load(opened, config.index_step).await.unwrap_or_default();

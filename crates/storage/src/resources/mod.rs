@@ -80,6 +80,7 @@ struct Inner<P: Platform> {
     counters: Rc<Counters>,
     /// Partitions that have a fault now.
     poisoned: Cell<usize>,
+    has_replicas: Cell<bool>,
 }
 
 /// One opening of one partition. Its handles, indexes and windows go with it.
@@ -108,10 +109,21 @@ impl<P: Platform> Shared<P> {
             stamped_us: RefCell::default(),
             counters: Rc::default(),
             poisoned: Cell::new(0),
+            has_replicas: Cell::new(false),
             platform,
             limits,
         };
         Shared { inner: Rc::new(inner), observer: None }
+    }
+
+    /// Makes the partitions replicas: they accept only stamped batches, and polls see nothing until
+    /// [`Partition::set_visible`](crate::Partition::set_visible) is called. Call it before opening any.
+    pub fn open_as_replicas(&self) {
+        self.inner.has_replicas.set(true);
+    }
+
+    pub(crate) fn has_replicas(&self) -> bool {
+        self.inner.has_replicas.get()
     }
 
     pub(crate) fn actives(&self) -> &Rc<Actives> {

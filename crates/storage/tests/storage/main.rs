@@ -6,4 +6,5 @@ mod fault;
 mod offsets;
 mod read;
 mod recover;
+mod replica;
 mod retain;

@@ -250,6 +250,10 @@ impl File for RealFile {
         self.on_file_thread(IoOp::SetLen, move |fd| retry(|| rustix::fs::ftruncate(fd, len))).await
     }
 
+    async fn is_linked(&self) -> Result<bool, IoError> {
+        self.on_file_thread(IoOp::SetLen, |fd| Ok(rustix::fs::fstat(fd)?.st_nlink > 1)).await
+    }
+
     async fn len(&self) -> Result<u64, IoError> {
         // Asked right after the opening, as by everybody who opens many.
         if let Some(len) = self.file.len.take() {

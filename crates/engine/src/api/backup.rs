@@ -1,0 +1,76 @@
+//! Starts a backup on a thread of its own.
+
+use std::future::{Future, IntoFuture};
+use std::path::Path;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
+
+use corelog_io::{IoError, IoOp};
+use corelog_shard::{ClientLimits, ShardThread};
+
+use crate::api::client::Client;
+use crate::lifecycle::backup::{BackupError, BackupReport, back_up};
+
+type Outcome = Result<BackupReport, BackupError>;
+
+/// A running backup: `.await` it on any runtime, or call [`Backup::wait`] on a thread that may block.
+/// Dropping it discards the result; the backup continues.
+#[must_use = "the result reports whether the backup is complete"]
+pub struct Backup {
+    started: Result<oneshot::Receiver<Outcome>, BackupError>,
+}
+
+/// Allows deletions and the next backup when it is dropped.
+struct Running(Arc<AtomicBool>);
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        self.0.store(false, Ordering::Release);
+    }
+}
+
+impl Client {
+    /// Writes a consistent copy of the data directory to `path`, which must be new or empty, while
+    /// appends and polls continue. See [`backup`](crate::backup) for what it contains.
+    pub fn backup(&self, path: impl AsRef<Path>) -> Backup {
+        let (control, path) = (Arc::clone(&self.control), path.as_ref().to_owned());
+        if control.backing_up.swap(true, Ordering::AcqRel) {
+            return Backup { started: Err(BackupError::Running) };
+        }
+        let running = Running(Arc::clone(&control.backing_up));
+        let ((done, outcome), to) = (oneshot::channel(), path.clone());
+        let spawned = thread::Builder::new().name("corelog-backup".to_owned()).spawn(move || {
+            let client = control.shards.client(&ClientLimits::default());
+            let result = back_up(control.works.dir(), &to, &client, &control.catalog.jobs());
+            drop((running, client, control));
+            let _ = done.send(result);
+        });
+        let failed = |source| IoError::new(IoOp::Open, path, source).into();
+        Backup { started: spawned.map(|_| outcome).map_err(failed) }
+    }
+}
+
+impl Backup {
+    /// Waits on this thread.
+    ///
+    /// # Errors
+    /// See [`BackupError`].
+    pub fn wait(self) -> Outcome {
+        let outcome = self.started?;
+        if ShardThread::is_current() {
+            return Err(BackupError::OnShard);
+        }
+        outcome.recv().unwrap_or(Err(BackupError::Closed))
+    }
+}
+
+impl IntoFuture for Backup {
+    type Output = Outcome;
+    type IntoFuture = Pin<Box<dyn Future<Output = Outcome> + Send>>;
+
+    fn into_future(self) -> Self::IntoFuture {
+        Box::pin(async move { self.started?.await.unwrap_or(Err(BackupError::Closed)) })
+    }
+}

@@ -1,0 +1,101 @@
+//! The calls that replicate one partition's log.
+
+use bytes::Bytes;
+use corelog_format::{BATCH_HEADER_LEN, FormatError, admit};
+use corelog_shard::{AppendCall, Call, ControlError, PartitionId, PollCall};
+use corelog_storage::{Ack, Cut, LogBounds};
+
+use crate::api::client::Client;
+use crate::api::poll::Poll;
+
+/// One partition's log, for [replication](crate::replication); from [`Client::log`].
+///
+/// Calls take effect in the order in which they are made, together with those of the [`Client`], and
+/// share its limits. Await the result or call [`Call::wait`]; dropping it does not cancel the request.
+/// Once the partition is deleted, calls fail with `UnknownPartition`, even if its id is reused.
+#[derive(Clone)]
+pub struct Log {
+    client: corelog_shard::Client,
+    id: PartitionId,
+}
+
+impl Client {
+    /// The replication primitives of `partition`.
+    pub fn log(&self, partition: PartitionId) -> Log {
+        Log { client: self.shard.pinned(), id: partition }
+    }
+}
+
+impl Log {
+    /// Reads whole batches exactly as they are stored, including those above the visible end.
+    ///
+    /// The first batch is the one that contains the position of `poll`, and `max_messages` is rounded
+    /// up to a whole batch. No offset is committed, and a gap is always an error. As with polls, a
+    /// topic with `enforce_fsync` returns only durable batches.
+    pub fn read_batches(&self, poll: Poll) -> PollCall {
+        self.client.read_batches(self.id, poll.into())
+    }
+
+    /// Verifies one stamped batch and stores it byte for byte.
+    ///
+    /// # Errors
+    /// As [`Client::append`]. A batch must carry this partition's number, begin at the end of the log
+    /// and be later than the last batch; otherwise it is refused with `WrongPartition`, `WrongOffset`
+    /// or `WrongTimestamp`.
+    pub fn append_stamped(&self, batch: impl Into<Bytes>, ack: Ack) -> AppendCall {
+        self.client.append_stamped(self.id, batch.into(), ack)
+    }
+
+    /// The start, visible end, end and last timestamp. Appends that have not been assigned their place
+    /// yet do not count; [`Client::flush`] waits for them.
+    pub fn bounds(&self) -> Call<LogBounds, ControlError> {
+        self.set_visible(0)
+    }
+
+    /// Makes a replica's messages below `end` visible to polls, stored offsets and retention,
+    /// including those that are appended later. A value below an earlier one has no effect.
+    ///
+    /// The visible end is not stored: after the engine opens, nothing is visible.
+    pub fn set_visible(&self, end: u64) -> Call<LogBounds, ControlError> {
+        self.client.set_visible(self.id, end)
+    }
+
+    /// Removes the batches from offset `end` on, durably. `end` must be a batch boundary, and not
+    /// below the visible end. Stored consumer offsets beyond the new end are lowered.
+    ///
+    /// A crash before this completes may leave some of those batches, without gaps; repeat the call.
+    ///
+    /// # Errors
+    /// `Log` means that nothing changed. After `PartitionFailed` the log is as after a crash: call
+    /// [`Client::reopen_partition`], set the visible end again and repeat the call.
+    pub fn truncate_to(&self, end: u64) -> Call<LogBounds, ControlError> {
+        self.client.cut(self.id, Cut::Truncate(end))
+    }
+
+    /// Removes every batch and continues the log at `offset`, durably. `offset` must not be below the
+    /// visible end. Use it when the source no longer has the batch that this log needs next.
+    ///
+    /// A crash before this completes leaves the new, empty log or a prefix of the old one.
+    ///
+    /// # Errors
+    /// As [`Log::truncate_to`].
+    pub fn reset_to(&self, offset: u64) -> Call<LogBounds, ControlError> {
+        self.client.cut(self.id, Cut::Reset(offset))
+    }
+}
+
+/// Verifies a producer's batch and stamps it in place, as a leader does before it replicates it.
+/// `base_timestamp` is in microseconds since the Unix epoch.
+///
+/// # Errors
+/// `batch` is not exactly one valid batch. It is unchanged.
+pub fn stamp(
+    batch: &mut [u8],
+    partition: PartitionId,
+    base_offset: u64,
+    base_timestamp: u64,
+) -> Result<(), FormatError> {
+    let header = admit(batch)?.stamp(partition.partition.into(), base_offset, base_timestamp);
+    batch[..BATCH_HEADER_LEN].copy_from_slice(&header);
+    Ok(())
+}

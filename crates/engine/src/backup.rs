@@ -1,0 +1,26 @@
+//! Online backups, from [`Client::backup`](crate::Client::backup).
+//!
+//! ```no_run
+//! # fn example(client: &corelog::Client) -> Result<(), corelog::error::BackupError> {
+//! let report = client.backup("/srv/backups/monday").wait()?;
+//! println!("{} partitions, {} bytes copied", report.partitions, report.copied_bytes);
+//! # Ok(())
+//! # }
+//! ```
+//!
+//! A backup is a data directory: restore it by opening it, or a copy of it. It holds the catalog, every
+//! batch that was durable before the call, the consumer offsets, and any other regular files at the top
+//! of the data directory, such as a broker's credentials. Each log is a gap-free prefix. Quarantined
+//! files and directories that the catalog does not list are left out, and damage is copied as it is.
+//!
+//! Sealed segments are hard links if the destination is on the same file system; everything else is
+//! copied. Retention, truncation and repair never modify a linked file, in the engine or in the backup.
+//! Links do not protect against a failing disk: for that, use another file system.
+//!
+//! While a backup runs, deleting or purging partitions fails with `BackupRunning`. So does trimming,
+//! truncating or resetting a partition that has not been copied yet, and its retention pauses.
+//!
+//! An interrupted backup contains the file `BACKUP-INCOMPLETE`, and the engine refuses to open it.
+
+pub use crate::api::backup::Backup;
+pub use crate::lifecycle::backup::BackupReport;

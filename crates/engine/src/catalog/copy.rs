@@ -1,0 +1,25 @@
+//! The catalog at one moment, to be written into a backup.
+
+use std::path::Path;
+
+use super::row::Row;
+use super::{CatalogError, Entry, Model, store};
+
+pub(crate) struct CatalogCopy {
+    rows: Vec<Row>,
+    pub(crate) partitions: Vec<Entry>,
+}
+
+impl CatalogCopy {
+    pub(crate) fn of(model: &Model) -> CatalogCopy {
+        let mut rows = model.rows();
+        // A backup has no deleted directories.
+        rows.retain(|row| !matches!(row, Row::Deleted(_)));
+        CatalogCopy { rows, partitions: model.entries() }
+    }
+
+    /// Creates the catalog file `path`, atomically and durably.
+    pub(crate) fn write(&self, path: &Path) -> Result<(), CatalogError> {
+        store::create(path, &self.rows)
+    }
+}

@@ -1,0 +1,202 @@
+//! Copies a running engine's data directory. Blocks.
+//!
+//! The marker of an incomplete backup is the first thing to become durable and the last to go. The
+//! catalog is written last, so that releases that do not know the marker refuse the directory too.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::sync::mpsc;
+use std::thread;
+use std::time::Duration;
+
+use corelog_format::INCOMPLETE_BACKUP_FILE;
+use corelog_io::{IoError, IoOp};
+use corelog_shard::{Client, ControlError, PartitionId, Unavailable};
+use corelog_storage::Snapshot;
+
+use super::copy::{Copier, failed, write};
+use super::error::OpenError;
+use crate::catalog::{CatalogCopy, CatalogError, Entry, Jobs, NotTaken};
+use crate::data_dir::{DataDir, list, sync_dir};
+
+/// Partitions that flush at a time.
+const SNAPSHOTS_IN_FLIGHT: usize = 64;
+/// How long to wait before a full queue is tried again.
+const BUSY_WAIT: Duration = Duration::from_millis(1);
+
+const MARKER_TEXT: &str = "This backup is being written or was interrupted. Do not restore it.\n";
+
+/// A completed backup.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct BackupReport {
+    /// The backup's directory, as an absolute path.
+    pub path: PathBuf,
+    /// The partitions in it.
+    pub partitions: usize,
+    /// Bytes of sealed segments that it shares with the engine by hard link.
+    pub linked_bytes: u64,
+    /// Bytes that were copied.
+    pub copied_bytes: u64,
+}
+
+/// A backup was not completed. If its directory was created, it is marked as incomplete; delete it.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum BackupError {
+    /// The destination has entries. Nothing was written.
+    #[error("{} is not empty; back up to a new or empty directory", path.display())]
+    NotEmpty {
+        /// The destination.
+        path: PathBuf,
+    },
+    /// The destination is in a directory that the engine manages. Nothing was written.
+    #[error("{} is among the engine's own files; choose another directory", path.display())]
+    InsideData {
+        /// The destination.
+        path: PathBuf,
+    },
+    /// Another backup of this engine is running. Nothing was written.
+    #[error("another backup is running; retry when it has finished")]
+    Running,
+    /// A partition cannot be read.
+    #[error("cannot back up {partition}: {why}")]
+    Partition {
+        /// The partition.
+        partition: PartitionId,
+        /// Why.
+        #[source]
+        why: ControlError,
+    },
+    /// A file could not be read or written.
+    #[error("the backup failed: {0}")]
+    Io(#[from] IoError),
+    /// The backup's catalog could not be written.
+    #[error("the backup failed: {0}")]
+    Catalog(#[from] CatalogError),
+    /// The engine was closed.
+    #[error("the engine was closed before the backup was complete")]
+    Closed,
+    /// A blocking call on a shard's own thread. The backup continues.
+    #[error("{}", Unavailable::OnShard)]
+    OnShard,
+}
+
+pub(crate) fn refuse_incomplete(dir: &DataDir) -> Result<(), OpenError> {
+    match fs::symlink_metadata(dir.root().join(INCOMPLETE_BACKUP_FILE)) {
+        Ok(_) => Err(OpenError::IncompleteBackup { path: dir.root().to_owned() }),
+        Err(_) => Ok(()),
+    }
+}
+
+/// Copies `from` to `to`. The caller keeps partitions from being deleted meanwhile.
+pub(crate) fn back_up(
+    from: &DataDir,
+    to: &Path,
+    client: &Client,
+    jobs: &Jobs,
+) -> Result<BackupReport, BackupError> {
+    let to = prepare(from, to)?;
+    let catalog = catalog(jobs)?;
+    // All at the start, so that the partitions are of nearly one moment.
+    let mut snapshots = Vec::with_capacity(catalog.partitions.len());
+    for entries in catalog.partitions.chunks(SNAPSHOTS_IN_FLIGHT) {
+        snapshots.extend(take_snapshots(client, entries)?);
+    }
+    let is_closed = || jobs.is_closed();
+    let mut copier = Copier::new(&is_closed);
+    let copied = catalog.partitions.iter().zip(snapshots).try_for_each(|(entry, snapshot)| {
+        let (from, to) = (from.partition(entry.id), to.partition(entry.id));
+        copier.partition(&snapshot, &entry.follow.groups, &from, &to)
+    });
+    let copied = copied.and_then(|()| other_files(&mut copier, from, &to));
+    // Once this engine is closed, another one may change the files.
+    if is_closed() {
+        return Err(BackupError::Closed);
+    }
+    copied?;
+    catalog.write(&to.catalog())?;
+    let marker = to.root().join(INCOMPLETE_BACKUP_FILE);
+    fs::remove_file(&marker).map_err(failed(IoOp::Remove, &marker))?;
+    sync_dir(to.root())?;
+    Ok(BackupReport {
+        path: to.root().to_owned(),
+        partitions: catalog.partitions.len(),
+        linked_bytes: copier.linked_bytes,
+        copied_bytes: copier.copied_bytes,
+    })
+}
+
+/// Creates the destination and marks it as incomplete.
+fn prepare(from: &DataDir, to: &Path) -> Result<DataDir, BackupError> {
+    let path = std::path::absolute(to).map_err(failed(IoOp::CreateDir, to))?;
+    let (target, root) = (resolved(&path), resolved(from.root()));
+    if ["streams", "trash"].iter().any(|own| target.starts_with(resolved(&root.join(own)))) {
+        return Err(BackupError::InsideData { path });
+    }
+    if list(&path)?.iter().any(|entry| entry.file_name() != "lost+found") {
+        return Err(BackupError::NotEmpty { path });
+    }
+    let is_new = !path.exists();
+    let to = DataDir::create(&path)?;
+    write(&to.root().join(INCOMPLETE_BACKUP_FILE), MARKER_TEXT.as_bytes())?;
+    if let (true, Ok(source)) = (is_new, fs::metadata(from.root())) {
+        // As private as the source, if the file system has permissions.
+        let _ = fs::set_permissions(to.root(), source.permissions());
+    }
+    sync_dir(to.root())?;
+    Ok(to)
+}
+
+/// `path` with the links of its existing part followed.
+fn resolved(path: &Path) -> PathBuf {
+    let resolve = |part: &Path| Some(part.canonicalize().ok()?.join(path.strip_prefix(part).ok()?));
+    path.ancestors().find_map(resolve).unwrap_or_else(|| path.to_owned())
+}
+
+/// The catalog between two changes, when every partition in it has been opened.
+fn catalog(jobs: &Jobs) -> Result<CatalogCopy, BackupError> {
+    loop {
+        let (done, copy) = mpsc::channel();
+        match jobs.run(move |desk| drop(done.send(CatalogCopy::of(&desk.model())))) {
+            Ok(()) => return copy.recv().map_err(|_| BackupError::Closed),
+            Err(NotTaken::Busy) => thread::sleep(BUSY_WAIT),
+            Err(NotTaken::Closed) => return Err(BackupError::Closed),
+        }
+    }
+}
+
+fn take_snapshots(client: &Client, entries: &[Entry]) -> Result<Vec<Snapshot>, BackupError> {
+    let calls: Vec<_> = entries.iter().map(|entry| (entry.id, client.snapshot(entry.id))).collect();
+    let mut snapshots = Vec::with_capacity(calls.len());
+    for (partition, mut call) in calls {
+        loop {
+            match call.wait() {
+                Ok(snapshot) => break snapshots.push(*snapshot),
+                Err(ControlError::Unavailable(Unavailable::Busy)) => thread::sleep(BUSY_WAIT),
+                Err(ControlError::Unavailable(Unavailable::Closed)) => {
+                    return Err(BackupError::Closed);
+                }
+                Err(why) => return Err(BackupError::Partition { partition, why }),
+            }
+            call = client.snapshot(partition);
+        }
+    }
+    Ok(snapshots)
+}
+
+/// Copies the regular files beside the catalog, such as a broker's credentials.
+fn other_files(copier: &mut Copier<'_>, from: &DataDir, to: &DataDir) -> Result<(), IoError> {
+    for entry in list(from.root())? {
+        let (name, path) = (entry.file_name(), entry.path());
+        let is_own = path == from.lock() || name.as_encoded_bytes().starts_with(b"catalog.");
+        if !is_own && path.is_file() {
+            match copier.file(&path, &to.root().join(name), None) {
+                // A temporary file that was renamed meanwhile.
+                Err(error) if error.is_not_found() && !path.exists() => {}
+                copied => copied?,
+            }
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,153 @@
+//! Copies one partition's files into a backup. Blocks.
+
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::path::Path;
+
+use corelog_format::{INDEX_ENTRY_LEN, IndexEntry, index_file_name, segment_file_name};
+use corelog_io::{BLOCK, IoError, IoOp};
+use corelog_storage::Snapshot;
+
+use crate::data_dir::{create_dirs, sync_dir};
+
+/// Bytes read at once.
+const CHUNK: usize = 1 << 20;
+/// A copy is synced after this many chunks: a long sync would stall appends on the same file system.
+const CHUNKS_PER_SYNC: u64 = 16;
+/// No valid index is longer.
+const INDEX_BYTES_MAX: u64 = 96 << 20;
+
+/// Copies files and counts their bytes.
+pub(super) struct Copier<'a> {
+    /// Has room for an aligned chunk.
+    buffer: Vec<u8>,
+    is_cancelled: &'a dyn Fn() -> bool,
+    pub(super) linked_bytes: u64,
+    pub(super) copied_bytes: u64,
+}
+
+pub(super) fn failed(op: IoOp, path: &Path) -> impl FnOnce(io::Error) -> IoError {
+    move |source| IoError::new(op, path, source)
+}
+
+/// Creates the file `path` with `bytes`, synced.
+pub(super) fn write(path: &Path, bytes: &[u8]) -> Result<(), IoError> {
+    let mut file = File::create_new(path).map_err(failed(IoOp::Open, path))?;
+    file.write_all(bytes).map_err(failed(IoOp::Write, path))?;
+    file.sync_all().map_err(failed(IoOp::Sync, path))
+}
+
+impl<'a> Copier<'a> {
+    pub(super) fn new(is_cancelled: &'a dyn Fn() -> bool) -> Self {
+        Copier { buffer: vec![0; CHUNK + BLOCK], is_cancelled, linked_bytes: 0, copied_bytes: 0 }
+    }
+
+    /// Creates the partition directory `to` with the snapshot of `from`, durably.
+    pub(super) fn partition(
+        &mut self,
+        snapshot: &Snapshot,
+        groups: &[u32],
+        from: &Path,
+        to: &Path,
+    ) -> Result<(), IoError> {
+        create_dirs(to)?;
+        for segment in snapshot.sealed() {
+            let name = segment_file_name(*segment);
+            let (log, link) = (from.join(&name), to.join(&name));
+            match fs::hard_link(&log, &link).and_then(|()| fs::metadata(&link)) {
+                Ok(file) => self.linked_bytes += file.len(),
+                // Another file system, or one without links.
+                Err(_) => self.file(&log, &link, None)?,
+            }
+            self.index(*segment, u64::MAX, from, to)?;
+        }
+        let end = snapshot.end();
+        let name = segment_file_name(end.segment);
+        if end.position == 0 {
+            write(&to.join(name), &[])?;
+        } else {
+            self.file(&from.join(&name), &to.join(&name), Some(end.position))?;
+            self.index(end.segment, end.position, from, to)?;
+        }
+        for (name, bytes) in snapshot.metadata_files(groups) {
+            write(&to.join(name), &bytes)?;
+        }
+        sync_dir(to)
+    }
+
+    /// Copies the first `len` bytes of a file, or all of it, with its permissions.
+    pub(super) fn file(&mut self, from: &Path, to: &Path, len: Option<u64>) -> Result<(), IoError> {
+        let about = fs::metadata(from).map_err(failed(IoOp::Open, from))?;
+        let mut options = File::options();
+        // Private until it has the source's permissions: it may hold credentials.
+        let file = options.write(true).create_new(true).mode(0o600).open(to);
+        let mut file = file.map_err(failed(IoOp::Open, to))?;
+        let mut chunks = 0_u64;
+        let copied = self.read(from, len.unwrap_or(u64::MAX), |bytes| {
+            file.write_all(bytes).map_err(failed(IoOp::Write, to))?;
+            chunks += 1;
+            match chunks.is_multiple_of(CHUNKS_PER_SYNC) {
+                true => file.sync_data().map_err(failed(IoOp::Sync, to)),
+                false => Ok(()),
+            }
+        })?;
+        if len.is_some_and(|len| copied < len) {
+            return Err(failed(IoOp::Read, from)(io::ErrorKind::UnexpectedEof.into()).at(copied));
+        }
+        self.copied_bytes += copied;
+        // Some file systems have no permissions.
+        let _ = file.set_permissions(about.permissions());
+        file.sync_all().map_err(failed(IoOp::Sync, to))
+    }
+
+    /// Copies the entries of a segment's index that are below `end`. Indexes are rewritten in place,
+    /// so they are not linked. One that cannot be read is left out: the backup rebuilds it.
+    fn index(&mut self, segment: u64, end: u64, from: &Path, to: &Path) -> Result<(), IoError> {
+        let (name, mut bytes) = (index_file_name(segment), Vec::new());
+        let read = self.read(&from.join(&name), INDEX_BYTES_MAX, |chunk| {
+            bytes.extend_from_slice(chunk);
+            Ok(())
+        });
+        // An index that is being written ends in zeros.
+        let is_kept = |entry: &&[u8; INDEX_ENTRY_LEN]| {
+            **entry != [0; INDEX_ENTRY_LEN] && IndexEntry::decode(entry).position < end
+        };
+        match bytes.as_chunks().0.iter().take_while(is_kept).count() {
+            kept @ 1.. if read.is_ok() => write(&to.join(name), &bytes[..kept * INDEX_ENTRY_LEN]),
+            _ => Ok(()),
+        }
+    }
+
+    /// Passes up to `len` bytes of a file to `take` and returns how many there were. Reads bypass the
+    /// page cache where possible: cached pages can go stale beside the engine's direct writes.
+    fn read(
+        &mut self,
+        path: &Path,
+        len: u64,
+        mut take: impl FnMut(&[u8]) -> Result<(), IoError>,
+    ) -> Result<u64, IoError> {
+        let open = |flags| File::options().read(true).custom_flags(flags).open(path);
+        let file = open(libc::O_DIRECT).or_else(|_| open(libc::O_NONBLOCK));
+        let file = file.map_err(failed(IoOp::Open, path))?;
+        let aligned = self.buffer.as_ptr().align_offset(BLOCK);
+        let mut at = 0;
+        while at < len {
+            if (self.is_cancelled)() {
+                return Err(failed(IoOp::Read, path)(io::Error::other("the engine was closed")));
+            }
+            let wanted = (len - at).min(CHUNK as u64) as usize;
+            let chunk = &mut self.buffer[aligned..][..wanted.next_multiple_of(BLOCK)];
+            let got = match file.read_at(chunk, at) {
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
+                got => got.map_err(|error| failed(IoOp::Read, path)(error).at(at))?.min(wanted),
+            };
+            take(&chunk[..got])?;
+            at += got as u64;
+            if got == 0 || !got.is_multiple_of(BLOCK) {
+                break;
+            }
+        }
+        Ok(at)
+    }
+}

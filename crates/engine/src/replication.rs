@@ -1,0 +1,27 @@
+//! Primitives for replicating logs. The unit is the stamped batch, so replicas are byte-equal.
+//!
+//! ```
+//! # use corelog::{Ack, Client, PartitionId, Poll};
+//! # fn example(source: &Client, copy: &Client, id: PartitionId) -> Result<(), Box<dyn std::error::Error>> {
+//! let (source, copy) = (source.log(id), copy.log(id));
+//! let records = source.read_batches(Poll::offset(copy.bounds().wait()?.end)).wait()?;
+//! for batch in records.batches() {
+//!     copy.append_stamped(batch?.bytes().to_vec(), Ack::Durable).wait()?;
+//! }
+//! copy.set_visible(records.next_offset()).wait()?;
+//! # Ok(())
+//! # }
+//! ```
+//!
+//! | | ordinary engine | [`EngineBuilder::replica`](crate::EngineBuilder::replica) |
+//! | --- | --- | --- |
+//! | [`Client::append`](crate::Client::append) | accepted | refused; a leader uses [`stamp`] and [`Log::append_stamped`] |
+//! | visible messages | all | those below [`Log::set_visible`]; none after opening |
+//! | [`Log::truncate_to`] | removes nothing, since visible messages are never replaced | down to the visible end |
+//! | [`Log::reset_to`] | to the end or beyond | to the visible end or beyond |
+//!
+//! Agreeing on the log, and replicating the catalog, are the embedder's tasks. The example `mirror.rs`
+//! copies one engine into another.
+
+pub use crate::api::log::{Log, stamp};
+pub use corelog_storage::LogBounds;

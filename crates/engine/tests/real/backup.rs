@@ -1,0 +1,137 @@
+//! Online backups.
+
+use std::fs;
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::thread;
+
+use corelog::consumers::ConsumerKey;
+use corelog::error::{BackupError, ChangeError, OpenError};
+use corelog::streams::rebuild_catalog;
+use corelog::{Ack, PartitionId, TopicConfig};
+
+use crate::replication::{replica, segments, stamped};
+use crate::support::*;
+
+#[test]
+fn backups_during_appends_open_clean_and_hold_what_was_durable() {
+    let dir = fresh_dir("backup_live");
+    let data = dir.join("data");
+    let (_engine, client) = with_topic(&data, 2, TopicConfig { partitions: 3, ..small_segments() });
+    fs::write(data.join("root-password"), "secret").unwrap();
+    fs::set_permissions(data.join("root-password"), fs::Permissions::from_mode(0o600)).unwrap();
+    client.catalog().create_group(0, 0, "billing").wait().unwrap();
+    let ids = [0, 1].map(|partition| PartitionId { partition, ..P });
+    let (durable, stop) = ([0, 0].map(AtomicU64::new), AtomicBool::new(false));
+    let mut backups = Vec::new();
+    thread::scope(|scope| {
+        for (id, durable) in ids.iter().zip(&durable) {
+            let (client, stop) = (&client, &stop);
+            scope.spawn(move || {
+                for tag in (0..1_000).take_while(|_| !stop.load(Ordering::Relaxed)) {
+                    client.append_blocking(*id, batch(tag, 1, 70_001), Ack::Durable).unwrap();
+                    durable.store(tag + 1, Ordering::Release);
+                }
+            });
+        }
+        while durable[0].load(Ordering::Acquire) < 20 {
+            thread::yield_now();
+        }
+        for round in 0..3 {
+            let before = [0, 1].map(|at| durable[at].load(Ordering::Acquire));
+            client.store_offset(P, ConsumerKey::group(0), round, Ack::Appended).wait().unwrap();
+            let report = client.backup(dir.join(round.to_string())).wait().unwrap();
+            backups.push((round, before, report));
+        }
+        stop.store(true, Ordering::Relaxed);
+    });
+    for (round, before, report) in backups {
+        assert!(report.partitions == 3 && report.linked_bytes > 1 << 20, "{report:?}");
+        let password = fs::metadata(report.path.join("root-password")).unwrap();
+        assert_eq!((password.len(), password.mode() & 0o777), (6, 0o600));
+        let engine = builder(&report.path, 1).strict_directories(true).open().unwrap();
+        let (opened, restored) = (engine.opened(), engine.client());
+        assert!(opened.not_clean.is_empty() && opened.unlisted.is_empty(), "{opened:?}");
+        assert_eq!(&*restored.catalog().group(0, 0, 0).unwrap().name, "billing");
+        assert_eq!(restored.offset(P, ConsumerKey::group(0)).wait().unwrap(), Some(round));
+        for (id, before) in ids.into_iter().zip(before) {
+            let held = poll_all(&restored, id, 0, 1 << 20);
+            assert!(held.len() as u64 >= before, "{} of {before}", held.len());
+            assert!(poll_all(&client, id, 0, 1 << 20).starts_with(&held));
+        }
+    }
+}
+
+#[test]
+fn truncation_changes_neither_side_of_a_link() {
+    let dir = fresh_dir("backup_truncation");
+    let (data, first, second) = (dir.join("data"), dir.join("first"), dir.join("second"));
+    let (_engine, client) = replica(&data, 10);
+    for backup in [&first, &second] {
+        assert!(client.backup(backup).wait().unwrap().linked_bytes > 2 << 20);
+    }
+    let saved = segments(&first);
+    let restored = builder(&second, 1).replica(true).open().unwrap();
+    for (client, end) in [(client, 6), (restored.client(), 1)] {
+        client.log(P).truncate_to(end).wait().unwrap();
+        client.log(P).append_stamped(stamped(1, end), Ack::Durable).wait().unwrap();
+    }
+    assert!(segments(&first) == saved);
+    assert!(segments(&data)[0] == saved[0]);
+}
+
+#[test]
+fn recovery_that_continues_a_sealed_segment_leaves_the_backup_alone() {
+    let dir = fresh_dir("backup_recovery");
+    let (data, backup) = (dir.join("data"), dir.join("backup"));
+    let (engine, client) = replica(&data, 6);
+    client.backup(&backup).wait().unwrap();
+    engine.close_blocking().unwrap();
+    for lost in ["manifest", "00000000000000000004.log"] {
+        fs::remove_file(partition_dir(&data, P).join(lost)).unwrap();
+    }
+    let engine = builder(&data, 1).open().unwrap();
+    assert_eq!(engine.client().log(P).bounds().wait().unwrap().end, 4);
+    let sealed = partition_dir(&backup, P).join("00000000000000000000.log");
+    assert_eq!(fs::metadata(sealed).unwrap().nlink(), 1);
+}
+
+#[test]
+fn a_backup_excludes_deletions_and_other_backups_until_it_ends() {
+    let dir = fresh_dir("backup_exclusion");
+    let (engine, client) = with_topic(&dir.join("data"), 1, small_segments());
+    // While the shard is held, the backup cannot get its snapshot.
+    let (release, held) = std::sync::mpsc::channel::<()>();
+    let (entered, has_entered) = std::sync::mpsc::channel();
+    drop(engine.run_on_shard(0, move |_| async move {
+        entered.send(()).unwrap();
+        let _ = held.recv();
+    }));
+    has_entered.recv().unwrap();
+    let running = client.backup(dir.join("first"));
+    assert!(matches!(client.backup(dir.join("second")).wait(), Err(BackupError::Running)));
+    let purged = client.catalog().purge_topic(0, 0).wait();
+    assert!(matches!(purged, Err(ChangeError::BackupRunning)), "{purged:?}");
+    client.catalog().create_stream("other").wait().unwrap();
+    drop(release);
+    running.wait().unwrap();
+    client.catalog().purge_topic(0, 0).wait().unwrap();
+}
+
+#[test]
+fn a_failed_backup_is_recognised_and_unsuitable_destinations_are_refused() {
+    let dir = fresh_dir("backup_incomplete");
+    let (data, backup) = (dir.join("data"), dir.join("backup"));
+    let (_engine, client) = replica(&data, 6);
+    assert!(matches!(client.backup(&data).wait(), Err(BackupError::NotEmpty { .. })));
+    let inside = client.backup(data.join("streams/7")).wait();
+    assert!(
+        matches!(inside, Err(BackupError::InsideData { .. })) && !data.join("streams/7").exists()
+    );
+    fs::remove_file(partition_dir(&data, P).join("00000000000000000000.log")).unwrap();
+    let error = client.backup(&backup).wait().unwrap_err();
+    assert!(error.to_string().contains("00000000000000000000.log"), "{error}");
+    assert!(matches!(builder(&backup, 1).open().err(), Some(OpenError::IncompleteBackup { .. })));
+    let rebuilt = rebuild_catalog(&backup, TopicConfig::default());
+    assert!(matches!(rebuilt, Err(OpenError::IncompleteBackup { .. })));
+}

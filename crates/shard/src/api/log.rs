@@ -1,0 +1,58 @@
+//! The client's calls for replication, trimming and backups.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use corelog_storage::{Ack, Cut, LogBounds, PollQuery, Snapshot, Trimmed};
+
+use crate::api::client::{AppendCall, Client, Outgoing, PollCall};
+use crate::error::{ControlError, Unavailable};
+use crate::placement::PartitionId;
+use crate::transport::reply::{Call, Replies, Reply};
+use crate::transport::request::{Ask, Request};
+use crate::transport::router::ByMailbox;
+
+impl Client {
+    /// As [`Client::append`], for a batch that keeps its partition, offset and timestamp.
+    pub fn append_stamped(&self, id: PartitionId, bytes: Bytes, ack: Ack) -> AppendCall {
+        self.append_by(&ByMailbox, id, Outgoing::Stamped(bytes), ack).0
+    }
+
+    /// See [`corelog_storage::Partition::read_batches`].
+    pub fn read_batches(&self, id: PartitionId, query: PollQuery) -> PollCall {
+        let handle = self.shards().owner_of(id);
+        let asked = handle.asked();
+        self.ask(id, &handle.polls, |reply| Ask::Poll { query, whole: true, asked, reply })
+    }
+
+    /// See [`corelog_storage::Partition::set_visible`].
+    pub fn set_visible(&self, id: PartitionId, end: u64) -> Call<LogBounds, ControlError> {
+        self.ask(id, &self.shards().owner_of(id).bounds, |reply| Ask::SetVisible { end, reply })
+    }
+
+    /// See [`corelog_storage::Partition::cut`]. Later requests to the partition wait for it.
+    pub fn cut(&self, id: PartitionId, cut: Cut) -> Call<LogBounds, ControlError> {
+        self.ask(id, &self.shards().owner_of(id).bounds, |reply| Ask::Cut { cut, reply })
+    }
+
+    /// See [`corelog_storage::Partition::trim`].
+    pub fn trim(&self, id: PartitionId, up_to: u64) -> Call<Trimmed, ControlError> {
+        self.ask(id, &self.shards().owner_of(id).trims, |reply| Ask::Trim { up_to, reply })
+    }
+
+    /// See [`corelog_storage::Partition::snapshot`].
+    pub fn snapshot(&self, id: PartitionId) -> Call<Box<Snapshot>, ControlError> {
+        self.ask(id, &self.shards().owner_of(id).snapshots, |reply| Ask::Snapshot { reply })
+    }
+
+    fn ask<V, E: From<Unavailable>>(
+        &self,
+        id: PartitionId,
+        replies: &Arc<Replies<V, E>>,
+        ask: impl FnOnce(Reply<V, E>) -> Ask,
+    ) -> Call<V, E> {
+        self.shards().owner_of(id).call(replies, Some(&self.budget), &ByMailbox, |reply| {
+            Request::Ask(id, self.epoch(&ByMailbox), ask(reply))
+        })
+    }
+}

@@ -1,0 +1,42 @@
+//! The visible end of a replica's log.
+
+use corelog_io::Platform;
+
+use super::Partition;
+use crate::batch::Answer;
+
+/// The offsets that bound a log: `start <= visible <= end`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct LogBounds {
+    /// The first retained offset.
+    pub start: u64,
+    /// Polls see the messages below this offset.
+    pub visible: u64,
+    /// The `base_offset` that the next batch must have.
+    pub end: u64,
+    /// The next batch's `base_timestamp` must be above this.
+    pub last_timestamp: u64,
+}
+
+impl<P: Platform, A: Answer> Partition<P, A> {
+    /// The bounds now. Appends that are still queued do not count.
+    pub fn bounds(&self) -> LogBounds {
+        let last = self.inner.appender.borrow().appended();
+        LogBounds {
+            start: self.watermarks().start(),
+            visible: self.readable_end(),
+            end: last.next_offset,
+            last_timestamp: last.last_timestamp,
+        }
+    }
+
+    /// Lets polls, stored offsets and retention reach the messages below `end`, including those that
+    /// are appended later. A value below an earlier one has no effect. It is not stored.
+    pub fn set_visible(&self, end: u64) {
+        if end > self.inner.view.visible.get() {
+            self.inner.view.visible.set(end);
+            self.inner.changed.raise();
+        }
+    }
+}

@@ -1,0 +1,156 @@
+//! What a replica accepts, shows and refuses.
+
+use std::time::Duration;
+
+use corelog_io::Clock;
+use corelog_storage::{LogError, OffsetError, PollQuery, TrimError};
+
+use super::*;
+
+#[test]
+fn only_a_stamped_batch_that_continues_the_log_is_stored() {
+    let sim = Sim::new(1);
+    let stored = sim.run(async {
+        let (log, _) = open_replica(&sim).await;
+        let stored = extend(&log, 0, 2).await;
+        let plain = batch(1, &[10]);
+        for (partition, offset, time, expected) in [
+            (PARTITION + 1, 2, 5_000, "WrongPartition { expected: 7, found: 8 }"),
+            (PARTITION, 0, 5_000, "WrongOffset { expected: 2, found: 0 }"),
+            (PARTITION, 3, 5_000, "WrongOffset { expected: 2, found: 3 }"),
+            (PARTITION, 2, 1_000, "WrongTimestamp { last: 1000, found: 1000 }"),
+            (PARTITION, 2, 1 << 63, "WrongTimestamp { last: 1000, found: 9223372036854775808 }"),
+        ] {
+            let error = put(&log, &as_stored(&plain, partition, offset, time)).await.unwrap_err();
+            assert_eq!(format!("{error:?}"), expected);
+        }
+        let refused = append(&log, &plain, Ack::Appended);
+        log.close().await.unwrap();
+        assert!(matches!(refused.get(), Some(Err(AppendError::NotStamped))));
+        stored
+    });
+    assert!(sim.disk().contents(log_file(0)).unwrap() == stored);
+}
+
+#[test]
+fn own_timestamps_continue_above_a_stamped_batch_from_the_future() {
+    let sim = Sim::new(1);
+    sim.run(async {
+        let log = open(sim.platform(), small_segments()).await;
+        let future = sim.clock().now_us() + 5_000_000;
+        put(&log, &as_stored(&batch(1, &[10]), PARTITION, 0, future)).await.unwrap();
+        let own = append_wait(&log, &batch(2, &[10]), Ack::Durable).await;
+        assert_eq!((own.base_offset, own.base_timestamp), (1, future + 1));
+    });
+}
+
+#[test]
+fn polls_offsets_and_trims_end_at_the_visible_end() {
+    let sim = Sim::new(1);
+    sim.run(async {
+        let (log, _) = open_replica(&sim).await;
+        extend(&log, 0, 20).await;
+        let served = async |from| {
+            poll(&log, from, u32::MAX, 8 << 20).await.map(|got| (got.messages, got.next))
+        };
+        assert_eq!(served(From::First).await.unwrap(), (0, 0));
+        assert_eq!(log.trim(20).await.unwrap().start, 0);
+        log.set_visible(9);
+        log.set_visible(4);
+        assert_eq!(served(From::Offset(6)).await.unwrap(), (3, 9));
+        assert_eq!(served(From::Last(1)).await.unwrap(), (1, 9));
+        assert_eq!(served(From::Timestamp(15_000)).await.unwrap(), (0, 9));
+        assert!(log.poll_memory(query(From::Offset(18), 1, 1)).is_none());
+        let hidden = log.store_offset(consumer(1), 9, Ack::Appended).await;
+        assert!(matches!(hidden, Err(OffsetError::OutOfRange { last: Some(8), .. })));
+        assert_eq!(log.trim(20).await.unwrap().start, 8);
+        log.close().await.unwrap();
+        let bounds = open_replica(&sim).await.0.bounds();
+        assert_eq!((bounds.start, bounds.visible, bounds.end), (8, 8, 20));
+    });
+}
+
+#[test]
+fn a_long_poll_ends_when_the_visible_end_moves() {
+    use corelog_io::{Platform, Spawn};
+    let sim = Sim::new(1);
+    sim.run(async {
+        let (log, _) = open_replica(&sim).await;
+        extend(&log, 0, 2).await;
+        let (leader, second) = (log.clone(), sim.clock().sleep(Duration::from_secs(1)));
+        sim.platform().spawn().spawn(async move {
+            second.await;
+            leader.set_visible(1);
+        });
+        let began = sim.clock().now_us();
+        let waiting = PollQuery { max_wait: Duration::from_secs(60), ..query(From::First, 9, 1) };
+        assert_eq!(log.poll(waiting).await.unwrap().messages, 1);
+        assert!(sim.clock().now_us() - began < 2_000_000);
+    });
+}
+
+#[test]
+fn batches_are_read_whole_from_memory_and_from_disk() {
+    let sim = Sim::new(1);
+    sim.run(async {
+        let (log, _) = open_replica(&sim).await;
+        extend(&log, 0, 12).await;
+        for offset in [1, 11] {
+            let read = log.read_batches(query(From::Offset(offset), 1, 8 << 20)).await.unwrap();
+            let pieces: Vec<&[u8]> = read.pieces.iter().map(AsRef::as_ref).collect();
+            assert!(pieces.concat() == stamped(0, offset - 1), "{offset}");
+            assert_eq!((read.first_offset, read.next_offset), (Some(offset - 1), offset + 1));
+        }
+    });
+}
+
+#[test]
+fn a_refused_cut_changes_nothing() {
+    let sim = Sim::new(1);
+    sim.run(async {
+        let (log, _) = open_replica(&sim).await;
+        let stored = extend(&log, 0, 12).await;
+        log.set_visible(4);
+        for (cut, expected) in [
+            (Cut::Truncate(2), "Visible { offset: 2, visible: 4 }"),
+            (Cut::Reset(3), "Visible { offset: 3, visible: 4 }"),
+            (Cut::Truncate(5), "InsideBatch { offset: 5, start: 4, end: 6 }"),
+            (Cut::Truncate(11), "InsideBatch { offset: 11, start: 10, end: 12 }"),
+            (Cut::Truncate(13), "OutOfRange { offset: 13, start: 0, end: 12 }"),
+        ] {
+            assert_eq!(format!("{:?}", log.plan_cut(cut).await.unwrap_err()), expected);
+        }
+        log.set_visible(8);
+        let snapshot = log.snapshot().await.unwrap();
+        assert!(matches!(log.plan_cut(Cut::Truncate(10)).await, Err(LogError::BackupRunning)));
+        assert!(matches!(log.trim(8).await, Err(TrimError::BackupRunning)));
+        assert!(contents(&log).await == stored);
+        drop(snapshot);
+        assert_eq!(log.trim(8).await.unwrap().start, 8);
+        assert_eq!(cut(&log, Cut::Truncate(10)).await.bounds().visible, 8);
+    });
+}
+
+#[test]
+fn a_truncated_log_grows_into_the_files_of_one_that_never_diverged() {
+    let files = |sim: &Sim| {
+        let paths = sim.disk().files().into_iter().filter(|path| name(path) != "manifest");
+        paths.map(|path| (sim.disk().contents(&path).unwrap(), path)).collect::<Vec<_>>()
+    };
+    for end in (0..=20).step_by(2) {
+        let (leader, follower) = (Sim::new(1), Sim::new(2));
+        for (sim, diverges_to) in [(&leader, end), (&follower, 20)] {
+            sim.run(async {
+                let (mut log, _) = open_replica(sim).await;
+                extend(&log, 0, diverges_to).await;
+                if diverges_to > end {
+                    log = cut(&log, Cut::Truncate(end)).await;
+                }
+                assert_eq!(log.bounds().last_timestamp, 1_000 * end.saturating_sub(1));
+                extend(&log, 1, 22).await;
+                log.close().await.unwrap();
+            });
+        }
+        assert!(files(&leader) == files(&follower), "truncated to {end}");
+    }
+}
