@@ -16,6 +16,7 @@ const MIB: usize = 1 << 20;
 pub(crate) const FOREVER: Duration = Duration::from_secs(100 * 365 * 86_400);
 /// No limit is higher.
 const MAX: usize = 1 << 40;
+const WRITE_BYTES_MIN: usize = 4 * MIB;
 
 /// What the engine may use, fixed when it opens. Where a limit is reached callers are answered
 /// `Busy`, or wait, or get copies instead of views, as each field says; nothing grows beyond.
@@ -145,8 +146,11 @@ pub struct InvalidLimit {
 }
 
 impl Limits {
-    /// Refuses a plan that could not make progress, or could not be allocated.
-    pub(crate) fn validate(&self) -> Result<(), InvalidLimit> {
+    /// Checks the limits as opening an engine does, without opening one.
+    ///
+    /// # Errors
+    /// The first limit that is out of range. A conflict names every limit that is involved.
+    pub fn validate(&self) -> Result<(), InvalidLimit> {
         let refused =
             |option, value: usize, allowed: String| Err(InvalidLimit { option, value, allowed });
         let registered = self.registered_bytes;
@@ -159,8 +163,16 @@ impl Limits {
             let allowed = "a power of two from 4096 (4 KiB) to 16777216 (16 MiB)".to_owned();
             return refused("single_write_bytes", single, allowed);
         }
+        let (cache, lease, writes) = (self.cache_bytes, self.lease_bytes, self.write_bytes_min());
+        if self.write_bytes < writes && writes > WRITE_BYTES_MIN {
+            let allowed = format!(
+                "a value from {writes} to {MAX}, the sum of cache_bytes ({cache}), lease_bytes \
+                 ({lease}) and twice single_write_bytes ({single}); or lower those"
+            );
+            return refused("write_bytes", self.write_bytes, allowed);
+        }
         let ranges = [
-            ("write_bytes", self.write_bytes, self.write_bytes_min()),
+            ("write_bytes", self.write_bytes, writes),
             ("leases", self.leases, 0),
             ("writes_in_flight", self.writes_in_flight, 1),
             ("open_files", self.open_files, 1),
@@ -189,10 +201,11 @@ impl Limits {
         }
         let reads = self.read_bytes_min();
         if !(reads..=MAX).contains(&self.read_bytes) {
-            let largest = largest_read().max(self.cache_bytes);
+            let largest = largest_read();
             let allowed = format!(
-                "a value from {reads} to {MAX}: {largest} for a poll of the largest batch and for \
-                 cache_bytes, and twice lease_bytes, which consumers may keep; or lower those"
+                "a value from {reads} to {MAX}, the sum of twice lease_bytes ({lease}) and the \
+                 larger of cache_bytes ({cache}) and a poll of the largest batch ({largest}); or \
+                 lower those limits"
             );
             return refused("read_bytes", self.read_bytes, allowed);
         }
@@ -212,7 +225,7 @@ impl Limits {
 
     pub(crate) fn write_bytes_min(&self) -> usize {
         let promised = self.cache_bytes.saturating_add(self.lease_bytes);
-        (4 * MIB).max(promised.saturating_add(self.single_write_bytes.saturating_mul(2)))
+        WRITE_BYTES_MIN.max(promised.saturating_add(self.single_write_bytes.saturating_mul(2)))
     }
 
     /// With less, a poll could wait for ever: leases, which their holder may never give back, keep
@@ -328,5 +341,11 @@ mod tests {
             assert!(text.contains(part), "{part}: {text}");
         }
         Limits { read_bytes: 176 * MIB, ..limits }.validate().unwrap();
+        let limits = Limits { cache_bytes: 128 * MIB, ..Limits::default() };
+        let text = limits.validate().unwrap_err().to_string();
+        for part in ["write_bytes = 67108864", "cache_bytes (134217728)", "lease_bytes (25165824)"]
+        {
+            assert!(text.contains(part), "{part}: {text}");
+        }
     }
 }
