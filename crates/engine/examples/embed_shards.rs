@@ -76,7 +76,7 @@ async fn produce_and_consume(shard: &ShardContext, id: PartitionId) -> Result<u6
     let mut batch = BatchBuilder::new();
     for number in 0..BATCHES {
         batch.push(Message::new(format!("order {number}").as_bytes()))?;
-        let bytes = bytes::Bytes::from(batch.finish()?);
+        let bytes = corelog::Bytes::from(batch.finish()?);
         // An overloaded engine says `Busy` at once and has done nothing: wait a moment, try again.
         loop {
             match shard.append(id, bytes.clone(), Ack::Written).await {

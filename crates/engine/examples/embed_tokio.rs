@@ -8,7 +8,6 @@
 
 use std::error::Error;
 use std::path::PathBuf;
-use std::time::Duration;
 
 use corelog::{Ack, BatchBuilder, Client, Engine, Message, PartitionId, Poll, TopicConfig};
 
@@ -57,20 +56,14 @@ async fn produce(
     Ok(())
 }
 
-/// Polls until all messages came, and counts the bytes of their payloads.
+/// Tails the partition until all messages have arrived, and counts the bytes of their payloads.
 async fn consume(
     client: Client,
     partition: PartitionId,
 ) -> Result<usize, Box<dyn Error + Send + Sync>> {
-    let (mut next, mut bytes) = (0, 0);
-    while next < BATCHES * MESSAGES {
-        // Where there is nothing new it waits for the producer.
-        let poll = Poll::offset(next).max_wait(Duration::from_secs(1));
-        let records = client.poll(partition, poll).await?;
-        for batch in records.batches() {
-            bytes += batch?.open()?.frames().map(|frame| frame.payload().len()).sum::<usize>();
-        }
-        next = records.next_offset();
+    let (mut tail, mut bytes) = (client.tail(partition, Poll::first()), 0);
+    for _ in 0..BATCHES * MESSAGES {
+        bytes += tail.next().await.ok_or("the engine was closed")??.payload().len();
     }
     Ok(bytes)
 }

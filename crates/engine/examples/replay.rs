@@ -13,14 +13,10 @@ use std::error::Error;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
 use corelog::calls::Call;
 use corelog::error::AppendError;
-use corelog::{Ack, Appended, Client, Engine, PartitionId, Poll, TopicConfig};
-use corelog_format::checksum::xxh3;
-use corelog_format::{
-    BATCH_HEADER_LEN, Batch, BatchHeader, Expect, FRAME_HEADER_LEN, Step, UnverifiedBatch, scan,
-};
+use corelog::format::{Expect, Step, UnverifiedBatch, scan};
+use corelog::{Ack, Appended, Bytes, Client, Engine, PartitionId, Poll, TopicConfig};
 
 /// The partition that the segment is replayed into.
 const PARTITION: PartitionId = PartitionId::new(0, 0, 0);
@@ -97,7 +93,7 @@ impl Source {
                 Step::Batch { batch, findings, .. } => {
                     source.messages += u64::from(batch.header().message_count);
                     source.renumbered += usize::from(findings.deltas_not_index);
-                    source.batches.push(as_sent(&batch));
+                    source.batches.push(batch.to_appendable().into());
                 }
                 Step::Torn { at, why } | Step::Corrupt { at, why } => {
                     return Err(format!("damaged at byte {at}: {why}").into());
@@ -111,39 +107,6 @@ impl Source {
         }
         Ok(source)
     }
-}
-
-/// A stored batch as its producer sent it: what the server stamped is zero again, offset deltas are
-/// 0, 1, 2, .., and the checksums fit.
-fn as_sent(stored: &Batch<'_>) -> Bytes {
-    let mut frames = Vec::with_capacity(stored.bytes().len() - BATCH_HEADER_LEN);
-    let mut sums = Vec::new();
-    for (index, frame) in (0_u32..).zip(stored.frames()) {
-        let start = frames.len();
-        frames.extend_from_slice(frame.bytes());
-        if frame.offset_delta() != index {
-            renumber(&mut frames[start..], index);
-        }
-        sums.extend_from_slice(&frames[start..start + 8]);
-    }
-    let mut header =
-        BatchHeader { partition_id: 0, base_offset: 0, base_timestamp: 0, ..*stored.header() };
-    // The checksum covers the fields in this order, then each frame's (docs/format.md).
-    let mut covered = Vec::with_capacity(44 + sums.len());
-    for field in [0, 0, 0, header.origin_timestamp, header.batch_length] {
-        covered.extend_from_slice(&field.to_le_bytes());
-    }
-    covered.extend_from_slice(&header.message_count.to_le_bytes());
-    covered.extend_from_slice(&sums);
-    header.batch_checksum = xxh3(&covered);
-    [&header.encode()[..], &frames].concat().into()
-}
-
-/// Gives a frame another offset delta (byte 24) and the checksum that fits (byte 0).
-fn renumber(frame: &mut [u8], delta: u32) {
-    frame[24..28].copy_from_slice(&delta.to_le_bytes());
-    let sum = xxh3(&frame[8..]);
-    frame[..8].copy_from_slice(&sum.to_le_bytes());
 }
 
 /// Appends in order, with as much on its way as the engine takes.
@@ -219,6 +182,3 @@ fn speed(bytes: usize, time: Duration) -> String {
     let seconds = time.as_secs_f64();
     format!("{:.0} MB/s ({:.1} ms)", bytes as f64 / 1e6 / seconds, seconds * 1e3)
 }
-
-// Frames are found by these lengths above.
-const _: () = assert!(BATCH_HEADER_LEN == 256 && FRAME_HEADER_LEN == 48);

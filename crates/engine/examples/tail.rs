@@ -1,5 +1,5 @@
-//! Follows a partition as it grows, as `tail -f` does a file: polls that wait, and an offset that is
-//! stored when the messages were dealt with.
+//! Follows a partition as it grows, like `tail -f`, and stores the offset of each message after
+//! handling it.
 //!
 //! ```text
 //! cargo run --release -p corelog --example tail -- [DIR]
@@ -42,8 +42,11 @@ pub(crate) fn run(dir: &Path) -> Result<Vec<String>, Failure> {
     let writer = client.clone();
     let writing = thread::spawn(move || write(&writer));
     let mut lines = Vec::new();
-    while lines.len() < MESSAGES as usize {
-        lines.extend(follow(&client)?);
+    for record in client.tail_blocking(PARTITION, Poll::next(READER)).take(MESSAGES as usize) {
+        let record = record?;
+        lines.push(String::from_utf8_lossy(record.payload()).into_owned());
+        // The next run resumes after this message.
+        client.store_offset(PARTITION, READER, record.offset(), Ack::Appended).wait()?;
     }
     writing.join().expect("the writer does not panic")?;
     engine.close_blocking()?;
@@ -59,22 +62,4 @@ fn write(client: &Client) -> Result<(), Failure> {
         thread::sleep(Duration::from_millis(2));
     }
     Ok(())
-}
-
-/// What comes next. Where there is nothing the poll waits for it, without asking again and again.
-fn follow(client: &Client) -> Result<Vec<String>, Failure> {
-    let poll = Poll::next(READER).max_wait(Duration::from_secs(1)).max_bytes(64 << 10);
-    let records = client.poll_blocking(PARTITION, poll)?;
-    let mut lines = Vec::new();
-    for batch in records.batches() {
-        for frame in batch?.open()?.frames() {
-            lines.push(String::from_utf8_lossy(frame.payload()).into_owned());
-        }
-    }
-    if !records.is_empty() {
-        // Dealt with: a reader that starts anew goes on behind it.
-        let last = records.next_offset() - 1;
-        client.store_offset(PARTITION, READER, last, Ack::Appended).wait()?;
-    }
-    Ok(lines)
 }

@@ -12,6 +12,7 @@
 //! batch that was durable before the call, the consumer offsets, and any other regular files at the top
 //! of the data directory, such as a broker's credentials. Each log is a gap-free prefix. Quarantined
 //! files and directories that the catalog does not list are left out, and damage is copied as it is.
+//! A replica's backup includes its hidden batches.
 //!
 //! Sealed segments are hard links if the destination is on the same file system; everything else is
 //! copied. Retention, truncation and repair never modify a linked file, in the engine or in the backup.

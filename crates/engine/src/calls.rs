@@ -1,4 +1,9 @@
 //! Requests in flight, and their results.
 
 pub use crate::api::change::Change;
-pub use corelog_shard::{Batches, Call, Producer, RecordBatch};
+pub use crate::api::tail::{BlockingTail, Tail};
+pub use corelog_shard::{
+    AppendCall, Batches, Call, FlushCall, Messages, PollCall, Producer, RecordBatch, WatermarksCall,
+};
+pub use corelog_storage::{From as PollStart, PollQuery};
+pub use futures_core::{FusedStream, Stream};

@@ -6,6 +6,7 @@
 //! | changes of the catalog | [`ChangeError`] |
 //! | `append`, `flush` | [`AppendError`] |
 //! | `poll`, `watermarks` | [`PollError`] |
+//! | `tail` | [`TailError`] |
 //! | `store_offset`, `delete_offset`, `offset` | [`OffsetError`] |
 //! | `join`, `leave`, `sync`, `details` of a group | [`GroupError`] |
 //! | `poll_as` | [`GroupPollError`] |
@@ -17,6 +18,7 @@
 //! | `close` | [`CloseError`] |
 
 pub use crate::api::error::{CloseError, ReopenError};
+pub use crate::api::tail::TailError;
 pub use crate::catalog::{CatalogError, CatalogItem, ChangeError};
 pub use crate::data_dir::clock_record::ClockError;
 pub use crate::data_dir::lock::LockError;

@@ -3,32 +3,21 @@
 //! producer, on disk and in the consumer.
 //!
 //! ```
-//! use corelog::{Ack, BatchBuilder, Engine, Message, PartitionId, Poll, TopicConfig};
-//!
 //! # let parent = concat!(env!("CARGO_MANIFEST_DIR"), "/../../target/tmp");
 //! # std::fs::create_dir_all(parent)?;
-//! # let dir = tempfile::tempdir_in(parent)?;
-//! # let dir = dir.path().join("data");
+//! # let temporary = tempfile::tempdir_in(parent)?;
+//! # let dir = temporary.path().join("data");
+//! use corelog::{Ack, BatchBuilder, Engine, Message, PartitionId, Poll, TopicConfig};
 //! let engine = Engine::builder(dir).shards(1).open()?;
-//! let client = engine.client();
-//! let stream = client.catalog().create_stream("shop").wait()?;
-//! client.catalog().create_topic(stream.id, "orders", TopicConfig::default()).wait()?;
-//!
-//! let mut batch = BatchBuilder::new();
-//! batch.push(Message::new(b"hello"))?;
-//! batch.push(Message::new(b"world").id(7))?;
-//! let partition = PartitionId::new(stream.id, 0, 0);
-//! let appended = client.append_blocking(partition, batch.finish()?, Ack::Durable)?;
-//! assert_eq!((appended.base_offset, appended.message_count), (0, 2));
-//!
-//! let records = client.poll_blocking(partition, Poll::offset(1))?;
-//! for batch in records.batches() {
-//!     for frame in batch?.open()?.frames() {
-//!         assert_eq!(frame.payload(), b"world");
-//!     }
+//! let (client, config) = (engine.client(), TopicConfig::default());
+//! client.catalog().create_stream("shop").wait()?;
+//! let (stream, topic) = client.catalog().create_topic("shop", "orders", config).wait()?;
+//! let orders = PartitionId::new(stream, topic, 0);
+//! client.append_blocking(orders, BatchBuilder::build([Message::new(b"hello")])?, Ack::Durable)?;
+//! for record in client.poll_blocking(orders, Poll::first())? {
+//!     assert_eq!(record?.payload(), b"hello");
 //! }
-//! drop(records); // returns the buffer to the shard
-//! engine.close_blocking()?;
+//! # engine.close_blocking()?;
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 //!
@@ -40,10 +29,14 @@
 //! | a task on any async runtime | the methods of [`Client`] that return futures |
 //! | code on a shard, such as a broker's connections | [`ShardContext`], from [`Engine::run_on_shard`] |
 //! | a producer that needs ordering under backpressure | [`calls::Producer`], from [`Client::producer`] |
+//! | a consumer that follows a partition | a `Stream` from [`Client::tail`], or an iterator from [`Client::tail_blocking`] |
+//! | a replication layer | [`replication::Log`], from [`Client::log`]; [`Client::trim_to`] deletes a prefix |
+//! | an operator's backup job | [`Client::backup`] |
 //!
 //! The most common types are at the crate root. The others are grouped by subject: [`streams`] (the
 //! catalog and topic options), [`consumers`] (stored offsets and groups), [`calls`] (requests in
-//! flight), [`error`], [`stats`], [`machine`] and [`mod@format`] (the byte layouts).
+//! flight), [`replication`], [`backup`], [`error`], [`stats`], [`machine`] and [`mod@format`] (the byte
+//! layouts). Every type in a public signature can be named through this crate.
 //!
 //! # Acknowledgement levels
 //!
@@ -77,6 +70,7 @@
 //! consumer or group records its progress by storing an offset in the partition
 //! ([`Client::store_offset`], [`Poll::auto_commit`]); reading alone does not advance it.
 //! [`Poll::next`] resumes after the stored offset, and [`Poll::max_wait`] enables long polling.
+//! Iterating over [`Records`] yields each message as a [`Record`], without copying it.
 //!
 //! [`consumers::Groups`] assigns the partitions of a topic to the members of a consumer group, and
 //! fences their polls and stores ([`Client::poll_as`], [`Client::store_offset_as`]).
@@ -92,7 +86,10 @@
 //! | `flush` | the flush continues |
 //! | `poll` | the records are released; with [`Poll::auto_commit`] their offset may still be stored |
 //! | `poll_as` | as `poll`; the group treats the poll as finished immediately |
-//! | `store_offset`, `delete_offset`, `delete_segments` | may or may not take effect |
+//! | [`calls::Tail::next`] | none; the next call returns the message |
+//! | `store_offset`, `delete_offset`, `delete_segments`, `trim_to` | may or may not take effect |
+//! | a change through [`replication::Log`] | may or may not take effect |
+//! | `backup` | the backup continues |
 //! | `watermarks`, `offset`, `figures`, `stats`, `totals` | none |
 //! | a change through [`streams::Catalog`] | applied completely or not at all |
 //! | `reopen_partition` | continues; a partition that failed to open may stay closed |
@@ -149,10 +146,11 @@ pub use api::context::ShardContext;
 pub use api::engine::Engine;
 pub use api::poll::Poll;
 pub use limits::Limits;
-pub use topic::TopicConfig;
+pub use topic::{TopicConfig, TopicUpdate};
 
-pub use corelog_format::{BatchBuilder, Message};
-pub use corelog_shard::{PartitionId, Records};
+pub use bytes::Bytes;
+pub use corelog_format::{BatchBuilder, HeaderValue, Message};
+pub use corelog_shard::{PartitionId, Record, Records};
 pub use corelog_storage::{Ack, Appended};
 
 pub use corelog_format as format;

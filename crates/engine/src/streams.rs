@@ -7,3 +7,4 @@ pub use crate::lifecycle::rebuild::{AdoptedTopic, Rebuilt, rebuild_catalog};
 pub use crate::topic::{
     OptionDescription, OptionKeys, OptionScope, TopicOptions, describe_options,
 };
+pub use corelog_format::Compression;

@@ -41,8 +41,7 @@
 //!
 //!     let query = PollQuery::new(From::First, 10, 1 << 20);
 //!     let records = client.poll(partition, query).await.unwrap();
-//!     let first = records.batches().next().unwrap().unwrap();
-//!     assert_eq!(first.open().unwrap().frames().next().unwrap().payload(), b"hello");
+//!     assert_eq!(records.iter().next().unwrap().unwrap().payload(), b"hello");
 //!     shards.close_all(0).await.unwrap();
 //! });
 //! ```
@@ -73,7 +72,7 @@ pub use thread::ShardThread;
 pub use timing::{Observer, ShardNotice, Ticks, Took};
 pub use transport::current::glance;
 pub use transport::payload::{CloseReport, ConsumerLag, Scope, ShardStats};
-pub use transport::records::{Batches, CopyOut, Lend, RecordBatch, Records};
+pub use transport::records::{Batches, CopyOut, Lend, Messages, Record, RecordBatch, Records};
 pub use transport::reply::Call;
 pub use transport::request::Follow;
 pub use transport::router::{Seat, Shards};

@@ -10,7 +10,7 @@ use crate::api::change::Change;
 use crate::api::control::Control;
 use crate::api::router::Router;
 use crate::catalog::{ChangeError, GroupInfo, Model, Plan, StreamInfo, TopicInfo};
-use crate::topic::TopicOptions;
+use crate::topic::{TopicOptions, TopicUpdate};
 
 /// What there is: streams, their topics, and the partitions and consumer groups of those. From
 /// [`Client::catalog`](crate::Client::catalog).
@@ -96,6 +96,31 @@ impl Catalog {
         self.change(move |model| model.create_topic(stream.identifier()?, &name, &options, now_us))
     }
 
+    /// Renames a topic or changes its settings, atomically. Returns the stream's id and the topic's.
+    ///
+    /// ```
+    /// # use std::time::Duration;
+    /// # use corelog::{TopicUpdate, error::ChangeError, streams::Catalog};
+    /// # fn example(catalog: &Catalog) -> Result<(), ChangeError> {
+    /// let update = TopicUpdate::new().message_expiry(Duration::from_secs(3_600));
+    /// catalog.alter_topic("shop", "orders", update.max_topic_size(None)).wait()?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn alter_topic(
+        &self,
+        stream: impl Into<Ident>,
+        topic: impl Into<Ident>,
+        update: TopicUpdate,
+    ) -> Change<(u32, u32)> {
+        let (stream, topic) = (stream.into(), topic.into());
+        self.change(move |model| {
+            model.alter_topic(stream.identifier()?, topic.identifier()?, &update)
+        })
+    }
+
+    /// [`Catalog::alter_topic`] for an encoded options block, as a broker receives it.
+    ///
     /// Gives a topic the name `name`, which may be the one that it has, and changes the options
     /// that `patch` names ([`TopicOptions::patched`]). They are in force when this is answered.
     pub fn update_topic(

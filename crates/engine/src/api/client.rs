@@ -28,7 +28,7 @@ use crate::groups::Member;
 /// its order across that.
 ///
 /// What a call returns is its answer, a future for any runtime. Dropping it gives up the answer,
-/// not the request (see [the crate's table](crate#dropped-futures)). The `.._blocking` twins wait on the
+/// not the request (see [the crate's table](crate#cancellation)). The `.._blocking` twins wait on the
 /// calling thread; on a shard's own thread they answer `OnShard` and do nothing.
 #[derive(Clone)]
 pub struct Client {
@@ -44,7 +44,8 @@ impl Client {
     /// Appends `batch`, exactly one batch as a producer builds it (`BatchBuilder`), to
     /// `partition`. The bytes are verified here, on the calling thread, and are not copied on their
     /// way to the owning shard. Answered when `ack` is reached: what survives what then stands in
-    /// [the crate's table](crate#what-an-answer-is-worth).
+    /// [the crate's table](crate#acknowledgement-levels). To append a polled batch again, use
+    /// [`RecordBatch::to_appendable`](crate::calls::RecordBatch::to_appendable).
     ///
     /// # Errors
     /// Unsound bytes are `Refused` with the field and its position, and no shard is asked. `Busy`
@@ -252,7 +253,7 @@ impl Client {
     /// ```
     /// # use corelog::{Ack, Client, PartitionId};
     /// # use corelog::error::{AppendError, storage};
-    /// # async fn example(client: &Client, partition: PartitionId, batch: bytes::Bytes)
+    /// # async fn example(client: &Client, partition: PartitionId, batch: corelog::Bytes)
     /// # -> Result<(), Box<dyn std::error::Error>> {
     /// match client.append(partition, batch.clone(), Ack::Written).await {
     ///     Err(AppendError::Storage(storage::AppendError::Poisoned(fault))) => {

@@ -93,8 +93,14 @@ impl Control {
         id: PartitionId,
     ) -> Result<oneshot::Receiver<Result<OpenReport, ReopenError>>, ReopenError> {
         let (done, answer) = oneshot::channel();
-        let works = Arc::clone(&self.works);
-        let job = move |desk: &Desk| drop(done.send(open_failed(desk, &works, id)));
+        let (works, backing_up) = (Arc::clone(&self.works), Arc::clone(&self.backing_up));
+        let job = move |desk: &Desk| {
+            // Opened anew, the partition would not know that a backup needs its files to stay.
+            let _ = done.send(match backing_up.load(Ordering::Acquire) {
+                true => Err(Unavailable::Busy.into()),
+                false => open_failed(desk, &works, id),
+            });
+        };
         match self.catalog.run(job) {
             Ok(()) => Ok(answer),
             Err(NotTaken::Busy) => Err(Unavailable::Busy.into()),

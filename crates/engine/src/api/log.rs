@@ -12,7 +12,8 @@ use crate::api::poll::Poll;
 ///
 /// Calls take effect in the order in which they are made, together with those of the [`Client`], and
 /// share its limits. Await the result or call [`Call::wait`]; dropping it does not cancel the request.
-/// Once the partition is deleted, calls fail with `UnknownPartition`, even if its id is reused.
+/// A read that is in flight during a truncation or reset sees the log before or after it, and a long
+/// poll may return empty. Once the partition is deleted, calls fail with `UnknownPartition`, even if its id is reused.
 #[derive(Clone)]
 pub struct Log {
     client: corelog_shard::Client,
@@ -41,7 +42,7 @@ impl Log {
     /// # Errors
     /// As [`Client::append`]. A batch must carry this partition's number, begin at the end of the log
     /// and be later than the last batch; otherwise it is refused with `WrongPartition`, `WrongOffset`
-    /// or `WrongTimestamp`.
+    /// or `WrongTimestamp`. So segments adopted from a server whose clock went back cannot be mirrored.
     pub fn append_stamped(&self, batch: impl Into<Bytes>, ack: Ack) -> AppendCall {
         self.client.append_stamped(self.id, batch.into(), ack)
     }

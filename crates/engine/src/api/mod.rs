@@ -8,6 +8,7 @@
 //! | `groups`, `group_calls` | consumer group membership; a member's polls and stores |
 //! | `stats`, `error` | engine statistics; errors of closing and reopening |
 //! | `poll`, `change` | poll parameters; the result of a catalog change |
+//! | `tail` | a partition as a stream of messages |
 //! | `log`, `backup` | the primitives for replication; online backups |
 //! | `control` | state shared by all clients of one engine |
 //! | `shard_main` | the main task of each shard thread |
@@ -28,3 +29,4 @@ pub(crate) mod poll;
 pub(crate) mod router;
 pub(crate) mod shard_main;
 pub(crate) mod stats;
+pub(crate) mod tail;

@@ -13,6 +13,7 @@ use super::record::{GroupRecord, PartitionRecord, StreamRecord, TopicRecord};
 use super::row::Row;
 use crate::topic::{
     Legacy, PARTITIONS_MAX, PARTITIONS_PER_REQUEST_MAX, STREAMS_MAX, TOPICS_MAX, TopicOptions,
+    TopicUpdate,
 };
 
 /// What a change comes to. The rows are one transaction; when they are durable, what ended is taken
@@ -154,6 +155,18 @@ impl Model {
         let mut plan = Plan { rows, ..Plan::default() };
         plan.tell(stream_id, id, topic, &record, topic.partitions.len() as u32);
         Ok(((stream_id, id), plan))
+    }
+
+    pub(crate) fn alter_topic(
+        &self,
+        stream: Identifier<'_>,
+        topic: Identifier<'_>,
+        update: &TopicUpdate,
+    ) -> Planned<(u32, u32)> {
+        let (_, found) = found_topic(self.stream(stream)?.1, topic)?;
+        let name = update.name.as_deref().unwrap_or(&found.record.name);
+        let patch = update.patch(found.record.options.config())?;
+        self.update_topic(stream, topic, name, &patch.block())
     }
 
     pub(crate) fn delete_topic(

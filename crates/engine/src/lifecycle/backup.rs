@@ -12,7 +12,7 @@ use std::time::Duration;
 use corelog_format::INCOMPLETE_BACKUP_FILE;
 use corelog_io::{IoError, IoOp};
 use corelog_shard::{Client, ControlError, PartitionId, Unavailable};
-use corelog_storage::Snapshot;
+use corelog_storage::{AppendError, LogError, Snapshot};
 
 use super::copy::{Copier, failed, write};
 use super::error::OpenError;
@@ -173,7 +173,11 @@ fn take_snapshots(client: &Client, entries: &[Entry]) -> Result<Vec<Snapshot>, B
         loop {
             match call.wait() {
                 Ok(snapshot) => break snapshots.push(*snapshot),
-                Err(ControlError::Unavailable(Unavailable::Busy)) => thread::sleep(BUSY_WAIT),
+                // `Closed` comes from a partition that is being reopened.
+                Err(
+                    ControlError::Unavailable(Unavailable::Busy)
+                    | ControlError::Log(LogError::Unusable(AppendError::Closed)),
+                ) => thread::sleep(BUSY_WAIT),
                 Err(ControlError::Unavailable(Unavailable::Closed)) => {
                     return Err(BackupError::Closed);
                 }

@@ -3,6 +3,7 @@
 mod error;
 mod option;
 mod options;
+mod update;
 mod value;
 
 use std::fmt;
@@ -16,6 +17,7 @@ pub(crate) use option::NO_LIMIT;
 pub use option::{OptionDescription, OptionKeys, OptionScope, describe_options};
 pub(crate) use options::Legacy;
 pub use options::TopicOptions;
+pub use update::TopicUpdate;
 
 /// Stream ids are below this.
 pub(crate) const STREAMS_MAX: u32 = 1 << 20;
@@ -128,17 +130,21 @@ impl TopicConfig {
     /// Refuses what is outside of its limits, before anything is touched.
     pub(crate) fn validate(&self) -> Result<(), InvalidTopic> {
         self.log().validate().map_err(InvalidTopic::Config)?;
-        if let Some(expiry) = self.message_expiry {
-            let us = expiry.as_micros();
-            let whole = Duration::from_micros(us as u64) == expiry;
-            if us == 0 || us >= u128::from(NO_LIMIT) || !whole {
-                let (key, found) = ("message_expiry", format!("{expiry:?}"));
-                let allowed = "whole microseconds from 1 to 18446744073709551614";
-                return Err(InvalidTopic::Option(OptionError::Value { key, found, allowed }));
-            }
-        }
+        check_expiry(self.message_expiry).map_err(InvalidTopic::Option)?;
         self.check_together().map_err(InvalidTopic::Option)
     }
+}
+
+fn check_expiry(expiry: Option<Duration>) -> Result<(), OptionError> {
+    let Some(expiry) = expiry else { return Ok(()) };
+    let us = expiry.as_micros();
+    let whole = Duration::from_micros(us as u64) == expiry;
+    if us == 0 || us >= u128::from(NO_LIMIT) || !whole {
+        let (key, found) = ("message_expiry", format!("{expiry:?}"));
+        let allowed = "whole microseconds from 1 to 18446744073709551614";
+        return Err(OptionError::Value { key, found, allowed });
+    }
+    Ok(())
 }
 
 impl fmt::Display for InvalidTopic {

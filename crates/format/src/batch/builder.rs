@@ -46,6 +46,19 @@ impl BatchBuilder {
         BatchBuilder { bytes: Vec::with_capacity(bytes), ..BatchBuilder::default() }
     }
 
+    /// Encodes `messages` as one batch.
+    ///
+    /// # Errors
+    /// As [`BatchBuilder::push`] and [`BatchBuilder::finish`].
+    pub fn build<'a>(
+        messages: impl IntoIterator<Item = Message<'a>>,
+    ) -> Result<Vec<u8>, BuildError> {
+        let (mut builder, mut batch) = (BatchBuilder::new(), Vec::new());
+        messages.into_iter().try_for_each(|message| builder.push(message))?;
+        builder.finish_into(&mut batch)?;
+        Ok(batch)
+    }
+
     /// Messages pushed since the last finish.
     pub fn message_count(&self) -> u32 {
         self.message_count

@@ -93,6 +93,15 @@ impl<'a> Frame<'a> {
         }
     }
 
+    /// The frame at the front of `bytes`. Only its layout is checked, not its checksum.
+    ///
+    /// # Errors
+    /// The frame does not fit in `bytes`, or its reserved bytes are not zero.
+    #[inline]
+    pub fn parse(bytes: &'a [u8]) -> Result<Self, FormatError> {
+        Frame::split_first(bytes, 0).map(|(frame, _)| frame)
+    }
+
     /// The frame at the front of `bytes`, if one stands there whole: its lengths fit and its
     /// checksum holds. For searches behind damage, where no batch vouches for the place.
     pub fn whole(bytes: &'a [u8]) -> Option<Self> {

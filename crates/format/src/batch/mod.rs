@@ -2,9 +2,11 @@
 //!
 //! Read the files in the order of a batch's life: `builder` makes one, `admit` lets it in and
 //! stamps it, `unverified` brings bytes back from a disk or a socket, `verified` reads them and
-//! `slice` cuts a view for a poll. `header`, `frame` and `walk` are what they all stand on.
+//! `slice` cuts a view for a poll, which `appendable` turns into a producer's batch again. `header`,
+//! `frame` and `walk` are what they all stand on.
 
 mod admit;
+mod appendable;
 mod build_error;
 mod builder;
 mod frame;

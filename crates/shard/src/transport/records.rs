@@ -1,5 +1,7 @@
 //! What a poll gets: whole batches, as slices of memory that other threads may hold.
 
+mod messages;
+
 use std::borrow::Cow;
 use std::fmt;
 use std::ops::Range;
@@ -9,6 +11,8 @@ use corelog_format::{
     BATCH_HEADER_LEN, Batch, BatchHeader, FormatError, FormatErrorKind, UnverifiedBatch,
 };
 use corelog_storage::{Piece, Polled};
+
+pub use messages::{Messages, Record};
 
 /// Lends a shard's memory to other threads.
 ///
@@ -30,7 +34,7 @@ impl<B: AsRef<[u8]>> Lend<B> for CopyOut {
     }
 }
 
-/// Whole batches in offset order, as a poll found them.
+/// Whole batches in offset order, as a poll found them. Iterating yields their messages.
 ///
 /// The bytes are views of buffers that belong to the shard, pinned and few. Drop the records (and
 /// every slice that was cloned out of them) soon, which sends the buffers home, or detach with
@@ -94,10 +98,22 @@ impl Records {
         self.next_offset
     }
 
-    /// Where polls of the partition ended when this one was answered: `end_offset - next_offset`
-    /// messages were left.
+    /// The visible end of the partition when the poll completed. It is below
+    /// [`Records::next_offset`] if the poll started beyond the end, so use [`Records::lag`] instead
+    /// of subtracting.
     pub fn end_offset(&self) -> u64 {
         self.end_offset
+    }
+
+    /// The number of messages that followed these when the poll completed; 0 at or beyond the end.
+    pub fn lag(&self) -> u64 {
+        self.end_offset.saturating_sub(self.next_offset)
+    }
+
+    /// The messages in offset order. They share the buffers of these records; only a message that
+    /// straddles two slices is copied.
+    pub fn iter(&self) -> Messages {
+        Messages::new(self.slices.clone(), self.first_offset)
     }
 
     /// The bytes in order, for a vectored send: put together they are batches back to back. A batch
@@ -124,6 +140,24 @@ impl Records {
         self.slices.iter().for_each(|slice| all.extend_from_slice(slice));
         let slices = if all.is_empty() { Vec::new() } else { vec![all.freeze()] };
         Records { slices, ..*self }
+    }
+}
+
+impl IntoIterator for Records {
+    type Item = Result<Record, FormatError>;
+    type IntoIter = Messages;
+
+    fn into_iter(self) -> Messages {
+        Messages::new(self.slices, self.first_offset)
+    }
+}
+
+impl IntoIterator for &Records {
+    type Item = Result<Record, FormatError>;
+    type IntoIter = Messages;
+
+    fn into_iter(self) -> Messages {
+        self.iter()
     }
 }
 
@@ -172,6 +206,16 @@ impl RecordBatch<'_> {
     /// Its frames, after a check of the layout and of all checksums.
     pub fn verify(&self) -> Result<Batch<'_>, FormatError> {
         UnverifiedBatch::new(&self.bytes)?.verify_stored()
+    }
+
+    /// A copy that can be appended to any partition, even if the poll started in the middle of the
+    /// batch. Ids, origin timestamps, payloads and headers are kept; the append assigns new offsets
+    /// and a new timestamp.
+    ///
+    /// # Errors
+    /// As [`RecordBatch::verify`].
+    pub fn to_appendable(&self) -> Result<Vec<u8>, FormatError> {
+        Ok(self.verify()?.to_appendable())
     }
 }
 

@@ -135,7 +135,12 @@ impl<P: Platform, L: Lend<BytesOf<P>>> State<P, L> {
         reopened: bool,
     ) -> Result<OpenReport, ControlError> {
         let (entry, result) = match opened {
-            Ok((partition, report)) => (Ok(partition), Ok(report)),
+            Ok((partition, report)) => {
+                if self.is_ending() {
+                    partition.end_waits();
+                }
+                (Ok(partition), Ok(report))
+            }
             Err(reason) => (Err(reason.clone()), Err(reason)),
         };
         let waiting = self.partitions.borrow_mut().opened(id, entry);

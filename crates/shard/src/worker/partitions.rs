@@ -17,6 +17,8 @@ enum Entry<P: Platform> {
     /// flight. Answering `Busy` instead would let a later request overtake the refused one.
     Opening(Vec<Ask>),
     Open(Open<P>),
+    /// It is being truncated or reset. Requests wait as for an opening; statistics are the old one's.
+    Paused(Open<P>, Vec<Ask>),
     /// It had a fault, and its I/O has to end before it is recovered. It serves polls until then.
     Ending(Open<P>),
     Closing,
@@ -46,7 +48,7 @@ impl<P: Platform> Partitions<P> {
             Some(Entry::Open(partition) | Entry::Ending(partition)) => {
                 Routed::To(partition.clone(), ask)
             }
-            Some(Entry::Opening(waiting)) => {
+            Some(Entry::Opening(waiting) | Entry::Paused(_, waiting)) => {
                 waiting.push(ask);
                 Routed::Later
             }
@@ -64,18 +66,20 @@ impl<P: Platform> Partitions<P> {
                 self.entries.insert(id, Entry::Opening(Vec::new()));
                 Ok(())
             }
-            Some(Entry::Opening(_) | Entry::Open(_) | Entry::Ending(_) | Entry::Closing) => {
-                Err(ControlError::InUse(id))
-            }
+            Some(
+                Entry::Opening(_)
+                | Entry::Paused(..)
+                | Entry::Open(_)
+                | Entry::Ending(_)
+                | Entry::Closing,
+            ) => Err(ControlError::InUse(id)),
         }
     }
 
     /// Makes requests to an open partition wait, until [`Partitions::opened`] is called.
     pub(crate) fn pause(&mut self, id: PartitionId) -> Result<(), ControlError> {
-        let Some(entry @ Entry::Open(_)) = self.entries.get_mut(&id) else {
-            return Err(ControlError::InUse(id));
-        };
-        *entry = Entry::Opening(Vec::new());
+        let partition = self.get(id).ok_or(ControlError::InUse(id))?;
+        self.entries.insert(id, Entry::Paused(partition, Vec::new()));
         Ok(())
     }
 
@@ -87,7 +91,7 @@ impl<P: Platform> Partitions<P> {
     ) -> Vec<Ask> {
         let entry = opened.map_or_else(Entry::Failed, Entry::Open);
         match self.entries.insert(id, entry) {
-            Some(Entry::Opening(waiting)) => waiting,
+            Some(Entry::Opening(waiting) | Entry::Paused(_, waiting)) => waiting,
             _ => panic!("{id} was opened without being reserved"),
         }
     }
@@ -103,14 +107,18 @@ impl<P: Platform> Partitions<P> {
     /// The partition, where it is open or about to be recovered.
     pub(crate) fn any(&self, id: PartitionId) -> Option<&Open<P>> {
         match self.entries.get(&id) {
-            Some(Entry::Open(partition) | Entry::Ending(partition)) => Some(partition),
+            Some(
+                Entry::Open(partition) | Entry::Ending(partition) | Entry::Paused(partition, _),
+            ) => Some(partition),
             _ => None,
         }
     }
 
     /// Open partitions, in order.
     pub(crate) fn open_ids(&self) -> Vec<PartitionId> {
-        let is_open = |entry: &Entry<P>| matches!(entry, Entry::Open(_) | Entry::Ending(_));
+        let is_open = |entry: &Entry<P>| {
+            matches!(entry, Entry::Open(_) | Entry::Ending(_) | Entry::Paused(..))
+        };
         let mut ids: Vec<_> =
             self.entries.iter().filter(|(_, entry)| is_open(entry)).map(|(id, _)| *id).collect();
         ids.sort_unstable();
@@ -142,7 +150,7 @@ impl<P: Platform> Partitions<P> {
                 self.entries.remove(&id);
                 Ok(None)
             }
-            Some(Entry::Opening(_) | Entry::Ending(_) | Entry::Closing) => {
+            Some(Entry::Opening(_) | Entry::Paused(..) | Entry::Ending(_) | Entry::Closing) => {
                 Err(ControlError::InUse(id))
             }
             None => Err(Unavailable::UnknownPartition(id).into()),
@@ -165,7 +173,7 @@ impl<P: Platform> Partitions<P> {
             Some(Entry::Failed(reason)) => {
                 Err(Unavailable::PartitionFailed(failure(id, reason)).into())
             }
-            Some(Entry::Opening(_) | Entry::Ending(_) | Entry::Closing) => {
+            Some(Entry::Opening(_) | Entry::Paused(..) | Entry::Ending(_) | Entry::Closing) => {
                 Err(ControlError::InUse(id))
             }
             None => Err(Unavailable::UnknownPartition(id).into()),
@@ -200,7 +208,9 @@ impl<P: Platform> Partitions<P> {
             .entries
             .iter()
             .filter_map(|(id, entry)| match entry {
-                Entry::Open(partition) | Entry::Ending(partition) => Some((*id, partition)),
+                Entry::Open(partition) | Entry::Ending(partition) | Entry::Paused(partition, _) => {
+                    Some((*id, partition))
+                }
                 _ => None,
             })
             .collect();

@@ -251,7 +251,12 @@ impl File for RealFile {
     }
 
     async fn is_linked(&self) -> Result<bool, IoError> {
-        self.on_file_thread(IoOp::SetLen, |fd| Ok(rustix::fs::fstat(fd)?.st_nlink > 1)).await
+        let is_linked = |fd: BorrowedFd<'_>| Ok(rustix::fs::fstat(fd)?.st_nlink > 1);
+        // On a local file system this does not block, and every partition asks at startup.
+        if self.file.shard.near.borrow().is_some() {
+            return is_linked(self.file.handle().as_fd()).map_err(|e| self.error(IoOp::Open, e));
+        }
+        self.on_file_thread(IoOp::Open, is_linked).await
     }
 
     async fn len(&self) -> Result<u64, IoError> {

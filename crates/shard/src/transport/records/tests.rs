@@ -164,3 +164,40 @@ fn bytes_that_are_no_batch_end_the_iterator_with_their_position() {
     flipped.open().unwrap();
     flipped.verify().unwrap_err();
 }
+
+#[test]
+fn only_a_message_that_straddles_slices_is_copied() {
+    let all = Bytes::from([batch(3, 100), batch(2, 7)].concat());
+    let frames = [256..404, 404..552, 552..700, 956..1011, 1011..1066];
+    let payloads = [vec![0; 100], vec![1; 100], vec![2; 100], vec![0; 7], vec![1; 7]];
+    for first in 0..=all.len() {
+        for second in [first, first + 1, first + 60].map(|cut| cut.min(all.len())) {
+            let slices = vec![all.slice(..first), all.slice(first..second), all.slice(second..)];
+            let read: Vec<_> = records(slices).into_iter().map(Result::unwrap).collect();
+            assert_eq!(read.iter().map(Record::offset).collect::<Vec<_>>(), [4, 5, 6, 7, 8]);
+            for ((record, frame), payload) in read.iter().zip(&frames).zip(&payloads) {
+                assert_eq!(record.payload(), &payload[..]);
+                let is_cut = [first, second].iter().any(|&at| frame.start < at && at < frame.end);
+                let is_shared = all.as_ptr_range().contains(&record.payload().as_ptr());
+                assert_eq!(is_shared, !is_cut, "{frame:?} cut at {first} and {second}");
+            }
+        }
+    }
+}
+
+#[test]
+fn a_damaged_layout_is_the_last_message() {
+    let sound = batch(2, 10);
+    let ends_in_one_error = |bytes: Vec<u8>| {
+        let read: Vec<_> = records(vec![bytes.into()]).iter().collect();
+        let (last, before) = read.split_last().unwrap();
+        last.is_err() && before.iter().all(Result::is_ok)
+    };
+    assert!((1..sound.len()).all(|len| ends_in_one_error(sound[..len].to_vec())));
+    // The two lengths and the reserved bytes of each frame.
+    for at in [256, 314].into_iter().flat_map(|frame| frame + 32..frame + 48) {
+        let mut damaged = sound.clone();
+        damaged[at] ^= 0x82;
+        assert!(ends_in_one_error(damaged), "byte {at}");
+    }
+}

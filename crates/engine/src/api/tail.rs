@@ -1,0 +1,260 @@
+//! Follows a partition as a stream of messages, with one long poll at a time.
+
+use std::fmt;
+use std::future::{Future, poll_fn};
+use std::iter::FusedIterator;
+use std::pin::Pin;
+use std::task::{self, Context, ready};
+use std::time::{Duration, Instant};
+
+use corelog_format::FormatError;
+use corelog_shard::{Messages, PartitionId, PollCall, PollError, Record, Records, ShardThread};
+use corelog_storage::{From as Start, PollQuery};
+use futures_core::{FusedStream, Stream};
+use futures_timer::Delay;
+
+use crate::api::client::Client;
+use crate::api::poll::Poll;
+
+const LONG_POLL: Duration = Duration::from_secs(60);
+/// The pause before a retry doubles from 1 ms up to this.
+const PAUSE_MAX: Duration = Duration::from_millis(100);
+/// Retries, about two seconds in all, for a partition that is in the catalog but not open.
+const NOT_OPEN_RETRIES: u32 = 25;
+
+/// Why a [`Tail`] ended early.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum TailError {
+    /// The partition was deleted.
+    #[error("{0} was deleted while it was being tailed")]
+    Deleted(PartitionId),
+    /// The partition was purged, or deleted and created again, so its offsets restarted at 0.
+    #[error("{0} was purged or re-created and its offsets restarted at 0; start a new tail")]
+    Purged(PartitionId),
+    /// A poll failed. After damage, the error has the offset at which a new tail can start.
+    #[error("{0}")]
+    Poll(#[from] PollError),
+    /// A batch has a damaged layout. This is possible only if `verify_reads` is off.
+    #[error("a polled batch is damaged: {0}")]
+    Format(#[from] FormatError),
+}
+
+/// The messages of a partition in offset order, including those still to be appended. A [`Stream`]
+/// for any runtime, from [`Client::tail`].
+///
+/// It polls again only when the previous poll's messages have been taken, so a slow consumer holds
+/// one poll's worth of memory. Dropping it ends its long poll.
+///
+/// | event | effect |
+/// | --- | --- |
+/// | no new messages | it waits in a long poll |
+/// | `Busy` | it retries after a pause of 1 to 100 ms |
+/// | retention overtakes it | it continues at the first retained message |
+/// | the engine closes | the stream ends |
+/// | deletion, purge, damage or another failure | it yields one [`TailError`] and ends |
+#[must_use = "a tail reads nothing until its messages are taken"]
+pub struct Tail {
+    client: Client,
+    partition: PartitionId,
+    /// Changes when the partition is purged or re-created.
+    incarnation: Option<u64>,
+    query: PollQuery,
+    buffered: Messages,
+    state: State,
+    /// Consecutive pauses.
+    retries: u32,
+    /// Consecutive polls that found the partition not open.
+    not_open: u32,
+    /// The first poll, which only resolves the starting point, has completed.
+    is_started: bool,
+}
+
+enum State {
+    Idle,
+    Polling { call: PollCall, sent: Instant },
+    Pausing(Delay),
+    Ended,
+}
+
+impl Client {
+    /// Follows `partition` from where `start` says; `Poll::last(0)` yields only new messages.
+    ///
+    /// `max_bytes` and `max_messages` limit each of the tail's polls, and `max_wait` is ignored.
+    /// [`Poll::auto_commit`] stores offsets per poll, ahead of the messages that are still buffered;
+    /// for at-least-once delivery, call [`Client::store_offset`] instead.
+    ///
+    /// ```
+    /// # use corelog::{Client, PartitionId, Poll, error::TailError};
+    /// # async fn example(client: &Client, partition: PartitionId) -> Result<(), TailError> {
+    /// let mut tail = client.tail(partition, Poll::first());
+    /// while let Some(record) = tail.next().await {
+    ///     println!("{:?}", record?.payload());
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn tail(&self, partition: PartitionId, start: Poll) -> Tail {
+        let mut query = PollQuery::from(start.max_wait(LONG_POLL));
+        query.max_messages = query.max_messages.max(1);
+        let mut tail = Tail {
+            client: self.clone(),
+            partition,
+            incarnation: self.incarnation(partition),
+            query,
+            buffered: Messages::default(),
+            state: State::Idle,
+            retries: 0,
+            not_open: 0,
+            is_started: false,
+        };
+        tail.send();
+        tail
+    }
+
+    /// [`Client::tail`] as an iterator that waits on this thread. On a shard it yields `OnShard`.
+    pub fn tail_blocking(&self, partition: PartitionId, start: Poll) -> BlockingTail {
+        BlockingTail(self.tail(partition, start))
+    }
+
+    fn incarnation(&self, partition: PartitionId) -> Option<u64> {
+        self.control.catalog.model().entry(partition).map(|entry| entry.incarnation)
+    }
+}
+
+impl Tail {
+    /// The next message, or `None` at the end of the stream. Dropping the future loses no message.
+    pub async fn next(&mut self) -> Option<Result<Record, TailError>> {
+        poll_fn(|cx| Pin::new(&mut *self).poll_next(cx)).await
+    }
+
+    fn send(&mut self) {
+        // A long poll would resolve `Poll::last` again after each append, and so miss messages.
+        let query = match self.is_started {
+            true => self.query,
+            false => PollQuery::new(self.query.from, 0, 0),
+        };
+        let call = self.client.shard.poll(self.partition, query);
+        self.state = State::Polling { call, sent: Instant::now() };
+    }
+
+    fn pause(&mut self) {
+        let pause = Duration::from_millis(2_u64.saturating_pow(self.retries));
+        self.retries = self.retries.saturating_add(1);
+        self.state = State::Pausing(Delay::new(pause.min(PAUSE_MAX)));
+    }
+
+    /// The catalog changes before the shard does, so after a poll this proves whose records they are.
+    fn check_incarnation(&self) -> Result<(), TailError> {
+        match (self.incarnation, self.client.incarnation(self.partition)) {
+            (None, _) => Err(PollError::UnknownPartition(self.partition).into()),
+            (_, None) => Err(TailError::Deleted(self.partition)),
+            (then, now) if then != now => Err(TailError::Purged(self.partition)),
+            _ => Ok(()),
+        }
+    }
+
+    fn receive(&mut self, records: Records, sent: Instant) {
+        // A timestamp in the future has no offset yet.
+        if !(records.is_empty() && matches!(self.query.from, Start::Timestamp(_))) {
+            self.query.from = Start::Offset(records.next_offset());
+        }
+        // A partition that is closing ends long polls immediately.
+        if self.is_started && records.is_empty() && sent.elapsed() < LONG_POLL / 2 {
+            return self.pause();
+        }
+        (self.is_started, self.retries, self.not_open) = (true, 0, 0);
+        (self.buffered, self.state) = (records.into_iter(), State::Idle);
+    }
+
+    fn recover(&mut self, error: PollError) -> Result<(), TailError> {
+        match error {
+            PollError::Busy => self.pause(),
+            PollError::Closed => self.state = State::Ended,
+            // It is still being created, or it is closing along with the engine.
+            PollError::UnknownPartition(_)
+            | PollError::Storage(corelog_storage::PollError::Closed)
+                if self.not_open < NOT_OPEN_RETRIES =>
+            {
+                self.not_open += 1;
+                self.pause();
+            }
+            error => return Err(error.into()),
+        }
+        Ok(())
+    }
+
+    fn advance(&mut self, cx: &mut Context<'_>) -> task::Poll<Result<Option<Record>, TailError>> {
+        loop {
+            if let Some(record) = self.buffered.next() {
+                return task::Poll::Ready(Ok(Some(record?)));
+            }
+            match &mut self.state {
+                State::Idle => {
+                    self.check_incarnation()?;
+                    self.send();
+                }
+                State::Polling { call, sent } => {
+                    let (polled, sent) = (ready!(Pin::new(call).poll(cx)), *sent);
+                    self.check_incarnation()?;
+                    match polled {
+                        Ok(records) => self.receive(records, sent),
+                        Err(error) => self.recover(error)?,
+                    }
+                }
+                State::Pausing(delay) => {
+                    ready!(Pin::new(delay).poll(cx));
+                    self.state = State::Idle;
+                }
+                State::Ended => return task::Poll::Ready(Ok(None)),
+            }
+        }
+    }
+
+    fn end(&mut self) {
+        (self.buffered, self.state) = (Messages::default(), State::Ended);
+    }
+}
+
+impl Stream for Tail {
+    type Item = Result<Record, TailError>;
+
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> task::Poll<Option<Self::Item>> {
+        let next = ready!(self.advance(cx));
+        task::Poll::Ready(next.inspect_err(|_| self.end()).transpose())
+    }
+}
+
+impl FusedStream for Tail {
+    fn is_terminated(&self) -> bool {
+        matches!(self.state, State::Ended)
+    }
+}
+
+impl fmt::Debug for Tail {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Tail")
+            .field("partition", &self.partition)
+            .field("next_poll", &self.query.from)
+            .finish_non_exhaustive()
+    }
+}
+
+/// A [`Tail`] that waits on the calling thread, from [`Client::tail_blocking`].
+#[derive(Debug)]
+#[must_use = "a tail reads nothing until its messages are taken"]
+pub struct BlockingTail(Tail);
+
+impl Iterator for BlockingTail {
+    type Item = Result<Record, TailError>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        if ShardThread::is_current() && !self.0.is_terminated() {
+            self.0.end();
+            return Some(Err(PollError::OnShard.into()));
+        }
+        futures_lite::future::block_on(self.0.next())
+    }
+}
+
+impl FusedIterator for BlockingTail {}

@@ -1,0 +1,69 @@
+//! A typed change of the settings that an existing topic can change.
+
+use std::time::Duration;
+
+use corelog_format::{Compression, OptionsBuilder};
+
+use super::option::{NO_LIMIT, TopicOption};
+use super::value::Meaning;
+use super::{OptionError, TopicConfig, check_expiry};
+
+/// Changes for [`Catalog::alter_topic`](crate::streams::Catalog::alter_topic). Whatever is not set
+/// stays as it is. The other fields of [`TopicConfig`] are fixed at creation.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[must_use = "an update does nothing until it is passed to `Catalog::alter_topic`"]
+pub struct TopicUpdate {
+    pub(crate) name: Option<String>,
+    message_expiry: Option<Option<Duration>>,
+    max_topic_size: Option<Option<u64>>,
+    compression_algorithm: Option<Compression>,
+}
+
+impl TopicUpdate {
+    /// An update that changes nothing.
+    pub fn new() -> TopicUpdate {
+        TopicUpdate::default()
+    }
+
+    /// Renames the topic.
+    pub fn name(self, name: impl Into<String>) -> TopicUpdate {
+        TopicUpdate { name: Some(name.into()), ..self }
+    }
+
+    /// Sets [`TopicConfig::message_expiry`]; `None` means never.
+    pub fn message_expiry(self, expiry: impl Into<Option<Duration>>) -> TopicUpdate {
+        TopicUpdate { message_expiry: Some(expiry.into()), ..self }
+    }
+
+    /// Sets [`TopicConfig::max_topic_size`], in bytes; `None` means unlimited.
+    pub fn max_topic_size(self, bytes: impl Into<Option<u64>>) -> TopicUpdate {
+        TopicUpdate { max_topic_size: Some(bytes.into()), ..self }
+    }
+
+    /// Sets [`TopicConfig::compression_algorithm`].
+    pub fn compression_algorithm(self, algorithm: Compression) -> TopicUpdate {
+        TopicUpdate { compression_algorithm: Some(algorithm), ..self }
+    }
+
+    /// The equivalent options block for a topic with `current` settings. Values are validated here,
+    /// as at creation, because in a block 0 would silently mean "unchanged".
+    pub(crate) fn patch(&self, current: &TopicConfig) -> Result<OptionsBuilder, OptionError> {
+        let mut patch = OptionsBuilder::new();
+        let mut set = |option: TopicOption, meaning: Meaning| {
+            patch.push(option.key(), meaning.canonical(option)).expect("three short options fit");
+        };
+        if let Some(expiry) = self.message_expiry {
+            check_expiry(expiry)?;
+            let us = expiry.map_or(NO_LIMIT, |expiry| expiry.as_micros() as u64);
+            set(TopicOption::MessageExpiry, Meaning::Number(us));
+        }
+        if let Some(max_topic_size) = self.max_topic_size {
+            TopicConfig { max_topic_size, ..current.clone() }.check_together()?;
+            set(TopicOption::MaxTopicSize, Meaning::Number(max_topic_size.unwrap_or(NO_LIMIT)));
+        }
+        if let Some(algorithm) = self.compression_algorithm {
+            set(TopicOption::CompressionAlgorithm, Meaning::Compression(algorithm));
+        }
+        Ok(patch)
+    }
+}
