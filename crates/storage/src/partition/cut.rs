@@ -51,16 +51,13 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         let (Cut::Truncate(offset) | Cut::Reset(offset)) = cut;
         let last = self.inner.appender.borrow().appended();
         let (start, end) = (self.watermarks().start(), last.next_offset);
-        let visible = self.inner.view.visible.get().min(end);
+        let visible = self.inner.view.visible.get().clamp(start, end);
         Ok(CutPlan(match cut {
             _ if offset < visible => return Err(LogError::Visible { offset, visible }),
             Cut::Reset(_) => Plan::Reset(offset),
-            // Still carried out: an earlier attempt may have been killed before its last sync.
             Cut::Truncate(_) if offset == end => Plan::Truncate(last),
             Cut::Truncate(_) if offset == start => Plan::Truncate(shorten::empty_at(start)),
-            Cut::Truncate(_) if (start..end).contains(&offset) => {
-                Plan::Truncate(self.mark_at(offset).await?)
-            }
+            Cut::Truncate(_) if offset < end => Plan::Truncate(self.mark_at(offset).await?),
             Cut::Truncate(_) => return Err(LogError::OutOfRange { offset, start, end }),
         }))
     }
@@ -102,6 +99,10 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             // The previous segment stays sealed.
             Ok(mark) if begins_segment => Ok(Mark { segment: offset, position: 0, ..mark }),
             Err(LogError::Damaged { .. }) if begins_segment => Ok(shorten::empty_at(offset)),
+            // Retention has just removed it.
+            Err(LogError::Io(error)) if begins_segment && error.is_not_found() => {
+                Ok(shorten::empty_at(offset))
+            }
             found => found,
         }
     }

@@ -135,6 +135,10 @@ impl<P: Platform, A: Answer> Inner<P, A> {
             if let Some(segment) = self.view.poor_index.take() {
                 super::reindex::begin(self, segment);
             }
+            if self.is_replaced.get() {
+                // Once it is closed, its files may already hold the batches of its successor.
+                self.view.readable(reader)?;
+            }
             let Err(error) = polled else { return polled };
             // Retention deleted what it was about to read: it begins at the new start.
             if self.view.readable(reader)?.0 > start {

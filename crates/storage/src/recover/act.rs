@@ -7,7 +7,7 @@
 use std::rc::Rc;
 
 use corelog_format::Mark;
-use corelog_io::{BLOCK, Clock, Disk, File, IoError, Platform, align_down};
+use corelog_io::{BLOCK, Clock, Disk, File, IoError, Open, Platform, align_down};
 
 use super::Opened;
 use super::manifest::Marker;
@@ -15,7 +15,7 @@ use super::resync::Later;
 use super::survey::Survey;
 use super::table::Verdict;
 use super::walk::Walked;
-use super::{OpenReport, create, quarantine, rewrite};
+use super::{OpenReport, create, quarantine, rewrite, unlink};
 use crate::config::{LogConfig, Place};
 use crate::error::OpenError;
 use crate::resources::{FileOf, Shared};
@@ -49,6 +49,10 @@ pub(super) async fn act<P: Platform>(
     mut walked: Walked<FileOf<P>>,
     mut report: OpenReport,
 ) -> Result<(Opened<P>, OpenReport), OpenError> {
+    let no_copy = match own_last_segment(shared, place, config, &mut walked).await {
+        Err(OpenError::Io(error)) if error.is_full() => Some(error),
+        owned => owned.map(|()| None)?,
+    };
     let rewritten = rewrite::in_doubt(shared, place, &survey, &walked, &mut report).await;
     // A copy-on-write file system needs space even to rewrite. Without it the log is read-only, and
     // durable only up to the mark.
@@ -70,6 +74,7 @@ pub(super) async fn act<P: Platform>(
     let done = match (rewritten, walked.row.verdict) {
         (Err(error), _) if unsynced_from.is_none() => return Err(error),
         (Err(error), _) => Err(error),
+        _ if let Some(error) = no_copy => Err(error.into()),
         (_, Verdict::NewSegment) => {
             behind(shared, place, config, &mut walked, &mut end, &mut report).await
         }
@@ -84,6 +89,24 @@ pub(super) async fn act<P: Platform>(
     let opened = finish(shared, place, survey, end, fault, &mut report).await?;
     report.unsynced = unsynced_from.is_some();
     Ok((Opened { unsynced_from, ..opened }, report))
+}
+
+/// Replaces the segment in which the log continues by a copy, if a backup shares it.
+async fn own_last_segment<P: Platform>(
+    shared: &Shared<P>,
+    place: &Place,
+    config: &LogConfig,
+    walked: &mut Walked<FileOf<P>>,
+) -> Result<(), OpenError> {
+    if let Some(file) = walked.file.as_ref().filter(|_| walked.row.verdict != Verdict::NewSegment)
+        && file.is_linked().await?
+    {
+        unlink::replace_by_copy(shared, place, walked.end.segment, file, walked.len).await?;
+        let how = Open { write: true, dsync: config.enforce_fsync, lock: true, ..Open::default() };
+        let copy = shared.open(&log_path(&place.dir, walked.end.segment), how).await?;
+        walked.file = Some(Rc::new(copy));
+    }
+    Ok(())
 }
 
 /// The log goes on where the walk stopped: everything behind is cut or taken away.

@@ -8,7 +8,8 @@
 //! | it is done, and made durable | `act`, `rewrite`, `quarantine`, `create` |
 //! | what was found and done is told | `report` |
 //!
-//! `shorten` truncates or resets a closed log, and `unlink` copies a segment that a backup shares.
+//! `shorten` truncates or resets a closed log, `unlink` copies a segment that a backup shares, and
+//! `intent` records that either was interrupted.
 //!
 //! Every step is idempotent and leaves a state that the next attempt reads the same way: cuts are
 //! synced before the mark moves, and the mark is the last thing that changes. A partition that was
@@ -16,6 +17,7 @@
 
 mod act;
 mod create;
+mod intent;
 pub(crate) mod manifest;
 mod quarantine;
 mod report;
@@ -33,7 +35,7 @@ use std::ops::Range;
 use std::rc::Rc;
 
 use corelog_format::Mark;
-use corelog_io::{Disk, IoError, Platform};
+use corelog_io::{Disk, File, IoError, Platform};
 
 use crate::config::{LogConfig, Place};
 use crate::consumers::Listed;
@@ -75,6 +77,32 @@ pub(crate) async fn open<P: Platform>(
 ) -> Result<(Opened<P>, OpenReport), OpenError> {
     let disk = shared.platform().disk();
     let mut survey = Survey::take(disk, place).await?;
+    let Some(intent) = survey.intent else { return recover(shared, place, config, survey).await };
+    // What was read may not be durable, and files are about to be removed because of it.
+    if let Some(marker) = &mut survey.marker {
+        disk.sync_dir(&place.dir).await?;
+        marker.store(shared, marker.mark()).await?;
+    }
+    let (mut opened, report) = recover(shared, place, config, survey).await?;
+    if opened.fault.is_some() {
+        return Ok((opened, report));
+    }
+    if let Some(file) = opened.file.take().and_then(Rc::into_inner) {
+        file.close().await?;
+    }
+    shorten::settle(shared, place, config, opened.end, intent).await?;
+    let (opened, again) = recover(shared, place, config, Survey::take(disk, place).await?).await?;
+    let damage = [report.damage, again.damage].concat();
+    Ok((opened, OpenReport { damage, read_only: again.read_only, ..report }))
+}
+
+async fn recover<P: Platform>(
+    shared: &Shared<P>,
+    place: &Place,
+    config: &LogConfig,
+    mut survey: Survey,
+) -> Result<(Opened<P>, OpenReport), OpenError> {
+    let disk = shared.platform().disk();
     let mut report = OpenReport { ignored: survey.ignored.clone(), ..OpenReport::default() };
     if survey.is_new {
         let place_of_stop = survey.against(false);
@@ -102,6 +130,6 @@ pub(crate) async fn open<P: Platform>(
     }
     report.adopted = survey.marker.is_none();
     report.left = quarantine::remove_leftovers(disk, place, &survey.leftovers).await?;
-    let walked = walk::walk(shared, place, config, &survey, &mut report).await?;
+    let walked = walk::walk(disk, place, config, &survey, &mut report).await?;
     act::act(shared, place, config, survey, walked, report).await
 }

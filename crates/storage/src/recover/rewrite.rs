@@ -48,6 +48,10 @@ pub(super) async fn in_doubt<P: Platform>(
     let partition_id = place.partition_id;
     for above in walked.above.iter().filter(|above| !above.range.is_empty()) {
         let file = handle(shared, place, walked, above.segment).await?;
+        if file.is_linked().await? {
+            // A backup shares it, so it was durable when it was sealed, and it must not change.
+            continue;
+        }
         let path = log_path(&place.dir, above.segment);
         let mut part = Part { shared, path, file, partition_id, window: None };
         // One that was walked to its end is cut there; of the last one the table decides, and where

@@ -8,12 +8,17 @@
 //!
 //! A reset creates an empty segment, which recovery would remove, and takes effect with the manifest
 //! that names it as the start. If that name is not the highest, the log is truncated to nothing first.
+//!
+//! Both run under an [`Intent`]. If recovery finds one, it truncates the log to its own end, which
+//! repeats every change that may not be durable.
 
 use std::io;
+use std::ops::Range;
 
 use corelog_format::{Mark, gap_file_name};
 use corelog_io::{BLOCK, Disk, File, IoError, IoOp, Open, Platform, align_up};
 
+use super::intent::Intent;
 use super::manifest::{MANIFEST_FILE, Marker};
 use super::quarantine::remove_if_there;
 use super::survey::Survey;
@@ -37,18 +42,46 @@ pub(crate) async fn truncate<P: Platform>(
     config: &LogConfig,
     end: Mark,
 ) -> Result<(), OpenError> {
+    Intent::Cut.begin(shared.platform().disk(), place).await?;
+    settle(shared, place, config, end, Intent::Cut).await
+}
+
+/// Makes the log end at `end`, durably, and ends the `intent` that is recorded.
+pub(super) async fn settle<P: Platform>(
+    shared: &Shared<P>,
+    place: &Place,
+    config: &LogConfig,
+    end: Mark,
+    intent: Intent,
+) -> Result<(), OpenError> {
     let disk = shared.platform().disk();
-    let (mut marker, logs) = prepare(disk, place, end.next_offset).await?;
+    let Files { mut marker, logs, gaps } = Files::find(disk, place).await?;
     if !canary::is(Canary::HighMark) {
         marker.store_cut(shared, marker.first_offset(), end).await?;
     }
     for segment in logs.into_iter().rev().take_while(|segment| *segment >= end.next_offset) {
         remove(disk, place, segment).await?;
-        disk.sync_dir(&place.dir).await?;
     }
-    if end.position == 0 {
-        return Ok(create::segment(disk, place, end.segment, config).await?.close().await?);
+    for gap in gaps.iter().filter(|gap| gap.end > end.next_offset) {
+        remove_if_there(disk, &place.dir.join(gap_file_name(gap))).await?;
     }
+    match end.position {
+        0 => create::segment(disk, place, end.segment, config).await?.close().await?,
+        _ => cut_segment(shared, place, config, end, intent).await?,
+    }
+    Intent::Unlink.end(disk, place).await?;
+    Ok(Intent::Cut.end(disk, place).await?)
+}
+
+/// Makes the segment of `end` and its index stop there.
+async fn cut_segment<P: Platform>(
+    shared: &Shared<P>,
+    place: &Place,
+    config: &LogConfig,
+    end: Mark,
+    intent: Intent,
+) -> Result<(), OpenError> {
+    let disk = shared.platform().disk();
     let path = index_path(&place.dir, end.segment);
     let opened = disk.open(&path, index::OPEN).await;
     let mut index = index::load(opened, config.index_step).await.unwrap_or_default();
@@ -56,7 +89,7 @@ pub(crate) async fn truncate<P: Platform>(
     // Entries above the cut must not come back to describe other batches.
     remove_if_there(disk, &path).await?;
     disk.sync_dir(&place.dir).await?;
-    shorten(shared, place, end).await?;
+    shorten(shared, place, end, intent).await?;
     if let Some(write) = index.excerpt(0, usize::MAX).save(|len| shared.alloc(len))
         && let Ok(file) = disk.open(&path, Open { create_new: true, ..index::OPEN }).await
     {
@@ -75,55 +108,72 @@ pub(crate) async fn reset<P: Platform>(
     offset: u64,
 ) -> Result<(), OpenError> {
     let disk = shared.platform().disk();
-    let (mut marker, mut logs) = prepare(disk, place, offset).await?;
-    if logs.last().is_some_and(|last| *last >= offset) {
-        truncate(shared, place, config, empty_at(marker.first_offset())).await?;
-        (marker, logs) = prepare(disk, place, offset).await?;
+    let mut files = Files::find(disk, place).await?;
+    if files.logs.last().is_some_and(|last| *last >= offset) {
+        truncate(shared, place, config, empty_at(files.marker.first_offset())).await?;
+        files = Files::find(disk, place).await?;
     }
+    Intent::Cut.begin(disk, place).await?;
     create::segment(disk, place, offset, config).await?.close().await?;
-    marker.store_cut(shared, offset, empty_at(offset)).await?;
-    for segment in logs.into_iter().filter(|segment| *segment != offset) {
-        remove(disk, place, segment).await?;
+    files.marker.store_cut(shared, offset, empty_at(offset)).await?;
+    // Below the start, they are never served again.
+    for segment in files.logs.into_iter().filter(|segment| *segment < offset) {
+        remove_if_there(disk, &index_path(&place.dir, segment)).await?;
+        remove_if_there(disk, &log_path(&place.dir, segment)).await?;
     }
-    Ok(disk.sync_dir(&place.dir).await?)
+    for gap in &files.gaps {
+        remove_if_there(disk, &place.dir.join(gap_file_name(gap))).await?;
+    }
+    disk.sync_dir(&place.dir).await?;
+    Ok(Intent::Cut.end(disk, place).await?)
 }
 
-/// Removes what trims left behind and the records of gaps above `end`: they must not describe the new
-/// log. Returns the manifest and the segments.
-async fn prepare<D: Disk>(
-    disk: &D,
-    place: &Place,
-    end: u64,
-) -> Result<(Marker, Vec<u64>), OpenError> {
-    let Survey { marker, logs, mut leftovers, gaps, .. } = Survey::take(disk, place).await?;
-    let gaps = gaps.iter().filter(|gap| gap.end > end);
-    leftovers.extend(gaps.map(|gap| place.dir.join(gap_file_name(gap))));
-    for path in &leftovers {
-        remove_if_there(disk, path).await?;
-    }
-    let lost = || {
-        let why = io::Error::other("the manifest became unreadable");
-        IoError::new(IoOp::Read, place.dir.join(MANIFEST_FILE), why)
-    };
-    Ok((marker.ok_or_else(lost)?, logs))
+/// The files of a partition that was closed cleanly.
+struct Files {
+    marker: Marker,
+    logs: Vec<u64>,
+    gaps: Vec<Range<u64>>,
 }
 
+impl Files {
+    async fn find<D: Disk>(disk: &D, place: &Place) -> Result<Files, OpenError> {
+        let Survey { marker, logs, gaps, .. } = Survey::take(disk, place).await?;
+        let lost = || {
+            let why = io::Error::other("the manifest became unreadable");
+            IoError::new(IoOp::Read, place.dir.join(MANIFEST_FILE), why)
+        };
+        Ok(Files { marker: marker.ok_or_else(lost)?, logs, gaps })
+    }
+}
+
+/// Removes a segment above the cut, durably.
 async fn remove<D: Disk>(disk: &D, place: &Place, segment: u64) -> Result<(), IoError> {
+    let path = log_path(&place.dir, segment);
     remove_if_there(disk, &index_path(&place.dir, segment)).await?;
-    remove_if_there(disk, &log_path(&place.dir, segment)).await
+    remove_if_there(disk, &path).await?;
+    let synced = disk.sync_dir(&place.dir).await;
+    if synced.is_err() {
+        // No later sync covers this removal, and the file could return in the middle of the new log.
+        // Recovery removes an empty file of that name with a sync of its own.
+        if let Ok(file) = disk.open(&path, Open { create_new: true, ..Open::default() }).await {
+            let _ = file.close().await;
+        }
+    }
+    synced
 }
 
-/// Makes the segment of `end` stop there.
 async fn shorten<P: Platform>(
     shared: &Shared<P>,
     place: &Place,
     end: Mark,
+    intent: Intent,
 ) -> Result<(), OpenError> {
     let how = Open { write: true, lock: true, ..Open::default() };
     let file = shared.open(&log_path(&place.dir, end.segment), how).await?;
     let len = file.len().await?;
-    if file.is_linked().await? {
-        return unlink::replace_by_copy(shared, place, end.segment, file, end.position).await;
+    if intent == Intent::Unlink || file.is_linked().await? {
+        unlink::replace_by_copy(shared, place, end.segment, &file, end.position).await?;
+        return Ok(file.close().await?);
     }
     if len == end.position {
         // The sync of an earlier attempt may have failed. Only a new change is covered by a new one.

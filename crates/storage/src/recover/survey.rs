@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use corelog_format::{FileKind, Mark, gap_file_name, parse_file_name, parse_gap_file_name};
 use corelog_io::{Disk, File, Open};
 
+use super::intent::Intent;
 use super::manifest::{Found, LoadError, MANIFEST_FILE, Marker};
 use super::table::Place as Against;
 use super::unlink::COPY_FILE;
@@ -33,6 +34,8 @@ pub(super) struct Survey {
     /// Something was cut off or moved away here once, perhaps by an opening that did not come to
     /// make it durable.
     pub(super) quarantine: bool,
+    /// A change that was interrupted.
+    pub(super) intent: Option<Intent>,
     /// Nothing was ever stored here; an interrupted creation counts as nothing.
     pub(super) is_new: bool,
 }
@@ -51,6 +54,8 @@ impl Survey {
         };
         let (mut indexes, mut has_copy) = (Vec::new(), false);
         for (name, is_no_file) in names {
+            let intent = Intent::ALL.into_iter().find(|i| name == i.file_name() && !is_no_file);
+            survey.intent = survey.intent.max(intent);
             match (name.to_str().and_then(parse_file_name), is_no_file) {
                 (Some((first_offset, FileKind::Log)), false) => survey.logs.push(first_offset),
                 (Some((first_offset, FileKind::Index)), false) => indexes.push(first_offset),
@@ -61,6 +66,7 @@ impl Survey {
                     survey.listed.own = true;
                     survey.ignored.extend(is_no_file.then_some(name));
                 }
+                _ if intent.is_some() => {}
                 _ if name == COPY_FILE && !is_no_file => has_copy = true,
                 _ if name == CONSUMERS_TEMPORARY && !is_no_file => {}
                 _ if name == REFERENCE_DIR && is_no_file => survey.listed.reference = true,

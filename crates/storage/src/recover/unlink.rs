@@ -1,7 +1,8 @@
 //! Gives a partition its own copy of a segment that a backup shares by hard link, before it is modified.
 
-use corelog_io::{Disk, File, Platform};
+use corelog_io::{Disk, Platform};
 
+use super::intent::Intent;
 use super::quarantine;
 use crate::config::Place;
 use crate::error::OpenError;
@@ -16,15 +17,16 @@ pub(super) async fn replace_by_copy<P: Platform>(
     shared: &Shared<P>,
     place: &Place,
     segment: u64,
-    file: FileOf<P>,
+    file: &FileOf<P>,
     len: u64,
 ) -> Result<(), OpenError> {
     let (disk, copy) = (shared.platform().disk(), place.dir.join(COPY_FILE));
-    if let Err(error) = quarantine::copy(shared, &file, 0..len, &copy).await {
+    if let Err(error) = quarantine::copy(shared, file, 0..len, &copy).await {
         let _ = disk.remove(&copy).await;
         return Err(error);
     }
+    Intent::Unlink.begin(disk, place).await?;
     disk.rename(&copy, &log_path(&place.dir, segment)).await?;
     disk.sync_dir(&place.dir).await?;
-    Ok(file.close().await?)
+    Ok(Intent::Unlink.end(disk, place).await?)
 }

@@ -4,16 +4,15 @@ use std::ops::Range;
 use std::rc::Rc;
 
 use corelog_format::{Expect, FormatError, FormatErrorKind, IndexEntry, Mark};
-use corelog_io::{Disk, File, Open, Platform};
+use corelog_io::{Disk, File, Open};
 
 use super::resync::{self, Later, Reached, Search, Searched};
 use super::survey::Survey;
 use super::table::{Behind, Facts, Row, Stop, Verdict, decide};
-use super::{OpenDamage, OpenReport, unlink};
+use super::{OpenDamage, OpenReport};
 use crate::canary::{self, Canary};
 use crate::config::{LogConfig, Place};
 use crate::error::OpenError;
-use crate::resources::{FileOf, Shared};
 use crate::segment::index::{self, SparseIndex};
 use crate::segment::scanner::{Damage, ReadFault, Walker};
 use crate::segment::set::{index_path, log_path};
@@ -109,14 +108,14 @@ struct Way<F> {
     behind: Vec<Later>,
 }
 
-pub(super) async fn walk<P: Platform>(
-    shared: &Shared<P>,
+pub(super) async fn walk<D: Disk>(
+    disk: &D,
     place: &Place,
     config: &LogConfig,
     survey: &Survey,
     report: &mut OpenReport,
-) -> Result<Walked<FileOf<P>>, OpenError> {
-    let way = files(shared, place, config, survey, report).await?;
+) -> Result<Walked<D::File>, OpenError> {
+    let way = files(disk, place, config, survey, report).await?;
     let rest = rest(place, survey, &way, report).await?;
     let known = survey.mark().map_or_else(Reached::default, Reached::at).and(Reached::at(way.end));
     let found = found(&way, rest);
@@ -153,14 +152,14 @@ async fn rest<F: File>(
 
 /// Walks file by file, as long as each continues the one before. A blank file that does not was
 /// made ahead of need: it is stepped over.
-async fn files<P: Platform>(
-    shared: &Shared<P>,
+async fn files<D: Disk>(
+    disk: &D,
     place: &Place,
     config: &LogConfig,
     survey: &Survey,
     report: &mut OpenReport,
-) -> Result<Way<FileOf<P>>, OpenError> {
-    let (disk, logs) = (shared.platform().disk(), &survey.logs);
+) -> Result<Way<D::File>, OpenError> {
+    let logs = &survey.logs;
     let origin = origin(survey);
     let first = logs.partition_point(|segment| *segment < origin.segment);
     let (kept, above, behind) = (logs[..first].to_vec(), Vec::new(), Vec::new());
@@ -176,7 +175,7 @@ async fn files<P: Platform>(
             way.behind.push(resync::later(disk, place, *segment, &mut report.bytes_read).await?);
             continue;
         }
-        let part = one(shared, place, config, survey, *segment, way.end, report).await?;
+        let part = one(disk, place, config, survey, *segment, way.end, report).await?;
         (way.end, way.halt) = (part.end, part.halt);
         way.kept.push(*segment);
         if let Some((from, next_offset)) = survey.in_doubt(*segment) {
@@ -248,28 +247,21 @@ fn note<F>(row: &'static Row, way: &Way<F>, rest: Searched, report: &mut OpenRep
 }
 
 /// Walks one segment from the mark on, or from its start where it lies above.
-async fn one<P: Platform>(
-    shared: &Shared<P>,
+async fn one<D: Disk>(
+    disk: &D,
     place: &Place,
     config: &LogConfig,
     survey: &Survey,
     segment: u64,
     before: Mark,
     report: &mut OpenReport,
-) -> Result<Part<FileOf<P>>, OpenError> {
+) -> Result<Part<D::File>, OpenError> {
     let dsync = config.enforce_fsync;
     let how = Open { write: true, dsync, lock: true, ..Open::default() };
-    let (disk, path) = (shared.platform().disk(), log_path(&place.dir, segment));
-    let mut file = disk.open(&path, how).await?;
+    let file = Rc::new(disk.open(&log_path(&place.dir, segment), how).await?);
     let len = file.len().await?;
     let mark = survey.mark().filter(|mark| mark.segment == segment);
     let durable_to = mark.map_or(0, |mark| mark.position);
-    // Recovery may rewrite or cut what is above the mark, which must not change a backup.
-    if len > durable_to && file.is_linked().await? {
-        unlink::replace_by_copy(shared, place, segment, file, len).await?;
-        file = disk.open(&path, how).await?;
-    }
-    let file = Rc::new(file);
     let path = index_path(&place.dir, segment);
     let opened = disk.open(&path, index::OPEN).await;
     let mut index = index::load(opened, config.index_step).await.unwrap_or_default();

@@ -69,9 +69,9 @@ fn interrupt_everywhere(cuts: &[Cut], is_linked: bool) {
     }
 }
 
-/// The log is the new one or a prefix of the old one, and repeating the cut makes it final.
+/// The log is the new one or a prefix of the old one, and what is appended to it is durable.
 fn check(sim: &Sim, asked: Cut, is_done: bool, stored: &[u8], what: &str) {
-    let kept = sim.run(async {
+    let (bounds, kept) = sim.run(async {
         let (log, report) = open_replica(sim).await;
         assert_eq!((&report.damage[..], &report.quarantined[..]), (&[][..], &[][..]), "{what}");
         let bounds = log.bounds();
@@ -79,16 +79,19 @@ fn check(sim: &Sim, asked: Cut, is_done: bool, stored: &[u8], what: &str) {
             assert!(!is_done && bounds.start == START, "{what}: {bounds:?}");
             assert!(matches!(asked, Cut::Reset(_)) || bounds.end > goal(asked).1, "{what}");
         }
-        assert!(stored.starts_with(&contents(&log).await), "{what}");
-        contents(&cut(&log, asked).await).await
+        let kept = contents(&log).await;
+        assert!(stored.starts_with(&kept), "{what}");
+        let added = extend(&log, 1, bounds.end + EACH).await;
+        (log.bounds(), [kept, added].concat())
     });
     sim.disk().power_cut(7);
     sim.run(async {
         let (log, report) = open_replica(sim).await;
-        assert_eq!((log.bounds().start, log.bounds().end), goal(asked), "{what}");
+        assert_eq!(log.bounds(), bounds, "{what}");
         assert_eq!((report.damage, report.ignored), (vec![], vec![]), "{what}");
-        let added = extend(&log, 1, goal(asked).1 + EACH).await;
-        assert!(contents(&log).await == [kept, added].concat(), "{what}");
+        assert!(contents(&log).await == kept, "{what}");
+        let bounds = cut(&log, asked).await.bounds();
+        assert_eq!((bounds.start, bounds.end), goal(asked), "{what}");
     });
     assert_eq!(logs(sim)[0], goal(asked).0, "{what}");
     assert!(sim.disk().files().iter().all(|path| !name(path).ends_with("tmp")), "{what}");
@@ -106,5 +109,5 @@ fn a_truncation_of_linked_segments_leaves_a_prefix_that_reaches_the_cut() {
 
 #[test]
 fn a_reset_leaves_the_new_log_or_a_prefix_of_the_old_one() {
-    interrupt_everywhere(&[3, 16, 28, 100].map(Cut::Reset), false);
+    interrupt_everywhere(&[8, 16, 28, 100].map(Cut::Reset), false);
 }
