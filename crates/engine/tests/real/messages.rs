@@ -1,0 +1,152 @@
+//! Reading message by message, the lag, and appending polled batches again.
+
+use std::fs;
+
+use corelog::error::AppendError;
+use corelog::format::checksum::xxh3;
+use corelog::format::{BatchHeader, UnverifiedBatch};
+use corelog::{Ack, BatchBuilder, HeaderValue, Message, PartitionId, Poll, Record, TopicConfig};
+
+use crate::support::{P, batch, fresh_dir, partition_dir, reopened, with_topic};
+
+/// Message `n` has id `100 + n`, origin timestamp `5000 - n`, payload `[n; len]` and header `n`.
+fn numbered(numbers: std::ops::Range<u8>, len: usize) -> Vec<u8> {
+    let mut batch = BatchBuilder::new();
+    for n in numbers {
+        let (payload, headers) = (vec![n; len], [("n", HeaderValue::Uint8(n))]);
+        let message = Message::new(&payload).id(100 + u128::from(n)).headers(&headers);
+        batch.push(message.origin_timestamp(5_000 - u64::from(n))).unwrap();
+    }
+    batch.finish().unwrap()
+}
+
+fn assert_numbered(record: &Record, n: u8, len: usize) {
+    assert_eq!(record.id(), 100 + u128::from(n));
+    assert_eq!(record.origin_timestamp(), 5_000 - u64::from(n));
+    assert!(record.payload() == vec![n; len], "payload of {n}");
+    let headers: Vec<_> = record.headers().iter().map(Result::unwrap).collect();
+    assert_eq!(headers, [("n", HeaderValue::Uint8(n))]);
+}
+
+#[test]
+fn every_range_yields_its_messages_from_memory_and_from_disk() {
+    const LEN: usize = 150_000;
+    let dir = fresh_dir("messages_ranges");
+    let (mut engine, mut client) = with_topic(&dir, 1, TopicConfig::default());
+    let append = |range| client.append_blocking(P, numbered(range, LEN), Ack::Written).unwrap();
+    let times = [0..4, 4..8, 8..12].map(|range| append(range).base_timestamp);
+    for _ in ["memory", "disk"] {
+        for (start, count) in (0..12).flat_map(|start| [1, 3, 12].map(|count| (start, count))) {
+            let poll = Poll::offset(start.into()).max_messages(count.into()).max_bytes(8 << 20);
+            let records = client.poll_blocking(P, poll).unwrap();
+            let read: Vec<_> = records.iter().map(Result::unwrap).collect();
+            assert_eq!(read.len(), usize::from(u8::min(count, 12 - start)));
+            for (n, record) in (start..).zip(read) {
+                assert_eq!(record.offset(), u64::from(n));
+                assert_eq!(record.timestamp(), times[usize::from(n / 4)]);
+                assert_numbered(&record, n, LEN);
+                assert!(record.into_payload() == vec![n; LEN]);
+            }
+        }
+        engine.close_blocking().unwrap();
+        (engine, client) = reopened(&dir, 1);
+    }
+}
+
+#[test]
+fn payloads_are_views_of_the_polled_slices() {
+    let (_engine, client) = with_topic(&fresh_dir("messages_views"), 1, TopicConfig::default());
+    client.append_blocking(P, numbered(0..5, 100), Ack::Durable).unwrap();
+    let records = client.poll_blocking(P, Poll::offset(2)).unwrap();
+    let payloads: Vec<_> = records.iter().map(|record| record.unwrap().into_payload()).collect();
+    assert_eq!(payloads.len(), 3);
+    for payload in payloads {
+        let holds = |slice: &corelog::Bytes| slice.as_ptr_range().contains(&payload.as_ptr());
+        assert!(records.slices().iter().any(holds));
+    }
+}
+
+/// The reference server stores whatever `offset_delta` a producer sent; here, 7 in every frame.
+fn with_odd_deltas(mut bytes: Vec<u8>) -> Vec<u8> {
+    let batch = UnverifiedBatch::new(&bytes).unwrap().verify().unwrap();
+    let lengths: Vec<_> = batch.frames().map(|frame| frame.bytes().len()).collect();
+    let mut header = BatchHeader { base_timestamp: 1, ..*batch.header() };
+    let mut covered = [&header.encode()[..40], &header.message_count.to_le_bytes()].concat();
+    let mut at = 256;
+    for len in lengths {
+        let frame = &mut bytes[at..at + len];
+        frame[24..28].copy_from_slice(&7_u32.to_le_bytes());
+        let sum = xxh3(&frame[8..]).to_le_bytes();
+        frame[..8].copy_from_slice(&sum);
+        covered.extend(sum);
+        at += len;
+    }
+    header.batch_checksum = xxh3(&covered);
+    bytes[..256].copy_from_slice(&header.encode());
+    bytes
+}
+
+#[test]
+fn an_adopted_batch_is_numbered_as_polls_number_it() {
+    let dir = fresh_dir("messages_adopted");
+    let partition = partition_dir(&dir, P);
+    fs::create_dir_all(&partition).unwrap();
+    let segment = with_odd_deltas(numbered(0..4, 10));
+    fs::write(partition.join("00000000000000000000.log"), segment).unwrap();
+    let (_engine, client) = with_topic(&dir, 1, TopicConfig::default());
+    let adopted = client.poll_blocking(P, Poll::first()).unwrap();
+    let again = adopted.batches().next().unwrap().unwrap().to_appendable().unwrap();
+    client.append_blocking(P, again, Ack::Appended).unwrap();
+    let records = client.poll_blocking(P, Poll::offset(1)).unwrap();
+    assert_eq!(records.iter().count(), 7);
+    for (n, record) in (1..).zip(records) {
+        let record = record.unwrap();
+        assert_eq!(record.offset(), u64::from(n));
+        assert_numbered(&record, n % 4, 10);
+    }
+}
+
+#[test]
+fn the_lag_does_not_underflow() {
+    let (_engine, client) = with_topic(&fresh_dir("messages_lag"), 1, TopicConfig::default());
+    client.append_blocking(P, batch(0, 5, 10), Ack::Appended).unwrap();
+    let poll = |offset| client.poll_blocking(P, Poll::offset(offset).max_messages(2)).unwrap();
+    assert_eq!([0, 3, 5, 1_000_000].map(|offset| poll(offset).lag()), [3, 0, 0, 0]);
+    let beyond = poll(1_000_000);
+    assert_eq!((beyond.next_offset(), beyond.end_offset()), (1_000_000, 5));
+    assert_eq!(beyond.iter().count(), 0);
+}
+
+#[test]
+fn a_batch_polled_from_its_middle_can_be_appended_again() {
+    let config = TopicConfig { partitions: 2, ..TopicConfig::default() };
+    let (_engine, client) = with_topic(&fresh_dir("messages_again"), 1, config);
+    let copy = PartitionId { partition: 1, ..P };
+    client.append_blocking(P, numbered(0..6, 20), Ack::Appended).unwrap();
+    let records = client.poll_blocking(P, Poll::offset(2).max_messages(3)).unwrap();
+    let sliced = records.batches().next().unwrap().unwrap();
+    let verbatim = client.append_blocking(copy, sliced.bytes().to_vec(), Ack::Appended);
+    assert!(matches!(verbatim, Err(AppendError::Refused(_))));
+
+    client.append_blocking(copy, sliced.to_appendable().unwrap(), Ack::Appended).unwrap();
+    let read: Vec<_> = records.iter().map(Result::unwrap).collect();
+    let rebuilt = BatchBuilder::build(read.iter().map(Record::to_message)).unwrap();
+    client.append_blocking(copy, rebuilt, Ack::Appended).unwrap();
+
+    let copied = client.poll_blocking(copy, Poll::first()).unwrap();
+    assert_eq!(copied.messages(), 6);
+    for (n, record) in [2, 3, 4, 2, 3, 4].into_iter().zip(copied) {
+        assert_numbered(&record.unwrap(), n, 20);
+    }
+}
+
+#[test]
+fn making_a_batch_appendable_does_not_hide_damage() {
+    let mut damaged = with_odd_deltas(numbered(0..2, 10));
+    let appendable = |bytes: &[u8]| {
+        UnverifiedBatch::new(bytes).unwrap().verify_layout().unwrap().to_appendable()
+    };
+    assert_eq!(appendable(&damaged), numbered(0..2, 10));
+    damaged[256 + 48] ^= 1;
+    assert_eq!(corelog::format::admit(&appendable(&damaged)).unwrap_err().at, 256);
+}

@@ -1,0 +1,190 @@
+//! `Client::tail`: starting points, backpressure, `Busy`, and the ways in which a tail ends.
+
+use std::os::unix::fs::FileExt;
+use std::pin::Pin;
+use std::task::{Context, Waker};
+use std::thread::{self, JoinHandle};
+use std::time::{Duration, Instant};
+
+use corelog::calls::{BlockingTail, Stream, Tail};
+use corelog::error::{PollError, TailError, storage};
+use corelog::stats::ShardStats;
+use corelog::{Ack, Client, Engine, Limits, PartitionId, Poll, TopicConfig};
+use futures_lite::future::block_on;
+
+use crate::support::{
+    P, batch, builder, create_topic, fresh_dir, partition_dir, reopened, small, with_topic,
+};
+
+type Items = Vec<Result<u64, TailError>>;
+
+fn open(name: &str) -> (Engine, Client) {
+    let (engine, client) = with_topic(&fresh_dir(name), 1, TopicConfig::default());
+    append(&client, 5);
+    (engine, client)
+}
+
+fn append(client: &Client, count: u32) -> u64 {
+    client.append_blocking(P, batch(0, count, 10), Ack::Appended).unwrap().base_timestamp
+}
+
+fn shard(client: &Client) -> ShardStats {
+    client.totals_blocking().unwrap().shards.remove(0)
+}
+
+fn until(what: &str, condition: impl Fn() -> bool) {
+    let start = Instant::now();
+    while !condition() {
+        assert!(start.elapsed() < Duration::from_secs(20), "timed out until {what}");
+        thread::sleep(Duration::from_millis(2));
+    }
+}
+
+fn offsets(tail: &mut BlockingTail, count: usize) -> Vec<u64> {
+    tail.take(count).map(|record| record.unwrap().offset()).collect()
+}
+
+fn rest(tail: BlockingTail) -> Items {
+    tail.map(|record| record.map(|record| record.offset())).collect()
+}
+
+/// A tail at the end of the partition, in its long poll on another thread.
+fn waiting(client: &Client) -> JoinHandle<Items> {
+    let mut tail = client.tail_blocking(P, Poll::last(1));
+    assert_eq!(offsets(&mut tail, 1), [4]);
+    let thread = thread::spawn(move || rest(tail));
+    until("the tail waits", || shard(client).polls_in_flight == 1);
+    thread
+}
+
+fn is_pending(tail: &mut Tail) -> bool {
+    Pin::new(tail).poll_next(&mut Context::from_waker(Waker::noop())).is_pending()
+}
+
+#[test]
+fn a_tail_starts_where_its_poll_says_and_continues() {
+    let (_engine, client) = open("tail_starts");
+    let starts = [Poll::first(), Poll::offset(3), Poll::last(1), Poll::last(0), Poll::offset(7)];
+    let tails = starts.map(|start| client.tail_blocking(P, start.max_messages(2)));
+    until("the tails have their positions", || shard(&client).polls_in_flight == 0);
+    append(&client, 4);
+    for (mut tail, first) in tails.into_iter().zip([0, 3, 4, 5, 7]) {
+        assert_eq!(offsets(&mut tail, 9 - first as usize), Vec::from_iter(first..9));
+    }
+}
+
+#[test]
+fn a_timestamp_in_the_future_skips_earlier_appends() {
+    let (_engine, client) = open("tail_future");
+    let start = append(&client, 1) + 300_000;
+    let mut tail = client.tail_blocking(P, Poll::timestamp(start));
+    let reader = thread::spawn(move || tail.next().unwrap().unwrap());
+    let first = loop {
+        thread::sleep(Duration::from_millis(20));
+        let time = append(&client, 1);
+        if time >= start {
+            break time;
+        }
+    };
+    assert_eq!(reader.join().unwrap().timestamp(), first);
+}
+
+#[test]
+fn a_tail_polls_only_on_demand_and_waits_in_one_long_poll() {
+    let (_engine, client) = open("tail_demand");
+    let mut tail = client.tail(P, Poll::first().max_messages(2));
+    block_on(tail.next()).unwrap().unwrap();
+    thread::sleep(Duration::from_millis(50));
+    assert_eq!(shard(&client).counts.polled_messages, 2);
+    (1..5).for_each(|offset| assert_eq!(block_on(tail.next()).unwrap().unwrap().offset(), offset));
+
+    let polls = shard(&client).counts.polls;
+    for _ in 0..20 {
+        assert!(is_pending(&mut tail));
+        thread::sleep(Duration::from_millis(2));
+    }
+    until("one poll has begun", || shard(&client).counts.polls == polls + 1);
+    drop(tail);
+    until("the long poll ends", || shard(&client).polls_in_flight == 0);
+}
+
+#[test]
+fn a_busy_tail_backs_off_and_recovers() {
+    let limits = Limits { polls_in_flight: 1, ..small() };
+    let engine = builder(&fresh_dir("tail_busy"), 1).limits(limits).open().unwrap();
+    let client = engine.client();
+    create_topic(&client, TopicConfig::default());
+    append(&client, 2);
+    let blocker = client.poll(P, Poll::offset(99).max_wait(Duration::from_secs(600)));
+    let (start, mut tail) = (Instant::now(), client.tail_blocking(P, Poll::first()));
+    let reader = thread::spawn(move || offsets(&mut tail, 2));
+    until("it was refused repeatedly", || shard(&client).refused >= 9);
+    assert!(start.elapsed() >= Duration::from_millis(200), "eight pauses take 227 ms");
+    drop(blocker);
+    assert_eq!(reader.join().unwrap(), [0, 1]);
+}
+
+#[test]
+fn closing_the_engine_ends_a_tail_without_an_error() {
+    let (engine, client) = open("tail_close");
+    let tail = waiting(&client);
+    engine.close_blocking().unwrap();
+    assert!(matches!(tail.join().unwrap()[..], []));
+    assert!(client.tail_blocking(P, Poll::first()).next().is_none());
+}
+
+#[test]
+fn deletion_ends_a_tail_with_one_error() {
+    let (_engine, client) = open("tail_delete");
+    let tail = waiting(&client);
+    client.catalog().delete_topic(0, 0).wait().unwrap();
+    assert!(matches!(tail.join().unwrap()[..], [Err(TailError::Deleted(P))]));
+    let unknown = rest(client.tail_blocking(PartitionId::new(3, 3, 3), Poll::first()));
+    assert!(matches!(unknown[..], [Err(TailError::Poll(PollError::UnknownPartition(_)))]));
+}
+
+#[test]
+fn a_tail_never_continues_in_a_purged_partition() {
+    let (_engine, client) = open("tail_purge");
+    let mut idle = client.tail_blocking(P, Poll::first());
+    assert_eq!(offsets(&mut idle, 5).len(), 5);
+    let tail = waiting(&client);
+    client.catalog().purge_topic(0, 0).wait().unwrap();
+    append(&client, 10);
+    assert!(matches!(tail.join().unwrap()[..], [Err(TailError::Purged(P))]));
+    assert!(matches!(rest(idle)[..], [Err(TailError::Purged(P))]));
+}
+
+#[test]
+fn damage_ends_a_tail_with_the_offset_to_resume_at() {
+    let dir = fresh_dir("tail_damage");
+    let (engine, client) = with_topic(&dir, 1, TopicConfig::default());
+    for tag in 0..10 {
+        client.append_blocking(P, batch(tag, 1, 5_000), Ack::Written).unwrap();
+    }
+    engine.close_blocking().unwrap();
+    let (_engine, client) = {
+        let log = partition_dir(&dir, P).join("00000000000000000000.log");
+        let log = std::fs::OpenOptions::new().write(true).open(log).unwrap();
+        log.write_all_at(&[0xEE; 64], 8_000).unwrap();
+        reopened(&dir, 1)
+    };
+    let items = rest(client.tail_blocking(P, Poll::first()));
+    let [Ok(0), Err(TailError::Poll(PollError::Storage(error)))] = &items[..] else {
+        panic!("{items:?}")
+    };
+    assert!(matches!(error, storage::PollError::Corrupt { resume_offset: Some(2), .. }));
+}
+
+#[test]
+fn a_tail_runs_on_a_shard_but_does_not_block_there() {
+    let (engine, client) = open("tail_on_shard");
+    let task = engine.run_on_shard(0, move |_| async move {
+        let blocked = rest(client.tail_blocking(P, Poll::first()));
+        let first = client.tail(P, Poll::offset(2)).next().await;
+        (blocked, first.unwrap().unwrap().offset())
+    });
+    let (blocked, first) = block_on(task).unwrap();
+    assert!(matches!(blocked[..], [Err(TailError::Poll(PollError::OnShard))]));
+    assert_eq!(first, 2);
+}
