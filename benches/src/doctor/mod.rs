@@ -98,7 +98,7 @@ impl Diagnosis {
         }
         let count = |standing| self.checks.iter().filter(|one| one.standing == standing).count();
         let verdict = match (count(Standing::Unfit), count(Standing::Poor)) {
-            (0, 0) => "fit".to_owned(),
+            (0, 0) => "suitable".to_owned(),
             (0, poor) => {
                 format!("suitable, with warnings in {poor} of {} checks", self.checks.len())
             }
