@@ -24,6 +24,16 @@ impl FromStr for Size {
     }
 }
 
+impl Size {
+    /// The size that fio reads from `text`, in which K, M and G are powers of 1024. None if the text
+    /// has no such unit.
+    pub(crate) fn as_in_fio(text: &str) -> Option<Size> {
+        let text = text.strip_suffix(['b', 'B']).unwrap_or(text);
+        let is_decimal = text.ends_with(['k', 'K', 'm', 'M', 'g', 'G']);
+        format!("{text}iB").parse().ok().filter(|_| is_decimal)
+    }
+}
+
 const EXAMPLES: &str = "use a value such as 4096, 64KiB (powers of 1024) or 2G (powers of 1000)";
 
 /// Bytes for people: the largest unit of three digits before the point, decimal.

@@ -3,7 +3,7 @@
 use clap::Args;
 
 use super::units::Time;
-use super::{PlaceArgs, check_block};
+use super::{Block, PlaceArgs};
 use crate::ceiling::{Layout, Many, Method, Shape};
 use crate::size::Size;
 
@@ -16,14 +16,14 @@ pub(crate) struct CeilingArgs {
     #[arg(long, value_name = "SIZE", default_value = "512M")]
     pub(crate) total: Size,
 
-    /// Block sizes to measure
+    /// Block sizes to measure, multiples of 4KiB; 4k and 1m are read as in fio
     #[arg(
         long,
         value_name = "SIZE,..",
         value_delimiter = ',',
         default_value = "4KiB,64KiB,256KiB,1MiB"
     )]
-    pub(crate) blocks: Vec<Size>,
+    pub(crate) blocks: Vec<Block>,
 
     /// Queue depths to measure
     #[arg(long, value_name = "N,..", value_delimiter = ',', default_value = "1,4,16",
@@ -46,7 +46,7 @@ pub(crate) struct CeilingArgs {
 
     /// Block sizes for concurrent synced writes
     #[arg(long, value_name = "SIZE,..", value_delimiter = ',', default_value = "4KiB,64KiB")]
-    pub(crate) synced_blocks: Vec<Size>,
+    pub(crate) synced_blocks: Vec<Block>,
 
     /// Queue depths for concurrent synced writes
     #[arg(long, value_name = "N,..", value_delimiter = ',', default_value = "1,8,64",
@@ -64,9 +64,7 @@ impl CeilingArgs {
         if self.total.0 == 0 {
             return Err("--total must be greater than 0".to_owned());
         }
-        self.blocks.iter().try_for_each(|block| check_block("--blocks", *block).map(drop))?;
-        let synced = self.synced_blocks.iter();
-        synced.clone().try_for_each(|block| check_block("--synced-blocks", *block).map(drop))
+        Ok(())
     }
 
     /// Synced writes of every block size at every depth by every method, in the order they are
@@ -76,8 +74,7 @@ impl CeilingArgs {
             return Vec::new();
         }
         let mut all = Vec::new();
-        for block in &self.synced_blocks {
-            let block = usize::try_from(block.0).expect("checked to be at most 1 GiB");
+        for block in self.synced_blocks.iter().map(|block| block.bytes) {
             for depth in self.synced_depths.iter().map(|depth| usize::from(*depth)) {
                 for method in [Method::Dsync, Method::LinkedFdatasync] {
                     all.push(Many { layout: Layout::Regions, method, block, depth });
@@ -91,8 +88,8 @@ impl CeilingArgs {
     pub(crate) fn shapes(&self) -> Vec<Shape> {
         let rings = usize::from(self.rings);
         let depths = || self.depths.iter().map(|depth| usize::from(*depth));
-        let one = |block: &Size| {
-            let block = usize::try_from(block.0).expect("checked to be at most 1 GiB");
+        let one = |block: &Block| {
+            let block = block.bytes;
             depths().map(move |depth| Shape { block, depth, rings }).collect::<Vec<_>>()
         };
         self.blocks.iter().flat_map(one).collect()

@@ -123,6 +123,7 @@ impl CrashArgs {
             poll_bytes: 2 << 20,
             durable_samples: 0,
             durable_producers: 1,
+            durable_time: None,
             shape: Shape { block: 1 << 20, depth: 4, rings: 1 },
             seed: self.seed,
         })

@@ -67,9 +67,9 @@ impl LogArgs {
 }
 
 fn segment_size(text: &str) -> Result<Size, String> {
-    let size: Size = text.parse()?;
-    let is_fit = (1 << 20..=1 << 30).contains(&size.0) && size.0.is_multiple_of(512);
-    if is_fit { Ok(size) } else { Err("expected a multiple of 512 from 1MiB to 1GiB".to_owned()) }
+    let is_fit = |size: &Size| (1 << 20..=1 << 30).contains(&size.0) && size.0.is_multiple_of(512);
+    let size = [Some(text.parse()?), Size::as_in_fio(text)].into_iter().flatten().find(is_fit);
+    size.ok_or_else(|| "expected a multiple of 512 from 1MiB to 1GiB".to_owned())
 }
 
 fn save_size(text: &str) -> Result<Size, String> {

@@ -1,6 +1,7 @@
 //! The command line, a file a command. Scripts rely on these names; what the flags contradict is
 //! refused here.
 
+mod block;
 mod ceiling;
 mod compare;
 mod crash;
@@ -8,12 +9,14 @@ mod log;
 mod output;
 mod percentiles;
 mod place;
+mod rate;
 mod run;
 mod units;
 mod verify;
 
 use clap::{Parser, Subcommand};
 
+pub(crate) use self::block::Block;
 pub(crate) use self::ceiling::CeilingArgs;
 pub(crate) use self::compare::{CompareArgs, DoctorArgs, Files, MovedArgs, ReportArgs, SchemaArgs};
 pub(crate) use self::crash::CrashArgs;
@@ -23,9 +26,7 @@ pub(crate) use self::place::PlaceArgs;
 pub(crate) use self::run::RunArgs;
 pub(crate) use self::units::Span;
 pub(crate) use self::verify::VerifyArgs;
-use crate::ceiling::BLOCK_BYTES;
 use crate::crash::ChildArgs;
-use crate::size::Size;
 
 /// Benchmark Corelog against the raw I/O baseline of the same disk, in one run
 #[derive(Debug, Parser)]
@@ -76,19 +77,6 @@ pub(crate) enum Command {
 
 /// The name of the hidden command.
 pub(crate) const APPEND_UNTIL_KILLED: &str = "append-until-killed";
-
-/// A block size in bytes that O_DIRECT takes.
-fn check_block(flag: &str, block: Size) -> Result<usize, String> {
-    let is_fit = (1..=1 << 30).contains(&block.0) && block.0.is_multiple_of(BLOCK_BYTES as u64);
-    if is_fit {
-        return Ok(block.0 as usize);
-    }
-    Err(format!(
-        "{flag} {}: the block size must be a multiple of {BLOCK_BYTES} (O_DIRECT) and at most \
-         1GiB",
-        block.0
-    ))
-}
 
 #[cfg(test)]
 mod tests {

@@ -8,7 +8,7 @@ use corelog_format::{BATCH_HEADER_LEN, FRAME_HEADER_LEN};
 
 use super::log::LogArgs;
 use super::units::{Span, Time};
-use super::{OutputArgs, Percentiles, PlaceArgs, check_block};
+use super::{Block, OutputArgs, Percentiles, PlaceArgs};
 use crate::ceiling::Shape;
 use crate::content::Sizes;
 use crate::phases::schedule::Arrivals;
@@ -67,9 +67,9 @@ pub(crate) struct RunArgs {
     #[arg(long, value_name = "TIME", default_value = "0s")]
     pub(crate) warm_up: Time,
 
-    /// Send at a fixed rate per second, in bytes (200M) or messages (50000msg). This is an open
-    /// loop: latency is measured from the scheduled start [default: closed loop, as fast as appends
-    /// are acknowledged]
+    /// Send at a fixed rate per second, in bytes (200MB/s), bits (1Gbit/s) or messages
+    /// (50000msg/s). This is an open loop: latency is measured from the scheduled start [default:
+    /// closed loop, as fast as appends are acknowledged]
     #[arg(long, value_name = "RATE")]
     pub(crate) rate: Option<Rate>,
 
@@ -129,7 +129,7 @@ pub(crate) struct RunArgs {
     pub(crate) tail: Option<u32>,
 
     /// Consumers that read a backlog from disk during appends; the backlog is as large as the
-    /// appended data [default: 0]
+    /// appended data, or is written at full speed for --duration [default: 0]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(0..=1000))]
     pub(crate) catch_up: Option<u32>,
 
@@ -151,9 +151,13 @@ pub(crate) struct RunArgs {
           value_parser = clap::value_parser!(u16).range(1..=512))]
     pub(crate) durable_producers: u16,
 
-    /// Request size of the raw I/O baseline
+    /// Duration of each concurrent phase of the fsync preset, from 10ms to 10s [default: 1s]
+    #[arg(long, value_name = "TIME", value_parser = durable_time)]
+    pub(crate) durable_time: Option<Time>,
+
+    /// Request size of the raw I/O baseline, a multiple of 4KiB; 4k and 1m are read as in fio
     #[arg(long, value_name = "SIZE", default_value = "1MiB")]
-    pub(crate) ceiling_block: Size,
+    pub(crate) ceiling_block: Block,
 
     /// Requests in flight per ring for the raw I/O baseline
     #[arg(long, value_name = "N", default_value_t = 4,
@@ -197,7 +201,6 @@ impl RunArgs {
         if self.poll_size.0 == 0 {
             return Err("--poll-size must be greater than 0".to_owned());
         }
-        let block = check_block("--ceiling-block", self.ceiling_block)?;
         let shards = self.shards.unwrap_or_else(|| default_shards(cpus));
         if usize::from(shards) > SHARDS_A_CPU * cpus {
             return Err(format!(
@@ -235,8 +238,9 @@ impl RunArgs {
             poll_bytes: usize::try_from(self.poll_size.0).unwrap_or(usize::MAX),
             durable_samples: self.durable_samples,
             durable_producers: self.durable_producers,
+            durable_time: self.durable_time.map(|time| time.0),
             shape: Shape {
-                block,
+                block: self.ceiling_block.bytes,
                 depth: usize::from(self.ceiling_depth),
                 rings: usize::from(shards),
             },
@@ -265,6 +269,14 @@ impl RunArgs {
         let payload = self.message_size.clone().map_or(workload.message_bytes, |span| span.0);
         Ok(Sizes { entropy_percent: self.entropy, ..sizes(messages, payload, self.headers)? })
     }
+}
+
+fn durable_time(text: &str) -> Result<Time, String> {
+    let time: Time = text.parse()?;
+    if (Duration::from_millis(10)..=Duration::from_secs(10)).contains(&time.0) {
+        return Ok(time);
+    }
+    Err("expected a duration from 10ms to 10s".to_owned())
 }
 
 fn skew(text: &str) -> Result<f64, String> {

@@ -1,10 +1,9 @@
-//! Ranges, times and rates as a user writes them.
+//! Ranges and times as a user writes them.
 
 use std::ops::Range;
 use std::str::FromStr;
 use std::time::Duration;
 
-use crate::run::Rate;
 use crate::size::Size;
 
 /// `A..B`, half-open, or `A` alone, which is that one value.
@@ -66,26 +65,6 @@ impl FromStr for Time {
     }
 }
 
-impl FromStr for Rate {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Rate, String> {
-        let rate = match text.strip_suffix("msg") {
-            Some(messages) => messages.parse::<Size>().map(|count| Rate::Messages(count.0)),
-            None => text.parse::<Size>().map(|bytes| Rate::Bytes(bytes.0)),
-        };
-        match rate {
-            Ok(Rate::Bytes(0) | Rate::Messages(0)) => {
-                Err("the rate must be greater than 0".to_owned())
-            }
-            Ok(rate) => Ok(rate),
-            Err(error) => Err(format!(
-                "{error}; a rate is 200M (bytes per second) or 50000msg (messages per second)"
-            )),
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -114,15 +93,6 @@ mod tests {
         assert_eq!((time("1.5s"), time("1d")), (Ok(1_500_000), Ok(86_400_000_000)));
         for text in ["", "5", "s", "-1s", "18446744073709551615s", "18446744073709551615h"] {
             assert!(time(text).is_err(), "{text}");
-        }
-    }
-
-    #[test]
-    fn rates_are_bytes_or_messages() {
-        assert_eq!("200M".parse(), Ok(Rate::Bytes(200_000_000)));
-        assert_eq!("50Kmsg".parse(), Ok(Rate::Messages(50_000)));
-        for text in ["0", "0msg", "fast", "msg", "1/s"] {
-            assert!(text.parse::<Rate>().is_err(), "{text}");
         }
     }
 }

@@ -57,7 +57,7 @@ fn bytes_of(shape: Shape, total: u64) -> u64 {
 
 /// The most that a sweep has on disk at once.
 pub(crate) fn space_needed(args: &CeilingArgs) -> u64 {
-    let block_max = args.blocks.iter().map(|block| block.0).max().unwrap_or(0);
+    let block_max = args.blocks.iter().map(|block| block.bytes as u64).max().unwrap_or(0);
     // Rounded up to a whole block on each ring, and the file of the synced writes.
     // They stay from round to round; those of one size and depth share a file.
     let synced: u64 = args.synced().iter().map(|many| many.bytes()).sum();

@@ -13,14 +13,16 @@ use corelog::Limits;
 use corelog::machine::{Resources, raise_soft_limits};
 
 use crate::account;
-use crate::args::{CeilingArgs, Cli, Command, CrashArgs, OutputArgs, RunArgs, VerifyArgs};
+use crate::args::{
+    Block, CeilingArgs, Cli, Command, CrashArgs, OutputArgs, PlaceArgs, RunArgs, VerifyArgs,
+};
 use crate::ceiling::{Ceiling, CeilingError, Step, sweep};
 use crate::cli::outputs::{Outputs, print};
 use crate::crash;
 use crate::interrupt::{Interrupt, Slow};
 use crate::live::Live;
-use crate::machine::Machine;
-use crate::place::Place;
+use crate::machine::{Machine, Mount};
+use crate::place::{Place, PlaceError};
 use crate::progress::Progress;
 use crate::report::Report;
 use crate::run::kept::{Checked, Kept};
@@ -77,13 +79,14 @@ fn exit_code(error: &(dyn Error + 'static)) -> u8 {
 fn run_engine(args: &RunArgs) -> Result<ExitCode, Box<dyn Error>> {
     let cpus = thread::available_parallelism().map_or(1, usize::from);
     let settings = args.settings(cpus)?;
+    warn_of_blocks(&args.place, [&args.ceiling_block]);
     let interrupt = Interrupt::on_signals()?;
     let outputs = Outputs::check(args.place.json.as_deref(), &args.output)?;
     fit_machine(settings.shards, args.place.quiet || outputs.json_to_stdout());
     account::arm();
     // Longer than the place, whose files go at its end.
     let _slow = when_slow(&interrupt);
-    let mut place = Place::take(args.place.dir.as_deref(), args.place.keep)?;
+    let mut place = take_place(&args.place)?;
     let machine = Machine::look(place.path());
     let quiet = args.place.quiet || outputs.json_to_stdout();
     let progress = Progress::new("round", settings.rounds, quiet);
@@ -109,6 +112,7 @@ fn run_engine(args: &RunArgs) -> Result<ExitCode, Box<dyn Error>> {
 
 fn run_sweep(args: &RunArgs) -> Result<ExitCode, Box<dyn Error>> {
     let grid = run::sweep::grid(args, thread::available_parallelism().map_or(1, usize::from))?;
+    warn_of_blocks(&args.place, [&args.ceiling_block]);
     let interrupt = Interrupt::on_signals()?;
     let outputs = Outputs::check(args.place.json.as_deref(), &args.output)?;
     let quiet = args.place.quiet || outputs.json_to_stdout();
@@ -119,7 +123,10 @@ fn run_sweep(args: &RunArgs) -> Result<ExitCode, Box<dyn Error>> {
     say(&format!("runtime {}, shards {}\n{}", args.runtime, grid[0].shards, run::sweep::HEADING))?;
     let (mut points, mut ended) = (Vec::new(), Ended::Complete);
     for settings in &grid {
-        let mut place = Place::take(args.place.dir.as_deref(), false)?;
+        let mut place = match points.is_empty() {
+            true => take_place(&args.place)?,
+            false => Place::take(args.place.dir.as_deref(), false)?,
+        };
         let ran =
             run::run(&Corelog, settings, &place, &interrupt, &Live::default(), &mut |_, _, _| ());
         let outcome = with_evidence(ran, &mut place)?;
@@ -133,6 +140,23 @@ fn run_sweep(args: &RunArgs) -> Result<ExitCode, Box<dyn Error>> {
     }
     outputs.write_sweep(&points)?;
     Ok(after(ended))
+}
+
+/// Takes the working directory, and warns if it is not on a disk.
+fn take_place(args: &PlaceArgs) -> Result<Place, PlaceError> {
+    let place = Place::take(args.dir.as_deref(), args.keep)?;
+    warn(args, Mount::of(place.path()).and_then(|mount| mount.memory_warning()).as_deref());
+    Ok(place)
+}
+
+fn warn_of_blocks<'a>(args: &PlaceArgs, blocks: impl IntoIterator<Item = &'a Block>) {
+    blocks.into_iter().for_each(|block| warn(args, block.warning.as_deref()));
+}
+
+fn warn(args: &PlaceArgs, warning: Option<&str>) {
+    if let Some(warning) = warning.filter(|_| !args.quiet) {
+        eprintln!("corelog-bench: warning: {warning}");
+    }
 }
 
 /// Raises the soft limits, and reports that and any engine defaults that are scaled down.
@@ -156,7 +180,7 @@ fn kill_processes(args: &CrashArgs) -> Result<ExitCode, Box<dyn Error>> {
     fit_machine(settings.shards, args.place.quiet || outputs.json_to_stdout());
     // Longer than the place, whose files go at its end.
     let _slow = when_slow(&interrupt);
-    let mut place = Place::take(args.place.dir.as_deref(), args.place.keep)?;
+    let mut place = take_place(&args.place)?;
     let quiet = args.place.quiet || outputs.json_to_stdout();
     let progress = Progress::new("process", args.lives, quiet);
     let mut note = |number: u32| progress.begin(number);
@@ -202,9 +226,10 @@ fn verify_kept(args: &VerifyArgs) -> Result<ExitCode, Box<dyn Error>> {
 
 fn measure_ceiling(args: &CeilingArgs) -> Result<ExitCode, Box<dyn Error>> {
     args.check()?;
+    warn_of_blocks(&args.place, args.blocks.iter().chain(&args.synced_blocks));
     let interrupt = Interrupt::on_signals()?;
     let outputs = Outputs::check(args.place.json.as_deref(), &OutputArgs::default())?;
-    let place = Place::take(args.place.dir.as_deref(), args.place.keep)?;
+    let place = take_place(&args.place)?;
     place.need_space(sweep::space_needed(args), Some("--total"))?;
     let machine = Machine::look(place.path());
     let live = Live::default();

@@ -48,7 +48,7 @@ pub(crate) fn device_dir(dir: &Path) -> Option<PathBuf> {
     let number = (stat.stx_dev_major, stat.stx_dev_minor);
     disk_of(number).or_else(|| {
         // btrfs and overlays have device numbers of no device: what is mounted has one.
-        let source = super::mount::of(number, dir)?.source;
+        let source = super::Mount::of(dir)?.source;
         let device = source.starts_with("/dev/").then(|| stat_device(&source)).flatten()?;
         disk_of(device)
     })

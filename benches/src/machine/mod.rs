@@ -8,7 +8,6 @@ mod text;
 
 use std::path::Path;
 
-use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
 use serde_json::{Map, Value, json};
 
 use crate::ceiling::{Abilities, abilities};
@@ -47,8 +46,6 @@ pub(crate) struct Uring {
 impl Machine {
     /// Looks at the machine and at what is below `dir`.
     pub(crate) fn look(dir: &Path) -> Machine {
-        let stat = statx(CWD, dir, AtFlags::empty(), StatxFlags::BASIC_STATS).ok();
-        let number = stat.map(|stat| (stat.stx_dev_major, stat.stx_dev_minor));
         Machine {
             cpu: Cpu::look(),
             memory: Memory::look(),
@@ -56,7 +53,7 @@ impl Machine {
             os: text::read("/etc/os-release").and_then(|text| pretty_name(&text)),
             uring: Uring::look(),
             cgroup: Cgroup::look(),
-            file_system: number.and_then(|number| mount::of(number, dir)),
+            file_system: Mount::of(dir),
             space: mount::space(dir),
             direct_io: mount::alignment(dir),
             device: device_dir(dir).map(|disk| Device::read(&disk)),

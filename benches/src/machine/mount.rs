@@ -16,6 +16,27 @@ pub(crate) struct Mount {
     pub(crate) source: String,
 }
 
+impl Mount {
+    /// The mount that holds `dir`, after following symbolic links.
+    pub(crate) fn of(dir: &Path) -> Option<Mount> {
+        let dir = fs::canonicalize(dir).ok()?;
+        let stat = statx(CWD, &dir, AtFlags::empty(), StatxFlags::BASIC_STATS).ok()?;
+        let mountinfo = fs::read_to_string("/proc/self/mountinfo").ok()?;
+        find(&mountinfo, (stat.stx_dev_major, stat.stx_dev_minor), &dir)
+    }
+
+    /// The warning for a file system that keeps its files in memory.
+    pub(crate) fn memory_warning(&self) -> Option<String> {
+        matches!(self.kind.as_str(), "tmpfs" | "ramfs" | "devtmpfs").then(|| {
+            format!(
+                "The directory is on {}, which is memory: no disk is measured and nothing is \
+                 durable. Point --dir at a disk.",
+                self.kind
+            )
+        })
+    }
+}
+
 /// How much a file system holds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Space {
@@ -41,12 +62,7 @@ pub(crate) struct Alignment {
     pub(crate) memory: u64,
 }
 
-/// The mount of the device `number` that holds `dir`.
-pub(super) fn of(number: (u32, u32), dir: &Path) -> Option<Mount> {
-    find(&fs::read_to_string("/proc/self/mountinfo").ok()?, number, dir)
-}
-
-/// The same from a `mountinfo` text. File systems such as btrfs report another device number than
+/// The mount of the device `number` that holds `dir`. File systems such as btrfs report another device number than
 /// their mount does; then the longest mount point that contains the directory decides.
 fn find(mountinfo: &str, number: (u32, u32), dir: &Path) -> Option<Mount> {
     let wanted = format!("{}:{}", number.0, number.1);

@@ -24,6 +24,9 @@ const MARKER_TEXT: &str = "This directory belongs to corelog-bench, which remove
 /// Entries of ours start with one of these.
 const OURS: [&str; 3] = ["ceiling", "contents", "round-"];
 
+/// Directories that a file system creates itself; a mount point with only these is empty.
+const OF_FILE_SYSTEM: [&str; 4] = ["lost+found", ".snapshot", ".snapshots", ".zfs"];
+
 /// A directory to work in. Dropping it removes what the run left there, unless it is to be kept.
 #[derive(Debug)]
 pub struct Place {
@@ -48,7 +51,9 @@ impl Place {
             std::path::absolute(dir).map_err(|source| PlaceError::new(dir, Why::Make(source)))?;
         let made_directory = match fs::read_dir(&path) {
             Ok(mut entries) => {
-                if entries.next().is_some() && !is_marked(&path) {
+                let is_empty =
+                    entries.all(|entry| entry.is_ok_and(|entry| is_of_file_system(&entry)));
+                if !is_empty && !is_marked(&path) {
                     return Err(PlaceError::new(&path, Why::NotOurs));
                 }
                 false
@@ -189,6 +194,11 @@ fn mark(path: PathBuf, made_directory: bool, keep: bool) -> Result<Place, PlaceE
         marker.write_all(MARKER_TEXT.as_bytes()).map_err(failed)?;
     }
     Ok(Place { path, marker, made_directory, keep })
+}
+
+fn is_of_file_system(entry: &fs::DirEntry) -> bool {
+    OF_FILE_SYSTEM.iter().any(|name| entry.file_name() == *name)
+        && entry.file_type().is_ok_and(|kind| kind.is_dir())
 }
 
 fn is_marked(path: &Path) -> bool {

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use super::Report;
 use crate::account::Used;
+use crate::machine::Mount;
 use crate::results::{Figure, Pacing, Phase, Slot};
 use crate::stats::{mb_per_s, median};
 
@@ -29,8 +30,15 @@ impl Report<'_> {
     /// One sentence each, none when all is well.
     pub(crate) fn doubts(&self) -> Vec<String> {
         let mut doubts = Vec::new();
-        doubts.extend(self.too_short());
-        doubts.extend(self.outcome.phases.iter().filter_map(unsteady_ceiling));
+        doubts.extend(self.machine.file_system.as_ref().and_then(Mount::memory_warning));
+        // Rounds share --total, so more rounds alone are shorter rounds.
+        let (length, more_rounds) = match self.settings.duration {
+            Some(_) => ("--duration", "--rounds"),
+            None => ("--total", "--rounds together with --total"),
+        };
+        doubts.extend(self.too_short(length));
+        let unsteady = |phase| unsteady_ceiling(phase, more_rounds);
+        doubts.extend(self.outcome.phases.iter().filter_map(unsteady));
         doubts.extend(self.outcome.phases.iter().filter_map(unsteady_phase));
         let burst = f64::from(self.settings.burst);
         let behind = |phase| fallen_behind(phase, burst);
@@ -39,14 +47,15 @@ impl Report<'_> {
         doubts
     }
 
-    fn too_short(&self) -> Option<String> {
+    /// `length` is the flag that makes a round longer.
+    fn too_short(&self, length: &str) -> Option<String> {
         let throughput = self.outcome.phases.iter().filter(|phase| phase.figure == Figure::MbPerS);
-        let rounds = throughput.flat_map(|phase| &phase.rounds);
-        let shortest = rounds.map(|round| round.elapsed).min()?;
+        let rounds = throughput
+            .flat_map(|phase| phase.rounds.iter().map(|round| (round.elapsed, phase.name)));
+        let (shortest, name) = rounds.min()?;
         (shortest < PHASE_MIN).then(|| {
             format!(
-                "The phases took {:.1} ms: too short for reliable MB/s. Raise --total or lower \
-                 --rounds.",
+                "A round of {name} took {:.1} ms: too short for reliable MB/s. Raise {length}.",
                 shortest.as_secs_f64() * 1e3,
             )
         })
@@ -118,7 +127,7 @@ fn fallen_behind(phase: &Phase, burst: f64) -> Option<String> {
 }
 
 /// A ratio to a ceiling that moves like this is hard to read.
-fn unsteady_ceiling(phase: &Phase) -> Option<String> {
+fn unsteady_ceiling(phase: &Phase, more_rounds: &str) -> Option<String> {
     let ceilings: Vec<f64> = phase.rounds.iter().filter_map(|round| round.ceiling).collect();
     if ceilings.len() < SPREAD_ROUNDS {
         return None;
@@ -129,7 +138,7 @@ fn unsteady_ceiling(phase: &Phase) -> Option<String> {
     (spread > CEILING_SPREAD).then(|| {
         format!(
             "The raw I/O baseline of {} varied by {:.0} % between rounds ({}): the disk may be \
-             shared or throttled. Raise --rounds, or measure when the disk is idle.",
+             shared or throttled. Measure when the disk is idle, or raise {more_rounds}.",
             phase.name,
             spread * 100.0,
             phase.ceiling,

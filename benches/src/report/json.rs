@@ -104,7 +104,7 @@ pub(crate) fn program() -> Value {
     })
 }
 
-fn ratio_key(phase: &str) -> String {
+pub(super) fn ratio_key(phase: &str) -> String {
     if phase == "durable" { "durable_p50".to_owned() } else { phase.to_owned() }
 }
 

@@ -87,7 +87,7 @@ mod tests {
     #[test]
     fn real_runs_are_as_the_schema_says() {
         let small = "--total 1MiB --rounds 2 --shards 1 --batch-messages 10 --message-size 300 \
-                     --durable-samples 3 --durable-producers 2";
+                     --durable-samples 3 --durable-producers 2 --durable-time 100ms";
         let mut phases = Vec::new();
         for words in ["standard --verify", "fsync", "mixed", "small-batches --rate 2000msg"] {
             let json = run(&format!("corelog-bench run {words} {small}"));

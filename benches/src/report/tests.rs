@@ -221,7 +221,7 @@ fn phases_that_are_too_short_are_doubted() {
         assert_eq!(json["doubts"].as_array().unwrap().len(), text.matches("too short").count());
         text
     };
-    let words = "took 49.0 ms: too short for reliable MB/s. Raise --total or lower --rounds.\n";
+    let words = "of poll took 49.0 ms: too short for reliable MB/s. Raise --total.\n";
     assert!(doubt(49).ends_with(words));
     assert!(!doubt(50).contains("too short"));
 }
@@ -237,6 +237,7 @@ fn a_ceiling_that_swings_is_doubted() {
     };
     let swung = doubts([1000.0, 500.0, 1500.0, 1000.0, 400.0]);
     assert!(swung.len() == 1 && swung[0].contains("baseline of poll varied by 50 %"), "{swung:?}");
+    assert!(swung[0].ends_with("raise --rounds together with --total."), "{swung:?}");
     assert!(doubts([1000.0, 900.0, 1100.0, 1000.0, 100.0]).is_empty());
 }
 

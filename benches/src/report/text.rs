@@ -51,10 +51,11 @@ impl Report<'_> {
         };
         let interval = phase.ratio_interval();
         let unit = phase.figure.unit();
+        let digits = if engine < 10.0 { 2 } else { 0 };
         match (phase.ceiling_figure(), phase.ratio()) {
             (Some(ceiling), Some(ratio)) if phase.figure.lower_is_better() => writeln!(
                 out,
-                "{name:<8} {engine:.0} {unit}, {ratio:.2} x raw ({}: {ceiling:.0} {unit}){}; \
+                "{name:<8} {engine:.digits$} {unit}, {ratio:.2} x raw ({}: {ceiling:.0} {unit}){}; \
                  {:.1} % of raw",
                 self.ceiling_words(phase),
                 interval_words(interval, |value| format!("{value:.2}")),
@@ -62,12 +63,14 @@ impl Report<'_> {
             )?,
             (Some(ceiling), Some(ratio)) => writeln!(
                 out,
-                "{name:<8} {engine:.0} {unit}, {:.1} % of raw ({}: {ceiling:.0} {unit}){}",
+                "{name:<8} {engine:.digits$} {unit}, {:.1} % of raw ({}: {ceiling:.0} {unit}){}",
                 ratio * 100.0,
                 phase.ceiling,
                 interval_words(interval, |value| format!("{:.1} %", value * 100.0)),
             )?,
-            _ => writeln!(out, "{name:<8} {engine:.0} {unit}, raw I/O baseline not measured")?,
+            _ => {
+                writeln!(out, "{name:<8} {engine:.digits$} {unit}, raw I/O baseline not measured")?
+            }
         }
         self.print_latency(out, phase)?;
         print_usage(out, phase)

@@ -28,7 +28,7 @@ use crate::subject::Opener;
 /// Payload bytes of the one message in a durable append's batch.
 pub(crate) const DURABLE_PAYLOAD_BYTES: usize = 100;
 
-/// How long the many producers of durable appends go on, and the synced writes beside them.
+/// How long the many producers of durable appends go on by default, and the synced writes beside them.
 const MANY_TIME: Duration = Duration::from_secs(1);
 
 /// Disk space beyond the data: what the engine allocates ahead, catalog, journal.
@@ -37,8 +37,14 @@ const SPACE_SLACK_BYTES: u64 = 1 << 30;
 /// Beyond that, of each partition: what its file is allocated ahead, and its index.
 const PARTITION_SLACK_BYTES: u64 = 128 << 10;
 
-/// Bytes that the ceiling moves in a phase whose end is a time.
+/// Most bytes that the baseline moves before and after a phase with `--duration`.
 const CEILING_BYTES: u64 = 1_000_000_000;
+
+/// Fewest such bytes.
+const CEILING_BYTES_MIN: u64 = 64_000_000;
+
+/// Such bytes per second of `--duration`, so that a short run does not mostly wait for its baseline.
+const CEILING_BYTES_PER_S: f64 = 250e6;
 
 /// All that a run measured.
 #[derive(Debug)]
@@ -159,16 +165,18 @@ fn extent(settings: &Settings, place: &Place, content: &Content) -> Result<Exten
     let kept_rounds = if place.keeps() { u64::from(settings.rounds) } else { 1 };
     // What consumers catch up with is appended before, by the engine and by the ceiling.
     let times = if settings.catch_up > 0 { 2 } else { 1 };
-    if settings.duration.is_some() {
+    if let Some(duration) = settings.duration {
+        let scaled = (duration.as_secs_f64() * CEILING_BYTES_PER_S) as u64;
+        let ceiling_bytes = scaled.clamp(CEILING_BYTES_MIN, CEILING_BYTES);
         // As much as the disk has room for; old segments that are deleted make room themselves.
-        let room = place.available()?.saturating_sub(slack + times * CEILING_BYTES);
+        let room = place.available()?.saturating_sub(slack + times * ceiling_bytes);
         let batches = match settings.log.max_topic_size {
             Some(_) => u64::from(u32::MAX),
             None => room / (kept_rounds * times) / batch_bytes,
         };
         let plan = plan(batches);
-        place.need_space(slack + times * CEILING_BYTES + plan.lane_count() * batch_bytes, None)?;
-        return Ok(Extent { plan, ceiling_bytes: CEILING_BYTES });
+        place.need_space(slack + times * ceiling_bytes + plan.lane_count() * batch_bytes, None)?;
+        return Ok(Extent { plan, ceiling_bytes });
     }
     let round_bytes = settings.total_bytes.div_ceil(u64::from(settings.rounds));
     let plan = plan(round_bytes.div_ceil(batch_bytes));

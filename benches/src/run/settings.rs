@@ -58,6 +58,8 @@ pub(crate) struct Settings {
     pub(crate) durable_samples: u32,
     /// Producers of durable appends where they are many.
     pub(crate) durable_producers: u16,
+    /// How long those producers append; None for the default.
+    pub(crate) durable_time: Option<Duration>,
     pub(crate) shape: Shape,
     pub(crate) seed: u64,
 }
@@ -318,6 +320,7 @@ impl Settings {
             "rounds": self.rounds,
             "durable_samples": self.durable_samples,
             "durable_producers": self.durable_producers,
+            "durable_time_s": self.durable_time.map(|time| time.as_secs_f64()),
             "seed": self.seed,
         })
     }
@@ -352,6 +355,7 @@ impl Settings {
             poll_bytes: 2 << 20,
             durable_samples: 300,
             durable_producers: 64,
+            durable_time: None,
             shape: Shape { block: 1 << 20, depth: 4, rings: 1 },
             seed: 1,
         }

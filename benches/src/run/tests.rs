@@ -344,6 +344,7 @@ fn durable_appends_of_many_producers_are_counted_by_the_second() {
     let fsync = Settings {
         steps: vec![Step::DurableShared, Step::DurableSpread],
         durable_producers: 3,
+        durable_time: Some(Duration::from_millis(100)),
         rounds: 1,
         ..settings()
     };

@@ -1,6 +1,8 @@
 //! The binary as people and scripts meet it; one program of tests, as linking it takes longest.
 
 mod cli;
+mod input;
+mod page;
 mod presets;
 mod reports;
 mod schema;

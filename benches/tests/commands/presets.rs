@@ -8,7 +8,8 @@ use crate::support::{Running, as_its_schema_says, dir, json, logs_below, names, 
 use serde_json::Value;
 
 /// What makes every preset small.
-const SMALL: &str = "--total 3MiB --rounds 1 --shards 2 --durable-samples 5 --durable-producers 3";
+const SMALL: &str = "--total 3MiB --rounds 1 --shards 2 --durable-samples 5 --durable-producers 3 \
+                     --durable-time 100ms";
 
 /// And its batches.
 const SMALL_BATCHES: &str = "--batch-messages 10 --message-size 400";
@@ -43,6 +44,7 @@ fn fsync() {
     for phase in ["durable_shared", "durable_spread"] {
         assert!(printed.contains(phase), "{printed}");
     }
+    assert_eq!(json["settings"]["durable_time_s"], 0.1);
     assert_eq!(json["append"], Value::Null);
 }
 
@@ -65,6 +67,22 @@ fn mixed() {
     for phase in ["tail", "catch_up"] {
         assert!(printed.contains(phase), "{printed}");
     }
+}
+
+#[test]
+fn a_short_duration_bounds_the_backlog_and_the_baseline() {
+    let dir = dir("mixed-duration");
+    let flags = format!("run mixed --duration 100ms {SMALL_BATCHES} --dir here --json out.json");
+    let mut run = Running::start(&dir, &flags);
+    let size = |path| fs::metadata(path).map_or(0, |file| file.len());
+    run.until("the result is written", || {
+        let logs: u64 = logs_below(&dir).into_iter().map(size).sum();
+        let baseline = size(dir.join("here/ceiling/sequential-0"));
+        assert!(logs < 2 << 30 && baseline < 100 << 20, "logs {logs}, baseline {baseline}");
+        let result = fs::read(dir.join("out.json")).unwrap_or_default();
+        serde_json::from_slice::<Value>(&result).is_ok()
+    });
+    positive(&json(&dir.join("out.json")), "/ratio/catch_up");
 }
 
 #[test]

@@ -58,7 +58,7 @@ impl Running {
         let deadline = Instant::now() + Duration::from_secs(240);
         while !is_so() {
             let ended = self.child.try_wait().unwrap();
-            if ended.is_some() || Instant::now() > deadline {
+            if (ended.is_some() && !is_so()) || Instant::now() > deadline {
                 let said = fs::read_to_string(&self.stderr).unwrap();
                 panic!("waited in vain until {what}; its end: {ended:?}; it said: {said}");
             }

@@ -137,7 +137,7 @@ pub(super) fn rounds(phases: &[Phase<'_>]) -> Option<String> {
         (0..).map(|n| 1.0 + f64::from(n) * step).take_while(|at| *at <= last).collect();
     let ticks = ticks.into_iter().map(|at| (at, format!("{at:.0}"))).collect();
     let x = Axis::with_ticks("round", 0.5, last + 0.5, ticks);
-    let mut plot = Plot::new(x, Axis::linear("% of raw", high.max(100.0)));
+    let mut plot = Plot::new(x, Axis::linear("% of raw speed", high.max(100.0)));
     plot.line("limit dashed", &[(0.5, 100.0), (last + 0.5, 100.0)]);
     for (phase, points) in &shares {
         plot.line(&format!("{} thin", phase.class()), points);
@@ -182,7 +182,7 @@ pub(super) fn latency(run: &Value, phases: &[Phase<'_>]) -> Option<String> {
     if curves.is_empty() {
         return None;
     }
-    let ticks = [0.0, 50.0, 90.0, 99.0, 99.9, 99.99, 99.999, 99.9999]
+    let ticks = [50.0, 90.0, 99.0, 99.9, 99.99, 99.999, 99.9999]
         .into_iter()
         .filter(|percent| nines(*percent) <= deepest + 1e-9)
         .map(|percent| (nines(percent), format!("{percent} %")))

@@ -3,6 +3,7 @@
 //! Made from the JSON of a run, by `run --html` and, from a file, by `report`. So whatever stands
 //! in a file is from outside, and is escaped.
 
+mod cards;
 mod charts;
 mod markup;
 mod plot;
@@ -13,24 +14,27 @@ use std::fmt::Write;
 use serde_json::Value;
 
 use charts::{Phase, phases};
-use markup::{escape, facts, figure, figure_of, number, text};
+use markup::{escape, facts, figure, number, text};
 
 const STYLE: &str = include_str!("style.css");
 
 /// What the page explains at its end.
 const HOW_TO_READ: &str = "\
 <p>Each engine phase alternates with the same I/O on a raw io_uring (the raw I/O baseline) on the \
-same disk, so changes in disk speed affect both. The percentage of raw is the median over the \
-rounds, with a 95 % confidence interval.</p>
-<p>Percentiles come from one histogram of all samples and are never averaged. In a closed loop \
-each operation waits for an earlier one to complete, so latencies are service times. In an open \
-loop they are measured from the scheduled start.</p>
+same disk, so changes in disk speed affect both. The percentage of raw speed is the median of the \
+ratios of the rounds, so it can differ from the ratio of the two medians. For a latency it is the \
+raw time divided by the engine&#39;s. Its 95 % confidence interval needs 6 rounds.</p>
+<p>Where a phase&#39;s main figure is a time, its p50 is that figure: the median over the rounds. \
+All other percentiles, and the latency chart, come from one histogram of all samples. In a closed \
+loop each operation waits for an earlier one to complete, so latencies are service times. In an \
+open loop they are measured from the scheduled start.</p>
 <p>Resource usage covers the whole process, including producers and consumers. Device counters \
 include other processes. System call counts exclude operations submitted through io_uring.</p>
 ";
 
 /// The whole page for the JSON of a run.
 pub(crate) fn page(run: &Value) -> String {
+    let run = &without_duplicates(run);
     let phases = phases(run);
     let mut body = header(run);
     for key in ["notes", "doubts"] {
@@ -38,7 +42,7 @@ pub(crate) fn page(run: &Value) -> String {
             let _ = writeln!(body, "<p class=\"doubt\">{}</p>", escape(sentence));
         }
     }
-    body.push_str(&cards(&phases));
+    body.push_str(&cards::cards(run, &phases));
     let mut section = |title: &str, content: Option<String>| {
         if let Some(content) = content {
             let _ = writeln!(body, "<section><h2>{title}</h2>\n{content}</section>");
@@ -55,6 +59,30 @@ pub(crate) fn page(run: &Value) -> String {
     section("Machine", Some(facts(&run["machine"], "unknown")));
     section("Methodology", Some(HOW_TO_READ.to_owned()));
     document(&title(run), &body)
+}
+
+/// The result with one value per quantity. The JSON has two medians of a time (over the rounds and
+/// over all samples), and in a closed loop its service times repeat the latencies.
+fn without_duplicates(run: &Value) -> Value {
+    let mut shown = run.clone();
+    for Phase { name, json, .. } in phases(run) {
+        let phase = &mut shown[name];
+        let median_us = match text(json, "/figure/unit") {
+            "us" => number(json, "/figure/engine"),
+            "ms" => number(json, "/figure/engine").map(|ms| ms * 1e3),
+            _ => None,
+        };
+        if let (Some(median), Some(p50)) = (median_us, phase.pointer_mut("/latency_us/p50")) {
+            *p50 = median.into();
+        }
+        if json["loop"] == "closed" {
+            phase["service_latency_us"] = Value::Null;
+        }
+    }
+    if let Some(Value::Object(synced)) = shown.pointer_mut("/ceiling/sync_write_latency_us") {
+        synced.retain(|key, _| key != "p50");
+    }
+    shown
 }
 
 fn document(title: &str, body: &str) -> String {
@@ -105,47 +133,6 @@ fn date(unix_s: f64) -> String {
     epoch.saturating_add(since_epoch).strftime("%Y-%m-%d %H:%M UTC").to_string()
 }
 
-/// One card a phase: its figure, how much of the ceiling that is, and how long operations took.
-fn cards(phases: &[Phase<'_>]) -> String {
-    let mut cards = String::from("<div class=\"cards\">\n");
-    for Phase { name, colour, json } in phases {
-        let unit = text(json, "/figure/unit");
-        let _ = writeln!(
-            cards,
-            "<div class=\"card\"><h3>{}</h3><div class=\"big\">{} <small>{}</small></div>",
-            escape(name),
-            figure_of(&json["figure"]["engine"]),
-            escape(if unit == "us" { "us, median" } else { unit }),
-        );
-        let lower_is_better = json["figure"]["lower_is_better"] == true;
-        if let Some(share) = number(json, "/figure/of_ceiling") {
-            let _ = writeln!(
-                cards,
-                "<div class=\"meter\"><span class=\"b{colour}\" \
-                 style=\"width:{:.1}%\"></span></div><p>{} % of raw, {}\u{a0}{}{}</p>",
-                (share * 100.0).clamp(0.0, 100.0),
-                figure(share * 100.0),
-                figure_of(&json["figure"]["ceiling"]),
-                escape(unit),
-                if lower_is_better { ": lower is better" } else { "" },
-            );
-        }
-        let latency = &json["latency_us"];
-        let _ = writeln!(
-            cards,
-            // A figure stays with its name where the line breaks.
-            "<p>p50\u{a0}{}, p99\u{a0}{}, p99.9\u{a0}{}, max\u{a0}{}\u{a0}us</p><p \
-             class=\"note\">{}</p></div>",
-            figure_of(&latency["p50"]),
-            figure_of(&latency["p99"]),
-            figure_of(&latency["p999"]),
-            figure_of(&latency["max"]),
-            escape(text(json, "/operation")),
-        );
-    }
-    cards + "</div>\n"
-}
-
 /// A row of a table over the phases: its words, and where the figure stands.
 type Row = (&'static str, &'static str);
 
@@ -163,7 +150,7 @@ const FIGURES: [Row; 14] = [
     ("max, us", "/latency_us/max"),
     ("service time p50, us", "/service_latency_us/p50"),
     ("service time p99, us", "/service_latency_us/p99"),
-    ("% of raw I/O baseline", "/figure/of_ceiling"),
+    ("% of raw speed", "/figure/of_ceiling"),
 ];
 
 const COSTS: [Row; 17] = [

@@ -169,7 +169,7 @@ impl Plot {
         let _ = writeln!(
             svg,
             "<text class=\"axis middle\" x=\"{middle}\" y=\"{:.1}\">{}</text><text class=\"axis \
-             middle\" transform=\"translate(14 {:.1}) rotate(-90)\">{}</text>",
+             y middle\" transform=\"translate(14 {:.1}) rotate(-90)\">{}</text>",
             HEIGHT - 8.0,
             escape(&self.x.title),
             f64::midpoint(TOP, bottom),

@@ -41,7 +41,8 @@ impl<O: Opener> Runner<'_, O> {
         if settings.catch_up > 0 {
             // What is caught up with comes from the disk: written before, and the engine reopened.
             self.open(state)?;
-            let load = Load { schedule: None, time: None, warm_up: Duration::ZERO, ..self.load() };
+            // With --duration the plan is as large as the disk, so the time must end the backlog too.
+            let load = Load { schedule: None, warm_up: Duration::ZERO, ..self.load() };
             let stage = self.stage(state.number, &self.content);
             let engine = state.engine.as_ref().expect("opened above");
             produce::run(engine, stage, load, &Go::new(&load), None, &mut state.sent)?;

@@ -77,7 +77,8 @@ impl<O: Opener> Runner<'_, O> {
         let stage = self.stage(state.number, &self.small);
         let number = state.number;
         let engine = self.open(state)?;
-        let time = MANY_TIME / layouts.len() as u32;
+        let whole = self.settings.durable_time.unwrap_or(MANY_TIME);
+        let time = whole / layouts.len() as u32;
         let ring = || {
             let rates = layouts.iter().map(|layout| {
                 let (layout, method) = (*layout, Method::Dsync);
@@ -89,7 +90,7 @@ impl<O: Opener> Runner<'_, O> {
         };
         let (ceiling, ((moved, sent), used)) = pair(self.place, number, ring, || {
             self.measured(Some(engine), |begin| {
-                durable::many(engine, stage, first, plan, MANY_TIME, begin)
+                durable::many(engine, stage, first, plan, whole, begin)
             })
         })?;
         durable::check(engine, stage, first, &sent)?;

@@ -1,0 +1,39 @@
+//! Block sizes for O_DIRECT, including fio's spelling (`4k`, `1m`).
+
+use std::str::FromStr;
+
+use crate::ceiling::BLOCK_BYTES;
+use crate::size::{Size, human_block};
+
+/// A block size that O_DIRECT accepts. K, M and G are powers of 1000 if that gives a valid block size
+/// (`512k`), as in every other size, and otherwise powers of 1024 (`4k`).
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Block {
+    pub(crate) bytes: usize,
+    /// Set if fio would read a different valid size from the same text.
+    pub(crate) warning: Option<String>,
+}
+
+impl FromStr for Block {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Block, String> {
+        let valid = |Size(bytes)| {
+            let is_valid =
+                (1..=1 << 30).contains(&bytes) && bytes.is_multiple_of(BLOCK_BYTES as u64);
+            is_valid.then_some(bytes)
+        };
+        let (decimal, binary) = (valid(text.parse()?), Size::as_in_fio(text).and_then(valid));
+        let bytes = decimal.or(binary).ok_or_else(|| {
+            format!(
+                "the block size must be a multiple of {BLOCK_BYTES} (O_DIRECT) and at most 1GiB; \
+                 use a value such as 4k or 1MiB"
+            )
+        })?;
+        let warning = decimal.and(binary).map(|binary| {
+            let spelling = human_block(binary).replace(' ', "");
+            format!("block size {text} is {bytes} bytes; write {spelling} for {binary}, as in fio")
+        });
+        Ok(Block { bytes: bytes as usize, warning })
+    }
+}

@@ -1,0 +1,74 @@
+//! The cards at the top of the page: one per phase, with its main figure, its share of the baseline
+//! and its latencies.
+
+use std::fmt::Write;
+
+use serde_json::Value;
+
+use super::charts::Phase;
+use super::markup::{escape, figure, figure_of, number, text};
+use crate::report::json::ratio_key;
+
+const NOTE: &str = "<p class=\"note\">Result, raw speed and percentage are separate medians over \
+                    the rounds. A higher percentage is better.</p>\n";
+
+/// All cards; nothing if no phase was measured.
+pub(super) fn cards(run: &Value, phases: &[Phase<'_>]) -> String {
+    if phases.is_empty() {
+        return String::new();
+    }
+    let cards: String = phases.iter().map(|phase| card(run, phase)).collect();
+    format!("<div class=\"cards\">\n{cards}</div>\n{NOTE}")
+}
+
+fn card(run: &Value, phase: &Phase<'_>) -> String {
+    let Phase { name, colour, json } = phase;
+    let unit = match text(json, "/figure/unit") {
+        "/s" => "operations/s".to_owned(),
+        unit => escape(unit),
+    };
+    let is_time = json["figure"]["lower_is_better"] == true;
+    let mut card = format!(
+        "<div class=\"card\"><h3>{}</h3><div class=\"big\">{} <small>{unit}{}</small></div>\n",
+        escape(name),
+        figure_of(&json["figure"]["engine"]),
+        if is_time { ", median" } else { "" },
+    );
+    if let Some(share) = number(json, "/figure/of_ceiling") {
+        let _ = writeln!(
+            card,
+            "<div class=\"meter\"><span class=\"b{colour}\" style=\"width:{:.1}%\"></span></div>\
+             <p>{} % of raw speed ({}\u{a0}{unit}){}</p>{}",
+            (share * 100.0).clamp(0.0, 100.0),
+            figure(share * 100.0),
+            figure_of(&json["figure"]["ceiling"]),
+            if json["loop"] == "open" { ", limited by --rate" } else { "" },
+            interval(run, name, is_time).unwrap_or_default(),
+        );
+    }
+    let latency = &json["latency_us"];
+    let _ = writeln!(
+        card,
+        // A figure stays with its name where the line breaks.
+        "<p>p50\u{a0}{}, p99\u{a0}{}, p99.9\u{a0}{}, max\u{a0}{}\u{a0}us</p><p \
+         class=\"note\">{}</p></div>",
+        figure_of(&latency["p50"]),
+        figure_of(&latency["p99"]),
+        figure_of(&latency["p999"]),
+        figure_of(&latency["max"]),
+        escape(text(json, "/operation")),
+    );
+    card
+}
+
+/// The confidence interval of a phase's share. The JSON has it as engine divided by baseline.
+fn interval(run: &Value, name: &str, is_time: bool) -> Option<String> {
+    let ratios = &run["ratio_interval_95"][ratio_key(name)];
+    let (low, high) = (ratios[0].as_f64()?, ratios[1].as_f64()?);
+    let (low, high) = if is_time { (high.recip(), low.recip()) } else { (low, high) };
+    Some(format!(
+        "<p class=\"note\">95 % interval: {} to {} %</p>",
+        figure(low * 100.0),
+        figure(high * 100.0)
+    ))
+}

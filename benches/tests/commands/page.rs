@@ -1,0 +1,63 @@
+//! The HTML report does not contradict itself.
+
+use std::fs;
+
+use serde_json::{Value, json};
+
+use crate::support::{dir, ran};
+
+/// The page of the sample result after `change`, with ordinary spaces.
+fn page(name: &str, change: impl FnOnce(&mut Value)) -> String {
+    let dir = dir(name);
+    let mut run = serde_json::from_str(include_str!("../../src/report/golden.json")).unwrap();
+    change(&mut run);
+    fs::write(dir.join("run.json"), run.to_string()).unwrap();
+    ran(&dir, "report run.json --html run.html", 0);
+    fs::read_to_string(dir.join("run.html")).unwrap().replace('\u{a0}', " ")
+}
+
+#[test]
+fn a_higher_share_is_better_also_for_a_latency() {
+    let page = page("page-share", |run| {
+        run["ratio_interval_95"] = json!({"append": [0.85, 0.95], "durable_p50": [1.25, 2.0]});
+        run["append"]["loop"] = json!("open");
+    });
+    assert!(!page.contains("lower is better"));
+    for words in [
+        "71.4 % of raw speed (100 us)</p>",
+        "95 % interval: 50 to 80 %",
+        "90 % of raw speed (2,000 MB/s), limited by --rate",
+        "95 % interval: 85 to 95 %",
+        "service time p50",
+    ] {
+        assert!(page.contains(words), "{words}");
+    }
+}
+
+#[test]
+fn a_time_has_one_median() {
+    let page = page("page-median", |run| {
+        run["durable"]["latency_us"]["p50"] = json!(7777);
+        run["durable"]["service_latency_us"]["p50"] = json!(7777);
+        run["ceiling"]["sync_write_latency_us"]["p50"] = json!(7777);
+    });
+    assert!(page.contains("140 <small>us, median") && page.contains("p50 140,"));
+    assert!(!page.contains("7,777") && !page.contains(">7777<"));
+}
+
+#[test]
+fn a_short_round_is_lengthened_by_the_flag_in_use() {
+    let dir = dir("page-advice");
+    for (flags, advice) in
+        [("--total 20K --rounds 1", "Raise --total."), ("--duration 1ms", "Raise --duration.")]
+    {
+        let words = format!("run {flags} --batch-messages 1 --durable-samples 0 --html run.html");
+        // On a busy machine even these rounds can be long enough.
+        let mut pages = (0..20).map(|_| {
+            ran(&dir, &words, 0);
+            fs::read_to_string(dir.join("run.html")).unwrap()
+        });
+        let page = pages.find(|page| page.contains("too short")).unwrap();
+        assert!(page.contains(advice) && !page.contains("lower --rounds"), "{flags}");
+    }
+}
