@@ -103,8 +103,13 @@ impl Failure {
 
     /// True where the file is simply not there (any more).
     pub(crate) fn is_not_found(&self) -> bool {
-        matches!(self, Failure::Io { source, .. } if source.kind() == io::ErrorKind::NotFound)
+        matches!(self, Failure::Io { source, .. } if is_missing(source))
     }
+}
+
+/// Whether the error means that the path names no file.
+pub(crate) fn is_missing(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory)
 }
 
 /// A path for people: control characters are escaped, so that a hostile file name can neither

@@ -24,12 +24,14 @@ use crate::commands::stats;
 use crate::commands::stats::args::StatsArgs;
 use crate::commands::upkeep::Upkeep;
 use crate::failure::Failure;
+use crate::output::rows::Shape;
 use crate::output::style::Style;
+use crate::output::target::is_stdout;
 use crate::scan::select::Selection;
 use crate::scan::visit::Order;
 use crate::session::Session;
-use crate::source::Access;
 use crate::source::discover::{self, Found, Partition};
+use crate::source::{Access, kind};
 
 /// What to do, ready to be done.
 pub(crate) struct Job {
@@ -37,6 +39,7 @@ pub(crate) struct Job {
     pub(crate) access: Access,
     /// Colours, or none.
     pub(crate) style: Style,
+    warnings: Vec<String>,
     task: Task,
 }
 
@@ -57,6 +60,14 @@ enum Task {
 impl Job {
     /// Looks behind the paths. What does not work comes along and is said when the job runs.
     pub(crate) fn resolve(args: Args) -> Job {
+        let select = match &args.command {
+            Command::Show(args) => Some(&args.select),
+            Command::Follow(args) => Some(&args.select),
+            Command::Stats(args) => Some(&args.select),
+            Command::Extract(args) => Some(&args.select),
+            _ => None,
+        };
+        let warnings = select.map(|select| select.warnings(now_us())).unwrap_or_default();
         let task = match args.command {
             Command::Ls(LsArgs { paths, json }) => {
                 Task::Ls { found: discover::discover(&paths), json }
@@ -64,11 +75,16 @@ impl Job {
             Command::Show(show) => Task::Show {
                 found: discover::discover(&show.paths),
                 rows: Rows {
-                    shape: show.rows.shape(),
+                    shape: Shape {
+                        ndjson: show.json || show.rows.ndjson,
+                        in_list: show.json,
+                        ..show.rows.shape()
+                    },
                     selection: show.select.resolve(now_us()),
                     order: if show.reverse { Order::Backwards } else { Order::Forwards },
                     skip: show.skip,
                     limit: show.limit.unwrap_or(u64::MAX),
+                    list: None,
                 },
             },
             Command::Hex(hex) => hex_task(hex),
@@ -88,18 +104,23 @@ impl Job {
             Command::Schema(args) => Task::Upkeep(Upkeep::Schema(args.output)),
             Command::Completions(args) => Task::Upkeep(Upkeep::Completions(args.shell)),
             Command::Man(args) => Task::Upkeep(Upkeep::Man(args.command)),
-            Command::Decode(DecodeArgs { wire_type, hex: Some(hex) }) => {
-                Task::DecodeOne { wire_type, hex }
+            Command::Decode(DecodeArgs { wire_type, hex }) if hex.is_empty() || hex == ["-"] => {
+                Task::DecodeLines { wire_type }
             }
-            Command::Decode(DecodeArgs { wire_type, hex: None }) => Task::DecodeLines { wire_type },
+            Command::Decode(DecodeArgs { wire_type, hex }) => {
+                Task::DecodeOne { wire_type, hex: hex.join(" ") }
+            }
         };
         let progress = !matches!(task, Task::Show { .. } | Task::Follow { .. });
         let access = Access { map: !args.no_mmap, direct: args.direct, ours: false, progress };
-        Job { access, style: Style::decide(args.color), task }
+        Job { access, style: Style::decide(args.color), warnings, task }
     }
 
     /// Does it.
     pub(crate) fn run(self, session: &mut Session) -> Result<(), Failure> {
+        for warning in self.warnings {
+            session.say(warning)?;
+        }
         match self.task {
             Task::Ls { found, json } => {
                 let partitions = announced(session, found)?;
@@ -147,8 +168,8 @@ impl Job {
 fn hex_task(hex: HexArgs) -> Task {
     let HexArgs { path, offset, at, all, json } = hex;
     let look = Look { all, json };
-    let is_records = path.extension().is_some_and(|extension| extension == "index")
-        || path.file_name().is_some_and(|name| name == "manifest");
+    let is_records =
+        kind::has_index_name(&path) || path.file_name().is_some_and(|name| name == "manifest");
     match (at, offset) {
         (Some(at), _) if is_records => Task::HexRecord { path, at, look },
         (at, offset) => {
@@ -161,17 +182,19 @@ fn hex_task(hex: HexArgs) -> Task {
 
 fn follow_task(follow: FollowArgs) -> Task {
     let rows = Rows {
-        shape: follow.rows.shape(),
+        shape: Shape { ndjson: follow.json || follow.rows.ndjson, ..follow.rows.shape() },
         selection: follow.select.resolve(now_us()),
         order: Order::Forwards,
         skip: 0,
         limit: follow.limit.unwrap_or(u64::MAX),
+        list: None,
     };
     Task::Follow { path: follow.path, from: follow.from, rows }
 }
 
 fn extract_task(extract: ExtractArgs) -> Task {
     let ExtractArgs { paths, select, format, output, payload, pipe, framing } = extract;
+    let output = output.filter(|path| !is_stdout(path));
     let target = match pipe {
         Some(command) => extract::Target::Pipe { command, framing },
         None => extract::Target::Copy { format, payload, output },

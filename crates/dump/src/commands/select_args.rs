@@ -5,7 +5,8 @@ use std::ops::Range;
 use clap::Args;
 use regex::bytes::Regex;
 
-use crate::scan::ranges::{self, Moments};
+use crate::scan::moments::{self, Moments};
+use crate::scan::ranges;
 use crate::scan::select::{KeyMatch, Selection};
 
 /// Flags that select.
@@ -14,13 +15,14 @@ pub(crate) struct SelectArgs {
     /// Select offsets: A..B (excluding B), A.., ..B or a single offset.
     #[arg(long, value_name = "A..B", value_parser = ranges::offsets, allow_hyphen_values = true)]
     offset: Option<Range<u64>>,
-    /// Select batches by server timestamp: A..B, A.. or ..B. Each bound is an RFC 3339 time, a
-    /// date, a relative time (-1h, -15m, now) or microseconds since 1970.
-    #[arg(long, value_name = "A..B", value_parser = ranges::moments, allow_hyphen_values = true)]
+    /// Select batches by server timestamp: A..B, A.., ..B or a single day. Each bound is a date or
+    /// time (2026-11-29 20:22:26, in UTC unless a zone is given), a relative time (-1h30m, now) or
+    /// a Unix time with a unit (s, ms, us or ns; the default is us).
+    #[arg(long, value_name = "A..B", value_parser = moments::parse, allow_hyphen_values = true)]
     time: Option<Moments>,
-    /// Select messages with this id. Repeat to match any of several.
+    /// Select messages with this id: a number or a UUID. Repeat to match any of several.
     #[arg(long, value_name = "ID", value_parser = id)]
-    id: Vec<u128>,
+    id: Vec<[u128; 2]>,
     /// Select messages with this user header key, or key and value. Repeat to require several.
     #[arg(long, value_name = "K[=V]", value_parser = KeyMatch::parse)]
     key: Vec<KeyMatch>,
@@ -32,17 +34,34 @@ pub(crate) struct SelectArgs {
     not_grep: Option<Regex>,
 }
 
-fn id(text: &str) -> Result<u128, String> {
-    text.parse().map_err(|_| "expected a decimal number of at most 128 bits".to_string())
+/// The two ids that `text` may stand for. Clients store a UUID either as a little-endian number or byte
+/// for byte, so it matches in both byte orders.
+fn id(text: &str) -> Result<[u128; 2], String> {
+    if let Some(id) = ranges::number(text) {
+        return Ok([id, id]);
+    }
+    let uuid = text.trim().trim_start_matches("urn:uuid:").trim_matches(['{', '}']);
+    let groups: Vec<usize> = uuid.split('-').map(str::len).collect();
+    let is_uuid = matches!(groups[..], [8, 4, 4, 4, 12] | [32]) && !uuid.starts_with('+');
+    match u128::from_str_radix(&uuid.replace('-', ""), 16) {
+        Ok(id) if is_uuid => Ok([id, id.swap_bytes()]),
+        _ => Err("expected a UUID, or a decimal or 0x number of at most 128 bits".to_string()),
+    }
 }
 
 impl SelectArgs {
+    /// Why the flags probably do not select what was meant.
+    pub(crate) fn warnings(&self, now: u64) -> Vec<String> {
+        let warnings = self.time.iter().flat_map(|time| time.warnings(now));
+        warnings.map(|why| format!("warning: --time: {why}")).collect()
+    }
+
     /// What was selected, `now` being the present in microseconds.
     pub(crate) fn resolve(self, now: u64) -> Selection {
         Selection {
             offsets: self.offset.unwrap_or(0..u64::MAX),
             times: self.time.map_or(0..u64::MAX, |time| time.resolve(now)),
-            ids: self.id,
+            ids: self.id.into_iter().flatten().collect(),
             keys: self.key,
             grep: self.grep,
             not_grep: self.not_grep,

@@ -10,7 +10,52 @@ pub(crate) type Out<'w> = &'w mut dyn Write;
 
 /// Writes one value. I/O errors keep their kind, so a closed pipe is still recognised.
 pub(crate) fn write(out: Out<'_>, value: &impl Serialize) -> io::Result<()> {
-    Ok(serde_json::to_writer(out, value)?)
+    Ok(value.serialize(&mut serde_json::Serializer::with_formatter(out, TerminalSafe))?)
+}
+
+/// Compact JSON that also escapes DEL and the C1 controls, which terminals interpret.
+struct TerminalSafe;
+
+impl serde_json::ser::Formatter for TerminalSafe {
+    fn write_string_fragment<W: ?Sized + Write>(
+        &mut self,
+        out: &mut W,
+        text: &str,
+    ) -> io::Result<()> {
+        let mut done = 0;
+        // Every C1 control begins with 0xC2 in UTF-8.
+        if text.as_bytes().contains(&0xC2) || text.as_bytes().contains(&0x7F) {
+            for (at, control) in text.char_indices().filter(|(_, c)| c.is_control()) {
+                write!(out, "{}\\u{:04x}", &text[done..at], u32::from(control))?;
+                done = at + control.len_utf8();
+            }
+        }
+        out.write_all(&text.as_bytes()[done..])
+    }
+}
+
+/// A document with one list, `{"schema":1,"name":[..]}`, written item by item.
+#[derive(Debug)]
+pub(crate) struct List {
+    separator: &'static str,
+}
+
+impl List {
+    /// Opens the document.
+    pub(crate) fn begin(out: Out<'_>, name: &str) -> io::Result<List> {
+        write!(out, "{{\"schema\":1,\"{name}\":[")?;
+        Ok(List { separator: "\n" })
+    }
+
+    /// Writes what comes before an item.
+    pub(crate) fn before_item(&mut self, out: Out<'_>) -> io::Result<()> {
+        out.write_all(std::mem::replace(&mut self.separator, ",\n").as_bytes())
+    }
+
+    /// Closes the document.
+    pub(crate) fn end(self, out: Out<'_>) -> io::Result<()> {
+        writeln!(out, "\n]}}")
+    }
 }
 
 /// Writes one value and a newline.

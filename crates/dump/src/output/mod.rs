@@ -6,5 +6,6 @@ pub(crate) mod progress;
 pub(crate) mod render;
 pub(crate) mod rows;
 pub(crate) mod style;
+pub(crate) mod target;
 pub(crate) mod time;
 pub(crate) mod units;

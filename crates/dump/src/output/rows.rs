@@ -26,8 +26,16 @@ pub(crate) struct Shape {
     pub(crate) messages: bool,
     /// JSON objects, not text.
     pub(crate) ndjson: bool,
+    /// The objects are items of a list, so no newline follows them.
+    pub(crate) in_list: bool,
     /// How payloads are printed.
     pub(crate) payload: Payload,
+}
+
+impl Shape {
+    fn object(self, out: Out<'_>, row: &impl Serialize) -> io::Result<()> {
+        if self.in_list { json::write(out, row) } else { json::line(out, row) }
+    }
 }
 
 /// How payloads are printed.
@@ -92,7 +100,7 @@ pub(crate) fn batch(
 ) -> io::Result<()> {
     if shape.ndjson {
         let (path, header) = (path.to_string_lossy(), header.into());
-        return json::line(out, &BatchRow { schema: SCHEMA, path, position: at, header });
+        return shape.object(out, &BatchRow { schema: SCHEMA, path, position: at, header });
     }
     let name = |name| style.paint(Colour::Name, name);
     writeln!(
@@ -134,7 +142,7 @@ pub(crate) fn message(
             message: render::message(header, frame),
             payload: encode(frame.payload(), shape.payload),
         };
-        return json::line(out, &row);
+        return shape.object(out, &row);
     }
     let name = |name| style.paint(Colour::Name, name);
     write!(

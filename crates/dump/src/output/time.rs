@@ -1,6 +1,7 @@
 //! Microseconds since the Unix epoch as RFC 3339 in UTC, and back.
 
 use std::fmt;
+use std::ops::Range;
 use std::sync::LazyLock;
 
 use jiff::SignedDuration;
@@ -11,6 +12,9 @@ use regex::Regex;
 /// of microseconds reaches the year 586,524, and a damaged header may hold any.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Utc(pub(crate) u64);
+
+/// Timestamps that a real clock may have produced: from 1973 to 5138. No number is in this range in two units.
+pub(crate) const PLAUSIBLE_US: Range<u64> = 100_000_000_000_000..100_000_000_000_000_000;
 
 const US_PER_SECOND: u64 = 1_000_000;
 const SECONDS_PER_DAY: u64 = 86_400;
@@ -38,19 +42,22 @@ fn civil(days: u64) -> (u64, u64, u64) {
     (days / DAYS_PER_ERA * 400 + date.year() as u64, date.month() as u64, date.day() as u64)
 }
 
-/// RFC 3339 with an optional time. jiff's timestamp parser accepts other ISO 8601 forms too and
+/// RFC 3339 with optional time, seconds and zone. jiff's timestamp parser needs a zone and
 /// clamps second 60 to 59, so only the date is left to it.
 static RFC_3339: LazyLock<Regex> = LazyLock::new(|| {
     let pattern = r"(?x) ^(?<date>[0-9]{4}-[0-9]{2}-[0-9]{2})
-        (?: [Tt\x20] (?<h>[01][0-9]|2[0-3]) : (?<m>[0-5][0-9]) : (?<s>[0-5][0-9]|60)
-            (?: \. (?<fraction>[0-9]+) )?
-            (?: [Zz] | (?<sign>[+-]) (?<zone_h>[01][0-9]|2[0-3]) : (?<zone_m>[0-5][0-9]) )
+        (?: (?:[Tt_]|\x20+) (?<h>[01]?[0-9]|2[0-3]) : (?<m>[0-5][0-9])
+            (?: : (?<s>[0-5][0-9]|60) (?: [.,] (?<fraction>[0-9]+) )? )?
+            \x20*
+            (?: [Zz] | UTC | utc | GMT
+              | (?<sign>[+-]) (?<zone_h>[01][0-9]|2[0-3]) (?: :? (?<zone_m>[0-5][0-9]) )? )?
         )?$";
     Regex::new(pattern).expect("the pattern is valid")
 });
 
 /// Microseconds of `2026-11-29T20:22:24.844316Z`, of the same with an offset such as `+01:00`, or
-/// of a date alone. Digits finer than a microsecond are dropped. Times before 1970 are rejected.
+/// of a date alone. The default zone is UTC. Digits finer than a microsecond are dropped. Times
+/// before 1970 are rejected.
 pub(crate) fn parse(text: &str) -> Option<u64> {
     let parts = RFC_3339.captures(text)?;
     let part = |name| parts.name(name).map_or("0", |part| part.as_str());
@@ -84,6 +91,8 @@ mod tests {
             ("1970-01-01 12:00:00.0000009z", noon),
             ("1970-01-01t12:00:00.25Z", noon + 250_000),
             ("1970-01-01T11:59:60Z", noon),
+            ("1970-01-01 12:00", noon),
+            ("1970-01-01 13:00:00 +0100", noon),
             ("1970-01-01T13:30:00+01:30", noon),
             ("1970-01-01T04:00:00-08:00", noon),
         ] {
@@ -100,8 +109,8 @@ mod tests {
             "2026-00-10",
             "2026-01-01T",
             "2026-01-01T24:00:00Z",
-            "2026-01-01T10:00Z",
-            "2026-01-01T10:00:00",
+            "2026-01-01T10",
+            "2026-01-01 10:00:00 CET",
             "2026-01-01T10:00:00.Z",
             "2026-01-01T10:00:00+1",
             "2026-01-01T10:00:00Zx",

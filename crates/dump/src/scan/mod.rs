@@ -9,6 +9,7 @@ pub(crate) mod durable;
 pub(crate) mod headers;
 pub(crate) mod index_build;
 pub(crate) mod index_check;
+pub(crate) mod moments;
 pub(crate) mod ranges;
 pub(crate) mod records;
 pub(crate) mod resync;

@@ -6,9 +6,11 @@ use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
 use corelog_format::{
-    ClockRecord, Manifest, OFFSET_RECORD_LEN, OffsetRecord, OffsetTable, SLOT_LEN, SlotError,
+    ClockRecord, INCOMPLETE_BACKUP_FILE, Manifest, OFFSET_RECORD_LEN, OffsetRecord, OffsetTable,
+    SLOT_LEN, SlotError,
 };
 
+use crate::failure::{Shown, is_missing};
 use crate::source::live::{self, Held};
 
 /// No offset table is longer: two slots of 16 MiB.
@@ -110,7 +112,7 @@ impl<T> Stored<T> {
 /// The content of a small regular file; `None` where there is none. Links are not followed.
 pub(crate) fn content(path: &Path, len_max: u64) -> io::Result<Option<Vec<u8>>> {
     match fs::symlink_metadata(path) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        Err(error) if is_missing(&error) => return Ok(None),
         Err(error) => return Err(error),
         Ok(about) if !about.is_file() => return Err(io::Error::other("not a regular file")),
         Ok(about) if about.len() > len_max => {
@@ -189,6 +191,31 @@ pub(crate) struct Home {
     pub(crate) catalog_bytes: Option<u64>,
     /// What is wrong with the catalog.
     pub(crate) catalog_damage: Option<String>,
+    /// Set if the directory is a backup that was not completed.
+    pub(crate) incomplete: Option<IncompleteBackup>,
+}
+
+/// A data directory that is a backup which was interrupted or is still being written.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
+#[error(
+    "{}: incomplete backup (it contains {}); unless the backup is still running, delete it and \
+     take a new one",
+    Shown(.0),
+    INCOMPLETE_BACKUP_FILE
+)]
+pub(crate) struct IncompleteBackup(PathBuf);
+
+impl IncompleteBackup {
+    /// The data directory `home`, if it is one.
+    pub(crate) fn at(home: &Path) -> Option<IncompleteBackup> {
+        let is_marked = fs::symlink_metadata(home.join(INCOMPLETE_BACKUP_FILE)).is_ok();
+        is_marked.then(|| IncompleteBackup(home.to_path_buf()))
+    }
+}
+
+/// The incomplete backup that the partition in `dir` belongs to, if any.
+pub(crate) fn incomplete_backup_around(dir: &Path) -> Option<IncompleteBackup> {
+    IncompleteBackup::at(&data_dir(dir)?)
 }
 
 /// The lock file of a data directory.
@@ -243,10 +270,14 @@ pub(crate) fn home(path: &Path) -> Option<Home> {
     let catalog_bytes = about("catalog.redb").map(|about| about.len());
     let is_engines =
         lock != Lock::Missing || catalog_bytes.is_some() || !matches!(clock, Stored::Missing);
-    is_engines.then(|| {
-        let catalog_damage =
-            crate::scan::catalog::damage(&path.join("catalog.redb"), lock == Lock::Held);
-        Home { path: path.to_path_buf(), lock, clock, catalog_bytes, catalog_damage }
+    let incomplete = IncompleteBackup::at(path);
+    (is_engines || incomplete.is_some()).then(|| {
+        // A backup gets its catalog last, so a missing one is no separate finding.
+        let catalog_damage = match incomplete {
+            Some(_) => None,
+            None => crate::scan::catalog::damage(&path.join("catalog.redb"), lock == Lock::Held),
+        };
+        Home { path: path.to_path_buf(), lock, clock, catalog_bytes, catalog_damage, incomplete }
     })
 }
 

@@ -94,7 +94,7 @@ impl KeyMatch {
 }
 
 /// Whether `text` is a way to write this value: text as it is, numbers in decimal, `true` and
-/// `false`, bytes in hex with or without `0x`.
+/// `false`, bytes in hex with or without `0x` and spaces.
 fn is_written(value: &HeaderValue<'_>, text: &str) -> bool {
     match *value {
         HeaderValue::String(string) => string == text,
@@ -118,14 +118,9 @@ fn is_written(value: &HeaderValue<'_>, text: &str) -> bool {
 }
 
 fn is_hex(bytes: &[u8], text: &str) -> bool {
-    let digits = text.strip_prefix("0x").unwrap_or(text).as_bytes();
-    digits.len() == 2 * bytes.len()
-        && bytes.iter().zip(digits.chunks_exact(2)).all(|(byte, pair)| {
-            let digit = |c: u8| char::from(c).to_digit(16);
-            digit(pair[0])
-                .zip(digit(pair[1]))
-                .is_some_and(|(high, low)| u32::from(*byte) == high * 16 + low)
-        })
+    let digits = text.strip_prefix("0x").unwrap_or(text).chars().filter(|c| !" :".contains(*c));
+    let nibbles = bytes.iter().flat_map(|byte| [byte >> 4, byte & 15]);
+    digits.map(|c| c.to_digit(16)).eq(nibbles.map(|nibble| Some(u32::from(nibble))))
 }
 
 #[cfg(test)]
@@ -138,6 +133,7 @@ mod tests {
             (HeaderValue::String("a=b"), "a=b"),
             (HeaderValue::Raw(&[0x00, 0xab]), "0x00Ab"),
             (HeaderValue::Raw(&[0x00, 0xab]), "00ab"),
+            (HeaderValue::Raw(&[0x00, 0xab]), "00 ab"),
             (HeaderValue::Bool(true), "true"),
             (HeaderValue::Int8(-7), "-7"),
             (HeaderValue::Uint128(u128::MAX), "340282366920938463463374607431768211455"),

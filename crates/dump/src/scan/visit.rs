@@ -103,7 +103,7 @@ struct Way {
 impl Visit<'_> {
     fn segment(&mut self, order: Order, on: &mut OnBatch<'_>) -> Result<Flow, Failure> {
         let (segment, access) = (self.segment, self.session.access);
-        let mut source = Source::open(&segment.path, segment.links, access)?;
+        let mut source = segment.open(access)?;
         let mut way = Way { behind: None, before: self.selection.offsets.end, damage: None };
         let flow = source.again_if_cut(|source| {
             let flow = self.look(source, order, &mut way, on)?;

@@ -1,6 +1,6 @@
 //! From the paths that were named to the segment files behind them, partition by partition.
 //!
-//! What a user names as a file is taken if it ends in `.log`. What is found in a directory must
+//! A file that the user names is judged by its content. What is found in a directory must
 //! carry exactly the name of a segment and be a regular file: quarantined copies, leftovers and
 //! planted links are named on standard error and never read as data.
 
@@ -9,10 +9,12 @@ use std::ffi::OsStr;
 use std::fs::{DirEntry, FileType};
 use std::path::{Path, PathBuf};
 
-use corelog_format::{FileKind, parse_file_name, parse_gap_file_name};
+use corelog_format::{FileKind, INCOMPLETE_BACKUP_FILE, parse_file_name, parse_gap_file_name};
 
 use crate::failure::{Failure, Shown};
-use crate::source::Links;
+use crate::source::input::{self, Input, Spool};
+use crate::source::kind::Kind;
+use crate::source::{Access, Links, Source};
 
 /// A segment file that a command works on.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -23,9 +25,32 @@ pub(crate) struct Segment {
     pub(crate) named_offset: Option<u64>,
     /// Whether its path may be a symbolic link.
     pub(crate) links: Links,
+    /// Its content, if it is a pipe or compressed.
+    pub(crate) spool: Option<Spool>,
+    /// It is an index, not a log. Only with [`Accept::Indexes`].
+    pub(crate) is_index: bool,
 }
 
 impl Segment {
+    /// A log in a partition directory.
+    pub(crate) fn listed(path: PathBuf, offset: u64) -> Segment {
+        let (named_offset, links) = (Some(offset), Links::Refuse);
+        Segment { path, named_offset, links, spool: None, is_index: false }
+    }
+
+    /// Opens its content.
+    pub(crate) fn open(&self, access: Access) -> Result<Source, Failure> {
+        match &self.spool {
+            Some(spool) => spool.open(&self.path, access),
+            None => Source::open(&self.path, self.links, access),
+        }
+    }
+
+    /// Opens its content for one pass, like [`Source::open_whole`].
+    pub(crate) fn open_whole(&self, access: Access) -> Result<Source, Failure> {
+        Ok(self.open(Access { map: false, ..access })?.for_one_pass(access))
+    }
+
     /// Whether `failure` says that this file, which was there when its directory was listed, is
     /// gone. One that was named by the user was never listed: there it is an error.
     pub(crate) fn vanished(&self, failure: &Failure) -> bool {
@@ -71,8 +96,9 @@ const LEVELS: [&str; 3] = ["streams", "topics", "partitions"];
 
 /// Files beside the segments of a partition that are known, so that nobody is told about them.
 /// `quarantine` holds what recovery put aside: copies, and no part of the log.
-const KNOWN_IN_PARTITION: [&str; 8] = [
+const KNOWN_IN_PARTITION: [&str; 9] = [
     "manifest",
+    "segment.tmp",
     "consumer_offsets",
     "consumer_offsets.tmp",
     "offsets",
@@ -83,16 +109,31 @@ const KNOWN_IN_PARTITION: [&str; 8] = [
 ];
 
 /// Files of a data directory in which nothing was stored yet.
-const KNOWN_IN_DATA: [&str; 2] = ["LOCK", "catalog.redb"];
+const KNOWN_IN_DATA: [&str; 3] = ["LOCK", "catalog.redb", INCOMPLETE_BACKUP_FILE];
 
-/// Finds the segments behind `paths`.
+/// Which named files a command can work on.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Accept {
+    /// Segments in plain files, for commands that modify or watch them.
+    InPlace,
+    /// Also pipes and compressed segments.
+    Streams,
+    /// Also indexes.
+    Indexes,
+}
+
+/// Finds the segments behind `paths`, for reading.
 pub(crate) fn discover(paths: &[PathBuf]) -> Found {
+    accepting(paths, Accept::Streams)
+}
+
+/// Finds the files behind `paths`.
+pub(crate) fn accepting(paths: &[PathBuf], accept: Accept) -> Found {
     let mut found = Found::default();
     for path in paths {
-        let looked = match std::fs::metadata(path) {
-            Ok(about) if about.is_dir() => found.directory(path),
-            Ok(_) => found.named_file(path),
-            Err(source) => Err(Failure::io(path, "open")(source)),
+        let looked = match !input::is_stdin(path) && path.is_dir() {
+            true => found.directory(path),
+            false => found.named_file(path, accept),
         };
         if let Err(failure) = looked {
             found.failures.push(failure);
@@ -106,24 +147,33 @@ impl Found {
         self.ignored.push(format!("{}: ignored, {why}", Shown(path)));
     }
 
-    /// A path that was named and is not a directory. What kind of file it is shows when it is
-    /// opened; here only its name counts.
-    fn named_file(&mut self, path: &Path) -> Result<(), Failure> {
-        let name = path.file_name().unwrap_or_default();
-        let named_offset = match name.to_str().and_then(parse_file_name) {
-            Some((offset, FileKind::Log)) => Some(offset),
-            Some((_, FileKind::Index)) => {
-                let why = "this is an index file; pass its .log file, which checks both";
-                return Err(Failure::not_ours(path, why));
-            }
-            None if path.extension() == Some(OsStr::new("log")) => None,
-            None => {
-                let why = "not a segment file: its name does not end in .log";
-                return Err(Failure::not_ours(path, why));
-            }
+    /// A path that was named and is not a directory.
+    fn named_file(&mut self, path: &Path, accept: Accept) -> Result<(), Failure> {
+        let Input { kind, spool, cut_short } = input::open(path, accept == Accept::InPlace)?;
+        let refusal = match kind {
+            Kind::Segment => None,
+            Kind::Index if accept == Accept::Indexes => None,
+            Kind::Index => Some("it is an index; pass its .log file, or use index show"),
+            Kind::Gzip => Some("it is compressed twice; pipe it in with gzip -dc"),
+            Kind::Other(what) => Some(what),
         };
-        let dir = path.parent().filter(|p| !p.as_os_str().is_empty()).unwrap_or(Path::new("."));
-        let segment = Segment { path: path.to_path_buf(), named_offset, links: Links::Follow };
+        if let Some(why) = refusal {
+            return Err(Failure::not_ours(path, format!("not a segment: {why}")));
+        }
+        self.failures.extend(cut_short);
+        if spool.as_ref().is_some_and(Spool::is_empty) {
+            self.ignored.push(format!("{}: the input is empty", Shown(path)));
+        }
+        let named = path.file_name().and_then(OsStr::to_str).and_then(parse_file_name);
+        let named_offset = named.filter(|(_, of)| *of == FileKind::Log).map(|(offset, _)| offset);
+        let dir = match path.parent() {
+            // Standard input does not belong to the partition in the working directory.
+            _ if input::is_stdin(path) => path,
+            Some(parent) if !parent.as_os_str().is_empty() => parent,
+            _ => Path::new("."),
+        };
+        let (path, is_index) = (path.to_path_buf(), kind == Kind::Index);
+        let segment = Segment { path, named_offset, links: Links::Follow, spool, is_index };
         match self.partitions.iter_mut().find(|p| p.dir == dir && !p.whole) {
             Some(partition) => partition.add(segment),
             None => self.partitions.push(Partition {
@@ -207,10 +257,7 @@ impl Found {
             let (name, path) = (entry.file_name(), entry.path());
             match name.to_str().and_then(parse_file_name) {
                 Some(_) if !kind.is_file() => self.ignore(&path, "not a regular file"),
-                Some((offset, FileKind::Log)) => {
-                    let named_offset = Some(offset);
-                    segments.push(Segment { path, named_offset, links: Links::Refuse });
-                }
+                Some((offset, FileKind::Log)) => segments.push(Segment::listed(path, offset)),
                 Some((offset, FileKind::Index)) => indexes.push((offset, path)),
                 None if name.to_str().and_then(parse_gap_file_name).is_some() => {}
                 None if KNOWN_IN_PARTITION.iter().any(|known| name == *known) => {}
@@ -234,7 +281,7 @@ impl Found {
 impl Partition {
     /// Adds a segment that was named, once, at its place.
     fn add(&mut self, segment: Segment) {
-        if self.segments.contains(&segment) {
+        if self.segments.iter().any(|other| other.path == segment.path) {
             return;
         }
         // Copies without an offset in their name have no order; they stay as they were named,

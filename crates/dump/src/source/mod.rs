@@ -1,10 +1,13 @@
 //! File access: `discover` finds segment files, and [`Source`] reads one through windows.
+//! `input` and `kind` open and identify the files that are named on the command line.
 //!
 //! A file is memory-mapped where that is safe (`map`, guarded by `sigbus`) and read otherwise. O_DIRECT
 //! is used on request and for files that an engine holds (`live`).
 
 mod ahead;
 pub(crate) mod discover;
+pub(crate) mod input;
+pub(crate) mod kind;
 pub(crate) mod live;
 pub(crate) mod map;
 mod reader;
@@ -101,6 +104,10 @@ impl Source {
         let file = rustix::fs::open(path, flags, Mode::empty())
             .map(File::from)
             .map_err(|errno| Failure::io(path, "open")(errno.into()))?;
+        Source::of_file(file, path, access)
+    }
+
+    fn of_file(file: File, path: &Path, access: Access) -> Result<Source, Failure> {
         let about = file.metadata().map_err(Failure::io(path, "stat"))?;
         if !about.is_file() {
             return Err(Failure::not_ours(path, "not a regular file"));
@@ -132,11 +139,14 @@ impl Source {
     /// back is stepped over, see [`Source::unreadable`]. One that an engine holds is read as by
     /// [`Source::open`].
     pub(crate) fn open_whole(path: &Path, links: Links, access: Access) -> Result<Source, Failure> {
-        let mut source = Source::open(path, links, Access { map: false, ..access })?;
-        if source.held == Held::No && !access.direct {
-            source.bytes = Bytes::Whole(Whole::new(source.len));
+        Ok(Source::open(path, links, Access { map: false, ..access })?.for_one_pass(access))
+    }
+
+    fn for_one_pass(mut self, access: Access) -> Source {
+        if self.held == Held::No && !access.direct {
+            self.bytes = Bytes::Whole(Whole::new(self.len));
         }
-        Ok(source)
+        self
     }
 
     /// Blocks that the device did not give back, in ascending order; in the windows every byte of

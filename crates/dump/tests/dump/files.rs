@@ -122,7 +122,14 @@ fn what_is_no_segment_is_named_and_left_alone() {
     symlink(target, scratch.path().join("p/00000000000000000006.log")).expect("linked");
     scratch.file("p/00000000000000000008.index", b"");
     // Known, so not worth a word.
-    let known = ["manifest", "superblock.a", "superblock.b", "purge.gen", "offsets/groups/1"];
+    let known = [
+        "manifest",
+        "superblock.a",
+        "superblock.b",
+        "purge.gen",
+        "segment.tmp",
+        "offsets/groups/1",
+    ];
     for name in known.iter().chain(&["quarantine/00000000000000000000.log"]) {
         scratch.file(&format!("p/{name}"), b"");
     }
@@ -226,15 +233,10 @@ fn paths_that_do_not_work() {
     let missing = scratch.path().join("missing.log");
     let null = scratch.path().join("null.log");
     symlink("/dev/null", &null).expect("linked");
-    let fifo = scratch.path().join("fifo.log");
-    let made = std::process::Command::new("mkfifo").arg(&fifo).status().expect("mkfifo runs");
-    assert!(made.success());
     let dangling = scratch.path().join("dangling.log");
     symlink(&missing, &dangling).expect("linked");
     let null_device = Path::new("/dev/null").to_path_buf();
-    for path in
-        [without_extension, junk, index, empty_dir, missing, null, fifo, dangling, null_device]
-    {
+    for path in [without_extension, junk, index, empty_dir, missing, null, dangling, null_device] {
         for verb in VERBS.iter().chain(&[&["repair"][..], &["repair", "--apply"]]) {
             let args = verb.iter().map(OsStr::new).chain([path.as_os_str()]);
             let ran = dump(args).expect(2);

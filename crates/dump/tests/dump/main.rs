@@ -1,6 +1,7 @@
 //! The real binary on real and on damaged files: one module a theme.
 
 mod about;
+mod backup;
 mod damage;
 mod data_dir;
 mod decode;
@@ -11,6 +12,7 @@ mod flags;
 mod follow;
 mod hex;
 mod index;
+mod inputs;
 mod live;
 mod mark;
 mod motion;
@@ -19,6 +21,7 @@ mod schema;
 mod select;
 mod show;
 mod snapshots;
+mod spellings;
 mod stats;
 mod support;
 mod terminal;

@@ -86,6 +86,10 @@ fn a_drawing_is_written_once_and_over_nothing() {
     assert_eq!(drawing.matches("<rect").count(), drawing.matches("</title></rect>").count() + 1);
     assert_eq!(drawing.matches("<text").count(), drawing.matches("</text>").count());
     assert!(drawing.contains("batch size: mean") && drawing.contains("bytes per second"));
+    for label in ["batches", "messages", "throughput", "server time (UTC)", "0", "22:13:20.000"] {
+        assert!(drawing.contains(&format!(">{label}</text>")), "no axis label {label}");
+    }
+    assert_eq!(dump(with_path(&["stats", "--svg", "-"], &log)).expect(0).out, drawing);
     // Neither over a drawing nor, by a slip, over a segment.
     let before = std::fs::read(&log).expect("read");
     for path in [name, log.to_str().expect("UTF-8")] {

@@ -108,7 +108,7 @@ fn a_file_beside_others_is_not_repaired_on_its_own() {
     let beside_another = torn.write(&scratch, "b");
     Segment::new(7, 4, &[1]).write(&scratch, "b");
     let unnamed = scratch.file("c/copy.log", &torn.bytes);
-    let nothing = scratch.file("d/copy.log", b"no batch at all");
+    let nothing = scratch.file("d/copy.log", &torn.bytes[..200]);
     let linked = scratch.path().join("e/00000000000000000000.log");
     fs::create_dir(scratch.path().join("e")).expect("created");
     std::os::unix::fs::symlink(&unnamed, &linked).expect("linked");

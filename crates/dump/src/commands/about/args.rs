@@ -22,6 +22,8 @@ pub(crate) enum Output {
     Repair,
     /// `index check --json` and `index rebuild --json`.
     Index,
+    /// `index show --json`.
+    IndexShow,
     /// A line of `index show --ndjson`.
     IndexEntry,
     /// `ls --json`.
@@ -32,6 +34,8 @@ pub(crate) enum Output {
     Hex,
     /// `diff --json`.
     Diff,
+    /// `show --json`, with and without --messages.
+    Show,
     /// A line of `show --ndjson`.
     ShowBatch,
     /// A line of `show --messages --ndjson`.

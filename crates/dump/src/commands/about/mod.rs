@@ -7,6 +7,7 @@ use std::path::Path;
 
 use clap::CommandFactory;
 use clap_complete::Shell;
+use serde_json::{Value, json};
 
 use crate::commands::about::args::Output;
 use crate::commands::args::Args;
@@ -14,8 +15,15 @@ use crate::failure::Failure;
 use crate::session::Session;
 
 /// The JSON Schema of an output.
-pub(crate) const fn schema_of(output: Output) -> &'static str {
-    match output {
+fn schema_of(output: Output) -> String {
+    let text = match output {
+        Output::Show => {
+            let lists = [("batches", Output::ShowBatch), ("messages", Output::ShowMessage)];
+            return document("show --json", &lists);
+        }
+        Output::IndexShow => {
+            return document("index show --json", &[("entries", Output::IndexEntry)]);
+        }
         Output::Verify => include_str!("../../../schemas/verify.json"),
         Output::Repair => include_str!("../../../schemas/repair.json"),
         Output::Index => include_str!("../../../schemas/index.json"),
@@ -30,7 +38,26 @@ pub(crate) const fn schema_of(output: Output) -> &'static str {
             include_str!("../../../schemas/show-message.json")
         }
         Output::Decode => include_str!("../../../schemas/decode.json"),
-    }
+    };
+    text.to_owned()
+}
+
+/// The schema of a document that has one of `lists`, whose items are the lines of another output.
+fn document(command: &str, lists: &[(&str, Output)]) -> String {
+    let forms = lists.iter().map(|&(name, line)| {
+        let mut items: Value = serde_json::from_str(&schema_of(line)).expect("schemas are JSON");
+        // With an id of its own, the embedded schema's references still resolve.
+        items["$id"] = json!(format!("urn:corelog-dump:{name}"));
+        let properties = json!({"schema": {"const": 1}, name: {"type": "array", "items": items}});
+        json!({"required": ["schema", name], "properties": properties})
+    });
+    let schema = json!({
+        "$schema": "https://json-schema.org/draft/2020-12/schema",
+        "title": format!("corelog-dump {command}"),
+        "type": "object",
+        "oneOf": Value::from_iter(forms),
+    });
+    format!("{schema:#}\n")
 }
 
 /// Prints a schema.

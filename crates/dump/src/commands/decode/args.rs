@@ -14,8 +14,8 @@ pub(crate) struct DecodeArgs {
     /// The wire type.
     #[arg(value_name = "TYPE")]
     pub(crate) wire_type: WireType,
-    /// The bytes, in hex.
-    pub(crate) hex: Option<String>,
+    /// The bytes in hex. Spaces, colons, commas, 0x prefixes and runs (00 x 204) are allowed.
+    pub(crate) hex: Vec<String>,
 }
 
 /// The wire types that `decode` supports.

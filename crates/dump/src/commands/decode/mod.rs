@@ -2,6 +2,7 @@
 //! standard input for each line of output.
 
 pub(crate) mod args;
+mod unhex;
 
 use std::io::{self, BufRead, Write};
 
@@ -23,8 +24,7 @@ const LINE_BYTES_MAX: usize = 2 * BATCH_BYTES_MAX as usize + 64;
 
 /// Decodes one value from the command line. A refusal is printed and is exit code 1.
 pub(crate) fn one(session: &mut Session, wire_type: WireType, hex: String) -> Result<(), Failure> {
-    let mut line = hex.into_bytes();
-    if !answer(&mut session.out, wire_type, &mut line)? {
+    if !answer(&mut session.out, wire_type, hex.as_bytes())? {
         session.damage();
     }
     Ok(())
@@ -38,7 +38,7 @@ pub(crate) fn lines(session: &mut Session, wire_type: WireType) -> Result<(), Fa
         match next_line(&mut input, &mut line, LINE_BYTES_MAX).map_err(Failure::Input)? {
             Line::End => return Ok(()),
             Line::Whole => {
-                answer(&mut session.out, wire_type, &mut line)?;
+                answer(&mut session.out, wire_type, &line)?;
             }
             Line::TooLong => {
                 let text = format!("the line is longer than {LINE_BYTES_MAX} bytes");
@@ -50,10 +50,10 @@ pub(crate) fn lines(session: &mut Session, wire_type: WireType) -> Result<(), Fa
 }
 
 /// Prints the value of one line of hex, or why there is none. Says whether there was one.
-fn answer(out: Out<'_>, wire_type: WireType, line: &mut [u8]) -> io::Result<bool> {
-    let refused = match unhex(line) {
+fn answer(out: Out<'_>, wire_type: WireType, line: &[u8]) -> io::Result<bool> {
+    let refused = match unhex::unhex(line) {
         Err(place) => format!("invalid hex at character {place}"),
-        Ok(bytes) => match value(out, wire_type, bytes) {
+        Ok(bytes) => match value(out, wire_type, &bytes) {
             Ok(written) => {
                 written?;
                 return out.write_all(b"\n").map(|()| true);
@@ -155,51 +155,9 @@ fn next_line(input: &mut impl BufRead, line: &mut Vec<u8>, max: usize) -> io::Re
     }
 }
 
-/// Turns hex into bytes where it stands. White space around it is not looked at. The error is the
-/// place of the first character that does not belong, counted from 1.
-fn unhex(line: &mut [u8]) -> Result<&[u8], usize> {
-    let start = line.iter().take_while(|byte| byte.is_ascii_whitespace()).count();
-    let len = line[start..].trim_ascii_end().len();
-    for pair in 0..len.div_ceil(2) {
-        let at = start + pair * 2;
-        let high = digit(line[at]).ok_or(at + 1)?;
-        // A digit without its partner is out of place itself.
-        let partner = (pair * 2 + 1 < len).then(|| line[at + 1]).ok_or(at + 1)?;
-        line[pair] = high << 4 | digit(partner).ok_or(at + 2)?;
-    }
-    Ok(&line[..len / 2])
-}
-
-fn digit(byte: u8) -> Option<u8> {
-    match byte {
-        b'0'..=b'9' => Some(byte - b'0'),
-        b'a'..=b'f' => Some(byte - b'a' + 10),
-        b'A'..=b'F' => Some(byte - b'A' + 10),
-        _ => None,
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    fn bytes(text: &str) -> Result<Vec<u8>, usize> {
-        unhex(&mut text.as_bytes().to_vec()).map(<[u8]>::to_vec)
-    }
-
-    #[test]
-    fn hex_and_what_is_not() {
-        assert_eq!(bytes(""), Ok(vec![]));
-        assert_eq!(bytes(" \t\r"), Ok(vec![]));
-        assert_eq!(bytes("00fFA9"), Ok(vec![0, 255, 0xA9]));
-        assert_eq!(bytes("  0a0B \r"), Ok(vec![10, 11]));
-        assert_eq!(bytes("0"), Err(1));
-        assert_eq!(bytes("001"), Err(3));
-        assert_eq!(bytes("00 1"), Err(3));
-        assert_eq!(bytes("0x00"), Err(2));
-        assert_eq!(bytes("é0"), Err(1));
-        assert_eq!(bytes("0é"), Err(2));
-    }
 
     #[test]
     fn lines_are_taken_whole_or_not_at_all() {

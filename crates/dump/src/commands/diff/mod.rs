@@ -93,7 +93,7 @@ impl<'a> Log<'a> {
     fn bytes(&mut self, session: &mut Session) -> Result<Option<&[u8]>, Failure> {
         while !self.is_in_batch()? {
             let Some(segment) = self.segments.next() else { return Ok(None) };
-            let source = match Source::open(&segment.path, segment.links, session.access) {
+            let source = match segment.open(session.access) {
                 // As if it had been listed a moment later.
                 Err(failure) if self.compared == 0 && segment.vanished(&failure) => {
                     session.fail_of(segment, failure)?;

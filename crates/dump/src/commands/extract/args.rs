@@ -17,7 +17,7 @@ use crate::output::rows::Payload;
 /// Example: corelog-dump extract --offset 1200..1300 --pipe 'jq .price' streams/0/topics/0/partitions/0
 #[derive(Debug, Args)]
 pub(crate) struct ExtractArgs {
-    /// Segment files, or directories that contain them.
+    /// Segment files (plain or gzip), directories that contain them, or - for standard input.
     #[arg(required = true, value_name = "FILE")]
     pub(crate) paths: Vec<PathBuf>,
     #[command(flatten)]
@@ -25,7 +25,7 @@ pub(crate) struct ExtractArgs {
     /// Output format: raw (batches) or ndjson (messages).
     #[arg(long, value_enum, default_value = "raw", hide_possible_values = true)]
     pub(crate) format: Format,
-    /// Write to this new file instead of standard output. Given a directory, raw batches are
+    /// Write to this new file; - is standard output, the default. Given a directory, raw batches are
     /// written to a file in it that is named like a segment.
     #[arg(short, long, value_name = "FILE")]
     pub(crate) output: Option<PathBuf>,

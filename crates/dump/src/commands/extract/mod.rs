@@ -14,6 +14,7 @@ use crate::commands::extract::args::{Format, Framing};
 use crate::failure::{Failure, Shown};
 use crate::output::rows::{self, Payload, Shape};
 use crate::output::style::Style;
+use crate::output::target;
 use crate::scan::select::Selection;
 use crate::scan::visit::{Order, each_batch};
 use crate::scan::walk::Flow;
@@ -90,7 +91,7 @@ fn messages(
     payload: Payload,
     mut output: Output,
 ) -> Result<(), Failure> {
-    let shape = Shape { messages: true, ndjson: true, payload };
+    let shape = Shape { messages: true, ndjson: true, in_list: false, payload };
     let mut line = Vec::new();
     each_batch(session, partitions, selection, Order::Forwards, &mut |session, at, batch| {
         let header = batch.header();
@@ -129,8 +130,7 @@ impl Output {
                 true => path.join(segment_file_name(base_offset)),
                 false => path.clone(),
             };
-            // Never over something that is there.
-            let file = File::create_new(&path).map_err(Failure::io(&path, "create"))?;
+            let file = target::create(&path)?;
             *self = Output::Open(path, BufWriter::with_capacity(1 << 18, file));
         }
         match self {

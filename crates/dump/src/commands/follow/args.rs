@@ -26,6 +26,9 @@ pub(crate) struct FollowArgs {
     pub(crate) select: SelectArgs,
     #[command(flatten)]
     pub(crate) rows: RowArgs,
+    /// The same as --ndjson, because the output has no end.
+    #[arg(long)]
+    pub(crate) json: bool,
     /// Stop after N lines.
     #[arg(long, value_name = "N")]
     pub(crate) limit: Option<u64>,

@@ -21,13 +21,14 @@ use signal_hook::flag;
 use crate::commands::show::Rows;
 use crate::failure::{Failure, Shown};
 use crate::scan::durable::{self, Durable};
+use crate::scan::ranges;
 use crate::scan::resync::{self, Effort, Next};
 use crate::scan::seek::Index;
 use crate::scan::select::Selection;
 use crate::scan::visit::At;
 use crate::scan::walk::{Event, Flow, Known, Start, walk_from};
 use crate::session::Session;
-use crate::source::discover::{self, Partition, Segment};
+use crate::source::discover::{self, Accept, Partition, Segment};
 use crate::source::{Access, Source};
 
 /// How often is looked whether something came.
@@ -53,8 +54,7 @@ impl From {
         match text {
             "start" => Ok(From::Start),
             "end" => Ok(From::End),
-            text => text
-                .parse()
+            text => ranges::offset(text)
                 .map(From::Offset)
                 .map_err(|_| format!("expected start, end or an offset, found \"{text}\"")),
         }
@@ -157,7 +157,7 @@ impl Tail {
         from: From,
         selection: &Selection,
     ) -> Result<Option<Tail>, Failure> {
-        let found = discover::discover(&[dir.to_path_buf()]);
+        let found = discover::accepting(&[dir.to_path_buf()], Accept::InPlace);
         if let Some(failure) = found.failures.into_iter().next() {
             session.fail(failure)?;
             return Ok(None);

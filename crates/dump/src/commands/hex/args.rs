@@ -4,6 +4,8 @@ use std::path::PathBuf;
 
 use clap::{ArgGroup, Args};
 
+use crate::scan::ranges;
+
 /// Print an annotated hex dump of a batch and mark invalid fields.
 ///
 /// Select a message with --offset, or the batch that contains a file position with --at. The batch
@@ -19,10 +21,10 @@ pub(crate) struct HexArgs {
     #[arg(required = true, value_name = "FILE")]
     pub(crate) path: PathBuf,
     /// Show the message with this offset.
-    #[arg(long, value_name = "N")]
+    #[arg(long, value_name = "N", value_parser = ranges::offset)]
     pub(crate) offset: Option<u64>,
-    /// Show the batch or record that contains this byte position.
-    #[arg(long, value_name = "POS")]
+    /// Show the batch or record that contains this byte position (256 or 0x100).
+    #[arg(long, value_name = "POS", value_parser = ranges::position)]
     pub(crate) at: Option<u64>,
     /// Show every frame and complete payloads.
     #[arg(long)]

@@ -19,7 +19,7 @@ use crate::scan::visit::wanted;
 use crate::scan::walk::{Event, Flow, Known, Start, walk_from};
 use crate::session::Session;
 use crate::source::discover::{Partition, Segment};
-use crate::source::{Access, Links, Source};
+use crate::source::{Access, Links, Source, input, kind};
 
 use print::{Printer, Wanted};
 
@@ -62,7 +62,7 @@ pub(crate) fn run(
             return Err(Failure::not_ours(&partition.dir, why));
         }
         for segment in segments {
-            let mut source = match Source::open(&segment.path, segment.links, session.access) {
+            let mut source = match segment.open(session.access) {
                 Ok(source) => source,
                 Err(failure) if segment.vanished(&failure) => {
                     session.fail_of(segment, failure)?;
@@ -100,13 +100,20 @@ pub(crate) fn record(
     at: u64,
     look: Look,
 ) -> Result<(), Failure> {
-    let is_index = path.extension().is_some_and(|extension| extension == "index");
+    let is_index = kind::has_index_name(path);
     let (fields, len): (&[Field], usize) = match is_index {
         true => (&index_entry::FIELDS, index_entry::LEN),
         false => (&manifest::FIELDS, manifest::LEN),
     };
     let access = Access { map: false, ..session.access };
-    let mut source = Source::open(path, Links::Follow, access)?;
+    let input = input::open(path, false)?;
+    if let Some(failure) = input.cut_short {
+        session.fail(failure)?;
+    }
+    let mut source = match input.spool {
+        Some(spool) => spool.open(path, access)?,
+        None => Source::open(path, Links::Follow, access)?,
+    };
     if at >= source.len() {
         let why = format!("byte {at} is past the end of the file ({} bytes)", source.len());
         return Err(Failure::not_ours(path, why));

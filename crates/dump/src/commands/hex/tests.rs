@@ -15,7 +15,7 @@ fn found(bytes: &[u8], len: usize, map: bool, offset: u64) -> Result<Option<Foun
     let file = Temporary::with(&format!("hex-{len}-{map}-{offset}"), bytes);
     let access = Access { map, ..Access::default() };
     let path = file.0.clone();
-    let segment = Segment { path, named_offset: Some(0), links: Links::Refuse };
+    let segment = Segment::listed(path, 0);
     let mut source = Source::open(&segment.path, segment.links, access).expect("opened");
     File::options().write(true).open(&file.0).and_then(|f| f.set_len(len as u64)).expect("cut");
     let selection = Selection { offsets: offset..offset + 1, ..Selection::everything() };

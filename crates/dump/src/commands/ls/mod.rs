@@ -91,7 +91,7 @@ fn look<'a>(
     let access = session.access;
     // Before the log: then it is not ahead of it merely because both grow.
     let mut index = Some(IndexCheck::open(&segment.path, segment.links, access));
-    let mut source = Source::open(&segment.path, segment.links, access)?;
+    let mut source = segment.open(access)?;
     let (listed, unreadable) = source.again_if_cut(|source| {
         let again = || IndexCheck::open(&segment.path, segment.links, access);
         count(source, partition, segment, index.take().unwrap_or_else(again))

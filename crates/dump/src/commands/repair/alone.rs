@@ -71,7 +71,7 @@ pub(super) fn whole(
     if partition.whole {
         return Ok(Ok(Cow::Borrowed(partition)));
     }
-    for Segment { path, named_offset, links } in &partition.segments {
+    for Segment { path, named_offset, links, .. } in &partition.segments {
         let mut source = Source::open(path, *links, Access::default())?;
         if named_offset.is_none() {
             let header = BatchHeader::parse(source.window(0, BATCH_HEADER_LEN as u64)?);

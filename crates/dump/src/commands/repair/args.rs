@@ -8,9 +8,9 @@ use clap::{Args, Subcommand};
 ///
 /// Truncates torn tails, saves the readable batches around damage as separate segments and rebuilds
 /// unusable indexes. The original file is always saved in the partition's quarantine directory
-/// first. Exits with 3 if an engine has the data directory or a segment open, or if a single file
-/// is given whose directory also has a manifest or other segments. Without --apply, exits with 1 if
-/// a repair is needed and 0 if not.
+/// first. Exits with 3 if an engine has the data directory or a segment open, if the directory is
+/// an incomplete backup, or if a single file is given whose directory also has a manifest or other
+/// segments. Without --apply, exits with 1 if a repair is needed and 0 if not.
 ///
 /// Example: corelog-dump repair /var/lib/corelog/streams/0/topics/1/partitions/2
 #[derive(Debug, Args)]
@@ -55,12 +55,15 @@ pub(crate) enum IndexCommand {
 /// `index show`.
 #[derive(Debug, Args)]
 pub(crate) struct IndexShowArgs {
-    /// Data directories, topics, partitions or .log files.
+    /// Data directories, topics, partitions, .log or .index files, or - for standard input.
     #[arg(required = true, value_name = "PATH")]
     pub(crate) paths: Vec<PathBuf>,
     /// Print one JSON object per line instead of text.
     #[arg(long)]
     pub(crate) ndjson: bool,
+    /// Print one JSON document instead of text.
+    #[arg(long, conflicts_with = "ndjson")]
+    pub(crate) json: bool,
 }
 
 /// `index check`.

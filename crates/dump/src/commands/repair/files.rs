@@ -1,5 +1,6 @@
 //! Changes of files that a crash may end anywhere: a new file is written aside, synced and renamed
-//! to its place, and what stood there is linked into quarantine before.
+//! to its place, and what stood there is linked into quarantine before. Backups share files by hard link,
+//! so a file with more than one link is never modified in place.
 
 use std::fs::{self, File};
 use std::io::{self, Read, Seek, SeekFrom, Write};
@@ -172,6 +173,10 @@ impl Place {
     pub(crate) fn overwrite(&self, name: &str, at: u64, bytes: &[u8]) -> Result<(), Failure> {
         use std::os::unix::fs::FileExt;
         let path = self.path(name);
+        let about = fs::metadata(&path).map_err(Failure::io(&path, "stat"))?;
+        if about.nlink() > 1 {
+            self.install(&self.copy(name, &path, &(0..about.len()))?, name)?;
+        }
         let file = File::options().write(true).open(&path).map_err(Failure::io(&path, "open"))?;
         let written = file.write_all_at(bytes, at).and_then(|()| file.sync_all());
         written.map_err(Failure::io(&path, "write"))

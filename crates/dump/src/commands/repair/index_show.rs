@@ -7,7 +7,7 @@ use corelog_format::{INDEX_ENTRY_LEN, IndexEntry};
 use serde::Serialize;
 
 use crate::failure::{Failure, Shown};
-use crate::output::json;
+use crate::output::json::{self, List};
 use crate::output::style::{Colour, Style};
 use crate::output::time::Utc;
 use crate::scan::index_check::beside;
@@ -26,12 +26,18 @@ pub(crate) fn run(
     session: &mut Session,
     partitions: &[Partition],
     ndjson: bool,
+    json: bool,
 ) -> Result<(), Failure> {
+    let mut list = json.then(|| List::begin(&mut session.out, "entries")).transpose()?;
     for segment in partitions.iter().flat_map(|partition| &partition.segments) {
-        let path = beside(&segment.path);
-        match Source::open(&path, segment.links, session.access) {
+        let path = if segment.is_index { segment.path.clone() } else { beside(&segment.path) };
+        let opened = match segment.is_index {
+            true => segment.open(session.access),
+            false => Source::open(&path, segment.links, session.access),
+        };
+        match opened {
             Ok(mut source) => {
-                if let Err(failure) = entries(session, &path, &mut source, ndjson) {
+                if let Err(failure) = entries(session, &path, &mut source, ndjson, &mut list) {
                     session.fail(failure)?;
                 }
             }
@@ -41,7 +47,7 @@ pub(crate) fn run(
             Err(failure) => session.fail(failure)?,
         }
     }
-    Ok(())
+    Ok(list.map_or(Ok(()), |list| list.end(&mut session.out))?)
 }
 
 fn entries(
@@ -49,14 +55,17 @@ fn entries(
     path: &Path,
     source: &mut Source,
     ndjson: bool,
+    list: &mut Option<List>,
 ) -> Result<(), Failure> {
     let style = session.style;
     let mut at = 0;
     while let Some(bytes) = source.window(at, ENTRY)?.first_chunk() {
         let entry = IndexEntry::decode(bytes);
-        match ndjson {
-            true => object(&mut session.out, path, &entry)?,
-            false => text(&mut session.out, &entry, style)?,
+        let out = &mut session.out;
+        match list {
+            Some(list) => list.before_item(out).and_then(|()| object(out, path, &entry))?,
+            None if ndjson => object(out, path, &entry).and_then(|()| writeln!(out))?,
+            None => text(out, &entry, style)?,
         }
         at += ENTRY;
     }
@@ -91,5 +100,5 @@ fn object(out: &mut dyn Write, path: &Path, entry: &IndexEntry) -> io::Result<()
     }
     let IndexEntry { base_offset, base_timestamp, position } = *entry;
     let path = &path.to_string_lossy();
-    json::line(out, &Row { schema: SCHEMA, path, base_offset, base_timestamp, position })
+    json::write(out, &Row { schema: SCHEMA, path, base_offset, base_timestamp, position })
 }

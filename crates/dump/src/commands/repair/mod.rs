@@ -33,9 +33,10 @@ use crate::failure::{Failure, Shown};
 use crate::output::json;
 use crate::scan::durable::{Doubt, Durable};
 use crate::scan::index_check::IndexState;
+use crate::scan::records;
 use crate::session::Session;
 use crate::source::Access;
-use crate::source::discover::Partition;
+use crate::source::discover::{self, Accept, Partition};
 use files::Place;
 use lock::Taken;
 use plan::{Plan, Replace};
@@ -241,14 +242,18 @@ pub struct Repair {
 /// Repairs the partition in `dir` as `corelog-dump repair` does; nothing is changed without `apply`.
 ///
 /// # Errors
-/// In words: another process holds one of its files, or one cannot be read or written.
+/// In words: another process holds one of its files, one cannot be read or written, or the partition
+/// belongs to an incomplete backup.
 pub fn repair(dir: &Path, apply: bool) -> Result<Repair, String> {
-    let found = crate::source::discover::discover(&[dir.to_path_buf()]);
+    let found = discover::accepting(&[dir.to_path_buf()], Accept::InPlace);
     let partition = match (&found.failures[..], &found.partitions[..]) {
         ([], [partition]) => partition,
         ([failure, ..], _) => return Err(failure.to_string()),
         _ => return Err(format!("{}: not a single partition", Shown(dir))),
     };
+    if let Some(backup) = records::incomplete_backup_around(&partition.dir) {
+        return Err(backup.to_string());
+    }
     match one(partition, apply) {
         Ok(Outcome::Done(done)) => {
             let Done { plan, kept, .. } = *done;

@@ -17,13 +17,16 @@ use crate::output::rows::{Payload, Shape};
 /// Example: corelog-dump show --messages --offset 1200..1300 --payload text streams/0/topics/0/partitions/0
 #[derive(Debug, Args)]
 pub(crate) struct ShowArgs {
-    /// Segment files, or directories that contain them.
+    /// Segment files (plain or gzip), directories that contain them, or - for standard input.
     #[arg(required = true, value_name = "FILE")]
     pub(crate) paths: Vec<PathBuf>,
     #[command(flatten)]
     pub(crate) select: SelectArgs,
     #[command(flatten)]
     pub(crate) rows: RowArgs,
+    /// Print one JSON document instead of text.
+    #[arg(long, conflicts_with = "ndjson")]
+    pub(crate) json: bool,
     /// Stop after N lines.
     #[arg(long, value_name = "N")]
     pub(crate) limit: Option<u64>,
@@ -53,6 +56,7 @@ pub(crate) struct RowArgs {
 impl RowArgs {
     /// The shape of a line.
     pub(crate) fn shape(&self) -> Shape {
-        Shape { messages: self.messages, ndjson: self.ndjson, payload: self.payload }
+        let RowArgs { messages, ndjson, payload } = *self;
+        Shape { messages, ndjson, in_list: false, payload }
     }
 }

@@ -5,6 +5,7 @@ pub(crate) mod args;
 use corelog_format::{Batch, Frame};
 
 use crate::failure::Failure;
+use crate::output::json::List;
 use crate::output::rows::{self, Shape};
 use crate::scan::select::Selection;
 use crate::scan::visit::{At, Order, each_batch};
@@ -25,6 +26,8 @@ pub(crate) struct Rows {
     pub(crate) skip: u64,
     /// Lines that may still be printed.
     pub(crate) limit: u64,
+    /// The open document, if the lines are its items.
+    pub(crate) list: Option<List>,
 }
 
 /// Prints the segments of all partitions. Memory does not grow with what is printed.
@@ -33,15 +36,19 @@ pub(crate) fn run(
     partitions: &[Partition],
     mut rows: Rows,
 ) -> Result<(), Failure> {
-    if rows.limit == 0 {
-        return Ok(());
+    if rows.shape.in_list {
+        let name = if rows.shape.messages { "messages" } else { "batches" };
+        rows.list = Some(List::begin(&mut session.out, name)?);
     }
-    let selection = rows.selection.clone();
-    let order = rows.order;
-    each_batch(session, partitions, &selection, order, &mut |session, at, batch| {
-        rows.print(session, at, &batch)?;
-        Ok(if rows.limit == 0 { Flow::Stop } else { Flow::Continue })
-    })
+    if rows.limit > 0 {
+        let selection = rows.selection.clone();
+        let order = rows.order;
+        each_batch(session, partitions, &selection, order, &mut |session, at, batch| {
+            rows.print(session, at, &batch)?;
+            Ok(if rows.limit == 0 { Flow::Stop } else { Flow::Continue })
+        })?;
+    }
+    Ok(rows.list.map_or(Ok(()), |list| list.end(&mut session.out))?)
 }
 
 impl Rows {
@@ -53,7 +60,7 @@ impl Rows {
         batch: &Batch<'_>,
     ) -> Result<(), Failure> {
         if !self.shape.messages {
-            if self.selection.takes_some_of(batch) && self.is_due() {
+            if self.selection.takes_some_of(batch) && self.begin_line(session)? {
                 let (path, shape) = (&at.segment.path, self.shape);
                 let style = session.style;
                 rows::batch(&mut session.out, path, at.position, batch.header(), shape, style)?;
@@ -81,7 +88,7 @@ impl Rows {
             if self.limit == 0 {
                 break;
             }
-            if self.selection.takes(header, &frame) && self.is_due() {
+            if self.selection.takes(header, &frame) && self.begin_line(session)? {
                 let (shape, style) = (self.shape, session.style);
                 rows::message(&mut session.out, at.position, header, &frame, shape, style)?;
             }
@@ -89,13 +96,16 @@ impl Rows {
         Ok(())
     }
 
-    /// Counts a line that is selected: whether it is printed.
-    fn is_due(&mut self) -> bool {
+    /// Counts a selected line and begins it, unless it is to be skipped.
+    fn begin_line(&mut self, session: &mut Session) -> Result<bool, Failure> {
         if self.skip > 0 {
             self.skip -= 1;
-            return false;
+            return Ok(false);
         }
         self.limit -= 1;
-        true
+        if let Some(list) = &mut self.list {
+            list.before_item(&mut session.out)?;
+        }
+        Ok(true)
     }
 }

@@ -19,7 +19,7 @@ pub(crate) struct StatsArgs {
     pub(crate) paths: Vec<PathBuf>,
     #[command(flatten)]
     pub(crate) select: SelectArgs,
-    /// Write the charts to this SVG file, which must not exist.
+    /// Write the charts to this SVG file, which must not exist. With -, print only the SVG.
     #[arg(long, value_name = "FILE")]
     pub(crate) svg: Option<PathBuf>,
     /// Print one JSON document instead of charts.

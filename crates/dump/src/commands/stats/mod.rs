@@ -12,7 +12,7 @@ use std::path::PathBuf;
 use corelog_format::{Batch, BatchHeader, Frame};
 
 use crate::failure::{Failure, Shown};
-use crate::output::render;
+use crate::output::{render, target};
 use crate::scan::select::Selection;
 use crate::scan::visit::{Order, each_batch};
 use crate::scan::walk::Flow;
@@ -80,6 +80,11 @@ pub(crate) fn run(
     selection: &Selection,
     output: &Output,
 ) -> Result<(), Failure> {
+    let prints_svg = output.svg.as_deref().filter(|path| target::is_stdout(path));
+    if let (Some(path), true) = (prints_svg, output.json) {
+        let why = "--svg and --json cannot share standard output; give --svg a file name";
+        return Err(Failure::not_ours(path, why));
+    }
     let mut stats = Stats::default();
     for partition in partitions {
         // Gaps are those within a partition.
@@ -92,10 +97,11 @@ pub(crate) fn run(
             Ok(Flow::Continue)
         })?;
     }
+    if prints_svg.is_some() {
+        return Ok(svg::write(&stats, &mut session.out)?);
+    }
     if let Some(path) = &output.svg {
-        // Never over something that is there: it could be a segment.
-        let file = std::fs::File::create_new(path).map_err(Failure::io(path, "create"))?;
-        svg::write(&stats, file).map_err(Failure::io(path, "write"))?;
+        svg::write(&stats, target::create(path)?).map_err(Failure::io(path, "write"))?;
         session.say(format_args!("{}: written", Shown(path)))?;
     }
     match output.json {

@@ -1,6 +1,5 @@
 //! Figures as one SVG file: a panel for each histogram, and the rate over time.
 
-use std::fs::File;
 use std::io::{self, BufWriter, Write};
 
 use super::Stats;
@@ -8,20 +7,26 @@ use crate::output::time::Utc;
 use crate::output::units::{Bytes, Micros};
 
 const WIDTH: u64 = 900;
-const PANEL: u64 = 190;
-const PLOT_LEFT: u64 = 20;
-const PLOT_WIDTH: u64 = WIDTH - 2 * PLOT_LEFT;
-const PLOT_HEIGHT: u64 = 110;
+const PANEL: u64 = 210;
+const MARGIN: u64 = 20;
+const PLOT_LEFT: u64 = 100;
+const PLOT_WIDTH: u64 = WIDTH - PLOT_LEFT - 60;
+const PLOT_HEIGHT: u64 = 120;
 
-/// A bar: its height as a count, the text below and the text that it shows when pointed at.
-struct Bar {
-    value: u64,
-    label: String,
-    hint: String,
+/// One bar chart.
+struct Panel {
+    title: String,
+    /// Each bar's value and tooltip.
+    bars: Vec<(u64, String)>,
+    /// The x value at each edge of a bar: one more than there are bars.
+    edges: Vec<String>,
+    x_title: String,
+    y_title: &'static str,
+    y_label: fn(u64) -> String,
 }
 
 /// Writes the file.
-pub(super) fn write(stats: &Stats, file: File) -> io::Result<()> {
+pub(super) fn write(stats: &Stats, file: impl Write) -> io::Result<()> {
     let mut out = BufWriter::new(file);
     let panels: Vec<_> = stats.histograms().into_iter().filter(|h| h.3.count > 0).collect();
     let height = 60 + (panels.len() as u64 + 1) * PANEL;
@@ -33,12 +38,12 @@ pub(super) fn write(stats: &Stats, file: File) -> io::Result<()> {
     )?;
     let title =
         format!("{} batches, {} messages, {}", stats.batches, stats.messages, Bytes(stats.bytes));
-    text(&mut out, PLOT_LEFT, 24, 15, &title)?;
+    text(&mut out, MARGIN, 24, 15, &title)?;
     if let Some((first, last)) = stats.times {
-        text(&mut out, PLOT_LEFT, 42, 11, &format!("{} to {}", Utc(first), Utc(last)))?;
+        text(&mut out, MARGIN, 42, 11, &format!("{} to {}", Utc(first), Utc(last)))?;
     }
     let mut top = 60;
-    for (_, name, unit, histogram) in panels {
+    for (key, name, unit, histogram) in panels {
         let say = |value| unit.text(value);
         let title = format!(
             "{name}: mean {}, p50 {}, p90 {}, p99 {}, {} to {}",
@@ -49,55 +54,111 @@ pub(super) fn write(stats: &Stats, file: File) -> io::Result<()> {
             say(histogram.min),
             say(histogram.max)
         );
-        let rows = histogram.powers().into_iter();
-        let bars = rows.map(|(from, to, count)| Bar {
-            value: count,
-            label: say(from),
-            hint: format!("{} to {}: {count}", say(from), say(to)),
-        });
-        panel(&mut out, top, &title, &bars.collect::<Vec<_>>())?;
+        let rows = histogram.powers();
+        let bars = rows
+            .iter()
+            .map(|&(from, to, count)| (count, format!("{} to {}: {count}", say(from), say(to))));
+        let edges = rows.iter().map(|row| row.0).chain(rows.last().map(|row| row.1));
+        let counts_messages = matches!(key, "payload_bytes" | "delay_us");
+        let panel = Panel {
+            title,
+            bars: bars.collect(),
+            edges: edges.map(say).collect(),
+            x_title: format!("{name} (logarithmic)"),
+            y_title: if counts_messages { "messages" } else { "batches" },
+            y_label: |count| count.to_string(),
+        };
+        panel.draw(&mut out, top)?;
         top += PANEL;
     }
-    let (start, width) = (stats.rate.start().unwrap_or(0), stats.rate.width_us());
-    let rates = stats.rate.rates();
-    let most = rates.iter().max().copied().unwrap_or(0);
-    let title = format!("bytes per second, up to {}, each bar {}", Bytes(most), Micros(width));
-    let bars = rates.into_iter().zip(0..).map(|(value, number)| Bar {
-        value,
-        label: String::new(),
-        hint: format!("{}: {}/s", Utc(start.saturating_add(number * width)), Bytes(value)),
-    });
-    panel(&mut out, top, &title, &bars.collect::<Vec<_>>())?;
+    rate(stats).draw(&mut out, top)?;
     writeln!(out, "</svg>")?;
     out.flush()
 }
 
-fn panel(out: &mut impl Write, top: u64, title: &str, bars: &[Bar]) -> io::Result<()> {
-    text(out, PLOT_LEFT, top + 14, 12, title)?;
-    let (base, most) = (top + 24 + PLOT_HEIGHT, bars.iter().map(|bar| bar.value).max());
-    let most = most.unwrap_or(1).max(1);
-    let step = PLOT_WIDTH / (bars.len() as u64).max(1);
-    for (bar, number) in bars.iter().zip(0..) {
-        let height = (u128::from(bar.value) * u128::from(PLOT_HEIGHT) / u128::from(most)) as u64;
-        let height = height.max(u64::from(bar.value > 0));
-        let (x, y) = (PLOT_LEFT + number * step, base - height);
-        let width = step.saturating_sub(2).max(1);
-        writeln!(
-            out,
-            "<rect x=\"{x}\" y=\"{y}\" width=\"{width}\" height=\"{height}\" fill=\"#3465a4\">\
-             <title>{}</title></rect>",
-            bar.hint
-        )?;
-        // Labels that would overlap are left out.
-        if !bar.label.is_empty() && (number * step) % 60 < step {
-            text(out, x, base + 14, 10, &bar.label)?;
+fn rate(stats: &Stats) -> Panel {
+    const SECOND: u64 = 1_000_000;
+    let (start, width) = (stats.rate.start().unwrap_or(0), stats.rate.width_us());
+    let rates = stats.rate.rates();
+    let (most, count) = (rates.iter().max().copied().unwrap_or(0), rates.len() as u64);
+    let time = |number: u64| Utc(start.saturating_add(number.saturating_mul(width)));
+    let edge = |number| {
+        let text = time(number).to_string();
+        let (date, clock) = text.split_once('T').unwrap_or_default();
+        match width {
+            0..SECOND => clock[..12].to_owned(),
+            _ if width.saturating_mul(count) < 86_400 * SECOND => clock[..8].to_owned(),
+            _ => format!("{date} {}", &clock[..5]),
         }
+    };
+    let bar = |(rate, number)| (rate, format!("{}: {}/s", time(number), Bytes(rate)));
+    Panel {
+        title: format!("bytes per second, up to {}, each bar {}", Bytes(most), Micros(width)),
+        bars: rates.into_iter().zip(0..).map(bar).collect(),
+        edges: (0..=count).filter(|_| count > 0).map(edge).collect(),
+        x_title: "server time (UTC)".to_owned(),
+        y_title: "throughput",
+        y_label: |rate| format!("{}/s", Bytes(rate)),
     }
-    writeln!(
-        out,
-        "<line x1=\"{PLOT_LEFT}\" y1=\"{base}\" x2=\"{}\" y2=\"{base}\" stroke=\"#888888\"/>",
-        PLOT_LEFT + PLOT_WIDTH
-    )
+}
+
+impl Panel {
+    fn draw(&self, out: &mut impl Write, top: u64) -> io::Result<()> {
+        text(out, MARGIN, top + 14, 12, &self.title)?;
+        let (base, right) = (top + 32 + PLOT_HEIGHT, PLOT_LEFT + PLOT_WIDTH);
+        let most = self.bars.iter().map(|bar| bar.0).max().unwrap_or(0).max(1);
+        let step = tick_step(most);
+        let ticks = most.div_ceil(step);
+        let full = u128::from(ticks) * u128::from(step);
+        for tick in 0..=ticks {
+            let y = base - tick * PLOT_HEIGHT / ticks;
+            line(out, (PLOT_LEFT - 4, y), (right, y), "#dddddd")?;
+            label(out, PLOT_LEFT - 8, y + 4, "end", &(self.y_label)(tick.saturating_mul(step)))?;
+        }
+        let count = (self.bars.len() as u64).max(1);
+        let edge = |number: u64| PLOT_LEFT + number * PLOT_WIDTH / count;
+        for ((value, hint), number) in self.bars.iter().zip(0..) {
+            let height = (u128::from(*value) * u128::from(PLOT_HEIGHT) / full) as u64;
+            let height = height.max(u64::from(*value > 0));
+            let (x, y) = (edge(number) + 1, base - height);
+            let width = (edge(number + 1) - edge(number)).saturating_sub(2).max(1);
+            writeln!(
+                out,
+                "<rect x=\"{x}\" y=\"{y}\" width=\"{width}\" height=\"{height}\" fill=\"#3465a4\">\
+                 <title>{hint}</title></rect>"
+            )?;
+        }
+        // Only every nth edge is labelled, so that labels do not overlap.
+        let label_width = 12 + 7 * self.edges.iter().map(String::len).max().unwrap_or(0) as u64;
+        let nth = (label_width * count).div_ceil(PLOT_WIDTH) as usize;
+        for (value, x) in self.edges.iter().zip((0..).map(edge)).step_by(nth) {
+            line(out, (x, base), (x, base + 4), "#555555")?;
+            label(out, x, base + 16, "middle", value)?;
+        }
+        line(out, (PLOT_LEFT, base), (right, base), "#555555")?;
+        line(out, (PLOT_LEFT, base), (PLOT_LEFT, base - PLOT_HEIGHT), "#555555")?;
+        label(out, PLOT_LEFT + PLOT_WIDTH / 2, base + 34, "middle", &self.x_title)?;
+        let (x, y) = (MARGIN + 6, base - PLOT_HEIGHT / 2);
+        writeln!(out, "<g transform=\"rotate(-90 {x} {y})\">")?;
+        label(out, x, y, "middle", self.y_title)?;
+        writeln!(out, "</g>")
+    }
+}
+
+/// The smallest of 1, 2, 5, 10, 20 and so on that reaches `most` in five steps.
+fn tick_step(most: u64) -> u64 {
+    let mut steps = (0..19).flat_map(|power| [1, 2, 5].map(|digit| digit * 10_u64.pow(power)));
+    steps.find(|step| most.div_ceil(*step) <= 5).unwrap_or(most)
+}
+
+fn line(out: &mut impl Write, from: (u64, u64), to: (u64, u64), colour: &str) -> io::Result<()> {
+    let ((x1, y1), (x2, y2)) = (from, to);
+    writeln!(out, "<line x1=\"{x1}\" y1=\"{y1}\" x2=\"{x2}\" y2=\"{y2}\" stroke=\"{colour}\"/>")
+}
+
+/// A label of an axis. Like [`text`], it is not escaped.
+fn label(out: &mut impl Write, x: u64, y: u64, anchor: &str, text: &str) -> io::Result<()> {
+    writeln!(out, "<text x=\"{x}\" y=\"{y}\" text-anchor=\"{anchor}\">{text}</text>")
 }
 
 /// A line of text: ours, without anything that XML would have to escape.

@@ -103,7 +103,8 @@ pub(crate) fn run(
     })?;
     let homes: Vec<_> = homes.iter().filter_map(|path| records::home(path)).collect();
     let mut named = homes.iter().filter(|home| named_homes.contains(&home.path));
-    if named.any(|home| home.catalog_damage.is_some() || home.clock.is_lost()) {
+    let is_incomplete = homes.iter().any(|home| home.incomplete.is_some());
+    if is_incomplete || named.any(|home| home.catalog_damage.is_some() || home.clock.is_lost()) {
         session.damage();
     }
     if how.json {

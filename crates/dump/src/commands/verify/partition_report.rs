@@ -215,6 +215,9 @@ pub(crate) fn home_json(home: &Home) -> Value {
     if let Some(damage) = &home.catalog_damage {
         object["catalog_damage"] = json!(damage);
     }
+    if home.incomplete.is_some() {
+        object["incomplete_backup"] = json!(true);
+    }
     object
 }
 
@@ -246,6 +249,9 @@ impl Display for Home {
         let path = Shown(&self.path);
         for trouble in self.clock.troubles() {
             writeln!(f, "          {path}: finding: the clock record's {trouble}")?;
+        }
+        if let Some(backup) = &self.incomplete {
+            writeln!(f, "corrupt   {backup}")?;
         }
         if let Some(damage) = &self.catalog_damage {
             let remedy = "restore a copy, or run `corelog-broker --rebuild-catalog`";

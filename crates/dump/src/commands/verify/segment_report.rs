@@ -25,7 +25,7 @@ pub(crate) fn segment_report(
 ) -> Result<Report, Failure> {
     // Before the log: then it is not ahead of it merely because both grow.
     let mut index = Some(IndexCheck::open(&segment.path, segment.links, access));
-    let mut source = Source::open_whole(&segment.path, segment.links, access)?;
+    let mut source = segment.open_whole(access)?;
     let known = known(partition, segment, durable);
     source.again_if_cut(|source| {
         let again = || IndexCheck::open(&segment.path, segment.links, access);

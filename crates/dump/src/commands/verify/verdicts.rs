@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 
 use crate::commands::verify;
 use crate::commands::verify::report::Report;
+use crate::scan::records::IncompleteBackup;
 use crate::scan::walk::Verdict;
 use crate::session::Session;
 use crate::source::Access;
@@ -45,6 +46,8 @@ pub fn verdicts(dir: &Path) -> Verdicts {
     let found = discover::discover(&[dir.to_path_buf()]);
     let mut verdicts = Verdicts { ignored: found.ignored, ..Verdicts::default() };
     verdicts.unread.extend(found.failures.iter().map(ToString::to_string));
+    let backups = found.homes.iter().filter_map(|home| IncompleteBackup::at(home));
+    verdicts.unread.extend(backups.map(|backup| backup.to_string()));
     let mut session = Session::silent(Access::default());
     for partition in &found.partitions {
         match verify::partition_reports(&mut session, partition) {

@@ -1,0 +1,70 @@
+//! Hex text to bytes: plain, with separators or `0x` prefixes, and with runs as `hex` prints them.
+
+use corelog_format::BATCH_BYTES_MAX;
+
+/// Decodes `text`. The error is the position of the first invalid character, counted from 1.
+pub(super) fn unhex(text: &[u8]) -> Result<Vec<u8>, usize> {
+    let is_separator = |byte: &u8| byte.is_ascii_whitespace() || b",:".contains(byte);
+    let mut next = 1;
+    let words = text.split(is_separator).map(|word| {
+        let place = next;
+        next += word.len() + 1;
+        (place, word)
+    });
+    let mut words = words.filter(|(_, word)| !word.is_empty());
+    let mut bytes = Vec::with_capacity(text.len() / 2);
+    while let Some((place, word)) = words.next() {
+        match word {
+            // `00 x 204` is 204 zeros.
+            b"x" => {
+                let byte = bytes.pop().ok_or(place)?;
+                let (place, count) = words.next().ok_or(place)?;
+                let count = str::from_utf8(count).ok().and_then(|count| count.parse().ok());
+                let len = count.and_then(|count: usize| count.checked_add(bytes.len()));
+                let len =
+                    len.filter(|len| (bytes.len() + 1..=BATCH_BYTES_MAX as usize).contains(len));
+                bytes.resize(len.ok_or(place)?, byte);
+            }
+            [b'0', b'x' | b'X', one] => bytes.push(digit(*one).ok_or(place + 2)?),
+            [b'0', b'x' | b'X', digits @ ..] if !digits.is_empty() => {
+                pairs(digits, place + 2, &mut bytes)?;
+            }
+            digits => pairs(digits, place, &mut bytes)?,
+        }
+    }
+    Ok(bytes)
+}
+
+fn pairs(digits: &[u8], first_place: usize, bytes: &mut Vec<u8>) -> Result<(), usize> {
+    for (pair, place) in digits.chunks(2).zip((first_place..).step_by(2)) {
+        let high = digit(pair[0]).ok_or(place)?;
+        // A digit without its partner is invalid itself.
+        let low = digit(*pair.get(1).ok_or(place)?).ok_or(place + 1)?;
+        bytes.push(high << 4 | low);
+    }
+    Ok(())
+}
+
+fn digit(byte: u8) -> Option<u8> {
+    char::from(byte).to_digit(16).map(|digit| digit as u8)
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn hex_and_what_is_not() {
+        let bytes = |text: &str| super::unhex(text.as_bytes());
+        assert_eq!(bytes(""), Ok(vec![]));
+        assert_eq!(bytes(" \t\r"), Ok(vec![]));
+        assert_eq!(bytes("00fFA9"), Ok(vec![0, 255, 0xA9]));
+        assert_eq!(bytes("  0a0B \r"), Ok(vec![10, 11]));
+        assert_eq!(bytes("0x0a, 0xB 07 x 2"), Ok(vec![10, 11, 7, 7]));
+        assert_eq!(bytes("0"), Err(1));
+        assert_eq!(bytes("001"), Err(3));
+        assert_eq!(bytes("00 1"), Err(4));
+        assert_eq!(bytes("0x"), Err(2));
+        assert_eq!(bytes("00 x 0"), Err(6));
+        assert_eq!(bytes("é0"), Err(1));
+        assert_eq!(bytes("0é"), Err(2));
+    }
+}

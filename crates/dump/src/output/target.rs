@@ -1,0 +1,20 @@
+//! Files that commands write their output to.
+
+use std::fs::File;
+use std::os::unix::fs::FileTypeExt;
+use std::path::Path;
+
+use crate::failure::Failure;
+
+/// Whether `path` stands for standard output.
+pub(crate) fn is_stdout(path: &Path) -> bool {
+    path.as_os_str() == "-" || path.as_os_str() == "/dev/stdout"
+}
+
+/// Creates a file or opens a pipe. An existing file is never overwritten: it could be a segment.
+pub(crate) fn create(path: &Path) -> Result<File, Failure> {
+    match std::fs::metadata(path).is_ok_and(|about| about.file_type().is_fifo()) {
+        true => File::options().write(true).open(path).map_err(Failure::io(path, "open")),
+        false => File::create_new(path).map_err(Failure::io(path, "create")),
+    }
+}

@@ -1,0 +1,194 @@
+//! Opens a file that was named on the command line: a regular file, gzip, a pipe or `-`.
+//!
+//! Reading needs random access, so anything but a plain file is first copied to an unnamed temporary file.
+
+use std::fs::File;
+use std::io::{self, Read};
+use std::os::fd::AsFd;
+use std::os::unix::fs::{FileExt, FileTypeExt};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use corelog_format::{BATCH_HEADER_LEN, first_nonzero};
+use flate2::read::MultiGzDecoder;
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::fs::{Mode, OFlags};
+
+use super::kind::{self, Kind, SEARCH_BYTES};
+use super::map::Pattern;
+use super::{Access, Links, Source};
+use crate::failure::{Failure, Shown};
+
+/// How long a named pipe may be without a writer.
+const WRITER_WAIT: Timespec = Timespec { tv_sec: 3, tv_nsec: 0 };
+
+const CHUNK_BYTES: u64 = 256 << 10;
+
+/// A named file and what it contains.
+#[derive(Debug)]
+pub(crate) struct Input {
+    /// What the content is.
+    pub(crate) kind: Kind,
+    /// The content, if it cannot be read from the path.
+    pub(crate) spool: Option<Spool>,
+    /// Why the spool holds only the beginning of the content.
+    pub(crate) cut_short: Option<Failure>,
+}
+
+/// An unnamed temporary file with the content of a pipe or a compressed file.
+#[derive(Debug, Clone)]
+pub(crate) struct Spool(Arc<File>);
+
+impl PartialEq for Spool {
+    fn eq(&self, other: &Spool) -> bool {
+        Arc::ptr_eq(&self.0, &other.0)
+    }
+}
+
+impl Eq for Spool {}
+
+impl Spool {
+    /// Opens the content. Messages call it `path`.
+    pub(crate) fn open(&self, path: &Path, access: Access) -> Result<Source, Failure> {
+        let file = self.0.try_clone().map_err(Failure::io(path, "open"))?;
+        Source::of_file(file, path, Access { direct: false, ours: true, ..access })
+    }
+
+    /// Whether there is no content.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.metadata().is_ok_and(|about| about.len() == 0)
+    }
+}
+
+/// Whether `path` stands for standard input.
+pub(crate) fn is_stdin(path: &Path) -> bool {
+    path.as_os_str() == "-"
+}
+
+/// Identifies the content of `path`. With `in_place`, pipes and compressed files are refused unread.
+pub(crate) fn open(path: &Path, in_place: bool) -> Result<Input, Failure> {
+    let refuse = |what: &str| {
+        let why = format!("this command cannot work on {what}; save the content to a plain file");
+        Err(Failure::not_ours(path, why))
+    };
+    if is_stdin(path) {
+        return if in_place { refuse("standard input") } else { spool(path, stdin(path)?) };
+    }
+    let file_type = std::fs::metadata(path).map_err(Failure::io(path, "open"))?.file_type();
+    if file_type.is_fifo() {
+        return if in_place { refuse("a pipe") } else { pipe(path) };
+    }
+    let mut source = Source::open(path, Links::Follow, Access::default())?;
+    source.around_cache();
+    source.expect(Pattern::Sparse);
+    // A file that cannot be read here is left to the command, which reports or skips the bad part.
+    match kind::of(path, &mut source).unwrap_or(Kind::Segment) {
+        Kind::Gzip if in_place => refuse("a compressed file"),
+        Kind::Gzip => spool(path, File::open(path).map_err(Failure::io(path, "open"))?),
+        kind => Ok(Input { kind, spool: None, cut_short: None }),
+    }
+}
+
+fn stdin(path: &Path) -> Result<File, Failure> {
+    static TAKEN: AtomicBool = AtomicBool::new(false);
+    if TAKEN.swap(true, Ordering::Relaxed) {
+        return Err(Failure::not_ours(path, "standard input can be read only once"));
+    }
+    let file = File::from(io::stdin().as_fd().try_clone_to_owned().map_err(Failure::Input)?);
+    if file.metadata().map_err(Failure::Input)?.file_type().is_char_device() {
+        let why = "standard input is a terminal or device; redirect a file or a pipe to it";
+        return Err(Failure::not_ours(path, why));
+    }
+    Ok(file)
+}
+
+fn pipe(path: &Path) -> Result<Input, Failure> {
+    let failed = |errno: rustix::io::Errno| Failure::io(path, "open")(errno.into());
+    // A blocking open would wait for a writer forever.
+    let flags = OFlags::RDONLY | OFlags::CLOEXEC | OFlags::NONBLOCK;
+    let file = File::from(rustix::fs::open(path, flags, Mode::empty()).map_err(failed)?);
+    let ready = poll(&mut [PollFd::new(&file, PollFlags::IN)], Some(&WRITER_WAIT));
+    let timed_out = ready.map_err(failed)? == 0;
+    rustix::fs::fcntl_setfl(&file, OFlags::empty()).map_err(failed)?;
+    let input = spool(path, file)?;
+    if timed_out && input.spool.as_ref().is_some_and(Spool::is_empty) {
+        return Err(Failure::not_ours(path, "nothing writes to this pipe; start the writer first"));
+    }
+    Ok(input)
+}
+
+/// Copies `file`, decompressed if it is gzip. Stops early if it is neither a segment nor an index.
+fn spool(path: &Path, mut file: File) -> Result<Input, Failure> {
+    let mut head = Vec::new();
+    let read = (&mut file).take(BATCH_HEADER_LEN as u64).read_to_end(&mut head);
+    read.map_err(Failure::io(path, "read"))?;
+    let is_gzip = kind::is_gzip(&head);
+    let raw = io::Cursor::new(head).chain(file);
+    let (from, doing): (Box<dyn Read>, _) = match is_gzip {
+        true => (Box::new(MultiGzDecoder::new(raw)), "decompress"),
+        false => (Box::new(raw), "read"),
+    };
+    let mut copier = Copier::new(path, from)?;
+    copier.copy_to(SEARCH_BYTES)?;
+    let kind = kind::of(path, &mut copier.to.open(path, Access::default())?)?;
+    let is_wanted = matches!(kind, Kind::Segment | Kind::Index);
+    if is_wanted {
+        copier.copy_to(u64::MAX)?;
+    }
+    match copier.error.map(Failure::io(path, doing)) {
+        Some(failure) if !is_wanted || copier.len == 0 => Err(failure),
+        cut_short => Ok(Input { kind, spool: Some(copier.to), cut_short }),
+    }
+}
+
+struct Copier<'a> {
+    path: &'a Path,
+    from: Box<dyn Read>,
+    to: Spool,
+    dir: PathBuf,
+    len: u64,
+    /// The read error that ended the copy.
+    error: Option<io::Error>,
+}
+
+impl<'a> Copier<'a> {
+    fn new(path: &'a Path, from: Box<dyn Read>) -> Result<Copier<'a>, Failure> {
+        // /tmp is often held in memory, so /var/tmp comes first.
+        let is_chosen = std::env::var_os("TMPDIR").is_some_and(|dir| !dir.is_empty());
+        let mut dir = if is_chosen { std::env::temp_dir() } else { PathBuf::from("/var/tmp") };
+        let mut file = tempfile::tempfile_in(&dir);
+        if file.is_err() && !is_chosen {
+            dir = PathBuf::from("/tmp");
+            file = tempfile::tempfile_in(&dir);
+        }
+        let to = Spool(Arc::new(file.map_err(|error| no_room(path, &dir, &error))?));
+        Ok(Copier { path, from, to, dir, len: 0, error: None })
+    }
+
+    /// Copies until the input ends or the spool has `len` bytes. Zeros become holes.
+    fn copy_to(&mut self, len: u64) -> Result<(), Failure> {
+        let failed = |error| no_room(self.path, &self.dir, &error);
+        let mut chunk = Vec::new();
+        while self.len < len && self.error.is_none() {
+            chunk.clear();
+            self.error = (&mut self.from).take(CHUNK_BYTES).read_to_end(&mut chunk).err();
+            if chunk.is_empty() {
+                break;
+            }
+            if first_nonzero(&chunk).is_some() {
+                self.to.0.write_all_at(&chunk, self.len).map_err(failed)?;
+            }
+            self.len += chunk.len() as u64;
+        }
+        self.to.0.set_len(self.len).map_err(failed)
+    }
+}
+
+fn no_room(path: &Path, dir: &Path, error: &io::Error) -> Failure {
+    let why = format!(
+        "cannot write a temporary copy to {}: {error}; set TMPDIR to a directory with free space",
+        Shown(dir)
+    );
+    Failure::not_ours(path, why)
+}

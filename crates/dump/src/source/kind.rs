@@ -1,0 +1,128 @@
+//! Tells from its content what a named file is. The name matters only if the content is unrecognisable.
+
+use std::path::Path;
+
+use corelog_format::{
+    BATCH_BYTES_MAX, BATCH_HEADER_LEN, BatchHeader, FileKind, INDEX_ENTRY_LEN, IndexEntry,
+    first_nonzero, next_header, parse_file_name,
+};
+
+use super::Source;
+use crate::failure::Failure;
+use crate::output::time::PLAUSIBLE_US;
+
+/// How far a batch header is searched for: beyond a damaged first batch of any size.
+pub(super) const SEARCH_BYTES: u64 = 2 * BATCH_BYTES_MAX;
+
+const HEAD_BYTES: usize = 4096;
+const WINDOW_BYTES: u64 = 1 << 20;
+
+/// Position and bytes of a signature, and what to tell the user.
+const FOREIGN: [(usize, &[u8], &str); 7] = [
+    (0, b"\x28\xb5\x2f\xfd", "it is compressed with zstd; pipe it in with zstd -dc"),
+    (0, b"\xfd7zXZ\0", "it is compressed with xz; pipe it in with xz -dc"),
+    (4, b"1AY&SY", "it is compressed with bzip2; pipe it in with bzip2 -dc"),
+    (0, b"\x04\x22\x4d\x18", "it is compressed with lz4; pipe it in with lz4 -dc"),
+    (0, b"PK\x03\x04", "it is a zip archive; unpack it first"),
+    (257, b"ustar", "it is a tar archive; unpack it first"),
+    (0, b"redb\x1a", "it is a catalog; pass the data directory"),
+];
+
+/// What a file contains.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Kind {
+    /// Batches, possibly damaged, or nothing but zeros.
+    Segment,
+    /// Index entries.
+    Index,
+    /// A gzip stream.
+    Gzip,
+    /// Something else, and how that shows.
+    Other(&'static str),
+}
+
+/// Whether a file that begins with `head` is gzip. A partition id can look like the signature.
+pub(super) fn is_gzip(head: &[u8]) -> bool {
+    head.starts_with(b"\x1f\x8b\x08") && BatchHeader::parse(head).is_err()
+}
+
+/// Whether the name is that of an index or of a copy of one, such as `{offset}.index.0`.
+pub(crate) fn has_index_name(path: &Path) -> bool {
+    path.extension().is_some_and(|extension| extension == "index")
+        || named_like(path) == Some(FileKind::Index)
+}
+
+/// The kind of partition file whose name this one begins with.
+fn named_like(path: &Path) -> Option<FileKind> {
+    let name = path.file_name()?.to_str()?;
+    let end = name.match_indices('.').nth(1).map_or(name.len(), |(at, _)| at);
+    parse_file_name(&name[..end]).map(|(_, kind)| kind)
+}
+
+/// Identifies the content of `source`, which is called `path`.
+pub(super) fn of(path: &Path, source: &mut Source) -> Result<Kind, Failure> {
+    let head = source.window(0, HEAD_BYTES as u64)?;
+    let head = head[..head.len().min(HEAD_BYTES)].to_vec();
+    if BatchHeader::parse(&head).is_ok() {
+        return Ok(Kind::Segment);
+    }
+    if is_gzip(&head) {
+        return Ok(Kind::Gzip);
+    }
+    let is_at = |at: usize, magic| head.get(at..).is_some_and(|rest| rest.starts_with(magic));
+    if let Some((.., what)) = FOREIGN.into_iter().find(|(at, magic, _)| is_at(*at, *magic)) {
+        return Ok(Kind::Other(what));
+    }
+    let is_text = is_text(&head);
+    if !is_text && named_like(path) == Some(FileKind::Log) {
+        return Ok(Kind::Segment);
+    }
+    if !is_text && (has_index_name(path) || is_index(&head)) {
+        return Ok(Kind::Index);
+    }
+    // The reserved bytes of a header that is damaged or cut short.
+    let header = &head[..head.len().min(BATCH_HEADER_LEN)];
+    let has_reserved = header.windows(64).any(|run| first_nonzero(run).is_none());
+    let is_log = path.extension().is_some_and(|extension| extension == "log");
+    Ok(match is_log && has_reserved || has_header_or_is_blank(source)? {
+        true => Kind::Segment,
+        false if is_text => Kind::Other("it contains text"),
+        false => Kind::Other("no batch header found"),
+    })
+}
+
+fn is_text(head: &[u8]) -> bool {
+    let is_utf8 = str::from_utf8(head).map_or_else(|error| error.error_len().is_none(), |_| true);
+    let is_control = |byte: &u8| *byte < b' ' && !b"\t\n\r\x0c\x1b".contains(byte);
+    // One byte may be the start of a partition id.
+    head.len() > 1 && is_utf8 && !head.iter().any(is_control)
+}
+
+fn is_index(head: &[u8]) -> bool {
+    let entries = head.as_chunks::<INDEX_ENTRY_LEN>().0.iter().map(IndexEntry::decode);
+    let entries: Vec<IndexEntry> = entries.collect();
+    !entries.is_empty()
+        && entries.iter().all(|entry| PLAUSIBLE_US.contains(&entry.base_timestamp))
+        && entries.is_sorted_by_key(|entry| entry.position)
+}
+
+fn has_header_or_is_blank(source: &mut Source) -> Result<bool, Failure> {
+    let (mut at, mut is_blank) = (0, true);
+    while at < source.len().min(SEARCH_BYTES) {
+        // Windows overlap, so that no header is split.
+        let mut window = source.window(at, WINDOW_BYTES + BATCH_HEADER_LEN as u64)?;
+        is_blank &= first_nonzero(window).is_none();
+        if window.contains(&0) {
+            while let Some(found) = next_header(window) {
+                // Small numbers before padding are common in other formats; a checksum is not small.
+                let header = BatchHeader::parse(&window[found..]);
+                if header.is_ok_and(|header| header.batch_checksum >> 48 != 0) {
+                    return Ok(true);
+                }
+                window = &window[found + 1..];
+            }
+        }
+        at += WINDOW_BYTES;
+    }
+    Ok(is_blank)
+}

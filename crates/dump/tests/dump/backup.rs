@@ -1,0 +1,61 @@
+//! Backups: incomplete ones are reported, and files shared by hard link are never modified.
+
+use std::fs;
+
+use corelog_format::INCOMPLETE_BACKUP_FILE;
+
+use crate::schema::assert_fits;
+use crate::support::{Scratch, Segment, dump, with_path};
+
+const PARTITION: &str = "streams/0/topics/0/partitions/0";
+
+#[test]
+fn an_incomplete_backup_is_reported_and_not_repaired() {
+    let scratch = Scratch::new();
+    scratch.file(INCOMPLETE_BACKUP_FILE, b"");
+    let check = |path: &std::path::Path| {
+        let ran = dump(with_path(&["verify"], path)).expect(1);
+        assert!(ran.out.contains("incomplete backup") && !ran.out.contains("catalog"), "{ran:?}");
+        let document = dump(with_path(&["verify", "--json"], path)).expect(1).json();
+        assert_fits(&document, "verify");
+        assert_eq!(document["data"][0]["incomplete_backup"], true);
+        for args in [&["repair"][..], &["repair", "--apply"], &["index", "rebuild", "--apply"]] {
+            let ran = dump(with_path(args, path)).expect(3);
+            assert_eq!(ran.err.matches("incomplete backup").count(), 1, "{ran:?}");
+        }
+    };
+    check(scratch.path());
+    let mut segment = Segment::new(0, 0, &[2, 2]);
+    segment.write(&scratch, PARTITION);
+    check(scratch.path());
+    segment.bytes.pop();
+    let log = segment.write(&scratch, PARTITION);
+    let partition = scratch.path().join(PARTITION);
+    check(&partition);
+    assert!(corelog_dump::repair(&partition, true).is_err_and(|why| why.contains("incomplete")));
+    assert!(corelog_dump::verdicts(scratch.path()).unread[0].contains("incomplete backup"));
+    assert_eq!(fs::read(log).unwrap(), segment.bytes);
+}
+
+#[test]
+fn a_repair_leaves_linked_copies_unchanged() {
+    for damaged in [&[2][..], &[1], &[0], &[0, 1, 2]] {
+        let scratch = Scratch::new();
+        let mut segment = Segment::new(0, 0, &[2, 2, 2]);
+        for batch in damaged {
+            segment.bytes[segment.batches[*batch].start + 320] ^= 1;
+        }
+        let log = segment.write(&scratch, "p");
+        let manifest = scratch.file("p/manifest", &segment.manifest_at(segment.bytes.len()));
+        let links = [log.with_extension("index"), log.clone(), manifest].map(|path| {
+            let link = scratch.path().join(path.file_name().unwrap());
+            fs::hard_link(&path, &link).unwrap();
+            (link, fs::read(path).unwrap())
+        });
+        dump(with_path(&["repair", "--apply"], &scratch.path().join("p"))).expect(0);
+        assert_ne!(fs::read(&log).ok(), Some(segment.bytes), "the log was repaired");
+        for (link, before) in links {
+            assert!(fs::read(&link).unwrap() == before, "{damaged:?}: {link:?} changed");
+        }
+    }
+}

@@ -1,0 +1,153 @@
+//! Named files are judged by their content: any name, gzip, pipes and standard input.
+
+use std::fs;
+use std::io::Write;
+use std::process::{Command, Stdio};
+
+use flate2::Compression;
+use flate2::write::GzEncoder;
+
+use crate::schema::assert_fits;
+use crate::support::{Scratch, Segment, binary, dump, dump_with_input, with_path};
+
+fn gzip(bytes: &[u8]) -> Vec<u8> {
+    let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());
+    encoder.write_all(bytes).unwrap();
+    encoder.finish().unwrap()
+}
+
+#[test]
+fn every_form_of_a_segment_reads_alike() {
+    let scratch = Scratch::new();
+    // This partition id begins with the gzip signature.
+    let mut segment = Segment::new(0x08_8b1f, 5, &[2, 3, 1]);
+    segment.bytes.resize(1 << 20, 0);
+    let (front, back) = segment.bytes.split_at(700);
+    let forms = [segment.bytes.clone(), gzip(&segment.bytes), [gzip(front), gzip(back)].concat()];
+    let plain = scratch.file("plain.log", &segment.bytes);
+    for args in [
+        &["show", "--messages", "--reverse"][..],
+        &["ls", "--json"],
+        &["verify", "--direct"],
+        &["stats", "--json"],
+        &["hex", "--offset", "7"],
+        &["extract"],
+        &["diff", plain.to_str().unwrap()],
+    ] {
+        let expected = dump(with_path(args, &plain)).expect(0).out;
+        let expected = |name: &str| expected.replace(plain.to_str().unwrap(), name);
+        for bytes in &forms {
+            let path = scratch.file("any name", bytes);
+            assert_eq!(
+                dump(with_path(args, &path)).expect(0).out,
+                expected(path.to_str().unwrap())
+            );
+            for name in ["-", "/dev/stdin"] {
+                let ran = dump_with_input([args, &[name]].concat(), bytes).expect(0);
+                assert_eq!(ran.out, expected(name), "{args:?}");
+            }
+        }
+    }
+}
+
+#[test]
+fn quarantined_files_can_be_read() {
+    let scratch = Scratch::new();
+    let mut segment = Segment::new(0, 0, &[2, 3, 1]);
+    segment.bytes[..300].fill(0xA5);
+    segment.write(&scratch, "p");
+    dump(with_path(&["repair", "--apply"], &scratch.path().join("p"))).expect(0);
+    let kept = |kind| scratch.path().join(format!("p/quarantine/{:020}.{kind}.0", 0));
+    for path in [kept("log"), scratch.file("renamed", &segment.bytes)] {
+        assert_eq!(dump(with_path(&["show", "--ndjson"], &path)).expect(1).lines().len(), 2);
+    }
+    assert_eq!(
+        dump(with_path(&["index", "show"], &kept("index"))).expect(0).out.lines().count(),
+        3
+    );
+}
+
+#[test]
+fn other_content_is_not_a_segment() {
+    let scratch = Scratch::new();
+    let text = "12:00:01 started\n".repeat(100).into_bytes();
+    let tar = [&[0; 257][..], b"ustar", &[0; 250], &Segment::new(0, 0, &[1]).bytes].concat();
+    for (name, bytes, cause) in [
+        ("server.log", &text[..], "text"),
+        ("00000000000000000000.log", &text, "text"),
+        ("server.log.gz", &gzip(&text), "text"),
+        ("junk.log", &[0xA5; 1000], "no batch header"),
+        ("a.zst", b"\x28\xb5\x2f\xfd\0\0", "zstd -dc"),
+        ("a.tgz", &gzip(&tar), "tar archive"),
+        ("entries", &Segment::new(0, 0, &[1, 1]).index_bytes(), "index show"),
+    ] {
+        let ran = dump(with_path(&["verify"], &scratch.file(name, bytes))).expect(2);
+        assert!(ran.err.contains("not a segment: ") && ran.err.contains(cause), "{ran:?}");
+        assert_eq!(ran.out, "");
+    }
+}
+
+#[test]
+fn an_endless_pipe_of_text_is_refused() {
+    let mut command = binary();
+    command.args(["verify", "-"]).stdin(Stdio::piped()).stderr(Stdio::piped());
+    let mut child = command.spawn().unwrap();
+    let mut stdin = child.stdin.take().unwrap();
+    let megabyte = vec![b'y'; 1 << 20];
+    assert!((0..200).any(|_| stdin.write_all(&megabyte).is_err()), "it reads on");
+    let output = child.wait_with_output().unwrap();
+    assert!(String::from_utf8_lossy(&output.stderr).contains("it contains text"), "{output:?}");
+}
+
+#[test]
+fn a_truncated_gzip_is_read_as_far_as_it_goes() {
+    let packed = gzip(&Segment::new(0, 0, &[2, 3]).bytes);
+    let ran = dump_with_input(["show", "-"], &packed[..packed.len() - 4]).expect(2);
+    assert!(ran.err.contains("cannot decompress") && ran.out.lines().count() == 2, "{ran:?}");
+}
+
+#[test]
+fn streams_that_cannot_be_used_name_the_cause() {
+    let scratch = Scratch::new();
+    let bytes = Segment::new(0, 0, &[2]).bytes;
+    let packed = scratch.file("00000000000000000000.log", &gzip(&bytes));
+    for args in [&["repair", "--apply"][..], &["index", "rebuild", "--apply"], &["follow"]] {
+        assert!(dump(with_path(args, &packed)).expect(2).err.contains("compressed"));
+        assert!(dump([args, &["-"]].concat()).expect(2).err.contains("standard input"));
+    }
+    assert!(dump_with_input(["diff", "-", "-"], &bytes).expect(2).err.contains("only once"));
+    assert!(dump(["verify", "-"]).expect(0).err.contains("empty"));
+    let output = binary().arg("ls").arg(&packed).env("TMPDIR", scratch.path().join("no")).output();
+    assert!(String::from_utf8_lossy(&output.unwrap().stderr).contains("set TMPDIR"));
+    let fifo = scratch.path().join("fifo");
+    assert!(Command::new("mkfifo").arg(&fifo).status().unwrap().success());
+    assert!(dump(with_path(&["ls"], &fifo)).expect(2).err.contains("nothing writes"));
+}
+
+#[test]
+fn index_commands_take_an_index() {
+    let scratch = Scratch::new();
+    let segment = Segment::new(0, 0, &[2, 3, 1]);
+    let log = segment.write(&scratch, "p");
+    let index = log.with_extension("index");
+    assert!(dump(with_path(&["index", "check"], &index)).expect(0).out.starts_with("ok"));
+    let expected = dump(with_path(&["index", "show"], &log)).expect(0).out;
+    fs::remove_file(log).unwrap();
+    assert_eq!(dump(with_path(&["index", "show"], &index)).expect(0).out, expected);
+    let piped = dump_with_input(["index", "show", "-"], &gzip(&segment.index_bytes()));
+    assert_eq!(piped.expect(0).out, expected);
+    let document = dump(with_path(&["index", "show", "--json"], &index)).expect(0).json();
+    assert_fits(&document, "index-show");
+    assert_eq!(document["entries"][2]["base_offset"], 5);
+}
+
+#[test]
+fn extract_writes_to_standard_output_for_a_dash() {
+    let scratch = Scratch::new();
+    let segment = Segment::new(0, 0, &[2, 3]);
+    let log = segment.write(&scratch, "p");
+    let mut command = binary();
+    command.args(["extract", "-o", "-"]).arg(log).current_dir(scratch.path());
+    assert_eq!(command.output().unwrap().stdout, segment.bytes);
+    assert!(!scratch.path().join("-").exists());
+}
