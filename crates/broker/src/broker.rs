@@ -13,6 +13,7 @@ use corelog::error::{CloseError, OpenError, RunError};
 use corelog::machine::{DirectIo, Resources, Runtime, raise_soft_limits};
 use futures_lite::future::block_on;
 
+use crate::backup;
 use crate::credentials::{self, Gate, PasswordFileError};
 use crate::health::Supervisor;
 use crate::limits::ClientsMay;
@@ -89,7 +90,7 @@ impl Config {
         }
     }
 
-    fn builder(&self, resources: Resources) -> EngineBuilder {
+    pub(crate) fn builder(&self, resources: Resources) -> EngineBuilder {
         let builder = Engine::builder(&self.data)
             .runtime(self.runtime.unwrap_or_else(Runtime::best_available))
             .resources(resources)
@@ -108,6 +109,8 @@ impl Config {
 #[must_use = "dropping the broker stops it"]
 pub struct Broker {
     supervisor: Supervisor,
+    /// Declared, and so dropped, before the engine.
+    control: Option<backup::Server>,
     engine: Engine,
     shared: Arc<Shared>,
     exporter: Option<Exporter>,
@@ -182,8 +185,9 @@ impl Broker {
             Arc::new(Shared::new(port.address, config.data, gate, may, poll_bytes, shards));
         let supervisor =
             Supervisor::start(engine.client(), Arc::clone(&shared)).map_err(StartError::Thread)?;
+        let control = backup::Server::start(engine.client(), &shared);
         let mut broker =
-            Broker { supervisor, engine, shared, exporter: None, made, stops: Vec::new() };
+            Broker { supervisor, control, engine, shared, exporter: None, made, stops: Vec::new() };
         if is_changed {
             broker.shared.events.password_changed();
         }
@@ -236,14 +240,17 @@ impl Broker {
         left
     }
 
-    /// Ends all connections, makes everything durable and closes the engine.
+    /// Ends all connections, makes everything durable and closes the engine. A running backup fails.
     ///
     /// # Errors
     /// See [`CloseError`].
     pub fn stop(self) -> Result<(), CloseError> {
-        let Broker { engine, exporter, supervisor, .. } = self;
+        let Broker { engine, exporter, supervisor, control, .. } = self;
         drop((exporter, supervisor));
-        engine.close_blocking()
+        match control {
+            Some(control) => control.stop_then(|| engine.close_blocking()),
+            None => engine.close_blocking(),
+        }
     }
 
     fn listen_on(&mut self, shard: usize, socket: OwnedFd) -> Result<(), StartError> {

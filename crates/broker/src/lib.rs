@@ -14,9 +14,10 @@
 //!
 //! `clients` and `session` track connections and logins, and `credentials` checks passwords.
 //! `limits` enforces memory limits and timeouts. `config` reads the options; `log`, `scrape` and
-//! `health` provide logs, metrics and readiness.
+//! `health` provide logs, metrics and readiness. `backup` is the backup command and its socket.
 #![forbid(unsafe_code)]
 
+mod backup;
 mod broker;
 mod clients;
 pub mod config;
@@ -36,6 +37,7 @@ mod wire;
 #[doc(hidden)]
 pub mod probe;
 
+pub use backup::{BackupError, BackupReport, back_up};
 pub use broker::{Broker, Config, StartError};
 pub use credentials::PasswordFileError;
 pub use limits::ClientsMay;

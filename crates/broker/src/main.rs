@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use corelog::TopicConfig;
 use corelog::streams::{AdoptedTopic, rebuild_catalog};
 use corelog_broker::config::{self, ConfigError, Settings};
-use corelog_broker::{Broker, PASSWORD_VARIABLE, log_to_stderr};
+use corelog_broker::{Broker, PASSWORD_VARIABLE, back_up, log_to_stderr};
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 
@@ -24,6 +24,12 @@ fn main() -> ExitCode {
         Err(ConfigError::Flags(error)) => error.exit(),
         Err(error) => return told(&error, USAGE),
     };
+    // A rebuild uses no option but the data directory.
+    if (settings.print || settings.rebuild.is_none())
+        && let Err(error) = settings.check()
+    {
+        return told(&error, 1);
+    }
     if settings.print {
         print!("{}", settings.printed());
         return ExitCode::SUCCESS;
@@ -35,8 +41,20 @@ fn main() -> ExitCode {
 }
 
 fn told(error: &dyn std::error::Error, code: u8) -> ExitCode {
-    eprintln!("corelog-broker: {error}");
+    eprintln!("corelog-broker: {}", printable(error));
     ExitCode::from(code)
+}
+
+/// Escapes the control characters that a path may contain.
+fn printable(text: &dyn std::fmt::Display) -> String {
+    let mut out = String::new();
+    for char in text.to_string().chars() {
+        match char.is_control() && char != '\n' {
+            true => out.extend(char.escape_default()),
+            false => out.push(char),
+        }
+    }
+    out
 }
 
 fn rebuild(data: &Path, config: TopicConfig) -> Result<(), Box<dyn std::error::Error>> {
@@ -76,15 +94,20 @@ fn run(mut settings: Settings) -> Result<(), Box<dyn std::error::Error>> {
         return rebuild(&settings.broker.data, config);
     }
     settings.broker.raise_soft_limits = true;
-    let mut signals = Signals::new([SIGINT, SIGTERM])?;
     let log = log_to_stderr(settings.log_level, settings.log_format)?;
-    let ended = serve(settings, &mut signals);
+    let ended = match &settings.backup {
+        Some(to) => back_up(&settings.broker, to)
+            .map(|report| println!("{}", printable(&report)))
+            .map_err(Into::into),
+        None => serve(settings),
+    };
     log.finish();
     ended
 }
 
 /// Until a signal comes, and then in order: see [`Broker::drain`].
-fn serve(settings: Settings, signals: &mut Signals) -> Result<(), Box<dyn std::error::Error>> {
+fn serve(settings: Settings) -> Result<(), Box<dyn std::error::Error>> {
+    let mut signals = Signals::new([SIGINT, SIGTERM])?;
     let mut broker = Broker::start(settings.broker)?;
     if let Some(password) = broker.made_password() {
         eprintln!(

@@ -7,7 +7,7 @@ use std::path::Path;
 use toml::de::{DeTable, DeValue};
 
 use super::ConfigError;
-use super::options;
+use super::options::{self, OPTIONS};
 
 /// Longest file, bytes.
 const LEN_MAX: u64 = 1 << 20;
@@ -26,17 +26,28 @@ pub(super) struct Entry {
 /// It cannot be read, is no TOML, or has something that is no option.
 pub(super) fn read(path: &Path) -> Result<Vec<Entry>, ConfigError> {
     let failed = |line, why| ConfigError::File { path: path.to_owned(), line, why };
-    let mut text = String::new();
-    let file = File::open(path).and_then(|file| file.take(LEN_MAX + 1).read_to_string(&mut text));
+    let mut bytes = Vec::new();
+    let file = File::open(path).and_then(|file| file.take(LEN_MAX + 1).read_to_end(&mut bytes));
     file.map_err(|error| failed(None, error.to_string()))?;
-    if text.len() as u64 > LEN_MAX {
+    if bytes.len() as u64 > LEN_MAX {
         return Err(failed(None, format!("the file is larger than {LEN_MAX} bytes")));
     }
-    parse(&text).map_err(|(line, why)| failed(Some(line), why))
+    if matches!(bytes[..], [0xFF, 0xFE, ..] | [0xFE, 0xFF, ..]) {
+        return Err(failed(None, "the file is UTF-16; save it as UTF-8".to_owned()));
+    }
+    let text = str::from_utf8(&bytes).map_err(|error| {
+        let line = line_at(&bytes, error.valid_up_to());
+        failed(Some(line), "invalid UTF-8; save the file as UTF-8".to_owned())
+    })?;
+    parse(text.trim_start_matches('\u{feff}')).map_err(|(line, why)| failed(Some(line), why))
+}
+
+fn line_at(text: &[u8], at: usize) -> usize {
+    text.iter().take(at).filter(|byte| **byte == b'\n').count() + 1
 }
 
 fn parse(text: &str) -> Result<Vec<Entry>, (usize, String)> {
-    let line_at = |at: usize| text.bytes().take(at).filter(|byte| *byte == b'\n').count() + 1;
+    let line_at = |at| line_at(text.as_bytes(), at);
     let table = DeTable::parse(text).map_err(|error| {
         let at = error.span().map_or(0, |span| span.start);
         (line_at(at), error.message().to_owned())
@@ -44,35 +55,75 @@ fn parse(text: &str) -> Result<Vec<Entry>, (usize, String)> {
     let mut pairs: Vec<_> = table.get_ref().iter().collect();
     // The first mistake in the file is the one that is told.
     pairs.sort_unstable_by_key(|(key, _)| key.span().start);
-    let entries = pairs.into_iter().map(|(key, value)| {
-        let (line, key) = (line_at(key.span().start), key.get_ref());
-        let option = options::find(key).ok_or_else(|| (line, unknown(key)))?;
-        let text = match value.get_ref() {
-            DeValue::String(text) => text.to_string(),
-            DeValue::Boolean(flag) if options::OPTIONS[option].value == "BOOL" => flag.to_string(),
-            DeValue::Integer(number) => i128::from_str_radix(number.as_str(), number.radix())
-                .map_err(|_| (line, format!("{key}: the number is too large")))?
-                .to_string(),
-            other => {
-                let kind = other.type_str();
-                return Err((
-                    line,
-                    format!("{key}: expected a string or an integer, found {kind}"),
-                ));
+    let mut entries: Vec<Entry> = Vec::new();
+    for (key, value) in pairs {
+        let (line, key, value) = (line_at(key.span().start), key.get_ref(), value.get_ref());
+        let option = options::find(&canonical(key)).ok_or_else(|| (line, unknown(key, value)))?;
+        if let Some(first) = entries.iter().find(|entry| entry.option == option) {
+            return Err((line, format!("{key}: already set on line {}", first.line)));
+        }
+        let text = match (value, OPTIONS[option].value) {
+            (DeValue::Boolean(flag), "BOOL") => Ok(flag.to_string()),
+            (DeValue::Array(items), "LIST") => {
+                let items = items.iter().map(|item| scalar(item.get_ref()));
+                items.collect::<Result<Vec<_>, _>>().map(|items| items.join(","))
             }
+            _ => scalar(value),
         };
-        Ok(Entry { option, line, text })
-    });
-    entries.collect()
+        entries.push(Entry {
+            option,
+            line,
+            text: text.map_err(|why| (line, format!("{key}: {why}")))?,
+        });
+    }
+    Ok(entries)
 }
 
-fn unknown(key: &str) -> String {
-    match key {
-        "root_password" | "password" => {
-            format!("unknown key {key:?}: set the password with the CORELOG_ROOT_PASSWORD variable")
+/// A string or a whole number, as it would be written in a flag.
+fn scalar(value: &DeValue<'_>) -> Result<String, String> {
+    let wrong = || format!("expected a string or an integer, found {}", value.type_str());
+    match value {
+        DeValue::String(text) => Ok(text.to_string()),
+        DeValue::Integer(number) => i128::from_str_radix(number.as_str(), number.radix())
+            .map(|number| number.to_string())
+            .map_err(|_| "the number is too large".to_owned()),
+        DeValue::Float(number) => {
+            let whole = number.as_str().parse::<f64>().ok().filter(|number| number.fract() == 0.0);
+            whole.map(|number| number.to_string()).ok_or_else(wrong)
         }
-        _ => format!("unknown key {key:?}: see corelog-broker --help"),
+        _ => Err(wrong()),
     }
+}
+
+/// A key may be spelled like its flag, and in any case.
+fn canonical(key: &str) -> String {
+    key.to_ascii_lowercase().replace('-', "_")
+}
+
+fn unknown(key: &str, value: &DeValue<'_>) -> String {
+    let name = canonical(key);
+    let advice = match name.strip_prefix("corelog_").unwrap_or(&name) {
+        "root_password" | "password" => {
+            "set the password with the CORELOG_ROOT_PASSWORD variable".to_owned()
+        }
+        _ if value.is_table() => {
+            "the file has no sections; write flat keys such as engine_cache_bytes".to_owned()
+        }
+        name => match closest(name) {
+            Some(known) => format!("did you mean {known:?}?"),
+            None => "see corelog-broker --help".to_owned(),
+        },
+    };
+    format!("unknown key {key:?}: {advice}")
+}
+
+/// The most similar key, if any is similar.
+fn closest(name: &str) -> Option<&'static str> {
+    let scores = OPTIONS.iter().map(|option| {
+        let short = option.key.trim_start_matches("engine_");
+        (strsim::jaro(name, option.key).max(strsim::jaro(name, short)), option.key)
+    });
+    scores.filter(|(score, _)| *score > 0.8).max_by(|a, b| a.0.total_cmp(&b.0)).map(|(_, key)| key)
 }
 
 #[cfg(test)]

@@ -23,10 +23,12 @@ Options can be set by flag (--log-level), environment variable (CORELOG_LOG_LEVE
 
 const EXAMPLE: &str = "\
 Example: CORELOG_ROOT_PASSWORD=iggy corelog-broker --data /var/lib/corelog
+Backup:  corelog-broker --data /var/lib/corelog --backup /srv/backups/monday
 
 SIGTERM or SIGINT starts a graceful shutdown. A second signal stops waiting for connections.
 
-Exit status: 0 after a clean shutdown, 1 if startup or shutdown failed, 2 for invalid options.";
+Exit status: 0 on success; 1 if a limit is out of range, or startup, shutdown or a backup failed;
+2 for unknown or malformed options.";
 
 /// What stands on the command line.
 pub(super) struct Flags {
@@ -51,7 +53,12 @@ impl Flags {
 
     pub(super) fn rebuild(&self) -> Option<TopicConfig> {
         let durability = self.matches.get_one::<String>("rebuild-catalog")?;
-        Some(TopicConfig { enforce_fsync: durability == "persisted", ..TopicConfig::default() })
+        let enforce_fsync = durability.eq_ignore_ascii_case("persisted");
+        Some(TopicConfig { enforce_fsync, ..TopicConfig::default() })
+    }
+
+    pub(super) fn backup(&self) -> Option<&PathBuf> {
+        self.matches.get_one::<PathBuf>("backup")
     }
 
     pub(super) fn print(&self) -> bool {
@@ -77,17 +84,27 @@ fn command() -> Command {
     let print = Arg::new("print-config")
         .long("print-config")
         .action(ArgAction::SetTrue)
-        .help("Print the effective options and their sources as TOML, then exit");
+        .help("Check the options, print them and their sources as TOML, then exit");
     let rebuild = Arg::new("rebuild-catalog")
         .long("rebuild-catalog")
         .value_name("DURABILITY")
         .value_parser(["persisted", "replicated"])
+        .ignore_case(true)
         .num_args(0..=1)
         .default_missing_value("persisted")
         .help(
             "Add every partition directory to the catalog, then exit. Use this for a lost or \
              outdated catalog, or to import an Iggy server's data. Adopted topics get this \
              durability (persisted if omitted)",
+        );
+    let backup = Arg::new("backup")
+        .long("backup")
+        .value_name("DEST")
+        .value_parser(clap::value_parser!(PathBuf))
+        .conflicts_with("rebuild-catalog")
+        .help(
+            "Write a consistent copy of the data directory to this new or empty directory, then \
+             exit. A running broker keeps serving. To restore, start a broker on the copy",
         );
     debug_assert!(LONG_ABOUT.contains(PASSWORD_VARIABLE));
     Command::new("corelog-broker")
@@ -101,6 +118,7 @@ fn command() -> Command {
         .arg(config)
         .arg(print)
         .arg(rebuild)
+        .arg(backup)
         .args(options)
 }
 

@@ -51,9 +51,7 @@ impl Kind for PathBuf {
 
 impl Kind for SocketAddr {
     fn parse(text: &str) -> Result<SocketAddr, String> {
-        text.parse().map_err(|_| {
-            format!("{text:?}: expected an address such as 127.0.0.1:8090 or [::]:8090")
-        })
+        super::address::parse(text)
     }
 
     fn show(&self) -> Option<String> {
@@ -63,7 +61,9 @@ impl Kind for SocketAddr {
 
 impl Kind for usize {
     fn parse(text: &str) -> Result<usize, String> {
-        text.parse().map_err(|_| format!("{text:?}: expected a non-negative integer"))
+        text.replace('_', "")
+            .parse()
+            .map_err(|_| format!("{text:?}: expected a non-negative integer"))
     }
 
     fn show(&self) -> Option<String> {
@@ -109,7 +109,7 @@ impl Kind for Size {
     fn parse(text: &str) -> Result<Size, String> {
         let wrong =
             || format!("{text:?}: expected a size such as 64MiB, 500kB or a number of bytes");
-        let size = ByteSize::from_str(text).map_err(|_| wrong())?;
+        let size = ByteSize::from_str(&text.replace('_', "")).map_err(|_| wrong())?;
         usize::try_from(size.as_u64()).map(Size).map_err(|_| wrong())
     }
 
@@ -125,8 +125,13 @@ impl Kind for Size {
 
 impl Kind for Duration {
     fn parse(text: &str) -> Result<Duration, String> {
-        let time = humantime::parse_duration(text);
-        time.map_err(|_| format!("{text:?}: expected a duration such as 500ms, 30s or 5min"))
+        // As written first: M is months, and m is minutes.
+        let time = humantime::parse_duration(text)
+            .or_else(|_| humantime::parse_duration(&text.to_ascii_lowercase()));
+        time.map_err(|_| match text.parse::<u64>() {
+            Ok(number) => format!("{text:?}: the unit is missing; write {number}s or {number}ms"),
+            Err(_) => format!("{text:?}: expected a duration such as 500ms, 30s or 5min"),
+        })
     }
 
     fn show(&self) -> Option<String> {
@@ -136,7 +141,7 @@ impl Kind for Duration {
 
 impl<T: FromStr<Err: Display> + Display> Kind for Word<T> {
     fn parse(text: &str) -> Result<Word<T>, String> {
-        text.parse().map(Word).map_err(|error| format!("{text:?}: {error}"))
+        text.to_ascii_lowercase().parse().map(Word).map_err(|error| format!("{text:?}: {error}"))
     }
 
     fn show(&self) -> Option<String> {
@@ -156,7 +161,7 @@ impl Kind for Runtime {
 
 impl Kind for DirectIo {
     fn parse(text: &str) -> Result<DirectIo, String> {
-        match text {
+        match text.to_ascii_lowercase().as_str() {
             "required" => Ok(DirectIo::Required),
             "preferred" => Ok(DirectIo::Preferred),
             _ => Err(format!("{text:?}: expected one of required, preferred")),
@@ -171,25 +176,25 @@ impl Kind for DirectIo {
     }
 }
 
-/// CPUs by number: `0,2-5`.
+/// CPUs by number: `0,2-5`, `[0, 1]` or `0 1`.
 impl Kind for Vec<usize> {
     fn parse(text: &str) -> Result<Vec<usize>, String> {
         /// No machine has more.
         const MAX: usize = 1 << 16;
         let wrong = || format!("{text:?}: expected a CPU list such as 0,2-5");
-        let mut cpus = Vec::new();
-        for part in text.split(',') {
+        let list = text.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(text);
+        let list = list.split('-').map(str::trim).collect::<Vec<_>>().join("-");
+        let mut is_listed = vec![false; MAX];
+        for part in list.split(',').flat_map(|part| part.trim().split(' ')) {
             let (first, last) = part.split_once('-').unwrap_or((part, part));
             let number = |text: &str| text.trim().parse::<usize>().ok().filter(|cpu| *cpu < MAX);
             let (first, last) = number(first).zip(number(last)).ok_or_else(wrong)?;
             if first > last {
                 return Err(wrong());
             }
-            cpus.extend(first..=last);
+            is_listed[first..=last].fill(true);
         }
-        cpus.sort_unstable();
-        cpus.dedup();
-        Ok(cpus)
+        Ok((0..MAX).filter(|cpu| is_listed[*cpu]).collect())
     }
 
     fn show(&self) -> Option<String> {

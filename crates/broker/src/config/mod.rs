@@ -3,18 +3,23 @@
 //! | module | contents |
 //! | --- | --- |
 //! | `options` | the table of all options |
-//! | `kinds` | parsing and formatting of sizes, durations and addresses |
+//! | `kinds` | parsing and formatting of sizes, durations and words |
+//! | `address`, `path` | host names, and paths that start with `~` |
 //! | `file` | the TOML file |
 //! | `flags` | the command line |
 //! | `read` | merges the sources |
+//! | `check` | ranges and conflicts |
 //!
 //! The option `log_level` is `--log-level` on the command line, `CORELOG_LOG_LEVEL` in the environment
 //! and `log_level` in the file. Flags override the environment, which overrides the file.
 
+mod address;
+mod check;
 mod file;
 mod flags;
 mod kinds;
 mod options;
+mod path;
 mod read;
 
 use std::path::PathBuf;
@@ -42,6 +47,8 @@ pub struct Settings {
     pub print: bool,
     /// Rebuild the catalog instead of serving, and give adopted topics this configuration.
     pub rebuild: Option<corelog::TopicConfig>,
+    /// Back up the data directory to this path instead of serving.
+    pub backup: Option<PathBuf>,
 }
 
 /// Where the value of an option is from. The last one that has any holds.
@@ -81,4 +88,7 @@ pub enum ConfigError {
     /// No data directory is configured.
     #[error("no data directory: set --data, CORELOG_DATA, or `data` in the --config file")]
     NoData,
+    /// An option is out of range or conflicts with others.
+    #[error("{0}")]
+    Invalid(String),
 }

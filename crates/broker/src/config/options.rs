@@ -60,11 +60,25 @@ pub(super) fn defaults() -> Settings {
         sources: vec![super::Source::Default; OPTIONS.len()],
         print: false,
         rebuild: None,
+        backup: None,
     }
 }
 
-/// An option whose field is of a kind, or is what a kind wraps.
+/// An option whose field is of a kind, or is what a kind wraps. The word after `or` unsets it.
 macro_rules! option {
+    ($key:literal, $value:literal or $none:literal, $kind:ty, $($field:ident).+, $help:literal) => {
+        Opt {
+            key: $key, value: $value, help: $help,
+            set: |settings, text| {
+                settings.$($field).+ = match text.eq_ignore_ascii_case($none) {
+                    true => None,
+                    false => <$kind as Kind>::parse(text)?,
+                };
+                Ok(())
+            },
+            show: |settings| settings.$($field).+.show(),
+        }
+    };
     ($key:literal, $value:literal, in $wrap:ident, $($field:ident).+, $help:literal) => {
         Opt {
             key: $key, value: $value, help: $help,
@@ -92,16 +106,16 @@ pub(super) const OPTIONS: &[Opt] = &[
     option!("data", "DIR", PathBuf, broker.data,
         "Data directory, created if missing"),
     option!("listen", "ADDRESS", SocketAddr, broker.listen,
-        "Address to listen on for clients"),
-    option!("metrics", "ADDRESS", Option<SocketAddr>, broker.metrics,
+        "IP address or host name, and port, to listen on for clients"),
+    option!("metrics", "ADDRESS" or "off", Option<SocketAddr>, broker.metrics,
         "Address to serve /metrics, /health and /ready on over HTTP; disabled if unset"),
-    option!("shards", "N", Option<usize>, broker.shards,
+    option!("shards", "N" or "auto", Option<usize>, broker.shards,
         "Number of shards; by default one per CPU, within the cgroup's limits"),
-    option!("cpus", "LIST", Option<Vec<usize>>, broker.cpus,
+    option!("cpus", "LIST" or "all", Option<Vec<usize>>, broker.cpus,
         "CPUs that shards may run on, such as 0,2-5; all by default"),
     option!("direct_io", "WORD", DirectIo, broker.direct_io,
         "Without O_DIRECT support: required (fail to start) or preferred (start anyway)"),
-    option!("runtime", "NAME", Option<Runtime>, broker.runtime,
+    option!("runtime", "NAME" or "auto", Option<Runtime>, broker.runtime,
         "I/O runtime: ring or glommio; by default ring if the kernel supports it"),
     option!("skip_damage", "BOOL", bool, broker.skip_damage,
         "Let polls skip corrupt messages instead of failing until the partition is repaired"),

@@ -2,11 +2,10 @@
 
 use std::ffi::{OsStr, OsString};
 use std::fmt::Write;
-use std::path::PathBuf;
 
 use super::flags::Flags;
 use super::options::{OPTIONS, Opt, defaults, find};
-use super::{ConfigError, Settings, Source, file};
+use super::{ConfigError, Settings, Source, file, path};
 use crate::{PASSWORD_VARIABLE, RootPassword};
 
 /// Reads the command line, the environment, and the file that one of them names. `variable` looks up
@@ -20,26 +19,36 @@ pub fn read(
 ) -> Result<Settings, ConfigError> {
     let flags = Flags::parse(args)?;
     let mut settings = Settings { print: flags.print(), rebuild: flags.rebuild(), ..defaults() };
-    let named = flags.config().or_else(|| variable("CORELOG_CONFIG").map(PathBuf::from));
-    if let Some(path) = named {
-        for entry in file::read(&path)? {
-            let option = &OPTIONS[entry.option];
-            (option.set)(&mut settings, &entry.text).map_err(|why| ConfigError::File {
+    let expand = |name: &str, text: &OsStr| {
+        let expanded = path::expand(text, variable("HOME"));
+        expanded.map_err(|why| ConfigError::Value { name: name.to_owned(), why })
+    };
+    settings.backup = flags.backup().map(|to| expand("--backup", to.as_os_str())).transpose()?;
+    let named = match flags.config() {
+        Some(path) => Some(expand("--config", path.as_os_str())),
+        None => variable("CORELOG_CONFIG").map(|text| expand("CORELOG_CONFIG", &text)),
+    };
+    let mut set = |place: usize, source, text: &OsStr| {
+        settings.sources[place] = source;
+        set(&mut settings, &OPTIONS[place], text, variable("HOME"))
+    };
+    if let Some(path) = named.transpose()? {
+        for file::Entry { option, line, text } in file::read(&path)? {
+            set(option, Source::File { line }, text.as_ref()).map_err(|why| ConfigError::File {
                 path: path.clone(),
-                line: Some(entry.line),
-                why: format!("{}: {why}", option.key),
+                line: Some(line),
+                why: format!("{}: {why}", OPTIONS[option].key),
             })?;
-            settings.sources[entry.option] = Source::File { line: entry.line };
         }
     }
     for (place, option) in OPTIONS.iter().enumerate() {
         if let Some(text) = variable(&option.variable()) {
-            let name = option.variable();
-            set(&mut settings, place, Source::Environment, name, &text)?;
+            set(place, Source::Environment, &text)
+                .map_err(|why| ConfigError::Value { name: option.variable(), why })?;
         }
         if let Some(text) = flags.option(option.key) {
-            let name = format!("--{}", option.flag());
-            set(&mut settings, place, Source::CommandLine, name, OsStr::new(text))?;
+            set(place, Source::CommandLine, text.as_ref())
+                .map_err(|why| ConfigError::Value { name: format!("--{}", option.flag()), why })?;
         }
     }
     settings.broker.grow_cache =
@@ -52,19 +61,18 @@ pub fn read(
     Ok(settings)
 }
 
+/// Expands a path, and trims any other value.
 fn set(
     settings: &mut Settings,
-    place: usize,
-    source: Source,
-    name: String,
+    option: &Opt,
     text: &OsStr,
-) -> Result<(), ConfigError> {
-    let set = match text.to_str() {
-        Some(text) => (OPTIONS[place].set)(settings, text),
-        None => Err("the value is not valid UTF-8".to_owned()),
-    };
-    settings.sources[place] = source;
-    set.map_err(|why| ConfigError::Value { name, why })
+    home: Option<OsString>,
+) -> Result<(), String> {
+    let invalid = || "the value is not valid UTF-8".to_owned();
+    match option.value {
+        "DIR" => (option.set)(settings, path::expand(text, home)?.to_str().ok_or_else(invalid)?),
+        _ => (option.set)(settings, text.to_str().ok_or_else(invalid)?.trim()),
+    }
 }
 
 /// What is wrong with it is told without a word of it.

@@ -4,8 +4,11 @@
 
 use std::fmt::Display;
 use std::net::SocketAddr;
+use std::path::Path;
+use std::time::Duration;
 
 use super::pace::Pace;
+use crate::BackupReport;
 use corelog::PartitionId;
 use corelog::consumers::{ClientId, ConsumerKey};
 
@@ -46,6 +49,11 @@ pub(crate) struct Events {
     change_failed: Pace,
     limit_adjusted: Pace,
     consumer_blocks_retention: Pace,
+    backup_started: Pace,
+    backup_completed: Pace,
+    backup_failed: Pace,
+    control_unavailable: Pace,
+    control_refused: Pace,
 }
 
 impl Events {
@@ -123,6 +131,31 @@ impl Events {
         tell!(self, consumer_blocks_retention, WARN, { %partition, %consumer, consumer_name, },
             "this consumer blocks the topic's retention; advance or delete its offset, or start \
              with --retention-ignores-consumers");
+    }
+
+    pub(crate) fn backup_started(&self, path: &Path) {
+        tell!(self, backup_started, INFO, { path = %path.display(), }, "backup started");
+    }
+
+    pub(crate) fn backup_completed(&self, report: &BackupReport, took: Duration) {
+        let BackupReport { ref path, partitions, linked_bytes, copied_bytes } = *report;
+        let took_ms = took.as_millis() as u64;
+        tell!(self, backup_completed, INFO,
+            { path = %path.display(), partitions, linked_bytes, copied_bytes, took_ms, },
+            "backup completed");
+    }
+
+    pub(crate) fn backup_failed(&self, path: &Path, error: &str) {
+        tell!(self, backup_failed, ERROR, { path = %path.display(), error, }, "backup failed");
+    }
+
+    pub(crate) fn control_unavailable(&self, path: &Path, error: &dyn Display) {
+        tell!(self, control_unavailable, WARN, { path = %path.display(), error = %error, },
+            "cannot create the control socket; online backups need a restart after this is fixed");
+    }
+
+    pub(crate) fn control_refused(&self, error: &dyn Display) {
+        tell!(self, control_refused, WARN, { error = %error, }, "control request refused");
     }
 
     pub(crate) fn password_changed(&self) {

@@ -75,8 +75,11 @@ impl FromStr for LogLevel {
     type Err = UnknownWord;
 
     fn from_str(word: &str) -> Result<LogLevel, UnknownWord> {
-        let found = LEVELS.iter().find(|(name, _)| *name == word).map(|(_, level)| *level);
-        found.ok_or(UnknownWord { known: "off, error, warn, info, debug, trace" })
+        let word = if word.eq_ignore_ascii_case("warning") { "warn" } else { word };
+        let found = LEVELS.iter().find(|(name, _)| name.eq_ignore_ascii_case(word));
+        found
+            .map(|(_, level)| *level)
+            .ok_or(UnknownWord { known: "off, error, warn, info, debug, trace" })
     }
 }
 
@@ -90,8 +93,8 @@ impl FromStr for LogFormat {
     type Err = UnknownWord;
 
     fn from_str(word: &str) -> Result<LogFormat, UnknownWord> {
-        let found = FORMATS.iter().find(|(name, _)| *name == word).map(|(_, format)| *format);
-        found.ok_or(UnknownWord { known: "text, json" })
+        let found = FORMATS.iter().find(|(name, _)| name.eq_ignore_ascii_case(word));
+        found.map(|(_, format)| *format).ok_or(UnknownWord { known: "text, json" })
     }
 }
 

@@ -177,6 +177,7 @@ fn of_unavailable(why: &Unavailable) -> Status {
 pub(crate) fn of_control(error: &ControlError) -> Status {
     match error {
         ControlError::Unavailable(why) => of_unavailable(why),
+        ControlError::Trim(storage::TrimError::BackupRunning) => Status::NOT_ACCEPTED,
         _ => Status::ERROR,
     }
 }
@@ -202,6 +203,12 @@ mod tests {
         assert_eq!(of_offset(&Unavailable::Closed.into()), Status(57));
         assert_eq!(of_offset(&OffsetError::Storage(storage::OffsetError::Closed)), Status(57));
         assert_eq!(of_control(&Unavailable::Closed.into()), Status(57));
+    }
+
+    #[test]
+    fn a_deletion_during_a_backup_can_be_retried() {
+        assert_eq!(of_change(&ChangeError::BackupRunning), Failure::Result(Status(58)));
+        assert_eq!(of_control(&ControlError::Trim(storage::TrimError::BackupRunning)), Status(58));
     }
 
     /// A client sends the very same request again: a reply that was kept would refuse it for ever.

@@ -1,7 +1,9 @@
 //! The broker over real sockets on real files.
 
+mod backup;
 mod client;
 mod commands;
+mod configuration;
 #[cfg(target_arch = "x86_64")]
 mod copies;
 mod exposition;

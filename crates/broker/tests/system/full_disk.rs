@@ -2,11 +2,10 @@
 //! there is space again. Needs root, as mounting does.
 
 use std::fs;
-use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use tempfile::TempDir;
+use corelog_testkit::small_disk::{self, run};
 
 use crate::client::Client;
 use crate::messages::{From, ME, batch, create, poll_body, polled, send_body, to};
@@ -24,40 +23,6 @@ const PAYLOAD: usize = 4000;
 
 /// Until when space that has come back is used.
 const PATIENCE: Duration = Duration::from_secs(20);
-
-/// A file system of its own on a loop device; unmounted when this is dropped.
-pub(crate) struct Disk {
-    point: PathBuf,
-    _directory: TempDir,
-}
-
-impl Disk {
-    fn mount(mkfs: &[&str], bytes: u64) -> Disk {
-        let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-        let (image, point) = (directory.path().join("image"), directory.path().join("point"));
-        fs::create_dir(&point).unwrap();
-        fs::File::create(&image).unwrap().set_len(bytes).unwrap();
-        run(Command::new(mkfs[0]).args(&mkfs[1..]).arg(&image));
-        run(Command::new("mount").args(["-o", "loop"]).args([&image, &point]));
-        Disk { point, _directory: directory }
-    }
-
-    pub(crate) fn point(&self) -> &Path {
-        &self.point
-    }
-}
-
-impl Drop for Disk {
-    fn drop(&mut self) {
-        // At once, whoever has files open there still; the loop device goes with the mount.
-        let _ = Command::new("umount").arg("--lazy").arg(&self.point).status();
-    }
-}
-
-fn run(command: &mut Command) {
-    let output = command.output().unwrap_or_else(|error| panic!("{command:?}: {error}"));
-    assert!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr));
-}
 
 fn payload(number: u64) -> String {
     format!("{number:0PAYLOAD$}")
@@ -89,11 +54,12 @@ fn check(client: &mut Client) -> u64 {
 #[test]
 fn a_full_disk_refuses_sends_and_nothing_else() {
     // Longer than the broker, which is dropped first.
-    let disk = Disk::mount(&["mkfs.ext4", "-q", "-F", "-m", "0"], DISK_BYTES);
-    let taken = disk.point().join("taken");
+    let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let (disk, _mounted) = small_disk::ext4(dir.path(), DISK_BYTES >> 20);
+    let taken = disk.join("taken");
     run(Command::new("fallocate").arg("-l").arg(TAKEN_BYTES.to_string()).arg(&taken));
     let broker =
-        Running::start_in(disk.point(), |config| config.metrics = Some(([127, 0, 0, 1], 0).into()));
+        Running::start_in(&disk, |config| config.metrics = Some(([127, 0, 0, 1], 0).into()));
     let mut client = broker.log_in();
     create(&mut client, 1, &[]);
     let mut sent = 0;
@@ -131,13 +97,14 @@ fn a_full_disk_refuses_sends_and_nothing_else() {
 /// Rewriting the tail block needs new space on btrfs, so a full disk fails a write.
 #[test]
 fn a_partition_that_a_full_btrfs_poisoned_comes_back() {
-    let disk = Disk::mount(&["mkfs.btrfs", "-q"], 160 << 20);
+    let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let (disk, _mounted) = small_disk::on_sectors(dir.path(), "btrfs", &[], 160, 512);
     let broker =
-        Running::start_in(disk.point(), |config| config.metrics = Some(([127, 0, 0, 1], 0).into()));
+        Running::start_in(&disk, |config| config.metrics = Some(([127, 0, 0, 1], 0).into()));
     let mut client = broker.log_in();
     create(&mut client, 1, &crate::messages::block(&[("durability", "persisted")]));
     assert_eq!(send(&mut client, 0), 0);
-    let taken = disk.point().join("taken");
+    let taken = disk.join("taken");
     fs::write(&taken, vec![1; 160 << 20]).expect_err("it fills the disk");
     let mut sent = u64::from(MESSAGES);
     until("poisoned", || {
@@ -146,7 +113,7 @@ fn a_partition_that_a_full_btrfs_poisoned_comes_back() {
         status == 1
     });
     fs::remove_file(&taken).unwrap();
-    run(Command::new("sync").arg("-f").arg(disk.point()));
+    run(Command::new("sync").arg("-f").arg(&disk));
     until("ready", || get(broker.broker().metrics().unwrap(), "/ready").0 == 200);
     let stored = check(&mut client);
     assert!(stored >= sent);

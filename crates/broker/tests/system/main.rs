@@ -1,5 +1,6 @@
-//! The broker on small disks and with many connections. Needs root and 4,096 open files.
+//! The broker on small disks, as another user and with many connections. Needs root and 4,096 open files.
 
+mod backup;
 #[expect(dead_code, reason = "shared with the default tier")]
 #[path = "../broker/client.rs"]
 mod client;

@@ -1,0 +1,127 @@
+//! The backup command: asks the broker that runs on a data directory, or opens the directory itself.
+//!
+//! | module | contents |
+//! | --- | --- |
+//! | `socket` | the control socket's address and messages |
+//! | `server` | the running broker's side |
+//! | `offline` | the backup of a directory that no broker has open |
+
+mod offline;
+mod server;
+mod socket;
+
+use std::fmt;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use corelog::error::{CloseError, IoError, OpenError};
+
+pub(crate) use server::Server;
+
+use crate::Config;
+
+/// A completed backup.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct BackupReport {
+    /// The backup's directory, as an absolute path.
+    pub path: PathBuf,
+    /// The partitions in it.
+    pub partitions: usize,
+    /// Bytes that it shares with the data directory by hard link.
+    pub linked_bytes: u64,
+    /// Bytes that were copied.
+    pub copied_bytes: u64,
+}
+
+impl fmt::Display for BackupReport {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let BackupReport { path, partitions, linked_bytes, copied_bytes } = self;
+        write!(
+            f,
+            "backup complete: {}, partitions: {partitions}, bytes copied: {copied_bytes}, bytes \
+             linked: {linked_bytes}",
+            path.display()
+        )
+    }
+}
+
+/// Why [`back_up`] failed.
+#[derive(Debug, thiserror::Error)]
+#[error(transparent)]
+pub struct BackupError(Cause);
+
+#[derive(Debug, thiserror::Error)]
+enum Cause {
+    #[error("cannot {action} {}: {source}", path.display())]
+    Io { action: &'static str, path: PathBuf, source: io::Error },
+    #[error("{} is not a data directory: it has no catalog; check --data", .0.display())]
+    NoCatalog(PathBuf),
+    #[error("no permission to back up {}; run this as the broker's user or as root", .0.display())]
+    Permission(PathBuf),
+    #[error(
+        "{} is in use{}, but nothing listens on its control socket; retry if the broker is \
+         starting or stopping, or else look for control_unavailable in its log",
+        data.display(),
+        pid.map_or(String::new(), |pid| format!(" by process {pid}"))
+    )]
+    NoSocket { data: PathBuf, pid: Option<u32> },
+    #[error(
+        "the broker stopped without confirming the backup; delete {} and retry",
+        .0.display()
+    )]
+    Interrupted(PathBuf),
+    #[error("{0}")]
+    Failed(String),
+    #[error("{0}")]
+    Open(#[source] OpenError),
+    #[error("the backup is complete, but the data directory was not closed cleanly: {0}")]
+    Close(#[source] CloseError),
+}
+
+fn failed(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Cause {
+    move |source| Cause::Io { action, path: path.to_owned(), source }
+}
+
+/// Backs up `config.data` to `to`, which must be new or empty, and waits for the result.
+///
+/// A broker that runs on the directory writes the backup and keeps serving. Otherwise the directory
+/// is opened with `config`; a caller that is root does so as the owner of its catalog.
+///
+/// # Errors
+/// The backup is incomplete or was not started, unless the error says otherwise.
+pub fn back_up(config: &Config, to: &Path) -> Result<BackupReport, BackupError> {
+    let run = || {
+        // The broker has another working directory.
+        let to = std::path::absolute(to).map_err(failed("resolve", to))?;
+        match socket::connect(&config.data)? {
+            Some(broker) => socket::request(broker, &to),
+            None => offline::back_up(config, &to),
+        }
+    };
+    run().map_err(BackupError)
+}
+
+/// Waits for a backup to `to`. The error is the text for the operator.
+fn finish(backup: corelog::backup::Backup, to: &Path) -> Result<BackupReport, String> {
+    use corelog::error::BackupError::{Closed, Io};
+    match backup.wait() {
+        Ok(done) => Ok(BackupReport {
+            path: done.path,
+            partitions: done.partitions,
+            linked_bytes: done.linked_bytes,
+            copied_bytes: done.copied_bytes,
+        }),
+        Err(Closed) => Err(Cause::Interrupted(to.to_owned()).to_string()),
+        Err(error) => Err(match &error {
+            Io(IoError { source, .. }) if source.kind() == io::ErrorKind::PermissionDenied => {
+                let user = rustix::process::geteuid().as_raw();
+                format!("{error}; the backup is written as the broker's user (uid {user})")
+            }
+            _ if to.join(corelog::format::INCOMPLETE_BACKUP_FILE).exists() => {
+                format!("{error}; {} holds an incomplete backup", to.display())
+            }
+            _ => error.to_string(),
+        }),
+    }
+}

@@ -1,0 +1,73 @@
+//! Backs up a data directory that no broker has open.
+
+use std::fs::{self, Metadata};
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+use std::thread;
+
+use corelog::error::{LockError, OpenError};
+use corelog::format::INCOMPLETE_BACKUP_FILE;
+use corelog::machine::{Resources, raise_soft_limits};
+use rustix::process::{Gid, Uid, geteuid};
+use rustix::thread::{set_thread_groups, set_thread_res_gid, set_thread_res_uid};
+
+use super::{BackupReport, Cause, failed, finish};
+use crate::Config;
+
+pub(super) fn back_up(config: &Config, to: &Path) -> Result<BackupReport, Cause> {
+    let catalog = catalog(&config.data)?;
+    if config.raise_soft_limits {
+        raise_soft_limits();
+    }
+    let user = geteuid();
+    if user.as_raw() == catalog.uid() {
+        return open_and_copy(config, to);
+    }
+    if !user.is_root() {
+        return Err(Cause::Permission(config.data.clone()));
+    }
+    // Opening creates files, which the broker's user must own. On Linux each thread has its own
+    // credentials, and the engine's threads inherit them.
+    thread::scope(|scope| {
+        let spawned = thread::Builder::new().spawn_scoped(scope, || {
+            become_owner(&catalog).map_err(failed("switch to the owner of", &config.data))?;
+            open_and_copy(config, to)
+        });
+        let thread = spawned.map_err(failed("start a thread to back up", &config.data))?;
+        thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+    })
+}
+
+/// Opening a directory without a catalog would create an empty one.
+fn catalog(data: &Path) -> Result<Metadata, Cause> {
+    fs::read_dir(data).map_err(failed("open the data directory", data))?;
+    if data.join(INCOMPLETE_BACKUP_FILE).exists() {
+        return Err(Cause::Open(OpenError::IncompleteBackup { path: data.to_owned() }));
+    }
+    let path = data.join("catalog.redb");
+    fs::metadata(&path).map_err(|error| match error.kind() {
+        ErrorKind::NotFound => Cause::NoCatalog(data.to_owned()),
+        _ => failed("read", &path)(error),
+    })
+}
+
+fn become_owner(file: &Metadata) -> io::Result<()> {
+    let (user, group) = (Uid::from_raw(file.uid()), Gid::from_raw(file.gid()));
+    set_thread_groups(&[])?;
+    set_thread_res_gid(group, group, group)?;
+    Ok(set_thread_res_uid(user, user, user)?)
+}
+
+fn open_and_copy(config: &Config, to: &Path) -> Result<BackupReport, Cause> {
+    // Nothing is served, so one shard with the default cache is enough.
+    let config = Config { shards: config.shards.or(Some(1)), grow_cache: false, ..config.clone() };
+    let engine = config.builder(Resources::detect()).open().map_err(|error| match error {
+        OpenError::Lock(LockError::Held { dir, pid }) => Cause::NoSocket { data: dir, pid },
+        error => Cause::Open(error),
+    })?;
+    let outcome = finish(engine.client().backup(to), to);
+    let closed = engine.close_blocking();
+    let report = outcome.map_err(Cause::Failed)?;
+    closed.map(|()| report).map_err(Cause::Close)
+}

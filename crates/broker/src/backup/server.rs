@@ -1,0 +1,116 @@
+//! Serves backup requests on the control socket of a running broker.
+
+use std::fs;
+use std::io;
+use std::os::unix::net::{UnixListener, UnixStream};
+use std::path::PathBuf;
+use std::sync::{Arc, mpsc};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use corelog::Client;
+
+use super::{finish, socket};
+use crate::shared::Shared;
+
+/// The pause after a failed accept, usually for lack of descriptors.
+const RETRY_AFTER: Duration = Duration::from_millis(200);
+/// Time for an interrupted backup to report its outcome.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Listens until it is dropped. That must precede closing the engine, after which the socket's name
+/// may belong to the next broker.
+pub(crate) struct Server {
+    listener: Arc<UnixListener>,
+    path: PathBuf,
+    stop: Option<mpsc::Sender<()>>,
+    /// Disconnected when all threads have ended.
+    ended: Option<oneshot::Receiver<()>>,
+}
+
+/// What the server's threads share.
+struct Context {
+    client: Client,
+    shared: Arc<Shared>,
+    _running: oneshot::Sender<()>,
+}
+
+impl Server {
+    /// Logs a failure and returns `None`: the broker can serve without the socket.
+    pub(crate) fn start(client: Client, shared: &Arc<Shared>) -> Option<Server> {
+        let report = |error: &io::Error| {
+            shared.events.control_unavailable(&shared.data.join(socket::NAME), error);
+        };
+        Server::listen(client, shared).inspect_err(report).ok()
+    }
+
+    fn listen(client: Client, shared: &Arc<Shared>) -> io::Result<Server> {
+        let path = std::path::absolute(shared.data.join(socket::NAME))?;
+        let listener = Arc::new(socket::bind(&shared.data)?);
+        let ((stop, stopped), (running, ended)) = (mpsc::channel(), oneshot::channel());
+        let server =
+            Server { listener: Arc::clone(&listener), path, stop: Some(stop), ended: Some(ended) };
+        let context = Arc::new(Context { client, shared: Arc::clone(shared), _running: running });
+        thread::Builder::new().name("broker-control".to_owned()).spawn(move || {
+            loop {
+                match listener.accept() {
+                    Ok((peer, _)) => context.serve(peer),
+                    Err(_) => match stopped.recv_timeout(RETRY_AFTER) {
+                        Err(mpsc::RecvTimeoutError::Timeout) => {}
+                        _ => break,
+                    },
+                }
+            }
+        })?;
+        Ok(server)
+    }
+
+    /// Stops listening, runs `close`, and lets a backup that it interrupts log its outcome and reply.
+    pub(crate) fn stop_then<T>(mut self, close: impl FnOnce() -> T) -> T {
+        let ended = self.ended.take();
+        drop(self);
+        let closed = close();
+        let _ = ended.map(|ended| ended.recv_timeout(REPORT_TIMEOUT));
+        closed
+    }
+}
+
+impl Drop for Server {
+    fn drop(&mut self) {
+        // The next start replaces a socket that remains.
+        let _ = fs::remove_file(&self.path);
+        self.stop = None;
+        // Wakes the thread in `accept`.
+        let _ = rustix::net::shutdown(&*self.listener, rustix::net::Shutdown::Both);
+    }
+}
+
+impl Context {
+    /// Waits on another thread, so that a second request is refused at once. The engine runs one
+    /// backup at a time, which bounds those threads.
+    fn serve(self: &Arc<Self>, peer: UnixStream) {
+        let refuse = |peer: &UnixStream, error: io::Error| {
+            self.shared.events.control_refused(&error);
+            socket::reply(peer, &Err(format!("the broker refused the request: {error}")));
+        };
+        let to = match socket::read_request(&peer) {
+            Ok(to) => to,
+            Err(error) => return refuse(&peer, error),
+        };
+        let peer = Arc::new(peer);
+        let (context, waiting) = (Arc::clone(self), Arc::clone(&peer));
+        let spawned = thread::Builder::new().name("broker-backup".to_owned()).spawn(move || {
+            let (events, began) = (&context.shared.events, Instant::now());
+            events.backup_started(&to);
+            let outcome = finish(context.client.backup(&to), &to);
+            match &outcome {
+                Ok(report) => events.backup_completed(report, began.elapsed()),
+                Err(error) => events.backup_failed(&to, error),
+            }
+            socket::reply(&waiting, &outcome);
+        });
+        if let Err(error) = spawned {
+            refuse(&peer, error);
+        }
+    }
+}

@@ -1,0 +1,124 @@
+//! The control socket: its address, and one request and reply per connection.
+//!
+//! It is a file in the data directory. An abstract socket would not reach a broker in another network
+//! namespace, such as a container, and any local user could take its name first.
+//!
+//! A request is `backup`, NUL, an absolute path, NUL. The reply is `ok PARTITIONS LINKED COPIED` or
+//! `error TEXT`, and a line feed. Each side closes its direction after writing.
+
+use std::ffi::OsStr;
+use std::fs;
+use std::io::{self, ErrorKind, Read, Write};
+use std::net::Shutdown;
+use std::os::fd::AsRawFd;
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::{FileTypeExt, PermissionsExt};
+use std::os::unix::net::{SocketAddr, UnixListener, UnixStream};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use rustix::fs::{Mode, OFlags};
+
+use super::{BackupReport, Cause, failed};
+
+pub(super) const NAME: &str = "control.sock";
+const BACKUP: &[u8] = b"backup\0";
+/// Linux's limit, including the final NUL.
+const PATH_MAX: usize = 4096;
+const REPLY_MAX: u64 = 64 << 10;
+/// Time to send a whole request.
+const TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Calls `with` on the socket's address, through a descriptor of `data` if the path is too long for one.
+fn at<T>(data: &Path, with: impl FnOnce(&SocketAddr) -> io::Result<T>) -> io::Result<T> {
+    if let Ok(address) = SocketAddr::from_pathname(data.join(NAME)) {
+        return with(&address);
+    }
+    let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
+    let dir = rustix::fs::open(data, flags, Mode::empty())?;
+    with(&SocketAddr::from_pathname(format!("/proc/self/fd/{}/{NAME}", dir.as_raw_fd()))?)
+}
+
+/// The caller holds the data directory's lock, so a socket that exists is stale.
+pub(super) fn bind(data: &Path) -> io::Result<UnixListener> {
+    let path = data.join(NAME);
+    if fs::symlink_metadata(&path).is_ok_and(|found| found.file_type().is_socket()) {
+        fs::remove_file(&path)?;
+    }
+    let listener = at(data, UnixListener::bind_addr)?;
+    // Some file systems have no permissions; `read_request` checks every peer regardless.
+    let _ = fs::set_permissions(&path, fs::Permissions::from_mode(0o600));
+    Ok(listener)
+}
+
+/// `None` if no broker listens.
+pub(super) fn connect(data: &Path) -> Result<Option<UnixStream>, Cause> {
+    at(data, UnixStream::connect_addr).map(Some).or_else(|error| match error.kind() {
+        ErrorKind::NotFound | ErrorKind::NotADirectory | ErrorKind::ConnectionRefused => Ok(None),
+        ErrorKind::PermissionDenied => Err(Cause::Permission(data.to_owned())),
+        _ => Err(failed("connect to", &data.join(NAME))(error)),
+    })
+}
+
+/// Requests a backup and waits for as long as it takes.
+pub(super) fn request(mut broker: UnixStream, to: &Path) -> Result<BackupReport, Cause> {
+    let request = [BACKUP, to.as_os_str().as_bytes(), b"\0"].concat();
+    // A broker that refuses early resets the connection, but its reply can still be read.
+    let _ = broker.write_all(&request).and_then(|()| broker.shutdown(Shutdown::Write));
+    let mut reply = Vec::new();
+    let _ = broker.take(REPLY_MAX).read_to_end(&mut reply);
+    let reply = String::from_utf8_lossy(&reply);
+    let reply = reply.strip_suffix('\n').ok_or_else(|| Cause::Interrupted(to.to_owned()))?;
+    if let Some(text) = reply.strip_prefix("error ") {
+        return Err(Cause::Failed(text.to_owned()));
+    }
+    let report = || {
+        let mut numbers = reply.strip_prefix("ok ")?.split(' ');
+        Some(BackupReport {
+            path: to.to_owned(),
+            partitions: numbers.next()?.parse().ok()?,
+            linked_bytes: numbers.next()?.parse().ok()?,
+            copied_bytes: numbers.next()?.parse().ok()?,
+        })
+    };
+    report().ok_or_else(|| Cause::Failed(format!("unexpected reply from the broker: {reply:?}")))
+}
+
+/// The destination that `peer` requests, if it is root or this process's user.
+pub(super) fn read_request(mut peer: &UnixStream) -> io::Result<PathBuf> {
+    let user = rustix::net::sockopt::socket_peercred(peer)?.uid;
+    if !user.is_root() && user != rustix::process::geteuid() {
+        let user = user.as_raw();
+        return Err(io::Error::other(format!("uid {user} is neither the broker's user nor root")));
+    }
+    let (began, mut request, mut chunk) = (Instant::now(), Vec::new(), [0; 1024]);
+    loop {
+        let left = TIMEOUT.saturating_sub(began.elapsed());
+        if left.is_zero() {
+            return Err(io::Error::other(format!("no complete request within {TIMEOUT:?}")));
+        }
+        peer.set_read_timeout(Some(left))?;
+        match peer.read(&mut chunk) {
+            Ok(0) => break,
+            Ok(len) => request.extend_from_slice(&chunk[..len]),
+            Err(e) if matches!(e.kind(), ErrorKind::Interrupted | ErrorKind::WouldBlock) => {}
+            Err(error) => return Err(error),
+        }
+        if request.len() > BACKUP.len() + PATH_MAX {
+            return Err(io::Error::other(format!("the path is longer than {PATH_MAX} bytes")));
+        }
+    }
+    let path = request.strip_prefix(BACKUP).and_then(|rest| rest.strip_suffix(b"\0"));
+    let path = path.map(|path| PathBuf::from(OsStr::from_bytes(path)));
+    path.filter(|path| path.is_absolute())
+        .ok_or_else(|| io::Error::other("unknown request; use corelog-broker --backup"))
+}
+
+/// A peer that has disconnected misses the reply; the log has the outcome too.
+pub(super) fn reply(mut peer: &UnixStream, outcome: &Result<BackupReport, String>) {
+    let reply = match outcome {
+        Ok(done) => format!("ok {} {} {}\n", done.partitions, done.linked_bytes, done.copied_bytes),
+        Err(text) => format!("error {text}\n"),
+    };
+    let _ = peer.set_write_timeout(Some(TIMEOUT)).and_then(|()| peer.write_all(reply.as_bytes()));
+}

@@ -1,0 +1,63 @@
+//! The checks of startup that need no port, lock or write.
+
+use std::io::ErrorKind;
+
+use rustix::thread::{CpuSet, sched_getaffinity};
+
+use super::options::find;
+use super::{ConfigError, Settings};
+
+/// The engine's limit.
+const SHARDS_MAX: usize = 1024;
+
+impl Settings {
+    /// Checks the options' ranges and their conflicts, without changing anything. Startup can still
+    /// fail on an address or a data directory that is in use.
+    ///
+    /// # Errors
+    /// [`ConfigError::Invalid`], which names every option that is involved.
+    pub fn check(&self) -> Result<(), ConfigError> {
+        self.first_problem().map_err(ConfigError::Invalid)
+    }
+
+    fn first_problem(&self) -> Result<(), String> {
+        let config = &self.broker;
+        config.clients.check().map_err(|(name, why)| format!("{name}: {why}"))?;
+        config.engine.validate().map_err(|error| with_option_names(&error.to_string()))?;
+        if let Some(shards) = config.shards.filter(|shards| !(1..=SHARDS_MAX).contains(shards)) {
+            return Err(format!(
+                "shards = {shards} is not allowed: choose a value from 1 to {SHARDS_MAX}"
+            ));
+        }
+        if let (Some(cpus), Ok(set)) = (&config.cpus, sched_getaffinity(None)) {
+            let usable: Vec<_> = (0..CpuSet::MAX_CPU).filter(|cpu| set.is_set(*cpu)).collect();
+            if !cpus.iter().any(|cpu| usable.contains(cpu)) {
+                return Err(format!("cpus: this process may use none of them, only {usable:?}"));
+            }
+        }
+        let listen = config.listen;
+        if let Some(metrics) = config.metrics
+            && listen.port() != 0
+            && listen.port() == metrics.port()
+            && listen.is_ipv4() == metrics.is_ipv4()
+            && (listen == metrics || listen.ip().is_unspecified() || metrics.ip().is_unspecified())
+        {
+            return Err(format!("listen ({listen}) and metrics ({metrics}) need different ports"));
+        }
+        match config.data.read_dir() {
+            Err(error) if error.kind() == ErrorKind::NotADirectory => {
+                Err(format!("data: cannot use {}: {error}", config.data.display()))
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+/// Replaces the engine's names for its limits with the broker's options.
+fn with_option_names(text: &str) -> String {
+    let words = text.split(' ').map(|word| {
+        let option = format!("engine_{word}");
+        if find(&option).is_some() { option } else { word.to_owned() }
+    });
+    words.collect::<Vec<_>>().join(" ")
+}

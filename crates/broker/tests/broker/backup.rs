@@ -1,0 +1,223 @@
+//! `--backup` with a running, stopping, killed and stopped broker.
+
+use std::fs::{self, File};
+use std::io::{Read, Write};
+use std::net::Shutdown;
+use std::os::unix::fs::MetadataExt;
+use std::os::unix::net::UnixStream;
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::thread;
+
+use tempfile::TempDir;
+
+use crate::client::{Client, join};
+use crate::messages::{From, ME, block, create, poll_body, polled, send, to, topic};
+use crate::observe::until;
+use crate::program::{Program, address, started, terminate};
+
+const PASSWORD: &str = "only-in-the-backup";
+const DELETE_TOPIC: u8 = 134;
+
+fn directory() -> TempDir {
+    tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap()
+}
+
+fn log_in(mut program: Program) -> (Program, Client) {
+    let mut client = Client::connect(address(&mut program));
+    client.log_in(PASSWORD).done();
+    (program, client)
+}
+
+fn payload(offset: u64) -> String {
+    format!("{offset:020000}")
+}
+
+/// A broker with one topic and `messages` durable messages.
+fn source(data: &Path, messages: u64) -> (Program, Client) {
+    let (program, mut client) = log_in(started(data, |command| {
+        command.env("CORELOG_ROOT_PASSWORD", PASSWORD);
+    }));
+    create(&mut client, 1, &block(&[("durability", "persisted"), ("segment_size", "1MiB")]));
+    for offset in 0..messages {
+        assert_eq!(send(&mut client, &to(0), &[&payload(offset)]).status(), 0);
+    }
+    (program, client)
+}
+
+/// A broker that has only the stored password.
+fn restored(data: &Path) -> (Program, Client) {
+    log_in(started(data, |command| {
+        command.env_remove("CORELOG_ROOT_PASSWORD");
+    }))
+}
+
+/// Checks every message and returns their number.
+fn count(client: &mut Client) -> u64 {
+    let mut next = 0;
+    loop {
+        let body = poll_body(&ME, Some(0), From::Offset(next), 100, false);
+        let messages = polled(&client.question(100, &body)).messages;
+        if messages.is_empty() {
+            return next;
+        }
+        for (offset, text) in messages {
+            assert!(offset == next && text == payload(next), "offset {offset}, expected {next}");
+            next += 1;
+        }
+    }
+}
+
+/// Starts the command in `dir`, which is not the broker's working directory.
+fn backup(dir: &TempDir, data: &str, to: &str) -> Program {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_corelog-broker"));
+    command.current_dir(dir).args(["--data", data, "--backup", to]);
+    Program(command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap())
+}
+
+/// What it printed, which must come with the exit code `code`.
+fn output(mut program: Program, code: i32) -> String {
+    let mut text = String::new();
+    program.0.stderr.as_mut().unwrap().read_to_string(&mut text).unwrap();
+    program.0.stdout.as_mut().unwrap().read_to_string(&mut text).unwrap();
+    assert_eq!(program.0.wait().unwrap().code(), Some(code), "{text}");
+    text
+}
+
+#[track_caller]
+fn fails(program: Program, part: &str) {
+    let text = output(program, 1);
+    assert!(text.contains(part), "{text}");
+}
+
+#[test]
+fn a_backup_under_load_restores_messages_offsets_and_the_password() {
+    let dir = directory();
+    // Longer than a socket address.
+    let data = dir.path().join("d".repeat(120));
+    let (program, mut client) = source(&data, 0);
+    let consumer = join([&ME, &topic(), &[1, 0, 0, 0, 0]]);
+    assert_eq!(send(&mut client, &to(0), &[&payload(0), &payload(1)]).status(), 0);
+    client.ask(161, &join([&consumer, &1_u64.to_le_bytes(), &[1]])).done();
+    let (sent, is_done) = (AtomicU64::new(2), AtomicBool::new(false));
+    let (before, report) = thread::scope(|scope| {
+        scope.spawn(|| {
+            for offset in (2..10_000).take_while(|_| !is_done.load(Ordering::SeqCst)) {
+                assert_eq!(send(&mut client, &to(0), &[&payload(offset)]).status(), 0);
+                sent.store(offset + 1, Ordering::SeqCst);
+            }
+        });
+        until("two segments", || sent.load(Ordering::SeqCst) > 120);
+        let before = sent.load(Ordering::SeqCst);
+        let report = output(backup(&dir, data.to_str().unwrap(), "copy"), 0);
+        is_done.store(true, Ordering::SeqCst);
+        (before, report)
+    });
+    assert!(report.contains("copy, partitions: 1") && !report.contains("linked: 0"), "{report}");
+    assert_eq!(fs::metadata(data.join("control.sock")).unwrap().mode() & 0o777, 0o600);
+    fails(backup(&dir, data.to_str().unwrap(), "copy"), "copy is not empty");
+    assert_eq!(count(&mut client), sent.into_inner());
+    client.ask(DELETE_TOPIC, &topic()).done();
+    let log = terminate(program);
+    for event in ["backup_started", "backup_completed", "backup_failed"] {
+        assert!(log.contains(event), "{event}: {log}");
+    }
+    assert!(!data.join("control.sock").exists());
+
+    let (program, mut client) = restored(&dir.path().join("copy"));
+    assert!(count(&mut client) >= before);
+    assert_eq!(client.question(120, &consumer).body[12..], 1_u64.to_le_bytes());
+    assert!(terminate(program).contains("not_clean=0"));
+}
+
+#[test]
+fn a_backup_needs_no_broker_and_a_stale_socket_is_replaced() {
+    let dir = directory();
+    let data = dir.path().join("data");
+    drop(source(&data, 3));
+    assert!(data.join("control.sock").exists());
+    output(backup(&dir, "data", "offline"), 0);
+    assert_eq!(count(&mut restored(&dir.path().join("offline")).1), 3);
+    let (program, _) = restored(&data);
+    output(backup(&dir, "data", "online"), 0);
+    assert!(terminate(program).contains("backup_completed"));
+}
+
+#[test]
+fn a_backup_of_what_is_no_data_directory_creates_nothing() {
+    let dir = directory();
+    fails(backup(&dir, "typo", "copy"), "cannot open the data directory typo: No such file");
+    fails(backup(&dir, ".", "copy"), "is not a data directory");
+    assert_eq!(fs::read_dir(&dir).unwrap().count(), 0);
+}
+
+#[test]
+fn an_interrupted_backup_is_reported_and_refused() {
+    for is_killed in [true, false] {
+        let dir = directory();
+        let (data, copy) = (dir.path().join("data"), dir.path().join("copy"));
+        let (program, mut client) = source(&data, 1);
+        // A sparse file that keeps the backup running.
+        File::create(data.join("ballast")).unwrap().set_len(8 << 30).unwrap();
+        let running = backup(&dir, "data", "copy");
+        until("copying", || copy.join("ballast").exists());
+        assert_eq!(client.ask(DELETE_TOPIC, &topic()).result(), 58);
+        fails(backup(&dir, "data", "second"), "another backup is running");
+        match is_killed {
+            true => drop(program),
+            false => assert!(terminate(program).contains("backup_failed")),
+        }
+        fails(running, "the broker stopped without confirming the backup");
+        fails(started(&copy, |_| ()), "is an incomplete backup");
+        fails(backup(&dir, "copy", "again"), "is an incomplete backup");
+    }
+}
+
+#[test]
+fn bad_backup_requests_are_refused_and_a_disconnect_does_not_cancel() {
+    let dir = directory();
+    let data = dir.path().join("data");
+    let (program, _) = source(&data, 1);
+    // The build directory's path may be too long for a socket address.
+    let opened = File::open(&data).unwrap();
+    let socket = format!("/proc/self/fd/{}/control.sock", std::os::fd::AsRawFd::as_raw_fd(&opened));
+    let request = |bytes: &[u8]| {
+        let mut peer = UnixStream::connect(&socket).unwrap();
+        peer.write_all(bytes).unwrap();
+        peer
+    };
+    let copy = dir.path().join("copy");
+    let whole = format!("backup\0{}\0", copy.display());
+    for (bytes, is_closed, why) in [
+        (&whole.as_bytes()[..whole.len() - 2], true, "unknown request"),
+        (b"backup\0relative\0", true, "unknown request"),
+        (&[b'x'; 10_000], false, "longer than 4096 bytes"),
+        (b"back", false, "no complete request within 2s"),
+    ] {
+        let (mut peer, mut reply) = (request(bytes), Vec::new());
+        if is_closed {
+            peer.shutdown(Shutdown::Write).unwrap();
+        }
+        // Unread bytes make the close a reset.
+        let _ = peer.read_to_end(&mut reply);
+        let reply = String::from_utf8(reply).unwrap();
+        assert!(reply.starts_with("error ") && reply.contains(why), "{why}: {reply}");
+    }
+    drop(request(whole.as_bytes()));
+    until("complete", || {
+        copy.join("catalog.redb").exists() && !copy.join("BACKUP-INCOMPLETE").exists()
+    });
+    let log = terminate(program);
+    assert!(log.contains("control_refused") && log.contains("backup_completed"), "{log}");
+}
+
+#[test]
+fn a_broker_without_its_backup_socket_serves() {
+    let dir = directory();
+    fs::create_dir_all(dir.path().join("data/control.sock")).unwrap();
+    let (program, mut client) = source(&dir.path().join("data"), 1);
+    fails(backup(&dir, "data", "copy"), "nothing listens on its control socket");
+    assert_eq!(count(&mut client), 1);
+    assert!(terminate(program).contains("control_unavailable"));
+}

@@ -1,0 +1,162 @@
+//! Options as people write them: equivalent forms, and errors that name the cause.
+
+use std::fs;
+use std::process::Command;
+
+use tempfile::TempDir;
+
+use crate::client::Client;
+use crate::program::{address, started, terminate};
+
+/// The program's working directory, with `HOME` at `me` below it.
+struct Place(TempDir);
+
+impl Place {
+    fn new() -> Place {
+        let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+        fs::create_dir(dir.path().join("me")).unwrap();
+        Place(dir)
+    }
+
+    /// The exit code, and the output without comments. `file` is the configuration.
+    fn run(&self, file: &[u8], args: &[&str], env: &[(&str, &str)]) -> (i32, String) {
+        let home = self.0.path().join("me");
+        fs::write(home.join("b.toml"), file).unwrap();
+        let mut command = Command::new(env!("CARGO_BIN_EXE_corelog-broker"));
+        command.current_dir(&self.0).env("HOME", &home).env("CORELOG_CONFIG", "me/b.toml");
+        let output = command.envs(env.iter().copied()).args(args).output().unwrap();
+        let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+        let lines: Vec<_> = text.lines().map(|line| line.split(" # ").next().unwrap()).collect();
+        (output.status.code().unwrap(), lines.join("\n"))
+    }
+
+    fn print(&self, file: &str) -> (i32, String) {
+        self.run(file.as_bytes(), &["--print-config"], &[("CORELOG_DATA", "d")])
+    }
+}
+
+#[test]
+fn ordinary_forms_equal_the_clean_one() {
+    let place = Place::new();
+    let set = rustix::thread::sched_getaffinity(None).unwrap();
+    let cpu = (0..).find(|cpu| set.is_set(*cpu)).unwrap();
+    let next = cpu + 1;
+    let cpus = format!("cpus = '{cpu}-{next}'");
+    for (form, clean) in [
+        ("listen = 'localhost:8091'", "listen = '127.0.0.1:8091'"),
+        ("listen = 'tcp://127.0.0.1:8091'", "listen = '127.0.0.1:8091'"),
+        ("metrics = 'http://localhost:9090/'", "metrics = '127.0.0.1:9090'"),
+        ("log_level = 'DEBUG'\nlog_format = 'JSON'", "log_level = 'debug'\nlog_format = 'json'"),
+        ("LOG-LEVEL = ' Warning '", "log_level = 'warn'"),
+        ("runtime = 'Ring'\ndirect_io = 'PREFERRED'", "runtime = 'ring'\ndirect_io = 'preferred'"),
+        (&format!("cpus = [{cpu}, {next}]"), &cpus),
+        (&format!("cpus = ['{cpu} - {next}', {cpu}]"), &cpus),
+        (&format!("cpus = '[{cpu}, {next}]'"), &cpus),
+        (&format!("cpus = '{next} {cpu}'"), &cpus),
+        ("\u{feff}shards = '2'\r\nconnections = '1_000'\r\n", "shards = 2\nconnections = 1000"),
+        ("frame_bytes = 1e6\nidle_timeout = '30 S'", "frame_bytes = '1MB'\nidle_timeout = '30s'"),
+        ("metrics = 'off'\nshards = 'auto'\ncpus = 'ALL'\nruntime = 'auto'", ""),
+    ] {
+        let expected = place.print(clean);
+        assert_eq!(expected.0, 0, "{clean}: {}", expected.1);
+        assert_eq!(place.print(form), expected, "{form}");
+    }
+    let env = [("CORELOG_DATA", "d\r"), ("CORELOG_SHARDS", "2\r")];
+    assert_eq!(place.run(b"", &["--print-config"], &env), place.print("shards = 2"));
+}
+
+#[test]
+fn ambiguous_and_mistyped_options_name_the_cause() {
+    let place = Place::new();
+    for (file, why) in [
+        ("listen = 'localhost'", "the port is missing"),
+        ("listen = 8090", "127.0.0.1:8090 for this machine only, or 0.0.0.0:8090"),
+        ("metrics = ':9090'", "the host is missing"),
+        ("listen = '::1:8090'", "needs brackets"),
+        ("listen = 'localhost:80900'", "the port is not from 0 to 65535"),
+        ("listen = '127.1:8090'", "expected an address"),
+        ("idle_timeout = 30", "the unit is missing; write 30s or 30ms"),
+        ("cpus = []", "expected a CPU list"),
+        ("cpus = [0.5]", "found float"),
+        ("lisen = 1", "did you mean \"listen\"?"),
+        ("cache_bytes = 1", "did you mean \"engine_cache_bytes\"?"),
+        ("CORELOG_SHARDS = 1", "did you mean \"shards\"?"),
+        ("zeta = 1", "see corelog-broker --help"),
+        ("[engine]\ncache_bytes = 1", "no sections"),
+        ("log_level = 'off'\nlog-level = 'info'", "b.toml:2: log-level: already set on line 1"),
+        ("data = '~other/x'", "another user's home directory is not expanded"),
+        ("data = '$STATE/x'", "variables other than $HOME are not expanded"),
+        ("data = '\"x\"'", "the quotes are part of the value"),
+    ] {
+        let (code, text) = place.print(file);
+        assert!(code == 2 && text.contains(why), "{file}: {text}");
+    }
+    for (file, args, why) in [
+        (&b"\xff\xfed\0"[..], &[][..], "UTF-16"),
+        (b"\n# \xe4\n", &[], "b.toml:2: invalid UTF-8"),
+        (b"", &["--lisen", "x"], "'--listen'"),
+        (b"", &["--log_level=info"], "'--log-level'"),
+        (b"", &["--config", "\x1b[2J"], "\\u{1b}[2J: No such file"),
+        (b"", &["--backup", "x", "--rebuild-catalog"], "cannot be used with"),
+    ] {
+        let (code, text) = place.run(file, args, &[]);
+        assert!(code == 2 && text.contains(why), "{why}: {text}");
+    }
+}
+
+#[test]
+fn a_tilde_is_the_home_directory_in_every_source() {
+    let place = Place::new();
+    let expected = format!("data = \"{}/me/x\"", place.0.path().display());
+    for (file, args, env) in [
+        ("data = '~/x'", &["--print-config"][..], &[][..]),
+        ("data = '${HOME}/x'", &["--print-config", "--config=~/b.toml"], &[]),
+        ("data = '$HOME/x'", &["--print-config"], &[("CORELOG_CONFIG", "~/b.toml")]),
+        ("", &["--print-config"], &[("CORELOG_DATA", "~/x")]),
+        ("", &["--print-config", "--data=~/x"], &[]),
+    ] {
+        let (_, text) = place.run(file.as_bytes(), args, env);
+        assert!(text.contains(&expected), "{file} {args:?} {env:?}: {text}");
+    }
+    let mut program = started("~/x".as_ref(), |command| {
+        command.current_dir(&place.0).env("HOME", place.0.path().join("me"));
+        command.args(["--listen", "localhost:0"]);
+    });
+    Client::connect(address(&mut program)).log_in("iggy").done();
+    terminate(program);
+    assert_eq!(place.run(b"data = '~/x'", &["--backup=~/y"], &[]).0, 0);
+    assert!(place.0.path().join("me/y/catalog.redb").exists());
+    assert!(!place.0.path().join("~").exists());
+
+    let print = |env| place.run(b"data = '~/x'", &["--print-config"], env).1;
+    assert!(print(&[("HOME", "")]).contains("HOME is not set"));
+    fs::create_dir_all(place.0.path().join("~/x")).unwrap();
+    assert!(print(&[]).contains("write \"./~/x\" or"), "{}", print(&[]));
+}
+
+#[test]
+fn print_config_refuses_what_startup_refuses() {
+    let place = Place::new();
+    let conflict =
+        ["engine_write_bytes =", "engine_cache_bytes (1073741824)", "engine_lease_bytes"];
+    for (flags, parts) in [
+        ("--engine-cache-bytes 1GiB", &conflict[..]),
+        ("--engine-read-bytes 128MiB", &["engine_read_bytes =", "engine_lease_bytes (25165824)"]),
+        ("--engine-open-files 0", &["engine_open_files = 0"]),
+        ("--frame-bytes 1", &["frame_bytes: 1 is out of range"]),
+        ("--shards 0", &["shards = 0"]),
+        ("--shards 1025", &["from 1 to 1024"]),
+        ("--cpus 60000", &["cpus: this process may use none"]),
+        ("--data me/b.toml/x", &["me/b.toml/x: Not a directory"]),
+    ] {
+        let mut args = vec!["--data", "d", "--listen", "127.0.0.1:0"];
+        args.extend(flags.split(' '));
+        let (code, text) = place.run(b"", &args, &[]);
+        assert!(code == 1 && parts.iter().all(|part| text.contains(part)), "{flags}: {text}");
+        args.push("--print-config");
+        assert_eq!(place.run(b"", &args, &[]), (code, text));
+    }
+    let (code, text) = place.print("listen = '0.0.0.0:9'\nmetrics = 'localhost:9'");
+    assert!(code == 1 && text.contains("listen (0.0.0.0:9) and metrics (127.0.0.1:9)"), "{text}");
+    assert!(!place.0.path().join("d").exists());
+}

@@ -1,0 +1,48 @@
+//! The backup command as root and as a stranger, on another user's data directory.
+
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt;
+use std::os::unix::process::CommandExt;
+use std::process::Command;
+
+use corelog_testkit::small_disk::run;
+
+use crate::messages::{create, send, to};
+use crate::running::Running;
+
+const OWNER: u32 = 54_321;
+const STRANGER: u32 = 54_322;
+
+#[test]
+fn root_leaves_no_files_of_its_own_and_other_users_are_refused() {
+    // Other users may have no access to the build directory.
+    let broker = Running::start_in(&std::env::temp_dir(), |config| {
+        config.direct_io = corelog::machine::DirectIo::Preferred;
+    });
+    let dir = broker.directory();
+    fs::set_permissions(dir, Permissions::from_mode(0o777)).unwrap();
+    run(Command::new("cp").arg(env!("CARGO_BIN_EXE_corelog-broker")).arg(dir));
+    let back_up = |user: u32, data: &str, to: &str| {
+        let mut command = Command::new(dir.join("corelog-broker"));
+        command.args(["--direct-io", "preferred", "--data", data, "--backup", to]);
+        let output = command.current_dir(dir).uid(user).gid(user).output().unwrap();
+        (output.status.success(), String::from_utf8(output.stderr).unwrap())
+    };
+    let mut client = broker.log_in();
+    create(&mut client, 1, &[]);
+    assert_eq!(send(&mut client, &to(0), &["x"]).status(), 0);
+    for mode in [0o600, 0o666] {
+        fs::set_permissions(dir.join("data/control.sock"), Permissions::from_mode(mode)).unwrap();
+        let (is_done, error) = back_up(STRANGER, "data", "refused");
+        assert!(!is_done && error.contains("the broker's user"), "{error}");
+    }
+    assert!(back_up(0, "data", "stopped").0);
+    run(Command::new("chown").arg("-R").arg(format!("{OWNER}:{OWNER}")).arg(dir.join("stopped")));
+    let (is_done, error) = back_up(STRANGER, "stopped", "refused");
+    assert!(!is_done && error.contains("the broker's user"), "{error}");
+    assert!(!dir.join("refused").exists());
+    let (is_done, error) = back_up(0, "stopped", "copy");
+    assert!(is_done, "{error}");
+    let mut find = Command::new("find");
+    assert_eq!(run(find.args(["stopped", "copy", "-user", "0"]).current_dir(dir)), "");
+}
