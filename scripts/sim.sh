@@ -1,6 +1,7 @@
 #!/bin/sh
 # Runs the simulator for MINUTES on all CPUs, on seeds from SEED on (a new place each day unless
 # given), and stops at the first seed that breaks the contract, with the command that replays it.
+# A quarter of the time goes to the replica scenario.
 set -eu
 cd "$(dirname "$0")/.."
 if [ $# -lt 1 ] || [ $# -gt 2 ]; then
@@ -9,4 +10,8 @@ if [ $# -lt 1 ] || [ $# -gt 2 ]; then
 fi
 seed=${2:-$(($(date +%s) * 1000))}
 echo "seeds from $seed on, for $1 minutes"
-exec cargo run --release --locked -q -p corelog-sim -- --from "$seed" --minutes "$1"
+run() {
+    cargo run --release --locked -q -p corelog-sim -- --from "$seed" "$@"
+}
+run --minutes "$(awk -v all="$1" 'BEGIN { print all * 0.75 }')"
+run --minutes "$(awk -v all="$1" 'BEGIN { print all * 0.25 }')" --replica

@@ -71,7 +71,7 @@ impl ProducerBatch {
     }
 }
 
-fn message_id(number: u64, place: usize) -> u128 {
+pub(crate) fn message_id(number: u64, place: usize) -> u128 {
     u128::from(number) << 32 | place as u128
 }
 

@@ -4,7 +4,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Instant;
 
-use crate::{Failure, Probes, run};
+use crate::{Failure, Probes, Scenario};
 
 /// Which seeds to run, and until when.
 #[derive(Debug, Clone)]
@@ -35,9 +35,14 @@ pub struct Outcome {
 impl Campaign {
     /// Runs the seeds in order, each on one thread; begins none after the first failure.
     pub fn run(&self) -> Outcome {
+        self.run_scenario(Scenario::Storage)
+    }
+
+    /// [`Campaign::run`] for any scenario.
+    pub fn run_scenario(&self, scenario: Scenario) -> Outcome {
         let next = AtomicU64::new(self.from);
         let stop = AtomicBool::new(false);
-        let outcome = Mutex::new(Outcome::default());
+        let outcome = Mutex::new(Outcome { probes: Probes::of(scenario), ..Outcome::default() });
         let end = self.from.saturating_add(self.count);
         std::thread::scope(|scope| {
             for _ in 0..self.threads.max(1) {
@@ -49,7 +54,7 @@ impl Campaign {
                         if seed >= end {
                             break;
                         }
-                        let result = run(seed, self.events);
+                        let result = scenario.run_after(|| {}, seed, self.events);
                         let mut outcome = outcome.lock().expect("nobody panics with it");
                         outcome.seeds += 1;
                         match result {

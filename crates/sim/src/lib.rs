@@ -12,6 +12,7 @@
 //! | what is demanded | `oracle`; `idle`: of a quiet engine; `allowed`: no error without a cause |
 //! | what must have been reached, or the runs prove little | `probes` |
 //! | what a failure shows | `history` |
+//! | a second scenario, for the replication primitives | `replica` |
 //! | many seeds at a time | `campaign`, and the program `corelog-sim` |
 //!
 //! ```
@@ -33,10 +34,11 @@ mod oracle;
 mod params;
 mod probes;
 mod purge;
+mod replica;
 mod run;
 mod stored;
 mod world;
 
 pub use campaign::{Campaign, Outcome};
 pub use probes::{Probe, Probes};
-pub use run::{Failure, Report, run, run_after};
+pub use run::{Failure, Report, Scenario, run, run_after};

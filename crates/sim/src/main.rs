@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use clap::Parser;
-use corelog_sim::{Campaign, Outcome};
+use corelog_sim::{Campaign, Outcome, Scenario};
 
 /// Run the storage and shard layers under simulated faults and check their guarantees.
 ///
@@ -13,6 +13,9 @@ use corelog_sim::{Campaign, Outcome};
 #[derive(Parser)]
 #[command(name = "corelog-sim", version)]
 struct Args {
+    /// Test the replication primitives instead of ordinary partitions.
+    #[arg(long)]
+    replica: bool,
     /// Run only this seed.
     #[arg(long, conflicts_with_all = ["from", "count", "minutes"])]
     seed: Option<u64>,
@@ -51,7 +54,8 @@ fn main() -> ExitCode {
         threads: args.threads.unwrap_or(cpus),
         events: args.events,
     };
-    let Outcome { seeds, probes, failure } = campaign.run();
+    let scenario = if args.replica { Scenario::Replica } else { Scenario::Storage };
+    let Outcome { seeds, probes, failure } = campaign.run_scenario(scenario);
     print!("{probes}");
     let seconds = begin.elapsed().as_secs_f64();
     println!("{seeds} seeds in {seconds:.0} s, {:.1} per second", seeds as f64 / seconds);

@@ -82,7 +82,7 @@ pub(crate) struct Params {
     pub(crate) wrongs: Wrongs,
 }
 
-fn one_of<T: Copy>(rng: &mut Rng, list: &[T]) -> T {
+pub(crate) fn one_of<T: Copy>(rng: &mut Rng, list: &[T]) -> T {
     list[rng.index(list.len())]
 }
 

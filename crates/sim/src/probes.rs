@@ -4,21 +4,27 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+use crate::Scenario;
+
 macro_rules! probes {
-    ($($name:ident: $what:literal,)*) => {
+    ($($name:ident: $what:literal,)* ; $($replica:ident: $state:literal,)*) => {
         /// A state worth reaching.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
         pub enum Probe {
             $(#[doc = $what] $name,)*
+            $(#[doc = $state] $replica,)*
         }
 
         impl Probe {
-            /// All of them.
+            /// All those of [`Scenario::Storage`].
             pub const ALL: &[Probe] = &[$(Probe::$name,)*];
+            /// All those of [`Scenario::Replica`].
+            pub const REPLICA: &[Probe] = &[$(Probe::$replica,)*];
 
             fn what(self) -> &'static str {
                 match self {
                     $(Probe::$name => $what,)*
+                    $(Probe::$replica => $state,)*
                 }
             }
         }
@@ -87,15 +93,45 @@ probes! {
     OpenError: "opening a partition failed with an I/O error",
     CloseError: "a close failed",
     ClosedMidway: "an append reached a partition that was closing",
+    ;
+    Truncated: "a truncation removed batches",
+    TruncatedAtSegment: "a truncation ended the log at a segment boundary",
+    Reset: "a reset removed batches",
+    QueuedBehindCut: "an append queued behind a truncation or reset was stored",
+    InvalidRefused: "an invalid append, truncation or reset was refused",
+    PinRefused: "a snapshot prevented a trim, truncation or reset",
+    LinkCopied: "a hard-linked segment was replaced by a copy",
+    ReplicaTrimmed: "a trim deleted segments",
+    HiddenRead: "`read_batches` returned hidden batches",
+    HiddenWithheld: "a poll stopped at the visible end",
+    CutFailed: "a truncation or reset failed with an I/O error",
+    CrashInTruncation: "a crash interrupted a truncation",
+    CrashInReset: "a crash interrupted a reset",
+    CrashInRecovery: "a crash interrupted recovery",
+    PartlyCut: "an interrupted truncation or reset removed only some of its batches",
+    PowerCutAfterCut: "the power was cut right after an acknowledged truncation or reset",
+    ReplicaReopened: "a poisoned replica was reopened in place",
 }
 
 /// How often each was reached.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Probes {
+    scenario: Scenario,
     counts: BTreeMap<Probe, u64>,
 }
 
 impl Probes {
+    pub(crate) fn of(scenario: Scenario) -> Self {
+        Probes { scenario, counts: BTreeMap::new() }
+    }
+
+    fn wanted(&self) -> &'static [Probe] {
+        match self.scenario {
+            Scenario::Storage => Probe::ALL,
+            Scenario::Replica => Probe::REPLICA,
+        }
+    }
+
     pub(crate) fn hit(&mut self, probe: Probe) {
         *self.counts.entry(probe).or_default() += 1;
     }
@@ -114,13 +150,13 @@ impl Probes {
 
     /// Those that were never reached.
     pub fn missed(&self) -> Vec<Probe> {
-        Probe::ALL.iter().copied().filter(|probe| self.count(*probe) == 0).collect()
+        self.wanted().iter().copied().filter(|probe| self.count(*probe) == 0).collect()
     }
 }
 
 impl fmt::Display for Probes {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for probe in Probe::ALL {
+        for probe in self.wanted() {
             writeln!(f, "{:>9}  {}", self.count(*probe), probe.what())?;
         }
         Ok(())

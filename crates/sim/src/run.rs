@@ -23,6 +23,7 @@ use crate::oracle::Crash;
 use crate::params::Params;
 use crate::probes::{Probe, Probes};
 use crate::purge;
+use crate::replica;
 use crate::world::World;
 
 /// Virtual time in which everything outstanding must be answered once nothing is wrong any more.
@@ -33,6 +34,40 @@ const FAILED_SHOWN: usize = 8;
 
 /// Openings that fail one after the other, most of them while nothing is wrong any more.
 const OPENINGS_MAX: usize = 100;
+
+/// What a seed exercises.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Scenario {
+    /// Ordinary partitions: appends, polls, retention and stored offsets.
+    #[default]
+    Storage,
+    /// One replica: stamped appends, truncations, resets, the visible end and snapshots.
+    Replica,
+}
+
+impl Scenario {
+    /// Runs one seed, after `prepare` has run on the simulation's thread.
+    ///
+    /// # Errors
+    /// As [`run`].
+    pub fn run_after(
+        self,
+        prepare: impl FnOnce() + Send + 'static,
+        seed: u64,
+        events: usize,
+    ) -> Result<Report, Box<Failure>> {
+        // On a thread of its own, or a seed of a campaign would not replay: a shard that crashed stays
+        // entered on its thread (`transport/current.rs`), which decides who wakes whom in the next run.
+        let apart = move || {
+            prepare();
+            match self {
+                Scenario::Storage => run_here(seed, events),
+                Scenario::Replica => replica::run(seed, events),
+            }
+        };
+        thread::spawn(apart).join().unwrap_or_else(|panic| resume_unwind(panic))
+    }
+}
 
 /// What a run came to.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -48,6 +83,8 @@ pub struct Report {
 /// A broken promise, with what is needed to see it again.
 #[derive(Debug, Clone)]
 pub struct Failure {
+    /// The scenario of the run.
+    pub scenario: Scenario,
     /// The seed of the run.
     pub seed: u64,
     /// What is wrong.
@@ -65,7 +102,8 @@ impl fmt::Display for Failure {
         let Failure { seed, broken, history, params, .. } = self;
         writeln!(f, "{params}\n\nlast events:\n{history}")?;
         writeln!(f, "seed {seed}: {broken}")?;
-        write!(f, "replay: cargo run --release -p corelog-sim -- --seed {seed}")
+        let flag = if self.scenario == Scenario::Replica { " --replica" } else { "" };
+        write!(f, "replay: cargo run --release -p corelog-sim --{flag} --seed {seed}")
     }
 }
 
@@ -89,13 +127,7 @@ pub fn run_after(
     seed: u64,
     events: usize,
 ) -> Result<Report, Box<Failure>> {
-    // On a thread of its own, or a seed of a campaign would not replay: a shard that crashed stays
-    // entered on its thread (`transport/current.rs`), which decides who wakes whom in the next run.
-    let apart = move || {
-        prepare();
-        run_here(seed, events)
-    };
-    thread::spawn(apart).join().unwrap_or_else(|panic| resume_unwind(panic))
+    Scenario::Storage.run_after(prepare, seed, events)
 }
 
 fn run_here(seed: u64, events: usize) -> Result<Report, Box<Failure>> {
@@ -116,7 +148,14 @@ fn run_here(seed: u64, events: usize) -> Result<Report, Box<Failure>> {
             }
             let params = format!("{:#?}", world.params);
             let (history, hash) = (world.tail() + &failed, world.hash());
-            Err(Box::new(Failure { seed, broken, history, params, hash }))
+            Err(Box::new(Failure {
+                scenario: Scenario::Storage,
+                seed,
+                broken,
+                history,
+                params,
+                hash,
+            }))
         }
     }
 }
@@ -134,7 +173,7 @@ fn failed_operations(world: &World) -> String {
     out
 }
 
-fn text(payload: &(dyn Any + Send)) -> String {
+pub(crate) fn text(payload: &(dyn Any + Send)) -> String {
     let text = payload.downcast_ref::<String>().map(String::as_str);
     text.or_else(|| payload.downcast_ref::<&str>().copied()).unwrap_or("a panic").to_owned()
 }

@@ -4,5 +4,6 @@ mod canaries;
 #[path = "../../../storage/tests/storage/common/mod.rs"]
 mod common;
 mod day;
+mod replica;
 mod seeds;
 mod verdicts;

@@ -1,0 +1,92 @@
+//! The replica scenario: one partition on one shard, with pipelined requests, I/O errors and crashes.
+//!
+//! | file | job |
+//! | --- | --- |
+//! | `requests` | draws requests |
+//! | `calls` | sends them and classifies the responses |
+//! | `oracle` | the logs that the responses allow |
+//! | `process` | one process: recovers the log, compares it with the oracle, sends requests |
+//! | `world` | what survives a crash: the disk, its hard links, the history |
+
+mod calls;
+mod oracle;
+mod process;
+mod requests;
+mod world;
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
+use corelog_io::sim::Rng;
+use corelog_storage::Cut;
+
+use crate::run::text;
+use crate::{Failure, Probe, Report, Scenario};
+use process::Process;
+use requests::Request;
+use world::World;
+
+/// Task polls after which a process counts as stuck.
+const STEPS_MAX: u64 = 2_000_000;
+
+/// The error describes a violated guarantee.
+type Checked<T = ()> = Result<T, String>;
+
+pub(crate) fn run(seed: u64, events: usize) -> Result<Report, Box<Failure>> {
+    let mut rng = Rng::new(seed);
+    let world = World::new(&mut rng, events);
+    let ran = catch_unwind(AssertUnwindSafe(|| restarts(&world, &mut rng)));
+    let ran = ran.unwrap_or_else(|panic| Err(text(panic.as_ref())));
+    let ran = world.note("the run ends").and(ran);
+    let history = world.history.borrow();
+    let hash = history.hash();
+    match ran {
+        Ok(()) => Ok(Report { hash, events: history.count(), probes: world.probes.take() }),
+        Err(mut broken) => {
+            for task in world.sim.take_panics() {
+                broken += &format!("\n  a task panicked: {}", task.message);
+            }
+            let (params, history) =
+                (format!("{:#?}", (&world.config, &world.limits)), history.tail());
+            Err(Box::new(Failure {
+                scenario: Scenario::Replica,
+                seed,
+                broken,
+                history,
+                params,
+                hash,
+            }))
+        }
+    }
+}
+
+fn restarts(world: &World, rng: &mut Rng) -> Checked {
+    let last = rng.between(4, 8);
+    for number in 0..=last {
+        world.note(&format!("process {number} starts"))?;
+        let mut process = Process::start(world, rng.fork());
+        // The first recovery creates the partition, and the last process must work without faults.
+        let ended = world.sim.run_until_halt(STEPS_MAX, process.run(number > 0, number < last));
+        match ended {
+            Some(checked) => checked?,
+            None if process.was_halted() => {}
+            None => return Err(format!("process {number} is stuck")),
+        }
+        let is_power_cut = rng.chance(1, 2);
+        match world.oracle.borrow().oldest_pending() {
+            Some(Request::Cut(Cut::Truncate(_))) => world.hit(Probe::CrashInTruncation),
+            Some(Request::Cut(Cut::Reset(_))) => world.hit(Probe::CrashInReset),
+            None if process.is_recovering => world.hit(Probe::CrashInRecovery),
+            None if process.has_just_cut && is_power_cut => world.hit(Probe::PowerCutAfterCut),
+            _ => {}
+        }
+        drop(process);
+        world.note(if is_power_cut { "power cut" } else { "kill" })?;
+        match is_power_cut {
+            true => world.sim.disk().power_cut(rng.next_u64()),
+            false => world.sim.disk().process_kill(rng.next_u64()),
+        }
+        world.sim.disk().lift_all();
+        world.oracle.borrow_mut().crashed(is_power_cut)?;
+    }
+    Ok(())
+}

@@ -1,0 +1,301 @@
+//! The logs that a replica may have, given its requests and responses. It knows nothing of files.
+//!
+//! Requests take effect in order. One with an unknown outcome forks the set of possible logs; reading
+//! the whole log after recovery reduces the set to one again.
+
+use std::collections::VecDeque;
+use std::fmt;
+use std::ops::Range;
+use std::rc::Rc;
+
+use corelog_storage::{Ack, Cut, From, LogBounds};
+
+use super::Checked;
+use super::calls::Done;
+use super::requests::{Batch, Request};
+use crate::batches::message_id;
+
+/// What a read returned.
+pub(super) struct Seen {
+    pub(super) offsets: Range<u64>,
+    pub(super) content: Content,
+}
+
+pub(super) enum Content {
+    /// Whole batches, as stored.
+    Batches(Vec<u8>),
+    /// The ids of a consumer's messages.
+    Messages(Vec<u128>),
+}
+
+impl fmt::Debug for Seen {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "offsets {:?}", self.offsets)
+    }
+}
+
+/// One possible log.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Log {
+    /// From `origin` to `end`. Trimmed ones stay, as a read may overtake a trim.
+    pub(super) batches: Vec<Rc<Batch>>,
+    /// The start after the last recovery or reset.
+    origin: u64,
+    /// The highest start that was acknowledged.
+    pub(super) start: u64,
+    /// The highest offset that a trim has asked for.
+    trim_to: u64,
+    pub(super) visible: u64,
+    pub(super) end: u64,
+    /// Recovery must find the batches below this offset, unless the power is cut.
+    written: u64,
+    /// Recovery must always find the batches below this offset.
+    durable: u64,
+    /// An interrupted truncation or reset may have removed batches of this range that were written.
+    cutting: Range<u64>,
+}
+
+impl Log {
+    /// The log after `request`, or `None` if the request must be refused.
+    pub(super) fn after(&self, request: &Request) -> Option<Log> {
+        let mut log = self.clone();
+        match *request {
+            Request::Append(ref batch, _) if batch.offsets.start != self.end => return None,
+            Request::Append(ref batch, _) => {
+                log.end = batch.offsets.end;
+                log.batches.push(Rc::clone(batch));
+            }
+            Request::Cut(Cut::Truncate(to) | Cut::Reset(to))
+                if to < self.visible.min(self.end).max(self.start) =>
+            {
+                return None;
+            }
+            Request::Cut(Cut::Truncate(end)) if !self.is_boundary(end) => return None,
+            Request::Cut(Cut::Truncate(end)) => {
+                log.batches.retain(|batch| batch.offsets.end <= end);
+                log = Log { end, written: end, durable: end, ..log };
+            }
+            Request::Cut(Cut::Reset(at)) => log = Log::durable(at..at, Vec::new(), self.visible),
+            Request::SetVisible(end) => log.visible = log.visible.max(end),
+            Request::Trim(up_to) => log.trim_to = log.trim_to.max(up_to),
+            Request::Poll(_) | Request::ReadBatches(_) | Request::Snapshot => {}
+        }
+        Some(log)
+    }
+
+    fn durable(Range { start, end }: Range<u64>, batches: Vec<Rc<Batch>>, visible: u64) -> Log {
+        let (origin, written, durable) = (start, end, end);
+        Log { batches, origin, start, visible, end, written, durable, ..Log::default() }
+    }
+
+    /// The logs that `request` may leave if its outcome is unknown.
+    fn perhaps_after(mut self, request: &Request) -> Vec<Log> {
+        let Some(after) = self.after(request) else { return vec![self] };
+        let kept = match *request {
+            Request::Append(..) => return vec![self, after],
+            Request::Cut(Cut::Truncate(end)) => end,
+            Request::Cut(Cut::Reset(_)) => self.origin,
+            _ => return vec![after],
+        };
+        self.cutting = kept..self.written;
+        (self.written, self.durable) = (self.written.min(kept), self.durable.min(kept));
+        vec![self, after]
+    }
+
+    fn is_boundary(&self, offset: u64) -> bool {
+        offset == self.end || self.batches.iter().any(|batch| batch.offsets.start == offset)
+    }
+
+    /// No trim may move the start beyond this.
+    fn start_max(&self) -> u64 {
+        self.trim_to.min(self.visible).max(self.origin)
+    }
+
+    fn overlapping(&self, offsets: &Range<u64>) -> impl Iterator<Item = &Rc<Batch>> {
+        let overlaps = |it: &Range<u64>| it.start < offsets.end && offsets.start < it.end;
+        self.batches.iter().filter(move |batch| overlaps(&batch.offsets))
+    }
+
+    /// True if `seen` is a part of this log that its reader may see.
+    fn holds(&self, Seen { offsets, content }: &Seen) -> bool {
+        let mut batches = self.overlapping(offsets);
+        match content {
+            Content::Batches(bytes) => {
+                let rest =
+                    batches.try_fold(&bytes[..], |rest, it| rest.strip_prefix(&it.bytes[..]));
+                self.is_boundary(offsets.start)
+                    && self.is_boundary(offsets.end)
+                    && rest.is_some_and(<[u8]>::is_empty)
+            }
+            Content::Messages(ids) => {
+                let expected = batches.flat_map(|batch| {
+                    let wanted = batch.offsets.clone().enumerate();
+                    let wanted = wanted.filter(|(_, offset)| offsets.contains(offset));
+                    wanted.map(|(place, _)| message_id(batch.number, place))
+                });
+                offsets.end <= self.visible
+                    && ids.len() as u64 == offsets.end - offsets.start
+                    && expected.eq(ids.iter().copied())
+            }
+        }
+    }
+
+    /// True if `request` may return `seen` from this log.
+    fn answers(&self, request: &Request, seen: &Seen) -> bool {
+        let (from, limit) = match *request {
+            Request::Poll(query) => (query.from, self.visible),
+            Request::ReadBatches(query) => (query.from, u64::MAX),
+            _ => (From::First, u64::MAX),
+        };
+        let latest = match from {
+            From::Offset(offset) => offset.max(self.start_max()),
+            From::First => self.start_max(),
+            _ => u64::MAX,
+        };
+        match (seen.offsets.is_empty(), from) {
+            (true, _) => latest >= self.durable.min(limit),
+            (false, From::Offset(offset)) if seen.offsets.end <= offset => false,
+            (false, _) => seen.offsets.start <= latest && self.holds(seen),
+        }
+    }
+}
+
+pub(super) struct Oracle {
+    enforce_fsync: bool,
+    possible: Vec<Log>,
+    /// Requests without a response, oldest first.
+    pending: VecDeque<Request>,
+    /// The logs that were possible at the start of the pipeline, and after each response since.
+    past: Vec<Log>,
+    /// The pipeline's reads, each with its place in `past`. A read may see any later log.
+    reads: Vec<(usize, Request, Seen)>,
+}
+
+impl Oracle {
+    pub(super) fn new(enforce_fsync: bool) -> Self {
+        let (pending, past, reads) = Default::default();
+        Oracle { enforce_fsync, possible: vec![Log::default()], pending, past, reads }
+    }
+
+    /// The log, if no outcome is unknown.
+    pub(super) fn log(&self) -> &Log {
+        &self.possible[0]
+    }
+
+    pub(super) fn oldest_pending(&self) -> Option<&Request> {
+        self.pending.front()
+    }
+
+    pub(super) fn sent(&mut self, request: Request) {
+        if self.pending.is_empty() {
+            self.past.clone_from(&self.possible);
+        }
+        self.pending.push_back(request);
+    }
+
+    /// Maps each possible log to its successors under the oldest pending request.
+    fn step<I: IntoIterator<Item = Log>>(&mut self, next: impl Fn(Log, &Request) -> I) -> Checked {
+        let request = self.pending.pop_front().expect("a response has a request");
+        let logs = self.possible.iter().flat_map(|log| next(log.clone(), &request));
+        let logs: Vec<Log> = logs.collect();
+        if logs.is_empty() {
+            return Err(format!("the response to {request:?} is wrong for {:?}", self.possible));
+        }
+        self.past.extend_from_slice(&logs);
+        self.possible = logs;
+        Ok(())
+    }
+
+    /// The oldest pending request succeeded.
+    pub(super) fn done(&mut self, done: Done) -> Checked {
+        let (enforce_fsync, place, request) =
+            (self.enforce_fsync, self.past.len(), self.pending[0].clone());
+        self.step(|log, request| {
+            let mut log = log.after(request)?;
+            match (request, &done) {
+                (Request::Append(_, ack), _) if enforce_fsync || *ack == Ack::Durable => {
+                    (log.written, log.durable) = (log.end, log.end);
+                }
+                (Request::Append(_, Ack::Written), _) => log.written = log.end,
+                (Request::Cut(_), Done::Bounds(bounds)) if bounds.end != log.end => return None,
+                (Request::Snapshot, Done::Read(seen)) => {
+                    log.durable = log.durable.max(seen.offsets.end.min(log.end));
+                    log.written = log.written.max(log.durable);
+                }
+                (_, Done::Trimmed { start, .. }) => log.start = log.start.max(*start),
+                _ => {}
+            }
+            Some(log)
+        })?;
+        if let Done::Read(seen) = done {
+            // It is no error to miss batches that were still in flight when the read began.
+            self.reads.push((if seen.offsets.is_empty() { 0 } else { place }, request, seen));
+        }
+        Ok(())
+    }
+
+    /// The oldest pending request was refused as invalid.
+    pub(super) fn invalid(&mut self) -> Checked {
+        self.step(|log, request| log.after(request).is_none().then_some(log))
+    }
+
+    /// The oldest pending request failed and changed nothing.
+    pub(super) fn unchanged(&mut self) -> Checked {
+        self.step(|log, _| Some(log))
+    }
+
+    /// The oldest pending request may have taken effect.
+    pub(super) fn unknown(&mut self) -> Checked {
+        self.step(Log::perhaps_after)
+    }
+
+    /// Ends a pipeline and checks its reads and trims.
+    pub(super) fn settle(&mut self) -> Checked {
+        while !self.pending.is_empty() {
+            self.unknown()?;
+        }
+        for (place, request, seen) in self.reads.drain(..) {
+            let logs = &self.past[place..];
+            if !logs.iter().any(|log| log.answers(&request, &seen)) {
+                return Err(format!("{request:?} returned {seen:?}, which is wrong for {logs:?}"));
+            }
+        }
+        match self.possible.iter().any(|log| log.start <= log.start_max()) {
+            true => Ok(()),
+            false => Err(format!("a trim removed too much of {:?}", self.possible)),
+        }
+    }
+
+    pub(super) fn crashed(&mut self, is_power_cut: bool) -> Checked {
+        self.settle()?;
+        for log in self.possible.iter_mut().filter(|_| is_power_cut) {
+            log.written = log.durable;
+        }
+        Ok(())
+    }
+
+    /// Recovery has found `seen`, which is durable from now on. The visible end survives only if the
+    /// partition was reopened in place. Returns true if a truncation or reset stopped halfway.
+    pub(super) fn recovered(
+        &mut self,
+        bounds: LogBounds,
+        seen: &Seen,
+        is_in_place: bool,
+    ) -> Checked<bool> {
+        let LogBounds { start, end, .. } = bounds;
+        let fits = |log: &&Log| {
+            (log.start..=log.start_max()).contains(&start) && end >= log.written && log.holds(seen)
+        };
+        let Some(log) = self.possible.iter().find(fits) else {
+            return Err(format!("recovery found {seen:?}, which is none of {:?}", self.possible));
+        };
+        let visible = if is_in_place { log.visible } else { 0 };
+        if bounds.visible != visible.clamp(start, end) {
+            return Err(format!("recovery has {bounds:?}, but the visible end is {visible}"));
+        }
+        let is_halfway = log.cutting.start < end && end < log.cutting.end;
+        let batches = log.overlapping(&seen.offsets).cloned().collect();
+        self.possible = vec![Log::durable(start..end, batches, visible)];
+        Ok(is_halfway)
+    }
+}

@@ -1,0 +1,277 @@
+//! One process of a replica run: it recovers the log, then sends pipelines of requests under faults.
+
+use std::time::Duration;
+
+use corelog_io::sim::{Fault, FaultId, Rng, errno};
+use corelog_io::{Clock, IoOp, Platform, Spawn};
+use corelog_shard::{Client, ClientLimits, ControlError, CopyOut, Shard, ShardLimits, Shards};
+use corelog_storage::{Cut, From, OpenReport, Place, PollQuery};
+
+use super::Checked;
+use super::calls::{Done, ID, Kind, Response, of_control, send};
+use super::oracle::{Content, Seen};
+use super::requests::Request;
+use super::world::{DIR, World, segment_path};
+use crate::Probe;
+use crate::params::one_of;
+
+/// Each injected error occurs once, so recovery must succeed within this many attempts.
+const RECOVERIES_MAX: usize = 20;
+
+/// The operations of a truncation, a reset or a recovery: kind, part of the path, typical count.
+const STEPS: &[(IoOp, &str, u64)] = &[
+    (IoOp::Write, "manifest", 4),
+    (IoOp::Write, ".log", 4),
+    (IoOp::Write, ".tmp", 2),
+    (IoOp::Sync, "", 4),
+    (IoOp::SyncDir, "", 3),
+    (IoOp::SyncDir, "", 6),
+    (IoOp::SetLen, ".log", 8),
+    (IoOp::Allocate, "", 1),
+    (IoOp::Open, "", 20),
+    (IoOp::Remove, "", 6),
+    (IoOp::Rename, "", 1),
+];
+
+pub(super) struct Process<'a> {
+    world: &'a World,
+    rng: Rng,
+    shards: Shards,
+    client: Client,
+    errors: Vec<FaultId>,
+    halt: Option<FaultId>,
+    pub(super) is_recovering: bool,
+    /// The last response acknowledged a truncation or reset.
+    pub(super) has_just_cut: bool,
+}
+
+impl<'a> Process<'a> {
+    pub(super) fn start(world: &'a World, rng: Rng) -> Self {
+        let (shards, seats) = Shards::new(1, &ShardLimits::default());
+        let platform = world.sim.platform();
+        for seat in seats {
+            let shard = Shard::new(seat, platform.clone(), CopyOut, world.limits.clone());
+            shard.open_as_replicas();
+            platform.spawn().spawn(shard.run());
+        }
+        let client = shards.client(&ClientLimits::default());
+        let (errors, halt, is_recovering, has_just_cut) = Default::default();
+        Process { world, rng, shards, client, errors, halt, is_recovering, has_just_cut }
+    }
+
+    pub(super) fn was_halted(&self) -> bool {
+        self.halt.is_some_and(|halt| self.world.sim.disk().hits(halt) > 0)
+    }
+
+    fn has_had_error(&self) -> bool {
+        self.errors.iter().any(|error| self.world.sim.disk().hits(*error) > 0)
+    }
+
+    pub(super) async fn run(&mut self, exists: bool, has_faults: bool) -> Checked {
+        if exists && has_faults && self.rng.chance(1, 5) {
+            self.inject()?;
+        }
+        self.recover().await?;
+        for _ in 0..self.rng.between(1, 5) {
+            if self.rng.chance(1, 10) {
+                // Long enough for the mark to be stored.
+                self.sleep_us(1_100_000).await;
+            }
+            if !self.pipeline(has_faults).await? {
+                self.recover().await?;
+            }
+        }
+        if !has_faults {
+            self.shards.close(ID).await.map_err(|error| error.to_string())?;
+            self.recover().await?;
+        }
+        Ok(())
+    }
+
+    async fn sleep_us(&self, us: u64) {
+        self.world.sim.clock().sleep(Duration::from_micros(us)).await;
+    }
+
+    /// Arranges a crash or an error in one of the next disk operations.
+    fn inject(&mut self) -> Checked {
+        let (op, path, count) = one_of(&mut self.rng, STEPS);
+        let is_crash = self.halt.is_none() && self.rng.chance(3, 5);
+        let fault = match is_crash {
+            true => Fault::halt(),
+            false => Fault::fail(one_of(&mut self.rng, &[errno::EIO, errno::EIO, errno::ENOSPC])),
+        };
+        let fault = fault.of(op).on(path).from_nth(self.rng.between(1, count));
+        self.world.note(&format!("{fault:?}"))?;
+        let id = self.world.sim.disk().inject(fault);
+        match is_crash {
+            true => self.halt = Some(id),
+            false => self.errors.push(id),
+        }
+        Ok(())
+    }
+
+    /// Sends several requests, then checks their responses. False if the log needs recovery.
+    async fn pipeline(&mut self, has_faults: bool) -> Checked<bool> {
+        let (world, mut calls) = (self.world, Vec::new());
+        let mut expected = world.oracle.borrow().log().clone();
+        for _ in 0..self.rng.between(1, 8) {
+            let request = Request::draw(&expected, &mut self.rng);
+            expected = expected.after(&request).unwrap_or(expected);
+            match request {
+                Request::Cut(_) if has_faults && self.rng.chance(1, 2) => self.inject()?,
+                _ if has_faults && self.rng.chance(1, 40) => self.inject()?,
+                // A slow read lets later requests overtake this one.
+                Request::Poll(_) | Request::ReadBatches(_) if self.rng.chance(1, 2) => {
+                    let slow = Fault::delay(Duration::from_millis(50)).of(IoOp::Read);
+                    world.sim.disk().inject(slow.from_nth(self.rng.between(1, 3)));
+                }
+                _ => {}
+            }
+            world.note(&format!("{request:?}"))?;
+            world.oracle.borrow_mut().sent(request.clone());
+            calls.push((send(&self.client, &request), request));
+            if self.rng.chance(1, 4) {
+                let pause_us = self.rng.below(3_000);
+                self.sleep_us(pause_us).await;
+            }
+        }
+        let has_snapshot = calls.iter().any(|(_, request)| matches!(request, Request::Snapshot));
+        let mut is_usable = true;
+        self.has_just_cut = false;
+        for (call, request) in calls {
+            let response = call.await;
+            world.note(&format!("{request:?} -> {response:?}"))?;
+            self.count(&request, &response);
+            let mut oracle = world.oracle.borrow_mut();
+            match response {
+                Ok(Done::Snapshot(snapshot)) => {
+                    if snapshot.end().next_offset < oracle.log().end && !self.has_had_error() {
+                        return Err(format!("{snapshot:?} lacks earlier appends"));
+                    }
+                    oracle.done(Done::Read(world.back_up(&snapshot)?))?;
+                }
+                Ok(done) => oracle.done(done)?,
+                Err((Kind::Invalid, _)) => oracle.invalid()?,
+                Err((Kind::Pinned, _)) if has_snapshot => oracle.unchanged()?,
+                Err(error) => {
+                    is_usable = false;
+                    match self.excuse(error)? {
+                        Kind::Unchanged => oracle.unchanged()?,
+                        _ => oracle.unknown()?,
+                    }
+                }
+            }
+        }
+        world.oracle.borrow_mut().settle()?;
+        Ok(is_usable)
+    }
+
+    /// Accepts an error only if an injected one can have caused it.
+    fn excuse(&self, (kind, error): (Kind, String)) -> Checked<Kind> {
+        match kind {
+            Kind::Unchanged | Kind::Unknown if self.has_had_error() => Ok(kind),
+            _ => Err(format!("an error that no fault explains: {error}")),
+        }
+    }
+
+    /// Counts the states that `response` shows. The oracle has not seen it yet.
+    fn count(&mut self, request: &Request, response: &Response) {
+        let oracle = self.world.oracle.borrow();
+        let (log, follows_cut) = (oracle.log(), self.has_just_cut);
+        self.has_just_cut = matches!((request, response), (Request::Cut(_), Ok(_)));
+        self.world.hit(match (request, response) {
+            (Request::Cut(Cut::Truncate(end)), Ok(_)) if *end < log.end => {
+                match *end > log.start && self.world.sim.disk().exists(segment_path(*end)) {
+                    true => Probe::TruncatedAtSegment,
+                    false => Probe::Truncated,
+                }
+            }
+            (Request::Cut(Cut::Reset(_)), Ok(_)) if log.start < log.end => Probe::Reset,
+            (Request::Cut(_), Err((Kind::Unknown, _))) => Probe::CutFailed,
+            (Request::Append(..), Ok(_)) if follows_cut => Probe::QueuedBehindCut,
+            (Request::ReadBatches(_), Ok(Done::Read(Seen { offsets, .. })))
+                if !offsets.is_empty() && offsets.end > log.visible =>
+            {
+                Probe::HiddenRead
+            }
+            (Request::Poll(_), Ok(Done::Read(Seen { offsets, .. })))
+                if !offsets.is_empty() && offsets.end == log.visible && log.visible < log.end =>
+            {
+                Probe::HiddenWithheld
+            }
+            (_, Ok(Done::Trimmed { segments: 1.., .. })) => Probe::ReplicaTrimmed,
+            (_, Err((Kind::Invalid, _))) => Probe::InvalidRefused,
+            (_, Err((Kind::Pinned, _))) => Probe::PinRefused,
+            _ => return,
+        });
+    }
+
+    /// Opens the partition again and compares its whole log with the oracle.
+    async fn recover(&mut self) -> Checked {
+        (self.is_recovering, self.has_just_cut) = (true, false);
+        for attempt in 0..RECOVERIES_MAX {
+            let reopened = match attempt {
+                0 => self.shards.reopen(ID).await.ok(),
+                _ => None,
+            };
+            let is_in_place = reopened.is_some();
+            let opened = match reopened {
+                Some(report) => Ok(report),
+                None => self.open().await,
+            };
+            self.world.note(&format!("opened: {opened:?}"))?;
+            match opened {
+                Ok(report) if !report.damage.is_empty() => {
+                    return Err(format!("recovery reports damage: {:?}", report.damage));
+                }
+                Ok(report) if report.read_only => {
+                    self.excuse((Kind::Unknown, "the log is read-only".to_owned()))?;
+                }
+                Ok(_) if self.compare(is_in_place).await? => {
+                    self.is_recovering = false;
+                    return Ok(());
+                }
+                Ok(_) => {}
+                Err(error) => {
+                    self.excuse((of_control(&error), error.to_string()))?;
+                }
+            }
+        }
+        Err(format!("the partition is unusable after {RECOVERIES_MAX} recoveries"))
+    }
+
+    async fn open(&self) -> Result<OpenReport, ControlError> {
+        // It may be closed or have failed already.
+        let _ = self.shards.close(ID).await;
+        let place = Place { root: "/".into(), dir: DIR.into(), partition_id: 0, incarnation: 1 };
+        self.shards.open(ID, place, self.world.config.clone()).await
+    }
+
+    /// Reads the whole log and shows it to the oracle. False if an injected error prevented that.
+    async fn compare(&self, is_in_place: bool) -> Checked<bool> {
+        let bounds = self.client.set_visible(ID, 0).await.map_err(|error| error.to_string())?;
+        let (mut next, mut bytes) = (bounds.start, Vec::new());
+        while next < bounds.end {
+            let query = PollQuery::new(From::Offset(next), u32::MAX, usize::MAX);
+            match send(&self.client, &Request::ReadBatches(query)).await {
+                Ok(Done::Read(Seen { offsets, content: Content::Batches(more) }))
+                    if offsets.start == next && !offsets.is_empty() =>
+                {
+                    next = offsets.end;
+                    bytes.extend(more);
+                }
+                Ok(done) => return Err(format!("reading at {next} of {bounds:?} gave {done:?}")),
+                Err(error) => return self.excuse(error).map(|_| false),
+            }
+        }
+        self.world.note(&format!("recovered {bounds:?}"))?;
+        let seen = Seen { offsets: bounds.start..next, content: Content::Batches(bytes) };
+        if self.world.oracle.borrow_mut().recovered(bounds, &seen, is_in_place)? {
+            self.world.hit(Probe::PartlyCut);
+        }
+        if is_in_place {
+            self.world.hit(Probe::ReplicaReopened);
+        }
+        Ok(true)
+    }
+}

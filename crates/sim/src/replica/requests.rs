@@ -1,0 +1,100 @@
+//! Draws a replica's requests. Most are valid for the log that the earlier ones should leave.
+
+use std::fmt;
+use std::ops::Range;
+use std::rc::Rc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use corelog_format::{BATCH_HEADER_LEN, BatchBuilder, Message, admit};
+use corelog_io::sim::Rng;
+use corelog_storage::{Ack, Cut, From, PollQuery};
+
+use super::oracle::Log;
+use crate::batches::message_id;
+use crate::params::one_of;
+
+/// Message counts and payload lengths. With so few, a replacement often has the length of the batch
+/// that it replaces, so that stale bytes after it look like a valid continuation.
+const SHAPES: &[(usize, usize)] = &[(1, 100), (1, 100), (3, 3_000), (2, 180_000), (1, 530_000)];
+
+/// The timestamp of a batch is within this many microseconds after that multiple of its offset.
+const US_PER_OFFSET: u64 = 1_000;
+
+/// A stamped batch.
+pub(super) struct Batch {
+    /// Unique in a run.
+    pub(super) number: u64,
+    pub(super) offsets: Range<u64>,
+    pub(super) bytes: Bytes,
+}
+
+impl Batch {
+    fn draw(offset: u64, rng: &mut Rng) -> Self {
+        let (number, (count, len)) = (rng.next_u64() >> 16, one_of(rng, SHAPES));
+        let (mut builder, payload) = (BatchBuilder::new(), vec![number as u8; len]);
+        for place in 0..count {
+            let message = Message::new(&payload).id(message_id(number, place));
+            builder.push(message.origin_timestamp(1)).expect("far below the limits of a batch");
+        }
+        let mut bytes = builder.finish().expect("at least one message");
+        // A replacement may be older than the batch that it replaces.
+        let timestamp = offset * US_PER_OFFSET + rng.between(1, US_PER_OFFSET - 1);
+        let header = admit(&bytes).expect("a valid batch").stamp(0, offset, timestamp);
+        bytes[..BATCH_HEADER_LEN].copy_from_slice(&header);
+        Batch { number, offsets: offset..offset + count as u64, bytes: bytes.into() }
+    }
+}
+
+impl fmt::Debug for Batch {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:?} ({} bytes)", self.offsets, self.bytes.len())
+    }
+}
+
+#[derive(Debug, Clone)]
+pub(super) enum Request {
+    Append(Rc<Batch>, Ack),
+    Cut(Cut),
+    SetVisible(u64),
+    Trim(u64),
+    Poll(PollQuery),
+    ReadBatches(PollQuery),
+    Snapshot,
+}
+
+impl Request {
+    pub(super) fn draw(log: &Log, rng: &mut Rng) -> Self {
+        let (start, end) = (log.start, log.end);
+        let lowest_cut = log.visible.min(end).max(start);
+        let anywhere = rng.between(start, end + 1);
+        match rng.below(48) {
+            0..26 => {
+                let offset = if rng.chance(1, 30) { anywhere } else { end };
+                let ack = one_of(rng, &[Ack::Appended, Ack::Written, Ack::Durable]);
+                Request::Append(Rc::new(Batch::draw(offset, rng)), ack)
+            }
+            26..32 => {
+                let starts = log.batches.iter().map(|batch| batch.offsets.start);
+                let mut valid: Vec<_> = starts.filter(|offset| *offset >= lowest_cut).collect();
+                valid.push(end);
+                // Short truncations are more common, so that logs grow to several segments.
+                Request::Cut(Cut::Truncate(one_of(rng, &valid).max(one_of(rng, &valid))))
+            }
+            32 => Request::Cut(Cut::Truncate(anywhere)),
+            33 => Request::Cut(Cut::Reset(one_of(rng, &[lowest_cut, anywhere, end, end + 100]))),
+            34..37 => Request::SetVisible(anywhere),
+            37..39 => Request::Trim(one_of(rng, &[anywhere, u64::MAX])),
+            39..42 => Request::Poll(query(anywhere, rng)),
+            42..46 => Request::ReadBatches(query(anywhere, rng)),
+            _ => Request::Snapshot,
+        }
+    }
+}
+
+fn query(offset: u64, rng: &mut Rng) -> PollQuery {
+    let by_time = From::Timestamp(offset * US_PER_OFFSET);
+    let from = one_of(rng, &[From::Offset(offset), From::Offset(0), From::Last(2), by_time]);
+    let query = PollQuery::new(from, one_of(rng, &[1, 4, 1_000]), one_of(rng, &[1, 8 << 20]));
+    PollQuery { max_wait: Duration::from_millis(one_of(rng, &[0, 0, 20])), ..query }
+}
