@@ -1,7 +1,7 @@
 #!/bin/sh
 # Cuts the power of ext4 and XFS under an engine for MINUTES, on seeds from SEED on (a new place each
 # day unless given). Needs root. Stops at the first broken promise, with the command that judges the
-# same image again; the image stays in target/powercut.
+# same image again; the image stays in target/powercut. A quarter of the time goes to a replica.
 set -eu
 cd "$(dirname "$0")/.."
 if [ $# -lt 1 ] || [ $# -gt 2 ]; then
@@ -10,5 +10,9 @@ if [ $# -lt 1 ] || [ $# -gt 2 ]; then
 fi
 seed=${2:-$(($(date +%s) * 1000))}
 echo "seeds from $seed on, for $1 minutes"
-exec cargo run --release --locked -q -p corelog-crash --bin corelog-powercut -- \
-    run --minutes "$1" --seed "$seed"
+run() {
+    cargo run --release --locked -q -p corelog-crash --bin corelog-powercut -- \
+        run --seed "$seed" "$@"
+}
+run --minutes "$(awk -v all="$1" 'BEGIN { print all * 0.75 }')"
+run --minutes "$(awk -v all="$1" 'BEGIN { print all * 0.25 }')" --replica --cuts 48

@@ -74,3 +74,36 @@ fn a_disk_whose_flush_does_nothing_is_found_out_and_again_from_what_was_kept() {
     assert_eq!(again.status.code(), Some(1), "{}", text(&again));
     assert!(text(&again).contains("which was acknowledged"), "{}", text(&again));
 }
+
+fn a_replica_and_its_backup_survive_on(fs: &str, seed: &str) {
+    let args = ["run", "--replica", "--fs", fs, "--seed", seed, "--rounds", "1", "--cuts", "16"];
+    let done = powercut(&args, &work(&format!("replica-{fs}")));
+    let text = text(&done);
+    assert!(done.status.success(), "{text}");
+    for what in ["during truncations", "during resets", "incomplete backups", "complete backups"] {
+        assert!(count(&text, &format!(" {what}")) > 0, "none {what}: this proves nothing: {text}");
+    }
+}
+
+#[test]
+fn a_replica_and_its_backup_survive_power_cuts_on_ext4() {
+    a_replica_and_its_backup_survive_on("ext4", "0");
+}
+
+#[test]
+fn a_replica_and_its_backup_survive_power_cuts_on_xfs() {
+    a_replica_and_its_backup_survive_on("xfs", "1");
+}
+
+#[test]
+fn the_replica_checker_notices_lost_flushes_and_its_image_replays() {
+    let work = work("replica-lies");
+    let done = powercut(&["run", "--replica", "--fs", "ext4", "--lies", "3"], &work);
+    let said = text(&done);
+    let kept = said.split("corelog-powercut replay ").nth(1).and_then(|rest| rest.lines().next());
+    let again = powercut(&["replay", kept.unwrap_or_else(|| panic!("{said}"))], &work);
+    for failed in [done, again] {
+        assert_eq!(failed.status.code(), Some(1), "{}", text(&failed));
+        assert!(text(&failed).contains("guarantee violated"), "{}", text(&failed));
+    }
+}

@@ -11,7 +11,7 @@ use corelog_crash::power::machine::{self, Trouble};
 use corelog_crash::power::plan::Plan;
 use corelog_crash::power::round::{Failed, Rig, replay};
 use corelog_crash::power::tally::{Tally, verdict_line};
-use corelog_crash::power::{verify, writer};
+use corelog_crash::power::{replica, verify, writer};
 use corelog_crash::runtime;
 use rustix::process::{Signal, set_parent_process_death_signal};
 
@@ -47,10 +47,19 @@ enum What {
     /// Run the checker (used internally)
     #[command(hide = true)]
     Verify { seed: u64, dir: PathBuf, ledger: PathBuf },
+    /// Run the recorded replica (used internally)
+    #[command(hide = true)]
+    WriteReplica { seed: u64, dir: PathBuf },
+    /// Run the replica's checker (used internally)
+    #[command(hide = true)]
+    VerifyReplica { seed: u64, dir: PathBuf, done: usize, begun: usize },
 }
 
 #[derive(clap::Args)]
 struct Run {
+    /// Record a replica with truncations, resets and a backup instead of ordinary appends
+    #[arg(long)]
+    replica: bool,
     /// File system [default: alternate between both]
     #[arg(long)]
     fs: Option<FileSystem>,
@@ -63,7 +72,7 @@ struct Run {
     /// Time limit in minutes
     #[arg(long)]
     minutes: Option<f64>,
-    /// Power cuts per recording; one in three is cut again during recovery
+    /// Power cuts per recording; without --replica, one in three is cut again during recovery
     #[arg(long, default_value_t = 24)]
     cuts: usize,
     /// Directory for temporary files; devices are kept in memory
@@ -89,6 +98,10 @@ fn main() -> ExitCode {
             println!("{}", verdict_line(&verdict));
             Ok(())
         }),
+        What::WriteReplica { seed, dir } => child(|| replica::write(seed, &dir)),
+        What::VerifyReplica { seed, dir, done, begun } => {
+            child(|| replica::verify(seed, &dir, done, begun))
+        }
     };
     match done {
         Ok(()) => ExitCode::SUCCESS,
@@ -136,7 +149,7 @@ fn begin(run: Run) -> Result<(), Failed> {
         let pristine = fs.make(&work)?;
         let (program, work, keep) = (program()?, work.clone(), keep.clone());
         let rig = Rig { program, work, keep, fs, pristine, cuts: run.cuts, lies: run.lies };
-        rigs.push((rig, Tally::default()));
+        rigs.push((rig, Tally::default(), replica::Tally::default()));
     }
     let began = Instant::now();
     let rounds = run.rounds.unwrap_or(if run.minutes.is_some() { u64::MAX } else { 10 });
@@ -144,14 +157,18 @@ fn begin(run: Run) -> Result<(), Failed> {
         run.minutes.map(|minutes| Duration::from_secs_f64(0_f64.max(minutes * 60.0).min(1e9)));
     let mut done = Ok(());
     'all: for seed in (run.seed..).take(rounds.try_into().unwrap_or(usize::MAX)) {
-        for (rig, tally) in &mut rigs {
-            done = rig.round(seed, tally);
+        for (rig, tally, replica_tally) in &mut rigs {
+            done = match run.replica {
+                true => replica::round(rig, seed, replica_tally),
+                false => rig.round(seed, tally),
+            };
             if done.is_err() || minutes.is_some_and(|minutes| began.elapsed() > minutes) {
                 break 'all;
             }
         }
     }
-    for (rig, tally) in &rigs {
+    for (rig, tally, replica_tally) in &rigs {
+        let tally = if run.replica { replica_tally.to_string() } else { tally.to_string() };
         println!("{}: {tally}", rig.fs.name());
     }
     let (seed, runtime) = (run.seed, runtime::chosen());
@@ -162,6 +179,7 @@ fn begin(run: Run) -> Result<(), Failed> {
 fn again(dir: &std::path::Path, work: &std::path::Path) -> Result<(), Failed> {
     machine::check(&[])?;
     machine::apart()?;
+    let replay = if replica::is_kept_in(dir) { replica::replay } else { replay };
     replay(&program()?, &directory(work.to_owned())?, dir)?;
     println!("no violation found in this replay");
     Ok(())

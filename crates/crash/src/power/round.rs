@@ -21,7 +21,7 @@ use crate::random::Random;
 use crate::runtime;
 
 /// A process that has not ended after this long never will.
-const PATIENCE: Duration = Duration::from_secs(120);
+pub(super) const PATIENCE: Duration = Duration::from_secs(120);
 /// A recording ends when so much was written.
 const BYTES_MAX: u64 = 48 << 20;
 /// Cuts of cuts of cuts of a recording.

@@ -1,0 +1,111 @@
+//! The steps of a replica's recording and the log after each, as a function of the seed.
+
+use corelog::replication::stamp;
+use corelog::{Ack, BatchBuilder, Message, PartitionId};
+
+use crate::random::Random;
+
+pub(super) const ID: PartitionId = PartitionId::new(0, 0, 0);
+pub(super) const SEGMENT_BYTES: u64 = 1 << 20;
+/// Each batch has one message, and this many batches fill a segment.
+const PER_SEGMENT: u64 = 4;
+const PAYLOAD_BYTES: usize = 270_000;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Step {
+    /// Opens the engine and creates the topic.
+    Create,
+    Append(Ack),
+    Truncate(u64),
+    Reset(u64),
+    /// Makes the messages below the offset visible and trims them.
+    Trim(u64),
+    Backup,
+}
+
+#[derive(Debug, Clone, Default)]
+pub(super) struct Log {
+    pub(super) start: u64,
+    /// The id of each message: the number of the step that appended it.
+    pub(super) ids: Vec<u128>,
+    /// The batches below this offset survive a power cut.
+    pub(super) durable: u64,
+}
+
+impl Log {
+    pub(super) fn end(&self) -> u64 {
+        self.start + self.ids.len() as u64
+    }
+}
+
+pub(super) struct Script {
+    pub(super) enforce_fsync: bool,
+    /// Each step with the log that it leaves.
+    pub(super) steps: Vec<(Step, Log)>,
+    log: Log,
+}
+
+impl Script {
+    pub(super) fn draw(seed: u64) -> Script {
+        let random = &mut Random::of(&[seed, 4]);
+        let enforce_fsync = random.once_in(3);
+        let mut script = Script { enforce_fsync, steps: Vec::new(), log: Log::default() };
+        script.push(Step::Create);
+        script.fill(2 * PER_SEGMENT + 1, random);
+        script.push(Step::Backup);
+        // Into a segment that the backup has linked.
+        script.push(Step::Truncate(PER_SEGMENT + random.between(1, PER_SEGMENT - 1)));
+        let mut kinds: Vec<u8> = (0..5).collect();
+        while !kinds.is_empty() {
+            script.fill(PER_SEGMENT + 1, random);
+            let (start, end) = (script.log.start, script.log.end());
+            script.push(match kinds.swap_remove(random.below(kinds.len() as u64) as usize) {
+                0 => Step::Truncate(start + random.below(2) * PER_SEGMENT),
+                1 => Step::Truncate(random.between(start + 1, end - 1)),
+                2 => Step::Trim(start + PER_SEGMENT),
+                3 => Step::Reset(start + random.between(0, PER_SEGMENT)),
+                _ => Step::Reset(end + random.below(100)),
+            });
+        }
+        script.fill(0, random);
+        script
+    }
+
+    /// Appends at least one batch, until the log has `len` or a few more.
+    fn fill(&mut self, len: u64, random: &mut Random) {
+        let missing = len.saturating_sub(self.log.ids.len() as u64).max(1);
+        for _ in 0..missing + random.below(2) {
+            self.push(Step::Append(random.pick(&[Ack::Written, Ack::Durable])));
+        }
+    }
+
+    fn push(&mut self, step: Step) {
+        let log = &mut self.log;
+        match step {
+            Step::Create | Step::Backup => {}
+            Step::Append(_) => log.ids.push(self.steps.len() as u128),
+            Step::Truncate(end) => log.ids.truncate((end - log.start) as usize),
+            Step::Reset(start) => *log = Log { start, ..Log::default() },
+            Step::Trim(start) => {
+                log.ids.drain(..(start - log.start) as usize);
+                log.start = start;
+            }
+        }
+        log.durable = match step {
+            Step::Append(Ack::Written) | Step::Trim(_) if !self.enforce_fsync => log.durable,
+            _ => log.end(),
+        };
+        self.steps.push((step, log.clone()));
+    }
+}
+
+/// The stamped batch with message `id` at `offset`. All have one length, so that a stale batch after
+/// a replaced one looks like a valid continuation.
+pub(super) fn batch(id: u128, offset: u64) -> Vec<u8> {
+    let (mut builder, payload) = (BatchBuilder::new(), vec![id as u8; PAYLOAD_BYTES]);
+    let message = Message::new(&payload).id(id).origin_timestamp(1);
+    builder.push(message).expect("far below the limits of a batch");
+    let mut bytes = builder.finish().expect("it has a message");
+    stamp(&mut bytes, ID, offset, offset + 1).expect("a valid batch");
+    bytes
+}
