@@ -8,8 +8,10 @@ use std::task::{self, Context, ready};
 use std::time::{Duration, Instant};
 
 use corelog_format::FormatError;
-use corelog_shard::{Messages, PartitionId, PollCall, PollError, Record, Records, ShardThread};
-use corelog_storage::{From as Start, PollQuery};
+use corelog_shard::{
+    Call, ControlError, Messages, PartitionId, PollCall, PollError, Record, Records, ShardThread,
+};
+use corelog_storage::{From as Start, LogBounds, PollQuery};
 use futures_core::{FusedStream, Stream};
 use futures_timer::Delay;
 
@@ -66,19 +68,19 @@ pub struct Tail {
     retries: u32,
     /// Consecutive polls that found the partition not open.
     not_open: u32,
-    /// The first poll, which only resolves the starting point, has completed.
-    is_started: bool,
 }
 
 enum State {
     Idle,
+    Locating { call: Call<LogBounds, ControlError>, before_end: u32 },
     Polling { call: PollCall, sent: Instant },
     Pausing(Delay),
     Ended,
 }
 
 impl Client {
-    /// Follows `partition` from where `start` says; `Poll::last(0)` yields only new messages.
+    /// Follows `partition` from where `start` says; `Poll::last(0)` yields what is appended after
+    /// this call.
     ///
     /// `max_bytes` and `max_messages` limit each of the tail's polls, and `max_wait` is ignored.
     /// [`Poll::auto_commit`] stores offsets per poll, ahead of the messages that are still buffered;
@@ -106,9 +108,10 @@ impl Client {
             state: State::Idle,
             retries: 0,
             not_open: 0,
-            is_started: false,
         };
-        tail.send();
+        if matches!(query.from, Start::Last(_)) {
+            tail.send();
+        }
         tail
     }
 
@@ -129,13 +132,19 @@ impl Tail {
     }
 
     fn send(&mut self) {
-        // A long poll would resolve `Poll::last` again after each append, and so miss messages.
-        let query = match self.is_started {
-            true => self.query,
-            false => PollQuery::new(self.query.from, 0, 0),
+        let (shard, id) = (&self.client.shard, self.partition);
+        self.state = match self.query.from {
+            // A poll would resolve this only after later appends, and so miss them. The bounds are
+            // read in call order; a visible end of 0 changes nothing.
+            Start::Last(before_end) => {
+                State::Locating { call: shard.set_visible(id, 0), before_end }
+            }
+            _ => State::Polling { call: shard.poll(id, self.query), sent: Instant::now() },
         };
-        let call = self.client.shard.poll(self.partition, query);
-        self.state = State::Polling { call, sent: Instant::now() };
+    }
+
+    fn locate(&mut self, offset: u64) {
+        (self.query.from, self.state) = (Start::Offset(offset), State::Idle);
     }
 
     fn pause(&mut self) {
@@ -160,10 +169,10 @@ impl Tail {
             self.query.from = Start::Offset(records.next_offset());
         }
         // A partition that is closing ends long polls immediately.
-        if self.is_started && records.is_empty() && sent.elapsed() < LONG_POLL / 2 {
+        if records.is_empty() && sent.elapsed() < LONG_POLL / 2 {
             return self.pause();
         }
-        (self.is_started, self.retries, self.not_open) = (true, 0, 0);
+        (self.retries, self.not_open) = (0, 0);
         (self.buffered, self.state) = (records.into_iter(), State::Idle);
     }
 
@@ -193,6 +202,15 @@ impl Tail {
                 State::Idle => {
                     self.check_incarnation()?;
                     self.send();
+                }
+                State::Locating { call, before_end } => {
+                    let (bounds, before_end) = (ready!(Pin::new(call).poll(cx)), *before_end);
+                    self.check_incarnation()?;
+                    match bounds {
+                        Ok(bounds) => self.locate(bounds.visible.saturating_sub(before_end.into())),
+                        Err(ControlError::Unavailable(why)) => self.recover(why.into())?,
+                        Err(error) => unreachable!("reading the bounds cannot fail: {error}"),
+                    }
                 }
                 State::Polling { call, sent } => {
                     let (polled, sent) = (ready!(Pin::new(call).poll(cx)), *sent);

@@ -5,7 +5,9 @@ use std::fs;
 use corelog::error::AppendError;
 use corelog::format::checksum::xxh3;
 use corelog::format::{BatchHeader, UnverifiedBatch};
-use corelog::{Ack, BatchBuilder, HeaderValue, Message, PartitionId, Poll, Record, TopicConfig};
+use corelog::{
+    Ack, BatchBuilder, Client, HeaderValue, Message, PartitionId, Poll, Record, TopicConfig,
+};
 
 use crate::support::{P, batch, fresh_dir, partition_dir, reopened, with_topic};
 
@@ -28,6 +30,21 @@ fn assert_numbered(record: &Record, n: u8, len: usize) {
     assert_eq!(headers, [("n", HeaderValue::Uint8(n))]);
 }
 
+/// Polls at most `count` messages at a time.
+fn read_to_end(client: &Client, mut next: u64, count: u32) -> Vec<Record> {
+    let mut read = Vec::new();
+    loop {
+        let poll = Poll::offset(next).max_messages(count).max_bytes(8 << 20);
+        let records = client.poll_blocking(P, poll).unwrap();
+        assert_eq!(records.iter().count(), records.messages() as usize);
+        read.extend(records.iter().map(Result::unwrap));
+        if records.lag() == 0 {
+            return read;
+        }
+        next = records.next_offset();
+    }
+}
+
 #[test]
 fn every_range_yields_its_messages_from_memory_and_from_disk() {
     const LEN: usize = 150_000;
@@ -36,11 +53,9 @@ fn every_range_yields_its_messages_from_memory_and_from_disk() {
     let append = |range| client.append_blocking(P, numbered(range, LEN), Ack::Written).unwrap();
     let times = [0..4, 4..8, 8..12].map(|range| append(range).base_timestamp);
     for _ in ["memory", "disk"] {
-        for (start, count) in (0..12).flat_map(|start| [1, 3, 12].map(|count| (start, count))) {
-            let poll = Poll::offset(start.into()).max_messages(count.into()).max_bytes(8 << 20);
-            let records = client.poll_blocking(P, poll).unwrap();
-            let read: Vec<_> = records.iter().map(Result::unwrap).collect();
-            assert_eq!(read.len(), usize::from(u8::min(count, 12 - start)));
+        for (start, count) in (0..12_u8).flat_map(|start| [1, 3, 12].map(|count| (start, count))) {
+            let read = read_to_end(&client, start.into(), count);
+            assert_eq!(read.len(), usize::from(12 - start));
             for (n, record) in (start..).zip(read) {
                 assert_eq!(record.offset(), u64::from(n));
                 assert_eq!(record.timestamp(), times[usize::from(n / 4)]);
@@ -97,10 +112,9 @@ fn an_adopted_batch_is_numbered_as_polls_number_it() {
     let adopted = client.poll_blocking(P, Poll::first()).unwrap();
     let again = adopted.batches().next().unwrap().unwrap().to_appendable().unwrap();
     client.append_blocking(P, again, Ack::Appended).unwrap();
-    let records = client.poll_blocking(P, Poll::offset(1)).unwrap();
-    assert_eq!(records.iter().count(), 7);
-    for (n, record) in (1..).zip(records) {
-        let record = record.unwrap();
+    let read = read_to_end(&client, 1, 100);
+    assert_eq!(read.len(), 7);
+    for (n, record) in (1..).zip(read) {
         assert_eq!(record.offset(), u64::from(n));
         assert_numbered(&record, n % 4, 10);
     }

@@ -13,7 +13,7 @@ use corelog::{Ack, Client, Engine, Limits, PartitionId, Poll, TopicConfig};
 use futures_lite::future::block_on;
 
 use crate::support::{
-    P, batch, builder, create_topic, fresh_dir, partition_dir, reopened, small, with_topic,
+    P, batch, builder, create_topic, fresh_dir, partition_dir, small, with_topic,
 };
 
 type Items = Vec<Result<u64, TailError>>;
@@ -66,10 +66,21 @@ fn a_tail_starts_where_its_poll_says_and_continues() {
     let (_engine, client) = open("tail_starts");
     let starts = [Poll::first(), Poll::offset(3), Poll::last(1), Poll::last(0), Poll::offset(7)];
     let tails = starts.map(|start| client.tail_blocking(P, start.max_messages(2)));
-    until("the tails have their positions", || shard(&client).polls_in_flight == 0);
     append(&client, 4);
     for (mut tail, first) in tails.into_iter().zip([0, 3, 4, 5, 7]) {
         assert_eq!(offsets(&mut tail, 9 - first as usize), Vec::from_iter(first..9));
+    }
+}
+
+#[test]
+fn a_tail_from_the_end_sees_the_very_next_append() {
+    let (_engine, client) = open("tail_next_append");
+    for offset in (5..405).step_by(2) {
+        let (first, second) = (batch(0, 1, 10), batch(0, 1, 10));
+        let mut tail = client.tail_blocking(P, Poll::last(0));
+        drop(client.append(P, first, Ack::Appended));
+        client.append_blocking(P, second, Ack::Appended).unwrap();
+        assert_eq!(offsets(&mut tail, 1), [offset]);
     }
 }
 
@@ -163,12 +174,11 @@ fn damage_ends_a_tail_with_the_offset_to_resume_at() {
         client.append_blocking(P, batch(tag, 1, 5_000), Ack::Written).unwrap();
     }
     engine.close_blocking().unwrap();
-    let (_engine, client) = {
-        let log = partition_dir(&dir, P).join("00000000000000000000.log");
-        let log = std::fs::OpenOptions::new().write(true).open(log).unwrap();
-        log.write_all_at(&[0xEE; 64], 8_000).unwrap();
-        reopened(&dir, 1)
-    };
+    let log = partition_dir(&dir, P).join("00000000000000000000.log");
+    let log = std::fs::OpenOptions::new().write(true).open(log).unwrap();
+    log.write_all_at(&[0xEE; 64], 8_000).unwrap();
+    let engine = builder(&dir, 1).open().unwrap();
+    let client = engine.client();
     let items = rest(client.tail_blocking(P, Poll::first()));
     let [Ok(0), Err(TailError::Poll(PollError::Storage(error)))] = &items[..] else {
         panic!("{items:?}")
