@@ -38,13 +38,14 @@ enum Plan {
 }
 
 impl<P: Platform, A: Answer> Partition<P, A> {
-    /// Waits for earlier appends and checks `cut`, changing nothing. Make no other call that changes
+    /// Waits for earlier appends and trims and checks `cut`, changing nothing. Make no other call that changes
     /// the partition between this and [`Partition::cut`].
     ///
     /// # Errors
     /// See [`LogError`].
     pub async fn plan_cut(&self, cut: Cut) -> Result<CutPlan, LogError> {
         self.flush(Ack::Written).await?;
+        self.inner.trims.idle().await;
         if self.inner.is_pinned() {
             return Err(LogError::BackupRunning);
         }

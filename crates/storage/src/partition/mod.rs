@@ -37,6 +37,7 @@ use corelog_io::{Clock, Platform};
 use self::checkpoint::Marks;
 use self::reindex::Reindexed;
 use self::retention::Blocked;
+use self::trim::Trims;
 use crate::appender::Appender;
 use crate::appender::waiting::Pending;
 use crate::batch::{Ack, AdmittedBatch, Answer};
@@ -98,6 +99,7 @@ struct Inner<P: Platform, A: Answer> {
     pin: RefCell<Weak<()>>,
     /// Closed for a truncation or reset: a new [`Partition`] takes its place.
     is_replaced: Cell<bool>,
+    trims: Rc<Trims>,
     view: Rc<LogView<P>>,
 }
 
@@ -207,6 +209,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             full: Cell::new(false),
             pin: RefCell::default(),
             is_replaced: Cell::new(false),
+            trims: Rc::default(),
             view: Rc::new(view),
             shared,
             place,

@@ -155,6 +155,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     /// # Errors
     /// As [`Partition::trim`].
     pub async fn delete_segments(&self, count: u32) -> Result<Trimmed, TrimError> {
+        let _running = self.inner.trims.begin();
         let sealed = self.sealed_segments().await;
         self.drop_oldest(&sealed, count as usize).await
     }

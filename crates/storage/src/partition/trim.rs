@@ -14,6 +14,7 @@
 //! written beside it, two trims follow each other, and a close waits until the last file is removed,
 //! since names may be used again in the next life.
 
+use std::cell::Cell;
 use std::future::Future;
 use std::rc::Rc;
 
@@ -27,7 +28,7 @@ use crate::error::TrimError;
 use crate::notice::Notice;
 use crate::recover::manifest::Marker;
 use crate::segment::set::{index_path, log_path};
-use crate::signal::Promise;
+use crate::signal::{Promise, Signal};
 
 /// What a trim has come to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -69,8 +70,42 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     ) -> impl Future<Output = Result<Trimmed, TrimError>> + use<P, A> {
         let (promise, done) = Promise::new();
         let inner = Rc::clone(&self.inner);
-        self.inner.spawn(async move { promise.give(trim(&inner, up_to, spare).await) });
+        let running = inner.trims.begin();
+        self.inner.spawn(async move {
+            promise.give(trim(&inner, up_to, spare).await);
+            drop(running);
+        });
         async move { done.await.unwrap_or(Err(TrimError::Closed)) }
+    }
+}
+
+/// Counts the trims that were requested and have not ended, so that a cut can wait for them.
+#[derive(Default)]
+pub(super) struct Trims {
+    running: Cell<usize>,
+    ended: Rc<Signal>,
+}
+
+/// One trim, until this is dropped.
+pub(super) struct Running(Rc<Trims>);
+
+impl Trims {
+    pub(super) fn begin(self: &Rc<Self>) -> Running {
+        self.running.update(|count| count + 1);
+        Running(Rc::clone(self))
+    }
+
+    pub(super) async fn idle(&self) {
+        while self.running.get() > 0 {
+            self.ended.wait().await;
+        }
+    }
+}
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        self.0.running.update(|count| count - 1);
+        self.0.ended.raise();
     }
 }
 
