@@ -80,6 +80,10 @@ impl<'a> Process<'a> {
             if !self.pipeline(has_faults).await? {
                 self.recover().await?;
             }
+            // Any later sync would hide one that the cut has left out.
+            if self.has_just_cut && self.rng.chance(1, 2) {
+                break;
+            }
         }
         if !has_faults {
             self.shards.close(ID).await.map_err(|error| error.to_string())?;

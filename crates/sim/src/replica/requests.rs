@@ -32,7 +32,7 @@ pub(super) struct Batch {
 impl Batch {
     fn draw(offset: u64, rng: &mut Rng) -> Self {
         let (number, (count, len)) = (rng.next_u64() >> 16, one_of(rng, SHAPES));
-        let (mut builder, payload) = (BatchBuilder::new(), vec![number as u8; len]);
+        let (mut builder, payload) = (BatchBuilder::new(), vec![number as u8 | 1; len]);
         for place in 0..count {
             let message = Message::new(&payload).id(message_id(number, place));
             builder.push(message.origin_timestamp(1)).expect("far below the limits of a batch");
@@ -68,7 +68,7 @@ impl Request {
         let (start, end) = (log.start, log.end);
         let lowest_cut = log.visible.min(end).max(start);
         let anywhere = rng.between(start, end + 1);
-        match rng.below(48) {
+        match rng.below(50) {
             0..26 => {
                 let offset = if rng.chance(1, 30) { anywhere } else { end };
                 let ack = one_of(rng, &[Ack::Appended, Ack::Written, Ack::Durable]);
@@ -82,9 +82,11 @@ impl Request {
                 Request::Cut(Cut::Truncate(one_of(rng, &valid).max(one_of(rng, &valid))))
             }
             32 => Request::Cut(Cut::Truncate(anywhere)),
-            33 => Request::Cut(Cut::Reset(one_of(rng, &[lowest_cut, anywhere, end, end + 100]))),
+            33 | 48 => {
+                Request::Cut(Cut::Reset(one_of(rng, &[lowest_cut, anywhere, end, end + 100])))
+            }
             34..37 => Request::SetVisible(anywhere),
-            37..39 => Request::Trim(one_of(rng, &[anywhere, u64::MAX])),
+            37..39 | 49 => Request::Trim(one_of(rng, &[anywhere, u64::MAX])),
             39..42 => Request::Poll(query(anywhere, rng)),
             42..46 => Request::ReadBatches(query(anywhere, rng)),
             _ => Request::Snapshot,

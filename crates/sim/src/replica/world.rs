@@ -104,6 +104,8 @@ impl World {
         let lost = |error| format!("a segment of {snapshot:?} is lost: {error}");
         for path in snapshot.sealed().iter().copied().map(segment_path) {
             bytes.extend(disk.contents(&path).map_err(lost)?);
+            // Reserved space may remain if a seal's sync has failed. No batch here ends in a zero.
+            bytes.truncate(bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1));
             disk.hard_link(&path).map_err(lost)?;
             self.linked.borrow_mut().insert(path);
         }

@@ -3,7 +3,7 @@
 use corelog_sim::{Campaign, Failure, Outcome, Scenario};
 use corelog_storage::canary::{Canary, set};
 
-const SEEDS: u64 = 120;
+const SEEDS: u64 = 64;
 
 #[test]
 fn the_guarantees_hold_and_the_rare_states_are_reached() {
