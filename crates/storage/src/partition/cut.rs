@@ -5,7 +5,7 @@
 use std::rc::Rc;
 
 use corelog_format::{Expect, IndexEntry, Mark};
-use corelog_io::{Disk, File, Open, Platform};
+use corelog_io::{Disk, Open, Platform};
 
 use super::Partition;
 use crate::batch::{Ack, Answer};
@@ -123,7 +123,6 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         };
         let file =
             Rc::new(inner.shared.open(&inner.view.log_path(segment), Open::default()).await?);
-        let len = file.len().await?;
         let origin = IndexEntry { base_offset: segment, base_timestamp: 0, position: 0 };
         // If the index is wrong, the whole segment is walked.
         for from in entry.into_iter().chain([origin]) {
@@ -133,8 +132,14 @@ impl<P: Platform, A: Answer> Partition<P, A> {
                 after_timestamp: None,
                 time_may_go_back: true,
             };
-            let mut walker =
-                Walker::new(Rc::clone(&file), from.position, len, len, expect, READ_BYTES);
+            let mut walker = Walker::new(
+                Rc::clone(&file),
+                from.position,
+                u64::MAX,
+                u64::MAX,
+                expect,
+                READ_BYTES,
+            );
             loop {
                 let header = match walker.next().await {
                     Ok(Some(batch)) => batch.header,
