@@ -5,8 +5,8 @@ use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::PathBuf;
 use std::rc::Rc;
-use std::sync::Arc;
 use std::sync::mpsc;
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use super::affinity;
@@ -39,7 +39,8 @@ pub(in crate::runtime) struct Seat {
     /// Of glommio's executors; nobody looks at another's.
     pub(in crate::runtime) heart: Arc<Heart>,
     pub(in crate::runtime) direct: bool,
-    pub(in crate::runtime) near: Option<Arc<Near>>,
+    /// Weak, because a thread that is given up at startup may never end.
+    pub(in crate::runtime) near: Weak<Near>,
     /// The probe file, by a path that leads to a descriptor the starter keeps open.
     pub(in crate::runtime) template: PathBuf,
 }
@@ -140,7 +141,7 @@ fn serve<E: Executor>(shard: Ready<E>, main: &ShardMain) -> ShardEnd {
     let (runtime, adopter) = (seat.options.runtime, executor.adopter());
     let (options, number, main) = (&seat.options, seat.number, Arc::clone(main));
     let meter = Rc::new(Meter::new(number, options.events.clone()));
-    let place = (seat.direct, seat.near);
+    let place = (seat.direct, seat.near.upgrade());
     let io = Rc::new(ShardIo::new(runtime, seat.ops, adopter, place, options.memory, meter));
     let spawn = RealSpawn::new(runtime, seat.number, Arc::clone(&options.on_panic));
     let platform = RealPlatform::new(

@@ -101,6 +101,8 @@ pub(crate) struct ShardThreads {
     watch: Option<Watch>,
     files: FileThreads,
     facts: RuntimeFacts,
+    /// The data directory's descriptor, which closes with the shards.
+    _near: Option<Arc<Near>>,
 }
 
 /// What the start found out; for statistics and the doctor.
@@ -157,7 +159,7 @@ impl ShardThreads {
             ops: ops.clone(),
             heart: Arc::default(),
             direct: probed.direct,
-            near: near.clone(),
+            near: near.as_ref().map(Arc::downgrade).unwrap_or_default(),
             template: template.clone(),
         };
         let seats: Vec<_> = places.into_iter().enumerate().map(seat).collect();
@@ -176,7 +178,7 @@ impl ShardThreads {
             shards.push(shard.told_to_go()?);
         }
         let facts = RuntimeFacts { direct: probed.direct, shards: found };
-        Ok(ShardThreads { shards, watch, files, facts })
+        Ok(ShardThreads { shards, watch, files, facts, _near: near })
     }
 
     /// What the start found out.
