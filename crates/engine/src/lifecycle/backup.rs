@@ -1,7 +1,7 @@
 //! Copies a running engine's data directory. Blocks.
 //!
-//! The marker of an incomplete backup is the first thing to become durable and the last to go. The
-//! catalog is written last, so that releases that do not know the marker refuse the directory too.
+//! The marker of an incomplete backup is the first thing to become durable and the last to go. Until
+//! the end the catalog is an invalid file, so that releases that do not know the marker refuse it too.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -144,6 +144,8 @@ fn prepare(from: &DataDir, to: &Path) -> Result<DataDir, BackupError> {
         // As private as the source, if the file system has permissions.
         let _ = fs::set_permissions(to.root(), source.permissions());
     }
+    sync_dir(to.root())?;
+    write(&to.catalog(), MARKER_TEXT.as_bytes())?;
     sync_dir(to.root())?;
     Ok(to)
 }

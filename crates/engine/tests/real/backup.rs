@@ -134,4 +134,7 @@ fn a_failed_backup_is_recognised_and_unsuitable_destinations_are_refused() {
     assert!(matches!(builder(&backup, 1).open().err(), Some(OpenError::IncompleteBackup { .. })));
     let rebuilt = rebuild_catalog(&backup, TopicConfig::default());
     assert!(matches!(rebuilt, Err(OpenError::IncompleteBackup { .. })));
+    // As a release that does not know the marker sees it.
+    fs::remove_file(backup.join("BACKUP-INCOMPLETE")).unwrap();
+    assert!(matches!(builder(&backup, 1).open().err(), Some(OpenError::Catalog(_))));
 }
