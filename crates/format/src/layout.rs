@@ -277,7 +277,7 @@ pub mod slot_header {
         8,
         "magic",
         "bytes",
-        "names the record: `CLOGMANI`, `CLOGCLCK` or `CLOGOFFS`",
+        "names the record: `CLOGMANI`, `CLOGCLCK`, `CLOGOFFS` or `CLOGJRNL`",
     );
     /// XXH3-64 over the rest of the slot.
     pub const CHECKSUM: Field =
@@ -424,6 +424,122 @@ pub mod offset_entry {
     pub const OFFSET: Field = Field::new(8, 8, "offset", "u64", "the offset that was stored");
     /// These fields in order.
     pub const FIELDS: [Field; 3] = [KIND, ID, OFFSET];
+    const _: () = super::tiles(&FIELDS, LEN);
+}
+
+/// One slot of a journal's head, after the slot header.
+pub mod journal_head {
+    use super::Field;
+
+    /// Bytes of a slot.
+    pub const LEN: usize = 4096;
+    /// Part of every header checksum.
+    pub const SALT: Field =
+        Field::new(32, 8, "salt", "u64", "random; part of every header checksum");
+    /// Bytes of the ring.
+    pub const SIZE: Field =
+        Field::new(40, 8, "size", "u64", "bytes of the ring, which begins at byte 8,192");
+    /// The oldest group that is needed.
+    pub const START: Field =
+        Field::new(48, 8, "start", "u64", "position of the oldest group that is needed");
+    /// The end of what was synced.
+    pub const SYNCED: Field =
+        Field::new(56, 8, "synced", "u64", "everything from `start` to this position was synced");
+    /// The shard count.
+    pub const SHARDS: Field =
+        Field::new(64, 4, "shards", "u32", "shard count of the engine that wrote it");
+    /// Whether it was closed.
+    pub const CLOSED: Field =
+        Field::new(68, 4, "closed", "u32", "1 if the journal was closed and ends at `synced`");
+    /// Zero bytes up to the end.
+    pub const RESERVED: Field = Field::new(72, 4024, "reserved", "bytes", "zero");
+    /// These fields in order.
+    pub const FIELDS: [Field; 12] = [
+        super::slot_header::MAGIC,
+        super::slot_header::CHECKSUM,
+        super::slot_header::VERSION,
+        super::slot_header::RESERVED,
+        super::slot_header::SEQUENCE,
+        SALT,
+        SIZE,
+        START,
+        SYNCED,
+        SHARDS,
+        CLOSED,
+        RESERVED,
+    ];
+    const _: () = super::tiles(&FIELDS, LEN);
+}
+
+/// The header of a group in a journal; its records follow.
+pub mod journal_group {
+    use super::Field;
+
+    /// Bytes of the header.
+    pub const LEN: usize = 28;
+    /// Binds the header to its position.
+    pub const CHECKSUM: Field = Field::new(
+        0,
+        8,
+        "checksum",
+        "u64",
+        "XXH3-64 of the header with `salt` XOR its position here",
+    );
+    /// Its position.
+    pub const POSITION: Field = Field::new(
+        8,
+        8,
+        "position",
+        "u64",
+        "of this header; its byte in the ring is this modulo `size`",
+    );
+    /// What was synced before it.
+    pub const SYNCED: Field =
+        Field::new(16, 8, "synced", "u64", "the synced position when the group was written");
+    /// Its bytes.
+    pub const LENGTH: Field = Field::new(
+        24,
+        4,
+        "length",
+        "u32",
+        "header and records; zeros follow up to a multiple of 4,096",
+    );
+    /// These fields in order.
+    pub const FIELDS: [Field; 4] = [CHECKSUM, POSITION, SYNCED, LENGTH];
+    const _: () = super::tiles(&FIELDS, LEN);
+}
+
+/// The header of a record in a journal; its batch follows.
+pub mod journal_record {
+    use super::Field;
+
+    /// Bytes of the header.
+    pub const LEN: usize = 48;
+    /// Binds the header to its position.
+    pub const CHECKSUM: Field = Field::new(
+        0,
+        8,
+        "checksum",
+        "u64",
+        "XXH3-64 of the header with `salt` XOR its position here",
+    );
+    /// The partition.
+    pub const INCARNATION: Field =
+        Field::new(8, 8, "incarnation", "u64", "of the batch's partition");
+    /// As in the batch.
+    pub const BASE_OFFSET: Field = Field::new(16, 8, "base_offset", "u64", "as in the batch");
+    /// As in the batch.
+    pub const BASE_TIMESTAMP: Field = Field::new(24, 8, "base_timestamp", "u64", "as in the batch");
+    /// As in the batch.
+    pub const BATCH_CHECKSUM: Field = Field::new(32, 8, "batch_checksum", "u64", "as in the batch");
+    /// As in the batch.
+    pub const MESSAGE_COUNT: Field = Field::new(40, 4, "message_count", "u32", "as in the batch");
+    /// Bytes of the batch.
+    pub const LENGTH: Field =
+        Field::new(44, 4, "length", "u32", "bytes of the batch, below 64 KiB");
+    /// These fields in order.
+    pub const FIELDS: [Field; 7] =
+        [CHECKSUM, INCARNATION, BASE_OFFSET, BASE_TIMESTAMP, BATCH_CHECKSUM, MESSAGE_COUNT, LENGTH];
     const _: () = super::tiles(&FIELDS, LEN);
 }
 

@@ -34,6 +34,7 @@ mod scan;
 
 // Our own records.
 mod clock_record;
+mod journal;
 mod manifest;
 mod offset_record;
 mod offset_table;
@@ -66,6 +67,11 @@ pub use resync::{Anchor, Continuity, SearchBudget, may_be_payload, may_follow, n
 pub use scan::{Expect, Findings, Scan, Step, first_nonzero, scan};
 
 pub use clock_record::ClockRecord;
+pub use journal::{
+    JOURNAL_BATCH_BYTES, JOURNAL_BYTES_MAX, JOURNAL_BYTES_MIN, JOURNAL_DIR, JOURNAL_GROUP_ROOM,
+    JOURNAL_RING_AT, JournalHead, JournalRecord, JournalScan, journal_file_name,
+    parse_journal_file_name, scan_journal,
+};
 pub use manifest::{Manifest, ManifestError, Mark};
 pub use offset_record::{OFFSET_RECORD_LEN, OffsetRecord};
 pub use offset_table::{OFFSET_ENTRIES_MAX, OffsetEntry, OffsetTable};

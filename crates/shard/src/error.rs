@@ -177,6 +177,9 @@ pub enum ControlError {
     /// The log was not truncated, reset or prepared for a backup. It is unchanged.
     #[error("{0}")]
     Log(#[source] corelog_storage::LogError),
+    /// A journal file could not be read or created.
+    #[error("{0}")]
+    Journal(Arc<corelog_storage::OpenError>),
 }
 
 /// Why a consumer's offset was not stored, deleted or told.

@@ -71,7 +71,7 @@ pub use placement::PartitionId;
 pub use thread::ShardThread;
 pub use timing::{Observer, ShardNotice, Ticks, Took};
 pub use transport::current::glance;
-pub use transport::payload::{CloseReport, ConsumerLag, Scope, ShardStats};
+pub use transport::payload::{Bell, CloseReport, ConsumerLag, Deferred, Scope, ShardStats};
 pub use transport::records::{Batches, CopyOut, Lend, Messages, Record, RecordBatch, Records};
 pub use transport::reply::Call;
 pub use transport::request::Follow;

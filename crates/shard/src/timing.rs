@@ -9,7 +9,7 @@ use std::cell::Cell;
 use std::num::NonZeroU64;
 use std::rc::Rc;
 
-use corelog_storage::{Ack, OpenReport, PollError, TrimError};
+use corelog_storage::{Ack, JournalNotice, OpenReport, PollError, TrimError};
 
 use crate::error::PartitionFailure;
 use crate::placement::PartitionId;
@@ -71,6 +71,9 @@ pub trait Observer: 'static {
 
     /// Something has happened to a partition.
     fn notice(&self, partition: PartitionId, notice: &ShardNotice<'_>);
+
+    /// Something has happened to the shard's journal. The default ignores it.
+    fn journal(&self, _notice: &JournalNotice<'_>) {}
 }
 
 /// When a request was made that is timed. The lowest bit is set if it stands for [`ONE_IN`] requests.
@@ -121,6 +124,10 @@ impl Watch {
         if let Some(observer) = &self.observer {
             observer.notice(partition, notice);
         }
+    }
+
+    pub(crate) fn journal(&self, notice: &JournalNotice<'_>) {
+        self.observer.iter().for_each(|observer| observer.journal(notice));
     }
 
     /// Who is told what happens to the log of `partition`.

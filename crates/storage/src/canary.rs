@@ -27,6 +27,16 @@ pub enum Canary {
     UnsyncedCut,
     /// A truncation removes batches that the durable mark still covers.
     HighMark,
+    /// A journaled append is answered as `Durable` when it is written.
+    UnsyncedJournal,
+    /// The journal's head passes batches that are not drained.
+    EarlyReuse,
+    /// A batch enters the journal although its predecessors in the segment are not durable.
+    UnanchoredJournal,
+    /// A drain releases its batches before the segment is synced.
+    UnsyncedDrain,
+    /// Replay leaves out a partition's last batch.
+    SkippedReplay,
 }
 
 #[cfg(feature = "canary")]

@@ -9,6 +9,7 @@
 //! | `read` | polls, from a read-only view of the log |
 //! | `consumers` | stored consumer offsets |
 //! | `appender` | the write state machine; performs no I/O |
+//! | `journal` | the shard's journal for small batches, and the backlogs |
 //! | `resources` | what a shard's partitions share: cache, open files, read and write budgets |
 //! | `segment` | segment files and their indexes |
 //!
@@ -26,6 +27,7 @@ mod config;
 mod consumer_key;
 mod consumers;
 mod error;
+mod journal;
 mod notice;
 mod partition;
 mod policy;
@@ -46,6 +48,7 @@ pub use consumers::OffsetError;
 pub use error::{
     AppendError, CloseError, Fault, LogError, OpenError, PollError, ReopenError, TrimError,
 };
+pub use journal::{Journal, JournalConfig, JournalNotice, JournalStats, Recovered, Replay};
 pub use notice::{Notice, Observer};
 pub use partition::{
     Cut, CutPlan, Figures, LogBounds, Partition, Retention, SealedSegment, Snapshot, Trimmed,

@@ -1,5 +1,7 @@
 //! How far a partition has come: four offsets in a fixed order, moved by one asserting setter.
 
+use crate::batch::Ack;
+
 /// `start <= durable <= written <= appended`. Each is the first offset that is NOT yet in the set,
 /// so an empty partition that begins at 0 has four zeros.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -34,6 +36,24 @@ impl Watermarks {
     /// Everything below has its offset and is in memory. The next batch gets this offset.
     pub fn appended(&self) -> u64 {
         self.appended
+    }
+
+    /// The watermark of an acknowledgement level.
+    pub(crate) fn at(&self, level: Ack) -> u64 {
+        match level {
+            Ack::Appended => self.appended,
+            Ack::Written => self.written,
+            Ack::Durable => self.durable,
+        }
+    }
+
+    /// Raises `written` or `durable` to `to`, unless the other path has already passed it.
+    pub(crate) fn raise(&mut self, level: Ack, to: u64) {
+        match level {
+            _ if to <= self.at(level) => {}
+            Ack::Durable => self.set_durable(to),
+            _ => self.set_written(to),
+        }
     }
 
     pub(crate) fn set_start(&mut self, to: u64) {

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use corelog_format::{JOURNAL_BYTES_MAX, JOURNAL_BYTES_MIN};
 use corelog_shard::{ControlError, PartitionId, ShardThread, Shards};
 use corelog_storage::{OnGap, OpenReport};
 
@@ -19,9 +20,10 @@ use crate::data_dir::lock::DirLock;
 use crate::jobs::guests::Door;
 use crate::lifecycle::backup::refuse_incomplete;
 use crate::lifecycle::error::OpenError;
+use crate::lifecycle::journals::{JournalSettings, Journals};
 use crate::lifecycle::opening::{Opened, Rules};
 use crate::lifecycle::progress::{Listener, Meter, OpenProgress};
-use crate::lifecycle::reconcile::Works;
+use crate::lifecycle::reconcile::{Startup, Works};
 use crate::limits::{FOREVER, InvalidLimit, Limits};
 use crate::machine::Resources;
 use crate::observe::{Events, Panics, ScaledDefaults, is_clean, ticks};
@@ -29,6 +31,8 @@ use crate::runtime::{DirectIo, PoolPages, Runtime, RuntimeOptions, ShardThreads,
 
 /// What a device that is well takes for nothing, a write of 16 MiB behind others included.
 const SLOW_IO: Duration = Duration::from_millis(500);
+/// The default size of each journal.
+const JOURNAL_BYTES: usize = 256 << 20;
 /// More shards than this are a mistake.
 const SHARDS_MAX: usize = 1024;
 
@@ -51,6 +55,9 @@ pub struct EngineBuilder {
     resources: Option<Resources>,
     grow_cache: bool,
     replica: bool,
+    journal: bool,
+    journal_bytes: Option<usize>,
+    journal_above: Option<usize>,
     rules: Rules,
 }
 
@@ -60,6 +67,9 @@ pub struct EngineBuilder {
 pub struct OpenSummary {
     /// Partitions that are served.
     pub partitions: usize,
+    /// Those of them that were not opened yet: see [`EngineBuilder::open_lazily`] and
+    /// [`EngineBuilder::journal`]. Events report what is found in them.
+    pub deferred: usize,
     /// Every partition that was not found as a clean close leaves it, that had to be created since
     /// nothing of it was there, or that could not be opened, by id. Data that is damaged is
     /// reported by its partition and never stops another.
@@ -103,6 +113,9 @@ impl EngineBuilder {
             resources: None,
             grow_cache: false,
             replica: false,
+            journal: false,
+            journal_bytes: None,
+            journal_above: None,
             rules: Rules::default(),
         }
     }
@@ -215,6 +228,43 @@ impl EngineBuilder {
         self
     }
 
+    /// Gives each shard a journal, which takes the small batches of all its partitions in one write and
+    /// one sync. They reach their segments later, many at a time, so they are written twice. Default false.
+    ///
+    /// It is for batches below 64 KiB that are spread over many partitions; other batches bypass it.
+    /// Acknowledgements mean what they do without it. A new partition gets its directory on first use.
+    ///
+    /// It may be turned on or off at any start, because every start replays the journals that it finds.
+    /// Older releases refuse the directory until it has been opened without the journal. It cannot be
+    /// combined with [`EngineBuilder::replica`].
+    pub fn journal(mut self, journal: bool) -> Self {
+        self.journal = journal;
+        self
+    }
+
+    /// The size of each shard's journal, from 256 KiB to 4 GiB, rounded down to 4 KiB. It takes that much
+    /// disk space and up to that much memory. More partitions need more for the same speed. Default
+    /// 256 MiB, or less so that all journals take at most an eighth of the memory.
+    pub fn journal_bytes(mut self, bytes: usize) -> Self {
+        self.journal_bytes = Some(bytes);
+        self
+    }
+
+    /// A shard uses its journal while more than this many of its partitions receive small batches.
+    /// Default 8: fewer are faster without it.
+    pub fn journal_above(mut self, partitions: usize) -> Self {
+        self.journal_above = Some(partitions);
+        self
+    }
+
+    /// Makes [`EngineBuilder::open`] return before the partitions are opened. Each is opened, and
+    /// recovered if necessary, on first use or by a background sweep; its requests wait for that.
+    /// [`Engine::opened`] then lists no findings, and events report them instead. Default false.
+    pub fn open_lazily(mut self, lazily: bool) -> Self {
+        self.rules.lazy = lazily;
+        self
+    }
+
     /// What polls do at offsets that cannot be served. Default: [`OnGap::Fail`].
     pub fn on_gap(mut self, on_gap: OnGap) -> Self {
         self.rules.policy.on_gap = on_gap;
@@ -262,6 +312,7 @@ impl EngineBuilder {
         self.limits.validate()?;
         let resources = self.resources.unwrap_or_else(Resources::detect);
         let (count, is_reduced) = self.count(&resources)?;
+        let journal = self.journal_settings(&resources, count)?;
         let dir = DataDir::create(&self.path).map_err(OpenError::Directory)?;
         refuse_incomplete(&dir)?;
         let lock = DirLock::take(&dir)?;
@@ -285,12 +336,23 @@ impl EngineBuilder {
         let starting = Starting { shards: &shards, runtime: Some(runtime) };
         refuse_if_lost(&dir, self.rules.strict)?;
         let catalog = CatalogKeeper::open(&dir.catalog(), self.limits.groups(), &events)?;
+        let journals = Journals::recover(
+            dir.clone(),
+            shards.clone(),
+            events.clone(),
+            journal,
+            &catalog.model(),
+        )?;
+        // A replica needs old journals gone before it can truncate.
+        self.rules.lazy &= !self.replica || journals.is_done();
         let runtime = starting.done();
 
         let meter = Arc::new(Meter::default());
+        let (jobs, journal_dir) = (catalog.jobs(), dir.journals());
         let works =
-            Arc::new(Works::new(dir, shards.clone(), self.rules, catalog.jobs(), events.clone()));
-        let (opened, unlisted) = meter.watch(self.listener.as_ref(), || {
+            Works::new(dir, shards.clone(), self.rules, jobs.clone(), journals, events.clone());
+        let works = Arc::new(works);
+        let Startup { opened, deferred, unlisted } = meter.watch(self.listener.as_ref(), || {
             let (works, meter) = (Arc::clone(&works), Arc::clone(&meter));
             catalog.run_first(move |desk| works.open_catalog(desk, &meter))
         });
@@ -300,13 +362,13 @@ impl EngineBuilder {
             without_direct_io: !facts.direct,
             runtime: self.runtime,
             shards: facts.shards.iter().map(|shard| (shard.place.cpu(), shard.pages)).collect(),
-            ..summary(opened)
+            ..summary(opened, deferred)
         };
         let control = Control {
             shards,
             doors: Arc::clone(&doors),
             catalog,
-            works,
+            works: Arc::clone(&works),
             panics,
             backing_up: Arc::default(),
             direct_io: facts.direct,
@@ -316,11 +378,35 @@ impl EngineBuilder {
         opened.log(&control.events, count, began.elapsed());
         let client_limits = self.limits.client();
         let engine = Engine::new(Arc::new(control), runtime, lock, client_limits, opened);
-        match meter.is_stopped() {
-            // Dropped, it closes what was opened.
-            true => Err(OpenError::Cancelled),
-            false => Ok(engine),
+        // Dropped, it closes what was opened.
+        if meter.is_stopped() {
+            return Err(OpenError::Cancelled);
         }
+        if self.replica && !works.journals().is_done() {
+            return Err(OpenError::JournalNotReplayed { path: journal_dir });
+        }
+        works.tend_in_background(jobs).map_err(StartError::Thread)?;
+        Ok(engine)
+    }
+
+    fn journal_settings(
+        &self,
+        resources: &Resources,
+        shards: usize,
+    ) -> Result<Option<JournalSettings>, InvalidLimit> {
+        let (min, max) = (JOURNAL_BYTES_MIN as usize, JOURNAL_BYTES_MAX as usize);
+        let default = (resources.memory_bytes / 8 / shards).clamp(min, JOURNAL_BYTES);
+        let value = self.journal_bytes.unwrap_or(default);
+        if !(min..=max).contains(&value) {
+            let allowed = format!("a value from {min} (256 KiB) to {max} (4 GiB)");
+            return Err(InvalidLimit { option: "journal_bytes", value, allowed });
+        }
+        if self.journal && self.replica {
+            let allowed = "either `journal` or `replica`".to_owned();
+            return Err(InvalidLimit { option: "journal_bytes", value, allowed });
+        }
+        let bytes = corelog_io::align_down(value as u64);
+        Ok(self.journal.then_some(JournalSettings { bytes, direct_partitions: self.journal_above }))
     }
 
     /// The shard count, and whether scarce resources have reduced it.
@@ -403,11 +489,11 @@ impl Drop for Starting<'_> {
     }
 }
 
-fn summary(opened: Vec<Opened>) -> OpenSummary {
-    let partitions = opened.iter().filter(|(_, result)| result.is_ok()).count();
+fn summary(opened: Vec<Opened>, deferred: usize) -> OpenSummary {
+    let partitions = deferred + opened.iter().filter(|(_, result)| result.is_ok()).count();
     let is_clean = |opened: &Opened| opened.1.as_ref().is_ok_and(is_clean);
     let not_clean = opened.into_iter().filter(|opened| !is_clean(opened)).collect();
-    OpenSummary { partitions, not_clean, ..OpenSummary::default() }
+    OpenSummary { partitions, deferred, not_clean, ..OpenSummary::default() }
 }
 
 fn scaled(resources: &Resources, shards: usize, limits: &Limits) -> ScaledDefaults {

@@ -71,6 +71,7 @@ impl Control {
                 if !plan.ended.is_empty() && backing_up.load(Ordering::Acquire) {
                     return Err(ChangeError::BackupRunning);
                 }
+                let plan = plan.creating(model, works.journals().is_enabled());
                 Ok((answer, plan.forgetting(works.removed())))
             });
             let _ = done.send(changed.and_then(|(answer, plan)| {

@@ -202,10 +202,12 @@ fn close(open: Open) -> Result<(), CloseError> {
     // A tombstone that outlived its deletion would condemn a directory restored from a backup.
     let works = Arc::clone(&control.works);
     let _ = control.catalog.run(move |desk| {
+        works.tend(desk, true);
         works.close();
         desk.forget(works.removed());
     });
     control.catalog.close();
+    control.works.stop_tending();
     control.works.close();
     let reports = close_shards(&control.shards);
     // A shard whose thread died has not closed its door.
@@ -216,7 +218,10 @@ fn close(open: Open) -> Result<(), CloseError> {
     let mut shards = Vec::new();
     for (shard, (report, end)) in reports.into_iter().zip(ends).enumerate() {
         match report {
-            Ok(report) => partitions.extend(report.failed),
+            Ok(report) => {
+                partitions.extend(report.failed);
+                shards.extend(report.journal.map(|error| (shard, error.to_string())));
+            }
             Err(error) => shards.push((shard, error.to_string())),
         }
         match end {

@@ -50,8 +50,7 @@ impl Model {
         found: &Directories,
         options: &TopicOptions,
     ) -> Result<(Adopted, Plan), CatalogError> {
-        let owners: HashMap<_, _> =
-            self.entries().into_iter().map(|entry| (entry.incarnation, entry.id)).collect();
+        let owners = self.incarnations();
         let (mut strangers, mut plan) = (Vec::new(), Plan::default());
         for &(partition, contents) in found {
             match contents {
@@ -84,6 +83,9 @@ impl Model {
             let empty = self.adopt_topic(dirs, found, options, &mut next, &mut plan.rows)?;
             topics.insert((dirs[0].0.stream, dirs[0].0.topic), empty);
         }
+        let replaced = strangers.iter().filter_map(|(id, _)| self.entry(*id));
+        let replaced = replaced.filter(|entry| self.is_unmade(entry.incarnation));
+        plan.rows.extend(replaced.map(|entry| Row::Unmade(entry.incarnation, false)));
         plan.rows.push(Row::NextIncarnation(next));
         Ok((topics, plan))
     }

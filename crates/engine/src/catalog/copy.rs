@@ -13,8 +13,8 @@ pub(crate) struct CatalogCopy {
 impl CatalogCopy {
     pub(crate) fn of(model: &Model) -> CatalogCopy {
         let mut rows = model.rows();
-        // A backup has no deleted directories.
-        rows.retain(|row| !matches!(row, Row::Deleted(_)));
+        // A backup has no deleted directories, one for every partition, and its batches in segments.
+        rows.retain(|row| !matches!(row, Row::Deleted(_) | Row::Unmade(..) | Row::Journals(_)));
         CatalogCopy { rows, partitions: model.entries() }
     }
 

@@ -173,6 +173,15 @@ impl Desk {
         }
     }
 
+    /// Records how many journal files may hold batches.
+    pub(crate) fn set_journals(&self, count: u32) -> Result<(), ChangeError> {
+        if self.model().journals() != count {
+            let rows = vec![row::Row::Journals(count)];
+            self.change(|_| Ok(((), Plan { rows, ..Plan::default() })))?;
+        }
+        Ok(())
+    }
+
     /// Keeps the ids and incarnations of directories that the catalog does not list from being issued.
     pub(crate) fn reserve(&self, found: &[(PartitionId, Contents)]) {
         let mut model = self.model.write().unwrap_or_else(PoisonError::into_inner);

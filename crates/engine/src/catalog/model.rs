@@ -1,7 +1,7 @@
 //! The catalog in memory: made from its rows, and changed by the rows of each change once they are
 //! durable. Everybody looks things up here; only the catalog's thread changes it.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::AtomicU32;
 
@@ -27,6 +27,10 @@ pub(crate) struct Model {
     pub(super) issued_below: u64,
     /// See [`Row::CreatedBelow`].
     pub(super) created_below: u64,
+    /// See [`Row::Unmade`].
+    pub(super) unmade: BTreeSet<u64>,
+    /// See [`Row::Journals`].
+    journals: u32,
     /// Tombstones: the only directories that may be deleted.
     deleted: BTreeSet<Ended>,
     /// Ids whose directories hold data that the catalog does not list. Not stored.
@@ -105,6 +109,9 @@ impl Model {
             Row::FirstIncarnation(first) => self.first_incarnation = first,
             Row::NextIncarnation(next) => (self.next_incarnation, self.issued_below) = (next, next),
             Row::CreatedBelow(below) => self.created_below = below,
+            Row::Journals(count) => self.journals = count,
+            Row::Unmade(incarnation, true) => drop(self.unmade.insert(incarnation)),
+            Row::Unmade(incarnation, false) => drop(self.unmade.remove(&incarnation)),
             Row::Deleted(ended) => drop(self.deleted.insert(ended)),
             Row::Removed(ended) => drop(self.deleted.remove(&ended)),
             Row::Stream { id, record: None } => {
@@ -149,6 +156,8 @@ impl Model {
             Row::NextIncarnation(self.next_incarnation),
             Row::CreatedBelow(self.created_below),
         ];
+        rows.extend((self.journals > 0).then_some(Row::Journals(self.journals)));
+        rows.extend(self.unmade.iter().map(|incarnation| Row::Unmade(*incarnation, true)));
         rows.extend(self.deleted().map(Row::Deleted));
         for (id, stream) in self.streams.iter() {
             rows.push(Row::Stream { id, record: Some(stream.record.clone()) });
@@ -255,7 +264,31 @@ impl Model {
 
     /// True if the directory of this incarnation is known to have existed.
     pub(crate) fn was_created(&self, incarnation: u64) -> bool {
-        incarnation < self.created_below
+        incarnation < self.created_below && !self.is_unmade(incarnation)
+    }
+
+    /// True if this incarnation gets its directory on first use, and is not known to have it.
+    pub(crate) fn is_unmade(&self, incarnation: u64) -> bool {
+        self.unmade.contains(&incarnation)
+    }
+
+    pub(crate) fn journals(&self) -> u32 {
+        self.journals
+    }
+
+    /// Every partition, by incarnation.
+    pub(crate) fn incarnations(&self) -> HashMap<u64, PartitionId> {
+        self.entries().into_iter().map(|entry| (entry.incarnation, entry.id)).collect()
+    }
+
+    /// True if this catalog has issued the incarnation.
+    pub(crate) fn has_issued(&self, incarnation: u64) -> bool {
+        (self.first_incarnation..self.issued_below).contains(&incarnation)
+    }
+
+    /// True if the incarnation was issued after this copy of the catalog was made.
+    pub(crate) fn is_newer(&self, incarnation: u64) -> bool {
+        incarnation >= self.issued_below
     }
 
     /// True until a version 2 catalog, which does not record creations, has been upgraded.

@@ -317,6 +317,21 @@ impl Plan {
         self
     }
 
+    /// This plan, which also records that these incarnations have their directories.
+    pub(crate) fn with_made(mut self, incarnations: Vec<u64>) -> Plan {
+        self.rows.extend(incarnations.into_iter().map(|life| Row::Unmade(life, false)));
+        self
+    }
+
+    /// This plan, with new partitions that get their directories on first use if `is_lazy`.
+    pub(crate) fn creating(mut self, model: &Model, is_lazy: bool) -> Plan {
+        let begun = self.begun.iter().filter(|_| is_lazy);
+        self.rows.extend(begun.map(|entry| Row::Unmade(entry.incarnation, true)));
+        let ended = self.ended.iter().map(|ended| ended.incarnation);
+        let unused = ended.filter(|life| model.is_unmade(*life)).collect();
+        self.with_made(unused)
+    }
+
     fn end(&mut self, ended: Ended) {
         self.rows.push(Row::Deleted(ended));
         self.ended.push(ended);

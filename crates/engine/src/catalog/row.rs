@@ -34,6 +34,11 @@ pub(crate) enum Row {
     NextIncarnation(u64),
     /// Every partition with a lower incarnation has had its directory created.
     CreatedBelow(u64),
+    /// The number of journal files that may hold batches.
+    Journals(u32),
+    /// Whether this incarnation is an exception to [`Row::CreatedBelow`]: it gets its directory on
+    /// first use.
+    Unmade(u64, bool),
     /// A tombstone: this directory is to be deleted.
     Deleted(Ended),
     /// The deletion is complete: its tombstone goes.

@@ -25,7 +25,9 @@ use crate::data_dir::sync_dir;
 use crate::observe::Events;
 
 /// The catalog's version: which tables there are and what their keys mean.
-const VERSION: u64 = 3;
+const VERSION: u64 = 4;
+/// The version of a catalog without journals or partitions that have no directory yet.
+const VERSION_PLAIN: u64 = 3;
 /// The oldest version that is read. It has no tombstones; its first change upgrades it.
 const VERSION_MIN: u64 = 2;
 /// Pages of the catalog in memory.
@@ -41,6 +43,11 @@ const GROUPS: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("groups");
 /// Tombstones: a partition's key and its incarnation.
 const DELETED: TableDefinition<'_, (u64, u64), ()> = TableDefinition::new("deleted");
 
+/// See [`Row::Unmade`]. Only version 4 has it.
+const UNMADE: TableDefinition<'_, u64, ()> = TableDefinition::new("unmade");
+
+/// See [`Row::Journals`]. Absent for 0.
+const META_JOURNALS: &str = "journals";
 /// See [`Row::CreatedBelow`].
 const META_CREATED_BELOW: &str = "created_below";
 const META_VERSION: &str = "version";
@@ -124,6 +131,17 @@ impl Store {
             for row in deleted.iter().map_err(|e| self.failed(e))? {
                 let (partition, incarnation) = row.map_err(|e| self.failed(e))?.0.value();
                 rows.push(Row::Deleted(Ended { id: key::partition_id(partition), incarnation }));
+            }
+        }
+        if number(META_VERSION)? > VERSION_PLAIN {
+            if let Some(count) = meta.get(META_JOURNALS).map_err(|e| self.failed(e))? {
+                let count = u16::try_from(count.value());
+                let count = count.map_err(|_| self.damaged("it has too many journals".into()))?;
+                rows.push(Row::Journals(count.into()));
+            }
+            let unmade = read.open_table(UNMADE).map_err(|e| self.failed(e))?;
+            for row in unmade.iter().map_err(|e| self.failed(e))? {
+                rows.push(Row::Unmade(row.map_err(|e| self.failed(e))?.0.value(), true));
             }
         }
         let streams = read.open_table(STREAMS).map_err(|e| self.failed(e))?;
@@ -232,9 +250,19 @@ fn put(write: &WriteTransaction, rows: &[Row]) -> Result<(), redb::Error> {
     let mut groups = write.open_table(GROUPS)?;
     let mut deleted = write.open_table(DELETED)?;
     let tombstone = |ended: &Ended| (key::partition(ended.id), ended.incarnation);
-    meta.insert(META_VERSION, VERSION)?;
+    let was_plain = meta.get(META_VERSION)?.is_none_or(|found| found.value() <= VERSION_PLAIN);
+    let is_newer = |row: &Row| matches!(row, Row::Journals(1..) | Row::Unmade(_, true));
+    let is_plain = was_plain && !rows.iter().any(is_newer);
+    let mut unmade = if is_plain { None } else { Some(write.open_table(UNMADE)?) };
     for row in rows {
         match row {
+            Row::Journals(0) => drop(meta.remove(META_JOURNALS)?),
+            Row::Journals(count) => drop(meta.insert(META_JOURNALS, u64::from(*count))?),
+            Row::Unmade(incarnation, is_unmade) => match &mut unmade {
+                Some(unmade) if *is_unmade => drop(unmade.insert(incarnation, ())?),
+                Some(unmade) => drop(unmade.remove(incarnation)?),
+                None => {}
+            },
             Row::FirstIncarnation(first) => drop(meta.insert(META_FIRST_INCARNATION, first)?),
             Row::NextIncarnation(next) => drop(meta.insert(META_NEXT_INCARNATION, next)?),
             Row::CreatedBelow(below) => drop(meta.insert(META_CREATED_BELOW, below)?),
@@ -264,6 +292,15 @@ fn put(write: &WriteTransaction, rows: &[Row]) -> Result<(), redb::Error> {
             }
         }
     }
+    // Older releases must refuse exactly the catalogs whose data they would miss.
+    let mut version = VERSION_PLAIN;
+    if let Some(unmade) = unmade {
+        match unmade.first()?.is_some() || meta.get(META_JOURNALS)?.is_some() {
+            true => version = VERSION,
+            false => drop(write.delete_table(unmade)?),
+        }
+    }
+    meta.insert(META_VERSION, version)?;
     Ok(())
 }
 

@@ -4,6 +4,7 @@
 //! {data}/LOCK            held while the engine is open
 //! {data}/clock           the clock record of format 1, if any
 //! {data}/catalog.redb    the catalog
+//! {data}/journal/{shard}.journal
 //! {data}/streams/{stream}/topics/{topic}/partitions/{partition}/...
 //! {data}/trash/...       directories of partitions that no longer exist
 //! ```
@@ -17,7 +18,7 @@ use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
-use corelog_format::{FileKind, Manifest, SLOT_LEN, parse_file_name};
+use corelog_format::{FileKind, JOURNAL_DIR, Manifest, SLOT_LEN, parse_file_name};
 use corelog_io::{IoError, IoOp};
 use corelog_shard::PartitionId;
 use corelog_storage::MANIFEST_FILE;
@@ -72,6 +73,10 @@ impl DataDir {
     pub(crate) fn catalog_modified_us(&self) -> Option<u64> {
         let modified = fs::metadata(self.catalog()).and_then(|file| file.modified()).ok()?;
         u64::try_from(modified.duration_since(UNIX_EPOCH).ok()?.as_micros()).ok()
+    }
+
+    pub(crate) fn journals(&self) -> PathBuf {
+        self.root.join(JOURNAL_DIR)
     }
 
     pub(crate) fn trash(&self) -> PathBuf {

@@ -9,7 +9,7 @@ use std::sync::mpsc;
 use std::thread;
 use std::time::Duration;
 
-use corelog_format::INCOMPLETE_BACKUP_FILE;
+use corelog_format::{INCOMPLETE_BACKUP_FILE, JOURNAL_DIR};
 use corelog_io::{IoError, IoOp};
 use corelog_shard::{Client, ControlError, PartitionId, Unavailable};
 use corelog_storage::{AppendError, LogError, Snapshot};
@@ -131,7 +131,10 @@ pub(crate) fn back_up(
 fn prepare(from: &DataDir, to: &Path) -> Result<DataDir, BackupError> {
     let path = std::path::absolute(to).map_err(failed(IoOp::CreateDir, to))?;
     let (target, root) = (resolved(&path), resolved(from.root()));
-    if ["streams", "trash"].iter().any(|own| target.starts_with(resolved(&root.join(own)))) {
+    if ["streams", "trash", JOURNAL_DIR]
+        .iter()
+        .any(|own| target.starts_with(resolved(&root.join(own))))
+    {
         return Err(BackupError::InsideData { path });
     }
     if list(&path)?.iter().any(|entry| entry.file_name() != "lost+found") {

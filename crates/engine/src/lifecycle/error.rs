@@ -43,4 +43,27 @@ pub enum OpenError {
     /// The catalog.
     #[error("{0}")]
     Catalog(#[from] CatalogError),
+    /// A journal is locked, of a newer release, or cannot be read for a reason other than damage.
+    #[error("cannot read a journal: {0}")]
+    Journal(#[source] corelog_shard::ControlError),
+    /// A journal has batches of partitions that were created after this copy of the catalog.
+    #[error(
+        "{} has batches of partitions that the catalog does not list, so the catalog is an old \
+         copy; put back the current one, or run `corelog-broker --rebuild-catalog`",
+        path.display()
+    )]
+    CatalogOlderThanJournal {
+        /// The journal.
+        path: std::path::PathBuf,
+    },
+    /// A replica cannot begin while old journals could bring truncated batches back.
+    #[error(
+        "the journals in {} could not be replayed and removed; open the directory without \
+         `replica` and resolve what its events report",
+        path.display()
+    )]
+    JournalNotReplayed {
+        /// The directory of the journals.
+        path: std::path::PathBuf,
+    },
 }

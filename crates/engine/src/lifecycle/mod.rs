@@ -4,6 +4,8 @@
 //! | --- | --- |
 //! | `reconcile` | applies the catalog to the partitions at startup and after each change |
 //! | `opening`, `progress` | opens partitions concurrently and reports progress |
+//! | `deferred` | opens partitions on first use or in the background |
+//! | `journals` | replays, removes and creates the journal files |
 //! | `trash` | removes the directories of deleted partitions |
 //! | `rebuild` | rebuilds the catalog from the partition directories |
 //! | `backup`, `copy` | copies a running engine's data directory; copies one partition |
@@ -11,7 +13,9 @@
 
 pub(crate) mod backup;
 mod copy;
+mod deferred;
 pub(crate) mod error;
+pub(crate) mod journals;
 pub(crate) mod opening;
 pub(crate) mod progress;
 pub(crate) mod rebuild;

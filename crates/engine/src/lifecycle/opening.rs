@@ -27,10 +27,10 @@ const IN_FLIGHT_MAX: usize = 512;
 const BUSY_WAIT: Duration = Duration::from_millis(1);
 /// A process that was killed holds its segments' locks until the kernel has ended its last writes,
 /// which may be after its death. So long that is waited for, and so often looked.
-const LOCKED_PATIENCE: Duration = Duration::from_secs(10);
-const LOCKED_WAIT: Duration = Duration::from_millis(5);
+pub(super) const LOCKED_PATIENCE: Duration = Duration::from_secs(10);
+pub(super) const LOCKED_WAIT: Duration = Duration::from_millis(5);
 /// An entry of this name in a partition's empty directory lets it restart at offset 0, once.
-const ACCEPT_LOSS: &str = "accept-loss";
+pub(super) const ACCEPT_LOSS: &str = "accept-loss";
 
 /// Opens partitions and sees to what an opening needs from outside of its shard. For threads that
 /// may block.
@@ -47,6 +47,8 @@ pub(crate) struct Opener {
 pub(crate) struct Rules {
     /// See [`EngineBuilder::strict_directories`](crate::EngineBuilder::strict_directories).
     pub(crate) strict: bool,
+    /// See [`EngineBuilder::open_lazily`](crate::EngineBuilder::open_lazily).
+    pub(crate) lazy: bool,
     /// The part of each partition's policy that does not depend on its topic.
     pub(crate) policy: Policy,
 }
@@ -57,6 +59,8 @@ struct Known {
     live: HashSet<u64>,
     /// Those whose directory may not have been created yet.
     uncreated: BTreeSet<u64>,
+    /// Those that were created on first use since the catalog last recorded it.
+    made: Vec<u64>,
     /// Groups that have stored offsets and are newer than the catalog.
     groups: BTreeSet<GroupId>,
 }
@@ -80,9 +84,7 @@ impl Opener {
     ) -> Vec<Opened> {
         meter.expect(entries.len());
         let mut results = Vec::with_capacity(entries.len());
-        let incarnations = entries.iter().map(|entry| entry.incarnation);
-        self.known().live.extend(incarnations.clone());
-        self.known().uncreated.extend(incarnations.filter(|life| !model.was_created(*life)));
+        self.expect(model, &entries);
         let mut flying: VecDeque<(Entry, Call<OpenReport, ControlError>)> = VecDeque::new();
         for entry in entries {
             if flying.len() == IN_FLIGHT_MAX
@@ -100,6 +102,14 @@ impl Opener {
             results.push(self.land(model, trash, &entry, call, meter));
         }
         results
+    }
+
+    /// These partitions exist, whether or not they are opened now.
+    pub(crate) fn expect(&self, model: &Model, entries: &[Entry]) {
+        let incarnations = entries.iter().map(|entry| entry.incarnation);
+        let is_uncreated = |life: &u64| !model.was_created(*life) && !model.is_unmade(*life);
+        self.known().live.extend(incarnations.clone());
+        self.known().uncreated.extend(incarnations.filter(is_uncreated));
     }
 
     fn begin(&self, model: &Model, entry: &Entry) -> Call<OpenReport, ControlError> {
@@ -173,11 +183,13 @@ impl Opener {
         if let Ok(report) = &mut result {
             let dir = self.dir.partition(id);
             report.ignored.retain(|name| name != ACCEPT_LOSS || !remove_marker(&dir));
-            if report.created && (was_created || model.creations_unknown()) {
+            let is_unknown = model.creations_unknown() && !model.is_unmade(entry.incarnation);
+            if report.created && (was_created || is_unknown) {
                 self.events.partition_lost(&dir);
             }
             report.ignored.iter().for_each(|name| self.events.file_ignored(&dir.join(name)));
             self.known().uncreated.remove(&entry.incarnation);
+            self.known().made.extend(Some(entry.incarnation).filter(|life| model.is_unmade(*life)));
             // A crash may have kept it from hearing of the last change.
             self.tell(model, id, &self.with_newer_groups(entry, report));
         }
@@ -202,6 +214,11 @@ impl Opener {
     pub(crate) fn findings(&self) -> (Option<u64>, BTreeSet<GroupId>) {
         let mut known = self.known();
         (known.uncreated.first().copied(), std::mem::take(&mut known.groups))
+    }
+
+    /// The incarnations that got their directories on first use since the last call.
+    pub(crate) fn made(&self) -> Vec<u64> {
+        std::mem::take(&mut self.known().made)
     }
 
     /// Tells a partition of its topic. One that is not served is told when it is opened.
@@ -256,10 +273,10 @@ pub(crate) fn other_incarnation(result: &Result<OpenReport, ControlError>) -> Op
 }
 
 /// Waits for `call`; one that a full mailbox refused on its way is made again.
-fn wait(
-    mut call: Call<OpenReport, ControlError>,
-    again: impl Fn() -> Call<OpenReport, ControlError>,
-) -> Result<OpenReport, ControlError> {
+pub(super) fn wait<T>(
+    mut call: Call<T, ControlError>,
+    again: impl Fn() -> Call<T, ControlError>,
+) -> Result<T, ControlError> {
     loop {
         match call.wait() {
             Err(ControlError::Unavailable(Unavailable::Busy)) => {
@@ -269,6 +286,11 @@ fn wait(
             other => return other,
         }
     }
+}
+
+/// Makes a call and waits for it, as often as it is answered `Busy`.
+pub(super) fn call<T>(make: impl Fn() -> Call<T, ControlError>) -> Result<T, ControlError> {
+    wait(make(), make)
 }
 
 /// Why storage could not open the partition, where that is the reason.

@@ -120,7 +120,7 @@ fn report(
         let path = dir.partition(entry.id);
         let is_emptied = model.was_created(entry.incarnation)
             && matches!(dir.contents(entry.id), Ok(Contents::Nothing));
-        (is_emptied || !path.is_dir()).then_some(path)
+        (is_emptied || !(path.is_dir() || model.is_unmade(entry.incarnation))).then_some(path)
     });
     Rebuilt { topics, previous: None, renamed: renamed.collect(), missing: missing.collect() }
 }

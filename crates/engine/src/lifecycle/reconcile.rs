@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -11,6 +12,8 @@ use corelog_shard::{Call, ControlError, PartitionId, Shards, Unavailable};
 
 use crate::catalog::{ChangeError, Desk, Ended, Entry, Jobs, Model, Plan, Step, after, opening};
 use crate::data_dir::{Contents, DataDir, list};
+use crate::lifecycle::deferred::{Deferrals, Sweep};
+use crate::lifecycle::journals::Journals;
 use crate::lifecycle::opening::{
     Opened, Opener, Rules, other_incarnation, unopened, until_accepted,
 };
@@ -34,12 +37,23 @@ enum Unreadable {
     Stays,
 }
 
+/// What startup found.
+pub(crate) struct Startup {
+    pub(crate) opened: Vec<Opened>,
+    /// Partitions that are opened later.
+    pub(crate) deferred: usize,
+    /// Directories that the catalog does not list: they stay as they are, and their ids are reserved.
+    pub(crate) unlisted: Vec<PathBuf>,
+}
+
 /// Makes partitions follow the catalog.
 pub(crate) struct Works {
     dir: DataDir,
     shards: Shards,
     opener: Opener,
     trash: Trash,
+    journals: Journals,
+    deferrals: Deferrals,
     rules: Rules,
     events: Events,
 }
@@ -50,11 +64,14 @@ impl Works {
         shards: Shards,
         rules: Rules,
         jobs: Jobs,
+        journals: Journals,
         events: Events,
     ) -> Works {
         let opener = Opener::new(dir.clone(), shards.clone(), rules, events.clone());
         Works {
             trash: Trash::new(dir.clone(), jobs, events.clone()),
+            deferrals: Deferrals::new(shards.clone()),
+            journals,
             dir,
             shards,
             opener,
@@ -63,9 +80,8 @@ impl Works {
         }
     }
 
-    /// Completes recorded deletions and opens every partition of the catalog. Also returns the
-    /// directories that the catalog does not list: they stay as they are, and their ids are reserved.
-    pub(crate) fn open_catalog(&self, desk: &Desk, meter: &Meter) -> (Vec<Opened>, Vec<PathBuf>) {
+    /// Completes recorded deletions, and opens or defers every partition of the catalog.
+    pub(crate) fn open_catalog(&self, desk: &Desk, meter: &Meter) -> Startup {
         let model = desk.model();
         let (mut entries, mut discarded) = (Vec::new(), Vec::new());
         for step in opening(&model) {
@@ -91,6 +107,7 @@ impl Works {
         }
         let mut strangers = self.unlisted(&model);
         let mut paths: Vec<_> = strangers.iter().map(|(id, _)| self.dir.partition(*id)).collect();
+        let deferred = self.defer(&model, &mut entries, self.rules.lazy);
         let opened = self.opener.open_all(&model, &self.trash, entries, meter);
         let deleted: BTreeSet<_> = model.deleted().map(|ended| self.trash.path(ended)).collect();
         let in_trash = list(&self.dir.trash()).unwrap_or_default().into_iter();
@@ -99,12 +116,68 @@ impl Works {
         drop(model);
         self.trash.remove(discarded);
         strangers.retain(|(_, contents)| self.rules.strict || *contents != Contents::Foreign);
-        strangers.extend(opened.iter().filter_map(|(id, result)| {
-            Some((*id, Contents::Incarnation(other_incarnation(result)?)))
-        }));
+        strangers.extend(other_incarnations(&opened));
         desk.reserve(&strangers);
         self.record_openings(desk);
-        (opened, paths)
+        if !meter.is_stopped() && !self.deferrals.has_replays() {
+            self.journals.tend(desk, false);
+        }
+        Startup { opened, deferred, unlisted: paths }
+    }
+
+    /// Takes out of `entries` the partitions that are opened later, which is all of them if `is_lazy`.
+    /// Returns their number.
+    fn defer(&self, model: &Model, entries: &mut Vec<Entry>, is_lazy: bool) -> usize {
+        self.opener.expect(model, entries);
+        let mut deferred = Vec::new();
+        entries.retain(|&Entry { id, incarnation, .. }| {
+            let has_replay = self.journals.replaying.contains(&id);
+            let is_unused = self.journals.is_enabled()
+                && model.is_unmade(incarnation)
+                && !has_replay
+                && matches!(self.dir.partition(id).try_exists(), Ok(false));
+            let sweep = match (is_unused, is_lazy) {
+                (true, _) => Sweep::Never,
+                (false, true) if has_replay => Sweep::First,
+                (false, true) => Sweep::Later,
+                (false, false) => return true,
+            };
+            deferred.push((id, sweep));
+            false
+        });
+        self.deferrals.defer(&deferred);
+        deferred.len()
+    }
+
+    /// Starts the thread that opens deferred partitions and replaces the journals, if there is such work.
+    pub(crate) fn tend_in_background(self: &Arc<Self>, jobs: Jobs) -> std::io::Result<()> {
+        if !self.rules.lazy && !self.journals.is_enabled() && self.journals.is_done() {
+            return Ok(());
+        }
+        let works = Arc::clone(self);
+        self.deferrals.start(jobs, move |desk| works.tend(desk, false))
+    }
+
+    /// Opens the deferred partitions that are due. Returns when to call again, if nothing rings before.
+    pub(crate) fn tend(&self, desk: &Desk, is_closing: bool) -> Option<Duration> {
+        let (due, model) = (self.deferrals.due(is_closing), desk.model());
+        let opened = self.open_all(&model, due.iter().filter_map(|id| model.entry(*id)).collect());
+        drop(model);
+        due.iter().for_each(|id| self.deferrals.admit(*id));
+        desk.reserve(&other_incarnations(&opened).collect::<Vec<_>>());
+        self.record_openings(desk);
+        let can_replace = !self.deferrals.has_replays();
+        let pause = can_replace.then(|| self.journals.tend(desk, is_closing)).flatten();
+        if self.deferrals.is_sweeping() { Some(Duration::ZERO) } else { pause }
+    }
+
+    /// Ends that thread, after the catalog was closed.
+    pub(crate) fn stop_tending(&self) {
+        self.deferrals.stop();
+    }
+
+    pub(crate) fn journals(&self) -> &Journals {
+        &self.journals
     }
 
     /// Directories that hold data and have no row. One that cannot be read counts as damaged.
@@ -120,7 +193,7 @@ impl Works {
     /// and the next startup finds the same again.
     pub(crate) fn record_openings(&self, desk: &Desk) {
         let (uncreated, groups) = self.opener.findings();
-        let plan = desk.model().after_openings(uncreated, &groups);
+        let plan = desk.model().after_openings(uncreated, &groups).with_made(self.opener.made());
         if !plan.is_empty() && desk.change(|_| Ok(((), plan))).is_ok() {
             groups.iter().for_each(|group| self.events.group_recovered(*group));
         }
@@ -146,6 +219,8 @@ impl Works {
                 Step::Close(id) => closes.push(id),
                 Step::MoveAway(ended) => {
                     self.close_all(std::mem::take(&mut closes));
+                    self.deferrals.forget(ended.id);
+                    self.journals.forget(ended);
                     if !model.has(ended.id) {
                         until_accepted(|| self.shards.retire(ended.id));
                     }
@@ -165,6 +240,7 @@ impl Works {
             }
         }
         self.trash.remove(discarded);
+        self.defer(model, &mut begun, false);
         for (partition, opened) in self.open_all(model, begun) {
             if let Err(why) = opened {
                 failed.get_or_insert(ChangeError::Partition { partition, why });
@@ -234,4 +310,11 @@ impl Works {
         };
         if goes { self.trash.discard(model, ended).map(|()| true) } else { Ok(false) }
     }
+}
+
+/// The directories that did not open because they belong to another incarnation.
+fn other_incarnations(opened: &[Opened]) -> impl Iterator<Item = (PartitionId, Contents)> {
+    let found =
+        |(id, result): &Opened| Some((*id, Contents::Incarnation(other_incarnation(result)?)));
+    opened.iter().filter_map(found)
 }

@@ -42,6 +42,7 @@ pub(crate) fn is_clean(report: &OpenReport) -> bool {
     !report.adopted
         && !report.created
         && report.recovered_batches == 0
+        && report.replayed_batches == 0
         && report.cut_bytes == 0
         && report.quarantined.is_empty()
         && report.damage.is_empty()

@@ -4,7 +4,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use corelog_shard::{FailureReason, Observer, PartitionId, ShardNotice, Took};
-use corelog_storage::{Ack, Notice};
+use corelog_storage::{Ack, JournalNotice, Notice};
 
 use super::panics::Panics;
 use super::{Meter, Timed};
@@ -63,6 +63,16 @@ impl Observer for Watcher {
             _ => return,
         };
         (0..weight).for_each(|_| self.meter.took(what, ns));
+    }
+
+    fn journal(&self, notice: &JournalNotice<'_>) {
+        let (shard, events) = (self.meter.shard(), self.meter.events());
+        match notice {
+            JournalNotice::Failed(error) => events.journal_failed(shard, error),
+            JournalNotice::Stalled => events.journal_stalled(shard),
+            JournalNotice::Resumed => events.journal_resumed(shard),
+            _ => {}
+        }
     }
 
     fn notice(&self, id: PartitionId, notice: &ShardNotice<'_>) {

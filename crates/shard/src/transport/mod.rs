@@ -16,5 +16,6 @@ pub(crate) mod reply;
 pub(crate) mod request;
 pub(crate) mod router;
 mod slab;
+mod startup;
 mod sync;
 mod wake;

@@ -1,6 +1,9 @@
 //! The arguments and results of control requests: statistics, their scope and the close report.
 
-use corelog_storage::{CloseError, ConsumerKey, Counts, PartitionStats};
+use std::sync::Arc;
+
+use corelog_io::IoError;
+use corelog_storage::{CloseError, ConsumerKey, Counts, JournalStats, PartitionStats};
 
 use crate::error::PartitionFailure;
 use crate::placement::PartitionId;
@@ -94,6 +97,10 @@ pub struct ShardStats {
     pub open_handles: usize,
     /// Open handles of active segments, for writing.
     pub active_handles: usize,
+    /// Partitions that will be opened on first use. They are not among `open` or `partitions`.
+    pub deferred: usize,
+    /// The shard's journal, if it has one or replays one.
+    pub journal: Option<JournalStats>,
 }
 
 /// What closing a shard found.
@@ -106,4 +113,18 @@ pub struct CloseReport {
     pub failed: Vec<(PartitionId, CloseError)>,
     /// Partitions that were out of service before.
     pub out_of_service: Vec<PartitionFailure>,
+    /// Why the journal was not closed cleanly.
+    pub journal: Option<IoError>,
 }
+
+/// A partition that is opened on first use.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Deferred {
+    /// The partition.
+    pub partition: PartitionId,
+    /// It is known to hold nothing, so its figures need no opening.
+    pub is_empty: bool,
+}
+
+/// Tells whoever opens deferred partitions that one is wanted. It must not block.
+pub type Bell = Arc<dyn Fn() + Send + Sync>;

@@ -1,16 +1,18 @@
 //! What crosses to a shard, each with the reply it is answered by.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use corelog_storage::{
-    Ack, AdmittedBatch, Answer, Appended, ConsumerKey, Cut, Figures, LogBounds, LogConfig,
-    OpenReport, Place, Policy, PollQuery, Retention, Snapshot, Trimmed, Watermarks,
+    Ack, AdmittedBatch, Answer, Appended, ConsumerKey, Cut, Figures, JournalConfig, LogBounds,
+    LogConfig, OpenReport, Place, Policy, PollQuery, Recovered, Replay, Retention, Snapshot,
+    Trimmed, Watermarks,
 };
 
 use crate::error::{AppendError, ControlError, OffsetError, PollError, Unavailable};
 use crate::placement::PartitionId;
 use crate::timing::{Asked, Timed, Took};
-use crate::transport::payload::{CloseReport, Scope, ShardStats};
+use crate::transport::payload::{Bell, CloseReport, Deferred, Scope, ShardStats};
 use crate::transport::records::Records;
 use crate::transport::reply::Reply;
 
@@ -44,6 +46,19 @@ pub(crate) enum Request {
     },
     /// Nobody waits any more for the poll with this slot.
     GaveUp(u32),
+    Journal(Box<JournalRequest>),
+    Defer(Box<(Vec<Deferred>, Bell)>, Reply<(), ControlError>),
+    Wanted(Reply<Vec<PartitionId>, ControlError>),
+    Admit(PartitionId),
+}
+
+/// A call of the shard's `Journal`.
+pub(crate) enum JournalRequest {
+    Read(PathBuf, Reply<Recovered, ControlError>),
+    Restore(Vec<(u64, Replay)>, Reply<(), ControlError>),
+    Create(JournalConfig, Reply<(), ControlError>),
+    Start(Reply<(), ControlError>),
+    Forget(u64),
 }
 
 /// What an open partition answers.
@@ -151,7 +166,16 @@ impl Request {
             Request::Stats { reply, .. } => reply.send(Err(why.into())),
             Request::Figures { reply, .. } => reply.send(Err(why.into())),
             Request::CloseAll { reply } => reply.send(Err(why.into())),
-            Request::GaveUp(_) | Request::Retire(..) => {}
+            Request::Journal(request) => match *request {
+                JournalRequest::Read(_, reply) => reply.send(Err(why.into())),
+                JournalRequest::Restore(_, reply)
+                | JournalRequest::Create(_, reply)
+                | JournalRequest::Start(reply) => reply.send(Err(why.into())),
+                JournalRequest::Forget(_) => {}
+            },
+            Request::Defer(_, reply) => reply.send(Err(why.into())),
+            Request::Wanted(reply) => reply.send(Err(why.into())),
+            Request::GaveUp(_) | Request::Retire(..) | Request::Admit(_) => {}
         }
         None
     }

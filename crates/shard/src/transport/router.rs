@@ -64,7 +64,9 @@ pub(crate) struct Handle {
     pub(crate) bounds: Arc<Replies<corelog_storage::LogBounds, ControlError>>,
     pub(crate) snapshots: Arc<Replies<Box<corelog_storage::Snapshot>, ControlError>>,
     opens: Arc<Replies<OpenReport, ControlError>>,
-    closes: Arc<Replies<(), ControlError>>,
+    pub(super) closes: Arc<Replies<(), ControlError>>,
+    pub(super) journals: Arc<Replies<corelog_storage::Recovered, ControlError>>,
+    pub(super) wanted: Arc<Replies<Vec<PartitionId>, ControlError>>,
     stats: Arc<Replies<ShardStats, ControlError>>,
     figures: Arc<Replies<Vec<(PartitionId, Figures)>, ControlError>>,
     ends: Arc<Replies<CloseReport, ControlError>>,
@@ -170,7 +172,11 @@ impl Shards {
         self.epoch.load(Ordering::Acquire)
     }
 
-    fn notify(&self, partition: PartitionId, request: Request) -> Result<(), Unavailable> {
+    pub(super) fn notify(
+        &self,
+        partition: PartitionId,
+        request: Request,
+    ) -> Result<(), Unavailable> {
         match ByMailbox.deliver(self.owner_of(partition), request) {
             None => Ok(()),
             Some((_, why)) => Err(why),
@@ -201,7 +207,7 @@ impl Shards {
     }
 
     /// What the open partitions of `scope` hold that shard `index` owns, by id. Those that are not
-    /// open are not in the answer.
+    /// open are not in the answer; deferred ones are opened for it unless they are empty.
     ///
     /// # Panics
     /// When there is no such shard.
@@ -232,6 +238,10 @@ impl Shards {
     /// When there is no such shard.
     pub fn fail_all(&self, index: usize) {
         self.handles[index].fail_all();
+    }
+
+    pub(super) fn handle(&self, index: usize) -> &Handle {
+        &self.handles[index]
     }
 
     pub(crate) fn owner_of(&self, partition: PartitionId) -> &Arc<Handle> {
@@ -321,6 +331,8 @@ impl Handle {
             snapshots: controls(),
             opens: controls(),
             closes: controls(),
+            journals: Replies::new(STATS_IN_FLIGHT, usize::MAX),
+            wanted: Replies::new(STATS_IN_FLIGHT, usize::MAX),
             stats: Replies::new(STATS_IN_FLIGHT, usize::MAX),
             figures: controls(),
             ends: controls(),
@@ -377,6 +389,8 @@ impl Handle {
         self.snapshots.close();
         self.opens.close();
         self.closes.close();
+        self.journals.close();
+        self.wanted.close();
         self.stats.close();
         self.figures.close();
         self.ends.close();
@@ -395,6 +409,8 @@ impl Handle {
         self.snapshots.fail_all();
         self.opens.fail_all();
         self.closes.fail_all();
+        self.journals.fail_all();
+        self.wanted.fail_all();
         self.stats.fail_all();
         self.figures.fail_all();
         self.ends.fail_all();

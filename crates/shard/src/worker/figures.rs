@@ -5,7 +5,7 @@ use std::rc::Rc;
 use corelog_io::Platform;
 use corelog_storage::Figures;
 
-use crate::error::ControlError;
+use crate::error::{ControlError, Unavailable};
 use crate::panics::caught;
 use crate::placement::PartitionId;
 use crate::transport::payload::Scope;
@@ -23,8 +23,29 @@ impl<P: Platform, L: Lend<BytesOf<P>>> State<P, L> {
         scope: Scope,
         reply: Reply<Vec<(PartitionId, Figures)>, ControlError>,
     ) {
+        let unopened = self.gates.within(scope, false);
+        if unopened.is_empty() {
+            return self.figures_now(scope, reply);
+        }
+        let state = Rc::clone(self);
+        self.spawn(async move {
+            state.await_admission(&unopened).await;
+            match state.is_ending() {
+                true => reply.send(Err(Unavailable::Closed.into())),
+                false => state.figures_now(scope, reply),
+            }
+        });
+    }
+
+    fn figures_now(
+        self: &Rc<Self>,
+        scope: Scope,
+        reply: Reply<Vec<(PartitionId, Figures)>, ControlError>,
+    ) {
         let state = Rc::clone(self);
         let partitions = self.partitions.borrow();
+        let mut unused = self.gates.within(scope, true);
+        unused.retain(|id| partitions.any(*id).is_none());
         let meant: Vec<_> = match scope {
             Scope::Partition(id) => partitions.get(id).map(|open| (id, open)).into_iter().collect(),
             _ => {
@@ -44,6 +65,10 @@ impl<P: Platform, L: Lend<BytesOf<P>>> State<P, L> {
                     state.yield_now().await;
                 }
             }
+            let mut empty = Figures::default();
+            empty.segments = 1;
+            all.extend(unused.into_iter().map(|id| (id, empty)));
+            all.sort_by_key(|(id, _)| *id);
             reply.send(Ok(all));
         });
     }

@@ -119,7 +119,13 @@ impl<P: Platform, L: Lend<BytesOf<P>>> State<P, L> {
             Some(observer) => self.shared.observed_by(observer),
             None => self.shared.clone(),
         };
-        let opened = match caught(Partition::open(shared, place, config)).await {
+        let opened = match self.journal.get().cloned() {
+            Some(journal) => {
+                caught(Box::pin(Partition::open_journaled(shared, journal, place, config))).await
+            }
+            None => caught(Partition::open(shared, place, config)).await,
+        };
+        let opened = match opened {
             Ok(opened) => opened.map_err(|error| FailureReason::Open(Arc::new(error))),
             Err(message) => Err(FailureReason::Panicked(message)),
         };
@@ -160,6 +166,7 @@ impl<P: Platform, L: Lend<BytesOf<P>>> State<P, L> {
 
     /// Closes one partition.
     pub(crate) fn close(self: &Rc<Self>, id: PartitionId, reply: Reply<(), ControlError>) {
+        let was_deferred = self.gates.close(id);
         let begun = self.partitions.borrow_mut().begin_closing(id);
         if begun.is_ok() {
             self.forget_retention(id);
@@ -167,6 +174,7 @@ impl<P: Platform, L: Lend<BytesOf<P>>> State<P, L> {
         let partition = match begun {
             Ok(Some(partition)) => partition,
             Ok(None) => return reply.send(Ok(())),
+            Err(ControlError::Unavailable(_)) if was_deferred => return reply.send(Ok(())),
             Err(error) => return reply.send(Err(error)),
         };
         let state = Rc::clone(self);
@@ -202,6 +210,9 @@ impl<P: Platform, L: Lend<BytesOf<P>>> State<P, L> {
         // What was opened or recovered meanwhile.
         self.close_everything(&report).await;
         let mut report = report.take();
+        if let Some(journal) = self.journal.get() {
+            report.journal = journal.close().await.err();
+        }
         report.failed.sort_unstable_by_key(|(id, _)| *id);
         report.out_of_service = self.partitions.borrow().failures();
         if let Some(reply) = self.take_end() {

@@ -4,8 +4,10 @@
 //! kind of request or background work. This layer uses `transport` and does not know `api`.
 
 mod cut;
+mod deferred;
 mod epoch;
 mod figures;
+mod journal;
 mod lifecycle;
 mod partitions;
 mod polls;

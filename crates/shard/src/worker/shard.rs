@@ -4,7 +4,7 @@
 //! the loop itself; a partition never makes it wait. What has to wait (a poll's reads, a flush, an
 //! opening) is a task. All of it is contained: a panic takes one partition out of service.
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::VecDeque;
 use std::future::{Future, poll_fn};
 use std::pin::pin;
@@ -14,7 +14,7 @@ use std::task::Waker;
 
 use corelog_io::task::then;
 use corelog_io::{Disk, Platform, Spawn};
-use corelog_storage::{LogConfig, OpenReport, Place, Shared, SharedLimits};
+use corelog_storage::{Journal, LogConfig, OpenReport, Place, Shared, SharedLimits};
 
 use crate::error::{
     AppendError, ControlError, FailureReason, OffsetError, PartitionFailure, Unavailable,
@@ -30,6 +30,7 @@ use crate::transport::remote_wake::wake;
 use crate::transport::reply::Reply;
 use crate::transport::request::{AppendReply, Ask, Opening, Request};
 use crate::transport::router::{ByMailbox, Handle, Route, Seat};
+use crate::worker::deferred::Gates;
 use crate::worker::epoch::Retired;
 use crate::worker::partitions::{Partitions, Routed};
 use crate::worker::polls::AtOnce;
@@ -53,6 +54,8 @@ pub(crate) struct State<P: Platform, L> {
     pub(crate) lender: L,
     pub(crate) partitions: RefCell<Partitions<P>>,
     retired: RefCell<Retired>,
+    pub(crate) gates: Gates,
+    pub(crate) journal: OnceCell<Journal<P>>,
     pub(crate) tasks: Tasks,
     /// The loop's, while it waits for its mailbox.
     resting: RefCell<Option<Waker>>,
@@ -109,6 +112,8 @@ impl<P: Platform, L: Lend<BytesOf<P>>> Shard<P, L> {
             lender,
             partitions: RefCell::new(Partitions::new()),
             retired: RefCell::default(),
+            gates: Gates::default(),
+            journal: OnceCell::new(),
             tasks: Tasks::default(),
             resting: RefCell::default(),
             waits: Rc::default(),
@@ -262,6 +267,13 @@ impl<P: Platform, L: Lend<BytesOf<P>>> State<P, L> {
             Request::Reopen { partition, reply } => self.reopen(partition, reply),
             Request::Stats { partitions, reply } => self.stats(partitions, reply),
             Request::Figures { scope, reply } => self.figures(scope, reply),
+            Request::Journal(request) => self.serve_journal(*request),
+            Request::Defer(deferral, reply) => {
+                self.gates.defer(deferral.0, deferral.1);
+                reply.send(Ok(()));
+            }
+            Request::Wanted(reply) => reply.send(Ok(self.gates.wanted())),
+            Request::Admit(partition) => self.admit(partition),
             Request::GaveUp(slot) => self.waits.gave_up(slot),
             Request::CloseAll { reply } => {
                 self.seat.handle.stop_intake();
@@ -273,6 +285,7 @@ impl<P: Platform, L: Lend<BytesOf<P>>> State<P, L> {
 
     /// Hands what a partition is asked to it, if it is open.
     pub(crate) fn ask(self: &Rc<Self>, id: PartitionId, ask: Ask) {
+        let Some(ask) = self.gates.pass(id, ask) else { return };
         let routed = self.partitions.borrow_mut().route(id, ask);
         let (partition, ask) = match routed {
             Routed::To(partition, ask) => (partition, ask),

@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 use std::rc::Rc;
 
 use corelog_io::Platform;
+use corelog_storage::Journal;
 
 use crate::error::ControlError;
 use crate::transport::payload::{ConsumerLag, ShardStats};
@@ -80,6 +81,8 @@ impl<P: Platform, L: Lend<BytesOf<P>>> State<P, L> {
             cached_bytes: shared.cached_bytes(),
             open_handles: shared.open_handles(),
             active_handles: shared.active_handles(),
+            deferred: self.gates.len(),
+            journal: self.journal.get().map(Journal::stats),
         }
     }
 }

@@ -9,6 +9,7 @@ use super::Appender;
 use super::prealloc::Space;
 use super::tail::Tail;
 use super::waiting::{Pending, Ready};
+use crate::batch::Ack;
 use crate::error::{AppendError, Fault};
 
 impl<D: Disk, A> Appender<D, A> {
@@ -26,7 +27,7 @@ impl<D: Disk, A> Appender<D, A> {
         if !moved {
             return false;
         }
-        self.watermarks.set_written(self.written.next_offset);
+        self.watermarks.raise(Ack::Written, self.written.next_offset);
         if self.config.enforce_fsync {
             // The handle is O_DSYNC and all writes of the topic go through it: the contiguous
             // prefix of what has landed is durable.
@@ -54,13 +55,17 @@ impl<D: Disk, A> Appender<D, A> {
     fn set_durable(&mut self, mark: Mark) {
         if mark.next_offset >= self.durable.next_offset {
             self.durable = mark;
-            self.watermarks.set_durable(mark.next_offset);
+            self.watermarks.raise(Ack::Durable, mark.next_offset);
         }
     }
 
-    fn answer(&mut self) {
+    pub(super) fn answer(&mut self) {
         // After a fault nobody is told that anything is safe: it was answered `Poisoned`.
         if self.fault.is_none() {
+            if let Some(journaling) = &mut self.journaling {
+                let (written, durable) = (self.watermarks.written(), self.watermarks.durable());
+                journaling.waiting.reached(written, durable, &mut self.ready);
+            }
             let (written, durable) = (self.written.next_offset, self.durable.next_offset);
             self.waiting.reached(written, durable, &mut self.ready);
         }
@@ -77,19 +82,32 @@ impl<D: Disk, A> Appender<D, A> {
     /// There is no space up to `to`. Whoever cannot do with less is answered: then it is true.
     pub(crate) fn full(&mut self, to: u64, error: IoError) -> bool {
         self.end_step(|busy| &mut busy.allocating);
-        let least = match self.pending.front() {
-            Some(Pending::Append { batch, .. }) => {
-                let need = align_up(self.tail.end() + batch.len() as u64);
-                (need > self.space.reserved()).then_some(need)
-            }
-            _ => None,
-        };
+        let need = self.next_len().map(|len| align_up(self.tail.end() + len));
+        let least = need.filter(|need| *need > self.space.reserved());
         self.space.refused();
         let is_refused = least.is_some_and(|need| to <= need);
         if is_refused {
-            self.refuse_front(AppendError::StorageFull(Arc::new(error)));
+            self.refuse_next(AppendError::StorageFull(Arc::new(error)));
         }
         is_refused
+    }
+
+    /// The length of the batch that goes to the segment next.
+    fn next_len(&self) -> Option<u64> {
+        match (self.next_to_drain(), self.pending.front()) {
+            (Some((place, _)), _) => Some(place.len),
+            (None, Some(Pending::Append { batch, .. })) => Some(batch.len() as u64),
+            _ => None,
+        }
+    }
+
+    /// Refuses the drain or the append that waits for the segment.
+    pub(super) fn refuse_next(&mut self, error: AppendError) {
+        if self.is_draining() {
+            self.abort_drain(error);
+        } else if matches!(self.pending.front(), Some(Pending::Append { .. })) {
+            self.refuse_front(error);
+        }
     }
 
     /// The active file was cut to `mark` and synced.
@@ -105,11 +123,8 @@ impl<D: Disk, A> Appender<D, A> {
     /// tries again.
     pub(crate) fn roll_failed(&mut self, error: IoError) {
         self.rolling = false;
-        if !matches!(self.pending.front(), Some(Pending::Append { .. })) {
-            return;
-        }
         let error = Arc::new(error);
-        self.refuse_front(match error.is_full() {
+        self.refuse_next(match error.is_full() {
             true => AppendError::StorageFull(error),
             false => AppendError::NoSegment(error),
         });
@@ -164,9 +179,12 @@ impl<D: Disk, A> Appender<D, A> {
             return;
         }
         self.waiting.fail(&fault, &mut self.ready);
-        if let Some(current) = self.current.take() {
+        if let Some(journaling) = &mut self.journaling {
+            journaling.waiting.fail(&fault, &mut self.ready);
+        }
+        if let Some((_, answer)) = self.current.take().and_then(|current| current.waiter) {
             let error = AppendError::Poisoned(Arc::clone(&fault));
-            self.ready.push_back(Ready::Append(current.answer, Err(error)));
+            self.ready.push_back(Ready::Append(answer, Err(error)));
         }
         for work in self.pending.drain(..) {
             self.ready.extend(work.failed(AppendError::Poisoned(Arc::clone(&fault))));

@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use corelog_io::{Disk, IoError};
 
-use super::waiting::Pending;
 use super::{Action, Appender};
 use crate::error::AppendError;
 
@@ -22,7 +21,10 @@ impl<D: Disk, A> Appender<D, A> {
     /// True where nothing needs the handle until the next call comes.
     pub(crate) fn is_at_rest(&self) -> bool {
         let is_over = self.closing || self.closed;
-        self.pending.is_empty()
+        // Room in the journal may depend on a drain that needs this handle.
+        let awaits_journal = self.journaling.as_ref().is_some_and(|journal| journal.awaits_room);
+        (self.pending.is_empty() || awaits_journal)
+            && !self.is_draining()
             && self.waiting.is_empty()
             && !(is_over || self.rolling)
             && self.is_quiet()
@@ -52,6 +54,8 @@ impl<D: Disk, A> Appender<D, A> {
         self.ready.shrink_to_fit();
         self.waiting.shrink();
         self.writes.shrink();
+        self.tail.shrink();
+        self.journaling.iter_mut().for_each(|journaling| journaling.waiting.shrink());
     }
 
     /// The file is open again.
@@ -65,8 +69,6 @@ impl<D: Disk, A> Appender<D, A> {
         self.rolling = false;
         // Only a flush can wait for a sync without having kept the handle.
         self.waiting.refuse_durable(&error, &mut self.ready);
-        if matches!(self.pending.front(), Some(Pending::Append { .. })) {
-            self.refuse_front(AppendError::NoFile(error));
-        }
+        self.refuse_next(AppendError::NoFile(error));
     }
 }

@@ -14,6 +14,7 @@
 
 mod completion;
 mod handle;
+mod journaling;
 mod placing;
 mod prealloc;
 mod regroup;
@@ -31,6 +32,7 @@ use bytes::Bytes;
 use corelog_format::{BATCH_HEADER_LEN, Mark};
 use corelog_io::Disk;
 
+use self::journaling::{Journaling, Route};
 use self::prealloc::Space;
 use self::regroup::Regroup;
 use self::sizing::Sizing;
@@ -41,6 +43,7 @@ use crate::batch::Ack;
 use crate::canary::{self, Canary};
 use crate::config::{LogConfig, SharedLimits};
 use crate::error::{AppendError, Fault};
+use crate::journal::{Offer, Stamped, Urgency};
 use crate::resources::tail_cache::{BatchPlace, Chunk, Memory};
 use crate::segment::index::SparseIndex;
 use crate::stats::Tally;
@@ -68,6 +71,14 @@ pub(crate) enum Action<S> {
     FlushTimer,
     /// No buffer, or no time to stamp: come back a little later ([`Appender::retry`]).
     Retry,
+    /// Push this batch into the journal, before anything else.
+    Journal(Stamped, Urgency),
+    /// Have the journal bring what it holds to this level.
+    Hurry(Ack),
+    /// The journal has no room: [`Appender::journal_admitted`] when it has.
+    AwaitJournal,
+    /// Drain the backlog.
+    Drain,
 }
 
 /// What the appender is lent for one step.
@@ -82,6 +93,8 @@ pub(crate) struct Lent<'a, D: Disk> {
     pub(crate) room: bool,
     /// The active file is open.
     pub(crate) has_file: bool,
+    /// Asks the journal to take a small batch: see `Journal::offer`.
+    pub(crate) offer: &'a dyn Fn(u64, &mut u64) -> Offer,
 }
 
 /// A stamped batch that is being copied.
@@ -90,8 +103,8 @@ struct Current<A> {
     bytes: Bytes,
     copied: usize,
     place: BatchPlace,
-    ack: Ack,
-    answer: A,
+    /// `None` for a batch of the backlog.
+    waiter: Option<(Ack, A)>,
 }
 
 /// Which background step is under way; each at most once.
@@ -140,6 +153,7 @@ pub(crate) struct Appender<D: Disk, A> {
     fault: Option<Arc<Fault>>,
     pub(crate) ready: VecDeque<Ready<A>>,
     tally: Tally,
+    journaling: Option<Box<Journaling<A>>>,
 }
 
 /// What an attempt to place or copy came to.
@@ -187,6 +201,7 @@ impl<D: Disk, A> Appender<D, A> {
             fault: None,
             ready: VecDeque::new(),
             tally,
+            journaling: None,
         }
     }
 
@@ -242,7 +257,7 @@ impl<D: Disk, A> Appender<D, A> {
     }
 
     pub(crate) fn wants_zeros(&self) -> bool {
-        self.space.wants_zeros()
+        self.space.wants_zeros() && self.uncopied() == 0
     }
 
     /// Bytes of the active file that are allocated.
@@ -269,6 +284,7 @@ impl<D: Disk, A> Appender<D, A> {
             (Some(error), work) => self.ready.extend(work.failed(error)),
             (None, Pending::Close) => {
                 self.closing = true;
+                self.forget_failure();
                 self.pending.push_back(Pending::Close);
             }
             (None, work) => {
@@ -360,13 +376,25 @@ impl<D: Disk, A> Appender<D, A> {
 
     /// Copies what is stamped, or stamps what is next.
     fn advance(&mut self, lent: &Lent<'_, D>) -> Step<D::Bytes> {
+        if self.current.as_ref().is_some_and(|current| current.waiter.is_some()) {
+            return self.copy(lent);
+        }
+        // The journal takes batches while a drain or a roll is under way.
+        let is_direct = match self.route(lent) {
+            Route::Taken(step) => return step,
+            route => matches!(route, Route::Direct),
+        };
         if self.current.is_some() {
             return self.copy(lent);
         }
         if self.rolling {
             return Step::Blocked;
         }
-        match self.pending.front() {
+        if let Some(step) = self.drain(lent) {
+            return step;
+        }
+        match self.pending.front().filter(|_| is_direct) {
+            None | Some(Pending::Close) if !lent.has_file => Step::Blocked,
             None | Some(Pending::Close) => self.allocate_ahead(),
             Some(Pending::Flush { .. }) => {
                 if let Some(Pending::Flush { ack, promise }) = self.pending.pop_front() {
@@ -450,16 +478,24 @@ impl<D: Disk, A> Appender<D, A> {
         // With nothing in flight, whoever waits behind `written` waits for the tail.
         self.waiting.wanted() > self.written.next_offset
             || self.flush_now
+            || self.awaits_sync()
             || self.rolling
             || self.closing
             || self.unsent_messages >= u64::from(self.config.messages_required_to_save)
             || unsent_bytes >= self.config.size_of_messages_required_to_save
     }
 
+    /// The next batch goes to the journal when the segment is durable.
+    fn awaits_sync(&self) -> bool {
+        self.journaling.as_ref().is_some_and(|journaling| journaling.awaits_sync)
+    }
+
     fn sync_is_due(&self) -> bool {
+        let is_wanted = self.waiting.wanted_durable() > self.durable.next_offset
+            || (self.awaits_sync() && self.written == self.appended);
         !self.config.enforce_fsync
             && !self.busy.syncing
-            && self.waiting.wanted_durable() > self.durable.next_offset
+            && is_wanted
             && self.written.next_offset > self.durable.next_offset
     }
 
@@ -481,7 +517,12 @@ impl<D: Disk, A> Appender<D, A> {
             None => self.fault.is_some(),
             Some(work) => matches!(work, Pending::Close),
         };
-        if !self.closing || self.closed || !drained || !self.is_quiet() {
+        if !self.closing
+            || self.closed
+            || !drained
+            || !self.is_quiet()
+            || !self.is_backlog_settled()
+        {
             return None;
         }
         self.pending.clear();

@@ -12,7 +12,7 @@ use crate::resources::tail_cache::BatchPlace;
 impl<D: Disk, A> Appender<D, A> {
     /// The timestamp of a batch that is already stamped, if it continues the log.
     pub(super) fn continues(&self, header: &BatchHeader) -> Result<u64, AppendError> {
-        let Mark { next_offset, last_timestamp: last, .. } = self.appended;
+        let (next_offset, last) = (self.appended.next_offset, self.last_timestamp());
         if header.partition_id != u64::from(self.partition_id) {
             let (expected, found) = (self.partition_id, header.partition_id);
             return Err(AppendError::WrongPartition { expected, found });
@@ -32,6 +32,25 @@ impl<D: Disk, A> Appender<D, A> {
         }
     }
 
+    /// The lowest timestamp that the next batch may get.
+    pub(super) fn earliest_timestamp(&self) -> u64 {
+        self.last_timestamp().max(self.floor_us).saturating_add(1)
+    }
+
+    /// What has to happen before the segment takes `len` more bytes, if anything.
+    pub(super) fn make_room(&mut self, len: u64) -> Option<Step<D::Bytes>> {
+        let end = self.tail.end();
+        if end >= self.config.segment_bytes || self.retired {
+            self.rolling = true;
+            return Some(Step::Moved);
+        }
+        let to = self.space.needed(end + len)?;
+        Some(match std::mem::replace(&mut self.busy.allocating, true) {
+            true => Step::Blocked,
+            false => Step::Do(Action::Allocate(to)),
+        })
+    }
+
     /// Stamps the batch at the front of the queue, if there is room, space and time for it. `kept_us`
     /// is the timestamp of one that is already stamped.
     pub(super) fn place(
@@ -41,24 +60,16 @@ impl<D: Disk, A> Appender<D, A> {
         count: u32,
         kept_us: Option<u64>,
     ) -> Step<D::Bytes> {
+        if let Some(step) = self.make_room(len) {
+            return step;
+        }
         let end = self.tail.end();
-        if end >= self.config.segment_bytes || self.retired {
-            self.rolling = true;
-            return Step::Moved;
-        }
-        if let Some(to) = self.space.needed(end + len) {
-            if self.busy.allocating {
-                return Step::Blocked;
-            }
-            self.busy.allocating = true;
-            return Step::Do(Action::Allocate(to));
-        }
         let base_offset = self.appended.next_offset;
         let Some(next_offset) = base_offset.checked_add(u64::from(count)) else {
             self.refuse_front(AppendError::OffsetsExhausted { next_offset: base_offset });
             return Step::Moved;
         };
-        let earliest = self.appended.last_timestamp.max(self.floor_us).saturating_add(1);
+        let earliest = self.earliest_timestamp();
         let base_timestamp = kept_us.unwrap_or_else(|| (lent.now_us)().max(earliest));
         if kept_us.is_none() && base_timestamp > lent.ceiling_us {
             return self.retry_later();
@@ -72,7 +83,8 @@ impl<D: Disk, A> Appender<D, A> {
         let place =
             BatchPlace { base_offset, base_timestamp, message_count: count, position: end, len };
         debug_assert_eq!(place.end_offset(), next_offset);
-        self.current = Some(Current { header, bytes, copied: 0, place, ack, answer });
+        self.current =
+            Some(Current { header, bytes, copied: 0, place, waiter: Some((ack, answer)) });
         Step::Moved
     }
 
@@ -106,7 +118,8 @@ impl<D: Disk, A> Appender<D, A> {
     /// Opens a window for `left` bytes and what waits behind them. False where no buffer is free.
     fn open_window(&mut self, lent: &Lent<'_, D>, left: usize) -> bool {
         let (start, carry) = (align_down(self.tail.end()), self.tail.carry_len());
-        let (mut capacity, usable) = self.sizing.next(start, carry, left + self.pending_bytes);
+        let known = left.max(self.uncopied()) + self.pending_bytes;
+        let (mut capacity, usable) = self.sizing.next(start, carry, known);
         loop {
             match (lent.alloc)(capacity) {
                 Some(buf) => {
@@ -147,17 +160,26 @@ impl<D: Disk, A> Appender<D, A> {
             next_offset: place.end_offset(),
             last_timestamp: place.base_timestamp,
         };
-        self.watermarks.set_appended(self.appended.next_offset);
         self.unsent_messages += u64::from(place.message_count);
-        self.tally.add(|c| &c.batches, 1);
-        self.tally.add(|c| &c.messages, place.message_count.into());
-        self.tally.add(|c| &c.bytes, place.len);
         self.ends.push_back(self.appended);
         lent.memory.borrow_mut().push_batch(place);
         let BatchPlace { base_offset, base_timestamp, position, .. } = place;
         let entry = IndexEntry { base_offset, base_timestamp, position };
         lent.index.borrow_mut().note(entry, self.config.index_step);
+        let Some((ack, answer)) = current.waiter else {
+            self.journaling.iter_mut().for_each(|journal| journal.uncopied -= place.len as usize);
+            return;
+        };
+        self.watermarks.set_appended(self.appended.next_offset);
+        self.count(place.message_count, place.len);
         let appended = Appended { base_offset, base_timestamp, message_count: place.message_count };
-        self.wait(self.raise(current.ack), Waiter::Append(current.answer, appended));
+        self.wait(self.raise(ack), Waiter::Append(answer, appended));
+    }
+
+    /// Counts a batch that was appended.
+    pub(super) fn count(&self, messages: u32, bytes: u64) {
+        self.tally.add(|c| &c.batches, 1);
+        self.tally.add(|c| &c.messages, messages.into());
+        self.tally.add(|c| &c.bytes, bytes);
     }
 }

@@ -17,7 +17,7 @@ pub(crate) struct Tail<B> {
     sent: u64,
     /// Bytes of the block that holds `sent`, up to `sent`: an idle partition keeps this much and
     /// no buffer.
-    carry: Box<[u8; BLOCK]>,
+    carry: Vec<u8>,
 }
 
 struct Window<B> {
@@ -43,9 +43,7 @@ impl<B: Buf> Tail<B> {
     pub(crate) fn new(end: u64, last_block: &[u8]) -> Self {
         let kept = (end - align_down(end)) as usize;
         assert_eq!(last_block.len(), kept, "the carry must end at the logical end {end}");
-        let mut carry = Box::new([0; BLOCK]);
-        carry[..kept].copy_from_slice(last_block);
-        Tail { window: None, end, sent: end, carry }
+        Tail { window: None, end, sent: end, carry: last_block.to_vec() }
     }
 
     pub(crate) fn end(&self) -> u64 {
@@ -126,11 +124,18 @@ impl<B: Buf> Tail<B> {
         // Buffers come with another write's bytes in them: they must not reach the file.
         buf.as_mut()[used..padded].fill(0);
         let kept = self.carry_len();
-        self.carry[..kept].copy_from_slice(&buf.as_ref()[used - kept..used]);
+        self.carry.clear();
+        self.carry.reserve_exact(BLOCK);
+        self.carry.extend_from_slice(&buf.as_ref()[used - kept..used]);
         let (from, end, held) = (self.sent, self.end, buf.as_ref().len());
         let cut = Cut { bytes: buf.freeze(padded), start, from, end, held };
         self.sent = self.end;
         Some(cut)
+    }
+
+    /// Gives back the memory that the carry does not use.
+    pub(crate) fn shrink(&mut self) {
+        self.carry = self.carry.to_vec();
     }
 
     /// Gives the window back with all that is in it: nothing of it will be dispatched or read.

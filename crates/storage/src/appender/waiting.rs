@@ -128,6 +128,17 @@ impl<A> Waiting<A> {
         }
     }
 
+    /// Refuses those who wait for a sync of offsets above `end`.
+    pub(crate) fn refuse_above(
+        &mut self,
+        end: u64,
+        why: &AppendError,
+        ready: &mut VecDeque<Ready<A>>,
+    ) {
+        let kept = self.durable.partition_point(|waiter| waiter.0 <= end);
+        ready.extend(self.durable.drain(kept..).map(|(_, waiter)| waiter.failed(why.clone())));
+    }
+
     /// Moves those who are satisfied to `ready`.
     pub(crate) fn reached(&mut self, written: u64, durable: u64, ready: &mut VecDeque<Ready<A>>) {
         for (queue, level) in [(&mut self.written, written), (&mut self.durable, durable)] {

@@ -17,6 +17,8 @@ use crate::segment::set::index_path;
 use crate::signal::Signal;
 
 const LAG_BYTES_MAX: u64 = 64 << 20;
+/// Fewer index entries are not worth a write after each drain: recovery walks that much more instead.
+const DRAIN_INDEX_ENTRIES: usize = 4;
 const LAG_TIME_MAX: Duration = Duration::from_secs(1);
 
 /// The marker, and whether someone is storing it or about to. Whoever has the marker may also write
@@ -110,6 +112,9 @@ impl Drop for Taken<'_> {
 
 /// `durable` has moved: see that the mark follows.
 pub(super) fn durable_moved<P: Platform, A: Answer>(inner: &Rc<Inner<P, A>>) {
+    if inner.link.as_ref().is_some_and(|link| link.is_draining()) {
+        return;
+    }
     let durable = inner.appender.borrow().durable();
     let marks = &inner.marks;
     let stored = marks.stored.get();
@@ -154,6 +159,17 @@ pub(super) async fn now<P: Platform, A: Answer>(inner: &Rc<Inner<P, A>>) -> Opti
     // A lagging mark is always allowed.
     let _ = store(inner, taken, mark, false).await;
     Some(mark)
+}
+
+/// A drain has synced the segment: stores the mark, and the index if enough of it is new.
+pub(super) async fn drained<P: Platform, A: Answer>(inner: &Rc<Inner<P, A>>) {
+    let Some(taken) = inner.marks.take().await else { return };
+    let mark = inner.appender.borrow().durable();
+    if inner.view.index.borrow().unsaved_entries() >= DRAIN_INDEX_ENTRIES {
+        let _ = save_index(inner, false).await;
+    }
+    // The drain tries again.
+    let _ = store_mark(inner, taken, mark).await;
 }
 
 /// The index of a sealed segment was made again: stores it.
@@ -204,12 +220,20 @@ pub(super) async fn close<P: Platform, A: Answer>(
 /// Stores the mark, and the active index beside it. Marks never go back: an older one is skipped.
 async fn store<P: Platform, A: Answer>(
     inner: &Rc<Inner<P, A>>,
-    mut taken: Taken<'_>,
+    taken: Taken<'_>,
     mark: Mark,
     durable: bool,
 ) -> Result<(), IoError> {
     // The index is a hint: if it cannot be stored now, it is stored or rebuilt later.
     let _ = save_index(inner, durable).await;
+    store_mark(inner, taken, mark).await
+}
+
+async fn store_mark<P: Platform, A: Answer>(
+    inner: &Rc<Inner<P, A>>,
+    mut taken: Taken<'_>,
+    mark: Mark,
+) -> Result<(), IoError> {
     let marker = taken.marker();
     let before = marker.mark();
     let ahead = (mark.next_offset, mark.segment, mark.position)
@@ -219,6 +243,7 @@ async fn store<P: Platform, A: Answer>(
     if let Err(error) = &result {
         inner.shared.tell(&Notice::MarkLags(error));
     }
+    inner.mark_stored(marker.mark().next_offset);
     result
 }
 

@@ -45,6 +45,9 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     /// See [`LogError`].
     pub async fn plan_cut(&self, cut: Cut) -> Result<CutPlan, LogError> {
         self.flush(Ack::Written).await?;
+        if self.inner.link.is_some() {
+            super::drain::drain(&self.inner).await?;
+        }
         self.inner.trims.idle().await;
         if self.inner.is_pinned() {
             return Err(LogError::BackupRunning);

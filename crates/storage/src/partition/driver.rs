@@ -50,7 +50,10 @@ impl<P: Platform, A: Answer> Inner<P, A> {
             if let Some(action) = action {
                 self.run(action);
             }
-            if self.answering.get() || self.shared.has_just_sent() {
+            // The journal answers in groups, which a task for each partition would take apart.
+            let has_just_sent = self.shared.has_just_sent();
+            if self.answering.get() || (has_just_sent && !self.appender.borrow().ends_in_journal())
+            {
                 // What was just sent is not with the device yet, and an answer may wake a thread
                 // that wants this very CPU: the answers follow when the device has its work.
                 if is_done {
@@ -122,10 +125,11 @@ impl<P: Platform, A: Answer> Inner<P, A> {
             ceiling_us: clock.ceiling_us(),
             room: self.shared.has_room(),
             has_file: self.file.borrow().is_some(),
+            offer: &|now_us, period| self.link().journal.offer(now_us, period),
         };
         let action = self.appender.borrow_mut().next(&lent);
         if let Some(wall_us) = wall_us.get() {
-            let by_us = self.appender.borrow().appended().last_timestamp.saturating_sub(wall_us);
+            let by_us = self.appender.borrow().last_timestamp().saturating_sub(wall_us);
             let is_ahead = by_us > AHEAD_WARNING_US;
             if !self.stamps_ahead.replace(is_ahead) && is_ahead {
                 self.shared.tell(&Notice::TimestampsAhead { by_us });
@@ -156,6 +160,10 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         let clock = self.shared.platform().clock();
         match action {
             Action::Write { id, bytes, at } => self.write(id, bytes, at),
+            Action::Journal(batch, urgency) => self.journal(batch, urgency),
+            Action::Hurry(level) => self.link().journal.hurry(level),
+            Action::AwaitJournal => self.link().journal.await_room(self.member()),
+            Action::Drain => self.drain_apart(),
             Action::AwaitRoom => {
                 self.tally.add(|c| &c.room_waits, 1);
                 let inner: Weak<Self> = Rc::downgrade(self);
@@ -327,7 +335,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
     /// The first fault latches: the partition takes no more appends until it is reopened.
     pub(super) fn poison(&self, error: IoError) {
         let since_us = self.shared.platform().clock().now_us();
-        self.shared.lost_time(&self.place, self.appender.borrow().appended().last_timestamp);
+        self.shared.lost_time(&self.place, self.appender.borrow().last_timestamp());
         let is_first = self.appender.borrow().fault().is_none();
         let fault = Arc::new(Fault { since_us, error });
         self.appender.borrow_mut().poison(Arc::clone(&fault));

@@ -41,7 +41,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         let end = self.inner.readable_end();
         Figures {
             segments: segments.len(),
-            bytes: bytes.sum::<u64>() + appender.appended().position,
+            bytes: bytes.sum::<u64>() + appender.appended().position + appender.uncopied() as u64,
             messages: end.saturating_sub(appender.watermarks().start()),
             last_offset: end.checked_sub(1),
         }

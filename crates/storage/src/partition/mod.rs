@@ -4,6 +4,7 @@
 
 mod checkpoint;
 mod cut;
+mod drain;
 mod driver;
 mod figures;
 mod offsets;
@@ -12,6 +13,7 @@ mod parking;
 mod poll;
 mod reindex;
 mod reopen;
+mod replay;
 mod replica;
 mod retention;
 mod roll;
@@ -35,6 +37,7 @@ use std::sync::{Arc, Weak};
 use corelog_io::{Clock, Platform};
 
 use self::checkpoint::Marks;
+use self::drain::Link;
 use self::reindex::Reindexed;
 use self::retention::Blocked;
 use self::trim::Trims;
@@ -44,6 +47,7 @@ use crate::batch::{Ack, AdmittedBatch, Answer};
 use crate::config::{LogConfig, Place};
 use crate::consumers::{Consumers, RereadsOffsets, StoresOffsets};
 use crate::error::{AppendError, CloseError, Fault, OpenError};
+use crate::journal::backlog::Entry;
 use crate::policy::Policy;
 use crate::read::{Foreign, Gaps, LogEnd, LogView, Reader, Slices};
 use crate::recover::{OpenDamage, OpenReport, Opened};
@@ -101,6 +105,25 @@ struct Inner<P: Platform, A: Answer> {
     is_replaced: Cell<bool>,
     trims: Rc<Trims>,
     view: Rc<LogView<P>>,
+    link: Option<Link<P>>,
+}
+
+/// What a partition begins with.
+struct Start<P: Platform> {
+    opened: Opened<P>,
+    link: Option<Link<P>>,
+    /// Journaled batches that continue the segments.
+    replay: Option<Vec<Entry>>,
+    /// Where the log ends once all of them are replayed.
+    end: u64,
+    /// New timestamps are above this.
+    floor_us: u64,
+}
+
+impl<P: Platform> Start<P> {
+    fn new(opened: Opened<P>) -> Self {
+        Start { end: opened.end.next_offset, opened, link: None, replay: None, floor_us: 0 }
+    }
 }
 
 /// Recovers the log, once more where descriptors had run out and others could give some back:
@@ -128,14 +151,26 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     ) -> Result<(Self, OpenReport), OpenError> {
         config.validate().map_err(OpenError::Config)?;
         let (opened, mut report) = recover(&shared, &place, &config).await?;
+        let partition = Self::start(shared, place, config, Start::new(opened), &mut report).await;
+        Ok((partition, report))
+    }
+
+    async fn start(
+        shared: Shared<P>,
+        place: Place,
+        config: LogConfig,
+        start: Start<P>,
+        report: &mut OpenReport,
+    ) -> Self {
+        let listed = start.opened.listed;
         let (found, table, damaged) =
-            crate::consumers::load(&shared, &place.dir, place.incarnation, opened.listed).await;
+            crate::consumers::load(&shared, &place.dir, place.incarnation, listed).await;
         if damaged {
             report.damage.push(OpenDamage::ConsumerOffsets);
         }
-        let (consumers, must_store) = Consumers::new(found, table, opened.end.next_offset);
+        let (consumers, must_store) = Consumers::new(found, table, start.end);
         report.stored_groups = consumers.group_ids();
-        let inner = Self::assemble(shared, place, config, opened, consumers);
+        let inner = Self::assemble(shared, place, config, start, consumers);
         // Before an append could give an offset that counts as consumed.
         if must_store
             && inner.appender.borrow().fault().is_none()
@@ -148,19 +183,20 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             inner.store_offsets_soon();
         }
         inner.offsets_unread();
-        Ok((Partition { inner }, report))
+        Partition { inner }
     }
 
     fn assemble(
         shared: Shared<P>,
         place: Place,
         config: LogConfig,
-        opened: Opened<P>,
+        start: Start<P>,
         consumers: Consumers,
     ) -> Rc<Inner<P, A>> {
+        let Start { opened, link, replay, floor_us, .. } = start;
         let (place, config) = (Rc::new(place), Rc::new(config));
         let life = shared.begin_life();
-        let appender = Appender::new(
+        let mut appender = Appender::new(
             place.partition_id,
             Rc::clone(&config),
             shared.limits(),
@@ -169,8 +205,12 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             opened.end,
             &opened.last_block,
         )
-        .stamping_after(shared.stamped_us(&place))
+        .stamping_after(shared.stamped_us(&place).max(floor_us))
         .durable_to(opened.unsynced_from.unwrap_or(opened.end));
+        if link.is_some() {
+            appender.use_journal(replay);
+        }
+        let backlog = appender.backlog().cloned();
         let appender = Rc::new(RefCell::new(appender));
         let view = LogView {
             shared: shared.clone(),
@@ -181,6 +221,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             segments: RefCell::new(opened.segments),
             index: RefCell::new(opened.index),
             memory: Rc::new(RefCell::new(Memory::new(opened.end.position))),
+            backlog,
             hints: RefCell::default(),
             slices: Slices::default(),
             foreign: Foreign::new(opened.adopted_end, shared.platform().clock().now_us()),
@@ -211,6 +252,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             is_replaced: Cell::new(false),
             trims: Rc::default(),
             view: Rc::new(view),
+            link,
             shared,
             place,
             config,
@@ -235,6 +277,10 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             }
             None => None,
         };
+        if self.inner.link.is_some() {
+            let now_us = self.inner.shared.platform().clock().now_us();
+            self.inner.appender.borrow_mut().expect(batch.len(), now_us);
+        }
         let work = Pending::Append { batch, ack, answer };
         match refusal {
             None => self.inner.appender.borrow_mut().push(work),

@@ -109,7 +109,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
     /// the task that brought it here has ended.
     pub(super) fn look_for_rest(self: &Rc<Self>) {
         let actives = self.shared.actives();
-        if !actives.wants() {
+        if !actives.wants() || (self.link.is_some() && self.file.borrow().is_none()) {
             return;
         }
         self.hasten();

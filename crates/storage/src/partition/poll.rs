@@ -164,7 +164,7 @@ impl<D: Disk, A> LogEnd for RefCell<Appender<D, A>> {
             start: appender.watermarks().start(),
             visible: appender.readable_end(),
             written: appender.written(),
-            last_timestamp: appender.appended().last_timestamp,
+            last_timestamp: appender.last_timestamp(),
             is_closed: appender.is_closed(),
         }
     }

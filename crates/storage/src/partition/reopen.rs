@@ -45,7 +45,11 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     pub(super) async fn successor(&self) -> Result<(Self, OpenReport), OpenError> {
         let inner = &self.inner;
         let (place, config) = (inner.place.as_ref().clone(), inner.config.as_ref().clone());
-        let (partition, report) = Partition::open(inner.shared.clone(), place, config).await?;
+        let shared = inner.shared.clone();
+        let (partition, report) = match &inner.link {
+            Some(link) => Self::open_journaled(shared, link.journal.clone(), place, config).await?,
+            None => Self::open(shared, place, config).await?,
+        };
         partition.set_policy(inner.policy.get());
         partition.inner.view.visible.set(inner.view.visible.get());
         partition.inner.pin.replace(inner.pin.borrow().clone());

@@ -22,12 +22,12 @@ pub struct LogBounds {
 impl<P: Platform, A: Answer> Partition<P, A> {
     /// The bounds now. Appends that are still queued do not count.
     pub fn bounds(&self) -> LogBounds {
-        let last = self.inner.appender.borrow().appended();
+        let last_timestamp = self.inner.appender.borrow().last_timestamp();
         LogBounds {
             start: self.watermarks().start(),
             visible: self.readable_end(),
-            end: last.next_offset,
-            last_timestamp: last.last_timestamp,
+            end: self.watermarks().appended(),
+            last_timestamp,
         }
     }
 

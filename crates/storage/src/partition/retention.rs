@@ -114,11 +114,16 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         let inner = &self.inner;
         let clock = inner.shared.platform().clock();
         let now_us = clock.settled_us();
+        let has_expired =
+            |at_us: u64| Duration::from_micros(now_us.saturating_sub(at_us)) >= expiry;
+        if inner.view.in_backlog(|all| all.first().is_some_and(|e| has_expired(e.base_timestamp))) {
+            // A failure is retried, and the next pass looks again.
+            let _ = super::drain::drain(inner).await;
+        }
         let last_us = inner.appender.borrow().appended().last_timestamp;
         let first_us =
             inner.view.index.borrow().entries().first().map(|entry| entry.base_timestamp);
-        let age_us = now_us.saturating_sub(first_us.unwrap_or(last_us).min(last_us));
-        if Duration::from_micros(age_us) >= expiry {
+        if has_expired(first_us.unwrap_or(last_us).min(last_us)) {
             inner.appender.borrow_mut().roll_early();
             inner.pump();
             for _ in (0..1000).take_while(|_| inner.appender.borrow().is_rolling()) {

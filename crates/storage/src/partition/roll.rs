@@ -15,7 +15,7 @@ use corelog_io::{Clock, Disk, File, IoError, Platform};
 use super::{Inner, Partition, Retention};
 use crate::batch::Answer;
 use crate::consumers::StoresOffsets;
-use crate::error::CloseError;
+use crate::error::{AppendError, CloseError};
 use crate::notice::Notice;
 use crate::resources::FileOf;
 use crate::resources::open_files::Active;
@@ -130,6 +130,15 @@ pub(super) async fn close<P: Platform, A: Answer>(
         }
         None => close_in_order(inner).await.and(offsets.map_err(CloseError::from)),
     };
+    if let Some(
+        AppendError::StorageFull(error)
+        | AppendError::NoFile(error)
+        | AppendError::NoSegment(error),
+    ) = inner.appender.borrow().drain_failure()
+    {
+        // The rest of the backlog stays in the journal.
+        result = result.and(Err(error.duplicate().into()));
+    }
     let active = inner.file.borrow_mut().take();
     // Polls read through handles of their own: this one is the last, and its lock goes with it.
     if let Some(Active { file, permit: _permit }) = active
@@ -140,7 +149,7 @@ pub(super) async fn close<P: Platform, A: Answer>(
     }
     // A log that cannot be read at its next opening does not say up to where it was stamped. What is
     // above the ceiling is none of ours.
-    let stamped = inner.appender.borrow().appended().last_timestamp;
+    let stamped = inner.appender.borrow().last_timestamp();
     if stamped <= inner.shared.platform().clock().ceiling_us() {
         inner.shared.lost_time(&inner.place, stamped);
     }

@@ -64,7 +64,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     /// as on a poisoned partition, that is what was durable before.
     ///
     /// # Errors
-    /// The partition is closed, or its consumer offsets are unreadable.
+    /// The partition is closed, its consumer offsets are unreadable, or its backlog cannot be drained.
     pub fn snapshot(&self) -> impl Future<Output = Result<Snapshot, LogError>> + use<P, A> {
         let inner = Rc::clone(&self.inner);
         let pin = inner.pin.borrow().upgrade().unwrap_or_default();
@@ -75,6 +75,10 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         async move {
             let offsets = offsets.map_err(AppendError::Offsets)?;
             let _ = flushed.await;
+            if inner.view.in_backlog(|backlog| backlog.first().is_some()) {
+                // Batches that are durable only in the journal would be missing from the copy.
+                super::drain::drain(&inner).await?;
+            }
             // With the mark stored, no recovery rewrites the sealed segments.
             let mark = checkpoint::now(&inner).await.ok_or(AppendError::Closed)?;
             let first_offset = inner.appender.borrow().watermarks().start();

@@ -47,7 +47,11 @@ pub(super) async fn failed<P: Platform>(cursor: &Cursor<P>, fault: ReadFault) ->
 fn error<P: Platform>(cursor: &Cursor<P>, fault: ReadFault, behind: Option<Start>) -> PollError {
     let (view, segment) = (&cursor.source().view, cursor.source().segment);
     let next_segment = || view.segments.borrow().after(segment);
-    let resume_offset = behind.map(|start| start.offset).or_else(next_segment);
+    let journaled = || {
+        let first = view.in_backlog(|backlog| backlog.first().map(|first| first.base_offset));
+        first.filter(|first| *first > cursor.offset())
+    };
+    let resume_offset = behind.map(|start| start.offset).or_else(next_segment).or_else(journaled);
     match fault {
         ReadFault::Damage(Damage { at: position, why, .. }) => {
             view.tally.add(|c| &c.corrupt_reads, 1);

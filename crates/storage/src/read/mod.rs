@@ -1,5 +1,6 @@
 //! Polls: where to start, what to select, memory before disk, and the reply's pieces.
 
+mod backlog;
 mod cursor;
 mod damage;
 mod disk;
@@ -30,6 +31,7 @@ pub(crate) use view::{Extent, LogEnd, LogView, Reader};
 
 use crate::consumer_key::ConsumerKey;
 use crate::error::PollError;
+use crate::journal::backlog::Backlog;
 use crate::resources::BytesOf;
 use plan::{Begin, Source};
 use select::Selection;
@@ -130,7 +132,7 @@ pub enum Piece<B> {
         /// The part of it that belongs to the reply.
         range: Range<usize>,
     },
-    /// Bytes that were copied: those of the tail that are not dispatched yet.
+    /// Bytes on the heap: a copy of the tail that is not dispatched yet, or a journaled batch.
     Copied(Bytes),
 }
 
@@ -162,15 +164,31 @@ pub(crate) fn poll_memory<P: Platform>(
 ) -> Option<Polled<BytesOf<P>>> {
     let (start, end) = view.readable(Reader::Consumer).ok()?;
     let from = query.from.offset(start, end)?;
-    if query.max_messages == 0 || source(view, from, end) != Source::Memory {
+    let is_in_memory = matches!(source(view, from, end), Source::Memory | Source::Backlog);
+    if query.max_messages == 0 || !is_in_memory {
         return None;
     }
     let mut selection = Selection::new(from, end, query.max_messages, query.max_bytes);
     if [from, selection.until()].into_iter().any(|cut| memory::is_slow_to_cut(view, cut)) {
         return None;
     }
-    memory::serve(view, &mut selection);
+    serve_memory(view, &mut selection, end);
     Some(selection.finish())
+}
+
+/// Serves a poll for as long as its next offset is in the tail or the backlog.
+fn serve_memory<P: Platform>(view: &LogView<P>, selection: &mut Selection<BytesOf<P>>, end: u64) {
+    while !selection.is_done() {
+        let before = selection.next();
+        match source(view, before, end) {
+            Source::Memory => memory::serve(view, selection),
+            Source::Backlog => backlog::serve(view, selection),
+            _ => return,
+        }
+        if selection.next() == before {
+            return;
+        }
+    }
 }
 
 /// The poll, in the log from `start` to `end`. `query.from` is not [`From::Next`].
@@ -195,9 +213,14 @@ pub(crate) async fn poll<P: Platform>(
     while !selection.is_done() {
         let step = match source(view, selection.next(), end) {
             Source::Nobody => break,
-            Source::Memory => {
-                memory::serve(view, &mut selection);
-                break;
+            Source::Memory | Source::Backlog => {
+                let before = selection.next();
+                serve_memory(view, &mut selection, end);
+                // Batches after the backlog may have left the tail.
+                if selection.next() == before {
+                    break;
+                }
+                Ok(())
             }
             // The next segment is waited for: see `Held::is_too_much`.
             Source::Segment(_) if selection.has_any() && held.is_too_much() => break,
@@ -219,6 +242,9 @@ pub(crate) async fn poll<P: Platform>(
 
 /// Who serves `offset` now.
 fn source<P: Platform>(view: &LogView<P>, offset: u64, end: u64) -> Source {
+    if offset < end && view.in_backlog(|backlog| backlog.holds(offset)) {
+        return Source::Backlog;
+    }
     let memory = view.memory.borrow().batches().front().map(|batch| batch.base_offset);
     let segments = view.segments.borrow();
     plan::source(offset, end, memory, segments.holding(offset), segments.first())
@@ -261,12 +287,23 @@ async fn first_of_ours<P: Platform>(
         if let Some(offset) = memory::first_at(view, time, start) {
             return Ok(offset);
         }
+        let journaled = |backlog: &Backlog| {
+            backlog.first().filter(|first| first.base_timestamp < time)?;
+            backlog.first_at(time)
+        };
+        if let Some(offset) = view.in_backlog(journaled) {
+            return Ok(offset.max(start));
+        }
         let written = view.end.extent().written.next_offset;
         if let Some(offset) = time::first_of_ours(view, time, start).await? {
             return Ok(offset);
         }
         // It stands behind what was written then: in memory, unless it was written meanwhile.
-        if let Some(offset) = memory::first_behind(view, time, written) {
+        let (mut from, mut found) = (written, None);
+        if view.in_backlog(|backlog| backlog.holds(written)) {
+            (from, found) = view.in_backlog(|all| (all.end_offset(), all.first_at(time)));
+        }
+        if let Some(offset) = found.or_else(|| memory::first_behind(view, time, from)) {
             return Ok(offset);
         }
         if view.end.extent().written.next_offset == written {

@@ -46,6 +46,8 @@ pub(crate) enum Source {
     Nobody,
     /// The memory of the tail, and all behind it.
     Memory,
+    /// The backlog of journaled batches.
+    Backlog,
     /// The file of the segment that begins at this offset.
     Segment(u64),
     /// No file holds it, the first that is there begins at this offset: files are missing.

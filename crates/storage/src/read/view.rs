@@ -11,6 +11,7 @@ use corelog_io::Platform;
 use super::{Foreign, Hints, Slices};
 use crate::config::{LogConfig, Place};
 use crate::error::PollError;
+use crate::journal::backlog::Backlog;
 use crate::resources::tail_cache::Memory;
 use crate::resources::{BytesOf, Life, Shared};
 use crate::segment::index::SparseIndex;
@@ -60,6 +61,8 @@ pub(crate) struct LogView<P: Platform> {
     /// Index of the active segment.
     pub(crate) index: RefCell<SparseIndex>,
     pub(crate) memory: Rc<RefCell<Memory<BytesOf<P>>>>,
+    /// Journaled batches. They begin at or below the end of what is written to the segment.
+    pub(crate) backlog: Option<Rc<RefCell<Backlog>>>,
     pub(crate) hints: RefCell<Hints>,
     pub(crate) slices: Slices,
     pub(crate) foreign: Foreign,
@@ -92,11 +95,16 @@ impl<P: Platform> LogView<P> {
     /// Where stored batches can be read. A batch that is longer than the pool may be partly on the disk and partly in
     /// the tail: it, and what follows, becomes readable when it is written.
     pub(crate) fn readable_end(&self, extent: Extent) -> u64 {
-        let written = extent.written.next_offset;
+        let written = extent.written.next_offset.max(self.in_backlog(Backlog::end_offset));
         if extent.visible > written && !self.memory.borrow().reaches_down_to(written) {
             return written;
         }
         extent.visible
+    }
+
+    /// What `look` finds in the backlog; the default if the partition has no journal.
+    pub(crate) fn in_backlog<T: Default>(&self, look: impl FnOnce(&Backlog) -> T) -> T {
+        self.backlog.as_ref().map(|backlog| look(&backlog.borrow())).unwrap_or_default()
     }
 
     /// Notes that a batch of `segment` was found `distance` bytes after its index entry; `lied` if

@@ -6,6 +6,7 @@
 //! | the log's end is walked, what stands behind damage is searched | `walk`, `resync` |
 //! | the facts have one row in a table, which says what to do | `table` |
 //! | it is done, and made durable | `act`, `rewrite`, `quarantine`, `create` |
+//! | journaled batches are matched with the log's end | `replay` |
 //! | what was found and done is told | `report` |
 //!
 //! `shorten` truncates or resets a closed log, `unlink` copies a segment that a backup shares, and
@@ -19,7 +20,8 @@ mod act;
 mod create;
 mod intent;
 pub(crate) mod manifest;
-mod quarantine;
+pub(crate) mod quarantine;
+pub(crate) mod replay;
 mod report;
 mod resync;
 mod rewrite;

@@ -16,6 +16,7 @@ use super::resync::{Later, Searched};
 use super::survey::QUARANTINE_DIR;
 use crate::config::Place;
 use crate::error::OpenError;
+use crate::journal::backlog::Entry;
 use crate::resources::{FileOf, Shared};
 use crate::segment::set::{index_path, log_path};
 
@@ -58,6 +59,40 @@ pub(super) async fn rescue_tail<P: Platform>(
         }
     };
     shared.platform().disk().sync_dir(&aside.dir).await?;
+    report.quarantined.push(to);
+    Ok(())
+}
+
+/// Writes journaled batches that are not replayed to quarantine, durably. The same batches get the same
+/// name, so a repeat replaces its copy.
+pub(crate) async fn keep_batches<P: Platform>(
+    shared: &Shared<P>,
+    place: &Place,
+    batches: &[Entry],
+    report: &mut OpenReport,
+) -> Result<(), OpenError> {
+    let Some(first) = batches.first() else { return Ok(()) };
+    let (disk, log) = (shared.platform().disk(), segment_file_name(first.base_offset));
+    let name = format!("{log}.journal-{}-{}", first.base_timestamp, batches.len());
+    let aside = Aside::take(disk, place, name).await?;
+    let (temporary, to) = (aside.dir.join(format!("{}.tmp", aside.name)), aside.path(0));
+    let bytes = batches.iter().map(|batch| &batch.bytes[..]).collect::<Vec<_>>().concat();
+    remove_if_there(disk, &temporary).await?;
+    let how = Open { create_new: true, write: true, ..Open::default() };
+    let (file, mut at) = (disk.open(&temporary, how).await?, 0);
+    while at < bytes.len() {
+        let mut buf = shared.alloc_up_to((bytes.len() - at).min(COPY_BYTES as usize), &to).await?;
+        let len = buf.as_ref().len().min(bytes.len() - at);
+        buf.as_mut().fill(0);
+        buf.as_mut()[..len].copy_from_slice(&bytes[at..at + len]);
+        file.write_at(buf.freeze(align_up(len as u64) as usize), at as u64).await?;
+        at += len;
+    }
+    file.set_len(bytes.len() as u64).await?;
+    file.sync().await?;
+    file.close().await?;
+    disk.rename(&temporary, &to).await?;
+    disk.sync_dir(&aside.dir).await?;
     report.quarantined.push(to);
     Ok(())
 }

@@ -35,6 +35,16 @@ pub enum OpenDamage {
     Manifest,
     /// What consumers have stored cannot be read: neither slot is sound. They begin again.
     ConsumerOffsets,
+    /// Batches that were only in the journal are damaged or missing. Their offsets are not reused.
+    JournaledBatches {
+        /// The first lost offset.
+        start: u64,
+        /// The offset after the last lost one.
+        end: u64,
+    },
+    /// Part of the journal is lost, and may have held this partition's last batches. The partition is
+    /// read-only until the operator accepts that.
+    Journal,
 }
 
 /// What opening found and did.
@@ -52,10 +62,13 @@ pub struct OpenReport {
     /// What had to be done could not be, for want of space perhaps. Nothing was cut, everything that verifies is
     /// served, appends are refused: free space and reopen.
     pub read_only: bool,
-    /// With `read_only`: the batches above the durable mark are served, but could not be made durable.
+    /// The batches above the durable mark, or those of the journal, are served but could not be made
+    /// durable.
     pub unsynced: bool,
     /// Batches found above the durable mark.
     pub recovered_batches: u64,
+    /// Batches that were taken from the journal.
+    pub replayed_batches: u64,
     /// Bytes above the durable mark that were written again, since a sync may have failed on them.
     pub rewritten_bytes: u64,
     /// Bytes of an interrupted write that were cut off.

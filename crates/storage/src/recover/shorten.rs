@@ -128,6 +128,22 @@ pub(crate) async fn reset<P: Platform>(
     Ok(Intent::Cut.end(disk, place).await?)
 }
 
+/// Makes the log continue in an empty segment at `offset`, durably. Polls report the offsets between
+/// its end and there as damaged.
+pub(crate) async fn skip_to<P: Platform>(
+    shared: &Shared<P>,
+    place: &Place,
+    config: &LogConfig,
+    offset: u64,
+    last_timestamp: u64,
+) -> Result<(), OpenError> {
+    let disk = shared.platform().disk();
+    let Files { mut marker, .. } = Files::find(disk, place).await?;
+    create::segment(disk, place, offset, config).await?.close().await?;
+    let end = Mark { last_timestamp, ..empty_at(offset) };
+    Ok(marker.store_cut(shared, marker.first_offset(), end).await?)
+}
+
 /// The files of a partition that was closed cleanly.
 struct Files {
     marker: Marker,

@@ -50,7 +50,7 @@ pub(crate) struct Memory<S> {
 /// Gives back what a list that was long is far from needing; a steady one is left alone.
 fn shrink<T>(list: &mut VecDeque<T>) {
     const SHORT: usize = 16;
-    if list.capacity() > SHORT.max(8 * list.len()) {
+    if list.is_empty() || list.capacity() > SHORT.max(8 * list.len()) {
         list.shrink_to(2 * list.len());
     }
 }

@@ -9,6 +9,7 @@
 mod directories;
 mod disk;
 mod engine;
+mod journal;
 mod partition;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -155,6 +156,7 @@ mod tests {
             include_str!("partition.rs"),
             include_str!("disk.rs"),
             include_str!("engine.rs"),
+            include_str!("journal.rs"),
             include_str!("directories.rs"),
         ];
         let document = include_str!("../../../../../docs/operations.md");

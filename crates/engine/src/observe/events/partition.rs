@@ -50,7 +50,7 @@ impl Events {
         let (rewritten_bytes, read_only) = (report.rewritten_bytes, report.read_only);
         tell_of!(self, shard, id, "partition_recovered", "corelog::open", INFO,
             { reopened, row, recovered_batches, rewritten_bytes, cut_bytes, read_only,
-              bytes_read, },
+              bytes_read, replayed_batches = report.replayed_batches, },
             "partition recovered");
         for path in &report.quarantined {
             let path = path.display();
@@ -73,6 +73,8 @@ impl Events {
             OpenDamage::MissingSegment { offset } => ("missing segment", Some(*offset), None),
             OpenDamage::Manifest => ("manifest", None, None),
             OpenDamage::ConsumerOffsets => ("consumer offsets", None, None),
+            OpenDamage::JournaledBatches { end, .. } => ("journaled batches", Some(*end), None),
+            OpenDamage::Journal => ("journal", None, None),
             _ => ("other", None, None),
         };
         tell_of!(self, shard, id, "damage_found", "corelog::damage", ERROR,

@@ -117,6 +117,11 @@ impl SparseIndex {
         self.entries.get(self.entries.partition_point(|e| e.position <= position)).copied()
     }
 
+    /// Entries that are not in the file.
+    pub(crate) fn unsaved_entries(&self) -> usize {
+        self.entries.len() - self.saved
+    }
+
     /// True where [`SparseIndex::save`] has something to do.
     pub(crate) fn is_unsaved(&self) -> bool {
         self.saved < self.entries.len() || (self.longer && !self.entries.is_empty())

@@ -1,0 +1,312 @@
+//! The journal files of a data directory: replays those of the last run and creates this run's. Blocks.
+//!
+//! | step | a crash after it leaves |
+//! | --- | --- |
+//! | the old files are read, and each partition replays its batches when it is opened | the same files |
+//! | when all have, the catalog records that there are no journals | files whose replay changes nothing |
+//! | the old files are removed, and the new ones created | empty or incomplete files |
+//! | the catalog records the new ones, which older releases refuse | journals that are missed if they vanish |
+//!
+//! Until the last step, appends go to the segments.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::fs;
+use std::hash::{BuildHasher, RandomState};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use corelog_format::{journal_file_name, parse_journal_file_name};
+use corelog_io::{IoError, IoOp};
+use corelog_shard::{ControlError, PartitionId, Shards};
+use corelog_storage::{JournalConfig, OpenError as StorageError, Recovered, Replay};
+
+use super::copy::failed;
+use super::error::OpenError;
+use super::opening::{ACCEPT_LOSS, LOCKED_PATIENCE, LOCKED_WAIT, call, until_accepted, wait};
+use crate::catalog::{Desk, Ended, Model, now_us};
+use crate::data_dir::{DataDir, create_dirs, list, sync_dir};
+use crate::observe::Events;
+
+/// How soon it looks again whether the old journals are replayed.
+const LOOK_AFTER: Duration = Duration::from_secs(1);
+/// How soon it tries again to remove or create the files.
+const RETRY_AFTER: Duration = Duration::from_secs(10);
+
+type Failure = Box<dyn std::error::Error>;
+
+/// What the journals of this run are like.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct JournalSettings {
+    pub(crate) bytes: u64,
+    pub(crate) direct_partitions: Option<usize>,
+}
+
+enum Stage {
+    /// The old files are needed until their batches are in the segments.
+    Replaying {
+        was_reported: bool,
+    },
+    /// An attempt to replace them failed at this time.
+    Failed(Instant),
+    /// Batches may be lost. The files stay until the operator accepts that.
+    InDoubt,
+    Done,
+}
+
+pub(crate) struct Journals {
+    dir: DataDir,
+    shards: Shards,
+    events: Events,
+    settings: Option<JournalSettings>,
+    /// False if the shards know nothing of journals.
+    is_used: bool,
+    /// Old files that go to quarantine.
+    damaged: BTreeSet<u32>,
+    /// Partitions that have batches to replay.
+    pub(super) replaying: BTreeSet<PartitionId>,
+    stage: Mutex<Stage>,
+}
+
+impl Journals {
+    /// Reads the journals of the last run, and gives each shard the batches of its partitions.
+    pub(crate) fn recover(
+        dir: DataDir,
+        shards: Shards,
+        events: Events,
+        settings: Option<JournalSettings>,
+        model: &Model,
+    ) -> Result<Journals, OpenError> {
+        let mut numbers = files(&dir).map_err(OpenError::Directory)?;
+        numbers.extend(0..model.journals());
+        let is_used = settings.is_some() || !numbers.is_empty();
+        let stage = if is_used { Stage::Replaying { was_reported: false } } else { Stage::Done };
+        let (damaged, replaying, stage) = (BTreeSet::new(), BTreeSet::new(), Mutex::new(stage));
+        let mut journals =
+            Journals { dir, shards, events, settings, is_used, damaged, replaying, stage };
+        if is_used {
+            journals.restore(&numbers, model)?;
+        }
+        Ok(journals)
+    }
+
+    fn restore(&mut self, numbers: &BTreeSet<u32>, model: &Model) -> Result<(), OpenError> {
+        let live = model.incarnations();
+        let mut replays = vec![Vec::new(); self.shards.count()];
+        let read = |number: u32| {
+            let shard = number as usize % self.shards.count();
+            self.shards.read_journal(shard, self.path(number))
+        };
+        let calls: Vec<_> = numbers.iter().map(|number| (*number, read(*number))).collect();
+        let mut all = Vec::new();
+        for (number, first) in calls {
+            let (mut result, patience) = (wait(first, || read(number)), Instant::now());
+            while is_locked(&result) && patience.elapsed() < LOCKED_PATIENCE {
+                thread::sleep(LOCKED_WAIT);
+                result = call(|| read(number));
+            }
+            all.push((number, result.map_err(OpenError::Journal)?));
+        }
+        for (number, recovered) in all {
+            for (incarnation, replay) in self.judge(number, recovered, model, &live) {
+                if let Some(id) = live.get(&incarnation) {
+                    self.replaying.extend((replay.batches() > 0).then_some(*id));
+                    replays[self.shards.owner(*id)].push((incarnation, replay));
+                } else if !model.has_issued(incarnation) {
+                    if model.is_newer(incarnation) {
+                        return Err(OpenError::CatalogOlderThanJournal { path: self.path(number) });
+                    }
+                    // Of a catalog that was lost, and not adopted by this one.
+                    self.damaged.insert(number);
+                }
+            }
+        }
+        for (shard, replays) in replays.into_iter().enumerate() {
+            call(|| self.shards.restore_journal(shard, replays.clone()))
+                .map_err(OpenError::Journal)?;
+        }
+        Ok(())
+    }
+
+    /// Reports a journal's damage, and returns its replays with those of possible victims marked.
+    fn judge(
+        &mut self,
+        number: u32,
+        mut recovered: Recovered,
+        model: &Model,
+        live: &HashMap<u64, PartitionId>,
+    ) -> BTreeMap<u64, Replay> {
+        let path = self.path(number);
+        if recovered.is_absent && number < model.journals() {
+            let why = io::Error::other("the journal is missing or empty");
+            recovered.loss = Some(Arc::new(IoError::new(IoOp::Read, &path, why)));
+        }
+        if recovered.damaged_batches > 0 || recovered.loss.is_some() {
+            self.damaged.insert(number);
+        }
+        if recovered.damaged_batches > 0 {
+            self.events.journal_damaged(&path, recovered.damaged_batches);
+        }
+        let Some(loss) = recovered.loss.clone() else { return recovered.replays };
+        let accept = self.dir.journals().join(ACCEPT_LOSS);
+        let shards = recovered.shards.unwrap_or(model.journals()) as usize;
+        let is_victim = |(incarnation, id): &(&u64, &PartitionId)| {
+            (shards == 0 || id.owner(shards) == number as usize)
+                && recovered.may_have_lost(**incarnation)
+                && (!model.is_unmade(**incarnation) || self.dir.partition(**id).exists())
+        };
+        let victims: Vec<u64> = live.iter().filter(is_victim).map(|(life, _)| *life).collect();
+        if victims.is_empty() || accept.exists() {
+            self.events.journal_loss_accepted(&loss, victims.len());
+            return recovered.replays;
+        }
+        self.events.journal_lost(&loss, victims.len(), &accept);
+        self.stage = Mutex::new(Stage::InDoubt);
+        let why = format!(
+            "{}, so this partition's last batches may be lost; restore the file, or create {} and \
+             restart",
+            loss.source,
+            accept.display()
+        );
+        let why = Arc::new(IoError::new(IoOp::Read, &path, io::Error::other(why)));
+        for victim in victims {
+            let replay = recovered.replays.entry(victim).or_default();
+            *replay = std::mem::take(replay).in_doubt(Arc::clone(&why));
+        }
+        recovered.replays
+    }
+
+    fn path(&self, number: u32) -> PathBuf {
+        self.dir.journals().join(journal_file_name(number))
+    }
+
+    /// True if this run has journals.
+    pub(crate) fn is_enabled(&self) -> bool {
+        self.settings.is_some()
+    }
+
+    /// True once the old files are gone and the new ones, if any, take batches.
+    pub(crate) fn is_done(&self) -> bool {
+        matches!(*self.stage.lock().unwrap_or_else(PoisonError::into_inner), Stage::Done)
+    }
+
+    /// Gives up the batches of a partition that is closed and deleted.
+    pub(super) fn forget(&self, ended: Ended) {
+        if self.is_used {
+            until_accepted(|| self.shards.forget_journaled(ended.id, ended.incarnation));
+        }
+    }
+
+    /// Replaces the old files if their batches are replayed; call it after trying to open the partitions
+    /// that have some. Returns when to call again. A closing engine creates no new files.
+    pub(super) fn tend(&self, desk: &Desk, is_closing: bool) -> Option<Duration> {
+        let mut stage = self.stage.lock().unwrap_or_else(PoisonError::into_inner);
+        match &mut *stage {
+            Stage::InDoubt | Stage::Done => return None,
+            Stage::Failed(at) if at.elapsed() < RETRY_AFTER => return Some(LOOK_AFTER),
+            Stage::Failed(_) => {}
+            Stage::Replaying { was_reported } => {
+                let replays =
+                    |shard| Some(call(|| self.shards.totals(shard)).ok()?.journal?.replays);
+                let left: usize = (0..self.shards.count()).map(replays).sum::<Option<_>>()?;
+                if left > 0 {
+                    if !std::mem::replace(was_reported, true) {
+                        self.events.journal_kept(&self.dir.journals(), left);
+                    }
+                    return Some(LOOK_AFTER);
+                }
+            }
+        }
+        let settings = self.settings.filter(|_| !is_closing);
+        let replaced = self.retire(desk).and_then(|()| match settings {
+            Some(settings) => self.create(desk, settings),
+            None => Ok(()),
+        });
+        if let Err(error) = replaced {
+            self.events.journal_not_started(&*error);
+            *stage = Stage::Failed(Instant::now());
+            return Some(LOOK_AFTER);
+        }
+        *stage = Stage::Done;
+        None
+    }
+
+    fn retire(&self, desk: &Desk) -> Result<(), Failure> {
+        desk.set_journals(0)?;
+        let dir = self.dir.journals();
+        for number in files(&self.dir)? {
+            let path = self.path(number);
+            match self.damaged.contains(&number)
+                && fs::metadata(&path).is_ok_and(|file| file.len() > 0)
+            {
+                true => self.quarantine(&path, number)?,
+                false => fs::remove_file(&path).map_err(failed(IoOp::Remove, &path))?,
+            }
+        }
+        // So that it does not cover a later loss.
+        let accept = dir.join(ACCEPT_LOSS);
+        if accept.exists() {
+            let removed = fs::remove_dir(&accept).or_else(|_| fs::remove_file(&accept));
+            removed.map_err(failed(IoOp::Remove, &accept))?;
+        }
+        if dir.exists() {
+            sync_dir(&dir)?;
+        }
+        if self.settings.is_none() {
+            // It stays if it is a mount point or holds a quarantine.
+            let _ = fs::remove_dir(&dir);
+        }
+        Ok(())
+    }
+
+    fn quarantine(&self, path: &Path, number: u32) -> Result<(), IoError> {
+        let dir = self.dir.journals().join("quarantine");
+        create_dirs(&dir)?;
+        let to = dir.join(format!("{}.{}", journal_file_name(number), now_us()));
+        fs::rename(path, &to).map_err(failed(IoOp::Rename, path))?;
+        self.events.journal_quarantined(&to);
+        sync_dir(&dir)
+    }
+
+    fn create(&self, desk: &Desk, settings: JournalSettings) -> Result<(), Failure> {
+        create_dirs(&self.dir.journals())?;
+        let count = self.shards.count();
+        let create = |shard: usize| {
+            let salt = RandomState::new().hash_one(shard);
+            let mut config = JournalConfig::new(self.path(shard as u32), settings.bytes, salt);
+            config.shards = count as u32;
+            config.direct_partitions =
+                settings.direct_partitions.unwrap_or(config.direct_partitions);
+            self.shards.create_journal(shard, config)
+        };
+        let calls: Vec<_> = (0..count).map(create).collect();
+        let created: Vec<_> = calls
+            .into_iter()
+            .enumerate()
+            .map(|(shard, call)| wait(call, || create(shard)))
+            .collect();
+        let created = created.into_iter().collect::<Result<(), _>>().map_err(Failure::from);
+        if let Err(error) = created.and_then(|()| Ok(desk.set_journals(count as u32)?)) {
+            // On a full disk they would take the last space. An open file keeps it unless it is emptied.
+            for number in 0..count as u32 {
+                let _ = fs::File::create(self.path(number));
+            }
+            return Err(error);
+        }
+        (0..count).try_for_each(|shard| call(|| self.shards.start_journal(shard)))?;
+        self.events.journal_started(&self.dir.journals(), settings.bytes);
+        Ok(())
+    }
+}
+
+/// The shards that have a journal file.
+fn files(dir: &DataDir) -> Result<BTreeSet<u32>, IoError> {
+    let number = |entry: &fs::DirEntry| parse_journal_file_name(entry.file_name().to_str()?);
+    Ok(list(&dir.journals())?.iter().filter_map(number).collect())
+}
+
+fn is_locked(result: &Result<Recovered, ControlError>) -> bool {
+    matches!(result, Err(ControlError::Journal(error)) if matches!(**error, StorageError::Locked { .. }))
+}

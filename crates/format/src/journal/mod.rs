@@ -1,0 +1,161 @@
+//! A shard's journal file: a two-slot head, then a ring of groups of records.
+//!
+//! Positions count the bytes of the ring from the journal's creation and never repeat. Each header's
+//! checksum covers its position and the head's salt, so neither an earlier lap nor a payload passes
+//! for a header.
+
+mod scan;
+
+pub use scan::{JournalRecord, JournalScan, scan_journal};
+
+use crate::layout::{Field, journal_group as group, journal_head as at, journal_record as record};
+use crate::slots::{self, Record, SLOT_LEN, Slot, SlotError};
+use crate::{BatchHeader, checksum};
+
+/// The directory of the journals, in the data directory.
+pub const JOURNAL_DIR: &str = "journal";
+/// The ring begins at this byte of the file.
+pub const JOURNAL_RING_AT: u64 = 2 * SLOT_LEN as u64;
+/// The smallest ring, in bytes.
+pub const JOURNAL_BYTES_MIN: u64 = 256 << 10;
+/// The largest ring, in bytes.
+pub const JOURNAL_BYTES_MAX: u64 = 4 << 30;
+/// A batch in a journal is shorter than this.
+pub const JOURNAL_BATCH_BYTES: usize = 64 << 10;
+/// Bytes that a group with one record of any length fits in.
+pub const JOURNAL_GROUP_ROOM: u64 = JOURNAL_BATCH_BYTES as u64 + BLOCK;
+
+/// Groups begin at multiples of this.
+const BLOCK: u64 = 4096;
+
+/// The file name of a shard's journal.
+pub fn journal_file_name(shard: u32) -> String {
+    format!("{shard}.journal")
+}
+
+/// The shard whose journal has this file name.
+pub fn parse_journal_file_name(name: &str) -> Option<u32> {
+    let shard = name.strip_suffix(".journal")?.parse().ok()?;
+    (journal_file_name(shard) == name).then_some(shard)
+}
+
+/// What a journal records about itself.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct JournalHead {
+    /// Raised with every write; the slot with the higher one counts.
+    pub sequence: u64,
+    /// Random, and part of every header checksum.
+    pub salt: u64,
+    /// Bytes of the ring.
+    pub size: u64,
+    /// Position of the oldest group that is still needed.
+    pub start: u64,
+    /// Everything from `start` up to this position was synced. It may lag.
+    pub synced: u64,
+    /// The shard count of the engine that wrote it.
+    pub shards: u32,
+    /// The journal was closed and ends at `synced`.
+    pub is_closed: bool,
+}
+
+impl JournalHead {
+    /// The bytes of a slot.
+    pub fn encode(&self) -> [u8; SLOT_LEN] {
+        slots::encode(self)
+    }
+
+    /// The newer valid head of two slots, by the rules of [`crate::Manifest::pick`].
+    ///
+    /// # Errors
+    /// As there.
+    pub fn pick(slot_a: &[u8], slot_b: &[u8]) -> Result<Option<(JournalHead, Slot)>, SlotError> {
+        slots::pick(slot_a, slot_b)
+    }
+
+    /// False if no engine writes these values. Such a head counts as lost.
+    pub fn is_plausible(&self) -> bool {
+        (JOURNAL_BYTES_MIN..=JOURNAL_BYTES_MAX).contains(&self.size)
+            && [self.size, self.start, self.synced].iter().all(|n| n.is_multiple_of(BLOCK))
+            && self.synced < 1 << 62
+            && self.synced.checked_sub(self.start).is_some_and(|live| live <= 2 * self.size)
+            && self.shards > 0
+    }
+
+    /// True if the journal was closed without a record that is still needed.
+    pub fn is_empty(&self) -> bool {
+        self.is_closed && self.start == self.synced
+    }
+
+    /// The position of the group after one that ends at `end`. A group never wraps around, so the
+    /// rest of a lap is skipped if it could not hold every record.
+    pub fn next_group(&self, end: u64) -> u64 {
+        let position = end.next_multiple_of(BLOCK);
+        let left = self.size - position % self.size;
+        if left < JOURNAL_GROUP_ROOM { position + left } else { position }
+    }
+
+    /// The header of a group of `len` bytes, itself included.
+    pub fn group_header(&self, position: u64, len: u32, synced: u64) -> [u8; group::LEN] {
+        let mut header = [0; group::LEN];
+        group::POSITION.put_u64(&mut header, position);
+        group::SYNCED.put_u64(&mut header, synced);
+        group::LENGTH.put_u32(&mut header, len);
+        self.sealed(position, header)
+    }
+
+    /// The header of the record at `position` that holds the stamped `batch`.
+    pub fn record_header(
+        &self,
+        position: u64,
+        incarnation: u64,
+        batch: &BatchHeader,
+    ) -> [u8; record::LEN] {
+        let mut header = [0; record::LEN];
+        record::INCARNATION.put_u64(&mut header, incarnation);
+        record::BASE_OFFSET.put_u64(&mut header, batch.base_offset);
+        record::BASE_TIMESTAMP.put_u64(&mut header, batch.base_timestamp);
+        record::BATCH_CHECKSUM.put_u64(&mut header, batch.batch_checksum);
+        record::MESSAGE_COUNT.put_u32(&mut header, batch.message_count);
+        record::LENGTH.put_u32(&mut header, batch.batch_length as u32);
+        self.sealed(position, header)
+    }
+
+    /// `header` with its checksum, which is the first field of both kinds.
+    fn sealed<const N: usize>(&self, position: u64, mut header: [u8; N]) -> [u8; N] {
+        group::CHECKSUM.put_u64(&mut header, self.salt ^ position);
+        let sum = checksum::xxh3(&header);
+        group::CHECKSUM.put_u64(&mut header, sum);
+        header
+    }
+}
+
+impl Record for JournalHead {
+    const NAME: &'static str = "journal head";
+    const MAGIC: [u8; 8] = *b"CLOGJRNL";
+    const RESERVED: Field = at::RESERVED;
+
+    fn sequence(&self) -> u64 {
+        self.sequence
+    }
+
+    fn put(&self, slot: &mut [u8; SLOT_LEN]) {
+        at::SALT.put_u64(slot, self.salt);
+        at::SIZE.put_u64(slot, self.size);
+        at::START.put_u64(slot, self.start);
+        at::SYNCED.put_u64(slot, self.synced);
+        at::SHARDS.put_u32(slot, self.shards);
+        at::CLOSED.put_u32(slot, self.is_closed.into());
+    }
+
+    fn get(slot: &[u8; SLOT_LEN], sequence: u64) -> Self {
+        JournalHead {
+            sequence,
+            salt: at::SALT.u64(slot),
+            size: at::SIZE.u64(slot),
+            start: at::START.u64(slot),
+            synced: at::SYNCED.u64(slot),
+            shards: at::SHARDS.u32(slot),
+            is_closed: at::CLOSED.u32(slot) != 0,
+        }
+    }
+}

@@ -1,0 +1,133 @@
+//! Finds a journal's records, and tells an interrupted write from damage.
+//!
+//! Bytes that follow a break say nothing in a ring. What decides is the highest `synced` position in
+//! the head or in any group: a break below it is damage, one at or above it a torn write.
+
+use std::ops::Range;
+
+use super::{BLOCK, JournalHead};
+use crate::UnverifiedBatch;
+use crate::layout::{journal_group as group, journal_record as record};
+
+/// A record whose header is intact.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct JournalRecord {
+    /// Position of its header.
+    pub position: u64,
+    /// The partition it belongs to.
+    pub incarnation: u64,
+    /// Offset of the batch's first message.
+    pub base_offset: u64,
+    /// The batch's timestamp.
+    pub base_timestamp: u64,
+    /// Messages in the batch.
+    pub message_count: u32,
+    /// Where the batch is in the ring.
+    pub batch: Range<usize>,
+    /// The batch verifies and is the one that the header names.
+    pub is_intact: bool,
+}
+
+/// What a journal holds.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct JournalScan {
+    /// The records from the head's `start` on, in order. One that is not intact is damaged if it is
+    /// below `synced`, and torn otherwise.
+    pub records: Vec<JournalRecord>,
+    /// Positions that were synced and whose records cannot be identified.
+    pub lost: Vec<Range<u64>>,
+    /// Records below this position may have been acknowledged as durable.
+    pub synced: u64,
+    /// The position after the last group.
+    pub end: u64,
+}
+
+/// Scans `ring`, the bytes of a journal file after its head. `unreadable` lists, in ascending order,
+/// the blocks of the ring that the device did not return. `head` must be
+/// [plausible](JournalHead::is_plausible).
+pub fn scan_journal(head: &JournalHead, ring: &[u8], unreadable: &[u64]) -> JournalScan {
+    let mut scan = JournalScan { synced: head.synced, end: head.start, ..JournalScan::default() };
+    let limit = head.start + head.size;
+    let limit = if head.is_closed { limit.min(head.synced) } else { limit };
+    let mut position = head.start;
+    while position < limit {
+        let found = group_at(head, ring, position);
+        let end = position + found.map_or(BLOCK, |(len, _)| len);
+        // A read error does not prove a torn write. Beyond a readable break nothing is expected.
+        if found.is_some() || position == scan.end {
+            let is_unreadable = |block: &u64| {
+                let at = block % head.size;
+                at + BLOCK > ring.len() as u64 || unreadable.binary_search(&at).is_ok()
+            };
+            let last = (position..end).step_by(BLOCK as usize).filter(is_unreadable).last();
+            scan.synced = scan.synced.max(last.map_or(0, |block| block + BLOCK));
+        }
+        let Some((_, synced)) = found else {
+            match scan.lost.last_mut() {
+                Some(last) if last.end == position && position > scan.end => last.end = end,
+                _ => scan.lost.push(position..end),
+            }
+            position = end;
+            continue;
+        };
+        scan.synced = scan.synced.max(synced);
+        let mut next = position + group::LEN as u64;
+        while let Some(found) = record_at(head, ring, next, end) {
+            next += (record::LEN + found.batch.len()) as u64;
+            scan.records.push(found);
+        }
+        scan.lost.extend((next < end).then_some(next..end));
+        position = head.next_group(end);
+        scan.end = position;
+    }
+    scan.lost.retain_mut(|lost| {
+        lost.end = lost.end.min(scan.synced);
+        !lost.is_empty()
+    });
+    scan
+}
+
+/// The header at `position`, if its checksum is right.
+fn header_at<const N: usize>(head: &JournalHead, ring: &[u8], position: u64) -> Option<[u8; N]> {
+    let header = *ring.get((position % head.size) as usize..)?.first_chunk::<N>()?;
+    (head.sealed(position, header) == header).then_some(header)
+}
+
+/// The length of the group at `position`, and what was synced when it was written.
+fn group_at(head: &JournalHead, ring: &[u8], position: u64) -> Option<(u64, u64)> {
+    let header = header_at::<{ group::LEN }>(head, ring, position)?;
+    let (len, synced) = (u64::from(group::LENGTH.u32(&header)), group::SYNCED.u64(&header));
+    let fits = (group::LEN as u64..=head.size - position % head.size).contains(&len);
+    (fits && synced <= position && group::POSITION.u64(&header) == position)
+        .then_some((len, synced))
+}
+
+fn record_at(head: &JournalHead, ring: &[u8], position: u64, end: u64) -> Option<JournalRecord> {
+    let room = end.checked_sub(position + record::LEN as u64)?;
+    let header = header_at::<{ record::LEN }>(head, ring, position)?;
+    let len = record::LENGTH.u32(&header);
+    let (base_offset, message_count) =
+        (record::BASE_OFFSET.u64(&header), record::MESSAGE_COUNT.u32(&header));
+    if u64::from(len) > room || base_offset.checked_add(message_count.into()).is_none() {
+        return None;
+    }
+    let start = (position % head.size) as usize + record::LEN;
+    let batch = start..start + len as usize;
+    let incarnation = record::INCARNATION.u64(&header);
+    // An earlier lap may have left a valid batch of the same length here.
+    let is_named = |batch: &UnverifiedBatch<'_>| {
+        head.record_header(position, incarnation, batch.header()) == header
+    };
+    let unverified = ring.get(batch.clone()).and_then(|bytes| UnverifiedBatch::new(bytes).ok());
+    Some(JournalRecord {
+        position,
+        incarnation,
+        base_offset,
+        base_timestamp: record::BASE_TIMESTAMP.u64(&header),
+        message_count,
+        batch,
+        is_intact: unverified.filter(is_named).is_some_and(|batch| batch.verify().is_ok()),
+    })
+}

@@ -1,0 +1,89 @@
+//! The requests that bring a shard's journal and its deferred partitions into service.
+//!
+//! All methods panic if there is no such shard.
+
+use std::path::PathBuf;
+
+use corelog_storage::{JournalConfig, Recovered, Replay};
+
+use crate::error::{ControlError, Unavailable};
+use crate::placement::PartitionId;
+use crate::transport::payload::{Bell, Deferred};
+use crate::transport::reply::{Call, Reply};
+use crate::transport::request::{JournalRequest, Request};
+use crate::transport::router::{ByMailbox, Shards};
+
+impl Shards {
+    /// Has shard `index` read a journal file: see [`corelog_storage::Journal`], here and below.
+    pub fn read_journal(&self, index: usize, path: PathBuf) -> Call<Recovered, ControlError> {
+        let handle = self.handle(index);
+        handle.call(&handle.journals, None, &ByMailbox, |reply| {
+            Request::Journal(Box::new(JournalRequest::Read(path, reply)))
+        })
+    }
+
+    /// Gives shard `index` the batches of its partitions, by incarnation. Only partitions that are
+    /// opened after this call use the journal, so make it even without batches.
+    pub fn restore_journal(
+        &self,
+        index: usize,
+        replays: Vec<(u64, Replay)>,
+    ) -> Call<(), ControlError> {
+        self.journal(index, |reply| JournalRequest::Restore(replays, reply))
+    }
+
+    /// Creates the journal of shard `index`.
+    pub fn create_journal(&self, index: usize, config: JournalConfig) -> Call<(), ControlError> {
+        self.journal(index, |reply| JournalRequest::Create(config, reply))
+    }
+
+    /// Lets the journal of shard `index` take batches. [`Shards::close_all`] closes it.
+    pub fn start_journal(&self, index: usize) -> Call<(), ControlError> {
+        self.journal(index, JournalRequest::Start)
+    }
+
+    /// Gives up the journaled batches of a partition that is closed and deleted.
+    ///
+    /// # Errors
+    /// `Busy` if the mailbox is full: call again.
+    pub fn forget_journaled(&self, id: PartitionId, incarnation: u64) -> Result<(), Unavailable> {
+        self.notify(id, Request::Journal(Box::new(JournalRequest::Forget(incarnation))))
+    }
+
+    /// Makes requests to these partitions of shard `index` wait until [`Shards::admit`]. The first
+    /// request to each rings `bell`, on the shard's thread. Closing one ends its deferral.
+    pub fn defer(
+        &self,
+        index: usize,
+        partitions: Vec<Deferred>,
+        bell: Bell,
+    ) -> Call<(), ControlError> {
+        let handle = self.handle(index);
+        let request = |reply| Request::Defer(Box::new((partitions, bell)), reply);
+        handle.call(&handle.closes, None, &ByMailbox, request)
+    }
+
+    /// The deferred partitions of shard `index` for which a request waits.
+    pub fn wanted(&self, index: usize) -> Call<Vec<PartitionId>, ControlError> {
+        let handle = self.handle(index);
+        handle.call(&handle.wanted, None, &ByMailbox, Request::Wanted)
+    }
+
+    /// Ends a deferral, after the partition was opened or failed to open.
+    ///
+    /// # Errors
+    /// `Busy` if the mailbox is full: call again.
+    pub fn admit(&self, id: PartitionId) -> Result<(), Unavailable> {
+        self.notify(id, Request::Admit(id))
+    }
+
+    fn journal(
+        &self,
+        index: usize,
+        make: impl FnOnce(Reply<(), ControlError>) -> JournalRequest,
+    ) -> Call<(), ControlError> {
+        let handle = self.handle(index);
+        let request = |reply| Request::Journal(Box::new(make(reply)));
+        handle.call(&handle.closes, None, &ByMailbox, request)
+    }
+}

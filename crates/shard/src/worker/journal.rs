@@ -1,0 +1,46 @@
+//! The shard's journal, which exists from the first request for it.
+
+use std::rc::Rc;
+use std::sync::Arc;
+
+use corelog_io::Platform;
+use corelog_storage::{Journal, OpenError};
+
+use crate::error::ControlError;
+use crate::transport::records::Lend;
+use crate::transport::request::JournalRequest;
+use crate::worker::shard::{BytesOf, State};
+
+impl<P: Platform, L: Lend<BytesOf<P>>> State<P, L> {
+    fn ensure_journal(&self) -> Journal<P> {
+        let new = || {
+            let watch = self.watch.clone();
+            Journal::new(self.shared.clone(), move |notice| watch.journal(notice))
+        };
+        self.journal.get_or_init(new).clone()
+    }
+
+    pub(crate) fn serve_journal(self: &Rc<Self>, request: JournalRequest) {
+        let journal = self.ensure_journal();
+        let failed = |error: OpenError| ControlError::Journal(Arc::new(error));
+        match request {
+            JournalRequest::Read(path, reply) => {
+                self.spawn(async move { reply.send(journal.read(&path).await.map_err(failed)) });
+            }
+            JournalRequest::Restore(replays, reply) => {
+                for (incarnation, replay) in replays {
+                    journal.restore(incarnation, replay);
+                }
+                reply.send(Ok(()));
+            }
+            JournalRequest::Create(config, reply) => self.spawn(async move {
+                reply.send(journal.create(&config).await.map_err(|error| failed(error.into())));
+            }),
+            JournalRequest::Start(reply) => {
+                journal.start();
+                reply.send(Ok(()));
+            }
+            JournalRequest::Forget(incarnation) => journal.forget(incarnation),
+        }
+    }
+}

@@ -1,0 +1,82 @@
+//! A partition's journaled batches, kept on the heap until they are below its stored mark.
+
+use std::collections::VecDeque;
+use std::collections::vec_deque::Iter;
+
+use bytes::Bytes;
+
+/// One stamped batch.
+#[derive(Debug, Clone)]
+pub(crate) struct Entry {
+    /// Empty for a recovered record whose batch is damaged.
+    pub(crate) bytes: Bytes,
+    pub(crate) base_offset: u64,
+    pub(crate) base_timestamp: u64,
+    pub(crate) message_count: u32,
+    /// Position of its group in the ring.
+    pub(crate) position: u64,
+    /// Recovered from the part of a journal that a crash may have torn.
+    pub(crate) may_be_torn: bool,
+}
+
+impl Entry {
+    pub(crate) fn end_offset(&self) -> u64 {
+        self.base_offset + u64::from(self.message_count)
+    }
+}
+
+/// Batches in offset order. Those of an open partition have no gap.
+#[derive(Debug, Default)]
+pub(crate) struct Backlog {
+    entries: VecDeque<Entry>,
+    bytes: usize,
+}
+
+impl Backlog {
+    pub(crate) fn new(entries: Vec<Entry>) -> Self {
+        let bytes = entries.iter().map(|entry| entry.bytes.len()).sum();
+        Backlog { entries: entries.into(), bytes }
+    }
+
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    pub(crate) fn first(&self) -> Option<&Entry> {
+        self.entries.front()
+    }
+
+    /// The offset after the last batch; 0 if there is none.
+    pub(crate) fn end_offset(&self) -> u64 {
+        self.entries.back().map_or(0, Entry::end_offset)
+    }
+
+    pub(crate) fn holds(&self, offset: u64) -> bool {
+        self.first().is_some_and(|first| first.base_offset <= offset) && offset < self.end_offset()
+    }
+
+    /// The batches that end after `offset`.
+    pub(crate) fn after(&self, offset: u64) -> Iter<'_, Entry> {
+        self.entries.range(self.entries.partition_point(|entry| entry.end_offset() <= offset)..)
+    }
+
+    /// Offset of the first batch at or after `time`.
+    pub(crate) fn first_at(&self, time: u64) -> Option<u64> {
+        let index = self.entries.partition_point(|entry| entry.base_timestamp < time);
+        self.entries.get(index).map(|entry| entry.base_offset)
+    }
+
+    pub(crate) fn push(&mut self, entry: Entry) {
+        self.bytes += entry.bytes.len();
+        self.entries.push_back(entry);
+    }
+
+    /// Drops the batches below `offset`, and returns their bytes.
+    pub(crate) fn release(&mut self, offset: u64) -> usize {
+        let count = self.entries.partition_point(|entry| entry.end_offset() <= offset);
+        let released = self.entries.drain(..count).map(|entry| entry.bytes.len()).sum();
+        self.bytes -= released;
+        self.entries.shrink_to(2 * self.entries.len());
+        released
+    }
+}

@@ -1,0 +1,304 @@
+//! A shard's journal: one write and one sync for the small batches of all its partitions.
+//!
+//! A journaled batch stays in its partition's backlog, which serves polls, until a drain has copied it
+//! to the segment, synced that and stored the mark. The file is read only at startup.
+//!
+//! 1. A batch enters the journal only if its predecessors are in it or durable in the segment. A
+//!    segment is therefore always a prefix of the log.
+//! 2. Space is reused only after every batch in it is below a stored mark or belongs to a deleted
+//!    partition, and both slots of the head have passed it.
+//! 3. Replay selects by incarnation, offset and timestamp, so it can be repeated.
+//! 4. A journal is never continued after a restart: it is replayed, and a new one is created.
+//!
+//! | file | contents |
+//! | --- | --- |
+//! | `backlog` | a partition's journaled batches in memory |
+//! | `ring` | groups, positions and what is written and synced; no I/O |
+//! | `pins` | which partition holds which part of the ring |
+//! | `state` | decides the next step: admission, writes, syncs, drains; no I/O |
+//! | `driver` | carries out those steps |
+//! | `file` | creates the file and stores its head |
+//! | `recovered` | reads the file of an earlier run |
+
+pub(crate) mod backlog;
+mod driver;
+mod file;
+mod pins;
+mod recovered;
+mod ring;
+mod state;
+
+use std::cell::{Cell, RefCell};
+use std::future::Future;
+use std::path::{Path, PathBuf};
+use std::pin::Pin;
+use std::rc::{Rc, Weak};
+use std::sync::Arc;
+
+use corelog_format::BatchHeader;
+use corelog_io::{IoError, Platform};
+
+pub use recovered::{Recovered, Replay};
+pub(crate) use ring::Urgency;
+pub(crate) use state::Offer;
+
+use self::backlog::{Backlog, Entry};
+use self::file::Files;
+use self::ring::{Receipt, Ring};
+use self::state::State;
+use crate::batch::Ack;
+use crate::error::OpenError;
+use crate::resources::{FileOf, Shared};
+use crate::signal::Signal;
+
+/// What a new journal is like.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct JournalConfig {
+    /// The file, which must not exist. Its directory must.
+    pub path: PathBuf,
+    /// Bytes of the ring: a multiple of 4 KiB from 256 KiB to 4 GiB. It also bounds the backlogs.
+    pub bytes: u64,
+    /// The engine's shard count. Default 1.
+    pub shards: u32,
+    /// A random number that producers cannot know.
+    pub salt: u64,
+    /// The journal is used while more partitions than this receive small batches. Default 8.
+    pub direct_partitions: usize,
+}
+
+impl JournalConfig {
+    /// A journal of `bytes` at `path`.
+    pub fn new(path: PathBuf, bytes: u64, salt: u64) -> Self {
+        JournalConfig { path, bytes, shards: 1, salt, direct_partitions: 8 }
+    }
+}
+
+/// A change in whether a journal takes batches. While it does not, they go to their segments.
+#[derive(Debug)]
+#[non_exhaustive]
+pub enum JournalNotice<'a> {
+    /// A write or a sync failed. Partitions with batches that were not durable are poisoned.
+    Failed(&'a IoError),
+    /// The journal is full, and a partition that cannot be drained keeps it so.
+    Stalled,
+    /// It takes batches again.
+    Resumed,
+}
+
+/// A journal's fill now, and its counts since it was created.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct JournalStats {
+    /// It is started, and has neither failed nor stalled.
+    pub is_active: bool,
+    /// Bytes of the ring; 0 until it is created.
+    pub capacity_bytes: u64,
+    /// Bytes of the ring that cannot be reused yet.
+    pub used_bytes: u64,
+    /// Bytes of batches that wait in memory to be drained.
+    pub backlog_bytes: u64,
+    /// Partitions that have such batches.
+    pub backlog_partitions: usize,
+    /// Age of the oldest of them, in microseconds.
+    pub drain_lag_us: u64,
+    /// Partitions that wait for room.
+    pub waiting_partitions: usize,
+    /// Partitions whose batches from an earlier run are not yet in their segments.
+    pub replays: usize,
+    /// Batches journaled.
+    pub batches: u64,
+    /// Groups written.
+    pub writes: u64,
+    /// Their bytes, with headers and padding. Over `capacity_bytes` this is the number of laps.
+    pub bytes_written: u64,
+    /// Syncs begun.
+    pub syncs: u64,
+    /// Drains that released batches.
+    pub drains: u64,
+    /// Times a partition had to wait for room.
+    pub waits: u64,
+    /// Writes and syncs that failed.
+    pub faults: u64,
+}
+
+/// A partition, as its journal sees it.
+pub(crate) trait Member {
+    /// Its batches below `end_offset` have reached `level` in the journal.
+    fn reached(self: Rc<Self>, level: Ack, end_offset: u64);
+    /// The journal cannot make its batches below `end_offset` durable.
+    fn failed(self: Rc<Self>, end_offset: u64, error: &IoError);
+    /// What it waited for is over: it offers its next batch again.
+    fn admitted(self: Rc<Self>);
+    /// Makes one attempt to drain its backlog. After a failure it retries by itself.
+    fn drain(self: Rc<Self>) -> Pin<Box<dyn Future<Output = ()>>>;
+}
+
+/// The journal of one shard. Cheap to clone; local to its thread.
+///
+/// Its partitions are opened with [`Partition::open_journaled`](crate::Partition::open_journaled) and
+/// must have distinct incarnations. At startup:
+///
+/// 1. [`Journal::read`] each file of the last run, and [`Journal::restore`] its batches on their owners.
+/// 2. Open the partitions. They take appends at once, without the journal.
+/// 3. When [`JournalStats::replays`] is 0 on every shard, remove the old files.
+/// 4. [`Journal::create`] the new file and [`Journal::start`].
+pub struct Journal<P: Platform> {
+    core: Rc<Core<P>>,
+}
+
+impl<P: Platform> Clone for Journal<P> {
+    fn clone(&self) -> Self {
+        Journal { core: Rc::clone(&self.core) }
+    }
+}
+
+struct Core<P: Platform> {
+    shared: Shared<P>,
+    state: RefCell<State>,
+    files: RefCell<Option<Rc<Files<FileOf<P>>>>>,
+    is_pumping: Cell<bool>,
+    /// Raised whenever there is no further step.
+    rested: Rc<Signal>,
+    observer: Box<dyn Fn(&JournalNotice<'_>)>,
+}
+
+impl<P: Platform> Journal<P> {
+    /// A journal that has no file yet. `observer` must not call it.
+    pub fn new(shared: Shared<P>, observer: impl Fn(&JournalNotice<'_>) + 'static) -> Self {
+        let core = Core {
+            shared,
+            state: RefCell::default(),
+            files: RefCell::default(),
+            is_pumping: Cell::new(false),
+            rested: Rc::default(),
+            observer: Box::new(observer),
+        };
+        Journal { core: Rc::new(core) }
+    }
+
+    /// Reads a journal of an earlier run, of any shard, without changing it.
+    ///
+    /// # Errors
+    /// The file is locked, is of a newer release, or cannot be read for a reason other than damage.
+    pub async fn read(&self, path: &Path) -> Result<Recovered, OpenError> {
+        recovered::read(&self.core.shared, path).await
+    }
+
+    /// Makes the partition of `incarnation` replay these batches when it is opened.
+    pub fn restore(&self, incarnation: u64, replay: Replay) {
+        self.core.state.borrow_mut().pins.restore(incarnation, replay);
+    }
+
+    /// Gives up the batches of a partition that is closed and deleted.
+    pub fn forget(&self, incarnation: u64) {
+        self.core.state.borrow_mut().pins.forget(incarnation);
+        self.core.pump();
+    }
+
+    /// Creates the file, durably and with all its space. Not to be called after [`Journal::start`].
+    ///
+    /// # Errors
+    /// The file may be left behind; remove it before the next attempt.
+    pub async fn create(&self, config: &JournalConfig) -> Result<(), IoError> {
+        let earlier = self.core.files.take();
+        drop(earlier);
+        let (files, head) = Files::create(&self.core.shared, config).await?;
+        self.core.files.replace(Some(Rc::new(files)));
+        self.core.state.borrow_mut().created(Ring::new(head), config.direct_partitions);
+        Ok(())
+    }
+
+    /// Begins to take batches, if the file was created. Replicas never use the journal.
+    pub fn start(&self) {
+        if !self.core.shared.has_replicas() {
+            self.core.state.borrow_mut().start();
+        }
+    }
+
+    /// Makes every journaled batch durable and closes the file. Close the partitions first: what they
+    /// could not drain stays in the file.
+    ///
+    /// # Errors
+    /// The head was not stored. The next startup reads the file as after a crash.
+    pub async fn close(&self) -> Result<(), IoError> {
+        let core = &self.core;
+        core.state.borrow_mut().begin_closing();
+        core.pump();
+        while !core.state.borrow().is_quiet() {
+            core.rested.wait().await;
+        }
+        let head = core.state.borrow_mut().end();
+        let Some(files) = core.files.take() else { return Ok(()) };
+        if let Some(head) = head {
+            files.store_head(&core.shared, head).await?;
+        }
+        match Rc::into_inner(files) {
+            Some(files) => files.close().await,
+            None => Ok(()),
+        }
+    }
+
+    /// Its fill and counts.
+    pub fn stats(&self) -> JournalStats {
+        self.core.state.borrow().stats(self.core.now_us())
+    }
+
+    /// Whether it takes a small batch now. `period` is the caller's own, and begins at 0.
+    pub(crate) fn offer(&self, now_us: u64, period: &mut u64) -> Offer {
+        self.core.state.borrow_mut().offer(now_us, period)
+    }
+
+    /// Calls [`Member::admitted`] when an offer would not be answered with [`Offer::Wait`].
+    pub(crate) fn await_room(&self, member: Weak<dyn Member>) {
+        self.core.state.borrow_mut().await_room(member);
+        self.core.pump();
+    }
+
+    /// Takes the batch for which [`Journal::offer`] has just answered [`Offer::Take`].
+    pub(crate) fn push(&self, owner: Owner<'_>, batch: Stamped, urgency: Urgency) {
+        let Stamped { header, mut entry } = batch;
+        let mut state = self.core.state.borrow_mut();
+        let receipt = Receipt { member: owner.member.clone(), end_offset: entry.end_offset() };
+        entry.position = state.push(owner.incarnation, &header, &entry.bytes, receipt, urgency);
+        state.pins.push(owner, entry);
+        drop(state);
+        self.core.pump();
+    }
+
+    /// Brings everything that was pushed to `level` without delay.
+    pub(crate) fn hurry(&self, level: Ack) {
+        self.core.state.borrow_mut().hurry(level);
+        self.core.pump();
+    }
+
+    /// A partition's stored mark has reached `next_offset`.
+    pub(crate) fn release(&self, incarnation: u64, next_offset: u64) {
+        self.core.state.borrow_mut().release(incarnation, next_offset);
+        self.core.pump();
+    }
+
+    /// What a partition that is being opened has to replay, from an earlier run or an earlier opening.
+    pub(crate) fn take_over(&self, incarnation: u64) -> (Vec<Entry>, Option<Arc<IoError>>) {
+        let (entries, earlier, doubt) = self.core.state.borrow_mut().pins.take_over(incarnation);
+        // After a panic it may still be alive, and must not write.
+        if let Some(earlier) = earlier {
+            let why = std::io::Error::other("the partition was opened again");
+            earlier.failed(u64::MAX, &IoError::new(corelog_io::IoOp::Write, "journal", why));
+        }
+        (entries, doubt)
+    }
+}
+
+/// A batch on its way into the journal.
+pub(crate) struct Stamped {
+    pub(crate) header: BatchHeader,
+    pub(crate) entry: Entry,
+}
+
+/// The partition that pushes a batch.
+pub(crate) struct Owner<'a> {
+    pub(crate) incarnation: u64,
+    pub(crate) backlog: &'a Rc<RefCell<Backlog>>,
+    pub(crate) member: Weak<dyn Member>,
+}

@@ -1,0 +1,139 @@
+//! Which partitions keep the ring from being reused, and which of them is drained next.
+//!
+//! The backlogs are registered here, so that they outlive a partition that fails or panics.
+
+use std::cell::RefCell;
+use std::collections::{BTreeSet, HashMap};
+use std::rc::{Rc, Weak};
+use std::sync::Arc;
+
+use corelog_io::IoError;
+
+use super::backlog::{Backlog, Entry};
+use super::{Member, Owner, Replay};
+
+/// A backlog that is not empty.
+struct Slot {
+    backlog: Rc<RefCell<Backlog>>,
+    member: Option<Weak<dyn Member>>,
+    /// Position of its oldest batch; `None` if the batches are from an earlier run.
+    pin: Option<u64>,
+}
+
+/// The backlogs of a shard, by incarnation.
+#[derive(Default)]
+pub(super) struct Pins {
+    slots: HashMap<u64, Slot>,
+    /// Position and incarnation of every pin.
+    all: BTreeSet<(u64, u64)>,
+    /// Those whose partition was not yet asked to drain.
+    unasked: BTreeSet<(u64, u64)>,
+    /// Why a partition may have lost batches.
+    doubts: HashMap<u64, Arc<IoError>>,
+    /// Bytes of the pinned backlogs.
+    bytes: u64,
+}
+
+/// The batches of a backlog, its partition if that is still alive, and its doubt.
+type Handover = (Vec<Entry>, Option<Rc<dyn Member>>, Option<Arc<IoError>>);
+
+impl Pins {
+    pub(super) fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.all.len()
+    }
+
+    pub(super) fn replays(&self) -> usize {
+        self.slots.len() - self.all.len()
+    }
+
+    /// The oldest position that is still needed.
+    pub(super) fn oldest(&self) -> Option<u64> {
+        self.all.first().map(|(position, _)| *position)
+    }
+
+    pub(super) fn oldest_timestamp(&self) -> Option<u64> {
+        let slot = self.slots.get(&self.all.first()?.1)?;
+        slot.backlog.borrow().first().map(|entry| entry.base_timestamp)
+    }
+
+    pub(super) fn push(&mut self, owner: Owner<'_>, entry: Entry) {
+        self.bytes += entry.bytes.len() as u64;
+        let mut backlog = owner.backlog.borrow_mut();
+        if backlog.first().is_none() {
+            let (member, pin) = (Some(owner.member), Some(entry.position));
+            let slot = Slot { backlog: Rc::clone(owner.backlog), member, pin };
+            let earlier = self.slots.insert(owner.incarnation, slot);
+            assert!(earlier.is_none(), "two partitions have incarnation {}", owner.incarnation);
+            self.pin(entry.position, owner.incarnation);
+        }
+        backlog.push(entry);
+    }
+
+    fn pin(&mut self, position: u64, incarnation: u64) {
+        self.all.insert((position, incarnation));
+        self.unasked.insert((position, incarnation));
+    }
+
+    fn unpin(&mut self, position: u64, incarnation: u64) {
+        self.all.remove(&(position, incarnation));
+        self.unasked.remove(&(position, incarnation));
+    }
+
+    /// Drops a partition's batches below `next_offset`, and returns their bytes.
+    pub(super) fn release(&mut self, incarnation: u64, next_offset: u64) -> u64 {
+        let Some(slot) = self.slots.get_mut(&incarnation) else { return 0 };
+        let Some(before) = slot.pin else { return 0 };
+        let released = slot.backlog.borrow_mut().release(next_offset) as u64;
+        if released == 0 {
+            return 0;
+        }
+        slot.pin = slot.backlog.borrow().first().map(|entry| entry.position);
+        let after = slot.pin;
+        self.bytes -= released;
+        self.unpin(before, incarnation);
+        match after {
+            Some(position) => self.pin(position, incarnation),
+            None => drop(self.slots.remove(&incarnation)),
+        }
+        released
+    }
+
+    /// The partition with the oldest pin below `position` that was not yet asked to drain.
+    pub(super) fn next_to_drain(&mut self, position: u64) -> Option<Rc<dyn Member>> {
+        while self.unasked.first()?.0 < position {
+            let (_, incarnation) = self.unasked.pop_first()?;
+            let member = self.slots[&incarnation].member.as_ref().and_then(Weak::upgrade);
+            if member.is_some() {
+                return member;
+            }
+        }
+        None
+    }
+
+    pub(super) fn restore(&mut self, incarnation: u64, replay: Replay) {
+        if !replay.entries.is_empty() {
+            let backlog = Rc::new(RefCell::new(Backlog::new(replay.entries)));
+            self.slots.entry(incarnation).or_insert(Slot { backlog, member: None, pin: None });
+        }
+        self.doubts.extend(replay.doubt.map(|doubt| (incarnation, doubt)));
+    }
+
+    /// The slot stays as it is until [`Pins::forget`]: the opening may fail.
+    pub(super) fn take_over(&mut self, incarnation: u64) -> Handover {
+        let doubt = self.doubts.get(&incarnation).cloned();
+        let Some(slot) = self.slots.get_mut(&incarnation) else { return (Vec::new(), None, doubt) };
+        let entries = slot.backlog.borrow().after(0).cloned().collect();
+        (entries, slot.member.take().and_then(|member| member.upgrade()), doubt)
+    }
+
+    pub(super) fn forget(&mut self, incarnation: u64) {
+        if let Some(Slot { backlog, pin: Some(position), .. }) = self.slots.remove(&incarnation) {
+            self.bytes -= backlog.borrow().bytes() as u64;
+            self.unpin(position, incarnation);
+        }
+    }
+}

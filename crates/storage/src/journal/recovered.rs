@@ -1,0 +1,159 @@
+//! Reads the journal of an earlier run and sorts its batches by partition.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use corelog_format::{JOURNAL_RING_AT, JournalHead, SLOT_LEN, SlotError, scan_journal};
+use corelog_io::{BLOCK, File, IoError, IoOp, Open, Platform};
+
+use super::backlog::Entry;
+use crate::error::OpenError;
+use crate::resources::Shared;
+
+/// Bytes read at once.
+const READ_BYTES: usize = 4 << 20;
+
+/// What one partition replays when it is opened.
+#[derive(Debug, Clone, Default)]
+pub struct Replay {
+    pub(super) entries: Vec<Entry>,
+    pub(super) doubt: Option<Arc<IoError>>,
+}
+
+impl Replay {
+    /// Batches in it. Some may already be in the segment.
+    pub fn batches(&self) -> usize {
+        self.entries.len()
+    }
+
+    /// Makes the partition open read-only, with `why` as its fault: it may have lost batches.
+    #[must_use]
+    pub fn in_doubt(self, why: Arc<IoError>) -> Self {
+        Replay { doubt: Some(why), ..self }
+    }
+}
+
+/// The contents of a journal file.
+#[derive(Debug, Default)]
+#[non_exhaustive]
+pub struct Recovered {
+    /// The batches, by incarnation.
+    pub replays: BTreeMap<u64, Replay>,
+    /// The shard count of the engine that wrote it; `None` if the head is missing or damaged.
+    pub shards: Option<u32>,
+    /// The file is missing, or its creation was not completed. That is a loss if it was in use.
+    pub is_absent: bool,
+    /// Synced batches that do not verify. Each is lost unless its segment has it.
+    pub damaged_batches: u64,
+    /// Why synced records cannot be identified.
+    pub loss: Option<Arc<IoError>>,
+    /// Records from this position on come after the loss.
+    lost_below: u64,
+}
+
+impl Recovered {
+    /// True if the loss may include the last batches of this partition, given that it used this
+    /// journal. A later record shows exactly what a partition has lost. Ask before taking its replay.
+    pub fn may_have_lost(&self, incarnation: u64) -> bool {
+        let last = self.replays.get(&incarnation).and_then(|replay| replay.entries.last());
+        self.loss.is_some() && last.is_none_or(|entry| entry.position < self.lost_below)
+    }
+
+    fn lost(path: &Path, why: String) -> Option<Arc<IoError>> {
+        Some(Arc::new(IoError::new(IoOp::Read, path, io::Error::other(why))))
+    }
+}
+
+pub(super) async fn read<P: Platform>(
+    shared: &Shared<P>,
+    path: &Path,
+) -> Result<Recovered, OpenError> {
+    let absent = Recovered { is_absent: true, ..Recovered::default() };
+    // The lock waits out the writes of a process that was killed.
+    let file = match shared.open(path, Open { write: true, lock: true, ..Open::default() }).await {
+        Err(error) if error.is_not_found() => return Ok(absent),
+        opened => opened?,
+    };
+    let recovered = read_open(&file, path).await;
+    file.close().await?;
+    Ok(recovered?.unwrap_or(absent))
+}
+
+async fn read_open<F: File>(file: &F, path: &Path) -> Result<Option<Recovered>, OpenError> {
+    let len = file.len().await?;
+    let (slots, _) = read_range(file, 0, JOURNAL_RING_AT.min(len)).await?;
+    let (a, b) = slots.split_at(SLOT_LEN.min(slots.len()));
+    let head = match JournalHead::pick(a, b) {
+        Ok(None) => return Ok(None),
+        Ok(Some((head, _))) if head.is_plausible() => head,
+        Err(why @ SlotError::UnknownVersion { .. }) => {
+            return Err(OpenError::Manifest { path: path.to_owned(), why });
+        }
+        _ => {
+            let loss = Recovered::lost(path, "the journal's head is damaged".to_owned());
+            return Ok(Some(Recovered { loss, ..Recovered::default() }));
+        }
+    };
+    let mut recovered = Recovered { shards: Some(head.shards), ..Recovered::default() };
+    if head.is_empty() {
+        return Ok(Some(recovered));
+    }
+    let size = head.size.min(len.saturating_sub(JOURNAL_RING_AT));
+    let (ring, unreadable) = read_range(file, JOURNAL_RING_AT, size).await?;
+    let scan = scan_journal(&head, &ring, &unreadable);
+    if let Some((first, last)) = scan.lost.first().zip(scan.lost.last()) {
+        let at = JOURNAL_RING_AT + first.start % head.size;
+        recovered.loss = Recovered::lost(path, format!("the journal is damaged at byte {at}"));
+        recovered.lost_below = last.end;
+    }
+    let ring = Bytes::from(ring);
+    for record in scan.records {
+        // After a loss a gap may be part of it, so its offsets have to stay taken.
+        let may_be_torn = record.position >= scan.synced && scan.lost.is_empty();
+        if may_be_torn && !record.is_intact {
+            continue;
+        }
+        recovered.damaged_batches += u64::from(!record.is_intact);
+        recovered.replays.entry(record.incarnation).or_default().entries.push(Entry {
+            bytes: if record.is_intact { ring.slice(record.batch) } else { Bytes::new() },
+            base_offset: record.base_offset,
+            base_timestamp: record.base_timestamp,
+            message_count: record.message_count,
+            position: record.position,
+            may_be_torn,
+        });
+    }
+    Ok(Some(recovered))
+}
+
+/// `len` bytes from `from` on, and the blocks among them that the device did not return.
+async fn read_range<F: File>(
+    file: &F,
+    from: u64,
+    len: u64,
+) -> Result<(Vec<u8>, Vec<u64>), IoError> {
+    let len = len as usize;
+    let (mut bytes, mut unreadable) = (Vec::with_capacity(len), Vec::new());
+    // Up to here it reads single blocks, to find those that fail.
+    let mut careful_below = 0;
+    while bytes.len() < len {
+        let (at, left) = (bytes.len(), len - bytes.len());
+        let step = if at < careful_below { BLOCK } else { READ_BYTES };
+        let step = step.min(left.next_multiple_of(BLOCK));
+        match file.read_at(from + at as u64, step).await {
+            Ok(read) => bytes.extend_from_slice(read.as_ref()),
+            Err(error) if !error.is_unreadable() => return Err(error),
+            Err(_) if at >= careful_below => {
+                careful_below = at + step;
+                continue;
+            }
+            Err(_) => unreadable.push(at as u64),
+        }
+        // Not zeros, which would pass for a head that was never written.
+        bytes.resize(at + step.min(left), 0xff);
+    }
+    Ok((bytes, unreadable))
+}

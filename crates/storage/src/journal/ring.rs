@@ -1,0 +1,242 @@
+//! The ring: records gather into groups, and a prefix of the groups is written and synced. No I/O.
+//!
+//! `head.start <= written <= open.position` and `synced <= written`; all are positions of groups.
+
+use std::collections::VecDeque;
+use std::rc::Weak;
+use std::time::Duration;
+
+use bytes::Bytes;
+use corelog_format::layout::{journal_group, journal_record};
+use corelog_format::{BatchHeader, JOURNAL_GROUP_ROOM, JOURNAL_RING_AT, JournalHead};
+
+use super::Member;
+use crate::batch::Ack;
+use crate::canary::{self, Canary};
+
+/// A group of this many bytes is written at once.
+const GROUP_BYTES: u64 = 512 << 10;
+/// Groups in flight.
+const WRITES_MAX: usize = 8;
+/// Bytes that may wait to be written.
+const UNWRITTEN_MAX: u64 = 8 << 20;
+/// Bytes that are written without a sync if nobody asks for one.
+const UNSYNCED_MAX: u64 = 16 << 20;
+
+/// How soon a batch has to be written.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Urgency {
+    /// The level that somebody waits for.
+    pub(crate) ack: Ack,
+    /// It is written after this time at the latest,
+    pub(crate) flush_after: Duration,
+    /// or when this many bytes have gathered.
+    pub(crate) flush_bytes: u64,
+}
+
+/// Tells a partition what became of one record.
+pub(super) struct Receipt {
+    pub(super) member: Weak<dyn Member>,
+    pub(super) end_offset: u64,
+}
+
+/// Records that are written together.
+pub(super) struct Group {
+    pub(super) position: u64,
+    /// Its byte in the file.
+    pub(super) at: u64,
+    /// Bytes, without padding.
+    pub(super) len: u64,
+    header: [u8; journal_group::LEN],
+    records: Vec<([u8; journal_record::LEN], Bytes)>,
+}
+
+impl Group {
+    fn new(head: &JournalHead, position: u64, records: usize) -> Self {
+        Group {
+            position,
+            at: JOURNAL_RING_AT + position % head.size,
+            len: journal_group::LEN as u64,
+            header: [0; _],
+            records: Vec::with_capacity(records),
+        }
+    }
+
+    /// Fills `into` with the group's bytes from byte `from` on, then with zeros.
+    pub(super) fn copy(&self, mut from: usize, mut into: &mut [u8]) {
+        let records = self.records.iter().flat_map(|(header, batch)| [&header[..], &batch[..]]);
+        for part in [&self.header[..]].into_iter().chain(records) {
+            let skipped = from.min(part.len());
+            let count = into.len().min(part.len() - skipped);
+            let (filled, rest) = into.split_at_mut(count);
+            filled.copy_from_slice(&part[skipped..skipped + count]);
+            (from, into) = (from - skipped, rest);
+        }
+        into.fill(0);
+    }
+}
+
+pub(super) struct Ring {
+    /// As it is stored in both slots.
+    pub(super) head: JournalHead,
+    open: Group,
+    queued: VecDeque<Group>,
+    /// Groups that were dispatched: position, the next group's, and whether it has landed.
+    flying: VecDeque<(u64, u64, bool)>,
+    pub(super) written: u64,
+    pub(super) synced: u64,
+    /// Groups that begin below these are waited for.
+    write_below: u64,
+    sync_below: u64,
+    /// The shortest timer that runs for the open group.
+    timer: Option<Duration>,
+    wanted_timer: Option<Duration>,
+    /// Receipts with the position of their group.
+    unwritten: VecDeque<(u64, Receipt)>,
+    unsynced: VecDeque<(u64, Receipt)>,
+}
+
+impl Ring {
+    pub(super) fn new(head: JournalHead) -> Self {
+        Ring {
+            open: Group::new(&head, head.start, 0),
+            queued: VecDeque::new(),
+            flying: VecDeque::new(),
+            written: head.start,
+            synced: head.start,
+            write_below: 0,
+            sync_below: 0,
+            timer: None,
+            wanted_timer: None,
+            unwritten: VecDeque::new(),
+            unsynced: VecDeque::new(),
+            head,
+        }
+    }
+
+    /// The position after everything that was pushed.
+    pub(super) fn end(&self) -> u64 {
+        match self.open.records.is_empty() {
+            true => self.open.position,
+            false => self.head.next_group(self.open.position + self.open.len),
+        }
+    }
+
+    /// True if any record would fit without overwriting what the head still names.
+    pub(super) fn has_space(&self) -> bool {
+        self.end() + JOURNAL_GROUP_ROOM <= self.head.start + self.head.size
+    }
+
+    pub(super) fn is_backed_up(&self) -> bool {
+        self.open.position - self.written >= UNWRITTEN_MAX
+    }
+
+    /// Adds a record, and returns the position of its group.
+    pub(super) fn push(
+        &mut self,
+        incarnation: u64,
+        batch: &BatchHeader,
+        bytes: &Bytes,
+        receipt: Receipt,
+        urgency: Urgency,
+    ) -> u64 {
+        let len = (journal_record::LEN + bytes.len()) as u64;
+        let lap_left = JOURNAL_RING_AT + self.head.size - self.open.at;
+        if self.open.len + len > lap_left.min(GROUP_BYTES).min(self.head.size / 8) {
+            self.cut();
+        }
+        let position = self.open.position;
+        let header = self.head.record_header(position + self.open.len, incarnation, batch);
+        self.open.records.push((header, bytes.clone()));
+        self.open.len += len;
+        self.unwritten.push_back((position, receipt));
+        let is_due = self.open.len >= urgency.flush_bytes;
+        match if is_due { urgency.ack.max(Ack::Written) } else { urgency.ack } {
+            Ack::Appended if self.timer.is_none_or(|timer| urgency.flush_after < timer) => {
+                self.timer = Some(urgency.flush_after);
+                self.wanted_timer = self.timer;
+            }
+            level => self.hurry(level),
+        }
+        position
+    }
+
+    /// Everything that was pushed is to reach `level`.
+    pub(super) fn hurry(&mut self, level: Ack) {
+        let below = self.open.position + u64::from(!self.open.records.is_empty());
+        if level >= Ack::Written {
+            self.write_below = below;
+        }
+        if level == Ack::Durable {
+            self.sync_below = below;
+        }
+    }
+
+    /// A timer to start, and the group that it is for.
+    pub(super) fn take_timer(&mut self) -> Option<(Duration, u64)> {
+        self.wanted_timer.take().map(|after| (after, self.open.position))
+    }
+
+    pub(super) fn timer_ended(&mut self, position: u64) {
+        self.write_below = self.write_below.max(position + 1);
+    }
+
+    /// True if the open group is waited for and nothing is on its way, so more would gather in vain.
+    pub(super) fn is_cut_due(&self) -> bool {
+        self.write_below > self.open.position
+            && self.written == self.open.position
+            && !self.open.records.is_empty()
+    }
+
+    /// Closes the open group.
+    pub(super) fn cut(&mut self) {
+        if !self.open.records.is_empty() {
+            let next = Group::new(&self.head, self.end(), self.open.records.len());
+            self.queued.push_back(std::mem::replace(&mut self.open, next));
+            (self.timer, self.wanted_timer) = (None, None);
+        }
+    }
+
+    pub(super) fn next_write(&mut self) -> Option<Group> {
+        let mut group = self.queued.pop_front_if(|_| self.flying.len() < WRITES_MAX)?;
+        group.header = self.head.group_header(group.position, group.len as u32, self.synced);
+        let next = self.head.next_group(group.position + group.len);
+        self.flying.push_back((group.position, next, false));
+        Some(group)
+    }
+
+    pub(super) fn wrote(&mut self, position: u64) {
+        let write = self.flying.iter_mut().find(|write| write.0 == position);
+        write.expect("the group was in flight").2 = true;
+        while let Some((_, next, _)) = self.flying.pop_front_if(|write| write.2) {
+            self.written = next;
+        }
+    }
+
+    /// Asks for a sync of what is written.
+    pub(super) fn sync_written(&mut self) {
+        self.sync_below = self.sync_below.max(self.written);
+    }
+
+    pub(super) fn is_sync_due(&self) -> bool {
+        self.written > self.synced
+            && (self.sync_below > self.synced || self.written - self.synced >= UNSYNCED_MAX)
+    }
+
+    /// The next partition that has news, with the level and the offset that it has reached.
+    pub(super) fn next_news(&mut self) -> Option<(Weak<dyn Member>, Ack, u64)> {
+        if let Some((at, receipt)) = self.unwritten.pop_front_if(|(at, _)| *at < self.written) {
+            let news = (receipt.member.clone(), Ack::Written, receipt.end_offset);
+            self.unsynced.push_back((at, receipt));
+            return Some(news);
+        }
+        let synced = if canary::is(Canary::UnsyncedJournal) { self.written } else { self.synced };
+        let (_, receipt) = self.unsynced.pop_front_if(|(at, _)| *at < synced)?;
+        Some((receipt.member, Ack::Durable, receipt.end_offset))
+    }
+
+    /// After a failure: the next record that will never be durable here.
+    pub(super) fn next_victim(&mut self) -> Option<Receipt> {
+        self.unsynced.pop_front().or_else(|| self.unwritten.pop_front()).map(|(_, receipt)| receipt)
+    }
+}

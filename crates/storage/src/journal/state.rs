@@ -1,0 +1,406 @@
+//! Decides what the journal does next, and which batches it admits. No I/O.
+//!
+//! | fill | effect |
+//! | --- | --- |
+//! | over a half | the partitions with the oldest batches are drained |
+//! | over three quarters | bytes are admitted in proportion to what drains release |
+//! | full | appends wait; if nothing is released for two seconds, they go to their segments |
+//!
+//! Partitions that are written in turn all pin the oldest groups, so no space is freed until the last
+//! of them is drained. Pacing spreads that wait over many appends.
+
+use std::collections::VecDeque;
+use std::rc::{Rc, Weak};
+use std::time::Duration;
+
+use bytes::Bytes;
+use corelog_format::{BatchHeader, JournalHead};
+use corelog_io::IoError;
+
+use super::pins::Pins;
+use super::ring::{Group, Receipt, Ring, Urgency};
+use super::{JournalStats, Member};
+use crate::batch::Ack;
+use crate::canary::{self, Canary};
+
+/// Drains that the journal runs at a time.
+const DRAINS_MAX: usize = 32;
+/// The journal syncs, stores its head and looks for a stall this often.
+pub(super) const TICK: Duration = Duration::from_secs(1);
+/// Ticks without progress after which waiting appends go to their segments.
+const STALL_TICKS: u32 = 3;
+/// A batch is drained after this many ticks at the latest.
+const AGE_TICKS: usize = 600;
+/// The most bytes that pacing admits at once.
+const CREDIT_MAX: i64 = 1 << 20;
+/// Partitions count as active for one to two periods of this many microseconds.
+const PERIOD_US: u64 = 1_000_000;
+
+/// The journal's answer to a small batch.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Offer {
+    Take,
+    Wait,
+    /// It goes to its segment.
+    Decline,
+}
+
+/// What the driver has to do.
+pub(super) enum Step {
+    Write(Group),
+    /// Let the other tasks run once, then [`State::gathered`].
+    Gather,
+    /// After this time, [`State::timer_ended`] for this group.
+    Timer(Duration, u64),
+    /// Sync what is written up to here.
+    Sync(u64),
+    StoreHead(JournalHead),
+    /// After [`TICK`], [`State::tick`].
+    Tick,
+    Reached(Weak<dyn Member>, Ack, u64),
+    Failed(Receipt, Rc<IoError>),
+    Admit(Weak<dyn Member>),
+    Drain(Rc<dyn Member>),
+    Stalled,
+    Resumed,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+enum Phase {
+    #[default]
+    Stopped,
+    Running,
+    Closing,
+}
+
+/// Steps that are under way.
+#[derive(Default)]
+struct Busy {
+    writes: usize,
+    drains: usize,
+    gathering: bool,
+    syncing: bool,
+    storing: bool,
+    ticking: bool,
+}
+
+/// Counts the partitions that received small batches in this period and the one before.
+#[derive(Default)]
+struct Activity {
+    period: u64,
+    counts: [usize; 2],
+}
+
+impl Activity {
+    fn count(&mut self, now_us: u64, seen: &mut u64) -> usize {
+        let period = now_us / PERIOD_US + 1;
+        if period != self.period {
+            self.counts = [if period == self.period + 1 { self.counts[1] } else { 0 }, 0];
+            self.period = period;
+        }
+        self.counts[1] += usize::from(std::mem::replace(seen, period) != period);
+        self.counts[0].max(self.counts[1])
+    }
+}
+
+#[derive(Default)]
+pub(super) struct State {
+    pub(super) pins: Pins,
+    ring: Option<Ring>,
+    phase: Phase,
+    busy: Busy,
+    /// Until every backlog is drained and the head has passed all records.
+    fault: Option<Rc<IoError>>,
+    is_stalled: bool,
+    direct_partitions: usize,
+    activity: Activity,
+    waiting: VecDeque<Weak<dyn Member>>,
+    /// Bytes that pacing admits.
+    credit: i64,
+    /// Ticks in a row at which partitions waited and nothing had been released.
+    idle_ticks: u32,
+    is_head_due: bool,
+    /// The ring's end at each of the last ticks.
+    ends: VecDeque<u64>,
+    /// Batches below this position are too old to stay.
+    aged_below: u64,
+    counts: JournalStats,
+}
+
+impl State {
+    pub(super) fn created(&mut self, ring: Ring, direct_partitions: usize) {
+        assert_eq!(self.phase, Phase::Stopped, "a running journal is not created again");
+        (self.ring, self.direct_partitions) = (Some(ring), direct_partitions);
+    }
+
+    pub(super) fn start(&mut self) {
+        if self.ring.is_some() {
+            self.phase = Phase::Running;
+        }
+    }
+
+    fn ring(&mut self) -> &mut Ring {
+        self.ring.as_mut().expect("only a journal with a file takes steps")
+    }
+
+    fn is_active(&self) -> bool {
+        self.phase == Phase::Running && self.fault.is_none() && !self.is_stalled
+    }
+
+    /// The oldest position that is needed or still being written.
+    fn tail(&self, ring: &Ring) -> u64 {
+        let oldest = self.pins.oldest().filter(|_| !canary::is(Canary::EarlyReuse));
+        oldest.map_or(ring.written, |oldest| oldest.min(ring.written))
+    }
+
+    fn is_crowded(&self, ring: &Ring) -> bool {
+        ring.end() - self.tail(ring) > ring.head.size / 4 * 3
+    }
+
+    fn has_room(&self, ring: &Ring) -> bool {
+        let is_paced = self.credit <= 0 && self.busy.drains > 0 && self.is_crowded(ring);
+        ring.has_space() && !ring.is_backed_up() && !is_paced
+    }
+
+    pub(super) fn offer(&mut self, now_us: u64, period: &mut u64) -> Offer {
+        let is_wanted = self.activity.count(now_us, period) > self.direct_partitions;
+        match &self.ring {
+            Some(ring) if is_wanted && self.is_active() => match self.has_room(ring) {
+                true => Offer::Take,
+                false => Offer::Wait,
+            },
+            _ => Offer::Decline,
+        }
+    }
+
+    pub(super) fn await_room(&mut self, member: Weak<dyn Member>) {
+        self.counts.waits += 1;
+        self.waiting.push_back(member);
+    }
+
+    pub(super) fn push(
+        &mut self,
+        incarnation: u64,
+        batch: &BatchHeader,
+        bytes: &Bytes,
+        receipt: Receipt,
+        urgency: Urgency,
+    ) -> u64 {
+        self.counts.batches += 1;
+        if self.credit > 0 {
+            self.credit -= bytes.len() as i64;
+        }
+        self.ring().push(incarnation, batch, bytes, receipt, urgency)
+    }
+
+    pub(super) fn hurry(&mut self, level: Ack) {
+        self.ring.iter_mut().for_each(|ring| ring.hurry(level));
+    }
+
+    pub(super) fn release(&mut self, incarnation: u64, next_offset: u64) {
+        let released = self.pins.release(incarnation, next_offset);
+        let Some(ring) = self.ring.as_ref().filter(|_| released > 0) else { return };
+        // The free space has to last until the other backlogs are drained. As drains go on the ratio
+        // falls, so it may begin at twice that.
+        let free = ring.head.size.saturating_sub(ring.end() - self.tail(ring));
+        let ratio = (2.0 * free as f64 / self.pins.bytes().max(1) as f64).min(4.0);
+        self.credit = CREDIT_MAX.min(self.credit + (released as f64 * ratio) as i64);
+        self.counts.drains += 1;
+        self.idle_ticks = 0;
+    }
+
+    /// The next step; `None` if only a completion or a new batch can lead to one.
+    pub(super) fn next(&mut self) -> Option<Step> {
+        if self.phase == Phase::Stopped {
+            return None;
+        }
+        // The device gets its work before anyone is woken.
+        self.next_io().or_else(|| self.next_call()).or_else(|| self.next_upkeep())
+    }
+
+    fn next_io(&mut self) -> Option<Step> {
+        let ring = self.ring.as_mut().filter(|_| self.fault.is_none())?;
+        if let Some(group) = ring.next_write() {
+            self.busy.writes += 1;
+            self.counts.writes += 1;
+            self.counts.bytes_written += corelog_io::align_up(group.len);
+            return Some(Step::Write(group));
+        }
+        if ring.is_sync_due() && !std::mem::replace(&mut self.busy.syncing, true) {
+            self.counts.syncs += 1;
+            return Some(Step::Sync(ring.written));
+        }
+        ring.take_timer().map(|(after, position)| Step::Timer(after, position))
+    }
+
+    fn next_call(&mut self) -> Option<Step> {
+        let ring = self.ring.as_mut()?;
+        if let Some((member, level, end_offset)) = ring.next_news() {
+            return Some(Step::Reached(member, level, end_offset));
+        }
+        if let Some(fault) = &self.fault
+            && let Some(receipt) = ring.next_victim()
+        {
+            return Some(Step::Failed(receipt, Rc::clone(fault)));
+        }
+        let ring = self.ring.as_ref()?;
+        if !self.waiting.is_empty() && (!self.is_active() || self.has_room(ring)) {
+            return self.waiting.pop_front().map(Step::Admit);
+        }
+        let below = match self.fault {
+            Some(_) => u64::MAX,
+            None => ring.end().saturating_sub(ring.head.size / 2).max(self.aged_below),
+        };
+        if self.busy.drains < DRAINS_MAX
+            && let Some(member) = self.pins.next_to_drain(below)
+        {
+            self.busy.drains += 1;
+            return Some(Step::Drain(member));
+        }
+        None
+    }
+
+    fn next_upkeep(&mut self) -> Option<Step> {
+        let ring = self.ring.as_ref()?;
+        if self.fault.is_none() && !self.busy.gathering && ring.is_cut_due() {
+            self.busy.gathering = true;
+            return Some(Step::Gather);
+        }
+        if self.phase == Phase::Closing {
+            return None;
+        }
+        let head = self.wanted_head(ring).filter(|head| *head != ring.head || self.fault.is_some());
+        if let Some(head) = head.filter(|_| !self.busy.storing) {
+            let freed = head.start - ring.head.start;
+            let is_needed = freed >= ring.head.size / 32 || (freed > 0 && !ring.has_space());
+            if self.is_head_due || (is_needed && self.fault.is_none()) {
+                (self.busy.storing, self.is_head_due) = (true, false);
+                return Some(Step::StoreHead(head));
+            }
+        }
+        if self.fault.is_none() {
+            if self.is_stalled && !self.is_crowded(ring) && self.has_room(ring) {
+                (self.is_stalled, self.idle_ticks) = (false, 0);
+                return Some(Step::Resumed);
+            }
+            if !self.is_stalled && self.idle_ticks >= STALL_TICKS {
+                self.is_stalled = true;
+                return Some(Step::Stalled);
+            }
+        }
+        let is_idle = self.pins.len() == 0 && ring.synced == ring.end() && head.is_none();
+        (!is_idle && !std::mem::replace(&mut self.busy.ticking, true)).then_some(Step::Tick)
+    }
+
+    /// The head that describes the ring now. After a fault there is none until all of it is unused.
+    fn wanted_head(&self, ring: &Ring) -> Option<JournalHead> {
+        let start = match self.fault {
+            None => self.tail(ring),
+            Some(_) if self.pins.len() == 0 && self.is_still() => ring.end(),
+            Some(_) => return None,
+        };
+        Some(JournalHead { start, synced: ring.synced.max(start), ..ring.head })
+    }
+
+    fn is_still(&self) -> bool {
+        self.busy.writes == 0 && !self.busy.syncing && !self.busy.gathering
+    }
+
+    pub(super) fn wrote(&mut self, position: u64, has_landed: bool) {
+        self.busy.writes -= 1;
+        if has_landed {
+            self.ring().wrote(position);
+            self.idle_ticks = 0;
+        }
+    }
+
+    pub(super) fn gathered(&mut self) {
+        self.busy.gathering = false;
+        if self.ring().is_cut_due() {
+            self.ring().cut();
+        }
+    }
+
+    pub(super) fn timer_ended(&mut self, position: u64) {
+        self.ring().timer_ended(position);
+    }
+
+    pub(super) fn synced(&mut self, position: Option<u64>) {
+        self.busy.syncing = false;
+        if let Some(position) = position {
+            self.ring().synced = position;
+        }
+    }
+
+    /// True if this ends a fault.
+    pub(super) fn stored(&mut self, head: Option<JournalHead>) -> bool {
+        self.busy.storing = false;
+        let Some(head) = head else { return false };
+        let is_unused = self.pins.len() == 0 && self.is_still() && head.start == self.ring().end();
+        let is_repaired = is_unused && self.fault.take().is_some();
+        match is_repaired {
+            true => (self.ring, self.is_stalled) = (Some(Ring::new(head)), false),
+            false => self.ring().head = head,
+        }
+        self.idle_ticks = 0;
+        is_repaired
+    }
+
+    pub(super) fn drained(&mut self) {
+        self.busy.drains -= 1;
+    }
+
+    /// True for the first fault.
+    pub(super) fn fail(&mut self, error: &IoError) -> bool {
+        self.counts.faults += 1;
+        let is_first = self.fault.is_none();
+        self.fault.get_or_insert_with(|| Rc::new(error.duplicate()));
+        is_first
+    }
+
+    pub(super) fn tick(&mut self) {
+        (self.busy.ticking, self.is_head_due) = (false, true);
+        self.idle_ticks = if self.waiting.is_empty() { 0 } else { self.idle_ticks + 1 };
+        self.ring().sync_written();
+        let end = self.ring().end();
+        self.ends.push_back(end);
+        if self.ends.len() > AGE_TICKS {
+            self.aged_below = self.ends.pop_front().unwrap_or_default();
+        }
+    }
+
+    pub(super) fn begin_closing(&mut self) {
+        if self.phase == Phase::Running {
+            self.phase = Phase::Closing;
+            self.hurry(Ack::Durable);
+        }
+    }
+
+    /// True if nothing is in flight, and nothing more will be synced.
+    pub(super) fn is_quiet(&self) -> bool {
+        let is_synced = self.ring.as_ref().is_none_or(|ring| ring.synced == ring.end());
+        self.is_still() && !self.busy.storing && (is_synced || self.fault.is_some())
+    }
+
+    /// Stops the journal, and returns its last head.
+    pub(super) fn end(&mut self) -> Option<JournalHead> {
+        self.phase = Phase::Stopped;
+        let head = self.wanted_head(self.ring.as_ref()?)?;
+        Some(JournalHead { is_closed: true, ..head })
+    }
+
+    pub(super) fn stats(&self, now_us: u64) -> JournalStats {
+        let ring = self.ring.as_ref();
+        JournalStats {
+            is_active: self.is_active(),
+            capacity_bytes: ring.map_or(0, |ring| ring.head.size),
+            used_bytes: ring.map_or(0, |ring| ring.head.size.min(ring.end() - self.tail(ring))),
+            backlog_bytes: self.pins.bytes(),
+            backlog_partitions: self.pins.len(),
+            drain_lag_us: self.pins.oldest_timestamp().map_or(0, |at| now_us.saturating_sub(at)),
+            waiting_partitions: self.waiting.len(),
+            replays: self.pins.replays(),
+            ..self.counts
+        }
+    }
+}

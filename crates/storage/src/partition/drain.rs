@@ -1,0 +1,193 @@
+//! A partition's side of the journal: it pushes batches, hears what became of them, and drains.
+//!
+//! A drain copies the backlog to the segment through the appender, syncs it and stores the mark. Appends
+//! go on meanwhile.
+
+use std::cell::Cell;
+use std::future::Future;
+use std::pin::Pin;
+use std::rc::{Rc, Weak};
+use std::time::Duration;
+
+use corelog_io::{Clock, IoError, Platform, Spawn};
+
+use super::panic_guard::Watch;
+use super::{Inner, checkpoint};
+use crate::batch::{Ack, Answer};
+use crate::canary::{self, Canary};
+use crate::error::AppendError;
+use crate::journal::{Journal, Member, Owner, Stamped, Urgency};
+use crate::signal::Promise;
+
+/// A backlog of this many bytes is drained, however empty the journal is.
+const BACKLOG_MAX: usize = 1 << 20;
+/// The wait after a failed drain doubles from the first to the second.
+const RETRY_AFTER: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(8)];
+
+/// A partition's journal and its drains.
+pub(super) struct Link<P: Platform> {
+    pub(super) journal: Journal<P>,
+    /// A replay is settled when the stored mark reaches this offset.
+    replay_end: Cell<Option<u64>>,
+    drains: Cell<usize>,
+    /// The wait of the retry that is scheduled.
+    retry: Cell<Option<Duration>>,
+}
+
+impl<P: Platform> Link<P> {
+    pub(super) fn new(journal: Journal<P>, replay_end: Option<u64>) -> Self {
+        let replay_end = Cell::new(replay_end);
+        Link { journal, replay_end, drains: Cell::new(0), retry: Cell::new(None) }
+    }
+
+    pub(super) fn is_draining(&self) -> bool {
+        self.drains.get() > 0
+    }
+}
+
+impl<P: Platform, A: Answer> Member for Inner<P, A> {
+    fn reached(self: Rc<Self>, level: Ack, end_offset: u64) {
+        let watch = Watch::new(self, |_| {});
+        let inner = &watch.inner;
+        let is_news = inner.appender.borrow_mut().journal_reached(level, end_offset);
+        // Without answers to give, only polls that end at this level have anything to gain.
+        let shows_more = inner.config.enforce_fsync || inner.appender.borrow().fault().is_some();
+        if is_news && (shows_more || !inner.appender.borrow().ready.is_empty()) {
+            inner.pump();
+        }
+    }
+
+    fn failed(self: Rc<Self>, end_offset: u64, error: &IoError) {
+        let is_safe = {
+            let appender = self.appender.borrow();
+            appender.is_closed() || end_offset <= appender.watermarks().durable()
+        };
+        if !is_safe {
+            self.poison(error.duplicate());
+            Watch::new(self, |_| {}).inner.pump();
+        }
+    }
+
+    fn admitted(self: Rc<Self>) {
+        self.appender.borrow_mut().journal_admitted();
+        Watch::new(self, |_| {}).inner.pump();
+    }
+
+    fn drain(self: Rc<Self>) -> Pin<Box<dyn Future<Output = ()>>> {
+        let watch = Watch::new(self, |_| {});
+        Box::pin(async move {
+            let _ = drain(&watch.inner).await;
+        })
+    }
+}
+
+impl<P: Platform, A: Answer> Inner<P, A> {
+    pub(super) fn link(&self) -> &Link<P> {
+        self.link.as_ref().expect("only an appender with a journal asks for it")
+    }
+
+    pub(super) fn member(self: &Rc<Self>) -> Weak<dyn Member> {
+        Rc::<Self>::downgrade(self)
+    }
+
+    /// Hands a stamped batch to the journal.
+    pub(super) fn journal(self: &Rc<Self>, batch: Stamped, urgency: Urgency) {
+        let link = self.link();
+        let (backlog, uncopied) = {
+            let appender = self.appender.borrow();
+            (appender.backlog().cloned().expect("it has a journal"), appender.uncopied())
+        };
+        let owner =
+            Owner { incarnation: self.place.incarnation, backlog: &backlog, member: self.member() };
+        link.journal.push(owner, batch, urgency);
+        if uncopied >= BACKLOG_MAX && !link.is_draining() {
+            self.drain_apart();
+        }
+    }
+
+    pub(super) fn drain_apart(self: &Rc<Self>) {
+        let drained = drain(self);
+        self.spawn(async move {
+            let _ = drained.await;
+        });
+    }
+
+    /// Lets the journal go of what is below the mark that is stored, at `next_offset`.
+    pub(super) fn mark_stored(&self, next_offset: u64) {
+        let Some(link) = &self.link else { return };
+        let incarnation = self.place.incarnation;
+        // After a fault, what could not be replayed may not be in quarantine.
+        let is_sound = self.appender.borrow().fault().is_none();
+        let is_replayed = link.replay_end.get().is_some_and(|end| end <= next_offset && is_sound);
+        match link.replay_end.get() {
+            None => link.journal.release(incarnation, next_offset),
+            Some(_) if is_replayed => {
+                link.replay_end.set(None);
+                link.journal.forget(incarnation);
+            }
+            Some(_) => {}
+        }
+        self.appender.borrow_mut().mark_stored(next_offset, is_replayed);
+    }
+
+    /// Schedules another drain, without keeping the partition alive.
+    fn retry_drain(self: &Rc<Self>, after: Duration) {
+        if self.link().retry.replace(Some(after)).is_some() {
+            return;
+        }
+        let platform = self.shared.platform();
+        let (sleep, weak) = (platform.clock().sleep(after), Rc::downgrade(self));
+        platform.spawn().spawn(async move {
+            sleep.await;
+            let Some(inner) = weak.upgrade() else { return };
+            inner.link().retry.set(None);
+            let drained = drain_or_retry(&inner, RETRY_AFTER[1].min(2 * after));
+            inner.spawn(async move {
+                let _ = drained.await;
+            });
+        });
+    }
+}
+
+/// Moves everything that is stamped now below the stored mark. Takes its place when called. A failure
+/// is retried until the partition is closed or poisoned.
+///
+/// # Errors
+/// The batches are not durable in the segment. A mark that lags is no error.
+pub(super) fn drain<P: Platform, A: Answer>(
+    inner: &Rc<Inner<P, A>>,
+) -> impl Future<Output = Result<(), AppendError>> + use<P, A> {
+    drain_or_retry(inner, RETRY_AFTER[0])
+}
+
+fn drain_or_retry<P: Platform, A: Answer>(
+    inner: &Rc<Inner<P, A>>,
+    retry_after: Duration,
+) -> impl Future<Output = Result<(), AppendError>> + use<P, A> {
+    let (inner, (promise, done)) = (Rc::clone(inner), Promise::new());
+    inner.link().drains.update(|count| count + 1);
+    let end = inner.appender.borrow().watermarks().appended();
+    inner.appender.borrow_mut().begin_drain(promise);
+    async move {
+        inner.pump();
+        if canary::is(Canary::UnsyncedDrain) {
+            let copied = inner.appender.borrow().appended().next_offset;
+            inner.mark_stored(copied);
+        }
+        let result = done.await.unwrap_or(Err(AppendError::Closed));
+        if result.is_ok() {
+            checkpoint::drained(&inner).await;
+        }
+        inner.link().drains.update(|count| count - 1);
+        let stored = inner.marks.stored();
+        let is_over = matches!(result, Err(AppendError::Closed | AppendError::Poisoned(_)));
+        if stored.next_offset < end && !is_over {
+            inner.retry_drain(retry_after);
+        }
+        // Syncs leave the mark to a drain that is under way.
+        if inner.appender.borrow().durable() != stored && !is_over {
+            checkpoint::durable_moved(&inner);
+        }
+        result
+    }
+}

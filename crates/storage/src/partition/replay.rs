@@ -1,0 +1,132 @@
+//! Opens a partition that uses a journal: after recovery, its journaled batches are drained.
+
+use std::rc::Rc;
+
+use corelog_io::{File, IoError, Platform};
+
+use super::drain::{Link, drain};
+use super::{Partition, Start, recover};
+use crate::batch::{Ack, Answer};
+use crate::canary::{self, Canary};
+use crate::config::{LogConfig, Place};
+use crate::error::{AppendError, OpenError};
+use crate::journal::Journal;
+use crate::recover::replay::{Plan, Run};
+use crate::recover::{OpenDamage, OpenReport, Opened, quarantine, shorten};
+use crate::resources::Shared;
+
+impl<P: Platform, A: Answer> Partition<P, A> {
+    /// As [`Partition::open`], for a partition whose small batches may go to `journal`. Batches that the
+    /// journal holds for it are written to the segment first. Without space they are served from memory,
+    /// and appends are refused until there is some.
+    ///
+    /// # Errors
+    /// As there. The journal keeps the batches for the next attempt.
+    pub async fn open_journaled(
+        shared: Shared<P>,
+        journal: Journal<P>,
+        place: Place,
+        config: LogConfig,
+    ) -> Result<(Self, OpenReport), OpenError> {
+        config.validate().map_err(OpenError::Config)?;
+        let (entries, doubt) = journal.take_over(place.incarnation);
+        let (opened, mut report) = recover(&shared, &place, &config).await?;
+        let partition = if entries.is_empty() {
+            let start = Start { link: Some(Link::new(journal, None)), ..Start::new(opened) };
+            Self::start(shared, place, config, start, &mut report).await
+        } else {
+            let is_damaged = !report.damage.is_empty();
+            let plan = Plan::new(entries, opened.end, is_damaged);
+            Box::pin(Self::replay(shared, journal, place, config, opened, plan, &mut report))
+                .await?
+        };
+        if let Some(why) = doubt {
+            partition.inner.poison(why.duplicate());
+            report.read_only = true;
+            report.damage.push(OpenDamage::Journal);
+        }
+        Ok((partition, report))
+    }
+
+    async fn replay(
+        shared: Shared<P>,
+        journal: Journal<P>,
+        place: Place,
+        config: LogConfig,
+        mut opened: Opened<P>,
+        plan: Plan,
+        report: &mut OpenReport,
+    ) -> Result<Self, OpenError> {
+        let Plan { runs, end, strays, lost, floor_us } = plan;
+        match quarantine::keep_batches(&shared, &place, &strays, report).await {
+            Err(OpenError::Io(error)) if error.is_full() => {
+                (opened.fault, report.read_only) = (Some(error), true);
+            }
+            kept => kept?,
+        }
+        let lost = lost.into_iter().map(|gap| (gap.start, gap.end));
+        report.damage.extend(lost.map(|(start, end)| OpenDamage::JournaledBatches { start, end }));
+        for Run { start, mut entries } in runs {
+            let first_us = entries.first().map(|entry| entry.base_timestamp);
+            let last_us = opened.end.last_timestamp;
+            if start != opened.end.next_offset || first_us.is_some_and(|first| first <= last_us) {
+                if let Some(error) = opened.fault {
+                    return Err(error.into());
+                }
+                if let Some(file) = opened.file.take().and_then(Rc::into_inner) {
+                    file.close().await?;
+                }
+                let before_us = first_us.map_or(floor_us, |first| first.saturating_sub(1));
+                shorten::skip_to(&shared, &place, &config, start, before_us).await?;
+                opened = recover(&shared, &place, &config).await?.0;
+                if opened.end.next_offset != start {
+                    return Err(changed(&place));
+                }
+            }
+            let run_end = entries.last().map_or(start, |entry| entry.end_offset());
+            if canary::is(Canary::SkippedReplay) {
+                entries.pop();
+            }
+            report.replayed_batches += entries.len() as u64;
+            let link = Some(Link::new(journal.clone(), Some(end)));
+            let begin = Start { opened, link, replay: Some(entries), end, floor_us };
+            let partition =
+                Self::start(shared.clone(), place.clone(), config.clone(), begin, report).await;
+            let drained = drain(&partition.inner).await;
+            if run_end == end {
+                partition.replayed(drained.is_ok(), report);
+                return Ok(partition);
+            }
+            let closed = partition.close().await;
+            drained.map_err(|error| undrained(&place, &error))?;
+            closed.map_err(|_| changed(&place))?;
+            opened = recover(&shared, &place, &config).await?.0;
+            if opened.end.next_offset != run_end {
+                return Err(changed(&place));
+            }
+        }
+        unreachable!("the last run ends the log")
+    }
+
+    fn replayed(&self, is_drained: bool, report: &mut OpenReport) {
+        let end = self.watermarks().appended();
+        report.read_only |= self.fault().is_some();
+        report.unsynced |= !is_drained && self.watermarks().durable() < end;
+        if self.inner.config.enforce_fsync {
+            // Polls would end at `durable` and hide acknowledged batches.
+            self.inner.appender.borrow_mut().journal_reached(Ack::Durable, end);
+        }
+    }
+}
+
+fn undrained(place: &Place, error: &AppendError) -> OpenError {
+    match std::error::Error::source(error).and_then(|source| source.downcast_ref::<IoError>()) {
+        Some(source) => source.duplicate().into(),
+        None => changed(place),
+    }
+}
+
+fn changed(place: &Place) -> OpenError {
+    let why = std::io::Error::other("the log did not keep the batches replayed from the journal");
+    IoError::new(corelog_io::IoOp::Write, &place.dir, why).into()
+}

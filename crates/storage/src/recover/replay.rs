@@ -1,0 +1,77 @@
+//! Decides what becomes of a partition's journaled batches, given where its segments end. Pure.
+//!
+//! | the record | is |
+//! | --- | --- |
+//! | below the end | skipped; quarantined if the segments are damaged |
+//! | the log's next batch | replayed |
+//! | after a gap, and possibly after a torn write | quarantined |
+//! | after a gap, and synced | replayed in a new segment: the gap's offsets stay taken |
+//! | synced and damaged | such a gap |
+
+use std::ops::Range;
+
+use corelog_format::Mark;
+
+use crate::journal::backlog::Entry;
+
+/// Batches without a gap.
+pub(crate) struct Run {
+    pub(crate) start: u64,
+    pub(crate) entries: Vec<Entry>,
+}
+
+pub(crate) struct Plan {
+    /// At least one; only the last may be empty.
+    pub(crate) runs: Vec<Run>,
+    /// Where the log ends afterwards.
+    pub(crate) end: u64,
+    /// Valid batches that are not replayed and may exist nowhere else.
+    pub(crate) strays: Vec<Entry>,
+    /// Offsets that are lost.
+    pub(crate) lost: Vec<Range<u64>>,
+    /// Later timestamps are above this, so that a stray never continues the log at a later replay.
+    pub(crate) floor_us: u64,
+}
+
+impl Plan {
+    /// `is_damaged` says that recovery found damage in the segments, which end at `end`.
+    pub(crate) fn new(entries: Vec<Entry>, end: Mark, is_damaged: bool) -> Plan {
+        let (mut runs, mut strays, mut lost) = (Vec::new(), Vec::new(), Vec::<Range<u64>>::new());
+        let mut run = Run { start: end.next_offset, entries: Vec::new() };
+        let (mut next, mut last_us, mut floor_us) = (run.start, None, end.last_timestamp);
+        for entry in entries {
+            floor_us = floor_us.max(entry.base_timestamp);
+            let is_intact = !entry.bytes.is_empty();
+            if entry.end_offset() <= next {
+                strays.extend((is_damaged && is_intact).then_some(entry));
+                continue;
+            }
+            // A segment that recovery began after damage carries the time of that recovery.
+            let is_lifted = end.position == 0 && (is_damaged || !entry.may_be_torn);
+            let after_us = last_us.unwrap_or(if is_lifted { 0 } else { end.last_timestamp });
+            let fits = is_intact && entry.base_offset >= next && entry.base_timestamp > after_us;
+            if entry.may_be_torn && !(fits && entry.base_offset == next) {
+                strays.push(entry);
+                continue;
+            }
+            let start = if fits { entry.base_offset } else { entry.end_offset() };
+            if start > next {
+                match lost.last_mut() {
+                    Some(gap) if gap.end == next => gap.end = start,
+                    _ => lost.push(next..start),
+                }
+                let before = std::mem::replace(&mut run, Run { start, entries: Vec::new() });
+                runs.extend((!before.entries.is_empty()).then_some(before));
+            }
+            next = entry.end_offset();
+            if fits {
+                last_us = Some(entry.base_timestamp);
+                run.entries.push(entry);
+            } else if is_intact {
+                strays.push(entry);
+            }
+        }
+        runs.push(run);
+        Plan { runs, end: next, strays, lost, floor_us }
+    }
+}
