@@ -64,6 +64,13 @@
 //! | poll | the owning shard | reads from the tail buffer or the disk, verifies, and applies the size limit | `Corrupt`, with segment and position |
 //! | reply | the caller | records reference the shard's buffers until they are dropped | |
 //!
+//! # Many partitions
+//!
+//! By default, small batches cost a device write per partition. With [`EngineBuilder::journal`], the
+//! small batches of all partitions of a shard share one write and one sync. They wait in memory, where
+//! polls find them, and are copied to their segments later. Acknowledgements mean the same, and the
+//! option may change at any start. [`EngineBuilder::open_lazily`] opens partitions on first use.
+//!
 //! # Consumers
 //!
 //! [`Client::catalog`] looks up streams, topics, partitions and consumer groups by id or name. A
@@ -104,6 +111,7 @@
 //! | --- | --- |
 //! | requests or bytes in flight, or a mailbox ([`Limits`]) | the call fails immediately with `Busy` and has no effect |
 //! | buffers | appends and polls wait; records beyond the lease limit are copied |
+//! | a journal ([`EngineBuilder::journal_bytes`]) | small appends wait until older batches are in their segments |
 //! | a segment ([`TopicConfig::segment_bytes`]) | it is sealed and a new one starts; nothing is overwritten |
 //! | a topic ([`TopicConfig::max_topic_size`], [`TopicConfig::message_expiry`]) | the oldest sealed segments are deleted, never past a stored consumer offset, and the first offset advances |
 //! | disk space | `StorageFull` before an offset is assigned; appends succeed again when space is freed |
