@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
+use std::time::{Duration, Instant};
 
 use corelog::metrics::Publisher;
 use corelog::{Ack, BatchBuilder, Client, Engine, Limits, Message, PartitionId, Poll, TopicConfig};
@@ -85,6 +86,10 @@ impl Keeps {
     fn counter(&self, name: &str, labels: &[(&str, &str)]) -> u64 {
         self.of(name, labels).counter.load(Ordering::Relaxed)
     }
+
+    fn gauge(&self, name: &str) -> f64 {
+        self.of(name, &[SHARD]).gauge.lock().unwrap().unwrap()
+    }
 }
 
 impl Recorder for Keeps {
@@ -117,13 +122,18 @@ const P: PartitionId = PartitionId::new(0, 0, 0);
 const SHARD: (&str, &str) = ("shard", "0");
 
 fn open(name: &str) -> (Engine, Client) {
+    open_with(name, false)
+}
+
+fn open_with(name: &str, journal: bool) -> (Engine, Client) {
     let dir = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join("metrics").join(name);
     if dir.exists() {
         std::fs::remove_dir_all(&dir).unwrap();
     }
     std::fs::create_dir_all(dir.parent().unwrap()).unwrap();
     let limits = Limits { registered_bytes: 1 << 20, file_threads: 1, ..Limits::default() };
-    let engine = Engine::builder(dir).shards(1).pin(false).limits(limits).open().unwrap();
+    let builder = Engine::builder(dir).shards(1).pin(false).limits(limits);
+    let engine = builder.journal(journal).journal_bytes(1 << 20).journal_above(0).open().unwrap();
     let client = engine.client();
     client.catalog().create_stream("only").wait().unwrap();
     client.catalog().create_topic(0, "topic", TopicConfig::default()).wait().unwrap();
@@ -152,7 +162,8 @@ fn listed() -> BTreeSet<[String; 3]> {
 
 #[test]
 fn the_document_lists_every_metric_and_no_other() {
-    let (engine, client) = open("listed");
+    let (engine, client) = open_with("listed", true);
+    append(&client, 1);
     let (keeps, mut publisher) = (Keeps::default(), Publisher::new().partitions());
     let stats = client.stats_blocking().unwrap();
     metrics::with_local_recorder(&keeps, || publisher.publish(&stats));
@@ -202,6 +213,55 @@ fn a_recorder_gets_what_is_new() {
     assert!(times.iter().all(|time| (1e-7..60.0).contains(time)), "{times:?}");
     assert_eq!(keeps.described.lock().unwrap()["corelog_append_seconds"], Some(Unit::Seconds));
     engine.close_blocking().unwrap();
+}
+
+#[test]
+fn a_journal_shows_its_fill_and_its_drain_lag() {
+    let (engine, client) = open_with("journal", true);
+    let (keeps, mut publisher) = (Keeps::default(), Publisher::new());
+    let mut publish = || {
+        let totals = client.totals_blocking().unwrap();
+        metrics::with_local_recorder(&keeps, || publisher.publish(&totals));
+    };
+    publish();
+    assert_eq!(keeps.gauge("corelog_partitions_deferred"), 1.0);
+    assert_eq!(keeps.gauge("corelog_journal_active"), 1.0);
+    assert_eq!(keeps.gauge("corelog_journal_capacity_bytes"), f64::from(1 << 20));
+    assert_eq!(keeps.gauge("corelog_journal_drain_lag_seconds"), 0.0);
+    let began = Instant::now();
+    let bytes = append(&client, 3) + append(&client, 2);
+    std::thread::sleep(Duration::from_millis(20));
+    publish();
+    publish();
+    let lag = keeps.gauge("corelog_journal_drain_lag_seconds");
+    assert!((0.01..began.elapsed().as_secs_f64() + 1.0).contains(&lag), "{lag}");
+    assert_eq!(keeps.gauge("corelog_partitions_deferred"), 0.0);
+    assert_eq!(keeps.gauge("corelog_journal_backlog_bytes"), bytes as f64);
+    assert_eq!(keeps.gauge("corelog_journal_backlog_partitions"), 1.0);
+    assert_eq!(keeps.gauge("corelog_journal_used_bytes"), 8192.0);
+    assert_eq!(keeps.counter("corelog_journal_batches_total", &[SHARD]), 2);
+    assert_eq!(keeps.counter("corelog_journal_written_bytes_total", &[SHARD]), 8192);
+    engine.close_blocking().unwrap();
+}
+
+#[test]
+fn without_a_journal_only_deferred_partitions_add_a_series() {
+    let (engine, client) = open("plain");
+    let mut totals = client.totals_blocking().unwrap();
+    engine.close_blocking().unwrap();
+    let (keeps, mut publisher) = (Keeps::default(), Publisher::new());
+    let added = || {
+        let values = keeps.values.lock().unwrap();
+        let is_added = |name: &str| name.contains("journal") || name.contains("deferred");
+        values.keys().filter(|(name, _)| is_added(name)).count()
+    };
+    metrics::with_local_recorder(&keeps, || publisher.publish(&totals));
+    assert_eq!(added(), 0);
+    for deferred in [3, 0] {
+        totals.shards[0].deferred = deferred;
+        metrics::with_local_recorder(&keeps, || publisher.publish(&totals));
+        assert_eq!((added(), keeps.gauge("corelog_partitions_deferred")), (1, deferred as f64));
+    }
 }
 
 #[test]

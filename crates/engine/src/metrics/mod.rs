@@ -17,17 +17,20 @@
 //! Names and units follow the conventions of Prometheus; all of them stand in `docs/operations.md`.
 //! The label `shard` is on everything that a shard has. With ten thousand partitions each metric of
 //! partitions is ten thousand series, so these have to be [asked for](Publisher::partitions).
+//! Only a shard that has or replays a journal has the series `corelog_journal_*`.
 
 mod table;
 
 use std::collections::HashMap;
 
-use ::metrics::{Key, Label, Level, Metadata, Recorder, with_recorder};
+use ::metrics::{Key, Label, Level, Metadata, Recorder, Unit, with_recorder};
 use corelog_shard::PartitionId;
 
 use crate::api::stats::EngineStats;
 use crate::observe::Latencies;
-use table::{COUNTS, ENGINE, FILES, Kind, LATENCIES, MEMORY, Metric, OF_PARTITION, SHARD};
+use table::{
+    COUNTS, DEFERRED, ENGINE, FILES, JOURNAL, Kind, LATENCIES, MEMORY, Metric, OF_PARTITION, SHARD,
+};
 
 static METADATA: Metadata<'static> = Metadata::new(module_path!(), Level::INFO, None);
 
@@ -51,6 +54,8 @@ pub struct Publisher {
 struct Given {
     counts: Vec<u64>,
     shard: Vec<u64>,
+    deferred: Vec<u64>,
+    journal: Vec<u64>,
     memory: Vec<u64>,
     files: Vec<u64>,
     latencies: Option<Latencies>,
@@ -92,6 +97,13 @@ impl Publisher {
                 let shard = &stats.shards[number];
                 give(recorder, COUNTS, &shard.counts, &labels, &mut given.counts);
                 give(recorder, SHARD, shard, &labels, &mut given.shard);
+                // Once published, the gauge must follow the count back to 0.
+                if shard.journal.is_some() || shard.deferred > 0 || !given.deferred.is_empty() {
+                    give(recorder, DEFERRED, shard, &labels, &mut given.deferred);
+                }
+                if let Some(journal) = &shard.journal {
+                    give(recorder, JOURNAL, journal, &labels, &mut given.journal);
+                }
                 give(recorder, MEMORY, &stats.memory[number], &labels, &mut given.memory);
                 give(recorder, FILES, &stats.io[number], &labels, &mut given.files);
                 give_latencies(recorder, &stats.latencies[number], &labels, &mut given.latencies);
@@ -138,7 +150,10 @@ fn give<S>(
                 recorder.register_counter(&key, &METADATA).increment(new);
                 *given = value;
             }
-            Kind::Gauge => recorder.register_gauge(&key, &METADATA).set(value as f64),
+            Kind::Gauge => {
+                let per_unit = if metric.unit == Unit::Seconds { 1e6 } else { 1.0 };
+                recorder.register_gauge(&key, &METADATA).set(value as f64 / per_unit);
+            }
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use ::metrics::{KeyName, Recorder, Unit};
 use corelog_shard::ShardStats;
-use corelog_storage::{Counts, PartitionStats};
+use corelog_storage::{Counts, JournalStats, PartitionStats};
 
 use crate::api::stats::EngineStats;
 use crate::observe::{IoStats, Timed};
@@ -23,6 +23,7 @@ pub(super) struct Metric<S> {
     pub(super) kind: Kind,
     pub(super) unit: Unit,
     pub(super) text: &'static str,
+    /// In `unit`, except that a gauge of seconds returns microseconds.
     pub(super) value: fn(&S) -> u64,
 }
 
@@ -146,6 +147,46 @@ pub(super) const SHARD: &[Metric<ShardStats>] = &[
 ];
 
 #[rustfmt::skip]
+pub(super) const DEFERRED: &[Metric<ShardStats>] = &[
+    gauge("corelog_partitions_deferred", Count, |s| s.deferred as u64,
+        "Partitions that will be opened on first use or by the background sweep."),
+];
+
+#[rustfmt::skip]
+pub(super) const JOURNAL: &[Metric<JournalStats>] = &[
+    gauge("corelog_journal_active", Count, |j| j.is_active.into(),
+        "1 if the journal takes batches, 0 if it is not started, has failed or is stalled."),
+    gauge("corelog_journal_capacity_bytes", Bytes, |j| j.capacity_bytes,
+        "Size of the journal; 0 until it is created."),
+    gauge("corelog_journal_used_bytes", Bytes, |j| j.used_bytes,
+        "Bytes of the journal that cannot be reused yet."),
+    gauge("corelog_journal_backlog_bytes", Bytes, |j| j.backlog_bytes,
+        "Bytes of journaled batches that wait in memory to be drained to their segments."),
+    gauge("corelog_journal_backlog_partitions", Count, |j| j.backlog_partitions as u64,
+        "Partitions with batches to drain."),
+    gauge("corelog_journal_drain_lag_seconds", Seconds, |j| j.drain_lag_us,
+        "Age of the oldest batch that is not drained."),
+    gauge("corelog_journal_waiting_partitions", Count, |j| j.waiting_partitions as u64,
+        "Partitions that wait for room in the journal."),
+    gauge("corelog_journal_pending_replays", Count, |j| j.replays as u64,
+        "Partitions whose journaled batches from an earlier run are not yet in their segments."),
+    counter("corelog_journal_batches_total", Count, |j| j.batches,
+        "Batches journaled."),
+    counter("corelog_journal_writes_total", Count, |j| j.writes,
+        "Group writes to the journal."),
+    counter("corelog_journal_written_bytes_total", Bytes, |j| j.bytes_written,
+        "Bytes written to the journal, including headers and padding."),
+    counter("corelog_journal_syncs_total", Count, |j| j.syncs,
+        "Journal syncs."),
+    counter("corelog_journal_drains_total", Count, |j| j.drains,
+        "Drains of a partition's journaled batches to its segment."),
+    counter("corelog_journal_waits_total", Count, |j| j.waits,
+        "Times a partition waited for room in the journal."),
+    counter("corelog_journal_faults_total", Count, |j| j.faults,
+        "Journal writes and syncs that failed."),
+];
+
+#[rustfmt::skip]
 pub(super) const MEMORY: &[Metric<MemoryUse>] = &[
     counter("corelog_read_waits_total", Count, |m| m.read_waits,
         "Reads that waited for a buffer."),
@@ -246,6 +287,8 @@ pub(super) fn describe(recorder: &dyn Recorder) {
     describe_all(recorder, ENGINE);
     describe_all(recorder, COUNTS);
     describe_all(recorder, SHARD);
+    describe_all(recorder, DEFERRED);
+    describe_all(recorder, JOURNAL);
     describe_all(recorder, MEMORY);
     describe_all(recorder, FILES);
     describe_all(recorder, OF_PARTITION);
