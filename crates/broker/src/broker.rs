@@ -67,6 +67,13 @@ pub struct Config {
     /// Size the engine's cache from the available memory: see [`EngineBuilder::grow_cache`]. Default
     /// false; the `corelog-broker` program sets it unless `engine_cache_bytes` is given.
     pub grow_cache: bool,
+    /// Write small batches through a journal per shard: see [`EngineBuilder::journal`]. Default false.
+    pub journal: bool,
+    /// The size of each journal; `None`, the default, for that of [`EngineBuilder::journal_bytes`].
+    pub journal_bytes: Option<usize>,
+    /// Serve before the partitions are opened: see [`EngineBuilder::open_lazily`]. `None`, the default,
+    /// follows `journal`.
+    pub open_lazily: Option<bool>,
 }
 
 impl Config {
@@ -87,6 +94,9 @@ impl Config {
             retention_ignores_consumers: false,
             raise_soft_limits: false,
             grow_cache: false,
+            journal: false,
+            journal_bytes: None,
+            open_lazily: None,
         }
     }
 
@@ -96,11 +106,14 @@ impl Config {
             .resources(resources)
             .limits(self.engine.clone())
             .grow_cache(self.grow_cache)
+            .journal(self.journal)
+            .open_lazily(self.open_lazily.unwrap_or(self.journal))
             .direct_io(self.direct_io)
             .strict_directories(true)
             .on_gap(if self.skip_damage { OnGap::Skip } else { OnGap::SkipRepaired })
             .retention_ignores_consumers(self.retention_ignores_consumers);
         let builder = self.shards.into_iter().fold(builder, EngineBuilder::shards);
+        let builder = self.journal_bytes.into_iter().fold(builder, EngineBuilder::journal_bytes);
         self.cpus.clone().into_iter().fold(builder, EngineBuilder::cpus)
     }
 }

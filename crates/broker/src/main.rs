@@ -4,6 +4,7 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use corelog::TopicConfig;
+use corelog::format::JOURNAL_DIR;
 use corelog::streams::{AdoptedTopic, rebuild_catalog};
 use corelog_broker::config::{self, ConfigError, Settings};
 use corelog_broker::{Broker, PASSWORD_VARIABLE, back_up, log_to_stderr};
@@ -76,6 +77,12 @@ fn rebuild(data: &Path, config: TopicConfig) -> Result<(), Box<dyn std::error::E
     }
     for path in &rebuilt.missing {
         println!("{}: listed, but the directory is missing or empty", path.display());
+    }
+    if !rebuilt.topics.is_empty() && data.join(JOURNAL_DIR).is_dir() {
+        println!(
+            "With the journal, a partition that was never used has no directory and cannot be \
+             found. Check the topics and their partition counts: routing by key depends on them."
+        );
     }
     if let Some(previous) = &rebuilt.previous {
         println!("The previous catalog is kept as {}.", previous.display());

@@ -60,8 +60,14 @@ fn become_owner(file: &Metadata) -> io::Result<()> {
 }
 
 fn open_and_copy(config: &Config, to: &Path) -> Result<BackupReport, Cause> {
-    // Nothing is served, so one shard with the default cache is enough.
-    let config = Config { shards: config.shards.or(Some(1)), grow_cache: false, ..config.clone() };
+    // Nothing is served, so one shard with the default cache and no new journal is enough.
+    let config = Config {
+        shards: config.shards.or(Some(1)),
+        grow_cache: false,
+        journal: false,
+        open_lazily: Some(false),
+        ..config.clone()
+    };
     let engine = config.builder(Resources::detect()).open().map_err(|error| match error {
         OpenError::Lock(LockError::Held { dir, pid }) => Cause::NoSocket { data: dir, pid },
         error => Cause::Open(error),

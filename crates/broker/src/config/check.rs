@@ -2,6 +2,7 @@
 
 use std::io::ErrorKind;
 
+use corelog::format::{JOURNAL_BYTES_MAX, JOURNAL_BYTES_MIN};
 use rustix::thread::{CpuSet, sched_getaffinity};
 
 use super::options::find;
@@ -27,6 +28,12 @@ impl Settings {
         if let Some(shards) = config.shards.filter(|shards| !(1..=SHARDS_MAX).contains(shards)) {
             return Err(format!(
                 "shards = {shards} is not allowed: choose a value from 1 to {SHARDS_MAX}"
+            ));
+        }
+        let sizes = JOURNAL_BYTES_MIN..=JOURNAL_BYTES_MAX;
+        if let Some(bytes) = config.journal_bytes.filter(|size| !sizes.contains(&(*size as u64))) {
+            return Err(format!(
+                "journal_bytes = {bytes} is not allowed: choose a size from 256KiB to 4GiB"
             ));
         }
         if let (Some(cpus), Ok(set)) = (&config.cpus, sched_getaffinity(None)) {

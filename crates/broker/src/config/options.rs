@@ -66,6 +66,22 @@ pub(super) fn defaults() -> Settings {
 
 /// An option whose field is of a kind, or is what a kind wraps. The word after `or` unsets it.
 macro_rules! option {
+    (
+        $key:literal, $value:literal or $none:literal, in $wrap:ident, $($field:ident).+,
+        $help:literal
+    ) => {
+        Opt {
+            key: $key, value: $value, help: $help,
+            set: |settings, text| {
+                settings.$($field).+ = match text.eq_ignore_ascii_case($none) {
+                    true => None,
+                    false => Some($wrap::parse(text)?.0),
+                };
+                Ok(())
+            },
+            show: |settings| settings.$($field).+.map($wrap).show(),
+        }
+    };
     ($key:literal, $value:literal or $none:literal, $kind:ty, $($field:ident).+, $help:literal) => {
         Opt {
             key: $key, value: $value, help: $help,
@@ -117,6 +133,12 @@ pub(super) const OPTIONS: &[Opt] = &[
         "Without O_DIRECT support: required (fail to start) or preferred (start anyway)"),
     option!("runtime", "NAME" or "auto", Option<Runtime>, broker.runtime,
         "I/O runtime: ring or glommio; by default ring if the kernel supports it"),
+    option!("journal", "BOOL", bool, broker.journal,
+        "Share one write among small batches to many partitions; they are then written twice"),
+    option!("journal_bytes", "SIZE" or "auto", in Size, broker.journal_bytes,
+        "Journal size per shard, 256KiB to 4GiB, on disk and in memory; up to 256MiB by default"),
+    option!("open_lazily", "BOOL" or "auto", Option<bool>, broker.open_lazily,
+        "Serve at once and open partitions on first use; by default only with the journal"),
     option!("skip_damage", "BOOL", bool, broker.skip_damage,
         "Let polls skip corrupt messages instead of failing until the partition is repaired"),
     option!("retention_ignores_consumers", "BOOL", bool, broker.retention_ignores_consumers,
@@ -189,6 +211,8 @@ mod tests {
         settings.broker.metrics = Some(SocketAddr::from(([127, 0, 0, 1], 1)));
         settings.broker.cpus = Some(vec![1, 3]);
         settings.broker.shards = Some(2);
+        settings.broker.journal_bytes = Some(1 << 20);
+        settings.broker.open_lazily = Some(false);
         for option in OPTIONS {
             let Some(shown) = (option.show)(&settings) else { continue };
             let mut again = settings.clone();

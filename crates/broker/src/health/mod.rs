@@ -1,5 +1,6 @@
 //! Whether the broker can do its work (`/ready`), and the supervisor that restores it.
 
+mod journal_loss;
 mod names;
 mod refusals;
 mod supervisor;
@@ -12,6 +13,7 @@ use corelog::PartitionId;
 use corelog::error::{AppendError, storage};
 use corelog::stats::EngineStats;
 
+use journal_loss::JournalLoss;
 pub(crate) use names::Names;
 use refusals::Refusals;
 pub(crate) use supervisor::Supervisor;
@@ -30,6 +32,7 @@ const REASONS_MAX: usize = 20;
 pub(crate) struct Health {
     last_failure: Mutex<Option<(Instant, storage::AppendError)>>,
     refusals: Refusals,
+    journal_loss: JournalLoss,
 }
 
 impl Health {
@@ -82,7 +85,14 @@ impl Health {
         }
         let failed = stats.shards.iter().flat_map(|shard| &shard.failed).map(ToString::to_string);
         let poisoned = partitions().filter(|(_, partition)| partition.poisoned);
-        let poisoned = poisoned.map(|(id, _)| format!("{id} rejects appends after an I/O error"));
+        let poisoned = poisoned.map(|(id, _)| match self.journal_loss.affects(*id) {
+            true => format!(
+                "{id} is read-only because part of its journal is lost; restore that or create {}, \
+                 then restart",
+                journal_loss::marker(data).display()
+            ),
+            false => format!("{id} rejects appends after an I/O error"),
+        });
         reasons.extend(failed.chain(poisoned).take(REASONS_MAX));
         reasons
     }

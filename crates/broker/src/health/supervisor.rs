@@ -12,10 +12,11 @@ use std::time::{Duration, Instant};
 
 use corelog::consumers::ConsumerKey;
 use corelog::error::{FailureReason, ReopenError, storage};
-use corelog::stats::{EngineStats, OpenReport};
+use corelog::stats::{EngineStats, OpenDamage, OpenReport};
 use corelog::{Client, PartitionId};
 use futures_lite::future::{block_on, poll_once};
 
+use super::journal_loss::{self, JournalLoss};
 use crate::shared::Shared;
 
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -47,10 +48,10 @@ impl Supervisor {
         thread::Builder::new().name("broker-health".to_owned()).spawn(move || {
             let mut state = State::default();
             while stopped.recv_timeout(state.interval()) == Err(RecvTimeoutError::Timeout) {
-                // The engine logs the outcome of each attempt.
-                state.reopenings.retain(|_, reopening| block_on(poll_once(reopening)).is_none());
+                state.collect(&shared);
                 if let Ok(stats) = client.stats_blocking() {
-                    state.reopen(&client, &stats);
+                    shared.health.journal_loss.expire(&stats);
+                    state.reopen(&client, &stats, &shared.health.journal_loss);
                     state.name_blockers(&client, &shared, &stats);
                     shared.health.expire_refusals(&stats);
                 }
@@ -65,12 +66,25 @@ impl State {
         if self.reopenings.is_empty() { INTERVAL } else { INTERVAL / 10 }
     }
 
-    fn reopen(&mut self, client: &Client, stats: &EngineStats) {
+    /// Drops the reopenings that have ended. The engine logs the outcome of each.
+    fn collect(&mut self, shared: &Shared) {
+        self.reopenings.retain(|id, reopening| {
+            let Some(outcome) = block_on(poll_once(reopening)) else { return true };
+            if outcome.is_ok_and(|report| report.damage.contains(&OpenDamage::Journal)) {
+                shared.health.journal_loss.record(*id);
+                shared.events.partition_read_only(*id, &journal_loss::marker(&shared.data));
+            }
+            false
+        });
+    }
+
+    fn reopen(&mut self, client: &Client, stats: &EngineStats, loss: &JournalLoss) {
         let now = Instant::now();
         // Kept for a while after a success: on a full disk the next write fails again.
         self.backoff.retain(|_, (due, _)| now < *due + 2 * BACKOFF_MAX);
         for shard in &stats.shards {
             let poisoned = shard.partitions.iter().filter(|(_, partition)| partition.poisoned);
+            let poisoned = poisoned.filter(|(id, _)| !loss.affects(*id));
             let failed = shard.failed.iter().filter(|failure| may_pass(&failure.reason));
             for id in poisoned.map(|(id, _)| *id).chain(failed.map(|failure| failure.partition)) {
                 let (due, delay) = self.backoff.entry(id).or_insert((now, INTERVAL / 2));

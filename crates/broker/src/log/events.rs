@@ -49,6 +49,7 @@ pub(crate) struct Events {
     change_failed: Pace,
     limit_adjusted: Pace,
     consumer_blocks_retention: Pace,
+    partition_read_only: Pace,
     backup_started: Pace,
     backup_completed: Pace,
     backup_failed: Pace,
@@ -131,6 +132,12 @@ impl Events {
         tell!(self, consumer_blocks_retention, WARN, { %partition, %consumer, consumer_name, },
             "this consumer blocks the topic's retention; advance or delete its offset, or start \
              with --retention-ignores-consumers");
+    }
+
+    pub(crate) fn partition_read_only(&self, partition: PartitionId, accept: &Path) {
+        tell!(self, partition_read_only, ERROR, { %partition, accept = %accept.display(), },
+            "the partition may have lost journaled batches and stays read-only; restore the \
+             journal, or create the directory named in `accept`, then restart");
     }
 
     pub(crate) fn backup_started(&self, path: &Path) {

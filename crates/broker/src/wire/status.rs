@@ -1,8 +1,8 @@
 //! The error codes of the wire, and which of them the engine's errors are.
 
 use corelog::error::{
-    AppendError, CatalogItem, ChangeError, ControlError, FormatErrorKind, GroupError, OffsetError,
-    OptionError, PollError, Unavailable, storage,
+    AppendError, CatalogItem, ChangeError, ControlError, FailureReason, FormatErrorKind,
+    GroupError, OffsetError, OptionError, PollError, Unavailable, storage,
 };
 
 /// What went wrong, as a number of the wire. 0 is success and none of these.
@@ -133,8 +133,17 @@ pub(crate) fn of_append(error: &AppendError) -> Status {
             | storage::AppendError::NoFile(_)
             | storage::AppendError::Offsets(_),
         ) => Status::NOT_ACCEPTED,
+        AppendError::PartitionFailed(failure) if lacks_space(&failure.reason) => {
+            Status::NOT_ACCEPTED
+        }
         _ => Status::ERROR,
     }
+}
+
+/// True for a partition that a full disk kept from opening, as on its first use. The supervisor retries.
+fn lacks_space(reason: &FailureReason) -> bool {
+    let FailureReason::Open(error) = reason else { return false };
+    matches!(&**error, storage::OpenError::Io(error) if error.is_full())
 }
 
 /// A poll that was not served.

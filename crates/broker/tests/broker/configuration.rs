@@ -55,6 +55,8 @@ fn ordinary_forms_equal_the_clean_one() {
         (&format!("cpus = '{next} {cpu}'"), &cpus),
         ("\u{feff}shards = '2'\r\nconnections = '1_000'\r\n", "shards = 2\nconnections = 1000"),
         ("frame_bytes = 1e6\nidle_timeout = '30 S'", "frame_bytes = '1MB'\nidle_timeout = '30s'"),
+        ("journal = 'ON'\njournal-bytes = 1048576", "journal = true\njournal_bytes = '1MiB'"),
+        ("journal = false\njournal_bytes = 'Auto'\nopen_lazily = 'auto'", ""),
         ("metrics = 'off'\nshards = 'auto'\ncpus = 'ALL'\nruntime = 'auto'", ""),
     ] {
         let expected = place.print(clean);
@@ -76,6 +78,9 @@ fn ambiguous_and_mistyped_options_name_the_cause() {
         ("listen = 'localhost:80900'", "the port is not from 0 to 65535"),
         ("listen = '127.1:8090'", "expected an address"),
         ("idle_timeout = 30", "the unit is missing; write 30s or 30ms"),
+        ("journal = '64MiB'", "journal: \"64MiB\": expected true or false"),
+        ("journal_bytes = 'big'", "expected a size"),
+        ("journal_size = 1", "did you mean \"journal"),
         ("cpus = []", "expected a CPU list"),
         ("cpus = [0.5]", "found float"),
         ("lisen = 1", "did you mean \"listen\"?"),
@@ -102,6 +107,26 @@ fn ambiguous_and_mistyped_options_name_the_cause() {
         let (code, text) = place.run(file, args, &[]);
         assert!(code == 2 && text.contains(why), "{why}: {text}");
     }
+}
+
+#[test]
+fn the_journal_options_come_from_every_source() {
+    let place = Place::new();
+    let expected = place.print("journal = true\njournal_bytes = '4GiB'\nopen_lazily = false");
+    let lines = "\njournal = true\njournal_bytes = \"4GiB\"\nopen_lazily = false\n";
+    assert!(expected.0 == 0 && expected.1.contains(lines), "{}", expected.1);
+    let flags = "--data d --journal --journal-bytes 4GiB --open-lazily=false --print-config";
+    let flags: Vec<_> = flags.split(' ').collect();
+    assert_eq!(place.run(b"journal = false\nopen_lazily = true", &flags, &[]), expected);
+    let env = [
+        ("CORELOG_DATA", "d"),
+        ("CORELOG_JOURNAL", "1"),
+        ("CORELOG_JOURNAL_BYTES", "4096MiB"),
+        ("CORELOG_OPEN_LAZILY", "no"),
+    ];
+    assert_eq!(place.run(b"", &["--print-config"], &env), expected);
+    // Saved with a value, it would no longer follow `journal`.
+    assert!(place.print("journal = true").1.contains("# open_lazily is not set"));
 }
 
 #[test]
@@ -146,6 +171,8 @@ fn print_config_refuses_what_startup_refuses() {
         ("--frame-bytes 1", &["frame_bytes: 1 is out of range"]),
         ("--shards 0", &["shards = 0"]),
         ("--shards 1025", &["from 1 to 1024"]),
+        ("--journal --journal-bytes 64", &["journal_bytes = 64", "from 256KiB to 4GiB"]),
+        ("--journal-bytes 5GiB", &["journal_bytes = 5368709120"]),
         ("--cpus 60000", &["cpus: this process may use none"]),
         ("--data me/b.toml/x", &["me/b.toml/x: Not a directory"]),
     ] {

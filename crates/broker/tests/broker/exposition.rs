@@ -1,7 +1,7 @@
 //! Metrics as a server for them reads them: by the rules of the format, each line.
 
 use std::collections::{BTreeMap, HashSet};
-use std::net::TcpStream;
+use std::net::{SocketAddr, TcpStream};
 
 use crate::messages::{From, ME, create, poll_body, send, to};
 use crate::observe::{asked, get};
@@ -82,7 +82,12 @@ fn check_labels(labels: &str) {
 
 /// The sum of a metric of a running broker over its series that have all of `labels`.
 pub(crate) fn metric(broker: &Running, name: &str, labels: &[&str]) -> f64 {
-    sum(&parsed(&get(broker.broker().metrics().unwrap(), "/metrics").1), name, labels)
+    metric_at(broker.broker().metrics().unwrap(), name, labels)
+}
+
+/// The same, of the broker that serves metrics at `address`.
+pub(crate) fn metric_at(address: SocketAddr, name: &str, labels: &[&str]) -> f64 {
+    sum(&parsed(&get(address, "/metrics").1), name, labels)
 }
 
 /// The sum of a metric over its series that have all of `labels`.

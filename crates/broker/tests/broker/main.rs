@@ -11,6 +11,7 @@ mod faults;
 mod flood;
 mod groups;
 mod hostile;
+mod journal;
 mod limits;
 mod messages;
 mod moving;

@@ -119,3 +119,26 @@ fn a_partition_that_a_full_btrfs_poisoned_comes_back() {
     assert!(stored >= sent);
     assert_eq!(send(&mut client, stored), 0);
 }
+
+/// With the journal, the first send to a partition creates its directory.
+#[test]
+fn a_first_send_to_a_full_disk_is_refused_until_there_is_space() {
+    let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let (disk, _mounted) = small_disk::ext4(dir.path(), DISK_BYTES >> 20);
+    let broker = Running::start_in(&disk, |config| {
+        (config.journal, config.journal_bytes) = (true, Some(1 << 20));
+    });
+    let mut client = broker.log_in();
+    create(&mut client, 1, &[]);
+    let taken = disk.join("taken");
+    fs::create_dir(&taken).unwrap();
+    fs::write(taken.join("file"), vec![1; DISK_BYTES as usize]).expect_err("it fills the disk");
+    // A write leaves some blocks, which directories can take.
+    run(Command::new("sync").arg("-f").arg(&disk));
+    let _ = (0_u32..100_000).find(|number| fs::create_dir(taken.join(number.to_string())).is_err());
+    assert_eq!(send(&mut client, 0), 58);
+    assert_eq!(send(&mut client, 0), 58);
+    fs::remove_dir_all(&taken).unwrap();
+    until("accepted", || send(&mut client, 0) == 0);
+    assert_eq!(check(&mut client), u64::from(MESSAGES));
+}
