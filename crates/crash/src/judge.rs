@@ -8,8 +8,10 @@ use corelog::error::{LockError, OpenError, PollError};
 use corelog::{Ack, Client, Engine, EngineBuilder, Limits, PartitionId, Poll};
 
 use crate::changes::look;
+use crate::damage;
 use crate::history::{Broken, History};
 use crate::ledger::Event;
+use crate::setup::{JournalUse, Setup};
 
 /// The producer of the judge's own batches.
 const JUDGE: u32 = u32::MAX;
@@ -23,12 +25,12 @@ const LOCKED_WAIT: Duration = Duration::from_millis(2);
 /// What is done beside reading everything.
 #[derive(Debug, Clone, Copy)]
 pub struct Checks {
-    /// Shards of the engine.
-    pub shards: usize,
+    /// How the engine is opened. If lazily, only [`damage::listen`] shows what recovery found.
+    pub setup: Setup,
     /// Append a batch to each partition, durably, and read it back.
     pub append: bool,
-    /// Close, open again with one more shard, and find the same.
-    pub reopen: bool,
+    /// Close, open again in this way but never lazily, and find the same.
+    pub reopen: Option<Setup>,
 }
 
 /// What was found, where all is in order.
@@ -42,6 +44,8 @@ pub struct Verdict {
     pub cut_bytes: u64,
     /// Files that went to quarantine.
     pub quarantined: u64,
+    /// Batches that were taken from a journal.
+    pub replayed: u64,
 }
 
 /// Limits of which many fit on a machine.
@@ -105,7 +109,7 @@ pub fn judge_aloud(
     checks: Checks,
     known: &mut dyn FnMut(&History),
 ) -> Result<Verdict, Broken> {
-    let engine = open(history, dir, checks.shards)?;
+    let engine = open(history, dir, checks.setup)?;
     let mut verdict = findings(history, &engine)?;
     let client = engine.client();
     let served = served_partitions(history, &client)?;
@@ -113,14 +117,15 @@ pub fn judge_aloud(
         verdict.batches += read(history, &client, *id)?;
     }
     find(history, &client)?;
+    undamaged(history)?;
     known(history);
     if checks.append {
         append(history, &client, &served, known)?;
         known(history);
     }
     close(history, engine)?;
-    if checks.reopen {
-        let engine = open(history, dir, checks.shards + 1)?;
+    if let Some(setup) = checks.reopen {
+        let engine = open(history, dir, setup.eager())?;
         if let Some((id, opened)) = engine.opened().not_clean.first() {
             let found = format!("{opened:?}");
             let broken = history.broken("a clean startup after a clean shutdown", found);
@@ -133,17 +138,24 @@ pub fn judge_aloud(
         find(history, &engine.client())?;
         close(history, engine)?;
     }
+    undamaged(history)?;
     Ok(verdict)
 }
 
-fn open(history: &History, dir: &Path, shards: usize) -> Result<Engine, Broken> {
-    let opened = open_after_crash(&small_engine(dir, shards));
+fn undamaged(history: &History) -> Result<(), Broken> {
+    let broken = |event| Err(history.broken("no corruption after a crash", event));
+    damage::reported().map_or(Ok(()), broken)
+}
+
+fn open(history: &History, dir: &Path, setup: Setup) -> Result<Engine, Broken> {
+    let opened = open_after_crash(&setup.apply(small_engine(dir, setup.shards)));
     opened.map_err(|error| history.broken("an engine that opens after a crash", error))
 }
 
 /// What the opening reports: no crash damages anything, or leaves a partition closed.
 fn findings(history: &History, engine: &Engine) -> Result<Verdict, Broken> {
-    let mut verdict = Verdict::default();
+    let replayed = JournalUse::at_startup(engine).replayed;
+    let mut verdict = Verdict { replayed, ..Verdict::default() };
     for (id, opened) in &engine.opened().not_clean {
         let of = |broken| Broken { partition: Some(*id), ..broken };
         let report = opened

@@ -23,6 +23,7 @@ use corelog::{Ack, Appended, PartitionId};
 
 use crate::changes::{Change, Found, found, found_words};
 use crate::content::BatchKey;
+use crate::setup::JournalUse;
 
 /// Something that happened in the process under test.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -101,6 +102,8 @@ pub enum Event {
     Found(Found),
     /// The same to somebody who knows nothing of it.
     Told(Found),
+    /// The journals were used this much more. It promises nothing.
+    Journaled(JournalUse),
     /// The engine is about to be closed.
     Closing,
     /// It is closed, in order.
@@ -213,6 +216,9 @@ impl fmt::Display for Entry {
             Event::Changed { change, start } => write!(f, "changed {start} {change}"),
             Event::Found(found) => write!(f, "found{}", found_words(found)),
             Event::Told(found) => write!(f, "told{}", found_words(found)),
+            Event::Journaled(JournalUse { batches, laps, replayed }) => {
+                write!(f, "journaled {batches} {laps} {replayed}")
+            }
             Event::Closing => f.write_str("closing"),
             Event::Closed => f.write_str("closed"),
             Event::Broken(what) => write!(f, "broken {}", what.replace('\n', " | ")),
@@ -245,6 +251,11 @@ fn parse(line: &str) -> Option<Entry> {
         "changed" => {
             let start = words.next()?.parse().ok()?;
             Event::Changed { change: Change::parse(&mut words)?, start }
+        }
+        "journaled" => {
+            let mut number = || words.next()?.parse().ok();
+            let (batches, laps, replayed) = (number()?, number()?, number()?);
+            Event::Journaled(JournalUse { batches, laps, replayed })
         }
         "found" => Event::Found(found(&mut words)?),
         "told" => Event::Told(found(&mut words)?),
@@ -333,6 +344,7 @@ mod tests {
             Event::Changed { change: Change::Trim { partition, count: 1 }, start: 17 },
             Event::Found(Found::default()),
             Event::Told(Found::default()),
+            Event::Journaled(JournalUse { batches: 9, laps: 2, replayed: 4 }),
             Event::Closing,
             Event::Closed,
             Event::Broken("it said 1, not 2".to_owned()),

@@ -13,10 +13,12 @@
 //! | [`judge`] | opens a data directory, reads everything and holds it against a history |
 //!
 //! The rigs: [`kill`], [`power`], [`hostile`], [`rot`]. All of them run on either [`runtime`].
+//! With `--journal`, each life draws its [`setup`], and events that report [`damage`] count as well.
 #![forbid(unsafe_code)]
 
 pub mod changes;
 pub mod content;
+pub mod damage;
 pub mod history;
 pub mod hostile;
 pub mod judge;
@@ -26,4 +28,5 @@ pub mod power;
 pub mod random;
 pub mod rot;
 pub mod runtime;
+pub mod setup;
 pub mod topics;

@@ -6,15 +6,17 @@ use std::process::Command;
 
 /// Rounds of each campaign in a normal test run; `scripts/kill.sh` runs more.
 const ROUNDS: u64 = 100;
+/// The same with journals: four directories, one for each size of batches.
+const JOURNAL_ROUNDS: u64 = 32;
 
 /// Another seed would be as good; these stay, so that a failure is not gone the next time.
-fn campaign(name: &str, seed: u64, options: &[&str]) {
+fn run(name: &str, seed: u64, rounds: u64, options: &[&str]) -> String {
     let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join("kills").join(name);
     std::fs::create_dir_all(&dir).expect("the target is writable");
     let output = Command::new(env!("CARGO_BIN_EXE_corelog-kill"))
         .arg("--dir")
         .arg(&dir)
-        .arg(format!("--rounds={ROUNDS}"))
+        .arg(format!("--rounds={rounds}"))
         .arg(format!("--seed={seed}"))
         .args(options)
         .output()
@@ -22,8 +24,13 @@ fn campaign(name: &str, seed: u64, options: &[&str]) {
     let said = String::from_utf8_lossy(&output.stdout);
     let complained = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{said}\n{complained}");
+    assert!(said.starts_with(&format!("{rounds} rounds\n")), "{said}");
+    said.into_owned()
+}
+
+fn campaign(name: &str, seed: u64, options: &[&str]) {
+    let said = run(name, seed, ROUNDS, options);
     // A rig that kills nobody, or finds nothing to recover, proves nothing.
-    assert!(said.starts_with(&format!("{ROUNDS} rounds\n")), "{said}");
     for reached in [
         "runs ended after an acknowledgement",
         "runs ended during a change",
@@ -53,4 +60,29 @@ fn what_was_answered_outlives_a_hundred_kills_on_the_ring_runtime() {
 #[test]
 fn what_was_answered_outlives_a_hundred_kills_on_one_shard_with_more_producers() {
     campaign("one", 2_000, &["--shards=1", "--producers=2", "--partitions=1"]);
+}
+
+/// The number before `what` in a summary.
+fn count(summary: &str, what: &str) -> u64 {
+    let before = summary.split_once(what).and_then(|(text, _)| text.split_whitespace().next_back());
+    before.and_then(|number| number.parse().ok()).unwrap_or_else(|| panic!("{what}: {summary}"))
+}
+
+fn campaign_with_journals(runtime: &str, seed: u64) {
+    let options = ["--journal", "--runtime", runtime];
+    let said = run(&format!("journal-{runtime}"), seed, JOURNAL_ROUNDS, &options);
+    assert!(count(&said, " batches journaled") > 1_000, "{said}");
+    assert!(count(&said, " laps") > 10, "{said}");
+    assert!(count(&said, " batches replayed") > 0, "{said}");
+    assert!(count(&said, " catalog changes") > 0, "{said}");
+}
+
+#[test]
+fn acknowledged_appends_survive_kills_with_journals() {
+    campaign_with_journals("glommio", 4_000);
+}
+
+#[test]
+fn acknowledged_appends_survive_kills_with_journals_on_the_ring_runtime() {
+    campaign_with_journals("ring", 5_000);
 }

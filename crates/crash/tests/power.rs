@@ -58,12 +58,42 @@ fn promises_survive_power_cuts_on_the_ring_runtime() {
     promises_survive_on("ext4", "ring");
 }
 
+fn promises_survive_with_journals_on(fs: &str, runtime: &str, seed: &str) {
+    let run = ["--runtime", runtime, "run", "--journal", "--fs", fs, "--seed", seed];
+    let args = [&run[..], &["--rounds", "2", "--cuts", "6"]].concat();
+    let done = powercut(&args, &work(&format!("journal-{fs}-{runtime}")));
+    let text = text(&done);
+    assert!(done.status.success(), "{text}");
+    for what in ["unflushed writes", "batches journaled", "laps", "batches replayed"] {
+        assert!(count(&text, &format!(" {what}")) > 0, "no {what}: this proves nothing: {text}");
+    }
+}
+
+#[test]
+fn promises_survive_power_cuts_with_journals_on_ext4() {
+    promises_survive_with_journals_on("ext4", "glommio", "0");
+}
+
+#[test]
+fn promises_survive_power_cuts_with_journals_on_xfs_and_the_ring_runtime() {
+    promises_survive_with_journals_on("xfs", "ring", "4");
+}
+
 /// The canary: if the last flush before each cut did nothing, promises are broken, and the rig says
 /// which; what it keeps shows the same again.
 #[test]
 fn a_disk_whose_flush_does_nothing_is_found_out_and_again_from_what_was_kept() {
-    let work = work("lies");
-    let done = powercut(&["run", "--fs", "ext4", "--cuts", "40", "--lies", "1"], &work);
+    lost_flushes_are_noticed("lies", &["--lies", "1"]);
+}
+
+#[test]
+fn lost_flushes_are_noticed_with_journals_too() {
+    lost_flushes_are_noticed("journal-lies", &["--lies", "1", "--journal"]);
+}
+
+fn lost_flushes_are_noticed(name: &str, options: &[&str]) {
+    let work = work(name);
+    let done = powercut(&[&["run", "--fs", "ext4", "--cuts", "40"], options].concat(), &work);
     let said = text(&done);
     assert_eq!(done.status.code(), Some(1), "{said}");
     assert!(said.contains("guarantee violated"), "{said}");

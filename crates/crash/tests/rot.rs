@@ -38,7 +38,7 @@ fn campaign(ending: Ending, name: &str) {
     let _ = std::fs::remove_dir_all(&dir);
     std::fs::create_dir_all(&dir).expect("the target is writable");
     let program = Path::new(env!("CARGO_BIN_EXE_corelog-rot"));
-    let specimen = Specimen::make(&dir, ending, program).expect("nothing is wrong yet");
+    let specimen = Specimen::make(&dir, ending, false, program).expect("nothing is wrong yet");
     let mut campaign = Campaign::new(&specimen, dir.join("work"), 1, 1).expect("it can be listed");
     for case in ALWAYS {
         campaign.one(case.parse::<Case>().expect("it is a case's name"));
@@ -82,4 +82,53 @@ fn rot_after_a_clean_close_is_named_and_the_rest_works() {
 #[test]
 fn rot_after_a_kill_is_named_and_the_rest_works() {
     campaign(Ending::Killed, "killed");
+}
+
+/// The number before `what` in a summary.
+fn count(summary: &str, what: &str) -> u64 {
+    let before = summary.split_once(what).and_then(|(text, _)| text.split_whitespace().next_back());
+    before.and_then(|number| number.parse().ok()).unwrap_or_else(|| panic!("{what}: {summary}"))
+}
+
+/// Runs the program with journals. Three rounds in five damage a journal, each in the next of 15 ways.
+fn with_journals(ending: &str, runtime: &str, rounds: &str) -> String {
+    let name = format!("journal-{ending}-{runtime}");
+    let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join("rot").join(name);
+    let output = Command::new(env!("CARGO_BIN_EXE_corelog-rot"))
+        .arg("--dir")
+        .arg(&dir)
+        .args(["--journal", "--ending", ending, "--runtime", runtime, "--rounds", rounds])
+        .output()
+        .expect("the program starts");
+    let said = String::from_utf8_lossy(&output.stdout).into_owned();
+    assert!(output.status.success(), "{said}\n{}", String::from_utf8_lossy(&output.stderr));
+    assert!(count(&said, " batches journaled") > 1_000 && count(&said, " laps") >= 5, "{said}");
+    let _ = std::fs::remove_dir_all(&dir);
+    said
+}
+
+fn journals_of_a_killed_writer(runtime: &str) {
+    let said = with_journals("killed", runtime, "24");
+    assert_eq!(count(&said, " journals damaged"), 15, "{said}");
+    assert!(count(&said, " batches replayed") > 100, "{said}");
+    assert!(count(&said, " with corrupt batches") >= 2, "{said}");
+    assert!(count(&said, " with read-only partitions") >= 6, "{said}");
+}
+
+#[test]
+fn damage_to_a_journal_is_never_served_or_silent() {
+    journals_of_a_killed_writer("glommio");
+}
+
+#[test]
+fn damage_to_a_journal_is_never_served_or_silent_on_the_ring_runtime() {
+    journals_of_a_killed_writer("ring");
+}
+
+#[test]
+fn damage_to_a_closed_journal_costs_no_batch() {
+    let said = with_journals("clean", "glommio", "4");
+    assert_eq!(count(&said, " journals damaged"), 3, "{said}");
+    assert_eq!(count(&said, " batches replayed"), 0, "{said}");
+    assert_eq!(count(&said, " with corrupt batches"), 0, "{said}");
 }

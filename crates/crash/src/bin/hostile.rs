@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use clap::Parser;
 use corelog::machine::Runtime;
 use corelog_crash::hostile::Campaign;
-use corelog_crash::runtime;
+use corelog_crash::{damage, runtime};
 
 /// Run producers and consumers on a FUSE disk that injects errors, short reads, delays and hangs.
 /// Verify that no acknowledged data is lost and that the engine resumes when the faults end.
@@ -30,6 +30,9 @@ struct Args {
     /// Seed of the first round; incremented for each further one
     #[arg(long, default_value_t = 0)]
     seed: u64,
+    /// Use small journals; each start draws its shard count, its journal size or none, and lazy opening
+    #[arg(long)]
+    journal: bool,
     /// Runtime: `glommio` or `ring` [default: the engine's default]
     #[arg(long)]
     runtime: Option<Runtime>,
@@ -38,10 +41,14 @@ struct Args {
 fn main() -> ExitCode {
     let args = Args::parse();
     runtime::choose(args.runtime);
+    if args.journal {
+        damage::listen();
+    }
     let begin = Instant::now();
     let campaign = Campaign {
         dir: args.dir,
         seed: args.seed,
+        journal: args.journal,
         rounds: args.rounds.unwrap_or(if args.minutes.is_some() { u64::MAX } else { 20 }),
         until: args
             .minutes

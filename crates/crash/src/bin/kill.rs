@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use clap::Parser;
 use corelog::machine::Runtime;
 use corelog_crash::kill::{Campaign, Life};
-use corelog_crash::runtime;
+use corelog_crash::{damage, runtime};
 
 /// Repeatedly kill a writer and verify that every acknowledged append survives.
 ///
@@ -34,6 +34,9 @@ struct Args {
     /// Shards in the writer's engine
     #[arg(long, default_value_t = 2)]
     shards: usize,
+    /// Use small journals; each start draws its shard count, its journal size or none, and lazy opening
+    #[arg(long, conflicts_with = "shards")]
+    journal: bool,
     /// Producers of each of the three kinds
     #[arg(long, default_value_t = 1)]
     producers: u32,
@@ -65,6 +68,9 @@ fn main() -> ExitCode {
     }
     let args = Args::parse();
     runtime::choose(args.runtime);
+    if args.journal {
+        damage::listen();
+    }
     let begin = Instant::now();
     let exe = match std::env::current_exe() {
         Ok(exe) => exe,
@@ -83,6 +89,7 @@ fn main() -> ExitCode {
             .map(|minutes| begin + Duration::from_secs_f64(0_f64.max(minutes * 60.0).min(1e9))),
         partitions: args.partitions,
         shards: args.shards,
+        journal: args.journal,
         producers: args.producers,
         copies: args.copies,
     };

@@ -12,7 +12,7 @@ use corelog_crash::power::plan::Plan;
 use corelog_crash::power::round::{Failed, Rig, replay};
 use corelog_crash::power::tally::{Tally, verdict_line};
 use corelog_crash::power::{replica, verify, writer};
-use corelog_crash::runtime;
+use corelog_crash::{damage, runtime};
 use rustix::process::{Signal, set_parent_process_death_signal};
 
 /// Simulate power cuts under a real file system and verify that all data acknowledged as durable
@@ -43,10 +43,21 @@ enum What {
     },
     /// Run the recorded writer (used internally)
     #[command(hide = true)]
-    Write { seed: u64, dir: PathBuf },
+    Write {
+        seed: u64,
+        dir: PathBuf,
+        #[arg(long)]
+        journal: bool,
+    },
     /// Run the checker (used internally)
     #[command(hide = true)]
-    Verify { seed: u64, dir: PathBuf, ledger: PathBuf },
+    Verify {
+        seed: u64,
+        dir: PathBuf,
+        ledger: PathBuf,
+        #[arg(long)]
+        journal: bool,
+    },
     /// Run the recorded replica (used internally)
     #[command(hide = true)]
     WriteReplica { seed: u64, dir: PathBuf },
@@ -60,6 +71,9 @@ struct Run {
     /// Record a replica with truncations, resets and a backup instead of ordinary appends
     #[arg(long)]
     replica: bool,
+    /// Use small journals; each start draws its shard count, its journal size or none, and lazy opening
+    #[arg(long, conflicts_with = "replica")]
+    journal: bool,
     /// File system [default: alternate between both]
     #[arg(long)]
     fs: Option<FileSystem>,
@@ -92,9 +106,14 @@ fn main() -> ExitCode {
     let done = match args.what {
         What::Run(run) => begin(run),
         What::Replay { dir, work } => again(&dir, &work),
-        What::Write { seed, dir } => child(|| writer::write(&Plan::draw(seed), &dir)),
-        What::Verify { seed, dir, ledger } => child(|| {
-            let verdict = verify::verify(&Plan::draw(seed), &dir, &ledger)?;
+        What::Write { seed, dir, journal } => {
+            child(|| writer::write(&Plan::draw(seed, journal), &dir))
+        }
+        What::Verify { seed, dir, ledger, journal } => child(|| {
+            if journal {
+                damage::listen();
+            }
+            let verdict = verify::verify(&Plan::draw(seed, journal), &dir, &ledger)?;
             println!("{}", verdict_line(&verdict));
             Ok(())
         }),
@@ -148,7 +167,8 @@ fn begin(run: Run) -> Result<(), Failed> {
     for fs in systems {
         let pristine = fs.make(&work)?;
         let (program, work, keep) = (program()?, work.clone(), keep.clone());
-        let rig = Rig { program, work, keep, fs, pristine, cuts: run.cuts, lies: run.lies };
+        let Run { cuts, lies, journal, .. } = run;
+        let rig = Rig { program, work, keep, fs, pristine, cuts, lies, journal };
         rigs.push((rig, Tally::default(), replica::Tally::default()));
     }
     let began = Instant::now();

@@ -31,6 +31,9 @@ struct Args {
     /// Run every case
     #[arg(long)]
     every: bool,
+    /// Write the data with journals and damage them too; each start draws its shard count and journal size
+    #[arg(long, global = true)]
+    journal: bool,
     /// Stop after this many failures
     #[arg(long, default_value_t = 1)]
     failures: usize,
@@ -85,7 +88,9 @@ fn main() -> ExitCode {
     let args = Args::parse();
     runtime::choose(args.runtime);
     let done = match &args.child {
-        Some(Child::Write { dir, ending }) => write_and_wait(dir, (*ending).into()).map(|()| true),
+        Some(Child::Write { dir, ending }) => {
+            write_and_wait(dir, (*ending).into(), args.journal).map(|()| true)
+        }
         None => run(&args),
     };
     match done {
@@ -108,19 +113,23 @@ fn run(args: &Args) -> Result<bool, Error> {
         let scratch = dir.join(end.name());
         let _ = std::fs::remove_dir_all(&scratch);
         std::fs::create_dir_all(&scratch)?;
-        let specimen = Specimen::make(&scratch, (*end).into(), &std::env::current_exe()?)?;
+        let specimen =
+            Specimen::make(&scratch, (*end).into(), args.journal, &std::env::current_exe()?)?;
         let work = scratch.join("work");
         let mut campaign = Campaign::new(&specimen, work, args.seed, args.failures)?;
         let begin = Instant::now();
         match (&args.case, args.every) {
-            (Some(case), _) => campaign.one(case.parse::<Case>()?),
+            (Some(case), _) => match case.parse::<Case>()? {
+                case if case.fits(&specimen) => campaign.one(case),
+                case => return Err(format!("\"{case}\" needs --journal and shard 0 or 1").into()),
+            },
             (None, true) => campaign.every(progress)?,
             (None, false) => {
                 let share = until.map(|until| begin + until / endings.len() as u32);
                 campaign.drawn(if until.is_some() { u64::MAX } else { args.rounds }, share)?;
             }
         }
-        say(*end, campaign.outcome(), begin.elapsed(), campaign.failures());
+        say(*end, args.journal, campaign.outcome(), begin.elapsed(), campaign.failures());
         if !campaign.failures().is_empty() {
             return Ok(false);
         }
@@ -135,14 +144,22 @@ fn progress(outcome: Outcome, left: usize) {
     }
 }
 
-fn say(end: End, outcome: Outcome, took: Duration, failures: &[Failure]) {
-    let Outcome { cases, openings, refusals } = outcome;
+fn say(end: End, journal: bool, outcome: Outcome, took: Duration, failures: &[Failure]) {
+    let Outcome { cases, openings, refusals, journal_cases, gaps, doubts, .. } = outcome;
     let (ending, seconds) = (end.name(), took.as_secs());
     println!(
         "{ending}: {cases} cases, {openings} startups in {seconds} s; {refusals} failed with an \
          error that names the file"
     );
+    if journal {
+        println!(
+            "  {}; {journal_cases} journals damaged, {gaps} with corrupt batches, {doubts} with \
+             read-only partitions",
+            outcome.journal
+        );
+    }
+    let journal = if journal { " --journal" } else { "" };
     for failure in failures {
-        println!("{failure} --ending {ending} {}", runtime::flag());
+        println!("{failure} --ending {ending}{journal} {}", runtime::flag());
     }
 }

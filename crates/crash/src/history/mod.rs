@@ -131,7 +131,7 @@ impl History {
                 self.world.crashed(Crash::Kill);
                 Ok(())
             }
-            Event::Opened | Event::Closing => Ok(()),
+            Event::Opened | Event::Journaled(_) | Event::Closing => Ok(()),
             Event::Closed => {
                 self.logs.values_mut().for_each(Log::closed);
                 self.world.closed();

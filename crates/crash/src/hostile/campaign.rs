@@ -15,15 +15,18 @@ use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use corelog::error::PollError;
 use corelog::{Client, Engine, PartitionId};
 
-use super::stage::{builder, create_topics, histories};
-use super::traffic::{Counts, Seen, Traffic, read_all};
+use super::stage::{builder, create_topics, histories, histories_of};
+use super::traffic::{Counts, Seen, Traffic, await_drain, read_all};
 use super::trouble::{self, Trouble};
-use super::{Answer, Disk};
+use super::{Answer, Disk, Kind};
+use crate::damage;
 use crate::history::{Crash, History};
 use crate::random::Random;
 use crate::runtime;
+use crate::setup::{JournalUse, Setup, journal_content};
 
 /// Calm that is not back so long after the trouble's end never comes.
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -46,6 +49,8 @@ pub struct Campaign {
     pub rounds: u64,
     /// No round begins after this.
     pub until: Option<Instant>,
+    /// Use journals, and draw each life's [`Setup`].
+    pub journal: bool,
 }
 
 /// What a campaign has done.
@@ -71,17 +76,17 @@ pub struct Summary {
     pub poll_errors: u64,
     /// Openings of an engine that were refused, clearly.
     pub unopened: u64,
+    /// How much the journals were used.
+    pub journal: JournalUse,
+    /// The `hits` that were operations on a journal.
+    pub journal_hits: u64,
 }
 
 /// Why a campaign ended early.
 #[derive(Debug, thiserror::Error)]
-#[error(
-    "{what}\n{log}  rerun this seed (timing will differ): corelog-hostile --dir DIR --seed {seed} \
-     --rounds 1 {}",
-    runtime::flag()
-)]
+#[error("{what}\n{log}  rerun this seed (timing will differ): {replay}")]
 pub struct Failure {
-    seed: u64,
+    replay: String,
     what: String,
     /// What was done in this round, a line each.
     log: String,
@@ -106,24 +111,33 @@ impl Campaign {
             let disk = made.and_then(|()| Disk::mount(&dirs[0], &dirs[1]));
             let disk = match disk {
                 Ok(disk) => disk,
-                Err(error) => return (summary, Err(Failure::of_rig(seed, &error))),
+                Err(error) => return (summary, Err(Failure::of_rig(self.replay(seed), &error))),
             };
             let log = self.dir.join("log");
-            let mut round = match Round::new(&disk, &dirs[1], &log, seed) {
+            let mut round = match Round::new(&disk, &dirs[1], &log, seed, self.journal) {
                 Ok(round) => round,
-                Err(error) => return (summary, Err(Failure::of_rig(seed, &error))),
+                Err(error) => return (summary, Err(Failure::of_rig(self.replay(seed), &error))),
             };
             let watch = disk.watch(ROUND_MAX, format!("the round of seed {seed}"));
-            let done = round.run(&mut summary);
+            let replay = self.replay(seed);
+            let done = round.run(&replay, &mut summary);
             drop(watch);
-            summary.hits += disk.hits().iter().map(|(_, hits)| hits).sum::<u64>();
+            for (rule, hits) in disk.hits() {
+                summary.hits += hits;
+                summary.journal_hits += if rule.kind == Some(Kind::Journal) { hits } else { 0 };
+            }
             if let Err(what) = done {
                 let log = fs::read_to_string(&log).unwrap_or_default();
-                return (summary, Err(Failure { seed, what, log, is_broken_promise: true }));
+                return (summary, Err(Failure { replay, what, log, is_broken_promise: true }));
             }
             summary.rounds += 1;
         }
         (summary, Ok(()))
+    }
+
+    fn replay(&self, seed: u64) -> String {
+        let journal = if self.journal { " --journal" } else { "" };
+        format!("corelog-hostile --dir DIR --seed {seed} --rounds 1{journal} {}", runtime::flag())
     }
 }
 
@@ -141,6 +155,10 @@ struct Round<'a> {
     dir: &'a Path,
     seed: u64,
     random: Random,
+    journal: bool,
+    /// How the engine of this life is opened.
+    setup: Setup,
+    opened_in_trouble: bool,
     /// What was done, for the report: also where the round hangs.
     log: fs::File,
     /// The system's errors that were answered: those that messages may name.
@@ -148,24 +166,39 @@ struct Round<'a> {
 }
 
 impl<'a> Round<'a> {
-    fn new(disk: &'a Disk, dir: &'a Path, log: &Path, seed: u64) -> io::Result<Round<'a>> {
+    fn new(
+        disk: &'a Disk,
+        dir: &'a Path,
+        log: &Path,
+        seed: u64,
+        journal: bool,
+    ) -> io::Result<Round<'a>> {
         let random = Random::of(&[seed, 0x4057]);
         let log = fs::File::create(log)?;
-        Ok(Round { disk, dir, seed, random, log, errors: BTreeSet::new() })
+        let setup = Setup::plain(2);
+        Ok(Round {
+            disk,
+            dir,
+            seed,
+            random,
+            journal,
+            setup,
+            opened_in_trouble: false,
+            log,
+            errors: BTreeSet::new(),
+        })
     }
 
-    fn run(&mut self, summary: &mut Summary) -> Result<(), String> {
-        let replay = format!(
-            "corelog-hostile --dir DIR --seed {} --rounds 1 {}",
-            self.seed,
-            runtime::flag()
-        );
-        let mut known = histories(self.seed, &replay);
+    fn run(&mut self, replay: &str, summary: &mut Summary) -> Result<(), String> {
+        let mut known = match self.journal {
+            true => histories_of(journal_content(self.seed), replay),
+            false => histories(self.seed, replay),
+        };
         for life in 0..self.random.between(1, 3) as u32 {
             known = self.life(life, known, summary)?;
         }
         // In the end nothing is wrong, so nothing may be.
-        let engine = self.open(false, summary)?;
+        let engine = self.open(false, &known, summary)?;
         self.recover(&engine, &mut known)?;
         engine.close_blocking().map_err(|error| format!("the last close: {error}"))
     }
@@ -178,7 +211,7 @@ impl<'a> Round<'a> {
     ) -> Result<Histories, String> {
         self.note(format!("life {life}"));
         let in_trouble = life > 0 && self.random.once_in(2);
-        let engine = self.open(in_trouble, summary)?;
+        let engine = self.open(in_trouble, &known, summary)?;
         let client = engine.client();
         create_topics(&client).map_err(|error| format!("topics on a healthy disk: {error}"))?;
         self.recover(&engine, &mut known)?;
@@ -186,7 +219,7 @@ impl<'a> Round<'a> {
         let mut done = running.until_calm(&running.counts());
         for _ in 0..self.random.between(2, 6) {
             if done.is_ok() {
-                let trouble = trouble::drawn(&mut self.random);
+                let trouble = self.drawn();
                 done = self.trouble(&running, &trouble);
                 summary.troubles += 1;
             }
@@ -204,9 +237,17 @@ impl<'a> Round<'a> {
         if let Some(panic) = stats.panic {
             return Err(format!("{} panics, the last: {panic}", stats.panics));
         }
+        summary.journal += JournalUse::so_far(&client).unwrap_or_default();
         drop(client);
         self.close(engine, summary)?;
         Ok(known)
+    }
+
+    fn drawn(&mut self) -> Trouble {
+        match self.setup.journal_bytes {
+            Some(_) => trouble::with_journal(&mut self.random),
+            None => trouble::drawn(&mut self.random),
+        }
     }
 
     /// A time of trouble, until everything goes on.
@@ -235,16 +276,38 @@ impl<'a> Round<'a> {
     }
 
     /// Opens the engine; first, where it is to be, in trouble, which may keep it from opening.
-    fn open(&mut self, in_trouble: bool, summary: &mut Summary) -> Result<Engine, String> {
+    fn open(
+        &mut self,
+        in_trouble: bool,
+        known: &Histories,
+        summary: &mut Summary,
+    ) -> Result<Engine, String> {
+        if self.journal {
+            self.setup = Setup::draw(&mut self.random);
+            self.note(format!("{:?}", self.setup));
+        }
+        self.opened_in_trouble = in_trouble;
+        let builder = self.setup.apply(builder(self.dir));
+        let counted = |engine: Engine, summary: &mut Summary| {
+            summary.journal += JournalUse::at_startup(&engine);
+            engine
+        };
         if in_trouble {
-            let trouble = trouble::of_opening(&mut self.random);
+            let trouble = match self.journal {
+                true => trouble::of_opening_with_journal(&mut self.random),
+                false => trouble::of_opening(&mut self.random),
+            };
             self.note("startup during faults".to_owned());
             self.begin(&trouble);
             summary.at_the_ends += 1;
-            let opened = builder(self.dir).open();
+            let opened = builder.clone().open();
+            if let (Ok(engine), true) = (&opened, self.setup.lazy) {
+                // The first request opens a partition; `recover` judges the outcome.
+                known.iter().for_each(|(id, _)| drop(engine.client().watermarks_blocking(*id)));
+            }
             self.disk.end();
             match opened {
-                Ok(engine) => return Ok(engine),
+                Ok(engine) => return Ok(counted(engine, summary)),
                 Err(error) => {
                     let text = error.to_string();
                     let named = self.errors.iter().any(|known| text.contains(known.as_str()));
@@ -255,40 +318,62 @@ impl<'a> Round<'a> {
                 }
             }
         }
-        builder(self.dir).open().map_err(|error| format!("startup without faults: {error}"))
+        let engine = builder.open().map_err(|error| format!("startup without faults: {error}"))?;
+        Ok(counted(engine, summary))
     }
 
     /// Everything that was promised is there, now or after reopening what trouble kept closed.
     fn recover(&self, engine: &Engine, known: &mut Histories) -> Result<(), String> {
         let client = engine.client();
+        let drained = |id| {
+            await_drain(&client, id)
+                .map_err(|error| format!("{id}: a drain without faults: {error}"))
+        };
+        let reopen = |id| {
+            let again = client.reopen_partition_blocking(id);
+            again.map_err(|error| format!("{id}: reopening without faults: {error}"))
+        };
         for (id, opened) in &engine.opened().not_clean {
             let closed = match opened {
                 Ok(report) if !report.damage.is_empty() => {
                     return Err(format!("{id}: corruption after a transient fault: {report:?}"));
                 }
+                Ok(report) if report.unsynced && report.replayed_batches > 0 => {
+                    report.read_only || !drained(*id)?
+                }
                 Ok(report) => report.read_only,
                 Err(_) => true,
             };
             if closed {
-                let again = client.reopen_partition_blocking(*id);
-                again.map_err(|error| format!("{id}: reopening without faults: {error}"))?;
+                reopen(*id)?;
+            }
+        }
+        // A lazy startup has no reports, so each partition is asked.
+        for (id, _) in known.iter().filter(|_| self.setup.lazy && self.opened_in_trouble) {
+            let has_failed =
+                matches!(client.watermarks_blocking(*id), Err(PollError::PartitionFailed(_)));
+            if has_failed || !drained(*id)? {
+                reopen(*id)?;
             }
         }
         for (id, history) in known {
             history.crashed(Crash::Kill);
             read_all(history, &client, *id).map_err(|broken| broken.to_string())?;
         }
-        Ok(())
+        let damaged = |event| Err(format!("corruption after a transient fault: {event}"));
+        damage::reported().map_or(Ok(()), damaged)
     }
 
     /// Closes the engine, now and then in trouble: then it may say that its end is not in order.
     fn close(&mut self, engine: Engine, summary: &mut Summary) -> Result<(), String> {
-        if !self.random.once_in(3) {
+        let fails_drains = self.setup.journal_bytes.is_some() && self.random.once_in(2);
+        if !fails_drains && !self.random.once_in(3) {
             return engine
                 .close_blocking()
                 .map_err(|error| format!("shutdown without faults: {error}"));
         }
-        let trouble = trouble::drawn(&mut self.random);
+        let trouble =
+            if fails_drains { trouble::of_drains(&mut self.random) } else { self.drawn() };
         self.note("shutdown during faults".to_owned());
         self.begin(&trouble);
         summary.at_the_ends += 1;
@@ -360,6 +445,7 @@ impl Summary {
         self.poisoned += counts.poisoned;
         self.reopened += counts.reopened;
         self.poll_errors += counts.poll_errors;
+        self.journal.replayed += counts.replayed;
     }
 }
 
@@ -371,14 +457,18 @@ impl fmt::Display for Summary {
         writeln!(f, " shutdowns during faults, {hits} operations affected")?;
         write!(f, "  {acked} appends acknowledged, {refused} rejected, {poisoned} poisoned;")?;
         write!(f, " {reopened} partitions reopened, {poll_errors} polls failed, {unopened}")?;
-        f.write_str(" startups failed")
+        f.write_str(" startups failed")?;
+        if self.journal != JournalUse::default() {
+            write!(f, "\n  {}, {} journal operations affected", self.journal, self.journal_hits)?;
+        }
+        Ok(())
     }
 }
 
 impl Failure {
-    fn of_rig(seed: u64, error: &io::Error) -> Failure {
+    fn of_rig(replay: String, error: &io::Error) -> Failure {
         let what = format!("test harness failed: {error}");
-        Failure { seed, what, log: String::new(), is_broken_promise: false }
+        Failure { replay, what, log: String::new(), is_broken_promise: false }
     }
 
     /// Whether the engine is to blame.

@@ -31,11 +31,14 @@ pub fn builder(dir: &Path) -> EngineBuilder {
 /// Histories of empty partitions.
 #[must_use]
 pub fn histories(seed: u64, replay: &str) -> Vec<(PartitionId, History)> {
+    histories_of(Content::new(seed).bytes_max(100 << 10), replay)
+}
+
+pub(super) fn histories_of(content: Content, replay: &str) -> Vec<(PartitionId, History)> {
     let mut histories = Vec::new();
     for topic in [PLAIN, FSYNC] {
         for partition in 0..PARTITIONS {
             let id = PartitionId::new(0, topic, partition);
-            let content = Content::new(seed).bytes_max(100 << 10);
             let mut history = History::new(content, replay);
             history.add_partition(id, topic == FSYNC);
             histories.push((id, history));

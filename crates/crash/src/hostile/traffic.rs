@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::{self, JoinHandle};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use corelog::calls::Call;
 use corelog::error::{AppendError, PollError, storage};
@@ -21,6 +21,9 @@ const LEVELS: [Ack; 3] = [Ack::Appended, Ack::Written, Ack::Durable];
 /// After a refusal, or an answer that there is nothing more to read.
 const PAUSE: Duration = Duration::from_millis(2);
 
+/// Longer than any trouble and the retry of a drain after it.
+const DRAIN_PATIENCE: Duration = Duration::from_secs(30);
+
 /// What a pair has seen, counted.
 #[derive(Debug, Default)]
 pub struct Seen {
@@ -28,6 +31,7 @@ pub struct Seen {
     refused: AtomicU64,
     poisoned: AtomicU64,
     reopened: AtomicU64,
+    replayed: AtomicU64,
     polls: AtomicU64,
     poll_errors: AtomicU64,
     messages: Mutex<Vec<String>>,
@@ -44,6 +48,8 @@ pub struct Counts {
     pub poisoned: u64,
     /// Times the partition was reopened and everything was read again.
     pub reopened: u64,
+    /// Batches that reopening took from the journal.
+    pub replayed: u64,
     /// Polls that served something.
     pub polls: u64,
     /// Polls that were answered with an error of the device.
@@ -59,6 +65,7 @@ impl Counts {
             refused: self.refused - then.refused,
             poisoned: self.poisoned - then.poisoned,
             reopened: self.reopened - then.reopened,
+            replayed: self.replayed - then.replayed,
             polls: self.polls - then.polls,
             poll_errors: self.poll_errors - then.poll_errors,
         }
@@ -80,6 +87,7 @@ impl Seen {
             refused: of(&self.refused),
             poisoned: of(&self.poisoned),
             reopened: of(&self.reopened),
+            replayed: of(&self.replayed),
             polls: of(&self.polls),
             poll_errors: of(&self.poll_errors),
         }
@@ -278,6 +286,14 @@ impl Pair {
     fn reopened(&self) -> Result<bool, Broken> {
         match self.client.reopen_partition_blocking(self.id) {
             Ok(report) if report.damage.is_empty() => {
+                self.seen.replayed.fetch_add(report.replayed_batches, Ordering::Relaxed);
+                if report.replayed_batches > 0 && (report.unsynced || report.read_only) {
+                    let drained = await_drain(&self.client, self.id);
+                    if !drained.map_err(|error| self.broken("a drain that ends", error))? {
+                        thread::sleep(PAUSE);
+                        return Ok(false);
+                    }
+                }
                 let mut history = locked(&self.history);
                 history.crashed(Crash::Kill);
                 read_all(&mut history, &self.client, self.id)?;
@@ -338,6 +354,20 @@ impl Pair {
             }
         }
         Ok(())
+    }
+}
+
+/// Waits until the batches that an opening could not move from the journal to the segment are durable.
+/// False if the partition is poisoned instead.
+pub(super) fn await_drain(client: &Client, id: PartitionId) -> Result<bool, AppendError> {
+    let patience = Instant::now() + DRAIN_PATIENCE;
+    loop {
+        match client.flush_blocking(id, Ack::Durable) {
+            Ok(()) => return Ok(true),
+            Err(AppendError::Storage(storage::AppendError::Poisoned(_))) => return Ok(false),
+            Err(error) if Instant::now() > patience => return Err(error),
+            Err(_) => thread::sleep(PAUSE),
+        }
     }
 }
 

@@ -55,6 +55,55 @@ const HANGS: &[(Op, Kind)] = &[
     (Op::Write, Kind::Manifest),
 ];
 
+/// The errors of a journal that is in use.
+const JOURNAL_ERRORS: &[(Op, i32)] = {
+    use libc::{EIO, ENOSPC, EROFS};
+    &[(Op::Write, EIO), (Op::Write, ENOSPC), (Op::Write, EROFS), (Op::Fdatasync, EIO)]
+};
+/// The errors of a startup that removes the old journals and creates new ones.
+const REPLACING_ERRORS: &[(Op, i32)] = {
+    use libc::{EIO, ENOSPC};
+    &[(Op::Unlink, EIO), (Op::Create, ENOSPC), (Op::Allocate, ENOSPC), (Op::Write, EIO)]
+};
+/// Longer than a full journal waits for a drain.
+const STALL: Duration = Duration::from_millis(4_500);
+
+/// A running engine's, if it has journals: half of the time they are affected too.
+pub(super) fn with_journal(random: &mut Random) -> Trouble {
+    let mut trouble = drawn(random);
+    let (op, errno) = random.pick(JOURNAL_ERRORS);
+    let (op, answer) = match random.below(24) {
+        0..=7 => (op, Answer::Errno(errno)),
+        8 => (op, Answer::Slow(Duration::from_millis(random.pick(&[10, 100])))),
+        9 | 10 => (Op::Write, Answer::Held { then: random.pick(&[None, Some(libc::EIO)]) }),
+        11 => {
+            let hangs = Rule::new(Op::Write, Kind::Log, Answer::Held { then: None }).of(0);
+            return Trouble { rules: vec![hangs], lasts: STALL, reopens: true };
+        }
+        _ => return trouble,
+    };
+    let when = random.pick(&[When::Always, When::Always, When::Nth(3), When::From(5)]);
+    trouble.rules[0] = Rule::new(op, Kind::Journal, answer).when(when);
+    trouble
+}
+
+/// Fails every drain, so that a close leaves batches in the journals.
+pub(super) fn of_drains(random: &mut Random) -> Trouble {
+    let answer = Answer::Errno(random.pick(&[libc::ENOSPC, libc::EIO]));
+    let rules = vec![Rule::new(Op::Write, Kind::Log, answer)];
+    Trouble { rules, lasts: Duration::from_millis(300), reopens: false }
+}
+
+/// An opening's, if there may be journals to replay and replace.
+pub(super) fn of_opening_with_journal(random: &mut Random) -> Trouble {
+    let mut trouble = if random.once_in(3) { of_drains(random) } else { of_opening(random) };
+    if random.once_in(3) {
+        let (op, errno) = random.pick(REPLACING_ERRORS);
+        trouble.rules[0] = Rule::new(op, Kind::Journal, Answer::Errno(errno));
+    }
+    trouble
+}
+
 /// A running engine's.
 pub(super) fn drawn(random: &mut Random) -> Trouble {
     let count = random.pick(&[1, 1, 1, 2, 2, 3, 4]);

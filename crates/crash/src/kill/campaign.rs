@@ -10,16 +10,15 @@ use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::thread;
 use std::time::Instant;
 
-use crate::content::Content;
 use crate::history::{Broken, Crash, History};
 use crate::judge::{Checks, Verdict, judge};
 use crate::ledger::{Event, Ledger};
 use crate::runtime;
+use crate::setup::{JournalUse, Setup};
 
 use super::life::Life;
-use super::partitions;
 use super::plan::{LIVES_MAX, Moment, Plan, Planned};
-use super::watch;
+use super::{content, partitions, watch};
 
 /// Rounds on one directory; then the next begins empty, with the next seed.
 const ROUNDS_PER_DIRECTORY: u64 = 8;
@@ -41,6 +40,8 @@ pub struct Campaign {
     pub partitions: u32,
     /// Shards of the engine that is killed.
     pub shards: usize,
+    /// Use journals, and draw each life's [`Setup`] instead of using `shards`.
+    pub journal: bool,
     /// Producers of each kind.
     pub producers: u32,
     /// Keep a copy of the data directory as the killed process left it, of the last round.
@@ -70,6 +71,8 @@ pub struct Summary {
     pub cut_bytes: u64,
     /// Files that went to quarantine.
     pub quarantined: u64,
+    /// How much the journals were used.
+    pub journal: JournalUse,
 }
 
 /// Why a campaign ended early.
@@ -163,9 +166,11 @@ impl Campaign {
     /// The command that begins at this directory and ends with this round.
     fn replay(&self, seed: u64, round: u64) -> String {
         let Campaign { partitions, shards, producers, .. } = self;
+        let setup =
+            if self.journal { "--journal".to_owned() } else { format!("--shards {shards}") };
         format!(
             "corelog-kill --dir DIR --copies --seed {seed} --rounds {} --partitions {partitions} \
-             --shards {shards} --producers {producers} {} (timing varies; repeat if it passes)",
+             {setup} --producers {producers} {} (timing varies; repeat if it passes)",
             round + 1,
             runtime::flag()
         )
@@ -183,7 +188,7 @@ fn remove(dir: &Path) -> Result<(), Failure> {
 
 impl Generation<'_> {
     fn new(campaign: &Campaign, seed: u64) -> Generation<'_> {
-        let mut history = History::new(Content::new(seed), "");
+        let mut history = History::new(content(seed, campaign.journal), "");
         for (id, enforce_fsync) in partitions(campaign.partitions) {
             history.add_partition(id, enforce_fsync);
         }
@@ -191,7 +196,8 @@ impl Generation<'_> {
     }
 
     fn round(&mut self, round: u64, summary: &mut Summary) -> Result<(), Failure> {
-        let plan = Plan::draw(self.seed, round);
+        let draw = if self.campaign.journal { Plan::with_journal } else { Plan::draw };
+        let plan = draw(self.seed, round);
         self.history.set_replay(self.campaign.replay(self.seed, round));
         self.campaign.say(&format!("# round {round}: {plan:?}\n"))?;
         for (number, life) in (round * LIVES_MAX as u64..).zip(&plan.lives) {
@@ -201,12 +207,13 @@ impl Generation<'_> {
         if self.campaign.copies {
             self.copy_data()?;
         }
-        let checks = Checks { shards: plan.judge_shards, append: true, reopen: plan.reopen };
+        let checks = Checks { setup: plan.judge, append: true, reopen: plan.reopen };
         let verdict = self.judged(checks)?;
         summary.read += verdict.batches;
         summary.recovered += verdict.recovered;
         summary.cut_bytes += verdict.cut_bytes;
         summary.quarantined += verdict.quarantined;
+        summary.journal.replayed += verdict.replayed;
         Ok(())
     }
 
@@ -236,14 +243,15 @@ impl Generation<'_> {
         planned: Planned,
         summary: &mut Summary,
     ) -> Result<(), Failure> {
-        let Campaign { exe, partitions, shards, producers, .. } = self.campaign;
-        let Planned { moment, only_opens } = planned;
+        let Campaign { exe, partitions, shards, producers, journal, .. } = self.campaign;
+        let Planned { moment, only_opens, setup } = planned;
         let life = Life {
             data: self.campaign.data(),
             seed: self.seed,
             life: number as u32,
             partitions: *partitions,
-            shards: *shards,
+            setup: setup.unwrap_or(Setup::plain(*shards)),
+            journal: *journal,
             producers: *producers,
             close_after: moment.close_after(),
             only_open: only_opens,
@@ -288,6 +296,9 @@ impl Summary {
             self.changed += u64::from(matches!(entry.event, Event::Changed { .. }));
             self.trimmed += u64::from(matches!(entry.event, Event::Changed { start: 1.., .. }));
             self.acked += u64::from(matches!(entry.event, Event::Acked { .. }));
+            if let Event::Journaled(used) = entry.event {
+                self.journal += used;
+            }
         }
     }
 }
@@ -310,6 +321,9 @@ impl fmt::Display for Summary {
         )?;
         writeln!(f, "  {trimmed} prefix truncations advanced the start of a log")?;
         writeln!(f, "  {recovered} partitions had data above the durable mark")?;
+        if self.journal != JournalUse::default() {
+            writeln!(f, "  {}", self.journal)?;
+        }
         write!(f, "  {cut_bytes} bytes truncated, {quarantined} files in quarantine")
     }
 }

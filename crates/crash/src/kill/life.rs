@@ -11,12 +11,14 @@ use corelog::{Ack, Engine, PartitionId};
 
 use crate::changes::{Operator, look};
 use crate::content::{BatchKey, Content};
+use crate::damage;
 use crate::judge::{open_after_crash, small_engine};
 use crate::ledger::Event;
 use crate::random::Random;
 use crate::runtime;
+use crate::setup::{JournalUse, Setup};
 
-use super::{STREAM, partitions, producer, reader, topics};
+use super::{STREAM, content, partitions, producer, reader, topics};
 use crate::topics::create_topic;
 
 /// A life offers about so many bytes, then it idles: directories stay small.
@@ -40,9 +42,12 @@ pub struct Life {
     /// Partitions of each topic.
     #[arg(long)]
     pub partitions: u32,
-    /// Shards of the engine.
+    /// How the engine is opened.
+    #[command(flatten)]
+    pub setup: Setup,
+    /// The campaign uses journals, even if this life does not.
     #[arg(long)]
-    pub shards: usize,
+    pub journal: bool,
     /// Producers of each kind.
     #[arg(long)]
     pub producers: u32,
@@ -67,16 +72,17 @@ pub(super) struct Stage {
 impl Life {
     /// The arguments that make the same life of a process.
     pub(super) fn to_args(&self) -> Vec<String> {
-        let Life { data, seed, life, partitions, shards, producers, close_after, only_open } = self;
+        let Life { data, seed, life, partitions, producers, close_after, only_open, .. } = self;
         let mut args = vec![
             format!("--data={}", data.display()),
             format!("--seed={seed}"),
             format!("--life={life}"),
             format!("--partitions={partitions}"),
-            format!("--shards={shards}"),
             format!("--producers={producers}"),
             runtime::flag(),
         ];
+        args.extend(self.setup.to_args());
+        args.extend(self.journal.then(|| "--journal".to_owned()));
         args.extend(close_after.map(|answers| format!("--close-after={answers}")));
         args.extend(only_open.then(|| "--only-open".to_owned()));
         args
@@ -84,13 +90,20 @@ impl Life {
 
     /// Lives, saying everything on the standard output, until it is killed or has closed.
     pub fn run(&self) {
+        if self.journal {
+            damage::listen();
+        }
         Event::Opening.print();
-        let engine = match open_after_crash(&small_engine(&self.data, self.shards)) {
+        let builder = self.setup.apply(small_engine(&self.data, self.setup.shards));
+        let engine = match open_after_crash(&builder) {
             Ok(engine) => engine,
             Err(error) => {
                 return Event::Broken(format!("cannot open the engine: {error}")).print();
             }
         };
+        if self.journal {
+            Event::Journaled(JournalUse::at_startup(&engine)).print();
+        }
         if self.only_open {
             Event::Opened.print();
             sleep_for_ever();
@@ -107,10 +120,13 @@ impl Life {
                 Err(error) => return Event::Broken(format!("{partition}: {error}")).print(),
             }
         }
-        let content = Content::new(self.seed);
+        let content = content(self.seed, self.journal);
         match look(&engine.client(), content) {
             Ok(found) => Event::Found(found).print(),
             Err(what) => return Event::Broken(what).print(),
+        }
+        if let Some(event) = damage::reported() {
+            return Event::Broken(format!("corruption after a kill: {event}")).print();
         }
         Event::Opened.print();
         let stage = Arc::new(Stage {
@@ -144,6 +160,10 @@ impl Life {
                 Event::Broken(what).print();
             }
         }));
+        if self.setup.journal_bytes.is_some() {
+            let (client, own) = (engine.client(), Arc::clone(stage));
+            threads.push(thread::spawn(move || JournalUse::report(&client, || own.is_over())));
+        }
         let Some(answers) = self.close_after else { sleep_for_ever() };
         while stage.answers.load(Ordering::Relaxed) < answers && stage.has_room() {
             thread::sleep(LOOK);

@@ -25,8 +25,16 @@ use std::time::Duration;
 
 use corelog::{PartitionId, TopicConfig};
 
+use crate::content::Content;
+use crate::setup::journal_content;
+
 /// The stream of all topics.
 const STREAM: u32 = 0;
+
+/// What is appended in the directory of `seed`.
+fn content(seed: u64, journal: bool) -> Content {
+    if journal { journal_content(seed) } else { Content::new(seed) }
+}
 
 /// The topics: every way in which a log is written. All have the smallest segments, so that rolls
 /// happen all the time.

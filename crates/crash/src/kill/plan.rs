@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use crate::random::Random;
+use crate::setup::Setup;
 
 /// When a life is ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -30,16 +31,18 @@ pub(super) const LIVES_MAX: usize = 6;
 pub(super) struct Planned {
     pub(super) moment: Moment,
     pub(super) only_opens: bool,
+    /// `None`: the campaign's shard count, without a journal.
+    pub(super) setup: Option<Setup>,
 }
 
 /// One round: lives on the same directory, one after the other; then the judge.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Plan {
     pub(super) lives: Vec<Planned>,
-    /// Whether the judge opens a second time.
-    pub(super) reopen: bool,
-    /// Shards of the judge's engine.
-    pub(super) judge_shards: usize,
+    /// How the judge opens a second time, if it does.
+    pub(super) reopen: Option<Setup>,
+    /// How the judge opens the engine.
+    pub(super) judge: Setup,
 }
 
 impl Plan {
@@ -49,17 +52,36 @@ impl Plan {
         // Opening takes some 20 ms, and ten times as long where the topics are created.
         let opening = Duration::from_millis(if round == 0 { 300 } else { 30 });
         let moment = Moment::draw(&mut random, opening);
-        let mut lives = vec![Planned { moment, only_opens: false }];
+        let mut lives = vec![Planned { moment, only_opens: false, setup: None }];
         while lives.len() < LIVES_MAX && random.once_in(3) {
             let only_opens = random.once_in(2);
             let moment = match only_opens {
                 true => Moment::Opening(below(&mut random, Duration::from_millis(25))),
                 false => Moment::draw(&mut random, Duration::from_millis(30)),
             };
-            lives.push(Planned { moment, only_opens });
+            lives.push(Planned { moment, only_opens, setup: None });
         }
-        let (reopen, judge_shards) = (random.once_in(4), random.between(1, 3) as usize);
-        Plan { lives, reopen, judge_shards }
+        let (reopens, shards) = (random.once_in(4), random.between(1, 3) as usize);
+        let reopen = reopens.then_some(Setup::plain(shards + 1));
+        Plan { lives, reopen, judge: Setup::plain(shards) }
+    }
+
+    /// The same round with a drawn setup for each opening.
+    pub(super) fn with_journal(seed: u64, round: u64) -> Plan {
+        let (mut plan, mut random) = (Plan::draw(seed, round), Random::of(&[seed, round, 1]));
+        for life in &mut plan.lives {
+            life.setup = Some(Setup::draw(&mut random));
+            match &mut life.moment {
+                // Startup also replays, removes and creates the journals.
+                Moment::Opening(after) => *after *= 2,
+                // Long enough for several laps.
+                Moment::Answer(answers, _) | Moment::Closing(answers, _) => *answers *= 3,
+                Moment::Change(..) | Moment::Running(_) | Moment::Closed(_) => {}
+            }
+        }
+        plan.judge = Setup::draw(&mut random);
+        plan.reopen = plan.reopen.map(|_| Setup::draw(&mut random));
+        plan
     }
 }
 

@@ -7,6 +7,7 @@ use corelog::{Ack, PartitionId, TopicConfig};
 
 use crate::content::Content;
 use crate::random::Random;
+use crate::setup::{Setup, journal_content};
 
 /// The engine and its load in one round.
 #[derive(Debug, Clone)]
@@ -32,17 +33,20 @@ pub struct Plan {
     pub durable_percent: u64,
     /// Beside all that, topics of a stream of their own are changed.
     pub changes: bool,
+    /// Journals are used, and each start draws its [`Setup`] instead of using `shards`.
+    pub journal: bool,
 }
 
 impl Plan {
     /// The plan of `seed`.
-    pub fn draw(seed: u64) -> Plan {
+    pub fn draw(seed: u64, journal: bool) -> Plan {
         let mut random = Random::of(&[seed, 1]);
         let content = Content::new(seed).bytes_max(random.pick(&[4 << 10, 30 << 10, 300 << 10]));
+        let content = if journal { journal_content(seed) } else { content };
         // A flush makes everything durable that was answered before it, whoever asked for it. So a
         // sync that is missing in one partition shows best where no other syncs.
         let topics: &[bool] = random.pick(&[&[false], &[false], &[true], &[false, true]]);
-        let partitions = random.pick(&[1, 1, 2]);
+        let partitions = random.pick(if journal { &[1, 2, 4] } else { &[1, 1, 2] });
         let lives = random.pick(&[1, 1, 2, 3]);
         Plan {
             content,
@@ -56,7 +60,36 @@ impl Plan {
             durable_percent: random.pick(&[2, 10, 30, 90]),
             // What they sync hides what others do not.
             changes: random.once_in(3),
+            journal,
         }
+    }
+
+    /// How the writer opens the engine in life number `life`. The last life always has journals.
+    pub fn setup(&self, life: usize) -> Setup {
+        if !self.journal {
+            return Setup::plain(self.shards);
+        }
+        let mut random = Random::of(&[self.content.seed(), 4, life as u64]);
+        loop {
+            let setup = Setup::draw(&mut random);
+            if setup.journal_bytes.is_some() || life + 1 < self.lives.len() {
+                return setup;
+            }
+        }
+    }
+
+    /// How the checker opens an image, and then opens it again. `image` tells images apart.
+    pub fn checker_setups(&self, image: u64) -> [Setup; 2] {
+        let mut random = Random::of(&[self.content.seed(), 5, image]);
+        match self.journal {
+            true => [Setup::draw(&mut random), Setup::draw(&mut random)],
+            false => [Setup::plain(self.shards), Setup::plain(self.shards + 1)],
+        }
+    }
+
+    /// A producer's pause after each append. Bursts would bypass the journal.
+    pub fn pause(&self) -> Duration {
+        Duration::from_micros(if self.journal { 700 } else { 0 }) * self.producers
     }
 
     /// All partitions, and whether their topic enforces syncs.

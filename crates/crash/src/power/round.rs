@@ -16,7 +16,7 @@ use super::plan::Plan;
 use super::tally::{Tally, parse_verdict};
 use super::watch::{Ended, Said, Until, watch};
 use crate::judge::Verdict;
-use crate::ledger::Ledger;
+use crate::ledger::{Event, Ledger};
 use crate::random::Random;
 use crate::runtime;
 
@@ -26,6 +26,9 @@ pub(super) const PATIENCE: Duration = Duration::from_secs(120);
 const BYTES_MAX: u64 = 48 << 20;
 /// Cuts of cuts of cuts of a recording.
 const DEPTH_MAX: usize = 3;
+
+/// Ends the command line and the kept description of a run with journals.
+const JOURNAL_WORDS: &str = " --journal";
 
 /// What all rounds share.
 #[derive(Debug)]
@@ -44,6 +47,8 @@ pub struct Rig {
     pub cuts: usize,
     /// The rig's canary: so many flushes before each cut did nothing.
     pub lies: usize,
+    /// The engine uses journals.
+    pub journal: bool,
 }
 
 /// Why a round ended early.
@@ -81,10 +86,15 @@ impl Rig {
     /// # Errors
     /// A broken promise, or trouble with the machine.
     pub fn round(&self, seed: u64, tally: &mut Tally) -> Result<(), Failed> {
-        let plan = Plan::draw(seed);
+        let plan = Plan::draw(seed, self.journal);
         let recorded = self.record(seed, &plan)?;
         tally.recordings += 1;
         tally.answers += recorded.said.promises().len() as u64;
+        for entry in &recorded.said.entries {
+            if let Event::Journaled(used) = entry.event {
+                tally.journal += used;
+            }
+        }
         let mut random = Random::of(&[seed, 3]);
         for _ in 0..self.cuts {
             self.cut(seed, &plan, &recorded, &mut random, tally)?;
@@ -102,6 +112,7 @@ impl Rig {
         let until = Until { patience: PATIENCE, opened, bytes: BYTES_MAX };
         let mut command = Command::new(&self.program);
         command.arg(runtime::flag()).arg("write").arg(seed.to_string()).arg(point.join("data"));
+        command.args(self.journal_flag());
         let ended = watch(&mut command, &recording, until)
             .map_err(|error| Trouble::new("run", &self.program, &error))?;
         if ended.hung || ended.status.is_some_and(|status| !status.success()) {
@@ -191,7 +202,7 @@ impl Rig {
             .map_err(|error| Trouble::new("write a ledger in", &self.work, &error))?;
         let mut command = Command::new(&self.program);
         command.arg(runtime::flag()).arg("verify").arg(plan.content.seed().to_string());
-        command.arg(point.join("data")).arg(ledger.path());
+        command.arg(point.join("data")).arg(ledger.path()).args(self.journal_flag());
         let until = Until { patience: PATIENCE, opened: None, bytes: u64::MAX };
         let ended = watch(&mut command, &recording, until)
             .map_err(|error| Trouble::new("run", &self.program, &error))?;
@@ -224,13 +235,20 @@ impl Rig {
     /// Keeps what is needed to judge once more.
     fn keep(&self, case: &Case<'_>) -> Result<(), Trouble> {
         let dir = self.kept(case.seed);
+        let about = format!("{} {}{}\n", self.fs.name(), case.seed, self.journal_words());
         let kept = fs::create_dir_all(&dir)
             .and_then(|()| case.image.save(&dir.join("image")))
             .and_then(|()| write_ledger(case.ledger, &dir.join("ledger")))
-            .and_then(|()| {
-                fs::write(dir.join("about"), format!("{} {}\n", self.fs.name(), case.seed))
-            });
+            .and_then(|()| fs::write(dir.join("about"), about));
         kept.map_err(|error| Trouble::new("keep a failure in", &dir, &error))
+    }
+
+    fn journal_flag(&self) -> Option<&'static str> {
+        self.journal.then_some("--journal")
+    }
+
+    fn journal_words(&self) -> &'static str {
+        if self.journal { JOURNAL_WORDS } else { "" }
     }
 
     fn kept(&self, seed: u64) -> PathBuf {
@@ -259,9 +277,10 @@ impl Rig {
         }
         report += &format!(
             "\n  rerun this seed (timing will differ): corelog-powercut run --fs {} --seed \
-             {seed} --rounds 1 --cuts {}\n  (add {} to either command)",
+             {seed} --rounds 1 --cuts {}{}\n  (add {} to either command)",
             self.fs.name(),
             self.cuts,
+            self.journal_words(),
             runtime::flag()
         );
         report
@@ -283,7 +302,9 @@ struct Case<'a> {
 pub fn replay(program: &Path, work: &Path, dir: &Path) -> Result<(), Failed> {
     let unreadable = |error: &dyn fmt::Display| Trouble::new("read what was kept in", dir, error);
     let about = fs::read_to_string(dir.join("about")).map_err(|error| unreadable(&error))?;
-    let (fs, seed) = about.trim().split_once(' ').ok_or_else(|| unreadable(&about))?;
+    let journal = about.trim().ends_with(JOURNAL_WORDS);
+    let words = about.trim().trim_end_matches(JOURNAL_WORDS);
+    let (fs, seed) = words.split_once(' ').ok_or_else(|| unreadable(&about))?;
     let fs = [FileSystem::Ext4, FileSystem::Xfs].into_iter().find(|known| known.name() == fs);
     let fs = fs.ok_or_else(|| unreadable(&about))?;
     let seed: u64 = seed.parse().map_err(|_| unreadable(&about))?;
@@ -298,9 +319,10 @@ pub fn replay(program: &Path, work: &Path, dir: &Path) -> Result<(), Failed> {
         pristine: image.clone(),
         cuts: 1,
         lies: 0,
+        journal,
     };
     let case = Case { seed, cuts: &[], image: &image, ledger: &ledger };
-    rig.judge(&Plan::draw(seed), &case).map(drop)
+    rig.judge(&Plan::draw(seed, journal), &case).map(drop)
 }
 
 fn write_ledger(ledger: &Ledger, path: &Path) -> std::io::Result<()> {

@@ -3,6 +3,7 @@
 use std::fmt;
 
 use crate::judge::Verdict;
+use crate::setup::JournalUse;
 
 /// What rounds have done, summed up.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -25,12 +26,15 @@ pub struct Tally {
     pub cut_bytes: u64,
     /// Files that went to quarantine.
     pub quarantined: u64,
+    /// How much the journals were used.
+    pub journal: JournalUse,
 }
 
 impl Tally {
     /// An image was judged.
     pub(super) fn add(&mut self, verdict: &Verdict) {
-        let Verdict { batches, recovered, cut_bytes, quarantined } = verdict;
+        let Verdict { batches, recovered, cut_bytes, quarantined, replayed } = verdict;
+        self.journal.replayed += replayed;
         self.batches += batches;
         self.recovered += recovered;
         self.cut_bytes += cut_bytes;
@@ -56,22 +60,26 @@ impl fmt::Display for Tally {
             " {recovered} partitions recovered, {cut_bytes} bytes truncated, {quarantined} files \
              in"
         )?;
-        f.write_str(" quarantine")
+        f.write_str(" quarantine")?;
+        if self.journal != JournalUse::default() {
+            write!(f, "; {}", self.journal)?;
+        }
+        Ok(())
     }
 }
 
 /// The last line of a process that judged, and found everything in order.
 pub fn verdict_line(verdict: &Verdict) -> String {
-    let Verdict { batches, recovered, cut_bytes, quarantined } = verdict;
-    format!("verdict {batches} {recovered} {cut_bytes} {quarantined}")
+    let Verdict { batches, recovered, cut_bytes, quarantined, replayed } = verdict;
+    format!("verdict {batches} {recovered} {cut_bytes} {quarantined} {replayed}")
 }
 
 /// Reads what [`verdict_line`] wrote; `None`: another line.
 pub(super) fn parse_verdict(line: &str) -> Option<Verdict> {
     let numbers = line.strip_prefix("verdict ")?.split(' ').map(str::parse);
     let numbers: Vec<u64> = numbers.collect::<Result<_, _>>().ok()?;
-    let [batches, recovered, cut_bytes, quarantined] = numbers[..] else { return None };
-    Some(Verdict { batches, recovered, cut_bytes, quarantined })
+    let [batches, recovered, cut_bytes, quarantined, replayed] = numbers[..] else { return None };
+    Some(Verdict { batches, recovered, cut_bytes, quarantined, replayed })
 }
 
 #[cfg(test)]
@@ -80,9 +88,11 @@ mod tests {
 
     #[test]
     fn a_verdict_is_read_as_it_was_written() {
-        let verdict = Verdict { batches: 1, recovered: 2, cut_bytes: 3, quarantined: u64::MAX };
+        let verdict =
+            Verdict { batches: 1, recovered: 2, cut_bytes: 3, quarantined: u64::MAX, replayed: 5 };
         assert_eq!(parse_verdict(&verdict_line(&verdict)), Some(verdict));
-        for other in ["", "verdict", "verdict 1 2 3", "verdict 1 2 3 4 5", "verdict 1 2 3 x"] {
+        for other in ["", "verdict", "verdict 1 2 3 4", "verdict 1 2 3 4 5 6", "verdict 1 2 3 4 x"]
+        {
             assert_eq!(parse_verdict(other), None, "{other}");
         }
     }

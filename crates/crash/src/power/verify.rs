@@ -33,7 +33,8 @@ fn hold(plan: &Plan, dir: &Path, ledger: &Ledger) -> Result<Verdict, Broken> {
     history.record(ledger)?;
     history.crashed(Crash::PowerCut);
     let created = ledger.entries.iter().any(|entry| entry.event == Event::Opened);
-    let checks = Checks { shards: plan.shards, append: true, reopen: true };
+    let [setup, again] = plan.checker_setups(ledger.entries.len() as u64);
+    let checks = Checks { setup, append: true, reopen: Some(again) };
     let verdict = judge_aloud(&mut history, dir, checks, &mut |history| say(history, created))?;
     // It appended to every partition that the engine knows.
     if created

@@ -3,6 +3,7 @@
 
 use std::collections::VecDeque;
 use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -16,6 +17,7 @@ use crate::content::BatchKey;
 use crate::judge::small_engine;
 use crate::ledger::Event;
 use crate::random::Random;
+use crate::setup::JournalUse;
 use crate::topics::create_topic;
 
 /// The operator appends so many bytes in a life.
@@ -28,7 +30,8 @@ const CHANGED_BYTES: u64 = 4 << 20;
 pub fn write(plan: &Plan, dir: &Path) -> Result<(), String> {
     for (life, lasts) in plan.lives.iter().enumerate() {
         Event::Opening.print();
-        let engine = small_engine(dir, plan.shards).open().map_err(|error| error.to_string())?;
+        let builder = plan.setup(life).apply(small_engine(dir, plan.shards));
+        let engine = builder.open().map_err(|error| error.to_string())?;
         let client = engine.client();
         if life == 0 {
             for (config, topic) in plan.topics.iter().zip(0..) {
@@ -54,6 +57,7 @@ pub fn write(plan: &Plan, dir: &Path) -> Result<(), String> {
 
 /// Appends from all producers until `end`.
 fn produce(plan: &Plan, client: &Client, life: u32, end: Instant) -> Result<(), String> {
+    let is_over = AtomicBool::new(false);
     thread::scope(|scope| {
         let mut threads = Vec::new();
         for (partition, enforce_fsync) in plan.partitions() {
@@ -69,11 +73,17 @@ fn produce(plan: &Plan, client: &Client, life: u32, end: Instant) -> Result<(), 
                 threads.push(scope.spawn(move || producer.run(life, end)));
             }
         }
+        if plan.journal {
+            scope.spawn(|| JournalUse::report(client, || is_over.load(Ordering::Relaxed)));
+        }
         if plan.changes {
             let operator = Operator::new(client, plan.content, life, CHANGED_BYTES);
             threads.push(scope.spawn(move || operator.run(|| Instant::now() >= end)));
         }
-        threads.into_iter().try_for_each(|thread| thread.join().map_err(|_| "a panic")?)
+        let ended =
+            threads.into_iter().try_for_each(|thread| thread.join().map_err(|_| "a panic")?);
+        is_over.store(true, Ordering::Relaxed);
+        ended
     })
 }
 
@@ -105,6 +115,7 @@ impl Producer<'_> {
             while self.waiting.len() >= self.plan.window {
                 self.hear()?;
             }
+            thread::sleep(self.plan.pause());
             if random.once_in(50) {
                 self.look(&mut random)?;
             }

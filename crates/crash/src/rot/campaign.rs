@@ -13,12 +13,15 @@ use std::time::{Duration, Instant};
 
 use corelog::Engine;
 use corelog::error::OpenError;
+use corelog_format::JOURNAL_DIR;
 
 use crate::random::Random;
+use crate::setup::{JournalUse, Setup};
 
 use super::case::Case;
-use super::dumped::dumped;
+use super::dumped::{Dumped, dumped};
 use super::expect::Expect;
+use super::journal_wound::{self, ACCEPT_LOSS};
 use super::judge::{self, Opening, Trial};
 use super::misplaced;
 use super::specimen::Specimen;
@@ -29,6 +32,8 @@ use super::wound::{self, ENGINE_FILES};
 const PATIENCE: Duration = Duration::from_secs(60);
 /// One round in so many harms the engine's own files.
 const ENGINE_ROUNDS: u64 = 5;
+/// So many of those rounds harm a journal, if the specimen has any.
+const JOURNAL_ROUNDS: u64 = 3;
 /// Openings of a harmed data directory, one after the other.
 const LIVES: u32 = 2;
 
@@ -51,6 +56,14 @@ pub struct Outcome {
     pub openings: u64,
     /// Cases of the engine's own files that it refused to open with, naming the file.
     pub refusals: u64,
+    /// What the specimen's writer journaled, and what the openings replayed.
+    pub journal: JournalUse,
+    /// Cases that harmed a journal.
+    pub journal_cases: u64,
+    /// Those after which lost batches were reported as corrupt.
+    pub gaps: u64,
+    /// Those after which partitions were read-only until the loss was accepted.
+    pub doubts: u64,
 }
 
 /// A case that was not as it should be.
@@ -80,7 +93,8 @@ impl<'a> Campaign<'a> {
         failures_max: usize,
     ) -> io::Result<Campaign<'a>> {
         let working = Working::of(&specimen.dir, scratch)?;
-        let (rng, outcome, failures) = (Random::new(seed), Outcome::default(), Vec::new());
+        let outcome = Outcome { journal: specimen.journal_use, ..Outcome::default() };
+        let (rng, failures) = (Random::new(seed), Vec::new());
         Ok(Campaign { specimen, working, rng, outcome, failures, failures_max })
     }
 
@@ -102,6 +116,12 @@ impl<'a> Campaign<'a> {
         for round in 0..rounds {
             if self.is_over() || until.is_some_and(|until| Instant::now() >= until) {
                 break;
+            }
+            if !self.specimen.journals.is_empty() && round % ENGINE_ROUNDS < JOURNAL_ROUNDS {
+                let nth = self.outcome.journal_cases;
+                let case = journal_wound::drawn(self.specimen, &mut self.rng, nth);
+                self.one(case);
+                continue;
             }
             let mut cases = Vec::new();
             let of_engine = round % ENGINE_ROUNDS == ENGINE_ROUNDS - 1;
@@ -128,6 +148,7 @@ impl<'a> Campaign<'a> {
         let (specimen, rng) = (self.specimen, &mut self.rng);
         let mut cases = misplaced::every(specimen, rng, false);
         cases.extend(misplaced::every(specimen, rng, true));
+        cases.extend(journal_wound::every(specimen, rng));
         cases.extend(wound::every_of_engine(specimen, rng)?);
         cases.extend(wound::every(specimen)?);
         while !cases.is_empty() && !self.is_over() {
@@ -137,7 +158,7 @@ impl<'a> Campaign<'a> {
         Ok(())
     }
 
-    /// One case alone.
+    /// One case alone. It must [fit](Case::fits) the specimen.
     pub fn one(&mut self, case: Case) {
         self.pack(vec![case]);
     }
@@ -187,6 +208,8 @@ impl<'a> Campaign<'a> {
             let applied = case.apply(self.specimen, self.working.dir());
             applied.map_err(|error| rig(&case.to_string(), &error))?;
         }
+        // It expects something of every partition, so it has the round to itself.
+        let of_journal = round.first().and_then(|(case, _)| case.of_journal());
         // Which case a partition's failure belongs to.
         let mut blame: BTreeMap<usize, (String, &Expect)> = BTreeMap::new();
         for (case, expects) in round {
@@ -203,28 +226,57 @@ impl<'a> Campaign<'a> {
                 Some((case, expect)) => (case, expect),
                 None => (of_all.clone(), &untouched),
             };
-            let dumped = dumped(self.working.dir(), partition);
+            let dumped = match of_journal {
+                // The partition's own files are intact.
+                Some(_) => Dumped::Nothing,
+                None => dumped(self.working.dir(), partition),
+            };
             trials.push((case, Trial::new(partition, expect, dumped)));
         }
+        // From the case alone, so that replaying it opens the engine in the same ways.
+        let mut setups = Random::of(&of_all.bytes().map(u64::from).collect::<Vec<_>>());
+        let has_journals = !self.specimen.journals.is_empty();
+        let mut setup = || match (has_journals, of_journal) {
+            (false, _) => Setup::plain(1),
+            // Damage to a partition's files is judged by the opening's report.
+            (true, None) => Setup::draw(&mut setups).eager(),
+            (true, Some(_)) => Setup::draw(&mut setups),
+        };
         for _ in 0..LIVES {
-            if !self.live(&mut trials, alone, &of_all)? {
+            if !self.live(&mut trials, setup(), alone, &of_all)? {
                 break;
             }
         }
-        Ok(())
+        let Some(wound) = of_journal else { return Ok(()) };
+        let expects = || round.iter().flat_map(|(_, all)| all).map(|(_, expect)| expect);
+        self.outcome.journal_cases += 1;
+        self.outcome.gaps += u64::from(expects().any(|expect| expect.has_journal_gap));
+        if expects().any(|expect| expect.is_in_doubt) {
+            self.outcome.doubts += 1;
+            let accept = self.working.dir().join(JOURNAL_DIR).join(ACCEPT_LOSS);
+            std::fs::create_dir(accept).map_err(|error| rig(&of_all, &error))?;
+            trials.iter_mut().for_each(|(_, trial)| trial.accept_loss());
+            self.live(&mut trials, setup(), alone, &of_all)?;
+        }
+        let remains = wound.check_remains(self.specimen, self.working.dir());
+        remains.map_err(|why| Failure { case: of_all, why })
     }
 
     /// One life of all partitions; false where the engine refused to open with good reason.
     fn live(
         &mut self,
         trials: &mut [(String, Trial<'_>)],
+        setup: Setup,
         alone: Option<&Case>,
         of_all: &str,
     ) -> Result<bool, Failure> {
-        let failed = |case: &str, why: String| Failure { case: case.to_owned(), why };
+        let failed = |case: &str, why: String| Failure {
+            case: case.to_owned(),
+            why: format!("{why}\n  opened with {setup:?}"),
+        };
         let panics = PANICS.load(Ordering::SeqCst);
         self.outcome.openings += 1;
-        let engine = match judge::builder(self.working.dir()).open() {
+        let engine = match setup.apply(judge::builder(self.working.dir())).open() {
             Ok(engine) => engine,
             Err(error) => {
                 self.outcome.refusals += 1;
@@ -234,9 +286,10 @@ impl<'a> Campaign<'a> {
             }
         };
         let client = engine.client();
+        self.outcome.journal += JournalUse::at_startup(&engine);
         for (case, trial) in trials {
-            let life =
-                trial.live(&client, self.working.dir(), &opening(&engine, trial), &mut self.rng);
+            let opening = if setup.lazy { Opening::Deferred } else { opening(&engine, trial) };
+            let life = trial.live(&client, self.working.dir(), &opening, &mut self.rng);
             life.map_err(|why| failed(case, format!("{}: {why}", trial.id())))?;
         }
         engine.close_blocking().map_err(|error| failed(of_all, format!("the close: {error}")))?;

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
 use super::expect::Expect;
+use super::journal_wound::JournalWound;
 use super::misplaced::Misplaced;
 use super::specimen::Specimen;
 use super::wound::Wound;
@@ -18,13 +19,27 @@ pub struct Case(pub(super) Harm);
 pub(super) enum Harm {
     Wound(Wound),
     Misplaced(Misplaced),
+    Journal(JournalWound),
 }
 
 impl Case {
+    /// False if it damages a journal that `specimen` does not have.
+    pub fn fits(&self, specimen: &Specimen) -> bool {
+        self.of_journal().is_none_or(|wound| wound.fits(specimen))
+    }
+
+    pub(super) fn of_journal(&self) -> Option<&JournalWound> {
+        match &self.0 {
+            Harm::Journal(wound) => Some(wound),
+            Harm::Wound(_) | Harm::Misplaced(_) => None,
+        }
+    }
+
     pub(super) fn apply(&self, specimen: &Specimen, dir: &Path) -> io::Result<()> {
         match &self.0 {
             Harm::Wound(wound) => wound.apply(dir),
             Harm::Misplaced(misplaced) => misplaced.apply(specimen, dir),
+            Harm::Journal(wound) => wound.apply(specimen, dir),
         }
     }
 
@@ -33,6 +48,7 @@ impl Case {
         match &self.0 {
             Harm::Wound(wound) => vec![wound.file().to_owned()],
             Harm::Misplaced(misplaced) => misplaced.touches(specimen),
+            Harm::Journal(wound) => vec![wound.file(specimen)],
         }
     }
 
@@ -41,6 +57,7 @@ impl Case {
         match &self.0 {
             Harm::Wound(wound) => wound.expect(specimen).map(|one| vec![one]),
             Harm::Misplaced(misplaced) => misplaced.expect(specimen),
+            Harm::Journal(wound) => Some(wound.expect(specimen)),
         }
     }
 }
@@ -50,6 +67,7 @@ impl fmt::Display for Case {
         match &self.0 {
             Harm::Wound(wound) => wound.fmt(f),
             Harm::Misplaced(misplaced) => misplaced.fmt(f),
+            Harm::Journal(wound) => wound.fmt(f),
         }
     }
 }
@@ -60,6 +78,7 @@ impl FromStr for Case {
     fn from_str(text: &str) -> Result<Case, String> {
         let wound = Wound::parse(text).map(Harm::Wound);
         let harm = wound.or_else(|| Misplaced::parse(text).map(Harm::Misplaced));
+        let harm = harm.or_else(|| JournalWound::parse(text).map(Harm::Journal));
         harm.map(Case).ok_or_else(|| format!("unknown case {text:?}"))
     }
 }

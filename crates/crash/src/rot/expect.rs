@@ -22,6 +22,10 @@ pub(super) struct Expect {
     pub(super) may_warn: bool,
     /// A file went without a trace: what no mark calls durable may be missing without a word.
     pub(super) may_vanish: bool,
+    /// Journaled batches are lost and their offsets are known: the first opening must report them.
+    pub(super) has_journal_gap: bool,
+    /// A journal may have lost the partition's last batches: it must be read-only until that is accepted.
+    pub(super) is_in_doubt: bool,
 }
 
 impl Expect {

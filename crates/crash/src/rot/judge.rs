@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::path::Path;
 
-use corelog::error::{ControlError, FailureReason, PollError, Unavailable, storage};
-use corelog::stats::OpenReport;
+use corelog::error::{AppendError, ControlError, FailureReason, PollError, Unavailable, storage};
+use corelog::stats::{OpenDamage, OpenReport};
 use corelog::{Ack, Client, Engine, EngineBuilder, PartitionId, Poll};
 use corelog_format::BATCH_HEADER_LEN;
 
@@ -13,6 +13,7 @@ use crate::random::Random;
 
 use super::dumped::Dumped;
 use super::expect::Expect;
+use super::journal_wound::ACCEPT_LOSS;
 use super::specimen::{Partition, Stored, header, sent};
 
 /// Bytes of one poll.
@@ -40,11 +41,15 @@ pub(super) struct Trial<'a> {
     time: u64,
     appended: u64,
     is_first_life: bool,
+    /// A loss in its journal is not accepted yet.
+    is_in_doubt: bool,
 }
 
 /// How the opening of the partition went.
 pub(super) enum Opening<'a> {
     Clean,
+    /// It is opened on first use, so there is no report.
+    Deferred,
     Report(&'a OpenReport),
     Refused(&'a ControlError),
 }
@@ -73,11 +78,17 @@ impl<'a> Trial<'a> {
             time: partition.batches.last().map_or(0, |last| last.time),
             appended: 0,
             is_first_life: true,
+            is_in_doubt: expect.is_in_doubt,
         }
     }
 
     pub(super) fn id(&self) -> PartitionId {
         self.partition.id
+    }
+
+    /// The operator has accepted the loss in the journal.
+    pub(super) fn accept_loss(&mut self) {
+        self.is_in_doubt = false;
     }
 
     /// One life: everything is read, something is appended and read again. `dir` is the data
@@ -89,15 +100,19 @@ impl<'a> Trial<'a> {
         opening: &Opening<'_>,
         rng: &mut Random,
     ) -> Result<(), Broken> {
+        let is_doubt = |damage: &OpenDamage| self.is_in_doubt && *damage == OpenDamage::Journal;
         match opening {
             Opening::Refused(error) => return self.refused(client, error),
             Opening::Report(report) if report.created && !self.expect.may_begin_again => {
                 return Err(format!("it restarted empty although its files exist: {report:?}"));
             }
-            Opening::Report(report) if self.expect.is_harmless() && !report.damage.is_empty() => {
+            Opening::Report(report)
+                if self.expect.is_harmless() && !report.damage.iter().all(is_doubt) =>
+            {
                 return Err(format!("its log is intact but was reported as corrupt: {report:?}"));
             }
-            Opening::Clean | Opening::Report(_) => {}
+            Opening::Clean | Opening::Report(_) => self.reports_journal(report_of(opening))?,
+            Opening::Deferred => {}
         }
         let read = self.read(client, 0)?;
         if self.is_first_life {
@@ -107,9 +122,42 @@ impl<'a> Trial<'a> {
         for number in self.times(rng) {
             self.look_up(client, number, &read)?;
         }
-        self.append(client, &read)?;
+        match self.is_in_doubt {
+            true => self.stays_read_only(client)?,
+            false => self.append(client, &read)?,
+        }
         self.is_first_life = false;
         Ok(())
+    }
+
+    /// The opening reports what the journal has lost.
+    fn reports_journal(&self, report: Option<&OpenReport>) -> Result<(), Broken> {
+        let damage = report.map_or(&[][..], |report| &report.damage);
+        let is_gap = |damage: &OpenDamage| matches!(damage, OpenDamage::JournaledBatches { .. });
+        if self.is_first_life && self.expect.has_journal_gap && !damage.iter().any(is_gap) {
+            return Err(format!("lost journaled batches were not reported: {report:?}"));
+        }
+        let is_reported = damage.contains(&OpenDamage::Journal);
+        match is_reported == self.is_in_doubt {
+            true => Ok(()),
+            false => Err(format!("a doubt is due: {}; reported: {report:?}", self.is_in_doubt)),
+        }
+    }
+
+    /// Appends are refused with the remedy, also after reopening: they might reuse lost offsets.
+    fn stays_read_only(&self, client: &Client) -> Result<(), Broken> {
+        let id = self.partition.id;
+        let is_refused = || match client.append_blocking(id, sent(id, 0), Ack::Durable) {
+            Err(AppendError::Storage(error @ storage::AppendError::Poisoned(_)))
+                if error.to_string().contains(ACCEPT_LOSS) =>
+            {
+                Ok(())
+            }
+            other => Err(format!("batches may be lost, but an append returned {other:?}")),
+        };
+        is_refused()?;
+        let _ = client.reopen_partition_blocking(id);
+        is_refused()
     }
 
     /// What the dump calls clean is served whole, and what it calls harmed is named by the engine.
@@ -118,7 +166,7 @@ impl<'a> Trial<'a> {
             self.owed.iter().filter(|(_, stored)| !read.served.contains(&stored.base_offset));
         let (missing, named) = (missing.count(), !read.named.is_empty());
         let reported = match opening {
-            Opening::Clean => false,
+            Opening::Clean | Opening::Deferred => false,
             Opening::Refused(_) => true,
             Opening::Report(report) => {
                 let put_aside = !(report.ignored.is_empty() && report.quarantined.is_empty());
@@ -310,7 +358,7 @@ impl<'a> Trial<'a> {
                 // No file can be read there: whoever knows the segments goes on with the next one.
                 Err(PollError::Storage(storage::PollError::Io(_))) if self.expect.may_warn => {
                     let next = owed.values().find(|b| b.base_offset > at && b.segment > at);
-                    next.map(|batch| batch.segment)
+                    next.map(|batch| batch.segment.min(batch.base_offset))
                 }
                 Err(error) => return Err(format!("a poll at {at}: {error}")),
             };

@@ -6,6 +6,7 @@
 //! | a child process writes a data directory, and closes it or is killed | `specimen` |
 //! | what goes wrong: a bit, a sector | `wound` |
 //! | or a file that is missing, swapped, doubled, cut, grown, or none of ours | `misplaced` |
+//! | or damage to a journal, whose records `journal` locates | `journal_wound` |
 //! | what may be missing after it, and no more than that | `expect` |
 //! | a copy is harmed, and put right again for the next case | `working` |
 //! | the engine opens it twice; everything is read, by offset and by time, and appended to | `judge` |
@@ -20,6 +21,8 @@ mod campaign;
 mod case;
 mod dumped;
 mod expect;
+mod journal;
+mod journal_wound;
 mod judge;
 mod misplaced;
 mod specimen;

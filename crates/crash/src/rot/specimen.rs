@@ -3,19 +3,24 @@
 
 use std::fs;
 use std::io::{self, BufRead, BufReader, Write};
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
+use corelog::error::AppendError;
 use corelog::{Ack, Client, Engine, PartitionId, TopicConfig};
 use corelog_format::{
-    BATCH_HEADER_LEN, BatchHeader, ClockRecord, FileKind, Manifest, Mark, SLOT_LEN,
-    UnverifiedBatch, first_nonzero, parse_file_name,
+    BATCH_HEADER_LEN, BatchHeader, ClockRecord, FileKind, JOURNAL_BATCH_BYTES, Manifest, Mark,
+    SLOT_LEN, UnverifiedBatch, first_nonzero, parse_file_name,
 };
 
 use crate::content::{BatchKey, Content};
 use crate::runtime;
+use crate::setup::{JournalUse, Setup};
+
+use super::journal::{Journal, is_settled};
 
 /// Batches of each partition: two sealed segments of 1 MiB and a third of some 100 KiB.
 const BATCHES: u64 = 500;
@@ -31,6 +36,13 @@ const WINDOW: usize = 32;
 /// life where time stands.
 const AHEAD_US: u64 = 3_600_000_000;
 
+/// The writer of a specimen with journals. The late batches fill less than half of each, so none is drained.
+const JOURNALED: Setup = Setup { shards: 2, journal_bytes: Some(768 << 10), lazy: false };
+/// How long a journal's head may take to catch up; it is stored each second.
+const HEAD_PATIENCE: Duration = Duration::from_secs(30);
+/// The segment of a batch that is only in a journal: it comes after all others.
+const NO_SEGMENT: u64 = u64::MAX;
+
 /// How the life that wrote the data ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Ending {
@@ -45,12 +57,18 @@ pub enum Ending {
 pub struct Specimen {
     pub(super) dir: PathBuf,
     pub(super) partitions: Vec<Partition>,
+    /// By shard; none if it was written without.
+    pub(super) journals: Vec<Journal>,
+    /// How much its writer used them.
+    pub(super) journal_use: JournalUse,
 }
 
 /// One partition of it.
 #[derive(Debug)]
 pub(super) struct Partition {
     pub(super) id: PartitionId,
+    pub(super) incarnation: u64,
+    has_journal: bool,
     /// Its directory, below the data directory.
     pub(super) dir: PathBuf,
     /// All batches, in order.
@@ -72,6 +90,10 @@ pub(super) struct Stored {
 }
 
 impl Stored {
+    pub(super) fn is_in_segment(&self) -> bool {
+        self.segment != NO_SEGMENT
+    }
+
     pub(super) fn position_end(&self) -> u64 {
         self.position + self.bytes.len() as u64
     }
@@ -112,35 +134,60 @@ pub(super) fn sent(id: PartitionId, number: u64) -> Bytes {
     Content::new(SEED).bytes_max(BATCH_BYTES).batch(id, BatchKey::new(0, 0, number as u32))
 }
 
+/// Batch `number` of a specimen. With journals some are too large for them, which drains the partition:
+/// all partitions before the late batches, and one of each shard after them.
+fn written(id: PartitionId, number: u64, journal: bool) -> Bytes {
+    let ends_drained = (id.stream, id.topic) == (0, 0) && id.partition < 2;
+    let is_large = number == BATCHES - LATE - 1 || (number == BATCHES - 1 && ends_drained);
+    if !(journal && is_large) {
+        return sent(id, number);
+    }
+    let content = Content::new(SEED).bytes_max(100 << 10);
+    let mut batches = (0..).map(|nth| content.batch(id, BatchKey::new(1, number as u32, nth)));
+    batches.find(|batch| batch.len() >= JOURNAL_BATCH_BYTES).expect("some are that large")
+}
+
 /// The child's part: writes the directory, says so on standard output, and closes it, or waits to
 /// be killed.
 ///
 /// # Errors
 /// Whatever the engine answers; nothing is wrong with the disk, so there should be none.
-pub fn write_and_wait(dir: &Path, ending: Ending) -> Result<(), Box<dyn std::error::Error>> {
+pub fn write_and_wait(
+    dir: &Path,
+    ending: Ending,
+    journal: bool,
+) -> Result<(), Box<dyn std::error::Error>> {
     let now = SystemTime::now().duration_since(UNIX_EPOCH)?.as_micros() as u64;
     let mut clock = ClockRecord { sequence: 1, ceiling_us: now + AHEAD_US }.encode().to_vec();
     clock.resize(2 * SLOT_LEN, 0);
     fs::create_dir_all(dir)?;
     fs::write(dir.join("clock"), clock)?;
-    let engine = super::judge::builder(dir).open()?;
+    let setup = if journal { JOURNALED } else { Setup::plain(1) };
+    let engine = setup.apply(super::judge::builder(dir)).open()?;
     let client = engine.client();
     for (stream, topic, config) in topics() {
         crate::topics::create_topic(&client, stream, topic, config)?;
     }
-    for id in ids() {
-        append(&client, id, 0..BATCHES - LATE)?;
-    }
+    let append = if journal { append_in_turn } else { append_each };
+    append(&client, 0..BATCHES - LATE)?;
     std::thread::sleep(MARK_LAG);
-    for id in ids() {
-        append(&client, id, BATCHES - LATE..BATCHES)?;
-    }
+    append(&client, BATCHES - LATE..BATCHES)?;
+    let JournalUse { batches, laps, .. } = JournalUse::so_far(&client).unwrap_or_default();
     if ending == Ending::Clean {
         engine.close_blocking()?;
-        println!("written");
+        println!("written {batches} {laps}");
         return Ok(());
     }
-    println!("written");
+    let patience = Instant::now() + HEAD_PATIENCE;
+    for shard in (0..setup.shards).filter(|_| journal) {
+        while !is_settled(dir, shard)? {
+            if Instant::now() > patience {
+                return Err(format!("the head of journal {shard} does not catch up").into());
+            }
+            std::thread::sleep(Duration::from_millis(100));
+        }
+    }
+    println!("written {batches} {laps}");
     io::stdout().flush()?;
     wait_for_the_end(engine)
 }
@@ -151,18 +198,28 @@ fn wait_for_the_end(_open: Engine) -> ! {
     }
 }
 
-fn append(
-    client: &Client,
-    id: PartitionId,
-    numbers: std::ops::Range<u64>,
-) -> Result<(), Box<dyn std::error::Error>> {
+/// Fills one partition after the other.
+fn append_each(client: &Client, numbers: Range<u64>) -> Result<(), AppendError> {
     let numbers: Vec<u64> = numbers.collect();
-    for window in numbers.chunks(WINDOW) {
-        let calls: Vec<_> =
-            window.iter().map(|n| client.append(id, sent(id, *n), Ack::Written)).collect();
-        for call in calls {
-            call.wait()?;
+    for id in ids() {
+        for window in numbers.chunks(WINDOW) {
+            let calls: Vec<_> =
+                window.iter().map(|n| client.append(id, sent(id, *n), Ack::Written)).collect();
+            calls.into_iter().try_for_each(|call| call.wait().map(drop))?;
         }
+    }
+    Ok(())
+}
+
+/// Appends one batch to each partition at a time, slowly enough for all to go to the journals.
+fn append_in_turn(client: &Client, numbers: Range<u64>) -> Result<(), AppendError> {
+    for number in numbers {
+        let is_late = number + 1 >= BATCHES - LATE;
+        let level = if is_late { Ack::Durable } else { Ack::Written };
+        let append = |id| client.append(id, written(id, number, true), level);
+        let calls: Vec<_> = ids().into_iter().map(append).collect();
+        calls.into_iter().try_for_each(|call| call.wait().map(drop))?;
+        std::thread::sleep(Duration::from_millis(if is_late { 6 } else { 1 }));
     }
     Ok(())
 }
@@ -172,7 +229,12 @@ impl Specimen {
     ///
     /// # Errors
     /// The child failed, or what it wrote is not what it was told to.
-    pub fn make(parent: &Path, ending: Ending, program: &Path) -> io::Result<Specimen> {
+    pub fn make(
+        parent: &Path,
+        ending: Ending,
+        journal: bool,
+        program: &Path,
+    ) -> io::Result<Specimen> {
         let dir = parent.join("pristine");
         let end = match ending {
             Ending::Clean => "clean",
@@ -183,6 +245,7 @@ impl Specimen {
             .arg("write")
             .arg(&dir)
             .arg(end)
+            .args(journal.then_some("--journal"))
             .stdout(Stdio::piped())
             .spawn()?;
         let mut line = String::new();
@@ -191,20 +254,34 @@ impl Specimen {
             child.kill()?;
         }
         let status = child.wait()?;
-        match said {
-            Some(Ok(_)) if line == "written\n" => Specimen::read(dir),
+        let counts = line.trim_end().strip_prefix("written ").and_then(|rest| rest.split_once(' '));
+        let counts = counts.and_then(|(a, b)| a.parse().ok().zip(b.parse().ok()));
+        match (said, counts) {
+            (Some(Ok(_)), Some((batches, laps))) => {
+                Specimen::read(dir, journal, JournalUse { batches, laps, replayed: 0 })
+            }
             _ => Err(io::Error::other(format!("the writing child ended early: {status}"))),
         }
     }
 
-    fn read(dir: PathBuf) -> io::Result<Specimen> {
-        let partitions = ids().into_iter().map(|id| Partition::read(&dir, id));
-        Ok(Specimen { partitions: partitions.collect::<io::Result<_>>()?, dir })
+    fn read(dir: PathBuf, journal: bool, journal_use: JournalUse) -> io::Result<Specimen> {
+        let partitions = ids().into_iter().map(|id| Partition::read(&dir, id, journal));
+        let mut partitions = partitions.collect::<io::Result<Vec<_>>>()?;
+        let shards = if journal { JOURNALED.shards } else { 0 };
+        let read = |shard| Journal::read(&dir, (shard, shards), &mut partitions);
+        let journals = (0..shards).map(read).collect::<io::Result<_>>()?;
+        for Partition { id, batches, logs, .. } in &partitions {
+            let (batches, logs) = (batches.len(), logs.len());
+            if batches as u64 != BATCHES || logs < 3 {
+                return Err(io::Error::other(format!("{id}: {batches} batches in {logs} logs")));
+            }
+        }
+        Ok(Specimen { dir, partitions, journals, journal_use })
     }
 }
 
 impl Partition {
-    fn read(root: &Path, id: PartitionId) -> io::Result<Partition> {
+    fn read(root: &Path, id: PartitionId, has_journal: bool) -> io::Result<Partition> {
         let PartitionId { stream, topic, partition } = id;
         let dir = PathBuf::from(format!("streams/{stream}/topics/{topic}/partitions/{partition}"));
         let manifest = fs::read(root.join(&dir).join("manifest"))?;
@@ -220,16 +297,23 @@ impl Partition {
             }
         }
         logs.sort_unstable();
-        let mut read = Partition { id, dir, batches: Vec::new(), logs, mark: manifest.mark };
+        let Manifest { incarnation, mark, .. } = manifest;
+        let mut read =
+            Partition { id, incarnation, has_journal, dir, batches: Vec::new(), logs, mark };
         for (first, _) in read.logs.clone() {
             let bytes = fs::read(root.join(read.log(first)))?;
             read.walk(first, &bytes)?;
         }
-        if read.batches.len() as u64 != BATCHES || read.logs.len() < 3 {
-            let (batches, logs) = (read.batches.len(), read.logs.len());
-            return Err(io::Error::other(format!("{id}: {batches} batches in {logs} logs")));
-        }
         Ok(read)
+    }
+
+    /// The number of the batch in a journal's record. It is added if no segment has it.
+    pub(super) fn journaled(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        if let Some(number) = self.batches.iter().rposition(|batch| batch.bytes == bytes) {
+            return Ok(number);
+        }
+        self.walk(NO_SEGMENT, bytes)?;
+        Ok(self.batches.len() - 1)
     }
 
     /// Adds the batches of one log, each against what was sent.
@@ -240,7 +324,7 @@ impl Partition {
             let (batch, behind) = UnverifiedBatch::split_first(rest).map_err(io::Error::other)?;
             let batch = batch.verify().map_err(io::Error::other)?;
             let (header, bytes) = (*batch.header(), Bytes::copy_from_slice(batch.bytes()));
-            let sent = sent(self.id, self.batches.len() as u64);
+            let sent = written(self.id, self.batches.len() as u64, self.has_journal);
             let next = self.batches.last().map_or(0, |last| last.end_offset);
             if bytes[BATCH_HEADER_LEN..] != sent[BATCH_HEADER_LEN..] || header.base_offset != next {
                 return Err(io::Error::other(format!("{}: not what was sent", self.id)));

@@ -7,9 +7,10 @@ use corelog_crash::content::{BatchKey, Content};
 use corelog_crash::history::{Crash, History};
 use corelog_crash::judge::{Checks, Verdict, judge, small_engine};
 use corelog_crash::ledger::Event;
+use corelog_crash::setup::Setup;
 
 const P: PartitionId = PartitionId::new(0, 0, 0);
-const ALL: Checks = Checks { shards: 2, append: true, reopen: true };
+const ALL: Checks = Checks { setup: Setup::plain(2), append: true, reopen: Some(Setup::plain(3)) };
 const BATCHES: u32 = 40;
 
 fn key(nth: u32) -> BatchKey {

@@ -52,6 +52,8 @@ pub enum Kind {
     Index,
     /// A partition's manifest.
     Manifest,
+    /// A shard's journal.
+    Journal,
     /// The catalog.
     Catalog,
     /// The clock record.
@@ -158,6 +160,7 @@ impl Subject {
             _ if name.starts_with("manifest") => Kind::Manifest,
             _ if name.starts_with("catalog") => Kind::Catalog,
             _ if name.starts_with("clock") => Kind::Clock,
+            _ if name.ends_with(".journal") => Kind::Journal,
             _ if name.contains(".log") => Kind::Log,
             _ if name.contains(".index") => Kind::Index,
             _ => Kind::Other,
@@ -339,6 +342,7 @@ mod tests {
         assert_eq!(of(&format!("{partition}/00000000000000000000.index")), (Kind::Index, Some(7)));
         assert_eq!(of(&format!("{partition}/manifest")), (Kind::Manifest, Some(7)));
         assert_eq!(of(&format!("{partition}/quarantine/0.log.5")), (Kind::Other, Some(7)));
+        assert_eq!(of("journal/2.journal"), (Kind::Journal, None));
         assert_eq!(of("LOCK"), (Kind::Lock, None));
         assert_eq!(of("clock.tmp"), (Kind::Clock, None));
         assert_eq!(of("catalog.redb"), (Kind::Catalog, None));

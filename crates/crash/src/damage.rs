@@ -1,0 +1,53 @@
+//! Damage that engines of this process report by events. A startup's summary omits partitions that are
+//! opened lazily, and damage to a journal that costs no batch.
+
+use std::fmt::{Debug, Write};
+use std::sync::{Mutex, PoisonError};
+
+use tracing::field::Field;
+use tracing::span::{Attributes, Id, Record};
+use tracing::{Event, Metadata, Subscriber};
+
+static FIRST: Mutex<Option<String>> = Mutex::new(None);
+
+/// Starts to listen, for the rest of the process.
+///
+/// # Panics
+/// If the process already has a subscriber.
+pub fn listen() {
+    tracing::subscriber::set_global_default(Listener).expect("a process listens once");
+}
+
+/// The first damage that an opening has reported since the last call.
+pub fn reported() -> Option<String> {
+    FIRST.lock().unwrap_or_else(PoisonError::into_inner).take()
+}
+
+struct Listener;
+
+impl Subscriber for Listener {
+    fn enabled(&self, metadata: &Metadata<'_>) -> bool {
+        metadata.target() == "corelog::damage"
+    }
+
+    fn event(&self, event: &Event<'_>) {
+        let name = event.metadata().name();
+        // The others are about polls, whose answers are judged.
+        if name == "damage_found" || name.starts_with("journal_") {
+            let mut text = name.to_owned();
+            event.record(&mut |field: &Field, value: &dyn Debug| {
+                let _ = write!(text, " {field}={value:?}");
+            });
+            FIRST.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert(text);
+        }
+    }
+
+    fn new_span(&self, _: &Attributes<'_>) -> Id {
+        Id::from_u64(1)
+    }
+
+    fn record(&self, _: &Id, _: &Record<'_>) {}
+    fn record_follows_from(&self, _: &Id, _: &Id) {}
+    fn enter(&self, _: &Id) {}
+    fn exit(&self, _: &Id) {}
+}

@@ -1,0 +1,101 @@
+//! A specimen's journal files: where each group and record is, and which batch it holds.
+
+use std::fs;
+use std::io;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+
+use bytes::Bytes;
+use corelog_format::layout::{journal_group, journal_record};
+use corelog_format::{
+    JOURNAL_DIR, JOURNAL_RING_AT, JournalHead, JournalScan, SLOT_LEN, journal_file_name,
+    scan_journal,
+};
+
+use super::specimen::Partition;
+
+/// One journal, as the writer left it.
+#[derive(Debug)]
+pub(super) struct Journal {
+    /// Its path below the data directory.
+    pub(super) file: PathBuf,
+    pub(super) bytes: Bytes,
+    /// The numbers of the partitions that its shard owned.
+    pub(super) partitions: Vec<usize>,
+    /// The records that a startup reads, in order.
+    pub(super) records: Vec<Record>,
+    /// The byte at which the next group would begin; `None` if the journal was closed.
+    pub(super) next_group: Option<usize>,
+}
+
+/// A record and its bytes in the file.
+#[derive(Debug)]
+pub(super) struct Record {
+    pub(super) group_header: Range<usize>,
+    pub(super) header: Range<usize>,
+    pub(super) batch: Range<usize>,
+    /// The number of its partition, and of the batch in it.
+    pub(super) partition: usize,
+    pub(super) number: usize,
+}
+
+fn path(shard: usize) -> PathBuf {
+    Path::new(JOURNAL_DIR).join(journal_file_name(shard as u32))
+}
+
+fn head(a: &[u8], b: &[u8]) -> io::Result<JournalHead> {
+    let picked = JournalHead::pick(a, b).map_err(io::Error::other)?;
+    picked.map(|(head, _)| head).ok_or_else(|| io::Error::other("a journal has no head"))
+}
+
+fn scan(bytes: &[u8]) -> io::Result<(JournalHead, JournalScan)> {
+    let (slots, ring) = bytes.split_at(JOURNAL_RING_AT as usize);
+    let head = head(&slots[..SLOT_LEN], &slots[SLOT_LEN..])?;
+    Ok((head, scan_journal(&head, ring, &[])))
+}
+
+/// True if both slots of the head call every record synced, so that no damage can pass for a torn write.
+pub(super) fn is_settled(root: &Path, shard: usize) -> io::Result<bool> {
+    let bytes = fs::read(root.join(path(shard)))?;
+    let Ok((_, scan)) = scan(&bytes) else { return Ok(false) };
+    let has_caught_up = |slot: &[u8]| head(slot, slot).is_ok_and(|head| head.synced == scan.end);
+    Ok(bytes.chunks(SLOT_LEN).take(2).all(has_caught_up))
+}
+
+impl Journal {
+    /// Reads the journal of `shard`, and adds to `partitions` the batches that are only in it.
+    pub(super) fn read(
+        root: &Path,
+        (shard, shards): (usize, usize),
+        partitions: &mut [Partition],
+    ) -> io::Result<Journal> {
+        let file = path(shard);
+        let wrong = |what: &str| io::Error::other(format!("{}: {what}", file.display()));
+        let bytes = Bytes::from(fs::read(root.join(&file))?);
+        let (head, scan) = scan(&bytes)?;
+        if !scan.lost.is_empty() || head.synced != scan.end {
+            return Err(wrong("it is damaged, or its head lags"));
+        }
+        let byte = |position: u64| (JOURNAL_RING_AT + position % head.size) as usize;
+        let (mut records, mut group, mut end) = (Vec::new(), head.start, head.start);
+        for record in scan.records {
+            // Records of a group follow each other without a gap.
+            if record.position != end {
+                group = record.position - journal_group::LEN as u64;
+            }
+            end = record.position + (journal_record::LEN + record.batch.len()) as u64;
+            let header = byte(record.position)..byte(record.position) + journal_record::LEN;
+            let batch = header.end..header.end + record.batch.len();
+            let is_owner = |partition: &Partition| partition.incarnation == record.incarnation;
+            let partition = partitions.iter().position(is_owner);
+            let partition = partition.ok_or_else(|| wrong("a record of no partition"))?;
+            let number = partitions[partition].journaled(&bytes[batch.clone()])?;
+            let group_header = byte(group)..byte(group) + journal_group::LEN;
+            records.push(Record { group_header, header, batch, partition, number });
+        }
+        let is_owned = |number: &usize| partitions[*number].id.owner(shards) == shard;
+        let partitions = (0..partitions.len()).filter(is_owned).collect();
+        let next_group = (!head.is_closed).then(|| byte(scan.end));
+        Ok(Journal { file, bytes, partitions, records, next_group })
+    }
+}

@@ -1,0 +1,150 @@
+//! How one life opens its engine, and how much the journals were used.
+
+use std::fmt;
+use std::ops::AddAssign;
+use std::thread;
+use std::time::Duration;
+
+use corelog::{Client, Engine, EngineBuilder};
+
+use crate::content::Content;
+use crate::ledger::Event;
+use crate::random::Random;
+
+/// Journals that lap within a short life. One is not a power of two.
+const JOURNAL_BYTES: [usize; 5] = [256 << 10, 256 << 10, 256 << 10, 300 << 10, 1 << 20];
+/// How often a process that may be killed reports its journals' counts.
+const REPORT_EVERY: Duration = Duration::from_millis(5);
+
+/// The options that may differ from one life to the next.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::Args)]
+pub struct Setup {
+    /// Shards of the engine.
+    #[arg(long)]
+    pub shards: usize,
+    /// Bytes of each journal; none without it.
+    #[arg(long)]
+    pub journal_bytes: Option<usize>,
+    /// Open partitions on first use.
+    #[arg(long)]
+    pub lazy: bool,
+}
+
+impl Setup {
+    /// Without a journal, and not lazy.
+    pub const fn plain(shards: usize) -> Setup {
+        Setup { shards, journal_bytes: None, lazy: false }
+    }
+
+    /// Any setup; four in five have journals.
+    pub fn draw(random: &mut Random) -> Setup {
+        let shards = random.between(1, 3) as usize;
+        let journal_bytes = Some(random.pick(&JOURNAL_BYTES)).filter(|_| !random.once_in(5));
+        Setup { shards, journal_bytes, lazy: random.once_in(3) }
+    }
+
+    /// The same with every partition opened at startup, which reports what it found.
+    #[must_use]
+    pub fn eager(self) -> Setup {
+        Setup { lazy: false, ..self }
+    }
+
+    /// Sets these options. A journal is used however few partitions are active.
+    pub fn apply(self, builder: EngineBuilder) -> EngineBuilder {
+        let builder = builder.shards(self.shards).open_lazily(self.lazy);
+        match self.journal_bytes {
+            Some(bytes) => builder.journal(true).journal_bytes(bytes).journal_above(0),
+            None => builder,
+        }
+    }
+
+    /// The arguments that give another process the same setup.
+    pub(crate) fn to_args(self) -> Vec<String> {
+        let mut args = vec![format!("--shards={}", self.shards)];
+        args.extend(self.journal_bytes.map(|bytes| format!("--journal-bytes={bytes}")));
+        args.extend(self.lazy.then(|| "--lazy".to_owned()));
+        args
+    }
+}
+
+/// The content of `seed` for a run with journals. A large batch sends its partition to the segment for
+/// a second, so three seeds in four have none.
+pub fn journal_content(seed: u64) -> Content {
+    Content::new(seed).bytes_max([4 << 10, 30 << 10, 4 << 10, 150 << 10][(seed % 4) as usize])
+}
+
+/// How much the journals were used. A run in which these are zero has not tested them.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct JournalUse {
+    /// Batches that went to a journal.
+    pub batches: u64,
+    /// Times that a journal was written from end to end.
+    pub laps: u64,
+    /// Batches that an opening took from a journal.
+    pub replayed: u64,
+}
+
+impl JournalUse {
+    /// What the startup of `engine` has replayed. Partitions that open lazily are not counted.
+    pub fn at_startup(engine: &Engine) -> JournalUse {
+        let reports = engine.opened().not_clean.iter().filter_map(|(_, one)| one.as_ref().ok());
+        let replayed = reports.map(|report| report.replayed_batches).sum();
+        JournalUse { replayed, ..JournalUse::default() }
+    }
+
+    /// What the journals of a running engine have taken so far; `None` if it does not answer.
+    pub fn so_far(client: &Client) -> Option<JournalUse> {
+        let mut used = JournalUse::default();
+        for journal in client.totals_blocking().ok()?.shards.iter().filter_map(|one| one.journal) {
+            used.batches += journal.batches;
+            used.laps += journal.bytes_written.checked_div(journal.capacity_bytes).unwrap_or(0);
+        }
+        Some(used)
+    }
+
+    /// Prints each increase of the counts to the ledger, until `is_over`.
+    pub fn report(client: &Client, is_over: impl Fn() -> bool) {
+        let mut told = JournalUse::default();
+        while !is_over() {
+            thread::sleep(REPORT_EVERY);
+            if let Some(now) = JournalUse::so_far(client).filter(|now| *now != told) {
+                let (batches, laps) = (now.batches - told.batches, now.laps - told.laps);
+                Event::Journaled(JournalUse { batches, laps, replayed: 0 }).print();
+                told = now;
+            }
+        }
+    }
+}
+
+impl AddAssign for JournalUse {
+    fn add_assign(&mut self, other: JournalUse) {
+        self.batches += other.batches;
+        self.laps += other.laps;
+        self.replayed += other.replayed;
+    }
+}
+
+impl fmt::Display for JournalUse {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let JournalUse { batches, laps, replayed } = self;
+        write!(f, "{batches} batches journaled in {laps} laps, {replayed} batches replayed")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_option_varies_with_every_other() {
+        let all: Vec<Setup> = (0..500).map(|seed| Setup::draw(&mut Random::new(seed))).collect();
+        for shards in 1..=3 {
+            for journal_bytes in JOURNAL_BYTES.map(Some).into_iter().chain([None]) {
+                for lazy in [false, true] {
+                    let setup = Setup { shards, journal_bytes, lazy };
+                    assert!(all.contains(&setup), "{setup:?}");
+                }
+            }
+        }
+    }
+}
