@@ -118,19 +118,19 @@ impl AdmittedBatch {
         (header, self.bytes)
     }
 
-    /// The stamped header, and a stamped copy of the batch that keeps no caller's buffer alive.
-    pub(crate) fn stamp_copy(
+    /// As [`AdmittedBatch::stamp`], with the header's fields instead of its bytes.
+    pub(crate) fn stamp_fields(
         mut self,
         partition_id: u32,
         base_offset: u64,
         base_timestamp: u64,
     ) -> (BatchHeader, Bytes) {
-        let stamp = self.admitted.stamp(u64::from(partition_id), base_offset, base_timestamp);
+        self.admitted.stamp(u64::from(partition_id), base_offset, base_timestamp);
         let header = *self.admitted.header();
         if let Some(scratch) = self.scratch {
             scratch.give(self.admitted.into_scratch());
         }
-        (header, [&stamp[..], &self.bytes[BATCH_HEADER_LEN..]].concat().into())
+        (header, self.bytes)
     }
 }
 

@@ -176,8 +176,7 @@ impl Desk {
     /// Records how many journal files may hold batches.
     pub(crate) fn set_journals(&self, count: u32) -> Result<(), ChangeError> {
         if self.model().journals() != count {
-            let rows = vec![row::Row::Journals(count)];
-            self.change(|_| Ok(((), Plan { rows, ..Plan::default() })))?;
+            self.change(|_| Ok(((), Plan::default().with_journals(Some(count)))))?;
         }
         Ok(())
     }

@@ -323,6 +323,12 @@ impl Plan {
         self
     }
 
+    /// This plan, which also records the number of journal files if one is given.
+    pub(crate) fn with_journals(mut self, count: Option<u32>) -> Plan {
+        self.rows.extend(count.map(Row::Journals));
+        self
+    }
+
     /// This plan, with new partitions that get their directories on first use if `is_lazy`.
     pub(crate) fn creating(mut self, model: &Model, is_lazy: bool) -> Plan {
         let begun = self.begun.iter().filter(|_| is_lazy);

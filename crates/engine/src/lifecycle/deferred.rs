@@ -3,12 +3,12 @@
 //! A shard keeps their requests and rings a bell. A small thread hears it and queues a job, so that an
 //! opening never races with a deletion.
 
-use std::collections::{HashSet, VecDeque};
+use std::collections::{HashMap, VecDeque};
 use std::io;
 use std::sync::mpsc::{self, Receiver, SyncSender};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::{self, JoinHandle};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use corelog_shard::{Deferred, PartitionId, Shards};
 
@@ -20,6 +20,9 @@ const SWEEP_SLICE: usize = 128;
 /// How long to wait after a job that was not taken or did not end.
 const RETRY_AFTER: Duration = Duration::from_millis(10);
 
+/// The catalog records new directories within this time.
+const RECORD_WITHIN: Duration = Duration::from_secs(1);
+
 pub(super) struct Deferrals {
     shards: Shards,
     bell: SyncSender<()>,
@@ -27,9 +30,11 @@ pub(super) struct Deferrals {
 }
 
 struct State {
-    deferred: HashSet<PartitionId>,
+    deferred: HashMap<PartitionId, Sweep>,
     /// Partitions with batches in an old journal, which are swept first, and the others that have data.
     sweeps: [VecDeque<PartitionId>; 2],
+    /// Since when the catalog has not recorded what openings found.
+    unrecorded: Option<Instant>,
     rung: Option<Receiver<()>>,
     thread: Option<JoinHandle<()>>,
 }
@@ -47,7 +52,7 @@ impl Deferrals {
     pub(super) fn new(shards: Shards) -> Self {
         let (bell, rung) = mpsc::sync_channel(1);
         let (deferred, sweeps) = Default::default();
-        let state = State { deferred, sweeps, rung: Some(rung), thread: None };
+        let state = State { deferred, sweeps, unrecorded: None, rung: Some(rung), thread: None };
         Deferrals { shards, bell, state: Mutex::new(state) }
     }
 
@@ -59,7 +64,7 @@ impl Deferrals {
         let mut by_shard = vec![Vec::new(); self.shards.count()];
         let mut state = self.state();
         for &(partition, sweep) in partitions {
-            state.deferred.insert(partition);
+            state.deferred.insert(partition, sweep);
             if sweep != Sweep::Never {
                 state.sweeps[usize::from(sweep == Sweep::Later)].push_back(partition);
             }
@@ -82,7 +87,7 @@ impl Deferrals {
 
     /// The partitions to open next: those that are asked for, or else a slice of the sweep. A closing
     /// engine takes all that are asked for or have batches to replay.
-    pub(super) fn due(&self, is_closing: bool) -> Vec<PartitionId> {
+    pub(super) fn due(&self, is_closing: bool) -> Vec<(PartitionId, Sweep)> {
         if self.state().deferred.is_empty() {
             return Vec::new();
         }
@@ -96,8 +101,17 @@ impl Deferrals {
         {
             due.extend(sweep.drain(..SWEEP_SLICE.min(sweep.len())));
         }
-        due.retain(|id| deferred.remove(id));
-        due
+        due.iter().filter_map(|id| deferred.remove_entry(id)).collect()
+    }
+
+    /// The time until the catalog is to record what openings found; `None` if there were none. Each
+    /// record is a commit, which first requests would wait for.
+    pub(super) fn record_after(&self, has_opened: bool) -> Option<Duration> {
+        let unrecorded = &mut self.state().unrecorded;
+        *unrecorded = unrecorded.or_else(|| has_opened.then(Instant::now));
+        let left = RECORD_WITHIN.saturating_sub(unrecorded.as_ref()?.elapsed());
+        unrecorded.take_if(|_| left.is_zero());
+        Some(left)
     }
 
     pub(super) fn admit(&self, id: PartitionId) {

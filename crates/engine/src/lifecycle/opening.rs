@@ -74,23 +74,30 @@ impl Opener {
     }
 
     /// Opens `entries` side by side, and tells how each went, in the order given. A partition that
-    /// cannot be opened never stops the others. Where `meter` is stopped the rest is left out.
+    /// cannot be opened never stops the others. Where `meter` is stopped the rest is left out. `landed`
+    /// hears of each as soon as it is known.
     pub(crate) fn open_all(
         &self,
         model: &Model,
         trash: &Trash,
         entries: Vec<Entry>,
         meter: &Meter,
+        landed: impl Fn(&Opened),
     ) -> Vec<Opened> {
         meter.expect(entries.len());
         let mut results = Vec::with_capacity(entries.len());
         self.expect(model, &entries);
+        let mut land = |entry: &Entry, call| {
+            let opened = self.land(model, trash, entry, call, meter);
+            landed(&opened);
+            results.push(opened);
+        };
         let mut flying: VecDeque<(Entry, Call<OpenReport, ControlError>)> = VecDeque::new();
         for entry in entries {
             if flying.len() == IN_FLIGHT_MAX
                 && let Some((entry, call)) = flying.pop_front()
             {
-                results.push(self.land(model, trash, &entry, call, meter));
+                land(&entry, call);
             }
             if meter.is_stopped() {
                 break;
@@ -99,7 +106,7 @@ impl Opener {
             flying.push_back((entry, call));
         }
         for (entry, call) in flying {
-            results.push(self.land(model, trash, &entry, call, meter));
+            land(&entry, call);
         }
         results
     }
@@ -270,6 +277,11 @@ pub(crate) fn other_incarnation(result: &Result<OpenReport, ControlError>) -> Op
         OpenError::OtherIncarnation { found, .. } => Some(*found),
         _ => None,
     }
+}
+
+/// True if the disk refused the opening.
+pub(super) fn is_io_error(result: &Result<OpenReport, ControlError>) -> bool {
+    matches!(open_error(result), Some(OpenError::Io(_)))
 }
 
 /// Waits for `call`; one that a full mailbox refused on its way is made again.

@@ -79,15 +79,21 @@ pub fn rebuild_catalog(
     give(&dir.lock())?;
     let (found, groups) = scan(&dir).map_err(OpenError::Directory)?;
     let (catalog, draft) = (dir.catalog(), dir.catalog().with_extension("rebuild"));
+    let journals = super::journals::files(&dir).map_err(OpenError::Directory)?;
+    let journals = journals.last().map(|last| last.saturating_add(1).min(u16::MAX.into()));
     let adopted = open_draft(&dir, &draft).and_then(|(keeper, is_copy)| {
         let streams = keeper.model().stream_infos();
-        let topics = keeper.run_first(move |desk| adopt(desk, &found, &groups, &options))?;
+        let topics =
+            keeper.run_first(move |desk| adopt(desk, &found, &groups, &options, journals))?;
         let rebuilt = report(&keeper.model(), &dir, streams, topics);
         Ok((rebuilt, is_copy))
     });
     let _ = give(&catalog.with_extension("reserve"));
     let rebuilt = match adopted {
-        Ok((rebuilt, is_copy)) if !is_copy || !rebuilt.topics.is_empty() => rebuilt,
+        // Journals may have batches of partitions that an old copy knows nothing of, not even as deleted.
+        Ok((rebuilt, is_copy)) if !is_copy || !rebuilt.topics.is_empty() || journals.is_some() => {
+            rebuilt
+        }
         unchanged => {
             let _ = fs::remove_file(&draft);
             return unchanged.map(|(rebuilt, _)| rebuilt);
@@ -187,6 +193,7 @@ fn adopt(
     found: &[(PartitionId, Contents)],
     groups: &BTreeSet<GroupId>,
     options: &TopicOptions,
+    journals: Option<u32>,
 ) -> Result<Vec<AdoptedTopic>, CatalogError> {
     let apply = |plan: Plan| match desk.change(|_| Ok(((), plan))) {
         Ok(_) => Ok(()),
@@ -195,7 +202,7 @@ fn adopt(
     };
     desk.reserve(found);
     let (mut topics, plan) = desk.model().adopt(found, options)?;
-    apply(plan)?;
+    apply(plan.with_journals(journals))?;
     let is_listed = |group: &&GroupId| desk.model().roster(**group).is_some();
     let unlisted: Vec<_> = groups.iter().filter(|group| !is_listed(group)).collect();
     let plan = desk.model().after_openings(Some(0), groups);

@@ -15,7 +15,7 @@ use crate::data_dir::{Contents, DataDir, list};
 use crate::lifecycle::deferred::{Deferrals, Sweep};
 use crate::lifecycle::journals::Journals;
 use crate::lifecycle::opening::{
-    Opened, Opener, Rules, other_incarnation, unopened, until_accepted,
+    Opened, Opener, Rules, is_io_error, other_incarnation, unopened, until_accepted,
 };
 use crate::lifecycle::progress::Meter;
 use crate::lifecycle::trash::Trash;
@@ -108,7 +108,7 @@ impl Works {
         let mut strangers = self.unlisted(&model);
         let mut paths: Vec<_> = strangers.iter().map(|(id, _)| self.dir.partition(*id)).collect();
         let deferred = self.defer(&model, &mut entries, self.rules.lazy);
-        let opened = self.opener.open_all(&model, &self.trash, entries, meter);
+        let opened = self.opener.open_all(&model, &self.trash, entries, meter, |_| {});
         let deleted: BTreeSet<_> = model.deleted().map(|ended| self.trash.path(ended)).collect();
         let in_trash = list(&self.dir.trash()).unwrap_or_default().into_iter();
         paths.extend(in_trash.map(|entry| entry.path()).filter(|path| !deleted.contains(path)));
@@ -161,14 +161,24 @@ impl Works {
     /// Opens the deferred partitions that are due. Returns when to call again, if nothing rings before.
     pub(crate) fn tend(&self, desk: &Desk, is_closing: bool) -> Option<Duration> {
         let (due, model) = (self.deferrals.due(is_closing), desk.model());
-        let opened = self.open_all(&model, due.iter().filter_map(|id| model.entry(*id)).collect());
+        let entries = due.iter().filter_map(|(id, _)| model.entry(*id)).collect();
+        let admit = |(id, _): &Opened| self.deferrals.admit(*id);
+        let opened = self.opener.open_all(&model, &self.trash, entries, &Meter::default(), admit);
         drop(model);
-        due.iter().for_each(|id| self.deferrals.admit(*id));
+        // Without space or descriptors for its directory, the next request tries again.
+        let unmade: BTreeSet<_> =
+            opened.iter().filter(|o| is_io_error(&o.1)).map(|o| o.0).collect();
+        let again = due.into_iter().filter(|(id, at)| *at == Sweep::Never && unmade.contains(id));
+        self.deferrals.defer(&again.collect::<Vec<_>>());
         desk.reserve(&other_incarnations(&opened).collect::<Vec<_>>());
-        self.record_openings(desk);
+        let record_after = self.deferrals.record_after(!opened.is_empty());
+        if is_closing || record_after == Some(Duration::ZERO) {
+            self.record_openings(desk);
+        }
         let can_replace = !self.deferrals.has_replays();
         let pause = can_replace.then(|| self.journals.tend(desk, is_closing)).flatten();
-        if self.deferrals.is_sweeping() { Some(Duration::ZERO) } else { pause }
+        let sweep = self.deferrals.is_sweeping().then_some(Duration::ZERO);
+        [sweep, pause, record_after].into_iter().flatten().min()
     }
 
     /// Ends that thread, after the catalog was closed.
@@ -254,7 +264,7 @@ impl Works {
 
     /// Opens `entries`, and tells how each went.
     pub(crate) fn open_all(&self, model: &Model, entries: Vec<Entry>) -> Vec<Opened> {
-        self.opener.open_all(model, &self.trash, entries, &Meter::default())
+        self.opener.open_all(model, &self.trash, entries, &Meter::default(), |_| {})
     }
 
     pub(crate) fn disk_full(&self, id: PartitionId) -> ControlError {

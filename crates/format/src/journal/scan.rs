@@ -40,6 +40,8 @@ pub struct JournalScan {
     pub lost: Vec<Range<u64>>,
     /// Records below this position may have been acknowledged as durable.
     pub synced: u64,
+    /// The first break at or above `synced`, or the end. Records may be missing from here on.
+    pub torn_from: u64,
     /// The position after the last group.
     pub end: u64,
 }
@@ -82,6 +84,10 @@ pub fn scan_journal(head: &JournalHead, ring: &[u8], unreadable: &[u64]) -> Jour
         position = head.next_group(end);
         scan.end = position;
     }
+    let torn = scan.records.iter().find(|r| !r.is_intact && r.position >= scan.synced);
+    let gap = scan.lost.iter().find(|lost| lost.end > scan.synced).map(|lost| lost.start);
+    let breaks = torn.map(|record| record.position).into_iter().chain(gap);
+    scan.torn_from = breaks.fold(scan.end, u64::min).max(scan.synced);
     scan.lost.retain_mut(|lost| {
         lost.end = lost.end.min(scan.synced);
         !lost.is_empty()

@@ -1,7 +1,7 @@
 //! Partitions that are opened on first use. Their requests wait here, in order, until they are admitted.
 
 use std::cell::RefCell;
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -28,7 +28,7 @@ struct Gate {
 
 #[derive(Default)]
 pub(crate) struct Gates {
-    gates: RefCell<HashMap<PartitionId, Gate>>,
+    gates: RefCell<BTreeMap<PartitionId, Gate>>,
     wanted: RefCell<Vec<PartitionId>>,
     bell: RefCell<Option<Bell>>,
 }
@@ -93,15 +93,15 @@ impl Gates {
 
     /// The deferred partitions of `scope` that are known to be empty, or those that are not, in order.
     pub(crate) fn within(&self, scope: Scope, is_empty: bool) -> Vec<PartitionId> {
-        let gates = self.gates.borrow();
-        let is_meant =
-            |id: &PartitionId| gates.get(id).is_some_and(|gate| gate.is_empty == is_empty);
-        let mut ids: Vec<_> = match scope {
-            Scope::Partition(id) => Some(id).into_iter().filter(is_meant).collect(),
-            _ => gates.keys().copied().filter(|id| scope.holds(*id) && is_meant(id)).collect(),
+        let first = match scope {
+            Scope::All => PartitionId::new(0, 0, 0),
+            Scope::Stream(stream) => PartitionId::new(stream, 0, 0),
+            Scope::Topic { stream, topic } => PartitionId::new(stream, topic, 0),
+            Scope::Partition(id) => id,
         };
-        ids.sort_unstable();
-        ids
+        let gates = self.gates.borrow();
+        let meant = gates.range(first..).take_while(|(id, _)| scope.holds(**id));
+        meant.filter(|(_, gate)| gate.is_empty == is_empty).map(|(id, _)| *id).collect()
     }
 }
 

@@ -17,12 +17,14 @@ use crate::worker::shard::{BytesOf, State};
 impl<P: Platform, L: Lend<BytesOf<P>>> State<P, L> {
     /// Begins the end of the old life, if there was a fault.
     pub(crate) fn reopen(self: &Rc<Self>, id: PartitionId, reply: Reply<OpenReport, ControlError>) {
-        if self.gates.holds(id) {
-            return reply.send(Err(ControlError::NotPoisoned(id)));
-        }
         let begun = self.partitions.borrow_mut().begin_ending(id);
         let old = match begun {
             Ok(old) => old,
+            Err(ControlError::Unavailable(Unavailable::UnknownPartition(_)))
+                if self.gates.holds(id) =>
+            {
+                return reply.send(Err(ControlError::NotPoisoned(id)));
+            }
             Err(error) => return reply.send(Err(error)),
         };
         let state = Rc::clone(self);

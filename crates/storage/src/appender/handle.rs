@@ -23,10 +23,11 @@ impl<D: Disk, A> Appender<D, A> {
         let is_over = self.closing || self.closed;
         // Room in the journal may depend on a drain that needs this handle.
         let awaits_journal = self.journaling.as_ref().is_some_and(|journal| journal.awaits_room);
+        // A drain or a roll that a fault has interrupted never ends.
+        let is_under_way = self.fault.is_none() && (self.is_draining() || self.rolling);
         (self.pending.is_empty() || awaits_journal)
-            && !self.is_draining()
             && self.waiting.is_empty()
-            && !(is_over || self.rolling)
+            && !(is_over || is_under_way)
             && self.is_quiet()
     }
 

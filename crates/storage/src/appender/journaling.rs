@@ -121,6 +121,15 @@ impl<D: Disk, A> Appender<D, A> {
         self.journaling.as_ref().map(|journaling| &journaling.backlog)
     }
 
+    /// Frees the empty queues of a partition that uses the journal. With many partitions, memory that
+    /// was just freed is in the CPU's cache and their own is not.
+    pub(crate) fn shed_queues(&mut self) {
+        if self.ends_in_journal() && self.pending.is_empty() && self.ready.is_empty() {
+            self.pending.shrink_to_fit();
+            self.ready.shrink_to_fit();
+        }
+    }
+
     /// Bytes of the log that are only in the backlog.
     pub(crate) fn uncopied(&self) -> usize {
         self.journaling.as_ref().map_or(0, |journaling| journaling.uncopied)
@@ -171,7 +180,9 @@ impl<D: Disk, A> Appender<D, A> {
                     return Route::Taken(Step::Do(Action::Hurry(ack)));
                 }
             }
-            Some(Pending::Append { .. }) if journaling.awaits_room => return Route::Wait,
+            Some(Pending::Append { .. }) if journaling.awaits_room && !self.closing => {
+                return Route::Wait;
+            }
             Some(Pending::Append { batch, .. }) => {
                 let now_us = (lent.now_us)();
                 let is_hot = journaling.hot_us.is_some_and(|at| now_us.abs_diff(at) < HOT_US);
@@ -229,7 +240,7 @@ impl<D: Disk, A> Appender<D, A> {
             panic!("the front of the queue was an append");
         };
         self.pending_bytes -= batch.len();
-        let (header, bytes) = batch.stamp_copy(self.partition_id, base_offset, base_timestamp);
+        let (header, bytes) = batch.stamp_fields(self.partition_id, base_offset, base_timestamp);
         self.watermarks.set_appended(end);
         self.count(count, bytes.len() as u64);
         let ack = self.raise(ack);
@@ -309,11 +320,11 @@ impl<D: Disk, A> Appender<D, A> {
         }
     }
 
-    /// True if a close may go ahead: the backlog is copied, or stays in the journal.
+    /// True if a close may go ahead: the backlog is copied or stays in the journal, and nobody waits.
     pub(super) fn is_backlog_settled(&self) -> bool {
         self.journaling.as_ref().is_none_or(|j| {
-            let is_given_up = j.failure.is_some() && j.waiting.is_empty() && !self.is_draining();
-            j.uncopied == 0 || is_given_up || self.fault.is_some()
+            let is_given_up = j.failure.is_some() && !self.is_draining();
+            (j.waiting.is_empty() && (j.uncopied == 0 || is_given_up)) || self.fault.is_some()
         })
     }
 

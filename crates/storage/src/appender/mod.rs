@@ -257,7 +257,10 @@ impl<D: Disk, A> Appender<D, A> {
     }
 
     pub(crate) fn wants_zeros(&self) -> bool {
-        self.space.wants_zeros() && self.uncopied() == 0
+        self.space.wants_zeros()
+            && self.uncopied() == 0
+            && !self.ends_in_journal()
+            && !self.ends_in_journal()
     }
 
     /// Bytes of the active file that are allocated.

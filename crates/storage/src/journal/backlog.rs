@@ -15,7 +15,7 @@ pub(crate) struct Entry {
     pub(crate) message_count: u32,
     /// Position of its group in the ring.
     pub(crate) position: u64,
-    /// Recovered from the part of a journal that a crash may have torn.
+    /// Recovered from after a torn write, which may have held its predecessors.
     pub(crate) may_be_torn: bool,
 }
 

@@ -12,7 +12,7 @@
 //!
 //! | file | contents |
 //! | --- | --- |
-//! | `backlog` | a partition's journaled batches in memory |
+//! | `backlog`, `arena` | a partition's journaled batches, and their memory |
 //! | `ring` | groups, positions and what is written and synced; no I/O |
 //! | `pins` | which partition holds which part of the ring |
 //! | `state` | decides the next step: admission, writes, syncs, drains; no I/O |
@@ -20,6 +20,7 @@
 //! | `file` | creates the file and stores its head |
 //! | `recovered` | reads the file of an earlier run |
 
+mod arena;
 pub(crate) mod backlog;
 mod driver;
 mod file;
@@ -35,7 +36,7 @@ use std::pin::Pin;
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
 
-use corelog_format::BatchHeader;
+use corelog_format::{BATCH_HEADER_LEN, BatchHeader};
 use corelog_io::{IoError, Platform};
 
 pub use recovered::{Recovered, Replay};
@@ -177,7 +178,7 @@ impl<P: Platform> Journal<P> {
         Journal { core: Rc::new(core) }
     }
 
-    /// Reads a journal of an earlier run, of any shard, without changing it.
+    /// Reads a journal of an earlier run, of any shard, and makes what it holds durable.
     ///
     /// # Errors
     /// The file is locked, is of a newer release, or cannot be read for a reason other than damage.
@@ -259,6 +260,7 @@ impl<P: Platform> Journal<P> {
     pub(crate) fn push(&self, owner: Owner<'_>, batch: Stamped, urgency: Urgency) {
         let Stamped { header, mut entry } = batch;
         let mut state = self.core.state.borrow_mut();
+        entry.bytes = state.arena.keep(&header.encode(), &entry.bytes[BATCH_HEADER_LEN..]);
         let receipt = Receipt { member: owner.member.clone(), end_offset: entry.end_offset() };
         entry.position = state.push(owner.incarnation, &header, &entry.bytes, receipt, urgency);
         state.pins.push(owner, entry);
@@ -270,6 +272,17 @@ impl<P: Platform> Journal<P> {
     pub(crate) fn hurry(&self, level: Ack) {
         self.core.state.borrow_mut().hurry(level);
         self.core.pump();
+    }
+
+    /// Makes a partition's batches durable in the journal. False if that has failed.
+    pub(crate) async fn secure(&self, incarnation: u64) -> bool {
+        self.hurry(Ack::Durable);
+        loop {
+            if let Some(is_durable) = self.core.state.borrow().is_durable(incarnation) {
+                return is_durable;
+            }
+            self.core.rested.wait().await;
+        }
     }
 
     /// A partition's stored mark has reached `next_offset`.
@@ -293,6 +306,7 @@ impl<P: Platform> Journal<P> {
 /// A batch on its way into the journal.
 pub(crate) struct Stamped {
     pub(crate) header: BatchHeader,
+    /// With the producer's bytes, whose header is not stamped.
     pub(crate) entry: Entry,
 }
 

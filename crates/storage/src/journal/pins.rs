@@ -18,6 +18,8 @@ struct Slot {
     member: Option<Weak<dyn Member>>,
     /// Position of its oldest batch; `None` if the batches are from an earlier run.
     pin: Option<u64>,
+    /// Batches from an earlier run could not be made durable in its journal.
+    is_unsynced: bool,
 }
 
 /// The backlogs of a shard, by incarnation.
@@ -65,7 +67,7 @@ impl Pins {
         let mut backlog = owner.backlog.borrow_mut();
         if backlog.first().is_none() {
             let (member, pin) = (Some(owner.member), Some(entry.position));
-            let slot = Slot { backlog: Rc::clone(owner.backlog), member, pin };
+            let slot = Slot { backlog: Rc::clone(owner.backlog), member, pin, is_unsynced: false };
             let earlier = self.slots.insert(owner.incarnation, slot);
             assert!(earlier.is_none(), "two partitions have incarnation {}", owner.incarnation);
             self.pin(entry.position, owner.incarnation);
@@ -117,7 +119,8 @@ impl Pins {
     pub(super) fn restore(&mut self, incarnation: u64, replay: Replay) {
         if !replay.entries.is_empty() {
             let backlog = Rc::new(RefCell::new(Backlog::new(replay.entries)));
-            self.slots.entry(incarnation).or_insert(Slot { backlog, member: None, pin: None });
+            let slot = Slot { backlog, member: None, pin: None, is_unsynced: replay.is_unsynced };
+            self.slots.entry(incarnation).or_insert(slot);
         }
         self.doubts.extend(replay.doubt.map(|doubt| (incarnation, doubt)));
     }
@@ -128,6 +131,14 @@ impl Pins {
         let Some(slot) = self.slots.get_mut(&incarnation) else { return (Vec::new(), None, doubt) };
         let entries = slot.backlog.borrow().after(0).cloned().collect();
         (entries, slot.member.take().and_then(|member| member.upgrade()), doubt)
+    }
+
+    /// True if a partition's batches are durable in their journal. This run's is synced below `synced`.
+    pub(super) fn is_durable(&self, incarnation: u64, synced: u64) -> bool {
+        self.slots.get(&incarnation).is_none_or(|slot| match slot.pin {
+            Some(_) => slot.backlog.borrow().after(0).all(|entry| entry.position < synced),
+            None => !slot.is_unsynced,
+        })
     }
 
     pub(super) fn forget(&mut self, incarnation: u64) {

@@ -6,21 +6,27 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use corelog_format::{JOURNAL_RING_AT, JournalHead, SLOT_LEN, SlotError, scan_journal};
-use corelog_io::{BLOCK, File, IoError, IoOp, Open, Platform};
+use corelog_format::{
+    JOURNAL_RING_AT, JournalHead, JournalScan, SLOT_LEN, SlotError, scan_journal,
+};
+use corelog_io::{BLOCK, Buf, File, IoError, IoOp, Open, Platform, align_down, align_up};
 
 use super::backlog::Entry;
 use crate::error::OpenError;
-use crate::resources::Shared;
+use crate::resources::{FileOf, Shared};
 
 /// Bytes read at once.
 const READ_BYTES: usize = 4 << 20;
+/// Bytes written again at once.
+const REWRITE_BYTES: usize = 1 << 20;
 
 /// What one partition replays when it is opened.
 #[derive(Debug, Clone, Default)]
 pub struct Replay {
     pub(super) entries: Vec<Entry>,
     pub(super) doubt: Option<Arc<IoError>>,
+    /// Its last batches could not be made durable in the journal.
+    pub(super) is_unsynced: bool,
 }
 
 impl Replay {
@@ -77,12 +83,16 @@ pub(super) async fn read<P: Platform>(
         Err(error) if error.is_not_found() => return Ok(absent),
         opened => opened?,
     };
-    let recovered = read_open(&file, path).await;
+    let recovered = read_open(shared, &file, path).await;
     file.close().await?;
     Ok(recovered?.unwrap_or(absent))
 }
 
-async fn read_open<F: File>(file: &F, path: &Path) -> Result<Option<Recovered>, OpenError> {
+async fn read_open<P: Platform>(
+    shared: &Shared<P>,
+    file: &FileOf<P>,
+    path: &Path,
+) -> Result<Option<Recovered>, OpenError> {
     let len = file.len().await?;
     let (slots, _) = read_range(file, 0, JOURNAL_RING_AT.min(len)).await?;
     let (a, b) = slots.split_at(SLOT_LEN.min(slots.len()));
@@ -109,15 +119,19 @@ async fn read_open<F: File>(file: &F, path: &Path) -> Result<Option<Recovered>, 
         recovered.loss = Recovered::lost(path, format!("the journal is damaged at byte {at}"));
         recovered.lost_below = last.end;
     }
+    // A failure only matters to a partition that cannot be drained either.
+    let is_synced = secure(shared, file, path, &head, &scan, &ring).await.is_ok();
     let ring = Bytes::from(ring);
     for record in scan.records {
         // After a loss a gap may be part of it, so its offsets have to stay taken.
-        let may_be_torn = record.position >= scan.synced && scan.lost.is_empty();
+        let may_be_torn = record.position >= scan.torn_from && scan.lost.is_empty();
         if may_be_torn && !record.is_intact {
             continue;
         }
         recovered.damaged_batches += u64::from(!record.is_intact);
-        recovered.replays.entry(record.incarnation).or_default().entries.push(Entry {
+        let replay = recovered.replays.entry(record.incarnation).or_default();
+        replay.is_unsynced = !is_synced && record.position >= scan.synced;
+        replay.entries.push(Entry {
             bytes: if record.is_intact { ring.slice(record.batch) } else { Bytes::new() },
             base_offset: record.base_offset,
             base_timestamp: record.base_timestamp,
@@ -127,6 +141,37 @@ async fn read_open<F: File>(file: &F, path: &Path) -> Result<Option<Recovered>, 
         });
     }
     Ok(Some(recovered))
+}
+
+/// Makes the records above `synced` durable. Their blocks are written again, since a sync may have
+/// failed on them.
+async fn secure<P: Platform>(
+    shared: &Shared<P>,
+    file: &FileOf<P>,
+    path: &Path,
+    head: &JournalHead,
+    scan: &JournalScan,
+    ring: &[u8],
+) -> Result<(), IoError> {
+    if scan.records.last().is_none_or(|last| last.position < scan.synced) {
+        return Ok(());
+    }
+    let mut position = scan.synced.max(head.start);
+    while position < scan.end {
+        let at = align_down(position % head.size) as usize;
+        let len = (align_down(ring.len() as u64) as usize).saturating_sub(at).min(REWRITE_BYTES);
+        let len = len.min(align_up(scan.end - position) as usize);
+        if len == 0 {
+            let why = io::Error::other("the journal is shorter than its head says");
+            return Err(IoError::new(IoOp::Write, path, why));
+        }
+        let mut buf = shared.alloc_up_to(len, path).await?;
+        let len = len.min(buf.as_ref().len());
+        buf.as_mut()[..len].copy_from_slice(&ring[at..at + len]);
+        file.write_at(buf.freeze(len), JOURNAL_RING_AT + at as u64).await?;
+        position += len as u64;
+    }
+    file.sync().await
 }
 
 /// `len` bytes from `from` on, and the blocks among them that the device did not return.

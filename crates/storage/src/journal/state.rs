@@ -2,8 +2,8 @@
 //!
 //! | fill | effect |
 //! | --- | --- |
-//! | over a half | the partitions with the oldest batches are drained |
-//! | over three quarters | bytes are admitted in proportion to what drains release |
+//! | over three quarters | the partitions with the oldest batches are drained |
+//! | over seven eighths | bytes are admitted in proportion to what drains release |
 //! | full | appends wait; if nothing is released for two seconds, they go to their segments |
 //!
 //! Partitions that are written in turn all pin the oldest groups, so no space is freed until the last
@@ -14,9 +14,10 @@ use std::rc::{Rc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
-use corelog_format::{BatchHeader, JournalHead};
+use corelog_format::{BatchHeader, JOURNAL_GROUP_ROOM, JournalHead};
 use corelog_io::IoError;
 
+use super::arena::Arena;
 use super::pins::Pins;
 use super::ring::{Group, Receipt, Ring, Urgency};
 use super::{JournalStats, Member};
@@ -106,6 +107,7 @@ impl Activity {
 #[derive(Default)]
 pub(super) struct State {
     pub(super) pins: Pins,
+    pub(super) arena: Arena,
     ring: Option<Ring>,
     phase: Phase,
     busy: Busy,
@@ -125,6 +127,11 @@ pub(super) struct State {
     /// Batches below this position are too old to stay.
     aged_below: u64,
     counts: JournalStats,
+}
+
+/// Drains begin when less than this is free. The later they do, the more each one writes.
+fn headroom(ring: &Ring) -> u64 {
+    (ring.head.size / 4).max(2 * JOURNAL_GROUP_ROOM)
 }
 
 impl State {
@@ -154,7 +161,7 @@ impl State {
     }
 
     fn is_crowded(&self, ring: &Ring) -> bool {
-        ring.end() - self.tail(ring) > ring.head.size / 4 * 3
+        ring.end() - self.tail(ring) > ring.head.size - headroom(ring) / 2
     }
 
     fn has_room(&self, ring: &Ring) -> bool {
@@ -249,7 +256,9 @@ impl State {
         }
         let below = match self.fault {
             Some(_) => u64::MAX,
-            None => ring.end().saturating_sub(ring.head.size / 2).max(self.aged_below),
+            None => {
+                (ring.end() + headroom(ring)).saturating_sub(ring.head.size).max(self.aged_below)
+            }
         };
         if self.busy.drains < DRAINS_MAX
             && let Some(member) = self.pins.next_to_drain(below)
@@ -363,6 +372,9 @@ impl State {
         self.idle_ticks = if self.waiting.is_empty() { 0 } else { self.idle_ticks + 1 };
         self.ring().sync_written();
         let end = self.ring().end();
+        if self.ends.back() == Some(&end) || self.pins.len() == 0 {
+            self.arena.shrink();
+        }
         self.ends.push_back(end);
         if self.ends.len() > AGE_TICKS {
             self.aged_below = self.ends.pop_front().unwrap_or_default();
@@ -374,6 +386,13 @@ impl State {
             self.phase = Phase::Closing;
             self.hurry(Ack::Durable);
         }
+    }
+
+    /// Whether a partition's batches are durable in their journal; `None` while a sync may decide it.
+    pub(super) fn is_durable(&self, incarnation: u64) -> Option<bool> {
+        let (synced, end) = self.ring.as_ref().map_or((0, 0), |ring| (ring.synced, ring.end()));
+        let is_durable = self.pins.is_durable(incarnation, synced);
+        (is_durable || self.fault.is_some() || synced == end).then_some(is_durable)
     }
 
     /// True if nothing is in flight, and nothing more will be synced.

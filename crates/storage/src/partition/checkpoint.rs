@@ -169,7 +169,7 @@ pub(super) async fn drained<P: Platform, A: Answer>(inner: &Rc<Inner<P, A>>) {
         let _ = save_index(inner, false).await;
     }
     // The drain tries again.
-    let _ = store_mark(inner, taken, mark).await;
+    let _ = store_mark(inner, taken, mark, false).await;
 }
 
 /// The index of a sealed segment was made again: stores it.
@@ -226,19 +226,24 @@ async fn store<P: Platform, A: Answer>(
 ) -> Result<(), IoError> {
     // The index is a hint: if it cannot be stored now, it is stored or rebuilt later.
     let _ = save_index(inner, durable).await;
-    store_mark(inner, taken, mark).await
+    store_mark(inner, taken, mark, true).await
 }
 
 async fn store_mark<P: Platform, A: Answer>(
     inner: &Rc<Inner<P, A>>,
     mut taken: Taken<'_>,
     mark: Mark,
+    is_flushed: bool,
 ) -> Result<(), IoError> {
     let marker = taken.marker();
     let before = marker.mark();
     let ahead = (mark.next_offset, mark.segment, mark.position)
         > (before.next_offset, before.segment, before.position);
-    let result = if ahead { marker.store(&inner.shared, mark).await } else { Ok(()) };
+    let result = match ahead {
+        true if is_flushed => marker.store(&inner.shared, mark).await,
+        true => marker.store_unflushed(&inner.shared, mark).await,
+        false => Ok(()),
+    };
     inner.marks.failed.set(result.is_err());
     if let Err(error) = &result {
         inner.shared.tell(&Notice::MarkLags(error));

@@ -45,6 +45,22 @@ impl<P: Platform> Link<P> {
     }
 }
 
+/// Counts a drain until it ends or its future is dropped.
+struct Draining<P: Platform, A: Answer>(Rc<Inner<P, A>>);
+
+impl<P: Platform, A: Answer> Draining<P, A> {
+    fn begin(inner: &Rc<Inner<P, A>>) -> Self {
+        inner.link().drains.update(|count| count + 1);
+        Draining(Rc::clone(inner))
+    }
+}
+
+impl<P: Platform, A: Answer> Drop for Draining<P, A> {
+    fn drop(&mut self) {
+        self.0.link().drains.update(|count| count - 1);
+    }
+}
+
 impl<P: Platform, A: Answer> Member for Inner<P, A> {
     fn reached(self: Rc<Self>, level: Ack, end_offset: u64) {
         let watch = Watch::new(self, |_| {});
@@ -165,7 +181,7 @@ fn drain_or_retry<P: Platform, A: Answer>(
     retry_after: Duration,
 ) -> impl Future<Output = Result<(), AppendError>> + use<P, A> {
     let (inner, (promise, done)) = (Rc::clone(inner), Promise::new());
-    inner.link().drains.update(|count| count + 1);
+    let draining = Draining::begin(&inner);
     let end = inner.appender.borrow().watermarks().appended();
     inner.appender.borrow_mut().begin_drain(promise);
     async move {
@@ -178,7 +194,7 @@ fn drain_or_retry<P: Platform, A: Answer>(
         if result.is_ok() {
             checkpoint::drained(&inner).await;
         }
-        inner.link().drains.update(|count| count - 1);
+        drop(draining);
         let stored = inner.marks.stored();
         let is_over = matches!(result, Err(AppendError::Closed | AppendError::Poisoned(_)));
         if stored.next_offset < end && !is_over {

@@ -118,11 +118,14 @@ struct Start<P: Platform> {
     end: u64,
     /// New timestamps are above this.
     floor_us: u64,
+    /// The log may continue in a journal that is missing.
+    is_in_doubt: bool,
 }
 
 impl<P: Platform> Start<P> {
     fn new(opened: Opened<P>) -> Self {
-        Start { end: opened.end.next_offset, opened, link: None, replay: None, floor_us: 0 }
+        let end = opened.end.next_offset;
+        Start { end, opened, link: None, replay: None, floor_us: 0, is_in_doubt: false }
     }
 }
 
@@ -132,10 +135,11 @@ async fn recover<P: Platform>(
     shared: &Shared<P>,
     place: &Place,
     config: &LogConfig,
+    journaled: &[Entry],
 ) -> Result<(Opened<P>, OpenReport), OpenError> {
-    match crate::recover::open(shared, place, config).await {
+    match crate::recover::open(shared, place, config, journaled).await {
         Err(OpenError::Io(error)) if shared.gave_back(&error).await => {
-            crate::recover::open(shared, place, config).await
+            crate::recover::open(shared, place, config, journaled).await
         }
         recovered => recovered,
     }
@@ -150,7 +154,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         config: LogConfig,
     ) -> Result<(Self, OpenReport), OpenError> {
         config.validate().map_err(OpenError::Config)?;
-        let (opened, mut report) = recover(&shared, &place, &config).await?;
+        let (opened, mut report) = recover(&shared, &place, &config, &[]).await?;
         let partition = Self::start(shared, place, config, Start::new(opened), &mut report).await;
         Ok((partition, report))
     }
@@ -168,7 +172,9 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         if damaged {
             report.damage.push(OpenDamage::ConsumerOffsets);
         }
-        let (consumers, must_store) = Consumers::new(found, table, start.end);
+        // The batches of a partition in doubt may come back, so its offsets are not lowered.
+        let end = if start.is_in_doubt { u64::MAX } else { start.end };
+        let (consumers, must_store) = Consumers::new(found, table, end);
         report.stored_groups = consumers.group_ids();
         let inner = Self::assemble(shared, place, config, start, consumers);
         // Before an append could give an offset that counts as consumed.
@@ -287,6 +293,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             Some(why) => self.inner.appender.borrow_mut().refuse(work, why),
         }
         self.inner.pump();
+        self.inner.appender.borrow_mut().shed_queues();
     }
 
     /// Ends when everything appended before the call has reached `ack`. Takes its place when

@@ -44,6 +44,10 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         if let Err(error) = closed {
             self.poison(error);
         }
+        // A drain has copied old batches, which nobody is waiting to read.
+        if self.appender.borrow().ends_in_journal() && self.appender.borrow().fault().is_none() {
+            self.view.memory.borrow_mut().clear();
+        }
         self.appender.borrow_mut().parked();
         drop(permit);
         self.pump();

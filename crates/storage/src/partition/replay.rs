@@ -12,7 +12,7 @@ use crate::config::{LogConfig, Place};
 use crate::error::{AppendError, OpenError};
 use crate::journal::Journal;
 use crate::recover::replay::{Plan, Run};
-use crate::recover::{OpenDamage, OpenReport, Opened, quarantine, shorten};
+use crate::recover::{OpenDamage, OpenReport, quarantine, shorten};
 use crate::resources::Shared;
 
 impl<P: Platform, A: Answer> Partition<P, A> {
@@ -21,7 +21,8 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     /// and appends are refused until there is some.
     ///
     /// # Errors
-    /// As there. The journal keeps the batches for the next attempt.
+    /// As there, or the batches are durable neither in the journal nor in the segment. The journal keeps
+    /// them for the next attempt.
     pub async fn open_journaled(
         shared: Shared<P>,
         journal: Journal<P>,
@@ -30,15 +31,15 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     ) -> Result<(Self, OpenReport), OpenError> {
         config.validate().map_err(OpenError::Config)?;
         let (entries, doubt) = journal.take_over(place.incarnation);
-        let (opened, mut report) = recover(&shared, &place, &config).await?;
+        let (opened, mut report) = recover(&shared, &place, &config, &entries).await?;
+        let start = Start { is_in_doubt: doubt.is_some(), ..Start::new(opened) };
         let partition = if entries.is_empty() {
-            let start = Start { link: Some(Link::new(journal, None)), ..Start::new(opened) };
+            let start = Start { link: Some(Link::new(journal, None)), ..start };
             Self::start(shared, place, config, start, &mut report).await
         } else {
             let is_damaged = !report.damage.is_empty();
-            let plan = Plan::new(entries, opened.end, is_damaged);
-            Box::pin(Self::replay(shared, journal, place, config, opened, plan, &mut report))
-                .await?
+            let plan = Plan::new(entries, start.opened.end, is_damaged);
+            Box::pin(Self::replay(shared, journal, place, config, start, plan, &mut report)).await?
         };
         if let Some(why) = doubt {
             partition.inner.poison(why.duplicate());
@@ -53,7 +54,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         journal: Journal<P>,
         place: Place,
         config: LogConfig,
-        mut opened: Opened<P>,
+        Start { mut opened, is_in_doubt, .. }: Start<P>,
         plan: Plan,
         report: &mut OpenReport,
     ) -> Result<Self, OpenError> {
@@ -78,7 +79,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
                 }
                 let before_us = first_us.map_or(floor_us, |first| first.saturating_sub(1));
                 shorten::skip_to(&shared, &place, &config, start, before_us).await?;
-                opened = recover(&shared, &place, &config).await?.0;
+                opened = recover(&shared, &place, &config, &[]).await?.0;
                 if opened.end.next_offset != start {
                     return Err(changed(&place));
                 }
@@ -89,18 +90,18 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             }
             report.replayed_batches += entries.len() as u64;
             let link = Some(Link::new(journal.clone(), Some(end)));
-            let begin = Start { opened, link, replay: Some(entries), end, floor_us };
+            let begin = Start { opened, link, replay: Some(entries), end, floor_us, is_in_doubt };
             let partition =
                 Self::start(shared.clone(), place.clone(), config.clone(), begin, report).await;
             let drained = drain(&partition.inner).await;
-            if run_end == end {
+            if run_end == end && (drained.is_ok() || journal.secure(place.incarnation).await) {
                 partition.replayed(drained.is_ok(), report);
                 return Ok(partition);
             }
             let closed = partition.close().await;
             drained.map_err(|error| undrained(&place, &error))?;
             closed.map_err(|_| changed(&place))?;
-            opened = recover(&shared, &place, &config).await?.0;
+            opened = recover(&shared, &place, &config, &[]).await?.0;
             if opened.end.next_offset != run_end {
                 return Err(changed(&place));
             }
@@ -110,19 +111,23 @@ impl<P: Platform, A: Answer> Partition<P, A> {
 
     fn replayed(&self, is_drained: bool, report: &mut OpenReport) {
         let end = self.watermarks().appended();
+        let is_anchored = !report.unsynced;
         report.read_only |= self.fault().is_some();
         report.unsynced |= !is_drained && self.watermarks().durable() < end;
-        if self.inner.config.enforce_fsync {
-            // Polls would end at `durable` and hide acknowledged batches.
+        // What is not drained is durable in the journal, but says nothing about its predecessors.
+        if self.inner.config.enforce_fsync || is_anchored {
             self.inner.appender.borrow_mut().journal_reached(Ack::Durable, end);
         }
     }
 }
 
 fn undrained(place: &Place, error: &AppendError) -> OpenError {
-    match std::error::Error::source(error).and_then(|source| source.downcast_ref::<IoError>()) {
-        Some(source) => source.duplicate().into(),
-        None => changed(place),
+    match error {
+        AppendError::StorageFull(error)
+        | AppendError::NoSegment(error)
+        | AppendError::NoFile(error) => error.duplicate().into(),
+        AppendError::Poisoned(fault) => fault.error.duplicate().into(),
+        _ => changed(place),
     }
 }
 

@@ -116,9 +116,14 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         let now_us = clock.settled_us();
         let has_expired =
             |at_us: u64| Duration::from_micros(now_us.saturating_sub(at_us)) >= expiry;
-        if inner.view.in_backlog(|all| all.first().is_some_and(|e| has_expired(e.base_timestamp))) {
-            // A failure is retried, and the next pass looks again.
-            let _ = super::drain::drain(inner).await;
+        if inner.view.in_backlog(|all| all.first().is_some_and(|e| has_expired(e.base_timestamp)))
+            && !inner.link().is_draining()
+        {
+            // A drain that hangs must not hold up the pass. The next one looks again.
+            inner.drain_apart();
+            for _ in (0..1000).take_while(|_| inner.link().is_draining()) {
+                clock.sleep(Duration::from_millis(1)).await;
+            }
         }
         let last_us = inner.appender.borrow().appended().last_timestamp;
         let first_us =

@@ -1,4 +1,5 @@
-//! Serving a poll from the backlog: batches that are in the journal, shared without a copy.
+//! Serving a poll from the backlog. The batches are copied: a record that a consumer keeps must not
+//! hold a chunk of the journal's memory.
 
 use corelog_io::Platform;
 
@@ -9,20 +10,30 @@ use crate::resources::BytesOf;
 /// Serves as much as the selection takes, where the backlog holds its next offset.
 pub(super) fn serve<P: Platform>(view: &LogView<P>, selection: &mut Selection<BytesOf<P>>) {
     let Some(backlog) = &view.backlog else { return };
-    for entry in backlog.borrow().after(selection.next()) {
-        let bytes = &entry.bytes;
+    let (backlog, mut run) = (backlog.borrow(), Vec::new());
+    for entry in backlog.after(selection.next()) {
+        let bytes = &entry.bytes[..];
         match selection.take(entry.base_offset, entry.message_count, bytes.len() as u64) {
             Take::Skip => {}
             Take::Stop => break,
-            Take::Whole => selection.copied(bytes.clone()),
+            Take::Whole => run.push(bytes),
             Take::Part(messages) => {
+                add::<P>(selection, &mut run);
                 let read = |at: usize, into: &mut [u8]| {
                     into.copy_from_slice(&bytes[at..][..into.len()]);
                 };
                 let slice = view.slices.cut(messages, read);
                 selection.header(&slice);
-                selection.copied(bytes.slice(slice.frames));
+                run.push(&bytes[slice.frames]);
             }
         }
+    }
+    add::<P>(selection, &mut run);
+}
+
+fn add<P: Platform>(selection: &mut Selection<BytesOf<P>>, run: &mut Vec<&[u8]>) {
+    if !run.is_empty() {
+        selection.copied(run.concat().into());
+        run.clear();
     }
 }

@@ -139,8 +139,30 @@ impl Marker {
         first_offset: u64,
         mark: Mark,
     ) -> Result<(), IoError> {
+        self.write(shared, first_offset, mark, WRITE).await
+    }
+
+    /// As [`Marker::store`], without waiting for a flush of the device. After a power cut the slot is old
+    /// or new, so at worst the mark lags.
+    pub(crate) async fn store_unflushed<P: Platform>(
+        &mut self,
+        shared: &Shared<P>,
+        mark: Mark,
+    ) -> Result<(), IoError> {
+        // The first write to the second slot allocates its block.
+        let how = Open { dsync: self.is_first(), ..WRITE };
+        self.write(shared, self.manifest.first_offset, mark, how).await
+    }
+
+    async fn write<P: Platform>(
+        &mut self,
+        shared: &Shared<P>,
+        first_offset: u64,
+        mark: Mark,
+        how: Open,
+    ) -> Result<(), IoError> {
         assert!(mark.next_offset >= first_offset, "what is trimmed away was durable");
-        let file = match shared.open(&self.path, WRITE).await {
+        let file = match shared.open(&self.path, how).await {
             Err(error) if error.is_not_found() => {
                 self.create_file(shared.platform().disk()).await?
             }

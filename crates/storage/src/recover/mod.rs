@@ -42,6 +42,7 @@ use corelog_io::{Disk, File, IoError, Platform};
 use crate::config::{LogConfig, Place};
 use crate::consumers::Listed;
 use crate::error::OpenError;
+use crate::journal::backlog::Entry;
 use crate::resources::{FileOf, Shared};
 use crate::segment::index::SparseIndex;
 use crate::segment::set::Segments;
@@ -72,20 +73,23 @@ pub(crate) struct Opened<P: Platform> {
     pub(crate) unsynced_from: Option<Mark>,
 }
 
+/// `journaled` is what the journal holds of this partition.
 pub(crate) async fn open<P: Platform>(
     shared: &Shared<P>,
     place: &Place,
     config: &LogConfig,
+    journaled: &[Entry],
 ) -> Result<(Opened<P>, OpenReport), OpenError> {
     let disk = shared.platform().disk();
     let mut survey = Survey::take(disk, place).await?;
-    let Some(intent) = survey.intent else { return recover(shared, place, config, survey).await };
+    let recover = |survey| recover(shared, place, config, survey, journaled);
+    let Some(intent) = survey.intent else { return recover(survey).await };
     // What was read may not be durable, and files are about to be removed because of it.
     if let Some(marker) = &mut survey.marker {
         disk.sync_dir(&place.dir).await?;
         marker.store(shared, marker.mark()).await?;
     }
-    let (mut opened, report) = recover(shared, place, config, survey).await?;
+    let (mut opened, report) = recover(survey).await?;
     if opened.fault.is_some() {
         return Ok((opened, report));
     }
@@ -93,7 +97,7 @@ pub(crate) async fn open<P: Platform>(
         file.close().await?;
     }
     shorten::settle(shared, place, config, opened.end, intent).await?;
-    let (opened, again) = recover(shared, place, config, Survey::take(disk, place).await?).await?;
+    let (opened, again) = recover(Survey::take(disk, place).await?).await?;
     let damage = [report.damage, again.damage].concat();
     Ok((opened, OpenReport { damage, read_only: again.read_only, ..report }))
 }
@@ -103,6 +107,7 @@ async fn recover<P: Platform>(
     place: &Place,
     config: &LogConfig,
     mut survey: Survey,
+    journaled: &[Entry],
 ) -> Result<(Opened<P>, OpenReport), OpenError> {
     let disk = shared.platform().disk();
     let mut report = OpenReport { ignored: survey.ignored.clone(), ..OpenReport::default() };
@@ -133,5 +138,8 @@ async fn recover<P: Platform>(
     report.adopted = survey.marker.is_none();
     report.left = quarantine::remove_leftovers(disk, place, &survey.leftovers).await?;
     let walked = walk::walk(disk, place, config, &survey, &mut report).await?;
+    // Before the mark moves: the next opening will not know of the damage.
+    let passed = replay::passed_over(place, journaled, &walked, &report)?;
+    quarantine::keep_batches(shared, place, &passed, &mut report).await?;
     act::act(shared, place, config, survey, walked, report).await
 }

@@ -2,17 +2,57 @@
 //!
 //! | the record | is |
 //! | --- | --- |
-//! | below the end | skipped; quarantined if the segments are damaged |
+//! | below the end | skipped; quarantined if damage hides its place in the segment |
+//! | above the mark, where the segment is unreadable | kept in the journal: the opening fails |
 //! | the log's next batch | replayed |
 //! | after a gap, and possibly after a torn write | quarantined |
 //! | after a gap, and synced | replayed in a new segment: the gap's offsets stay taken |
 //! | synced and damaged | such a gap |
 
+use std::io;
 use std::ops::Range;
 
 use corelog_format::Mark;
+use corelog_io::{IoError, IoOp};
 
+use super::table::Verdict;
+use super::walk::Walked;
+use super::{OpenDamage, OpenReport};
+use crate::config::Place;
 use crate::journal::backlog::Entry;
+use crate::segment::set::log_path;
+
+/// The journaled batches whose offsets recovery is about to pass over because of damage.
+///
+/// # Errors
+/// Some may exist only in the journal, and another attempt may be able to read the segment.
+pub(super) fn passed_over<F>(
+    place: &Place,
+    journaled: &[Entry],
+    walked: &Walked<F>,
+    report: &OpenReport,
+) -> Result<Vec<Entry>, IoError> {
+    if walked.row.verdict != Verdict::NewSegment {
+        return Ok(Vec::new());
+    }
+    let (from, to) = (walked.end.next_offset, walked.known.and(walked.found).next_offset);
+    let is_passed = |entry: &&Entry| {
+        !entry.bytes.is_empty() && entry.end_offset() > from && entry.base_offset < to
+    };
+    let passed: Vec<Entry> = journaled.iter().filter(is_passed).cloned().collect();
+    let is_only_copy =
+        passed.last().is_some_and(|last| last.end_offset() > walked.known.next_offset);
+    for damage in report.damage.iter().filter(|_| is_only_copy) {
+        if let OpenDamage::Unreadable { segment, position } = damage {
+            let why = io::Error::other(format!(
+                "unreadable from byte {position}, so the journaled batches cannot be placed; reopen \
+                 the partition, or first replace the file with a copy of its readable blocks"
+            ));
+            return Err(IoError::new(IoOp::Read, log_path(&place.dir, *segment), why));
+        }
+    }
+    Ok(passed)
+}
 
 /// Batches without a gap.
 pub(crate) struct Run {
@@ -43,7 +83,6 @@ impl Plan {
             floor_us = floor_us.max(entry.base_timestamp);
             let is_intact = !entry.bytes.is_empty();
             if entry.end_offset() <= next {
-                strays.extend((is_damaged && is_intact).then_some(entry));
                 continue;
             }
             // A segment that recovery began after damage carries the time of that recovery.

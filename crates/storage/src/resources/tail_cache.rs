@@ -50,7 +50,7 @@ pub(crate) struct Memory<S> {
 /// Gives back what a list that was long is far from needing; a steady one is left alone.
 fn shrink<T>(list: &mut VecDeque<T>) {
     const SHORT: usize = 16;
-    if list.is_empty() || list.capacity() > SHORT.max(8 * list.len()) {
+    if list.capacity() > SHORT.max(8 * list.len()) {
         list.shrink_to(2 * list.len());
     }
 }
@@ -116,6 +116,13 @@ impl<S: SharedBytes> Memory<S> {
         // The cache's budget bounds what is listed, and so must bound the lists.
         shrink(&mut self.chunks);
         shrink(&mut self.batches);
+    }
+
+    /// Drops everything of a partition at rest, with the memory of the lists.
+    pub(crate) fn clear(&mut self) {
+        self.evict(u64::MAX);
+        self.chunks.shrink_to_fit();
+        self.batches.shrink_to_fit();
     }
 
     /// Drops the batches that begin at or above `position`, the end of one, and the chunks that
