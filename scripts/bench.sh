@@ -8,7 +8,7 @@
 #
 # Each benchmark runs three times: on glommio with the allocator that puts buffers on 2 MiB pages,
 # without that, and on the ring runtime.
-# ROUNDS are 15 unless given, of partitions 7 at most.
+# ROUNDS are 15 unless given, of partitions and journal 7 at most. journal runs only if it is named.
 # --save makes the results the committed ones: for a change that is meant, on the same machine.
 # Exit status: 0 no row is worse, 1 one is worse or gone, 2 wrong usage.
 set -euo pipefail
@@ -39,9 +39,9 @@ rm -rf "$results"
 mkdir -p "$results"
 before=()
 for bench in "${benches[@]}"; do
-    # A round of `partitions` takes minutes; seven on each side are the fewest that `moved` can judge.
+    # A round of these takes minutes; seven on each side are the fewest that `moved` can judge.
     most=$rounds
-    [[ $bench == partitions ]] && most=$((rounds < 7 ? rounds : 7))
+    [[ $bench == partitions || $bench == journal ]] && most=$((rounds < 7 ? rounds : 7))
     for variant in "" system ring; do
         flags=()
         [[ $variant == system ]] && flags=(--system-alloc)

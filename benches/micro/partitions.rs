@@ -3,7 +3,6 @@
 //!
 //! Each engine runs in a process of its own, with the shards and limits that it has by default.
 
-use std::collections::VecDeque;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -12,13 +11,11 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use clap::{Parser, ValueEnum};
-use corelog::calls::Call;
-use corelog::error::Unavailable;
-use corelog::{Ack, Client, TopicConfig};
+use corelog::{Client, TopicConfig};
 use corelog_bench::ceiling::Shape;
 use corelog_bench::micro::{
-    self, BenchAlloc, Failed, HasOptions, Options, Ratio, Row, Run, Sample, Table, Unit, child,
-    partition, process,
+    self, BenchAlloc, Failed, HasOptions, Many, Options, Ratio, Row, Run, Sample, Table, Unit,
+    child, mib, ms, process,
 };
 
 #[global_allocator]
@@ -28,8 +25,6 @@ static ALLOCATOR: BenchAlloc = BenchAlloc;
 const DESCRIPTORS: u64 = 4096;
 /// Partitions that the others are compared with; they are a topic of their own.
 const FEW: u32 = 8;
-/// Partitions that one request creates.
-const A_REQUEST: u32 = 1000;
 /// Batches of one message of 1 KB that a partition gets when it is filled.
 const BATCHES: u32 = 10;
 /// Messages of a large batch, 1 KB each.
@@ -40,9 +35,6 @@ const STANDARD: u32 = 1000;
 const VISITED: u32 = 2000;
 /// Files that the raw rings write to: they fit the usual limit of 1,024 descriptors.
 const RAW_FILES: usize = 800;
-/// Calls that the producer has outstanding, and their bytes.
-const OUTSTANDING: usize = 512;
-const OUTSTANDING_BYTES: usize = 64 << 20;
 
 #[derive(Debug, Parser)]
 struct Args {
@@ -135,7 +127,7 @@ fn raw(run: &Run<'_>) -> Result<f64, Failed> {
 
 /// Puts what a process told into its rows: each row's figure, and what stands beside it.
 fn tell(table: &mut Table, told: &child::Told) {
-    let find = |name: &str| told.iter().find(|(told, _)| told == name).map(|(_, value)| *value);
+    let find = |name: &str| child::find(told, name);
     for (name, unit, what, reach) in ROWS {
         let Some(engine) = find(name) else { continue };
         let beside = find(&format!("{name}_of_few"));
@@ -223,14 +215,6 @@ fn be_measured(args: &Args) -> Result<(), Failed> {
     Ok(())
 }
 
-fn ms(time: Duration) -> f64 {
-    time.as_secs_f64() * 1e3
-}
-
-fn mib(bytes: u64) -> f64 {
-    bytes as f64 / f64::from(1 << 20)
-}
-
 /// Does nothing for a while, and tells how much of a core the process used in the later half.
 fn idle() -> Result<f64, Failed> {
     let half = Duration::from_millis(if cfg!(debug_assertions) { 50 } else { 1500 });
@@ -242,25 +226,11 @@ fn idle() -> Result<f64, Failed> {
 
 /// Topic 0 with all partitions, a thousand a request, and topic 1 with the few.
 fn create(client: &Client, partitions: u32) -> Result<(), Failed> {
-    let catalog = client.catalog();
-    catalog.create_stream("bench").wait()?;
-    let (start, mut longest) = (Instant::now(), Duration::ZERO);
-    let config = |partitions| TopicConfig { partitions, ..TopicConfig::default() };
-    let first = partitions.min(A_REQUEST);
-    let mut created = 0;
-    while created < partitions {
-        let begun = Instant::now();
-        let count = (partitions - created).min(A_REQUEST);
-        match created {
-            0 => catalog.create_topic(0, "many", config(first)).wait()?,
-            _ => catalog.add_partitions(0, 0, count).wait()?,
-        };
-        longest = longest.max(begun.elapsed());
-        created += count;
-    }
+    let start = Instant::now();
+    let longest = Many { client, topic: 0, partitions }.create(&TopicConfig::default())?;
     child::say("create", ms(start.elapsed()));
     child::say("create_longest", ms(longest));
-    catalog.create_topic(0, "few", config(FEW)).wait()?;
+    Many { client, topic: 1, partitions: FEW }.create(&TopicConfig::default())?;
     Ok(())
 }
 
@@ -307,49 +277,7 @@ fn append(
     run: u32,
     batch: &Bytes,
 ) -> Result<f64, Failed> {
-    let topic = u32::from(over == FEW);
-    let place = |number: u32| partition(topic, number % over);
-    let (count, visits) = (numbers.end - numbers.start, numbers.start / run..numbers.end / run);
-    let outstanding = (OUTSTANDING_BYTES / batch.len()).clamp(1, OUTSTANDING);
-    let start = Instant::now();
-    let mut calls = Calls { calls: VecDeque::new(), outstanding };
-    for number in numbers {
-        calls.add(client.append(place(number / run), batch.clone(), Ack::Appended))?;
-    }
-    calls.end()?;
-    let mut flushes = Calls { calls: VecDeque::new(), outstanding: OUTSTANDING };
-    for number in visits.take(over as usize) {
-        flushes.add(client.flush(place(number), Ack::Written))?;
-    }
-    flushes.end()?;
-    Ok(f64::from(count) / start.elapsed().as_secs_f64())
-}
-
-/// Calls in flight, waited for in their order.
-struct Calls<V, E> {
-    calls: VecDeque<Call<V, E>>,
-    outstanding: usize,
-}
-
-impl<V, E: From<Unavailable> + std::error::Error + Send + Sync + 'static> Calls<V, E> {
-    /// Adds one; where there are enough, the oldest must have been answered well before.
-    fn add(&mut self, call: Call<V, E>) -> Result<(), Failed> {
-        self.calls.push_back(call);
-        if self.calls.len() > self.outstanding
-            && let Some(oldest) = self.calls.pop_front()
-        {
-            oldest.wait()?;
-        }
-        Ok(())
-    }
-
-    /// All must have been answered well.
-    fn end(self) -> Result<(), Failed> {
-        for call in self.calls {
-            call.wait()?;
-        }
-        Ok(())
-    }
+    Many { client, topic: u32::from(over == FEW), partitions: over }.append(numbers, run, batch)
 }
 
 /// Runs one measured process on `dir`: what it told.

@@ -5,7 +5,7 @@
 
 use std::time::{Duration, Instant};
 
-use crate::account::Used;
+use crate::account::{JournalUse, Used};
 use crate::latency::Latency;
 use crate::stats::seconds::Seconds;
 use crate::stats::{median, median_interval};
@@ -167,6 +167,12 @@ impl Phase {
     /// Measured time over all rounds.
     pub(crate) fn elapsed(&self) -> Duration {
         self.rounds.iter().map(|round| round.elapsed).sum()
+    }
+
+    /// What the journal did over all rounds; None without one, and for a phase that only reads.
+    pub(crate) fn journal(&self) -> Option<JournalUse> {
+        let used = Used::merged(self.rounds.iter().map(|round| &round.used))?;
+        used.journal.filter(|_| !self.answered_when.is_empty())
     }
 
     /// Service times of all rounds, merged.

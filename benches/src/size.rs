@@ -3,6 +3,7 @@
 use std::str::FromStr;
 
 use bytesize::ByteSize;
+use corelog_format::{JOURNAL_BYTES_MAX, JOURNAL_BYTES_MIN};
 
 /// A number of bytes as a user writes it: `4096`, `64KiB`, `2G`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -32,6 +33,13 @@ impl Size {
         let is_decimal = text.ends_with(['k', 'K', 'm', 'M', 'g', 'G']);
         format!("{text}iB").parse().ok().filter(|_| is_decimal)
     }
+}
+
+/// Parses the size of a journal.
+pub fn journal_bytes(text: &str) -> Result<usize, String> {
+    let is_fit = |size: &Size| (JOURNAL_BYTES_MIN..=JOURNAL_BYTES_MAX).contains(&size.0);
+    let size = [Some(text.parse()?), Size::as_in_fio(text)].into_iter().flatten().find(is_fit);
+    size.map(|size| size.0 as usize).ok_or_else(|| "expected a size from 256KiB to 4GiB".to_owned())
 }
 
 const EXAMPLES: &str = "use a value such as 4096, 64KiB (powers of 1024) or 2G (powers of 1000)";

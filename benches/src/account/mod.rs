@@ -5,6 +5,7 @@
 //! meanwhile. What the kernel does not tell here is None, in reports null.
 
 mod counters;
+mod journal;
 mod kernel;
 
 use std::fs;
@@ -15,6 +16,7 @@ use std::time::{Duration, Instant};
 use serde_json::{Value, json};
 
 use counters::Counters;
+pub use journal::{JournalUse, STEADY_LAPS};
 use kernel::{Device, Io, Rusage};
 
 /// Hardware counters count the threads that are started after them: see [`arm`].
@@ -71,9 +73,11 @@ pub(crate) struct Used {
     pub(crate) peak_rss_bytes: Option<u64>,
     /// Of the whole machine; less than 0 when it shrank.
     pub(crate) page_cache_growth_bytes: Option<i64>,
-    /// Syncs of log files that the engine began; None in phases without it. Where a topic enforces
-    /// syncs, its writes are synced themselves and are not in it.
+    /// Syncs of log files and journals that the engine began; None in phases without it. Where a
+    /// topic enforces syncs, its writes are synced themselves and are not in it.
     pub(crate) engine_syncs: Option<u64>,
+    /// None without a journal, and in phases without the engine.
+    pub(crate) journal: Option<JournalUse>,
     /// Of user code. Hardware counters, where the machine has them.
     pub(crate) instructions: Option<u64>,
     pub(crate) cycles: Option<u64>,
@@ -140,6 +144,7 @@ fn between(begin: &Seen, end: &Seen, wall: Duration) -> Used {
             .zip(begin.page_cache_bytes)
             .map(|(end, begin)| end.cast_signed().wrapping_sub(begin.cast_signed())),
         engine_syncs: None,
+        journal: None,
         instructions: hardware(end.instructions, begin.instructions),
         cycles: hardware(end.cycles, begin.cycles),
     }
@@ -178,6 +183,7 @@ impl Used {
                 .zip(other.page_cache_growth_bytes)
                 .map(|(a, b)| a.saturating_add(b)),
             engine_syncs: sum(self.engine_syncs, other.engine_syncs),
+            journal: self.journal.zip(other.journal).map(|(a, b)| a.and(b)),
             instructions: sum(self.instructions, other.instructions),
             cycles: sum(self.cycles, other.cycles),
         }
@@ -203,6 +209,7 @@ impl Used {
             peak_rss_bytes: Some(200_000_000),
             page_cache_growth_bytes: Some(-4096),
             engine_syncs: Some(2),
+            journal: None,
             instructions: None,
             cycles: None,
         }
@@ -269,6 +276,7 @@ impl Used {
             "peak_rss_bytes": self.peak_rss_bytes,
             "page_cache_growth_bytes": self.page_cache_growth_bytes,
             "engine_syncs": self.engine_syncs,
+            "journal": self.journal,
             "instructions": self.instructions,
             "cycles": self.cycles,
         })

@@ -6,6 +6,7 @@ use clap::Args;
 use corelog::machine::Runtime;
 
 use super::PlaceArgs;
+use super::journal::JournalArgs;
 use super::log::LogArgs;
 use super::run::{default_shards, sizes};
 use super::units::Span;
@@ -38,10 +39,9 @@ pub(crate) struct CrashArgs {
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=1024))]
     shards: Option<u16>,
 
-    /// Number of partitions
-    #[arg(long, value_name = "N", default_value_t = 4,
-          value_parser = clap::value_parser!(u32).range(1..=1000))]
-    partitions: u32,
+    /// Number of partitions [default: 4, or with --journal 32 per shard]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1000))]
+    partitions: Option<u32>,
 
     /// Number of producers; each appends to every partition
     #[arg(long, value_name = "N", default_value_t = 2,
@@ -76,6 +76,9 @@ pub(crate) struct CrashArgs {
 
     // Last: a heading is for all that follows.
     #[command(flatten)]
+    journal: JournalArgs,
+
+    #[command(flatten)]
     log: LogArgs,
 }
 
@@ -96,12 +99,15 @@ impl CrashArgs {
                 .to_owned());
         }
         let shards = self.shards.unwrap_or_else(|| default_shards(cpus));
+        let journal = self.journal.options();
+        // A shard with few partitions does not use its journal.
+        let partitions = if journal.is_some() { (32 * u32::from(shards)).min(1000) } else { 4 };
         Ok(Settings {
             preset: Preset::Standard,
             runtime: self.runtime,
             steps: Vec::new(),
             shards,
-            partitions: self.partitions,
+            partitions: self.partitions.unwrap_or(partitions),
             producers: self.producers,
             in_flight: self.in_flight,
             consumers: 1,
@@ -112,6 +118,7 @@ impl CrashArgs {
             sizes: sizes(self.batch_messages.0.clone(), self.message_size.0.clone(), self.headers)?,
             ack: self.ack,
             log,
+            journal,
             rate: None,
             arrivals: Arrivals::default(),
             burst: 1,

@@ -5,6 +5,7 @@ mod block;
 mod ceiling;
 mod compare;
 mod crash;
+mod journal;
 mod log;
 mod output;
 mod percentiles;

@@ -6,6 +6,7 @@ use clap::Args;
 use corelog::machine::Runtime;
 use corelog_format::{BATCH_HEADER_LEN, FRAME_HEADER_LEN};
 
+use super::journal::JournalArgs;
 use super::log::LogArgs;
 use super::units::{Span, Time};
 use super::{Block, OutputArgs, Percentiles, PlaceArgs};
@@ -170,6 +171,9 @@ pub(crate) struct RunArgs {
 
     // Last: a heading is for all that follows.
     #[command(flatten)]
+    pub(crate) journal: JournalArgs,
+
+    #[command(flatten)]
     pub(crate) log: LogArgs,
 }
 
@@ -227,6 +231,7 @@ impl RunArgs {
             sizes: self.sizes()?,
             ack: self.ack,
             log: self.log.options(),
+            journal: self.journal.options(),
             rate: self.rate,
             arrivals: self.arrivals,
             burst: self.burst,

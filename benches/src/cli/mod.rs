@@ -120,7 +120,8 @@ fn run_sweep(args: &RunArgs) -> Result<ExitCode, Box<dyn Error>> {
     fit_machine(grid[0].shards, quiet);
     account::arm();
     let _slow = when_slow(&interrupt);
-    say(&format!("runtime {}, shards {}\n{}", args.runtime, grid[0].shards, run::sweep::HEADING))?;
+    let (shards, journal) = (grid[0].shards, grid[0].journal_words());
+    say(&format!("runtime {}{journal}, shards {shards}\n{}", args.runtime, run::sweep::HEADING))?;
     let (mut points, mut ended) = (Vec::new(), Ended::Complete);
     for settings in &grid {
         let mut place = match points.is_empty() {

@@ -29,6 +29,8 @@ pub(super) fn differences(a: &[Value], b: &[Value]) -> Vec<Difference> {
         walk(area, &first_a[area], &first_b[area], &mut found);
     }
     found.retain(|difference: &Difference| !VOLATILE.contains(&difference.key.as_str()));
+    // Results from before the flag ran without the journal.
+    found.retain(|one| one.key != "settings.journal" || one.a == true || one.b == true);
     found
 }
 

@@ -12,6 +12,7 @@ mod text;
 
 use serde_json::{Value, json};
 
+use crate::account::STEADY_LAPS;
 use crate::report::SCHEMA;
 use crate::stats::shift::shift;
 
@@ -118,6 +119,7 @@ pub(crate) fn compare(a: &Side, b: &Side, confidence: f64) -> Comparison {
         if side.runs.iter().any(|run| run["ended"] == json!("interrupted")) {
             warnings.push(format!("{} comes from an interrupted run", side.name));
         }
+        warnings.extend(journal_warning(side));
     }
     let repeats = if are_runs { "runs" } else { "rounds" };
     if rows.iter().all(|row| row.interval.is_none()) {
@@ -141,6 +143,22 @@ fn verdict(interval: Option<(f64, f64)>, lower_is_better: bool) -> Verdict {
         (is_more, _) if is_more != lower_is_better => Verdict::Better,
         _ => Verdict::Worse,
     }
+}
+
+/// Why a side's results with the journal do not stand for it.
+fn journal_warning(side: &Side) -> Option<String> {
+    let journaled = side.runs.iter().filter(|run| run["settings"]["journal"] == true).count();
+    if (1..side.runs.len()).contains(&journaled) {
+        return Some(format!("{} mixes runs with and without --journal", side.name));
+    }
+    let is_short = |phase: &Value| {
+        let journal = &phase["usage"]["journal"];
+        journal["batches"] != 0 && journal["laps"].as_f64().is_some_and(|laps| laps < STEADY_LAPS)
+    };
+    let mut phases = side.runs.iter().flat_map(|run| [&run["append"], &run["durable_spread"]]);
+    phases.any(is_short).then(|| {
+        format!("{} made fewer than {STEADY_LAPS} laps of the journal, which favours it", side.name)
+    })
 }
 
 /// The ceiling has no engine in it: what differs there is the disk.

@@ -121,6 +121,8 @@ impl Appender<'_> {
             entropy_percent: sizes.entropy_percent,
             ack,
             runtime,
+            journal: self.settings.journal.is_some(),
+            journal_bytes: self.settings.journal.and_then(|journal| journal.bytes),
         }
     }
 }

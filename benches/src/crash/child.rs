@@ -17,7 +17,7 @@ use crate::phases::plan::{Plan, Sent};
 use crate::phases::produce::{self, Go, Load};
 use crate::run_error::RunError;
 use crate::subject::engine::Corelog;
-use crate::subject::{Ack, Demand, LogOptions, Opener, Topic};
+use crate::subject::{Ack, Demand, JournalOptions, LogOptions, Opener, Topic};
 
 /// Bytes of a line of the child: producer, partition, sequence.
 pub(super) const ANSWER_LEN: usize = 2 + 4 + 4;
@@ -57,6 +57,10 @@ pub(crate) struct ChildArgs {
     pub(crate) ack: Ack,
     #[arg(long)]
     pub(crate) runtime: Runtime,
+    #[arg(long)]
+    pub(crate) journal: bool,
+    #[arg(long)]
+    pub(crate) journal_bytes: Option<usize>,
 }
 
 impl ChildArgs {
@@ -79,6 +83,8 @@ impl ChildArgs {
         number("entropy-percent", self.entropy_percent.into());
         words.push(format!("--ack={}", self.ack.name()));
         words.push(format!("--runtime={}", self.runtime));
+        words.extend(self.journal.then(|| "--journal".to_owned()));
+        words.extend(self.journal_bytes.map(|bytes| format!("--journal-bytes={bytes}")));
         words
     }
 
@@ -104,6 +110,7 @@ pub(crate) fn append_until_killed(args: &ChildArgs) -> Result<(), RunError> {
         ack: args.ack,
         // The topics are there; these decide nothing.
         log: LogOptions::default(),
+        journal: args.journal.then_some(JournalOptions { bytes: args.journal_bytes }),
         appends_in_flight: in_flight,
         bytes_in_flight: in_flight.saturating_mul(content.batch_len_max()),
         poll_bytes: 1 << 20,
@@ -206,6 +213,8 @@ mod tests {
             entropy_percent: 12,
             ack: Ack::Durable,
             runtime: Runtime::Ring,
+            journal: true,
+            journal_bytes: Some(1 << 20),
         }
     }
 

@@ -42,6 +42,8 @@ pub(crate) struct Outcome {
     pub(crate) acked: u64,
     /// Batches that are there and were not answered: they may be.
     pub(crate) beyond: u64,
+    /// Batches that were copied from journals to segments after the kills.
+    pub(crate) replayed: u64,
     /// All that was read and compared.
     pub(crate) messages: u64,
     pub(crate) bytes: u64,
@@ -63,7 +65,7 @@ pub(crate) fn run(
     let content = Content::of(settings.seed, &settings.sizes)?;
     let data = batches.saturating_mul(content.batch_len_mean()).saturating_mul(u64::from(lives));
     let lower = Some("--lives, --batches");
-    place.need_space(data.saturating_add(SPACE_SLACK_BYTES), lower)?;
+    place.need_space(data.saturating_add(SPACE_SLACK_BYTES + settings.journal_space()), lower)?;
     let dir = place.round_dir(0);
     let demand = settings.demand(&content, usize::from(settings.in_flight));
     // Creates the topics; the child finds them.
@@ -72,6 +74,7 @@ pub(crate) fn run(
         lives: 0,
         acked: 0,
         beyond: 0,
+        replayed: 0,
         messages: 0,
         bytes: 0,
         opening: Latency::default(),
@@ -111,8 +114,10 @@ fn live(
     let engine = open(appender.data, demand, stage.interrupt)?;
     let opening = start.elapsed();
     let found = check(&engine, stage, &acked, appender.settings.partitions)?;
+    let replayed = engine.replayed_batches();
     engine.close().map_err(closing)?;
     outcome.lives += 1;
+    outcome.replayed += replayed;
     outcome.opening.record(opening);
     outcome.acked += acked.total() - sent.total();
     outcome.beyond += found.sent.total() - acked.total();

@@ -22,6 +22,9 @@ impl Outcome {
             settings.promise(),
             self.beyond,
         )?;
+        if settings.journal.is_some() {
+            writeln!(out, "{} batches replayed from the journal", self.replayed)?;
+        }
         writeln!(
             out,
             "{} messages ({}) read back and verified; startup p50 {:.1} ms, max {:.1} ms",
@@ -43,6 +46,9 @@ impl Outcome {
             "answered_when": settings.promise(),
             "unanswered_batches_found": self.beyond,
             "missing_batches": 0,
+            "journal": settings.journal.is_some(),
+            "journal_bytes": settings.journal.and_then(|journal| journal.bytes),
+            "replayed_batches": self.replayed,
             "checked_messages": self.messages,
             "checked_bytes": self.bytes,
             "opening_us": percentiles(&self.opening),

@@ -92,6 +92,7 @@ fn try_engine(
         durable_partitions: 1,
         ack: Ack::Durable,
         log: LogOptions::default(),
+        journal: None,
         appends_in_flight: 1,
         bytes_in_flight: content.batch_len_max(),
         poll_bytes: 1 << 20,

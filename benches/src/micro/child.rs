@@ -37,6 +37,11 @@ pub fn say(name: &str, value: f64) {
     println!("{name} {value}");
 }
 
+/// The figure `name`, if the process reported it.
+pub fn find(told: &Told, name: &str) -> Option<f64> {
+    told.iter().find(|(told, _)| told == name).map(|(_, value)| *value)
+}
+
 /// Waits to be killed; returns where the benchmark itself has died instead.
 pub fn await_kill() -> Result<(), Failed> {
     println!("{READY}");

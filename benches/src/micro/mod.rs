@@ -10,6 +10,7 @@
 //! | --- | --- |
 //! | `options` | the flags that all have |
 //! | `one_shard` | the engine under measurement, and work that runs on its shard |
+//! | `many` | a topic with many partitions, appended to in turn |
 //! | `cpu` | what a phase cost: the shard's thread and the whole process |
 //! | `allocator` | the global allocator of the benchmarks: counts, and can do without huge pages |
 //! | `child` | an engine in a process of its own, which tells what it measured |
@@ -24,6 +25,7 @@ mod allocator;
 mod blame;
 pub mod child;
 mod cpu;
+mod many;
 mod one_shard;
 mod options;
 pub mod process;
@@ -34,6 +36,7 @@ use std::fs;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use std::time::Duration;
 
 use bytes::Bytes;
 use corelog_format::BuildError;
@@ -46,9 +49,12 @@ use crate::machine::Machine;
 use crate::place::{Place, PlaceError};
 use crate::progress::Progress;
 
+pub use crate::account::{JournalUse, STEADY_LAPS};
+pub use crate::size::journal_bytes;
 pub use allocator::{BenchAlloc, counted, traced};
 pub use blame::{Blamed, blame};
 pub use cpu::Cpu;
+pub use many::Many;
 pub use one_shard::{Awaited, OneShard, engine, partition};
 pub use options::{HasOptions, Options};
 pub use table::{Ratio, Row, Sample, Table, Unit};
@@ -175,6 +181,16 @@ impl Run<'_> {
         }
         Ok(path)
     }
+}
+
+/// A time in [`Unit::Ms`].
+pub fn ms(time: Duration) -> f64 {
+    time.as_secs_f64() * 1e3
+}
+
+/// A size in [`Unit::Mib`].
+pub fn mib(bytes: u64) -> f64 {
+    bytes as f64 / f64::from(1 << 20)
 }
 
 /// Different batches of `messages` messages with `payload` random bytes each, ready to append.

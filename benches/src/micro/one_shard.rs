@@ -56,7 +56,12 @@ impl OneShard {
         spin: Duration,
         interrupt: &Interrupt,
     ) -> Result<OneShard, Failed> {
-        let engine = engine(dir).shards(1).limits(limits).spin(spin).open()?;
+        Self::open_with(engine(dir).limits(limits).spin(spin), interrupt)
+    }
+
+    /// Opens what `builder` describes, with one shard.
+    pub fn open_with(builder: EngineBuilder, interrupt: &Interrupt) -> Result<OneShard, Failed> {
+        let engine = builder.shards(1).open()?;
         let client = engine.client();
         Ok(OneShard { engine, client, interrupt: interrupt.clone() })
     }

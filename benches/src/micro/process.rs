@@ -12,10 +12,19 @@ use super::cpu;
 
 /// Resident memory of this process, bytes.
 pub fn resident_bytes() -> Result<u64, Failed> {
+    status_bytes("VmRSS:")
+}
+
+/// The most resident memory that this process has had, bytes.
+pub fn peak_resident_bytes() -> Result<u64, Failed> {
+    status_bytes("VmHWM:")
+}
+
+fn status_bytes(key: &str) -> Result<u64, Failed> {
     let status = fs::read_to_string("/proc/self/status")?;
-    let kib = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
+    let kib = status.lines().find_map(|line| line.strip_prefix(key));
     let kib = kib.and_then(|rest| rest.trim().strip_suffix("kB"));
-    let kib: u64 = kib.ok_or("no VmRSS in /proc/self/status")?.trim().parse()?;
+    let kib: u64 = kib.ok_or_else(|| format!("no {key} in /proc/self/status"))?.trim().parse()?;
     Ok(kib << 10)
 }
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::Report;
-use crate::account::Used;
+use crate::account::{STEADY_LAPS, Used};
 use crate::machine::Mount;
 use crate::results::{Figure, Pacing, Phase, Slot};
 use crate::stats::{mb_per_s, median};
@@ -44,7 +44,19 @@ impl Report<'_> {
         let behind = |phase| fallen_behind(phase, burst);
         doubts.extend(self.outcome.phases.iter().filter_map(behind));
         doubts.extend(self.nothing_flushed());
+        doubts.extend(self.outcome.phases.iter().filter_map(|phase| few_laps(phase, length)));
+        doubts.extend(self.journal_unused());
         doubts
+    }
+
+    fn journal_unused(&self) -> Option<String> {
+        let journals = self.outcome.phases.iter().filter_map(Phase::journal);
+        (journals.map(|journal| journal.batches).max()? == 0).then(|| {
+            "No batch went through the journal. It takes batches below 64 KiB while more than 8 \
+             partitions of a shard receive them, each less than 64 KiB in 5 ms. Raise --partitions \
+             or lower --batch-messages."
+                .to_owned()
+        })
     }
 
     /// `length` is the flag that makes a round longer.
@@ -77,6 +89,21 @@ impl Report<'_> {
             )
         })
     }
+}
+
+/// A journal absorbs a burst and drains it after the clock has stopped. `length` is the flag that
+/// makes the append phase longer.
+fn few_laps(phase: &Phase, length: &str) -> Option<String> {
+    let journal = phase.journal().filter(|journal| journal.batches > 0)?;
+    let length = if phase.name == "append" { length } else { "--durable-time" };
+    (journal.laps < STEADY_LAPS).then(|| {
+        format!(
+            "A round of {} made {:.1} laps of the journal: with fewer than {STEADY_LAPS}, the \
+             result omits much of the cost of draining. Raise {length} or lower --journal-bytes.",
+            phase.name,
+            (journal.laps * 10.0).floor() / 10.0,
+        )
+    })
 }
 
 /// A figure over all of a phase that changes on its way is that of no time in it.

@@ -17,9 +17,10 @@ impl Report<'_> {
         writeln!(out, "{}", machine.line())?;
         writeln!(
             out,
-            "{}, runtime {}, rounds {}{}",
+            "{}, runtime {}{}, rounds {}{}",
             settings.line(outcome.batch_bytes),
             settings.runtime,
+            settings.journal_words(),
             outcome.rounds,
             ended_words(outcome.ended),
         )?;
@@ -73,7 +74,8 @@ impl Report<'_> {
             }
         }
         self.print_latency(out, phase)?;
-        print_usage(out, phase)
+        print_usage(out, phase)?;
+        print_journal(out, phase)
     }
 }
 
@@ -133,6 +135,23 @@ fn print_usage(out: &mut dyn Write, phase: &Phase) -> io::Result<()> {
         return Ok(());
     }
     writeln!(out, "{:<8} {}", "", words.join("; "))
+}
+
+fn print_journal(out: &mut dyn Write, phase: &Phase) -> io::Result<()> {
+    match phase.journal() {
+        None => Ok(()),
+        Some(journal) if journal.batches == 0 => writeln!(out, "{:<8} journal not used", ""),
+        Some(journal) => writeln!(
+            out,
+            "{:<8} journal: {} batches, at least {:.1} laps of {} per round; up to {} not yet \
+             drained at the end",
+            "",
+            journal.batches,
+            (journal.laps * 10.0).floor() / 10.0,
+            size::human_block(journal.capacity_bytes),
+            size::human(journal.backlog_bytes),
+        ),
+    }
 }
 
 fn interval_words(interval: Option<(f64, f64)>, one: impl Fn(f64) -> String) -> String {

@@ -152,7 +152,10 @@ struct Extent {
 /// Decides how much a round moves, and refuses a disk that has no room for it.
 fn extent(settings: &Settings, place: &Place, content: &Content) -> Result<Extent, RunError> {
     let batch_bytes = content.batch_len_mean();
-    let slack = SPACE_SLACK_BYTES + settings.all_partitions() * PARTITION_SLACK_BYTES;
+    let kept_rounds = if place.keeps() { u64::from(settings.rounds) } else { 1 };
+    let slack = SPACE_SLACK_BYTES
+        + settings.all_partitions() * PARTITION_SLACK_BYTES
+        + settings.journal_space() * kept_rounds;
     let Settings { producers, partitions, seed, skew, .. } = *settings;
     let plan = |batches| match settings.shuffle {
         false => Plan::new(producers, partitions, batches),
@@ -162,7 +165,6 @@ fn extent(settings: &Settings, place: &Place, content: &Content) -> Result<Exten
         place.need_space(slack, None)?;
         return Ok(Extent { plan: plan(1), ceiling_bytes: CEILING_BYTES });
     }
-    let kept_rounds = if place.keeps() { u64::from(settings.rounds) } else { 1 };
     // What consumers catch up with is appended before, by the engine and by the ceiling.
     let times = if settings.catch_up > 0 { 2 } else { 1 };
     if let Some(duration) = settings.duration {

@@ -12,7 +12,10 @@ use crate::content::{Content, Sizes};
 use crate::phases::schedule::Arrivals;
 use crate::results::{Figure, Pacing, Phase};
 use crate::size;
-use crate::subject::{Ack, Demand, LogOptions};
+use crate::subject::{Ack, Demand, JournalOptions, LogOptions};
+
+/// The largest size that the engine gives a journal by default.
+const JOURNAL_BYTES: usize = 256 << 20;
 
 /// Everything that decides a run, resolved.
 #[derive(Debug, Clone)]
@@ -38,6 +41,8 @@ pub(crate) struct Settings {
     pub(crate) sizes: Sizes,
     pub(crate) ack: Ack,
     pub(crate) log: LogOptions,
+    /// None without a journal.
+    pub(crate) journal: Option<JournalOptions>,
     /// None: saturating, a closed loop.
     pub(crate) rate: Option<Rate>,
     /// Of the schedule, where there is a rate.
@@ -106,6 +111,21 @@ impl Settings {
         u64::from(self.partitions) + u64::from(self.durable_partitions())
     }
 
+    /// Disk space that the journals of one engine take at most.
+    pub(crate) fn journal_space(&self) -> u64 {
+        let each = self.journal.map_or(0, |journal| journal.bytes.unwrap_or(JOURNAL_BYTES));
+        each as u64 * u64::from(self.shards)
+    }
+
+    /// What follows the runtime in a heading: nothing without a journal.
+    pub(crate) fn journal_words(&self) -> String {
+        match self.journal.map(|journal| journal.bytes) {
+            None => String::new(),
+            Some(None) => ", journal".to_owned(),
+            Some(Some(bytes)) => format!(", journal of {}", size::human_block(bytes as u64)),
+        }
+    }
+
     /// When appends to the run's topic are answered.
     pub(crate) fn promise(&self) -> &'static str {
         if self.log.enforce_fsync { "durable (enforce_fsync)" } else { self.ack.name() }
@@ -122,6 +142,7 @@ impl Settings {
             durable_partitions: self.durable_partitions(),
             ack: self.ack,
             log: self.log.clone(),
+            journal: self.journal,
             appends_in_flight: appends.max(usize::from(self.durable_producers)) + followed,
             bytes_in_flight: appends.saturating_mul(content.batch_len_max()),
             poll_bytes: self.poll_bytes,
@@ -271,7 +292,7 @@ impl Settings {
     pub(crate) fn to_json(&self, batch_bytes: u64) -> Value {
         let Sizes { messages, payload, headers, entropy_percent } = &self.sizes;
         let log = &self.log;
-        json!({
+        let mut json = json!({
             "preset": self.preset.name(),
             "runtime": self.runtime.name(),
             "shards": self.shards,
@@ -322,7 +343,11 @@ impl Settings {
             "durable_producers": self.durable_producers,
             "durable_time_s": self.durable_time.map(|time| time.as_secs_f64()),
             "seed": self.seed,
-        })
+        });
+        // More keys in the macro would exceed the compiler's recursion limit.
+        json["journal"] = json!(self.journal.is_some());
+        json["journal_bytes"] = json!(self.journal.and_then(|journal| journal.bytes));
+        json
     }
 
     /// What the tests of reports tell about.
@@ -344,6 +369,7 @@ impl Settings {
             sizes: Sizes::fixed(1000, 1000),
             ack: Ack::Written,
             log: LogOptions::default(),
+            journal: None,
             rate: None,
             arrivals: Arrivals::default(),
             burst: 1,

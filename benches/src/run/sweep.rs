@@ -56,6 +56,9 @@ pub(crate) struct Point {
     pub(crate) append: Speed,
     pub(crate) poll: Speed,
     pub(crate) read_amplification: f64,
+    /// Laps of the journal in the append phase; None without one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) journal_laps: Option<f64>,
 }
 
 /// A phase's throughput.
@@ -82,6 +85,7 @@ impl Point {
                 Used::merged(phase.rounds.iter().map(|round| &round.used))?
                     .read_amplification(phase.bytes())
             }),
+            journal_laps: outcome.phase("append").and_then(|phase| Some(phase.journal()?.laps)),
         }
     }
 }
@@ -92,6 +96,7 @@ impl fmt::Display for Point {
         for (speed, width) in [(&self.append, 13), (&self.poll, 11)] {
             write!(f, "{:width$.0} {:5.0} %", speed.mb_per_s, speed.of_ceiling * 100.0)?;
         }
-        write!(f, "{:15.2}", self.read_amplification)
+        write!(f, "{:15.2}", self.read_amplification)?;
+        self.journal_laps.map_or(Ok(()), |laps| write!(f, "  {laps:.1} journal laps"))
     }
 }

@@ -1,12 +1,14 @@
 //! The engine under `run`: its public API and nothing else.
 
 use std::future::Future;
+use std::ops::Range;
 use std::path::Path;
 use std::time::Duration;
 
 use bytes::Bytes;
 use corelog::{Client, Limits, PartitionId, Poll, TopicConfig};
 
+use crate::account::JournalUse;
 use crate::interrupt::Interrupt;
 use crate::subject::{Ack, Demand, Engine, EngineError, LogOptions, Opener, Records, Topic};
 
@@ -27,13 +29,24 @@ pub(crate) struct Open {
     ack: corelog::Ack,
 }
 
+impl Open {
+    /// Batches that opening copied from journals to segments.
+    pub(crate) fn replayed_batches(&self) -> u64 {
+        let reports = self.engine.opened().not_clean.iter();
+        reports.filter_map(|(_, report)| Some(report.as_ref().ok()?.replayed_batches)).sum()
+    }
+}
+
 impl Opener for Corelog {
     type Engine = Open;
 
     fn open(&self, dir: &Path, demand: Demand, interrupt: &Interrupt) -> Result<Open, EngineError> {
         let is_new = !dir.exists();
         let builder = corelog::Engine::builder(dir).runtime(demand.runtime);
-        let builder = builder.shards(usize::from(demand.shards));
+        let mut builder = builder.shards(demand.shards.into()).journal(demand.journal.is_some());
+        if let Some(bytes) = demand.journal.and_then(|journal| journal.bytes) {
+            builder = builder.journal_bytes(bytes);
+        }
         let engine = builder.limits(limits(&demand)).open()?;
         for (partition, found) in &engine.opened().not_clean {
             if demand.after_kill && found.is_ok() {
@@ -43,11 +56,19 @@ impl Opener for Corelog {
             return Err(what.into());
         }
         let client = engine.client();
+        if demand.journal.is_some() {
+            let shards = client.totals_blocking()?.shards;
+            if !shards.iter().all(|shard| shard.journal.is_some_and(|journal| journal.is_active)) {
+                return Err(
+                    "the journal did not start; free disk space or lower --journal-bytes".into()
+                );
+            }
+        }
         if is_new {
             client.catalog().create_stream("bench").wait()?;
             // In the order of their numbers, which are the ids that they get.
             for topic in [Topic::Written, Topic::Durable] {
-                create(&client, topic, &config(topic, &demand), interrupt)?;
+                create(&client, topic, &demand, interrupt)?;
             }
         }
         let ack = match demand.ack {
@@ -64,17 +85,25 @@ impl Opener for Corelog {
 fn create(
     client: &Client,
     topic: Topic,
-    config: &TopicConfig,
+    demand: &Demand,
     interrupt: &Interrupt,
 ) -> Result<(), EngineError> {
-    let catalog = client.catalog();
+    let (catalog, config) = (client.catalog(), config(topic, demand));
+    // With the journal a partition gets its directory on first use, which must not be timed.
+    let touch = |partitions: Range<u32>| {
+        let flush = |partition| client.flush(id(topic, partition), corelog::Ack::Written);
+        let calls: Vec<_> = partitions.filter(|_| demand.journal.is_some()).map(flush).collect();
+        calls.into_iter().try_for_each(|call| call.wait())
+    };
     let mut created = config.partitions.min(CREATED_AT_ONCE);
     let first = TopicConfig { partitions: created, ..config.clone() };
     catalog.create_topic(STREAM, &format!("{topic:?}"), first).wait()?;
+    touch(0..created)?;
     while created < config.partitions {
         interrupt.check()?;
         let more = (config.partitions - created).min(CREATED_AT_ONCE);
         catalog.add_partitions(STREAM, number(topic), more).wait()?;
+        touch(created..created + more)?;
         created += more;
     }
     Ok(())
@@ -165,7 +194,13 @@ impl Engine for Open {
     fn syncs(&self) -> Option<u64> {
         let stats = self.client.stats_blocking().ok()?;
         let partitions = stats.shards.iter().flat_map(|shard| &shard.partitions);
-        Some(partitions.map(|(_, stats)| stats.syncs).sum())
+        let journals = stats.shards.iter().filter_map(|shard| Some(shard.journal?.syncs));
+        Some(partitions.map(|(_, stats)| stats.syncs).chain(journals).sum())
+    }
+
+    fn journal(&self) -> Option<JournalUse> {
+        let shards = self.client.totals_blocking().ok()?.shards;
+        JournalUse::of(&shards.iter().filter_map(|shard| shard.journal).collect::<Vec<_>>())
     }
 
     fn close(self) -> Result<(), EngineError> {

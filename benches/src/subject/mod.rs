@@ -10,6 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use corelog::machine::Runtime;
 
+use crate::account::JournalUse;
 use crate::interrupt::Interrupt;
 
 /// Any failure of the engine; printed, never matched.
@@ -37,6 +38,8 @@ pub(crate) struct Demand {
     pub(crate) ack: Ack,
     /// How the log of [`Topic::Written`] is kept.
     pub(crate) log: LogOptions,
+    /// None without a journal.
+    pub(crate) journal: Option<JournalOptions>,
     /// Appends of all producers that are outstanding at once. Limits must have room for them: an
     /// append refused as busy would measure the limit.
     pub(crate) appends_in_flight: usize,
@@ -93,6 +96,13 @@ impl LogOptions {
     }
 }
 
+/// The journal of each shard.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct JournalOptions {
+    /// None is the engine's default.
+    pub(crate) bytes: Option<usize>,
+}
+
 /// Opens engines; the partitions of both topics are there when it returns.
 pub(crate) trait Opener: Sync {
     type Engine: Engine;
@@ -132,8 +142,13 @@ pub(crate) trait Engine: Sync {
         wait: Duration,
     ) -> impl Future<Output = Result<Self::Records, EngineError>> + Send;
 
-    /// Syncs of log files begun since it was opened; None where it does not tell.
+    /// Syncs of log files and journals begun since it was opened; None where it does not tell.
     fn syncs(&self) -> Option<u64>;
+
+    /// What its journals did since it was opened; None without them.
+    fn journal(&self) -> Option<JournalUse> {
+        None
+    }
 
     /// Ends it cleanly; nothing it opened stays open.
     fn close(self) -> Result<(), EngineError>;

@@ -2,6 +2,7 @@
 
 mod cli;
 mod input;
+mod journal;
 mod page;
 mod presets;
 mod reports;

@@ -119,6 +119,7 @@ fn header(run: &Value) -> String {
         known(format!("{}{}", cpus.unwrap_or_default(), text(machine, "/cpu_model"))),
         known(text(machine, "/kernel").to_owned()).map(|kernel| format!("Linux {kernel}")),
         known(format!("corelog-bench {}{commit}", text(run, "/program/version"))),
+        (run["settings"]["journal"] == true).then(|| "journal".to_owned()),
         (text(run, "/ended") == "interrupted").then(|| "interrupted".to_owned()),
     ];
     let parts: Vec<String> = parts.into_iter().flatten().collect();
@@ -153,7 +154,7 @@ const FIGURES: [Row; 14] = [
     ("% of raw speed", "/figure/of_ceiling"),
 ];
 
-const COSTS: [Row; 17] = [
+const COSTS: [Row; 21] = [
     ("CPU, % of a core", "/usage/cpu_percent"),
     ("CPU, seconds per GB", "/usage/cpu_s_per_gb"),
     ("context switches, voluntary", "/usage/context_switches_voluntary"),
@@ -168,6 +169,10 @@ const COSTS: [Row; 17] = [
     ("device write requests", "/usage/device_writes"),
     ("device flushes", "/usage/device_flushes"),
     ("device bytes per byte appended", "/usage/device_bytes_per_appended_byte"),
+    ("journaled batches", "/usage/journal/batches"),
+    ("journal writes, MB", "/usage/journal/written_bytes"),
+    ("journal laps, fewest in a round", "/usage/journal/laps"),
+    ("not yet drained at the end, MB", "/usage/journal/backlog_bytes"),
     ("peak memory, MB", "/usage/peak_rss_bytes"),
     ("page cache growth, MB", "/usage/page_cache_growth_bytes"),
     ("instructions", "/usage/instructions"),

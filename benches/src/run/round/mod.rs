@@ -104,6 +104,7 @@ impl<O: Opener> Runner<'_, O> {
     }
 
     /// Cold consumers: what was appended must come from the disk, not from the engine's memory.
+    /// Closing also drains the journal.
     fn poll(&self, state: &mut State<O::Engine>, outcome: &mut Outcome) -> Result<(), RunError> {
         self.close(state)?;
         let settings = self.settings;
@@ -191,13 +192,15 @@ impl<O: Opener> Runner<'_, O> {
     ) -> Result<(T, Used), RunError> {
         let (begun, dir) = (OnceLock::new(), self.place.path());
         let syncs = || engine.and_then(Engine::syncs);
+        let journal = || engine.and_then(Engine::journal);
         let begin = || {
-            begun.get_or_init(|| (syncs(), Meter::start(dir)));
+            begun.get_or_init(|| (syncs(), journal(), Meter::start(dir)));
         };
         let measured = phase(&begin)?;
-        let used = begun.get().map(|(before, meter): &(_, Meter)| {
+        let used = begun.get().map(|(synced, journaled, meter): &(_, _, Meter)| {
             let used = meter.stop();
-            used.with_engine_syncs(*before, syncs())
+            let journal = journal().zip(*journaled).map(|(after, before)| after.since(before));
+            Used { journal, ..used }.with_engine_syncs(*synced, syncs())
         });
         Ok((measured, used.unwrap_or_default()))
     }

@@ -1,0 +1,581 @@
+//! The shared journal against its goals: small batches over many partitions, loads that bypass it, the
+//! first request after SIGKILL, and 100,000 partitions. The process may have 4,096 files open.
+//!
+//! A load that uses the journal runs without a pause for five laps, since a pause lets drains catch up.
+//! Its baseline runs for a fixed time before and after it. Loads that bypass the journal alternate with
+//! their baseline in short pairs.
+
+use std::cell::Cell;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use clap::{Parser, ValueEnum};
+use corelog::stats::JournalStats;
+use corelog::{Ack, Client, EngineBuilder, Poll, TopicConfig};
+use corelog_bench::micro::{
+    self, BenchAlloc, Failed, HasOptions, JournalUse, Many, OneShard, Options, Ratio, Row, Run,
+    STEADY_LAPS, Sample, Table, Unit, child, mib, ms, partition, process,
+};
+
+#[global_allocator]
+static ALLOCATOR: BenchAlloc = BenchAlloc;
+
+const DESCRIPTORS: u64 = 4096;
+/// Producers of the `durable` rows.
+const PRODUCERS: u32 = 64;
+/// Batches of 1 KB that fill a partition.
+const BATCHES: u32 = 10;
+/// Partitions of the `large` row: enough that only the size of the batches keeps them out of the journal.
+const LARGE_PARTITIONS: u32 = 16;
+/// Disk space that a partition takes beyond its batches.
+const PARTITION_BYTES: u64 = 128 << 10;
+/// After this time, a load that mostly bypasses the journal is an error: it would never make its laps.
+const BYPASS_PATIENCE: Duration = Duration::from_secs(10);
+/// The longest wait for the background recovery.
+const RECOVERY_PATIENCE: Duration = Duration::from_secs(300);
+/// The baseline of most rows.
+const WITHOUT: &str = "without the journal";
+
+#[derive(Debug, Clone, Parser)]
+struct Args {
+    #[command(flatten)]
+    common: Options,
+
+    /// Run only these rows [default: all]
+    #[arg(long, value_name = "ROW", value_delimiter = ',')]
+    rows: Vec<Case>,
+
+    /// Size of each shard's journal [default: the engine's]
+    #[arg(long, value_name = "SIZE", value_parser = micro::journal_bytes)]
+    journal_bytes: Option<usize>,
+
+    /// Partitions of scattered and restart; scale has as many and ten times as many
+    #[arg(long, value_name = "N", default_value_t = 10_000,
+          value_parser = clap::value_parser!(u32).range(10..=100_000))]
+    partitions: u32,
+
+    /// Shards of scattered, restart and scale; the other rows have one [default: the engine's]
+    #[arg(long, value_name = "N")]
+    shards: Option<usize>,
+
+    /// Run as the measured process: open this directory and perform --step
+    #[arg(long, hide = true)]
+    open: Option<PathBuf>,
+
+    /// What the measured process does
+    #[arg(long, hide = true, value_enum, default_value_t = Step::Prepare)]
+    step: Step,
+
+    /// Batches that each partition is known to have
+    #[arg(long, hide = true, default_value_t = BATCHES)]
+    batches: u32,
+}
+
+/// A group of rows.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum Case {
+    /// Durable 100 B appends from 64 producers over 64 and 1,000 partitions, against one partition
+    Durable,
+    /// 1 KB batches, one to each partition in turn
+    Scattered,
+    /// 1 MB batches
+    Large,
+    /// One durable producer
+    Lone,
+    /// From open to the first request served after SIGKILL, against a clean open
+    Restart,
+    /// Time and memory to create, write and reopen the partitions
+    Scale,
+}
+
+/// A measured process, from its start to its end.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum Step {
+    /// Without the journal: creates and fills the partitions.
+    Prepare,
+    /// Without the journal: opens them and polls.
+    Clean,
+    /// Appends until the journal is nearly full, and is killed.
+    Kill,
+    /// Opens them lazily, polls, and waits until all are recovered.
+    Recover,
+    /// Creates and fills the partitions.
+    Write,
+    /// Opens all of them and polls.
+    Reopen,
+}
+
+impl HasOptions for Args {
+    fn options(&self) -> &Options {
+        &self.common
+    }
+
+    fn options_mut(&mut self) -> &mut Options {
+        &mut self.common
+    }
+}
+
+impl Args {
+    fn engine(&self, dir: &Path, has_journal: bool) -> EngineBuilder {
+        let mut builder = micro::engine(dir).journal(has_journal);
+        if let Some(bytes) = self.journal_bytes {
+            builder = builder.journal_bytes(bytes);
+        }
+        if let Some(shards) = self.shards {
+            builder = builder.shards(shards);
+        }
+        builder
+    }
+}
+
+fn main() -> ExitCode {
+    if let Ok(args @ Args { open: Some(dir), .. }) = &Args::try_parse() {
+        let what = format!("{:?} with {} partitions", args.step, args.partitions);
+        return child::be_measured(&args.common, what, || be_measured(args, dir));
+    }
+    let has_failed = Cell::new(false);
+    let code = micro::main("journal", env!("CARGO_TARGET_TMPDIR"), |run, args: &Args| {
+        measure(run, args, &has_failed)
+    });
+    if has_failed.get() { ExitCode::FAILURE } else { code }
+}
+
+/// A row that fails is reported and does not end the run, which takes minutes.
+fn measure(run: &Run<'_>, args: &Args, has_failed: &Cell<bool>) -> Result<Vec<Table>, Failed> {
+    process::limit_descriptors(DESCRIPTORS)?;
+    let args = Args {
+        journal_bytes: args.journal_bytes.or(run.pick(None, Some(256 << 10))),
+        partitions: run.pick(args.partitions, 32),
+        shards: run.pick(args.shards, Some(1)),
+        ..args.clone()
+    };
+    let size = args.journal_bytes.map(|bytes| format!("{} MiB", mib(bytes as u64)));
+    let size = size.unwrap_or_else(|| "the default size".to_owned());
+    let mut table = Table::new(format!("journals of {size}, at most {DESCRIPTORS} open files"));
+    let is_wanted = |case: &&Case| args.rows.is_empty() || args.rows.contains(case);
+    for round in run.rounds() {
+        for case in Case::value_variants().iter().filter(is_wanted) {
+            let mut bench = Bench { run, args: &args, round, table: &mut table };
+            let measured = match case {
+                Case::Durable => bench.durable(64).and_then(|()| bench.durable(run.pick(1000, 20))),
+                Case::Scattered => bench.scattered(),
+                Case::Large => bench.large(),
+                Case::Lone => bench.lone(),
+                Case::Restart => bench.restart(),
+                Case::Scale => bench.scale(),
+            };
+            run.interrupt.check()?;
+            if let Err(error) = measured {
+                let note = format!("{case:?} failed in round {}: {error}", round + 1);
+                eprintln!("{note}");
+                table.note(note);
+                has_failed.set(true);
+            }
+        }
+    }
+    Ok(vec![table])
+}
+
+/// One round.
+struct Bench<'a> {
+    run: &'a Run<'a>,
+    args: &'a Args,
+    round: u32,
+    table: &'a mut Table,
+}
+
+/// How long a load runs.
+#[derive(Clone, Copy)]
+enum Until {
+    Time(Duration),
+    Laps,
+}
+
+/// What a load did.
+struct Sustained {
+    batches: u64,
+    elapsed: Duration,
+    /// None unless it ran for laps.
+    journal: Option<JournalUse>,
+}
+
+impl Sustained {
+    fn per_s(&self) -> f64 {
+        self.batches as f64 / self.elapsed.as_secs_f64()
+    }
+}
+
+impl Bench<'_> {
+    fn durable(&mut self, partitions: u32) -> Result<(), Failed> {
+        let one = || Ok(self.produce(true, PRODUCERS, 1, self.time(2000))?.per_s());
+        let (one, spread) = around(one, || self.produce(true, PRODUCERS, partitions, Until::Laps))?;
+        let what = format!("durable 100 B, {PRODUCERS} producers, {partitions} partitions");
+        let new =
+            |row: Row| row.unit(Unit::PerS).beside("1 partition", Ratio::Percent).reach("80 %");
+        self.add(&what, new, spread.per_s(), one);
+        self.note_laps(&what, &spread);
+        Ok(())
+    }
+
+    fn lone(&mut self) -> Result<(), Failed> {
+        self.bypassing("durable 100 B, 1 producer", Unit::PerS, |bench, has_journal| {
+            Ok(bench.produce(has_journal, 1, 1, bench.time(500))?.per_s())
+        })
+    }
+
+    /// In a new engine, producers on the shard with one durable append in flight each, to the partitions
+    /// in turn.
+    fn produce(
+        &self,
+        has_journal: bool,
+        producers: u32,
+        partitions: u32,
+        until: Until,
+    ) -> Result<Sustained, Failed> {
+        let engine = self.one_shard(has_journal, partitions, true)?;
+        let batch = micro::batches(1, 100)?.remove(0);
+        let slice = Duration::from_millis(self.run.pick(100, 10));
+        let load = || -> Result<u64, Failed> {
+            let (batch, end) = (batch.clone(), Instant::now() + slice);
+            let counts = engine.on_shard_each(producers, move |shard, producer| {
+                let batch = batch.clone();
+                async move {
+                    let mut count = 0;
+                    while count == 0 || Instant::now() < end {
+                        let to = partition(0, (count * producers + producer) % partitions);
+                        shard.append(to, batch.clone(), Ack::Durable).await?;
+                        count += 1;
+                    }
+                    Ok(u64::from(count))
+                }
+            })?;
+            Ok(counts.iter().sum())
+        };
+        load()?;
+        let sustained = self.sustain(engine.client(), until, load)?;
+        engine.close()?;
+        Ok(sustained)
+    }
+
+    fn large(&mut self) -> Result<(), Failed> {
+        let batch = micro::batches(1000, 1000)?.remove(0);
+        let count = self.run.pick(32, 1) * LARGE_PARTITIONS;
+        let what = format!("1 MB batches, {LARGE_PARTITIONS} partitions in turn");
+        self.bypassing(&what, Unit::MbPerS, |bench, has_journal| {
+            let engine = bench.one_shard(has_journal, LARGE_PARTITIONS, false)?;
+            let many = Many { client: engine.client(), topic: 0, partitions: LARGE_PARTITIONS };
+            many.append(0..count / 8, 1, &batch)?;
+            let per_s = many.append(0..count, 1, &batch)?;
+            engine.close()?;
+            Ok(mb_per_s(per_s, &batch))
+        })
+    }
+
+    /// Both sides use one directory, which is reopened with and without the journal.
+    fn scattered(&mut self) -> Result<(), Failed> {
+        let (dir, partitions) = (self.run.fresh_dir(0)?, self.args.partitions);
+        let batch = micro::batches(1, 1000)?.remove(0);
+        let side = |has_journal, until| -> Result<Sustained, Failed> {
+            let is_new = !dir.exists();
+            let engine = self.args.engine(&dir, has_journal).open()?;
+            let many = Many { client: &engine.client(), topic: 0, partitions };
+            if is_new {
+                many.create(&TopicConfig::default())?;
+            }
+            many.append(0..partitions, 1, &batch)?;
+            self.run.place.settle()?;
+            let count = partitions * BATCHES;
+            let load = || many.append(0..count, 1, &batch).map(|_| u64::from(count));
+            let sustained = self.sustain(many.client, until, load)?;
+            engine.close_blocking()?;
+            Ok(sustained)
+        };
+        let without = || Ok(side(false, self.time(2000))?.per_s());
+        let (without, with) = around(without, || side(true, Until::Laps))?;
+        let what = format!("1 KB batches, {partitions} partitions in turn");
+        let new = |row: Row| row.unit(Unit::MbPerS).beside(WITHOUT, Ratio::Times).reach("5 x");
+        self.add(&what, new, mb_per_s(with.per_s(), &batch), mb_per_s(without, &batch));
+        self.note_laps(&what, &with);
+        Ok(())
+    }
+
+    fn restart(&mut self) -> Result<(), Failed> {
+        let (dir, partitions) = (self.run.fresh_dir(0)?, self.args.partitions);
+        let observe = |step, batches| self.observe(&dir, step, partitions, batches);
+        observe(Step::Prepare, BATCHES)?;
+        let clean = || figure(&observe(Step::Clean, BATCHES)?, "served");
+        let (clean, (killed, recovered)) = around(clean, || {
+            let killed = observe(Step::Kill, BATCHES)?;
+            let recovered = observe(Step::Recover, figure(&killed, "batches")? as u32)?;
+            // This removes the journals, so that the next open is an ordinary one.
+            observe(Step::Clean, BATCHES)?;
+            Ok((killed, recovered))
+        })?;
+        for (name, what, reach) in
+            [("served", "first request served", "1 x"), ("recovered", "all recovered", "")]
+        {
+            let baseline = "clean open without the journal";
+            let new = |row: Row| row.unit(Unit::Ms).beside(baseline, Ratio::Times).reach(reach);
+            let what = format!("{partitions} partitions after SIGKILL: {what}");
+            self.add(&what, new, figure(&recovered, name)?, clean);
+        }
+        let (fill, backlog) = (figure(&killed, "fill")? * 100.0, figure(&killed, "backlog")?);
+        self.table.note(format!(
+            "round {}, at SIGKILL: journals {fill:.0} % full, {backlog:.0} MiB not yet drained",
+            self.round + 1
+        ));
+        Ok(())
+    }
+
+    fn scale(&mut self) -> Result<(), Failed> {
+        let (few, all) = (self.args.partitions, 10 * self.args.partitions);
+        self.run.fresh_dir(0)?;
+        self.run.place.need_space(u64::from(all) * PARTITION_BYTES, Some("--partitions"))?;
+        let side = |partitions| -> Result<child::Told, Failed> {
+            let dir = self.run.fresh_dir(0)?;
+            let mut told = self.observe(&dir, Step::Write, partitions, BATCHES)?;
+            told.extend(self.observe(&dir, Step::Reopen, partitions, BATCHES)?);
+            let times = ["create", "write", "close", "served"].map(|name| figure(&told, name));
+            told.push(("total".to_owned(), times.into_iter().sum::<Result<f64, _>>()?));
+            Ok(told)
+        };
+        let (of_few, of_all) = self.run.pair(self.round, || side(few), || side(all))?;
+        for (name, unit, what, reach) in [
+            ("create", Unit::Ms, "created", ""),
+            ("write", Unit::Ms, "ten 1 KB batches written to each", ""),
+            ("close", Unit::Ms, "closed", ""),
+            ("served", Unit::Ms, "all reopened", ""),
+            ("total", Unit::Ms, "all of these", "10 x"),
+            ("peak_written", Unit::Mib, "peak resident memory until closed", "1,024 MiB"),
+            ("peak_reopened", Unit::Mib, "peak resident memory when reopened", "1,024 MiB"),
+        ] {
+            let ratio = if unit == Unit::Ms { Ratio::Times } else { Ratio::None };
+            let new = |row: Row| row.unit(unit).beside("a tenth as many", ratio).reach(reach);
+            let what = format!("{all} partitions: {what}");
+            self.add(&what, new, figure(&of_all, name)?, figure(&of_few, name)?);
+        }
+        Ok(())
+    }
+
+    /// A load that the journal must not slow down. Each pair is a sample, so one round has an interval.
+    fn bypassing(
+        &mut self,
+        what: &str,
+        unit: Unit,
+        side: impl Fn(&Self, bool) -> Result<f64, Failed>,
+    ) -> Result<(), Failed> {
+        for pair in 0..self.run.pick(8, 1) {
+            self.run.interrupt.check()?;
+            let (without, with) = self.run.pair(pair, || side(self, false), || side(self, true))?;
+            let new = |row: Row| row.unit(unit).beside(WITHOUT, Ratio::Percent).reach("97 %");
+            self.add(what, new, with, without);
+        }
+        Ok(())
+    }
+
+    /// A new engine of one shard, whose partitions have their directories.
+    fn one_shard(
+        &self,
+        has_journal: bool,
+        partitions: u32,
+        enforce_fsync: bool,
+    ) -> Result<OneShard, Failed> {
+        let builder = self.args.engine(&self.run.fresh_dir(0)?, has_journal);
+        let engine = OneShard::open_with(builder, &self.run.interrupt)?;
+        let many = Many { client: engine.client(), topic: 0, partitions };
+        many.create(&TopicConfig { enforce_fsync, ..TopicConfig::default() })?;
+        many.flush(0..partitions)?;
+        self.run.place.settle()?;
+        Ok(engine)
+    }
+
+    /// Repeats `load`, which returns the number of batches that it appended.
+    fn sustain(
+        &self,
+        client: &Client,
+        until: Until,
+        load: impl Fn() -> Result<u64, Failed>,
+    ) -> Result<Sustained, Failed> {
+        let laps = matches!(until, Until::Laps).then(|| Laps::start(client)).transpose()?;
+        let (start, mut batches) = (Instant::now(), 0);
+        loop {
+            self.run.interrupt.check()?;
+            batches += load()?;
+            let elapsed = start.elapsed();
+            let journal = laps.as_ref().map(|laps| laps.after(batches)).transpose()?;
+            let is_over = match until {
+                Until::Time(time) => elapsed >= time,
+                Until::Laps => journal.is_some_and(|journal| journal.laps >= STEADY_LAPS),
+            };
+            if is_over {
+                return Ok(Sustained { batches, elapsed, journal });
+            }
+        }
+    }
+
+    fn time(&self, millis: u64) -> Until {
+        Until::Time(Duration::from_millis(self.run.pick(millis, 10)))
+    }
+
+    /// Runs one measured process on `dir`.
+    fn observe(
+        &self,
+        dir: &Path,
+        step: Step,
+        partitions: u32,
+        batches: u32,
+    ) -> Result<child::Told, Failed> {
+        self.run.interrupt.check()?;
+        self.run.place.settle()?;
+        let step = step.to_possible_value().expect("no step is hidden");
+        let mut program = child::program(self.run.options)?;
+        program.arg("--open").arg(dir).arg("--step").arg(step.get_name());
+        program.args([format!("--partitions={partitions}"), format!("--batches={batches}")]);
+        program.args(self.args.journal_bytes.map(|bytes| format!("--journal-bytes={bytes}")));
+        program.args(self.args.shards.map(|shards| format!("--shards={shards}")));
+        child::observe(program)
+    }
+
+    /// Adds a sample, and prints it at once because the table comes only at the end.
+    fn add(&mut self, what: &str, new: impl FnOnce(Row) -> Row, engine: f64, beside: f64) {
+        eprintln!("{what}: {engine:.0} against {beside:.0}");
+        self.table.row(what, new).add(Sample { engine, beside: Some(beside), cpu: None });
+    }
+
+    fn note_laps(&mut self, what: &str, sustained: &Sustained) {
+        let Sustained { batches, elapsed, journal: Some(journal) } = sustained else { return };
+        self.table.note(format!(
+            "round {}, {what}: {:.1} laps of {:.0} MiB in {elapsed:.1?}, {} of {batches} batches \
+             journaled, {} drains, {} waits for room",
+            self.round + 1,
+            journal.laps,
+            mib(journal.capacity_bytes),
+            journal.batches,
+            journal.drains,
+            journal.waits,
+        ));
+    }
+}
+
+/// The mean of the baseline before and after `measured`, and its result.
+fn around<T>(
+    baseline: impl Fn() -> Result<f64, Failed>,
+    measured: impl FnOnce() -> Result<T, Failed>,
+) -> Result<(f64, T), Failed> {
+    let before = baseline()?;
+    let result = measured()?;
+    Ok((before.midpoint(baseline()?), result))
+}
+
+fn mb_per_s(batches_per_s: f64, batch: &Bytes) -> f64 {
+    batches_per_s * batch.len() as f64 / 1e6
+}
+
+fn figure(told: &child::Told, name: &str) -> Result<f64, Failed> {
+    Ok(child::find(told, name).ok_or_else(|| format!("the measured process reported no {name}"))?)
+}
+
+/// Counts the journals' work from one moment on.
+struct Laps<'a> {
+    client: &'a Client,
+    began: Instant,
+    before: JournalUse,
+}
+
+impl<'a> Laps<'a> {
+    fn start(client: &'a Client) -> Result<Laps<'a>, Failed> {
+        Ok(Laps { client, began: Instant::now(), before: Self::so_far(client)? })
+    }
+
+    fn so_far(client: &Client) -> Result<JournalUse, Failed> {
+        let failure = "the journal did not start; free disk space or lower --journal-bytes";
+        Ok(JournalUse::of(&journals(client)?).ok_or(failure)?)
+    }
+
+    /// Their work since then, in which time `batches` were appended.
+    fn after(&self, batches: u64) -> Result<JournalUse, Failed> {
+        let journal = Self::so_far(self.client)?.since(self.before);
+        if self.began.elapsed() > BYPASS_PATIENCE && journal.batches < batches / 10 {
+            let journaled = journal.batches;
+            return Err(format!(
+                "only {journaled} of {batches} batches were journaled; raise --partitions or lower \
+                 --shards"
+            )
+            .into());
+        }
+        Ok(journal)
+    }
+}
+
+fn journals(client: &Client) -> Result<Vec<JournalStats>, Failed> {
+    Ok(client.totals_blocking()?.shards.iter().filter_map(|shard| shard.journal).collect())
+}
+
+/// The measured process.
+fn be_measured(args: &Args, dir: &Path) -> Result<(), Failed> {
+    let (step, partitions) = (args.step, args.partitions);
+    process::limit_descriptors(DESCRIPTORS)?;
+    let batch = micro::batches(1, 1000)?.remove(0);
+    let builder = args.engine(dir, !matches!(step, Step::Prepare | Step::Clean));
+    let start = Instant::now();
+    let engine = builder.open_lazily(step == Step::Recover).open()?;
+    let many = Many { client: &engine.client(), topic: 0, partitions };
+    match step {
+        Step::Prepare | Step::Write => {
+            many.create(&TopicConfig::default())?;
+            child::say("create", ms(start.elapsed()));
+            let start = Instant::now();
+            many.append(0..partitions * BATCHES, BATCHES, &batch)?;
+            child::say("write", ms(start.elapsed()));
+            let start = Instant::now();
+            engine.close_blocking()?;
+            child::say("close", ms(start.elapsed()));
+            child::say("peak_written", mib(process::peak_resident_bytes()?));
+            return Ok(());
+        }
+        Step::Kill => return fill_journals(many, &batch),
+        Step::Clean | Step::Recover | Step::Reopen => {}
+    }
+    let (last, offset) = (partition(0, partitions - 1), u64::from(args.batches) - 1);
+    let records = many.client.poll_blocking(last, Poll::offset(offset).max_bytes(batch.len()))?;
+    child::say("served", ms(start.elapsed()));
+    if records.next_offset() <= offset {
+        return Err(format!("{last} lacks the acknowledged message at offset {offset}").into());
+    }
+    drop(records);
+    while step == Step::Recover && !journals(many.client)?.iter().all(|journal| journal.is_active) {
+        if start.elapsed() > RECOVERY_PATIENCE {
+            return Err(format!("the journals were not replayed in {RECOVERY_PATIENCE:?}").into());
+        }
+        thread::sleep(Duration::from_millis(5));
+    }
+    child::say("recovered", ms(start.elapsed()));
+    if let Some((id, Err(why))) = engine.opened().not_clean.iter().find(|(_, one)| one.is_err()) {
+        return Err(format!("{id} did not open: {why}").into());
+    }
+    engine.close_blocking()?;
+    child::say("peak_reopened", mib(process::peak_resident_bytes()?));
+    Ok(())
+}
+
+/// Appends to the partitions in turn until the journals are nearly full, and waits to be killed.
+fn fill_journals(many: Many<'_>, batch: &Bytes) -> Result<(), Failed> {
+    let (laps, mut turns) = (Laps::start(many.client)?, 0);
+    loop {
+        many.send(0..many.partitions, 1, batch, Ack::Written)?;
+        turns += 1;
+        let journal = laps.after(u64::from(turns) * u64::from(many.partitions))?;
+        let used: u64 = journals(many.client)?.iter().map(|journal| journal.used_bytes).sum();
+        let fill = used as f64 / journal.capacity_bytes as f64;
+        // Drains may keep the fill lower, so less is accepted with each further lap.
+        if fill >= 0.9 - 0.15 * (journal.laps - 1.0).max(0.0) {
+            child::say("batches", f64::from(BATCHES + turns));
+            child::say("fill", fill);
+            child::say("backlog", mib(journal.backlog_bytes));
+            return child::await_kill();
+        }
+    }
+}

@@ -1,0 +1,27 @@
+//! The flags that enable the journal.
+
+use clap::Args;
+
+use crate::size::journal_bytes;
+use crate::subject::JournalOptions;
+
+#[derive(Debug, Clone, Default, Args)]
+#[command(next_help_heading = "Journal options")]
+pub(crate) struct JournalArgs {
+    /// Give each shard a journal, which takes batches below 64KiB while more than 8 of the shard's
+    /// partitions receive them
+    #[arg(long)]
+    journal: bool,
+
+    /// Size of each shard's journal, from 256KiB to 4GiB [default: 256MiB, or less if memory is
+    /// scarce]
+    #[arg(long, value_name = "SIZE", requires = "journal", value_parser = journal_bytes)]
+    journal_bytes: Option<usize>,
+}
+
+impl JournalArgs {
+    /// None without `--journal`.
+    pub(super) fn options(&self) -> Option<JournalOptions> {
+        self.journal.then_some(JournalOptions { bytes: self.journal_bytes })
+    }
+}

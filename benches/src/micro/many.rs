@@ -1,0 +1,101 @@
+//! A topic with many partitions, and one producer that appends to them in turn.
+
+use std::collections::VecDeque;
+use std::ops::Range;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use corelog::calls::Call;
+use corelog::error::Unavailable;
+use corelog::{Ack, Client, TopicConfig};
+
+use super::{Failed, partition};
+
+/// Partitions that one request creates.
+const A_REQUEST: u32 = 1000;
+/// Calls that the producer has outstanding, and their bytes.
+const OUTSTANDING: usize = 512;
+const OUTSTANDING_BYTES: usize = 64 << 20;
+
+/// The partitions of one topic.
+#[derive(Clone, Copy)]
+pub struct Many<'a> {
+    /// Makes the calls.
+    pub client: &'a Client,
+    /// The topic's id. Topics are created in the order of their ids.
+    pub topic: u32,
+    /// Its number of partitions.
+    pub partitions: u32,
+}
+
+impl Many<'_> {
+    /// Creates the topic, a thousand partitions per request, and before topic 0 the stream. Returns the
+    /// time of the longest request.
+    pub fn create(&self, config: &TopicConfig) -> Result<Duration, Failed> {
+        let catalog = self.client.catalog();
+        if self.topic == 0 {
+            catalog.create_stream("bench").wait()?;
+        }
+        let (name, mut longest) = (self.topic.to_string(), Duration::ZERO);
+        for created in (0..self.partitions).step_by(A_REQUEST as usize) {
+            let begun = Instant::now();
+            let partitions = (self.partitions - created).min(A_REQUEST);
+            let config = TopicConfig { partitions, ..config.clone() };
+            match created {
+                0 => catalog.create_topic(0, &name, config).wait()?,
+                _ => catalog.add_partitions(0, self.topic, partitions).wait()?,
+            };
+            longest = longest.max(begun.elapsed());
+        }
+        Ok(longest)
+    }
+
+    /// Appends the batches `numbers` to the partitions in turn, `run` of them in a row to each, and waits
+    /// until all are written. Returns batches per second.
+    pub fn append(&self, numbers: Range<u32>, run: u32, batch: &Bytes) -> Result<f64, Failed> {
+        let start = Instant::now();
+        self.send(numbers.clone(), run, batch, Ack::Appended)?;
+        self.flush(numbers.start / run..numbers.end / run)?;
+        Ok(numbers.len() as f64 / start.elapsed().as_secs_f64())
+    }
+
+    /// Like [`Many::append`], but waits only for `ack`.
+    pub fn send(
+        &self,
+        numbers: Range<u32>,
+        run: u32,
+        batch: &Bytes,
+        ack: Ack,
+    ) -> Result<(), Failed> {
+        let to = |number: u32| partition(self.topic, number / run % self.partitions);
+        let calls = numbers.map(|number| self.client.append(to(number), batch.clone(), ack));
+        wait_for_all(calls, (OUTSTANDING_BYTES / batch.len()).clamp(1, OUTSTANDING))
+    }
+
+    /// Flushes the partitions of these turns, each once. This also opens those that are not open yet.
+    pub fn flush(&self, turns: Range<u32>) -> Result<(), Failed> {
+        let to = |turn: u32| partition(self.topic, turn % self.partitions);
+        let turns = turns.take(self.partitions as usize);
+        wait_for_all(turns.map(|turn| self.client.flush(to(turn), Ack::Written)), OUTSTANDING)
+    }
+}
+
+/// Makes the calls with `outstanding` in flight, and waits for them in order.
+fn wait_for_all<V, E: From<Unavailable> + std::error::Error + Send + Sync + 'static>(
+    calls: impl Iterator<Item = Call<V, E>>,
+    outstanding: usize,
+) -> Result<(), Failed> {
+    let mut flying = VecDeque::new();
+    for call in calls {
+        flying.push_back(call);
+        if flying.len() > outstanding
+            && let Some(oldest) = flying.pop_front()
+        {
+            oldest.wait()?;
+        }
+    }
+    for call in flying {
+        call.wait()?;
+    }
+    Ok(())
+}
