@@ -23,13 +23,16 @@ pub(crate) struct Allowed {
     pub(crate) descriptors: bool,
     /// Buffers were short: small from the start, or made so.
     pub(crate) buffers: bool,
+    /// The run has journals.
+    journal: bool,
 }
 
 impl Allowed {
     /// What the parameters alone give cause for.
     pub(crate) fn of(params: &Params) -> Self {
         // Who waits a second for a buffer that others take first is answered with an error.
-        Allowed { buffers: params.pool_bytes < SCARCE_BYTES, ..Allowed::default() }
+        let buffers = params.pool_bytes < SCARCE_BYTES;
+        Allowed { buffers, journal: params.journal, ..Allowed::default() }
     }
 
     /// `op` was made to answer `errno`.
@@ -74,6 +77,10 @@ impl Allowed {
         let descriptors = self.descriptors && cause.errno == Some(errno::EMFILE);
         let full = self.full && cause.errno == Some(errno::ENOSPC);
         let buffers = self.buffers && cause.kind == ErrorKind::WouldBlock;
-        self.injected(cause) || descriptors || full || buffers
+        // An opening does not step over unreadable bytes if journaled batches belong there.
+        let unplaced = self.journal
+            && self.injected_any(IoOp::Read)
+            && cause == Cause { op: IoOp::Read, errno: None, kind: ErrorKind::Other };
+        self.injected(cause) || descriptors || full || buffers || unplaced
     }
 }

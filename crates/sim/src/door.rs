@@ -346,6 +346,7 @@ pub(crate) fn not_closed(error: &CloseError) -> Control {
 pub(crate) fn refused(error: &ControlError) -> Control {
     match error {
         ControlError::Close(error) => not_closed(error),
+        ControlError::Journal(error) => not_opened(error),
         ControlError::Unavailable(Unavailable::PartitionFailed(failure)) => match &failure.reason {
             FailureReason::Open(error) => not_opened(error),
             other => Control::Bug(format!("{other:?}")),

@@ -9,6 +9,7 @@
 //! | who acts in a life | `actors`: producers, readers, operators, and one who does wrong |
 //! | what happens to files between lives | `mischief` |
 //! | how partitions are opened and emptied, and reached by every way in | `opening`, `purge`, `door`, `stored` |
+//! | how journals are replayed and replaced, and how they are damaged | `journals`, `journal_damage` |
 //! | what is demanded | `oracle`; `idle`: of a quiet engine; `allowed`: no error without a cause |
 //! | what must have been reached, or the runs prove little | `probes` |
 //! | what a failure shows | `history` |
@@ -28,6 +29,8 @@ mod campaign;
 mod door;
 mod history;
 mod idle;
+mod journal_damage;
+mod journals;
 mod mischief;
 mod opening;
 mod oracle;

@@ -16,6 +16,9 @@ struct Args {
     /// Test the replication primitives instead of ordinary partitions.
     #[arg(long)]
     replica: bool,
+    /// Test ordinary partitions with a journal per shard.
+    #[arg(long, conflicts_with = "replica")]
+    journal: bool,
     /// Run only this seed.
     #[arg(long, conflicts_with_all = ["from", "count", "minutes"])]
     seed: Option<u64>,
@@ -54,7 +57,11 @@ fn main() -> ExitCode {
         threads: args.threads.unwrap_or(cpus),
         events: args.events,
     };
-    let scenario = if args.replica { Scenario::Replica } else { Scenario::Storage };
+    let scenario = match (args.replica, args.journal) {
+        (true, _) => Scenario::Replica,
+        (_, true) => Scenario::Journal,
+        _ => Scenario::Storage,
+    };
     let Outcome { seeds, probes, failure } = campaign.run_scenario(scenario);
     print!("{probes}");
     let seconds = begin.elapsed().as_secs_f64();

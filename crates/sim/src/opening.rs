@@ -9,8 +9,9 @@ use corelog_shard::{Client, CopyOut, PartitionId, Shard, ShardContext, Shards};
 use corelog_storage::{OpenDamage, OpenReport, Place, Shared};
 
 use crate::door::{Cause, Control, Door, Log, not_closed, not_opened, not_reopened, refused};
+use crate::journals::Journals;
 use crate::mischief;
-use crate::params::Way;
+use crate::params::{Setup, Way};
 use crate::probes::Probe;
 use crate::purge::move_away;
 use crate::world::World;
@@ -22,6 +23,7 @@ pub(crate) struct Engine {
     shards: Shards,
     client: Client,
     contexts: Vec<ShardContext<corelog_io::sim::SimPlatform, CopyOut>>,
+    pub(crate) journals: Journals,
 }
 
 /// A partition is being opened, until this is dropped.
@@ -51,28 +53,35 @@ fn place(world: &World, partition: usize) -> Place {
         root: PathBuf::from("/"),
         dir: dir_of(partition),
         partition_id: partition as u32,
-        incarnation: world.parts[partition].incarnation.get(),
+        incarnation: incarnation(world, partition),
     }
 }
 
-fn id(partition: usize) -> PartitionId {
+/// The number of a partition's present life, made distinct from those of the others.
+pub(crate) fn incarnation(world: &World, partition: usize) -> u64 {
+    (partition as u64) << 32 | world.parts[partition].incarnation.get()
+}
+
+pub(crate) fn id(partition: usize) -> PartitionId {
     PartitionId::new(0, partition as u32, partition as u32)
 }
 
 impl Engine {
     /// Begins a life: the shards run.
-    pub(crate) fn start(world: &World) -> Rc<Self> {
+    pub(crate) fn start(world: &Rc<World>, setup: Setup) -> Rc<Self> {
         world.parts.iter().for_each(|part| part.ruled.set(false));
         let (params, platform) = (&world.params, world.platform());
-        let (shards, seats) = Shards::new(params.shards, &params.shard_limits);
+        let (shards, seats) = Shards::new(setup.shards, &params.shard_limits);
         let mut contexts = Vec::new();
         for seat in seats {
             let shard = Shard::new(seat, platform.clone(), CopyOut, params.limits.clone());
             contexts.push(shard.context(&params.client_limits));
             platform.spawn().spawn(shard.run());
         }
+        let shared = Shared::new(platform.clone(), params.limits.clone());
         Rc::new(Engine {
-            shared: Shared::new(platform.clone(), params.limits.clone()),
+            journals: Journals::new(world, setup, &shared, shards.clone()),
+            shared,
             client: shards.client(&params.client_limits),
             shards,
             contexts,
@@ -96,7 +105,7 @@ impl Engine {
         world.parts[partition].ruled.set(false);
         let mut opened = self.open_once(world, partition).await;
         if let Err(Control::OtherLife(found)) = opened
-            && found < world.parts[partition].incarnation.get()
+            && found < incarnation(world, partition)
         {
             // What a crash has left of a purge.
             move_away(world, partition, found).await?;
@@ -117,10 +126,15 @@ impl Engine {
         let params = world.params.partition(partition);
         let (place, config) = (place(world, partition), params.config.clone());
         match params.way {
-            Way::Direct => Log::open(self.shared.clone(), place, config)
-                .await
-                .map(|(log, report)| (Door::Direct(log), report))
-                .map_err(|error| not_opened(&error)),
+            Way::Direct => {
+                let shared = self.shared.clone();
+                let opened = match self.journals.direct.clone() {
+                    Some(journal) => Log::open_journaled(shared, journal, place, config).await,
+                    None => Log::open(shared, place, config).await,
+                };
+                let opened = opened.map_err(|error| not_opened(&error));
+                opened.map(|(log, report)| (Door::Direct(log), report))
+            }
             Way::Client | Way::Producer | Way::Context => self
                 .shards
                 .open(id(partition), place, config)
@@ -164,6 +178,7 @@ impl Engine {
             world.note(&format!("p{partition} reopen: {error:?}"));
         })?;
         world.hit(Probe::ReopenedInPlace);
+        world.hit_if(report.replayed_batches > 0, Probe::ReplayedInPlace);
         self.welcome(world, partition, door, &report).await;
         Ok(())
     }
@@ -243,6 +258,7 @@ impl Engine {
 
     /// Ends the shards in order; the partitions they still have are closed by that.
     pub(crate) async fn end(&self, world: &World) {
+        self.journals.close(world).await;
         for index in 0..self.shards.count() {
             match self.shards.close_all(index).await {
                 Err(corelog_shard::ControlError::Unavailable(corelog_shard::Unavailable::Busy)) => {
@@ -301,6 +317,7 @@ fn judge_damage(world: &World, partition: usize, report: &OpenReport) {
             {
                 oracle.borrow_mut().harmed(*segment, *position..u64::MAX);
             }
+            OpenDamage::Journal if world.parts[partition].in_doubt.get() => {}
             _ if lied => {}
             _ => world.fail(format!("partition {partition}: no disk lied, but {}", told(report))),
         }
@@ -334,12 +351,18 @@ fn told(report: &OpenReport) -> String {
     let OpenReport { created, recovered_batches, cut_bytes, quarantined, damage, .. } = report;
     format!(
         "created {created}, {recovered_batches} batches above the mark, {cut_bytes} bytes cut, {} \
-         quarantined, damage {damage:?}",
-        quarantined.len()
+         quarantined, {} replayed, damage {damage:?}",
+        quarantined.len(),
+        report.replayed_batches
     )
 }
 
 fn probe(world: &World, report: &OpenReport) {
+    world.hit_if(report.replayed_batches > 0, Probe::Replayed);
+    let is_stray = |path: &PathBuf| path.to_string_lossy().contains(".journal-");
+    world.hit_if(report.quarantined.iter().any(is_stray), Probe::StrayQuarantined);
+    let is_gap = |damage: &OpenDamage| matches!(damage, OpenDamage::JournaledBatches { .. });
+    world.hit_if(report.damage.iter().any(is_gap), Probe::JournalGap);
     if report.cut_bytes > 0 {
         world.hit(Probe::TornTailCut);
     }

@@ -62,6 +62,8 @@ pub(crate) struct Wrongs {
     pub(crate) rot: bool,
     /// Writes are lost or misdirected.
     pub(crate) lies: bool,
+    /// Journals are damaged between lives.
+    pub(crate) journal_rot: bool,
     /// Index files are bent between lives.
     pub(crate) indexes: bool,
 }
@@ -71,7 +73,10 @@ pub(crate) struct Wrongs {
 pub(crate) struct Params {
     pub(crate) lives: u64,
     pub(crate) partitions: Vec<PartitionParams>,
+    /// With journals, the most that a life has.
     pub(crate) shards: usize,
+    /// Most lives have journals.
+    pub(crate) journal: bool,
     pub(crate) limits: SharedLimits,
     pub(crate) shard_limits: ShardLimits,
     pub(crate) client_limits: ClientLimits,
@@ -80,6 +85,15 @@ pub(crate) struct Params {
     /// Least and most time of a disk operation, microseconds.
     pub(crate) delay_us: (u64, u64),
     pub(crate) wrongs: Wrongs,
+}
+
+/// How the engine is configured in one life.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Setup {
+    pub(crate) shards: usize,
+    /// `None` with the journal off.
+    pub(crate) journal_bytes: Option<u64>,
+    pub(crate) direct_partitions: usize,
 }
 
 pub(crate) fn one_of<T: Copy>(rng: &mut Rng, list: &[T]) -> T {
@@ -110,6 +124,7 @@ impl Params {
             lives,
             partitions,
             shards,
+            journal: false,
             limits: SharedLimits {
                 cache_bytes,
                 open_files,
@@ -140,6 +155,53 @@ impl Params {
             pool_bytes: one_of(rng, &[16 << 10, 96 << 10, 1 << 20, 16 << 20]).max(least),
             delay_us: one_of(rng, &[(1, 10), (10, 400), (10, 400), (200, 5_000)]),
             wrongs,
+        }
+    }
+
+    /// The parameters of a seed with journals: more partitions, and mostly small batches.
+    pub(crate) fn draw_journaled(rng: &mut Rng) -> Self {
+        let mut params = Params { journal: true, shards: 3, ..Params::draw(rng) };
+        let count = one_of(rng, &[1, 2, 2, 3, 3, 5]);
+        // Partitions share a journal only if they are all with a shard, or all without.
+        let ways: &[Way] = match rng.below(5) {
+            0 | 1 => &[Way::Direct],
+            2 | 3 => &[Way::Client, Way::Producer, Way::Context],
+            _ => &[Way::Direct, Way::Client],
+        };
+        params.wrongs.journal_rot = params.wrongs.actions > 0 && rng.chance(1, 3);
+        let Wrongs { rot, lies, errors, .. } = params.wrongs;
+        let draw = |_| {
+            let mut partition = PartitionParams::draw(rng);
+            partition.way = one_of(rng, ways);
+            partition.config.verify_reads |= rot || lies || errors;
+            partition.sizes = match rng.below(8) {
+                0 => partition.sizes,
+                1..4 => Sizes { messages: 5, bytes: 1_500, giant_in: 50 },
+                4 => Sizes { messages: 5, bytes: 10_000, giant_in: 30 },
+                5 => Sizes { messages: 5, bytes: 20_000, giant_in: 1_000 },
+                _ => Sizes { messages: 2, bytes: 60_000, giant_in: 1_000 },
+            };
+            // A burst sends a partition to its segment for a second.
+            let least_us = if partition.sizes.bytes > 1_500 { 10_000 } else { 300 };
+            partition.pause_us = one_of(rng, &[300, 3_000, 10_000, 30_000, 60_000]).max(least_us);
+            partition
+        };
+        params.partitions = (0..count).map(draw).collect();
+        let caches = (params.shards + 1) * params.limits.cache_bytes;
+        params.pool_bytes = params.pool_bytes.max(count * (8 << 10) + caches);
+        params
+    }
+
+    /// Draws nothing in a run without journals.
+    pub(crate) fn setup(&self, rng: &mut Rng) -> Setup {
+        if !self.journal {
+            return Setup { shards: self.shards, journal_bytes: None, direct_partitions: 0 };
+        }
+        let bytes = one_of(rng, &[256 << 10, 256 << 10, 256 << 10, 300 << 10, 1 << 20]);
+        Setup {
+            shards: one_of(rng, &[1, 1, 1, 2, self.shards]),
+            journal_bytes: rng.chance(7, 8).then_some(bytes),
+            direct_partitions: one_of(rng, &[0, 0, 0, 0, 1, 2]).min(self.partitions.len() - 1),
         }
     }
 
@@ -210,6 +272,7 @@ impl Wrongs {
             clock: each(),
             rot,
             lies,
+            journal_rot: false,
             indexes,
         }
     }

@@ -7,12 +7,14 @@ use std::fmt;
 use crate::Scenario;
 
 macro_rules! probes {
-    ($($name:ident: $what:literal,)* ; $($replica:ident: $state:literal,)*) => {
+    ($($name:ident: $what:literal,)* ; $($replica:ident: $state:literal,)*
+     ; $($journal:ident: $reached:literal,)*) => {
         /// A state worth reaching.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
         pub enum Probe {
             $(#[doc = $what] $name,)*
             $(#[doc = $state] $replica,)*
+            $(#[doc = $reached] $journal,)*
         }
 
         impl Probe {
@@ -20,11 +22,14 @@ macro_rules! probes {
             pub const ALL: &[Probe] = &[$(Probe::$name,)*];
             /// All those of [`Scenario::Replica`].
             pub const REPLICA: &[Probe] = &[$(Probe::$replica,)*];
+            /// Those that only [`Scenario::Journal`] reaches.
+            pub const JOURNAL: &[Probe] = &[$(Probe::$journal,)*];
 
             fn what(self) -> &'static str {
                 match self {
                     $(Probe::$name => $what,)*
                     $(Probe::$replica => $state,)*
+                    $(Probe::$journal => $reached,)*
                 }
             }
         }
@@ -111,6 +116,25 @@ probes! {
     PartlyCut: "an interrupted truncation or reset removed only some of its batches",
     PowerCutAfterCut: "the power was cut right after an acknowledged truncation or reset",
     ReplicaReopened: "a poisoned replica was reopened in place",
+    ;
+    JournalLapped: "a journal wrote more than one lap",
+    JournalFull: "an append waited for room in a journal",
+    JournalStalled: "a full journal sent appends to their segments",
+    JournalRepaired: "a journal took batches again after a write or sync had failed",
+    PathSwitched: "a partition went from the journal to its segment and back",
+    Replayed: "an opening replayed journaled batches",
+    ReplayedInPlace: "reopening a poisoned partition drained its backlog",
+    ReplayedElsewhere: "batches were replayed by another shard than had journaled them",
+    ReplayedWithout: "batches were replayed with the journal off",
+    ReplayPending: "old journals were kept because a replay could not be drained",
+    StrayQuarantined: "journaled batches that could not be replayed were quarantined",
+    JournalUnreadable: "unreadable blocks of a journal were reported as a loss",
+    JournalRotted: "a journal was damaged or deleted",
+    JournalGap: "the offsets of lost journaled batches stayed taken",
+    InDoubt: "a partition that may have lost batches refused an append",
+    CrashInJournalWrite: "a crash occurred with a journal write in flight",
+    CrashInJournalSync: "a crash occurred with a journal sync in flight",
+    CrashInReplacement: "a crash occurred while the journals were being replaced",
 }
 
 /// How often each was reached.
@@ -129,6 +153,7 @@ impl Probes {
         match self.scenario {
             Scenario::Storage => Probe::ALL,
             Scenario::Replica => Probe::REPLICA,
+            Scenario::Journal => Probe::JOURNAL,
         }
     }
 

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use corelog_io::{Disk, IoError, Platform};
 
 use crate::door::Control;
-use crate::opening::{Engine, dir_of, judge};
+use crate::opening::{Engine, dir_of, incarnation, judge};
 use crate::probes::Probe;
 use crate::world::World;
 
@@ -19,12 +19,13 @@ pub(crate) async fn purge(world: &World, engine: &Engine, partition: usize) {
     if part.changing.replace(true) {
         return;
     }
-    let over = part.incarnation.get();
-    part.incarnation.set(over + 1);
-    world.note(&format!("p{partition} is to be emptied: life {} begins", over + 1));
+    let (over, next) = (incarnation(world, partition), part.incarnation.get() + 1);
+    part.incarnation.set(next);
+    world.note(&format!("p{partition} is to be emptied: life {next} begins"));
     if let Err(error) = engine.close(world, partition).await {
         judge(world, partition, "close", &error);
     }
+    engine.journals.forget(world, partition, over).await;
     if let Err(error) = move_away(world, partition, over).await {
         judge(world, partition, "move", &error);
     }

@@ -17,6 +17,8 @@ use crate::allowed::Allowed;
 use crate::batches::ProducerBatch;
 use crate::door::Outcome;
 use crate::idle;
+use crate::journal_damage;
+use crate::journals;
 use crate::mischief;
 use crate::opening::{Engine, judge};
 use crate::oracle::Crash;
@@ -43,6 +45,8 @@ pub enum Scenario {
     Storage,
     /// One replica: stamped appends, truncations, resets, the visible end and snapshots.
     Replica,
+    /// As `Storage`, with journals that lap, fill, fail and rot, and change between lives.
+    Journal,
 }
 
 impl Scenario {
@@ -61,7 +65,7 @@ impl Scenario {
         let apart = move || {
             prepare();
             match self {
-                Scenario::Storage => run_here(seed, events),
+                Scenario::Storage | Scenario::Journal => run_here(self, seed, events),
                 Scenario::Replica => replica::run(seed, events),
             }
         };
@@ -102,7 +106,11 @@ impl fmt::Display for Failure {
         let Failure { seed, broken, history, params, .. } = self;
         writeln!(f, "{params}\n\nlast events:\n{history}")?;
         writeln!(f, "seed {seed}: {broken}")?;
-        let flag = if self.scenario == Scenario::Replica { " --replica" } else { "" };
+        let flag = match self.scenario {
+            Scenario::Storage => "",
+            Scenario::Replica => " --replica",
+            Scenario::Journal => " --journal",
+        };
         write!(f, "replay: cargo run --release -p corelog-sim --{flag} --seed {seed}")
     }
 }
@@ -130,9 +138,12 @@ pub fn run_after(
     Scenario::Storage.run_after(prepare, seed, events)
 }
 
-fn run_here(seed: u64, events: usize) -> Result<Report, Box<Failure>> {
+fn run_here(scenario: Scenario, seed: u64, events: usize) -> Result<Report, Box<Failure>> {
     let mut rng = Rng::new(seed);
-    let params = Params::draw(&mut rng.fork());
+    let params = match scenario {
+        Scenario::Journal => Params::draw_journaled(&mut rng.fork()),
+        _ => Params::draw(&mut rng.fork()),
+    };
     let world = World::new(rng.next_u64(), params, events);
     let lived = catch_unwind(AssertUnwindSafe(|| lives(&world, &mut rng)));
     let failed = failed_operations(&world);
@@ -148,14 +159,7 @@ fn run_here(seed: u64, events: usize) -> Result<Report, Box<Failure>> {
             }
             let params = format!("{:#?}", world.params);
             let (history, hash) = (world.tail() + &failed, world.hash());
-            Err(Box::new(Failure {
-                scenario: Scenario::Storage,
-                seed,
-                broken,
-                history,
-                params,
-                hash,
-            }))
+            Err(Box::new(Failure { scenario, seed, broken, history, params, hash }))
         }
     }
 }
@@ -206,6 +210,23 @@ enum End {
 }
 
 impl End {
+    /// Journals take many steps to start, and have operations of their own.
+    fn draw_journaled(rng: &mut Rng) -> Self {
+        let ops = [
+            (IoOp::Write, ".journal", 100),
+            (IoOp::Write, ".journal", 200),
+            (IoOp::Sync, ".journal", 60),
+            (IoOp::Remove, ".journal", 3),
+            (IoOp::Sync, ".log", 20),
+        ];
+        let (op, file, most) = ops[rng.index(ops.len())];
+        match rng.below(8) {
+            0..3 => End::draw(rng),
+            3 | 4 => End::AtStep(rng.between(200, 8_000)),
+            _ => End::AtOperation(Fault::halt().of(op).on(file).from_nth(rng.between(1, most))),
+        }
+    }
+
     fn draw(rng: &mut Rng) -> Self {
         match rng.below(8) {
             0 | 1 => End::InOrder,
@@ -236,7 +257,7 @@ impl End {
 
 /// One life with everything in it, and its end.
 fn life(world: &Rc<World>, rng: &mut Rng) {
-    let end = End::draw(rng);
+    let end = if world.params.journal { End::draw_journaled(rng) } else { End::draw(rng) };
     let steps = match &end {
         End::AtStep(steps) => *steps,
         // A life that does not come to its end is cut short here; `ANSWERED_WITHIN` is sooner.
@@ -278,6 +299,7 @@ fn life(world: &Rc<World>, rng: &mut Rng) {
     for part in &world.parts {
         *part.door.borrow_mut() = None;
         part.changing.set(false);
+        part.in_doubt.set(false);
         part.unread_before.set(world.allowed.borrow().injected_any(IoOp::Read));
         let mut oracle = part.oracle.borrow_mut();
         if world.is_honest() {
@@ -295,6 +317,9 @@ fn life(world: &Rc<World>, rng: &mut Rng) {
     }
     if world.params.wrongs.rot && rng.chance(1, 2) {
         mischief::rot(world, rng.index(world.parts.len()), rng);
+    }
+    if world.params.wrongs.journal_rot && rng.chance(3, 4) {
+        journal_damage::rot(world, rng);
     }
     world.latest_us();
     if rng.chance(1, 2) {
@@ -332,19 +357,27 @@ fn note_crash(world: &World, opened: bool) {
     note(in_flight(IoOp::Write, "consumer_offsets") > 0, Probe::CrashInOffsets);
     note(in_flight(IoOp::SyncDir, "/") > 0, Probe::CrashInDirSync);
     note(in_flight(IoOp::Allocate, ".log") > 0, Probe::CrashInAllocation);
+    note(in_flight(IoOp::Write, ".journal") > 0, Probe::CrashInJournalWrite);
+    note(in_flight(IoOp::Sync, ".journal") > 0, Probe::CrashInJournalSync);
+    note(world.ledger.is_replacing.take(), Probe::CrashInReplacement);
 }
 
 /// A life's course: open, act, wind down, hold everything against the oracle, perhaps close.
 async fn live(world: &Rc<World>, opened: &Cell<bool>, rng: &mut Rng) {
-    let engine = Engine::start(world);
+    let engine = start(world, rng);
     spoil_opening(world, rng);
     if rng.chance(1, 2) {
         purge::empty_trash(world).await;
     }
+    engine.journals.restore(world, world.params.journal && rng.chance(1, 2)).await;
     if !open_all(world, &engine).await {
         return;
     }
     opened.set(true);
+    if world.parts.iter().any(|part| part.in_doubt.get()) {
+        return live_in_doubt(world, &engine, rng).await;
+    }
+    replace_journals(world, &engine, rng).await;
     for partition in 0..world.parts.len() {
         if rng.chance(3, 4) {
             read_all(world, partition, rng).await;
@@ -368,6 +401,48 @@ async fn live(world: &Rc<World>, opened: &Cell<bool>, rng: &mut Rng) {
     idle::judge(world, &engine).await;
     if rng.chance(1, 2) {
         close_all(world, &engine).await;
+    }
+}
+
+fn start(world: &Rc<World>, rng: &mut Rng) -> Rc<Engine> {
+    let setup = world.params.setup(rng);
+    if world.params.journal {
+        world.note(&format!("{setup:?}"));
+    }
+    Engine::start(world, setup)
+}
+
+/// Has the journals replaced in the background. Most lives give that a moment.
+async fn replace_journals(world: &Rc<World>, engine: &Rc<Engine>, rng: &mut Rng) {
+    if engine.journals.is_replaced() {
+        return;
+    }
+    let (of, by, fork) = (Rc::clone(world), Rc::clone(engine), rng.fork());
+    world.platform().spawn().spawn(async move { by.journals.tend(&of, fork).await });
+    for _ in 0..if rng.chance(3, 4) { 40 } else { 0 } {
+        if !engine.journals.is_replaced() {
+            world.sleep_us(5_000).await;
+        }
+    }
+}
+
+/// A life after a loss that the operator has not accepted: its victims can only be read.
+async fn live_in_doubt(world: &Rc<World>, engine: &Engine, rng: &mut Rng) {
+    for (partition, part) in world.parts.iter().enumerate() {
+        read_all(world, partition, rng).await;
+        let Some(door) = world.door(partition).filter(|_| part.in_doubt.get()) else { continue };
+        let batch =
+            ProducerBatch::draw(u32::MAX.into(), world.params.partition(partition).sizes, rng);
+        match door.append(batch.bytes, Ack::Durable).await {
+            Outcome::Poisoned(_) => world.hit(Probe::InDoubt),
+            Outcome::Busy => {}
+            other => {
+                world.fail(format!("partition {partition} is in doubt, but answers {other:?}"))
+            }
+        }
+    }
+    if rng.chance(1, 2) {
+        close_all(world, engine).await;
     }
 }
 
@@ -397,6 +472,11 @@ async fn open_all(world: &World, engine: &Engine) -> bool {
 /// and then appends work again.
 async fn wind_down(world: &Rc<World>, engine: &Rc<Engine>, cast: &Cast, rng: &mut Rng) -> bool {
     world.winding_down.set(true);
+    if world.params.journal && rng.chance(3, 4) {
+        // Long enough for a full journal to stall, and for drains to be retried.
+        world.sleep_us(5_000_000).await;
+        engine.journals.probe_stalls(world).await;
+    }
     right_again(world);
     let all = async {
         while cast.acting() > 0 {
@@ -415,6 +495,7 @@ async fn wind_down(world: &Rc<World>, engine: &Rc<Engine>, cast: &Cast, rng: &mu
             return false;
         }
     }
+    engine.journals.come_to_rest(world).await;
     !world.has_failed()
 }
 
@@ -453,16 +534,23 @@ async fn close_all(world: &World, engine: &Engine) {
 
 /// Nothing goes wrong: everything that is owed is there, appends work, all of it closes.
 async fn last_life(world: &Rc<World>, rng: &mut Rng) {
-    let engine = Engine::start(world);
+    let engine = start(world, rng);
     world.winding_down.set(true);
+    engine.journals.restore(world, true).await;
     if !open_all(world, &engine).await {
         return;
     }
+    replace_journals(world, &engine, rng).await;
     for partition in 0..world.parts.len() {
         read_all(world, partition, rng).await;
         works_again(world, &engine, partition, rng).await;
         read_all(world, partition, rng).await;
     }
+    engine.journals.come_to_rest(world).await;
     close_all(world, &engine).await;
+    let mut files = journals::files(world).into_iter();
+    if let Some(number) = files.find(|number| !journal_damage::is_empty(world, *number)) {
+        world.fail(format!("journal {number} is not empty after a clean close"));
+    }
     world.platform().spawn().yield_now().await;
 }

@@ -9,12 +9,13 @@ use std::task::{Poll, Waker};
 use std::time::Duration;
 
 use corelog_io::sim::{Rng, Sim, SimPlatform};
-use corelog_io::{Clock, Platform};
+use corelog_io::{Clock, IoOp, Platform};
 use corelog_storage::Watermarks;
 
 use crate::allowed::Allowed;
 use crate::door::{Cause, Door};
 use crate::history::History;
+use crate::journals::Ledger;
 use crate::oracle::{Broken, Observed, Oracle};
 use crate::params::{Params, Wrongs};
 use crate::probes::{Probe, Probes};
@@ -43,6 +44,8 @@ pub(crate) struct Part {
     pub(crate) unread_before: Cell<bool>,
     /// It was opened for reading only, for want of something.
     pub(crate) read_only: Cell<bool>,
+    /// A damaged journal may have lost its last batches, and the operator has not accepted that.
+    pub(crate) in_doubt: Cell<bool>,
 }
 
 /// Everything of one run.
@@ -51,6 +54,7 @@ pub(crate) struct World {
     pub(crate) params: Params,
     pub(crate) parts: Vec<Part>,
     pub(crate) allowed: RefCell<Allowed>,
+    pub(crate) ledger: Ledger,
     /// Nobody begins anything new.
     pub(crate) winding_down: Cell<bool>,
     history: RefCell<History>,
@@ -80,6 +84,7 @@ impl World {
             full: Cell::new(false),
             unread_before: Cell::new(false),
             read_only: Cell::new(false),
+            in_doubt: Cell::new(false),
         };
         Rc::new(World {
             eager_retention: seed.is_multiple_of(2),
@@ -87,6 +92,7 @@ impl World {
             parts: params.partitions.iter().enumerate().map(part).collect(),
             params,
             allowed: RefCell::default(),
+            ledger: Ledger::default(),
             winding_down: Cell::new(false),
             history: RefCell::new(History::new(shown)),
             probes: RefCell::default(),
@@ -121,7 +127,10 @@ impl World {
     /// leaves a partition that takes no appends.
     pub(crate) fn may_poison(&self, partition: usize, cause: Cause) -> bool {
         let allowed = self.allowed.borrow();
-        allowed.poison(cause) || self.parts[partition].read_only.get() && allowed.error(cause)
+        let part = &self.parts[partition];
+        allowed.poison(cause)
+            || part.read_only.get() && allowed.error(cause)
+            || part.in_doubt.get() && cause.op == IoOp::Read && cause.errno.is_none()
     }
 
     /// True where nothing goes wrong in this run but crashes.
@@ -151,6 +160,12 @@ impl World {
 
     pub(crate) fn hit(&self, probe: Probe) {
         self.probes.borrow_mut().hit(probe);
+    }
+
+    pub(crate) fn hit_if(&self, is_reached: bool, probe: Probe) {
+        if is_reached {
+            self.hit(probe);
+        }
     }
 
     pub(crate) fn probes(&self) -> Probes {

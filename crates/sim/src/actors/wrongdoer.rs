@@ -7,6 +7,7 @@ use corelog_io::IoOp;
 use corelog_io::sim::{Fault, Rng, errno};
 
 use crate::mischief;
+use crate::opening::dir_of;
 use crate::probes::Probe;
 use crate::world::World;
 
@@ -41,6 +42,8 @@ enum Wrong {
     Clock,
     Rot,
     Lie,
+    Hang,
+    JournalError,
 }
 
 /// One after the other, with pauses; ends when the life winds down.
@@ -57,10 +60,18 @@ pub(super) async fn do_wrong(world: Rc<World>, mut rng: Rng) {
         (wrongs.clock, Wrong::Clock),
         (wrongs.rot, Wrong::Rot),
         (wrongs.lies, Wrong::Lie),
+        (wrongs.stall && world.params.journal, Wrong::Hang),
+        (wrongs.errors && world.params.journal, Wrong::JournalError),
     ];
     let kinds: Vec<Wrong> = kinds.iter().filter(|(is, _)| *is).map(|(_, kind)| *kind).collect();
+    // Early, while there are batches to come.
+    match (world.params.journal && wrongs.actions > 0).then(|| rng.below(4)) {
+        Some(0) if wrongs.stall => hang(&world, &mut rng),
+        Some(1) if wrongs.errors => fail_journal(&world, &mut rng),
+        _ => {}
+    }
     for _ in 0..wrongs.actions {
-        world.sleep_us(rng.below(20_000)).await;
+        world.sleep_us(rng.below(if world.params.journal { 60_000 } else { 20_000 })).await;
         if world.winding_down.get() || kinds.is_empty() {
             return;
         }
@@ -77,8 +88,27 @@ pub(super) async fn do_wrong(world: Rc<World>, mut rng: Rng) {
                 mischief::rot(&world, partition, &mut rng);
             }
             Wrong::Lie => lie(&world, &mut rng),
+            Wrong::Hang => hang(&world, &mut rng),
+            Wrong::JournalError => fail_journal(&world, &mut rng),
         }
     }
+}
+
+/// One partition's drains hang until the life winds down, so that it pins its journal.
+fn hang(world: &World, rng: &mut Rng) {
+    let (op, partition) = ([IoOp::Write, IoOp::Sync][rng.index(2)], rng.index(world.parts.len()));
+    world.note(&format!("p{partition} every {op:?} hangs"));
+    let dir = dir_of(partition).to_string_lossy().into_owned();
+    world.sim.disk().inject(Fault::stall().of(op).on(dir).for_ever());
+}
+
+fn fail_journal(world: &World, rng: &mut Rng) {
+    let (op, nth) = ([IoOp::Write, IoOp::Sync][rng.index(2)], rng.between(1, 8));
+    let times = [1, 1, 3, u64::MAX][rng.index(4)];
+    world.note(&format!("{op:?} of a journal fails, from the {nth}th on, {times} times"));
+    world.allowed.borrow_mut().inject(op, errno::EIO);
+    let fault = Fault::fail(errno::EIO).of(op).on(".journal");
+    world.sim.disk().inject(fault.from_nth(nth).times(times));
 }
 
 /// A write is answered Ok and is lost, or lands elsewhere in its file.
@@ -93,11 +123,24 @@ fn lie(world: &World, rng: &mut Rng) {
 
 /// Before a life's first opening: some openings meet errors.
 pub(crate) fn spoil_opening(world: &World, rng: &mut Rng) {
+    if world.params.journal && world.params.wrongs.full && rng.chance(1, 3) {
+        world.note("the disk is full");
+        world.allowed.borrow_mut().full = true;
+        world.sim.disk().set_capacity(world.sim.disk().used() + [0, 16 << 10][rng.index(2)]);
+    }
     if !world.params.wrongs.errors || !rng.chance(1, 2) {
         return;
     }
     if rng.chance(1, 2) {
         return fail(world, rng);
+    }
+    if world.params.journal && rng.chance(1, 2) {
+        let at = rng.below(64) << 12;
+        world.note(&format!("byte {at} of the journals is unreadable"));
+        world.allowed.borrow_mut().inject(IoOp::Read, errno::EIO);
+        let fault = Fault::fail(errno::EIO).of(IoOp::Read).on(".journal");
+        world.sim.disk().inject(fault.over(at..at + 1).for_ever());
+        return;
     }
     world.note("a read of a log will fail");
     world.allowed.borrow_mut().inject(IoOp::Read, errno::EIO);

@@ -30,16 +30,22 @@ pub(super) struct Damage {
     /// Everything from here on may be cut at the next opening: damage above the mark is a torn
     /// tail.
     cut_from: Option<u64>,
+    /// Offsets whose batches a damaged journal cannot deliver.
+    journaled: Vec<Range<u64>>,
+    /// The first of them that no opening has dealt with, and whether the log may end there.
+    journal_loss: Option<u64>,
+    ends_at_journal_loss: bool,
 }
 
 impl Damage {
     pub(super) fn has_any(&self) -> bool {
-        !self.harm.is_empty()
+        !self.harm.is_empty() || !self.journaled.is_empty()
     }
 
     /// What is still owed of `promised`.
     pub(super) fn owed(&self, promised: u64) -> u64 {
-        self.cut_from.map_or(promised, |from| promised.min(from))
+        let loss = self.journal_loss.filter(|_| self.ends_at_journal_loss);
+        self.cut_from.into_iter().chain(loss).fold(promised, u64::min)
     }
 
     /// The segments that begin at or before `offset`, and the offset itself.
@@ -62,6 +68,25 @@ impl Oracle {
     /// not be read, which is no reason to cut them.
     pub(crate) fn harmed(&mut self, segment: u64, bytes: Range<u64>) {
         self.damage.harm.push((segment, bytes));
+    }
+
+    /// Damage has taken the journal's copy of these offsets. They may be missing, but stay taken.
+    pub(crate) fn journal_lost(&mut self, offsets: Range<u64>) {
+        let first = self.damage.journal_loss.unwrap_or(u64::MAX).min(offsets.start);
+        self.damage.journal_loss = Some(first);
+        self.damage.journaled.push(offsets);
+    }
+
+    /// That damage was reported as a loss of unknown victims, or looks like a torn write.
+    pub(crate) fn may_end_at_journal_loss(&mut self) {
+        self.damage.ends_at_journal_loss = true;
+    }
+
+    /// What the last crash was allowed to take below `end` may be missing, with its offsets taken.
+    pub(crate) fn journal_may_be_torn_below(&mut self, end: u64) {
+        self.damage
+            .journaled
+            .extend((self.safe_from_kill < end).then_some(self.safe_from_kill..end));
     }
 
     /// The log ends at `end` now. Where that is more than was ever appended, an opening that nobody
@@ -113,9 +138,11 @@ impl Oracle {
         self.damage.cut_from = both.into_iter().flatten().min();
     }
 
-    /// The opening is over.
-    pub(super) fn opening_is_over(&mut self) {
+    /// The opening is over, and the log ends at `end`.
+    pub(super) fn opening_is_over(&mut self, end: u64) {
         self.damage.cut_from = None;
+        (self.damage.journal_loss, self.damage.ends_at_journal_loss) = (None, false);
+        self.damage.journaled.iter_mut().for_each(|lost| lost.end = lost.end.min(end));
     }
 
     /// The first batch of `segment` that ends behind `position`, or where what is known of it ends.
@@ -161,6 +188,7 @@ impl Oracle {
         // What cannot be placed lies behind a gap, which is damage itself.
         let end = batch.map_or(u64::MAX, |(_, _, bytes)| bytes.end);
         self.damage.of(segment).any(|harm| harm.start < end)
+            || self.damage.journaled.iter().any(|lost| lost.contains(&offset))
     }
 
     /// Whether a poll may answer with this.

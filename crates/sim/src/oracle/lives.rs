@@ -100,7 +100,7 @@ impl Oracle {
         openness.put_down = self.consumers.opened(end, lost, latest_us);
         self.barrier_may_rise();
         self.watermarks(marks, Observed { start: self.start(), end: 0 }, latest_us)?;
-        self.opening_is_over();
+        self.opening_is_over(end);
         self.opened_at = end;
         self.first_call = self.calls;
         self.time_at_opening = self.time_max;

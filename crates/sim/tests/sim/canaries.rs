@@ -1,23 +1,36 @@
 //! The simulator catches the mistakes that it exists for, within seconds; see docs/testing.md for how
 //! to add one.
 
-use corelog_sim::Failure;
+use corelog_sim::{Failure, Scenario};
 use corelog_storage::canary::{Canary, set};
 
 /// Seeds within which each mistake must show. Without the mistake all of them pass (`sim/seeds.rs`).
 const SEEDS: u64 = 300;
 
-/// The first seed that fails with `canary` built in, which must fail the same way twice.
 fn caught(canary: Canary) -> Failure {
-    let run = |seed| corelog_sim::run_after(move || set(Some(canary)), seed, 60);
+    let failure = caught_in(Scenario::Storage, canary);
+    assert!(failure.to_string().ends_with(&format!("-- --seed {}", failure.seed)));
+    failure
+}
+
+/// The first seed that fails with `canary` built in, which must fail the same way twice.
+fn caught_in(scenario: Scenario, canary: Canary) -> Failure {
+    let run = |seed| scenario.run_after(move || set(Some(canary)), seed, 60);
     let failed = (0..SEEDS).find_map(|seed| run(seed).err());
     let Some(failure) = failed else { panic!("{canary:?} is not caught in {SEEDS} seeds") };
     let again = run(failure.seed).expect_err("a seed is a complete report");
     assert_eq!((again.hash, &again.broken), (failure.hash, &failure.broken));
-    let fine = corelog_sim::run(failure.seed, 60);
+    let fine = scenario.run_after(|| {}, failure.seed, 60);
     assert!(fine.is_ok(), "it is the mistake that was caught: {}", fine.unwrap_err());
-    assert!(failure.to_string().ends_with(&format!("-- --seed {}", failure.seed)));
     *failure
+}
+
+/// `canary` must lose acknowledged batches: at the end of the log, or as a gap that replay finds.
+fn assert_loses_batches(canary: Canary) {
+    let failure = caught_in(Scenario::Journal, canary);
+    let signs = ["was promised", "JournaledBatches"];
+    assert!(signs.iter().any(|sign| failure.broken.contains(sign)), "{failure}");
+    assert!(failure.to_string().ends_with(&format!("-- --journal --seed {}", failure.seed)));
 }
 
 #[test]
@@ -65,4 +78,29 @@ fn an_offset_that_is_answered_too_early() {
     let failure = caught(Canary::EarlyOffset);
     let broken = &failure.broken;
     assert!(broken.contains("has stored") || broken.contains("begins at"), "{failure}");
+}
+
+#[test]
+fn a_journaled_append_that_is_acknowledged_before_the_sync() {
+    assert_loses_batches(Canary::UnsyncedJournal);
+}
+
+#[test]
+fn journal_space_that_is_reused_before_the_drain() {
+    assert_loses_batches(Canary::EarlyReuse);
+}
+
+#[test]
+fn a_journaled_batch_whose_predecessors_are_not_durable() {
+    assert_loses_batches(Canary::UnanchoredJournal);
+}
+
+#[test]
+fn a_drain_that_releases_its_batches_before_the_sync() {
+    assert_loses_batches(Canary::UnsyncedDrain);
+}
+
+#[test]
+fn a_replay_that_omits_a_batch() {
+    assert_loses_batches(Canary::SkippedReplay);
 }

@@ -4,6 +4,7 @@ mod canaries;
 #[path = "../../../storage/tests/storage/common/mod.rs"]
 mod common;
 mod day;
+mod journal;
 mod replica;
 mod seeds;
 mod verdicts;

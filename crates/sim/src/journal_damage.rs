@@ -1,0 +1,100 @@
+//! Damages journals between lives, and tells the oracle exactly which batches that takes.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use corelog_format::{
+    JOURNAL_RING_AT, JournalHead, JournalRecord, JournalScan, SLOT_LEN, scan_journal,
+};
+use corelog_io::sim::Rng;
+
+use crate::journals::path;
+use crate::opening::incarnation;
+use crate::probes::Probe;
+use crate::world::World;
+
+/// The records that damage has taken, by journal.
+pub(crate) type Harm = BTreeMap<u32, Vec<JournalRecord>>;
+
+fn head(bytes: &[u8]) -> Option<JournalHead> {
+    let (a, b) = bytes.get(..JOURNAL_RING_AT as usize)?.split_at(SLOT_LEN);
+    JournalHead::pick(a, b).ok()?.map(|(head, _)| head).filter(JournalHead::is_plausible)
+}
+
+fn scan(world: &World, number: u32) -> Option<JournalScan> {
+    let bytes = world.sim.disk().contents(path(number)).ok()?;
+    Some(scan_journal(&head(&bytes)?, &bytes[JOURNAL_RING_AT as usize..], &[]))
+}
+
+/// True if the journal was closed and needs no replay.
+pub(crate) fn is_empty(world: &World, number: u32) -> bool {
+    let bytes = world.sim.disk().contents(path(number)).unwrap_or_default();
+    head(&bytes).is_some_and(|head| head.is_empty())
+}
+
+/// Flips a bit in a record or in the head of a journal that holds batches, or deletes the file.
+pub(crate) fn rot(world: &World, rng: &mut Rng) {
+    let catalog = world.ledger.catalog.borrow().clone();
+    let scans = catalog.into_iter().filter_map(|number| Some((number, scan(world, number)?)));
+    let scans: Vec<_> = scans.filter(|(_, scan)| !scan.records.is_empty()).collect();
+    if scans.is_empty() {
+        return;
+    }
+    let (number, before) = &scans[rng.index(scans.len())];
+    let batch = &before.records[rng.index(before.records.len())].batch;
+    let (start, end) = (JOURNAL_RING_AT + batch.start as u64, JOURNAL_RING_AT + batch.end as u64);
+    let slot = SLOT_LEN as u64;
+    let bytes = match rng.below(12) {
+        0 => vec![],
+        1 => vec![rng.below(64) + slot * rng.below(2)],
+        2 => vec![rng.below(64), slot + rng.below(64)],
+        // The header of the record, or of its group.
+        3..6 => vec![start - rng.between(1, 72)],
+        _ => vec![rng.between(start, end - 1)],
+    };
+    world.note(&format!("journal {number} is damaged at {bytes:?}"));
+    world.hit(Probe::JournalRotted);
+    let disk = world.sim.disk();
+    if bytes.is_empty() {
+        disk.delete(path(*number)).expect("it was read");
+    }
+    for byte in bytes {
+        disk.flip_bit(path(*number), byte, rng.below(8) as u8).expect("it was read");
+    }
+    let after = scan(world, *number).unwrap_or_default();
+    let taken = before.records.iter().filter(|old| old.is_intact && !after.records.contains(old));
+    world.ledger.harm.borrow_mut().entry(*number).or_default().extend(taken.cloned());
+}
+
+/// Before a journal is replayed: tells the oracles what it cannot deliver. True if it was damaged.
+pub(crate) fn review(world: &World, number: u32) -> bool {
+    let now = scan(world, number).unwrap_or_default();
+    let harm = world.ledger.harm.borrow();
+    let taken = harm.get(&number);
+    for (partition, part) in world.parts.iter().enumerate() {
+        let life = incarnation(world, partition);
+        let is_own = |record: &&JournalRecord| record.incarnation == life;
+        let end_of = |record: &JournalRecord| record.base_offset + u64::from(record.message_count);
+        let own: Vec<_> = now.records.iter().filter(is_own).collect();
+        let ends: BTreeSet<u64> = own.iter().map(|record| end_of(record)).collect();
+        let has_gap = own
+            .iter()
+            .skip(1)
+            .any(|record| record.position < now.synced && !ends.contains(&record.base_offset));
+        world.hit_if(has_gap && taken.is_none(), Probe::PathSwitched);
+        let Some(taken) = taken else { continue };
+        let mut oracle = part.oracle.borrow_mut();
+        oracle.life_is(world.parts[partition].incarnation.get());
+        for record in taken.iter().filter(is_own) {
+            oracle.journal_lost(record.base_offset..end_of(record));
+            // Rot in the last sync before a crash looks like a torn write.
+            if record.position >= now.torn_from && now.end > 0 {
+                oracle.may_end_at_journal_loss();
+            }
+        }
+        // Beside a loss, the gap that a torn write has left cannot be told from it.
+        if let Some(end) = ends.last().filter(|_| !now.lost.is_empty()) {
+            oracle.journal_may_be_torn_below(*end);
+        }
+    }
+    taken.is_some()
+}
