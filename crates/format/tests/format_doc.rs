@@ -5,7 +5,7 @@ use corelog_format::layout::{self, Field};
 const DOCUMENT: &str = include_str!("../../../docs/format.md");
 
 /// Every fixed record, by the name that its table carries in the document.
-const TABLES: [(&str, &[Field]); 8] = [
+const TABLES: [(&str, &[Field]); 11] = [
     ("batch_header", &layout::batch_header::FIELDS),
     ("frame_header", &layout::frame_header::FIELDS),
     ("index_entry", &layout::index_entry::FIELDS),
@@ -14,6 +14,9 @@ const TABLES: [(&str, &[Field]); 8] = [
     ("clock_record", &layout::clock_record::FIELDS),
     ("offset_table", &layout::offset_table::FIELDS),
     ("offset_entry", &layout::offset_entry::FIELDS),
+    ("journal_head", &layout::journal_head::FIELDS),
+    ("journal_group", &layout::journal_group::FIELDS),
+    ("journal_record", &layout::journal_record::FIELDS),
 ];
 
 fn rendered(fields: &[Field]) -> String {

@@ -3,5 +3,6 @@
 
 mod batches;
 mod format_doc;
+mod journal;
 mod records;
 mod wire;

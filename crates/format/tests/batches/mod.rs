@@ -6,7 +6,7 @@ mod bits;
 mod builder;
 mod damage;
 mod expectations;
-mod make;
+pub(crate) mod make;
 mod reference;
 mod segment;
 mod slices;

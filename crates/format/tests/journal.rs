@@ -1,0 +1,305 @@
+//! The journal scanner on rings that are built, torn and damaged by hand. Sizes are written out so that
+//! a change of the layout is noticed.
+
+use std::ops::Range;
+
+use corelog_format::{
+    BatchBuilder, BatchHeader, JournalHead, JournalScan, Message, journal_file_name,
+    parse_journal_file_name, scan_journal,
+};
+
+use crate::batches::make::{Random, stamped};
+
+const SIZE: u64 = 256 << 10;
+const BLOCK: u64 = 4096;
+const GROUP: u64 = 28;
+const RECORD: u64 = 48;
+
+/// A batch of one message, whose offset identifies it in a scan.
+fn batch(offset: u64, payload: &[u8]) -> Vec<u8> {
+    stamped(BatchBuilder::build([Message::new(payload)]).unwrap(), 0, offset, offset + 1)
+}
+
+#[derive(Clone)]
+struct Ring {
+    head: JournalHead,
+    bytes: Vec<u8>,
+    end: u64,
+    next_offset: u64,
+}
+
+impl Ring {
+    /// An empty ring that is needed from `start` on.
+    fn at(start: u64) -> Ring {
+        let (sequence, salt, shards, is_closed) = (1, 0x1234_5678_9abc_def0, 1, false);
+        let head =
+            JournalHead { sequence, salt, size: SIZE, start, synced: start, shards, is_closed };
+        Ring { head, bytes: vec![0; SIZE as usize], end: start, next_offset: 0 }
+    }
+
+    /// Three groups of one block with two records each; the head says that `synced` of them are.
+    fn three(synced: u64) -> Ring {
+        let mut ring = Ring::at(0);
+        (0..3).for_each(|_| ring.push(&[b"first", b"other"], 0));
+        ring.head.synced = synced * BLOCK;
+        ring
+    }
+
+    /// Writes a group that states `synced`.
+    fn push(&mut self, payloads: &[&[u8]], synced: u64) {
+        let mut group = vec![0; GROUP as usize];
+        for payload in payloads {
+            let batch = batch(self.next_offset, payload);
+            let header = BatchHeader::parse(&batch).unwrap();
+            group.extend(self.head.record_header(self.end + group.len() as u64, 7, &header));
+            group.extend(batch);
+            self.next_offset += 1;
+        }
+        let len = group.len();
+        group[..GROUP as usize]
+            .copy_from_slice(&self.head.group_header(self.end, len as u32, synced));
+        group.resize(len.next_multiple_of(BLOCK as usize), 0);
+        self.put(self.end, &group);
+        self.end = self.head.next_group(self.end + len as u64);
+    }
+
+    fn put(&mut self, position: u64, bytes: &[u8]) {
+        self.bytes[(position % SIZE) as usize..][..bytes.len()].copy_from_slice(bytes);
+    }
+
+    fn flipped(mut self, position: u64) -> Ring {
+        self.bytes[(position % SIZE) as usize] ^= 1;
+        self
+    }
+
+    fn scan(&self) -> JournalScan {
+        scan_journal(&self.head, &self.bytes, &[])
+    }
+}
+
+/// The offsets of the intact records, and of the others.
+fn offsets(scan: &JournalScan) -> (Vec<u64>, Vec<u64>) {
+    let of = |intact| scan.records.iter().filter(move |record| record.is_intact == intact);
+    (of(true).map(|r| r.base_offset).collect(), of(false).map(|r| r.base_offset).collect())
+}
+
+fn lost(scan: &JournalScan) -> Vec<(u64, u64)> {
+    scan.lost.iter().map(|&Range { start, end }| (start, end)).collect()
+}
+
+/// Bytes of each record of [`Ring::three`].
+const EACH: u64 = RECORD + 256 + 48 + 5;
+
+#[test]
+fn every_record_is_found_with_its_batch() {
+    let ring = Ring::three(3);
+    let scan = ring.scan();
+    assert_eq!(offsets(&scan), (vec![0, 1, 2, 3, 4, 5], vec![]));
+    assert_eq!((lost(&scan), scan.synced, scan.end), (vec![], 3 * BLOCK, 3 * BLOCK));
+    let record = &scan.records[3];
+    assert_eq!((record.position, record.incarnation), (BLOCK + GROUP + EACH, 7));
+    assert_eq!((record.base_timestamp, record.message_count), (4, 1));
+    assert_eq!(ring.bytes[record.batch.clone()], batch(3, b"other"));
+    assert_eq!(Ring::at(0).scan(), JournalScan::default());
+}
+
+#[test]
+fn a_torn_write_is_no_loss() {
+    // Writes land in any order: the last group is there and the one before it is not.
+    let mut ring = Ring::three(1);
+    ring.put(BLOCK, &[0; BLOCK as usize]);
+    let scan = ring.scan();
+    assert_eq!(
+        (offsets(&scan), lost(&scan), scan.synced),
+        ((vec![0, 1, 4, 5], vec![]), vec![], BLOCK)
+    );
+    assert_eq!((scan.torn_from, Ring::three(1).scan().torn_from), (BLOCK, 3 * BLOCK));
+    let mut ring = Ring::three(2);
+    ring.put(2 * BLOCK + 512, &[0; 512]);
+    let scan = ring.scan();
+    assert_eq!((offsets(&scan), lost(&scan)), ((vec![0, 1, 2, 3, 4], vec![5]), vec![]));
+    assert!(scan.records[5].position >= scan.synced);
+    assert_eq!(scan.torn_from, scan.records[5].position);
+}
+
+#[test]
+fn rot_in_any_synced_byte_is_noticed_and_spares_the_other_groups() {
+    let (ring, len) = (Ring::three(3), GROUP + 2 * EACH);
+    for at in 0..len {
+        let scan = ring.clone().flipped(BLOCK + at).scan();
+        let expected = match at.checked_sub(GROUP).map(|at| (at / EACH, at % EACH < RECORD)) {
+            None => ((vec![0, 1, 4, 5], vec![]), vec![(BLOCK, 2 * BLOCK)]),
+            Some((0, true)) => ((vec![0, 1, 4, 5], vec![]), vec![(BLOCK + GROUP, BLOCK + len)]),
+            Some((0, false)) => ((vec![0, 1, 3, 4, 5], vec![2]), vec![]),
+            Some((_, true)) => {
+                ((vec![0, 1, 2, 4, 5], vec![]), vec![(BLOCK + GROUP + EACH, BLOCK + len)])
+            }
+            Some((_, false)) => ((vec![0, 1, 2, 4, 5], vec![3]), vec![]),
+        };
+        assert_eq!((offsets(&scan), lost(&scan)), expected, "byte {at}");
+    }
+    assert_eq!(ring.clone().flipped(BLOCK + len).scan(), ring.scan(), "padding is not data");
+}
+
+#[test]
+fn a_later_group_proves_what_the_head_has_not_recorded() {
+    let mut ring = Ring::three(0).flipped(BLOCK);
+    assert_eq!(lost(&ring.scan()), []);
+    ring.push(&[b"late"], 3 * BLOCK);
+    let scan = ring.scan();
+    assert_eq!((lost(&scan), scan.synced), (vec![(BLOCK, 2 * BLOCK)], 3 * BLOCK));
+}
+
+#[test]
+fn a_lost_last_group_is_missed() {
+    let scan = Ring::three(3).flipped(2 * BLOCK).scan();
+    assert_eq!((lost(&scan), scan.end), (vec![(2 * BLOCK, 3 * BLOCK)], 2 * BLOCK));
+}
+
+#[test]
+fn an_earlier_lap_and_another_journal_hold_no_records() {
+    let mut ring = Ring { bytes: Ring::three(3).bytes, next_offset: 100, ..Ring::at(SIZE) };
+    assert_eq!(ring.scan().records, []);
+    ring.push(&[b"first"], SIZE);
+    let scan = ring.scan();
+    assert_eq!(
+        (offsets(&scan), lost(&scan), scan.end),
+        ((vec![100], vec![]), vec![], SIZE + BLOCK)
+    );
+    // Only the headers landed, in front of a valid batch of the same length.
+    ring.put(SIZE + GROUP + RECORD, &batch(0, b"first"));
+    assert_eq!(offsets(&ring.scan()), (vec![], vec![100]));
+
+    let mut other = Ring::three(0);
+    other.head.salt += 1;
+    assert_eq!(other.scan().records, []);
+}
+
+#[test]
+fn a_payload_that_imitates_a_group_is_not_one() {
+    // The payload puts a whole group, with the right position, on the second block.
+    let with_imitation = |salt: u64| {
+        let mut inner = Ring { next_offset: 666, ..Ring::at(BLOCK) };
+        inner.head.salt = salt;
+        inner.push(&[b"forged"], BLOCK);
+        let begins = (GROUP + RECORD + 256 + 48) as usize;
+        let mut ring = Ring::at(0);
+        ring.push(&[&inner.bytes[begins..2 * BLOCK as usize - 100]], 0);
+        ring
+    };
+    let salt = Ring::at(0).head.salt;
+    assert_eq!(offsets(&with_imitation(salt).scan()), (vec![0], vec![]));
+    assert_eq!(with_imitation(0).flipped(0).scan().records, []);
+    // The control: with the outer header gone, only the salt tells them apart.
+    assert_eq!(offsets(&with_imitation(salt).flipped(0).scan()), (vec![666], vec![]));
+}
+
+#[test]
+fn groups_continue_around_the_end_of_the_ring() {
+    // The last 16 blocks of a lap could not hold every record, and are skipped.
+    let start = 3 * SIZE - 18 * BLOCK;
+    let mut ring = Ring::at(start);
+    (0..4).for_each(|_| ring.push(&[b"first"], start));
+    ring.head.synced = ring.end;
+    let scan = ring.scan();
+    let groups: Vec<_> = scan.records.iter().map(|record| record.position - GROUP).collect();
+    assert_eq!(groups, [start, start + BLOCK, 3 * SIZE, 3 * SIZE + BLOCK]);
+    assert_eq!((offsets(&scan), lost(&scan)), ((vec![0, 1, 2, 3], vec![]), vec![]));
+    let scan = ring.flipped(start + BLOCK).scan();
+    assert_eq!((offsets(&scan).0, lost(&scan)), (vec![0, 2, 3], vec![(start + BLOCK, 3 * SIZE)]));
+}
+
+#[test]
+fn only_groups_from_the_start_to_a_closed_end_count() {
+    let mut ring = Ring::three(2);
+    (ring.head.start, ring.head.is_closed) = (BLOCK, true);
+    assert_eq!(offsets(&ring.scan()), (vec![2, 3], vec![]));
+    assert!(!ring.head.is_empty() && JournalHead { start: 2 * BLOCK, ..ring.head }.is_empty());
+}
+
+#[test]
+fn an_unreadable_block_is_a_loss_wherever_a_group_may_be() {
+    let scan_without = |block: u64| {
+        let mut ring = Ring::three(0);
+        ring.put(block * BLOCK, &[0xff; BLOCK as usize]);
+        lost(&scan_journal(&ring.head, &ring.bytes, &[block * BLOCK]))
+    };
+    assert_eq!(scan_without(1), [(BLOCK, 2 * BLOCK)]);
+    assert_eq!(scan_without(3), [(3 * BLOCK, 4 * BLOCK)], "the next group's place");
+    assert_eq!(scan_without(9), [], "beyond a readable end");
+
+    let mut ring = Ring::at(0);
+    ring.push(&[&[1; 9000]], 0);
+    ring.put(BLOCK, &[0xff; BLOCK as usize]);
+    let scan = scan_journal(&ring.head, &ring.bytes, &[BLOCK]);
+    assert_eq!(offsets(&scan), (vec![], vec![0]));
+    assert!(scan.records[0].position < scan.synced, "it does not pass for torn");
+}
+
+#[test]
+fn a_truncated_file_is_a_loss() {
+    let ring = Ring::three(0);
+    let scan = scan_journal(&ring.head, &ring.bytes[..BLOCK as usize], &[]);
+    assert_eq!((offsets(&scan).0, scan.lost[0].start), (vec![0, 1], BLOCK));
+}
+
+#[test]
+fn arbitrary_bytes_and_lengths_never_panic() {
+    let mut random = Random(27);
+    let noise = random.bytes(SIZE as usize);
+    for round in 0..500 {
+        let start = random.below(1 << 40) * BLOCK;
+        let mut ring = Ring::at(start);
+        if round % 2 == 0 {
+            ring.bytes.clone_from(&noise);
+        }
+        ring.head.synced += random.below(2 * SIZE / BLOCK) * BLOCK;
+        ring.head.is_closed = random.below(4) == 0;
+        assert!(ring.head.is_plausible());
+        // Headers with a right checksum and any content.
+        for _ in 0..20 {
+            let position = start + random.below(SIZE / BLOCK) * BLOCK;
+            let mut any = || random.next() >> random.below(64);
+            ring.put(position, &ring.head.group_header(position, any() as u32, any()));
+            let mut header = BatchHeader::parse(&batch(0, b"")).unwrap();
+            (header.batch_length, header.base_offset) = (any(), !any());
+            header.message_count = any() as u32;
+            ring.put(position + GROUP, &ring.head.record_header(position + GROUP, 1, &header));
+        }
+        let len = if round % 3 == 0 { random.below(SIZE) } else { SIZE } as usize;
+        let unreadable = [random.below(SIZE / BLOCK) * BLOCK];
+        let scan = scan_journal(&ring.head, &ring.bytes[..len], &unreadable);
+        assert!(scan.records.is_sorted_by(|a, b| a.position < b.position));
+        assert!(scan.records.iter().all(|record| !record.is_intact));
+        assert!(scan.lost.is_sorted_by(|a, b| a.end <= b.start));
+        assert!(scan.lost.iter().all(|lost| start <= lost.start && lost.end <= scan.synced));
+    }
+}
+
+#[test]
+fn the_newer_valid_head_counts_and_odd_values_are_implausible() {
+    let old = Ring::three(2).head;
+    let new = JournalHead { sequence: 2, start: BLOCK, shards: 3, is_closed: true, ..old };
+    let picked = |b: &[u8]| JournalHead::pick(&old.encode(), b).unwrap().unwrap().0;
+    assert_eq!((picked(&new.encode()), picked(&[7; 4096])), (new, old));
+    for odd in [
+        JournalHead { size: 0, ..old },
+        JournalHead { size: SIZE + 1, ..old },
+        JournalHead { size: 8 << 30, ..old },
+        JournalHead { start: 3 * BLOCK, ..old },
+        JournalHead { synced: 3 * SIZE, ..old },
+        JournalHead { start: 1 << 63, synced: 1 << 63, ..old },
+        JournalHead { shards: 0, ..old },
+    ] {
+        assert!(!odd.is_plausible(), "{odd:?}");
+    }
+}
+
+#[test]
+fn a_journal_has_one_name() {
+    assert_eq!(journal_file_name(12), "12.journal");
+    assert_eq!(parse_journal_file_name("12.journal"), Some(12));
+    for name in ["012.journal", "+1.journal", ".journal", "1.journal.5", "4294967296.journal"] {
+        assert_eq!(parse_journal_file_name(name), None, "{name}");
+    }
+}
