@@ -4,7 +4,7 @@
 //! | Module | Purpose |
 //! | --- | --- |
 //! | `commands` | Arguments and implementation of each command |
-//! | `scan` | Walks batches, resynchronises after damage, reads indexes and metadata |
+//! | `scan` | Walks batches, resynchronises after damage, reads indexes, metadata and journals |
 //! | `source` | Finds files and reads their bytes |
 //! | `output` | JSON and text formatting |
 //! | `session`, `failure` | Output streams, errors and the exit code |

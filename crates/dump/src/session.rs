@@ -1,10 +1,14 @@
 //! One run of the program: its output, its messages, and what its exit code will be.
 
+use std::collections::HashMap;
 use std::io::{self, BufWriter, ErrorKind, Write};
+use std::path::PathBuf;
 use std::process::ExitCode;
+use std::rc::Rc;
 
 use crate::failure::{Failure, Shown};
 use crate::output::style::Style;
+use crate::scan::journal::set::Journals;
 use crate::source::Access;
 use crate::source::discover::Segment;
 
@@ -22,6 +26,8 @@ pub(crate) struct Session {
     pub(crate) access: Access,
     /// Colours, or none.
     pub(crate) style: Style,
+    /// The journal directories that were read.
+    pub(crate) journals: HashMap<PathBuf, Rc<Journals>>,
     damage: bool,
     failed: bool,
     refused: bool,
@@ -44,7 +50,8 @@ impl Session {
     fn with(out: Box<dyn Write>, access: Access, style: Style) -> Session {
         let out = BufWriter::with_capacity(1 << 16, out);
         let (damage, failed, refused) = (false, false, false);
-        Session { out, access, style, damage, failed, refused, failures: None }
+        let journals = HashMap::new();
+        Session { out, access, style, journals, damage, failed, refused, failures: None }
     }
 
     /// What failed and was not said.

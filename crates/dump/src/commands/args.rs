@@ -8,6 +8,7 @@ use crate::commands::diff::args::DiffArgs;
 use crate::commands::extract::args::ExtractArgs;
 use crate::commands::follow::args::FollowArgs;
 use crate::commands::hex::args::HexArgs;
+use crate::commands::journal::args::JournalArgs;
 use crate::commands::ls::args::LsArgs;
 use crate::commands::repair::args::{IndexArgs, RepairArgs};
 use crate::commands::show::args::ShowArgs;
@@ -54,6 +55,7 @@ pub(crate) enum Command {
     Diff(DiffArgs),
     Extract(ExtractArgs),
     Verify(VerifyArgs),
+    Journal(JournalArgs),
     Index(IndexArgs),
     Repair(RepairArgs),
     Decode(DecodeArgs),

@@ -16,6 +16,8 @@ use crate::commands::follow::args::FollowArgs;
 use crate::commands::hex;
 use crate::commands::hex::args::HexArgs;
 use crate::commands::hex::{Look, Target};
+use crate::commands::journal;
+use crate::commands::journal::args::JournalArgs;
 use crate::commands::ls;
 use crate::commands::ls::args::LsArgs;
 use crate::commands::show;
@@ -27,6 +29,7 @@ use crate::failure::Failure;
 use crate::output::rows::Shape;
 use crate::output::style::Style;
 use crate::output::target::is_stdout;
+use crate::scan::journal::backlog::Backlog;
 use crate::scan::select::Selection;
 use crate::scan::visit::Order;
 use crate::session::Session;
@@ -52,6 +55,7 @@ enum Task {
     Diff { a: Found, b: Found, json: bool },
     Extract { found: Found, selection: Selection, target: extract::Target },
     HexRecord { path: PathBuf, at: u64, look: Look },
+    Journal(JournalArgs),
     Upkeep(Upkeep),
     DecodeOne { wire_type: WireType, hex: String },
     DecodeLines { wire_type: WireType },
@@ -99,6 +103,7 @@ impl Job {
             }
             Command::Extract(extract) => extract_task(extract),
             Command::Verify(args) => Task::Upkeep(Upkeep::verify(args)),
+            Command::Journal(args) => Task::Journal(args),
             Command::Index(args) => Task::Upkeep(Upkeep::index(args.command)),
             Command::Repair(args) => Task::Upkeep(Upkeep::repair(&args)),
             Command::Schema(args) => Task::Upkeep(Upkeep::Schema(args.output)),
@@ -132,6 +137,7 @@ impl Job {
             }
             Task::Hex { found, target, look } => {
                 let partitions = announced(session, found)?;
+                without_backlogs(session, &partitions, "hex")?;
                 match partitions[..] {
                     [] => Ok(()),
                     _ => hex::run(session, &partitions, target, look),
@@ -145,7 +151,10 @@ impl Job {
             Task::Diff { a, b, json } => {
                 let (a, b) = (announced(session, a)?, announced(session, b)?);
                 match (&a[..], &b[..]) {
-                    ([a], [b]) => diff::run(session, a, b, json),
+                    ([a], [b]) => {
+                        without_backlogs(session, [a, b], "diff")?;
+                        diff::run(session, a, b, json)
+                    }
                     ([], _) | (_, []) => Ok(()),
                     ([_, more, ..], _) | (_, [_, more, ..]) => {
                         let why = "more than one partition; pass one on each side";
@@ -158,6 +167,7 @@ impl Job {
                 extract::run(session, &partitions, &selection, target)
             }
             Task::HexRecord { path, at, look } => hex::record(session, &path, at, look),
+            Task::Journal(args) => journal::run(session, &args),
             Task::Upkeep(upkeep) => upkeep.run(session),
             Task::DecodeOne { wire_type, hex } => decode::one(session, wire_type, hex),
             Task::DecodeLines { wire_type } => decode::lines(session, wire_type),
@@ -201,6 +211,18 @@ fn extract_task(extract: ExtractArgs) -> Task {
     };
     let selection = select.resolve(now_us());
     Task::Extract { found: discover::discover(&paths), selection, target }
+}
+
+/// Says what `command`, which reads only segments, leaves out of `partitions`.
+fn without_backlogs<'a>(
+    session: &mut Session,
+    partitions: impl IntoIterator<Item = &'a Partition>,
+    command: &str,
+) -> Result<(), Failure> {
+    for partition in partitions {
+        Backlog::of(session, partition)?.tell_left_out(session, partition, command)?;
+    }
+    Ok(())
 }
 
 /// The present, in microseconds: what relative times count from.

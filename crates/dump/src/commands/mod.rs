@@ -11,6 +11,7 @@ pub(crate) mod extract;
 pub(crate) mod follow;
 pub(crate) mod hex;
 pub(crate) mod job;
+pub(crate) mod journal;
 pub(crate) mod ls;
 pub(crate) mod repair;
 pub(crate) mod select_args;

@@ -33,7 +33,7 @@ impl Upkeep {
     /// `verify` as it was typed.
     pub(crate) fn verify(args: VerifyArgs) -> Upkeep {
         let VerifyArgs { paths, json, level, jobs: asked } = args;
-        let how = verify::How { json, level, jobs: jobs(asked) };
+        let how = verify::How { json, level, jobs: jobs(asked), backlogs: true };
         Upkeep::Verify { found: discover::discover(&paths), how }
     }
 

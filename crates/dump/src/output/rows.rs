@@ -30,9 +30,26 @@ pub(crate) struct Shape {
     pub(crate) in_list: bool,
     /// How payloads are printed.
     pub(crate) payload: Payload,
+    /// For a batch in a journal, the incarnation of its partition.
+    pub(crate) journal: Option<u64>,
+}
+
+/// Marks a row as coming from a journal.
+#[derive(Serialize)]
+struct InJournal {
+    incarnation: u64,
 }
 
 impl Shape {
+    fn in_journal(self) -> Option<InJournal> {
+        self.journal.map(|incarnation| InJournal { incarnation })
+    }
+
+    /// Begins a line of text.
+    fn label(self, out: Out<'_>, style: Style) -> io::Result<()> {
+        self.journal.map_or(Ok(()), |_| write!(out, "{} ", style.paint(Colour::Title, "journal")))
+    }
+
     fn object(self, out: Out<'_>, row: &impl Serialize) -> io::Result<()> {
         if self.in_list { json::write(out, row) } else { json::line(out, row) }
     }
@@ -56,6 +73,8 @@ struct BatchRow<'a> {
     schema: u64,
     path: Cow<'a, str>,
     position: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    journal: Option<InJournal>,
     #[serde(flatten)]
     header: BatchFields,
 }
@@ -65,6 +84,8 @@ struct MessageRow<'a, M> {
     schema: u64,
     partition_id: u64,
     batch_position: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    journal: Option<InJournal>,
     base_timestamp: u64,
     #[serde(flatten)]
     message: M,
@@ -99,9 +120,11 @@ pub(crate) fn batch(
     style: Style,
 ) -> io::Result<()> {
     if shape.ndjson {
-        let (path, header) = (path.to_string_lossy(), header.into());
-        return shape.object(out, &BatchRow { schema: SCHEMA, path, position: at, header });
+        let (path, journal, header) = (path.to_string_lossy(), shape.in_journal(), header.into());
+        return shape
+            .object(out, &BatchRow { schema: SCHEMA, path, position: at, journal, header });
     }
+    shape.label(out, style)?;
     let name = |name| style.paint(Colour::Name, name);
     writeln!(
         out,
@@ -138,12 +161,14 @@ pub(crate) fn message(
             schema: SCHEMA,
             partition_id: header.partition_id,
             batch_position: at,
+            journal: shape.in_journal(),
             base_timestamp: header.base_timestamp,
             message: render::message(header, frame),
             payload: encode(frame.payload(), shape.payload),
         };
         return shape.object(out, &row);
     }
+    shape.label(out, style)?;
     let name = |name| style.paint(Colour::Name, name);
     write!(
         out,

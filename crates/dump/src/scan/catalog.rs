@@ -12,26 +12,26 @@ use crate::scan::records::content;
 /// A million partitions take about a fifth of this.
 const BYTES_MAX: u64 = 512 << 20;
 
-/// What is wrong with the catalog at `path`. The copy of one that `is_live` may be inconsistent, so
-/// only its signature is checked.
-pub(crate) fn damage(path: &Path, is_live: bool) -> Option<String> {
+/// The number of journals that the catalog at `path` lists, or what is wrong with it. The copy of one
+/// that `is_live` may be inconsistent, so only its signature is checked, and it lists none.
+pub(crate) fn journals(path: &Path, is_live: bool) -> Result<u16, String> {
     let bytes = match content(path, BYTES_MAX) {
         Ok(Some(bytes)) if !bytes.starts_with(b"redb") => {
-            return Some("is not a catalog".to_owned());
+            return Err("is not a catalog".to_owned());
         }
-        Ok(Some(_)) if is_live => return None,
+        Ok(Some(_)) if is_live => return Ok(0),
         Ok(Some(bytes)) => bytes,
-        Ok(None) => return Some("is missing".to_owned()),
-        Err(error) => return Some(format!("cannot be read: {error}")),
+        Ok(None) => return Err("is missing".to_owned()),
+        Err(error) => return Err(format!("cannot be read: {error}")),
     };
     // Some damage passes the store's own checks and makes it panic later.
     match catch_unwind(AssertUnwindSafe(|| check(bytes))) {
-        Ok(checked) => checked.err().map(|error| format!("is damaged: {error}")),
-        Err(_) => Some("is damaged".to_owned()),
+        Ok(checked) => checked.map_err(|error| format!("is damaged: {error}")),
+        Err(_) => Err("is damaged".to_owned()),
     }
 }
 
-fn check(bytes: Vec<u8>) -> Result<(), Box<dyn Error>> {
+fn check(bytes: Vec<u8>) -> Result<u16, Box<dyn Error>> {
     let copy = InMemoryBackend::new();
     copy.set_len(bytes.len() as u64)?;
     copy.write(0, &bytes)?;
@@ -41,5 +41,6 @@ fn check(bytes: Vec<u8>) -> Result<(), Box<dyn Error>> {
     let database = builder.create_with_backend(copy)?;
     let meta = database.begin_read()?.open_table(TableDefinition::<&str, u64>::new("meta"))?;
     meta.get("version")?.ok_or("no format version")?;
-    Ok(())
+    let journals = meta.get("journals")?.map_or(0, |count| count.value());
+    Ok(u16::try_from(journals).map_err(|_| "it has too many journals")?)
 }

@@ -2,13 +2,14 @@
 //!
 //! `walk` verifies the batches of one segment and uses `resync` to continue after damage; `seek` and
 //! `reverse` choose where to start and in which direction; `visit` applies a `select`ion across
-//! segments. The other modules read indexes, the manifest, consumer offsets and the catalog.
+//! segments. The other modules read indexes, the manifest, consumer offsets, journals and the catalog.
 
 pub(crate) mod catalog;
 pub(crate) mod durable;
 pub(crate) mod headers;
 pub(crate) mod index_build;
 pub(crate) mod index_check;
+pub(crate) mod journal;
 pub(crate) mod moments;
 pub(crate) mod ranges;
 pub(crate) mod records;

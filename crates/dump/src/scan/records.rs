@@ -191,6 +191,8 @@ pub(crate) struct Home {
     pub(crate) catalog_bytes: Option<u64>,
     /// What is wrong with the catalog.
     pub(crate) catalog_damage: Option<String>,
+    /// The number of journals that the catalog lists; 0 if that is not known.
+    pub(crate) journals: u16,
     /// Set if the directory is a backup that was not completed.
     pub(crate) incomplete: Option<IncompleteBackup>,
 }
@@ -273,11 +275,20 @@ pub(crate) fn home(path: &Path) -> Option<Home> {
     let incomplete = IncompleteBackup::at(path);
     (is_engines || incomplete.is_some()).then(|| {
         // A backup gets its catalog last, so a missing one is no separate finding.
-        let catalog_damage = match incomplete {
-            Some(_) => None,
-            None => crate::scan::catalog::damage(&path.join("catalog.redb"), lock == Lock::Held),
+        let listed = match incomplete {
+            Some(_) => Ok(0),
+            None => crate::scan::catalog::journals(&path.join("catalog.redb"), lock == Lock::Held),
         };
-        Home { path: path.to_path_buf(), lock, clock, catalog_bytes, catalog_damage, incomplete }
+        let (journals, catalog_damage) = (listed.clone().unwrap_or(0), listed.err());
+        Home {
+            path: path.to_path_buf(),
+            lock,
+            clock,
+            catalog_bytes,
+            catalog_damage,
+            journals,
+            incomplete,
+        }
     })
 }
 

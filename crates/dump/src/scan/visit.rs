@@ -1,17 +1,21 @@
 //! The batches that a selection may want, over all segments, forwards or backwards: what `show`,
 //! `stats` and `extract` have in common.
 
+use std::path::Path;
+
 use corelog_format::Batch;
 
 use crate::failure::{Failure, Shown};
 use crate::scan::durable::{self, Durable};
+use crate::scan::journal::backlog::Backlog;
+use crate::scan::journal::merge::Merge;
 use crate::scan::reverse::Reversed;
 use crate::scan::seek::Index;
 use crate::scan::select::Selection;
 use crate::scan::walk::{Event, Flow, Known, Start, walk_from};
 use crate::session::Session;
 use crate::source::Source;
-use crate::source::discover::{Partition, Segment};
+use crate::source::discover::{self, Partition, Segment};
 
 /// In which order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -25,10 +29,18 @@ pub(crate) enum Order {
 /// Where a batch stands.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct At<'a> {
-    /// Its segment.
-    pub(crate) segment: &'a Segment,
+    /// Its segment or journal.
+    pub(crate) path: &'a Path,
     /// File position of its first byte.
     pub(crate) position: u64,
+    /// In a journal, the incarnation of its partition.
+    pub(crate) journal: Option<u64>,
+}
+
+impl<'a> At<'a> {
+    pub(crate) fn in_segment(segment: &'a Segment, position: u64) -> At<'a> {
+        At { path: &segment.path, position, journal: None }
+    }
 }
 
 /// What is called with each batch.
@@ -37,7 +49,7 @@ pub(crate) type OnBatch<'f> =
 
 /// Calls `on` with every batch that verifies and may hold what is selected. Damage on the way is
 /// said and remembered in the session, and so is a file that cannot be read. Memory does not grow
-/// with the files.
+/// with the segments. A partition in a data directory includes its backlog.
 pub(crate) fn each_batch(
     session: &mut Session,
     partitions: &[Partition],
@@ -50,6 +62,11 @@ pub(crate) fn each_batch(
         ordered.reverse();
     }
     for partition in ordered {
+        let backlog = Backlog::checked(session, partition, &selection.offsets)?;
+        // The segment that the backlog continues may have been created since the listing.
+        let relisted = backlog.is_live.then(|| discover::relisted(&partition.dir)).flatten();
+        let partition = relisted.as_ref().unwrap_or(partition);
+        let mut merge = Merge::new(backlog, selection, order);
         let durable = durable::load(session, &partition.dir)?;
         let mut segments = wanted(partition, selection);
         if order == Order::Backwards {
@@ -57,13 +74,26 @@ pub(crate) fn each_batch(
         }
         for segment in segments {
             let mut visit = Visit { session, partition, segment, durable: &durable, selection };
-            match visit.segment(order, on) {
-                Ok(Flow::Stop) => return Ok(()),
+            let visited = visit.segment(order, &mut |session, at, batch| match merge.before(
+                session,
+                Some(batch.header().base_offset),
+                on,
+            )? {
+                Flow::Continue => on(session, at, batch),
+                Flow::Stop => Ok(Flow::Stop),
+            });
+            match visited {
+                Ok(Flow::Stop) => return merge.end(session, partition),
                 Ok(Flow::Continue) => {}
                 // The others may still be read; where the output cannot be written they need not.
                 Err(failure) if segment.is_of(&failure) => session.fail_of(segment, failure)?,
                 Err(failure) => return Err(failure),
             }
+        }
+        let flow = merge.before(session, None, on)?;
+        merge.end(session, partition)?;
+        if flow == Flow::Stop {
+            break;
         }
     }
     Ok(())
@@ -169,7 +199,7 @@ impl Visit<'_> {
             };
             let header = *batch.header();
             if selection.may_be_in(&header) {
-                flow = on(session, At { segment, position }, batch)?;
+                flow = on(session, At::in_segment(segment, position), batch)?;
             }
             way.behind = Some(Start::behind(position, &header));
             Ok(if selection.ends_with(&header, times_rise) { Flow::Stop } else { flow })
@@ -197,7 +227,9 @@ impl Visit<'_> {
             on_batch: &mut |position, batch| {
                 let header = *batch.header();
                 let flow = match selection.may_be_in(&header) {
-                    true => on(&mut session.borrow_mut(), At { segment, position }, batch)?,
+                    true => {
+                        on(&mut session.borrow_mut(), At::in_segment(segment, position), batch)?
+                    }
                     false => Flow::Continue,
                 };
                 way.before = header.base_offset;

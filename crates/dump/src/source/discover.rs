@@ -13,7 +13,7 @@ use corelog_format::{FileKind, INCOMPLETE_BACKUP_FILE, parse_file_name, parse_ga
 
 use crate::failure::{Failure, Shown};
 use crate::source::input::{self, Input, Spool};
-use crate::source::kind::Kind;
+use crate::source::kind::{self, Kind};
 use crate::source::{Access, Links, Source};
 
 /// A segment file that a command works on.
@@ -36,6 +36,11 @@ impl Segment {
     pub(crate) fn listed(path: PathBuf, offset: u64) -> Segment {
         let (named_offset, links) = (Some(offset), Links::Refuse);
         Segment { path, named_offset, links, spool: None, is_index: false }
+    }
+
+    /// A file whose name states no offset, such as a journal.
+    pub(crate) fn unnamed(path: PathBuf, links: Links) -> Segment {
+        Segment { path, named_offset: None, links, spool: None, is_index: false }
     }
 
     /// Opens its content.
@@ -127,6 +132,18 @@ pub(crate) fn discover(paths: &[PathBuf]) -> Found {
     accepting(paths, Accept::Streams)
 }
 
+/// The partition in `dir` as it is now; `None` if it is gone.
+pub(crate) fn relisted(dir: &Path) -> Option<Partition> {
+    let mut found = Found::default();
+    found.partition(dir).ok()?;
+    found.partitions.pop()
+}
+
+/// Whether `dir` has a data directory's own files or its streams.
+pub(crate) fn is_data_dir(dir: &Path) -> bool {
+    KNOWN_IN_DATA.iter().chain(&LEVELS[..1]).any(|name| dir.join(name).exists())
+}
+
 /// Finds the files behind `paths`.
 pub(crate) fn accepting(paths: &[PathBuf], accept: Accept) -> Found {
     let mut found = Found::default();
@@ -154,7 +171,8 @@ impl Found {
             Kind::Segment => None,
             Kind::Index if accept == Accept::Indexes => None,
             Kind::Index => Some("it is an index; pass its .log file, or use index show"),
-            Kind::Gzip => Some("it is compressed twice; pipe it in with gzip -dc"),
+            Kind::Journal => Some("it is a journal; use corelog-dump journal"),
+            Kind::Gzip => Some(kind::COMPRESSED_TWICE),
             Kind::Other(what) => Some(what),
         };
         if let Some(why) = refusal {
@@ -209,7 +227,15 @@ impl Found {
             // Some other directory: what else is in it is no news.
             self.partitions.pop();
             self.ignored.truncate(ignored);
-            let why = "no streams, topics, partitions or segment files (20 digits plus .log) found";
+            let why = match list(dir)?
+                .iter()
+                .any(|(it, _)| kind::journal_named(&it.path()).is_some())
+            {
+                true => "it holds journals; use corelog-dump journal, or pass the data directory",
+                false => {
+                    "no streams, topics, partitions or segment files (20 digits plus .log) found"
+                }
+            };
             return Err(Failure::not_ours(dir, why));
         }
         Ok(())
@@ -293,7 +319,7 @@ impl Partition {
 }
 
 /// The entries of a directory with their types, which do not follow symbolic links.
-fn list(dir: &Path) -> Result<Vec<(DirEntry, FileType)>, Failure> {
+pub(crate) fn list(dir: &Path) -> Result<Vec<(DirEntry, FileType)>, Failure> {
     let mut entries = Vec::new();
     for entry in std::fs::read_dir(dir).map_err(Failure::io(dir, "list"))? {
         let entry = entry.map_err(Failure::io(dir, "list"))?;

@@ -83,7 +83,8 @@ pub(crate) fn open(path: &Path, in_place: bool) -> Result<Input, Failure> {
     source.around_cache();
     source.expect(Pattern::Sparse);
     // A file that cannot be read here is left to the command, which reports or skips the bad part.
-    match kind::of(path, &mut source).unwrap_or(Kind::Segment) {
+    let assumed = kind::journal_named(path).map_or(Kind::Segment, |_| Kind::Journal);
+    match kind::of(path, &mut source).unwrap_or(assumed) {
         Kind::Gzip if in_place => refuse("a compressed file"),
         Kind::Gzip => spool(path, File::open(path).map_err(Failure::io(path, "open"))?),
         kind => Ok(Input { kind, spool: None, cut_short: None }),
@@ -118,7 +119,7 @@ fn pipe(path: &Path) -> Result<Input, Failure> {
     Ok(input)
 }
 
-/// Copies `file`, decompressed if it is gzip. Stops early if it is neither a segment nor an index.
+/// Copies `file`, decompressed if it is gzip. Stops early if it is not a segment, index or journal.
 fn spool(path: &Path, mut file: File) -> Result<Input, Failure> {
     let mut head = Vec::new();
     let read = (&mut file).take(BATCH_HEADER_LEN as u64).read_to_end(&mut head);
@@ -132,7 +133,7 @@ fn spool(path: &Path, mut file: File) -> Result<Input, Failure> {
     let mut copier = Copier::new(path, from)?;
     copier.copy_to(SEARCH_BYTES)?;
     let kind = kind::of(path, &mut copier.to.open(path, Access::default())?)?;
-    let is_wanted = matches!(kind, Kind::Segment | Kind::Index);
+    let is_wanted = matches!(kind, Kind::Segment | Kind::Index | Kind::Journal);
     if is_wanted {
         copier.copy_to(u64::MAX)?;
     }

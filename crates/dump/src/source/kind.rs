@@ -4,7 +4,7 @@ use std::path::Path;
 
 use corelog_format::{
     BATCH_BYTES_MAX, BATCH_HEADER_LEN, BatchHeader, FileKind, INDEX_ENTRY_LEN, IndexEntry,
-    first_nonzero, next_header, parse_file_name,
+    SLOT_LEN, first_nonzero, next_header, parse_file_name, parse_journal_file_name,
 };
 
 use super::Source;
@@ -14,6 +14,13 @@ use crate::output::time::PLAUSIBLE_US;
 /// How far a batch header is searched for: beyond a damaged first batch of any size.
 pub(super) const SEARCH_BYTES: u64 = 2 * BATCH_BYTES_MAX;
 
+/// What is said of a file whose content is not recognised.
+pub(crate) const NO_HEADER: &str = "no batch header found";
+/// What is said of gzip inside gzip.
+pub(crate) const COMPRESSED_TWICE: &str = "it is compressed twice; pipe it in with gzip -dc";
+
+/// Each slot of a journal's head begins with this.
+const JOURNAL_MAGIC: &[u8] = b"CLOGJRNL";
 const HEAD_BYTES: usize = 4096;
 const WINDOW_BYTES: u64 = 1 << 20;
 
@@ -35,6 +42,8 @@ pub(crate) enum Kind {
     Segment,
     /// Index entries.
     Index,
+    /// A journal, possibly damaged.
+    Journal,
     /// A gzip stream.
     Gzip,
     /// Something else, and how that shows.
@@ -54,9 +63,18 @@ pub(crate) fn has_index_name(path: &Path) -> bool {
 
 /// The kind of partition file whose name this one begins with.
 fn named_like(path: &Path) -> Option<FileKind> {
+    parse_file_name(original_name(path)?).map(|(_, kind)| kind)
+}
+
+/// The shard whose journal has this name or is the original of this copy, `{shard}.journal.{time}`.
+pub(crate) fn journal_named(path: &Path) -> Option<u32> {
+    parse_journal_file_name(original_name(path)?)
+}
+
+/// The file name up to its second dot.
+fn original_name(path: &Path) -> Option<&str> {
     let name = path.file_name()?.to_str()?;
-    let end = name.match_indices('.').nth(1).map_or(name.len(), |(at, _)| at);
-    parse_file_name(&name[..end]).map(|(_, kind)| kind)
+    Some(name.match_indices('.').nth(1).map_or(name, |(at, _)| &name[..at]))
 }
 
 /// Identifies the content of `source`, which is called `path`.
@@ -74,8 +92,15 @@ pub(super) fn of(path: &Path, source: &mut Source) -> Result<Kind, Failure> {
         return Ok(Kind::Other(what));
     }
     let is_text = is_text(&head);
+    if head.starts_with(JOURNAL_MAGIC) {
+        return Ok(Kind::Journal);
+    }
     if !is_text && named_like(path) == Some(FileKind::Log) {
         return Ok(Kind::Segment);
+    }
+    let second_slot = source.window(SLOT_LEN as u64, JOURNAL_MAGIC.len() as u64)?;
+    if second_slot.starts_with(JOURNAL_MAGIC) || !is_text && journal_named(path).is_some() {
+        return Ok(Kind::Journal);
     }
     if !is_text && (has_index_name(path) || is_index(&head)) {
         return Ok(Kind::Index);
@@ -87,7 +112,7 @@ pub(super) fn of(path: &Path, source: &mut Source) -> Result<Kind, Failure> {
     Ok(match is_log && has_reserved || has_header_or_is_blank(source)? {
         true => Kind::Segment,
         false if is_text => Kind::Other("it contains text"),
-        false => Kind::Other("no batch header found"),
+        false => Kind::Other(NO_HEADER),
     })
 }
 

@@ -3,7 +3,7 @@
 use crate::support::dump;
 
 /// Every command, as its words.
-const COMMANDS: [&[&str]; 17] = [
+const COMMANDS: [&[&str]; 18] = [
     &["ls"],
     &["show"],
     &["hex"],
@@ -12,6 +12,7 @@ const COMMANDS: [&[&str]; 17] = [
     &["diff"],
     &["extract"],
     &["verify"],
+    &["journal"],
     &["index"],
     &["index", "check"],
     &["index", "rebuild"],

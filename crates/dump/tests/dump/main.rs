@@ -13,6 +13,8 @@ mod follow;
 mod hex;
 mod index;
 mod inputs;
+mod journal;
+mod journal_engine;
 mod live;
 mod mark;
 mod motion;

@@ -18,6 +18,8 @@ pub(crate) struct SchemaArgs {
 pub(crate) enum Output {
     /// `verify --json`.
     Verify,
+    /// `journal --json`, with and without --records. With --messages it is that of `show`.
+    Journal,
     /// `repair --json`, with and without --apply.
     Repair,
     /// `index check --json` and `index rebuild --json`.

@@ -14,6 +14,8 @@ use crate::commands::args::Args;
 use crate::failure::Failure;
 use crate::session::Session;
 
+const JOURNAL: &str = include_str!("../../../schemas/journal.json");
+
 /// The JSON Schema of an output.
 fn schema_of(output: Output) -> String {
     let text = match output {
@@ -24,11 +26,17 @@ fn schema_of(output: Output) -> String {
         Output::IndexShow => {
             return document("index show --json", &[("entries", Output::IndexEntry)]);
         }
-        Output::Verify => include_str!("../../../schemas/verify.json"),
+        Output::Verify => {
+            let verify = include_str!("../../../schemas/verify.json");
+            return with_journal_defs(verify, &["u64", "extent", "journal"]);
+        }
+        Output::Journal => JOURNAL,
         Output::Repair => include_str!("../../../schemas/repair.json"),
         Output::Index => include_str!("../../../schemas/index.json"),
         Output::IndexEntry => include_str!("../../../schemas/index-entry.json"),
-        Output::Ls => include_str!("../../../schemas/ls.json"),
+        Output::Ls => {
+            return with_journal_defs(include_str!("../../../schemas/ls.json"), &["u64", "extent"]);
+        }
         Output::Stats => include_str!("../../../schemas/stats.json"),
         Output::Hex => include_str!("../../../schemas/hex.json"),
         Output::Diff => include_str!("../../../schemas/diff.json"),
@@ -40,6 +48,16 @@ fn schema_of(output: Output) -> String {
         Output::Decode => include_str!("../../../schemas/decode.json"),
     };
     text.to_owned()
+}
+
+/// The schema `text` with the definitions `names` of the journal's schema added.
+fn with_journal_defs(text: &str, names: &[&str]) -> String {
+    let parse = |text| serde_json::from_str::<Value>(text).expect("schemas are JSON");
+    let (mut schema, journal) = (parse(text), parse(JOURNAL));
+    for name in names {
+        schema["$defs"][name] = journal["$defs"][name].clone();
+    }
+    format!("{schema:#}\n")
 }
 
 /// The schema of a document that has one of `lists`, whose items are the lines of another output.

@@ -91,10 +91,10 @@ fn messages(
     payload: Payload,
     mut output: Output,
 ) -> Result<(), Failure> {
-    let shape = Shape { messages: true, ndjson: true, in_list: false, payload };
     let mut line = Vec::new();
     each_batch(session, partitions, selection, Order::Forwards, &mut |session, at, batch| {
-        let header = batch.header();
+        let (header, journal) = (batch.header(), at.journal);
+        let shape = Shape { messages: true, ndjson: true, in_list: false, payload, journal };
         for frame in batch.frames().filter(|frame| selection.takes(header, frame)) {
             line.clear();
             rows::message(&mut line, at.position, header, &frame, shape, Style::default())?;

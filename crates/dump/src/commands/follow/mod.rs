@@ -21,6 +21,7 @@ use signal_hook::flag;
 use crate::commands::show::Rows;
 use crate::failure::{Failure, Shown};
 use crate::scan::durable::{self, Durable};
+use crate::scan::journal::backlog::Backlog;
 use crate::scan::ranges;
 use crate::scan::resync::{self, Effort, Next};
 use crate::scan::seek::Index;
@@ -169,6 +170,15 @@ impl Tail {
                 "not a single partition; pass one partition directory",
             ));
         };
+        let backlog = Backlog::of(session, &partition)?;
+        backlog.tell_left_out(session, &partition, "follow")?;
+        if backlog.is_live {
+            session.say(format_args!(
+                "{}: the engine uses a journal, so small batches appear only when they reach the \
+                 segment, which may take minutes",
+                Shown(&partition.dir)
+            ))?;
+        }
         let segments = &partition.segments;
         let begins = |s: &Segment| s.named_offset.is_none_or(|at| at <= selection.offsets.start);
         let segment = match from {
@@ -223,7 +233,7 @@ impl Tail {
                 Step::Batch { batch, .. } => {
                     let header = *batch.header();
                     if rows.selection.may_be_in(&header) {
-                        let place = At { segment: &self.segment, position: at };
+                        let place = At::in_segment(&self.segment, at);
                         rows.print(session, place, &batch)?;
                     }
                     self.here = Start::behind(at, &header);

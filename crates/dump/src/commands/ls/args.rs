@@ -7,7 +7,8 @@ use clap::Args;
 /// List segments with their offsets, times, sizes, counts and index state. Reads only headers.
 ///
 /// A segment is sealed if its partition has a later one, and active otherwise. An asterisk marks a
-/// segment that a process has locked.
+/// segment that a process has locked. A row in state "journal" sums up the batches of the partition
+/// above it that are only in a journal.
 ///
 /// Example: corelog-dump ls /var/lib/corelog
 #[derive(Debug, Args)]

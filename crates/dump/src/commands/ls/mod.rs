@@ -14,6 +14,7 @@ use crate::output::style::{Colour, Style};
 use crate::output::time::Utc;
 use crate::scan::headers::{Hopped, each_header};
 use crate::scan::index_check::{IndexCheck, IndexState};
+use crate::scan::journal::backlog::{Backlog, Extent};
 use crate::session::Session;
 use crate::source::Source;
 use crate::source::discover::{Partition, Segment};
@@ -39,7 +40,7 @@ struct Listed<'a> {
     broken: Option<FormatError>,
 }
 
-/// Lists the segments of all partitions. Memory does not grow with their number.
+/// Lists the segments of all partitions. Memory grows only with the journals.
 pub(crate) fn run(
     session: &mut Session,
     partitions: &[Partition],
@@ -51,7 +52,9 @@ pub(crate) fn run(
         title(&mut session.out, session.style)?;
     }
     let mut separator = "\n";
+    let mut backlogs = Vec::new();
     for partition in partitions {
+        let backlog = Backlog::checked(session, partition, &(0..u64::MAX))?;
         for segment in &partition.segments {
             let listed = match look(session, partition, segment) {
                 Ok(listed) => listed,
@@ -75,11 +78,47 @@ pub(crate) fn run(
                 ))?;
             }
         }
+        match backlog.extent() {
+            Some((journal, extent)) if json => {
+                backlogs.extend_from_slice(if backlogs.is_empty() { b"\n" } else { b",\n" });
+                let element = json!({
+                    "path": partition.dir.to_string_lossy(),
+                    "partition_id": partition.id,
+                    "journal": journal.to_string_lossy(),
+                    "journal_only": extent,
+                });
+                json::write(&mut backlogs, &element)?;
+            }
+            Some((journal, extent)) => backlog_line(&mut session.out, journal, extent)?,
+            None => {}
+        }
+    }
+    if !backlogs.is_empty() {
+        write!(session.out, "\n],\"backlogs\":[")?;
+        session.out.write_all(&backlogs)?;
     }
     if json {
         writeln!(session.out, "\n]}}")?;
     }
     Ok(())
+}
+
+/// The row for the batches of a partition that are only in `journal`.
+fn backlog_line(out: Out<'_>, journal: &Path, extent: Extent) -> io::Result<()> {
+    writeln!(
+        out,
+        "{:>20} {:>20} {:<27} {:<27} {:>12} {:>9} {:>12} {:<7} {:<14} journal {}",
+        extent.first_offset,
+        extent.last_offset,
+        Utc(extent.first_timestamp).to_string(),
+        Utc(extent.last_timestamp).to_string(),
+        extent.bytes,
+        extent.batches,
+        extent.messages,
+        "-",
+        "-",
+        Shown(journal),
+    )
 }
 
 /// Looks at one segment.

@@ -3,6 +3,7 @@
 //! | step | file |
 //! | --- | --- |
 //! | files that were named one by one must be all of their log | `alone` |
+//! | no journal may hold records of the partition | `journaled` |
 //! | nobody else may be at work | `lock` |
 //! | every file is walked, and what is to be done is decided | `plan` |
 //! | it is done, safely | `apply`, `files` |
@@ -16,6 +17,7 @@ mod apply;
 pub(crate) mod args;
 mod files;
 pub(crate) mod index_show;
+mod journaled;
 mod lock;
 mod plan;
 #[cfg(test)]
@@ -78,7 +80,7 @@ pub(crate) fn run(
                 continue;
             }
         };
-        match one(&partition, how.apply) {
+        match unless_journaled(session, &partition, how.apply) {
             Ok(Outcome::Done(done)) => {
                 if !done.plan.is_empty() && done.kept.is_none() {
                     session.damage();
@@ -86,6 +88,7 @@ pub(crate) fn run(
                 documents.push(session, || done.json(), &*done)?;
             }
             Ok(Outcome::Held(path)) => refuse(session, &path)?,
+            Ok(Outcome::Journaled(why)) => session.refuse(why)?,
             Err(failure) => session.fail(failure)?,
         }
     }
@@ -104,6 +107,20 @@ enum Outcome {
     Done(Box<Done>),
     /// Another process holds this file.
     Held(PathBuf),
+    /// A journal has to be replayed first; why, in words.
+    Journaled(String),
+}
+
+/// [`one`], unless a journal holds records of the partition.
+fn unless_journaled(
+    session: &mut Session,
+    partition: &Partition,
+    apply: bool,
+) -> Result<Outcome, Failure> {
+    match journaled::refusal(session, partition)? {
+        Some(why) => Ok(lock::holder(partition).map_or(Outcome::Journaled(why), Outcome::Held)),
+        None => one(partition, apply),
+    }
 }
 
 /// Plans and, where asked to, applies. The locks are held from before the first look.
@@ -243,7 +260,7 @@ pub struct Repair {
 ///
 /// # Errors
 /// In words: another process holds one of its files, one cannot be read or written, or the partition
-/// belongs to an incomplete backup.
+/// has records in a journal or belongs to an incomplete backup.
 pub fn repair(dir: &Path, apply: bool) -> Result<Repair, String> {
     let found = discover::accepting(&[dir.to_path_buf()], Accept::InPlace);
     let partition = match (&found.failures[..], &found.partitions[..]) {
@@ -254,7 +271,7 @@ pub fn repair(dir: &Path, apply: bool) -> Result<Repair, String> {
     if let Some(backup) = records::incomplete_backup_around(&partition.dir) {
         return Err(backup.to_string());
     }
-    match one(partition, apply) {
+    match unless_journaled(&mut Session::silent(Access::default()), partition, apply) {
         Ok(Outcome::Done(done)) => {
             let Done { plan, kept, .. } = *done;
             Ok(Repair {
@@ -265,6 +282,7 @@ pub fn repair(dir: &Path, apply: bool) -> Result<Repair, String> {
             })
         }
         Ok(Outcome::Held(path)) => Err(format!("{}: held by another process", Shown(&path))),
+        Ok(Outcome::Journaled(why)) => Err(why),
         Err(failure) => Err(failure.to_string()),
     }
 }

@@ -14,6 +14,9 @@ use crate::output::rows::{Payload, Shape};
 /// is slower but never hides data. Without --messages, a batch is printed if any of its messages is
 /// selected.
 ///
+/// A partition in a data directory includes the batches that are only in its journal, labelled
+/// "journal".
+///
 /// Example: corelog-dump show --messages --offset 1200..1300 --payload text streams/0/topics/0/partitions/0
 #[derive(Debug, Args)]
 pub(crate) struct ShowArgs {
@@ -57,6 +60,6 @@ impl RowArgs {
     /// The shape of a line.
     pub(crate) fn shape(&self) -> Shape {
         let RowArgs { messages, ndjson, payload } = *self;
-        Shape { messages, ndjson, in_list: false, payload }
+        Shape { messages, ndjson, in_list: false, payload, journal: None }
     }
 }

@@ -61,7 +61,7 @@ impl Rows {
     ) -> Result<(), Failure> {
         if !self.shape.messages {
             if self.selection.takes_some_of(batch) && self.begin_line(session)? {
-                let (path, shape) = (&at.segment.path, self.shape);
+                let (path, shape) = (at.path, Shape { journal: at.journal, ..self.shape });
                 let style = session.style;
                 rows::batch(&mut session.out, path, at.position, batch.header(), shape, style)?;
             }
@@ -89,7 +89,7 @@ impl Rows {
                 break;
             }
             if self.selection.takes(header, &frame) && self.begin_line(session)? {
-                let (shape, style) = (self.shape, session.style);
+                let (shape, style) = (Shape { journal: at.journal, ..self.shape }, session.style);
                 rows::message(&mut session.out, at.position, header, &frame, shape, style)?;
             }
         }

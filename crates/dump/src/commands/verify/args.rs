@@ -10,7 +10,8 @@ use crate::scan::walk::Level;
 ///
 /// The verdict is clean, torn_tail (damage with nothing readable after it, as left by a crash) or
 /// corrupt (damage followed by readable batches, or below the durable mark in the partition's
-/// manifest).
+/// manifest). The journals of a data directory are verified too, and each partition lists the
+/// batches that are only in a journal.
 ///
 /// Example: corelog-dump verify --json /var/lib/corelog | jq '.files[] | select(.verdict != "clean")'
 #[derive(Debug, Args)]

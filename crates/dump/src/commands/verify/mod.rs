@@ -14,12 +14,17 @@ use std::io::Write;
 use std::path::PathBuf;
 use std::sync::OnceLock;
 
+use corelog_format::JOURNAL_DIR;
+
 use self::partition_report::PartitionReport;
 use self::report::Report;
 use self::segment_report::segment_report;
+use crate::commands::journal;
 use crate::failure::Failure;
 use crate::output::json;
 use crate::scan::durable::{Doubt, Durable, tell_doubt};
+use crate::scan::journal::backlog::Backlog;
+use crate::scan::journal::set::Journals;
 use crate::scan::records;
 use crate::scan::walk::{Level, Verdict};
 use crate::session::Session;
@@ -35,6 +40,8 @@ pub(crate) struct How {
     pub(crate) level: Level,
     /// Files to work on at once.
     pub(crate) jobs: usize,
+    /// Also find what only a journal has of each partition.
+    pub(crate) backlogs: bool,
 }
 
 /// What there is to know of one partition before its files are read.
@@ -62,7 +69,8 @@ enum Done<'w> {
 
 /// Verifies the segments of all partitions. Memory grows with the number of segments in a
 /// partition, not with their bytes, and with the number of partitions where JSON is written. A damaged
-/// catalog sets the exit status only for the data directories that were named, `named_homes`.
+/// catalog sets the exit status only for the data directories that were named, `named_homes`, and so does
+/// a damaged journal unless the partitions may have lost batches in it.
 pub(crate) fn run(
     session: &mut Session,
     partitions: &[Partition],
@@ -107,17 +115,39 @@ pub(crate) fn run(
     if is_incomplete || named.any(|home| home.catalog_damage.is_some() || home.clock.is_lost()) {
         session.damage();
     }
+    let mut journals = Vec::new();
+    for home in &homes {
+        let is_named = named_homes.contains(&home.path);
+        let mut of_home = Vec::new();
+        if is_named || partitions.iter().any(|partition| partition.whole) {
+            of_home =
+                Journals::in_dir(session, &home.path.join(JOURNAL_DIR))?.expecting(home.journals);
+        }
+        for one in &of_home {
+            journal::report::tell_unreadable(session, one)?;
+            if one.has_loss() || is_named && one.verdict() != Verdict::Clean {
+                session.damage();
+            }
+        }
+        journals.push(of_home);
+    }
     if how.json {
         write!(session.out, "],\n\"partitions\":[")?;
         session.out.write_all(&beside)?;
         write!(session.out, "],\n\"data\":[")?;
-        for (number, home) in homes.into_iter().enumerate() {
+        for (number, (home, journals)) in homes.iter().zip(journals).enumerate() {
             write!(session.out, "{}", if number == 0 { "\n" } else { ",\n" })?;
-            json::write(&mut session.out, &partition_report::home_json(&home))?;
+            let mut object = partition_report::home_json(home);
+            if !journals.is_empty() {
+                object["journals"] =
+                    journals.iter().map(|one| journal::report::json(one)).collect();
+            }
+            json::write(&mut session.out, &object)?;
         }
         writeln!(session.out, "]}}")?;
     } else {
-        for home in homes {
+        for (home, journals) in homes.iter().zip(journals) {
+            journals.iter().try_for_each(|one| write!(session.out, "{one}"))?;
             write!(session.out, "{home}")?;
         }
     }
@@ -129,7 +159,7 @@ pub(crate) fn partition_reports(
     session: &mut Session,
     partition: &Partition,
 ) -> Result<(Vec<Report>, PartitionReport), Failure> {
-    let how = How { json: false, level: Level::Full, jobs: 1 };
+    let how = How { json: false, level: Level::Full, jobs: 1, backlogs: false };
     let mut found = None;
     let access = session.access;
     let one = std::slice::from_ref(partition);
@@ -168,8 +198,11 @@ fn each_partition(
         |item| done(item, access, how.level),
         |done| {
             match done {
-                Done::Beside(work, about) => {
+                Done::Beside(work, mut about) => {
                     finish(session, open.take(), each)?;
+                    if how.backlogs {
+                        about.add_backlog(&Backlog::of(session, work.partition)?);
+                    }
                     open = Some(begin(session, work, *about)?);
                 }
                 Done::Segment(segment, result) => {

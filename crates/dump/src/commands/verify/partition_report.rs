@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 
 use crate::commands::verify::report::Report;
 use crate::failure::Shown;
+use crate::scan::journal::backlog::{Backlog, Extent};
 use crate::scan::records::{self, Home, ReferenceOffsets, SlotIs, Stored};
 
 /// Holes, overlaps, names and troubles that are listed; of more only that there are.
@@ -36,6 +37,10 @@ pub(crate) struct PartitionReport {
     /// Offsets that two files hold.
     overlaps: Vec<Offsets>,
     findings: Vec<(&'static str, String)>,
+    /// The batches that only a journal has, and that journal.
+    backlog: Option<(PathBuf, Extent)>,
+    /// Offsets that were synced to a journal and are lost.
+    lost_in_journal: Vec<Offsets>,
 }
 
 impl PartitionReport {
@@ -51,15 +56,27 @@ impl PartitionReport {
             holes: Vec::new(),
             overlaps: Vec::new(),
             findings: Vec::new(),
+            backlog: None,
+            lost_in_journal: Vec::new(),
         }
     }
 
-    /// True if the manifest is lost, or stored offsets are. A torn manifest slot alone loses nothing.
+    /// Adds what the journals have of the partition. Call it before [`PartitionReport::conclude`].
+    pub(crate) fn add_backlog(&mut self, backlog: &Backlog) {
+        self.backlog = backlog.extent().map(|(journal, extent)| (journal.to_path_buf(), extent));
+        for lost in &backlog.lost {
+            push(&mut self.lost_in_journal, Offsets { from: lost.start, to: Some(lost.end) });
+        }
+    }
+
+    /// True if the manifest, stored offsets or journaled batches are lost. A torn manifest slot alone
+    /// loses nothing.
     pub(crate) fn is_damaged(&self) -> bool {
-        self.findings.iter().any(|(what, _)| match *what {
-            "manifest_damaged" => self.manifest.is_lost(),
-            what => what.starts_with("consumer_offsets_"),
-        })
+        !self.lost_in_journal.is_empty()
+            || self.findings.iter().any(|(what, _)| match *what {
+                "manifest_damaged" => self.manifest.is_lost(),
+                what => what.starts_with("consumer_offsets_"),
+            })
     }
 
     /// The data directory that it stands in.
@@ -95,6 +112,8 @@ impl PartitionReport {
         // What was stored beyond the log's end is clamped at the next opening.
         let mark = self.manifest.value().map(|manifest| manifest.mark.next_offset);
         let end = reports.iter().filter_map(Report::next_offset).max().max(mark);
+        let journaled = self.backlog.as_ref().map(|(_, extent)| extent.last_offset + 1);
+        let end = end.max(journaled).max(self.lost_in_journal.last().and_then(|lost| lost.to));
         let stored = self.table.value().into_iter().flat_map(|table| &table.entries);
         let highest = stored.map(|entry| entry.offset).max().max(self.reference.highest);
         if let (Some(highest), Some(end)) = (highest, end)
@@ -141,6 +160,7 @@ impl PartitionReport {
         {
             push(&mut self.holes, Offsets { from, to: Some(to) });
         }
+        self.holes.extend(&self.lost_in_journal);
         self.holes.sort_by_key(|hole| (hole.from, hole.to.unwrap_or(u64::MAX)));
         self.holes.dedup();
     }
@@ -157,7 +177,7 @@ pub(crate) fn json(report: &PartitionReport) -> Value {
     let table = report.table.value();
     let findings = report.findings.iter().take(LISTED_MAX);
     let findings = findings.map(|(what, detail)| json!({"finding": what, "detail": detail}));
-    json!({
+    let mut object = json!({
         "path": report.path.to_string_lossy(),
         "partition_id": report.id,
         "manifest": manifest_json(&report.manifest),
@@ -172,7 +192,12 @@ pub(crate) fn json(report: &PartitionReport) -> Value {
         "overlaps": report.overlaps,
         "ignored": report.ignored[..report.ignored.len().min(LISTED_MAX)],
         "findings": Value::from_iter(findings),
-    })
+    });
+    if let Some((journal, extent)) = &report.backlog {
+        object["journal"] = json!(journal.to_string_lossy());
+        object["journal_only"] = json!(extent);
+    }
+    object
 }
 
 fn manifest_json(stored: &Stored<Manifest>) -> Value {
@@ -221,10 +246,13 @@ pub(crate) fn home_json(home: &Home) -> Value {
     object
 }
 
-/// For people: a line for each thing that is not as it should be, and none else.
+/// For people: a line for the backlog and for each thing that is not as it should be.
 impl Display for PartitionReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let path = Shown(&self.path);
+        if let Some((_, extent)) = &self.backlog {
+            writeln!(f, "journal   {path}: {extent} only in the journal")?;
+        }
         for (what, list) in [("lost or unreadable", &self.holes), ("stored twice", &self.overlaps)]
         {
             for Offsets { from, to } in list {

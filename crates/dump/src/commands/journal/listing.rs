@@ -1,0 +1,217 @@
+//! A journal's records by partition, each compared with the partition's segments.
+
+use std::collections::HashMap;
+use std::fmt::{self, Display};
+use std::path::{Path, PathBuf};
+
+use corelog_format::JournalRecord;
+use serde::Serialize;
+use serde_json::{Value, json};
+
+use super::args::JournalArgs;
+use super::report;
+use crate::failure::{Failure, Shown};
+use crate::output::json::Seq;
+use crate::output::time::Utc;
+use crate::scan::durable::{self, Durable};
+use crate::scan::journal::backlog::{Extent, Replay, State, end_offset};
+use crate::scan::journal::file::Journal;
+use crate::session::Session;
+use crate::source::discover;
+
+/// The partitions of a data directory, by the incarnation in their manifests.
+pub(super) struct Directories(HashMap<u64, (PathBuf, Durable)>);
+
+impl Directories {
+    pub(super) fn read(session: &mut Session, home: &Path) -> Result<Directories, Failure> {
+        let found = discover::discover(&[home.to_path_buf()]);
+        // A running engine may delete a partition during the listing.
+        for failure in found.failures.into_iter().filter(|failure| !failure.is_not_found()) {
+            session.fail(failure)?;
+        }
+        let mut directories = HashMap::new();
+        for partition in found.partitions {
+            let durable = durable::load(session, &partition.dir)?;
+            if let Some(incarnation) = durable.manifest().map(|manifest| manifest.incarnation) {
+                directories.insert(incarnation, (partition.dir, durable));
+            }
+        }
+        Ok(Directories(directories))
+    }
+}
+
+/// The records of one partition.
+pub(super) struct Part<'a> {
+    /// At least one.
+    pub(super) records: &'a [JournalRecord],
+    /// Of each record.
+    states: Vec<State>,
+    dir: Option<&'a Path>,
+}
+
+/// One journal and its partitions.
+pub(super) struct Listing<'a> {
+    pub(super) journal: &'a Journal,
+    /// By incarnation.
+    pub(super) parts: Vec<Part<'a>>,
+    with_records: bool,
+}
+
+impl<'a> Listing<'a> {
+    pub(super) fn new(
+        session: &mut Session,
+        journal: &'a Journal,
+        directories: Option<&'a Directories>,
+        args: &JournalArgs,
+    ) -> Result<Listing<'a>, Failure> {
+        let wanted = args.incarnation.map_or(&journal.ring.records[..], |n| journal.records_of(n));
+        let mut parts = Vec::new();
+        for records in wanted.chunk_by(|a, b| a.incarnation == b.incarnation) {
+            let place = directories.map(|all| all.0.get(&records[0].incarnation));
+            let states = match place {
+                None => vec![State::Unknown; records.len()],
+                Some(None) => vec![State::NoPartition; records.len()],
+                Some(Some((dir, durable))) => {
+                    let end = records.iter().map(end_offset).max().unwrap_or(0);
+                    let mut replay = Replay::begin(session, dir, durable, end)?;
+                    records.iter().map(|record| replay.step(journal, record)).collect()
+                }
+            };
+            parts.push(Part {
+                records,
+                states,
+                dir: place.flatten().map(|(dir, _)| dir.as_path()),
+            });
+        }
+        Ok(Listing { journal, parts, with_records: args.records })
+    }
+
+    /// The records in the order in which they were written.
+    fn records(&self) -> Vec<(&JournalRecord, State)> {
+        let mut records: Vec<_> = self.parts.iter().flat_map(Part::each).collect();
+        records.sort_unstable_by_key(|(record, _)| record.position);
+        records
+    }
+
+    /// The listing as one element of the document's `journals`.
+    pub(super) fn json(&self) -> impl Serialize {
+        #[derive(Serialize)]
+        struct Element<P, R> {
+            #[serde(flatten)]
+            report: Value,
+            partitions: P,
+            #[serde(skip_serializing_if = "Option::is_none")]
+            records: Option<R>,
+        }
+        let record = move |(record, state): (&JournalRecord, State)| {
+            json!({
+                "position": record.position,
+                "byte": self.journal.byte_of(record.position),
+                "incarnation": record.incarnation,
+                "base_offset": record.base_offset,
+                "base_timestamp": record.base_timestamp,
+                "message_count": record.message_count,
+                "batch_length": record.batch.len(),
+                "intact": record.is_intact,
+                "synced": record.position < self.journal.ring.synced,
+                "state": state.word(),
+            })
+        };
+        Element {
+            report: report::json(self.journal),
+            partitions: Seq(move || self.parts.iter().map(Part::json)),
+            records: self
+                .with_records
+                .then_some(Seq(move || self.records().into_iter().map(record))),
+        }
+    }
+}
+
+impl Display for Listing<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (journal, ring) = (self.journal, &self.journal.ring);
+        write!(f, "{journal}")?;
+        if let Some(head) = journal.valid_head() {
+            writeln!(
+                f,
+                "          head: sequence {}, shards {}, start {}, synced {}; \
+                 ring: synced {}, end {}",
+                head.sequence, head.shards, head.start, head.synced, ring.synced, ring.end
+            )?;
+        }
+        for part in &self.parts {
+            writeln!(f, "          {part}")?;
+        }
+        for (record, state) in if self.with_records { self.records() } else { Vec::new() } {
+            let condition = match (record.is_intact, journal.may_be_torn(record)) {
+                (true, _) => "intact",
+                (false, true) => "torn",
+                (false, false) => "damaged",
+            };
+            writeln!(
+                f,
+                "@{} position {} incarnation {} offsets {}..{} time {} bytes {} {condition} {}",
+                journal.byte_of(record.position),
+                record.position,
+                record.incarnation,
+                record.base_offset,
+                end_offset(record),
+                Utc(record.base_timestamp),
+                record.batch.len(),
+                state.word(),
+            )?;
+        }
+        Ok(())
+    }
+}
+
+impl Part<'_> {
+    pub(super) fn incarnation(&self) -> u64 {
+        self.records[0].incarnation
+    }
+
+    fn each(&self) -> impl Iterator<Item = (&JournalRecord, State)> {
+        self.records.iter().zip(self.states.iter().copied())
+    }
+
+    fn extent(&self, wanted: State) -> Option<Extent> {
+        Extent::of(self.each().filter(|(_, state)| *state == wanted).map(|(record, _)| record))
+    }
+
+    fn json(&self) -> Value {
+        let mut object = json!({
+            "incarnation": self.incarnation(),
+            "path": self.dir.map(Path::to_string_lossy),
+            "all": Extent::of(self.records.iter()),
+        });
+        for state in [State::InSegment, State::JournalOnly, State::Lost, State::NotReplayed] {
+            object[state.word()] = json!(self.extent(state));
+        }
+        object
+    }
+}
+
+/// One line, without its end.
+impl Display for Part<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "incarnation {}", self.incarnation())?;
+        if let Some(dir) = self.dir {
+            write!(f, " {}", Shown(dir))?;
+        }
+        let mut separator = ":";
+        for (state, label) in [
+            (State::InSegment, " also in the segment"),
+            (State::JournalOnly, " only in the journal"),
+            (State::Lost, " lost"),
+            (State::NotReplayed, " torn or after a torn batch"),
+            (State::NoPartition, " of a partition that is deleted, purged or without a manifest"),
+            (State::Unknown, ""),
+        ] {
+            if let Some(extent) = self.extent(state) {
+                write!(f, "{separator} {extent}{label}")?;
+                separator = ";";
+            }
+        }
+        Ok(())
+    }
+}

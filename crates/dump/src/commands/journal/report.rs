@@ -1,0 +1,183 @@
+//! The verdict on one journal and its faults, as `journal` and `verify` print them.
+
+use std::fmt::{self, Display};
+use std::ops::Range;
+
+use corelog_format::JOURNAL_RING_AT;
+use corelog_format::layout::journal_record;
+use serde::Serialize;
+use serde_json::{Value, json};
+
+use crate::failure::{Failure, Shown};
+use crate::scan::journal::backlog::end_offset;
+use crate::scan::journal::file::{Head, Journal};
+use crate::scan::journal::set::Journals;
+use crate::session::Session;
+
+/// Faults that are listed per journal; the rest are counted.
+pub(crate) const LISTED_MAX: usize = 1_000;
+
+/// A part of a journal that does not verify.
+#[derive(Debug, Serialize)]
+pub(crate) struct Fault {
+    /// `head`, `unidentified` or `record`.
+    what: &'static str,
+    /// It was not synced, so a crash explains it.
+    torn: bool,
+    /// Its first byte in the file.
+    byte: u64,
+    /// The partition of a record.
+    incarnation: Option<u64>,
+    detail: String,
+}
+
+impl Display for Fault {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let kind = if self.torn { "torn write" } else { "damage" };
+        write!(f, "{kind} at {}: {}", self.byte, self.detail)
+    }
+}
+
+/// The faults of a journal: its head, what cannot be identified, then records by partition.
+pub(crate) fn faults(journal: &Journal) -> impl Iterator<Item = Fault> {
+    let head = match &journal.head {
+        Head::Lost(why) => Some(Fault {
+            what: "head",
+            torn: false,
+            byte: 0,
+            incarnation: None,
+            detail: why.clone(),
+        }),
+        Head::Valid(_) | Head::Blank => None,
+    };
+    let ring = &journal.ring;
+    let unidentified = |position, torn, detail| Fault {
+        what: "unidentified",
+        torn,
+        byte: journal.byte_of(position),
+        incarnation: None,
+        detail,
+    };
+    let lost = ring.lost.iter().map(move |Range { start, end }| {
+        unidentified(
+            *start,
+            false,
+            format!("the records in {} bytes cannot be identified", end - start),
+        )
+    });
+    let is_in_record = ring.records.iter().any(|record| record.position == ring.torn_from);
+    let torn = (ring.torn_from < ring.end && !is_in_record)
+        .then(|| unidentified(ring.torn_from, true, "no valid header".to_owned()));
+    let records = ring.records.iter().filter(|record| !record.is_intact).map(|record| Fault {
+        what: "record",
+        torn: journal.may_be_torn(record),
+        byte: journal.byte_of(record.position) + journal_record::LEN as u64,
+        incarnation: Some(record.incarnation),
+        detail: format!(
+            "the batch of incarnation {} with offsets {} to {} does not verify",
+            record.incarnation,
+            record.base_offset,
+            end_offset(record).saturating_sub(1)
+        ),
+    });
+    head.into_iter().chain(lost).chain(torn).chain(records)
+}
+
+fn unlisted_faults(journal: &Journal) -> usize {
+    faults(journal).skip(LISTED_MAX).count()
+}
+
+/// What is odd without being damage: a stable word and a sentence each.
+fn findings(journal: &Journal) -> impl Iterator<Item = (&'static str, String)> {
+    let bytes = journal.bytes;
+    let stated = journal.valid_head().map(|head| JOURNAL_RING_AT + head.size);
+    let truncated = stated.filter(|stated| bytes < *stated).map(|stated| {
+        ("truncated", format!("the file has {bytes} bytes, but its head states {stated}"))
+    });
+    let slot =
+        ("head_slot_damaged", "one slot of the head is damaged; the other is used".to_owned());
+    truncated.into_iter().chain(journal.has_damaged_slot.then_some(slot))
+}
+
+fn state(journal: &Journal) -> &'static str {
+    match &journal.head {
+        Head::Lost(_) => "lost",
+        Head::Blank => "blank",
+        Head::Valid(_) if journal.is_live => "live",
+        Head::Valid(head) if head.is_closed => "closed",
+        Head::Valid(_) => "not_closed",
+    }
+}
+
+/// Bytes of the ring from the oldest needed group to the end of the last.
+fn used_bytes(journal: &Journal) -> u64 {
+    let end = journal.ring.end.max(journal.ring.synced);
+    journal.valid_head().map_or(0, |head| head.size.min(end - head.start))
+}
+
+/// Reports read errors, which give exit code 2 as they do in a segment.
+pub(crate) fn tell_unreadable(session: &mut Session, journal: &Journal) -> Result<(), Failure> {
+    match journal.unreadable_bytes {
+        0 => Ok(()),
+        bytes => session.fail(Failure::not_ours(
+            &journal.file.path,
+            format!("{bytes} bytes could not be read"),
+        )),
+    }
+}
+
+/// The report as a JSON object.
+pub(crate) fn json(journal: &Journal) -> Value {
+    let head = journal.valid_head().map(|head| {
+        json!({
+            "sequence": head.sequence,
+            "size": head.size,
+            "start": head.start,
+            "synced": head.synced,
+            "shards": head.shards,
+            "closed": head.is_closed,
+        })
+    });
+    let findings = findings(journal).map(|(what, why)| json!({"finding": what, "detail": why}));
+    json!({
+        "path": journal.file.path.to_string_lossy(),
+        "verdict": journal.verdict().word(),
+        "state": state(journal),
+        "bytes": journal.bytes,
+        "head": head,
+        "synced": journal.ring.synced,
+        "end": journal.ring.end,
+        "used_bytes": used_bytes(journal),
+        "record_count": journal.ring.records.len(),
+        "faults": Vec::from_iter(faults(journal).take(LISTED_MAX)),
+        "more_faults": unlisted_faults(journal),
+        "findings": Vec::from_iter(findings),
+    })
+}
+
+/// The report as text: a line, and one for each fault.
+impl Display for Journal {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (verdict, path) = (self.verdict().word(), Shown(&self.file.path));
+        write!(f, "{verdict:<9} {path}: journal, {}", state(self).replace('_', " "))?;
+        if let Some(head) = self.valid_head() {
+            let (records, used, size) = (self.ring.records.len(), used_bytes(self), head.size);
+            write!(f, ", {records} records, {used} of {size} bytes used ({}%)", 100 * used / size)?;
+        }
+        writeln!(f)?;
+        for fault in faults(self).take(LISTED_MAX) {
+            writeln!(f, "          {fault}")?;
+        }
+        if let more @ 1.. = unlisted_faults(self) {
+            writeln!(f, "          and {more} more faults")?;
+        }
+        for (_, detail) in findings(self) {
+            writeln!(f, "          finding: {detail}")?;
+        }
+        if self.has_loss() {
+            let remedy = Journals::loss_remedy();
+            writeln!(f, "          its partitions may have lost their last batches; {remedy}")?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,35 @@
+//! Refuses partitions that have records in a journal: a repair could move the end that they continue.
+
+use crate::failure::{Failure, Shown};
+use crate::scan::durable::Durable;
+use crate::scan::journal::set::Journals;
+use crate::session::Session;
+use crate::source::discover::Partition;
+
+/// Why `partition` must not be repaired yet, if that is so.
+pub(super) fn refusal(
+    session: &mut Session,
+    partition: &Partition,
+) -> Result<Option<String>, Failure> {
+    let (journals, dir) = (Journals::around(session, partition)?, Shown(&partition.dir));
+    if journals.has_failed {
+        let unread = Shown(&journals.dir);
+        return Ok(Some(format!(
+            "{dir}: not repaired because a journal in {unread} cannot be read"
+        )));
+    }
+    if !journals.has_records() {
+        return Ok(None);
+    }
+    let (durable, _) = Durable::read(&partition.dir)?;
+    let why = match durable.manifest().map(|it| journals.records_of(it.incarnation).count()) {
+        Some(0) => return Ok(None),
+        Some(count) => format!("{count} of its batches are in the journal"),
+        None => "it has no valid manifest, so the journal may hold batches of it".to_owned(),
+    };
+    let mut refusal = format!("{dir}: {why}; open and close the engine once, then try again");
+    if journals.all.iter().any(|journal| journal.has_loss()) {
+        refusal += &format!(" (a journal is damaged: first {})", Journals::loss_remedy());
+    }
+    Ok(Some(refusal))
+}

@@ -1,0 +1,268 @@
+//! A partition's backlog: the batches that are in a journal and not yet in its segments.
+//!
+//! The journal is read before the segments, so a batch that an engine moves meanwhile is seen in at
+//! least one of them.
+
+use std::fmt::{self, Display};
+use std::ops::Range;
+use std::path::Path;
+use std::rc::Rc;
+
+use corelog_format::JournalRecord;
+use serde::Serialize;
+
+use super::file::Journal;
+use super::set::Journals;
+use crate::failure::{Failure, Shown};
+use crate::scan::durable::{self, Durable};
+use crate::scan::walk::{Event, Flow, Start, walk_from};
+use crate::session::Session;
+use crate::source::Access;
+use crate::source::discover::{self, Partition};
+
+/// Where the batch of a record is.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum State {
+    InSegment,
+    /// The next start replays it.
+    JournalOnly,
+    /// It was synced, is damaged, and no segment has it.
+    Lost,
+    /// It is torn, or follows a torn batch of its partition.
+    NotReplayed,
+    /// No manifest has its incarnation: the partition was deleted or purged, or its manifest is lost.
+    NoPartition,
+    /// The journal is not in a data directory's journal directory.
+    Unknown,
+}
+
+impl State {
+    /// The word in every output.
+    pub(crate) const fn word(self) -> &'static str {
+        match self {
+            State::InSegment => "in_segment",
+            State::JournalOnly => "journal_only",
+            State::Lost => "lost",
+            State::NotReplayed => "not_replayed",
+            State::NoPartition => "no_partition",
+            State::Unknown => "unknown",
+        }
+    }
+}
+
+/// Follows a partition's records as a replay would.
+#[derive(Debug)]
+pub(crate) struct Replay {
+    segments_end: u64,
+    next: u64,
+    /// Offsets that stay taken and are in neither place.
+    lost: Vec<Range<u64>>,
+}
+
+impl Replay {
+    /// Finds where the segments in `dir` end, unless the mark is at or above `records_end`.
+    pub(crate) fn begin(
+        session: &mut Session,
+        dir: &Path,
+        durable: &Durable,
+        records_end: u64,
+    ) -> Result<Replay, Failure> {
+        let mut end = durable.mark().map_or(0, |mark| mark.next_offset);
+        if end < records_end {
+            let access = Access { progress: false, ..session.access };
+            match walk_from_mark(dir, durable, access, &mut end) {
+                Err(failure) if !failure.is_not_found() => session.fail(failure)?,
+                _ => {}
+            }
+        }
+        Ok(Replay { segments_end: end, next: end, lost: Vec::new() })
+    }
+
+    /// The state of the partition's next record.
+    pub(crate) fn step(&mut self, journal: &Journal, record: &JournalRecord) -> State {
+        let (base, end) = (record.base_offset, end_offset(record));
+        if end <= self.segments_end {
+            return State::InSegment;
+        }
+        let continues = record.is_intact && base == self.next;
+        if base < self.next || journal.may_be_torn(record) && !continues {
+            return State::NotReplayed;
+        }
+        let resumes = if record.is_intact { base } else { end };
+        match self.lost.last_mut() {
+            _ if resumes == self.next => {}
+            Some(last) if last.end == self.next => last.end = resumes,
+            _ => self.lost.push(self.next..resumes),
+        }
+        self.next = end;
+        if record.is_intact { State::JournalOnly } else { State::Lost }
+    }
+}
+
+/// The offset after the batch of `record`. The scan has checked that it fits.
+pub(crate) fn end_offset(record: &JournalRecord) -> u64 {
+    record.base_offset + u64::from(record.message_count)
+}
+
+/// Moves `end` over the batches that continue the log above the durable mark.
+fn walk_from_mark(
+    dir: &Path,
+    durable: &Durable,
+    access: Access,
+    end: &mut u64,
+) -> Result<(), Failure> {
+    let (Some(mark), Some(partition)) = (durable.mark(), discover::relisted(dir)) else {
+        return Ok(());
+    };
+    for segment in &partition.segments {
+        let at = match segment.named_offset {
+            Some(first) if first == mark.segment => mark.position,
+            Some(first) if first > mark.segment && first == *end => 0,
+            _ => continue,
+        };
+        let known = durable::known(&partition, segment, durable);
+        let start = Start { at, next_offset: Some(*end), ..Start::first(known) };
+        segment.open(access)?.again_if_cut(|source| {
+            if at >= source.len() {
+                return Ok(());
+            }
+            let walked = walk_from(source, known, start, &mut |event| {
+                let Event::Batch { batch, .. } = event else { return Ok(Flow::Stop) };
+                *end = batch.header().end_offset().unwrap_or(u64::MAX);
+                Ok(Flow::Continue)
+            });
+            walked.map(drop)
+        })?;
+    }
+    Ok(())
+}
+
+/// The sum of some records of one partition.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+pub(crate) struct Extent {
+    pub(crate) batches: u64,
+    pub(crate) messages: u64,
+    pub(crate) bytes: u64,
+    pub(crate) first_offset: u64,
+    pub(crate) last_offset: u64,
+    pub(crate) first_timestamp: u64,
+    pub(crate) last_timestamp: u64,
+}
+
+impl Extent {
+    /// `None` for no records.
+    pub(crate) fn of<'a>(records: impl Iterator<Item = &'a JournalRecord>) -> Option<Extent> {
+        let each = records.map(|record| Extent {
+            batches: 1,
+            messages: record.message_count.into(),
+            bytes: record.batch.len() as u64,
+            first_offset: record.base_offset,
+            last_offset: end_offset(record).saturating_sub(1),
+            first_timestamp: record.base_timestamp,
+            last_timestamp: record.base_timestamp,
+        });
+        each.reduce(|sum, next| Extent {
+            batches: sum.batches + 1,
+            messages: sum.messages + next.messages,
+            bytes: sum.bytes + next.bytes,
+            first_offset: sum.first_offset,
+            first_timestamp: sum.first_timestamp,
+            ..next
+        })
+    }
+}
+
+impl Display for Extent {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Extent { batches, messages, first_offset: first, last_offset: last, .. } = self;
+        write!(f, "{batches} batches, {messages} messages, offsets {first} to {last}")
+    }
+}
+
+/// What only the journal has of one partition.
+#[derive(Debug, Default)]
+pub(crate) struct Backlog {
+    /// Intact, by offset.
+    pub(crate) records: Vec<(Rc<Journal>, JournalRecord)>,
+    /// Offsets that were synced to the journal and are in neither place.
+    pub(crate) lost: Vec<Range<u64>>,
+    /// An engine is using the journals.
+    pub(crate) is_live: bool,
+}
+
+impl Backlog {
+    /// The backlog of `partition`; empty unless it is a whole partition in a data directory.
+    pub(crate) fn of(session: &mut Session, partition: &Partition) -> Result<Backlog, Failure> {
+        let journals = Journals::around(session, partition)?;
+        let is_live = journals.all.iter().any(|journal| journal.is_live);
+        let mut backlog = Backlog { is_live, ..Backlog::default() };
+        if !journals.has_records() {
+            return Ok(backlog);
+        }
+        let durable = Durable::read(&partition.dir).map_or(Durable::nothing(), |read| read.0);
+        let Some(incarnation) = durable.manifest().map(|manifest| manifest.incarnation) else {
+            if !partition.segments.is_empty() {
+                session.say(format_args!(
+                    "{}: without a valid manifest its batches in the journal cannot be identified; \
+                     run corelog-dump journal to list them",
+                    Shown(&partition.dir)
+                ))?;
+            }
+            return Ok(backlog);
+        };
+        let ends = journals.records_of(incarnation).map(|(_, record)| end_offset(record));
+        let mut replay = Replay::begin(session, &partition.dir, &durable, ends.max().unwrap_or(0))?;
+        for (journal, record) in journals.records_of(incarnation) {
+            if replay.step(journal, record) == State::JournalOnly {
+                backlog.records.push((Rc::clone(journal), record.clone()));
+            }
+        }
+        // Retention or a purge may have removed what a running engine's records follow.
+        if !is_live {
+            backlog.lost = replay.lost;
+        }
+        Ok(backlog)
+    }
+
+    /// Like [`Backlog::of`], and reports the damage that affects `offsets`.
+    pub(crate) fn checked(
+        session: &mut Session,
+        partition: &Partition,
+        offsets: &Range<u64>,
+    ) -> Result<Backlog, Failure> {
+        Journals::around(session, partition)?.tell_losses(session)?;
+        let backlog = Backlog::of(session, partition)?;
+        for lost in &backlog.lost {
+            if lost.start < offsets.end && offsets.start < lost.end {
+                session.damage();
+                let (dir, first, last) = (Shown(&partition.dir), lost.start, lost.end - 1);
+                session.say(format_args!(
+                    "{dir}: offsets {first} to {last} are readable neither in the journal nor in a \
+                     segment; run corelog-dump journal for details"
+                ))?;
+            }
+        }
+        Ok(backlog)
+    }
+
+    /// The journal file that holds it, and its sum; `None` if it is empty.
+    pub(crate) fn extent(&self) -> Option<(&Path, Extent)> {
+        let extent = Extent::of(self.records.iter().map(|(_, record)| record))?;
+        Some((&self.records[0].0.file.path, extent))
+    }
+
+    /// Says that `command`, which reads only segments, leaves it out.
+    pub(crate) fn tell_left_out(
+        &self,
+        session: &mut Session,
+        partition: &Partition,
+        command: &str,
+    ) -> Result<(), Failure> {
+        let Some((_, extent)) = self.extent() else { return Ok(()) };
+        session.say(format_args!(
+            "{}: {command} reads only segments and leaves out what is only in the journal \
+             ({extent}); corelog-dump show and extract include it",
+            Shown(&partition.dir)
+        ))
+    }
+}

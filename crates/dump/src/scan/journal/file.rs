@@ -1,0 +1,271 @@
+//! Reads one journal file. Its ring is in memory only during the scan; batches are read again on demand.
+//!
+//! A running engine overwrites the ring below the head's `start` and extends it above `synced`. So only
+//! what lies between the `start` after the read and the `synced` before it can count as damage.
+
+use std::cell::RefCell;
+use std::ops::Range;
+use std::path::PathBuf;
+
+use corelog_format::layout::journal_record;
+use corelog_format::{
+    Batch, JOURNAL_RING_AT, JournalHead, JournalRecord, JournalScan, SLOT_LEN, SlotError,
+    UnverifiedBatch, first_nonzero, scan_journal,
+};
+use corelog_io::BLOCK;
+use memmap2::{MmapMut, MmapOptions};
+
+use crate::failure::Failure;
+use crate::scan::walk::Verdict;
+use crate::source::discover::Segment;
+use crate::source::map::Pattern;
+use crate::source::{Access, Links, Source};
+
+/// A journal file and what it holds.
+#[derive(Debug)]
+pub(crate) struct Journal {
+    pub(crate) file: Segment,
+    /// Length of the file.
+    pub(crate) bytes: u64,
+    /// An engine holds the file, or it changed during the read.
+    pub(crate) is_live: bool,
+    pub(crate) head: Head,
+    /// One slot of a valid head is damaged, which loses nothing.
+    pub(crate) has_damaged_slot: bool,
+    pub(crate) ring: Ring,
+    /// Bytes that the device did not return.
+    pub(crate) unreadable_bytes: u64,
+    reader: RefCell<Option<Source>>,
+}
+
+/// The start of a journal file.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Head {
+    Valid(JournalHead),
+    /// The file holds only zeros: its creation was not completed.
+    Blank,
+    /// No record can be identified, for this reason.
+    Lost(String),
+}
+
+/// What the ring holds. Ranges are positions.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct Ring {
+    /// By incarnation, then by position.
+    pub(crate) records: Vec<JournalRecord>,
+    /// Synced, and without identifiable records.
+    pub(crate) lost: Vec<Range<u64>>,
+    pub(crate) synced: u64,
+    /// The first break at or above `synced`, or the end.
+    pub(crate) torn_from: u64,
+    pub(crate) end: u64,
+}
+
+impl Journal {
+    /// Reads and verifies `file`.
+    pub(crate) fn read(file: &Segment, access: Access) -> Result<Journal, Failure> {
+        file.open_whole(access)?.again_if_cut(|source| {
+            let first = Journal::look(file, source, source.is_live())?;
+            if first.is_live || first.verdict() == Verdict::Clean {
+                return Ok(first);
+            }
+            // The lock of an engine in another container is not visible, but damage does not move.
+            source.refresh()?;
+            let second = Journal::look(file, source, false)?;
+            if first.head == second.head && first.ring == second.ring {
+                return Ok(first);
+            }
+            source.refresh()?;
+            Journal::look(file, source, true)
+        })
+    }
+
+    /// A journal that the catalog lists and that is not at `path`.
+    pub(crate) fn missing(path: PathBuf) -> Journal {
+        let why = "the catalog lists this journal, but the file is missing or empty";
+        Journal::new(Segment::unnamed(path, Links::Refuse), Head::Lost(why.to_owned()))
+    }
+
+    fn new(file: Segment, head: Head) -> Journal {
+        let (ring, reader) = (Ring::default(), RefCell::default());
+        Journal {
+            file,
+            bytes: 0,
+            is_live: false,
+            head,
+            has_damaged_slot: false,
+            ring,
+            unreadable_bytes: 0,
+            reader,
+        }
+    }
+
+    fn look(file: &Segment, source: &mut Source, is_live: bool) -> Result<Journal, Failure> {
+        let mut journal = Journal::new(file.clone(), read_head(file, source)?);
+        (journal.bytes, journal.is_live) = (source.len(), is_live);
+        if let Head::Valid(mut head) = journal.head {
+            let ring = read_ring(file, source, &head)?;
+            source.intact()?;
+            source.refresh()?;
+            if let Head::Valid(after) = read_head(file, source)? {
+                journal.is_live |= after != head;
+                head.start = head.start.max(after.start);
+                head.synced = head.synced.max(head.start);
+            }
+            let blocks = source.unreadable().into_iter().flat_map(|range| range.step_by(BLOCK));
+            let blocks: Vec<u64> =
+                blocks.filter_map(|at| at.checked_sub(JOURNAL_RING_AT)).collect();
+            journal.ring = Ring::scan(&head, &ring, &blocks, journal.is_live);
+            journal.head = Head::Valid(head);
+            journal.has_damaged_slot = !journal.is_live && has_damaged_slot(source)?;
+        }
+        journal.unreadable_bytes = source.unreadable().iter().map(|r| r.end - r.start).sum();
+        Ok(journal)
+    }
+
+    pub(crate) fn valid_head(&self) -> Option<&JournalHead> {
+        match &self.head {
+            Head::Valid(head) => Some(head),
+            Head::Blank | Head::Lost(_) => None,
+        }
+    }
+
+    /// True if synced records cannot be identified, so any of its partitions may have lost batches.
+    pub(crate) fn has_loss(&self) -> bool {
+        matches!(self.head, Head::Lost(_)) || !self.ring.lost.is_empty()
+    }
+
+    /// True if `record` may be part of an interrupted write. After a loss the engine assumes it is not.
+    pub(crate) fn may_be_torn(&self, record: &JournalRecord) -> bool {
+        record.position >= self.ring.torn_from && self.ring.lost.is_empty()
+    }
+
+    pub(crate) fn verdict(&self) -> Verdict {
+        let broken = || self.ring.records.iter().filter(|record| !record.is_intact);
+        if self.has_loss() || broken().any(|record| !self.may_be_torn(record)) {
+            Verdict::Corrupt
+        } else if self.ring.torn_from < self.ring.end {
+            Verdict::TornTail
+        } else {
+            Verdict::Clean
+        }
+    }
+
+    /// The byte of the file that holds `position`.
+    pub(crate) fn byte_of(&self, position: u64) -> u64 {
+        self.valid_head().map_or(0, |head| JOURNAL_RING_AT + position % head.size)
+    }
+
+    /// The records of one partition, in order.
+    pub(crate) fn records_of(&self, incarnation: u64) -> &[JournalRecord] {
+        let records = &self.ring.records;
+        let from = records.partition_point(|record| record.incarnation < incarnation);
+        &records[from..records.partition_point(|record| record.incarnation <= incarnation)]
+    }
+
+    /// Calls `on` with the batch of `record`, verified again, and its byte in the file. Returns `None` if
+    /// an engine has reused its place since the scan.
+    pub(crate) fn with_batch<T>(
+        &self,
+        record: &JournalRecord,
+        access: Access,
+        on: impl FnOnce(u64, Batch<'_>) -> Result<T, Failure>,
+    ) -> Result<Option<T>, Failure> {
+        let mut reader = self.reader.borrow_mut();
+        if reader.is_none() {
+            match self.file.open(Access { map: false, progress: false, ..access }) {
+                Err(failure) if failure.is_not_found() => {}
+                opened => reader.insert(opened?).expect(Pattern::Sparse),
+            }
+        }
+        let (Some(source), Some(head)) = (reader.as_mut(), self.valid_head()) else {
+            return Ok(None);
+        };
+        let (at, len) = (self.byte_of(record.position), record.batch.len());
+        let window = source.window(at, (journal_record::LEN + len) as u64)?;
+        let batch = window.split_first_chunk().and_then(|(header, rest)| {
+            let batch = UnverifiedBatch::new(rest.get(..len)?).ok()?;
+            let named = head.record_header(record.position, record.incarnation, batch.header());
+            batch.verify().ok().filter(|_| named == *header)
+        });
+        batch.map(|batch| on(at + journal_record::LEN as u64, batch)).transpose()
+    }
+}
+
+impl Ring {
+    fn scan(head: &JournalHead, bytes: &[u8], unreadable: &[u64], is_live: bool) -> Ring {
+        let JournalScan { records, lost, synced, torn_from, end, .. } =
+            scan_journal(head, bytes, unreadable);
+        let mut ring = Ring { records, lost, synced, torn_from, end };
+        if is_live {
+            // A group that was read late may state a sync of blocks that were read before they landed.
+            ring.end_at_first_break(head.synced);
+        }
+        ring.records.sort_unstable_by_key(|record| (record.incarnation, record.position));
+        ring
+    }
+
+    /// Drops everything from the first break at or above `synced`.
+    fn end_at_first_break(&mut self, synced: u64) {
+        let broken = self.records.iter().find(|r| !r.is_intact && r.position >= synced);
+        let gap = self.lost.iter().find(|lost| lost.end > synced).map(|lost| lost.start);
+        let breaks = broken.map(|record| record.position).into_iter().chain(gap);
+        let end = breaks.fold(self.torn_from, u64::min).max(synced);
+        (self.synced, self.torn_from, self.end) = (synced, end, end);
+        self.records.retain(|record| record.position < end);
+        self.lost.retain_mut(|lost| {
+            lost.end = lost.end.min(synced);
+            !lost.is_empty()
+        });
+    }
+}
+
+fn has_damaged_slot(source: &mut Source) -> Result<bool, Failure> {
+    let mut slots = source.window(0, JOURNAL_RING_AT)?.chunks(SLOT_LEN).take(2);
+    Ok(slots.any(|slot| JournalHead::pick(slot, &[0; SLOT_LEN]).is_err()))
+}
+
+fn read_head(file: &Segment, source: &mut Source) -> Result<Head, Failure> {
+    loop {
+        let slots = source.window(0, JOURNAL_RING_AT)?;
+        let (a, b) = slots.split_at(slots.len().min(SLOT_LEN));
+        let picked = JournalHead::pick(a, &b[..b.len().min(SLOT_LEN)]);
+        let why = match picked {
+            Ok(Some((head, _))) if head.is_plausible() => return Ok(Head::Valid(head)),
+            Ok(Some(_)) => "the head holds values that no engine writes".to_owned(),
+            Ok(None) if source.zeros_to_end(0)? => return Ok(Head::Blank),
+            Ok(None) => "the head is zeroed, but the ring holds data".to_owned(),
+            Err(why @ SlotError::UnknownVersion { .. }) => {
+                return Err(Failure::not_ours(&file.path, why.to_string()));
+            }
+            Err(why) => why.to_string(),
+        };
+        if !source.was_in_motion()? {
+            return Ok(Head::Lost(why));
+        }
+    }
+}
+
+/// The ring, as far as the file has it. Only blocks that may be needed and hold data take memory.
+fn read_ring(file: &Segment, source: &mut Source, head: &JournalHead) -> Result<MmapMut, Failure> {
+    let len = head.size.min(source.len().saturating_sub(JOURNAL_RING_AT));
+    let ring = MmapOptions::new().len(len as usize).no_reserve_swap().map_anon();
+    let mut ring = ring.map_err(Failure::io(&file.path, "reserve memory for the ring"))?;
+    let used = if head.is_closed { head.size.min(head.synced - head.start) } else { head.size };
+    let from = head.start % head.size;
+    for part in [from..from + used, 0..(from + used).saturating_sub(head.size)] {
+        let end = JOURNAL_RING_AT + part.end.min(len);
+        let mut at = source.next_data(JOURNAL_RING_AT + part.start);
+        while at < end {
+            let window = source.window(at, 1)?;
+            for block in window[..window.len().min((end - at) as usize)].chunks(BLOCK) {
+                if first_nonzero(block).is_some() {
+                    ring[(at - JOURNAL_RING_AT) as usize..][..block.len()].copy_from_slice(block);
+                }
+                at += block.len() as u64;
+            }
+            at = source.next_data(at);
+        }
+    }
+    Ok(ring)
+}

@@ -1,0 +1,7 @@
+//! Journals: `file` reads one, `set` finds those of a directory, and `backlog` compares their records
+//! with a partition's segments. `merge` reads both as one log.
+
+pub(crate) mod backlog;
+pub(crate) mod file;
+pub(crate) mod merge;
+pub(crate) mod set;

@@ -1,0 +1,155 @@
+//! The journals of one directory. Each directory is read once per run.
+
+use std::cell::Cell;
+use std::ffi::OsStr;
+use std::path::{Path, PathBuf};
+use std::rc::Rc;
+
+use corelog_format::{JOURNAL_DIR, JournalRecord, journal_file_name, parse_journal_file_name};
+
+use super::file::{Head, Journal};
+use crate::failure::{Failure, Shown};
+use crate::scan::records;
+use crate::session::Session;
+use crate::source::discover::{self, Partition, Segment};
+use crate::source::{Links, kind};
+
+/// The directory, in that of the journals, where an engine keeps damaged ones.
+pub(crate) const QUARANTINE: &str = "quarantine";
+/// The operator creates it to accept that batches may be lost.
+const ACCEPT_LOSS: &str = "accept-loss";
+
+/// The journals in one directory.
+#[derive(Debug, Default)]
+pub(crate) struct Journals {
+    pub(crate) dir: PathBuf,
+    /// By shard.
+    pub(crate) all: Vec<Rc<Journal>>,
+    /// Entries that are not read, one line each.
+    pub(crate) ignored: Vec<String>,
+    /// A file could not be read; that was reported.
+    pub(crate) has_failed: bool,
+    was_loss_told: Cell<bool>,
+}
+
+impl Journals {
+    /// The journals of the data directory that `partition` is in. Files that were named have none.
+    pub(crate) fn around(
+        session: &mut Session,
+        partition: &Partition,
+    ) -> Result<Rc<Journals>, Failure> {
+        match partition.whole.then(|| records::data_dir(&partition.dir)).flatten() {
+            Some(home) => Journals::in_dir(session, &home.join(JOURNAL_DIR)),
+            None => Ok(Rc::default()),
+        }
+    }
+
+    /// The journals in `dir`, which need not exist.
+    pub(crate) fn in_dir(session: &mut Session, dir: &Path) -> Result<Rc<Journals>, Failure> {
+        if let Some(known) = session.journals.get(dir) {
+            return Ok(Rc::clone(known));
+        }
+        let mut journals = Journals { dir: dir.to_path_buf(), ..Journals::default() };
+        let read = match journals.list() {
+            Ok(files) => files.iter().map(|file| Journal::read(file, session.access)).collect(),
+            Err(failure) => vec![Err(failure)],
+        };
+        for journal in read {
+            match journal {
+                Ok(journal) => journals.all.push(Rc::new(journal)),
+                // There is no directory, or a starting engine has removed the file.
+                Err(failure) if failure.is_not_found() => {}
+                Err(failure) => {
+                    journals.has_failed = true;
+                    session.fail(failure)?;
+                }
+            }
+        }
+        let journals = Rc::new(journals);
+        session.journals.insert(dir.to_path_buf(), Rc::clone(&journals));
+        Ok(journals)
+    }
+
+    fn list(&mut self) -> Result<Vec<Segment>, Failure> {
+        let is_quarantine = self.dir.canonicalize().is_ok_and(|dir| dir.ends_with(QUARANTINE));
+        let mut files = Vec::new();
+        for (entry, _) in discover::list(&self.dir)? {
+            let (name, path) = (entry.file_name(), entry.path());
+            let shard = match is_quarantine {
+                true => kind::journal_named(&path),
+                false => name.to_str().and_then(parse_journal_file_name),
+            };
+            let why = match shard {
+                Some(shard) => {
+                    files.push((shard, path));
+                    continue;
+                }
+                None if name == ACCEPT_LOSS => continue,
+                None if name == QUARANTINE => "it holds damaged journals; pass it to read them",
+                None => "not a journal file name",
+            };
+            self.ignored.push(format!("{}: ignored, {why}", Shown(&path)));
+        }
+        files.sort();
+        Ok(files.into_iter().map(|(_, path)| Segment::unnamed(path, Links::Refuse)).collect())
+    }
+
+    /// All journals, with a lost one for each of the catalog's `count` that is missing or blank.
+    pub(crate) fn expecting(&self, count: u16) -> Vec<Rc<Journal>> {
+        let is_listed = |journal: &Journal| {
+            kind::journal_named(&journal.file.path).is_some_and(|shard| shard < count.into())
+        };
+        let present = self.all.iter().map(|journal| match journal.head {
+            Head::Blank if is_listed(journal) => {
+                Rc::new(Journal::missing(journal.file.path.clone()))
+            }
+            _ => Rc::clone(journal),
+        });
+        let paths = (0..count).map(|shard| self.dir.join(journal_file_name(shard.into())));
+        let absent = paths.filter(|path| !self.has_failed && path.symlink_metadata().is_err());
+        present.chain(absent.map(|path| Rc::new(Journal::missing(path)))).collect()
+    }
+
+    /// The records of one partition, in order.
+    pub(crate) fn records_of(
+        &self,
+        incarnation: u64,
+    ) -> impl Iterator<Item = (&Rc<Journal>, &JournalRecord)> {
+        self.all.iter().flat_map(move |journal| {
+            journal.records_of(incarnation).iter().map(move |record| (journal, record))
+        })
+    }
+
+    pub(crate) fn has_records(&self) -> bool {
+        self.all.iter().any(|journal| !journal.ring.records.is_empty())
+    }
+
+    /// Reports, once, the journals in which any partition may have lost batches.
+    pub(crate) fn tell_losses(&self, session: &mut Session) -> Result<(), Failure> {
+        if self.was_loss_told.replace(true) {
+            return Ok(());
+        }
+        for journal in self.all.iter().filter(|journal| journal.has_loss()) {
+            session.damage();
+            session.say(format_args!(
+                "{}: damaged, so the last batches of its partitions may be missing; run \
+                 corelog-dump journal for details",
+                Shown(&journal.file.path)
+            ))?;
+        }
+        Ok(())
+    }
+
+    /// What to do about records that cannot be identified.
+    pub(crate) fn loss_remedy() -> String {
+        format!("restore the file, or create {JOURNAL_DIR}/{ACCEPT_LOSS} and start the engine")
+    }
+}
+
+/// The data directory whose journal directory is `dir`.
+pub(crate) fn home_of(dir: &Path) -> Option<PathBuf> {
+    // A directory that is a link to another disk shows its place only in the path as given.
+    let mut spellings = [std::path::absolute(dir), dir.canonicalize()].into_iter().flatten();
+    let dir = spellings.find(|dir| dir.file_name() == Some(OsStr::new(JOURNAL_DIR)))?;
+    dir.parent().filter(|home| discover::is_data_dir(home)).map(Path::to_path_buf)
+}

@@ -1,0 +1,394 @@
+//! Journals that are built by hand, as a crash or damage leaves them, under every command.
+
+use std::fs::{self, File};
+use std::io::Write;
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+
+use corelog_format::{BatchHeader, JOURNAL_BYTES_MAX, JournalHead};
+use flate2::Compression;
+use flate2::write::GzEncoder;
+use rustix::fs::{FlockOperation, flock};
+use serde_json::{Value, json};
+
+use crate::schema::assert_fits;
+use crate::support::{Ran, Scratch, Segment, batch, dump, dump_with_input, with_path};
+
+const PARTITION: &str = "streams/0/topics/0/partitions/0";
+const RING: usize = 8192;
+const SIZE: u64 = 256 << 10;
+
+/// A journal file with one record per group of 4 KiB.
+struct Journal {
+    head: JournalHead,
+    bytes: Vec<u8>,
+    end: u64,
+}
+
+impl Journal {
+    fn new() -> Journal {
+        let (sequence, salt, is_closed) = (1, 0x5a17, false);
+        let head =
+            JournalHead { sequence, salt, size: SIZE, start: 0, synced: 0, shards: 1, is_closed };
+        Journal { head, bytes: vec![0; RING + SIZE as usize], end: 0 }
+    }
+
+    /// Adds a group. It states the `synced` of the head.
+    fn push(&mut self, incarnation: u64, batch: &[u8]) {
+        let header = BatchHeader::parse(batch).unwrap();
+        let record = self.head.record_header(self.end + 28, incarnation, &header);
+        let group = self.head.group_header(self.end, 76 + batch.len() as u32, self.head.synced);
+        let bytes = [&group[..], &record, batch].concat();
+        self.bytes[RING + (self.end % SIZE) as usize..][..bytes.len()].copy_from_slice(&bytes);
+        self.end = self.head.next_group(self.end + bytes.len() as u64);
+    }
+
+    /// Flips a bit at byte `at` of the group with this number.
+    fn flip(&mut self, group: usize, at: usize) {
+        self.bytes[RING + group * 4096 + at] ^= 1;
+    }
+
+    fn file(&self) -> Vec<u8> {
+        [&self.head.encode()[..], &self.head.encode(), &self.bytes[RING..]].concat()
+    }
+}
+
+/// A partition of five batches with two messages each. The mark covers the first and the segment also
+/// has the second. The journal has all but the first, then one batch of a deleted partition.
+struct Data {
+    scratch: Scratch,
+    log: Segment,
+    journal: Journal,
+}
+
+impl Data {
+    /// The first `synced` of the journal's five groups are synced.
+    fn new(synced: u64) -> Data {
+        let (scratch, log) = (Scratch::new(), Segment::new(0, 0, &[2; 5]));
+        Segment::new(0, 0, &[2; 2]).write(&scratch, PARTITION);
+        let marked = Segment::new(0, 0, &[2]);
+        scratch.file(&format!("{PARTITION}/manifest"), &marked.manifest_at(marked.bytes.len()));
+        let mut journal = Journal::new();
+        for range in &log.batches[1..] {
+            journal.push(1, &log.bytes[range.clone()]);
+        }
+        journal.push(99, &batch(3, 0, 5, &[b"deleted".to_vec()]));
+        journal.head.synced = synced * 4096;
+        let data = Data { scratch, log, journal };
+        data.store();
+        data
+    }
+
+    fn store(&self) -> PathBuf {
+        self.scratch.file("journal/0.journal", &self.journal.file())
+    }
+
+    fn run(&self, args: &[&str], path: &str, code: i32) -> Ran {
+        dump(with_path(args, &self.scratch.path().join(path))).expect(code)
+    }
+
+    fn report(&self, code: i32) -> Value {
+        report(self.scratch.path(), code)
+    }
+
+    /// The offsets that `show --messages` prints of the partition.
+    fn shown(&self, flags: &[&str], code: i32) -> Vec<u64> {
+        let rows =
+            self.run(&[&["show", "--messages", "--ndjson"], flags].concat(), PARTITION, code);
+        rows.lines().iter().map(|row| row["offset"].as_u64().unwrap()).collect()
+    }
+}
+
+/// The report on the only journal behind `path`, with its records.
+pub(crate) fn report(path: &Path, code: i32) -> Value {
+    let document = dump(with_path(&["journal", "--json", "--records"], path)).expect(code).json();
+    assert_fits(&document, "journal");
+    assert_eq!(document["journals"].as_array().unwrap().len(), 1, "{document}");
+    document["journals"][0].clone()
+}
+
+fn column(list: &Value, name: &str) -> Value {
+    list.as_array().unwrap().iter().map(|item| item[name].clone()).collect()
+}
+
+fn span(extent: &Value) -> Value {
+    json!([extent["batches"], extent["first_offset"], extent["last_offset"]])
+}
+
+#[test]
+fn records_are_compared_with_their_segments() {
+    let data = Data::new(5);
+    for path in ["", "journal", "journal/0.journal"] {
+        let report = report(&data.scratch.path().join(path), 0);
+        assert_eq!((&report["verdict"], &report["state"]), (&json!("clean"), &json!("not_closed")));
+        assert_eq!((&report["used_bytes"], &report["head"]["size"]), (&json!(20480), &json!(SIZE)));
+        let states = ["in_segment", "journal_only", "journal_only", "journal_only", "no_partition"];
+        assert_eq!(column(&report["records"], "state"), json!(states));
+        let partition = &report["partitions"][0];
+        assert!(partition["path"].as_str().unwrap().ends_with(PARTITION));
+        assert_eq!(span(&partition["journal_only"]), json!([3, 4, 9]));
+    }
+    let text = data.run(&["journal"], "", 0).out;
+    assert!(text.contains("5 records, 20480 of 262144 bytes used (7%)"), "{text}");
+    assert!(text.contains("3 batches, 6 messages, offsets 4 to 9 only in the journal"), "{text}");
+    let records = data.run(&["journal", "--records", "--incarnation", "1"], "", 0).out;
+    assert_eq!(records.lines().filter(|line| line.starts_with('@')).count(), 4);
+}
+
+#[test]
+fn a_copy_is_read_under_any_name_and_from_a_pipe() {
+    let data = Data::new(5);
+    let copy = data.scratch.file("copy", &data.journal.file());
+    assert_eq!(column(&report(&copy, 0)["records"], "state"), json!(["unknown"; 5].to_vec()));
+    let mut gzip = GzEncoder::new(Vec::new(), Compression::fast());
+    gzip.write_all(&data.journal.file()).unwrap();
+    let args = ["journal", "--messages", "--ndjson", "--payload", "text", "-"];
+    let rows = dump_with_input(args, &gzip.finish().unwrap()).expect(0).lines();
+    rows.iter().for_each(|row| assert_fits(row, "show-message"));
+    assert_eq!(rows.len(), 9);
+    assert_eq!(
+        (&rows[8]["payload"], &rows[8]["journal"]["incarnation"]),
+        (&json!("deleted"), &json!(99))
+    );
+    assert_fits(&data.run(&["journal", "--messages", "--json"], "copy", 0).json(), "show");
+}
+
+#[test]
+fn the_same_break_is_torn_above_synced_and_damage_below() {
+    // In a payload, a record header and a group header of the batch with offsets 6 and 7.
+    for (at, what) in [(400, "record"), (40, "unidentified"), (3, "unidentified")] {
+        let mut torn = Data::new(2);
+        torn.journal.flip(2, at);
+        torn.store();
+        let report = torn.report(1);
+        assert_eq!(report["verdict"], "torn_tail");
+        assert_eq!(column(&report["faults"], "what"), json!([what]));
+        assert_eq!(report["faults"][0]["torn"], true);
+        assert_eq!(report["partitions"][0]["not_replayed"]["last_offset"], 9);
+        assert_eq!(torn.shown(&[], 0), [0, 1, 2, 3, 4, 5]);
+        torn.run(&["verify"], "", 1);
+
+        let mut rotten = Data::new(3);
+        rotten.journal.flip(2, at);
+        rotten.journal.head.synced = 5 * 4096;
+        rotten.store();
+        let report = rotten.report(1);
+        assert_eq!(report["verdict"], "corrupt");
+        assert_eq!(column(&report["faults"], "torn"), json!([false]));
+        assert_eq!(rotten.shown(&[], 1), [0, 1, 2, 3, 4, 5, 8, 9]);
+        let verified = rotten.run(&["verify", "--json"], PARTITION, 1).json();
+        assert_fits(&verified, "verify");
+        assert_eq!(verified["partitions"][0]["holes"], json!([{"from": 6, "to": 8}]));
+    }
+}
+
+#[test]
+fn damage_to_a_batch_that_the_segment_has_loses_nothing() {
+    let mut data = Data::new(5);
+    data.journal.flip(0, 400);
+    data.store();
+    let report = data.report(1);
+    let record = &report["records"][0];
+    assert_eq!((&record["intact"], &record["state"]), (&json!(false), &json!("in_segment")));
+    assert_eq!(data.shown(&[], 0), Vec::from_iter(0..10));
+}
+
+#[test]
+fn one_head_slot_is_enough_and_none_is_a_loss() {
+    let data = Data::new(5);
+    let mut file = data.journal.file();
+    file[..4096].fill(7);
+    let copy = report(&data.scratch.file("copy", &file), 0);
+    assert_eq!(copy["record_count"], 5);
+    assert_eq!(column(&copy["findings"], "finding"), json!(["head_slot_damaged"]));
+    for junk in [7, 0] {
+        file[..RING].fill(junk);
+        let path = data.scratch.file("journal/0.journal", &file);
+        assert_eq!(column(&report(&path, 1)["faults"], "what"), json!(["head"]));
+        assert!(data.run(&["verify"], "", 1).out.contains("journal/accept-loss"));
+        assert!(data.run(&["show"], PARTITION, 1).err.contains("may be missing"));
+    }
+}
+
+#[test]
+fn a_write_in_flight_is_no_damage_but_rot_in_a_held_journal_is() {
+    // The last group was read after a sync that covers a group which was read before it landed.
+    let mut data = Data::new(2);
+    data.journal.flip(2, 3);
+    data.journal.head.synced = 5 * 4096;
+    data.journal.push(99, &batch(3, 1, 6, &[b"late".to_vec()]));
+    data.journal.head.synced = 2 * 4096;
+    let engine = File::open(data.store()).unwrap();
+    assert_eq!(data.report(1)["verdict"], "corrupt");
+    flock(&engine, FlockOperation::LockExclusive).unwrap();
+    let report = data.report(0);
+    assert_eq!((&report["state"], &report["record_count"]), (&json!("live"), &json!(2)));
+    data.journal.flip(1, 400);
+    data.store();
+    assert_eq!(data.report(1)["verdict"], "corrupt");
+}
+
+#[test]
+fn ls_and_verify_label_the_backlog() {
+    let data = Data::new(5);
+    for path in ["", "streams/0", PARTITION] {
+        let listed = data.run(&["ls", "--json"], path, 0).json();
+        assert_fits(&listed, "ls");
+        assert_eq!(span(&listed["backlogs"][0]["journal_only"]), json!([3, 4, 9]));
+        let verified = data.run(&["verify", "--json"], path, 0).json();
+        assert_fits(&verified, "verify");
+        assert_eq!(span(&verified["partitions"][0]["journal_only"]), json!([3, 4, 9]));
+    }
+    let table = data.run(&["ls"], "", 0).out;
+    let row: Vec<_> = table.lines().last().unwrap().split_whitespace().collect();
+    assert_eq!([row[0], row[1], row[5], row[9]], ["4", "9", "3", "journal"]);
+    assert!(data.run(&["verify"], "", 0).out.contains("offsets 4 to 9 only in the journal"));
+}
+
+#[test]
+fn show_extract_and_stats_include_the_backlog() {
+    let data = Data::new(3);
+    assert_eq!(data.shown(&[], 0), Vec::from_iter(0..10));
+    assert_eq!(data.shown(&["--reverse"], 0), Vec::from_iter((0..10).rev()));
+    assert_eq!(data.shown(&["--offset", "3..7"], 0), [3, 4, 5, 6]);
+    assert_eq!(data.shown(&["--skip", "4", "--limit", "1"], 0), [4]);
+    assert_eq!(data.shown(&["--reverse", "--limit", "1"], 0), [9]);
+    assert_eq!(data.shown(&["--time", "1700000000000005.."], 0), [8, 9]);
+    let text = data.run(&["show"], PARTITION, 0).out;
+    let labelled: Vec<_> = text.lines().map(|line| line.starts_with("journal @")).collect();
+    assert_eq!(labelled, [false, false, true, true, true]);
+    let row = data.run(&["show", "--ndjson"], "", 0).lines().remove(2);
+    assert_fits(&row, "show-batch");
+    assert_eq!(
+        (&row["position"], &row["journal"]["incarnation"]),
+        (&json!(RING + 4096 + 76), &json!(1))
+    );
+    let copy = data.scratch.path().join("copy");
+    data.run(&["extract", "-o", copy.to_str().unwrap()], PARTITION, 0);
+    assert!(fs::read(copy).unwrap() == data.log.bytes);
+    assert_eq!(data.run(&["stats", "--json"], PARTITION, 0).json()["messages"], 10);
+}
+
+#[test]
+fn the_journal_fills_the_hole_of_a_torn_drain() {
+    let data = Data::new(5);
+    let mut drained = Segment::new(0, 0, &[2; 4]);
+    drained.bytes[drained.batches[2].start + 320] ^= 1;
+    drained.write(&data.scratch, PARTITION);
+    assert_eq!(data.shown(&[], 1), Vec::from_iter(0..10));
+    assert_eq!(data.shown(&["--reverse"], 1), Vec::from_iter((0..10).rev()));
+}
+
+#[test]
+fn commands_that_read_only_segments_say_what_they_leave_out() {
+    let data = Data::new(5);
+    let other = data.scratch.path().join(PARTITION);
+    let follow = ["follow", "--from", "start", "--limit", "1"];
+    for args in [&follow[..], &["diff", other.to_str().unwrap()], &["hex", "--offset", "0"]] {
+        let err = data.run(args, PARTITION, 0).err;
+        assert!(err.contains("3 batches, 6 messages, offsets 4 to 9"), "{args:?}: {err}");
+    }
+}
+
+#[test]
+fn a_named_segment_is_shown_as_without_a_journal() {
+    let (data, log) = (Data::new(5), format!("{PARTITION}/00000000000000000000.log"));
+    let outputs = || {
+        [&["ls"][..], &["ls", "--json"], &["show"], &["verify"], &["verify", "--json"], &["hex"]]
+            .map(|args| data.run(args, &log, 0))
+            .map(|ran| (ran.out, ran.err))
+    };
+    let with = outputs();
+    fs::remove_dir_all(data.scratch.path().join("journal")).unwrap();
+    assert_eq!(with, outputs());
+    assert!(data.run(&["journal"], "", 0).err.contains("no journals"));
+}
+
+#[test]
+fn the_wrong_command_names_the_right_one() {
+    let data = Data::new(5);
+    data.scratch.file("copy.log", &data.journal.file());
+    for path in ["journal/0.journal", "journal", "copy.log"] {
+        for command in ["ls", "show", "verify", "hex", "stats", "follow", "repair"] {
+            let err = data.run(&[command], path, 2).err;
+            assert!(err.contains("use corelog-dump journal"), "{command} {path}: {err}");
+        }
+    }
+    let log = format!("{PARTITION}/00000000000000000000.log");
+    assert!(data.run(&["journal"], &log, 2).err.contains("it is a segment"));
+    assert!(data.run(&["journal"], PARTITION, 2).err.contains("pass a data directory"));
+}
+
+#[test]
+fn repair_waits_for_the_replay() {
+    let mut data = Data::new(5);
+    let mut torn = Segment::new(0, 0, &[2; 2]);
+    torn.bytes.pop();
+    let log = torn.write(&data.scratch, PARTITION);
+    for args in [&["repair"][..], &["repair", "--apply"]] {
+        assert!(data.run(args, "", 3).err.contains("open and close the engine once"));
+    }
+    let refusal = corelog_dump::repair(log.parent().unwrap(), true).unwrap_err();
+    assert!(refusal.contains("4 of its batches are in the journal"), "{refusal}");
+    assert!(fs::read(&log).unwrap() == torn.bytes);
+    // Only the record of another partition is left.
+    data.journal.head.start = 4 * 4096;
+    data.store();
+    data.run(&["repair", "--apply"], "", 0);
+    assert_eq!(fs::read(&log).unwrap().len(), torn.batches[0].end);
+}
+
+#[test]
+fn a_partition_without_a_manifest_may_own_any_record() {
+    let data = Data::new(5);
+    fs::remove_file(data.scratch.path().join(PARTITION).join("manifest")).unwrap();
+    assert!(data.run(&["show"], PARTITION, 0).err.contains("cannot be identified"));
+    data.run(&["repair"], PARTITION, 3);
+}
+
+#[test]
+fn quarantined_journals_and_batches_are_read_only_when_named() {
+    let mut data = Data::new(5);
+    data.journal.flip(2, 400);
+    data.scratch.file("journal/quarantine/0.journal.1795983746000000", &data.journal.file());
+    fs::create_dir(data.scratch.path().join("journal/accept-loss")).unwrap();
+    let strays =
+        format!("{PARTITION}/quarantine/00000000000000000006.log.journal-1700000000000004-2.0");
+    data.scratch.file(&strays, &data.log.bytes[data.log.batches[3].start..]);
+    assert_eq!(data.run(&["verify"], "", 0).err, "");
+    let err = data.run(&["journal"], "", 0).err;
+    assert!(err.lines().count() == 1 && err.contains("damaged journals"), "{err}");
+    assert_eq!(report(&data.scratch.path().join("journal/quarantine"), 1)["verdict"], "corrupt");
+    assert_eq!(data.run(&["show", "--messages"], &strays, 0).out.lines().count(), 4);
+}
+
+#[test]
+fn a_head_that_promises_too_much_costs_nothing() {
+    let (scratch, mut journal) = (Scratch::new(), Journal::new());
+    (journal.head.size, journal.head.synced) = (JOURNAL_BYTES_MAX, JOURNAL_BYTES_MAX);
+    let report_of_short = report(&scratch.file("short", &journal.file()), 1);
+    assert_eq!(column(&report_of_short["faults"], "what"), json!(["unidentified"]));
+    assert_eq!(report_of_short["findings"][0]["finding"], "truncated");
+    journal.head.size = u64::MAX;
+    assert_eq!(report(&scratch.file("vast", &journal.file()), 1)["state"], "lost");
+}
+
+#[test]
+fn only_the_first_faults_are_listed() {
+    let (scratch, mut journal) = (Scratch::new(), Journal::new());
+    journal.head.synced = SIZE;
+    let path = scratch.file("many", &journal.file());
+    let mut empty = BatchHeader::parse(&batch(0, 0, 1, &[vec![1]])).unwrap();
+    empty.batch_length = 0;
+    let mut group = journal.head.group_header(0, 28 + 5000 * 48, 0).to_vec();
+    for incarnation in 0..5000 {
+        group.extend(journal.head.record_header(group.len() as u64, incarnation, &empty));
+    }
+    File::options().write(true).open(&path).unwrap().write_all_at(&group, RING as u64).unwrap();
+    let args = ["journal", "--json", "--incarnation", "7"];
+    let report = &dump(with_path(&args, &path)).expect(1).json()["journals"][0];
+    assert_eq!(
+        (report["faults"].as_array().unwrap().len(), &report["more_faults"]),
+        (1000, &json!(4000))
+    );
+}
