@@ -89,6 +89,7 @@ impl Deferrals {
     /// engine takes all that are asked for or have batches to replay.
     pub(super) fn due(&self, is_closing: bool) -> Vec<(PartitionId, Sweep)> {
         if self.state().deferred.is_empty() {
+            self.state().sweeps = Default::default();
             return Vec::new();
         }
         let wanted = |shard| call(|| self.shards.wanted(shard)).unwrap_or_default();
