@@ -4,7 +4,7 @@
 //! | --- | --- | --- |
 //! | one slot of the head, or unused bytes | is served | take appends |
 //! | a batch | is reported as corrupt; its offsets stay taken | take appends |
-//! | a header, the head or the file | the same if a later record follows, else gone | read-only without a later record |
+//! | a header, the head or the file | the same before a later record, else gone | read-only without one |
 //!
 //! The expectation comes from comparing the file's bytes, not from the engine's scan of them.
 
