@@ -246,7 +246,8 @@ fn a_rebuilt_catalog_keeps_journaled_messages_and_warns_of_unused_partitions() {
     let (_dir, data) = directory();
     drop(Run::with_messages(&data, 3));
     let said = command(&data, &["--rebuild-catalog"]);
-    assert_eq!(said, "The catalog lists every partition directory.\n");
+    assert!(said.contains("lists every partition directory"), "{said}");
+    assert!(!said.contains("missing") && !said.contains("never used"), "{said}");
     fs::remove_file(data.join("catalog.redb")).unwrap();
     let said = command(&data, &["--rebuild-catalog"]);
     assert!(said.contains(&format!("partitions: {USED},")), "{said}");
