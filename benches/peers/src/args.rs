@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::{Args, Parser, Subcommand};
 
 use crate::logs::Kind;
-use crate::work::Class;
+use crate::work::{Class, Size};
 
 /// Compare Corelog with other embedded logs, using the same data and durability guarantee
 #[derive(Debug, Parser)]
@@ -30,7 +30,7 @@ pub(crate) struct RunArgs {
     #[arg(long, value_name = "DIR")]
     pub(crate) dir: PathBuf,
 
-    /// Classes to run [default: all]
+    /// Classes to run [default: durable-spread with --partitions, else all the others]
     #[arg(long = "class", value_name = "CLASS", value_delimiter = ',')]
     pub(crate) classes: Vec<Class>,
 
@@ -42,9 +42,8 @@ pub(crate) struct RunArgs {
     #[arg(long, value_name = "N", default_value_t = 5)]
     pub(crate) rounds: u32,
 
-    /// Batches per log and round, in thousandths of the class's full count
-    #[arg(long, value_name = "PERMILLE", default_value_t = 1000)]
-    pub(crate) scale: u32,
+    #[command(flatten)]
+    pub(crate) size: Size,
 
     /// Write the results of all rounds to FILE as JSON
     #[arg(long, value_name = "FILE")]
@@ -59,8 +58,8 @@ pub(crate) struct ChildArgs {
     pub(crate) class: Class,
     #[arg(long)]
     pub(crate) dir: PathBuf,
-    #[arg(long)]
-    pub(crate) scale: u32,
+    #[command(flatten)]
+    pub(crate) size: Size,
     /// Skip reading back, so that system call counts cover only the appends
     #[arg(long)]
     pub(crate) append_only: bool,

@@ -12,7 +12,7 @@ use crate::Fault;
 use crate::args::ChildArgs;
 use crate::cost::{Counters, allocated, peak_memory};
 use crate::logs::{self, Log};
-use crate::work::{Checker, RECORD_BYTES, Work, fill};
+use crate::work::{Checker, Work, fill};
 
 /// What one producer saw.
 struct Appended {
@@ -25,7 +25,7 @@ struct Appended {
 pub(crate) fn run(args: &ChildArgs) -> Result<(), Fault> {
     // Whoever started this must not leave it behind.
     let _ = set_parent_process_death_signal(Some(Signal::KILL));
-    let work = args.class.work(args.scale);
+    let work = args.class.work(args.size);
     std::fs::create_dir_all(&args.dir)?;
     let log = logs::open(args.log, args.class, work, &args.dir)?;
     let before = Counters::now(&args.dir);
@@ -39,6 +39,7 @@ pub(crate) fn run(args: &ChildArgs) -> Result<(), Fault> {
     let until_durable = has_sync.then(|| elapsed + synced.elapsed());
     let device = before.until(Counters::now(&args.dir)).device_written;
     let peak = peak_memory();
+    let journal_laps = log.journal_laps()?;
     log.close()?;
     let on_disk = allocated(&args.dir);
     let compared = match args.append_only {
@@ -68,6 +69,7 @@ pub(crate) fn run(args: &ChildArgs) -> Result<(), Fault> {
             "device_bytes_a_payload_byte": device.map(|bytes| bytes as f64 / payload),
             "cpu_s_per_gb": used.cpu_s / (payload / 1e9),
             "peak_memory_bytes": peak,
+            "journal_laps": journal_laps,
         })
     );
     Ok(())
@@ -93,17 +95,18 @@ fn append_all(log: &dyn Log, work: Work) -> Result<Vec<Appended>, Fault> {
 }
 
 fn append(log: &dyn Log, work: Work, producer: u32, warm: &Barrier) -> Result<Appended, Fault> {
-    let mut bytes = vec![0; RECORD_BYTES * work.records as usize];
+    let mut bytes = vec![0; work.record_bytes * work.records as usize];
     let mut nanos = histogram();
     let mut begun = Instant::now();
     let mut failed = None;
     for batch in 0..work.batches {
-        for (at, record) in (0..).zip(bytes.chunks_mut(RECORD_BYTES)) {
-            fill(record, producer, batch * work.records + at);
+        let (lane, first) = work.place(producer, batch);
+        for (number, record) in (first..).zip(bytes.chunks_mut(work.record_bytes)) {
+            fill(record, lane, number);
         }
-        let records: Vec<&[u8]> = bytes.chunks(RECORD_BYTES).collect();
+        let records: Vec<&[u8]> = bytes.chunks(work.record_bytes).collect();
         let start = Instant::now();
-        let answer = log.append(producer, batch * work.records, &records);
+        let answer = log.append(lane, first, &records);
         if batch > 0 {
             nanos.record(start.elapsed().as_nanos() as u64)?;
         }

@@ -12,28 +12,36 @@ use crate::Fault;
 use crate::args::RunArgs;
 use crate::logs::Kind;
 use crate::table::{self, Row};
-use crate::work::Class;
+use crate::work::{Class, Size};
 
 /// Measures and prints.
 pub(crate) fn run(args: &RunArgs) -> Result<(), Fault> {
     if args.dir.exists() && fs::read_dir(&args.dir)?.next().is_some() {
         return Err(format!("{} is not empty: name another --dir", args.dir.display()).into());
     }
+    let mut classes = chosen(&args.classes);
+    let is_spread = args.size.partitions.is_some();
+    if args.classes.is_empty() {
+        classes.retain(|class| (*class == Class::DurableSpread) == is_spread);
+    } else if is_spread && !classes.contains(&Class::DurableSpread) {
+        return Err("--partitions applies only to --class durable-spread; omit one of them".into());
+    }
     fs::create_dir_all(&args.dir)?;
-    let classes = chosen(&args.classes);
     let mut tables = Vec::new();
     for class in classes {
         let logs: Vec<Kind> =
             chosen(&args.logs).into_iter().filter(|log| log.offers(class)).collect();
         let rows = measure(args, class, &logs)?;
-        print!("{}", table::markdown(class, class.work(args.scale), &rows));
+        print!("{}", table::markdown(class, class.work(args.size), &rows));
         tables.push(json!({
             "class": class.to_string(),
+            "partitions": (class == Class::DurableSpread).then(|| class.work(args.size).lanes),
+            "journal_bytes": class.work(args.size).journal_bytes,
             "rows": rows.iter().map(Row::to_json).collect::<Vec<_>>(),
         }));
     }
     if let Some(path) = &args.json {
-        let all = json!({ "schema": 1, "rounds": args.rounds, "scale": args.scale,
+        let all = json!({ "schema": 1, "rounds": args.rounds, "scale": args.size.scale,
                           "machine": machine(), "classes": tables });
         fs::write(path, format!("{all:#}\n"))
             .map_err(|error| format!("cannot write {}: {error}", path.display()))?;
@@ -78,8 +86,10 @@ fn words(args: &RunArgs, class: Class, log: Kind, dir: &Path, append_only: bool)
         format!("--log={}", value.get_name()),
         format!("--class={class}"),
         format!("--dir={}", dir.display()),
-        format!("--scale={}", args.scale),
+        format!("--scale={}", args.size.scale),
+        format!("--journal-mib={}", args.size.journal_mib),
     ];
+    words.extend(args.size.partitions.map(|partitions| format!("--partitions={partitions}")));
     words.extend(append_only.then(|| "--append-only".to_owned()));
     words
 }
@@ -102,7 +112,7 @@ fn finish(command: &mut Command, dir: &Path, log: Kind) -> Result<String, Fault>
 /// System calls of a batch, by `perf`: those of a child that only appends, without those of one
 /// that appends next to nothing. None without `perf`.
 fn calls(args: &RunArgs, class: Class, log: Kind) -> Result<Option<f64>, Fault> {
-    let least = RunArgs { scale: 1, ..args.clone() };
+    let least = RunArgs { size: Size { scale: 1, ..args.size }, ..args.clone() };
     let (all, opening) = (counted(args, class, log)?, counted(&least, class, log)?);
     Ok(all.zip(opening).and_then(|((calls, batches), (of_opening, fewest))| {
         let more = batches - fewest;

@@ -5,7 +5,7 @@ use std::fmt::Write;
 use serde_json::{Value, json};
 
 use crate::logs::Kind;
-use crate::work::{Class, RECORD_BYTES, Work};
+use crate::work::{Class, Work};
 
 /// The figures of a round whose medians are shown, by their keys.
 const KEYS: [&str; 8] = [
@@ -73,10 +73,11 @@ impl Row {
 /// One table, with what everybody was given above it.
 pub(crate) fn markdown(class: Class, work: Work, rows: &[Row]) -> String {
     let mut table = format!(
-        "\n### {}\n\n{} batches of {} x {RECORD_BYTES} B from each of {} producers.\n\n",
+        "\n### {}\n\n{} batches of {} x {} B from each of {} producers.\n\n",
         class.title(),
         work.batches,
         work.records,
+        work.record_bytes,
         work.producers,
     );
     table.push_str(
@@ -102,6 +103,16 @@ pub(crate) fn markdown(class: Class, work: Work, rows: &[Row]) -> String {
             words(row.calls_a_batch),
             words(memory),
             if equal { "equal" } else { "NOT equal" },
+        );
+    }
+    if let Some(bytes) = work.journal_bytes {
+        let laps = rows.iter().filter_map(|row| row.median("journal_laps")).reduce(f64::min);
+        let _ = writeln!(
+            table,
+            "\n{} partitions or Raft groups. Laps of Corelog's journal of {} MiB: {}.",
+            work.lanes,
+            bytes >> 20,
+            words(laps),
         );
     }
     table

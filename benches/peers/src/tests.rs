@@ -8,9 +8,10 @@ use serde_json::json;
 
 use crate::logs::{self, Kind};
 use crate::table::{self, Row};
-use crate::work::{Checker, Class, RECORD_BYTES, Work, fill};
+use crate::work::{Checker, Class, RECORD_BYTES, Size, Work, fill};
 
-const WORK: Work = Work { producers: 2, batches: 3, records: 4 };
+const WORK: Work = Work::new(2, 3, 4);
+const FULL: Size = Size { scale: 1000, partitions: None, journal_mib: 256 };
 
 /// An empty directory on the build's disk.
 fn dir(name: &str) -> PathBuf {
@@ -33,11 +34,11 @@ fn append(kind: Kind, class: Class, work: Work, dir: &Path) {
     let log = logs::open(kind, class, work, dir).unwrap();
     for producer in 0..work.producers {
         for batch in 0..work.batches {
-            let first = batch * work.records;
-            let records: Vec<_> =
-                (first..first + work.records).map(|n| record(producer, n)).collect();
+            let (lane, first) = work.place(producer, batch);
+            let mut records = vec![vec![0; work.record_bytes]; work.records as usize];
+            (first..).zip(&mut records).for_each(|(number, record)| fill(record, lane, number));
             let slices: Vec<&[u8]> = records.iter().map(Vec::as_slice).collect();
-            log.append(producer, first, &slices).unwrap();
+            log.append(lane, first, &slices).unwrap();
         }
     }
     log.sync().unwrap();
@@ -63,6 +64,23 @@ fn every_log_gives_back_what_everyone_was_given() {
 }
 
 #[test]
+fn partitions_and_groups_give_back_their_records_and_a_missing_one_is_seen() {
+    let class = Class::DurableSpread;
+    // Six producers have two lanes, and these get different numbers of batches.
+    let work =
+        Work { batches: 3, ..class.work(Size { partitions: Some(70), journal_mib: 1, ..FULL }) };
+    assert_eq!([0, 1, 2].map(|batch| work.place(5, batch)), [(5, 0), (69, 0), (5, 1)]);
+    for kind in kinds().filter(|kind| kind.offers(class)) {
+        let dir = dir(&format!("spread-{kind:?}"));
+        append(kind, class, work, &dir);
+        let read = |work| logs::read(kind, class, work, &dir, Checker::new(work));
+        assert_eq!(read(work).unwrap(), Some(64 * 3 * 100), "{kind:?}");
+        assert!(read(Work { batches: 4, ..work }).is_err(), "{kind:?}");
+        fs::remove_dir_all(dir).unwrap();
+    }
+}
+
+#[test]
 fn a_log_that_lacks_a_batch_is_no_equal() {
     let less = Work { batches: WORK.batches - 1, ..WORK };
     for kind in kinds().filter(|kind| kind.offers(Class::Durable)) {
@@ -77,7 +95,7 @@ fn a_log_that_lacks_a_batch_is_no_equal() {
 #[test]
 fn the_checker_names_what_differs() {
     let after = |records: &[Vec<u8>]| {
-        let mut checker = Checker::new(Work { producers: 2, batches: 1, records: 2 });
+        let mut checker = Checker::new(Work::new(2, 1, 2));
         let fed = records.iter().try_for_each(|record| checker.feed(record));
         fed.and_then(|()| checker.end()).map_err(|error| error.to_string())
     };
@@ -85,11 +103,11 @@ fn the_checker_names_what_differs() {
     assert_eq!(after(&all), Ok(4 * RECORD_BYTES as u64));
     let mut flipped = all.clone();
     flipped[2][RECORD_BYTES - 1] ^= 1;
-    assert_eq!(after(&flipped), Err("record 1 of producer 0 differs".to_owned()));
-    assert!(after(&all[..3]).unwrap_err().contains("1 of 2 records of producer 1"));
+    assert_eq!(after(&flipped), Err("record 1 of lane 0 differs".to_owned()));
+    assert!(after(&all[..3]).unwrap_err().contains("1 of 2 records of lane 1"));
     let swapped = [all[2].clone(), all[0].clone()];
     assert!(after(&swapped).unwrap_err().contains("record 1 came back instead of 0"));
-    assert!(after(&[record(2, 0)]).unwrap_err().contains("producer 2, who is none"));
+    assert!(after(&[record(2, 0)]).unwrap_err().contains("lane 2, which is none"));
     assert!(after(&[vec![0; 3]]).unwrap_err().contains("3 bytes"));
     let mut longer = record(0, 0);
     longer.push(0);
@@ -106,7 +124,7 @@ fn no_two_records_are_alike() {
 
 #[test]
 fn a_table_is_medians_and_says_where_bytes_were_not_equal() {
-    let work = Class::Durable.work(1000);
+    let work = Class::Durable.work(FULL);
     let mut row = Row::new(Kind::WalDb);
     for (mb_per_s, compared) in [(10.0, 1), (1234.0, 1), (11.0, 1)] {
         row.add(json!({"mb_per_s": mb_per_s, "compared_bytes": compared,
@@ -127,11 +145,11 @@ fn a_table_is_medians_and_says_where_bytes_were_not_equal() {
 #[test]
 fn classes_give_all_logs_the_same() {
     for class in Class::value_variants() {
-        let work = class.work(1000);
-        assert_eq!(work, class.work(1000));
+        let work = class.work(FULL);
+        assert_eq!(work, class.work(FULL));
         assert!(work.timed_bytes() < work.payload_bytes() && work.timed_bytes() > 0);
-        assert_eq!(class.work(1).batches, 2);
+        assert_eq!(class.work(Size { scale: 1, journal_mib: 1, ..FULL }).batches, 2);
         let logs = Kind::value_variants().iter().filter(|kind| kind.offers(*class)).count();
-        assert!(logs >= 4, "{class}: {logs}");
+        assert!(logs >= if *class == Class::DurableSpread { 3 } else { 4 }, "{class}: {logs}");
     }
 }

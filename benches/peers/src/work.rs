@@ -1,15 +1,40 @@
-//! What every log is given, and what must come back: content follows from producer and number.
+//! What every log is given, and what must come back: content follows from lane and number.
 
 use std::fmt;
 
-use clap::ValueEnum;
+use clap::{Args, ValueEnum, value_parser};
 
 use crate::Fault;
 
-/// Payload bytes of a record.
+/// Payload bytes of a record, except in [`Class::DurableSpread`].
 pub(crate) const RECORD_BYTES: usize = 1000;
 
-/// Bytes of a record that say which one it is: producer and number.
+/// Producers of that class, and the payload bytes of its records.
+const SPREAD_PRODUCERS: u32 = 64;
+const SPREAD_RECORD_BYTES: usize = 100;
+/// Bytes that such a record takes in Corelog's journal: batch, frame and record headers come on top.
+const JOURNALED_BYTES: u64 = 256 + 48 + 48 + SPREAD_RECORD_BYTES as u64;
+/// Laps of the journal in that class. Fewer would leave out much of the cost of draining it.
+const LAPS: u64 = 5;
+
+/// The flags that say how much is appended, and where.
+#[derive(Debug, Clone, Copy, Args)]
+pub(crate) struct Size {
+    /// Batches per log and round, in thousandths of the class's full count
+    #[arg(long, value_name = "PERMILLE", default_value_t = 1000)]
+    pub(crate) scale: u32,
+
+    /// Partitions or Raft groups of durable-spread; each has one producer [default: 64]
+    #[arg(long, value_name = "N", value_parser = value_parser!(u32).range(64..=100_000))]
+    pub(crate) partitions: Option<u32>,
+
+    /// Size of Corelog's journal in durable-spread; every log gets the batches that fill it five times
+    #[arg(long, value_name = "MIB", default_value_t = 256,
+          value_parser = value_parser!(u32).range(1..=4096))]
+    pub(crate) journal_mib: u32,
+}
+
+/// Bytes of a record that say which one it is: lane and number.
 const HEAD: usize = 16;
 
 /// What an answer promises, and how many ask for it at once. Figures of different classes are never
@@ -24,6 +49,8 @@ pub(crate) enum Class {
     Durable,
     /// Batches survive a power failure; sixteen producers that may share a sync.
     DurableMany,
+    /// Batches survive a power failure; 64 producers over many partitions or Raft groups.
+    DurableSpread,
 }
 
 impl Class {
@@ -34,23 +61,38 @@ impl Class {
             Class::WrittenMany => "Answered when written, 8 producers",
             Class::Durable => "Durable before the answer, one producer",
             Class::DurableMany => "Durable before the answer, 16 producers (group commit)",
+            Class::DurableSpread => "Durable before the answer, 64 producers, many partitions",
         }
     }
 
     pub(crate) fn is_durable(self) -> bool {
-        matches!(self, Class::Durable | Class::DurableMany)
+        matches!(self, Class::Durable | Class::DurableMany | Class::DurableSpread)
     }
 
-    /// How much of it, `scale` thousandths of the whole.
-    pub(crate) fn work(self, scale: u32) -> Work {
+    /// How much of it.
+    pub(crate) fn work(self, size: Size) -> Work {
+        let journal_bytes = u64::from(size.journal_mib) << 20;
         let (producers, batches, records) = match self {
             Class::Written => (1, 300, 1000),
             Class::WrittenMany => (8, 40, 1000),
             Class::Durable => (1, 300, 10),
             Class::DurableMany => (16, 100, 1),
+            Class::DurableSpread => {
+                let turn = JOURNALED_BYTES * u64::from(SPREAD_PRODUCERS);
+                (SPREAD_PRODUCERS, (LAPS * journal_bytes).div_ceil(turn), 1)
+            }
         };
-        let batches = (batches * u64::from(scale) / 1000).max(2);
-        Work { producers, batches, records }
+        let batches = (batches * u64::from(size.scale) / 1000).max(2);
+        let work = Work::new(producers, batches, records);
+        if self != Class::DurableSpread {
+            return work;
+        }
+        Work {
+            record_bytes: SPREAD_RECORD_BYTES,
+            lanes: size.partitions.unwrap_or(producers),
+            journal_bytes: Some(journal_bytes as usize),
+            ..work
+        }
     }
 }
 
@@ -69,9 +111,36 @@ pub(crate) struct Work {
     pub(crate) batches: u64,
     /// Of each batch.
     pub(crate) records: u64,
+    pub(crate) record_bytes: usize,
+    /// Sequences of records, at least one per producer. A producer appends to its own in turn.
+    pub(crate) lanes: u32,
+    /// With a journal of this size, Corelog gives each lane a partition. Otherwise all share one.
+    pub(crate) journal_bytes: Option<usize>,
 }
 
 impl Work {
+    /// Records of [`RECORD_BYTES`], and a lane per producer.
+    pub(crate) const fn new(producers: u32, batches: u64, records: u64) -> Work {
+        let (record_bytes, lanes) = (RECORD_BYTES, producers);
+        Work { producers, batches, records, record_bytes, lanes, journal_bytes: None }
+    }
+
+    fn lanes_of(self, producer: u32) -> u64 {
+        (self.lanes - producer).div_ceil(self.producers).into()
+    }
+
+    /// The lane of a producer's batch, and the number that its first record has there.
+    pub(crate) fn place(self, producer: u32, batch: u64) -> (u32, u64) {
+        let lanes = self.lanes_of(producer);
+        (producer + (batch % lanes) as u32 * self.producers, batch / lanes * self.records)
+    }
+
+    /// Records that a lane gets.
+    fn records_of(self, lane: u32) -> u64 {
+        let (producer, turn) = (lane % self.producers, u64::from(lane / self.producers));
+        self.batches.saturating_sub(turn).div_ceil(self.lanes_of(producer)) * self.records
+    }
+
     /// Records of each producer.
     pub(crate) fn records_each(self) -> u64 {
         self.batches * self.records
@@ -79,7 +148,7 @@ impl Work {
 
     /// Payload bytes of all that is appended.
     pub(crate) fn payload_bytes(self) -> u64 {
-        u64::from(self.producers) * self.records_each() * RECORD_BYTES as u64
+        u64::from(self.producers) * self.records_each() * self.record_bytes as u64
     }
 
     /// The same without each producer's first batch.
@@ -88,12 +157,12 @@ impl Work {
     }
 }
 
-/// Writes the record `number` of `producer` into `record`, which has [`RECORD_BYTES`] bytes.
-pub(crate) fn fill(record: &mut [u8], producer: u32, number: u64) {
-    record[..8].copy_from_slice(&u64::from(producer).to_le_bytes());
+/// Writes the record `number` of `lane` into `record`.
+pub(crate) fn fill(record: &mut [u8], lane: u32, number: u64) {
+    record[..8].copy_from_slice(&u64::from(lane).to_le_bytes());
     record[8..HEAD].copy_from_slice(&number.to_le_bytes());
     // Not compressible, and another one for each record.
-    let mut state = number ^ (u64::from(producer) << 48);
+    let mut state = number ^ (u64::from(lane) << 40);
     for word in record[HEAD..].chunks_mut(8) {
         // Splitmix64, by Sebastiano Vigna.
         state = state.wrapping_add(0x9e37_79b9_7f4a_7c15);
@@ -103,11 +172,11 @@ pub(crate) fn fill(record: &mut [u8], producer: u32, number: u64) {
     }
 }
 
-/// Holds what is read back to what was appended: each record once, each producer's in order.
+/// Holds what is read back to what was appended: each record once, each lane's in order.
 #[derive(Debug)]
 pub(crate) struct Checker {
     work: Work,
-    /// The next number of each producer.
+    /// The next number of each lane.
     next: Vec<u64>,
     expected: Vec<u8>,
     bytes: u64,
@@ -115,28 +184,28 @@ pub(crate) struct Checker {
 
 impl Checker {
     pub(crate) fn new(work: Work) -> Checker {
-        let next = vec![0; work.producers as usize];
-        Checker { work, next, expected: vec![0; RECORD_BYTES], bytes: 0 }
+        let next = vec![0; work.lanes as usize];
+        Checker { work, next, expected: vec![0; work.record_bytes], bytes: 0 }
     }
 
     /// Takes the next record in the order of the log.
     pub(crate) fn feed(&mut self, record: &[u8]) -> Result<(), Fault> {
         let number = |at: usize| record.get(at..at + 8)?.try_into().ok().map(u64::from_le_bytes);
-        let (Some(producer), Some(found)) = (number(0), number(8)) else {
+        let (Some(lane), Some(found)) = (number(0), number(8)) else {
             return Err(format!("a record of {} bytes came back", record.len()).into());
         };
-        let next = usize::try_from(producer).ok().and_then(|producer| self.next.get_mut(producer));
+        let next = usize::try_from(lane).ok().and_then(|lane| self.next.get_mut(lane));
         let Some(next) = next else {
-            return Err(format!("a record of producer {producer}, who is none, came back").into());
+            return Err(format!("a record of lane {lane}, which is none, came back").into());
         };
         if *next != found {
-            let what = format!("producer {producer}: record {found} came back instead of {next}");
+            let what = format!("lane {lane}: record {found} came back instead of {next}");
             return Err(what.into());
         }
         *next += 1;
-        fill(&mut self.expected, producer as u32, found);
+        fill(&mut self.expected, lane as u32, found);
         if record != self.expected {
-            return Err(format!("record {found} of producer {producer} differs").into());
+            return Err(format!("record {found} of lane {lane} differs").into());
         }
         self.bytes += record.len() as u64;
         Ok(())
@@ -144,12 +213,11 @@ impl Checker {
 
     /// All of it must have come. The payload bytes that were compared.
     pub(crate) fn end(self) -> Result<u64, Fault> {
-        let all = self.work.records_each();
-        match self.next.iter().position(|next| *next != all) {
+        match (0..).zip(self.next).find(|(lane, found)| *found != self.work.records_of(*lane)) {
             None => Ok(self.bytes),
-            Some(producer) => {
-                let found = self.next[producer];
-                Err(format!("{found} of {all} records of producer {producer} came back").into())
+            Some((lane, found)) => {
+                let all = self.work.records_of(lane);
+                Err(format!("{found} of {all} records of lane {lane} came back").into())
             }
         }
     }

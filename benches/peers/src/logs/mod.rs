@@ -21,11 +21,16 @@ use crate::work::{Checker, Class, Work};
 /// A log that is open for appends.
 pub(crate) trait Log: Send + Sync {
     /// Appends a batch; the answer is worth what the class says. `first` is the number of its first
-    /// record among the producer's.
-    fn append(&self, producer: u32, first: u64, records: &[&[u8]]) -> Result<(), Fault>;
+    /// record in the lane.
+    fn append(&self, lane: u32, first: u64, records: &[&[u8]]) -> Result<(), Fault>;
 
     /// Makes all durable. False where the log has no call for it.
     fn sync(&self) -> Result<bool, Fault>;
+
+    /// Bytes written to its journal over the journal's size; None without one.
+    fn journal_laps(&self) -> Result<Option<f64>, Fault> {
+        Ok(None)
+    }
 
     /// Ends it as its documentation says.
     fn close(self: Box<Self>) -> Result<(), Fault>;
@@ -71,6 +76,9 @@ impl Kind {
     /// Whether it makes the promise of this class, to so many producers.
     pub(crate) fn offers(self, class: Class) -> bool {
         match self {
+            Kind::Corelog | Kind::CorelogRing | Kind::RaftEngine => true,
+            // The others have no partitions, and with the journal enforce_fsync changes no write.
+            _ if class == Class::DurableSpread => false,
             // Syncs no data, and is appended to by one at a time.
             Kind::Commitlog => class == Class::Written,
             // Have no answer without a sync.
@@ -94,9 +102,9 @@ pub(crate) fn open(
     dir: &Path,
 ) -> Result<Box<dyn Log>, Fault> {
     match kind {
-        Kind::Corelog => corelog::open(dir, class, Runtime::Glommio, class.is_durable()),
-        Kind::CorelogRing => corelog::open(dir, class, Runtime::Ring, class.is_durable()),
-        Kind::CorelogAsked => corelog::open(dir, class, Runtime::Ring, false),
+        Kind::Corelog => corelog::open(dir, class, work, Runtime::Glommio, class.is_durable()),
+        Kind::CorelogRing => corelog::open(dir, class, work, Runtime::Ring, class.is_durable()),
+        Kind::CorelogAsked => corelog::open(dir, class, work, Runtime::Ring, false),
         Kind::RawDirect => raw::open(dir, class, work, true),
         Kind::RawBuffered => raw::open(dir, class, work, false),
         Kind::Commitlog => commitlog::open(dir),
@@ -119,7 +127,9 @@ pub(crate) fn read(
 ) -> Result<Option<u64>, Fault> {
     let mut sink = |record: &[u8]| checker.feed(record);
     match kind {
-        Kind::Corelog | Kind::CorelogRing | Kind::CorelogAsked => corelog::read(dir, &mut sink)?,
+        Kind::Corelog | Kind::CorelogRing | Kind::CorelogAsked => {
+            corelog::read(dir, work, &mut sink)?
+        }
         Kind::RawDirect => raw::read(dir, work, true, &mut sink)?,
         Kind::RawBuffered => raw::read(dir, work, false, &mut sink)?,
         Kind::Commitlog => commitlog::read(dir, &mut sink)?,

@@ -1,4 +1,4 @@
-//! raft-engine: entries of a Raft group for each producer, as it wants contiguous indexes of one;
+//! raft-engine: entries of a Raft group for each lane, as it wants contiguous indexes of one;
 //! compression off, as others have none; recycling as it is by default.
 
 use std::path::Path;
@@ -24,7 +24,7 @@ impl MessageExt for Record {
     }
 }
 
-/// Of no producer.
+/// Of no lane.
 const END_GROUP: u64 = u64::MAX;
 
 struct Open {
@@ -46,7 +46,7 @@ pub(super) fn open(dir: &Path, class: Class) -> Result<Box<dyn Log>, Fault> {
 }
 
 impl Log for Open {
-    fn append(&self, producer: u32, _: u64, records: &[&[u8]]) -> Result<(), Fault> {
+    fn append(&self, lane: u32, _: u64, records: &[&[u8]]) -> Result<(), Fault> {
         let entry = |record: &&[u8]| {
             let mut entry = BytesValue::new();
             entry.value = record.to_vec();
@@ -54,7 +54,7 @@ impl Log for Open {
         };
         let entries: Vec<BytesValue> = records.iter().map(entry).collect();
         let mut batch = LogBatch::default();
-        batch.add_entries::<Record>(u64::from(producer) + 1, &entries)?;
+        batch.add_entries::<Record>(u64::from(lane) + 1, &entries)?;
         self.engine.write(&mut batch, self.is_durable)?;
         Ok(())
     }
@@ -75,7 +75,7 @@ impl Log for Open {
 pub(super) fn read(dir: &Path, _: Class, work: Work, sink: Sink<'_>) -> Result<(), Fault> {
     const AT_ONCE: u64 = 1000;
     let engine = engine(dir)?;
-    for group in 1..=u64::from(work.producers) {
+    for group in 1..=u64::from(work.lanes) {
         let end = engine.last_index(group).map_or(0, |last| last + 1);
         let mut next = engine.first_index(group).unwrap_or(0);
         while next < end {
