@@ -231,7 +231,8 @@ impl EngineBuilder {
     /// Gives each shard a journal, which takes the small batches of all its partitions in one write and
     /// one sync. They reach their segments later, many at a time, so they are written twice. Default false.
     ///
-    /// It is for batches below 64 KiB that are spread over many partitions; other batches bypass it.
+    /// It is for batches that are spread over many partitions: durable ones below 64 KiB, and others
+    /// that average below 8 KiB. The rest bypass it.
     /// Acknowledgements mean what they do without it. A new partition gets its directory on first use.
     ///
     /// It may be turned on or off at any start, because every start replays the journals that it finds.
@@ -251,7 +252,7 @@ impl EngineBuilder {
     }
 
     /// A shard uses its journal while more than this many of its partitions receive small batches.
-    /// Default 8: fewer are faster without it.
+    /// Default 8: fewer are faster without it. With 0 it takes every batch that fits.
     pub fn journal_above(mut self, partitions: usize) -> Self {
         self.journal_above = Some(partitions);
         self

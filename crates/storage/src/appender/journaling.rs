@@ -29,6 +29,9 @@ use crate::signal::Promise;
 const BURST_US: u64 = 5_000;
 /// After a burst that fills a write, batches go to the segment for this many microseconds.
 const HOT_US: u64 = 1_000_000;
+/// From this mean batch length on, a write of its own costs less than writing it twice and syncing it,
+/// unless it has to be durable anyway.
+const GAINS_BELOW: usize = 8 << 10;
 
 /// What an appender keeps for its journal.
 pub(super) struct Journaling<A> {
@@ -53,6 +56,8 @@ pub(super) struct Journaling<A> {
     /// A drain was asked for, so that the journal can be used again.
     wants_drain: bool,
     period: u64,
+    /// Moving average of recent batch lengths.
+    mean_bytes: usize,
     burst_bytes: usize,
     burst_us: u64,
     hot_us: Option<u64>,
@@ -65,6 +70,8 @@ impl<A> Journaling<A> {
             (self.burst_us, self.burst_bytes) = (now_us, 0);
         }
         self.burst_bytes += len;
+        let before = if self.mean_bytes == 0 { len } else { self.mean_bytes };
+        self.mean_bytes = (7 * before + len.min(JOURNAL_BATCH_BYTES)) / 8;
         if self.burst_bytes >= JOURNAL_BATCH_BYTES {
             self.hot_us = Some(now_us);
         }
@@ -106,6 +113,7 @@ impl<D: Disk, A> Appender<D, A> {
             awaits_sync: false,
             wants_drain: false,
             period: 0,
+            mean_bytes: 0,
             burst_bytes: 0,
             burst_us: 0,
             hot_us: None,
@@ -183,13 +191,18 @@ impl<D: Disk, A> Appender<D, A> {
             Some(Pending::Append { .. }) if journaling.awaits_room && !self.closing => {
                 return Route::Wait;
             }
-            Some(Pending::Append { batch, .. }) => {
+            Some(Pending::Append { batch, ack, .. }) => {
+                // The margin keeps a partition near the limit from switching back and forth.
+                let gains_below = GAINS_BELOW + if ends_in_journal { GAINS_BELOW / 4 } else { 0 };
+                let gains = journaling.mean_bytes < gains_below
+                    || self.config.enforce_fsync
+                    || *ack == Ack::Durable;
                 let now_us = (lent.now_us)();
                 let is_hot = journaling.hot_us.is_some_and(|at| now_us.abs_diff(at) < HOT_US);
                 let is_held_up = journaling.is_replay || journaling.failure.is_some();
                 let is_small = batch.len() < JOURNAL_BATCH_BYTES && batch.kept_header().is_none();
                 let offer = match is_small && !(is_hot || is_held_up || self.closing) {
-                    true => (lent.offer)(now_us, &mut journaling.period),
+                    true => (lent.offer)(now_us, gains, &mut journaling.period),
                     false => Offer::Decline,
                 };
                 let is_anchored = ends_in_journal

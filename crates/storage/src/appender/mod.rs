@@ -94,7 +94,7 @@ pub(crate) struct Lent<'a, D: Disk> {
     /// The active file is open.
     pub(crate) has_file: bool,
     /// Asks the journal to take a small batch: see `Journal::offer`.
-    pub(crate) offer: &'a dyn Fn(u64, &mut u64) -> Offer,
+    pub(crate) offer: &'a dyn Fn(u64, bool, &mut u64) -> Offer,
 }
 
 /// A stamped batch that is being copied.

@@ -34,10 +34,10 @@ impl<P: Platform> Core<P> {
     fn run(self: &Rc<Self>, step: Step) {
         match step {
             Step::Write(group) => {
-                let position = group.position;
+                let (position, is_durable) = (group.position, group.is_durable);
                 self.io(
                     async move |core, files| files.write(&core.shared, &group).await,
-                    move |core, is_ok| core.state.borrow_mut().wrote(position, is_ok),
+                    move |core, is_ok| core.state.borrow_mut().wrote(position, is_durable, is_ok),
                 );
             }
             Step::Sync(position) => self.io(

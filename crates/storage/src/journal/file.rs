@@ -16,8 +16,8 @@ pub(super) struct Files<F> {
     path: PathBuf,
     /// Locked. Not O_DSYNC, which would make `written` wait for a flush.
     ring: F,
-    /// O_DSYNC, so that storing the head does not sync the ring.
-    head: F,
+    /// O_DSYNC: for the head, and for a group that is to be durable when all before it are.
+    synced: F,
     sequence: Cell<u64>,
 }
 
@@ -41,7 +41,7 @@ impl<F: File> Files<F> {
         ring.sync().await?;
         let how = Open { write: true, dsync: true, ..Open::default() };
         let files =
-            Files { head: shared.open(&path, how).await?, ring, path, sequence: Cell::new(0) };
+            Files { synced: shared.open(&path, how).await?, ring, path, sequence: Cell::new(0) };
         files.store_head(shared, head).await?;
         if let Some(dir) = files.path.parent() {
             shared.platform().disk().sync_dir(dir).await?;
@@ -61,7 +61,7 @@ impl<F: File> Files<F> {
             let slot = if sequence.is_multiple_of(2) { Slot::B } else { Slot::A };
             let bytes = JournalHead { sequence, ..head }.encode();
             let bytes = self.filled(shared, SLOT_LEN, |into| into.copy_from_slice(&bytes)).await;
-            self.head.write_at(bytes, slot.position()).await?;
+            self.synced.write_at(bytes, slot.position()).await?;
             self.sequence.set(sequence);
         }
         Ok(())
@@ -73,12 +73,13 @@ impl<F: File> Files<F> {
         shared: &Shared<P>,
         group: &Group,
     ) -> Result<(), IoError> {
+        let file = if group.is_durable { &self.synced } else { &self.ring };
         let (mut done, len) = (0, align_up(group.len) as usize);
         while done < len {
             let bytes = self.filled(shared, len - done, |into| group.copy(done, into)).await;
             let at = group.at + done as u64;
             done += bytes.as_ref().len();
-            self.ring.write_at(bytes, at).await?;
+            file.write_at(bytes, at).await?;
         }
         Ok(())
     }
@@ -109,7 +110,7 @@ impl<F: File> Files<F> {
     }
 
     pub(super) async fn close(self) -> Result<(), IoError> {
-        let head = self.head.close().await;
-        self.ring.close().await.and(head)
+        let synced = self.synced.close().await;
+        self.ring.close().await.and(synced)
     }
 }

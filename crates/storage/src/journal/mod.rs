@@ -64,7 +64,8 @@ pub struct JournalConfig {
     pub shards: u32,
     /// A random number that producers cannot know.
     pub salt: u64,
-    /// The journal is used while more partitions than this receive small batches. Default 8.
+    /// The journal is used while more partitions than this receive small batches; with 0, for every batch
+    /// that fits. Default 8.
     pub direct_partitions: usize,
 }
 
@@ -113,7 +114,7 @@ pub struct JournalStats {
     pub writes: u64,
     /// Their bytes, with headers and padding. Over `capacity_bytes` this is the number of laps.
     pub bytes_written: u64,
-    /// Syncs begun.
+    /// Syncs begun, including writes that are durable by themselves.
     pub syncs: u64,
     /// Drains that released batches.
     pub drains: u64,
@@ -245,9 +246,10 @@ impl<P: Platform> Journal<P> {
         self.core.state.borrow().stats(self.core.now_us())
     }
 
-    /// Whether it takes a small batch now. `period` is the caller's own, and begins at 0.
-    pub(crate) fn offer(&self, now_us: u64, period: &mut u64) -> Offer {
-        self.core.state.borrow_mut().offer(now_us, period)
+    /// Whether it takes a small batch now. `gains` says that the journal is faster for such a batch.
+    /// `period` is the caller's own, and begins at 0.
+    pub(crate) fn offer(&self, now_us: u64, gains: bool, period: &mut u64) -> Offer {
+        self.core.state.borrow_mut().offer(now_us, gains, period)
     }
 
     /// Calls [`Member::admitted`] when an offer would not be answered with [`Offer::Wait`].

@@ -47,6 +47,8 @@ pub(super) struct Group {
     pub(super) at: u64,
     /// Bytes, without padding.
     pub(super) len: u64,
+    /// Its write makes it durable. Until it is dispatched: every record wants that.
+    pub(super) is_durable: bool,
     header: [u8; journal_group::LEN],
     records: Vec<([u8; journal_record::LEN], Bytes)>,
 }
@@ -57,6 +59,7 @@ impl Group {
             position,
             at: JOURNAL_RING_AT + position % head.size,
             len: journal_group::LEN as u64,
+            is_durable: true,
             header: [0; _],
             records: Vec::with_capacity(records),
         }
@@ -149,6 +152,7 @@ impl Ring {
         let header = self.head.record_header(position + self.open.len, incarnation, batch);
         self.open.records.push((header, bytes.clone()));
         self.open.len += len;
+        self.open.is_durable &= urgency.ack == Ack::Durable;
         self.unwritten.push_back((position, receipt));
         let is_due = self.open.len >= urgency.flush_bytes;
         match if is_due { urgency.ack.max(Ack::Written) } else { urgency.ack } {
@@ -182,9 +186,11 @@ impl Ring {
     }
 
     /// True if the open group is waited for and nothing is on its way, so more would gather in vain.
+    /// One that only durable appends wait for lets a sync end first: then it needs none of its own.
     pub(super) fn is_cut_due(&self) -> bool {
+        let behind = if self.open.is_durable { self.synced } else { self.written };
         self.write_below > self.open.position
-            && self.written == self.open.position
+            && behind == self.open.position
             && !self.open.records.is_empty()
     }
 
@@ -200,14 +206,19 @@ impl Ring {
     pub(super) fn next_write(&mut self) -> Option<Group> {
         let mut group = self.queued.pop_front_if(|_| self.flying.len() < WRITES_MAX)?;
         group.header = self.head.group_header(group.position, group.len as u32, self.synced);
+        group.is_durable &= self.synced == group.position;
         let next = self.head.next_group(group.position + group.len);
         self.flying.push_back((group.position, next, false));
         Some(group)
     }
 
-    pub(super) fn wrote(&mut self, position: u64) {
+    pub(super) fn wrote(&mut self, position: u64, is_durable: bool) {
         let write = self.flying.iter_mut().find(|write| write.0 == position);
-        write.expect("the group was in flight").2 = true;
+        let (_, next, has_landed) = write.expect("the group was in flight");
+        *has_landed = true;
+        if is_durable {
+            self.synced = *next;
+        }
         while let Some((_, next, _)) = self.flying.pop_front_if(|write| write.2) {
             self.written = next;
         }

@@ -25,7 +25,7 @@ use crate::batch::Ack;
 use crate::canary::{self, Canary};
 
 /// Drains that the journal runs at a time.
-const DRAINS_MAX: usize = 32;
+const DRAINS_MAX: usize = 64;
 /// The journal syncs, stores its head and looks for a stall this often.
 pub(super) const TICK: Duration = Duration::from_secs(1);
 /// Ticks without progress after which waiting appends go to their segments.
@@ -169,8 +169,9 @@ impl State {
         ring.has_space() && !ring.is_backed_up() && !is_paced
     }
 
-    pub(super) fn offer(&mut self, now_us: u64, period: &mut u64) -> Offer {
-        let is_wanted = self.activity.count(now_us, period) > self.direct_partitions;
+    pub(super) fn offer(&mut self, now_us: u64, gains: bool, period: &mut u64) -> Offer {
+        let is_wanted = self.direct_partitions == 0
+            || (gains && self.activity.count(now_us, period) > self.direct_partitions);
         match &self.ring {
             Some(ring) if is_wanted && self.is_active() => match self.has_room(ring) {
                 true => Offer::Take,
@@ -230,6 +231,7 @@ impl State {
         if let Some(group) = ring.next_write() {
             self.busy.writes += 1;
             self.counts.writes += 1;
+            self.counts.syncs += u64::from(group.is_durable);
             self.counts.bytes_written += corelog_io::align_up(group.len);
             return Some(Step::Write(group));
         }
@@ -315,10 +317,10 @@ impl State {
         self.busy.writes == 0 && !self.busy.syncing && !self.busy.gathering
     }
 
-    pub(super) fn wrote(&mut self, position: u64, has_landed: bool) {
+    pub(super) fn wrote(&mut self, position: u64, is_durable: bool, has_landed: bool) {
         self.busy.writes -= 1;
         if has_landed {
-            self.ring().wrote(position);
+            self.ring().wrote(position, is_durable);
             self.idle_ticks = 0;
         }
     }

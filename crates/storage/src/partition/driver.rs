@@ -125,7 +125,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
             ceiling_us: clock.ceiling_us(),
             room: self.shared.has_room(),
             has_file: self.file.borrow().is_some(),
-            offer: &|now_us, period| self.link().journal.offer(now_us, period),
+            offer: &|now_us, gains, period| self.link().journal.offer(now_us, gains, period),
         };
         let action = self.appender.borrow_mut().next(&lent);
         if let Some(wall_us) = wall_us.get() {
