@@ -6,8 +6,8 @@ use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
 use corelog_format::{
-    ClockRecord, INCOMPLETE_BACKUP_FILE, Manifest, OFFSET_RECORD_LEN, OffsetRecord, OffsetTable,
-    SLOT_LEN, SlotError,
+    ClockRecord, INCOMPLETE_BACKUP_FILE, JOURNAL_DIR, Manifest, OFFSET_RECORD_LEN, OffsetRecord,
+    OffsetTable, SLOT_LEN, SlotError,
 };
 
 use crate::failure::{Shown, is_missing};
@@ -270,8 +270,10 @@ pub(crate) fn home(path: &Path) -> Option<Home> {
     let clock =
         Stored::read(&path.join("clock"), 1 << 20, |_| SLOT_LEN, pick, |clock| clock.sequence);
     let catalog_bytes = about("catalog.redb").map(|about| about.len());
-    let is_engines =
-        lock != Lock::Missing || catalog_bytes.is_some() || !matches!(clock, Stored::Missing);
+    let is_engines = lock != Lock::Missing
+        || catalog_bytes.is_some()
+        || about(JOURNAL_DIR).is_some()
+        || !matches!(clock, Stored::Missing);
     let incomplete = IncompleteBackup::at(path);
     (is_engines || incomplete.is_some()).then(|| {
         // A backup gets its catalog last, so a missing one is no separate finding.

@@ -9,7 +9,9 @@ use std::ffi::OsStr;
 use std::fs::{DirEntry, FileType};
 use std::path::{Path, PathBuf};
 
-use corelog_format::{FileKind, INCOMPLETE_BACKUP_FILE, parse_file_name, parse_gap_file_name};
+use corelog_format::{
+    FileKind, INCOMPLETE_BACKUP_FILE, JOURNAL_DIR, parse_file_name, parse_gap_file_name,
+};
 
 use crate::failure::{Failure, Shown};
 use crate::source::input::{self, Input, Spool};
@@ -207,7 +209,8 @@ impl Found {
 
     /// A directory that was named: any level of a data directory, or any place with segments.
     fn directory(&mut self, dir: &Path) -> Result<(), Failure> {
-        if KNOWN_IN_DATA.iter().any(|name| dir.join(name).exists()) {
+        let has_journals = [LEVELS[0], JOURNAL_DIR].iter().all(|name| dir.join(name).is_dir());
+        if has_journals || KNOWN_IN_DATA.iter().any(|name| dir.join(name).exists()) {
             self.homes.extend(std::fs::canonicalize(dir));
         }
         if let Some(level) = LEVELS.iter().find(|level| dir.join(level).is_dir()) {

@@ -74,6 +74,11 @@ impl Data {
         }
         journal.push(99, &batch(3, 0, 5, &[b"deleted".to_vec()]));
         journal.head.synced = synced * 4096;
+        let catalog = redb::Database::create(scratch.path().join("catalog.redb")).unwrap();
+        let write = catalog.begin_write().unwrap();
+        let meta = redb::TableDefinition::<&str, u64>::new("meta");
+        write.open_table(meta).unwrap().insert("version", 4).unwrap();
+        write.commit().unwrap();
         let data = Data { scratch, log, journal };
         data.store();
         data
@@ -243,6 +248,8 @@ fn ls_and_verify_label_the_backlog() {
     let row: Vec<_> = table.lines().last().unwrap().split_whitespace().collect();
     assert_eq!([row[0], row[1], row[5], row[9]], ["4", "9", "3", "journal"]);
     assert!(data.run(&["verify"], "", 0).out.contains("offsets 4 to 9 only in the journal"));
+    fs::remove_file(data.scratch.path().join("catalog.redb")).unwrap();
+    assert!(data.run(&["verify"], "", 1).out.contains("0.journal: journal, not closed, 5 records"));
 }
 
 #[test]
@@ -294,9 +301,16 @@ fn commands_that_read_only_segments_say_what_they_leave_out() {
 fn a_named_segment_is_shown_as_without_a_journal() {
     let (data, log) = (Data::new(5), format!("{PARTITION}/00000000000000000000.log"));
     let outputs = || {
-        [&["ls"][..], &["ls", "--json"], &["show"], &["verify"], &["verify", "--json"], &["hex"]]
-            .map(|args| data.run(args, &log, 0))
-            .map(|ran| (ran.out, ran.err))
+        [
+            &["ls"][..],
+            &["ls", "--json"],
+            &["show"],
+            &["verify"],
+            &["verify", "--json"],
+            &["hex", "--at=0"],
+        ]
+        .map(|args| data.run(args, &log, 0))
+        .map(|ran| (ran.out, ran.err))
     };
     let with = outputs();
     fs::remove_dir_all(data.scratch.path().join("journal")).unwrap();
@@ -309,8 +323,8 @@ fn the_wrong_command_names_the_right_one() {
     let data = Data::new(5);
     data.scratch.file("copy.log", &data.journal.file());
     for path in ["journal/0.journal", "journal", "copy.log"] {
-        for command in ["ls", "show", "verify", "hex", "stats", "follow", "repair"] {
-            let err = data.run(&[command], path, 2).err;
+        for command in ["ls", "show", "verify", "hex --at=0", "stats", "follow", "repair"] {
+            let err = data.run(&Vec::from_iter(command.split(' ')), path, 2).err;
             assert!(err.contains("use corelog-dump journal"), "{command} {path}: {err}");
         }
     }

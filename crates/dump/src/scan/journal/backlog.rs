@@ -127,7 +127,11 @@ fn walk_from_mark(
                 return Ok(());
             }
             let walked = walk_from(source, known, start, &mut |event| {
-                let Event::Batch { batch, .. } = event else { return Ok(Flow::Stop) };
+                let Event::Batch { batch, .. } = event else { return Ok(Flow::Continue) };
+                // The walk resumes after damage; recovery does not.
+                if batch.header().base_offset != *end {
+                    return Ok(Flow::Stop);
+                }
                 *end = batch.header().end_offset().unwrap_or(u64::MAX);
                 Ok(Flow::Continue)
             });
