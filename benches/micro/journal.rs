@@ -100,7 +100,7 @@ enum Step {
     Clean,
     /// Appends until the journal is nearly full, and is killed.
     Kill,
-    /// Opens them lazily, polls, and waits until all are recovered.
+    /// Opens them lazily, polls, and waits until the journals are replayed.
     Recover,
     /// Creates and fills the partitions.
     Write,
@@ -315,7 +315,7 @@ impl Bench<'_> {
             Ok((killed, recovered))
         })?;
         for (name, what, reach) in
-            [("served", "first request served", "1 x"), ("recovered", "all recovered", "")]
+            [("served", "first request served", "1 x"), ("recovered", "journals replayed", "")]
         {
             let baseline = "clean open without the journal";
             let new = |row: Row| row.unit(Unit::Ms).beside(baseline, Ratio::Times).reach(reach);
@@ -331,7 +331,8 @@ impl Bench<'_> {
     }
 
     fn scale(&mut self) -> Result<(), Failed> {
-        let (few, all) = (self.args.partitions, 10 * self.args.partitions);
+        let few = self.run.pick(self.args.partitions, 10);
+        let all = 10 * few;
         self.run.fresh_dir(0)?;
         self.run.place.need_space(u64::from(all) * PARTITION_BYTES, Some("--partitions"))?;
         let side = |partitions| -> Result<child::Told, Failed> {

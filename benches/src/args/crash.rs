@@ -53,8 +53,13 @@ pub(crate) struct CrashArgs {
           value_parser = clap::value_parser!(u16).range(1..=1024))]
     in_flight: u16,
 
-    /// Messages per batch, or a range A..B
-    #[arg(long, value_name = "N|A..B", default_value = "1..20")]
+    /// Messages per batch, or a range A..B; with --journal the default is 1..8
+    #[arg(
+        long,
+        value_name = "N|A..B",
+        default_value = "1..20",
+        default_value_if("journal", "true", "1..8")
+    )]
     batch_messages: Span<u32>,
 
     /// Payload bytes per message, or a range A..B
