@@ -80,7 +80,7 @@ fn a_journal_that_took_nothing_is_doubted() {
 fn killed_writers_leave_batches_to_replay_and_lose_none() {
     let dir = dir("journal-crash");
     let flags = "crash --lives 2 --batches 300 --shards 1 --json out.json";
-    let printed = ran(&dir, &format!("{flags} {JOURNAL} --dir here"), 0);
+    let printed = ran(&dir, &format!("{flags} --journal --journal-bytes 8MiB --dir here"), 0);
     assert!(printed.contains("batches replayed from the journal"), "{printed}");
     let result = json(&dir.join("out.json"));
     as_its_schema_says("crash", &result);
