@@ -71,6 +71,10 @@ async fn front(world: &World, partition: usize) {
     }
     // What could not be removed stays until the next opening.
     segments.retain(|(first, _)| *first >= marks.start());
+    // A failed roll may leave an empty file. Journaled appends do not complete the roll.
+    if world.params.journal && world.allowed.borrow().has_causes() {
+        segments.pop_if(|(_, len)| *len == 0);
+    }
     let now_us = world.platform().clock().now_us().saturating_sub(PASS_US);
     if told && let Some(first) = part.oracle.borrow().overdue(&segments, now_us) {
         world.fail(format!(

@@ -318,6 +318,9 @@ fn judge_damage(world: &World, partition: usize, report: &OpenReport) {
                 oracle.borrow_mut().harmed(*segment, *position..u64::MAX);
             }
             OpenDamage::Journal if world.parts[partition].in_doubt.get() => {}
+            OpenDamage::JournaledBatches { start, end } if lied => {
+                oracle.borrow_mut().replayed_after(*start..*end);
+            }
             _ if lied => {}
             _ => world.fail(format!("partition {partition}: no disk lied, but {}", told(report))),
         }

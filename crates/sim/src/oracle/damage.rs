@@ -77,6 +77,13 @@ impl Oracle {
         self.damage.journaled.push(offsets);
     }
 
+    /// Replay has left a gap before the journal's batches. That is allowed where the log could be cut.
+    pub(crate) fn replayed_after(&mut self, gap: Range<u64>) {
+        if self.damage.cut_from.is_some_and(|from| from <= gap.start) {
+            self.damage.journaled.push(gap);
+        }
+    }
+
     /// That damage was reported as a loss of unknown victims, or looks like a torn write.
     pub(crate) fn may_end_at_journal_loss(&mut self) {
         self.damage.ends_at_journal_loss = true;
