@@ -3,6 +3,7 @@
 mod append;
 mod common;
 mod fault;
+mod journal;
 mod offsets;
 mod read;
 mod recover;

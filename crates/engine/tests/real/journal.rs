@@ -1,0 +1,362 @@
+//! The journal: turned on and off, replayed, lost, backed up, and outliving its partitions.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+use std::{fs, thread};
+
+use corelog::error::{AppendError, OpenError, PollError, storage};
+use corelog::machine::Runtime;
+use corelog::stats::OpenDamage;
+use corelog::streams::rebuild_catalog;
+use corelog::{Ack, Client, PartitionId, Poll, TopicConfig};
+use corelog_format::{BATCH_HEADER_LEN, JOURNAL_RING_AT};
+
+use crate::chosen;
+use crate::ledger::*;
+use crate::support::*;
+
+/// What a kill leaves of two shards and four partitions, each with three batches only in a journal.
+fn crashed(name: &str) -> (PathBuf, Ledger) {
+    let (dir, mut ledger) = (fresh_dir(name).join("data"), Ledger::default());
+    let (_engine, client) = open_with(journaled(&dir, 2), 4);
+    ledger.append(&client, &parts(4), 3, 100);
+    assert_eq!(journals(&client, |stats| stats.batches), 12);
+    (crash_image(&client, &dir, "crashed"), ledger)
+}
+
+fn journal_files(dir: &Path) -> Vec<String> {
+    names(&dir.join("journal"), "")
+}
+
+/// The closed directory is one that releases without a journal read whole.
+fn assert_plain(dir: &Path, ledger: &Ledger) {
+    assert_eq!((catalog_version(dir), dir.join("journal").exists()), (3, false));
+    for (id, sent) in &ledger.0 {
+        let segment = partition_dir(dir, *id).join(format!("{:020}.log", 0));
+        let bytes: usize = sent.iter().map(|sent| sent.bytes.len()).sum();
+        assert_eq!(fs::metadata(segment).unwrap().len(), bytes as u64, "{id}");
+    }
+    let (_engine, client) = reopened(dir, 1);
+    ledger.check(&client);
+}
+
+#[test]
+fn without_the_option_there_is_no_new_file_or_version() {
+    let (dir, mut ledger) = (fresh_dir("journal_off").join("data"), Ledger::default());
+    let builder = builder(&dir, 2).journal_bytes(JOURNAL_BYTES).journal_above(0);
+    let (engine, client) = open_with(builder, 3);
+    assert!(partition_dir(&dir, part(2)).join("manifest").exists());
+    ledger.append(&client, &parts(2), 2, 100);
+    let shards = client.stats_blocking().unwrap().shards;
+    assert!(shards.iter().all(|shard| shard.journal.is_none() && shard.deferred == 0));
+    let known = ["LOCK", "catalog.redb", "catalog.reserve", "streams", "trash"];
+    let found = names(&dir, "");
+    assert!(found.iter().all(|name| known.contains(&name.as_str())), "{found:?}");
+    engine.close_blocking().unwrap();
+    assert_plain(&dir, &ledger);
+}
+
+#[test]
+fn enabling_and_disabling_after_a_clean_close_loses_nothing() {
+    let (dir, mut ledger) = (fresh_dir("journal_toggle").join("data"), Ledger::default());
+    let (engine, client) = open_with(builder(&dir, 2), 4);
+    ledger.append(&client, &parts(4), 2, 100);
+    engine.close_blocking().unwrap();
+    for is_on in [true, true, false, true, false] {
+        let (engine, client) = open(journaled(&dir, 2).journal(is_on).strict_directories(true));
+        assert!(engine.opened().not_clean.is_empty(), "{:?}", engine.opened());
+        ledger.append(&client, &parts(4), 2, 100);
+        assert_eq!(journals(&client, |stats| stats.batches), if is_on { 8 } else { 0 });
+        ledger.check(&client);
+        engine.close_blocking().unwrap();
+        match is_on {
+            true => assert_eq!((catalog_version(&dir), journal_files(&dir).len()), (4, 2)),
+            false => assert_plain(&dir, &ledger),
+        }
+    }
+}
+
+#[test]
+fn enabling_after_a_crash_loses_nothing() {
+    let (dir, mut ledger) = (fresh_dir("journal_enable").join("data"), Ledger::default());
+    let (_engine, client) = open_with(builder(&dir, 2), 4);
+    ledger.append(&client, &parts(4), 2, 100);
+    let dir = crash_image(&client, &dir, "plain");
+    let (_engine, client) = open(journaled(&dir, 2));
+    ledger.append(&client, &parts(4), 2, 100);
+    let (engine, client) = open(journaled(&crash_image(&client, &dir, "journaled"), 2));
+    assert_eq!(replayed(&engine), 8);
+    ledger.check(&client);
+}
+
+#[test]
+fn disabling_after_a_crash_replays_and_restores_version_3() {
+    let (dir, mut ledger) = crashed("journal_disable");
+    assert_eq!(catalog_version(&dir), 4);
+    let (engine, client) = open(builder(&dir, 2).strict_directories(true));
+    assert_eq!((replayed(&engine), dir.join("journal").exists()), (12, false));
+    ledger.append(&client, &parts(4), 1, 100);
+    engine.close_blocking().unwrap();
+    assert_plain(&dir, &ledger);
+}
+
+#[test]
+fn another_shard_count_and_a_smaller_journal_replay_everything() {
+    let (mut dir, mut ledger) = crashed("journal_shards");
+    let mut pending = 12;
+    // The batches of the second run would not fit into the journal of the third.
+    for (shards, bytes, len) in [(3, 1 << 20, 100), (1, 4 << 20, 30_000), (2, 256 << 10, 100)] {
+        let (engine, client) = open(journaled(&dir, shards).journal_bytes(bytes + 100));
+        assert_eq!((replayed(&engine), journal_files(&dir).len()), (pending, shards));
+        let len_on_disk = fs::metadata(dir.join("journal/0.journal")).unwrap().len();
+        assert_eq!(len_on_disk, JOURNAL_RING_AT + bytes as u64);
+        for _ in 0..3 {
+            ledger.append(&client, &parts(4), 1, len);
+            // Not a burst, which would bypass the journal.
+            thread::sleep(Duration::from_millis(6));
+        }
+        ledger.check(&client);
+        pending = journals(&client, |stats| stats.batches);
+        assert_eq!(pending, 12);
+        dir = crash_image(&client, &dir, &format!("{shards}-shards"));
+    }
+    let (_engine, client) = open(builder(&dir, 1));
+    ledger.check(&client);
+}
+
+#[test]
+fn several_laps_are_served_and_drained_by_a_close() {
+    let (dir, mut ledger) = (fresh_dir("journal_laps").join("data"), Ledger::default());
+    let (engine, client) = open_with(journaled(&dir, 1).journal_bytes(256 << 10), 16);
+    while journals(&client, |stats| stats.bytes_written / stats.capacity_bytes) < 5 {
+        ledger.append(&client, &parts(16), 1, 2_000);
+        assert!(ledger.0[&P].len() < 200, "the journal is not used");
+    }
+    assert!(journals(&client, |stats| stats.drains) >= 16);
+    ledger.check(&client);
+    engine.close_blocking().unwrap();
+    reopened(&dir, 1).0.close_blocking().unwrap();
+    assert_plain(&dir, &ledger);
+}
+
+/// The partitions of the first of two shards, and those of the second.
+fn by_shard() -> (Vec<PartitionId>, Vec<PartitionId>) {
+    parts(4).into_iter().partition(|id| id.owner(2) == 0)
+}
+
+fn assert_read_only(client: &Client, ids: &[PartitionId]) {
+    for id in ids {
+        let error = client.append_blocking(*id, batch(0, 1, 1), Ack::Durable).unwrap_err();
+        assert!(
+            matches!(error, AppendError::Storage(storage::AppendError::Poisoned(_))),
+            "{error}"
+        );
+        let text = error.to_string();
+        assert!(text.contains("0.journal") && text.contains("journal/accept-loss"), "{text}");
+        assert!(poll_all(client, *id, 0, 1 << 20).is_empty());
+    }
+}
+
+#[test]
+fn a_missing_journal_makes_its_partitions_read_only_until_the_loss_is_accepted() {
+    let ((dir, mut ledger), (victims, others)) = (crashed("journal_missing"), by_shard());
+    fs::remove_file(dir.join("journal/0.journal")).unwrap();
+    ledger.0.retain(|id, _| others.contains(id));
+    for (shards, is_on) in [(2, true), (3, true), (1, false)] {
+        let (engine, client) = open(journaled(&dir, shards).journal(is_on));
+        let in_doubt = engine.opened().not_clean.iter().filter_map(|(id, report)| {
+            report.as_ref().unwrap().damage.contains(&OpenDamage::Journal).then_some(*id)
+        });
+        assert_eq!(in_doubt.collect::<Vec<_>>(), victims);
+        assert_read_only(&client, &victims);
+        ledger.append(&client, &others, 1, 100);
+        ledger.check(&client);
+    }
+    fs::create_dir(dir.join("journal/accept-loss")).unwrap();
+    let (_engine, client) = open(journaled(&dir, 2));
+    assert_eq!(journal_files(&dir), ["0.journal", "1.journal"], "the marker is used up");
+    ledger.append(&client, &parts(4), 1, 100);
+    assert_eq!(journals(&client, |stats| stats.batches), 4);
+    ledger.check(&client);
+}
+
+#[test]
+fn a_missing_journal_that_is_put_back_loses_nothing() {
+    let (dir, mut ledger) = crashed("journal_put_back");
+    fs::rename(dir.join("journal"), dir.with_file_name("away")).unwrap();
+    let (engine, client) = open(journaled(&dir, 2));
+    assert_read_only(&client, &by_shard().0);
+    drop(engine);
+    fs::rename(dir.with_file_name("away"), dir.join("journal")).unwrap();
+    let (_engine, client) = open(journaled(&dir, 2));
+    ledger.append(&client, &parts(4), 1, 100);
+    ledger.check(&client);
+}
+
+#[test]
+fn a_rotten_batch_is_corrupt_and_its_journal_is_quarantined() {
+    let ((dir, mut ledger), victim) = (crashed("journal_rot"), by_shard().0[0]);
+    let (path, sent) = (dir.join("journal/0.journal"), ledger.0.remove(&victim).unwrap());
+    let (mut bytes, frames) = (fs::read(&path).unwrap(), &sent[1].bytes[BATCH_HEADER_LEN..]);
+    let at = bytes.windows(frames.len()).position(|found| found == frames).unwrap();
+    bytes[at + frames.len() - 1] ^= 1;
+    fs::write(&path, &bytes).unwrap();
+    let (_engine, client) = open(journaled(&dir, 2));
+    let error = client.poll_blocking(victim, Poll::offset(1)).map(drop).unwrap_err();
+    let PollError::Storage(storage::PollError::Corrupt { resume_offset, .. }) = error else {
+        panic!("{error}");
+    };
+    assert_eq!(resume_offset, Some(2));
+    assert_same(victim, &sent[2..], &poll_all(&client, victim, 2, 1 << 20));
+    assert_eq!(
+        client.append_blocking(victim, batch(0, 1, 1), Ack::Durable).unwrap().base_offset,
+        3
+    );
+    ledger.check(&client);
+    let quarantine = dir.join("journal/quarantine");
+    let [kept] = &names(&quarantine, "")[..] else { panic!("one journal is damaged") };
+    assert!(fs::read(quarantine.join(kept)).unwrap() == bytes);
+}
+
+#[test]
+fn a_catalog_older_than_the_journal_is_refused_until_it_is_rebuilt() {
+    for is_deleted in [false, true] {
+        let dir = fresh_dir(&format!("journal_old_catalog_{is_deleted}")).join("data");
+        open_with(journaled(&dir, 1), 1).0.close_blocking().unwrap();
+        let old = fs::read(dir.join("catalog.redb")).unwrap();
+        let (_engine, client) = open_with(journaled(&dir, 1), 1);
+        let (mut ledger, newer) = (Ledger::default(), PartitionId::new(0, 1, 0));
+        ledger.append(&client, &[P, newer], 2, 100);
+        if is_deleted {
+            client.catalog().delete_topic(0, 1).wait().unwrap();
+            eventually(|| names(&dir.join("trash"), "").is_empty());
+            ledger.0.remove(&newer);
+        }
+        let dir = crash_image(&client, &dir, "crashed");
+        fs::write(dir.join("catalog.redb"), old).unwrap();
+        let journal = fs::read(dir.join("journal/0.journal")).unwrap();
+        for is_on in [true, false] {
+            let error = journaled(&dir, 1).journal(is_on).open().map(drop).unwrap_err();
+            assert!(matches!(error, OpenError::CatalogOlderThanJournal { .. }), "{error}");
+            assert!(error.to_string().contains("0.journal"), "{error}");
+        }
+        assert!(fs::read(dir.join("journal/0.journal")).unwrap() == journal);
+        rebuild_catalog(&dir, TopicConfig::default()).unwrap();
+        let (_engine, client) = open(journaled(&dir, 1));
+        ledger.check(&client);
+    }
+}
+
+#[test]
+fn a_rebuilt_catalog_gets_the_journaled_batches() {
+    for is_started_first in [false, true] {
+        let (dir, mut ledger) = crashed(&format!("journal_rebuild_{is_started_first}"));
+        fs::remove_file(dir.join("catalog.redb")).unwrap();
+        if is_started_first {
+            drop(journaled(&dir, 2).open());
+        }
+        assert_eq!(rebuild_catalog(&dir, TopicConfig::default()).unwrap().topics.len(), 1);
+        let (engine, client) = open(journaled(&dir, 2).strict_directories(true));
+        assert_eq!(replayed(&engine), 12, "started first: {is_started_first}");
+        ledger.append(&client, &parts(4), 1, 100);
+        ledger.check(&client);
+    }
+}
+
+#[test]
+fn a_backup_holds_journaled_batches_and_opens_without_a_journal() {
+    let (dir, mut ledger) = (fresh_dir("journal_backup").join("data"), Ledger::default());
+    let (_engine, client) = open_with(journaled(&dir, 2), 5);
+    ledger.append(&client, &parts(4), 3, 100);
+    assert_eq!(journals(&client, |stats| stats.backlog_partitions as u64), 4);
+    assert!(client.backup(dir.join("journal/backup")).wait().is_err());
+    let report = client.backup(dir.with_file_name("backup")).wait().unwrap();
+    let mut saved = ledger.clone();
+    saved.0.insert(part(4), Vec::new());
+    ledger.append(&client, &parts(5), 1, 100);
+    ledger.check(&client);
+    assert_eq!(report.partitions, 5);
+    assert_plain(&report.path, &saved);
+}
+
+#[test]
+fn purged_and_deleted_backlogs_are_released_and_never_replayed() {
+    let (dir, mut ledger) = (fresh_dir("journal_purge").join("data"), Ledger::default());
+    let (_engine, client) = open_with(journaled(&dir, 1), 2);
+    (0..2).for_each(|_| create_topic(&client, TopicConfig::default()));
+    let (deleted, kept) = (PartitionId::new(0, 1, 0), PartitionId::new(0, 2, 0));
+    // The partition that stays keeps the records of the others in the journal.
+    ledger.append(&client, &[kept, part(0), part(1), deleted], 3, 100);
+    client.catalog().purge_topic(0, 0).wait().unwrap();
+    client.catalog().delete_topic(0, 1).wait().unwrap();
+    assert_eq!(journals(&client, |stats| stats.backlog_partitions as u64), 1);
+    ledger.0.remove(&deleted);
+    ledger.0.extend(parts(2).into_iter().map(|id| (id, Vec::new())));
+    ledger.append(&client, &[P], 1, 100);
+    eventually(|| names(&dir.join("trash"), "").is_empty());
+    let dir = crash_image(&client, &dir, "crashed");
+    let (engine, client) = open(journaled(&dir, 1).strict_directories(true));
+    assert_eq!((replayed(&engine), engine.opened().partitions), (4, 3));
+    assert!(!partition_dir(&dir, deleted).exists() && engine.opened().unlisted.is_empty());
+    assert_eq!(journal_files(&dir), ["0.journal"]);
+    ledger.check(&client);
+}
+
+#[test]
+fn a_replica_replays_the_journals_that_it_finds() {
+    let (dir, _) = crashed("journal_replica");
+    let (_engine, client) = open(builder(&dir, 1).replica(true).open_lazily(true));
+    assert!(!dir.join("journal").exists());
+    assert_eq!(client.log(P).bounds().wait().unwrap().end, 3);
+}
+
+#[test]
+fn invalid_settings_are_named_before_anything_is_created() {
+    let dir = fresh_dir("journal_invalid");
+    let sized = |bytes: usize| (journaled(&dir, 1).journal_bytes(bytes), "256 KiB");
+    let sizes = [0, (256 << 10) - 1, (4 << 30) + 1, usize::MAX].map(sized);
+    for (builder, hint) in sizes.into_iter().chain([(journaled(&dir, 1).replica(true), "replica")])
+    {
+        let error = builder.open().map(drop).unwrap_err();
+        let text = error.to_string();
+        assert!(matches!(error, OpenError::Limit(_)), "{text}");
+        assert!(text.contains("journal") && text.contains(hint), "{text}");
+        assert!(!dir.exists());
+    }
+}
+
+#[test]
+fn no_thread_or_descriptor_outlives_the_engine() {
+    let name = "journal::no_thread_or_descriptor_outlives_the_engine";
+    let Some(dir) = in_child(name, &["env"]) else { return };
+    let entries = |path| fs::read_dir(path).unwrap().flatten().map(|entry| entry.path());
+    let files = || {
+        let targets = entries("/proc/self/fd").filter_map(|number| fs::read_link(number).ok());
+        targets.filter(|target| target.starts_with(&dir)).count()
+    };
+    let threads = |of_shards: bool| {
+        let is_meant = |name: &String| {
+            let kind = name.strip_prefix("corelog-");
+            kind.is_some_and(|kind| kind.starts_with(char::is_numeric) == of_shards)
+        };
+        let name = |task: PathBuf| fs::read_to_string(task.join("comm")).ok();
+        entries("/proc/self/task").filter_map(name).filter(is_meant).count()
+    };
+    open_with(journaled(&dir, 2), 8).0.close_blocking().unwrap();
+    let mut ledger = Ledger::default();
+    for round in 0..6 {
+        let (engine, client) = open(journaled(&dir, 2).journal(round < 4).open_lazily(round > 1));
+        ledger.append(&client, &parts(round + 1), 1, 100);
+        assert!(files() > 0 && threads(false) > 0 && threads(true) > 0);
+        match round % 2 {
+            0 => engine.close_blocking().unwrap(),
+            _ => drop(engine),
+        }
+        assert_eq!(files(), 0, "round {round}");
+        eventually(|| threads(false) == 0);
+    }
+    // On a busy machine a glommio executor may sleep through its start. It is replaced, and its two
+    // threads stay: see `leaks`. This allows that for 4 of the 14 starts.
+    let abandoned = if chosen::runtime() == Runtime::Glommio { 2 * 4 } else { 0 };
+    eventually(|| threads(true) <= abandoned);
+}

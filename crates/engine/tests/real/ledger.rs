@@ -1,0 +1,109 @@
+//! For the tests of the journal and of lazy opening: acknowledged batches, and images of a crash.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::{Duration, Instant};
+use std::{fs, thread};
+
+use corelog::stats::JournalStats;
+use corelog::{Ack, Client, Engine, EngineBuilder, PartitionId, TopicConfig};
+use redb::{ReadableDatabase, TableDefinition};
+
+use crate::support::{P, Sent, assert_same, batch, builder, create_topic, poll_all};
+
+pub(crate) const JOURNAL_BYTES: usize = 512 << 10;
+
+/// An engine that journals every small batch.
+pub(crate) fn journaled(dir: &Path, shards: usize) -> EngineBuilder {
+    builder(dir, shards).journal(true).journal_bytes(JOURNAL_BYTES).journal_above(0)
+}
+
+pub(crate) fn open(builder: EngineBuilder) -> (Engine, Client) {
+    let engine = builder.open().unwrap();
+    let client = engine.client();
+    (engine, client)
+}
+
+/// Opens the engine, and creates its next topic.
+pub(crate) fn open_with(builder: EngineBuilder, partitions: u32) -> (Engine, Client) {
+    let (engine, client) = open(builder);
+    create_topic(&client, TopicConfig { partitions, ..TopicConfig::default() });
+    (engine, client)
+}
+
+/// A partition of the first topic.
+pub(crate) fn part(partition: u32) -> PartitionId {
+    PartitionId { partition, ..P }
+}
+
+pub(crate) fn parts(count: u32) -> Vec<PartitionId> {
+    (0..count).map(part).collect()
+}
+
+/// The batches that were acknowledged as durable.
+#[derive(Default, Clone)]
+pub(crate) struct Ledger(pub(crate) BTreeMap<PartitionId, Vec<Sent>>);
+
+impl Ledger {
+    /// Appends `rounds` batches of one message to each of `ids`.
+    pub(crate) fn append(&mut self, client: &Client, ids: &[PartitionId], rounds: u64, len: usize) {
+        for _ in 0..rounds {
+            let send = |id: &PartitionId| {
+                let bytes = batch(fastrand::u32(..).into(), 1, len);
+                (*id, client.append(*id, bytes.clone(), Ack::Durable), bytes)
+            };
+            for (id, call, bytes) in ids.iter().map(send).collect::<Vec<_>>() {
+                let (appended, sent) = (call.wait().unwrap(), self.0.entry(id).or_default());
+                assert_eq!(appended.base_offset, sent.len() as u64, "{id}");
+                sent.push(Sent { bytes, appended });
+            }
+        }
+    }
+
+    /// Each partition holds exactly its batches.
+    pub(crate) fn check(&self, client: &Client) {
+        for (id, sent) in &self.0 {
+            assert_same(*id, sent, &poll_all(client, *id, 0, 1 << 20));
+        }
+    }
+}
+
+/// A figure of the journals, summed over the shards.
+pub(crate) fn journals(client: &Client, figure: impl Fn(JournalStats) -> u64) -> u64 {
+    client.totals_blocking().unwrap().shards.iter().filter_map(|s| s.journal).map(figure).sum()
+}
+
+/// Batches that the startup took from journals.
+pub(crate) fn replayed(engine: &Engine) -> u64 {
+    let reports = engine.opened().not_clean.iter().map(|(_, report)| report.as_ref().unwrap());
+    reports.map(|report| report.replayed_batches).sum()
+}
+
+/// Copies the directory of an idle engine, which gives what a kill would leave.
+pub(crate) fn crash_image(client: &Client, dir: &Path, name: &str) -> PathBuf {
+    // The catalog's thread has finished its earlier work when it answers.
+    client.catalog().create_stream(&format!("before {name}")).wait().unwrap();
+    let image = dir.with_file_name(name);
+    assert!(Command::new("cp").arg("-a").args([dir, &image]).status().unwrap().success());
+    image
+}
+
+/// The version of a closed directory's catalog.
+pub(crate) fn catalog_version(dir: &Path) -> u64 {
+    let copy = dir.with_extension("redb");
+    fs::copy(dir.join("catalog.redb"), &copy).unwrap();
+    let database = redb::Database::open(&copy).unwrap();
+    let meta = TableDefinition::<&str, u64>::new("meta");
+    let meta = database.begin_read().unwrap().open_table(meta).unwrap();
+    meta.get("version").unwrap().unwrap().value()
+}
+
+#[track_caller]
+pub(crate) fn eventually(is_reached: impl Fn() -> bool) {
+    let began = Instant::now();
+    while !is_reached() {
+        assert!(began.elapsed() < Duration::from_secs(30), "not reached in 30 s");
+        thread::sleep(Duration::from_millis(5));
+    }
+}

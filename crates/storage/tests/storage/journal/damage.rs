@@ -1,0 +1,281 @@
+//! Journals that are torn, rotten or partly lost at startup.
+
+use corelog_format::{JOURNAL_RING_AT, SLOT_LEN};
+use corelog_io::sim::{Fault, Rng, Sim, errno};
+use corelog_io::{IoOp, align_down};
+use corelog_storage::{Ack, AppendError, From, OpenDamage, PollError};
+
+use super::shard::{FILE, RING, Setup, Shard};
+use crate::common::*;
+
+/// Restarts after a kill, which keeps unsynced groups, and a flipped bit in the journal.
+fn flipped<'a>(sim: &Sim, shard: Shard<'a>, byte: u64) -> Shard<'a> {
+    shard.restart(|| {
+        sim.disk().process_kill(1);
+        sim.disk().flip_bit(FILE, byte, 3).unwrap();
+    })
+}
+
+/// Two partitions with offsets 0 and 1 synced, and 2, 3 and 4 only written, a group for each offset.
+fn partly_synced(sim: &Sim) -> Shard<'_> {
+    let mut shard = Setup::of(2).start(sim);
+    shard.rounds(2, 0..2, 100);
+    (0..3).for_each(|_| shard.round(0..2, &[100], Ack::Written));
+    shard
+}
+
+/// The partition ends at offset 3, and its batch at offset 4 is in quarantine.
+fn assert_torn(sim: &Sim, shard: &mut Shard<'_>, partition: usize) {
+    let report = &shard.reports[partition];
+    assert_eq!((report.replayed_batches, report.read_only), (3, false));
+    assert_eq!(report.damage, []);
+    let (bytes, appended) = &shard.models[partition].batches[4];
+    let [kept] = &report.quarantined[..] else { panic!("{report:?}") };
+    let stray = as_stored(bytes, PARTITION, 4, appended.base_timestamp);
+    assert!(sim.disk().contents(kept).unwrap().starts_with(&stray));
+    shard.models[partition].batches.truncate(3);
+}
+
+#[test]
+fn a_torn_record_ends_its_partition_and_later_batches_are_quarantined() {
+    let sim = Sim::new(1);
+    let shard = partly_synced(&sim);
+    let byte = shard.payload_byte(0, 3);
+    let mut shard = flipped(&sim, shard, byte);
+    assert!(shard.recovered.loss.is_none() && shard.recovered.damaged_batches == 0);
+    assert_torn(&sim, &mut shard, 0);
+    assert_eq!(shard.replayed(), [3, 5]);
+    // The old journal is read again: its offset 4 must not follow the new offset 3.
+    shard.rounds(1, 0..2, 100);
+    shard.assert_survives();
+}
+
+#[test]
+fn a_torn_group_ends_all_its_partitions() {
+    let sim = Sim::new(2);
+    let shard = partly_synced(&sim);
+    let group = align_down(shard.header_byte(0, 3));
+    let mut shard = flipped(&sim, shard, group);
+    assert!(shard.recovered.loss.is_none());
+    (0..2).for_each(|partition| assert_torn(&sim, &mut shard, partition));
+    shard.renew();
+    shard.rounds(2, 0..2, 100);
+    shard.assert_survives();
+}
+
+#[test]
+fn a_power_cut_tears_only_what_was_not_synced() {
+    let mut torn = 0;
+    for seed in 0..20 {
+        let sim = Sim::new(seed);
+        let mut shard = partly_synced(&sim).cut_power();
+        assert!(shard.recovered.loss.is_none() && shard.recovered.damaged_batches == 0);
+        for (partition, kept) in shard.replayed().into_iter().enumerate() {
+            assert!(kept >= 2 && shard.reports[partition].damage.is_empty(), "seed {seed}");
+            torn += 5 - kept;
+            shard.models[partition].batches.truncate(kept as usize);
+        }
+        shard.assert_survives();
+    }
+    assert!(torn > 0);
+}
+
+#[test]
+fn rot_is_harmless_if_the_segment_has_a_copy() {
+    let sim = Sim::new(3);
+    let mut shard = Setup::of(2).start(&sim);
+    shard.rounds(3, 0..2, 100);
+    // A large batch takes the backlog to the segment.
+    shard.rounds(1, 0..1, 70_000);
+    let byte = shard.payload_byte(0, 1);
+    let shard = flipped(&sim, shard, byte);
+    assert_eq!((shard.recovered.damaged_batches, shard.replayed()), (1, vec![0, 3]));
+    assert!(shard.reports.iter().all(|report| report.damage.is_empty() && !report.read_only));
+    shard.check();
+}
+
+/// The partition serves every acknowledged batch but the one at `lost`, which is `Corrupt`.
+fn assert_gap(sim: &Sim, shard: &Shard<'_>, partition: usize, lost: usize) {
+    let (log, batches) = (&shard.logs[partition], &shard.models[partition].batches);
+    assert_eq!(log.watermarks().appended(), batches.len() as u64, "its offset stays taken");
+    for (offset, (bytes, appended)) in batches.iter().enumerate() {
+        match sim.run(poll(log, From::Offset(offset as u64), 1, 1)) {
+            Ok(got) if offset != lost => assert_same(&got.batches()[0], bytes, *appended),
+            Err(PollError::Corrupt { resume_offset, .. }) if offset == lost => {
+                assert_eq!(resume_offset, Some(lost as u64 + 1));
+            }
+            other => panic!("offset {offset}: {other:?}"),
+        }
+    }
+}
+
+#[test]
+fn rot_without_a_copy_is_corrupt_and_its_offsets_stay_taken() {
+    for lost in 0..3 {
+        let sim = Sim::new(lost);
+        let mut shard = Setup::of(2).start(&sim);
+        shard.rounds(3, 0..2, 100);
+        // This group records that the others were synced.
+        shard.rounds(1, 1..2, 100);
+        let byte = shard.payload_byte(0, lost);
+        let mut shard = flipped(&sim, shard, byte);
+        assert!(shard.recovered.loss.is_none() && shard.recovered.damaged_batches == 1);
+        let gap = OpenDamage::JournaledBatches { start: lost, end: lost + 1 };
+        assert!(shard.reports[0].damage.contains(&gap), "{:?}", shard.reports[0]);
+        assert_eq!((shard.replayed(), shard.reports[0].read_only), (vec![2, 4], false));
+        assert!(sim.disk().exists(format!("/p0/{:020}.log", lost + 1)), "a new segment");
+        // The same with the old journal, then without it.
+        for is_renewed in [false, true] {
+            if is_renewed {
+                shard.renew();
+            }
+            shard.rounds(1, 0..2, 100);
+            assert_gap(&sim, &shard, 0, lost as usize);
+            shard = shard.cut_power();
+            assert_gap(&sim, &shard, 0, lost as usize);
+            shard.check_one(1);
+        }
+    }
+}
+
+/// Each of `victims` serves its first `kept` batches, and refuses appends until the loss is accepted.
+fn assert_read_only_until_accepted<'a>(
+    mut shard: Shard<'a>,
+    victims: &[usize],
+    kept: usize,
+) -> Shard<'a> {
+    victims.iter().for_each(|victim| shard.models[*victim].batches.truncate(kept));
+    for _ in 0..2 {
+        assert!(shard.recovered.loss.is_some());
+        for (partition, report) in shard.reports.iter().enumerate() {
+            let found = (report.read_only, report.damage.contains(&OpenDamage::Journal));
+            assert_eq!(found, (victims.contains(&partition), victims.contains(&partition)));
+        }
+        for &victim in victims {
+            let errors = shard.try_round(victim..victim + 1, 100);
+            let [error @ AppendError::Poisoned(_)] = &errors[..] else { panic!("{errors:?}") };
+            assert!(error.to_string().contains(FILE), "{error}");
+            // Reopening does not accept the loss.
+            let (log, report) = shard.run(shard.logs[victim].reopen()).unwrap();
+            assert!(report.read_only && log.fault().is_some());
+            shard.logs[victim] = log;
+            shard.check_one(victim);
+        }
+        shard = shard.cut_power();
+    }
+    shard.setup.accepts_loss = true;
+    let mut shard = shard.cut_power();
+    for &victim in victims {
+        shard.rounds(1, victim..victim + 1, 100);
+        shard.check_one(victim);
+    }
+    shard
+}
+
+/// Three partitions with offsets 0 and 1, of which only the second has later records.
+fn with_one_later(sim: &Sim) -> Shard<'_> {
+    let mut shard = Setup::of(3).start(sim);
+    shard.rounds(2, 0..3, 100);
+    shard.rounds(2, 1..2, 100);
+    shard
+}
+
+#[test]
+fn a_lost_header_makes_partitions_without_a_later_record_read_only() {
+    for is_group_header in [false, true] {
+        let sim = Sim::new(4);
+        let shard = with_one_later(&sim);
+        let record = shard.header_byte(0, 1);
+        let shard = flipped(&sim, shard, if is_group_header { align_down(record) } else { record });
+        let gap = OpenDamage::JournaledBatches { start: 1, end: 2 };
+        assert!(shard.reports[1].damage.contains(&gap), "{:?}", shard.reports[1]);
+        let mut shard = assert_read_only_until_accepted(shard, &[0, 2], 1);
+        shard.rounds(1, 1..2, 100);
+        assert_gap(&sim, &shard, 1, 1);
+    }
+}
+
+#[test]
+fn an_unreadable_sector_makes_partitions_without_a_later_record_read_only() {
+    let sim = Sim::new(5);
+    let shard = with_one_later(&sim);
+    let at = shard.header_byte(0, 1);
+    sim.disk().inject(Fault::fail(errno::EIO).of(IoOp::Read).on(FILE).over(at..at + 1).for_ever());
+    let shard = assert_read_only_until_accepted(shard.cut_power(), &[0, 2], 1);
+    assert_gap(&sim, &shard, 1, 1);
+}
+
+#[test]
+fn an_unreadable_last_group_is_not_taken_for_a_torn_write() {
+    let sim = Sim::new(6);
+    let mut shard = Setup::of(2).start(&sim);
+    shard.rounds(2, 0..2, 100);
+    let at = shard.header_byte(0, 1);
+    sim.disk().inject(Fault::fail(errno::EIO).of(IoOp::Read).on(FILE).over(at..at + 1).for_ever());
+    assert_read_only_until_accepted(shard.cut_power(), &[0, 1], 1);
+}
+
+#[test]
+fn a_lost_head_or_a_truncated_file_makes_every_partition_read_only() {
+    for is_truncated in [false, true] {
+        let sim = Sim::new(7);
+        let shard = with_one_later(&sim).restart(|| {
+            sim.disk().power_cut(1);
+            let mut garbage = [0; JOURNAL_RING_AT as usize];
+            Rng::new(7).fill(&mut garbage);
+            match is_truncated {
+                true => sim.disk().truncate(FILE, JOURNAL_RING_AT).unwrap(),
+                false => sim.disk().overwrite(FILE, 0, &garbage).unwrap(),
+            }
+        });
+        assert_read_only_until_accepted(shard, &[0, 1, 2], 0);
+    }
+}
+
+#[test]
+fn one_damaged_slot_of_the_head_loses_nothing() {
+    for slot in 0..2 {
+        let sim = Sim::new(8);
+        let mut shard = Setup::of(4).start(&sim);
+        shard.rounds(40, 0..4, 3_000);
+        shard.sleep(50);
+        assert!(shard.stats().bytes_written > 2 * RING);
+        flipped(&sim, shard, slot * SLOT_LEN as u64 + 50).assert_survives();
+    }
+}
+
+#[test]
+fn consumer_offsets_are_clamped_only_after_replay() {
+    for is_torn in [false, true] {
+        let sim = Sim::new(9);
+        let shard = partly_synced(&sim);
+        sim.run(async { shard.logs[0].store_offset(consumer(1), 4, Ack::Durable).await }).unwrap();
+        let byte = shard.payload_byte(0, 4);
+        let shard = match is_torn {
+            true => flipped(&sim, shard, byte),
+            false => shard.restart(|| sim.disk().process_kill(1)),
+        };
+        let last = if is_torn { 3 } else { 4 };
+        assert_eq!(shard.replayed()[0], last + 1);
+        assert_eq!(shard.logs[0].consumer_offset(consumer(1)).unwrap(), Some(last));
+    }
+}
+
+#[test]
+fn consumer_offsets_return_with_a_journal_that_is_restored() {
+    let sim = Sim::new(10);
+    let mut shard = Setup::of(1).start(&sim);
+    shard.rounds(3, 0..1, 100);
+    sim.run(async { shard.logs[0].store_offset(consumer(1), 2, Ack::Durable).await }).unwrap();
+    let whole = sim.disk().contents(FILE).unwrap();
+    let shard = shard.restart(|| {
+        sim.disk().power_cut(1);
+        sim.disk().truncate(FILE, JOURNAL_RING_AT).unwrap();
+    });
+    assert!(shard.reports[0].read_only);
+    shard.sleep(2_000);
+    shard.close();
+    let shard = shard.restart(|| sim.disk().put(FILE, &whole).unwrap());
+    assert_eq!(shard.replayed(), [3]);
+    assert_eq!(shard.logs[0].consumer_offset(consumer(1)).unwrap(), Some(2));
+}

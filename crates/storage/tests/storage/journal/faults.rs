@@ -1,0 +1,258 @@
+//! Writes, syncs and drains that fail or hang while the journal runs.
+
+use std::time::Duration;
+
+use corelog_format::JOURNAL_RING_AT;
+use corelog_io::IoOp;
+use corelog_io::sim::{Fault, Sim, errno};
+use corelog_storage::{Ack, AppendError};
+
+use super::shard::{FILE, RING, Sent, Setup, Shard, dir};
+
+fn is_poisoned(errors: &[AppendError]) -> bool {
+    matches!(errors, [AppendError::Poisoned(_)])
+}
+
+fn failing_group() -> Fault {
+    Fault::fail(errno::EIO).of(IoOp::Write).over(JOURNAL_RING_AT..JOURNAL_RING_AT + RING)
+}
+
+/// The journal takes the next batch of every partition, and nothing is lost.
+fn assert_resumed(mut shard: Shard<'_>) {
+    assert_eq!((shard.notices().last(), shard.stats().is_active), (Some(&"resumed"), true));
+    let (before, count) = (shard.stats().batches, shard.logs.len());
+    shard.rounds(2, 0..count, 100);
+    assert!(shard.stats().batches >= before + count as u64, "{:?}", shard.stats());
+    shard.assert_survives();
+}
+
+/// Partition 0 meets the fault, 1 has an unsynced record, and 2 only synced ones.
+fn poisons_unsynced_partitions(seed: u64, fault: Fault, ack: Ack) {
+    let sim = Sim::new(seed);
+    let mut shard = Setup::of(3).start(&sim);
+    shard.rounds(2, 0..3, 100);
+    shard.round(1..2, &[100], Ack::Written);
+    sim.disk().inject(fault.on(FILE));
+    let sent = shard.send(0..1, &[100], ack);
+    assert!(is_poisoned(&shard.settle(sent)));
+    assert!(is_poisoned(&shard.try_round(1..2, 100)));
+    assert_eq!(shard.logs[0].watermarks().durable(), 2);
+    shard.check_one(1);
+
+    let journaled = shard.stats().batches;
+    shard.rounds(3, 2..3, 100);
+    shard.sleep(3_000);
+    let stats = shard.stats();
+    assert_eq!((stats.is_active, stats.batches, stats.faults), (false, journaled, 1));
+    assert_eq!((stats.backlog_partitions, shard.notices()), (2, vec!["failed"]));
+
+    (0..2).for_each(|partition| shard.reopen(partition));
+    assert_eq!(shard.logs[0].watermarks().durable(), 3, "what was stamped is drained");
+    sim.run(shard.models[0].take_in(&shard.logs[0]));
+    shard.sleep(3_000);
+    assert_resumed(shard);
+}
+
+#[test]
+fn a_failed_journal_write_poisons_partitions_with_unsynced_records_until_they_are_reopened() {
+    // No sync is requested, which could reach partition 1's record before the write fails.
+    (0..4).for_each(|seed| poisons_unsynced_partitions(seed, failing_group(), Ack::Written));
+}
+
+#[test]
+fn a_failed_journal_sync_poisons_partitions_with_unsynced_records_until_they_are_reopened() {
+    for seed in 0..4 {
+        poisons_unsynced_partitions(seed, Fault::fail(errno::EIO).of(IoOp::Sync), Ack::Durable);
+    }
+}
+
+#[test]
+fn reopening_on_a_full_disk_does_not_call_an_unwritten_batch_durable() {
+    let sim = Sim::new(8);
+    let mut setup = Setup::of(1);
+    setup.config.enforce_fsync = true;
+    let mut shard = setup.start(&sim);
+    shard.rounds(2, 0..1, 100);
+    sim.disk().inject(failing_group().on(FILE));
+    assert!(is_poisoned(&shard.try_round(0..1, 20_000)));
+    sim.disk().set_capacity(sim.disk().used());
+    let reopened = sim.run(shard.logs[0].reopen());
+    let promised =
+        reopened.map_or(2, |(log, _)| log.readable_end().max(log.watermarks().durable()));
+    let shard = shard.restart(|| {
+        sim.disk().power_cut(1);
+        sim.disk().set_capacity(u64::MAX);
+    });
+    assert!(shard.logs[0].watermarks().appended() >= promised);
+}
+
+#[test]
+fn a_close_answers_appends_that_wait_for_a_slow_journal() {
+    let sim = Sim::new(9);
+    let mut shard = Setup::of(1).start(&sim);
+    sim.disk().inject(Fault::delay(Duration::from_millis(50)).of(IoOp::Sync).on(FILE));
+    let sent = shard.send(0..1, &[100], Ack::Durable);
+    assert_eq!(shard.stats().batches, 1);
+    assert!(shard.close());
+    assert!(shard.settle(sent).is_empty());
+    shard.cut_power().check();
+}
+
+#[test]
+fn a_power_cut_after_a_failed_journal_sync_loses_nothing_durable() {
+    for seed in 0..8 {
+        let sim = Sim::new(seed);
+        let mut shard = Setup::of(2).start(&sim);
+        shard.rounds(2, 0..2, 100);
+        sim.disk().inject(Fault::fail(errno::EIO).of(IoOp::Sync).on(FILE));
+        assert!(is_poisoned(&shard.try_round(0..1, 100)));
+        shard.rounds(2, 1..2, 100);
+        shard.sleep(2_000);
+        let mut shard = shard.cut_power();
+        sim.run(shard.models[0].take_in(&shard.logs[0]));
+        shard.assert_survives();
+    }
+}
+
+#[test]
+fn a_failed_write_of_the_head_poisons_no_durable_partition() {
+    let sim = Sim::new(1);
+    let mut shard = Setup::of(2).start(&sim);
+    shard.rounds(2, 0..2, 100);
+    sim.disk().inject(Fault::fail(errno::EIO).of(IoOp::Write).on(FILE).over(0..JOURNAL_RING_AT));
+    shard.sleep(4_000);
+    assert_eq!(shard.notices(), ["failed", "resumed"]);
+    assert_resumed(shard);
+}
+
+/// Fills the disk, then appends until both partitions have failed to drain.
+fn out_of_space(sim: &Sim) -> Shard<'_> {
+    let mut shard = Setup::of(2).start(sim);
+    sim.disk().set_capacity(sim.disk().used());
+    assert!((0..40).any(|_| shard.try_round(0..2, 3_000).len() == 2), "{:?}", shard.stats());
+    assert!(shard.models.iter().all(|model| model.end() > 10));
+    assert_full(&mut shard);
+    shard
+}
+
+fn assert_full(shard: &mut Shard<'_>) {
+    let errors = shard.try_round(0..2, 100);
+    let is_full = matches!(errors[..], [AppendError::StorageFull(_), AppendError::StorageFull(_)]);
+    assert!(is_full, "{errors:?}");
+    assert!(shard.logs.iter().all(|log| log.fault().is_none()));
+    shard.check();
+}
+
+#[test]
+fn enospc_in_a_drain_serves_the_backlog_and_refuses_appends_until_there_is_space() {
+    let sim = Sim::new(2);
+    let mut shard = out_of_space(&sim);
+    shard.sleep(20_000);
+    assert_full(&mut shard);
+    assert_eq!(shard.stats().backlog_partitions, 2);
+    sim.disk().set_capacity(u64::MAX);
+    // No append is needed to retry the drains.
+    shard.sleep(10_000);
+    let before = shard.stats();
+    assert_eq!((before.backlog_bytes, before.used_bytes), (0, 0));
+    shard.rounds(1, 0..2, 100);
+    assert_eq!(shard.stats().batches, before.batches + 2);
+    shard.assert_survives();
+}
+
+#[test]
+fn enospc_in_a_drain_makes_a_close_keep_the_journal() {
+    let sim = Sim::new(3);
+    let shard = out_of_space(&sim);
+    shard.close();
+    let mut shard = shard.cut_power();
+    assert_eq!(shard.stats().replays, 2, "the disk is still full");
+    assert_full(&mut shard);
+    sim.disk().set_capacity(u64::MAX);
+    shard.sleep(10_000);
+    shard.renew();
+    shard.rounds(1, 0..2, 100);
+    shard.assert_survives();
+}
+
+/// Partition 0 cannot be drained, while the others append more than two laps.
+fn outlast(shard: &mut Shard<'_>) {
+    shard.rounds(60, 1..4, 3_000);
+    assert_eq!((shard.notices(), shard.stats().is_active), (vec!["stalled"], false));
+    shard.check();
+}
+
+#[test]
+fn one_drain_that_fails_refuses_only_its_own_appends() {
+    for is_reopened in [false, true] {
+        let sim = Sim::new(4);
+        let mut shard = Setup::of(4).start(&sim);
+        shard.rounds(2, 0..4, 100);
+        sim.disk().inject(Fault::fail(errno::EIO).of(IoOp::Write).on(dir(0)).for_ever());
+        outlast(&mut shard);
+        assert!(is_poisoned(&shard.try_round(0..1, 100)));
+        sim.disk().lift_all();
+        if is_reopened {
+            shard.reopen(0);
+            shard.sleep(3_000);
+            assert_resumed(shard);
+        } else {
+            assert_eq!(shard.assert_survives().replayed()[0], 2);
+        }
+    }
+}
+
+#[test]
+fn one_drain_that_hangs_delays_only_its_own_appends() {
+    let sim = Sim::new(5);
+    let mut shard = Setup::of(4).start(&sim);
+    shard.rounds(2, 0..4, 100);
+    let hang = sim.disk().inject(Fault::stall().of(IoOp::Write).on(dir(0)).for_ever());
+    outlast(&mut shard);
+    let waiting = shard.send(0..1, &[100], Ack::Durable);
+    shard.rounds(5, 1..4, 100);
+    assert!(waiting[0].reply.get().is_none());
+    sim.disk().lift(hang);
+    assert!(shard.settle(waiting).is_empty());
+    shard.sleep(3_000);
+    assert_resumed(shard);
+}
+
+/// Offers three times the ring while no drain can write.
+fn overfilled(sim: &Sim) -> (Shard<'_>, Vec<Sent>) {
+    let mut shard = Setup::of(8).start(sim);
+    sim.disk().inject(Fault::stall().of(IoOp::Write).on(".log").for_ever());
+    let mut sent = Vec::new();
+    for _ in 0..32 {
+        sent.extend(shard.send(0..8, &[3_000], Ack::Durable));
+        shard.sleep(5);
+        assert!(shard.stats().backlog_bytes <= RING, "{:?}", shard.stats());
+    }
+    assert_eq!(shard.stats().waiting_partitions, 8);
+    let answered = sent.iter().filter(|sent| sent.reply.get().is_some()).count();
+    assert!((32..sent.len() / 3).contains(&answered), "{answered}");
+    (shard, sent)
+}
+
+#[test]
+fn a_full_journal_gives_backpressure_with_a_bounded_backlog() {
+    let sim = Sim::new(6);
+    let (mut shard, sent) = overfilled(&sim);
+    sim.disk().lift_all();
+    assert!(shard.settle(sent).is_empty());
+    assert!(shard.notices().is_empty() && shard.stats().waiting_partitions == 0);
+    shard.assert_survives();
+}
+
+#[test]
+fn a_full_journal_overwrites_nothing_that_is_not_drained() {
+    let sim = Sim::new(7);
+    let (mut shard, mut sent) = overfilled(&sim);
+    sent.retain(|sent| sent.reply.get().is_some());
+    assert!(shard.settle(sent).is_empty());
+    let shard = shard.restart(|| {
+        sim.disk().power_cut(1);
+        sim.disk().lift_all();
+    });
+    shard.check();
+}

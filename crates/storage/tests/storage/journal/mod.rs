@@ -1,0 +1,7 @@
+//! The shard's journal: what goes through it, and its answer to each failure.
+
+mod damage;
+mod faults;
+mod paths;
+mod polls;
+mod shard;

@@ -1,0 +1,125 @@
+//! Polls of a log that is partly in its segment, its tail and its backlog.
+
+use std::time::Duration;
+
+use corelog_io::sim::{Fault, Sim};
+use corelog_io::{Clock, IoOp, Platform, Spawn};
+use corelog_storage::{Ack, From, PollQuery};
+
+use super::shard::{Setup, Shard};
+use crate::common::*;
+
+/// Messages of a small batch.
+const SMALL: [usize; 3] = [50, 0, 700];
+
+/// Exactly `messages` from `offset` on.
+fn slice(shard: &Shard<'_>, offset: u64, messages: u64) -> Vec<u8> {
+    let (mut bytes, mut next) = (Vec::new(), offset);
+    while next < offset + messages {
+        let left = (offset + messages - next) as u32;
+        let got = shard.run(poll(&shard.logs[0], From::Offset(next), left, 1 << 20)).unwrap();
+        let verified: u32 = got.batches().iter().map(|batch| batch.header().message_count).sum();
+        assert!((1..=left).contains(&got.messages) && verified == got.messages, "at {next}");
+        next += u64::from(got.messages);
+        assert_eq!(got.next, next);
+        bytes.extend(got.bytes);
+    }
+    bytes
+}
+
+/// Checks every way to begin a poll, and returns slices from every offset.
+fn poll_everywhere(shard: &Shard<'_>) -> Vec<(u64, u64, Vec<u8>)> {
+    let (log, model) = (&shard.logs[0], &shard.models[0]);
+    let first = |from| shard.run(log.poll(query(from, 1, 1))).unwrap().first_offset;
+    let end = model.end();
+    shard.check();
+    assert_eq!((first(From::First), first(From::Offset(end))), (Some(0), None));
+    for (_, appended) in &model.batches {
+        let next = appended.base_offset + u64::from(appended.message_count);
+        assert_eq!(first(From::Timestamp(appended.base_timestamp)), Some(appended.base_offset));
+        assert_eq!(
+            first(From::Timestamp(appended.base_timestamp + 1)),
+            (next < end).then_some(next)
+        );
+    }
+    let figures = shard.run(log.figures());
+    let bytes: usize = model.batches.iter().map(|(bytes, _)| bytes.len()).sum();
+    assert_eq!((figures.messages, figures.bytes), (end, bytes as u64));
+    let mut slices = Vec::new();
+    for offset in 0..end {
+        assert_eq!(first(From::Last((end - offset) as u32)), Some(offset));
+        for messages in [1, 2, 7].map(|messages| (end - offset).min(messages)) {
+            slices.push((offset, messages, slice(shard, offset, messages)));
+        }
+    }
+    slices
+}
+
+#[test]
+fn polls_by_offset_time_and_slice_cross_segment_tail_and_backlog() {
+    for cache_bytes in [0, 1 << 20] {
+        let sim = Sim::new(1);
+        let mut setup = Setup::of(1);
+        setup.limits.cache_bytes = cache_bytes;
+        let mut shard = setup.start(&sim);
+        let mut slices = Vec::new();
+        let mut add = |shard: &mut Shard<'_>, count, sizes: &[usize], ack| {
+            (0..count).for_each(|_| shard.round(0..1, sizes, ack));
+            slices.extend(poll_everywhere(shard));
+        };
+        // Only a backlog, then a segment and a backlog.
+        add(&mut shard, 3, &SMALL, Ack::Durable);
+        shard = shard.cut_power();
+        shard.renew();
+        add(&mut shard, 3, &SMALL, Ack::Appended);
+        assert_eq!(shard.stats().batches, 3);
+        // The backlog moves to the tail, and another follows that.
+        add(&mut shard, 1, &[70_000, 10], Ack::Appended);
+        add(&mut shard, 2, &SMALL, Ack::Appended);
+        shard.sleep(1_100);
+        add(&mut shard, 4, &SMALL, Ack::Written);
+        assert!(shard.stats().batches >= 6 && shard.stats().backlog_bytes > 0);
+        // The segment alone gives the same bytes.
+        assert!(shard.close());
+        let shard = shard.cut_power();
+        for (offset, messages, bytes) in slices {
+            assert!(slice(&shard, offset, messages) == bytes, "{messages} from {offset}");
+        }
+    }
+}
+
+#[test]
+fn the_backlog_is_served_without_reading_a_file() {
+    let sim = Sim::new(2);
+    let mut shard = Setup::of(4).start(&sim);
+    shard.rounds(5, 0..4, 100);
+    assert_eq!(shard.stats().batches, 20);
+    let reads = sim.disk().count(IoOp::Read);
+    shard.check();
+    assert_eq!(sim.disk().count(IoOp::Read), reads);
+}
+
+#[test]
+fn with_enforce_fsync_a_waiting_poll_is_answered_when_the_journal_is_synced() {
+    let sim = Sim::new(3);
+    let mut setup = Setup::of(1);
+    setup.config.enforce_fsync = true;
+    let mut shard = setup.start(&sim);
+    let hang = sim.disk().inject(Fault::stall().of(IoOp::Sync).for_ever());
+    let sent = shard.send(0..1, &[100], Ack::Appended);
+    shard.sleep(50);
+    assert_eq!(shard.stats().batches, 1);
+    assert_eq!((shard.logs[0].readable_end(), sent[0].reply.ok()), (0, None));
+    let (began, disk) = (sim.clock().elapsed(), sim.disk().clone());
+    let polled = sim.run(async {
+        let pause = sim.clock().sleep(Duration::from_millis(10));
+        sim.platform().spawn().spawn(async move {
+            pause.await;
+            disk.lift(hang);
+        });
+        let max_wait = Duration::from_secs(10);
+        shard.logs[0].poll(PollQuery { max_wait, ..query(From::First, 1, 1) }).await
+    });
+    assert_eq!(polled.unwrap().messages, 1);
+    assert!(sim.clock().elapsed() - began < Duration::from_millis(20));
+}

@@ -1,0 +1,267 @@
+//! Partitions that share a journal on the simulated disk, and what each must hold.
+
+use std::cell::RefCell;
+use std::ops::Range;
+use std::path::Path;
+use std::rc::Rc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use corelog_format::{JOURNAL_RING_AT, JournalHead, JournalRecord, SLOT_LEN, scan_journal};
+use corelog_io::Clock;
+use corelog_io::sim::{Rng, Sim, SimPlatform};
+use corelog_storage::{
+    Ack, AppendError, Journal, JournalConfig, JournalNotice, JournalStats, LogConfig, OpenReport,
+    Place, Recovered, Shared, SharedLimits,
+};
+
+use crate::common::*;
+
+pub(super) const FILE: &str = "/journal/0.journal";
+/// Bytes of the ring.
+pub(super) const RING: u64 = 256 << 10;
+
+#[derive(Clone)]
+pub(super) struct Setup {
+    pub(super) partitions: usize,
+    pub(super) direct_partitions: usize,
+    pub(super) config: LogConfig,
+    pub(super) limits: SharedLimits,
+    pub(super) accepts_loss: bool,
+}
+
+impl Setup {
+    /// Every small batch is journaled.
+    pub(super) fn of(partitions: usize) -> Setup {
+        let (config, limits) = (small_segments(), SharedLimits::default());
+        Setup { partitions, direct_partitions: 0, config, limits, accepts_loss: false }
+    }
+
+    pub(super) fn start(self, sim: &Sim) -> Shard<'_> {
+        sim.disk().put("/journal/other", b"").unwrap();
+        let models = vec![Model::default(); self.partitions];
+        let shard = Shard::open(sim, self, models);
+        assert!(shard.recovered.is_absent);
+        shard.renew();
+        shard
+    }
+}
+
+/// An append that may not have been answered yet.
+pub(super) struct Sent {
+    partition: usize,
+    bytes: Bytes,
+    pub(super) reply: Reply,
+}
+
+pub(super) struct Shard<'a> {
+    sim: &'a Sim,
+    pub(super) setup: Setup,
+    pub(super) shared: Shared<SimPlatform>,
+    pub(super) journal: Journal<SimPlatform>,
+    pub(super) logs: Vec<Log>,
+    /// What was acknowledged.
+    pub(super) models: Vec<Model>,
+    pub(super) reports: Vec<OpenReport>,
+    /// What was found in the last run's journal, without the replays.
+    pub(super) recovered: Recovered,
+    notices: Rc<RefCell<Vec<&'static str>>>,
+    rng: Rng,
+}
+
+fn incarnation(partition: usize) -> u64 {
+    10 + partition as u64
+}
+
+/// The directory of a partition, as a part of its files' paths.
+pub(super) fn dir(partition: usize) -> String {
+    format!("/p{partition}/")
+}
+
+impl<'a> Shard<'a> {
+    /// Reads the old journal and opens the partitions, as the engine does.
+    fn open(sim: &'a Sim, setup: Setup, models: Vec<Model>) -> Self {
+        let shared = Shared::new(sim.platform().clone(), setup.limits.clone());
+        let notices = Rc::new(RefCell::new(Vec::new()));
+        let seen = Rc::clone(&notices);
+        let journal = Journal::new(shared.clone(), move |notice| {
+            seen.borrow_mut().push(match notice {
+                JournalNotice::Failed(_) => "failed",
+                JournalNotice::Stalled => "stalled",
+                JournalNotice::Resumed => "resumed",
+                other => panic!("{other:?}"),
+            });
+        });
+        let mut recovered = sim.run(journal.read(Path::new(FILE))).unwrap();
+        let (mut logs, mut reports) = (Vec::new(), Vec::new());
+        for number in 0..setup.partitions {
+            let incarnation = incarnation(number);
+            let is_in_doubt = recovered.may_have_lost(incarnation) && !setup.accepts_loss;
+            let mut replay = recovered.replays.remove(&incarnation).unwrap_or_default();
+            if is_in_doubt {
+                replay = replay.in_doubt(recovered.loss.clone().unwrap());
+            }
+            journal.restore(incarnation, replay);
+            let place = Place { dir: format!("/p{number}").into(), incarnation, ..place() };
+            let config = setup.config.clone();
+            let opening = Log::open_journaled(shared.clone(), journal.clone(), place, config);
+            let (log, report) = sim.run(opening).unwrap();
+            logs.push(log);
+            reports.push(report);
+        }
+        let rng = Rng::new(sim.steps());
+        Shard { sim, setup, shared, journal, logs, models, reports, recovered, notices, rng }
+    }
+
+    /// Replaces the old journal, which must be replayed, and starts the new one.
+    pub(super) fn renew(&self) {
+        assert_eq!(self.stats().replays, 0);
+        if self.sim.disk().exists(FILE) {
+            self.sim.disk().delete(FILE).unwrap();
+        }
+        let mut config = JournalConfig::new(FILE.into(), RING, self.sim.steps());
+        config.direct_partitions = self.setup.direct_partitions;
+        self.sim.run(self.journal.create(&config)).unwrap();
+        self.journal.start();
+    }
+
+    /// Opens everything again after `end`, and keeps the old journal.
+    pub(super) fn restart(self, end: impl FnOnce()) -> Self {
+        end();
+        let Shard { sim, setup, models, shared, journal, logs, .. } = self;
+        drop((shared, journal, logs));
+        Shard::open(sim, setup, models)
+    }
+
+    pub(super) fn cut_power(self) -> Self {
+        let sim = self.sim;
+        self.restart(|| sim.disk().power_cut(sim.steps()))
+    }
+
+    /// Everything that was acknowledged is served, now and after a power cut.
+    pub(super) fn assert_survives(self) -> Self {
+        self.check();
+        let shard = self.cut_power();
+        assert!(shard.recovered.loss.is_none(), "{:?}", shard.recovered.loss);
+        assert_eq!(shard.recovered.damaged_batches, 0);
+        for report in &shard.reports {
+            assert!(report.damage.is_empty() && !report.read_only, "{report:?}");
+        }
+        shard.check();
+        shard
+    }
+
+    /// Closes the partitions and the journal. True if every partition closed cleanly.
+    pub(super) fn close(&self) -> bool {
+        let failed = self.logs.iter().filter(|log| self.sim.run(log.close()).is_err()).count();
+        self.sim.run(self.journal.close()).unwrap();
+        failed == 0
+    }
+
+    pub(super) fn reopen(&mut self, partition: usize) {
+        let (log, report) = self.sim.run(self.logs[partition].reopen()).unwrap();
+        assert_eq!(report.damage, []);
+        self.logs[partition] = log;
+    }
+
+    pub(super) fn run<T>(&self, future: impl Future<Output = T>) -> T {
+        self.sim.run(future)
+    }
+
+    pub(super) fn sleep(&self, millis: u64) {
+        self.sim.run(async { self.sim.clock().sleep(Duration::from_millis(millis)).await });
+    }
+
+    /// Appends one batch to each of `partitions`, all in one turn of the thread.
+    pub(super) fn send(
+        &mut self,
+        partitions: Range<usize>,
+        sizes: &[usize],
+        ack: Ack,
+    ) -> Vec<Sent> {
+        let send = |partition: usize| {
+            let bytes = batch(self.rng.next_u64(), sizes);
+            Sent { partition, reply: append(&self.logs[partition], &bytes, ack), bytes }
+        };
+        self.sim.run(async { partitions.map(send).collect() })
+    }
+
+    /// Waits for the responses, and returns the errors. It takes long enough to end a burst.
+    pub(super) fn settle(&mut self, sent: Vec<Sent>) -> Vec<AppendError> {
+        let is_answered = |_| {
+            self.sleep(5);
+            sent.iter().all(|sent| sent.reply.get().is_some())
+        };
+        assert!((0..4_000).any(is_answered), "no response: {:?}", self.stats());
+        let mut errors = Vec::new();
+        for Sent { partition, bytes, reply } in sent {
+            match reply.get().unwrap() {
+                Ok(appended) => {
+                    assert_eq!(appended.base_offset, self.models[partition].end());
+                    self.models[partition].push(bytes, appended);
+                }
+                Err(error) => errors.push(error),
+            }
+        }
+        errors
+    }
+
+    /// Appends a durable message of `len` bytes to each of `partitions`, and returns the errors.
+    pub(super) fn try_round(&mut self, partitions: Range<usize>, len: usize) -> Vec<AppendError> {
+        let sent = self.send(partitions, &[len], Ack::Durable);
+        self.settle(sent)
+    }
+
+    pub(super) fn round(&mut self, partitions: Range<usize>, sizes: &[usize], ack: Ack) {
+        let sent = self.send(partitions, sizes, ack);
+        let errors = self.settle(sent);
+        assert!(errors.is_empty(), "{errors:?}");
+    }
+
+    /// `count` rounds of one durable message of `len` bytes. Each is a group of its own.
+    pub(super) fn rounds(&mut self, count: usize, partitions: Range<usize>, len: usize) {
+        (0..count).for_each(|_| self.round(partitions.clone(), &[len], Ack::Durable));
+    }
+
+    /// The partition holds what was acknowledged, and nothing else.
+    pub(super) fn check_one(&self, partition: usize) {
+        let (log, model) = (&self.logs[partition], &self.models[partition]);
+        assert_eq!(log.watermarks().appended(), model.end(), "partition {partition}");
+        self.sim.run(model.check_all(log, &mut Rng::new(partition as u64)));
+    }
+
+    pub(super) fn check(&self) {
+        (0..self.logs.len()).for_each(|partition| self.check_one(partition));
+    }
+
+    pub(super) fn stats(&self) -> JournalStats {
+        self.journal.stats()
+    }
+
+    pub(super) fn notices(&self) -> Vec<&'static str> {
+        self.notices.borrow().clone()
+    }
+
+    pub(super) fn replayed(&self) -> Vec<u64> {
+        self.reports.iter().map(|report| report.replayed_batches).collect()
+    }
+
+    fn record(&self, partition: usize, offset: u64) -> JournalRecord {
+        let bytes = self.sim.disk().contents(FILE).unwrap();
+        let (slots, ring) = bytes.split_at(JOURNAL_RING_AT as usize);
+        let (head, _) = JournalHead::pick(&slots[..SLOT_LEN], &slots[SLOT_LEN..]).unwrap().unwrap();
+        let mut records = scan_journal(&head, ring, &[]).records.into_iter();
+        let key = (incarnation(partition), offset);
+        records.find(|record| (record.incarnation, record.base_offset) == key).expect("journaled")
+    }
+
+    /// Where the header of a batch's record is in the file.
+    pub(super) fn header_byte(&self, partition: usize, offset: u64) -> u64 {
+        JOURNAL_RING_AT + self.record(partition, offset).position % RING
+    }
+
+    /// Where the last byte of a batch's payload is in the file.
+    pub(super) fn payload_byte(&self, partition: usize, offset: u64) -> u64 {
+        JOURNAL_RING_AT + self.record(partition, offset).batch.end as u64 - 1
+    }
+}
