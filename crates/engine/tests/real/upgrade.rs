@@ -9,7 +9,8 @@ use corelog::consumers::ConsumerKey;
 use corelog::format::{HeaderValue, Identifier, OptionsBuilder};
 use corelog::{Ack, Client, PartitionId};
 
-use crate::support::{P, batch, builder, fresh_dir, poll_all};
+use crate::ledger::{catalog_version, journaled, open, replayed};
+use crate::support::{P, batch, builder, fresh_dir, partition_dir, poll_all};
 
 const EXPIRING: PartitionId = PartitionId::new(0, 1, 0);
 const CAPPED: PartitionId = PartitionId::new(0, 2, 0);
@@ -31,7 +32,7 @@ fn start(client: &Client, id: PartitionId) -> u64 {
 
 #[test]
 fn every_format_opens_whole_after_a_close_and_after_a_kill() {
-    for format in 1..=2 {
+    for format in 1..=3 {
         let dir = unpack(format, "whole");
         for (ending, appended) in [("closed", 0), ("closed", 1), ("killed", 0), ("killed", 1)] {
             let engine = builder(&dir.join(ending), 2).strict_directories(true).open().unwrap();
@@ -54,6 +55,22 @@ fn every_format_opens_whole_after_a_close_and_after_a_kill() {
             }
             engine.close_blocking().unwrap();
         }
+    }
+}
+
+#[test]
+fn the_journal_of_format_3_is_replayed_and_its_unused_partitions_are_not_lost() {
+    let (dir, idle) = (unpack(3, "journal"), PartitionId::new(0, 1, 0));
+    for (ending, batches) in [("closed", 0), ("killed", 12)] {
+        let dir = dir.join(ending);
+        assert_eq!(catalog_version(&dir), 4);
+        let (engine, client) = open(journaled(&dir, 3).strict_directories(true));
+        assert_eq!((replayed(&engine), engine.opened().deferred), (batches, 2));
+        assert!(!partition_dir(&dir, idle).exists() && !dir.join("journal/quarantine").exists());
+        assert_eq!(
+            client.append_blocking(idle, batch(1, 1, 1), Ack::Durable).unwrap().base_offset,
+            0
+        );
     }
 }
 
