@@ -44,11 +44,12 @@ impl Model {
     }
 
     /// Makes the catalog list every directory in `found`, which is sorted by id. Returns the topics
-    /// that change.
+    /// that change. `is_sparse` says that any number of partitions may never have had a directory.
     pub(crate) fn adopt(
         &self,
         found: &Directories,
         options: &TopicOptions,
+        is_sparse: bool,
     ) -> Result<(Adopted, Plan), CatalogError> {
         let owners = self.incarnations();
         let (mut strangers, mut plan) = (Vec::new(), Plan::default());
@@ -80,7 +81,8 @@ impl Model {
         let (mut topics, mut next) = (BTreeMap::new(), self.next_incarnation);
         for dirs in strangers.chunk_by(|(a, _), (b, _)| (a.stream, a.topic) == (b.stream, b.topic))
         {
-            let empty = self.adopt_topic(dirs, found, options, &mut next, &mut plan.rows)?;
+            let empty =
+                self.adopt_topic(dirs, found, options, is_sparse, &mut next, &mut plan.rows)?;
             topics.insert((dirs[0].0.stream, dirs[0].0.topic), empty);
         }
         let replaced = strangers.iter().filter_map(|(id, _)| self.entry(*id));
@@ -123,6 +125,7 @@ impl Model {
         dirs: &Directories,
         found: &Directories,
         options: &TopicOptions,
+        is_sparse: bool,
         next: &mut u64,
         rows: &mut Vec<Row>,
     ) -> Result<u32, CatalogError> {
@@ -154,7 +157,7 @@ impl Model {
         if stream >= STREAMS_MAX
             || id >= TOPICS_MAX
             || count > PARTITIONS_MAX
-            || missing > PARTITIONS_PER_REQUEST_MAX
+            || (missing > PARTITIONS_PER_REQUEST_MAX && !is_sparse)
         {
             let why = "its id is out of range; move it away".to_owned();
             return Err(CatalogError::NotAdopted { partition: last, why });

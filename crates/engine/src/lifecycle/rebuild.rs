@@ -201,7 +201,7 @@ fn adopt(
         Err(other) => Err(CatalogError::Store(other.into())),
     };
     desk.reserve(found);
-    let (mut topics, plan) = desk.model().adopt(found, options)?;
+    let (mut topics, plan) = desk.model().adopt(found, options, journals.is_some())?;
     apply(plan.with_journals(journals))?;
     let is_listed = |group: &&GroupId| desk.model().roster(**group).is_some();
     let unlisted: Vec<_> = groups.iter().filter(|group| !is_listed(group)).collect();
