@@ -12,7 +12,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use corelog::Engine;
-use corelog::error::OpenError;
+use corelog::error::{CloseError, OpenError};
 use corelog_format::JOURNAL_DIR;
 
 use crate::random::Random;
@@ -210,6 +210,7 @@ impl<'a> Campaign<'a> {
         }
         // It expects something of every partition, so it has the round to itself.
         let of_journal = round.first().and_then(|(case, _)| case.of_journal());
+        self.outcome.journal_cases += u64::from(of_journal.is_some());
         // Which case a partition's failure belongs to.
         let mut blame: BTreeMap<usize, (String, &Expect)> = BTreeMap::new();
         for (case, expects) in round {
@@ -249,7 +250,6 @@ impl<'a> Campaign<'a> {
         }
         let Some(wound) = of_journal else { return Ok(()) };
         let expects = || round.iter().flat_map(|(_, all)| all).map(|(_, expect)| expect);
-        self.outcome.journal_cases += 1;
         self.outcome.gaps += u64::from(expects().any(|expect| expect.has_journal_gap));
         if expects().any(|expect| expect.is_in_doubt) {
             self.outcome.doubts += 1;
@@ -287,12 +287,19 @@ impl<'a> Campaign<'a> {
         };
         let client = engine.client();
         self.outcome.journal += JournalUse::at_startup(&engine);
-        for (case, trial) in trials {
+        for (case, trial) in &mut *trials {
             let opening = if setup.lazy { Opening::Deferred } else { opening(&engine, trial) };
             let life = trial.live(&client, self.working.dir(), &opening, &mut self.rng);
             life.map_err(|why| failed(case, format!("{}: {why}", trial.id())))?;
         }
-        engine.close_blocking().map_err(|error| failed(of_all, format!("the close: {error}")))?;
+        // A close names the partitions that are poisoned, and only those in doubt may be.
+        let is_in_doubt = |id| trials.iter().any(|(_, one)| one.id() == id && one.is_in_doubt());
+        match engine.close_blocking() {
+            Ok(()) => {}
+            Err(CloseError::Incomplete { partitions, shards, .. })
+                if shards.is_empty() && partitions.iter().all(|(id, _)| is_in_doubt(*id)) => {}
+            Err(error) => return Err(failed(of_all, format!("the close: {error}"))),
+        }
         match PANICS.load(Ordering::SeqCst) - panics {
             0 => Ok(true),
             _ => Err(failed(of_all, "a thread of the engine panicked, see above".to_owned())),

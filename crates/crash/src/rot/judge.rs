@@ -86,6 +86,11 @@ impl<'a> Trial<'a> {
         self.partition.id
     }
 
+    /// True while it has to be read-only.
+    pub(super) fn is_in_doubt(&self) -> bool {
+        self.is_in_doubt
+    }
+
     /// The operator has accepted the loss in the journal.
     pub(super) fn accept_loss(&mut self) {
         self.is_in_doubt = false;

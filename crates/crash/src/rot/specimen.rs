@@ -158,7 +158,9 @@ pub fn write_and_wait(
     journal: bool,
 ) -> Result<(), Box<dyn std::error::Error>> {
     let now = SystemTime::now().duration_since(UNIX_EPOCH)?.as_micros() as u64;
-    let mut clock = ClockRecord { sequence: 1, ceiling_us: now + AHEAD_US }.encode().to_vec();
+    // While the engine's clock waits for the machine's, all batches count as one burst and bypass a journal.
+    let ceiling_us = if journal { now } else { now + AHEAD_US };
+    let mut clock = ClockRecord { sequence: 1, ceiling_us }.encode().to_vec();
     clock.resize(2 * SLOT_LEN, 0);
     fs::create_dir_all(dir)?;
     fs::write(dir.join("clock"), clock)?;
