@@ -33,3 +33,10 @@ fn the_same_seed_is_the_same_run() {
         assert_eq!(run(), run(), "seed {seed}");
     }
 }
+
+/// The sync of a new offsets file's name fails, the partition is reopened, and the power is cut.
+#[test]
+fn a_stored_offset_survives_a_failed_sync_of_its_directory() {
+    let ran = Scenario::Journal.run_after(|| {}, 20_280, 20);
+    assert!(ran.unwrap_or_else(|failure| panic!("{failure}")).events > 100);
+}

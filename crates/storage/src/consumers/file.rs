@@ -54,13 +54,16 @@ pub(crate) struct Listed {
     is_retry: bool,
     /// [`CONSUMERS_FILE`].
     pub(crate) own: bool,
+    /// [`CONSUMERS_TEMPORARY`]: the name of the file may not be durable.
+    pub(crate) temporary: bool,
     /// [`REFERENCE_DIR`].
     pub(crate) reference: bool,
 }
 
 impl Listed {
     /// Nobody has looked.
-    pub(crate) const PERHAPS: Listed = Listed { is_retry: true, own: true, reference: true };
+    pub(crate) const PERHAPS: Listed =
+        Listed { is_retry: true, own: true, temporary: false, reference: true };
 }
 
 /// Reads what is stored in `dir`, as far as it is `listed` there: of ten thousand partitions most
@@ -115,7 +118,7 @@ async fn load_once<D: Disk>(
         Ok(Some((stored, slot, slot_len))) if stored.incarnation == incarnation => {
             table.sequence = stored.sequence;
             table.next = slot.other();
-            (table.slot_len, table.settled) = (slot_len, false);
+            (table.slot_len, table.settled) = (if listed.temporary { 0 } else { slot_len }, false);
             (Found::Stored(stored.entries), table, false)
         }
         // Of another life: nobody's here.
@@ -286,7 +289,14 @@ impl Table {
         file.sync().await?;
         file.close().await?;
         disk.rename(&temporary, &self.dir.join(CONSUMERS_FILE)).await?;
-        disk.sync_dir(&self.dir).await
+        let synced = disk.sync_dir(&self.dir).await;
+        // No later sync covers this name. The temporary one makes the next opening replace the file.
+        if synced.is_err()
+            && let Ok(file) = disk.open(&temporary, how).await
+        {
+            let _ = file.close().await;
+        }
+        synced
     }
 }
 

@@ -68,7 +68,7 @@ impl Survey {
                 }
                 _ if intent.is_some() => {}
                 _ if name == COPY_FILE && !is_no_file => has_copy = true,
-                _ if name == CONSUMERS_TEMPORARY && !is_no_file => {}
+                _ if name == CONSUMERS_TEMPORARY && !is_no_file => survey.listed.temporary = true,
                 _ if name == REFERENCE_DIR && is_no_file => survey.listed.reference = true,
                 _ => match name.to_str().and_then(parse_gap_file_name) {
                     Some(gap) => survey.gaps.push(gap),
