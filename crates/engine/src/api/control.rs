@@ -116,7 +116,7 @@ impl Control {
         report: OpenReport,
     ) -> Result<OpenReport, ReopenError> {
         if report.unsynced {
-            Err(ReopenError::Partition(self.works.disk_full(id)))
+            Err(ReopenError::Partition(self.works.not_durable(id, &report)))
         } else {
             Ok(report)
         }

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use corelog_io::{IoError, IoOp};
 use corelog_shard::{Call, ControlError, PartitionId, Shards, Unavailable};
+use corelog_storage::OpenReport;
 
 use crate::catalog::{ChangeError, Desk, Ended, Entry, Jobs, Model, Plan, Step, after, opening};
 use crate::data_dir::{Contents, DataDir, list};
@@ -267,11 +268,10 @@ impl Works {
         self.opener.open_all(model, &self.trash, entries, &Meter::default(), |_| {})
     }
 
-    pub(crate) fn disk_full(&self, id: PartitionId) -> ControlError {
-        unopened(
-            id,
-            IoError::new(IoOp::Write, self.dir.partition(id), rustix::io::Errno::NOSPC.into()),
-        )
+    /// The error for an `unsynced` report. Recovery of the segments goes on only after a full disk.
+    pub(crate) fn not_durable(&self, id: PartitionId, report: &OpenReport) -> ControlError {
+        let source = std::io::Error::from_raw_os_error(report.replay_errno.unwrap_or(libc::ENOSPC));
+        unopened(id, IoError::new(IoOp::Write, self.dir.partition(id), source))
     }
 
     /// Ends the emptying of the trash.

@@ -96,6 +96,9 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             let drained = drain(&partition.inner).await;
             if run_end == end && (drained.is_ok() || journal.secure(place.incarnation).await) {
                 partition.replayed(drained.is_ok(), report);
+                if let Err(OpenError::Io(error)) = drained.map_err(|why| undrained(&place, &why)) {
+                    report.replay_errno = error.source.raw_os_error();
+                }
                 return Ok(partition);
             }
             let closed = partition.close().await;

@@ -65,6 +65,8 @@ pub struct OpenReport {
     /// The batches above the durable mark, or those of the journal, are served but could not be made
     /// durable.
     pub unsynced: bool,
+    /// The system's error code, if it kept journaled batches from being written to the segment.
+    pub replay_errno: Option<i32>,
     /// Batches found above the durable mark.
     pub recovered_batches: u64,
     /// Batches that were taken from the journal.
