@@ -1,7 +1,7 @@
 #!/bin/sh
 # Runs the simulator for MINUTES on all CPUs, on seeds from SEED on (a new place each day unless
 # given), and stops at the first seed that breaks the contract, with the command that replays it.
-# A quarter of the time goes to the replica scenario.
+# A quarter of the time goes to the replica scenario, and a quarter to the journal.
 set -eu
 cd "$(dirname "$0")/.."
 if [ $# -lt 1 ] || [ $# -gt 2 ]; then
@@ -13,5 +13,6 @@ echo "seeds from $seed on, for $1 minutes"
 run() {
     cargo run --release --locked -q -p corelog-sim -- --from "$seed" "$@"
 }
-run --minutes "$(awk -v all="$1" 'BEGIN { print all * 0.75 }')"
+run --minutes "$(awk -v all="$1" 'BEGIN { print all * 0.5 }')"
 run --minutes "$(awk -v all="$1" 'BEGIN { print all * 0.25 }')" --replica
+run --minutes "$(awk -v all="$1" 'BEGIN { print all * 0.25 }')" --journal

@@ -12,7 +12,16 @@ use crate::source::{Source, Token, begins};
 pub(crate) const CRATES: &[(&str, &[&str])] = &[
     (
         "crates/storage/src/",
-        &["segment", "resources", "journal", "appender", "consumers", "read", "recover", "partition"],
+        &[
+            "segment",
+            "resources",
+            "journal",
+            "appender",
+            "consumers",
+            "read",
+            "recover",
+            "partition",
+        ],
     ),
     ("crates/shard/src/", &["transport", "worker", "api"]),
     (

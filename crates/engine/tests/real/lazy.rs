@@ -163,6 +163,31 @@ fn a_lost_directory_is_told_from_one_that_was_never_made() {
 }
 
 #[test]
+fn a_first_use_that_cannot_create_the_directory_is_retried_by_the_next() {
+    let (dir, mut ledger) = (fresh_dir("lazy_retry").join("data"), Ledger::default());
+    let (_engine, client) = open_with(journaled(&dir, 1), 1);
+    fs::write(dir.join("streams"), "in the way").unwrap();
+    let refused = client.append(P, batch(0, 1, 100), Ack::Durable).wait();
+    assert!(matches!(refused, Err(AppendError::PartitionFailed(_))), "{refused:?}");
+    eventually(|| deferred(&client) == 1);
+    fs::remove_file(dir.join("streams")).unwrap();
+    ledger.append(&client, &[P], 1, 100);
+    ledger.check(&client);
+}
+
+#[test]
+fn a_catalog_is_rebuilt_although_most_partitions_were_never_used() {
+    let (dir, mut ledger) = (fresh_dir("lazy_sparse").join("data"), Ledger::default());
+    let (engine, client) = open_with(journaled(&dir, 1), 1000);
+    client.catalog().add_partitions(0, 0, 5).wait().unwrap();
+    ledger.append(&client, &[part(1004)], 1, 100);
+    engine.close_blocking().unwrap();
+    fs::remove_file(dir.join("catalog.redb")).unwrap();
+    assert_eq!(rebuild_catalog(&dir, TopicConfig::default()).unwrap().topics[0].missing, 1004);
+    ledger.check(&open(journaled(&dir, 1).open_lazily(true)).1);
+}
+
+#[test]
 fn unused_partitions_are_purged_removed_and_deleted() {
     let (dir, mut ledger) = (fresh_dir("lazy_purge").join("data"), Ledger::default());
     let (engine, client) = open_with(journaled(&dir, 2), 4);
@@ -224,6 +249,17 @@ fn open_lazily_sweeps_without_requests_and_then_starts_the_journal() {
     let (engine, client) = open(builder(&crash_image(&client, &dir, "again"), 1));
     assert_eq!(replayed(&engine), 8);
     ledger.check(&client);
+}
+
+#[test]
+fn the_journal_starts_when_requests_have_overtaken_the_sweep() {
+    let (dir, mut ledger) = (fresh_dir("lazily_overtaken").join("data"), Ledger::default());
+    let (_engine, client) = open_with(journaled(&dir, 1), 140);
+    ledger.append(&client, &parts(140), 1, 100);
+    let (_engine, client) =
+        open(journaled(&crash_image(&client, &dir, "crashed"), 1).open_lazily(true));
+    ledger.append(&client, &parts(140), 1, 100);
+    eventually(|| journals(&client, |stats| stats.is_active.into()) == 1);
 }
 
 #[test]

@@ -90,7 +90,7 @@ fn reopening_on_a_full_disk_does_not_call_an_unwritten_batch_durable() {
 fn a_close_answers_appends_that_wait_for_a_slow_journal() {
     let sim = Sim::new(9);
     let mut shard = Setup::of(1).start(&sim);
-    sim.disk().inject(Fault::delay(Duration::from_millis(50)).of(IoOp::Sync).on(FILE));
+    sim.disk().inject(Fault::delay(Duration::from_millis(50)).of(IoOp::Write).on(FILE));
     let sent = shard.send(0..1, &[100], Ack::Durable);
     assert_eq!(shard.stats().batches, 1);
     assert!(shard.close());
@@ -105,6 +105,8 @@ fn a_power_cut_after_a_failed_journal_sync_loses_nothing_durable() {
         let mut shard = Setup::of(2).start(&sim);
         shard.rounds(2, 0..2, 100);
         sim.disk().inject(Fault::fail(errno::EIO).of(IoOp::Sync).on(FILE));
+        // With a record that is not to be durable, the group needs a sync of its own.
+        drop(shard.send(0..1, &[100], Ack::Written));
         assert!(is_poisoned(&shard.try_round(0..1, 100)));
         shard.rounds(2, 1..2, 100);
         shard.sleep(2_000);

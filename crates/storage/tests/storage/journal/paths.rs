@@ -28,10 +28,38 @@ fn many_partitions_share_one_write_and_one_sync() {
         let mut shard = setup.start(&sim);
         sim.disk().clear_trace();
         shard.round(0..64, &[100], ack);
-        assert_eq!((calls(&sim, IoOp::Write, FILE), calls(&sim, IoOp::Sync, FILE)), (1, syncs));
-        assert_eq!(sim.disk().trace().len(), 1 + syncs, "no other file is touched");
+        let trace = sim.disk().trace();
+        assert_eq!(
+            (calls(&sim, IoOp::Write, FILE), trace.len()),
+            (1, 1),
+            "nothing else is touched"
+        );
+        assert_eq!(trace[0].dsync, syncs == 1);
         let stats = shard.stats();
         assert_eq!((stats.batches, stats.writes, stats.syncs), (64, 1, syncs as u64));
+        shard.check();
+    }
+}
+
+#[test]
+fn a_durable_group_after_an_unsynced_one_syncs_both() {
+    let sim = Sim::new(1);
+    let mut shard = Setup::of(2).start(&sim);
+    shard.round(0..1, &[100], Ack::Written);
+    shard.round(1..2, &[100], Ack::Durable);
+    assert!(shard.logs.iter().all(|log| log.watermarks().durable() == 1));
+    assert_eq!(shard.assert_survives().replayed(), [1, 1]);
+}
+
+#[test]
+fn batches_of_8_kib_use_the_journal_only_to_become_durable() {
+    for (len, ack, journaled) in
+        [(7_000, Ack::Written, 1), (9_000, Ack::Written, 0), (9_000, Ack::Durable, 1)]
+    {
+        let sim = Sim::new(3);
+        let mut shard = Setup { direct_partitions: 1, ..Setup::of(2) }.start(&sim);
+        shard.round(0..2, &[len], ack);
+        assert_eq!(shard.stats().batches, journaled, "{len} {ack:?}");
         shard.check();
     }
 }

@@ -105,7 +105,7 @@ fn with_enforce_fsync_a_waiting_poll_is_answered_when_the_journal_is_synced() {
     let mut setup = Setup::of(1);
     setup.config.enforce_fsync = true;
     let mut shard = setup.start(&sim);
-    let hang = sim.disk().inject(Fault::stall().of(IoOp::Sync).for_ever());
+    let hang = sim.disk().inject(Fault::stall().of(IoOp::Write).for_ever());
     let sent = shard.send(0..1, &[100], Ack::Appended);
     shard.sleep(50);
     assert_eq!(shard.stats().batches, 1);
