@@ -199,7 +199,9 @@ fn one_drain_that_fails_refuses_only_its_own_appends() {
             shard.sleep(3_000);
             assert_resumed(shard);
         } else {
-            assert_eq!(shard.assert_survives().replayed()[0], 2);
+            // A failed write may leave some of its batches in the segment.
+            let report = &shard.assert_survives().reports[0];
+            assert_eq!(report.recovered_batches + report.replayed_batches, 2);
         }
     }
 }

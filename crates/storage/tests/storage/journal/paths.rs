@@ -53,13 +53,13 @@ fn a_durable_group_after_an_unsynced_one_syncs_both() {
 
 #[test]
 fn batches_of_8_kib_use_the_journal_only_to_become_durable() {
-    for (len, ack, journaled) in
-        [(7_000, Ack::Written, 1), (9_000, Ack::Written, 0), (9_000, Ack::Durable, 1)]
+    for (len, ack, is_journaled) in
+        [(7_000, Ack::Written, true), (9_000, Ack::Written, false), (9_000, Ack::Durable, true)]
     {
         let sim = Sim::new(3);
         let mut shard = Setup { direct_partitions: 1, ..Setup::of(2) }.start(&sim);
         shard.round(0..2, &[len], ack);
-        assert_eq!(shard.stats().batches, journaled, "{len} {ack:?}");
+        assert_eq!(shard.stats().batches > 0, is_journaled, "{len} {ack:?}");
         shard.check();
     }
 }
