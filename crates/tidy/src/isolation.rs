@@ -8,6 +8,7 @@ use crate::source::{Source, begins};
 const FILE_LENGTH_READERS: &[&str] = &[
     "recover/",              // derives the logical end, which nothing else knows yet
     "consumers/file.rs",     // bounds the read of a table that has its own length and checksum
+    "journal/recovered.rs",  // bounds the read of a ring whose records say where it ends
     "partition/sealed.rs",   // the size of a sealed segment, for retention
     "segment/create.rs",     // an existing file may be reused for a new segment if it is empty
     "segment/index/load.rs", // bounds the read of an index, which is only a hint
