@@ -158,7 +158,11 @@ impl Journals {
                 && (!model.is_unmade(**incarnation) || self.dir.partition(**id).exists())
         };
         let victims: Vec<u64> = live.iter().filter(is_victim).map(|(life, _)| *life).collect();
-        if victims.is_empty() || accept.exists() {
+        if victims.is_empty() {
+            self.events.journal_incomplete(&loss);
+            return recovered.replays;
+        }
+        if accept.exists() {
             self.events.journal_loss_accepted(&loss, victims.len());
             return recovered.replays;
         }

@@ -81,7 +81,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
                 shorten::skip_to(&shared, &place, &config, start, before_us).await?;
                 opened = recover(&shared, &place, &config, &[]).await?.0;
                 if opened.end.next_offset != start {
-                    return Err(changed(&place));
+                    return Err(changed(&place).into());
                 }
             }
             let run_end = entries.last().map_or(start, |entry| entry.end_offset());
@@ -93,20 +93,18 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             let begin = Start { opened, link, replay: Some(entries), end, floor_us, is_in_doubt };
             let partition =
                 Self::start(shared.clone(), place.clone(), config.clone(), begin, report).await;
-            let drained = drain(&partition.inner).await;
+            let drained = drain(&partition.inner).await.map_err(|why| undrained(&place, &why));
             if run_end == end && (drained.is_ok() || journal.secure(place.incarnation).await) {
                 partition.replayed(drained.is_ok(), report);
-                if let Err(OpenError::Io(error)) = drained.map_err(|why| undrained(&place, &why)) {
-                    report.replay_errno = error.source.raw_os_error();
-                }
+                report.replay_errno = drained.err().and_then(|error| error.source.raw_os_error());
                 return Ok(partition);
             }
             let closed = partition.close().await;
-            drained.map_err(|error| undrained(&place, &error))?;
+            drained?;
             closed.map_err(|_| changed(&place))?;
             opened = recover(&shared, &place, &config, &[]).await?.0;
             if opened.end.next_offset != run_end {
-                return Err(changed(&place));
+                return Err(changed(&place).into());
             }
         }
         unreachable!("the last run ends the log")
@@ -124,17 +122,17 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     }
 }
 
-fn undrained(place: &Place, error: &AppendError) -> OpenError {
+fn undrained(place: &Place, error: &AppendError) -> IoError {
     match error {
         AppendError::StorageFull(error)
         | AppendError::NoSegment(error)
-        | AppendError::NoFile(error) => error.duplicate().into(),
-        AppendError::Poisoned(fault) => fault.error.duplicate().into(),
+        | AppendError::NoFile(error) => error.duplicate(),
+        AppendError::Poisoned(fault) => fault.error.duplicate(),
         _ => changed(place),
     }
 }
 
-fn changed(place: &Place) -> OpenError {
+fn changed(place: &Place) -> IoError {
     let why = std::io::Error::other("the log did not keep the batches replayed from the journal");
-    IoError::new(corelog_io::IoOp::Write, &place.dir, why).into()
+    IoError::new(corelog_io::IoOp::Write, &place.dir, why)
 }

@@ -47,6 +47,12 @@ impl Events {
             "journaled batches are corrupt; partitions report those that their segments lack");
     }
 
+    pub(crate) fn journal_incomplete(&self, error: &IoError) {
+        tell!(self, "journal_incomplete", "corelog::damage", ERROR, { error = %error, },
+            "part of a journal is unreadable, but no partition's last batch; partitions report \
+             the batches that their segments lack");
+    }
+
     pub(crate) fn journal_lost(&self, error: &IoError, partitions: usize, accept: &Path) {
         tell!(self, "journal_lost", "corelog::damage", ERROR,
             { error = %error, partitions, accept = %accept.display(), },
