@@ -9,7 +9,9 @@ use corelog_shard::PartitionId;
 use crate::api::change::Change;
 use crate::api::control::Control;
 use crate::api::router::Router;
-use crate::catalog::{ChangeError, GroupInfo, Model, Plan, StreamInfo, TopicInfo};
+use crate::catalog::{
+    CatalogItem, ChangeError, GroupInfo, Model, Plan, Resolved, StreamInfo, TopicInfo,
+};
 use crate::topic::{TopicOptions, TopicUpdate};
 
 /// What there is: streams, their topics, and the partitions and consumer groups of those. From
@@ -37,6 +39,15 @@ use crate::topic::{TopicOptions, TopicUpdate};
 #[derive(Clone)]
 pub struct Catalog {
     control: Arc<Control>,
+    condition: Option<Condition>,
+}
+
+/// A path, and what it must refer to.
+#[derive(Clone)]
+struct Condition {
+    stream: Ident,
+    topic: Option<Ident>,
+    expected: Resolved,
 }
 
 /// A stream, a topic or a consumer group by its id or its name. A name of digits is a name.
@@ -50,7 +61,15 @@ pub enum Ident {
 
 impl Catalog {
     pub(crate) fn new(control: Arc<Control>) -> Catalog {
-        Catalog { control }
+        Catalog { control, condition: None }
+    }
+
+    /// A handle whose changes fail with [`ChangeError::Unknown`] unless, when their turn comes, the path
+    /// still refers to what [`Router::resolve`] returned for it. A permission that was checked for one
+    /// topic then cannot reach another that has taken its id or name. Lookups are not affected.
+    #[must_use]
+    pub fn only_if(&self, stream: Ident, topic: Option<Ident>, expected: Resolved) -> Catalog {
+        Catalog { condition: Some(Condition { stream, topic, expected }), ..self.clone() }
     }
 
     /// Creates a stream.
@@ -290,7 +309,25 @@ impl Catalog {
         &self,
         plan: impl FnOnce(&Model) -> Result<(T, Plan), ChangeError> + Send + 'static,
     ) -> Change<T> {
-        Change::new(self.control.change(plan))
+        let condition = self.condition.clone();
+        Change::new(self.control.change(move |model| {
+            condition.map_or(Ok(()), |condition| condition.check(model))?;
+            plan(model)
+        }))
+    }
+}
+
+impl Condition {
+    fn check(&self, model: &Model) -> Result<(), ChangeError> {
+        let topic = self.topic.as_ref().map(Ident::identifier).transpose()?;
+        if model.resolve(self.stream.identifier()?, topic) == Some(self.expected) {
+            return Ok(());
+        }
+        let (what, ident) = match &self.topic {
+            Some(topic) => (CatalogItem::Topic, topic),
+            None => (CatalogItem::Stream, &self.stream),
+        };
+        Err(ChangeError::Unknown { what, identifier: ident.to_string() })
     }
 }
 

@@ -1,6 +1,6 @@
 //! One thread's copy of the catalog entries that it routes by, so that sends and polls take no lock.
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, RefCell, RefMut};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -9,7 +9,7 @@ use corelog_format::{Identifier, Partitioning};
 use corelog_shard::PartitionId;
 
 use crate::api::control::Control;
-use crate::catalog::Route;
+use crate::catalog::{Resolved, Route};
 
 /// Topics in one snapshot; it starts over beyond that.
 const TOPICS_MAX: usize = 4096;
@@ -22,6 +22,7 @@ pub struct Router {
     seen: Cell<u64>,
     key: RefCell<Vec<u8>>,
     topics: RefCell<BTreeMap<Vec<u8>, Route>>,
+    resolved: RefCell<BTreeMap<Vec<u8>, Resolved>>,
 }
 
 impl Router {
@@ -33,6 +34,7 @@ impl Router {
             seen: Cell::new(0),
             key: RefCell::default(),
             topics: RefCell::default(),
+            resolved: RefCell::default(),
         }
     }
 
@@ -43,13 +45,44 @@ impl Router {
         topic: Identifier<'_>,
         partitioning: &Partitioning<'_>,
     ) -> Option<PartitionId> {
-        let (mut key, mut topics) = (self.key.borrow_mut(), self.topics.borrow_mut());
-        let changes = self.changes.load(Ordering::Acquire);
-        if self.seen.replace(changes) != changes || topics.len() > TOPICS_MAX {
-            topics.clear();
+        let key = self.key([stream, topic]);
+        let mut topics = self.topics.borrow_mut();
+        let route = match topics.get(&*key) {
+            Some(route) => route,
+            None => topics
+                .entry(key.clone())
+                .or_insert(self.control.catalog.model().route_of(stream, topic)?),
+        };
+        route.choose(partitioning)
+    }
+
+    /// What `stream`, and `topic` in it, refer to now; `None` if either does not exist.
+    pub fn resolve(
+        &self,
+        stream: Identifier<'_>,
+        topic: Option<Identifier<'_>>,
+    ) -> Option<Resolved> {
+        let key = self.key([stream].into_iter().chain(topic));
+        let mut known = self.resolved.borrow_mut();
+        if let Some(resolved) = known.get(&*key) {
+            return Some(*resolved);
         }
+        let resolved = self.control.catalog.model().resolve(stream, topic)?;
+        known.insert(key.clone(), resolved);
+        Some(resolved)
+    }
+
+    /// The key of `path`, after dropping the entries that may be outdated.
+    fn key<'a>(&self, path: impl IntoIterator<Item = Identifier<'a>>) -> RefMut<'_, Vec<u8>> {
+        let (mut topics, mut resolved) = (self.topics.borrow_mut(), self.resolved.borrow_mut());
+        let changes = self.changes.load(Ordering::Acquire);
+        if self.seen.replace(changes) != changes || topics.len().max(resolved.len()) > TOPICS_MAX {
+            topics.clear();
+            resolved.clear();
+        }
+        let mut key = self.key.borrow_mut();
         key.clear();
-        for part in [stream, topic] {
+        for part in path {
             // Names have 1 to 255 bytes, so a length of 0 marks a number.
             match part {
                 Identifier::Numeric(id) => key.extend([0].into_iter().chain(id.to_le_bytes())),
@@ -59,12 +92,6 @@ impl Router {
                 }
             }
         }
-        let route = match topics.get(&*key) {
-            Some(route) => route,
-            None => topics
-                .entry(key.clone())
-                .or_insert(self.control.catalog.model().route_of(stream, topic)?),
-        };
-        route.choose(partitioning)
+        key
     }
 }

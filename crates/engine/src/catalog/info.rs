@@ -51,3 +51,21 @@ pub struct GroupInfo {
     /// When it was created, microseconds since the Unix epoch.
     pub created_us: u64,
 }
+
+/// One stream or topic, distinct from every other that had or will have its id.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Identity {
+    /// Its id.
+    pub id: u32,
+    /// When it was created, microseconds since the Unix epoch. Renaming and purging keep it.
+    pub created_us: u64,
+}
+
+/// What the path of a stream or a topic refers to at one moment.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Resolved {
+    /// The stream.
+    pub stream: Identity,
+    /// The topic, if the path has one.
+    pub topic: Option<Identity>,
+}

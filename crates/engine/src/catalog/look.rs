@@ -7,7 +7,7 @@ use corelog_format::checksum::xxh32;
 use corelog_format::{Identifier, Partitioning};
 use corelog_shard::PartitionId;
 
-use super::info::{GroupInfo, StreamInfo, TopicInfo};
+use super::info::{GroupInfo, Identity, Resolved, StreamInfo, TopicInfo};
 use super::model::{Group, Model, Stream, Topic};
 
 /// What is needed to choose a partition of one topic without the catalog's lock.
@@ -29,6 +29,18 @@ impl Model {
     pub(crate) fn stream_info(&self, stream: Identifier<'_>) -> Option<StreamInfo> {
         let (id, stream) = self.find_stream(stream)?;
         Some(stream.info(id))
+    }
+
+    pub(crate) fn resolve(
+        &self,
+        stream: Identifier<'_>,
+        topic: Option<Identifier<'_>>,
+    ) -> Option<Resolved> {
+        let (id, found) = self.find_stream(stream)?;
+        let stream = Identity { id, created_us: found.record.created_us };
+        let Some(topic) = topic else { return Some(Resolved { stream, topic: None }) };
+        let (id, found) = found.find_topic(topic)?;
+        Some(Resolved { stream, topic: Some(Identity { id, created_us: found.record.created_us }) })
     }
 
     pub(crate) fn stream_infos(&self) -> Vec<StreamInfo> {

@@ -43,7 +43,7 @@ use corelog_storage::LogConfig;
 
 pub(crate) use copy::CatalogCopy;
 pub use error::{CatalogError, CatalogItem, ChangeError};
-pub use info::{GroupInfo, StreamInfo, TopicInfo};
+pub use info::{GroupInfo, Identity, Resolved, StreamInfo, TopicInfo};
 pub(crate) use look::Route;
 pub(crate) use model::Model;
 pub(crate) use plan::{Ended, Plan};

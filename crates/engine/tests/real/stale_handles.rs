@@ -43,6 +43,28 @@ fn a_request_routed_before_a_deletion_fails_from_any_shard() {
 }
 
 #[test]
+fn a_conditional_change_reaches_only_what_was_resolved() {
+    use corelog::format::Identifier::Numeric;
+    let (_engine, client) =
+        crate::support::with_topic(&fresh_dir("only_if"), 1, TopicConfig::default());
+    let (catalog, router) = (client.catalog(), client.catalog().router());
+    let resolve = || router.resolve(Numeric(0), Some(Numeric(0)));
+    let first = resolve().unwrap();
+    let only = catalog.only_if(0.into(), Some(0.into()), first);
+    only.purge_topic(0, 0).wait().unwrap();
+    catalog.rename_stream(0, "renamed").wait().unwrap();
+    assert_eq!(resolve(), Some(first));
+    let (_deleted, _created, late) = (
+        catalog.delete_topic(0, 0),
+        catalog.create_topic(0, "next", TopicConfig::default()),
+        only.delete_topic(0, 0),
+    );
+    assert!(matches!(late.wait(), Err(corelog::error::ChangeError::Unknown { .. })));
+    let next = resolve().expect("the new topic has the id and is still there");
+    assert!(next.stream == first.stream && next.topic != first.topic);
+}
+
+#[test]
 fn a_router_follows_the_catalog() {
     use corelog::format::{Identifier::Numeric, Partitioning};
     let (_engine, client) =
