@@ -14,21 +14,26 @@ use corelog::machine::{DirectIo, Resources, Runtime, raise_soft_limits};
 use futures_lite::future::block_on;
 
 use crate::backup;
-use crate::credentials::{self, Gate, PasswordFileError};
+use crate::credentials::{self, Gate, Hasher, PasswordFileError};
 use crate::health::Supervisor;
 use crate::limits::ClientsMay;
 use crate::log::Events;
 use crate::net::listener;
 use crate::net::port::Port;
 use crate::net::sockets::Sockets;
+use crate::net::tls::{Certificate, TlsError};
 use crate::root::RootPassword;
 use crate::scrape::Exporter;
 use crate::serve::Here;
-use crate::shared::Shared;
+use crate::shared::{Security, Shared};
+use crate::users::{self, Users, UsersFileError};
 use corelog::{Engine, EngineBuilder, Limits, ShardContext};
 
 /// Between two looks whether all connections are over.
 const LOOK_EVERY: Duration = Duration::from_millis(5);
+
+/// Each connection has one login waiting at most, and no more than this in all.
+const LOGINS_WAITING_MAX: usize = 1 << 16;
 
 /// What a broker is started with.
 #[derive(Debug, Clone)]
@@ -74,6 +79,11 @@ pub struct Config {
     /// Serve before the partitions are opened: see [`EngineBuilder::open_lazily`]. `None`, the default,
     /// follows `journal`.
     pub open_lazily: Option<bool>,
+    /// A PEM file with the certificate chain, the broker's own first. With it and `tls_key`, clients must
+    /// use TLS. Default `None`.
+    pub tls_cert: Option<PathBuf>,
+    /// A PEM file with the unencrypted private key. Default `None`.
+    pub tls_key: Option<PathBuf>,
 }
 
 impl Config {
@@ -97,7 +107,13 @@ impl Config {
             journal: false,
             journal_bytes: None,
             open_lazily: None,
+            tls_cert: None,
+            tls_key: None,
         }
+    }
+
+    pub(crate) fn certificate(&self) -> Result<Option<Certificate>, TlsError> {
+        Certificate::load(self.tls_cert.as_deref(), self.tls_key.as_deref())
     }
 
     pub(crate) fn builder(&self, resources: Resources) -> EngineBuilder {
@@ -124,6 +140,8 @@ pub struct Broker {
     supervisor: Supervisor,
     /// Declared, and so dropped, before the engine.
     control: Option<backup::Server>,
+    /// Likewise.
+    writer: users::Writer,
     engine: Engine,
     shared: Arc<Shared>,
     exporter: Option<Exporter>,
@@ -161,6 +179,12 @@ pub enum StartError {
     /// The hash of the root user's password cannot be read or stored.
     #[error("{0}")]
     Password(#[source] PasswordFileError),
+    /// The users cannot be read.
+    #[error("{0}")]
+    Users(#[source] UsersFileError),
+    /// The certificate or its key cannot be used.
+    #[error("{0}")]
+    Tls(#[source] TlsError),
     /// A shard failed to start its listener.
     #[error("{0}")]
     Shard(#[source] RunError),
@@ -177,6 +201,7 @@ impl Broker {
     pub fn start(config: Config) -> Result<Broker, StartError> {
         let mut may = config.clients.clone();
         may.check().map_err(|(name, why)| StartError::Limit { name, why })?;
+        let tls = config.certificate().map_err(StartError::Tls)?;
         let mut changes = if config.raise_soft_limits { raise_soft_limits() } else { Vec::new() };
         let mut resources = Resources::detect();
         let memory_bytes = resources.memory_bytes;
@@ -188,19 +213,33 @@ impl Broker {
         let metrics = config.metrics.map(bind).transpose()?;
         let poll_bytes = config.engine.poll_bytes;
         let engine = config.builder(resources).open().map_err(StartError::Engine)?;
-        let mut settled = credentials::settle(&config.data, config.password.as_ref())
+        let mut hasher = Hasher::default();
+        // First, so that a failed start does not store a generated password that nobody has seen.
+        let table = users::file::load(&config.data).map_err(StartError::Users)?;
+        let settled = credentials::settle(&config.data, config.password.as_ref(), &mut hasher)
             .map_err(StartError::Password)?;
-        let (made, is_changed) = (settled.made.take(), settled.is_changed);
-        let gate = Gate::start(settled, may.failed_logins).map_err(StartError::Thread)?;
+        let (made, is_changed) = (settled.made, settled.is_changed);
+        let table = table.with_root_password(settled.hash);
+        let (users, writer) = Users::start(&config.data, table).map_err(StartError::Thread)?;
+        let gate = Gate::start(hasher, may.failed_logins, may.connections.min(LOGINS_WAITING_MAX));
+        let security = Security { gate: gate.map_err(StartError::Thread)?, users, tls };
         let shards = engine.shards();
         may.grow(shards, memory_bytes);
         let shared =
-            Arc::new(Shared::new(port.address, config.data, gate, may, poll_bytes, shards));
+            Arc::new(Shared::new(port.address, config.data, security, may, poll_bytes, shards));
         let supervisor =
             Supervisor::start(engine.client(), Arc::clone(&shared)).map_err(StartError::Thread)?;
         let control = backup::Server::start(engine.client(), &shared);
-        let mut broker =
-            Broker { supervisor, control, engine, shared, exporter: None, made, stops: Vec::new() };
+        let mut broker = Broker {
+            supervisor,
+            control,
+            writer,
+            engine,
+            shared,
+            exporter: None,
+            made,
+            stops: Vec::new(),
+        };
         if is_changed {
             broker.shared.events.password_changed();
         }
@@ -213,8 +252,32 @@ impl Broker {
             let exporter = Exporter::start(listener, client, shared).map_err(StartError::Thread)?;
             broker.exporter = Some(exporter);
         }
+        match &broker.shared.tls {
+            Some(certificate) => broker.announce(certificate),
+            None if broker.listen().ip().to_canonical().is_loopback() => {}
+            None => broker.shared.events.traffic_unencrypted(broker.listen()),
+        }
         broker.shared.events.broker_listening(broker.listen(), shards);
         Ok(broker)
+    }
+
+    /// Reads the certificate and its key again, for new connections, and logs the outcome. Does nothing
+    /// without TLS.
+    ///
+    /// # Errors
+    /// They cannot be used. The previous ones stay in use.
+    pub fn reload_tls(&self) -> Result<(), TlsError> {
+        let Some(certificate) = &self.shared.tls else { return Ok(()) };
+        certificate.reload().inspect_err(|error| self.shared.events.tls_not_reloaded(error))?;
+        self.announce(certificate);
+        Ok(())
+    }
+
+    fn announce(&self, certificate: &Certificate) {
+        self.shared.events.tls_loaded(certificate.path());
+        if certificate.is_authority() {
+            self.shared.events.tls_ca_certificate(certificate.path());
+        }
     }
 
     /// Where clients connect.
@@ -258,8 +321,8 @@ impl Broker {
     /// # Errors
     /// See [`CloseError`].
     pub fn stop(self) -> Result<(), CloseError> {
-        let Broker { engine, exporter, supervisor, control, .. } = self;
-        drop((exporter, supervisor));
+        let Broker { engine, exporter, supervisor, control, writer, .. } = self;
+        drop((exporter, supervisor, writer));
         match control {
             Some(control) => control.stop_then(|| engine.close_blocking()),
             None => engine.close_blocking(),

@@ -28,6 +28,8 @@ struct Table {
 struct Entry {
     peer: SocketAddr,
     client: Option<ClientId>,
+    /// Meaningful while there is a `client`.
+    user: u32,
     pulse: Arc<Pulse>,
 }
 
@@ -71,7 +73,7 @@ impl Clients {
         table.next += 1;
         let pulse = Arc::new(Pulse::default());
         pulse.heard.store(self.now(), Ordering::Relaxed);
-        let entry = Entry { peer, client: None, pulse: Arc::clone(&pulse) };
+        let entry = Entry { peer, client: None, user: 0, pulse: Arc::clone(&pulse) };
         table.connections.insert(number, entry);
         Some(Seat { clients: Arc::clone(self), number, pulse })
     }
@@ -142,7 +144,7 @@ impl Entry {
     fn told(&self, number: u64) -> (Connected, Option<ClientId>) {
         // Clients know the low half of the number.
         let id = number as u32;
-        (Connected { id, is_logged_in: self.client.is_some(), peer: self.peer }, self.client)
+        (Connected { id, user: self.client.map(|_| self.user), peer: self.peer }, self.client)
     }
 }
 
@@ -162,7 +164,7 @@ impl Seat {
 
     /// Notes that `client` has logged in here, and answers the session's number. Another
     /// connection with the same client id is fenced from now on.
-    pub(crate) fn log_in(&self, client: ClientId) -> u64 {
+    pub(crate) fn log_in(&self, client: ClientId, user: u32) -> u64 {
         let mut table = self.clients.lock();
         let before = table.latest.insert(client, self.number);
         if let Some(entry) = before.and_then(|number| table.connections.get(&number)) {
@@ -170,7 +172,7 @@ impl Seat {
         }
         self.pulse.is_fenced.store(false, Ordering::Release);
         if let Some(entry) = table.connections.get_mut(&self.number) {
-            entry.client = Some(client);
+            (entry.client, entry.user) = (Some(client), user);
         }
         self.clients.sessions.fetch_add(1, Ordering::Relaxed) + 1
     }
@@ -236,9 +238,9 @@ mod tests {
         let clients = Arc::new(Clients::default());
         let (one, other) = (seat(&clients), seat(&clients));
         let me = ClientId(7);
-        assert_eq!(one.log_in(me), 1);
+        assert_eq!(one.log_in(me, 0), 1);
         assert!(!one.is_fenced());
-        assert_eq!(other.log_in(me), 2);
+        assert_eq!(other.log_in(me, 0), 2);
         assert!(one.is_fenced() && !other.is_fenced());
         assert_eq!(logged_out(&one), None, "the client is still there, elsewhere");
         assert_eq!(one.unless_fenced(|| 7), None);
@@ -246,9 +248,9 @@ mod tests {
         assert_eq!(logged_out(&other), Some(me));
         assert_eq!(logged_out(&other), None, "once");
         assert!(one.is_fenced(), "also when the other one has gone");
-        one.log_in(me);
+        one.log_in(me, 0);
         assert!(!one.is_fenced());
-        one.log_in(me);
+        one.log_in(me, 0);
         assert!(!one.is_fenced(), "nobody fences itself");
     }
 
@@ -256,8 +258,8 @@ mod tests {
     fn a_silent_member_is_told_once_that_it_was_given_up() {
         let clients = Arc::new(Clients::default());
         let (member, other) = (seat(&clients), seat(&clients));
-        member.log_in(ClientId(1));
-        other.log_in(ClientId(2));
+        member.log_in(ClientId(1), 0);
+        other.log_in(ClientId(2), 0);
         let is_member = |client| client == ClientId(1);
         let now = clients.now();
         assert_eq!(clients.end_stale(now + SILENCE_MAX, is_member), []);
@@ -272,8 +274,8 @@ mod tests {
     fn a_connection_that_was_left_ends_nothing() {
         let clients = Arc::new(Clients::default());
         let (old, new) = (seat(&clients), seat(&clients));
-        old.log_in(ClientId(1));
-        new.log_in(ClientId(1));
+        old.log_in(ClientId(1), 0);
+        new.log_in(ClientId(1), 0);
         let late = clients.now() + SILENCE_MAX + 2;
         new.pulse.heard.store(late, Ordering::Relaxed);
         assert_eq!(clients.end_stale(late, |_| true), []);
@@ -287,12 +289,12 @@ mod tests {
             let clients = Arc::new(Clients::default());
             let (old, new) = (seat(&clients), seat(&clients));
             let me = ClientId(1);
-            old.log_in(me);
+            old.log_in(me, 0);
             let is_member = AtomicBool::new(true);
             std::thread::scope(|scope| {
                 scope.spawn(|| old.log_out(|_| is_member.store(false, Ordering::SeqCst)));
                 scope.spawn(|| {
-                    new.log_in(me);
+                    new.log_in(me, 0);
                     new.unless_fenced(|| is_member.store(true, Ordering::SeqCst)).unwrap();
                 });
             });
@@ -304,9 +306,9 @@ mod tests {
     fn who_is_gone_is_not_told() {
         let clients = Arc::new(Clients::default());
         let (one, other) = (seat(&clients), seat(&clients));
-        other.log_in(ClientId(3));
-        let told: Vec<_> = clients.all().iter().map(|(c, _)| (c.id, c.is_logged_in)).collect();
-        assert_eq!(told, [(0, false), (1, true)]);
+        other.log_in(ClientId(3), 5);
+        let told: Vec<_> = clients.all().iter().map(|(c, _)| (c.id, c.user)).collect();
+        assert_eq!(told, [(0, None), (1, Some(5))]);
         assert!(clients.seat(peer(), 2).is_none(), "two are enough");
         drop(one);
         assert_eq!(clients.count(), 1);

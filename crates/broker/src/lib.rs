@@ -6,13 +6,15 @@
 //! | step | module | what happens |
 //! | --- | --- | --- |
 //! | accept | `net::listener`, `net::migration` | every shard listens on the same address; a connection may migrate to the shard that owns the partition it uses |
-//! | receive | `net::sockets`, `net::socket` | bytes are received once, into a buffer that the engine then takes over |
+//! | receive | `net::sockets`, `net::socket`, `net::tls` | bytes are received once, into a buffer that the engine then takes over |
 //! | frame | `net::connection`, `wire::frame` | the 256-byte header is decoded, then the body is read; one frame at a time |
 //! | decode | `wire::operation`, `wire::command` | the body is decoded into a command |
+//! | authorize | `serve::rules`, `serve::access` | the command's rule is checked against the connection's user |
 //! | serve | `serve` | a batch is validated and sent to its owning shard; a poll returns views of that shard's memory |
 //! | reply | `wire::answer`, `wire::status`, `net::socket` | the result or error is encoded; polled batches are sent without copying |
 //!
-//! `clients` and `session` track connections and logins, and `credentials` checks passwords.
+//! `clients` and `session` track connections and logins. `users` stores users, permissions and tokens, and
+//! `credentials` checks passwords. `repeats` recognises repeated writes.
 //! `limits` enforces memory limits and timeouts. `config` reads the options; `log`, `scrape` and
 //! `health` provide logs, metrics and readiness. `backup` is the backup command and its socket.
 #![forbid(unsafe_code)]
@@ -26,12 +28,15 @@ mod health;
 mod limits;
 mod log;
 mod net;
+mod private_file;
 mod process;
+mod repeats;
 mod root;
 mod scrape;
 mod serve;
 mod session;
 mod shared;
+mod users;
 mod wire;
 
 #[doc(hidden)]
@@ -42,4 +47,6 @@ pub use broker::{Broker, Config, StartError};
 pub use credentials::PasswordFileError;
 pub use limits::ClientsMay;
 pub use log::{Log, LogFormat, LogLevel, UnknownWord, log_to_stderr};
+pub use net::tls::TlsError;
 pub use root::{PASSWORD_VARIABLE, PasswordLength, RootPassword};
+pub use users::UsersFileError;

@@ -8,7 +8,7 @@ use corelog::format::JOURNAL_DIR;
 use corelog::streams::{AdoptedTopic, rebuild_catalog};
 use corelog_broker::config::{self, ConfigError, Settings};
 use corelog_broker::{Broker, PASSWORD_VARIABLE, back_up, log_to_stderr};
-use signal_hook::consts::{SIGINT, SIGTERM};
+use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 
 /// The engine's buffers lie on huge pages from the start.
@@ -114,7 +114,7 @@ fn run(mut settings: Settings) -> Result<(), Box<dyn std::error::Error>> {
 
 /// Until a signal comes, and then in order: see [`Broker::drain`].
 fn serve(settings: Settings) -> Result<(), Box<dyn std::error::Error>> {
-    let mut signals = Signals::new([SIGINT, SIGTERM])?;
+    let mut signals = Signals::new([SIGHUP, SIGINT, SIGTERM])?;
     let mut broker = Broker::start(settings.broker)?;
     if let Some(password) = broker.made_password() {
         eprintln!(
@@ -128,8 +128,11 @@ fn serve(settings: Settings) -> Result<(), Box<dyn std::error::Error>> {
         println!("metrics on {address}");
     }
     println!("listening on {}", broker.listen());
-    signals.forever().next();
-    broker.drain(settings.stop_timeout, || signals.pending().next().is_some());
+    for _ in signals.forever().take_while(|signal| *signal == SIGHUP) {
+        // The broker logs a failure and goes on.
+        let _ = broker.reload_tls();
+    }
+    broker.drain(settings.stop_timeout, || signals.pending().any(|signal| signal != SIGHUP));
     broker.stop()?;
     Ok(())
 }

@@ -1,10 +1,12 @@
 //! Everything that takes a client's bytes apart, in one call: for the fuzzer, and for a test that
 //! does the same with a seed. Not part of what the crate offers.
 
+use crate::users::Permissions;
+use crate::wire::answer;
 use crate::wire::command::{
-    self, CreateGroup, CreateStream, CreateTopic, DeleteSegments, Flush, GroupPath, Login,
-    OffsetPath, Partitions, PollMessages, SendMessages, StoreOffset, TopicPath, UpdateStream,
-    UpdateTopic,
+    self, ChangePassword, CreateGroup, CreateStream, CreateToken, CreateTopic, CreateUser,
+    DeleteSegments, Flush, GroupPath, Login, OffsetPath, Partitions, PollMessages, SendMessages,
+    StoreOffset, TopicPath, UpdatePermissions, UpdateStream, UpdateTopic, UpdateUser,
 };
 use crate::wire::frame::{FRAME_MAX, HEADER_LEN, Request, frame_len};
 
@@ -55,7 +57,22 @@ fn every_command(body: &[u8]) -> usize {
             true
         }),
     ];
-    catalog.into_iter().chain(others).filter(|is_one| *is_one).count()
+    let users = [
+        CreateUser::decode(body).is_ok_and(|it| named(it.name) && round_trips(it.permissions)),
+        UpdateUser::decode(body).is_ok_and(|it| it.name.is_none_or(named)),
+        UpdatePermissions::decode(body).is_ok_and(|it| round_trips(it.permissions)),
+        ChangePassword::decode(body).is_ok(),
+        CreateToken::decode(body).is_ok_and(|it| named(it.name)),
+        crate::users::file::decode(body).is_ok(),
+    ];
+    catalog.into_iter().chain(others).chain(users).filter(|is_one| *is_one).count()
+}
+
+fn round_trips(permissions: Option<Permissions>) -> bool {
+    let mut body = vec![2, 1, b'u'];
+    answer::permissions(&mut body, permissions.as_ref());
+    assert_eq!(UpdatePermissions::decode(&body).map(|it| it.permissions), Ok(permissions));
+    true
 }
 
 fn named(name: &str) -> bool {

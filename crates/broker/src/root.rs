@@ -1,11 +1,14 @@
-//! The one user, and its password.
+//! The root user, who may do everything, and its password.
 
 use std::fmt;
 
 /// Its id.
 pub(crate) const ROOT_ID: u32 = 0;
-/// Its name.
+/// Its name, unless it was renamed.
 pub(crate) const ROOT_NAME: &str = "iggy";
+
+/// The lengths that any user's password may have.
+pub(crate) const PASSWORD_BYTES: std::ops::RangeInclusive<usize> = 3..=100;
 
 /// The environment variable with its password.
 pub const PASSWORD_VARIABLE: &str = "CORELOG_ROOT_PASSWORD";
@@ -30,7 +33,7 @@ impl RootPassword {
     pub fn new(password: impl Into<String>) -> Result<RootPassword, PasswordLength> {
         let password = password.into();
         let found = password.len();
-        if (3..=100).contains(&found) {
+        if PASSWORD_BYTES.contains(&found) {
             Ok(RootPassword(password))
         } else {
             Err(PasswordLength { found })

@@ -6,6 +6,8 @@ use std::sync::Arc;
 
 use crate::clients::Seat;
 use crate::net::migration::Habit;
+use crate::repeats::Repeats;
+use crate::users::{Principal, User};
 use crate::wire::operation::Operation;
 use corelog::consumers::{ClientId, ConsumerKey, Groups};
 use corelog::streams::OptionKeys;
@@ -45,6 +47,11 @@ impl Session {
         }
     }
 
+    /// Who is logged in, unless that login was revoked.
+    pub(crate) fn user(&self) -> Option<&Arc<User>> {
+        self.login.as_ref()?.principal.user()
+    }
+
     /// Ends the login, and the client's memberships where it is not logged in elsewhere.
     pub(crate) fn log_out(&mut self) {
         self.login = None;
@@ -67,12 +74,20 @@ pub(crate) struct LoggedIn {
     pub(crate) client: ClientId,
     /// Its number, which replies carry.
     pub(crate) session: u64,
+    pub(crate) principal: Principal,
+    /// `None` for a client that reuses request numbers.
+    pub(crate) repeats: Option<Repeats>,
     changes: Changes,
 }
 
 impl LoggedIn {
-    pub(crate) fn new(client: ClientId, session: u64) -> LoggedIn {
-        LoggedIn { client, session, changes: Changes::default() }
+    pub(crate) fn new(
+        client: ClientId,
+        session: u64,
+        principal: Principal,
+        repeats: Option<Repeats>,
+    ) -> LoggedIn {
+        LoggedIn { client, session, principal, repeats, changes: Changes::default() }
     }
 
     /// What a change that came before was answered with.

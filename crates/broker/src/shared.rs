@@ -12,14 +12,18 @@ use crate::health::{Health, Names};
 use crate::limits::ClientsMay;
 use crate::log::Events;
 use crate::net::migration::{Arrivals, Followers};
+use crate::net::tls::Certificate;
 use crate::process;
 use crate::scrape::Counters;
+use crate::users::Users;
 use crate::wire::answer::Stats;
 
 pub(crate) struct Shared {
     pub(crate) listen: SocketAddr,
     pub(crate) data: PathBuf,
     pub(crate) gate: Gate,
+    pub(crate) users: Users,
+    pub(crate) tls: Option<Certificate>,
     pub(crate) clients: Arc<Clients>,
     pub(crate) may: ClientsMay,
     /// What the engine gives to a poll, bytes, or else one batch.
@@ -36,12 +40,19 @@ pub(crate) struct Shared {
     is_stopping: AtomicBool,
 }
 
+/// What protects a broker.
+pub(crate) struct Security {
+    pub(crate) gate: Gate,
+    pub(crate) users: Users,
+    pub(crate) tls: Option<Certificate>,
+}
+
 impl Shared {
     /// Of a broker with `shards` shards that begins now.
     pub(crate) fn new(
         listen: SocketAddr,
         data: PathBuf,
-        gate: Gate,
+        Security { gate, users, tls }: Security,
         may: ClientsMay,
         poll_bytes: usize,
         shards: usize,
@@ -50,6 +61,8 @@ impl Shared {
             listen,
             data,
             gate,
+            users,
+            tls,
             clients: Arc::default(),
             may,
             poll_bytes,

@@ -27,6 +27,7 @@ const OURS: &[(&str, &[&str])] = &[
 const HEAVY: &[(&str, &[&str])] = &[
     ("argon2", &["corelog-broker"]),
     ("async-task", &["corelog"]),
+    ("aws-lc-rs", &["corelog-broker"]),
     (
         "clap",
         &[
@@ -51,6 +52,7 @@ const HEAVY: &[(&str, &[&str])] = &[
     ("pin-project-lite", &["corelog", "corelog-io"]),
     ("redb", &["corelog", "corelog-dump"]),
     ("regex", &["corelog-dump"]),
+    ("rustls", &["corelog-broker", "corelog-interop"]),
     ("toml", &["corelog-broker", "corelog-tidy"]),
     ("tracing", &["corelog", "corelog-broker", "corelog-crash"]),
     ("twox-hash", &["corelog-format"]),

@@ -42,6 +42,10 @@ impl Settings {
                 return Err(format!("cpus: this process may use none of them, only {usable:?}"));
             }
         }
+        // A backup serves nobody, and its user may have no access to the key.
+        if self.backup.is_none() {
+            config.certificate().map_err(|error| error.to_string())?;
+        }
         let listen = config.listen;
         if let Some(metrics) = config.metrics
             && listen.port() != 0

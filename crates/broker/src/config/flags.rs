@@ -15,17 +15,20 @@ const ABOUT: &str = "A single-node broker for Apache Iggy clients, on the Corelo
 const LONG_ABOUT: &str = "\
 A single-node broker for Apache Iggy clients, on the Corelog storage engine.
 
-The only user is \"iggy\". Set its password with CORELOG_ROOT_PASSWORD; a hash is stored in the data
+The root user is \"iggy\". Set its password with CORELOG_ROOT_PASSWORD; a hash is stored in the data
 directory. If no password is set or stored, one is generated and printed once to standard error.
+Manage other users, permissions and tokens with an Iggy client, such as `iggy user create`.
 
 Options can be set by flag (--log-level), environment variable (CORELOG_LOG_LEVEL) or key in the
 --config file (log_level). Flags override the environment, which overrides the file.";
 
 const EXAMPLE: &str = "\
 Example: CORELOG_ROOT_PASSWORD=iggy corelog-broker --data /var/lib/corelog
+TLS:     corelog-broker --data DIR --listen 0.0.0.0:8090 --tls-cert cert.pem --tls-key key.pem
 Backup:  corelog-broker --data /var/lib/corelog --backup /srv/backups/monday
 
 SIGTERM or SIGINT starts a graceful shutdown. A second signal stops waiting for connections.
+SIGHUP reloads the TLS certificate and key.
 
 Exit status: 0 on success; 1 if a limit is out of range, or startup, shutdown or a backup failed;
 2 for unknown or malformed options.";

@@ -70,7 +70,9 @@ fn set(
 ) -> Result<(), String> {
     let invalid = || "the value is not valid UTF-8".to_owned();
     match option.value {
-        "DIR" => (option.set)(settings, path::expand(text, home)?.to_str().ok_or_else(invalid)?),
+        "DIR" | "FILE" => {
+            (option.set)(settings, path::expand(text, home)?.to_str().ok_or_else(invalid)?)
+        }
         _ => (option.set)(settings, text.to_str().ok_or_else(invalid)?.trim()),
     }
 }

@@ -7,17 +7,15 @@
 //! | no | yes | the stored one |
 //! | no | no | one that is made up, stored, and shown once |
 
-use std::fs::{self, File, OpenOptions};
-use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
-use super::hash::Hash;
+use super::hash::{Hasher, parse};
+use crate::private_file;
 use crate::root::RootPassword;
 
 /// In the data directory.
 const NAME: &str = "root-password";
-const NEW_NAME: &str = "root-password.new";
 
 /// The hash of the root user's password cannot be read or stored.
 #[derive(Debug, thiserror::Error)]
@@ -34,7 +32,7 @@ enum Cause {
 
 /// Which password holds.
 pub(crate) struct Settled {
-    pub(super) hash: Hash,
+    pub(crate) hash: String,
     /// One that was made up, and that nobody knows yet.
     pub(crate) made: Option<RootPassword>,
     /// Another one was stored before.
@@ -49,12 +47,13 @@ pub(crate) struct Settled {
 pub(crate) fn settle(
     data: &Path,
     given: Option<&RootPassword>,
+    hasher: &mut Hasher,
 ) -> Result<Settled, PasswordFileError> {
     let path = data.join(NAME);
     let failed =
         |action, source| PasswordFileError(Cause::Io { action, path: path.clone(), source });
     let stored = match fs::read_to_string(&path) {
-        Ok(text) => Some(Hash::read(&text)),
+        Ok(text) => Some(parse(text.trim_end()).map(|hash| hash.to_string())),
         Err(error) if error.kind() == io::ErrorKind::NotFound => None,
         Err(error) => return Err(failed("read", error)),
     };
@@ -64,8 +63,8 @@ pub(crate) fn settle(
             let hash = stored.ok_or_else(invalid)?;
             return Ok(Settled { hash, made: None, is_changed: false });
         }
-        (Some(given), Some(Some(mut hash))) => {
-            if hash.is_of(given.bytes()) {
+        (Some(given), Some(Some(hash))) => {
+            if hasher.verify(Some(&hash), given.bytes()) {
                 return Ok(Settled { hash, made: None, is_changed: false });
             }
             (given.clone(), false, true)
@@ -76,23 +75,13 @@ pub(crate) fn settle(
             (made, true, false)
         }
     };
-    let hash = Hash::of(password.bytes()).map_err(|error| failed("hash", error))?;
-    store(data, &hash).map_err(|error| failed("store", error))?;
+    let hash = hasher.hash(password.bytes()).map_err(|error| failed("hash", error))?;
+    store_root_password(data, &hash).map_err(|error| failed("store", error))?;
     Ok(Settled { hash, made: is_made.then_some(password), is_changed })
 }
 
-/// Old or new, whatever happens meanwhile; readable for this user alone.
-fn store(data: &Path, hash: &Hash) -> io::Result<()> {
-    let new = data.join(NEW_NAME);
-    match fs::remove_file(&new) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-        _ => {}
-    }
-    let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&new)?;
-    writeln!(file, "{}", hash.text())?;
-    file.sync_all()?;
-    fs::rename(&new, data.join(NAME))?;
-    File::open(data)?.sync_all()
+pub(crate) fn store_root_password(data: &Path, hash: &str) -> io::Result<()> {
+    private_file::replace(data, NAME, format!("{hash}\n").as_bytes())
 }
 
 #[cfg(test)]
@@ -105,14 +94,24 @@ mod tests {
         RootPassword::new(text).unwrap()
     }
 
+    fn settle(data: &Path, given: Option<&RootPassword>) -> Result<Settled, PasswordFileError> {
+        super::settle(data, given, &mut Hasher::default())
+    }
+
+    impl Settled {
+        fn is_of(&self, password: &[u8]) -> bool {
+            Hasher::default().verify(Some(&self.hash), password)
+        }
+    }
+
     #[test]
     fn one_is_made_up_once_and_then_kept() {
         let dir = tempfile::tempdir().unwrap();
-        let mut first = settle(dir.path(), None).unwrap();
-        let made = first.made.expect("nobody gave one");
-        assert!(first.hash.is_of(made.bytes()));
-        let mut again = settle(dir.path(), None).unwrap();
-        assert!(again.made.is_none() && !again.is_changed && again.hash.is_of(made.bytes()));
+        let first = settle(dir.path(), None).unwrap();
+        let made = first.made.clone().expect("nobody gave one");
+        assert!(first.is_of(made.bytes()));
+        let again = settle(dir.path(), None).unwrap();
+        assert!(again.made.is_none() && !again.is_changed && again.is_of(made.bytes()));
         let text = fs::read_to_string(dir.path().join(NAME)).unwrap();
         assert!(text.starts_with("$argon2id$") && !text.contains(made.reveal()));
         let mode = fs::metadata(dir.path().join(NAME)).unwrap().permissions().mode();
@@ -122,16 +121,16 @@ mod tests {
     #[test]
     fn the_given_one_holds_and_replaces_what_was_stored() {
         let dir = tempfile::tempdir().unwrap();
-        let mut first = settle(dir.path(), Some(&password("first"))).unwrap();
-        assert!(!first.is_changed && first.made.is_none() && first.hash.is_of(b"first"));
+        let first = settle(dir.path(), Some(&password("first"))).unwrap();
+        assert!(!first.is_changed && first.made.is_none() && first.is_of(b"first"));
         let text = || fs::read_to_string(dir.path().join(NAME)).unwrap();
         let before = text();
         assert!(!settle(dir.path(), Some(&password("first"))).unwrap().is_changed);
         assert_eq!(text(), before, "nothing to store");
-        let mut other = settle(dir.path(), Some(&password("other"))).unwrap();
-        assert!(other.is_changed && other.hash.is_of(b"other") && !other.hash.is_of(b"first"));
+        let other = settle(dir.path(), Some(&password("other"))).unwrap();
+        assert!(other.is_changed && other.is_of(b"other") && !other.is_of(b"first"));
         // It stays when it is not given any more.
-        assert!(settle(dir.path(), None).unwrap().hash.is_of(b"other"));
+        assert!(settle(dir.path(), None).unwrap().is_of(b"other"));
     }
 
     #[test]
@@ -141,7 +140,7 @@ mod tests {
         let error = settle(dir.path(), None).err().expect("it is no hash").to_string();
         assert!(error.contains("root-password") && !error.contains("secret"), "{error}");
         // A leftover of a crash is in nobody's way.
-        fs::write(dir.path().join(NEW_NAME), "half").unwrap();
-        assert!(settle(dir.path(), Some(&password("first"))).unwrap().hash.is_of(b"first"));
+        fs::write(dir.path().join("root-password.new"), "half").unwrap();
+        assert!(settle(dir.path(), Some(&password("first"))).unwrap().is_of(b"first"));
     }
 }

@@ -10,43 +10,49 @@ use argon2::{Algorithm, Argon2, Block, Params, Version};
 /// Bytes of a salt.
 const SALT_LEN: usize = 16;
 
-/// The hash of a password, and the memory that one is computed in. It is kept: an allocator that
-/// gets such blocks back hands them to others piece by piece, and gives the kernel nothing any more.
-pub(super) struct Hash {
-    stored: PasswordHash,
+/// The memory that hashes are computed in. It is kept: an allocator that gets such blocks back hands
+/// them to others piece by piece, and gives the kernel nothing any more.
+#[derive(Default)]
+pub(crate) struct Hasher {
     memory: Vec<Block>,
+    /// How many it has computed.
+    #[cfg(test)]
+    pub(super) hashes: usize,
 }
 
-impl Hash {
-    /// Of `password`, with a new salt. Takes tens of milliseconds and 19 MiB, as it should.
+impl Hasher {
+    /// `$argon2id$v=19$m=..,t=..,p=..$salt$hash`, with a new salt. Takes tens of milliseconds and 19 MiB,
+    /// as it should.
     ///
     /// # Errors
     /// The kernel has no random numbers.
-    pub(super) fn of(password: &[u8]) -> io::Result<Hash> {
+    pub(super) fn hash(&mut self, password: &[u8]) -> io::Result<String> {
         let salt = crate::root::random::<SALT_LEN>()?;
-        let mut memory = Vec::new();
-        let stored = made(password, &salt, &mut memory).map_err(io::Error::other)?;
-        Ok(Hash { stored, memory })
+        Ok(made(password, &salt, self.memory()).map_err(io::Error::other)?.to_string())
     }
 
-    /// Whether it is that of `password`. Takes as long for a wrong one as for a right one: the
-    /// hashes are compared without a look at where they differ.
-    pub(super) fn is_of(&mut self, password: &[u8]) -> bool {
-        let Hash { stored, memory } = self;
-        let computed = again(stored, password, memory);
-        computed.is_ok_and(|computed| stored.hash == Some(computed))
+    /// Whether `stored` is the hash of `password`. Takes as long for a wrong password, or without a hash,
+    /// as for a right one.
+    pub(super) fn verify(&mut self, stored: Option<&str>, password: &[u8]) -> bool {
+        let Some(stored) = stored.and_then(parse) else {
+            let _ = std::hint::black_box(made(password, &[0; SALT_LEN], self.memory()));
+            return false;
+        };
+        again(&stored, password, self.memory()).is_ok_and(|hash| stored.hash == Some(hash))
     }
 
-    /// What [`Hash::text`] gave, read back.
-    pub(super) fn read(text: &str) -> Option<Hash> {
-        let stored = PasswordHash::new(text.trim_end()).ok().filter(|hash| hash.hash.is_some())?;
-        Some(Hash { stored, memory: Vec::new() })
+    fn memory(&mut self) -> &mut Vec<Block> {
+        #[cfg(test)]
+        {
+            self.hashes += 1;
+        }
+        &mut self.memory
     }
+}
 
-    /// `$argon2id$v=19$m=..,t=..,p=..$salt$hash`
-    pub(super) fn text(&self) -> String {
-        self.stored.to_string()
-    }
+/// `None` if `text` is not a complete PHC string.
+pub(super) fn parse(text: &str) -> Option<PasswordHash> {
+    PasswordHash::new(text).ok().filter(|hash| hash.hash.is_some())
 }
 
 /// With the parameters of the day.
@@ -104,25 +110,26 @@ mod tests {
 
     #[test]
     fn a_hash_is_of_one_password_and_of_one_salt() {
-        let (one, other) = (Hash::of(b"secret").unwrap(), Hash::of(b"secret").unwrap());
-        assert_ne!(one.text(), other.text());
-        assert!(one.text().starts_with("$argon2id$v=19$m=19456,t=2,p=1$"), "{}", one.text());
+        let mut hasher = Hasher::default();
+        let (one, other) = (hasher.hash(b"secret").unwrap(), hasher.hash(b"secret").unwrap());
+        assert_ne!(one, other);
+        assert!(one.starts_with("$argon2id$v=19$m=19456,t=2,p=1$"), "{one}");
         // The memory of one computation is the next one's, whatever it has left there.
-        let mut read = Hash::read(&format!("{}\n", one.text())).unwrap();
-        assert!(read.is_of(b"secret"));
+        assert!(hasher.verify(Some(&one), b"secret"));
         for wrong in [&b""[..], b"secre", b"secret ", b"Secret"] {
-            assert!(!read.is_of(wrong), "{wrong:?}");
+            assert!(!hasher.verify(Some(&one), wrong), "{wrong:?}");
         }
-        assert!(read.is_of(b"secret"));
+        assert!(hasher.verify(Some(&one), b"secret"));
         for wrong in ["", "secret", "$argon2id$v=19$m=19456,t=2,p=1$c2FsdHNhbHQ"] {
-            assert!(Hash::read(wrong).is_none(), "{wrong}");
+            assert!(parse(wrong).is_none() && !hasher.verify(Some(wrong), b"secret"), "{wrong}");
         }
     }
 
     /// What the crate makes of the string by itself, and by other parameters than those of the day.
     #[test]
     fn a_hash_is_the_one_that_its_text_says() {
-        let text = Hash::of(b"secret").unwrap().text();
+        let mut hasher = Hasher::default();
+        let text = hasher.hash(b"secret").unwrap();
         assert!(Argon2::default().verify_password(b"secret", text.as_str()).is_ok());
         let params = Params::new(64, 1, 1, Some(24)).unwrap();
         let salt = [7; SALT_LEN];
@@ -131,7 +138,7 @@ mod tests {
             b"secret",
             &salt,
         );
-        let mut read = Hash::read(&hash.unwrap().to_string()).unwrap();
-        assert!(read.is_of(b"secret") && !read.is_of(b"secreT"));
+        let text = hash.unwrap().to_string();
+        assert!(hasher.verify(Some(&text), b"secret") && !hasher.verify(Some(&text), b"secreT"));
     }
 }

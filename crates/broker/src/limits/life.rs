@@ -9,6 +9,8 @@ use super::signal::Signal;
 /// What a connection is doing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Phase {
+    /// The TLS handshake is not complete.
+    Handshaking,
     /// Nothing: its client has asked nothing.
     Idle,
     /// The first byte of a frame has come, the last one has not.
@@ -24,6 +26,9 @@ pub(super) enum Phase {
 /// Why a connection was ended that its client did not end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Ended {
+    /// The TLS handshake did not end.
+    #[error("timed out in the TLS handshake")]
+    Handshake,
     /// Nobody has logged in.
     #[error("timed out waiting for a login (login_timeout)")]
     NoLogin,
@@ -71,6 +76,10 @@ impl Life {
     fn go_on(&self, phase: Phase) {
         self.phase.set(phase);
         self.turn.set(self.turn.get() + 1);
+    }
+
+    pub(crate) fn handshaking(&self) {
+        self.go_on(Phase::Handshaking);
     }
 
     pub(crate) fn idle(&self) {

@@ -58,7 +58,7 @@ impl Lives {
     pub(crate) fn stop(&self) {
         self.stop.give();
         for (life, _) in self.all.borrow().values() {
-            if life.seen().phase == Phase::Idle {
+            if matches!(life.seen().phase, Phase::Idle | Phase::Handshaking) {
                 life.end(Ended::Stopping);
             }
         }

@@ -9,6 +9,9 @@ use super::life::{Ended, Phase, Seen};
 /// memory that somebody waits for.
 const STALLED: Duration = Duration::from_secs(2);
 
+/// Time for a TLS handshake, unless `login_timeout` is shorter.
+const HANDSHAKE: Duration = Duration::from_secs(10);
+
 /// Time that a client has to take its last answer.
 const LINGER: Duration = Duration::from_secs(1);
 
@@ -53,6 +56,9 @@ impl Watch {
         let turn = now.saturating_duration_since(self.turn_since);
         let stalled = now.saturating_duration_since(self.moved_since) > STALLED;
         let ended = match seen.phase {
+            Phase::Handshaking => {
+                (turn > HANDSHAKE.min(may.login_timeout)).then_some(Ended::Handshake)
+            }
             Phase::Idle => (turn > may.idle_timeout).then_some(Ended::Idle),
             Phase::Receiving => (turn > may.frame_timeout || (short.of_frames && stalled))
                 .then_some(Ended::SlowFrame),
@@ -91,6 +97,7 @@ mod tests {
     #[test]
     fn each_phase_has_its_time() {
         let table = [
+            (Phase::Handshaking, 10, Some(Ended::Handshake)),
             (Phase::Idle, 40, Some(Ended::Idle)),
             (Phase::Receiving, 30, Some(Ended::SlowFrame)),
             (Phase::Replying, 20, Some(Ended::SlowReply)),

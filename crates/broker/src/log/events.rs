@@ -55,6 +55,14 @@ pub(crate) struct Events {
     backup_failed: Pace,
     control_unavailable: Pace,
     control_refused: Pace,
+    permission_denied: Pace,
+    permission_unused: Pace,
+    user_changed: Pace,
+    user_change_failed: Pace,
+    traffic_unencrypted: Pace,
+    tls_loaded: Pace,
+    tls_not_reloaded: Pace,
+    tls_ca_certificate: Pace,
 }
 
 impl Events {
@@ -93,12 +101,53 @@ impl Events {
             "ignored a frame with an invalid header");
     }
 
-    pub(crate) fn logged_in(&self, peer: SocketAddr, sdk: &str, sdk_version: &str) {
-        tell!(self, logged_in, INFO, { %peer, sdk, sdk_version, }, "client logged in");
+    pub(crate) fn logged_in(&self, peer: SocketAddr, user: &str, sdk: &str, sdk_version: &str) {
+        tell!(self, logged_in, INFO, { %peer, sdk, sdk_version, user, }, "client logged in");
     }
 
     pub(crate) fn login_refused(&self, peer: SocketAddr, why: &'static str) {
         tell!(self, login_refused, WARN, { %peer, why, }, "login rejected");
+    }
+
+    pub(crate) fn permission_denied(&self, peer: SocketAddr, user: &str, command: &'static str) {
+        tell!(self, permission_denied, WARN, { %peer, user, command, },
+            "the user lacks the permission, or its login was revoked");
+    }
+
+    pub(crate) fn permission_unused(&self, user: &str, grants: usize) {
+        tell!(self, permission_unused, WARN, { user, grants, },
+            "permissions name streams or topics that do not exist and will never apply; grant them \
+             again after creating those");
+    }
+
+    pub(crate) fn user_changed(&self, peer: SocketAddr, by: &str, user: &str, change: &str) {
+        tell!(self, user_changed, INFO, { %peer, by, user, change, }, "user changed");
+    }
+
+    pub(crate) fn user_change_failed(&self, error: &dyn Display) {
+        tell!(self, user_change_failed, ERROR, { error = %error, }, "user change failed");
+    }
+
+    pub(crate) fn traffic_unencrypted(&self, address: SocketAddr) {
+        tell!(self, traffic_unencrypted, WARN, { %address, },
+            "listening beyond loopback without TLS: passwords and messages cross the network \
+             unencrypted; set --tls-cert and --tls-key");
+    }
+
+    pub(crate) fn tls_loaded(&self, path: &Path) {
+        tell!(self, tls_loaded, INFO, { path = %path.display(), },
+            "new connections use this TLS certificate");
+    }
+
+    pub(crate) fn tls_not_reloaded(&self, error: &dyn Display) {
+        tell!(self, tls_not_reloaded, ERROR, { error = %error, },
+            "the previous TLS certificate stays in use");
+    }
+
+    pub(crate) fn tls_ca_certificate(&self, path: &Path) {
+        tell!(self, tls_ca_certificate, WARN, { path = %path.display(), },
+            "Iggy clients reject a CA certificate as a server's; issue one with \
+             basicConstraints=CA:FALSE");
     }
 
     pub(crate) fn member_silent(&self, client: ClientId) {

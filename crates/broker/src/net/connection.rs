@@ -32,6 +32,8 @@ pub(crate) enum ConnectionError {
          open file limit"
     )]
     TooMany(usize),
+    #[error("TLS handshake failed: {0}")]
+    Handshake(io::Error),
     /// It took too long for something, or the broker stops.
     #[error(transparent)]
     Ended(Ended),
@@ -79,6 +81,13 @@ pub(crate) async fn run(
 ) -> Result<Left, ConnectionError> {
     let may = &here.shared.may;
     let counters = here.counters();
+    if let Some(certificate) = here.shared.tls.as_ref().filter(|_| !socket.is_encrypted()) {
+        life.handshaking();
+        let accepted = Box::pin(socket.accept_tls(certificate.config(), &here.handshakes)).await;
+        if !accepted.map_err(ConnectionError::Handshake)? {
+            return Ok(Left::Closed);
+        }
+    }
     let mut in_turn = 0..IN_ONE_GO;
     loop {
         if in_turn.next().is_none() {
@@ -98,7 +107,7 @@ pub(crate) async fn run(
         let body_len = len - HEADER_LEN;
         let mut body = Bytes::new();
         let mut room = None;
-        if body_len > OWN_BODY && session.login.is_none() {
+        if body_len > OWN_BODY && session.user().is_none() {
             socket.skip(body_len).await?;
             // No answer to a stranger depends on such a body.
             if let Ok(request) = &mut request {
@@ -118,7 +127,7 @@ pub(crate) async fn run(
             Ok(request) => {
                 counters.request(request.operation, request.code);
                 let (answer, _taken) = answer(here, &mut session, &request, body).await;
-                life.stranger(session.login.is_none());
+                life.stranger(session.user().is_none());
                 drop(room);
                 life.replying();
                 let bytes = len + answer.views_len();

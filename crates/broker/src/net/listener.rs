@@ -13,7 +13,7 @@ use futures_lite::future::or;
 use rustix::io::Errno;
 use rustix::net::{SocketFlags, accept_with};
 
-use crate::limits::{Lives, Living};
+use crate::limits::{Ended, Lives, Living};
 use crate::net::connection::{self, ConnectionError, Left};
 use crate::net::migration::{Arrivals, Moving};
 use crate::net::socket::Socket;
@@ -158,7 +158,7 @@ pub(crate) fn take_arrivals(here: &Rc<Here>) -> io::Result<()> {
 fn arrive(here: &Rc<Here>, Moving { socket, session }: Moving) {
     here.counters().moved_in.add(1);
     let living = here.lives.begin();
-    living.life().stranger(session.login.is_none());
+    living.life().stranger(session.user().is_none());
     // Not idle: a stop must leave it the time to take the answer that it was sent last.
     living.life().serving();
     match socket.attach(&here.sockets, Rc::clone(living.life())) {
@@ -184,6 +184,7 @@ fn left(here: &Here, peer: SocketAddr, how: Result<Left, ConnectionError>) {
         Ok(Left::Moved) => {}
         Ok(Left::Closed) => counters.ended(Ok(())),
         Err(ConnectionError::Ended(why)) => counters.ended(Err(Some(*why))),
+        Err(ConnectionError::Handshake(_)) => counters.ended(Err(Some(Ended::Handshake))),
         Err(ConnectionError::TooMany(_)) => counters.refused.add(1),
         Err(_) => counters.ended(Err(None)),
     }

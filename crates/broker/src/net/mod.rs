@@ -5,7 +5,9 @@
 //! | `port` | binds the client port, with one listening socket per shard |
 //! | `listener` | a shard's accept loop and background tasks |
 //! | `connection` | the request loop of one connection |
-//! | `socket` | buffered reads and vectored writes on one socket |
+//! | `socket` | frames in and out of one connection, plain or encrypted |
+//! | `tcp` | the system calls of one connection |
+//! | `tls` | certificates, and the encryption of a connection |
 //! | `sockets` | readiness notification for all sockets of a shard |
 //! | `migration` | moves a connection to the shard that owns the partition it uses |
 
@@ -15,3 +17,5 @@ pub(crate) mod migration;
 pub(crate) mod port;
 mod socket;
 pub(crate) mod sockets;
+mod tcp;
+pub(crate) mod tls;

@@ -10,7 +10,7 @@ use rustix::net::{
 };
 
 /// Connections that wait to be accepted, per shard.
-const BACKLOG: i32 = 1024;
+const BACKLOG: i32 = 4096;
 
 /// An address that is bound and accepts no connections yet.
 pub(crate) struct Port {

@@ -2,25 +2,22 @@
 //!
 //! A batch is received into the memory that the engine then takes over: where a frame is too long for
 //! what is received at once, its body has memory of its own, and only what came with the header is
-//! moved there. Views go out by `sendmsg`, many in one call.
+//! moved there. Views go out by `sendmsg`, many in one call. With TLS both directions are copied.
 
-use std::io::{self, IoSlice};
+use std::io;
 use std::net::SocketAddr;
-use std::os::fd::{AsFd, OwnedFd};
+use std::os::fd::OwnedFd;
 use std::rc::Rc;
-use std::time::Duration;
+use std::sync::Arc;
 
-use bytes::{Buf, Bytes, BytesMut};
+use bytes::{Buf, BufMut, Bytes, BytesMut};
 use futures_lite::future::yield_now;
-use rustix::buffer::spare_capacity;
-use rustix::io::Errno;
-use rustix::net::{
-    RecvFlags, SendAncillaryBuffer, SendFlags, Shutdown, getpeername, recv, sendmsg, shutdown,
-    sockopt,
-};
+use rustls::ServerConfig;
 
-use crate::limits::{AT_ONCE, Life};
-use crate::net::sockets::{Sockets, Watched};
+use crate::limits::{AT_ONCE, Budget, Life};
+use crate::net::sockets::Sockets;
+use crate::net::tcp::{self, Tcp};
+use crate::net::tls::{Stream, is_client_hello};
 use crate::wire::frame::HEADER_LEN;
 
 /// Views of one call to `sendmsg`; the kernel takes 1,024.
@@ -29,23 +26,12 @@ const VIEWS_MAX: usize = 64;
 /// Memory through which passes what nobody wants.
 const SKIP_MEMORY: usize = 64 << 10;
 
-/// What a call may bring before others have their turn, bytes.
+/// What is received, or encrypted, before others have their turn, bytes.
 const MUCH: usize = 256 << 10;
 
-/// Silence after which the kernel asks whether the other side is still there. Members of groups are
-/// given up by other means, and sooner.
-const SILENCE: Duration = Duration::from_secs(60);
-/// Time between such questions, and how many stay without an answer.
-const QUESTIONS: (Duration, u32) = (Duration::from_secs(10), 6);
-/// Time for which a client may leave an answer unread, milliseconds. What it was sent may be memory
-/// of a shard, and clients wait for their answers half as long.
-const UNREAD_MS_MAX: u32 = 60_000;
-
 pub(crate) struct Socket {
-    watched: Watched,
-    socket: OwnedFd,
-    /// Is told of every byte.
-    life: Rc<Life>,
+    tcp: Tcp,
+    tls: Option<Box<Stream>>,
     /// Received, and not asked for yet.
     received: BytesMut,
 }
@@ -53,6 +39,7 @@ pub(crate) struct Socket {
 /// A connection's socket on no shard.
 pub(crate) struct Detached {
     socket: OwnedFd,
+    tls: Option<Box<Stream>>,
     received: BytesMut,
 }
 
@@ -62,9 +49,8 @@ impl Detached {
     /// # Errors
     /// Those of [`Sockets::add`].
     pub(crate) fn attach(self, sockets: &Rc<Sockets>, life: Rc<Life>) -> io::Result<Socket> {
-        let Detached { socket, received } = self;
-        let watched = sockets.add(socket.as_fd())?;
-        Ok(Socket { watched, socket, life, received })
+        let Detached { socket, tls, received } = self;
+        Ok(Socket { tcp: Tcp::attach(socket, sockets, life)?, tls, received })
     }
 }
 
@@ -78,25 +64,56 @@ impl Socket {
         sockets: &Rc<Sockets>,
         life: Rc<Life>,
     ) -> io::Result<Socket> {
-        // Answers are whole; there is nothing to gather them with.
-        sockopt::set_tcp_nodelay(&socket, true)?;
-        notice_silence(&socket)?;
-        Detached { socket, received: BytesMut::new() }.attach(sockets, life)
+        tcp::configure(&socket)?;
+        Detached { socket, tls: None, received: BytesMut::new() }.attach(sockets, life)
+    }
+
+    /// Performs the TLS handshake. False if the client closes without a byte, as a health check does.
+    /// Handshakes take `turns` to compute, so that a burst of them cannot stall other connections.
+    ///
+    /// # Errors
+    /// Those of the socket, and of the handshake.
+    pub(crate) async fn accept_tls(
+        &mut self,
+        config: Arc<ServerConfig>,
+        turns: &Rc<Budget>,
+    ) -> io::Result<bool> {
+        let (tcp, tls) = (&self.tcp, self.tls.insert(Box::new(Stream::new(config)?)));
+        let mut has_begun = false;
+        while tls.is_handshaking() {
+            if tcp.receive_into(tls.buffer(1)).await? == 0 {
+                let closed = || io::Error::other("the client closed the connection");
+                return if has_begun { Err(closed()) } else { Ok(false) };
+            }
+            has_begun = true;
+            let turn = turns.take(1).await;
+            let mut advanced = Ok(true);
+            while tls.is_handshaking() && matches!(advanced, Ok(true)) {
+                advanced = tls.advance();
+            }
+            yield_now().await;
+            drop(turn);
+            // After a failure this sends the alert.
+            let flushed = flush(tcp, tls).await;
+            advanced.and(flushed)?;
+        }
+        Ok(true)
+    }
+
+    pub(crate) fn is_encrypted(&self) -> bool {
+        self.tls.is_some()
     }
 
     /// Leaves its shard, with what was received and not asked for yet.
     ///
     /// # Errors
-    /// Those of [`Watched::leave`].
+    /// Those of the kernel.
     pub(crate) fn detach(self) -> io::Result<Detached> {
-        let Socket { watched, socket, received, .. } = self;
-        watched.leave(socket.as_fd())?;
-        Ok(Detached { socket, received })
+        Ok(Detached { socket: self.tcp.detach()?, tls: self.tls, received: self.received })
     }
 
     pub(crate) fn peer(&self) -> io::Result<SocketAddr> {
-        let peer = getpeername(&self.socket)?.ok_or(io::ErrorKind::NotConnected)?;
-        Ok(SocketAddr::try_from(peer)?)
+        self.tcp.peer()
     }
 
     /// Receives the header of a frame; `None` where the other side has ended before its first byte.
@@ -106,11 +123,15 @@ impl Socket {
     /// where this is dropped.
     pub(crate) async fn header(&mut self) -> io::Result<Option<Bytes>> {
         // Of what came with the last frame, this one has begun.
-        self.life.received(self.received.len());
+        self.tcp.life.received(self.received.len());
         while self.received.len() < HEADER_LEN {
             if self.receive().await? == 0 {
                 let none = self.received.is_empty();
                 return if none { Ok(None) } else { Err(io::ErrorKind::UnexpectedEof.into()) };
+            }
+            if is_client_hello(&self.received) {
+                let why = "the client uses TLS, which is off; set --tls-cert and --tls-key";
+                return Err(io::Error::new(io::ErrorKind::InvalidData, why));
             }
         }
         Ok(Some(self.received.split_to(HEADER_LEN).freeze()))
@@ -128,12 +149,15 @@ impl Socket {
         let mut body = Vec::with_capacity(len);
         body.extend_from_slice(&self.received);
         self.received.clear();
+        let mut yielded_at = body.len();
         while body.len() < len {
-            match self.receive_into(&mut body).await? {
-                0 => return Err(io::ErrorKind::UnexpectedEof.into()),
-                // A client as fast as this shard must not keep it for itself.
-                MUCH.. if body.len() < len => yield_now().await,
-                _ => {}
+            // A client as fast as this shard must not keep it for itself.
+            if body.len() - yielded_at >= MUCH {
+                yielded_at = body.len();
+                yield_now().await;
+            }
+            if self.receive_into(&mut body).await? == 0 {
+                return Err(io::ErrorKind::UnexpectedEof.into());
             }
         }
         // The allocator may have given more room than it was asked for.
@@ -166,55 +190,15 @@ impl Socket {
 
     /// Receives something, behind what was received before; 0 at the end.
     async fn receive(&mut self) -> io::Result<usize> {
-        let before = self.received.len();
-        loop {
-            self.watched.readable().await;
-            self.received.resize(before + AT_ONCE, 0);
-            let got = recv(&self.socket, &mut self.received[before..], RecvFlags::DONTWAIT);
-            let got = got.map(|(got, _)| got);
-            self.received.truncate(before + got.unwrap_or(0));
-            if let Some(got) = self.received_some(got, AT_ONCE)? {
-                return Ok(got);
-            }
-        }
+        let Some(tls) = &mut self.tls else { return self.tcp.receive(&mut self.received).await };
+        decrypt(&self.tcp, tls, &mut self.received, None).await
     }
 
     /// Receives what there is into the room that `into` has; 0 at the end.
-    async fn receive_into(&self, into: &mut Vec<u8>) -> io::Result<usize> {
-        let mut has_waited = false;
-        loop {
-            if !has_waited && !self.watched.is_readable() {
-                // A client that gathers its small writes sends the rest when this one is answered
-                // for, which the kernel else puts off for 40 ms.
-                sockopt::set_tcp_quickack(&self.socket, true)?;
-                has_waited = true;
-            }
-            self.watched.readable().await;
-            let room = into.capacity() - into.len();
-            let got = recv(&self.socket, spare_capacity(into), RecvFlags::DONTWAIT);
-            if let Some(got) = self.received_some(got.map(|(got, _)| got), room)? {
-                return Ok(got);
-            }
-        }
-    }
-
-    /// What a call to receive has brought, where it is not to be made again.
-    fn received_some(&self, got: Result<usize, Errno>, room: usize) -> io::Result<Option<usize>> {
-        match got {
-            Err(Errno::AGAIN) => {
-                self.watched.was_emptied();
-                Ok(None)
-            }
-            Err(Errno::INTR) => Ok(None),
-            Err(error) => Err(error.into()),
-            Ok(got) => {
-                self.life.received(got);
-                if got < room {
-                    self.watched.was_emptied();
-                }
-                Ok(Some(got))
-            }
-        }
+    async fn receive_into(&mut self, into: &mut Vec<u8>) -> io::Result<usize> {
+        let Some(tls) = &mut self.tls else { return self.tcp.receive_into(into).await };
+        let room = into.capacity() - into.len();
+        decrypt(&self.tcp, tls, into, Some(room)).await
     }
 
     /// Sends all of `views`, which are dropped one by one as they are gone.
@@ -222,25 +206,26 @@ impl Socket {
     /// # Errors
     /// Those of the socket. Not cancel-safe: part of a frame may be gone.
     pub(crate) async fn send(&mut self, views: Vec<Bytes>) -> io::Result<()> {
-        let mut views = views.into_iter();
+        let (mut views, mut encrypted) = (views.into_iter(), 0);
         let mut window: Vec<Bytes> = Vec::with_capacity(VIEWS_MAX.min(views.len()));
         loop {
             window.extend(views.by_ref().take(VIEWS_MAX - window.len()));
             if window.is_empty() {
                 return Ok(());
             }
-            match self.transmit(&window) {
-                Err(Errno::AGAIN) => {
-                    self.watched.was_filled();
-                    self.watched.writable().await;
+            let gone = match &mut self.tls {
+                None => self.tcp.send(|tcp| tcp.transmit(&window)).await?,
+                Some(tls) => {
+                    if encrypted >= MUCH {
+                        encrypted = 0;
+                        yield_now().await;
+                    }
+                    let taken = tls.encrypt(&window)?;
+                    encrypted += taken;
+                    flush(&self.tcp, tls).await.map(|()| taken)?
                 }
-                Err(Errno::INTR) => {}
-                gone => {
-                    let gone = gone?;
-                    self.life.sent(gone);
-                    drop_sent(&mut window, gone);
-                }
-            }
+            };
+            drop_sent(&mut window, gone);
         }
     }
 
@@ -250,32 +235,50 @@ impl Socket {
     /// # Errors
     /// Those of the socket.
     pub(crate) async fn finish(&mut self) -> io::Result<()> {
-        shutdown(&self.socket, Shutdown::Write)?;
+        if let Some(tls) = &mut self.tls {
+            tls.close();
+            flush(&self.tcp, tls).await?;
+        }
+        self.tcp.shut_down()?;
         let mut memory = Vec::with_capacity(AT_ONCE);
-        while self.receive_into(&mut memory).await? > 0 {
+        while self.tcp.receive_into(&mut memory).await? > 0 {
             memory.clear();
         }
         Ok(())
     }
+}
 
-    fn transmit(&self, window: &[Bytes]) -> Result<usize, Errno> {
-        let flags = SendFlags::DONTWAIT | SendFlags::NOSIGNAL;
-        if let [only] = window {
-            return rustix::net::send(&self.socket, only, flags);
+/// Decrypts something; 0 at the end. `room` is what is missing of a body, or `None` between frames.
+async fn decrypt(
+    tcp: &Tcp,
+    tls: &mut Stream,
+    into: &mut impl BufMut,
+    room: Option<usize>,
+) -> io::Result<usize> {
+    let mut is_idle = room.is_none();
+    loop {
+        if let Some(got) = tls.decrypt(into, room.unwrap_or(AT_ONCE))? {
+            tcp.life.received(got);
+            return Ok(got);
         }
-        let slices: Vec<IoSlice<'_>> = window.iter().map(|view| IoSlice::new(view)).collect();
-        sendmsg(&self.socket, &slices, &mut SendAncillaryBuffer::default(), flags)
+        let buffer = tls.buffer(room.unwrap_or(1));
+        match std::mem::take(&mut is_idle) {
+            // No part of a frame waits for a quick acknowledgement.
+            true => tcp.readable().await,
+            // Records without data must not keep the shard either.
+            false => yield_now().await,
+        }
+        if tcp.receive_into(buffer).await? == 0 {
+            return Ok(0);
+        }
     }
 }
 
-/// Lets the kernel end a connection whose other side is not there any more, or does not read.
-fn notice_silence(socket: impl AsFd) -> io::Result<()> {
-    let socket = socket.as_fd();
-    sockopt::set_socket_keepalive(socket, true)?;
-    sockopt::set_tcp_keepidle(socket, SILENCE)?;
-    sockopt::set_tcp_keepintvl(socket, QUESTIONS.0)?;
-    sockopt::set_tcp_keepcnt(socket, QUESTIONS.1)?;
-    sockopt::set_tcp_user_timeout(socket, UNREAD_MS_MAX)?;
+/// Sends the ciphertext that waits.
+async fn flush(tcp: &Tcp, tls: &mut Stream) -> io::Result<()> {
+    while tls.has_output() {
+        tcp.send(|mut tcp| tls.write(&mut tcp)).await?;
+    }
     Ok(())
 }
 
@@ -300,18 +303,6 @@ mod tests {
     use futures_lite::future::block_on;
 
     use super::*;
-
-    #[test]
-    fn the_kernel_ends_what_is_silent_or_does_not_read() {
-        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-        let socket = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
-        notice_silence(&socket).unwrap();
-        assert!(sockopt::socket_keepalive(&socket).unwrap());
-        assert_eq!(sockopt::tcp_keepidle(&socket).unwrap(), SILENCE);
-        assert_eq!(sockopt::tcp_keepintvl(&socket).unwrap(), QUESTIONS.0);
-        assert_eq!(sockopt::tcp_keepcnt(&socket).unwrap(), QUESTIONS.1);
-        assert_eq!(sockopt::tcp_user_timeout(&socket).unwrap(), UNREAD_MS_MAX);
-    }
 
     /// A connection, its other end, and the set that it is in.
     fn connected() -> (Socket, std::net::TcpStream, Rc<Sockets>) {

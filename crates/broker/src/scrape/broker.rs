@@ -145,7 +145,7 @@ fn put_shard(families: &Families, number: &str, of: &Counters) {
     for (name, count) in names.zip(&of.questions) {
         each(REQUESTS, "command", name, count);
     }
-    for (status, count) in Status::ALL.iter().zip(&of.errors) {
+    for (status, count) in Status::ALL.iter().zip(&of.errors.0) {
         each(ERRORS, "code", &status.0.to_string(), count);
     }
     for (result, count) in ["done", "refused", "busy"].iter().zip(&of.logins) {

@@ -32,7 +32,7 @@ pub(crate) enum Login {
 }
 
 /// Why a connection ended, with the word of its metric.
-pub(super) const ENDS: [(&str, Option<Ended>); 7] = [
+pub(super) const ENDS: [(&str, Option<Ended>); 8] = [
     ("client", None),
     ("error", None),
     ("no_login", Some(Ended::NoLogin)),
@@ -40,6 +40,7 @@ pub(super) const ENDS: [(&str, Option<Ended>); 7] = [
     ("slow_frame", Some(Ended::SlowFrame)),
     ("slow_reply", Some(Ended::SlowReply)),
     ("stopping", Some(Ended::Stopping)),
+    ("handshake", Some(Ended::Handshake)),
 ];
 
 /// Of one shard. On lines of its own, so that shards do not take them from each other.
@@ -56,11 +57,12 @@ pub(crate) struct Counters {
     pub(crate) sent_bytes: Count,
     /// Frames without an answer.
     pub(crate) passed_over: Count,
-    pub(super) operations: PerOperation,
+    /// By the number of the operation.
+    pub(super) operations: Counts<256>,
     /// In the order of [`Question::ALL`]; the last one is for all that are none.
     pub(super) questions: [Count; Question::ALL.len() + 1],
     /// In the order of [`Status::ALL`].
-    pub(super) errors: [Count; Status::ALL.len()],
+    pub(super) errors: Counts<{ Status::ALL.len() }>,
     pub(crate) evictions: Count,
     /// In the order of [`Login`].
     pub(super) logins: [Count; 3],
@@ -68,12 +70,12 @@ pub(crate) struct Counters {
     pub(crate) replies: Arc<Told>,
 }
 
-/// By the number of the operation.
-pub(super) struct PerOperation(pub(super) [Count; 256]);
+/// More counts than an array has a default for.
+pub(super) struct Counts<const N: usize>(pub(super) [Count; N]);
 
-impl Default for PerOperation {
+impl<const N: usize> Default for Counts<N> {
     fn default() -> Self {
-        PerOperation(std::array::from_fn(|_| Count::default()))
+        Counts(std::array::from_fn(|_| Count::default()))
     }
 }
 
@@ -90,7 +92,7 @@ impl Counters {
     /// An answer that is an error.
     pub(crate) fn error(&self, code: u32) {
         if let Some(place) = Status::ALL.iter().position(|status| status.0 == code) {
-            self.errors[place].add(1);
+            self.errors.0[place].add(1);
         }
     }
 
@@ -125,7 +127,7 @@ mod tests {
         assert_eq!(counters.questions[Question::ALL.len()].get(), 1);
         counters.error(1009);
         counters.error(77);
-        assert_eq!(counters.errors.iter().map(Count::get).sum::<u64>(), 1);
+        assert_eq!(counters.errors.0.iter().map(Count::get).sum::<u64>(), 1);
         for (place, (_, end)) in ENDS.iter().enumerate().skip(2) {
             counters.ended(Err(*end));
             assert_eq!(counters.ended[place].get(), 1);

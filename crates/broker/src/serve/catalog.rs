@@ -9,7 +9,7 @@ use crate::wire::status::{self, Failure, Status};
 use corelog::error::OptionError;
 use corelog::format::OptionsBlock;
 use corelog::stats::{Figures, Scope};
-use corelog::streams::{OptionKeys, TopicInfo, TopicOptions};
+use corelog::streams::{Catalog, OptionKeys, TopicInfo, TopicOptions};
 use corelog::{PartitionId, TopicConfig};
 
 /// What there is in partitions, and in the topics and streams of them. Summed up once: there may be
@@ -51,26 +51,31 @@ pub(super) async fn create_stream(here: &Here, body: &[u8]) -> Answered {
     Ok(Answer::done(&payload))
 }
 
-pub(super) async fn update_stream(here: &Here, body: &[u8]) -> Answered {
+pub(super) async fn update_stream(here: &Here, to: &Catalog, body: &[u8]) -> Answered {
     let UpdateStream { stream, name, options } = UpdateStream::decode(body)?;
     none_of(&options)?;
-    done(here, here.catalog.rename_stream(stream, name).await)
+    done(here, to.rename_stream(stream, name).await)
 }
 
-pub(super) async fn delete_stream(here: &Here, body: &[u8]) -> Answered {
-    done(here, here.catalog.delete_stream(command::stream(body)?).await)
+pub(super) async fn delete_stream(here: &Here, to: &Catalog, body: &[u8]) -> Answered {
+    done(here, to.delete_stream(command::stream(body)?).await)
 }
 
-pub(super) async fn purge_stream(here: &Here, body: &[u8]) -> Answered {
-    done(here, here.catalog.purge_stream(command::stream(body)?).await)
+pub(super) async fn purge_stream(here: &Here, to: &Catalog, body: &[u8]) -> Answered {
+    done(here, to.purge_stream(command::stream(body)?).await)
 }
 
-pub(super) async fn create_topic(here: &Here, keys: OptionKeys, body: &[u8]) -> Answered {
+pub(super) async fn create_topic(
+    here: &Here,
+    to: &Catalog,
+    keys: OptionKeys,
+    body: &[u8],
+) -> Answered {
     let CreateTopic { stream, partitions, name, options } = CreateTopic::decode(body)?;
     partitions::bounded(partitions, 0)?;
     let options = TopicOptions::resolve(partitions, &options)
         .map_err(|error| status::of_change(&error.into()))?;
-    let made = here.catalog.create_topic(stream, name, options).await;
+    let made = to.create_topic(stream, name, options).await;
     let (stream, topic) = made.map_err(|e| here.not_changed(&e))?;
     // Somebody may have deleted it meanwhile.
     let made = here.catalog.topic(stream, topic).ok_or(Failure::Result(Status::TOPIC_NOT_FOUND))?;
@@ -79,7 +84,7 @@ pub(super) async fn create_topic(here: &Here, keys: OptionKeys, body: &[u8]) -> 
     Ok(Answer::done(&payload))
 }
 
-pub(super) async fn update_topic(here: &Here, body: &[u8]) -> Answered {
+pub(super) async fn update_topic(here: &Here, to: &Catalog, body: &[u8]) -> Answered {
     let UpdateTopic { topic: TopicPath { stream, topic }, name, options } =
         UpdateTopic::decode(body)?;
     // What no topic could be given is told before it is asked which topic that is: the reference
@@ -92,17 +97,17 @@ pub(super) async fn update_topic(here: &Here, body: &[u8]) -> Answered {
     {
         return Err(status::of_change(&error.into()));
     }
-    done(here, here.catalog.update_topic(stream, topic, name, &options).await)
+    done(here, to.update_topic(stream, topic, name, &options).await)
 }
 
-pub(super) async fn delete_topic(here: &Here, body: &[u8]) -> Answered {
+pub(super) async fn delete_topic(here: &Here, to: &Catalog, body: &[u8]) -> Answered {
     let TopicPath { stream, topic } = TopicPath::decode(body)?;
-    done(here, here.catalog.delete_topic(stream, topic).await)
+    done(here, to.delete_topic(stream, topic).await)
 }
 
-pub(super) async fn purge_topic(here: &Here, body: &[u8]) -> Answered {
+pub(super) async fn purge_topic(here: &Here, to: &Catalog, body: &[u8]) -> Answered {
     let TopicPath { stream, topic } = TopicPath::decode(body)?;
-    done(here, here.catalog.purge_topic(stream, topic).await)
+    done(here, to.purge_topic(stream, topic).await)
 }
 
 /// Nothing where there is no such stream.
@@ -173,8 +178,8 @@ async fn held(here: &Here, scope: Scope) -> Result<Held, Failure> {
     Ok(Held::of(figures))
 }
 
-/// Streams have no options.
-fn none_of(options: &OptionsBlock<'_>) -> Result<(), Failure> {
+/// Streams and users have no options.
+pub(super) fn none_of(options: &OptionsBlock<'_>) -> Result<(), Failure> {
     match options.iter().next() {
         None => Ok(()),
         Some(_) => Err(Failure::Refused(Status::OPTION_KEY)),

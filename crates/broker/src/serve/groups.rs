@@ -1,5 +1,6 @@
 //! Consumer groups and their members.
 
+use super::access::Permit;
 use super::catalog::done;
 use super::{Answered, Here};
 use crate::session::Session;
@@ -7,11 +8,11 @@ use crate::wire::answer::{self, Answer};
 use crate::wire::command::{CreateGroup, GroupPath, TopicPath};
 use crate::wire::status::{self, Failure, Status};
 use corelog::consumers::{ClientId, GroupId, Member};
-use corelog::streams::GroupInfo;
+use corelog::streams::{Catalog, GroupInfo};
 
-pub(super) async fn create(here: &Here, body: &[u8]) -> Answered {
+pub(super) async fn create(here: &Here, to: &Catalog, body: &[u8]) -> Answered {
     let CreateGroup { topic: path, name } = CreateGroup::decode(body)?;
-    let made = here.catalog.create_group(path.stream, path.topic, name).await;
+    let made = to.create_group(path.stream, path.topic, name).await;
     let (stream, topic, group) = made.map_err(|error| status::of_change(&error))?;
     let gone = Failure::Result(Status::GROUP_NOT_FOUND);
     let info = here.catalog.group(stream, topic, group).ok_or(gone)?;
@@ -20,9 +21,9 @@ pub(super) async fn create(here: &Here, body: &[u8]) -> Answered {
     Ok(Answer::done(&payload))
 }
 
-pub(super) async fn delete(here: &Here, body: &[u8]) -> Answered {
+pub(super) async fn delete(here: &Here, to: &Catalog, body: &[u8]) -> Answered {
     let GroupPath { topic, group } = GroupPath::decode(body)?;
-    done(here, here.catalog.delete_group(topic.stream, topic.topic, group).await)
+    done(here, to.delete_group(topic.stream, topic.topic, group).await)
 }
 
 /// Nothing where there is no such group; an error where there is no such topic.
@@ -52,8 +53,9 @@ pub(super) fn get_all(here: &Here, body: &[u8]) -> Answered {
     Ok(Answer::plain(out))
 }
 
-pub(super) fn join(here: &Here, client: ClientId, body: &[u8]) -> Answered {
+pub(super) fn join(here: &Here, client: ClientId, permit: Permit<'_>, body: &[u8]) -> Answered {
     let group = find(here, &GroupPath::decode(body)?).map_err(Failure::Result)?;
+    permit.confirm(here, group.stream, group.topic)?;
     match here.groups.join(Member { group, client }) {
         Ok(_) => Ok(Answer::done(&[])),
         Err(error) => Err(Failure::Result(status::of_group(&error))),

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use corelog::error::{GroupPollError, PollError};
 
+use super::access::Permit;
 use super::{Answered, Here, groups, offsets};
 use crate::session::Session;
 use crate::wire::answer::{Answer, Body, confirmation, put_u32, put_u64};
@@ -20,13 +21,19 @@ const NOT_YOURS: u32 = u32::MAX;
 const IN_TURN_MAX: usize = 64;
 
 /// SEND_MESSAGES. Answered when the topic says so: durable first with `enforce_fsync`.
-pub(super) async fn send(here: &Here, session: &mut Session, body: &Bytes) -> Answered {
+pub(super) async fn send(
+    here: &Here,
+    session: &mut Session,
+    permit: Permit<'_>,
+    body: &Bytes,
+) -> Answered {
     const NO_TARGET: Failure = Failure::Refused(Status::RESOURCE_NOT_FOUND);
     let Ok(command) = SendMessages::decode(body) else { return Err(NO_TARGET) };
     let SendMessages { topic, partitioning, messages, is_tight, batch } = command;
     let shard = here.shard.pinned();
     let routed = here.router.route(topic.stream, topic.topic, &partitioning);
     let partition = routed.ok_or(NO_TARGET)?;
+    permit.confirm(here, partition.stream, partition.topic)?;
     let batch = body.slice(batch);
     if !is_tight || count_of(&batch) != Some(messages) {
         return Err(Failure::Refused(Status::INVALID_COMMAND));
@@ -53,13 +60,19 @@ fn count_of(batch: &[u8]) -> Option<u32> {
 }
 
 /// POLL_MESSAGES. A request that cannot be decoded gets an empty poll, as from the reference server.
-pub(super) async fn poll(here: &Here, session: &mut Session, body: &[u8]) -> Answered {
+pub(super) async fn poll(
+    here: &Here,
+    session: &mut Session,
+    permit: Permit<'_>,
+    body: &[u8],
+) -> Answered {
     let Ok(command) = PollMessages::decode(body) else { return Ok(served(0, 0, None)) };
     match command.consumer.kind {
         ConsumerKind::Consumer => {
             let (who, shard) = (here.consumer(session, command.consumer.id), here.shard.pinned());
             let partition = here.partition(command.topic, command.partition.unwrap_or(0));
             let partition = partition.map_err(Failure::Refused)?;
+            permit.confirm(here, partition.stream, partition.topic)?;
             let Some(query) = query(here, &command, who) else {
                 return nothing(here, partition).await;
             };
@@ -69,13 +82,14 @@ pub(super) async fn poll(here: &Here, session: &mut Session, body: &[u8]) -> Ans
                 Err(error) => failed(here, partition, &error),
             }
         }
-        ConsumerKind::ConsumerGroup => poll_as_member(here, session, &command).await,
+        ConsumerKind::ConsumerGroup => poll_as_member(here, session, permit, &command).await,
     }
 }
 
 async fn poll_as_member(
     here: &Here,
     session: &mut Session,
+    permit: Permit<'_>,
     command: &PollMessages<'_>,
 ) -> Answered {
     let path = command.topic;
@@ -84,6 +98,7 @@ async fn poll_as_member(
         here.topic(path).map_err(Failure::Refused)?;
         return refused();
     };
+    permit.confirm(here, info.stream, info.topic)?;
     let Some(login) = &session.login else { return refused() };
     let member = Member { group: groups::id_of(&info), client: login.client };
     let Some(partition) = command.partition else {

@@ -3,13 +3,16 @@
 //! | file | what is asked |
 //! | --- | --- |
 //! | `login` | logins and logouts |
-//! | `questions` | about the broker, its clients, its user |
+//! | `rules`, `access` | whether the user may ask for it |
+//! | `questions` | about the broker and its clients |
+//! | `users` | users, permissions and tokens |
 //! | `catalog` | streams and topics |
 //! | `partitions` | partitions and segments |
 //! | `groups` | consumer groups and their members |
 //! | `messages` | appends, polls, flushes |
 //! | `offsets` | what consumers have stored |
 
+mod access;
 mod catalog;
 mod groups;
 mod login;
@@ -17,6 +20,8 @@ mod messages;
 mod offsets;
 mod partitions;
 mod questions;
+mod rules;
+mod users;
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -25,19 +30,20 @@ use bytes::Bytes;
 
 use crate::limits::{Budget, Frames, Lives};
 use crate::net::sockets::Sockets;
+use crate::repeats::Write;
 use crate::scrape::Counters;
 use crate::session::{Before, Change, Session};
 use crate::shared::Shared;
 use crate::wire::answer::Answer;
 use crate::wire::command::{TopicPath, Undecodable};
 use crate::wire::frame::{Eviction, FRAME_MAX, Request};
-use crate::wire::operation::{Operation, Question, is_replicated_code};
+use crate::wire::operation::{Command, Operation, Question, is_replicated_code};
 use crate::wire::status::{self, Failure, Status};
 use corelog::consumers::{ConsumerKey, Groups};
 use corelog::error::ChangeError;
 use corelog::format::checksum::xxh3;
 use corelog::format::{Identifier, Partitioning};
-use corelog::streams::{Catalog, Router, TopicInfo};
+use corelog::streams::{Catalog, Resolved, Router, TopicInfo};
 use corelog::{Client, PartitionId, ShardContext};
 
 /// Bytes of a poll's reply: what one frame may have, less its headers.
@@ -58,6 +64,8 @@ pub(crate) struct Here {
     pub(crate) frames: Frames,
     /// Memory for replies that are not taken yet.
     pub(crate) replies: Rc<Budget>,
+    /// The turn to compute a step of a TLS handshake.
+    pub(crate) handshakes: Rc<Budget>,
     /// What a poll may get, bytes, or else one batch.
     pub(crate) poll_bytes: usize,
 }
@@ -87,6 +95,7 @@ impl Here {
             lives,
             frames,
             replies,
+            handshakes: Budget::new(1, Arc::default()),
             poll_bytes,
         })
     }
@@ -126,21 +135,13 @@ pub(crate) async fn answer(
     if session.login.is_some() && session.seat.is_fenced() && !is_open_to_all(request) {
         return fenced(session);
     }
+    access::refresh(here, session);
     match request.operation {
         Operation::NonReplicated => question(here, session, request.code, &body).await,
         Operation::Register => login::login(here, session, request, &body).await,
         Operation::Logout => login::logout(session),
         _ if session.login.is_none() => Answer::Evict(Eviction::NoSession),
-        Operation::SendMessages => {
-            messages::send(here, session, &body).await.unwrap_or_else(Answer::from)
-        }
-        Operation::StoreConsumerOffset => {
-            offsets::store(here, session, &body).await.unwrap_or_else(Answer::from)
-        }
-        Operation::DeleteConsumerOffset => {
-            offsets::delete(here, session, &body).await.unwrap_or_else(Answer::from)
-        }
-        operation if operation.is_of_users() => Answer::refused(Status::FEATURE_UNAVAILABLE),
+        operation if operation.is_of_partition() => write(here, session, request, &body).await,
         operation => {
             let change = Change { number: request.request, operation, body: xxh3(&body) };
             self::change(here, session, change, &body).await
@@ -179,8 +180,14 @@ async fn question(here: &Here, session: &mut Session, code: u32, body: &Bytes) -
         _ if session.login.is_none() => return Answer::refused(Status::UNAUTHENTICATED),
         _ => {}
     }
+    let permit = match access::check(here, session, Command::Question(question), body) {
+        Ok(permit) => permit,
+        Err(refusal) => return refusal,
+    };
     let answered = match question {
-        Question::PollMessages => messages::poll(here, session, body).await,
+        Question::PollMessages => {
+            return messages::poll(here, session, permit, body).await.unwrap_or_else(Answer::from);
+        }
         Question::GetConsumerOffset => offsets::get(here, body).await,
         Question::FlushUnsavedBuffer => messages::flush(here, body).await,
         Question::GetStream => catalog::get_stream(here, session.keys, body).await,
@@ -190,8 +197,40 @@ async fn question(here: &Here, session: &mut Session, code: u32, body: &Bytes) -
         Question::GetConsumerGroup => groups::get(here, body),
         Question::GetConsumerGroups => groups::get_all(here, body),
         Question::SyncConsumerGroup => groups::sync(here, session, body),
+        Question::GetUser => users::get(here, session, body),
+        Question::GetUsers => Ok(users::get_all(here)),
+        Question::GetPersonalAccessTokens => users::get_tokens(session),
         other => questions::answer(here, session, other, body).await,
     };
+    match permit.holds(here) {
+        true => answered.unwrap_or_else(Answer::from),
+        // The answer may be about something else. The client asks again.
+        false => Answer::refused(Status::NOT_ACCEPTED),
+    }
+}
+
+/// A send or an offset write. One that a released client repeats is not applied again.
+async fn write(here: &Here, session: &mut Session, request: &Request, body: &Bytes) -> Answer {
+    let operation = request.operation;
+    let permit = match access::check(here, session, Command::Operation(operation), body) {
+        Ok(permit) => permit,
+        Err(refusal) => return refusal,
+    };
+    let write = Write::new(request.request, operation, body);
+    let repeats = session.login.as_ref().and_then(|login| login.repeats.as_ref());
+    let is_repeated = repeats.is_some_and(|repeats| repeats.contains(write));
+    let answered = match operation {
+        // Its confirmation is not kept; clients take an empty one as success.
+        Operation::SendMessages if is_repeated => return Answer::empty(),
+        _ if is_repeated => return Answer::done(&[]),
+        Operation::SendMessages => messages::send(here, session, permit, body).await,
+        Operation::StoreConsumerOffset => offsets::store(here, session, permit, body).await,
+        _ => offsets::delete(here, session, permit, body).await,
+    };
+    let repeats = session.login.as_mut().and_then(|login| login.repeats.as_mut());
+    if let (Ok(_), Some(repeats)) = (&answered, repeats) {
+        repeats.insert(write);
+    }
     answered.unwrap_or_else(Answer::from)
 }
 
@@ -205,24 +244,36 @@ async fn change(here: &Here, session: &mut Session, change: Change, body: &[u8])
         Before::Other => return Answer::refused(Status::INVALID_COMMAND),
     }
     let client = login.client;
+    let permit = match access::check(here, session, Command::Operation(change.operation), body) {
+        Ok(permit) => permit,
+        Err(refusal) => return refusal,
+    };
+    let to = &*permit.catalog(here);
     let answered = match change.operation {
         Operation::CreateStream => catalog::create_stream(here, body).await,
-        Operation::UpdateStream => catalog::update_stream(here, body).await,
-        Operation::DeleteStream => catalog::delete_stream(here, body).await,
-        Operation::PurgeStream => catalog::purge_stream(here, body).await,
-        Operation::CreateTopic => catalog::create_topic(here, session.keys, body).await,
-        Operation::UpdateTopic => catalog::update_topic(here, body).await,
-        Operation::DeleteTopic => catalog::delete_topic(here, body).await,
-        Operation::PurgeTopic => catalog::purge_topic(here, body).await,
-        Operation::CreatePartitions => partitions::create(here, body).await,
-        Operation::DeletePartitions => partitions::delete(here, body).await,
-        Operation::DeleteSegments => partitions::delete_segments(here, body).await,
-        Operation::CreateConsumerGroup => groups::create(here, body).await,
-        Operation::DeleteConsumerGroup => groups::delete(here, body).await,
+        Operation::UpdateStream => catalog::update_stream(here, to, body).await,
+        Operation::DeleteStream => catalog::delete_stream(here, to, body).await,
+        Operation::PurgeStream => catalog::purge_stream(here, to, body).await,
+        Operation::CreateTopic => catalog::create_topic(here, to, session.keys, body).await,
+        Operation::UpdateTopic => catalog::update_topic(here, to, body).await,
+        Operation::DeleteTopic => catalog::delete_topic(here, to, body).await,
+        Operation::PurgeTopic => catalog::purge_topic(here, to, body).await,
+        Operation::CreatePartitions => partitions::create(here, to, body).await,
+        Operation::DeletePartitions => partitions::delete(here, to, body).await,
+        Operation::DeleteSegments => partitions::delete_segments(here, permit, body).await,
+        Operation::CreateConsumerGroup => groups::create(here, to, body).await,
+        Operation::DeleteConsumerGroup => groups::delete(here, to, body).await,
+        Operation::CreateUser => users::create(here, session, body).await,
+        Operation::UpdateUser => users::update(here, session, body).await,
+        Operation::DeleteUser => users::delete(here, session, body).await,
+        Operation::ChangePassword => users::change_password(here, session, body).await,
+        Operation::UpdatePermissions => users::update_permissions(here, session, body).await,
+        Operation::CreatePersonalAccessToken => users::create_token(here, session, body).await,
+        Operation::DeletePersonalAccessToken => users::delete_token(here, session, body).await,
         // A login elsewhere comes before such a change, or behind it.
         Operation::JoinConsumerGroup | Operation::LeaveConsumerGroup => {
             let act = || match change.operation {
-                Operation::JoinConsumerGroup => groups::join(here, client, body),
+                Operation::JoinConsumerGroup => groups::join(here, client, permit, body),
                 _ => groups::leave(here, client, body),
             };
             match session.seat.unless_fenced(act) {
@@ -278,9 +329,14 @@ impl Here {
         })
     }
 
+    /// What has these ids now.
+    fn resolve(&self, stream: u32, topic: Option<u32>) -> Option<Resolved> {
+        self.router.resolve(Identifier::Numeric(stream), topic.map(Identifier::Numeric))
+    }
+
     /// What is missing where there is no such topic.
     fn missing(&self, stream: Identifier<'_>) -> Status {
-        match self.catalog.stream(stream) {
+        match self.router.resolve(stream, None) {
             Some(_) => Status::TOPIC_NOT_FOUND,
             None => Status::STREAM_NOT_FOUND,
         }

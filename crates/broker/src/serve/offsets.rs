@@ -2,6 +2,7 @@
 
 use corelog::error::GroupOffsetError;
 
+use super::access::Permit;
 use super::{Answered, Here, groups};
 use crate::session::Session;
 use crate::wire::answer::{Answer, put_u32, put_u64};
@@ -21,14 +22,24 @@ struct Target {
     who: ConsumerKey,
 }
 
-pub(super) async fn store(here: &Here, session: &mut Session, body: &[u8]) -> Answered {
+pub(super) async fn store(
+    here: &Here,
+    session: &mut Session,
+    permit: Permit<'_>,
+    body: &[u8],
+) -> Answered {
     let command = StoreOffset::decode(body).map_err(|Undecodable| NO_TARGET)?;
-    put(here, session, &command.path, Some(command.offset)).await
+    put(here, session, permit, &command.path, Some(command.offset)).await
 }
 
-pub(super) async fn delete(here: &Here, session: &mut Session, body: &[u8]) -> Answered {
+pub(super) async fn delete(
+    here: &Here,
+    session: &mut Session,
+    permit: Permit<'_>,
+    body: &[u8],
+) -> Answered {
     let path = OffsetPath::decode_delete(body).map_err(|Undecodable| NO_TARGET)?;
-    put(here, session, &path, None).await
+    put(here, session, permit, &path, None).await
 }
 
 /// Stores an offset, or deletes what is stored where there is none. It is durable before the
@@ -36,11 +47,13 @@ pub(super) async fn delete(here: &Here, session: &mut Session, body: &[u8]) -> A
 async fn put(
     here: &Here,
     session: &mut Session,
+    permit: Permit<'_>,
     path: &OffsetPath<'_>,
     offset: Option<u64>,
 ) -> Answered {
     let (shard, groups) = (here.shard.pinned(), &here.groups);
     let Target { partition, group, who } = target(here, path).ok_or(NO_TARGET)?;
+    permit.confirm(here, partition.stream, partition.topic)?;
     let (number, ack) = (partition.partition, Ack::Durable);
     let done = match group {
         None => {

@@ -1,21 +1,24 @@
 //! Partitions and segments.
 
+use corelog::streams::Catalog;
+
+use super::access::Permit;
 use super::catalog::done;
 use super::{Answered, Here};
 use crate::wire::answer::Answer;
 use crate::wire::command::{DeleteSegments, Partitions};
 use crate::wire::status::{self, Failure, Status};
 
-pub(super) async fn create(here: &Here, body: &[u8]) -> Answered {
+pub(super) async fn create(here: &Here, to: &Catalog, body: &[u8]) -> Answered {
     let Partitions { topic, count } = Partitions::decode(body)?;
     bounded(count, 1)?;
-    done(here, here.catalog.add_partitions(topic.stream, topic.topic, count).await)
+    done(here, to.add_partitions(topic.stream, topic.topic, count).await)
 }
 
-pub(super) async fn delete(here: &Here, body: &[u8]) -> Answered {
+pub(super) async fn delete(here: &Here, to: &Catalog, body: &[u8]) -> Answered {
     let Partitions { topic, count } = Partitions::decode(body)?;
     bounded(count, 1)?;
-    done(here, here.catalog.remove_partitions(topic.stream, topic.topic, count).await)
+    done(here, to.remove_partitions(topic.stream, topic.topic, count).await)
 }
 
 /// Refuses a request for fewer partitions than `min`, or too many, before it is asked whose they
@@ -29,10 +32,11 @@ pub(super) fn bounded(count: u32, min: u32) -> Result<(), Failure> {
 }
 
 /// Where nothing can be deleted, that is success.
-pub(super) async fn delete_segments(here: &Here, body: &[u8]) -> Answered {
+pub(super) async fn delete_segments(here: &Here, permit: Permit<'_>, body: &[u8]) -> Answered {
     let DeleteSegments { topic, partition, count } = DeleteSegments::decode(body)?;
     let client = here.client.pinned();
     let id = here.partition(topic, partition).map_err(Failure::Result)?;
+    permit.confirm(here, id.stream, id.topic)?;
     match client.delete_segments(id, count).await {
         Ok(_) => Ok(Answer::done(&[])),
         Err(error) => Err(Failure::Result(status::of_control(&error))),

@@ -1,13 +1,11 @@
-//! About the broker, its clients and its user.
+//! About the broker and its clients.
 
 use super::{Answered, Here};
-use crate::root::{ROOT_ID, ROOT_NAME};
 use crate::session::Session;
 use crate::wire::answer::{self, Answer, Connected, Stats, put_u32};
 use crate::wire::command::{Reader, Undecodable};
 use crate::wire::operation::Question;
 use crate::wire::status::{self, Failure, Status};
-use corelog::format::Identifier;
 use corelog::stats::Scope;
 use corelog::streams::{OptionKeys, OptionScope};
 
@@ -24,14 +22,6 @@ pub(super) async fn answer(
         Question::GetMe => one_client(here, session.seat.id()),
         Question::GetClient => one_client(here, Reader::new(body).u32()?),
         Question::GetClients => Ok(clients(here)),
-        Question::GetUsers => {
-            let mut out = Vec::new();
-            answer::root_user(&mut out);
-            Ok(Answer::plain(out))
-        }
-        Question::GetUser => user(body),
-        // There are none.
-        Question::GetPersonalAccessTokens => Ok(Answer::empty()),
         _ => Err(Failure::Refused(Status::FEATURE_UNAVAILABLE)),
     }
 }
@@ -70,15 +60,6 @@ fn clients(here: &Here) -> Answer {
         answer::client(&mut out, &connected, groups);
     }
     Answer::plain(out)
-}
-
-/// Nothing where it is not the one there is.
-fn user(body: &[u8]) -> Answered {
-    let is_root = match Reader::new(body).identifier()? {
-        Identifier::Numeric(id) => id == ROOT_ID,
-        Identifier::String(name) => name.as_str() == ROOT_NAME,
-    };
-    Ok(if is_root { Answer::plain(answer::root_user_details()) } else { Answer::empty() })
 }
 
 async fn stats(here: &Here) -> Answered {

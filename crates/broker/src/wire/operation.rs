@@ -24,6 +24,9 @@ macro_rules! numbers {
                 }
             }
 
+            const fn name(self) -> &'static str {
+                match self { $($name::$variant => stringify!($variant),)+ }
+            }
         }
     };
 }
@@ -106,9 +109,25 @@ impl Operation {
         }
     }
 
-    /// True for what only an administrator of more than one user would ask.
-    pub(crate) const fn is_of_users(self) -> bool {
-        matches!(self as u8, 141..=147)
+    /// True for sends and offset writes.
+    pub(crate) const fn is_of_partition(self) -> bool {
+        self as u8 >= Operation::SendMessages as u8
+    }
+}
+
+/// What a request asks for.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Command {
+    Operation(Operation),
+    Question(Question),
+}
+
+impl Command {
+    pub(crate) const fn name(self) -> &'static str {
+        match self {
+            Command::Operation(operation) => operation.name(),
+            Command::Question(question) => question.name(),
+        }
     }
 }
 

@@ -28,6 +28,13 @@ pub(crate) fn option_keys(sdk_version: &str) -> OptionKeys {
     }
 }
 
+/// True for a released SDK, which gives each send and offset write a new request number. Pre-releases
+/// reuse numbers, and so may clients that are written by hand.
+pub(crate) fn numbers_writes(sdk_version: &str) -> bool {
+    let parts: Vec<_> = sdk_version.split('.').map(str::parse::<u32>).collect();
+    matches!(parts[..], [Ok(0), Ok(9..=11), Ok(_)])
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

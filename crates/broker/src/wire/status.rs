@@ -5,6 +5,8 @@ use corelog::error::{
     GroupError, OffsetError, OptionError, PollError, Unavailable, storage,
 };
 
+use crate::users::Refusal;
+
 /// What went wrong, as a number of the wire. 0 is success and none of these.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Status(pub(crate) u32);
@@ -28,6 +30,17 @@ codes! {
     FEATURE_UNAVAILABLE = 5,
     RESOURCE_NOT_FOUND = 20,
     UNAUTHENTICATED = 40,
+    UNAUTHORIZED = 41,
+    INVALID_CREDENTIALS = 42,
+    INVALID_USERNAME = 43,
+    INVALID_PASSWORD = 44,
+    USERNAME_TAKEN = 46,
+    CANNOT_DELETE_USER = 48,
+    CANNOT_CHANGE_PERMISSIONS = 49,
+    TOKEN_NAME_TAKEN = 51,
+    TOO_MANY_TOKENS = 52,
+    TOO_MANY_USERS = 55,
+    TOKEN_EXPIRY = 56,
     NOT_DONE = 57,
     NOT_ACCEPTED = 58,
     ALREADY_APPLIED = 59,
@@ -110,6 +123,23 @@ pub(crate) fn of_change(error: &ChangeError) -> Failure {
         ChangeError::Closed => found(Status::NOT_DONE),
         _ => found(Status::ERROR),
     }
+}
+
+/// A change of users that was not made.
+pub(crate) fn of_refusal(why: &Refusal) -> Failure {
+    Failure::Result(match why {
+        Refusal::NotFound => Status::RESOURCE_NOT_FOUND,
+        Refusal::Name => Status::INVALID_USERNAME,
+        Refusal::NameTaken => Status::USERNAME_TAKEN,
+        Refusal::WrongPassword => Status::INVALID_CREDENTIALS,
+        Refusal::RootStays => Status::CANNOT_DELETE_USER,
+        Refusal::RootIsFree => Status::CANNOT_CHANGE_PERMISSIONS,
+        Refusal::TokenNameTaken => Status::TOKEN_NAME_TAKEN,
+        Refusal::TooManyTokens => return Failure::Refused(Status::TOO_MANY_TOKENS),
+        Refusal::Full => Status::TOO_MANY_USERS,
+        Refusal::Busy => Status::NOT_ACCEPTED,
+        Refusal::Io(_) => Status::ERROR,
+    })
 }
 
 /// A batch that was not appended.

@@ -12,6 +12,7 @@ use std::thread;
 
 use tempfile::TempDir;
 
+use crate::accounts::{SECRET, create_token, create_user};
 use crate::client::{Client, join};
 use crate::messages::{From, ME, block, create, poll_body, polled, send, to, topic};
 use crate::observe::until;
@@ -92,7 +93,7 @@ fn fails(program: Program, part: &str) {
 }
 
 #[test]
-fn a_backup_under_load_restores_messages_offsets_and_the_password() {
+fn a_backup_under_load_restores_messages_offsets_and_users() {
     let dir = directory();
     // Longer than a socket address.
     let data = dir.path().join("d".repeat(120));
@@ -100,6 +101,8 @@ fn a_backup_under_load_restores_messages_offsets_and_the_password() {
     let consumer = join([&ME, &topic(), &[1, 0, 0, 0, 0]]);
     assert_eq!(send(&mut client, &to(0), &[&payload(0), &payload(1)]).status(), 0);
     client.ask(161, &join([&consumer, &1_u64.to_le_bytes(), &[1]])).done();
+    create_user(&mut client, "alice", &[0]).done();
+    let token = create_token(&mut client, "token", 0);
     let (sent, is_done) = (AtomicU64::new(2), AtomicBool::new(false));
     let (before, report) = thread::scope(|scope| {
         scope.spawn(|| {
@@ -128,6 +131,8 @@ fn a_backup_under_load_restores_messages_offsets_and_the_password() {
     let (program, mut client) = restored(&dir.path().join("copy"));
     assert!(count(&mut client) >= before);
     assert_eq!(client.question(120, &consumer).body[12..], 1_u64.to_le_bytes());
+    client.log_in_with("1.0", &[&token]).done();
+    client.log_in_with("1.0", &["alice", SECRET]).done();
     assert!(terminate(program).contains("not_clean=0"));
 }
 

@@ -13,9 +13,10 @@ static CLIENTS: AtomicU64 = AtomicU64::new(1);
 
 pub(crate) struct Client {
     socket: TcpStream,
+    pub(crate) tls: Option<rustls::ClientConnection>,
     pub(crate) id: u128,
     session: u64,
-    request: u64,
+    pub(crate) request: u64,
 }
 
 /// What came back.
@@ -32,7 +33,7 @@ impl Client {
         // A test that waits for ever says nothing.
         socket.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
         let id = u128::from(CLIENTS.fetch_add(1, Ordering::Relaxed)) | 1 << 100;
-        Client { socket, id, session: 0, request: 0 }
+        Client { socket, tls: None, id, session: 0, request: 0 }
     }
 
     /// Another handle of the connection.
@@ -40,27 +41,41 @@ impl Client {
         self.socket.try_clone().unwrap()
     }
 
+    fn write_all(&mut self, bytes: &[u8]) -> std::io::Result<()> {
+        match &mut self.tls {
+            Some(tls) => rustls::Stream::new(tls, &mut self.socket).write_all(bytes),
+            None => self.socket.write_all(bytes),
+        }
+    }
+
+    fn read_exact(&mut self, into: &mut [u8]) -> std::io::Result<()> {
+        match &mut self.tls {
+            Some(tls) => rustls::Stream::new(tls, &mut self.socket).read_exact(into),
+            None => self.socket.read_exact(into),
+        }
+    }
+
     /// Sends bytes as they are.
     pub(crate) fn send_raw(&mut self, bytes: &[u8]) {
-        self.socket.write_all(bytes).unwrap();
+        self.write_all(bytes).unwrap();
     }
 
     /// As [`Client::send_raw`]; false where the connection has ended.
     pub(crate) fn send_raw_or_end(&mut self, bytes: &[u8]) -> bool {
-        self.socket.write_all(bytes).is_ok()
+        self.write_all(bytes).is_ok()
     }
 
     /// As [`Client::question`], of a connection that may have ended.
     pub(crate) fn try_question(&mut self, code: u32, body: &[u8]) -> std::io::Result<Reply> {
         let frame = self.frame(2, code, body);
-        self.socket.write_all(&frame)?;
+        self.write_all(&frame)?;
         self.try_receive()
     }
 
     /// As [`Client::ask`], of a connection that may have ended.
     pub(crate) fn try_ask(&mut self, operation: u8, body: &[u8]) -> std::io::Result<Reply> {
         let frame = self.frame(operation, 0, body);
-        self.socket.write_all(&frame)?;
+        self.write_all(&frame)?;
         self.try_receive()
     }
 
@@ -71,10 +86,10 @@ impl Client {
 
     pub(crate) fn try_receive(&mut self) -> std::io::Result<Reply> {
         let mut header = vec![0; HEADER];
-        self.socket.read_exact(&mut header)?;
+        self.read_exact(&mut header)?;
         let size = u32::from_le_bytes(header[48..52].try_into().unwrap()) as usize;
         let mut body = vec![0; size - HEADER];
-        self.socket.read_exact(&mut body)?;
+        self.read_exact(&mut body)?;
         Ok(Reply { header, body })
     }
 
@@ -115,8 +130,13 @@ impl Client {
     }
 
     pub(crate) fn log_in(&mut self, password: &str) -> Reply {
+        self.log_in_with("1.0", &["iggy", password])
+    }
+
+    /// `secret` is a name and a password, or a token.
+    pub(crate) fn log_in_with(&mut self, sdk_version: &str, secret: &[&str]) -> Reply {
         let mut body = 11_264_u32.to_le_bytes().to_vec();
-        for text in ["test", "1.0", "iggy", password] {
+        for text in ["test", sdk_version].iter().chain(secret) {
             body.push(text.len() as u8);
             body.extend_from_slice(text.as_bytes());
         }

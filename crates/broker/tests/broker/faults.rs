@@ -116,9 +116,9 @@ fn what_is_not_there_is_told_as_the_reference_server_tells_it() {
         }
     }
     assert_eq!(client.ask(133, &join([&nowhere, &name("t")])).result(), 2010);
-    // Bytes that are no command, and users that nobody keeps.
+    // Bytes that are no command.
     assert_eq!(client.ask(128, &[]).status(), 3);
-    assert_eq!(client.ask(141, &[]).status(), 5);
+    assert_eq!(client.ask(141, &[]).status(), 3);
     assert_eq!(client.question(9999, &[]).status(), 3);
     assert_eq!(client.question(202, &[]).status(), 5);
     assert_eq!(client.question(13, &[9]).status(), 3);

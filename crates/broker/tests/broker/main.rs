@@ -1,5 +1,6 @@
 //! The broker over real sockets on real files.
 
+mod accounts;
 mod backup;
 mod client;
 mod commands;
@@ -18,10 +19,15 @@ mod moving;
 mod names;
 mod observe;
 mod operating;
+mod permissions;
 mod program;
 mod recorded;
 mod released;
+mod repeats;
 mod replay;
 mod running;
 mod shapes;
 mod stopping;
+mod tls;
+mod tokens;
+mod users;

@@ -2,18 +2,22 @@
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-use crate::client::Client;
+use crate::client::{Client, join, name};
 use crate::messages::{From, ME, create, poll_body, polled, send, to};
-use crate::running::Running;
+use crate::running::{PASSWORD, Running};
+
+/// Both ends of the connections are in this process, and half of the files is the engine's.
+fn raise_file_limit() {
+    let files = getrlimit(Resource::Nofile);
+    let enough = files.maximum.unwrap_or(u64::MAX).min(16_384);
+    assert!(enough >= 8192, "raise the hard limit of open files, which is {enough}");
+    let current = files.current.unwrap_or(u64::MAX).max(enough);
+    setrlimit(Resource::Nofile, Rlimit { current: Some(current), ..files }).unwrap();
+}
 
 #[test]
 fn a_thousand_that_do_nothing_are_in_nobodys_way() {
-    // Both ends of them are in this process, and half of the files is the engine's.
-    let files = getrlimit(Resource::Nofile);
-    let enough = files.maximum.unwrap_or(u64::MAX).min(8192);
-    assert!(enough >= 4096, "raise the hard limit of open files, which is {enough}");
-    let current = files.current.unwrap_or(u64::MAX).max(enough);
-    setrlimit(Resource::Nofile, Rlimit { current: Some(current), ..files }).unwrap();
+    raise_file_limit();
     let broker = Running::start();
     let idle: Vec<Client> = (0..1000).map(|_| broker.connect()).collect();
     let mut client = broker.log_in();
@@ -26,4 +30,19 @@ fn a_thousand_that_do_nothing_are_in_nobodys_way() {
     for mut client in idle.into_iter().step_by(100) {
         assert_eq!(client.question(1, &[]).status(), 0, "they are there");
     }
+}
+
+#[test]
+fn two_thousand_clients_log_in_at_once_after_a_restart() {
+    raise_file_limit();
+    let mut broker = Running::start();
+    broker.restart();
+    let texts = ["test", "1.0", "iggy", PASSWORD].map(name).concat();
+    let body = join([&11_264_u32.to_le_bytes(), &texts, &[0; 4]]);
+    let mut clients: Vec<Client> = (0..2000).map(|_| broker.connect()).collect();
+    for client in &mut clients {
+        client.send_raw(&client.frame(1, 0, &body));
+    }
+    let busy = clients.iter_mut().map(|client| client.receive().result()).filter(|code| *code != 0);
+    assert_eq!(busy.count(), 0, "logins were told to retry");
 }

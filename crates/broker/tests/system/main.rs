@@ -1,4 +1,4 @@
-//! The broker on small disks, as another user and with many connections. Needs root and 4,096 open files.
+//! The broker on small disks, as another user and with many connections. Needs root and 8,192 open files.
 
 mod backup;
 #[expect(dead_code, reason = "shared with the default tier")]

@@ -2,6 +2,7 @@
 
 mod catalog;
 mod system;
+mod users;
 
 use bytes::Bytes;
 
@@ -11,10 +12,8 @@ use crate::wire::status::{Failure, Status};
 pub(crate) use catalog::{
     Holding, assignment, confirmation, group, group_members, partition, stream, topic_header,
 };
-pub(crate) use system::{
-    Connected, Stats, client, client_groups, cluster, login, option, root_user, root_user_details,
-    stats,
-};
+pub(crate) use system::{Connected, Stats, client, client_groups, cluster, login, option, stats};
+pub(crate) use users::{permissions, secret, token, user};
 
 /// What goes back to a client.
 pub(crate) enum Answer {

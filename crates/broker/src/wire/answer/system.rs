@@ -1,9 +1,8 @@
-//! The broker itself, its clients and its one user, as clients read them.
+//! The broker itself and its clients, as clients read them.
 
 use std::net::SocketAddr;
 
 use super::{put_long, put_name, put_u32, put_u64};
-use crate::root::ROOT_ID;
 use crate::wire::protocol::{SERVER_VERSION, SERVER_VERSION_NUMBER, VERSION};
 use corelog::consumers::GroupId;
 use corelog::streams::OptionDescription;
@@ -17,16 +16,16 @@ const NO_USER: u32 = u32::MAX;
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Connected {
     pub(crate) id: u32,
-    pub(crate) is_logged_in: bool,
+    pub(crate) user: Option<u32>,
     pub(crate) peer: SocketAddr,
 }
 
 /// Behind a login.
-pub(crate) fn login(session: u64) -> Vec<u8> {
+pub(crate) fn login(user: u32, session: u64) -> Vec<u8> {
     let mut out = Vec::with_capacity(64);
     // The result section, which says that nothing failed.
     put_u32(&mut out, 0);
-    put_u32(&mut out, ROOT_ID);
+    put_u32(&mut out, user);
     put_u64(&mut out, session);
     put_u32(&mut out, VERSION);
     put_name(&mut out, SERVER_VERSION);
@@ -62,7 +61,7 @@ pub(crate) fn option(out: &mut Vec<u8>, option: &OptionDescription) {
 /// A client; its groups stand behind it only where one is asked for by itself.
 pub(crate) fn client(out: &mut Vec<u8>, client: &Connected, groups: usize) {
     put_u32(out, client.id);
-    put_u32(out, if client.is_logged_in { ROOT_ID } else { NO_USER });
+    put_u32(out, client.user.unwrap_or(NO_USER));
     out.push(TRANSPORT_TCP);
     put_long(out, client.peer.to_string().as_bytes());
     put_u32(out, u32::try_from(groups).unwrap_or(u32::MAX));
@@ -75,29 +74,6 @@ pub(crate) fn client_groups(out: &mut Vec<u8>, groups: &[GroupId]) {
         put_u32(out, group.topic);
         put_u32(out, group.group);
     }
-}
-
-/// The user.
-pub(crate) fn root_user(out: &mut Vec<u8>) {
-    const ACTIVE: u8 = 1;
-    put_u32(out, ROOT_ID);
-    // As the reference server has it.
-    put_u64(out, 1);
-    out.push(ACTIVE);
-    put_name(out, crate::root::ROOT_NAME);
-    // Users have no options.
-    put_u32(out, 0);
-}
-
-/// The user and what it may: everything.
-pub(crate) fn root_user_details() -> Vec<u8> {
-    /// Global permissions, one byte each, and that there are none of single streams.
-    const ALL: [u8; 11] = [1, 1, 1, 1, 1, 1, 1, 1, 1, 1, 0];
-    let mut out = Vec::new();
-    root_user(&mut out);
-    out.push(1);
-    put_long(&mut out, &ALL);
-    out
 }
 
 /// What GET_STATS tells.

@@ -15,7 +15,7 @@ pub(crate) struct Login<'a> {
 /// By what it proves who it is.
 pub(crate) enum Secret<'a> {
     Password { user: &'a str, password: &'a [u8] },
-    Token,
+    Token(&'a [u8]),
 }
 
 impl<'a> Login<'a> {
@@ -33,18 +33,16 @@ impl<'a> Login<'a> {
 fn password(bytes: &[u8]) -> Result<Secret<'_>, Undecodable> {
     let mut reader = Reader::new(bytes);
     let user = reader.name()?;
-    let len = reader.u8()?;
-    let password = reader.bytes(usize::from(len))?;
+    let password = reader.text()?;
     context(&mut reader)?;
     Ok(Secret::Password { user, password })
 }
 
 fn token(bytes: &[u8]) -> Result<Secret<'_>, Undecodable> {
     let mut reader = Reader::new(bytes);
-    let len = reader.u8()?;
-    reader.bytes(usize::from(len))?;
+    let token = reader.text()?;
     context(&mut reader)?;
-    Ok(Secret::Token)
+    Ok(Secret::Token(token))
 }
 
 fn context(reader: &mut Reader<'_>) -> Result<(), Undecodable> {

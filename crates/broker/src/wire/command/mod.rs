@@ -9,6 +9,7 @@ use corelog::format::{Consumer, Identifier, Name, OptionalPartition, OptionsBloc
 mod catalog;
 mod login;
 mod messages;
+mod users;
 
 pub(crate) use catalog::{
     CreateGroup, CreateStream, CreateTopic, DeleteSegments, GroupPath, Partitions, TopicPath,
@@ -16,6 +17,7 @@ pub(crate) use catalog::{
 };
 pub(crate) use login::{Login, Secret};
 pub(crate) use messages::{Flush, OffsetPath, PollMessages, SendMessages, StoreOffset};
+pub(crate) use users::{ChangePassword, CreateToken, CreateUser, UpdatePermissions, UpdateUser};
 
 /// Not the body of the command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -80,6 +82,12 @@ impl<'a> Reader<'a> {
 
     pub(crate) fn name(&mut self) -> Result<&'a str, Undecodable> {
         self.prefix(Name::decode_prefix).map(|name| name.as_str())
+    }
+
+    /// Up to 255 bytes of any kind, after their length.
+    pub(crate) fn text(&mut self) -> Result<&'a [u8], Undecodable> {
+        let len = self.u8()?;
+        self.bytes(usize::from(len))
     }
 
     pub(crate) fn identifier(&mut self) -> Result<Identifier<'a>, Undecodable> {

@@ -13,6 +13,8 @@ pub(crate) enum Eviction {
     Credentials,
     /// Not a token.
     Token,
+    /// The token's user is inactive.
+    Inactive,
     /// It was silent for too long while partitions were its own.
     Stale,
     /// It speaks another protocol; the window of those that are spoken here.
@@ -28,6 +30,7 @@ impl Eviction {
             Eviction::Fenced => 7,
             Eviction::Credentials => 9,
             Eviction::Token => 10,
+            Eviction::Inactive => 11,
             Eviction::Stale => 13,
             Eviction::Version { .. } => 14,
             Eviction::Malformed => 15,

@@ -1,0 +1,180 @@
+//! The broker's certificate chain and private key: loaded from PEM files, checked, and replaced at runtime.
+
+use std::fs::{self, File};
+use std::io::{self, Read};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, UNIX_EPOCH};
+
+use arc_swap::ArcSwap;
+use rustls::client::verify_server_cert_signed_by_trust_anchor;
+use rustls::crypto::CryptoProvider;
+use rustls::pki_types::pem::{self, PemObject};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
+use rustls::server::{NoServerSessionStorage, ParsedCertificate};
+use rustls::{CertificateError, CipherSuite, Error, RootCertStore, ServerConfig};
+
+/// Far more than any chain needs.
+const FILE_BYTES_MAX: u64 = 1 << 20;
+
+/// The certificate or its key cannot be used. The message contains nothing of the key.
+#[derive(Debug, thiserror::Error)]
+#[error(transparent)]
+pub struct TlsError(Cause);
+
+#[derive(Debug, thiserror::Error)]
+enum Cause {
+    #[error("tls_cert and tls_key must be set together; one PEM file may serve as both")]
+    Incomplete,
+    #[error("{option}: cannot use {}: {why}", path.display())]
+    File { option: &'static str, path: PathBuf, why: String },
+}
+
+/// What new connections are served with.
+pub(crate) struct Certificate {
+    chain: PathBuf,
+    key: PathBuf,
+    current: ArcSwap<Loaded>,
+}
+
+struct Loaded {
+    config: Arc<ServerConfig>,
+    is_authority: bool,
+}
+
+impl Certificate {
+    /// `None` if TLS is not configured.
+    pub(crate) fn load(chain: Option<&Path>, key: Option<&Path>) -> Result<Option<Self>, TlsError> {
+        let (chain, key) = match (chain, key) {
+            (None, None) => return Ok(None),
+            (Some(chain), Some(key)) => (chain.to_owned(), key.to_owned()),
+            _ => return Err(TlsError(Cause::Incomplete)),
+        };
+        let current = ArcSwap::from_pointee(load(&chain, &key)?);
+        Ok(Some(Certificate { chain, key, current }))
+    }
+
+    /// Reads the files again. After an error the previous certificate stays in use.
+    pub(crate) fn reload(&self) -> Result<(), TlsError> {
+        self.current.store(Arc::new(load(&self.chain, &self.key)?));
+        Ok(())
+    }
+
+    pub(crate) fn config(&self) -> Arc<ServerConfig> {
+        Arc::clone(&self.current.load().config)
+    }
+
+    pub(crate) fn path(&self) -> &Path {
+        &self.chain
+    }
+
+    /// True for a CA certificate, which `openssl req -x509` makes by default. Iggy's clients reject it as a
+    /// server's, but others accept it.
+    pub(crate) fn is_authority(&self) -> bool {
+        self.current.load().is_authority
+    }
+}
+
+fn load(chain_path: &Path, key_path: &Path) -> Result<Loaded, TlsError> {
+    let failed = |option, path: &Path| {
+        let path = path.to_owned();
+        move |why| TlsError(Cause::File { option, path, why })
+    };
+    let mut provider = rustls::crypto::aws_lc_rs::default_provider();
+    // The fastest suite with AES instructions; clients list AES-256 first.
+    provider.cipher_suites.sort_by_key(|it| it.suite() != CipherSuite::TLS13_AES_128_GCM_SHA256);
+    let chain = read_chain(chain_path).map_err(failed("tls_cert", chain_path))?;
+    let is_authority = check(&chain[0], &provider).map_err(failed("tls_cert", chain_path))?;
+    let key = read_key(key_path).map_err(failed("tls_key", key_path))?;
+    let config = ServerConfig::builder_with_provider(Arc::new(provider))
+        .with_safe_default_protocol_versions()
+        .and_then(|builder| builder.with_no_client_auth().with_single_cert(chain, key))
+        .map_err(|error| match error {
+            Error::InconsistentKeys(_) => format!(
+                "it is not the key of the first certificate in {}; the broker's own must come first",
+                chain_path.display()
+            ),
+            _ => "the key is not supported; use RSA of 2,048 to 8,192 bits, ECDSA P-256, P-384 or \
+                  P-521, or Ed25519"
+                .to_owned(),
+        });
+    let mut config = config.map_err(failed("tls_key", key_path))?;
+    config.ignore_client_order = true;
+    // Connections are long-lived, and a session cache would be a lock that all shards share.
+    (config.session_storage, config.send_tls13_tickets) = (Arc::new(NoServerSessionStorage {}), 0);
+    Ok(Loaded { config: Arc::new(config), is_authority })
+}
+
+/// At least one certificate.
+fn read_chain(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
+    match CertificateDer::pem_slice_iter(&read(path)?).collect::<Result<Vec<_>, _>>() {
+        Ok(chain) if chain.is_empty() => {
+            Err("it has no PEM certificate (-----BEGIN CERTIFICATE-----)".to_owned())
+        }
+        chain => chain.map_err(|error| malformed(&error)),
+    }
+}
+
+fn read_key(path: &Path) -> Result<PrivateKeyDer<'static>, String> {
+    let text = read(path)?;
+    PrivateKeyDer::from_pem_slice(&text).map_err(|error| match error {
+        _ if String::from_utf8_lossy(&text).contains("ENCRYPTED") => {
+            "the key is encrypted; decrypt it with `openssl pkey`".to_owned()
+        }
+        pem::Error::NoItemsFound => {
+            "it has no PEM private key (-----BEGIN PRIVATE KEY-----)".to_owned()
+        }
+        error => malformed(&error),
+    })
+}
+
+/// The parser's own message may quote the file.
+fn malformed(error: &pem::Error) -> String {
+    match error {
+        pem::Error::MissingSectionEnd { .. } => "a PEM section has no END line; is it truncated?",
+        _ => "it is not valid PEM",
+    }
+    .to_owned()
+}
+
+/// The file without a byte order mark.
+fn read(path: &Path) -> Result<Vec<u8>, String> {
+    let read = || {
+        let about = fs::metadata(path)?;
+        if !about.is_file() || about.len() > FILE_BYTES_MAX {
+            return Err(io::Error::other("expected a PEM file of at most 1 MiB"));
+        }
+        let mut bytes = Vec::new();
+        File::open(path)?.take(FILE_BYTES_MAX).read_to_end(&mut bytes)?;
+        Ok(bytes.strip_prefix(b"\xEF\xBB\xBF").unwrap_or(&bytes).to_vec())
+    };
+    read().map_err(|error| error.to_string())
+}
+
+/// Checks what does not depend on the issuer, as a client would. True for a CA certificate.
+fn check(certificate: &CertificateDer<'_>, provider: &CryptoProvider) -> Result<bool, String> {
+    let parsed = ParsedCertificate::try_from(certificate)
+        .map_err(|error| format!("expected an X.509 version 3 certificate: {error}"))?;
+    let (roots, algorithms) = (RootCertStore::empty(), provider.signature_verification_algorithms);
+    let now = UnixTime::now();
+    let date = |time: UnixTime| {
+        humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_secs(time.as_secs()))
+    };
+    match verify_server_cert_signed_by_trust_anchor(&parsed, &roots, &[], now, algorithms.all) {
+        Err(Error::InvalidCertificate(problem)) => match problem {
+            CertificateError::ExpiredContext { not_after, .. } => {
+                Err(format!("the certificate expired at {}; renew it", date(not_after)))
+            }
+            CertificateError::NotValidYetContext { not_before, .. } => Err(format!(
+                "the certificate is not valid before {}; check the clock",
+                date(not_before)
+            )),
+            CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. } => {
+                Err("the certificate's extended key usage lacks serverAuth".to_owned())
+            }
+            CertificateError::Other(other) => Ok(other.to_string().contains("CaUsedAsEndEntity")),
+            _ => Ok(false),
+        },
+        _ => Ok(false),
+    }
+}

@@ -1,0 +1,125 @@
+//! The encryption of one connection. The socket receives into it and sends out of it. No I/O.
+
+use std::io::{self, BufRead, IoSlice, Write};
+use std::sync::Arc;
+
+use bytes::{BufMut, Bytes};
+use rustls::{AlertDescription, Error, InvalidMessage, ServerConfig, ServerConnection};
+
+use crate::limits::AT_ONCE;
+
+/// The most ciphertext that is received, or waits to be sent, at a time.
+const CHUNK_BYTES: usize = 64 << 10;
+
+pub(in crate::net) struct Stream {
+    connection: ServerConnection,
+    /// Received; decrypted up to `consumed`.
+    ciphertext: Vec<u8>,
+    consumed: usize,
+}
+
+impl Stream {
+    pub(in crate::net) fn new(config: Arc<ServerConfig>) -> io::Result<Stream> {
+        let mut connection = ServerConnection::new(config).map_err(io::Error::other)?;
+        connection.set_buffer_limit(Some(CHUNK_BYTES));
+        Ok(Stream { connection, ciphertext: Vec::new(), consumed: 0 })
+    }
+
+    pub(in crate::net) fn is_handshaking(&self) -> bool {
+        self.connection.is_handshaking()
+    }
+
+    /// An empty buffer to receive about `plaintext` bytes into. The last one must be used up.
+    pub(in crate::net) fn buffer(&mut self, plaintext: usize) -> &mut Vec<u8> {
+        debug_assert_eq!(self.consumed, self.ciphertext.len());
+        // Records add about 0.2 %. An idle connection must not keep a large buffer.
+        let len = (plaintext + plaintext / 256).next_multiple_of(AT_ONCE).min(CHUNK_BYTES);
+        if self.ciphertext.capacity() != len {
+            self.ciphertext = Vec::with_capacity(len);
+        }
+        self.ciphertext.clear();
+        self.consumed = 0;
+        &mut self.ciphertext
+    }
+
+    /// Processes some of the received ciphertext. False if there is none.
+    pub(in crate::net) fn advance(&mut self) -> io::Result<bool> {
+        let mut rest = &self.ciphertext[self.consumed..];
+        if rest.is_empty() {
+            return Ok(false);
+        }
+        match self.connection.read_tls(&mut rest)? {
+            // The client has said that it sends no more.
+            0 => self.consumed = self.ciphertext.len(),
+            read => self.consumed += read,
+        }
+        self.connection.process_new_packets().map_err(|error| explain(&error))?;
+        Ok(true)
+    }
+
+    /// Decrypts up to `room` bytes. `None` if more must be received first; 0 if the client has closed.
+    pub(in crate::net) fn decrypt(
+        &mut self,
+        into: &mut impl BufMut,
+        room: usize,
+    ) -> io::Result<Option<usize>> {
+        let mut got = 0;
+        while got < room {
+            let mut reader = self.connection.reader();
+            match reader.fill_buf() {
+                Ok([]) => break,
+                Ok(plaintext) => {
+                    let len = plaintext.len().min(room - got);
+                    into.put_slice(&plaintext[..len]);
+                    reader.consume(len);
+                    got += len;
+                }
+                Err(error) if error.kind() != io::ErrorKind::WouldBlock => return Err(error),
+                Err(_) => {
+                    if !self.advance()? {
+                        return Ok((got > 0).then_some(got));
+                    }
+                }
+            }
+        }
+        Ok(Some(got))
+    }
+
+    /// Encrypts a prefix of `views`, and returns its length.
+    pub(in crate::net) fn encrypt(&mut self, views: &[Bytes]) -> io::Result<usize> {
+        let slices: Vec<IoSlice<'_>> = views.iter().map(|view| IoSlice::new(view)).collect();
+        self.connection.writer().write_vectored(&slices)
+    }
+
+    pub(in crate::net) fn has_output(&self) -> bool {
+        self.connection.wants_write()
+    }
+
+    pub(in crate::net) fn write(&mut self, to: &mut impl Write) -> io::Result<usize> {
+        self.connection.write_tls(to)
+    }
+
+    pub(in crate::net) fn close(&mut self) {
+        self.connection.send_close_notify();
+    }
+}
+
+fn explain(error: &Error) -> io::Error {
+    use AlertDescription::{BadCertificate, CertificateUnknown, DecryptError, UnknownCA};
+    let hint = match error {
+        Error::InvalidMessage(InvalidMessage::InvalidContentType) => {
+            "; the client does not seem to use TLS"
+        }
+        Error::AlertReceived(BadCertificate | CertificateUnknown | DecryptError | UnknownCA) => {
+            "; the client rejects the certificate: check its tls_ca_file and tls_domain"
+        }
+        _ => "",
+    };
+    io::Error::new(io::ErrorKind::InvalidData, format!("{error}{hint}"))
+}
+
+/// True if `bytes` begin with a record that holds exactly a ClientHello.
+pub(in crate::net) fn is_client_hello(bytes: &[u8]) -> bool {
+    let len = |high: u8, low: u8| usize::from(high) << 8 | usize::from(low);
+    matches!(*bytes, [22, 3, 0..=4, a, b, 1, 0, c, d, ..] if len(a, b) == len(c, d) + 4)
+}

@@ -1,0 +1,72 @@
+//! The one table of what each command needs. A command that it does not list is denied to everyone.
+
+use crate::users::Flags;
+use crate::wire::operation::{Command, Operation as O, Question as Q};
+
+/// What a logged-in user needs for a command.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Rule {
+    Login,
+    /// One of these flags, granted globally or on the command's subject.
+    AnyOf(Flags, Subject),
+}
+
+/// What a command is about, and where its body names that.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Subject {
+    Broker,
+    /// A user needs no flag for itself.
+    User,
+    Stream,
+    Topic,
+    /// A topic, after a consumer.
+    Consumed,
+    /// A topic, in the metadata of a send.
+    Produced,
+}
+
+const READ_TOPICS: Flags = Flags::READ_STREAMS.or(Flags::READ_TOPICS);
+const MANAGE_TOPICS: Flags = Flags::MANAGE_STREAMS.or(Flags::MANAGE_TOPICS);
+/// Also what a member needs to stay in a consumer group.
+pub(super) const USE_GROUPS: Flags = READ_TOPICS;
+
+#[rustfmt::skip]
+pub(super) const fn of(command: Command) -> Option<Rule> {
+    use Command::{Operation as Op, Question as Ask};
+    use Rule::{AnyOf, Login};
+    use Subject::{Broker, Consumed, Produced, Stream, Topic, User};
+
+    Some(match command {
+        Ask(Q::GetMe | Q::GetClusterMetadata | Q::DescribeOptions | Q::GetPersonalAccessTokens)
+        | Op(O::CreatePersonalAccessToken | O::DeletePersonalAccessToken)
+            => Login,
+        Ask(Q::GetStats | Q::GetClient | Q::GetClients | Q::GetSnapshot)
+            => AnyOf(Flags::READ_SERVERS, Broker),
+        Ask(Q::GetUsers) => AnyOf(Flags::READ_USERS, Broker),
+        Ask(Q::GetUser) => AnyOf(Flags::READ_USERS, User),
+        Op(O::CreateUser | O::UpdateUser | O::DeleteUser | O::UpdatePermissions)
+            => AnyOf(Flags::MANAGE_USERS, Broker),
+        Op(O::ChangePassword) => AnyOf(Flags::MANAGE_USERS, User),
+        Ask(Q::GetStreams) => AnyOf(Flags::READ_STREAMS, Broker),
+        Ask(Q::GetStream) => AnyOf(Flags::READ_STREAMS, Stream),
+        Op(O::CreateStream) => AnyOf(Flags::MANAGE_STREAMS, Broker),
+        Op(O::UpdateStream | O::PurgeStream | O::DeleteStream)
+            => AnyOf(Flags::MANAGE_STREAMS, Stream),
+        Ask(Q::GetTopics) => AnyOf(READ_TOPICS, Stream),
+        Ask(Q::GetTopic) => AnyOf(READ_TOPICS, Topic),
+        Ask(Q::GetConsumerGroup | Q::GetConsumerGroups | Q::SyncConsumerGroup)
+        | Op(O::CreateConsumerGroup | O::DeleteConsumerGroup)
+        | Op(O::JoinConsumerGroup | O::LeaveConsumerGroup)
+            => AnyOf(USE_GROUPS, Topic),
+        Ask(Q::PollMessages | Q::GetConsumerOffset)
+        | Op(O::StoreConsumerOffset | O::DeleteConsumerOffset)
+            => AnyOf(READ_TOPICS.or(Flags::POLL), Consumed),
+        Op(O::CreateTopic) => AnyOf(MANAGE_TOPICS, Stream),
+        Op(O::UpdateTopic | O::PurgeTopic | O::DeleteTopic)
+        | Op(O::CreatePartitions | O::DeletePartitions | O::DeleteSegments)
+            => AnyOf(MANAGE_TOPICS, Topic),
+        Op(O::SendMessages) => AnyOf(MANAGE_TOPICS.or(Flags::SEND), Produced),
+        Ask(Q::FlushUnsavedBuffer) => AnyOf(MANAGE_TOPICS.or(Flags::SEND), Topic),
+        _ => return None,
+    })
+}

@@ -1,0 +1,125 @@
+//! The `users` file: a line with its version and checksum, then JSON. See `docs/format.md`.
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::{self, Read};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use corelog::format::checksum::xxh3;
+use serde::{Deserialize, Serialize};
+
+use super::table::Table;
+use super::user::User;
+use crate::root::ROOT_ID;
+
+pub(super) const NAME: &str = "users";
+const MAGIC: &str = "corelog-users";
+const VERSION: u32 = 1;
+/// Every change rewrites the file, and all of it is kept in memory.
+pub(super) const BYTES_MAX: usize = 16 << 20;
+
+#[derive(Serialize, Deserialize)]
+struct Contents<'a> {
+    next_id: u32,
+    users: Vec<Cow<'a, User>>,
+}
+
+/// The file of users, permissions and tokens cannot be read.
+#[derive(Debug, thiserror::Error)]
+#[error("cannot read {}: {cause}", path.display())]
+pub struct UsersFileError {
+    path: PathBuf,
+    cause: Cause,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Cause {
+    #[error("{0}")]
+    Io(#[from] io::Error),
+    #[error("it has version {0}, but this build reads up to {VERSION}; use a newer release")]
+    Newer(u32),
+    #[error(
+        "it is corrupt ({0}); restore it from a backup, or move it away to start with only the \
+         root user"
+    )]
+    Corrupt(&'static str),
+}
+
+pub(super) fn encode(table: &Table) -> Vec<u8> {
+    let users = table.users().map(|user| match user.id {
+        ROOT_ID => Cow::Owned(User { password: String::new(), ..User::clone(user) }),
+        _ => Cow::Borrowed(&**user),
+    });
+    let contents = Contents { next_id: table.next_id, users: users.collect() };
+    let json = serde_json::to_string(&contents).expect("all keys are numbers or strings") + "\n";
+    format!("{MAGIC} {VERSION} {:016x}\n{json}", xxh3(json.as_bytes())).into_bytes()
+}
+
+/// The stored users, or only the root user if there is no file. The root user has no password yet.
+pub(crate) fn load(data: &Path) -> Result<Table, UsersFileError> {
+    let (path, mut bytes) = (data.join(NAME), Vec::new());
+    let limit = 2 * BYTES_MAX as u64;
+    let table = match File::open(&path).and_then(|file| file.take(limit).read_to_end(&mut bytes)) {
+        Ok(_) => decode(&bytes),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {
+            let users = vec![Cow::Owned(User::root())];
+            table(Contents { next_id: ROOT_ID + 1, users })
+        }
+        Err(error) => Err(error.into()),
+    };
+    table.map_err(|cause| UsersFileError { path, cause })
+}
+
+pub(crate) fn decode(bytes: &[u8]) -> Result<Table, Cause> {
+    let parts = || {
+        let (header, json) = str::from_utf8(bytes).ok()?.split_once('\n')?;
+        let (version, checksum) = header.strip_prefix(MAGIC)?.strip_prefix(' ')?.split_once(' ')?;
+        Some((version.parse::<u32>().ok()?, checksum, json))
+    };
+    match parts().ok_or(Cause::Corrupt("not a users file"))? {
+        (version, ..) if version > VERSION => Err(Cause::Newer(version)),
+        (VERSION, checksum, json) if checksum == format!("{:016x}", xxh3(json.as_bytes())) => {
+            // The parser's message could quote a hash.
+            let contents =
+                serde_json::from_str(json).map_err(|_| Cause::Corrupt("invalid JSON"))?;
+            table(contents)
+        }
+        _ => Err(Cause::Corrupt("wrong checksum")),
+    }
+}
+
+fn table(contents: Contents<'_>) -> Result<Table, Cause> {
+    let Contents { next_id, users } = contents;
+    let users = users.into_iter().map(|user| (user.id, Arc::new(user.into_owned())));
+    let users: BTreeMap<_, _> = users.collect();
+    if users.range(next_id..).next().is_some() {
+        return Err(Cause::Corrupt("a user's id was never issued"));
+    }
+    if !users.contains_key(&ROOT_ID) {
+        return Err(Cause::Corrupt("no root user"));
+    }
+    Ok(Table::new(next_id, users))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_flipped_bit_and_every_truncation_is_refused() {
+        let dir = tempfile::tempdir().unwrap();
+        let bytes = encode(&load(dir.path()).unwrap().with_root_password("$hash".to_owned()));
+        assert!(!String::from_utf8_lossy(&bytes).contains("$hash"));
+        assert_eq!(encode(&decode(&bytes).unwrap()), bytes);
+        for at in 0..bytes.len() {
+            assert!(decode(&bytes[..at]).is_err(), "cut at {at}");
+            for bit in 0..8 {
+                let mut damaged = bytes.clone();
+                damaged[at] ^= 1 << bit;
+                assert!(decode(&damaged).is_err(), "byte {at}, bit {bit}");
+            }
+        }
+    }
+}

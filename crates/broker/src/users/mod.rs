@@ -1,0 +1,31 @@
+//! Users, their permissions and their personal access tokens.
+//!
+//! | module | contents |
+//! | --- | --- |
+//! | `permissions` | flags and grants |
+//! | `user` | a user and its tokens |
+//! | `table` | all users, and the changes to them |
+//! | `file` | the table on disk |
+//! | `store` | stores changes and publishes the table |
+//! | `principal` | the user of one connection |
+
+pub(crate) mod file;
+mod permissions;
+mod principal;
+mod store;
+mod table;
+mod user;
+
+use std::time::{SystemTime, UNIX_EPOCH};
+
+pub use file::UsersFileError;
+pub(crate) use permissions::{Created, Flags, Grant, Grants, Permissions};
+pub(crate) use principal::Principal;
+pub(crate) use store::{Users, Writer};
+pub(crate) use table::{Change, Edit, Refusal};
+pub(crate) use user::{Token, User};
+
+/// Microseconds since the Unix epoch.
+pub(crate) fn now_us() -> u64 {
+    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_micros() as u64
+}

@@ -1,0 +1,103 @@
+//! What a user is granted: globally, on streams and on topics. No I/O.
+//!
+//! Ids are reused, so a grant records when its stream or topic was created and applies to no other.
+
+use std::collections::BTreeMap;
+
+use corelog::streams::{Identity, Resolved};
+use serde::{Deserialize, Serialize};
+
+/// A set of permissions, one bit each in the order of the protocol. A stream has the last six and a topic
+/// the last four, which then mean that stream or topic.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(transparent)]
+pub(crate) struct Flags(pub(crate) u16);
+
+impl Flags {
+    pub(crate) const READ_SERVERS: Flags = Flags(1 << 1);
+    pub(crate) const MANAGE_USERS: Flags = Flags(1 << 2);
+    pub(crate) const READ_USERS: Flags = Flags(1 << 3);
+    pub(crate) const MANAGE_STREAMS: Flags = Flags(1 << 4);
+    pub(crate) const READ_STREAMS: Flags = Flags(1 << 5);
+    pub(crate) const MANAGE_TOPICS: Flags = Flags(1 << 6);
+    pub(crate) const READ_TOPICS: Flags = Flags(1 << 7);
+    pub(crate) const POLL: Flags = Flags(1 << 8);
+    pub(crate) const SEND: Flags = Flags(1 << 9);
+    pub(crate) const ALL: Flags = Flags((1 << 10) - 1);
+
+    /// The bits that exist globally, on a stream and on a topic.
+    pub(crate) const GLOBAL_BITS: std::ops::Range<u16> = 0..10;
+    pub(crate) const STREAM_BITS: std::ops::Range<u16> = 4..10;
+    pub(crate) const TOPIC_BITS: std::ops::Range<u16> = 6..10;
+
+    pub(crate) const fn or(self, other: Flags) -> Flags {
+        Flags(self.0 | other.0)
+    }
+
+    /// True if it has one of `wanted`. Each `manage` flag includes the `read` flag after it.
+    pub(crate) const fn allows(self, wanted: Flags) -> bool {
+        const MANAGE: u16 = 0b0101_0101;
+        (self.0 | (self.0 & MANAGE) << 1) & wanted.0 != 0
+    }
+}
+
+/// All of a user's permissions.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Permissions {
+    pub(crate) global: Flags,
+    pub(crate) streams: Grants,
+}
+
+/// Grants by the id of their stream or topic.
+pub(crate) type Grants = BTreeMap<u32, Grant>;
+
+/// The permissions on one stream or topic.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Grant {
+    pub(crate) flags: Flags,
+    /// `None` if nothing had the id when this was granted; it then never applies.
+    pub(crate) created_us: Option<u64>,
+    #[serde(default, skip_serializing_if = "Grants::is_empty")]
+    pub(crate) topics: Grants,
+}
+
+/// When the stream, or the topic in it, that has an id now was created.
+pub(crate) trait Created: Fn(u32, Option<u32>) -> Option<u64> {}
+impl<F: Fn(u32, Option<u32>) -> Option<u64>> Created for F {}
+
+impl Permissions {
+    /// What applies to `target`.
+    pub(crate) fn on(&self, target: Resolved) -> Flags {
+        let stream = find(&self.streams, target.stream);
+        let topic = stream.zip(target.topic).and_then(|(grant, topic)| find(&grant.topics, topic));
+        stream.into_iter().chain(topic).fold(self.global, |all, grant| all.or(grant.flags))
+    }
+
+    /// Ties each grant to what has its id now. Returns how many found nothing.
+    pub(crate) fn bind(&mut self, created: impl Created) -> usize {
+        let mut unbound = 0;
+        for (&stream, grant) in &mut self.streams {
+            grant.created_us = created(stream, None);
+            unbound += usize::from(grant.created_us.is_none());
+            for (&topic, grant) in &mut grant.topics {
+                grant.created_us = created(stream, Some(topic));
+                unbound += usize::from(grant.created_us.is_none());
+            }
+        }
+        unbound
+    }
+
+    /// Without the grants whose id has changed hands. A client that reads, edits and writes permissions
+    /// would otherwise pass them to the new owner.
+    pub(crate) fn current(mut self, created: impl Created) -> Permissions {
+        self.streams.retain(|&stream, grant| {
+            grant.topics.retain(|&topic, grant| grant.created_us == created(stream, Some(topic)));
+            grant.created_us == created(stream, None)
+        });
+        self
+    }
+}
+
+fn find(grants: &Grants, target: Identity) -> Option<&Grant> {
+    grants.get(&target.id).filter(|grant| grant.created_us == Some(target.created_us))
+}

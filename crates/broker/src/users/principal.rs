@@ -1,0 +1,52 @@
+//! The user of one connection, kept current at the cost of one atomic load per request.
+
+use std::sync::Arc;
+
+use super::store::Users;
+use super::user::{Token, User};
+
+pub(crate) struct Principal {
+    user: Arc<User>,
+    /// The token that it logged in with.
+    token: Option<Token>,
+    /// The generation of the table that `user` is from.
+    seen: Option<u64>,
+    is_revoked: bool,
+}
+
+impl Principal {
+    /// `user` may be from an older table; the first refresh catches up.
+    pub(crate) fn new(user: Arc<User>, token: Option<Token>) -> Principal {
+        Principal { user, token, seen: None, is_revoked: false }
+    }
+
+    /// The user as of the last refresh. `None`, for good, once it was deleted or deactivated, or the
+    /// token has ended.
+    pub(crate) fn user(&self) -> Option<&Arc<User>> {
+        (!self.is_revoked).then_some(&self.user)
+    }
+
+    pub(crate) fn name(&self) -> &str {
+        &self.user.name
+    }
+
+    /// Catches up with `users`. True if the user has changed or was revoked.
+    pub(crate) fn refresh(&mut self, users: &Users) -> bool {
+        let generation = Some(users.generation());
+        let is_expired = self.token.as_ref().is_some_and(Token::is_expired);
+        if self.is_revoked || (self.seen == generation && !is_expired) {
+            return false;
+        }
+        self.seen = generation;
+        let table = users.table();
+        let current = table.get(self.user.id).filter(|user| {
+            let has_token = self.token.as_ref().is_none_or(|token| user.tokens.contains(token));
+            has_token && !is_expired && user.deactivations == self.user.deactivations
+        });
+        let Some(current) = current else {
+            self.is_revoked = true;
+            return true;
+        };
+        !Arc::ptr_eq(&std::mem::replace(&mut self.user, Arc::clone(current)), current)
+    }
+}

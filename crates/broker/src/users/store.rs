@@ -1,0 +1,103 @@
+//! Publishes the table of users to all shards, and stores changes on a thread of its own.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::mpsc::{SyncSender, sync_channel};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::thread;
+
+use arc_swap::ArcSwap;
+
+use super::file;
+use super::table::{Change, Edit, Refusal, Table};
+use super::user::User;
+use crate::root::ROOT_ID;
+use crate::{credentials, private_file};
+
+/// Changes that wait to be stored; more are refused for now.
+const WAITING_MAX: usize = 256;
+
+type Outcome = Result<Arc<User>, Refusal>;
+
+/// The users of a broker. Reading takes no lock.
+pub(crate) struct Users {
+    published: Arc<Published>,
+    changes: SyncSender<(Change, oneshot::Sender<Outcome>)>,
+}
+
+/// Aligned, so that what every request reads shares no cache line with anything that is written often.
+#[repr(align(128))]
+struct Published {
+    table: ArcSwap<Table>,
+    /// Incremented after each new table.
+    generation: AtomicU64,
+}
+
+/// The right to write to the data directory. Dropping it waits for the write in progress, so it must be
+/// dropped before the engine unlocks the directory.
+pub(crate) struct Writer(Arc<Mutex<Option<PathBuf>>>);
+
+impl Drop for Writer {
+    fn drop(&mut self) {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = None;
+    }
+}
+
+impl Users {
+    /// Starts the thread, which ends when the `Users` are dropped.
+    pub(crate) fn start(data: &Path, table: Table) -> io::Result<(Users, Writer)> {
+        let (table, generation) = (ArcSwap::from_pointee(table), AtomicU64::new(0));
+        let published = Arc::new(Published { table, generation });
+        let data = Arc::new(Mutex::new(Some(data.to_owned())));
+        let (changes, waiting) = sync_channel(WAITING_MAX);
+        let users = Users { published: Arc::clone(&published), changes };
+        let writer = Writer(Arc::clone(&data));
+        thread::Builder::new().name("broker-users".to_owned()).spawn(move || {
+            for (change, outcome) in waiting {
+                let _ = outcome.send(match &*data.lock().unwrap_or_else(PoisonError::into_inner) {
+                    Some(data) => published.commit(data, change),
+                    None => Err(Refusal::Busy),
+                });
+            }
+        })?;
+        Ok((users, writer))
+    }
+
+    pub(crate) fn table(&self) -> Arc<Table> {
+        self.published.table.load_full()
+    }
+
+    /// Changes when the table does. A table that is read afterwards is at least that new.
+    pub(super) fn generation(&self) -> u64 {
+        self.published.generation.load(Ordering::Acquire)
+    }
+
+    /// Makes a change, which is durable and in force on all shards when this returns.
+    pub(crate) async fn change(&self, change: Change) -> Outcome {
+        let (sender, outcome) = oneshot::channel();
+        self.changes.try_send((change, sender)).map_err(|_| Refusal::Busy)?;
+        outcome.await.unwrap_or(Err(Refusal::Busy))
+    }
+}
+
+impl Published {
+    fn commit(&self, data: &Path, change: Change) -> Outcome {
+        let is_root_password = matches!(change, Change::Edit(ROOT_ID, Edit::Password { .. }));
+        let before = self.table.load_full();
+        let (table, user) = before.apply(change)?;
+        if is_root_password {
+            credentials::store_root_password(data, &user.password)?;
+        } else {
+            let bytes = file::encode(&table);
+            // The margin lets a full file still take a deactivation, which adds a byte.
+            if bytes.len() > file::BYTES_MAX && bytes.len() > file::encode(&before).len() + 1 {
+                return Err(Refusal::Full);
+            }
+            private_file::replace(data, file::NAME, &bytes)?;
+        }
+        self.table.store(Arc::new(table));
+        self.generation.fetch_add(1, Ordering::Release);
+        Ok(user)
+    }
+}

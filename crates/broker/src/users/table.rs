@@ -1,0 +1,183 @@
+//! All users at one moment, and the changes that lead to the next table. No I/O.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+
+use corelog::format::Identifier;
+
+use super::permissions::Permissions;
+use super::user::{Token, User};
+use crate::root::ROOT_ID;
+
+/// Unexpired tokens per user.
+const TOKENS_MAX: usize = 100;
+
+pub(crate) struct Table {
+    /// Ids are never reused.
+    pub(super) next_id: u32,
+    users: BTreeMap<u32, Arc<User>>,
+    by_name: HashMap<String, u32>,
+    by_token: HashMap<String, u32>,
+}
+
+/// A change whose secrets are already hashed.
+pub(crate) enum Change {
+    /// Its id is assigned when it is applied.
+    Create(User),
+    Delete(u32),
+    Edit(u32, Edit),
+}
+
+pub(crate) enum Edit {
+    Profile {
+        name: Option<String>,
+        is_active: Option<bool>,
+    },
+    /// Applies only while the hash that the old password was checked against is stored.
+    Password {
+        checked: String,
+        new: String,
+    },
+    Permissions(Option<Permissions>),
+    AddToken(Token),
+    DeleteToken(String),
+}
+
+/// Why a change was not made.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Refusal {
+    #[error("there is no such user or token")]
+    NotFound,
+    #[error("a username has 3 to 50 bytes")]
+    Name,
+    #[error("the username is taken")]
+    NameTaken,
+    #[error("the current password is wrong")]
+    WrongPassword,
+    #[error("the root user cannot be deleted")]
+    RootStays,
+    #[error("the root user cannot be restricted")]
+    RootIsFree,
+    #[error("the user has a token of that name")]
+    TokenNameTaken,
+    #[error("a user has at most {TOKENS_MAX} tokens")]
+    TooManyTokens,
+    #[error("the users file has reached its size limit; delete users, tokens or permissions")]
+    Full,
+    #[error("too many changes are waiting, or the broker is stopping")]
+    Busy,
+    #[error("cannot store the users: {0}")]
+    Io(#[from] std::io::Error),
+}
+
+impl Table {
+    pub(super) fn new(next_id: u32, users: BTreeMap<u32, Arc<User>>) -> Table {
+        let by_name = users.values().map(|user| (user.name.clone(), user.id)).collect();
+        let by_token = users
+            .values()
+            .flat_map(|user| user.tokens.iter().map(|token| (token.sha256.clone(), user.id)))
+            .collect();
+        Table { next_id, users, by_name, by_token }
+    }
+
+    pub(crate) fn with_root_password(mut self, hash: String) -> Table {
+        Arc::make_mut(self.users.get_mut(&ROOT_ID).expect("it cannot be deleted")).password = hash;
+        self
+    }
+
+    /// In the order of their ids.
+    pub(crate) fn users(&self) -> impl Iterator<Item = &Arc<User>> {
+        self.users.values()
+    }
+
+    pub(crate) fn get(&self, id: u32) -> Option<&Arc<User>> {
+        self.users.get(&id)
+    }
+
+    pub(crate) fn named(&self, name: &str) -> Option<&Arc<User>> {
+        self.get(*self.by_name.get(name)?)
+    }
+
+    pub(crate) fn find(&self, user: Identifier<'_>) -> Option<&Arc<User>> {
+        match user {
+            Identifier::Numeric(id) => self.get(id),
+            Identifier::String(name) => self.named(name.as_str()),
+        }
+    }
+
+    /// The unexpired token that has this secret, and its owner.
+    pub(crate) fn token(&self, secret: &[u8]) -> Option<(&Arc<User>, &Token)> {
+        let sha256 = Token::hash(secret);
+        let user = self.get(*self.by_token.get(&sha256)?)?;
+        let token = user.tokens.iter().find(|token| token.sha256 == sha256)?;
+        (!token.is_expired()).then_some((user, token))
+    }
+
+    /// The table after `change`, and the user that it created, changed or deleted.
+    pub(super) fn apply(&self, change: Change) -> Result<(Table, Arc<User>), Refusal> {
+        let (mut next_id, mut users) = (self.next_id, self.users.clone());
+        let user = match change {
+            Change::Create(user) => {
+                self.check_name(&user.name, next_id)?;
+                let user = User { id: next_id, ..user };
+                // The highest id means "nobody" in the protocol.
+                next_id = next_id.checked_add(1).ok_or(Refusal::Full)?;
+                user
+            }
+            Change::Delete(ROOT_ID) => return Err(Refusal::RootStays),
+            Change::Delete(id) => {
+                let user = users.remove(&id).ok_or(Refusal::NotFound)?;
+                return Ok((Table::new(next_id, users), user));
+            }
+            Change::Edit(id, edit) => {
+                self.edit(User::clone(self.get(id).ok_or(Refusal::NotFound)?), edit)?
+            }
+        };
+        let user = Arc::new(user);
+        users.insert(user.id, Arc::clone(&user));
+        Ok((Table::new(next_id, users), user))
+    }
+
+    fn edit(&self, mut user: User, edit: Edit) -> Result<User, Refusal> {
+        match edit {
+            Edit::Profile { is_active: Some(false), .. } | Edit::Permissions(_)
+                if user.id == ROOT_ID =>
+            {
+                return Err(Refusal::RootIsFree);
+            }
+            Edit::Profile { name, is_active } => {
+                user.name = name.unwrap_or(user.name);
+                self.check_name(&user.name, user.id)?;
+                user.is_active = is_active.unwrap_or(user.is_active);
+                user.deactivations += u64::from(!user.is_active);
+            }
+            Edit::Password { checked, new } if checked == user.password => user.password = new,
+            Edit::Password { .. } => return Err(Refusal::WrongPassword),
+            Edit::Permissions(permissions) => user.permissions = permissions,
+            Edit::AddToken(token) => {
+                user.tokens.retain(|token| !token.is_expired());
+                if user.tokens.iter().any(|other| other.name == token.name) {
+                    return Err(Refusal::TokenNameTaken);
+                }
+                if user.tokens.len() >= TOKENS_MAX {
+                    return Err(Refusal::TooManyTokens);
+                }
+                user.tokens.push(token);
+            }
+            Edit::DeleteToken(name) => {
+                let at = user.tokens.iter().position(|token| token.name == name);
+                user.tokens.remove(at.ok_or(Refusal::NotFound)?);
+            }
+        }
+        Ok(user)
+    }
+
+    /// Checks that user `id` may have `name`.
+    fn check_name(&self, name: &str, id: u32) -> Result<(), Refusal> {
+        match self.by_name.get(name) {
+            _ if !(3..=50).contains(&name.len()) => Err(Refusal::Name),
+            Some(owner) if *owner != id => Err(Refusal::NameTaken),
+            _ => Ok(()),
+        }
+    }
+}

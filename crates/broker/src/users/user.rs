@@ -1,0 +1,76 @@
+//! A user and its personal access tokens, as they are stored.
+
+use std::io;
+
+use aws_lc_rs::digest::{SHA256, digest};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use corelog::format::Identifier;
+use serde::{Deserialize, Serialize};
+
+use super::permissions::{Flags, Permissions};
+use crate::root::{ROOT_ID, ROOT_NAME, random};
+
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct User {
+    pub(crate) id: u32,
+    pub(crate) name: String,
+    pub(crate) created_us: u64,
+    pub(crate) is_active: bool,
+    /// The Argon2id hash as a PHC string. The root user's has a file of its own.
+    pub(crate) password: String,
+    pub(crate) permissions: Option<Permissions>,
+    pub(crate) tokens: Vec<Token>,
+    /// Deactivations since the broker started. A login does not outlive one.
+    #[serde(skip)]
+    pub(crate) deactivations: u64,
+}
+
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Token {
+    pub(crate) name: String,
+    /// SHA-256 of the secret, in Base64. A secret of 400 random bits needs no slow hash.
+    pub(crate) sha256: String,
+    pub(crate) expires_us: Option<u64>,
+}
+
+impl User {
+    /// The root user of a new data directory, without its password.
+    pub(super) fn root() -> User {
+        User {
+            id: ROOT_ID,
+            name: ROOT_NAME.to_owned(),
+            // As the reference server reports it.
+            created_us: 1,
+            is_active: true,
+            password: String::new(),
+            permissions: Some(Permissions { global: Flags::ALL, ..Permissions::default() }),
+            tokens: Vec::new(),
+            deactivations: 0,
+        }
+    }
+
+    pub(crate) fn is(&self, user: Identifier<'_>) -> bool {
+        match user {
+            Identifier::Numeric(id) => id == self.id,
+            Identifier::String(name) => name.as_str() == self.name,
+        }
+    }
+}
+
+impl Token {
+    /// A new token and its secret.
+    pub(crate) fn generate(name: &str, expires_us: Option<u64>) -> io::Result<(Token, String)> {
+        let secret = STANDARD.encode(random::<50>()?);
+        let sha256 = Token::hash(secret.as_bytes());
+        Ok((Token { name: name.to_owned(), sha256, expires_us }, secret))
+    }
+
+    pub(super) fn hash(secret: &[u8]) -> String {
+        STANDARD.encode(digest(&SHA256, secret))
+    }
+
+    pub(crate) fn is_expired(&self) -> bool {
+        self.expires_us.is_some_and(|at| at <= super::now_us())
+    }
+}

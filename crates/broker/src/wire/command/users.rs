@@ -1,0 +1,139 @@
+//! Commands about users, permissions and tokens.
+
+use std::ops::Range;
+
+use corelog::format::{Identifier, OptionsBlock};
+
+use super::{Reader, Undecodable};
+use crate::users::{Flags, Grant, Grants, Permissions};
+
+/// Streams and topics in one user's permissions.
+const GRANTS_MAX: usize = 16_384;
+
+/// CREATE_USER.
+pub(crate) struct CreateUser<'a> {
+    pub(crate) name: &'a str,
+    pub(crate) password: &'a [u8],
+    pub(crate) is_active: bool,
+    pub(crate) permissions: Option<Permissions>,
+    pub(crate) options: OptionsBlock<'a>,
+}
+
+/// UPDATE_USER.
+pub(crate) struct UpdateUser<'a> {
+    pub(crate) user: Identifier<'a>,
+    pub(crate) name: Option<&'a str>,
+    pub(crate) is_active: Option<bool>,
+    pub(crate) options: OptionsBlock<'a>,
+}
+
+/// CHANGE_PASSWORD.
+pub(crate) struct ChangePassword<'a> {
+    pub(crate) user: Identifier<'a>,
+    pub(crate) current: &'a [u8],
+    pub(crate) new: &'a [u8],
+}
+
+/// UPDATE_PERMISSIONS.
+pub(crate) struct UpdatePermissions<'a> {
+    pub(crate) user: Identifier<'a>,
+    pub(crate) permissions: Option<Permissions>,
+}
+
+/// CREATE_PERSONAL_ACCESS_TOKEN.
+pub(crate) struct CreateToken<'a> {
+    pub(crate) name: &'a str,
+    /// `None` if it never expires.
+    pub(crate) lifetime_us: Option<u64>,
+}
+
+impl<'a> CreateUser<'a> {
+    pub(crate) fn decode(body: &'a [u8]) -> Result<Self, Undecodable> {
+        let mut reader = Reader::new(body);
+        let (name, password, is_active) = (reader.name()?, reader.text()?, status(&mut reader)?);
+        let permissions = optional(&mut reader, permissions)?;
+        Ok(CreateUser { name, password, is_active, permissions, options: reader.options()? })
+    }
+}
+
+impl<'a> UpdateUser<'a> {
+    pub(crate) fn decode(body: &'a [u8]) -> Result<Self, Undecodable> {
+        let mut reader = Reader::new(body);
+        let (user, name) = (reader.identifier()?, optional(&mut reader, Reader::name)?);
+        let is_active = optional(&mut reader, status)?;
+        Ok(UpdateUser { user, name, is_active, options: reader.options()? })
+    }
+}
+
+impl<'a> ChangePassword<'a> {
+    pub(crate) fn decode(body: &'a [u8]) -> Result<Self, Undecodable> {
+        let mut reader = Reader::new(body);
+        let user = reader.identifier()?;
+        Ok(ChangePassword { user, current: reader.text()?, new: reader.text()? })
+    }
+}
+
+impl<'a> UpdatePermissions<'a> {
+    pub(crate) fn decode(body: &'a [u8]) -> Result<Self, Undecodable> {
+        let mut reader = Reader::new(body);
+        let user = reader.identifier()?;
+        Ok(UpdatePermissions { user, permissions: optional(&mut reader, permissions)? })
+    }
+}
+
+impl<'a> CreateToken<'a> {
+    pub(crate) fn decode(body: &'a [u8]) -> Result<Self, Undecodable> {
+        let mut reader = Reader::new(body);
+        let (name, lifetime_us) = (reader.name()?, reader.u64()?);
+        let lifetime_us = Some(lifetime_us).filter(|us| (1..u64::MAX).contains(us));
+        Ok(CreateToken { name, lifetime_us })
+    }
+}
+
+fn optional<'a, T>(
+    reader: &mut Reader<'a>,
+    read: impl FnOnce(&mut Reader<'a>) -> Result<T, Undecodable>,
+) -> Result<Option<T>, Undecodable> {
+    reader.flag()?.then(|| read(reader)).transpose()
+}
+
+/// True for an active user.
+fn status(reader: &mut Reader<'_>) -> Result<bool, Undecodable> {
+    match reader.u8()? {
+        1 => Ok(true),
+        2 => Ok(false),
+        _ => Err(Undecodable),
+    }
+}
+
+fn permissions(reader: &mut Reader<'_>) -> Result<Permissions, Undecodable> {
+    let len = reader.u32()? as usize;
+    let (reader, mut room) = (&mut Reader::new(reader.bytes(len)?), GRANTS_MAX);
+    let global = flags(reader, Flags::GLOBAL_BITS)?;
+    Ok(Permissions { global, streams: grants(reader, Flags::STREAM_BITS, &mut room)? })
+}
+
+/// A list in which a flag before each entry says that there is one.
+fn grants(
+    reader: &mut Reader<'_>,
+    bits: Range<u16>,
+    room: &mut usize,
+) -> Result<Grants, Undecodable> {
+    let mut all = Grants::new();
+    while reader.flag()? {
+        *room = room.checked_sub(1).ok_or(Undecodable)?;
+        let (id, flags) = (reader.u32()?, flags(reader, bits.clone())?);
+        let topics = match bits == Flags::STREAM_BITS {
+            true => grants(reader, Flags::TOPIC_BITS, room)?,
+            false => Grants::new(),
+        };
+        if all.insert(id, Grant { flags, created_us: None, topics }).is_some() {
+            return Err(Undecodable);
+        }
+    }
+    Ok(all)
+}
+
+fn flags(reader: &mut Reader<'_>, mut bits: Range<u16>) -> Result<Flags, Undecodable> {
+    bits.try_fold(Flags(0), |all, bit| Ok(all.or(Flags(u16::from(reader.flag()?) << bit))))
+}

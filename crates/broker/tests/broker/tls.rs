@@ -1,0 +1,232 @@
+//! The client port with TLS: traffic, handshakes that go wrong, certificates and their reload.
+
+use std::fs;
+use std::io::{Read, Write};
+use std::net::{SocketAddr, TcpStream};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use corelog::machine::Runtime;
+use corelog_broker::{Broker, Config};
+use rcgen::{BasicConstraints, CertificateParams, IsCa, KeyPair, date_time_ymd};
+use rustix::process::Signal;
+use rustls::pki_types::CertificateDer;
+use rustls::version::{TLS12, TLS13};
+use rustls::{ClientConfig, ClientConnection, RootCertStore, SupportedProtocolVersion};
+use tempfile::TempDir;
+
+use crate::client::Client;
+use crate::exposition::metric;
+use crate::messages::{From, ME, batch, create, poll_body, polled, send, send_body, to};
+use crate::observe::until;
+use crate::program::{address, signal, started, terminate};
+use crate::running::{PASSWORD, Running};
+
+/// A self-signed certificate for localhost, and its key.
+struct Identity {
+    der: CertificateDer<'static>,
+    cert: String,
+    key: String,
+}
+
+impl Identity {
+    fn new(change: impl FnOnce(&mut CertificateParams)) -> Identity {
+        let mut params = CertificateParams::new(["localhost".to_owned()]).unwrap();
+        change(&mut params);
+        let key = KeyPair::generate().unwrap();
+        let cert = params.self_signed(&key).unwrap();
+        Identity { der: cert.der().clone(), cert: cert.pem(), key: key.serialize_pem() }
+    }
+
+    fn write(&self, dir: &Path) {
+        fs::write(dir.join("cert.pem"), &self.cert).unwrap();
+        fs::write(dir.join("key.pem"), &self.key).unwrap();
+    }
+
+    /// A client that trusts only this certificate.
+    fn client(&self, address: SocketAddr, version: &'static SupportedProtocolVersion) -> Client {
+        let mut roots = RootCertStore::empty();
+        roots.add(self.der.clone()).unwrap();
+        let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+        let config =
+            ClientConfig::builder_with_provider(provider).with_protocol_versions(&[version]);
+        let config = config.unwrap().with_root_certificates(roots).with_no_client_auth();
+        let mut client = Client::connect(address);
+        client.tls =
+            Some(ClientConnection::new(config.into(), "localhost".try_into().unwrap()).unwrap());
+        client
+    }
+
+    fn is_served(&self, address: SocketAddr) -> bool {
+        self.client(address, &TLS13).try_question(1, &[]).is_ok()
+    }
+}
+
+fn directory() -> TempDir {
+    tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap()
+}
+
+fn start(change: impl Fn(&mut Config) + 'static) -> (Running, Identity) {
+    let (identity, dir) = (Identity::new(|_| ()), directory());
+    identity.write(dir.path());
+    let broker = Running::start_with(move |config| {
+        config.tls_cert = Some(dir.path().join("cert.pem"));
+        config.tls_key = Some(dir.path().join("key.pem"));
+        config.metrics = Some("127.0.0.1:0".parse().unwrap());
+        change(config);
+    });
+    (broker, identity)
+}
+
+#[test]
+fn frames_of_every_size_pass_on_both_runtimes_and_versions() {
+    for (runtime, version) in
+        [(Runtime::Ring, &TLS13), (Runtime::Glommio, &TLS13), (Runtime::Ring, &TLS12)]
+    {
+        let (broker, identity) = start(move |config| config.runtime = Some(runtime));
+        let mut client = identity.client(broker.broker().listen(), version);
+        assert_eq!(
+            client.question(201, &[0; 100_000]).status(),
+            40,
+            "a stranger's body is skipped"
+        );
+        client.log_in(PASSWORD).done();
+        create(&mut client, 1, &[]);
+        let sizes = [1, 3400, 3500, 4096, 16_000, 16_384, 65_536, 300_000, 9_000_000];
+        for (offset, size) in (0..).zip(sizes) {
+            let text: String = (0..size).map(|at| char::from(b'a' + (at % 23) as u8)).collect();
+            assert_eq!(send(&mut client, &to(0), &[&text]).status(), 0);
+            let poll = poll_body(&ME, Some(0), From::Offset(offset), 1, false);
+            assert!(polled(&client.question(100, &poll)).messages == [(offset, text)], "{size}");
+        }
+    }
+}
+
+#[test]
+fn requests_that_share_records_survive_a_move_to_another_shard() {
+    let (mut broker, identity) = start(|_| ());
+    let mut client = identity.client(broker.broker().listen(), &TLS13);
+    client.log_in(PASSWORD).done();
+    create(&mut client, 2, &[]);
+    for partition in [0, 1] {
+        let body = |number: u32| send_body(&to(partition), 1, &batch(&[&number.to_string()]));
+        let frames: Vec<u8> = (0..100).flat_map(|it| client.frame(160, 0, &body(it))).collect();
+        client.send_raw(&frames);
+        (0..100).for_each(|_| assert_eq!(client.receive().status(), 0));
+        let poll = poll_body(&ME, Some(partition), From::First, 1000, false);
+        let stored = polled(&client.question(100, &poll)).messages;
+        assert!(stored.into_iter().eq((0..100).map(|it| (it, it.to_string()))));
+    }
+    assert!(metric(&broker, "corelog_broker_connections_moved_total", &[]) >= 1.0);
+    broker.drain();
+    assert!(client.try_receive().is_err());
+}
+
+#[test]
+fn stalled_and_failed_handshakes_end_and_hold_up_nobody() {
+    let (broker, identity) = start(|config| config.clients.login_timeout = Duration::from_secs(3));
+    let address = broker.broker().listen();
+    let endless = [&[22, 3, 1, 64, 0, 1, 255, 255, 255][..], &[0; 16_380]].concat();
+    let beginnings: [&[u8]; 4] = [&[], &[22, 3, 1, 2, 0, 1], &endless, b"GET / HTTP/1.1\r\n\r\n"];
+    let sockets = beginnings.map(|bytes| {
+        let mut socket = TcpStream::connect(address).unwrap();
+        socket.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
+        socket.write_all(bytes).unwrap();
+        socket
+    });
+    assert!(identity.is_served(address));
+    assert!(!Identity::new(|_| ()).is_served(address));
+    drop(TcpStream::connect(address).unwrap());
+    for mut socket in sockets {
+        let ended = socket.read_to_end(&mut Vec::new());
+        assert!(ended.is_ok() || ended.unwrap_err().kind() == std::io::ErrorKind::ConnectionReset);
+    }
+    until("closed", || metric(&broker, "corelog_broker_connections_ended_total", &[]) == 7.0);
+    let why = ["handshake"];
+    assert_eq!(metric(&broker, "corelog_broker_connections_ended_total", &why), 5.0);
+}
+
+#[test]
+fn a_bad_certificate_or_key_is_named_before_anything_is_created() {
+    let (good, other, dir) = (Identity::new(|_| ()), Identity::new(|_| ()), directory());
+    let expired = Identity::new(|params| params.not_after = date_time_ymd(2020, 1, 2));
+    let early = Identity::new(|params| params.not_before = date_time_ymd(2999, 1, 1));
+    let encrypted = good.key.replace("PRIVATE", "ENCRYPTED PRIVATE");
+    let garbage = "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n";
+    let mut config = Config::new(dir.path().join("data"));
+    (config.listen, config.shards) = ("127.0.0.1:0".parse().unwrap(), Some(1));
+    config.tls_cert = Some(dir.path().join("cert.pem"));
+    let refused = |config: &Config| Broker::start(config.clone()).err().unwrap().to_string();
+    assert!(refused(&config).contains("must be set together"));
+    config.tls_key = Some(dir.path().join("key.pem"));
+    assert!(refused(&config).contains("cert.pem: No such file"));
+    for (cert, key, expected) in [
+        (&good.key[..], &good.cert[..], "cert.pem: it has no PEM certificate"),
+        (&good.cert, &good.cert, "key.pem: it has no PEM private key"),
+        (&good.cert, &other.key, "key.pem: it is not the key of the first certificate"),
+        (&good.cert, &encrypted, "key.pem: the key is encrypted"),
+        (&good.cert, &good.key[..100], "key.pem: a PEM section has no END line"),
+        (garbage, &good.key, "cert.pem: expected an X.509"),
+        (&expired.cert, &expired.key, "cert.pem: the certificate expired at 2020-01-02"),
+        (&early.cert, &early.key, "cert.pem: the certificate is not valid before 2999"),
+    ] {
+        Identity { cert: cert.to_owned(), key: key.to_owned(), der: good.der.clone() }
+            .write(dir.path());
+        let error = refused(&config);
+        assert!(error.contains(expected) && !error.contains(&good.key[30..60]), "{error}");
+    }
+    assert!(!config.data.exists());
+    // One file for both, as an editor on Windows saves it.
+    let both = format!("\u{feff}{}{}", good.key, good.cert).replace('\n', "\r\n");
+    fs::write(dir.path().join("cert.pem"), both).unwrap();
+    config.tls_key.clone_from(&config.tls_cert);
+    assert!(good.is_served(Broker::start(config).unwrap().listen()));
+}
+
+#[test]
+fn sighup_replaces_the_certificate_unless_the_new_one_is_bad() {
+    let (first, second, dir) = (Identity::new(|_| ()), Identity::new(|_| ()), directory());
+    first.write(dir.path());
+    let log = dir.path().join("log");
+    let mut program = started(&dir.path().join("data"), |command| {
+        command.current_dir(&dir).args(["--tls-cert", "cert.pem", "--tls-key", "key.pem"]);
+        command.stderr(fs::File::create(&log).unwrap());
+    });
+    let address = address(&mut program);
+    let logged = |text| until(text, || fs::read_to_string(&log).unwrap().contains(text));
+    let mut open = first.client(address, &TLS13);
+    open.log_in(PASSWORD).done();
+    fs::write(dir.path().join("cert.pem"), &second.cert).unwrap();
+    signal(&program, Signal::HUP);
+    logged("tls_not_reloaded");
+    assert!(first.is_served(address));
+    second.write(dir.path());
+    signal(&program, Signal::HUP);
+    until("reloaded", || second.is_served(address));
+    assert!(!first.is_served(address));
+    assert_eq!(open.question(201, &[]).status(), 0);
+    logged("the client rejects the certificate");
+    assert!(Client::connect(address).try_question(1, &[]).is_err());
+    logged("the client does not seem to use TLS");
+    Identity::new(|params| params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained))
+        .write(dir.path());
+    signal(&program, Signal::HUP);
+    logged("tls_ca_certificate");
+}
+
+#[test]
+fn without_tls_the_broker_warns_beyond_loopback_and_names_a_tls_client() {
+    for (listen, is_warned) in [("127.0.0.1:0", false), ("0.0.0.0:0", true)] {
+        let dir = directory();
+        let mut program = started(dir.path(), |command| {
+            command.args(["--listen", listen]);
+        });
+        let address = SocketAddr::from(([127, 0, 0, 1], address(&mut program).port()));
+        signal(&program, Signal::HUP);
+        assert!(!Identity::new(|_| ()).is_served(address));
+        let log = terminate(program);
+        assert!(log.contains("the client uses TLS, which is off"), "{log}");
+        assert_eq!(log.contains("traffic_unencrypted"), is_warned, "{log}");
+    }
+}

@@ -1,0 +1,54 @@
+//! Personal access tokens.
+
+use crate::accounts::{create_token, grant, log_in_as, new_user, set_active};
+use crate::client::{join, name};
+use crate::observe::until;
+use crate::running::Running;
+
+#[test]
+fn a_token_acts_as_its_user_until_it_is_deleted() {
+    let broker = Running::start_with(|config| config.clients.failed_logins = 1);
+    let mut alice = new_user(&broker, "alice", &grant(&["read_streams"], 0, 0));
+    let (token, other) = (create_token(&mut alice, "ci", 0), create_token(&mut alice, "other", 0));
+    assert_eq!(token.len(), 68);
+    assert_eq!(alice.ask(146, &join([&name("ci"), &[0; 8]])).result(), 51);
+    assert!(broker.log_in().question(41, &[]).body.is_empty(), "each user has its own");
+    let (mut by_token, mut by_other) =
+        (log_in_as(&broker, &[&token]), log_in_as(&broker, &[&other]));
+    assert_eq!([201, 32].map(|code| by_token.question(code, &[]).status()), [0, 41]);
+    alice.ask(147, &name("ci")).done();
+    create_token(&mut alice, "ci", 0);
+    assert_eq!(by_token.question(201, &[]).status(), 41);
+    assert_eq!(by_token.ask(146, &join([&name("escape"), &[0; 8]])).result(), 41);
+    assert_eq!(by_other.question(201, &[]).status(), 0);
+    for _ in 0..3 {
+        assert_eq!(broker.connect().log_in_with("1.0", &[&token]).eviction(), 10);
+    }
+    set_active(&mut broker.log_in(), "alice", false).done();
+    assert_eq!(broker.connect().log_in_with("1.0", &[&other]).eviction(), 11);
+}
+
+#[test]
+fn expiry_ends_a_token_and_its_connections_and_frees_its_name() {
+    let broker = Running::start();
+    let mut root = broker.log_in();
+    let token = create_token(&mut root, "short", 3_000_000);
+    let mut client = log_in_as(&broker, &[&token]);
+    assert_ne!(root.question(41, &[]).body[6..], [0; 8]);
+    until("expired", || client.question(201, &[]).status() == 41);
+    assert_eq!(broker.connect().log_in_with("1.0", &[&token]).eviction(), 10);
+    assert!(root.question(41, &[]).body.is_empty());
+    create_token(&mut root, "short", u64::MAX);
+    assert_eq!(root.question(41, &[]).body, join([&name("short"), &[0; 8]]));
+}
+
+#[test]
+fn a_user_has_a_hundred_tokens_and_a_repeated_request_makes_one() {
+    let broker = Running::start();
+    let mut root = broker.log_in();
+    (0..99).for_each(|number| drop(create_token(&mut root, &number.to_string(), 0)));
+    let last = create_token(&mut root, "last", 0);
+    root.request -= 1;
+    assert_eq!(create_token(&mut root, "last", 0), last);
+    assert_eq!(root.ask(146, &join([&name("more"), &[0; 8]])).status(), 52);
+}

@@ -1,0 +1,210 @@
+//! Users: their lifecycle, their passwords and their file.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+
+use corelog_broker::{Broker, Config, RootPassword};
+use rustix::process::Signal;
+
+use crate::accounts::{
+    SECRET, create_token, create_user, grant, log_in_as, new_user, permissions_of, set_active,
+};
+use crate::client::{Client, join, name, named};
+use crate::messages::block;
+use crate::program::{address, signal, started, terminate};
+use crate::running::{PASSWORD, Running};
+
+fn change_password(client: &mut Client, user: &str, current: &str, new: &str) -> u32 {
+    client.ask(144, &join([&named(user), &name(current), &name(new)])).result()
+}
+
+fn id_of(body: &[u8]) -> u32 {
+    u32::from_le_bytes(body[..4].try_into().unwrap())
+}
+
+#[test]
+fn a_user_is_created_renamed_deactivated_and_deleted() {
+    let mut broker = Running::start();
+    let mut root = broker.log_in();
+    assert_eq!(id_of(create_user(&mut root, "alice", &[0]).done()), 1);
+    assert_eq!(permissions_of(&mut root, "alice"), [0; 4]);
+    root.ask(142, &join([&named("alice"), &[1], &name("алиса"), &[0]])).done();
+    let mut client = broker.connect();
+    assert_eq!(client.log_in_with("1.0", &["alice", SECRET]).eviction(), 9);
+    assert_eq!(id_of(client.log_in_with("1.0", &["алиса", SECRET]).done()), 1);
+    assert_eq!(id_of(&client.question(20, &[]).body[4..]), 1);
+    set_active(&mut root, "алиса", false).done();
+    broker.restart();
+    let mut root = broker.log_in();
+    assert_eq!(root.question(31, &named("алиса")).body[12], 2);
+    assert_eq!(broker.connect().log_in_with("1.0", &["алиса", SECRET]).eviction(), 9);
+    root.ask(143, &named("алиса")).done();
+    assert!(root.question(31, &named("алиса")).body.is_empty());
+    broker.restart();
+    assert_eq!(id_of(create_user(&mut broker.log_in(), "алиса", &[0]).done()), 2, "a new id");
+}
+
+#[test]
+fn each_invalid_change_has_its_code_and_changes_nothing() {
+    let broker = Running::start();
+    let mut root = broker.log_in();
+    create_user(&mut root, "alice", &[0]).done();
+    let before = fs::read(broker.directory().join("data/users")).unwrap();
+    let new = |user: &str, password: &str| join([&name(user), &name(password), &[1, 0]]);
+    let rename = |to: &str| join([&named("alice"), &[1], &name(to), &[0]]);
+    for (operation, body, code) in [
+        (141, new("al", SECRET), 43),
+        (141, new(&"a".repeat(51), SECRET), 43),
+        (141, new("bob", "ab"), 44),
+        (141, new("bob", &"a".repeat(101)), 44),
+        (141, new("alice", SECRET), 46),
+        (142, rename("al"), 43),
+        (142, rename("iggy"), 46),
+        (142, join([&named("bob"), &[0, 0]]), 20),
+        (142, join([&named("iggy"), &[0, 1, 2]]), 49),
+        (143, named("iggy"), 48),
+        (143, named("bob"), 20),
+        (144, join([&named("alice"), &name("wrong"), &name("new")]), 42),
+        (144, join([&named("alice"), &name(SECRET), &name("ab")]), 44),
+        (145, join([&named("iggy"), &[0]]), 49),
+        (145, join([&named("bob"), &[0]]), 20),
+        (146, join([&name("t"), &(u64::MAX - 1).to_le_bytes()]), 56),
+        (147, name("t"), 20),
+    ] {
+        assert_eq!(root.ask(operation, &body).result(), code, "{operation} {body:?}");
+    }
+    let topics: Vec<u8> =
+        (0..20_000_u32).flat_map(|id| join([&[1], &id.to_le_bytes(), &[1; 4]])).collect();
+    let many = join([&[0; 10], &[1, 0, 0, 0, 0], &[0; 6], &topics, &[0, 0]]);
+    let many = join([&named("alice"), &[1], &(many.len() as u32).to_le_bytes(), &many]);
+    let option = block(&[("key", "value")]);
+    for (operation, body, code) in [
+        (141, join([&new("bob", SECRET), &option]), 4041),
+        (142, join([&named("alice"), &[0, 0], &option]), 4041),
+        (142, join([&named("alice"), &[0, 1, 3]]), 3),
+        (145, join([&named("alice"), &[1, 255, 255, 255, 255]]), 3),
+        (145, many, 3),
+    ] {
+        assert_eq!(root.ask(operation, &body).status(), code, "{operation}");
+    }
+    assert_eq!(fs::read(broker.directory().join("data/users")).unwrap(), before);
+}
+
+#[test]
+fn a_changed_password_replaces_the_old_one_at_once_and_after_a_restart() {
+    let mut broker = Running::start();
+    let mut alice = new_user(&broker, "alice", &[0]);
+    assert_eq!(change_password(&mut alice, "alice", SECRET, "hers"), 0);
+    assert_eq!(change_password(&mut broker.log_in(), "iggy", PASSWORD, "roots"), 0);
+    assert_eq!(alice.question(20, &[]).status(), 0, "her connection goes on");
+    for _ in 0..2 {
+        for (user, old, new) in [("alice", SECRET, "hers"), ("iggy", PASSWORD, "roots")] {
+            assert_eq!(broker.connect().log_in_with("1.0", &[user, old]).eviction(), 9);
+            log_in_as(&broker, &[user, new]);
+        }
+        broker.restart_with(|config| config.password = None);
+    }
+    broker.restart();
+    broker.log_in();
+}
+
+#[test]
+fn a_password_change_is_no_way_around_the_limit_on_guessing() {
+    let broker = Running::start_with(|config| config.clients.failed_logins = 2);
+    let mut admin = new_user(&broker, "admin", &grant(&["manage_users"], 0, 0));
+    let codes = ["one", "two", PASSWORD].map(|it| change_password(&mut admin, "iggy", it, "new"));
+    assert_eq!(codes, [42, 42, 58]);
+}
+
+#[test]
+fn a_second_login_does_not_keep_the_first_users_rights() {
+    let broker = Running::start();
+    let mut client = broker.log_in();
+    create_user(&mut client, "alice", &[0]).done();
+    client.log_in_with("1.0", &["alice", SECRET]).done();
+    assert_eq!(client.question(32, &[]).status(), 41);
+}
+
+#[test]
+fn a_change_that_cannot_be_stored_is_not_in_force() {
+    let broker = Running::start();
+    let (mut root, blocker) = (broker.log_in(), broker.directory().join("data/users.new"));
+    fs::create_dir(&blocker).unwrap();
+    assert_eq!(create_user(&mut root, "alice", &[0]).result(), 1);
+    assert_eq!(broker.connect().log_in_with("1.0", &["alice", SECRET]).eviction(), 9);
+    fs::remove_dir(&blocker).unwrap();
+    create_user(&mut root, "alice", &[0]).done();
+}
+
+#[test]
+fn acknowledged_changes_survive_kills_and_no_secret_is_stored_or_logged() {
+    let data = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let mut tokens: Vec<String> = Vec::new();
+    for round in 0..6 {
+        let mut program = started(data.path(), |_| ());
+        let mut client = Client::connect(address(&mut program));
+        tokens.iter().for_each(|it| assert_eq!(client.log_in_with("1.0", &[it]).result(), 0));
+        client.log_in(PASSWORD).done();
+        create_user(&mut client, &format!("user\n{round}"), &[0]).done();
+        tokens.push(create_token(&mut client, &round.to_string(), 0));
+        if round == 5 {
+            let (log, file) = (terminate(program), data.path().join("users"));
+            assert!(log.contains(r#"by=iggy user=user\n5 change=created"#), "{log}");
+            assert_eq!(fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600);
+            let text = log + &fs::read_to_string(file).unwrap();
+            assert!(!text.contains(SECRET) && !tokens.iter().any(|token| text.contains(token)));
+            break;
+        }
+        // The kill meets these while they are being stored.
+        for number in 0..15 {
+            client.request += 1;
+            let body = join([&name(&format!("{round}-{number}")), &[0; 8]]);
+            client.send_raw(&client.frame(146, 0, &body));
+        }
+        tokens.push(String::from_utf8(client.receive().done()[1..].to_vec()).unwrap());
+        signal(&program, Signal::KILL);
+    }
+}
+
+#[test]
+fn a_corrupt_or_newer_file_stops_the_start_and_is_left_alone() {
+    let data = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let (file, good) = (data.path().join("users"), include_str!("../fixtures/users-1"));
+    for (text, expected) in [
+        (good.replace("alice", "alicf"), "corrupt (wrong checksum); restore it"),
+        (String::new(), "corrupt (not a users file)"),
+        (good.replacen(" 1 ", " 2 ", 1), "has version 2"),
+    ] {
+        fs::write(&file, &text).unwrap();
+        let mut config = Config::new(data.path());
+        (config.listen, config.shards) = ("127.0.0.1:0".parse().unwrap(), Some(1));
+        let error = Broker::start(config).err().expect("it must not start").to_string();
+        assert!(error.contains(expected) && error.contains(file.to_str().unwrap()), "{error}");
+        assert_eq!(fs::read_to_string(&file).unwrap(), text);
+        assert!(!data.path().join("root-password").exists(), "nobody would have seen it");
+    }
+}
+
+/// The fixtures are never rewritten. Their `root-password` is from a release without users.
+#[test]
+fn the_files_of_earlier_releases_open() {
+    let mut broker = Running::start_with(|config| {
+        config.password = Some(RootPassword::new("replaced").unwrap());
+    });
+    broker.restart_with(|config| {
+        config.password = None;
+        fs::write(config.data.join("users"), include_str!("../fixtures/users-1")).unwrap();
+        fs::write(config.data.join("root-password"), include_str!("../fixtures/root-password"))
+            .unwrap();
+    });
+    let mut root = broker.log_in();
+    assert_eq!(
+        permissions_of(&mut root, "alice"),
+        grant(&["poll", "s.send", "t.read_topic"], 7, 9)
+    );
+    assert_eq!(broker.connect().log_in_with("1.0", &["bob", SECRET]).eviction(), 9, "inactive");
+    log_in_as(&broker, &["alice", SECRET]);
+    let mut alice = log_in_as(&broker, &[include_str!("../fixtures/users-1.token").trim_end()]);
+    assert_eq!(alice.question(41, &[]).body, join([&name("forever"), &[0; 8]]));
+    assert_eq!(id_of(create_user(&mut root, "dave", &[0]).done()), 4);
+}
