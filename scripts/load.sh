@@ -11,11 +11,14 @@ if [ -z "${CORELOG_BROKER:-}" ]; then
 fi
 # Only the crates on the request path are optimised; hundreds of others are shared with the tests.
 optimised=()
-for crate in corelog-interop iggy iggy_common iggy_binary_protocol bytes tokio mio twox-hash; do
+for crate in corelog-interop iggy iggy_common iggy_binary_protocol bytes tokio mio twox-hash \
+  aws-lc-rs aws-lc-sys rustls tokio-rustls; do
   for setting in opt-level=3 debug-assertions=false overflow-checks=false; do
     optimised+=(--config "profile.dev.package.$crate.$setting")
   done
 done
 cargo build --locked --manifest-path crates/broker/interop/Cargo.toml \
   --target-dir "$target/interop" --bin load "${optimised[@]}"
+# --storm needs a descriptor for each client.
+ulimit -n "$(ulimit -Hn)"
 CORELOG_BROKER=${CORELOG_BROKER:-$target/release/corelog-broker} exec "$target/interop/debug/load" "$@"

@@ -1,7 +1,10 @@
 //! Real clients of Apache Iggy against `corelog-broker`: a broker process for each test.
 //!
-//! `scripts/interop.sh` builds the broker and the command-line client and says where they are:
-//! `CORELOG_BROKER` and `CORELOG_IGGY_CLI`.
+//! `scripts/interop.sh` prepares the broker, the command-line client and a Python with the client
+//! library, and says where they are: `CORELOG_BROKER`, `CORELOG_IGGY_CLI` and `CORELOG_PYTHON`.
+
+mod certificate;
+mod endpoint;
 
 use std::io::{BufRead, BufReader};
 use std::path::Path;
@@ -9,6 +12,9 @@ use std::process::{Child, ChildStdout, Command, Stdio};
 
 use iggy::prelude::*;
 use tempfile::TempDir;
+
+pub use certificate::Certificate;
+pub use endpoint::{Endpoint, Transport, connect_once};
 
 /// User and password of every broker here.
 pub const USER: &str = "iggy";
@@ -20,9 +26,9 @@ pub struct Broker {
     process: Child,
     /// Kept open: a process that cannot write there would end.
     _output: BufReader<ChildStdout>,
-    address: String,
-    directory: TempDir,
-    args: Vec<String>,
+    endpoint: Endpoint,
+    command: Command,
+    _directory: TempDir,
 }
 
 impl Broker {
@@ -31,24 +37,46 @@ impl Broker {
     /// # Panics
     /// When it cannot be started.
     pub fn start() -> Broker {
-        Broker::start_with(&["--shards", "2"])
+        Broker::start_over(Transport::Tcp)
     }
 
-    /// As [`Broker::start`], with other arguments than its directory and its address.
+    /// As [`Broker::start`], with or without TLS.
     ///
     /// # Panics
     /// When it cannot be started.
-    pub fn start_with(args: &[&str]) -> Broker {
+    pub fn start_over(transport: Transport) -> Broker {
+        Broker::start_with(&program("CORELOG_BROKER"), transport, &["--shards", "2"])
+    }
+
+    /// Starts `program` with `args` besides its directory, address and certificate.
+    ///
+    /// # Panics
+    /// When it cannot be started.
+    pub fn start_with(program: &str, transport: Transport, args: &[&str]) -> Broker {
         // Files past the page cache want a real file system.
         let directory = tempfile::tempdir_in(directory_for_data()).unwrap();
-        let args: Vec<String> = args.iter().map(|arg| (*arg).to_owned()).collect();
-        let (process, output, address) = spawn(directory.path(), &args);
-        Broker { process, _output: output, address, directory, args }
+        let mut command = Command::new(program);
+        command.arg("--data").arg(directory.path().join("data"));
+        command.args(["--listen", "127.0.0.1:0"]).args(args);
+        command.env("CORELOG_ROOT_PASSWORD", PASSWORD).stdout(Stdio::piped());
+        let ca = (transport == Transport::Tls).then(|| {
+            let Certificate { ca, leaf, key } = Certificate::generate(directory.path());
+            command.arg("--tls-cert").arg(leaf).arg("--tls-key").arg(key);
+            ca
+        });
+        let (process, output, address) = spawn(&mut command);
+        let endpoint = Endpoint { address, ca };
+        Broker { process, _output: output, endpoint, command, _directory: directory }
     }
 
     /// Where it listens.
     pub fn address(&self) -> &str {
-        &self.address
+        &self.endpoint.address
+    }
+
+    /// How clients reach it, until it is restarted.
+    pub fn endpoint(&self) -> &Endpoint {
+        &self.endpoint
     }
 
     /// The process.
@@ -62,8 +90,7 @@ impl Broker {
     /// When the other one cannot be started.
     pub fn kill_and_restart(&mut self) {
         self.end();
-        let (process, output, address) = spawn(self.directory.path(), &self.args);
-        (self.process, self._output, self.address) = (process, output, address);
+        (self.process, self._output, self.endpoint.address) = spawn(&mut self.command);
     }
 
     /// A client that has connected and logged in.
@@ -71,7 +98,7 @@ impl Broker {
     /// # Panics
     /// When it is not let in.
     pub async fn client(&self) -> IggyClient {
-        login(&self.address).await
+        self.endpoint.root().await
     }
 
     fn end(&mut self) {
@@ -87,30 +114,17 @@ impl Drop for Broker {
     }
 }
 
-/// A client that has connected to `address` and logged in.
+/// The path of a program, from one of the variables that the scripts set.
 ///
 /// # Panics
-/// When it is not let in.
-pub async fn login(address: &str) -> IggyClient {
-    let client =
-        IggyClient::builder().with_tcp().with_server_address(address.to_owned()).build().unwrap();
-    client.connect().await.unwrap();
-    client.login_user(USER, PASSWORD).await.unwrap();
-    client
+/// When it is not set.
+pub fn program(variable: &str) -> String {
+    std::env::var(variable)
+        .unwrap_or_else(|_| panic!("{variable} is not set: run scripts/interop.sh"))
 }
 
-fn spawn(directory: &Path, args: &[String]) -> (Child, BufReader<ChildStdout>, String) {
-    let broker =
-        std::env::var("CORELOG_BROKER").expect("CORELOG_BROKER is not set: run scripts/interop.sh");
-    let mut process = Command::new(broker)
-        .arg("--data")
-        .arg(directory.join("data"))
-        .args(["--listen", "127.0.0.1:0"])
-        .args(args)
-        .env("CORELOG_ROOT_PASSWORD", PASSWORD)
-        .stdout(Stdio::piped())
-        .spawn()
-        .unwrap();
+fn spawn(command: &mut Command) -> (Child, BufReader<ChildStdout>, String) {
+    let mut process = command.spawn().unwrap();
     let mut output = BufReader::new(process.stdout.take().unwrap());
     let mut line = String::new();
     output.read_line(&mut line).unwrap();

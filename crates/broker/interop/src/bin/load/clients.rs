@@ -1,6 +1,6 @@
 //! The SDK's clients, as they are by default, and the checks of what they get.
 
-use corelog_interop::{Broker, id, login};
+use corelog_interop::{Broker, Endpoint, Transport, id};
 use iggy::prelude::*;
 
 use crate::Args;
@@ -44,9 +44,9 @@ impl Requests for Client {
 }
 
 impl Client {
-    async fn new(address: &str, number: usize, shape: Shape) -> Client {
+    async fn new(endpoint: &Endpoint, number: usize, shape: Shape) -> Client {
         Client {
-            client: login(address).await,
+            client: endpoint.root().await,
             number,
             shape,
             stream: id(&format!("stream-{number}")),
@@ -120,17 +120,24 @@ impl Client {
     }
 }
 
-fn start_broker(args: &Args) -> Broker {
+/// Starts `program` with the options that were asked for.
+pub fn start_broker(program: &str, transport: Transport, args: &Args) -> Broker {
     let shards = args.shards.to_string();
     let cache = args.cache.iter().flat_map(|size| ["--engine-cache-bytes", size]);
-    Broker::start_with(&["--shards", &shards].into_iter().chain(cache).collect::<Vec<_>>())
+    let options: Vec<&str> = ["--shards", &shards].into_iter().chain(cache).collect();
+    Broker::start_with(program, transport, &options)
 }
 
 /// A shape against a broker.
-pub async fn against_broker(shape: &Shape, args: &Args) -> Outcome {
-    let broker = start_broker(args);
+pub async fn against_broker(
+    program: &str,
+    transport: Transport,
+    shape: &Shape,
+    args: &Args,
+) -> Outcome {
+    let broker = start_broker(program, transport, args);
     let stored = STORED.min(STORED_BATCHES * u64::from(shape.stored_batch) * PAYLOAD as u64);
-    let clients = clients(broker.address(), *shape, stored).await;
+    let clients = clients(broker.endpoint(), *shape, stored).await;
     let (outcome, clients) = measure(&args.limit, broker.pid(), shape.payload(), clients).await;
     if shape.does == Does::Sends {
         for client in &clients {
@@ -142,13 +149,14 @@ pub async fn against_broker(shape: &Shape, args: &Args) -> Outcome {
 
 /// A shape against a server that answers at once with what a broker has answered before.
 pub async fn against_nothing(shape: &Shape, args: &Args) -> Outcome {
-    let broker = start_broker(args);
+    let broker = start_broker(&args.broker, Transport::Tcp, args);
     // A topic to send to, or one with a batch to poll.
-    drop(clients(broker.address(), *shape, 0).await);
+    drop(clients(broker.endpoint(), *shape, 0).await);
     let peer = Peer::nothing(broker.address());
+    let endpoint = Endpoint { address: peer.address().to_owned(), ca: None };
     let mut clients = Vec::new();
     for number in 0..shape.clients {
-        let mut client = Client::new(peer.address(), number, *shape).await;
+        let mut client = Client::new(&endpoint, number, *shape).await;
         client.is_checked = false;
         clients.push(client);
     }
@@ -156,11 +164,11 @@ pub async fn against_nothing(shape: &Shape, args: &Args) -> Outcome {
 }
 
 /// Clients with a topic each; where they poll, there are `stored` bytes or a batch more in all.
-async fn clients(address: &str, shape: Shape, stored: u64) -> Vec<Client> {
+async fn clients(endpoint: &Endpoint, shape: Shape, stored: u64) -> Vec<Client> {
     let filled = (0..shape.clients).map(|number| {
-        let address = address.to_owned();
+        let endpoint = endpoint.clone();
         tokio::spawn(async move {
-            let mut client = Client::new(&address, number, shape).await;
+            let mut client = Client::new(&endpoint, number, shape).await;
             match shape.does {
                 Does::Sends => client.create_topic().await,
                 Does::Polls | Does::PollsTheEnd => client.fill(stored).await,

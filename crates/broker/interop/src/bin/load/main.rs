@@ -9,16 +9,19 @@
 //! | `clients` | the SDK's clients, and the checks of what they get |
 //! | `window` | warm-up, the time that counts, and what both sides used in it |
 //! | `peer` | the echo and the server that does nothing, each a process of its own |
+//! | `storm` | instead of the shapes: many logins at once after a restart |
 //! | `report` | medians of the rounds, as a table and as JSON |
 
 mod clients;
 mod peer;
 mod report;
 mod shape;
+mod storm;
 mod window;
 
 use std::time::Duration;
 
+use corelog_interop::{Transport, program};
 use report::Row;
 use shape::{SHAPES, Shape};
 
@@ -31,17 +34,36 @@ Usage: load [OPTIONS], with CORELOG_BROKER as scripts/load.sh sets it
   --shards N     shards of the broker [2]
   --cache SIZE   read cache per shard [the broker's default]
   --broker-only  without the echo and the server that does nothing
-  --json FILE    every round";
+  --tls          each shape also over TLS, with the ratio to plain TCP
+  --other FILE   each shape also against this broker program on plain TCP, with the ratio
+  --json FILE    every round
+  --storm        instead of the shapes: clients log in at once after a restart, on TCP and TLS
+  --clients N    clients of --storm [2000]";
 
 /// What was asked for.
 struct Args {
+    broker: String,
     rounds: usize,
     limit: window::Limit,
     shapes: Vec<String>,
     shards: usize,
     cache: Option<String>,
     is_broker_only: bool,
+    has_tls: bool,
+    other: Option<String>,
     json: Option<String>,
+    is_storm: bool,
+    clients: usize,
+}
+
+/// What a shape is measured against.
+#[derive(Clone, Copy)]
+enum Server<'a> {
+    Broker,
+    Echo,
+    Nothing,
+    Tls,
+    Other(&'a str),
 }
 
 fn main() {
@@ -54,7 +76,11 @@ fn main() {
         std::process::exit(2);
     });
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
-    runtime.block_on(run(&args));
+    if !args.is_storm {
+        runtime.block_on(run(&args));
+    } else if !runtime.block_on(storm::run(&args)) {
+        std::process::exit(1);
+    }
 }
 
 async fn run(args: &Args) {
@@ -63,21 +89,38 @@ async fn run(args: &Args) {
     };
     let shapes: Vec<&Shape> = SHAPES.iter().filter(asked).collect();
     let mut rows: Vec<Row> = shapes.iter().map(|shape| Row::new(shape)).collect();
+    let mut servers = vec![Server::Broker];
+    if !args.is_broker_only {
+        servers.extend([Server::Echo, Server::Nothing]);
+    }
+    servers.extend(args.has_tls.then_some(Server::Tls));
+    servers.extend(args.other.as_deref().map(Server::Other));
     for round in 0..args.rounds {
         for (shape, row) in shapes.iter().zip(&mut rows) {
             eprintln!("round {} of {}: {}", round + 1, args.rounds, shape.name);
             // What stands beside each other is measured in turns, the first one changing.
-            for turn in 0..3 {
-                match (turn + round) % 3 {
-                    0 => row.broker.push(clients::against_broker(shape, args).await),
-                    _ if args.is_broker_only => {}
-                    1 => row.echo.push(peer::echo(shape, &args.limit).await),
-                    _ => row.nothing.push(clients::against_nothing(shape, args).await),
+            let broker =
+                |program, transport| clients::against_broker(program, transport, shape, args);
+            for turn in 0..servers.len() {
+                match servers[(turn + round) % servers.len()] {
+                    Server::Broker => row.broker.push(broker(&args.broker, Transport::Tcp).await),
+                    Server::Echo => row.echo.push(peer::echo(shape, &args.limit).await),
+                    Server::Nothing => {
+                        row.nothing.push(clients::against_nothing(shape, args).await)
+                    }
+                    Server::Tls => row.tls.push(broker(&args.broker, Transport::Tls).await),
+                    Server::Other(other) => row.other.push(broker(other, Transport::Tcp).await),
                 }
             }
         }
     }
     report::print(&rows);
+    if args.has_tls {
+        report::compare(&rows, ["TLS", "TCP"], |row| [&row.tls, &row.broker]);
+    }
+    if args.other.is_some() {
+        report::compare(&rows, ["broker", "other"], |row| [&row.broker, &row.other]);
+    }
     if let Some(path) = &args.json {
         std::fs::write(path, report::json(&rows)).unwrap();
     }
@@ -85,18 +128,29 @@ async fn run(args: &Args) {
 
 fn parse(words: Vec<String>) -> Result<Args, String> {
     let mut args = Args {
+        broker: program("CORELOG_BROKER"),
         rounds: 3,
         limit: window::Limit { bytes: 1_000_000_000, time: Duration::from_secs(4) },
         shapes: Vec::new(),
         shards: 2,
         cache: None,
         is_broker_only: false,
+        has_tls: false,
+        other: None,
         json: None,
+        is_storm: false,
+        clients: 2000,
     };
     let mut words = words.into_iter();
     while let Some(word) = words.next() {
-        if word == "--broker-only" {
-            args.is_broker_only = true;
+        let switch = match &*word {
+            "--broker-only" => Some(&mut args.is_broker_only),
+            "--tls" => Some(&mut args.has_tls),
+            "--storm" => Some(&mut args.is_storm),
+            _ => None,
+        };
+        if let Some(switch) = switch {
+            *switch = true;
             continue;
         }
         let value = words.next().ok_or_else(|| format!("{word}: unknown, or without a value"))?;
@@ -108,6 +162,8 @@ fn parse(words: Vec<String>) -> Result<Args, String> {
             "--shards" => args.shards = number()? as usize,
             "--cache" => args.cache = Some(value),
             "--shape" => args.shapes.push(value),
+            "--other" => args.other = Some(value),
+            "--clients" => args.clients = number()? as usize,
             "--json" => args.json = Some(value),
             _ => return Err(format!("{word}: unknown")),
         }

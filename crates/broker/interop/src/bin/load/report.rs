@@ -12,12 +12,14 @@ pub struct Row {
     pub broker: Vec<Outcome>,
     pub echo: Vec<Outcome>,
     pub nothing: Vec<Outcome>,
+    pub tls: Vec<Outcome>,
+    pub other: Vec<Outcome>,
 }
 
 impl Row {
     pub fn new(shape: &Shape) -> Row {
-        let (broker, echo, nothing) = Default::default();
-        Row { name: shape.name, batch: shape.batch, broker, echo, nothing }
+        let (broker, echo, nothing, tls, other) = Default::default();
+        Row { name: shape.name, batch: shape.batch, broker, echo, nothing, tls, other }
     }
 }
 
@@ -86,6 +88,29 @@ pub fn print(rows: &[Row]) {
     }
 }
 
+/// Prints a table of two series: their medians, and the first as a percentage of the second.
+pub fn compare(rows: &[Row], [first, second]: [&str; 2], series: fn(&Row) -> [&[Outcome]; 2]) {
+    println!(
+        "\n| shape: {first} / {second} | MB/s | p50 us | p99 us | CPU s/GB | clients' | RSS MB |"
+    );
+    println!("|{}", " --- |".repeat(7));
+    for row in rows {
+        let cell = |(name, digits): (&str, usize)| {
+            let [first, second] = series(row).map(|outcomes| median(outcomes, name));
+            format!("{first:.digits$} / {second:.digits$} ({:.0} %)", 100.0 * first / second)
+        };
+        let figures = [
+            ("mb_per_s", 1),
+            ("p50_us", 0),
+            ("p99_us", 0),
+            ("server_cpu_s_per_gb", 2),
+            ("client_cpu_s_per_gb", 2),
+            ("rss_mb", 0),
+        ];
+        println!("| {} | {} |", row.name, figures.map(cell).join(" | "));
+    }
+}
+
 /// Every round.
 pub fn json(rows: &[Row]) -> String {
     let round = |outcome: &Outcome| -> Value {
@@ -100,6 +125,8 @@ pub fn json(rows: &[Row]) -> String {
             "broker": rounds(&row.broker),
             "idle_server": rounds(&row.nothing),
             "echo": rounds(&row.echo),
+            "tls": rounds(&row.tls),
+            "other_broker": rounds(&row.other),
         })
     };
     let shapes: Vec<Value> = rows.iter().map(row).collect();
