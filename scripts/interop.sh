@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Runs Apache Iggy's released Rust SDK and command-line client against corelog-broker.
+# Runs Apache Iggy's released Rust SDK, command-line client and Python client against corelog-broker.
 # Usage: scripts/interop.sh [--build | ARGUMENTS OF cargo test..]. Needs the network the first time.
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -9,6 +9,15 @@ manifest=(--locked --manifest-path crates/broker/interop/Cargo.toml --target-dir
 
 cargo build --quiet "${manifest[@]}" -p iggy-cli -p corelog-interop --bins
 cargo test --quiet "${manifest[@]}" --no-run
+
+# The copy of the requirements marks a complete installation.
+venv=$target/venv
+requirements=crates/broker/interop/python/requirements.txt
+if ! cmp -s "$requirements" "$venv/requirements.txt"; then
+  python3 -m venv --clear "$venv"
+  "$venv/bin/pip" install --quiet --disable-pip-version-check --only-binary :all: -r "$requirements"
+  cp "$requirements" "$venv/requirements.txt"
+fi
 [ "${1:-}" != --build ] || exit 0
 
 # CORELOG_BROKER may name a broker that is already built.
@@ -17,6 +26,7 @@ if [ -z "${CORELOG_BROKER:-}" ]; then
 fi
 export CORELOG_BROKER=${CORELOG_BROKER:-$PWD/target/debug/corelog-broker}
 export CORELOG_IGGY_CLI=$target/debug/iggy
+export CORELOG_PYTHON=$venv/bin/python
 cargo test "${manifest[@]}" "$@"
 # A minute of what scripts/soak.sh does for an hour.
 "$target/debug/soak" 1

@@ -3,8 +3,10 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use corelog_interop::{Broker, id, messages};
+use corelog_interop::{Broker, Transport, id, messages, over_tcp_and_tls};
 use iggy::prelude::*;
+
+over_tcp_and_tls!(nothing_is_lost_or_seen_twice_when_a_member_leaves);
 
 async fn group(broker: &Broker, partitions: u32) -> IggyClient {
     let client = broker.client().await;
@@ -40,10 +42,9 @@ async fn three_members_share_and_one_leaves() {
 }
 
 /// Every message once, whoever of the members polls it, while one of them leaves in between.
-#[tokio::test]
-async fn nothing_is_lost_or_seen_twice_when_a_member_leaves() {
+async fn nothing_is_lost_or_seen_twice_when_a_member_leaves(transport: Transport) {
     const EACH: u64 = 20;
-    let broker = Broker::start();
+    let broker = Broker::start_over(transport);
     let a = group(&broker, 3).await;
     let (b, c) = (broker.client().await, broker.client().await);
     for client in [&a, &b, &c] {

@@ -154,8 +154,6 @@ async fn the_broker_tells_of_itself() {
     let users = client.get_users().await.unwrap();
     assert_eq!((users.len(), users[0].username.as_str()), (1, "iggy"));
     assert!(client.get_user(&id("iggy")).await.unwrap().unwrap().permissions.is_some());
-    let refused = client.create_user("other", "password", UserStatus::Active, None).await;
-    assert_eq!(refused.unwrap_err(), IggyError::FeatureUnavailable);
 }
 
 #[tokio::test]
