@@ -349,6 +349,7 @@ impl<D: Disk, A> Appender<D, A> {
     /// The journal has brought the batches below `end` to `level`. True if that is news.
     pub(crate) fn journal_reached(&mut self, level: Ack, end: u64) -> bool {
         let is_news = end > self.watermarks.at(level);
+        self.watermarks.raise(Ack::Written, end);
         self.watermarks.raise(level, end);
         self.answer();
         is_news

@@ -30,12 +30,15 @@ impl Entry {
 pub(crate) struct Backlog {
     entries: VecDeque<Entry>,
     bytes: usize,
+    /// Of the last batch. Every step of the partition asks for it, and the entry is rarely in the cache.
+    end_offset: u64,
 }
 
 impl Backlog {
     pub(crate) fn new(entries: Vec<Entry>) -> Self {
         let bytes = entries.iter().map(|entry| entry.bytes.len()).sum();
-        Backlog { entries: entries.into(), bytes }
+        let end_offset = entries.last().map_or(0, Entry::end_offset);
+        Backlog { entries: entries.into(), bytes, end_offset }
     }
 
     pub(crate) fn bytes(&self) -> usize {
@@ -48,7 +51,7 @@ impl Backlog {
 
     /// The offset after the last batch; 0 if there is none.
     pub(crate) fn end_offset(&self) -> u64 {
-        self.entries.back().map_or(0, Entry::end_offset)
+        if self.entries.is_empty() { 0 } else { self.end_offset }
     }
 
     pub(crate) fn holds(&self, offset: u64) -> bool {
@@ -68,6 +71,11 @@ impl Backlog {
 
     pub(crate) fn push(&mut self, entry: Entry) {
         self.bytes += entry.bytes.len();
+        self.end_offset = entry.end_offset();
+        if self.entries.len() == self.entries.capacity() {
+            // Doubling would waste tens of MiB over many partitions.
+            self.entries.reserve_exact(self.entries.len() / 4 + 2);
+        }
         self.entries.push_back(entry);
     }
 

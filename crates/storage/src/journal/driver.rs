@@ -36,7 +36,15 @@ impl<P: Platform> Core<P> {
             Step::Write(group) => {
                 let (position, is_durable) = (group.position, group.is_durable);
                 self.io(
-                    async move |core, files| files.write(&core.shared, &group).await,
+                    async move |core, files| {
+                        let began_us = core.now_us();
+                        files.write(&core.shared, &group).await?;
+                        if is_durable {
+                            let overlap = &mut core.state.borrow_mut().overlap;
+                            overlap.wrote(group.records(), began_us, core.now_us());
+                        }
+                        Ok(())
+                    },
                     move |core, is_ok| core.state.borrow_mut().wrote(position, is_durable, is_ok),
                 );
             }
@@ -53,6 +61,9 @@ impl<P: Platform> Core<P> {
                 },
             ),
             Step::Gather => self.after(self.shared.platform().spawn().yield_now(), State::gathered),
+            Step::Submit => {
+                self.after(self.shared.platform().spawn().turn_to_io(), State::submitted)
+            }
             Step::Timer(time, position) => self.sleep(time, move |s| s.timer_ended(position)),
             Step::Tick => self.sleep(TICK, State::tick),
             Step::Drain(member) => self.after(caught(member.drain(), drop), State::drained),

@@ -14,6 +14,7 @@
 //! | --- | --- |
 //! | `backlog`, `arena` | a partition's journaled batches, and their memory |
 //! | `ring` | groups, positions and what is written and synced; no I/O |
+//! | `overlap` | whether a durable group waits for more records |
 //! | `pins` | which partition holds which part of the ring |
 //! | `state` | decides the next step: admission, writes, syncs, drains; no I/O |
 //! | `driver` | carries out those steps |
@@ -24,6 +25,7 @@ mod arena;
 pub(crate) mod backlog;
 mod driver;
 mod file;
+mod overlap;
 mod pins;
 mod recovered;
 mod ring;

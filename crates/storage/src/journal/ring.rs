@@ -65,6 +65,10 @@ impl Group {
         }
     }
 
+    pub(super) fn records(&self) -> usize {
+        self.records.len()
+    }
+
     /// Fills `into` with the group's bytes from byte `from` on, then with zeros.
     pub(super) fn copy(&self, mut from: usize, mut into: &mut [u8]) {
         let records = self.records.iter().flat_map(|(header, batch)| [&header[..], &batch[..]]);
@@ -194,6 +198,11 @@ impl Ring {
             && !self.open.records.is_empty()
     }
 
+    /// The records of the open group, if all of them are to be durable.
+    pub(super) fn durable_records(&self) -> usize {
+        if self.open.is_durable { self.open.records() } else { 0 }
+    }
+
     /// Closes the open group.
     pub(super) fn cut(&mut self) {
         if !self.open.records.is_empty() {
@@ -236,12 +245,15 @@ impl Ring {
 
     /// The next partition that has news, with the level and the offset that it has reached.
     pub(super) fn next_news(&mut self) -> Option<(Weak<dyn Member>, Ack, u64)> {
+        let synced = if canary::is(Canary::UnsyncedJournal) { self.written } else { self.synced };
         if let Some((at, receipt)) = self.unwritten.pop_front_if(|(at, _)| *at < self.written) {
+            if at < synced {
+                return Some((receipt.member, Ack::Durable, receipt.end_offset));
+            }
             let news = (receipt.member.clone(), Ack::Written, receipt.end_offset);
             self.unsynced.push_back((at, receipt));
             return Some(news);
         }
-        let synced = if canary::is(Canary::UnsyncedJournal) { self.written } else { self.synced };
         let (_, receipt) = self.unsynced.pop_front_if(|(at, _)| *at < synced)?;
         Some((receipt.member, Ack::Durable, receipt.end_offset))
     }

@@ -18,6 +18,7 @@ use corelog_format::{BatchHeader, JOURNAL_GROUP_ROOM, JournalHead};
 use corelog_io::IoError;
 
 use super::arena::Arena;
+use super::overlap::Overlap;
 use super::pins::Pins;
 use super::ring::{Group, Receipt, Ring, Urgency};
 use super::{JournalStats, Member};
@@ -51,6 +52,8 @@ pub(super) enum Step {
     Write(Group),
     /// Let the other tasks run once, then [`State::gathered`].
     Gather,
+    /// Let the thread pass its writes to the device, then [`State::submitted`].
+    Submit,
     /// After this time, [`State::timer_ended`] for this group.
     Timer(Duration, u64),
     /// Sync what is written up to here.
@@ -74,12 +77,22 @@ enum Phase {
     Closing,
 }
 
+/// News wait until a write that is to overlap with them is with the device.
+#[derive(Default, PartialEq, Eq)]
+enum Submitting {
+    #[default]
+    No,
+    Due,
+    Awaited,
+}
+
 /// Steps that are under way.
 #[derive(Default)]
 struct Busy {
     writes: usize,
     drains: usize,
     gathering: bool,
+    submitting: Submitting,
     syncing: bool,
     storing: bool,
     ticking: bool,
@@ -108,6 +121,7 @@ impl Activity {
 pub(super) struct State {
     pub(super) pins: Pins,
     pub(super) arena: Arena,
+    pub(super) overlap: Overlap,
     ring: Option<Ring>,
     phase: Phase,
     busy: Busy,
@@ -174,7 +188,10 @@ impl State {
             || (gains && self.activity.count(now_us, period) > self.direct_partitions);
         match &self.ring {
             Some(ring) if is_wanted && self.is_active() => match self.has_room(ring) {
-                true => Offer::Take,
+                true => {
+                    self.overlap.appended(now_us);
+                    Offer::Take
+                }
                 false => Offer::Wait,
             },
             _ => Offer::Decline,
@@ -228,12 +245,20 @@ impl State {
 
     fn next_io(&mut self) -> Option<Step> {
         let ring = self.ring.as_mut().filter(|_| self.fault.is_none())?;
+        if ring.is_cut_due() && self.overlap.pays(ring.durable_records()) {
+            ring.cut();
+            self.busy.submitting = Submitting::Due;
+        }
         if let Some(group) = ring.next_write() {
             self.busy.writes += 1;
             self.counts.writes += 1;
             self.counts.syncs += u64::from(group.is_durable);
             self.counts.bytes_written += corelog_io::align_up(group.len);
             return Some(Step::Write(group));
+        }
+        if self.busy.submitting == Submitting::Due {
+            self.busy.submitting = Submitting::Awaited;
+            return Some(Step::Submit);
         }
         if ring.is_sync_due() && !std::mem::replace(&mut self.busy.syncing, true) {
             self.counts.syncs += 1;
@@ -244,7 +269,10 @@ impl State {
 
     fn next_call(&mut self) -> Option<Step> {
         let ring = self.ring.as_mut()?;
-        if let Some((member, level, end_offset)) = ring.next_news() {
+        // A failure comes after all news, or batches that are durable would be reported as lost.
+        if (self.busy.submitting == Submitting::No || self.fault.is_some())
+            && let Some((member, level, end_offset)) = ring.next_news()
+        {
             return Some(Step::Reached(member, level, end_offset));
         }
         if let Some(fault) = &self.fault
@@ -319,6 +347,7 @@ impl State {
 
     pub(super) fn wrote(&mut self, position: u64, is_durable: bool, has_landed: bool) {
         self.busy.writes -= 1;
+        self.submitted();
         if has_landed {
             self.ring().wrote(position, is_durable);
             self.idle_ticks = 0;
@@ -330,6 +359,10 @@ impl State {
         if self.ring().is_cut_due() {
             self.ring().cut();
         }
+    }
+
+    pub(super) fn submitted(&mut self) {
+        self.busy.submitting = Submitting::No;
     }
 
     pub(super) fn timer_ended(&mut self, position: u64) {

@@ -302,6 +302,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         let (promise, done) = Promise::new();
         self.inner.appender.borrow_mut().push(Pending::Flush { ack, promise });
         self.inner.pump();
+        self.inner.appender.borrow_mut().shed_queues();
         async move { done.await.unwrap_or(Err(AppendError::Closed)) }
     }
 

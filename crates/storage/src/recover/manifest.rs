@@ -15,7 +15,7 @@ pub const MANIFEST_FILE: &str = "manifest";
 /// Where the next manifest goes and what the last one said.
 #[derive(Debug, Clone)]
 pub(crate) struct Marker {
-    path: PathBuf,
+    path: Box<Path>,
     next: Slot,
     manifest: Manifest,
 }
@@ -42,7 +42,7 @@ impl Marker {
         mark: Mark,
     ) -> Self {
         let manifest = Manifest { sequence: 0, incarnation, first_offset, adopted_end, mark };
-        Marker { path: dir.join(MANIFEST_FILE), next: Slot::A, manifest }
+        Marker { path: dir.join(MANIFEST_FILE).as_path().into(), next: Slot::A, manifest }
     }
 
     /// Reads the manifest of `dir`. A newer version is an error, damage is not.
@@ -60,7 +60,7 @@ impl Marker {
             Ok(None) => Ok(Found::None),
             Ok(Some((manifest, slot))) => {
                 let next = slot.other();
-                Ok(Found::Some(Marker { path, next, manifest }))
+                Ok(Found::Some(Marker { path: path.as_path().into(), next, manifest }))
             }
             Err(ManifestError::BothDamaged { .. }) => Ok(Found::Damaged),
             Err(why) => Err(LoadError::Version(path, why)),

@@ -72,6 +72,8 @@ impl SparseIndex {
             None => true,
         };
         if due {
+            // Most of many partitions never get a second entry.
+            self.entries.reserve_exact(usize::from(self.entries.is_empty()));
             self.entries.push(entry);
         }
     }
