@@ -62,6 +62,11 @@ seed_broker() {
         # shellcheck disable=SC2059
         printf "$(sed 's/../\\x&/g' <<<"$head$body")" >"$requests/recorded-$line"
     done <../broker/tests/vectors/exchanges.jsonl
+    # The recording has no users: create one with a stream's and a topic's permissions, and a token.
+    local grants='\1\040\0\0\0\1\1\1\1\1\1\1\1\1\1\1\0\0\0\0\1\1\1\1\1\1\1\0\0\0\0\1\1\1\1\0\0'
+    printf '%b' '\3bob\3abc\1' "$grants" >"$frames/user"
+    printf '%b' '\0215\0\0\056\0\3bob\3abc\1' "$grants" '\0222\0\0\012\0\1t\0\0\0\0\0\0\0\0' >"$requests/user"
+    cp ../broker/tests/fixtures/users-1 "$frames/users-file"
 }
 seed_broker
 

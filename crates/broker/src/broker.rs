@@ -22,7 +22,7 @@ use crate::net::listener;
 use crate::net::port::Port;
 use crate::net::sockets::Sockets;
 use crate::net::tls::{Certificate, TlsError};
-use crate::root::RootPassword;
+use crate::root::{ROOT_ID, RootPassword};
 use crate::scrape::Exporter;
 use crate::serve::Here;
 use crate::shared::{Security, Shared};
@@ -240,8 +240,8 @@ impl Broker {
             made,
             stops: Vec::new(),
         };
-        if is_changed {
-            broker.shared.events.password_changed();
+        if let Some(root) = broker.shared.users.table().get(ROOT_ID).filter(|_| is_changed) {
+            broker.shared.events.password_changed(&root.name, root.tokens.len());
         }
         let sockets = port.listen(shards).map_err(refused(config.listen, "listen"))?;
         for (shard, socket) in sockets.into_iter().enumerate() {

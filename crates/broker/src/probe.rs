@@ -116,6 +116,34 @@ mod tests {
         assert!(found > 1000, "{found} were commands: the bytes are not like any");
     }
 
+    /// Random bytes rarely form a permissions block, so these are mutations of one.
+    #[test]
+    fn mutated_user_commands_are_taken_apart() {
+        let stream =
+            |id| [&[1, id, 0, 0, 0][..], &[1; 6], &[1, 7, 0, 0, 0], &[1; 4], &[0]].concat();
+        let block = [&[1; 10][..], &stream(1), &stream(2), &[0]].concat();
+        let permissions = [&[1, block.len() as u8, 0, 0, 0][..], &block].concat();
+        let (create, update) = (&b"\x03bob\x03abc\x01"[..], &b"\x02\x03bob"[..]);
+        let (mut rng, mut accepted) = (Rng::with_seed(2), 0);
+        for _ in 0..100_000 {
+            let mut body = [if rng.bool() { create } else { update }, &permissions].concat();
+            for _ in 0..rng.usize(1..4) {
+                let at = rng.usize(..body.len());
+                match rng.u8(..8) {
+                    0 => drop(body.remove(at)),
+                    1 => body.insert(at, rng.u8(..3)),
+                    2 => body[at] = rng.u8(..),
+                    _ => body[at] = rng.u8(..3),
+                }
+            }
+            take_apart(&body);
+            let is_one =
+                CreateUser::decode(&body).is_ok() || UpdatePermissions::decode(&body).is_ok();
+            accepted += usize::from(is_one);
+        }
+        assert!((10_000..90_000).contains(&accepted), "{accepted} were commands");
+    }
+
     /// Of a body that is one, no part is.
     #[test]
     fn what_is_cut_is_no_command() {

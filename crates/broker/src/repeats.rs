@@ -26,28 +26,15 @@ impl Write {
 
 /// The last applied writes of one login.
 #[derive(Default)]
-pub(crate) struct Repeats {
-    applied: VecDeque<Write>,
-    /// The highest number that is no longer kept.
-    forgotten: u64,
-    /// The client does not give each request a higher number, so a low one says nothing.
-    is_unordered: bool,
-}
+pub(crate) struct Repeats(VecDeque<Write>);
 
 impl Repeats {
     pub(crate) fn contains(&self, write: Write) -> bool {
-        if self.is_unordered {
-            return self.applied.contains(&write);
-        }
-        let is_new = self.applied.back().is_none_or(|last| write.0 > last.0);
-        !is_new && (write.0 <= self.forgotten || self.applied.contains(&write))
+        self.0.contains(&write)
     }
 
     pub(crate) fn insert(&mut self, write: Write) {
-        self.is_unordered |= self.applied.back().is_some_and(|last| write.0 <= last.0);
-        if self.applied.len() == KEPT {
-            self.forgotten = self.applied.pop_front().map_or(0, |oldest| oldest.0);
-        }
-        self.applied.push_back(write);
+        self.0.truncate(KEPT - 1);
+        self.0.push_front(write);
     }
 }

@@ -23,6 +23,8 @@ struct Target {
     socket: TcpStream,
     number: u64,
     client: u128,
+    /// Logs in as root even after an input has changed its name or password.
+    token: Vec<u8>,
 }
 
 static TARGET: OnceLock<Mutex<Target>> = OnceLock::new();
@@ -59,19 +61,30 @@ impl Target {
         let broker = Broker::start(config).unwrap();
         let socket = TcpStream::connect(broker.listen()).unwrap();
         socket.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
-        Target { _broker: broker, _directory: directory, socket, number: 0, client: 1 }
+        let mut target = Target {
+            _broker: broker,
+            _directory: directory,
+            socket,
+            number: 1,
+            client: 1,
+            token: Vec::new(),
+        };
+        target.register(format!("\x04iggy\x04{PASSWORD}").as_bytes());
+        let name: Vec<u8> = (0..200).map(|at| b'a' + at % 23).collect();
+        let reply = target.exchange(&target.frame(146, 0, &[&[200], &name[..], &[0; 8]].concat()));
+        target.token = reply[HEADER + 4..].to_vec();
+        target
     }
 
     /// A login holds as long as nothing has ended it: a question tells.
     fn log_in(&mut self) {
-        if self.exchange(&self.frame(2, 201, &[]))[216] != 40 {
-            return;
+        if self.exchange(&self.frame(2, 32, &[]))[216] != 0 {
+            self.register(&self.token.clone());
         }
-        let mut body = 11_264_u32.to_le_bytes().to_vec();
-        for text in ["fuzz", "1", "iggy", PASSWORD] {
-            body.push(text.len() as u8);
-            body.extend_from_slice(text.as_bytes());
-        }
+    }
+
+    fn register(&mut self, secret: &[u8]) {
+        let mut body = [&11_264_u32.to_le_bytes()[..], b"\x04fuzz\x011", secret].concat();
         body.extend_from_slice(&[0; 4]);
         self.client += 1;
         let reply = self.exchange(&self.frame(1, 0, &body));
@@ -112,13 +125,13 @@ impl Target {
         self.receive()
     }
 
-    /// The header of the next reply; its body is passed over.
+    /// The next reply.
     fn receive(&mut self) -> Vec<u8> {
         let mut header = vec![0; HEADER];
         self.socket.read_exact(&mut header).expect("the broker goes on answering");
         let size = u32::from_le_bytes(header[48..52].try_into().unwrap()) as usize;
         let mut body = vec![0; size - HEADER];
         self.socket.read_exact(&mut body).expect("a reply is whole");
-        header
+        [header, body].concat()
     }
 }

@@ -22,6 +22,9 @@ use crate::root::random;
 /// Verified passwords are forgotten this often. Each took a hash, which bounds their number.
 const REMEMBERED_FOR: Duration = Duration::from_secs(60);
 
+/// An attempt that has waited this long is not checked: its client is about to give up.
+const WAIT_MAX: Duration = Duration::from_secs(25);
+
 type Job = Box<dyn FnOnce(&mut Checker) + Send>;
 
 /// The way to the thread, which ends when this is dropped.
@@ -106,10 +109,9 @@ impl Gate {
         &self,
         job: impl FnOnce(&mut Checker) -> T + Send + 'static,
     ) -> Result<T, NotHeard> {
-        let (answer, answered) = oneshot::channel();
+        let ((answer, answered), began) = (oneshot::channel(), Instant::now());
         let job = move |checker: &mut Checker| {
-            // A client that has gone is not worth the time.
-            if !answer.is_closed() {
+            if !answer.is_closed() && began.elapsed() < WAIT_MAX {
                 let _ = answer.send(job(checker));
             }
         };

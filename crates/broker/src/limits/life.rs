@@ -54,6 +54,7 @@ pub(crate) struct Life {
     /// Goes on with every byte.
     moved: Cell<u64>,
     is_stranger: Cell<bool>,
+    is_queued: Cell<bool>,
     why: Cell<Option<Ended>>,
     end: Signal,
 }
@@ -66,6 +67,7 @@ impl Default for Life {
             turn: Cell::default(),
             moved: Cell::default(),
             is_stranger: Cell::new(true),
+            is_queued: Cell::new(false),
             why: Cell::default(),
             end: Signal::default(),
         }
@@ -80,6 +82,11 @@ impl Life {
 
     pub(crate) fn handshaking(&self) {
         self.go_on(Phase::Handshaking);
+    }
+
+    /// Whether it waits for the broker, which does not count against the time of its phase.
+    pub(crate) fn queued(&self, is_queued: bool) {
+        self.is_queued.set(is_queued);
     }
 
     pub(crate) fn idle(&self) {
@@ -139,6 +146,7 @@ impl Life {
             turn: self.turn.get(),
             moved: self.moved.get(),
             is_stranger: self.is_stranger.get(),
+            is_queued: self.is_queued.get(),
         }
     }
 }
@@ -150,4 +158,5 @@ pub(super) struct Seen {
     pub(super) turn: u64,
     pub(super) moved: u64,
     pub(super) is_stranger: bool,
+    pub(super) is_queued: bool,
 }

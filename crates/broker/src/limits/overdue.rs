@@ -18,6 +18,7 @@ const LINGER: Duration = Duration::from_secs(1);
 /// What was seen of a connection, and since when that has not changed.
 pub(super) struct Watch {
     seen: Seen,
+    seen_at: Instant,
     turn_since: Instant,
     moved_since: Instant,
     stranger_since: Instant,
@@ -32,7 +33,7 @@ pub(super) struct Short {
 
 impl Watch {
     pub(super) fn new(seen: Seen, now: Instant) -> Watch {
-        Watch { seen, turn_since: now, moved_since: now, stranger_since: now }
+        Watch { seen, seen_at: now, turn_since: now, moved_since: now, stranger_since: now }
     }
 
     /// Why the connection that is `seen` now is to end, if it is.
@@ -43,6 +44,10 @@ impl Watch {
         may: &ClientsMay,
         short: Short,
     ) -> Option<Ended> {
+        let since_last = now.saturating_duration_since(std::mem::replace(&mut self.seen_at, now));
+        if seen.is_queued {
+            self.turn_since += since_last;
+        }
         if seen.turn != self.seen.turn {
             self.turn_since = now;
         }
@@ -78,7 +83,7 @@ mod tests {
     use super::*;
 
     fn seen(phase: Phase) -> Seen {
-        Seen { phase, turn: 0, moved: 0, is_stranger: false }
+        Seen { phase, turn: 0, moved: 0, is_stranger: false, is_queued: false }
     }
 
     fn may() -> ClientsMay {
@@ -111,6 +116,18 @@ mod tests {
             assert_eq!(watch.overdue(seen(phase), at(0), &may(), NOBODY), None, "{phase:?}");
             assert_eq!(watch.overdue(seen(phase), at(1), &may(), NOBODY), expected, "{phase:?}");
         }
+    }
+
+    #[test]
+    fn a_handshake_is_not_charged_for_its_wait_in_the_queue() {
+        let (now, handshaking) = (Instant::now(), seen(Phase::Handshaking));
+        let mut watch = Watch::new(handshaking, now);
+        let mut look =
+            |seen, secs| watch.overdue(seen, now + Duration::from_secs(secs), &may(), NOBODY);
+        assert_eq!(look(handshaking, 6), None);
+        assert_eq!(look(Seen { is_queued: true, ..handshaking }, 26), None);
+        assert_eq!(look(handshaking, 30), None);
+        assert_eq!(look(handshaking, 31), Some(Ended::Handshake));
     }
 
     /// Bytes that come one by one do not make a frame.

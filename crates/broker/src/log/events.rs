@@ -11,6 +11,7 @@ use super::pace::Pace;
 use crate::BackupReport;
 use corelog::PartitionId;
 use corelog::consumers::{ClientId, ConsumerKey};
+use corelog::streams::Resolved;
 
 /// Tells one event of the kind `$name`, if somebody wants it and not too many were told.
 macro_rules! tell {
@@ -57,7 +58,6 @@ pub(crate) struct Events {
     control_refused: Pace,
     permission_denied: Pace,
     permission_unused: Pace,
-    user_changed: Pace,
     user_change_failed: Pace,
     traffic_unencrypted: Pace,
     tls_loaded: Pace,
@@ -109,8 +109,15 @@ impl Events {
         tell!(self, login_refused, WARN, { %peer, why, }, "login rejected");
     }
 
-    pub(crate) fn permission_denied(&self, peer: SocketAddr, user: &str, command: &'static str) {
-        tell!(self, permission_denied, WARN, { %peer, user, command, },
+    pub(crate) fn permission_denied(
+        &self,
+        peer: SocketAddr,
+        user: &str,
+        command: &'static str,
+        on: Option<Resolved>,
+    ) {
+        let (stream, topic) = (on.map(|on| on.stream.id), on.and_then(|on| Some(on.topic?.id)));
+        tell!(self, permission_denied, WARN, { %peer, user, command, stream, topic, },
             "the user lacks the permission, or its login was revoked");
     }
 
@@ -120,8 +127,10 @@ impl Events {
              again after creating those");
     }
 
+    /// Not paced, or one user could hide another's changes. Each takes a sync, which limits the rate.
     pub(crate) fn user_changed(&self, peer: SocketAddr, by: &str, user: &str, change: &str) {
-        tell!(self, user_changed, INFO, { %peer, by, user, change, }, "user changed");
+        tracing::info!(name: "user_changed", target: "corelog::broker", { %peer, by, user, change },
+            "user changed");
     }
 
     pub(crate) fn user_change_failed(&self, error: &dyn Display) {
@@ -214,8 +223,9 @@ impl Events {
         tell!(self, control_refused, WARN, { error = %error, }, "control request refused");
     }
 
-    pub(crate) fn password_changed(&self) {
-        tell!(self, password_changed, WARN, {}, "root password changed");
+    pub(crate) fn password_changed(&self, user: &str, tokens: usize) {
+        tell!(self, password_changed, WARN, { user, tokens, },
+            "root password changed; its tokens stay valid");
     }
 
     pub(crate) fn scrape_failed(&self, error: &dyn Display) {

@@ -79,20 +79,25 @@ impl Socket {
         turns: &Rc<Budget>,
     ) -> io::Result<bool> {
         let (tcp, tls) = (&self.tcp, self.tls.insert(Box::new(Stream::new(config)?)));
-        let mut has_begun = false;
+        let (mut has_begun, mut has_answered) = (false, false);
         while tls.is_handshaking() {
             if tcp.receive_into(tls.buffer(1)).await? == 0 {
                 let closed = || io::Error::other("the client closed the connection");
                 return if has_begun { Err(closed()) } else { Ok(false) };
             }
             has_begun = true;
-            let turn = turns.take(1).await;
+            // The signature is in the first answer. What follows is cheap, and must not wait behind
+            // the signatures of others.
+            tcp.life.queued(true);
+            let turn = if has_answered { None } else { Some(turns.take(1).await) };
+            tcp.life.queued(false);
             let mut advanced = Ok(true);
             while tls.is_handshaking() && matches!(advanced, Ok(true)) {
                 advanced = tls.advance();
             }
             yield_now().await;
             drop(turn);
+            has_answered |= tls.has_output();
             // After a failure this sends the alert.
             let flushed = flush(tcp, tls).await;
             advanced.and(flushed)?;

@@ -53,23 +53,23 @@ pub(super) fn check<'a>(
     command: Command,
     body: &'a [u8],
 ) -> Result<Permit<'a>, Answer> {
-    let deny = || {
+    let deny = |on| {
         let name = session.login.as_ref().map_or("", |login| login.principal.name());
-        here.shared.events.permission_denied(session.peer, name, command.name());
+        here.shared.events.permission_denied(session.peer, name, command.name(), on);
         refusal(command, Status::UNAUTHORIZED)
     };
-    let (user, rule) = session.user().zip(rules::of(command)).ok_or_else(deny)?;
+    let (user, rule) = session.user().zip(rules::of(command)).ok_or_else(|| deny(None))?;
     let Rule::AnyOf(wanted, subject) = rule else { return Ok(Permit(None)) };
     let permissions = user.permissions.as_ref();
     if permissions.is_some_and(|all| all.global.allows(wanted)) || is_self(user, subject, body) {
         return Ok(Permit(None));
     }
-    let (stream, topic) = path(subject, body).ok_or_else(deny)?;
+    let (stream, topic) = path(subject, body).ok_or_else(|| deny(None))?;
     let resolved = here.router.resolve(stream, topic);
     let resolved = resolved.ok_or_else(|| missing(command, here.missing(stream)))?;
     match permissions.is_some_and(|all| all.on(resolved).allows(wanted)) {
         true => Ok(Permit(Some(((stream, topic), resolved)))),
-        false => Err(deny()),
+        false => Err(deny(Some(resolved))),
     }
 }
 

@@ -59,15 +59,15 @@ async fn checked(here: &Here, session: &mut Session, request: &Request, body: &[
         session.log_out();
     }
     let principal = Principal::new(Arc::clone(&user), token);
+    let repeats = protocol::numbers_writes(sdk_version).then(Repeats::default);
     let number = match &mut session.login {
         Some(login) => {
-            login.principal = principal;
+            (login.principal, login.repeats) = (principal, repeats);
             login.session
         }
         None => {
             let client = client_id(user.id, request.client);
             let number = session.seat.log_in(client, user.id);
-            let repeats = protocol::numbers_writes(sdk_version).then(Repeats::default);
             session.login = Some(LoggedIn::new(client, number, principal, repeats));
             session.keys = protocol::option_keys(sdk_version);
             here.shared.events.logged_in(session.peer, &user.name, sdk, sdk_version);

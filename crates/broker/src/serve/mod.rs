@@ -263,13 +263,7 @@ async fn change(here: &Here, session: &mut Session, change: Change, body: &[u8])
         Operation::DeleteSegments => partitions::delete_segments(here, permit, body).await,
         Operation::CreateConsumerGroup => groups::create(here, to, body).await,
         Operation::DeleteConsumerGroup => groups::delete(here, to, body).await,
-        Operation::CreateUser => users::create(here, session, body).await,
-        Operation::UpdateUser => users::update(here, session, body).await,
-        Operation::DeleteUser => users::delete(here, session, body).await,
-        Operation::ChangePassword => users::change_password(here, session, body).await,
-        Operation::UpdatePermissions => users::update_permissions(here, session, body).await,
-        Operation::CreatePersonalAccessToken => users::create_token(here, session, body).await,
-        Operation::DeletePersonalAccessToken => users::delete_token(here, session, body).await,
+        operation if operation.is_of_users() => users::change(here, session, operation, body).await,
         // A login elsewhere comes before such a change, or behind it.
         Operation::JoinConsumerGroup | Operation::LeaveConsumerGroup => {
             let act = || match change.operation {

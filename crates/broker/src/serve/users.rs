@@ -7,13 +7,14 @@ use corelog::format::Identifier;
 use super::catalog::none_of;
 use super::{Answered, Here};
 use crate::credentials::NotHeard;
-use crate::root::PASSWORD_BYTES;
+use crate::root::{PASSWORD_BYTES, ROOT_ID};
 use crate::session::Session;
 use crate::users::{Change, Created, Edit, Permissions, Refusal, Token, User, now_us};
 use crate::wire::answer::{self, Answer};
 use crate::wire::command::{
     ChangePassword, CreateToken, CreateUser, Reader, UpdatePermissions, UpdateUser,
 };
+use crate::wire::operation::Operation;
 use crate::wire::status::{self, Failure, Status};
 
 const NOT_FOUND: Failure = Failure::Result(Status::RESOURCE_NOT_FOUND);
@@ -30,7 +31,27 @@ pub(super) fn get(here: &Here, session: &Session, body: &[u8]) -> Answered {
     Ok(Answer::plain(user.map_or_else(|_| Vec::new(), |user| details(here, &user))))
 }
 
-pub(super) async fn create(here: &Here, session: &Session, body: &[u8]) -> Answered {
+pub(super) async fn change(
+    here: &Here,
+    session: &Session,
+    operation: Operation,
+    body: &[u8],
+) -> Answered {
+    let slot = here.shared.users.begin_change(own(session)?.id);
+    let _slot = slot.map_err(|why| status::of_refusal(&why))?;
+    match operation {
+        Operation::CreateUser => create(here, session, body).await,
+        Operation::UpdateUser => update(here, session, body).await,
+        Operation::DeleteUser => delete(here, session, body).await,
+        Operation::ChangePassword => change_password(here, session, body).await,
+        Operation::UpdatePermissions => update_permissions(here, session, body).await,
+        Operation::CreatePersonalAccessToken => create_token(here, session, body).await,
+        Operation::DeletePersonalAccessToken => delete_token(here, session, body).await,
+        _ => Err(Failure::Refused(Status::FEATURE_UNAVAILABLE)),
+    }
+}
+
+async fn create(here: &Here, session: &Session, body: &[u8]) -> Answered {
     let CreateUser { name, password, is_active, permissions, options } = CreateUser::decode(body)?;
     none_of(&options)?;
     let permissions = bind(here, name, permissions);
@@ -48,7 +69,7 @@ pub(super) async fn create(here: &Here, session: &Session, body: &[u8]) -> Answe
     Ok(Answer::done(&details(here, &user)))
 }
 
-pub(super) async fn update(here: &Here, session: &Session, body: &[u8]) -> Answered {
+async fn update(here: &Here, session: &Session, body: &[u8]) -> Answered {
     let UpdateUser { user, name, is_active, options } = UpdateUser::decode(body)?;
     none_of(&options)?;
     let what = match is_active {
@@ -56,17 +77,22 @@ pub(super) async fn update(here: &Here, session: &Session, body: &[u8]) -> Answe
         Some(false) => "deactivated",
         None => "updated",
     };
+    let user = find(here, session, user)?;
+    // Under a name that only another user knows, root would be locked out.
+    if user.id == ROOT_ID && name.is_some() && own(session)?.id != ROOT_ID {
+        return Err(status::of_refusal(&Refusal::RootIsFree));
+    }
     let edit = Edit::Profile { name: name.map(str::to_owned), is_active };
-    done(commit(here, session, what, Change::Edit(find(here, session, user)?.id, edit)).await)
+    done(commit(here, session, what, Change::Edit(user.id, edit)).await)
 }
 
-pub(super) async fn delete(here: &Here, session: &Session, body: &[u8]) -> Answered {
+async fn delete(here: &Here, session: &Session, body: &[u8]) -> Answered {
     let user = find(here, session, Reader::new(body).identifier()?)?;
     done(commit(here, session, "deleted", Change::Delete(user.id)).await)
 }
 
 /// A wrong current password counts as a failed login.
-pub(super) async fn change_password(here: &Here, session: &Session, body: &[u8]) -> Answered {
+async fn change_password(here: &Here, session: &Session, body: &[u8]) -> Answered {
     let ChangePassword { user, current, new } = ChangePassword::decode(body)?;
     let user = find(here, session, user)?;
     let (gate, from) = (&here.shared.gate, session.peer.ip());
@@ -78,7 +104,7 @@ pub(super) async fn change_password(here: &Here, session: &Session, body: &[u8])
     done(commit(here, session, "password changed", Change::Edit(user.id, edit)).await)
 }
 
-pub(super) async fn update_permissions(here: &Here, session: &Session, body: &[u8]) -> Answered {
+async fn update_permissions(here: &Here, session: &Session, body: &[u8]) -> Answered {
     let UpdatePermissions { user, permissions } = UpdatePermissions::decode(body)?;
     let user = find(here, session, user)?;
     let edit = Edit::Permissions(bind(here, &user.name, permissions));
@@ -92,7 +118,7 @@ pub(super) fn get_tokens(session: &Session) -> Answered {
     Ok(Answer::plain(out))
 }
 
-pub(super) async fn create_token(here: &Here, session: &Session, body: &[u8]) -> Answered {
+async fn create_token(here: &Here, session: &Session, body: &[u8]) -> Answered {
     let CreateToken { name, lifetime_us } = CreateToken::decode(body)?;
     let end = |us| now_us().checked_add(us).ok_or(Failure::Result(Status::TOKEN_EXPIRY));
     let token = Token::generate(name, lifetime_us.map(end).transpose()?);
@@ -102,7 +128,7 @@ pub(super) async fn create_token(here: &Here, session: &Session, body: &[u8]) ->
     Ok(Answer::done(&answer::secret(&secret)))
 }
 
-pub(super) async fn delete_token(here: &Here, session: &Session, body: &[u8]) -> Answered {
+async fn delete_token(here: &Here, session: &Session, body: &[u8]) -> Answered {
     let edit = Edit::DeleteToken(Reader::new(body).name()?.to_owned());
     done(commit(here, session, "token deleted", Change::Edit(own(session)?.id, edit)).await)
 }
@@ -149,9 +175,10 @@ async fn commit(
     what: &'static str,
     change: Change,
 ) -> Result<Arc<User>, Failure> {
-    let by = own(session)?;
-    let user = here.shared.users.change(change).await.map_err(|why| refused(here, &why))?;
-    here.shared.events.user_changed(session.peer, &by.name, &user.name, what);
+    let by = &session.login.as_ref().ok_or(Failure::Refused(Status::UNAUTHORIZED))?.principal;
+    let user = here.shared.users.change(by.clone(), change).await;
+    let user = user.map_err(|why| refused(here, &why))?;
+    here.shared.events.user_changed(session.peer, by.name(), &user.name, what);
     Ok(user)
 }
 

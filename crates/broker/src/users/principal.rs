@@ -3,8 +3,10 @@
 use std::sync::Arc;
 
 use super::store::Users;
+use super::table::Table;
 use super::user::{Token, User};
 
+#[derive(Clone)]
 pub(crate) struct Principal {
     user: Arc<User>,
     /// The token that it logged in with.
@@ -39,14 +41,23 @@ impl Principal {
         }
         self.seen = generation;
         let table = users.table();
-        let current = table.get(self.user.id).filter(|user| {
-            let has_token = self.token.as_ref().is_none_or(|token| user.tokens.contains(token));
-            has_token && !is_expired && user.deactivations == self.user.deactivations
-        });
-        let Some(current) = current else {
+        let Some(current) = self.user_in(&table) else {
             self.is_revoked = true;
             return true;
         };
         !Arc::ptr_eq(&std::mem::replace(&mut self.user, Arc::clone(current)), current)
+    }
+
+    /// True if it has the same rights in `table`.
+    pub(super) fn is_unchanged_in(&self, table: &Table) -> bool {
+        self.user_in(table).is_some_and(|user| user.permissions == self.user.permissions)
+    }
+
+    fn user_in<'a>(&self, table: &'a Table) -> Option<&'a Arc<User>> {
+        table.get(self.user.id).filter(|user| {
+            let is_valid = |token: &Token| user.tokens.contains(token) && !token.is_expired();
+            self.token.as_ref().is_none_or(is_valid)
+                && user.deactivations == self.user.deactivations
+        })
     }
 }

@@ -1,15 +1,17 @@
 //! Publishes the table of users to all shards, and stores changes on a thread of its own.
 
+use std::collections::HashMap;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{SyncSender, sync_channel};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread;
 
 use arc_swap::ArcSwap;
 
 use super::file;
+use super::principal::Principal;
 use super::table::{Change, Edit, Refusal, Table};
 use super::user::User;
 use crate::root::ROOT_ID;
@@ -18,12 +20,29 @@ use crate::{credentials, private_file};
 /// Changes that wait to be stored; more are refused for now.
 const WAITING_MAX: usize = 256;
 
+/// Changes that one user may have under way, so that it cannot hold up logins or its own revocation.
+const PER_USER_MAX: usize = 4;
+
 type Outcome = Result<Arc<User>, Refusal>;
 
 /// The users of a broker. Reading takes no lock.
 pub(crate) struct Users {
     published: Arc<Published>,
-    changes: SyncSender<(Change, oneshot::Sender<Outcome>)>,
+    changes: SyncSender<(Principal, Change, oneshot::Sender<Outcome>)>,
+    /// How many changes each user has under way.
+    under_way: Mutex<HashMap<u32, usize>>,
+}
+
+/// One of a user's changes under way.
+pub(crate) struct Slot<'a>(&'a Users, u32);
+
+impl Drop for Slot<'_> {
+    fn drop(&mut self) {
+        let mut counts = lock(&self.0.under_way);
+        if let Some(count @ 2..) = counts.remove(&self.1) {
+            counts.insert(self.1, count - 1);
+        }
+    }
 }
 
 /// Aligned, so that what every request reads shares no cache line with anything that is written often.
@@ -40,7 +59,7 @@ pub(crate) struct Writer(Arc<Mutex<Option<PathBuf>>>);
 
 impl Drop for Writer {
     fn drop(&mut self) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        *lock(&self.0) = None;
     }
 }
 
@@ -51,12 +70,13 @@ impl Users {
         let published = Arc::new(Published { table, generation });
         let data = Arc::new(Mutex::new(Some(data.to_owned())));
         let (changes, waiting) = sync_channel(WAITING_MAX);
-        let users = Users { published: Arc::clone(&published), changes };
+        let users =
+            Users { published: Arc::clone(&published), changes, under_way: Mutex::default() };
         let writer = Writer(Arc::clone(&data));
         thread::Builder::new().name("broker-users".to_owned()).spawn(move || {
-            for (change, outcome) in waiting {
-                let _ = outcome.send(match &*data.lock().unwrap_or_else(PoisonError::into_inner) {
-                    Some(data) => published.commit(data, change),
+            for (author, change, outcome) in waiting {
+                let _ = outcome.send(match &*lock(&data) {
+                    Some(data) => published.commit(data, &author, change),
                     None => Err(Refusal::Busy),
                 });
             }
@@ -73,18 +93,31 @@ impl Users {
         self.published.generation.load(Ordering::Acquire)
     }
 
+    /// To be held from before a password is hashed until the change is made.
+    pub(crate) fn begin_change(&self, author: u32) -> Result<Slot<'_>, Refusal> {
+        let mut counts = lock(&self.under_way);
+        let count = Some(counts.entry(author).or_default()).filter(|count| **count < PER_USER_MAX);
+        *count.ok_or(Refusal::Busy)? += 1;
+        Ok(Slot(self, author))
+    }
+
     /// Makes a change, which is durable and in force on all shards when this returns.
-    pub(crate) async fn change(&self, change: Change) -> Outcome {
+    pub(crate) async fn change(&self, author: Principal, change: Change) -> Outcome {
         let (sender, outcome) = oneshot::channel();
-        self.changes.try_send((change, sender)).map_err(|_| Refusal::Busy)?;
+        self.changes.try_send((author, change, sender)).map_err(|_| Refusal::Busy)?;
         outcome.await.unwrap_or(Err(Refusal::Busy))
     }
 }
 
 impl Published {
-    fn commit(&self, data: &Path, change: Change) -> Outcome {
+    fn commit(&self, data: &Path, author: &Principal, change: Change) -> Outcome {
         let is_root_password = matches!(change, Change::Edit(ROOT_ID, Edit::Password { .. }));
         let before = self.table.load_full();
+        // Otherwise a change that was waiting could undo its author's revocation. It is sent again, and
+        // checked against the new rights.
+        if !author.is_unchanged_in(&before) {
+            return Err(Refusal::Busy);
+        }
         let (table, user) = before.apply(change)?;
         if is_root_password {
             credentials::store_root_password(data, &user.password)?;
@@ -100,4 +133,8 @@ impl Published {
         self.generation.fetch_add(1, Ordering::Release);
         Ok(user)
     }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

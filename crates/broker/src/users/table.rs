@@ -64,7 +64,7 @@ pub(crate) enum Refusal {
     TooManyTokens,
     #[error("the users file has reached its size limit; delete users, tokens or permissions")]
     Full,
-    #[error("too many changes are waiting, or the broker is stopping")]
+    #[error("the change was not made and can be retried")]
     Busy,
     #[error("cannot store the users: {0}")]
     Io(#[from] std::io::Error),

@@ -109,6 +109,11 @@ impl Operation {
         }
     }
 
+    /// True for changes of users, permissions and tokens.
+    pub(crate) const fn is_of_users(self) -> bool {
+        matches!(self as u8, 141..=147)
+    }
+
     /// True for sends and offset writes.
     pub(crate) const fn is_of_partition(self) -> bool {
         self as u8 >= Operation::SendMessages as u8

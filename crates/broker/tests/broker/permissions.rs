@@ -238,3 +238,29 @@ fn a_user_cannot_fence_another_by_using_its_client_id() {
         assert_eq!(victim.question(20, &[]).command(), 8);
     }
 }
+
+/// The deletion is checked while the topic exists, and waits in the catalog behind its replacement.
+#[test]
+fn a_queued_change_does_not_reach_the_topic_that_took_the_id() {
+    let broker = Running::start_with(|config| config.shards = Some(1));
+    let mut alice = new_user(&broker, "alice", &[0]);
+    let [mut root, mut slow, mut deleter, mut creator] = [(); 4].map(|()| broker.log_in());
+    reset(&mut root);
+    permit(&mut root, "alice", &grant(&["t.manage_topic"], 0, 0));
+    let new =
+        |partitions: u32, topic| join([&named(STREAM), &partitions.to_le_bytes(), &name(topic)]);
+    let mut requests = [
+        (&mut slow, 132, new(200, "slow")),
+        (&mut deleter, 134, topic()),
+        (&mut creator, 132, new(1, TOPIC)),
+        (&mut alice, 134, topic()),
+    ];
+    for (client, operation, body) in &mut requests {
+        client.send_raw(&client.frame(*operation, 0, body));
+        // The shard has taken the request when it has answered two later ones.
+        (0..2).for_each(|_| drop(root.question(1, &[])));
+    }
+    let codes = requests.map(|(client, ..)| client.receive().result());
+    assert!(matches!(codes, [0, 0, 0, 2010 | 41]), "{codes:?}");
+    assert!(!root.question(300, &topic()).body.is_empty());
+}

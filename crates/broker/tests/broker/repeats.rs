@@ -35,11 +35,11 @@ fn a_released_clients_repeated_send_is_stored_once() {
         assert!(!ask(&mut client, 2 * number, 160, &same).body.is_empty());
         assert!(ask(&mut client, 2 * number, 160, &same).body.is_empty());
     }
-    for earlier in [2, 190] {
-        assert!(ask(&mut client, earlier, 160, &same).body.is_empty());
-    }
+    assert!(ask(&mut client, 138, 160, &same).body.is_empty(), "32 are remembered");
     assert_eq!([0, 1].map(|partition| stored(&mut client, partition)), [50, 50]);
-    assert!(!ask(&mut self::client(&broker, "0.11.0"), 2, 160, &same).body.is_empty());
+    assert!(!ask(&mut client, 2, 160, &body("other")).body.is_empty(), "a number is not enough");
+    client.log_in_with("0.11.0", &["iggy", PASSWORD]).done();
+    assert!(!ask(&mut client, 200, 160, &same).body.is_empty(), "a login numbers anew");
 }
 
 #[test]

@@ -7,7 +7,8 @@ use corelog_broker::{Broker, Config, RootPassword};
 use rustix::process::Signal;
 
 use crate::accounts::{
-    SECRET, create_token, create_user, grant, log_in_as, new_user, permissions_of, set_active,
+    SECRET, create_token, create_user, grant, log_in_as, new_user, permissions_of, permit,
+    set_active,
 };
 use crate::client::{Client, join, name, named};
 use crate::messages::block;
@@ -114,6 +115,57 @@ fn a_password_change_is_no_way_around_the_limit_on_guessing() {
     let mut admin = new_user(&broker, "admin", &grant(&["manage_users"], 0, 0));
     let codes = ["one", "two", PASSWORD].map(|it| change_password(&mut admin, "iggy", it, "new"));
     assert_eq!(codes, [42, 42, 58]);
+}
+
+#[test]
+fn a_waiting_change_cannot_undo_its_authors_revocation() {
+    let broker = Running::start();
+    let (mut root, admin) = (broker.log_in(), grant(&["manage_users"], 0, 0));
+    create_user(&mut root, "mallory", &[0]).done();
+    for _ in 0..5 {
+        permit(&mut root, "mallory", &admin);
+        let mut clients = [(); 3].map(|()| log_in_as(&broker, &["mallory", SECRET]));
+        for client in &mut clients {
+            for _ in 0..20 {
+                client.request += 1;
+                client.send_raw(&client.frame(145, 0, &join([&named("mallory"), &admin])));
+            }
+        }
+        permit(&mut root, "mallory", &[0]);
+        clients.iter_mut().for_each(|client| (0..20).for_each(|_| drop(client.receive())));
+        assert_eq!(permissions_of(&mut root, "mallory"), [0; 4]);
+    }
+    let mut admin = new_user(&broker, "admin", &admin);
+    assert_eq!(admin.ask(142, &join([&named("iggy"), &[1], &name("hidden"), &[0]])).result(), 49);
+}
+
+#[test]
+fn one_user_cannot_fill_the_queue_that_logins_wait_in() {
+    let broker = Running::start();
+    create_user(&mut broker.log_in(), "mallory", &[0]).done();
+    let mut clients: Vec<_> = (0..60).map(|_| log_in_as(&broker, &["mallory", SECRET])).collect();
+    let body = join([&named("mallory"), &name(SECRET), &name(SECRET)]);
+    clients.iter_mut().for_each(|client| client.send_raw(&client.frame(144, 0, &body)));
+    let busy = clients.iter_mut().map(|client| client.receive().result()).filter(|it| *it == 58);
+    assert!(busy.count() >= 30);
+}
+
+#[test]
+fn a_full_file_refuses_growth_and_still_takes_revocations() {
+    let mut broker = Running::start();
+    let mut root = broker.log_in();
+    let topics =
+        (4_000_000_000..4_000_016_000_u32).map(|id| join([&[1], &id.to_le_bytes(), &[1; 4]]));
+    let block =
+        join([&[0; 10], &[1, 0, 0, 0, 0], &[0; 6], &topics.collect::<Vec<_>>().concat(), &[0, 0]]);
+    let many = join([&[1], &(block.len() as u32).to_le_bytes(), &block]);
+    let mut codes = (0..30).map(|it| create_user(&mut root, &format!("user{it}"), &many).result());
+    assert_eq!(codes.find(|code| *code != 0), Some(55));
+    broker.restart();
+    let mut root = broker.log_in();
+    set_active(&mut root, "user0", false).done();
+    root.ask(143, &named("user1")).done();
+    create_user(&mut root, "next", &many).done();
 }
 
 #[test]

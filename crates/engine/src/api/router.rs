@@ -22,7 +22,7 @@ pub struct Router {
     seen: Cell<u64>,
     key: RefCell<Vec<u8>>,
     topics: RefCell<BTreeMap<Vec<u8>, Route>>,
-    resolved: RefCell<BTreeMap<Vec<u8>, Resolved>>,
+    resolved: RefCell<BTreeMap<Vec<u8>, Option<Resolved>>>,
 }
 
 impl Router {
@@ -65,11 +65,11 @@ impl Router {
         let key = self.key([stream].into_iter().chain(topic));
         let mut known = self.resolved.borrow_mut();
         if let Some(resolved) = known.get(&*key) {
-            return Some(*resolved);
+            return *resolved;
         }
-        let resolved = self.control.catalog.model().resolve(stream, topic)?;
+        let resolved = self.control.catalog.model().resolve(stream, topic);
         known.insert(key.clone(), resolved);
-        Some(resolved)
+        resolved
     }
 
     /// The key of `path`, after dropping the entries that may be outdated.

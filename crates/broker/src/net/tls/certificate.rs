@@ -154,7 +154,7 @@ fn read(path: &Path) -> Result<Vec<u8>, String> {
 /// Checks what does not depend on the issuer, as a client would. True for a CA certificate.
 fn check(certificate: &CertificateDer<'_>, provider: &CryptoProvider) -> Result<bool, String> {
     let parsed = ParsedCertificate::try_from(certificate)
-        .map_err(|error| format!("expected an X.509 version 3 certificate: {error}"))?;
+        .map_err(|_| "expected an X.509 version 3 certificate; issue it with a subjectAltName")?;
     let (roots, algorithms) = (RootCertStore::empty(), provider.signature_verification_algorithms);
     let now = UnixTime::now();
     let date = |time: UnixTime| {

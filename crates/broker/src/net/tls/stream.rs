@@ -111,7 +111,8 @@ fn explain(error: &Error) -> io::Error {
             "; the client does not seem to use TLS"
         }
         Error::AlertReceived(BadCertificate | CertificateUnknown | DecryptError | UnknownCA) => {
-            "; the client rejects the certificate: check its tls_ca_file and tls_domain"
+            "; the client rejects the certificate: check its tls_ca_file and tls_domain, and the \
+             certificate's subjectAltName and chain"
         }
         _ => "",
     };
