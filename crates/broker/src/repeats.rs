@@ -11,8 +11,8 @@ use crate::wire::operation::Operation;
 
 /// Applied requests that are remembered. Clients have one in flight.
 const KEPT: usize = 32;
-/// Enough of a body to include the checksum of its batch, which covers the rest.
-const PREFIX_BYTES: usize = 1024;
+/// The part of a batch's header that includes its checksum, which covers the rest.
+const BATCH_BYTES: usize = 64;
 
 /// A request's number and a hash of its contents.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -20,7 +20,13 @@ pub(crate) struct Write(u64, u64);
 
 impl Write {
     pub(crate) fn new(number: u64, operation: Operation, body: &[u8]) -> Write {
-        Write(number, xxh3(&body[..body.len().min(PREFIX_BYTES)]) ^ operation as u64)
+        let len = match (operation, body.first_chunk()) {
+            (Operation::SendMessages, Some(metadata)) => {
+                4 + u32::from_le_bytes(*metadata) as usize + BATCH_BYTES
+            }
+            _ => body.len(),
+        };
+        Write(number, xxh3(&body[..body.len().min(len)]) ^ operation as u64)
     }
 }
 

@@ -138,13 +138,14 @@ pub(crate) async fn answer(
     access::refresh(here, session);
     match request.operation {
         Operation::NonReplicated => question(here, session, request.code, &body).await,
-        Operation::Register => login::login(here, session, request, &body).await,
+        // Boxed, as changes are: their large futures would slow down every send and poll.
+        Operation::Register => Box::pin(login::login(here, session, request, &body)).await,
         Operation::Logout => login::logout(session),
         _ if session.login.is_none() => Answer::Evict(Eviction::NoSession),
         operation if operation.is_of_partition() => write(here, session, request, &body).await,
         operation => {
             let change = Change { number: request.request, operation, body: xxh3(&body) };
-            self::change(here, session, change, &body).await
+            Box::pin(self::change(here, session, change, &body)).await
         }
     }
 }
