@@ -39,7 +39,9 @@ fn assert_all(client: &Client, all: &All) {
 
 #[test]
 fn partitions_are_independent_and_any_number_of_shards_opens_them() {
-    let dir = fresh_dir("many_partitions");
+    // glommio leaks a descriptor per shard, so this process has few of its 1,024 left.
+    let name = "shards::partitions_are_independent_and_any_number_of_shards_opens_them";
+    let Some(dir) = crate::support::in_child(name, &[]) else { return };
     let (engine, client) =
         with_topic(&dir, 3, TopicConfig { partitions: 40, ..Default::default() });
     let more = TopicConfig { partitions: 5, enforce_fsync: true, ..TopicConfig::default() };

@@ -221,6 +221,9 @@ fn taken(dir: &Path) -> u64 {
 /// partition that writes nothing takes next to nothing.
 #[test]
 fn a_file_takes_its_segment_and_an_idle_partition_next_to_nothing() {
+    // It needs more descriptors than the other tests' glommio shards may have left.
+    let name = "topic_options::a_file_takes_its_segment_and_an_idle_partition_next_to_nothing";
+    let Some(_) = crate::support::in_child(name, &[]) else { return };
     for enforce_fsync in [false, true] {
         for preallocate_segments in [false, true] {
             let name = format!("space_{enforce_fsync}_{preallocate_segments}");
