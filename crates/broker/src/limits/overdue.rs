@@ -47,6 +47,7 @@ impl Watch {
         let since_last = now.saturating_duration_since(std::mem::replace(&mut self.seen_at, now));
         if seen.is_queued {
             self.turn_since += since_last;
+            self.stranger_since += since_last;
         }
         if seen.turn != self.seen.turn {
             self.turn_since = now;
@@ -60,10 +61,10 @@ impl Watch {
         self.seen = seen;
         let turn = now.saturating_duration_since(self.turn_since);
         let stalled = now.saturating_duration_since(self.moved_since) > STALLED;
+        let strange = now.saturating_duration_since(self.stranger_since);
+        let is_late = strange > may.login_timeout && seen.phase != Phase::Serving;
         let ended = match seen.phase {
-            Phase::Handshaking => {
-                (turn > HANDSHAKE.min(may.login_timeout)).then_some(Ended::Handshake)
-            }
+            Phase::Handshaking => (turn > HANDSHAKE || is_late).then_some(Ended::Handshake),
             Phase::Idle => (turn > may.idle_timeout).then_some(Ended::Idle),
             Phase::Receiving => (turn > may.frame_timeout || (short.of_frames && stalled))
                 .then_some(Ended::SlowFrame),
@@ -72,8 +73,6 @@ impl Watch {
             Phase::Closing => (turn > LINGER).then_some(Ended::Stopping),
             Phase::Serving => None,
         };
-        let strange = now.saturating_duration_since(self.stranger_since);
-        let is_late = strange > may.login_timeout && seen.phase != Phase::Serving;
         ended.or(is_late.then_some(Ended::NoLogin))
     }
 }
@@ -128,6 +127,20 @@ mod tests {
         assert_eq!(look(Seen { is_queued: true, ..handshaking }, 26), None);
         assert_eq!(look(handshaking, 30), None);
         assert_eq!(look(handshaking, 31), Some(Ended::Handshake));
+    }
+
+    #[test]
+    fn a_login_timeout_during_the_handshake_names_the_handshake_and_excludes_the_queue() {
+        let (now, accepted) = (Instant::now(), Seen { is_stranger: true, ..seen(Phase::Idle) });
+        let may = ClientsMay { login_timeout: Duration::from_secs(3), ..may() };
+        let mut watch = Watch::new(accepted, now);
+        let mut look =
+            |seen, secs| watch.overdue(seen, now + Duration::from_secs(secs), &may, NOBODY);
+        let handshaking = Seen { phase: Phase::Handshaking, turn: 1, ..accepted };
+        assert_eq!(look(handshaking, 1), None);
+        assert_eq!(look(Seen { is_queued: true, ..handshaking }, 21), None);
+        assert_eq!(look(handshaking, 23), None);
+        assert_eq!(look(handshaking, 24), Some(Ended::Handshake));
     }
 
     /// Bytes that come one by one do not make a frame.
