@@ -1,7 +1,7 @@
 #!/bin/sh
 # Runs the simulator for MINUTES on all CPUs, on seeds from SEED on (a new place each day unless
 # given), and stops at the first seed that breaks the contract, with the command that replays it.
-# A quarter of the time goes to the replica scenario, and a quarter to the journal.
+# A fifth of the time each goes to the replica scenario, the journal and tiering.
 set -eu
 cd "$(dirname "$0")/.."
 if [ $# -lt 1 ] || [ $# -gt 2 ]; then
@@ -13,6 +13,7 @@ echo "seeds from $seed on, for $1 minutes"
 run() {
     cargo run --release --locked -q -p corelog-sim -- --from "$seed" "$@"
 }
-run --minutes "$(awk -v all="$1" 'BEGIN { print all * 0.5 }')"
-run --minutes "$(awk -v all="$1" 'BEGIN { print all * 0.25 }')" --replica
-run --minutes "$(awk -v all="$1" 'BEGIN { print all * 0.25 }')" --journal
+run --minutes "$(awk -v all="$1" 'BEGIN { print all * 0.4 }')"
+run --minutes "$(awk -v all="$1" 'BEGIN { print all * 0.2 }')" --replica
+run --minutes "$(awk -v all="$1" 'BEGIN { print all * 0.2 }')" --journal
+run --minutes "$(awk -v all="$1" 'BEGIN { print all * 0.2 }')" --tier

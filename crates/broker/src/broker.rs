@@ -26,6 +26,7 @@ use crate::root::{ROOT_ID, RootPassword};
 use crate::scrape::Exporter;
 use crate::serve::Here;
 use crate::shared::{Security, Shared};
+use crate::tier::{self, TierOptions};
 use crate::users::{self, Users, UsersFileError};
 use corelog::{Engine, EngineBuilder, Limits, ShardContext};
 
@@ -84,6 +85,8 @@ pub struct Config {
     pub tls_cert: Option<PathBuf>,
     /// A PEM file with the unencrypted private key. Default `None`.
     pub tls_key: Option<PathBuf>,
+    /// Tiered storage. Off by default.
+    pub tier: TierOptions,
 }
 
 impl Config {
@@ -109,6 +112,7 @@ impl Config {
             open_lazily: None,
             tls_cert: None,
             tls_key: None,
+            tier: TierOptions::default(),
         }
     }
 
@@ -185,6 +189,9 @@ pub enum StartError {
     /// The certificate or its key cannot be used.
     #[error("{0}")]
     Tls(#[source] TlsError),
+    /// The object store cannot be set up.
+    #[error("{0}")]
+    Tier(#[source] corelog_tier::OpenError),
     /// A shard failed to start its listener.
     #[error("{0}")]
     Shard(#[source] RunError),
@@ -202,9 +209,13 @@ impl Broker {
         let mut may = config.clients.clone();
         may.check().map_err(|(name, why)| StartError::Limit { name, why })?;
         let tls = config.certificate().map_err(StartError::Tls)?;
+        let tier = config.tier.open().map_err(StartError::Tier)?;
         let mut changes = if config.raise_soft_limits { raise_soft_limits() } else { Vec::new() };
         let mut resources = Resources::detect();
         let memory_bytes = resources.memory_bytes;
+        if tier.is_some() {
+            resources.open_files -= tier::DESCRIPTORS.min(resources.open_files / 4);
+        }
         changes.extend(may.fit(&mut resources));
         changes.iter().for_each(|change| Events::default().limit_adjusted(change));
         let refused = |address, option| move |error| StartError::Listen { address, option, error };
@@ -212,7 +223,8 @@ impl Broker {
         let bind = |address| TcpListener::bind(address).map_err(refused(address, "metrics"));
         let metrics = config.metrics.map(bind).transpose()?;
         let poll_bytes = config.engine.poll_bytes;
-        let engine = config.builder(resources).open().map_err(StartError::Engine)?;
+        let builder = tier.into_iter().fold(config.builder(resources), EngineBuilder::tier);
+        let engine = builder.open().map_err(StartError::Engine)?;
         let mut hasher = Hasher::default();
         // First, so that a failed start does not store a generated password that nobody has seen.
         let table = users::file::load(&config.data).map_err(StartError::Users)?;
@@ -225,8 +237,9 @@ impl Broker {
         let security = Security { gate: gate.map_err(StartError::Thread)?, users, tls };
         let shards = engine.shards();
         may.grow(shards, memory_bytes);
-        let shared =
-            Arc::new(Shared::new(port.address, config.data, security, may, poll_bytes, shards));
+        let mut shared = Shared::new(port.address, config.data, security, may, poll_bytes, shards);
+        shared.is_tiered = config.tier.location.is_some();
+        let shared = Arc::new(shared);
         let supervisor =
             Supervisor::start(engine.client(), Arc::clone(&shared)).map_err(StartError::Thread)?;
         let control = backup::Server::start(engine.client(), &shared);

@@ -16,7 +16,8 @@
 //! `clients` and `session` track connections and logins. `users` stores users, permissions and tokens, and
 //! `credentials` checks passwords. `repeats` recognises repeated writes.
 //! `limits` enforces memory limits and timeouts. `config` reads the options; `log`, `scrape` and
-//! `health` provide logs, metrics and readiness. `backup` is the backup command and its socket.
+//! `health` provide logs, metrics and readiness. `backup` is the backup command and its socket. `tier`
+//! sets up the object store.
 #![forbid(unsafe_code)]
 
 mod backup;
@@ -36,6 +37,8 @@ mod scrape;
 mod serve;
 mod session;
 mod shared;
+mod sync;
+mod tier;
 mod users;
 mod wire;
 
@@ -49,4 +52,5 @@ pub use limits::ClientsMay;
 pub use log::{Log, LogFormat, LogLevel, UnknownWord, log_to_stderr};
 pub use net::tls::TlsError;
 pub use root::{PASSWORD_VARIABLE, PasswordLength, RootPassword};
+pub use tier::{RestoreError, TierOptions, restore};
 pub use users::UsersFileError;

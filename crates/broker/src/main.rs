@@ -1,13 +1,15 @@
 //! The broker as a program.
 
+use std::io::Write;
 use std::path::Path;
 use std::process::ExitCode;
 
 use corelog::TopicConfig;
 use corelog::format::JOURNAL_DIR;
 use corelog::streams::{AdoptedTopic, rebuild_catalog};
+use corelog::tier::RestoredLog;
 use corelog_broker::config::{self, ConfigError, Settings};
-use corelog_broker::{Broker, PASSWORD_VARIABLE, back_up, log_to_stderr};
+use corelog_broker::{Broker, Config, PASSWORD_VARIABLE, back_up, log_to_stderr};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 
@@ -96,9 +98,39 @@ fn rebuild(data: &Path, config: TopicConfig) -> Result<(), Box<dyn std::error::E
     Ok(())
 }
 
+fn restore(config: &Config) -> Result<(), Box<dyn std::error::Error>> {
+    let restored = corelog_broker::restore(config)?;
+    let (mut out, mut lost) = (std::io::stdout().lock(), 0);
+    for (partition, log) in &restored.partitions {
+        let line = match log {
+            Ok(RestoredLog { start, end, segments, bytes, damaged_segments, .. }) => format!(
+                "first offset {start}, next offset {end}, {segments} segments \
+                 ({damaged_segments} corrupt), {bytes} bytes"
+            ),
+            Err(why) => format!("NOT RESTORED: {}", printable(why)),
+        };
+        lost += usize::from(log.is_err());
+        // The restore is complete whether or not anybody reads this.
+        let _ = writeln!(out, "{partition}: {line}");
+    }
+    let _ = writeln!(
+        out,
+        "Restored {} partitions. Messages that were not uploaded are lost, and their offsets will be \
+         used again. Start the broker with the same --data and --tier.",
+        restored.partitions.len() - lost
+    );
+    if lost > 0 {
+        return Err(format!("{lost} partitions were not restored and will not be served").into());
+    }
+    Ok(())
+}
+
 fn run(mut settings: Settings) -> Result<(), Box<dyn std::error::Error>> {
     if let Some(config) = settings.rebuild.take() {
         return rebuild(&settings.broker.data, config);
+    }
+    if settings.restore {
+        return restore(&settings.broker);
     }
     settings.broker.raise_soft_limits = true;
     let log = log_to_stderr(settings.log_level, settings.log_format)?;

@@ -37,6 +37,8 @@ pub(crate) struct Shared {
     pub(crate) followers: Arc<Followers>,
     pub(crate) health: Health,
     pub(crate) names: Names,
+    /// A poll may have to wait for an object store.
+    pub(crate) is_tiered: bool,
     is_stopping: AtomicBool,
 }
 
@@ -73,6 +75,7 @@ impl Shared {
             followers: Arc::default(),
             health: Health::default(),
             names: Names::default(),
+            is_tiered: false,
             is_stopping: AtomicBool::new(false),
         }
     }

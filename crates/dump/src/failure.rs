@@ -47,6 +47,9 @@ pub(crate) enum Failure {
         /// What happened.
         why: String,
     },
+    /// An object store cannot be set up or read.
+    #[error("{}", Shown(Path::new(.0)))]
+    Store(String),
     /// Standard input cannot be read.
     #[error("cannot read standard input: {0}")]
     Input(#[source] io::Error),
@@ -86,6 +89,7 @@ impl Failure {
             Failure::Command { command, why } => {
                 Failure::Command { command: command.clone(), why: why.clone() }
             }
+            Failure::Store(why) => Failure::Store(why.clone()),
             Failure::Input(source) => Failure::Input(same(source)),
             Failure::Stream(source) => Failure::Stream(same(source)),
         }
@@ -97,7 +101,10 @@ impl Failure {
             Failure::Io { path, .. }
             | Failure::NotOurs { path, .. }
             | Failure::Shrank { path, .. } => Some(path),
-            Failure::Command { .. } | Failure::Input(_) | Failure::Stream(_) => None,
+            Failure::Command { .. }
+            | Failure::Store(_)
+            | Failure::Input(_)
+            | Failure::Stream(_) => None,
         }
     }
 

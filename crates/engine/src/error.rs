@@ -14,6 +14,7 @@
 //! | `reopen_partition` | [`ReopenError`] |
 //! | `stats`, `figures`, `trim_to`, and truncating or resetting a log | [`ControlError`] |
 //! | `backup` | [`BackupError`] |
+//! | `tier::restore` | [`RestoreError`] |
 //! | `run_on_shard` | [`RunError`] |
 //! | `close` | [`CloseError`] |
 
@@ -26,6 +27,7 @@ pub use crate::groups::{GroupError, GroupOffsetError, GroupPollError};
 pub use crate::jobs::run::RunError;
 pub use crate::lifecycle::backup::BackupError;
 pub use crate::lifecycle::error::OpenError;
+pub use crate::lifecycle::tier::restore::RestoreError;
 pub use crate::limits::InvalidLimit;
 pub use crate::runtime::{DirectIoError, StartError, UringError, UringFacts};
 pub use crate::topic::OptionError;
@@ -34,7 +36,7 @@ pub use corelog_io::{IoError, IoOp};
 pub use corelog_shard::{
     AppendError, ControlError, FailureReason, OffsetError, PartitionFailure, PollError, Unavailable,
 };
-pub use corelog_storage::ConfigError;
+pub use corelog_storage::{ConfigError, TierError};
 
 /// The errors of one partition's log: what [`AppendError::Storage`] and its like hold.
 pub mod storage {

@@ -32,10 +32,11 @@
 //! | a consumer that follows a partition | a `Stream` from [`Client::tail`], or an iterator from [`Client::tail_blocking`] |
 //! | a replication layer | [`replication::Log`], from [`Client::log`]; [`Client::trim_to`] deletes a prefix |
 //! | an operator's backup job | [`Client::backup`] |
+//! | a log that outgrows its disk | [`EngineBuilder::tier`] and [`tier::restore`] |
 //!
 //! The most common types are at the crate root. The others are grouped by subject: [`streams`] (the
 //! catalog and topic options), [`consumers`] (stored offsets and groups), [`calls`] (requests in
-//! flight), [`replication`], [`backup`], [`error`], [`stats`], [`machine`] and [`mod@format`] (the byte
+//! flight), [`replication`], [`backup`], [`tier`], [`error`], [`stats`], [`machine`] and [`mod@format`] (the byte
 //! layouts). Every type in a public signature can be named through this crate.
 //!
 //! # Acknowledgement levels
@@ -146,6 +147,7 @@ pub mod replication;
 mod runtime;
 pub mod stats;
 pub mod streams;
+pub mod tier;
 mod topic;
 
 pub use api::builder::EngineBuilder;

@@ -21,6 +21,22 @@ pub fn xxh3(bytes: &[u8]) -> u64 {
     }
 }
 
+/// [`xxh3`] over long input that arrives in pieces.
+#[derive(Clone, Default)]
+pub struct Xxh3Stream(twox_hash::XxHash3_64);
+
+impl Xxh3Stream {
+    /// Appends `bytes` to the input.
+    pub fn update(&mut self, bytes: &[u8]) {
+        std::hash::Hasher::write(&mut self.0, bytes);
+    }
+
+    /// The checksum of the input so far.
+    pub fn finish(&self) -> u64 {
+        std::hash::Hasher::finish(&self.0)
+    }
+}
+
 /// XXH32 with seed 0 over `bytes`: the key under which a named consumer's offset is stored.
 pub fn xxh32(bytes: &[u8]) -> u32 {
     xxhash_rust::xxh32::xxh32(bytes, 0)

@@ -333,6 +333,11 @@ pub mod manifest {
     );
     /// Zero bytes up to the end.
     pub const RESERVED: Field = Field::new(88, 4008, "reserved", "bytes", "zero");
+    /// Version 2 only, in place of the first reserved bytes.
+    pub const LOG_START: Field =
+        Field::new(88, 8, "log_start", "u64", "the first retained offset of either tier");
+    /// Zero bytes of version 2.
+    pub(crate) const RESERVED_2: Field = Field::new(96, 4000, "reserved", "bytes", "zero");
     /// The whole slot in order.
     pub const FIELDS: [Field; 13] = [
         super::slot_header::MAGIC,

@@ -39,6 +39,7 @@ mod manifest;
 mod offset_record;
 mod offset_table;
 mod slots;
+pub mod tier;
 
 pub use error::{FormatError, FormatErrorKind};
 
@@ -72,7 +73,7 @@ pub use journal::{
     JOURNAL_RING_AT, JournalHead, JournalRecord, JournalScan, journal_file_name,
     parse_journal_file_name, scan_journal,
 };
-pub use manifest::{Manifest, ManifestError, Mark};
+pub use manifest::{Manifest, ManifestError, Mark, TieredManifest};
 pub use offset_record::{OFFSET_RECORD_LEN, OffsetRecord};
 pub use offset_table::{OFFSET_ENTRIES_MAX, OffsetEntry, OffsetTable};
 pub use slots::{SLOT_LEN, Slot, SlotError};

@@ -1,6 +1,6 @@
 //! The partition's manifest: incarnation, first retained offset and the durable mark.
 
-use crate::layout::{Field, manifest as at};
+use crate::layout::{Field, manifest as at, slot_header};
 use crate::slots::{self, Record, SLOT_LEN, Slot, SlotError};
 
 /// Why no manifest could be read.
@@ -27,7 +27,7 @@ pub struct Manifest {
     /// Raised by create and by purge, never reused: tells this partition's files from those of an
     /// earlier one of the same id.
     pub incarnation: u64,
-    /// First retained offset.
+    /// First offset that is retained in local files: see [`TieredManifest`].
     pub first_offset: u64,
     /// Batches below this offset may be another server's: their times may go back. 0 where all are
     /// ours.
@@ -39,7 +39,7 @@ pub struct Manifest {
 impl Manifest {
     /// The bytes of a slot, format version 1.
     pub fn encode(&self) -> [u8; SLOT_LEN] {
-        slots::encode(self)
+        TieredManifest::from(*self).encode()
     }
 
     /// The valid manifest with the higher sequence, and the slot it stands in (the next write
@@ -48,33 +48,82 @@ impl Manifest {
     ///
     /// # Errors
     /// `BothDamaged` when no slot is valid and one holds anything; `UnknownVersion` when an intact
-    /// slot has a version other than 1, whatever the other one says: a newer release was here.
+    /// slot has a version other than 1 or 2, whatever the other one says: a newer release was here.
     pub fn pick(slot_a: &[u8], slot_b: &[u8]) -> Result<Option<(Manifest, Slot)>, ManifestError> {
+        Ok(TieredManifest::pick(slot_a, slot_b)?.map(|(manifest, slot)| (manifest.local, slot)))
+    }
+}
+
+/// A [`Manifest`] whose log may begin in an object store, before its local files.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct TieredManifest {
+    /// The local files.
+    pub local: Manifest,
+    /// First retained offset of either tier; at most `local.first_offset`.
+    pub log_start: u64,
+}
+
+/// Releases without tiered storage refuse this version.
+const TIERED_VERSION: u32 = 2;
+
+impl From<Manifest> for TieredManifest {
+    fn from(local: Manifest) -> Self {
+        TieredManifest { local, log_start: local.first_offset }
+    }
+}
+
+impl TieredManifest {
+    /// The bytes of a slot: version 2 if the log begins before its local files, else version 1.
+    pub fn encode(&self) -> [u8; SLOT_LEN] {
+        slots::encode(self)
+    }
+
+    /// As [`Manifest::pick`].
+    ///
+    /// # Errors
+    /// As there.
+    pub fn pick(slot_a: &[u8], slot_b: &[u8]) -> Result<Option<(Self, Slot)>, ManifestError> {
         slots::pick(slot_a, slot_b)
     }
 }
 
-impl Record for Manifest {
+impl Record for TieredManifest {
     const NAME: &'static str = "manifest";
     const MAGIC: [u8; 8] = *b"CLOGMANI";
     const RESERVED: Field = at::RESERVED;
 
+    fn reserved(version: u32) -> Option<Field> {
+        match version {
+            slots::VERSION => Some(at::RESERVED),
+            TIERED_VERSION => Some(at::RESERVED_2),
+            _ => None,
+        }
+    }
+
+    fn version(&self) -> u32 {
+        if self.log_start < self.local.first_offset { TIERED_VERSION } else { slots::VERSION }
+    }
+
     fn sequence(&self) -> u64 {
-        self.sequence
+        self.local.sequence
     }
 
     fn put(&self, slot: &mut [u8; SLOT_LEN]) {
-        at::INCARNATION.put_u64(slot, self.incarnation);
-        at::FIRST_OFFSET.put_u64(slot, self.first_offset);
-        at::MARK_SEGMENT.put_u64(slot, self.mark.segment);
-        at::MARK_POSITION.put_u64(slot, self.mark.position);
-        at::MARK_NEXT_OFFSET.put_u64(slot, self.mark.next_offset);
-        at::MARK_LAST_TIMESTAMP.put_u64(slot, self.mark.last_timestamp);
-        at::ADOPTED_END.put_u64(slot, self.adopted_end);
+        let Manifest { incarnation, first_offset, adopted_end, mark, .. } = self.local;
+        at::INCARNATION.put_u64(slot, incarnation);
+        at::FIRST_OFFSET.put_u64(slot, first_offset);
+        at::MARK_SEGMENT.put_u64(slot, mark.segment);
+        at::MARK_POSITION.put_u64(slot, mark.position);
+        at::MARK_NEXT_OFFSET.put_u64(slot, mark.next_offset);
+        at::MARK_LAST_TIMESTAMP.put_u64(slot, mark.last_timestamp);
+        at::ADOPTED_END.put_u64(slot, adopted_end);
+        if self.version() == TIERED_VERSION {
+            at::LOG_START.put_u64(slot, self.log_start);
+        }
     }
 
     fn get(slot: &[u8; SLOT_LEN], sequence: u64) -> Self {
-        Manifest {
+        let local = Manifest {
             sequence,
             incarnation: at::INCARNATION.u64(slot),
             first_offset: at::FIRST_OFFSET.u64(slot),
@@ -85,6 +134,11 @@ impl Record for Manifest {
                 next_offset: at::MARK_NEXT_OFFSET.u64(slot),
                 last_timestamp: at::MARK_LAST_TIMESTAMP.u64(slot),
             },
-        }
+        };
+        let log_start = match slot_header::VERSION.u32(slot) {
+            TIERED_VERSION => at::LOG_START.u64(slot).min(local.first_offset),
+            _ => local.first_offset,
+        };
+        TieredManifest { local, log_start }
     }
 }

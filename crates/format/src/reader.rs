@@ -52,6 +52,16 @@ impl<'a> Reader<'a> {
         Ok(value)
     }
 
+    /// The next `len` bytes.
+    pub(crate) fn bytes(&mut self, len: u64, field: &'static str) -> Result<&'a [u8], FormatError> {
+        let rest = &self.bytes[self.at..];
+        let kind = FormatErrorKind::Truncated { needed: len, have: rest.len() as u64 };
+        let bytes = usize::try_from(len).ok().and_then(|len| rest.get(..len));
+        let bytes = bytes.ok_or(FormatError::new(self.at as u64, field, kind))?;
+        self.at += bytes.len();
+        Ok(bytes)
+    }
+
     /// A length byte that must be exactly `expected`.
     pub(crate) fn exact_length(
         &mut self,

@@ -11,7 +11,7 @@ use crate::{FormatError, FormatErrorKind, checksum};
 /// Bytes of one slot.
 pub const SLOT_LEN: usize = 4096;
 
-/// The format version that this build reads and writes.
+/// The format version of a record, unless it says otherwise.
 pub(crate) const VERSION: u32 = 1;
 
 /// One of a record's two places in its file.
@@ -60,7 +60,7 @@ pub enum SlotError {
     },
     /// An intact slot of a format version that this build does not know.
     #[error(
-        "the {record} has format version {found}, but this build supports version {VERSION}; \
+        "the {record} has format version {found}, which this build does not support; \
          open it with the release that wrote it or a newer one"
     )]
     UnknownVersion {
@@ -80,6 +80,16 @@ pub(crate) trait Record: Sized {
     /// Zero bytes between its last field and the slot's end.
     const RESERVED: Field;
 
+    /// The zero bytes of a slot of `version`; `None` if that version is unknown.
+    fn reserved(version: u32) -> Option<Field> {
+        (version == VERSION).then_some(Self::RESERVED)
+    }
+
+    /// The oldest version that can hold this record.
+    fn version(&self) -> u32 {
+        VERSION
+    }
+
     fn sequence(&self) -> u64;
     /// Writes the record's own fields.
     fn put(&self, slot: &mut [u8; SLOT_LEN]);
@@ -92,7 +102,7 @@ pub(crate) fn encode<R: Record>(record: &R) -> [u8; SLOT_LEN] {
     const { assert!(R::RESERVED.at <= 512, "a slot's content stands in its first sector") };
     let mut slot = [0; SLOT_LEN];
     slot[at::MAGIC.at..at::MAGIC.end()].copy_from_slice(&R::MAGIC);
-    at::VERSION.put_u32(&mut slot, VERSION);
+    at::VERSION.put_u32(&mut slot, record.version());
     at::SEQUENCE.put_u64(&mut slot, record.sequence());
     record.put(&mut slot);
     let sum = checksum::xxh3(&slot[at::CHECKSUM.end()..]);
@@ -161,12 +171,9 @@ fn read<R: Record>(bytes: &[u8]) -> Result<Read<R>, SlotError> {
         return Ok(Read::Damaged(why));
     }
     let found = at::VERSION.u32(slot);
-    if found != VERSION {
-        return Err(SlotError::UnknownVersion { record: R::NAME, found });
-    }
-    if let Err(why) =
-        check_zeros(slot, &at::RESERVED).and_then(|()| check_zeros(slot, &R::RESERVED))
-    {
+    let reserved =
+        R::reserved(found).ok_or(SlotError::UnknownVersion { record: R::NAME, found })?;
+    if let Err(why) = check_zeros(slot, &at::RESERVED).and_then(|()| check_zeros(slot, &reserved)) {
         return Ok(Read::Damaged(why));
     }
     Ok(Read::Valid(R::get(slot, at::SEQUENCE.u64(slot))))

@@ -5,4 +5,5 @@ mod batches;
 mod format_doc;
 mod journal;
 mod records;
+mod tier;
 mod wire;

@@ -187,7 +187,7 @@ fn one_record_is_not_the_other() {
 #[test]
 fn an_unknown_version_is_refused_whatever_the_other_slot_says() {
     let (old, new) = (manifest(8).encode(), manifest(9).encode());
-    for version in [0, 2, 77, u32::MAX] {
+    for version in [0, 3, 77, u32::MAX] {
         let unknown = with_version(new, version);
         for (a, b) in [(&old, &unknown), (&unknown, &old), (&unknown, &ZEROS), (&unknown, &unknown)]
         {

@@ -34,6 +34,8 @@ pub enum IoOp {
     Rename,
     /// Removing a file.
     Remove,
+    /// Reading from an object store.
+    Fetch,
 }
 
 impl IoOp {
@@ -53,6 +55,7 @@ impl IoOp {
             IoOp::SyncDir => "sync directory",
             IoOp::Rename => "rename",
             IoOp::Remove => "remove",
+            IoOp::Fetch => "fetch",
         }
     }
 }
@@ -99,6 +102,7 @@ impl IoError {
     /// What the operator should do about it, as an imperative phrase chosen by the system's error code.
     pub fn remedy(&self) -> &'static str {
         match self.source.kind() {
+            _ if self.op == IoOp::Fetch => "check the object store",
             _ if self.is_out_of_files() => "raise the limit of open files (RLIMIT_NOFILE)",
             _ if self.is_full() => "free space",
             io::ErrorKind::PermissionDenied | io::ErrorKind::ReadOnlyFilesystem => {

@@ -10,7 +10,8 @@
 //! | [`Clock`] | wall time in microseconds, sleeping |
 //! | [`Spawn`] | tasks on this thread |
 //!
-//! Both implementations pass the same conformance suite ([`contract`]).
+//! Both implementations pass the same conformance suite ([`contract`]). Tiered storage adds
+//! [`store::ObjectStore`].
 //!
 //! Futures of these traits are local to their thread. Unless a method says otherwise, dropping a
 //! future does not undo the operation: a write that was started may still land.
@@ -21,6 +22,7 @@ mod disk;
 mod error;
 mod platform;
 pub mod sim;
+pub mod store;
 pub mod task;
 
 pub use aligned::{AlignedBuf, AlignedBytes, BufPool};

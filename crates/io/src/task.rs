@@ -47,6 +47,25 @@ impl<F: Future, G: FnOnce(F::Output)> Future for Then<F, G> {
     }
 }
 
+/// Runs `tasks` concurrently and returns their results in order. Every wake polls all that remain.
+pub async fn join_all<F: Future>(tasks: impl IntoIterator<Item = F>) -> Vec<F::Output> {
+    let mut tasks: Vec<_> = tasks.into_iter().map(|task| (Box::pin(task), None)).collect();
+    std::future::poll_fn(|cx| {
+        for (task, result) in tasks.iter_mut().filter(|(_, result)| result.is_none()) {
+            if let Poll::Ready(output) = task.as_mut().poll(cx) {
+                *result = Some(output);
+            }
+        }
+        if tasks.iter().all(|(_, result)| result.is_some()) {
+            Poll::Ready(())
+        } else {
+            Poll::Pending
+        }
+    })
+    .await;
+    tasks.into_iter().filter_map(|(_, result)| result).collect()
+}
+
 /// What a panic left: a text in most cases.
 pub type Panic = Box<dyn Any + Send>;
 

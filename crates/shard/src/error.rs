@@ -122,7 +122,7 @@ impl From<Unavailable> for AppendError {
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum PollError {
-    /// A mailbox or the limit of polls in flight is full.
+    /// A mailbox or the limit of polls in flight is full, or the poll may not wait for the object store.
     #[error("{}", Unavailable::Busy)]
     Busy,
     /// The shard has no such partition.

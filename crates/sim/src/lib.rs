@@ -14,6 +14,7 @@
 //! | what must have been reached, or the runs prove little | `probes` |
 //! | what a failure shows | `history` |
 //! | a second scenario, for the replication primitives | `replica` |
+//! | a third, for tiered storage | `tier` |
 //! | many seeds at a time | `campaign`, and the program `corelog-sim` |
 //!
 //! ```
@@ -40,6 +41,7 @@ mod purge;
 mod replica;
 mod run;
 mod stored;
+mod tier;
 mod world;
 
 pub use campaign::{Campaign, Outcome};

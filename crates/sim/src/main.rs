@@ -19,6 +19,9 @@ struct Args {
     /// Test ordinary partitions with a journal per shard.
     #[arg(long, conflicts_with = "replica")]
     journal: bool,
+    /// Test tiered storage, with a faulty object store.
+    #[arg(long, conflicts_with_all = ["replica", "journal"])]
+    tier: bool,
     /// Run only this seed.
     #[arg(long, conflicts_with_all = ["from", "count", "minutes"])]
     seed: Option<u64>,
@@ -60,6 +63,7 @@ fn main() -> ExitCode {
     let scenario = match (args.replica, args.journal) {
         (true, _) => Scenario::Replica,
         (_, true) => Scenario::Journal,
+        _ if args.tier => Scenario::Tier,
         _ => Scenario::Storage,
     };
     let Outcome { seeds, probes, failure } = campaign.run_scenario(scenario);

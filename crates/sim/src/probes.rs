@@ -8,13 +8,14 @@ use crate::Scenario;
 
 macro_rules! probes {
     ($($name:ident: $what:literal,)* ; $($replica:ident: $state:literal,)*
-     ; $($journal:ident: $reached:literal,)*) => {
+     ; $($journal:ident: $reached:literal,)* ; $($tier:ident: $met:literal,)*) => {
         /// A state worth reaching.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
         pub enum Probe {
             $(#[doc = $what] $name,)*
             $(#[doc = $state] $replica,)*
             $(#[doc = $reached] $journal,)*
+            $(#[doc = $met] $tier,)*
         }
 
         impl Probe {
@@ -24,12 +25,15 @@ macro_rules! probes {
             pub const REPLICA: &[Probe] = &[$(Probe::$replica,)*];
             /// Those that only [`Scenario::Journal`] reaches.
             pub const JOURNAL: &[Probe] = &[$(Probe::$journal,)*];
+            /// All those of [`Scenario::Tier`].
+            pub const TIER: &[Probe] = &[$(Probe::$tier,)*];
 
             fn what(self) -> &'static str {
                 match self {
                     $(Probe::$name => $what,)*
                     $(Probe::$replica => $state,)*
                     $(Probe::$journal => $reached,)*
+                    $(Probe::$tier => $met,)*
                 }
             }
         }
@@ -135,6 +139,19 @@ probes! {
     CrashInJournalWrite: "a crash occurred with a journal write in flight",
     CrashInJournalSync: "a crash occurred with a journal sync in flight",
     CrashInReplacement: "a crash occurred while the journals were being replaced",
+    ;
+    RemoteRead: "a poll was served from the bucket",
+    RemoteTimePoll: "a poll by timestamp began in the bucket",
+    RemoteReadFailed: "a poll of evicted messages failed with an I/O error",
+    RemoteTrimmed: "a trim dropped evicted segments",
+    ObjectsDeleted: "garbage was deleted from the bucket",
+    CopyOutdated: "a crash left evicted segments that the local copy does not list",
+    CrashInUpload: "a crash left objects that no manifest lists",
+    CrashInEviction: "a crash left files below the local start",
+    CrashInRestore: "a crash interrupted a restore",
+    Restored: "a node was restored from the bucket",
+    OffsetsReused: "a restore ended before the former owner's log",
+    FencedRunning: "a running owner was fenced by a restore",
 }
 
 /// How often each was reached.
@@ -154,6 +171,7 @@ impl Probes {
             Scenario::Storage => Probe::ALL,
             Scenario::Replica => Probe::REPLICA,
             Scenario::Journal => Probe::JOURNAL,
+            Scenario::Tier => Probe::TIER,
         }
     }
 

@@ -47,6 +47,8 @@ pub enum Scenario {
     Replica,
     /// As `Storage`, with journals that lap, fill, fail and rot, and change between lives.
     Journal,
+    /// A partition with a faulty object store, and restores from it.
+    Tier,
 }
 
 impl Scenario {
@@ -67,6 +69,7 @@ impl Scenario {
             match self {
                 Scenario::Storage | Scenario::Journal => run_here(self, seed, events),
                 Scenario::Replica => replica::run(seed, events),
+                Scenario::Tier => crate::tier::run(seed, events),
             }
         };
         thread::spawn(apart).join().unwrap_or_else(|panic| resume_unwind(panic))
@@ -110,6 +113,7 @@ impl fmt::Display for Failure {
             Scenario::Storage => "",
             Scenario::Replica => " --replica",
             Scenario::Journal => " --journal",
+            Scenario::Tier => " --tier",
         };
         write!(f, "replay: cargo run --release -p corelog-sim --{flag} --seed {seed}")
     }

@@ -37,6 +37,12 @@ pub enum Canary {
     UnsyncedDrain,
     /// Replay leaves out a partition's last batch.
     SkippedReplay,
+    /// A segment is evicted before it is published.
+    EarlyEviction,
+    /// An owner overwrites the manifest of a later generation.
+    IgnoredGeneration,
+    /// A segment that one read shows as damaged is uploaded without a second read.
+    TrustedRead,
 }
 
 #[cfg(feature = "canary")]

@@ -187,6 +187,8 @@ pub enum PollError {
     Io(IoError),
     /// What the consumer has stored could not be read when the partition was opened.
     Offsets(Arc<IoError>),
+    /// The messages are on their way from the object store, and the poll may not wait for them.
+    Fetching,
     /// The partition is closed.
     Closed,
 }
@@ -222,6 +224,9 @@ impl fmt::Display for PollError {
                 "cannot read the consumer's offset; {} and poll again: {error}",
                 error.remedy()
             ),
+            PollError::Fetching => {
+                f.write_str("the messages are being fetched from the object store; poll again")
+            }
             PollError::Closed => f.write_str("the partition is closed; open it again to poll"),
         }
     }
@@ -233,7 +238,7 @@ impl std::error::Error for PollError {
             PollError::Corrupt { why, .. } => Some(why),
             PollError::Unreadable { error, .. } | PollError::Io(error) => Some(error),
             PollError::Offsets(error) => Some(error.as_ref()),
-            PollError::Closed => None,
+            PollError::Fetching | PollError::Closed => None,
         }
     }
 }
@@ -416,6 +421,9 @@ pub enum LogError {
     /// A backup is copying the partition.
     #[error("a backup is copying the partition; retry when it has finished")]
     BackupRunning,
+    /// The partition uses tiered storage.
+    #[error("a partition with tiered storage cannot be reset; purge its topic instead")]
+    Tiered,
     /// The partition is poisoned or closed, or its consumer offsets are unreadable.
     #[error("{0}")]
     Unusable(#[from] AppendError),

@@ -11,6 +11,7 @@
 //! | `appender` | the write state machine; performs no I/O |
 //! | `journal` | the shard's journal for small batches, and the backlogs |
 //! | `resources` | what a shard's partitions share: cache, open files, read and write budgets |
+//! | `tier` | the object store: ownership, uploads, and the cache of remote reads |
 //! | `segment` | segment files and their indexes |
 //!
 //! Nothing here knows another core, a thread or a runtime: disk, clock and tasks come through the
@@ -37,6 +38,8 @@ mod resources;
 mod segment;
 mod signal;
 mod stats;
+mod tier;
+mod tier_error;
 mod watermarks;
 
 pub use batch::{Ack, AdmittedBatch, Answer, Appended, Scratch};
@@ -59,4 +62,6 @@ pub use recover::manifest::MANIFEST_FILE;
 pub use recover::{OpenDamage, OpenReport};
 pub use resources::Shared;
 pub use stats::{Counts, PartitionStats};
+pub use tier::{Bucket, Ownership, TierConfig, TierStats, claim_partition, take_over};
+pub use tier_error::TierError;
 pub use watermarks::Watermarks;

@@ -5,6 +5,7 @@ use corelog_io::IoError;
 use crate::consumer_key::ConsumerKey;
 use crate::error::Fault;
 use crate::policy::RetentionHold;
+use crate::tier_error::TierError;
 
 /// News of a partition.
 #[derive(Debug)]
@@ -59,6 +60,22 @@ pub enum Notice<'a> {
     TimestampsAhead {
         /// The difference, in microseconds.
         by_us: u64,
+    },
+    /// An upload, a write of the remote manifest, an eviction or a deletion failed. It is retried.
+    TierFailed(&'a TierError),
+    /// A damaged segment was uploaded as it is.
+    UploadedDamaged {
+        /// Its first offset.
+        segment: u64,
+    },
+    /// The bucket's manifest is missing or damaged, and is replaced from local knowledge.
+    RemoteManifestReplaced,
+    /// The local files of published segments were removed.
+    Evicted {
+        /// The first offset with local files now.
+        local_start: u64,
+        /// How many.
+        segments: usize,
     },
     /// Segments were dropped at the front of the log.
     Dropped {

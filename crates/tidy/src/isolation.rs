@@ -12,6 +12,7 @@ const FILE_LENGTH_READERS: &[&str] = &[
     "partition/sealed.rs",   // the size of a sealed segment, for retention
     "segment/create.rs",     // an existing file may be reused for a new segment if it is empty
     "segment/index/load.rs", // bounds the read of an index, which is only a hint
+    "tier/copy.rs",          // bounds the read of a record that has its own checksum
 ];
 
 /// Calls that the simulator cannot intercept, as token patterns.

@@ -14,6 +14,7 @@ pub(crate) const CRATES: &[(&str, &[&str])] = &[
         "crates/storage/src/",
         &[
             "segment",
+            "tier",
             "resources",
             "journal",
             "appender",
@@ -46,6 +47,7 @@ pub(crate) const CRATES: &[(&str, &[&str])] = &[
             "replication",
             "stats",
             "streams",
+            "tier",
             "metrics",
         ],
     ),

@@ -36,6 +36,13 @@ impl Settings {
                 "journal_bytes = {bytes} is not allowed: choose a size from 256KiB to 4GiB"
             ));
         }
+        if let Some(bytes) =
+            config.tier.cache_bytes.filter(|size| !(1 << 20..=1 << 40).contains(size))
+        {
+            return Err(format!(
+                "tier_cache_bytes = {bytes} is not allowed: choose a size from 1MiB to 1TiB"
+            ));
+        }
         if let (Some(cpus), Ok(set)) = (&config.cpus, sched_getaffinity(None)) {
             let usable: Vec<_> = (0..CpuSet::MAX_CPU).filter(|cpu| set.is_set(*cpu)).collect();
             if !cpus.iter().any(|cpu| usable.contains(cpu)) {
@@ -45,6 +52,7 @@ impl Settings {
         // A backup serves nobody, and its user may have no access to the key.
         if self.backup.is_none() {
             config.certificate().map_err(|error| error.to_string())?;
+            config.tier.open().map_err(|error| format!("tier: {error}"))?;
         }
         let listen = config.listen;
         if let Some(metrics) = config.metrics

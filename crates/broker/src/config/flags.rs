@@ -26,12 +26,14 @@ const EXAMPLE: &str = "\
 Example: CORELOG_ROOT_PASSWORD=iggy corelog-broker --data /var/lib/corelog
 TLS:     corelog-broker --data DIR --listen 0.0.0.0:8090 --tls-cert cert.pem --tls-key key.pem
 Backup:  corelog-broker --data /var/lib/corelog --backup /srv/backups/monday
+Tiering: AWS_ACCESS_KEY_ID=... AWS_SECRET_ACCESS_KEY=... corelog-broker --data DIR \\
+         --tier 's3://BUCKET/PREFIX?region=NAME'  (or ?endpoint=http://HOST:PORT)
 
 SIGTERM or SIGINT starts a graceful shutdown. A second signal stops waiting for connections.
 SIGHUP reloads the TLS certificate and key.
 
-Exit status: 0 on success; 1 if a limit is out of range, or startup, shutdown or a backup failed;
-2 for unknown or malformed options.";
+Exit status: 0 on success; 1 if a limit is out of range, or startup, shutdown, a backup or a restore
+failed; 2 for unknown or malformed options.";
 
 /// What stands on the command line.
 pub(super) struct Flags {
@@ -62,6 +64,10 @@ impl Flags {
 
     pub(super) fn backup(&self) -> Option<&PathBuf> {
         self.matches.get_one::<PathBuf>("backup")
+    }
+
+    pub(super) fn restore(&self) -> bool {
+        self.matches.get_flag("restore")
     }
 
     pub(super) fn print(&self) -> bool {
@@ -109,6 +115,14 @@ fn command() -> Command {
             "Write a consistent copy of the data directory to this new or empty directory, then \
              exit. A running broker keeps serving. To restore, start a broker on the copy",
         );
+    let restore = Arg::new("restore")
+        .long("restore")
+        .action(ArgAction::SetTrue)
+        .conflicts_with_all(["rebuild-catalog", "backup"])
+        .help(
+            "Rebuild a lost node from --tier into a new or empty data directory, print where each \
+             log ends, then exit. The former node can no longer write to the bucket",
+        );
     debug_assert!(LONG_ABOUT.contains(PASSWORD_VARIABLE));
     Command::new("corelog-broker")
         .version(env!("CARGO_PKG_VERSION"))
@@ -122,6 +136,7 @@ fn command() -> Command {
         .arg(print)
         .arg(rebuild)
         .arg(backup)
+        .arg(restore)
         .args(options)
 }
 

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use bytesize::ByteSize;
 use corelog::machine::{DirectIo, Runtime};
+use corelog_tier::Location;
 
 /// A value of one kind.
 pub(super) trait Kind: Sized {
@@ -46,6 +47,16 @@ impl Kind for PathBuf {
 
     fn show(&self) -> Option<String> {
         quoted(self.display())
+    }
+}
+
+impl Kind for Location {
+    fn parse(text: &str) -> Result<Location, String> {
+        text.parse().map_err(|error: corelog_tier::OpenError| error.to_string())
+    }
+
+    fn show(&self) -> Option<String> {
+        quoted(self)
     }
 }
 

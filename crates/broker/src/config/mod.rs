@@ -49,6 +49,8 @@ pub struct Settings {
     pub rebuild: Option<corelog::TopicConfig>,
     /// Back up the data directory to this path instead of serving.
     pub backup: Option<PathBuf>,
+    /// Restore the data directory from the bucket instead of serving.
+    pub restore: bool,
 }
 
 /// Where the value of an option is from. The last one that has any holds.

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use corelog::machine::{DirectIo, Runtime};
+use corelog_tier::Location;
 
 use super::Settings;
 use super::kinds::{Kind, Open, Size, Word};
@@ -61,6 +62,7 @@ pub(super) fn defaults() -> Settings {
         print: false,
         rebuild: None,
         backup: None,
+        restore: false,
     }
 }
 
@@ -143,6 +145,16 @@ pub(super) const OPTIONS: &[Opt] = &[
         "Journal size per shard, 256KiB to 4GiB, on disk and in memory; up to 256MiB by default"),
     option!("open_lazily", "BOOL" or "auto", Option<bool>, broker.open_lazily,
         "Serve at once and open partitions on first use; by default only with the journal"),
+    option!("tier", "URL" or "off", Option<Location>, broker.tier.location,
+        "Upload sealed segments to s3://BUCKET/PREFIX or to a directory, and free the disk"),
+    option!("tier_local_bytes", "SIZE", in Size, broker.tier.local_bytes,
+        "Sealed bytes that each partition keeps on disk once they are uploaded"),
+    option!("tier_local_age", "TIME" or "off", Option<Duration>, broker.tier.local_age,
+        "Also remove an uploaded segment from the disk at this age"),
+    option!("tier_seal_after", "TIME" or "off", Option<Duration>, broker.tier.seal_after,
+        "Seal and upload a segment at this age even if it is not full"),
+    option!("tier_cache_bytes", "SIZE" or "auto", in Size, broker.tier.cache_bytes,
+        "Memory for reads from the object store, per shard; up to 128MiB by default"),
     option!("skip_damage", "BOOL", bool, broker.skip_damage,
         "Let polls skip corrupt messages instead of failing until the partition is repaired"),
     option!("retention_ignores_consumers", "BOOL", bool, broker.retention_ignores_consumers,

@@ -19,6 +19,7 @@ pub fn read(
 ) -> Result<Settings, ConfigError> {
     let flags = Flags::parse(args)?;
     let mut settings = Settings { print: flags.print(), rebuild: flags.rebuild(), ..defaults() };
+    settings.restore = flags.restore();
     let expand = |name: &str, text: &OsStr| {
         let expanded = path::expand(text, variable("HOME"));
         expanded.map_err(|why| ConfigError::Value { name: name.to_owned(), why })
@@ -70,7 +71,7 @@ fn set(
 ) -> Result<(), String> {
     let invalid = || "the value is not valid UTF-8".to_owned();
     match option.value {
-        "DIR" | "FILE" => {
+        "DIR" | "FILE" | "URL" => {
             (option.set)(settings, path::expand(text, home)?.to_str().ok_or_else(invalid)?)
         }
         _ => (option.set)(settings, text.to_str().ok_or_else(invalid)?.trim()),
@@ -100,7 +101,10 @@ impl Settings {
             let from = from(option, *source);
             // Printed as a value, the default would switch growth off in a saved file.
             let grows = option.key == "engine_cache_bytes" && self.broker.grow_cache;
-            let written = match (option.show)(self).filter(|_| !grows) {
+            let value = (option.show)(self).filter(|_| !grows);
+            // Unset, it would be read back as its default.
+            let off = || (option.key == "tier_seal_after").then(|| "\"off\"".to_owned());
+            let written = match value.or_else(off) {
                 Some(value) => writeln!(out, "{} = {value} # {from}", option.key),
                 None => writeln!(out, "# {} is not set. {}", option.key, option.help),
             };

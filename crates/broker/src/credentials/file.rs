@@ -15,7 +15,7 @@ use crate::private_file;
 use crate::root::RootPassword;
 
 /// In the data directory.
-const NAME: &str = "root-password";
+pub(crate) const NAME: &str = "root-password";
 
 /// The hash of the root user's password cannot be read or stored.
 #[derive(Debug, thiserror::Error)]

@@ -9,7 +9,7 @@ use std::collections::HashSet;
 use std::io;
 use std::net::IpAddr;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -18,6 +18,7 @@ use aws_lc_rs::hmac;
 use super::failures::Failures;
 use super::hash::Hasher;
 use crate::root::random;
+use crate::sync::lock;
 
 /// Verified passwords are forgotten this often. Each took a hash, which bounds their number.
 const REMEMBERED_FOR: Duration = Duration::from_secs(60);
@@ -156,10 +157,6 @@ impl Checker {
 
 fn heard(failures: &Mutex<Failures>, from: IpAddr) -> Result<(), NotHeard> {
     lock(failures).hears(from, Instant::now()).then_some(()).ok_or(NotHeard::Failures)
-}
-
-fn lock(failures: &Mutex<Failures>) -> MutexGuard<'_, Failures> {
-    failures.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

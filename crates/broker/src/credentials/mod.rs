@@ -12,6 +12,7 @@ mod file;
 mod gate;
 mod hash;
 
+pub(crate) use file::NAME as FILE_NAME;
 pub use file::PasswordFileError;
 pub(crate) use file::{settle, store_root_password};
 pub(crate) use gate::{Gate, NotHeard};

@@ -83,6 +83,9 @@ impl Health {
         if stats.io.iter().any(|io| io.hanging > 0) {
             reasons.push("a disk operation is stalled".to_owned());
         }
+        if stats.tier.is_some_and(|tier| tier.is_fenced) {
+            reasons.push("another data directory owns the bucket; nothing is uploaded".to_owned());
+        }
         let failed = stats.shards.iter().flat_map(|shard| &shard.failed).map(ToString::to_string);
         let poisoned = partitions().filter(|(_, partition)| partition.poisoned);
         let poisoned = poisoned.map(|(id, _)| match self.journal_loss.affects(*id) {

@@ -45,6 +45,7 @@ pub(crate) struct Events {
     member_silent: Pace,
     append_refused: Pace,
     poll_failed: Pace,
+    poll_timed_out: Pace,
     password_changed: Pace,
     scrape_failed: Pace,
     change_failed: Pace,
@@ -171,6 +172,10 @@ impl Events {
 
     pub(crate) fn poll_failed(&self, partition: PartitionId, error: &dyn Display) {
         tell!(self, poll_failed, WARN, { %partition, error = %error, }, "poll failed");
+    }
+
+    pub(crate) fn poll_timed_out(&self, peer: SocketAddr) {
+        tell!(self, poll_timed_out, WARN, { %peer, }, "a poll timed out waiting for the object store");
     }
 
     pub(crate) fn change_failed(&self, error: &dyn Display) {

@@ -25,7 +25,13 @@ pub(super) fn subscriber(
         LogLevel::Trace => LevelFilter::TRACE,
     };
     // Spans of dependencies are never printed, so they are not recorded either.
-    let filter = filter_fn(move |metadata| !metadata.is_span() && *metadata.level() <= level);
+    // The object store's client may log requests and replies, which hold keys.
+    let is_client = |target: &str| {
+        ["object_store", "hyper", "h2", "reqwest"].iter().any(|of| target.starts_with(of))
+    };
+    let filter = filter_fn(move |metadata| {
+        !metadata.is_span() && *metadata.level() <= level && !is_client(metadata.target())
+    });
     let lines = Lines { format, writer };
     tracing_subscriber::registry().with(lines).with(filter.with_max_level_hint(level))
 }

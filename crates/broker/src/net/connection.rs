@@ -3,6 +3,7 @@
 use std::io;
 use std::net::SocketAddr;
 use std::rc::Rc;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
@@ -13,10 +14,15 @@ use crate::serve::{self, Here};
 use crate::session::Session;
 use crate::wire::answer::Answer;
 use crate::wire::frame::{FrameError, HEADER_LEN, Request, eviction, frame_len, reply};
+use crate::wire::status::Status;
 
 /// Requests that are served in one go where a client has sent many. Nothing of them may ever wait,
 /// and other connections want their turn.
 const IN_ONE_GO: u32 = 16;
+
+/// How long a poll waits for the object store, and its longest pause between two attempts.
+const FETCH_TIMEOUT: Duration = Duration::from_secs(10);
+const FETCH_PAUSE_MAX: Duration = Duration::from_millis(250);
 
 /// Why a connection ended that its client did not end.
 #[derive(Debug, thiserror::Error)]
@@ -166,16 +172,28 @@ async fn answer(
     request: &Request,
     body: Bytes,
 ) -> (Answer, Option<Room>) {
-    let room = match request.is_poll() {
-        true => Some(here.replies.promise(here.poll_bytes).await),
-        false => None,
-    };
-    let answer = serve::answer(here, session, request, body).await;
-    let room = room.map(|mut room| {
-        room.settle(answer.views_len());
-        room
-    });
-    (answer, room)
+    if !request.is_poll() {
+        return (serve::answer(here, session, request, body).await, None);
+    }
+    let mut began = None;
+    loop {
+        let mut room = here.replies.promise(here.poll_bytes).await;
+        let answer = serve::answer(here, session, request, body.clone()).await;
+        let is_busy =
+            matches!(answer, Answer::Reply { status, .. } if status == Status::NOT_ACCEPTED.0);
+        if !(is_busy && here.shared.is_tiered) || here.shared.is_stopping() {
+            room.settle(answer.views_len());
+            return (answer, Some(room));
+        }
+        // Polls that wait for the store must leave the memory to the others.
+        drop(room);
+        let waited = began.get_or_insert_with(Instant::now).elapsed();
+        if waited >= FETCH_TIMEOUT {
+            here.shared.events.poll_timed_out(session.peer);
+            return (Answer::refused(Status::CANNOT_READ), None);
+        }
+        here.shard.sleep((waited / 8).clamp(Duration::from_millis(1), FETCH_PAUSE_MAX)).await;
+    }
 }
 
 /// An answer as it goes to the wire.

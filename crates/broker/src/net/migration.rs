@@ -12,13 +12,14 @@
 use std::collections::HashMap;
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use corelog::PartitionId;
 use rustix::event::{EventfdFlags, eventfd};
 
 use crate::net::socket::Detached;
 use crate::session::Session;
+use crate::sync::lock;
 
 /// Requests in a row that move a connection. Enough that a move, a few system calls, pays.
 const RUN: u32 = 64;
@@ -140,10 +141,6 @@ impl AsFd for Arrivals {
 }
 
 /// Held for one entry's coming or going, never across an await.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

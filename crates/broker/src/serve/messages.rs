@@ -178,7 +178,10 @@ async fn nothing(here: &Here, partition: PartitionId) -> Answered {
 }
 
 fn failed(here: &Here, partition: PartitionId, error: &PollError) -> Answered {
-    here.shared.events.poll_failed(partition, error);
+    // The connection repeats a poll that waits for the object store.
+    if !(here.shared.is_tiered && matches!(error, PollError::Busy)) {
+        here.shared.events.poll_failed(partition, error);
+    }
     Err(Failure::Refused(status::of_poll(error)))
 }
 

@@ -14,7 +14,7 @@ use super::table::Table;
 use super::user::User;
 use crate::root::ROOT_ID;
 
-pub(super) const NAME: &str = "users";
+pub(crate) const NAME: &str = "users";
 const MAGIC: &str = "corelog-users";
 const VERSION: u32 = 1;
 /// Every change rewrites the file, and all of it is kept in memory.

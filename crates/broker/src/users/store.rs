@@ -5,7 +5,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{SyncSender, sync_channel};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::thread;
 
 use arc_swap::ArcSwap;
@@ -15,6 +15,7 @@ use super::principal::Principal;
 use super::table::{Change, Edit, Refusal, Table};
 use super::user::User;
 use crate::root::ROOT_ID;
+use crate::sync::lock;
 use crate::{credentials, private_file};
 
 /// Changes that wait to be stored; more are refused for now.
@@ -133,8 +134,4 @@ impl Published {
         self.generation.fetch_add(1, Ordering::Release);
         Ok(user)
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -28,6 +28,7 @@ mod replay;
 mod running;
 mod shapes;
 mod stopping;
+mod tier;
 mod tls;
 mod tokens;
 mod users;

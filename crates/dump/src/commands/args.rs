@@ -3,6 +3,7 @@
 use clap::{Parser, Subcommand};
 
 use crate::commands::about::args::{CompletionsArgs, ManArgs, SchemaArgs};
+use crate::commands::bucket::args::BucketArgs;
 use crate::commands::decode::args::DecodeArgs;
 use crate::commands::diff::args::DiffArgs;
 use crate::commands::extract::args::ExtractArgs;
@@ -56,6 +57,7 @@ pub(crate) enum Command {
     Extract(ExtractArgs),
     Verify(VerifyArgs),
     Journal(JournalArgs),
+    Bucket(BucketArgs),
     Index(IndexArgs),
     Repair(RepairArgs),
     Decode(DecodeArgs),

@@ -4,6 +4,8 @@ use std::path::PathBuf;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use crate::commands::args::{Args, Command};
+use crate::commands::bucket;
+use crate::commands::bucket::args::BucketArgs;
 use crate::commands::decode;
 use crate::commands::decode::args::{DecodeArgs, WireType};
 use crate::commands::diff;
@@ -56,6 +58,7 @@ enum Task {
     Extract { found: Found, selection: Selection, target: extract::Target },
     HexRecord { path: PathBuf, at: u64, look: Look },
     Journal(JournalArgs),
+    Bucket(BucketArgs),
     Upkeep(Upkeep),
     DecodeOne { wire_type: WireType, hex: String },
     DecodeLines { wire_type: WireType },
@@ -104,6 +107,7 @@ impl Job {
             Command::Extract(extract) => extract_task(extract),
             Command::Verify(args) => Task::Upkeep(Upkeep::verify(args)),
             Command::Journal(args) => Task::Journal(args),
+            Command::Bucket(args) => Task::Bucket(args),
             Command::Index(args) => Task::Upkeep(Upkeep::index(args.command)),
             Command::Repair(args) => Task::Upkeep(Upkeep::repair(&args)),
             Command::Schema(args) => Task::Upkeep(Upkeep::Schema(args.output)),
@@ -168,6 +172,7 @@ impl Job {
             }
             Task::HexRecord { path, at, look } => hex::record(session, &path, at, look),
             Task::Journal(args) => journal::run(session, &args),
+            Task::Bucket(args) => bucket::run(session, &args),
             Task::Upkeep(upkeep) => upkeep.run(session),
             Task::DecodeOne { wire_type, hex } => decode::one(session, wire_type, hex),
             Task::DecodeLines { wire_type } => decode::lines(session, wire_type),

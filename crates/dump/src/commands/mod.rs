@@ -5,6 +5,7 @@
 
 pub(crate) mod about;
 pub(crate) mod args;
+pub(crate) mod bucket;
 pub(crate) mod decode;
 pub(crate) mod diff;
 pub(crate) mod extract;

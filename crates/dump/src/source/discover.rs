@@ -103,8 +103,10 @@ const LEVELS: [&str; 3] = ["streams", "topics", "partitions"];
 
 /// Files beside the segments of a partition that are known, so that nobody is told about them.
 /// `quarantine` holds what recovery put aside: copies, and no part of the log.
-const KNOWN_IN_PARTITION: [&str; 9] = [
+const KNOWN_IN_PARTITION: [&str; 11] = [
     "manifest",
+    "tier-manifest",
+    "tier-manifest.tmp",
     "segment.tmp",
     "consumer_offsets",
     "consumer_offsets.tmp",

@@ -2,6 +2,7 @@
 
 mod about;
 mod backup;
+mod bucket;
 mod damage;
 mod data_dir;
 mod decode;

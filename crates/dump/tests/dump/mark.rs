@@ -196,12 +196,12 @@ fn a_manifest_of_a_newer_version_is_an_error() {
     let (scratch, path) = torn_with_mark(|s| s.bytes.len());
     let mut slot = std::fs::read(scratch.path().join("p/manifest")).expect("read");
     // Version u32 at 16; the checksum u64 at 8 is over what follows it.
-    slot[16] = 2;
+    slot[16] = 3;
     let sum = corelog_format::checksum::xxh3(&slot[16..4096]);
     slot[8..16].copy_from_slice(&sum.to_le_bytes());
     std::fs::write(scratch.path().join("p/manifest"), slot).expect("written");
     let ran = dump(["verify", path.to_str().expect("UTF-8")]).expect(2);
-    assert!(ran.err.contains("manifest") && ran.err.contains("version 2"), "{ran:?}");
+    assert!(ran.err.contains("manifest") && ran.err.contains("version 3"), "{ran:?}");
 }
 
 #[test]

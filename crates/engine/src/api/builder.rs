@@ -5,14 +5,15 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use corelog_format::tier::OWNER_FILE;
 use corelog_format::{JOURNAL_BYTES_MAX, JOURNAL_BYTES_MIN};
 use corelog_shard::{ControlError, PartitionId, ShardThread, Shards};
-use corelog_storage::{OnGap, OpenReport};
+use corelog_storage::{OnGap, OpenReport, Ownership};
 
 use crate::api::context::ShardContext;
 use crate::api::control::Control;
 use crate::api::engine::Engine;
-use crate::api::shard_main;
+use crate::api::shard_main::{self, Role};
 use crate::catalog::{CatalogKeeper, now_us, refuse_if_lost};
 use crate::data_dir::DataDir;
 use crate::data_dir::clock_record;
@@ -24,6 +25,9 @@ use crate::lifecycle::journals::{JournalSettings, Journals};
 use crate::lifecycle::opening::{Opened, Rules};
 use crate::lifecycle::progress::{Listener, Meter, OpenProgress};
 use crate::lifecycle::reconcile::{Startup, Works};
+use crate::lifecycle::tier::keeper::Keeper;
+use crate::lifecycle::tier::restore;
+use crate::lifecycle::tier::settings::Tier;
 use crate::limits::{FOREVER, InvalidLimit, Limits};
 use crate::machine::Resources;
 use crate::observe::{Events, Panics, ScaledDefaults, is_clean, ticks};
@@ -58,6 +62,7 @@ pub struct EngineBuilder {
     journal: bool,
     journal_bytes: Option<usize>,
     journal_above: Option<usize>,
+    tier: Option<Tier>,
     rules: Rules,
 }
 
@@ -116,6 +121,7 @@ impl EngineBuilder {
             journal: false,
             journal_bytes: None,
             journal_above: None,
+            tier: None,
             rules: Rules::default(),
         }
     }
@@ -266,6 +272,14 @@ impl EngineBuilder {
         self
     }
 
+    /// Uploads sealed segments to an object store, evicts them from the disk and reads them back: see
+    /// [`tier`](crate::tier). Opening does not wait for the store. It cannot be combined with
+    /// [`EngineBuilder::replica`]. Without it, polls of messages that were evicted earlier fail.
+    pub fn tier(mut self, tier: Tier) -> Self {
+        self.tier = Some(tier);
+        self
+    }
+
     /// What polls do at offsets that cannot be served. Default: [`OnGap::Fail`].
     pub fn on_gap(mut self, on_gap: OnGap) -> Self {
         self.rules.policy.on_gap = on_gap;
@@ -314,8 +328,10 @@ impl EngineBuilder {
         let resources = self.resources.unwrap_or_else(Resources::detect);
         let (count, is_reduced) = self.count(&resources)?;
         let journal = self.journal_settings(&resources, count)?;
+        let (role, ownership) = self.role(&resources, count)?;
         let dir = DataDir::create(&self.path).map_err(OpenError::Directory)?;
         refuse_incomplete(&dir)?;
+        restore::refuse_incomplete(&dir)?;
         let lock = DirLock::take(&dir)?;
 
         let events = Events::new(dir.root(), self.slow_io);
@@ -329,7 +345,7 @@ impl EngineBuilder {
         let (shards, seats) = Shards::timed(count, &self.limits.shard(), ticks);
         let doors: Arc<[Door<ShardContext>]> = (0..count).map(|_| Door::default()).collect();
         let panics = Arc::new(Panics::default());
-        let main = shard_main::main(seats, Arc::clone(&doors), &self.limits, self.replica, &panics);
+        let main = shard_main::main(seats, Arc::clone(&doors), &self.limits, role, &panics);
         let options = self.options(&dir, floor_us, &shards, &doors, &panics, &events);
         let runtime = ShardThreads::start(options, main)?;
         let facts = runtime.facts().clone();
@@ -365,7 +381,19 @@ impl EngineBuilder {
             shards: facts.shards.iter().map(|shard| (shard.place.cpu(), shard.pages)).collect(),
             ..summary(opened, deferred)
         };
+        if self.tier.is_none() && works.dir().root().join(OWNER_FILE).exists() {
+            events.tier_not_configured();
+        }
+        let keep = |tier| {
+            let catalog = (catalog.jobs(), Arc::clone(&catalog.changes));
+            Keeper::start(tier, works.dir().clone(), ownership, catalog, events.clone())
+        };
+        let (keeper, no_keeper) = match self.tier.take().map(keep).transpose() {
+            Ok(keeper) => (keeper, None),
+            Err(error) => (None, Some(error)),
+        };
         let control = Control {
+            keeper,
             shards,
             doors: Arc::clone(&doors),
             catalog,
@@ -386,8 +414,31 @@ impl EngineBuilder {
         if self.replica && !works.journals().is_done() {
             return Err(OpenError::JournalNotReplayed { path: journal_dir });
         }
-        works.tend_in_background(jobs).map_err(StartError::Thread)?;
+        no_keeper
+            .map_or_else(|| works.tend_in_background(jobs), Err)
+            .map_err(StartError::Thread)?;
         Ok(engine)
+    }
+
+    fn role(
+        &self,
+        resources: &Resources,
+        shards: usize,
+    ) -> Result<(Role, Arc<Ownership>), InvalidLimit> {
+        let ownership = Arc::default();
+        let role = match (&self.tier, self.replica) {
+            (None, false) => Role::Local,
+            (None, true) => Role::Replica,
+            (Some(tier), false) => {
+                let config = tier.config(resources.memory_bytes, shards)?;
+                Role::Tiered(Arc::clone(&tier.store), Arc::clone(&ownership), config)
+            }
+            (Some(_), true) => {
+                let allowed = "either `tier` or `replica`".to_owned();
+                return Err(InvalidLimit { option: "replica", value: 1, allowed });
+            }
+        };
+        Ok((role, ownership))
     }
 
     fn journal_settings(

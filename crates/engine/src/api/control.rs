@@ -12,6 +12,7 @@ use crate::api::stats::EngineStats;
 use crate::catalog::{CatalogKeeper, ChangeError, Desk, Model, NotTaken, Plan};
 use crate::jobs::guests::Door;
 use crate::lifecycle::reconcile::Works;
+use crate::lifecycle::tier::keeper::Keeper;
 use crate::observe::{Events, IoStats, Latencies, Panics};
 use crate::runtime::{MemoryUse, Runtime};
 
@@ -20,6 +21,7 @@ pub(crate) struct Control {
     pub(crate) shards: Shards,
     pub(crate) doors: Arc<[Door<ShardContext>]>,
     pub(crate) catalog: CatalogKeeper,
+    pub(crate) keeper: Option<Keeper>,
     pub(crate) works: Arc<Works>,
     pub(crate) panics: Arc<Panics>,
     /// A backup is running, so no partition may be deleted or purged.
@@ -170,6 +172,7 @@ impl Control {
             clock_failure: None,
             panics,
             panic,
+            tier: self.keeper.as_ref().map(Keeper::status),
         }
     }
 }

@@ -199,6 +199,9 @@ fn closer_died() -> CloseError {
 fn close(open: Open) -> Result<(), CloseError> {
     let Open { control, runtime, lock } = open;
     let (began, events) = (Instant::now(), control.events.clone());
+    if let Some(keeper) = &control.keeper {
+        keeper.stop();
+    }
     // A tombstone that outlived its deletion would condemn a directory restored from a backup.
     let works = Arc::clone(&control.works);
     let _ = control.catalog.run(move |desk| {

@@ -5,8 +5,10 @@ use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::{Arc, Mutex, PoisonError};
 
+use corelog_io::store::ObjectStore;
 use corelog_io::{Platform, Spawn};
 use corelog_shard::{Seat, Shard, ShardThread};
+use corelog_storage::{Ownership, TierConfig};
 
 use crate::api::context::{Lender, ShardContext};
 use crate::jobs::guests::{Door, Guests};
@@ -14,12 +16,20 @@ use crate::limits::Limits;
 use crate::observe::{Panics, Watcher};
 use crate::runtime::{RealPlatform, ShardMain};
 
+/// What kind of partitions the shards have.
+#[derive(Clone)]
+pub(crate) enum Role {
+    Local,
+    Replica,
+    Tiered(Arc<dyn ObjectStore + Send + Sync>, Arc<Ownership>, TierConfig),
+}
+
 /// The main function of all shards: shard `n` takes seat `n` and the door `n`.
 pub(crate) fn main(
     seats: Vec<Seat>,
     doors: Arc<[Door<ShardContext>]>,
     limits: &Limits,
-    replica: bool,
+    role: Role,
     panics: &Arc<Panics>,
 ) -> ShardMain {
     let seats: Vec<_> = seats.into_iter().map(|seat| Mutex::new(Some(seat))).collect();
@@ -28,7 +38,7 @@ pub(crate) fn main(
         let seat = seats[index].lock().unwrap_or_else(PoisonError::into_inner).take();
         let seat = seat.expect("the runtime calls main once for each shard");
         let (doors, panics) = (Arc::clone(&doors), Arc::clone(&panics));
-        let life = live(index, seat, platform, doors, limits.clone(), replica, panics);
+        let life = live(index, seat, platform, doors, limits.clone(), role.clone(), panics);
         Box::pin(life) as Pin<Box<dyn Future<Output = ()>>>
     })
 }
@@ -39,7 +49,7 @@ async fn live(
     platform: RealPlatform,
     doors: Arc<[Door<ShardContext>]>,
     limits: Limits,
-    replica: bool,
+    role: Role,
     panics: Arc<Panics>,
 ) {
     let _mark = ShardThread::enter();
@@ -49,8 +59,10 @@ async fn live(
     let spawn = platform.spawn().clone();
     let watcher = Rc::new(Watcher::new(Rc::clone(platform.disk().meter()), panics));
     let shard = Shard::observed(seat, platform, lender, limits.shared(), watcher);
-    if replica {
-        shard.open_as_replicas();
+    match role {
+        Role::Local => {}
+        Role::Replica => shard.open_as_replicas(),
+        Role::Tiered(store, ownership, config) => shard.use_tier(store, ownership, config),
     }
     let guests = Guests::default();
     let context = shard.context(&limits.client());

@@ -2,6 +2,7 @@
 
 use corelog_shard::ShardStats;
 
+use crate::lifecycle::tier::keeper::TierStatus;
 use crate::observe::{IoStats, Latencies};
 use crate::runtime::{MemoryUse, Runtime};
 
@@ -31,6 +32,8 @@ pub struct EngineStats {
     pub panics: u64,
     /// The message of the last one.
     pub panic: Option<String>,
+    /// The standing with the bucket, if there is one. Each shard has its own counters.
+    pub tier: Option<TierStatus>,
 }
 
 impl EngineStats {

@@ -1,4 +1,4 @@
-//! The catalog at one moment, to be written into a backup.
+//! The catalog at one moment, to be written into a backup or a bucket.
 
 use std::path::Path;
 
@@ -6,7 +6,7 @@ use super::row::Row;
 use super::{CatalogError, Entry, Model, store};
 
 pub(crate) struct CatalogCopy {
-    rows: Vec<Row>,
+    pub(super) rows: Vec<Row>,
     pub(crate) partitions: Vec<Entry>,
 }
 

@@ -11,6 +11,7 @@
 //! | `protocol` | what directories do then, and at an opening |
 //! | `adopt` | rows for directories and groups that the catalog does not list |
 //! | `copy` | the catalog of a backup |
+//! | `remote` | the rows as bytes, for the bucket of tiered storage |
 //! | `headroom` | disk space that lets a deletion be recorded on a full disk |
 //! | `store`, `record`, `key` | the tables, the bytes of their rows, their keys |
 
@@ -26,6 +27,7 @@ mod named;
 mod plan;
 mod protocol;
 mod record;
+mod remote;
 mod row;
 mod store;
 

@@ -9,6 +9,7 @@ use std::sync::mpsc;
 use std::thread;
 use std::time::Duration;
 
+use corelog_format::tier::OWNER_FILE;
 use corelog_format::{INCOMPLETE_BACKUP_FILE, JOURNAL_DIR};
 use corelog_io::{IoError, IoOp};
 use corelog_shard::{Client, ControlError, PartitionId, Unavailable};
@@ -16,6 +17,7 @@ use corelog_storage::{AppendError, LogError, Snapshot};
 
 use super::copy::{Copier, failed, write};
 use super::error::OpenError;
+use super::tier::owner_file;
 use crate::catalog::{CatalogCopy, CatalogError, Entry, Jobs, NotTaken};
 use crate::data_dir::{DataDir, list, sync_dir};
 
@@ -115,6 +117,7 @@ pub(crate) fn back_up(
         return Err(BackupError::Closed);
     }
     copied?;
+    owner_file::disown(from, &to)?;
     catalog.write(&to.catalog())?;
     let marker = to.root().join(INCOMPLETE_BACKUP_FILE);
     fs::remove_file(&marker).map_err(failed(IoOp::Remove, &marker))?;
@@ -160,7 +163,7 @@ fn resolved(path: &Path) -> PathBuf {
 }
 
 /// The catalog between two changes, when every partition in it has been opened.
-fn catalog(jobs: &Jobs) -> Result<CatalogCopy, BackupError> {
+pub(super) fn catalog(jobs: &Jobs) -> Result<CatalogCopy, BackupError> {
     loop {
         let (done, copy) = mpsc::channel();
         match jobs.run(move |desk| drop(done.send(CatalogCopy::of(&desk.model())))) {
@@ -198,7 +201,8 @@ fn take_snapshots(client: &Client, entries: &[Entry]) -> Result<Vec<Snapshot>, B
 fn other_files(copier: &mut Copier<'_>, from: &DataDir, to: &DataDir) -> Result<(), IoError> {
     for entry in list(from.root())? {
         let (name, path) = (entry.file_name(), entry.path());
-        let is_own = path == from.lock() || name.as_encoded_bytes().starts_with(b"catalog.");
+        let begins = |prefix: &str| name.as_encoded_bytes().starts_with(prefix.as_bytes());
+        let is_own = path == from.lock() || begins("catalog.") || begins(OWNER_FILE);
         if !is_own && path.is_file() {
             match copier.file(&path, &to.root().join(name), None) {
                 // A temporary file that was renamed meanwhile.

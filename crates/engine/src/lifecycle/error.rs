@@ -31,6 +31,12 @@ pub enum OpenError {
         /// The directory.
         path: std::path::PathBuf,
     },
+    /// The data directory is a restore from a bucket that was interrupted.
+    #[error("{} is an incomplete restore; run the restore again", path.display())]
+    IncompleteRestore {
+        /// The directory.
+        path: std::path::PathBuf,
+    },
     /// The data directory is in use, or cannot be locked.
     #[error("{0}")]
     Lock(#[from] LockError),

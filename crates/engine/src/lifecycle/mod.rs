@@ -9,6 +9,7 @@
 //! | `trash` | removes the directories of deleted partitions |
 //! | `rebuild` | rebuilds the catalog from the partition directories |
 //! | `backup`, `copy` | copies a running engine's data directory; copies one partition |
+//! | `tier` | keeps the bucket's catalog current; restores a directory from the bucket |
 //! | `error` | why an engine did not open |
 
 pub(crate) mod backup;
@@ -20,4 +21,5 @@ pub(crate) mod opening;
 pub(crate) mod progress;
 pub(crate) mod rebuild;
 pub(crate) mod reconcile;
+pub(crate) mod tier;
 pub(crate) mod trash;

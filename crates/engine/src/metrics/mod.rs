@@ -17,7 +17,8 @@
 //! Names and units follow the conventions of Prometheus; all of them stand in `docs/operations.md`.
 //! The label `shard` is on everything that a shard has. With ten thousand partitions each metric of
 //! partitions is ten thousand series, so these have to be [asked for](Publisher::partitions).
-//! Only a shard that has or replays a journal has the series `corelog_journal_*`.
+//! Only a shard that has or replays a journal has the series `corelog_journal_*`, and only an engine
+//! with an object store has `corelog_tier_*`.
 
 mod table;
 
@@ -29,7 +30,8 @@ use corelog_shard::PartitionId;
 use crate::api::stats::EngineStats;
 use crate::observe::Latencies;
 use table::{
-    COUNTS, DEFERRED, ENGINE, FILES, JOURNAL, Kind, LATENCIES, MEMORY, Metric, OF_PARTITION, SHARD,
+    BUCKET, COUNTS, DEFERRED, ENGINE, FILES, JOURNAL, Kind, LATENCIES, MEMORY, Metric,
+    OF_PARTITION, SHARD, TIER,
 };
 
 static METADATA: Metadata<'static> = Metadata::new(module_path!(), Level::INFO, None);
@@ -45,6 +47,7 @@ pub struct Publisher {
     with_partitions: bool,
     described: bool,
     engine: Vec<u64>,
+    bucket: Vec<u64>,
     shards: Vec<Given>,
     partitions: HashMap<PartitionId, Vec<u64>>,
 }
@@ -56,6 +59,7 @@ struct Given {
     shard: Vec<u64>,
     deferred: Vec<u64>,
     journal: Vec<u64>,
+    tier: Vec<u64>,
     memory: Vec<u64>,
     files: Vec<u64>,
     latencies: Option<Latencies>,
@@ -91,6 +95,9 @@ impl Publisher {
                 table::describe(recorder);
             }
             give(recorder, ENGINE, stats, &self.labels, &mut self.engine);
+            if let Some(bucket) = &stats.tier {
+                give(recorder, BUCKET, bucket, &self.labels, &mut self.bucket);
+            }
             self.shards.resize_with(stats.shards.len(), Given::default);
             for (number, given) in self.shards.iter_mut().enumerate() {
                 let labels = and(&self.labels, [("shard", number.to_string())]);
@@ -103,6 +110,9 @@ impl Publisher {
                 }
                 if let Some(journal) = &shard.journal {
                     give(recorder, JOURNAL, journal, &labels, &mut given.journal);
+                }
+                if let Some(tier) = &shard.tier {
+                    give(recorder, TIER, tier, &labels, &mut given.tier);
                 }
                 give(recorder, MEMORY, &stats.memory[number], &labels, &mut given.memory);
                 give(recorder, FILES, &stats.io[number], &labels, &mut given.files);

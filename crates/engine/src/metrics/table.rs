@@ -2,9 +2,10 @@
 
 use ::metrics::{KeyName, Recorder, Unit};
 use corelog_shard::ShardStats;
-use corelog_storage::{Counts, JournalStats, PartitionStats};
+use corelog_storage::{Counts, JournalStats, PartitionStats, TierStats};
 
 use crate::api::stats::EngineStats;
+use crate::lifecycle::tier::keeper::TierStatus;
 use crate::observe::{IoStats, Timed};
 use crate::runtime::MemoryUse;
 
@@ -187,6 +188,58 @@ pub(super) const JOURNAL: &[Metric<JournalStats>] = &[
 ];
 
 #[rustfmt::skip]
+pub(super) const BUCKET: &[Metric<TierStatus>] = &[
+    gauge("corelog_tier_catalog_current", Count, |t| t.is_current.into(),
+        "1 if the bucket has the current catalog."),
+    gauge("corelog_tier_fenced", Count, |t| t.is_fenced.into(),
+        "1 if another data directory owns the bucket."),
+    gauge("corelog_tier_ended_partitions", Count, |t| t.ended_partitions,
+        "Deleted or purged partitions whose objects may remain."),
+    counter("corelog_tier_catalog_errors_total", Count, |t| t.errors,
+        "Failed attempts to update the bucket's catalog."),
+];
+
+#[rustfmt::skip]
+pub(super) const TIER: &[Metric<TierStats>] = &[
+    gauge("corelog_tier_upload_lag_segments", Count, |t| t.lag_segments,
+        "Sealed segments that are not published."),
+    gauge("corelog_tier_upload_lag_bytes", Bytes, |t| t.lag_bytes,
+        "Bytes of sealed segments that are not published."),
+    gauge("corelog_tier_upload_lag_seconds", Seconds, |t| t.lag_us,
+        "Age of the oldest sealed segment that is not published."),
+    gauge("corelog_tier_remote_bytes", Bytes, |t| t.remote_bytes,
+        "Bytes of published segments."),
+    gauge("corelog_tier_failing_partitions", Count, |t| t.failing_partitions,
+        "Partitions whose last upload, eviction or deletion failed."),
+    counter("corelog_tier_errors_total", Count, |t| t.errors,
+        "Failed uploads, evictions and deletions."),
+    counter("corelog_tier_uploaded_segments_total", Count, |t| t.uploaded_segments,
+        "Segments uploaded."),
+    counter("corelog_tier_uploaded_bytes_total", Bytes, |t| t.uploaded_bytes,
+        "Bytes of segments uploaded."),
+    counter("corelog_tier_damaged_uploads_total", Count, |t| t.damaged_uploads,
+        "Segments that were corrupt when they were uploaded."),
+    counter("corelog_tier_evicted_segments_total", Count, |t| t.evicted_segments,
+        "Published segments removed from the disk."),
+    counter("corelog_tier_deleted_objects_total", Count, |t| t.deleted_objects,
+        "Objects deleted after retention or a failed upload."),
+    counter("corelog_tier_fetches_total", Count, |t| t.fetches,
+        "Requests to the object store for polls."),
+    counter("corelog_tier_fetched_bytes_total", Bytes, |t| t.fetched_bytes,
+        "Bytes fetched for polls."),
+    counter("corelog_tier_fetch_errors_total", Count, |t| t.fetch_errors,
+        "Fetches that failed."),
+    counter("corelog_tier_served_bytes_total", Bytes, |t| t.served_bytes,
+        "Bytes that polls took from remote segments."),
+    gauge("corelog_tier_cache_bytes", Bytes, |t| t.cache_bytes,
+        "Bytes in the cache of remote reads."),
+    gauge("corelog_tier_cache_limit_bytes", Bytes, |t| t.cache_limit_bytes,
+        "Limit on the cache of remote reads."),
+    gauge("corelog_tier_waiting_polls", Count, |t| t.waiting_polls,
+        "Polls that wait inside the engine for the object store."),
+];
+
+#[rustfmt::skip]
 pub(super) const MEMORY: &[Metric<MemoryUse>] = &[
     counter("corelog_read_waits_total", Count, |m| m.read_waits,
         "Reads that waited for a buffer."),
@@ -289,6 +342,8 @@ pub(super) fn describe(recorder: &dyn Recorder) {
     describe_all(recorder, SHARD);
     describe_all(recorder, DEFERRED);
     describe_all(recorder, JOURNAL);
+    describe_all(recorder, BUCKET);
+    describe_all(recorder, TIER);
     describe_all(recorder, MEMORY);
     describe_all(recorder, FILES);
     describe_all(recorder, OF_PARTITION);

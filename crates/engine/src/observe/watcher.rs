@@ -39,6 +39,12 @@ impl Watcher {
             Notice::Sealed { segment, bytes, next } => {
                 events.segment_sealed(shard, id, *segment, *bytes, *next);
             }
+            Notice::TierFailed(error) => events.tier_failed(shard, id, error),
+            Notice::UploadedDamaged { segment } => events.damage_uploaded(shard, id, *segment),
+            Notice::RemoteManifestReplaced => events.remote_manifest_replaced(shard, id),
+            Notice::Evicted { local_start, segments } => {
+                events.segments_evicted(shard, id, *local_start, *segments);
+            }
             Notice::Dropped { start, segments } => {
                 events.segments_dropped(shard, id, *start, *segments);
             }

@@ -73,6 +73,7 @@ mod image;
 mod names;
 mod rng;
 mod state;
+mod store;
 mod submit;
 mod task;
 mod trace;
@@ -89,6 +90,7 @@ pub use file::SimFile;
 pub use image::Image;
 pub use rng::Rng;
 pub use state::Harm;
+pub use store::{SimStore, StoreFault, StoreOp};
 pub use task::TaskPanic;
 pub use trace::Event;
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use corelog_io::IoError;
-use corelog_storage::{CloseError, ConsumerKey, Counts, JournalStats, PartitionStats};
+use corelog_storage::{CloseError, ConsumerKey, Counts, JournalStats, PartitionStats, TierStats};
 
 use crate::error::PartitionFailure;
 use crate::placement::PartitionId;
@@ -101,6 +101,8 @@ pub struct ShardStats {
     pub deferred: usize,
     /// The shard's journal, if it has one or replays one.
     pub journal: Option<JournalStats>,
+    /// Its use of the object store, if there is one.
+    pub tier: Option<TierStats>,
 }
 
 /// What closing a shard found.

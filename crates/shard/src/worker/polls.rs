@@ -149,6 +149,7 @@ impl<P: Platform, L: Lend<BytesOf<P>>> State<P, L> {
         reply: Reply<Records, PollError>,
     ) {
         reply.send(match polled {
+            Ok(Err(corelog_storage::PollError::Fetching)) => Err(PollError::Busy),
             Ok(result) => result.map_err(PollError::from),
             Err(message) => Err(PollError::PartitionFailed(self.fail(id, message))),
         });

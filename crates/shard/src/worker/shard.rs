@@ -12,9 +12,12 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::task::Waker;
 
+use corelog_io::store::ObjectStore;
 use corelog_io::task::then;
 use corelog_io::{Disk, Platform, Spawn};
-use corelog_storage::{Journal, LogConfig, OpenReport, Place, Shared, SharedLimits};
+use corelog_storage::{
+    Journal, LogConfig, OpenReport, Ownership, Place, Shared, SharedLimits, TierConfig,
+};
 
 use crate::error::{
     AppendError, ControlError, FailureReason, OffsetError, PartitionFailure, Unavailable,
@@ -131,6 +134,16 @@ impl<P: Platform, L: Lend<BytesOf<P>>> Shard<P, L> {
     /// See [`Shared::open_as_replicas`].
     pub fn open_as_replicas(&self) {
         self.state.shared.open_as_replicas();
+    }
+
+    /// See [`Shared::use_tier`].
+    pub fn use_tier(
+        &self,
+        store: Arc<dyn ObjectStore>,
+        ownership: Arc<Ownership>,
+        config: TierConfig,
+    ) {
+        self.state.shared.use_tier(store, ownership, config);
     }
 
     /// The shard's number.

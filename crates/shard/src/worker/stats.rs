@@ -83,6 +83,7 @@ impl<P: Platform, L: Lend<BytesOf<P>>> State<P, L> {
             active_handles: shared.active_handles(),
             deferred: self.gates.len(),
             journal: self.journal.get().map(Journal::stats),
+            tier: shared.tier_stats(),
         }
     }
 }

@@ -7,4 +7,5 @@ mod day;
 mod journal;
 mod replica;
 mod seeds;
+mod tier;
 mod verdicts;

@@ -60,6 +60,7 @@ fn poll_errors() -> Vec<(PollError, &'static [&'static str])> {
         | PollError::Unreadable { .. }
         | PollError::Io(_)
         | PollError::Offsets(_)
+        | PollError::Fetching
         | PollError::Closed => {}
     };
     let corrupt = |resume_offset| {
@@ -81,6 +82,7 @@ fn poll_errors() -> Vec<(PollError, &'static [&'static str])> {
         (unreadable(None), &[PATH, "byte 8192", "byte 4711", "nothing"]),
         (PollError::Io(io_error()), IO),
         (PollError::Offsets(Arc::new(io_error())), IO),
+        (PollError::Fetching, NOWHERE),
         (PollError::Closed, NOWHERE),
     ]
 }

@@ -58,6 +58,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         let visible = self.inner.view.visible.get().clamp(start, end);
         Ok(CutPlan(match cut {
             _ if offset < visible => return Err(LogError::Visible { offset, visible }),
+            Cut::Reset(_) if self.inner.view.remote.is_some() => return Err(LogError::Tiered),
             Cut::Reset(_) => Plan::Reset(offset),
             Cut::Truncate(_) if offset == end => Plan::Truncate(last),
             Cut::Truncate(_) if offset == start => Plan::Truncate(shorten::empty_at(start)),

@@ -348,6 +348,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
 
     /// An append was refused for want of space.
     pub(super) fn refused_for_space(&self, error: &IoError) {
+        self.shared.tier().iter().for_each(|tier| tier.disk_is_full());
         if !self.full.replace(true) {
             self.shared.tell(&Notice::StorageFull(error));
         }

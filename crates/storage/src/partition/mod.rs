@@ -11,6 +11,7 @@ mod offsets;
 mod panic_guard;
 mod parking;
 mod poll;
+mod publish;
 mod reindex;
 mod reopen;
 mod replay;
@@ -19,6 +20,7 @@ mod retention;
 mod roll;
 mod sealed;
 mod snapshot;
+mod tiering;
 mod trim;
 
 pub use cut::{Cut, CutPlan};
@@ -34,12 +36,14 @@ use std::future::Future;
 use std::rc::Rc;
 use std::sync::{Arc, Weak};
 
+use corelog_format::tier::RemoteManifest;
 use corelog_io::{Clock, Platform};
 
 use self::checkpoint::Marks;
 use self::drain::Link;
 use self::reindex::Reindexed;
 use self::retention::Blocked;
+use self::tiering::Tiering;
 use self::trim::Trims;
 use crate::appender::Appender;
 use crate::appender::waiting::Pending;
@@ -56,6 +60,7 @@ use crate::resources::tail_cache::Memory;
 use crate::resources::{FileOf, Shared};
 use crate::signal::{Promise, Signal};
 use crate::stats::{Now, PartitionStats, Tally};
+use crate::tier::remote::Remote;
 use crate::watermarks::Watermarks;
 
 /// One partition's log. Cheap to clone; local to its thread.
@@ -106,6 +111,7 @@ struct Inner<P: Platform, A: Answer> {
     trims: Rc<Trims>,
     view: Rc<LogView<P>>,
     link: Option<Link<P>>,
+    tiering: Option<Box<Tiering<P>>>,
 }
 
 /// What a partition begins with.
@@ -218,6 +224,13 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         }
         let backlog = appender.backlog().cloned();
         let appender = Rc::new(RefCell::new(appender));
+        let local_start = opened.marker.first_offset();
+        let remote = (shared.tier().is_some() || opened.start < local_start).then(|| {
+            let empty = || RemoteManifest { incarnation: place.incarnation, ..Default::default() };
+            let known = opened.remote.map_or_else(empty, |known| *known);
+            Rc::new(Remote::new(known, opened.start, local_start))
+        });
+        let tiering = shared.tier().cloned().zip(remote.clone());
         let view = LogView {
             shared: shared.clone(),
             place: Rc::clone(&place),
@@ -228,6 +241,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             index: RefCell::new(opened.index),
             memory: Rc::new(RefCell::new(Memory::new(opened.end.position))),
             backlog,
+            remote,
             hints: RefCell::default(),
             slices: Slices::default(),
             foreign: Foreign::new(opened.adopted_end, shared.platform().clock().now_us()),
@@ -259,6 +273,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             trims: Rc::default(),
             view: Rc::new(view),
             link,
+            tiering: tiering.map(|(tier, remote)| Box::new(Tiering::new(tier, remote))),
             shared,
             place,
             config,
@@ -268,6 +283,9 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         }
         let inner = Rc::new(inner);
         opened.file.into_iter().for_each(|file| inner.enter(file));
+        if let Some(tiering) = &inner.tiering {
+            tiering.tier.schedule.join(Rc::<Inner<P, A>>::downgrade(&inner));
+        }
         inner
     }
 
@@ -324,6 +342,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     /// Polls that wait for messages are answered with what is there, from now on.
     pub fn end_waits(&self) {
         self.inner.waits_end.set(true);
+        self.inner.view.remote.iter().for_each(|remote| remote.close());
         self.inner.changed.raise();
     }
 
@@ -360,7 +379,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         let appender = inner.appender.borrow();
         let now = Now {
             watermarks: appender.watermarks(),
-            segments: inner.view.segments.borrow().len(),
+            segments: inner.segment_count(),
             writes_in_flight: appender.writes_in_flight(),
             waiting_appends: appender.waiting_appends(),
             poisoned: appender.fault().is_some(),
@@ -375,6 +394,13 @@ impl<P: Platform, A: Answer> Inner<P, A> {
     fn readable_end(&self) -> u64 {
         let extent = self.appender.extent();
         self.view.readable_end(extent).min(self.view.limit(Reader::Consumer, extent.start))
+    }
+
+    /// The segments of both tiers.
+    fn segment_count(&self) -> usize {
+        let local = self.view.segments.borrow();
+        local.len()
+            + self.view.remote.as_ref().map_or(0, |remote| remote.evicted(local.first()).len())
     }
 
     /// The active file. Only asked for while the partition is open and not parked.

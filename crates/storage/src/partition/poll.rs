@@ -46,6 +46,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         let polled = self.inner.poll(reader, query).await;
         match &polled {
             Ok(polled) => self.count_served(polled),
+            Err(PollError::Fetching) => {}
             Err(_) => tally.add(|c| &c.poll_errors, 1),
         }
         polled
@@ -131,6 +132,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         let mut query = self.resolved(query)?;
         loop {
             let (start, end) = self.view.readable(reader)?;
+            let first_local = self.view.segments.borrow().first();
             let polled = read::poll(&self.view, query, reader, start, end).await;
             if let Some(segment) = self.view.poor_index.take() {
                 super::reindex::begin(self, segment);
@@ -140,8 +142,11 @@ impl<P: Platform, A: Answer> Inner<P, A> {
                 self.view.readable(reader)?;
             }
             let Err(error) = polled else { return polled };
-            // Retention deleted what it was about to read: it begins at the new start.
-            if self.view.readable(reader)?.0 > start {
+            // Retention deleted what it was about to read: it begins at the new start. Or that was
+            // evicted, and is in the bucket.
+            if self.view.readable(reader)?.0 > start
+                || self.view.segments.borrow().first() > first_local
+            {
                 continue;
             }
             let wanted = query.from.offset(start, end);

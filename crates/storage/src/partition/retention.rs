@@ -110,7 +110,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
 
     /// Seals the active segment once its first batch has expired, so that a quiet log expires too.
     /// Waits up to a second for the seal, so that the same pass can drop the segment.
-    async fn roll_if_expired(&self, expiry: Duration) {
+    pub(super) async fn roll_if_expired(&self, expiry: Duration) {
         let inner = &self.inner;
         let clock = inner.shared.platform().clock();
         let now_us = clock.settled_us();
@@ -166,7 +166,12 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     /// As [`Partition::trim`].
     pub async fn delete_segments(&self, count: u32) -> Result<Trimmed, TrimError> {
         let _running = self.inner.trims.begin();
-        let sealed = self.sealed_segments().await;
+        let mut sealed = self.sealed_segments().await;
+        // Segments that only the bucket's manifest lists cannot be counted.
+        let unknown = self.inner.view.remote.as_ref().map(|remote| remote.unknown());
+        if let Some(unknown) = unknown.filter(|unknown| !unknown.is_empty()) {
+            sealed.retain(|segment| segment.end_offset <= unknown.start);
+        }
         self.drop_oldest(&sealed, count as usize).await
     }
 
@@ -185,6 +190,10 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         for (place, segment) in sealed[..by_end].iter().enumerate() {
             if segment.first_offset >= foreign.end() {
                 break;
+            }
+            // The bucket's manifest has the latest time of an evicted one.
+            if segment.first_offset < self.inner.view.segments.borrow().first() {
+                continue;
             }
             let is_new = foreign.latest(segment.first_offset).is_none();
             if is_new && std::mem::replace(&mut has_walked, true) {

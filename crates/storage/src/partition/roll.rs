@@ -30,6 +30,7 @@ pub(super) async fn seal<P: Platform, A: Answer>(inner: &Rc<Inner<P, A>>) {
     if let Some(index) = seal_and_begin(inner, end).await {
         inner.pump();
         super::checkpoint::rolled(inner, end.segment, &index).await;
+        inner.tend_tier();
         if inner.policy.get().sealed_bytes.is_some() {
             // The next seal waits for this. The periodic pass retries and reports a failure.
             let _ = Partition { inner: Rc::clone(inner) }.retain(Retention::default()).await;

@@ -35,8 +35,23 @@ pub struct SealedSegment {
 impl<P: Platform, A: Answer> Partition<P, A> {
     /// The sealed segments, oldest first. Costs a look into each that was sealed before this
     /// opening, at its first use (its index and the last step of its log), and no I/O later.
-    /// Cancel-safe.
+    /// Those that are only in the object store are included. Cancel-safe.
     pub async fn sealed_segments(&self) -> Vec<SealedSegment> {
+        let local = self.local_segments().await;
+        let Some(remote) = &self.inner.view.remote else { return local };
+        let first = self.inner.view.segments.borrow().first();
+        let evicted = remote.evicted(first);
+        let evicted = evicted.iter().map(|segment| SealedSegment {
+            first_offset: segment.base,
+            end_offset: segment.end,
+            bytes: Some(segment.bytes),
+            last_timestamp: segment.last_timestamp,
+        });
+        evicted.chain(local.into_iter().filter(|segment| segment.first_offset >= first)).collect()
+    }
+
+    /// The sealed segments that have local files.
+    pub(super) async fn local_segments(&self) -> Vec<SealedSegment> {
         let inner = &self.inner;
         let firsts: Vec<u64> = inner.view.segments.borrow().all().collect();
         let mut sealed = Vec::with_capacity(firsts.len());

@@ -5,7 +5,11 @@ use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use corelog_format::{ConsumerKind, Manifest, Mark, OffsetEntry, OffsetTable, gap_file_name};
+use corelog_format::tier::{MANIFEST_COPY_FILE, RemoteManifest};
+use corelog_format::{
+    ConsumerKind, Manifest, Mark, OffsetEntry, OffsetTable, TieredManifest, gap_file_name,
+    segment_file_name,
+};
 use corelog_io::Platform;
 
 use super::{Inner, Partition, checkpoint};
@@ -19,6 +23,8 @@ use crate::recover::manifest::MANIFEST_FILE;
 #[derive(Debug)]
 pub struct Snapshot {
     manifest: Manifest,
+    log_start: u64,
+    remote: Option<RemoteManifest>,
     sealed: Vec<u64>,
     offsets: Vec<OffsetEntry>,
     gaps: Vec<Range<u64>>,
@@ -26,6 +32,35 @@ pub struct Snapshot {
 }
 
 impl Snapshot {
+    /// Names and contents of all files of a partition that continues what the bucket holds of it. Only
+    /// the consumer groups in `groups` keep their offsets.
+    pub fn restored_files(mut remote: RemoteManifest, groups: &[u32]) -> Vec<(String, Vec<u8>)> {
+        let (end, last_timestamp) = (remote.end(), remote.last_timestamp);
+        let mark = Mark { segment: end, position: 0, next_offset: end, last_timestamp };
+        let incarnation = remote.incarnation;
+        let lowered = |entry: OffsetEntry| {
+            Some(OffsetEntry { offset: entry.offset.min(end.checked_sub(1)?), ..entry })
+        };
+        let snapshot = Snapshot {
+            manifest: Manifest {
+                sequence: 0,
+                incarnation,
+                first_offset: end,
+                adopted_end: 0,
+                mark,
+            },
+            log_start: remote.start,
+            offsets: std::mem::take(&mut remote.offsets).into_iter().filter_map(lowered).collect(),
+            remote: Some(remote),
+            sealed: Vec::new(),
+            gaps: Vec::new(),
+            _pin: Arc::default(),
+        };
+        let mut files = snapshot.metadata_files(groups);
+        files.push((segment_file_name(end), Vec::new()));
+        files
+    }
+
     /// First offsets of the sealed segments. Their log files are never modified in place.
     pub fn sealed(&self) -> &[u64] {
         &self.sealed
@@ -39,8 +74,13 @@ impl Snapshot {
     /// Names and contents of the copy's files other than segments and indexes. Only the consumer
     /// groups in `groups` keep their offsets.
     pub fn metadata_files(&self, groups: &[u32]) -> Vec<(String, Vec<u8>)> {
-        let slots = [1, 2].map(|sequence| Manifest { sequence, ..self.manifest }.encode());
+        let slots = [1, 2].map(|sequence| {
+            let local = Manifest { sequence, ..self.manifest };
+            TieredManifest { local, log_start: self.log_start }.encode()
+        });
         let mut files = vec![(MANIFEST_FILE.to_owned(), slots.concat())];
+        let remote = self.remote.iter().filter(|remote| !remote.segments.is_empty());
+        files.extend(remote.map(|remote| (MANIFEST_COPY_FILE.to_owned(), remote.encode())));
         files.extend(self.gaps.iter().map(|gap| (gap_file_name(gap), Vec::new())));
         let mut entries = self.offsets.clone();
         entries.retain(|entry| entry.kind == ConsumerKind::Consumer || groups.contains(&entry.id));
@@ -81,7 +121,10 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             }
             // With the mark stored, no recovery rewrites the sealed segments.
             let mark = checkpoint::now(&inner).await.ok_or(AppendError::Closed)?;
-            let first_offset = inner.appender.borrow().watermarks().start();
+            let log_start = inner.appender.borrow().watermarks().start();
+            let remote = inner.view.remote.as_ref();
+            let first_offset = remote.map_or(log_start, |remote| remote.local_start.get());
+            let remote = remote.map(|remote| remote.known.borrow().clone());
             let manifest = Manifest {
                 sequence: 0,
                 incarnation: inner.place.incarnation,
@@ -90,8 +133,16 @@ impl<P: Platform, A: Answer> Partition<P, A> {
                 mark,
             };
             let sealed = inner.view.segments.borrow().all().filter(|s| *s < mark.segment).collect();
-            let gaps = inner.gaps.repaired().iter().filter(|gap| gap.end > first_offset);
-            Ok(Snapshot { manifest, sealed, offsets, gaps: gaps.cloned().collect(), _pin: pin })
+            let gaps = inner.gaps.repaired().iter().filter(|gap| gap.end > log_start);
+            Ok(Snapshot {
+                manifest,
+                log_start,
+                remote,
+                sealed,
+                offsets,
+                gaps: gaps.cloned().collect(),
+                _pin: pin,
+            })
         }
     }
 }

@@ -126,9 +126,7 @@ async fn trim<P: Platform, A: Answer>(
     let read_to = |lowest: Option<u64>| lowest.map_or(u64::MAX, |lowest| lowest.saturating_add(1));
     if spares {
         let up_to = up_to.min(read_to(inner.consumers.lowest()));
-        let may_go =
-            inner.view.segments.borrow().first_kept(up_to) != inner.view.segments.borrow().first();
-        if may_go {
+        if first_kept(inner, up_to).is_some() {
             // A crash must not take back what lets them go.
             inner.offsets_stored().await;
         }
@@ -157,10 +155,7 @@ async fn trim_with<P: Platform, A: Answer>(
     }
     // A segment that is not durable to its end is not sealed, whatever stands behind it.
     let up_to = up_to.min(durable.segment).min(inner.view.visible.get());
-    let first = inner.view.segments.borrow().first_kept(up_to);
-    if first == inner.view.segments.borrow().first() {
-        return Ok(Trimmed { start, segments: 0 });
-    }
+    let Some(first) = first_kept(inner, up_to) else { return Ok(Trimmed { start, segments: 0 }) };
     if inner.is_pinned() {
         return Err(TrimError::BackupRunning);
     }
@@ -172,25 +167,55 @@ async fn trim_with<P: Platform, A: Answer>(
     let stored = marker.store_trimmed(&inner.shared, first, durable).await;
     stored.map_err(TrimError::Manifest)?;
     inner.appender.borrow_mut().trimmed(first);
+    let before = inner.segment_count();
+    let dropped = forget_local(inner, first);
+    if let Some(remote) = &inner.view.remote {
+        remote.known.borrow_mut().trim(first);
+        remote.local_start.set(marker.first_offset());
+    }
+    let segments = before - inner.segment_count();
+    inner.tally.add(|c| &c.dropped_segments, segments as u64);
+    inner.shared.tell(&Notice::Dropped { start: first, segments });
+    unlink(inner, &dropped).await.map_err(|error| TrimError::Remove { start: first, error })?;
+    Ok(Trimmed { start: first, segments })
+}
+
+/// The log's start without the segments wholly below `up_to`; `None` if there are none.
+fn first_kept<P: Platform, A: Answer>(inner: &Inner<P, A>, up_to: u64) -> Option<u64> {
+    let local = inner.view.segments.borrow();
+    let Some(remote) = &inner.view.remote else {
+        return Some(local.first_kept(up_to)).filter(|first| *first != local.first());
+    };
+    let first =
+        if up_to < local.first() { remote.first_kept(up_to) } else { local.first_kept(up_to) };
+    (first > remote.known.borrow().start).then_some(first)
+}
+
+/// Stops serving the local segments below `first`, and names them.
+pub(super) fn forget_local<P: Platform, A: Answer>(inner: &Inner<P, A>, first: u64) -> Vec<u64> {
+    let first = first.max(inner.view.segments.borrow().first());
     let dropped = inner.view.segments.borrow_mut().trim(first);
     inner.view.hints.borrow_mut().trim(first);
     inner.view.foreign.trim(first);
     inner.view.life.trim(first);
-    inner.tally.add(|c| &c.dropped_segments, dropped.len() as u64);
-    inner.shared.tell(&Notice::Dropped { start: first, segments: dropped.len() });
-    let removed = remove(inner, &dropped).await;
+    dropped
+}
+
+/// Removes the files of `dropped`, durably.
+pub(super) async fn unlink<P: Platform, A: Answer>(
+    inner: &Rc<Inner<P, A>>,
+    dropped: &[u64],
+) -> Result<(), IoError> {
+    let removed = remove(inner, dropped).await;
     if let Err(error) = inner.shared.platform().disk().sync_dir(&inner.place.dir).await {
         if error.op != IoOp::Open {
             // Other names in the directory may be lost with these: a new segment's, too.
             inner.poison(error.duplicate());
             inner.pump();
         }
-        return Err(TrimError::Remove { start: first, error });
+        return Err(error);
     }
-    match removed {
-        Ok(()) => Ok(Trimmed { start: first, segments: dropped.len() }),
-        Err(error) => Err(TrimError::Remove { start: first, error }),
-    }
+    removed
 }
 
 /// Removes the files of `dropped`. One that cannot be removed does not hold up the others; the

@@ -9,6 +9,7 @@ mod gaps;
 mod hints;
 mod memory;
 mod plan;
+mod remote;
 mod select;
 mod slices;
 mod source;
@@ -228,6 +229,10 @@ pub(crate) async fn poll<P: Platform>(
                 served = Served::FromFiles;
                 Box::pin(disk::serve(view, segment, &mut selection, &mut held)).await
             }
+            Source::Hole(first) if let Some(remote) = &view.remote => {
+                served = Served::FromFiles;
+                Box::pin(remote::serve(view, remote, &mut selection, first, query.max_bytes)).await
+            }
             Source::Hole(first) => Err(damage::hole(selection.next(), first)),
         };
         match step {
@@ -252,6 +257,33 @@ fn source<P: Platform>(view: &LogView<P>, offset: u64, end: u64) -> Source {
 
 /// Offset of the first batch at or after `time`; `end` where there is none.
 async fn first_at<P: Platform>(
+    view: &Rc<LogView<P>>,
+    time: u64,
+    start: u64,
+    end: u64,
+) -> Result<u64, PollError> {
+    let Some(remote) = &view.remote else { return first_local(view, time, start, end).await };
+    loop {
+        let first = view.segments.borrow().first();
+        let last = remote.evicted(first).last().copied();
+        if let Some(offset) = remote::first_at(view, remote, time).await? {
+            return Ok(offset.max(start));
+        }
+        let local = start.max(last.map_or(0, |last| last.end)).max(remote.local_start.get());
+        let found = first_local(view, time, local, end).await?;
+        if found <= local && !remote.unknown().is_empty() {
+            remote::learn(view, remote).await?;
+        } else if view.segments.borrow().first() == first
+            && remote.evicted(first).last() == last.as_ref()
+        {
+            // Otherwise segments were evicted, or became known, during the search.
+            return Ok(found);
+        }
+    }
+}
+
+/// The same in local files and memory.
+async fn first_local<P: Platform>(
     view: &Rc<LogView<P>>,
     time: u64,
     start: u64,

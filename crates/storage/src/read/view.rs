@@ -17,6 +17,7 @@ use crate::resources::{BytesOf, Life, Shared};
 use crate::segment::index::SparseIndex;
 use crate::segment::set::{Segments, log_path};
 use crate::stats::Tally;
+use crate::tier::remote::Remote;
 
 /// Read-only access to the write side of a log.
 pub(crate) trait LogEnd {
@@ -63,6 +64,8 @@ pub(crate) struct LogView<P: Platform> {
     pub(crate) memory: Rc<RefCell<Memory<BytesOf<P>>>>,
     /// Journaled batches. They begin at or below the end of what is written to the segment.
     pub(crate) backlog: Option<Rc<RefCell<Backlog>>>,
+    /// With an object store, or with segments in one.
+    pub(crate) remote: Option<Rc<Remote>>,
     pub(crate) hints: RefCell<Hints>,
     pub(crate) slices: Slices,
     pub(crate) foreign: Foreign,

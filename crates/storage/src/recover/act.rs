@@ -214,6 +214,7 @@ async fn finish<P: Platform>(
     // Without a manifest the first file says where the log begins; with one, a file that is missing
     // in front is missed.
     let start = survey.start().unwrap_or(segments[0]);
+    let remote = survey.remote.flatten().map(Box::new);
     let marker = match survey.marker {
         Some(mut marker) => {
             // Without its file as well (which needs space, and the mark none): polls name this end,
@@ -230,7 +231,8 @@ async fn finish<P: Platform>(
         None => {
             // Of what is there nothing says that it is ours.
             let (incarnation, adopted_end) = (place.incarnation, mark.next_offset);
-            let mut marker = Marker::new(&place.dir, incarnation, start, adopted_end, mark);
+            let mut marker = Marker::new(&place.dir, incarnation, start, adopted_end, mark)
+                .starting_at(remote.as_ref().map_or(start, |remote| remote.start));
             if fault.is_none() {
                 disk.sync_dir(&place.dir).await?;
                 marker.store(shared, mark).await?;
@@ -249,7 +251,7 @@ async fn finish<P: Platform>(
         segments,
         index,
         file,
-        start,
+        start: marker.log_start(),
         end: mark,
         unsynced_from: None,
         last_block,
@@ -257,6 +259,7 @@ async fn finish<P: Platform>(
         listed: survey.listed,
         gaps: survey.gaps,
         adopted_end,
+        remote,
         fault,
     })
 }

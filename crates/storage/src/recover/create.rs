@@ -46,6 +46,7 @@ pub(super) async fn create<P: Platform>(
         listed,
         gaps: Vec::new(),
         adopted_end: 0,
+        remote: None,
         fault: None,
         unsynced_from: None,
     };

@@ -4,7 +4,7 @@
 
 use std::path::{Path, PathBuf};
 
-use corelog_format::{Manifest, ManifestError, Mark, SLOT_LEN, Slot};
+use corelog_format::{Manifest, ManifestError, Mark, SLOT_LEN, Slot, TieredManifest};
 use corelog_io::{Buf, Disk, File, IoError, Open, Platform};
 
 use crate::resources::Shared;
@@ -18,6 +18,8 @@ pub(crate) struct Marker {
     path: Box<Path>,
     next: Slot,
     manifest: Manifest,
+    /// Below `first_offset` if segments were evicted.
+    log_start: u64,
 }
 
 /// What a partition's directory says about itself.
@@ -42,7 +44,13 @@ impl Marker {
         mark: Mark,
     ) -> Self {
         let manifest = Manifest { sequence: 0, incarnation, first_offset, adopted_end, mark };
-        Marker { path: dir.join(MANIFEST_FILE).as_path().into(), next: Slot::A, manifest }
+        let path = dir.join(MANIFEST_FILE).as_path().into();
+        Marker { path, next: Slot::A, manifest, log_start: first_offset }
+    }
+
+    /// The same for a log that begins in the bucket, at `log_start`.
+    pub(crate) fn starting_at(self, log_start: u64) -> Self {
+        Marker { log_start: log_start.min(self.log_start), ..self }
     }
 
     /// Reads the manifest of `dir`. A newer version is an error, damage is not.
@@ -54,13 +62,13 @@ impl Marker {
             Err(error) => return Err(LoadError::Io(error)),
         };
         let slots = read_slots(&file).await.map_err(LoadError::Io)?;
-        let picked = Manifest::pick(&slots[0], &slots[1]);
+        let picked = TieredManifest::pick(&slots[0], &slots[1]);
         file.close().await.map_err(LoadError::Io)?;
         match picked {
             Ok(None) => Ok(Found::None),
-            Ok(Some((manifest, slot))) => {
+            Ok(Some((TieredManifest { local: manifest, log_start }, slot))) => {
                 let next = slot.other();
-                Ok(Found::Some(Marker { path: path.as_path().into(), next, manifest }))
+                Ok(Found::Some(Marker { path: path.as_path().into(), next, manifest, log_start }))
             }
             Err(ManifestError::BothDamaged { .. }) => Ok(Found::Damaged),
             Err(why) => Err(LoadError::Version(path, why)),
@@ -77,6 +85,10 @@ impl Marker {
 
     pub(crate) fn first_offset(&self) -> u64 {
         self.manifest.first_offset
+    }
+
+    pub(crate) fn log_start(&self) -> u64 {
+        self.log_start
     }
 
     pub(crate) fn adopted_end(&self) -> u64 {
@@ -112,7 +124,7 @@ impl Marker {
         shared: &Shared<P>,
         mark: Mark,
     ) -> Result<(), IoError> {
-        self.store_trimmed(shared, self.manifest.first_offset, mark).await
+        self.store_evicted(shared, self.manifest.first_offset, mark).await
     }
 
     /// Stores the manifest of a log that now spans `first_offset` to `end`, in both slots: a damaged
@@ -125,7 +137,9 @@ impl Marker {
     ) -> Result<(), IoError> {
         let adopted_end = self.manifest.adopted_end.min(end.next_offset);
         self.manifest.adopted_end = if first_offset == end.next_offset { 0 } else { adopted_end };
-        self.store_trimmed(shared, first_offset, end).await?;
+        let is_reset = first_offset != self.manifest.first_offset;
+        let log_start = if is_reset { first_offset } else { self.log_start };
+        self.write(shared, (log_start, first_offset), end, WRITE).await?;
         self.store(shared, end).await
     }
 
@@ -139,7 +153,18 @@ impl Marker {
         first_offset: u64,
         mark: Mark,
     ) -> Result<(), IoError> {
-        self.write(shared, first_offset, mark, WRITE).await
+        let local = first_offset.max(self.manifest.first_offset);
+        self.write(shared, (first_offset, local), mark, WRITE).await
+    }
+
+    /// As [`Marker::store_trimmed`], but the log's start stays: only local files go.
+    pub(crate) async fn store_evicted<P: Platform>(
+        &mut self,
+        shared: &Shared<P>,
+        first_offset: u64,
+        mark: Mark,
+    ) -> Result<(), IoError> {
+        self.write(shared, (self.log_start, first_offset), mark, WRITE).await
     }
 
     /// As [`Marker::store`], without waiting for a flush of the device. After a power cut the slot is old
@@ -151,13 +176,13 @@ impl Marker {
     ) -> Result<(), IoError> {
         // The first write to the second slot allocates its block.
         let how = Open { dsync: self.is_first(), ..WRITE };
-        self.write(shared, self.manifest.first_offset, mark, how).await
+        self.write(shared, (self.log_start, self.manifest.first_offset), mark, how).await
     }
 
     async fn write<P: Platform>(
         &mut self,
         shared: &Shared<P>,
-        first_offset: u64,
+        (log_start, first_offset): (u64, u64),
         mark: Mark,
         how: Open,
     ) -> Result<(), IoError> {
@@ -171,7 +196,7 @@ impl Marker {
         let sequence = self.manifest.sequence + 1;
         let manifest = Manifest { sequence, first_offset, mark, ..self.manifest };
         let mut buf = shared.alloc_soon(SLOT_LEN, &self.path).await?;
-        buf.as_mut().copy_from_slice(&manifest.encode());
+        buf.as_mut().copy_from_slice(&TieredManifest { local: manifest, log_start }.encode());
         let at = match self.next {
             Slot::A => 0,
             Slot::B => SLOT_LEN as u64,
@@ -179,7 +204,7 @@ impl Marker {
         file.write_at(buf.freeze(SLOT_LEN), at).await?;
         file.close().await?;
         self.next = self.next.other();
-        self.manifest = manifest;
+        (self.manifest, self.log_start) = (manifest, log_start);
         Ok(())
     }
 }

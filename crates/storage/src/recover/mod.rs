@@ -37,6 +37,7 @@ use std::ops::Range;
 use std::rc::Rc;
 
 use corelog_format::Mark;
+use corelog_format::tier::{MANIFEST_COPY_FILE, RemoteManifest};
 use corelog_io::{Disk, File, IoError, Platform};
 
 use crate::config::{LogConfig, Place};
@@ -67,6 +68,8 @@ pub(crate) struct Opened<P: Platform> {
     pub(crate) gaps: Vec<Range<u64>>,
     /// Batches below this offset may be another server's, and their times may go back.
     pub(crate) adopted_end: u64,
+    /// The local copy of the remote manifest.
+    pub(crate) remote: Option<Box<RemoteManifest>>,
     /// Why the partition takes no appends.
     pub(crate) fault: Option<IoError>,
     /// Where the durable part ends if that is before `end`. Only with a fault.
@@ -116,6 +119,9 @@ async fn recover<P: Platform>(
         let nothing = Facts { stop: Stop::Missing, place: place_of_stop, behind: Behind::Nothing };
         let row = table::decide(nothing);
         (report.row, report.why, report.created) = (row.name, row.why, true);
+        if survey.remote.is_some() {
+            quarantine::remove_if_there(disk, &place.dir.join(MANIFEST_COPY_FILE)).await?;
+        }
         return Ok((create::create(shared, place, config, survey.listed).await?, report));
     }
     if let Some(marker) = survey.marker.as_mut().filter(|marker| marker.is_first()) {
@@ -131,6 +137,9 @@ async fn recover<P: Platform>(
     }
     if survey.manifest_damaged {
         report.damage.push(OpenDamage::Manifest);
+    }
+    if survey.remote == Some(None) {
+        report.damage.push(OpenDamage::RemoteManifestCopy);
     }
     if survey.quarantine {
         quarantine::settle(disk, place).await?;

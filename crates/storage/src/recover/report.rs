@@ -45,6 +45,8 @@ pub enum OpenDamage {
     /// Part of the journal is lost, and may have held this partition's last batches. The partition is
     /// read-only until the operator accepts that.
     Journal,
+    /// The local copy of the remote manifest cannot be read. It is fetched from the bucket again.
+    RemoteManifestCopy,
 }
 
 /// What opening found and did.

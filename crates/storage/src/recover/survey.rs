@@ -4,6 +4,7 @@ use std::ffi::OsString;
 use std::ops::Range;
 use std::path::PathBuf;
 
+use corelog_format::tier::{MANIFEST_COPY_FILE, RemoteManifest};
 use corelog_format::{FileKind, Mark, gap_file_name, parse_file_name, parse_gap_file_name};
 use corelog_io::{Disk, File, Open};
 
@@ -15,6 +16,7 @@ use crate::config::Place;
 use crate::consumers::{CONSUMERS_FILE, CONSUMERS_TEMPORARY, Listed, REFERENCE_DIR};
 use crate::error::OpenError;
 use crate::segment::set::{index_path, log_path};
+use crate::tier::copy;
 
 /// Directory beside the segments for what was cut or moved away.
 pub(crate) const QUARANTINE_DIR: &str = "quarantine";
@@ -34,6 +36,8 @@ pub(super) struct Survey {
     /// Something was cut off or moved away here once, perhaps by an opening that did not come to
     /// make it durable.
     pub(super) quarantine: bool,
+    /// The local copy of the remote manifest: `Some(None)` if it is damaged.
+    pub(super) remote: Option<Option<RemoteManifest>>,
     /// A change that was interrupted.
     pub(super) intent: Option<Intent>,
     /// Nothing was ever stored here; an interrupted creation counts as nothing.
@@ -60,6 +64,10 @@ impl Survey {
                 (Some((first_offset, FileKind::Log)), false) => survey.logs.push(first_offset),
                 (Some((first_offset, FileKind::Index)), false) => indexes.push(first_offset),
                 _ if name == MANIFEST_FILE && !is_no_file => {}
+                _ if name == MANIFEST_COPY_FILE && !is_no_file => {
+                    survey.remote = Some(copy::load(disk, &place.dir, place.incarnation).await?);
+                }
+                _ if name == copy::TEMPORARY_FILE && !is_no_file => {}
                 _ if name == QUARANTINE_DIR && is_no_file => survey.quarantine = true,
                 _ if name == CONSUMERS_FILE => {
                     // What is no file of that name says nothing, which whoever reads it is told.
@@ -118,7 +126,8 @@ impl Survey {
         let logs = self.logs.iter().copied().filter(below);
         self.leftovers.extend(logs.map(|log| log_path(&place.dir, log)));
         self.logs.retain(|log| !below(log));
-        let gaps = self.gaps.extract_if(.., |gap| gap.end <= start);
+        let log_start = self.marker.as_ref().map_or(0, Marker::log_start);
+        let gaps = self.gaps.extract_if(.., |gap| gap.end <= log_start);
         self.leftovers.extend(gaps.map(|gap| place.dir.join(gap_file_name(&gap))));
     }
 

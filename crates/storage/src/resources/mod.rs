@@ -6,12 +6,13 @@ mod lru;
 pub(crate) mod open_files;
 mod read_queue;
 mod readers;
+mod remote;
 pub(crate) mod tail_cache;
 pub(crate) mod window;
 pub(crate) mod windows;
 pub(crate) mod write_budget;
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 use std::rc::{Rc, Weak};
@@ -28,6 +29,7 @@ use crate::config::{Place, SharedLimits};
 use crate::notice::{Notice, Observer};
 use crate::segment::index::SparseIndex;
 use crate::stats::{Counters, Counts, Tally};
+use crate::tier::Tier;
 use cache::Cache;
 use lru::ByLife;
 use read_queue::{Admitted, ReadQueue};
@@ -81,6 +83,7 @@ struct Inner<P: Platform> {
     /// Partitions that have a fault now.
     poisoned: Cell<usize>,
     has_replicas: Cell<bool>,
+    tier: OnceCell<Rc<Tier<P>>>,
 }
 
 /// One opening of one partition. Its handles, indexes and windows go with it.
@@ -110,6 +113,7 @@ impl<P: Platform> Shared<P> {
             counters: Rc::default(),
             poisoned: Cell::new(0),
             has_replicas: Cell::new(false),
+            tier: OnceCell::new(),
             platform,
             limits,
         };

@@ -9,3 +9,4 @@ mod read;
 mod recover;
 mod replica;
 mod retain;
+mod tier;

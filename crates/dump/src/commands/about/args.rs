@@ -20,6 +20,8 @@ pub(crate) enum Output {
     Verify,
     /// `journal --json`, with and without --records. With --messages it is that of `show`.
     Journal,
+    /// `bucket --json`, with and without --segments.
+    Bucket,
     /// `repair --json`, with and without --apply.
     Repair,
     /// `index check --json` and `index rebuild --json`.

@@ -31,6 +31,7 @@ fn schema_of(output: Output) -> String {
             return with_journal_defs(verify, &["u64", "extent", "journal"]);
         }
         Output::Journal => JOURNAL,
+        Output::Bucket => include_str!("../../../schemas/bucket.json"),
         Output::Repair => include_str!("../../../schemas/repair.json"),
         Output::Index => include_str!("../../../schemas/index.json"),
         Output::IndexEntry => include_str!("../../../schemas/index-entry.json"),

@@ -5,7 +5,8 @@
 use std::path::{Path, PathBuf};
 
 use corelog_format::{
-    FileKind, Manifest, SLOT_LEN, Slot, gap_file_name, index_file_name, segment_file_name,
+    FileKind, Manifest, SLOT_LEN, Slot, TieredManifest, gap_file_name, index_file_name,
+    segment_file_name,
 };
 
 use super::files::Place;
@@ -140,9 +141,9 @@ fn store(place: &Place, manifest: &Manifest) -> Result<(), Failure> {
     let path = place.path("manifest");
     let bytes = std::fs::read(&path).map_err(Failure::io(&path, "read"))?;
     let (a, b) = bytes.split_at(bytes.len().min(SLOT_LEN));
-    let slot = match Manifest::pick(a, &b[..b.len().min(SLOT_LEN)]) {
-        Ok(Some((_, slot))) => slot.other(),
-        _ => Slot::A,
+    let (manifest, slot) = match TieredManifest::pick(a, &b[..b.len().min(SLOT_LEN)]) {
+        Ok(Some((stored, slot))) => (TieredManifest { local: *manifest, ..stored }, slot.other()),
+        _ => (TieredManifest::from(*manifest), Slot::A),
     };
     place.overwrite("manifest", slot.position(), &manifest.encode())
 }

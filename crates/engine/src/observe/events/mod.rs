@@ -11,6 +11,7 @@ mod disk;
 mod engine;
 mod journal;
 mod partition;
+mod tier;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
@@ -44,6 +45,17 @@ macro_rules! tell {
     };
 }
 pub(crate) use tell;
+
+/// As [`tell!`], with the fields that say which partition.
+macro_rules! tell_of {
+    ($events:expr, $shard:expr, $id:expr, $name:literal, $target:literal, $level:ident,
+     { $($fields:tt)* }, $text:literal) => {
+        let PartitionId { stream, topic, partition } = $id;
+        tell!($events, $name, $target, $level,
+            { shard = $shard, stream, topic, partition, $($fields)* }, $text);
+    };
+}
+use tell_of;
 
 /// The way to `tracing` for one engine. Cheap to clone.
 #[derive(Debug, Clone)]
@@ -157,6 +169,7 @@ mod tests {
             include_str!("disk.rs"),
             include_str!("engine.rs"),
             include_str!("journal.rs"),
+            include_str!("tier.rs"),
             include_str!("directories.rs"),
         ];
         let document = include_str!("../../../../../docs/operations.md");

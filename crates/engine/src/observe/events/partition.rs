@@ -6,17 +6,7 @@ use corelog_storage::{
     ConsumerKey, Fault, OpenDamage, OpenReport, PollError, RetentionHold, TrimError,
 };
 
-use super::{Events, tell};
-
-/// As [`tell!`], with the fields that say which partition.
-macro_rules! tell_of {
-    ($events:expr, $shard:expr, $id:expr, $name:literal, $target:literal, $level:ident,
-     { $($fields:tt)* }, $text:literal) => {
-        let PartitionId { stream, topic, partition } = $id;
-        tell!($events, $name, $target, $level,
-            { shard = $shard, stream, topic, partition, $($fields)* }, $text);
-    };
-}
+use super::{Events, tell, tell_of};
 
 impl Events {
     /// A partition was opened; what is not as a clean close leaves it is told by itself.
@@ -75,6 +65,7 @@ impl Events {
             OpenDamage::ConsumerOffsets => ("consumer offsets", None, None),
             OpenDamage::JournaledBatches { end, .. } => ("journaled batches", Some(*end), None),
             OpenDamage::Journal => ("journal", None, None),
+            OpenDamage::RemoteManifestCopy => ("copy of the remote manifest", None, None),
             _ => ("other", None, None),
         };
         tell_of!(self, shard, id, "damage_found", "corelog::damage", ERROR,

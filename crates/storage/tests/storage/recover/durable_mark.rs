@@ -121,7 +121,7 @@ fn a_newer_version_is_refused_and_nothing_is_changed() {
         let sim = Sim::new(5);
         sim.run(filled(sim.platform(), LogConfig::default(), &[10, 20]));
         let mut bytes = sim.disk().contents(path()).unwrap();
-        bytes[slot + 16] = 2;
+        bytes[slot + 16] = 3;
         let sum = checksum::xxh3(&bytes[slot + 16..slot + SLOT_LEN]);
         bytes[slot + 8..slot + 16].copy_from_slice(&sum.to_le_bytes());
         sim.disk().put(path(), &bytes).unwrap();
@@ -130,7 +130,7 @@ fn a_newer_version_is_refused_and_nothing_is_changed() {
             let opened = try_open(sim.platform(), LogConfig::default()).await.map(|_| ());
             let Err(OpenError::Manifest { path, why }) = opened else { panic!("{opened:?}") };
             assert_eq!(name(&path), MANIFEST_FILE);
-            assert!(matches!(why, ManifestError::UnknownVersion { found: 2, .. }), "{why}");
+            assert!(matches!(why, ManifestError::UnknownVersion { found: 3, .. }), "{why}");
         });
         assert_eq!(sim.disk().files(), before);
         assert_eq!(sim.disk().contents(path()).unwrap(), bytes);

@@ -1,0 +1,75 @@
+//! The broker's object store, and the restore of a data directory from it.
+
+use std::time::Duration;
+
+use corelog::tier::{Restored, Tier};
+use corelog_tier::{Location, OpenError, Store};
+
+use crate::{Config, credentials, users};
+
+/// Descriptors that are set aside for the store's connections and for uploads.
+pub(crate) const DESCRIPTORS: usize = 64;
+
+/// Tiered storage: see [`Tier`] for the meaning of each rule.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct TierOptions {
+    /// The store; `None`, the default, for no tiering.
+    pub location: Option<Location>,
+    /// Sealed bytes that each partition keeps on disk. Default 1 GiB.
+    pub local_bytes: usize,
+    /// The age at which a published segment leaves the disk. Default `None`.
+    pub local_age: Option<Duration>,
+    /// The age at which a segment is sealed. Default one hour.
+    pub seal_after: Option<Duration>,
+    /// Each shard's memory for remote reads; `None`, the default, for the engine's choice.
+    pub cache_bytes: Option<usize>,
+}
+
+impl Default for TierOptions {
+    fn default() -> Self {
+        let (local_bytes, seal_after) = (1 << 30, Some(Duration::from_secs(3600)));
+        TierOptions { location: None, local_bytes, local_age: None, seal_after, cache_bytes: None }
+    }
+}
+
+impl TierOptions {
+    /// Sets up the store, if there is one. Makes no request.
+    pub(crate) fn open(&self) -> Result<Option<Tier>, OpenError> {
+        let Some(location) = &self.location else { return Ok(None) };
+        let tier = Tier::new(Store::open(&location.to_string())?)
+            .local_bytes(self.local_bytes as u64)
+            .local_age(self.local_age)
+            .seal_after(self.seal_after)
+            // A poll holds reply memory, so it waits for the store outside the engine.
+            .read_timeout(Duration::ZERO)
+            .file(users::file::NAME)
+            .file(credentials::FILE_NAME);
+        Ok(Some(self.cache_bytes.into_iter().fold(tier, Tier::cache_bytes)))
+    }
+}
+
+/// Why [`restore`] did not complete.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum RestoreError {
+    /// No store is configured.
+    #[error("nothing to restore from: name the bucket with --tier")]
+    NoTier,
+    /// The store cannot be set up.
+    #[error("{0}")]
+    Store(#[from] OpenError),
+    /// The restore failed.
+    #[error("{0}")]
+    Engine(#[from] corelog::error::RestoreError),
+}
+
+/// Fills the new or empty data directory from the bucket, users included, and takes the bucket over: see
+/// [`corelog::tier::restore`].
+///
+/// # Errors
+/// See [`RestoreError`].
+pub fn restore(config: &Config) -> Result<Restored, RestoreError> {
+    let tier = config.tier.open()?.ok_or(RestoreError::NoTier)?;
+    Ok(corelog::tier::restore(&config.data, &tier)?)
+}

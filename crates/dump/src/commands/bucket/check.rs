@@ -1,0 +1,154 @@
+//! Checks one partition's manifest and objects. The owner may be changing them meanwhile.
+
+use std::collections::{HashMap, VecDeque};
+
+use corelog_format::tier::{
+    ObjectError, RemoteManifest, RemotePartition, RemoteSegment, Summary, Walk, manifest_key,
+};
+use corelog_format::{FileKind, INDEX_ENTRY_LEN, IndexEntry, checksum};
+use corelog_io::store::{ObjectStore, found};
+use corelog_tier::Store;
+
+use super::args::BucketArgs;
+use super::report::{Fault, Report, Segment};
+use crate::failure::Failure;
+
+const RANGE_BYTES: u64 = 4 << 20;
+const RANGES_AT_ONCE: usize = 4;
+
+pub(super) async fn partition(
+    store: &Store,
+    of: RemotePartition,
+    args: &BucketArgs,
+) -> Result<Report, Failure> {
+    let RemotePartition { stream, topic, partition, incarnation } = of;
+    let mut report = Report { stream, topic, partition, incarnation, ..Report::default() };
+    let key = manifest_key(incarnation);
+    // In this order, because an object is uploaded before it is listed.
+    let stored = manifest(store, incarnation).await?;
+    let mut objects: HashMap<String, u64> =
+        store.list(&incarnation.to_string()).await?.into_iter().collect();
+    let has_manifest = objects.remove(&key).is_some();
+    let listed = match stored {
+        Some(Ok(listed)) => Ok(listed),
+        Some(Err(why)) => Err(why.to_string()),
+        None if objects.is_empty() || has_manifest => Ok(RemoteManifest::default()),
+        None => Err("is missing".to_owned()),
+    };
+    let listed = listed.unwrap_or_else(|detail| {
+        report.faults.push(Fault { key: key.clone(), detail });
+        RemoteManifest::default()
+    });
+    let (mut next, mut faults) = (listed.start, Vec::new());
+    for segment in &listed.segments {
+        if segment.base > next {
+            let detail = format!("lists no segment for offsets {next} to {}", segment.base - 1);
+            faults.push((segment, Fault { key: key.clone(), detail }));
+        }
+        next = segment.end;
+        let found = check_segment(store, of, segment, &mut objects, args.verify).await?;
+        faults.extend(found.into_iter().map(|fault| (segment, fault)));
+    }
+    if !faults.is_empty() {
+        // Retention or a deletion may have removed the objects since.
+        if let Some(Ok(now)) = manifest(store, incarnation).await? {
+            faults.retain(|(segment, _)| now.holding(segment.base) == Some(*segment));
+        }
+        report.faults.extend(faults.into_iter().map(|(_, fault)| fault));
+    }
+    let describe = |segment: &RemoteSegment| Segment {
+        key: segment.key(incarnation, FileKind::Log),
+        first_offset: segment.base,
+        next_offset: segment.end,
+        bytes: segment.bytes,
+        last_timestamp: segment.last_timestamp,
+    };
+    Ok(Report {
+        verdict: match (report.faults.is_empty(), args.verify) {
+            (false, _) => "corrupt",
+            (true, true) => "clean",
+            (true, false) => "listed",
+        },
+        first_offset: listed.start,
+        next_offset: listed.end(),
+        segment_count: listed.segments.len(),
+        bytes: listed.segments.iter().map(|segment| segment.bytes).sum(),
+        consumer_offsets: listed.offsets.len(),
+        unlisted_objects: objects.len(),
+        segments: args.segments.then(|| listed.segments.iter().map(describe).collect()),
+        ..report
+    })
+}
+
+async fn manifest(
+    store: &Store,
+    incarnation: u64,
+) -> Result<Option<Result<RemoteManifest, ObjectError>>, Failure> {
+    let key = manifest_key(incarnation);
+    match found(store.get(&key).await)?
+        .map(|(bytes, _)| RemoteManifest::decode(&bytes, incarnation))
+    {
+        Some(Err(why @ ObjectError::Newer(_))) => Err(Failure::Store(format!("{key} {why}"))),
+        decoded => Ok(decoded),
+    }
+}
+
+/// The faults of a segment and its index. Takes their keys out of `objects`.
+async fn check_segment(
+    store: &Store,
+    of: RemotePartition,
+    segment: &RemoteSegment,
+    objects: &mut HashMap<String, u64>,
+    downloads: bool,
+) -> Result<Vec<Fault>, Failure> {
+    let [log, index] =
+        [FileKind::Log, FileKind::Index].map(|kind| segment.key(of.incarnation, kind));
+    let (mut faults, mut hints) = (Vec::new(), Vec::new());
+    let mut fault = |key: &str, detail: String| faults.push(Fault { key: key.to_owned(), detail });
+    if objects.remove(&index).is_none() {
+        fault(&index, "is missing; polls rebuild it".to_owned());
+    } else if downloads {
+        let bytes = found(store.get_range(&index, 0..segment.bytes / 8 + 1).await)?;
+        match bytes.filter(|bytes| checksum::xxh3(bytes) == segment.index_checksum) {
+            Some(bytes) => {
+                hints.extend(bytes.as_chunks::<INDEX_ENTRY_LEN>().0.iter().map(IndexEntry::decode))
+            }
+            None => fault(&index, "has a wrong checksum; polls rebuild it".to_owned()),
+        }
+    }
+    if segment.is_damaged {
+        fault(&log, "was corrupt when it was uploaded".to_owned());
+    }
+    match objects.remove(&log) {
+        None => fault(&log, "is missing".to_owned()),
+        Some(len) if len != segment.bytes => {
+            fault(&log, format!("has {len} bytes instead of {}", segment.bytes))
+        }
+        Some(_) if !downloads => {}
+        Some(_) => {
+            let walk = Walk::new(of.partition, segment.base..segment.end, 0..segment.bytes, hints);
+            let mut summary = Summary::new(walk);
+            download(store, &log, segment.bytes, &mut summary).await?;
+            let checksum = summary.finish();
+            if let Some(lost) = summary.lost {
+                let (count, first, why) = (summary.lost_messages, lost.offsets.start, lost.why);
+                fault(&log, format!("has {count} unreadable messages, from offset {first}: {why}"));
+            } else if checksum != segment.checksum {
+                fault(&log, "has a wrong checksum".to_owned());
+            }
+        }
+    }
+    Ok(faults)
+}
+
+async fn download(store: &Store, key: &str, len: u64, into: &mut Summary) -> Result<(), Failure> {
+    let starts = (0..len).step_by(RANGE_BYTES as usize);
+    let mut requests = starts.map(|at| store.get_range(key, at..len.min(at + RANGE_BYTES)));
+    let mut flying: VecDeque<_> = requests.by_ref().take(RANGES_AT_ONCE).collect();
+    while let Some(request) = flying.pop_front() {
+        let Some(bytes) = found(request.await)? else { break };
+        flying.extend(requests.next());
+        into.feed(&bytes);
+    }
+    Ok(())
+}

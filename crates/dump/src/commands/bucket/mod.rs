@@ -1,0 +1,86 @@
+//! `bucket`: lists and verifies what tiered storage has uploaded.
+
+pub(crate) mod args;
+mod check;
+mod report;
+
+use std::io::Write;
+use std::path::Path;
+
+use corelog_format::tier::{CATALOG_KEY, ObjectError, RemoteCatalog, RemotePartition};
+use corelog_io::store::{ObjectStore, StoreError, found};
+use corelog_io::task::join_all;
+use corelog_tier::Store;
+use futures_lite::future::block_on;
+
+use self::args::BucketArgs;
+use crate::failure::{Failure, Shown};
+use crate::output::json::{self, List};
+use crate::session::Session;
+
+/// Partitions that are checked at a time.
+const AT_ONCE: usize = 4;
+
+impl From<StoreError> for Failure {
+    fn from(error: StoreError) -> Failure {
+        Failure::Store(error.message)
+    }
+}
+
+pub(crate) fn run(session: &mut Session, args: &BucketArgs) -> Result<(), Failure> {
+    let is_directory = Path::new(&args.url).is_dir() && !args.url.starts_with('/');
+    let url = if is_directory { format!("./{}", args.url) } else { args.url.clone() };
+    let store = Store::open(&url).map_err(|error| Failure::Store(error.to_string()))?;
+    let location = Path::new(store.location());
+    let Some((catalog, _)) = found(block_on(store.get(CATALOG_KEY)))? else {
+        let why = format!("no object `{CATALOG_KEY}` found; check the bucket's name and prefix");
+        return Err(Failure::not_ours(location, why));
+    };
+    let mut catalog = match RemoteCatalog::decode(&catalog) {
+        Ok(catalog) => catalog,
+        Err(why @ ObjectError::Damaged(_)) => {
+            session.damage();
+            return session.say(format_args!("{}/{CATALOG_KEY} {why}", Shown(location)));
+        }
+        Err(why) => return Err(Failure::not_ours(&location.join(CATALOG_KEY), why.to_string())),
+    };
+    if let Some(incarnation) = args.incarnation {
+        catalog.partitions.retain(|partition| partition.incarnation == incarnation);
+        if catalog.partitions.is_empty() {
+            let why = format!("no partition has the incarnation {incarnation}");
+            return Err(Failure::not_ours(location, why));
+        }
+    }
+    let mut list = args.json.then(|| List::begin(&mut session.out, "partitions")).transpose()?;
+    if list.is_none() {
+        let RemoteCatalog { generation, partitions, ended, .. } = &catalog;
+        let (shown, live, ended) = (Shown(location), partitions.len(), ended.len());
+        writeln!(
+            session.out,
+            "{shown}: generation {generation}, {live} partitions, {ended} being deleted"
+        )?;
+    }
+    for partitions in catalog.partitions.chunks(AT_ONCE) {
+        let check = |partition: &RemotePartition| check::partition(&store, *partition, args);
+        for checked in block_on(join_all(partitions.iter().map(check))) {
+            let report = match checked {
+                Ok(report) => report,
+                Err(failure) => {
+                    session.fail(failure)?;
+                    continue;
+                }
+            };
+            if !report.faults.is_empty() {
+                session.damage();
+            }
+            match &mut list {
+                Some(list) => {
+                    list.before_item(&mut session.out)?;
+                    json::write(&mut session.out, &report)?;
+                }
+                None => write!(session.out, "{report}")?,
+            }
+        }
+    }
+    Ok(list.map_or(Ok(()), |list| list.end(&mut session.out))?)
+}

@@ -1,0 +1,68 @@
+//! What was found of one partition in a bucket, as JSON and as text.
+
+use std::fmt::{self, Display};
+
+use serde::Serialize;
+
+use crate::output::units::Bytes;
+
+#[derive(Default, Serialize)]
+pub(super) struct Report {
+    pub(super) stream: u32,
+    pub(super) topic: u32,
+    pub(super) partition: u32,
+    pub(super) incarnation: u64,
+    /// `clean` if it was downloaded, `listed` if not, or `corrupt`.
+    pub(super) verdict: &'static str,
+    pub(super) first_offset: u64,
+    pub(super) next_offset: u64,
+    pub(super) segment_count: usize,
+    pub(super) bytes: u64,
+    pub(super) consumer_offsets: usize,
+    /// Objects that the manifest does not list: uploads in progress, and garbage.
+    pub(super) unlisted_objects: usize,
+    pub(super) faults: Vec<Fault>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) segments: Option<Vec<Segment>>,
+}
+
+#[derive(Serialize)]
+pub(super) struct Fault {
+    pub(super) key: String,
+    pub(super) detail: String,
+}
+
+#[derive(Serialize)]
+pub(super) struct Segment {
+    pub(super) key: String,
+    pub(super) first_offset: u64,
+    pub(super) next_offset: u64,
+    pub(super) bytes: u64,
+    pub(super) last_timestamp: u64,
+}
+
+impl Display for Report {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Report { stream, topic, partition, incarnation, verdict, .. } = self;
+        let Report { first_offset, next_offset, segment_count, .. } = self;
+        write!(
+            f,
+            "{verdict:<9} stream {stream}, topic {topic}, partition {partition} (incarnation \
+             {incarnation}): first offset {first_offset}, next offset {next_offset}, \
+             {segment_count} segments, {}",
+            Bytes(self.bytes)
+        )?;
+        match self.unlisted_objects {
+            0 => writeln!(f)?,
+            count => writeln!(f, ", {count} unlisted objects")?,
+        }
+        for Segment { key, first_offset, next_offset, bytes, .. } in self.segments.iter().flatten()
+        {
+            let (last, bytes) = (next_offset - 1, Bytes(*bytes));
+            writeln!(f, "          {key}: offsets {first_offset} to {last}, {bytes}")?;
+        }
+        self.faults
+            .iter()
+            .try_for_each(|fault| writeln!(f, "          {} {}", fault.key, fault.detail))
+    }
+}

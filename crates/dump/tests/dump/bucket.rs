@@ -1,0 +1,99 @@
+//! `bucket`, on the bucket of the format 4 fixture.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use serde_json::Value;
+
+use crate::schema::assert_fits;
+use crate::support::{Scratch, dump, verify, with_path};
+
+fn unpack() -> (Scratch, PathBuf) {
+    let scratch = Scratch::new();
+    let archive =
+        Path::new(env!("CARGO_MANIFEST_DIR")).join("../tier/tests/fixtures/format-4.tar.gz");
+    assert!(
+        Command::new("tar")
+            .arg("xzf")
+            .arg(archive)
+            .current_dir(scratch.path())
+            .status()
+            .unwrap()
+            .success()
+    );
+    let bucket = scratch.path().join("closed-bucket");
+    (scratch, bucket)
+}
+
+/// The report on the first partition.
+fn first(bucket: &Path, flags: &[&str], code: i32) -> Value {
+    let report =
+        dump(with_path(&[&["bucket", "--json"], flags].concat(), bucket)).expect(code).json();
+    assert_fits(&report, "bucket");
+    assert_ne!(report["partitions"][1]["verdict"], "corrupt");
+    report["partitions"][0].clone()
+}
+
+#[test]
+fn a_sound_bucket_is_listed_and_verified_as_is_its_data_directory() {
+    let (scratch, bucket) = unpack();
+    let listed = first(&bucket, &["--segments"], 0);
+    assert_eq!((&listed["verdict"], &listed["next_offset"]), (&"listed".into(), &8.into()));
+    assert_eq!(listed["segments"][1]["first_offset"], 4);
+    assert_eq!(first(&bucket, &["--verify"], 0)["verdict"], "clean");
+    let text = dump(with_path(&["bucket", "--segments"], &bucket)).expect(0).out;
+    assert!(
+        text.contains("next offset 8, 2 segments") && text.contains("offsets 4 to 7"),
+        "{text}"
+    );
+    verify(&scratch.path().join("closed"), 0);
+    assert_eq!(dump(with_path(&["ls"], &scratch.path().join("closed"))).expect(0).err, "");
+}
+
+#[test]
+fn each_kind_of_damage_is_named_with_its_key() {
+    type Damage = fn(&Path);
+    let flip: Damage = |path| {
+        let mut bytes = fs::read(path).unwrap();
+        *bytes.last_mut().unwrap() ^= 1;
+        fs::write(path, bytes).unwrap();
+    };
+    let remove: Damage = |path| fs::remove_file(path).unwrap();
+    let shorten: Damage = |path| fs::write(path, "abc").unwrap();
+    for (object, damage, needs_download, detail) in [
+        ("log", flip, true, "has 1 unreadable messages, from offset 7"),
+        ("log", remove, false, "is missing"),
+        ("log", shorten, false, "has 3 bytes instead of"),
+        ("index", flip, true, "has a wrong checksum"),
+        ("index", remove, false, "is missing"),
+        ("manifest", flip, false, "is damaged"),
+        ("manifest", remove, false, "is missing"),
+    ] {
+        let (_scratch, bucket) = unpack();
+        let log =
+            bucket.join(first(&bucket, &["--segments"], 0)["segments"][1]["key"].as_str().unwrap());
+        let path = if object == "manifest" {
+            log.with_file_name(object)
+        } else {
+            log.with_extension(object)
+        };
+        damage(&path);
+        first(&bucket, &[], i32::from(!needs_download));
+        let fault = &first(&bucket, &["--verify"], 1)["faults"][0];
+        assert!(path.ends_with(fault["key"].as_str().unwrap()), "{fault}");
+        assert!(fault["detail"].as_str().unwrap().starts_with(detail), "{fault}");
+    }
+}
+
+#[test]
+fn what_is_no_bucket_is_refused_and_nothing_is_created() {
+    let (scratch, bucket) = unpack();
+    let missing = scratch.path().join("missing");
+    assert!(dump(with_path(&["bucket"], &missing)).expect(2).err.contains("no object `catalog`"));
+    assert!(!missing.exists());
+    assert!(!dump(["bucket", "s3://id:hunter2@logs"]).expect(2).err.contains("hunter2"));
+    dump(with_path(&["bucket", "--incarnation", "1"], &bucket)).expect(2);
+    fs::write(bucket.join("catalog"), "garbage").unwrap();
+    assert!(dump(with_path(&["bucket"], &bucket)).expect(1).err.contains("is damaged"));
+}

@@ -1,0 +1,126 @@
+//! Where an engine's second tier is, and how it is used.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use corelog_io::store::ObjectStore;
+use corelog_storage::TierConfig;
+
+use crate::limits::{FOREVER, InvalidLimit};
+
+/// The bounds of each shard's cache, in bytes.
+const CACHE_BYTES_MIN: usize = 1 << 20;
+const CACHE_BYTES_MAX: usize = 1 << 40;
+
+/// An object store and the rules for it, for [`EngineBuilder::tier`](crate::EngineBuilder::tier). The
+/// rules may change at any start.
+#[derive(Debug, Clone)]
+#[must_use = "pass it to `EngineBuilder::tier` or `restore`"]
+pub struct Tier {
+    pub(crate) store: Arc<dyn ObjectStore + Send + Sync>,
+    pub(crate) files: Vec<String>,
+    config: TierConfig,
+    cache_bytes: Option<usize>,
+}
+
+impl Tier {
+    /// The default rules for `store`, such as a `corelog_tier::Store`.
+    pub fn new(store: impl ObjectStore + Send + Sync) -> Tier {
+        Tier {
+            store: Arc::new(store),
+            files: Vec::new(),
+            config: TierConfig::default(),
+            cache_bytes: None,
+        }
+    }
+
+    /// The sealed bytes that each partition keeps on disk. Older segments are evicted once they are
+    /// published, whoever has not read them. Default 1 GiB.
+    pub fn local_bytes(mut self, bytes: u64) -> Self {
+        self.config.local_bytes = bytes;
+        self
+    }
+
+    /// Also evicts a published segment when its last batch is this old. Default `None`.
+    pub fn local_age(mut self, age: Option<Duration>) -> Self {
+        self.config.local_age = age;
+        self
+    }
+
+    /// Seals a segment when its first batch is this old, so that it is uploaded. This bounds what a slow
+    /// partition loses with the machine. Default one hour.
+    pub fn seal_after(mut self, age: Option<Duration>) -> Self {
+        self.config.seal_after = age;
+        self
+    }
+
+    /// Each shard's memory for remote reads, at least 1 MiB. Default 128 MiB, or less so that all
+    /// shards take at most a sixteenth of the memory.
+    pub fn cache_bytes(mut self, bytes: usize) -> Self {
+        self.cache_bytes = Some(bytes);
+        self
+    }
+
+    /// How long a poll waits for a range from the store before it fails with `Io`. With zero it starts
+    /// the fetch and fails with `Busy`, for a caller that holds resources during a poll. Default 10 s.
+    pub fn read_timeout(mut self, timeout: Duration) -> Self {
+        self.config.read_timeout = timeout.min(FOREVER);
+        self
+    }
+
+    /// How long objects outlive retention, a purge or a deletion, for readers of them. Default 60 s.
+    pub fn delete_after(mut self, grace: Duration) -> Self {
+        self.config.delete_after = grace.min(FOREVER);
+        self
+    }
+
+    /// A partition publishes changed consumer offsets at most this often, and with each segment.
+    /// Default 60 s.
+    pub fn offsets_every(mut self, period: Duration) -> Self {
+        self.config.offsets_every = period;
+        self
+    }
+
+    /// Keeps the file `name`, at the top of the data directory, in the bucket too; a restore puts it
+    /// back. Replace the file atomically, and keep it below 64 MiB.
+    pub fn file(mut self, name: impl Into<String>) -> Self {
+        self.files.push(name.into());
+        self
+    }
+
+    pub(crate) fn delay_of_deletions(&self) -> Duration {
+        self.config.delete_after
+    }
+
+    /// The settings of each of `shards` shards.
+    pub(crate) fn config(
+        &self,
+        memory_bytes: usize,
+        shards: usize,
+    ) -> Result<TierConfig, InvalidLimit> {
+        let mut config = self.config.clone();
+        let default = (memory_bytes / 16 / shards).clamp(CACHE_BYTES_MIN, config.cache_bytes);
+        let value = self.cache_bytes.unwrap_or(default);
+        if !(CACHE_BYTES_MIN..=CACHE_BYTES_MAX).contains(&value) {
+            let allowed = format!("a value from {CACHE_BYTES_MIN} (1 MiB) to {CACHE_BYTES_MAX}");
+            return Err(InvalidLimit { option: "tier_cache_bytes", value, allowed });
+        }
+        if let Some(value) = self.files.iter().position(|name| !is_embedders(name)) {
+            let allowed = "a plain file name that the engine does not use".to_owned();
+            return Err(InvalidLimit { option: "tier file number", value, allowed });
+        }
+        config.cache_bytes = value;
+        // A segment that is sealed at once would hold one batch.
+        config.seal_after = config.seal_after.map(|age| age.max(Duration::from_millis(1)));
+        Ok(config)
+    }
+}
+
+/// True for the name of a file at the top of the data directory that is not the engine's.
+pub(super) fn is_embedders(name: &str) -> bool {
+    let own = ["", ".", "..", "LOCK", "clock", "streams", "trash", "journal"];
+    let is_own = own.contains(&name)
+        || ["catalog.", "tier-owner"].iter().any(|prefix| name.starts_with(prefix))
+        || name.ends_with("-INCOMPLETE");
+    !is_own && !name.contains(['/', '\0'])
+}

@@ -1,0 +1,29 @@
+//! Tiered storage: sealed segments move to an object store, from which a lost node can be restored.
+//!
+//! The crate `corelog-tier` has the stores. `docs/tiering.md` describes operation and failures.
+//!
+//! ```no_run
+//! # fn example(store: impl corelog::tier::store::ObjectStore + Send + Sync)
+//! # -> Result<(), Box<dyn std::error::Error>> {
+//! use corelog::Engine;
+//! use corelog::tier::{Tier, restore};
+//! // let store = corelog_tier::Store::open("s3://bucket/node-1")?;
+//! let tier = Tier::new(store).local_bytes(4 << 30);
+//! let engine = Engine::builder("/var/lib/corelog").tier(tier.clone()).open()?;
+//!
+//! // On another machine, after the loss of this one:
+//! for (partition, log) in restore("/var/lib/corelog", &tier)?.partitions {
+//!     println!("{partition} continues at offset {}", log?.end);
+//! }
+//! # Ok(())
+//! # }
+//! ```
+//!
+//! Appends never wait for the store. A poll of evicted messages does, and fails with `Io` if the store
+//! is unavailable; it never skips them.
+
+pub use crate::lifecycle::tier::keeper::TierStatus;
+pub use crate::lifecycle::tier::restore::{Restored, RestoredLog, restore};
+pub use crate::lifecycle::tier::settings::Tier;
+pub use corelog_io::store;
+pub use corelog_storage::TierStats;

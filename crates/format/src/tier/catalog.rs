@@ -1,0 +1,118 @@
+//! The bucket's catalog, and the local record of who owns the bucket.
+
+use super::envelope::{ObjectError, Writer, bytes, id, list, numbers, open, within};
+use crate::{FormatError, FormatErrorKind};
+
+/// The key of the [`RemoteCatalog`].
+pub const CATALOG_KEY: &str = "catalog";
+/// The name of the [`Owner`] in the data directory.
+pub const OWNER_FILE: &str = "tier-owner";
+
+const CATALOG_MAGIC: [u8; 8] = *b"CLOGTCAT";
+const OWNER_MAGIC: [u8; 8] = *b"CLOGTOWN";
+
+/// Who owns a bucket and what it holds.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct RemoteCatalog {
+    /// The [`Owner::id`] of the data directory that may write.
+    pub owner: u64,
+    /// Raised by each start of the owner and by each restore.
+    pub generation: u64,
+    /// Raised by each write.
+    pub sequence: u64,
+    /// Every partition.
+    pub partitions: Vec<RemotePartition>,
+    /// Incarnations that were deleted or purged, and whose objects may remain.
+    pub ended: Vec<u64>,
+    /// The engine's catalog rows.
+    pub rows: Vec<u8>,
+    /// Names and contents of the embedder's files in the data directory.
+    pub files: Vec<(String, Vec<u8>)>,
+}
+
+/// A partition in a [`RemoteCatalog`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct RemotePartition {
+    /// Its stream's id.
+    pub stream: u32,
+    /// Its topic's id.
+    pub topic: u32,
+    /// Its number.
+    pub partition: u32,
+    /// Its incarnation, with which the keys of its objects begin.
+    pub incarnation: u64,
+}
+
+impl RemoteCatalog {
+    /// The object's bytes.
+    pub fn encode(&self) -> Vec<u8> {
+        let mut out = Writer::new(CATALOG_MAGIC);
+        out.numbers([self.owner, self.generation, self.sequence]);
+        out.list(&self.partitions, |out, p| {
+            out.numbers([p.stream.into(), p.topic.into(), p.partition.into(), p.incarnation]);
+        });
+        out.list(&self.ended, |out, incarnation| out.numbers([*incarnation]));
+        out.bytes(&self.rows);
+        out.list(&self.files, |out, (name, content)| {
+            out.bytes(name.as_bytes());
+            out.bytes(content);
+        });
+        out.finish()
+    }
+
+    /// Reads the object.
+    ///
+    /// # Errors
+    /// It is damaged or of a newer version.
+    pub fn decode(object: &[u8]) -> Result<Self, ObjectError> {
+        open(object, CATALOG_MAGIC, |reader| {
+            let [owner, generation, sequence] = numbers(reader, "header")?;
+            within(generation.max(sequence), 0, u64::MAX / 2, "generation")?;
+            let partitions = list(reader, "partitions", |reader| {
+                let [stream, topic, partition, incarnation] = numbers(reader, "partition")?;
+                let (stream, topic) = (id(stream, "stream")?, id(topic, "topic")?);
+                let partition = id(partition, "partition")?;
+                Ok(RemotePartition { stream, topic, partition, incarnation })
+            })?;
+            let ended = list(reader, "ended", |reader| reader.u64("incarnation"))?;
+            let rows = bytes(reader, "rows")?.to_vec();
+            let files = list(reader, "files", |reader| {
+                let name = str::from_utf8(bytes(reader, "name")?)
+                    .map_err(|_| FormatError::new(0, "name", FormatErrorKind::NotUtf8))?;
+                Ok((name.to_owned(), bytes(reader, "file")?.to_vec()))
+            })?;
+            Ok(RemoteCatalog { owner, generation, sequence, partitions, ended, rows, files })
+        })
+    }
+}
+
+/// A data directory's claim on its bucket.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Owner {
+    /// Random. A restore makes a new one.
+    pub id: u64,
+    /// No catalog that this directory sent has a higher sequence.
+    pub sequence: u64,
+    /// A catalog was stored, so a bucket without one is the wrong bucket.
+    pub is_claimed: bool,
+}
+
+impl Owner {
+    /// The file's bytes.
+    pub fn encode(&self) -> Vec<u8> {
+        let mut out = Writer::new(OWNER_MAGIC);
+        out.numbers([self.id, self.sequence, self.is_claimed.into()]);
+        out.finish()
+    }
+
+    /// Reads the file.
+    ///
+    /// # Errors
+    /// It is damaged or of a newer version.
+    pub fn decode(file: &[u8]) -> Result<Self, ObjectError> {
+        open(file, OWNER_MAGIC, |reader| {
+            let [id, sequence, flags] = numbers(reader, "owner")?;
+            Ok(Owner { id, sequence, is_claimed: within(flags, 0, 1, "flags")? == 1 })
+        })
+    }
+}

@@ -1,0 +1,120 @@
+//! The magic, checksum and version in front of each record of tiered storage, and lists inside them.
+
+use crate::reader::Reader;
+use crate::{FormatError, FormatErrorKind, checksum};
+
+const VERSION: u64 = 1;
+/// The checksum covers everything from this byte on.
+const COVERED_FROM: usize = 16;
+
+/// Why a record cannot be used.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum ObjectError {
+    /// Its bytes are wrong.
+    #[error("is damaged: {0}")]
+    Damaged(#[from] FormatError),
+    /// It is intact and has this version.
+    #[error("has format version {0}; use the release that wrote it or a newer one")]
+    Newer(u64),
+}
+
+/// Builds a record. Every number takes eight bytes.
+pub(super) struct Writer(Vec<u8>);
+
+impl Writer {
+    pub(super) fn new(magic: [u8; 8]) -> Self {
+        let mut writer = Writer(magic.to_vec());
+        writer.numbers([0, VERSION]);
+        writer
+    }
+
+    pub(super) fn numbers<const N: usize>(&mut self, numbers: [u64; N]) {
+        self.0.extend(numbers.into_iter().flat_map(u64::to_le_bytes));
+    }
+
+    pub(super) fn bytes(&mut self, bytes: &[u8]) {
+        self.numbers([bytes.len() as u64]);
+        self.0.extend_from_slice(bytes);
+    }
+
+    pub(super) fn list<T>(&mut self, items: &[T], mut put: impl FnMut(&mut Self, &T)) {
+        self.numbers([items.len() as u64]);
+        items.iter().for_each(|item| put(self, item));
+    }
+
+    pub(super) fn finish(mut self) -> Vec<u8> {
+        let sum = checksum::xxh3(&self.0[COVERED_FROM..]);
+        self.0[8..COVERED_FROM].copy_from_slice(&sum.to_le_bytes());
+        self.0
+    }
+}
+
+/// Checks the envelope and reads the rest with `body`.
+pub(super) fn open<'a, T>(
+    bytes: &'a [u8],
+    magic: [u8; 8],
+    body: impl FnOnce(&mut Reader<'a>) -> Result<T, FormatError>,
+) -> Result<T, ObjectError> {
+    let ([found, stored, version], _) = Reader::prefix(bytes, |reader| numbers(reader, "header"))?;
+    let (expected, sum) = (u64::from_le_bytes(magic), checksum::xxh3(&bytes[COVERED_FROM..]));
+    if found != expected {
+        return Err(
+            FormatError::new(0, "magic", FormatErrorKind::Mismatch { expected, found }).into()
+        );
+    }
+    if stored != sum {
+        let kind = FormatErrorKind::Checksum { expected: sum, found: stored };
+        return Err(FormatError::new(8, "checksum", kind).into());
+    }
+    if version != VERSION {
+        return Err(ObjectError::Newer(version));
+    }
+    Ok(Reader::whole(bytes, "record", |reader| {
+        numbers::<3>(reader, "header")?;
+        body(reader)
+    })?)
+}
+
+pub(super) fn numbers<const N: usize>(
+    reader: &mut Reader<'_>,
+    field: &'static str,
+) -> Result<[u64; N], FormatError> {
+    let mut numbers = [0; N];
+    for number in &mut numbers {
+        *number = reader.u64(field)?;
+    }
+    Ok(numbers)
+}
+
+pub(super) fn bytes<'a>(
+    reader: &mut Reader<'a>,
+    field: &'static str,
+) -> Result<&'a [u8], FormatError> {
+    let len = reader.u64(field)?;
+    reader.bytes(len, field)
+}
+
+/// A count and that many items. Memory follows the input's length, not the count.
+pub(super) fn list<'a, T>(
+    reader: &mut Reader<'a>,
+    field: &'static str,
+    mut item: impl FnMut(&mut Reader<'a>) -> Result<T, FormatError>,
+) -> Result<Vec<T>, FormatError> {
+    (0..reader.u64(field)?).map(|_| item(reader)).collect()
+}
+
+/// `found`, if it is from `min` to `max`.
+pub(super) fn within(
+    found: u64,
+    min: u64,
+    max: u64,
+    field: &'static str,
+) -> Result<u64, FormatError> {
+    let kind = FormatErrorKind::OutOfRange { found, min, max };
+    (min..=max).contains(&found).then_some(found).ok_or(FormatError::new(0, field, kind))
+}
+
+pub(super) fn id(found: u64, field: &'static str) -> Result<u32, FormatError> {
+    Ok(within(found, 0, u32::MAX.into(), field)? as u32)
+}

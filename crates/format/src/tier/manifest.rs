@@ -1,0 +1,178 @@
+//! The list of one partition's segments in a bucket, and their keys.
+
+use super::envelope::{ObjectError, Writer, id, list, numbers, open, within};
+use crate::{ConsumerKind, FileKind, OFFSET_ENTRIES_MAX, OffsetEntry};
+
+/// The name of the local copy of a [`RemoteManifest`] in its partition's directory.
+pub const MANIFEST_COPY_FILE: &str = "tier-manifest";
+
+const MAGIC: [u8; 8] = *b"CLOGTMAN";
+const DAMAGED: u64 = 1;
+const TIME_GOES_BACK: u64 = 2;
+/// No sum of offsets, sequences or lengths below this overflows.
+const NUMBER_MAX: u64 = u64::MAX / 2;
+/// No segment is nearly as long.
+const SEGMENT_BYTES_MAX: u64 = 1 << 40;
+
+/// The key of a partition's [`RemoteManifest`].
+pub fn manifest_key(incarnation: u64) -> String {
+    format!("{incarnation}/manifest")
+}
+
+/// The generation in a key made by [`RemoteSegment::key`]; `None` for any other key.
+pub fn generation_of_key(key: &str) -> Option<u64> {
+    let name = key.split_once('/')?.1;
+    let stem = name.strip_suffix(".log").or_else(|| name.strip_suffix(".index"))?;
+    let numbers: Vec<u64> = stem.split('-').map(|part| part.parse().ok()).collect::<Option<_>>()?;
+    <[u64; 3]>::try_from(numbers).ok().map(|[_, generation, _]| generation)
+}
+
+/// What a bucket holds of one partition.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct RemoteManifest {
+    /// The partition's incarnation.
+    pub incarnation: u64,
+    /// Of the owner that wrote it. No owner overwrites a higher one.
+    pub generation: u64,
+    /// Raised by each write.
+    pub sequence: u64,
+    /// The partition was deleted or purged.
+    pub is_ended: bool,
+    /// First retained offset.
+    pub start: u64,
+    /// No batch below [`RemoteManifest::end`] was stamped later, in microseconds.
+    pub last_timestamp: u64,
+    /// Ascending, without overlap.
+    pub segments: Vec<RemoteSegment>,
+    /// Stored consumer offsets, ascending by kind and id. They may be beyond the end.
+    pub offsets: Vec<OffsetEntry>,
+}
+
+/// A sealed segment and its index in a bucket.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct RemoteSegment {
+    /// Its first offset.
+    pub base: u64,
+    /// The first offset of the next segment.
+    pub end: u64,
+    /// Of the owner that uploaded it.
+    pub generation: u64,
+    /// Distinguishes that owner's uploads of the same segment.
+    pub attempt: u64,
+    /// Length of the log.
+    pub bytes: u64,
+    /// XXH3-64 of the log.
+    pub checksum: u64,
+    /// XXH3-64 of the index.
+    pub index_checksum: u64,
+    /// The highest timestamp of its batches, in microseconds.
+    pub last_timestamp: u64,
+    /// The local file was damaged when it was uploaded.
+    pub is_damaged: bool,
+    /// Its timestamps do not ascend, as in files of the Iggy server.
+    pub time_goes_back: bool,
+}
+
+impl RemoteSegment {
+    /// The key of its log or index.
+    pub fn key(&self, incarnation: u64, kind: FileKind) -> String {
+        let extension = if kind == FileKind::Log { "log" } else { "index" };
+        format!("{incarnation}/{:020}-{}-{}.{extension}", self.base, self.generation, self.attempt)
+    }
+}
+
+impl RemoteManifest {
+    /// The offset after the last message in the bucket, or the start if there is none.
+    pub fn end(&self) -> u64 {
+        self.segments.last().map_or(self.start, |segment| segment.end.max(self.start))
+    }
+
+    /// The segments that end above `offset`.
+    pub fn from(&self, offset: u64) -> &[RemoteSegment] {
+        &self.segments[self.segments.partition_point(|segment| segment.end <= offset)..]
+    }
+
+    /// The segment that holds `offset`.
+    pub fn holding(&self, offset: u64) -> Option<&RemoteSegment> {
+        self.from(offset).first().filter(|segment| segment.base <= offset)
+    }
+
+    /// Raises the start, and drops the segments below it.
+    pub fn trim(&mut self, start: u64) {
+        self.start = self.start.max(start);
+        self.segments.drain(..self.segments.len() - self.from(start).len());
+    }
+
+    /// The object's bytes.
+    pub fn encode(&self) -> Vec<u8> {
+        let mut out = Writer::new(MAGIC);
+        out.numbers([self.incarnation, self.generation, self.sequence, self.is_ended.into()]);
+        out.numbers([self.start, self.last_timestamp]);
+        out.list(&self.segments, |out, s| {
+            let flags =
+                u64::from(s.is_damaged) * DAMAGED + u64::from(s.time_goes_back) * TIME_GOES_BACK;
+            out.numbers([s.base, s.end, s.generation, s.attempt, s.bytes]);
+            out.numbers([s.checksum, s.index_checksum, s.last_timestamp, flags]);
+        });
+        out.list(&self.offsets, |out, entry| {
+            out.numbers([entry.kind.code().into(), entry.id.into(), entry.offset]);
+        });
+        out.finish()
+    }
+
+    /// Reads the manifest of `incarnation`.
+    ///
+    /// # Errors
+    /// It is damaged, another partition's or of a newer version.
+    pub fn decode(object: &[u8], incarnation: u64) -> Result<Self, ObjectError> {
+        open(object, MAGIC, |reader| {
+            let [found, generation, sequence, flags, start, last_timestamp] =
+                numbers(reader, "header")?;
+            within(found, incarnation, incarnation, "incarnation")?;
+            within(generation.max(sequence).max(start), 0, NUMBER_MAX, "header")?;
+            let is_ended = within(flags, 0, 1, "flags")? == 1;
+            let mut next = 0;
+            let segments = list(reader, "segments", |reader| {
+                let [base, end, generation, attempt, bytes] = numbers(reader, "segment")?;
+                let [checksum, index_checksum, last_timestamp, flags] = numbers(reader, "segment")?;
+                within(base, next, NUMBER_MAX, "base")?;
+                next = within(end, base + 1, NUMBER_MAX, "end")?;
+                within(flags, 0, DAMAGED | TIME_GOES_BACK, "flags")?;
+                Ok(RemoteSegment {
+                    base,
+                    end,
+                    generation,
+                    attempt,
+                    bytes: within(bytes, 0, SEGMENT_BYTES_MAX, "bytes")?,
+                    checksum,
+                    index_checksum,
+                    last_timestamp,
+                    is_damaged: flags & DAMAGED != 0,
+                    time_goes_back: flags & TIME_GOES_BACK != 0,
+                })
+            })?;
+            let mut next = 0;
+            let offsets = list(reader, "offsets", |reader| {
+                let [kind, consumer, offset] = numbers(reader, "offset")?;
+                let (code, id) = (within(kind, 1, 2, "kind")?, id(consumer, "id")?);
+                next = within(code << 32 | consumer, next, u64::MAX, "id")? + 1;
+                let kind = match code == u64::from(ConsumerKind::Consumer.code()) {
+                    true => ConsumerKind::Consumer,
+                    false => ConsumerKind::ConsumerGroup,
+                };
+                Ok(OffsetEntry { kind, id, offset })
+            })?;
+            within(offsets.len() as u64, 0, OFFSET_ENTRIES_MAX as u64, "offsets")?;
+            Ok(RemoteManifest {
+                incarnation,
+                generation,
+                sequence,
+                is_ended,
+                start,
+                last_timestamp,
+                segments,
+                offsets,
+            })
+        })
+    }
+}

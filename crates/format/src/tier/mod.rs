@@ -1,0 +1,13 @@
+//! What tiered storage keeps in a bucket and beside the local files. `docs/format.md` has the layouts.
+
+mod catalog;
+mod envelope;
+mod manifest;
+mod walk;
+
+pub use catalog::{CATALOG_KEY, OWNER_FILE, Owner, RemoteCatalog, RemotePartition};
+pub use envelope::ObjectError;
+pub use manifest::{
+    MANIFEST_COPY_FILE, RemoteManifest, RemoteSegment, generation_of_key, manifest_key,
+};
+pub use walk::{Found, Lost, Summary, Walk};

@@ -1,0 +1,157 @@
+//! The records of tiered storage, and the walk over a streamed segment.
+
+use corelog_format::tier::{
+    Found, ObjectError, Owner, RemoteCatalog, RemoteManifest, RemotePartition, RemoteSegment, Walk,
+    generation_of_key,
+};
+use corelog_format::{
+    BatchBuilder, ConsumerKind, FileKind, IndexEntry, Manifest, Mark, Message, OffsetEntry,
+    TieredManifest, admit, checksum,
+};
+
+fn manifest() -> RemoteManifest {
+    let segment = |base| RemoteSegment {
+        base,
+        end: base + 5,
+        generation: 9,
+        attempt: 2,
+        bytes: 700,
+        ..Default::default()
+    };
+    let offset = |kind| OffsetEntry { kind, id: 4, offset: 6 };
+    RemoteManifest {
+        incarnation: 3,
+        start: 5,
+        segments: vec![segment(5), RemoteSegment { is_damaged: true, ..segment(10) }],
+        offsets: vec![offset(ConsumerKind::Consumer), offset(ConsumerKind::ConsumerGroup)],
+        ..RemoteManifest::default()
+    }
+}
+
+fn resealed(mut bytes: Vec<u8>, at: usize, value: u64) -> Vec<u8> {
+    bytes[at..at + 8].copy_from_slice(&value.to_le_bytes());
+    let sum = checksum::xxh3(&bytes[16..]);
+    bytes[8..16].copy_from_slice(&sum.to_le_bytes());
+    bytes
+}
+
+#[test]
+fn records_round_trip_and_no_changed_or_missing_byte_passes() {
+    let partitions = vec![RemotePartition { stream: 1, topic: 2, partition: 3, incarnation: 4 }];
+    let files = vec![("users".to_owned(), vec![1, 2, 3])];
+    let catalog = RemoteCatalog {
+        owner: 7,
+        partitions,
+        ended: vec![2],
+        rows: vec![9],
+        files,
+        ..Default::default()
+    };
+    let owner = Owner { id: 7, sequence: 8, is_claimed: true };
+    type Same<'a> = &'a dyn Fn(&[u8]) -> Result<bool, ObjectError>;
+    let records: [(Vec<u8>, Same<'_>); 3] = [
+        (manifest().encode(), &|bytes| Ok(RemoteManifest::decode(bytes, 3)? == manifest())),
+        (catalog.encode(), &|bytes| Ok(RemoteCatalog::decode(bytes)? == catalog)),
+        (owner.encode(), &|bytes| Ok(Owner::decode(bytes)? == owner)),
+    ];
+    for (bytes, is_same) in records {
+        assert_eq!(is_same(&bytes), Ok(true));
+        assert_eq!(is_same(&resealed(bytes.clone(), 16, 2)), Err(ObjectError::Newer(2)));
+        for at in 0..bytes.len() {
+            let mut flipped = bytes.clone();
+            flipped[at] ^= 4;
+            assert!(is_same(&flipped).is_err() && is_same(&bytes[..at]).is_err(), "byte {at}");
+        }
+        // Counts and offsets that a sound checksum vouches for are still bounded.
+        for at in 24..bytes.len() - 7 {
+            assert_ne!(is_same(&resealed(bytes.clone(), at, u64::MAX)), Ok(true), "byte {at}");
+        }
+    }
+}
+
+#[test]
+fn a_manifest_of_another_partition_or_with_overlapping_segments_is_refused() {
+    assert!(RemoteManifest::decode(&manifest().encode(), 4).is_err());
+    let mut overlapping = manifest();
+    overlapping.segments[1].base = 9;
+    assert!(RemoteManifest::decode(&overlapping.encode(), 3).is_err());
+}
+
+#[test]
+fn only_keys_of_segments_have_a_generation() {
+    let key = manifest().segments[0].key(3, FileKind::Index);
+    assert_eq!((&*key, generation_of_key(&key)), ("3/00000000000000000005-9-2.index", Some(9)));
+    for other in
+        ["3/manifest", "catalog", "3/5-9.log", "3/5-9-2-1.log", "3/5-9-2.log.gz", "3/a/5-9-2.log"]
+    {
+        assert_eq!(generation_of_key(other), None, "{other}");
+    }
+}
+
+#[test]
+fn a_manifest_has_version_2_only_while_its_log_begins_in_the_bucket() {
+    let mark = Mark { segment: 9, next_offset: 9, ..Mark::default() };
+    let local = Manifest { sequence: 1, incarnation: 1, first_offset: 9, adopted_end: 0, mark };
+    for (log_start, version) in [(0, 2), (8, 2), (9, 1)] {
+        let tiered = TieredManifest { local, log_start };
+        let slot = tiered.encode();
+        assert_eq!(
+            (slot[16], TieredManifest::pick(&slot, &[]).unwrap().unwrap().0),
+            (version, tiered)
+        );
+        assert_eq!(Manifest::pick(&slot, &[]).unwrap().unwrap().0, local);
+    }
+}
+
+/// Eight batches of one message, and an index entry for every other one.
+fn segment() -> (Vec<u8>, Vec<IndexEntry>) {
+    let (mut log, mut index) = (Vec::new(), Vec::new());
+    for offset in 0..8 {
+        let batch = BatchBuilder::build([Message::new(&vec![7; 50 * offset as usize])]).unwrap();
+        let entry = IndexEntry {
+            base_offset: offset,
+            base_timestamp: offset + 1,
+            position: log.len() as u64,
+        };
+        index.extend(offset.is_multiple_of(2).then_some(entry));
+        log.extend(admit(&batch).unwrap().stamp(1, offset, offset + 1));
+        log.extend(&batch[256..]);
+    }
+    (log, index)
+}
+
+/// The offsets of the verified batches. Together with the lost ones they must tile the segment.
+fn walked(log: &[u8], len: usize, index: &[IndexEntry], piece: usize) -> Vec<u64> {
+    let (mut verified, mut next) = (Vec::new(), 0);
+    let mut note = |found| {
+        let offsets = match found {
+            Found::Batch(header, _) => {
+                verified.push(header.base_offset);
+                header.base_offset..header.base_offset + 1
+            }
+            Found::Lost(lost) => lost.offsets,
+        };
+        assert!(offsets.start == next && !offsets.is_empty(), "{offsets:?} after {next}");
+        next = offsets.end;
+    };
+    let mut walk = Walk::new(1, 0..8, 0..len as u64, index.to_vec());
+    log.chunks(piece).for_each(|piece| walk.feed(piece, &mut note));
+    walk.finish(&mut note);
+    assert_eq!(next, 8);
+    verified
+}
+
+#[test]
+fn a_walk_loses_at_most_an_index_step_to_a_flipped_bit_however_it_is_fed() {
+    let (log, index) = segment();
+    for at in 0..log.len() {
+        let mut damaged = log.clone();
+        damaged[at] ^= 1 << (at % 8);
+        let whole = walked(&damaged, log.len(), &index, log.len());
+        assert!((6..8).contains(&whole.len()), "byte {at}: {whole:?}");
+        assert_eq!(walked(&damaged, log.len(), &index, 1 + at % 700), whole, "byte {at}");
+        assert!(walked(&damaged, log.len(), &[], 1 + at % 700).len() < 8);
+        assert!(walked(&log[..at], log.len(), &index, 100).len() < 8);
+        assert_eq!(walked(&log, log.len(), &index, 1 + at).len(), 8);
+    }
+}

@@ -1,0 +1,99 @@
+//! An object store, as tiered storage uses it. The crate `corelog-tier` has the real ones.
+
+use std::fmt::Debug;
+use std::future::Future;
+use std::ops::Range;
+use std::pin::Pin;
+
+use bytes::Bytes;
+
+/// The longest object that is read without a range.
+pub const WHOLE_OBJECT_BYTES_MAX: u64 = 256 << 20;
+
+/// A request in flight. It starts at the call, continues if this is dropped, and ends in bounded time.
+pub type Request<T> = Pin<Box<dyn Future<Output = Result<T, StoreError>>>>;
+
+/// Objects under one prefix. Keys are relative to it. No method blocks.
+///
+/// A write that returned `Ok` is durable, and every later read or listing sees it. After an error it
+/// may have taken effect, or may still do so.
+pub trait ObjectStore: Debug + 'static {
+    /// Where the objects are, for messages. It holds no secret.
+    fn location(&self) -> &str;
+
+    /// Reads a whole object, of at most [`WHOLE_OBJECT_BYTES_MAX`], and its version.
+    fn get(&self, key: &str) -> Request<(Bytes, Version)>;
+
+    /// Reads a non-empty range. The result is shorter, or empty, only if the object ends first.
+    fn get_range(&self, key: &str, range: Range<u64>) -> Request<Bytes>;
+
+    /// Writes an object atomically, replacing any other.
+    fn put(&self, key: &str, bytes: Bytes) -> Request<()>;
+
+    /// Writes an object if the stored one has the version `expected`, or for `None` if there is none.
+    /// Otherwise fails with [`StoreErrorKind::Conflict`].
+    fn put_if(&self, key: &str, bytes: Bytes, expected: Option<&Version>) -> Request<Version>;
+
+    /// Begins to write an object in parts.
+    fn upload(&self, key: &str) -> Request<Box<dyn Upload>>;
+
+    /// Deletes an object. A missing one is no error.
+    fn delete(&self, key: &str) -> Request<()>;
+
+    /// The keys that begin with `directory` and a slash, and their lengths, in no order.
+    fn list(&self, directory: &str) -> Request<Vec<(String, u64)>>;
+}
+
+/// An object that is written in parts. Dropping it before [`Upload::finish`] aborts it.
+pub trait Upload {
+    /// Sends the next part. Several may be in flight. All but the last have the same length.
+    fn part(&mut self, bytes: Bytes) -> Request<()>;
+
+    /// Makes the object visible, after every part has succeeded.
+    fn finish(self: Box<Self>) -> Request<()>;
+}
+
+/// Identifies the content of an object, such as an ETag. Equal bytes may have equal versions.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Version(pub String);
+
+/// How a request failed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum StoreErrorKind {
+    /// The object does not exist. Neither may the bucket.
+    NotFound,
+    /// A condition did not hold, or another write was in progress. A repeat of a write that succeeded
+    /// fails in this way too.
+    Conflict,
+    /// Anything else: the network, credentials, the server.
+    Unavailable,
+}
+
+/// A failed request.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{message}")]
+pub struct StoreError {
+    /// How it failed.
+    pub kind: StoreErrorKind,
+    /// The operation, the object and the cause. It holds no secret.
+    pub message: String,
+}
+
+impl StoreError {
+    /// An error of `kind`.
+    pub fn new(kind: StoreErrorKind, message: impl Into<String>) -> Self {
+        StoreError { kind, message: message.into() }
+    }
+}
+
+/// `None` in place of [`StoreErrorKind::NotFound`].
+///
+/// # Errors
+/// Any other error of `result`.
+pub fn found<T>(result: Result<T, StoreError>) -> Result<Option<T>, StoreError> {
+    match result {
+        Err(error) if error.kind == StoreErrorKind::NotFound => Ok(None),
+        result => result.map(Some),
+    }
+}

@@ -1,0 +1,63 @@
+//! What one node's log must hold. A message's bytes follow from its offset and the node that wrote it.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+
+use corelog_format::tier::Owner;
+use corelog_io::sim::Rng;
+
+pub(super) struct Ledger {
+    pub(super) number: usize,
+    /// Its durable record of ownership.
+    pub(super) owner: Cell<Owner>,
+    /// The offset from which each node, up to this one, has written the log.
+    pub(super) writers: Vec<u64>,
+    /// Everything below was acknowledged as durable.
+    pub(super) durable: Cell<u64>,
+    /// The start is at least the first, which a trim has reported, and at most the second.
+    pub(super) trimmed: Cell<u64>,
+    pub(super) trim_asked: Cell<u64>,
+    /// Timestamps of acknowledged batches, by base offset.
+    pub(super) stamps: RefCell<BTreeMap<u64, u64>>,
+}
+
+impl Ledger {
+    pub(super) fn first() -> Ledger {
+        Ledger {
+            number: 0,
+            owner: Cell::new(Owner { id: 0, sequence: 0, is_claimed: false }),
+            writers: vec![0],
+            durable: Cell::new(0),
+            trimmed: Cell::new(0),
+            trim_asked: Cell::new(0),
+            stamps: RefCell::default(),
+        }
+    }
+
+    /// The ledger of a node that was restored with the offsets from `start` to `end`.
+    pub(super) fn restored(&self, owner: Owner, start: u64, end: u64) -> Ledger {
+        let mut stamps = self.stamps.borrow().clone();
+        stamps.split_off(&end);
+        Ledger {
+            number: self.number + 1,
+            owner: Cell::new(owner),
+            writers: self.writers.iter().copied().chain([end]).collect(),
+            durable: Cell::new(end),
+            trimmed: Cell::new(start),
+            trim_asked: Cell::new(start),
+            stamps: RefCell::new(stamps),
+        }
+    }
+
+    pub(super) fn dir(&self) -> String {
+        format!("/{}", self.number)
+    }
+
+    pub(super) fn payload(&self, offset: u64) -> Vec<u8> {
+        let writer = self.writers.iter().rposition(|from| *from <= offset).unwrap_or(0);
+        let mut rng = Rng::new(offset << 8 | writer as u64);
+        let mut payload = vec![0; if rng.chance(1, 12) { 40_000 } else { rng.index(2_000) + 8 }];
+        rng.fill(&mut payload);
+        payload
+    }
+}

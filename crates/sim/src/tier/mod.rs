@@ -1,0 +1,126 @@
+//! The tier scenario: one partition and a faulty object store, with crashes at any step, and restores
+//! while the former owner keeps running.
+//!
+//! | file | job |
+//! | --- | --- |
+//! | `world` | what survives a crash: disk, bucket, ledgers; the bucket's invariants |
+//! | `ledger` | what one node's log must hold |
+//! | `node` | a running node: appends, trims and checked polls |
+
+mod ledger;
+mod node;
+mod world;
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::time::Duration;
+
+use corelog_io::sim::{Fault, Rng, errno};
+use corelog_io::task::join_all;
+use corelog_io::{Clock, IoOp};
+
+use crate::params::one_of;
+use crate::run::text;
+use crate::{Failure, Probe, Report, Scenario};
+use node::Node;
+use world::World;
+
+/// Task polls after which a process without faults counts as stuck.
+const STEPS_MAX: u64 = 3_000_000;
+
+/// The error describes a violated guarantee.
+type Checked<T = ()> = Result<T, String>;
+
+pub(crate) fn run(seed: u64, events: usize) -> Result<Report, Box<Failure>> {
+    let mut rng = Rng::new(seed);
+    let world = World::new(&mut rng, events);
+    let ran = catch_unwind(AssertUnwindSafe(|| restarts(&world, &mut rng)));
+    let ran = world.verdict().and(ran.unwrap_or_else(|panic| Err(text(panic.as_ref()))));
+    let (history, params) = (world.history.borrow(), format!("{:#?}", world.tier));
+    let hash = history.hash();
+    let failure = |broken| Failure {
+        scenario: Scenario::Tier,
+        seed,
+        broken,
+        history: history.tail(),
+        params,
+        hash,
+    };
+    ran.map_err(|broken| Box::new(failure(broken)))?;
+    Ok(Report { hash, events: history.count(), probes: world.probes.take() })
+}
+
+fn restarts(world: &World, rng: &mut Rng) -> Checked {
+    for _ in 0..rng.between(4, 10) {
+        world.set_store_faults(one_of(rng, &[0, 2, 10, 30]), rng.fork());
+        let steps = rng.between(50, 12_000);
+        world.sim.run_until_halt(steps, process(world, rng.fork())).transpose()?;
+        world.crash(rng.chance(1, 2), rng.next_u64())?;
+    }
+    world.set_store_faults(0, rng.fork());
+    let last = async {
+        // Delayed requests land.
+        world.sim.clock().sleep(Duration::from_secs(30)).await;
+        if world.is_restoring.get() {
+            world.restore().await?;
+        }
+        let node = Node::start(world, world.owner()).await.ok_or("the last start failed")?;
+        node.settle().await?;
+        node.read_all(rng).await?;
+        // The bucket alone holds the whole log.
+        let end = node.ledger.durable.get();
+        world.restore().await?;
+        let restored = Node::start(world, world.owner()).await.ok_or("the restored node failed")?;
+        if restored.ledger.durable.get() != end {
+            return Err(format!("restored up to {} of {end}", restored.ledger.durable.get()));
+        }
+        restored.read_all(rng).await
+    };
+    world.sim.run_until_halt(STEPS_MAX, last).unwrap_or(Err("the last process is stuck".into()))
+}
+
+/// Runs until it is halted, or a disk error has poisoned the partition.
+async fn process(world: &World, mut rng: Rng) -> Checked {
+    if world.is_restoring.get() {
+        world.restore().await?;
+    }
+    let Some(node) = Node::start(world, world.owner()).await else { return Ok(()) };
+    let disk = world.sim.disk();
+    for _ in 0..rng.below(3) {
+        let (op, part) = one_of(&mut rng, DISK_STEPS);
+        let fault = if rng.chance(1, 2) { Fault::halt() } else { Fault::fail(errno::ENOSPC) };
+        disk.inject(fault.of(op).on(part).from_nth(rng.between(1, 4)).times(rng.between(1, 3)));
+    }
+    if rng.chance(1, 3) {
+        node.may_misread.set(true);
+        disk.inject(Fault::flip_read().of(IoOp::Read).on(".log").from_nth(rng.between(1, 6)));
+    }
+    let steps = rng.between(5, 60);
+    node.work(&mut rng, steps, true).await?;
+    if !rng.chance(1, 3) || !node.is_owner() {
+        return Ok(());
+    }
+    disk.lift_all();
+    let actors = [true, false].map(|is_former| {
+        let (mut rng, node) = (rng.fork(), &node);
+        async move {
+            if is_former {
+                node.work(&mut rng, 30, false).await?;
+                node.is_fenced().then(|| world.hit(Probe::FencedRunning));
+                return Ok(());
+            }
+            world.restore().await?;
+            let Some(restored) = Node::start(world, world.owner()).await else { return Ok(()) };
+            restored.work(&mut rng, 30, true).await
+        }
+    });
+    join_all(actors).await.into_iter().collect()
+}
+
+/// Local steps of publishing and eviction: kind, and part of the path.
+const DISK_STEPS: &[(IoOp, &str)] = &[
+    (IoOp::Write, "tier-manifest"),
+    (IoOp::Rename, "tier-manifest"),
+    (IoOp::Write, "/manifest"),
+    (IoOp::Remove, ".log"),
+    (IoOp::Remove, ".index"),
+];

@@ -1,0 +1,202 @@
+//! A running node: one shard, and a task that claims the bucket.
+
+use std::cell::Cell;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use corelog_format::tier::{RemoteCatalog, RemotePartition};
+use corelog_format::{BatchBuilder, Message};
+use corelog_io::sim::Rng;
+use corelog_io::{Clock, Platform, Spawn};
+use corelog_shard::{
+    Client, ClientLimits, CopyOut, PartitionId, PollError, Shard, ShardLimits, Shards,
+};
+use corelog_storage::{
+    Ack, Bucket, From, LogConfig, Ownership, Place, PollError as Failed, PollQuery, SharedLimits,
+    TierError, TierStats,
+};
+
+use super::Checked;
+use super::ledger::Ledger;
+use super::world::{INCARNATION, World};
+use crate::Probe;
+use crate::params::one_of;
+
+const ID: PartitionId = PartitionId::new(0, 0, 0);
+
+pub(super) struct Node<'a> {
+    world: &'a World,
+    pub(super) ledger: Rc<Ledger>,
+    shards: Shards,
+    client: Client,
+    ownership: Arc<Ownership>,
+    /// A read of a local file may return wrong bytes once.
+    pub(super) may_misread: Cell<bool>,
+}
+
+impl<'a> Node<'a> {
+    /// `None` if the partition does not open.
+    pub(super) async fn start(world: &'a World, ledger: Rc<Ledger>) -> Option<Self> {
+        world.note(&format!("node {} starts", ledger.number));
+        let (platform, ownership) = (world.sim.platform(), Arc::<Ownership>::default());
+        let (shards, seats) = Shards::new(1, &ShardLimits::default());
+        for seat in seats {
+            let shard = Shard::new(seat, platform.clone(), CopyOut, SharedLimits::default());
+            shard.use_tier(world.store.shared(), Arc::clone(&ownership), world.tier.clone());
+            platform.spawn().spawn(shard.run());
+        }
+        let (clock, owned) = (platform.clock().clone(), Rc::clone(&ledger));
+        let mut bucket =
+            Bucket::new(world.store.shared(), Arc::clone(&ownership), ledger.owner.get(), 0);
+        platform.spawn().spawn(async move {
+            let partition =
+                RemotePartition { stream: 0, topic: 0, partition: 0, incarnation: INCARNATION };
+            let catalog = RemoteCatalog { partitions: vec![partition], ..RemoteCatalog::default() };
+            let remember = |owner: &_| {
+                owned.owner.set(*owner);
+                Ok(())
+            };
+            while let Err(TierError::Store(_)) =
+                bucket.publish(catalog.clone(), |_| false, remember).await
+            {
+                clock.sleep(Duration::from_millis(20)).await;
+            }
+        });
+        let place = Place {
+            root: "/".into(),
+            dir: ledger.dir().into(),
+            partition_id: 0,
+            incarnation: INCARNATION,
+        };
+        let config = LogConfig { segment_bytes: 1 << 20, ..LogConfig::default() };
+        shards.open(ID, place, config).await.ok()?;
+        let client = shards.client(&ClientLimits::default());
+        Some(Node { world, ledger, shards, client, ownership, may_misread: Cell::new(false) })
+    }
+
+    pub(super) fn is_fenced(&self) -> bool {
+        self.ownership.is_fenced()
+    }
+
+    pub(super) fn is_owner(&self) -> bool {
+        self.ledger.owner.get().is_claimed
+    }
+
+    /// The log's start and end, which must fit the ledger.
+    async fn bounds(&self) -> Checked<(u64, u64)> {
+        let marks = self.client.watermarks(ID).await.map_err(|error| error.to_string())?;
+        let (start, end, ledger) = (marks.start(), marks.appended(), &self.ledger);
+        if !(ledger.trimmed.get()..=ledger.trim_asked.get()).contains(&start)
+            || end < ledger.durable.get()
+        {
+            return Err(format!("node {} has the offsets {start}..{end}", ledger.number));
+        }
+        Ok((start, end))
+    }
+
+    /// A former owner does not read: the new one may have deleted its segments.
+    pub(super) async fn work(&self, rng: &mut Rng, steps: u64, reads: bool) -> Checked {
+        for _ in 0..steps {
+            let (start, end) = self.bounds().await?;
+            match rng.below(20) {
+                0..8 => self.append(end, rng.between(1, 20)).await?,
+                8..13 => self.world.sim.clock().sleep(Duration::from_millis(rng.below(600))).await,
+                13 => self.trim(rng.between(start, start.midpoint(end))).await,
+                _ if reads => drop(self.poll(rng, start, end, true).await?),
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
+    async fn append(&self, end: u64, count: u64) -> Checked {
+        let mut batch = BatchBuilder::new();
+        for offset in end..end + count {
+            batch.push(Message::new(&self.ledger.payload(offset))).expect("a small batch");
+        }
+        let batch = batch.finish().expect("it has a message").into();
+        let Ok(appended) = self.client.append(ID, batch, Ack::Durable).await else { return Ok(()) };
+        self.world.note(&format!("node {} appended {end}..{}", self.ledger.number, end + count));
+        let mut stamps = self.ledger.stamps.borrow_mut();
+        if stamps.values().last().is_some_and(|last| *last >= appended.base_timestamp) {
+            return Err(format!("time went back at offset {end}"));
+        }
+        stamps.insert(end, appended.base_timestamp);
+        self.ledger.durable.set(end + count);
+        Ok(())
+    }
+
+    async fn trim(&self, up_to: u64) {
+        self.ledger.trim_asked.update(|asked| asked.max(up_to));
+        let local_start = self.world.local_start(&self.ledger);
+        if let Ok(trimmed) = self.client.trim(ID, up_to).await {
+            self.world.note(&format!("node {} trimmed to {}", self.ledger.number, trimmed.start));
+            self.ledger.trimmed.set(trimmed.start);
+            (trimmed.segments > 0 && trimmed.start <= local_start)
+                .then(|| self.world.hit(Probe::RemoteTrimmed));
+        }
+    }
+
+    /// Polls from `start` or, with faults, from any later offset or time. Returns the next offset.
+    async fn poll(&self, rng: &mut Rng, start: u64, end: u64, has_faults: bool) -> Checked<u64> {
+        let mut first = if has_faults { rng.between(start, end) } else { start };
+        let mut from = From::Offset(first);
+        let stamped =
+            self.ledger.stamps.borrow().range(first..).next().map(|(at, time)| (*at, *time));
+        if let Some((offset, time)) = stamped.filter(|_| has_faults && rng.chance(1, 3)) {
+            (first, from) = (offset, From::Timestamp(time));
+        }
+        let is_remote = first < self.world.local_start(&self.ledger);
+        let query = PollQuery::new(from, one_of(rng, &[1, 7, 10_000]), one_of(rng, &[1, 1 << 20]));
+        let records = match self.client.poll(ID, query).await {
+            Ok(records) => records,
+            Err(PollError::Storage(Failed::Io(_)) | PollError::Busy) if has_faults => {
+                is_remote.then(|| self.world.hit(Probe::RemoteReadFailed));
+                return Ok(first);
+            }
+            Err(PollError::Storage(Failed::Corrupt { .. })) if self.may_misread.get() => {
+                return Ok(first);
+            }
+            Err(error) => return Err(format!("{query:?} failed: {error}")),
+        };
+        if records.is_empty() && first < self.ledger.durable.get() {
+            return Err(format!("{query:?} found nothing at offset {first}"));
+        }
+        for (offset, record) in (first..).zip(records.iter()) {
+            let record = record.map_err(|error| error.to_string())?;
+            if record.offset() != offset || record.payload() != self.ledger.payload(offset) {
+                return Err(format!("{query:?} returned wrong data for offset {offset}"));
+            }
+        }
+        let probe =
+            if from == From::Offset(first) { Probe::RemoteRead } else { Probe::RemoteTimePoll };
+        is_remote.then(|| self.world.hit(probe));
+        Ok(records.next_offset())
+    }
+
+    pub(super) async fn read_all(&self, rng: &mut Rng) -> Checked {
+        let (mut next, end) = self.bounds().await?;
+        while next < end {
+            next = self.poll(rng, next, end, false).await?;
+        }
+        Ok(())
+    }
+
+    /// Without faults, everything must be published, and all garbage deleted.
+    pub(super) async fn settle(&self) -> Checked {
+        let end = self.bounds().await?.1;
+        self.append(end, 1).await?;
+        self.world.sim.clock().sleep(Duration::from_secs(20)).await;
+        let stats = self.shards.totals(0).await.map_err(|error| error.to_string())?.tier;
+        let TierStats { lag_segments, failing_partitions, deleted_objects, .. } =
+            stats.unwrap_or_default();
+        (deleted_objects > 0).then(|| self.world.hit(Probe::ObjectsDeleted));
+        match (lag_segments, failing_partitions, self.world.unlisted_objects()) {
+            (0, 0, 0) => Ok(()),
+            (_, _, unlisted) => {
+                Err(format!("not settled, with {unlisted} unlisted objects: {stats:?}"))
+            }
+        }
+    }
+}

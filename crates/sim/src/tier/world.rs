@@ -1,0 +1,233 @@
+//! The state of a tier run that survives crashes.
+
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, HashSet};
+use std::rc::Rc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use corelog_format::tier::{
+    MANIFEST_COPY_FILE, Owner, RemoteManifest, generation_of_key, manifest_key,
+};
+use corelog_format::{FileKind, SLOT_LEN, TieredManifest, parse_file_name};
+use corelog_io::Clock;
+use corelog_io::sim::{Rng, Sim, SimStore, StoreFault, StoreOp};
+use corelog_storage::{Snapshot, TierConfig, TierError, claim_partition, take_over};
+
+use super::Checked;
+use super::ledger::Ledger;
+use crate::history::History;
+use crate::params::one_of;
+use crate::{Probe, Probes, Scenario};
+
+pub(super) const INCARNATION: u64 = 7;
+
+pub(super) struct World {
+    pub(super) sim: Sim,
+    pub(super) store: SimStore,
+    pub(super) tier: TierConfig,
+    pub(super) history: RefCell<History>,
+    pub(super) probes: RefCell<Probes>,
+    /// A restore has begun, so the last node may be fenced.
+    pub(super) is_restoring: Cell<bool>,
+    owner: RefCell<Rc<Ledger>>,
+    restores: Cell<u64>,
+    /// The first violated invariant of the bucket.
+    broken: Rc<RefCell<Option<String>>>,
+}
+
+fn manifest(objects: &BTreeMap<String, Bytes>) -> RemoteManifest {
+    let bytes = objects.get(&manifest_key(INCARNATION));
+    bytes
+        .map(|bytes| RemoteManifest::decode(bytes, INCARNATION).expect("it is intact"))
+        .unwrap_or_default()
+}
+
+/// What must hold after every change of the bucket.
+fn check(
+    before: &RemoteManifest,
+    now: &RemoteManifest,
+    objects: &BTreeMap<String, Bytes>,
+) -> Checked {
+    if now.generation < before.generation {
+        return Err(format!("generation {} overwrote {}", now.generation, before.generation));
+    }
+    if now.start < before.start || now.end() < before.end() {
+        return Err(format!("the manifest went back from {before:?} to {now:?}"));
+    }
+    let mut next = now.start;
+    for segment in &now.segments {
+        let [log, index] = [FileKind::Log, FileKind::Index]
+            .map(|kind| objects.get(&segment.key(INCARNATION, kind)));
+        let is_whole = log.is_some_and(|log| log.len() as u64 == segment.bytes) && index.is_some();
+        if !is_whole || segment.is_damaged || segment.base != next {
+            return Err(format!(
+                "after offset {next}, the manifest lists a bad segment: {segment:?}"
+            ));
+        }
+        next = segment.end;
+    }
+    Ok(())
+}
+
+impl World {
+    pub(super) fn new(rng: &mut Rng, events: usize) -> Self {
+        let mut tier = TierConfig::default();
+        tier.local_bytes = one_of(rng, &[0, 0, 200_000]);
+        tier.seal_after = Some(Duration::from_millis(one_of(rng, &[50, 800])));
+        tier.cache_bytes = one_of(rng, &[100_000, 16 << 20]);
+        tier.delete_after = Duration::from_millis(one_of(rng, &[0, 1_000]));
+        tier.part_bytes = one_of(rng, &[16 << 10, 8 << 20]);
+        let sim = Sim::new(rng.next_u64());
+        let (store, broken) =
+            (SimStore::new(sim.platform(), rng.next_u64()), Rc::<RefCell<_>>::default());
+        let (mut before, found) = (RemoteManifest::default(), Rc::clone(&broken));
+        store.watch(move |objects| {
+            let now = manifest(objects);
+            if let Err(why) = check(&before, &now, objects) {
+                Option::get_or_insert(&mut found.borrow_mut(), why);
+            }
+            before = now;
+        });
+        World {
+            history: RefCell::new(History::new(events)),
+            probes: RefCell::new(Probes::of(Scenario::Tier)),
+            is_restoring: Cell::new(false),
+            owner: RefCell::new(Rc::new(Ledger::first())),
+            restores: Cell::new(0),
+            sim,
+            store,
+            tier,
+            broken,
+        }
+    }
+
+    pub(super) fn hit(&self, probe: Probe) {
+        self.probes.borrow_mut().hit(probe);
+    }
+
+    pub(super) fn note(&self, event: &str) {
+        let mut history = self.history.borrow_mut();
+        history.hash_disk(&self.sim.disk().trace());
+        self.sim.disk().clear_trace();
+        history.note(self.sim.clock().elapsed().as_micros() as u64, event);
+    }
+
+    pub(super) fn verdict(&self) -> Checked {
+        self.broken.borrow().clone().map_or(Ok(()), Err)
+    }
+
+    /// The ledger of the newest node.
+    pub(super) fn owner(&self) -> Rc<Ledger> {
+        Rc::clone(&self.owner.borrow())
+    }
+
+    /// Makes `percent` of the requests go wrong.
+    pub(super) fn set_store_faults(&self, percent: u64, mut rng: Rng) {
+        let mut flipped = HashSet::new();
+        self.store.set_rule(move |op, key| {
+            let delay = Duration::from_millis(one_of(&mut rng, &[1, 300, 3_000, 20_000]));
+            let special = match op {
+                StoreOp::PutIf => StoreFault::Conflict,
+                // A second flip would be damage.
+                StoreOp::GetRange if !flipped.contains(key) => StoreFault::Flip,
+                _ => StoreFault::Fail(Duration::ZERO),
+            };
+            let faults =
+                [StoreFault::Fail(delay), StoreFault::LoseReply, StoreFault::Late(delay), special];
+            let fault = rng.chance(percent, 100).then(|| one_of(&mut rng, &faults));
+            flipped.extend((fault == Some(StoreFault::Flip)).then(|| key.to_owned()));
+            fault
+        });
+    }
+
+    fn local_manifest(&self, ledger: &Ledger) -> Option<TieredManifest> {
+        let bytes = self.sim.disk().contents(format!("{}/manifest", ledger.dir())).ok()?;
+        let (a, b) = bytes.split_at_checked(SLOT_LEN)?;
+        Some(TieredManifest::pick(a, b).ok()??.0)
+    }
+
+    pub(super) fn local_start(&self, ledger: &Ledger) -> u64 {
+        self.local_manifest(ledger).map_or(0, |manifest| manifest.local.first_offset)
+    }
+
+    pub(super) fn unlisted_objects(&self) -> usize {
+        self.store.with(|objects| {
+            let segments = objects.keys().filter(|key| generation_of_key(key).is_some());
+            segments.count().saturating_sub(2 * manifest(objects).segments.len())
+        })
+    }
+
+    /// Ends the process. Every message that has left the disk must be published, or trimmed.
+    pub(super) fn crash(&self, is_power_cut: bool, seed: u64) -> Checked {
+        self.note(if is_power_cut { "power cut" } else { "kill" });
+        let (disk, ledger) = (self.sim.disk(), self.owner());
+        if is_power_cut {
+            disk.power_cut(seed)
+        } else {
+            disk.process_kill(seed)
+        }
+        disk.lift_all();
+        self.is_restoring.get().then(|| self.hit(Probe::CrashInRestore));
+        (self.unlisted_objects() > 0).then(|| self.hit(Probe::CrashInUpload));
+        let Some(TieredManifest { local, log_start }) = self.local_manifest(&ledger) else {
+            return Ok(());
+        };
+        let files = disk.files().into_iter().filter(|path| path.starts_with(ledger.dir()));
+        let mut bases = files.filter_map(|path| parse_file_name(path.file_name()?.to_str()?));
+        bases.any(|(base, _)| base < local.first_offset).then(|| self.hit(Probe::CrashInEviction));
+        if log_start < local.first_offset {
+            let copy =
+                disk.contents(format!("{}/{MANIFEST_COPY_FILE}", ledger.dir())).unwrap_or_default();
+            let known = RemoteManifest::decode(&copy, INCARNATION).map_or(0, |copy| copy.end());
+            (known < local.first_offset).then(|| self.hit(Probe::CopyOutdated));
+            let published = self.store.with(|objects| manifest(objects).end());
+            if published < local.first_offset {
+                return Err(format!(
+                    "evicted up to {}, published up to {published}",
+                    local.first_offset
+                ));
+            }
+        }
+        self.verdict()
+    }
+
+    /// Makes a new node from the bucket, repeating the attempt while the store fails.
+    pub(super) async fn restore(&self) -> Checked {
+        self.is_restoring.set(true);
+        let (store, former) = (self.store.shared(), self.owner());
+        let (owner, manifest) = loop {
+            self.restores.update(|count| count + 1);
+            let id = self.restores.get();
+            let attempt = async {
+                let (catalog, ()) = take_over(&*store, id, 0, |_| Ok::<_, TierError>(())).await?;
+                let owner = Owner { id, sequence: catalog.sequence, is_claimed: true };
+                Ok((owner, claim_partition(&*store, INCARNATION, catalog.generation).await?))
+            };
+            match attempt.await {
+                Ok(claimed) => break claimed,
+                Err(TierError::Store(_)) => self.sim.clock().sleep(Duration::from_millis(10)).await,
+                Err(error) => return Err(format!("the restore failed: {error}")),
+            }
+        };
+        let (start, end) = (manifest.start, manifest.end());
+        self.note(&format!("restored {start}..{end}"));
+        if start > former.trim_asked.get() {
+            return Err(format!("the restored log begins at {start}"));
+        }
+        (end < former.durable.get()).then(|| self.hit(Probe::OffsetsReused));
+        let ledger = former.restored(owner, start, end);
+        for (name, bytes) in Snapshot::restored_files(manifest, &[]) {
+            self.sim
+                .disk()
+                .put(format!("{}/{name}", ledger.dir()), &bytes)
+                .map_err(|e| e.to_string())?;
+        }
+        // The new machine's clock is behind.
+        self.sim.clock().step(-2_000_000);
+        self.owner.replace(Rc::new(ledger));
+        self.is_restoring.set(false);
+        self.hit(Probe::Restored);
+        Ok(())
+    }
+}

@@ -1,0 +1,34 @@
+//! A sample of the tier scenario: the guarantees hold, rare states are reached, canaries are caught.
+
+use corelog_sim::{Campaign, Outcome, Scenario};
+use corelog_storage::canary::{Canary, set};
+
+const SEEDS: u64 = 100;
+
+#[test]
+fn the_guarantees_hold_and_the_rare_states_are_reached() {
+    let campaign = Campaign { from: 0, count: SEEDS, until: None, threads: 2, events: 100 };
+    let Outcome { seeds, probes, failure } = campaign.run_scenario(Scenario::Tier);
+    if let Some(failure) = failure {
+        panic!("{failure}");
+    }
+    assert_eq!(seeds, SEEDS);
+    assert!(probes.missed().is_empty(), "not all were reached in {SEEDS} seeds:\n{probes}");
+}
+
+#[test]
+fn planted_bugs_are_caught_and_their_seeds_replay() {
+    for (canary, symptoms) in [
+        (Canary::EarlyEviction, &["evicted up to", "bad segment", "failed"][..]),
+        (Canary::IgnoredGeneration, &["overwrote"]),
+        (Canary::TrustedRead, &["is_damaged: true"]),
+    ] {
+        let run = |canary, seed| Scenario::Tier.run_after(move || set(canary), seed, 100);
+        let failed = (0..SEEDS).find_map(|seed| run(Some(canary), seed).err());
+        let Some(failure) = failed else { panic!("{canary:?} is not caught in {SEEDS} seeds") };
+        assert!(symptoms.iter().any(|symptom| failure.broken.contains(symptom)), "{failure}");
+        let again = run(Some(canary), failure.seed).expect_err("a seed replays");
+        assert_eq!((again.hash, &again.broken), (failure.hash, &failure.broken));
+        run(None, failure.seed).unwrap_or_else(|failure| panic!("without the canary: {failure}"));
+    }
+}

@@ -1,0 +1,286 @@
+//! A partition's writes to the bucket, one round at a time.
+//!
+//! | step | a crash or lost reply after it leaves |
+//! | --- | --- |
+//! | the manifest is read and compared with the local log | |
+//! | an empty manifest is created | a partition without segments |
+//! | sealed segments and their indexes are uploaded | garbage |
+//! | the manifest lists them, by a conditional write | segments that the next read of it adopts |
+//! | objects that it does not list are deleted after a grace period | garbage |
+
+mod garbage;
+mod reconcile;
+
+use std::rc::Rc;
+
+use corelog_format::OffsetEntry;
+use corelog_format::checksum::xxh3;
+use corelog_format::tier::{RemoteManifest, RemoteSegment, manifest_key};
+use corelog_io::store::{StoreErrorKind, Version};
+use corelog_io::task::join_all;
+use corelog_io::{IoError, IoOp, Open, Platform};
+
+use super::tiering::Tiering;
+use super::{Inner, Partition, SealedSegment, checkpoint};
+use crate::batch::Answer;
+use crate::notice::Notice;
+use crate::segment::index;
+use crate::segment::set::index_path;
+use crate::tier::upload::Local;
+use crate::tier::{TierError, is_over};
+
+/// A round uploads up to this many segments, and stops adding more at this many bytes.
+const ROUND_SEGMENTS: usize = 32;
+const ROUND_BYTES: u64 = 256 << 20;
+
+/// What a partition remembers between rounds.
+#[derive(Default)]
+pub(super) struct Publisher {
+    /// `None` until the manifest was read, and after a write with an unknown result.
+    stored: Option<Stored>,
+    /// Uploaded and not known to be published.
+    pending: Vec<RemoteSegment>,
+    /// Nothing has become garbage since the last listing.
+    is_swept: bool,
+    garbage: Vec<String>,
+    garbage_us: u64,
+}
+
+/// The manifest in the bucket.
+#[derive(Default)]
+struct Stored {
+    /// `None` if there is none.
+    version: Option<Version>,
+    sequence: u64,
+    start: u64,
+    offsets_checksum: u64,
+    at_us: u64,
+    /// It lacks segments, or has some that are not wanted.
+    is_outdated: bool,
+    /// The last write of this run made it.
+    is_ours: bool,
+}
+
+pub(super) fn is_due<P: Platform, A: Answer>(
+    inner: &Inner<P, A>,
+    tiering: &Tiering<P>,
+    now_us: u64,
+) -> bool {
+    let (publisher, config) = (tiering.publisher.borrow(), &tiering.tier.config);
+    if tiering.tier.ownership.generation(inner.place.incarnation).is_none() {
+        return !tiering.remote.unknown().is_empty();
+    }
+    let (known, segments) = (tiering.remote.known.borrow(), inner.view.segments.borrow());
+    let Some(stored) = &publisher.stored else { return segments.active() > 0 };
+    segments.all().rev().nth(1).is_some_and(|last| last >= known.end())
+        || must_publish(inner, tiering, stored, now_us)
+        || match publisher.garbage.is_empty() {
+            true => !publisher.is_swept,
+            false => is_over(config.delete_after, publisher.garbage_us, now_us),
+        }
+}
+
+fn must_publish<P: Platform, A: Answer>(
+    inner: &Inner<P, A>,
+    tiering: &Tiering<P>,
+    stored: &Stored,
+    now_us: u64,
+) -> bool {
+    stored.is_outdated
+        || stored.start < tiering.remote.known.borrow().start
+        || (is_over(tiering.tier.config.offsets_every, stored.at_us, now_us)
+            && inner.consumers.unread().is_none()
+            && stored.offsets_checksum != checksum_of(&inner.consumers.entries()))
+}
+
+fn checksum_of(offsets: &[OffsetEntry]) -> u64 {
+    xxh3(&RemoteManifest { offsets: offsets.to_vec(), ..RemoteManifest::default() }.encode())
+}
+
+pub(super) async fn round<P: Platform, A: Answer>(
+    partition: &Partition<P, A>,
+    tiering: &Tiering<P>,
+) -> Result<(), TierError> {
+    let inner = &partition.inner;
+    let generation = tiering.tier.ownership.generation(inner.place.incarnation);
+    let mut round =
+        Round { partition, inner, tiering, generation, state: tiering.publisher.take() };
+    let result = round.run().await;
+    tiering.publisher.replace(round.state);
+    result
+}
+
+struct Round<'a, P: Platform, A: Answer> {
+    partition: &'a Partition<P, A>,
+    inner: &'a Rc<Inner<P, A>>,
+    tiering: &'a Tiering<P>,
+    /// `None` while the partition may only read.
+    generation: Option<u64>,
+    state: Publisher,
+}
+
+impl<P: Platform, A: Answer> Round<'_, P, A> {
+    async fn run(&mut self) -> Result<(), TierError> {
+        if self.generation.is_none() && self.tiering.remote.unknown().is_empty() {
+            return Ok(());
+        }
+        if self.state.stored.is_none() {
+            self.reconcile().await?;
+        }
+        let Some(stored) = &self.state.stored else { return Ok(()) };
+        if stored.version.is_none() {
+            self.publish().await?;
+        }
+        let uploaded = self.upload().await;
+        let now_us = self.tiering.tier.now_us();
+        let is_due = |stored| must_publish(self.inner, self.tiering, stored, now_us);
+        if !self.state.pending.is_empty() || self.state.stored.as_ref().is_some_and(is_due) {
+            self.publish().await?;
+        }
+        uploaded.and(self.collect_garbage().await)
+    }
+
+    /// The generation, if the partition may still write.
+    fn may_write(&self) -> Result<u64, TierError> {
+        let is_fenced = self.tiering.tier.ownership.is_fenced();
+        self.generation.filter(|_| self.inner.is_tended() && !is_fenced).ok_or(TierError::Closed)
+    }
+
+    /// These segments are in the bucket. Retention may have passed some of them meanwhile.
+    fn adopt(&self, segments: Vec<RemoteSegment>, last_timestamp: u64) {
+        let mut known = self.tiering.remote.known.borrow_mut();
+        if known.segments != segments {
+            self.tiering.is_copy_outdated.set(true);
+        }
+        known.segments = segments;
+        known.last_timestamp = known.last_timestamp.max(last_timestamp);
+        let start = known.start;
+        known.trim(start);
+        self.tiering.confirmed_end.set(known.end());
+    }
+
+    /// Uploads the next sealed segments. Those before the first failure become pending.
+    async fn upload(&mut self) -> Result<(), TierError> {
+        let (inner, generation) = (self.inner, self.may_write()?);
+        let published = self.tiering.remote.known.borrow().end();
+        let next = self.state.pending.last().map_or(published, |last| last.end);
+        let (mut sealed, mut bytes) = (self.partition.local_segments().await, 0);
+        sealed.retain(|segment| segment.first_offset >= next);
+        sealed.truncate(ROUND_SEGMENTS.saturating_sub(self.state.pending.len()));
+        sealed.retain(|segment| {
+            let has_room = bytes < ROUND_BYTES;
+            bytes += segment.bytes.unwrap_or(0);
+            has_room
+        });
+        let Some(last) = sealed.last() else { return Ok(()) };
+        // Until the mark is stored beyond a segment, recovery may continue it.
+        if inner.marks.stored().segment < last.end_offset {
+            checkpoint::now(inner).await;
+            sealed.retain(|segment| segment.end_offset <= inner.marks.stored().segment);
+            if sealed.is_empty() {
+                return Err(TierError::Closed);
+            }
+        }
+        let results =
+            join_all(sealed.iter().map(|segment| self.upload_one(segment, generation))).await;
+        for (segment, result) in sealed.iter().zip(results) {
+            self.state.is_swept &= result.is_ok();
+            match result {
+                Ok(uploaded) => self.state.pending.push(uploaded),
+                // Retention has deleted it.
+                Err(_) if segment.first_offset < inner.view.segments.borrow().first() => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(())
+    }
+
+    async fn upload_one(
+        &self,
+        sealed: &SealedSegment,
+        generation: u64,
+    ) -> Result<RemoteSegment, TierError> {
+        let (inner, tier, base) = (self.inner, &self.tiering.tier, sealed.first_offset);
+        let _turn = tier.upload_turn().await;
+        let is_wanted = || self.may_write().is_ok() && base >= inner.view.segments.borrow().first();
+        let opened = inner.shared.open(&index_path(&inner.place.dir, base), Open::default()).await;
+        let hints = index::load(opened, inner.config.index_step).await.unwrap_or_default();
+        let path = inner.view.log_path(base);
+        let file = inner.shared.open(&path, Open::default()).await?;
+        let unmeasured = || std::io::Error::other("the segment cannot be measured");
+        let bytes = sealed.bytes.ok_or_else(|| IoError::new(IoOp::Read, &path, unmeasured()))?;
+        let (end, last_timestamp) = (sealed.end_offset, sealed.last_timestamp);
+        let local = Local {
+            file,
+            path: &path,
+            incarnation: inner.place.incarnation,
+            partition_id: inner.place.partition_id,
+            segment: RemoteSegment {
+                base,
+                end,
+                generation,
+                bytes,
+                last_timestamp,
+                ..Default::default()
+            },
+            hints: hints.entries().to_vec(),
+            is_wanted: &is_wanted,
+        };
+        is_wanted().then_some(()).ok_or(TierError::Closed)?;
+        let uploaded = tier.upload(&local).await?;
+        tier.count(|stats| {
+            stats.uploaded_segments += 1;
+            stats.uploaded_bytes += bytes;
+            stats.damaged_uploads += u64::from(uploaded.is_damaged);
+        });
+        if uploaded.is_damaged {
+            inner.shared.tell(&Notice::UploadedDamaged { segment: base });
+        }
+        Ok(uploaded)
+    }
+
+    /// Writes the manifest with the pending segments, the log's start and the consumer offsets.
+    async fn publish(&mut self) -> Result<(), TierError> {
+        let (inner, tier, generation) = (self.inner, &self.tiering.tier, self.may_write()?);
+        let Some(stored) = self.state.stored.take() else { return Ok(()) };
+        let mut manifest = self.tiering.remote.known.borrow().clone();
+        manifest.segments.extend(&self.state.pending);
+        let listed = manifest.segments.len();
+        manifest.trim(manifest.start.max(stored.start));
+        (manifest.generation, manifest.sequence) = (generation, stored.sequence + 1);
+        // The log's last stamp bounds every batch, including those that retention has dropped.
+        manifest.last_timestamp =
+            manifest.last_timestamp.max(inner.appender.borrow().last_timestamp());
+        if inner.consumers.unread().is_none() {
+            manifest.offsets = inner.consumers.entries();
+        }
+        let has_dropped = manifest.start > stored.start || manifest.segments.len() < listed;
+        self.state.is_swept &= !has_dropped;
+        let key = manifest_key(manifest.incarnation);
+        let version = match tier
+            .store
+            .put_if(&key, manifest.encode().into(), stored.version.as_ref())
+            .await
+        {
+            // A read tells whose write won.
+            Err(error) if error.kind == StoreErrorKind::Conflict => {
+                self.reconcile().await?;
+                return Err(error.into());
+            }
+            written => written?,
+        };
+        self.state.pending.clear();
+        self.state.stored = Some(Stored {
+            version: Some(version),
+            sequence: manifest.sequence,
+            start: manifest.start,
+            offsets_checksum: checksum_of(&manifest.offsets),
+            at_us: tier.now_us(),
+            is_outdated: false,
+            is_ours: true,
+        });
+        self.tiering.is_copy_outdated.update(|is_outdated| is_outdated || has_dropped);
+        self.adopt(manifest.segments, manifest.last_timestamp);
+        Ok(())
+    }
+}

@@ -1,0 +1,230 @@
+//! A partition's tiering: when its jobs are due, and the local ones, sealing by age and eviction.
+
+use std::cell::{Cell, RefCell};
+use std::future::Future;
+use std::pin::Pin;
+use std::rc::Rc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use corelog_io::{Clock, IoError, Platform};
+
+use super::panic_guard::Watch;
+use super::publish::Publisher;
+use super::{Inner, Partition, trim};
+use crate::batch::Answer;
+use crate::canary::{self, Canary};
+use crate::notice::Notice;
+use crate::tier::remote::Remote;
+use crate::tier::schedule::{Job, Member};
+use crate::tier::{Tier, TierError, TierStats, copy, is_over};
+
+/// After an append was refused for lack of space, everything published is evicted for this long.
+const FULL_FOR: Duration = Duration::from_secs(10);
+const RETRY_MIN: Duration = Duration::from_millis(200);
+const RETRY_MAX: Duration = Duration::from_secs(10);
+
+/// The tiering of one open partition.
+pub(super) struct Tiering<P: Platform> {
+    pub(super) tier: Rc<Tier<P>>,
+    pub(super) remote: Rc<Remote>,
+    pub(super) publisher: RefCell<Publisher>,
+    /// The bucket's manifest has listed the segments below this, in this run. No others are evicted.
+    pub(super) confirmed_end: Cell<u64>,
+    pub(super) is_copy_outdated: Cell<bool>,
+    /// The sealed segments were measured.
+    is_measured: Cell<bool>,
+    jobs: [JobState; 2],
+}
+
+#[derive(Default)]
+struct JobState {
+    /// It waits or runs.
+    is_queued: Cell<bool>,
+    failures: Cell<u32>,
+    failed_us: Cell<u64>,
+}
+
+impl<P: Platform> Tiering<P> {
+    pub(super) fn new(tier: Rc<Tier<P>>, remote: Rc<Remote>) -> Self {
+        Tiering {
+            tier,
+            remote,
+            publisher: RefCell::default(),
+            confirmed_end: Cell::new(0),
+            is_copy_outdated: Cell::new(false),
+            is_measured: Cell::new(false),
+            jobs: Default::default(),
+        }
+    }
+}
+
+impl<P: Platform, A: Answer> Member for Inner<P, A> {
+    fn look(self: Rc<Self>, stats: &mut TierStats) -> bool {
+        let Some(tiering) = self.tiering.as_ref().filter(|t| !t.remote.is_closing.get()) else {
+            return false;
+        };
+        let now_us = tiering.tier.now_us();
+        {
+            let (known, segments) = (tiering.remote.known.borrow(), self.view.segments.borrow());
+            stats.remote_bytes += known.segments.iter().map(|segment| segment.bytes).sum::<u64>();
+            for base in segments.all().rev().skip(1).take_while(|base| *base >= known.end()) {
+                stats.lag_segments += 1;
+                let Some(facts) = segments.facts(base) else { continue };
+                stats.lag_bytes += facts.bytes;
+                stats.lag_us = stats.lag_us.max(now_us.saturating_sub(facts.last_timestamp));
+            }
+        }
+        let is_failing = tiering.jobs.iter().any(|job| job.failures.get() > 0);
+        stats.failing_partitions += u64::from(is_failing);
+        self.tend_tier();
+        true
+    }
+
+    fn work(self: Rc<Self>, job: Job) -> Pin<Box<dyn Future<Output = ()>>> {
+        Box::pin(async move {
+            let _watch = Watch::new(Rc::clone(&self), |_| {});
+            let partition = Partition { inner: self };
+            let inner = &partition.inner;
+            let Some(tiering) = inner.tiering.as_deref() else { return };
+            let result = match job {
+                Job::Remote => super::publish::round(&partition, tiering).await,
+                Job::Local => local_round(&partition, tiering).await,
+            };
+            let state = &tiering.jobs[job as usize];
+            match &result {
+                Ok(()) => state.failures.set(0),
+                Err(TierError::Closed) => {}
+                Err(error) => {
+                    state.failures.update(|count| count.saturating_add(1));
+                    state.failed_us.set(tiering.tier.now_us());
+                    tiering.tier.count(|stats| stats.errors += 1);
+                    inner.shared.tell(&Notice::TierFailed(error));
+                }
+            }
+            state.is_queued.set(false);
+            if job == Job::Remote && !matches!(result, Err(TierError::Closed)) {
+                inner.tend_tier();
+            }
+        })
+    }
+}
+
+impl<P: Platform, A: Answer> Inner<P, A> {
+    /// Queues the jobs that are due.
+    pub(super) fn tend_tier(self: &Rc<Self>) {
+        let Some(tiering) = self.tiering.as_deref().filter(|_| self.is_tended()) else { return };
+        let now_us = tiering.tier.now_us();
+        for (job, state) in [Job::Remote, Job::Local].into_iter().zip(&tiering.jobs) {
+            let pause = (RETRY_MIN * (1 << state.failures.get().min(8)) / 2).min(RETRY_MAX);
+            let rests = state.failures.get() > 0 && !is_over(pause, state.failed_us.get(), now_us);
+            let is_due = || match job {
+                Job::Remote => super::publish::is_due(self, tiering, now_us),
+                Job::Local => {
+                    let is_unmeasured =
+                        !tiering.is_measured.get() && self.view.segments.borrow().len() > 1;
+                    is_unmeasured
+                        || tiering.is_copy_outdated.get()
+                        || self.is_due_to_seal(tiering)
+                        || self.evictable(tiering).is_some()
+                }
+            };
+            if !state.is_queued.get() && !rests && is_due() {
+                state.is_queued.set(true);
+                tiering.tier.queue(job, Rc::<Self>::downgrade(self));
+            }
+        }
+    }
+
+    /// False once the partition is closing or poisoned.
+    pub(super) fn is_tended(&self) -> bool {
+        !self.waits_end.get() && self.appender.borrow().fault().is_none()
+    }
+
+    fn is_due_to_seal(&self, tiering: &Tiering<P>) -> bool {
+        let Some(age) = tiering.tier.config.seal_after else { return false };
+        let journaled = self.view.in_backlog(|all| all.first().map(|first| first.base_timestamp));
+        let appended = self.appender.borrow().appended();
+        let first = self.view.index.borrow().entries().first().map(|first| first.base_timestamp);
+        let first = first.or((appended.position > 0).then_some(appended.last_timestamp));
+        let now_us = self.shared.platform().clock().settled_us();
+        first
+            .or(journaled)
+            .is_some_and(|at_us| Duration::from_micros(now_us.saturating_sub(at_us)) >= age)
+    }
+
+    /// The local segment that becomes the first, if any are to be evicted now.
+    fn evictable(&self, tiering: &Tiering<P>) -> Option<u64> {
+        let tier = &tiering.tier;
+        tier.ownership.generation(self.place.incarnation).filter(|_| !self.is_pinned())?;
+        let (known, segments) = (tiering.remote.known.borrow(), self.view.segments.borrow());
+        let bytes = |base| segments.facts(base).map(|facts| facts.bytes);
+        let remote_bytes = |base| known.holding(base).map(|remote| remote.bytes);
+        let sealed = segments.all().take(segments.len() - 1);
+        let mut local: u64 = sealed.filter_map(|base| bytes(base).or(remote_bytes(base))).sum();
+        let is_full =
+            !is_over(FULL_FOR, tier.ownership.full_at_us.load(Ordering::Relaxed), tier.now_us());
+        let (now_us, mut first) = (self.shared.platform().clock().settled_us(), None);
+        for (base, end) in segments.all().zip(segments.all().skip(1)) {
+            let remote = known.holding(base).filter(|remote| {
+                // Then a gap may follow it: a file that has grown is uploaded again before this.
+                let is_same_file = remote.base == base;
+                remote.end.max(end) <= tiering.confirmed_end.get()
+                    && (remote.end >= end || is_same_file)
+            });
+            let age = remote.map(|remote| now_us.saturating_sub(remote.last_timestamp));
+            let is_old = age
+                .zip(tier.config.local_age)
+                .is_some_and(|(age, max)| Duration::from_micros(age) >= max);
+            let is_safe = remote.is_some() || canary::is(Canary::EarlyEviction);
+            if !is_safe || !(is_full || is_old || local > tier.config.local_bytes) {
+                break;
+            }
+            local -= bytes(base).or(remote_bytes(base)).unwrap_or(0);
+            // A repair may have split the segment. Its parts go together.
+            if known.holding(end).is_none_or(|next| next.base == end) {
+                first = Some(end);
+            }
+        }
+        first
+    }
+}
+
+async fn local_round<P: Platform, A: Answer>(
+    partition: &Partition<P, A>,
+    tiering: &Tiering<P>,
+) -> Result<(), TierError> {
+    let inner = &partition.inner;
+    if !tiering.is_measured.replace(true) {
+        partition.local_segments().await;
+    }
+    if let Some(age) = tiering.tier.config.seal_after.filter(|_| inner.is_due_to_seal(tiering)) {
+        partition.roll_if_expired(age).await;
+    }
+    // A close waits for the marker, so no file changes after it.
+    let mut taken =
+        inner.marks.take().await.filter(|_| inner.is_tended()).ok_or(TierError::Closed)?;
+    let copied = store_copy(inner, tiering).await;
+    if let Some(first) = inner.evictable(tiering) {
+        let durable = inner.appender.borrow().durable();
+        taken.marker().store_evicted(&inner.shared, first, durable).await?;
+        tiering.remote.local_start.set(first);
+        let evicted = trim::forget_local(inner, first);
+        tiering.tier.count(|stats| stats.evicted_segments += evicted.len() as u64);
+        inner.shared.tell(&Notice::Evicted { local_start: first, segments: evicted.len() });
+        trim::unlink(inner, &evicted).await?;
+    }
+    Ok(copied?)
+}
+
+async fn store_copy<P: Platform, A: Answer>(
+    inner: &Inner<P, A>,
+    tiering: &Tiering<P>,
+) -> Result<(), IoError> {
+    if !tiering.is_copy_outdated.replace(false) {
+        return Ok(());
+    }
+    let (disk, bytes) = (inner.shared.platform().disk(), tiering.remote.known.borrow().encode());
+    let stored = copy::store(disk, |len| inner.shared.alloc(len), &inner.place.dir, &bytes).await;
+    stored.inspect_err(|_| tiering.is_copy_outdated.set(true))
+}

@@ -1,0 +1,287 @@
+//! Serves polls from segments that are only in the bucket.
+
+use std::io;
+use std::pin::pin;
+use std::rc::Rc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use corelog_format::tier::{Lost, RemoteSegment, manifest_key};
+use corelog_format::{FileKind, FormatError, FormatErrorKind};
+use corelog_io::{Clock, IoError, IoOp, Platform, Spawn};
+
+use super::LogView;
+use super::damage::hole;
+use super::select::{Selection, Take};
+use crate::error::PollError;
+use crate::resources::BytesOf;
+use crate::signal::first_of;
+use crate::tier::Tier;
+use crate::tier::cache::Batches;
+use crate::tier::fetch::{Miss, Object};
+use crate::tier::remote::Remote;
+
+/// Polls of a shard that may wait for the store, so that the others keep their places.
+const WAITING_MAX: u64 = 512;
+/// A poll that has this much does not wait for more.
+const ENOUGH_BYTES: usize = 256 << 10;
+/// A reader that has read this much in sequence will also take the rest of a range.
+const STEADY_BYTES: u64 = 32 << 20;
+/// How long to wait after [`Miss::Later`].
+const PAUSE: Duration = Duration::from_millis(10);
+
+/// Serves one range from the selection's next offset, which is below the local segment `first`.
+pub(super) async fn serve<P: Platform>(
+    view: &LogView<P>,
+    remote: &Remote,
+    selection: &mut Selection<BytesOf<P>>,
+    first: u64,
+    max_bytes: usize,
+) -> Result<(), PollError> {
+    let offset = selection.next();
+    let segment = remote.known.borrow().from(offset).first().copied();
+    let segment = match segment {
+        Some(segment) if segment.base <= offset => segment,
+        None if remote.unknown().contains(&offset) => return learn(view, remote).await,
+        next => return Err(hole(offset, next.map_or(first, |next| next.base.min(first)))),
+    };
+    let reader = Reader::new(view, remote, segment)?;
+    let (tier, may_wait) = (reader.tier, max_bytes - selection.bytes_left() < ENOUGH_BYTES);
+    let attempt = || {
+        let entry = tier.range(reader.object, offset, false)?;
+        let served = take(view, tier, tier.batches(&entry)?, entry.run >= STEADY_BYTES, selection);
+        let Ok(is_past_half) = served else { return Ok(served.map(drop)) };
+        if is_past_half || entry.run > 0 {
+            tier.read_ahead(&entry, |offset| {
+                let segment = *remote.known.borrow().holding(offset).filter(|_| offset < first)?;
+                Some(Object { segment, ..reader.object })
+            });
+        }
+        if selection.next() == entry.end {
+            entry.spend();
+        }
+        Ok(Ok(()))
+    };
+    reader.patiently(may_wait, attempt).await?.map_err(|lost| reader.corrupt(&lost))?;
+    if !selection.is_done() {
+        tier.platform.spawn().yield_now().await;
+    }
+    Ok(())
+}
+
+/// Takes consecutive batches. True if that reaches the second half of them.
+fn take<P: Platform>(
+    view: &LogView<P>,
+    tier: &Tier<P>,
+    batches: &Batches,
+    is_steady: bool,
+    selection: &mut Selection<BytesOf<P>>,
+) -> Result<bool, Lost> {
+    let Batches { bytes, places, lost } = batches;
+    if let Some(lost) = lost.iter().find(|lost| lost.offsets.contains(&selection.next())) {
+        return Err(lost.clone());
+    }
+    let add = |selection: &mut Selection<BytesOf<P>>, range: std::ops::Range<usize>| {
+        tier.count(|stats| stats.served_bytes += range.len() as u64);
+        // A short reply must not keep a long range alive beyond the cache's budget.
+        selection.copied(match range.len() >= bytes.len() / if is_steady { 8 } else { 2 } {
+            true => bytes.slice(range),
+            false => Bytes::copy_from_slice(&bytes[range]),
+        });
+    };
+    let first = places.partition_point(|place| place.base_offset <= selection.next()) - 1;
+    let mut run = places[first].at as usize..places[first].at as usize;
+    for place in &places[first..] {
+        let (at, len) = (place.at as usize, place.len as usize);
+        if place.base_offset > selection.next() || at != run.end {
+            break;
+        }
+        match selection.take(place.base_offset, place.count, len as u64) {
+            Take::Whole => run.end += len,
+            Take::Part(messages) => {
+                let batch = &bytes[at..at + len];
+                let read = |at, into: &mut [u8]| into.copy_from_slice(&batch[at..][..into.len()]);
+                let slice = view.slices.cut(messages, read);
+                add(selection, run);
+                selection.header(&slice);
+                run = at + slice.frames.start..at + slice.frames.end;
+            }
+            Take::Skip | Take::Stop => break,
+        }
+    }
+    let is_past_half = run.end >= bytes.len() / 2;
+    add(selection, run);
+    Ok(is_past_half)
+}
+
+/// The first evicted batch at or after `time`.
+pub(super) async fn first_at<P: Platform>(
+    view: &LogView<P>,
+    remote: &Remote,
+    time: u64,
+) -> Result<Option<u64>, PollError> {
+    let mut offset = 0;
+    loop {
+        let first = view.segments.borrow().first();
+        let may_hold = |s: &&RemoteSegment| s.base >= offset && s.last_timestamp >= time;
+        let Some(segment) = remote.evicted(first).iter().find(may_hold).copied() else {
+            return Ok(None);
+        };
+        let reader = Reader::new(view, remote, segment)?;
+        let (tier, object) = (reader.tier, reader.object);
+        let older = || {
+            tier.with_index(object, false, |index| {
+                let older = index.iter().take_while(|entry| entry.base_timestamp < time).last();
+                older.filter(|_| !segment.time_goes_back).map_or(segment.base, |e| e.base_offset)
+            })
+        };
+        offset = reader.patiently(true, older).await?;
+        let (searched, below) = remote.searched.get();
+        if searched == time {
+            offset = offset.max(below);
+        }
+        while offset < segment.end {
+            let attempt = || {
+                let entry = tier.range(object, offset, false)?;
+                let Batches { places, lost, .. } = tier.batches(&entry)?;
+                let found = places.iter().find(|place| place.timestamp >= time);
+                let found = found.map(|place| place.base_offset);
+                // Damage just before it may hide the batch that is asked for.
+                let hides = |lost: &&Lost| lost.offsets.end == found.unwrap_or(entry.end);
+                entry.spend();
+                Ok(lost.iter().find(hides).cloned().map_or(Ok((found, entry.end)), Err))
+            };
+            match reader.patiently(true, attempt).await?.map_err(|lost| reader.corrupt(&lost))? {
+                (Some(found), _) => return Ok(Some(found)),
+                (None, end) => offset = end,
+            }
+            if segment.time_goes_back {
+                remote.searched.set((time, offset));
+            }
+        }
+    }
+}
+
+/// Waits until the bucket's manifest has been read, where the local copy lacks evicted segments.
+pub(super) async fn learn<P: Platform>(
+    view: &LogView<P>,
+    remote: &Remote,
+) -> Result<(), PollError> {
+    let reader = Reader::new(view, remote, RemoteSegment::default())?;
+    let attempt = || remote.unknown().is_empty().then_some(()).ok_or(Miss::Later);
+    match reader.patiently(true, attempt).await {
+        Err(PollError::Fetching) if !reader.tier.config.read_timeout.is_zero() => {
+            Err(unknown(view))
+        }
+        result => result,
+    }
+}
+
+fn unknown<P: Platform>(view: &LogView<P>) -> PollError {
+    let why = "the local copy of this manifest is outdated, and the bucket's has not been read yet";
+    unavailable(view, &manifest_key(view.place.incarnation), io::Error::other(why))
+}
+
+fn unavailable<P: Platform>(view: &LogView<P>, key: &str, why: io::Error) -> PollError {
+    let Some(tier) = view.shared.tier() else {
+        let why = io::Error::other("these messages are in an object store, and none is configured");
+        return PollError::Io(IoError::new(IoOp::Fetch, &view.place.dir, why));
+    };
+    PollError::Io(IoError::new(IoOp::Fetch, format!("{}/{key}", tier.store.location()), why))
+}
+
+/// A poll's access to one remote segment.
+struct Reader<'a, P: Platform> {
+    view: &'a LogView<P>,
+    remote: &'a Remote,
+    tier: &'a Rc<Tier<P>>,
+    object: Object,
+}
+
+/// Counts a poll that waits.
+struct Waiting<'a, P: Platform>(&'a Tier<P>);
+
+impl<P: Platform> Drop for Waiting<'_, P> {
+    fn drop(&mut self) {
+        self.0.count(|stats| stats.waiting_polls -= 1);
+    }
+}
+
+impl<'a, P: Platform> Reader<'a, P> {
+    fn new(
+        view: &'a LogView<P>,
+        remote: &'a Remote,
+        segment: RemoteSegment,
+    ) -> Result<Self, PollError> {
+        let tier = view.shared.tier().ok_or_else(|| unknown(view))?;
+        let (incarnation, partition_id) = (view.place.incarnation, view.place.partition_id);
+        Ok(Reader { view, remote, tier, object: Object { incarnation, partition_id, segment } })
+    }
+
+    /// Repeats `attempt` whenever what it missed may have arrived, up to the read timeout.
+    async fn patiently<T>(
+        &self,
+        may_wait: bool,
+        mut attempt: impl FnMut() -> Result<T, Miss>,
+    ) -> Result<T, PollError> {
+        let (tier, clock) = (self.tier, self.tier.platform.clock());
+        let timeout = tier.config.read_timeout;
+        let (mut over, mut is_over) = (pin!(clock.sleep(timeout)), false);
+        loop {
+            let arrival = match attempt() {
+                Ok(done) => return Ok(done),
+                Err(Miss::Fetching(arrival)) => Some(arrival),
+                Err(Miss::Later) => None,
+                Err(Miss::Missing) => return Err(self.missing()),
+                Err(Miss::Failed(error)) => return Err(self.unavailable(io::Error::other(error))),
+            };
+            if self.remote.is_closing.get() {
+                return Err(PollError::Closed);
+            }
+            if is_over && arrival.is_some() {
+                return Err(self.unavailable(io::ErrorKind::TimedOut.into()));
+            }
+            if is_over
+                || !may_wait
+                || timeout.is_zero()
+                || tier.stats().waiting_polls >= WAITING_MAX
+            {
+                return Err(PollError::Fetching);
+            }
+            tier.count(|stats| stats.waiting_polls += 1);
+            let _waiting = Waiting(tier);
+            let changed = async {
+                match arrival {
+                    Some(arrival) => arrival.await,
+                    None => clock.sleep(PAUSE).await,
+                }
+            };
+            let expired = async {
+                over.as_mut().await;
+                is_over = true;
+            };
+            first_of(first_of(changed, self.remote.closing.wait()), expired).await;
+        }
+    }
+
+    fn unavailable(&self, why: io::Error) -> PollError {
+        unavailable(
+            self.view,
+            &self.object.segment.key(self.object.incarnation, FileKind::Log),
+            why,
+        )
+    }
+
+    fn missing(&self) -> PollError {
+        let RemoteSegment { base, end, bytes, .. } = self.object.segment;
+        let kind = FormatErrorKind::Truncated { needed: bytes, have: 0 };
+        let why = FormatError::new(0, "remote object", kind);
+        self.corrupt(&Lost { offsets: base..end, position: 0, why })
+    }
+
+    fn corrupt(&self, lost: &Lost) -> PollError {
+        self.view.tally.add(|c| &c.corrupt_reads, 1);
+        let (segment, resume_offset) = (self.object.segment.base, Some(lost.offsets.end));
+        PollError::Corrupt { segment, position: lost.position, resume_offset, why: lost.why }
+    }
+}

@@ -1,0 +1,34 @@
+//! The shard's object store.
+
+use std::rc::Rc;
+use std::sync::Arc;
+
+use corelog_io::Platform;
+use corelog_io::store::ObjectStore;
+
+use super::Shared;
+use crate::tier::{Ownership, Tier, TierConfig, TierStats};
+
+impl<P: Platform> Shared<P> {
+    /// Lets the partitions upload to `store` while `ownership` allows it, and read from it. Call it
+    /// once, before opening any, and not for replicas.
+    pub fn use_tier(
+        &self,
+        store: Arc<dyn ObjectStore>,
+        ownership: Arc<Ownership>,
+        config: TierConfig,
+    ) {
+        self.inner
+            .tier
+            .get_or_init(|| Tier::start(self.platform().clone(), store, ownership, config));
+    }
+
+    /// `None` without an object store.
+    pub fn tier_stats(&self) -> Option<TierStats> {
+        self.tier().map(|tier| tier.stats())
+    }
+
+    pub(crate) fn tier(&self) -> Option<&Rc<Tier<P>>> {
+        self.inner.tier.get()
+    }
+}

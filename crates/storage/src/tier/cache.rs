@@ -1,0 +1,221 @@
+//! A shard's memory for remote reads: verified ranges and indexes, shared by all readers.
+//!
+//! An entry counts against the budget from the moment it is requested. Entries that were read to their
+//! end go first, then the least recently used. Read-ahead never displaces one that is being read.
+
+use std::cell::{Cell, OnceCell, RefCell};
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use corelog_format::IndexEntry;
+use corelog_format::tier::Lost;
+use corelog_io::store::StoreError;
+
+use super::is_over;
+use crate::signal::{Signal, Wait};
+
+/// An entry that nobody has used for this long has no reader.
+const IDLE: Duration = Duration::from_secs(5);
+/// How long a fetched entry is kept for the poll that asked for it, and a failure for all polls.
+const FRESH: Duration = Duration::from_secs(1);
+/// The least that an entry counts for, which bounds their number.
+const COST_MIN: u64 = 16 << 10;
+const RANGE_MIN: u64 = 64 << 10;
+
+/// Incarnation, whether it is an index, and first offset.
+pub(crate) type Key = (u64, bool, u64);
+
+/// What a fetch brought.
+pub(crate) enum Content {
+    Index(Vec<IndexEntry>),
+    Batches(Batches),
+    /// The object is missing.
+    Missing,
+    Failed(StoreError),
+}
+
+/// A range of a segment.
+pub(crate) struct Batches {
+    pub(crate) bytes: Bytes,
+    /// The verified batches, ascending.
+    pub(crate) places: Vec<Place>,
+    /// All other offsets.
+    pub(crate) lost: Vec<Lost>,
+}
+
+/// A batch in [`Batches::bytes`].
+#[derive(Clone, Copy)]
+pub(crate) struct Place {
+    pub(crate) base_offset: u64,
+    pub(crate) timestamp: u64,
+    pub(crate) count: u32,
+    pub(crate) at: u32,
+    pub(crate) len: u32,
+}
+
+pub(crate) struct Entry {
+    /// The offset after its last.
+    pub(crate) end: u64,
+    pub(crate) len: u64,
+    /// Bytes that were read in sequence before it.
+    pub(crate) run: u64,
+    /// Read-ahead was begun from it.
+    pub(crate) has_led: Cell<bool>,
+    content: OnceCell<Content>,
+    arrived: Rc<Signal>,
+    arrived_us: Cell<u64>,
+    used_us: Cell<u64>,
+    stage: Cell<Stage>,
+    cost: Cell<u64>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Stage {
+    /// A poll has asked for it and not yet seen it.
+    Wanted,
+    Live,
+    /// A reader has reached its end.
+    Spent,
+}
+
+impl Entry {
+    /// Its content, or something that ends when that arrives.
+    pub(crate) fn content(&self, now_us: u64) -> Result<&Content, Wait> {
+        self.used_us.set(now_us);
+        let content = self.content.get();
+        self.stage.set(if content.is_some() { Stage::Live } else { Stage::Wanted });
+        content.ok_or_else(|| self.arrived.wait())
+    }
+
+    pub(crate) fn spend(&self) {
+        self.stage.set(Stage::Spent);
+    }
+
+    fn is_live(&self, now_us: u64) -> bool {
+        self.content.get().is_none()
+            || (self.stage.get() != Stage::Spent && !is_over(IDLE, self.used_us.get(), now_us))
+    }
+
+    fn is_pinned(&self, now_us: u64) -> bool {
+        self.content.get().is_none()
+            || (self.stage.get() == Stage::Wanted && !is_over(FRESH, self.arrived_us.get(), now_us))
+    }
+
+    /// A failure or damage is not believed for long: the store may have recovered.
+    fn has_expired(&self, now_us: u64) -> bool {
+        let lasts = match self.content.get() {
+            Some(Content::Failed(_) | Content::Missing) => FRESH,
+            Some(Content::Batches(batches)) if !batches.lost.is_empty() => IDLE,
+            _ => return false,
+        };
+        is_over(lasts, self.arrived_us.get(), now_us)
+    }
+}
+
+pub(crate) struct Cache {
+    entries: RefCell<BTreeMap<Key, Rc<Entry>>>,
+    bytes: Cell<u64>,
+    limit: u64,
+}
+
+impl Cache {
+    pub(super) fn new(limit: usize) -> Self {
+        Cache { entries: RefCell::default(), bytes: Cell::new(0), limit: limit as u64 }
+    }
+
+    pub(super) fn bytes(&self) -> u64 {
+        self.bytes.get()
+    }
+
+    /// The entry of `key`'s kind that holds its offset.
+    pub(crate) fn holding(&self, key: Key, now_us: u64) -> Option<Rc<Entry>> {
+        let mut entries = self.entries.borrow_mut();
+        let (found, entry) = entries.range((key.0, key.1, 0)..=key).next_back()?;
+        let (found, entry) = (*found, Rc::clone(entry));
+        if entry.has_expired(now_us) {
+            entries.remove(&found);
+            self.bytes.update(|bytes| bytes - entry.cost.get());
+            return None;
+        }
+        (key.2 < entry.end).then_some(entry)
+    }
+
+    /// The first offset of the next entry of `key`'s kind.
+    pub(super) fn after(&self, key: Key) -> Option<u64> {
+        let range = (key.0, key.1, key.2 + 1)..=(key.0, key.1, u64::MAX);
+        self.entries.borrow().range(range).next().map(|(key, _)| key.2)
+    }
+
+    /// The longest range that lets every reader keep one.
+    pub(super) fn share(&self, now_us: u64) -> u64 {
+        let live = self.entries.borrow().values().filter(|entry| entry.is_live(now_us)).count();
+        (self.limit * 3 / 4 / (live as u64 + 1)).max(RANGE_MIN)
+    }
+
+    /// Makes room for an entry that is about to be fetched. `None` if there is none now.
+    pub(super) fn reserve(
+        &self,
+        key: Key,
+        (end, len, run): (u64, u64, u64),
+        is_ahead: bool,
+        now_us: u64,
+    ) -> Option<Rc<Entry>> {
+        let (mut entries, cost) = (self.entries.borrow_mut(), len.max(COST_MIN));
+        let stays = |entry: &Entry| match is_ahead {
+            true => entry.is_live(now_us),
+            false => entry.is_pinned(now_us),
+        };
+        let staying: u64 = entries.values().filter(|e| stays(e)).map(|e| e.cost.get()).sum();
+        let fits = match is_ahead {
+            true => staying + cost <= self.limit / 2,
+            // A batch that exceeds the cache is read alone.
+            false => staying + cost <= self.limit || staying == 0,
+        };
+        if !fits {
+            return None;
+        }
+        while self.bytes.get() + cost > self.limit {
+            let others = entries.iter().filter(|(_, entry)| !stays(entry));
+            let oldest =
+                others.min_by_key(|(_, entry)| (entry.is_live(now_us), entry.used_us.get()));
+            let Some(oldest) = oldest.map(|(key, _)| *key) else { break };
+            let freed = entries.remove(&oldest).map_or(0, |entry| entry.cost.get());
+            self.bytes.update(|bytes| bytes - freed);
+        }
+        let entry = Rc::new(Entry {
+            end,
+            len,
+            run,
+            has_led: Cell::new(false),
+            content: OnceCell::new(),
+            arrived: Rc::default(),
+            arrived_us: Cell::new(now_us),
+            used_us: Cell::new(now_us),
+            stage: Cell::new(if is_ahead { Stage::Live } else { Stage::Wanted }),
+            cost: Cell::new(cost),
+        });
+        let replaced = entries.insert(key, Rc::clone(&entry)).map_or(0, |old| old.cost.replace(0));
+        self.bytes.update(|bytes| bytes + cost - replaced);
+        Some(entry)
+    }
+
+    /// The fetch of a reserved entry has ended.
+    pub(super) fn fill(&self, entry: &Entry, content: Content, now_us: u64) {
+        let cost = match &content {
+            Content::Index(index) => size_of_val(&index[..]),
+            Content::Batches(batches) => batches.bytes.len() + size_of_val(&batches.places[..]),
+            Content::Missing | Content::Failed(_) => 0,
+        };
+        // An entry that was replaced meanwhile counts for nothing.
+        if entry.cost.get() > 0 {
+            let cost = (cost as u64).max(COST_MIN);
+            self.bytes.update(|bytes| bytes + cost - entry.cost.replace(cost));
+        }
+        entry.arrived_us.set(now_us);
+        entry.used_us.set(now_us);
+        let _ = entry.content.set(content);
+        entry.arrived.raise();
+    }
+}

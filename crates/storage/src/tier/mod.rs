@@ -1,0 +1,186 @@
+//! Tiered storage: what the partitions of a shard share, and the protocol with the bucket.
+//!
+//! | file | job |
+//! | --- | --- |
+//! | `owner`, `takeover` | who may write: the bucket's catalog, and a restore's claims |
+//! | `schedule` | which partition works next |
+//! | `upload` | one segment, verified while it is read |
+//! | `merge` | whether the bucket's manifest continues the local log |
+//! | `remote`, `copy` | a partition's list of uploaded segments, in memory and on disk |
+//! | `cache`, `fetch` | verified ranges for polls |
+//!
+//! The order of a partition's steps is in `partition/publish`.
+
+pub(crate) mod cache;
+pub(crate) mod copy;
+pub(crate) mod fetch;
+pub(crate) mod merge;
+mod owner;
+pub(crate) mod remote;
+pub(crate) mod schedule;
+mod takeover;
+mod turns;
+pub(crate) mod upload;
+
+pub(crate) use crate::tier_error::TierError;
+pub(crate) use owner::DELETES_AT_ONCE;
+pub use owner::{Bucket, Ownership};
+pub use takeover::{claim_partition, take_over};
+
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use corelog_io::store::ObjectStore;
+use corelog_io::{Clock, Platform};
+
+use self::cache::Cache;
+use self::schedule::Schedule;
+use self::turns::Turns;
+
+/// Segments that a shard uploads at a time. Each takes a descriptor.
+const UPLOADS_MAX: usize = 8;
+/// Parts that a shard fills or sends at a time.
+const PARTS_MAX: usize = 4;
+
+/// How a shard uses the object store.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct TierConfig {
+    /// Uploaded segments leave the disk while a partition's sealed ones exceed this. Default 1 GiB.
+    pub local_bytes: u64,
+    /// They also leave it when their last batch is this old. Default: never.
+    pub local_age: Option<Duration>,
+    /// The active segment is sealed when its first batch is this old. Default one hour.
+    pub seal_after: Option<Duration>,
+    /// Memory for remote reads, in bytes. Default 128 MiB.
+    pub cache_bytes: usize,
+    /// How long a poll waits for the store. Default 10 s.
+    pub read_timeout: Duration,
+    /// How long an object outlives its entry in the manifest. Default 60 s.
+    pub delete_after: Duration,
+    /// Changed consumer offsets are published at most this often. Default 60 s.
+    pub offsets_every: Duration,
+    /// The part size of uploads, a multiple of 4 KiB. S3 needs 5 MiB. Default 8 MiB.
+    pub part_bytes: usize,
+}
+
+impl Default for TierConfig {
+    fn default() -> Self {
+        TierConfig {
+            local_bytes: 1 << 30,
+            local_age: None,
+            seal_after: Some(Duration::from_secs(3600)),
+            cache_bytes: 128 << 20,
+            read_timeout: Duration::from_secs(10),
+            delete_after: Duration::from_secs(60),
+            offsets_every: Duration::from_secs(60),
+            part_bytes: 8 << 20,
+        }
+    }
+}
+
+/// A shard's use of the object store. Lag and `remote_bytes` are up to a second old.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct TierStats {
+    /// Sealed segments that are not published.
+    pub lag_segments: u64,
+    /// Their bytes.
+    pub lag_bytes: u64,
+    /// The age of the last batch of the oldest of them, in microseconds.
+    pub lag_us: u64,
+    /// Bytes of the published segments.
+    pub remote_bytes: u64,
+    /// Partitions whose last attempt to upload, publish, evict or delete failed.
+    pub failing_partitions: u64,
+    /// Such failures.
+    pub errors: u64,
+    /// Segments that were uploaded.
+    pub uploaded_segments: u64,
+    /// Their bytes.
+    pub uploaded_bytes: u64,
+    /// Those of them that were damaged.
+    pub damaged_uploads: u64,
+    /// Published segments whose local files were removed.
+    pub evicted_segments: u64,
+    /// Objects that were deleted.
+    pub deleted_objects: u64,
+    /// Ranges and indexes that were requested for polls.
+    pub fetches: u64,
+    /// The bytes that arrived.
+    pub fetched_bytes: u64,
+    /// Those requests that failed.
+    pub fetch_errors: u64,
+    /// Bytes that polls took from remote segments.
+    pub served_bytes: u64,
+    /// Bytes in the cache, including ranges that are being fetched.
+    pub cache_bytes: u64,
+    /// The limit on them.
+    pub cache_limit_bytes: u64,
+    /// Polls that wait for the store.
+    pub waiting_polls: u64,
+}
+
+/// The object store of one shard.
+pub(crate) struct Tier<P: Platform> {
+    pub(crate) platform: P,
+    pub(crate) store: Arc<dyn ObjectStore>,
+    pub(crate) ownership: Arc<Ownership>,
+    pub(crate) config: TierConfig,
+    pub(crate) cache: Cache,
+    pub(crate) schedule: Schedule,
+    stats: RefCell<TierStats>,
+    uploads: Rc<Turns>,
+    parts: Rc<Turns>,
+    attempts: Cell<u64>,
+}
+
+impl<P: Platform> Tier<P> {
+    pub(crate) fn start(
+        platform: P,
+        store: Arc<dyn ObjectStore>,
+        ownership: Arc<Ownership>,
+        config: TierConfig,
+    ) -> Rc<Self> {
+        let tier = Rc::new(Tier {
+            cache: Cache::new(config.cache_bytes),
+            schedule: Schedule::default(),
+            stats: RefCell::default(),
+            uploads: Turns::new(UPLOADS_MAX),
+            parts: Turns::new(PARTS_MAX * config.part_bytes),
+            attempts: Cell::new(0),
+            platform,
+            store,
+            ownership,
+            config,
+        });
+        tier.look_periodically();
+        tier
+    }
+
+    pub(crate) fn now_us(&self) -> u64 {
+        self.platform.clock().now_us()
+    }
+
+    /// Makes every shard evict what it has published.
+    pub(crate) fn disk_is_full(&self) {
+        self.ownership.full_at_us.store(self.now_us(), Ordering::Relaxed);
+    }
+
+    pub(crate) fn count(&self, change: impl FnOnce(&mut TierStats)) {
+        change(&mut self.stats.borrow_mut());
+    }
+
+    pub(crate) fn stats(&self) -> TierStats {
+        let (cache_bytes, cache_limit_bytes) = (self.cache.bytes(), self.config.cache_bytes as u64);
+        TierStats { cache_bytes, cache_limit_bytes, ..*self.stats.borrow() }
+    }
+}
+
+/// True if `period` has passed since `then_us`, or the clock has gone back by as much.
+pub(crate) fn is_over(period: Duration, then_us: u64, now_us: u64) -> bool {
+    Duration::from_micros(now_us.abs_diff(then_us)) >= period
+}

@@ -1,0 +1,60 @@
+//! What a partition knows of its segments in the bucket.
+
+use std::cell::{Cell, Ref, RefCell};
+use std::ops::Range;
+use std::rc::Rc;
+
+use corelog_format::tier::{RemoteManifest, RemoteSegment};
+
+use crate::signal::Signal;
+
+/// The remote part of one log.
+pub(crate) struct Remote {
+    /// The published segments that retention has kept. `start` is the log's.
+    pub(crate) known: RefCell<RemoteManifest>,
+    /// The offsets below this have no local files.
+    pub(crate) local_start: Cell<u64>,
+    /// A time, and an offset below which no batch is as late. A poll that may not wait resumes its
+    /// search through unordered timestamps there.
+    pub(crate) searched: Cell<(u64, u64)>,
+    /// The partition is about to close, so no poll waits for the store.
+    pub(crate) is_closing: Cell<bool>,
+    pub(crate) closing: Rc<Signal>,
+}
+
+impl Remote {
+    pub(crate) fn new(mut known: RemoteManifest, start: u64, local_start: u64) -> Self {
+        known.trim(start);
+        known.start = start;
+        Remote {
+            known: RefCell::new(known),
+            local_start: Cell::new(local_start),
+            searched: Cell::default(),
+            is_closing: Cell::new(false),
+            closing: Rc::default(),
+        }
+    }
+
+    /// Evicted offsets whose segments only the bucket's manifest lists: the local copy is outdated.
+    pub(crate) fn unknown(&self) -> Range<u64> {
+        self.known.borrow().end()..self.local_start.get()
+    }
+
+    /// The segments that end at or below `first_local`.
+    pub(crate) fn evicted(&self, first_local: u64) -> Ref<'_, [RemoteSegment]> {
+        Ref::map(self.known.borrow(), |known| {
+            &known.segments[..known.segments.len() - known.from(first_local).len()]
+        })
+    }
+
+    /// The log's start if the evicted segments wholly below `up_to` are dropped.
+    pub(crate) fn first_kept(&self, up_to: u64) -> u64 {
+        let start = self.known.borrow().start;
+        self.evicted(up_to).last().map_or(start, |last| last.end)
+    }
+
+    pub(crate) fn close(&self) {
+        self.is_closing.set(true);
+        self.closing.raise();
+    }
+}

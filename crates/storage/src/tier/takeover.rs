@@ -1,0 +1,81 @@
+//! The bucket's side of a restore: the catalog and every manifest get a new generation.
+
+use corelog_format::tier::{CATALOG_KEY, RemoteCatalog, RemoteManifest, manifest_key};
+use corelog_io::store::{ObjectStore, StoreErrorKind, found};
+
+use super::TierError;
+use super::owner::{probe, read_catalog};
+
+/// Attempts at a conditional write that a running owner keeps winning.
+const ATTEMPTS: usize = 20;
+
+/// Makes `owner` the owner of the bucket, if `accept` takes its catalog. Returns the stored catalog and
+/// what `accept` made of it.
+///
+/// # Errors
+/// Those of `accept`, and see [`TierError`].
+pub async fn take_over<T, E: From<TierError>>(
+    store: &dyn ObjectStore,
+    owner: u64,
+    now_us: u64,
+    accept: impl Fn(&RemoteCatalog) -> Result<T, E>,
+) -> Result<(RemoteCatalog, T), E> {
+    let mut attempt = 0;
+    loop {
+        let (mut catalog, version) = read_catalog(store).await?.ok_or(TierError::NoCatalog)?;
+        let accepted = accept(&catalog)?;
+        if attempt == 0 {
+            probe(store, owner).await?;
+        }
+        attempt += 1;
+        catalog.generation = (catalog.generation + 1).max(now_us / 1_000_000);
+        (catalog.owner, catalog.sequence) = (owner, catalog.sequence + 1);
+        match store.put_if(CATALOG_KEY, catalog.encode().into(), Some(&version)).await {
+            Ok(_) => return Ok((catalog, accepted)),
+            Err(error) if error.kind == StoreErrorKind::Conflict && attempt < ATTEMPTS => {}
+            Err(error) => return Err(TierError::from(error).into()),
+        }
+    }
+}
+
+/// Writes `generation` into a partition's manifest, which is created if the partition has no objects.
+/// No former owner can change the partition after that.
+///
+/// # Errors
+/// `Object` or `ManifestLost` if its segments are unknown; `Fenced` after a later restore.
+pub async fn claim_partition(
+    store: &dyn ObjectStore,
+    incarnation: u64,
+    generation: u64,
+) -> Result<RemoteManifest, TierError> {
+    let key = manifest_key(incarnation);
+    let mut attempt = 0;
+    loop {
+        attempt += 1;
+        let (bytes, version) = found(store.get(&key).await)?.unzip();
+        let mut manifest = match bytes {
+            Some(bytes) => RemoteManifest::decode(&bytes, incarnation)
+                .map_err(|why| TierError::Object { key: key.clone(), why })?,
+            None => {
+                // An owner creates the manifest before its first upload.
+                let objects = store.list(&incarnation.to_string()).await?;
+                if !objects.is_empty() && objects.iter().all(|(object, _)| *object != key) {
+                    return Err(TierError::ManifestLost { key });
+                }
+                RemoteManifest { incarnation, ..RemoteManifest::default() }
+            }
+        };
+        if manifest.generation > generation {
+            return Err(TierError::Fenced);
+        }
+        if manifest.is_ended {
+            return Err(TierError::ManifestLost { key });
+        }
+        (manifest.generation, manifest.sequence) = (generation, manifest.sequence + 1);
+        match store.put_if(&key, manifest.encode().into(), version.as_ref()).await {
+            Ok(_) => return Ok(manifest),
+            Err(error) if error.kind == StoreErrorKind::Conflict && attempt < ATTEMPTS => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
+}

@@ -1,0 +1,36 @@
+//! A counting semaphore for one thread.
+
+use std::cell::Cell;
+use std::rc::Rc;
+
+use crate::signal::Signal;
+
+pub(super) struct Turns {
+    free: Cell<usize>,
+    freed: Rc<Signal>,
+}
+
+/// Returns its units when it is dropped.
+pub(super) struct Turn(Rc<Turns>, usize);
+
+impl Turns {
+    pub(super) fn new(units: usize) -> Rc<Self> {
+        Rc::new(Turns { free: Cell::new(units), freed: Rc::default() })
+    }
+
+    /// Waits for `units`, which must not exceed the total.
+    pub(super) async fn take(self: &Rc<Self>, units: usize) -> Turn {
+        while self.free.get() < units {
+            self.freed.wait().await;
+        }
+        self.free.update(|free| free - units);
+        Turn(Rc::clone(self), units)
+    }
+}
+
+impl Drop for Turn {
+    fn drop(&mut self) {
+        self.0.free.update(|free| free + self.1);
+        self.0.freed.raise();
+    }
+}

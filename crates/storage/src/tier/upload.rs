@@ -1,0 +1,155 @@
+//! Uploads one sealed segment and its index. The log is verified while it is read.
+
+use std::cell::OnceCell;
+use std::io;
+use std::path::Path;
+use std::rc::Rc;
+
+use bytes::Bytes;
+use corelog_format::tier::{RemoteSegment, Summary, Walk};
+use corelog_format::{FileKind, IndexEntry, checksum};
+use corelog_io::store::{Request, StoreError};
+use corelog_io::{File, IoError, IoOp, Platform, Spawn, align_up};
+
+use super::turns::Turn;
+use super::{Tier, TierError};
+use crate::canary::{self, Canary};
+use crate::signal::Promise;
+
+/// Bytes that are read and verified at once.
+const READ_BYTES: usize = 1 << 20;
+
+/// A sealed segment, open for reading.
+pub(crate) struct Local<'a, F> {
+    pub(crate) file: F,
+    pub(crate) path: &'a Path,
+    pub(crate) incarnation: u64,
+    pub(crate) partition_id: u32,
+    /// Its offsets, its length and the owner's generation.
+    pub(crate) segment: RemoteSegment,
+    /// The local index, which leads past damage.
+    pub(crate) hints: Vec<IndexEntry>,
+    /// False once the upload is no longer wanted.
+    pub(crate) is_wanted: &'a dyn Fn() -> bool,
+}
+
+impl<P: Platform> Tier<P> {
+    /// Permission to open a segment and upload it.
+    pub(crate) async fn upload_turn(&self) -> impl Sized + use<P> {
+        self.uploads.take(1).await
+    }
+
+    /// Uploads under keys that no other attempt uses. Nothing refers to them yet.
+    pub(crate) async fn upload<F: File>(
+        &self,
+        local: &Local<'_, F>,
+    ) -> Result<RemoteSegment, TierError> {
+        self.attempts.update(|count| count + 1);
+        let segment = RemoteSegment { attempt: self.attempts.get(), ..local.segment };
+        let (key, part_bytes) =
+            (segment.key(local.incarnation, FileKind::Log), self.config.part_bytes);
+        let mut upload = match segment.bytes > part_bytes as u64 {
+            true => Some(self.store.upload(&key).await?),
+            false => None,
+        };
+        let (mut summary, mut sent) = (local.summary(), Vec::new());
+        let failure = Rc::new(OnceCell::new());
+        while sent.is_empty() || (summary.bytes < segment.bytes && failure.get().is_none()) {
+            let len = (segment.bytes - summary.bytes).min(part_bytes as u64) as usize;
+            let turn = self.parts.take(len).await;
+            let mut part = Vec::with_capacity(len);
+            local.read(&mut summary, len as u64, |bytes| part.extend_from_slice(bytes)).await?;
+            let request = match &mut upload {
+                Some(upload) => upload.part(part.into()),
+                None => self.store.put(&key, part.into()),
+            };
+            sent.push(self.send(request, turn, Rc::clone(&failure)));
+        }
+        let checksum = summary.finish();
+        let index: Vec<u8> = summary.index.iter().flat_map(IndexEntry::encode).collect();
+        let index_checksum = checksum::xxh3(&index);
+        let index =
+            self.store.put(&segment.key(local.incarnation, FileKind::Index), Bytes::from(index));
+        for part in sent {
+            part.await.ok_or(TierError::Closed)?;
+        }
+        index.await?;
+        failure.get().cloned().map_or(Ok(()), Err)?;
+        let is_damaged = summary.lost.is_some();
+        if is_damaged && !canary::is(Canary::TrustedRead) {
+            local.confirm(checksum).await?;
+        }
+        if let Some(upload) = upload {
+            upload.finish().await?;
+        }
+        // Batches that cannot be read may be as late as the partition says.
+        let unseen = if is_damaged { segment.last_timestamp } else { 0 };
+        Ok(RemoteSegment {
+            checksum,
+            index_checksum,
+            last_timestamp: summary.last_timestamp.max(unseen),
+            is_damaged,
+            time_goes_back: summary.time_goes_back,
+            ..segment
+        })
+    }
+
+    /// Holds `turn` until `request` ends, whatever becomes of the upload.
+    fn send(
+        &self,
+        request: Request<()>,
+        turn: Turn,
+        failure: Rc<OnceCell<StoreError>>,
+    ) -> impl Future<Output = Option<()>> + use<P> {
+        let (promise, ended) = Promise::new();
+        self.platform.spawn().spawn(async move {
+            if let Err(error) = request.await {
+                let _ = failure.set(error);
+            }
+            drop(turn);
+            promise.give(());
+        });
+        ended
+    }
+}
+
+impl<F: File> Local<'_, F> {
+    fn summary(&self) -> Summary {
+        let RemoteSegment { base, end, bytes, .. } = self.segment;
+        Summary::new(Walk::new(self.partition_id, base..end, 0..bytes, self.hints.clone()))
+    }
+
+    /// Reads the next `len` bytes into `summary` and `take`.
+    async fn read(
+        &self,
+        summary: &mut Summary,
+        len: u64,
+        mut take: impl FnMut(&[u8]),
+    ) -> Result<(), TierError> {
+        let end = summary.bytes + len;
+        while summary.bytes < end {
+            if !(self.is_wanted)() {
+                return Err(TierError::Closed);
+            }
+            let len = (end - summary.bytes).min(READ_BYTES as u64);
+            let bytes = self.file.read_at(summary.bytes, align_up(len) as usize).await?;
+            let bytes = bytes.as_ref().get(..len as usize);
+            let bytes = bytes.ok_or_else(|| self.unstable("the file has become shorter"))?;
+            summary.feed(bytes);
+            take(bytes);
+        }
+        Ok(())
+    }
+
+    /// Reads the file again. A bad read of a good file must not replace that file.
+    async fn confirm(&self, checksum: u64) -> Result<(), TierError> {
+        let mut again = self.summary();
+        self.read(&mut again, self.segment.bytes, |_| {}).await?;
+        let is_same = again.finish() == checksum;
+        is_same.then_some(()).ok_or_else(|| self.unstable("two reads returned different bytes"))
+    }
+
+    fn unstable(&self, why: &str) -> TierError {
+        IoError::new(IoOp::Read, self.path, io::Error::other(why)).into()
+    }
+}

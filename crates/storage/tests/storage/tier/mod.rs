@@ -1,0 +1,158 @@
+//! Tiered storage on the simulated disk and store.
+
+mod crashes;
+mod damage;
+mod failures;
+mod reads;
+mod retention;
+
+use std::cell::Cell;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use corelog_format::FileKind;
+use corelog_format::tier::{
+    Owner, RemoteCatalog, RemoteManifest, RemotePartition, generation_of_key, manifest_key,
+};
+use corelog_io::Clock;
+use corelog_io::sim::{Rng, Sim, SimPlatform, SimStore, StoreFault, StoreOp};
+use corelog_storage::{
+    Ack, Bucket, LogConfig, Ownership, Shared, SharedLimits, TierConfig, TierError, TierStats,
+};
+
+use crate::common::{Log, Model, PARTITION, append_wait, batch, place};
+
+/// A disk, a store, and the owner record, which all survive a crash.
+struct World {
+    sim: Sim,
+    store: SimStore,
+    owner: Cell<Owner>,
+    config: TierConfig,
+}
+
+/// One run of a process.
+struct Node {
+    log: Log,
+    shared: Shared<SimPlatform>,
+    ownership: Arc<Ownership>,
+}
+
+impl World {
+    /// Segments are sealed after half a second, and evicted as soon as they are published.
+    fn new() -> World {
+        let (sim, mut config) = (Sim::new(1), TierConfig::default());
+        (config.local_bytes, config.seal_after) = (0, Some(Duration::from_millis(500)));
+        config.delete_after = Duration::from_secs(5);
+        let (store, owner) =
+            (SimStore::new(sim.platform(), 2), Owner { id: 1, sequence: 0, is_claimed: false });
+        World { sim, store, owner: Cell::new(owner), config }
+    }
+
+    /// Opens the partition without claiming the bucket.
+    async fn open(&self) -> Node {
+        let (shared, ownership) =
+            (Shared::new(self.sim.platform().clone(), SharedLimits::default()), Arc::default());
+        shared.use_tier(self.store.shared(), Arc::clone(&ownership), self.config.clone());
+        let (log, _) = Log::open(shared.clone(), place(), LogConfig::default()).await.unwrap();
+        Node { log, shared, ownership }
+    }
+
+    async fn claim(&self, node: &Node) -> Result<Bucket, TierError> {
+        let mut bucket =
+            Bucket::new(self.store.shared(), Arc::clone(&node.ownership), self.owner.get(), 0);
+        let named = RemotePartition {
+            stream: 1,
+            topic: 2,
+            partition: PARTITION,
+            incarnation: place().incarnation,
+        };
+        self.publish(&mut bucket, vec![named]).await.map(|()| bucket)
+    }
+
+    async fn publish(
+        &self,
+        bucket: &mut Bucket,
+        partitions: Vec<RemotePartition>,
+    ) -> Result<(), TierError> {
+        let remember = |owner: &Owner| {
+            self.owner.set(*owner);
+            Ok(())
+        };
+        bucket
+            .publish(RemoteCatalog { partitions, ..RemoteCatalog::default() }, |_| false, remember)
+            .await
+    }
+
+    async fn start(&self) -> Node {
+        let node = self.open().await;
+        self.claim(&node).await.unwrap();
+        node
+    }
+
+    async fn sleep(&self, seconds: u64) {
+        self.sim.clock().sleep(Duration::from_secs(seconds)).await;
+    }
+
+    /// Appends a segment of `batches` batches with two messages of `len` bytes, and waits for its upload.
+    async fn segment(&self, node: &Node, model: &mut Model, batches: usize, len: usize) {
+        for _ in 0..batches {
+            let bytes = batch(model.end(), &[len, len]);
+            model.push(bytes.clone(), append_wait(&node.log, &bytes, Ack::Durable).await);
+        }
+        self.sleep(2).await;
+    }
+
+    /// A node with `count` evicted segments of ten messages.
+    async fn with_segments(&self, count: usize) -> (Node, Model) {
+        let (node, mut model) = (self.start().await, Model::default());
+        for _ in 0..count {
+            self.segment(&node, &mut model, 5, 1_000).await;
+        }
+        assert_eq!(node.stats().evicted_segments, count as u64);
+        (node, model)
+    }
+
+    fn manifest(&self) -> RemoteManifest {
+        let bytes = self.store.with(|objects| objects[&manifest_key(3)].clone());
+        RemoteManifest::decode(&bytes, 3).unwrap()
+    }
+
+    fn key(&self, segment: usize, kind: FileKind) -> String {
+        self.manifest().segments[segment].key(3, kind)
+    }
+
+    /// The number of logs and indexes in the store.
+    fn objects(&self) -> usize {
+        self.store.with(|objects| objects.keys().filter_map(|key| generation_of_key(key)).count())
+    }
+
+    /// Gives `fault` to the next `times` requests of kind `op`. The result counts all of that kind.
+    fn fail(&self, op: StoreOp, fault: StoreFault, times: u64) -> Rc<Cell<u64>> {
+        let requests = Rc::new(Cell::new(0));
+        let count = Rc::clone(&requests);
+        self.store.set_rule(move |asked, _| {
+            count.update(|count| count + u64::from(asked == op));
+            (asked == op && count.get() <= times).then_some(fault)
+        });
+        requests
+    }
+
+    fn take_down(&self, after: Duration) {
+        self.store.set_rule(move |_, _| Some(StoreFault::Fail(after)));
+    }
+
+    fn bring_up(&self) {
+        self.store.set_rule(|_, _| None);
+    }
+}
+
+impl Node {
+    fn stats(&self) -> TierStats {
+        self.shared.tier_stats().unwrap()
+    }
+
+    async fn check(&self, model: &Model) {
+        model.check_all(&self.log, &mut Rng::new(3)).await;
+    }
+}

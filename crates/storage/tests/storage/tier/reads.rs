@@ -1,0 +1,115 @@
+//! Polls of evicted segments, and what they fetch.
+
+use corelog_format::FileKind;
+use corelog_io::task::join_all;
+use corelog_storage::{From, LogConfig, PollError};
+
+use super::World;
+use crate::common::{Model, index_file, log_file, open, poll};
+
+#[test]
+fn segment_and_index_are_uploaded_verbatim() {
+    let mut world = World::new();
+    (world.config.local_bytes, world.config.part_bytes) = (u64::MAX, 256 << 10);
+    world.sim.run(async {
+        world.segment(&world.start().await, &mut Model::default(), 40, 10_000).await;
+        for (kind, path) in [(FileKind::Log, log_file(0)), (FileKind::Index, index_file(0))] {
+            let key = world.key(0, kind);
+            let object = world.store.with(|objects| objects[&key].clone());
+            assert!(object == world.sim.disk().contents(path).unwrap(), "{kind:?}");
+        }
+    });
+}
+
+#[test]
+fn every_poll_returns_what_it_returned_before_the_eviction() {
+    let world = World::new();
+    world.sim.run(async {
+        let (node, mut model) = (world.open().await, Model::default());
+        for (batches, len) in [(3, 10), (25, 100_000), (1, 3_000_000), (4, 500)] {
+            world.segment(&node, &mut model, batches, len).await;
+        }
+        let times = model.batches.iter().map(|(_, appended)| appended.base_timestamp);
+        let starts = times.flat_map(|time| [time, time + 1].map(From::Timestamp));
+        let starts: Vec<From> =
+            starts.chain((0..=model.end()).map(From::Offset)).chain([From::Last(9)]).collect();
+        let mut before = Vec::new();
+        for from in &starts {
+            before.push(poll(&node.log, *from, 1, 1 << 20).await.unwrap());
+        }
+        world.claim(&node).await.unwrap();
+        world.sleep(2).await;
+        assert_eq!(node.stats().evicted_segments, 4);
+        for (from, before) in starts.iter().zip(before) {
+            assert!(poll(&node.log, *from, 1, 1 << 20).await.unwrap() == before, "{from:?}");
+        }
+        let sliced = poll(&node.log, From::Offset(1), 4, 1 << 20).await.unwrap();
+        assert_eq!(
+            sliced.batches().iter().map(|b| b.header().message_count).collect::<Vec<_>>(),
+            [1, 2, 1]
+        );
+        node.check(&model).await;
+    });
+}
+
+#[test]
+fn concurrent_readers_fetch_little_more_than_they_consume_within_the_cache() {
+    // Readers, the distance between their starts and the length of each run in batches, and the cache.
+    for (readers, apart, run, cache_bytes) in
+        [(16, 0, 1_600, 128), (16, 100, 100, 128), (160, 10, 10, 32), (16, 100, 100, 4)]
+    {
+        let mut world = World::new();
+        world.config.cache_bytes = cache_bytes << 20;
+        world.sim.run(async {
+            let (node, mut model) = (world.start().await, Model::default());
+            world.segment(&node, &mut model, 1_600, 32_700).await;
+            world.sleep(5).await;
+            let node = &node;
+            let read = async |reader: u64| {
+                for batch in reader * apart..reader * apart + run {
+                    assert_eq!(
+                        poll(&node.log, From::Offset(2 * batch), 2, 1).await.unwrap().messages,
+                        2
+                    );
+                    assert!(node.stats().cache_bytes <= (cache_bytes as u64 + 1) << 20);
+                }
+            };
+            join_all((0..readers).map(read)).await;
+            let (stats, distinct) = (node.stats(), 1_600 * 65_752);
+            assert_eq!(stats.served_bytes, readers * run * 65_752);
+            assert!(stats.fetched_bytes <= distinct * 5 / 4, "{readers} readers: {stats:?}");
+        });
+    }
+}
+
+#[test]
+fn without_a_store_evicted_messages_are_an_error_and_still_count() {
+    let world = World::new();
+    world.sim.run(async {
+        let (node, _) = world.with_segments(2).await;
+        let figures = node.log.figures().await;
+        assert_eq!((figures.segments, figures.messages, figures.bytes), (3, 20, 23_520));
+        node.log.close().await.unwrap();
+        let log = open(world.sim.platform(), LogConfig::default()).await;
+        assert_eq!(log.figures().await, figures);
+        let Err(PollError::Io(error)) = poll(&log, From::First, 1, 1).await else { panic!() };
+        assert!(error.to_string().contains("none is configured"), "{error}");
+    });
+}
+
+#[test]
+fn a_short_segment_that_was_cached_in_part_under_load_is_read_to_its_end() {
+    let mut world = World::new();
+    world.config.cache_bytes = 2 << 20;
+    world.sim.run(async {
+        let (node, mut model) = (world.start().await, Model::default());
+        for _ in 0..6 {
+            world.segment(&node, &mut model, 10, 40_000).await;
+        }
+        join_all((0..6).map(|segment| poll(&node.log, From::Offset(20 * segment + 4), 1, 1))).await;
+        world.sleep(10).await;
+        let before = node.stats().fetches;
+        assert_eq!(poll(&node.log, From::Offset(119), 1, 1).await.unwrap().next, 120);
+        assert_eq!(node.stats().fetches, before + 1);
+    });
+}

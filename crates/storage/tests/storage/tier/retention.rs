@@ -1,0 +1,90 @@
+//! Local retention, retention over both tiers, consumer offsets and deletion.
+
+use std::time::Duration;
+
+use corelog_storage::{Ack, Cut, From, LogError, Retention};
+
+use super::World;
+use crate::common::{Model, consumer, logs, poll};
+
+#[test]
+fn local_retention_keeps_the_newest_bytes_until_they_are_old_and_ignores_consumers() {
+    let mut world = World::new();
+    (world.config.local_bytes, world.config.local_age) = (25_000, Some(Duration::from_secs(100)));
+    world.sim.run(async {
+        let (node, mut model) = (world.start().await, Model::default());
+        for _ in 0..4 {
+            world.segment(&node, &mut model, 5, 1_000).await;
+            node.log.store_offset(consumer(1), 0, Ack::Durable).await.unwrap();
+        }
+        assert_eq!(logs(&world.sim), [20, 30, 40]);
+        world.sleep(100).await;
+        assert_eq!((logs(&world.sim), node.log.watermarks().start()), (vec![40], 0));
+        assert!(matches!(node.log.plan_cut(Cut::Reset(99)).await, Err(LogError::Tiered)));
+    });
+}
+
+#[test]
+fn retention_covers_both_tiers_waits_for_consumers_and_deletes_after_the_grace_period() {
+    let world = World::new();
+    world.sim.run(async {
+        let (node, _) = world.with_segments(4).await;
+        let rule = Retention { expiry: None, sealed_bytes: Some(12_000) };
+        node.log.store_offset(consumer(1), 19, Ack::Durable).await.unwrap();
+        let trimmed = node.log.retain(rule).await.unwrap();
+        assert_eq!((trimmed.start, trimmed.segments), (20, 2));
+        assert_eq!(poll(&node.log, From::Offset(0), 1, 1).await.unwrap().next, 21);
+        world.sleep(3).await;
+        assert_eq!((world.manifest().start, world.objects()), (20, 8));
+        world.sleep(4).await;
+        assert_eq!(world.objects(), 4);
+        node.log.delete_offset(consumer(1), Ack::Durable).await.unwrap();
+        // It needs neither the bucket nor a restart to hold.
+        world.take_down(Duration::ZERO);
+        let expiry = Retention { expiry: Some(Duration::from_secs(1)), sealed_bytes: None };
+        assert_eq!(node.log.retain(expiry).await.unwrap().start, 40);
+        node.log.close().await.unwrap();
+        world.bring_up();
+        assert_eq!(world.start().await.log.watermarks().start(), 40);
+    });
+    world.sim.disk().process_kill(1);
+    world.sim.run(async {
+        let _node = world.start().await;
+        world.sleep(10).await;
+        assert_eq!((world.manifest().end(), world.objects()), (40, 0));
+    });
+}
+
+#[test]
+fn consumer_offsets_are_published_at_most_once_per_period() {
+    let world = World::new();
+    world.sim.run(async {
+        let (node, _) = world.with_segments(1).await;
+        let before = world.manifest().sequence;
+        for offset in 0..10 {
+            node.log.store_offset(consumer(1), offset, Ack::Appended).await.unwrap();
+            world.sleep(1).await;
+        }
+        world.sleep(600).await;
+        assert_eq!(
+            (world.manifest().sequence, world.manifest().offsets[0].offset),
+            (before + 1, 9)
+        );
+    });
+}
+
+#[test]
+fn an_ended_partition_leaves_the_catalog_first_and_keeps_a_tombstone() {
+    let world = World::new();
+    world.sim.run(async {
+        let (node, _) = world.with_segments(2).await;
+        node.log.close().await.unwrap();
+        let mut bucket = world.claim(&node).await.unwrap();
+        world.publish(&mut bucket, Vec::new()).await.unwrap();
+        assert_eq!((bucket.ended().collect::<Vec<_>>(), world.objects()), (vec![3], 4));
+        bucket.bury(&[3]).await.unwrap();
+        assert!(world.manifest().is_ended && world.objects() == 0);
+        world.publish(&mut bucket, Vec::new()).await.unwrap();
+        assert_eq!(bucket.check().await.unwrap().unwrap().0.ended, []);
+    });
+}

@@ -1,0 +1,297 @@
+//! Compares tiered storage with plain `object_store` on the same S3 server. Run it with
+//! `scripts/test-s3.sh cargo bench -p corelog-tier`; `docs/performance.md` describes the method.
+
+use std::net::TcpListener;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use corelog::machine::Runtime;
+use corelog::tier::{Tier, TierStats};
+use corelog::{Ack, BatchBuilder, Bytes, Client, Engine, Message, PartitionId, Poll, TopicConfig};
+use corelog_tier::Store;
+use futures_util::{StreamExt, TryStreamExt, stream};
+use object_store::aws::AmazonS3Builder;
+use object_store::{ObjectStore, ObjectStoreExt};
+
+#[global_allocator]
+static ALLOCATOR: corelog::machine::HugePageAlloc = corelog::machine::HugePageAlloc;
+
+const P: PartitionId = PartitionId::new(0, 0, 0);
+const KEYS: [(&str, &str); 2] =
+    [("AWS_ACCESS_KEY_ID", "test"), ("AWS_SECRET_ACCESS_KEY", "testtest")];
+const SEGMENT_BYTES: u64 = 128 << 20;
+const SEGMENTS: u64 = 10;
+/// A batch has this many messages, and exactly 256 KiB.
+const MESSAGES: u64 = 248;
+const BATCH_BYTES: u64 = 256 << 10;
+const BATCHES: u64 = SEGMENTS * SEGMENT_BYTES / BATCH_BYTES;
+const MEGABYTES: f64 = (SEGMENTS * SEGMENT_BYTES) as f64 / 1e6;
+const ROUNDS: usize = 5;
+
+fn main() {
+    let Ok(endpoint) = std::env::var("CORELOG_TEST_S3") else {
+        return eprintln!("no S3 server: run scripts/test-s3.sh cargo bench -p corelog-tier");
+    };
+    let wanted = |name: &str| {
+        std::env::args().skip(1).filter(|arg| !arg.starts_with('-')).all(|arg| arg == name)
+    };
+    let bench = Bench {
+        endpoint,
+        noise: std::iter::repeat_with(|| fastrand::u8(..)).take(8 << 20).collect(),
+    };
+    if wanted("memory") {
+        bench.memory();
+    }
+    if wanted("speed") {
+        let rounds: Vec<[f64; 3]> = (0..ROUNDS).map(|round| bench.speed(round % 2 == 0)).collect();
+        for (at, name) in
+            ["upload / plain", "read / streamed", "read / in ranges"].into_iter().enumerate()
+        {
+            summarize(name, rounds.iter().map(|round| round[at]).collect());
+        }
+    }
+    if wanted("hang") {
+        bench.hang();
+    }
+}
+
+fn summarize(name: &str, mut ratios: Vec<f64>) {
+    ratios.sort_by(f64::total_cmp);
+    let (least, most) = (ratios[0], ratios[ratios.len() - 1]);
+    println!("{name}: median {:.2} ({least:.2} to {most:.2})", ratios[ratios.len() / 2]);
+}
+
+fn seconds(work: impl FnOnce()) -> f64 {
+    let began = Instant::now();
+    work();
+    began.elapsed().as_secs_f64()
+}
+
+fn stats(client: &Client) -> TierStats {
+    client.totals_blocking().unwrap().shards[0].tier.unwrap()
+}
+
+fn until(mut is_so: impl FnMut() -> bool) {
+    while !is_so() {
+        std::thread::sleep(Duration::from_millis(5));
+    }
+}
+
+fn resident_mib() -> u64 {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap();
+    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).unwrap();
+    line.trim().trim_end_matches(" kB").parse::<u64>().unwrap() >> 10
+}
+
+fn directory() -> tempfile::TempDir {
+    tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap()
+}
+
+fn open(dir: &Path, tier: Option<Tier>) -> (Engine, Client) {
+    let builder = Engine::builder(dir).shards(1).runtime(Runtime::best_available());
+    let engine = tier.into_iter().fold(builder, corelog::EngineBuilder::tier).open().unwrap();
+    let client = engine.client();
+    if client.catalog().create_stream("bench").wait().is_ok() {
+        let config = TopicConfig { segment_bytes: SEGMENT_BYTES, ..TopicConfig::default() };
+        client.catalog().create_topic("bench", "bench", config).wait().unwrap();
+    }
+    (engine, client)
+}
+
+struct Bench {
+    endpoint: String,
+    /// Incompressible payloads.
+    noise: Bytes,
+}
+
+impl Bench {
+    fn tier(&self, endpoint: &str, prefix: u64) -> Tier {
+        let url = format!("s3://test/{prefix}?endpoint={endpoint}");
+        Tier::new(Store::open_with(&url, KEYS).unwrap()).delete_after(Duration::ZERO)
+    }
+
+    fn payload(&self, offset: u64) -> &[u8] {
+        &self.noise[(offset * 1_009 % (7 << 20)) as usize..][..1_008]
+    }
+
+    fn batch(&self, number: u64) -> Vec<u8> {
+        let offsets = number * MESSAGES..(number + 1) * MESSAGES;
+        BatchBuilder::build(offsets.map(|at| Message::new(self.payload(at)))).unwrap()
+    }
+
+    fn append(&self, client: &Client, batches: std::ops::Range<u64>) {
+        for number in batches {
+            client.append_blocking(P, self.batch(number), Ack::Appended).unwrap();
+        }
+    }
+
+    /// Polls 1 MiB at a time, and compares every payload if it `compares`.
+    fn read(&self, client: &Client, batches: std::ops::Range<u64>, compares: bool) {
+        let (mut next, end) = (batches.start * MESSAGES, batches.end * MESSAGES);
+        while next < end {
+            let poll = Poll::offset(next).max_messages((end - next) as u32).max_bytes(1 << 20);
+            let records = match client.poll_blocking(P, poll) {
+                Err(corelog::error::PollError::Busy) => {
+                    std::thread::sleep(Duration::from_millis(50));
+                    continue;
+                }
+                records => records.unwrap(),
+            };
+            for (offset, record) in (next..).zip(records.iter()).take_while(|_| compares) {
+                assert!(record.unwrap().payload() == self.payload(offset));
+            }
+            next = records.next_offset();
+        }
+    }
+
+    fn empty_bucket(&self, client: &Client) {
+        client.catalog().delete_stream("bench").wait().unwrap();
+        let status = || client.totals_blocking().unwrap().tier.unwrap();
+        until(|| status().is_current && status().ended_partitions == 0);
+    }
+
+    /// A topic ten times its local limit is written and read back, by one reader and by many.
+    fn memory(&self) {
+        let (dir, prefix) = (directory(), fastrand::u64(..));
+        let tier = || Some(self.tier(&self.endpoint, prefix).local_bytes(SEGMENT_BYTES));
+        let (mut engine, mut client) = open(dir.path(), tier());
+        let tenths = || (0..10).map(|tenth| tenth * BATCHES / 10..(tenth + 1) * BATCHES / 10);
+        let measured = |work: &dyn Fn(_)| -> Vec<u64> {
+            tenths().map(work).map(|()| resident_mib()).collect()
+        };
+        println!(
+            "MiB resident per tenth written: {:?}",
+            measured(&|part| self.append(&client, part))
+        );
+        self.append(&client, BATCHES..BATCHES + 1);
+        until(|| stats(&client).evicted_segments == SEGMENTS - 1);
+        println!(
+            "MiB resident per tenth read: {:?}",
+            measured(&|part| self.read(&client, part, true))
+        );
+        let evicted = BATCHES / SEGMENTS * (SEGMENTS - 1);
+        for readers in [16, 160, 1_600] {
+            engine.close_blocking().unwrap();
+            (engine, client) = open(dir.path(), tier());
+            let (client, run) =
+                (&client, |reader| reader * evicted / readers..(reader + 1) * evicted / readers);
+            let took = seconds(|| {
+                std::thread::scope(|scope| {
+                    (0..readers).for_each(|reader| {
+                        drop(scope.spawn(move || self.read(client, run(reader), true)))
+                    });
+                });
+            });
+            let TierStats { fetched_bytes, served_bytes, .. } = stats(client);
+            let (ratio, rate) =
+                (fetched_bytes as f64 / served_bytes as f64, served_bytes as f64 / took / 1e6);
+            println!(
+                "{readers} readers: {ratio:.3} bytes fetched per byte, {rate:.0} MB/s, {} MiB",
+                resident_mib()
+            );
+        }
+        self.empty_bucket(&client);
+    }
+
+    /// The ratios of upload and of sequential read speed to those of plain `object_store`.
+    fn speed(&self, is_plain_first: bool) -> [f64; 3] {
+        let first = is_plain_first.then(|| self.plain());
+        let dir = directory();
+        let (engine, client) = open(dir.path(), None);
+        self.append(&client, 0..BATCHES + 1);
+        engine.close_blocking().unwrap();
+        let (_engine, client) =
+            open(dir.path(), Some(self.tier(&self.endpoint, fastrand::u64(..)).local_bytes(0)));
+        until(|| client.totals_blocking().unwrap().tier.unwrap().is_current);
+        let upload = MEGABYTES / seconds(|| until(|| stats(&client).evicted_segments == SEGMENTS));
+        let read = MEGABYTES / seconds(|| self.read(&client, 0..BATCHES, false));
+        self.empty_bucket(&client);
+        let [put, streamed, ranged] = first.unwrap_or_else(|| self.plain());
+        println!(
+            "MB/s: upload {upload:.0}, plain {put:.0}; read {read:.0}, plain {streamed:.0} streamed, {ranged:.0} in ranges"
+        );
+        [upload / put, read / streamed, read / ranged]
+    }
+
+    /// MB/s from memory in parts of 8 MiB, four at a time; of whole GETs; and of four ranges at a time.
+    fn plain(&self) -> [f64; 3] {
+        let builder = AmazonS3Builder::new()
+            .with_bucket_name("test")
+            .with_endpoint(&self.endpoint)
+            .with_allow_http(true);
+        let store = builder
+            .with_access_key_id(KEYS[0].1)
+            .with_secret_access_key(KEYS[1].1)
+            .build()
+            .unwrap();
+        let store: Arc<dyn ObjectStore> = Arc::new(store);
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        let prefix = fastrand::u64(..);
+        let keys: Vec<object_store::path::Path> =
+            (0..SEGMENTS).map(|key| format!("{prefix}/{key}").into()).collect();
+        let rate = |work: &dyn Fn(&object_store::path::Path)| {
+            MEGABYTES / seconds(|| keys.iter().for_each(work))
+        };
+        // Batches, as in a segment: a server's speed may depend on the bytes.
+        let part: Bytes =
+            (0..(8 << 20) / BATCH_BYTES).flat_map(|number| self.batch(number)).collect();
+        let put = rate(&|key| {
+            runtime.block_on(async {
+                let mut upload = store.put_multipart(key).await.unwrap();
+                let parts = (0..SEGMENT_BYTES >> 23).map(|_| upload.put_part(part.clone().into()));
+                stream::iter(parts).buffer_unordered(4).try_collect::<()>().await.unwrap();
+                upload.complete().await.unwrap();
+            });
+        });
+        let streamed = rate(&|key| {
+            let body = runtime.block_on(store.get(key)).unwrap().into_stream();
+            runtime.block_on(body.map_ok(drop).try_collect::<()>()).unwrap();
+        });
+        let ranged = rate(&|key| {
+            let ranges =
+                (0..SEGMENT_BYTES >> 22).map(|at| store.get_range(key, at << 22..(at + 1) << 22));
+            runtime
+                .block_on(stream::iter(ranges).buffered(4).map_ok(drop).try_collect::<()>())
+                .unwrap();
+        });
+        keys.iter().for_each(|key| runtime.block_on(store.delete(key)).unwrap());
+        [put, streamed, ranged]
+    }
+
+    /// Appends and local polls beside a server that never answers and 500 polls that wait for it, against
+    /// the same directory without a store.
+    fn hang(&self) {
+        let dir = directory();
+        let (engine, client) =
+            open(dir.path(), Some(self.tier(&self.endpoint, fastrand::u64(..)).local_bytes(0)));
+        let mut end = SEGMENT_BYTES / BATCH_BYTES + 1;
+        self.append(&client, 0..end);
+        until(|| stats(&client).evicted_segments == 1);
+        engine.close_blocking().unwrap();
+        let silent = TcpListener::bind("127.0.0.1:0").unwrap();
+        let endpoint = format!("http://{}", silent.local_addr().unwrap());
+        let mut run = |hangs: bool| {
+            let (_engine, client) = open(
+                dir.path(),
+                hangs.then(|| self.tier(&endpoint, 0).read_timeout(Duration::MAX)),
+            );
+            let _waiting: Vec<_> =
+                (0..500).map(|at| client.poll(P, Poll::offset(at * MESSAGES))).collect();
+            let batches = end..end + BATCHES / 2;
+            end = batches.end;
+            [
+                seconds(|| self.append(&client, batches.clone())),
+                seconds(|| self.read(&client, batches.clone(), false)),
+            ]
+        };
+        let mut pair = |is_first| [run(is_first), run(!is_first)];
+        let rounds: Vec<_> =
+            (0..2 * ROUNDS + 1).map(|round| (round % 2, pair(round % 2 == 0))).collect();
+        for (at, name) in ["appends", "local polls"].into_iter().enumerate() {
+            let ratio =
+                |(hung, times): &(usize, [[f64; 2]; 2])| times[1 - hung][at] / times[*hung][at];
+            summarize(&format!("{name}, hanging / no store"), rounds.iter().map(ratio).collect());
+        }
+    }
+}

@@ -1,0 +1,264 @@
+//! The requests themselves, on the store's thread.
+
+use std::io;
+use std::ops::Range;
+use std::path::{Path as FilePath, PathBuf};
+use std::sync::Arc;
+use std::time::SystemTime;
+
+use bytes::Bytes;
+use corelog_format::checksum::xxh3;
+use corelog_io::store::{StoreError, StoreErrorKind, Version, WHOLE_OBJECT_BYTES_MAX};
+use futures_util::TryStreamExt;
+use object_store::local::LocalFileSystem;
+use object_store::path::Path;
+use object_store::{
+    Error, GetOptions, MultipartUpload, ObjectStore, ObjectStoreExt, PutMode, UpdateVersion,
+};
+
+use crate::buffers::Buffers;
+use crate::location::{Kind, Location, OpenError};
+use crate::{directory, s3};
+
+/// The longest cause in a message.
+const CAUSE_CHARS_MAX: usize = 400;
+
+pub(crate) struct Backend {
+    pub(crate) name: String,
+    objects: Arc<dyn ObjectStore>,
+    prefix: Path,
+    /// Of a local directory.
+    root: Option<PathBuf>,
+    opened: SystemTime,
+    secrets: Vec<String>,
+    buffers: Buffers,
+}
+
+impl Backend {
+    pub(crate) fn new(
+        location: &Location,
+        variables: impl IntoIterator<Item = (String, String)>,
+    ) -> Result<Backend, OpenError> {
+        let (objects, prefix, root, secrets): (Arc<dyn ObjectStore>, _, _, _) = match &location.kind
+        {
+            Kind::S3(bucket) => {
+                let (client, secrets) = s3::client(bucket, variables)?;
+                (Arc::new(client), bucket.prefix.clone(), None, secrets)
+            }
+            Kind::Directory(path) => {
+                let root = std::path::absolute(path)
+                    .map_err(|error| OpenError::Client(error.to_string()))?;
+                // `..` is no part of an object's path.
+                let resolve = |part: &FilePath| {
+                    Some(part.canonicalize().ok()?.join(root.strip_prefix(part).ok()?))
+                };
+                let root = root.ancestors().find_map(resolve).unwrap_or_else(|| root.clone());
+                let prefix = root.to_str().and_then(|root| Path::parse(root).ok());
+                let prefix = prefix.ok_or(OpenError::Url("the path has an invalid part"))?;
+                (Arc::new(LocalFileSystem::new().with_fsync(true)), prefix, Some(root), Vec::new())
+            }
+        };
+        Ok(Backend {
+            name: location.name(),
+            objects,
+            prefix,
+            root,
+            opened: SystemTime::now(),
+            secrets,
+            buffers: Buffers::default(),
+        })
+    }
+
+    fn path(&self, key: &str) -> Path {
+        self.prefix.parts().chain(Path::from(key).parts()).collect()
+    }
+
+    pub(crate) fn error(&self, verb: &str, key: &str, error: &Error) -> StoreError {
+        let kind = match error {
+            Error::NotFound { .. } => StoreErrorKind::NotFound,
+            Error::AlreadyExists { .. } | Error::Precondition { .. } => StoreErrorKind::Conflict,
+            _ => StoreErrorKind::Unavailable,
+        };
+        StoreError::new(
+            kind,
+            format!("cannot {verb} {}/{key}: {}", self.name, describe(error, &self.secrets)),
+        )
+    }
+
+    pub(crate) async fn get(&self, key: &str) -> Result<(Bytes, Version), Error> {
+        let object = self.objects.get(&self.path(key)).await?;
+        if object.meta.size > WHOLE_OBJECT_BYTES_MAX {
+            return Err(other(format!("it has {} bytes, which no record has", object.meta.size)));
+        }
+        let e_tag = object.meta.e_tag.clone();
+        let bytes = object.bytes().await?;
+        let version = self.version(&bytes, e_tag)?;
+        Ok((bytes, version))
+    }
+
+    /// A file's ETag is its inode, time and length, which can all repeat.
+    fn version(&self, bytes: &[u8], e_tag: Option<String>) -> Result<Version, Error> {
+        let version = if self.root.is_some() { Some(format!("{:x}", xxh3(bytes))) } else { e_tag };
+        version.map(Version).ok_or_else(|| other("the server sent no ETag"))
+    }
+
+    pub(crate) async fn get_range(&self, key: &str, range: Range<u64>) -> Result<Bytes, Error> {
+        let path = self.path(key);
+        match self.read(&path, range.clone()).await {
+            // A range that begins after the end is refused.
+            Err(error @ Error::Generic { .. })
+                if error.to_string().to_lowercase().contains("range") =>
+            {
+                let len = self.objects.head(&path).await?.size;
+                if len <= range.start { Ok(Bytes::new()) } else { Err(error) }
+            }
+            result => result,
+        }
+    }
+
+    async fn read(&self, path: &Path, range: Range<u64>) -> Result<Bytes, Error> {
+        if self.root.is_some() {
+            return self.objects.get_range(path, range).await;
+        }
+        let options = GetOptions { range: Some(range.into()), ..GetOptions::default() };
+        let object = self.objects.get_opts(path, options).await?;
+        let len = (object.range.end - object.range.start) as usize;
+        let (mut buffer, mut body) = (self.buffers.take(len), object.into_stream());
+        while let Some(chunk) = body.try_next().await? {
+            if buffer.len() + chunk.len() > len {
+                return Err(other("the server sent more bytes than it announced"));
+            }
+            buffer.extend_from_slice(&chunk);
+        }
+        Ok(self.buffers.lend(buffer))
+    }
+
+    pub(crate) async fn put(&self, key: &str, bytes: Bytes) -> Result<(), Error> {
+        self.in_directory(key, |root, _| directory::check_mounted(root)).await?;
+        self.objects.put(&self.path(key), bytes.into()).await.map(drop)
+    }
+
+    pub(crate) async fn put_if(
+        &self,
+        key: &str,
+        bytes: Bytes,
+        expected: Option<Version>,
+    ) -> Result<Version, Error> {
+        if bytes.len() as u64 > WHOLE_OBJECT_BYTES_MAX {
+            return Err(other(
+                "it is too long to be read back; use larger segments or shorter retention",
+            ));
+        }
+        if self.root.is_none() {
+            let update = |Version(e_tag)| {
+                PutMode::Update(UpdateVersion { e_tag: Some(e_tag), version: None })
+            };
+            let mode = expected.map_or(PutMode::Create, update);
+            let written = self.objects.put_opts(&self.path(key), bytes.into(), mode.into()).await?;
+            return self.version(&[], written.e_tag);
+        }
+        let is_at_top = !key.contains('/');
+        let lock = move |root: &FilePath, object: &FilePath| {
+            if is_at_top { directory::create(root) } else { directory::check_mounted(root) }?;
+            directory::lock(object)
+        };
+        let _lock = self.in_directory(key, lock).await?;
+        let stored = match self.get(key).await {
+            Err(Error::NotFound { .. }) => None,
+            stored => Some(stored?.1),
+        };
+        if stored != expected {
+            return Err(Error::Precondition {
+                path: key.to_owned(),
+                source: "it has changed".into(),
+            });
+        }
+        let version = self.version(&bytes, None)?;
+        self.put(key, bytes).await.map(|()| version)
+    }
+
+    pub(crate) async fn upload(&self, key: &str) -> Result<Box<dyn MultipartUpload>, Error> {
+        let opened = self.opened;
+        let prepare = move |root: &FilePath, object: &FilePath| {
+            directory::check_mounted(root).map(|()| directory::remove_unfinished(object, opened))
+        };
+        self.in_directory(key, prepare).await?;
+        self.objects.put_multipart(&self.path(key)).await
+    }
+
+    pub(crate) async fn delete(&self, key: &str) -> Result<(), Error> {
+        match self.objects.delete(&self.path(key)).await {
+            Err(Error::NotFound { .. }) => Ok(()),
+            result => result,
+        }
+    }
+
+    pub(crate) async fn list(&self, directory: &str) -> Result<Vec<(String, u64)>, Error> {
+        let skipped = self.prefix.as_ref().len();
+        let relative = |path: &Path| {
+            path.as_ref().get(skipped..).unwrap_or_default().trim_start_matches('/').to_owned()
+        };
+        let listed = self.objects.list(Some(&self.path(directory)));
+        listed.map_ok(|object| (relative(&object.location), object.size)).try_collect().await
+    }
+
+    /// In a local directory, calls `work` with its path and that of `key`, on a thread that may block.
+    async fn in_directory<T: Send + 'static>(
+        &self,
+        key: &str,
+        work: impl FnOnce(&FilePath, &FilePath) -> io::Result<T> + Send + 'static,
+    ) -> Result<Option<T>, Error> {
+        let Some((root, object)) = self.root.as_ref().map(|root| (root.clone(), root.join(key)))
+        else {
+            return Ok(None);
+        };
+        tokio::task::spawn_blocking(move || work(&root, &object)).await?.map(Some).map_err(other)
+    }
+}
+
+pub(crate) fn other(cause: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> Error {
+    Error::Generic { store: "store", source: cause.into() }
+}
+
+/// One short line about `error`. Of a server's reply only the code is kept: the rest may repeat keys and
+/// signed headers.
+pub(crate) fn describe(error: &Error, secrets: &[String]) -> String {
+    let full = error.to_string();
+    let mut text = full.split('<').next().unwrap_or_default().to_owned();
+    let between = |text: &str| Some(text.split_once("<Code>")?.1.split_once('<')?.0.to_owned());
+    text.extend(between(&full));
+    // The innermost cause says why a connection failed.
+    let causes = std::iter::successors(std::error::Error::source(error), |cause| cause.source());
+    if let Some(cause) = causes
+        .last()
+        .map(ToString::to_string)
+        .filter(|cause| !full.contains(cause) && !cause.contains('<'))
+    {
+        text = format!("{text}: {cause}");
+    }
+    for secret in secrets {
+        text = text.replace(secret, "(hidden)");
+    }
+    let text = text
+        .strip_prefix("Generic ")
+        .and_then(|text| text.split_once(" error: "))
+        .map_or(&*text, |(_, rest)| rest);
+    text.chars()
+        .map(|char| if char.is_control() { ' ' } else { char })
+        .take(CAUSE_CHARS_MAX)
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_description_has_no_secret_reply_body_or_control_character() {
+        let reply = "status 403\n for hunter2: <?xml?><Error><Code>SignatureDoesNotMatch</Code>\
+                     <CanonicalRequest>x-amz-security-token:temporary</CanonicalRequest></Error>";
+        let text = describe(&other(reply), &["hunter2".to_owned()]);
+        assert_eq!(text, "status 403  for (hidden): SignatureDoesNotMatch");
+        assert_eq!(describe(&other("x".repeat(1 << 20)), &[]).len(), CAUSE_CHARS_MAX);
+    }
+}

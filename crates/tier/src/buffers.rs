@@ -1,0 +1,84 @@
+//! Reuses the buffers of long ranges: the kernel takes as long to clear new pages as to fill them.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use bytes::Bytes;
+
+/// The lengths that are reused. A capacity is a multiple of `STEP`.
+const POOLED: std::ops::RangeInclusive<usize> = 2 << 20..=6 << 20;
+const STEP: usize = 512 << 10;
+const IDLE_MAX: usize = 4;
+
+/// The buffers that no range uses, oldest first.
+#[derive(Clone, Default)]
+pub(crate) struct Buffers(Arc<Mutex<Vec<Vec<u8>>>>);
+
+impl Buffers {
+    /// An empty buffer with room for `len` bytes.
+    pub(crate) fn take(&self, len: usize) -> Vec<u8> {
+        if !POOLED.contains(&len) {
+            return Vec::with_capacity(len);
+        }
+        let (mut idle, capacity) = (self.idle(), len.next_multiple_of(STEP));
+        match idle.iter().rposition(|buffer| buffer.capacity() == capacity) {
+            Some(at) => idle.remove(at),
+            None => Vec::with_capacity(capacity),
+        }
+    }
+
+    /// The contents of `buffer`. It can be taken again after their last use.
+    pub(crate) fn lend(&self, buffer: Vec<u8>) -> Bytes {
+        match POOLED.contains(&buffer.len()) {
+            true => Bytes::from_owner(Lent { buffer, home: self.clone() }),
+            false => buffer.into(),
+        }
+    }
+
+    fn idle(&self) -> MutexGuard<'_, Vec<Vec<u8>>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+struct Lent {
+    buffer: Vec<u8>,
+    home: Buffers,
+}
+
+impl AsRef<[u8]> for Lent {
+    fn as_ref(&self) -> &[u8] {
+        &self.buffer
+    }
+}
+
+impl Drop for Lent {
+    fn drop(&mut self) {
+        self.buffer.clear();
+        let mut idle = self.home.idle();
+        idle.push(std::mem::take(&mut self.buffer));
+        let oldest = (idle.len() > IDLE_MAX).then(|| idle.remove(0));
+        drop((idle, oldest));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_buffer_is_reused_after_its_last_slice_and_few_are_kept() {
+        let buffers = Buffers::default();
+        let filled = || {
+            let mut buffer = buffers.take(3 << 20);
+            buffer.resize(3 << 20, 7);
+            buffers.lend(buffer)
+        };
+        let slice = filled().slice(..1);
+        let address = slice.as_ptr();
+        assert!(buffers.idle().is_empty());
+        drop(slice);
+        let again = buffers.take((3 << 20) - 1);
+        assert_eq!((again.as_ptr(), again.len()), (address, 0));
+        drop((0..2 * IDLE_MAX).map(|_| filled()).collect::<Vec<_>>());
+        assert_eq!(buffers.idle().len(), IDLE_MAX);
+    }
+}

@@ -1,0 +1,188 @@
+//! The URL of a store.
+
+use std::fmt;
+use std::path::PathBuf;
+use std::str::FromStr;
+
+use object_store::path::Path;
+use url::Url;
+
+/// Where a store is. It never holds a secret.
+///
+/// | form | store |
+/// | --- | --- |
+/// | `/path`, `./path`, `file:///path` | a local directory, created on the first write |
+/// | `s3://bucket/prefix` | a bucket, which must exist; the prefix is optional |
+///
+/// An `s3` URL takes the parameters `endpoint=http://host:port` for a compatible server, `region=NAME`,
+/// and `credentials=role`: see [`Store::open`](crate::Store::open).
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Location {
+    text: String,
+    pub(crate) kind: Kind,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Kind {
+    Directory(PathBuf),
+    S3(Bucket),
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Bucket {
+    pub(crate) name: String,
+    pub(crate) prefix: Path,
+    pub(crate) endpoint: Option<String>,
+    pub(crate) region: Option<String>,
+    pub(crate) uses_role: bool,
+}
+
+/// Why a store cannot be used. The message never repeats the URL, which may hold a secret by mistake.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum OpenError {
+    /// The URL is invalid.
+    #[error("invalid store URL: {0}")]
+    Url(&'static str),
+    /// There are no keys, and no role was asked for.
+    #[error(
+        "no credentials for S3: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or add \
+         credentials=role to the URL to use the role of the instance, container or pod"
+    )]
+    NoCredentials,
+    /// The client or its thread cannot be started.
+    #[error("cannot set up the object store: {0}")]
+    Client(String),
+}
+
+const NO_KEYS: &str =
+    "it must not contain keys; set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY instead";
+
+impl Location {
+    /// The directory of a local store.
+    pub fn directory(&self) -> Option<&std::path::Path> {
+        match &self.kind {
+            Kind::Directory(path) => Some(path),
+            Kind::S3(_) => None,
+        }
+    }
+
+    /// The URL without its parameters.
+    pub(crate) fn name(&self) -> String {
+        match &self.kind {
+            Kind::Directory(path) => path.display().to_string(),
+            Kind::S3(bucket) => {
+                format!("s3://{}/{}", bucket.name, bucket.prefix).trim_end_matches('/').to_owned()
+            }
+        }
+    }
+}
+
+impl FromStr for Location {
+    type Err = OpenError;
+
+    fn from_str(text: &str) -> Result<Location, OpenError> {
+        let text = text.trim();
+        if text.is_empty() || text.contains(char::is_control) {
+            return Err(OpenError::Url("it is empty or has control characters"));
+        }
+        let kind = match Url::parse(text) {
+            _ if text.starts_with(['/', '.']) => Kind::Directory(text.into()),
+            _ if text.contains('@') && !text.starts_with("file:") => {
+                return Err(OpenError::Url(NO_KEYS));
+            }
+            Ok(url) if url.scheme() == "s3" => Kind::S3(bucket(&url)?),
+            Ok(url)
+                if url.scheme() == "file" && url.query().is_none() && url.fragment().is_none() =>
+            {
+                let path = url.to_file_path();
+                Kind::Directory(
+                    path.map_err(|()| OpenError::Url("write file:///path, with three slashes"))?,
+                )
+            }
+            // A bare word is more likely a bucket than a directory.
+            _ => return Err(OpenError::Url("expected s3://bucket/prefix, /path or ./path")),
+        };
+        Ok(Location { text: text.to_owned(), kind })
+    }
+}
+
+fn bucket(url: &Url) -> Result<Bucket, OpenError> {
+    let is_word = |text: &str| {
+        !text.is_empty() && text.bytes().all(|b| b.is_ascii_alphanumeric() || b"-._".contains(&b))
+    };
+    let name = url.host_str().filter(|name| is_word(name) && url.port().is_none());
+    let name =
+        name.ok_or(OpenError::Url("write s3://bucket/prefix; a server goes in ?endpoint=URL"))?;
+    let prefix = Path::from_url_path(url.path()).ok().filter(|_| url.fragment().is_none());
+    let prefix = prefix.ok_or(OpenError::Url("the prefix has an empty or invalid part"))?;
+    let mut bucket = Bucket { name: name.to_owned(), prefix, ..Bucket::default() };
+    for (key, value) in url.query_pairs() {
+        match &*key {
+            "endpoint" => bucket.endpoint = Some(endpoint(&value)?),
+            "region" if is_word(&value) => bucket.region = Some(value.into_owned()),
+            "credentials" if value == "role" => bucket.uses_role = true,
+            _ => {
+                let known = "the parameters are endpoint=URL, region=NAME and credentials=role";
+                return Err(OpenError::Url(known));
+            }
+        }
+    }
+    Ok(bucket)
+}
+
+/// An endpoint, from the URL or the environment.
+pub(crate) fn endpoint(text: &str) -> Result<String, OpenError> {
+    let url = Url::parse(text.trim()).ok().filter(|url| matches!(url.scheme(), "http" | "https"));
+    match url.ok_or(OpenError::Url("the endpoint must begin with http:// or https://"))? {
+        url if text.contains('@') || url.query().is_some() || url.fragment().is_some() => {
+            Err(OpenError::Url(NO_KEYS))
+        }
+        url => Ok(url.into()),
+    }
+}
+
+impl fmt::Display for Location {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.text)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn directories_and_buckets_are_told_apart() {
+        for (text, name) in [
+            ("/mnt/a b@c", "/mnt/a b@c"),
+            (" ./cold\n", "./cold"),
+            ("file:///mnt/a%20b", "/mnt/a b"),
+            ("s3://logs", "s3://logs"),
+            ("S3://logs/a/b/?region=eu-1&endpoint=http://127.0.0.1:9", "s3://logs/a/b"),
+        ] {
+            assert_eq!(text.parse::<Location>().unwrap().name(), name);
+        }
+    }
+
+    #[test]
+    fn an_invalid_url_is_refused_without_being_repeated() {
+        for (text, advice) in [
+            ("s3://id:hunter2@logs", "must not contain keys"),
+            ("s3://id:hun/ter2@logs", "must not contain keys"),
+            ("s3://logs?endpoint=http://id:hunter2%40host", "must not contain keys"),
+            ("s3://logs?endpoint=http://host/?hunter2", "must not contain keys"),
+            ("s3://logs?secret=hunter2", "the parameters are"),
+            ("s3://logs?endpoint=hunter2:9000", "must begin with http"),
+            ("s3://hunter2:9000/logs", "a server goes in"),
+            ("s3://logs/a//hunter2", "prefix"),
+            ("file://hunter2/cold", "three slashes"),
+            ("gs://hunter2", "expected s3://"),
+            ("hunter2", "expected s3://"),
+            ("", "empty"),
+        ] {
+            let error = text.parse::<Location>().unwrap_err().to_string();
+            assert!(error.contains(advice) && !error.contains("ter2"), "{text}: {error}");
+        }
+    }
+}

@@ -1,0 +1,176 @@
+//! A store's handle, and the thread that runs its requests.
+
+use std::fmt;
+use std::ops::Range;
+use std::pin::pin;
+use std::sync::Arc;
+use std::thread;
+use std::time::Duration;
+
+use bytes::Bytes;
+use corelog_io::store::{ObjectStore, Request, StoreError, StoreErrorKind, Upload, Version};
+use tokio::runtime::{Builder, Handle};
+use tokio::sync::Semaphore;
+use tokio::time::{Instant, timeout_at};
+
+use crate::backend::{Backend, other};
+use crate::location::{Location, OpenError};
+use crate::upload::Parts;
+
+/// Requests in flight, each with a connection. Reads for polls do not wait for uploads.
+pub(crate) const READS_MAX: usize = 24;
+pub(crate) const WRITES_MAX: usize = 24;
+/// No caller waits longer, including its wait for a connection.
+const DEADLINE: Duration = Duration::from_secs(120);
+
+/// An object store. Clones share one thread, which ends with the last of them.
+#[derive(Clone)]
+pub struct Store {
+    inner: Arc<Inner>,
+}
+
+struct Inner {
+    backend: Arc<Backend>,
+    runtime: Handle,
+    reads: Arc<Semaphore>,
+    writes: Arc<Semaphore>,
+    /// Dropping it ends the thread.
+    _stop: tokio::sync::oneshot::Sender<()>,
+}
+
+impl Store {
+    /// Sets up the store at `url`, a [`Location`]. It makes no request.
+    ///
+    /// S3 keys come from `AWS_ACCESS_KEY_ID`, `AWS_SECRET_ACCESS_KEY` and `AWS_SESSION_TOKEN`. The role of
+    /// the instance, container or pod is used only with `credentials=role` in the URL. Other `AWS_*`
+    /// variables that `object_store` knows apply too, such as `AWS_REGION` and `AWS_ENDPOINT_URL`.
+    ///
+    /// # Errors
+    /// See [`OpenError`].
+    pub fn open(url: &str) -> Result<Store, OpenError> {
+        let text = |(name, value): (std::ffi::OsString, std::ffi::OsString)| {
+            Some((name.into_string().ok()?, value.into_string().ok()?))
+        };
+        Store::open_with(url, std::env::vars_os().filter_map(text))
+    }
+
+    /// As [`Store::open`], with `variables` in place of the environment.
+    ///
+    /// # Errors
+    /// See [`OpenError`].
+    pub fn open_with(
+        url: &str,
+        variables: impl IntoIterator<Item = (impl Into<String>, impl Into<String>)>,
+    ) -> Result<Store, OpenError> {
+        let variables = variables.into_iter().map(|(name, value)| (name.into(), value.into()));
+        let backend = Arc::new(Backend::new(&url.parse::<Location>()?, variables)?);
+        let failed = |error: std::io::Error| OpenError::Client(error.to_string());
+        let mut builder = Builder::new_current_thread();
+        // Each request may block one thread on a lock that another needs a thread to release.
+        builder
+            .enable_all()
+            .max_blocking_threads(2 * (READS_MAX + WRITES_MAX))
+            .thread_name("corelog-tier");
+        let (runtime, (stop, stopped)) =
+            (builder.build().map_err(failed)?, tokio::sync::oneshot::channel());
+        let handle = runtime.handle().clone();
+        let run = move || {
+            let _ = runtime.block_on(stopped);
+            runtime.shutdown_background();
+        };
+        thread::Builder::new().name("corelog-tier".to_owned()).spawn(run).map_err(failed)?;
+        let (reads, writes) = (Semaphore::new(READS_MAX).into(), Semaphore::new(WRITES_MAX).into());
+        Ok(Store {
+            inner: Arc::new(Inner { backend, runtime: handle, reads, writes, _stop: stop }),
+        })
+    }
+
+    /// Starts `work` on the store's thread. `verb` and `key` describe it in an error.
+    pub(crate) fn request<T, F>(
+        &self,
+        verb: &'static str,
+        key: &str,
+        work: impl FnOnce(Arc<Backend>, String) -> F + Send + 'static,
+    ) -> Request<T>
+    where
+        T: Send + 'static,
+        F: Future<Output = Result<T, object_store::Error>> + Send,
+    {
+        let Inner { backend, runtime, reads, writes, .. } = &*self.inner;
+        let turns = Arc::clone(if verb == FETCH { reads } else { writes });
+        let ((done, result), backend, key) =
+            (oneshot::channel(), Arc::clone(backend), key.to_owned());
+        runtime.spawn(async move {
+            let failed = |error| backend.error(verb, &key, &error);
+            let (deadline, late) = (Instant::now() + DEADLINE, || Err(failed(other("timed out"))));
+            let Ok(_turn) = timeout_at(deadline, turns.acquire()).await else {
+                return drop(done.send(late()));
+            };
+            let mut work = pin!(work(Arc::clone(&backend), key.clone()));
+            match timeout_at(deadline, &mut work).await {
+                Ok(ended) => drop(done.send(ended.map_err(failed))),
+                // A write to a directory cannot be cancelled, and must keep its lock until it lands.
+                Err(_) => {
+                    let _ = done.send(late());
+                    let _ = work.await;
+                }
+            }
+        });
+        let store = self.clone();
+        Box::pin(async move {
+            let lost = |_| {
+                let why = format!("a request to {} was interrupted", store.location());
+                Err(StoreError::new(StoreErrorKind::Unavailable, why))
+            };
+            result.await.unwrap_or_else(lost)
+        })
+    }
+}
+
+/// The verb of a read for a poll.
+const FETCH: &str = "fetch";
+
+impl ObjectStore for Store {
+    fn location(&self) -> &str {
+        &self.inner.backend.name
+    }
+
+    fn get(&self, key: &str) -> Request<(Bytes, Version)> {
+        self.request("read", key, async |backend, key| backend.get(&key).await)
+    }
+
+    fn get_range(&self, key: &str, range: Range<u64>) -> Request<Bytes> {
+        self.request(FETCH, key, async |backend, key| backend.get_range(&key, range).await)
+    }
+
+    fn put(&self, key: &str, bytes: Bytes) -> Request<()> {
+        self.request("write", key, async |backend, key| backend.put(&key, bytes).await)
+    }
+
+    fn put_if(&self, key: &str, bytes: Bytes, expected: Option<&Version>) -> Request<Version> {
+        let expected = expected.cloned();
+        self.request("write", key, async |backend, key| backend.put_if(&key, bytes, expected).await)
+    }
+
+    fn upload(&self, key: &str) -> Request<Box<dyn Upload>> {
+        let begun = self.request("write", key, async |backend, key| backend.upload(&key).await);
+        let (store, key) = (self.clone(), key.to_owned());
+        Box::pin(
+            async move { Ok(Box::new(Parts::new(store, key, begun.await?)) as Box<dyn Upload>) },
+        )
+    }
+
+    fn delete(&self, key: &str) -> Request<()> {
+        self.request("delete", key, async |backend, key| backend.delete(&key).await)
+    }
+
+    fn list(&self, directory: &str) -> Request<Vec<(String, u64)>> {
+        self.request("list", directory, async |backend, key| backend.list(&key).await)
+    }
+}
+
+impl fmt::Debug for Store {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Store").field(&self.location()).finish()
+    }
+}

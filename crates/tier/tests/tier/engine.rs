@@ -1,0 +1,188 @@
+//! Upload, eviction, reads and deletion through the engine's API.
+
+use std::net::TcpListener;
+use std::time::Duration;
+
+use corelog::error::{OpenError, PollError, storage};
+use corelog::tier::Tier;
+use corelog::{Ack, BatchBuilder, Message, PartitionId, Poll, TopicConfig};
+use corelog_tier::Store;
+
+use crate::support::{
+    KEYS, P, Place, append, check, create, total, until, until_current, until_evicted, with_client,
+};
+
+#[test]
+fn a_log_ten_times_its_local_limit_reads_back_by_offset_and_time_across_a_restart() {
+    let place = Place::new();
+    let open = || {
+        with_client(
+            place.builder("data").tier(place.tier().local_bytes(10 << 20).cache_bytes(16 << 20)),
+        )
+    };
+    let (engine, client) = open();
+    // Segments of two parts.
+    create(&client, 1, 9 << 20);
+    append(&client, P, 0..400, 1);
+    until_evicted(&client, 10);
+    let times = check(&client, P, 0..400, 1);
+    assert!(total(&client, |tier| tier.cache_bytes) <= 17 << 20);
+    engine.close_blocking().unwrap();
+    assert_eq!(place.local_segments("data"), 2);
+    let (engine, client) = open();
+    assert!(engine.opened().not_clean.is_empty());
+    for offset in [399, 0, 35, 36, 200] {
+        let records =
+            client.poll_blocking(P, Poll::timestamp(times[offset]).max_messages(1)).unwrap();
+        assert_eq!(records.first_offset(), Some(offset as u64));
+    }
+    std::thread::scope(|scope| {
+        for reader in 0..16 {
+            let client = &client;
+            scope.spawn(move || check(client, P, reader * 25..reader * 25 + 25, 1));
+        }
+    });
+}
+
+#[test]
+fn retention_purge_and_deletion_reach_the_bucket() {
+    let place = Place::new();
+    let (_engine, client) = place.open("data");
+    create(&client, 2, 1 << 20);
+    let other = PartitionId { partition: 1, ..P };
+    append(&client, P, 0..13, 1);
+    append(&client, other, 0..5, 1);
+    until_evicted(&client, 4);
+    let first = place.incarnations();
+    assert_eq!(client.trim_to(P, 9).wait().unwrap().start, 8);
+    until("trimmed", || place.objects(first[0]).len() == 3);
+    check(&client, P, 8..13, 1);
+    client.catalog().purge_topic("shop", "orders").wait().unwrap();
+    until("purged", || {
+        first.iter().all(|ended| place.objects(*ended) == [format!("{ended}/manifest")])
+    });
+    append(&client, P, 0..5, 2);
+    until_evicted(&client, 5);
+    check(&client, P, 0..5, 2);
+    let second = place.incarnations()[0];
+    client.catalog().delete_stream("shop").wait().unwrap();
+    until("deleted", || place.objects(second).len() == 1);
+    assert!(place.incarnations().is_empty());
+}
+
+#[test]
+fn a_size_limit_counts_both_tiers() {
+    let place = Place::new();
+    let (_engine, client) = place.open("data");
+    client.catalog().create_stream("shop").wait().unwrap();
+    let config = TopicConfig {
+        segment_bytes: 1 << 20,
+        max_topic_size: Some(4 << 20),
+        ..TopicConfig::default()
+    };
+    client.catalog().create_topic("shop", "orders", config).wait().unwrap();
+    for segment in 0..8 {
+        append(&client, P, 4 * segment..4 * segment + 4, 1);
+        until_evicted(&client, segment);
+    }
+    let start = || client.watermarks_blocking(P).unwrap().start();
+    until("retained", || start() >= 16 && place.objects(place.incarnations()[0]).len() <= 7);
+    check(&client, P, start()..32, 1);
+}
+
+#[test]
+fn journaled_batches_of_slow_partitions_are_sealed_by_age_and_uploaded() {
+    let place = Place::new();
+    let tier = place.tier().seal_after(Some(Duration::from_millis(100)));
+    let (_engine, client) = with_client(
+        place.builder("data").journal(true).journal_above(0).journal_bytes(1 << 20).tier(tier),
+    );
+    create(&client, 40, 1 << 20);
+    let ids = || (0..40).map(|partition| PartitionId { partition, ..P });
+    for id in ids() {
+        let batch = BatchBuilder::build([Message::new(&id.partition.to_le_bytes())]).unwrap();
+        client.append_blocking(id, batch, Ack::Durable).unwrap();
+    }
+    until_evicted(&client, 40);
+    for id in ids() {
+        let records = client.poll_blocking(id, Poll::first()).unwrap();
+        assert_eq!(records.iter().next().unwrap().unwrap().payload(), id.partition.to_le_bytes());
+    }
+}
+
+#[test]
+fn with_a_silent_server_the_engine_opens_serves_and_closes() {
+    let place = Place::new();
+    let (engine, client) = place.open("data");
+    create(&client, 1, 1 << 20);
+    append(&client, P, 0..5, 1);
+    until_evicted(&client, 1);
+    engine.close_blocking().unwrap();
+    let silent = TcpListener::bind("127.0.0.1:0").unwrap();
+    let url = format!("s3://test?endpoint=http://{}", silent.local_addr().unwrap());
+    let tier =
+        Tier::new(Store::open_with(&url, KEYS).unwrap()).read_timeout(Duration::from_secs(3600));
+    let (engine, client) = with_client(place.builder("data").tier(tier));
+    let waiting = client.poll(P, Poll::first());
+    until("waiting", || total(&client, |tier| tier.waiting_polls) == 1);
+    append(&client, P, 5..20, 1);
+    check(&client, P, 4..20, 1);
+    until("lagging", || total(&client, |tier| tier.lag_segments) == 3);
+    engine.close_blocking().unwrap();
+    assert!(matches!(waiting.wait(), Err(PollError::Storage(storage::PollError::Closed))));
+}
+
+#[test]
+fn a_backup_reads_the_bucket_and_leaves_it_to_its_owner() {
+    let place = Place::new();
+    let (_engine, client) = place.open("data");
+    create(&client, 1, 1 << 20);
+    append(&client, P, 0..10, 1);
+    until_evicted(&client, 2);
+    client.backup(place.path("copy")).wait().unwrap();
+    let elsewhere = Place::new();
+    let (misdirected, copied) = with_client(place.builder("copy").tier(elsewhere.tier()));
+    until("refused", || copied.totals_blocking().unwrap().tier.unwrap().errors > 0);
+    misdirected.close_blocking().unwrap();
+    let (_copy, copied) = place.open("copy");
+    until("fenced", || copied.totals_blocking().unwrap().tier.unwrap().is_fenced);
+    check(&copied, P, 0..10, 1);
+    copied.catalog().delete_stream("shop").wait().unwrap();
+    client.catalog().create_stream("more").wait().unwrap();
+    until_current(&client);
+    check(&client, P, 0..10, 1);
+}
+
+#[test]
+fn an_outdated_catalog_deletes_nothing_from_the_bucket() {
+    let place = Place::new();
+    place.open("data").0.close_blocking().unwrap();
+    let (catalog, old) = (place.path("data/catalog.redb"), place.path("old.redb"));
+    std::fs::copy(&catalog, &old).unwrap();
+    let (engine, client) = place.open("data");
+    create(&client, 1, 1 << 20);
+    append(&client, P, 0..5, 1);
+    until_evicted(&client, 1);
+    let incarnation = place.incarnations()[0];
+    engine.close_blocking().unwrap();
+    std::fs::copy(&old, &catalog).unwrap();
+    let (_engine, client) = place.open("data");
+    until_current(&client);
+    assert_eq!(client.totals_blocking().unwrap().tier.unwrap().ended_partitions, 0);
+    std::thread::sleep(Duration::from_millis(500));
+    assert_eq!(place.objects(incarnation).len(), 3);
+}
+
+#[test]
+fn invalid_settings_are_refused_before_anything_is_created() {
+    let place = Place::new();
+    for builder in [
+        place.builder("data").tier(place.tier().cache_bytes(1)),
+        place.builder("data").tier(place.tier().file("../users")),
+        place.builder("data").tier(place.tier().file("catalog.redb")),
+        place.builder("data").tier(place.tier()).replica(true),
+    ] {
+        assert!(matches!(builder.open(), Err(OpenError::Limit(_))));
+    }
+    assert!(!place.path("data").exists());
+}

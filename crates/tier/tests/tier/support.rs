@@ -1,0 +1,159 @@
+//! A store and directories of a test's own, and messages that can be told apart.
+
+use std::ops::Range;
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+use corelog::machine::Runtime;
+use corelog::tier::{Tier, TierStats};
+use corelog::{
+    Ack, BatchBuilder, Client, Engine, EngineBuilder, Message, PartitionId, Poll, TopicConfig,
+};
+use corelog_tier::{ObjectStore, Store};
+use futures_lite::future::block_on;
+use tempfile::TempDir;
+
+pub(crate) const P: PartitionId = PartitionId::new(0, 0, 0);
+pub(crate) const KEYS: [(&str, &str); 2] =
+    [("AWS_ACCESS_KEY_ID", "test"), ("AWS_SECRET_ACCESS_KEY", "testtest")];
+
+/// The endpoint of the test server, if there is one.
+pub(crate) fn endpoint() -> Option<String> {
+    std::env::var("CORELOG_TEST_S3").ok()
+}
+
+pub(crate) struct Place {
+    dir: TempDir,
+    pub(crate) store: Store,
+}
+
+impl Place {
+    pub(crate) fn new() -> Place {
+        let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+        let url = match endpoint() {
+            Some(endpoint) => format!("s3://test/{:x}/a?endpoint={endpoint}", fastrand::u64(..)),
+            None => format!("{}/cold store", dir.path().display()),
+        };
+        Place { store: Store::open_with(&url, KEYS).unwrap(), dir }
+    }
+
+    pub(crate) fn path(&self, name: &str) -> PathBuf {
+        self.dir.path().join(name)
+    }
+
+    /// Evicts, deletes and publishes offsets as soon as it can.
+    pub(crate) fn tier(&self) -> Tier {
+        let tier = Tier::new(self.store.clone()).local_bytes(0);
+        tier.delete_after(Duration::ZERO).offsets_every(Duration::ZERO)
+    }
+
+    pub(crate) fn builder(&self, name: &str) -> EngineBuilder {
+        let runtime = std::env::var("CORELOG_TEST_RUNTIME")
+            .map_or(Runtime::default(), |name| name.parse().unwrap());
+        Engine::builder(self.path(name))
+            .shards(2)
+            .pin(false)
+            .runtime(runtime)
+            .strict_directories(true)
+    }
+
+    pub(crate) fn open(&self, name: &str) -> (Engine, Client) {
+        with_client(self.builder(name).tier(self.tier()))
+    }
+
+    pub(crate) fn local_segments(&self, name: &str) -> usize {
+        let files =
+            std::fs::read_dir(self.path(name).join("streams/0/topics/0/partitions/0")).unwrap();
+        files
+            .filter(|file| {
+                file.as_ref().unwrap().path().extension().is_some_and(|kind| kind == "log")
+            })
+            .count()
+    }
+
+    pub(crate) fn objects(&self, incarnation: u64) -> Vec<String> {
+        let listed = block_on(self.store.list(&incarnation.to_string())).unwrap();
+        let mut keys: Vec<String> = listed.into_iter().map(|(key, _)| key).collect();
+        keys.sort();
+        keys
+    }
+
+    /// The incarnations in the bucket's catalog.
+    pub(crate) fn incarnations(&self) -> Vec<u64> {
+        let bytes = block_on(self.store.get("catalog")).unwrap().0;
+        let catalog = corelog::format::tier::RemoteCatalog::decode(&bytes).unwrap();
+        catalog.partitions.iter().map(|partition| partition.incarnation).collect()
+    }
+}
+
+pub(crate) fn with_client(builder: EngineBuilder) -> (Engine, Client) {
+    let engine = builder.open().unwrap();
+    let client = engine.client();
+    (engine, client)
+}
+
+/// Creates `shop/orders`.
+pub(crate) fn create(client: &Client, partitions: u32, segment_bytes: u64) {
+    client.catalog().create_stream("shop").wait().unwrap();
+    let config = TopicConfig { partitions, segment_bytes, ..TopicConfig::default() };
+    client.catalog().create_topic("shop", "orders", config).wait().unwrap();
+}
+
+/// With its headers, a quarter of the smallest segment.
+fn payload(offset: u64, writer: u64) -> Vec<u8> {
+    (offset << 8 | writer).to_le_bytes().repeat(32 << 10)
+}
+
+pub(crate) fn append(client: &Client, id: PartitionId, offsets: Range<u64>, writer: u64) {
+    for offset in offsets {
+        let batch = BatchBuilder::build([Message::new(&payload(offset, writer))]).unwrap();
+        assert_eq!(client.append_blocking(id, batch, Ack::Written).unwrap().base_offset, offset);
+    }
+}
+
+/// Returns the timestamps.
+pub(crate) fn check(
+    client: &Client,
+    id: PartitionId,
+    offsets: Range<u64>,
+    writer: u64,
+) -> Vec<u64> {
+    let mut times = Vec::new();
+    while let next = offsets.start + times.len() as u64
+        && next < offsets.end
+    {
+        let records = client
+            .poll_blocking(id, Poll::offset(next).max_messages((offsets.end - next) as u32))
+            .unwrap();
+        assert!(!records.is_empty(), "nothing at {next}");
+        for (offset, record) in (next..).zip(records.iter().map(Result::unwrap)) {
+            assert!(
+                record.offset() == offset && record.payload() == payload(offset, writer),
+                "{offset}"
+            );
+            times.push(record.timestamp());
+        }
+    }
+    times
+}
+
+pub(crate) fn until(what: &str, mut is_so: impl FnMut() -> bool) {
+    let began = Instant::now();
+    while !is_so() {
+        assert!(began.elapsed() < Duration::from_secs(90), "never {what}");
+        std::thread::sleep(Duration::from_millis(20));
+    }
+}
+
+/// The sum of a counter over the shards.
+pub(crate) fn total(client: &Client, counter: impl Fn(TierStats) -> u64) -> u64 {
+    client.totals_blocking().unwrap().shards.iter().map(|shard| counter(shard.tier.unwrap())).sum()
+}
+
+pub(crate) fn until_evicted(client: &Client, segments: u64) {
+    until("evicted", || total(client, |tier| tier.evicted_segments) >= segments);
+}
+
+pub(crate) fn until_current(client: &Client) {
+    until("current", || client.totals_blocking().unwrap().tier.unwrap().is_current);
+}
