@@ -80,9 +80,11 @@ fn is_lost_and_comes_back(kind: &str, mib: u64) {
     outcome.unwrap_or_else(|behind| panic!("{kind}: {behind}"));
     let Running { engine, traffic, seen } = running;
     for (id, seen) in &seen {
-        let place = format!("topics/{}/partitions/{}/", id.topic, id.partition);
+        // What fails first is a file of the partition, or the sync of its directory.
+        let place = |end| format!("topics/{}/partitions/{}{end}", id.topic, id.partition);
+        let names_it = |text: &String| text.contains(&place('/')) || text.contains(&place(':'));
         let messages = seen.messages();
-        assert!(messages.iter().any(|text| text.contains(&place)), "{id}: {messages:?}");
+        assert!(messages.iter().any(names_it), "{id}: {messages:?}");
     }
     let histories = traffic.stop();
     let closed = engine.close_blocking().expect_err("it cannot be closed in order");
