@@ -115,8 +115,8 @@ fn restore(config: &Config) -> Result<(), Box<dyn std::error::Error>> {
     }
     let _ = writeln!(
         out,
-        "Restored {} partitions. Messages that were not uploaded are lost, and their offsets will be \
-         used again. Start the broker with the same --data and --tier.",
+        "Restored {} partitions. The former owner is fenced. Any messages that it had not uploaded \
+         are lost, and their offsets will be used again. Start the broker with the same --data and --tier.",
         restored.partitions.len() - lost
     );
     if lost > 0 {

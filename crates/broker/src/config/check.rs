@@ -36,6 +36,11 @@ impl Settings {
                 "journal_bytes = {bytes} is not allowed: choose a size from 256KiB to 4GiB"
             ));
         }
+        let absolute = |path| std::path::absolute(path).ok();
+        let tier = config.tier.location.as_ref().and_then(|tier| absolute(tier.directory()?));
+        if tier.zip(absolute(&config.data)).is_some_and(|(tier, data)| tier.starts_with(data)) {
+            return Err("tier is inside the data directory: choose one outside it".to_owned());
+        }
         if let Some(bytes) =
             config.tier.cache_bytes.filter(|size| !(1 << 20..=1 << 40).contains(size))
         {

@@ -246,11 +246,12 @@ fn the_document_lists_every_metric_of_tiering_and_no_other() {
 fn a_bad_url_or_missing_keys_stop_the_start_and_no_secret_is_printed() {
     let place = Place::new();
     let endpoint = "s3://test?endpoint=http://127.0.0.1:1";
-    let secret = ("AWS_SECRET_ACCESS_KEY", "hunter2");
+    let (secret, inside) = (("AWS_SECRET_ACCESS_KEY", "hunter2"), place.path("data/cold"));
     for (args, id, code, said) in [
         (&["--tier", "s3://id:hunter2@test"][..], "id", 2, "must not contain keys"),
         (&["--tier", endpoint], "", 1, "no credentials"),
         (&["--restore"], "id", 1, "--tier"),
+        (&["--tier", inside.to_str().unwrap()], "id", 1, "inside the data directory"),
         (
             &["--tier", endpoint, "--tier-seal-after", "off", "--print-config"],
             "id",

@@ -28,7 +28,7 @@ impl From<StoreError> for Failure {
 }
 
 pub(crate) fn run(session: &mut Session, args: &BucketArgs) -> Result<(), Failure> {
-    let is_directory = Path::new(&args.url).is_dir() && !args.url.starts_with('/');
+    let is_directory = Path::new(&args.url).is_dir() && !args.url.starts_with(['/', '.']);
     let url = if is_directory { format!("./{}", args.url) } else { args.url.clone() };
     let store = Store::open(&url).map_err(|error| Failure::Store(error.to_string()))?;
     let location = Path::new(store.location());

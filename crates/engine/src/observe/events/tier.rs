@@ -30,7 +30,7 @@ impl Events {
 
     pub(crate) fn tier_catalog_failed(&self, location: &str, error: &TierError) {
         tell!(self, "tier_catalog_failed", "corelog::tier", WARN, { location, error = %error, },
-            "cannot update the bucket's catalog; new partitions upload after a retry succeeds");
+            "cannot update the bucket's catalog; uploads may wait until a retry succeeds; check the store and its URL");
     }
 
     pub(crate) fn tier_failed(&self, shard: usize, id: PartitionId, error: &TierError) {
