@@ -80,7 +80,9 @@ fn each_kind_of_damage_is_named_with_its_key() {
         };
         damage(&path);
         first(&bucket, &[], i32::from(!needs_download));
-        let fault = &first(&bucket, &["--verify"], 1)["faults"][0];
+        let report = first(&bucket, &["--verify"], 1);
+        assert_eq!(report["verdict"], "corrupt");
+        let fault = &report["faults"][0];
         assert!(path.ends_with(fault["key"].as_str().unwrap()), "{fault}");
         assert!(fault["detail"].as_str().unwrap().starts_with(detail), "{fault}");
     }
