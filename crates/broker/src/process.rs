@@ -62,7 +62,7 @@ pub(crate) fn usage(began: SystemTime) -> Usage {
     }
 }
 
-fn since_epoch(time: SystemTime) -> Duration {
+pub(crate) fn since_epoch(time: SystemTime) -> Duration {
     time.duration_since(UNIX_EPOCH).unwrap_or_default()
 }
 

@@ -140,7 +140,6 @@ impl AsFd for Arrivals {
     }
 }
 
-/// Held for one entry's coming or going, never across an await.
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -16,7 +16,7 @@ mod store;
 mod table;
 mod user;
 
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::SystemTime;
 
 pub use file::UsersFileError;
 pub(crate) use permissions::{Created, Flags, Grant, Grants, Permissions};
@@ -27,5 +27,5 @@ pub(crate) use user::{Token, User};
 
 /// Microseconds since the Unix epoch.
 pub(crate) fn now_us() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_micros() as u64
+    crate::process::since_epoch(SystemTime::now()).as_micros() as u64
 }
