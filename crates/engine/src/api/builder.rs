@@ -234,6 +234,17 @@ impl EngineBuilder {
         self
     }
 
+    /// Opens every partition as a [replica](Self::replica) for an embedder that keeps a durable log of its
+    /// own, such as Raft's. Default false.
+    ///
+    /// The embedder never truncates a batch that it has ever made visible, in any run. Such batches may
+    /// then use the [journal](Self::journal) and [tiering](Self::tier). A topic's durability options are
+    /// left to the embedder: only the `Ack` of a call counts.
+    pub fn state_machine(mut self, state_machine: bool) -> Self {
+        self.rules.state_machine = state_machine;
+        self
+    }
+
     /// Gives each shard a journal, which takes the small batches of all its partitions in one write and
     /// one sync. They reach their segments later, many at a time, so they are written twice. Default false.
     ///
@@ -242,8 +253,8 @@ impl EngineBuilder {
     /// Acknowledgements mean what they do without it. A new partition gets its directory on first use.
     ///
     /// It may be turned on or off at any start, because every start replays the journals that it finds.
-    /// Older releases refuse the directory until it has been opened without the journal. It cannot be
-    /// combined with [`EngineBuilder::replica`].
+    /// Older releases refuse the directory until it has been opened without the journal. A replica
+    /// can use it only as a [state machine](Self::state_machine).
     pub fn journal(mut self, journal: bool) -> Self {
         self.journal = journal;
         self
@@ -273,8 +284,8 @@ impl EngineBuilder {
     }
 
     /// Uploads sealed segments to an object store, evicts them from the disk and reads them back: see
-    /// [`tier`](crate::tier). Opening does not wait for the store. It cannot be combined with
-    /// [`EngineBuilder::replica`]. Without it, polls of messages that were evicted earlier fail.
+    /// [`tier`](crate::tier). Opening does not wait for the store. A replica can use it only as a
+    /// [state machine](Self::state_machine). Without it, polls of messages that were evicted earlier fail.
     pub fn tier(mut self, tier: Tier) -> Self {
         self.tier = Some(tier);
         self
@@ -324,6 +335,8 @@ impl EngineBuilder {
             return Err(OpenError::OnShard);
         }
         let began = Instant::now();
+        // From here on it means a replica that may truncate anything.
+        self.replica &= !self.rules.state_machine;
         self.limits.validate()?;
         let resources = self.resources.unwrap_or_else(Resources::detect);
         let (count, is_reduced) = self.count(&resources)?;
@@ -425,19 +438,16 @@ impl EngineBuilder {
         resources: &Resources,
         shards: usize,
     ) -> Result<(Role, Arc<Ownership>), InvalidLimit> {
+        if self.tier.is_some() && self.replica {
+            let allowed = "either `tier` or `replica`".to_owned();
+            return Err(InvalidLimit { option: "replica", value: 1, allowed });
+        }
         let ownership = Arc::default();
-        let role = match (&self.tier, self.replica) {
-            (None, false) => Role::Local,
-            (None, true) => Role::Replica,
-            (Some(tier), false) => {
-                let config = tier.config(resources.memory_bytes, shards)?;
-                Role::Tiered(Arc::clone(&tier.store), Arc::clone(&ownership), config)
-            }
-            (Some(_), true) => {
-                let allowed = "either `tier` or `replica`".to_owned();
-                return Err(InvalidLimit { option: "replica", value: 1, allowed });
-            }
-        };
+        let mut role = Role { is_replica: self.replica || self.rules.state_machine, tier: None };
+        if let Some(tier) = &self.tier {
+            let config = tier.config(resources.memory_bytes, shards)?;
+            role.tier = Some((Arc::clone(&tier.store), Arc::clone(&ownership), config));
+        }
         Ok((role, ownership))
     }
 

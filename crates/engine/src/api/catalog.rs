@@ -8,6 +8,7 @@ use corelog_shard::PartitionId;
 
 use crate::api::change::Change;
 use crate::api::control::Control;
+use crate::api::proposal::{Proposal, Proposer};
 use crate::api::router::Router;
 use crate::catalog::{
     CatalogItem, ChangeError, GroupInfo, Model, Plan, Resolved, StreamInfo, TopicInfo,
@@ -38,8 +39,9 @@ use crate::topic::{TopicOptions, TopicUpdate};
 /// ```
 #[derive(Clone)]
 pub struct Catalog {
-    control: Arc<Control>,
+    pub(super) control: Arc<Control>,
     condition: Option<Condition>,
+    pub(super) proposer: Option<Proposer>,
 }
 
 /// A path, and what it must refer to.
@@ -61,7 +63,7 @@ pub enum Ident {
 
 impl Catalog {
     pub(crate) fn new(control: Arc<Control>) -> Catalog {
-        Catalog { control, condition: None }
+        Catalog { control, condition: None, proposer: None }
     }
 
     /// A handle whose changes fail with [`ChangeError::Unknown`] unless, when their turn comes, the path
@@ -310,10 +312,14 @@ impl Catalog {
         plan: impl FnOnce(&Model) -> Result<(T, Plan), ChangeError> + Send + 'static,
     ) -> Change<T> {
         let condition = self.condition.clone();
-        Change::new(self.control.change(move |model| {
+        let plan = move |model: &Model| {
             condition.map_or(Ok(()), |condition| condition.check(model))?;
             plan(model)
-        }))
+        };
+        let Some(proposer) = &self.proposer else { return Change::new(self.control.change(plan)) };
+        let (proposal, answer) = Proposal::new(&self.control, plan);
+        proposer(proposal);
+        Change::new(Ok(answer))
     }
 }
 

@@ -65,18 +65,42 @@ impl Control {
         &self,
         plan: impl FnOnce(&Model) -> Result<(T, Plan), ChangeError> + Send + 'static,
     ) -> Result<oneshot::Receiver<Result<T, ChangeError>>, ChangeError> {
+        let is_lazy = self.works.journals().is_enabled();
+        let plan = move |model: &Model| {
+            plan(model).map(|(answer, plan)| (answer, plan.creating(model, is_lazy)))
+        };
+        self.commit(plan, |answer, _, _| answer)
+    }
+
+    /// As [`Control::change`], for rows from another node.
+    pub(crate) fn replicate(
+        &self,
+        plan: impl FnOnce(&Model) -> Result<Plan, ChangeError> + Send + 'static,
+    ) -> Result<oneshot::Receiver<Result<(), ChangeError>>, ChangeError> {
+        let is_lazy = self.works.journals().is_enabled();
+        let plan = move |model: &Model| Ok(plan(model)?.touching(model, is_lazy));
+        self.commit(plan, |touched, model, plan| touched.complete(model, plan))
+    }
+
+    /// `complete` sees the model after the commit, before the partitions follow.
+    fn commit<S, T: Send + 'static>(
+        &self,
+        plan: impl FnOnce(&Model) -> Result<(S, Plan), ChangeError> + Send + 'static,
+        complete: fn(S, &Model, &mut Plan) -> T,
+    ) -> Result<oneshot::Receiver<Result<T, ChangeError>>, ChangeError>
+    where
+        S: 'static,
+    {
         let (done, answer) = oneshot::channel();
         let (works, backing_up) = (Arc::clone(&self.works), Arc::clone(&self.backing_up));
         let job = move |desk: &Desk| {
             let changed = desk.change(|model| {
                 let (answer, plan) = plan(model)?;
-                if !plan.ended.is_empty() && backing_up.load(Ordering::Acquire) {
-                    return Err(ChangeError::BackupRunning);
-                }
-                let plan = plan.creating(model, works.journals().is_enabled());
+                plan.check_backup(&backing_up)?;
                 Ok((answer, plan.forgetting(works.removed())))
             });
-            let _ = done.send(changed.and_then(|(answer, plan)| {
+            let _ = done.send(changed.and_then(|(answer, mut plan)| {
+                let answer = complete(answer, &desk.model(), &mut plan);
                 let carried_out = works.carry_out(&desk.model(), &plan);
                 works.record_openings(desk);
                 carried_out.map(|()| answer)

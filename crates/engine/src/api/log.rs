@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use corelog_format::{BATCH_HEADER_LEN, FormatError, admit};
-use corelog_shard::{AppendCall, Call, ControlError, PartitionId, PollCall};
-use corelog_storage::{Ack, Cut, LogBounds};
+use corelog_shard::{AppendCall, Call, ControlError, OffsetError, PartitionId, PollCall};
+use corelog_storage::{Ack, ConsumerKey, Cut, LogBounds};
 
 use crate::api::client::Client;
 use crate::api::poll::Poll;
@@ -51,6 +51,11 @@ impl Log {
     /// yet do not count; [`Client::flush`] waits for them.
     pub fn bounds(&self) -> Call<LogBounds, ControlError> {
         self.set_visible(0)
+    }
+
+    /// Every consumer and group with its stored offset.
+    pub fn offsets(&self) -> Call<Vec<(ConsumerKey, u64)>, OffsetError> {
+        self.client.offsets(self.id)
     }
 
     /// Makes a replica's messages below `end` visible to polls, stored offsets and retention,

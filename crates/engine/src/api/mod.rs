@@ -26,6 +26,7 @@ pub(crate) mod group_calls;
 pub(crate) mod groups;
 pub(crate) mod log;
 pub(crate) mod poll;
+pub(crate) mod proposal;
 pub(crate) mod router;
 pub(crate) mod shard_main;
 pub(crate) mod stats;

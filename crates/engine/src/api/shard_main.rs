@@ -18,10 +18,9 @@ use crate::runtime::{RealPlatform, ShardMain};
 
 /// What kind of partitions the shards have.
 #[derive(Clone)]
-pub(crate) enum Role {
-    Local,
-    Replica,
-    Tiered(Arc<dyn ObjectStore + Send + Sync>, Arc<Ownership>, TierConfig),
+pub(crate) struct Role {
+    pub(crate) is_replica: bool,
+    pub(crate) tier: Option<(Arc<dyn ObjectStore + Send + Sync>, Arc<Ownership>, TierConfig)>,
 }
 
 /// The main function of all shards: shard `n` takes seat `n` and the door `n`.
@@ -59,10 +58,11 @@ async fn live(
     let spawn = platform.spawn().clone();
     let watcher = Rc::new(Watcher::new(Rc::clone(platform.disk().meter()), panics));
     let shard = Shard::observed(seat, platform, lender, limits.shared(), watcher);
-    match role {
-        Role::Local => {}
-        Role::Replica => shard.open_as_replicas(),
-        Role::Tiered(store, ownership, config) => shard.use_tier(store, ownership, config),
+    if role.is_replica {
+        shard.open_as_replicas();
+    }
+    if let Some((store, ownership, config)) = role.tier {
+        shard.use_tier(store, ownership, config);
     }
     let guests = Guests::default();
     let context = shard.context(&limits.client());

@@ -14,7 +14,10 @@ impl CatalogCopy {
     pub(crate) fn of(model: &Model) -> CatalogCopy {
         let mut rows = model.rows();
         // A backup has no deleted directories, one for every partition, and its batches in segments.
-        rows.retain(|row| !matches!(row, Row::Deleted(_) | Row::Unmade(..) | Row::Journals(_)));
+        // It belongs to no cluster.
+        rows.retain(|row| {
+            !matches!(row, Row::Deleted(_) | Row::Unmade(..) | Row::Journals(_) | Row::Applied(_))
+        });
         CatalogCopy { rows, partitions: model.entries() }
     }
 

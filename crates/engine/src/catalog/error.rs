@@ -177,6 +177,9 @@ pub enum ChangeError {
     /// The change would delete messages that a running backup may still have to copy.
     #[error("cannot delete or purge partitions while a backup runs; retry when it has finished")]
     BackupRunning,
+    /// A replicated change was planned before another one that has been applied since. Plan it again.
+    #[error("the catalog has changed since this change was planned; retry")]
+    Outdated,
     /// A blocking call on a shard's own thread.
     #[error("a blocking call on a shard thread would deadlock; await it instead")]
     OnShard,

@@ -11,7 +11,8 @@
 //! | `protocol` | what directories do then, and at an opening |
 //! | `adopt` | rows for directories and groups that the catalog does not list |
 //! | `copy` | the catalog of a backup |
-//! | `remote` | the rows as bytes, for the bucket of tiered storage |
+//! | `remote` | the rows as bytes, for the bucket of tiered storage and for replicas |
+//! | `replicated` | plans from the rows of another node |
 //! | `headroom` | disk space that lets a deletion be recorded on a full disk |
 //! | `store`, `record`, `key` | the tables, the bytes of their rows, their keys |
 
@@ -28,6 +29,7 @@ mod plan;
 mod protocol;
 mod record;
 mod remote;
+mod replicated;
 mod row;
 mod store;
 

@@ -31,6 +31,8 @@ pub(crate) struct Model {
     pub(super) unmade: BTreeSet<u64>,
     /// See [`Row::Journals`].
     journals: u32,
+    /// See [`Row::Applied`]. `None` unless the catalog is replicated.
+    pub(crate) applied: Option<u64>,
     /// Tombstones: the only directories that may be deleted.
     deleted: BTreeSet<Ended>,
     /// Ids whose directories hold data that the catalog does not list. Not stored.
@@ -110,6 +112,7 @@ impl Model {
             Row::NextIncarnation(next) => (self.next_incarnation, self.issued_below) = (next, next),
             Row::CreatedBelow(below) => self.created_below = below,
             Row::Journals(count) => self.journals = count,
+            Row::Applied(index) => self.applied = Some(index),
             Row::Unmade(incarnation, true) => drop(self.unmade.insert(incarnation)),
             Row::Unmade(incarnation, false) => drop(self.unmade.remove(&incarnation)),
             Row::Deleted(ended) => drop(self.deleted.insert(ended)),
@@ -157,6 +160,7 @@ impl Model {
             Row::CreatedBelow(self.created_below),
         ];
         rows.extend((self.journals > 0).then_some(Row::Journals(self.journals)));
+        rows.extend(self.applied.map(Row::Applied));
         rows.extend(self.unmade.iter().map(|incarnation| Row::Unmade(*incarnation, true)));
         rows.extend(self.deleted().map(Row::Deleted));
         for (id, stream) in self.streams.iter() {
@@ -308,6 +312,11 @@ impl Model {
     pub(crate) fn has(&self, id: PartitionId) -> bool {
         let topic = self.streams.get(id.stream).and_then(|stream| stream.topics.get(id.topic));
         topic.is_some_and(|topic| (id.partition as usize) < topic.partitions.len())
+    }
+
+    pub(crate) fn incarnation(&self, id: PartitionId) -> Option<u64> {
+        let topic = self.streams.get(id.stream)?.topics.get(id.topic)?;
+        topic.partitions.get(id.partition as usize).map(|record| record.incarnation)
     }
 
     /// One partition with its topic's configuration.

@@ -2,6 +2,7 @@
 //! that have to be written and to the partitions that end and begin with them. Nothing happens here.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use corelog_format::{Identifier, Name, OptionsBlock};
 use corelog_shard::{Follow, PartitionId};
@@ -309,6 +310,14 @@ impl Model {
 impl Plan {
     pub(crate) fn is_empty(&self) -> bool {
         self.rows.is_empty()
+    }
+
+    /// Refuses to end a partition while a backup may still have to copy it.
+    pub(crate) fn check_backup(&self, backing_up: &AtomicBool) -> Result<(), ChangeError> {
+        match !self.ended.is_empty() && backing_up.load(Ordering::Acquire) {
+            true => Err(ChangeError::BackupRunning),
+            false => Ok(()),
+        }
     }
 
     /// This plan, which also drops the tombstones of completed deletions.

@@ -1,4 +1,4 @@
-//! The catalog's rows as bytes, for the bucket. Each is a tag, a key, a length and the stored record.
+//! The catalog's rows as bytes, for the bucket and for replicas. Each is a tag, a key, a length and the stored record.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -16,33 +16,13 @@ const STREAM: u8 = 3;
 const TOPIC: u8 = 4;
 const PARTITION: u8 = 5;
 const GROUP: u8 = 6;
+/// Only between replicas.
+const APPLIED: u8 = 7;
 
 impl CatalogCopy {
     /// The partitions and rows for the bucket.
     pub(crate) fn to_remote(&self) -> RemoteCatalog {
-        let mut rows = Vec::new();
-        for row in &self.rows {
-            let (tag, key, record) = match row {
-                Row::FirstIncarnation(first) => (FIRST_INCARNATION, *first, Vec::new()),
-                Row::NextIncarnation(next) => (NEXT_INCARNATION, *next, Vec::new()),
-                Row::Stream { id, record: Some(record) } => (STREAM, (*id).into(), record.encode()),
-                Row::Topic { stream, id, record: Some(record) } => {
-                    (TOPIC, key::topic(*stream, *id).into(), record.encode())
-                }
-                Row::Partition { id, record: Some(record) } => {
-                    (PARTITION, key::partition(*id), record.encode().to_vec())
-                }
-                Row::Group { stream, topic, id, record: Some(record) } => {
-                    (GROUP, key::group(*stream, *topic, *id), record.encode())
-                }
-                // The others describe local files.
-                _ => continue,
-            };
-            rows.push(tag);
-            rows.extend(key.to_le_bytes());
-            rows.extend((record.len() as u32).to_le_bytes());
-            rows.extend(record);
-        }
+        let rows = encode(&self.rows);
         let partitions = self.partitions.iter().map(|entry| {
             let PartitionId { stream, topic, partition } = entry.id;
             RemotePartition { stream, topic, partition, incarnation: entry.incarnation }
@@ -51,38 +31,85 @@ impl CatalogCopy {
     }
 
     /// The catalog of a restored directory, in which every partition has been created.
-    pub(crate) fn from_remote(mut bytes: &[u8]) -> Result<CatalogCopy, CatalogError> {
+    pub(crate) fn from_remote(bytes: &[u8]) -> Result<CatalogCopy, CatalogError> {
         let damaged =
             |why: String| CatalogError::Damaged { path: Path::new(CATALOG_KEY).into(), why };
-        let mut rows = Vec::new();
-        while !bytes.is_empty() {
-            let (tag, key, record);
-            (tag, key, record, bytes) =
-                split(bytes).ok_or_else(|| damaged("a row is cut off".into()))?;
-            let (stream, topic) = key::topic_ids(key as u32);
-            rows.extend((tag == NEXT_INCARNATION).then_some(Row::CreatedBelow(key)));
-            rows.push(match tag {
-                FIRST_INCARNATION => Row::FirstIncarnation(key),
-                NEXT_INCARNATION => Row::NextIncarnation(key),
-                STREAM => {
-                    Row::Stream { id: key as u32, record: Some(StreamRecord::decode(record)?) }
-                }
-                TOPIC => {
-                    Row::Topic { stream, id: topic, record: Some(TopicRecord::decode(record)?) }
-                }
-                PARTITION => {
-                    let record = Some(PartitionRecord::decode(record)?);
-                    Row::Partition { id: key::partition_id(key), record }
-                }
-                GROUP => {
-                    let (stream, topic, id) = key::group_ids(key);
-                    Row::Group { stream, topic, id, record: Some(GroupRecord::decode(record)?) }
-                }
-                _ => return Err(damaged(format!("a row has the tag {tag}"))),
-            });
-        }
-        Ok(CatalogCopy::of(&Model::load(rows, Arc::default()).map_err(damaged)?))
+        let mut model = Model::load(decode(bytes, damaged)?, Arc::default()).map_err(damaged)?;
+        model.created_below = model.next_incarnation;
+        Ok(CatalogCopy::of(&model))
     }
+}
+
+/// Those of `rows` that do not describe local files. A row that goes has an empty record.
+pub(super) fn encode(rows: &[Row]) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    for row in rows {
+        let (tag, key, record) = match row {
+            Row::FirstIncarnation(first) => (FIRST_INCARNATION, *first, None),
+            Row::NextIncarnation(next) => (NEXT_INCARNATION, *next, None),
+            Row::Applied(index) => (APPLIED, *index, None),
+            Row::Stream { id, record } => {
+                (STREAM, (*id).into(), record.as_ref().map(StreamRecord::encode))
+            }
+            Row::Topic { stream, id, record } => {
+                (TOPIC, key::topic(*stream, *id).into(), record.as_ref().map(TopicRecord::encode))
+            }
+            Row::Partition { id, record } => {
+                (PARTITION, key::partition(*id), record.map(|record| record.encode().to_vec()))
+            }
+            Row::Group { stream, topic, id, record } => {
+                (GROUP, key::group(*stream, *topic, *id), record.as_ref().map(GroupRecord::encode))
+            }
+            _ => continue,
+        };
+        let record = record.unwrap_or_default();
+        bytes.push(tag);
+        bytes.extend(key.to_le_bytes());
+        bytes.extend((record.len() as u32).to_le_bytes());
+        bytes.extend(record);
+    }
+    bytes
+}
+
+pub(super) fn decode(
+    mut bytes: &[u8],
+    damaged: impl Fn(String) -> CatalogError,
+) -> Result<Vec<Row>, CatalogError> {
+    let mut rows = Vec::new();
+    while !bytes.is_empty() {
+        let (tag, key, record);
+        (tag, key, record, bytes) =
+            split(bytes).ok_or_else(|| damaged("a row is cut off".into()))?;
+        let record = Some(record).filter(|record| !record.is_empty());
+        rows.push(match tag {
+            FIRST_INCARNATION => Row::FirstIncarnation(key),
+            NEXT_INCARNATION => Row::NextIncarnation(key),
+            APPLIED => Row::Applied(key),
+            STREAM => Row::Stream {
+                id: key as u32,
+                record: record.map(StreamRecord::decode).transpose()?,
+            },
+            TOPIC => {
+                let (stream, id) = key::topic_ids(key as u32);
+                Row::Topic { stream, id, record: record.map(TopicRecord::decode).transpose()? }
+            }
+            PARTITION => {
+                let record = record.map(PartitionRecord::decode).transpose()?;
+                Row::Partition { id: key::partition_id(key), record }
+            }
+            GROUP => {
+                let (stream, topic, id) = key::group_ids(key);
+                Row::Group {
+                    stream,
+                    topic,
+                    id,
+                    record: record.map(GroupRecord::decode).transpose()?,
+                }
+            }
+            _ => return Err(damaged(format!("a row has the tag {tag}"))),
+        });
+    }
+    Ok(rows)
 }
 
 /// The first row's tag, key and record, and the rest.

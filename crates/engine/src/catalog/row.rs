@@ -39,6 +39,8 @@ pub(crate) enum Row {
     /// Whether this incarnation is an exception to [`Row::CreatedBelow`]: it gets its directory on
     /// first use.
     Unmade(u64, bool),
+    /// The position, in a replicated log, of the last change.
+    Applied(u64),
     /// A tombstone: this directory is to be deleted.
     Deleted(Ended),
     /// The deletion is complete: its tombstone goes.

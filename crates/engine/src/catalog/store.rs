@@ -25,7 +25,9 @@ use crate::data_dir::sync_dir;
 use crate::observe::Events;
 
 /// The catalog's version: which tables there are and what their keys mean.
-const VERSION: u64 = 4;
+const VERSION: u64 = 5;
+/// The version of a catalog that is not replicated.
+const VERSION_JOURNALED: u64 = 4;
 /// The version of a catalog without journals or partitions that have no directory yet.
 const VERSION_PLAIN: u64 = 3;
 /// The oldest version that is read. It has no tombstones; its first change upgrades it.
@@ -43,11 +45,13 @@ const GROUPS: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("groups");
 /// Tombstones: a partition's key and its incarnation.
 const DELETED: TableDefinition<'_, (u64, u64), ()> = TableDefinition::new("deleted");
 
-/// See [`Row::Unmade`]. Only version 4 has it.
+/// See [`Row::Unmade`]. Since version 4.
 const UNMADE: TableDefinition<'_, u64, ()> = TableDefinition::new("unmade");
 
 /// See [`Row::Journals`]. Absent for 0.
 const META_JOURNALS: &str = "journals";
+/// See [`Row::Applied`]. Only version 5 has it.
+const META_APPLIED: &str = "applied";
 /// See [`Row::CreatedBelow`].
 const META_CREATED_BELOW: &str = "created_below";
 const META_VERSION: &str = "version";
@@ -132,6 +136,9 @@ impl Store {
                 let (partition, incarnation) = row.map_err(|e| self.failed(e))?.0.value();
                 rows.push(Row::Deleted(Ended { id: key::partition_id(partition), incarnation }));
             }
+        }
+        if number(META_VERSION)? > VERSION_JOURNALED {
+            rows.push(Row::Applied(number(META_APPLIED)?));
         }
         if number(META_VERSION)? > VERSION_PLAIN {
             if let Some(count) = meta.get(META_JOURNALS).map_err(|e| self.failed(e))? {
@@ -251,7 +258,8 @@ fn put(write: &WriteTransaction, rows: &[Row]) -> Result<(), redb::Error> {
     let mut deleted = write.open_table(DELETED)?;
     let tombstone = |ended: &Ended| (key::partition(ended.id), ended.incarnation);
     let was_plain = meta.get(META_VERSION)?.is_none_or(|found| found.value() <= VERSION_PLAIN);
-    let is_newer = |row: &Row| matches!(row, Row::Journals(1..) | Row::Unmade(_, true));
+    let is_newer =
+        |row: &Row| matches!(row, Row::Journals(1..) | Row::Unmade(_, true) | Row::Applied(_));
     let is_plain = was_plain && !rows.iter().any(is_newer);
     let mut unmade = if is_plain { None } else { Some(write.open_table(UNMADE)?) };
     for row in rows {
@@ -263,6 +271,7 @@ fn put(write: &WriteTransaction, rows: &[Row]) -> Result<(), redb::Error> {
                 Some(unmade) => drop(unmade.remove(incarnation)?),
                 None => {}
             },
+            Row::Applied(index) => drop(meta.insert(META_APPLIED, index)?),
             Row::FirstIncarnation(first) => drop(meta.insert(META_FIRST_INCARNATION, first)?),
             Row::NextIncarnation(next) => drop(meta.insert(META_NEXT_INCARNATION, next)?),
             Row::CreatedBelow(below) => drop(meta.insert(META_CREATED_BELOW, below)?),
@@ -296,7 +305,8 @@ fn put(write: &WriteTransaction, rows: &[Row]) -> Result<(), redb::Error> {
     let mut version = VERSION_PLAIN;
     if let Some(unmade) = unmade {
         match unmade.first()?.is_some() || meta.get(META_JOURNALS)?.is_some() {
-            true => version = VERSION,
+            _ if meta.get(META_APPLIED)?.is_some() => version = VERSION,
+            true => version = VERSION_JOURNALED,
             false => drop(write.delete_table(unmade)?),
         }
     }

@@ -211,9 +211,9 @@ fn a_catalog_of_another_version_is_refused_and_left_alone() {
         drop(database);
         open(&path).map(drop)
     };
-    let error = version(5).unwrap_err();
-    assert!(matches!(error, CatalogError::Newer { found: 5, known: 4, .. }), "{error}");
-    assert!(error.to_string().contains("version 5"), "{error}");
+    let error = version(6).unwrap_err();
+    assert!(matches!(error, CatalogError::Newer { found: 6, known: 5, .. }), "{error}");
+    assert!(error.to_string().contains("version 6"), "{error}");
     let error = version(1).unwrap_err();
     assert!(matches!(error, CatalogError::Older { found: 1 }), "{error}");
     let error = version(0).unwrap_err();

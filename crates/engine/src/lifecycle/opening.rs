@@ -49,6 +49,8 @@ pub(crate) struct Rules {
     pub(crate) strict: bool,
     /// See [`EngineBuilder::open_lazily`](crate::EngineBuilder::open_lazily).
     pub(crate) lazy: bool,
+    /// See [`EngineBuilder::state_machine`](crate::EngineBuilder::state_machine).
+    pub(crate) state_machine: bool,
     /// The part of each partition's policy that does not depend on its topic.
     pub(crate) policy: Policy,
 }
@@ -135,8 +137,10 @@ impl Opener {
             partition_id: entry.id.partition,
             incarnation: entry.incarnation,
         };
+        let mut config = entry.config.clone();
+        config.enforce_fsync &= !self.rules.state_machine;
         loop {
-            let call = self.shards.open(entry.id, place.clone(), entry.config.clone());
+            let call = self.shards.open(entry.id, place.clone(), config.clone());
             match call.refusal() {
                 Some(ControlError::Unavailable(Unavailable::Busy)) => thread::sleep(BUSY_WAIT),
                 _ => return call,
@@ -231,7 +235,8 @@ impl Opener {
     /// Tells a partition of its topic. One that is not served is told when it is opened.
     pub(crate) fn tell(&self, model: &Model, id: PartitionId, follow: &Follow) {
         if let Some(options) = model.options(id.stream, id.topic) {
-            let policy = options.policy(self.rules.policy);
+            let mut policy = options.policy(self.rules.policy);
+            policy.durable_offsets &= !self.rules.state_machine;
             until_accepted(|| self.shards.set_policy(id, policy));
         }
         until_accepted(|| self.shards.follow(id, follow.clone()));

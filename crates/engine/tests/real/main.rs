@@ -34,6 +34,7 @@ mod replication;
 mod runtimes;
 mod shards;
 mod stale_handles;
+mod state_machine;
 mod statistics;
 mod support;
 mod tailing;

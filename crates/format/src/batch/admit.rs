@@ -13,7 +13,7 @@ use super::{BATCH_HEADER_LEN, BatchHeader, UnverifiedBatch};
 /// A batch that may be appended: it meets every rule for producers.
 ///
 /// It does not hold the batch's bytes; whoever admitted them keeps the two together.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct Admitted {
     header: BatchHeader,
     /// What the batch checksum is computed over: the header's part, then the frames' checksums.

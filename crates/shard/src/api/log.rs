@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use corelog_storage::{Ack, Cut, LogBounds, PollQuery, Snapshot, Trimmed};
+use corelog_storage::{Ack, ConsumerKey, Cut, LogBounds, PollQuery, Snapshot, Trimmed};
 
 use crate::api::client::{AppendCall, Client, Outgoing, PollCall};
-use crate::error::{ControlError, Unavailable};
+use crate::error::{ControlError, OffsetError, Unavailable};
 use crate::placement::PartitionId;
 use crate::transport::reply::{Call, Replies, Reply};
 use crate::transport::request::{Ask, Request};
@@ -33,6 +33,11 @@ impl Client {
     /// See [`corelog_storage::Partition::cut`]. Later requests to the partition wait for it.
     pub fn cut(&self, id: PartitionId, cut: Cut) -> Call<LogBounds, ControlError> {
         self.ask(id, &self.shards().owner_of(id).bounds, |reply| Ask::Cut { cut, reply })
+    }
+
+    /// See [`corelog_storage::Partition::known_consumer_offsets`].
+    pub fn offsets(&self, id: PartitionId) -> Call<Vec<(ConsumerKey, u64)>, OffsetError> {
+        self.ask(id, &self.shards().owner_of(id).all_offsets, |reply| Ask::Offsets { reply })
     }
 
     /// See [`corelog_storage::Partition::trim`].

@@ -94,6 +94,9 @@ pub(crate) enum Ask {
         who: ConsumerKey,
         reply: Reply<Option<u64>, OffsetError>,
     },
+    Offsets {
+        reply: Reply<Vec<(ConsumerKey, u64)>, OffsetError>,
+    },
     DeleteSegments {
         count: u32,
         reply: Reply<Trimmed, ControlError>,
@@ -194,6 +197,7 @@ impl Ask {
             Ask::Watermarks { reply } => reply.send(Err(why.into())),
             Ask::StoreOffset { reply, .. } => reply.send(Err(why.into())),
             Ask::Offset { reply, .. } => reply.send(Err(why.into())),
+            Ask::Offsets { reply } => reply.send(Err(why.into())),
             Ask::DeleteSegments { reply, .. } | Ask::Trim { reply, .. } => {
                 reply.send(Err(why.into()))
             }

@@ -62,6 +62,7 @@ pub(crate) struct Handle {
     pub(crate) offsets: Arc<Replies<Option<u64>, OffsetError>>,
     pub(crate) trims: Arc<Replies<Trimmed, ControlError>>,
     pub(crate) bounds: Arc<Replies<corelog_storage::LogBounds, ControlError>>,
+    pub(crate) all_offsets: Arc<Replies<Vec<(corelog_storage::ConsumerKey, u64)>, OffsetError>>,
     pub(crate) snapshots: Arc<Replies<Box<corelog_storage::Snapshot>, ControlError>>,
     opens: Arc<Replies<OpenReport, ControlError>>,
     pub(super) closes: Arc<Replies<(), ControlError>>,
@@ -328,6 +329,7 @@ impl Handle {
             offsets: controls(),
             trims: controls(),
             bounds: controls(),
+            all_offsets: controls(),
             snapshots: controls(),
             opens: controls(),
             closes: controls(),
@@ -386,6 +388,7 @@ impl Handle {
         self.offsets.close();
         self.trims.close();
         self.bounds.close();
+        self.all_offsets.close();
         self.snapshots.close();
         self.opens.close();
         self.closes.close();
@@ -406,6 +409,7 @@ impl Handle {
         self.offsets.fail_all();
         self.trims.fail_all();
         self.bounds.fail_all();
+        self.all_offsets.fail_all();
         self.snapshots.fail_all();
         self.opens.fail_all();
         self.closes.fail_all();

@@ -328,6 +328,8 @@ impl<P: Platform, L: Lend<BytesOf<P>>> State<P, L> {
             }),
             Ask::Offset { who, reply } => contained(|| partition.consumer_offset(who))
                 .map(|stored| reply.send(stored.map_err(OffsetError::Storage))),
+            Ask::Offsets { reply } => contained(|| partition.known_consumer_offsets())
+                .map(|stored| reply.send(stored.map_err(OffsetError::Storage))),
             Ask::DeleteSegments { count, reply } => {
                 let deleted = async move { partition.delete_segments(count).await };
                 self.control(id, deleted, ControlError::Trim, reply);

@@ -167,6 +167,7 @@ impl<D: Disk, A> Appender<D, A> {
     /// Gives the front of the queue to the journal, if it is to go there.
     pub(super) fn route(&mut self, lent: &Lent<'_, D>) -> Route<D::Bytes> {
         let (log_end, ends_in_journal) = (self.watermarks.appended(), self.ends_in_journal());
+        let may_journal = self.journaling.is_some() && self.may_journal_front(lent.visible);
         let Some(journaling) = &mut self.journaling else { return Route::Direct };
         journaling.awaits_sync = false;
         match self.pending.front() {
@@ -200,7 +201,7 @@ impl<D: Disk, A> Appender<D, A> {
                 let now_us = (lent.now_us)();
                 let is_hot = journaling.hot_us.is_some_and(|at| now_us.abs_diff(at) < HOT_US);
                 let is_held_up = journaling.is_replay || journaling.failure.is_some();
-                let is_small = batch.len() < JOURNAL_BATCH_BYTES && batch.kept_header().is_none();
+                let is_small = batch.len() < JOURNAL_BATCH_BYTES && may_journal;
                 let offer = match is_small && !(is_hot || is_held_up || self.closing) {
                     true => (lent.offer)(now_us, gains, &mut journaling.period),
                     false => Offer::Decline,
@@ -226,7 +227,8 @@ impl<D: Disk, A> Appender<D, A> {
                     }
                     Offer::Take => {
                         let count = batch.message_count();
-                        return match self.journal(lent, count, now_us) {
+                        let kept_us = batch.kept_header().map(|header| header.base_timestamp);
+                        return match self.journal(lent, count, now_us, kept_us) {
                             Step::Blocked => Route::Wait,
                             step => Route::Taken(step),
                         };
@@ -238,15 +240,31 @@ impl<D: Disk, A> Appender<D, A> {
         Route::Direct
     }
 
-    /// Stamps the batch at the front of the queue for the journal.
-    fn journal(&mut self, lent: &Lent<'_, D>, count: u32, now_us: u64) -> Step<D::Bytes> {
+    /// False for a stamped batch that is refused, or is hidden: a replay would undo its truncation.
+    fn may_journal_front(&self, visible: u64) -> bool {
+        let Some(Pending::Append { batch, .. }) = self.pending.front() else { return true };
+        batch.kept_header().is_none_or(|header| {
+            self.continues(header, self.watermarks.appended()).is_ok()
+                && header.end_offset().is_some_and(|end| end <= visible)
+        })
+    }
+
+    /// Stamps the batch at the front of the queue for the journal. `kept_us` is the timestamp of one
+    /// that is already stamped.
+    fn journal(
+        &mut self,
+        lent: &Lent<'_, D>,
+        count: u32,
+        now_us: u64,
+        kept_us: Option<u64>,
+    ) -> Step<D::Bytes> {
         let base_offset = self.watermarks.appended();
         let Some(end) = base_offset.checked_add(count.into()) else {
             self.refuse_front(AppendError::OffsetsExhausted { next_offset: base_offset });
             return Step::Moved;
         };
-        let base_timestamp = now_us.max(self.earliest_timestamp());
-        if base_timestamp > lent.ceiling_us {
+        let base_timestamp = kept_us.unwrap_or_else(|| now_us.max(self.earliest_timestamp()));
+        if kept_us.is_none() && base_timestamp > lent.ceiling_us {
             return self.retry_later();
         }
         let Some(Pending::Append { batch, ack, answer }) = self.pending.pop_front() else {

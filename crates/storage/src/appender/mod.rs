@@ -89,6 +89,8 @@ pub(crate) struct Lent<'a, D: Disk> {
     /// Asked only for a stamp: most steps need no time.
     pub(crate) now_us: &'a dyn Fn() -> u64,
     pub(crate) ceiling_us: u64,
+    /// No batch below this offset is ever truncated.
+    pub(crate) visible: u64,
     /// A write may go out now, by what all partitions together have in flight.
     pub(crate) room: bool,
     /// The active file is open.
@@ -410,7 +412,8 @@ impl<D: Disk, A> Appender<D, A> {
             }
             Some(Pending::Append { batch, .. }) => {
                 let (len, count) = (batch.len() as u64, batch.message_count());
-                match batch.kept_header().map(|header| self.continues(header)).transpose() {
+                let continues = |header| self.continues(header, self.appended.next_offset);
+                match batch.kept_header().map(continues).transpose() {
                     Ok(kept_us) => self.place(lent, len, count, kept_us),
                     Err(error) => {
                         self.refuse_front(error);

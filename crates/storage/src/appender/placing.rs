@@ -10,9 +10,13 @@ use crate::error::AppendError;
 use crate::resources::tail_cache::BatchPlace;
 
 impl<D: Disk, A> Appender<D, A> {
-    /// The timestamp of a batch that is already stamped, if it continues the log.
-    pub(super) fn continues(&self, header: &BatchHeader) -> Result<u64, AppendError> {
-        let (next_offset, last) = (self.appended.next_offset, self.last_timestamp());
+    /// The timestamp of a batch that is already stamped, if it continues the log at `next_offset`.
+    pub(super) fn continues(
+        &self,
+        header: &BatchHeader,
+        next_offset: u64,
+    ) -> Result<u64, AppendError> {
+        let last = self.last_timestamp();
         if header.partition_id != u64::from(self.partition_id) {
             let (expected, found) = (self.partition_id, header.partition_id);
             return Err(AppendError::WrongPartition { expected, found });

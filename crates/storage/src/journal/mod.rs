@@ -213,11 +213,9 @@ impl<P: Platform> Journal<P> {
         Ok(())
     }
 
-    /// Begins to take batches, if the file was created. Replicas never use the journal.
+    /// Begins to take batches, if the file was created. A replica's hidden batches bypass it.
     pub fn start(&self) {
-        if !self.core.shared.has_replicas() {
-            self.core.state.borrow_mut().start();
-        }
+        self.core.state.borrow_mut().start();
     }
 
     /// Makes every journaled batch durable and closes the file. Close the partitions first: what they

@@ -58,13 +58,20 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         let visible = self.inner.view.visible.get().clamp(start, end);
         Ok(CutPlan(match cut {
             _ if offset < visible => return Err(LogError::Visible { offset, visible }),
-            Cut::Reset(_) if self.inner.view.remote.is_some() => return Err(LogError::Tiered),
+            // Beyond the end it is like a trim, which the bucket's manifest can follow.
+            Cut::Reset(_) if self.inner.view.remote.is_some() && !self.skips_ahead(offset, end) => {
+                return Err(LogError::Tiered);
+            }
             Cut::Reset(_) => Plan::Reset(offset),
             Cut::Truncate(_) if offset == end => Plan::Truncate(last),
             Cut::Truncate(_) if offset == start => Plan::Truncate(shorten::empty_at(start)),
             Cut::Truncate(_) if offset < end => Plan::Truncate(self.mark_at(offset).await?),
             Cut::Truncate(_) => return Err(LogError::OutOfRange { offset, start, end }),
         }))
+    }
+
+    fn skips_ahead(&self, offset: u64, end: u64) -> bool {
+        self.inner.shared.has_replicas() && offset > end
     }
 
     /// Closes this partition, carries out `plan` durably and returns the partition that replaces it.

@@ -123,6 +123,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
                 now_us
             },
             ceiling_us: clock.ceiling_us(),
+            visible: self.view.visible.get(),
             room: self.shared.has_room(),
             has_file: self.file.borrow().is_some(),
             offer: &|now_us, gains, period| self.link().journal.offer(now_us, gains, period),

@@ -18,6 +18,11 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         self.inner.consumers.all()
     }
 
+    /// As [`Partition::consumer_offsets`], but fails where their file could not be read.
+    pub fn known_consumer_offsets(&self) -> Result<Vec<(ConsumerKey, u64)>, OffsetError> {
+        self.consumer_offset(ConsumerKey::group(0)).map(|_| self.consumer_offsets())
+    }
+
     /// What `who` has stored; `None` where it has stored nothing.
     pub fn consumer_offset(&self, who: ConsumerKey) -> Result<Option<u64>, OffsetError> {
         self.inner.consumers.offset(who)

@@ -100,7 +100,7 @@ pub(crate) fn create(client: &Client, partitions: u32, segment_bytes: u64) {
 }
 
 /// With its headers, a quarter of the smallest segment.
-fn payload(offset: u64, writer: u64) -> Vec<u8> {
+pub(crate) fn payload(offset: u64, writer: u64) -> Vec<u8> {
     (offset << 8 | writer).to_le_bytes().repeat(32 << 10)
 }
 

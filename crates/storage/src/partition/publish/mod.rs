@@ -72,7 +72,9 @@ pub(super) fn is_due<P: Platform, A: Answer>(
     }
     let (known, segments) = (tiering.remote.known.borrow(), inner.view.segments.borrow());
     let Some(stored) = &publisher.stored else { return segments.active() > 0 };
-    segments.all().rev().nth(1).is_some_and(|last| last >= known.end())
+    // The segment before the last one that begins within the visible log is sealed and visible.
+    let mut visible = segments.all().rev().skip_while(|base| *base > inner.view.visible.get());
+    visible.nth(1).is_some_and(|last| last >= known.end())
         || must_publish(inner, tiering, stored, now_us)
         || match publisher.garbage.is_empty() {
             true => !publisher.is_swept,
@@ -165,7 +167,9 @@ impl<P: Platform, A: Answer> Round<'_, P, A> {
         let published = self.tiering.remote.known.borrow().end();
         let next = self.state.pending.last().map_or(published, |last| last.end);
         let (mut sealed, mut bytes) = (self.partition.local_segments().await, 0);
-        sealed.retain(|segment| segment.first_offset >= next);
+        // A replica's hidden batches may yet be truncated.
+        let visible = inner.view.visible.get();
+        sealed.retain(|segment| segment.first_offset >= next && segment.end_offset <= visible);
         sealed.truncate(ROUND_SEGMENTS.saturating_sub(self.state.pending.len()));
         sealed.retain(|segment| {
             let has_room = bytes < ROUND_BYTES;

@@ -1,0 +1,154 @@
+//! A replicated catalog, and a state machine's use of the journal.
+
+use std::sync::mpsc;
+
+use corelog::error::ChangeError;
+use corelog::replication::{Planned, stamp};
+use corelog::streams::Catalog;
+use corelog::{Ack, Client, Engine, Poll, TopicConfig};
+
+use crate::ledger::*;
+use crate::support::*;
+
+fn planned<T>(client: &Client, change: impl FnOnce(&Catalog) -> T) -> (T, Option<Planned>) {
+    let (proposer, proposals) = mpsc::channel();
+    let answer = change(&client.catalog().proposing(move |it| proposer.send(it).unwrap()));
+    (answer, proposals.recv().unwrap().plan())
+}
+
+/// Plans a change on the first of `nodes`, and applies it on all.
+fn replicate<T>(nodes: &[&Client], change: impl FnOnce(&Catalog) -> T) {
+    let (index, planned) =
+        (nodes[0].catalog().applied().unwrap() + 1, planned(nodes[0], change).1.unwrap());
+    for node in nodes {
+        node.catalog().apply(index, planned.rows().to_vec()).wait().unwrap();
+    }
+}
+
+fn node(name: &str) -> (Engine, Client) {
+    open(builder(&fresh_dir(name), 2).strict_directories(true))
+}
+
+#[test]
+fn replicas_of_a_catalog_agree_on_every_kind_of_change() {
+    let (_one, leader) = node("catalog_leader");
+    let dir = fresh_dir("catalog_follower");
+    let (engine, follower) = open(builder(&dir, 1).strict_directories(true));
+    create_topic(&leader, TopicConfig::default());
+    let both = [&leader, &follower];
+    both.iter().for_each(|node| node.catalog().import(leader.catalog().export()).wait().unwrap());
+    // Its own incarnations would now be later than the leader's.
+    engine.close_blocking().unwrap();
+    let (engine, follower) = open(builder(&dir, 1).strict_directories(true));
+    follower.catalog().import(follower.catalog().export()).wait().unwrap();
+    let both = [&leader, &follower];
+    replicate(&both, |catalog| catalog.add_partitions(0, 0, 2));
+    replicate(&both, |catalog| catalog.create_group(0, 0, "g"));
+    follower.append_blocking(P, batch(0, 1, 10), Ack::Written).unwrap();
+    follower
+        .store_offset(P, corelog::consumers::ConsumerKey::group(0), 0, Ack::Appended)
+        .wait()
+        .unwrap();
+    assert_eq!(follower.log(P).offsets().wait().unwrap().len(), 1);
+    replicate(&both, |catalog| catalog.delete_group(0, 0, "g"));
+    assert_eq!(follower.log(P).offsets().wait().unwrap(), []);
+    replicate(&both, |catalog| catalog.purge_topic(0, 0));
+    assert_eq!(follower.append_blocking(P, batch(0, 1, 10), Ack::Written).unwrap().base_offset, 0);
+    replicate(&both, |catalog| catalog.remove_partitions(0, 0, 1));
+    replicate(&both, |catalog| catalog.rename_stream(0, "other"));
+    assert!(partition_dir(&dir, part(1)).exists() && !partition_dir(&dir, part(2)).exists());
+    engine.close_blocking().unwrap();
+    assert_eq!(catalog_version(&dir), 5);
+    let (_engine, follower) = reopened(&dir, 1);
+    let seen = |it: &Catalog| (it.applied(), it.streams(), it.topics(0), it.incarnations());
+    assert_eq!(seen(&follower.catalog()), seen(&leader.catalog()));
+    let backup = fresh_dir("catalog_backup");
+    follower.backup(&backup).wait().unwrap();
+    assert_eq!(catalog_version(&backup), 3);
+}
+
+#[test]
+fn a_proposal_changes_nothing_until_it_is_applied_and_applies_once() {
+    let (_engine, client) = node("catalog_proposals");
+    let catalog = client.catalog();
+    catalog.import(catalog.export()).wait().unwrap();
+    let (answer, first) = planned(&client, |catalog| catalog.create_stream("first"));
+    let (lost, late) = planned(&client, |catalog| catalog.create_stream("late"));
+    let (first, late) = (first.unwrap(), late.unwrap());
+    assert_eq!(catalog.streams(), []);
+    for _ in 0..2 {
+        catalog.apply(7, first.rows().to_vec()).wait().unwrap();
+    }
+    assert!(matches!(catalog.apply(8, late.rows().to_vec()).wait(), Err(ChangeError::Outdated)));
+    assert!(matches!(catalog.apply(8, vec![3]).wait(), Err(ChangeError::Catalog(_))));
+    first.finish(Ok(()));
+    drop(late);
+    assert_eq!((vec![answer.wait().unwrap()], Some(7)), (catalog.streams(), catalog.applied()));
+    assert!(matches!(lost.wait(), Err(ChangeError::Closed)));
+    let (taken, none) = planned(&client, |catalog| catalog.create_stream("first"));
+    assert!(none.is_none() && matches!(taken.wait(), Err(ChangeError::NameTaken { .. })));
+}
+
+#[test]
+fn an_import_keeps_the_partitions_that_remain_even_if_names_have_changed_places() {
+    let ((_one, leader), (_other, follower)) = (node("import_leader"), node("import_follower"));
+    let catalog = leader.catalog();
+    for name in ["a", "b"] {
+        catalog.create_stream(name).wait().unwrap();
+        catalog.create_topic(name, "t", TopicConfig::default()).wait().unwrap();
+    }
+    follower.catalog().import(catalog.export()).wait().unwrap();
+    let ids = [P, corelog::PartitionId::new(1, 0, 0)];
+    for id in ids {
+        follower.append_blocking(id, batch(0, 1, 10), Ack::Written).unwrap();
+    }
+    for (stream, name) in [(0, "c"), (1, "a"), (0, "b")] {
+        catalog.rename_stream(stream, name).wait().unwrap();
+    }
+    catalog.purge_stream(1).wait().unwrap();
+    follower.catalog().import(catalog.export()).wait().unwrap();
+    assert_eq!(follower.catalog().streams(), catalog.streams());
+    assert_eq!(ids.map(|id| follower.log(id).bounds().wait().unwrap().end), [1, 0]);
+}
+
+#[test]
+fn only_visible_batches_use_the_journal_so_a_replay_undoes_no_truncation() {
+    let dir = fresh_dir("state_machine_journal").join("data");
+    let (_engine, client) = open_with(journaled(&dir, 1).state_machine(true), 1);
+    let stamped = |tag, offset| {
+        let mut bytes = batch(tag, 1, 100).to_vec();
+        stamp(&mut bytes, P, offset, 1 + offset).unwrap();
+        bytes
+    };
+    let log = client.log(P);
+    log.set_visible(2).wait().unwrap();
+    assert!(log.append_stamped(stamped(0, 1), Ack::Durable).wait().is_err());
+    for offset in 0..4 {
+        log.append_stamped(stamped(0, offset), Ack::Durable).wait().unwrap();
+    }
+    assert_eq!(journals(&client, |stats| stats.batches), 2);
+    log.truncate_to(2).wait().unwrap();
+    log.set_visible(3).wait().unwrap();
+    log.append_stamped(stamped(1, 2), Ack::Durable).wait().unwrap();
+    assert_eq!(journals(&client, |stats| stats.batches), 3);
+    let (_engine, client) =
+        open(journaled(&crash_image(&client, &dir, "crashed"), 1).state_machine(true));
+    let records = client.log(P).read_batches(Poll::first()).wait().unwrap();
+    let found: Vec<_> = records.batches().map(|batch| batch.unwrap().bytes().to_vec()).collect();
+    assert!(found == [stamped(0, 0), stamped(0, 1), stamped(1, 2)]);
+}
+
+#[test]
+fn a_state_machine_leaves_durability_to_its_embedder() {
+    let (_engine, client) = open(builder(&fresh_dir("state_machine_acks"), 1).state_machine(true));
+    let flush_after = std::time::Duration::from_secs(60);
+    create_topic(
+        &client,
+        TopicConfig { enforce_fsync: true, flush_after, ..TopicConfig::default() },
+    );
+    let mut bytes = batch(0, 1, 100).to_vec();
+    stamp(&mut bytes, P, 0, 1).unwrap();
+    client.log(P).append_stamped(bytes, Ack::Appended).wait().unwrap();
+    assert_eq!(client.log(P).set_visible(1).wait().unwrap().visible, 1);
+    assert_eq!(client.watermarks_blocking(P).unwrap().durable(), 0);
+}
