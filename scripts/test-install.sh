@@ -17,7 +17,7 @@ trap 'rm -rf "$outside"' EXIT
 cargo package --workspace --locked --no-verify --allow-dirty --quiet
 cd "$outside"
 patches=()
-for crate in corelog corelog-{format,io,storage,shard,tier} "${programs[@]}"; do
+for crate in corelog corelog-{format,io,storage,shard,tier,cluster} "${programs[@]}"; do
   tar xzmf "$CARGO_TARGET_DIR/package/$crate-$version.crate"
   patches+=(--config "patch.crates-io.$crate.path='$outside/$crate-$version'")
 done

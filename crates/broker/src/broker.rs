@@ -11,9 +11,11 @@ use std::time::{Duration, Instant};
 use corelog::consumers::OnGap;
 use corelog::error::{CloseError, OpenError, RunError};
 use corelog::machine::{DirectIo, Resources, Runtime, raise_soft_limits};
+use corelog_cluster::Node;
 use futures_lite::future::block_on;
 
 use crate::backup;
+use crate::cluster::{self, Bound, ClusterError, ClusterOptions};
 use crate::credentials::{self, Gate, Hasher, PasswordFileError};
 use crate::health::Supervisor;
 use crate::limits::ClientsMay;
@@ -32,6 +34,9 @@ use corelog::{Engine, EngineBuilder, Limits, ShardContext};
 
 /// Between two looks whether all connections are over.
 const LOOK_EVERY: Duration = Duration::from_millis(5);
+
+/// How long a leader that stops waits for its successor.
+const RESIGN_TIME: Duration = Duration::from_secs(3);
 
 /// Each connection has one login waiting at most, and no more than this in all.
 const LOGINS_WAITING_MAX: usize = 1 << 16;
@@ -87,6 +92,8 @@ pub struct Config {
     pub tls_key: Option<PathBuf>,
     /// Tiered storage. Off by default.
     pub tier: TierOptions,
+    /// Replication. Off by default.
+    pub cluster: ClusterOptions,
 }
 
 impl Config {
@@ -113,6 +120,7 @@ impl Config {
             tls_cert: None,
             tls_key: None,
             tier: TierOptions::default(),
+            cluster: ClusterOptions::default(),
         }
     }
 
@@ -126,6 +134,7 @@ impl Config {
             .resources(resources)
             .limits(self.engine.clone())
             .grow_cache(self.grow_cache)
+            .state_machine(self.cluster.listen.is_some() || corelog_cluster::is_member(&self.data))
             .journal(self.journal)
             .open_lazily(self.open_lazily.unwrap_or(self.journal))
             .direct_io(self.direct_io)
@@ -144,6 +153,8 @@ pub struct Broker {
     supervisor: Supervisor,
     /// Declared, and so dropped, before the engine.
     control: Option<backup::Server>,
+    /// Likewise.
+    node: Option<Node>,
     /// Likewise.
     writer: users::Writer,
     engine: Engine,
@@ -192,6 +203,9 @@ pub enum StartError {
     /// The object store cannot be set up.
     #[error("{0}")]
     Tier(#[source] corelog_tier::OpenError),
+    /// The node of a cluster cannot start.
+    #[error("{0}")]
+    Cluster(#[source] ClusterError),
     /// A shard failed to start its listener.
     #[error("{0}")]
     Shard(#[source] RunError),
@@ -208,7 +222,8 @@ impl Broker {
     pub fn start(config: Config) -> Result<Broker, StartError> {
         let mut may = config.clients.clone();
         may.check().map_err(|(name, why)| StartError::Limit { name, why })?;
-        let tls = config.certificate().map_err(StartError::Tls)?;
+        let tls = config.certificate().map_err(StartError::Tls)?.map(Arc::new);
+        let credentials = cluster::check(&config).map_err(StartError::Cluster)?;
         let tier = config.tier.open().map_err(StartError::Tier)?;
         let mut changes = if config.raise_soft_limits { raise_soft_limits() } else { Vec::new() };
         let mut resources = Resources::detect();
@@ -216,29 +231,54 @@ impl Broker {
         if tier.is_some() {
             resources.open_files -= tier::DESCRIPTORS.min(resources.open_files / 4);
         }
+        if credentials.is_some() {
+            resources.open_files -= cluster::DESCRIPTORS.min(resources.open_files / 4);
+        }
         changes.extend(may.fit(&mut resources));
         changes.iter().for_each(|change| Events::default().limit_adjusted(change));
         let refused = |address, option| move |error| StartError::Listen { address, option, error };
         let port = Port::bind(config.listen).map_err(refused(config.listen, "listen"))?;
         let bind = |address| TcpListener::bind(address).map_err(refused(address, "metrics"));
         let metrics = config.metrics.map(bind).transpose()?;
+        let bind = |(address, credentials)| {
+            let listener =
+                TcpListener::bind(address).map_err(refused(address, "cluster-listen"))?;
+            Ok(Bound { listener, credentials })
+        };
+        let bound = config.cluster.listen.zip(credentials).map(bind).transpose()?;
         let poll_bytes = config.engine.poll_bytes;
         let builder = tier.into_iter().fold(config.builder(resources), EngineBuilder::tier);
         let engine = builder.open().map_err(StartError::Engine)?;
+        let is_member = engine.client().catalog().applied().is_some();
+        if is_member && bound.is_none() {
+            return Err(StartError::Cluster(ClusterError::member(&config)));
+        }
         let mut hasher = Hasher::default();
         // First, so that a failed start does not store a generated password that nobody has seen.
         let table = users::file::load(&config.data).map_err(StartError::Users)?;
-        let settled = credentials::settle(&config.data, config.password.as_ref(), &mut hasher)
-            .map_err(StartError::Password)?;
+        // The members of a cluster have one password, which a client changes.
+        let given = config.password.as_ref().filter(|_| !is_member);
+        let settled =
+            credentials::settle(&config.data, given, &mut hasher).map_err(StartError::Password)?;
+        let ignored = config.password.as_ref().filter(|_| is_member);
+        if ignored.is_some_and(|ignored| !hasher.verify(Some(&settled.hash), ignored.bytes())) {
+            Events::default().password_ignored();
+        }
         let (made, is_changed) = (settled.made, settled.is_changed);
         let table = table.with_root_password(settled.hash);
         let (users, writer) = Users::start(&config.data, table).map_err(StartError::Thread)?;
+        let start = |bound: Bound| {
+            bound.start(&config, port.address, engine.client(), tls.clone(), users.record())
+        };
+        let node = bound.map(start).transpose().map_err(StartError::Cluster)?;
+        node.iter().for_each(|node| users.replicate(node.cluster()));
         let gate = Gate::start(hasher, may.failed_logins, may.connections.min(LOGINS_WAITING_MAX));
         let security = Security { gate: gate.map_err(StartError::Thread)?, users, tls };
         let shards = engine.shards();
         may.grow(shards, memory_bytes);
         let mut shared = Shared::new(port.address, config.data, security, may, poll_bytes, shards);
         shared.is_tiered = config.tier.location.is_some();
+        shared.cluster = node.as_ref().map(Node::cluster);
         let shared = Arc::new(shared);
         let supervisor =
             Supervisor::start(engine.client(), Arc::clone(&shared)).map_err(StartError::Thread)?;
@@ -246,6 +286,7 @@ impl Broker {
         let mut broker = Broker {
             supervisor,
             control,
+            node,
             writer,
             engine,
             shared,
@@ -311,8 +352,9 @@ impl Broker {
 
     /// Stops to accept connections, lets each one that is there finish what it is doing, and waits
     /// until all are over, `grace` at most, or until `is_urgent` says that somebody cannot wait.
-    /// Answers how many are left; [`Broker::stop`] ends those.
+    /// The leader of a cluster hands over first. Answers how many are left; [`Broker::stop`] ends those.
     pub fn drain(&mut self, grace: Duration, mut is_urgent: impl FnMut() -> bool) -> usize {
+        self.node.iter().for_each(|node| node.resign(grace.min(RESIGN_TIME)));
         self.shared.stops();
         let connections = || self.shared.clients.count();
         self.shared.events.broker_draining(connections());
@@ -334,8 +376,8 @@ impl Broker {
     /// # Errors
     /// See [`CloseError`].
     pub fn stop(self) -> Result<(), CloseError> {
-        let Broker { engine, exporter, supervisor, control, writer, .. } = self;
-        drop((exporter, supervisor, writer));
+        let Broker { engine, exporter, supervisor, control, node, writer, .. } = self;
+        drop((exporter, supervisor, node, writer));
         match control {
             Some(control) => control.stop_then(|| engine.close_blocking()),
             None => engine.close_blocking(),

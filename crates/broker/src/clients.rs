@@ -30,6 +30,8 @@ struct Entry {
     client: Option<ClientId>,
     /// Meaningful while there is a `client`.
     user: u32,
+    /// Likewise.
+    session: u64,
     pulse: Arc<Pulse>,
 }
 
@@ -73,7 +75,7 @@ impl Clients {
         table.next += 1;
         let pulse = Arc::new(Pulse::default());
         pulse.heard.store(self.now(), Ordering::Relaxed);
-        let entry = Entry { peer, client: None, user: 0, pulse: Arc::clone(&pulse) };
+        let entry = Entry { peer, client: None, user: 0, session: 0, pulse: Arc::clone(&pulse) };
         table.connections.insert(number, entry);
         Some(Seat { clients: Arc::clone(self), number, pulse })
     }
@@ -128,6 +130,13 @@ impl Clients {
         all.find(|(connected, _)| connected.id == id)
     }
 
+    /// True if the latest login of `client` is that of `user`, with this session number.
+    pub(crate) fn is_logged_in(&self, client: ClientId, user: u32, session: u64) -> bool {
+        let table = self.lock();
+        let entry = table.latest.get(&client).and_then(|number| table.connections.get(number));
+        entry.is_some_and(|entry| (entry.user, entry.session) == (user, session))
+    }
+
     /// How many there are.
     pub(crate) fn count(&self) -> usize {
         self.lock().connections.len()
@@ -171,10 +180,11 @@ impl Seat {
             entry.pulse.is_fenced.store(true, Ordering::Release);
         }
         self.pulse.is_fenced.store(false, Ordering::Release);
+        let session = self.clients.sessions.fetch_add(1, Ordering::Relaxed) + 1;
         if let Some(entry) = table.connections.get_mut(&self.number) {
-            (entry.client, entry.user) = (Some(client), user);
+            (entry.client, entry.user, entry.session) = (Some(client), user, session);
         }
-        self.clients.sessions.fetch_add(1, Ordering::Relaxed) + 1
+        session
     }
 
     /// True where another connection has logged in with the client id of this one since. Asked at

@@ -1,4 +1,4 @@
-//! A single-node broker for clients of Apache Iggy's protocol 0.11, built on the public API of the
+//! A broker for clients of Apache Iggy's protocol 0.11, built on the public API of the
 //! `corelog` engine.
 //!
 //! # Request path
@@ -17,12 +17,13 @@
 //! `credentials` checks passwords. `repeats` recognises repeated writes.
 //! `limits` enforces memory limits and timeouts. `config` reads the options; `log`, `scrape` and
 //! `health` provide logs, metrics and readiness. `backup` is the backup command and its socket. `tier`
-//! sets up the object store.
+//! sets up the object store, and `cluster` the node of a cluster.
 #![forbid(unsafe_code)]
 
 mod backup;
 mod broker;
 mod clients;
+mod cluster;
 pub mod config;
 mod credentials;
 mod health;
@@ -47,6 +48,7 @@ pub mod probe;
 
 pub use backup::{BackupError, BackupReport, back_up};
 pub use broker::{Broker, Config, StartError};
+pub use cluster::{ClusterError, ClusterOptions, administer};
 pub use credentials::PasswordFileError;
 pub use limits::ClientsMay;
 pub use log::{Log, LogFormat, LogLevel, UnknownWord, log_to_stderr};

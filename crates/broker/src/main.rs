@@ -9,7 +9,7 @@ use corelog::format::JOURNAL_DIR;
 use corelog::streams::{AdoptedTopic, rebuild_catalog};
 use corelog::tier::RestoredLog;
 use corelog_broker::config::{self, ConfigError, Settings};
-use corelog_broker::{Broker, Config, PASSWORD_VARIABLE, back_up, log_to_stderr};
+use corelog_broker::{Broker, Config, PASSWORD_VARIABLE, administer, back_up, log_to_stderr};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 
@@ -27,8 +27,8 @@ fn main() -> ExitCode {
         Err(ConfigError::Flags(error)) => error.exit(),
         Err(error) => return told(&error, USAGE),
     };
-    // A rebuild uses no option but the data directory.
-    if (settings.print || settings.rebuild.is_none())
+    // A rebuild uses no option but the data directory, and a cluster command checks its own.
+    if (settings.print || (settings.rebuild.is_none() && settings.cluster.is_none()))
         && let Err(error) = settings.check()
     {
         return told(&error, 1);
@@ -61,6 +61,9 @@ fn printable(text: &dyn std::fmt::Display) -> String {
 }
 
 fn rebuild(data: &Path, config: TopicConfig) -> Result<(), Box<dyn std::error::Error>> {
+    if corelog_cluster::is_member(data) {
+        return Err("this directory belongs to a cluster; replace the node instead".into());
+    }
     let rebuilt = rebuild_catalog(data, config)?;
     for AdoptedTopic { stream, topic, missing, .. } in &rebuilt.topics {
         let (path, count) =
@@ -128,6 +131,13 @@ fn restore(config: &Config) -> Result<(), Box<dyn std::error::Error>> {
 fn run(mut settings: Settings) -> Result<(), Box<dyn std::error::Error>> {
     if let Some(config) = settings.rebuild.take() {
         return rebuild(&settings.broker.data, config);
+    }
+    if let Some(action) = &settings.cluster {
+        let progress = |what: &str| eprintln!("corelog-broker: {}", printable(&what));
+        let status = administer(&settings.broker.cluster, action, progress)?;
+        // The command is done whether or not anybody reads this.
+        let _ = writeln!(std::io::stdout(), "{}", printable(&status));
+        return Ok(());
     }
     if settings.restore {
         return restore(&settings.broker);

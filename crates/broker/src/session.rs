@@ -72,6 +72,8 @@ impl Drop for Session {
 /// A login that holds.
 pub(crate) struct LoggedIn {
     pub(crate) client: ClientId,
+    /// Whose group memberships it uses: its own, or those of the login that it is attached to.
+    pub(crate) member: ClientId,
     /// Its number, which replies carry.
     pub(crate) session: u64,
     pub(crate) principal: Principal,
@@ -87,7 +89,14 @@ impl LoggedIn {
         principal: Principal,
         repeats: Option<Repeats>,
     ) -> LoggedIn {
-        LoggedIn { client, session, principal, repeats, changes: Changes::default() }
+        LoggedIn {
+            client,
+            member: client,
+            session,
+            principal,
+            repeats,
+            changes: Changes::default(),
+        }
     }
 
     /// What a change that came before was answered with.

@@ -6,6 +6,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::SystemTime;
 
+use corelog_cluster::Cluster;
+
 use crate::clients::Clients;
 use crate::credentials::Gate;
 use crate::health::{Health, Names};
@@ -23,7 +25,7 @@ pub(crate) struct Shared {
     pub(crate) data: PathBuf,
     pub(crate) gate: Gate,
     pub(crate) users: Users,
-    pub(crate) tls: Option<Certificate>,
+    pub(crate) tls: Option<Arc<Certificate>>,
     pub(crate) clients: Arc<Clients>,
     pub(crate) may: ClientsMay,
     /// What the engine gives to a poll, bytes, or else one batch.
@@ -39,6 +41,8 @@ pub(crate) struct Shared {
     pub(crate) names: Names,
     /// A poll may have to wait for an object store.
     pub(crate) is_tiered: bool,
+    /// `None` on a single node.
+    pub(crate) cluster: Option<Cluster>,
     is_stopping: AtomicBool,
 }
 
@@ -46,7 +50,7 @@ pub(crate) struct Shared {
 pub(crate) struct Security {
     pub(crate) gate: Gate,
     pub(crate) users: Users,
-    pub(crate) tls: Option<Certificate>,
+    pub(crate) tls: Option<Arc<Certificate>>,
 }
 
 impl Shared {
@@ -76,8 +80,14 @@ impl Shared {
             health: Health::default(),
             names: Names::default(),
             is_tiered: false,
+            cluster: None,
             is_stopping: AtomicBool::new(false),
         }
+    }
+
+    /// False on a node of a cluster that is not its leader.
+    pub(crate) fn serves(&self) -> bool {
+        self.cluster.as_ref().is_none_or(Cluster::serves)
     }
 
     /// True from when the broker begins to stop.

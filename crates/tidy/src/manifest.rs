@@ -13,10 +13,11 @@ const OURS: &[(&str, &[&str])] = &[
     ("corelog-shard", &["corelog-format", "corelog-io", "corelog-storage"]),
     ("corelog", &["corelog-format", "corelog-io", "corelog-storage", "corelog-shard"]),
     ("corelog-tier", &["corelog-format", "corelog-io"]),
+    ("corelog-cluster", &["corelog"]),
     ("corelog-dump", &["corelog-format", "corelog-io", "corelog-tier"]),
     ("corelog-sim", &["corelog-format", "corelog-io", "corelog-storage", "corelog-shard"]),
     ("corelog-crash", &["corelog", "corelog-dump", "corelog-format", "corelog-testkit"]),
-    ("corelog-broker", &["corelog", "corelog-format", "corelog-tier"]),
+    ("corelog-broker", &["corelog", "corelog-cluster", "corelog-format", "corelog-tier"]),
     ("corelog-bench", &["corelog", "corelog-format"]),
     ("corelog-peers", &["corelog"]),
     ("corelog-interop", &[]),
@@ -28,7 +29,7 @@ const OURS: &[(&str, &[&str])] = &[
 const HEAVY: &[(&str, &[&str])] = &[
     ("argon2", &["corelog-broker"]),
     ("async-task", &["corelog"]),
-    ("aws-lc-rs", &["corelog-broker"]),
+    ("aws-lc-rs", &["corelog-broker", "corelog-cluster"]),
     (
         "clap",
         &[
@@ -51,12 +52,13 @@ const HEAVY: &[(&str, &[&str])] = &[
     ("metrics", &["corelog", "corelog-broker"]),
     ("nix", &["corelog-bench", "corelog-peers"]),
     ("object_store", &["corelog-tier"]),
+    ("openraft", &["corelog-cluster"]),
     ("pin-project-lite", &["corelog", "corelog-io"]),
     ("redb", &["corelog", "corelog-dump"]),
     ("regex", &["corelog-dump"]),
-    ("rustls", &["corelog-broker", "corelog-interop"]),
+    ("rustls", &["corelog-broker", "corelog-cluster", "corelog-interop"]),
     ("toml", &["corelog-broker", "corelog-tidy"]),
-    ("tracing", &["corelog", "corelog-broker", "corelog-crash"]),
+    ("tracing", &["corelog", "corelog-broker", "corelog-cluster", "corelog-crash"]),
     ("twox-hash", &["corelog-format"]),
     ("xxhash-rust", &["corelog-format"]),
 ];

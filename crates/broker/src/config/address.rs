@@ -11,6 +11,25 @@ pub(super) fn parse(text: &str) -> Result<SocketAddr, String> {
     bare.parse().or_else(|_| resolve(bare)).map_err(|why| format!("{text:?}: {why}"))
 }
 
+/// An address for others to dial. A host name stays as it is.
+pub(super) fn dialled(text: &str) -> Result<String, String> {
+    let is_name = |host: &str| host.len() < 256 && is_name(host);
+    let is_valid = match (text.parse::<SocketAddr>(), text.rsplit_once(':')) {
+        (Ok(address), _) => address.port() != 0 && !address.ip().is_unspecified(),
+        (_, Some((host, port))) => is_name(host) && port.parse::<u16>().is_ok_and(|port| port != 0),
+        _ => false,
+    };
+    let expected =
+        "expected a host and a port to dial, such as node1.example:8100 or 10.0.0.1:8100";
+    is_valid.then(|| text.to_owned()).ok_or_else(|| format!("{text:?}: {expected}"))
+}
+
+/// The resolver would read a mistyped IP address, such as 010.0.1, as another one.
+fn is_name(host: &str) -> bool {
+    host.chars().all(|c| c.is_ascii_alphanumeric() || "-._".contains(c))
+        && host.chars().any(|c| c.is_ascii_alphabetic())
+}
+
 fn resolve(text: &str) -> Result<SocketAddr, String> {
     let (host, port) = match text.rsplit_once(':') {
         Some(_) if text.parse::<IpAddr>().is_ok() => {
@@ -28,10 +47,7 @@ fn resolve(text: &str) -> Result<SocketAddr, String> {
              for every interface"
         ));
     }
-    // The resolver would read a mistyped IP address, such as 010.0.1, as another one.
-    let is_name = host.chars().all(|c| c.is_ascii_alphanumeric() || "-._".contains(c))
-        && host.chars().any(|c| c.is_ascii_alphabetic());
-    if !is_name {
+    if !is_name(host) {
         return Err(EXAMPLES.to_owned());
     }
     let found = (host, port).to_socket_addrs();

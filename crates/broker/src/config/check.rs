@@ -58,6 +58,7 @@ impl Settings {
         if self.backup.is_none() {
             config.certificate().map_err(|error| error.to_string())?;
             config.tier.open().map_err(|error| format!("tier: {error}"))?;
+            crate::cluster::check(config).map_err(|error| error.to_string())?;
         }
         let listen = config.listen;
         if let Some(metrics) = config.metrics

@@ -5,15 +5,16 @@ use std::path::PathBuf;
 
 use clap::{Arg, ArgAction, ArgMatches, Command};
 use corelog::TopicConfig;
+use corelog_cluster::Action;
 
-use super::ConfigError;
 use super::options::{OPTIONS, defaults};
+use super::{ConfigError, address};
 use crate::PASSWORD_VARIABLE;
 
-const ABOUT: &str = "A single-node broker for Apache Iggy clients, on the Corelog storage engine";
+const ABOUT: &str = "A broker for Apache Iggy clients, on the Corelog storage engine";
 
 const LONG_ABOUT: &str = "\
-A single-node broker for Apache Iggy clients, on the Corelog storage engine.
+A broker for Apache Iggy clients, on the Corelog storage engine.
 
 The root user is \"iggy\". Set its password with CORELOG_ROOT_PASSWORD; a hash is stored in the data
 directory. If no password is set or stored, one is generated and printed once to standard error.
@@ -28,12 +29,13 @@ TLS:     corelog-broker --data DIR --listen 0.0.0.0:8090 --tls-cert cert.pem --t
 Backup:  corelog-broker --data /var/lib/corelog --backup /srv/backups/monday
 Tiering: AWS_ACCESS_KEY_ID=... AWS_SECRET_ACCESS_KEY=... corelog-broker --data DIR \\
          --tier 's3://BUCKET/PREFIX?region=NAME'  (or ?endpoint=http://HOST:PORT)
+Cluster: corelog-broker --config node1.toml --cluster init  (then: add HOST:PORT; see docs/cluster.md)
 
 SIGTERM or SIGINT starts a graceful shutdown. A second signal stops waiting for connections.
 SIGHUP reloads the TLS certificate and key.
 
-Exit status: 0 on success; 1 if a limit is out of range, or startup, shutdown, a backup or a restore
-failed; 2 for unknown or malformed options.";
+Exit status: 0 on success; 1 if a limit is out of range, or startup, shutdown, a backup, a restore
+or a cluster command failed; 2 for unknown or malformed options.";
 
 /// What stands on the command line.
 pub(super) struct Flags {
@@ -68,6 +70,22 @@ impl Flags {
 
     pub(super) fn restore(&self) -> bool {
         self.matches.get_flag("restore")
+    }
+
+    pub(super) fn cluster(&self) -> Result<Option<Action>, ConfigError> {
+        let Some(words) = self.matches.get_many::<String>("cluster") else { return Ok(None) };
+        let action = match words.map(|word| word.trim()).collect::<Vec<_>>()[..] {
+            ["status"] => Ok(Action::Status),
+            ["init"] => Ok(Action::Init),
+            ["add", new] => address::dialled(new).map(Action::Add),
+            ["remove", old] => Ok(Action::Remove(old.to_owned())),
+            ["replace", old, new] => {
+                address::dialled(new).map(|new| Action::Replace(old.to_owned(), new))
+            }
+            _ => Err("expected status, init, add HOST:PORT, remove NODE or replace NODE HOST:PORT"
+                .to_owned()),
+        };
+        action.map(Some).map_err(|why| ConfigError::Value { name: "--cluster".to_owned(), why })
     }
 
     pub(super) fn print(&self) -> bool {
@@ -123,6 +141,16 @@ fn command() -> Command {
             "Rebuild a lost node from --tier into a new or empty data directory, print where each \
              log ends, then exit. The former node can no longer write to the bucket",
         );
+    let cluster = Arg::new("cluster")
+        .long("cluster")
+        .value_name("COMMAND")
+        .num_args(1..=3)
+        .conflicts_with_all(["rebuild-catalog", "backup", "restore", "print-config"])
+        .help(
+            "Send a command to the running node at --cluster-listen, print the cluster's status, then \
+             exit: status, init, add HOST:PORT, remove NODE or replace NODE HOST:PORT. A NODE is an id or \
+             a peer address",
+        );
     debug_assert!(LONG_ABOUT.contains(PASSWORD_VARIABLE));
     Command::new("corelog-broker")
         .version(env!("CARGO_PKG_VERSION"))
@@ -137,6 +165,7 @@ fn command() -> Command {
         .arg(rebuild)
         .arg(backup)
         .arg(restore)
+        .arg(cluster)
         .args(options)
 }
 

@@ -70,6 +70,17 @@ impl Kind for SocketAddr {
     }
 }
 
+/// An address that is resolved by whoever dials it.
+impl Kind for String {
+    fn parse(text: &str) -> Result<String, String> {
+        super::address::dialled(text)
+    }
+
+    fn show(&self) -> Option<String> {
+        quoted(self)
+    }
+}
+
 impl Kind for usize {
     fn parse(text: &str) -> Result<usize, String> {
         text.replace('_', "")

@@ -51,6 +51,8 @@ pub struct Settings {
     pub backup: Option<PathBuf>,
     /// Restore the data directory from the bucket instead of serving.
     pub restore: bool,
+    /// Send this command to a running node instead of serving.
+    pub cluster: Option<corelog_cluster::Action>,
 }
 
 /// Where the value of an option is from. The last one that has any holds.

@@ -63,6 +63,7 @@ pub(super) fn defaults() -> Settings {
         rebuild: None,
         backup: None,
         restore: false,
+        cluster: None,
     }
 }
 
@@ -155,6 +156,18 @@ pub(super) const OPTIONS: &[Opt] = &[
         "Seal and upload a segment at this age even if it is not full"),
     option!("tier_cache_bytes", "SIZE" or "auto", in Size, broker.tier.cache_bytes,
         "Memory for reads from the object store, per shard; up to 128MiB by default"),
+    option!("cluster_listen", "ADDRESS" or "off", Option<SocketAddr>, broker.cluster.listen,
+        "Be a node of a cluster, and listen here for other nodes and for --cluster commands"),
+    option!("cluster_secret_file", "FILE", Option<PathBuf>, broker.cluster.secret_file,
+        "File with a secret of at least 16 bytes that all nodes of the cluster share"),
+    option!("cluster_advertise", "HOST:PORT", Option<String>, broker.cluster.peer_address,
+        "Address that other nodes dial; by default --cluster-listen"),
+    option!("advertise", "HOST:PORT", Option<String>, broker.cluster.client_address,
+        "Address that a cluster sends clients to; by default --listen"),
+    option!("cluster_tls_ca", "FILE", Option<PathBuf>, broker.cluster.tls_ca,
+        "PEM authorities of the nodes' --tls-cert; with it, nodes talk to each other over TLS"),
+    option!("cluster_checkpoint", "TIME", Duration, broker.cluster.checkpoint_every,
+        "Longest time between checkpoints; a node that lags more catches up from a snapshot"),
     option!("skip_damage", "BOOL", bool, broker.skip_damage,
         "Let polls skip corrupt messages instead of failing until the partition is repaired"),
     option!("retention_ignores_consumers", "BOOL", bool, broker.retention_ignores_consumers,

@@ -19,7 +19,7 @@ pub fn read(
 ) -> Result<Settings, ConfigError> {
     let flags = Flags::parse(args)?;
     let mut settings = Settings { print: flags.print(), rebuild: flags.rebuild(), ..defaults() };
-    settings.restore = flags.restore();
+    (settings.restore, settings.cluster) = (flags.restore(), flags.cluster()?);
     let expand = |name: &str, text: &OsStr| {
         let expanded = path::expand(text, variable("HOME"));
         expanded.map_err(|why| ConfigError::Value { name: name.to_owned(), why })
@@ -56,7 +56,7 @@ pub fn read(
         find("engine_cache_bytes").is_some_and(|place| settings.sources[place] == Source::Default);
     settings.broker.password =
         variable(PASSWORD_VARIABLE).map(|text| password(&text)).transpose()?;
-    if settings.broker.data.as_os_str().is_empty() {
+    if settings.broker.data.as_os_str().is_empty() && settings.cluster.is_none() {
         return Err(ConfigError::NoData);
     }
     Ok(settings)

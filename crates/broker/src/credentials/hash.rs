@@ -33,7 +33,7 @@ impl Hasher {
 
     /// Whether `stored` is the hash of `password`. Takes as long for a wrong password, or without a hash,
     /// as for a right one.
-    pub(super) fn verify(&mut self, stored: Option<&str>, password: &[u8]) -> bool {
+    pub(crate) fn verify(&mut self, stored: Option<&str>, password: &[u8]) -> bool {
         let Some(stored) = stored.and_then(parse) else {
             let _ = std::hint::black_box(made(password, &[0; SALT_LEN], self.memory()));
             return false;

@@ -47,6 +47,7 @@ pub(crate) struct Events {
     poll_failed: Pace,
     poll_timed_out: Pace,
     password_changed: Pace,
+    password_ignored: Pace,
     scrape_failed: Pace,
     change_failed: Pace,
     limit_adjusted: Pace,
@@ -79,6 +80,16 @@ impl Events {
     /// `left`: connections that were cut off.
     pub(crate) fn broker_stopped(&self, left: usize) {
         tell!(self, broker_stopped, INFO, { left, }, "finished draining connections");
+    }
+
+    pub(crate) fn password_ignored(&self) {
+        tell!(
+            self,
+            password_ignored,
+            WARN,
+            {},
+            "CORELOG_ROOT_PASSWORD differs from the cluster's and is ignored; change that with a client"
+        );
     }
 
     /// By a limit.

@@ -29,8 +29,11 @@ pub(super) fn subscriber(
     let is_client = |target: &str| {
         ["object_store", "hyper", "h2", "reqwest"].iter().any(|of| target.starts_with(of))
     };
+    // openraft reports routine steps at every level, so all of that counts as debugging.
+    let is_raft = move |target: &str| level < LevelFilter::DEBUG && target.starts_with("openraft");
     let filter = filter_fn(move |metadata| {
-        !metadata.is_span() && *metadata.level() <= level && !is_client(metadata.target())
+        let target = metadata.target();
+        !metadata.is_span() && *metadata.level() <= level && !is_client(target) && !is_raft(target)
     });
     let lines = Lines { format, writer };
     tracing_subscriber::registry().with(lines).with(filter.with_max_level_hint(level))

@@ -38,6 +38,9 @@ pub(crate) enum ConnectionError {
          open file limit"
     )]
     TooMany(usize),
+    /// Told so, a client would repeat the request, and take the answer of a follower for its outcome.
+    #[error("this node has no majority or no cluster, so the outcome of a request is unknown")]
+    OutcomeUnknown,
     #[error("TLS handshake failed: {0}")]
     Handshake(io::Error),
     /// It took too long for something, or the broker stops.
@@ -133,6 +136,9 @@ pub(crate) async fn run(
             Ok(request) => {
                 counters.request(request.operation, request.code);
                 let (answer, _taken) = answer(here, &mut session, &request, body).await;
+                if here.shared.cluster.is_some() && answer.has(Status::NOT_DONE) {
+                    return Err(ConnectionError::OutcomeUnknown);
+                }
                 life.stranger(session.user().is_none());
                 drop(room);
                 life.replying();
@@ -179,8 +185,7 @@ async fn answer(
     loop {
         let mut room = here.replies.promise(here.poll_bytes).await;
         let answer = serve::answer(here, session, request, body.clone()).await;
-        let is_busy =
-            matches!(answer, Answer::Reply { status, .. } if status == Status::NOT_ACCEPTED.0);
+        let is_busy = answer.has(Status::NOT_ACCEPTED) && here.shared.serves();
         if !(is_busy && here.shared.is_tiered) || here.shared.is_stopping() {
             room.settle(answer.views_len());
             return (answer, Some(room));

@@ -110,6 +110,7 @@ pub(super) fn render(shared: &Shared, stats: &EngineStats) -> String {
     for (number, shard) in shared.counters.iter().enumerate() {
         put_shard(families, &number.to_string(), shard);
     }
+    shared.cluster.iter().for_each(|cluster| super::cluster::put(families, cluster));
     families.put(CONNECTIONS, &[], shared.clients.count() as u64);
     families.put(STOPPING, &[], shared.is_stopping().into());
     families.put(BUILD, &[("version", env!("CARGO_PKG_VERSION"))], 1);

@@ -112,8 +112,8 @@ fn answer(mut socket: TcpStream, inner: &Inner) -> io::Result<()> {
             true => ("503 Service Unavailable", TEXT, "stopping\n".to_owned()),
         },
         Ok("/ready") => match inner.ready() {
-            Ok(()) => ("200 OK", TEXT, "ready\n".to_owned()),
-            Err(why) => ("503 Service Unavailable", TEXT, format!("{why}\n")),
+            Ok(()) => ("200 OK", TEXT, format!("ready\n{}", inner.role())),
+            Err(why) => ("503 Service Unavailable", TEXT, format!("{why}\n{}", inner.role())),
         },
         Ok(_) => ("404 Not Found", TEXT, "try /metrics, /health or /ready\n".to_owned()),
         Err(status) => (*status, TEXT, String::new()),
@@ -187,8 +187,15 @@ impl Inner {
         if self.shared.is_stopping() {
             return Err("stopping".to_owned());
         }
-        let reasons = self.shared.health.reasons(&self.stats()?, &self.shared.data);
+        let mut reasons = self.shared.health.reasons(&self.stats()?, &self.shared.data);
+        reasons.extend(self.shared.cluster.as_ref().and_then(|it| it.status().problem.clone()));
         if reasons.is_empty() { Ok(()) } else { Err(reasons.join("\n")) }
+    }
+
+    /// The lines that a node of a cluster adds to its readiness.
+    fn role(&self) -> String {
+        let status = self.shared.cluster.as_ref().map(|cluster| cluster.status());
+        status.map_or_else(String::new, |it| format!("role: {}\nlag: {}\n", it.role, it.lag))
     }
 
     fn metrics(&self) -> Result<String, String> {

@@ -4,11 +4,13 @@
 //! | --- | --- |
 //! | `counters` | per-shard connection and request counters |
 //! | `broker` | the broker's and the process's metrics |
+//! | `cluster` | those of a node of a cluster |
 //! | `recorder` | the engine's metrics |
 //! | `text`, `histogram` | rendering |
 //! | `http` | serves `/metrics`, `/health` and `/ready` |
 
 mod broker;
+mod cluster;
 mod counters;
 mod histogram;
 mod http;

@@ -103,7 +103,7 @@ async fn by_password(here: &Here, session: &Session, name: &str, password: &[u8]
 
 /// Clients choose their ids. Each user has its own range, so that it cannot fence another user's
 /// connection or take over its group memberships.
-fn client_id(user: u32, chosen: u128) -> ClientId {
+pub(super) fn client_id(user: u32, chosen: u128) -> ClientId {
     if user == ROOT_ID {
         return ClientId(chosen);
     }

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use corelog::error::{GroupPollError, PollError};
 
 use super::access::Permit;
+use super::cluster::{self, Moving};
 use super::{Answered, Here, groups, offsets};
 use crate::session::Session;
 use crate::wire::answer::{Answer, Body, confirmation, put_u32, put_u64};
@@ -37,6 +38,10 @@ pub(super) async fn send(
     let batch = body.slice(batch);
     if !is_tight || count_of(&batch) != Some(messages) {
         return Err(Failure::Refused(Status::INVALID_COMMAND));
+    }
+    if let Some(cluster) = &here.shared.cluster {
+        let incarnation = cluster::incarnation(here, permit, topic, partition)?;
+        return Box::pin(cluster::send(cluster, partition, incarnation, &batch)).await;
     }
     session.habit.asks(partition);
     match shard.append(partition, batch, Ack::Appended).await {
@@ -77,7 +82,10 @@ pub(super) async fn poll(
                 return nothing(here, partition).await;
             };
             session.habit.asks(partition);
-            match shard.poll(partition, query).await {
+            let moving = Moving::new(here, partition, who, command.auto_commit);
+            let polled = shard.poll(partition, query).await;
+            moving.unless(!polled.as_ref().is_ok_and(|records| !records.is_empty()));
+            match polled {
                 Ok(records) => Ok(of_records(partition.partition, records)),
                 Err(error) => failed(here, partition, &error),
             }
@@ -100,7 +108,7 @@ async fn poll_as_member(
     };
     permit.confirm(here, info.stream, info.topic)?;
     let Some(login) = &session.login else { return refused() };
-    let member = Member { group: groups::id_of(&info), client: login.client };
+    let member = Member { group: groups::id_of(&info), client: login.member };
     let Some(partition) = command.partition else {
         return poll_in_turn(here, session, command, member).await;
     };
@@ -143,7 +151,10 @@ async fn poll_partition(
     let Some(query) = query(here, command, group.consumer()) else {
         return nothing(here, id).await;
     };
-    match shard.poll_as(&here.groups, member, partition, query).await {
+    let moving = Moving::new(here, id, group.consumer(), command.auto_commit);
+    let polled = shard.poll_as(&here.groups, member, partition, query).await;
+    moving.unless(!polled.as_ref().is_ok_and(|records| !records.is_empty()));
+    match polled {
         Ok(records) => Ok(of_records(partition, records)),
         Err(GroupPollError::Poll(error)) => failed(here, id, &error),
         Err(_) => Ok(served(NOT_YOURS, 0, None)),

@@ -5,6 +5,7 @@
 //! | `login` | logins and logouts |
 //! | `rules`, `access` | whether the user may ask for it |
 //! | `questions` | about the broker and its clients |
+//! | `cluster` | where the leader is, and writes that are replicated |
 //! | `users` | users, permissions and tokens |
 //! | `catalog` | streams and topics |
 //! | `partitions` | partitions and segments |
@@ -14,6 +15,7 @@
 
 mod access;
 mod catalog;
+mod cluster;
 mod groups;
 mod login;
 mod messages;
@@ -45,6 +47,7 @@ use corelog::format::checksum::xxh3;
 use corelog::format::{Identifier, Partitioning};
 use corelog::streams::{Catalog, Resolved, Router, TopicInfo};
 use corelog::{Client, PartitionId, ShardContext};
+use corelog_cluster::Cluster;
 
 /// Bytes of a poll's reply: what one frame may have, less its headers.
 const REPLY_BYTES_MAX: usize = FRAME_MAX - 4096;
@@ -77,7 +80,8 @@ impl Here {
         sockets: Rc<Sockets>,
         shared: Arc<Shared>,
     ) -> Rc<Here> {
-        let (catalog, groups) = (client.catalog(), client.groups());
+        let catalog = shared.cluster.as_ref().map_or_else(|| client.catalog(), Cluster::catalog);
+        let groups = client.groups();
         let counters = &shared.counters[shard.index()];
         let part = |all: usize| all / shared.counters.len();
         let frames = Frames::new(part(shared.may.frame_memory), &counters.frames);
@@ -136,8 +140,13 @@ pub(crate) async fn answer(
         return fenced(session);
     }
     access::refresh(here, session);
+    if !here.shared.serves()
+        && let Some(refusal) = cluster::refusal(here, session, request)
+    {
+        return refusal;
+    }
     match request.operation {
-        Operation::NonReplicated => question(here, session, request.code, &body).await,
+        Operation::NonReplicated => question(here, session, request, &body).await,
         // Boxed, as changes are: their large futures would slow down every send and poll.
         Operation::Register => Box::pin(login::login(here, session, request, &body)).await,
         Operation::Logout => login::logout(session),
@@ -164,8 +173,10 @@ fn is_open_to_all(request: &Request) -> bool {
     }
 }
 
-async fn question(here: &Here, session: &mut Session, code: u32, body: &Bytes) -> Answer {
-    let Some(question) = Question::of(code) else {
+async fn question(here: &Here, session: &mut Session, request: &Request, body: &Bytes) -> Answer {
+    let (code, cluster) = (request.code, here.shared.cluster.as_ref());
+    let Some(question) = Question::of(code).filter(|it| cluster.is_some() || !it.is_of_cluster())
+    else {
         let is_known = is_replicated_code(code);
         return match session.login {
             None => Answer::refused(Status::UNAUTHENTICATED),
@@ -186,7 +197,7 @@ async fn question(here: &Here, session: &mut Session, code: u32, body: &Bytes) -
         Err(refusal) => return refusal,
     };
     let answered = match question {
-        Question::PollMessages => {
+        Question::PollMessages | Question::PollMessagesOnPrimary => {
             return messages::poll(here, session, permit, body).await.unwrap_or_else(Answer::from);
         }
         Question::GetConsumerOffset => offsets::get(here, body).await,
@@ -201,6 +212,11 @@ async fn question(here: &Here, session: &mut Session, code: u32, body: &Bytes) -
         Question::GetUser => users::get(here, session, body),
         Question::GetUsers => Ok(users::get_all(here)),
         Question::GetPersonalAccessTokens => users::get_tokens(session),
+        Question::GetClusterMetadata => Ok(Box::pin(cluster::metadata(here)).await),
+        Question::GetPollRouting | Question::GetConsumerOffsetRouting => {
+            cluster::route(here, session, request)
+        }
+        Question::AttachConsumerSession => cluster::attach(here, session, body),
         other => questions::answer(here, session, other, body).await,
     };
     match permit.holds(here) {

@@ -3,6 +3,7 @@
 use corelog::error::GroupOffsetError;
 
 use super::access::Permit;
+use super::cluster::Moving;
 use super::{Answered, Here, groups};
 use crate::session::Session;
 use crate::wire::answer::{Answer, put_u32, put_u64};
@@ -43,7 +44,7 @@ pub(super) async fn delete(
 }
 
 /// Stores an offset, or deletes what is stored where there is none. It is durable before the
-/// acknowledgement with either `consumer_offset_durability`: no replica would keep it otherwise.
+/// acknowledgement with either `consumer_offset_durability`: on this disk, or in a majority's logs.
 async fn put(
     here: &Here,
     session: &mut Session,
@@ -54,7 +55,8 @@ async fn put(
     let (shard, groups) = (here.shard.pinned(), &here.groups);
     let Target { partition, group, who } = target(here, path).ok_or(NO_TARGET)?;
     permit.confirm(here, partition.stream, partition.topic)?;
-    let (number, ack) = (partition.partition, Ack::Durable);
+    let ack = if here.shared.cluster.is_some() { Ack::Appended } else { Ack::Durable };
+    let (number, moving) = (partition.partition, Moving::new(here, partition, who, true));
     let done = match group {
         None => {
             here.consumer(session, path.consumer.id);
@@ -73,7 +75,11 @@ async fn put(
             call.await.map_err(of_member)
         }
     };
-    done.map(|()| Answer::done(&[])).map_err(Failure::Refused)
+    if let Err(status) = done {
+        moving.unless(status != Status::NOT_DONE);
+        return Err(Failure::Refused(status));
+    }
+    moving.replicated().await.map(|()| Answer::done(&[])).map_err(Failure::Refused)
 }
 
 /// Nothing where nothing is stored, and where there is no such topic or group.
@@ -102,6 +108,11 @@ pub(super) async fn get(here: &Here, body: &[u8]) -> Answered {
 
 /// The offset of the last message that polls can see; 0 where there is none, as clients know it.
 pub(super) async fn last_offset(here: &Here, partition: PartitionId) -> Result<u64, Failure> {
+    if here.shared.cluster.is_some() {
+        let bounds = here.client.log(partition).bounds().await;
+        let bounds = bounds.map_err(|error| Failure::Refused(status::of_control(&error)))?;
+        return Ok(bounds.visible.saturating_sub(1));
+    }
     let marks = here.shard.watermarks(partition).await;
     let marks = marks.map_err(|error| Failure::Refused(status::of_poll(&error)))?;
     // Polls of a topic with `enforce_fsync` end at what is durable.
@@ -136,7 +147,7 @@ fn is_known(here: &Here, path: &OffsetPath<'_>) -> bool {
 
 fn member(session: &Session, group: GroupId) -> Result<Member, Failure> {
     let login = session.login.as_ref().ok_or(NO_TARGET)?;
-    Ok(Member { group, client: login.client })
+    Ok(Member { group, client: login.member })
 }
 
 fn of_member(error: GroupOffsetError) -> Status {

@@ -4,7 +4,7 @@ use corelog::streams::Catalog;
 
 use super::access::Permit;
 use super::catalog::done;
-use super::{Answered, Here};
+use super::{Answered, Here, cluster};
 use crate::wire::answer::Answer;
 use crate::wire::command::{DeleteSegments, Partitions};
 use crate::wire::status::{self, Failure, Status};
@@ -37,8 +37,18 @@ pub(super) async fn delete_segments(here: &Here, permit: Permit<'_>, body: &[u8]
     let client = here.client.pinned();
     let id = here.partition(topic, partition).map_err(Failure::Result)?;
     permit.confirm(here, id.stream, id.topic)?;
+    let replicated =
+        |cluster| Ok::<_, Failure>((cluster, cluster::incarnation(here, permit, topic, id)?));
+    let replicated = here.shared.cluster.as_ref().map(replicated).transpose()?;
     match client.delete_segments(id, count).await {
-        Ok(_) => Ok(Answer::done(&[])),
+        Ok(trimmed) => {
+            if let Some((cluster, incarnation)) = replicated {
+                // They are gone here, so the request must not be reported as not accepted.
+                let replicated = cluster.trimmed(id, incarnation, trimmed.start).await;
+                replicated.map_err(|_| Failure::Result(Status::NOT_DONE))?;
+            }
+            Ok(Answer::done(&[]))
+        }
         Err(error) => Err(Failure::Result(status::of_control(&error))),
     }
 }

@@ -17,7 +17,6 @@ pub(super) async fn answer(
 ) -> Answered {
     match question {
         Question::GetStats => stats(here).await,
-        Question::GetClusterMetadata => Ok(Answer::plain(answer::cluster(here.shared.listen))),
         Question::DescribeOptions => options(session.keys, body),
         Question::GetMe => one_client(here, session.seat.id()),
         Question::GetClient => one_client(here, Reader::new(body).u32()?),

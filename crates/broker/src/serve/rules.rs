@@ -38,6 +38,7 @@ pub(super) const fn of(command: Command) -> Option<Rule> {
 
     Some(match command {
         Ask(Q::GetMe | Q::GetClusterMetadata | Q::DescribeOptions | Q::GetPersonalAccessTokens)
+        | Ask(Q::AttachConsumerSession | Q::GetPollRouting | Q::GetConsumerOffsetRouting)
         | Op(O::CreatePersonalAccessToken | O::DeletePersonalAccessToken)
             => Login,
         Ask(Q::GetStats | Q::GetClient | Q::GetClients | Q::GetSnapshot)
@@ -58,7 +59,7 @@ pub(super) const fn of(command: Command) -> Option<Rule> {
         | Op(O::CreateConsumerGroup | O::DeleteConsumerGroup)
         | Op(O::JoinConsumerGroup | O::LeaveConsumerGroup)
             => AnyOf(USE_GROUPS, Topic),
-        Ask(Q::PollMessages | Q::GetConsumerOffset)
+        Ask(Q::PollMessages | Q::PollMessagesOnPrimary | Q::GetConsumerOffset)
         | Op(O::StoreConsumerOffset | O::DeleteConsumerOffset)
             => AnyOf(READ_TOPICS.or(Flags::POLL), Consumed),
         Op(O::CreateTopic) => AnyOf(MANAGE_TOPICS, Stream),

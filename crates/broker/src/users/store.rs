@@ -9,6 +9,8 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 
 use arc_swap::ArcSwap;
+use corelog_cluster::{Cluster, Record, WriteError};
+use futures_lite::future::block_on;
 
 use super::file;
 use super::principal::Principal;
@@ -52,15 +54,20 @@ struct Published {
     table: ArcSwap<Table>,
     /// Incremented after each new table.
     generation: AtomicU64,
+    /// The data directory, while it may be written to.
+    data: Mutex<Option<PathBuf>>,
+    /// With it, changes are proposed, and take effect through [`Record::replace`].
+    cluster: Mutex<Option<Cluster>>,
 }
 
 /// The right to write to the data directory. Dropping it waits for the write in progress, so it must be
 /// dropped before the engine unlocks the directory.
-pub(crate) struct Writer(Arc<Mutex<Option<PathBuf>>>);
+pub(crate) struct Writer(Arc<Published>);
 
 impl Drop for Writer {
     fn drop(&mut self) {
-        *lock(&self.0) = None;
+        *lock(&self.0.data) = None;
+        *lock(&self.0.cluster) = None;
     }
 }
 
@@ -68,21 +75,28 @@ impl Users {
     /// Starts the thread, which ends when the `Users` are dropped.
     pub(crate) fn start(data: &Path, table: Table) -> io::Result<(Users, Writer)> {
         let (table, generation) = (ArcSwap::from_pointee(table), AtomicU64::new(0));
-        let published = Arc::new(Published { table, generation });
-        let data = Arc::new(Mutex::new(Some(data.to_owned())));
+        let (data, cluster) = (Mutex::new(Some(data.to_owned())), Mutex::default());
+        let published = Arc::new(Published { table, generation, data, cluster });
         let (changes, waiting) = sync_channel(WAITING_MAX);
         let users =
             Users { published: Arc::clone(&published), changes, under_way: Mutex::default() };
-        let writer = Writer(Arc::clone(&data));
+        let writer = Writer(Arc::clone(&published));
         thread::Builder::new().name("broker-users".to_owned()).spawn(move || {
             for (author, change, outcome) in waiting {
-                let _ = outcome.send(match &*lock(&data) {
-                    Some(data) => published.commit(data, &author, change),
-                    None => Err(Refusal::Busy),
-                });
+                let _ = outcome.send(published.commit(&author, change));
             }
         })?;
         Ok((users, writer))
+    }
+
+    /// The users as a cluster replicates them.
+    pub(crate) fn record(&self) -> Arc<dyn Record> {
+        Arc::<Published>::clone(&self.published)
+    }
+
+    /// From now on, changes are made through `cluster`.
+    pub(crate) fn replicate(&self, cluster: Cluster) {
+        *lock(&self.published.cluster) = Some(cluster);
     }
 
     pub(crate) fn table(&self) -> Arc<Table> {
@@ -111,7 +125,9 @@ impl Users {
 }
 
 impl Published {
-    fn commit(&self, data: &Path, author: &Principal, change: Change) -> Outcome {
+    fn commit(&self, author: &Principal, change: Change) -> Outcome {
+        let cluster =
+            lock(&self.cluster).clone().map(|cluster| (cluster.record_version(), cluster));
         let is_root_password = matches!(change, Change::Edit(ROOT_ID, Edit::Password { .. }));
         let before = self.table.load_full();
         // Otherwise a change that was waiting could undo its author's revocation. It is sent again, and
@@ -120,18 +136,61 @@ impl Published {
             return Err(Refusal::Busy);
         }
         let (table, user) = before.apply(change)?;
+        let bytes = file::encode(&table);
+        // The margin lets a full file still take a deactivation, which adds a byte.
+        if bytes.len() > file::BYTES_MAX && bytes.len() > file::encode(&before).len() + 1 {
+            return Err(Refusal::Full);
+        }
+        if let Some((version, cluster)) = cluster {
+            return match block_on(
+                cluster.replace_record(version, with_root_password(&table, &bytes)),
+            ) {
+                Ok(()) => Ok(user),
+                Err(WriteError::Unknown) => Err(Refusal::Unknown),
+                Err(_) => Err(Refusal::Busy),
+            };
+        }
+        let data = lock(&self.data);
+        let data = data.as_ref().ok_or(Refusal::Busy)?;
         if is_root_password {
             credentials::store_root_password(data, &user.password)?;
         } else {
-            let bytes = file::encode(&table);
-            // The margin lets a full file still take a deactivation, which adds a byte.
-            if bytes.len() > file::BYTES_MAX && bytes.len() > file::encode(&before).len() + 1 {
-                return Err(Refusal::Full);
-            }
             private_file::replace(data, file::NAME, &bytes)?;
         }
+        self.publish(table);
+        Ok(user)
+    }
+
+    fn publish(&self, table: Table) {
         self.table.store(Arc::new(table));
         self.generation.fetch_add(1, Ordering::Release);
-        Ok(user)
+    }
+}
+
+/// The root user's password hash on a line, then the users `file`.
+fn with_root_password(table: &Table, file: &[u8]) -> Vec<u8> {
+    let hash = table.get(ROOT_ID).map_or("", |root| &root.password);
+    [hash.as_bytes(), b"\n", file].concat()
+}
+
+impl Record for Published {
+    fn current(&self) -> Vec<u8> {
+        let table = self.table.load();
+        with_root_password(&table, &file::encode(&table))
+    }
+
+    fn replace(&self, bytes: &[u8]) -> io::Result<()> {
+        if bytes == self.current() {
+            return Ok(());
+        }
+        let text = str::from_utf8(bytes).ok().and_then(|text| text.split_once('\n'));
+        let (hash, users) = text.ok_or(io::ErrorKind::InvalidData)?;
+        let table = file::decode(users.as_bytes()).map_err(io::Error::other)?;
+        let data = lock(&self.data);
+        let data = data.as_ref().ok_or_else(|| io::Error::other("the broker is stopping"))?;
+        private_file::replace(data, file::NAME, users.as_bytes())?;
+        credentials::store_root_password(data, hash)?;
+        self.publish(table.with_root_password(hash.to_owned()).succeeding(&self.table.load()));
+        Ok(())
     }
 }

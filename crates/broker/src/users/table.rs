@@ -66,6 +66,8 @@ pub(crate) enum Refusal {
     Full,
     #[error("the change was not made and can be retried")]
     Busy,
+    #[error("the leader changed; the change may or may not be made")]
+    Unknown,
     #[error("cannot store the users: {0}")]
     Io(#[from] std::io::Error),
 }
@@ -82,6 +84,17 @@ impl Table {
 
     pub(crate) fn with_root_password(mut self, hash: String) -> Table {
         Arc::make_mut(self.users.get_mut(&ROOT_ID).expect("it cannot be deleted")).password = hash;
+        self
+    }
+
+    /// This table from another node, with what is not replicated carried over from `before`.
+    pub(super) fn succeeding(mut self, before: &Table) -> Table {
+        for user in self.users.values_mut() {
+            let Some(earlier) = before.get(user.id) else { continue };
+            let deactivations =
+                earlier.deactivations + u64::from(earlier.is_active && !user.is_active);
+            Arc::make_mut(user).deactivations = deactivations;
+        }
         self
     }
 

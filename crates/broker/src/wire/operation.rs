@@ -75,6 +75,7 @@ numbers! {
         GetSnapshot = 11,
         GetClusterMetadata = 12,
         DescribeOptions = 13,
+        AttachConsumerSession = 14,
         GetMe = 20,
         GetClient = 21,
         GetClients = 22,
@@ -87,7 +88,10 @@ numbers! {
         GetPersonalAccessTokens = 41,
         PollMessages = 100,
         FlushUnsavedBuffer = 102,
+        GetPollRouting = 103,
+        PollMessagesOnPrimary = 104,
         GetConsumerOffset = 120,
+        GetConsumerOffsetRouting = 123,
         GetStream = 200,
         GetStreams = 201,
         GetTopic = 300,
@@ -117,6 +121,13 @@ impl Operation {
     /// True for sends and offset writes.
     pub(crate) const fn is_of_partition(self) -> bool {
         self as u8 >= Operation::SendMessages as u8
+    }
+}
+
+impl Question {
+    /// True for what clients ask only of a cluster. A single node does not know it.
+    pub(crate) const fn is_of_cluster(self) -> bool {
+        matches!(self as u32, 14 | 103 | 104 | 123)
     }
 }
 

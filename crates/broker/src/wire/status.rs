@@ -4,6 +4,7 @@ use corelog::error::{
     AppendError, CatalogItem, ChangeError, ControlError, FailureReason, FormatErrorKind,
     GroupError, OffsetError, OptionError, PollError, Unavailable, storage,
 };
+use corelog_cluster::WriteError;
 
 use crate::users::Refusal;
 
@@ -138,6 +139,7 @@ pub(crate) fn of_refusal(why: &Refusal) -> Failure {
         Refusal::TooManyTokens => return Failure::Refused(Status::TOO_MANY_TOKENS),
         Refusal::Full => Status::TOO_MANY_USERS,
         Refusal::Busy => Status::NOT_ACCEPTED,
+        Refusal::Unknown => Status::NOT_DONE,
         Refusal::Io(_) => Status::ERROR,
     })
 }
@@ -167,6 +169,16 @@ pub(crate) fn of_append(error: &AppendError) -> Status {
             Status::NOT_ACCEPTED
         }
         _ => Status::ERROR,
+    }
+}
+
+/// A change that the cluster has not acknowledged.
+pub(crate) fn of_write(error: WriteError) -> Status {
+    match error {
+        WriteError::NotAccepted => Status::NOT_ACCEPTED,
+        WriteError::UnknownPartition => Status::RESOURCE_NOT_FOUND,
+        WriteError::Refused(error) => of_append(&AppendError::Refused(error)),
+        _ => Status::NOT_DONE,
     }
 }
 

@@ -12,7 +12,9 @@ use crate::wire::status::{Failure, Status};
 pub(crate) use catalog::{
     Holding, assignment, confirmation, group, group_members, partition, stream, topic_header,
 };
-pub(crate) use system::{Connected, Stats, client, client_groups, cluster, login, option, stats};
+pub(crate) use system::{
+    Connected, Node, Stats, client, client_groups, cluster, login, node, nodes, option, stats,
+};
 pub(crate) use users::{permissions, secret, token, user};
 
 /// What goes back to a client.
@@ -71,6 +73,11 @@ impl Answer {
         }
         let body = Body { head, failure: Some(status.0), ..Body::default() };
         Answer::Reply { status: 0, body }
+    }
+
+    /// True if it reports `status`, in the header or in the result section.
+    pub(crate) fn has(&self, wanted: Status) -> bool {
+        matches!(self, Answer::Reply { status, body } if *status == wanted.0 || body.failure == Some(wanted.0))
     }
 
     /// Bytes of the engine's that it holds.

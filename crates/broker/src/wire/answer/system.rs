@@ -34,18 +34,42 @@ pub(crate) fn login(user: u32, session: u64) -> Vec<u8> {
 
 /// The one node of the cluster.
 pub(crate) fn cluster(listen: SocketAddr) -> Vec<u8> {
-    const LEADER: u8 = 0;
-    const HEALTHY: u8 = 0;
+    let (name, host) = ("iggy-node".to_owned(), listen.ip().to_string());
+    nodes(
+        "single-node",
+        &[Node { name, host, port: listen.port(), is_leader: true, is_healthy: true }],
+    )
+}
+
+/// A node as clients know it.
+pub(crate) struct Node {
+    pub(crate) name: String,
+    pub(crate) host: String,
+    pub(crate) port: u16,
+    pub(crate) is_leader: bool,
+    pub(crate) is_healthy: bool,
+}
+
+/// The metadata of the cluster `name`.
+pub(crate) fn nodes(name: &str, nodes: &[Node]) -> Vec<u8> {
     let mut out = Vec::with_capacity(64);
-    put_long(&mut out, b"single-node");
-    put_u32(&mut out, 1);
-    put_long(&mut out, b"iggy-node");
-    put_long(&mut out, listen.ip().to_string().as_bytes());
-    for port in [listen.port(), 0, 0, 0] {
+    put_long(&mut out, name.as_bytes());
+    put_u32(&mut out, u32::try_from(nodes.len()).expect("a cluster has a few"));
+    nodes.iter().for_each(|it| node(&mut out, it));
+    out
+}
+
+pub(crate) fn node(out: &mut Vec<u8>, node: &Node) {
+    const UNREACHABLE: u8 = 3;
+    put_long(out, node.name.as_bytes());
+    put_long(out, node.host.as_bytes());
+    for port in [node.port, 0, 0, 0] {
         out.extend_from_slice(&port.to_le_bytes());
     }
-    out.extend_from_slice(&[LEADER, HEALTHY]);
-    out
+    out.extend_from_slice(&[
+        u8::from(!node.is_leader),
+        if node.is_healthy { 0 } else { UNREACHABLE },
+    ]);
 }
 
 /// One option of a scope.

@@ -89,7 +89,8 @@ impl Request {
 
     /// True for what may be answered with messages.
     pub(crate) fn is_poll(&self) -> bool {
-        self.operation == Operation::NonReplicated && self.code == Question::PollMessages as u32
+        let polls = [Question::PollMessages as u32, Question::PollMessagesOnPrimary as u32];
+        self.operation == Operation::NonReplicated && polls.contains(&self.code)
     }
 }
 

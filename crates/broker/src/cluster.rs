@@ -1,0 +1,170 @@
+//! The broker as a node of a cluster: its options, its start, and commands to it.
+
+use std::io;
+use std::net::{SocketAddr, TcpListener};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use corelog::Client;
+use corelog::machine::Runtime;
+use corelog_cluster::{
+    Action, Addresses, CommandError, Credentials, CredentialsError, Node, Options, Record, Status,
+};
+
+use crate::Config;
+use crate::net::tls::Certificate;
+
+/// Descriptors that are set aside for peers and for the entry log.
+pub(crate) const DESCRIPTORS: usize = 80;
+
+/// Replication: see `docs/cluster.md`.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct ClusterOptions {
+    /// Where other nodes and commands connect; `None`, the default, for a single node.
+    pub listen: Option<SocketAddr>,
+    /// The `HOST:PORT` that other nodes dial. Default: `listen`.
+    pub peer_address: Option<String>,
+    /// The `HOST:PORT` that clients are sent to. Default: the address that the broker listens on.
+    pub client_address: Option<String>,
+    /// A file with the secret that all nodes share. It is required.
+    pub secret_file: Option<PathBuf>,
+    /// A PEM file with the authorities of the nodes' certificates. With it, peers use TLS. Default `None`.
+    pub tls_ca: Option<PathBuf>,
+    /// See [`Options::checkpoint_every`].
+    pub checkpoint_every: Duration,
+}
+
+impl Default for ClusterOptions {
+    fn default() -> Self {
+        ClusterOptions {
+            listen: None,
+            peer_address: None,
+            client_address: None,
+            secret_file: None,
+            tls_ca: None,
+            checkpoint_every: Options::CHECKPOINT_EVERY,
+        }
+    }
+}
+
+/// A node cannot start, or a command has failed.
+#[derive(Debug, thiserror::Error)]
+#[error(transparent)]
+pub struct ClusterError(#[from] Cause);
+
+#[derive(Debug, thiserror::Error)]
+enum Cause {
+    #[error("{0}")]
+    Options(&'static str),
+    #[error(transparent)]
+    Credentials(CredentialsError),
+    #[error(
+        "{} belongs to a cluster; set --cluster-listen and --cluster-secret-file, or copy it with --backup \
+         to run it as a single node",
+        .0.display()
+    )]
+    Member(PathBuf),
+    #[error("cannot start the cluster node: {0}")]
+    Start(io::Error),
+    #[error(transparent)]
+    Command(CommandError),
+}
+
+impl ClusterError {
+    pub(crate) fn member(config: &Config) -> ClusterError {
+        Cause::Member(config.data.clone()).into()
+    }
+}
+
+impl ClusterOptions {
+    fn credentials(&self) -> Result<Credentials, Cause> {
+        let missing = "a cluster needs cluster_secret_file; create one with `head -c 32 /dev/urandom | base64`";
+        let secret = self.secret_file.as_ref().ok_or(Cause::Options(missing))?;
+        Credentials::load(secret, self.tls_ca.as_deref()).map_err(Cause::Credentials)
+    }
+}
+
+/// Checks the cluster options of `config`. Returns the credentials, or `None` for a single node.
+pub(crate) fn check(config: &Config) -> Result<Option<Credentials>, ClusterError> {
+    let options = &config.cluster;
+    let is_open = |address: SocketAddr| address.ip().is_unspecified();
+    let problem = match options.listen {
+        None if corelog_cluster::is_member(&config.data) => {
+            return Err(ClusterError::member(config));
+        }
+        None if options.secret_file.is_some() || options.tls_ca.is_some() => {
+            "a cluster node needs cluster_listen"
+        }
+        None if options.peer_address.is_some() || options.client_address.is_some() => {
+            "advertise and cluster_advertise need cluster_listen"
+        }
+        None => return Ok(None),
+        Some(listen) if listen == config.listen && listen.port() != 0 => {
+            "listen and cluster_listen need different ports"
+        }
+        Some(listen) if is_open(listen) && options.peer_address.is_none() => {
+            "cluster_listen names every interface, so set cluster_advertise to the HOST:PORT that other nodes dial"
+        }
+        Some(_) if is_open(config.listen) && options.client_address.is_none() => {
+            "listen names every interface, so set advertise to the HOST:PORT that clients dial"
+        }
+        Some(_) if options.tls_ca.is_some() && config.tls_cert.is_none() => {
+            "cluster_tls_ca needs tls_cert and tls_key"
+        }
+        Some(_) if options.checkpoint_every < Duration::from_millis(100) => {
+            "cluster_checkpoint must be at least 100ms"
+        }
+        Some(_) => return Ok(Some(options.credentials()?)),
+    };
+    Err(Cause::Options(problem).into())
+}
+
+/// A node that has its port, and waits for the engine.
+pub(crate) struct Bound {
+    pub(crate) listener: TcpListener,
+    pub(crate) credentials: Credentials,
+}
+
+impl Bound {
+    pub(crate) fn start(
+        self,
+        config: &Config,
+        listen: SocketAddr,
+        client: Client,
+        tls: Option<Arc<Certificate>>,
+        users: Arc<dyn Record>,
+    ) -> Result<Node, ClusterError> {
+        let (Bound { listener, mut credentials }, cluster) = (self, &config.cluster);
+        if let Some(certificate) = tls {
+            credentials = credentials.with_certificate(move || certificate.config());
+        }
+        let bound = listener.local_addr().map_err(Cause::Start)?;
+        let addresses = Addresses {
+            peer: cluster.peer_address.clone().unwrap_or_else(|| bound.to_string()),
+            client: cluster.client_address.clone().unwrap_or_else(|| listen.to_string()),
+        };
+        let mut options = Options::new(&config.data, addresses, credentials);
+        options.runtime = config.runtime.unwrap_or_else(Runtime::best_available);
+        (options.checkpoint_every, options.direct_io) =
+            (cluster.checkpoint_every, config.direct_io);
+        Ok(Node::start(client, options, listener, users).map_err(Cause::Start)?)
+    }
+}
+
+/// Sends `action` to the running node that `options` describe: see [`corelog_cluster::administer`].
+///
+/// # Errors
+/// See [`ClusterError`].
+pub fn administer(
+    options: &ClusterOptions,
+    action: &Action,
+    progress: impl FnMut(&str),
+) -> Result<Status, ClusterError> {
+    let address = options.peer_address.clone().or_else(|| Some(options.listen?.to_string()));
+    let address = address
+        .ok_or(Cause::Options("name a running node with --cluster-listen or its --config"))?;
+    let status = corelog_cluster::administer(&address, &options.credentials()?, action, progress);
+    Ok(status.map_err(Cause::Command)?)
+}

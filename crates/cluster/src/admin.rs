@@ -1,0 +1,244 @@
+//! Carries out a command on a node. Each attempt takes a few seconds at most, and can be repeated.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use openraft::ChangeMembers;
+use openraft::async_runtime::WatchReceiver;
+use serde::{Deserialize, Serialize};
+
+use crate::net::{Reply, Request, request};
+use crate::shared::{Running, Shared};
+use crate::{Addresses, Member, Role, Status, monitor};
+
+const STEP_TIME: Duration = Duration::from_secs(5);
+/// A learner becomes a voter when it lacks no more entries than this.
+const CAUGHT_UP: u64 = 1000;
+
+/// A command to a cluster. A node is named by its id or its peer address.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum Action {
+    /// Changes nothing.
+    Status,
+    /// Makes the node, with its data, a cluster of one. A member stays as it is.
+    Init,
+    /// Adds the empty node at this peer address, and waits until it has caught up and votes. For a member,
+    /// it records its present addresses.
+    Add(String),
+    /// Removes a node.
+    Remove(String),
+    /// Adds the node at the second address and removes the first one, in one change of the voters.
+    Replace(String, String),
+}
+
+/// How far an attempt has come.
+#[derive(Serialize, Deserialize)]
+pub(crate) enum Step {
+    Done(Status),
+    /// Repeat it at this address.
+    Redirect(String),
+    /// Repeat it: this may take any time.
+    Progress(String),
+    /// Repeat it, but not for long.
+    Blocked(String),
+    /// The node is in no cluster.
+    Outside(Status),
+}
+
+/// The other result is a refusal.
+type Attempt = Result<Step, String>;
+
+pub(crate) async fn answer(shared: &Shared, action: Action, is_repeated: bool) -> Reply {
+    let (status, node) = (shared.status(), shared.running());
+    let leader = status.leader().filter(|leader| leader.id != status.id);
+    let blocked =
+        || Ok(Step::Blocked(status.problem.clone().unwrap_or_else(|| "no leader".to_owned())));
+    let attempt = match (action, node, leader) {
+        (Action::Init, Some(node), _) if node.store.state().own.cluster.is_none() => {
+            init(node).await
+        }
+        (Action::Status, _, Some(_)) if is_repeated => Ok(Step::Done(Status::clone(&status))),
+        (_, _, Some(leader)) => Ok(Step::Redirect(leader.addresses.peer.clone())),
+        (_, Some(node), _) if node.store.state().own.cluster.is_none() => {
+            Ok(Step::Outside(Status::clone(&status)))
+        }
+        (Action::Status, ..) => Ok(Step::Done(Status::clone(&status))),
+        (action, Some(node), _) if shared.serves() && status.role == Role::Leader => {
+            let attempt =
+                tokio::time::timeout(2 * STEP_TIME, change(&node, &status, action, is_repeated))
+                    .await;
+            attempt.unwrap_or_else(|_| Ok(Step::Blocked("the change has no majority".to_owned())))
+        }
+        _ => blocked(),
+    };
+    attempt.map_or_else(Reply::Refused, Reply::Admin)
+}
+
+async fn init(node: Arc<Running>) -> Attempt {
+    let _joining = node.joining.lock().await;
+    if node.store.state().own.cluster.is_none() {
+        let founded = node.store.found(node.shared.options.addresses.clone()).await;
+        founded.map_err(|error| format!("cannot initialise the cluster: {error}"))?;
+        node.restart.notify_one();
+    }
+    Ok(Step::Blocked("the node is starting".to_owned()))
+}
+
+/// Makes this node one of `cluster`, unless that would destroy anything.
+pub(crate) async fn join(node: &Running, cluster: u128) -> Reply {
+    let _joining = node.joining.lock().await;
+    let (id, own) = {
+        let state = node.store.state();
+        (state.own.id, state.own.cluster)
+    };
+    let catalog = &node.store.catalog;
+    let joined = match own {
+        Some(own) if own == cluster => Ok(()),
+        Some(_) => Err("it belongs to another cluster; start it on an empty directory".to_owned()),
+        None if catalog.applied().is_some() || !catalog.streams().is_empty() => {
+            Err("it has data, which joining would delete; start it on an empty directory"
+                .to_owned())
+        }
+        None => node
+            .store
+            .save_own(|own| own.cluster = Some(cluster))
+            .await
+            .map(drop)
+            .map_err(|it| it.to_string()),
+    };
+    let client = node.shared.options.addresses.client.clone();
+    joined.map_or_else(Reply::Refused, |()| Reply::Joined { id, client })
+}
+
+async fn change(node: &Running, status: &Status, action: Action, is_repeated: bool) -> Attempt {
+    let (old, new) = match action {
+        Action::Status | Action::Init => return Ok(Step::Done(status.clone())),
+        Action::Add(new) => (None, Some(new)),
+        Action::Remove(old) => (Some(old), None),
+        Action::Replace(old, new) => (Some(old), Some(new)),
+    };
+    let is_named = |member: &&Member| {
+        old.as_ref()
+            .is_some_and(|old| *old == member.id.to_string() || *old == member.addresses.peer)
+    };
+    if let Some(old) =
+        old.as_ref().filter(|_| !is_repeated && !status.members.iter().any(|it| is_named(&it)))
+    {
+        return Err(format!("no member has the id or peer address {old:?}; see `status`"));
+    }
+    let new = match new {
+        Some(address) => match introduce(node, status.id, address).await {
+            Ok(new) => Some(new),
+            Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
+                return Err(error.to_string());
+            }
+            Err(error) => return Ok(Step::Blocked(error.to_string())),
+        },
+        None => None,
+    };
+    let is_new = |member: &Member| new.as_ref().is_some_and(|(id, _)| *id == member.id);
+    let old: Vec<&Member> =
+        status.members.iter().filter(is_named).filter(|it| !is_new(it)).collect();
+    if let Some((id, addresses)) = &new {
+        let is_in_the_way =
+            |it: &&Member| it.addresses.peer == addresses.peer && !is_new(it) && !old.contains(it);
+        if let Some(other) = status.members.iter().find(is_in_the_way) {
+            return Err(format!(
+                "{} is the address of node {}; use `replace`",
+                addresses.peer, other.id
+            ));
+        }
+        match status.members.iter().find(|it| is_new(it)) {
+            Some(member) if member.addresses == *addresses => {
+                if member.role == Role::Learner && !has_caught_up(node, member) {
+                    return Ok(match member.is_silent {
+                        true => Step::Blocked(format!("node {id} does not answer")),
+                        false => Step::Progress(format!("node {id} is catching up")),
+                    });
+                }
+            }
+            _ => {
+                return Ok(commit(
+                    node,
+                    ChangeMembers::SetNodes(BTreeMap::from([(*id, addresses.clone())])),
+                )
+                .await);
+            }
+        }
+    }
+    change_voters(node, status, &old, new.map(|(id, _)| id)).await
+}
+
+async fn change_voters(
+    node: &Running,
+    status: &Status,
+    old: &[&Member],
+    new: Option<u64>,
+) -> Attempt {
+    if let Some(learner) = old.iter().find(|it| it.role == Role::Learner) {
+        return Ok(commit(node, ChangeMembers::RemoveNodes(BTreeSet::from([learner.id]))).await);
+    }
+    let (stored, committed) = {
+        let metrics = node.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        (Arc::clone(&metrics.membership_config), Arc::clone(&metrics.committed_membership_config))
+    };
+    // There are two while a change is under way, or after one was interrupted.
+    let configs = stored.membership().get_joint_config();
+    let mut voters = configs.last().cloned().unwrap_or_default();
+    if configs.len() > 1 {
+        return Ok(commit(node, ChangeMembers::ReplaceAllVoters(voters)).await);
+    }
+    voters.retain(|id| old.iter().all(|it| it.id != *id));
+    voters.extend(new);
+    let is_current = |it: &Member| voters.contains(&it.id) == (it.role != Role::Learner);
+    if configs.first() == Some(&voters) {
+        return Ok(match stored == committed && status.members.iter().all(is_current) {
+            true => Step::Done(status.clone()),
+            false => Step::Blocked("the change is not committed yet".to_owned()),
+        });
+    }
+    let answering =
+        status.members.iter().filter(|it| voters.contains(&it.id) && !it.is_silent).count();
+    if voters.is_empty() {
+        return Err("the last voter cannot be removed".to_owned());
+    } else if 2 * answering <= voters.len() {
+        return Ok(Step::Blocked("a majority of the remaining voters is unreachable".to_owned()));
+    } else if !voters.contains(&status.id) && monitor::hand_over(node).await {
+        return Ok(Step::Blocked("the leader is handing over".to_owned()));
+    }
+    Ok(commit(node, ChangeMembers::ReplaceAllVoters(voters)).await)
+}
+
+/// The id and addresses of the node at `peer`, which belongs to this cluster afterwards.
+async fn introduce(node: &Running, from: u64, peer: String) -> io::Result<(u64, Addresses)> {
+    let join = Request::Join { cluster: node.store.state().own.cluster.unwrap_or_default() };
+    match request(&node.shared.options.credentials, from, &peer, &join, STEP_TIME).await {
+        Ok((Reply::Joined { id, client }, _)) => Ok((id, Addresses { peer, client })),
+        Ok((Reply::Admin(Step::Blocked(why)), _)) => {
+            Err(io::Error::other(format!("cannot add {peer}: {why}")))
+        }
+        Ok(_) => Err(crate::net::unexpected()),
+        Err(error) => Err(io::Error::new(error.kind(), format!("cannot add {peer}: {error}"))),
+    }
+}
+
+fn has_caught_up(node: &Running, learner: &Member) -> bool {
+    let metrics = node.raft.metrics();
+    let has_log = metrics
+        .borrow_watched()
+        .replication
+        .as_ref()
+        .is_some_and(|all| matches!(all.get(&learner.id), Some(Some(_))));
+    has_log && !learner.is_silent && learner.lag.is_some_and(|lag| lag <= CAUGHT_UP)
+}
+
+async fn commit(node: &Running, change: ChangeMembers<u64, Addresses>) -> Step {
+    match node.raft.change_membership(change, false).await {
+        Ok(_) => Step::Blocked("the members are changing".to_owned()),
+        Err(error) => Step::Blocked(error.to_string()),
+    }
+}

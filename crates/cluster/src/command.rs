@@ -1,0 +1,112 @@
+//! Sends a command to a cluster, and repeats it until it is done.
+
+use std::io;
+use std::time::{Duration, Instant};
+
+use crate::admin::Step;
+use crate::net::{Reply, Request, request, unexpected};
+use crate::{Action, Credentials, Status};
+
+/// How long a command goes on without progress.
+const PATIENCE: Duration = Duration::from_secs(30);
+const PAUSE: Duration = Duration::from_millis(100);
+
+/// A command did not complete. Repeating it is safe.
+#[derive(Debug, thiserror::Error)]
+#[error("{address}: {why}")]
+pub struct CommandError {
+    address: String,
+    why: String,
+}
+
+/// Has the cluster of the node at the peer address `node` carry out `action`, and returns its status
+/// afterwards. Blocks, without a limit while a new node catches up; `progress` hears of that.
+///
+/// # Errors
+/// The node is unreachable or refuses, or the cluster has made no progress for 30 s.
+pub fn administer(
+    node: &str,
+    credentials: &Credentials,
+    action: &Action,
+    mut progress: impl FnMut(&str),
+) -> Result<Status, CommandError> {
+    let failed = |address: &str, why: String| CommandError { address: address.to_owned(), why };
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    let runtime = runtime.map_err(|error| failed(node, error.to_string()))?;
+    let (mut address, mut since, mut last) = (node.to_owned(), Instant::now(), String::new());
+    let (mut is_repeated, mut was_reached) = (false, false);
+    loop {
+        let sent = Request::Admin { action: action.clone(), is_repeated };
+        // Initialising reads every partition.
+        let patience = if *action == Action::Init { 20 * PATIENCE } else { PATIENCE };
+        let step = match runtime.block_on(request(credentials, 0, &address, &sent, patience)) {
+            Ok((Reply::Admin(step), _)) => step,
+            Ok(_) => return Err(failed(&address, unexpected().to_string())),
+            Err(error) if error.kind() == io::ErrorKind::PermissionDenied && address == node => {
+                return Err(failed(&address, error.to_string()));
+            }
+            Err(error)
+                if error.kind() == io::ErrorKind::PermissionDenied && *action != Action::Status =>
+            {
+                return Err(failed(&address, error.to_string()));
+            }
+            // A node closes its connections when it is initialised.
+            Err(error) if was_reached || (*action == Action::Init && is_cut_off(&error)) => {
+                let why = format!(
+                    "cannot reach {}: {error}",
+                    std::mem::replace(&mut address, node.to_owned())
+                );
+                Step::Blocked(why)
+            }
+            Err(error) => {
+                return Err(failed(
+                    node,
+                    format!("no node answers on this cluster port ({error})"),
+                ));
+            }
+        };
+        was_reached = true;
+        let why = match step {
+            Step::Done(status) => return Ok(status),
+            // It has taken the address of a leader that is gone.
+            Step::Outside(_) if address != node => {
+                (address, is_repeated) =
+                    (node.to_owned(), is_repeated || *action == Action::Status);
+                "no leader is reachable".to_owned()
+            }
+            Step::Outside(status) if *action == Action::Status => return Ok(status),
+            Step::Outside(_) => {
+                let why =
+                    "this node is in no cluster; send the command to a member, or run `init` first";
+                return Err(failed(node, why.to_owned()));
+            }
+            Step::Redirect(leader) => {
+                let is_first = address == node;
+                address = leader;
+                if is_first && since.elapsed() < PATIENCE && address != node {
+                    continue;
+                }
+                "no leader is reachable".to_owned()
+            }
+            Step::Progress(what) => {
+                if what != last {
+                    progress(&what);
+                }
+                (since, last, is_repeated) = (Instant::now(), what.clone(), true);
+                what
+            }
+            Step::Blocked(why) => {
+                is_repeated = true;
+                why
+            }
+        };
+        if since.elapsed() >= PATIENCE {
+            return Err(failed(&address, format!("gave up after 30 s: {why}")));
+        }
+        std::thread::sleep(PAUSE);
+    }
+}
+
+fn is_cut_off(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset)
+}

@@ -1,0 +1,173 @@
+//! The contents of the Raft log. These types are stored and sent with postcard, so their fields and
+//! variants keep their order: see `docs/format.md`.
+
+use std::fmt;
+
+use bytes::Bytes;
+use corelog::PartitionId;
+use corelog::consumers::{ConsumerKey, ConsumerKind};
+use corelog::format::Admitted;
+use openraft::EntryPayload;
+use openraft::type_config::alias;
+use serde::{Deserialize, Serialize};
+
+openraft::declare_raft_types!(pub(crate) Types: D = Command, R = Outcome, Node = Addresses);
+
+pub(crate) type Entry = alias::EntryOf<Types>;
+pub(crate) type LogId = alias::LogIdOf<Types>;
+pub(crate) type LeaderId = alias::CommittedLeaderIdOf<Types>;
+pub(crate) type Vote = alias::VoteOf<Types>;
+pub(crate) type Meta = alias::SnapshotMetaOf<Types>;
+
+/// Where a node is reached, as `HOST:PORT`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Addresses {
+    /// By other nodes and by commands.
+    pub peer: String,
+    /// By the embedder's clients.
+    pub client: String,
+}
+
+/// One incarnation of a partition.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub(crate) struct Life {
+    id: [u32; 3],
+    incarnation: u64,
+}
+
+impl Life {
+    pub(crate) fn new(id: PartitionId, incarnation: u64) -> Life {
+        Life { id: [id.stream, id.topic, id.partition], incarnation }
+    }
+
+    pub(crate) fn id(self) -> PartitionId {
+        PartitionId::new(self.id[0], self.id[1], self.id[2])
+    }
+
+    pub(crate) fn incarnation(self) -> u64 {
+        self.incarnation
+    }
+}
+
+/// A consumer or a group.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub(crate) struct Consumer {
+    pub(crate) is_group: bool,
+    pub(crate) id: u32,
+}
+
+impl From<ConsumerKey> for Consumer {
+    fn from(key: ConsumerKey) -> Consumer {
+        Consumer { is_group: key.kind == ConsumerKind::ConsumerGroup, id: key.id }
+    }
+}
+
+impl From<Consumer> for ConsumerKey {
+    fn from(Consumer { is_group, id }: Consumer) -> ConsumerKey {
+        let kind = if is_group { ConsumerKind::ConsumerGroup } else { ConsumerKind::Consumer };
+        ConsumerKey { kind, id }
+    }
+}
+
+/// The end of a log.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct End {
+    pub(crate) offset: u64,
+    /// Of its last batch.
+    pub(crate) timestamp: u64,
+}
+
+/// Describes a stamped batch. Its bytes travel and are stored apart.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct Batch {
+    pub(crate) life: Life,
+    pub(crate) base: u64,
+    pub(crate) end: End,
+    pub(crate) len: u32,
+    pub(crate) checksum: u64,
+    /// It is committed, and retention or a deletion has removed it and all before it. It has no bytes.
+    pub(crate) is_hollow: bool,
+    #[serde(skip)]
+    pub(crate) body: Option<Bytes>,
+}
+
+/// A verified batch that the leader stamps when it takes its place in the log.
+#[derive(Clone)]
+pub(crate) struct Unstamped {
+    pub(crate) life: Life,
+    pub(crate) admitted: Admitted,
+    pub(crate) bytes: Vec<u8>,
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) enum Command {
+    Batch(Batch),
+    /// A batch whose partition had ended when it was to be stamped.
+    Dropped,
+    /// Rows from `Planned::rows`.
+    Catalog(Bytes),
+    /// Stored consumer offsets; `None` deletes one.
+    Offsets(Vec<(Life, Consumer, Option<u64>)>),
+    /// Deletes the segments below an offset.
+    Trim(Life, u64),
+    /// Replaces the embedder's record, if its version is still this one.
+    Record(u64, Bytes),
+    /// Only between the proposal and the leader's log, which replaces it.
+    #[serde(skip)]
+    Send(Box<Unstamped>),
+}
+
+/// What applying a command has done.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Outcome {
+    Done,
+    /// The batch has this base offset.
+    Stored(u64),
+    /// Nothing: its partition has ended.
+    Gone,
+    /// Nothing: it was planned on an earlier state.
+    Outdated,
+}
+
+pub(crate) fn batch_of(entry: &Entry) -> Option<&Batch> {
+    match &entry.payload {
+        EntryPayload::Normal(Command::Batch(batch)) => Some(batch),
+        _ => None,
+    }
+}
+
+pub(crate) fn batch_of_mut(entry: &mut Entry) -> Option<&mut Batch> {
+    match &mut entry.payload {
+        EntryPayload::Normal(Command::Batch(batch)) => Some(batch),
+        _ => None,
+    }
+}
+
+/// About how many bytes `entry` takes, with its batch if `with_batch`.
+pub(crate) fn weight(entry: &Entry, with_batch: bool) -> usize {
+    128 + match &entry.payload {
+        EntryPayload::Normal(Command::Batch(batch)) if with_batch => batch.len as usize,
+        EntryPayload::Normal(Command::Catalog(bytes) | Command::Record(_, bytes)) => bytes.len(),
+        EntryPayload::Normal(Command::Offsets(offsets)) => size_of_val(&offsets[..]),
+        _ => 0,
+    }
+}
+
+/// Without contents, which may be messages or password hashes.
+impl fmt::Display for Command {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Command::Batch(_) | Command::Dropped | Command::Send(_) => "batch",
+            Command::Catalog(_) => "catalog",
+            Command::Offsets(_) => "offsets",
+            Command::Trim(..) => "trim",
+            Command::Record(..) => "record",
+        })
+    }
+}
+
+impl fmt::Debug for Command {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self, f)
+    }
+}

@@ -1,0 +1,175 @@
+//! The embedder's way to change replicated state.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Instant;
+
+use corelog::PartitionId;
+use corelog::consumers::ConsumerKey;
+use corelog::error::{ChangeError, FormatError};
+use corelog::format::admit;
+use corelog::streams::Catalog;
+use tokio::sync::oneshot;
+
+use crate::Status;
+use crate::entry::{Command, Life, Outcome, Unstamped};
+use crate::shared::{APPEND_BYTES, Shared};
+use crate::sync::lock;
+
+/// The largest record, and the largest change of the catalog.
+pub(crate) const COMMAND_BYTES_MAX: usize = 48 << 20;
+
+/// A change did not succeed.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum WriteError {
+    /// It was not made and never will be: this node does not serve, its disk is nearly full, or the record
+    /// has changed. Try again, here or on the leader.
+    #[error("the change was not accepted; retry on the leader")]
+    NotAccepted,
+    /// The node lost its majority or its leadership meanwhile. The change may still take effect.
+    #[error("the leader changed; the change may or may not take effect")]
+    Unknown,
+    /// The partition was deleted or purged first.
+    #[error("there is no such partition")]
+    UnknownPartition,
+    /// The bytes are not exactly one valid batch.
+    #[error("{0}")]
+    Refused(#[from] FormatError),
+    /// A record has more than 48 MiB.
+    #[error("the record exceeds 48 MiB")]
+    TooLarge,
+}
+
+/// Changes the state of a cluster through its [`Node`](crate::Node). It is cheap to clone, and its futures
+/// work on any thread and runtime. Dropping one does not cancel a change that was proposed.
+#[derive(Clone)]
+pub struct Cluster(pub(crate) Arc<Shared>);
+
+impl Cluster {
+    /// True while this node is the leader, has applied all earlier terms, and holds a lease from a
+    /// majority. Its engine then shows every acknowledged change. This costs one look at the clock.
+    pub fn serves(&self) -> bool {
+        self.0.serves()
+    }
+
+    /// This node's view of the cluster.
+    pub fn status(&self) -> Arc<Status> {
+        self.0.status()
+    }
+
+    /// True if a leader has contacted this node after `since`. It does so several times a second.
+    pub fn has_heard_leader_since(&self, since: Instant) -> bool {
+        self.0.has_heard_leader_since(since)
+    }
+
+    /// Appends a producer's batch to the partition with this [incarnation](Catalog::incarnation), and
+    /// returns its base offset once it is durable on a majority and visible here. It waits while 128 MiB
+    /// are in flight.
+    ///
+    /// # Errors
+    /// See [`WriteError`].
+    pub async fn append(
+        &self,
+        partition: PartitionId,
+        incarnation: u64,
+        batch: &[u8],
+    ) -> Result<u64, WriteError> {
+        let admitted = admit(batch)?;
+        let _room = self.0.append_bytes.acquire_many(batch.len().min(APPEND_BYTES) as u32).await;
+        if self.0.is_full.load(Ordering::Relaxed) {
+            return Err(WriteError::NotAccepted);
+        }
+        let send =
+            Unstamped { life: Life::new(partition, incarnation), admitted, bytes: batch.to_vec() };
+        #[cfg(feature = "canary")]
+        if let Some(base) = crate::store::early_ack(&self.0, &send).await {
+            return Ok(base);
+        }
+        match self.0.propose(Command::Send(Box::new(send))).await? {
+            Outcome::Stored(base) => Ok(base),
+            _ => Err(WriteError::UnknownPartition),
+        }
+    }
+
+    /// The engine's catalog, with replicated changes. They fail with `Busy` where [`WriteError`] has
+    /// `NotAccepted`, and with `Closed` where it has `Unknown`.
+    pub fn catalog(&self) -> Catalog {
+        let shared = Arc::clone(&self.0);
+        self.0.client.catalog().proposing(move |proposal| match shared.proposals.try_reserve() {
+            Ok(room) if shared.serves() => room.send(proposal),
+            _ => proposal.refuse(ChangeError::Busy),
+        })
+    }
+
+    /// Replicates the offset that was just stored or deleted in this node's engine.
+    ///
+    /// # Errors
+    /// `Unknown`. Unless it was replicated, the engine's offset is then put back.
+    pub async fn offset_stored(
+        &self,
+        partition: PartitionId,
+        who: ConsumerKey,
+    ) -> Result<(), WriteError> {
+        let ((done, replicated), mut abandoned) =
+            (oneshot::channel(), self.0.abandoned.subscribe());
+        self.moved(partition, who, Some(done));
+        self.0.offsets_due.notify_one();
+        tokio::select! {
+            biased;
+            result = replicated => result.map_err(|_| WriteError::Unknown),
+            _ = abandoned.changed() => Err(WriteError::Unknown),
+        }
+    }
+
+    /// Replicates, within a second, an offset that a poll has committed in this node's engine.
+    pub fn offset_moved(&self, partition: PartitionId, who: ConsumerKey) {
+        self.moved(partition, who, None);
+    }
+
+    fn moved(&self, partition: PartitionId, who: ConsumerKey, waiter: Option<oneshot::Sender<()>>) {
+        match self.0.client.catalog().incarnation(partition) {
+            Some(incarnation) => {
+                let mut moved = lock(&self.0.moved);
+                let waiters =
+                    moved.entry((Life::new(partition, incarnation), who.into())).or_default();
+                waiters.retain(|waiter| !waiter.is_closed());
+                waiters.extend(waiter);
+            }
+            // The offset has gone with its partition, on every node.
+            None => drop(waiter.map(|waiter| waiter.send(()))),
+        }
+    }
+
+    /// Deletes, on every node, the segments below `start`, which this node's engine has deleted.
+    ///
+    /// # Errors
+    /// See [`WriteError`].
+    pub async fn trimmed(
+        &self,
+        partition: PartitionId,
+        incarnation: u64,
+        start: u64,
+    ) -> Result<(), WriteError> {
+        self.0.propose(Command::Trim(Life::new(partition, incarnation), start)).await.map(drop)
+    }
+
+    /// The version of the [`Record`](crate::Record). Read it before the state that a change is based on.
+    pub fn record_version(&self) -> u64 {
+        self.0.running().map_or(0, |node| node.store.state().record.0)
+    }
+
+    /// Replaces the record on every node, if it still has `version`.
+    ///
+    /// # Errors
+    /// See [`WriteError`].
+    pub async fn replace_record(&self, version: u64, bytes: Vec<u8>) -> Result<(), WriteError> {
+        if bytes.len() > COMMAND_BYTES_MAX {
+            return Err(WriteError::TooLarge);
+        }
+        match self.0.propose(Command::Record(version, bytes.into())).await? {
+            Outcome::Done => Ok(()),
+            _ => Err(WriteError::NotAccepted),
+        }
+    }
+}

@@ -1,0 +1,107 @@
+//! Replicates a Corelog engine across nodes. [openraft] does all consensus, with one Raft group for the
+//! whole cluster: it adds availability, not write capacity.
+//!
+//! Open the engine as a [state machine](corelog::EngineBuilder::state_machine), start a [`Node`] on it, and
+//! make every change through its [`Cluster`] handle. Read from the engine directly, while
+//! [`Cluster::serves`]. [`administer`] initialises a cluster and changes its members.
+//!
+//! | change | how |
+//! | --- | --- |
+//! | append a batch | [`Cluster::append`] |
+//! | streams, topics, partitions, groups | [`Cluster::catalog`] |
+//! | consumer offsets | change them in the engine, then [`Cluster::offset_stored`] or [`Cluster::offset_moved`] |
+//! | delete segments | delete them in the engine, then [`Cluster::trimmed`] |
+//! | the embedder's own state, such as users | [`Record`] and [`Cluster::replace_record`] |
+//!
+//! A change that succeeded is durable on a majority. Polls see only such batches. Retention and tiering
+//! run on each node by itself. `docs/cluster.md` is the operator's guide.
+#![forbid(unsafe_code)]
+
+mod admin;
+mod command;
+mod entry;
+mod events;
+mod handle;
+mod monitor;
+mod net;
+mod node;
+mod offsets;
+mod shared;
+mod status;
+mod store;
+mod sync;
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use corelog::machine::{DirectIo, Runtime};
+
+pub use admin::Action;
+pub use command::{CommandError, administer};
+pub use entry::Addresses;
+pub use handle::{Cluster, WriteError};
+pub use net::auth::{Credentials, CredentialsError};
+pub use node::Node;
+pub use status::{Member, Role, Status};
+
+/// The folder of a data directory that holds the entry log and the checkpoint.
+pub const DIRECTORY: &str = "cluster";
+
+/// True if the data directory `data` holds a cluster's state. Its engine must then be opened as a state
+/// machine, since it may have batches that were never committed.
+pub fn is_member(data: &Path) -> bool {
+    data.join(DIRECTORY).join(store::CHECKPOINT_FILE).exists()
+}
+
+/// State of the embedder that all nodes share. It is replicated whole, so it must be small.
+pub trait Record: Send + Sync {
+    /// The state now. It is asked for when a cluster is initialised.
+    fn current(&self) -> Vec<u8>;
+
+    /// Replaces the state, durably. It may block. After a restart, recent states are repeated in order.
+    ///
+    /// # Errors
+    /// The node then pauses, and calls it again.
+    fn replace(&self, bytes: &[u8]) -> io::Result<()>;
+}
+
+/// How a [`Node`] runs.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct Options {
+    /// The engine's data directory.
+    pub data: PathBuf,
+    /// Where others reach this node.
+    pub addresses: Addresses,
+    /// The same for all nodes.
+    pub credentials: Credentials,
+    /// The longest time between two checkpoints. A node that lags by more than one or two of these
+    /// intervals catches up from a snapshot. Default 30 s.
+    pub checkpoint_every: Duration,
+    /// For the entry log, as [`corelog::EngineBuilder::runtime`].
+    pub runtime: Runtime,
+    /// For the entry log, as [`corelog::EngineBuilder::direct_io`].
+    pub direct_io: DirectIo,
+}
+
+impl Options {
+    /// The default of [`Options::checkpoint_every`].
+    pub const CHECKPOINT_EVERY: Duration = Duration::from_secs(30);
+
+    /// With defaults for the rest.
+    pub fn new(
+        data: impl Into<PathBuf>,
+        addresses: Addresses,
+        credentials: Credentials,
+    ) -> Options {
+        Options {
+            data: data.into(),
+            addresses,
+            credentials,
+            checkpoint_every: Options::CHECKPOINT_EVERY,
+            runtime: Runtime::best_available(),
+            direct_io: DirectIo::default(),
+        }
+    }
+}

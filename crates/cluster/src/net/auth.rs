@@ -1,0 +1,223 @@
+//! Opens a connection: TLS if it is configured, and then each side proves that it has the secret.
+//!
+//! | from | bytes |
+//! | --- | --- |
+//! | dialler | magic, its node id, a nonce |
+//! | acceptor | magic, a nonce |
+//! | dialler | HMAC-SHA256 of its role, both greetings and the TLS session's exporter value |
+//! | acceptor | 1 and the same for its role, or 0 |
+
+use std::fmt;
+use std::fs::File;
+use std::io::{self, Read};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use aws_lc_rs::hmac;
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, ServerName};
+use rustls::{ClientConfig, ConnectionCommon, RootCertStore, ServerConfig};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+use tokio_rustls::{TlsAcceptor, TlsConnector};
+
+use super::frame::{Connection, Duplex, within};
+use crate::sync::random;
+
+/// Its last byte is the protocol's version.
+const MAGIC: &[u8; 8] = b"CLGPEER1";
+const HANDSHAKE_TIME: Duration = Duration::from_secs(2);
+const SECRET_BYTES_MIN: usize = 16;
+const FILE_BYTES_MAX: u64 = 1 << 20;
+
+/// The certificate that a node shows now.
+pub(crate) type Certificate = Arc<dyn Fn() -> Arc<ServerConfig> + Send + Sync>;
+
+/// A file of [`Credentials`] cannot be used. The message contains nothing of the secret.
+#[derive(Debug, thiserror::Error)]
+#[error("cannot use {}: {why}", path.display())]
+pub struct CredentialsError {
+    path: PathBuf,
+    why: String,
+}
+
+/// What the nodes of a cluster, and commands, authenticate each other with.
+#[derive(Clone)]
+pub struct Credentials {
+    key: hmac::Key,
+    tls: Option<TlsConnector>,
+    certificate: Option<Certificate>,
+}
+
+impl fmt::Debug for Credentials {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Credentials")
+    }
+}
+
+impl Credentials {
+    /// Reads the shared `secret`, which has at least 16 bytes without the white space around it. With `ca`,
+    /// a PEM file of the authorities that issue the nodes' certificates, connections use TLS.
+    ///
+    /// # Errors
+    /// A file cannot be read or is invalid.
+    pub fn load(secret: &Path, ca: Option<&Path>) -> Result<Credentials, CredentialsError> {
+        let failed = |path: &Path, why| CredentialsError { path: path.to_owned(), why };
+        let key = read(secret).and_then(|bytes| match bytes.trim_ascii() {
+            secret if secret.len() >= SECRET_BYTES_MIN => Ok(hmac::Key::new(hmac::HMAC_SHA256, secret)),
+            _ => Err(format!(
+                "a secret needs at least {SECRET_BYTES_MIN} bytes; create one with `head -c 32 /dev/urandom | base64`"
+            )),
+        });
+        let key = key.map_err(|why| failed(secret, why))?;
+        let tls = ca.map(|ca| connector(ca).map_err(|why| failed(ca, why))).transpose()?;
+        Ok(Credentials { key, tls, certificate: None })
+    }
+
+    /// A node that uses TLS needs this. `certificate` is called for each connection, so it can be renewed.
+    #[must_use]
+    pub fn with_certificate(
+        mut self,
+        certificate: impl Fn() -> Arc<ServerConfig> + Send + Sync + 'static,
+    ) -> Self {
+        self.certificate = Some(Arc::new(certificate));
+        self
+    }
+
+    pub(crate) fn lacks_certificate(&self) -> bool {
+        self.tls.is_some() && self.certificate.is_none()
+    }
+
+    pub(super) async fn dial(&self, from: u64, address: &str) -> io::Result<Connection> {
+        within(HANDSHAKE_TIME, async {
+            let socket = TcpStream::connect(address).await?;
+            socket.set_nodelay(true)?;
+            let (mut stream, binding): (Box<dyn Duplex>, _) = match &self.tls {
+                None => (Box::new(socket), [0; 32]),
+                Some(tls) => {
+                    let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
+                    let name = ServerName::try_from(host.trim_matches(['[', ']']).to_owned())
+                        .map_err(refused)?;
+                    let stream =
+                        tls.connect(name, socket).await.map_err(|error| match error.kind() {
+                            io::ErrorKind::InvalidData => {
+                                refused(format!("TLS handshake failed: {error}"))
+                            }
+                            _ => error,
+                        })?;
+                    let binding = binding(stream.get_ref().1)?;
+                    (Box::new(stream), binding)
+                }
+            };
+            let hello = [&MAGIC[..], &from.to_le_bytes(), &random::<32>()?].concat();
+            send(&mut stream, &hello).await?;
+            let answer: [u8; 40] = greeting(&mut stream).await?;
+            let transcript = [&hello[..], &answer, &binding].concat();
+            send(&mut stream, hmac::sign(&self.key, &[b"dial", &transcript[..]].concat()).as_ref())
+                .await?;
+            if stream.read_u8().await? != 1 {
+                return Err(refused("the peer has another cluster secret"));
+            }
+            self.verify(&mut stream, &[b"accept", &transcript[..]].concat()).await?;
+            Ok(Connection::new(stream))
+        })
+        .await
+    }
+
+    pub(super) async fn accept(&self, mut socket: TcpStream) -> io::Result<Connection> {
+        within(HANDSHAKE_TIME, async {
+            socket.set_nodelay(true)?;
+            let (mut stream, binding): (Box<dyn Duplex>, _) =
+                match self.tls.as_ref().and(self.certificate.as_ref()) {
+                    None => {
+                        // First, so that a dialler that expects TLS can tell what is wrong.
+                        socket.write_all(MAGIC).await?;
+                        (Box::new(socket), [0; 32])
+                    }
+                    Some(certificate) => {
+                        let mut stream = TlsAcceptor::from(certificate()).accept(socket).await?;
+                        stream.write_all(MAGIC).await?;
+                        let binding = binding(stream.get_ref().1)?;
+                        (Box::new(stream), binding)
+                    }
+                };
+            let nonce = random::<32>()?;
+            send(&mut stream, &nonce).await?;
+            let hello: [u8; 48] = greeting(&mut stream).await?;
+            let transcript = [&hello[..], MAGIC, &nonce, &binding].concat();
+            if let Err(error) = self.verify(&mut stream, &[b"dial", &transcript[..]].concat()).await
+            {
+                let _ = send(&mut stream, &[0]).await;
+                return Err(error);
+            }
+            let proof = hmac::sign(&self.key, &[b"accept", &transcript[..]].concat());
+            send(&mut stream, &[&[1], proof.as_ref()].concat()).await?;
+            Ok(Connection::new(stream))
+        })
+        .await
+    }
+
+    async fn verify(&self, stream: &mut Box<dyn Duplex>, signed: &[u8]) -> io::Result<()> {
+        let mut proof = [0; 32];
+        stream.read_exact(&mut proof).await?;
+        hmac::verify(&self.key, signed, &proof)
+            .map_err(|_| refused("the peer has another cluster secret"))
+    }
+}
+
+async fn send(stream: &mut Box<dyn Duplex>, bytes: &[u8]) -> io::Result<()> {
+    stream.write_all(bytes).await?;
+    stream.flush().await
+}
+
+async fn greeting<const N: usize>(stream: &mut Box<dyn Duplex>) -> io::Result<[u8; N]> {
+    let mut bytes = [0; N];
+    // The first byte alone, because a TLS alert is shorter than the magic.
+    stream.read_exact(&mut bytes[..1]).await?;
+    if bytes[0] == MAGIC[0] {
+        stream.read_exact(&mut bytes[1..]).await?;
+    }
+    match bytes.starts_with(MAGIC) {
+        true => Ok(bytes),
+        false => {
+            Err(refused("the peer does not speak this cluster protocol, or only one side uses TLS"))
+        }
+    }
+}
+
+fn binding<T>(session: &ConnectionCommon<T>) -> io::Result<[u8; 32]> {
+    session
+        .export_keying_material([0; 32], b"EXPORTER-corelog-cluster", None)
+        .map_err(io::Error::other)
+}
+
+fn refused(why: impl ToString) -> io::Error {
+    io::Error::new(io::ErrorKind::PermissionDenied, why.to_string())
+}
+
+/// The file without a byte order mark.
+fn read(path: &Path) -> Result<Vec<u8>, String> {
+    let read = || {
+        let (about, mut bytes) = (path.metadata()?, Vec::new());
+        if !about.is_file() || about.len() > FILE_BYTES_MAX {
+            return Err(io::Error::other("expected a file of at most 1 MiB"));
+        }
+        File::open(path)?.read_to_end(&mut bytes)?;
+        Ok(bytes.strip_prefix(b"\xEF\xBB\xBF").unwrap_or(&bytes).to_vec())
+    };
+    read().map_err(|error| error.to_string())
+}
+
+fn connector(ca: &Path) -> Result<TlsConnector, String> {
+    let (pem, mut roots) = (read(ca)?, RootCertStore::empty());
+    roots.add_parsable_certificates(CertificateDer::pem_slice_iter(&pem).flatten());
+    if roots.is_empty() {
+        return Err("it has no valid PEM certificate (-----BEGIN CERTIFICATE-----)".to_owned());
+    }
+    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+    let builder = ClientConfig::builder_with_provider(provider)
+        .with_protocol_versions(&[&rustls::version::TLS13]);
+    let builder = builder.map_err(|error| error.to_string())?;
+    Ok(Arc::new(builder.with_root_certificates(roots).with_no_client_auth()).into())
+}

@@ -1,0 +1,106 @@
+//! Messages on a connection: a length, a checksum, the postcard bytes, and then any batches as they are.
+
+use std::io::{self, IoSlice};
+use std::time::Duration;
+
+use bytes::{BufMut, Bytes};
+use corelog::format::BATCH_BYTES_MAX;
+use corelog::format::checksum::xxh3;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use tokio::io::{
+    AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader, ReadHalf, WriteHalf,
+};
+
+use super::{PATIENCE, unexpected};
+
+const HEADER_LEN: usize = 12;
+/// The largest message is a checkpoint.
+const MESSAGE_BYTES_MAX: usize = 512 << 20;
+
+pub(super) trait Duplex: AsyncRead + AsyncWrite + Send + Sync + Unpin {}
+impl<T: AsyncRead + AsyncWrite + Send + Sync + Unpin> Duplex for T {}
+
+/// An authenticated connection.
+pub(crate) struct Connection {
+    pub(super) reader: Reader,
+    pub(super) writer: Writer,
+}
+
+pub(super) struct Reader(BufReader<ReadHalf<Box<dyn Duplex>>>);
+pub(super) struct Writer(WriteHalf<Box<dyn Duplex>>);
+
+impl Connection {
+    pub(super) fn new(stream: Box<dyn Duplex>) -> Connection {
+        let (reader, writer) = tokio::io::split(stream);
+        Connection {
+            reader: Reader(BufReader::with_capacity(32 << 10, reader)),
+            writer: Writer(writer),
+        }
+    }
+}
+
+pub(super) async fn within<T>(
+    time: Duration,
+    work: impl Future<Output = io::Result<T>>,
+) -> io::Result<T> {
+    tokio::time::timeout(time, work).await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
+}
+
+impl Writer {
+    /// Fails if no byte is accepted for `patience`.
+    pub(super) async fn send(
+        &mut self,
+        message: &(impl Serialize + Sync),
+        batches: &[&[u8]],
+        patience: Duration,
+    ) -> io::Result<()> {
+        let mut head =
+            postcard::to_extend(message, vec![0; HEADER_LEN]).map_err(io::Error::other)?;
+        let (header, body) = head.split_at_mut(HEADER_LEN);
+        header[..4].copy_from_slice(&(body.len() as u32).to_le_bytes());
+        header[4..].copy_from_slice(&xxh3(body).to_le_bytes());
+        let mut slices: Vec<_> =
+            [&head[..]].iter().chain(batches).map(|it| IoSlice::new(it)).collect();
+        let mut rest = &mut slices[..];
+        while !rest.is_empty() {
+            match within(patience, self.0.write_vectored(rest)).await? {
+                0 => return Err(io::ErrorKind::WriteZero.into()),
+                sent => IoSlice::advance_slices(&mut rest, sent),
+            }
+        }
+        within(patience, self.0.flush()).await
+    }
+}
+
+impl Reader {
+    /// Waits `patience` for a message to begin.
+    pub(super) async fn receive<T: DeserializeOwned>(
+        &mut self,
+        patience: Duration,
+    ) -> io::Result<T> {
+        let (mut len, mut checksum) = ([0; 4], [0; 8]);
+        within(patience, self.0.read_exact(&mut len)).await?;
+        within(PATIENCE, self.0.read_exact(&mut checksum)).await?;
+        let body = self.bytes(u32::from_le_bytes(len) as usize, MESSAGE_BYTES_MAX).await?;
+        let is_intact = xxh3(&body) == u64::from_le_bytes(checksum);
+        is_intact.then(|| postcard::from_bytes(&body).ok()).flatten().ok_or_else(unexpected)
+    }
+
+    pub(super) async fn batch(&mut self, len: u32) -> io::Result<Bytes> {
+        self.bytes(len as usize, BATCH_BYTES_MAX as usize).await.map(Bytes::from)
+    }
+
+    async fn bytes(&mut self, len: usize, max: usize) -> io::Result<Vec<u8>> {
+        if len > max {
+            return Err(unexpected());
+        }
+        let mut bytes = Vec::with_capacity(len);
+        while let left @ 1.. = len - bytes.len() {
+            if within(PATIENCE, self.0.read_buf(&mut (&mut bytes).limit(left))).await? == 0 {
+                return Err(io::ErrorKind::UnexpectedEof.into());
+            }
+        }
+        Ok(bytes)
+    }
+}

@@ -1,0 +1,130 @@
+//! Accepts connections from other nodes and from commands, and answers them.
+
+use std::io;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::{StreamExt, stream};
+use openraft::raft::AppendEntriesRequest;
+use tokio::net::TcpListener;
+use tokio::sync::Semaphore;
+
+use super::frame::{Connection, Reader};
+use super::{Call, PATIENCE, Reply, Request, snapshot};
+use crate::admin;
+use crate::entry::{Types, batch_of_mut};
+use crate::shared::{Running, Shared};
+
+/// Connections that have not authenticated yet, and those that have.
+const HANDSHAKES_MAX: usize = 16;
+const CONNECTIONS_MAX: usize = 32;
+/// A leader with nothing to replicate dials again after this.
+const IDLE_TIME: Duration = Duration::from_secs(30);
+
+/// Runs until its runtime ends.
+pub(crate) async fn accept_all(listener: TcpListener, shared: Arc<Shared>) {
+    let (handshakes, connections) =
+        (Arc::new(Semaphore::new(HANDSHAKES_MAX)), Arc::new(Semaphore::new(CONNECTIONS_MAX)));
+    while let Ok(handshake) = Arc::clone(&handshakes).acquire_owned().await {
+        let Ok((socket, from)) = listener.accept().await else {
+            // Descriptors may come back.
+            tokio::time::sleep(Duration::from_millis(50)).await;
+            continue;
+        };
+        let (shared, connections) = (Arc::clone(&shared), Arc::clone(&connections));
+        tokio::spawn(async move {
+            let accepted = shared.options.credentials.accept(socket).await;
+            drop(handshake);
+            match (accepted, connections.try_acquire()) {
+                // The dialler reports its failures.
+                (Ok(connection), Ok(_seat)) => drop(answer(connection, &shared).await),
+                (Ok(_), Err(_)) => shared.events.peer_refused(from, &"too many connections"),
+                (Err(error), _) => shared.events.peer_refused(from, &error),
+            }
+        });
+    }
+}
+
+async fn answer(mut connection: Connection, shared: &Arc<Shared>) -> io::Result<()> {
+    let request = connection.reader.receive(PATIENCE).await?;
+    let problem = || shared.status().problem.clone().unwrap_or_default();
+    let reply = match (request, shared.running()) {
+        (Request::Admin { action, is_repeated }, _) => {
+            admin::answer(shared, action, is_repeated).await
+        }
+        (Request::Join { .. }, None) => Reply::Admin(admin::Step::Blocked(problem())),
+        (_, None) => Reply::Refused(problem()),
+        (Request::Join { cluster }, Some(node)) => admin::join(&node, cluster).await,
+        (Request::Raft { cluster, target, call }, Some(node)) => {
+            let own = {
+                let state = node.store.state();
+                (state.own.cluster, state.own.id)
+            };
+            match own {
+                (_, id) if id != target => Reply::Refused(format!(
+                    "node {id} is at this address now; replace node {target}"
+                )),
+                (own, _) if own != Some(cluster) => {
+                    Reply::Refused("the node is not in this cluster".to_owned())
+                }
+                _ => return answer_raft(connection, &node, call).await,
+            }
+        }
+    };
+    connection.writer.send(&reply, &[], PATIENCE).await
+}
+
+async fn answer_raft(
+    mut connection: Connection,
+    node: &Arc<Running>,
+    call: Call,
+) -> io::Result<()> {
+    let reply = match call {
+        Call::Vote(request) => {
+            Reply::Vote(node.raft.vote(request).await.map_err(io::Error::other)?)
+        }
+        Call::PreVote(request) => {
+            Reply::Vote(node.raft.pre_vote(request).await.map_err(io::Error::other)?)
+        }
+        Call::Transfer(request) => Reply::Transfer(
+            node.raft.handle_transfer_leader(request).await.map_err(io::Error::other)?,
+        ),
+        Call::Appends => {
+            connection.writer.send(&Reply::Accepted, &[], PATIENCE).await?;
+            return append_all(connection, node).await;
+        }
+        Call::Snapshot => {
+            connection.writer.send(&Reply::Accepted, &[], PATIENCE).await?;
+            return snapshot::receive(connection, node).await;
+        }
+    };
+    connection.writer.send(&reply, &[], PATIENCE).await
+}
+
+/// Ends after a rejection. The leader's window bounds what is in flight.
+async fn append_all(
+    Connection { reader, mut writer }: Connection,
+    node: &Running,
+) -> io::Result<()> {
+    let requests = stream::unfold(reader, |mut reader| async {
+        Some((read_append(&mut reader).await.ok()?, reader))
+    });
+    let mut responses = pin!(node.raft.stream_append(requests));
+    while let Some(response) = responses.next().await {
+        let response = response.map_err(io::Error::other)?;
+        if response.is_ok() {
+            node.shared.heard_leader();
+        }
+        writer.send(&response, &[], PATIENCE).await?;
+    }
+    Ok(())
+}
+
+async fn read_append(reader: &mut Reader) -> io::Result<AppendEntriesRequest<Types>> {
+    let mut request: AppendEntriesRequest<Types> = reader.receive(IDLE_TIME).await?;
+    for batch in request.entries.iter_mut().filter_map(batch_of_mut).filter(|it| !it.is_hollow) {
+        batch.body = Some(reader.batch(batch.len).await?);
+    }
+    Ok(request)
+}

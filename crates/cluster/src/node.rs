@@ -1,0 +1,292 @@
+//! A node's thread. It recovers, runs openraft, and after an error pauses and starts again.
+
+use std::fs::{self, File};
+use std::io;
+use std::net::TcpListener;
+use std::os::unix::fs::DirBuilderExt;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
+use std::thread::{self, JoinHandle};
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use corelog::error::ChangeError;
+use corelog::replication::Proposal;
+use corelog::{Client, Engine};
+use openraft::SnapshotPolicy;
+use tokio::sync::{Notify, mpsc, watch};
+
+use crate::entry::{Command, Outcome};
+use crate::handle::COMMAND_BYTES_MAX;
+use crate::net::peer::Network;
+use crate::net::serve::accept_all;
+use crate::shared::{Raft, Running, Shared};
+use crate::store::{Store, open_wal};
+use crate::sync::lock;
+use crate::{Cluster, DIRECTORY, Options, Record, Role, Status, WriteError, monitor, offsets};
+
+const HEARTBEAT: Duration = Duration::from_millis(250);
+/// A follower calls an election when it has heard nothing for `ELECTION_MAX` plus a time between these.
+const ELECTION_MIN: Duration = Duration::from_millis(600);
+pub(crate) const ELECTION_MAX: Duration = Duration::from_millis(1500);
+const PAUSE_MIN: Duration = Duration::from_millis(500);
+const PAUSE_MAX: Duration = Duration::from_secs(8);
+/// Changes of the catalog that wait for their turn.
+const PROPOSALS_MAX: usize = 256;
+
+/// A running node. Dropping it stops the node; do that before closing the engine.
+#[must_use = "dropping the node stops it"]
+pub struct Node {
+    cluster: Cluster,
+    phase: watch::Sender<Phase>,
+    thread: Option<JoinHandle<()>>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Phase {
+    Run,
+    Resign,
+    Stop,
+}
+
+struct Thread {
+    shared: Arc<Shared>,
+    record: Arc<dyn Record>,
+    listener: TcpListener,
+    proposals: mpsc::Receiver<Proposal>,
+    phase: watch::Receiver<Phase>,
+}
+
+impl Node {
+    /// Starts a node on the engine of `client`, which must be a
+    /// [state machine](corelog::EngineBuilder::state_machine), and accepts peers on `listener`. It recovers
+    /// in the background. A new node waits until it is [initialised or added](crate::Action).
+    ///
+    /// After a storage error the node leaves replication, and tries again after a pause. The embedder
+    /// [reopens](Client::reopen_partition) failed partitions.
+    ///
+    /// # Errors
+    /// The entry log cannot be opened, a thread cannot be started, or TLS lacks a certificate.
+    pub fn start(
+        client: Client,
+        options: Options,
+        listener: TcpListener,
+        record: Arc<dyn Record>,
+    ) -> io::Result<Node> {
+        if options.credentials.lacks_certificate() {
+            return Err(io::Error::other("a node that uses TLS needs a certificate"));
+        }
+        listener.set_nonblocking(true)?;
+        let dir = options.data.join(DIRECTORY);
+        // The entry log holds the embedder's record.
+        fs::DirBuilder::new().recursive(true).mode(0o700).create(&dir)?;
+        File::open(&options.data)?.sync_all()?;
+        let wal = open_wal(&dir, &options)?;
+        let ((propose, proposals), (phase, phases)) =
+            (mpsc::channel(PROPOSALS_MAX), watch::channel(Phase::Run));
+        let shared = Arc::new(Shared::new(options, client, propose));
+        let thread =
+            Thread { shared: Arc::clone(&shared), record, listener, proposals, phase: phases };
+        let thread =
+            thread::Builder::new().name("corelog-cluster".to_owned()).spawn(|| thread.live(wal))?;
+        Ok(Node { cluster: Cluster(shared), phase, thread: Some(thread) })
+    }
+
+    /// The handle for changes.
+    pub fn cluster(&self) -> Cluster {
+        self.cluster.clone()
+    }
+
+    /// If this node leads, replicates its consumer offsets and hands over to a follower, so that a stop
+    /// causes no election timeout. Blocks for up to `patience`.
+    pub fn resign(&self, patience: Duration) {
+        let began = Instant::now();
+        self.phase.send_replace(Phase::Resign);
+        let can_hand_over = |status: &Status| {
+            status.role == Role::Leader
+                && status.members.iter().any(|it| it.role == Role::Follower && !it.is_silent)
+        };
+        let is_electing =
+            |status: &Status| status.role == Role::Follower && status.leader().is_none();
+        let has_led = can_hand_over(&self.cluster.status());
+        while has_led && began.elapsed() < patience {
+            // The successor needs this node's vote if another one is down.
+            let status = self.cluster.status();
+            if !can_hand_over(&status) && !is_electing(&status) {
+                break;
+            }
+            thread::sleep(Duration::from_millis(10));
+        }
+    }
+}
+
+impl Drop for Node {
+    fn drop(&mut self) {
+        self.phase.send_replace(Phase::Stop);
+        if let Some(thread) = self.thread.take() {
+            let _ = thread.join();
+        }
+    }
+}
+
+impl Thread {
+    fn live(mut self, wal: Engine) {
+        let (mut wal, mut pause) = (Some(wal), PAUSE_MIN);
+        while *self.phase.borrow() != Phase::Stop {
+            let began = Instant::now();
+            let ended = catch_unwind(AssertUnwindSafe(|| self.run(wal.take())));
+            self.leave();
+            let error = match ended {
+                Ok(Ok(())) => continue,
+                Ok(Err(error)) => error.to_string(),
+                Err(_) => "a task panicked".to_owned(),
+            };
+            pause = if began.elapsed() > PAUSE_MAX { PAUSE_MIN } else { PAUSE_MAX.min(2 * pause) };
+            self.shared.events.node_paused(&error, pause);
+            // Clients can still learn from it where else to ask.
+            let mut status = Status::clone(&self.shared.status());
+            status.members.iter_mut().for_each(|it| it.is_silent = it.role == Role::Leader);
+            (status.role, status.failures) = (Role::None, status.failures + 1);
+            status.problem = Some(format!("this node has paused: {error}"));
+            *lock(&self.shared.status) = Arc::new(status);
+            if self
+                .answering(async |_| {
+                    tokio::time::sleep(pause).await;
+                    Ok(())
+                })
+                .is_err()
+            {
+                thread::sleep(pause);
+            }
+        }
+    }
+
+    /// Runs `work` on a new runtime that answers the cluster port, until it ends or the node stops. All
+    /// tasks end with the runtime.
+    fn answering(
+        &mut self,
+        work: impl AsyncFnOnce(&mut Thread) -> io::Result<()>,
+    ) -> io::Result<()> {
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .max_blocking_threads(4)
+            .build()?;
+        let mut phase = self.phase.clone();
+        runtime.block_on(async {
+            let listener = tokio::net::TcpListener::from_std(self.listener.try_clone()?)?;
+            tokio::spawn(accept_all(listener, Arc::clone(&self.shared)));
+            let shared = Arc::clone(&self.shared);
+            let result = tokio::select! {
+                result = work(self) => result,
+                _ = phase.wait_for(|phase| *phase == Phase::Stop) => Ok(()),
+            };
+            shared.serve_until(None);
+            result
+        })
+    }
+
+    /// One run. `Ok` asks for the next one at once.
+    fn run(&mut self, wal: Option<Engine>) -> io::Result<()> {
+        let dir = self.shared.options.data.join(DIRECTORY);
+        let wal = wal.map_or_else(|| open_wal(&dir, &self.shared.options), Ok)?;
+        self.answering(async |this| {
+            let shared = Arc::clone(&this.shared);
+            let store =
+                Store::open(shared.client.clone(), wal.client(), &dir, Arc::clone(&this.record))
+                    .await?;
+            let (id, network) = (
+                store.state().own.id,
+                Network { shared: Arc::clone(&shared), store: store.clone() },
+            );
+            let raft = Raft::new(id, config()?, network, store.clone(), store.clone())
+                .await
+                .map_err(io::Error::other)?;
+            let (ready, resigned, joining) = Default::default();
+            let node = Arc::new(Running {
+                shared,
+                raft,
+                store,
+                ready,
+                resigned,
+                restart: Notify::new(),
+                joining,
+            });
+            *lock(&node.shared.running) = Some(Arc::clone(&node));
+            tokio::select! {
+                biased;
+                why = node.store.failed() => Err(io::Error::other(why)),
+                () = node.restart.notified() => Ok(()),
+                result = offsets::tend(&node) => result,
+                result = monitor::watch(&node) => result,
+                result = monitor::watch_disk(&node) => result,
+                () = change_catalog(&node.shared, &mut this.proposals) => Ok(()),
+                () = resign_when_asked(&node, &mut this.phase) => Ok(()),
+            }
+        })
+    }
+
+    /// Releases everybody who waits for the run that has ended.
+    fn leave(&mut self) {
+        self.shared.serve_until(None);
+        *lock(&self.shared.running) = None;
+        lock(&self.shared.moved).clear();
+        self.shared.abandoned.send_replace(());
+        while let Ok(proposal) = self.proposals.try_recv() {
+            proposal.refuse(ChangeError::Busy);
+        }
+    }
+}
+
+fn config() -> io::Result<Arc<openraft::Config>> {
+    let millis = |time: Duration| time.as_millis() as u64;
+    let config = openraft::Config {
+        heartbeat_interval: millis(HEARTBEAT),
+        election_timeout_min: millis(ELECTION_MIN),
+        election_timeout_max: millis(ELECTION_MAX),
+        enable_pre_vote: Some(true),
+        // A leader that restarts may have lost entries that it has sent, so it needs a new term.
+        enable_leader_restore: Some(false),
+        max_payload_entries: 1024,
+        // The monitor asks for checkpoints and purges.
+        snapshot_policy: SnapshotPolicy::Never,
+        max_in_snapshot_log_to_keep: u64::MAX / 2,
+        ..openraft::Config::default()
+    };
+    config.validate().map(Arc::new).map_err(io::Error::other)
+}
+
+/// Plans and proposes changes of the catalog, one at a time.
+async fn change_catalog(shared: &Shared, proposals: &mut mpsc::Receiver<Proposal>) {
+    while let Some(proposal) = proposals.recv().await {
+        if !shared.serves() {
+            proposal.refuse(ChangeError::Busy);
+            continue;
+        }
+        let Some(planned) = proposal.plan() else { continue };
+        if planned.rows().len() > COMMAND_BYTES_MAX {
+            let error =
+                io::Error::other("the change exceeds 48 MiB; change fewer partitions at a time");
+            planned.finish(Err(corelog::error::CatalogError::Store(error.into()).into()));
+            continue;
+        }
+        let result =
+            match shared.propose(Command::Catalog(Bytes::copy_from_slice(planned.rows()))).await {
+                Ok(Outcome::Done) => Ok(()),
+                Err(WriteError::Unknown) => Err(ChangeError::Closed),
+                _ => Err(ChangeError::Busy),
+            };
+        planned.finish(result);
+    }
+}
+
+async fn resign_when_asked(node: &Running, phase: &mut watch::Receiver<Phase>) {
+    let _ = phase.wait_for(|phase| *phase != Phase::Run).await;
+    loop {
+        if node.shared.serves() {
+            node.shared.offsets_due.notify_one();
+            tokio::time::sleep(Duration::from_millis(20)).await;
+            monitor::hand_over(node).await;
+        }
+        tokio::time::sleep(HEARTBEAT).await;
+    }
+}

@@ -1,0 +1,148 @@
+//! What a node's thread shares with the embedder's handles.
+
+use std::collections::HashMap;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Instant;
+
+use corelog::Client;
+use corelog::replication::Proposal;
+use openraft::errors::ClientWriteError;
+use openraft::impls::ProgressResponder;
+use tokio::sync::{Notify, Semaphore, mpsc, oneshot, watch};
+
+use crate::entry::{Command, Consumer, LeaderId, Life, Outcome, Types};
+use crate::events::Events;
+use crate::store::Store;
+use crate::sync::lock;
+use crate::{Options, Status, WriteError};
+
+pub(crate) type Raft = openraft::Raft<Types, Store>;
+
+/// Consumer offsets that have changed in the engine, each with those who wait for its replication.
+pub(crate) type Moved = HashMap<(Life, Consumer), Vec<oneshot::Sender<()>>>;
+
+/// Bytes of the appends that are proposed and not answered.
+pub(crate) const APPEND_BYTES: usize = 128 << 20;
+
+/// It lasts as long as the node.
+pub(crate) struct Shared {
+    pub(crate) options: Options,
+    pub(crate) client: Client,
+    pub(crate) events: Events,
+    pub(crate) proposals: mpsc::Sender<Proposal>,
+    pub(crate) append_bytes: Semaphore,
+    pub(crate) moved: Mutex<Moved>,
+    /// Somebody waits for an offset in `moved`.
+    pub(crate) offsets_due: Notify,
+    /// The disk is nearly full, so no batch is proposed.
+    pub(crate) is_full: AtomicBool,
+    /// Raised when writes in flight are no longer worth waiting for.
+    pub(crate) abandoned: watch::Sender<()>,
+    pub(crate) status: Mutex<Arc<Status>>,
+    pub(crate) running: Mutex<Option<Arc<Running>>>,
+    began: Instant,
+    /// Microseconds after `began`, like the next.
+    serves_until: AtomicU64,
+    heard_leader: AtomicU64,
+}
+
+/// One run of the node, from a recovery to the next error.
+pub(crate) struct Running {
+    pub(crate) shared: Arc<Shared>,
+    pub(crate) raft: Raft,
+    pub(crate) store: Store,
+    /// The term in which this node leads with everything applied.
+    pub(crate) ready: Mutex<Option<LeaderId>>,
+    /// The term that it is handing over.
+    pub(crate) resigned: Mutex<Option<LeaderId>>,
+    /// Ends this run without an error.
+    pub(crate) restart: Notify,
+    /// Held while the node becomes a member.
+    pub(crate) joining: tokio::sync::Mutex<()>,
+}
+
+impl Shared {
+    pub(crate) fn new(
+        options: Options,
+        client: Client,
+        proposals: mpsc::Sender<Proposal>,
+    ) -> Shared {
+        let status =
+            Status { problem: Some("the node is recovering".to_owned()), ..Status::default() };
+        Shared {
+            options,
+            client,
+            events: Events::default(),
+            proposals,
+            append_bytes: Semaphore::new(APPEND_BYTES),
+            moved: Mutex::default(),
+            offsets_due: Notify::new(),
+            is_full: AtomicBool::new(false),
+            abandoned: watch::Sender::new(()),
+            status: Mutex::new(Arc::new(status)),
+            running: Mutex::default(),
+            began: Instant::now(),
+            serves_until: AtomicU64::new(0),
+            heard_leader: AtomicU64::new(0),
+        }
+    }
+
+    pub(crate) fn running(&self) -> Option<Arc<Running>> {
+        lock(&self.running).clone()
+    }
+
+    pub(crate) fn status(&self) -> Arc<Status> {
+        Arc::clone(&lock(&self.status))
+    }
+
+    fn micros(&self, at: Instant) -> u64 {
+        at.saturating_duration_since(self.began).as_micros() as u64
+    }
+
+    pub(crate) fn serves(&self) -> bool {
+        self.micros(Instant::now()) < self.serves_until.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn serve_until(&self, end: Option<Instant>) {
+        self.serves_until.store(end.map_or(0, |end| self.micros(end)), Ordering::Release);
+    }
+
+    pub(crate) fn heard_leader(&self) {
+        self.heard_leader.store(self.micros(Instant::now()), Ordering::Relaxed);
+    }
+
+    pub(crate) fn has_heard_leader_since(&self, since: Instant) -> bool {
+        self.heard_leader.load(Ordering::Relaxed) > self.micros(since)
+    }
+
+    /// Proposes `command` if this node serves, and waits until it is applied here.
+    pub(crate) async fn propose(&self, command: Command) -> Result<Outcome, WriteError> {
+        let mut abandoned = self.abandoned.subscribe();
+        let node = self.running().filter(|_| self.serves()).ok_or(WriteError::NotAccepted)?;
+        let leader = (*lock(&node.ready)).ok_or(WriteError::NotAccepted)?;
+        tokio::select! {
+            biased;
+            result = node.write(command, leader) => result,
+            _ = abandoned.changed() => Err(WriteError::Unknown),
+        }
+    }
+}
+
+impl Running {
+    /// Proposes `command` in the term of `leader`, and waits until it is applied or discarded here.
+    pub(crate) async fn write(
+        &self,
+        command: Command,
+        leader: LeaderId,
+    ) -> Result<Outcome, WriteError> {
+        let (responder, response) = ProgressResponder::complete_only();
+        let sent = self.raft.write(command).with_leader(leader).responder(responder).await;
+        sent.map_err(|_| WriteError::NotAccepted)?;
+        match response.await {
+            Ok(Ok(response)) => Ok(response.data),
+            Ok(Err(ClientWriteError::ForwardToLeader(_))) => Err(WriteError::NotAccepted),
+            _ => Err(WriteError::Unknown),
+        }
+    }
+}

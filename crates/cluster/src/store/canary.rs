@@ -1,0 +1,35 @@
+//! A bug on demand, which the fault campaign must catch. Only the feature `canary` builds it.
+
+use openraft::impls::ProgressResponder;
+
+use crate::entry::{Command, Unstamped, batch_of};
+use crate::shared::Shared;
+
+/// With `CORELOG_CANARY=early-ack`, proposes `send` and returns its offset once this node alone has it.
+pub(crate) async fn early_ack(shared: &Shared, send: &Unstamped) -> Option<u64> {
+    std::env::var_os("CORELOG_CANARY").filter(|which| which == "early-ack")?;
+    let node = shared.running().filter(|_| shared.serves())?;
+    let first = node.store.state().last().map_or(0, |last| last.index + 1);
+    let (responder, mut response) = ProgressResponder::complete_only();
+    let mut flushed = node.store.flushed.subscribe();
+    node.raft.write(Command::Send(Box::new(send.clone()))).responder(responder).await.ok()?;
+    let is_sent = |body: &[u8]| body.get(256..) == send.bytes.get(256..);
+    loop {
+        let end = *flushed.borrow_and_update();
+        let found = node.store.state().slots.range(first..end.max(first)).find_map(|(_, slot)| {
+            batch_of(&slot.entry)
+                .filter(|it| it.body.as_deref().is_some_and(is_sent))
+                .map(|it| it.base)
+        });
+        if found.is_some() {
+            return found;
+        }
+        tokio::select! {
+            _ = flushed.changed() => {}
+            response = &mut response => return match response.ok()?.ok()?.data {
+                crate::entry::Outcome::Stored(base) => Some(base),
+                _ => None,
+            },
+        }
+    }
+}

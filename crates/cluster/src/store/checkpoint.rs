@@ -1,0 +1,200 @@
+//! The applied state at one index, without the messages: the file `checkpoint`, and Raft's snapshot.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::Path;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use corelog::Ack;
+use corelog::format::checksum::xxh3;
+use futures_util::future::try_join_all;
+use openraft::type_config::alias::{SnapshotOf, StoredMembershipOf};
+use openraft::{Membership, RaftSnapshotBuilder};
+use serde::{Deserialize, Serialize};
+
+use super::Store;
+use super::calls::{Pending, failed, retry};
+use super::recover::damaged;
+use super::state::State;
+use crate::entry::{Addresses, Consumer, End, LeaderId, Life, LogId, Meta, Types};
+use crate::sync::{blocking, random};
+
+pub(crate) const NAME: &str = "checkpoint";
+const MAGIC: &[u8; 12] = b"CLGCHECKPOIN";
+const VERSION: u32 = 1;
+
+pub(crate) type Snapshot = SnapshotOf<Types, Arc<Checkpoint>>;
+
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct Checkpoint {
+    pub(crate) meta: Meta,
+    /// The catalog's export, and its applied index. That is beyond `meta` while entries are applied again.
+    pub(super) catalog: (Option<u64>, Bytes),
+    pub(super) record: (u64, Bytes),
+    /// Those that have had messages.
+    pub(crate) lives: Vec<(Life, End, BTreeMap<Consumer, u64>)>,
+}
+
+impl Checkpoint {
+    pub(crate) fn into_snapshot(self: Arc<Self>) -> Snapshot {
+        Snapshot { meta: self.meta.clone(), snapshot: self }
+    }
+
+    pub(super) fn index(&self) -> Option<u64> {
+        self.meta.last_log_id.map(|last| last.index)
+    }
+
+    pub(super) fn load(dir: &Path) -> io::Result<Option<Checkpoint>> {
+        let bytes = match fs::read(dir.join(NAME)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            read => read?,
+        };
+        let parts = || {
+            let (version, rest) = bytes.strip_prefix(MAGIC)?.split_first_chunk()?;
+            let (checksum, body) = rest.split_first_chunk()?;
+            (u64::from_le_bytes(*checksum) == xxh3(body))
+                .then_some((u32::from_le_bytes(*version), body))
+        };
+        match parts().ok_or_else(|| damaged("the checkpoint is corrupt"))? {
+            (VERSION, body) => postcard::from_bytes(body).map(Some).map_err(damaged),
+            (version, _) => Err(io::Error::other(format!(
+                "the checkpoint has version {version}, but this build reads {VERSION}; use a newer release"
+            ))),
+        }
+    }
+
+    /// Replaces the file, atomically and durably. The record may hold credentials.
+    fn store(&self, dir: &Path) -> io::Result<()> {
+        let (body, new) =
+            (postcard::to_stdvec(self).map_err(io::Error::other)?, dir.join("checkpoint.new"));
+        let mut file =
+            File::options().write(true).create(true).truncate(true).mode(0o600).open(&new)?;
+        file.write_all(&[&MAGIC[..], &VERSION.to_le_bytes(), &xxh3(&body).to_le_bytes()].concat())?;
+        file.write_all(&body)?;
+        file.sync_all()?;
+        fs::rename(&new, dir.join(NAME))?;
+        File::open(dir)?.sync_all()
+    }
+
+    /// Makes it the applied state.
+    pub(super) fn restore(&self, state: &mut State) {
+        state.tracks.values_mut().for_each(|track| track.offsets.clear());
+        for (life, end, offsets) in &self.lives {
+            let track = state.track(*life);
+            (track.applied, track.offsets) = (*end, offsets.clone());
+            track.committed = track.committed.max(end.offset);
+        }
+        (state.applied, state.record) = (self.meta.clone(), self.record.clone());
+        state.retrace();
+    }
+}
+
+/// A checkpoint that is not durable yet, and the lives to flush before it.
+pub(crate) struct Capture(Store, Arc<Checkpoint>, Vec<Life>);
+
+impl RaftSnapshotBuilder<Types> for Capture {
+    type SnapshotData = Arc<Checkpoint>;
+
+    async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
+        let Capture(store, checkpoint, dirty) = self;
+        store.check(store.flush(dirty).await)?;
+        store.check(store.save(Arc::clone(checkpoint)).await)?;
+        Ok(Arc::clone(checkpoint).into_snapshot())
+    }
+}
+
+impl Store {
+    pub(super) async fn capture(&self) -> Capture {
+        let _disk = self.disk.lock().await;
+        let (mut state, mut lives, mut dirty) = (self.state(), Vec::new(), Vec::new());
+        state.tracks.retain(|life, track| {
+            if !self.is_current(*life) {
+                return track.tail != track.applied;
+            }
+            let id = life.id();
+            let exists = |who: &Consumer| {
+                !who.is_group || self.catalog.group(id.stream, id.topic, who.id).is_some()
+            };
+            track.offsets.retain(|who, _| exists(who));
+            lives.extend(
+                (track.applied.offset > 0).then(|| (*life, track.applied, track.offsets.clone())),
+            );
+            dirty.extend(std::mem::take(&mut track.is_dirty).then_some(*life));
+            true
+        });
+        state.logged_bytes = 0;
+        let catalog = (self.catalog.applied(), self.catalog.export().into());
+        let checkpoint = Checkpoint {
+            meta: state.applied.clone(),
+            catalog,
+            record: state.record.clone(),
+            lives,
+        };
+        Capture(self.clone(), Arc::new(checkpoint), dirty)
+    }
+
+    pub(super) async fn flush(&self, lives: &[Life]) -> io::Result<()> {
+        let mut pending = Pending::default();
+        for life in lives {
+            pending.submit(Some(*life), || self.client.flush(life.id(), Ack::Durable)).await;
+            pending.limit(self).await?;
+        }
+        pending.finish(self).await
+    }
+
+    /// Stores `checkpoint`, unless a later one is stored.
+    pub(super) async fn save(&self, checkpoint: Arc<Checkpoint>) -> io::Result<()> {
+        let _saving = self.saving.lock().await;
+        let last = checkpoint.meta.last_log_id;
+        if self.state().checkpoint.as_ref().is_some_and(|stored| stored.meta.last_log_id > last) {
+            return Ok(());
+        }
+        let (dir, stored) = (self.dir.clone(), Arc::clone(&checkpoint));
+        let failed = |error| io::Error::other(format!("cannot store the checkpoint: {error}"));
+        blocking(move || stored.store(&dir)).await.map_err(failed)?;
+        self.state().checkpoint = Some(checkpoint);
+        Ok(())
+    }
+
+    /// Makes this node, with all that its engine holds, a cluster of one. That state is its first
+    /// checkpoint and has no entries, so every other node begins with a snapshot. It counts from the next
+    /// run.
+    pub(crate) async fn found(&self, addresses: Addresses) -> io::Result<()> {
+        let describe = async |&(id, incarnation): &(_, u64)| {
+            let (life, log) = (Life::new(id, incarnation), self.client.log(id));
+            retry(|| self.client.flush(id, Ack::Durable)).await.map_err(failed(life))?;
+            let bounds = retry(|| log.bounds()).await.map_err(failed(life))?;
+            let offsets = retry(|| log.offsets()).await.map_err(failed(life))?;
+            let offsets = offsets.into_iter().map(|(who, offset)| (who.into(), offset)).collect();
+            io::Result::Ok((
+                life,
+                End { offset: bounds.end, timestamp: bounds.last_timestamp },
+                offsets,
+            ))
+        };
+        let mut lives = Vec::new();
+        for some in self.catalog.incarnations().chunks(256) {
+            lives.extend(try_join_all(some.iter().map(&describe)).await?);
+        }
+        lives.retain(|(_, end, _)| end.offset > 0);
+        let export = self.catalog.export();
+        retry(|| self.catalog.import(export.clone())).await.map_err(io::Error::other)?;
+        let (id, index) = (self.state().own.id, self.catalog.applied().unwrap_or(0));
+        let last = Some(LogId::new(LeaderId { term: 0, node_id: id }, index));
+        let members =
+            Membership::new(vec![BTreeSet::from([id])], BTreeMap::from([(id, addresses)]));
+        let members = StoredMembershipOf::<Types>::new(last, members.map_err(io::Error::other)?);
+        let checkpoint = Checkpoint {
+            meta: Meta { last_log_id: last, last_membership: members },
+            catalog: (Some(index), export.into()),
+            record: (index, self.record.current().into()),
+            lives,
+        };
+        self.save(Arc::new(checkpoint)).await?;
+        let cluster = u128::from_le_bytes(random()?);
+        self.save_own(|own| own.cluster = Some(cluster)).await.map(drop)
+    }
+}

@@ -1,0 +1,166 @@
+//! openraft's state machine: applies committed entries to the engine.
+
+use std::collections::HashMap;
+use std::io;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use corelog::error::ChangeError;
+use futures_util::{Stream, StreamExt};
+use openraft::EntryPayload;
+use openraft::storage::{EntryResponder, RaftStateMachine};
+use openraft::type_config::alias::StoredMembershipOf;
+
+use super::calls::{Pending, failed, retry};
+use super::checkpoint::Capture;
+use super::{Checkpoint, Snapshot, Store};
+use crate::entry::{Command, Entry, Life, LogId, Meta, Outcome, Types, batch_of};
+use crate::sync::blocking;
+
+/// Entries that are applied, and then answered, together.
+const RUN_ENTRIES: usize = 256;
+
+/// The lives that have got batches, each with the index of its last one.
+type Touched = HashMap<Life, u64>;
+
+impl RaftStateMachine<Types> for Store {
+    type SnapshotData = Arc<Checkpoint>;
+    type SnapshotBuilder = Capture;
+
+    async fn applied_state(&mut self) -> io::Result<(Option<LogId>, StoredMembershipOf<Types>)> {
+        let Meta { last_log_id, last_membership } = self.state().applied.clone();
+        Ok((last_log_id, last_membership))
+    }
+
+    async fn apply<S>(&mut self, entries: S) -> io::Result<()>
+    where
+        S: Stream<Item = io::Result<EntryResponder<Types>>> + Unpin + Send,
+    {
+        let mut runs = entries.ready_chunks(RUN_ENTRIES);
+        while let Some(run) = runs.next().await {
+            self.check(self.apply_run(run.into_iter().collect::<io::Result<_>>()?).await)?;
+        }
+        Ok(())
+    }
+
+    async fn get_snapshot_builder(&mut self) -> Capture {
+        self.capture().await
+    }
+
+    async fn install_snapshot(&mut self, _: &Meta, snapshot: Arc<Checkpoint>) -> io::Result<()> {
+        self.check(self.install(snapshot).await)
+    }
+
+    async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
+        Ok(self.state().checkpoint.clone().map(Checkpoint::into_snapshot))
+    }
+}
+
+impl Store {
+    async fn apply_run(&self, run: Vec<EntryResponder<Types>>) -> io::Result<()> {
+        let Some(last) = run.last().map(|(entry, _)| entry.log_id) else { return Ok(()) };
+        self.flushed_to(last.index).await;
+        let disk = self.disk.lock().await;
+        let (mut touched, mut pending) = (Touched::new(), Pending::default());
+        let mut outcomes = Vec::with_capacity(run.len());
+        for (entry, responder) in &run {
+            if batch_of(entry).is_none() {
+                self.show(&mut touched, &mut pending).await?;
+            }
+            outcomes.push(self.apply_one(entry, responder.is_some(), &mut touched).await?);
+            self.state().applied.last_log_id = Some(entry.log_id);
+        }
+        self.show(&mut touched, &mut pending).await?;
+        drop(disk);
+        // Whoever is answered finds its batch with the next poll.
+        pending.finish(self).await?;
+        for ((_, responder), outcome) in run.into_iter().zip(outcomes) {
+            responder.into_iter().for_each(|responder| responder.send(outcome));
+        }
+        Ok(())
+    }
+
+    /// `is_own` says that this run of the node has proposed it.
+    async fn apply_one(
+        &self,
+        entry: &Entry,
+        is_own: bool,
+        touched: &mut Touched,
+    ) -> io::Result<Outcome> {
+        let index = entry.log_id.index;
+        let command = match &entry.payload {
+            EntryPayload::Normal(command) => command,
+            EntryPayload::Blank => return Ok(Outcome::Done),
+            EntryPayload::Membership(members) => {
+                let members = StoredMembershipOf::<Types>::new(Some(entry.log_id), members.clone());
+                self.state().applied.last_membership = members;
+                return Ok(Outcome::Done);
+            }
+        };
+        match command {
+            Command::Batch(batch) => {
+                self.state().track(batch.life).applied = batch.end;
+                if !self.is_current(batch.life) {
+                    return Ok(Outcome::Gone);
+                }
+                touched.insert(batch.life, index);
+                return Ok(Outcome::Stored(batch.base));
+            }
+            Command::Dropped | Command::Send(_) => return Ok(Outcome::Gone),
+            Command::Catalog(rows) => {
+                match retry(|| self.catalog.apply(index, rows.to_vec())).await {
+                    Err(ChangeError::Outdated) => return Ok(Outcome::Outdated),
+                    applied => applied.map_err(io::Error::other)?,
+                }
+            }
+            Command::Offsets(offsets) => {
+                let mut state = self.state();
+                for &(life, who, offset) in offsets {
+                    let stored = &mut state.track(life).offsets;
+                    match offset {
+                        Some(offset) => stored.insert(who, offset),
+                        None => stored.remove(&who),
+                    };
+                    // The leader's engine has had it first, and may have a later one by now.
+                    state.stale.extend((!is_own).then_some((life, who)));
+                }
+            }
+            Command::Trim(life, _) if !self.is_current(*life) => return Ok(Outcome::Gone),
+            Command::Trim(life, start) => {
+                retry(|| self.client.trim_to(life.id(), *start)).await.map_err(failed(*life))?;
+            }
+            Command::Record(base, _) if *base != self.state().record.0 => {
+                return Ok(Outcome::Outdated);
+            }
+            Command::Record(_, bytes) => self.set_record(index, bytes.clone()).await?,
+        }
+        Ok(Outcome::Done)
+    }
+
+    /// Makes the applied batches of the `touched` lives visible, and places those that wait.
+    async fn show(&self, touched: &mut Touched, pending: &mut Pending) -> io::Result<()> {
+        for (life, index) in std::mem::take(touched) {
+            let (log, end) = (self.client.log(life.id()), self.state().track(life).applied.offset);
+            // First, because only visible batches may use the journal.
+            pending.submit(Some(life), || log.set_visible(end)).await;
+            self.place(life, index, pending).await?;
+            let mut state = self.state();
+            let track = state.track(life);
+            if track.stored < end {
+                return Err(failed(life)(format!(
+                    "it ends at {}, below the applied {end}",
+                    track.stored
+                )));
+            }
+            (track.committed, track.is_dirty) = (track.committed.max(end), true);
+        }
+        Ok(())
+    }
+
+    pub(super) async fn set_record(&self, version: u64, bytes: Bytes) -> io::Result<()> {
+        let (record, contents) = (Arc::clone(&self.record), bytes.clone());
+        blocking(move || record.replace(&contents)).await?;
+        self.state().record = (version, bytes);
+        Ok(())
+    }
+}

@@ -1,0 +1,117 @@
+//! Raft's log and state machine, on the engine.
+//!
+//! | file | job |
+//! | --- | --- |
+//! | `state` | the entries and each partition's positions, in memory |
+//! | `wal` | the entry log on disk |
+//! | `log`, `writer`, `reader` | openraft's log: appends, their writes, and reads for replication |
+//! | `place` | puts batches into their partitions |
+//! | `machine` | openraft's state machine |
+//! | `checkpoint` | the applied state as a file, which is also the snapshot |
+//! | `staging` | receives the batches of a snapshot |
+//! | `recover` | makes the partitions match the entry log at a start |
+//! | `calls` | retries of engine calls |
+//!
+//! # Invariants
+//!
+//! 1. An entry is flushed when its record and its batch are durable. A large batch is only in its
+//!    partition, hidden. A small one is in the entry log, and reaches its partition when it is applied
+//!    or a large one follows it.
+//! 2. An entry is applied only after it is flushed on this node. So whatever was visible is committed, and
+//!    recovery never truncates it.
+//! 3. The entry log is truncated before the partitions. A start cuts them to it.
+//! 4. Applying an entry again changes nothing. A start applies all entries after the checkpoint.
+//! 5. Nothing holds back retention or deletions. An entry whose batch they removed is sent *hollow*, and
+//!    the receiver continues that log after it.
+
+mod calls;
+#[cfg(feature = "canary")]
+mod canary;
+mod checkpoint;
+mod log;
+mod machine;
+mod place;
+mod reader;
+mod recover;
+mod staging;
+mod state;
+#[cfg(test)]
+mod tests;
+mod wal;
+mod writer;
+
+use std::io;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, MutexGuard};
+
+use corelog::Client;
+use corelog::streams::Catalog;
+use tokio::sync::{mpsc, watch};
+
+pub(crate) use calls::retry;
+#[cfg(feature = "canary")]
+pub(crate) use canary::early_ack;
+pub(crate) use checkpoint::{Checkpoint, NAME as CHECKPOINT_FILE, Snapshot};
+pub(crate) use wal::open as open_wal;
+
+use self::state::State;
+use self::wal::Wal;
+use crate::Record;
+use crate::entry::Life;
+use crate::sync::lock;
+
+/// The log and the state machine of one run of a node. Clones share them.
+#[derive(Clone)]
+pub(crate) struct Store(Arc<Inner>);
+
+pub(crate) struct Inner {
+    pub(crate) client: Client,
+    pub(crate) catalog: Catalog,
+    record: Arc<dyn Record>,
+    dir: PathBuf,
+    state: Mutex<State>,
+    /// Held while calls that change the entry log, a partition or the catalog are made, to order them.
+    disk: tokio::sync::Mutex<Wal>,
+    wal: Client,
+    /// Held while the checkpoint file is replaced.
+    saving: tokio::sync::Mutex<()>,
+    jobs: mpsc::UnboundedSender<writer::Job>,
+    /// The entries below this index are flushed.
+    flushed: watch::Sender<u64>,
+    failure: watch::Sender<Option<String>>,
+}
+
+impl std::ops::Deref for Store {
+    type Target = Inner;
+
+    fn deref(&self) -> &Inner {
+        &self.0
+    }
+}
+
+impl Store {
+    pub(crate) fn state(&self) -> MutexGuard<'_, State> {
+        lock(&self.state)
+    }
+
+    /// False for a life that has ended, or whose creation is not applied yet.
+    pub(crate) fn is_current(&self, life: Life) -> bool {
+        self.catalog.incarnation(life.id()) == Some(life.incarnation())
+    }
+
+    /// Passes `result` on. An error ends this run of the node: memory and disk may disagree after it.
+    pub(crate) fn check<T>(&self, result: io::Result<T>) -> io::Result<T> {
+        if let Err(error) = &result {
+            self.failure
+                .send_modify(|failure| *failure = failure.take().or(Some(error.to_string())));
+        }
+        result
+    }
+
+    /// Ends with the first error that [`Store::check`] has seen.
+    pub(crate) async fn failed(&self) -> String {
+        let mut failure = self.failure.subscribe();
+        let failure = failure.wait_for(Option::is_some).await;
+        failure.ok().and_then(|failure| failure.clone()).unwrap_or_default()
+    }
+}

@@ -1,0 +1,149 @@
+//! The entries of the log and the positions of each partition, in memory. No I/O.
+
+use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::Checkpoint;
+use crate::entry::{Batch, Consumer, End, Entry, Life, LogId, Meta, Vote, batch_of, batch_of_mut};
+
+/// Bytes of flushed batches that stay in memory for followers that have yet to get them.
+const CACHE_BYTES: usize = 64 << 20;
+
+/// What a node knows about itself. The entry log holds it.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub(crate) struct Own {
+    /// Chosen with the entry log, so a node that has lost its vote is another node.
+    pub(crate) id: u64,
+    pub(crate) cluster: Option<u128>,
+    pub(super) vote: Option<Vote>,
+    /// Until a checkpoint reaches this index, partitions may hold batches of a snapshot.
+    pub(super) staging_until: Option<u64>,
+    /// How far those batches are durable, and may be visible.
+    pub(super) staged: Vec<(Life, u64)>,
+}
+
+/// An entry. Its batch, if it has one, keeps its body until it is evicted.
+pub(super) struct Slot {
+    pub(super) entry: Entry,
+    /// Where its records begin in the entry log; `None` until they are written.
+    pub(super) at: Option<u64>,
+    /// Its batch is at that offset too.
+    pub(super) is_inline: bool,
+}
+
+/// One life of a partition.
+#[derive(Default)]
+pub(crate) struct Track {
+    /// The end after all entries of the log.
+    pub(super) tail: End,
+    pub(super) applied: End,
+    /// The partition's end once the calls in flight are done.
+    pub(super) stored: u64,
+    /// What the partition holds below this offset is committed, whatever the log says.
+    pub(super) committed: u64,
+    /// The indexes of entries whose batches may not be in the partition yet.
+    pub(super) unplaced: VecDeque<u64>,
+    /// It has applied batches that no checkpoint has flushed.
+    pub(super) is_dirty: bool,
+    /// The replicated consumer offsets. The engine's follow them.
+    pub(crate) offsets: BTreeMap<Consumer, u64>,
+}
+
+#[derive(Default)]
+pub(crate) struct State {
+    pub(crate) own: Own,
+    pub(super) slots: BTreeMap<u64, Slot>,
+    pub(super) purged: Option<LogId>,
+    pub(crate) tracks: HashMap<Life, Track>,
+    /// The last applied entry and membership.
+    pub(crate) applied: Meta,
+    /// The embedder's record, and the index of the entry that set it.
+    pub(crate) record: (u64, Bytes),
+    pub(crate) checkpoint: Option<Arc<Checkpoint>>,
+    /// Consumer offsets that may differ in the engine.
+    pub(crate) stale: HashSet<(Life, Consumer)>,
+    /// Any of them may differ. They are compared once the entries below this index are applied.
+    pub(crate) all_stale_until: Option<u64>,
+    /// Bytes written to the entry log since the last checkpoint began.
+    pub(crate) logged_bytes: usize,
+    /// Snapshots that this run has installed.
+    pub(crate) installed: u64,
+    cached_bytes: usize,
+    /// No entry below this index has a body.
+    evicted_below: u64,
+}
+
+impl State {
+    pub(super) fn track(&mut self, life: Life) -> &mut Track {
+        self.tracks.entry(life).or_default()
+    }
+
+    pub(super) fn batch(&self, index: u64) -> Option<&Batch> {
+        batch_of(&self.slots.get(&index)?.entry)
+    }
+
+    pub(super) fn last(&self) -> Option<LogId> {
+        self.slots.values().next_back().map(|slot| slot.entry.log_id).or(self.purged)
+    }
+
+    pub(crate) fn next_to_apply(&self) -> u64 {
+        self.applied.last_log_id.map_or(0, |last| last.index + 1)
+    }
+
+    pub(super) fn push(&mut self, slot: Slot) {
+        if let Some(batch) = batch_of(&slot.entry) {
+            self.track(batch.life).tail = batch.end;
+            self.cached_bytes += batch.body.as_ref().map_or(0, Bytes::len);
+        }
+        self.evicted_below = self.evicted_below.min(slot.entry.log_id.index);
+        self.slots.insert(slot.entry.log_id.index, slot);
+    }
+
+    /// Drops the entries from `index` on.
+    pub(super) fn truncate(&mut self, index: u64) {
+        let dropped = self.slots.split_off(&index);
+        self.uncache(&dropped);
+        self.all_stale_until = self.all_stale_until.map(|until| until.min(index));
+        self.retrace();
+    }
+
+    /// Drops the entries up to `last`.
+    pub(super) fn purge(&mut self, last: LogId) {
+        let kept = self.slots.split_off(&(last.index + 1));
+        let dropped = std::mem::replace(&mut self.slots, kept);
+        self.uncache(&dropped);
+        self.purged = self.purged.max(Some(last));
+    }
+
+    /// Derives each life's tail from the entries that are not applied.
+    pub(super) fn retrace(&mut self) {
+        let (first, slots) = (self.next_to_apply(), &self.slots);
+        for track in self.tracks.values_mut() {
+            track.tail = track.applied;
+            track.unplaced.retain(|index| *index >= first && slots.contains_key(index));
+        }
+        for batch in slots.range(first..).filter_map(|(_, slot)| batch_of(&slot.entry)) {
+            self.tracks.entry(batch.life).or_default().tail = batch.end;
+        }
+    }
+
+    /// Frees the bodies below `unwanted`, and more if the cache is full, but none from `flushed` on.
+    pub(super) fn evict(&mut self, unwanted: u64, flushed: u64) {
+        for (index, slot) in self.slots.range_mut(self.evicted_below..) {
+            if *index >= flushed || (*index >= unwanted && self.cached_bytes <= CACHE_BYTES) {
+                break;
+            }
+            let body = batch_of_mut(&mut slot.entry).and_then(|batch| batch.body.take());
+            self.cached_bytes -= body.map_or(0, |body| body.len());
+            self.evicted_below = index + 1;
+        }
+    }
+
+    fn uncache(&mut self, dropped: &BTreeMap<u64, Slot>) {
+        let bodies = dropped.values().filter_map(|slot| batch_of(&slot.entry)?.body.as_ref());
+        self.cached_bytes -= bodies.map(Bytes::len).sum::<usize>();
+    }
+}

@@ -1,0 +1,7 @@
+//! The store on real engines, driven as openraft drives it.
+
+mod crashes;
+mod log;
+mod rig;
+mod snapshots;
+mod suite;

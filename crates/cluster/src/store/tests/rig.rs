@@ -1,0 +1,246 @@
+//! One node's store, and the steps of replication by hand.
+
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::process::Command as Program;
+use std::sync::{Arc, Mutex, mpsc};
+use std::time::Duration;
+use std::{fs, io};
+
+use bytes::Bytes;
+use corelog::format::admit;
+use corelog::streams::Catalog;
+use corelog::{BatchBuilder, Engine, Limits, Message, PartitionId, Poll, TopicConfig};
+use openraft::storage::{RaftLogStorage, RaftLogStorageExt, RaftStateMachine};
+use openraft::{EntryPayload, RaftLogReader, RaftSnapshotBuilder};
+use tempfile::TempDir;
+
+use crate::entry::{Command, Entry, LeaderId, Life, LogId, Unstamped};
+use crate::store::{Checkpoint, Store, open_wal};
+use crate::{Addresses, Credentials, DIRECTORY, Options, Record};
+
+pub(super) const P: PartitionId = PartitionId::new(0, 0, 0);
+/// Payload lengths. Four large ones fill a segment.
+pub(super) const SMALL: usize = 100;
+pub(super) const LARGE: usize = 300_000;
+
+#[derive(Default)]
+pub(super) struct Kept(pub(super) Mutex<Vec<u8>>);
+
+impl Record for Kept {
+    fn current(&self) -> Vec<u8> {
+        self.0.lock().unwrap().clone()
+    }
+
+    fn replace(&self, bytes: &[u8]) -> io::Result<()> {
+        *self.0.lock().unwrap() = bytes.to_vec();
+        Ok(())
+    }
+}
+
+pub(super) struct Rig {
+    pub(super) store: Store,
+    pub(super) record: Arc<Kept>,
+    _engines: [Engine; 2],
+    dir: TempDir,
+}
+
+/// A copy of a node's files at one moment.
+pub(super) struct Image(TempDir);
+
+fn directory() -> TempDir {
+    // O_DIRECT needs a real file system.
+    let parent = concat!(env!("CARGO_MANIFEST_DIR"), "/../../target/tmp");
+    fs::create_dir_all(parent).unwrap();
+    tempfile::tempdir_in(parent).unwrap()
+}
+
+fn copy(from: &Path, to: &Path) {
+    assert!(Program::new("cp").arg("-aT").args([from, to]).status().unwrap().success());
+}
+
+pub(super) fn log_id(term: u64, index: u64) -> LogId {
+    LogId::new(LeaderId { term, node_id: 1 }, index)
+}
+
+impl Image {
+    pub(super) fn path(&self, name: &str) -> PathBuf {
+        self.0.path().join(name)
+    }
+
+    /// The node after a crash that has left its entry log as in this image, and the rest as in `engine`.
+    pub(super) async fn open_with(&self, engine: &Image) -> io::Result<Rig> {
+        let dir = directory();
+        copy(engine.0.path(), dir.path());
+        fs::remove_dir_all(dir.path().join(DIRECTORY)).unwrap();
+        copy(&self.path(DIRECTORY), &dir.path().join(DIRECTORY));
+        Rig::open(dir).await
+    }
+
+    pub(super) async fn open(&self) -> Rig {
+        self.open_with(self).await.unwrap()
+    }
+}
+
+impl Rig {
+    pub(super) async fn empty() -> Rig {
+        Rig::open(directory()).await.unwrap()
+    }
+
+    /// A cluster of one with the topic `shop/orders`. Its first entry has the index 1.
+    pub(super) async fn founder() -> Rig {
+        let rig = Rig::empty().await;
+        let (catalog, config) = (
+            &rig.store.catalog,
+            TopicConfig {
+                segment_bytes: 1 << 20,
+                flush_after: Duration::from_secs(60),
+                ..TopicConfig::default()
+            },
+        );
+        catalog.create_stream("shop").await.unwrap();
+        catalog.create_topic("shop", "orders", config).await.unwrap();
+        rig.store.found(Addresses::default()).await.unwrap();
+        rig.image().open().await
+    }
+
+    /// Another node, which has installed this one's checkpoint.
+    pub(super) async fn follower(&self) -> Rig {
+        let mut rig = Rig::empty().await;
+        rig.store.save_own(|own| own.cluster = Some(1)).await.unwrap();
+        rig.install(self).await;
+        rig
+    }
+
+    async fn open(dir: TempDir) -> io::Result<Rig> {
+        let limits = Limits { registered_bytes: 64 << 10, ..Limits::default() };
+        let builder =
+            Engine::builder(dir.path()).shards(1).pin(false).huge_pages(false).limits(limits);
+        let engine = builder.state_machine(true).strict_directories(true).open().unwrap();
+        let (secret, cluster) = (dir.path().join("secret"), dir.path().join(DIRECTORY));
+        fs::write(&secret, [b'x'; 16]).unwrap();
+        let options = Options::new(
+            dir.path(),
+            Addresses::default(),
+            Credentials::load(&secret, None).unwrap(),
+        );
+        let (wal, record) = (open_wal(&cluster, &options)?, Arc::new(Kept::default()));
+        let store = Store::open(engine.client(), wal.client(), &cluster, record.clone()).await?;
+        Ok(Rig { store, record, _engines: [engine, wal], dir })
+    }
+
+    pub(super) fn image(&self) -> Image {
+        let image = directory();
+        copy(self.dir.path(), image.path());
+        Image(image)
+    }
+
+    pub(super) fn life(&self) -> Life {
+        Life::new(P, self.store.catalog.incarnation(P).unwrap())
+    }
+
+    pub(super) fn next_index(&self) -> u64 {
+        self.store.state().last().map_or(0, |last| last.index + 1)
+    }
+
+    /// Appends as the leader of `term`, and waits until that is flushed.
+    pub(super) async fn propose(&mut self, term: u64, commands: impl IntoIterator<Item = Command>) {
+        let entry = |(index, command)| Entry {
+            log_id: log_id(term, index),
+            payload: EntryPayload::Normal(command),
+        };
+        let entries: Vec<_> = (self.next_index()..).zip(commands).map(entry).collect();
+        self.store.blocking_append(entries).await.unwrap();
+    }
+
+    /// Proposes a batch for each tag and length: one message, which repeats its tag.
+    pub(super) async fn send(&mut self, term: u64, batches: &[(u8, usize)]) {
+        let life = self.life();
+        let send = |&(tag, len): &(u8, usize)| {
+            let bytes = BatchBuilder::build([Message::new(&vec![tag; len])]).unwrap();
+            Command::Send(Box::new(Unstamped { life, admitted: admit(&bytes).unwrap(), bytes }))
+        };
+        self.propose(term, batches.iter().map(send)).await;
+    }
+
+    /// Proposes and applies a change of the catalog.
+    pub(super) async fn change<T>(&mut self, term: u64, change: impl FnOnce(&Catalog) -> T) {
+        let (proposer, proposals) = mpsc::channel();
+        let _answer = change(&self.store.catalog.proposing(move |it| proposer.send(it).unwrap()));
+        let rows = Bytes::copy_from_slice(proposals.recv().unwrap().plan().unwrap().rows());
+        self.propose(term, [Command::Catalog(rows)]).await;
+        self.apply().await;
+    }
+
+    /// Appends the entries at `indexes` as `leader` sends them when they are not in its memory.
+    pub(super) async fn fetch(&mut self, leader: &Rig, mut indexes: Range<u64>) {
+        leader.store.release(u64::MAX);
+        while !indexes.is_empty() {
+            let entries = leader
+                .store
+                .clone()
+                .limited_get_log_entries(indexes.start, indexes.end)
+                .await
+                .unwrap();
+            assert!(!entries.is_empty());
+            indexes.start += entries.len() as u64;
+            self.store.blocking_append(entries).await.unwrap();
+        }
+    }
+
+    pub(super) async fn apply(&mut self) {
+        self.apply_below(u64::MAX).await;
+    }
+
+    pub(super) async fn apply_below(&mut self, end: u64) {
+        let first = self.store.state().next_to_apply();
+        let entries = self.store.try_get_log_entries(first..end).await.unwrap();
+        self.store
+            .apply(futures_util::stream::iter(entries.into_iter().map(|it| Ok((it, None)))))
+            .await
+            .unwrap();
+    }
+
+    pub(super) async fn checkpoint(&mut self) {
+        let snapshot = self.store.get_snapshot_builder().await.build_snapshot().await.unwrap();
+        self.store.purge(snapshot.meta.last_log_id.unwrap()).await.unwrap();
+    }
+
+    /// Stages up to `limit` batches of the checkpoint of `leader`. Returns it, and how many were sent.
+    pub(super) async fn stage(&self, leader: &Rig, limit: usize) -> (Arc<Checkpoint>, usize) {
+        let (snapshot, mut sent) = (leader.store.state().checkpoint.clone().unwrap(), 0);
+        let wanted = self.store.begin_staging(&snapshot).await.unwrap();
+        for ((life, end, _), mut next) in snapshot.lives.iter().zip(wanted) {
+            while next < end.offset && sent < limit {
+                let records = leader.store.read(*life, next, 1).await.unwrap().unwrap();
+                let batch =
+                    Bytes::copy_from_slice(records.batches().next().unwrap().unwrap().bytes());
+                self.store.stage(*life, vec![batch]).await.unwrap();
+                (next, sent) = (records.next_offset(), sent + 1);
+            }
+        }
+        (snapshot, sent)
+    }
+
+    /// Returns how many batches were sent.
+    pub(super) async fn install(&mut self, leader: &Rig) -> usize {
+        let (snapshot, sent) = self.stage(leader, usize::MAX).await;
+        self.store.finish_staging(&snapshot).await.unwrap();
+        self.store.install_snapshot(&snapshot.meta, Arc::clone(&snapshot)).await.unwrap();
+        self.store.purge(snapshot.meta.last_log_id.unwrap()).await.unwrap();
+        sent
+    }
+
+    /// The tags that consumers see.
+    pub(super) async fn visible(&self) -> Vec<u8> {
+        let records = self.store.client.poll(P, Poll::first().max_bytes(usize::MAX)).await.unwrap();
+        assert_eq!(records.lag(), 0);
+        records.iter().map(|record| record.unwrap().payload()[0]).collect()
+    }
+
+    /// The partition's batches, hidden ones included.
+    pub(super) async fn stored(&self) -> Vec<Vec<u8>> {
+        let records = self.store.read(self.life(), 0, usize::MAX).await.unwrap().unwrap();
+        records.batches().map(|batch| batch.unwrap().bytes().to_vec()).collect()
+    }
+}

@@ -1,0 +1,91 @@
+//! Snapshots that meet hidden batches, deletions and interruptions.
+
+use openraft::storage::RaftLogStorage;
+
+use super::rig::{LARGE, P, Rig, SMALL, log_id};
+
+/// A leader of term 2 with the tags 1 to 6 in its checkpoint, and a follower that has the first one and
+/// four entries of term 1 that were never committed.
+async fn diverged() -> (Rig, Rig) {
+    let mut leader = Rig::founder().await;
+    let mut follower = leader.follower().await;
+    leader.send(1, &[(1, LARGE)]).await;
+    follower.fetch(&leader, 1..2).await;
+    follower.send(1, &[(90, LARGE), (91, SMALL), (92, LARGE), (93, LARGE)]).await;
+    leader.send(2, &[(2, SMALL), (3, LARGE), (4, LARGE), (5, LARGE), (6, SMALL)]).await;
+    leader.apply().await;
+    (leader, follower)
+}
+
+#[tokio::test]
+async fn a_snapshot_replaces_hidden_batches_that_were_never_committed() {
+    let (mut leader, mut follower) = diverged().await;
+    leader.checkpoint().await;
+    follower.install(&leader).await;
+    leader.send(2, &[(7, LARGE)]).await;
+    follower.fetch(&leader, 7..8).await;
+    let mut follower = follower.image().open().await;
+    follower.apply().await;
+    assert_eq!(follower.visible().await, [1, 2, 3, 4, 5, 6, 7]);
+    assert!(follower.stored().await == leader.stored().await);
+}
+
+#[tokio::test]
+async fn hidden_batches_beyond_a_snapshot_go_unless_the_log_agrees_with_it() {
+    let mut leader = Rig::founder().await;
+    let (mut agrees, mut differs) = (leader.follower().await, leader.follower().await);
+    differs.send(1, &[(90, LARGE)]).await;
+    leader.change(2, |catalog| catalog.create_stream("one")).await;
+    leader.change(2, |catalog| catalog.create_stream("two")).await;
+    leader.send(2, &[(1, LARGE)]).await;
+    agrees.fetch(&leader, 1..4).await;
+    leader.checkpoint().await;
+    agrees.install(&leader).await;
+    differs.install(&leader).await;
+    differs.fetch(&leader, 3..4).await;
+    for mut follower in [agrees, differs] {
+        follower.apply().await;
+        assert_eq!(
+            (follower.visible().await, follower.store.catalog.streams().len()),
+            (vec![1], 3)
+        );
+    }
+}
+
+#[tokio::test]
+async fn a_transfer_continues_after_a_crash_where_it_was_durable() {
+    let (mut leader, follower) = diverged().await;
+    leader.checkpoint().await;
+    follower.stage(&leader, 3).await;
+    let early = follower.image();
+    follower.store.settle_staged().await.unwrap();
+    for (image, sent) in [(early, 6), (follower.image(), 3)] {
+        let mut follower = image.open().await;
+        assert!(follower.next_index() > 1, "it keeps the entry that it has acknowledged");
+        assert_eq!(follower.install(&leader).await, sent);
+        assert_eq!(follower.visible().await, [1, 2, 3, 4, 5, 6]);
+    }
+}
+
+#[tokio::test]
+async fn another_leader_can_send_entries_after_an_interrupted_transfer() {
+    let (mut leader, mut follower) = diverged().await;
+    let other = leader.image().open().await;
+    leader.checkpoint().await;
+    follower.stage(&leader, 4).await;
+    follower.store.settle_staged().await.unwrap();
+    follower.store.truncate_after(Some(log_id(1, 1))).await.unwrap();
+    follower.fetch(&other, 2..7).await;
+    follower.apply().await;
+    assert_eq!(follower.visible().await, [1, 2, 3, 4, 5, 6]);
+    assert!(follower.stored().await == leader.stored().await);
+}
+
+#[tokio::test]
+async fn a_snapshot_begins_where_the_leader_retains_messages() {
+    let (mut leader, mut follower) = diverged().await;
+    assert_eq!(leader.store.client.trim_to(P, 5).await.unwrap().start, 5);
+    leader.checkpoint().await;
+    assert_eq!(follower.install(&leader).await, 1);
+    assert_eq!(follower.image().open().await.visible().await, [6]);
+}

@@ -1,0 +1,111 @@
+//! Writes appended entries, in order, and reports them to openraft when they are durable.
+
+use std::io;
+
+use corelog::Ack;
+use corelog::format::admit;
+use openraft::storage::IOFlushed;
+use tokio::sync::mpsc;
+
+use super::Store;
+use super::calls::{Pending, failed};
+use super::wal::{Record, Wal};
+use crate::entry::{Batch, Types, batch_of, weight};
+
+/// A batch of at least this many bytes is written only to its partition. For a smaller one, a second
+/// copy costs less than a sync of its own.
+pub(super) const REFERENCE_BYTES: u32 = 64 << 10;
+/// Groups of appends whose writes are in flight. Those that wait meanwhile become one group.
+const GROUPS_IN_FLIGHT: usize = 8;
+
+/// One append.
+pub(super) struct Job {
+    pub(super) indexes: Vec<u64>,
+    pub(super) callback: IOFlushed<Types>,
+}
+
+impl Store {
+    /// Runs until a write fails. openraft bounds the entries that wait in `jobs`.
+    pub(super) async fn write_all(&self, mut jobs: mpsc::UnboundedReceiver<Job>) -> io::Result<()> {
+        let (written, mut to_report) = mpsc::channel::<(Vec<Job>, Pending)>(GROUPS_IN_FLIGHT);
+        let write = async {
+            while let Ok(room) = written.reserve().await {
+                let (mut group, mut pending) = (Vec::new(), Pending::default());
+                jobs.recv_many(&mut group, 256).await;
+                let mut wal = self.disk.lock().await;
+                for index in group.iter().flat_map(|job| &job.indexes) {
+                    self.write_entry(&mut wal, *index, &mut pending).await?;
+                }
+                wal.write(&mut pending).await?;
+                room.send((group, pending));
+            }
+            Ok(())
+        };
+        let report = async {
+            while let Some((group, mut pending)) = to_report.recv().await {
+                pending.finish(self).await?;
+                for Job { indexes, callback } in group {
+                    if let Some(last) = indexes.last() {
+                        self.flushed.send_replace(last + 1);
+                    }
+                    callback.io_completed(Ok(()));
+                }
+                self.release(0);
+            }
+            Ok(())
+        };
+        tokio::try_join!(write, report).map(drop)
+    }
+
+    /// Frees the cached batches below `unwanted`, and more if the cache is full.
+    pub(crate) fn release(&self, unwanted: u64) {
+        let flushed = *self.flushed.borrow();
+        self.state().evict(unwanted, flushed);
+    }
+
+    async fn write_entry(
+        &self,
+        wal: &mut Wal,
+        index: u64,
+        pending: &mut Pending,
+    ) -> io::Result<()> {
+        let entry = self.state().slots[&index].entry.clone();
+        let mut inline_at = None;
+        if let Some(batch) = batch_of(&entry)
+            && !self.write_by_reference(batch, pending).await?
+        {
+            self.state().track(batch.life).unplaced.push_back(index);
+            if let Some(body) = &batch.body {
+                // Once it is durable, a batch that was damaged in transit could never be applied.
+                admit(body).map_err(failed(batch.life))?;
+                inline_at = Some(wal.inline(body, pending).await?);
+            }
+        }
+        let (bytes, flushed) = (weight(&entry, inline_at.is_some()), *self.flushed.borrow());
+        let at = wal.record(&Record::Entry { entry, inline_at, flushed }, pending).await?;
+        let mut state = self.state();
+        state.logged_bytes += bytes;
+        let slot = state.slots.get_mut(&index).expect("an entry stays until it is flushed");
+        (slot.at, slot.is_inline) = (Some(inline_at.unwrap_or(at)), inline_at.is_some());
+        Ok(())
+    }
+
+    /// False if the batch is small or hollow, or its partition cannot take it before more is applied.
+    async fn write_by_reference(&self, batch: &Batch, pending: &mut Pending) -> io::Result<bool> {
+        let Some(body) = batch.body.clone().filter(|_| batch.len >= REFERENCE_BYTES) else {
+            return Ok(false);
+        };
+        let life = batch.life;
+        if !self.is_current(life) || self.awaits_hollow(life) {
+            return Ok(false);
+        }
+        self.place(life, u64::MAX, pending).await?;
+        let stored = self.state().track(life).stored;
+        if stored >= batch.end.offset {
+            pending.submit(Some(life), || self.client.flush(life.id(), Ack::Durable)).await;
+        } else {
+            self.store_batch(life, body, batch.end.offset, Ack::Durable, pending).await;
+        }
+        Ok(true)
+    }
+}
