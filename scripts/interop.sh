@@ -30,3 +30,9 @@ export CORELOG_PYTHON=$venv/bin/python
 cargo test "${manifest[@]}" "$@"
 # A minute of what scripts/soak.sh does for an hour.
 "$target/debug/soak" 1
+# Each kind of fault of scripts/cluster-faults.sh once; power cuts and full disks need root.
+if [ "$(id -u)" = 0 ]; then
+  "$target/debug/faults" --power-cuts 15
+else
+  "$target/debug/faults" 12
+fi

@@ -142,6 +142,22 @@ async def messages_and_a_group():
     assert (await root.get_consumer_group("shop", "orders", "billing")).members_count == 1
 
 
+async def send_and_poll(payload, *earlier):
+    """Append to a partition that holds `earlier`, and read all of it, also as a group's member."""
+    root = await log_in_as_root()
+    await send(root, payload.encode())
+    expected = [text.encode() for text in (*earlier, payload)]
+    assert await poll(root) == expected
+
+    member = await root.consumer_group(payload, "shop", "orders")
+    received = []
+    async for message in member.iter_messages():
+        received.append(message.payload())
+        if len(received) == len(expected):
+            break
+    assert received == expected
+
+
 async def an_untrusted_certificate():
     login = AutoLogin.username_password("iggy", PASSWORD)
     await fails(connect(login, ca=None), "Cannot establish connection")

@@ -4,7 +4,10 @@
 //! library, and says where they are: `CORELOG_BROKER`, `CORELOG_IGGY_CLI` and `CORELOG_PYTHON`.
 
 mod certificate;
+mod cluster;
 mod endpoint;
+mod node;
+mod port;
 
 use std::io::{BufRead, BufReader};
 use std::path::Path;
@@ -14,7 +17,10 @@ use iggy::prelude::*;
 use tempfile::TempDir;
 
 pub use certificate::Certificate;
+pub use cluster::{Cluster, Member, wait_for};
 pub use endpoint::{Endpoint, Transport, connect_once};
+pub use node::Node;
+pub use port::Port;
 
 /// User and password of every broker here.
 pub const USER: &str = "iggy";
@@ -181,8 +187,20 @@ pub fn cpu_seconds(pid: u32) -> f64 {
 /// # Panics
 /// When there is no such process.
 pub fn device_read_bytes(pid: u32) -> u64 {
+    io_counter(pid, "read_bytes: ")
+}
+
+/// Bytes that a process has written to block devices.
+///
+/// # Panics
+/// When there is no such process.
+pub fn device_written_bytes(pid: u32) -> u64 {
+    io_counter(pid, "write_bytes: ")
+}
+
+fn io_counter(pid: u32, key: &str) -> u64 {
     let io = std::fs::read_to_string(format!("/proc/{pid}/io")).unwrap();
-    io.lines().find_map(|line| line.strip_prefix("read_bytes: ")).unwrap().parse().unwrap()
+    io.lines().find_map(|line| line.strip_prefix(key)).unwrap().parse().unwrap()
 }
 
 /// Memory of a process, bytes.
@@ -208,7 +226,10 @@ pub fn memory(pid: u32) -> Memory {
 }
 
 /// Below the crate's target, which is on a real file system where the repository is.
-fn directory_for_data() -> std::path::PathBuf {
+///
+/// # Panics
+/// When it cannot be created.
+pub fn directory_for_data() -> std::path::PathBuf {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("target/data");
     std::fs::create_dir_all(&path).unwrap();
     path

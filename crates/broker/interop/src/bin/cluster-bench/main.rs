@@ -1,0 +1,101 @@
+//! What replication costs: throughput against three independent durable brokers on the same
+//! machine, device bytes per payload byte, and the time to fail over.
+
+mod failover;
+mod throughput;
+
+use corelog_interop::{directory_for_data, id, program};
+use iggy::prelude::*;
+use tempfile::TempDir;
+use throughput::Shape;
+
+const USAGE: &str = "\
+Usage: cluster-bench [OPTIONS], with CORELOG_BROKER as scripts/cluster-bench.sh sets it
+  --rounds N     pairs of runs for each batch size; their medians are reported [5]
+  --producers N  producers of each broker or cluster, each with a partition [4]
+  --large N      batches of 1 MiB in a run; 0 leaves them out [1000]
+  --small N      batches of 1 KiB in a run; 0 leaves them out [10000]
+  --kills N      kills of the leader [5]
+  --shards N     shards of each broker [1]";
+
+/// What was asked for.
+struct Args {
+    broker: String,
+    rounds: u32,
+    producers: u32,
+    large: u32,
+    small: u32,
+    kills: u32,
+    shards: u32,
+}
+
+#[tokio::main]
+async fn main() {
+    let Some(args) = parse() else {
+        eprintln!("{USAGE}");
+        std::process::exit(2);
+    };
+    if args.large > 0 {
+        let shape = Shape { batches: args.large, messages: 16, payload: 64 << 10 };
+        println!("Batches of 1 MiB. Goals: a ratio of 70 %, and under 1.2 device bytes per byte.");
+        throughput::compare(&args, shape).await;
+    }
+    if args.small > 0 {
+        let shape = Shape { batches: args.small, messages: 1, payload: 1 << 10 };
+        println!("Batches of 1 KiB, for information.");
+        throughput::compare(&args, shape).await;
+    }
+    if args.kills > 0 {
+        println!("From SIGKILL of the leader to an acknowledged write. Goal: 5 s.");
+        failover::measure(&args).await;
+    }
+}
+
+fn parse() -> Option<Args> {
+    let broker = String::new();
+    let mut args =
+        Args { broker, rounds: 5, producers: 4, large: 1000, small: 10_000, kills: 5, shards: 1 };
+    let mut words = std::env::args().skip(1);
+    while let Some(word) = words.next() {
+        let (field, least) = match word.as_str() {
+            "--rounds" => (&mut args.rounds, 1),
+            "--producers" => (&mut args.producers, 1),
+            "--large" => (&mut args.large, 0),
+            "--small" => (&mut args.small, 0),
+            "--kills" => (&mut args.kills, 0),
+            "--shards" => (&mut args.shards, 1),
+            _ => return None,
+        };
+        *field = words.next()?.parse().ok().filter(|&value| value >= least)?;
+    }
+    Some(Args { broker: program("CORELOG_BROKER"), ..args })
+}
+
+fn directory() -> TempDir {
+    tempfile::tempdir_in(directory_for_data()).unwrap()
+}
+
+/// Creates the durable topic that [`send`] writes to.
+async fn create_topic(client: &IggyClient, partitions: u32) {
+    let options = TopicCreateOptions {
+        partitions_count: Some(partitions),
+        durability: Durability::Persisted,
+        ..TopicCreateOptions::default()
+    };
+    client.create_stream("bench").await.unwrap();
+    client.create_topic(&id("bench"), "bench", &options).await.unwrap();
+}
+
+async fn send(client: &IggyClient, to: u32, batch: &mut [IggyMessage]) -> Result<(), IggyError> {
+    let to = Partitioning::partition_id(to);
+    client.send_messages(&id("bench"), &id("bench"), &to, batch).await.map(drop)
+}
+
+/// The median, and the range behind it.
+fn summary(values: impl IntoIterator<Item = f64>, digits: usize) -> String {
+    let mut values: Vec<f64> = values.into_iter().collect();
+    values.sort_by(f64::total_cmp);
+    let last = values.len() - 1;
+    let median = values[last / 2].midpoint(values[last.div_ceil(2)]);
+    format!("{median:.digits$} ({:.digits$} to {:.digits$})", values[0], values[last])
+}

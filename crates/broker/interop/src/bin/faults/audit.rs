@@ -1,0 +1,86 @@
+//! Reads all that a broker has through the SDK, and holds it against what clients were told.
+
+use corelog_interop::{Endpoint, PASSWORD, USER, id};
+use iggy::prelude::*;
+
+use crate::churn::Model;
+use crate::session::{PARTITIONS, STREAM, Shared};
+use crate::traffic::{READER, contents, poll};
+
+/// Records violations under the name `place`, and returns the catalog as lines of text.
+pub async fn audit(
+    endpoint: &Endpoint,
+    place: &str,
+    shared: &Shared,
+    model: &Model,
+) -> Result<Vec<String>, IggyError> {
+    let client = endpoint.login(USER, PASSWORD).await?;
+    for (at, (topic, partition)) in PARTITIONS.into_iter().enumerate() {
+        let place = (place, topic, partition);
+        let mut end = 0;
+        loop {
+            let polled = poll(&client, STREAM, (topic, partition), end).await?;
+            if polled.messages.is_empty() {
+                break;
+            }
+            shared.check(place, shared.ledger(at).polled(end, 0, contents(&polled)));
+            end += polled.messages.len() as u64;
+        }
+        shared.check(place, shared.ledger(at).complete(end));
+        let reader = Consumer::new(id(READER));
+        let found = stored(&client, &reader, &id(STREAM), &id(topic), partition).await?;
+        shared.check(place, shared.ledger(at).found_stored(found));
+    }
+    shared.check(place, model.check(&client).await?);
+    for user in model.users() {
+        let login = endpoint.login(user, user).await.map(drop);
+        shared.check(place, login.map_err(|error| format!("{user} cannot log in: {error}")));
+    }
+    catalog(&client).await
+}
+
+/// Streams, topics, partitions, groups, stored offsets and users, without what is a node's own.
+async fn catalog(client: &IggyClient) -> Result<Vec<String>, IggyError> {
+    let mut lines = Vec::new();
+    for Stream { id: number, name, created_at, .. } in client.get_streams().await? {
+        lines.push(format!("stream {number} {name} {created_at:?}"));
+        let stream = id(&name);
+        for listed in client.get_topics(&stream).await? {
+            let Topic { id: number, name, created_at, messages_count, options, .. } = listed;
+            lines
+                .push(format!("topic {number} {name} {created_at:?} {messages_count} {options:?}"));
+            let topic = id(&name);
+            let mut consumers = vec![Consumer::new(id(READER))];
+            for group in client.get_consumer_groups(&stream, &topic).await? {
+                lines.push(format!("group {} {} of {name}", group.id, group.name));
+                consumers.push(Consumer::group(id(&group.name)));
+            }
+            let details = client.get_topic(&stream, &topic).await?;
+            for partition in details.map(|topic| topic.partitions).unwrap_or_default() {
+                let Partition { id: number, created_at, current_offset, .. } = partition;
+                let mut offsets = Vec::new();
+                for consumer in &consumers {
+                    offsets.push(stored(client, consumer, &stream, &topic, number).await?);
+                }
+                lines.push(format!(
+                    "partition {number} of {name} {created_at:?} at {current_offset}, {offsets:?}"
+                ));
+            }
+        }
+    }
+    for user in client.get_users().await? {
+        lines.push(format!("{:?}", client.get_user(&id(&user.username)).await?));
+    }
+    Ok(lines)
+}
+
+async fn stored(
+    client: &IggyClient,
+    consumer: &Consumer,
+    stream: &Identifier,
+    topic: &Identifier,
+    partition: u32,
+) -> Result<Option<u64>, IggyError> {
+    let found = client.get_consumer_offset(consumer, stream, topic, Some(partition)).await?;
+    Ok(found.map(|info| info.stored_offset))
+}

@@ -1,0 +1,66 @@
+//! Batches whose messages say which batch they belong to, and whose content follows from that.
+
+use std::sync::LazyLock;
+
+use iggy::prelude::*;
+
+use crate::random::Random;
+
+/// A payload begins with its batch's number, count and length, and its own index.
+const HEAD: usize = 32;
+
+/// The rest of a payload is a part of this.
+static FILLER: LazyLock<Vec<u8>> = LazyLock::new(|| {
+    let mut random = Random(0);
+    (0..1 << 17).flat_map(|_| random.next().to_le_bytes()).collect()
+});
+
+/// The content of one send. No batch is sent twice, so none may be stored twice.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Batch {
+    pub number: u64,
+    /// Messages.
+    pub count: u64,
+    /// Bytes of each payload.
+    len: u64,
+}
+
+impl Batch {
+    /// A large one is stored by reference, or is close to that limit; a small one lies in the log.
+    pub fn new(random: &mut Random, is_large: bool) -> Batch {
+        let count = random.within(1..12);
+        let bytes = match is_large {
+            true if random.once_in(40) => random.within(500_000..1_000_000),
+            true => random.within(60_000..140_000),
+            false => random.within(0..4000),
+        };
+        Batch { number: random.next(), count: count as u64, len: (bytes / count).max(HEAD) as u64 }
+    }
+
+    pub fn bytes(self) -> u64 {
+        self.count * self.len
+    }
+
+    pub fn messages(self) -> Vec<IggyMessage> {
+        let message = |index| IggyMessage::builder().payload(self.payload(index).into()).build();
+        (0..self.count).map(|index| message(index).unwrap()).collect()
+    }
+
+    /// The batch that a payload is from and its index there, unless it is damaged.
+    pub fn of(payload: &[u8]) -> Option<(Batch, u64)> {
+        let head = payload.get(..HEAD)?;
+        let [number, count, len, index] =
+            [0, 8, 16, 24].map(|at| u64::from_le_bytes(head[at..at + 8].try_into().unwrap()));
+        let batch = Batch { number, count, len };
+        let fits = index < count && len == payload.len() as u64 && payload.len() < FILLER.len();
+        (fits && batch.payload(index) == payload).then_some((batch, index))
+    }
+
+    fn payload(self, index: u64) -> Vec<u8> {
+        let mut payload = [self.number, self.count, self.len, index].map(u64::to_le_bytes).concat();
+        let rest = self.len as usize - HEAD;
+        let from = Random(self.number ^ index).within(0..FILLER.len() - rest);
+        payload.extend_from_slice(&FILLER[from..from + rest]);
+        payload
+    }
+}

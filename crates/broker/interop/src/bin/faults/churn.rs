@@ -1,0 +1,180 @@
+//! Topics and users that come and go, and what must be left of them.
+//!
+//! No name is used twice, so a request that takes effect long after its client gave up changes
+//! only something whose state is already recorded as unknown.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use corelog_interop::{USER, id};
+use iggy::prelude::*;
+use tokio::time::sleep;
+
+use crate::batch::Batch;
+use crate::session::Session;
+use crate::traffic::{GROUP, READER, contents, poll};
+
+pub const STREAM: &str = "churn";
+
+/// Topics, and users, that exist at a time.
+const KEPT: usize = 4;
+
+/// Names of one kind that have not been deleted for certain.
+#[derive(Default)]
+struct Names {
+    present: BTreeSet<String>,
+    unknown: BTreeSet<String>,
+}
+
+impl Names {
+    fn created<T>(&mut self, name: &str, result: &Result<T, IggyError>) {
+        let names = if result.is_ok() { &mut self.present } else { &mut self.unknown };
+        names.insert(name.to_owned());
+    }
+
+    /// Takes the oldest name for deletion, if there are too many.
+    fn surplus(&mut self) -> Option<String> {
+        let name = (self.present.len() > KEPT).then(|| self.present.pop_first())??;
+        self.unknown.insert(name.clone());
+        Some(name)
+    }
+
+    fn check(&self, found: impl Iterator<Item = String>) -> Result<(), String> {
+        let found: BTreeSet<String> = found.filter(|name| !self.unknown.contains(name)).collect();
+        if found == self.present {
+            return Ok(());
+        }
+        Err(format!("found {found:?}, but acknowledged changes leave {:?}", self.present))
+    }
+}
+
+/// What acknowledged changes have left.
+#[derive(Default)]
+pub struct Model {
+    topics: Names,
+    users: Names,
+    /// The batches of those topics whose every change was acknowledged.
+    batches: BTreeMap<String, Vec<Batch>>,
+}
+
+impl Model {
+    /// Users that must exist. Each has its name as its password.
+    pub fn users(&self) -> impl Iterator<Item = &String> {
+        self.users.present.iter()
+    }
+
+    /// Compares a broker with this; the inner error is a violation.
+    pub async fn check(&self, client: &IggyClient) -> Result<Result<(), String>, IggyError> {
+        let topics = client.get_topics(&id(STREAM)).await?.into_iter().map(|topic| topic.name);
+        let users = client.get_users().await?.into_iter().map(|user| user.username);
+        let names = self.topics.check(topics).and(self.users.check(users.filter(|u| u != USER)));
+        if names.is_err() {
+            return Ok(names);
+        }
+        for (topic, batches) in &self.batches {
+            let expected = batches.iter().flat_map(|&b| (0..b.count).map(move |i| Some((b, i))));
+            let expected: Vec<_> = (0..).zip(expected).collect();
+            let mut found = Vec::new();
+            while found.len() <= expected.len() {
+                let polled = poll(client, STREAM, (topic, 0), found.len() as u64).await?;
+                if polled.messages.is_empty() {
+                    break;
+                }
+                found.extend(contents(&polled).map(|(at, payload)| (at, Batch::of(payload))));
+            }
+            if found != expected {
+                return Ok(Err(format!("{topic} holds {found:?} instead of {batches:?}")));
+            }
+            if client.get_consumer_group(&id(STREAM), &id(topic), &id(GROUP)).await?.is_none() {
+                return Ok(Err(format!("{topic} has lost its consumer group")));
+            }
+        }
+        Ok(Ok(()))
+    }
+}
+
+/// Changes the catalog until the round ends.
+pub async fn run(mut session: Session) -> Model {
+    let shared = session.shared.clone();
+    let mut model = Model::default();
+    for number in (0..).take_while(|_| shared.goes_on()) {
+        let name = format!("name-{number:06}");
+        // An error leaves the rest undone, and the model knows it.
+        let _ = add_topic(&mut session, &mut model, &name).await;
+        if let Some(old) = model.topics.surplus() {
+            model.batches.remove(&old);
+            let delete =
+                async |client: &IggyClient| client.delete_topic(&id(STREAM), &id(&old)).await;
+            if change(&mut session, delete).await.is_ok() {
+                model.topics.unknown.remove(&old);
+            }
+        }
+        if number % 3 == 0 {
+            let create = async |client: &IggyClient| {
+                client.create_user(&name, &name, UserStatus::Active, None).await
+            };
+            model.users.created(&name, &change(&mut session, create).await);
+        }
+        if let Some(old) = model.users.surplus()
+            && change(&mut session, async |client| client.delete_user(&id(&old)).await)
+                .await
+                .is_ok()
+        {
+            model.users.unknown.remove(&old);
+        }
+        if let Ok(result) = session.request(async |client| model.check(client).await).await {
+            shared.check(STREAM, result);
+        }
+        sleep(session.random.millis(0..600)).await;
+    }
+    model
+}
+
+/// Creates a topic with a group and fills it; some are purged and filled again.
+async fn add_topic(session: &mut Session, model: &mut Model, name: &str) -> Result<(), IggyError> {
+    let (stream, topic, reader) = (id(STREAM), id(name), Consumer::new(id(READER)));
+    let options = TopicCreateOptions { partitions_count: Some(1), ..TopicCreateOptions::default() };
+    let created = change(session, async |c| c.create_topic(&stream, name, &options).await).await;
+    model.topics.created(name, &created);
+    created?;
+    let mut batches = fill(session, &topic).await?;
+    change(session, async |c| c.create_consumer_group(&stream, &topic, GROUP).await).await?;
+    change(session, async |c| c.store_consumer_offset(&reader, &stream, &topic, Some(0), 0).await)
+        .await?;
+    if session.random.once_in(2) {
+        change(session, async |client| client.purge_topic(&stream, &topic).await).await?;
+        batches = fill(session, &topic).await?;
+    }
+    model.batches.insert(name.to_owned(), batches);
+    Ok(())
+}
+
+async fn fill(session: &mut Session, topic: &Identifier) -> Result<Vec<Batch>, IggyError> {
+    let (stream, to) = (id(STREAM), Partitioning::partition_id(0));
+    let mut batches = Vec::new();
+    for _ in 0..session.random.within(1..4) {
+        let is_large = session.random.once_in(2);
+        let batch = Batch::new(&mut session.random, is_large);
+        change(session, async |c| {
+            c.send_messages(&stream, topic, &to, &mut batch.messages()).await
+        })
+        .await?;
+        batches.push(batch);
+    }
+    Ok(batches)
+}
+
+/// Makes a change that is valid, so that the only errors allowed are those of a fault.
+async fn change<T>(
+    session: &mut Session,
+    request: impl AsyncFnOnce(&IggyClient) -> Result<T, IggyError>,
+) -> Result<T, IggyError> {
+    let result = session.request(request).await;
+    match &result {
+        Ok(_) => session.shared.count("acknowledged changes of passing topics and users", 1),
+        Err(error) if ["not_found", "exists"].iter().any(|s| error.as_string().ends_with(s)) => {
+            session.shared.check(STREAM, Err(format!("a valid change failed: {error}")));
+        }
+        Err(_) => {}
+    }
+    result
+}

@@ -1,0 +1,129 @@
+//! A node's own ext4, which can lose power and be filled. Needs root.
+
+use std::fs::{self, File};
+use std::os::fd::AsRawFd;
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+
+use corelog_interop::wait_for;
+use fuser::{BackgroundSession, Config};
+
+use crate::device::{BYTES, Device, SECTOR};
+use crate::random::Random;
+
+/// Set in the program that runs in its own mount namespace.
+const APART: &str = "CORELOG_FAULTS_APART";
+
+/// Runs this program anew in a private mount namespace, unless it is in one. `unshare` stays as its
+/// parent, so the last unmount never falls to the process that serves the devices.
+pub fn enter_namespace() -> Result<(), String> {
+    if std::env::var_os(APART).is_some() {
+        return Ok(());
+    }
+    let mut unshare = Command::new("unshare");
+    unshare.args(["--mount", "--propagation", "private", "--kill-child", "--"]);
+    unshare.arg(std::env::current_exe().unwrap()).args(std::env::args_os().skip(1));
+    Err(format!("unshare: {}", unshare.env(APART, "1").exec()))
+}
+
+/// A mounted file system. Its image stays when this is dropped.
+pub struct Disk {
+    point: PathBuf,
+    fuse: PathBuf,
+    device: Device,
+    _session: BackgroundSession,
+}
+
+impl Disk {
+    /// Makes one in `POINT.img` and mounts it on `point`.
+    pub fn new(point: &Path) -> Result<Disk, String> {
+        let (image, fuse) = (point.with_extension("img"), point.with_extension("fuse"));
+        for directory in [point, &fuse] {
+            fs::create_dir_all(directory).unwrap();
+        }
+        let file = File::create_new(&image).unwrap();
+        file.set_len(BYTES).unwrap();
+        let mut mkfs = Command::new("mkfs.ext4");
+        mkfs.args(["-q", "-b", "4096", "-m", "0", "-J", "size=16"]);
+        run(mkfs.args(["-E", "lazy_itable_init=0,lazy_journal_init=0"]).arg(&image))?;
+        let device = Device::new(file);
+        let session = fuser::spawn_mount(device.clone(), &fuse, &Config::default());
+        let session = session.map_err(|error| format!("mounting FUSE needs root: {error}"))?;
+        let disk = Disk { point: point.to_owned(), fuse, device, _session: session };
+        disk.mount()?;
+        Ok(disk)
+    }
+
+    pub fn cut_power(&self, random: &mut Random) {
+        self.device.cut_power(random);
+    }
+
+    /// Mounts what a power cut has left. The node must be dead.
+    pub fn restore_power(&self) -> Result<(), String> {
+        unmount(&self.point)?;
+        self.device.restore_power();
+        self.mount()
+    }
+
+    /// Takes all free space.
+    pub fn fill(&self) {
+        // It may be full already.
+        let Ok(file) = File::options().create(true).append(true).open(self.filler()) else {
+            return;
+        };
+        let mut end = file.metadata().unwrap().len() as i64;
+        for step in [64 << 20, 1 << 20, SECTOR as i64] {
+            // SAFETY: no memory is passed, and the descriptor is open.
+            while unsafe { libc::fallocate(file.as_raw_fd(), 0, end, step) } == 0 {
+                end += step;
+            }
+        }
+    }
+
+    /// Undoes [`Disk::fill`], durably.
+    pub fn free(&self) {
+        if fs::remove_file(self.filler()).is_ok() {
+            File::open(&self.point).unwrap().sync_all().unwrap();
+        }
+    }
+
+    fn filler(&self) -> PathBuf {
+        self.point.join("filler")
+    }
+
+    fn mount(&self) -> Result<(), String> {
+        let mut losetup = Command::new("losetup");
+        losetup.args(["--find", "--show", "--direct-io=on", "--sector-size", &SECTOR.to_string()]);
+        let device = run(losetup.arg(self.fuse.join("device")))?;
+        let mounted = run(Command::new("mount").args(["-t", "ext4", &device]).arg(&self.point));
+        // The loop device now goes with its last user.
+        run(Command::new("losetup").args(["--detach", &device]))?;
+        mounted.map(drop)
+    }
+}
+
+impl Drop for Disk {
+    fn drop(&mut self) {
+        if let Err(why) = unmount(&self.point).and_then(|()| unmount(&self.fuse)) {
+            eprintln!("{why}");
+        }
+    }
+}
+
+/// An io_uring lets go of its files a while after its process has ended.
+fn unmount(point: &Path) -> Result<(), String> {
+    let what = format!("the unmount of {}", point.display());
+    let attempt = || run(Command::new("umount").arg(point)).ok().map(drop);
+    wait_for(&what, Duration::from_secs(20), attempt)
+}
+
+/// Runs a program to its end and returns what it printed.
+pub fn run(command: &mut Command) -> Result<String, String> {
+    let output = command.output().map_err(|error| format!("{command:?}: {error}"))?;
+    if !output.status.success() {
+        return Err(format!("{command:?}: {}", String::from_utf8_lossy(&output.stderr).trim()));
+    }
+    Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
+}

@@ -1,0 +1,214 @@
+//! What clients have been told about one partition, and whether it all fits one log.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+
+use crate::batch::Batch;
+
+/// Begins the report of the violation that the canary must cause.
+pub const LOST: &str = "lost an acknowledged batch";
+
+/// What a client knows of a send.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Outcome {
+    Unknown,
+    Refused,
+    Acknowledged,
+}
+
+struct Send {
+    batch: Batch,
+    outcome: Outcome,
+    /// The ledger's end before it was sent.
+    floor: u64,
+    /// Its base offset, once a confirmation or a poll has shown it.
+    base: Option<u64>,
+}
+
+/// The record of one partition. Methods return the promise that was broken, if any.
+#[derive(Default)]
+pub struct Ledger {
+    sends: HashMap<u64, Send>,
+    /// Batches by base offset.
+    placed: BTreeMap<u64, Batch>,
+    /// The consumer offset whose store was last acknowledged.
+    stored: Option<u64>,
+    /// Stores without an answer. They may take effect at any later time.
+    unanswered: BTreeSet<u64>,
+}
+
+impl Ledger {
+    /// The end of what has been acknowledged or polled.
+    pub fn end(&self) -> u64 {
+        self.placed.last_key_value().map_or(0, |(base, batch)| base + batch.count)
+    }
+
+    pub fn sending(&mut self, batch: Batch) {
+        let send = Send { batch, outcome: Outcome::Unknown, floor: self.end(), base: None };
+        self.sends.insert(batch.number, send);
+    }
+
+    /// The send was answered with status 58.
+    pub fn refused(&mut self, batch: Batch) -> Result<(), String> {
+        let send = self.send(batch)?;
+        send.outcome = Outcome::Refused;
+        send.base.map_or(Ok(()), |base| Err(format!("{batch:?} was refused but is at {base}")))
+    }
+
+    /// The send succeeded. The answer to a repeated request may lack the offset.
+    pub fn acknowledged(&mut self, batch: Batch, base: Option<u64>) -> Result<(), String> {
+        self.send(batch)?.outcome = Outcome::Acknowledged;
+        base.map_or(Ok(()), |base| self.place(batch, base))
+    }
+
+    /// A poll from offset `from`, begun when the ledger ended at `end`, returned these messages.
+    pub fn polled<'a>(
+        &mut self,
+        from: u64,
+        end: u64,
+        messages: impl IntoIterator<Item = (u64, &'a [u8])>,
+    ) -> Result<(), String> {
+        let mut next = from;
+        for (offset, payload) in messages {
+            if offset != next {
+                return Err(format!("a poll returned offset {offset} instead of {next}"));
+            }
+            let origin = Batch::of(payload).filter(|(_, index)| *index <= offset);
+            let (batch, index) = origin.ok_or_else(|| format!("message {offset} is damaged"))?;
+            self.place(batch, offset - index)?;
+            next += 1;
+        }
+        if next == from && from < end {
+            return Err(format!("a poll from {from} was empty after the log had reached {end}"));
+        }
+        Ok(())
+    }
+
+    /// The whole log has been polled, and ends at `end`.
+    pub fn complete(&self, end: u64) -> Result<(), String> {
+        let is_missing = |send: &&Send| match send.base {
+            Some(base) => base + send.batch.count > end,
+            None => send.outcome == Outcome::Acknowledged,
+        };
+        let missing = self.sends.values().filter(is_missing);
+        match missing.max_by_key(|send| send.outcome == Outcome::Acknowledged) {
+            Some(send) => Err(format!("{}; the log ends at {end} without it", send.loss())),
+            None => Ok(()),
+        }
+    }
+
+    pub fn storing(&mut self, offset: u64) {
+        self.unanswered.insert(offset);
+    }
+
+    pub fn stored(&mut self, offset: u64) {
+        self.unanswered.remove(&offset);
+        self.stored = Some(offset);
+    }
+
+    /// The consumer's offset was read.
+    pub fn found_stored(&self, found: Option<u64>) -> Result<(), String> {
+        if found == self.stored || found.is_some_and(|offset| self.unanswered.contains(&offset)) {
+            return Ok(());
+        }
+        Err(format!("the stored offset is {found:?}, but {:?} was acknowledged", self.stored))
+    }
+
+    fn send(&mut self, batch: Batch) -> Result<&mut Send, String> {
+        let send = self.sends.get_mut(&batch.number).filter(|send| send.batch == batch);
+        send.ok_or_else(|| format!("{batch:?} was never sent here"))
+    }
+
+    fn place(&mut self, batch: Batch, base: u64) -> Result<(), String> {
+        let send = self.send(batch)?;
+        match send.base {
+            Some(known) if known == base => return Ok(()),
+            Some(known) => return Err(format!("{batch:?} is both at {known} and at {base}")),
+            None if send.outcome == Outcome::Refused => {
+                return Err(format!("{batch:?} was refused but is at {base}"));
+            }
+            None => {}
+        }
+        let floor = send.floor;
+        let before = self.placed.range(..base + batch.count).next_back();
+        if let Some((_, other)) = before.filter(|(at, other)| *at + other.count > base) {
+            return Err(format!("{}; {batch:?} is at {base}", self.sends[&other.number].loss()));
+        }
+        if base < floor {
+            return Err(format!("{batch:?} is at {base}, but was sent after offset {floor}"));
+        }
+        self.placed.insert(base, batch);
+        self.send(batch)?.base = Some(base);
+        Ok(())
+    }
+}
+
+impl Send {
+    fn loss(&self) -> String {
+        let what = if self.outcome == Outcome::Acknowledged { LOST } else { "lost a polled batch" };
+        format!("{what}: {:?} at {:?}", self.batch, self.base)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::random::Random;
+
+    fn two_sends() -> (Ledger, Batch, Batch) {
+        let (mut ledger, mut random) = (Ledger::default(), Random(1));
+        let [a, b] = [false, true].map(|is_large| Batch::new(&mut random, is_large));
+        ledger.sending(a);
+        ledger.sending(b);
+        (ledger, a, b)
+    }
+
+    fn poll(ledger: &mut Ledger, batch: Batch, base: u64) -> Result<(), String> {
+        let messages = batch.messages();
+        ledger.polled(base, 0, (base..).zip(messages.iter().map(|message| &message.payload[..])))
+    }
+
+    #[test]
+    fn a_send_without_an_answer_may_be_present_or_absent() {
+        let (mut ledger, a, b) = two_sends();
+        ledger.acknowledged(a, Some(0)).unwrap();
+        assert_eq!(poll(&mut ledger, a, 0).and(ledger.complete(a.count)), Ok(()));
+        assert_eq!(poll(&mut ledger, b, a.count).and(ledger.complete(a.count + b.count)), Ok(()));
+    }
+
+    #[test]
+    fn an_acknowledged_batch_that_is_replaced_or_missing_is_lost() {
+        let (mut ledger, a, b) = two_sends();
+        ledger.acknowledged(a, None).unwrap();
+        assert!(ledger.complete(0).unwrap_err().starts_with(LOST));
+        ledger.acknowledged(a, Some(0)).unwrap();
+        assert!(ledger.complete(a.count - 1).unwrap_err().starts_with(LOST));
+        assert!(poll(&mut ledger, b, 0).unwrap_err().starts_with(LOST));
+    }
+
+    #[test]
+    fn wrong_polls_are_reported() {
+        let (mut ledger, a, b) = two_sends();
+        poll(&mut ledger, a, 0).unwrap();
+        assert!(poll(&mut ledger, b, 0).unwrap_err().contains("lost a polled batch"));
+        assert!(poll(&mut ledger, a, a.count).unwrap_err().contains("both"));
+        ledger.refused(b).unwrap();
+        assert!(poll(&mut ledger, b, a.count).unwrap_err().contains("refused"));
+        assert!(ledger.polled(0, ledger.end(), []).unwrap_err().contains("empty"));
+        let mut payload = a.messages()[0].payload.to_vec();
+        assert!(ledger.polled(0, 0, [(1, &payload[..])]).unwrap_err().contains("instead"));
+        *payload.last_mut().unwrap() ^= 1;
+        assert!(ledger.polled(0, 0, [(0, &payload[..])]).unwrap_err().contains("damaged"));
+    }
+
+    #[test]
+    fn a_stored_offset_is_the_acknowledged_one_or_an_unanswered_one() {
+        let mut ledger = Ledger::default();
+        for offset in [1, 2] {
+            ledger.storing(offset);
+            ledger.stored(offset);
+        }
+        ledger.storing(3);
+        let allowed = [None, Some(1), Some(2), Some(3)].map(|at| ledger.found_stored(at).is_ok());
+        assert_eq!(allowed, [false, false, true, true]);
+    }
+}

@@ -1,0 +1,139 @@
+//! A proxy in front of each node's peer port, which cuts links by the node that dialled.
+
+use std::io::{self, Read, Write};
+use std::net::{Shutdown, TcpListener, TcpStream};
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::thread;
+use std::time::Duration;
+
+/// How often an idle or stalled connection looks at its link.
+const TICK: Duration = Duration::from_millis(25);
+
+/// What happens to the connections that one node dials to another.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Link {
+    #[default]
+    Open,
+    /// They are closed.
+    Closed,
+    /// Nothing moves; what was sent arrives when the link opens again.
+    Stalled,
+    /// Requests arrive and replies vanish. The connection breaks when the link opens again.
+    Deaf,
+}
+
+#[derive(Default)]
+pub struct State {
+    /// The id of each node.
+    pub ids: [u64; 3],
+    /// By source and target.
+    pub links: [[Link; 3]; 3],
+    is_ended: bool,
+}
+
+/// The proxies; they end when this is dropped.
+#[derive(Default)]
+pub struct Network {
+    state: Arc<Mutex<State>>,
+    addresses: Vec<String>,
+}
+
+impl Network {
+    /// Starts the proxy of node `target`, which listens on `behind`, and returns its address.
+    pub fn proxy(&mut self, target: usize, behind: String) -> String {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        self.addresses.push(address.clone());
+        let state = self.state.clone();
+        thread::spawn(move || {
+            for stream in listener.incoming().flatten() {
+                if state.lock().unwrap().is_ended {
+                    return;
+                }
+                let (state, behind) = (state.clone(), behind.clone());
+                thread::spawn(move || serve(&state, &stream, target, &behind));
+            }
+        });
+        address
+    }
+
+    pub fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap()
+    }
+}
+
+impl Drop for Network {
+    fn drop(&mut self) {
+        self.state().is_ended = true;
+        for address in &self.addresses {
+            // Wakes the thread that accepts.
+            let _ = TcpStream::connect(address);
+        }
+    }
+}
+
+fn serve(state: &Mutex<State>, mut dialler: &TcpStream, target: usize, to: &str) -> io::Result<()> {
+    // Eight magic bytes and the dialler's id.
+    let mut hello = [0; 16];
+    dialler.read_exact(&mut hello)?;
+    let id = u64::from_le_bytes(hello[8..].try_into().unwrap());
+    let mut node = &TcpStream::connect(to)?;
+    node.write_all(&hello)?;
+    let connection = Connection { state, id, target };
+    let forward = |from: &TcpStream, to: &TcpStream, is_reply| {
+        // However it ends, both sides learn of it.
+        let _ = connection.pump(from, to, is_reply);
+        let _ = (from.shutdown(Shutdown::Both), to.shutdown(Shutdown::Both));
+    };
+    thread::scope(|scope| {
+        scope.spawn(|| forward(node, dialler, true));
+        forward(dialler, node, false);
+    });
+    Ok(())
+}
+
+struct Connection<'a> {
+    state: &'a Mutex<State>,
+    id: u64,
+    target: usize,
+}
+
+impl Connection<'_> {
+    /// Waits out a stall and returns the state of the link. Commands are never cut.
+    fn link(&self) -> Link {
+        loop {
+            let state = self.state.lock().unwrap();
+            match state.ids.iter().position(|id| *id == self.id) {
+                _ if state.is_ended => return Link::Closed,
+                None => return Link::Open,
+                Some(source) => match state.links[source][self.target] {
+                    Link::Stalled => drop(state),
+                    link => return link,
+                },
+            }
+            thread::sleep(TICK);
+        }
+    }
+
+    fn pump(&self, mut from: &TcpStream, mut to: &TcpStream, is_reply: bool) -> io::Result<()> {
+        from.set_read_timeout(Some(TICK))?;
+        to.set_nodelay(true)?;
+        let mut buffer = vec![0; 64 << 10];
+        let mut has_lost = false;
+        loop {
+            let read = from.read(&mut buffer);
+            let link = self.link();
+            let len = match read {
+                Ok(0) => return Ok(()),
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => 0,
+                read => read?,
+            };
+            match link {
+                Link::Deaf if is_reply => has_lost |= len > 0,
+                Link::Closed => return Ok(()),
+                _ if has_lost => return Ok(()),
+                _ => to.write_all(&buffer[..len])?,
+            }
+        }
+    }
+}

@@ -1,0 +1,170 @@
+//! One cluster from its start to its comparison. A campaign has several, which bounds its disk.
+
+use std::path::Path;
+use std::process::Command;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use corelog_interop::{Endpoint, Node, PASSWORD, USER, wait_for};
+use iggy::prelude::*;
+use tokio::runtime::Runtime;
+use tokio::task::JoinHandle;
+
+use crate::churn::{self, Model};
+use crate::fault::Fault;
+use crate::random::Random;
+use crate::rig::{Condition, NODES, Rig, SNAPSHOT_RECEIVED, SNAPSHOT_STARTED};
+use crate::session::{Session, Shared, Temper};
+use crate::{Args, audit, disk, logs, traffic};
+
+/// After healing, some producer must get an acknowledgement within this time.
+const RESUME_MAX: Duration = Duration::from_secs(30);
+
+/// And every client an answer within this one. It allows for one of the SDK's deadlines of 30 s.
+const RECOVER_MAX: Duration = Duration::from_secs(60);
+
+/// Longer than auto-commits are held back.
+const QUIET: Duration = Duration::from_millis(1500);
+
+pub struct Round<'a> {
+    pub args: &'a Args,
+    pub directory: &'a Path,
+    pub shared: Arc<Shared>,
+    pub runtime: Runtime,
+}
+
+impl Round<'_> {
+    /// Runs the episodes. Violations that leave the cluster working are in `shared`.
+    pub fn run(&self, episodes: &[Vec<Fault>], random: &mut Random) -> Result<(), String> {
+        let mut rig = Rig::new(&self.args.broker, self.directory, self.args.has_disks, random)?;
+        let endpoint = rig.cluster.endpoint(0);
+        self.finish("creating the topics", async {
+            let client = endpoint.login(USER, PASSWORD).await?;
+            client.create_stream(churn::STREAM).await?;
+            traffic::create(&client).await
+        })?;
+        let (clients, churn) = self.start_clients(&rig, random);
+        self.all_progress()?;
+        for episode in episodes {
+            self.episode(&mut rig, episode, &mut random.fork())?;
+            if self.args.ends_with(&self.shared.violations.lock().unwrap()) {
+                break;
+            }
+        }
+        rig.note("end of the faults");
+        self.all_progress()?;
+        self.shared.is_ending.store(true, Ordering::Relaxed);
+        for client in clients {
+            self.finish("a client", client)?;
+        }
+        let model = self.finish("the churn", churn)?;
+        let (started, received) = (rig.events(SNAPSHOT_STARTED), rig.events(SNAPSHOT_RECEIVED));
+        self.shared.count("snapshots received", received);
+        self.shared.count("snapshots interrupted", started - received);
+        self.compare(&mut rig, &model)
+    }
+
+    fn start_clients(
+        &self,
+        rig: &Rig,
+        seeds: &mut Random,
+    ) -> (Vec<JoinHandle<()>>, JoinHandle<Model>) {
+        use Temper::{Hasty, Patient};
+        let mut session = |name: &str, temper| {
+            let endpoints = NODES.map(|node| rig.cluster.endpoint(node)).to_vec();
+            Session::new(name.to_owned(), temper, endpoints, self.shared.clone(), seeds.fork())
+        };
+        let runtime = &self.runtime;
+        let clients = vec![
+            runtime.spawn(traffic::produce(session("producer 0", Patient))),
+            runtime.spawn(traffic::produce(session("producer 1", Patient))),
+            runtime.spawn(traffic::produce(session("producer 2", Hasty))),
+            runtime.spawn(traffic::produce(session("producer 3", Hasty))),
+            runtime.spawn(traffic::follow(session("poller 0", Patient), vec![0, 3])),
+            runtime.spawn(traffic::follow(session("poller 1", Hasty), vec![1, 2, 4])),
+            runtime.spawn(traffic::consume(session("member 0", Patient), "persisted")),
+            runtime.spawn(traffic::consume(session("member 1", Hasty), "persisted")),
+        ];
+        (clients, runtime.spawn(churn::run(session("churn", Hasty))))
+    }
+
+    fn episode(&self, rig: &mut Rig, faults: &[Fault], random: &mut Random) -> Result<(), String> {
+        for fault in faults {
+            fault.inject(rig, random)?;
+            self.shared.count(&format!("faults: {fault:?}"), 1);
+        }
+        rig.heal(random)?;
+        let healed = Instant::now();
+        let resumed = wait_for("an acknowledged send after healing", RESUME_MAX, || {
+            let progress = self.shared.progress.lock().unwrap();
+            progress.iter().find(|(name, at)| name.starts_with("producer") && **at > healed)?;
+            Some(())
+        });
+        rig.cluster.nodes.iter_mut().try_for_each(Node::alive)?;
+        resumed?;
+        let took = healed.elapsed();
+        rig.note(&format!("  writes resumed after {took:.1?}"));
+        self.shared.count(&format!("writes resumed within {:2} s", took.as_secs() + 1), 1);
+        // Lets the other clients return, and new data arrive for the next fault to meet.
+        sleep(random.millis(100..700));
+        Ok(())
+    }
+
+    /// Waits until every client has had a request succeed.
+    fn all_progress(&self) -> Result<(), String> {
+        let since = Instant::now();
+        let stuck = || -> Vec<String> {
+            let progress = self.shared.progress.lock().unwrap();
+            progress.iter().filter(|(_, at)| **at < since).map(|(name, _)| name.clone()).collect()
+        };
+        wait_for("every client's progress", RECOVER_MAX, || stuck().is_empty().then_some(()))
+            .map_err(|why| format!("{why}: {:?}", stuck()))
+    }
+
+    /// Audits the cluster, stops it, and compares each node's files and catalog with the others'.
+    fn compare(&self, rig: &mut Rig, model: &Model) -> Result<(), String> {
+        let audit = |endpoint: &Endpoint, place: &str| {
+            let what = format!("the audit of {place}");
+            self.finish(&what, audit::audit(endpoint, place, &self.shared, model))
+        };
+        sleep(QUIET);
+        let expected = audit(&rig.cluster.endpoint(rig.cluster.ready()?), "the cluster")?;
+        rig.cluster.level()?;
+        rig.strike(&NODES, Condition::Stopping)?;
+        rig.cluster.nodes.iter_mut().try_for_each(Node::stopped)?;
+        let tier = |node| (node == rig.tier.0).then_some(rig.tier.1.as_path());
+        let stores = NODES.map(|node| (rig.cluster.nodes[node].data.as_path(), tier(node)));
+        self.shared.count("log bytes equal on all nodes", logs::compare(&stores)?);
+        for (node, (data, tier)) in stores.into_iter().enumerate() {
+            let mut copy = Node::new(&self.args.broker, self.directory, &format!("copy-{node}"));
+            std::fs::create_dir_all(&copy.data).unwrap();
+            let mut backup = Command::new(&self.args.broker);
+            disk::run(backup.arg("--data").arg(data).arg("--backup").arg(&copy.data))?;
+            copy.spawn(&tier.map_or(Vec::new(), |tier| vec!["--tier", tier.to_str().unwrap()]));
+            copy.listening()?;
+            let endpoint = Endpoint { address: copy.client.address(), ca: None };
+            let found = audit(&endpoint, &format!("node {node}"))?;
+            if found != expected {
+                let only = |these: &[String], those: &[String]| -> Vec<String> {
+                    these.iter().filter(|line| !those.contains(line)).cloned().collect()
+                };
+                let (has, lacks) = (only(&found, &expected), only(&expected, &found));
+                return Err(format!("node {node}'s catalog has {has:?} instead of {lacks:?}"));
+            }
+        }
+        Ok(())
+    }
+
+    fn finish<T, E: std::fmt::Display>(
+        &self,
+        what: &str,
+        work: impl Future<Output = Result<T, E>>,
+    ) -> Result<T, String> {
+        match self.runtime.block_on(async { tokio::time::timeout(2 * RECOVER_MAX, work).await }) {
+            Ok(result) => result.map_err(|error| format!("{what} failed: {error}")),
+            Err(_) => Err(format!("{what} hangs")),
+        }
+    }
+}

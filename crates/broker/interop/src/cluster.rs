@@ -1,0 +1,164 @@
+//! Three broker processes on loopback, and the commands that make them a cluster.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use crate::{Certificate, Endpoint, Node, Transport};
+
+/// The longest that healthy nodes may take to elect a leader and catch up.
+const PATIENCE: Duration = Duration::from_secs(60);
+
+/// A line of `--cluster status`.
+#[derive(Debug)]
+pub struct Member {
+    /// The node's id.
+    pub id: u64,
+    /// The address that peers dial.
+    pub peer: String,
+    /// `leader`, `follower` or `learner`.
+    pub role: String,
+}
+
+/// Three nodes.
+pub struct Cluster {
+    /// They may be configured until [`Cluster::form`].
+    pub nodes: Vec<Node>,
+    program: String,
+    /// Options that nodes and commands share.
+    credentials: Vec<String>,
+    ca: Option<PathBuf>,
+}
+
+impl Cluster {
+    /// Nodes below `directory` that are not running. With TLS, both clients and peers use it.
+    ///
+    /// # Panics
+    /// When the directory cannot be written.
+    pub fn new(program: &str, directory: &Path, transport: Transport) -> Cluster {
+        let text = |path: &Path| path.display().to_string();
+        let secret = directory.join("secret");
+        std::fs::write(&secret, format!("the secret of {}", directory.display())).unwrap();
+        let mut credentials = vec!["--cluster-secret-file".to_owned(), text(&secret)];
+        let mut identity = Vec::new();
+        let ca = (transport == Transport::Tls).then(|| {
+            let Certificate { ca, leaf, key } = Certificate::generate(directory);
+            credentials.extend(["--cluster-tls-ca".to_owned(), text(&ca)]);
+            identity = vec!["--tls-cert".into(), text(&leaf), "--tls-key".into(), text(&key)];
+            ca
+        });
+        let node = |number| {
+            let mut node = Node::new(program, directory, &format!("node-{number}"));
+            let listen = ["--cluster-listen".to_owned(), node.peer.address()];
+            node.args = [&listen[..], &credentials, &identity].concat();
+            node
+        };
+        Cluster { nodes: (0..3).map(node).collect(), program: program.to_owned(), credentials, ca }
+    }
+
+    /// Starts the nodes with `more` options and makes them a cluster.
+    ///
+    /// # Errors
+    /// A start or a command failed.
+    pub fn form(&mut self, more: &[&str]) -> Result<(), String> {
+        self.nodes.iter_mut().for_each(|node| node.spawn(more));
+        self.nodes.iter_mut().try_for_each(Node::listening)?;
+        self.command(0, &["init"])?;
+        for node in &self.nodes[1..] {
+            self.command(0, &["add", &node.advertised])?;
+        }
+        self.ready().map(drop)
+    }
+
+    /// Runs `--cluster WORDS` through a node and returns what it printed.
+    ///
+    /// # Errors
+    /// It failed.
+    pub fn command(&self, through: usize, words: &[&str]) -> Result<String, String> {
+        let mut command = Command::new(&self.program);
+        command.args(["--cluster-listen", &self.nodes[through].peer.address()]);
+        command.args(&self.credentials).arg("--cluster").args(words);
+        let output = command.output().map_err(|error| format!("{command:?}: {error}"))?;
+        if !output.status.success() {
+            let errors = String::from_utf8_lossy(&output.stderr);
+            return Err(format!("--cluster {} failed: {}", words.join(" "), errors.trim()));
+        }
+        Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+    }
+
+    /// The members, as a node reports them.
+    ///
+    /// # Errors
+    /// The command failed, or printed something else.
+    pub fn status(&self, through: usize) -> Result<Vec<Member>, String> {
+        let text = self.command(through, &["status"])?;
+        let member = |line: &str| match line.split_whitespace().collect::<Vec<_>>()[..] {
+            [id, peer, _, role, _] => {
+                Some(Member { id: id.parse().ok()?, peer: peer.into(), role: role.into() })
+            }
+            _ => None,
+        };
+        let members: Option<_> = text.lines().skip(2).map(member).collect();
+        members.ok_or_else(|| format!("--cluster status printed {text:?}"))
+    }
+
+    /// Waits until all running nodes are ready voters, and returns the leader.
+    ///
+    /// # Errors
+    /// It took too long.
+    pub fn ready(&self) -> Result<usize, String> {
+        let leader = || {
+            let mut leaders = Vec::new();
+            for (number, node) in self.nodes.iter().enumerate().filter(|(_, n)| n.pid().is_some()) {
+                match node.role()?.as_str() {
+                    "leader" => leaders.push(number),
+                    "follower" => {}
+                    _ => return None,
+                }
+            }
+            (leaders.len() == 1).then(|| leaders[0])
+        };
+        wait_for("one leader and ready followers", PATIENCE, leader).map_err(|why| {
+            let body = |node: &Node| Some(node.get("/ready")?.split_once("\r\n\r\n")?.1.to_owned());
+            format!("{why}; /ready says {:?}", self.nodes.iter().map(body).collect::<Vec<_>>())
+        })
+    }
+
+    /// Waits until all nodes have applied the same entries, and returns the last one's index.
+    ///
+    /// # Errors
+    /// It took too long.
+    pub fn level(&self) -> Result<u64, String> {
+        wait_for("equal applied indexes", PATIENCE, || {
+            let mut indexes = self.nodes.iter().map(|node| node.metric("applied_index"));
+            let first = indexes.next()??;
+            indexes.all(|index| index == Some(first)).then_some(first)
+        })
+    }
+
+    /// How clients reach a node.
+    pub fn endpoint(&self, node: usize) -> Endpoint {
+        Endpoint { address: self.nodes[node].client.address(), ca: self.ca.clone() }
+    }
+}
+
+/// Calls `look` until it finds something.
+///
+/// # Errors
+/// It found nothing within `limit`.
+pub fn wait_for<T>(
+    what: &str,
+    limit: Duration,
+    mut look: impl FnMut() -> Option<T>,
+) -> Result<T, String> {
+    let begin = Instant::now();
+    loop {
+        if let Some(found) = look() {
+            return Ok(found);
+        }
+        if begin.elapsed() > limit {
+            return Err(format!("waited {limit:?} for {what}"));
+        }
+        std::thread::sleep(Duration::from_millis(20));
+    }
+}

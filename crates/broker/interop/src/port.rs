@@ -1,0 +1,34 @@
+//! Loopback ports that stay reserved while their server is down.
+
+use std::net::{TcpListener, UdpSocket};
+use std::sync::atomic::{AtomicU32, Ordering};
+
+/// Below the range from which the kernel gives ports to outgoing connections.
+const FIRST: u32 = 20_000;
+const COUNT: u32 = 10_000;
+
+/// A TCP port. The UDP port of the same number is held, so that concurrent runs pass it over.
+pub struct Port(UdpSocket);
+
+impl Port {
+    /// Reserves a free one.
+    ///
+    /// # Panics
+    /// When there is none.
+    pub fn reserve() -> Port {
+        static NEXT: AtomicU32 = AtomicU32::new(0);
+        let start = std::process::id() % 100 * 100;
+        let reserve = |_| {
+            let number = FIRST + (start + NEXT.fetch_add(1, Ordering::Relaxed)) % COUNT;
+            let address = format!("127.0.0.1:{number}");
+            let held = UdpSocket::bind(&address).ok()?;
+            TcpListener::bind(&address).ok().map(|_| Port(held))
+        };
+        (0..COUNT).find_map(reserve).expect("no port is free")
+    }
+
+    /// Host and port.
+    pub fn address(&self) -> String {
+        self.0.local_addr().expect("it is bound").to_string()
+    }
+}
