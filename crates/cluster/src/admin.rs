@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use openraft::ChangeMembers;
@@ -25,6 +26,9 @@ pub enum Action {
     Status,
     /// Makes the node, with its data, a cluster of one. A member stays as it is.
     Init,
+    /// Makes a member that has lost its majority for good a new cluster of one, with every entry that it
+    /// holds, committed or not.
+    ForceInit,
     /// Adds the empty node at this peer address, and waits until it has caught up and votes. For a member,
     /// it records its present addresses.
     Add(String),
@@ -60,6 +64,9 @@ pub(crate) async fn answer(shared: &Shared, action: Action, is_repeated: bool) -
         (Action::Init, Some(node), _) if node.store.state().own.cluster.is_none() => {
             init(node).await
         }
+        (Action::ForceInit, Some(node), _) if node.store.state().own.cluster.is_some() => {
+            force_init(&node, &status)
+        }
         (Action::Status, _, Some(_)) if is_repeated => Ok(Step::Done(Status::clone(&status))),
         (_, _, Some(leader)) => Ok(Step::Redirect(leader.addresses.peer.clone())),
         (_, Some(node), _) if node.store.state().own.cluster.is_none() => {
@@ -82,6 +89,23 @@ async fn init(node: Arc<Running>) -> Attempt {
     if node.store.state().own.cluster.is_none() {
         let founded = node.store.found(node.shared.options.addresses.clone()).await;
         founded.map_err(|error| format!("cannot initialise the cluster: {error}"))?;
+        node.restart.notify_one();
+    }
+    Ok(Step::Blocked("the node is starting".to_owned()))
+}
+
+fn force_init(node: &Running, status: &Status) -> Attempt {
+    let is_alone = monitor::is_sole_voter(&node.raft.metrics().borrow_watched());
+    let has_leader = node.shared.serves() || status.leader().is_some_and(|it| it.id != status.id);
+    if is_alone && node.shared.serves() {
+        return Ok(Step::Done(status.clone()));
+    } else if !is_alone && has_leader {
+        return Err("the cluster has a leader; use `remove` or `replace`".to_owned());
+    } else if !is_alone && node.may_vote() {
+        if node.store.is_receiving() || status.members.is_empty() {
+            return Err("this node has not caught up from a snapshot; choose another".to_owned());
+        }
+        node.shared.is_forced.store(true, Ordering::Relaxed);
         node.restart.notify_one();
     }
     Ok(Step::Blocked("the node is starting".to_owned()))
@@ -115,7 +139,7 @@ pub(crate) async fn join(node: &Running, cluster: u128) -> Reply {
 
 async fn change(node: &Running, status: &Status, action: Action, is_repeated: bool) -> Attempt {
     let (old, new) = match action {
-        Action::Status | Action::Init => return Ok(Step::Done(status.clone())),
+        Action::Status | Action::Init | Action::ForceInit => return Ok(Step::Done(status.clone())),
         Action::Add(new) => (None, Some(new)),
         Action::Remove(old) => (Some(old), None),
         Action::Replace(old, new) => (Some(old), Some(new)),
@@ -159,6 +183,16 @@ async fn change(node: &Running, status: &Status, action: Action, is_repeated: bo
                         false => Step::Progress(format!("node {id} is catching up")),
                     });
                 }
+            }
+            Some(member)
+                if member.addresses.peer != addresses.peer
+                    && !member.is_silent
+                    && *id != status.id =>
+            {
+                return Ok(Step::Blocked(format!(
+                    "node {id} still answers at {}; never run a copy of a node's directory",
+                    member.addresses.peer
+                )));
             }
             _ => {
                 return Ok(commit(

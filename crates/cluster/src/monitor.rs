@@ -43,6 +43,7 @@ pub(crate) async fn watch(node: &Running) -> io::Result<()> {
         let metrics: Metrics = node.raft.metrics().borrow_watched().clone();
         metrics.running_state.clone().map_err(io::Error::other)?;
         shared.serve_until(lease(node, &metrics));
+        node.raft.runtime_config().elect(node.may_vote() || is_sole_voter(&metrics));
         if shared.serves() {
             served = Instant::now();
         } else if served.elapsed() > ABANDON_AFTER {
@@ -84,10 +85,18 @@ pub(crate) async fn watch(node: &Running) -> io::Result<()> {
 fn lease(node: &Running, metrics: &Metrics) -> Option<Instant> {
     let leader = node.raft.as_leader().ok()?.to_committed_leader_id();
     let is_ready = *lock(&node.ready) == Some(leader) && *lock(&node.resigned) != Some(leader);
-    let acked =
-        metrics.last_quorum_acked.filter(|_| is_ready && metrics.vote.leader_id == leader)?;
-    let now = Instant::now();
-    Some(now + LEASE.checked_sub(acked.into_inner().elapsed())?)
+    let now = (is_ready && metrics.vote.leader_id == leader).then(Instant::now)?;
+    // It sends no heartbeats that would renew the lease.
+    if is_sole_voter(metrics) {
+        return Some(now + LEASE);
+    }
+    Some(now + LEASE.checked_sub(metrics.last_quorum_acked?.into_inner().elapsed())?)
+}
+
+pub(crate) fn is_sole_voter(metrics: &Metrics) -> bool {
+    [&metrics.membership_config, &metrics.committed_membership_config]
+        .iter()
+        .all(|config| config.voter_ids().eq([metrics.id]))
 }
 
 fn is_silent(node: &Running, metrics: &Metrics, id: u64) -> bool {

@@ -6,6 +6,7 @@ use std::net::TcpListener;
 use std::os::unix::fs::DirBuilderExt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
@@ -194,6 +195,9 @@ impl Thread {
             let store =
                 Store::open(shared.client.clone(), wal.client(), &dir, Arc::clone(&this.record))
                     .await?;
+            if shared.is_forced.swap(false, Ordering::Relaxed) {
+                return store.secede(shared.options.addresses.clone()).await;
+            }
             let (id, network) = (
                 store.state().own.id,
                 Network { shared: Arc::clone(&shared), store: store.clone() },
@@ -210,6 +214,7 @@ impl Thread {
                 resigned,
                 restart: Notify::new(),
                 joining,
+                began: Instant::now(),
             });
             *lock(&node.shared.running) = Some(Arc::clone(&node));
             tokio::select! {
@@ -243,6 +248,8 @@ fn config() -> io::Result<Arc<openraft::Config>> {
         heartbeat_interval: millis(HEARTBEAT),
         election_timeout_min: millis(ELECTION_MIN),
         election_timeout_max: millis(ELECTION_MAX),
+        // Until the monitor allows it.
+        enable_elect: false,
         enable_pre_vote: Some(true),
         // A leader that restarts may have lost entries that it has sent, so it needs a new term.
         enable_leader_restore: Some(false),

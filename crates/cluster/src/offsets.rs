@@ -19,12 +19,14 @@ use crate::sync::lock;
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 /// Offsets that nobody waits for are proposed this often.
 const COALESCE: Duration = Duration::from_millis(250);
+/// A new leader waits this long at most for offsets that its engine refuses.
+const SETTLE: Duration = Duration::from_secs(1);
 const CALLS_AT_ONCE: usize = 256;
 const OFFSETS_PER_ENTRY: usize = 1 << 16;
 
 /// Runs until the engine fails. It also tells the node when it is ready to lead.
 pub(crate) async fn tend(node: &Running) -> io::Result<()> {
-    let mut proposed = Instant::now();
+    let (mut proposed, mut settled) = (Instant::now(), Instant::now());
     loop {
         let is_due =
             tokio::time::timeout(LOOK_EVERY, node.shared.offsets_due.notified()).await.is_ok();
@@ -42,7 +44,10 @@ pub(crate) async fn tend(node: &Running) -> io::Result<()> {
             None => {
                 *lock(&node.ready) = None;
                 follow(node).await?;
-                *lock(&node.ready) = leader;
+                // An offset waits while its batch is being placed.
+                let is_settled = leader.is_none() || node.store.state().stale.is_empty();
+                settled = if is_settled { Instant::now() } else { settled };
+                *lock(&node.ready) = leader.filter(|_| is_settled || settled.elapsed() > SETTLE);
             }
         }
     }

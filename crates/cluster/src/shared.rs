@@ -13,6 +13,7 @@ use tokio::sync::{Notify, Semaphore, mpsc, oneshot, watch};
 
 use crate::entry::{Command, Consumer, LeaderId, Life, Outcome, Types};
 use crate::events::Events;
+use crate::node::ELECTION_MAX;
 use crate::store::Store;
 use crate::sync::lock;
 use crate::{Options, Status, WriteError};
@@ -37,6 +38,8 @@ pub(crate) struct Shared {
     pub(crate) offsets_due: Notify,
     /// The disk is nearly full, so no batch is proposed.
     pub(crate) is_full: AtomicBool,
+    /// The next run makes this node a cluster of its own.
+    pub(crate) is_forced: AtomicBool,
     /// Raised when writes in flight are no longer worth waiting for.
     pub(crate) abandoned: watch::Sender<()>,
     pub(crate) status: Mutex<Arc<Status>>,
@@ -60,6 +63,7 @@ pub(crate) struct Running {
     pub(crate) restart: Notify,
     /// Held while the node becomes a member.
     pub(crate) joining: tokio::sync::Mutex<()>,
+    pub(crate) began: Instant,
 }
 
 impl Shared {
@@ -79,6 +83,7 @@ impl Shared {
             moved: Mutex::default(),
             offsets_due: Notify::new(),
             is_full: AtomicBool::new(false),
+            is_forced: AtomicBool::new(false),
             abandoned: watch::Sender::new(()),
             status: Mutex::new(Arc::new(status)),
             running: Mutex::default(),
@@ -130,6 +135,11 @@ impl Shared {
 }
 
 impl Running {
+    /// False while a leader's lease may still rest on an answer of the run before.
+    pub(crate) fn may_vote(&self) -> bool {
+        self.began.elapsed() >= ELECTION_MAX
+    }
+
     /// Proposes `command` in the term of `leader`, and waits until it is applied or discarded here.
     pub(crate) async fn write(
         &self,

@@ -77,12 +77,13 @@ impl Flags {
         let action = match words.map(|word| word.trim()).collect::<Vec<_>>()[..] {
             ["status"] => Ok(Action::Status),
             ["init"] => Ok(Action::Init),
+            ["force-init"] => Ok(Action::ForceInit),
             ["add", new] => address::dialled(new).map(Action::Add),
             ["remove", old] => Ok(Action::Remove(old.to_owned())),
             ["replace", old, new] => {
                 address::dialled(new).map(|new| Action::Replace(old.to_owned(), new))
             }
-            _ => Err("expected status, init, add HOST:PORT, remove NODE or replace NODE HOST:PORT"
+            _ => Err("expected status, init, add HOST:PORT, remove NODE, replace NODE HOST:PORT or force-init"
                 .to_owned()),
         };
         action.map(Some).map_err(|why| ConfigError::Value { name: "--cluster".to_owned(), why })
@@ -148,8 +149,8 @@ fn command() -> Command {
         .conflicts_with_all(["rebuild-catalog", "backup", "restore", "print-config"])
         .help(
             "Send a command to the running node at --cluster-listen, print the cluster's status, then \
-             exit: status, init, add HOST:PORT, remove NODE or replace NODE HOST:PORT. A NODE is an id or \
-             a peer address",
+             exit: status, init, add HOST:PORT, remove NODE, replace NODE HOST:PORT or force-init. A NODE \
+             is an id or a peer address",
         );
     debug_assert!(LONG_ABOUT.contains(PASSWORD_VARIABLE));
     Command::new("corelog-broker")

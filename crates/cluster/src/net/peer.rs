@@ -71,11 +71,18 @@ impl Target {
             (state.own.id, state.own.cluster.unwrap_or_default())
         };
         let call = Request::Raft { cluster, target: self.id, call };
-        request(&self.shared.options.credentials, from, &self.address, &call, PATIENCE).await
+        request(&self.shared.options.credentials, from, &self.address(), &call, PATIENCE).await
+    }
+
+    /// openraft keeps its clients when a member's address changes.
+    fn address(&self) -> String {
+        let status = self.shared.status();
+        let member = status.members.iter().find(|member| member.id == self.id);
+        member.map_or(&self.address, |member| &member.addresses.peer).clone()
     }
 
     fn failed(&self, error: &io::Error) -> RPCError<Types> {
-        self.shared.events.peer_unreachable(self.id, &self.address, error);
+        self.shared.events.peer_unreachable(self.id, &self.address(), error);
         Unreachable::new(error).into()
     }
 

@@ -1,5 +1,6 @@
 //! Accepts connections from other nodes and from commands, and answers them.
 
+use std::collections::VecDeque;
 use std::io;
 use std::pin::pin;
 use std::sync::Arc;
@@ -9,6 +10,7 @@ use futures_util::{StreamExt, stream};
 use openraft::raft::AppendEntriesRequest;
 use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
+use tokio::task::JoinHandle;
 
 use super::frame::{Connection, Reader};
 use super::{Call, PATIENCE, Reply, Request, snapshot};
@@ -24,25 +26,35 @@ const IDLE_TIME: Duration = Duration::from_secs(30);
 
 /// Runs until its runtime ends.
 pub(crate) async fn accept_all(listener: TcpListener, shared: Arc<Shared>) {
-    let (handshakes, connections) =
-        (Arc::new(Semaphore::new(HANDSHAKES_MAX)), Arc::new(Semaphore::new(CONNECTIONS_MAX)));
-    while let Ok(handshake) = Arc::clone(&handshakes).acquire_owned().await {
+    let connections = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+    let mut handshakes = VecDeque::<JoinHandle<()>>::new();
+    loop {
         let Ok((socket, from)) = listener.accept().await else {
             // Descriptors may come back.
             tokio::time::sleep(Duration::from_millis(50)).await;
             continue;
         };
+        handshakes.retain(|handshake| !handshake.is_finished());
+        // The oldest makes room, so that silent connections cannot keep peers out.
+        if handshakes.len() >= HANDSHAKES_MAX
+            && let Some(oldest) = handshakes.pop_front()
+        {
+            oldest.abort();
+            let _ = oldest.await;
+        }
         let (shared, connections) = (Arc::clone(&shared), Arc::clone(&connections));
-        tokio::spawn(async move {
+        handshakes.push_back(tokio::spawn(async move {
             let accepted = shared.options.credentials.accept(socket).await;
-            drop(handshake);
-            match (accepted, connections.try_acquire()) {
+            match (accepted, connections.try_acquire_owned()) {
                 // The dialler reports its failures.
-                (Ok(connection), Ok(_seat)) => drop(answer(connection, &shared).await),
+                (Ok(connection), Ok(seat)) => drop(tokio::spawn(async move {
+                    let _seat = seat;
+                    answer(connection, &shared).await
+                })),
                 (Ok(_), Err(_)) => shared.events.peer_refused(from, &"too many connections"),
                 (Err(error), _) => shared.events.peer_refused(from, &error),
             }
-        });
+        }));
     }
 }
 
@@ -81,6 +93,11 @@ async fn answer_raft(
     call: Call,
 ) -> io::Result<()> {
     let reply = match call {
+        Call::Vote(request) | Call::PreVote(request)
+            if !node.may_vote() && !request.leadership_transfer =>
+        {
+            Reply::Refused("the node has only just started".to_owned())
+        }
         Call::Vote(request) => {
             Reply::Vote(node.raft.vote(request).await.map_err(io::Error::other)?)
         }

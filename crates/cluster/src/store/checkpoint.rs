@@ -1,6 +1,6 @@
 //! The applied state at one index, without the messages: the file `checkpoint`, and Raft's snapshot.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
@@ -10,17 +10,16 @@ use std::sync::Arc;
 use bytes::Bytes;
 use corelog::Ack;
 use corelog::format::checksum::xxh3;
-use futures_util::future::try_join_all;
-use openraft::type_config::alias::{SnapshotOf, StoredMembershipOf};
-use openraft::{Membership, RaftSnapshotBuilder};
+use openraft::RaftSnapshotBuilder;
+use openraft::type_config::alias::SnapshotOf;
 use serde::{Deserialize, Serialize};
 
 use super::Store;
-use super::calls::{Pending, failed, retry};
+use super::calls::Pending;
 use super::recover::damaged;
 use super::state::State;
-use crate::entry::{Addresses, Consumer, End, LeaderId, Life, LogId, Meta, Types};
-use crate::sync::{blocking, random};
+use crate::entry::{Consumer, End, Life, Meta, Types};
+use crate::sync::blocking;
 
 pub(crate) const NAME: &str = "checkpoint";
 const MAGIC: &[u8; 12] = b"CLGCHECKPOIN";
@@ -157,44 +156,5 @@ impl Store {
         blocking(move || stored.store(&dir)).await.map_err(failed)?;
         self.state().checkpoint = Some(checkpoint);
         Ok(())
-    }
-
-    /// Makes this node, with all that its engine holds, a cluster of one. That state is its first
-    /// checkpoint and has no entries, so every other node begins with a snapshot. It counts from the next
-    /// run.
-    pub(crate) async fn found(&self, addresses: Addresses) -> io::Result<()> {
-        let describe = async |&(id, incarnation): &(_, u64)| {
-            let (life, log) = (Life::new(id, incarnation), self.client.log(id));
-            retry(|| self.client.flush(id, Ack::Durable)).await.map_err(failed(life))?;
-            let bounds = retry(|| log.bounds()).await.map_err(failed(life))?;
-            let offsets = retry(|| log.offsets()).await.map_err(failed(life))?;
-            let offsets = offsets.into_iter().map(|(who, offset)| (who.into(), offset)).collect();
-            io::Result::Ok((
-                life,
-                End { offset: bounds.end, timestamp: bounds.last_timestamp },
-                offsets,
-            ))
-        };
-        let mut lives = Vec::new();
-        for some in self.catalog.incarnations().chunks(256) {
-            lives.extend(try_join_all(some.iter().map(&describe)).await?);
-        }
-        lives.retain(|(_, end, _)| end.offset > 0);
-        let export = self.catalog.export();
-        retry(|| self.catalog.import(export.clone())).await.map_err(io::Error::other)?;
-        let (id, index) = (self.state().own.id, self.catalog.applied().unwrap_or(0));
-        let last = Some(LogId::new(LeaderId { term: 0, node_id: id }, index));
-        let members =
-            Membership::new(vec![BTreeSet::from([id])], BTreeMap::from([(id, addresses)]));
-        let members = StoredMembershipOf::<Types>::new(last, members.map_err(io::Error::other)?);
-        let checkpoint = Checkpoint {
-            meta: Meta { last_log_id: last, last_membership: members },
-            catalog: (Some(index), export.into()),
-            record: (index, self.record.current().into()),
-            lives,
-        };
-        self.save(Arc::new(checkpoint)).await?;
-        let cluster = u128::from_le_bytes(random()?);
-        self.save_own(|own| own.cluster = Some(cluster)).await.map(drop)
     }
 }

@@ -18,7 +18,7 @@ use crate::entry::{Command, Entry, Life, LogId, Meta, Outcome, Types, batch_of};
 use crate::sync::blocking;
 
 /// Entries that are applied, and then answered, together.
-const RUN_ENTRIES: usize = 256;
+pub(super) const RUN_ENTRIES: usize = 256;
 
 /// The lives that have got batches, each with the index of its last one.
 type Touched = HashMap<Life, u64>;
@@ -57,7 +57,7 @@ impl RaftStateMachine<Types> for Store {
 }
 
 impl Store {
-    async fn apply_run(&self, run: Vec<EntryResponder<Types>>) -> io::Result<()> {
+    pub(super) async fn apply_run(&self, run: Vec<EntryResponder<Types>>) -> io::Result<()> {
         let Some(last) = run.last().map(|(entry, _)| entry.log_id) else { return Ok(()) };
         self.flushed_to(last.index).await;
         let disk = self.disk.lock().await;
@@ -131,6 +131,9 @@ impl Store {
             }
             Command::Record(base, _) if *base != self.state().record.0 => {
                 return Ok(Outcome::Outdated);
+            }
+            Command::Record(_, bytes) if index < self.state().record_ahead => {
+                self.state().record = (index, bytes.clone());
             }
             Command::Record(_, bytes) => self.set_record(index, bytes.clone()).await?,
         }

@@ -10,6 +10,7 @@
 //! | `checkpoint` | the applied state as a file, which is also the snapshot |
 //! | `staging` | receives the batches of a snapshot |
 //! | `recover` | makes the partitions match the entry log at a start |
+//! | `found` | makes the node a cluster of one |
 //! | `calls` | retries of engine calls |
 //!
 //! # Invariants
@@ -28,6 +29,7 @@ mod calls;
 #[cfg(feature = "canary")]
 mod canary;
 mod checkpoint;
+mod found;
 mod log;
 mod machine;
 mod place;

@@ -15,7 +15,7 @@ use super::state::{Slot, State};
 use super::wal::{Record as Logged, Wal};
 use super::{Checkpoint, Inner, Store};
 use crate::Record;
-use crate::entry::{Life, batch_of};
+use crate::entry::{Command, Life, batch_of};
 use crate::sync::random;
 
 /// The node has lost something that it may have promised to keep, so it must not vote again.
@@ -89,6 +89,7 @@ impl Store {
     /// The entries below `was_flushed` are known to have been durable, with their batches.
     async fn recover(&self, was_flushed: u64) -> io::Result<()> {
         self.check_catalog().await?;
+        self.check_record().await?;
         self.measure().await?;
         let is_staging = self.is_staging();
         let missing = self.first_missing()?;
@@ -127,6 +128,27 @@ impl Store {
             true => Err(damaged("the catalog is older than the checkpoint")),
             false => Ok(()),
         }
+    }
+
+    /// Finds the entry that the embedder's record is from. If none has it, it was lost or changed outside
+    /// the cluster, and is put back.
+    async fn check_record(&self) -> io::Result<()> {
+        let current = self.record.current();
+        let is_source = |slot: &Slot| match &slot.entry.payload {
+            EntryPayload::Normal(Command::Record(_, bytes)) => *bytes == current,
+            _ => false,
+        };
+        let (version, bytes) = {
+            let mut state = self.state();
+            if state.checkpoint.is_none() || state.record.1 == current {
+                return Ok(());
+            } else if let Some((&index, _)) = state.slots.iter().find(|(_, it)| is_source(it)) {
+                state.record_ahead = index;
+                return Ok(());
+            }
+            state.record.clone()
+        };
+        self.set_record(version, bytes).await
     }
 
     /// Learns where each partition ends, and shows what is known to be committed.

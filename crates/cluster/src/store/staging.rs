@@ -142,14 +142,8 @@ impl Store {
         let (version, record) = snapshot.record.clone();
         self.set_record(version, record).await?;
         // Batches that were applied earlier belong to this checkpoint too.
-        let dirty: Vec<_> = self
-            .state()
-            .tracks
-            .iter()
-            .filter(|(_, it)| it.is_dirty)
-            .map(|(life, _)| *life)
-            .collect();
-        self.flush(&dirty).await?;
+        let lives: Vec<_> = snapshot.lives.iter().map(|(life, ..)| *life).collect();
+        self.flush(&lives).await?;
         self.save(Arc::clone(&snapshot)).await?;
         {
             let mut state = self.state();

@@ -62,6 +62,8 @@ pub(crate) struct State {
     pub(crate) applied: Meta,
     /// The embedder's record, and the index of the entry that set it.
     pub(crate) record: (u64, Bytes),
+    /// At the start, the embedder had the record of this entry. Earlier ones must not undo it.
+    pub(super) record_ahead: u64,
     pub(crate) checkpoint: Option<Arc<Checkpoint>>,
     /// Consumer offsets that may differ in the engine.
     pub(crate) stale: HashSet<(Life, Consumer)>,

@@ -7,7 +7,8 @@ use openraft::RaftLogReader;
 use openraft::storage::RaftLogStorage;
 
 use super::rig::{LARGE, Rig, SMALL, log_id};
-use crate::entry::Vote;
+use crate::entry::{Command, Vote};
+use crate::{Addresses, Record};
 
 async fn refusal(opened: impl Future<Output = std::io::Result<Rig>>) -> String {
     let text = opened.await.map(drop).unwrap_err().to_string();
@@ -61,6 +62,32 @@ async fn applying_again_changes_nothing_and_restores_what_was_not_durable() {
         node.apply().await;
         assert_eq!((node.visible().await, node.life()), (vec![3, 4], life));
     }
+}
+
+#[tokio::test]
+async fn a_start_neither_takes_the_record_back_nor_keeps_one_from_outside() {
+    let mut node = Rig::founder().await;
+    node.propose(1, [Command::Record(0, "old".into()), Command::Record(1, "new".into())]).await;
+    node.apply().await;
+    let mut node = node.image().open().await;
+    node.apply_below(2).await;
+    assert_eq!(node.record.current(), b"new");
+    node.apply().await;
+    node.checkpoint().await;
+    node.record.replace(b"edited").unwrap();
+    assert_eq!(node.image().open().await.record.current(), b"new");
+}
+
+#[tokio::test]
+async fn a_survivor_applies_its_whole_log_and_is_then_alone() {
+    let mut node = Rig::founder().await;
+    node.send(1, &[(1, SMALL), (2, LARGE), (3, SMALL)]).await;
+    let node = node.image().open().await;
+    let before = node.store.state().own.cluster;
+    node.store.secede(Addresses::default()).await.unwrap();
+    let node = node.image().open().await;
+    assert_eq!(node.visible().await, [1, 2, 3]);
+    assert_ne!(node.store.state().own.cluster, before);
 }
 
 #[tokio::test]

@@ -124,7 +124,8 @@ impl Rig {
             Addresses::default(),
             Credentials::load(&secret, None).unwrap(),
         );
-        let (wal, record) = (open_wal(&cluster, &options)?, Arc::new(Kept::default()));
+        let record = Kept(fs::read(dir.path().join("record")).unwrap_or_default().into());
+        let (wal, record) = (open_wal(&cluster, &options)?, Arc::new(record));
         let store = Store::open(engine.client(), wal.client(), &cluster, record.clone()).await?;
         Ok(Rig { store, record, _engines: [engine, wal], dir })
     }
@@ -132,6 +133,7 @@ impl Rig {
     pub(super) fn image(&self) -> Image {
         let image = directory();
         copy(self.dir.path(), image.path());
+        fs::write(image.path().join("record"), self.record.current()).unwrap();
         Image(image)
     }
 
