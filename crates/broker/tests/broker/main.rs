@@ -3,6 +3,7 @@
 mod accounts;
 mod backup;
 mod client;
+mod cluster;
 mod commands;
 mod configuration;
 #[cfg(target_arch = "x86_64")]

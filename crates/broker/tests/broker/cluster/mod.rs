@@ -1,0 +1,5 @@
+//! Clusters of broker processes.
+
+mod failover;
+mod nodes;
+mod setup;

@@ -1,0 +1,148 @@
+//! Broker processes that keep their addresses across restarts.
+
+use std::fs::{self, File};
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::process::{Command, Stdio};
+use std::sync::atomic::{AtomicU8, Ordering};
+
+use rustix::process::Signal;
+use tempfile::TempDir;
+
+use crate::client::Client;
+use crate::observe::{get, until};
+use crate::program::{Program, signal};
+use crate::running::PASSWORD;
+
+static HOSTS: AtomicU8 = AtomicU8::new(1);
+
+pub(super) struct Nodes {
+    running: [Option<Program>; 3],
+    /// A loopback address of its own, so that fixed ports collide with nothing.
+    host: String,
+    dir: TempDir,
+}
+
+impl Nodes {
+    pub(super) fn new() -> Nodes {
+        let [low, high, ..] = std::process::id().to_le_bytes();
+        let host = format!("127.{}.{low}.{}", high | 1, HOSTS.fetch_add(1, Ordering::Relaxed));
+        let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+        // As an editor on Windows saves it. Commands use the other file.
+        fs::write(dir.path().join("secret"), "\u{feff}a secret of the tests\r\n").unwrap();
+        fs::write(dir.path().join("plain"), "a secret of the tests").unwrap();
+        Nodes { running: [None, None, None], host, dir }
+    }
+
+    /// Three voters. Node 0 leads, and has what it had before.
+    pub(super) fn form(&mut self) {
+        (0..3).for_each(|node| self.start(node));
+        self.command(0, &["init"]).unwrap();
+        self.command(0, &["add", &self.peer(1)]).unwrap();
+        self.command(1, &["add", &self.peer(2)]).unwrap();
+    }
+
+    pub(super) fn path(&self, name: &str) -> PathBuf {
+        self.dir.path().join(name)
+    }
+
+    pub(super) fn address(&self, node: usize) -> SocketAddr {
+        format!("{}:{}", self.host, 18090 + node).parse().unwrap()
+    }
+
+    pub(super) fn peer(&self, node: usize) -> String {
+        format!("{}:{}", self.host, 18100 + node)
+    }
+
+    pub(super) fn metrics(&self, node: usize) -> SocketAddr {
+        format!("{}:{}", self.host, 18110 + node).parse().unwrap()
+    }
+
+    pub(super) fn program(&self, args: &[&str]) -> Command {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_corelog-broker"));
+        command.current_dir(self.dir.path()).env("CORELOG_ROOT_PASSWORD", PASSWORD).args(args);
+        command
+    }
+
+    /// Starts a broker on the directory that is named after `node`, with only these `args`.
+    pub(super) fn start_with(&mut self, node: usize, args: &[&str]) {
+        let (listen, metrics) = (self.address(node).to_string(), self.metrics(node).to_string());
+        let mut command = self.program(&[
+            "--data",
+            &node.to_string(),
+            "--listen",
+            &listen,
+            "--metrics",
+            &metrics,
+        ]);
+        let log = File::options()
+            .create(true)
+            .append(true)
+            .open(self.path(&format!("{node}.log")))
+            .unwrap();
+        command
+            .args(["--shards", &(1 + node % 2).to_string()])
+            .args(args)
+            .stdout(Stdio::null())
+            .stderr(log);
+        self.running[node] = Some(Program(command.spawn().unwrap()));
+        // The port is bound early, and answered when the broker has started.
+        until("started", || std::net::TcpStream::connect(&metrics).is_ok());
+        assert_eq!(get(self.metrics(node), "/health").0, 200);
+    }
+
+    pub(super) fn start(&mut self, node: usize) {
+        self.start_with(
+            node,
+            &["--cluster-listen", &self.peer(node), "--cluster-secret-file", "secret"],
+        );
+    }
+
+    pub(super) fn kill(&mut self, node: usize) {
+        self.running[node] = None;
+    }
+
+    pub(super) fn stop(&mut self, node: usize) {
+        let mut process = self.running[node].take().unwrap();
+        signal(&process, Signal::TERM);
+        assert!(process.0.wait().unwrap().success());
+    }
+
+    /// Standard output after success, and standard error otherwise.
+    pub(super) fn run(&self, args: &[&str]) -> Result<String, String> {
+        let output = self.program(args).output().unwrap();
+        let text = |bytes| String::from_utf8(bytes).unwrap();
+        if output.status.success() { Ok(text(output.stdout)) } else { Err(text(output.stderr)) }
+    }
+
+    pub(super) fn command(&self, node: usize, words: &[&str]) -> Result<String, String> {
+        let target =
+            ["--cluster-listen", &self.peer(node), "--cluster-secret-file", "plain", "--cluster"];
+        self.run(&[&target, words].concat())
+    }
+
+    pub(super) fn ready(&self, node: usize) -> (u16, String) {
+        get(self.metrics(node), "/ready")
+    }
+
+    /// Waits until one of the running nodes serves.
+    pub(super) fn leader(&self) -> usize {
+        let mut leader = None;
+        until("a leader", || {
+            let leads = |node: &usize| matches!(self.ready(*node), (200, body) if body.contains("role: leader"));
+            leader = (0..3).filter(|node| self.running[*node].is_some()).find(leads);
+            leader.is_some()
+        });
+        leader.unwrap()
+    }
+
+    pub(super) fn log_in(&self, node: usize) -> Client {
+        let mut client = Client::connect(self.address(node));
+        client.log_in(PASSWORD).done();
+        client
+    }
+
+    pub(super) fn log(&self, node: usize) -> String {
+        fs::read_to_string(self.path(&format!("{node}.log"))).unwrap()
+    }
+}
