@@ -88,9 +88,11 @@ pub(super) fn failed<E: Display>(life: Life) -> impl Fn(E) -> io::Error {
     move |error| io::Error::other(format!("{}: {error}", life.id()))
 }
 
+type InFlight = BoxFuture<'static, Result<(), String>>;
+
 /// Calls in flight, each with the life that it is for. The entry log has none.
 #[derive(Default)]
-pub(super) struct Pending(Vec<(Option<Life>, BoxFuture<'static, Result<(), String>>)>);
+pub(super) struct Pending(Vec<(Option<Life>, InFlight)>);
 
 impl Pending {
     pub(super) async fn submit<T, E>(&mut self, life: Option<Life>, call: impl Fn() -> Call<T, E>)
