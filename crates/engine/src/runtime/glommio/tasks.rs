@@ -1,10 +1,13 @@
 //! Tasks on the glommio executor of this thread.
 
-use std::future::Future;
+use std::future::{Future, poll_fn};
 use std::io;
+use std::pin::Pin;
+use std::task::Poll;
 use std::time::Duration;
 
 use glommio::TaskQueueHandle;
+use glommio::timer::Timer;
 
 use crate::runtime::executor::spawn::contained;
 
@@ -28,8 +31,21 @@ pub(in crate::runtime) async fn yield_now() {
 pub(in crate::runtime) async fn turn_to_io() {
     // glommio hands its submissions to the kernel when no task is left to run or its preempt
     // timer has fired, never sooner, and looks at its timers in the same turn. One that is due
-    // when it is first polled would end there and then: hence the microsecond, from that poll.
-    glommio::timer::sleep(Duration::from_micros(1)).await;
+    // when it is first polled ends without a turn, so a thread that was delayed tries a longer one.
+    let mut wait = Duration::from_micros(1);
+    let (mut timer, mut is_armed) = (Timer::new(wait), false);
+    poll_fn(|cx| {
+        while Pin::new(&mut timer).poll(cx).is_ready() {
+            if is_armed {
+                return Poll::Ready(());
+            }
+            wait *= 2;
+            timer.reset(wait);
+        }
+        is_armed = true;
+        Poll::Pending
+    })
+    .await;
 }
 
 /// Runs `task` detached, to its end, whether or not the answer is waited for. It begins at once.
