@@ -149,6 +149,10 @@ impl Tally {
         }
     }
 
+    pub(crate) fn prefetch(&self) {
+        corelog_io::prefetch(Rc::as_ptr(&self.mine));
+    }
+
     /// What this partition has counted.
     pub(crate) fn read(&self) -> Counts {
         self.mine.read()

@@ -13,7 +13,7 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use corelog_format::{BATCH_HEADER_LEN, BatchHeader, JOURNAL_BATCH_BYTES};
-use corelog_io::Disk;
+use corelog_io::{Disk, prefetch};
 
 use super::waiting::{Pending, Waiter, Waiting};
 use super::{Action, Appender, Current, Lent, Step};
@@ -123,6 +123,23 @@ impl<D: Disk, A> Appender<D, A> {
     /// Notes the arrival of a batch, before it is pushed.
     pub(crate) fn expect(&mut self, len: usize, now_us: u64) {
         self.journaling.iter_mut().for_each(|journaling| journaling.came(len, now_us));
+        if self.pending.capacity() == 0 {
+            // The default of four is too large for the allocator's fast path.
+            self.pending.reserve_exact(1);
+        }
+    }
+
+    pub(crate) fn prefetch_journaling(&self) {
+        let Some(journaling) = &self.journaling else { return };
+        prefetch(&raw const **journaling);
+        prefetch(Rc::as_ptr(&journaling.backlog));
+        journaling.waiting.prefetch();
+        journaling.backlog.borrow().prefetch_end();
+    }
+
+    /// True if no request is queued and the partition is not closing.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.pending.is_empty() && !self.closing
     }
 
     pub(crate) fn backlog(&self) -> Option<&Rc<RefCell<Backlog>>> {

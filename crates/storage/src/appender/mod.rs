@@ -259,10 +259,7 @@ impl<D: Disk, A> Appender<D, A> {
     }
 
     pub(crate) fn wants_zeros(&self) -> bool {
-        self.space.wants_zeros()
-            && self.uncopied() == 0
-            && !self.ends_in_journal()
-            && !self.ends_in_journal()
+        self.space.wants_zeros() && self.uncopied() == 0 && !self.ends_in_journal()
     }
 
     /// Bytes of the active file that are allocated.

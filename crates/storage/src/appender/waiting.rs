@@ -116,6 +116,11 @@ impl<A> Waiting<A> {
         self.durable.back().map_or(0, |waiter| waiter.0)
     }
 
+    /// Where the next durable waiter goes.
+    pub(crate) fn prefetch(&self) {
+        corelog_io::prefetch(self.durable.as_slices().0.as_ptr_range().end);
+    }
+
     /// True where nobody waits.
     pub(crate) fn is_empty(&self) -> bool {
         self.written.is_empty() && self.durable.is_empty()

@@ -26,6 +26,8 @@ impl Arena {
         chunk.extend_from_slice(header);
         chunk.extend_from_slice(frames);
         let bytes = chunk.split().freeze();
+        // The next copy would wait for memory that was last used a lap ago.
+        corelog_io::prefetch(chunk.as_ptr().cast::<[u8; 512]>());
         self.chunks.push_back(chunk);
         bytes
     }

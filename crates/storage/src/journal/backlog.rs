@@ -69,6 +69,12 @@ impl Backlog {
         self.entries.get(index).map(|entry| entry.base_offset)
     }
 
+    /// Where the next entry goes.
+    pub(crate) fn prefetch_end(&self) {
+        let (front, back) = self.entries.as_slices();
+        corelog_io::prefetch(if back.is_empty() { front } else { back }.as_ptr_range().end);
+    }
+
     pub(crate) fn push(&mut self, entry: Entry) {
         self.bytes += entry.bytes.len();
         self.end_offset = entry.end_offset();

@@ -9,7 +9,7 @@ use std::pin::Pin;
 use std::rc::{Rc, Weak};
 use std::time::Duration;
 
-use corelog_io::{Clock, IoError, Platform, Spawn};
+use corelog_io::{Clock, IoError, Platform, Spawn, prefetch};
 
 use super::panic_guard::Watch;
 use super::{Inner, checkpoint};
@@ -69,7 +69,14 @@ impl<P: Platform, A: Answer> Member for Inner<P, A> {
         // Without answers to give, only polls that end at this level have anything to gain.
         let shows_more = inner.config.enforce_fsync || inner.appender.borrow().fault().is_some();
         if is_news && (shows_more || !inner.appender.borrow().ready.is_empty()) {
-            inner.pump();
+            // Only a request in the queue, such as a close, can have waited for the journal.
+            let is_idle = inner.appender.borrow().is_idle();
+            if is_idle {
+                inner.settle();
+            } else {
+                inner.pump();
+            }
+            inner.appender.borrow_mut().shed_queues();
         }
     }
 
@@ -100,6 +107,18 @@ impl<P: Platform, A: Answer> Member for Inner<P, A> {
 impl<P: Platform, A: Answer> Inner<P, A> {
     pub(super) fn link(&self) -> &Link<P> {
         self.link.as_ref().expect("only an appender with a journal asks for it")
+    }
+
+    /// Starts to load what a journaled append touches. Over many partitions none of it is in the CPU's cache,
+    /// and these misses overlap, where the append itself would wait for one after the other.
+    pub(super) fn prefetch(&self) {
+        prefetch(self);
+        prefetch(Rc::as_ptr(&self.appender));
+        prefetch(Rc::as_ptr(&self.view));
+        prefetch(Rc::as_ptr(&self.changed));
+        prefetch(&raw const self.place.incarnation);
+        self.tally.prefetch();
+        self.appender.borrow().prefetch_journaling();
     }
 
     pub(super) fn member(self: &Rc<Self>) -> Weak<dyn Member> {

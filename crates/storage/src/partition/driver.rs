@@ -42,30 +42,48 @@ impl<P: Platform, A: Answer> Writer for Inner<P, A> {
 impl<P: Platform, A: Answer> Inner<P, A> {
     /// Does everything that can be done now.
     pub(super) fn pump(self: &Rc<Self>) {
-        loop {
-            // Nothing is borrowed while an action or an answer runs: a runtime may run a task
-            // inside of the spawn. The action goes first, so that a panic of an answer loses none.
-            let action = self.next_action();
-            let is_done = action.is_none();
-            if let Some(action) = action {
-                self.run(action);
+        self.pump_from(self.next_action());
+    }
+
+    /// As [`Inner::pump`], when all that has changed is one batch in a queue that was empty. If the journal
+    /// takes it, the appender is as it was before, and need not be asked again.
+    pub(super) fn pump_arrival(self: &Rc<Self>) {
+        match self.next_action() {
+            Some(Action::Journal(batch, urgency)) => {
+                self.journal(batch, urgency);
+                self.settle();
             }
-            // The journal answers in groups, which a task for each partition would take apart.
-            let has_just_sent = self.shared.has_just_sent();
-            if self.answering.get() || (has_just_sent && !self.appender.borrow().ends_in_journal())
-            {
-                // What was just sent is not with the device yet, and an answer may wake a thread
-                // that wants this very CPU: the answers follow when the device has its work.
-                if is_done {
-                    self.answer_soon();
-                    break;
-                }
-            } else {
+            first => self.pump_from(first),
+        }
+    }
+
+    fn pump_from(self: &Rc<Self>, mut next: Option<Action<BytesOf<P>>>) {
+        // Nothing is borrowed while an action or an answer runs: a runtime may run a task
+        // inside of the spawn. The action goes first, so that a panic of an answer loses none.
+        while let Some(action) = next {
+            self.run(action);
+            if !self.defers_answers() {
                 self.answer();
-                if is_done {
-                    break;
-                }
             }
+            next = self.next_action();
+        }
+        self.settle();
+    }
+
+    /// What was just sent is not with the device yet, and an answer may wake a thread that wants this very
+    /// CPU: the answers follow when the device has its work. The journal answers in groups, which a task
+    /// for each partition would take apart.
+    fn defers_answers(&self) -> bool {
+        self.answering.get()
+            || (self.shared.has_just_sent() && !self.appender.borrow().ends_in_journal())
+    }
+
+    /// The appender has nothing to do: gives its answers, and tells those who wait for the partition.
+    pub(super) fn settle(self: &Rc<Self>) {
+        if self.defers_answers() {
+            self.answer_soon();
+        } else {
+            self.answer();
         }
         self.look_for_rest();
         let readable = self.view.readable_end(self.appender.extent());

@@ -206,7 +206,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         consumers: Consumers,
     ) -> Rc<Inner<P, A>> {
         let Start { opened, link, replay, floor_us, .. } = start;
-        let (place, config) = (Rc::new(place), Rc::new(config));
+        let (place, config) = (Rc::new(place), shared.intern(config));
         let life = shared.begin_life();
         let mut appender = Appender::new(
             place.partition_id,
@@ -293,6 +293,11 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     /// is called when `ack` is reached: before this returns where it can be, or in the thread's
     /// next turn where the call has sent a write, which goes first.
     pub fn append(&self, batch: AdmittedBatch, ack: Ack, answer: A) {
+        if self.inner.link.is_some() {
+            self.inner.prefetch();
+            let now_us = self.inner.shared.platform().clock().now_us();
+            self.inner.appender.borrow_mut().expect(batch.len(), now_us);
+        }
         self.inner.used.set(true);
         let refusal = match self.inner.consumers.unread() {
             Some(why) => Some(AppendError::Offsets(why)),
@@ -301,16 +306,17 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             }
             None => None,
         };
-        if self.inner.link.is_some() {
-            let now_us = self.inner.shared.platform().clock().now_us();
-            self.inner.appender.borrow_mut().expect(batch.len(), now_us);
-        }
+        let was_idle = self.inner.appender.borrow().is_idle();
         let work = Pending::Append { batch, ack, answer };
         match refusal {
             None => self.inner.appender.borrow_mut().push(work),
             Some(why) => self.inner.appender.borrow_mut().refuse(work, why),
         }
-        self.inner.pump();
+        if was_idle {
+            self.inner.pump_arrival();
+        } else {
+            self.inner.pump();
+        }
         self.inner.appender.borrow_mut().shed_queues();
     }
 

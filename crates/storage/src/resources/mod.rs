@@ -25,7 +25,7 @@ use self::tail_cache::Memory;
 use self::window::Window;
 use self::windows::Stage;
 use self::write_budget::Room;
-use crate::config::{Place, SharedLimits};
+use crate::config::{LogConfig, Place, SharedLimits};
 use crate::notice::{Notice, Observer};
 use crate::segment::index::SparseIndex;
 use crate::stats::{Counters, Counts, Tally};
@@ -84,6 +84,8 @@ struct Inner<P: Platform> {
     poisoned: Cell<usize>,
     has_replicas: Cell<bool>,
     tier: OnceCell<Rc<Tier<P>>>,
+    /// Of the partition that was opened last.
+    config: RefCell<Rc<LogConfig>>,
 }
 
 /// One opening of one partition. Its handles, indexes and windows go with it.
@@ -114,6 +116,7 @@ impl<P: Platform> Shared<P> {
             poisoned: Cell::new(0),
             has_replicas: Cell::new(false),
             tier: OnceCell::new(),
+            config: RefCell::default(),
             platform,
             limits,
         };
@@ -128,6 +131,15 @@ impl<P: Platform> Shared<P> {
 
     pub(crate) fn has_replicas(&self) -> bool {
         self.inner.has_replicas.get()
+    }
+
+    /// Partitions of a topic are mostly opened in a row, and then share one copy of their configuration.
+    pub(crate) fn intern(&self, config: LogConfig) -> Rc<LogConfig> {
+        let mut last = self.inner.config.borrow_mut();
+        if **last != config {
+            *last = Rc::new(config);
+        }
+        Rc::clone(&last)
     }
 
     pub(crate) fn actives(&self) -> &Rc<Actives> {

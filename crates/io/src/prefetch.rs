@@ -1,0 +1,26 @@
+//! A hint to the CPU's cache.
+#![allow(unsafe_code, reason = "a prefetch instruction: docs/unsafe.md")]
+
+const CACHE_LINE: usize = 64;
+
+/// Starts to load the `T` at `address` into the CPU's cache, and does not wait for it. Any address will do:
+/// the program never sees what is there.
+#[inline(always)]
+pub fn prefetch<T>(address: *const T) {
+    let (first, len) = (address.cast::<i8>(), size_of::<T>());
+    for line in 0..len.div_ceil(CACHE_LINE) {
+        prefetch_line(first.wrapping_add(line * CACHE_LINE));
+    }
+    prefetch_line(first.wrapping_add(len.saturating_sub(1)));
+}
+
+#[inline(always)]
+fn prefetch_line(address: *const i8) {
+    #[cfg(target_arch = "x86_64")]
+    // SAFETY: every x86-64 CPU has SSE, and a prefetch neither faults nor changes memory.
+    unsafe {
+        std::arch::x86_64::_mm_prefetch::<{ std::arch::x86_64::_MM_HINT_T0 }>(address);
+    }
+    #[cfg(not(target_arch = "x86_64"))]
+    let _ = address;
+}
