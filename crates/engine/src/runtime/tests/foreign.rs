@@ -21,6 +21,7 @@ const LATER: usize = 2048;
 /// earlier or later each time. A task that is freed twice shows as an abort of the test.
 #[test]
 fn a_task_ends_while_another_thread_lets_go_of_it() {
+    let _cores = two_cores();
     on_shard("foreign_wakes", |platform, _| async move {
         let (hand, wakers) = mpsc::channel::<Waker>();
         // The number of the task that is being polled for the last time.

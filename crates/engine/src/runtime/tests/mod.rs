@@ -16,7 +16,7 @@ mod timers;
 
 use std::future::Future;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use corelog_io::{BLOCK, Buf, Disk, Platform};
@@ -30,6 +30,13 @@ use super::platform::RealPlatform;
 use crate::observe::Events;
 
 const MIB: usize = 1 << 20;
+
+/// Held by tests whose two threads race. Side by side on two cores they race less, and take three times
+/// as long.
+pub(super) fn two_cores() -> MutexGuard<'static, ()> {
+    static CORES: Mutex<()> = Mutex::new(());
+    CORES.lock().unwrap_or_else(PoisonError::into_inner)
+}
 
 /// Runs `test` on each runtime.
 fn on_each(test: impl Fn(Runtime)) {

@@ -10,7 +10,7 @@ use corelog_io::sim::{Rng, Sim};
 use corelog_io::{Clock, Platform, Spawn};
 use corelog_storage::{Ack, From, LogConfig, SharedLimits};
 
-type Times = Rc<RefCell<Vec<(u64, u64, Vec<u8>)>>>;
+type Times = Rc<RefCell<Vec<(u64, u64, Rc<[u8]>)>>>;
 
 /// One reader: random polls until `stop`, each compared with what was appended.
 async fn reads(
@@ -131,7 +131,7 @@ fn chaos(seed: u64) {
             }
             waiting.retain(|(bytes, reply)| {
                 let Some(appended) = reply.ok() else { return true };
-                let entry = (appended.base_offset, appended.base_timestamp, bytes[256..].to_vec());
+                let entry = (appended.base_offset, appended.base_timestamp, bytes[256..].into());
                 let mut made = made.borrow_mut();
                 let at = made.partition_point(|(base, _, _)| *base < entry.0);
                 made.insert(at, entry);

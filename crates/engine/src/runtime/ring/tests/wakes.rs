@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use super::{executor, in_time, reached, run, wait_until};
 use crate::runtime::ring::{Executor, Options, sleep, spawn, yield_now};
+use crate::runtime::tests::two_cores;
 
 /// A number that one side raises and the other waits for.
 #[derive(Default)]
@@ -90,6 +91,7 @@ fn player(
 
 #[test]
 fn no_wake_is_lost_between_two_executors() {
+    let _cores = two_cores();
     let spin = Some(Duration::from_micros(20));
     // Tasks and main futures, ring messages and events, beside writes or not, looking out or not.
     let cases = [
