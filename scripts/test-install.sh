@@ -1,33 +1,45 @@
 #!/usr/bin/env bash
 # Installs the programs outside the checkout, from `cargo package` archives and from a git URL (HEAD),
 # and runs the main job. From git it installs only the inspector: the sources are the same.
-# Usage: scripts/test-install.sh [ARGUMENTS OF cargo install..]
+# The programs from the archives stay in target/install/packages/bin.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
 checkout=$PWD
-export CARGO_TARGET_DIR=$checkout/target
-programs=(corelog-bench corelog-dump corelog-broker)
+export CARGO_TARGET_DIR=$checkout/target/install
+programs=(corelog-broker corelog-bench corelog-dump)
 version=$(cargo pkgid -p corelog | sed 's/.*[@#]//')
 # /tmp is often a tmpfs, which older kernels cannot open with O_DIRECT.
 outside=$(mktemp -d -p /var/tmp)
 trap 'rm -rf "$outside"' EXIT
 
+# Each program enables other features of its dependencies, so each compiles them again, and optimising
+# takes up to six times as long. Only the broker's data path is optimised. Archives lack the workspace's
+# profile; with equal settings, the installation from git reuses their dependencies.
+install=(cargo install --quiet --locked --force)
+for setting in opt-level=0 debug=false lto=false codegen-units=16; do
+  install+=(--config "profile.release.$setting")
+done
+optimised=()
+for crate in corelog corelog-{format,io,storage,shard,broker} glommio bytes twox-hash argon2 blake2; do
+  optimised+=(--config "profile.release.package.$crate.opt-level=3")
+done
+
 # The installation below compiles the archives, which is all that verification would do.
 cargo package --workspace --locked --no-verify --allow-dirty --quiet
 cd "$outside"
-patches=()
+packages=(--root "$CARGO_TARGET_DIR/packages")
 for crate in corelog corelog-{format,io,storage,shard,tier,cluster} "${programs[@]}"; do
   tar xzmf "$CARGO_TARGET_DIR/package/$crate-$version.crate"
-  patches+=(--config "patch.crates-io.$crate.path='$outside/$crate-$version'")
+  packages+=(--config "patch.crates-io.$crate.path='$outside/$crate-$version'")
 done
-for program in "${programs[@]}"; do
-  cargo install --quiet --locked --root packages --path "$program-$version" "${patches[@]}" "$@"
-done
-cargo install --quiet --locked --root git --git "file://$checkout" corelog-dump "$@"
+"${install[@]}" "${packages[@]}" --path "corelog-broker-$version" "${optimised[@]}"
+"${install[@]}" "${packages[@]}" --path "corelog-bench-$version"
+"${install[@]}" "${packages[@]}" --path "corelog-dump-$version"
+"${install[@]}" --root git --git "file://$checkout" corelog-dump
 
-packages/bin/corelog-bench run --total 32MiB --rounds 1 --dir run --keep
-packages/bin/corelog-broker --version
-for root in packages git; do
-  "$root/bin/corelog-dump" verify run/round-*
-done
+bin=$CARGO_TARGET_DIR/packages/bin
+"$bin/corelog-bench" run --total 32MiB --rounds 1 --dir run --keep
+"$bin/corelog-broker" --version
+"$bin/corelog-dump" verify run/round-*
+git/bin/corelog-dump verify run/round-*
