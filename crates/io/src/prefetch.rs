@@ -1,6 +1,8 @@
 //! A hint to the CPU's cache.
 #![allow(unsafe_code, reason = "a prefetch instruction: docs/unsafe.md")]
 
+use std::collections::VecDeque;
+
 const CACHE_LINE: usize = 64;
 
 /// Starts to load the `T` at `address` into the CPU's cache, and does not wait for it. Any address will do:
@@ -12,6 +14,13 @@ pub fn prefetch<T>(address: *const T) {
         prefetch_line(first.wrapping_add(line * CACHE_LINE));
     }
     prefetch_line(first.wrapping_add(len.saturating_sub(1)));
+}
+
+/// Prefetches the place after the last element of `queue`, where the next one usually goes.
+#[inline(always)]
+pub fn prefetch_back<T>(queue: &VecDeque<T>) {
+    let (front, back) = queue.as_slices();
+    prefetch(if back.is_empty() { front } else { back }.as_ptr_range().end);
 }
 
 #[inline(always)]

@@ -118,7 +118,7 @@ impl<A> Waiting<A> {
 
     /// Where the next durable waiter goes.
     pub(crate) fn prefetch(&self) {
-        corelog_io::prefetch(self.durable.as_slices().0.as_ptr_range().end);
+        corelog_io::prefetch_back(&self.durable);
     }
 
     /// True where nobody waits.

@@ -71,8 +71,7 @@ impl Backlog {
 
     /// Where the next entry goes.
     pub(crate) fn prefetch_end(&self) {
-        let (front, back) = self.entries.as_slices();
-        corelog_io::prefetch(if back.is_empty() { front } else { back }.as_ptr_range().end);
+        corelog_io::prefetch_back(&self.entries);
     }
 
     pub(crate) fn push(&mut self, entry: Entry) {

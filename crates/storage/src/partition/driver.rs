@@ -46,7 +46,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
     }
 
     /// As [`Inner::pump`], when all that has changed is one batch in a queue that was empty. If the journal
-    /// takes it, the appender is as it was before, and need not be asked again.
+    /// takes it, the appender has no further step. A drain that this starts pumps by itself.
     pub(super) fn pump_arrival(self: &Rc<Self>) {
         match self.next_action() {
             Some(Action::Journal(batch, urgency)) => {
