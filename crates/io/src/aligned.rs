@@ -43,13 +43,18 @@ impl BufPool {
     /// # Panics
     /// Where `len` is zero or no multiple of [`BLOCK`].
     pub fn alloc(&self, len: usize) -> Option<AlignedBuf> {
+        self.alloc_filled(len, 0)
+    }
+
+    /// As [`BufPool::alloc`], with `byte` instead of zeros.
+    pub(crate) fn alloc_filled(&self, len: usize, byte: u8) -> Option<AlignedBuf> {
         let used = self.budget.used.get().checked_add(len)?;
         if used > self.budget.limit.get() {
             return None;
         }
         self.budget.used.set(used);
         self.budget.peak.set(self.budget.peak.get().max(used));
-        Some(AlignedBuf { memory: Memory::new(len, Some(Rc::clone(&self.budget))) })
+        Some(AlignedBuf { memory: Memory::new(len, byte, Some(Rc::clone(&self.budget))) })
     }
 
     /// Changes the limit; what is lent already stays lent.
@@ -77,12 +82,12 @@ struct Memory {
 }
 
 impl Memory {
-    fn new(len: usize, budget: Option<Rc<Budget>>) -> Self {
+    fn new(len: usize, byte: u8, budget: Option<Rc<Budget>>) -> Self {
         assert!(
             len != 0 && len.is_multiple_of(BLOCK),
             "a buffer's length must be a non-zero multiple of {BLOCK}, not {len}"
         );
-        let bytes = vec![0; len + BLOCK];
+        let bytes = vec![byte; len + BLOCK];
         // The vector is never grown, so its memory, and with it the alignment, stays where it is.
         let start = bytes.as_ptr().addr().next_multiple_of(BLOCK) - bytes.as_ptr().addr();
         Memory { bytes, start, len, budget }
@@ -112,7 +117,7 @@ impl AlignedBuf {
     /// # Panics
     /// Where `len` is zero or no multiple of [`BLOCK`].
     pub fn new(len: usize) -> Self {
-        AlignedBuf { memory: Memory::new(len, None) }
+        AlignedBuf { memory: Memory::new(len, 0, None) }
     }
 }
 

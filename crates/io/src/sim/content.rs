@@ -6,6 +6,7 @@
 //! zeroing goes with the cut that made it. Everything else a power cut decides sector by sector.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::rc::Rc;
 
 use super::Rng;
@@ -325,13 +326,15 @@ impl Content {
         self.become_durable();
     }
 
-    /// Changes one byte in every version of it: damage that no power cut undoes.
-    pub(super) fn damage(&mut self, at: u64, change: impl Fn(u8) -> u8) {
-        let number = block_of(at);
-        let within = (at % BLOCK as u64) as usize;
+    /// Changes bytes of one block in every version of it: damage that no power cut undoes.
+    pub(super) fn damage(&mut self, range: Range<u64>, change: impl Fn(u64, u8) -> u8) {
+        let number = block_of(range.start);
         let change = |block: &Block| -> Block {
             let mut bytes = block.to_vec();
-            bytes[within] = change(bytes[within]);
+            for at in range.clone() {
+                let byte = &mut bytes[(at - number * BLOCK as u64) as usize];
+                *byte = change(at, *byte);
+            }
             Rc::from(bytes)
         };
         let now = self.blocks.get(&number).cloned().unwrap_or_else(zeros);

@@ -111,8 +111,11 @@ impl SimDisk {
                 path.display(),
                 content.len()
             );
-            for position in range {
-                content.damage(position, |old| to(position, old));
+            let mut from = range.start;
+            while from < range.end {
+                let end = range.end.min(crate::align_up(from + 1));
+                content.damage(from..end, &to);
+                from = end;
             }
         })?;
         // A hole has a block now.

@@ -72,9 +72,7 @@ impl Disk for SimDisk {
         if len == 0 || !len.is_multiple_of(BLOCK) {
             self.violation(format!("alloc({len}): not a non-zero multiple of {BLOCK}"));
         }
-        let mut buf = self.inner.buffers.alloc(len)?;
-        buf.as_mut().fill(GARBAGE);
-        Some(buf)
+        self.inner.buffers.alloc_filled(len, GARBAGE)
     }
 
     async fn open(&self, path: &Path, how: Open) -> Result<SimFile, IoError> {
