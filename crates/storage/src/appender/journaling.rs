@@ -124,7 +124,7 @@ impl<D: Disk, A> Appender<D, A> {
     pub(crate) fn expect(&mut self, len: usize, now_us: u64) {
         self.journaling.iter_mut().for_each(|journaling| journaling.came(len, now_us));
         if self.pending.capacity() == 0 {
-            // The default of four is too large for the allocator's fast path.
+            // A queue that is shed after each batch needs room for one.
             self.pending.reserve_exact(1);
         }
     }
