@@ -2,6 +2,7 @@
 # Installs the programs outside the checkout, from `cargo package` archives and from a git URL (HEAD),
 # and runs the main job. From git it installs only the inspector: the sources are the same.
 # The programs from the archives stay in target/install/packages/bin.
+# Usage: scripts/test-install.sh [ARGUMENTS OF cargo install..]
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -20,6 +21,7 @@ install=(cargo install --quiet --locked --force)
 for setting in opt-level=0 debug=false lto=false codegen-units=16; do
   install+=(--config "profile.release.$setting")
 done
+install+=("$@")
 optimised=()
 for crate in corelog corelog-{format,io,storage,shard,broker} glommio bytes twox-hash argon2 blake2; do
   optimised+=(--config "profile.release.package.$crate.opt-level=3")
