@@ -31,8 +31,7 @@ use crate::observe::Events;
 
 const MIB: usize = 1 << 20;
 
-/// Held by tests whose two threads race. Side by side on two cores they race less, and take three times
-/// as long.
+/// Held by tests whose two threads race. Side by side on two cores they take twice as long as in turn.
 pub(super) fn two_cores() -> MutexGuard<'static, ()> {
     static CORES: Mutex<()> = Mutex::new(());
     CORES.lock().unwrap_or_else(PoisonError::into_inner)
