@@ -148,8 +148,9 @@ impl<V, E> Replies<V, E> {
         match mem::take(&mut *state) {
             State::Waiting { waiter, permit, .. } => {
                 *state = State::Answered(result);
-                drop(state);
+                // A caller that sees the answer must find room for its next request.
                 drop(permit);
+                drop(state);
                 wake(waiter);
             }
             State::Abandoned { permit } => {

@@ -196,3 +196,20 @@ fn threads_cross_by_the_hundred_thousand() {
     assert_eq!(table.budget().in_flight(), (0, 0));
     assert_eq!(table.slab.iter().count(), 64, "the table did not grow");
 }
+
+#[test]
+fn a_caller_that_has_its_answer_finds_room_for_the_next_request() {
+    let table = Table::new(1, 100);
+    let (replies, to_answer) = crossbeam_channel::bounded::<Reply<u32, PollError>>(1);
+    let shard = thread::spawn(move || to_answer.iter().for_each(|reply| reply.send(Ok(7))));
+    for _ in 0..20_000 {
+        let (mut call, reply) = begin(&table);
+        replies.send(reply).unwrap();
+        while poll(&mut call, Waker::noop()).is_pending() {
+            thread::yield_now();
+        }
+        assert_eq!(table.budget().in_flight(), (0, 0));
+    }
+    drop(replies);
+    shard.join().unwrap();
+}
