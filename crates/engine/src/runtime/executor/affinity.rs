@@ -1,10 +1,14 @@
-//! Where the kernel's io_uring workers of a thread may run.
+//! Where a thread and its io_uring workers may run, and how many workers it may have.
 #![allow(unsafe_code, reason = "the kernel's CPU mask is a C struct that only its bytes describe")]
 
 use std::io;
 
 use io_uring::IoUring;
 use rustix::thread::CpuSet;
+
+/// Each sync in flight occupies a worker, and syncs that wait together share one flush of the device. The
+/// kernel's own limit is at most the size of the thread's first ring.
+const WORKERS: u32 = 64;
 
 /// The CPUs this thread is allowed, in order.
 pub(in crate::runtime) fn allowed() -> io::Result<Vec<usize>> {
@@ -22,9 +26,12 @@ pub(in crate::runtime) fn pin_to(cpu: usize) -> io::Result<()> {
     Ok(rustix::thread::sched_setaffinity(None, &set)?)
 }
 
-/// Keeps the io-wq workers of the calling thread on `cpus`. The kernel keeps workers and mask by
-/// thread, not by ring: a small ring that is gone again sets it for the executor's.
-pub(in crate::runtime) fn keep_workers_on(cpus: &[usize]) -> io::Result<()> {
+/// Sets the number of io-wq workers of the calling thread, and keeps them on `cpus` if any are named. The
+/// kernel keeps both by thread, not by ring: a small ring that is gone again sets them for the executor's.
+pub(in crate::runtime) fn prepare_workers(cpus: &[usize]) -> io::Result<()> {
+    let ring = IoUring::new(WORKERS)?;
+    // Before Linux 5.15 this is refused, and the limit is also at most four per CPU.
+    let _ = ring.submitter().register_iowq_max_workers(&mut [WORKERS, 0]);
     if cpus.is_empty() {
         return Ok(());
     }
@@ -34,5 +41,21 @@ pub(in crate::runtime) fn keep_workers_on(cpus: &[usize]) -> io::Result<()> {
         // SAFETY: the number was checked against the size of the set.
         unsafe { libc::CPU_SET(*cpu, &mut set) };
     }
-    IoUring::new(2)?.submitter().register_iowq_aff(&set)
+    ring.submitter().register_iowq_aff(&set)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_later_ring_of_the_thread_has_all_workers() {
+        let limits = std::thread::spawn(|| {
+            prepare_workers(&allowed().unwrap()).unwrap();
+            let mut limits = [0, 0];
+            IoUring::new(256).unwrap().submitter().register_iowq_max_workers(&mut limits).unwrap();
+            limits
+        });
+        assert_eq!(limits.join().unwrap()[0], WORKERS);
+    }
 }

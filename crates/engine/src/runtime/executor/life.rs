@@ -128,7 +128,7 @@ fn not_started(ready: &mpsc::Sender<Readiness>, error: StartError) -> ShardEnd {
 fn prepare<E: Executor>(mut seat: Seat) -> Result<Ready<E>, StartError> {
     let workers = placement::worker_cpus(seat.place, &seat.allowed);
     // A kernel that refuses (before 5.14) leaves the workers where they were: slower, not wrong.
-    let _ = affinity::keep_workers_on(&workers);
+    let _ = affinity::prepare_workers(&workers);
     let executor = E::make(&mut seat)?;
     Ok(Ready { seat, executor })
 }
