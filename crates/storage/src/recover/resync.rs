@@ -353,6 +353,6 @@ fn last_nonzero(bytes: &[u8]) -> Option<usize> {
 }
 
 /// Most offsets that these bytes can hold.
-fn offsets_in(range: &Range<u64>) -> u64 {
+pub(super) fn offsets_in(range: &Range<u64>) -> u64 {
     (range.end - range.start) / FRAME_HEADER_LEN as u64
 }

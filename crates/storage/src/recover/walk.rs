@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::rc::Rc;
 
 use corelog_format::{Expect, FormatError, FormatErrorKind, IndexEntry, Mark};
-use corelog_io::{Disk, File, Open};
+use corelog_io::{BLOCK, Disk, File, Open};
 
 use super::resync::{self, Later, Reached, Search, Searched};
 use super::survey::Survey;
@@ -115,8 +115,17 @@ pub(super) async fn walk<D: Disk>(
     survey: &Survey,
     report: &mut OpenReport,
 ) -> Result<Walked<D::File>, OpenError> {
-    let way = files(disk, place, config, survey, report).await?;
-    let rest = rest(place, survey, &way, report).await?;
+    let mut way = files(disk, place, config, survey, report).await?;
+    let zeroed = zeroed(survey, &way);
+    if let Some(zeroed) = &zeroed {
+        let kind = FormatErrorKind::Mismatch { expected: zeroed.end, found: zeroed.start };
+        way.halt = Halt::damage(false, FormatError::new(zeroed.start, "segment_length", kind), 0);
+    }
+    let mut rest = rest(place, survey, &way, report).await?;
+    if let Some(zeroed) = &zeroed {
+        let next_offset = way.end.next_offset.saturating_add(resync::offsets_in(zeroed));
+        rest.reached = Some(Reached { next_offset, last_timestamp: 0 });
+    }
     let known = survey.mark().map_or_else(Reached::default, Reached::at).and(Reached::at(way.end));
     let found = found(&way, rest);
     let row = decide(facts(survey, &way, rest));
@@ -127,6 +136,15 @@ pub(super) async fn walk<D: Disk>(
     };
     let Way { end, kept, above, behind, .. } = way;
     Ok(Walked { end, index, file, len, row, kept, above, rest, behind, known, found })
+}
+
+/// Zeros that have replaced the last batches of a log whose mark is lost. Preallocation ends at a block
+/// boundary, so a file of any other length was truncated to the end of its last batch.
+fn zeroed<F>(survey: &Survey, way: &Way<F>) -> Option<Range<u64>> {
+    let zeros = way.end.position..way.last.as_ref()?.len;
+    let is_exact = !zeros.end.is_multiple_of(BLOCK as u64);
+    (survey.manifest_damaged && way.halt.stop == Stop::End && is_exact && !zeros.is_empty())
+        .then_some(zeros)
 }
 
 /// Searches the file that the walk stopped in for what stands behind.

@@ -316,6 +316,26 @@ fn a_newer_manifest_and_another_incarnation_are_refused() {
 }
 
 #[test]
+fn zeroed_batches_of_a_closed_log_are_damage_even_without_a_manifest() {
+    let sim = Sim::new(15);
+    let starts = starts(&sim.run(filled(sim.platform(), LogConfig::default(), &[10, 20, 30])));
+    sim.disk().zero(log_file(0), starts[1]..starts[3]).unwrap();
+    for slot in [0, 4096] {
+        sim.disk()
+            .flip_bit(place().dir.join(corelog_storage::MANIFEST_FILE), slot + 20, 1)
+            .unwrap();
+    }
+    sim.run(async {
+        let (log, report) = try_open(sim.platform(), LogConfig::default()).await.unwrap();
+        let [OpenDamage::Manifest, OpenDamage::Corrupt { position, .. }] = report.damage[..] else {
+            panic!("{report:?}");
+        };
+        assert_eq!(position, starts[1]);
+        assert!(log.watermarks().appended() >= 3, "their offsets stay taken");
+    });
+}
+
+#[test]
 fn a_second_writer_is_kept_out() {
     let sim = Sim::new(14);
     sim.run(async {
