@@ -30,4 +30,4 @@ pub use aligned::{AlignedBuf, AlignedBytes, BufPool};
 pub use disk::{BLOCK, Buf, Disk, File, Open, SharedBytes, align_down, align_up};
 pub use error::{IoError, IoOp};
 pub use platform::{Clock, Platform, Spawn};
-pub use prefetch::{prefetch, prefetch_back};
+pub use prefetch::{prefetch, prefetch_back, prefetch_bytes};

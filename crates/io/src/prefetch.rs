@@ -9,7 +9,13 @@ const CACHE_LINE: usize = 64;
 /// the program never sees what is there.
 #[inline(always)]
 pub fn prefetch<T>(address: *const T) {
-    let (first, len) = (address.cast::<i8>(), size_of::<T>());
+    prefetch_bytes(address, size_of::<T>());
+}
+
+/// As [`prefetch`], for `len` bytes.
+#[inline(always)]
+pub fn prefetch_bytes<T>(address: *const T, len: usize) {
+    let first = address.cast::<i8>();
     for line in 0..len.div_ceil(CACHE_LINE) {
         prefetch_line(first.wrapping_add(line * CACHE_LINE));
     }

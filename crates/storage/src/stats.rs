@@ -149,8 +149,10 @@ impl Tally {
         }
     }
 
+    /// Starts to load what an append counts.
     pub(crate) fn prefetch(&self) {
-        corelog_io::prefetch(Rc::as_ptr(&self.mine));
+        corelog_io::prefetch(&raw const self.mine.batches);
+        corelog_io::prefetch(&raw const self.mine.bytes);
     }
 
     /// What this partition has counted.

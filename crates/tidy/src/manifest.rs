@@ -56,6 +56,7 @@ const HEAVY: &[(&str, &[&str])] = &[
     ("pin-project-lite", &["corelog", "corelog-io"]),
     ("redb", &["corelog", "corelog-dump"]),
     ("regex", &["corelog-dump"]),
+    ("rustc-hash", &["corelog-shard"]),
     ("rustls", &["corelog-broker", "corelog-cluster", "corelog-interop"]),
     ("toml", &["corelog-broker", "corelog-tidy"]),
     ("tracing", &["corelog", "corelog-broker", "corelog-cluster", "corelog-crash"]),

@@ -1,9 +1,8 @@
 //! The partitions that a shard owns: open ones, and those on their way in or out or failed.
 
-use std::collections::HashMap;
-
 use corelog_io::Platform;
 use corelog_storage::Partition;
+use rustc_hash::FxHashMap;
 
 use crate::error::{ControlError, FailureReason, PartitionFailure, Unavailable};
 use crate::placement::PartitionId;
@@ -34,12 +33,13 @@ pub(crate) enum Routed<P: Platform> {
 }
 
 pub(crate) struct Partitions<P: Platform> {
-    entries: HashMap<PartitionId, Entry<P>>,
+    /// The catalog assigns the ids, so the hash need not resist chosen keys.
+    entries: FxHashMap<PartitionId, Entry<P>>,
 }
 
 impl<P: Platform> Partitions<P> {
     pub(crate) fn new() -> Self {
-        Partitions { entries: HashMap::new() }
+        Partitions { entries: FxHashMap::default() }
     }
 
     /// Where `ask` goes.

@@ -16,7 +16,7 @@ use corelog_io::store::ObjectStore;
 use corelog_io::task::then;
 use corelog_io::{Disk, Platform, Spawn};
 use corelog_storage::{
-    Journal, LogConfig, OpenReport, Ownership, Place, Shared, SharedLimits, TierConfig,
+    Journal, LogConfig, OpenReport, Ownership, Partition, Place, Shared, SharedLimits, TierConfig,
 };
 
 use crate::error::{
@@ -41,6 +41,9 @@ use crate::worker::retention::Retentions;
 use crate::worker::tasks::Tasks;
 use crate::worker::waits::Waits;
 
+/// With a journal, the partitions of this many requests are prefetched together.
+const LOOKAHEAD: usize = 16;
+
 pub(crate) type BytesOf<P> = <<P as Platform>::Disk as Disk>::Bytes;
 
 /// A shard, on its thread. [`Shard::run`] is its life.
@@ -57,6 +60,8 @@ pub(crate) struct State<P: Platform, L> {
     pub(crate) lender: L,
     pub(crate) partitions: RefCell<Partitions<P>>,
     retired: RefCell<Retired>,
+    /// Requests that were taken from the mailbox and are served next.
+    taken: RefCell<VecDeque<Request>>,
     pub(crate) gates: Gates,
     pub(crate) journal: OnceCell<Journal<P>>,
     pub(crate) tasks: Tasks,
@@ -115,6 +120,7 @@ impl<P: Platform, L: Lend<BytesOf<P>>> Shard<P, L> {
             lender,
             partitions: RefCell::new(Partitions::new()),
             retired: RefCell::default(),
+            taken: RefCell::default(),
             gates: Gates::default(),
             journal: OnceCell::new(),
             tasks: Tasks::default(),
@@ -245,15 +251,9 @@ impl<P: Platform, L: Lend<BytesOf<P>>> State<P, L> {
     /// Serves what waits in the mailbox, until `ShardLimits::run_requests` or `run_bytes` are
     /// reached.
     pub(crate) fn drain(self: &Rc<Self>) -> Drained {
-        let limits = &self.seat.limits;
         self.seat.handle.home.deliver();
         let mut drained = Drained::default();
-        while drained.requests < limits.run_requests.max(1)
-            && drained.bytes < limits.run_bytes.max(1)
-            && let Some(request) = self.seat.inbox.pop()
-        {
-            drained.requests += 1;
-            drained.bytes += request.batch_len();
+        while let Some(request) = self.next_request(&mut drained) {
             if let Some(asked) = request.asked() {
                 self.watch.took(Took::Crossing, asked);
             }
@@ -264,6 +264,35 @@ impl<P: Platform, L: Lend<BytesOf<P>>> State<P, L> {
             self.runs.set(self.runs.get() + 1);
         }
         drained
+    }
+
+    /// The next request of a run that has taken `drained` so far.
+    fn next_request(&self, drained: &mut Drained) -> Option<Request> {
+        let limits = &self.seat.limits;
+        let mut take = || {
+            let is_over = drained.requests >= limits.run_requests.max(1)
+                || drained.bytes >= limits.run_bytes.max(1);
+            let request = if is_over { None } else { self.seat.inbox.pop() }?;
+            drained.requests += 1;
+            drained.bytes += request.batch_len();
+            Some(request)
+        };
+        let mut taken = self.taken.borrow_mut();
+        if taken.is_empty() {
+            if self.journal.get().is_none() {
+                return take();
+            }
+            taken.extend(std::iter::from_fn(take).take(LOOKAHEAD));
+            let partitions = self.partitions.borrow();
+            let mut asked = [None; LOOKAHEAD];
+            for (asked, request) in asked.iter_mut().zip(&*taken) {
+                if let Request::Ask(id, ..) = request {
+                    *asked = partitions.any(*id);
+                }
+            }
+            Partition::prefetch(asked.into_iter().flatten());
+        }
+        taken.pop_front()
     }
 
     /// Serves one request: hands it over, or begins a task for it.

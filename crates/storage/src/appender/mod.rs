@@ -13,11 +13,13 @@
 //! `sizing` says how long a window is, `regroup` when that write waits a turn for more.
 
 mod completion;
+mod draining;
 mod handle;
 mod journaling;
 mod placing;
 mod prealloc;
 mod regroup;
+mod routing;
 mod sizing;
 mod tail;
 pub(crate) mod waiting;
@@ -32,9 +34,10 @@ use bytes::Bytes;
 use corelog_format::{BATCH_HEADER_LEN, Mark};
 use corelog_io::Disk;
 
-use self::journaling::{Journaling, Route};
+use self::journaling::Journaling;
 use self::prealloc::Space;
 use self::regroup::Regroup;
+use self::routing::Route;
 use self::sizing::Sizing;
 use self::tail::Tail;
 use self::waiting::{Pending, Ready, Waiter, Waiting};
@@ -73,8 +76,9 @@ pub(crate) enum Action<S> {
     Retry,
     /// Push this batch into the journal, before anything else.
     Journal(Stamped, Urgency),
-    /// Have the journal bring what it holds to this level.
-    Hurry(Ack),
+    /// Have the journal bring the batches below this offset to this level, then
+    /// [`Appender::journal_reached`].
+    FlushJournal(Ack, u64),
     /// The journal has no room: [`Appender::journal_admitted`] when it has.
     AwaitJournal,
     /// Drain the backlog.
@@ -122,9 +126,19 @@ struct Busy {
     parking: bool,
 }
 
+/// A journaled append uses only the fields up to `journaling`, which are together for the CPU's cache.
+#[repr(C)]
 pub(crate) struct Appender<D: Disk, A> {
     partition_id: u32,
     config: Rc<LogConfig>,
+    /// With a journal, `written` and `durable` may lag: [`Appender::watermarks`] does not.
+    watermarks: Watermarks,
+    /// New timestamps are above this, even if the batches that had it were lost or truncated.
+    floor_us: u64,
+    tally: Tally,
+    fault: Option<Arc<Fault>>,
+    pub(crate) ready: VecDeque<Ready<A>>,
+    journaling: Option<Journaling<A>>,
     sizing: Sizing,
     regroup: Regroup,
     pending: VecDeque<Pending<A>>,
@@ -138,9 +152,6 @@ pub(crate) struct Appender<D: Disk, A> {
     appended: Mark,
     written: Mark,
     durable: Mark,
-    watermarks: Watermarks,
-    /// New timestamps are above this, even if the batches that had it were lost or truncated.
-    floor_us: u64,
     space: Space,
     busy: Busy,
     /// Messages in the tail that no write covers.
@@ -152,10 +163,6 @@ pub(crate) struct Appender<D: Disk, A> {
     retired: bool,
     closing: bool,
     closed: bool,
-    fault: Option<Arc<Fault>>,
-    pub(crate) ready: VecDeque<Ready<A>>,
-    tally: Tally,
-    journaling: Option<Box<Journaling<A>>>,
 }
 
 /// What an attempt to place or copy came to.
@@ -222,8 +229,9 @@ impl<D: Disk, A> Appender<D, A> {
         Appender { floor_us, ..self }
     }
 
-    pub(crate) fn watermarks(&self) -> Watermarks {
-        self.watermarks
+    /// The log's first offset.
+    pub(crate) fn start(&self) -> u64 {
+        self.watermarks.start()
     }
 
     pub(crate) fn durable(&self) -> Mark {
@@ -270,16 +278,16 @@ impl<D: Disk, A> Appender<D, A> {
     /// Where polls may end: what a power cut would take back is not shown on an `enforce_fsync`
     /// topic, and after a fault only what the device has.
     pub(crate) fn readable_end(&self) -> u64 {
-        let marks = &self.watermarks;
         match (self.config.enforce_fsync, &self.fault) {
-            (true, _) => marks.durable(),
-            (false, Some(_)) => marks.written(),
-            (false, None) => marks.appended(),
+            (true, _) => self.watermarks.durable(),
+            (false, Some(_)) => self.watermarks().written(),
+            (false, None) => self.watermarks.appended(),
         }
     }
 
     /// Takes work at its place in the order, or refuses it at once.
     pub(crate) fn push(&mut self, work: Pending<A>) {
+        self.end_shortcut();
         match (self.refusal(), work) {
             // A poisoned partition still closes: its handles go back.
             (Some(_), Pending::Close) => self.closing = true,
@@ -496,8 +504,12 @@ impl<D: Disk, A> Appender<D, A> {
     fn sync_is_due(&self) -> bool {
         let is_wanted = self.waiting.wanted_durable() > self.durable.next_offset
             || (self.awaits_sync() && self.written == self.appended);
+        // A drain of several writes needs one sync.
+        let is_early =
+            self.ends_in_journal() && self.waiting.first_durable() > self.written.next_offset;
         !self.config.enforce_fsync
             && !self.busy.syncing
+            && !is_early
             && is_wanted
             && self.written.next_offset > self.durable.next_offset
     }

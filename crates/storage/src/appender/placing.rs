@@ -41,14 +41,15 @@ impl<D: Disk, A> Appender<D, A> {
         self.last_timestamp().max(self.floor_us).saturating_add(1)
     }
 
-    /// What has to happen before the segment takes `len` more bytes, if anything.
-    pub(super) fn make_room(&mut self, len: u64) -> Option<Step<D::Bytes>> {
+    /// What has to happen before the segment takes `len` more bytes, if anything. Space is reserved
+    /// for `wanted` bytes, unless it is scarce.
+    pub(super) fn make_room(&mut self, len: u64, wanted: u64) -> Option<Step<D::Bytes>> {
         let end = self.tail.end();
         if end >= self.config.segment_bytes || self.retired {
             self.rolling = true;
             return Some(Step::Moved);
         }
-        let to = self.space.needed(end + len)?;
+        let to = self.space.wanted(end + len, end + wanted)?;
         Some(match std::mem::replace(&mut self.busy.allocating, true) {
             true => Step::Blocked,
             false => Step::Do(Action::Allocate(to)),
@@ -64,7 +65,7 @@ impl<D: Disk, A> Appender<D, A> {
         count: u32,
         kept_us: Option<u64>,
     ) -> Step<D::Bytes> {
-        if let Some(step) = self.make_room(len) {
+        if let Some(step) = self.make_room(len, 0) {
             return step;
         }
         let end = self.tail.end();
@@ -154,9 +155,7 @@ impl<D: Disk, A> Appender<D, A> {
     }
 
     /// The batch is whole in memory: readers may see it.
-    fn finish(&mut self, lent: &Lent<'_, D>) {
-        let Some(current) = self.current.take() else { return };
-        let place = current.place;
+    pub(super) fn placed(&mut self, lent: &Lent<'_, D>, place: BatchPlace) {
         assert_eq!(place.end(), self.tail.end(), "a batch ends where it was planned to end");
         self.appended = Mark {
             segment: self.appended.segment,
@@ -165,18 +164,26 @@ impl<D: Disk, A> Appender<D, A> {
             last_timestamp: place.base_timestamp,
         };
         self.unsent_messages += u64::from(place.message_count);
-        self.ends.push_back(self.appended);
         lent.memory.borrow_mut().push_batch(place);
         let BatchPlace { base_offset, base_timestamp, position, .. } = place;
         let entry = IndexEntry { base_offset, base_timestamp, position };
         lent.index.borrow_mut().note(entry, self.config.index_step);
+    }
+
+    /// The current batch is copied.
+    fn finish(&mut self, lent: &Lent<'_, D>) {
+        let Some(current) = self.current.take() else { return };
+        let place = current.place;
+        self.placed(lent, place);
+        self.ends.push_back(self.appended);
         let Some((ack, answer)) = current.waiter else {
             self.journaling.iter_mut().for_each(|journal| journal.uncopied -= place.len as usize);
             return;
         };
         self.watermarks.set_appended(self.appended.next_offset);
         self.count(place.message_count, place.len);
-        let appended = Appended { base_offset, base_timestamp, message_count: place.message_count };
+        let BatchPlace { base_offset, base_timestamp, message_count, .. } = place;
+        let appended = Appended { base_offset, base_timestamp, message_count };
         self.wait(self.raise(ack), Waiter::Append(answer, appended));
     }
 

@@ -75,6 +75,11 @@ impl Space {
         (end > self.reserved).then(|| if self.tight { align_up(end) } else { self.target(end) })
     }
 
+    /// As [`Space::needed`], with room up to `wanted_end` if the segment and the disk have it.
+    pub(crate) fn wanted(&self, end: u64, wanted_end: u64) -> Option<u64> {
+        self.needed(if self.tight { end } else { end.max(wanted_end.min(self.segment_bytes)) })
+    }
+
     /// The length to allocate ahead of need with the log at `end`; `None` where enough is left.
     /// A log that reserved nothing yet, and one that is close to its segment's end, ask for none.
     pub(crate) fn ahead(&self, end: u64) -> Option<u64> {

@@ -116,6 +116,11 @@ impl<A> Waiting<A> {
         self.durable.back().map_or(0, |waiter| waiter.0)
     }
 
+    /// The lowest offset anyone waits to see durable.
+    pub(crate) fn first_durable(&self) -> u64 {
+        self.durable.front().map_or(0, |waiter| waiter.0)
+    }
+
     /// Where the next durable waiter goes.
     pub(crate) fn prefetch(&self) {
         corelog_io::prefetch_back(&self.durable);

@@ -5,6 +5,9 @@ use std::collections::vec_deque::Iter;
 
 use bytes::Bytes;
 
+/// So much of a batch is prefetched. The CPU detects a longer copy by itself.
+pub(super) const PREFETCH_BYTES: usize = 2 << 10;
+
 /// One stamped batch.
 #[derive(Debug, Clone)]
 pub(crate) struct Entry {
@@ -23,6 +26,10 @@ impl Entry {
     pub(crate) fn end_offset(&self) -> u64 {
         self.base_offset + u64::from(self.message_count)
     }
+
+    pub(crate) fn prefetch_batch(&self) {
+        corelog_io::prefetch_bytes(self.bytes.as_ptr(), self.bytes.len().min(PREFETCH_BYTES));
+    }
 }
 
 /// Batches in offset order. Those of an open partition have no gap.
@@ -32,13 +39,15 @@ pub(crate) struct Backlog {
     bytes: usize,
     /// Of the last batch. Every step of the partition asks for it, and the entry is rarely in the cache.
     end_offset: u64,
+    /// Batches that the last drain released: about as many will gather again.
+    expected: usize,
 }
 
 impl Backlog {
     pub(crate) fn new(entries: Vec<Entry>) -> Self {
         let bytes = entries.iter().map(|entry| entry.bytes.len()).sum();
         let end_offset = entries.last().map_or(0, Entry::end_offset);
-        Backlog { entries: entries.into(), bytes, end_offset }
+        Backlog { entries: entries.into(), bytes, end_offset, expected: 0 }
     }
 
     pub(crate) fn bytes(&self) -> usize {
@@ -63,6 +72,15 @@ impl Backlog {
         self.entries.range(self.entries.partition_point(|entry| entry.end_offset() <= offset)..)
     }
 
+    /// The offset after the last batch whose group begins below `position`; 0 if there is none.
+    pub(crate) fn end_below(&self, position: u64) -> u64 {
+        let count = match self.entries.back() {
+            Some(last) if last.position < position => self.entries.len(),
+            _ => self.entries.partition_point(|entry| entry.position < position),
+        };
+        count.checked_sub(1).map_or(0, |last| self.entries[last].end_offset())
+    }
+
     /// Offset of the first batch at or after `time`.
     pub(crate) fn first_at(&self, time: u64) -> Option<u64> {
         let index = self.entries.partition_point(|entry| entry.base_timestamp < time);
@@ -77,9 +95,11 @@ impl Backlog {
     pub(crate) fn push(&mut self, entry: Entry) {
         self.bytes += entry.bytes.len();
         self.end_offset = entry.end_offset();
-        if self.entries.len() == self.entries.capacity() {
+        let len = self.entries.len();
+        if len == self.entries.capacity() {
             // Doubling would waste tens of MiB over many partitions.
-            self.entries.reserve_exact(self.entries.len() / 4 + 2);
+            let likely = self.expected.saturating_sub(len).min(4 * len + 4);
+            self.entries.reserve_exact(likely.max(len / 4) + 2);
         }
         self.entries.push_back(entry);
     }
@@ -88,7 +108,7 @@ impl Backlog {
     pub(crate) fn release(&mut self, offset: u64) -> usize {
         let count = self.entries.partition_point(|entry| entry.end_offset() <= offset);
         let released = self.entries.drain(..count).map(|entry| entry.bytes.len()).sum();
-        self.bytes -= released;
+        (self.bytes, self.expected) = (self.bytes - released, count);
         self.entries.shrink_to(2 * self.entries.len());
         released
     }

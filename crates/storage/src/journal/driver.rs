@@ -48,6 +48,10 @@ impl<P: Platform> Core<P> {
                     move |core, is_ok| core.state.borrow_mut().wrote(position, is_durable, is_ok),
                 );
             }
+            Step::Zero(bytes) => self.io(
+                async move |core, files| files.write_zeros(&core.shared, bytes).await,
+                |core, _| core.state.borrow_mut().wrote_zeros(),
+            ),
             Step::Sync(position) => self.io(
                 async |_, files| files.sync().await,
                 move |core, is_ok| core.state.borrow_mut().synced(is_ok.then_some(position)),

@@ -2,6 +2,7 @@
 
 use std::cell::Cell;
 use std::io;
+use std::ops::Range;
 use std::path::PathBuf;
 
 use corelog_format::{JOURNAL_RING_AT, JournalHead, SLOT_LEN, Slot};
@@ -67,17 +68,36 @@ impl<F: File> Files<F> {
         Ok(())
     }
 
-    /// Writes a group, in pieces if buffers are scarce.
     pub(super) async fn write<P: Platform<Disk: Disk<Bytes = F::Bytes>>>(
         &self,
         shared: &Shared<P>,
         group: &Group,
     ) -> Result<(), IoError> {
         let file = if group.is_durable { &self.synced } else { &self.ring };
-        let (mut done, len) = (0, align_up(group.len) as usize);
+        let range = group.at..group.at + align_up(group.len);
+        self.write_pieces(shared, file, range, |done, into| group.copy(done, into)).await
+    }
+
+    pub(super) async fn write_zeros<P: Platform<Disk: Disk<Bytes = F::Bytes>>>(
+        &self,
+        shared: &Shared<P>,
+        range: Range<u64>,
+    ) -> Result<(), IoError> {
+        self.write_pieces(shared, &self.synced, range, |_, into| into.fill(0)).await
+    }
+
+    /// Writes `range`, in pieces if buffers are scarce. `fill` is told how many bytes are done.
+    async fn write_pieces<P: Platform<Disk: Disk<Bytes = F::Bytes>>>(
+        &self,
+        shared: &Shared<P>,
+        file: &F,
+        range: Range<u64>,
+        fill: impl Fn(usize, &mut [u8]),
+    ) -> Result<(), IoError> {
+        let (mut done, len) = (0, (range.end - range.start) as usize);
         while done < len {
-            let bytes = self.filled(shared, len - done, |into| group.copy(done, into)).await;
-            let at = group.at + done as u64;
+            let bytes = self.filled(shared, len - done, |into| fill(done, into)).await;
+            let at = range.start + done as u64;
             done += bytes.as_ref().len();
             file.write_at(bytes, at).await?;
         }

@@ -126,11 +126,19 @@ pub struct JournalStats {
     pub faults: u64,
 }
 
+/// The positions below which a journal's groups are written and synced. A partition's watermarks follow
+/// from them, so the journal visits only partitions in which somebody waits.
+#[derive(Default)]
+pub(crate) struct Progress {
+    pub(crate) written: Cell<u64>,
+    pub(crate) synced: Cell<u64>,
+}
+
 /// A partition, as its journal sees it.
 pub(crate) trait Member {
-    /// Its batches below `end_offset` have reached `level` in the journal.
+    /// The batches below `end_offset`, for which it waits, have reached `level` in the journal.
     fn reached(self: Rc<Self>, level: Ack, end_offset: u64);
-    /// The journal cannot make its batches below `end_offset` durable.
+    /// The journal makes nothing more durable. The partition's batches in it end at `end_offset`.
     fn failed(self: Rc<Self>, end_offset: u64, error: &IoError);
     /// What it waited for is over: it offers its next batch again.
     fn admitted(self: Rc<Self>);
@@ -260,20 +268,32 @@ impl<P: Platform> Journal<P> {
 
     /// Takes the batch for which [`Journal::offer`] has just answered [`Offer::Take`].
     pub(crate) fn push(&self, owner: Owner<'_>, batch: Stamped, urgency: Urgency) {
-        let Stamped { header, mut entry } = batch;
+        let Stamped { header, mut entry, awaited } = batch;
         let mut state = self.core.state.borrow_mut();
         entry.bytes = state.arena.keep(&header.encode(), &entry.bytes[BATCH_HEADER_LEN..]);
-        let receipt = Receipt { member: owner.member.clone(), end_offset: entry.end_offset() };
-        entry.position = state.push(owner.incarnation, &header, &entry.bytes, receipt, urgency);
+        entry.position = state.push(owner.incarnation, &header, &entry.bytes, urgency);
+        if awaited > Ack::Appended {
+            let receipt = Receipt { member: owner.member.clone(), end_offset: entry.end_offset() };
+            state.watch(awaited, receipt);
+        }
         state.pins.push(owner, entry);
         drop(state);
         self.core.pump();
     }
 
-    /// Brings everything that was pushed to `level` without delay.
-    pub(crate) fn hurry(&self, level: Ack) {
+    /// Brings everything that was pushed to `level` without delay, then calls [`Member::reached`].
+    pub(crate) fn flush(&self, member: Weak<dyn Member>, level: Ack, end_offset: u64) {
+        self.core.state.borrow_mut().watch(level, Receipt { member, end_offset });
+        self.hurry(level);
+    }
+
+    fn hurry(&self, level: Ack) {
         self.core.state.borrow_mut().hurry(level);
         self.core.pump();
+    }
+
+    pub(crate) fn progress(&self) -> Rc<Progress> {
+        Rc::clone(&self.core.state.borrow().progress)
     }
 
     /// Makes a partition's batches durable in the journal. False if that has failed.
@@ -310,6 +330,8 @@ pub(crate) struct Stamped {
     pub(crate) header: BatchHeader,
     /// With the producer's bytes, whose header is not stamped.
     pub(crate) entry: Entry,
+    /// The level at which [`Member::reached`] is called; never for [`Ack::Appended`].
+    pub(crate) awaited: Ack,
 }
 
 /// The partition that pushes a batch.

@@ -3,13 +3,14 @@
 //! The backlogs are registered here, so that they outlive a partition that fails or panics.
 
 use std::cell::RefCell;
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
 
 use corelog_io::IoError;
 
 use super::backlog::{Backlog, Entry};
+use super::ring::Receipt;
 use super::{Member, Owner, Replay};
 
 /// A backlog that is not empty.
@@ -114,6 +115,15 @@ impl Pins {
             }
         }
         None
+    }
+
+    /// The partitions that have batches in this run's journal, and where those end.
+    pub(super) fn receipts(&self) -> VecDeque<Receipt> {
+        let receipt = |(_, incarnation): &(u64, u64)| {
+            let Slot { backlog, member, .. } = &self.slots[incarnation];
+            Some(Receipt { member: member.clone()?, end_offset: backlog.borrow().end_offset() })
+        };
+        self.all.iter().filter_map(receipt).collect()
     }
 
     pub(super) fn restore(&mut self, incarnation: u64, replay: Replay) {

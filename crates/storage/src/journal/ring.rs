@@ -3,6 +3,7 @@
 //! `head.start <= written <= open.position` and `synced <= written`; all are positions of groups.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 use std::rc::Weak;
 use std::time::Duration;
 
@@ -22,6 +23,11 @@ const WRITES_MAX: usize = 8;
 const UNWRITTEN_MAX: u64 = 8 << 20;
 /// Bytes that are written without a sync if nobody asks for one.
 const UNSYNCED_MAX: u64 = 16 << 20;
+/// During the first lap, zeros are written this far ahead of small durable groups, in pieces of this size.
+/// A durable write to blocks that were written before changes no file system metadata.
+const ZEROS_BYTES: u64 = 1 << 20;
+/// For a group of this many bytes, the zeros cost more than they save.
+const ZEROS_BELOW: u64 = 128 << 10;
 
 /// How soon a batch has to be written.
 #[derive(Debug, Clone, Copy)]
@@ -34,7 +40,7 @@ pub(crate) struct Urgency {
     pub(crate) flush_bytes: u64,
 }
 
-/// Tells a partition what became of one record.
+/// A partition that waits for its batches below `end_offset`.
 pub(super) struct Receipt {
     pub(super) member: Weak<dyn Member>,
     pub(super) end_offset: u64,
@@ -98,7 +104,11 @@ pub(super) struct Ring {
     /// The shortest timer that runs for the open group.
     timer: Option<Duration>,
     wanted_timer: Option<Duration>,
-    /// Receipts with the position of their group.
+    /// Where the zeros end, and those of them that are in flight.
+    zeroed: u64,
+    zeroing: Option<Range<u64>>,
+    wants_zeros: bool,
+    /// Receipts that wait for a write and for a sync, with the position of their group.
     unwritten: VecDeque<(u64, Receipt)>,
     unsynced: VecDeque<(u64, Receipt)>,
 }
@@ -115,6 +125,9 @@ impl Ring {
             sync_below: 0,
             timer: None,
             wanted_timer: None,
+            zeroed: head.start,
+            zeroing: None,
+            wants_zeros: false,
             unwritten: VecDeque::new(),
             unsynced: VecDeque::new(),
             head,
@@ -144,7 +157,6 @@ impl Ring {
         incarnation: u64,
         batch: &BatchHeader,
         bytes: &Bytes,
-        receipt: Receipt,
         urgency: Urgency,
     ) -> u64 {
         let len = (journal_record::LEN + bytes.len()) as u64;
@@ -157,7 +169,6 @@ impl Ring {
         self.open.records.push((header, bytes.clone()));
         self.open.len += len;
         self.open.is_durable &= urgency.ack == Ack::Durable;
-        self.unwritten.push_back((position, receipt));
         let is_due = self.open.len >= urgency.flush_bytes;
         match if is_due { urgency.ack.max(Ack::Written) } else { urgency.ack } {
             Ack::Appended if self.timer.is_none_or(|timer| urgency.flush_after < timer) => {
@@ -167,6 +178,13 @@ impl Ring {
             level => self.hurry(level),
         }
         position
+    }
+
+    /// `receipt` becomes news when everything that was pushed has reached `level`.
+    pub(super) fn watch(&mut self, level: Ack, receipt: Receipt) {
+        let position = self.open.position.saturating_sub(self.open.records.is_empty().into());
+        let queue = if level == Ack::Durable { &mut self.unsynced } else { &mut self.unwritten };
+        queue.push_back((position, receipt));
     }
 
     /// Everything that was pushed is to reach `level`.
@@ -213,12 +231,34 @@ impl Ring {
     }
 
     pub(super) fn next_write(&mut self) -> Option<Group> {
-        let mut group = self.queued.pop_front_if(|_| self.flying.len() < WRITES_MAX)?;
+        let limit = self.zeroing.as_ref().map_or(u64::MAX, |zeros| zeros.start);
+        let is_free = |group: &mut Group| group.position + group.len <= limit;
+        let mut group =
+            self.queued.pop_front_if(|g| self.flying.len() < WRITES_MAX && is_free(g))?;
         group.header = self.head.group_header(group.position, group.len as u32, self.synced);
         group.is_durable &= self.synced == group.position;
+        self.wants_zeros = group.is_durable && group.len < ZEROS_BELOW;
         let next = self.head.next_group(group.position + group.len);
         self.flying.push_back((group.position, next, false));
         Some(group)
+    }
+
+    /// The bytes of the file to fill with zeros next. No group has ever been written there.
+    pub(super) fn next_zeros(&mut self) -> Option<Range<u64>> {
+        if !std::mem::take(&mut self.wants_zeros) || self.zeroing.is_some() {
+            return None;
+        }
+        let from = self.zeroed.max(self.end() + ZEROS_BELOW);
+        if from >= self.head.size.min(self.end() + ZEROS_BYTES) {
+            return None;
+        }
+        self.zeroed = self.head.size.min(from + ZEROS_BYTES);
+        self.zeroing = Some(from..self.zeroed);
+        Some(JOURNAL_RING_AT + from..JOURNAL_RING_AT + self.zeroed)
+    }
+
+    pub(super) fn wrote_zeros(&mut self) {
+        self.zeroing = None;
     }
 
     pub(super) fn wrote(&mut self, position: u64, is_durable: bool) {
@@ -243,23 +283,18 @@ impl Ring {
             && (self.sync_below > self.synced || self.written - self.synced >= UNSYNCED_MAX)
     }
 
+    /// Groups below this position are reported as durable.
+    pub(super) fn durable(&self) -> u64 {
+        if canary::is(Canary::UnsyncedJournal) { self.written } else { self.synced }
+    }
+
     /// The next partition that has news, with the level and the offset that it has reached.
     pub(super) fn next_news(&mut self) -> Option<(Weak<dyn Member>, Ack, u64)> {
-        let synced = if canary::is(Canary::UnsyncedJournal) { self.written } else { self.synced };
-        if let Some((at, receipt)) = self.unwritten.pop_front_if(|(at, _)| *at < self.written) {
-            if at < synced {
-                return Some((receipt.member, Ack::Durable, receipt.end_offset));
-            }
-            let news = (receipt.member.clone(), Ack::Written, receipt.end_offset);
-            self.unsynced.push_back((at, receipt));
-            return Some(news);
+        let synced = self.durable();
+        if let Some((_, receipt)) = self.unwritten.pop_front_if(|(at, _)| *at < self.written) {
+            return Some((receipt.member, Ack::Written, receipt.end_offset));
         }
         let (_, receipt) = self.unsynced.pop_front_if(|(at, _)| *at < synced)?;
         Some((receipt.member, Ack::Durable, receipt.end_offset))
-    }
-
-    /// After a failure: the next record that will never be durable here.
-    pub(super) fn next_victim(&mut self) -> Option<Receipt> {
-        self.unsynced.pop_front().or_else(|| self.unwritten.pop_front()).map(|(_, receipt)| receipt)
     }
 }

@@ -10,6 +10,7 @@
 //! of them is drained. Pacing spreads that wait over many appends.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 use std::rc::{Rc, Weak};
 use std::time::Duration;
 
@@ -21,7 +22,7 @@ use super::arena::Arena;
 use super::overlap::Overlap;
 use super::pins::Pins;
 use super::ring::{Group, Receipt, Ring, Urgency};
-use super::{JournalStats, Member};
+use super::{JournalStats, Member, Progress};
 use crate::batch::Ack;
 use crate::canary::{self, Canary};
 
@@ -50,6 +51,8 @@ pub(crate) enum Offer {
 /// What the driver has to do.
 pub(super) enum Step {
     Write(Group),
+    /// Fill these bytes of the file with zeros, then [`State::wrote_zeros`].
+    Zero(Range<u64>),
     /// Let the other tasks run once, then [`State::gathered`].
     Gather,
     /// Let the thread pass its writes to the device, then [`State::submitted`].
@@ -122,11 +125,14 @@ pub(super) struct State {
     pub(super) pins: Pins,
     pub(super) arena: Arena,
     pub(super) overlap: Overlap,
+    pub(super) progress: Rc<Progress>,
     ring: Option<Ring>,
     phase: Phase,
     busy: Busy,
     /// Until every backlog is drained and the head has passed all records.
     fault: Option<Rc<IoError>>,
+    /// Partitions that are yet to be told of the fault.
+    victims: VecDeque<Receipt>,
     is_stalled: bool,
     direct_partitions: usize,
     activity: Activity,
@@ -208,14 +214,19 @@ impl State {
         incarnation: u64,
         batch: &BatchHeader,
         bytes: &Bytes,
-        receipt: Receipt,
         urgency: Urgency,
     ) -> u64 {
         self.counts.batches += 1;
         if self.credit > 0 {
             self.credit -= bytes.len() as i64;
         }
-        self.ring().push(incarnation, batch, bytes, receipt, urgency)
+        self.ring().push(incarnation, batch, bytes, urgency)
+    }
+
+    pub(super) fn watch(&mut self, level: Ack, receipt: Receipt) {
+        if let Some(ring) = &mut self.ring {
+            ring.watch(level, receipt);
+        }
     }
 
     pub(super) fn hurry(&mut self, level: Ack) {
@@ -256,6 +267,10 @@ impl State {
             self.counts.bytes_written += corelog_io::align_up(group.len);
             return Some(Step::Write(group));
         }
+        if let Some(zeros) = ring.next_zeros() {
+            self.busy.writes += 1;
+            return Some(Step::Zero(zeros));
+        }
         if self.busy.submitting == Submitting::Due {
             self.busy.submitting = Submitting::Awaited;
             return Some(Step::Submit);
@@ -276,7 +291,7 @@ impl State {
             return Some(Step::Reached(member, level, end_offset));
         }
         if let Some(fault) = &self.fault
-            && let Some(receipt) = ring.next_victim()
+            && let Some(receipt) = self.victims.pop_front()
         {
             return Some(Step::Failed(receipt, Rc::clone(fault)));
         }
@@ -351,7 +366,19 @@ impl State {
         if has_landed {
             self.ring().wrote(position, is_durable);
             self.idle_ticks = 0;
+            self.publish();
         }
+    }
+
+    pub(super) fn wrote_zeros(&mut self) {
+        self.busy.writes -= 1;
+        self.ring().wrote_zeros();
+    }
+
+    fn publish(&mut self) {
+        let (written, synced) = (self.ring().written, self.ring().durable());
+        self.progress.written.set(written);
+        self.progress.synced.set(synced);
     }
 
     pub(super) fn gathered(&mut self) {
@@ -373,6 +400,7 @@ impl State {
         self.busy.syncing = false;
         if let Some(position) = position {
             self.ring().synced = position;
+            self.publish();
         }
     }
 
@@ -398,7 +426,9 @@ impl State {
     pub(super) fn fail(&mut self, error: &IoError) -> bool {
         self.counts.faults += 1;
         let is_first = self.fault.is_none();
-        self.fault.get_or_insert_with(|| Rc::new(error.duplicate()));
+        if is_first {
+            (self.fault, self.victims) = (Some(Rc::new(error.duplicate())), self.pins.receipts());
+        }
         is_first
     }
 

@@ -3,20 +3,23 @@
 //! A drain copies the backlog to the segment through the appender, syncs it and stores the mark. Appends
 //! go on meanwhile.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::future::Future;
+use std::mem::offset_of;
 use std::pin::Pin;
 use std::rc::{Rc, Weak};
 use std::time::Duration;
 
-use corelog_io::{Clock, IoError, Platform, Spawn, prefetch};
+use corelog_io::{Clock, IoError, Platform, Spawn, prefetch, prefetch_bytes};
 
-use super::panic_guard::Watch;
+use super::panic_guard::{Giving, Watch};
 use super::{Inner, checkpoint};
-use crate::batch::{Ack, Answer};
+use crate::appender::Appender;
+use crate::batch::{Ack, AdmittedBatch, Answer};
 use crate::canary::{self, Canary};
 use crate::error::AppendError;
-use crate::journal::{Journal, Member, Owner, Stamped, Urgency};
+use crate::journal::backlog::{Backlog, Entry};
+use crate::journal::{Journal, Member, Offer, Owner, Stamped, Urgency};
 use crate::signal::Promise;
 
 /// A backlog of this many bytes is drained, however empty the journal is.
@@ -27,6 +30,8 @@ const RETRY_AFTER: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(
 /// A partition's journal and its drains.
 pub(super) struct Link<P: Platform> {
     pub(super) journal: Journal<P>,
+    pub(super) backlog: Rc<RefCell<Backlog>>,
+    incarnation: u64,
     /// A replay is settled when the stored mark reaches this offset.
     replay_end: Cell<Option<u64>>,
     drains: Cell<usize>,
@@ -35,9 +40,26 @@ pub(super) struct Link<P: Platform> {
 }
 
 impl<P: Platform> Link<P> {
-    pub(super) fn new(journal: Journal<P>, replay_end: Option<u64>) -> Self {
-        let replay_end = Cell::new(replay_end);
-        Link { journal, replay_end, drains: Cell::new(0), retry: Cell::new(None) }
+    /// `replay` has the journaled batches that continue the segments, and where the whole replay ends.
+    pub(super) fn new(
+        journal: Journal<P>,
+        incarnation: u64,
+        replay: Option<(Vec<Entry>, u64)>,
+    ) -> Self {
+        let (entries, replay_end) = replay.unzip();
+        Link {
+            journal,
+            backlog: Rc::new(RefCell::new(Backlog::new(entries.unwrap_or_default()))),
+            incarnation,
+            replay_end: Cell::new(replay_end),
+            drains: Cell::new(0),
+            retry: Cell::new(None),
+        }
+    }
+
+    pub(super) fn attach<A>(&self, appender: &mut Appender<P::Disk, A>) {
+        let is_replay = self.replay_end.get().is_some();
+        appender.use_journal(self.journal.progress(), Rc::clone(&self.backlog), is_replay);
     }
 
     pub(super) fn is_draining(&self) -> bool {
@@ -65,38 +87,42 @@ impl<P: Platform, A: Answer> Member for Inner<P, A> {
     fn reached(self: Rc<Self>, level: Ack, end_offset: u64) {
         let watch = Watch::new(self, |_| {});
         let inner = &watch.inner;
-        let is_news = inner.appender.borrow_mut().journal_reached(level, end_offset);
-        // Without answers to give, only polls that end at this level have anything to gain.
-        let shows_more = inner.config.enforce_fsync || inner.appender.borrow().fault().is_some();
-        if is_news && (shows_more || !inner.appender.borrow().ready.is_empty()) {
-            // Only a request in the queue, such as a close, can have waited for the journal.
-            let is_idle = inner.appender.borrow().is_idle();
-            if is_idle {
-                inner.settle();
-            } else {
-                inner.pump();
-            }
-            inner.appender.borrow_mut().shed_queues();
+        inner.appender.borrow_mut().journal_reached(level, end_offset);
+        // Only a request in the queue, such as a close, can have waited for the journal.
+        if !inner.has_shortcut() {
+            inner.pump();
+            return inner.appender.borrow_mut().shed_queues();
         }
+        inner.answer();
+        inner.appender.borrow_mut().shed_answers();
+        let readable = inner.appender.borrow().readable_end();
+        inner.announce(readable);
     }
 
     fn failed(self: Rc<Self>, end_offset: u64, error: &IoError) {
-        let is_safe = {
+        let (is_closed, durable) = {
             let appender = self.appender.borrow();
-            appender.is_closed() || end_offset <= appender.watermarks().durable()
+            (appender.is_closed(), appender.watermarks().durable())
         };
-        if !is_safe {
-            self.poison(error.duplicate());
-            Watch::new(self, |_| {}).inner.pump();
+        if is_closed {
+            return;
         }
+        if end_offset <= durable {
+            // A flush waits for the last group, which need not hold its batches.
+            return self.reached(Ack::Durable, end_offset);
+        }
+        self.poison(error.duplicate());
+        Watch::new(self, |_| {}).inner.pump();
     }
 
     fn admitted(self: Rc<Self>) {
+        self.prefetch_all();
         self.appender.borrow_mut().journal_admitted();
         Watch::new(self, |_| {}).inner.pump();
     }
 
     fn drain(self: Rc<Self>) -> Pin<Box<dyn Future<Output = ()>>> {
+        self.prefetch_all();
         let watch = Watch::new(self, |_| {});
         Box::pin(async move {
             let _ = drain(&watch.inner).await;
@@ -109,16 +135,76 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         self.link.as_ref().expect("only an appender with a journal asks for it")
     }
 
-    /// Starts to load what a journaled append touches. Over many partitions none of it is in the CPU's cache,
-    /// and these misses overlap, where the append itself would wait for one after the other.
-    pub(super) fn prefetch(&self) {
-        prefetch(self);
-        prefetch(Rc::as_ptr(&self.appender));
-        prefetch(Rc::as_ptr(&self.view));
-        prefetch(Rc::as_ptr(&self.changed));
-        prefetch(&raw const self.place.incarnation);
-        self.tally.prefetch();
-        self.appender.borrow().prefetch_journaling();
+    /// True if the partition has nothing to do but to pass batches to the journal, and its answers back.
+    fn has_shortcut(&self) -> bool {
+        self.appender.borrow().has_shortcut() && !self.answering.get()
+    }
+
+    /// Starts to load what a journaled append uses at `depth` pointers from here. Over many partitions none of
+    /// it is in the CPU's cache, and misses that are started together overlap.
+    #[inline]
+    pub(super) fn prefetch(&self, depth: usize) {
+        match (depth, &self.link) {
+            (0, _) => prefetch_bytes(self, offset_of!(Self, place)),
+            (1, Some(link)) => {
+                Appender::prefetch(&self.appender);
+                prefetch(Rc::as_ptr(&link.backlog));
+                prefetch(Rc::as_ptr(&self.changed));
+            }
+            (_, Some(link)) => {
+                self.appender.borrow().prefetch_further();
+                link.backlog.borrow().prefetch_end();
+            }
+            (_, None) => {}
+        }
+    }
+
+    /// Starts to load what any step of a partition with a journal uses.
+    pub(super) fn prefetch_all(&self) {
+        if let Some(link) = &self.link {
+            prefetch(self);
+            prefetch(Rc::as_ptr(&self.appender));
+            prefetch(Rc::as_ptr(&self.view));
+            prefetch(Rc::as_ptr(&link.backlog));
+        }
+    }
+
+    /// Notes an arriving batch. If it is to go straight to the journal, returns the time for
+    /// [`Inner::append_journaled`].
+    pub(super) fn arrive(&self, link: &Link<P>, batch: &AdmittedBatch, ack: Ack) -> Option<u64> {
+        self.prefetch(0);
+        self.prefetch(1);
+        let clock = self.shared.platform().clock();
+        let now_us = clock.now_us();
+        self.prefetch(2);
+        let mut appender = self.appender.borrow_mut();
+        // Answers that are due go first, and a replica refuses a batch that is not stamped.
+        let may_skip = appender.ready.is_empty() && !self.shared.has_replicas();
+        let offer = |now_us, gains, period: &mut u64| match may_skip {
+            true => link.journal.offer(now_us, gains, period),
+            false => Offer::Decline,
+        };
+        appender.arrive((batch, ack), (now_us, clock.ceiling_us()), offer).then_some(now_us)
+    }
+
+    pub(super) fn append_journaled(
+        self: &Rc<Self>,
+        batch: AdmittedBatch,
+        ack: Ack,
+        answer: A,
+        now_us: u64,
+    ) {
+        let (stamped, urgency, ready) =
+            self.appender.borrow_mut().stamp_for_journal(batch, ack, answer, now_us);
+        let stamped_us = stamped.entry.base_timestamp;
+        self.journal(stamped, urgency);
+        if let Some(ready) = ready {
+            let _giving = Giving::new(self);
+            ready.give();
+        }
+        self.check_lead(stamped_us, now_us);
+        let readable = self.appender.borrow().readable_end();
+        self.announce(readable);
     }
 
     pub(super) fn member(self: &Rc<Self>) -> Weak<dyn Member> {
@@ -128,12 +214,9 @@ impl<P: Platform, A: Answer> Inner<P, A> {
     /// Hands a stamped batch to the journal.
     pub(super) fn journal(self: &Rc<Self>, batch: Stamped, urgency: Urgency) {
         let link = self.link();
-        let (backlog, uncopied) = {
-            let appender = self.appender.borrow();
-            (appender.backlog().cloned().expect("it has a journal"), appender.uncopied())
-        };
+        let uncopied = self.appender.borrow().uncopied();
         let owner =
-            Owner { incarnation: self.place.incarnation, backlog: &backlog, member: self.member() };
+            Owner { incarnation: link.incarnation, backlog: &link.backlog, member: self.member() };
         link.journal.push(owner, batch, urgency);
         if uncopied >= BACKLOG_MAX && !link.is_draining() {
             self.drain_apart();

@@ -42,30 +42,13 @@ impl<P: Platform, A: Answer> Writer for Inner<P, A> {
 impl<P: Platform, A: Answer> Inner<P, A> {
     /// Does everything that can be done now.
     pub(super) fn pump(self: &Rc<Self>) {
-        self.pump_from(self.next_action());
-    }
-
-    /// As [`Inner::pump`], when all that has changed is one batch in a queue that was empty. If the journal
-    /// takes it, the appender has no further step. A drain that this starts pumps by itself.
-    pub(super) fn pump_arrival(self: &Rc<Self>) {
-        match self.next_action() {
-            Some(Action::Journal(batch, urgency)) => {
-                self.journal(batch, urgency);
-                self.settle();
-            }
-            first => self.pump_from(first),
-        }
-    }
-
-    fn pump_from(self: &Rc<Self>, mut next: Option<Action<BytesOf<P>>>) {
         // Nothing is borrowed while an action or an answer runs: a runtime may run a task
         // inside of the spawn. The action goes first, so that a panic of an answer loses none.
-        while let Some(action) = next {
+        while let Some(action) = self.next_action() {
             self.run(action);
             if !self.defers_answers() {
                 self.answer();
             }
-            next = self.next_action();
         }
         self.settle();
     }
@@ -75,18 +58,22 @@ impl<P: Platform, A: Answer> Inner<P, A> {
     /// for each partition would take apart.
     fn defers_answers(&self) -> bool {
         self.answering.get()
-            || (self.shared.has_just_sent() && !self.appender.borrow().ends_in_journal())
+            || (!self.appender.borrow().ends_in_journal() && self.shared.has_just_sent())
     }
 
     /// The appender has nothing to do: gives its answers, and tells those who wait for the partition.
-    pub(super) fn settle(self: &Rc<Self>) {
+    fn settle(self: &Rc<Self>) {
         if self.defers_answers() {
             self.answer_soon();
         } else {
             self.answer();
         }
         self.look_for_rest();
-        let readable = self.view.readable_end(self.appender.extent());
+        self.announce(self.view.readable_end(self.appender.extent()));
+    }
+
+    /// Wakes the polls that wait, if they would end elsewhere than before.
+    pub(super) fn announce(&self, readable: u64) {
         if self.announced.replace(readable) != readable {
             self.changed.raise();
         }
@@ -94,7 +81,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
 
     /// Gives the answers that are due, each taken when its turn has come: one that panics takes none
     /// with it.
-    fn answer(self: &Rc<Self>) {
+    pub(super) fn answer(self: &Rc<Self>) {
         let _giving = Giving::new(self);
         loop {
             let next = self.appender.borrow_mut().ready.pop_front();
@@ -148,13 +135,19 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         };
         let action = self.appender.borrow_mut().next(&lent);
         if let Some(wall_us) = wall_us.get() {
-            let by_us = self.appender.borrow().last_timestamp().saturating_sub(wall_us);
-            let is_ahead = by_us > AHEAD_WARNING_US;
-            if !self.stamps_ahead.replace(is_ahead) && is_ahead {
-                self.shared.tell(&Notice::TimestampsAhead { by_us });
-            }
+            let stamped_us = self.appender.borrow().last_timestamp();
+            self.check_lead(stamped_us, wall_us);
         }
         action
+    }
+
+    /// Reports once that timestamps lead the wall clock.
+    pub(super) fn check_lead(&self, stamped_us: u64, wall_us: u64) {
+        let by_us = stamped_us.saturating_sub(wall_us);
+        let is_ahead = by_us > AHEAD_WARNING_US;
+        if !self.stamps_ahead.replace(is_ahead) && is_ahead {
+            self.shared.tell(&Notice::TimestampsAhead { by_us });
+        }
     }
 
     /// Runs a step of this partition. A step that panics, which is our bug, poisons the partition:
@@ -180,7 +173,9 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         match action {
             Action::Write { id, bytes, at } => self.write(id, bytes, at),
             Action::Journal(batch, urgency) => self.journal(batch, urgency),
-            Action::Hurry(level) => self.link().journal.hurry(level),
+            Action::FlushJournal(level, end) => {
+                self.link().journal.flush(self.member(), level, end)
+            }
             Action::AwaitJournal => self.link().journal.await_room(self.member()),
             Action::Drain => self.drain_apart(),
             Action::AwaitRoom => {

@@ -74,11 +74,21 @@ impl<P: Platform, A: Answer> Clone for Partition<P, A> {
     }
 }
 
+/// A journaled append uses only the fields before `place`, which are together for the CPU's cache.
+#[repr(C)]
 struct Inner<P: Platform, A: Answer> {
     shared: Shared<P>,
-    place: Rc<Place>,
     config: Rc<LogConfig>,
     appender: Rc<RefCell<Appender<P::Disk, A>>>,
+    changed: Rc<Signal>,
+    /// Where polls ended when `changed` was raised last.
+    announced: Cell<u64>,
+    /// A task gives the answers that are due.
+    answering: Cell<bool>,
+    /// The last stamp was ahead of the wall clock, which was reported.
+    stamps_ahead: Cell<bool>,
+    link: Option<Link<P>>,
+    place: Rc<Place>,
     /// The active segment's file; `None` while parked, with a fault at the opening, once closed.
     file: RefCell<Option<Active<FileOf<P>>>>,
     /// The file was used since others have asked for it last.
@@ -87,17 +97,10 @@ struct Inner<P: Platform, A: Answer> {
     gaps: Gaps,
     policy: Cell<Policy>,
     blocked: Blocked,
-    /// The last stamp was ahead of the wall clock, which was reported.
-    stamps_ahead: Cell<bool>,
     reindexed: Reindexed,
     consumers: Consumers,
     /// No poll waits any more: the partition is about to close.
     waits_end: Cell<bool>,
-    changed: Rc<Signal>,
-    /// Where polls ended when `changed` was raised last.
-    announced: Cell<u64>,
-    /// A task gives the answers that are due.
-    answering: Cell<bool>,
     closing: RefCell<Option<Promise<Result<(), CloseError>>>>,
     /// Number of the first chunk that is not under the cache's budget yet.
     cached: Cell<u64>,
@@ -110,7 +113,6 @@ struct Inner<P: Platform, A: Answer> {
     is_replaced: Cell<bool>,
     trims: Rc<Trims>,
     view: Rc<LogView<P>>,
-    link: Option<Link<P>>,
     tiering: Option<Box<Tiering<P>>>,
 }
 
@@ -118,9 +120,7 @@ struct Inner<P: Platform, A: Answer> {
 struct Start<P: Platform> {
     opened: Opened<P>,
     link: Option<Link<P>>,
-    /// Journaled batches that continue the segments.
-    replay: Option<Vec<Entry>>,
-    /// Where the log ends once all of them are replayed.
+    /// Where the log ends once all journaled batches are replayed.
     end: u64,
     /// New timestamps are above this.
     floor_us: u64,
@@ -131,7 +131,7 @@ struct Start<P: Platform> {
 impl<P: Platform> Start<P> {
     fn new(opened: Opened<P>) -> Self {
         let end = opened.end.next_offset;
-        Start { end, opened, link: None, replay: None, floor_us: 0, is_in_doubt: false }
+        Start { end, opened, link: None, floor_us: 0, is_in_doubt: false }
     }
 }
 
@@ -205,7 +205,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         start: Start<P>,
         consumers: Consumers,
     ) -> Rc<Inner<P, A>> {
-        let Start { opened, link, replay, floor_us, .. } = start;
+        let Start { opened, link, floor_us, .. } = start;
         let (place, config) = (Rc::new(place), shared.intern(config));
         let life = shared.begin_life();
         let mut appender = Appender::new(
@@ -219,10 +219,8 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         )
         .stamping_after(shared.stamped_us(&place).max(floor_us))
         .durable_to(opened.unsynced_from.unwrap_or(opened.end));
-        if link.is_some() {
-            appender.use_journal(replay);
-        }
-        let backlog = appender.backlog().cloned();
+        link.iter().for_each(|link| link.attach(&mut appender));
+        let backlog = link.as_ref().map(|link| Rc::clone(&link.backlog));
         let appender = Rc::new(RefCell::new(appender));
         let local_start = opened.marker.first_offset();
         let remote = (shared.tier().is_some() || opened.start < local_start).then(|| {
@@ -293,11 +291,12 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     /// is called when `ack` is reached: before this returns where it can be, or in the thread's
     /// next turn where the call has sent a write, which goes first.
     pub fn append(&self, batch: AdmittedBatch, ack: Ack, answer: A) {
-        if self.inner.link.is_some() {
-            self.inner.prefetch();
-            let now_us = self.inner.shared.platform().clock().now_us();
-            self.inner.appender.borrow_mut().expect(batch.len(), now_us);
+        if let Some(link) = &self.inner.link
+            && let Some(now_us) = self.inner.arrive(link, &batch, ack)
+        {
+            return self.inner.append_journaled(batch, ack, answer, now_us);
         }
+        self.inner.prefetch_all();
         self.inner.used.set(true);
         let refusal = match self.inner.consumers.unread() {
             Some(why) => Some(AppendError::Offsets(why)),
@@ -306,23 +305,27 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             }
             None => None,
         };
-        let was_idle = self.inner.appender.borrow().is_idle();
         let work = Pending::Append { batch, ack, answer };
         match refusal {
             None => self.inner.appender.borrow_mut().push(work),
             Some(why) => self.inner.appender.borrow_mut().refuse(work, why),
         }
-        if was_idle {
-            self.inner.pump_arrival();
-        } else {
-            self.inner.pump();
-        }
+        self.inner.pump();
         self.inner.appender.borrow_mut().shed_queues();
+    }
+
+    /// A hint that `partitions` are about to receive small batches: loads their state into the CPU's cache
+    /// together, which takes less time than one after the other.
+    pub fn prefetch<'a>(partitions: impl Iterator<Item = &'a Self> + Clone) {
+        for depth in 0..3 {
+            partitions.clone().for_each(|partition| partition.inner.prefetch(depth));
+        }
     }
 
     /// Ends when everything appended before the call has reached `ack`. Takes its place when
     /// called. Dropping the future does not undo the flush.
     pub fn flush(&self, ack: Ack) -> impl Future<Output = Result<(), AppendError>> + use<P, A> {
+        self.inner.prefetch_all();
         let (promise, done) = Promise::new();
         self.inner.appender.borrow_mut().push(Pending::Flush { ack, promise });
         self.inner.pump();

@@ -166,7 +166,7 @@ impl<D: Disk, A> LogEnd for RefCell<Appender<D, A>> {
     fn extent(&self) -> Extent {
         let appender = self.borrow();
         Extent {
-            start: appender.watermarks().start(),
+            start: appender.start(),
             visible: appender.readable_end(),
             written: appender.written(),
             last_timestamp: appender.last_timestamp(),

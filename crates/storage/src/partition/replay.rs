@@ -34,7 +34,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         let (opened, mut report) = recover(&shared, &place, &config, &entries).await?;
         let start = Start { is_in_doubt: doubt.is_some(), ..Start::new(opened) };
         let partition = if entries.is_empty() {
-            let start = Start { link: Some(Link::new(journal, None)), ..start };
+            let start = Start { link: Some(Link::new(journal, place.incarnation, None)), ..start };
             Self::start(shared, place, config, start, &mut report).await
         } else {
             let is_damaged = !report.damage.is_empty();
@@ -89,8 +89,8 @@ impl<P: Platform, A: Answer> Partition<P, A> {
                 entries.pop();
             }
             report.replayed_batches += entries.len() as u64;
-            let link = Some(Link::new(journal.clone(), Some(end)));
-            let begin = Start { opened, link, replay: Some(entries), end, floor_us, is_in_doubt };
+            let link = Some(Link::new(journal.clone(), place.incarnation, Some((entries, end))));
+            let begin = Start { opened, link, end, floor_us, is_in_doubt };
             let partition =
                 Self::start(shared.clone(), place.clone(), config.clone(), begin, report).await;
             let drained = drain(&partition.inner).await.map_err(|why| undrained(&place, &why));

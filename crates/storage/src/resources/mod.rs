@@ -13,7 +13,7 @@ pub(crate) mod windows;
 pub(crate) mod write_budget;
 
 use std::cell::{Cell, OnceCell, RefCell};
-use std::collections::HashMap;
+use std::collections::{HashMap, VecDeque};
 use std::path::{Path, PathBuf};
 use std::rc::{Rc, Weak};
 use std::time::Duration;
@@ -84,8 +84,8 @@ struct Inner<P: Platform> {
     poisoned: Cell<usize>,
     has_replicas: Cell<bool>,
     tier: OnceCell<Rc<Tier<P>>>,
-    /// Of the partition that was opened last.
-    config: RefCell<Rc<LogConfig>>,
+    /// Of the partitions that were opened last.
+    configs: RefCell<VecDeque<Rc<LogConfig>>>,
 }
 
 /// One opening of one partition. Its handles, indexes and windows go with it.
@@ -116,7 +116,7 @@ impl<P: Platform> Shared<P> {
             poisoned: Cell::new(0),
             has_replicas: Cell::new(false),
             tier: OnceCell::new(),
-            config: RefCell::default(),
+            configs: RefCell::default(),
             platform,
             limits,
         };
@@ -133,13 +133,16 @@ impl<P: Platform> Shared<P> {
         self.inner.has_replicas.get()
     }
 
-    /// Partitions of a topic are mostly opened in a row, and then share one copy of their configuration.
+    /// Partitions with the same configuration share one copy of it, if it is among the recent ones.
     pub(crate) fn intern(&self, config: LogConfig) -> Rc<LogConfig> {
-        let mut last = self.inner.config.borrow_mut();
-        if **last != config {
-            *last = Rc::new(config);
+        const RECENT: usize = 32;
+        let mut recent = self.inner.configs.borrow_mut();
+        if let Some(known) = recent.iter().find(|known| ***known == config) {
+            return Rc::clone(known);
         }
-        Rc::clone(&last)
+        recent.truncate(RECENT - 1);
+        recent.push_front(Rc::new(config));
+        Rc::clone(&recent[0])
     }
 
     pub(crate) fn actives(&self) -> &Rc<Actives> {

@@ -77,6 +77,11 @@ impl<S: SharedBytes> Memory<S> {
         }
     }
 
+    /// Makes room in the list for `count` more batches.
+    pub(crate) fn expect_batches(&mut self, count: usize) {
+        self.batches.reserve(count);
+    }
+
     /// Keeps a dispatched buffer and gives its number.
     pub(crate) fn push_chunk(&mut self, chunk: Chunk<S>) -> u64 {
         if let Some(last) = self.chunks.back() {

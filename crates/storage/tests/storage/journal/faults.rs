@@ -67,6 +67,21 @@ fn a_failed_journal_sync_poisons_partitions_with_unsynced_records_until_they_are
 }
 
 #[test]
+fn a_flush_succeeds_if_only_a_later_group_fails() {
+    let sim = Sim::new(8);
+    let mut shard = Setup::of(2).start(&sim);
+    shard.round(0..1, &[100], Ack::Written);
+    sim.disk().inject(Fault::delay(Duration::from_millis(50)).of(IoOp::Sync).on(FILE));
+    sim.disk().inject(failing_group().on(FILE));
+    // Its group waits for the sync that makes partition 0's batch durable.
+    let lost = shard.send(1..2, &[100], Ack::Durable);
+    shard.sleep(10);
+    assert_eq!(shard.logs[0].watermarks().durable(), 0);
+    sim.run(async { shard.logs[0].flush(Ack::Durable).await }).unwrap();
+    assert!(is_poisoned(&shard.settle(lost)));
+}
+
+#[test]
 fn reopening_on_a_full_disk_does_not_call_an_unwritten_batch_durable() {
     let sim = Sim::new(8);
     let mut setup = Setup::of(1);

@@ -1,9 +1,11 @@
 //! Which batches go through the journal, what they cost, and how its space is reused.
 
-use corelog_format::JOURNAL_BATCH_BYTES;
+use std::time::Duration;
+
+use corelog_format::{JOURNAL_BATCH_BYTES, JOURNAL_RING_AT};
 use corelog_io::IoOp;
-use corelog_io::sim::{Rng, Sim};
-use corelog_storage::Ack;
+use corelog_io::sim::{Fault, Rng, Sim};
+use corelog_storage::{Ack, LogConfig};
 
 use super::shard::{FILE, RING, Setup};
 use crate::common::*;
@@ -26,6 +28,8 @@ fn many_partitions_share_one_write_and_one_sync() {
         let mut setup = Setup::of(64);
         setup.config.enforce_fsync = enforce_fsync;
         let mut shard = setup.start(&sim);
+        // The first durable group of a journal is followed by zeros.
+        shard.round(0..64, &[100], ack);
         sim.disk().clear_trace();
         shard.round(0..64, &[100], ack);
         let trace = sim.disk().trace();
@@ -36,9 +40,38 @@ fn many_partitions_share_one_write_and_one_sync() {
         );
         assert_eq!(trace[0].dsync, syncs == 1);
         let stats = shard.stats();
-        assert_eq!((stats.batches, stats.writes, stats.syncs), (64, 1, syncs as u64));
+        assert_eq!((stats.batches, stats.writes, stats.syncs), (128, 2, 2 * syncs as u64));
         shard.check();
     }
+}
+
+#[test]
+fn zeros_are_written_once_ahead_of_durable_groups_and_never_over_one() {
+    let sim = Sim::new(1);
+    let mut shard = Setup::of(2).start(&sim);
+    let last_block = JOURNAL_RING_AT + RING - 4096..JOURNAL_RING_AT + RING;
+    let slow = Fault::delay(Duration::from_millis(400)).of(IoOp::Write).on(FILE).over(last_block);
+    let zeros = sim.disk().inject(slow.for_ever());
+    shard.rounds(40, 0..2, 100);
+    shard.sleep(500);
+    assert_eq!((sim.disk().hits(zeros), shard.stats().drains > 0), (1, true));
+    shard.assert_survives();
+}
+
+#[test]
+fn a_drain_of_several_writes_reserves_and_syncs_once() {
+    let sim = Sim::new(1);
+    let mut setup = Setup { config: LogConfig::default(), ..Setup::of(1) };
+    setup.limits.write_bytes = 16 << 10;
+    let mut shard = setup.start(&sim);
+    sim.disk().clear_trace();
+    while calls(&sim, IoOp::Write, ".log") == 0 {
+        shard.round(0..1, &[7_000], Ack::Durable);
+    }
+    shard.sleep(100);
+    assert!(calls(&sim, IoOp::Write, ".log") > 4);
+    assert_eq!((calls(&sim, IoOp::Allocate, ".log"), calls(&sim, IoOp::Sync, ".log")), (1, 1));
+    shard.assert_survives();
 }
 
 #[test]
