@@ -3,5 +3,6 @@
 //! Depend on this crate by path and without a version, so that `cargo package` drops the dependency.
 #![forbid(unsafe_code)]
 
+pub mod archive;
 pub mod fuse;
 pub mod small_disk;

@@ -2,7 +2,6 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 use serde_json::Value;
 
@@ -13,15 +12,7 @@ fn unpack() -> (Scratch, PathBuf) {
     let scratch = Scratch::new();
     let archive =
         Path::new(env!("CARGO_MANIFEST_DIR")).join("../tier/tests/fixtures/format-4.tar.gz");
-    assert!(
-        Command::new("tar")
-            .arg("xzf")
-            .arg(archive)
-            .current_dir(scratch.path())
-            .status()
-            .unwrap()
-            .success()
-    );
+    corelog_testkit::archive::extract(&archive, scratch.path());
     let bucket = scratch.path().join("closed-bucket");
     (scratch, bucket)
 }

@@ -2,7 +2,6 @@
 //! contents.
 
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::time::{Duration, Instant};
 
 use corelog::consumers::ConsumerKey;
@@ -20,9 +19,7 @@ fn unpack(format: u32, test: &str) -> PathBuf {
     std::fs::create_dir_all(&dir).unwrap();
     let archive = Path::new(env!("CARGO_MANIFEST_DIR"))
         .join(format!("tests/fixtures/format-{format}.tar.gz"));
-    assert!(
-        Command::new("tar").arg("xzf").arg(archive).current_dir(&dir).status().unwrap().success()
-    );
+    corelog_testkit::archive::extract(&archive, &dir);
     dir
 }
 

@@ -50,6 +50,7 @@ impl<D: Disk, A> Appender<D, A> {
         let (place, bytes) = self.next_to_drain()?;
         // To wait for space in the middle of a window would split its write.
         let wanted = if self.tail.is_dirty() { 0 } else { self.uncopied() as u64 };
+        self.space.note_drain(wanted);
         if let Some(step) = self.make_room(place.len, wanted) {
             return Some(step);
         }

@@ -24,7 +24,7 @@ use crate::watermarks::Watermarks;
 pub(super) struct Journaling<A> {
     /// The log ends in the journal, and nothing is queued or wrong: a batch need not be queued either.
     pub(super) has_shortcut: bool,
-    /// A batch was journaled since the partition was opened.
+    /// A batch was journaled since the partition was opened, so its consumer offsets are loaded.
     pub(super) is_used: bool,
     /// The backlog is being replayed: no batch may follow it into the journal.
     pub(super) is_replay: bool,

@@ -147,7 +147,7 @@ pub(crate) struct Appender<D: Disk, A> {
     tail: Tail<D::Buf>,
     writes: Writes<D::Bytes>,
     waiting: Waiting<A>,
-    /// Ends of appended batches that are not written yet.
+    /// Ends of appended batches that are not written yet; of a drain, only the last in each window.
     ends: VecDeque<Mark>,
     appended: Mark,
     written: Mark,
@@ -474,7 +474,8 @@ impl<D: Disk, A> Appender<D, A> {
 
     fn allocate_ahead(&mut self) -> Step<D::Bytes> {
         let Some(to) = self.space.ahead(self.tail.end()) else { return Step::Blocked };
-        if self.busy.allocating || self.closing {
+        // No append waits for a drain's allocation.
+        if self.busy.allocating || self.closing || self.ends_in_journal() {
             return Step::Blocked;
         }
         self.busy.allocating = true;

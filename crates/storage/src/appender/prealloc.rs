@@ -57,6 +57,11 @@ impl Space {
         self.step = self.step.min(self.step_max());
     }
 
+    /// Notes a drain of `len` bytes: a step should last for several of them.
+    pub(crate) fn note_drain(&mut self, len: u64) {
+        self.step = self.step.max((4 * len).next_power_of_two().min(ALIGNED));
+    }
+
     /// True if new space is worth filling with zeros.
     pub(crate) fn wants_zeros(&self) -> bool {
         self.is_synced && self.batch_bytes < ZEROED_BELOW

@@ -116,7 +116,7 @@ pub struct JournalStats {
     pub writes: u64,
     /// Their bytes, with headers and padding. Over `capacity_bytes` this is the number of laps.
     pub bytes_written: u64,
-    /// Syncs begun, including writes that are durable by themselves.
+    /// Syncs begun, including groups whose write is durable by itself.
     pub syncs: u64,
     /// Drains that released batches.
     pub drains: u64,
@@ -285,6 +285,14 @@ impl<P: Platform> Journal<P> {
     pub(crate) fn flush(&self, member: Weak<dyn Member>, level: Ack, end_offset: u64) {
         self.core.state.borrow_mut().watch(level, Receipt { member, end_offset });
         self.hurry(level);
+    }
+
+    /// Calls [`Member::reached`] when the batches that a partition has pushed are written.
+    pub(crate) fn tell_when_written(&self, incarnation: u64) {
+        let mut state = self.core.state.borrow_mut();
+        if let Some(receipt) = state.pins.receipt(incarnation) {
+            state.watch(Ack::Written, receipt);
+        }
     }
 
     fn hurry(&self, level: Ack) {

@@ -117,13 +117,14 @@ impl Pins {
         None
     }
 
-    /// The partitions that have batches in this run's journal, and where those end.
+    /// An open partition that has batches in this run's journal, and where those end.
+    pub(super) fn receipt(&self, incarnation: u64) -> Option<Receipt> {
+        let Slot { backlog, member, .. } = self.slots.get(&incarnation)?;
+        Some(Receipt { member: member.clone()?, end_offset: backlog.borrow().end_offset() })
+    }
+
     pub(super) fn receipts(&self) -> VecDeque<Receipt> {
-        let receipt = |(_, incarnation): &(u64, u64)| {
-            let Slot { backlog, member, .. } = &self.slots[incarnation];
-            Some(Receipt { member: member.clone()?, end_offset: backlog.borrow().end_offset() })
-        };
-        self.all.iter().filter_map(receipt).collect()
+        self.all.iter().filter_map(|(_, incarnation)| self.receipt(*incarnation)).collect()
     }
 
     pub(super) fn restore(&mut self, incarnation: u64, replay: Replay) {

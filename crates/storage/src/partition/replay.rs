@@ -9,7 +9,7 @@ use super::{Partition, Start, recover};
 use crate::batch::{Ack, Answer};
 use crate::canary::{self, Canary};
 use crate::config::{LogConfig, Place};
-use crate::error::{AppendError, OpenError};
+use crate::error::{AppendError, CloseError, OpenError};
 use crate::journal::Journal;
 use crate::recover::replay::{Plan, Run};
 use crate::recover::{OpenDamage, OpenReport, quarantine, shorten};
@@ -101,7 +101,11 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             }
             let closed = partition.close().await;
             drained?;
-            closed.map_err(|_| changed(&place))?;
+            closed.map_err(|error| match error {
+                CloseError::Io(error) => error,
+                CloseError::Poisoned(fault) => fault.error.duplicate(),
+                CloseError::Closed => changed(&place),
+            })?;
             opened = recover(&shared, &place, &config, &[]).await?.0;
             if opened.end.next_offset != run_end {
                 return Err(changed(&place).into());

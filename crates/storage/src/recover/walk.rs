@@ -143,8 +143,9 @@ pub(super) async fn walk<D: Disk>(
 fn zeroed<F>(survey: &Survey, way: &Way<F>) -> Option<Range<u64>> {
     let zeros = way.end.position..way.last.as_ref()?.len;
     let is_exact = !zeros.end.is_multiple_of(BLOCK as u64);
-    (survey.manifest_damaged && way.halt.stop == Stop::End && is_exact && !zeros.is_empty())
-        .then_some(zeros)
+    // The name of a later file tells exactly what is missing.
+    let is_last = way.halt.stop == Stop::End && way.behind.is_empty();
+    (survey.manifest_damaged && is_last && is_exact && !zeros.is_empty()).then_some(zeros)
 }
 
 /// Searches the file that the walk stopped in for what stands behind.

@@ -2,7 +2,6 @@
 //! the engine lists their contents.
 
 use std::path::Path;
-use std::process::Command;
 
 use corelog::consumers::ConsumerKey;
 use corelog::format::Identifier;
@@ -19,15 +18,7 @@ fn format_4_opens_after_a_close_and_after_a_kill_and_restores() {
         [("new", "killed", 8), ("closed", "closed", 11), ("killed", "killed", 11)]
     {
         let place = Place::new();
-        assert!(
-            Command::new("tar")
-                .arg("xzf")
-                .arg(&archive)
-                .current_dir(place.path(""))
-                .status()
-                .unwrap()
-                .success()
-        );
+        corelog_testkit::archive::extract(&archive, &place.path(""));
         let tier = Tier::new(
             Store::open(place.path(&format!("{bucket}-bucket")).to_str().unwrap()).unwrap(),
         );

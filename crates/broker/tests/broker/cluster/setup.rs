@@ -3,7 +3,6 @@
 use std::fs;
 use std::net::TcpStream;
 use std::path::Path;
-use std::process::Command;
 
 use super::failover::{payloads, stored};
 use super::nodes::Nodes;
@@ -142,15 +141,7 @@ fn format_5_opens_after_a_close_and_after_a_kill_and_the_manual_lists_its_metric
     let archive = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/format-5.tar.gz");
     for directory in ["closed", "killed"] {
         let mut nodes = Nodes::new();
-        assert!(
-            Command::new("tar")
-                .arg("xzf")
-                .arg(&archive)
-                .current_dir(nodes.path(""))
-                .status()
-                .unwrap()
-                .success()
-        );
+        corelog_testkit::archive::extract(&archive, &nodes.path(""));
         fs::rename(nodes.path(directory), nodes.path("0")).unwrap();
         nodes.start(0);
         let mut client: Client = nodes.log_in(nodes.leader());

@@ -124,7 +124,7 @@ fn not_started(ready: &mpsc::Sender<Readiness>, error: StartError) -> ShardEnd {
     ShardEnd::ExecutorLost(text)
 }
 
-/// io-wq affinity, then the executor: the first binds what the second creates.
+/// The io-wq workers, then the executor: its ring inherits their number and affinity.
 fn prepare<E: Executor>(mut seat: Seat) -> Result<Ready<E>, StartError> {
     let workers = placement::worker_cpus(seat.place, &seat.allowed);
     // A kernel that refuses (before 5.14) leaves the workers where they were: slower, not wrong.

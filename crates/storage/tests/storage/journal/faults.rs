@@ -82,6 +82,20 @@ fn a_flush_succeeds_if_only_a_later_group_fails() {
 }
 
 #[test]
+fn a_poisoned_partition_announces_a_batch_that_the_journal_writes_afterwards() {
+    let sim = Sim::new(8);
+    let mut shard = Setup::of(1).start(&sim);
+    sim.disk().inject(Fault::delay(Duration::from_millis(200)).of(IoOp::Write).on(FILE));
+    sim.disk().inject(Fault::fail(errno::EIO).of(IoOp::Write).on(".log"));
+    shard.round(0..1, &[100], Ack::Appended);
+    let sent = shard.send(0..1, &[70_000], Ack::Written);
+    assert!(is_poisoned(&shard.settle(sent)));
+    assert_eq!(shard.logs[0].readable_end(), 0);
+    sim.run(shard.logs[0].changed());
+    assert_eq!(shard.logs[0].readable_end(), 1);
+}
+
+#[test]
 fn reopening_on_a_full_disk_does_not_call_an_unwritten_batch_durable() {
     let sim = Sim::new(8);
     let mut setup = Setup::of(1);

@@ -315,16 +315,20 @@ fn a_newer_manifest_and_another_incarnation_are_refused() {
     }
 }
 
-#[test]
-fn zeroed_batches_of_a_closed_log_are_damage_even_without_a_manifest() {
-    let sim = Sim::new(15);
-    let starts = starts(&sim.run(filled(sim.platform(), LogConfig::default(), &[10, 20, 30])));
-    sim.disk().zero(log_file(0), starts[1]..starts[3]).unwrap();
+fn lose_manifest(sim: &Sim) {
     for slot in [0, 4096] {
         sim.disk()
             .flip_bit(place().dir.join(corelog_storage::MANIFEST_FILE), slot + 20, 1)
             .unwrap();
     }
+}
+
+#[test]
+fn zeroed_batches_of_a_closed_log_are_damage_even_without_a_manifest() {
+    let sim = Sim::new(15);
+    let starts = starts(&sim.run(filled(sim.platform(), LogConfig::default(), &[10, 20, 30])));
+    sim.disk().zero(log_file(0), starts[1]..starts[3]).unwrap();
+    lose_manifest(&sim);
     sim.run(async {
         let (log, report) = try_open(sim.platform(), LogConfig::default()).await.unwrap();
         let [OpenDamage::Manifest, OpenDamage::Corrupt { position, .. }] = report.damage[..] else {
@@ -333,6 +337,17 @@ fn zeroed_batches_of_a_closed_log_are_damage_even_without_a_manifest() {
         assert_eq!(position, starts[1]);
         assert!(log.watermarks().appended() >= 3, "their offsets stay taken");
     });
+}
+
+#[test]
+fn zeroed_batches_of_a_sealed_segment_take_no_offsets_after_the_end() {
+    let (sim, config) =
+        (Sim::new(15), LogConfig { segment_bytes: 1 << 20, ..LogConfig::default() });
+    let starts = starts(&sim.run(filled(sim.platform(), config.clone(), &[10, 1 << 20, 30])));
+    sim.disk().zero(log_file(0), starts[1]..starts[2]).unwrap();
+    lose_manifest(&sim);
+    let (log, report) = sim.run(try_open(sim.platform(), config)).unwrap();
+    assert_eq!((report.row, log.watermarks().appended()), ("gap without a mark", 3));
 }
 
 #[test]
