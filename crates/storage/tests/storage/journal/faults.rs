@@ -1,5 +1,7 @@
 //! Writes, syncs and drains that fail or hang while the journal runs.
 
+use std::pin::pin;
+use std::task::{Context, Waker};
 use std::time::Duration;
 
 use corelog_format::JOURNAL_RING_AT;
@@ -73,6 +75,8 @@ fn a_flush_succeeds_if_only_a_later_group_fails() {
     shard.round(0..1, &[100], Ack::Written);
     sim.disk().inject(Fault::delay(Duration::from_millis(50)).of(IoOp::Sync).on(FILE));
     sim.disk().inject(failing_group().on(FILE));
+    // A drain would answer the flush too.
+    sim.disk().inject(Fault::fail(errno::ENOSPC).of(IoOp::Allocate).on(".log").for_ever());
     // Its group waits for the sync that makes partition 0's batch durable.
     let lost = shard.send(1..2, &[100], Ack::Durable);
     shard.sleep(10);
@@ -90,8 +94,11 @@ fn a_poisoned_partition_announces_a_batch_that_the_journal_writes_afterwards() {
     shard.round(0..1, &[100], Ack::Appended);
     let sent = shard.send(0..1, &[70_000], Ack::Written);
     assert!(is_poisoned(&shard.settle(sent)));
+    shard.sleep(100);
     assert_eq!(shard.logs[0].readable_end(), 0);
-    sim.run(shard.logs[0].changed());
+    let changed = pin!(shard.logs[0].changed());
+    shard.sleep(200);
+    assert!(changed.poll(&mut Context::from_waker(Waker::noop())).is_ready());
     assert_eq!(shard.logs[0].readable_end(), 1);
 }
 
