@@ -76,13 +76,14 @@ fn a_flush_succeeds_if_only_a_later_group_fails() {
     sim.disk().inject(Fault::delay(Duration::from_millis(50)).of(IoOp::Sync).on(FILE));
     sim.disk().inject(failing_group().on(FILE));
     // A drain would answer the flush too.
-    sim.disk().inject(Fault::fail(errno::ENOSPC).of(IoOp::Allocate).on(".log").for_ever());
+    let drains = sim.disk().inject(Fault::stall().on(".log").for_ever());
     // Its group waits for the sync that makes partition 0's batch durable.
     let lost = shard.send(1..2, &[100], Ack::Durable);
     shard.sleep(10);
     assert_eq!(shard.logs[0].watermarks().durable(), 0);
     sim.run(async { shard.logs[0].flush(Ack::Durable).await }).unwrap();
     assert!(is_poisoned(&shard.settle(lost)));
+    sim.disk().lift(drains);
 }
 
 #[test]
