@@ -124,6 +124,7 @@ async fn recover<P: Platform>(
         }
         return Ok((create::create(shared, place, config, survey.listed).await?, report));
     }
+    let mut unstored = None;
     if let Some(marker) = survey.marker.as_mut().filter(|marker| marker.is_first()) {
         // Whoever stored it may have been killed before it was durable, and without it a power cut
         // would make the log look like another server's. A mark that lags is always allowed: where
@@ -133,7 +134,7 @@ async fn recover<P: Platform>(
             // Nor was its name, perhaps. (Of a partition that is created it is, before its content is.)
             disk.sync_dir(&place.dir).await?;
         }
-        let _ = marker.store(shared, mark).await;
+        unstored = marker.store(shared, mark).await.err().filter(|error| !error.is_full());
     }
     if survey.manifest_damaged {
         report.damage.push(OpenDamage::Manifest);
@@ -147,6 +148,10 @@ async fn recover<P: Platform>(
     report.adopted = survey.marker.is_none();
     report.left = quarantine::remove_leftovers(disk, place, &survey.leftovers).await?;
     let walked = walk::walk(disk, place, config, &survey, &mut report).await?;
+    // Only batches prove that the creation was completed. Without them it fails again.
+    if let Some(error) = unstored.filter(|_| walked.end.next_offset == 0 && journaled.is_empty()) {
+        return Err(error.into());
+    }
     // Before the mark moves: the next opening will not know of the damage.
     let passed = replay::passed_over(place, journaled, &walked, &report)?;
     quarantine::keep_batches(shared, place, &passed, &mut report).await?;

@@ -85,3 +85,16 @@ fn a_name_whose_sync_failed_is_made_anew() {
         }
     }
 }
+
+#[test]
+fn an_empty_log_does_not_open_until_its_first_manifest_is_known_to_be_durable() {
+    let sim = Sim::new(1);
+    sim.run(filled(sim.platform(), LogConfig::default(), &[]));
+    let fault =
+        sim.disk().inject(Fault::fail(errno::EIO).of(IoOp::Write).on("manifest").for_ever());
+    let opened = sim.run(try_open(sim.platform(), LogConfig::default())).map(drop);
+    assert!(matches!(&opened, Err(OpenError::Io(error)) if error.op == IoOp::Write), "{opened:?}");
+    sim.disk().lift(fault);
+    let (_, report) = sim.run(try_open(sim.platform(), LogConfig::default())).unwrap();
+    assert_eq!(report.damage, []);
+}

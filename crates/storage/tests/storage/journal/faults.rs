@@ -74,7 +74,7 @@ fn a_flush_succeeds_if_only_a_later_group_fails() {
     let mut shard = Setup::of(2).start(&sim);
     shard.round(0..1, &[100], Ack::Written);
     sim.disk().inject(Fault::delay(Duration::from_millis(50)).of(IoOp::Sync).on(FILE));
-    sim.disk().inject(failing_group().on(FILE));
+    sim.disk().inject(failing_group().on(FILE).for_ever());
     // A drain would answer the flush too.
     let drains = sim.disk().inject(Fault::stall().on(".log").for_ever());
     // Its group waits for the sync that makes partition 0's batch durable.
