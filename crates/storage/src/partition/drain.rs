@@ -5,21 +5,20 @@
 
 use std::cell::{Cell, RefCell};
 use std::future::Future;
-use std::mem::offset_of;
 use std::pin::Pin;
 use std::rc::{Rc, Weak};
 use std::time::Duration;
 
-use corelog_io::{Clock, IoError, Platform, Spawn, prefetch, prefetch_bytes};
+use corelog_io::{Clock, IoError, Platform, Spawn};
 
-use super::panic_guard::{Giving, Watch};
+use super::panic_guard::Watch;
 use super::{Inner, checkpoint};
 use crate::appender::Appender;
-use crate::batch::{Ack, AdmittedBatch, Answer};
+use crate::batch::{Ack, Answer};
 use crate::canary::{self, Canary};
 use crate::error::AppendError;
 use crate::journal::backlog::{Backlog, Entry};
-use crate::journal::{Journal, Member, Offer, Owner, Stamped, Urgency};
+use crate::journal::{Journal, Member, Owner, Stamped, Urgency};
 use crate::signal::Promise;
 
 /// A backlog of this many bytes is drained, however empty the journal is.
@@ -88,15 +87,7 @@ impl<P: Platform, A: Answer> Member for Inner<P, A> {
         let watch = Watch::new(self, |_| {});
         let inner = &watch.inner;
         inner.appender.borrow_mut().journal_reached(level, end_offset);
-        // Only a request in the queue, such as a close, can have waited for the journal.
-        if !inner.has_shortcut() {
-            inner.pump();
-            return inner.appender.borrow_mut().shed_queues();
-        }
-        inner.answer();
-        inner.appender.borrow_mut().shed_answers();
-        let readable = inner.appender.borrow().readable_end();
-        inner.announce(readable);
+        inner.answer_journaled();
     }
 
     fn failed(self: Rc<Self>, end_offset: u64, error: &IoError) {
@@ -133,78 +124,6 @@ impl<P: Platform, A: Answer> Member for Inner<P, A> {
 impl<P: Platform, A: Answer> Inner<P, A> {
     pub(super) fn link(&self) -> &Link<P> {
         self.link.as_ref().expect("only an appender with a journal asks for it")
-    }
-
-    /// True if the partition has nothing to do but to pass batches to the journal, and its answers back.
-    fn has_shortcut(&self) -> bool {
-        self.appender.borrow().has_shortcut() && !self.answering.get()
-    }
-
-    /// Starts to load what a journaled append uses at `depth` pointers from here. Over many partitions none of
-    /// it is in the CPU's cache, and misses that are started together overlap.
-    #[inline]
-    pub(super) fn prefetch(&self, depth: usize) {
-        match (depth, &self.link) {
-            (0, _) => prefetch_bytes(self, offset_of!(Self, place)),
-            (1, Some(link)) => {
-                Appender::prefetch(&self.appender);
-                prefetch(Rc::as_ptr(&link.backlog));
-                prefetch(Rc::as_ptr(&self.changed));
-            }
-            (_, Some(link)) => {
-                self.appender.borrow().prefetch_further();
-                link.backlog.borrow().prefetch_end();
-            }
-            (_, None) => {}
-        }
-    }
-
-    /// Starts to load what any step of a partition with a journal uses.
-    pub(super) fn prefetch_all(&self) {
-        if let Some(link) = &self.link {
-            prefetch(self);
-            prefetch(Rc::as_ptr(&self.appender));
-            prefetch(Rc::as_ptr(&self.view));
-            prefetch(Rc::as_ptr(&link.backlog));
-        }
-    }
-
-    /// Notes an arriving batch. If it is to go straight to the journal, returns the time for
-    /// [`Inner::append_journaled`].
-    pub(super) fn arrive(&self, link: &Link<P>, batch: &AdmittedBatch, ack: Ack) -> Option<u64> {
-        self.prefetch(0);
-        self.prefetch(1);
-        let clock = self.shared.platform().clock();
-        let now_us = clock.now_us();
-        self.prefetch(2);
-        let mut appender = self.appender.borrow_mut();
-        // Answers that are due go first, and a replica refuses a batch that is not stamped.
-        let may_skip = appender.ready.is_empty() && !self.shared.has_replicas();
-        let offer = |now_us, gains, period: &mut u64| match may_skip {
-            true => link.journal.offer(now_us, gains, period),
-            false => Offer::Decline,
-        };
-        appender.arrive((batch, ack), (now_us, clock.ceiling_us()), offer).then_some(now_us)
-    }
-
-    pub(super) fn append_journaled(
-        self: &Rc<Self>,
-        batch: AdmittedBatch,
-        ack: Ack,
-        answer: A,
-        now_us: u64,
-    ) {
-        let (stamped, urgency, ready) =
-            self.appender.borrow_mut().stamp_for_journal(batch, ack, answer, now_us);
-        let stamped_us = stamped.entry.base_timestamp;
-        self.journal(stamped, urgency);
-        if let Some(ready) = ready {
-            let _giving = Giving::new(self);
-            ready.give();
-        }
-        self.check_lead(stamped_us, now_us);
-        let readable = self.appender.borrow().readable_end();
-        self.announce(readable);
     }
 
     pub(super) fn member(self: &Rc<Self>) -> Weak<dyn Member> {

@@ -356,9 +356,9 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         self.give_up_unwritten();
         if is_first {
             // Polls now end at what is written, so those that wait must hear when that moves.
-            self.link
-                .iter()
-                .for_each(|link| link.journal.tell_when_written(self.place.incarnation));
+            if let Some(link) = &self.link {
+                link.journal.tell_when_written(self.place.incarnation);
+            }
             self.view.life.poisoned();
             self.shared.tell(&Notice::Poisoned(&fault));
         }

@@ -19,6 +19,7 @@ mod replica;
 mod retention;
 mod roll;
 mod sealed;
+mod shortcut;
 mod snapshot;
 mod tiering;
 mod trim;

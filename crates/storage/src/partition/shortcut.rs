@@ -1,0 +1,96 @@
+//! The path of a batch and its answer through a partition that only passes batches to the journal. It
+//! skips the appender's queue and touches little memory, because a shard may have thousands of partitions.
+
+use std::mem::offset_of;
+use std::rc::Rc;
+
+use corelog_io::{Clock, Platform, prefetch, prefetch_bytes};
+
+use super::Inner;
+use super::drain::Link;
+use super::panic_guard::Giving;
+use crate::appender::Appender;
+use crate::batch::{Ack, AdmittedBatch, Answer};
+use crate::journal::Offer;
+
+impl<P: Platform, A: Answer> Inner<P, A> {
+    /// Starts to load what a journaled append uses at `depth` pointers from here. Over many partitions none of
+    /// it is in the CPU's cache, and misses that are started together overlap.
+    #[inline]
+    pub(super) fn prefetch(&self, depth: usize) {
+        match (depth, &self.link) {
+            (0, _) => prefetch_bytes(self, offset_of!(Self, place)),
+            (1, Some(link)) => {
+                Appender::prefetch(&self.appender);
+                prefetch(Rc::as_ptr(&link.backlog));
+                prefetch(Rc::as_ptr(&self.changed));
+            }
+            (_, Some(link)) => {
+                self.appender.borrow().prefetch_further();
+                link.backlog.borrow().prefetch_end();
+            }
+            (_, None) => {}
+        }
+    }
+
+    /// Starts to load what any step of a partition with a journal uses.
+    pub(super) fn prefetch_all(&self) {
+        if let Some(link) = &self.link {
+            prefetch(self);
+            prefetch(Rc::as_ptr(&self.appender));
+            prefetch(Rc::as_ptr(&self.view));
+            prefetch(Rc::as_ptr(&link.backlog));
+        }
+    }
+
+    /// Notes an arriving batch. If it is to go straight to the journal, returns the time for
+    /// [`Inner::append_journaled`].
+    pub(super) fn arrive(&self, link: &Link<P>, batch: &AdmittedBatch, ack: Ack) -> Option<u64> {
+        self.prefetch(0);
+        self.prefetch(1);
+        let clock = self.shared.platform().clock();
+        let now_us = clock.now_us();
+        self.prefetch(2);
+        let mut appender = self.appender.borrow_mut();
+        // Answers that are due go first, and a replica refuses a batch that is not stamped.
+        let may_skip = appender.ready.is_empty() && !self.shared.has_replicas();
+        let offer = |now_us, gains, period: &mut u64| match may_skip {
+            true => link.journal.offer(now_us, gains, period),
+            false => Offer::Decline,
+        };
+        appender.arrive((batch, ack), (now_us, clock.ceiling_us()), offer).then_some(now_us)
+    }
+
+    pub(super) fn append_journaled(
+        self: &Rc<Self>,
+        batch: AdmittedBatch,
+        ack: Ack,
+        answer: A,
+        now_us: u64,
+    ) {
+        let (stamped, urgency, ready) =
+            self.appender.borrow_mut().stamp_for_journal(batch, ack, answer, now_us);
+        let stamped_us = stamped.entry.base_timestamp;
+        self.journal(stamped, urgency);
+        if let Some(ready) = ready {
+            let _giving = Giving::new(self);
+            ready.give();
+        }
+        self.check_lead(stamped_us, now_us);
+        let readable = self.appender.borrow().readable_end();
+        self.announce(readable);
+    }
+
+    /// Gives the answers that the journal has made due.
+    pub(super) fn answer_journaled(self: &Rc<Self>) {
+        // A request in the queue, such as a close, may have waited for the journal.
+        if !self.appender.borrow().has_shortcut() || self.answering.get() {
+            self.pump();
+            return self.appender.borrow_mut().shed_queues();
+        }
+        self.answer();
+        self.appender.borrow_mut().shed_answers();
+        let readable = self.appender.borrow().readable_end();
+        self.announce(readable);
+    }
+}
