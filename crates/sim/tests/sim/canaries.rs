@@ -15,14 +15,8 @@ fn caught(canary: Canary) -> Failure {
 
 /// The first seed that fails with `canary` built in, which must fail the same way twice.
 fn caught_in(scenario: Scenario, canary: Canary) -> Failure {
-    caught_with(scenario, canary, &[""])
-}
-
-/// As [`caught_in`], for the first failure that contains one of `signs`.
-fn caught_with(scenario: Scenario, canary: Canary, signs: &[&str]) -> Failure {
     let run = |seed| scenario.run_after(move || set(Some(canary)), seed, 60);
-    let mut failures = (0..SEEDS).filter_map(|seed| run(seed).err());
-    let failed = failures.find(|failure| signs.iter().any(|sign| failure.broken.contains(sign)));
+    let failed = (0..SEEDS).find_map(|seed| run(seed).err());
     let Some(failure) = failed else { panic!("{canary:?} is not caught in {SEEDS} seeds") };
     let again = run(failure.seed).expect_err("a seed is a complete report");
     assert_eq!((again.hash, &again.broken), (failure.hash, &failure.broken));
@@ -33,7 +27,9 @@ fn caught_with(scenario: Scenario, canary: Canary, signs: &[&str]) -> Failure {
 
 /// `canary` must lose acknowledged batches: at the end of the log, or as a gap that replay finds.
 fn assert_loses_batches(canary: Canary) {
-    let failure = caught_with(Scenario::Journal, canary, &["was promised", "JournaledBatches"]);
+    let failure = caught_in(Scenario::Journal, canary);
+    let signs = ["was promised", "JournaledBatches"];
+    assert!(signs.iter().any(|sign| failure.broken.contains(sign)), "{failure}");
     assert!(failure.to_string().ends_with(&format!("-- --journal --seed {}", failure.seed)));
 }
 
