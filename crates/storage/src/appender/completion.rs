@@ -62,7 +62,7 @@ impl<D: Disk, A> Appender<D, A> {
     pub(super) fn answer(&mut self) {
         // After a fault nobody is told that anything is safe: it was answered `Poisoned`.
         if self.fault.is_none() {
-            self.answer_journaled();
+            self.ready_journaled();
             let (written, durable) = (self.written.next_offset, self.durable.next_offset);
             self.waiting.reached(written, durable, &mut self.ready);
         }
@@ -176,9 +176,9 @@ impl<D: Disk, A> Appender<D, A> {
             return;
         }
         self.waiting.fail(&fault, &mut self.ready);
+        self.end_shortcut();
         if let Some(journaling) = &mut self.journaling {
             journaling.waiting.fail(&fault, &mut self.ready);
-            journaling.has_shortcut = false;
         }
         if let Some((_, answer)) = self.current.take().and_then(|current| current.waiter) {
             let error = AppendError::Poisoned(Arc::clone(&fault));

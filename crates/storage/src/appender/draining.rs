@@ -49,9 +49,11 @@ impl<D: Disk, A> Appender<D, A> {
         }
         let (place, bytes) = self.next_to_drain()?;
         // To wait for space in the middle of a window would split its write.
-        let wanted = if self.tail.is_dirty() { 0 } else { self.uncopied() as u64 };
-        self.space.note_drain(wanted);
-        if let Some(step) = self.make_room(place.len, wanted) {
+        let wanted = match self.tail.is_dirty() {
+            true => 0,
+            false => self.space.plan_drain(place.position, self.uncopied() as u64),
+        };
+        if let Some(step) = self.make_room(place.len.max(wanted)) {
             return Some(step);
         }
         assert_eq!(place.base_offset, self.appended.next_offset, "the backlog continues the log");
@@ -86,7 +88,6 @@ impl<D: Disk, A> Appender<D, A> {
             ahead.next().into_iter().for_each(Entry::prefetch_batch);
             self.tail.copy(&entry.bytes);
             self.placed(lent, place);
-            self.journaling().uncopied -= entry.bytes.len();
         }
         // A window is written as a whole, so only its last batch can end what is written.
         self.ends.push_back(self.appended);
@@ -109,7 +110,7 @@ impl<D: Disk, A> Appender<D, A> {
     pub(super) fn abort_drain(&mut self, error: AppendError) {
         let Some(journaling) = &mut self.journaling else { return };
         (journaling.drain_to, journaling.failure) = (0, Some(error.clone()));
-        journaling.has_shortcut = false;
+        self.end_shortcut();
         self.waiting.refuse_above(self.appended.next_offset, &error, &mut self.ready);
         if !matches!(self.pending.front(), Some(Pending::Close)) {
             self.refuse_front(error);

@@ -157,11 +157,11 @@ impl<D: Disk, A> Appender<D, A> {
     pub(crate) fn journal_reached(&mut self, level: Ack, end: u64) {
         self.watermarks.raise(Ack::Written, end);
         self.watermarks.raise(level, end);
-        self.answer_journaled();
+        self.ready_journaled();
     }
 
-    /// After a fault nobody waits.
-    pub(super) fn answer_journaled(&mut self) {
+    /// Moves the answers that the watermarks have reached to `ready`. After a fault nobody waits.
+    pub(super) fn ready_journaled(&mut self) {
         if let Some(journaling) = &mut self.journaling {
             let (written, durable) = (self.watermarks.written(), self.watermarks.durable());
             journaling.waiting.reached(written, durable, &mut self.ready);

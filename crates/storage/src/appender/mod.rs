@@ -138,6 +138,7 @@ pub(crate) struct Appender<D: Disk, A> {
     tally: Tally,
     fault: Option<Arc<Fault>>,
     pub(crate) ready: VecDeque<Ready<A>>,
+    appended: Mark,
     journaling: Option<Journaling<A>>,
     sizing: Sizing,
     regroup: Regroup,
@@ -149,7 +150,6 @@ pub(crate) struct Appender<D: Disk, A> {
     waiting: Waiting<A>,
     /// Ends of appended batches that are not written yet; of a drain, only the last in each window.
     ends: VecDeque<Mark>,
-    appended: Mark,
     written: Mark,
     durable: Mark,
     space: Space,

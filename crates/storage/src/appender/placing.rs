@@ -41,15 +41,14 @@ impl<D: Disk, A> Appender<D, A> {
         self.last_timestamp().max(self.floor_us).saturating_add(1)
     }
 
-    /// What has to happen before the segment takes `len` more bytes, if anything. Space is reserved
-    /// for `wanted` bytes, unless it is scarce.
-    pub(super) fn make_room(&mut self, len: u64, wanted: u64) -> Option<Step<D::Bytes>> {
+    /// What has to happen before the segment takes `len` more bytes, if anything.
+    pub(super) fn make_room(&mut self, len: u64) -> Option<Step<D::Bytes>> {
         let end = self.tail.end();
         if end >= self.config.segment_bytes || self.retired {
             self.rolling = true;
             return Some(Step::Moved);
         }
-        let to = self.space.wanted(end + len, end + wanted)?;
+        let to = self.space.needed(end + len)?;
         Some(match std::mem::replace(&mut self.busy.allocating, true) {
             true => Step::Blocked,
             false => Step::Do(Action::Allocate(to)),
@@ -65,7 +64,7 @@ impl<D: Disk, A> Appender<D, A> {
         count: u32,
         kept_us: Option<u64>,
     ) -> Step<D::Bytes> {
-        if let Some(step) = self.make_room(len, 0) {
+        if let Some(step) = self.make_room(len) {
             return step;
         }
         let end = self.tail.end();
@@ -163,6 +162,11 @@ impl<D: Disk, A> Appender<D, A> {
             next_offset: place.end_offset(),
             last_timestamp: place.base_timestamp,
         };
+        if let Some(journaling) = &mut self.journaling
+            && place.base_offset < journaling.end
+        {
+            journaling.uncopied -= place.len as usize;
+        }
         self.unsent_messages += u64::from(place.message_count);
         lent.memory.borrow_mut().push_batch(place);
         let BatchPlace { base_offset, base_timestamp, position, .. } = place;
@@ -176,10 +180,7 @@ impl<D: Disk, A> Appender<D, A> {
         let place = current.place;
         self.placed(lent, place);
         self.ends.push_back(self.appended);
-        let Some((ack, answer)) = current.waiter else {
-            self.journaling.iter_mut().for_each(|journal| journal.uncopied -= place.len as usize);
-            return;
-        };
+        let Some((ack, answer)) = current.waiter else { return };
         self.watermarks.set_appended(self.appended.next_offset);
         self.count(place.message_count, place.len);
         let BatchPlace { base_offset, base_timestamp, message_count, .. } = place;

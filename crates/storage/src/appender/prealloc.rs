@@ -57,9 +57,11 @@ impl Space {
         self.step = self.step.min(self.step_max());
     }
 
-    /// Notes a drain of `len` bytes: a step should last for several of them.
-    pub(crate) fn note_drain(&mut self, len: u64) {
+    /// Makes a step last for several drains of `len` bytes, and returns how many of them to reserve
+    /// after `end` before the drain starts: none if space is scarce.
+    pub(crate) fn plan_drain(&mut self, end: u64, len: u64) -> u64 {
         self.step = self.step.max((4 * len).next_power_of_two().min(ALIGNED));
+        if self.tight { 0 } else { len.min(self.segment_bytes.saturating_sub(end)) }
     }
 
     /// True if new space is worth filling with zeros.
@@ -78,11 +80,6 @@ impl Space {
     /// The length to allocate so that bytes up to `end` fit; `None` where they do.
     pub(crate) fn needed(&self, end: u64) -> Option<u64> {
         (end > self.reserved).then(|| if self.tight { align_up(end) } else { self.target(end) })
-    }
-
-    /// As [`Space::needed`], with room up to `wanted_end` if the segment and the disk have it.
-    pub(crate) fn wanted(&self, end: u64, wanted_end: u64) -> Option<u64> {
-        self.needed(if self.tight { end } else { end.max(wanted_end.min(self.segment_bytes)) })
     }
 
     /// The length to allocate ahead of need with the log at `end`; `None` where enough is left.

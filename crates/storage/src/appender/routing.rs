@@ -77,12 +77,12 @@ impl<D: Disk, A> Appender<D, A> {
         (now_us, ceiling_us): (u64, u64),
         offer: impl FnOnce(u64, bool, &mut u64) -> Offer,
     ) -> bool {
+        let earliest_us = self.earliest_timestamp();
         let Some(journaling) = &mut self.journaling else { return false };
         journaling.traffic.came(batch.len(), now_us);
-        let last_us = journaling.last_timestamp.max(self.floor_us);
         let is_plain = journaling.has_shortcut
             && batch.kept_header().is_none()
-            && last_us.saturating_add(1).max(now_us) <= ceiling_us
+            && earliest_us.max(now_us) <= ceiling_us
             && journaling.end.checked_add(batch.message_count().into()).is_some();
         if is_plain && self.offer(batch.len(), ack, now_us, offer) == Offer::Take {
             return true;
@@ -141,7 +141,7 @@ impl<D: Disk, A> Appender<D, A> {
     fn route_flush(&mut self, ack: Ack) -> Route<D::Bytes> {
         self.watermarks = self.watermarks();
         // Earlier requests are answered first.
-        self.answer_journaled();
+        self.ready_journaled();
         let end = self.watermarks.appended();
         let is_reached = end <= self.watermarks.at(ack);
         if !is_reached && !self.ends_in_journal() {
@@ -212,8 +212,7 @@ impl<D: Disk, A> Appender<D, A> {
             self.refuse_front(AppendError::OffsetsExhausted { next_offset });
             return Step::Moved;
         }
-        let now_us = now_us.max(self.earliest_timestamp());
-        if batch.kept_header().is_none() && now_us > ceiling_us {
+        if batch.kept_header().is_none() && now_us.max(self.earliest_timestamp()) > ceiling_us {
             return self.retry_later();
         }
         let Some(Pending::Append { batch, ack, answer }) = self.pending.pop_front() else {
@@ -225,8 +224,7 @@ impl<D: Disk, A> Appender<D, A> {
         Step::Do(Action::Journal(stamped, urgency))
     }
 
-    /// Adds a batch that the journal has accepted to the log. If the log ends in the segment, `now_us` must
-    /// be above its last timestamp.
+    /// Adds a batch that the journal has accepted to the log.
     pub(crate) fn stamp_for_journal(
         &mut self,
         batch: AdmittedBatch,
@@ -234,9 +232,8 @@ impl<D: Disk, A> Appender<D, A> {
         answer: A,
         now_us: u64,
     ) -> Journaled<A> {
-        let earliest = self.journaling().last_timestamp.max(self.floor_us).saturating_add(1);
         let kept_us = batch.kept_header().map(|header| header.base_timestamp);
-        let base_timestamp = kept_us.unwrap_or(now_us.max(earliest));
+        let base_timestamp = kept_us.unwrap_or(now_us.max(self.earliest_timestamp()));
         let (base_offset, message_count) = (self.watermarks.appended(), batch.message_count());
         let end = base_offset + u64::from(message_count);
         let (header, bytes) = batch.stamp_fields(self.partition_id, base_offset, base_timestamp);
