@@ -110,6 +110,8 @@ fn what_was_done_is_told_by_the_rules_of_the_format() {
     let mut client = broker.log_in();
     create(&mut client, 2, &[]);
     for _ in 0..10 {
+        // Requests less than 20 us apart are sampled, and their histogram's count is an estimate.
+        std::thread::sleep(std::time::Duration::from_millis(1));
         assert_eq!(send(&mut client, &to(1), &["a", "b"]).status(), 0);
     }
     for partition in 0..2 {
