@@ -1,8 +1,9 @@
-//! File system fixtures shared by the tests of several crates. Mounting them requires root.
+//! Fixtures shared by the tests of several crates. Mounting a file system requires root.
 //!
 //! Depend on this crate by path and without a version, so that `cargo package` drops the dependency.
 #![forbid(unsafe_code)]
 
 pub mod archive;
 pub mod fuse;
+pub mod process;
 pub mod small_disk;

@@ -22,9 +22,13 @@ const SLACK: f64 = 0.2;
 const SHAPES: [(u32, usize, Option<f64>); 3] =
     [(1000, 24, Some(1.0)), (100, 100, Some(1.0)), (1, 300, None)];
 
-// One test, as what is counted is the process's.
+// Copies are counted per process, and other tests move uninitialised memory that once held a payload.
 #[test]
 fn a_message_is_copied_once_from_a_socket_to_the_device_and_never_to_a_socket() {
+    let name = "copies::a_message_is_copied_once_from_a_socket_to_the_device_and_never_to_a_socket";
+    if !corelog_testkit::process::runs_alone(name) {
+        return;
+    }
     interpose::check();
     for runtime in [Runtime::Glommio, Runtime::Ring] {
         for (messages, batches, due) in SHAPES {

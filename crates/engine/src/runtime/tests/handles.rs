@@ -82,17 +82,8 @@ fn what_is_no_file_is_refused() {
 /// Runs in a process of its own, as it takes the descriptors of the whole process.
 #[test]
 fn running_out_of_descriptors_is_an_error_like_any_other() {
-    const CHILD: &str = "CORELOG_TEST_NOFILE";
-    if std::env::var_os(CHILD).is_none() {
-        let name = "runtime::tests::handles::running_out_of_descriptors_is_an_error_like_any_other";
-        let child = std::process::Command::new(std::env::current_exe().expect("it runs"))
-            .args([name, "--exact", "--nocapture"])
-            .env(CHILD, "1")
-            .output()
-            .expect("the test binary runs again");
-        let said = String::from_utf8_lossy(&child.stderr).into_owned();
-        assert!(child.status.success(), "{said}");
-        assert!(String::from_utf8_lossy(&child.stdout).contains("1 passed"), "it ran: {said}");
+    let name = "runtime::tests::handles::running_out_of_descriptors_is_an_error_like_any_other";
+    if !corelog_testkit::process::runs_alone(name) {
         return;
     }
     on_shard("nofile", |platform, dir| async move {

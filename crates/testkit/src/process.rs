@@ -1,0 +1,27 @@
+//! Tests that need a process of their own.
+
+use std::env;
+use std::process::Command;
+
+/// Set in the process that [`runs_alone`] starts.
+const CHILD: &str = "CORELOG_TEST_ALONE";
+
+/// Runs the test with the full path `name` alone in a new process. Returns true in that process, and
+/// false in the caller's after the test has passed.
+///
+/// # Panics
+/// If the test fails or does not exist.
+pub fn runs_alone(name: &str) -> bool {
+    if env::var_os(CHILD).is_some() {
+        return true;
+    }
+    let child = Command::new(env::current_exe().expect("the test binary has a path"))
+        .args([name, "--exact", "--nocapture"])
+        .env(CHILD, "1")
+        .output()
+        .expect("the test binary starts");
+    let (out, err) =
+        (String::from_utf8_lossy(&child.stdout), String::from_utf8_lossy(&child.stderr));
+    assert!(child.status.success() && out.contains(" 1 passed"), "{out}{err}");
+    false
+}
