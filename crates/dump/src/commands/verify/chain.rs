@@ -18,12 +18,16 @@ use crate::scan::walk::Verdict;
 /// - The segment that the log begins with, as the manifest says, exists, and the one that the durable
 ///   mark stands in.
 /// - Where the mark stands at the start of a segment the batches before it reach up to there.
+/// - What retention has dropped meanwhile is not missing.
 pub(crate) fn hold_together(reports: &mut Vec<Report>, dir: &Path, durable: &Durable) {
     let last_with_data = reports.iter().rposition(|report| report.batches > 0).unwrap_or(0);
     for at in 0..last_with_data {
         let begins = reports[at + 1].named_offset;
         let report = &mut reports[at];
-        if report.verdict == Verdict::Clean && report.next_offset() != begins {
+        let ends = report.next_offset();
+        let is_trimmed =
+            || ends.zip(begins).is_some_and(|(from, to)| from < to && is_dropped(dir, to - 1));
+        if report.verdict == Verdict::Clean && ends != begins && !is_trimmed() {
             report.faults.push(broken_chain(report, begins));
             report.verdict = Verdict::Corrupt;
         }
@@ -48,7 +52,8 @@ pub(crate) fn hold_together(reports: &mut Vec<Report>, dir: &Path, durable: &Dur
     let marked = durable.marked_segment().filter(|marked| Some(*marked) != first);
     for offset in first.into_iter().chain(marked) {
         let path = dir.join(segment_file_name(offset));
-        if !is_file(&path) && !reports.iter().any(|r| r.named_offset == Some(offset)) {
+        let is_missing = !is_file(&path) && !reports.iter().any(|r| r.named_offset == Some(offset));
+        if is_missing && !is_dropped(dir, offset) {
             reports.push(lost_segment(&path, offset));
         }
     }
@@ -80,7 +85,7 @@ fn ends_before_the_mark(reports: &mut [Report], number: usize, dir: &Path, durab
     let Some(ends) = ends.filter(|ends| mark.position == 0 && *ends < mark.segment) else { return };
     // A log that has rolled since the listing goes on in a file that was not looked at.
     let goes_on = !is_listed(ends) && is_file(&dir.join(segment_file_name(ends)));
-    if report.verdict == Verdict::Corrupt || goes_on {
+    if report.verdict == Verdict::Corrupt || goes_on || is_dropped(dir, ends) {
         return;
     }
     let begins = mark.segment;
@@ -104,6 +109,11 @@ fn is_file(path: &Path) -> bool {
     std::fs::symlink_metadata(path).is_ok_and(|about| about.is_file())
 }
 
+/// True if the log now starts after `offset`. Retention stores the new start before it deletes a file.
+fn is_dropped(dir: &Path, offset: u64) -> bool {
+    Durable::read(dir).is_ok_and(|(now, _)| now.first_retained() > Some(offset))
+}
+
 /// The manifest says that a segment is part of the log, and it is not there.
 fn lost_segment(path: &Path, offset: u64) -> Report {
     let mut report = Report::new(path, Some(offset));
@@ -118,4 +128,44 @@ fn lost_segment(path: &Path, offset: u64) -> Report {
         resumes: None,
     });
     report
+}
+
+#[cfg(test)]
+mod tests {
+    use corelog_format::Mark;
+
+    use super::*;
+
+    /// The damaged segments of a log that has segments of ten messages and is durable up to `marked`.
+    /// Those in `read` were verified, and meanwhile its start moved from 0 to `start`.
+    fn damaged(read: &[u64], marked: (u64, u64), start: u64) -> Vec<u64> {
+        let dir = tempfile::tempdir().unwrap();
+        let store = |first_offset| {
+            let mark = Mark { segment: marked.0, position: marked.1, ..Mark::default() };
+            let manifest =
+                Manifest { sequence: 1, incarnation: 1, first_offset, adopted_end: 0, mark };
+            std::fs::write(dir.path().join("manifest"), manifest.encode()).unwrap();
+        };
+        store(0);
+        let (durable, _) = Durable::read(dir.path()).unwrap();
+        store(start);
+        let report = |&first: &u64| {
+            let empty = Report::new(&dir.path().join(segment_file_name(first)), Some(first));
+            Report { batches: 1, last_offset: Some(first + 9), ..empty }
+        };
+        let mut reports: Vec<Report> = read.iter().map(report).collect();
+        hold_together(&mut reports, dir.path(), &durable);
+        reports.retain(|report| report.verdict != Verdict::Clean);
+        reports.iter().filter_map(|report| report.named_offset).collect()
+    }
+
+    #[test]
+    fn a_missing_segment_is_damage_unless_retention_has_dropped_it() {
+        let cases: [(&[u64], _, _); 3] =
+            [(&[10, 20], (20, 1), 10), (&[0, 20], (20, 1), 20), (&[0], (20, 0), 20)];
+        for (read, marked, start) in cases {
+            assert_eq!(damaged(read, marked, start - 10), [0], "{read:?}");
+            assert_eq!(damaged(read, marked, start), [0; 0], "{read:?}");
+        }
+    }
 }
