@@ -1,6 +1,7 @@
 //! Changes of the catalog as pure functions: from what there is and what is asked for to the rows
 //! that have to be written and to the partitions that end and begin with them. Nothing happens here.
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -154,7 +155,7 @@ impl Model {
         let record = TopicRecord { name, options, ..topic.record.clone() };
         let rows = vec![Row::Topic { stream: stream_id, id, record: Some(record.clone()) }];
         let mut plan = Plan { rows, ..Plan::default() };
-        plan.tell(stream_id, id, topic, &record, topic.partitions.len() as u32);
+        plan.tell(stream_id, id, topic, &record, 0..topic.partitions.len() as u32);
         Ok(((stream_id, id), plan))
     }
 
@@ -222,8 +223,7 @@ impl Model {
         let mut lives = Lives::new(self);
         plan.begin(stream_id, id, &record, before..after, &mut lives, now_us);
         lives.close(&mut plan);
-        // Each has a smaller part of the topic's size now. The new ones learn of the groups as well.
-        plan.tell(stream_id, id, topic, &record, after);
+        plan.tell_resized(stream_id, id, topic, &record);
         Ok(((stream_id, id), plan))
     }
 
@@ -244,7 +244,7 @@ impl Model {
         let mut plan = Plan::default();
         plan.end_partitions(stream_id, id, topic, after);
         let record = topic.record.with_partitions(after);
-        plan.tell(stream_id, id, topic, &record, after);
+        plan.tell_resized(stream_id, id, topic, &record);
         plan.rows.push(Row::Topic { stream: stream_id, id, record: Some(record) });
         Ok(((stream_id, id), plan))
     }
@@ -290,7 +290,7 @@ impl Model {
             topic.groups.find(group).ok_or_else(|| unknown(CatalogItem::ConsumerGroup, group))?;
         let row = Row::Group { stream: stream_id, topic: topic_id, id, record: None };
         let mut plan = Plan { rows: vec![row], ..Plan::default() };
-        plan.tell(stream_id, topic_id, topic, &topic.record, topic.partitions.len() as u32);
+        plan.tell(stream_id, topic_id, topic, &topic.record, 0..topic.partitions.len() as u32);
         let groups = topic.groups.iter().map(|(other, _)| other).filter(|other| *other != id);
         let groups: Arc<[u32]> = groups.collect();
         plan.follows.iter_mut().for_each(|(_, follow)| follow.groups = Arc::clone(&groups));
@@ -357,7 +357,7 @@ impl Plan {
         stream: u32,
         topic: u32,
         record: &TopicRecord,
-        partitions: std::ops::Range<u32>,
+        partitions: Range<u32>,
         lives: &mut Lives,
         now_us: u64,
     ) {
@@ -373,11 +373,25 @@ impl Plan {
         }
     }
 
-    /// Tells the first `count` partitions what `record` says now; the groups are those of `topic`.
-    fn tell(&mut self, stream: u32, id: u32, topic: &Topic, record: &TopicRecord, count: u32) {
+    /// New partitions learn of the groups. The others only need their share of a size limit.
+    fn tell_resized(&mut self, stream: u32, id: u32, topic: &Topic, record: &TopicRecord) {
+        let is_limited = record.options.config().max_topic_size.is_some();
+        let first = if is_limited { 0 } else { topic.record.partitions() };
+        self.tell(stream, id, topic, record, first..record.partitions());
+    }
+
+    /// Tells the partitions `whom` what `record` says now; the groups are those of `topic`.
+    fn tell(
+        &mut self,
+        stream: u32,
+        id: u32,
+        topic: &Topic,
+        record: &TopicRecord,
+        whom: Range<u32>,
+    ) {
         let retention = record.options.config().retention();
         let groups: Arc<[u32]> = topic.groups.iter().map(|(group, _)| group).collect();
-        self.follows.extend((0..count).map(|partition| {
+        self.follows.extend(whom.map(|partition| {
             let groups = Arc::clone(&groups);
             let follow = Follow { retention, groups, next_group: record.next_group };
             (PartitionId::new(stream, id, partition), follow)

@@ -133,6 +133,19 @@ fn each_partition_has_its_part_of_the_topics_size() {
     assert_eq!(parts(&fewer), [8 << 30]);
 }
 
+/// Otherwise, creating a topic's partitions in steps would take quadratic time.
+#[test]
+fn without_a_size_limit_only_new_partitions_are_told_of_a_resize() {
+    let mut model = with_a_topic();
+    make(&mut model, |m| m.create_group(id(0), id(0), "g", 1));
+    let (_, more) = make(&mut model, |m| m.add_partitions(id(0), id(0), 2, 1));
+    let told: Vec<_> = more.follows.iter().map(|(id, _)| id.partition).collect();
+    assert_eq!(told, [3, 4]);
+    assert!(more.follows.iter().all(|(_, follow)| *follow.groups == [0]));
+    let (_, fewer) = make(&mut model, |m| m.remove_partitions(id(0), id(0), 1));
+    assert!(fewer.follows.is_empty());
+}
+
 /// Keys and hashes of iggy-behaviour, section 5 and its vectors.
 #[test]
 fn batches_go_to_the_named_the_hashed_or_the_next_partition() {
