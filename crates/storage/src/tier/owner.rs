@@ -27,6 +27,7 @@ pub struct Ownership {
     /// The bucket's catalog lists the live incarnations below this.
     named_below: AtomicU64,
     is_fenced: AtomicBool,
+    is_provisional: AtomicBool,
     /// When any shard last refused an append for lack of space.
     pub(crate) full_at_us: AtomicU64,
 }
@@ -41,6 +42,17 @@ impl Ownership {
     /// True once another owner was seen. Nothing is uploaded, evicted or deleted after that.
     pub fn is_fenced(&self) -> bool {
         self.is_fenced.load(Ordering::Acquire)
+    }
+
+    /// True while the data directory may be a copy that the operator has not confirmed. It uploads, but
+    /// deletes nothing that it inherited.
+    pub fn is_provisional(&self) -> bool {
+        self.is_provisional.load(Ordering::Acquire)
+    }
+
+    /// Sets [`Ownership::is_provisional`]. Set it before the first catalog is published.
+    pub fn set_provisional(&self, is_provisional: bool) {
+        self.is_provisional.store(is_provisional, Ordering::Release);
     }
 
     pub(crate) fn fence(&self) -> TierError {
