@@ -24,12 +24,20 @@ pub struct TierOptions {
     pub seal_after: Option<Duration>,
     /// Each shard's memory for remote reads; `None`, the default, for the engine's choice.
     pub cache_bytes: Option<usize>,
+    /// How long objects outlive retention, a purge or a deletion. Default 60 s.
+    pub delete_after: Duration,
 }
 
 impl Default for TierOptions {
     fn default() -> Self {
-        let (local_bytes, seal_after) = (1 << 30, Some(Duration::from_secs(3600)));
-        TierOptions { location: None, local_bytes, local_age: None, seal_after, cache_bytes: None }
+        TierOptions {
+            location: None,
+            local_bytes: 1 << 30,
+            local_age: None,
+            seal_after: Some(Duration::from_secs(3600)),
+            cache_bytes: None,
+            delete_after: Duration::from_secs(60),
+        }
     }
 }
 
@@ -41,6 +49,7 @@ impl TierOptions {
             .local_bytes(self.local_bytes as u64)
             .local_age(self.local_age)
             .seal_after(self.seal_after)
+            .delete_after(self.delete_after)
             // A poll holds reply memory, so it waits for the store outside the engine.
             .read_timeout(Duration::ZERO)
             .file(users::file::NAME)

@@ -154,6 +154,8 @@ pub(super) const OPTIONS: &[Opt] = &[
         "Also remove an uploaded segment from the disk at this age"),
     option!("tier_seal_after", "TIME" or "off", Option<Duration>, broker.tier.seal_after,
         "Seal and upload a segment at this age even if it is not full"),
+    option!("tier_delete_after", "TIME", Duration, broker.tier.delete_after,
+        "Keep objects this long after retention, a purge or a deletion, for backups that refer to them"),
     option!("tier_cache_bytes", "SIZE" or "auto", in Size, broker.tier.cache_bytes,
         "Memory for reads from the object store, per shard; up to 128MiB by default"),
     option!("cluster_listen", "ADDRESS" or "off", Option<SocketAddr>, broker.cluster.listen,
