@@ -2,11 +2,13 @@
 
 mod catalog;
 mod envelope;
+mod local;
 mod manifest;
 mod walk;
 
 pub use catalog::{CATALOG_KEY, OWNER_FILE, Owner, RemoteCatalog, RemotePartition};
 pub use envelope::ObjectError;
+pub use local::{ORIGIN_FILE, Origin, READ_ONLY_FILE, SAVED_CATALOG_FILE, SavedCatalog};
 pub use manifest::{
     MANIFEST_COPY_FILE, RemoteManifest, RemoteSegment, generation_of_key, manifest_key,
 };

@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use corelog_format::tier::{RemoteCatalog, RemotePartition};
+use corelog_format::tier::{READ_ONLY_FILE, RemoteCatalog, RemotePartition};
 use corelog_io::{IoError, IoOp};
 use corelog_shard::PartitionId;
 use corelog_storage::{Bucket, Ownership, TierError};
@@ -39,6 +39,8 @@ pub struct TierStatus {
     pub is_current: bool,
     /// Another data directory owns the bucket. This engine only reads it until it is restarted.
     pub is_fenced: bool,
+    /// The directory was restored read-only, and never writes to the bucket.
+    pub is_read_only: bool,
     /// Failed attempts to store the catalog or to delete the objects of ended partitions.
     pub errors: u64,
     /// Deleted or purged partitions whose objects may remain.
@@ -119,6 +121,7 @@ impl Keeper {
         TierStatus {
             is_current: state.has_published_rows() && are_files_current && !is_fenced,
             is_fenced,
+            is_read_only: state.dir.root().join(READ_ONLY_FILE).exists(),
             errors: state.errors.load(Ordering::Relaxed),
             ended_partitions: state.ended.load(Ordering::Relaxed),
         }
@@ -137,6 +140,9 @@ impl State {
     }
 
     async fn run(&self) {
+        if self.dir.root().join(READ_ONLY_FILE).exists() {
+            return;
+        }
         let (location, mut progress) = (self.tier.store.location(), None);
         let mut retry = LOOK_EVERY;
         loop {
@@ -163,7 +169,7 @@ impl State {
         let progress = match progress {
             Some(progress) => progress,
             None => {
-                let (store, owner) = (Arc::clone(&self.tier.store), owner_file::load(&self.dir)?);
+                let (store, owner) = (self.tier.retrying_store(), owner_file::load(&self.dir)?);
                 let bucket = Bucket::new(store, Arc::clone(&self.ownership), owner, now_us());
                 let (files, ended) = Default::default();
                 progress.insert(Progress { bucket, files, checked: Instant::now(), ended })

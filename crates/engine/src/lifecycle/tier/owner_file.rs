@@ -1,9 +1,14 @@
-//! The file that says which bucket catalog this data directory may replace.
+//! The files that record whether this data directory may write to its bucket and delete from it.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
+use std::os::unix::fs::MetadataExt;
+use std::time::UNIX_EPOCH;
 
-use corelog_format::tier::{OWNER_FILE, Owner};
+use corelog_format::checksum::xxh3;
+use corelog_format::tier::{
+    ORIGIN_FILE, OWNER_FILE, Origin, Owner, READ_ONLY_FILE, SAVED_CATALOG_FILE,
+};
 use corelog_io::{IoError, IoOp};
 use rustix::rand::{GetRandomFlags, getrandom};
 
@@ -27,11 +32,58 @@ pub(super) fn new_id(dir: &DataDir) -> Result<u64, IoError> {
     Ok(u64::from_le_bytes(id))
 }
 
-/// Stores the record durably. An existing file is overwritten within its one sector, which is atomic and
-/// works on a full disk.
 pub(super) fn store(dir: &DataDir, owner: &Owner) -> Result<(), IoError> {
-    let path = dir.root().join(OWNER_FILE);
-    let write = |mut file: File| file.write_all(&owner.encode()).and_then(|()| file.sync_data());
+    write_record(dir, OWNER_FILE, &owner.encode())
+}
+
+/// Makes the directory the confirmed owner of a bucket that it has just taken over.
+pub(super) fn claim(dir: &DataDir, owner: &Owner) -> Result<(), IoError> {
+    remove(dir, SAVED_CATALOG_FILE)?;
+    remove(dir, READ_ONLY_FILE)?;
+    store(dir, owner)?;
+    confirm(dir)
+}
+
+/// Keeps the directory from writing to any bucket. Releases that do not know the marker are fenced.
+pub(super) fn make_read_only(dir: &DataDir) -> Result<(), IoError> {
+    store(dir, &Owner { id: new_id(dir)?, sequence: 0, is_claimed: true })?;
+    write_record(dir, READ_ONLY_FILE, b"This directory only reads its bucket.\n")
+}
+
+/// Records that this directory is not a copy.
+pub(super) fn confirm(dir: &DataDir) -> Result<(), IoError> {
+    write_record(dir, ORIGIN_FILE, &origin(dir)?.encode())
+}
+
+fn origin(dir: &DataDir) -> Result<Origin, IoError> {
+    let root = fs::metadata(dir.root()).map_err(failed(IoOp::Open, dir.root()))?;
+    let born = root.created().ok().and_then(|at| at.duration_since(UNIX_EPOCH).ok());
+    Ok(Origin {
+        inode: root.ino(),
+        born_ns: born.map_or(0, |born| born.as_nanos() as u64),
+        machine: fs::read("/etc/machine-id").map_or(0, |id| xxh3(&id)),
+    })
+}
+
+/// Durably removes a file or an empty directory, if it exists.
+pub(super) fn remove(dir: &DataDir, name: &str) -> Result<(), IoError> {
+    let path = dir.root().join(name);
+    match fs::remove_dir(&path).or_else(|_| fs::remove_file(&path)) {
+        Ok(()) => sync_dir(dir.root()),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        Err(error) => Err(IoError::new(IoOp::Remove, path, error)),
+    }
+}
+
+/// Stores a record durably. An existing file is overwritten within its one sector, which is atomic and
+/// works on a full disk.
+fn write_record(dir: &DataDir, name: &str, bytes: &[u8]) -> Result<(), IoError> {
+    let path = dir.root().join(name);
+    let write = |mut file: File| -> io::Result<()> {
+        file.write_all(bytes)?;
+        file.set_len(bytes.len() as u64)?;
+        file.sync_data()
+    };
     match File::options().write(true).open(&path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             let temporary = path.with_extension("tmp");

@@ -1,5 +1,7 @@
 //! Where an engine's second tier is, and how it is used.
 
+mod retrying;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,6 +21,8 @@ const CACHE_BYTES_MAX: usize = 1 << 40;
 pub struct Tier {
     pub(crate) store: Arc<dyn ObjectStore + Send + Sync>,
     pub(crate) files: Vec<String>,
+    /// Seals every segment that has a batch, whatever its age.
+    pub(crate) seals_at_once: bool,
     config: TierConfig,
     cache_bytes: Option<usize>,
 }
@@ -29,6 +33,7 @@ impl Tier {
         Tier {
             store: Arc::new(store),
             files: Vec::new(),
+            seals_at_once: false,
             config: TierConfig::default(),
             cache_bytes: None,
         }
@@ -88,6 +93,11 @@ impl Tier {
         self
     }
 
+    /// The store, for the probe and the catalog. It tolerates a limit of one write per key per second.
+    pub(crate) fn retrying_store(&self) -> Arc<dyn ObjectStore> {
+        Arc::new(retrying::Retrying(Arc::clone(&self.store)))
+    }
+
     pub(crate) fn delay_of_deletions(&self) -> Duration {
         self.config.delete_after
     }
@@ -112,6 +122,9 @@ impl Tier {
         config.cache_bytes = value;
         // A segment that is sealed at once would hold one batch.
         config.seal_after = config.seal_after.map(|age| age.max(Duration::from_millis(1)));
+        if self.seals_at_once {
+            config.seal_after = Some(Duration::ZERO);
+        }
         Ok(config)
     }
 }

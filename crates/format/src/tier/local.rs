@@ -1,0 +1,76 @@
+//! Records of tiered storage at the top of a data directory.
+
+use super::RemoteCatalog;
+use super::envelope::{ObjectError, Writer, bytes, list, numbers, open};
+
+/// The name of the [`Origin`] in the data directory.
+pub const ORIGIN_FILE: &str = "tier-owner.origin";
+/// A data directory with an entry of this name never writes to its bucket.
+pub const READ_ONLY_FILE: &str = "tier-owner.read-only";
+/// The name of the [`SavedCatalog`] in the data directory.
+pub const SAVED_CATALOG_FILE: &str = "catalog.tier";
+
+const ORIGIN_MAGIC: [u8; 8] = *b"CLOGTORG";
+const SAVED_MAGIC: [u8; 8] = *b"CLOGTSAV";
+
+/// What distinguishes a data directory from a copy of it. An unknown value is 0.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Origin {
+    /// The directory's inode.
+    pub inode: u64,
+    /// Its birth time, in nanoseconds since the Unix epoch.
+    pub born_ns: u64,
+    /// XXH3-64 of `/etc/machine-id`.
+    pub machine: u64,
+}
+
+impl Origin {
+    /// The file's bytes.
+    pub fn encode(&self) -> Vec<u8> {
+        let mut out = Writer::new(ORIGIN_MAGIC);
+        out.numbers([self.inode, self.born_ns, self.machine]);
+        out.finish()
+    }
+
+    /// Reads the file.
+    ///
+    /// # Errors
+    /// It is damaged or of a newer version.
+    pub fn decode(file: &[u8]) -> Result<Self, ObjectError> {
+        open(file, ORIGIN_MAGIC, |reader| {
+            let [inode, born_ns, machine] = numbers(reader, "origin")?;
+            Ok(Origin { inode, born_ns, machine })
+        })
+    }
+}
+
+/// The local copy of the bucket's catalog, for repairs without the store.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SavedCatalog {
+    /// The catalog as it was last written or read.
+    pub catalog: RemoteCatalog,
+    /// Incarnations that had no directory yet.
+    pub unmade: Vec<u64>,
+}
+
+impl SavedCatalog {
+    /// The file's bytes.
+    pub fn encode(&self) -> Vec<u8> {
+        let mut out = Writer::new(SAVED_MAGIC);
+        out.bytes(&self.catalog.encode());
+        out.list(&self.unmade, |out, incarnation| out.numbers([*incarnation]));
+        out.finish()
+    }
+
+    /// Reads the file.
+    ///
+    /// # Errors
+    /// It is damaged or of a newer version.
+    pub fn decode(file: &[u8]) -> Result<Self, ObjectError> {
+        let (catalog, unmade) = open(file, SAVED_MAGIC, |reader| {
+            let catalog = bytes(reader, "catalog")?;
+            Ok((catalog, list(reader, "unmade", |reader| reader.u64("incarnation"))?))
+        })?;
+        Ok(SavedCatalog { catalog: RemoteCatalog::decode(catalog)?, unmade })
+    }
+}
