@@ -1,7 +1,6 @@
 #!/usr/bin/env bash
 # Installs the programs outside the checkout, from `cargo package` archives and from a git URL (HEAD),
 # and runs the main job. From git it installs only the inspector: the sources are the same.
-# The programs from the archives stay in target/install/packages/bin.
 # Usage: scripts/test-install.sh [ARGUMENTS OF cargo install..]
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -15,17 +14,13 @@ outside=$(mktemp -d -p /var/tmp)
 trap 'rm -rf "$outside"' EXIT
 
 # Each program enables other features of its dependencies, so each compiles them again, and optimising
-# takes up to six times as long. Only the broker's data path is optimised. Archives lack the workspace's
+# takes up to six times as long. So nothing is optimised. Archives lack the workspace's
 # profile; with equal settings, the installation from git reuses their dependencies.
 install=(cargo install --quiet --locked --force)
 for setting in opt-level=0 debug=false lto=false codegen-units=16; do
   install+=(--config "profile.release.$setting")
 done
 install+=("$@")
-optimised=()
-for crate in corelog corelog-{format,io,storage,shard,broker} glommio bytes twox-hash argon2 blake2; do
-  optimised+=(--config "profile.release.package.$crate.opt-level=3")
-done
 
 # The installation below compiles the archives, which is all that verification would do.
 cargo package --workspace --locked --no-verify --allow-dirty --quiet
@@ -35,7 +30,7 @@ for crate in corelog corelog-{format,io,storage,shard,tier,cluster} "${programs[
   tar xzmf "$CARGO_TARGET_DIR/package/$crate-$version.crate"
   packages+=(--config "patch.crates-io.$crate.path='$outside/$crate-$version'")
 done
-"${install[@]}" "${packages[@]}" --path "corelog-broker-$version" "${optimised[@]}"
+"${install[@]}" "${packages[@]}" --path "corelog-broker-$version"
 "${install[@]}" "${packages[@]}" --path "corelog-bench-$version"
 "${install[@]}" "${packages[@]}" --path "corelog-dump-$version"
 "${install[@]}" --root git --git "file://$checkout" corelog-dump

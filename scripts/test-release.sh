@@ -1,0 +1,32 @@
+#!/usr/bin/env bash
+# What a release must pass in addition to .ci/run, which installs the prerequisites.
+# Usage: scripts/test-release.sh [MINUTES OF SIMULATION]
+set -euo pipefail
+cd "$(dirname "$0")/.."
+. scripts/steps.sh
+bin=$PWD/target/release
+
+step "build the release profile"
+run cargo build --release --locked --workspace --bins --example replay
+
+step "programs on real input"
+run scripts/test-programs.sh "$bin"
+
+step "real clients of the broker"
+run env CORELOG_BROKER="$bin/corelog-broker" scripts/interop.sh --quiet
+
+step "new seeds in every mode of the simulator"
+run scripts/sim.sh "${1:-10}"
+
+step "lock-free protocols"
+run scripts/loom.sh
+
+step "packages outside the workspace"
+for package in benches/peers crates/broker/fuzz crates/format/fuzz; do
+  run cargo check --locked --all-targets --manifest-path "$package/Cargo.toml" --target-dir target
+done
+
+step "installation from packages and from git"
+run scripts/test-install.sh
+
+summary
