@@ -1,0 +1,41 @@
+//! The record that offsets were issued again, and the key under which the other history is kept.
+
+/// From `offset` on, a log may differ from its other copies: a restore or an accepted loss has issued
+/// those offsets again. It is stored as an empty file in the partition's directory.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Fork {
+    /// The first offset that was issued again.
+    pub offset: u64,
+    /// When, in microseconds since the Unix epoch.
+    pub epoch: u64,
+}
+
+impl Fork {
+    /// The name of its file.
+    pub fn file_name(self) -> String {
+        format!("{:020}-{}.fork", self.offset, self.epoch)
+    }
+
+    /// Reads a name made by [`Fork::file_name`].
+    pub fn parse(name: &str) -> Option<Fork> {
+        let (offset, epoch) = name.strip_suffix(".fork")?.split_once('-')?;
+        let fork = Fork { offset: offset.parse().ok()?, epoch: epoch.parse().ok()? };
+        (fork.file_name() == name).then_some(fork)
+    }
+
+    /// True if a batch that ends at offset `end` and was stamped at `timestamp` is of the former history.
+    pub fn excludes(self, end: u64, timestamp: u64) -> bool {
+        end > self.offset && timestamp < self.epoch
+    }
+}
+
+/// The key of a manifest that the owner of `generation` set aside. The objects that it lists hold another
+/// history of the partition, and stay until it or the partition is deleted.
+pub fn kept_manifest_key(incarnation: u64, generation: u64) -> String {
+    format!("{incarnation}/kept-{generation}")
+}
+
+/// True for a key made by [`kept_manifest_key`].
+pub fn is_kept_manifest_key(key: &str) -> bool {
+    key.split_once("/kept-").is_some_and(|(_, generation)| generation.parse::<u64>().is_ok())
+}
