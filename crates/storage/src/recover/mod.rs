@@ -34,6 +34,7 @@ mod walk;
 pub use report::{OpenDamage, OpenReport};
 
 use std::ops::Range;
+use std::path::PathBuf;
 use std::rc::Rc;
 
 use corelog_format::Mark;
@@ -146,7 +147,7 @@ async fn recover<P: Platform>(
         quarantine::settle(disk, place).await?;
     }
     report.adopted = survey.marker.is_none();
-    report.left = quarantine::remove_leftovers(disk, place, &survey.leftovers).await?;
+    report.left = remove_leftovers(shared, place, &mut survey).await?;
     let walked = walk::walk(disk, place, config, &survey, &mut report).await?;
     // Only batches prove that the creation was completed. Without them it fails again.
     if let Some(error) = unstored.filter(|_| walked.end.next_offset == 0 && journaled.is_empty()) {
@@ -156,4 +157,24 @@ async fn recover<P: Platform>(
     let passed = replay::passed_over(place, journaled, &walked, &report)?;
     quarantine::keep_batches(shared, place, &passed, &mut report).await?;
     act::act(shared, place, config, survey, walked, report).await
+}
+
+/// Finishes an interrupted trim or eviction, and returns the files that remain.
+async fn remove_leftovers<P: Platform>(
+    shared: &Shared<P>,
+    place: &Place,
+    survey: &mut Survey,
+) -> Result<Vec<PathBuf>, OpenError> {
+    // A failed or interrupted write can leave a start that is readable but not durable. A power cut
+    // would then bring back the old start without its files.
+    if let Some(marker) = &mut survey.marker
+        && marker.first_offset() > 0
+        && !survey.leftovers.is_empty()
+    {
+        match marker.store(shared, marker.mark()).await {
+            Err(error) if error.is_full() => return Ok(survey.leftovers.clone()),
+            stored => stored?,
+        }
+    }
+    quarantine::remove_leftovers(shared.platform().disk(), place, &survey.leftovers).await
 }

@@ -202,6 +202,30 @@ fn without_its_manifest_nothing_is_removed_and_the_log_goes_on() {
 }
 
 #[test]
+fn recovery_makes_the_start_of_a_failed_trim_durable_before_it_removes_files() {
+    let mut finished = 0;
+    for seed in 0..16 {
+        let sim = Sim::new(seed);
+        let (model, start) = sim.run(async {
+            let model = filled(sim.platform(), small_segments(), &[1_100_000, 100]).await;
+            let log = open(sim.platform(), small_segments()).await;
+            sim.disk().inject(Fault::fail(errno::EIO).of(IoOp::Write).on("manifest"));
+            assert!(matches!(log.trim(u64::MAX).await, Err(TrimError::Manifest(_))));
+            log.close().await.unwrap();
+            (model, open(sim.platform(), small_segments()).await.watermarks().start())
+        });
+        finished += start;
+        sim.disk().power_cut(seed);
+        sim.run(async {
+            let log = open(sim.platform(), small_segments()).await;
+            assert_eq!(log.watermarks().start(), start, "seed {seed}");
+            from(&model, start).check_all(&log, &mut Rng::new(1)).await;
+        });
+    }
+    assert!(finished > 0, "no failed write became readable");
+}
+
+#[test]
 fn one_file_that_stays_holds_up_no_other_and_is_never_served() {
     let sim = Sim::new(5);
     let (model, segments) = sim.run(async {

@@ -1,10 +1,12 @@
 //! A kill and a power cut at every step of an upload, an eviction, a trim and a restore.
 
 use corelog_format::TieredManifest;
+use corelog_io::IoOp;
+use corelog_io::sim::Fault;
 use corelog_storage::{Ack, TierError, claim_partition, take_over};
 
 use super::World;
-use crate::common::{append_wait, batch, logs, place};
+use crate::common::{Model, append_wait, batch, logs, place};
 
 #[test]
 fn at_no_step_is_a_message_in_neither_tier_and_everything_is_finished_later() {
@@ -50,6 +52,34 @@ fn at_no_step_is_a_message_in_neither_tier_and_everything_is_finished_later() {
             return assert!(steps > 100, "{steps}");
         }
     }
+}
+
+#[test]
+fn an_eviction_that_recovery_has_finished_survives_a_power_cut() {
+    let mut finished = 0;
+    for seed in 0..16 {
+        let world = World::new();
+        let (disk, mut model) = (world.sim.disk(), Model::default());
+        let ended = world.sim.run_until_halt(100_000, async {
+            let node = world.open().await;
+            world.segment(&node, &mut model, 5, 1_000).await;
+            world.sleep(2).await;
+            disk.inject(Fault::halt().of(IoOp::Write).on("/manifest"));
+            world.claim(&node).await.unwrap();
+            world.sleep(5).await;
+        });
+        assert!(ended.is_none());
+        disk.process_kill(seed);
+        world.sim.run(async { drop(world.open().await) });
+        let first = logs(&world.sim)[0];
+        finished += first;
+        disk.power_cut(seed);
+        let slots = disk.contents(place().dir.join("manifest")).unwrap();
+        let (stored, _) = TieredManifest::pick(&slots[..4096], &slots[4096..]).unwrap().unwrap();
+        assert_eq!(stored.local.first_offset, first, "seed {seed}");
+        world.sim.run(async { world.start().await.check(&model).await });
+    }
+    assert!(finished > 0, "no interrupted write became readable");
 }
 
 #[test]
