@@ -89,6 +89,9 @@ fn rebuild(data: &Path, config: TopicConfig) -> Result<(), Box<dyn std::error::E
              found. Check the topics and their partition counts: routing by key depends on them."
         );
     }
+    if rebuilt.is_from_bucket {
+        println!("Names and options were taken from the local copy of the bucket's catalog.");
+    }
     if let Some(previous) = &rebuilt.previous {
         println!("The previous catalog is kept as {}.", previous.display());
     }

@@ -52,8 +52,8 @@ impl TierOptions {
             .delete_after(self.delete_after)
             // A poll holds reply memory, so it waits for the store outside the engine.
             .read_timeout(Duration::ZERO)
-            .file(users::file::NAME)
-            .file(credentials::FILE_NAME);
+            .checked_file(users::file::NAME, users::file::is_sound)
+            .checked_file(credentials::FILE_NAME, credentials::is_sound);
         Ok(Some(self.cache_bytes.into_iter().fold(tier, Tier::cache_bytes)))
     }
 }

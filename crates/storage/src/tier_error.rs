@@ -4,6 +4,9 @@ use corelog_format::tier::{CATALOG_KEY, ObjectError};
 use corelog_io::IoError;
 use corelog_io::store::StoreError;
 
+const RECLAIM: &str = "run `mkdir tier-claim` in its owner's data directory and restart that node, \
+                       or run --take-over --keep-local on a backup";
+
 /// Why something was not uploaded, published, evicted or deleted. Local data is not affected.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
@@ -16,13 +19,30 @@ pub enum TierError {
     Io(#[from] IoError),
     /// Another data directory owns the bucket, or a newer copy of this one.
     #[error(
-        "another data directory owns the bucket, so this one only reads it; use an empty prefix, \
-         or restore from the bucket into a new directory"
+        "another data directory owns the bucket, so this one only reads it; check the URL, or stop \
+         this node and run --take-over to make it the owner"
     )]
     Fenced,
     /// The bucket has no catalog, although one was expected.
-    #[error("the bucket has no object `{CATALOG_KEY}`; check its name and prefix")]
+    #[error(
+        "the bucket has no object `{CATALOG_KEY}`; check its name and prefix, and that it is \
+         mounted; if the object is lost, {RECLAIM}"
+    )]
     NoCatalog,
+    /// The catalog is damaged, and no manifest shows that this data directory owns the bucket.
+    #[error("the object `{CATALOG_KEY}` {why}; to replace it, {RECLAIM}")]
+    CatalogDamaged {
+        /// What is wrong.
+        why: ObjectError,
+    },
+    /// The bucket's catalog has changes that the local one lacks.
+    #[error(
+        "the local catalog is lost, rebuilt or older than the bucket's, so nothing is uploaded; \
+         mount any missing directory, stop this node and run --rebuild-catalog, or --restore into a \
+         new directory; to delete what only the bucket has, run `mkdir tier-discard` in the data \
+         directory"
+    )]
+    Outdated,
     /// The store accepted a write whose condition did not hold.
     #[error(
         "the store ignores If-Match or If-None-Match; use one that supports conditional writes"
@@ -44,8 +64,9 @@ pub enum TierError {
     },
     /// The bucket and the local files hold different logs.
     #[error(
-        "the bucket and the local files differ at offset {offset}; restore from the bucket into a \
-         new directory, or purge the topic"
+        "the bucket and the local files differ at offset {offset}; stop this node and run \
+         --take-over to adopt a bucket that is only ahead, or --take-over --keep-local to keep the \
+         local messages and set the bucket's aside"
     )]
     Diverged {
         /// Where they differ.

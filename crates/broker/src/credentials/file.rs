@@ -52,8 +52,8 @@ pub(crate) fn settle(
     let path = data.join(NAME);
     let failed =
         |action, source| PasswordFileError(Cause::Io { action, path: path.clone(), source });
-    let stored = match fs::read_to_string(&path) {
-        Ok(text) => Some(parse(text.trim_end()).map(|hash| hash.to_string())),
+    let stored = match fs::read(&path) {
+        Ok(bytes) => Some(decode(&bytes)),
         Err(error) if error.kind() == io::ErrorKind::NotFound => None,
         Err(error) => return Err(failed("read", error)),
     };
@@ -78,6 +78,15 @@ pub(crate) fn settle(
     let hash = hasher.hash(password.bytes()).map_err(|error| failed("hash", error))?;
     store_root_password(data, &hash).map_err(|error| failed("store", error))?;
     Ok(Settled { hash, made: is_made.then_some(password), is_changed })
+}
+
+fn decode(bytes: &[u8]) -> Option<String> {
+    parse(str::from_utf8(bytes).ok()?.trim_end()).map(|hash| hash.to_string())
+}
+
+/// True if the file holds a hash. It has no checksum, so a changed digit passes.
+pub(crate) fn is_sound(bytes: &[u8]) -> bool {
+    decode(bytes).is_some()
 }
 
 pub(crate) fn store_root_password(data: &Path, hash: &str) -> io::Result<()> {
@@ -136,7 +145,7 @@ mod tests {
     #[test]
     fn what_is_no_hash_lets_nobody_in_and_can_be_replaced() {
         let dir = tempfile::tempdir().unwrap();
-        fs::write(dir.path().join(NAME), "secret").unwrap();
+        fs::write(dir.path().join(NAME), b"secret\xff").unwrap();
         let error = settle(dir.path(), None).err().expect("it is no hash").to_string();
         assert!(error.contains("root-password") && !error.contains("secret"), "{error}");
         // A leftover of a crash is in nobody's way.

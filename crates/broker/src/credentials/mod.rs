@@ -14,6 +14,6 @@ mod hash;
 
 pub(crate) use file::NAME as FILE_NAME;
 pub use file::PasswordFileError;
-pub(crate) use file::{settle, store_root_password};
+pub(crate) use file::{is_sound, settle, store_root_password};
 pub(crate) use gate::{Gate, NotHeard};
 pub(crate) use hash::Hasher;

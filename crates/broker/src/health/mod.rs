@@ -10,7 +10,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use corelog::PartitionId;
-use corelog::error::{AppendError, storage};
+use corelog::error::{AppendError, TierError, storage};
 use corelog::stats::EngineStats;
 
 use journal_loss::JournalLoss;
@@ -83,8 +83,13 @@ impl Health {
         if stats.io.iter().any(|io| io.hanging > 0) {
             reasons.push("a disk operation is stalled".to_owned());
         }
-        if stats.tier.is_some_and(|tier| tier.is_fenced) {
-            reasons.push("another data directory owns the bucket; nothing is uploaded".to_owned());
+        let tier = stats.tier.unwrap_or_default();
+        reasons.extend(tier.is_fenced.then(|| TierError::Fenced.to_string()));
+        reasons.extend(tier.is_outdated.then(|| TierError::Outdated.to_string()));
+        if tier.lost_files > 0 {
+            let reason = "only the bucket has a sound copy of a credential file; remove the file that \
+                          the event tier_file_lost names, if it exists, and restart";
+            reasons.push(reason.to_owned());
         }
         let failed = stats.shards.iter().flat_map(|shard| &shard.failed).map(ToString::to_string);
         let poisoned = partitions().filter(|(_, partition)| partition.poisoned);

@@ -72,6 +72,11 @@ pub(crate) fn load(data: &Path) -> Result<Table, UsersFileError> {
     table.map_err(|cause| UsersFileError { path, cause })
 }
 
+/// False if the file is damaged. One of a newer release is not.
+pub(crate) fn is_sound(bytes: &[u8]) -> bool {
+    !matches!(decode(bytes), Err(Cause::Corrupt(_)))
+}
+
 pub(crate) fn decode(bytes: &[u8]) -> Result<Table, Cause> {
     let parts = || {
         let (header, json) = str::from_utf8(bytes).ok()?.split_once('\n')?;

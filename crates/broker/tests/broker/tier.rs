@@ -1,5 +1,7 @@
 //! `--tier` and `--restore` with the program, on a directory or, under `scripts/test-s3.sh`, on S3.
 
+mod credentials;
+
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader};

@@ -5,7 +5,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use corelog_format::tier::OWNER_FILE;
 use corelog_format::{JOURNAL_BYTES_MAX, JOURNAL_BYTES_MIN};
 use corelog_shard::{ControlError, PartitionId, ShardThread, Shards};
 use corelog_storage::{OnGap, OpenReport, Ownership};
@@ -394,17 +393,12 @@ impl EngineBuilder {
             shards: facts.shards.iter().map(|shard| (shard.place.cpu(), shard.pages)).collect(),
             ..summary(opened, deferred)
         };
-        if self.tier.is_none() && works.dir().root().join(OWNER_FILE).exists() {
-            events.tier_not_configured();
-        }
-        let keep = |tier| {
-            let catalog = (catalog.jobs(), Arc::clone(&catalog.changes));
-            Keeper::start(tier, works.dir().clone(), ownership, catalog, events.clone())
-        };
-        let (keeper, no_keeper) = match self.tier.take().map(keep).transpose() {
-            Ok(keeper) => (keeper, None),
-            Err(error) => (None, Some(error)),
-        };
+        let (tier, dir) = (self.tier.take(), works.dir().clone());
+        let (keeper, no_keeper) =
+            match Keeper::start(tier, dir, ownership, &catalog, events.clone()) {
+                Ok(keeper) => (keeper, None),
+                Err(error) => (None, Some(error)),
+            };
         let control = Control {
             keeper,
             shards,

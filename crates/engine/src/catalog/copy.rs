@@ -14,9 +14,17 @@ impl CatalogCopy {
     pub(crate) fn of(model: &Model) -> CatalogCopy {
         let mut rows = model.rows();
         // A backup has no deleted directories, one for every partition, and its batches in segments.
-        // It belongs to no cluster.
+        // It belongs to no cluster and owns no bucket.
         rows.retain(|row| {
-            !matches!(row, Row::Deleted(_) | Row::Unmade(..) | Row::Journals(_) | Row::Applied(_))
+            !matches!(
+                row,
+                Row::Deleted(_)
+                    | Row::Unmade(..)
+                    | Row::Journals(_)
+                    | Row::Applied(_)
+                    | Row::Ended(..)
+                    | Row::Claim(_)
+            )
         });
         CatalogCopy { rows, partitions: model.entries() }
     }

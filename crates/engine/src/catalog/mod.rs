@@ -13,6 +13,7 @@
 //! | `copy` | the catalog of a backup |
 //! | `remote` | the rows as bytes, for the bucket of tiered storage and for replicas |
 //! | `replicated` | plans from the rows of another node |
+//! | `tiered` | tombstones for the bucket, and the comparison with its catalog |
 //! | `headroom` | disk space that lets a deletion be recorded on a full disk |
 //! | `store`, `record`, `key` | the tables, the bytes of their rows, their keys |
 
@@ -32,6 +33,7 @@ mod remote;
 mod replicated;
 mod row;
 mod store;
+mod tiered;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
@@ -53,6 +55,7 @@ pub(crate) use model::Model;
 pub(crate) use plan::{Ended, Plan};
 pub(crate) use protocol::{Step, after, opening};
 use store::Store;
+pub(crate) use tiered::{Claim, TierView, create_from_saved};
 
 use crate::data_dir::{Contents, DataDir};
 use crate::groups::{GroupLimits, Seats};
@@ -159,6 +162,9 @@ impl Desk {
     ) -> Result<(T, Plan), ChangeError> {
         // Nobody else changes the model, so what was planned stays true.
         let (answer, mut plan) = plan(&read(&self.model))?;
+        if self.model().is_tiered {
+            plan.rows.extend(plan.ended.iter().map(|it| row::Row::Ended(it.incarnation, true)));
+        }
         self.store.commit(&plan.rows, || read(&self.model).rows())?;
         let mut model = self.model.write().unwrap_or_else(PoisonError::into_inner);
         for row in std::mem::take(&mut plan.rows) {

@@ -11,7 +11,7 @@ use corelog_shard::{Follow, PartitionId};
 use super::named::{HasName, Named};
 use super::record::{GroupRecord, PartitionRecord, StreamRecord, TopicRecord};
 use super::row::Row;
-use super::{Ended, Entry};
+use super::{Claim, Ended, Entry};
 use crate::data_dir::Contents;
 use crate::groups::{GroupId, Roster, Seats};
 use crate::topic::TopicOptions;
@@ -35,6 +35,12 @@ pub(crate) struct Model {
     pub(crate) applied: Option<u64>,
     /// Tombstones: the only directories that may be deleted.
     deleted: BTreeSet<Ended>,
+    /// See [`Row::Ended`].
+    ended: BTreeSet<u64>,
+    /// See [`Row::Claim`].
+    pub(super) claim: Option<Claim>,
+    /// The directory has or had a bucket. Not stored.
+    pub(super) is_tiered: bool,
     /// Ids whose directories hold data that the catalog does not list. Not stored.
     pub(super) reserved: BTreeSet<PartitionId>,
     /// Memberships in consumer groups, all of them.
@@ -115,6 +121,9 @@ impl Model {
             Row::Applied(index) => self.applied = Some(index),
             Row::Unmade(incarnation, true) => drop(self.unmade.insert(incarnation)),
             Row::Unmade(incarnation, false) => drop(self.unmade.remove(&incarnation)),
+            Row::Ended(incarnation, true) => drop(self.ended.insert(incarnation)),
+            Row::Ended(incarnation, false) => drop(self.ended.remove(&incarnation)),
+            Row::Claim(claim) => (self.claim, self.is_tiered) = (Some(claim), true),
             Row::Deleted(ended) => drop(self.deleted.insert(ended)),
             Row::Removed(ended) => drop(self.deleted.remove(&ended)),
             Row::Stream { id, record: None } => {
@@ -163,6 +172,8 @@ impl Model {
         rows.extend(self.applied.map(Row::Applied));
         rows.extend(self.unmade.iter().map(|incarnation| Row::Unmade(*incarnation, true)));
         rows.extend(self.deleted().map(Row::Deleted));
+        rows.extend(self.ended().map(|incarnation| Row::Ended(incarnation, true)));
+        rows.extend(self.claim.map(Row::Claim));
         for (id, stream) in self.streams.iter() {
             rows.push(Row::Stream { id, record: Some(stream.record.clone()) });
         }
@@ -251,6 +262,11 @@ impl Model {
     /// The deletions that may be incomplete.
     pub(crate) fn deleted(&self) -> impl Iterator<Item = Ended> {
         self.deleted.iter().copied()
+    }
+
+    /// The deleted incarnations that may still have objects in the bucket.
+    pub(crate) fn ended(&self) -> impl Iterator<Item = u64> {
+        self.ended.iter().copied()
     }
 
     pub(crate) fn is_deleted(&self, ended: Ended) -> bool {

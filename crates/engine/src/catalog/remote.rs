@@ -1,5 +1,6 @@
 //! The catalog's rows as bytes, for the bucket and for replicas. Each is a tag, a key, a length and the stored record.
 
+use std::collections::HashSet;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -110,6 +111,23 @@ pub(super) fn decode(
         });
     }
     Ok(rows)
+}
+
+/// True if `ours` has every stream, topic, partition and group of `theirs`, unchanged.
+pub(super) fn includes(ours: &[u8], theirs: &[u8]) -> bool {
+    let ours: HashSet<_> = encoded_rows(ours).collect();
+    let mut items = encoded_rows(theirs).filter(|(tag, ..)| (STREAM..=GROUP).contains(tag));
+    items.all(|row| ours.contains(&row))
+}
+
+/// Identifies the catalog that `rows` descend from.
+pub(super) fn first_incarnation(rows: &[u8]) -> Option<u64> {
+    encoded_rows(rows).find(|(tag, ..)| *tag == FIRST_INCARNATION).map(|(_, first, _)| first)
+}
+
+fn encoded_rows(bytes: &[u8]) -> impl Iterator<Item = (u8, u64, &[u8])> {
+    let rows = std::iter::successors(split(bytes), |(.., rest)| split(rest));
+    rows.map(|(tag, key, record, _)| (tag, key, record))
 }
 
 /// The first row's tag, key and record, and the rest.

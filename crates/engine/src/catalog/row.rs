@@ -3,8 +3,8 @@
 
 use corelog_shard::PartitionId;
 
-use super::Ended;
 use super::record::{GroupRecord, PartitionRecord, StreamRecord, TopicRecord};
+use super::{Claim, Ended};
 
 /// One row; without a record, the row goes.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -45,4 +45,8 @@ pub(crate) enum Row {
     Deleted(Ended),
     /// The deletion is complete: its tombstone goes.
     Removed(Ended),
+    /// Whether this incarnation was deleted and may still have objects in the bucket.
+    Ended(u64, bool),
+    /// What was last sent to the bucket.
+    Claim(Claim),
 }

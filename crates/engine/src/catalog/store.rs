@@ -14,13 +14,13 @@ use std::path::{Path, PathBuf};
 
 use corelog_io::{IoError, IoOp};
 use redb::{
-    Builder, Database, Durability, ReadableDatabase, ReadableTable, TableDefinition,
+    Builder, Database, Durability, ReadableDatabase, ReadableTable, TableDefinition, TableError,
     WriteTransaction,
 };
 
 use super::record::{GroupRecord, PartitionRecord, StreamRecord, TopicRecord};
 use super::row::Row;
-use super::{CatalogError, Ended, headroom, key};
+use super::{CatalogError, Claim, Ended, headroom, key};
 use crate::data_dir::sync_dir;
 use crate::observe::Events;
 
@@ -47,6 +47,11 @@ const DELETED: TableDefinition<'_, (u64, u64), ()> = TableDefinition::new("delet
 
 /// See [`Row::Unmade`]. Since version 4.
 const UNMADE: TableDefinition<'_, u64, ()> = TableDefinition::new("unmade");
+
+/// See [`Row::Ended`]. Only a tiered directory has it, in any version; older releases ignore it.
+const ENDED: TableDefinition<'_, u64, ()> = TableDefinition::new("tier_ended");
+/// The fields of [`Row::Claim`]. Likewise.
+const META_CLAIM: [&str; 4] = ["tier_owner", "tier_sequence", "tier_generation", "tier_fenced"];
 
 /// See [`Row::Journals`]. Absent for 0.
 const META_JOURNALS: &str = "journals";
@@ -151,6 +156,19 @@ impl Store {
                 rows.push(Row::Unmade(row.map_err(|e| self.failed(e))?.0.value(), true));
             }
         }
+        if meta.get(META_CLAIM[0]).map_err(|e| self.failed(e))?.is_some() {
+            let [owner, sequence, generation, fenced] = META_CLAIM.map(number);
+            let (owner, sequence, generation) = (owner?, sequence?, generation?);
+            rows.push(Row::Claim(Claim { owner, sequence, generation, is_fenced: fenced? != 0 }));
+        }
+        match read.open_table(ENDED) {
+            Err(TableError::TableDoesNotExist(_)) => {}
+            ended => {
+                for row in ended.map_err(|e| self.failed(e))?.iter().map_err(|e| self.failed(e))? {
+                    rows.push(Row::Ended(row.map_err(|e| self.failed(e))?.0.value(), true));
+                }
+            }
+        }
         let streams = read.open_table(STREAMS).map_err(|e| self.failed(e))?;
         for row in streams.iter().map_err(|e| self.failed(e))? {
             let (id, record) = row.map_err(|e| self.failed(e))?;
@@ -191,7 +209,7 @@ impl Store {
         rows: &[Row],
         all: impl Fn() -> Vec<Row>,
     ) -> Result<(), CatalogError> {
-        if rows.iter().any(|row| matches!(row, Row::Deleted(_))) {
+        if rows.iter().any(|row| matches!(row, Row::Deleted(_) | Row::Claim(_))) {
             headroom::release(&self.path);
         }
         // Put back only when all is well: a panic leaves nothing that is half done behind either.
@@ -275,6 +293,17 @@ fn put(write: &WriteTransaction, rows: &[Row]) -> Result<(), redb::Error> {
             Row::FirstIncarnation(first) => drop(meta.insert(META_FIRST_INCARNATION, first)?),
             Row::NextIncarnation(next) => drop(meta.insert(META_NEXT_INCARNATION, next)?),
             Row::CreatedBelow(below) => drop(meta.insert(META_CREATED_BELOW, below)?),
+            Row::Ended(incarnation, true) => {
+                drop(write.open_table(ENDED)?.insert(incarnation, ())?)
+            }
+            Row::Ended(incarnation, false) => drop(write.open_table(ENDED)?.remove(incarnation)?),
+            Row::Claim(claim) => {
+                let values =
+                    [claim.owner, claim.sequence, claim.generation, claim.is_fenced.into()];
+                for (key, value) in META_CLAIM.into_iter().zip(values) {
+                    meta.insert(key, value)?;
+                }
+            }
             Row::Deleted(ended) => drop(deleted.insert(tombstone(ended), ())?),
             Row::Removed(ended) => drop(deleted.remove(tombstone(ended))?),
             Row::Stream { id, record: None } => drop(streams.remove(id)?),

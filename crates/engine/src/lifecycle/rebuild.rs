@@ -7,17 +7,20 @@ use std::os::unix::fs::{MetadataExt, lchown};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use corelog_format::tier::SAVED_CATALOG_FILE;
 use corelog_format::{ConsumerKind, Identifier, OFFSET_ENTRIES_MAX, OffsetTable};
 use corelog_io::{IoError, IoOp};
 use corelog_shard::PartitionId;
 
 use crate::catalog::{
-    CatalogError, CatalogKeeper, ChangeError, Desk, Model, Plan, StreamInfo, TopicInfo,
+    CatalogError, CatalogKeeper, ChangeError, Desk, Model, Plan, StreamInfo, TierView, TopicInfo,
+    create_from_saved,
 };
 use crate::data_dir::lock::DirLock;
 use crate::data_dir::{Contents, DataDir, list, read_small, sync_dir};
 use crate::groups::{GroupId, GroupLimits};
 use crate::lifecycle::error::OpenError;
+use crate::lifecycle::tier::keeper::saved;
 use crate::observe::Events;
 use crate::topic::TopicOptions;
 
@@ -34,6 +37,8 @@ pub struct Rebuilt {
     pub renamed: Vec<(String, StreamInfo)>,
     /// The directories of listed partitions that are missing or empty.
     pub missing: Vec<PathBuf>,
+    /// The rebuild started from the local copy of the bucket's catalog, with its names and options.
+    pub is_from_bucket: bool,
 }
 
 /// A topic that a rebuild added or changed.
@@ -54,6 +59,7 @@ pub struct AdoptedTopic {
 /// What a readable catalog lists is kept. Directories record neither names nor options, so adopted
 /// items are named `stream-0`, `topic-0` and `group-0` after their ids, and topics get `options`.
 /// A listed stream is renamed likewise if an adopted topic cannot be shown to belong to it.
+/// A tiered directory starts from its copy of the bucket's catalog if that has more.
 /// The new catalog replaces the old one atomically.
 ///
 /// # Errors
@@ -65,7 +71,9 @@ pub fn rebuild_catalog(
 ) -> Result<Rebuilt, OpenError> {
     let (path, options) = (path.as_ref(), options.into());
     let streams = path.join("streams");
-    let owner = fs::metadata(&streams).map_err(failed(IoOp::Open, &streams))?;
+    let owner = fs::metadata(&streams)
+        .or_else(|error| fs::metadata(path.join(SAVED_CATALOG_FILE)).map_err(|_| error))
+        .map_err(failed(IoOp::Open, &streams))?;
     // Run as root, this must not lock the broker's user out.
     let give = |file: &Path| match rustix::process::geteuid().is_root() {
         true => {
@@ -81,12 +89,15 @@ pub fn rebuild_catalog(
     let (catalog, draft) = (dir.catalog(), dir.catalog().with_extension("rebuild"));
     let journals = super::journals::files(&dir).map_err(OpenError::Directory)?;
     let journals = journals.last().map(|last| last.saturating_add(1).min(u16::MAX.into()));
-    let adopted = open_draft(&dir, &draft).and_then(|(keeper, is_copy)| {
+    let adopted = open_draft(&dir, &draft).and_then(|(keeper, source)| {
         let streams = keeper.model().stream_infos();
         let topics =
             keeper.run_first(move |desk| adopt(desk, &found, &groups, &options, journals))?;
         let rebuilt = report(&keeper.model(), &dir, streams, topics);
-        Ok((rebuilt, is_copy))
+        Ok((
+            Rebuilt { is_from_bucket: source == Source::Bucket, ..rebuilt },
+            source == Source::Catalog,
+        ))
     });
     let _ = give(&catalog.with_extension("reserve"));
     let rebuilt = match adopted {
@@ -128,27 +139,42 @@ fn report(
             && matches!(dir.contents(entry.id), Ok(Contents::Nothing));
         (is_emptied || !(path.is_dir() || model.is_unmade(entry.incarnation))).then_some(path)
     });
-    Rebuilt { topics, previous: None, renamed: renamed.collect(), missing: missing.collect() }
+    Rebuilt { topics, renamed: renamed.collect(), missing: missing.collect(), ..Rebuilt::default() }
 }
 
 fn failed(op: IoOp, path: &Path) -> impl FnOnce(io::Error) -> OpenError {
     move |source| OpenError::Directory(IoError::new(op, path, source))
 }
 
-/// Opens a copy of the catalog (true), or an empty one if the catalog is missing or damaged.
-fn open_draft(dir: &DataDir, draft: &Path) -> Result<(CatalogKeeper, bool), OpenError> {
+/// What a draft starts from.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Source {
+    Catalog,
+    Bucket,
+    Nothing,
+}
+
+/// Opens a copy of the best catalog that the directory has.
+fn open_draft(dir: &DataDir, draft: &Path) -> Result<(CatalogKeeper, Source), OpenError> {
     let events = Events::new(dir.root(), Duration::MAX);
     let open = || CatalogKeeper::open(draft, GroupLimits::default(), &events);
     let _ = fs::remove_file(draft);
+    let saved = saved::load(dir);
+    let is_superseded = |model: &Model| {
+        saved.as_ref().is_some_and(|saved| TierView::of(model).is_superseded_by(&saved.catalog))
+    };
     if dir.catalog().is_file() {
         fs::copy(dir.catalog(), draft).map_err(failed(IoOp::Read, &dir.catalog()))?;
         match open() {
             Err(CatalogError::Damaged { .. } | CatalogError::Store(_)) => {}
-            opened => return Ok((opened?, true)),
+            Ok(keeper) if is_superseded(&keeper.model()) => {}
+            opened => return Ok((opened?, Source::Catalog)),
         }
         fs::remove_file(draft).map_err(failed(IoOp::Remove, draft))?;
     }
-    Ok((open()?, false))
+    let Some(saved) = saved else { return Ok((open()?, Source::Nothing)) };
+    create_from_saved(draft, &saved)?;
+    Ok((open()?, Source::Bucket))
 }
 
 type Scanned = (Vec<(PartitionId, Contents)>, BTreeSet<GroupId>);

@@ -24,7 +24,14 @@ use crate::data_dir::{Contents, DataDir, create_dirs, list, sync_dir};
 use crate::observe::Events;
 
 /// What a partition's directory holds besides segments, gap records and the manifest.
-const OWN_NAMES: [&str; 4] = ["consumer_offsets", "consumer_offsets.tmp", "offsets", "quarantine"];
+const OWN_NAMES: [&str; 6] = [
+    "consumer_offsets",
+    "consumer_offsets.tmp",
+    "offsets",
+    "quarantine",
+    "tier-manifest",
+    "tier-manifest.tmp",
+];
 
 /// The trash of one data directory.
 pub(crate) struct Trash {

@@ -189,10 +189,18 @@ pub(super) const JOURNAL: &[Metric<JournalStats>] = &[
 
 #[rustfmt::skip]
 pub(super) const BUCKET: &[Metric<TierStatus>] = &[
-    gauge("corelog_tier_catalog_current", Count, |t| t.is_current.into(),
-        "1 if the bucket has the current catalog."),
+    gauge("corelog_tier_catalog_current", Count, |t| (t.is_current || t.is_read_only).into(),
+        "1 if the bucket has the current catalog, or is only read."),
     gauge("corelog_tier_fenced", Count, |t| t.is_fenced.into(),
         "1 if another data directory owns the bucket."),
+    gauge("corelog_tier_catalog_outdated", Count, |t| t.is_outdated.into(),
+        "1 if the local catalog lacks changes that the bucket has."),
+    gauge("corelog_tier_unconfirmed", Count, |t| t.is_provisional.into(),
+        "1 if the data directory may be a copy, and deletes no inherited object."),
+    gauge("corelog_tier_read_only", Count, |t| t.is_read_only.into(),
+        "1 if the data directory was restored read-only."),
+    gauge("corelog_tier_lost_files", Count, |t| t.lost_files,
+        "Files of which only the bucket has a sound copy."),
     gauge("corelog_tier_ended_partitions", Count, |t| t.ended_partitions,
         "Deleted or purged partitions whose objects may remain."),
     counter("corelog_tier_catalog_errors_total", Count, |t| t.errors,

@@ -9,16 +9,21 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use bytes::Bytes;
 use corelog_format::tier::{
-    CATALOG_KEY, Owner, RemoteCatalog, RemoteManifest, RemotePartition, manifest_key,
+    CATALOG_KEY, ObjectError, Owner, RemoteCatalog, RemoteManifest, RemotePartition, manifest_key,
 };
 use corelog_io::IoError;
-use corelog_io::store::{ObjectStore, StoreErrorKind, Version, found};
+use corelog_io::store::{ObjectStore, StoreError, StoreErrorKind, Version, found};
 use corelog_io::task::join_all;
 
 use super::TierError;
 
 /// Objects of one partition that are deleted at a time.
 pub(crate) const DELETES_AT_ONCE: usize = 16;
+/// Manifests that are read at a time.
+const READS_AT_ONCE: usize = 16;
+
+/// The bucket's catalog, unless it is lost, and the version of the object in its place.
+type Stored = (Option<RemoteCatalog>, Option<Version>);
 
 /// Which partitions may write to the bucket. Shared by all shards.
 #[derive(Debug, Default)]
@@ -55,6 +60,11 @@ impl Ownership {
         self.is_provisional.store(is_provisional, Ordering::Release);
     }
 
+    /// Makes every shard evict its published segments, as after an append that found the disk full.
+    pub fn report_low_space(&self, now_us: u64) {
+        self.full_at_us.store(now_us, Ordering::Relaxed);
+    }
+
     pub(crate) fn fence(&self) -> TierError {
         self.is_fenced.store(true, Ordering::Release);
         TierError::Fenced
@@ -71,6 +81,10 @@ pub struct Bucket {
     generation: u64,
     /// The lowest generation to claim.
     floor: u64,
+    /// The highest generation that is known to be this directory's.
+    held: u64,
+    /// Of the last catalog that this run stored.
+    sequence: u64,
     is_probed: bool,
     ended: Vec<u64>,
     /// Ended incarnations without objects, which the next catalog omits.
@@ -86,7 +100,18 @@ impl Bucket {
         now_us: u64,
     ) -> Self {
         let (floor, ended, buried) = (now_us / 1_000_000, Vec::new(), HashSet::new());
-        Bucket { store, ownership, owner, generation: 0, floor, is_probed: false, ended, buried }
+        Bucket {
+            store,
+            ownership,
+            owner,
+            generation: 0,
+            floor,
+            held: 0,
+            sequence: 0,
+            is_probed: false,
+            ended,
+            buried,
+        }
     }
 
     /// Checks that this directory still owns the bucket, and returns its catalog.
@@ -100,12 +125,97 @@ impl Bucket {
         let Some((catalog, version)) = read_catalog(&*self.store).await? else {
             return if self.owner.is_claimed { Err(TierError::NoCatalog) } else { Ok(None) };
         };
-        let is_overtaken = self.generation != 0 && catalog.generation > self.generation;
-        if catalog.owner != self.owner.id || catalog.sequence > self.owner.sequence || is_overtaken
-        {
+        if !self.owns(&catalog) {
             return Err(self.ownership.fence());
         }
         Ok(Some((catalog, version)))
+    }
+
+    fn owns(&self, catalog: &RemoteCatalog) -> bool {
+        let is_overtaken = self.generation != 0 && catalog.generation > self.generation;
+        catalog.owner == self.owner.id && catalog.sequence <= self.owner.sequence && !is_overtaken
+    }
+
+    /// As [`Bucket::check`], but accepts a lost, damaged or older catalog if the manifests of `partitions`
+    /// show that this directory was the last owner. `generation` is the last one that it held, or 0.
+    /// `is_forced` accepts a lost or damaged catalog without that proof.
+    ///
+    /// # Errors
+    /// See [`TierError`]. `Fenced` is final.
+    pub async fn examine(
+        &mut self,
+        partitions: &[RemotePartition],
+        generation: u64,
+        is_forced: bool,
+    ) -> Result<Stored, TierError> {
+        if self.ownership.is_fenced() {
+            return Err(TierError::Fenced);
+        }
+        let (bytes, version) = found(self.store.get(CATALOG_KEY).await)?.unzip();
+        let held = self.held.max(generation);
+        let refusal = match bytes.map(|bytes| RemoteCatalog::decode(&bytes)) {
+            Some(Ok(catalog)) if self.owns(&catalog) => {
+                let may_be_older = held == 0 || catalog.generation < held;
+                let held = held.max(catalog.generation);
+                if may_be_older && self.newest_generation(partitions).await? > Some(held) {
+                    return Err(self.ownership.fence());
+                }
+                self.held = held;
+                return Ok((Some(catalog), version));
+            }
+            // It may be an old catalog of the previous owner.
+            Some(Ok(catalog)) if catalog.generation < held => TierError::Fenced,
+            Some(Ok(_)) => return Err(self.ownership.fence()),
+            Some(Err(why @ ObjectError::Damaged(_))) => TierError::CatalogDamaged { why },
+            Some(Err(why)) => return Err(TierError::Object { key: CATALOG_KEY.to_owned(), why }),
+            None if self.owner.is_claimed => TierError::NoCatalog,
+            None => return Ok((None, None)),
+        };
+        let newest = self.newest_generation(partitions).await?;
+        let is_proven = newest.is_some_and(|newest| newest <= held);
+        let is_overtaken = self.generation != 0 && newest > Some(held);
+        if is_overtaken || (!is_proven && matches!(refusal, TierError::Fenced)) {
+            return Err(self.ownership.fence());
+        }
+        if !is_proven && !is_forced {
+            return Err(refusal);
+        }
+        self.held = held.max(newest.unwrap_or(0));
+        Ok((None, version))
+    }
+
+    /// The highest generation in the sound manifests of `partitions`.
+    async fn newest_generation(
+        &self,
+        partitions: &[RemotePartition],
+    ) -> Result<Option<u64>, TierError> {
+        let mut newest = None;
+        for partitions in partitions.chunks(READS_AT_ONCE) {
+            for read in join_all(partitions.iter().map(|p| self.writer_of(p.incarnation))).await {
+                newest = newest.max(read?.0);
+            }
+        }
+        Ok(newest)
+    }
+
+    /// The generation of a manifest if it is sound, and its version if it exists.
+    async fn writer_of(
+        &self,
+        incarnation: u64,
+    ) -> Result<(Option<u64>, Option<Version>), TierError> {
+        let (bytes, version) = found(self.store.get(&manifest_key(incarnation)).await)?.unzip();
+        let manifest = bytes.and_then(|bytes| RemoteManifest::decode(&bytes, incarnation).ok());
+        Ok((manifest.map(|manifest| manifest.generation), version))
+    }
+
+    /// True if this directory is known to have stored a later catalog.
+    pub fn is_older(&self, catalog: &RemoteCatalog) -> bool {
+        catalog.sequence < self.sequence || catalog.generation < self.held
+    }
+
+    /// The current owner record.
+    pub fn owner(&self) -> Owner {
+        self.owner
     }
 
     /// Stores the partitions, rows and files of `catalog`, and lets those partitions write. Partitions
@@ -119,26 +229,45 @@ impl Bucket {
         is_kept: impl Fn(&RemotePartition) -> bool,
         remember: impl Fn(&Owner) -> Result<(), IoError>,
     ) -> Result<(), TierError> {
-        let (before, version) = self.check().await?.unzip();
+        let stored = self.check().await?.unzip();
+        let listed = stored.0.iter().flat_map(|before| &before.partitions);
+        let live: HashSet<u64> = catalog.partitions.iter().map(|p| p.incarnation).collect();
+        let gone = listed.filter(|p| !live.contains(&p.incarnation) && !is_kept(p));
+        catalog.ended = gone.map(|p| p.incarnation).collect();
+        self.replace(stored, catalog, remember).await.map(drop)
+    }
+
+    /// Replaces what [`Bucket::examine`] returned, as [`Bucket::publish`] does. Only the incarnations in
+    /// the `ended` of either catalog have ended. Returns the catalog as it was stored.
+    ///
+    /// # Errors
+    /// See [`TierError`].
+    pub async fn replace(
+        &mut self,
+        (before, version): Stored,
+        mut catalog: RemoteCatalog,
+        remember: impl Fn(&Owner) -> Result<(), IoError>,
+    ) -> Result<RemoteCatalog, TierError> {
         let before = before.unwrap_or_default();
         if !self.is_probed {
             probe(&*self.store, self.owner.id).await?;
             self.is_probed = true;
         }
         let live: HashSet<u64> = catalog.partitions.iter().map(|p| p.incarnation).collect();
-        let gone =
-            before.partitions.iter().filter(|p| !live.contains(&p.incarnation) && !is_kept(p));
-        catalog.ended = before.ended.into_iter().chain(gone.map(|p| p.incarnation)).collect();
+        catalog.ended.extend(before.ended);
+        catalog.ended.sort_unstable();
+        catalog.ended.dedup();
         catalog.ended.retain(|ended| !self.buried.contains(ended) && !live.contains(ended));
         catalog.generation = match self.generation {
-            0 => self.floor.max(before.generation + 1),
+            0 => self.floor.max(before.generation.max(self.held) + 1),
             generation => generation,
         };
         self.owner.sequence += 1;
         remember(&self.owner)?;
         (catalog.owner, catalog.sequence) = (self.owner.id, self.owner.sequence);
         self.store.put_if(CATALOG_KEY, catalog.encode().into(), version.as_ref()).await?;
-        (self.generation, self.ended) = (catalog.generation, catalog.ended);
+        (self.generation, self.ended) = (catalog.generation, catalog.ended.clone());
+        (self.held, self.sequence) = (catalog.generation, catalog.sequence);
         self.buried.clear();
         if !self.owner.is_claimed {
             remember(&Owner { is_claimed: true, ..self.owner })?;
@@ -147,7 +276,7 @@ impl Bucket {
         let named_below = live.iter().max().map_or(0, |last| last.saturating_add(1));
         self.ownership.generation.store(self.generation, Ordering::Release);
         self.ownership.named_below.fetch_max(named_below, Ordering::AcqRel);
-        Ok(())
+        Ok(catalog)
     }
 
     /// The ended incarnations that may still have objects.
@@ -155,11 +284,12 @@ impl Bucket {
         self.ended.iter().copied().filter(|ended| !self.buried.contains(ended))
     }
 
-    /// Deletes the objects of incarnations from [`Bucket::ended`], concurrently.
+    /// Deletes the objects of incarnations whose end is recorded, concurrently.
     ///
     /// # Errors
     /// The first failure. The others have been deleted.
     pub async fn bury(&mut self, incarnations: &[u64]) -> Result<(), TierError> {
+        self.check().await?;
         let results = join_all(incarnations.iter().map(|ended| self.bury_one(*ended))).await;
         let done = incarnations.iter().zip(&results).filter(|(_, result)| result.is_ok());
         self.buried.extend(done.map(|(ended, _)| *ended));
@@ -172,17 +302,33 @@ impl Bucket {
         if objects.is_empty() {
             return Ok(());
         }
-        // It stays, because some stores accept a former owner's If-Match on a missing key.
-        let generation = self.generation;
-        let tombstone =
-            RemoteManifest { incarnation, generation, is_ended: true, ..Default::default() };
-        store.put(&key, tombstone.encode().into()).await?;
+        // A full store accepts the tombstone only after the deletions.
+        let is_marked = match self.mark_ended(incarnation).await? {
+            Err(error) if error.kind == StoreErrorKind::Conflict => return Err(error.into()),
+            written => written.is_ok(),
+        };
         objects.retain(|(object, _)| *object != key);
         for objects in objects.chunks(DELETES_AT_ONCE) {
             let deleted = join_all(objects.iter().map(|(object, _)| store.delete(object))).await;
             deleted.into_iter().collect::<Result<(), _>>()?;
         }
+        if !is_marked {
+            self.mark_ended(incarnation).await??;
+        }
         Ok(())
+    }
+
+    /// Replaces a manifest with a tombstone, unless a later owner wrote it. The inner result is that of
+    /// the write. The tombstone stays, because some stores accept an If-Match on a missing key.
+    async fn mark_ended(&self, incarnation: u64) -> Result<Result<Version, StoreError>, TierError> {
+        let ((writer, version), generation) = (self.writer_of(incarnation).await?, self.held);
+        if writer > Some(generation) {
+            return Err(self.ownership.fence());
+        }
+        let tombstone =
+            RemoteManifest { incarnation, generation, is_ended: true, ..Default::default() };
+        let key = manifest_key(incarnation);
+        Ok(self.store.put_if(&key, tombstone.encode().into(), version.as_ref()).await)
     }
 }
 

@@ -1,5 +1,9 @@
 //! Upload, eviction, reads and deletion through the engine's API.
 
+mod bucket_catalog;
+mod limited;
+mod local_catalog;
+
 use std::net::TcpListener;
 use std::time::Duration;
 
@@ -151,26 +155,6 @@ fn a_backup_reads_the_bucket_and_leaves_it_to_its_owner() {
     client.catalog().create_stream("more").wait().unwrap();
     until_current(&client);
     check(&client, P, 0..10, 1);
-}
-
-#[test]
-fn an_outdated_catalog_deletes_nothing_from_the_bucket() {
-    let place = Place::new();
-    place.open("data").0.close_blocking().unwrap();
-    let (catalog, old) = (place.path("data/catalog.redb"), place.path("old.redb"));
-    std::fs::copy(&catalog, &old).unwrap();
-    let (engine, client) = place.open("data");
-    create(&client, 1, 1 << 20);
-    append(&client, P, 0..5, 1);
-    until_evicted(&client, 1);
-    let incarnation = place.incarnations()[0];
-    engine.close_blocking().unwrap();
-    std::fs::copy(&old, &catalog).unwrap();
-    let (_engine, client) = place.open("data");
-    until_current(&client);
-    assert_eq!(client.totals_blocking().unwrap().tier.unwrap().ended_partitions, 0);
-    std::thread::sleep(Duration::from_millis(500));
-    assert_eq!(place.objects(incarnation).len(), 3);
 }
 
 #[test]

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use corelog::machine::Runtime;
-use corelog::tier::{Tier, TierStats};
+use corelog::tier::{Tier, TierStats, TierStatus};
 use corelog::{
     Ack, BatchBuilder, Client, Engine, EngineBuilder, Message, PartitionId, Poll, TopicConfig,
 };
@@ -59,6 +59,23 @@ impl Place {
 
     pub(crate) fn open(&self, name: &str) -> (Engine, Client) {
         with_client(self.builder(name).tier(self.tier()))
+    }
+
+    /// A closed directory `data` whose partition `P` has 9 messages, 8 of them evicted.
+    pub(crate) fn filled() -> Place {
+        let place = Place::new();
+        let (engine, client) = place.open("data");
+        create(&client, 1, 1 << 20);
+        append(&client, P, 0..9, 1);
+        until_evicted(&client, 2);
+        until_current(&client);
+        engine.close_blocking().unwrap();
+        place
+    }
+
+    /// The bytes of the bucket's catalog.
+    pub(crate) fn catalog(&self) -> Option<corelog::Bytes> {
+        block_on(self.store.get("catalog")).ok().map(|(bytes, _)| bytes)
     }
 
     pub(crate) fn local_segments(&self, name: &str) -> usize {
@@ -155,5 +172,9 @@ pub(crate) fn until_evicted(client: &Client, segments: u64) {
 }
 
 pub(crate) fn until_current(client: &Client) {
-    until("current", || client.totals_blocking().unwrap().tier.unwrap().is_current);
+    until("current", || status(client).is_current);
+}
+
+pub(crate) fn status(client: &Client) -> TierStatus {
+    client.totals_blocking().unwrap().tier.unwrap()
 }

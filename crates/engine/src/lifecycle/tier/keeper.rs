@@ -1,35 +1,37 @@
 //! A thread that keeps the bucket's catalog current, and deletes the objects of ended partitions.
 
-use std::collections::{HashMap, HashSet};
-use std::fs;
-use std::io;
-use std::os::unix::fs::MetadataExt;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
-use std::thread::{self, JoinHandle};
-use std::time::{Duration, Instant};
+mod claim;
+mod files;
+mod publisher;
+pub(crate) mod saved;
 
-use corelog_format::tier::{READ_ONLY_FILE, RemoteCatalog, RemotePartition};
+use std::io;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
+use std::thread::{self, JoinHandle};
+use std::time::Duration;
+
+use corelog_format::tier::{OWNER_FILE, READ_ONLY_FILE};
 use corelog_io::{IoError, IoOp};
-use corelog_shard::PartitionId;
-use corelog_storage::{Bucket, Ownership, TierError};
+use corelog_storage::{Ownership, TierError};
 use futures_lite::future::{block_on, or};
 use futures_timer::Delay;
 
 use super::owner_file;
 use super::settings::Tier;
-use crate::catalog::{Jobs, now_us};
-use crate::data_dir::{Contents, DataDir, read_small};
-use crate::lifecycle::backup::catalog;
+use crate::catalog::{CatalogError, CatalogKeeper, Desk, Jobs, NotTaken, TierView, now_us};
+use crate::data_dir::DataDir;
 use crate::observe::Events;
+use publisher::Publisher;
 
 const LOOK_EVERY: Duration = Duration::from_millis(100);
-/// How often an unchanged catalog is read, to notice a restore elsewhere.
-const CHECK_EVERY: Duration = Duration::from_secs(30);
 const RETRY_MAX: Duration = Duration::from_secs(10);
-/// Ended partitions whose objects are deleted at a time.
-const BURIALS_AT_ONCE: usize = 16;
-const FILE_BYTES_MAX: usize = 64 << 20;
+/// How often the free space and the [`CONFIRM`] marker are checked.
+const WATCH_EVERY: Duration = Duration::from_secs(1);
+/// Space is low below this, or below a tenth of a small disk.
+const LOW_SPACE_BYTES: u64 = 1 << 30;
+/// The operator's marker that a copied or moved directory replaces its original.
+const CONFIRM: &str = "tier-confirm";
 
 /// An engine's standing with its bucket.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -41,6 +43,13 @@ pub struct TierStatus {
     pub is_fenced: bool,
     /// The directory was restored read-only, and never writes to the bucket.
     pub is_read_only: bool,
+    /// The directory may be a copy. It deletes nothing that it inherited until the entry `tier-confirm` is
+    /// created in it.
+    pub is_provisional: bool,
+    /// The bucket's catalog has changes that the local one lacks. Nothing is written to the bucket.
+    pub is_outdated: bool,
+    /// [Checked files](Tier::checked_file) of which only the bucket has a sound copy.
+    pub lost_files: u64,
     /// Failed attempts to store the catalog or to delete the objects of ended partitions.
     pub errors: u64,
     /// Deleted or purged partitions whose objects may remain.
@@ -60,50 +69,50 @@ struct State {
     jobs: Jobs,
     changes: Arc<AtomicU64>,
     events: Events,
-    /// The count of catalog changes that the bucket has, plus one.
+    /// The count of catalog changes that the bucket has, plus one; 0 if it needs an update anyway.
     published: AtomicU64,
-    are_files_current: AtomicBool,
-    errors: AtomicU64,
-    ended: AtomicU64,
-}
-
-/// Inode, length and modification time of each of the embedder's files.
-type Signature = Vec<Option<(u64, u64, i64, i64)>>;
-
-/// What the thread remembers.
-struct Progress {
-    bucket: Bucket,
-    files: Signature,
-    checked: Instant,
-    /// When each ended partition was first seen.
-    ended: HashMap<u64, Instant>,
+    status: Mutex<TierStatus>,
 }
 
 impl Keeper {
+    /// Starts the thread if there is a `tier`. Call it before the catalog accepts deletions.
     pub(crate) fn start(
-        tier: Tier,
+        tier: Option<Tier>,
         dir: DataDir,
         ownership: Arc<Ownership>,
-        (jobs, changes): (Jobs, Arc<AtomicU64>),
+        catalog: &CatalogKeeper,
         events: Events,
-    ) -> io::Result<Keeper> {
-        let (published, are_files_current, errors, ended) = Default::default();
-        let state = Arc::new(State {
-            tier,
-            dir,
-            ownership,
-            jobs,
-            changes,
-            events,
-            published,
-            are_files_current,
-            errors,
-            ended,
-        });
+    ) -> io::Result<Option<Keeper>> {
+        let Some(tier) = tier else {
+            if dir.root().join(OWNER_FILE).exists() {
+                events.tier_not_configured();
+                catalog.set_tiered();
+                saved::discard(&dir);
+            }
+            return Ok(None);
+        };
+        catalog.set_tiered();
+        let (jobs, changes) = (catalog.jobs(), Arc::clone(&catalog.changes));
+        let (published, status) = Default::default();
+        let state =
+            Arc::new(State { tier, dir, ownership, jobs, changes, events, published, status });
+        if state.has(READ_ONLY_FILE) {
+            state.status().is_read_only = true;
+            return Ok(Some(Keeper { state, thread: Mutex::default() }));
+        }
+        if owner_file::may_be_copy(&state.dir) {
+            state.ownership.set_provisional(true);
+            state.events.tier_unconfirmed(&state.dir.root().join(CONFIRM));
+        }
+        let lost_files = state.restore_files();
+        let view = TierView::of(&catalog.model());
         let ((stop, stopped), kept) = (oneshot::channel::<()>(), Arc::clone(&state));
-        let run = move || block_on(or(async { stopped.await.unwrap_or_default() }, kept.run()));
+        let run = move || {
+            let work = or(kept.watch(), kept.run(view, lost_files));
+            block_on(or(async { stopped.await.unwrap_or_default() }, work));
+        };
         let thread = thread::Builder::new().name("corelog-bucket".to_owned()).spawn(run)?;
-        Ok(Keeper { state, thread: Mutex::new(Some((stop, thread))) })
+        Ok(Some(Keeper { state, thread: Mutex::new(Some((stop, thread))) }))
     }
 
     /// Ends the thread without waiting for the store.
@@ -116,14 +125,12 @@ impl Keeper {
     }
 
     pub(crate) fn status(&self) -> TierStatus {
-        let (state, is_fenced) = (&self.state, self.state.ownership.is_fenced());
-        let are_files_current = state.are_files_current.load(Ordering::Acquire);
+        let (state, status) = (&self.state, *self.state.status());
         TierStatus {
-            is_current: state.has_published_rows() && are_files_current && !is_fenced,
-            is_fenced,
-            is_read_only: state.dir.root().join(READ_ONLY_FILE).exists(),
-            errors: state.errors.load(Ordering::Relaxed),
-            ended_partitions: state.ended.load(Ordering::Relaxed),
+            is_current: state.is_current(),
+            is_fenced: state.ownership.is_fenced(),
+            is_provisional: state.ownership.is_provisional(),
+            ..status
         }
     }
 }
@@ -135,121 +142,95 @@ impl Drop for Keeper {
 }
 
 impl State {
-    fn has_published_rows(&self) -> bool {
-        self.published.load(Ordering::Acquire) > self.changes.load(Ordering::Acquire)
+    fn status(&self) -> MutexGuard<'_, TierStatus> {
+        self.status.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    async fn run(&self) {
-        if self.dir.root().join(READ_ONLY_FILE).exists() {
-            return;
-        }
-        let (location, mut progress) = (self.tier.store.location(), None);
-        let mut retry = LOOK_EVERY;
+    fn is_current(&self) -> bool {
+        self.published.load(Ordering::Acquire) > self.changes.load(Ordering::Acquire)
+            && !self.ownership.is_fenced()
+    }
+
+    /// Makes the next round publish the catalog.
+    fn invalidate(&self) {
+        self.published.store(0, Ordering::Release);
+    }
+
+    /// True if the data directory has an entry `name`.
+    fn has(&self, name: &str) -> bool {
+        self.dir.root().join(name).exists()
+    }
+
+    /// Runs `job` on the catalog's thread, between two changes.
+    fn in_catalog<T: Send + 'static>(
+        &self,
+        job: impl FnOnce(&Desk) -> Result<T, CatalogError> + Clone + Send + 'static,
+    ) -> Result<T, TierError> {
+        let result = loop {
+            let ((done, result), job) = (mpsc::channel(), job.clone());
+            match self.jobs.run(move |desk| drop(done.send(job(desk)))) {
+                Ok(()) => break result.recv().map_err(|_| TierError::Closed)?,
+                Err(NotTaken::Busy) => thread::sleep(Duration::from_millis(1)),
+                Err(NotTaken::Closed) => return Err(TierError::Closed),
+            }
+        };
+        result.map_err(|why| {
+            IoError::new(IoOp::Write, self.dir.catalog(), io::Error::other(why)).into()
+        })
+    }
+
+    async fn run(&self, view: TierView, lost_files: Vec<String>) {
+        let (mut publisher, mut retry) = (Publisher::new(self, view, lost_files).await, LOOK_EVERY);
         loop {
-            let pause = match self.round(&mut progress).await {
+            match publisher.round().await {
                 Ok(pause) => {
                     retry = LOOK_EVERY;
-                    pause
+                    Delay::new(pause).await;
                 }
                 Err(TierError::Closed) => return,
-                Err(error @ TierError::Fenced) => return self.events.tier_fenced(location, &error),
-                Err(error) => {
-                    self.errors.fetch_add(1, Ordering::Relaxed);
-                    self.events.tier_catalog_failed(location, &error);
-                    retry = (2 * retry).min(RETRY_MAX);
-                    retry
+                Err(error @ TierError::Fenced) => {
+                    self.record_fenced(publisher.bucket.owner());
+                    return self.events.tier_fenced(self.tier.store.location(), &error);
                 }
-            };
-            Delay::new(pause).await;
-        }
-    }
-
-    /// Does what is due, and returns the time until the next look.
-    async fn round(&self, progress: &mut Option<Progress>) -> Result<Duration, TierError> {
-        let progress = match progress {
-            Some(progress) => progress,
-            None => {
-                let (store, owner) = (self.tier.retrying_store(), owner_file::load(&self.dir)?);
-                let bucket = Bucket::new(store, Arc::clone(&self.ownership), owner, now_us());
-                let (files, ended) = Default::default();
-                progress.insert(Progress { bucket, files, checked: Instant::now(), ended })
+                Err(error) => self.back_off(&error, &mut retry).await,
             }
-        };
-        let files = self.signature();
-        self.are_files_current.fetch_and(files == progress.files, Ordering::AcqRel);
-        if !self.has_published_rows() || !self.are_files_current.load(Ordering::Acquire) {
-            self.publish(progress, files).await?;
-        } else if progress.checked.elapsed() >= CHECK_EVERY || self.ownership.is_fenced() {
-            progress.bucket.check().await?;
-            progress.checked = Instant::now();
         }
-        let is_due =
-            |(_, since): &(&u64, &Instant)| since.elapsed() >= self.tier.delay_of_deletions();
-        let due: Vec<u64> = progress
-            .ended
-            .iter()
-            .filter(is_due)
-            .map(|(ended, _)| *ended)
-            .take(BURIALS_AT_ONCE)
-            .collect();
-        if due.is_empty() {
-            return Ok(LOOK_EVERY);
-        }
-        progress.bucket.bury(&due).await?;
-        for ended in due {
-            progress.ended.remove(&ended);
-        }
-        self.ended.store(progress.ended.len() as u64, Ordering::Relaxed);
-        if progress.ended.is_empty() {
-            self.publish(progress, self.signature()).await?;
-        }
-        Ok(Duration::ZERO)
     }
 
-    async fn publish(&self, progress: &mut Progress, files: Signature) -> Result<(), TierError> {
-        let changes = self.changes.load(Ordering::Acquire);
-        let copy = catalog(&self.jobs).map_err(|_| TierError::Closed)?;
-        let remote = RemoteCatalog { files: self.files()?, ..copy.to_remote() };
-        drop(copy);
-        // An outdated local catalog must not delete what it does not know.
-        let is_kept = |p: &RemotePartition| {
-            let found = self.dir.contents(PartitionId::new(p.stream, p.topic, p.partition));
-            found.is_err() || found.is_ok_and(|found| found == Contents::Incarnation(p.incarnation))
-        };
-        progress
-            .bucket
-            .publish(remote, is_kept, |owner| owner_file::store(&self.dir, owner))
-            .await?;
-        let ended: HashSet<u64> = progress.bucket.ended().collect();
-        progress.ended.retain(|incarnation, _| ended.contains(incarnation));
-        for incarnation in ended {
-            progress.ended.entry(incarnation).or_insert_with(Instant::now);
+    /// Reports `error`, doubles `pause` and waits that long.
+    async fn back_off(&self, error: &TierError, pause: &mut Duration) {
+        self.status().errors += 1;
+        let location = self.tier.store.location();
+        match error {
+            TierError::Outdated => self.events.tier_catalog_outdated(location, error),
+            _ => self.events.tier_catalog_failed(location, error),
         }
-        (progress.files, progress.checked) = (files, Instant::now());
-        self.ended.store(progress.ended.len() as u64, Ordering::Relaxed);
-        self.are_files_current.store(true, Ordering::Release);
-        if self.published.swap(changes + 1, Ordering::AcqRel) == 0 {
-            self.events.tier_started(self.tier.store.location());
-        }
-        Ok(())
+        *pause = (2 * *pause).min(RETRY_MAX);
+        Delay::new(*pause).await;
     }
 
-    fn signature(&self) -> Signature {
-        let of = |name| fs::metadata(self.dir.root().join(name)).ok();
-        let sign = |file: fs::Metadata| (file.ino(), file.len(), file.mtime(), file.mtime_nsec());
-        self.tier.files.iter().map(|name| of(name).map(sign)).collect()
-    }
-
-    fn files(&self) -> Result<Vec<(String, Vec<u8>)>, IoError> {
-        let mut files = Vec::new();
-        for name in &self.tier.files {
-            let path = self.dir.root().join(name);
-            let bytes = read_small(&path, FILE_BYTES_MAX)?;
-            if bytes.len() == FILE_BYTES_MAX {
-                return Err(IoError::new(IoOp::Read, path, io::ErrorKind::FileTooLarge.into()));
+    /// The checks that must not wait for the store. Never returns.
+    async fn watch(&self) {
+        loop {
+            if let Ok(disk) = rustix::fs::statvfs(self.dir.root()) {
+                let bytes = |blocks: u64| blocks.saturating_mul(disk.f_frsize);
+                if bytes(disk.f_bavail) < LOW_SPACE_BYTES.min(bytes(disk.f_blocks) / 10) {
+                    self.ownership.report_low_space(now_us());
+                }
             }
-            files.extend((!bytes.is_empty()).then(|| (name.clone(), bytes)));
+            if self.has(CONFIRM) {
+                match owner_file::confirm(&self.dir)
+                    .and_then(|()| owner_file::remove(&self.dir, CONFIRM))
+                {
+                    Ok(()) => {
+                        self.invalidate();
+                        self.ownership.set_provisional(false);
+                        self.events.tier_confirmed(self.tier.store.location());
+                    }
+                    Err(error) => self.events.tier_not_saved(&error),
+                }
+            }
+            Delay::new(WATCH_EVERY).await;
         }
-        Ok(files)
     }
 }

@@ -7,7 +7,7 @@ use std::time::UNIX_EPOCH;
 
 use corelog_format::checksum::xxh3;
 use corelog_format::tier::{
-    ORIGIN_FILE, OWNER_FILE, Origin, Owner, READ_ONLY_FILE, SAVED_CATALOG_FILE,
+    ORIGIN_FILE, OWNER_FILE, ObjectError, Origin, Owner, READ_ONLY_FILE, SAVED_CATALOG_FILE,
 };
 use corelog_io::{IoError, IoOp};
 use rustix::rand::{GetRandomFlags, getrandom};
@@ -15,14 +15,22 @@ use rustix::rand::{GetRandomFlags, getrandom};
 use crate::data_dir::{DataDir, read_small, sync_dir};
 use crate::lifecycle::copy::failed;
 
-/// The stored record, or a new one if there is no file.
-pub(super) fn load(dir: &DataDir) -> Result<Owner, IoError> {
+/// Listed among the files of a bucket's catalog that an unconfirmed copy wrote. No restore creates it.
+pub(super) const UNCONFIRMED: &str = "tier-owner.unconfirmed";
+
+/// The stored record; `None` if it is missing or damaged.
+pub(super) fn read(dir: &DataDir) -> Result<Option<Owner>, IoError> {
     let path = dir.root().join(OWNER_FILE);
-    if !path.try_exists().map_err(failed(IoOp::Open, &path))? {
-        return Ok(Owner { id: new_id(dir)?, sequence: 0, is_claimed: false });
+    match Owner::decode(&read_small(&path, 4096)?) {
+        Ok(owner) => Ok(Some(owner)),
+        Err(ObjectError::Damaged(_)) => Ok(None),
+        Err(why) => Err(IoError::new(IoOp::Read, path, io::Error::other(format!("it {why}")))),
     }
-    let decoded = Owner::decode(&read_small(&path, 4096)?);
-    decoded.map_err(|why| failed(IoOp::Read, &path)(io::Error::other(format!("it {why}"))))
+}
+
+/// True for the record of a backup or a read-only restore.
+pub(super) fn is_disowned(owner: &Owner) -> bool {
+    owner.is_claimed && owner.sequence == 0
 }
 
 pub(super) fn new_id(dir: &DataDir) -> Result<u64, IoError> {
@@ -53,6 +61,17 @@ pub(super) fn make_read_only(dir: &DataDir) -> Result<(), IoError> {
 /// Records that this directory is not a copy.
 pub(super) fn confirm(dir: &DataDir) -> Result<(), IoError> {
     write_record(dir, ORIGIN_FILE, &origin(dir)?.encode())
+}
+
+/// True unless the directory is the one that was last confirmed, or none ever was.
+pub(super) fn may_be_copy(dir: &DataDir) -> bool {
+    let path = dir.root().join(ORIGIN_FILE);
+    if !path.exists() {
+        // The origin is recorded before the first catalog is saved.
+        return dir.root().join(SAVED_CATALOG_FILE).exists();
+    }
+    let recorded = read_small(&path, 4096).ok().and_then(|bytes| Origin::decode(&bytes).ok());
+    recorded.is_none() || recorded != origin(dir).ok()
 }
 
 fn origin(dir: &DataDir) -> Result<Origin, IoError> {

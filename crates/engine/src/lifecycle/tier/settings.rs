@@ -2,6 +2,7 @@
 
 mod retrying;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,6 +15,8 @@ use crate::limits::{FOREVER, InvalidLimit};
 const CACHE_BYTES_MIN: usize = 1 << 20;
 const CACHE_BYTES_MAX: usize = 1 << 40;
 
+type FileCheck = fn(&[u8]) -> bool;
+
 /// An object store and the rules for it, for [`EngineBuilder::tier`](crate::EngineBuilder::tier). The
 /// rules may change at any start.
 #[derive(Debug, Clone)]
@@ -21,6 +24,8 @@ const CACHE_BYTES_MAX: usize = 1 << 40;
 pub struct Tier {
     pub(crate) store: Arc<dyn ObjectStore + Send + Sync>,
     pub(crate) files: Vec<String>,
+    /// Those of `files` that can be checked.
+    pub(crate) checks: BTreeMap<String, FileCheck>,
     /// Seals every segment that has a batch, whatever its age.
     pub(crate) seals_at_once: bool,
     config: TierConfig,
@@ -33,6 +38,7 @@ impl Tier {
         Tier {
             store: Arc::new(store),
             files: Vec::new(),
+            checks: BTreeMap::new(),
             seals_at_once: false,
             config: TierConfig::default(),
             cache_bytes: None,
@@ -87,10 +93,20 @@ impl Tier {
     }
 
     /// Keeps the file `name`, at the top of the data directory, in the bucket too; a restore puts it
-    /// back. Replace the file atomically, and keep it below 64 MiB.
+    /// back. Replace the file atomically, and keep it below 64 MiB. The bucket keeps its copy of a
+    /// missing file; an empty file removes it.
     pub fn file(mut self, name: impl Into<String>) -> Self {
         self.files.push(name.into());
         self
+    }
+
+    /// As [`Tier::file`], for a file whose contents `is_sound` can check. A damaged one is never uploaded,
+    /// and opening the engine replaces a missing or damaged one with the bucket's. If the directory has no
+    /// copy of the bucket's catalog, that waits up to 3 s for the store.
+    pub fn checked_file(mut self, name: impl Into<String>, is_sound: fn(&[u8]) -> bool) -> Self {
+        let name = name.into();
+        self.checks.insert(name.clone(), is_sound);
+        self.file(name)
     }
 
     /// The store, for the probe and the catalog. It tolerates a limit of one write per key per second.

@@ -1,5 +1,8 @@
 //! Events of tiered storage.
 
+use std::path::Path;
+
+use corelog_io::IoError;
 use corelog_shard::PartitionId;
 use corelog_storage::TierError;
 
@@ -31,6 +34,49 @@ impl Events {
     pub(crate) fn tier_catalog_failed(&self, location: &str, error: &TierError) {
         tell!(self, "tier_catalog_failed", "corelog::tier", WARN, { location, error = %error, },
             "cannot update the bucket's catalog; uploads may wait until a retry succeeds; check the store and its URL");
+    }
+
+    pub(crate) fn tier_catalog_outdated(&self, location: &str, error: &TierError) {
+        tell!(self, "tier_catalog_outdated", "corelog::tier", ERROR, { location, error = %error, },
+            "the bucket is kept as it is");
+    }
+
+    pub(crate) fn tier_catalog_replaced(&self, location: &str) {
+        tell!(self, "tier_catalog_replaced", "corelog::damage", ERROR, { location, },
+            "the bucket's catalog was missing, corrupt or outdated; replaced it from the local one");
+    }
+
+    pub(crate) fn tier_discarded(&self, partitions: usize) {
+        tell!(self, "tier_discarded", "corelog::tier", WARN, { partitions, },
+            "deleting what only the bucket's catalog lists, as the marker tier-discard requests");
+    }
+
+    pub(crate) fn tier_unconfirmed(&self, marker: &Path) {
+        tell!(self, "tier_unconfirmed", "corelog::tier", WARN, { marker = %marker.display(), },
+            "this data directory was copied or moved; it takes the bucket over but deletes nothing \
+             that it inherited; if it replaces the original, create the marker with mkdir; otherwise \
+             stop both and run --take-over on the original");
+    }
+
+    pub(crate) fn tier_confirmed(&self, location: &str) {
+        tell!(self, "tier_confirmed", "corelog::tier", INFO, { location, },
+            "this data directory is confirmed; its deletions now reach the bucket");
+    }
+
+    pub(crate) fn tier_file_restored(&self, path: &Path) {
+        tell!(self, "tier_file_restored", "corelog::damage", WARN, { path = %path.display(), },
+            "a file was missing, corrupt or outdated; restored it from its copy");
+    }
+
+    pub(crate) fn tier_file_lost(&self, path: &Path) {
+        tell!(self, "tier_file_lost", "corelog::damage", ERROR, { path = %path.display(), },
+            "a file was lost or corrupted, and the bucket keeps its copy; to restore that, remove the \
+             file if it exists and restart");
+    }
+
+    pub(crate) fn tier_not_saved(&self, error: &IoError) {
+        tell!(self, "tier_not_saved", "corelog::tier", WARN, { error = %error, },
+            "cannot write a local record of the bucket; uploads continue; retrying");
     }
 
     pub(crate) fn tier_failed(&self, shard: usize, id: PartitionId, error: &TierError) {

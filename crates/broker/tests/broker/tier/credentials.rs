@@ -1,0 +1,51 @@
+//! The bucket keeps the credential files and the catalog when the local ones are lost.
+
+use std::fs;
+
+use super::Place;
+use crate::accounts::{SECRET, create_user};
+use crate::client::Client;
+use crate::observe::{get, until};
+
+#[test]
+fn lost_or_damaged_credentials_are_reported_and_come_back_at_the_next_start() {
+    let place = Place::new();
+    let mut run = place.start("data", "");
+    create_user(&mut run.client, "alice", &[0]).done();
+    let copy = place.path("data/catalog.tier");
+    until("stored", || {
+        String::from_utf8_lossy(&fs::read(&copy).unwrap_or_default()).contains("alice")
+    });
+    let paths = ["data/users", "data/root-password"].map(|name| place.path(name));
+    let contents = || paths.each_ref().map(|path| fs::read(path).unwrap());
+    let before = contents();
+    for (lost, damaged, has_copy) in [(0, 1, true), (1, 0, false)] {
+        fs::remove_file(&paths[lost]).unwrap();
+        fs::write(&paths[damaged], b"\xffjunk").unwrap();
+        until("reported", || run.metric("lost_files") == 2 && run.metric("catalog_current") == 1);
+        assert!(get(run.http, "/ready").1.contains("credential file"));
+        drop(run);
+        if !has_copy {
+            fs::remove_file(&copy).unwrap();
+        }
+        run = place.start("data", "");
+        assert_eq!(contents(), before);
+        Client::connect(run.listen).log_in_with("1.0", &["alice", SECRET]).done();
+    }
+}
+
+#[test]
+fn a_lost_catalog_fails_readiness_with_its_remedies() {
+    let place = Place::new();
+    drop(place.filled(5));
+    fs::remove_file(place.path("data/catalog.redb")).unwrap();
+    fs::remove_dir_all(place.path("data/streams")).unwrap();
+    let run = place.start("data", "");
+    until("reported", || run.metric("catalog_outdated") == 1);
+    assert!(get(run.http, "/ready").1.contains("--restore"));
+    until("logged", || {
+        fs::read_to_string(place.path("log")).unwrap().contains("tier_catalog_outdated")
+    });
+    assert!(place.restore("new").output().unwrap().status.success());
+    assert_eq!(place.start("new", "").check(0), 4);
+}

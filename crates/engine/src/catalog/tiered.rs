@@ -1,0 +1,116 @@
+//! What the catalog records about its bucket, and how it compares with the bucket's catalog.
+
+use std::collections::HashSet;
+use std::path::Path;
+use std::sync::PoisonError;
+
+use corelog_format::tier::{RemoteCatalog, SavedCatalog};
+
+use super::row::Row;
+use super::{CatalogCopy, CatalogError, CatalogKeeper, Desk, Model, remote};
+
+/// A second copy of the owner record. It is stored with the rows, so it also dates them.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct Claim {
+    pub(crate) owner: u64,
+    /// The rows include every change of the bucket's catalogs up to this sequence.
+    pub(crate) sequence: u64,
+    /// The last generation that the directory held, or 0.
+    pub(crate) generation: u64,
+    /// Another owner has been seen since.
+    pub(crate) is_fenced: bool,
+}
+
+/// The local catalog at one moment, in the bucket's terms.
+pub(crate) struct TierView {
+    /// The partitions, rows and tombstones.
+    pub(crate) catalog: RemoteCatalog,
+    pub(crate) unmade: Vec<u64>,
+    pub(crate) claim: Option<Claim>,
+    is_replicated: bool,
+}
+
+impl TierView {
+    pub(crate) fn of(model: &Model) -> TierView {
+        let mut catalog = CatalogCopy::of(model).to_remote();
+        // A rebuild or a take-over may have brought a deleted partition back.
+        let live: HashSet<u64> = catalog.partitions.iter().map(|p| p.incarnation).collect();
+        catalog.ended = model.ended().filter(|ended| !live.contains(ended)).collect();
+        let unmade = model.unmade.iter().copied().collect();
+        TierView { catalog, unmade, claim: model.claim, is_replicated: model.applied.is_some() }
+    }
+
+    /// True if `stored` has changes that this catalog has never seen. `expects_claim` is false if the
+    /// current catalog may have no claim, as after a restore or an upgrade.
+    pub(crate) fn is_behind(&self, stored: &RemoteCatalog, expects_claim: bool) -> bool {
+        let (ours, theirs) = (&self.catalog.rows, &stored.rows);
+        let is_descendant = match self.claim {
+            Some(claim) => claim.sequence >= stored.sequence,
+            None => {
+                !expects_claim
+                    && remote::first_incarnation(ours) == remote::first_incarnation(theirs)
+            }
+        };
+        // A replica gets the changes that it lacks from its cluster.
+        !(is_descendant || self.is_replicated || remote::includes(ours, theirs))
+    }
+
+    /// The incarnations of `stored` that have neither a row nor a tombstone here.
+    pub(crate) fn unknown(&self, stored: &RemoteCatalog) -> Vec<u64> {
+        let live = self.catalog.partitions.iter().map(|p| p.incarnation);
+        let known: HashSet<u64> = live.chain(self.catalog.ended.iter().copied()).collect();
+        let listed = stored.partitions.iter().map(|p| p.incarnation);
+        listed.filter(|incarnation| !known.contains(incarnation)).collect()
+    }
+
+    /// True if a rebuild should start from `saved` instead.
+    pub(crate) fn is_superseded_by(&self, saved: &RemoteCatalog) -> bool {
+        !self.is_replicated && (self.is_behind(saved, true) || !self.unknown(saved).is_empty())
+    }
+}
+
+impl CatalogKeeper {
+    /// Makes every deletion leave a tombstone for the bucket.
+    pub(crate) fn set_tiered(&self) {
+        self.model.write().unwrap_or_else(PoisonError::into_inner).is_tiered = true;
+    }
+}
+
+impl Desk {
+    pub(crate) fn set_claim(&self, claim: Claim) -> Result<(), CatalogError> {
+        if self.model().claim == Some(claim) {
+            return Ok(());
+        }
+        self.record(vec![Row::Claim(claim)])
+    }
+
+    pub(crate) fn set_fenced(&self, owner: u64) -> Result<(), CatalogError> {
+        let claim = self.model().claim.unwrap_or_default();
+        self.set_claim(Claim { owner, is_fenced: true, ..claim })
+    }
+
+    /// Adds or drops tombstones for the bucket.
+    pub(crate) fn set_ended(
+        &self,
+        incarnations: &[u64],
+        is_ended: bool,
+    ) -> Result<(), CatalogError> {
+        self.record(incarnations.iter().map(|ended| Row::Ended(*ended, is_ended)).collect())
+    }
+
+    /// Commits rows without counting a change, which would be published in turn.
+    fn record(&self, rows: Vec<Row>) -> Result<(), CatalogError> {
+        self.store.commit(&rows, || self.model().rows())?;
+        let mut model = self.model.write().unwrap_or_else(PoisonError::into_inner);
+        rows.into_iter().try_for_each(|row| model.apply(row)).map_err(CatalogError::damaged)
+    }
+}
+
+/// Creates the catalog file `path` from the local copy of the bucket's catalog.
+pub(crate) fn create_from_saved(path: &Path, saved: &SavedCatalog) -> Result<(), CatalogError> {
+    let RemoteCatalog { owner, sequence, generation, .. } = saved.catalog;
+    let mut copy = CatalogCopy::from_remote(&saved.catalog.rows)?;
+    copy.rows.push(Row::Claim(Claim { owner, sequence, generation, is_fenced: false }));
+    copy.rows.extend(saved.unmade.iter().map(|incarnation| Row::Unmade(*incarnation, true)));
+    copy.write(path)
+}

@@ -1,0 +1,77 @@
+//! The owner record is stored twice, in its file and in the catalog. Either restores the other, and the
+//! catalog can be written on a full disk.
+
+use corelog_format::tier::{
+    MANIFEST_COPY_FILE, OWNER_FILE, Owner, RemoteManifest, RemotePartition,
+};
+use corelog_io::IoError;
+use corelog_io::store::WHOLE_OBJECT_BYTES_MAX;
+use corelog_shard::PartitionId;
+
+use super::State;
+use crate::catalog::{Claim, TierView};
+use crate::data_dir::read_small;
+use crate::lifecycle::tier::owner_file;
+
+impl State {
+    /// The owner record, and the last generation that this directory held. That is 0 if it held none, or
+    /// has been replaced since.
+    pub(super) fn load_owner(&self, view: &TierView) -> Result<(Owner, u64), IoError> {
+        let file = owner_file::read(&self.dir)?;
+        if let Some(owner) = file.filter(owner_file::is_disowned) {
+            return Ok((owner, 0));
+        }
+        let uploaded = || view.catalog.partitions.iter().filter_map(|p| self.generation_of(p));
+        let claim = view.claim.filter(|claim| file.is_none_or(|file| file.id == claim.owner));
+        let mut owner = match file {
+            Some(owner) => owner,
+            None => Owner {
+                id: claim.map_or_else(|| owner_file::new_id(&self.dir), |claim| Ok(claim.owner))?,
+                sequence: 1,
+                is_claimed: uploaded().next().is_some(),
+            },
+        };
+        if let Some(claim) = claim.filter(|claim| file.is_none() || claim.sequence > owner.sequence)
+        {
+            owner.sequence = owner.sequence.max(claim.sequence);
+            if owner_file::store(&self.dir, &owner).is_ok() {
+                self.events.tier_file_restored(&self.dir.root().join(OWNER_FILE));
+            }
+        }
+        let generation = match claim {
+            Some(Claim { is_fenced: true, .. }) => 0,
+            Some(Claim { generation: generation @ 1.., .. }) => generation,
+            _ => uploaded().max().unwrap_or(0),
+        };
+        Ok((owner, generation))
+    }
+
+    /// The highest generation in a partition's local copy of its manifest.
+    fn generation_of(&self, p: &RemotePartition) -> Option<u64> {
+        let dir = self.dir.partition(PartitionId::new(p.stream, p.topic, p.partition));
+        let bytes = read_small(&dir.join(MANIFEST_COPY_FILE), WHOLE_OBJECT_BYTES_MAX as usize);
+        let copy = RemoteManifest::decode(&bytes.ok()?, p.incarnation).ok()?;
+        copy.segments.iter().map(|segment| segment.generation).chain([copy.generation]).max()
+    }
+
+    /// Stores the record durably, in at least one of its two places.
+    pub(super) fn store_owner(&self, owner: &Owner, generation: u64) -> Result<(), IoError> {
+        let claim =
+            Claim { owner: owner.id, sequence: owner.sequence, generation, is_fenced: false };
+        let committed = self.in_catalog(move |desk| desk.set_claim(claim));
+        if owner_file::read(&self.dir).is_ok_and(|stored| stored == Some(*owner)) {
+            return Ok(());
+        }
+        match owner_file::store(&self.dir, owner) {
+            Err(error) if error.is_full() && committed.is_ok() => Ok(()),
+            stored => stored,
+        }
+    }
+
+    /// Keeps later runs from reclaiming the bucket if its catalog is lost. The catalog logs a failure.
+    pub(super) fn record_fenced(&self, owner: Owner) {
+        if owner.is_claimed && !owner_file::is_disowned(&owner) {
+            let _ = self.in_catalog(move |desk| desk.set_fenced(owner.id));
+        }
+    }
+}

@@ -1,0 +1,56 @@
+//! Tiering on full file systems. Needs root and loop devices.
+
+#[expect(dead_code, reason = "shared with the default tier")]
+#[path = "../tier/support.rs"]
+mod support;
+
+use corelog_testkit::small_disk;
+use corelog_tier::Store;
+
+use support::{
+    P, Place, append, check, create, status, until, until_current, until_evicted, with_client,
+};
+
+#[test]
+fn tiering_can_be_enabled_on_a_full_disk_and_frees_it_without_an_append() {
+    let place = Place::new();
+    let (disk, _mounted) =
+        small_disk::on_sectors(&place.path(""), "ext4", &["-m0", "-b4096"], 48, 512);
+    let (engine, client) = with_client(place.builder("disk/data"));
+    create(&client, 1, 1 << 20);
+    append(&client, P, 0..13, 1);
+    engine.close_blocking().unwrap();
+    small_disk::fill(&disk.join("filler"));
+    let tier = place.tier().local_bytes(1 << 30);
+    let (_engine, client) = with_client(place.builder("disk/data").tier(tier));
+    until_evicted(&client, 3);
+    check(&client, P, 0..13, 1);
+    client.catalog().create_stream("more").wait().unwrap();
+    until("recorded", || {
+        ["tier-owner", "catalog.tier"].iter().all(|it| disk.join("data").join(it).exists())
+    });
+}
+
+#[test]
+fn deleting_a_topic_frees_a_full_tier_directory() {
+    for restarts in [false, true] {
+        let mut place = Place::new();
+        let (disk, _mounted) = small_disk::tmpfs(&place.path(""), 8);
+        place.store = Store::open(disk.join("cold").to_str().unwrap()).unwrap();
+        let (mut engine, mut client) = place.open("data");
+        create(&client, 1, 1 << 20);
+        append(&client, P, 0..9, 1);
+        until_evicted(&client, 2);
+        let incarnation = place.incarnations()[0];
+        small_disk::fill(&disk.join("filler"));
+        if restarts {
+            engine.close_blocking().unwrap();
+            (engine, client) = place.open("data");
+        }
+        client.catalog().delete_topic("shop", "orders").wait().unwrap();
+        until("deleted", || place.objects(incarnation).len() == 1);
+        until_current(&client);
+        assert!(place.incarnations().is_empty() && status(&client).errors > 0);
+        engine.close_blocking().unwrap();
+    }
+}

@@ -1,0 +1,120 @@
+//! Stores that limit writes or are down at startup.
+
+use std::collections::HashMap;
+use std::fs;
+use std::ops::Range;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use corelog::Bytes;
+use corelog::tier::Tier;
+use corelog::tier::store::{Request, Upload, Version};
+use corelog_tier::{ObjectStore, Store, StoreError, StoreErrorKind};
+
+use crate::support::{Place, status, until, until_current, with_client};
+
+#[derive(Debug)]
+struct Limited {
+    store: Store,
+    /// The least time between two writes of a key, including those whose condition fails.
+    interval: Duration,
+    written: Mutex<HashMap<String, Instant>>,
+    fails_reads: Arc<AtomicBool>,
+}
+
+fn refused<T: 'static>() -> Request<T> {
+    Box::pin(async { Err(StoreError::new(StoreErrorKind::Unavailable, "refused")) })
+}
+
+impl Limited {
+    fn new(place: &Place, interval: Duration) -> Limited {
+        let (written, fails_reads) = Default::default();
+        Limited { store: place.store.clone(), interval, written, fails_reads }
+    }
+
+    fn write<T: 'static>(&self, key: &str, request: impl FnOnce() -> Request<T>) -> Request<T> {
+        let mut written = self.written.lock().unwrap();
+        if written.get(key).is_some_and(|at| at.elapsed() < self.interval) {
+            return refused();
+        }
+        written.insert(key.to_owned(), Instant::now());
+        request()
+    }
+}
+
+impl ObjectStore for Limited {
+    fn location(&self) -> &str {
+        self.store.location()
+    }
+
+    fn get(&self, key: &str) -> Request<(Bytes, Version)> {
+        if self.fails_reads.load(Ordering::Relaxed) { refused() } else { self.store.get(key) }
+    }
+
+    fn get_range(&self, key: &str, range: Range<u64>) -> Request<Bytes> {
+        self.store.get_range(key, range)
+    }
+
+    fn put(&self, key: &str, bytes: Bytes) -> Request<()> {
+        self.write(key, || self.store.put(key, bytes))
+    }
+
+    fn put_if(&self, key: &str, bytes: Bytes, expected: Option<&Version>) -> Request<Version> {
+        self.write(key, || self.store.put_if(key, bytes, expected))
+    }
+
+    fn upload(&self, key: &str) -> Request<Box<dyn Upload>> {
+        self.write(key, || self.store.upload(key))
+    }
+
+    fn delete(&self, key: &str) -> Request<()> {
+        self.write(key, || self.store.delete(key))
+    }
+
+    fn list(&self, directory: &str) -> Request<Vec<(String, u64)>> {
+        self.store.list(directory)
+    }
+}
+
+#[test]
+fn one_write_per_key_per_second_suffices_for_the_probe_and_the_catalog() {
+    let place = Place::new();
+    let tier = Tier::new(Limited::new(&place, Duration::from_secs(1)));
+    let (_engine, client) = with_client(place.builder("data").tier(tier));
+    for name in ["first", "second"] {
+        client.catalog().create_stream(name).wait().unwrap();
+        until("tried", || status(&client).is_current || status(&client).errors > 0);
+        assert_eq!(status(&client).errors, 0);
+    }
+}
+
+#[test]
+fn a_file_that_was_lost_and_recreated_during_an_outage_does_not_replace_its_copy() {
+    let place = Place::new();
+    let open = |tier: Tier| {
+        with_client(place.builder("data").tier(tier.checked_file("users", |it| it.ends_with(b"."))))
+    };
+    let (path, is_stored) =
+        (place.path("data/users"), || place.catalog().unwrap().ends_with(b"alice."));
+    let (engine, client) = open(place.tier());
+    until_current(&client);
+    fs::write(&path, "alice.").unwrap();
+    until("stored", is_stored);
+    engine.close_blocking().unwrap();
+    fs::remove_file(&path).unwrap();
+    fs::remove_file(place.path("data/catalog.tier")).unwrap();
+
+    let store = Limited::new(&place, Duration::ZERO);
+    let fails_reads = Arc::clone(&store.fails_reads);
+    fails_reads.store(true, Ordering::Relaxed);
+    let (engine, client) = open(Tier::new(store));
+    fs::write(&path, "nobody.").unwrap();
+    fails_reads.store(false, Ordering::Relaxed);
+    until_current(&client);
+    assert!(is_stored() && status(&client).lost_files == 1);
+    engine.close_blocking().unwrap();
+    fs::remove_file(&path).unwrap();
+    let _running = open(place.tier());
+    assert_eq!(fs::read(&path).unwrap(), b"alice.");
+}

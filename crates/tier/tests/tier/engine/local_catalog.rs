@@ -1,0 +1,169 @@
+//! Only a recorded deletion reaches the bucket, whatever happens to the local catalog.
+
+use std::fs;
+use std::process::Command;
+
+use corelog::format::tier::RemoteCatalog;
+use corelog::streams::rebuild_catalog;
+use corelog::tier::restore;
+use corelog::{PartitionId, TopicConfig};
+
+use crate::support::{
+    P, Place, append, check, create, status, until, until_current, until_evicted, with_client,
+};
+
+fn lose_catalog_and_streams(place: &Place) {
+    fs::remove_file(place.path("data/catalog.redb")).unwrap();
+    fs::remove_dir_all(place.path("data/streams")).unwrap();
+}
+
+fn rebuild(place: &Place) -> bool {
+    rebuild_catalog(place.path("data"), TopicConfig::default()).unwrap().is_from_bucket
+}
+
+/// Runs the engine, which must report its catalog and leave the bucket's alone.
+fn assert_outdated(place: &Place) {
+    let before = place.catalog();
+    let (engine, client) = place.open("data");
+    until("compared", || status(&client).errors > 1 || status(&client).is_current);
+    assert!(status(&client).is_outdated && status(&client).ended_partitions == 0);
+    engine.close_blocking().unwrap();
+    assert_eq!(place.catalog(), before);
+}
+
+#[test]
+fn a_lost_catalog_is_reported_and_a_restore_brings_the_messages_back() {
+    let place = Place::filled();
+    lose_catalog_and_streams(&place);
+    assert_outdated(&place);
+    assert_outdated(&place);
+    assert!(rebuild(&place));
+    restore(place.path("new"), &place.tier()).unwrap();
+    let (_engine, client) = place.open("new");
+    assert!(client.catalog().topic("shop", "orders").is_some());
+    check(&client, P, 0..8, 1);
+}
+
+#[test]
+fn the_operator_can_discard_what_only_the_bucket_has() {
+    let place = Place::filled();
+    let incarnation = place.incarnations()[0];
+    lose_catalog_and_streams(&place);
+    let (_engine, client) = place.open("data");
+    until("outdated", || status(&client).is_outdated);
+    fs::create_dir(place.path("data/tier-discard")).unwrap();
+    until("deleted", || place.objects(incarnation).len() == 1);
+    until_current(&client);
+    assert!(!status(&client).is_outdated && !place.path("data/tier-discard").exists());
+}
+
+#[test]
+fn an_older_catalog_overwrites_neither_partitions_nor_names_and_a_rebuild_updates_it() {
+    let place = Place::new();
+    let catalog = place.path("data/catalog.redb");
+    place.open("data").0.close_blocking().unwrap();
+    let without_topic = fs::read(&catalog).unwrap();
+    let (engine, client) = place.open("data");
+    create(&client, 1, 1 << 20);
+    append(&client, P, 0..5, 1);
+    until_evicted(&client, 1);
+    engine.close_blocking().unwrap();
+    let without_group = fs::read(&catalog).unwrap();
+    let (engine, client) = place.open("data");
+    client.catalog().create_group("shop", "orders", "billing").wait().unwrap();
+    until_current(&client);
+    engine.close_blocking().unwrap();
+    for older in [without_topic, without_group] {
+        fs::write(&catalog, older).unwrap();
+        assert_outdated(&place);
+        assert!(rebuild(&place));
+        let (engine, client) = place.open("data");
+        until_current(&client);
+        assert!(client.catalog().group("shop", "orders", "billing").is_some());
+        check(&client, P, 0..5, 1);
+        engine.close_blocking().unwrap();
+    }
+    assert!(!rebuild(&place));
+}
+
+#[test]
+fn a_directory_that_was_unmounted_during_a_rebuild_is_served_after_remounting() {
+    let place = Place::new();
+    let ids = [0, 1, 2].map(|partition| PartitionId { partition, ..P });
+    let (engine, client) = place.open("data");
+    create(&client, 3, 1 << 20);
+    ids.iter().for_each(|id| append(&client, *id, 0..5, 1));
+    until_evicted(&client, 3);
+    engine.close_blocking().unwrap();
+    for below in ["0/topics/0/partitions/2", "0/topics/0/partitions/1", "0/topics/0", "0"] {
+        for has_copy in [true, false] {
+            let (point, device) = (place.path("data/streams").join(below), place.path("device"));
+            fs::rename(&point, &device).unwrap();
+            fs::create_dir(&point).unwrap();
+            fs::remove_file(place.path("data/catalog.redb")).unwrap();
+            if has_copy {
+                assert!(rebuild(&place));
+                let (engine, client) = place.open("data");
+                until_current(&client);
+                engine.close_blocking().unwrap();
+            } else {
+                fs::remove_file(place.path("data/catalog.tier")).unwrap();
+                assert!(!rebuild(&place));
+                assert_outdated(&place);
+            }
+            fs::remove_dir_all(&point).unwrap();
+            fs::rename(&device, &point).unwrap();
+            assert!(has_copy || rebuild(&place));
+            let (engine, client) = place.open("data");
+            until_current(&client);
+            assert!(client.catalog().topic("shop", "orders").is_some(), "{below}");
+            ids.iter().for_each(|id| drop(check(&client, *id, 0..5, 1)));
+            engine.close_blocking().unwrap();
+        }
+    }
+}
+
+#[test]
+fn a_deletion_outlasts_runs_without_the_store() {
+    let (place, elsewhere) = (Place::filled(), Place::new());
+    let incarnation = place.incarnations()[0];
+    let (engine, client) = with_client(place.builder("data"));
+    client.catalog().delete_stream("shop").wait().unwrap();
+    engine.close_blocking().unwrap();
+    let (engine, client) = with_client(place.builder("data").tier(elsewhere.tier()));
+    until("refused", || status(&client).errors > 1);
+    engine.close_blocking().unwrap();
+    let (_engine, client) = place.open("data");
+    until("deleted", || place.objects(incarnation).len() == 1);
+    assert_eq!(status(&client).errors, 0);
+}
+
+#[test]
+fn a_copy_deletes_nothing_until_it_is_confirmed() {
+    let place = Place::filled();
+    let incarnation = place.incarnations()[0];
+    let paths = ["data", "copy"].map(|name| place.path(name));
+    assert!(Command::new("cp").arg("-a").args(paths).status().unwrap().success());
+    let (engine, client) = place.open("copy");
+    client.catalog().delete_stream("shop").wait().unwrap();
+    until_current(&client);
+    // A second publication follows any deletion that the first one caused.
+    client.catalog().create_stream("more").wait().unwrap();
+    until_current(&client);
+    engine.close_blocking().unwrap();
+    let stored = || RemoteCatalog::decode(&place.catalog().unwrap()).unwrap();
+    assert!(stored().ended.is_empty() && stored().files[0].0 == "tier-owner.unconfirmed");
+    let (_original, original) = place.open("data");
+    until("fenced", || status(&original).is_fenced);
+    check(&original, P, 0..9, 1);
+
+    let (engine, client) = place.open("copy");
+    assert!(status(&client).is_provisional && !status(&original).is_provisional);
+    fs::create_dir(place.path("copy/tier-confirm")).unwrap();
+    until("deleted", || place.objects(incarnation).len() == 1);
+    engine.close_blocking().unwrap();
+    assert!(stored().files.is_empty());
+    fs::rename(place.path("copy"), place.path("renamed")).unwrap();
+    let (_engine, client) = place.open("renamed");
+    assert!(!status(&client).is_provisional);
+}
