@@ -42,7 +42,7 @@ impl Session {
             login: None,
             turn: 0,
             habit: Habit::default(),
-            keys: OptionKeys::Durability,
+            keys: OptionKeys::Both,
             consumer: None,
         }
     }

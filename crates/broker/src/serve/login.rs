@@ -69,7 +69,7 @@ async fn checked(here: &Here, session: &mut Session, request: &Request, body: &[
             let client = client_id(user.id, request.client);
             let number = session.seat.log_in(client, user.id);
             session.login = Some(LoggedIn::new(client, number, principal, repeats));
-            session.keys = protocol::option_keys(sdk_version);
+            session.keys = protocol::option_keys(sdk, sdk_version);
             here.shared.events.logged_in(session.peer, &user.name, sdk, sdk_version);
             number
         }

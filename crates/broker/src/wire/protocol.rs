@@ -19,18 +19,25 @@ pub(crate) const fn is_spoken(version: u32) -> bool {
     version >= VERSION_MIN && version >> 10 <= VERSION >> 10
 }
 
-/// The option keys that a client expects in replies. Only its SDK version tells a pre-release of
-/// 0.11 from the release.
-pub(crate) fn option_keys(sdk_version: &str) -> OptionKeys {
-    match sdk_version.contains("-edge.") || sdk_version.contains(".dev") {
-        true => OptionKeys::EnforceFsync,
-        false => OptionKeys::Durability,
+/// The option keys that a client expects in replies. Iggy's SDKs have names such as `rust-sdk`, and only
+/// their version distinguishes a pre-release from the release. Any other client may expect either set.
+pub(crate) fn option_keys(sdk: &str, sdk_version: &str) -> OptionKeys {
+    let pre_release = sdk_version.split_once("-edge.").or_else(|| sdk_version.split_once(".dev"));
+    match pre_release {
+        _ if !sdk.ends_with("-sdk") => OptionKeys::Both,
+        Some((release, _)) if is_known_release(release) => OptionKeys::EnforceFsync,
+        None if is_known_release(sdk_version) => OptionKeys::Durability,
+        _ => OptionKeys::Both,
     }
 }
 
 /// True for a released SDK, which gives each send and offset write a new request number. Pre-releases
 /// reuse numbers, and so may clients that are written by hand.
 pub(crate) fn numbers_writes(sdk_version: &str) -> bool {
+    is_known_release(sdk_version)
+}
+
+fn is_known_release(sdk_version: &str) -> bool {
     let parts: Vec<_> = sdk_version.split('.').map(str::parse::<u32>).collect();
     matches!(parts[..], [Ok(0), Ok(9..=11), Ok(_)])
 }

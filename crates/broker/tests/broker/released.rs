@@ -26,7 +26,9 @@ fn durability_is_stored_and_reported_in_each_clients_keys() {
     broker.restart();
     let mut old = OptionsBuilder::new();
     old.push("enforce_fsync", HeaderValue::Bool(true)).unwrap();
+    let both = join([&block(&[offsets, ("durability", "persisted")]), old.block().bytes()]);
     for (sdk, keys, explicit) in [
+        ("1", 10, both),
         ("0.11.0", 9, block(&[offsets, ("durability", "persisted")])),
         ("0.11.0-edge.4", 8, old.block().bytes().to_vec()),
     ] {
@@ -35,6 +37,21 @@ fn durability_is_stored_and_reported_in_each_clients_keys() {
         let topic = fields(2, 300, &client.question(300, &topic()).body);
         assert!(topic.contains(&("explicit options".to_owned(), explicit)), "{sdk}: {topic:?}");
         assert_eq!(client.question(13, &[1]).body[0], keys);
+    }
+}
+
+#[test]
+fn an_unrecognised_client_gets_both_sets_of_keys() {
+    let broker = Running::start();
+    create(&mut broker.log_in(), 1, &[]);
+    for version in ["1", "0.11.0", "2.0.dev1"] {
+        let mut client = broker.connect();
+        client.log_in_with(version, &["iggy", PASSWORD]).done();
+        for reply in [client.question(300, &topic()), client.question(13, &[1])] {
+            let text = String::from_utf8_lossy(&reply.body);
+            let keys = ["enforce_fsync", "consumer_offset_durability"];
+            assert!(keys.iter().all(|key| text.contains(key)), "{version}: {text:?}");
+        }
     }
 }
 

@@ -18,6 +18,8 @@ pub enum OptionKeys {
     EnforceFsync,
     /// `durability` and `consumer_offset_durability`, as in Iggy 0.11.0.
     Durability,
+    /// Both sets, for a client that may expect either.
+    Both,
 }
 
 impl OptionKeys {
@@ -31,9 +33,9 @@ impl OptionKeys {
 
     pub(super) fn options(self) -> impl Iterator<Item = TopicOption> {
         TopicOption::ALL.into_iter().filter(move |option| match option {
-            TopicOption::EnforceFsync => self == OptionKeys::EnforceFsync,
+            TopicOption::EnforceFsync => self != OptionKeys::Durability,
             TopicOption::Durability | TopicOption::ConsumerOffsetDurability => {
-                self == OptionKeys::Durability
+                self != OptionKeys::EnforceFsync
             }
             _ => true,
         })
