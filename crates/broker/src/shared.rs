@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::SystemTime;
 
+use corelog::tier::Tier;
 use corelog_cluster::Cluster;
 
 use crate::clients::Clients;
@@ -41,6 +42,8 @@ pub(crate) struct Shared {
     pub(crate) names: Names,
     /// A poll may have to wait for an object store.
     pub(crate) is_tiered: bool,
+    /// Where a self-contained backup gets the evicted segments.
+    pub(crate) tier: Option<Tier>,
     /// `None` on a single node.
     pub(crate) cluster: Option<Cluster>,
     is_stopping: AtomicBool,
@@ -80,6 +83,7 @@ impl Shared {
             health: Health::default(),
             names: Names::default(),
             is_tiered: false,
+            tier: None,
             cluster: None,
             is_stopping: AtomicBool::new(false),
         }

@@ -14,12 +14,16 @@
 //! files and directories that the catalog does not list are left out, and damage is copied as it is.
 //! A replica's backup includes its hidden batches.
 //!
+//! Segments that [tiering](crate::tier) has evicted are left out, and counted in
+//! [`BackupReport::omitted_messages`].
+//! [`Client::backup_self_contained`](crate::Client::backup_self_contained) downloads them.
+//!
 //! Sealed segments are hard links if the destination is on the same file system; everything else is
 //! copied. Retention, truncation and repair never modify a linked file, in the engine or in the backup.
 //! Links do not protect against a failing disk: for that, use another file system.
 //!
 //! While a backup runs, deleting or purging partitions fails with `BackupRunning`. So does trimming,
-//! truncating or resetting a partition that has not been copied yet, and its retention pauses.
+//! truncating or resetting a partition that has not been copied yet, and its retention and eviction pause.
 //!
 //! An interrupted backup contains the file `BACKUP-INCOMPLETE`, and the engine refuses to open it.
 

@@ -14,7 +14,9 @@ use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use corelog::Client;
 use corelog::error::{CloseError, IoError, OpenError};
+use corelog::tier::Tier;
 
 pub(crate) use server::Server;
 
@@ -32,17 +34,42 @@ pub struct BackupReport {
     pub linked_bytes: u64,
     /// Bytes that were copied.
     pub copied_bytes: u64,
+    /// Bytes that a self-contained backup downloaded from the bucket.
+    pub downloaded_bytes: u64,
+    /// Evicted messages that are only in the bucket, and not in this backup.
+    pub omitted_messages: u64,
+    /// Their bytes. A lower bound if a partition's `tier-manifest` is outdated, as on a full disk.
+    pub omitted_bytes: u64,
+}
+
+/// A backup to be written.
+struct Request {
+    /// An absolute path.
+    to: PathBuf,
+    is_self_contained: bool,
 }
 
 impl fmt::Display for BackupReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let BackupReport { path, partitions, linked_bytes, copied_bytes } = self;
+        let BackupReport { path, partitions, linked_bytes, copied_bytes, .. } = self;
         write!(
             f,
             "backup complete: {}, partitions: {partitions}, bytes copied: {copied_bytes}, bytes \
              linked: {linked_bytes}",
             path.display()
-        )
+        )?;
+        if self.downloaded_bytes > 0 {
+            write!(f, ", bytes downloaded: {}", self.downloaded_bytes)?;
+        }
+        if self.omitted_messages > 0 {
+            write!(
+                f,
+                "; not included: {} evicted messages (at least {} bytes) that are only in the \
+                 bucket; add --self-contained to include them",
+                self.omitted_messages, self.omitted_bytes
+            )?;
+        }
+        Ok(())
     }
 }
 
@@ -67,7 +94,8 @@ enum Cause {
     )]
     NoSocket { data: PathBuf, pid: Option<u32> },
     #[error(
-        "the broker stopped without confirming the backup; delete {} and retry",
+        "the broker stopped without confirming the backup; retry with a new directory, and delete \
+         {} if it contains BACKUP-INCOMPLETE",
         .0.display()
     )]
     Interrupted(PathBuf),
@@ -75,6 +103,8 @@ enum Cause {
     Failed(String),
     #[error("{0}")]
     Open(#[source] OpenError),
+    #[error("{0}")]
+    Tier(#[source] corelog_tier::OpenError),
     #[error("the backup is complete, but the data directory was not closed cleanly: {0}")]
     Close(#[source] CloseError),
 }
@@ -91,26 +121,45 @@ fn failed(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Cause 
 /// # Errors
 /// The backup is incomplete or was not started, unless the error says otherwise.
 pub fn back_up(config: &Config, to: &Path) -> Result<BackupReport, BackupError> {
-    let run = || {
-        // The broker has another working directory.
-        let to = std::path::absolute(to).map_err(failed("resolve", to))?;
-        match socket::connect(&config.data)? {
-            Some(broker) => socket::request(broker, &to),
-            None => offline::back_up(config, &to),
-        }
-    };
-    run().map_err(BackupError)
+    run(config, to, false).map_err(BackupError)
 }
 
-/// Waits for a backup to `to`. The error is the text for the operator.
-fn finish(backup: corelog::backup::Backup, to: &Path) -> Result<BackupReport, String> {
-    use corelog::error::BackupError::{Closed, Io};
+/// As [`back_up`], but downloads and verifies the evicted segments, so that the backup needs no bucket.
+/// They come from the running broker's tier, or else from `config.tier`.
+///
+/// # Errors
+/// Those of [`back_up`], or an evicted segment cannot be read.
+pub fn back_up_self_contained(config: &Config, to: &Path) -> Result<BackupReport, BackupError> {
+    run(config, to, true).map_err(BackupError)
+}
+
+fn run(config: &Config, to: &Path, is_self_contained: bool) -> Result<BackupReport, Cause> {
+    // The broker has another working directory.
+    let to = std::path::absolute(to).map_err(failed("resolve", to))?;
+    let request = Request { to, is_self_contained };
+    match socket::connect(&config.data)? {
+        Some(broker) => socket::request(broker, &request),
+        None => offline::back_up(config, &request),
+    }
+}
+
+/// Writes a backup. The error is the text for the operator.
+fn write(client: &Client, tier: Option<&Tier>, request: &Request) -> Result<BackupReport, String> {
+    use corelog::error::BackupError::{Closed, Io, NoTier};
+    let to = &request.to;
+    let backup = match request.is_self_contained {
+        true => client.backup_self_contained(to, tier),
+        false => client.backup(to),
+    };
     match backup.wait() {
         Ok(done) => Ok(BackupReport {
             path: done.path,
             partitions: done.partitions,
             linked_bytes: done.linked_bytes,
             copied_bytes: done.copied_bytes,
+            downloaded_bytes: done.downloaded_bytes,
+            omitted_messages: done.omitted_messages,
+            omitted_bytes: done.omitted_bytes,
         }),
         Err(Closed) => Err(Cause::Interrupted(to.to_owned()).to_string()),
         Err(error) => Err(match &error {
@@ -118,6 +167,11 @@ fn finish(backup: corelog::backup::Backup, to: &Path) -> Result<BackupReport, St
                 let user = rustix::process::geteuid().as_raw();
                 format!("{error}; the backup is written as the broker's user (uid {user})")
             }
+            NoTier { .. } => format!(
+                "{error}; delete {}, and retry with --tier (a running broker must be restarted \
+                 with it)",
+                to.display()
+            ),
             _ if to.join(corelog::format::INCOMPLETE_BACKUP_FILE).exists() => {
                 format!("{error}; {} holds an incomplete backup", to.display())
             }

@@ -1,28 +1,29 @@
 //! Backs up a data directory that no broker has open.
 
+use std::error::Error;
 use std::fs::{self, Metadata};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::thread;
 
-use corelog::error::{LockError, OpenError};
+use corelog::error::{CloseError, IoError, LockError, OpenError};
 use corelog::format::INCOMPLETE_BACKUP_FILE;
 use corelog::machine::{Resources, raise_soft_limits};
 use rustix::process::{Gid, Uid, geteuid};
 use rustix::thread::{set_thread_groups, set_thread_res_gid, set_thread_res_uid};
 
-use super::{BackupReport, Cause, failed, finish};
+use super::{BackupReport, Cause, Request, failed, write};
 use crate::Config;
 
-pub(super) fn back_up(config: &Config, to: &Path) -> Result<BackupReport, Cause> {
+pub(super) fn back_up(config: &Config, request: &Request) -> Result<BackupReport, Cause> {
     let catalog = catalog(&config.data)?;
     if config.raise_soft_limits {
         raise_soft_limits();
     }
     let user = geteuid();
     if user.as_raw() == catalog.uid() {
-        return open_and_copy(config, to);
+        return open_and_copy(config, request);
     }
     if !user.is_root() {
         return Err(Cause::Permission(config.data.clone()));
@@ -32,7 +33,7 @@ pub(super) fn back_up(config: &Config, to: &Path) -> Result<BackupReport, Cause>
     thread::scope(|scope| {
         let spawned = thread::Builder::new().spawn_scoped(scope, || {
             become_owner(&catalog).map_err(failed("switch to the owner of", &config.data))?;
-            open_and_copy(config, to)
+            open_and_copy(config, request)
         });
         let thread = spawned.map_err(failed("start a thread to back up", &config.data))?;
         thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
@@ -59,7 +60,7 @@ fn become_owner(file: &Metadata) -> io::Result<()> {
     Ok(set_thread_res_uid(user, user, user)?)
 }
 
-fn open_and_copy(config: &Config, to: &Path) -> Result<BackupReport, Cause> {
+fn open_and_copy(config: &Config, request: &Request) -> Result<BackupReport, Cause> {
     // Nothing is served, so one shard with the default cache and no new journal is enough.
     let config = Config {
         shards: config.shards.or(Some(1)),
@@ -68,12 +69,27 @@ fn open_and_copy(config: &Config, to: &Path) -> Result<BackupReport, Cause> {
         open_lazily: Some(false),
         ..config.clone()
     };
+    // The engine does not get the tier, so that a backup never changes the bucket.
+    let tier = match request.is_self_contained {
+        true => config.tier.open().map_err(Cause::Tier)?,
+        false => None,
+    };
     let engine = config.builder(Resources::detect()).open().map_err(|error| match error {
         OpenError::Lock(LockError::Held { dir, pid }) => Cause::NoSocket { data: dir, pid },
         error => Cause::Open(error),
     })?;
-    let outcome = finish(engine.client().backup(to), to);
+    let outcome = write(&engine.client(), tier.as_ref(), request);
     let closed = engine.close_blocking();
     let report = outcome.map_err(Cause::Failed)?;
-    closed.map(|()| report).map_err(Cause::Close)
+    match closed {
+        Err(error) if !is_disk_full(&error) => Err(Cause::Close(error)),
+        _ => Ok(report),
+    }
+}
+
+/// True if only a lack of space prevented a clean close. Nothing was appended, so nothing is lost.
+fn is_disk_full(error: &CloseError) -> bool {
+    let CloseError::Incomplete { partitions, shards, .. } = error else { return false };
+    let mut causes = partitions.iter().map(|(_, why)| why.source()?.downcast_ref::<IoError>());
+    shards.is_empty() && causes.all(|cause| cause.is_some_and(IoError::is_full))
 }

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use corelog::Client;
 
-use super::{finish, socket};
+use super::{socket, write};
 use crate::shared::Shared;
 
 /// The pause after a failed accept, usually for lack of descriptors.
@@ -93,19 +93,19 @@ impl Context {
             self.shared.events.control_refused(&error);
             socket::reply(peer, &Err(format!("the broker refused the request: {error}")));
         };
-        let to = match socket::read_request(&peer) {
-            Ok(to) => to,
+        let request = match socket::read_request(&peer) {
+            Ok(request) => request,
             Err(error) => return refuse(&peer, error),
         };
         let peer = Arc::new(peer);
         let (context, waiting) = (Arc::clone(self), Arc::clone(&peer));
         let spawned = thread::Builder::new().name("broker-backup".to_owned()).spawn(move || {
             let (events, began) = (&context.shared.events, Instant::now());
-            events.backup_started(&to);
-            let outcome = finish(context.client.backup(&to), &to);
+            events.backup_started(&request.to);
+            let outcome = write(&context.client, context.shared.tier.as_ref(), &request);
             match &outcome {
                 Ok(report) => events.backup_completed(report, began.elapsed()),
-                Err(error) => events.backup_failed(&to, error),
+                Err(error) => events.backup_failed(&request.to, error),
             }
             socket::reply(&waiting, &outcome);
         });

@@ -3,8 +3,9 @@
 //! It is a file in the data directory. An abstract socket would not reach a broker in another network
 //! namespace, such as a container, and any local user could take its name first.
 //!
-//! A request is `backup`, NUL, an absolute path, NUL. The reply is `ok PARTITIONS LINKED COPIED` or
-//! `error TEXT`, and a line feed. Each side closes its direction after writing.
+//! A request is `backup` or `self-contained`, NUL, an absolute path, NUL. The reply is `error TEXT` or
+//! `ok PARTITIONS LINKED COPIED`, and a line feed. `DOWNLOADED OMITTED_MESSAGES OMITTED_BYTES` follow
+//! `COPIED` unless all are zero. Each side closes its direction after writing.
 
 use std::ffi::OsStr;
 use std::fs;
@@ -19,10 +20,11 @@ use std::time::{Duration, Instant};
 
 use rustix::fs::{Mode, OFlags};
 
-use super::{BackupReport, Cause, failed};
+use super::{BackupReport, Cause, Request, failed};
 
 pub(super) const NAME: &str = "control.sock";
 const BACKUP: &[u8] = b"backup\0";
+const SELF_CONTAINED: &[u8] = b"self-contained\0";
 /// Linux's limit, including the final NUL.
 const PATH_MAX: usize = 4096;
 const REPLY_MAX: u64 = 64 << 10;
@@ -61,8 +63,9 @@ pub(super) fn connect(data: &Path) -> Result<Option<UnixStream>, Cause> {
 }
 
 /// Requests a backup and waits for as long as it takes.
-pub(super) fn request(mut broker: UnixStream, to: &Path) -> Result<BackupReport, Cause> {
-    let request = [BACKUP, to.as_os_str().as_bytes(), b"\0"].concat();
+pub(super) fn request(mut broker: UnixStream, request: &Request) -> Result<BackupReport, Cause> {
+    let (to, verb) = (&request.to, if request.is_self_contained { SELF_CONTAINED } else { BACKUP });
+    let request = [verb, to.as_os_str().as_bytes(), b"\0"].concat();
     // A broker that refuses early resets the connection, but its reply can still be read.
     let _ = broker.write_all(&request).and_then(|()| broker.shutdown(Shutdown::Write));
     let mut reply = Vec::new();
@@ -79,13 +82,16 @@ pub(super) fn request(mut broker: UnixStream, to: &Path) -> Result<BackupReport,
             partitions: numbers.next()?.parse().ok()?,
             linked_bytes: numbers.next()?.parse().ok()?,
             copied_bytes: numbers.next()?.parse().ok()?,
+            downloaded_bytes: numbers.next().unwrap_or("0").parse().ok()?,
+            omitted_messages: numbers.next().unwrap_or("0").parse().ok()?,
+            omitted_bytes: numbers.next().unwrap_or("0").parse().ok()?,
         })
     };
     report().ok_or_else(|| Cause::Failed(format!("unexpected reply from the broker: {reply:?}")))
 }
 
-/// The destination that `peer` requests, if it is root or this process's user.
-pub(super) fn read_request(mut peer: &UnixStream) -> io::Result<PathBuf> {
+/// The backup that `peer` requests, if it is root or this process's user.
+pub(super) fn read_request(mut peer: &UnixStream) -> io::Result<Request> {
     let user = rustix::net::sockopt::socket_peercred(peer)?.uid;
     if !user.is_root() && user != rustix::process::geteuid() {
         let user = user.as_raw();
@@ -104,20 +110,29 @@ pub(super) fn read_request(mut peer: &UnixStream) -> io::Result<PathBuf> {
             Err(e) if matches!(e.kind(), ErrorKind::Interrupted | ErrorKind::WouldBlock) => {}
             Err(error) => return Err(error),
         }
-        if request.len() > BACKUP.len() + PATH_MAX {
+        if request.len() > SELF_CONTAINED.len() + PATH_MAX {
             return Err(io::Error::other(format!("the path is longer than {PATH_MAX} bytes")));
         }
     }
-    let path = request.strip_prefix(BACKUP).and_then(|rest| rest.strip_suffix(b"\0"));
+    let is_self_contained = request.starts_with(SELF_CONTAINED);
+    let verb = if is_self_contained { SELF_CONTAINED } else { BACKUP };
+    let path = request.strip_prefix(verb).and_then(|rest| rest.strip_suffix(b"\0"));
     let path = path.map(|path| PathBuf::from(OsStr::from_bytes(path)));
     path.filter(|path| path.is_absolute())
+        .map(|to| Request { to, is_self_contained })
         .ok_or_else(|| io::Error::other("unknown request; use corelog-broker --backup"))
 }
 
 /// A peer that has disconnected misses the reply; the log has the outcome too.
 pub(super) fn reply(mut peer: &UnixStream, outcome: &Result<BackupReport, String>) {
     let reply = match outcome {
-        Ok(done) => format!("ok {} {} {}\n", done.partitions, done.linked_bytes, done.copied_bytes),
+        Ok(done) => {
+            let tiered = match (done.downloaded_bytes, done.omitted_messages, done.omitted_bytes) {
+                (0, 0, 0) => String::new(),
+                (downloaded, messages, bytes) => format!(" {downloaded} {messages} {bytes}"),
+            };
+            format!("ok {} {} {}{tiered}\n", done.partitions, done.linked_bytes, done.copied_bytes)
+        }
         Err(text) => format!("error {text}\n"),
     };
     let _ = peer.set_write_timeout(Some(TIMEOUT)).and_then(|()| peer.write_all(reply.as_bytes()));

@@ -219,7 +219,7 @@ impl Events {
     }
 
     pub(crate) fn backup_completed(&self, report: &BackupReport, took: Duration) {
-        let BackupReport { ref path, partitions, linked_bytes, copied_bytes } = *report;
+        let BackupReport { ref path, partitions, linked_bytes, copied_bytes, .. } = *report;
         let took_ms = took.as_millis() as u64;
         tell!(self, backup_completed, INFO,
             { path = %path.display(), partitions, linked_bytes, copied_bytes, took_ms, },

@@ -142,3 +142,42 @@ fn a_first_send_to_a_full_disk_is_refused_until_there_is_space() {
     until("accepted", || send(&mut client, 0) == 0);
     assert_eq!(check(&mut client), u64::from(MESSAGES));
 }
+
+/// With the journal, one partition has batches that cannot be drained and the other has no directory.
+#[test]
+fn a_full_disk_is_backed_up_elsewhere_running_and_stopped() {
+    for (kind, mib, journal) in [("ext4", 32, false), ("ext4", 32, true), ("btrfs", 160, true)] {
+        let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+        let (disk, _mounted) = small_disk::on_sectors(dir.path(), kind, &[], mib, 512);
+        let data = disk.join("data");
+        let source = data.clone();
+        let broker = Running::start_with(move |config| {
+            config.data.clone_from(&source);
+            (config.journal, config.journal_bytes) = (journal, journal.then_some(4 << 20));
+        });
+        let mut client = broker.log_in();
+        create(&mut client, 2, &crate::messages::block(&[("durability", "persisted")]));
+        let mut send =
+            |number| crate::messages::send(&mut client, &to(0), &[&payload(number)]).status() == 0;
+        assert!((0..4).all(&mut send));
+        fs::write(disk.join("taken"), vec![1; (mib as usize) << 20])
+            .expect_err("it fills the disk");
+        run(Command::new("sync").arg("-f").arg(&disk));
+        let _ = (0..2000).find(|number| fs::create_dir(disk.join(number.to_string())).is_err());
+        let sent = (4..).find(|number| !send(*number)).unwrap();
+        let back_up = |name: &str| {
+            let to = dir.path().join(name);
+            corelog_broker::back_up(&corelog_broker::Config::new(&data), &to)
+                .unwrap_or_else(|error| panic!("{kind}, journal {journal}, {name}: {error}"));
+            let copy = Running::start_with(move |config| config.data.clone_from(&to));
+            let mut client = copy.log_in();
+            assert!(check(&mut client) >= sent, "{kind}, journal {journal}, {name}");
+            for partition in [0, 1].map(crate::messages::to) {
+                assert_eq!(crate::messages::send(&mut client, &partition, &["x"]).status(), 0);
+            }
+        };
+        back_up("running");
+        drop((client, broker));
+        back_up("stopped");
+    }
+}

@@ -11,7 +11,8 @@ use corelog_io::{IoError, IoOp};
 use corelog_shard::{ClientLimits, ShardThread};
 
 use crate::api::client::Client;
-use crate::lifecycle::backup::{BackupError, BackupReport, back_up};
+use crate::lifecycle::backup::{BackupError, BackupReport, Evicted, back_up};
+use crate::lifecycle::tier::settings::Tier;
 
 type Outcome = Result<BackupReport, BackupError>;
 
@@ -35,7 +36,18 @@ impl Client {
     /// Writes a consistent copy of the data directory to `path`, which must be new or empty, while
     /// appends and polls continue. See [`backup`](crate::backup) for what it contains.
     pub fn backup(&self, path: impl AsRef<Path>) -> Backup {
-        let (control, path) = (Arc::clone(&self.control), path.as_ref().to_owned());
+        self.start_backup(path.as_ref(), Evicted::Omit)
+    }
+
+    /// As [`Client::backup`], but downloads and verifies the evicted segments, so that the backup needs
+    /// no bucket. It only reads `tier`, and the engine need not have been opened with it. With `None`
+    /// it fails if anything was evicted.
+    pub fn backup_self_contained(&self, path: impl AsRef<Path>, tier: Option<&Tier>) -> Backup {
+        self.start_backup(path.as_ref(), Evicted::Download(tier.cloned()))
+    }
+
+    fn start_backup(&self, path: &Path, evicted: Evicted) -> Backup {
+        let (control, path) = (Arc::clone(&self.control), path.to_owned());
         if control.backing_up.swap(true, Ordering::AcqRel) {
             return Backup { started: Err(BackupError::Running) };
         }
@@ -43,7 +55,8 @@ impl Client {
         let ((done, outcome), to) = (oneshot::channel(), path.clone());
         let spawned = thread::Builder::new().name("corelog-backup".to_owned()).spawn(move || {
             let client = control.shards.client(&ClientLimits::default());
-            let result = back_up(control.works.dir(), &to, &client, &control.catalog.jobs());
+            let result =
+                back_up(control.works.dir(), &to, &client, &control.catalog.jobs(), &evicted);
             drop((running, client, control));
             let _ = done.send(result);
         });

@@ -3,23 +3,29 @@
 //! The marker of an incomplete backup is the first thing to become durable and the last to go. Until
 //! the end the catalog is an invalid file, so that releases that do not know the marker refuse it too.
 
+mod remote;
+
 use std::fs;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc;
 use std::thread;
 use std::time::Duration;
 
-use corelog_format::tier::OWNER_FILE;
-use corelog_format::{INCOMPLETE_BACKUP_FILE, JOURNAL_DIR};
+use corelog_format::tier::{OWNER_FILE, RemoteManifest};
+use corelog_format::{INCOMPLETE_BACKUP_FILE, JOURNAL_DIR, SLOT_LEN, segment_file_name};
+use corelog_io::store::StoreError;
 use corelog_io::{IoError, IoOp};
 use corelog_shard::{Client, ControlError, PartitionId, Unavailable};
-use corelog_storage::{AppendError, LogError, Snapshot};
+use corelog_storage::{AppendError, LogError, MANIFEST_FILE, Snapshot};
 
+use self::remote::Download;
 use super::copy::{Copier, failed, write};
 use super::error::OpenError;
 use super::tier::owner_file;
-use crate::catalog::{CatalogCopy, CatalogError, Entry, Jobs, NotTaken};
-use crate::data_dir::{DataDir, list, sync_dir};
+use super::tier::settings::Tier;
+use crate::catalog::{CatalogCopy, CatalogError, Entry, Jobs, Model, NotTaken};
+use crate::data_dir::{DataDir, create_dirs, list, sync_dir};
 
 /// Partitions that flush at a time.
 const SNAPSHOTS_IN_FLIGHT: usize = 64;
@@ -40,6 +46,18 @@ pub struct BackupReport {
     pub linked_bytes: u64,
     /// Bytes that were copied.
     pub copied_bytes: u64,
+    /// Bytes that a self-contained backup downloaded from the bucket.
+    pub downloaded_bytes: u64,
+    /// Evicted messages that are only in the bucket, and not in this backup.
+    pub omitted_messages: u64,
+    /// Their bytes. A lower bound if a partition's `tier-manifest` is outdated, as on a full disk.
+    pub omitted_bytes: u64,
+}
+
+/// What a backup does with evicted segments.
+pub(crate) enum Evicted {
+    Omit,
+    Download(Option<Tier>),
 }
 
 /// A backup was not completed. If its directory was created, it is marked as incomplete; delete it.
@@ -82,6 +100,28 @@ pub enum BackupError {
     /// A blocking call on a shard's own thread. The backup continues.
     #[error("{}", Unavailable::OnShard)]
     OnShard,
+    /// A self-contained backup needs evicted segments, and was given no store.
+    #[error("{partition} has messages that are only in a bucket, and no tier is configured")]
+    NoTier {
+        /// The partition.
+        partition: PartitionId,
+    },
+    /// A self-contained backup could not read the store.
+    #[error("the backup failed: {0}; retry when the store is available")]
+    Store(#[source] StoreError),
+    /// The bucket has no sound copy of evicted messages that a self-contained backup needs.
+    #[error(
+        "cannot back up offsets {offsets:?} of {partition}: {object} is missing or damaged; check \
+         the tier's URL, put the object back, or take a backup that is not self-contained"
+    )]
+    Object {
+        /// The partition.
+        partition: PartitionId,
+        /// The messages.
+        offsets: Range<u64>,
+        /// The store's location and the object's key.
+        object: String,
+    },
 }
 
 pub(crate) fn refuse_incomplete(dir: &DataDir) -> Result<(), OpenError> {
@@ -97,27 +137,41 @@ pub(crate) fn back_up(
     to: &Path,
     client: &Client,
     jobs: &Jobs,
+    evicted: &Evicted,
 ) -> Result<BackupReport, BackupError> {
     let to = prepare(from, to)?;
     let catalog = catalog(jobs)?;
     // All at the start, so that the partitions are of nearly one moment.
     let mut snapshots = Vec::with_capacity(catalog.partitions.len());
     for entries in catalog.partitions.chunks(SNAPSHOTS_IN_FLIGHT) {
-        snapshots.extend(take_snapshots(client, entries)?);
+        snapshots.extend(take_snapshots(client, entries, |entry| is_unused(from, jobs, entry))?);
     }
     let is_closed = || jobs.is_closed();
     let mut copier = Copier::new(&is_closed);
-    let copied = catalog.partitions.iter().zip(snapshots).try_for_each(|(entry, snapshot)| {
+    let (mut downloaded_bytes, mut omitted_messages, mut omitted_bytes) = (0, 0, 0);
+    let copy = |(entry, snapshot): (&Entry, Option<Snapshot>)| -> Result<(), BackupError> {
         let (from, to) = (from.partition(entry.id), to.partition(entry.id));
-        copier.partition(&snapshot, &entry.follow.groups, &from, &to)
-    });
-    let copied = copied.and_then(|()| other_files(&mut copier, from, &to));
+        let Some(mut snapshot) = snapshot else { return Ok(create_empty(entry.incarnation, &to)?) };
+        if let Evicted::Download(tier) = evicted {
+            let store = tier.as_ref().map(|tier| &*tier.store);
+            let download = Download { store, entry, to: &to, is_closed: &is_closed };
+            downloaded_bytes += download.run(&mut snapshot, &from, &mut copier)?;
+        }
+        let (messages, bytes) = remote::omitted(&snapshot);
+        omitted_messages += messages;
+        omitted_bytes += bytes;
+        Ok(copier.partition(&snapshot, &entry.follow.groups, &from, &to)?)
+    };
+    let copied = catalog.partitions.iter().zip(snapshots).try_for_each(copy);
+    let copied = copied.and_then(|()| Ok(other_files(&mut copier, from, &to)?));
     // Once this engine is closed, another one may change the files.
     if is_closed() {
         return Err(BackupError::Closed);
     }
     copied?;
-    owner_file::disown(from, &to)?;
+    if matches!(evicted, Evicted::Omit) {
+        owner_file::disown(from, &to)?;
+    }
     catalog.write(&to.catalog())?;
     let marker = to.root().join(INCOMPLETE_BACKUP_FILE);
     fs::remove_file(&marker).map_err(failed(IoOp::Remove, &marker))?;
@@ -127,6 +181,9 @@ pub(crate) fn back_up(
         partitions: catalog.partitions.len(),
         linked_bytes: copier.linked_bytes,
         copied_bytes: copier.copied_bytes,
+        downloaded_bytes,
+        omitted_messages,
+        omitted_bytes,
     })
 }
 
@@ -164,9 +221,16 @@ fn resolved(path: &Path) -> PathBuf {
 
 /// The catalog between two changes, when every partition in it has been opened.
 pub(super) fn catalog(jobs: &Jobs) -> Result<CatalogCopy, BackupError> {
+    read_model(jobs, CatalogCopy::of)
+}
+
+fn read_model<T: Send + 'static>(
+    jobs: &Jobs,
+    read: impl Fn(&Model) -> T + Copy + Send + 'static,
+) -> Result<T, BackupError> {
     loop {
         let (done, copy) = mpsc::channel();
-        match jobs.run(move |desk| drop(done.send(CatalogCopy::of(&desk.model())))) {
+        match jobs.run(move |desk| drop(done.send(read(&desk.model())))) {
             Ok(()) => return copy.recv().map_err(|_| BackupError::Closed),
             Err(NotTaken::Busy) => thread::sleep(BUSY_WAIT),
             Err(NotTaken::Closed) => return Err(BackupError::Closed),
@@ -174,13 +238,40 @@ pub(super) fn catalog(jobs: &Jobs) -> Result<CatalogCopy, BackupError> {
     }
 }
 
-fn take_snapshots(client: &Client, entries: &[Entry]) -> Result<Vec<Snapshot>, BackupError> {
-    let calls: Vec<_> = entries.iter().map(|entry| (entry.id, client.snapshot(entry.id))).collect();
+/// True if neither the catalog nor any file shows that the partition's creation was completed.
+fn is_unused(from: &DataDir, jobs: &Jobs, &Entry { id, incarnation, .. }: &Entry) -> bool {
+    let is_blank = |file: &fs::DirEntry| {
+        file.metadata().is_ok_and(|about| about.len() <= 2 * SLOT_LEN as u64)
+            && fs::read(file.path()).is_ok_and(|bytes| bytes.iter().all(|byte| *byte == 0))
+    };
+    read_model(jobs, move |model| model.is_unmade(incarnation)).unwrap_or(false)
+        && list(&from.partition(id)).is_ok_and(|files| files.iter().all(is_blank))
+}
+
+fn create_empty(incarnation: u64, to: &Path) -> Result<(), IoError> {
+    create_dirs(to)?;
+    let empty = RemoteManifest { incarnation, ..RemoteManifest::default() };
+    for (name, bytes) in Snapshot::restored_files(empty, &[]) {
+        if name == MANIFEST_FILE || name == segment_file_name(0) {
+            write(&to.join(name), &bytes)?;
+        }
+    }
+    sync_dir(to)
+}
+
+/// `None` for an unused partition that cannot get its directory, as on a full disk.
+fn take_snapshots(
+    client: &Client,
+    entries: &[Entry],
+    is_unused: impl Fn(&Entry) -> bool,
+) -> Result<Vec<Option<Snapshot>>, BackupError> {
+    let calls: Vec<_> = entries.iter().map(|entry| (entry, client.snapshot(entry.id))).collect();
     let mut snapshots = Vec::with_capacity(calls.len());
-    for (partition, mut call) in calls {
+    for (entry, mut call) in calls {
+        let partition = entry.id;
         loop {
             match call.wait() {
-                Ok(snapshot) => break snapshots.push(*snapshot),
+                Ok(snapshot) => break snapshots.push(Some(*snapshot)),
                 // `Closed` comes from a partition that is being reopened.
                 Err(
                     ControlError::Unavailable(Unavailable::Busy)
@@ -189,6 +280,7 @@ fn take_snapshots(client: &Client, entries: &[Entry]) -> Result<Vec<Snapshot>, B
                 Err(ControlError::Unavailable(Unavailable::Closed)) => {
                     return Err(BackupError::Closed);
                 }
+                Err(_) if is_unused(entry) => break snapshots.push(None),
                 Err(why) => return Err(BackupError::Partition { partition, why }),
             }
             call = client.snapshot(partition);

@@ -1,10 +1,11 @@
 //! Copies one partition's files into a backup. Blocks.
 
 use std::fs::{self, File};
-use std::io::{self, Write};
+use std::io::{self, BufWriter, Write};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
 
+use corelog_format::checksum::Xxh3Stream;
 use corelog_format::{INDEX_ENTRY_LEN, IndexEntry, index_file_name, segment_file_name};
 use corelog_io::{BLOCK, IoError, IoOp};
 use corelog_storage::Snapshot;
@@ -43,7 +44,8 @@ impl<'a> Copier<'a> {
         Copier { buffer: vec![0; CHUNK + BLOCK], is_cancelled, linked_bytes: 0, copied_bytes: 0 }
     }
 
-    /// Creates the partition directory `to` with the snapshot of `from`, durably.
+    /// Creates the partition directory `to` with the snapshot of `from`, durably. Sealed segments that
+    /// `to` already has were downloaded.
     pub(super) fn partition(
         &mut self,
         snapshot: &Snapshot,
@@ -55,6 +57,9 @@ impl<'a> Copier<'a> {
         for segment in snapshot.sealed() {
             let name = segment_file_name(*segment);
             let (log, link) = (from.join(&name), to.join(&name));
+            if link.exists() {
+                continue;
+            }
             match fs::hard_link(&log, &link).and_then(|()| fs::metadata(&link)) {
                 Ok(file) => self.linked_bytes += file.len(),
                 // Another file system, or one without links.
@@ -64,16 +69,38 @@ impl<'a> Copier<'a> {
         }
         let end = snapshot.end();
         let name = segment_file_name(end.segment);
-        if end.position == 0 {
-            write(&to.join(name), &[])?;
-        } else {
+        if end.position > 0 {
             self.file(&from.join(&name), &to.join(&name), Some(end.position))?;
             self.index(end.segment, end.position, from, to)?;
+        }
+        if end.position == 0 || snapshot.journaled().next().is_some() {
+            let path = to.join(segment_file_name(end.next_offset));
+            self.journaled(snapshot, &path).map_err(failed(IoOp::Write, &path))?;
         }
         for (name, bytes) in snapshot.metadata_files(groups) {
             write(&to.join(name), &bytes)?;
         }
         sync_dir(to)
+    }
+
+    /// Creates the segment `path` with the snapshot's journaled batches, if any.
+    fn journaled(&mut self, snapshot: &Snapshot, path: &Path) -> io::Result<()> {
+        let mut file = BufWriter::new(File::create_new(path)?);
+        for batch in snapshot.journaled() {
+            file.write_all(batch)?;
+            self.copied_bytes += batch.len() as u64;
+        }
+        file.into_inner()?.sync_all()
+    }
+
+    /// XXH3-64 of a file.
+    pub(super) fn checksum(&mut self, path: &Path) -> Result<u64, IoError> {
+        let mut checksum = Xxh3Stream::default();
+        self.read(path, u64::MAX, |bytes| {
+            checksum.update(bytes);
+            Ok(())
+        })?;
+        Ok(checksum.finish())
     }
 
     /// Copies the first `len` bytes of a file, or all of it, with its permissions.

@@ -16,6 +16,7 @@ use super::{Inner, Partition, checkpoint};
 use crate::batch::{Ack, Answer};
 use crate::consumers::CONSUMERS_FILE;
 use crate::error::{AppendError, LogError};
+use crate::journal::backlog::Entry;
 use crate::recover::manifest::MANIFEST_FILE;
 
 /// A durable prefix of a log, with its consumer offsets. Until this is dropped, the partition refuses
@@ -24,6 +25,8 @@ use crate::recover::manifest::MANIFEST_FILE;
 pub struct Snapshot {
     manifest: Manifest,
     log_start: u64,
+    /// Durable batches after the mark, which could not be drained.
+    journaled: Vec<Entry>,
     remote: Option<RemoteManifest>,
     sealed: Vec<u64>,
     offsets: Vec<OffsetEntry>,
@@ -50,6 +53,7 @@ impl Snapshot {
                 mark,
             },
             log_start: remote.start,
+            journaled: Vec::new(),
             offsets: std::mem::take(&mut remote.offsets).into_iter().filter_map(lowered).collect(),
             remote: Some(remote),
             sealed: Vec::new(),
@@ -71,11 +75,44 @@ impl Snapshot {
         self.manifest.mark
     }
 
+    /// Durable batches after [`Snapshot::end`] that are only in the journal, as on a full disk. In the
+    /// copy they form a segment of their own.
+    pub fn journaled(&self) -> impl Iterator<Item = &[u8]> {
+        self.journaled.iter().map(|entry| &entry.bytes[..])
+    }
+
+    /// The published segments that the partition knows of.
+    pub fn remote(&self) -> Option<&RemoteManifest> {
+        self.remote.as_ref()
+    }
+
+    /// The offsets that were evicted from the disk.
+    pub fn evicted(&self) -> Range<u64> {
+        self.log_start..self.manifest.first_offset
+    }
+
+    /// Describes a copy that has the evicted segments too, and does not refer to the bucket. Timestamps
+    /// may go back below the offset `unordered_end`.
+    pub fn make_self_contained(&mut self, unordered_end: u64) {
+        self.manifest.first_offset = self.log_start;
+        self.manifest.adopted_end = self.manifest.adopted_end.max(unordered_end);
+        self.remote = None;
+    }
+
+    fn mark_of_copy(&self) -> Mark {
+        self.journaled.last().map_or(self.end(), |last| Mark {
+            segment: self.end().next_offset,
+            position: self.journaled().map(|batch| batch.len() as u64).sum(),
+            next_offset: last.end_offset(),
+            last_timestamp: last.base_timestamp,
+        })
+    }
+
     /// Names and contents of the copy's files other than segments and indexes. Only the consumer
     /// groups in `groups` keep their offsets.
     pub fn metadata_files(&self, groups: &[u32]) -> Vec<(String, Vec<u8>)> {
         let slots = [1, 2].map(|sequence| {
-            let local = Manifest { sequence, ..self.manifest };
+            let local = Manifest { sequence, mark: self.mark_of_copy(), ..self.manifest };
             TieredManifest { local, log_start: self.log_start }.encode()
         });
         let mut files = vec![(MANIFEST_FILE.to_owned(), slots.concat())];
@@ -104,7 +141,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     /// as on a poisoned partition, that is what was durable before.
     ///
     /// # Errors
-    /// The partition is closed, its consumer offsets are unreadable, or its backlog cannot be drained.
+    /// The partition is closed, or its consumer offsets are unreadable.
     pub fn snapshot(&self) -> impl Future<Output = Result<Snapshot, LogError>> + use<P, A> {
         let inner = Rc::clone(&self.inner);
         let pin = inner.pin.borrow().upgrade().unwrap_or_default();
@@ -115,12 +152,14 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         async move {
             let offsets = offsets.map_err(AppendError::Offsets)?;
             let _ = flushed.await;
-            if inner.view.in_backlog(|backlog| backlog.first().is_some()) {
-                // Batches that are durable only in the journal would be missing from the copy.
-                super::drain::drain(&inner).await?;
-            }
+            let has_backlog = inner.view.in_backlog(|backlog| backlog.first().is_some());
+            let drained = if has_backlog { super::drain::drain(&inner).await } else { Ok(()) };
             // With the mark stored, no recovery rewrites the sealed segments.
             let mark = checkpoint::now(&inner).await.ok_or(AppendError::Closed)?;
+            let journaled = match drained {
+                Ok(()) => Vec::new(),
+                Err(error) => inner.journaled_from(mark.next_offset).ok_or(error)?,
+            };
             let log_start = inner.appender.borrow().watermarks().start();
             let remote = inner.view.remote.as_ref();
             let first_offset = remote.map_or(log_start, |remote| remote.local_start.get());
@@ -137,6 +176,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             Ok(Snapshot {
                 manifest,
                 log_start,
+                journaled,
                 remote,
                 sealed,
                 offsets,
@@ -148,6 +188,16 @@ impl<P: Platform, A: Answer> Partition<P, A> {
 }
 
 impl<P: Platform, A: Answer> Inner<P, A> {
+    /// The durable batches from `offset` on, if the backlog has them all.
+    fn journaled_from(&self, offset: u64) -> Option<Vec<Entry>> {
+        let durable = self.appender.borrow().watermarks().durable();
+        let entries: Vec<Entry> = self.view.in_backlog(|backlog| {
+            backlog.after(offset).take_while(|e| e.end_offset() <= durable).cloned().collect()
+        });
+        let follow = |next, e: &Entry| (e.base_offset == next).then(|| e.end_offset());
+        (entries.iter().try_fold(offset, follow)? == durable).then_some(entries)
+    }
+
     /// True while a [`Snapshot`] exists.
     pub(super) fn is_pinned(&self) -> bool {
         self.pin.borrow().strong_count() > 0

@@ -1,5 +1,7 @@
 //! The contract of `ObjectStore`, and credentials.
 
+mod backup;
+
 use std::io::{Read, Write};
 use std::net::TcpListener;
 
