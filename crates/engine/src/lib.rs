@@ -143,6 +143,7 @@ pub mod machine;
 #[cfg(feature = "metrics")]
 pub mod metrics;
 mod observe;
+pub mod repair;
 pub mod replication;
 mod runtime;
 pub mod stats;

@@ -163,6 +163,7 @@ fn listed() -> BTreeSet<[String; 3]> {
 #[test]
 fn the_document_lists_every_metric_and_no_other() {
     let (engine, client) = open_with("listed", true);
+    let _scrubber = corelog::repair::Scrubber::start(&client, Default::default()).unwrap();
     append(&client, 1);
     let (keeps, mut publisher) = (Keeps::default(), Publisher::new().partitions());
     let stats = client.stats_blocking().unwrap();

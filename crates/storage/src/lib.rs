@@ -4,7 +4,7 @@
 //!
 //! | folder | responsibility |
 //! | --- | --- |
-//! | `partition` | the public handle; drives the appender's I/O, rolls, checkpoints, retention |
+//! | `partition` | the public handle; drives the appender's I/O, rolls, checkpoints, retention, repair |
 //! | `recover` | the manifest, and recovery at startup |
 //! | `read` | polls, from a read-only view of the log |
 //! | `consumers` | stored consumer offsets |
@@ -34,12 +34,14 @@ mod partition;
 mod policy;
 mod read;
 mod recover;
+mod repair_source;
 mod resources;
 mod segment;
 mod signal;
 mod stats;
 mod tier;
 mod tier_error;
+mod turns;
 mod watermarks;
 
 pub use batch::{Ack, AdmittedBatch, Answer, Appended, Scratch};
@@ -54,14 +56,19 @@ pub use error::{
 pub use journal::{Journal, JournalConfig, JournalNotice, JournalStats, Recovered, Replay};
 pub use notice::{Notice, Observer};
 pub use partition::{
-    Cut, CutPlan, Figures, LogBounds, Partition, Retention, SealedSegment, Snapshot, Trimmed,
+    Cut, CutPlan, Figures, LogBounds, Partition, Retention, Scrubbed, SealedSegment, Snapshot,
+    Trimmed,
 };
 pub use policy::{OnGap, Policy, RetentionHold};
 pub use read::{From, Piece, PollQuery, Polled, Served};
 pub use recover::manifest::MANIFEST_FILE;
+pub use recover::rejoin::ACCEPT_LOSS;
 pub use recover::{OpenDamage, OpenReport};
+pub use repair_source::{RepairError, RepairSource, SourceError};
 pub use resources::Shared;
 pub use stats::{Counts, PartitionStats};
-pub use tier::{Bucket, Ownership, TierConfig, TierStats, claim_partition, take_over};
+pub use tier::{
+    Bucket, Ownership, TierConfig, TierStats, claim_partition, recorded_gaps, take_over,
+};
 pub use tier_error::TierError;
 pub use watermarks::Watermarks;

@@ -1,10 +1,13 @@
 //! What a partition has to tell at once, whether or not anybody asks it for something.
 
+use std::path::Path;
+
 use corelog_io::IoError;
 
 use crate::consumer_key::ConsumerKey;
 use crate::error::Fault;
 use crate::policy::RetentionHold;
+use crate::repair_source::RepairError;
 use crate::tier_error::TierError;
 
 /// News of a partition.
@@ -70,6 +73,45 @@ pub enum Notice<'a> {
     },
     /// The bucket's manifest is missing or damaged, and is replaced from local knowledge.
     RemoteManifestReplaced,
+    /// The object of a published segment is missing or damaged.
+    ObjectDamaged {
+        /// The segment's first offset.
+        segment: u64,
+        /// The disk has no copy.
+        is_evicted: bool,
+    },
+    /// A missing or damaged object was uploaded again.
+    ObjectRepaired {
+        /// The segment's first offset.
+        segment: u64,
+    },
+    /// A damaged or missing segment was rebuilt from another copy.
+    Repaired {
+        /// Its first offset.
+        segment: u64,
+        /// The messages that were fetched.
+        messages: u64,
+        /// Where the damaged file is kept.
+        original: Option<&'a Path>,
+    },
+    /// A damaged or missing segment was not repaired. That is retried.
+    RepairFailed {
+        /// Its first offset.
+        segment: u64,
+        /// Why.
+        error: &'a RepairError,
+    },
+    /// A scrub has found damage in a local segment.
+    ScrubFoundDamage {
+        /// Its first offset.
+        segment: u64,
+        /// The first damaged offset.
+        start: u64,
+        /// The next readable one.
+        end: u64,
+    },
+    /// A scrub could not check a file or an object.
+    ScrubFailed(&'a TierError),
     /// The local files of published segments were removed.
     Evicted {
         /// The first offset with local files now.

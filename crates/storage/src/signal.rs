@@ -86,6 +86,16 @@ impl Drop for Wait {
     }
 }
 
+/// The result of `work`, unless `deadline` ends first.
+pub(crate) async fn before<T>(
+    deadline: impl Future<Output = ()>,
+    work: impl Future<Output = T>,
+) -> Option<T> {
+    let mut result = None;
+    first_of(async { result = Some(work.await) }, deadline).await;
+    result
+}
+
 /// Ends when one of the two has ended; the other one is dropped.
 pub(crate) async fn first_of(one: impl Future<Output = ()>, other: impl Future<Output = ()>) {
     let (mut one, mut other) = (pin!(one), pin!(other));

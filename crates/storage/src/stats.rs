@@ -43,6 +43,8 @@ macro_rules! counts {
             pub waiting_appends: usize,
             /// The partition takes no more appends.
             pub poisoned: bool,
+            /// The partition's directory is missing or empty, so it only serves what the bucket holds.
+            pub files_missing: bool,
             /// The last attempt to allocate space for an append failed.
             pub storage_full: bool,
             /// The consumer that kept the last retention pass from deleting segments.
@@ -58,6 +60,7 @@ macro_rules! counts {
                     writes_in_flight: now.writes_in_flight,
                     waiting_appends: now.waiting_appends,
                     poisoned: now.poisoned,
+                    files_missing: now.files_missing,
                     storage_full: now.storage_full,
                     retention_hold: now.retention_hold,
                 }
@@ -78,6 +81,7 @@ pub(crate) struct Now {
     pub(crate) writes_in_flight: usize,
     pub(crate) waiting_appends: usize,
     pub(crate) poisoned: bool,
+    pub(crate) files_missing: bool,
     pub(crate) storage_full: bool,
     pub(crate) retention_hold: Option<RetentionHold>,
 }
@@ -127,6 +131,10 @@ counts! {
     disk_read_bytes,
     /// Faults after which a partition took no more appends.
     faults,
+    /// Damaged or missing segments that were rebuilt from another copy.
+    repaired_segments,
+    /// Attempts at that which failed.
+    repair_errors,
 }
 
 /// The counters of one partition, and those of its shard beside them, which outlive it.

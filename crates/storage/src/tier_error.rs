@@ -2,7 +2,7 @@
 
 use corelog_format::tier::{CATALOG_KEY, ObjectError};
 use corelog_io::IoError;
-use corelog_io::store::StoreError;
+use corelog_io::store::{StoreError, StoreErrorKind};
 
 const RECLAIM: &str = "run `mkdir tier-claim` in its owner's data directory and restart that node, \
                        or run --take-over --keep-local on a backup";
@@ -72,7 +72,22 @@ pub enum TierError {
         /// Where they differ.
         offset: u64,
     },
+    /// An object and its local file each hold batches that the other has lost.
+    #[error(
+        "the object `{key}` and its local segment are both damaged, so both are kept; if this \
+         persists, delete the object to give up the messages that only it holds"
+    )]
+    BothDamaged {
+        /// The object's key.
+        key: String,
+    },
     /// The partition was closed meanwhile.
     #[error("the partition is closed")]
     Closed,
+}
+
+impl TierError {
+    pub(crate) fn unavailable(why: impl Into<String>) -> Self {
+        StoreError::new(StoreErrorKind::Unavailable, why).into()
+    }
 }

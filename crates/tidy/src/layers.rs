@@ -44,6 +44,7 @@ pub(crate) const CRATES: &[(&str, &[&str])] = &[
             "calls",
             "consumers",
             "error",
+            "repair",
             "replication",
             "stats",
             "streams",

@@ -286,7 +286,7 @@ impl EngineBuilder {
     /// [`tier`](crate::tier). Opening does not wait for the store. A replica can use it only as a
     /// [state machine](Self::state_machine). Without it, polls of messages that were evicted earlier fail.
     pub fn tier(mut self, tier: Tier) -> Self {
-        self.tier = Some(tier);
+        (self.tier, self.rules.tiered) = (Some(tier), true);
         self
     }
 
@@ -407,6 +407,7 @@ impl EngineBuilder {
             works: Arc::clone(&works),
             panics,
             backing_up: Arc::default(),
+            scrub: None.into(),
             direct_io: facts.direct,
             runtime: self.runtime,
             events,

@@ -1,7 +1,7 @@
 //! What is done once for the whole engine: the catalog is changed, and everything is asked how it is.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
 
 use corelog_shard::{Call, ControlError, PartitionId, Scope, ShardStats, Shards, Unavailable};
 use corelog_storage::{Figures, OpenReport};
@@ -12,6 +12,7 @@ use crate::api::stats::EngineStats;
 use crate::catalog::{CatalogKeeper, ChangeError, Desk, Model, NotTaken, Plan};
 use crate::jobs::guests::Door;
 use crate::lifecycle::reconcile::Works;
+use crate::lifecycle::scrub_record::ScrubStatus;
 use crate::lifecycle::tier::keeper::Keeper;
 use crate::observe::{Events, IoStats, Latencies, Panics};
 use crate::runtime::{MemoryUse, Runtime};
@@ -26,6 +27,7 @@ pub(crate) struct Control {
     pub(crate) panics: Arc<Panics>,
     /// A backup is running, so no partition may be deleted or purged.
     pub(crate) backing_up: Arc<AtomicBool>,
+    pub(crate) scrub: Mutex<Option<ScrubStatus>>,
     pub(crate) direct_io: bool,
     pub(crate) runtime: Runtime,
     pub(crate) events: Events,
@@ -196,6 +198,7 @@ impl Control {
             clock_failure: None,
             panics,
             panic,
+            scrub: *self.scrub_status(),
             tier: self.keeper.as_ref().map(Keeper::status),
         }
     }

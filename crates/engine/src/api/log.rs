@@ -1,9 +1,14 @@
 //! The calls that replicate one partition's log.
 
+use std::pin::Pin;
+use std::sync::Arc;
+
 use bytes::Bytes;
 use corelog_format::{BATCH_HEADER_LEN, FormatError, admit};
-use corelog_shard::{AppendCall, Call, ControlError, OffsetError, PartitionId, PollCall};
-use corelog_storage::{Ack, ConsumerKey, Cut, LogBounds};
+use corelog_shard::{
+    AppendCall, Call, ControlError, OffsetError, PartitionId, PollCall, PollError,
+};
+use corelog_storage::{Ack, ConsumerKey, Cut, LogBounds, RepairSource, SourceError};
 
 use crate::api::client::Client;
 use crate::api::poll::Poll;
@@ -87,6 +92,44 @@ impl Log {
     /// As [`Log::truncate_to`].
     pub fn reset_to(&self, offset: u64) -> Call<LogBounds, ControlError> {
         self.client.cut(self.id, Cut::Reset(offset))
+    }
+
+    /// Repairs damaged or missing batches from `source`, such as another engine's `Log`, and serves polls
+    /// from it meanwhile. A bucket is tried first. The source must hold the same incarnation.
+    ///
+    /// The source is not stored: set it again after the engine opens, and after a purge or `PartitionFailed`.
+    pub fn set_repair_source(
+        &self,
+        source: Option<Arc<dyn RepairSource>>,
+    ) -> Call<LogBounds, ControlError> {
+        self.client.set_repair_source(self.id, source)
+    }
+}
+
+/// Supplies the visible batches.
+impl RepairSource for Log {
+    fn read(&self, offset: u64) -> Pin<Box<dyn Future<Output = Result<Bytes, SourceError>>>> {
+        use corelog_storage::PollError::{Corrupt, Unreadable};
+        let log = self.clone();
+        Box::pin(async move {
+            let bounds =
+                log.bounds().await.map_err(|why| SourceError::Unavailable(why.to_string()))?;
+            let visible = u32::try_from(bounds.visible.saturating_sub(offset)).unwrap_or(u32::MAX);
+            match log
+                .read_batches(Poll::offset(offset).max_messages(visible).max_bytes(1 << 20))
+                .await
+            {
+                Ok(records) if offset < bounds.start || records.first_offset() > Some(offset) => {
+                    Err(SourceError::Deleted)
+                }
+                Ok(records) if records.is_empty() => Err(SourceError::Behind),
+                Ok(records) => Ok(records.slices().concat().into()),
+                Err(PollError::Storage(Corrupt { .. } | Unreadable { .. })) => {
+                    Err(SourceError::Damaged)
+                }
+                Err(why) => Err(SourceError::Unavailable(why.to_string())),
+            }
+        })
     }
 }
 

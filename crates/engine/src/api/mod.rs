@@ -10,6 +10,7 @@
 //! | `poll`, `change` | poll parameters; the result of a catalog change |
 //! | `tail` | a partition as a stream of messages |
 //! | `log`, `backup` | the primitives for replication; online backups |
+//! | `scrubber` | periodic verification of all partitions |
 //! | `control` | state shared by all clients of one engine |
 //! | `shard_main` | the main task of each shard thread |
 
@@ -28,6 +29,7 @@ pub(crate) mod log;
 pub(crate) mod poll;
 pub(crate) mod proposal;
 pub(crate) mod router;
+pub(crate) mod scrubber;
 pub(crate) mod shard_main;
 pub(crate) mod stats;
 pub(crate) mod tail;

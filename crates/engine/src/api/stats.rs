@@ -2,6 +2,7 @@
 
 use corelog_shard::ShardStats;
 
+use crate::lifecycle::scrub_record::ScrubStatus;
 use crate::lifecycle::tier::keeper::TierStatus;
 use crate::observe::{IoStats, Latencies};
 use crate::runtime::{MemoryUse, Runtime};
@@ -34,6 +35,8 @@ pub struct EngineStats {
     pub panic: Option<String>,
     /// The standing with the bucket, if there is one. Each shard has its own counters.
     pub tier: Option<TierStatus>,
+    /// The state of the scrubber, if one was started.
+    pub scrub: Option<ScrubStatus>,
 }
 
 impl EngineStats {

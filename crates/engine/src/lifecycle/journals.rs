@@ -164,6 +164,10 @@ impl Journals {
         }
         if accept.exists() {
             self.events.journal_loss_accepted(&loss, victims.len());
+            for victim in victims {
+                let replay = recovered.replays.entry(victim).or_default();
+                *replay = std::mem::take(replay).forked();
+            }
             return recovered.replays;
         }
         self.events.journal_lost(&loss, victims.len(), &accept);

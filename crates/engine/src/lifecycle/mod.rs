@@ -21,5 +21,6 @@ pub(crate) mod opening;
 pub(crate) mod progress;
 pub(crate) mod rebuild;
 pub(crate) mod reconcile;
+pub(crate) mod scrub_record;
 pub(crate) mod tier;
 pub(crate) mod trash;

@@ -12,10 +12,11 @@ use corelog_io::IoError;
 use corelog_shard::{
     Call, ControlError, FailureReason, Follow, PartitionFailure, PartitionId, Shards, Unavailable,
 };
+pub(super) use corelog_storage::ACCEPT_LOSS;
 use corelog_storage::{MANIFEST_FILE, OpenError, OpenReport, Place, Policy};
 
 use crate::catalog::{Ended, Entry, Model};
-use crate::data_dir::{Contents, DataDir, sync_dir};
+use crate::data_dir::{Contents, DataDir, create_dirs, sync_dir};
 use crate::groups::GroupId;
 use crate::lifecycle::progress::Meter;
 use crate::lifecycle::trash::Trash;
@@ -29,8 +30,6 @@ const BUSY_WAIT: Duration = Duration::from_millis(1);
 /// which may be after its death. So long that is waited for, and so often looked.
 pub(super) const LOCKED_PATIENCE: Duration = Duration::from_secs(10);
 pub(super) const LOCKED_WAIT: Duration = Duration::from_millis(5);
-/// An entry of this name in a partition's empty directory lets it restart at offset 0, once.
-pub(super) const ACCEPT_LOSS: &str = "accept-loss";
 
 /// Opens partitions and sees to what an opening needs from outside of its shard. For threads that
 /// may block.
@@ -51,6 +50,8 @@ pub(crate) struct Rules {
     pub(crate) lazy: bool,
     /// See [`EngineBuilder::state_machine`](crate::EngineBuilder::state_machine).
     pub(crate) state_machine: bool,
+    /// The engine has an object store.
+    pub(crate) tiered: bool,
     /// The part of each partition's policy that does not depend on its topic.
     pub(crate) policy: Policy,
 }
@@ -124,11 +125,15 @@ impl Opener {
     fn begin(&self, model: &Model, entry: &Entry) -> Call<OpenReport, ControlError> {
         let mut dir = self.dir.partition(entry.id);
         // Storage creates only the directories below the root.
-        let must_exist = self.rules.strict && model.was_created(entry.incarnation);
-        if must_exist && self.is_lost(entry.id) {
+        let was_created = model.was_created(entry.incarnation);
+        let mut must_exist = self.rules.strict && was_created;
+        if !self.rules.strict && self.rules.tiered && was_created && self.is_lost(entry.id) {
+            // In an empty root, storage continues after what the bucket holds.
+            must_exist = create_dirs(&dir).is_ok();
+        } else if must_exist && self.is_lost(entry.id) {
             self.events.partition_unavailable(&dir);
-            // Storage would initialise an empty directory. Given the absent marker instead, it fails
-            // with an error that names what to create, and the shard records the partition as failed.
+            // Storage would initialise an empty directory. Given the absent marker instead, it serves
+            // what the bucket holds, or fails with an error that names what to create.
             dir.push(ACCEPT_LOSS);
         }
         let place = Place {

@@ -31,7 +31,7 @@ use crate::api::stats::EngineStats;
 use crate::observe::Latencies;
 use table::{
     BUCKET, COUNTS, DEFERRED, ENGINE, FILES, JOURNAL, Kind, LATENCIES, MEMORY, Metric,
-    OF_PARTITION, SHARD, TIER,
+    OF_PARTITION, SCRUB, SHARD, TIER,
 };
 
 static METADATA: Metadata<'static> = Metadata::new(module_path!(), Level::INFO, None);
@@ -48,6 +48,7 @@ pub struct Publisher {
     described: bool,
     engine: Vec<u64>,
     bucket: Vec<u64>,
+    scrub: Vec<u64>,
     shards: Vec<Given>,
     partitions: HashMap<PartitionId, Vec<u64>>,
 }
@@ -97,6 +98,9 @@ impl Publisher {
             give(recorder, ENGINE, stats, &self.labels, &mut self.engine);
             if let Some(bucket) = &stats.tier {
                 give(recorder, BUCKET, bucket, &self.labels, &mut self.bucket);
+            }
+            if let Some(scrub) = &stats.scrub {
+                give(recorder, SCRUB, scrub, &self.labels, &mut self.scrub);
             }
             self.shards.resize_with(stats.shards.len(), Given::default);
             for (number, given) in self.shards.iter_mut().enumerate() {

@@ -5,6 +5,7 @@ use corelog_shard::ShardStats;
 use corelog_storage::{Counts, JournalStats, PartitionStats, TierStats};
 
 use crate::api::stats::EngineStats;
+use crate::lifecycle::scrub_record::ScrubStatus;
 use crate::lifecycle::tier::keeper::TierStatus;
 use crate::observe::{IoStats, Timed};
 use crate::runtime::MemoryUse;
@@ -109,6 +110,24 @@ pub(super) const COUNTS: &[Metric<Counts>] = &[
         "Bytes read from disk for polls."),
     counter("corelog_faults_total", Count, |c| c.faults,
         "I/O faults that poisoned a partition."),
+    counter("corelog_repaired_segments_total", Count, |c| c.repaired_segments,
+        "Damaged or missing segments rebuilt from another copy."),
+    counter("corelog_repair_errors_total", Count, |c| c.repair_errors,
+        "Failed attempts to repair a segment."),
+];
+
+#[rustfmt::skip]
+pub(super) const SCRUB: &[Metric<ScrubStatus>] = &[
+    gauge("corelog_scrub_running", Count, |s| s.is_running.into(),
+        "1 during a pass of the scrubber."),
+    gauge("corelog_scrub_completed_timestamp_seconds", Seconds, |s| s.completed_us,
+        "When the last pass ended; 0 if none has."),
+    counter("corelog_scrub_bytes_total", Bytes, |s| s.total.bytes,
+        "Bytes verified by the scrubber."),
+    counter("corelog_scrub_damaged_total", Count, |s| s.total.damaged,
+        "Damaged or missing files and objects that the scrubber found."),
+    counter("corelog_scrub_unchecked_total", Count, |s| s.total.unchecked,
+        "Partitions, files and objects that the scrubber could not check."),
 ];
 
 #[rustfmt::skip]
@@ -125,6 +144,8 @@ pub(super) const SHARD: &[Metric<ShardStats>] = &[
         "Partitions that are open."),
     gauge("corelog_partitions_poisoned", Count, |s| s.poisoned as u64,
         "Open partitions that reject appends after an I/O fault."),
+    gauge("corelog_damaged_segments", Count, |s| s.damaged_segments as u64,
+        "Local segments with known damage that is neither repaired nor accepted."),
     gauge("corelog_partitions_failed", Count, |s| s.failed.len() as u64,
         "Partitions that failed to open or panicked."),
     gauge("corelog_mailbox_requests", Count, |s| s.mailbox as u64,
@@ -227,6 +248,12 @@ pub(super) const TIER: &[Metric<TierStats>] = &[
         "Bytes of segments uploaded."),
     counter("corelog_tier_damaged_uploads_total", Count, |t| t.damaged_uploads,
         "Segments that were corrupt when they were uploaded."),
+    gauge("corelog_tier_damaged_objects", Count, |t| t.damaged_objects,
+        "Published segments whose objects are known to be missing or damaged."),
+    counter("corelog_tier_repaired_objects_total", Count, |t| t.repaired_objects,
+        "Missing or damaged objects uploaded again."),
+    counter("corelog_tier_verified_bytes_total", Bytes, |t| t.verified_bytes,
+        "Bytes downloaded to verify objects."),
     counter("corelog_tier_evicted_segments_total", Count, |t| t.evicted_segments,
         "Published segments removed from the disk."),
     counter("corelog_tier_deleted_objects_total", Count, |t| t.deleted_objects,
@@ -352,6 +379,7 @@ pub(super) fn describe(recorder: &dyn Recorder) {
     describe_all(recorder, JOURNAL);
     describe_all(recorder, BUCKET);
     describe_all(recorder, TIER);
+    describe_all(recorder, SCRUB);
     describe_all(recorder, MEMORY);
     describe_all(recorder, FILES);
     describe_all(recorder, OF_PARTITION);

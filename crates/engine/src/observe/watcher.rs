@@ -48,7 +48,7 @@ impl Watcher {
             Notice::Dropped { start, segments } => {
                 events.segments_dropped(shard, id, *start, *segments);
             }
-            _ => {}
+            other => events.of_repair(shard, id, other),
         }
     }
 }

@@ -21,10 +21,7 @@ pub fn manifest_key(incarnation: u64) -> String {
 
 /// The generation in a key made by [`RemoteSegment::key`]; `None` for any other key.
 pub fn generation_of_key(key: &str) -> Option<u64> {
-    let name = key.split_once('/')?.1;
-    let stem = name.strip_suffix(".log").or_else(|| name.strip_suffix(".index"))?;
-    let numbers: Vec<u64> = stem.split('-').map(|part| part.parse().ok()).collect::<Option<_>>()?;
-    <[u64; 3]>::try_from(numbers).ok().map(|[_, generation, _]| generation)
+    RemoteSegment::of_key(key).map(|(segment, _)| segment.generation)
 }
 
 /// What a bucket holds of one partition.
@@ -74,6 +71,19 @@ pub struct RemoteSegment {
 }
 
 impl RemoteSegment {
+    /// The first offset, generation and attempt in a key made by [`RemoteSegment::key`].
+    pub fn of_key(key: &str) -> Option<(RemoteSegment, FileKind)> {
+        let (stem, kind) = match key.split_once('/')?.1.rsplit_once('.')? {
+            (stem, "log") => (stem, FileKind::Log),
+            (stem, "index") => (stem, FileKind::Index),
+            _ => return None,
+        };
+        let numbers: Vec<u64> =
+            stem.split('-').map(|part| part.parse().ok()).collect::<Option<_>>()?;
+        let [base, generation, attempt] = numbers.try_into().ok()?;
+        Some((RemoteSegment { base, generation, attempt, ..RemoteSegment::default() }, kind))
+    }
+
     /// The key of its log or index.
     pub fn key(&self, incarnation: u64, kind: FileKind) -> String {
         let extension = if kind == FileKind::Log { "log" } else { "index" };

@@ -193,6 +193,7 @@ pub struct Summary {
     /// The number of messages that cannot be read.
     pub lost_messages: u64,
     is_after_damage: bool,
+    sound_end: u64,
 }
 
 impl Summary {
@@ -208,6 +209,7 @@ impl Summary {
             lost: None,
             lost_messages: 0,
             is_after_damage: false,
+            sound_end: 0,
         }
     }
 
@@ -229,9 +231,18 @@ impl Summary {
         self.checksum.finish()
     }
 
+    /// The offset after the last verified batch; 0 if there is none.
+    pub fn sound_end(&self) -> u64 {
+        self.sound_end
+    }
+
     fn note(&mut self, found: Found) {
         match found {
-            Found::Batch(BatchHeader { base_offset, base_timestamp, .. }, position) => {
+            Found::Batch(
+                BatchHeader { base_offset, base_timestamp, message_count, .. },
+                position,
+            ) => {
+                self.sound_end = base_offset + u64::from(message_count);
                 let is_due = |last: &IndexEntry| position / INDEX_STEP > last.position / INDEX_STEP;
                 if std::mem::take(&mut self.is_after_damage) || self.index.last().is_none_or(is_due)
                 {

@@ -1,9 +1,11 @@
-//! The client's calls for replication, trimming and backups.
+//! The client's calls for replication, trimming, repair and backups.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
-use corelog_storage::{Ack, ConsumerKey, Cut, LogBounds, PollQuery, Snapshot, Trimmed};
+use corelog_storage::{
+    Ack, ConsumerKey, Cut, LogBounds, PollQuery, RepairSource, Scrubbed, Snapshot, Trimmed,
+};
 
 use crate::api::client::{AppendCall, Client, Outgoing, PollCall};
 use crate::error::{ControlError, OffsetError, Unavailable};
@@ -48,6 +50,32 @@ impl Client {
     /// See [`corelog_storage::Partition::snapshot`].
     pub fn snapshot(&self, id: PartitionId) -> Call<Box<Snapshot>, ControlError> {
         self.ask(id, &self.shards().owner_of(id).snapshots, |reply| Ask::Snapshot { reply })
+    }
+
+    /// See [`corelog_storage::Partition::scrub`].
+    pub fn scrub(
+        &self,
+        id: PartitionId,
+        offset: u64,
+        bytes_per_second: u64,
+    ) -> Call<Scrubbed, ControlError> {
+        self.ask(id, &self.shards().owner_of(id).scrubs, |reply| Ask::Scrub {
+            offset,
+            bytes_per_second,
+            reply,
+        })
+    }
+
+    /// See [`corelog_storage::Partition::set_repair_source`].
+    pub fn set_repair_source(
+        &self,
+        id: PartitionId,
+        source: Option<Arc<dyn RepairSource>>,
+    ) -> Call<LogBounds, ControlError> {
+        self.ask(id, &self.shards().owner_of(id).bounds, |reply| Ask::SetRepairSource {
+            source,
+            reply,
+        })
     }
 
     fn ask<V, E: From<Unavailable>>(

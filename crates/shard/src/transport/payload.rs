@@ -64,6 +64,8 @@ pub struct ShardStats {
     pub open: usize,
     /// Partitions that take no appends since a fault.
     pub poisoned: usize,
+    /// Local segments in which damage was found, and neither repaired nor accepted.
+    pub damaged_segments: usize,
     /// Open partitions, by id. None where only totals were asked for.
     pub partitions: Vec<(PartitionId, PartitionStats)>,
     /// The 1,024 largest consumer lags, in no order. Empty if only totals were requested.

@@ -117,6 +117,15 @@ pub(crate) enum Ask {
     Snapshot {
         reply: Reply<Box<Snapshot>, ControlError>,
     },
+    Scrub {
+        offset: u64,
+        bytes_per_second: u64,
+        reply: Reply<corelog_storage::Scrubbed, ControlError>,
+    },
+    SetRepairSource {
+        source: Option<Arc<dyn corelog_storage::RepairSource>>,
+        reply: Reply<LogBounds, ControlError>,
+    },
     /// Nobody waits for it.
     Follow(Follow),
     /// Has no response either.
@@ -201,8 +210,11 @@ impl Ask {
             Ask::DeleteSegments { reply, .. } | Ask::Trim { reply, .. } => {
                 reply.send(Err(why.into()))
             }
-            Ask::SetVisible { reply, .. } | Ask::Cut { reply, .. } => reply.send(Err(why.into())),
+            Ask::SetVisible { reply, .. }
+            | Ask::Cut { reply, .. }
+            | Ask::SetRepairSource { reply, .. } => reply.send(Err(why.into())),
             Ask::Snapshot { reply } => reply.send(Err(why.into())),
+            Ask::Scrub { reply, .. } => reply.send(Err(why.into())),
             Ask::Follow(_) | Ask::Policy(_) => {}
         }
         None

@@ -60,6 +60,7 @@ pub(crate) struct Handle {
     pub(crate) watermarks: Arc<Replies<Watermarks, PollError>>,
     pub(crate) stores: Arc<Replies<(), OffsetError>>,
     pub(crate) offsets: Arc<Replies<Option<u64>, OffsetError>>,
+    pub(crate) scrubs: Arc<Replies<corelog_storage::Scrubbed, ControlError>>,
     pub(crate) trims: Arc<Replies<Trimmed, ControlError>>,
     pub(crate) bounds: Arc<Replies<corelog_storage::LogBounds, ControlError>>,
     pub(crate) all_offsets: Arc<Replies<Vec<(corelog_storage::ConsumerKey, u64)>, OffsetError>>,
@@ -327,6 +328,7 @@ impl Handle {
             watermarks: controls(),
             stores: controls(),
             offsets: controls(),
+            scrubs: controls(),
             trims: controls(),
             bounds: controls(),
             all_offsets: controls(),
@@ -386,6 +388,7 @@ impl Handle {
         self.watermarks.close();
         self.stores.close();
         self.offsets.close();
+        self.scrubs.close();
         self.trims.close();
         self.bounds.close();
         self.all_offsets.close();
@@ -407,6 +410,7 @@ impl Handle {
         self.watermarks.fail_all();
         self.stores.fail_all();
         self.offsets.fail_all();
+        self.scrubs.fail_all();
         self.trims.fail_all();
         self.bounds.fail_all();
         self.all_offsets.fail_all();

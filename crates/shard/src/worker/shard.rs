@@ -378,6 +378,15 @@ impl<P: Platform, L: Lend<BytesOf<P>>> State<P, L> {
                 let taken = async move { taken.await.map(Box::new) };
                 self.control(id, taken, ControlError::Log, reply);
             }),
+            Ask::Scrub { offset, bytes_per_second, reply } => {
+                let scrubbed = async move { partition.scrub(offset, bytes_per_second).await };
+                self.control(id, scrubbed, ControlError::Log, reply);
+                Ok(())
+            }
+            Ask::SetRepairSource { source, reply } => contained(|| {
+                partition.set_repair_source(source);
+                reply.send(Ok(partition.bounds()));
+            }),
             Ask::Follow(follow) => {
                 contained(|| partition.keep_groups(&follow.groups, follow.next_group))
                     .map(|()| self.set_retention(id, follow.retention))

@@ -65,6 +65,7 @@ impl<P: Platform, L: Lend<BytesOf<P>>> State<P, L> {
             counts: shared.counts(),
             open: shared.open_partitions(),
             poisoned: shared.poisoned_partitions(),
+            damaged_segments: shared.damaged_segments(),
             partitions: Vec::new(),
             consumers: Vec::new(),
             failed: self.partitions.borrow().failures(),

@@ -321,6 +321,11 @@ impl<P: Platform> Journal<P> {
         self.core.pump();
     }
 
+    /// True, once, for a partition whose replay is [`Replay::forked`].
+    pub(crate) fn take_fork(&self, incarnation: u64) -> bool {
+        self.core.state.borrow_mut().pins.forked.remove(&incarnation)
+    }
+
     /// What a partition that is being opened has to replay, from an earlier run or an earlier opening.
     pub(crate) fn take_over(&self, incarnation: u64) -> (Vec<Entry>, Option<Arc<IoError>>) {
         let (entries, earlier, doubt) = self.core.state.borrow_mut().pins.take_over(incarnation);

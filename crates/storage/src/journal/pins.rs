@@ -33,6 +33,8 @@ pub(super) struct Pins {
     unasked: BTreeSet<(u64, u64)>,
     /// Why a partition may have lost batches.
     doubts: HashMap<u64, Arc<IoError>>,
+    /// The partitions that have yet to record a fork.
+    pub(super) forked: std::collections::HashSet<u64>,
     /// Bytes of the pinned backlogs.
     bytes: u64,
 }
@@ -133,6 +135,7 @@ impl Pins {
             let slot = Slot { backlog, member: None, pin: None, is_unsynced: replay.is_unsynced };
             self.slots.entry(incarnation).or_insert(slot);
         }
+        self.forked.extend(replay.is_forked.then_some(incarnation));
         self.doubts.extend(replay.doubt.map(|doubt| (incarnation, doubt)));
     }
 

@@ -27,12 +27,19 @@ pub struct Replay {
     pub(super) doubt: Option<Arc<IoError>>,
     /// Its last batches could not be made durable in the journal.
     pub(super) is_unsynced: bool,
+    pub(super) is_forked: bool,
 }
 
 impl Replay {
     /// Batches in it. Some may already be in the segment.
     pub fn batches(&self) -> usize {
         self.entries.len()
+    }
+
+    /// Makes the partition record a fork at its end: the loss of later batches was accepted.
+    #[must_use]
+    pub fn forked(self) -> Self {
+        Replay { is_forked: true, ..self }
     }
 
     /// Makes the partition open read-only, with `why` as its fault: it may have lost batches.

@@ -81,7 +81,7 @@ impl Marks {
         if now { &self.hurry } else { &self.timer }
     }
 
-    fn end(&self) {
+    pub(super) fn end(&self) {
         self.marker.replace(Held::Ended);
         self.back.raise();
     }

@@ -7,6 +7,7 @@ mod cut;
 mod drain;
 mod driver;
 mod figures;
+mod lost;
 mod offsets;
 mod panic_guard;
 mod parking;
@@ -14,10 +15,12 @@ mod poll;
 mod publish;
 mod reindex;
 mod reopen;
+mod repair;
 mod replay;
 mod replica;
 mod retention;
 mod roll;
+mod scrub;
 mod sealed;
 mod shortcut;
 mod snapshot;
@@ -28,11 +31,12 @@ pub use cut::{Cut, CutPlan};
 pub use figures::Figures;
 pub use replica::LogBounds;
 pub use retention::Retention;
+pub use scrub::Scrubbed;
 pub use sealed::SealedSegment;
 pub use snapshot::Snapshot;
 pub use trim::Trimmed;
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::future::Future;
 use std::rc::Rc;
 use std::sync::{Arc, Weak};
@@ -115,6 +119,7 @@ struct Inner<P: Platform, A: Answer> {
     trims: Rc<Trims>,
     view: Rc<LogView<P>>,
     tiering: Option<Box<Tiering<P>>>,
+    repairs: OnceCell<Box<repair::Repairs>>,
 }
 
 /// What a partition begins with.
@@ -161,6 +166,9 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         config: LogConfig,
     ) -> Result<(Self, OpenReport), OpenError> {
         config.validate().map_err(OpenError::Config)?;
+        if lost::is_lost(&place) {
+            return Box::pin(Self::open_lost(shared, place, config)).await;
+        }
         let (opened, mut report) = recover(&shared, &place, &config, &[]).await?;
         let partition = Self::start(shared, place, config, Start::new(opened), &mut report).await;
         Ok((partition, report))
@@ -196,6 +204,10 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             inner.store_offsets_soon();
         }
         inner.offsets_unread();
+        if let Some(tiering) = &inner.tiering {
+            tiering.lacks_offsets.set((damaged || !listed.own) && !inner.shared.has_replicas());
+        }
+        inner.report_recovery(&report.damage);
         Partition { inner }
     }
 
@@ -206,7 +218,15 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         start: Start<P>,
         consumers: Consumers,
     ) -> Rc<Inner<P, A>> {
-        let Start { opened, link, floor_us, .. } = start;
+        let Start { mut opened, link, floor_us, .. } = start;
+        // A manifest that was rebuilt from the files begins with the first of them.
+        let is_start_unknown = shared.tier().is_some()
+            && opened.remote.is_none()
+            && opened.start == opened.marker.first_offset()
+            && (1..=opened.adopted_end).contains(&opened.start);
+        if is_start_unknown {
+            opened.start = 0;
+        }
         let (place, config) = (Rc::new(place), shared.intern(config));
         let life = shared.begin_life();
         let mut appender = Appender::new(
@@ -272,7 +292,9 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             trims: Rc::default(),
             view: Rc::new(view),
             link,
-            tiering: tiering.map(|(tier, remote)| Box::new(Tiering::new(tier, remote))),
+            tiering: tiering
+                .map(|(tier, remote)| Box::new(Tiering::new(tier, remote, is_start_unknown))),
+            repairs: OnceCell::new(),
             shared,
             place,
             config,
@@ -281,6 +303,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             inner.poison(error);
         }
         let inner = Rc::new(inner);
+        opened.forks.into_iter().for_each(|fork| inner.add_fork(fork));
         opened.file.into_iter().for_each(|file| inner.enter(file));
         if let Some(tiering) = &inner.tiering {
             tiering.tier.schedule.join(Rc::<Inner<P, A>>::downgrade(&inner));
@@ -352,6 +375,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     /// Polls that wait for messages are answered with what is there, from now on.
     pub fn end_waits(&self) {
         self.inner.waits_end.set(true);
+        self.inner.forget_damage_below(u64::MAX);
         self.inner.view.remote.iter().for_each(|remote| remote.close());
         self.inner.changed.raise();
     }
@@ -393,6 +417,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             writes_in_flight: appender.writes_in_flight(),
             waiting_appends: appender.waiting_appends(),
             poisoned: appender.fault().is_some(),
+            files_missing: lost::is_lost(&inner.place),
             storage_full: inner.full.get(),
             retention_hold: inner.blocked.hold(),
         };

@@ -3,7 +3,7 @@
 //! [`LogView`]: crate::read::LogView
 
 use std::cell::{Ref, RefCell};
-use std::ops::Range;
+use std::ops::{ControlFlow, Range};
 use std::pin::pin;
 use std::rc::Rc;
 
@@ -132,33 +132,61 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         let mut query = self.resolved(query)?;
         loop {
             let (start, end) = self.view.readable(reader)?;
-            let first_local = self.view.segments.borrow().first();
-            let polled = read::poll(&self.view, query, reader, start, end).await;
-            if let Some(segment) = self.view.poor_index.take() {
-                super::reindex::begin(self, segment);
-            }
-            if self.is_replaced.get() {
-                // Once it is closed, its files may already hold the batches of its successor.
-                self.view.readable(reader)?;
-            }
-            let Err(error) = polled else { return polled };
-            // Retention deleted what it was about to read: it begins at the new start. Or that was
-            // evicted, and is in the bucket.
-            if self.view.readable(reader)?.0 > start
-                || self.view.segments.borrow().first() > first_local
-            {
-                continue;
-            }
-            let wanted = query.from.offset(start, end);
-            let resume = self.gaps.resume(self.policy.get().on_gap, wanted, &error);
-            let Some(resume) = resume.filter(|_| reader == Reader::Consumer) else {
-                return Err(error);
+            let files = (self.view.segments.borrow().first(), self.replaced_files());
+            // Boxed, and apart from the result, so that the future of a poll stays small.
+            let failed = {
+                let polled = read::poll(&self.view, query, reader, start, end).await;
+                if let Some(segment) = self.view.poor_index.take() {
+                    super::reindex::begin(self, segment);
+                }
+                if self.is_replaced.get() {
+                    // Once it is closed, its files may already hold the batches of its successor.
+                    self.view.readable(reader)?;
+                }
+                if self.replaced_files() != files.1 {
+                    // It may have cached the file that a repair has replaced meanwhile.
+                    self.view.forget_files();
+                    continue;
+                }
+                let Err(error) = polled else { return polled };
+                Box::pin(self.after_error((query, reader), (start, end), files, error))
             };
-            if self.gaps.is_new(resume) {
-                self.shared.tell(&Notice::GapSkipped { from: wanted, resume });
+            match failed.await? {
+                ControlFlow::Break(polled) => return Ok(polled),
+                ControlFlow::Continue(from) => query.from = from,
             }
-            query.from = From::Offset(resume);
         }
+    }
+
+    /// Serves a failed poll from another copy, or returns where to repeat it. `files` are the first local
+    /// offset and the count of repairs when it began.
+    async fn after_error(
+        self: &Rc<Self>,
+        (query, reader): (PollQuery, Reader),
+        (start, end): (u64, u64),
+        files: (u64, u64),
+        error: PollError,
+    ) -> Result<ControlFlow<Polled<BytesOf<P>>, From>, PollError> {
+        // What it was about to read was deleted, evicted or repaired meanwhile.
+        let has_changed = || {
+            let now = (self.view.segments.borrow().first(), self.replaced_files());
+            self.view.readable(reader).map(|(first, _)| first > start || now != files)
+        };
+        let wanted = query.from.offset(start, end);
+        if !has_changed()?
+            && let Some(polled) = self.rescue((query, reader), (wanted, end), &error).await?
+        {
+            return Ok(ControlFlow::Break(polled));
+        }
+        if has_changed()? {
+            return Ok(ControlFlow::Continue(query.from));
+        }
+        let resume = self.gaps.resume(self.policy.get().on_gap, wanted, &error);
+        let resume = resume.filter(|_| reader == Reader::Consumer).ok_or(error)?;
+        if self.gaps.is_new(resume) {
+            self.shared.tell(&Notice::GapSkipped { from: wanted, resume });
+        }
+        Ok(ControlFlow::Continue(From::Offset(resume)))
     }
 }
 

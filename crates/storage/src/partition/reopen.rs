@@ -50,6 +50,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             Some(link) => Self::open_journaled(shared, link.journal.clone(), place, config).await?,
             None => Self::open(shared, place, config).await?,
         };
+        partition.set_repair_source(inner.repair_source());
         partition.set_policy(inner.policy.get());
         partition.inner.view.visible.set(inner.view.visible.get());
         partition.inner.pin.replace(inner.pin.borrow().clone());

@@ -2,6 +2,7 @@
 
 use std::rc::Rc;
 
+use corelog_format::tier::Fork;
 use corelog_io::{File, IoError, Platform};
 
 use super::drain::{Link, drain};
@@ -30,6 +31,9 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         config: LogConfig,
     ) -> Result<(Self, OpenReport), OpenError> {
         config.validate().map_err(OpenError::Config)?;
+        if super::lost::is_lost(&place) {
+            return Box::pin(Self::open_lost(shared, place, config)).await;
+        }
         let (entries, doubt) = journal.take_over(place.incarnation);
         let (opened, mut report) = recover(&shared, &place, &config, &entries).await?;
         let start = Start { is_in_doubt: doubt.is_some(), ..Start::new(opened) };
@@ -41,6 +45,14 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             let plan = Plan::new(entries, start.opened.end, is_damaged);
             Box::pin(Self::replay(shared, journal, place, config, start, plan, &mut report)).await?
         };
+        let (inner, bounds) = (&partition.inner, partition.bounds());
+        if inner.link().journal.take_fork(inner.place.incarnation) && !inner.shared.has_replicas() {
+            let fork = Fork { offset: bounds.end, epoch: bounds.last_timestamp.saturating_add(1) };
+            if let Err(error) = inner.record_fork(fork).await {
+                inner.poison(error);
+                report.read_only = true;
+            }
+        }
         if let Some(why) = doubt {
             partition.inner.poison(why.duplicate());
             report.read_only = true;

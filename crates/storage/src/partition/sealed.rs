@@ -85,7 +85,12 @@ async fn look<P: Platform, A: Answer>(
     end: u64,
 ) -> Result<(Option<u64>, Option<u64>), IoError> {
     let disk = inner.shared.platform().disk();
-    let file = Rc::new(disk.open(&inner.view.log_path(first), Open::default()).await?);
+    let file = match disk.open(&inner.view.log_path(first), Open::default()).await {
+        Err(error) if error.is_not_found() && inner.tiering.is_some() => {
+            return Ok((Some(0), None));
+        }
+        opened => Rc::new(opened?),
+    };
     let len = file.len().await?;
     let path = index_path(&inner.place.dir, first);
     let opened = disk.open(&path, index::OPEN).await;
@@ -111,8 +116,8 @@ async fn look<P: Platform, A: Answer>(
                         return Ok((Some(len), Some(youngest.max(from.base_timestamp))));
                     }
                 }
-                Err(ReadFault::Io(error)) => return Err(error),
-                Ok(None) | Err(ReadFault::Damage(_)) => break,
+                Err(ReadFault::Io(error)) if !error.is_unreadable() => return Err(error),
+                Ok(None) | Err(_) => break,
             }
         }
     }

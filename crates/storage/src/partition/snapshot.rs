@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use corelog_format::tier::{MANIFEST_COPY_FILE, RemoteManifest};
+use corelog_format::tier::{Fork, MANIFEST_COPY_FILE, RemoteManifest};
 use corelog_format::{
     ConsumerKind, Manifest, Mark, OffsetEntry, OffsetTable, TieredManifest, gap_file_name,
     segment_file_name,
@@ -31,6 +31,7 @@ pub struct Snapshot {
     sealed: Vec<u64>,
     offsets: Vec<OffsetEntry>,
     gaps: Vec<Range<u64>>,
+    forks: Vec<Fork>,
     _pin: Arc<()>,
 }
 
@@ -58,6 +59,7 @@ impl Snapshot {
             remote: Some(remote),
             sealed: Vec::new(),
             gaps: Vec::new(),
+            forks: vec![Fork { offset: end, epoch: last_timestamp.saturating_add(1) }],
             _pin: Arc::default(),
         };
         let mut files = snapshot.metadata_files(groups);
@@ -119,6 +121,7 @@ impl Snapshot {
         let remote = self.remote.iter().filter(|remote| !remote.segments.is_empty());
         files.extend(remote.map(|remote| (MANIFEST_COPY_FILE.to_owned(), remote.encode())));
         files.extend(self.gaps.iter().map(|gap| (gap_file_name(gap), Vec::new())));
+        files.extend(self.forks.iter().map(|fork| (fork.file_name(), Vec::new())));
         let mut entries = self.offsets.clone();
         entries.retain(|entry| entry.kind == ConsumerKind::Consumer || groups.contains(&entry.id));
         if !entries.is_empty() {
@@ -172,7 +175,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
                 mark,
             };
             let sealed = inner.view.segments.borrow().all().filter(|s| *s < mark.segment).collect();
-            let gaps = inner.gaps.repaired().iter().filter(|gap| gap.end > log_start);
+            let gaps = inner.gaps.repaired().into_iter().filter(|gap| gap.end > log_start);
             Ok(Snapshot {
                 manifest,
                 log_start,
@@ -180,7 +183,8 @@ impl<P: Platform, A: Answer> Partition<P, A> {
                 remote,
                 sealed,
                 offsets,
-                gaps: gaps.cloned().collect(),
+                gaps: gaps.collect(),
+                forks: inner.forks(),
                 _pin: pin,
             })
         }

@@ -7,6 +7,7 @@ use std::rc::Rc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use corelog_format::tier::RemoteSegment;
 use corelog_io::{Clock, IoError, Platform};
 
 use super::panic_guard::Watch;
@@ -15,12 +16,14 @@ use super::{Inner, Partition, trim};
 use crate::batch::Answer;
 use crate::canary::{self, Canary};
 use crate::notice::Notice;
-use crate::tier::remote::Remote;
+use crate::tier::fetch::Object;
+use crate::tier::remote::{Remote, Suspicion};
 use crate::tier::schedule::{Job, Member};
 use crate::tier::{Tier, TierError, TierStats, copy, is_over};
 
 /// After an append was refused for lack of space, everything published is evicted for this long.
 const FULL_FOR: Duration = Duration::from_secs(10);
+const START_WITHIN: Duration = Duration::from_secs(5);
 const RETRY_MIN: Duration = Duration::from_millis(200);
 const RETRY_MAX: Duration = Duration::from_secs(10);
 
@@ -31,9 +34,20 @@ pub(super) struct Tiering<P: Platform> {
     pub(super) publisher: RefCell<Publisher>,
     /// The bucket's manifest has listed the segments below this, in this run. No others are evicted.
     pub(super) confirmed_end: Cell<u64>,
+    /// The objects below this were just verified. The next local job evicts their files, or resets this.
+    pub(super) cleared_end: Cell<u64>,
     pub(super) is_copy_outdated: Cell<bool>,
+    /// The local manifest was lost, so only the bucket knows where the log begins.
+    pub(super) is_start_unknown: Cell<bool>,
+    /// No consumer offsets were found on the disk, so the bucket's count.
+    pub(super) lacks_offsets: Cell<bool>,
+    /// A scrub wants the bucket's manifest to be read again.
+    pub(super) is_check_wanted: Cell<bool>,
     /// The sealed segments were measured.
     is_measured: Cell<bool>,
+    /// The remote jobs that have ended.
+    pub(super) remote_rounds: Cell<u64>,
+    opened_us: u64,
     jobs: [JobState; 2],
 }
 
@@ -46,16 +60,31 @@ struct JobState {
 }
 
 impl<P: Platform> Tiering<P> {
-    pub(super) fn new(tier: Rc<Tier<P>>, remote: Rc<Remote>) -> Self {
+    pub(super) fn new(tier: Rc<Tier<P>>, remote: Rc<Remote>, is_start_unknown: bool) -> Self {
         Tiering {
+            opened_us: tier.now_us(),
             tier,
             remote,
             publisher: RefCell::default(),
             confirmed_end: Cell::new(0),
             is_copy_outdated: Cell::new(false),
+            cleared_end: Cell::new(0),
+            remote_rounds: Cell::new(0),
+            is_start_unknown: Cell::new(is_start_unknown),
+            lacks_offsets: Cell::new(false),
+            is_check_wanted: Cell::new(false),
             is_measured: Cell::new(false),
             jobs: Default::default(),
         }
+    }
+
+    /// True while the first read of the bucket's manifest is expected soon.
+    pub(super) fn is_starting(&self) -> bool {
+        !self.remote.is_complete.get()
+            && !self.remote.is_closing.get()
+            && !self.tier.ownership.is_fenced()
+            && self.jobs[Job::Remote as usize].failures.get() == 0
+            && !is_over(START_WITHIN, self.opened_us, self.tier.now_us())
     }
 }
 
@@ -68,6 +97,10 @@ impl<P: Platform, A: Answer> Member for Inner<P, A> {
         {
             let (known, segments) = (tiering.remote.known.borrow(), self.view.segments.borrow());
             stats.remote_bytes += known.segments.iter().map(|segment| segment.bytes).sum::<u64>();
+            let suspects = tiering.remote.suspects.borrow();
+            let damaged =
+                suspects.range(known.start..).filter(|(_, known)| **known != Suspicion::Unchecked);
+            stats.damaged_objects += damaged.count() as u64;
             for base in segments.all().rev().skip(1).take_while(|base| *base >= known.end()) {
                 stats.lag_segments += 1;
                 let Some(facts) = segments.facts(base) else { continue };
@@ -95,6 +128,7 @@ impl<P: Platform, A: Answer> Member for Inner<P, A> {
             match &result {
                 Ok(()) => state.failures.set(0),
                 Err(TierError::Closed) => {}
+                Err(_) if !inner.is_tended() => {}
                 Err(error) => {
                     state.failures.update(|count| count.saturating_add(1));
                     state.failed_us.set(tiering.tier.now_us());
@@ -103,6 +137,7 @@ impl<P: Platform, A: Answer> Member for Inner<P, A> {
                 }
             }
             state.is_queued.set(false);
+            tiering.remote_rounds.update(|count| count + u64::from(job == Job::Remote));
             if job == Job::Remote && !matches!(result, Err(TierError::Closed)) {
                 inner.tend_tier();
             }
@@ -113,26 +148,52 @@ impl<P: Platform, A: Answer> Member for Inner<P, A> {
 impl<P: Platform, A: Answer> Inner<P, A> {
     /// Queues the jobs that are due.
     pub(super) fn tend_tier(self: &Rc<Self>) {
-        let Some(tiering) = self.tiering.as_deref().filter(|_| self.is_tended()) else { return };
-        let now_us = tiering.tier.now_us();
-        for (job, state) in [Job::Remote, Job::Local].into_iter().zip(&tiering.jobs) {
-            let pause = (RETRY_MIN * (1 << state.failures.get().min(8)) / 2).min(RETRY_MAX);
-            let rests = state.failures.get() > 0 && !is_over(pause, state.failed_us.get(), now_us);
-            let is_due = || match job {
-                Job::Remote => super::publish::is_due(self, tiering, now_us),
-                Job::Local => {
-                    let is_unmeasured =
-                        !tiering.is_measured.get() && self.view.segments.borrow().len() > 1;
-                    is_unmeasured
-                        || tiering.is_copy_outdated.get()
-                        || self.is_due_to_seal(tiering)
-                        || self.evictable(tiering).is_some()
-                }
-            };
-            if !state.is_queued.get() && !rests && is_due() {
-                state.is_queued.set(true);
-                tiering.tier.queue(job, Rc::<Self>::downgrade(self));
+        if let Some(tiering) = self.tiering.as_deref() {
+            self.tend_job(tiering, Job::Remote);
+            self.tend_job(tiering, Job::Local);
+        }
+    }
+
+    /// Queues `job` if it is due.
+    pub(super) fn tend_job(self: &Rc<Self>, tiering: &Tiering<P>, job: Job) {
+        let (state, now_us) = (&tiering.jobs[job as usize], tiering.tier.now_us());
+        let pause = (RETRY_MIN * (1 << state.failures.get().min(8)) / 2).min(RETRY_MAX);
+        let rests = state.failures.get() > 0 && !is_over(pause, state.failed_us.get(), now_us);
+        let is_due = || match job {
+            Job::Remote => super::publish::is_due(self, tiering, now_us),
+            Job::Local => {
+                let local_start = tiering.remote.local_start.get();
+                (!tiering.is_measured.get() && self.view.segments.borrow().active() > local_start)
+                    || tiering.is_copy_outdated.get()
+                    || self.is_due_to_seal(tiering)
+                    || tiering.cleared_end.get() > local_start
             }
+        };
+        if self.is_tended() && !state.is_queued.get() && !rests && is_due() {
+            state.is_queued.set(true);
+            tiering.tier.queue(job, Rc::<Self>::downgrade(self));
+        }
+    }
+
+    /// Runs the remote job while `is_pending`, unless it fails or the partition may not write.
+    pub(super) async fn await_remote_job(
+        self: &Rc<Self>,
+        tiering: &Tiering<P>,
+        is_pending: impl Fn() -> bool,
+    ) {
+        let failures = &tiering.jobs[Job::Remote as usize].failures;
+        let may_write = || tiering.tier.ownership.generation(self.place.incarnation).is_some();
+        while is_pending() && failures.get() < 2 && may_write() && self.is_tended() {
+            self.tend_job(tiering, Job::Remote);
+            self.shared.platform().clock().sleep(Duration::from_millis(5)).await;
+        }
+    }
+
+    pub(super) fn object(&self, segment: RemoteSegment) -> Object {
+        Object {
+            incarnation: self.place.incarnation,
+            partition_id: self.place.partition_id,
+            segment,
         }
     }
 
@@ -153,24 +214,36 @@ impl<P: Platform, A: Answer> Inner<P, A> {
             .is_some_and(|at_us| Duration::from_micros(now_us.saturating_sub(at_us)) >= age)
     }
 
-    /// The local segment that becomes the first, if any are to be evicted now.
-    fn evictable(&self, tiering: &Tiering<P>) -> Option<u64> {
+    /// The local segment that becomes the first if those that are due and end by `limit` are evicted.
+    pub(super) fn evictable(&self, tiering: &Tiering<P>, limit: u64) -> Option<u64> {
+        tiering.tier.ownership.generation(self.place.incarnation).filter(|_| !self.is_pinned())?;
+        self.beyond_local_retention(tiering, limit.min(tiering.confirmed_end.get()))
+    }
+
+    /// The offset, up to `limit`, below which local retention keeps no published segment.
+    pub(super) fn beyond_local_retention(&self, tiering: &Tiering<P>, limit: u64) -> Option<u64> {
         let tier = &tiering.tier;
-        tier.ownership.generation(self.place.incarnation).filter(|_| !self.is_pinned())?;
         let (known, segments) = (tiering.remote.known.borrow(), self.view.segments.borrow());
-        let bytes = |base| segments.facts(base).map(|facts| facts.bytes);
-        let remote_bytes = |base| known.holding(base).map(|remote| remote.bytes);
-        let sealed = segments.all().take(segments.len() - 1);
-        let mut local: u64 = sealed.filter_map(|base| bytes(base).or(remote_bytes(base))).sum();
+        // Missing files count too, because a repair would bring them back.
+        let missing = Some(tiering.remote.local_start.get()).filter(|at| *at < segments.first());
+        let bases = || missing.into_iter().chain(segments.all());
+        let spans = || bases().zip(bases().skip(1));
+        let bytes = |(base, end)| match segments.facts(base) {
+            Some(facts) => facts.bytes,
+            None => known.from(base).iter().take_while(|s| s.base < end).map(|s| s.bytes).sum(),
+        };
+        let mut local: u64 = spans().map(bytes).sum();
         let is_full =
             !is_over(FULL_FOR, tier.ownership.full_at_us.load(Ordering::Relaxed), tier.now_us());
         let (now_us, mut first) = (self.shared.platform().clock().settled_us(), None);
-        for (base, end) in segments.all().zip(segments.all().skip(1)) {
-            let remote = known.holding(base).filter(|remote| {
+        for (base, end) in spans() {
+            let is_missing = missing == Some(base);
+            let remote = known.from(base).first().filter(|remote| {
                 // Then a gap may follow it: a file that has grown is uploaded again before this.
                 let is_same_file = remote.base == base;
-                remote.end.max(end) <= tiering.confirmed_end.get()
-                    && (remote.end >= end || is_same_file)
+                let is_covered = remote.base <= base
+                    && (remote.end >= end || is_same_file || segments.facts(base).is_none());
+                end <= limit && (is_missing || (is_covered && remote.end <= limit))
             });
             let age = remote.map(|remote| now_us.saturating_sub(remote.last_timestamp));
             let is_old = age
@@ -180,7 +253,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
             if !is_safe || !(is_full || is_old || local > tier.config.local_bytes) {
                 break;
             }
-            local -= bytes(base).or(remote_bytes(base)).unwrap_or(0);
+            local -= bytes((base, end));
             // A repair may have split the segment. Its parts go together.
             if known.holding(end).is_none_or(|next| next.base == end) {
                 first = Some(end);
@@ -196,7 +269,7 @@ async fn local_round<P: Platform, A: Answer>(
 ) -> Result<(), TierError> {
     let inner = &partition.inner;
     if !tiering.is_measured.replace(true) {
-        partition.local_segments().await;
+        partition.find_missing_files().await;
     }
     if let Some(age) = tiering.tier.config.seal_after.filter(|_| inner.is_due_to_seal(tiering)) {
         partition.roll_if_expired(age).await;
@@ -205,7 +278,7 @@ async fn local_round<P: Platform, A: Answer>(
     let mut taken =
         inner.marks.take().await.filter(|_| inner.is_tended()).ok_or(TierError::Closed)?;
     let copied = store_copy(inner, tiering).await;
-    if let Some(first) = inner.evictable(tiering) {
+    if let Some(first) = inner.evictable(tiering, tiering.cleared_end.get()) {
         let durable = inner.appender.borrow().durable();
         taken.marker().store_evicted(&inner.shared, first, durable).await?;
         tiering.remote.local_start.set(first);
@@ -213,6 +286,10 @@ async fn local_round<P: Platform, A: Answer>(
         tiering.tier.count(|stats| stats.evicted_segments += evicted.len() as u64);
         inner.shared.tell(&Notice::Evicted { local_start: first, segments: evicted.len() });
         trim::unlink(inner, &evicted).await?;
+    } else if !tiering.jobs[Job::Remote as usize].is_queued.get()
+        && inner.evictable(tiering, u64::MAX).is_none()
+    {
+        tiering.cleared_end.set(0);
     }
     Ok(copied?)
 }

@@ -198,6 +198,7 @@ pub(super) fn forget_local<P: Platform, A: Answer>(inner: &Inner<P, A>, first: u
     inner.view.hints.borrow_mut().trim(first);
     inner.view.foreign.trim(first);
     inner.view.life.trim(first);
+    inner.forget_damage_below(first);
     dropped
 }
 

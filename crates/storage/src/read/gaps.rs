@@ -1,6 +1,6 @@
 //! Decides whether a poll continues after offsets that cannot be served.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::ops::Range;
 
 use crate::error::PollError;
@@ -9,17 +9,37 @@ use crate::policy::OnGap;
 /// The gaps of one partition.
 pub(crate) struct Gaps {
     /// Ranges that a repair has recorded as lost.
-    repaired: Vec<Range<u64>>,
+    repaired: RefCell<Vec<Range<u64>>>,
     last_skipped: Cell<Option<u64>>,
 }
 
 impl Gaps {
     pub(crate) fn new(repaired: Vec<Range<u64>>) -> Self {
-        Gaps { repaired, last_skipped: Cell::new(None) }
+        Gaps { repaired: RefCell::new(repaired), last_skipped: Cell::new(None) }
     }
 
-    pub(crate) fn repaired(&self) -> &[Range<u64>] {
-        &self.repaired
+    pub(crate) fn repaired(&self) -> Vec<Range<u64>> {
+        self.repaired.borrow().clone()
+    }
+
+    /// True if a repair has recorded all of `offsets` as lost.
+    pub(crate) fn covers(&self, offsets: &Range<u64>) -> bool {
+        self.repaired
+            .borrow()
+            .iter()
+            .any(|gap| gap.start <= offsets.start && offsets.end <= gap.end)
+    }
+
+    pub(crate) fn record(&self, gap: Range<u64>) {
+        if !self.covers(&gap) {
+            self.repaired.borrow_mut().push(gap);
+        }
+    }
+
+    /// Forgets the gaps within `offsets`, which are readable again, and returns them.
+    pub(crate) fn fill(&self, offsets: &Range<u64>) -> Vec<Range<u64>> {
+        let is_filled = |gap: &mut Range<u64>| offsets.start <= gap.start && gap.end <= offsets.end;
+        self.repaired.borrow_mut().extract_if(.., is_filled).collect()
     }
 
     /// The offset at which a poll continues after `error`, if it may. `wanted` is `None` for a
@@ -39,8 +59,7 @@ impl Gaps {
             (OnGap::SkipRepaired, PollError::Corrupt { resume_offset, .. }) => {
                 let resume = (*resume_offset)?;
                 let first = wanted.unwrap_or(resume.saturating_sub(1));
-                let covers = |gap: &Range<u64>| gap.start <= first && resume <= gap.end;
-                self.repaired.iter().any(covers).then_some(resume)?
+                self.covers(&(first..resume)).then_some(resume)?
             }
             _ => return None,
         };

@@ -4,6 +4,7 @@ mod backlog;
 mod cursor;
 mod damage;
 mod disk;
+mod fetched;
 mod foreign;
 mod gaps;
 mod hints;
@@ -24,6 +25,7 @@ use bytes::Bytes;
 use corelog_format::BATCH_HEADER_LEN;
 use corelog_io::{Platform, SharedBytes};
 
+pub(crate) use fetched::{poll_fetched, read_published};
 pub(crate) use foreign::{Foreign, latest_foreign};
 pub(crate) use gaps::Gaps;
 pub(crate) use hints::Hints;

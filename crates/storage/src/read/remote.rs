@@ -281,6 +281,9 @@ impl<'a, P: Platform> Reader<'a, P> {
 
     fn corrupt(&self, lost: &Lost) -> PollError {
         self.view.tally.add(|c| &c.corrupt_reads, 1);
+        if !self.object.segment.is_damaged {
+            self.remote.suspect(self.object.segment.base);
+        }
         let (segment, resume_offset) = (self.object.segment.base, Some(lost.offsets.end));
         PollError::Corrupt { segment, position: lost.position, resume_offset, why: lost.why }
     }

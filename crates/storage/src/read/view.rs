@@ -118,6 +118,14 @@ impl<P: Platform> LogView<P> {
         }
     }
 
+    /// Drops what is cached of the sealed segments, one of whose files was replaced.
+    pub(crate) fn forget_files(&self) {
+        let active = self.segments.borrow().active();
+        self.hints.borrow_mut().trim(active);
+        self.foreign.trim(active);
+        self.life.let_go(active);
+    }
+
     pub(crate) fn log_path(&self, segment: u64) -> PathBuf {
         log_path(&self.place.dir, segment)
     }

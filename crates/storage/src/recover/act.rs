@@ -258,6 +258,7 @@ async fn finish<P: Platform>(
         marker,
         listed: survey.listed,
         gaps: survey.gaps,
+        forks: survey.forks,
         adopted_end,
         remote,
         fault,

@@ -45,6 +45,7 @@ pub(super) async fn create<P: Platform>(
         marker,
         listed,
         gaps: Vec::new(),
+        forks: Vec::new(),
         adopted_end: 0,
         remote: None,
         fault: None,

@@ -10,7 +10,8 @@
 //! | what was found and done is told | `report` |
 //!
 //! `shorten` truncates or resets a closed log, `unlink` copies a segment that a backup shares, and
-//! `intent` records that either was interrupted.
+//! `intent` records that either was interrupted. `swap` installs a repaired segment, and `rejoin` continues
+//! a log after what it has published.
 //!
 //! Every step is idempotent and leaves a state that the next attempt reads the same way: cuts are
 //! synced before the mark moves, and the mark is the last thing that changes. A partition that was
@@ -21,12 +22,14 @@ mod create;
 mod intent;
 pub(crate) mod manifest;
 pub(crate) mod quarantine;
+pub(crate) mod rejoin;
 pub(crate) mod replay;
 mod report;
 mod resync;
 mod rewrite;
 pub(crate) mod shorten;
 mod survey;
+pub(crate) mod swap;
 mod table;
 mod unlink;
 mod walk;
@@ -38,7 +41,7 @@ use std::path::PathBuf;
 use std::rc::Rc;
 
 use corelog_format::Mark;
-use corelog_format::tier::{MANIFEST_COPY_FILE, RemoteManifest};
+use corelog_format::tier::{Fork, MANIFEST_COPY_FILE, RemoteManifest};
 use corelog_io::{Disk, File, IoError, Platform};
 
 use crate::config::{LogConfig, Place};
@@ -67,6 +70,7 @@ pub(crate) struct Opened<P: Platform> {
     pub(crate) listed: Listed,
     /// Offsets that a repair has recorded as lost.
     pub(crate) gaps: Vec<Range<u64>>,
+    pub(crate) forks: Vec<Fork>,
     /// Batches below this offset may be another server's, and their times may go back.
     pub(crate) adopted_end: u64,
     /// The local copy of the remote manifest.
@@ -86,6 +90,35 @@ pub(crate) async fn open<P: Platform>(
 ) -> Result<(Opened<P>, OpenReport), OpenError> {
     let disk = shared.platform().disk();
     let mut survey = Survey::take(disk, place).await?;
+    if shared.has_replicas() {
+        return settle(shared, place, config, survey, journaled).await;
+    }
+    Box::pin(rejoin::before_walk(shared, place, &mut survey)).await?;
+    let (mut opened, mut report) = settle(shared, place, config, survey, journaled).await?;
+    if !Box::pin(rejoin::after_walk(shared, place, config, &mut opened)).await? {
+        return Ok((opened, report));
+    }
+    if let Some(file) = opened.file.take().and_then(Rc::into_inner) {
+        file.close().await?;
+    }
+    let offset = opened.end.next_offset;
+    let (opened, again) =
+        settle(shared, place, config, Survey::take(disk, place).await?, journaled).await?;
+    report
+        .damage
+        .extend((opened.end.next_offset > offset).then_some(OpenDamage::MissingSegment { offset }));
+    Ok((opened, OpenReport { read_only: again.read_only, ..report }))
+}
+
+/// Recovers the log, and completes a change that was interrupted.
+async fn settle<P: Platform>(
+    shared: &Shared<P>,
+    place: &Place,
+    config: &LogConfig,
+    mut survey: Survey,
+    journaled: &[Entry],
+) -> Result<(Opened<P>, OpenReport), OpenError> {
+    let disk = shared.platform().disk();
     let recover = |survey| recover(shared, place, config, survey, journaled);
     let Some(intent) = survey.intent else { return recover(survey).await };
     // What was read may not be durable, and files are about to be removed because of it.
@@ -120,10 +153,12 @@ async fn recover<P: Platform>(
         let nothing = Facts { stop: Stop::Missing, place: place_of_stop, behind: Behind::Nothing };
         let row = table::decide(nothing);
         (report.row, report.why, report.created) = (row.name, row.why, true);
-        if survey.remote.is_some() {
+        if survey.remote.take_if(|copy| copy.is_none() || shared.has_replicas()).is_some() {
             quarantine::remove_if_there(disk, &place.dir.join(MANIFEST_COPY_FILE)).await?;
         }
-        return Ok((create::create(shared, place, config, survey.listed).await?, report));
+        let created = create::create(shared, place, config, survey.listed).await?;
+        let (remote, forks) = (survey.remote.flatten().map(Box::new), survey.forks);
+        return Ok((Opened { remote, forks, ..created }, report));
     }
     let mut unstored = None;
     if let Some(marker) = survey.marker.as_mut().filter(|marker| marker.is_first()) {

@@ -129,6 +129,15 @@ pub(super) async fn move_away<D: Disk>(
     Ok(disk.sync_dir(&place.dir).await?)
 }
 
+/// An unused path in quarantine for the log of `segment`.
+pub(super) async fn path_for<D: Disk>(
+    disk: &D,
+    place: &Place,
+    segment: u64,
+) -> Result<PathBuf, IoError> {
+    Ok(Aside::take(disk, place, segment_file_name(segment)).await?.free())
+}
+
 /// Makes durable what was moved away by an opening that may have been cut off before it could: a move
 /// that a power cut takes back brings a file back under a log that has grown over its name.
 pub(super) async fn settle<D: Disk>(disk: &D, place: &Place) -> Result<(), OpenError> {
@@ -155,7 +164,7 @@ pub(super) async fn remove_leftovers<D: Disk>(
     Ok(left)
 }
 
-pub(super) async fn remove_if_there<D: Disk>(disk: &D, path: &Path) -> Result<(), IoError> {
+pub(crate) async fn remove_if_there<D: Disk>(disk: &D, path: &Path) -> Result<(), IoError> {
     match disk.remove(path).await {
         Err(error) if !error.is_not_found() => Err(error),
         _ => Ok(()),
@@ -172,7 +181,7 @@ struct Aside<D> {
 }
 
 impl<D: Disk> Aside<D> {
-    async fn take(disk: &D, place: &Place, name: String) -> Result<Self, OpenError> {
+    async fn take(disk: &D, place: &Place, name: String) -> Result<Self, IoError> {
         let dir = place.dir.join(QUARANTINE_DIR);
         disk.create_dir(&dir).await?;
         disk.sync_dir(&place.dir).await?;
@@ -230,13 +239,13 @@ async fn same<A: File, B: File>(from: &A, range: &Range<u64>, copy: &B) -> Resul
 }
 
 /// The blocks that hold `len` bytes from `at` on.
-async fn read<F: File>(file: &F, at: u64, len: u64) -> Result<F::Bytes, IoError> {
+pub(crate) async fn read<F: File>(file: &F, at: u64, len: u64) -> Result<F::Bytes, IoError> {
     let start = align_down(at);
     file.read_at(start, (align_up(at + len) - start) as usize).await
 }
 
 /// The `len` bytes from `at` on, or as many as there are, of the blocks that hold them.
-fn part(blocks: &impl AsRef<[u8]>, at: u64, len: u64) -> &[u8] {
+pub(crate) fn part(blocks: &impl AsRef<[u8]>, at: u64, len: u64) -> &[u8] {
     let bytes = blocks.as_ref().get((at - align_down(at)) as usize..).unwrap_or_default();
     &bytes[..bytes.len().min(len as usize)]
 }

@@ -47,6 +47,9 @@ pub enum OpenDamage {
     Journal,
     /// The local copy of the remote manifest cannot be read. It is fetched from the bucket again.
     RemoteManifestCopy,
+    /// The partition's files are missing. It serves what the bucket holds, and is read-only until they are
+    /// back or the operator accepts the loss of the rest.
+    Directory,
 }
 
 /// What opening found and did.

@@ -163,7 +163,7 @@ impl Files {
 }
 
 /// Removes a segment above the cut, durably.
-async fn remove<D: Disk>(disk: &D, place: &Place, segment: u64) -> Result<(), IoError> {
+pub(super) async fn remove<D: Disk>(disk: &D, place: &Place, segment: u64) -> Result<(), IoError> {
     let path = log_path(&place.dir, segment);
     remove_if_there(disk, &index_path(&place.dir, segment)).await?;
     remove_if_there(disk, &path).await?;

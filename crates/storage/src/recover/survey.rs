@@ -4,12 +4,13 @@ use std::ffi::OsString;
 use std::ops::Range;
 use std::path::PathBuf;
 
-use corelog_format::tier::{MANIFEST_COPY_FILE, RemoteManifest};
+use corelog_format::tier::{Fork, MANIFEST_COPY_FILE, RemoteManifest};
 use corelog_format::{FileKind, Mark, gap_file_name, parse_file_name, parse_gap_file_name};
 use corelog_io::{Disk, File, Open};
 
 use super::intent::Intent;
 use super::manifest::{Found, LoadError, MANIFEST_FILE, Marker};
+use super::swap;
 use super::table::Place as Against;
 use super::unlink::COPY_FILE;
 use crate::config::Place;
@@ -33,6 +34,7 @@ pub(super) struct Survey {
     pub(super) listed: Listed,
     /// Offsets that a repair has recorded as lost.
     pub(super) gaps: Vec<Range<u64>>,
+    pub(super) forks: Vec<Fork>,
     /// Something was cut off or moved away here once, perhaps by an opening that did not come to
     /// make it durable.
     pub(super) quarantine: bool,
@@ -56,7 +58,7 @@ impl Survey {
             Err(error) if error.is_not_found() => return Ok(Survey { is_new: true, ..survey }),
             listed => listed?,
         };
-        let (mut indexes, mut has_copy) = (Vec::new(), false);
+        let (mut indexes, mut unfinished, mut repaired) = (Vec::new(), Vec::new(), Vec::new());
         for (name, is_no_file) in names {
             let intent = Intent::ALL.into_iter().find(|i| name == i.file_name() && !is_no_file);
             survey.intent = survey.intent.max(intent);
@@ -75,7 +77,15 @@ impl Survey {
                     survey.ignored.extend(is_no_file.then_some(name));
                 }
                 _ if intent.is_some() => {}
-                _ if name == COPY_FILE && !is_no_file => has_copy = true,
+                (_, false) if name == COPY_FILE || name == swap::TEMPORARY_FILE => {
+                    unfinished.push(place.dir.join(name))
+                }
+                (_, false) if let Some(segment) = name.to_str().and_then(swap::parse) => {
+                    repaired.push(segment)
+                }
+                _ if let Some(fork) = name.to_str().and_then(Fork::parse) => {
+                    survey.forks.push(fork)
+                }
                 _ if name == CONSUMERS_TEMPORARY && !is_no_file => survey.listed.temporary = true,
                 _ if name == REFERENCE_DIR && is_no_file => survey.listed.reference = true,
                 _ => match name.to_str().and_then(parse_gap_file_name) {
@@ -84,7 +94,6 @@ impl Survey {
                 },
             }
         }
-        survey.logs.sort_unstable();
         survey.ignored.sort_unstable();
         match Marker::load(disk, &place.dir).await {
             Ok(Found::None) => {}
@@ -94,8 +103,12 @@ impl Survey {
             Err(LoadError::Version(path, why)) => return Err(OpenError::Manifest { path, why }),
         }
         survey.check_incarnation(place)?;
+        for segment in repaired {
+            swap::resume(disk, place, segment, &mut survey.logs).await?;
+        }
+        survey.logs.sort_unstable();
         survey.set_leftovers_apart(place, &indexes);
-        survey.leftovers.extend(has_copy.then(|| place.dir.join(COPY_FILE)));
+        survey.leftovers.extend(unfinished);
         survey.is_new = survey.marker.is_none()
             && !survey.manifest_damaged
             && survey.holds_nothing(disk, place).await?;

@@ -7,6 +7,7 @@ pub(crate) mod open_files;
 mod read_queue;
 mod readers;
 mod remote;
+mod repairs;
 pub(crate) mod tail_cache;
 pub(crate) mod window;
 pub(crate) mod windows;
@@ -72,6 +73,7 @@ struct Inner<P: Platform> {
     lives: Cell<u64>,
     /// Held by whoever makes an index again: one at a time.
     reindex: RefCell<Weak<()>>,
+    repairs: repairs::Repairs,
     room: Room,
     reads: ReadQueue<P>,
     /// A block kept for whoever cannot do without one: readers may hold all the others.
@@ -108,6 +110,7 @@ impl<P: Platform> Shared<P> {
             alive: RefCell::default(),
             lives: Cell::new(0),
             reindex: RefCell::default(),
+            repairs: repairs::Repairs::default(),
             room: Room::default(),
             reads: ReadQueue::default(),
             spare: RefCell::default(),
@@ -542,7 +545,8 @@ impl<P: Platform> Life<P> {
         }
     }
 
-    fn let_go(&self, first: u64) {
+    /// Drops the handles, indexes and windows of the segments below `first`.
+    pub(crate) fn let_go(&self, first: u64) {
         let inner = &self.shared.inner;
         let stays = |(life, segment)| life != self.number || segment >= first;
         inner.handles.borrow_mut().retain(stays);

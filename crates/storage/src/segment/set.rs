@@ -73,6 +73,16 @@ impl Segments {
         self.list.push(Segment::new(first_offset));
     }
 
+    /// A repair has created or replaced this sealed segment.
+    pub(crate) fn replace(&mut self, first_offset: u64, facts: Facts) {
+        assert!(first_offset < self.active());
+        let place = self.list.partition_point(|segment| segment.first_offset < first_offset);
+        if self.list[place].first_offset != first_offset {
+            self.list.insert(place, Segment::new(first_offset));
+        }
+        self.list[place].facts = Some(facts);
+    }
+
     /// First offset of the oldest segment that stays when all that lie wholly below `up_to` are
     /// dropped. The active one always stays.
     pub(crate) fn first_kept(&self, up_to: u64) -> u64 {

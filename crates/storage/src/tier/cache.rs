@@ -142,6 +142,14 @@ impl Cache {
         (key.2 < entry.end).then_some(entry)
     }
 
+    /// Drops the entries of a partition, one of whose objects was replaced.
+    pub(crate) fn forget(&self, incarnation: u64) {
+        let mut entries = self.entries.borrow_mut();
+        for (_, entry) in entries.extract_if(.., |key, _| key.0 == incarnation) {
+            self.bytes.update(|bytes| bytes - entry.cost.replace(0));
+        }
+    }
+
     /// The first offset of the next entry of `key`'s kind.
     pub(super) fn after(&self, key: Key) -> Option<u64> {
         let range = (key.0, key.1, key.2 + 1)..=(key.0, key.1, u64::MAX);

@@ -207,9 +207,12 @@ impl<P: Platform> Tier<P> {
         }
     }
 
-    /// The index. If its object is missing or damaged, it is rebuilt from the log.
-    async fn fetch_index(&self, object: Object) -> Result<Option<Vec<IndexEntry>>, StoreError> {
-        let RemoteSegment { base, end, bytes: len, index_checksum, .. } = object.segment;
+    /// The index, unless its object is missing or damaged in two reads.
+    pub(crate) async fn stored_index(
+        &self,
+        object: Object,
+    ) -> Result<Option<Vec<IndexEntry>>, StoreError> {
+        let RemoteSegment { bytes: len, index_checksum, .. } = object.segment;
         let key = object.segment.key(object.incarnation, FileKind::Index);
         for _ in 0..2 {
             // An entry per smallest batch, and a byte more, so that the range is never empty.
@@ -219,8 +222,15 @@ impl<P: Platform> Tier<P> {
                 return Ok(Some(entries.map(IndexEntry::decode).collect()));
             }
         }
-        let mut summary =
-            Summary::new(Walk::new(object.partition_id, base..end, 0..len, Vec::new()));
+        Ok(None)
+    }
+
+    /// The index. If its object is missing or damaged, it is rebuilt from the log.
+    async fn fetch_index(&self, object: Object) -> Result<Option<Vec<IndexEntry>>, StoreError> {
+        if let Some(index) = self.stored_index(object).await? {
+            return Ok(Some(index));
+        }
+        let (len, mut summary) = (object.segment.bytes, Summary::new(object.walk(Vec::new())));
         for at in (0..len).step_by(SLICE_BYTES) {
             let range = at..len.min(at + SLICE_BYTES as u64);
             let Some(bytes) = self.get_log(object, range).await? else { return Ok(None) };

@@ -1,6 +1,8 @@
 //! Decides which segments count as published after the bucket's manifest was read. Pure.
 
-use corelog_format::tier::{RemoteManifest, RemoteSegment};
+use corelog_format::tier::{Fork, RemoteManifest, RemoteSegment};
+
+use super::salvage::identity;
 
 /// A sealed segment with local files.
 #[derive(Debug, Clone, Copy)]
@@ -10,6 +12,8 @@ pub(crate) struct LocalSegment {
     pub(crate) bytes: Option<u64>,
     /// Of its last batch, if that is readable and was stamped here.
     pub(crate) last_timestamp: Option<u64>,
+    /// The batch that ends at `end` is damaged or missing.
+    pub(crate) is_cut_short: bool,
 }
 
 /// The local files of a log.
@@ -17,10 +21,42 @@ pub(crate) struct LocalLog<'a> {
     pub(crate) sealed: &'a [LocalSegment],
     /// The first offset of the active segment.
     pub(crate) active: u64,
+    pub(crate) forks: &'a [Fork],
 }
 
-/// The segments of `stored` that the log retains, followed by the evicted ones that only `known` has.
-/// Local segments that `stored` lacks are uploaded again.
+impl LocalLog<'_> {
+    pub(crate) fn holding(&self, offset: u64) -> Option<&LocalSegment> {
+        let file = self.sealed.get(self.sealed.partition_point(|file| file.end <= offset));
+        file.filter(|file| file.base <= offset)
+    }
+
+    /// True if a file has the offsets, the length and the last timestamp of `segment`.
+    pub(crate) fn is_same(&self, segment: &RemoteSegment) -> bool {
+        self.holding(segment.base).is_some_and(|file| {
+            (file.base, file.end, file.bytes) == (segment.base, segment.end, Some(segment.bytes))
+                && (segment.is_damaged
+                    || file.last_timestamp.is_none_or(|last| last == segment.last_timestamp))
+        })
+    }
+}
+
+/// The segments of `stored` that the log retains, and those that only `known` has. Of two uploads of the
+/// same offsets the later counts.
+pub(crate) fn union(stored: &RemoteManifest, known: &RemoteManifest) -> Vec<RemoteSegment> {
+    let is_replaced = |segment: &RemoteSegment, other: &RemoteManifest| {
+        let mut overlapping = other.from(segment.base).iter().take_while(|s| s.base < segment.end);
+        overlapping.any(|other| identity(other) > identity(segment))
+    };
+    let start = stored.start.max(known.start);
+    let ours = known.from(start).iter().filter(|segment| !is_replaced(segment, stored));
+    let theirs = stored.from(start).iter().filter(|segment| !is_replaced(segment, known));
+    let mut all: Vec<RemoteSegment> = ours.chain(theirs).copied().collect();
+    all.sort_by_key(|segment| segment.base);
+    all.dedup_by_key(|segment| segment.base);
+    all
+}
+
+/// The segments of the [`union`] that belong to the local log. The local segments after them are uploaded.
 ///
 /// # Errors
 /// The offset at which `stored` describes another log.
@@ -33,32 +69,33 @@ pub(crate) fn merge(
     if stored.is_ended || stored.start > first {
         return Err(first);
     }
-    let mut merged = Vec::new();
-    for segment in stored.from(known.start) {
-        let place = local.sealed.binary_search_by_key(&segment.base, |local| local.base);
-        let file = place.ok().map(|place| local.sealed[place]);
-        let is_same = file.is_some_and(|file| {
-            (file.end, file.bytes) == (segment.end, Some(segment.bytes))
-                && (segment.is_damaged
-                    || file.last_timestamp.is_none_or(|last| last == segment.last_timestamp))
-        });
-        if segment.end > first && !is_same {
-            if known.holding(segment.base) != Some(segment) {
-                return Err(segment.base);
-            }
-            // It was ours. If the file has shrunk or gone, the bucket has the better copy. If it has
-            // grown, recovery has continued it after the manifest lost a slot.
-            let has_grown = file.is_some_and(|file| {
-                file.bytes.is_none_or(|bytes| bytes > segment.bytes) && file.end > segment.end
-            });
-            if has_grown || segment.end > local.active {
-                break;
-            }
+    let mut merged = union(stored, known);
+    let is_known = |segment: &RemoteSegment| known.holding(segment.base) == Some(segment);
+    // Logs that agree on a batch agree on all earlier ones.
+    let agreed = merged.iter().rfind(|s| local.is_same(s)).map_or(0, |last| last.end);
+    for segment in stored.from(agreed).iter().filter(|segment| !is_known(segment)) {
+        let is_excluded = |fork: &Fork| fork.excludes(segment.end, segment.last_timestamp);
+        let was_replaced = merged
+            .binary_search_by_key(&segment.base, |s| s.base)
+            .is_ok_and(|at| merged[at] != *segment);
+        // Repair and eviction compare the batches that such a file still has.
+        let is_lost_here = local.holding(segment.end - 1).is_some_and(|file| file.is_cut_short);
+        if local.forks.iter().any(is_excluded)
+            || (segment.end > first && !is_lost_here && !was_replaced)
+        {
+            return Err(segment.base);
         }
-        merged.push(*segment);
     }
-    let end = merged.last().map_or(stored.start, |last| last.end);
-    merged.extend(known.from(end).iter().filter(|known| known.base >= end && known.end <= first));
+    // Recovery continues a sealed segment if the manifest has lost a slot. It is uploaded again.
+    let has_grown = |last: &mut RemoteSegment| {
+        last.end > local.active
+            || local.holding(last.end - 1).is_some_and(|file| {
+                file.end > last.end
+                    && (!file.is_cut_short
+                        || file.base == last.base && file.bytes > Some(last.bytes))
+            })
+    };
+    while merged.pop_if(has_grown).is_some() {}
     Ok(merged)
 }
 
@@ -72,7 +109,13 @@ mod tests {
     }
 
     fn file(base: u64) -> LocalSegment {
-        LocalSegment { base, end: base + 10, bytes: Some(100), last_timestamp: Some(base + 9) }
+        LocalSegment {
+            base,
+            end: base + 10,
+            bytes: Some(100),
+            last_timestamp: Some(base + 9),
+            is_cut_short: false,
+        }
     }
 
     fn manifest(bases: &[u64]) -> RemoteManifest {
@@ -81,7 +124,7 @@ mod tests {
     }
 
     fn merged(stored: &[u64], known: &[u64], sealed: &[LocalSegment]) -> Result<Vec<u64>, u64> {
-        let local = LocalLog { sealed, active: sealed.last().unwrap().end };
+        let local = LocalLog { sealed, active: sealed.last().unwrap().end, forks: &[] };
         let merged = merge(&manifest(stored), &manifest(known), &local)?;
         Ok(merged.iter().map(|segment| segment.base).collect())
     }
@@ -92,9 +135,9 @@ mod tests {
     }
 
     #[test]
-    fn an_outdated_manifest_gets_the_evicted_segments_and_the_rest_is_uploaded_again() {
-        assert_eq!(merged(&[0], &[0, 10, 20], &[file(20), file(30)]), Ok(vec![0, 10]));
-        assert_eq!(merged(&[], &[0, 10, 20], &[file(20)]), Ok(vec![0, 10]));
+    fn an_outdated_manifest_gets_the_segments_that_only_the_local_copy_lists() {
+        assert_eq!(merged(&[0], &[0, 10, 20], &[file(20), file(30)]), Ok(vec![0, 10, 20]));
+        assert_eq!(merged(&[], &[0, 10, 20], &[file(20)]), Ok(vec![0, 10, 20]));
     }
 
     #[test]
@@ -102,14 +145,15 @@ mod tests {
         let other = LocalSegment { last_timestamp: Some(77), ..file(10) };
         assert_eq!(merged(&[0, 10], &[0], &[other]), Err(10));
         assert_eq!(merged(&[0, 10], &[], &[file(0)]), Err(10));
-        let local = LocalLog { sealed: &[file(0)], active: 10 };
+        let local = LocalLog { sealed: &[file(0)], active: 10, forks: &[] };
         let trimmed = RemoteManifest { start: 10, ..manifest(&[]) };
         assert_eq!(merge(&trimmed, &manifest(&[]), &local), Err(0));
     }
 
     #[test]
     fn a_lost_file_keeps_its_remote_copy_and_a_continued_one_replaces_it() {
-        let before_gap = LocalSegment { end: 20, ..file(0) };
+        let before_gap = LocalSegment { end: 20, is_cut_short: true, ..file(0) };
+        assert_eq!(merged(&[0, 10], &[], &[before_gap]), Ok(vec![0, 10]));
         assert_eq!(merged(&[0, 10], &[0, 10], &[before_gap]), Ok(vec![0, 10]));
         let grown = LocalSegment { end: 25, bytes: Some(150), ..file(10) };
         assert_eq!(merged(&[0, 10], &[0, 10], &[grown]), Ok(vec![0]));

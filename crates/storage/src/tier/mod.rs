@@ -6,6 +6,7 @@
 //! | `schedule` | which partition works next |
 //! | `upload` | one segment, verified while it is read |
 //! | `merge` | whether the bucket's manifest continues the local log |
+//! | `read_back`, `salvage` | whole objects: to verify them, and to rebuild a manifest |
 //! | `remote`, `copy` | a partition's list of uploaded segments, in memory and on disk |
 //! | `cache`, `fetch` | verified ranges for polls |
 //!
@@ -16,15 +17,17 @@ pub(crate) mod copy;
 pub(crate) mod fetch;
 pub(crate) mod merge;
 mod owner;
+pub(crate) mod read_back;
 pub(crate) mod remote;
+pub(crate) mod salvage;
 pub(crate) mod schedule;
 mod takeover;
-mod turns;
 pub(crate) mod upload;
 
 pub(crate) use crate::tier_error::TierError;
 pub(crate) use owner::DELETES_AT_ONCE;
 pub use owner::{Bucket, Ownership};
+pub use salvage::recorded_gaps;
 pub use takeover::{claim_partition, take_over};
 
 use std::cell::{Cell, RefCell};
@@ -38,7 +41,7 @@ use corelog_io::{Clock, Platform};
 
 use self::cache::Cache;
 use self::schedule::Schedule;
-use self::turns::Turns;
+use crate::turns::{self, Turns};
 
 /// Segments that a shard uploads at a time. Each takes a descriptor.
 const UPLOADS_MAX: usize = 8;
@@ -104,6 +107,12 @@ pub struct TierStats {
     pub uploaded_bytes: u64,
     /// Those of them that were damaged.
     pub damaged_uploads: u64,
+    /// Published segments whose objects are known to be missing or damaged.
+    pub damaged_objects: u64,
+    /// Missing or damaged objects that were uploaded again.
+    pub repaired_objects: u64,
+    /// Bytes that were downloaded to verify objects.
+    pub verified_bytes: u64,
     /// Published segments whose local files were removed.
     pub evicted_segments: u64,
     /// Objects that were deleted.
@@ -135,6 +144,9 @@ pub(crate) struct Tier<P: Platform> {
     stats: RefCell<TierStats>,
     uploads: Rc<Turns>,
     parts: Rc<Turns>,
+    read_backs: Rc<Turns>,
+    /// When the store last failed a partition that needed it to open.
+    pub(crate) failed_opening_us: Cell<u64>,
     attempts: Cell<u64>,
 }
 
@@ -151,6 +163,8 @@ impl<P: Platform> Tier<P> {
             stats: RefCell::default(),
             uploads: Turns::new(UPLOADS_MAX),
             parts: Turns::new(PARTS_MAX * config.part_bytes),
+            read_backs: Turns::new(2 * read_back::WINDOW_MAX),
+            failed_opening_us: Cell::new(0),
             attempts: Cell::new(0),
             platform,
             store,

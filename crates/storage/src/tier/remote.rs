@@ -1,6 +1,7 @@
 //! What a partition knows of its segments in the bucket.
 
 use std::cell::{Cell, Ref, RefCell};
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::rc::Rc;
 
@@ -14,12 +15,26 @@ pub(crate) struct Remote {
     pub(crate) known: RefCell<RemoteManifest>,
     /// The offsets below this have no local files.
     pub(crate) local_start: Cell<u64>,
+    /// `known` has all that the bucket holds.
+    pub(crate) is_complete: Cell<bool>,
+    /// By first offset, the published segments whose objects need attention.
+    pub(crate) suspects: RefCell<BTreeMap<u64, Suspicion>>,
     /// A time, and an offset below which no batch is as late. A poll that may not wait resumes its
     /// search through unordered timestamps there.
     pub(crate) searched: Cell<(u64, u64)>,
     /// The partition is about to close, so no poll waits for the store.
     pub(crate) is_closing: Cell<bool>,
     pub(crate) closing: Rc<Signal>,
+}
+
+/// What is known of a segment whose objects may be missing or damaged.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Suspicion {
+    Unchecked,
+    /// The log is damaged, and is about to be replaced from the disk.
+    Damaged,
+    /// The log is damaged, and the disk has nothing better.
+    Lost,
 }
 
 impl Remote {
@@ -29,6 +44,8 @@ impl Remote {
         Remote {
             known: RefCell::new(known),
             local_start: Cell::new(local_start),
+            is_complete: Cell::new(false),
+            suspects: RefCell::default(),
             searched: Cell::default(),
             is_closing: Cell::new(false),
             closing: Rc::default(),
@@ -37,7 +54,23 @@ impl Remote {
 
     /// Evicted offsets whose segments only the bucket's manifest lists: the local copy is outdated.
     pub(crate) fn unknown(&self) -> Range<u64> {
-        self.known.borrow().end()..self.local_start.get()
+        let end = self.known.borrow().end();
+        end..if self.is_complete.get() { end } else { self.local_start.get() }
+    }
+
+    /// Has the objects of the segment at `base` verified, unless they are known to be damaged.
+    pub(crate) fn suspect(&self, base: u64) {
+        self.suspects.borrow_mut().entry(base).or_insert(Suspicion::Unchecked);
+    }
+
+    /// The local copy of `offset` has improved, and may now replace a damaged object.
+    pub(crate) fn check_again(&self, offset: u64) {
+        let (known, mut suspects) = (self.known.borrow(), self.suspects.borrow_mut());
+        if let Some(segment) =
+            known.holding(offset).filter(|s| s.is_damaged || suspects.contains_key(&s.base))
+        {
+            suspects.insert(segment.base, Suspicion::Damaged);
+        }
     }
 
     /// The segments that end at or below `first_local`.

@@ -1,10 +1,11 @@
 //! The bucket's side of a restore: the catalog and every manifest get a new generation.
 
 use corelog_format::tier::{CATALOG_KEY, RemoteCatalog, RemoteManifest, manifest_key};
-use corelog_io::store::{ObjectStore, StoreErrorKind, found};
+use corelog_io::store::{ObjectStore, StoreErrorKind};
 
 use super::TierError;
 use super::owner::{probe, read_catalog};
+use super::salvage::{Fetched, fetch};
 
 /// Attempts at a conditional write that a running owner keeps winning.
 const ATTEMPTS: usize = 20;
@@ -38,11 +39,11 @@ pub async fn take_over<T, E: From<TierError>>(
     }
 }
 
-/// Writes `generation` into a partition's manifest, which is created if the partition has no objects.
+/// Writes `generation` into a partition's manifest, which is rebuilt from its objects if necessary.
 /// No former owner can change the partition after that.
 ///
 /// # Errors
-/// `Object` or `ManifestLost` if its segments are unknown; `Fenced` after a later restore.
+/// `Object` for a newer format; `ManifestLost` if the partition has ended; `Fenced` after a later restore.
 pub async fn claim_partition(
     store: &dyn ObjectStore,
     incarnation: u64,
@@ -52,19 +53,9 @@ pub async fn claim_partition(
     let mut attempt = 0;
     loop {
         attempt += 1;
-        let (bytes, version) = found(store.get(&key).await)?.unzip();
-        let mut manifest = match bytes {
-            Some(bytes) => RemoteManifest::decode(&bytes, incarnation)
-                .map_err(|why| TierError::Object { key: key.clone(), why })?,
-            None => {
-                // An owner creates the manifest before its first upload.
-                let objects = store.list(&incarnation.to_string()).await?;
-                if !objects.is_empty() && objects.iter().all(|(object, _)| *object != key) {
-                    return Err(TierError::ManifestLost { key });
-                }
-                RemoteManifest { incarnation, ..RemoteManifest::default() }
-            }
-        };
+        let mut fetched = fetch(store, incarnation).await?;
+        fetched.complete(store).await?;
+        let Fetched { mut manifest, version, .. } = fetched;
         if manifest.generation > generation {
             return Err(TierError::Fenced);
         }

@@ -46,7 +46,7 @@ impl Events {
 
     pub(crate) fn partition_lost(&self, path: &Path) {
         tell!(self, "partition_lost", "corelog::open", ERROR, { path = %path.display(), },
-            "a partition's files are missing; it restarts empty at offset 0");
+            "a partition's files are missing; it continues after what the bucket holds, or else at offset 0");
     }
 
     pub(crate) fn file_ignored(&self, path: &Path) {

@@ -11,6 +11,7 @@ mod disk;
 mod engine;
 mod journal;
 mod partition;
+mod repair;
 mod tier;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};

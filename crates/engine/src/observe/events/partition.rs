@@ -66,6 +66,7 @@ impl Events {
             OpenDamage::JournaledBatches { end, .. } => ("journaled batches", Some(*end), None),
             OpenDamage::Journal => ("journal", None, None),
             OpenDamage::RemoteManifestCopy => ("copy of the remote manifest", None, None),
+            OpenDamage::Directory => ("directory", None, None),
             _ => ("other", None, None),
         };
         tell_of!(self, shard, id, "damage_found", "corelog::damage", ERROR,

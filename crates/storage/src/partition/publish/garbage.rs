@@ -1,44 +1,72 @@
-//! Deletes the objects that a partition's manifest does not list.
+//! Compares a partition's objects with its manifest: deletes garbage, and finds what is missing.
 //!
-//! An object is garbage only if a write of ours has just succeeded without it: that write has defeated
-//! every delayed one that might list it.
+//! An object is garbage only if retention has passed it or a listed one replaces it, and a write of ours has
+//! just succeeded without it: that write has defeated every delayed one that might list it.
 
-use std::collections::HashSet;
-
-use corelog_format::FileKind;
-use corelog_format::tier::{RemoteSegment, generation_of_key};
+use bytes::Bytes;
+use corelog_format::gap_file_name;
 use corelog_io::Platform;
 use corelog_io::task::join_all;
 
 use super::Round;
 use crate::batch::Answer;
+use crate::tier::salvage::{Listing, identity};
 use crate::tier::{DELETES_AT_ONCE, TierError, is_over};
 
 /// Objects that a round deletes.
 const ROUND_DELETES: usize = 256;
 
 impl<P: Platform, A: Answer> Round<'_, P, A> {
-    pub(super) async fn collect_garbage(&mut self) -> Result<(), TierError> {
-        let (tier, incarnation) = (&self.tiering.tier, self.inner.place.incarnation);
-        if self.state.garbage.is_empty() && !self.state.is_swept {
-            let generation = self.may_write()?;
-            let mut garbage = tier.store.list(&incarnation.to_string()).await?;
-            garbage.retain(|(key, _)| generation_of_key(key).is_some_and(|of| of <= generation));
-            let known = self.tiering.remote.known.borrow().clone();
-            let keys = |s: &RemoteSegment| {
-                [FileKind::Log, FileKind::Index].map(|kind| s.key(incarnation, kind))
-            };
-            let listed: HashSet<String> = known.segments.iter().flat_map(keys).collect();
-            garbage.retain(|(key, _)| !listed.contains(key));
-            let is_settled =
-                self.state.stored.as_ref().is_some_and(|s| s.is_ours && s.start >= known.start);
-            if !garbage.is_empty() && !is_settled {
-                self.publish().await?;
+    async fn sweep(&mut self) -> Result<(), TierError> {
+        let (inner, tier, remote) = (self.inner, &self.tiering.tier, &self.tiering.remote);
+        let (generation, incarnation) = (self.may_write()?, inner.place.incarnation);
+        let listing = Listing::take(&*tier.store, incarnation).await?;
+        let (known, forks) = (remote.known.borrow().clone(), inner.forks());
+        let missing =
+            known.segments.iter().filter(|s| !listing.has_log(s) || !listing.has_index(s));
+        missing.for_each(|segment| remote.suspect(segment.base));
+        for gap in inner.gaps.repaired().iter().filter(|gap| gap.end > known.start) {
+            if listing.gaps().all(|(_, stored)| stored != *gap) {
+                tier.store
+                    .put(&format!("{incarnation}/{}", gap_file_name(gap)), Bytes::new())
+                    .await?;
             }
-            self.state.garbage = garbage.into_iter().map(|(key, _)| key).collect();
-            self.state.garbage_us = tier.now_us();
-            // A trim during the listing is published, and swept, by the next round.
-            self.state.is_swept = self.tiering.remote.known.borrow().start == known.start;
+        }
+        let passed = listing.gaps().filter(|(_, gap)| gap.end <= known.start);
+        let mut garbage: Vec<String> = passed.map(|(key, _)| key.to_owned()).collect();
+        self.state.has_strays = false;
+        for (key, object, _) in listing.segments().filter(|(_, s, _)| s.generation <= generation) {
+            let is_garbage = match known.holding(object.base) {
+                Some(listed) if identity(listed) == identity(&object) => continue,
+                Some(listed) => !remote.suspects.borrow().contains_key(&listed.base),
+                // A restore has given up what the former owner did not publish.
+                None => {
+                    object.base < known.start
+                        || (object.generation < generation
+                            && object.base >= known.end()
+                            && forks.iter().any(|fork| fork.offset <= object.base))
+                }
+            };
+            self.state.has_strays |= !is_garbage;
+            garbage.extend(is_garbage.then(|| key.to_owned()));
+        }
+        let stored = self.state.stored.as_ref();
+        if stored.is_none_or(|stored| stored.inherited.is_some()) {
+            garbage.clear();
+        }
+        if !garbage.is_empty() && !stored.is_some_and(|s| s.is_ours && s.start >= known.start) {
+            self.publish().await?;
+        }
+        (self.state.garbage, self.state.garbage_us) = (garbage, tier.now_us());
+        // A trim during the listing is published, and swept, by the next round.
+        self.state.is_swept = remote.known.borrow().start == known.start;
+        Ok(())
+    }
+
+    pub(super) async fn collect_garbage(&mut self) -> Result<(), TierError> {
+        let tier = &self.tiering.tier;
+        if self.state.garbage.is_empty() && !self.state.is_swept {
+            self.sweep().await?;
         }
         if !is_over(tier.config.delete_after, self.state.garbage_us, tier.now_us()) {
             return Ok(());

@@ -6,11 +6,14 @@
 //! | an empty manifest is created | a partition without segments |
 //! | sealed segments and their indexes are uploaded | garbage |
 //! | the manifest lists them, by a conditional write | segments that the next read of it adopts |
+//! | objects are verified before eviction, and replaced if they are damaged | garbage |
 //! | objects that it does not list are deleted after a grace period | garbage |
 
 mod garbage;
 mod reconcile;
+mod verify;
 
+use std::path::Path;
 use std::rc::Rc;
 
 use corelog_format::OffsetEntry;
@@ -26,6 +29,7 @@ use crate::batch::Answer;
 use crate::notice::Notice;
 use crate::segment::index;
 use crate::segment::set::index_path;
+use crate::tier::remote::Suspicion;
 use crate::tier::upload::Local;
 use crate::tier::{TierError, is_over};
 
@@ -42,6 +46,8 @@ pub(super) struct Publisher {
     pending: Vec<RemoteSegment>,
     /// Nothing has become garbage since the last listing.
     is_swept: bool,
+    /// That listing had objects that the next upload may turn into garbage.
+    has_strays: bool,
     garbage: Vec<String>,
     garbage_us: u64,
 }
@@ -59,6 +65,8 @@ struct Stored {
     is_outdated: bool,
     /// The last write of this run made it.
     is_ours: bool,
+    /// While ownership is provisional, its segments. They stay listed whatever retention decides.
+    inherited: Option<Vec<RemoteSegment>>,
 }
 
 pub(super) fn is_due<P: Platform, A: Answer>(
@@ -71,11 +79,16 @@ pub(super) fn is_due<P: Platform, A: Answer>(
         return !tiering.remote.unknown().is_empty();
     }
     let (known, segments) = (tiering.remote.known.borrow(), inner.view.segments.borrow());
-    let Some(stored) = &publisher.stored else { return segments.active() > 0 };
+    let Some(stored) = &publisher.stored else {
+        return segments.active() > 0 || tiering.is_check_wanted.get();
+    };
     // The segment before the last one that begins within the visible log is sealed and visible.
     let mut visible = segments.all().rev().skip_while(|base| *base > inner.view.visible.get());
     visible.nth(1).is_some_and(|last| last >= known.end())
         || must_publish(inner, tiering, stored, now_us)
+        || tiering.is_check_wanted.get()
+        || tiering.remote.suspects.borrow().values().any(|known| *known != Suspicion::Lost)
+        || inner.evictable(tiering, u64::MAX).is_some_and(|due| due > tiering.cleared_end.get())
         || match publisher.garbage.is_empty() {
             true => !publisher.is_swept,
             false => is_over(config.delete_after, publisher.garbage_us, now_us),
@@ -89,7 +102,10 @@ fn must_publish<P: Platform, A: Answer>(
     now_us: u64,
 ) -> bool {
     stored.is_outdated
-        || stored.start < tiering.remote.known.borrow().start
+        || match stored.inherited {
+            Some(_) => !tiering.tier.ownership.is_provisional(),
+            None => stored.start < tiering.remote.known.borrow().start,
+        }
         || (is_over(tiering.tier.config.offsets_every, stored.at_us, now_us)
             && inner.consumers.unread().is_none()
             && stored.offsets_checksum != checksum_of(&inner.consumers.entries()))
@@ -97,6 +113,10 @@ fn must_publish<P: Platform, A: Answer>(
 
 fn checksum_of(offsets: &[OffsetEntry]) -> u64 {
     xxh3(&RemoteManifest { offsets: offsets.to_vec(), ..RemoteManifest::default() }.encode())
+}
+
+fn unmeasured(path: &Path) -> TierError {
+    IoError::new(IoOp::Read, path, std::io::Error::other("the segment cannot be measured")).into()
 }
 
 pub(super) async fn round<P: Platform, A: Answer>(
@@ -126,6 +146,9 @@ impl<P: Platform, A: Answer> Round<'_, P, A> {
         if self.generation.is_none() && self.tiering.remote.unknown().is_empty() {
             return Ok(());
         }
+        if self.tiering.is_check_wanted.replace(false) {
+            self.state.stored = None;
+        }
         if self.state.stored.is_none() {
             self.reconcile().await?;
         }
@@ -133,13 +156,25 @@ impl<P: Platform, A: Answer> Round<'_, P, A> {
         if stored.version.is_none() {
             self.publish().await?;
         }
+        // First, so that a full disk does not wait for an upload.
+        let cleared = self.clear_for_eviction(u64::MAX).await;
+        let fresh = self.next_upload();
         let uploaded = self.upload().await;
         let now_us = self.tiering.tier.now_us();
         let is_due = |stored| must_publish(self.inner, self.tiering, stored, now_us);
         if !self.state.pending.is_empty() || self.state.stored.as_ref().is_some_and(is_due) {
             self.publish().await?;
         }
-        uploaded.and(self.collect_garbage().await)
+        let cleared = if cleared.is_ok() { self.clear_for_eviction(fresh).await } else { cleared };
+        self.inner.forget_disproved_forks().await;
+        let collected = self.collect_garbage().await;
+        uploaded.and(cleared).and(collected).and(self.verify_suspects().await)
+    }
+
+    /// The offset from which segments are not uploaded.
+    fn next_upload(&self) -> u64 {
+        let published = self.tiering.remote.known.borrow().end();
+        self.state.pending.last().map_or(published, |last| last.end)
     }
 
     /// The generation, if the partition may still write.
@@ -164,8 +199,7 @@ impl<P: Platform, A: Answer> Round<'_, P, A> {
     /// Uploads the next sealed segments. Those before the first failure become pending.
     async fn upload(&mut self) -> Result<(), TierError> {
         let (inner, generation) = (self.inner, self.may_write()?);
-        let published = self.tiering.remote.known.borrow().end();
-        let next = self.state.pending.last().map_or(published, |last| last.end);
+        let next = self.next_upload();
         let (mut sealed, mut bytes) = (self.partition.local_segments().await, 0);
         // A replica's hidden batches may yet be truncated.
         let visible = inner.view.visible.get();
@@ -211,8 +245,7 @@ impl<P: Platform, A: Answer> Round<'_, P, A> {
         let hints = index::load(opened, inner.config.index_step).await.unwrap_or_default();
         let path = inner.view.log_path(base);
         let file = inner.shared.open(&path, Open::default()).await?;
-        let unmeasured = || std::io::Error::other("the segment cannot be measured");
-        let bytes = sealed.bytes.ok_or_else(|| IoError::new(IoOp::Read, &path, unmeasured()))?;
+        let bytes = sealed.bytes.ok_or_else(|| unmeasured(&path))?;
         let (end, last_timestamp) = (sealed.end_offset, sealed.last_timestamp);
         let local = Local {
             file,
@@ -239,18 +272,35 @@ impl<P: Platform, A: Answer> Round<'_, P, A> {
         });
         if uploaded.is_damaged {
             inner.shared.tell(&Notice::UploadedDamaged { segment: base });
+            inner.report_damage(base);
         }
         Ok(uploaded)
     }
 
     /// Writes the manifest with the pending segments, the log's start and the consumer offsets.
     async fn publish(&mut self) -> Result<(), TierError> {
+        self.publish_with(|_| {}).await
+    }
+
+    /// As [`Round::publish`], after a `change` of the published segments.
+    async fn publish_with(
+        &mut self,
+        change: impl FnOnce(&mut Vec<RemoteSegment>),
+    ) -> Result<(), TierError> {
         let (inner, tier, generation) = (self.inner, &self.tiering.tier, self.may_write()?);
-        let Some(stored) = self.state.stored.take() else { return Ok(()) };
+        let unread = || TierError::unavailable("the last write of the manifest has failed");
+        let stored = self.state.stored.take().ok_or_else(unread)?;
         let mut manifest = self.tiering.remote.known.borrow().clone();
+        change(&mut manifest.segments);
         manifest.segments.extend(&self.state.pending);
         let listed = manifest.segments.len();
         manifest.trim(manifest.start.max(stored.start));
+        let is_provisional = stored.inherited.is_some() && tier.ownership.is_provisional();
+        if let Some(inherited) = stored.inherited.as_ref().filter(|_| is_provisional) {
+            let trimmed = inherited.partition_point(|segment| segment.end <= manifest.start);
+            manifest.segments.splice(..0, inherited[..trimmed].iter().copied());
+            manifest.start = stored.start;
+        }
         (manifest.generation, manifest.sequence) = (generation, stored.sequence + 1);
         // The log's last stamp bounds every batch, including those that retention has dropped.
         manifest.last_timestamp =
@@ -259,7 +309,8 @@ impl<P: Platform, A: Answer> Round<'_, P, A> {
             manifest.offsets = inner.consumers.entries();
         }
         let has_dropped = manifest.start > stored.start || manifest.segments.len() < listed;
-        self.state.is_swept &= !has_dropped;
+        let is_confirmed = stored.inherited.is_some() && !is_provisional;
+        self.state.is_swept &= !has_dropped && !is_confirmed && !self.state.has_strays;
         let key = manifest_key(manifest.incarnation);
         let version = match tier
             .store
@@ -282,6 +333,7 @@ impl<P: Platform, A: Answer> Round<'_, P, A> {
             at_us: tier.now_us(),
             is_outdated: false,
             is_ours: true,
+            inherited: is_provisional.then(|| manifest.segments.clone()),
         });
         self.tiering.is_copy_outdated.update(|is_outdated| is_outdated || has_dropped);
         self.adopt(manifest.segments, manifest.last_timestamp);

@@ -1,30 +1,28 @@
-//! Reads the bucket's manifest, at a start and after a write with an unknown result.
+//! Reads the bucket's manifest: at a start, after a write with an unknown result, and for a scrub.
 
-use corelog_format::tier::{CATALOG_KEY, ObjectError, RemoteManifest, manifest_key};
+use corelog_format::tier::{CATALOG_KEY, Fork, RemoteManifest, RemoteSegment, manifest_key};
 use corelog_io::Platform;
 use corelog_io::store::found;
 
-use super::{Round, Stored, checksum_of};
+use super::{Round, Stored, checksum_of, unmeasured};
 use crate::batch::Answer;
 use crate::canary::{self, Canary};
+use crate::consumer_key::ConsumerKey;
+use crate::consumers::StoresOffsets;
 use crate::notice::Notice;
 use crate::partition::SealedSegment;
 use crate::partition::tiering::Tiering;
+use crate::recover::manifest::Marker;
 use crate::tier::TierError;
-use crate::tier::merge::{LocalLog, LocalSegment, merge};
+use crate::tier::merge::{LocalLog, LocalSegment, merge, union};
+use crate::tier::salvage::{Fetched, Listing, fetch};
 
 impl<P: Platform, A: Answer> Round<'_, P, A> {
     /// Reads the manifest and adopts the segments that continue the log.
     pub(super) async fn reconcile(&mut self) -> Result<(), TierError> {
         let (inner, Tiering { tier, remote, .. }) = (self.inner, self.tiering);
-        let (incarnation, key) = (inner.place.incarnation, manifest_key(inner.place.incarnation));
-        let (bytes, version) = found(tier.store.get(&key).await)?.unzip();
-        let (stored, is_lost) = match bytes.map(|bytes| RemoteManifest::decode(&bytes, incarnation))
-        {
-            Some(Ok(stored)) => (stored, false),
-            Some(Err(why @ ObjectError::Newer(_))) => return Err(TierError::Object { key, why }),
-            _ => (RemoteManifest::default(), true),
-        };
+        let Fetched { manifest: mut stored, version, is_lost } =
+            fetch(&*tier.store, inner.place.incarnation).await?;
         let is_superseded = self.generation.is_some_and(|ours| stored.generation > ours);
         if is_superseded && !canary::is(Canary::IgnoredGeneration) {
             return Err(tier.ownership.fence());
@@ -37,48 +35,154 @@ impl<P: Platform, A: Answer> Round<'_, P, A> {
         if version.is_none() && found(tier.store.get_range(CATALOG_KEY, 0..1).await)?.is_none() {
             return Err(TierError::NoCatalog);
         }
-        // Nothing is evicted or trimmed while the marker is held.
-        let marker = inner.marks.take().await.ok_or(TierError::Closed)?;
-        let sealed = self.local_segments().await;
-        let (start, first) = (remote.known.borrow().start, inner.view.segments.borrow().first());
-        let merged = match self.generation {
-            Some(_) => {
-                let local =
-                    LocalLog { sealed: &sealed, active: inner.view.segments.borrow().active() };
-                let merged = merge(&stored, &remote.known.borrow(), &local);
-                merged.map_err(|offset| TierError::Diverged { offset })?
-            }
-            None => stored.from(start).iter().copied().take_while(|s| s.end <= first).collect(),
-        };
-        let end = merged.last().map_or(start.max(stored.start), |last| last.end);
-        if end < remote.local_start.get() || (self.generation.is_none() && merged.is_empty()) {
-            return Err(TierError::ManifestLost { key });
-        }
-        if is_lost && (version.is_some() || !remote.known.borrow().segments.is_empty()) {
+        let listed = stored.segments.clone();
+        self.salvage(&mut stored).await?;
+        // Nothing is evicted, trimmed or repaired while the marker is held.
+        let mut marker = inner.marks.take().await.ok_or(TierError::Closed)?;
+        let merged = self.merged(&stored).await?;
+        if is_lost && (version.is_some() || !merged.is_empty()) {
             inner.shared.tell(&Notice::RemoteManifestReplaced);
         }
-        let is_outdated = is_lost || merged != stored.segments;
+        if self.tiering.is_start_unknown.get() {
+            let first = merged.first().map(|first| if is_lost { first.base } else { stored.start });
+            self.learn_start(marker.marker(), first).await?;
+        }
+        let start = remote.known.borrow().start;
+        let end = merged.last().map_or(start.max(stored.start), |last| last.end);
+        let inherited = tier.ownership.is_provisional().then(|| {
+            stored
+                .segments
+                .iter()
+                .copied()
+                .take_while(|s| s.end <= start)
+                .chain(merged.iter().copied())
+                .collect()
+        });
+        let is_outdated = is_lost || *inherited.as_ref().unwrap_or(&merged) != listed;
         self.state.pending.retain(|pending| pending.base >= end);
         if self.state.pending.first().is_some_and(|first| first.base != end) {
             self.state.pending.clear();
         }
         self.adopt(merged, stored.last_timestamp);
+        remote.is_complete.set(self.generation.is_some());
         drop(marker);
         if stored.start > start {
             // The local manifest has lost a trim with a damaged slot.
             let _ = self.partition.trim(stored.start).await;
         }
+        if self.tiering.lacks_offsets.replace(false) {
+            for entry in &stored.offsets {
+                let last = inner.readable_end().saturating_sub(1);
+                inner.commit_offset(
+                    ConsumerKey { kind: entry.kind, id: entry.id },
+                    entry.offset.min(last),
+                );
+            }
+        }
         self.state.is_swept = false;
+        // An older manifest may have come back.
+        self.state.garbage.retain(|_| !is_outdated);
         self.state.stored = self.generation.map(|_| Stored {
             version,
             sequence: stored.sequence,
             start: stored.start,
             offsets_checksum: checksum_of(&stored.offsets),
             is_outdated,
+            inherited,
             ..Stored::default()
         });
         remote.known.borrow_mut().offsets =
             if inner.consumers.unread().is_some() { stored.offsets } else { Vec::new() };
+        self.partition.find_missing_files().await;
+        Ok(())
+    }
+
+    /// Adds to `stored` the objects that no manifest lists, if they hold what the disk lacks.
+    async fn salvage(&self, stored: &mut RemoteManifest) -> Result<(), TierError> {
+        let (inner, Tiering { tier, remote, .. }) = (self.inner, self.tiering);
+        if stored.is_ended || remote.is_complete.get() {
+            return Ok(());
+        }
+        let listing = Listing::take(&*tier.store, stored.incarnation).await?;
+        listing.gaps().for_each(|(_, gap)| inner.gaps.record(gap));
+        let mut all =
+            RemoteManifest { segments: union(stored, &remote.known.borrow()), ..stored.clone() };
+        all.trim(remote.known.borrow().start);
+        let sealed = self.local_segments().await;
+        let end = inner.appender.borrow().appended();
+        let local = LocalLog { sealed: &sealed, active: end.segment, forks: &[] };
+        let mut is_needed = false;
+        for log in listing.logs_from(all.end(), stored.generation) {
+            is_needed = is_needed
+                || match local.holding(log.base) {
+                    Some(file) if file.base == log.base => {
+                        !inner.is_sound(file.base..file.end).await?
+                    }
+                    Some(file) => file.is_cut_short,
+                    None => {
+                        log.base < end.segment
+                            || log.base >= end.next_offset
+                            || (log.base == end.segment && log.bytes > end.position)
+                    }
+                };
+        }
+        if is_needed {
+            let (before, first) = (all.segments.len(), inner.view.segments.borrow().first());
+            listing.extend(&*tier.store, &mut all, first).await?;
+            stored.segments.extend(&all.segments[before..]);
+            stored.last_timestamp = all.last_timestamp;
+        }
+        Ok(())
+    }
+
+    /// The segments that count as published. The caller holds the marker.
+    async fn merged(&self, stored: &RemoteManifest) -> Result<Vec<RemoteSegment>, TierError> {
+        let (inner, remote) = (self.inner, &self.tiering.remote);
+        let (sealed, forks) = (self.local_segments().await, inner.forks());
+        if self.generation.is_none() {
+            let (known, first) = (remote.known.borrow(), inner.view.segments.borrow().first());
+            let mut merged = union(stored, &known);
+            merged.retain(|s| s.end <= first || known.holding(s.base) == Some(s));
+            let is_complete =
+                merged.last().is_some_and(|last| last.end >= remote.local_start.get());
+            let lost = TierError::ManifestLost { key: manifest_key(stored.incarnation) };
+            return is_complete.then_some(merged).ok_or(lost);
+        }
+        // A failed read is no evidence about a file.
+        if let Some(file) = sealed.iter().find(|file| file.bytes.is_none()) {
+            return Err(unmeasured(&inner.view.log_path(file.base)));
+        }
+        let local = LocalLog {
+            sealed: &sealed,
+            active: inner.view.segments.borrow().active(),
+            forks: &forks,
+        };
+        let merged = merge(stored, &remote.known.borrow(), &local);
+        let offset = match merged {
+            Ok(merged) => return Ok(merged),
+            Err(offset) => offset,
+        };
+        // Recorded, because retention will remove the files that show it.
+        if let Some(other) = stored.segments.last() {
+            inner
+                .record_fork(Fork { offset, epoch: other.last_timestamp.saturating_add(1) })
+                .await?;
+        }
+        Err(TierError::Diverged { offset })
+    }
+
+    /// Records the start of a log whose manifest was lost: `remote`, or else its first local offset.
+    async fn learn_start(&self, marker: &mut Marker, remote: Option<u64>) -> Result<(), TierError> {
+        let (inner, tiering) = (self.inner, self.tiering);
+        let (trimmed, durable) =
+            (inner.appender.borrow().start(), inner.appender.borrow().durable());
+        let start = remote.unwrap_or(u64::MAX).min(marker.first_offset()).max(trimmed);
+        marker.store_trimmed(&inner.shared, start, durable).await?;
+        marker.store(&inner.shared, durable).await?;
+        inner.appender.borrow_mut().trimmed(start);
+        tiering.remote.known.borrow_mut().trim(start);
+        tiering.is_start_unknown.set(false);
+        tiering.is_copy_outdated.set(true);
         Ok(())
     }
 
@@ -97,6 +201,7 @@ impl<P: Platform, A: Answer> Round<'_, P, A> {
                 end: sealed.end_offset,
                 bytes: sealed.bytes,
                 last_timestamp: ours.map(|facts| facts.last_timestamp),
+                is_cut_short: facts.is_none() && sealed.bytes.is_some(),
             }
         };
         sealed

@@ -332,3 +332,14 @@ impl Answer for Slot {
 
 /// A partition whose answers may panic.
 pub type Part = Partition<SimPlatform, Slot>;
+
+/// Scrubs the whole log, and returns the numbers of damaged and of repaired copies.
+pub async fn scrub(log: &Log, bytes_per_second: u64) -> (u64, u64) {
+    let (mut next, mut found) = (Some(0), (0, 0));
+    while let Some(offset) = next {
+        let step = log.scrub(offset, bytes_per_second).await.unwrap();
+        assert_eq!(step.unchecked, 0);
+        (next, found) = (step.next, (found.0 + step.damaged, found.1 + step.repaired));
+    }
+    found
+}

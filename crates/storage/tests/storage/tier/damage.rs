@@ -5,14 +5,12 @@ use std::time::Duration;
 use corelog_format::FileKind;
 use corelog_format::tier::{MANIFEST_COPY_FILE, manifest_key};
 use corelog_io::sim::{StoreFault, StoreOp};
-use corelog_storage::{
-    Ack, From, LogConfig, OnGap, OpenDamage, Policy, PollError, TierError, claim_partition,
-};
+use corelog_storage::{Ack, From, LogConfig, OnGap, OpenDamage, Policy, PollError};
 
 use super::{Node, World};
 use crate::common::{Model, append_wait, batch, index_file, log_file, logs, place, poll, try_open};
 
-fn change(world: &World, key: &str, how: impl FnOnce(&mut Vec<u8>)) {
+pub(super) fn change(world: &World, key: &str, how: impl FnOnce(&mut Vec<u8>)) {
     world.store.with(|objects| {
         let mut bytes = objects[key].to_vec();
         how(&mut bytes);
@@ -21,7 +19,7 @@ fn change(world: &World, key: &str, how: impl FnOnce(&mut Vec<u8>)) {
 }
 
 /// The offsets that polls report as corrupt, stepping over each.
-async fn lost(node: &Node) -> Vec<(u64, u64)> {
+pub(super) async fn lost(node: &Node) -> Vec<(u64, u64)> {
     let (mut next, mut lost) = (node.log.watermarks().start(), Vec::new());
     while next < node.log.readable_end() {
         next = match poll(&node.log, From::Offset(next), u32::MAX, 1 << 20).await {
@@ -142,11 +140,6 @@ fn a_lost_or_damaged_remote_manifest_is_replaced_from_the_local_copy() {
                 true => drop(world.store.with(|objects| objects.remove(&manifest_key(3)))),
                 false => change(&world, &manifest_key(3), |manifest| manifest[50] ^= 1),
             }
-            let restored = claim_partition(&*world.store.shared(), 3, 99).await;
-            assert!(matches!(
-                restored,
-                Err(TierError::ManifestLost { .. } | TierError::Object { .. })
-            ));
             let node = world.start().await;
             world.sleep(20).await;
             assert_eq!(world.manifest().segments, before.segments);
@@ -165,16 +158,14 @@ fn a_damaged_local_copy_is_reported_hides_nothing_and_is_fetched_again() {
         let (log, report) = try_open(world.sim.platform(), LogConfig::default()).await.unwrap();
         assert_eq!(report.damage, [OpenDamage::RemoteManifestCopy]);
         log.close().await.unwrap();
-        // With the bucket's manifest gone too, nothing is written or deleted.
-        let manifest = world.store.with(|objects| objects.remove(&manifest_key(3))).unwrap();
-        let node = world.start().await;
+        world.take_down(Duration::ZERO);
+        let node = world.open().await;
         append_wait(&node.log, &batch(1, &[10]), Ack::Durable).await;
-        world.sleep(60).await;
-        assert_eq!(world.objects(), 4);
         for from in [From::First, From::Timestamp(1)] {
             assert!(matches!(poll(&node.log, from, 1, 1).await, Err(PollError::Io(_))));
         }
-        world.store.with(|objects| objects.insert(manifest_key(3), manifest));
+        world.bring_up();
+        world.claim(&node).await.unwrap();
         world.sleep(20).await;
         let mut model = model;
         model.take_in(&node.log).await;
@@ -214,11 +205,18 @@ fn a_partition_that_restarted_empty_does_not_overwrite_the_bucket() {
         world.sleep(60).await;
         assert_eq!((world.manifest(), world.objects()), (before, 4));
         assert_eq!((logs(&world.sim), node.stats().failing_partitions), (vec![0, 10], 1));
+        // Nor once its retention has passed the bucket's offsets.
+        world.segment(&node, &mut Model::default(), 10, 1_000).await;
+        assert_eq!(node.log.trim(30).await.unwrap().start, 30);
+        node.log.close().await.unwrap();
+        let _node = world.start().await;
+        world.sleep(60).await;
+        assert_eq!((world.manifest().start, world.objects()), (0, 4));
     });
 }
 
 /// Splits the local segment `base`, of five batches, as a repair does that loses batch `lost`.
-fn repair(world: &World, base: u64, lost: usize) {
+pub(super) fn repair(world: &World, base: u64, lost: usize) {
     let (disk, file) = (world.sim.disk(), world.sim.disk().contents(log_file(base)).unwrap());
     let (before, after) = (&file[..lost * 2_352], &file[(lost + 1) * 2_352..]);
     disk.delete(log_file(base)).unwrap();

@@ -3,7 +3,10 @@
 mod crashes;
 mod damage;
 mod failures;
+mod objects;
 mod reads;
+mod rejoin;
+mod repair;
 mod retention;
 
 use std::cell::Cell;
@@ -111,6 +114,37 @@ impl World {
         }
         assert_eq!(node.stats().evicted_segments, count as u64);
         (node, model)
+    }
+
+    /// Nothing is evicted.
+    fn keeping() -> World {
+        let mut world = World::new();
+        world.config.local_bytes = u64::MAX;
+        world
+    }
+
+    /// A node with three published segments of ten messages. A batch has 2,352 bytes.
+    async fn with_published(&self) -> (Node, Model) {
+        let (node, mut model) = (self.start().await, Model::default());
+        for _ in 0..3 {
+            self.segment(&node, &mut model, 5, 1_000).await;
+        }
+        (node, model)
+    }
+
+    /// The same, closed.
+    async fn published(&self) -> Model {
+        let (node, model) = self.with_published().await;
+        node.log.close().await.unwrap();
+        model
+    }
+
+    fn object(&self, key: &str) -> Vec<u8> {
+        self.store.with(|objects| objects[key].to_vec())
+    }
+
+    fn remove(&self, key: &str) {
+        self.store.with(|objects| objects.remove(key)).unwrap();
     }
 
     fn manifest(&self) -> RemoteManifest {

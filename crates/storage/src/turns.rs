@@ -5,21 +5,21 @@ use std::rc::Rc;
 
 use crate::signal::Signal;
 
-pub(super) struct Turns {
+pub(crate) struct Turns {
     free: Cell<usize>,
     freed: Rc<Signal>,
 }
 
 /// Returns its units when it is dropped.
-pub(super) struct Turn(Rc<Turns>, usize);
+pub(crate) struct Turn(Rc<Turns>, usize);
 
 impl Turns {
-    pub(super) fn new(units: usize) -> Rc<Self> {
+    pub(crate) fn new(units: usize) -> Rc<Self> {
         Rc::new(Turns { free: Cell::new(units), freed: Rc::default() })
     }
 
     /// Waits for `units`, which must not exceed the total.
-    pub(super) async fn take(self: &Rc<Self>, units: usize) -> Turn {
+    pub(crate) async fn take(self: &Rc<Self>, units: usize) -> Turn {
         while self.free.get() < units {
             self.freed.wait().await;
         }

@@ -1,0 +1,236 @@
+//! A thread that has every partition verified, one segment at a time.
+
+use std::io;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
+use std::thread::{self, JoinHandle};
+use std::time::{Duration, Instant};
+
+use corelog_shard::{ClientLimits, ControlError, PartitionId, ShardThread, Unavailable};
+use corelog_storage::Scrubbed;
+use futures_lite::future::{block_on, or};
+use futures_timer::Delay;
+
+use crate::api::client::Client;
+use crate::api::control::Control;
+use crate::catalog::now_us;
+use crate::lifecycle::scrub_record::{Record, ScrubReport, ScrubStatus};
+
+const LOOK_EVERY: Duration = Duration::from_millis(250);
+const STORE_EVERY: Duration = Duration::from_secs(5);
+/// Attempts at a partition that is busy or being reopened.
+const ATTEMPTS: usize = 8;
+
+/// When and how fast a [`Scrubber`] reads.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ScrubOptions {
+    /// The time from the start of one pass to the next, and before the first; `None` to scrub only on
+    /// request. Default one week.
+    pub every: Option<Duration>,
+    /// The limit for the whole engine. Default 16 MiB, which covers about 9 TiB in a week.
+    pub bytes_per_second: u64,
+}
+
+impl Default for ScrubOptions {
+    fn default() -> Self {
+        ScrubOptions { every: Some(Duration::from_secs(7 * 24 * 3600)), bytes_per_second: 16 << 20 }
+    }
+}
+
+/// Verifies all local segments and checks the bucket's objects, and has any damage repaired. An interrupted
+/// pass resumes when the next scrubber starts. Stop or drop it before closing the engine.
+#[must_use = "dropping the scrubber stops it"]
+pub struct Scrubber {
+    requests: mpsc::Sender<oneshot::Sender<ScrubReport>>,
+    thread: Mutex<Option<(oneshot::Sender<()>, JoinHandle<()>)>>,
+}
+
+impl Scrubber {
+    /// Starts the scrubber of `client`'s engine.
+    ///
+    /// # Errors
+    /// `AlreadyExists` if the engine has one, or the thread cannot be started.
+    pub fn start(client: &Client, options: ScrubOptions) -> io::Result<Scrubber> {
+        let control = Arc::clone(&client.control);
+        match &mut *control.scrub_status() {
+            Some(_) => {
+                return Err(io::Error::new(
+                    io::ErrorKind::AlreadyExists,
+                    "the engine has a scrubber",
+                ));
+            }
+            status => *status = Some(ScrubStatus::default()),
+        }
+        let ((requests, requested), (stop, stopped)) = (mpsc::channel(), oneshot::channel::<()>());
+        let stored = Record::load(control.works.dir());
+        let mut worker = Worker {
+            client: control.shards.client(&ClientLimits::default()),
+            record: stored.unwrap_or(Record { began_us: now_us(), ..Record::default() }),
+            waiting: Vec::new(),
+            control,
+            options,
+            requested,
+        };
+        if stored.is_none() && options.every.is_some() {
+            worker.store();
+        }
+        worker.publish(&Scrubbed::default());
+        let thread = thread::Builder::new().name("corelog-scrub".to_owned()).spawn(move || {
+            let is_stopped = block_on(or(async { stopped.await.is_err() }, async {
+                worker.run().await.is_some()
+            }));
+            if is_stopped && worker.record.next.is_some() {
+                worker.store();
+            }
+        })?;
+        Ok(Scrubber { requests, thread: Mutex::new(Some((stop, thread))) })
+    }
+
+    /// Scrubs everything now and blocks until that is done. A pass in progress starts again, so that every
+    /// byte is read after this call. `None` if the scrubber or the engine stops first, or on a shard's thread.
+    pub fn scrub_now(&self) -> Option<ScrubReport> {
+        let (done, report) = oneshot::channel();
+        self.requests.send(done).ok().filter(|()| !ShardThread::is_current())?;
+        report.recv().ok()
+    }
+
+    /// Stores the progress and ends the thread.
+    pub fn stop(&self) {
+        let thread = self.thread.lock().unwrap_or_else(PoisonError::into_inner).take();
+        if let Some((stop, thread)) = thread {
+            drop(stop);
+            let _ = thread.join();
+        }
+    }
+}
+
+impl Drop for Scrubber {
+    fn drop(&mut self) {
+        self.stop();
+    }
+}
+
+impl Control {
+    pub(crate) fn scrub_status(&self) -> MutexGuard<'_, Option<ScrubStatus>> {
+        self.scrub.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+struct Worker {
+    control: Arc<Control>,
+    client: corelog_shard::Client,
+    options: ScrubOptions,
+    record: Record,
+    requested: mpsc::Receiver<oneshot::Sender<ScrubReport>>,
+    waiting: Vec<oneshot::Sender<ScrubReport>>,
+}
+
+impl Drop for Worker {
+    fn drop(&mut self) {
+        *self.control.scrub_status() = None;
+    }
+}
+
+impl Worker {
+    /// Returns `None` once the engine is closed.
+    async fn run(&mut self) -> Option<()> {
+        loop {
+            let age = Duration::from_micros(now_us().abs_diff(self.record.began_us));
+            let is_due =
+                self.record.next.is_none() && self.options.every.is_some_and(|every| age >= every);
+            if self.is_requested() || is_due {
+                self.rewind();
+            }
+            if let Some(from) = self.record.next {
+                self.pass(from).await?;
+            }
+            Delay::new(LOOK_EVERY).await;
+        }
+    }
+
+    fn is_requested(&mut self) -> bool {
+        let before = self.waiting.len();
+        self.waiting.extend(self.requested.try_iter());
+        self.waiting.len() > before
+    }
+
+    fn rewind(&mut self) {
+        let (next, report) = (Some((PartitionId::new(0, 0, 0), 0)), ScrubReport::default());
+        self.record = Record { began_us: now_us(), next, report, ..self.record };
+    }
+
+    async fn pass(&mut self, (first, offset): (PartitionId, u64)) -> Option<()> {
+        self.control.events.scrub_started(self.record.report != ScrubReport::default());
+        self.publish(&Scrubbed::default());
+        let mut stored: Option<Instant> = None;
+        for id in self.partitions().into_iter().filter(|id| *id >= first) {
+            let mut next = Some(if id == first { offset } else { 0 });
+            while let Some(offset) = next {
+                self.record.next = Some((id, offset));
+                let step = self.step(id, offset).await?;
+                if stored.is_none_or(|at| at.elapsed() >= STORE_EVERY) {
+                    self.store();
+                    stored = Some(Instant::now());
+                }
+                self.record.report.add(&step);
+                self.publish(&step);
+                if self.is_requested() {
+                    self.rewind();
+                    return Some(());
+                }
+                next = step.next;
+            }
+        }
+        (self.record.next, self.record.completed_us) = (None, now_us());
+        self.store();
+        self.publish(&Scrubbed::default());
+        let report @ ScrubReport { bytes, damaged, repaired, unchecked } = self.record.report;
+        self.control.events.scrub_completed(bytes, damaged, repaired, unchecked);
+        self.waiting.drain(..).for_each(|done| drop(done.send(report)));
+        Some(())
+    }
+
+    /// In order, without those that were never used: a request would create their directories.
+    fn partitions(&self) -> Vec<PartitionId> {
+        let model = self.control.catalog.model();
+        let all = model.incarnations().into_iter();
+        let mut all: Vec<_> =
+            all.map(|(incarnation, id)| (id, model.is_unmade(incarnation))).collect();
+        drop(model);
+        all.retain(|(id, is_unmade)| {
+            !is_unmade || self.control.works.dir().partition(*id).exists()
+        });
+        all.sort_unstable();
+        all.into_iter().map(|(id, _)| id).collect()
+    }
+
+    async fn step(&self, id: PartitionId, offset: u64) -> Option<Scrubbed> {
+        let mut skipped = Scrubbed::default();
+        for _ in 0..ATTEMPTS {
+            match self.client.scrub(id, offset, self.options.bytes_per_second).await {
+                Ok(step) => return Some(step),
+                Err(ControlError::Unavailable(Unavailable::Closed)) => return None,
+                Err(ControlError::Unavailable(Unavailable::UnknownPartition(_))) => {
+                    return Some(skipped);
+                }
+                Err(ControlError::Unavailable(Unavailable::PartitionFailed(_))) => break,
+                Err(_) => Delay::new(LOOK_EVERY).await,
+            }
+        }
+        skipped.unchecked = 1;
+        Some(skipped)
+    }
+
+    fn publish(&self, step: &Scrubbed) {
+        if let Some(status) = &mut *self.control.scrub_status() {
+            (status.is_running, status.completed_us) =
+                (self.record.next.is_some(), self.record.completed_us);
+            status.total.add(step);
+        }
+    }
+
+    /// On a full disk the pass continues, and is repeated after a restart.
+    fn store(&self) {
+        let _ = self.record.store(self.control.works.dir());
+    }
+}

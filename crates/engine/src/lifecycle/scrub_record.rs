@@ -1,0 +1,102 @@
+//! What a scrubber has found, and the file from which it resumes after a restart.
+
+use std::fs;
+use std::io;
+
+use corelog_shard::PartitionId;
+use corelog_storage::Scrubbed;
+
+use crate::data_dir::{DataDir, read_small};
+
+pub(crate) const FILE: &str = "scrub";
+const PREFIX: &str = "corelog-scrub 1 ";
+
+/// What a scrub has found.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ScrubReport {
+    /// The bytes that were verified, on the disk and in the bucket.
+    pub bytes: u64,
+    /// Damaged or missing files and objects. A loss that the operator has accepted does not count.
+    pub damaged: u64,
+    /// Those of them that were repaired at the first attempt.
+    pub repaired: u64,
+    /// Partitions, files and objects that were unavailable.
+    pub unchecked: u64,
+}
+
+impl ScrubReport {
+    pub(crate) fn add(&mut self, step: &Scrubbed) {
+        self.bytes = self.bytes.saturating_add(step.bytes);
+        self.damaged = self.damaged.saturating_add(step.damaged);
+        self.repaired = self.repaired.saturating_add(step.repaired);
+        self.unchecked = self.unchecked.saturating_add(step.unchecked);
+    }
+}
+
+/// The state of an engine's [`Scrubber`](crate::repair::Scrubber).
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ScrubStatus {
+    /// A pass is in progress.
+    pub is_running: bool,
+    /// When the last pass ended, in microseconds since the Unix epoch; 0 if none has.
+    pub completed_us: u64,
+    /// The sum of all passes since the scrubber was started.
+    pub total: ScrubReport,
+}
+
+/// The stored progress.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Record {
+    /// When the last pass began, or scrubbing was first enabled.
+    pub(crate) began_us: u64,
+    pub(crate) completed_us: u64,
+    /// The partition and offset at which the pass continues; `None` between passes.
+    pub(crate) next: Option<(PartitionId, u64)>,
+    pub(crate) report: ScrubReport,
+}
+
+impl Record {
+    /// `None` without a file. A damaged one makes a pass due.
+    pub(crate) fn load(dir: &DataDir) -> Option<Record> {
+        let path = dir.root().join(FILE);
+        let bytes = read_small(&path, 4096).unwrap_or_default();
+        path.exists().then(|| Record::parse(&bytes).unwrap_or_default())
+    }
+
+    fn parse(bytes: &[u8]) -> Option<Record> {
+        let line = str::from_utf8(bytes).ok()?.strip_prefix(PREFIX)?.strip_suffix('\n')?;
+        let numbers: Vec<u64> = line.split(' ').map(|n| n.parse().ok()).collect::<Option<_>>()?;
+        let (&[began_us, completed_us, bytes, damaged, repaired, unchecked], next) =
+            numbers.split_first_chunk()?;
+        let next = match *next {
+            [] => None,
+            [stream, topic, partition, offset] => {
+                Some((PartitionId::new(stream as u32, topic as u32, partition as u32), offset))
+            }
+            _ => return None,
+        };
+        Some(Record {
+            began_us,
+            completed_us,
+            next,
+            report: ScrubReport { bytes, damaged, repaired, unchecked },
+        })
+    }
+
+    /// Replaces the file without a sync: after its loss, work is only repeated.
+    pub(crate) fn store(&self, dir: &DataDir) -> io::Result<()> {
+        let Record { began_us, completed_us, next, report } = self;
+        let ScrubReport { bytes, damaged, repaired, unchecked } = report;
+        let next = next
+            .map(|(id, at)| format!(" {} {} {} {at}", id.stream, id.topic, id.partition))
+            .unwrap_or_default();
+        let line = format!(
+            "{PREFIX}{began_us} {completed_us} {bytes} {damaged} {repaired} {unchecked}{next}\n"
+        );
+        let path = dir.root().join(FILE);
+        fs::write(path.with_extension("tmp"), line)?;
+        fs::rename(path.with_extension("tmp"), path)
+    }
+}

@@ -1,0 +1,58 @@
+//! Events of repair and scrubbing.
+
+use corelog_shard::PartitionId;
+use corelog_storage::Notice;
+
+use super::{Events, tell, tell_of};
+
+impl Events {
+    /// Logs `notice` if it is about a repair or a scrub.
+    pub(crate) fn of_repair(&self, shard: usize, id: PartitionId, notice: &Notice<'_>) {
+        match *notice {
+            Notice::Repaired { segment, messages, original } => {
+                let path = original.map(|path| tracing::field::display(path.display()));
+                tell_of!(self, shard, id, "segment_repaired", "corelog::damage", WARN,
+                    { segment, messages, path, },
+                    "rebuilt a damaged or missing segment from another copy");
+            }
+            Notice::RepairFailed { segment, error } => {
+                tell_of!(self, shard, id, "repair_failed", "corelog::damage", ERROR,
+                    { segment, error = %error, },
+                    "cannot repair a segment; retrying. If no copy is left, restore the file from a \
+                     backup, or accept the loss with `corelog-dump repair --apply`");
+            }
+            Notice::ObjectDamaged { segment, is_evicted: false } => {
+                tell_of!(self, shard, id, "object_damaged", "corelog::damage", ERROR, { segment, },
+                    "a segment's object is missing or damaged; it is uploaded again");
+            }
+            Notice::ObjectDamaged { segment, is_evicted: true } => {
+                tell_of!(self, shard, id, "object_lost", "corelog::damage", ERROR, { segment, },
+                    "an evicted segment's object is missing or damaged; put it back, or let consumers \
+                     pass it with --skip-damage");
+            }
+            Notice::ObjectRepaired { segment } => {
+                tell_of!(self, shard, id, "object_repaired", "corelog::damage", WARN, { segment, },
+                    "replaced a missing or damaged object");
+            }
+            Notice::ScrubFoundDamage { segment, start, end } => {
+                tell_of!(self, shard, id, "scrub_found_damage", "corelog::damage", ERROR,
+                    { segment, from = start, resume_offset = end, },
+                    "the scrubber found corrupt, unreadable or missing messages");
+            }
+            Notice::ScrubFailed(error) => {
+                tell_of!(self, shard, id, "scrub_failed", "corelog::scrub", WARN, { error = %error, },
+                    "the scrubber cannot check a file or an object");
+            }
+            _ => {}
+        }
+    }
+
+    pub(crate) fn scrub_started(&self, resumed: bool) {
+        tell!(self, "scrub_started", "corelog::scrub", INFO, { resumed, }, "verifying all partitions");
+    }
+
+    pub(crate) fn scrub_completed(&self, bytes: u64, damaged: u64, repaired: u64, unchecked: u64) {
+        tell!(self, "scrub_completed", "corelog::scrub", INFO,
+            { bytes, damaged, repaired, unchecked, }, "verified all partitions");
+    }
+}

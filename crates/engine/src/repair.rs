@@ -1,0 +1,21 @@
+//! Finding damage before a consumer does, and repairing it from another copy.
+//!
+//! With a [tier](crate::tier), the disk and the bucket repair each other without any setup. Another copy is
+//! added with [`Log::set_repair_source`](crate::replication::Log::set_repair_source). A poll that meets
+//! damage starts the repair, and is served from the other copy meanwhile. A [`Scrubber`] reads everything
+//! periodically, so that damage is repaired while the other copy is still sound.
+//!
+//! ```
+//! # fn example(client: &corelog::Client) -> std::io::Result<()> {
+//! use corelog::repair::{ScrubOptions, Scrubber};
+//! let scrubber = Scrubber::start(client, ScrubOptions::default())?; // weekly, until it is dropped
+//! if let Some(report) = scrubber.scrub_now() {
+//!     println!("{} damaged, {} repaired", report.damaged, report.repaired);
+//! }
+//! # Ok(())
+//! # }
+//! ```
+
+pub use crate::api::scrubber::{ScrubOptions, Scrubber};
+pub use crate::lifecycle::scrub_record::{ScrubReport, ScrubStatus};
+pub use corelog_storage::{RepairSource, SourceError};

@@ -1,0 +1,154 @@
+//! Verifies objects before their local files are evicted, and replaces damaged ones from the disk.
+
+use corelog_format::FileKind;
+use corelog_format::tier::RemoteSegment;
+use corelog_io::Platform;
+
+use super::{ROUND_BYTES, ROUND_SEGMENTS, Round};
+use crate::batch::Answer;
+use crate::notice::Notice;
+use crate::partition::repair::Source;
+use crate::repair_source::SourceError;
+use crate::segment::audit::Audit;
+use crate::segment::set::Facts;
+use crate::tier::TierError;
+use crate::tier::remote::Suspicion;
+use crate::tier::schedule::Job;
+
+impl<P: Platform, A: Answer> Round<'_, P, A> {
+    /// Verifies the objects of the segments that are due for eviction, and lets their files go. Those from
+    /// offset `fresh` on were uploaded in this round, and are not read back.
+    pub(super) async fn clear_for_eviction(&mut self, fresh: u64) -> Result<(), TierError> {
+        let (inner, tiering) = (self.inner, self.tiering);
+        let Some(due) = inner.evictable(tiering, u64::MAX) else { return Ok(()) };
+        let (mut next, mut bytes) =
+            (tiering.cleared_end.get().max(tiering.remote.local_start.get()), 0);
+        while next < due && bytes < ROUND_BYTES {
+            let segment = tiering.remote.known.borrow().from(next).first().copied();
+            let segment = segment.filter(|segment| segment.base < due);
+            if let Some(segment) = segment.filter(|s| s.base < fresh && self.has_files(s)) {
+                self.verify(segment).await?;
+                bytes += segment.bytes;
+            }
+            next = segment.map_or(due, |segment| segment.end);
+            tiering.cleared_end.set(next);
+            inner.tend_job(tiering, Job::Local);
+        }
+        Ok(())
+    }
+
+    /// Verifies the objects that a listing, a poll or a scrub has found fault with.
+    pub(super) async fn verify_suspects(&mut self) -> Result<(), TierError> {
+        let (remote, tier) = (&self.tiering.remote, &self.tiering.tier);
+        let listed = |base| remote.known.borrow().holding(base).copied().filter(|s| s.base == base);
+        remote.suspects.borrow_mut().retain(|base, _| listed(*base).is_some());
+        let suspects = remote.suspects.borrow().clone().into_iter();
+        let suspects = suspects.filter(|(_, suspicion)| *suspicion != Suspicion::Lost);
+        let mut result = Ok(());
+        for segment in suspects.filter_map(|(base, _)| listed(base)).take(ROUND_SEGMENTS) {
+            self.may_write()?;
+            if tier.repair_index(self.inner.object(segment), &self.inner.unpaced()).await? {
+                self.object_repaired(segment.base);
+            }
+            result = result.and(self.verify(segment).await);
+        }
+        result
+    }
+
+    /// True if a local file may hold batches of `segment`.
+    fn has_files(&self, segment: &RemoteSegment) -> bool {
+        let local = self.inner.view.segments.borrow();
+        // A file without facts ends before the next one begins.
+        local
+            .holding(segment.end - 1)
+            .is_some_and(|file| file >= segment.base || local.facts(file).is_some())
+    }
+
+    /// Ensures that the bucket holds every batch of `segment` that is sound on the disk.
+    async fn verify(&mut self, segment: RemoteSegment) -> Result<(), TierError> {
+        let (inner, tier, suspects) =
+            (self.inner, &self.tiering.tier, &self.tiering.remote.suspects);
+        let (object, offsets) = (inner.object(segment), segment.base..segment.end);
+        let is_intact = tier.is_intact(object, &inner.unpaced()).await?;
+        if !is_intact
+            && suspects.borrow_mut().insert(segment.base, Suspicion::Damaged)
+                != Some(Suspicion::Damaged)
+        {
+            let is_evicted = !self.has_files(&segment);
+            inner.shared.tell(&Notice::ObjectDamaged { segment: segment.base, is_evicted });
+        }
+        let facts = Facts { bytes: segment.bytes, last_timestamp: segment.last_timestamp };
+        let is_same = inner.view.segments.borrow().facts(segment.base) == Some(facts);
+        let is_sound = is_intact && !segment.is_damaged;
+        if !(is_sound && is_same) && self.has_files(&segment) {
+            let local = inner.audit_offsets(offsets.clone()).await?;
+            self.check_history(&local, &segment).await?;
+            if !is_sound {
+                let remote = tier.audit(object, &inner.unpaced()).await?;
+                match (remote.covers(&local, offsets.clone()), local.covers(&remote, offsets)) {
+                    (true, _) => {}
+                    (false, true) => return self.replace(segment, &local).await,
+                    (false, false) => return Err(self.both_damaged(&segment)),
+                }
+            }
+        }
+        match is_intact {
+            true => suspects.borrow_mut().remove(&segment.base),
+            false => suspects.borrow_mut().insert(segment.base, Suspicion::Lost),
+        };
+        Ok(())
+    }
+
+    /// Fails if the last sound local batch of `segment` is not the bucket's.
+    async fn check_history(&self, local: &Audit, segment: &RemoteSegment) -> Result<(), TierError> {
+        let Some(run) = local.runs.iter().rfind(|run| run.offsets.end <= segment.end) else {
+            return Ok(());
+        };
+        match Source::Bucket.has(self.inner, &run.last).await {
+            Err(SourceError::Diverged) => Err(TierError::Diverged { offset: segment.base }),
+            Err(SourceError::Unavailable(why)) => Err(TierError::unavailable(why)),
+            _ => Ok(()),
+        }
+    }
+
+    /// Uploads the local files of `segment` again, and lists them in its place.
+    async fn replace(&mut self, segment: RemoteSegment, local: &Audit) -> Result<(), TierError> {
+        let mut files = self.partition.local_segments().await;
+        files.retain(|file| (segment.base..segment.end).contains(&file.first_offset));
+        let last = files
+            .last_mut()
+            .filter(|_| local.runs.iter().all(|run| run.offsets.end <= segment.end));
+        let last = last.ok_or(TierError::Diverged { offset: segment.base })?;
+        last.end_offset = last.end_offset.min(segment.end);
+        let mut uploads = Vec::new();
+        self.state.is_swept = false;
+        for file in &files {
+            let upload = self.upload_one(file, self.may_write()?).await?;
+            if upload.is_damaged && local.lost(upload.base..upload.end).next().is_none() {
+                return Err(self.both_damaged(&segment));
+            }
+            uploads.push(upload);
+        }
+        self.publish_with(|segments| {
+            if let Some(at) = segments.iter().position(|listed| *listed == segment) {
+                segments.splice(at..=at, uploads);
+            }
+        })
+        .await?;
+        self.tiering.remote.suspects.borrow_mut().remove(&segment.base);
+        self.tiering.tier.cache.forget(self.inner.place.incarnation);
+        self.object_repaired(segment.base);
+        Ok(())
+    }
+
+    fn object_repaired(&self, segment: u64) {
+        self.tiering.tier.count(|stats| stats.repaired_objects += 1);
+        self.inner.shared.tell(&Notice::ObjectRepaired { segment });
+    }
+
+    /// Starts the repair of the local file, after which it can replace the object.
+    fn both_damaged(&self, segment: &RemoteSegment) -> TierError {
+        self.inner.report_damage(segment.base);
+        TierError::BothDamaged { key: segment.key(self.inner.place.incarnation, FileKind::Log) }
+    }
+}

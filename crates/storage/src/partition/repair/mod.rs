@@ -1,0 +1,225 @@
+//! Replaces damaged or missing batches from another copy: the bucket, or a source of the embedder.
+//!
+//! A poll, recovery, an upload or a scrub reports a segment. One task per partition then repairs the
+//! reported segments, one per shard at a time, and retries with backoff. Polls do not wait for that: they
+//! read from the source meanwhile.
+
+mod audit;
+mod forks;
+mod rebuild;
+mod rescue;
+mod source;
+
+pub(super) use source::Source;
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use corelog_format::tier::Fork;
+use corelog_io::{Clock, Platform};
+
+use super::{Inner, Partition};
+use crate::batch::Answer;
+use crate::notice::Notice;
+use crate::recover::OpenDamage;
+use crate::repair_source::{RepairError, RepairSource};
+use crate::signal::{Signal, before};
+
+const RETRY_MIN: Duration = Duration::from_millis(250);
+const RETRY_MAX: Duration = Duration::from_secs(30);
+/// Failing repairs read the disk for at most this fraction of the time, up to the longest pause.
+const DUTY_DIVISOR: u32 = 20;
+const PAUSE_MAX: Duration = Duration::from_secs(600);
+
+/// A partition's state of repair. Most partitions never have one.
+#[derive(Default)]
+pub(super) struct Repairs {
+    source: RefCell<Option<Arc<dyn RepairSource>>>,
+    forks: RefCell<Vec<Fork>>,
+    /// By first offset. A segment extends to the next file, so it includes missing ones.
+    reported: RefCell<BTreeMap<u64, Report>>,
+    is_running: Cell<bool>,
+    /// Ends the pause before the next attempt.
+    wanted: Rc<Signal>,
+    attempted: Rc<Signal>,
+    /// The number of files that were replaced.
+    replaced: Cell<u64>,
+}
+
+struct Report {
+    /// In the shard's count. `None` if the operator has accepted the loss, which ends the attempts.
+    counted: Option<Rc<()>>,
+    is_attempted: bool,
+}
+
+impl<P: Platform, A: Answer> Partition<P, A> {
+    /// Repairs damaged batches from `source`, if the bucket lacks them. It survives [`Partition::reopen`].
+    pub fn set_repair_source(&self, source: Option<Arc<dyn RepairSource>>) {
+        if source.is_some() || self.inner.repairs.get().is_some() {
+            self.inner.repairs().source.replace(source);
+            self.inner.start_repairs();
+        }
+    }
+
+    /// Reports the segments that are missing, or whose last batch is.
+    pub(super) async fn find_missing_files(&self) {
+        let inner = &self.inner;
+        for sealed in self.local_segments().await.iter().filter(|sealed| sealed.bytes.is_some()) {
+            if inner.view.segments.borrow().facts(sealed.first_offset).is_none() {
+                inner.report_damage(sealed.first_offset);
+            }
+        }
+        if inner.local_start() < inner.view.segments.borrow().first() {
+            inner.report_damage(inner.local_start());
+        }
+    }
+}
+
+impl<P: Platform, A: Answer> Inner<P, A> {
+    fn repairs(&self) -> &Repairs {
+        self.repairs.get_or_init(Box::default)
+    }
+
+    pub(super) fn repair_source(&self) -> Option<Arc<dyn RepairSource>> {
+        self.repairs.get()?.source.borrow().clone()
+    }
+
+    fn sources(&self) -> impl Iterator<Item = Source> + use<P, A> {
+        let bucket = self.tiering.is_some().then_some(Source::Bucket);
+        bucket.into_iter().chain(self.repair_source().map(Source::Embedder))
+    }
+
+    /// The first offset that should have a local file.
+    pub(super) fn local_start(&self) -> u64 {
+        let evicted = self.view.remote.as_ref().map_or(0, |remote| remote.local_start.get());
+        evicted.max(self.appender.borrow().start())
+    }
+
+    /// The first offset of the local segment that should hold `offset`.
+    pub(super) fn segment_of(&self, offset: u64) -> Option<u64> {
+        let first = Some(self.local_start()).filter(|first| *first <= offset);
+        self.view.segments.borrow().holding(offset).or(first)
+    }
+
+    /// Has the local segment that should hold `offset` verified and repaired.
+    pub(super) fn report_damage(self: &Rc<Self>, offset: u64) {
+        let Some(segment) = self.segment_of(offset).filter(|_| !self.waits_end.get()) else {
+            return;
+        };
+        if !self.repairs().reported.borrow().contains_key(&segment) {
+            let report = Report { counted: Some(self.shared.count_damaged()), is_attempted: false };
+            self.repairs().reported.borrow_mut().insert(segment, report);
+            self.start_repairs();
+        }
+    }
+
+    /// Reports what recovery has found.
+    pub(super) fn report_recovery(self: &Rc<Self>, damage: &[OpenDamage]) {
+        for damage in damage {
+            if let OpenDamage::Corrupt { segment: offset, .. }
+            | OpenDamage::Unreadable { segment: offset, .. }
+            | OpenDamage::MissingSegment { offset }
+            | OpenDamage::JournaledBatches { start: offset, .. } = *damage
+            {
+                self.report_damage(offset);
+            }
+        }
+    }
+
+    /// Drops the reports about the segments below `first`, which are gone.
+    pub(super) fn forget_damage_below(&self, first: u64) {
+        if let Some(repairs) = self.repairs.get() {
+            repairs.reported.borrow_mut().retain(|segment, _| *segment >= first);
+            repairs.attempted.raise();
+            if repairs.reported.borrow().is_empty() {
+                repairs.wanted.raise();
+            }
+        }
+    }
+
+    pub(super) fn forget_damage(&self, segment: u64) {
+        self.repairs.get().map(|repairs| repairs.reported.borrow_mut().remove(&segment));
+    }
+
+    /// Waits until the reported `segment` has had an attempt. True if it is no longer reported.
+    pub(super) async fn repair_attempted(&self, segment: u64) -> bool {
+        let repairs = self.repairs();
+        loop {
+            let is_attempted =
+                repairs.reported.borrow().get(&segment).map(|report| report.is_attempted);
+            match is_attempted {
+                Some(false) if repairs.is_running.get() => repairs.attempted.wait().await,
+                _ => return is_attempted.is_none(),
+            }
+        }
+    }
+
+    /// Changes whenever a repair replaces a file.
+    pub(super) fn replaced_files(&self) -> u64 {
+        self.repairs.get().map_or(0, |repairs| repairs.replaced.get())
+    }
+
+    fn start_repairs(self: &Rc<Self>) {
+        let repairs = self.repairs();
+        repairs.wanted.raise();
+        let has_work = self.sources().next().is_some() && !repairs.reported.borrow().is_empty();
+        if has_work && !repairs.is_running.replace(true) {
+            let inner = Rc::clone(self);
+            self.spawn(async move {
+                inner.run_repairs().await;
+                inner.repairs().is_running.set(false);
+                inner.repairs().attempted.raise();
+            });
+        }
+    }
+
+    async fn run_repairs(self: &Rc<Self>) {
+        let (repairs, clock, mut backoff) =
+            (self.repairs(), self.shared.platform().clock(), RETRY_MIN);
+        let find = |from: u64, is_wanted: fn(&Report) -> bool| {
+            let reported = repairs.reported.borrow();
+            let found = reported.range(from..).find(|(_, report)| is_wanted(report));
+            found.map(|(segment, _)| *segment).filter(|_| self.is_tended())
+        };
+        let is_open: fn(&Report) -> bool = |report| report.counted.is_some();
+        loop {
+            let (mut from, mut wasted) = (0, Duration::ZERO);
+            while let Some(segment) = find(0, |report| !report.is_attempted).or(find(from, is_open))
+            {
+                wasted += self.attempt_repair(segment).await;
+                from = from.max(segment + 1);
+            }
+            if find(0, is_open).is_none() {
+                return;
+            }
+            let pause = (wasted * DUTY_DIVISOR).clamp(backoff, PAUSE_MAX);
+            before(clock.sleep(pause), repairs.wanted.wait()).await;
+            backoff = RETRY_MAX.min(2 * backoff);
+        }
+    }
+
+    /// Returns how long the disk was read in vain.
+    async fn attempt_repair(self: &Rc<Self>, segment: u64) -> Duration {
+        let (_turn, mut reading) = (self.shared.repair_turn().await, Duration::ZERO);
+        let result = rebuild::repair(self, segment, &mut reading).await;
+        let is_accepted = matches!(&result, Err(RepairError::Source { offsets, .. }) if self.gaps.covers(offsets));
+        match &result {
+            Ok(()) => self.forget_damage(segment),
+            Err(RepairError::Postponed) => {}
+            Err(_) if is_accepted || !self.is_tended() || segment < self.local_start() => {}
+            Err(error) => {
+                self.tally.add(|c| &c.repair_errors, 1);
+                self.shared.tell(&Notice::RepairFailed { segment, error });
+            }
+        }
+        if let Some(report) = self.repairs().reported.borrow_mut().get_mut(&segment) {
+            report.is_attempted = true;
+            report.counted.take_if(|_| is_accepted);
+        }
+        self.repairs().attempted.raise();
+        result.map_or(reading, |()| Duration::ZERO)
+    }
+}

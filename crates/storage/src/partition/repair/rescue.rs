@@ -1,0 +1,71 @@
+//! Serves a poll that has met damage from another copy.
+
+use std::rc::Rc;
+
+use corelog_io::{Clock, Platform};
+
+use super::audit;
+use super::source::{Gap, TIMEOUT};
+use crate::batch::Answer;
+use crate::error::PollError;
+use crate::partition::Inner;
+use crate::read::{self, PollQuery, Polled, Reader};
+use crate::resources::BytesOf;
+use crate::signal::before;
+
+impl<P: Platform, A: Answer> Inner<P, A> {
+    /// Reports the damage that a poll from offset `wanted` has met, and serves it from a source. A lookup
+    /// by time, which has no offset, waits for the repair.
+    pub(in crate::partition) async fn rescue(
+        self: &Rc<Self>,
+        poll: (PollQuery, Reader),
+        (wanted, end): (Option<u64>, u64),
+        error: &PollError,
+    ) -> Result<Option<Polled<BytesOf<P>>>, PollError> {
+        let (offset, resume) = match *error {
+            PollError::Corrupt { segment, resume_offset, .. }
+            | PollError::Unreadable { segment, resume_offset, .. } => {
+                let last = resume_offset.unwrap_or(end).saturating_sub(1);
+                (wanted.unwrap_or(segment.min(last)), resume_offset)
+            }
+            PollError::Io(ref error) if let Some(segment) = audit::missing_segment(error) => {
+                (wanted.unwrap_or(segment), self.view.segments.borrow().after(segment))
+            }
+            _ => return Ok(None),
+        };
+        let offsets = offset..resume.unwrap_or(end);
+        let has_source = self.sources().next().is_some();
+        if has_source || !self.gaps.covers(&offsets) {
+            self.report_damage(offset);
+        }
+        if !has_source || offsets.is_empty() {
+            return Ok(None);
+        }
+        let rescue = async {
+            if wanted.is_none() {
+                self.repair_attempted(self.segment_of(offset)?).await;
+                return None;
+            }
+            // A replicator's read may be what another rescue is waiting for.
+            let _turn = self.shared.rescue_turns(usize::from(poll.1 == Reader::Consumer)).await;
+            let mut gap = Gap::new(self, offsets).await;
+            if poll.1 == Reader::Replicator {
+                // Two copies that are each other's source would pass the read back and forth.
+                gap.use_only_bucket();
+            }
+            let batches = gap.fetch(self, offset).await.ok()?;
+            Some(read::poll_fetched(&self.view, &batches, poll, (offset, end)))
+        };
+        let deadline = self.shared.platform().clock().sleep(2 * TIMEOUT);
+        let closing = async {
+            while !self.waits_end.get() {
+                self.changed.wait().await;
+            }
+        };
+        // After a timeout not all sources were tried, so the damage must not be skipped.
+        before(closing, before(deadline, rescue))
+            .await
+            .ok_or(PollError::Closed)?
+            .ok_or(PollError::Fetching)
+    }
+}

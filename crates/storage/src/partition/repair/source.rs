@@ -1,0 +1,205 @@
+//! Fetches verified batches from another copy, and checks that it has the same history.
+
+use std::ops::Range;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use corelog_format::tier::{Found, Walk};
+use corelog_format::{BATCH_HEADER_LEN, BatchHeader};
+use corelog_io::{Clock, Platform};
+
+use crate::batch::Answer;
+use crate::error::PollError;
+use crate::partition::Inner;
+use crate::read::{self, From, PollQuery, Reader};
+use crate::repair_source::{RepairSource, SourceError};
+use crate::segment::audit::offsets_of;
+use crate::signal::before;
+
+pub(super) const TIMEOUT: Duration = Duration::from_secs(10);
+const FETCH_BYTES: usize = 1 << 20;
+const PAUSE: Duration = Duration::from_millis(5);
+
+/// At least one verified batch, without gaps.
+pub(super) type Batches = Vec<(BatchHeader, Bytes)>;
+
+#[derive(Clone)]
+pub(in crate::partition) enum Source {
+    Bucket,
+    Embedder(Arc<dyn RepairSource>),
+}
+
+impl Source {
+    /// The batches from the one that holds `offset`.
+    async fn fetch<P: Platform, A: Answer>(
+        &self,
+        inner: &Inner<P, A>,
+        offset: u64,
+    ) -> Result<Batches, SourceError> {
+        let read = async {
+            match self {
+                Source::Bucket => read_bucket(inner, offset).await,
+                Source::Embedder(source) => source.read(offset).await,
+            }
+        };
+        let bytes = before(inner.shared.platform().clock().sleep(TIMEOUT), read).await;
+        let bytes =
+            bytes.ok_or_else(|| SourceError::Unavailable("it does not respond".to_owned()))??;
+        let first = BatchHeader::parse(&bytes).ok().filter(|h| offsets_of(h).contains(&offset));
+        let offsets = first.ok_or(SourceError::Damaged)?.base_offset..u64::MAX;
+        let mut found = Vec::new();
+        Walk::new(inner.place.partition_id, offsets, 0..bytes.len() as u64, Vec::new())
+            .feed(&bytes, &mut |next| found.push(next));
+        let sound = found.into_iter().map_while(|found| match found {
+            Found::Batch(header, at) => {
+                Some((header, bytes.slice(at as usize..(at + header.batch_length) as usize)))
+            }
+            Found::Lost(_) => None,
+        });
+        Some(sound.collect::<Batches>())
+            .filter(|sound| !sound.is_empty())
+            .ok_or(SourceError::Damaged)
+    }
+
+    /// Succeeds if the source holds this very batch.
+    pub(in crate::partition) async fn has<P: Platform, A: Answer>(
+        &self,
+        inner: &Inner<P, A>,
+        batch: &BatchHeader,
+    ) -> Result<(), SourceError> {
+        let theirs = self.fetch(inner, batch.base_offset).await?[0].0;
+        (theirs == *batch).then_some(()).ok_or(SourceError::Diverged)
+    }
+}
+
+async fn read_bucket<P: Platform, A: Answer>(
+    inner: &Inner<P, A>,
+    offset: u64,
+) -> Result<Bytes, SourceError> {
+    let tiering = inner.tiering.as_deref().ok_or(SourceError::Behind)?;
+    loop {
+        if tiering.remote.known.borrow().holding(offset).is_some() {
+            match read::read_published(&inner.view, &tiering.remote, offset, FETCH_BYTES).await {
+                Ok(bytes) => return Ok(bytes),
+                Err(PollError::Fetching) => {}
+                Err(PollError::Corrupt { .. }) => return Err(SourceError::Damaged),
+                Err(error) => return Err(SourceError::Unavailable(error.to_string())),
+            }
+        } else if offset >= inner.view.segments.borrow().active() || !tiering.is_starting() {
+            return Err(SourceError::Behind);
+        }
+        inner.shared.platform().clock().sleep(PAUSE).await;
+    }
+}
+
+/// Damaged offsets, and the sound local batches next to them.
+pub(super) struct Gap {
+    offsets: Range<u64>,
+    previous: Option<BatchHeader>,
+    next: Option<BatchHeader>,
+    /// The sources, and for each whether its history was checked.
+    sources: Vec<(Source, bool)>,
+}
+
+impl Gap {
+    pub(super) async fn new<P: Platform, A: Answer>(
+        inner: &Rc<Inner<P, A>>,
+        offsets: Range<u64>,
+    ) -> Gap {
+        let previous = local_batch(inner, offsets.start.wrapping_sub(1)).await;
+        let next = local_batch(inner, offsets.end).await;
+        let sources = inner.sources().map(|source| (source, false)).collect();
+        Gap { offsets, previous, next, sources }
+    }
+
+    pub(super) fn use_only_bucket(&mut self) {
+        self.sources.retain(|(source, _)| matches!(source, Source::Bucket));
+    }
+
+    /// Batches within the gap, from the one that holds `offset`, out of the first source that has them.
+    pub(super) async fn fetch<P: Platform, A: Answer>(
+        &mut self,
+        inner: &Inner<P, A>,
+        offset: u64,
+    ) -> Result<Batches, SourceError> {
+        let mut why = SourceError::Behind;
+        for at in 0..self.sources.len() {
+            match self.fetch_from(inner, at, offset).await {
+                Ok(batches) => {
+                    // A source that hangs is not waited for again.
+                    self.sources.swap(0, at);
+                    return Ok(batches);
+                }
+                Err(SourceError::Behind) => {}
+                Err(error) => why = error,
+            }
+        }
+        Err(why)
+    }
+
+    async fn fetch_from<P: Platform, A: Answer>(
+        &mut self,
+        inner: &Inner<P, A>,
+        at: usize,
+        offset: u64,
+    ) -> Result<Batches, SourceError> {
+        let (source, is_checked) = self.sources[at].clone();
+        let mut batches = source.fetch(inner, offset).await?;
+        if !is_checked {
+            self.check_history(inner, &source).await?;
+            self.sources[at].1 = true;
+        }
+        batches.retain(|(batch, _)| batch.base_offset < self.offsets.end);
+        let earliest = self.previous.map_or(0, |previous| previous.base_timestamp);
+        let latest = self.next.map_or(u64::MAX, |next| next.base_timestamp);
+        // Another server's timestamps may go back.
+        let is_foreign =
+            self.offsets.start <= inner.view.foreign.end() && inner.view.foreign.end() > 0;
+        let fits = |(batch, _): &(BatchHeader, Bytes)| {
+            offsets_of(batch).end <= self.offsets.end
+                && (is_foreign || (earliest..=latest).contains(&batch.base_timestamp))
+        };
+        batches.iter().all(fits).then_some(batches).ok_or(SourceError::Diverged)
+    }
+
+    /// Logs that agree on a batch agree on all earlier ones. Without the next batch as proof, they must
+    /// agree on the previous one, and no fork may follow that.
+    async fn check_history<P: Platform, A: Answer>(
+        &self,
+        inner: &Inner<P, A>,
+        source: &Source,
+    ) -> Result<(), SourceError> {
+        let mut agreed = 0;
+        for neighbour in [self.next, self.previous].into_iter().flatten() {
+            match source.has(inner, &neighbour).await {
+                Ok(()) => {
+                    agreed = offsets_of(&neighbour).end;
+                    break;
+                }
+                Err(error @ (SourceError::Diverged | SourceError::Unavailable(_))) => {
+                    return Err(error);
+                }
+                Err(_) => {}
+            }
+        }
+        // The bucket's segments were checked against the forks when they were adopted.
+        let is_forked = matches!(source, Source::Embedder(_))
+            && inner.forks().iter().any(|fork| (agreed..self.offsets.end).contains(&fork.offset));
+        if is_forked { Err(SourceError::Diverged) } else { Ok(()) }
+    }
+}
+
+/// The header of the batch that holds `offset`, if that is sound, local and visible.
+async fn local_batch<P: Platform, A: Answer>(
+    inner: &Inner<P, A>,
+    offset: u64,
+) -> Option<BatchHeader> {
+    let (start, end) = inner.view.readable(Reader::Consumer).ok()?;
+    (start.max(inner.view.segments.borrow().first())..end).contains(&offset).then_some(())?;
+    let query = PollQuery::new(From::Offset(offset), 1, 1);
+    let polled = read::poll(&inner.view, query, Reader::Replicator, start, end).await.ok()?;
+    let bytes = polled.pieces.iter().flat_map(AsRef::as_ref).copied();
+    BatchHeader::parse(&bytes.take(BATCH_HEADER_LEN).collect::<Vec<u8>>()).ok()
+}

@@ -1,0 +1,223 @@
+//! Verifies both copies of one segment at a limited rate, and has any damage repaired.
+
+use std::cell::Cell;
+use std::ops::Range;
+use std::rc::Rc;
+use std::time::Duration;
+
+use corelog_format::FileKind;
+use corelog_io::store::found;
+use corelog_io::{Clock, Disk, IoError, Platform};
+
+use super::tiering::Tiering;
+use super::{Inner, Partition};
+use crate::batch::Answer;
+use crate::error::{AppendError, LogError};
+use crate::notice::Notice;
+use crate::recover::manifest::{Found, Marker};
+use crate::tier::remote::Suspicion;
+use crate::tier::{TierError, copy};
+
+/// Shorter pauses are added up, and longer ones are split so that a close need not wait.
+const PAUSE_MIN: Duration = Duration::from_millis(2);
+const PAUSE_MAX: Duration = Duration::from_millis(100);
+/// What the requests for one segment count for, besides their bytes.
+const SEGMENT_COST: u64 = 32 << 10;
+
+/// The result of [`Partition::scrub`].
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Scrubbed {
+    /// The offset at which to continue; `None` after the last segment.
+    pub next: Option<u64>,
+    /// The bytes that were read.
+    pub bytes: u64,
+    /// Files and objects that were damaged or missing. A loss that the operator has accepted does not count.
+    pub damaged: u64,
+    /// Those of them that were repaired.
+    pub repaired: u64,
+    /// Files and objects that could not be checked, because the disk or the store failed.
+    pub unchecked: u64,
+}
+
+impl<P: Platform, A: Answer> Partition<P, A> {
+    /// Verifies the segment that holds `offset`, or the first one, and waits for one attempt to repair it.
+    /// Its object is downloaded if the segment is local too, and otherwise only checked for its length. The
+    /// last step checks the manifests. Cancel-safe.
+    ///
+    /// # Errors
+    /// The partition was closed.
+    pub async fn scrub(&self, offset: u64, bytes_per_second: u64) -> Result<Scrubbed, LogError> {
+        let inner = &self.inner;
+        let scrub =
+            Scrub { inner, bytes_per_second, owed: Cell::default(), result: Cell::default() };
+        let offset = offset.max(self.watermarks().start());
+        let next = match inner.segment_of(offset) {
+            Some(segment) => scrub.local(segment).await,
+            None => {
+                let remote = inner.view.remote.as_ref().filter(|_| inner.tiering.is_some());
+                let end =
+                    remote.and_then(|remote| Some(remote.known.borrow().from(offset).first()?.end));
+                Some(end.unwrap_or(u64::MAX).min(inner.local_start()))
+            }
+        };
+        match (next, inner.tiering.as_deref()) {
+            (Some(next), Some(tiering)) => {
+                scrub.checked(scrub.objects(tiering, offset..next).await)
+            }
+            (Some(_), None) => {}
+            (None, _) => scrub.checked(scrub.manifests().await),
+        }
+        scrub.pause(SEGMENT_COST).await.map_err(|_| AppendError::Closed)?;
+        if next.is_none() && super::lost::is_lost(&inner.place) {
+            scrub.found(false);
+        }
+        Ok(Scrubbed { next, ..scrub.result.get() })
+    }
+}
+
+struct Scrub<'a, P: Platform, A: Answer> {
+    inner: &'a Rc<Inner<P, A>>,
+    bytes_per_second: u64,
+    /// The pause that is due.
+    owed: Cell<Duration>,
+    result: Cell<Scrubbed>,
+}
+
+impl<P: Platform, A: Answer> Scrub<'_, P, A> {
+    async fn pace(&self, bytes: u64) -> Result<(), IoError> {
+        self.result.update(|result| Scrubbed { bytes: result.bytes + bytes, ..result });
+        self.pause(bytes).await
+    }
+
+    async fn pause(&self, bytes: u64) -> Result<(), IoError> {
+        self.owed.update(|owed| {
+            owed + Duration::from_micros(bytes * 1_000_000 / self.bytes_per_second.max(1))
+        });
+        while self.owed.get() >= PAUSE_MIN && !self.inner.waits_end.get() {
+            let pause = self.owed.get().min(PAUSE_MAX);
+            self.inner.shared.platform().clock().sleep(pause).await;
+            self.owed.update(|owed| owed - pause);
+        }
+        self.inner.unpaced()(bytes).await
+    }
+
+    fn found(&self, is_repaired: bool) {
+        let (result, repaired) = (self.result.get(), u64::from(is_repaired));
+        self.result.set(Scrubbed {
+            damaged: result.damaged + 1,
+            repaired: result.repaired + repaired,
+            ..result
+        });
+    }
+
+    fn checked(&self, outcome: Result<(), TierError>) {
+        if let Some(error) = outcome.err().filter(|_| !self.inner.waits_end.get()) {
+            self.result.update(|result| Scrubbed { unchecked: result.unchecked + 1, ..result });
+            self.inner.shared.tell(&Notice::ScrubFailed(&error));
+        }
+    }
+
+    /// Returns the end of `segment`, unless it is active.
+    async fn local(&self, segment: u64) -> Option<u64> {
+        let (offsets, bytes) = self.inner.extent_of(segment);
+        self.checked(self.file(segment).await);
+        (bytes == u64::MAX).then_some(offsets.end)
+    }
+
+    async fn file(&self, segment: u64) -> Result<(), TierError> {
+        let inner = self.inner;
+        let find_damage = async || {
+            let (offsets, bytes) = inner.extent_of(segment);
+            let audit =
+                inner.audit((offsets.clone(), bytes), async |len| self.pace(len).await).await?;
+            let lost = audit.lost(offsets).find(|lost| !inner.gaps.covers(lost));
+            Ok::<_, IoError>(lost.filter(|lost| inner.segment_of(lost.start) == Some(segment)))
+        };
+        // A second read rules out a bad transfer, and a write or a repair that ran meanwhile.
+        let lost = if find_damage().await?.is_some() { find_damage().await? } else { None };
+        inner.forget_damage(segment);
+        if let Some(Range { start, end }) = lost {
+            inner.shared.tell(&Notice::ScrubFoundDamage { segment, start, end });
+            inner.report_damage(segment);
+            self.found(inner.repair_attempted(segment).await);
+        }
+        Ok(())
+    }
+
+    /// Checks the published segments that begin within `offsets`.
+    async fn objects(
+        &self,
+        tiering: &Tiering<P>,
+        mut offsets: Range<u64>,
+    ) -> Result<(), TierError> {
+        let (inner, Tiering { tier, remote, .. }) = (self.inner, tiering);
+        loop {
+            let segment = remote
+                .known
+                .borrow()
+                .from(offsets.start)
+                .iter()
+                .find(|s| s.base >= offsets.start)
+                .copied();
+            let Some(segment) = segment.filter(|segment| segment.base < offsets.end) else {
+                return Ok(());
+            };
+            offsets.start = segment.end;
+            let suspicion = || remote.suspects.borrow().get(&segment.base).copied();
+            let object = inner.object(segment);
+            let has_log =
+                if segment.end > inner.local_start() || suspicion().is_some() || segment.bytes == 0
+                {
+                    tier.is_intact(object, &async |len| self.pace(len).await).await?
+                } else {
+                    let key = segment.key(object.incarnation, FileKind::Log);
+                    let last = tier.store.get_range(&key, segment.bytes - 1..segment.bytes).await;
+                    found(last)?.is_some_and(|last| !last.is_empty())
+                };
+            if has_log && tier.stored_index(object).await?.is_some() {
+                remote.suspects.borrow_mut().remove(&segment.base);
+                // The local file may have been put back from a backup.
+                if segment.is_damaged && segment.end > inner.local_start() {
+                    remote.suspect(segment.base);
+                }
+            } else if remote.known.borrow().holding(segment.base) == Some(&segment) {
+                remote.suspects.borrow_mut().insert(segment.base, Suspicion::Unchecked);
+                let is_pending = || suspicion().is_some_and(|known| known != Suspicion::Lost);
+                inner.await_remote_job(tiering, is_pending).await;
+                self.found(suspicion().is_none());
+            }
+        }
+    }
+
+    async fn manifests(&self) -> Result<(), TierError> {
+        let (inner, disk) = (self.inner, self.inner.shared.platform().disk());
+        let Some(mut taken) = inner.marks.take().await.filter(|_| inner.is_tended()) else {
+            return Ok(());
+        };
+        if let Ok(Found::None | Found::Damaged) = Marker::load(disk, &inner.place.dir).await {
+            let marker = taken.marker();
+            for _slot in 0..2 {
+                marker.store(&inner.shared, marker.mark()).await?;
+            }
+            disk.sync_dir(&inner.place.dir).await?;
+            self.found(true);
+        }
+        drop(taken);
+        let Some(tiering) = inner.tiering.as_deref().filter(|t| t.confirmed_end.get() > 0) else {
+            return Ok(());
+        };
+        if !matches!(copy::load(disk, &inner.place.dir, inner.place.incarnation).await, Ok(Some(_)))
+        {
+            tiering.is_copy_outdated.set(true);
+        }
+        tiering.is_check_wanted.set(true);
+        let rounds = tiering.remote_rounds.get();
+        inner
+            .await_remote_job(tiering, || {
+                tiering.is_check_wanted.get() || tiering.remote_rounds.get() == rounds
+            })
+            .await;
+        Ok(())
+    }
+}

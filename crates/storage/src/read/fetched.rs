@@ -1,0 +1,48 @@
+//! Polls that bypass the local files: of the bucket's copy, and of batches that another source has sent.
+
+use bytes::Bytes;
+use corelog_format::BatchHeader;
+use corelog_io::Platform;
+
+use super::select::{Selection, Take};
+use super::{LogView, PollQuery, Polled, Reader, Served, remote};
+use crate::error::PollError;
+use crate::resources::BytesOf;
+use crate::tier::remote::Remote;
+
+/// Whole batches of a published segment, from the one that holds `offset`.
+pub(crate) async fn read_published<P: Platform>(
+    view: &LogView<P>,
+    remote: &Remote,
+    offset: u64,
+    max_bytes: usize,
+) -> Result<Bytes, PollError> {
+    let mut selection = Selection::new(offset, u64::MAX, u32::MAX, max_bytes);
+    selection.keeps_batches_whole = true;
+    remote::serve(view, remote, &mut selection, u64::MAX, max_bytes).await?;
+    Ok(selection.finish().pieces.iter().map(AsRef::as_ref).collect::<Vec<_>>().concat().into())
+}
+
+/// The poll from offset `from`, out of verified consecutive `batches`, in a log that ends at `end`.
+pub(crate) fn poll_fetched<P: Platform>(
+    view: &LogView<P>,
+    batches: &[(BatchHeader, Bytes)],
+    (query, reader): (PollQuery, Reader),
+    (from, end): (u64, u64),
+) -> Polled<BytesOf<P>> {
+    let mut selection = Selection::new(from, end, query.max_messages, query.max_bytes);
+    selection.keeps_batches_whole = reader == Reader::Replicator;
+    for (header, batch) in batches {
+        match selection.take(header.base_offset, header.message_count, header.batch_length) {
+            Take::Whole => selection.copied(Bytes::copy_from_slice(batch)),
+            Take::Part(messages) => {
+                let read = |at, into: &mut [u8]| into.copy_from_slice(&batch[at..][..into.len()]);
+                let slice = view.slices.cut(messages, read);
+                selection.header(&slice);
+                selection.copied(Bytes::copy_from_slice(&batch[slice.frames]));
+            }
+            Take::Skip | Take::Stop => break,
+        }
+    }
+    Polled { served: Served::FromFiles, ..selection.finish() }
+}

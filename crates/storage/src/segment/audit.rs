@@ -1,0 +1,97 @@
+//! Finds which batches of a segment verify, in a file or in any other stream of its bytes.
+
+use std::ops::Range;
+
+use corelog_format::tier::{Found, Walk};
+use corelog_format::{BatchHeader, IndexEntry};
+use corelog_io::{BLOCK, File, IoError, align_up};
+
+/// Bytes that are read and verified at once.
+pub(crate) const READ_BYTES: u64 = 256 << 10;
+/// Batches after this many damaged ranges count as damaged too.
+const RUNS_MAX: usize = 4096;
+
+/// Consecutive batches that verify.
+#[derive(Debug, Clone)]
+pub(crate) struct Run {
+    pub(crate) offsets: Range<u64>,
+    pub(crate) positions: Range<u64>,
+    pub(crate) last: BatchHeader,
+}
+
+/// The sound batches of one copy of a segment.
+#[derive(Debug, Default)]
+pub(crate) struct Audit {
+    /// Ascending.
+    pub(crate) runs: Vec<Run>,
+    /// The length of the copy.
+    pub(crate) bytes: u64,
+}
+
+impl Audit {
+    /// Reads the first `bytes` of `file`, which should hold `offsets`. `pace` is awaited with the length
+    /// of each read, and ends the audit by failing.
+    pub(crate) async fn of_file<F: File>(
+        file: &F,
+        partition_id: u32,
+        (offsets, bytes): (Range<u64>, u64),
+        hints: Vec<IndexEntry>,
+        pace: impl AsyncFn(u64) -> Result<(), IoError>,
+    ) -> Result<Audit, IoError> {
+        let mut audit = Audit { runs: Vec::new(), bytes };
+        let mut walk = Walk::new(partition_id, offsets, 0..bytes, hints);
+        let (mut at, mut unreadable_below) = (0, 0);
+        while at < bytes {
+            let step = if at < unreadable_below { BLOCK as u64 } else { READ_BYTES };
+            let len = step.min(bytes - at);
+            let mut feed = |read: &[u8]| {
+                walk.feed(&read[..read.len().min(len as usize)], &mut |found| audit.note(&found));
+            };
+            match file.read_at(at, align_up(len) as usize).await {
+                Ok(read) => feed(read.as_ref()),
+                Err(error) if !error.is_unreadable() => return Err(error),
+                // Not zeros, which a batch may really hold there.
+                Err(_) if at < unreadable_below => feed(&[0xa5; BLOCK]),
+                Err(_) => {
+                    unreadable_below = at + len;
+                    continue;
+                }
+            }
+            at += len;
+            pace(len).await?;
+        }
+        walk.finish(&mut |found| audit.note(&found));
+        Ok(audit)
+    }
+
+    /// Adds what a walk has found next.
+    pub(crate) fn note(&mut self, found: &Found) {
+        let &Found::Batch(last, position) = found else { return };
+        let (offsets, positions) = (offsets_of(&last), position..position + last.batch_length);
+        if let Some(run) = self.runs.last_mut()
+            && (run.offsets.end, run.positions.end) == (offsets.start, position)
+        {
+            (run.offsets.end, run.positions.end, run.last) = (offsets.end, positions.end, last);
+        } else if self.runs.len() < RUNS_MAX {
+            self.runs.push(Run { offsets, positions, last });
+        }
+    }
+
+    /// The parts of `offsets` without a sound batch.
+    pub(crate) fn lost(&self, offsets: Range<u64>) -> impl Iterator<Item = Range<u64>> {
+        let starts = [0].into_iter().chain(self.runs.iter().map(|run| run.offsets.end));
+        let ends = self.runs.iter().map(|run| run.offsets.start).chain([u64::MAX]);
+        let clip = move |(start, end): (u64, u64)| start.max(offsets.start)..end.min(offsets.end);
+        starts.zip(ends).map(clip).filter(|lost| !lost.is_empty())
+    }
+
+    /// True if every sound batch of `other` within `offsets` is sound here too.
+    pub(crate) fn covers(&self, other: &Audit, offsets: Range<u64>) -> bool {
+        self.lost(offsets).all(|lost| other.lost(lost.clone()).next() == Some(lost))
+    }
+}
+
+/// The offsets of a verified batch.
+pub(crate) fn offsets_of(header: &BatchHeader) -> Range<u64> {
+    header.base_offset..header.base_offset.saturating_add(header.message_count.into())
+}

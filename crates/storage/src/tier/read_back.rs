@@ -1,0 +1,110 @@
+//! Downloads a whole log object in bounded memory, to verify it.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use corelog_format::checksum::{Xxh3Stream, xxh3};
+use corelog_format::tier::{Summary, Walk};
+use corelog_format::{FileKind, IndexEntry};
+use corelog_io::store::found;
+use corelog_io::{IoError, Platform, Spawn};
+
+use super::fetch::Object;
+use super::{Tier, TierError, is_over};
+use crate::segment::audit::Audit;
+
+const PIECE_BYTES: u64 = 1 << 20;
+/// Pieces of one object that are in flight.
+pub(super) const WINDOW_MAX: usize = 8;
+/// The window grows while pieces take less than this, so a slow link stays usable for polls.
+const FAST: Duration = Duration::from_millis(500);
+
+impl<P: Platform> Tier<P> {
+    /// True if the log has the checksum of its upload, in one of two reads. `pace` is awaited with the
+    /// length of each piece, and ends the read by failing.
+    pub(crate) async fn is_intact(
+        &self,
+        object: Object,
+        pace: &impl AsyncFn(u64) -> Result<(), IoError>,
+    ) -> Result<bool, TierError> {
+        for _ in 0..2 {
+            let mut sum = Xxh3Stream::default();
+            self.read_back(object, pace, |bytes| sum.update(bytes)).await?;
+            if sum.finish() == object.segment.checksum {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// The sound batches of the log; none if it is missing.
+    pub(crate) async fn audit(
+        &self,
+        object: Object,
+        pace: &impl AsyncFn(u64) -> Result<(), IoError>,
+    ) -> Result<Audit, TierError> {
+        let hints = self.stored_index(object).await?.unwrap_or_default();
+        let (mut audit, mut walk) = (Audit::default(), object.walk(hints));
+        let mut note = |found| audit.note(&found);
+        self.read_back(object, pace, |bytes| walk.feed(bytes, &mut note)).await?;
+        walk.finish(&mut note);
+        Ok(audit)
+    }
+
+    /// Rebuilds the index from the log if its object is missing or damaged. True if it was.
+    pub(crate) async fn repair_index(
+        &self,
+        object: Object,
+        pace: &impl AsyncFn(u64) -> Result<(), IoError>,
+    ) -> Result<bool, TierError> {
+        if self.stored_index(object).await?.is_some() {
+            return Ok(false);
+        }
+        let mut summary = Summary::new(object.walk(Vec::new()));
+        self.read_back(object, pace, |bytes| summary.feed(bytes)).await?;
+        summary.finish();
+        let index: Vec<u8> = summary.index.iter().flat_map(IndexEntry::encode).collect();
+        let is_original = xxh3(&index) == object.segment.index_checksum;
+        if is_original {
+            let key = object.segment.key(object.incarnation, FileKind::Index);
+            self.store.put(&key, index.into()).await?;
+        }
+        Ok(is_original)
+    }
+
+    async fn read_back(
+        &self,
+        object: Object,
+        pace: &impl AsyncFn(u64) -> Result<(), IoError>,
+        mut feed: impl FnMut(&[u8]),
+    ) -> Result<(), TierError> {
+        let (key, len) =
+            (object.segment.key(object.incarnation, FileKind::Log), object.segment.bytes);
+        let _turn = self.read_backs.take(WINDOW_MAX.min(len.div_ceil(PIECE_BYTES) as usize)).await;
+        let request =
+            |at| (self.now_us(), self.store.get_range(&key, at..len.min(at + PIECE_BYTES)));
+        let mut requests = (0..len).step_by(PIECE_BYTES as usize).map(request);
+        let (mut in_flight, mut window) = (VecDeque::new(), 1_usize);
+        loop {
+            in_flight.extend(requests.by_ref().take(window.saturating_sub(in_flight.len())));
+            let Some((since_us, piece)) = in_flight.pop_front() else { return Ok(()) };
+            let Some(piece) = found(piece.await)?.filter(|piece| !piece.is_empty()) else {
+                return Ok(());
+            };
+            let is_slow = is_over(FAST, since_us, self.now_us());
+            window = if is_slow { 1 } else { WINDOW_MAX.min(window + 1) };
+            self.count(|stats| stats.verified_bytes += piece.len() as u64);
+            feed(&piece);
+            pace(piece.len() as u64).await?;
+            self.platform.spawn().yield_now().await;
+        }
+    }
+}
+
+impl Object {
+    /// A walk over the whole log.
+    pub(super) fn walk(&self, hints: Vec<IndexEntry>) -> Walk {
+        let segment = &self.segment;
+        Walk::new(self.partition_id, segment.base..segment.end, 0..segment.bytes, hints)
+    }
+}

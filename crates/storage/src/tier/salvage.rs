@@ -1,0 +1,214 @@
+//! Rebuilds a lost or outdated manifest from a listing of the partition's objects.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use corelog_format::checksum::xxh3;
+use corelog_format::tier::{
+    ObjectError, RemoteManifest, RemoteSegment, Summary, Walk, is_kept_manifest_key, manifest_key,
+};
+use corelog_format::{BATCH_HEADER_LEN, BatchHeader, FileKind, IndexEntry, parse_gap_file_name};
+use corelog_io::store::{ObjectStore, Version, found};
+
+use super::TierError;
+
+const PIECE_BYTES: u64 = 1 << 20;
+/// No offset in a manifest is higher.
+const OFFSET_MAX: u64 = u64::MAX / 2;
+
+/// A partition's manifest as it was read.
+pub(crate) struct Fetched {
+    /// Empty if it is lost.
+    pub(crate) manifest: RemoteManifest,
+    /// `None` if there is no object.
+    pub(crate) version: Option<Version>,
+    /// The object is missing or damaged.
+    pub(crate) is_lost: bool,
+}
+
+pub(crate) async fn fetch(store: &dyn ObjectStore, incarnation: u64) -> Result<Fetched, TierError> {
+    let (key, mut version) = (manifest_key(incarnation), None);
+    // A bad transfer must not pass for a damaged object.
+    for _ in 0..2 {
+        let bytes;
+        (bytes, version) = found(store.get(&key).await)?.unzip();
+        match bytes.map(|bytes| RemoteManifest::decode(&bytes, incarnation)) {
+            Some(Ok(manifest)) => return Ok(Fetched { manifest, version, is_lost: false }),
+            Some(Err(why @ ObjectError::Newer(_))) => return Err(TierError::Object { key, why }),
+            Some(Err(_)) => {}
+            None => break,
+        }
+    }
+    let manifest = RemoteManifest { incarnation, ..RemoteManifest::default() };
+    Ok(Fetched { manifest, version, is_lost: true })
+}
+
+/// The offsets of a partition whose loss a repair has accepted.
+///
+/// # Errors
+/// The store cannot be read.
+pub async fn recorded_gaps(
+    store: &dyn ObjectStore,
+    incarnation: u64,
+) -> Result<Vec<Range<u64>>, TierError> {
+    Ok(Listing::take(store, incarnation).await?.gaps().map(|(_, gap)| gap).collect())
+}
+
+/// The objects of one partition, and their lengths.
+pub(crate) struct Listing {
+    incarnation: u64,
+    objects: BTreeMap<String, u64>,
+    /// The segments of other histories.
+    kept: Vec<RemoteSegment>,
+    /// A kept manifest is damaged, so anything up to its generation may belong to it.
+    kept_up_to: Option<u64>,
+}
+
+impl Listing {
+    pub(crate) async fn take(store: &dyn ObjectStore, incarnation: u64) -> Result<Self, TierError> {
+        let objects = BTreeMap::from_iter(store.list(&incarnation.to_string()).await?);
+        let (mut kept, mut kept_up_to) = (Vec::new(), None);
+        for key in objects.keys().filter(|key| is_kept_manifest_key(key)) {
+            match RemoteManifest::decode(&store.get(key).await?.0, incarnation) {
+                Ok(manifest) => kept.extend(manifest.segments),
+                Err(_) => {
+                    kept_up_to = kept_up_to.max(key.rsplit('-').next().and_then(|n| n.parse().ok()))
+                }
+            }
+        }
+        kept.sort_unstable_by_key(identity);
+        Ok(Listing { incarnation, objects, kept, kept_up_to })
+    }
+
+    /// True if the log of `segment` exists with the right length.
+    pub(crate) fn has_log(&self, segment: &RemoteSegment) -> bool {
+        self.objects.get(&segment.key(self.incarnation, FileKind::Log)) == Some(&segment.bytes)
+    }
+
+    pub(crate) fn has_index(&self, segment: &RemoteSegment) -> bool {
+        self.objects.contains_key(&segment.key(self.incarnation, FileKind::Index))
+    }
+
+    pub(crate) fn gaps(&self) -> impl Iterator<Item = (&str, Range<u64>)> {
+        self.objects
+            .keys()
+            .filter_map(|key| Some((&**key, parse_gap_file_name(key.split_once('/')?.1)?)))
+    }
+
+    /// The logs and indexes that no kept manifest lists, by first offset.
+    pub(crate) fn segments(&self) -> impl Iterator<Item = (&str, RemoteSegment, FileKind)> {
+        self.objects.iter().filter_map(|(key, &bytes)| {
+            let (segment, kind) = RemoteSegment::of_key(key)?;
+            let is_kept = Some(segment.generation) <= self.kept_up_to
+                || self.kept.binary_search_by_key(&identity(&segment), identity).is_ok();
+            (!is_kept).then_some((&**key, RemoteSegment { bytes, ..segment }, kind))
+        })
+    }
+
+    /// The logs from offset `end` on that an owner of `generation` or later has uploaded.
+    pub(crate) fn logs_from(&self, end: u64, generation: u64) -> Vec<RemoteSegment> {
+        let logs = self.segments().filter(|(_, log, kind)| {
+            *kind == FileKind::Log
+                && (end..OFFSET_MAX).contains(&log.base)
+                && log.generation >= generation
+        });
+        let mut logs: Vec<RemoteSegment> = logs.map(|(_, log, _)| log).collect();
+        logs.sort_unstable_by_key(|log| (log.base, Reverse(identity(log))));
+        logs
+    }
+
+    /// Adds to `manifest` the logs that continue it, and downloads each to describe it. Below the offset
+    /// `published` gaps and damage are accepted; above it they are the remains of failed uploads.
+    pub(crate) async fn extend(
+        &self,
+        store: &dyn ObjectStore,
+        manifest: &mut RemoteManifest,
+        published: u64,
+    ) -> Result<(), TierError> {
+        let logs = self.logs_from(manifest.end(), manifest.generation);
+        for attempts in logs.chunk_by(|a, b| a.base == b.base) {
+            let base = attempts[0].base;
+            if base < manifest.end() || (base > manifest.end() && base >= published) {
+                continue;
+            }
+            let next = logs.get(logs.partition_point(|log| log.base <= base)).map(|log| log.base);
+            let mut best = None;
+            for log in attempts.iter().filter(|log| base < published || self.has_index(log)) {
+                // Twice, because of bad transfers.
+                for _ in 0..2 {
+                    if best.is_none_or(|best: RemoteSegment| best.is_damaged) {
+                        let found = self.describe(store, *log, next).await?;
+                        best = found.filter(|found| !found.is_damaged).or(best).or(found);
+                    }
+                }
+            }
+            if let Some(best) = best.filter(|best| base < published || !best.is_damaged) {
+                manifest.last_timestamp = manifest.last_timestamp.max(best.last_timestamp);
+                manifest.segments.push(best);
+            }
+        }
+        Ok(())
+    }
+
+    /// The entry of `log`, which another follows at offset `next`. `None` if its end is unknown.
+    async fn describe(
+        &self,
+        store: &dyn ObjectStore,
+        log: RemoteSegment,
+        next: Option<u64>,
+    ) -> Result<Option<RemoteSegment>, TierError> {
+        let [key, index] =
+            [FileKind::Log, FileKind::Index].map(|kind| log.key(self.incarnation, kind));
+        let index = found(store.get_range(&index, 0..log.bytes / 8 + 1).await)?.unwrap_or_default();
+        let hints: Vec<IndexEntry> = index.as_chunks().0.iter().map(IndexEntry::decode).collect();
+        let mut partition_id = None;
+        for at in [0, hints.last().map_or(0, |last| last.position.min(log.bytes))] {
+            if partition_id.is_none() {
+                let header = store.get_range(&key, at..at + BATCH_HEADER_LEN as u64).await?;
+                partition_id =
+                    BatchHeader::parse(&header).ok().map(|header| header.partition_id as u32);
+            }
+        }
+        let walk = Walk::new(partition_id.unwrap_or(0), log.base..OFFSET_MAX, 0..log.bytes, hints);
+        let mut summary = Summary::new(walk);
+        for at in (0..log.bytes).step_by(PIECE_BYTES as usize) {
+            summary.feed(&store.get_range(&key, at..log.bytes.min(at + PIECE_BYTES)).await?);
+        }
+        let (checksum, sound_end) = (summary.finish(), summary.sound_end());
+        // The walk expects endless batches, so a sound log has one loss, which begins at its end.
+        let is_damaged =
+            log.bytes == 0 || summary.lost.is_some_and(|lost| lost.position < log.bytes);
+        let end = sound_end.max(next.filter(|_| is_damaged).unwrap_or(0));
+        let index: Vec<u8> = summary.index.iter().flat_map(IndexEntry::encode).collect();
+        Ok((end > log.base).then_some(RemoteSegment {
+            end,
+            checksum,
+            index_checksum: xxh3(&index),
+            last_timestamp: summary.last_timestamp,
+            is_damaged,
+            time_goes_back: summary.time_goes_back,
+            ..log
+        }))
+    }
+}
+
+impl Fetched {
+    /// Completes the manifest from the objects alone, for a reader without local files.
+    pub(crate) async fn complete(&mut self, store: &dyn ObjectStore) -> Result<(), TierError> {
+        let manifest = &mut self.manifest;
+        if !manifest.is_ended {
+            let listing = Listing::take(store, manifest.incarnation).await?;
+            listing.extend(store, manifest, if self.is_lost { u64::MAX } else { 0 }).await?;
+        }
+        if self.is_lost {
+            manifest.start = manifest.segments.first().map_or(0, |first| first.base);
+        }
+        Ok(())
+    }
+}
+
+/// What the keys of a segment are made of. A later upload of it compares higher.
+pub(crate) fn identity(segment: &RemoteSegment) -> (u64, u64, u64) {
+    (segment.generation, segment.attempt, segment.base)
+}

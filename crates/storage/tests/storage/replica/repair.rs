@@ -1,0 +1,102 @@
+//! Repair from a source of the embedder, and the scrub of a log without one.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use corelog_format::tier::Fork;
+use corelog_io::Clock;
+use corelog_io::sim::{Rng, Sim};
+use corelog_storage::{From, PollError, RepairSource, SourceError};
+
+use crate::common::{
+    Model, PARTITION, as_stored, filled, log_file, logs, open, place, poll, scrub, small_segments,
+};
+
+/// Batches, and the offsets at which they end.
+struct Peer(Vec<(u64, Bytes)>);
+
+impl Peer {
+    /// Its timestamps from offset `fork` on are `shift_us` later.
+    fn of(model: &Model, fork: u64, shift_us: u64) -> Peer {
+        let ends = model.batches.iter().skip(1).map(|(_, at)| at.base_offset).chain([model.end()]);
+        let stored = model.batches.iter().map(|(bytes, at)| {
+            let shift_us = if at.base_offset >= fork { shift_us } else { 0 };
+            as_stored(bytes, PARTITION, at.base_offset, at.base_timestamp + shift_us)
+        });
+        Peer(ends.zip(stored).collect())
+    }
+}
+
+impl RepairSource for Peer {
+    fn read(&self, offset: u64) -> Pin<Box<dyn Future<Output = Result<Bytes, SourceError>>>> {
+        let batch = self.0.iter().find(|(end, _)| *end > offset).map(|(_, batch)| batch.clone());
+        Box::pin(std::future::ready(batch.ok_or(SourceError::Behind)))
+    }
+}
+
+#[test]
+fn missing_files_and_the_active_segment_are_repaired_from_a_peer() {
+    let sim = Sim::new(1);
+    sim.run(async {
+        let model = filled(sim.platform(), small_segments(), &[300_000; 18]).await;
+        let before = logs(&sim);
+        before[1..3].iter().for_each(|log| sim.disk().delete(log_file(*log)).unwrap());
+        let log = open(sim.platform(), small_segments()).await;
+        sim.disk().flip_bit(log_file(*before.last().unwrap()), 1_000, 0).unwrap();
+        assert_eq!(scrub(&log, u64::MAX).await, (2, 0));
+        log.set_repair_source(Some(Arc::new(Peer::of(&model, 0, 0))));
+        model.check_all(&log, &mut Rng::new(1)).await;
+        sim.clock().sleep(Duration::from_secs(5)).await;
+        log.set_repair_source(None);
+        model.check_all(&log, &mut Rng::new(2)).await;
+        assert_eq!(logs(&sim), [&before[..], &[model.end()]].concat());
+    });
+}
+
+#[test]
+fn a_source_that_may_have_another_history_or_is_damaged_is_not_used() {
+    for case in ["sound", "other next batch", "recorded fork", "too late", "damaged"] {
+        let sim = Sim::new(1);
+        sim.run(async {
+            let model = filled(sim.platform(), small_segments(), &[300_000; 6]).await;
+            let offset = model.batches[1].1.base_offset;
+            sim.disk().flip_bit(log_file(0), model.batches[0].0.len() as u64 + 1_000, 0).unwrap();
+            let mut peer = match case {
+                "other next batch" => Peer::of(&model, offset, 1),
+                "too late" => Peer::of(&model, offset, 60_000_000),
+                _ => Peer::of(&model, 0, 0),
+            };
+            peer.0.truncate(if case == "other next batch" { 3 } else { 2 });
+            match case {
+                "recorded fork" => sim
+                    .disk()
+                    .put(place().dir.join(Fork { offset, epoch: 1 }.file_name()), &[])
+                    .unwrap(),
+                "damaged" => peer.0[1].1.truncate(9_000),
+                _ => {}
+            }
+            let log = open(sim.platform(), small_segments()).await;
+            log.set_repair_source(Some(Arc::new(peer)));
+            let polled = poll(&log, From::Offset(offset), 1, 1).await;
+            assert_eq!(matches!(polled, Err(PollError::Corrupt { .. })), case != "sound", "{case}");
+            sim.clock().sleep(Duration::from_secs(5)).await;
+            assert_eq!(log.stats().repaired_segments, u64::from(case == "sound"), "{case}");
+        });
+    }
+}
+
+#[test]
+fn a_scrub_keeps_its_rate_and_replaces_a_lost_manifest() {
+    let (sim, manifest) = (Sim::new(1), place().dir.join("manifest"));
+    sim.run(async {
+        let model = filled(sim.platform(), small_segments(), &[300_000; 10]).await;
+        let bytes: usize = model.batches.iter().map(|(bytes, _)| bytes.len()).sum();
+        let (log, began_us) = (open(sim.platform(), small_segments()).await, sim.clock().now_us());
+        sim.disk().delete(&manifest).unwrap();
+        assert_eq!(scrub(&log, bytes as u64 / 10).await, (1, 1));
+        assert_eq!((sim.clock().now_us() - began_us) / 1_000_000, 10);
+        assert!(sim.disk().exists(&manifest));
+    });
+}

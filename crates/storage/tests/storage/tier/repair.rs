@@ -1,0 +1,197 @@
+//! Local segments come back from the bucket.
+
+use std::time::Duration;
+
+use corelog_format::tier::{MANIFEST_COPY_FILE, manifest_key};
+use corelog_format::{FileKind, gap_file_name};
+use corelog_io::IoOp;
+use corelog_io::sim::{Fault, SimDisk};
+use corelog_storage::{From, OnGap, Policy};
+
+use super::World;
+use super::damage::{change, lost, repair};
+use crate::common::{log_file, logs, place, poll, scrub};
+
+fn files(world: &World) -> Vec<Vec<u8>> {
+    logs(&world.sim)
+        .into_iter()
+        .map(|log| world.sim.disk().contents(log_file(log)).unwrap())
+        .collect()
+}
+
+const DAMAGE: [fn(&SimDisk, u64); 6] = [
+    |disk, log| disk.flip_bit(log_file(log), 3_000, 0).unwrap(),
+    |disk, log| disk.zero(log_file(log), 0..300).unwrap(),
+    |disk, log| disk.truncate(log_file(log), 5_000).unwrap(),
+    |disk, log| disk.truncate(log_file(log), 2_352).unwrap(),
+    |disk, log| disk.truncate(log_file(log), 0).unwrap(),
+    |disk, log| disk.delete(log_file(log)).unwrap(),
+];
+
+#[test]
+fn every_kind_of_damage_is_served_at_once_and_repaired_whichever_manifests_are_lost() {
+    for (kind, damage) in DAMAGE.iter().enumerate() {
+        for (log, manifests) in
+            [0, 10, 20].into_iter().flat_map(|log| (0..8).map(move |lost| (log, lost)))
+        {
+            println!("kind {kind}, segment {log}, manifests {manifests}");
+            let world = World::keeping();
+            world.sim.run(async {
+                let (model, disk) = (world.published().await, world.sim.disk());
+                let (before, listed) = (files(&world), world.manifest().segments);
+                damage(disk, log);
+                (manifests & 1 > 0)
+                    .then(|| disk.delete(place().dir.join(MANIFEST_COPY_FILE)).unwrap());
+                (manifests & 2 > 0).then(|| world.remove(&manifest_key(3)));
+                (manifests & 4 > 0).then(|| disk.delete(place().dir.join("manifest")).unwrap());
+                let node = world.start().await;
+                node.check(&model).await;
+                world.sleep(20).await;
+                // Without its manifest, a log takes a missing first file for an evicted one.
+                let is_evicted = (kind, log) == (5, 0) && manifests & 4 > 0;
+                assert!(files(&world) == before[usize::from(is_evicted)..]);
+                assert!(is_evicted || world.manifest().segments == listed);
+                assert_eq!(
+                    (node.shared.damaged_segments(), node.stats().failing_partitions),
+                    (0, 0)
+                );
+                node.check(&model).await;
+            });
+        }
+    }
+}
+
+#[test]
+fn a_scrub_repairs_what_no_poll_has_met_and_keeps_the_original() {
+    for damage in DAMAGE {
+        let world = World::keeping();
+        world.sim.run(async {
+            let ((node, _), disk) = (world.with_published().await, world.sim.disk());
+            let before = files(&world);
+            assert_eq!(scrub(&node.log, 1 << 20).await, (0, 0));
+            damage(disk, 10);
+            let damaged = disk.contents(log_file(10)).unwrap_or_default();
+            assert_eq!(scrub(&node.log, 1 << 20).await, (1, 1));
+            assert!(files(&world) == before);
+            let kept = disk.contents(place().dir.join("quarantine/00000000000000000010.log.0"));
+            assert!(kept.unwrap_or_default() == damaged);
+        });
+    }
+}
+
+#[test]
+fn unreadable_sectors_are_replaced_and_a_lookup_by_time_waits_for_that() {
+    let world = World::keeping();
+    world.sim.run(async {
+        let model = world.published().await;
+        world.sim.disk().flip_bit(log_file(0), 3_000, 0).unwrap();
+        let node = world.start().await;
+        let time = model.batches[1].1.base_timestamp;
+        assert_eq!(poll(&node.log, From::Timestamp(time), 1, 1).await.unwrap().next, 3);
+        world.sleep(2).await;
+        let before = files(&world);
+        world
+            .sim
+            .disk()
+            .inject(Fault::fail(5).of(IoOp::Read).on("10.log").over(4096..8192).for_ever());
+        assert_eq!(scrub(&node.log, 1 << 20).await, (1, 1));
+        assert!(files(&world) == before);
+    });
+}
+
+#[test]
+fn a_crash_at_any_step_of_a_repair_leaves_the_old_or_the_new_file() {
+    for (steps, is_power_cut) in (0..).flat_map(|steps| [(steps, false), (steps, true)]) {
+        let world = World::keeping();
+        let ((node, model), disk) = (world.sim.run(world.with_published()), world.sim.disk());
+        let sound = files(&world);
+        DAMAGE[0](disk, 10);
+        disk.hard_link(log_file(10)).unwrap();
+        let damaged = files(&world);
+        let ended = world.sim.run_until_halt(steps, node.log.scrub(10, u64::MAX));
+        drop(node);
+        if is_power_cut {
+            disk.power_cut(steps)
+        } else {
+            disk.process_kill(steps)
+        }
+        world.sim.run(async {
+            let node = world.open().await;
+            assert!([&sound, &damaged].contains(&&files(&world)), "step {steps}");
+            node.check(&model).await;
+            world.sleep(2).await;
+            assert!(files(&world) == sound, "step {steps}");
+        });
+        assert_eq!(disk.take_violations(), [""; 0]);
+        if ended.is_some() && is_power_cut {
+            return assert!(steps > 50, "{steps}");
+        }
+    }
+}
+
+#[test]
+fn a_repair_waits_for_the_store_for_space_and_for_a_backup() {
+    let world = World::keeping();
+    world.sim.run(async {
+        let (model, disk) = (world.published().await, world.sim.disk());
+        DAMAGE[0](disk, 10);
+        let node = world.start().await;
+        world.take_down(Duration::ZERO);
+        assert_eq!(lost(&node).await, [(12, 14)]);
+        world.sleep(300).await;
+        assert!((5..30).contains(&node.log.stats().repair_errors), "it backs off");
+        disk.set_capacity(disk.used());
+        world.bring_up();
+        world.sleep(60).await;
+        let mut policy = Policy::default();
+        policy.on_gap = OnGap::Skip;
+        node.log.set_policy(policy);
+        node.check(&model).await;
+        let backup = node.log.snapshot().await.unwrap();
+        disk.set_capacity(u64::MAX);
+        world.sleep(60).await;
+        assert_eq!((node.log.stats().repaired_segments, node.shared.damaged_segments()), (0, 1));
+        drop(backup);
+        world.sleep(60).await;
+        assert_eq!((node.log.stats().repaired_segments, node.shared.damaged_segments()), (1, 0));
+    });
+}
+
+#[test]
+fn retention_drops_a_repair_that_it_overtakes() {
+    let world = World::keeping();
+    world.sim.run(async {
+        world.published().await;
+        DAMAGE[0](world.sim.disk(), 0);
+        world
+            .sim
+            .disk()
+            .inject(Fault::delay(Duration::from_secs(5)).of(IoOp::Write).on("repair.tmp"));
+        let node = world.start().await;
+        assert_eq!(lost(&node).await, []);
+        world.sleep(1).await;
+        node.log.trim(10).await.unwrap();
+        world.sleep(20).await;
+        assert_eq!((logs(&world.sim), node.shared.damaged_segments()), (vec![10, 20, 30], 0));
+        assert!(!world.sim.disk().exists(place().dir.join("repair.tmp")));
+    });
+}
+
+#[test]
+fn an_accepted_gap_is_filled_if_the_bucket_has_it() {
+    let (world, gap) = (World::keeping(), place().dir.join(gap_file_name(&(14..16))));
+    world.sim.run(async {
+        let model = world.published().await;
+        repair(&world, 10, 2);
+        world.sim.disk().put(&gap, &[]).unwrap();
+        let node = world.start().await;
+        world.sleep(5).await;
+        assert!(!world.sim.disk().exists(&gap));
+        // The two files together replace the object.
+        change(&world, &world.key(1, FileKind::Log), Vec::clear);
+        assert_eq!(scrub(&node.log, u64::MAX).await, (1, 1));
+        assert_eq!(world.manifest().segments.len(), 4);
+        world.take_down(Duration::ZERO);
+        node.check(&model).await;
+    });
+}
