@@ -123,6 +123,8 @@ pub(super) async fn close<P: Platform, A: Answer>(
     let offsets = inner.close_offsets().await;
     let fault = inner.appender.borrow().fault().cloned();
     let mut result = match fault {
+        // It has accepted nothing.
+        Some(_) if super::lost::is_lost(&inner.place) => Ok(()),
         Some(fault) => {
             // Whoever stores the mark does so before the next life does. Where it cannot be stored
             // it lags, which is always allowed.

@@ -126,7 +126,7 @@ fn a_lost_directory_is_served_from_the_bucket_and_continues_once_that_is_accepte
         let refused = append(&node.log, &batch(1, &[10]), Ack::Appended);
         world.sleep(100).await;
         assert!(refused.get().unwrap().unwrap_err().to_string().contains("offset 20"));
-        node.log.close().await.unwrap_err();
+        node.log.close().await.unwrap();
         assert_eq!((disk.files().len(), world.manifest()), (0, before));
 
         let node = Node { log: open(place().dir).await.unwrap().0, ..node };
