@@ -33,6 +33,7 @@ mod resync;
 mod scan;
 
 // Our own records.
+pub mod broker;
 mod clock_record;
 mod journal;
 mod manifest;

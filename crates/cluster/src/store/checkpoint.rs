@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use corelog::Ack;
-use corelog::format::checksum::xxh3;
+use corelog::format::broker::{EnvelopeError, checkpoint_header, decode_checkpoint};
 use openraft::RaftSnapshotBuilder;
 use openraft::type_config::alias::SnapshotOf;
 use serde::{Deserialize, Serialize};
@@ -22,8 +22,6 @@ use crate::entry::{Consumer, End, Life, Meta, Types};
 use crate::sync::blocking;
 
 pub(crate) const NAME: &str = "checkpoint";
-const MAGIC: &[u8; 12] = b"CLGCHECKPOIN";
-const VERSION: u32 = 1;
 
 pub(crate) type Snapshot = SnapshotOf<Types, Arc<Checkpoint>>;
 
@@ -51,17 +49,10 @@ impl Checkpoint {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             read => read?,
         };
-        let parts = || {
-            let (version, rest) = bytes.strip_prefix(MAGIC)?.split_first_chunk()?;
-            let (checksum, body) = rest.split_first_chunk()?;
-            (u64::from_le_bytes(*checksum) == xxh3(body))
-                .then_some((u32::from_le_bytes(*version), body))
-        };
-        match parts().ok_or_else(|| damaged("the checkpoint is corrupt"))? {
-            (VERSION, body) => postcard::from_bytes(body).map(Some).map_err(damaged),
-            (version, _) => Err(io::Error::other(format!(
-                "the checkpoint has version {version}, but this build reads {VERSION}; use a newer release"
-            ))),
+        match decode_checkpoint(&bytes) {
+            Ok(body) => postcard::from_bytes(body).map(Some).map_err(damaged),
+            Err(EnvelopeError::Corrupt(_)) => Err(damaged("the checkpoint is corrupt")),
+            Err(newer) => Err(io::Error::other(format!("the checkpoint {newer}"))),
         }
     }
 
@@ -71,7 +62,7 @@ impl Checkpoint {
             (postcard::to_stdvec(self).map_err(io::Error::other)?, dir.join("checkpoint.new"));
         let mut file =
             File::options().write(true).create(true).truncate(true).mode(0o600).open(&new)?;
-        file.write_all(&[&MAGIC[..], &VERSION.to_le_bytes(), &xxh3(&body).to_le_bytes()].concat())?;
+        file.write_all(&checkpoint_header(&body))?;
         file.write_all(&body)?;
         file.sync_all()?;
         fs::rename(&new, dir.join(NAME))?;

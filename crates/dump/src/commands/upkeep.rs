@@ -47,7 +47,7 @@ impl Upkeep {
                 return Upkeep::IndexShow { found, ndjson: args.ndjson, json: args.json };
             }
         };
-        let how = repair::How { apply, json };
+        let how = repair::How { apply, json, ..repair::How::default() };
         let paths: Vec<PathBuf> = paths.into_iter().map(log_of_index).collect();
         let accept = if rebuild { Accept::InPlace } else { Accept::Streams };
         Upkeep::Index { found: discover::accepting(&paths, accept), how, rebuild }
@@ -55,7 +55,8 @@ impl Upkeep {
 
     /// `repair`.
     pub(crate) fn repair(args: &RepairArgs) -> Upkeep {
-        let how = repair::How { apply: args.apply, json: args.json };
+        let how =
+            repair::How { apply: args.apply, json: args.json, ignore_bucket: args.ignore_bucket };
         Upkeep::Repair { found: discover::accepting(&args.paths, Accept::InPlace), how }
     }
 

@@ -1,6 +1,7 @@
 //! Checks the integrity of `catalog.redb` on a copy in memory, because opening it may write.
 
 use std::error::Error;
+use std::ops::RangeInclusive;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 
@@ -12,14 +13,28 @@ use crate::scan::records::content;
 /// A million partitions take about a fifth of this.
 const BYTES_MAX: u64 = 512 << 20;
 
-/// The number of journals that the catalog at `path` lists, or what is wrong with it. The copy of one
-/// that `is_live` may be inconsistent, so only its signature is checked, and it lists none.
-pub(crate) fn journals(path: &Path, is_live: bool) -> Result<u16, String> {
+/// The versions that the engine opens.
+const VERSIONS: RangeInclusive<u64> = 2..=5;
+
+/// What the journals are checked against.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Catalog {
+    /// The number of journals that it lists.
+    pub(crate) journals: u16,
+    /// No partition has this incarnation or a later one.
+    pub(crate) next_incarnation: Option<u64>,
+    /// Its version, if the engine of this release does not open it.
+    pub(crate) unknown_version: Option<u64>,
+}
+
+/// The catalog at `path`, or what is wrong with it. The copy of one
+/// that `is_live` may be inconsistent, so only its signature is checked, and it lists nothing.
+pub(crate) fn read(path: &Path, is_live: bool) -> Result<Catalog, String> {
     let bytes = match content(path, BYTES_MAX) {
         Ok(Some(bytes)) if !bytes.starts_with(b"redb") => {
             return Err("is not a catalog".to_owned());
         }
-        Ok(Some(_)) if is_live => return Ok(0),
+        Ok(Some(_)) if is_live => return Ok(Catalog::default()),
         Ok(Some(bytes)) => bytes,
         Ok(None) => return Err("is missing".to_owned()),
         Err(error) => return Err(format!("cannot be read: {error}")),
@@ -31,7 +46,7 @@ pub(crate) fn journals(path: &Path, is_live: bool) -> Result<u16, String> {
     }
 }
 
-fn check(bytes: Vec<u8>) -> Result<u16, Box<dyn Error>> {
+fn check(bytes: Vec<u8>) -> Result<Catalog, Box<dyn Error>> {
     let copy = InMemoryBackend::new();
     copy.set_len(bytes.len() as u64)?;
     copy.write(0, &bytes)?;
@@ -40,7 +55,12 @@ fn check(bytes: Vec<u8>) -> Result<u16, Box<dyn Error>> {
     builder.set_cache_size(16 << 20).set_check_integrity_on_open(true);
     let database = builder.create_with_backend(copy)?;
     let meta = database.begin_read()?.open_table(TableDefinition::<&str, u64>::new("meta"))?;
-    meta.get("version")?.ok_or("no format version")?;
+    let version = meta.get("version")?.ok_or("no format version")?.value();
+    if !VERSIONS.contains(&version) {
+        return Ok(Catalog { unknown_version: Some(version), ..Catalog::default() });
+    }
+    let next_incarnation = meta.get("next_incarnation")?.map(|next| next.value());
     let journals = meta.get("journals")?.map_or(0, |count| count.value());
-    Ok(u16::try_from(journals).map_err(|_| "it has too many journals")?)
+    let journals = u16::try_from(journals).map_err(|_| "it has too many journals")?;
+    Ok(Catalog { journals, next_incarnation, unknown_version: None })
 }

@@ -17,5 +17,6 @@ pub(crate) mod resync;
 pub(crate) mod reverse;
 pub(crate) mod seek;
 pub(crate) mod select;
+pub(crate) mod tiered;
 pub(crate) mod visit;
 pub(crate) mod walk;

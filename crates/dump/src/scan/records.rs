@@ -5,12 +5,15 @@ use std::fs::{self, File};
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
+use corelog_format::tier::OWNER_FILE;
 use corelog_format::{
     ClockRecord, INCOMPLETE_BACKUP_FILE, JOURNAL_DIR, Manifest, OFFSET_RECORD_LEN, OffsetRecord,
     OffsetTable, SLOT_LEN, SlotError,
 };
 
 use crate::failure::{Shown, is_missing};
+use crate::scan::catalog::{self, Catalog};
+use crate::source::discover::INCOMPLETE_RESTORE_FILE;
 use crate::source::live::{self, Held};
 
 /// No offset table is longer: two slots of 16 MiB.
@@ -191,8 +194,8 @@ pub(crate) struct Home {
     pub(crate) catalog_bytes: Option<u64>,
     /// What is wrong with the catalog.
     pub(crate) catalog_damage: Option<String>,
-    /// The number of journals that the catalog lists; 0 if that is not known.
-    pub(crate) journals: u16,
+    /// Empty if it could not be read.
+    pub(crate) catalog: Catalog,
     /// Set if the directory is a backup that was not completed.
     pub(crate) incomplete: Option<IncompleteBackup>,
 }
@@ -270,25 +273,28 @@ pub(crate) fn home(path: &Path) -> Option<Home> {
     let clock =
         Stored::read(&path.join("clock"), 1 << 20, |_| SLOT_LEN, pick, |clock| clock.sequence);
     let catalog_bytes = about("catalog.redb").map(|about| about.len());
+    let is_restoring = about(INCOMPLETE_RESTORE_FILE).is_some();
     let is_engines = lock != Lock::Missing
         || catalog_bytes.is_some()
         || about(JOURNAL_DIR).is_some()
+        || about(OWNER_FILE).is_some()
+        || is_restoring
         || !matches!(clock, Stored::Missing);
     let incomplete = IncompleteBackup::at(path);
     (is_engines || incomplete.is_some()).then(|| {
-        // A backup gets its catalog last, so a missing one is no separate finding.
-        let listed = match incomplete {
-            Some(_) => Ok(0),
-            None => crate::scan::catalog::journals(&path.join("catalog.redb"), lock == Lock::Held),
+        // A backup or restore gets its catalog last, so a missing one is no separate finding.
+        let listed = match incomplete.is_some() || is_restoring {
+            true => Ok(Catalog::default()),
+            false => catalog::read(&path.join("catalog.redb"), lock == Lock::Held),
         };
-        let (journals, catalog_damage) = (listed.clone().unwrap_or(0), listed.err());
+        let (catalog, catalog_damage) = (listed.clone().unwrap_or_default(), listed.err());
         Home {
             path: path.to_path_buf(),
             lock,
             clock,
             catalog_bytes,
             catalog_damage,
-            journals,
+            catalog,
             incomplete,
         }
     })

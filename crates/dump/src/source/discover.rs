@@ -9,6 +9,7 @@ use std::ffi::OsStr;
 use std::fs::{DirEntry, FileType};
 use std::path::{Path, PathBuf};
 
+use corelog_format::tier::{Fork, OWNER_FILE};
 use corelog_format::{
     FileKind, INCOMPLETE_BACKUP_FILE, JOURNAL_DIR, parse_file_name, parse_gap_file_name,
 };
@@ -103,11 +104,12 @@ const LEVELS: [&str; 3] = ["streams", "topics", "partitions"];
 
 /// Files beside the segments of a partition that are known, so that nobody is told about them.
 /// `quarantine` holds what recovery put aside: copies, and no part of the log.
-const KNOWN_IN_PARTITION: [&str; 11] = [
+const KNOWN_IN_PARTITION: [&str; 12] = [
     "manifest",
     "tier-manifest",
     "tier-manifest.tmp",
     "segment.tmp",
+    "repair.tmp",
     "consumer_offsets",
     "consumer_offsets.tmp",
     "offsets",
@@ -117,8 +119,12 @@ const KNOWN_IN_PARTITION: [&str; 11] = [
     "purge.gen",
 ];
 
+/// A data directory that holds a file of this name is a restore that was not completed.
+pub(crate) const INCOMPLETE_RESTORE_FILE: &str = "RESTORE-INCOMPLETE";
+
 /// Files of a data directory in which nothing was stored yet.
-const KNOWN_IN_DATA: [&str; 3] = ["LOCK", "catalog.redb", INCOMPLETE_BACKUP_FILE];
+const KNOWN_IN_DATA: [&str; 5] =
+    ["LOCK", "catalog.redb", OWNER_FILE, INCOMPLETE_BACKUP_FILE, INCOMPLETE_RESTORE_FILE];
 
 /// Which named files a command can work on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -290,7 +296,7 @@ impl Found {
                 Some(_) if !kind.is_file() => self.ignore(&path, "not a regular file"),
                 Some((offset, FileKind::Log)) => segments.push(Segment::listed(path, offset)),
                 Some((offset, FileKind::Index)) => indexes.push((offset, path)),
-                None if name.to_str().and_then(parse_gap_file_name).is_some() => {}
+                None if name.to_str().is_some_and(is_named_by_offset) => {}
                 None if KNOWN_IN_PARTITION.iter().any(|known| name == *known) => {}
                 None => self.ignore(&path, "not a segment file name"),
             }
@@ -321,6 +327,13 @@ impl Partition {
         let place = self.segments.partition_point(|other| key(other) <= key(&segment));
         self.segments.insert(place, segment);
     }
+}
+
+/// True for the record of a gap or a fork, and for a repaired segment that is not yet in place.
+fn is_named_by_offset(name: &str) -> bool {
+    let repaired =
+        name.strip_suffix(".repaired").and_then(|it| parse_file_name(&format!("{it}.log")));
+    parse_gap_file_name(name).is_some() || Fork::parse(name).is_some() || repaired.is_some()
 }
 
 /// The entries of a directory with their types, which do not follow symbolic links.

@@ -3,12 +3,14 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use serde_json::Value;
+use corelog_format::gap_file_name;
+use corelog_format::tier::{RemoteManifest, kept_manifest_key, manifest_key};
+use serde_json::{Value, json};
 
 use crate::schema::assert_fits;
 use crate::support::{Scratch, dump, verify, with_path};
 
-fn unpack() -> (Scratch, PathBuf) {
+pub(crate) fn unpack() -> (Scratch, PathBuf) {
     let scratch = Scratch::new();
     let archive =
         Path::new(env!("CARGO_MANIFEST_DIR")).join("../tier/tests/fixtures/format-4.tar.gz");
@@ -89,4 +91,22 @@ fn what_is_no_bucket_is_refused_and_nothing_is_created() {
     dump(with_path(&["bucket", "--incarnation", "1"], &bucket)).expect(2);
     fs::write(bucket.join("catalog"), "garbage").unwrap();
     assert!(dump(with_path(&["bucket"], &bucket)).expect(1).err.contains("is damaged"));
+}
+
+#[test]
+fn gaps_and_kept_histories_are_listed_and_are_not_garbage() {
+    let (_scratch, bucket) = unpack();
+    let incarnation = first(&bucket, &[], 0)["incarnation"].as_u64().unwrap();
+    let (path, key) = (bucket.join(manifest_key(incarnation)), kept_manifest_key(incarnation, 7));
+    fs::copy(&path, bucket.join(&key)).unwrap();
+    let mut manifest = RemoteManifest::decode(&fs::read(&path).unwrap(), incarnation).unwrap();
+    manifest.segments.pop();
+    fs::write(&path, manifest.encode()).unwrap();
+    fs::write(path.with_file_name(gap_file_name(&(4..6))), "").unwrap();
+    let report = first(&bucket, &[], 0);
+    assert_eq!(report["unlisted_objects"], 0);
+    assert_eq!(report["gaps"], json!([{"from": 4, "to": 6}]));
+    assert_eq!(report["kept"], json!([{"key": key, "first_offset": 0, "next_offset": 8}]));
+    fs::write(bucket.join(&key), "junk").unwrap();
+    assert_eq!(first(&bucket, &[], 1)["faults"][0]["key"], key);
 }

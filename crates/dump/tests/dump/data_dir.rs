@@ -5,7 +5,9 @@ use std::os::unix::fs::symlink;
 
 use corelog::consumers::ConsumerKey;
 use corelog::{Ack, BatchBuilder, Engine, Message, PartitionId, TopicConfig};
+use corelog_format::broker::{checkpoint_header, encode_users};
 
+use crate::schema::assert_fits;
 use crate::support::{Scratch, dump, verify, with_path};
 
 const PARTITION: &str = "streams/0/topics/0/partitions/0";
@@ -59,4 +61,57 @@ fn a_linked_partition_is_verified() {
     assert_eq!(verify(scratch.path(), 0)[0]["batches"], 3);
     fs::remove_dir_all(elsewhere).unwrap();
     dump(with_path(&["verify"], scratch.path())).expect(2);
+}
+
+/// Asserts that `verify` fails because of `file`, and returns the explanation.
+fn fault(scratch: &Scratch, file: &str) -> String {
+    let document = dump(with_path(&["verify", "--json"], scratch.path())).expect(1).json();
+    assert_fits(&document, "verify");
+    let fault = &document["data"][0]["faults"][0];
+    assert_eq!(fault["file"], file);
+    let detail = fault["detail"].as_str().unwrap();
+    assert!(dump(with_path(&["verify"], scratch.path())).expect(1).out.contains(detail));
+    detail.to_owned()
+}
+
+#[test]
+fn files_that_stop_the_broker_are_faults() {
+    let scratch = written();
+    scratch.file("users", &encode_users("{}"));
+    scratch.file("cluster/checkpoint", &checkpoint_header(b""));
+    verify(scratch.path(), 0);
+    for file in ["users", "root-password", "tier-owner", "cluster/checkpoint", "RESTORE-INCOMPLETE"]
+    {
+        for junk in [&b"secret"[..], b"\xff", b""] {
+            let path = scratch.file(file, junk);
+            assert!(!fault(&scratch, file).contains("secret"));
+            fs::remove_file(path).unwrap();
+        }
+    }
+    scratch.file("cluster/log/catalog.redb", b"junk");
+    fault(&scratch, "cluster/log");
+    fs::remove_file(scratch.path().join("LOCK")).unwrap();
+    for file in ["users", "LOCK"] {
+        fs::create_dir(scratch.path().join(file)).unwrap();
+        assert!(fault(&scratch, file).contains("not a regular file"));
+    }
+}
+
+#[test]
+fn the_catalog_versions_are_those_of_the_engine() {
+    for version in [1, 2, 5, 6] {
+        let scratch = written();
+        let catalog = redb::Database::open(scratch.path().join("catalog.redb")).unwrap();
+        let write = catalog.begin_write().unwrap();
+        write.open_table(redb::TableDefinition::<u64, ()>::new("unmade")).unwrap();
+        let mut meta = write.open_table(redb::TableDefinition::<&str, u64>::new("meta")).unwrap();
+        meta.insert("version", version).unwrap();
+        meta.insert("applied", 0).unwrap();
+        drop(meta);
+        write.commit().unwrap();
+        drop(catalog);
+        let is_known = (2..=5).contains(&version);
+        verify(scratch.path(), i32::from(!is_known));
+        assert_eq!(Engine::builder(scratch.path()).shards(1).open().is_ok(), is_known, "{version}");
+    }
 }

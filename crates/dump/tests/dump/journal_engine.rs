@@ -72,6 +72,21 @@ fn a_crash_leaves_a_backlog_that_opening_and_closing_removes() {
 }
 
 #[test]
+fn a_catalog_that_is_older_than_the_journal_is_a_fault() {
+    let (scratch, crashed) = (Scratch::new(), Scratch::new());
+    open(&scratch).close_blocking().unwrap();
+    let older = fs::read(scratch.path().join("catalog.redb")).unwrap();
+    let engine = created(&scratch);
+    append(&engine.client(), Ack::Durable);
+    let copied = Command::new("cp").arg("-rT").args([scratch.path(), crashed.path()]).status();
+    assert!(copied.unwrap().success());
+    crashed.file("catalog.redb", &older);
+    let out = dump(with_path(&["verify"], crashed.path())).expect(1).out;
+    assert!(out.contains("older than the journals"), "{out}");
+    assert!(Engine::builder(crashed.path()).shards(1).open().is_err());
+}
+
+#[test]
 fn a_journal_that_the_catalog_lists_is_missed() {
     let scratch = Scratch::new();
     created(&scratch).close_blocking().unwrap();

@@ -28,6 +28,7 @@ mod spellings;
 mod stats;
 mod support;
 mod terminal;
+mod tiered;
 mod upkeep;
 mod vast;
 mod zoo;

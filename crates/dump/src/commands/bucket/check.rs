@@ -1,16 +1,18 @@
 //! Checks one partition's manifest and objects. The owner may be changing them meanwhile.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeSet, HashMap, VecDeque};
 
 use corelog_format::tier::{
-    ObjectError, RemoteManifest, RemotePartition, RemoteSegment, Summary, Walk, manifest_key,
+    ObjectError, RemoteManifest, RemotePartition, RemoteSegment, Summary, Walk,
+    is_kept_manifest_key, manifest_key,
 };
-use corelog_format::{FileKind, INDEX_ENTRY_LEN, IndexEntry, checksum};
+use corelog_format::{FileKind, INDEX_ENTRY_LEN, IndexEntry, checksum, parse_gap_file_name};
 use corelog_io::store::{ObjectStore, found};
 use corelog_tier::Store;
 
 use super::args::BucketArgs;
-use super::report::{Fault, Report, Segment};
+use super::report::{Fault, Kept, Report, Segment};
+use crate::commands::verify::partition_report::Offsets;
 use crate::failure::Failure;
 
 const RANGE_BYTES: u64 = 4 << 20;
@@ -29,6 +31,7 @@ pub(super) async fn partition(
     let mut objects: HashMap<String, u64> =
         store.list(&incarnation.to_string()).await?.into_iter().collect();
     let has_manifest = objects.remove(&key).is_some();
+    let kept = take_records(store, &mut objects, &mut report).await?;
     let listed = match stored {
         Some(Ok(listed)) => Ok(listed),
         Some(Err(why)) => Err(why.to_string()),
@@ -56,6 +59,7 @@ pub(super) async fn partition(
         }
         report.faults.extend(faults.into_iter().map(|(_, fault)| fault));
     }
+    kept.iter().for_each(|key| _ = objects.remove(key));
     let describe = |segment: &RemoteSegment| Segment {
         key: segment.key(incarnation, FileKind::Log),
         first_offset: segment.base,
@@ -78,6 +82,36 @@ pub(super) async fn partition(
         segments: args.segments.then(|| listed.segments.iter().map(describe).collect()),
         ..report
     })
+}
+
+/// Moves recorded gaps and kept manifests from `objects` to `report`. Returns the keys that those
+/// manifests list.
+async fn take_records(
+    store: &Store,
+    objects: &mut HashMap<String, u64>,
+    report: &mut Report,
+) -> Result<Vec<String>, Failure> {
+    let gap = |key: &str| parse_gap_file_name(key.split_once('/')?.1);
+    let records = objects.extract_if(|key, _| gap(key).is_some() || is_kept_manifest_key(key));
+    let mut listed = Vec::new();
+    for key in records.map(|(key, _)| key).collect::<BTreeSet<_>>() {
+        if let Some(gap) = gap(&key) {
+            report.gaps.push(Offsets { from: gap.start, to: Some(gap.end) });
+            continue;
+        }
+        let Some((bytes, _)) = found(store.get(&key).await)? else { continue };
+        match RemoteManifest::decode(&bytes, report.incarnation) {
+            Ok(kept) => {
+                for kind in [FileKind::Log, FileKind::Index] {
+                    listed.extend(kept.segments.iter().map(|it| it.key(kept.incarnation, kind)));
+                }
+                let first_offset = kept.segments.first().map_or(kept.start, |first| first.base);
+                report.kept.push(Kept { key, first_offset, next_offset: kept.end() });
+            }
+            Err(why) => report.faults.push(Fault { key, detail: why.to_string() }),
+        }
+    }
+    Ok(listed)
 }
 
 async fn manifest(

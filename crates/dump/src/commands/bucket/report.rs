@@ -4,6 +4,7 @@ use std::fmt::{self, Display};
 
 use serde::Serialize;
 
+use crate::commands::verify::partition_report::Offsets;
 use crate::output::units::Bytes;
 
 #[derive(Default, Serialize)]
@@ -24,6 +25,19 @@ pub(super) struct Report {
     pub(super) faults: Vec<Fault>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) segments: Option<Vec<Segment>>,
+    /// Offsets that a repair has recorded as lost.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(super) gaps: Vec<Offsets>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(super) kept: Vec<Kept>,
+}
+
+/// The manifest of another history, which a take-over has set aside.
+#[derive(Serialize)]
+pub(super) struct Kept {
+    pub(super) key: String,
+    pub(super) first_offset: u64,
+    pub(super) next_offset: u64,
 }
 
 #[derive(Serialize)]
@@ -60,6 +74,19 @@ impl Display for Report {
         {
             let (last, bytes) = (next_offset - 1, Bytes(*bytes));
             writeln!(f, "          {key}: offsets {first_offset} to {last}, {bytes}")?;
+        }
+        for (from, to) in self.gaps.iter().filter_map(|gap| Some((gap.from, gap.to?))) {
+            writeln!(
+                f,
+                "          offsets {from} to {} are recorded as lost",
+                to.saturating_sub(1)
+            )?;
+        }
+        for Kept { key, first_offset, next_offset } in &self.kept {
+            writeln!(
+                f,
+                "          {key} keeps another history: first offset {first_offset}, next offset {next_offset}"
+            )?;
         }
         self.faults
             .iter()

@@ -72,7 +72,7 @@ fn in_directory(session: &mut Session, path: &Path) -> Result<Named, Failure> {
         false => (path.to_path_buf(), home_of(path)),
     };
     let found = Journals::in_dir(session, &dir)?;
-    let expected = home.as_deref().and_then(records::home).map_or(0, |home| home.journals);
+    let expected = home.as_deref().and_then(records::home).map_or(0, |home| home.catalog.journals);
     let journals = found.expecting(expected);
     let is_empty = journals.is_empty() && !found.has_failed;
     if is_empty && home.is_none() {

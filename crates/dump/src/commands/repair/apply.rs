@@ -5,8 +5,7 @@
 use std::path::{Path, PathBuf};
 
 use corelog_format::{
-    FileKind, Manifest, SLOT_LEN, Slot, TieredManifest, gap_file_name, index_file_name,
-    segment_file_name,
+    FileKind, Manifest, SLOT_LEN, TieredManifest, gap_file_name, index_file_name, segment_file_name,
 };
 
 use super::files::Place;
@@ -143,7 +142,8 @@ fn store(place: &Place, manifest: &Manifest) -> Result<(), Failure> {
     let (a, b) = bytes.split_at(bytes.len().min(SLOT_LEN));
     let (manifest, slot) = match TieredManifest::pick(a, &b[..b.len().min(SLOT_LEN)]) {
         Ok(Some((stored, slot))) => (TieredManifest { local: *manifest, ..stored }, slot.other()),
-        _ => (TieredManifest::from(*manifest), Slot::A),
+        // A guessed start would drop the evicted segments.
+        _ => return Err(Failure::not_ours(&path, "it became unreadable; run the repair again")),
     };
     place.overwrite("manifest", slot.position(), &manifest.encode())
 }

@@ -24,6 +24,10 @@ pub(crate) struct RepairArgs {
     /// Print one JSON document instead of text.
     #[arg(long)]
     pub(crate) json: bool,
+    /// Give up damaged messages even if tiered storage has uploaded them. Without this, such a
+    /// partition is left for the broker to repair, and the exit code is 1.
+    #[arg(long)]
+    pub(crate) ignore_bucket: bool,
 }
 
 /// Check, rebuild or print segment indexes.

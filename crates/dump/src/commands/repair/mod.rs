@@ -36,6 +36,7 @@ use crate::output::json;
 use crate::scan::durable::{Doubt, Durable};
 use crate::scan::index_check::IndexState;
 use crate::scan::records;
+use crate::scan::tiered::Tiered;
 use crate::session::Session;
 use crate::source::Access;
 use crate::source::discover::{self, Accept, Partition};
@@ -44,12 +45,14 @@ use lock::Taken;
 use plan::{Plan, Replace};
 
 /// How a command that may change files is run.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct How {
     /// Change files. Otherwise only say what would be done.
     pub(crate) apply: bool,
     /// One JSON document instead of text.
     pub(crate) json: bool,
+    /// Also give up offsets that the bucket may have.
+    pub(crate) ignore_bucket: bool,
 }
 
 /// What was planned for a partition and done about it.
@@ -80,9 +83,9 @@ pub(crate) fn run(
                 continue;
             }
         };
-        match unless_journaled(session, &partition, how.apply) {
+        match unless_journaled(session, &partition, how) {
             Ok(Outcome::Done(done)) => {
-                if !done.plan.is_empty() && done.kept.is_none() {
+                if done.plan.is_deferred || !done.plan.is_empty() && done.kept.is_none() {
                     session.damage();
                 }
                 documents.push(session, || done.json(), &*done)?;
@@ -115,16 +118,16 @@ enum Outcome {
 fn unless_journaled(
     session: &mut Session,
     partition: &Partition,
-    apply: bool,
+    how: How,
 ) -> Result<Outcome, Failure> {
     match journaled::refusal(session, partition)? {
         Some(why) => Ok(lock::holder(partition).map_or(Outcome::Journaled(why), Outcome::Held)),
-        None => one(partition, apply),
+        None => one(partition, how),
     }
 }
 
 /// Plans and, where asked to, applies. The locks are held from before the first look.
-fn one(partition: &Partition, apply: bool) -> Result<Outcome, Failure> {
+fn one(partition: &Partition, How { apply, ignore_bucket, .. }: How) -> Result<Outcome, Failure> {
     let _locks = match locks(partition, apply)? {
         Ok(locks) => locks,
         Err(path) => return Ok(Outcome::Held(path)),
@@ -136,7 +139,10 @@ fn one(partition: &Partition, apply: bool) -> Result<Outcome, Failure> {
         (durable, _) => durable,
     };
     let access = Access { ours: apply, ..Access::default() };
-    let plan = plan::plan(partition, &durable, access)?;
+    let mut plan = plan::plan(partition, &durable, access)?;
+    if !ignore_bucket {
+        plan = plan.unless_in_bucket(&Tiered::read(&partition.dir));
+    }
     let kept = match apply && !plan.is_empty() {
         true => Some(apply::apply(partition, &plan, &mut |_| Ok(()))?),
         false => None,
@@ -218,6 +224,9 @@ impl std::fmt::Display for Done {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let dir = Shown(&self.dir);
         match (self.plan.is_empty(), &self.kept) {
+            _ if self.plan.is_deferred => {
+                writeln!(f, "{dir}: damaged, left for the broker to repair")?
+            }
             (true, _) => writeln!(f, "{dir}: nothing to repair")?,
             (_, None) => {
                 writeln!(f, "{dir}: needs repair; run with --apply to make these changes")?
@@ -271,11 +280,12 @@ pub fn repair(dir: &Path, apply: bool) -> Result<Repair, String> {
     if let Some(backup) = records::incomplete_backup_around(&partition.dir) {
         return Err(backup.to_string());
     }
-    match unless_journaled(&mut Session::silent(Access::default()), partition, apply) {
+    let how = How { apply, ..How::default() };
+    match unless_journaled(&mut Session::silent(Access::default()), partition, how) {
         Ok(Outcome::Done(done)) => {
             let Done { plan, kept, .. } = *done;
             Ok(Repair {
-                needed: !plan.is_empty(),
+                needed: plan.is_deferred || !plan.is_empty(),
                 lost: plan.lost.iter().map(|lost| (lost.from, lost.to)).collect(),
                 left: plan.left,
                 quarantined: kept.unwrap_or_default(),

@@ -14,6 +14,7 @@ use crate::commands::verify::partition_report::Offsets;
 use crate::failure::{Failure, Shown};
 use crate::scan::durable::{self, Durable};
 use crate::scan::index_check::{IndexCheck, IndexState};
+use crate::scan::tiered::Tiered;
 use crate::scan::walk::{Event, Flow, Known, Verdict, walk};
 use crate::source::discover::{Partition, Segment};
 use crate::source::{Access, Source};
@@ -91,9 +92,26 @@ pub(crate) struct Plan {
     pub(crate) gaps: Vec<Range<u64>>,
     /// What is not as it should be and stays so, for people.
     pub(crate) left: Vec<String>,
+    /// Nothing is changed, because the bucket can repair damage without loss.
+    pub(crate) is_deferred: bool,
 }
 
 impl Plan {
+    /// This plan, unless it gives up offsets that the bucket may have.
+    pub(crate) fn unless_in_bucket(self, tiered: &Tiered) -> Plan {
+        let remedy = |lost: &Offsets| tiered.remedy(&(lost.from..lost.to?));
+        let mut left: Vec<_> = self.lost.iter().filter_map(remedy).collect();
+        if left.is_empty() {
+            return self;
+        }
+        left.push(
+            "then run this command again for any other damage; add --ignore-bucket only if the \
+             bucket has no sound copy"
+                .to_owned(),
+        );
+        Plan { left, is_deferred: true, ..Plan::default() }
+    }
+
     /// True where there is nothing to do.
     pub(crate) fn is_empty(&self) -> bool {
         let Plan { replace, reindex, begin, manifest, gaps, .. } = self;
@@ -174,6 +192,11 @@ pub(crate) fn plan(
     if let Some(manifest) = durable.manifest() {
         plan.mark(manifest, &after, mark_fits, time_back_to);
     }
+    // Files that an interrupted trim or eviction has left do not make the offsets after them lost.
+    plan.lost.retain_mut(|lost| {
+        lost.from = lost.from.max(durable.first_retained().unwrap_or(0));
+        lost.to.is_none_or(|to| lost.from < to)
+    });
     // A file that was left as it is may still hold what seems lost.
     if plan.left.is_empty() {
         let lost = plan.lost.iter().filter_map(|lost| Some(lost.from..lost.to?));

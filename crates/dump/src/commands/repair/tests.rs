@@ -231,7 +231,7 @@ fn a_plan_changes_nothing() {
         let scratch = made(&scenario);
         let (files, contents) = (scratch.files(), scratch.contents().len());
         assert!(!scratch.plan().is_empty(), "{}", scenario.name);
-        let Ok(Outcome::Done(done)) = one(&scratch.partition(), false) else {
+        let Ok(Outcome::Done(done)) = one(&scratch.partition(), super::How::default()) else {
             panic!("{}: nobody holds it", scenario.name);
         };
         assert!(done.kept.is_none());
@@ -266,7 +266,8 @@ fn what_another_process_holds_is_left_alone() {
     rustix::fs::flock(&engine, rustix::fs::FlockOperation::LockExclusive).expect("free");
     let files = scratch.files();
     for apply in [false, true] {
-        let outcome = one(&scratch.partition(), apply).expect("looked at");
+        let outcome = one(&scratch.partition(), super::How { apply, ..Default::default() })
+            .expect("looked at");
         assert!(matches!(outcome, Outcome::Held(held) if held == path));
     }
     assert!(scratch.files() == files && !scratch.0.join("quarantine").exists());

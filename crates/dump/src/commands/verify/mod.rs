@@ -7,6 +7,7 @@ pub(crate) mod parallel;
 pub(crate) mod partition_report;
 pub(crate) mod report;
 pub(crate) mod segment_report;
+mod startup;
 pub(crate) mod verdicts;
 
 use std::collections::BTreeSet;
@@ -20,7 +21,7 @@ use self::partition_report::PartitionReport;
 use self::report::Report;
 use self::segment_report::segment_report;
 use crate::commands::journal;
-use crate::failure::Failure;
+use crate::failure::{Failure, Shown};
 use crate::output::json;
 use crate::scan::durable::{Doubt, Durable, tell_doubt};
 use crate::scan::journal::backlog::Backlog;
@@ -115,13 +116,13 @@ pub(crate) fn run(
     if is_incomplete || named.any(|home| home.catalog_damage.is_some() || home.clock.is_lost()) {
         session.damage();
     }
-    let mut journals = Vec::new();
+    let mut checked = Vec::new();
     for home in &homes {
         let is_named = named_homes.contains(&home.path);
         let mut of_home = Vec::new();
         if is_named || partitions.iter().any(|partition| partition.whole) {
-            of_home =
-                Journals::in_dir(session, &home.path.join(JOURNAL_DIR))?.expecting(home.journals);
+            of_home = Journals::in_dir(session, &home.path.join(JOURNAL_DIR))?
+                .expecting(home.catalog.journals);
         }
         for one in &of_home {
             journal::report::tell_unreadable(session, one)?;
@@ -129,26 +130,36 @@ pub(crate) fn run(
                 session.damage();
             }
         }
-        journals.push(of_home);
+        let faults = if is_named { startup::faults(session, home, &of_home)? } else { Vec::new() };
+        if !faults.is_empty() {
+            session.damage();
+        }
+        checked.push((home, of_home, faults));
     }
     if how.json {
         write!(session.out, "],\n\"partitions\":[")?;
         session.out.write_all(&beside)?;
         write!(session.out, "],\n\"data\":[")?;
-        for (number, (home, journals)) in homes.iter().zip(journals).enumerate() {
+        for (number, (home, journals, faults)) in checked.into_iter().enumerate() {
             write!(session.out, "{}", if number == 0 { "\n" } else { ",\n" })?;
             let mut object = partition_report::home_json(home);
             if !journals.is_empty() {
                 object["journals"] =
                     journals.iter().map(|one| journal::report::json(one)).collect();
             }
+            if !faults.is_empty() {
+                object["faults"] = serde_json::json!(faults);
+            }
             json::write(&mut session.out, &object)?;
         }
         writeln!(session.out, "]}}")?;
     } else {
-        for (home, journals) in homes.iter().zip(journals) {
+        for (home, journals, faults) in checked {
             journals.iter().try_for_each(|one| write!(session.out, "{one}"))?;
             write!(session.out, "{home}")?;
+            for fault in faults {
+                writeln!(session.out, "corrupt   {}: {fault}", Shown(&home.path))?;
+            }
         }
     }
     Ok(())

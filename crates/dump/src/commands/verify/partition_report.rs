@@ -2,6 +2,7 @@
 //! directory around it.
 
 use std::fmt::{self, Display};
+use std::ops::Range;
 use std::path::PathBuf;
 
 use corelog_format::{Manifest, OffsetTable};
@@ -12,6 +13,7 @@ use crate::commands::verify::report::Report;
 use crate::failure::Shown;
 use crate::scan::journal::backlog::{Backlog, Extent};
 use crate::scan::records::{self, Home, ReferenceOffsets, SlotIs, Stored};
+use crate::scan::tiered::Tiered;
 
 /// Holes, overlaps, names and troubles that are listed; of more only that there are.
 const LISTED_MAX: usize = 1_000;
@@ -41,6 +43,8 @@ pub(crate) struct PartitionReport {
     backlog: Option<(PathBuf, Extent)>,
     /// Offsets that were synced to a journal and are lost.
     lost_in_journal: Vec<Offsets>,
+    /// Retained offsets that were evicted.
+    bucket_only: Range<u64>,
 }
 
 impl PartitionReport {
@@ -58,6 +62,7 @@ impl PartitionReport {
             findings: Vec::new(),
             backlog: None,
             lost_in_journal: Vec::new(),
+            bucket_only: 0..0,
         }
     }
 
@@ -69,12 +74,13 @@ impl PartitionReport {
         }
     }
 
-    /// True if the manifest, stored offsets or journaled batches are lost. A torn manifest slot alone
+    /// True if a manifest, stored offsets or journaled batches are lost. A torn manifest slot alone
     /// loses nothing.
     pub(crate) fn is_damaged(&self) -> bool {
         !self.lost_in_journal.is_empty()
             || self.findings.iter().any(|(what, _)| match *what {
                 "manifest_damaged" => self.manifest.is_lost(),
+                "tier_manifest_damaged" => true,
                 what => what.starts_with("consumer_offsets_"),
             })
     }
@@ -91,6 +97,13 @@ impl PartitionReport {
             self.findings.extend(troubles.into_iter().map(|why| (what, why)));
         };
         note("manifest_damaged", self.manifest.troubles());
+        let tiered = Tiered::read(&self.path);
+        let holes = self.holes.iter().filter_map(|hole| Some(hole.from..hole.to?));
+        note("repairable_from_bucket", holes.filter_map(|hole| tiered.remedy(&hole)).collect());
+        let replace =
+            |why| format!("tier-manifest {why}; start the broker with --tier to replace it");
+        note("tier_manifest_damaged", tiered.copy_damage.iter().map(replace).collect());
+        self.bucket_only = tiered.evicted;
         let mut troubles = self.table.troubles();
         if let Stored::Slots([SlotIs::Empty, SlotIs::Empty], _) = self.table {
             // The file gets its name only after its first table is durable.
@@ -197,6 +210,10 @@ pub(crate) fn json(report: &PartitionReport) -> Value {
         object["journal"] = json!(journal.to_string_lossy());
         object["journal_only"] = json!(extent);
     }
+    if !report.bucket_only.is_empty() {
+        let Range { start, end } = report.bucket_only;
+        object["bucket_only"] = json!(Offsets { from: start, to: Some(end) });
+    }
     object
 }
 
@@ -252,6 +269,13 @@ impl Display for PartitionReport {
         let path = Shown(&self.path);
         if let Some((_, extent)) = &self.backlog {
             writeln!(f, "journal   {path}: {extent} only in the journal")?;
+        }
+        if !self.bucket_only.is_empty() {
+            let (first, last) = (self.bucket_only.start, self.bucket_only.end - 1);
+            writeln!(
+                f,
+                "bucket    {path}: offsets {first} to {last} only in the bucket, not checked"
+            )?;
         }
         for (what, list) in [("lost or unreadable", &self.holes), ("stored twice", &self.overlaps)]
         {

@@ -1,0 +1,137 @@
+//! Checks the files that a broker reads at startup, besides the partitions and the journals.
+
+use std::fmt::{self, Display};
+use std::io::ErrorKind;
+use std::path::Path;
+use std::rc::Rc;
+
+use corelog_format::broker::{
+    EnvelopeError, ROOT_PASSWORD_FILE, USERS_FILE, decode_checkpoint, decode_users,
+};
+use corelog_format::tier::{OWNER_FILE, ObjectError, Owner};
+use phc::PasswordHash;
+use serde::Serialize;
+
+use super::verdicts::verdicts;
+use crate::failure::{Failure, Shown};
+use crate::scan::journal::file::Journal;
+use crate::scan::records::{self, Home};
+use crate::scan::walk::Verdict;
+use crate::session::Session;
+use crate::source::discover::INCOMPLETE_RESTORE_FILE;
+
+/// The entry log of a cluster node, which is a data directory itself.
+const ENTRY_LOG: &str = "cluster/log";
+const REPLACE_NODE: &str = "start this node on an empty directory and replace it in the cluster";
+
+/// A file that keeps the broker from starting, or from using its bucket.
+#[derive(Debug, Serialize)]
+pub(super) struct Fault {
+    /// Relative to the data directory.
+    file: &'static str,
+    /// What is wrong, and the remedy.
+    detail: String,
+}
+
+impl Display for Fault {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} {}", self.file, self.detail)
+    }
+}
+
+/// A file that may be absent, and is read whole.
+struct Record {
+    file: &'static str,
+    bytes_max: u64,
+    check: fn(&[u8]) -> Result<(), EnvelopeError>,
+    remedy: &'static str,
+}
+
+const RECORDS: [Record; 4] = [
+    Record {
+        file: USERS_FILE,
+        bytes_max: 32 << 20,
+        check: |bytes| decode_users(bytes).map(drop),
+        remedy: "restore it from a backup, or move it away to start with only the root user",
+    },
+    Record {
+        file: ROOT_PASSWORD_FILE,
+        bytes_max: 1 << 20,
+        check: password_hash,
+        remedy: "move it away and start the broker with CORELOG_ROOT_PASSWORD set",
+    },
+    Record {
+        file: OWNER_FILE,
+        bytes_max: 1 << 20,
+        check: |bytes| match Owner::decode(bytes) {
+            Ok(_) => Ok(()),
+            Err(ObjectError::Newer(found)) => {
+                Err(EnvelopeError::Newer { found: found.try_into().unwrap_or(u32::MAX), known: 1 })
+            }
+            Err(_) => Err(EnvelopeError::Corrupt("not an owner record")),
+        },
+        remedy: "run `corelog-broker --take-over` with the same `--data` and `--tier`",
+    },
+    Record {
+        file: "cluster/checkpoint",
+        bytes_max: 1 << 30,
+        check: |bytes| decode_checkpoint(bytes).map(drop),
+        remedy: REPLACE_NODE,
+    },
+];
+
+fn password_hash(bytes: &[u8]) -> Result<(), EnvelopeError> {
+    let parsed = str::from_utf8(bytes).ok().and_then(|it| PasswordHash::new(it.trim_end()).ok());
+    parsed.and_then(|it| it.hash).map(drop).ok_or(EnvelopeError::Corrupt("not a password hash"))
+}
+
+pub(super) fn faults(
+    session: &mut Session,
+    home: &Home,
+    journals: &[Rc<Journal>],
+) -> Result<Vec<Fault>, Failure> {
+    let mut faults = Vec::new();
+    let mut fault = |file, detail: &str| faults.push(Fault { file, detail: detail.to_owned() });
+    let metadata = |name| home.path.join(name).symlink_metadata();
+    if metadata(INCOMPLETE_RESTORE_FILE).is_ok() {
+        fault(INCOMPLETE_RESTORE_FILE, "marks an incomplete restore; run the restore again");
+    }
+    if metadata("LOCK").is_ok_and(|lock| !lock.is_file()) {
+        fault("LOCK", "is not a regular file; move it away");
+    }
+    if let Some(version) = home.catalog.unknown_version {
+        fault("catalog.redb", &format!("has version {version}; use the release that wrote it"));
+    }
+    let newest = journals.iter().filter_map(|it| Some(it.ring.records.last()?.incarnation)).max();
+    if newest.zip(home.catalog.next_incarnation).is_some_and(|(newest, next)| newest >= next) {
+        let remedy = "put back the current one, or run `corelog-broker --rebuild-catalog`";
+        fault("catalog.redb", &format!("is older than the journals; {remedy}"));
+    }
+    for Record { file, bytes_max, check, remedy } in RECORDS {
+        // The broker follows links to these files.
+        let path = home.path.join(file);
+        let bytes = path.canonicalize().and_then(|path| records::content(&path, bytes_max));
+        match bytes.map(|bytes| bytes.map_or(Ok(()), |bytes| check(&bytes))) {
+            Ok(Ok(())) => {}
+            Ok(Err(why @ EnvelopeError::Newer { .. })) => fault(file, &why.to_string()),
+            Ok(Err(why)) => fault(file, &format!("{why}; {remedy}")),
+            Err(error) if crate::failure::is_missing(&error) => {}
+            // Credentials are private to the broker's user.
+            Err(error) if error.kind() == ErrorKind::PermissionDenied => {
+                session.say(format_args!("{}: not checked: {error}", Shown(&path)))?;
+            }
+            Err(error) => fault(file, &format!("cannot be read: {error}; {remedy}")),
+        }
+    }
+    if is_damaged(&home.path.join(ENTRY_LOG)) {
+        fault(ENTRY_LOG, &format!("is damaged; {REPLACE_NODE}"));
+    }
+    Ok(faults)
+}
+
+fn is_damaged(data: &Path) -> bool {
+    records::home(data).is_some_and(|home| {
+        home.catalog_damage.is_some()
+            || verdicts(data).files.iter().any(|file| file.verdict == Verdict::Corrupt)
+    })
+}

@@ -1,0 +1,89 @@
+//! What a partition's directory records about its segments in a bucket.
+
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+
+use corelog_format::tier::{Fork, MANIFEST_COPY_FILE, OWNER_FILE, RemoteManifest, RemoteSegment};
+use corelog_format::{SLOT_LEN, TieredManifest, gap_file_name};
+use corelog_io::store::WHOLE_OBJECT_BYTES_MAX;
+
+use crate::scan::records::{content, data_dir};
+use crate::source::discover::list;
+
+/// The tiering records of one partition.
+#[derive(Debug)]
+pub(crate) struct Tiered {
+    dir: PathBuf,
+    /// Retained offsets that have no local files.
+    pub(crate) evicted: Range<u64>,
+    /// What is wrong with the local copy of the bucket's manifest.
+    pub(crate) copy_damage: Option<String>,
+    published: Published,
+}
+
+#[derive(Debug)]
+enum Published {
+    /// The segments of this history that were sound when they were uploaded.
+    Known(Vec<RemoteSegment>),
+    /// The partition is tiered and has no usable list. Any offset below this may be in the bucket.
+    Below(u64),
+}
+
+impl Tiered {
+    pub(crate) fn read(dir: &Path) -> Tiered {
+        let manifest = local_manifest(dir);
+        let evicted = manifest.map_or(0..0, |it| it.log_start..it.local.first_offset);
+        let bytes = content(&dir.join(MANIFEST_COPY_FILE), WHOLE_OBJECT_BYTES_MAX).transpose();
+        let is_tiered = bytes.is_some()
+            || !evicted.is_empty()
+            || data_dir(dir).is_some_and(|home| home.join(OWNER_FILE).exists());
+        let copy = bytes.zip(manifest).map(|(bytes, manifest)| {
+            let bytes = bytes.map_err(|error| format!("cannot be read: {error}"))?;
+            RemoteManifest::decode(&bytes, manifest.local.incarnation)
+                .map_err(|why| why.to_string())
+        });
+        let published = match &copy {
+            Some(Ok(copy)) => Published::Known(sound_segments(dir, copy)),
+            _ if is_tiered => {
+                Published::Below(manifest.map_or(u64::MAX, |it| it.local.mark.segment))
+            }
+            _ => Published::Known(Vec::new()),
+        };
+        Tiered { dir: dir.to_owned(), evicted, copy_damage: copy.and_then(Result::err), published }
+    }
+
+    /// How to get back the offsets `lost`, if the bucket has any of them and no repair has given them up.
+    pub(crate) fn remedy(&self, lost: &Range<u64>) -> Option<String> {
+        let (start, end, verb) = match &self.published {
+            Published::Known(segments) => {
+                let overlaps = |it: &&RemoteSegment| it.base < lost.end && lost.start < it.end;
+                (segments.iter().find(overlaps)?.base, segments.iter().rfind(overlaps)?.end, "are")
+            }
+            Published::Below(end) => (0, *end, "may be"),
+        };
+        let (start, end) = (start.max(lost.start), end.min(lost.end));
+        (start < end && !self.dir.join(gap_file_name(lost)).exists()).then(|| {
+            format!(
+                "offsets {start} to {} {verb} in the bucket; start the broker with --tier, which \
+                 repairs them when they are polled or `corelog-broker --data DIR --scrub` is run",
+                end - 1
+            )
+        })
+    }
+}
+
+fn local_manifest(dir: &Path) -> Option<TieredManifest> {
+    let bytes = content(&dir.join("manifest"), 1 << 20).ok()??;
+    let mut slots = bytes.chunks(SLOT_LEN);
+    Some(TieredManifest::pick(slots.next()?, slots.next().unwrap_or_default()).ok()??.0)
+}
+
+fn sound_segments(dir: &Path, copy: &RemoteManifest) -> Vec<RemoteSegment> {
+    let entries = list(dir).unwrap_or_default().into_iter();
+    let forks: Vec<_> =
+        entries.filter_map(|(it, _)| Fork::parse(it.file_name().to_str()?)).collect();
+    let is_sound = |it: &RemoteSegment| {
+        !it.is_damaged && !forks.iter().any(|fork| fork.excludes(it.end, it.last_timestamp))
+    };
+    copy.segments.iter().copied().filter(is_sound).collect()
+}

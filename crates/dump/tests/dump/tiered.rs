@@ -1,0 +1,99 @@
+//! `verify` and `repair` on a tiered partition whose bucket has the offsets 0 to 3 and 4 to 7.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use corelog_format::tier::{Fork, MANIFEST_COPY_FILE, RemoteManifest};
+use corelog_format::{FileKind, SLOT_LEN, TieredManifest, gap_file_name, segment_file_name};
+use serde_json::json;
+
+use crate::bucket::unpack;
+use crate::schema::assert_fits;
+use crate::support::{Scratch, dump, with_path};
+
+fn manifest(dir: &Path) -> TieredManifest {
+    let slots = fs::read(dir.join("manifest")).unwrap();
+    TieredManifest::pick(&slots[..SLOT_LEN], &slots[SLOT_LEN..]).unwrap().unwrap().0
+}
+
+/// The partition, evicted up to `local_start`, with the published segment `base` on disk.
+fn partition(local_start: u64, base: u64) -> (Scratch, PathBuf) {
+    let (scratch, bucket) = unpack();
+    let dir = scratch.path().join("closed/streams/0/topics/0/partitions/0");
+    let mut manifest = manifest(&dir);
+    manifest.local.first_offset = local_start;
+    fs::write(dir.join("manifest"), manifest.encode().repeat(2)).unwrap();
+    let copy = fs::read(dir.join(MANIFEST_COPY_FILE)).unwrap();
+    let copy = RemoteManifest::decode(&copy, manifest.local.incarnation).unwrap();
+    let key = copy.holding(base).unwrap().key(copy.incarnation, FileKind::Log);
+    fs::copy(bucket.join(key), dir.join(segment_file_name(base))).unwrap();
+    (scratch, dir)
+}
+
+fn flip(path: &Path) {
+    let mut bytes = fs::read(path).unwrap();
+    *bytes.last_mut().unwrap() ^= 1;
+    fs::write(path, bytes).unwrap();
+}
+
+#[test]
+fn evicted_offsets_are_reported_and_the_files_of_a_repair_are_known() {
+    let (_scratch, dir) = partition(4, 4);
+    let fork = Fork { offset: 8, epoch: 1 }.file_name();
+    for name in [&fork, "repair.tmp", "00000000000000000004.repaired"] {
+        fs::write(dir.join(name), "").unwrap();
+    }
+    let ran = dump(with_path(&["verify"], &dir)).expect(0);
+    assert!(ran.out.contains("offsets 0 to 3 only in the bucket") && ran.err.is_empty(), "{ran:?}");
+    let document = dump(with_path(&["verify", "--json"], &dir)).expect(0).json();
+    assert_fits(&document, "verify");
+    assert_eq!(document["partitions"][0]["bucket_only"], json!({"from": 0, "to": 4}));
+    flip(&dir.join(MANIFEST_COPY_FILE));
+    assert!(dump(with_path(&["verify"], &dir)).expect(1).out.contains("tier-manifest is damaged"));
+}
+
+#[test]
+fn published_messages_are_given_up_only_on_request() {
+    let remove: fn(&Path) = |path| fs::remove_file(path).unwrap();
+    for (damage, has_copy, lost, text) in [
+        (remove, true, 4..8, "offsets 4 to 7 are in the bucket"),
+        (flip, true, 7..8, "offsets 7 to 7 are in the bucket"),
+        (flip, false, 7..8, "offsets 7 to 7 may be in the bucket"),
+    ] {
+        let (_scratch, dir) = partition(4, 4);
+        damage(&dir.join(segment_file_name(4)));
+        if !has_copy {
+            remove(&dir.join(MANIFEST_COPY_FILE));
+        }
+        for command in [&["verify"][..], &["repair"], &["repair", "--apply"]] {
+            let out = dump(with_path(command, &dir)).expect(1).out;
+            assert!(out.matches(text).count() == 1 && out.contains("--tier"), "{out}");
+        }
+        let gap = dir.join(gap_file_name(&lost));
+        assert!(!gap.exists() && !dir.join("quarantine").exists());
+        dump(with_path(&["repair", "--apply", "--ignore-bucket"], &dir)).expect(0);
+        assert!(gap.exists());
+        dump(with_path(&["repair"], &dir)).expect(0);
+    }
+}
+
+#[test]
+fn objects_of_a_former_history_do_not_count_as_a_copy() {
+    let (_scratch, dir) = partition(4, 4);
+    flip(&dir.join(segment_file_name(4)));
+    dump(with_path(&["repair", "--apply"], &dir)).expect(1);
+    fs::write(dir.join(Fork { offset: 4, epoch: u64::MAX }.file_name()), "").unwrap();
+    assert_eq!(corelog_dump::repair(&dir, true).unwrap().lost, [(7, Some(8))]);
+}
+
+#[test]
+fn a_repair_after_an_interrupted_eviction_keeps_the_evicted_offsets() {
+    let (_scratch, dir) = partition(8, 0);
+    let before = manifest(&dir);
+    fs::remove_file(dir.join(segment_file_name(8))).unwrap();
+    let repair = dump(with_path(&["repair", "--apply", "--json"], &dir)).expect(0).json();
+    assert_eq!(repair["partitions"][0]["lost"], json!([{"from": 8, "to": 11}]));
+    let after = manifest(&dir);
+    assert_ne!(after.local.mark, before.local.mark);
+    assert_eq!((after.log_start, after.local.first_offset), (0, 8));
+}
