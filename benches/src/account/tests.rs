@@ -133,7 +133,7 @@ fn work_is_charged_to_its_phase() {
     for (n, byte) in memory.iter_mut().enumerate().step_by(4096) {
         *byte = n as u8;
     }
-    let path = place.path().join("round-usage");
+    let path = place.path().join("round-0");
     let mut file = OpenOptions::new().create_new(true).write(true).open(&path).unwrap();
     for block in memory.chunks(1 << 20).take(8) {
         file.write_all(block).unwrap();

@@ -21,9 +21,6 @@ const MARKER: &str = "corelog-bench.marker";
 /// What it holds.
 const MARKER_TEXT: &str = "This directory belongs to corelog-bench, which removes what it finds.\n";
 
-/// Entries of ours start with one of these.
-const OURS: [&str; 3] = ["ceiling", "contents", "round-"];
-
 /// Directories that a file system creates itself; a mount point with only these is empty.
 const OF_FILE_SYSTEM: [&str; 4] = ["lost+found", ".snapshot", ".snapshots", ".zfs"];
 
@@ -151,11 +148,8 @@ impl Place {
     fn remove_ours(&self) -> io::Result<()> {
         for entry in fs::read_dir(&self.path)? {
             let entry = entry?;
-            let name = entry.file_name();
-            let is_ours =
-                name.to_str().is_some_and(|name| OURS.iter().any(|our| name.starts_with(our)));
             // `file_type` does not follow links, and neither does `remove_tree`.
-            if is_ours && entry.file_type()?.is_dir() {
+            if entry.file_name().to_str().is_some_and(is_ours) && entry.file_type()?.is_dir() {
                 remove_tree(&entry.path())?;
             }
         }
@@ -194,6 +188,12 @@ fn mark(path: PathBuf, made_directory: bool, keep: bool) -> Result<Place, PlaceE
         marker.write_all(MARKER_TEXT.as_bytes()).map_err(failed)?;
     }
     Ok(Place { path, marker, made_directory, keep })
+}
+
+/// True for the name of a directory that a run creates.
+fn is_ours(name: &str) -> bool {
+    matches!(name, "ceiling" | "contents")
+        || name.strip_prefix("round-").is_some_and(|round| round.parse::<u64>().is_ok())
 }
 
 fn is_of_file_system(entry: &fs::DirEntry) -> bool {
@@ -369,15 +369,15 @@ pub(crate) mod tests {
         drop(place);
         assert_eq!(names(&path), ["ceiling", MARKER, "round-3"]);
 
-        fs::create_dir(path.join("photos")).unwrap();
+        fs::create_dir(path.join("round-results")).unwrap();
         fs::write(path.join("round-table.txt"), "x").unwrap();
         let place = Place::take(Some(&path), false).unwrap();
-        assert_eq!(names(&path), [MARKER, "photos", "round-table.txt"]);
+        assert_eq!(names(&path), [MARKER, "round-results", "round-table.txt"]);
         work_in(&place);
         place.remove_round(3).unwrap();
         assert!(!place.round_dir(3).exists());
         drop(place);
-        assert_eq!(names(&path), ["photos", "round-table.txt"]);
+        assert_eq!(names(&path), ["round-results", "round-table.txt"]);
     }
 
     #[test]
