@@ -19,7 +19,7 @@ struct Args {
     /// Test ordinary partitions with a journal per shard.
     #[arg(long, conflicts_with = "replica")]
     journal: bool,
-    /// Test tiered storage, with a faulty object store.
+    /// Test tiered storage, with a faulty object store. Half of the seeds use a journal.
     #[arg(long, conflicts_with_all = ["replica", "journal"])]
     tier: bool,
     /// Run only this seed.

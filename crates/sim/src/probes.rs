@@ -152,6 +152,8 @@ probes! {
     Restored: "a node was restored from the bucket",
     OffsetsReused: "a restore ended before the former owner's log",
     FencedRunning: "a running owner was fenced by a restore",
+    TieredReplay: "a tiered partition replayed journaled batches",
+    EvictedInDrain: "a segment was evicted during a drain",
 }
 
 /// How often each was reached.

@@ -2,8 +2,10 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
+use std::path::Path;
 
 use corelog_format::tier::Owner;
+use corelog_format::{FileKind, parse_file_name};
 use corelog_io::sim::Rng;
 
 pub(super) struct Ledger {
@@ -19,6 +21,8 @@ pub(super) struct Ledger {
     pub(super) trim_asked: Cell<u64>,
     /// Timestamps of acknowledged batches, by base offset.
     pub(super) stamps: RefCell<BTreeMap<u64, u64>>,
+    /// Its catalog lists a journal.
+    pub(super) has_journal: Cell<bool>,
 }
 
 impl Ledger {
@@ -31,6 +35,7 @@ impl Ledger {
             trimmed: Cell::new(0),
             trim_asked: Cell::new(0),
             stamps: RefCell::default(),
+            has_journal: Cell::new(false),
         }
     }
 
@@ -46,11 +51,18 @@ impl Ledger {
             trimmed: Cell::new(start),
             trim_asked: Cell::new(start),
             stamps: RefCell::new(stamps),
+            has_journal: Cell::new(false),
         }
     }
 
     pub(super) fn dir(&self) -> String {
         format!("/{}", self.number)
+    }
+
+    /// The first offset of the segment at `path`, if it is one of this node.
+    pub(super) fn segment_at(&self, path: &Path) -> Option<u64> {
+        let (base, kind) = parse_file_name(path.strip_prefix(self.dir()).ok()?.to_str()?)?;
+        (kind == FileKind::Log).then_some(base)
     }
 
     pub(super) fn payload(&self, offset: u64) -> Vec<u8> {

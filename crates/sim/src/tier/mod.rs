@@ -5,8 +5,10 @@
 //! | --- | --- |
 //! | `world` | what survives a crash: disk, bucket, ledgers; the bucket's invariants |
 //! | `ledger` | what one node's log must hold |
+//! | `journal` | the journal, which half of the seeds use |
 //! | `node` | a running node: appends, trims and checked polls |
 
+mod journal;
 mod ledger;
 mod node;
 mod world;
@@ -35,7 +37,8 @@ pub(crate) fn run(seed: u64, events: usize) -> Result<Report, Box<Failure>> {
     let world = World::new(&mut rng, events);
     let ran = catch_unwind(AssertUnwindSafe(|| restarts(&world, &mut rng)));
     let ran = world.verdict().and(ran.unwrap_or_else(|panic| Err(text(panic.as_ref()))));
-    let (history, params) = (world.history.borrow(), format!("{:#?}", world.tier));
+    let (history, params) =
+        (world.history.borrow(), format!("{:#?}\njournal: {}", world.tier, world.is_journaled));
     let hash = history.hash();
     let failure = |broken| Failure {
         scenario: Scenario::Tier,
@@ -63,13 +66,13 @@ fn restarts(world: &World, rng: &mut Rng) -> Checked {
         if world.is_restoring.get() {
             world.restore().await?;
         }
-        let node = Node::start(world, world.owner()).await.ok_or("the last start failed")?;
+        let node = Node::start(world, world.owner()).await?;
         node.settle().await?;
         node.read_all(rng).await?;
         // The bucket alone holds the whole log.
         let end = node.ledger.durable.get();
         world.restore().await?;
-        let restored = Node::start(world, world.owner()).await.ok_or("the restored node failed")?;
+        let restored = Node::start(world, world.owner()).await?;
         if restored.ledger.durable.get() != end {
             return Err(format!("restored up to {} of {end}", restored.ledger.durable.get()));
         }
@@ -83,7 +86,7 @@ async fn process(world: &World, mut rng: Rng) -> Checked {
     if world.is_restoring.get() {
         world.restore().await?;
     }
-    let Some(node) = Node::start(world, world.owner()).await else { return Ok(()) };
+    let node = Node::start(world, world.owner()).await?;
     let disk = world.sim.disk();
     for _ in 0..rng.below(3) {
         let (op, part) = one_of(&mut rng, DISK_STEPS);
@@ -93,6 +96,11 @@ async fn process(world: &World, mut rng: Rng) -> Checked {
     if rng.chance(1, 3) {
         node.may_misread.set(true);
         disk.inject(Fault::flip_read().of(IoOp::Read).on(".log").from_nth(rng.between(1, 6)));
+    }
+    if world.is_journaled && rng.chance(1, 2) {
+        // Uploads and evictions overtake a slow drain.
+        let slow = Fault::delay(Duration::from_millis(rng.below(1_000)));
+        disk.inject(slow.of(IoOp::Write).on(".log").times(rng.between(1, 20)));
     }
     let steps = rng.between(5, 60);
     node.work(&mut rng, steps, true).await?;
@@ -109,7 +117,7 @@ async fn process(world: &World, mut rng: Rng) -> Checked {
                 return Ok(());
             }
             world.restore().await?;
-            let Some(restored) = Node::start(world, world.owner()).await else { return Ok(()) };
+            let restored = Node::start(world, world.owner()).await?;
             restored.work(&mut rng, 30, true).await
         }
     });

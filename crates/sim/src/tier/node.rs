@@ -1,6 +1,7 @@
 //! A running node: one shard, and a task that claims the bucket.
 
 use std::cell::Cell;
+use std::error::Error;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,9 +18,9 @@ use corelog_storage::{
     TierError, TierStats,
 };
 
-use super::Checked;
 use super::ledger::Ledger;
 use super::world::{INCARNATION, World};
+use super::{Checked, journal};
 use crate::Probe;
 use crate::params::one_of;
 
@@ -36,8 +37,7 @@ pub(super) struct Node<'a> {
 }
 
 impl<'a> Node<'a> {
-    /// `None` if the partition does not open.
-    pub(super) async fn start(world: &'a World, ledger: Rc<Ledger>) -> Option<Self> {
+    pub(super) async fn start(world: &'a World, ledger: Rc<Ledger>) -> Checked<Self> {
         world.note(&format!("node {} starts", ledger.number));
         let (platform, ownership) = (world.sim.platform(), Arc::<Ownership>::default());
         let (shards, seats) = Shards::new(1, &ShardLimits::default());
@@ -70,9 +70,22 @@ impl<'a> Node<'a> {
             incarnation: INCARNATION,
         };
         let config = LogConfig { segment_bytes: 1 << 20, ..LogConfig::default() };
-        shards.open(ID, place, config).await.ok()?;
+        let open = async {
+            if world.is_journaled {
+                journal::restore(&ledger, &shards).await?;
+            }
+            let report = shards.open(ID, place, config).await?;
+            (report.replayed_batches > 0).then(|| world.hit(Probe::TieredReplay));
+            if world.is_journaled {
+                journal::replace(world, &ledger, &shards).await?;
+            }
+            Ok::<_, Box<dyn Error>>(report)
+        };
+        let report = open.await.map_err(|error| format!("the start failed: {error}"))?;
+        world.note(&format!("opened: {}, {:?}", report.row, report.damage));
+        world.backlog.take();
         let client = shards.client(&ClientLimits::default());
-        Some(Node { world, ledger, shards, client, ownership, may_misread: Cell::new(false) })
+        Ok(Node { world, ledger, shards, client, ownership, may_misread: Cell::new(false) })
     }
 
     pub(super) fn is_fenced(&self) -> bool {

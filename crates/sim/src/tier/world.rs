@@ -10,11 +10,12 @@ use corelog_format::tier::{
     MANIFEST_COPY_FILE, Owner, RemoteManifest, generation_of_key, manifest_key,
 };
 use corelog_format::{FileKind, SLOT_LEN, TieredManifest, parse_file_name};
-use corelog_io::Clock;
 use corelog_io::sim::{Rng, Sim, SimStore, StoreFault, StoreOp};
+use corelog_io::{Clock, IoOp};
 use corelog_storage::{Snapshot, TierConfig, TierError, claim_partition, take_over};
 
 use super::Checked;
+use super::journal::Backlog;
 use super::ledger::Ledger;
 use crate::history::History;
 use crate::params::one_of;
@@ -26,6 +27,8 @@ pub(super) struct World {
     pub(super) sim: Sim,
     pub(super) store: SimStore,
     pub(super) tier: TierConfig,
+    pub(super) is_journaled: bool,
+    pub(super) backlog: Cell<Backlog>,
     pub(super) history: RefCell<History>,
     pub(super) probes: RefCell<Probes>,
     /// A restore has begun, so the last node may be fenced.
@@ -90,6 +93,8 @@ impl World {
             before = now;
         });
         World {
+            is_journaled: rng.chance(1, 2),
+            backlog: Cell::default(),
             history: RefCell::new(History::new(events)),
             probes: RefCell::new(Probes::of(Scenario::Tier)),
             is_restoring: Cell::new(false),
@@ -108,7 +113,15 @@ impl World {
 
     pub(super) fn note(&self, event: &str) {
         let mut history = self.history.borrow_mut();
-        history.hash_disk(&self.sim.disk().trace());
+        let (trace, ledger) = (self.sim.disk().trace(), self.owner());
+        history.hash_disk(&trace);
+        for event in &trace {
+            self.backlog.update(|backlog| backlog.after(&ledger, event));
+            let is_eviction = event.op == IoOp::Remove
+                && ledger.segment_at(&event.path) >= Some(ledger.trim_asked.get());
+            (is_eviction && self.backlog.get() == Backlog::Draining)
+                .then(|| self.hit(Probe::EvictedInDrain));
+        }
         self.sim.disk().clear_trace();
         history.note(self.sim.clock().elapsed().as_micros() as u64, event);
     }
@@ -168,6 +181,7 @@ impl World {
             disk.process_kill(seed)
         }
         disk.lift_all();
+        self.backlog.take();
         self.is_restoring.get().then(|| self.hit(Probe::CrashInRestore));
         (self.unlisted_objects() > 0).then(|| self.hit(Probe::CrashInUpload));
         let Some(TieredManifest { local, log_start }) = self.local_manifest(&ledger) else {
