@@ -12,11 +12,9 @@ use corelog_io::store::{StoreError, StoreErrorKind, Version, WHOLE_OBJECT_BYTES_
 use futures_util::TryStreamExt;
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
-use object_store::{
-    Error, GetOptions, MultipartUpload, ObjectStore, ObjectStoreExt, PutMode, UpdateVersion,
-};
+use object_store::{Error, MultipartUpload, ObjectStore, ObjectStoreExt, PutMode, UpdateVersion};
 
-use crate::buffers::Buffers;
+use crate::download::Downloader;
 use crate::location::{Kind, Location, OpenError};
 use crate::{directory, s3};
 
@@ -31,7 +29,8 @@ pub(crate) struct Backend {
     root: Option<PathBuf>,
     opened: SystemTime,
     secrets: Vec<String>,
-    buffers: Buffers,
+    /// Of a bucket.
+    downloader: Option<Downloader>,
 }
 
 impl Backend {
@@ -39,11 +38,17 @@ impl Backend {
         location: &Location,
         variables: impl IntoIterator<Item = (String, String)>,
     ) -> Result<Backend, OpenError> {
+        let mut downloader = None;
         let (objects, prefix, root, secrets): (Arc<dyn ObjectStore>, _, _, _) = match &location.kind
         {
             Kind::S3(bucket) => {
                 let (client, secrets) = s3::client(bucket, variables)?;
-                (Arc::new(client), bucket.prefix.clone(), None, secrets)
+                (
+                    Arc::new(downloader.insert(client).pooled.clone()),
+                    bucket.prefix.clone(),
+                    None,
+                    secrets,
+                )
             }
             Kind::Directory(path) => {
                 let root = std::path::absolute(path)
@@ -65,8 +70,12 @@ impl Backend {
             root,
             opened: SystemTime::now(),
             secrets,
-            buffers: Buffers::default(),
+            downloader,
         })
+    }
+
+    pub(crate) fn is_directory(&self) -> bool {
+        self.root.is_some()
     }
 
     fn path(&self, key: &str) -> Path {
@@ -86,12 +95,19 @@ impl Backend {
     }
 
     pub(crate) async fn get(&self, key: &str) -> Result<(Bytes, Version), Error> {
-        let object = self.objects.get(&self.path(key)).await?;
+        let path = self.path(key);
+        let object = match &self.downloader {
+            Some(downloader) => downloader.open(&path, None).await?,
+            None => self.objects.get(&path).await?,
+        };
         if object.meta.size > WHOLE_OBJECT_BYTES_MAX {
             return Err(other(format!("it has {} bytes, which no record has", object.meta.size)));
         }
         let e_tag = object.meta.e_tag.clone();
-        let bytes = object.bytes().await?;
+        let bytes = match &self.downloader {
+            Some(downloader) => downloader.read(&path, object).await?,
+            None => object.bytes().await?,
+        };
         let version = self.version(&bytes, e_tag)?;
         Ok((bytes, version))
     }
@@ -117,20 +133,12 @@ impl Backend {
     }
 
     async fn read(&self, path: &Path, range: Range<u64>) -> Result<Bytes, Error> {
-        if self.root.is_some() {
-            return self.objects.get_range(path, range).await;
-        }
-        let options = GetOptions { range: Some(range.into()), ..GetOptions::default() };
-        let object = self.objects.get_opts(path, options).await?;
-        let len = (object.range.end - object.range.start) as usize;
-        let (mut buffer, mut body) = (self.buffers.take(len), object.into_stream());
-        while let Some(chunk) = body.try_next().await? {
-            if buffer.len() + chunk.len() > len {
-                return Err(other("the server sent more bytes than it announced"));
+        match &self.downloader {
+            Some(downloader) => {
+                downloader.read(path, downloader.open(path, Some(range)).await?).await
             }
-            buffer.extend_from_slice(&chunk);
+            None => self.objects.get_range(path, range).await,
         }
-        Ok(self.buffers.lend(buffer))
     }
 
     pub(crate) async fn put(&self, key: &str, bytes: Bytes) -> Result<(), Error> {

@@ -6,6 +6,8 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 use std::time::SystemTime;
 
+use corelog_format::tier::generation_of_key;
+
 /// Creates the store's directory durably. It is private, because the catalog may hold password hashes.
 pub(crate) fn create(root: &Path) -> io::Result<()> {
     if root.is_dir() {
@@ -46,14 +48,18 @@ pub(crate) fn lock(object: &Path) -> io::Result<File> {
 /// `LocalFileSystem` lists no name that ends in `#` and digits, as its own temporary files do.
 const LOCK_FILE: &str = "lock#0";
 
-/// Removes the temporary files beside `object` that were last written before `since`: a killed process
-/// has left them.
+/// Removes the unfinished uploads beside `object` that were last written before `since`: a killed
+/// process has left them. Those of a later generation belong to an owner that has replaced this one.
 pub(crate) fn remove_unfinished(object: &Path, since: SystemTime) {
+    let generation = |name: &str| generation_of_key(&format!("/{name}"));
+    let own = object.file_name().and_then(|name| generation(name.to_str()?));
+    let is_abandoned = |(name, number): (&str, &str)| {
+        number.parse::<u64>().is_ok() && generation(name).is_some_and(|of| Some(of) <= own)
+    };
     let entries = object.parent().and_then(|dir| fs::read_dir(dir).ok());
     for entry in entries.into_iter().flatten().flatten() {
         let name = entry.file_name();
-        let is_temporary = name.to_str().is_some_and(|name| name.contains(".log#"));
-        if is_temporary
+        if name.to_str().and_then(|name| name.split_once('#')).is_some_and(is_abandoned)
             && entry.metadata().and_then(|file| file.modified()).is_ok_and(|at| at < since)
         {
             let _ = fs::remove_file(entry.path());

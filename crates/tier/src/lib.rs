@@ -22,10 +22,12 @@
 mod backend;
 mod buffers;
 mod directory;
+mod download;
 mod location;
 mod s3;
 mod store;
 mod upload;
+mod window;
 
 pub use corelog_io::store::{ObjectStore, StoreError, StoreErrorKind};
 pub use location::{Location, OpenError};

@@ -1,31 +1,49 @@
 //! Configures the S3 client from a URL and from `AWS_*` variables.
 
+use std::fs;
+use std::sync::Arc;
 use std::time::Duration;
 
-use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey as Key};
-use object_store::{BackoffConfig, ClientOptions, RetryConfig};
+use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey as Key};
+use object_store::{BackoffConfig, Certificate, ClientConfigKey, ClientOptions, RetryConfig};
 
+use crate::download::Downloader;
 use crate::location::{Bucket, OpenError, endpoint};
+
+const CA_BUNDLE: &str = "AWS_CA_BUNDLE";
+const CA_BUNDLE_BYTES_MAX: u64 = 16 << 20;
 
 /// The client, and the secrets that it was given.
 pub(crate) fn client(
     bucket: &Bucket,
     variables: impl IntoIterator<Item = (String, String)>,
-) -> Result<(AmazonS3, Vec<String>), OpenError> {
-    // The engine retries by itself. A request must fail soon enough for a poll to hear of it.
-    let backoff = BackoffConfig { max_backoff: Duration::from_secs(1), ..BackoffConfig::default() };
-    let retry = RetryConfig { backoff, max_retries: 2, retry_timeout: Duration::from_secs(5) };
-    let options = ClientOptions::new()
-        .with_timeout(Duration::from_secs(60))
-        .with_pool_max_idle_per_host(crate::store::READS_MAX + crate::store::WRITES_MAX);
-    let mut builder = AmazonS3Builder::new().with_client_options(options).with_retry(retry);
+) -> Result<(Downloader, Vec<String>), OpenError> {
     let mut variables: Vec<_> = variables.into_iter().collect();
     // AWS_REGION then overrides AWS_DEFAULT_REGION.
     variables.sort();
+    // Few retries, because the engine retries too. Late ones are allowed: a failed part restarts its segment.
+    let backoff = BackoffConfig { max_backoff: Duration::from_secs(1), ..BackoffConfig::default() };
+    let retry = RetryConfig { backoff, max_retries: 2, retry_timeout: Duration::from_secs(120) };
+    // `Store` gives each request a timeout that suits its length.
+    let mut options = ClientOptions::new()
+        .with_timeout_disabled()
+        .with_pool_idle_timeout(Duration::from_secs(15))
+        .with_pool_max_idle_per_host(crate::store::READS_MAX + crate::store::WRITES_MAX);
+    let bundle = variables.iter().find(|(name, path)| name == CA_BUNDLE && !path.trim().is_empty());
+    if let Some((_, path)) = bundle {
+        options = certificates(path.trim())?
+            .into_iter()
+            .fold(options, ClientOptions::with_root_certificate);
+    }
+    let mut builder = AmazonS3Builder::new().with_client_options(options).with_retry(retry);
     let mut secrets = Vec::new();
     for (name, value) in variables.iter().filter(|(name, _)| name.starts_with("AWS_")) {
         let (key, value) = (name.to_ascii_lowercase().parse::<Key>(), value.trim());
         let Some(key) = key.ok().filter(|_| !value.is_empty()) else { continue };
+        // The client would prefer these to the role.
+        if bucket.uses_role && matches!(key, Key::AccessKeyId | Key::SecretAccessKey | Key::Token) {
+            continue;
+        }
         if !value.bytes().all(|byte| byte == b' ' || byte.is_ascii_graphic()) {
             return Err(OpenError::Client(format!(
                 "{name} has characters that a request cannot carry"
@@ -45,15 +63,42 @@ pub(crate) fn client(
     }
     let inherited =
         [Key::S3Endpoint, Key::Endpoint].iter().find_map(|key| builder.get_config_value(key));
+    let mut is_http = false;
     if let Some(url) = bucket.endpoint.clone().or(inherited) {
         let url = endpoint(&url)?;
-        builder =
-            builder.with_allow_http(url.starts_with("http:")).with_config(Key::S3Endpoint, url);
+        is_http = url.starts_with("http:");
+        builder = builder.with_allow_http(is_http).with_config(Key::S3Endpoint, url);
     }
     if let Some(region) = &bucket.region {
         builder = builder.with_region(region);
     }
-    let built = builder.with_bucket_name(&bucket.name).with_disable_bulk_delete(true).build();
+    builder = builder.with_bucket_name(&bucket.name).with_disable_bulk_delete(true);
+    let mut pooled = builder.clone().build();
+    // The system may have no certificates. If it has some, a proxy or a role's provider may need them.
+    if pooled.is_err() && is_http {
+        builder = builder.with_config(Key::Client(ClientConfigKey::NoSystemCertificates), "true");
+        pooled = builder.clone().build();
+    }
     let failed = |error| OpenError::Client(crate::backend::describe(&error, &secrets));
-    Ok((built.map_err(failed)?, secrets))
+    let pooled = pooled.map_err(failed)?;
+    let unpooled = builder
+        .with_credentials(Arc::clone(pooled.credentials()))
+        .with_config(Key::Client(ClientConfigKey::PoolMaxIdlePerHost), "0");
+    Ok((Downloader::new(pooled, unpooled.build().map_err(failed)?), secrets))
+}
+
+fn certificates(path: &str) -> Result<Vec<Certificate>, OpenError> {
+    let read = || -> Result<_, Box<dyn std::error::Error>> {
+        let file = fs::metadata(path)?;
+        if !file.is_file() || file.len() > CA_BUNDLE_BYTES_MAX {
+            return Err("it is too long or not a regular file".into());
+        }
+        let found = Certificate::from_pem_bundle(&fs::read(path)?).unwrap_or_default();
+        if found.is_empty() { Err("it has no valid certificate".into()) } else { Ok(found) }
+    };
+    read().map_err(|why| {
+        OpenError::Client(format!(
+            "cannot use {path:?}: {why}; set {CA_BUNDLE} to a file of PEM certificates, or unset it"
+        ))
+    })
 }

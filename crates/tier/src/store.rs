@@ -8,20 +8,51 @@ use std::thread;
 use std::time::Duration;
 
 use bytes::Bytes;
-use corelog_io::store::{ObjectStore, Request, StoreError, StoreErrorKind, Upload, Version};
+use corelog_io::store::{
+    ObjectStore, Request, StoreError, StoreErrorKind, Upload, Version, WHOLE_OBJECT_BYTES_MAX,
+};
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::Semaphore;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::timeout;
 
 use crate::backend::{Backend, other};
 use crate::location::{Location, OpenError};
 use crate::upload::Parts;
+use crate::window::Window;
 
 /// Requests in flight, each with a connection. Reads for polls do not wait for uploads.
 pub(crate) const READS_MAX: usize = 24;
 pub(crate) const WRITES_MAX: usize = 24;
-/// No caller waits longer, including its wait for a connection.
-const DEADLINE: Duration = Duration::from_secs(120);
+/// The time for a request, besides that for its bytes.
+const TIMEOUT: Duration = Duration::from_secs(60);
+/// The lowest speed at which a request does not time out, in bytes per second.
+const SPEED_MIN: u64 = 64 << 10;
+/// The length that is assumed for a listing, a whole object or the completion of an upload.
+pub(crate) const UNKNOWN_BYTES: u64 = 4 << 20;
+/// Shorter writes bypass the [`Window`]: their duration shows the latency, not the speed.
+const WINDOWED_BYTES_MIN: usize = 64 << 10;
+/// How long a request waits for a connection, or for any upload before it to succeed.
+const QUEUE_TIMEOUT: Duration = Duration::from_secs(200);
+
+/// What a request transfers, in bytes.
+#[derive(Clone, Copy)]
+pub(crate) enum Load {
+    /// A read for a poll.
+    Fetch(u64),
+    /// A segment, an index or a part.
+    Upload(usize),
+    Other(u64),
+}
+
+impl Load {
+    fn timeout(self) -> Duration {
+        let bytes = match self {
+            Load::Fetch(bytes) | Load::Other(bytes) => bytes,
+            Load::Upload(bytes) => bytes as u64,
+        };
+        TIMEOUT + Duration::from_secs(bytes.min(WHOLE_OBJECT_BYTES_MAX) / SPEED_MIN)
+    }
+}
 
 /// An object store. Clones share one thread, which ends with the last of them.
 #[derive(Clone)]
@@ -34,6 +65,7 @@ struct Inner {
     runtime: Handle,
     reads: Arc<Semaphore>,
     writes: Arc<Semaphore>,
+    window: Arc<Window>,
     /// Dropping it ends the thread.
     _stop: tokio::sync::oneshot::Sender<()>,
 }
@@ -42,7 +74,8 @@ impl Store {
     /// Sets up the store at `url`, a [`Location`]. It makes no request.
     ///
     /// S3 keys come from `AWS_ACCESS_KEY_ID`, `AWS_SECRET_ACCESS_KEY` and `AWS_SESSION_TOKEN`. The role of
-    /// the instance, container or pod is used only with `credentials=role` in the URL. Other `AWS_*`
+    /// the instance, container or pod is used only with `credentials=role` in the URL, and the keys are
+    /// then ignored. `AWS_CA_BUNDLE` names a PEM file of additional CA certificates. Other `AWS_*`
     /// variables that `object_store` knows apply too, such as `AWS_REGION` and `AWS_ENDPOINT_URL`.
     ///
     /// # Errors
@@ -80,8 +113,9 @@ impl Store {
         };
         thread::Builder::new().name("corelog-tier".to_owned()).spawn(run).map_err(failed)?;
         let (reads, writes) = (Semaphore::new(READS_MAX).into(), Semaphore::new(WRITES_MAX).into());
+        let window = Arc::new(Window::new());
         Ok(Store {
-            inner: Arc::new(Inner { backend, runtime: handle, reads, writes, _stop: stop }),
+            inner: Arc::new(Inner { backend, runtime: handle, reads, writes, window, _stop: stop }),
         })
     }
 
@@ -90,6 +124,7 @@ impl Store {
         &self,
         verb: &'static str,
         key: &str,
+        load: Load,
         work: impl FnOnce(Arc<Backend>, String) -> F + Send + 'static,
     ) -> Request<T>
     where
@@ -97,23 +132,35 @@ impl Store {
         F: Future<Output = Result<T, object_store::Error>> + Send,
     {
         let Inner { backend, runtime, reads, writes, .. } = &*self.inner;
-        let turns = Arc::clone(if verb == FETCH { reads } else { writes });
+        let turns = Arc::clone(if matches!(load, Load::Fetch(_)) { reads } else { writes });
+        let window = Arc::clone(&self.inner.window);
         let ((done, result), backend, key) =
             (oneshot::channel(), Arc::clone(backend), key.to_owned());
         runtime.spawn(async move {
             let failed = |error| backend.error(verb, &key, &error);
-            let (deadline, late) = (Instant::now() + DEADLINE, || Err(failed(other("timed out"))));
-            let Ok(_turn) = timeout_at(deadline, turns.acquire()).await else {
+            let late = || Err(failed(other("timed out")));
+            let slot = match load {
+                Load::Upload(bytes @ WINDOWED_BYTES_MIN..) => {
+                    let Some(slot) = window.enter(bytes, QUEUE_TIMEOUT).await else {
+                        return drop(done.send(late()));
+                    };
+                    Some(slot)
+                }
+                _ => None,
+            };
+            let Ok(_turn) = timeout(QUEUE_TIMEOUT, turns.acquire()).await else {
                 return drop(done.send(late()));
             };
             let mut work = pin!(work(Arc::clone(&backend), key.clone()));
-            match timeout_at(deadline, &mut work).await {
-                Ok(ended) => drop(done.send(ended.map_err(failed))),
-                // A write to a directory cannot be cancelled, and must keep its lock until it lands.
-                Err(_) => {
-                    let _ = done.send(late());
-                    let _ = work.await;
-                }
+            let ended = timeout(load.timeout(), &mut work).await;
+            if let Some(slot) = slot {
+                slot.finish(matches!(ended, Ok(Ok(_))));
+            }
+            let is_late = ended.is_err();
+            let _ = done.send(ended.map_or_else(|_| late(), |ended| ended.map_err(failed)));
+            // A write to a directory cannot be cancelled, and must keep its lock until it lands.
+            if is_late && backend.is_directory() {
+                let _ = work.await;
             }
         });
         let store = self.clone();
@@ -127,33 +174,37 @@ impl Store {
     }
 }
 
-/// The verb of a read for a poll.
-const FETCH: &str = "fetch";
-
 impl ObjectStore for Store {
     fn location(&self) -> &str {
         &self.inner.backend.name
     }
 
     fn get(&self, key: &str) -> Request<(Bytes, Version)> {
-        self.request("read", key, async |backend, key| backend.get(&key).await)
+        self.request("read", key, Load::Other(UNKNOWN_BYTES), async |backend, key| {
+            backend.get(&key).await
+        })
     }
 
     fn get_range(&self, key: &str, range: Range<u64>) -> Request<Bytes> {
-        self.request(FETCH, key, async |backend, key| backend.get_range(&key, range).await)
+        let load = Load::Fetch(range.end.saturating_sub(range.start));
+        self.request("fetch", key, load, async |backend, key| backend.get_range(&key, range).await)
     }
 
     fn put(&self, key: &str, bytes: Bytes) -> Request<()> {
-        self.request("write", key, async |backend, key| backend.put(&key, bytes).await)
+        let load = Load::Upload(bytes.len());
+        self.request("write", key, load, async |backend, key| backend.put(&key, bytes).await)
     }
 
     fn put_if(&self, key: &str, bytes: Bytes, expected: Option<&Version>) -> Request<Version> {
-        let expected = expected.cloned();
-        self.request("write", key, async |backend, key| backend.put_if(&key, bytes, expected).await)
+        let (expected, load) = (expected.cloned(), Load::Other(bytes.len() as u64));
+        self.request("write", key, load, async |backend, key| {
+            backend.put_if(&key, bytes, expected).await
+        })
     }
 
     fn upload(&self, key: &str) -> Request<Box<dyn Upload>> {
-        let begun = self.request("write", key, async |backend, key| backend.upload(&key).await);
+        let begun = self
+            .request("write", key, Load::Other(0), async |backend, key| backend.upload(&key).await);
         let (store, key) = (self.clone(), key.to_owned());
         Box::pin(
             async move { Ok(Box::new(Parts::new(store, key, begun.await?)) as Box<dyn Upload>) },
@@ -161,11 +212,13 @@ impl ObjectStore for Store {
     }
 
     fn delete(&self, key: &str) -> Request<()> {
-        self.request("delete", key, async |backend, key| backend.delete(&key).await)
+        self.request("delete", key, Load::Other(0), async |backend, key| backend.delete(&key).await)
     }
 
     fn list(&self, directory: &str) -> Request<Vec<(String, u64)>> {
-        self.request("list", directory, async |backend, key| backend.list(&key).await)
+        self.request("list", directory, Load::Other(UNKNOWN_BYTES), async |backend, key| {
+            backend.list(&key).await
+        })
     }
 }
 

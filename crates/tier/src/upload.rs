@@ -4,7 +4,7 @@ use bytes::Bytes;
 use corelog_io::store::{Request, Upload};
 use object_store::MultipartUpload;
 
-use crate::Store;
+use crate::store::{Load, Store, UNKNOWN_BYTES};
 
 pub(crate) struct Parts {
     store: Store,
@@ -21,14 +21,15 @@ impl Parts {
 
 impl Upload for Parts {
     fn part(&mut self, bytes: Bytes) -> Request<()> {
+        let load = Load::Upload(bytes.len());
         // The call numbers the part; the future sends it.
         let part = self.upload.as_mut().expect("finishing consumes it").put_part(bytes.into());
-        self.store.request("write", &self.key, |_, _| part)
+        self.store.request("write", &self.key, load, |_, _| part)
     }
 
     fn finish(mut self: Box<Self>) -> Request<()> {
         let mut upload = self.upload.take().expect("finishing consumes it");
-        self.store.request("write", &self.key, async move |_, _| {
+        self.store.request("write", &self.key, Load::Other(UNKNOWN_BYTES), async move |_, _| {
             let completed = upload.complete().await.map(drop);
             if completed.is_err() {
                 let _ = upload.abort().await;
@@ -41,7 +42,9 @@ impl Upload for Parts {
 impl Drop for Parts {
     fn drop(&mut self) {
         if let Some(mut upload) = self.upload.take() {
-            drop(self.store.request("abort", &self.key, async move |_, _| upload.abort().await));
+            drop(self.store.request("abort", &self.key, Load::Other(0), async move |_, _| {
+                upload.abort().await
+            }));
         }
     }
 }

@@ -1,0 +1,100 @@
+//! Reads from S3 that continue on a new connection when theirs makes no progress.
+
+use std::ops::Range;
+use std::pin::pin;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::TryStreamExt;
+use futures_util::future::{Either, select};
+use object_store::aws::AmazonS3;
+use object_store::path::Path;
+use object_store::{Error, GetOptions, GetResult, ObjectStore};
+use tokio::sync::Semaphore;
+use tokio::time::{sleep, timeout};
+
+use crate::backend::other;
+use crate::buffers::Buffers;
+
+/// The silence after which a connection may be dead. It doubles each time that a read resumes.
+const STALL: Duration = Duration::from_secs(2);
+/// The silence after which a read fails.
+const STALL_MAX: Duration = Duration::from_secs(30);
+/// Second requests that wait for a reply, each with a connection.
+const HEDGES_MAX: usize = 8;
+
+pub(crate) struct Downloader {
+    pub(crate) pooled: AmazonS3,
+    /// Reuses no connection: whatever killed one has often killed all idle ones.
+    unpooled: AmazonS3,
+    hedges: Semaphore,
+    buffers: Buffers,
+}
+
+impl Downloader {
+    pub(crate) fn new(pooled: AmazonS3, unpooled: AmazonS3) -> Self {
+        let hedges = Semaphore::new(HEDGES_MAX);
+        Downloader { pooled, unpooled, hedges, buffers: Buffers::default() }
+    }
+
+    /// Waits for the head of the reply. A late request is repeated but not cancelled, because the
+    /// server may only be slow.
+    pub(crate) async fn open(
+        &self,
+        path: &Path,
+        range: Option<Range<u64>>,
+    ) -> Result<GetResult, Error> {
+        let options = GetOptions::new().with_range(range);
+        let first = self.pooled.get_opts(path, options.clone());
+        let second = pin!(async {
+            sleep(STALL).await;
+            let _permit = self.hedges.acquire().await;
+            self.unpooled.get_opts(path, options).await
+        });
+        let either = async {
+            match select(first, second).await {
+                Either::Left((result, _))
+                | Either::Right((result @ (Ok(_) | Err(Error::NotFound { .. })), _)) => result,
+                Either::Right((Err(_), first)) => first.await,
+            }
+        };
+        timeout(STALL_MAX, either).await.map_err(|_| stalled())?
+    }
+
+    /// Reads the body of `object`.
+    pub(crate) async fn read(&self, path: &Path, object: GetResult) -> Result<Bytes, Error> {
+        let (range, e_tag) = (object.range.clone(), object.meta.e_tag.clone());
+        let len = (range.end - range.start) as usize;
+        let (mut buffer, mut body) = (self.buffers.take(len), object.into_stream());
+        let mut stall = STALL;
+        loop {
+            match timeout(stall, body.try_next()).await {
+                Ok(Ok(Some(chunk))) if buffer.len() + chunk.len() <= len => {
+                    buffer.extend_from_slice(&chunk);
+                }
+                Ok(Ok(None)) | Err(_) if buffer.len() == len => {
+                    return Ok(self.buffers.lend(buffer));
+                }
+                // A short result would mean that the object is truncated.
+                Ok(Ok(_)) => return Err(other("the server sent another length than it announced")),
+                Ok(Err(error)) => return Err(error),
+                Err(_) if stall >= STALL_MAX => return Err(stalled()),
+                Err(_) => {
+                    drop(body);
+                    let rest = range.start + buffer.len() as u64..range.end;
+                    let rest =
+                        self.unpooled.get_opts(path, GetOptions::new().with_range(Some(rest)));
+                    let rest = timeout(STALL_MAX, rest).await.map_err(|_| stalled())??;
+                    if rest.meta.e_tag != e_tag {
+                        return Err(other("it was replaced while it was read"));
+                    }
+                    (body, stall) = (rest.into_stream(), STALL_MAX.min(2 * stall));
+                }
+            }
+        }
+    }
+}
+
+fn stalled() -> Error {
+    other(format!("timed out: no data for {STALL_MAX:?}"))
+}

@@ -1,0 +1,108 @@
+//! Limits the bytes of uploads in flight to what the link carries in a few seconds.
+//!
+//! Requests share the link, so too many of them at once would all time out.
+
+use std::time::Duration;
+
+use tokio::sync::{Mutex, watch};
+use tokio::time::{Instant, timeout};
+
+/// How long a request should take when the window is full.
+const TARGET: Duration = Duration::from_secs(10);
+/// The window before anything was measured.
+const INITIAL_BYTES: usize = 16 << 20;
+
+pub(crate) struct Window {
+    /// Admits requests in their order.
+    queue: Mutex<()>,
+    state: watch::Sender<State>,
+}
+
+#[derive(Default)]
+struct State {
+    limit: usize,
+    bytes: usize,
+    requests: usize,
+    successes: u64,
+}
+
+/// A request in the window.
+pub(crate) struct Slot<'a> {
+    window: &'a Window,
+    bytes: usize,
+    began: Instant,
+    /// The requests in flight when it began, including itself.
+    sharing: usize,
+}
+
+impl Window {
+    pub(crate) fn new() -> Self {
+        let state = watch::Sender::new(State { limit: INITIAL_BYTES, ..State::default() });
+        Window { queue: Mutex::new(()), state }
+    }
+
+    /// Waits until `bytes` fit, or nothing else is in flight. `None` if no request succeeds for `stall`.
+    pub(crate) async fn enter(&self, bytes: usize, stall: Duration) -> Option<Slot<'_>> {
+        let mut admitted = std::pin::pin!(async {
+            let _first = self.queue.lock().await;
+            let fits = |state: &State| state.requests == 0 || state.bytes + bytes <= state.limit;
+            drop(self.state.subscribe().wait_for(fits).await);
+            self.state.send_modify(|state| {
+                state.bytes += bytes;
+                state.requests += 1;
+            });
+            let sharing = self.state.borrow().requests;
+            Slot { window: self, bytes, began: Instant::now(), sharing }
+        });
+        loop {
+            let successes = self.state.borrow().successes;
+            let slot = timeout(stall, &mut admitted).await.ok();
+            if slot.is_some() || self.state.borrow().successes == successes {
+                return slot;
+            }
+        }
+    }
+}
+
+impl Slot<'_> {
+    /// Sizes the window by this request's speed, which those that shared the link are assumed to have too.
+    pub(crate) fn finish(self, has_succeeded: bool) {
+        let took = self.began.elapsed();
+        self.window.state.send_modify(|state| {
+            let shared = self.bytes * self.sharing.min(state.requests);
+            let limit = (shared as f64 * TARGET.div_duration_f64(took)) as usize;
+            // A failure may be fast on any link.
+            state.limit = if has_succeeded { limit } else { limit.min(state.limit) };
+            state.successes += u64::from(has_succeeded);
+        });
+    }
+}
+
+impl Drop for Slot<'_> {
+    fn drop(&mut self) {
+        self.window.state.send_modify(|state| {
+            state.bytes -= self.bytes;
+            state.requests -= 1;
+        });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn the_window_follows_the_speed_of_the_link() {
+        let window = Window::new();
+        let enter = || window.enter(8 << 20, Duration::from_millis(1));
+        for (seconds, has_succeeded, parts) in
+            [(8.4, true, 1), (0.1, false, 1), (2.1, true, 4), (188.0, false, 1)]
+        {
+            let mut slot = enter().await.unwrap();
+            slot.began -= Duration::from_secs_f64(seconds);
+            slot.finish(has_succeeded);
+            let slots = futures_util::future::join_all((0..24).map(|_| enter())).await;
+            assert_eq!(slots.iter().flatten().count(), parts, "after {seconds} s");
+        }
+    }
+}

@@ -1,0 +1,63 @@
+//! An HTTP server on loopback whose replies a test writes.
+
+use std::io::{self, BufRead, BufReader, Read, Write};
+use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::sync::Arc;
+use std::thread;
+
+use corelog_tier::Store;
+
+use crate::support::KEYS;
+
+/// Calls `serve` with each connection and its number, on a thread of its own.
+pub(super) fn listen(serve: impl Fn(usize, TcpStream) + Send + Sync + 'static) -> SocketAddr {
+    let (listener, serve) = (TcpListener::bind("127.0.0.1:0").unwrap(), Arc::new(serve));
+    let address = listener.local_addr().unwrap();
+    thread::spawn(move || {
+        for (number, socket) in listener.incoming().flatten().enumerate() {
+            let serve = Arc::clone(&serve);
+            thread::spawn(move || serve(number, socket));
+        }
+    });
+    address
+}
+
+/// Writes what `reply` returns for each request's head, which is in lower case.
+pub(super) fn respond(socket: impl Read + Write, reply: impl Fn(&str) -> String) {
+    let mut socket = BufReader::new(socket);
+    let mut exchange = || {
+        let mut head = String::new();
+        while !head.ends_with("\r\n\r\n") {
+            socket.read_line(&mut head).ok().filter(|len| *len > 0)?;
+        }
+        head.make_ascii_lowercase();
+        let len = header(&head, "content-length: ").map_or(0, |len| len.parse().unwrap());
+        io::copy(&mut socket.by_ref().take(len), &mut io::sink()).ok()?;
+        socket.get_mut().write_all(reply(&head).as_bytes()).ok()
+    };
+    while exchange().is_some() {}
+}
+
+fn header<'a>(head: &'a str, prefix: &str) -> Option<&'a str> {
+    head.lines().find_map(|line| line.strip_prefix(prefix))
+}
+
+/// A reply with `content`, or with the range of it that `head` requests.
+pub(super) fn object(head: &str, content: &str) -> String {
+    let (status, body) = match header(head, "range: bytes=").and_then(|range| range.split_once('-'))
+    {
+        Some((first, last)) => (
+            format!("206 OK\r\ncontent-range: bytes {first}-{last}/{}", content.len()),
+            &content[first.parse().unwrap()..=last.parse().unwrap()],
+        ),
+        None => ("200 OK".to_owned(), content),
+    };
+    let (tag, len) = (corelog_format::checksum::xxh3(content.as_bytes()), body.len());
+    format!("HTTP/1.1 {status}\r\netag: \"{tag}\"\r\ncontent-length: {len}\r\n\r\n{body}")
+}
+
+/// A store whose server calls `reply` with the connection's number and the request's head.
+pub(super) fn store(reply: impl Fn(usize, &str) -> String + Send + Sync + 'static) -> Store {
+    let address = listen(move |number, socket| respond(socket, |head| reply(number, head)));
+    Store::open_with(&format!("s3://test?endpoint=http://{address}"), KEYS).unwrap()
+}

@@ -1,0 +1,86 @@
+//! Dead connections, slow servers and slow links.
+
+use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
+use std::sync::{Arc, Barrier};
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use corelog::Bytes;
+use corelog_io::task::join_all;
+use corelog_tier::{ObjectStore, StoreErrorKind};
+use futures_lite::future::block_on;
+
+use super::mock::{self, object};
+use crate::support::until;
+
+/// The default timeout of a poll.
+const POLL_TIMEOUT: Duration = Duration::from_secs(10);
+
+#[test]
+fn a_read_succeeds_in_time_when_every_pooled_connection_is_dead() {
+    let all_connected = Barrier::new(6);
+    let store = mock::store(move |connection, head| match (connection, head.starts_with("put")) {
+        (_, true) => {
+            all_connected.wait();
+            object(head, "")
+        }
+        (..6, false) => String::new(),
+        _ => object(head, "abcdef"),
+    });
+    assert!(
+        block_on(join_all((0..6).map(|_| store.put("a", "x".into())))).iter().all(Result::is_ok)
+    );
+    let (began, range, whole) = (Instant::now(), store.get_range("a", 1..4), store.get("a"));
+    assert_eq!(block_on(range).unwrap(), "bcd");
+    assert_eq!(block_on(whole).unwrap().0, "abcdef");
+    assert!(began.elapsed() < POLL_TIMEOUT);
+}
+
+#[test]
+fn a_stalled_read_resumes_unless_the_object_has_changed() {
+    let began = Instant::now();
+    let [same, changed] = ["abcdef", "ABCDEF"].map(|later| {
+        let store = mock::store(move |_, head| match head.contains("bytes=1-") {
+            true => object(head, "abcdef").trim_end_matches("ef").to_owned(),
+            false => object(head, later),
+        });
+        store.get_range("a", 1..6)
+    });
+    assert_eq!(block_on(same).unwrap(), "bcdef");
+    assert_eq!(block_on(changed).unwrap_err().kind, StoreErrorKind::Unavailable);
+    assert!(began.elapsed() < POLL_TIMEOUT);
+}
+
+#[test]
+fn a_slow_reply_counts_although_the_second_request_fails() {
+    let store = mock::store(|connection, head| match connection {
+        0 => {
+            sleep(Duration::from_millis(2500));
+            object(head, "abcdef")
+        }
+        _ => "HTTP/1.1 403 Forbidden\r\ncontent-length: 0\r\n\r\n".to_owned(),
+    });
+    assert_eq!(block_on(store.get_range("a", 0..2)).unwrap(), "ab");
+}
+
+#[test]
+fn parts_wait_until_the_link_has_proved_fast_and_manifests_do_not() {
+    let (arrived, released) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicUsize::new(0)));
+    let (count, limit) = (Arc::clone(&arrived), Arc::clone(&released));
+    let store = mock::store(move |_, head| {
+        if head.contains("partnumber") {
+            let number = count.fetch_add(1, SeqCst);
+            until("released", || number < limit.load(SeqCst));
+        }
+        object(head, "<Result><UploadId>1</UploadId></Result>")
+    });
+    let (mut upload, part) = (block_on(store.upload("a")).unwrap(), Bytes::from(vec![0; 8 << 20]));
+    let parts: Vec<_> = (0..12).map(|_| upload.part(part.clone())).collect();
+    until("two parts", || arrived.load(SeqCst) >= 2);
+    block_on(store.put_if("manifest", part, None)).unwrap();
+    assert_eq!(arrived.load(SeqCst), 2);
+    released.store(8, SeqCst);
+    until("four parts at once", || arrived.load(SeqCst) == 12);
+    released.store(12, SeqCst);
+    assert!(block_on(join_all(parts)).iter().all(Result::is_ok));
+}
