@@ -24,7 +24,7 @@ use crate::lifecycle::journals::{JournalSettings, Journals};
 use crate::lifecycle::opening::{Opened, Rules};
 use crate::lifecycle::progress::{Listener, Meter, OpenProgress};
 use crate::lifecycle::reconcile::{Startup, Works};
-use crate::lifecycle::tier::keeper::Keeper;
+use crate::lifecycle::tier::keeper::{Keeper, saved};
 use crate::lifecycle::tier::restore;
 use crate::lifecycle::tier::settings::Tier;
 use crate::limits::{FOREVER, InvalidLimit, Limits};
@@ -365,6 +365,9 @@ impl EngineBuilder {
         let starting = Starting { shards: &shards, runtime: Some(runtime) };
         refuse_if_lost(&dir, self.rules.strict)?;
         let catalog = CatalogKeeper::open(&dir.catalog(), self.limits.groups(), &events)?;
+        if let Some(saved) = self.tier.as_ref().and_then(|_| saved::load(&dir)) {
+            catalog.protect_if_behind(&saved.catalog);
+        }
         let journals = Journals::recover(
             dir.clone(),
             shards.clone(),

@@ -60,6 +60,8 @@ pub(super) struct Topic {
     pub(super) groups: Named<Group>,
     /// Batches that went round its partitions.
     pub(super) routed: Arc<AtomicU32>,
+    /// Its options without retention, which apply if the stored ones may be outdated. Not stored.
+    pub(super) suspended: Option<Arc<TopicOptions>>,
 }
 
 #[derive(Debug)]
@@ -228,7 +230,7 @@ impl Model {
         self.streams.get_mut(stream).ok_or_else(|| format!("there is no stream {stream}"))
     }
 
-    fn topic_mut(&mut self, stream: u32, topic: u32) -> Result<&mut Topic, String> {
+    pub(super) fn topic_mut(&mut self, stream: u32, topic: u32) -> Result<&mut Topic, String> {
         let found = self.stream_mut(stream)?.topics.get_mut(topic);
         found.ok_or_else(|| format!("there is no topic {topic} in stream {stream}"))
     }
@@ -317,7 +319,7 @@ impl Model {
     }
 
     pub(crate) fn options(&self, stream: u32, topic: u32) -> Option<&Arc<TopicOptions>> {
-        Some(&self.streams.get(stream)?.topics.get(topic)?.record.options)
+        Some(self.streams.get(stream)?.topics.get(topic)?.options())
     }
 
     pub(crate) fn has_stream(&self, stream: u32) -> bool {
@@ -356,6 +358,7 @@ impl Stream {
                     partitions: Vec::new(),
                     groups: Named::default(),
                     routed: Arc::default(),
+                    suspended: None,
                 };
                 self.topics.insert(id, topic)
             }
@@ -370,6 +373,11 @@ impl Stream {
 }
 
 impl Topic {
+    /// The options that its partitions follow.
+    fn options(&self) -> &Arc<TopicOptions> {
+        self.suspended.as_ref().unwrap_or(&self.record.options)
+    }
+
     fn put(&mut self, record: TopicRecord) {
         let (before, after) = (self.record.partitions(), record.partitions());
         self.record = record;
@@ -398,7 +406,7 @@ impl Topic {
     /// What its partitions are told of it.
     fn follow(&self) -> Follow {
         let groups = self.groups.iter().map(|(id, _)| id).collect();
-        let retention = self.record.options.config().retention();
+        let retention = self.options().config().retention();
         Follow { retention, groups, next_group: self.record.next_group }
     }
 }

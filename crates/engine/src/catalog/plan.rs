@@ -389,7 +389,7 @@ impl Plan {
         record: &TopicRecord,
         whom: Range<u32>,
     ) {
-        let retention = record.options.config().retention();
+        let retention = topic.suspended.as_ref().unwrap_or(&record.options).config().retention();
         let groups: Arc<[u32]> = topic.groups.iter().map(|(group, _)| group).collect();
         self.follows.extend(whom.map(|partition| {
             let groups = Arc::clone(&groups);

@@ -2,9 +2,10 @@
 
 use std::collections::HashSet;
 use std::path::Path;
-use std::sync::PoisonError;
+use std::sync::{Arc, PoisonError};
 
 use corelog_format::tier::{RemoteCatalog, SavedCatalog};
+use corelog_shard::PartitionId;
 
 use super::row::Row;
 use super::{CatalogCopy, CatalogError, CatalogKeeper, Desk, Model, remote};
@@ -70,6 +71,24 @@ impl TierView {
 }
 
 impl CatalogKeeper {
+    /// If this catalog is behind `saved`, suspends retention and reserves the ids that only `saved` has, so
+    /// that a rebuild loses nothing. Both last for this run. Call it before any partition opens.
+    pub(crate) fn protect_if_behind(&self, saved: &RemoteCatalog) {
+        let mut model = self.model.write().unwrap_or_else(PoisonError::into_inner);
+        if !TierView::of(&model).is_behind(saved, true) {
+            return;
+        }
+        for p in &saved.partitions {
+            let id = PartitionId::new(p.stream, p.topic, p.partition);
+            if !model.has(id) {
+                model.reserved.insert(id);
+            }
+            if let Ok(topic) = model.topic_mut(p.stream, p.topic) {
+                topic.suspended = Some(Arc::new(topic.record.options.without_retention()));
+            }
+        }
+    }
+
     /// Makes every deletion leave a tombstone for the bucket.
     pub(crate) fn set_tiered(&self) {
         self.model.write().unwrap_or_else(PoisonError::into_inner).is_tiered = true;

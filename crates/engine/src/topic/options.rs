@@ -156,6 +156,12 @@ impl TopicOptions {
         policy
     }
 
+    pub(crate) fn without_retention(&self) -> Self {
+        let mut options = self.clone();
+        (options.config.message_expiry, options.config.max_topic_size) = (None, None);
+        options
+    }
+
     pub(crate) fn legacy(&self) -> Legacy {
         self.legacy
     }

@@ -6,7 +6,7 @@ use std::process::Command;
 use corelog::format::tier::RemoteCatalog;
 use corelog::streams::rebuild_catalog;
 use corelog::tier::restore;
-use corelog::{PartitionId, TopicConfig};
+use corelog::{PartitionId, TopicConfig, TopicUpdate};
 
 use crate::support::{
     P, Place, append, check, create, status, until, until_current, until_evicted, with_client,
@@ -84,6 +84,37 @@ fn an_older_catalog_overwrites_neither_partitions_nor_names_and_a_rebuild_update
         engine.close_blocking().unwrap();
     }
     assert!(!rebuild(&place));
+}
+
+#[test]
+fn an_older_catalog_applies_no_retention_and_reuses_no_id() {
+    let (place, catalog) = (Place::new(), "data/catalog.redb");
+    let limited = TopicConfig {
+        segment_bytes: 1 << 20,
+        max_topic_size: Some(1 << 20),
+        ..TopicConfig::default()
+    };
+    let (engine, client) = place.open("data");
+    client.catalog().create_stream("shop").wait().unwrap();
+    client.catalog().create_topic("shop", "orders", limited.clone()).wait().unwrap();
+    engine.close_blocking().unwrap();
+    let older = fs::read(place.path(catalog)).unwrap();
+    let (engine, client) = place.open("data");
+    let unlimited = TopicUpdate::default().max_topic_size(None);
+    client.catalog().alter_topic("shop", "orders", unlimited).wait().unwrap();
+    client.catalog().create_topic("shop", "lost", limited.clone()).wait().unwrap();
+    until_current(&client);
+    engine.close_blocking().unwrap();
+    fs::write(place.path(catalog), older).unwrap();
+    fs::remove_dir_all(place.path("data/streams/0/topics/1")).unwrap();
+
+    let (_engine, client) = place.open("data");
+    append(&client, P, 0..13, 1);
+    client.catalog().create_topic("shop", "new", limited).wait().unwrap();
+    let new = PartitionId { topic: 2, ..P };
+    append(&client, new, 0..13, 1);
+    until("retention ran", || client.watermarks_blocking(new).unwrap().start() > 0);
+    check(&client, P, 0..13, 1);
 }
 
 #[test]
