@@ -17,7 +17,8 @@
 //! `credentials` checks passwords. `repeats` recognises repeated writes.
 //! `limits` enforces memory limits and timeouts. `config` reads the options; `log`, `scrape` and
 //! `health` provide logs, metrics and readiness. `backup` is the backup command and its socket. `tier`
-//! sets up the object store, and `cluster` the node of a cluster.
+//! sets up the object store, and `cluster` the node of a cluster. `procedures` restores, takes over and hands
+//! over a bucket.
 #![forbid(unsafe_code)]
 
 mod backup;
@@ -26,11 +27,13 @@ mod clients;
 mod cluster;
 pub mod config;
 mod credentials;
+mod file_owner;
 mod health;
 mod limits;
 mod log;
 mod net;
 mod private_file;
+mod procedures;
 mod process;
 mod repeats;
 mod root;
@@ -46,13 +49,16 @@ mod wire;
 #[doc(hidden)]
 pub mod probe;
 
-pub use backup::{BackupError, BackupReport, back_up};
+pub use backup::{BackupError, BackupReport, back_up, back_up_self_contained};
 pub use broker::{Broker, Config, StartError};
 pub use cluster::{ClusterError, ClusterOptions, administer};
 pub use credentials::PasswordFileError;
 pub use limits::ClientsMay;
 pub use log::{Log, LogFormat, LogLevel, UnknownWord, log_to_stderr};
 pub use net::tls::TlsError;
+pub use procedures::{
+    ProcedureError, RestoreError, hand_over, restore, restore_read_only, take_over,
+};
 pub use root::{PASSWORD_VARIABLE, PasswordLength, RootPassword};
-pub use tier::{RestoreError, TierOptions, restore};
+pub use tier::TierOptions;
 pub use users::UsersFileError;

@@ -3,13 +3,16 @@
 use std::io::Write;
 use std::path::Path;
 use std::process::ExitCode;
+use std::time::{Duration, Instant};
 
 use corelog::TopicConfig;
 use corelog::format::JOURNAL_DIR;
 use corelog::streams::{AdoptedTopic, rebuild_catalog};
-use corelog::tier::RestoredLog;
+use corelog::tier::{HandOverProgress, OnDivergence, RestoredLog};
 use corelog_broker::config::{self, ConfigError, Settings};
-use corelog_broker::{Broker, Config, PASSWORD_VARIABLE, administer, back_up, log_to_stderr};
+use corelog_broker::{
+    Broker, Config, PASSWORD_VARIABLE, administer, back_up, back_up_self_contained, log_to_stderr,
+};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 
@@ -104,31 +107,111 @@ fn rebuild(data: &Path, config: TopicConfig) -> Result<(), Box<dyn std::error::E
     Ok(())
 }
 
-fn restore(config: &Config) -> Result<(), Box<dyn std::error::Error>> {
-    let restored = corelog_broker::restore(config)?;
-    let (mut out, mut lost) = (std::io::stdout().lock(), 0);
+fn restore(config: &Config, is_read_only: bool) -> Result<(), Box<dyn std::error::Error>> {
+    let restored = match is_read_only {
+        true => corelog_broker::restore_read_only(config)?,
+        false => corelog_broker::restore(config)?,
+    };
+    let mut lost = 0;
     for (partition, log) in &restored.partitions {
         let line = match log {
             Ok(RestoredLog { start, end, segments, bytes, damaged_segments, .. }) => format!(
                 "first offset {start}, next offset {end}, {segments} segments \
                  ({damaged_segments} corrupt), {bytes} bytes"
             ),
-            Err(why) => format!("NOT RESTORED: {}", printable(why)),
+            Err(why) => format!("NOT RESTORED: {why}"),
         };
         lost += usize::from(log.is_err());
-        // The restore is complete whether or not anybody reads this.
-        let _ = writeln!(out, "{partition}: {line}");
+        report(&format!("{partition}: {line}"));
     }
-    let _ = writeln!(
-        out,
-        "Restored {} partitions. The former owner is fenced. Any messages that it had not uploaded \
-         are lost, and their offsets will be used again. Start the broker with the same --data and --tier.",
-        restored.partitions.len() - lost
-    );
+    report_unlisted(&restored.unlisted);
+    if restored.is_catalog_rebuilt {
+        report(
+            "The bucket's catalog is lost or damaged, so the partitions were found by their objects. Users, \
+             names and retention are lost, and ids and partition counts may differ: set them with \
+             `iggy stream update` and `iggy topic update`. If you have a backup, run --take-over on it instead.",
+        );
+    }
+    let outcome = match is_read_only {
+        true => "The bucket is unchanged, and this directory will only read it.",
+        false => {
+            "The former owner is fenced. Any messages that it had not uploaded are lost, and their \
+             offsets will be used again."
+        }
+    };
+    let count = restored.partitions.len() - lost;
+    report(&format!(
+        "Restored {count} partitions. {outcome} Start the broker with the same --data and --tier."
+    ));
     if lost > 0 {
         return Err(format!("{lost} partitions were not restored and will not be served").into());
     }
     Ok(())
+}
+
+fn take_over(
+    config: &Config,
+    on_divergence: OnDivergence,
+) -> Result<(), Box<dyn std::error::Error>> {
+    let taken = corelog_broker::take_over(config, on_divergence)?;
+    for (partition, change) in &taken.changes {
+        report(&format!("{partition}: {change}"));
+    }
+    for (previous, name) in &taken.renamed {
+        report(&format!(
+            "{previous:?} is now named {name:?}, because both sides had used its name."
+        ));
+    }
+    for name in &taken.files {
+        report(&format!("Took the file {name:?} from the bucket."));
+    }
+    report_unlisted(&taken.unlisted);
+    report(&format!(
+        "This directory owns the bucket, with {} partitions. The former owner is fenced; stop it if it \
+         runs. The offsets of messages that it had not uploaded will be used again. Start the broker \
+         with the same --data and --tier.",
+        taken.partitions
+    ));
+    Ok(())
+}
+
+fn hand_over(config: &Config) -> Result<(), Box<dyn std::error::Error>> {
+    let mut due = Instant::now();
+    let done = corelog_broker::hand_over(config, |progress| {
+        let HandOverProgress { verified, partitions, uploaded_bytes, .. } = progress;
+        if Instant::now() >= due {
+            due = Instant::now() + Duration::from_secs(2);
+            let _ = writeln!(
+                std::io::stderr(),
+                "corelog-broker: {verified} of {partitions} partitions verified, {uploaded_bytes} bytes uploaded"
+            );
+        }
+    })?;
+    if done.damaged_segments > 0 {
+        report(&format!(
+            "{} segments were already corrupt when they were uploaded.",
+            done.damaged_segments
+        ));
+    }
+    report(&format!(
+        "The bucket has the catalog, the users, and the messages and consumer offsets of all {} \
+         partitions. Leave this broker stopped, and run --restore with the same --tier and a new --data.",
+        done.partitions
+    ));
+    Ok(())
+}
+
+/// Prints a line about a command that is complete whether or not anybody reads it.
+fn report(line: &str) {
+    let _ = writeln!(std::io::stdout(), "{}", printable(&line));
+}
+
+fn report_unlisted(incarnations: &[u64]) {
+    for incarnation in incarnations {
+        report(&format!(
+            "The objects under {incarnation}/ stay in the bucket, but no partition serves them."
+        ));
+    }
 }
 
 fn run(mut settings: Settings) -> Result<(), Box<dyn std::error::Error>> {
@@ -143,14 +226,19 @@ fn run(mut settings: Settings) -> Result<(), Box<dyn std::error::Error>> {
         return Ok(());
     }
     if settings.restore {
-        return restore(&settings.broker);
+        return restore(&settings.broker, settings.read_only);
+    }
+    if let Some(on_divergence) = settings.take_over {
+        return take_over(&settings.broker, on_divergence);
     }
     settings.broker.raise_soft_limits = true;
     let log = log_to_stderr(settings.log_level, settings.log_format)?;
+    let back_up = if settings.self_contained { back_up_self_contained } else { back_up };
     let ended = match &settings.backup {
         Some(to) => back_up(&settings.broker, to)
             .map(|report| println!("{}", printable(&report)))
             .map_err(Into::into),
+        None if settings.hand_over => hand_over(&settings.broker),
         None => serve(settings),
     };
     log.finish();

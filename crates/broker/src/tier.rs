@@ -1,11 +1,11 @@
-//! The broker's object store, and the restore of a data directory from it.
+//! The broker's object store.
 
 use std::time::Duration;
 
-use corelog::tier::{Restored, Tier};
+use corelog::tier::Tier;
 use corelog_tier::{Location, OpenError, Store};
 
-use crate::{Config, credentials, users};
+use crate::{credentials, users};
 
 /// Descriptors that are set aside for the store's connections and for uploads.
 pub(crate) const DESCRIPTORS: usize = 64;
@@ -56,29 +56,4 @@ impl TierOptions {
             .checked_file(credentials::FILE_NAME, credentials::is_sound);
         Ok(Some(self.cache_bytes.into_iter().fold(tier, Tier::cache_bytes)))
     }
-}
-
-/// Why [`restore`] did not complete.
-#[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
-pub enum RestoreError {
-    /// No store is configured.
-    #[error("nothing to restore from: name the bucket with --tier")]
-    NoTier,
-    /// The store cannot be set up.
-    #[error("{0}")]
-    Store(#[from] OpenError),
-    /// The restore failed.
-    #[error("{0}")]
-    Engine(#[from] corelog::error::RestoreError),
-}
-
-/// Fills the new or empty data directory from the bucket, users included, and takes the bucket over: see
-/// [`corelog::tier::restore`].
-///
-/// # Errors
-/// See [`RestoreError`].
-pub fn restore(config: &Config) -> Result<Restored, RestoreError> {
-    let tier = config.tier.open()?.ok_or(RestoreError::NoTier)?;
-    Ok(corelog::tier::restore(&config.data, &tier)?)
 }

@@ -14,11 +14,14 @@
 //! | `reopen_partition` | [`ReopenError`] |
 //! | `stats`, `figures`, `trim_to`, and truncating or resetting a log | [`ControlError`] |
 //! | `backup` | [`BackupError`] |
-//! | `tier::restore` | [`RestoreError`] |
+//! | `tier::restore`, `tier::restore_read_only` | [`RestoreError`] |
+//! | `tier::take_over` | [`TakeOverError`] |
+//! | `tier::hand_over` | [`HandOverError`] |
 //! | `run_on_shard` | [`RunError`] |
 //! | `close` | [`CloseError`] |
 
 pub use crate::api::error::{CloseError, ReopenError};
+pub use crate::api::hand_over::report::HandOverError;
 pub use crate::api::tail::TailError;
 pub use crate::catalog::{CatalogError, CatalogItem, ChangeError};
 pub use crate::data_dir::clock_record::ClockError;
@@ -28,6 +31,7 @@ pub use crate::jobs::run::RunError;
 pub use crate::lifecycle::backup::BackupError;
 pub use crate::lifecycle::error::OpenError;
 pub use crate::lifecycle::tier::restore::RestoreError;
+pub use crate::lifecycle::tier::take_over::report::TakeOverError;
 pub use crate::limits::InvalidLimit;
 pub use crate::runtime::{DirectIoError, StartError, UringError, UringFacts};
 pub use crate::topic::OptionError;

@@ -21,9 +21,19 @@
 //!
 //! Appends never wait for the store. A poll of evicted messages does, and fails with `Io` if the store
 //! is unavailable; it never skips them.
+//!
+//! | Situation | Procedure |
+//! | --- | --- |
+//! | The directory is lost | [`restore`]; for a drill, [`restore_read_only`] |
+//! | It is a backup or an older copy, or is fenced | [`take_over`] |
+//! | It is to move | [`hand_over`], then [`restore`] |
 
+pub use crate::api::hand_over::hand_over;
+pub use crate::api::hand_over::report::HandOverProgress;
 pub use crate::lifecycle::tier::keeper::TierStatus;
-pub use crate::lifecycle::tier::restore::{Restored, RestoredLog, restore};
+pub use crate::lifecycle::tier::restore::{Restored, RestoredLog, restore, restore_read_only};
 pub use crate::lifecycle::tier::settings::Tier;
+pub use crate::lifecycle::tier::take_over::report::{Adjustment, Divergence, TakenOver};
+pub use crate::lifecycle::tier::take_over::{OnDivergence, take_over};
 pub use corelog_io::store;
 pub use corelog_storage::TierStats;

@@ -68,7 +68,8 @@ pub use repair_source::{RepairError, RepairSource, SourceError};
 pub use resources::Shared;
 pub use stats::{Counts, PartitionStats};
 pub use tier::{
-    Bucket, Ownership, TierConfig, TierStats, claim_partition, recorded_gaps, take_over,
+    Bucket, Ownership, TierConfig, TierStats, claim_partition, probe_store, recorded_gaps,
+    take_over,
 };
 pub use tier_error::TierError;
 pub use watermarks::Watermarks;

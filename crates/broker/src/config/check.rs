@@ -54,8 +54,8 @@ impl Settings {
                 return Err(format!("cpus: this process may use none of them, only {usable:?}"));
             }
         }
-        // A backup serves nobody, and its user may have no access to the key.
-        if self.backup.is_none() {
+        // These commands serve nobody, and their user may have no access to the key.
+        if self.backup.is_none() && self.take_over.is_none() && !self.hand_over {
             config.certificate().map_err(|error| error.to_string())?;
             config.tier.open().map_err(|error| format!("tier: {error}"))?;
             crate::cluster::check(config).map_err(|error| error.to_string())?;

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use clap::{Arg, ArgAction, ArgMatches, Command};
 use corelog::TopicConfig;
+use corelog::tier::OnDivergence;
 use corelog_cluster::Action;
 
 use super::options::{OPTIONS, defaults};
@@ -34,8 +35,8 @@ Cluster: corelog-broker --config node1.toml --cluster init  (then: add HOST:PORT
 SIGTERM or SIGINT starts a graceful shutdown. A second signal stops waiting for connections.
 SIGHUP reloads the TLS certificate and key.
 
-Exit status: 0 on success; 1 if a limit is out of range, or startup, shutdown, a backup, a restore
-or a cluster command failed; 2 for unknown or malformed options.";
+Exit status: 0 on success; 1 if a limit is out of range, or startup, shutdown or a command failed;
+2 for unknown or malformed options.";
 
 /// What stands on the command line.
 pub(super) struct Flags {
@@ -68,8 +69,14 @@ impl Flags {
         self.matches.get_one::<PathBuf>("backup")
     }
 
-    pub(super) fn restore(&self) -> bool {
-        self.matches.get_flag("restore")
+    pub(super) fn has(&self, switch: &str) -> bool {
+        self.matches.get_flag(switch)
+    }
+
+    pub(super) fn take_over(&self) -> Option<OnDivergence> {
+        let choice =
+            if self.has("keep-local") { OnDivergence::KeepLocal } else { OnDivergence::Refuse };
+        self.has("take-over").then_some(choice)
     }
 
     pub(super) fn cluster(&self) -> Result<Option<Action>, ConfigError> {
@@ -166,8 +173,55 @@ fn command() -> Command {
         .arg(rebuild)
         .arg(backup)
         .arg(restore)
+        .args(tier_switches())
         .arg(cluster)
         .args(options)
+}
+
+/// The commands of tiered storage, and the switches that modify a command.
+fn tier_switches() -> [Arg; 5] {
+    // clap waives a requirement that conflicts with a given command, so each names its conflicts too.
+    let switch = |name: &'static str, of: &'static str, help: &'static str| {
+        let commands =
+            ["rebuild-catalog", "backup", "restore", "cluster", "take-over", "hand-over"];
+        let others = commands.into_iter().filter(|command| *command != of);
+        let arg = Arg::new(name)
+            .long(name)
+            .action(ArgAction::SetTrue)
+            .conflicts_with_all(others)
+            .help(help);
+        if name == of { arg } else { arg.requires(of) }
+    };
+    [
+        switch(
+            "read-only",
+            "restore",
+            "With --restore: a drill. Neither the restore nor a broker on the new directory writes to the bucket",
+        ),
+        switch(
+            "self-contained",
+            "backup",
+            "With --backup: also download the evicted segments, so that the backup needs no bucket",
+        ),
+        switch(
+            "take-over",
+            "take-over",
+            "Make this stopped data directory, such as a backup or a fenced one, the owner of --tier, \
+             and adopt what only the bucket has, then exit. Changes nothing if the two have diverged",
+        ),
+        switch(
+            "keep-local",
+            "take-over",
+            "With --take-over: where the two have diverged, continue with the local messages. The \
+             bucket's are kept there, but not served",
+        ),
+        switch(
+            "hand-over",
+            "hand-over",
+            "Upload all messages, consumer offsets and users of this stopped data directory to --tier, \
+             verify them there, then exit. Follow it with --restore on the new machine",
+        ),
+    ]
 }
 
 #[cfg(test)]

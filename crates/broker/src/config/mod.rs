@@ -49,8 +49,16 @@ pub struct Settings {
     pub rebuild: Option<corelog::TopicConfig>,
     /// Back up the data directory to this path instead of serving.
     pub backup: Option<PathBuf>,
+    /// That backup includes the evicted segments.
+    pub self_contained: bool,
     /// Restore the data directory from the bucket instead of serving.
     pub restore: bool,
+    /// That restore writes nothing to the bucket.
+    pub read_only: bool,
+    /// Take the bucket over instead of serving.
+    pub take_over: Option<corelog::tier::OnDivergence>,
+    /// Upload everything instead of serving.
+    pub hand_over: bool,
     /// Send this command to a running node instead of serving.
     pub cluster: Option<corelog_cluster::Action>,
 }

@@ -62,7 +62,11 @@ pub(super) fn defaults() -> Settings {
         print: false,
         rebuild: None,
         backup: None,
+        self_contained: false,
         restore: false,
+        read_only: false,
+        take_over: None,
+        hand_over: false,
         cluster: None,
     }
 }

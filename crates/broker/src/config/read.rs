@@ -19,7 +19,10 @@ pub fn read(
 ) -> Result<Settings, ConfigError> {
     let flags = Flags::parse(args)?;
     let mut settings = Settings { print: flags.print(), rebuild: flags.rebuild(), ..defaults() };
-    (settings.restore, settings.cluster) = (flags.restore(), flags.cluster()?);
+    (settings.restore, settings.cluster) = (flags.has("restore"), flags.cluster()?);
+    (settings.read_only, settings.self_contained) =
+        (flags.has("read-only"), flags.has("self-contained"));
+    (settings.take_over, settings.hand_over) = (flags.take_over(), flags.has("hand-over"));
     let expand = |name: &str, text: &OsStr| {
         let expanded = path::expand(text, variable("HOME"));
         expanded.map_err(|why| ConfigError::Value { name: name.to_owned(), why })

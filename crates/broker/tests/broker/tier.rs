@@ -20,6 +20,8 @@ use crate::messages::{From, ME, block, create, poll_body, polled, send, to};
 use crate::observe::{get, until};
 use crate::program::{Program, started};
 
+mod procedures;
+
 const KEYS: [(&str, &str); 2] =
     [("AWS_ACCESS_KEY_ID", "test"), ("AWS_SECRET_ACCESS_KEY", "testtest")];
 const CANNOT_READ: u32 = 4011;

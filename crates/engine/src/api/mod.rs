@@ -8,6 +8,7 @@
 //! | `groups`, `group_calls` | consumer group membership; a member's polls and stores |
 //! | `stats`, `error` | engine statistics; errors of closing and reopening |
 //! | `poll`, `change` | poll parameters; the result of a catalog change |
+//! | `hand_over` | runs an engine until its bucket has everything |
 //! | `tail` | a partition as a stream of messages |
 //! | `log`, `backup` | the primitives for replication; online backups |
 //! | `scrubber` | periodic verification of all partitions |
@@ -25,6 +26,7 @@ pub(crate) mod engine;
 pub(crate) mod error;
 pub(crate) mod group_calls;
 pub(crate) mod groups;
+pub(crate) mod hand_over;
 pub(crate) mod log;
 pub(crate) mod poll;
 pub(crate) mod proposal;

@@ -10,6 +10,7 @@
 //! | `plan` | what a change comes to: `row`s, and lives that end and begin |
 //! | `protocol` | what directories do then, and at an opening |
 //! | `adopt` | rows for directories and groups that the catalog does not list |
+//! | `merge`, `offline` | the union with a bucket's catalog; access without an engine |
 //! | `copy` | the catalog of a backup |
 //! | `remote` | the rows as bytes, for the bucket of tiered storage and for replicas |
 //! | `replicated` | plans from the rows of another node |
@@ -24,8 +25,10 @@ mod headroom;
 mod info;
 mod key;
 mod look;
+mod merge;
 mod model;
 mod named;
+mod offline;
 mod plan;
 mod protocol;
 mod record;
@@ -51,6 +54,7 @@ pub(crate) use copy::CatalogCopy;
 pub use error::{CatalogError, CatalogItem, ChangeError};
 pub use info::{GroupInfo, Identity, Resolved, StreamInfo, TopicInfo};
 pub(crate) use look::Route;
+pub(crate) use merge::{Clash, Merged, Side};
 pub(crate) use model::Model;
 pub(crate) use plan::{Ended, Plan};
 pub(crate) use protocol::{Step, after, opening};

@@ -37,6 +37,12 @@ pub enum OpenError {
         /// The directory.
         path: std::path::PathBuf,
     },
+    /// A take-over of the bucket was interrupted.
+    #[error("the take-over by {} is incomplete; run `corelog-broker --take-over` again", path.display())]
+    IncompleteTakeOver {
+        /// The directory.
+        path: std::path::PathBuf,
+    },
     /// The data directory is in use, or cannot be locked.
     #[error("{0}")]
     Lock(#[from] LockError),

@@ -28,7 +28,7 @@ pub(crate) use crate::tier_error::TierError;
 pub(crate) use owner::DELETES_AT_ONCE;
 pub use owner::{Bucket, Ownership};
 pub use salvage::recorded_gaps;
-pub use takeover::{claim_partition, take_over};
+pub use takeover::{claim_partition, probe_store, take_over};
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;

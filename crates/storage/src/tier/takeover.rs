@@ -10,6 +10,14 @@ use super::salvage::{Fetched, fetch};
 /// Attempts at a conditional write that a running owner keeps winning.
 const ATTEMPTS: usize = 20;
 
+/// Checks that `owner` can write to the store, and that the store honours conditions.
+///
+/// # Errors
+/// `Store` or `Unconditional`.
+pub async fn probe_store(store: &dyn ObjectStore, owner: u64) -> Result<(), TierError> {
+    probe(store, owner).await
+}
+
 /// Makes `owner` the owner of the bucket, if `accept` takes its catalog. Returns the stored catalog and
 /// what `accept` made of it.
 ///

@@ -1,23 +1,24 @@
 //! Rebuilds a data directory from a bucket, without downloading segments. Blocks.
 //!
 //! The marker of an incomplete restore is the first thing to become durable and the last to go. Another
-//! attempt removes what an interrupted one left, and takes the bucket over again.
+//! attempt replaces what an interrupted one left, unless messages have appeared there, and takes the bucket
+//! over again.
 
 use std::fs::{self, File};
 use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
-use corelog_format::tier::{Owner, RemoteCatalog, RemoteManifest};
-use corelog_io::task::join_all;
+use corelog_format::tier::{CATALOG_KEY, Owner, RemoteCatalog, RemoteManifest};
 use corelog_io::{IoError, IoOp};
 use corelog_shard::{PartitionId, ShardThread, Unavailable};
 use corelog_storage::{Snapshot, TierError, claim_partition, take_over};
 use futures_lite::future::block_on;
 
-use super::owner_file;
+use super::read_only::{for_all, is_lost, preview_claim, read_catalog, read_manifest};
 use super::settings::{Tier, is_embedders};
-use crate::catalog::{CatalogCopy, CatalogError, Entry, now_us};
+use super::{lost_catalog, owner_file};
+use crate::catalog::{CatalogCopy, CatalogError, Entry, Model, now_us};
 use crate::data_dir::lock::{DirLock, LockError};
 use crate::data_dir::{DataDir, list, sync_dir};
 use crate::lifecycle::copy::{failed, write};
@@ -25,8 +26,6 @@ use crate::lifecycle::error::OpenError;
 
 const MARKER: &str = "RESTORE-INCOMPLETE";
 const MARKER_TEXT: &str = "This restore is running or was interrupted. Run it again.\n";
-/// Manifests that are claimed at a time.
-const CLAIMS_AT_ONCE: usize = 32;
 
 /// A completed restore.
 #[derive(Debug)]
@@ -37,6 +36,11 @@ pub struct Restored {
     pub partitions: Vec<(PartitionId, Result<RestoredLog, TierError>)>,
     /// The embedder's files that were put back.
     pub files: Vec<String>,
+    /// The bucket's catalog was lost or damaged. The partitions were found by their objects, and have new
+    /// topics with placeholder names and no retention. The embedder's files are lost.
+    pub is_catalog_rebuilt: bool,
+    /// In that case, the incarnations without a readable batch. Their objects stay.
+    pub unlisted: Vec<u64>,
 }
 
 /// A restored partition.
@@ -60,7 +64,7 @@ pub struct RestoredLog {
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum RestoreError {
-    /// The directory has entries, and is not an interrupted restore. Nothing was changed.
+    /// The directory has entries and is not an interrupted restore, or has messages. Nothing was changed.
     #[error("{} is not empty; restore into a new or empty directory", path.display())]
     NotEmpty {
         /// The directory.
@@ -86,6 +90,9 @@ pub enum RestoreError {
 pub(crate) fn refuse_incomplete(dir: &DataDir) -> Result<(), OpenError> {
     match fs::symlink_metadata(dir.root().join(MARKER)) {
         Ok(_) => Err(OpenError::IncompleteRestore { path: dir.root().to_owned() }),
+        Err(_) if dir.root().join(super::take_over::MARKER).exists() => {
+            Err(OpenError::IncompleteTakeOver { path: dir.root().to_owned() })
+        }
         Err(_) => Ok(()),
     }
 }
@@ -99,68 +106,148 @@ pub(crate) fn refuse_incomplete(dir: &DataDir) -> Result<(), OpenError> {
 /// # Errors
 /// See [`RestoreError`]. Damage to one partition's manifest is reported in [`Restored`] instead.
 pub fn restore(path: impl AsRef<Path>, tier: &Tier) -> Result<Restored, RestoreError> {
+    fill(path.as_ref(), tier, Access::Owner)
+}
+
+/// As [`restore`], for a drill: neither this nor an engine on `path` writes to the bucket, and its owner
+/// is not disturbed. The directory serves what the bucket has now, until the owner's retention deletes it.
+/// [`take_over`](crate::tier::take_over) can make it the owner later.
+///
+/// # Errors
+/// Those of [`restore`].
+pub fn restore_read_only(path: impl AsRef<Path>, tier: &Tier) -> Result<Restored, RestoreError> {
+    fill(path.as_ref(), tier, Access::ReadOnly)
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Access {
+    Owner,
+    ReadOnly,
+}
+
+fn fill(path: &Path, tier: &Tier, access: Access) -> Result<Restored, RestoreError> {
     if ShardThread::is_current() {
         return Err(RestoreError::OnShard);
     }
-    let dir = DataDir::create(path.as_ref())?;
-    leftovers(&dir)?;
+    let dir = DataDir::create(path)?;
+    refuse_used(&dir)?;
     let _lock = DirLock::take(&dir)?;
-    let (leftovers, marker) = (leftovers(&dir)?, dir.root().join(MARKER));
-    let (store, owner) = (&*tier.store, owner_file::new_id(&dir)?);
-    // The former owner is only displaced by a directory that can be written.
-    let accept = |remote: &RemoteCatalog| {
-        let catalog = CatalogCopy::from_remote(&remote.rows)?;
-        if !marker.exists() {
-            write(&marker, MARKER_TEXT.as_bytes())?;
-        }
-        sync_dir(dir.root())?;
-        Ok::<_, RestoreError>(catalog)
-    };
-    let (remote, catalog) = block_on(take_over(store, owner, now_us(), accept))?;
-    for path in leftovers {
-        let removed =
-            if path.is_dir() { fs::remove_dir_all(&path) } else { fs::remove_file(&path) };
-        removed.map_err(failed(IoOp::Remove, &path))?;
+    refuse_used(&dir)?;
+    let (remote, mut restored) = begin(&dir, tier, access)?;
+    let (catalog, store) = (CatalogCopy::from_remote(&remote.rows)?, tier.retrying_store());
+    let streams = dir.root().join("streams");
+    if streams.exists() {
+        fs::remove_dir_all(&streams).map_err(failed(IoOp::Remove, &streams))?;
     }
-    let mut partitions = Vec::with_capacity(catalog.partitions.len());
-    for entries in catalog.partitions.chunks(CLAIMS_AT_ONCE) {
-        let claim = |entry: &Entry| claim_partition(store, entry.incarnation, remote.generation);
-        for (entry, claimed) in entries.iter().zip(block_on(join_all(entries.iter().map(claim)))) {
-            let restored = match claimed {
-                Ok(manifest) => Ok(create_partition(&dir, entry, manifest)?),
-                Err(lost @ (TierError::Object { .. } | TierError::ManifestLost { .. })) => {
-                    Err(lost)
-                }
-                Err(error) => return Err(error.into()),
-            };
-            partitions.push((entry.id, restored));
+    restored.partitions = for_all(&catalog.partitions, async |entry| {
+        let claimed = match access {
+            Access::Owner => claim_partition(&*store, entry.incarnation, remote.generation).await,
+            Access::ReadOnly => preview_claim(tier, entry.incarnation).await,
+        };
+        match claimed {
+            Ok(manifest) => Ok((entry.id, Ok(create_partition(&dir, entry, manifest)?))),
+            Err(lost) if is_lost(&lost) => Ok((entry.id, Err(lost))),
+            Err(error) => Err(RestoreError::from(error)),
         }
-    }
-    let mut files = Vec::new();
+    })?;
     for (name, bytes) in remote.files.into_iter().filter(|(name, _)| is_embedders(name)) {
+        owner_file::remove(&dir, &name)?;
         // They may hold credentials.
         create(&dir.root().join(&name), &bytes, 0o600)?;
-        files.push(name);
+        restored.files.push(name);
     }
-    owner_file::store(&dir, &Owner { id: owner, sequence: remote.sequence, is_claimed: true })?;
+    let owner = Owner { id: remote.owner, sequence: remote.sequence, is_claimed: true };
+    match access {
+        Access::Owner => owner_file::claim(&dir, &owner)?,
+        Access::ReadOnly => owner_file::make_read_only(&dir)?,
+    }
     let synced = File::open(dir.root()).and_then(|root| Ok(rustix::fs::syncfs(root)?));
     synced.map_err(failed(IoOp::Sync, dir.root()))?;
     catalog.write(&dir.catalog())?;
-    fs::remove_file(&marker).map_err(failed(IoOp::Remove, &marker))?;
-    sync_dir(dir.root())?;
-    Ok(Restored { partitions, files })
+    owner_file::remove(&dir, MARKER)?;
+    Ok(restored)
 }
 
-/// What an interrupted restore has left in `dir`. Anything else there is an error.
-fn leftovers(dir: &DataDir) -> Result<Vec<PathBuf>, RestoreError> {
-    let (mut entries, marker) = (list(dir.root())?, dir.root().join(MARKER));
-    entries.retain(|entry| {
-        !["lost+found", "LOCK", MARKER].iter().any(|name| entry.file_name() == *name)
-    });
-    match entries.is_empty() || marker.exists() {
-        true => Ok(entries.iter().map(fs::DirEntry::path).collect()),
-        false => Err(RestoreError::NotEmpty { path: dir.root().to_owned() }),
+/// Reads or rebuilds the bucket's catalog, marks the directory as incomplete, and claims the catalog.
+fn begin(
+    dir: &DataDir,
+    tier: &Tier,
+    access: Access,
+) -> Result<(RemoteCatalog, Restored), RestoreError> {
+    let stored = block_on(read_catalog(tier))?;
+    let is_catalog_rebuilt = stored.value.is_none();
+    let (mut remote, unlisted) = match stored.value {
+        Some(remote) => (remote, Vec::new()),
+        None => rebuild_catalog(tier)?,
+    };
+    let accept =
+        |remote: &RemoteCatalog| Ok::<_, RestoreError>(CatalogCopy::from_remote(&remote.rows)?);
+    accept(&remote)?;
+    // The former owner is only displaced by a directory that can be written.
+    let marker = dir.root().join(MARKER);
+    if !marker.exists() {
+        write(&marker, MARKER_TEXT.as_bytes())?;
     }
+    sync_dir(dir.root())?;
+    if access == Access::Owner {
+        let store = tier.retrying_store();
+        if is_catalog_rebuilt {
+            block_on(lost_catalog::keep_catalog(tier, remote.generation))?;
+            let written =
+                store.put_if(CATALOG_KEY, remote.encode().into(), stored.version.as_ref());
+            block_on(written).map_err(TierError::from)?;
+        }
+        remote = block_on(take_over(&*store, owner_file::new_id(dir)?, now_us(), accept))?.0;
+    }
+    Ok((
+        remote,
+        Restored { partitions: Vec::new(), files: Vec::new(), is_catalog_rebuilt, unlisted },
+    ))
+}
+
+/// A catalog for the partitions that have objects, and the incarnations that it cannot list.
+fn rebuild_catalog(tier: &Tier) -> Result<(RemoteCatalog, Vec<u64>), RestoreError> {
+    let found = block_on(lost_catalog::incarnations(tier))?;
+    let incarnations: Vec<u64> = found.keys().copied().collect();
+    let layout = lost_catalog::layout(tier, &incarnations)?;
+    if layout.partitions.is_empty() {
+        // A damaged catalog is reported as such.
+        let key = CATALOG_KEY.to_owned();
+        let why = block_on(tier.store.get(&key))
+            .ok()
+            .and_then(|(bytes, _)| RemoteCatalog::decode(&bytes).err());
+        return Err(why.map_or(TierError::NoCatalog, |why| TierError::Object { key, why }).into());
+    }
+    let generations = for_all(&incarnations, async |incarnation| {
+        let manifest = read_manifest(tier, *incarnation).await?.value;
+        Ok::<_, TierError>(manifest.map_or(0, |it| it.generation).max(found[incarnation]))
+    })?;
+    let generation = generations.into_iter().max().unwrap_or(0) + 1;
+    let model = Model::placeholder(&layout.partitions, &layout.groups)?;
+    Ok((RemoteCatalog { generation, ..CatalogCopy::of(&model).to_remote() }, layout.unplaced))
+}
+
+/// Accepts an empty directory, and an interrupted restore to which no messages were added.
+fn refuse_used(dir: &DataDir) -> Result<(), RestoreError> {
+    let is_used = match dir.root().join(MARKER).exists() {
+        true => dir.journals().exists() || has_messages(&dir.root().join("streams"))?,
+        false => list(dir.root())?
+            .iter()
+            .any(|it| it.file_name() != "lost+found" && it.path() != dir.lock()),
+    };
+    if is_used { Err(RestoreError::NotEmpty { path: dir.root().to_owned() }) } else { Ok(()) }
+}
+
+/// True if a link, a quarantine or a segment with bytes is at or below `path`. A restore creates none.
+fn has_messages(path: &Path) -> Result<bool, IoError> {
+    let is_segment = path.extension().is_some_and(|extension| extension == "log");
+    if path.is_symlink()
+        || path.ends_with("quarantine")
+        || (is_segment && !path.metadata().is_ok_and(|file| file.len() == 0))
+    {
+        return Ok(true);
+    }
+    list(path)?.iter().try_fold(false, |found, entry| Ok(found || has_messages(&entry.path())?))
 }
 
 fn create_partition(
@@ -177,10 +264,15 @@ fn create_partition(
     };
     let path = dir.partition(entry.id);
     fs::create_dir_all(&path).map_err(failed(IoOp::CreateDir, &path))?;
-    for (name, bytes) in Snapshot::restored_files(manifest, &entry.follow.groups) {
+    for (name, bytes) in partition_files(entry, manifest) {
         create(&path.join(name), &bytes, 0o644)?;
     }
     Ok(log)
+}
+
+/// Names and contents of the files of a partition that continues `manifest`.
+pub(super) fn partition_files(entry: &Entry, manifest: RemoteManifest) -> Vec<(String, Vec<u8>)> {
+    Snapshot::restored_files(manifest, &entry.follow.groups)
 }
 
 /// Creates a file without syncing it.

@@ -1,0 +1,83 @@
+//! `--take-over`, `--hand-over` and `--restore --read-only` with the program.
+
+use std::fs;
+use std::process::Command;
+
+use super::{KEYS, Place, text};
+use crate::accounts::{SECRET, create_user};
+use crate::client::Client;
+use crate::observe::{get, until};
+
+/// Runs a command on the directory `data`, and checks its exit status and part of its output.
+fn run(place: &Place, data: &str, flags: &str, status: i32, expected: &str) {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_corelog-broker"));
+    command
+        .current_dir(place.path(""))
+        .args(["--data", data, "--shards", "1", "--tier", &place.url]);
+    let output = command.args(flags.split(' ')).envs(KEYS).output().unwrap();
+    assert!(
+        output.status.code() == Some(status) && text(&output).contains(expected),
+        "{flags}: {}",
+        text(&output)
+    );
+}
+
+#[test]
+fn a_killed_broker_is_handed_over_to_a_drill_and_to_its_backup() {
+    let place = Place::new();
+    let mut former = place.filled(6);
+    run(&place, "data", "--backup backup", 0, "backup");
+    for command in ["--hand-over", "--take-over"] {
+        run(&place, "data", command, 1, "stop the broker");
+    }
+    former.send(6..10);
+    create_user(&mut former.client, "alice", &[0]).done();
+    drop(former);
+    run(&place, "data", "--hand-over", 0, "0 of 1 partitions verified");
+    run(&place, "drill", "--restore --read-only", 0, "next offset 10");
+    assert_eq!(place.start("drill", "").check(0), 10);
+    run(&place, "data", "--hand-over", 0, "all 1 partitions");
+
+    run(&place, "backup", "--hand-over", 1, "--take-over");
+    run(&place, "backup", "--take-over", 0, "at offset 6, next offset 10");
+    let mut owner = place.start("backup", "");
+    Client::connect(owner.listen).log_in_with("1.0", &["alice", SECRET]).done();
+    owner.send(10..15);
+    until("uploaded", || owner.metric("uploaded_segments_total") > 0);
+    until("ready", || get(owner.http, "/ready").0 == 200);
+    assert_eq!(owner.check(0), 15);
+    drop(owner);
+
+    place.start("data", "").send(10..11);
+    run(&place, "data", "--take-over", 1, "differs from offset 10");
+    run(&place, "data", "--take-over --keep-local", 0, "kept the local messages from offset 10");
+    assert_eq!(place.start("data", "").check(0), 11);
+}
+
+#[test]
+fn a_misplaced_switch_or_a_wrong_path_changes_nothing() {
+    let place = Place::new();
+    for flags in [
+        "--read-only",
+        "--keep-local",
+        "--self-contained",
+        "--take-over --read-only",
+        "--restore --keep-local",
+        "--hand-over --take-over",
+    ] {
+        run(&place, "data", flags, 2, "Usage");
+    }
+    for command in ["--hand-over", "--take-over"] {
+        run(&place, "data", command, 1, "check --data");
+    }
+    assert_eq!(fs::read_dir(place.path("")).unwrap().count(), 0);
+}
+
+#[test]
+fn a_self_contained_backup_needs_no_bucket() {
+    let mut place = Place::new();
+    drop(place.filled(6));
+    run(&place, "data", "--backup backup --self-contained", 0, "backup");
+    place.url = place.path("empty").display().to_string();
+    assert_eq!(place.start("backup", "").check(0), 6);
+}

@@ -1,0 +1,139 @@
+//! A planned move: runs an engine without clients until its bucket has everything. Blocks.
+
+pub(crate) mod report;
+mod verify;
+mod watched;
+
+use std::cell::{Cell, RefCell};
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use corelog_io::task::join_all;
+use corelog_shard::PartitionId;
+use futures_lite::future::{block_on, or};
+use futures_timer::Delay;
+
+use self::report::{HandOverError, HandOverProgress};
+use self::verify::Unverified;
+use self::watched::Watched;
+use crate::api::builder::EngineBuilder;
+use crate::api::client::Client;
+use crate::lifecycle::tier::read_only::PARTITIONS_AT_ONCE;
+use crate::lifecycle::tier::settings::Tier;
+
+/// The pause after a check that found nothing new.
+const CHECK_EVERY: Duration = Duration::from_millis(200);
+
+/// Opens the engine of `builder` with `tier`, seals and uploads every segment, publishes the consumer
+/// offsets, the catalog and the embedder's files, and closes it. A [`restore`](crate::tier::restore)
+/// then loses nothing, unless the directory has been used in between.
+///
+/// It succeeds only after reading all that back from the bucket. Of the segments it checks the lengths
+/// and each partition's last batch. `on_progress` is called about five times a second.
+///
+/// # Errors
+/// See [`HandOverError`]. It gives up when nothing has reached the bucket for `timeout`.
+pub fn hand_over(
+    builder: EngineBuilder,
+    tier: &Tier,
+    timeout: Duration,
+    mut on_progress: impl FnMut(HandOverProgress),
+) -> Result<HandOverProgress, HandOverError> {
+    let store = Watched::new(Arc::clone(&tier.store));
+    let mut tier = tier.clone().offsets_every(Duration::ZERO);
+    (tier.store, tier.seals_at_once) = (Arc::new(store.clone()), true);
+    let engine = builder.open_lazily(false).tier(tier.clone()).open()?;
+    let client = engine.client();
+    if client.catalog().applied().is_some() {
+        return Err(HandOverError::Member);
+    }
+    let entries = client.control.catalog.model().entries();
+    let pending: VecDeque<_> =
+        entries.into_iter().map(|entry| (entry.id, entry.incarnation)).collect();
+    let progress = HandOverProgress { partitions: pending.len(), ..HandOverProgress::default() };
+    let lack = RefCell::new("the store does not respond".to_owned());
+    let run = Run { client, tier, store, progress: Cell::new(progress), lack };
+    block_on(or(run.verify(pending), run.supervise(timeout, &mut on_progress)))?;
+    engine.close_blocking()?;
+    Ok(run.progress())
+}
+
+struct Run {
+    client: Client,
+    tier: Tier,
+    store: Watched,
+    progress: Cell<HandOverProgress>,
+    /// What the last failed check has missed.
+    lack: RefCell<String>,
+}
+
+impl Run {
+    fn progress(&self) -> HandOverProgress {
+        HandOverProgress { uploaded_bytes: self.store.activity().bytes, ..self.progress.get() }
+    }
+
+    async fn verify(&self, mut pending: VecDeque<(PartitionId, u64)>) -> Result<(), HandOverError> {
+        self.await_catalog().await?;
+        while !pending.is_empty() {
+            let due: Vec<_> = pending.drain(..PARTITIONS_AT_ONCE.min(pending.len())).collect();
+            let check = |&(id, incarnation): &_| {
+                verify::partition(&self.client, &self.tier, id, incarnation)
+            };
+            let mut progress = self.progress.get();
+            for (partition, checked) in due.iter().zip(join_all(due.iter().map(check)).await) {
+                match self.passed(checked)? {
+                    Some(damaged) => {
+                        progress.verified += 1;
+                        progress.damaged_segments += damaged;
+                    }
+                    None => pending.push_back(*partition),
+                }
+            }
+            if self.progress.replace(progress) == progress {
+                if self.client.control.keeper.as_ref().is_some_and(|it| it.status().is_fenced) {
+                    return Err(HandOverError::NotOwner);
+                }
+                Delay::new(CHECK_EVERY).await;
+            }
+        }
+        self.await_catalog().await
+    }
+
+    async fn await_catalog(&self) -> Result<(), HandOverError> {
+        while self.passed(verify::catalog(&self.client, &self.tier).await)?.is_none() {
+            Delay::new(CHECK_EVERY).await;
+        }
+        Ok(())
+    }
+
+    fn passed<T>(&self, checked: Result<T, Unverified>) -> Result<Option<T>, HandOverError> {
+        match checked {
+            Ok(value) => return Ok(Some(value)),
+            Err(Unverified::Failed(error)) => return Err(error),
+            Err(Unverified::Pending(lack)) => self.lack.replace(lack),
+        };
+        Ok(None)
+    }
+
+    /// Reports the progress, and fails when there has been none for `timeout`.
+    async fn supervise(
+        &self,
+        timeout: Duration,
+        on_progress: &mut impl FnMut(HandOverProgress),
+    ) -> Result<(), HandOverError> {
+        let (mut last, mut since) = (self.progress(), Instant::now());
+        while since.elapsed() < timeout {
+            on_progress(last);
+            Delay::new(CHECK_EVERY).await;
+            if self.progress() != last {
+                (last, since) = (self.progress(), Instant::now());
+            }
+        }
+        let cause = match self.store.activity().last_error.take() {
+            Some(error) => format!("the store's last error was: {error}"),
+            None => "the store reported no error; see the warnings in the log".to_owned(),
+        };
+        Err(HandOverError::Stalled { timeout, why: format!("{}; {cause}", self.lack.take()) })
+    }
+}

@@ -1,0 +1,73 @@
+//! The progress and the outcomes of a hand-over.
+
+use std::time::Duration;
+
+use corelog_io::IoError;
+use corelog_shard::PartitionId;
+use corelog_storage::TierError;
+
+use crate::api::error::CloseError;
+use crate::lifecycle::error::OpenError;
+
+/// How far a hand-over has come.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct HandOverProgress {
+    /// The partitions of the directory.
+    pub partitions: usize,
+    /// Those whose messages and consumer offsets were found in the bucket.
+    pub verified: usize,
+    /// Bytes of segments that this hand-over has uploaded.
+    pub uploaded_bytes: u64,
+    /// Segments of the verified partitions that were damaged when they were uploaded.
+    pub damaged_segments: usize,
+}
+
+/// The bucket may lack something. Keep the directory; it can be opened or handed over again.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum HandOverError {
+    /// The engine did not open.
+    #[error("{0}")]
+    Open(#[from] OpenError),
+    /// The directory is a cluster member's.
+    #[error(
+        "a cluster member cannot be handed over; start a new node, and run \
+         `corelog-broker --cluster replace NODE HOST:PORT`"
+    )]
+    Member,
+    /// The directory is a backup, a read-only restore or an unconfirmed copy, or is fenced.
+    #[error(
+        "this directory is not the confirmed owner of the bucket; check the bucket's name and prefix, \
+         or run `corelog-broker --take-over` first"
+    )]
+    NotOwner,
+    /// A partition cannot be read, or differs from the bucket's.
+    #[error("cannot hand over {partition}: {why}")]
+    Partition {
+        /// The partition.
+        partition: PartitionId,
+        /// The cause.
+        why: String,
+    },
+    /// Nothing has reached the bucket within the timeout.
+    #[error(
+        "the hand-over made no progress for {}: {why}. Remove the cause and run it again",
+        humantime::format_duration(*timeout)
+    )]
+    Stalled {
+        /// The timeout.
+        timeout: Duration,
+        /// What the bucket lacks, and the last error of the store.
+        why: String,
+    },
+    /// The bucket cannot be read.
+    #[error("cannot hand over: {0}")]
+    Bucket(#[from] TierError),
+    /// A local file cannot be read.
+    #[error("cannot hand over: {0}")]
+    Io(#[from] IoError),
+    /// The engine did not close cleanly.
+    #[error("{0}")]
+    Close(#[from] CloseError),
+}

@@ -1,0 +1,121 @@
+//! Checks in the bucket that it has what an idle engine has.
+
+use std::collections::{HashMap, HashSet};
+
+use corelog_format::FileKind;
+use corelog_shard::PartitionId;
+use corelog_storage::{ConsumerKey, TierError};
+
+use super::report::HandOverError;
+use crate::api::client::Client;
+use crate::catalog::CatalogCopy;
+use crate::data_dir::{Contents, read_small};
+use crate::lifecycle::tier::compare::{Verdict, compare};
+use crate::lifecycle::tier::local_log::LocalLog;
+use crate::lifecycle::tier::read_only::{is_unconfirmed, read_catalog, read_manifest};
+use crate::lifecycle::tier::settings::Tier;
+
+/// Why a check did not pass.
+pub(super) enum Unverified {
+    /// What the bucket lacks so far.
+    Pending(String),
+    Failed(HandOverError),
+}
+
+impl From<TierError> for Unverified {
+    fn from(error: TierError) -> Self {
+        Unverified::Pending(error.to_string())
+    }
+}
+
+fn require(holds: bool, lack: impl FnOnce() -> String) -> Result<(), Unverified> {
+    if holds { Ok(()) } else { Err(Unverified::Pending(lack())) }
+}
+
+/// Checks the owner, the catalog's rows and the embedder's files.
+pub(super) async fn catalog(client: &Client, tier: &Tier) -> Result<(), Unverified> {
+    let (dir, outdated) =
+        (client.control.works.dir(), || "the bucket's catalog is not current".to_owned());
+    let not_owner = || Unverified::Failed(HandOverError::NotOwner);
+    let status = client.control.keeper.as_ref().map(|keeper| keeper.status()).unwrap_or_default();
+    if status.is_fenced || status.is_read_only {
+        return Err(not_owner());
+    }
+    if status.is_outdated {
+        return Err(Unverified::Failed(TierError::Outdated.into()));
+    }
+    require(status.is_current, outdated)?;
+    let stored = read_catalog(tier).await?.value.ok_or(TierError::NoCatalog)?;
+    let file = |name: &str| stored.files.iter().find(|file| file.0 == name).map(|file| &file.1[..]);
+    let claim = client.control.catalog.model().claim().unwrap_or_default();
+    if stored.owner != claim.owner || stored.sequence > claim.sequence || is_unconfirmed(&stored) {
+        return Err(not_owner());
+    }
+    require(
+        CatalogCopy::of(&client.control.catalog.model()).to_remote().rows == stored.rows,
+        outdated,
+    )?;
+    for name in &tier.files {
+        let theirs = file(name).unwrap_or_default();
+        let ours = read_small(&dir.root().join(name), theirs.len() + 1).map_err(TierError::from)?;
+        require(ours.is_empty() || ours == theirs, || {
+            format!("the bucket lacks the current file {name:?}")
+        })?;
+    }
+    Ok(())
+}
+
+/// Checks a partition's bounds, consumer offsets, objects and last batch. Returns the number of its
+/// segments that are flagged as damaged.
+pub(super) async fn partition(
+    client: &Client,
+    tier: &Tier,
+    id: PartitionId,
+    incarnation: u64,
+) -> Result<usize, Unverified> {
+    let failed = |why: String| Unverified::Failed(HandOverError::Partition { partition: id, why });
+    let dir = client.control.works.dir();
+    if dir.contents(id).map_err(TierError::from)? == Contents::Nothing {
+        if client.control.catalog.model().is_unmade(incarnation) {
+            return Ok(0);
+        }
+        let path = dir.partition(id).display().to_string();
+        return Err(failed(format!(
+            "{path} is missing or empty; put it back, or give up what was not uploaded with \
+             `mkdir -p {path}/accept-loss`"
+        )));
+    }
+    let bounds = client.log(id).bounds().await.map_err(|why| failed(why.to_string()))?;
+    let offsets = client.log(id).offsets().await.map_err(|why| failed(why.to_string()))?;
+    if bounds.end == 0 {
+        return Ok(0);
+    }
+    let manifest = read_manifest(tier, incarnation).await?.value.unwrap_or_default();
+    let (ours, theirs) = (bounds.start..bounds.end, manifest.start..manifest.end());
+    require(ours == theirs, || format!("{id} has the offsets {ours:?}, the bucket {theirs:?}"))?;
+    let published =
+        manifest.offsets.iter().map(|it| (ConsumerKey { kind: it.kind, id: it.id }, it.offset));
+    let is_published = published.collect::<HashSet<_>>() == offsets.into_iter().collect();
+    require(is_published, || format!("the bucket lacks consumer offsets of {id}"))?;
+    let objects = tier.store.list(&incarnation.to_string()).await.map_err(TierError::from)?;
+    let objects: HashMap<String, u64> = objects.into_iter().collect();
+    for segment in &manifest.segments {
+        let key = segment.key(incarnation, FileKind::Log);
+        require(objects.get(&key) == Some(&segment.bytes), || {
+            format!(
+                "the object `{key}` of {id} is missing or incomplete; put it back, or start the broker \
+                 and repair it with `corelog-broker --scrub`"
+            )
+        })?;
+    }
+    let log = LocalLog::read(dir, id, incarnation, Vec::new()).await.map_err(TierError::from)?;
+    if let Some(base) = log.first_unlisted(&manifest) {
+        return Err(Unverified::Pending(format!("the bucket lacks segment {base} of {id}")));
+    }
+    match compare(&*tier.store, &log, &manifest).await? {
+        Verdict::Diverged(fork) => {
+            Err(failed(TierError::Diverged { offset: fork.offset }.to_string()))
+        }
+        _ => Ok(manifest.segments.iter().filter(|segment| segment.is_damaged).count()),
+    }
+}

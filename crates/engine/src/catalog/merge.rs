@@ -1,0 +1,266 @@
+//! Merges the catalog of a directory with that of its bucket. Pure.
+//!
+//! The result has every stream, topic and partition of either side, except where both use one id for
+//! different things. The caller decides those clashes.
+
+use std::collections::{BTreeSet, HashMap, HashSet};
+use std::sync::Arc;
+
+use corelog_shard::PartitionId;
+
+use super::model::{Group, Stream, Topic};
+use super::named::{HasName, Named};
+use super::record::{GroupRecord, StreamRecord, TopicRecord};
+use super::row::Row;
+use super::{CatalogError, Model};
+use crate::groups::GroupId;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Side {
+    Local,
+    Bucket,
+}
+
+/// The incarnations of two different streams, topics or partitions that have the same id.
+pub(crate) struct Clash {
+    pub(crate) local: Vec<u64>,
+    pub(crate) remote: Vec<u64>,
+    /// The bucket's is the same partition after a purge.
+    pub(crate) is_purge: bool,
+}
+
+pub(crate) struct Merged {
+    pub(crate) model: Model,
+    /// The previous and the new name of each item whose name was taken.
+    pub(crate) renamed: Vec<(String, String)>,
+    /// Ids that the sides gave to different groups. The newer side's group has the id now.
+    pub(crate) contested: BTreeSet<GroupId>,
+}
+
+trait Item: HasName {
+    const KIND: &str;
+
+    fn created_us(&self) -> u64;
+
+    fn incarnations(&self) -> Vec<u64>;
+}
+
+impl Item for Stream {
+    const KIND: &str = "stream";
+
+    fn created_us(&self) -> u64 {
+        self.record.created_us
+    }
+
+    fn incarnations(&self) -> Vec<u64> {
+        self.topics.iter().flat_map(|(_, topic)| topic.incarnations()).collect()
+    }
+}
+
+impl Item for Topic {
+    const KIND: &str = "topic";
+
+    fn created_us(&self) -> u64 {
+        self.record.created_us
+    }
+
+    fn incarnations(&self) -> Vec<u64> {
+        self.partitions.iter().map(|record| record.incarnation).collect()
+    }
+}
+
+/// One item of the result.
+struct Pair<'a, T> {
+    id: u32,
+    local: Option<&'a T>,
+    remote: Option<&'a T>,
+    /// The version whose name and options apply, and its side.
+    chosen: (&'a T, Side),
+}
+
+struct Merger<'a> {
+    newer: Side,
+    /// Incarnations that the directory has deleted with full knowledge of the bucket.
+    deleted: HashSet<u64>,
+    decide: &'a mut dyn FnMut(&Clash) -> Side,
+    rows: Vec<Row>,
+    renamed: Vec<(String, String)>,
+    contested: BTreeSet<GroupId>,
+}
+
+impl Model {
+    /// Adds `remote` to this catalog. Where both have an item, `newer` supplies its name and options.
+    pub(crate) fn merge(
+        &self,
+        remote: &Model,
+        newer: Side,
+        decide: &mut dyn FnMut(&Clash) -> Side,
+    ) -> Result<Merged, CatalogError> {
+        let deleted = self.ended().filter(|_| newer == Side::Local).collect();
+        let firsts = [self, remote].map(|model| model.first_incarnation);
+        let rows = vec![
+            Row::FirstIncarnation(firsts.into_iter().filter(|first| *first > 0).min().unwrap_or(1)),
+            Row::NextIncarnation(self.next_incarnation.max(remote.next_incarnation)),
+            Row::CreatedBelow(self.created_below),
+            Row::Journals(self.journals()),
+        ];
+        let (renamed, contested) = Default::default();
+        let mut merger = Merger { newer, deleted, decide, rows, renamed, contested };
+        for (stream, name) in merger.pairs(Some(&self.streams), Some(&remote.streams)) {
+            let record = Some(StreamRecord { name, ..stream.chosen.0.record.clone() });
+            merger.rows.push(Row::Stream { id: stream.id, record });
+            let [ours, theirs] = [stream.local, stream.remote].map(|side| Some(&side?.topics));
+            for (topic, name) in merger.pairs(ours, theirs) {
+                merger.topic(stream.id, &topic, name);
+            }
+        }
+        let Merger { rows, renamed, contested, deleted, .. } = merger;
+        let mut model = Model::load(rows, Arc::default()).map_err(CatalogError::damaged)?;
+        let live = model.incarnations();
+        let ended = deleted.into_iter().filter(|one| !live.contains_key(one));
+        for row in ended.map(|one| Row::Ended(one, true)).chain(self.local_rows(&live)) {
+            model.apply(row).map_err(CatalogError::damaged)?;
+        }
+        Ok(Merged { model, renamed, contested })
+    }
+
+    /// The rows about directories that still apply to a catalog with the partitions `live`.
+    fn local_rows(&self, live: &HashMap<u64, PartitionId>) -> Vec<Row> {
+        let unmade = self.unmade.iter().filter(|incarnation| live.contains_key(incarnation));
+        let deleted = self.deleted().filter(|ended| !live.contains_key(&ended.incarnation));
+        let unmade = unmade.map(|incarnation| Row::Unmade(*incarnation, true));
+        unmade.chain(deleted.map(Row::Deleted)).chain(self.applied.map(Row::Applied)).collect()
+    }
+
+    /// True if both descend from one catalog.
+    pub(crate) fn has_origin_of(&self, other: &Model) -> bool {
+        self.first_incarnation == other.first_incarnation
+    }
+}
+
+impl Merger<'_> {
+    fn pairs<'a, T: Item>(
+        &mut self,
+        local: Option<&'a Named<T>>,
+        remote: Option<&'a Named<T>>,
+    ) -> Vec<(Pair<'a, T>, Arc<str>)> {
+        let mut pairs = Vec::new();
+        for (id, mut local, remote) in by_id(local, remote) {
+            let mut remote = remote.filter(|theirs| {
+                let is_listed = local.is_some_and(|ours| ours.created_us() == theirs.created_us());
+                let all = theirs.incarnations();
+                is_listed || all.is_empty() || !all.iter().all(|one| self.deleted.contains(one))
+            });
+            let mut side = self.newer;
+            if let Some((ours, theirs)) = local.zip(remote)
+                && ours.created_us() != theirs.created_us()
+            {
+                let (is_purge, local_ones) = (false, ours.incarnations());
+                let shared: HashSet<u64> = local_ones.iter().copied().collect();
+                let clash = Clash { local: local_ones, remote: theirs.incarnations(), is_purge };
+                if clash.remote.iter().any(|one| shared.contains(one)) {
+                    // The later record comes from a rebuild, which knows neither name nor options.
+                    let is_original = ours.created_us() < theirs.created_us();
+                    side = if is_original { Side::Local } else { Side::Bucket };
+                } else if (self.decide)(&clash) == Side::Local {
+                    remote = None;
+                } else {
+                    local = None;
+                }
+            }
+            let chosen = prefer(side, local, remote);
+            pairs.extend(chosen.map(|chosen| Pair { id, local, remote, chosen }));
+        }
+        self.with_names(T::KIND, pairs)
+    }
+
+    /// Gives each item a unique name. Those of the newer side keep theirs.
+    fn with_names<'a, T: HasName>(
+        &mut self,
+        kind: &str,
+        pairs: Vec<Pair<'a, T>>,
+    ) -> Vec<(Pair<'a, T>, Arc<str>)> {
+        let name_of = |pair: &Pair<'a, T>| Arc::clone(pair.chosen.0.name());
+        let all: HashSet<_> = pairs.iter().map(name_of).collect();
+        let newer: HashSet<_> =
+            pairs.iter().filter(|pair| pair.chosen.1 == self.newer).map(name_of).collect();
+        let named = pairs.into_iter().map(|pair| {
+            let name = name_of(&pair);
+            if pair.chosen.1 == self.newer || !newer.contains(&name) {
+                return (pair, name);
+            }
+            let mut names = (1_u64..).map(|copy| format!("{kind}-{}-{copy}", pair.id));
+            let unused = names.find(|name| !all.contains(&**name)).expect("there are unused names");
+            self.renamed.push((name.to_string(), unused.clone()));
+            (pair, unused.into())
+        });
+        named.collect()
+    }
+
+    fn topic(&mut self, stream: u32, topic: &Pair<'_, Topic>, name: Arc<str>) {
+        let mut partitions = Vec::new();
+        for number in 0_u32.. {
+            let [ours, theirs] = [topic.local, topic.remote]
+                .map(|side| side?.partitions.get(number as usize).copied());
+            let theirs = theirs.filter(|theirs| !self.deleted.contains(&theirs.incarnation));
+            let side = match ours.zip(theirs) {
+                Some((ours, theirs)) if ours.incarnation != theirs.incarnation => {
+                    (self.decide)(&Clash {
+                        local: vec![ours.incarnation],
+                        remote: vec![theirs.incarnation],
+                        is_purge: ours.created_us == theirs.created_us
+                            && ours.incarnation < theirs.incarnation,
+                    })
+                }
+                _ => topic.chosen.1,
+            };
+            let Some((record, _)) = prefer(side, ours, theirs) else { break };
+            let id = PartitionId::new(stream, topic.id, number);
+            partitions.push(Row::Partition { id, record: Some(record) });
+        }
+        let sides = [topic.local, topic.remote].into_iter().flatten();
+        let next_group = sides.map(|side| side.record.next_group).max().unwrap_or(0);
+        let record = topic.chosen.0.record.with_partitions(partitions.len() as u32);
+        let record = Some(TopicRecord { name, next_group, ..record });
+        self.rows.push(Row::Topic { stream, id: topic.id, record });
+        self.rows.extend(partitions);
+        self.groups(stream, topic);
+    }
+
+    fn groups(&mut self, stream: u32, topic: &Pair<'_, Topic>) {
+        let [ours, theirs] = [topic.local, topic.remote].map(|side| Some(&side?.groups));
+        let (Topic { record: chosen_topic, .. }, side) = topic.chosen;
+        let is_rebuilt = topic.local.zip(topic.remote);
+        let is_rebuilt = is_rebuilt.is_some_and(|(a, b)| a.created_us() != b.created_us());
+        let mut pairs: Vec<Pair<'_, Group>> = Vec::new();
+        for (id, local, remote) in by_id(ours, theirs) {
+            if !is_rebuilt && local.zip(remote).is_some_and(|(a, b)| a.name() != b.name()) {
+                self.contested.insert(GroupId::new(stream, topic.id, id));
+            }
+            // Ids are never reused, so a catalog that has issued this one and lacks it has deleted it.
+            let is_alive = |(_, of): &(&Group, Side)| *of == side || id >= chosen_topic.next_group;
+            let chosen = prefer(side, local, remote).filter(is_alive);
+            pairs.extend(chosen.map(|chosen| Pair { id, local, remote, chosen }));
+        }
+        for (Pair { id, chosen, .. }, name) in self.with_names("group", pairs) {
+            let record = Some(GroupRecord { name, ..chosen.0.record.clone() });
+            self.rows.push(Row::Group { stream, topic: topic.id, id, record });
+        }
+    }
+}
+
+/// The version of `side`, or else the other one.
+fn prefer<T>(side: Side, local: Option<T>, remote: Option<T>) -> Option<(T, Side)> {
+    let (local, remote) = (local.zip(Some(Side::Local)), remote.zip(Some(Side::Bucket)));
+    if side == Side::Local { local.or(remote) } else { remote.or(local) }
+}
+
+fn by_id<'a, T: HasName>(
+    local: Option<&'a Named<T>>,
+    remote: Option<&'a Named<T>>,
+) -> impl Iterator<Item = (u32, Option<&'a T>, Option<&'a T>)> {
+    let items = [local, remote].into_iter().flatten().flat_map(Named::iter);
+    let ids: BTreeSet<u32> = items.map(|(id, _)| id).collect();
+    let get = |side: Option<&'a Named<T>>, id| side?.get(id);
+    ids.into_iter().map(move |id| (id, get(local, id), get(remote, id)))
+}

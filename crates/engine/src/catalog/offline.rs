@@ -1,0 +1,76 @@
+//! Reads, builds and replaces a catalog that no engine has open.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use corelog_format::tier::RemoteCatalog;
+use corelog_io::{IoError, IoOp};
+use corelog_shard::PartitionId;
+
+use super::row::Row;
+use super::store::{self, Store};
+use super::{CatalogCopy, CatalogError, Claim, Model, contained, now_us};
+use crate::data_dir::{Contents, DataDir};
+use crate::groups::GroupId;
+use crate::observe::Events;
+use crate::topic::TopicConfig;
+
+impl Model {
+    /// The catalog of `dir`. Opening a catalog writes to it, so this opens a copy.
+    pub(crate) fn read(dir: &DataDir) -> Result<Model, CatalogError> {
+        let (path, copy) = (dir.catalog(), dir.root().join("catalog.copy.redb"));
+        let damaged = |why| CatalogError::Damaged { path: dir.catalog(), why };
+        if !path.is_file() {
+            return Err(damaged("it is missing".to_owned()));
+        }
+        let rows = contained(|| {
+            fs::copy(&path, &copy).map_err(|source| IoError::new(IoOp::Write, &copy, source))?;
+            Store::open(&copy, now_us(), Events::new(dir.root(), Duration::MAX))?.rows()
+        });
+        for temporary in [copy.with_extension("reserve"), copy] {
+            let _ = fs::remove_file(temporary);
+        }
+        match rows {
+            Err(why) | Ok(Err(CatalogError::Damaged { why, .. })) => Err(damaged(why)),
+            Ok(rows) => Model::load(rows?, Arc::default()).map_err(damaged),
+        }
+    }
+
+    /// The catalog with these rows of a bucket.
+    pub(crate) fn from_remote(rows: &[u8]) -> Result<Model, CatalogError> {
+        let rows = CatalogCopy::from_remote(rows)?.rows;
+        Model::load(rows, Arc::default()).map_err(CatalogError::damaged)
+    }
+
+    /// A catalog with placeholder names for the incarnations in `found`, which is sorted by id. Its topics
+    /// are durable and have no retention.
+    pub(crate) fn placeholder(
+        found: &[(PartitionId, u64)],
+        groups: &BTreeSet<GroupId>,
+    ) -> Result<Model, CatalogError> {
+        let next = found.iter().map(|(_, one)| one.saturating_add(1)).fold(now_us(), u64::max);
+        let load = |rows| Model::load(rows, Arc::default()).map_err(CatalogError::damaged);
+        let model = load(vec![Row::FirstIncarnation(next), Row::NextIncarnation(next)])?;
+        let found: Vec<_> =
+            found.iter().map(|(id, one)| (*id, Contents::Incarnation(*one))).collect();
+        let options = TopicConfig { enforce_fsync: true, ..TopicConfig::default() }.into();
+        let model = load([model.rows(), model.adopt(&found, &options, true)?.1.rows].concat())?;
+        load([model.rows(), model.after_openings(None, groups).rows].concat())
+    }
+
+    /// What this catalog last sent to its bucket.
+    pub(crate) fn claim(&self) -> Option<Claim> {
+        self.claim
+    }
+
+    /// Replaces the catalog file `path`, atomically and durably, after `published` has reached the bucket.
+    pub(crate) fn write(&self, path: &Path, published: &RemoteCatalog) -> Result<(), CatalogError> {
+        let (&RemoteCatalog { owner, sequence, generation, .. }, mut rows) =
+            (published, self.rows());
+        rows.push(Row::Claim(Claim { owner, sequence, generation, is_fenced: false }));
+        store::create(path, &rows)
+    }
+}

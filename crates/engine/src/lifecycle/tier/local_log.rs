@@ -1,0 +1,113 @@
+//! What a stopped directory holds of a partition, read without recovery and without a write.
+
+use std::collections::HashMap;
+use std::path::PathBuf;
+
+use corelog_format::tier::{Fork, MANIFEST_COPY_FILE, RemoteManifest};
+use corelog_format::{
+    BatchHeader, FileKind, JOURNAL_RING_AT, JournalHead, SLOT_LEN, TieredManifest,
+    journal_file_name, parse_file_name, scan_journal, segment_file_name,
+};
+use corelog_io::IoError;
+use corelog_io::store::WHOLE_OBJECT_BYTES_MAX;
+use corelog_shard::PartitionId;
+use corelog_storage::MANIFEST_FILE;
+
+use super::batches::{end_of, last_in_file};
+use crate::data_dir::{DataDir, list, read_small};
+use crate::lifecycle::journals;
+
+pub(crate) struct LocalLog {
+    pub(super) path: PathBuf,
+    pub(super) partition: u32,
+    /// The first retained offset of either tier.
+    pub(super) start: u64,
+    /// The first offset with local files.
+    pub(super) first: u64,
+    pub(super) end: u64,
+    /// First offsets of the segment files, ascending.
+    pub(super) segments: Vec<u64>,
+    /// The directory's copy of the bucket's manifest; empty if there is none.
+    pub(super) known: RemoteManifest,
+    pub(super) forks: Vec<Fork>,
+    journaled: Vec<BatchHeader>,
+}
+
+impl LocalLog {
+    pub(crate) async fn read(
+        dir: &DataDir,
+        id: PartitionId,
+        incarnation: u64,
+        journaled: Vec<BatchHeader>,
+    ) -> Result<LocalLog, IoError> {
+        let (path, mut segments, mut forks) = (dir.partition(id), Vec::new(), Vec::new());
+        for entry in list(&path)?.iter().filter(|entry| entry.path().is_file()) {
+            let name = entry.file_name().into_string().unwrap_or_default();
+            forks.extend(Fork::parse(&name));
+            if let Some((base, FileKind::Log)) = parse_file_name(&name) {
+                segments.push(base);
+            }
+        }
+        segments.sort_unstable();
+        let slots = read_small(&path.join(MANIFEST_FILE), 2 * SLOT_LEN)?;
+        let (a, b) = slots.split_at(SLOT_LEN.min(slots.len()));
+        let (start, first, marked) = match TieredManifest::pick(a, b) {
+            Ok(Some((TieredManifest { local, log_start }, _))) => {
+                (log_start, local.first_offset, local.mark.next_offset)
+            }
+            _ => (0, segments.first().copied().unwrap_or(0), 0),
+        };
+        let known = read_small(&path.join(MANIFEST_COPY_FILE), WHOLE_OBJECT_BYTES_MAX as usize)?;
+        let known = RemoteManifest::decode(&known, incarnation).unwrap_or_default();
+        let (partition, end) = (id.partition, marked.max(segments.last().copied().unwrap_or(0)));
+        let log =
+            LocalLog { path, partition, start, first, end, segments, known, forks, journaled };
+        let last = log.last_below(u64::MAX).await?;
+        Ok(LocalLog { end: last.as_ref().map_or(0, end_of).max(end), ..log })
+    }
+
+    /// The first segment file with messages that `manifest` does not cover.
+    pub(crate) fn first_unlisted(&self, manifest: &RemoteManifest) -> Option<u64> {
+        let has_bytes = |base| {
+            self.path.join(segment_file_name(base)).metadata().is_ok_and(|file| file.len() > 0)
+        };
+        let mut retained =
+            self.segments.iter().copied().filter(|base| (self.first..self.end).contains(base));
+        retained.find(|base| manifest.holding(*base).is_none() && has_bytes(*base))
+    }
+
+    /// The last sound batch in the segments or the journal that begins before `offset`.
+    pub(super) async fn last_below(&self, offset: u64) -> Result<Option<BatchHeader>, IoError> {
+        let mut written = None;
+        for base in self.segments.iter().rev().filter(|base| **base < offset) {
+            written = last_in_file(&self.path, self.partition, *base, offset).await?;
+            if written.is_some() {
+                break;
+            }
+        }
+        let journaled = self.journaled.iter().copied().filter(|batch| batch.base_offset < offset);
+        // Of two with one offset the later counts: a replay skips what the segment has.
+        Ok(journaled.chain(written).max_by_key(|batch| batch.base_offset))
+    }
+}
+
+/// The sound batches in the journals of `dir`, by incarnation. Opening the engine reports any damage.
+pub(super) fn journaled(dir: &DataDir) -> Result<HashMap<u64, Vec<BatchHeader>>, IoError> {
+    let mut batches = HashMap::<_, Vec<_>>::new();
+    for number in journals::files(dir)? {
+        let path = dir.journals().join(journal_file_name(number));
+        let slots = read_small(&path, JOURNAL_RING_AT as usize)?;
+        let (a, b) = slots.split_at(SLOT_LEN.min(slots.len()));
+        let Ok(Some((head, _))) = JournalHead::pick(a, b) else { continue };
+        if !head.is_plausible() || head.is_empty() {
+            continue;
+        }
+        let file = read_small(&path, (JOURNAL_RING_AT + head.size) as usize)?;
+        let ring = file.get(JOURNAL_RING_AT as usize..).unwrap_or_default();
+        for record in scan_journal(&head, ring, &[]).records.into_iter().filter(|r| r.is_intact) {
+            let header = BatchHeader::parse(&ring[record.batch]);
+            batches.entry(record.incarnation).or_default().extend(header);
+        }
+    }
+    Ok(batches)
+}

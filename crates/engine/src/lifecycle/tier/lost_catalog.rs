@@ -1,0 +1,88 @@
+//! Finds the partitions in a bucket whose catalog is lost or damaged.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use corelog_format::tier::{CATALOG_KEY, RemoteManifest, generation_of_key};
+use corelog_format::{BATCH_HEADER_LEN, BatchHeader, ConsumerKind, FileKind};
+use corelog_io::store::found;
+use corelog_shard::PartitionId;
+use corelog_storage::TierError;
+
+use super::batches::last_in_object;
+use super::read_only::{for_all, is_lost, preview_claim};
+use super::settings::Tier;
+use crate::groups::GroupId;
+use crate::topic::{PARTITIONS_MAX, TOPICS_MAX};
+
+/// The incarnations that have segments in the bucket, each with the highest generation among them.
+pub(super) async fn incarnations(tier: &Tier) -> Result<BTreeMap<u64, u64>, TierError> {
+    let mut all = BTreeMap::new();
+    for (key, _) in tier.store.list("").await? {
+        let incarnation = key.split_once('/').and_then(|(directory, _)| directory.parse().ok());
+        if let Some((incarnation, generation)) = incarnation.zip(generation_of_key(&key)) {
+            let highest = all.entry(incarnation).or_default();
+            *highest = generation.max(*highest);
+        }
+    }
+    Ok(all)
+}
+
+/// Copies the bucket's catalog, sound or not, to a key that nothing deletes.
+pub(super) async fn keep_catalog(tier: &Tier, generation: u64) -> Result<(), TierError> {
+    if let Some((bytes, _)) = found(tier.store.get(CATALOG_KEY).await)? {
+        tier.store.put(&format!("{CATALOG_KEY}-kept-{generation}"), bytes).await?;
+    }
+    Ok(())
+}
+
+/// New ids for what a bucket holds.
+#[derive(Default)]
+pub(super) struct Layout {
+    /// Sorted by id.
+    pub(super) partitions: Vec<(PartitionId, u64)>,
+    pub(super) groups: BTreeSet<GroupId>,
+    /// Incarnations without a readable batch.
+    pub(super) unplaced: Vec<u64>,
+}
+
+/// Groups `incarnations` into topics. Batches carry their partition's number, and partitions that were
+/// created or purged together have consecutive incarnations.
+pub(super) fn layout(tier: &Tier, incarnations: &[u64]) -> Result<Layout, TierError> {
+    let numbered =
+        for_all(incarnations, async |incarnation| match preview_claim(tier, *incarnation).await {
+            Ok(manifest) => Ok(number(tier, &manifest).await?.zip(Some(manifest.offsets))),
+            Err(error) if is_lost(&error) => Ok(None),
+            Err(error) => Err(error),
+        })?;
+    let (mut layout, mut topics) = (Layout::default(), BTreeMap::new());
+    for (&incarnation, numbered) in incarnations.iter().zip(numbered) {
+        let Some((number, offsets)) = numbered else {
+            layout.unplaced.push(incarnation);
+            continue;
+        };
+        let next = topics.len() as u32;
+        let topic = *topics.entry(incarnation.wrapping_sub(number.into())).or_insert(next);
+        let id = PartitionId::new(topic / TOPICS_MAX, topic % TOPICS_MAX, number);
+        layout.partitions.push((id, incarnation));
+        let groups =
+            offsets.iter().filter(|e| e.kind == ConsumerKind::ConsumerGroup && e.id < u32::MAX);
+        layout.groups.extend(groups.map(|group| GroupId::new(id.stream, id.topic, group.id)));
+    }
+    layout.partitions.sort_unstable();
+    Ok(layout)
+}
+
+/// The partition number in the first segment whose first header names that of a verified batch.
+async fn number(tier: &Tier, manifest: &RemoteManifest) -> Result<Option<u32>, TierError> {
+    for segment in &manifest.segments {
+        let key = segment.key(manifest.incarnation, FileKind::Log);
+        let header = found(tier.store.get_range(&key, 0..BATCH_HEADER_LEN as u64).await)?;
+        let Ok(header) = BatchHeader::parse(&header.unwrap_or_default()) else { continue };
+        let Ok(number @ ..PARTITIONS_MAX) = u32::try_from(header.partition_id) else { continue };
+        let of = (manifest.incarnation, number);
+        if last_in_object(&*tier.store, of, segment, segment.end).await?.is_some() {
+            return Ok(Some(number));
+        }
+    }
+    Ok(None)
+}

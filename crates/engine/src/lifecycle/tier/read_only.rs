@@ -1,0 +1,120 @@
+//! Reads a bucket's catalog and manifests without changing them.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use corelog_format::tier::{CATALOG_KEY, ObjectError, RemoteCatalog, RemoteManifest, manifest_key};
+use corelog_io::store::{ObjectStore, Request, StoreError, StoreErrorKind, Upload, Version, found};
+use corelog_io::task::join_all;
+use corelog_storage::{TierError, claim_partition};
+use futures_lite::future::block_on;
+
+use super::settings::Tier;
+
+/// Partitions that a procedure works on at a time.
+pub(crate) const PARTITIONS_AT_ONCE: usize = 32;
+
+/// Runs `work` for all items, a bounded number at a time, and stops at the first error.
+pub(crate) fn for_all<T, R, E>(
+    items: &[T],
+    work: impl AsyncFn(&T) -> Result<R, E>,
+) -> Result<Vec<R>, E> {
+    let run = |items: &[T]| block_on(join_all(items.iter().map(|item| work(item))));
+    items.chunks(PARTITIONS_AT_ONCE).flat_map(run).collect()
+}
+
+/// An object as it was read.
+#[derive(Clone)]
+pub(crate) struct Stored<T> {
+    /// `None` if it is missing or damaged.
+    pub(crate) value: Option<T>,
+    /// `None` if it is missing.
+    pub(crate) version: Option<Version>,
+}
+
+pub(crate) async fn read_catalog(tier: &Tier) -> Result<Stored<RemoteCatalog>, TierError> {
+    read(tier, CATALOG_KEY.to_owned(), RemoteCatalog::decode).await
+}
+
+/// True if the catalog's writer is a copy that the operator has not confirmed.
+pub(crate) fn is_unconfirmed(catalog: &RemoteCatalog) -> bool {
+    catalog.files.iter().any(|(name, _)| name == super::owner_file::UNCONFIRMED)
+}
+
+pub(crate) async fn read_manifest(
+    tier: &Tier,
+    incarnation: u64,
+) -> Result<Stored<RemoteManifest>, TierError> {
+    read(tier, manifest_key(incarnation), |bytes| RemoteManifest::decode(bytes, incarnation)).await
+}
+
+async fn read<T>(
+    tier: &Tier,
+    key: String,
+    decode: impl Fn(&[u8]) -> Result<T, ObjectError>,
+) -> Result<Stored<T>, TierError> {
+    let (mut bytes, mut version) = found(tier.store.get(&key).await)?.unzip();
+    // A bad transfer must not pass for a damaged object.
+    if bytes.as_ref().is_some_and(|bytes| decode(bytes).is_err()) {
+        (bytes, version) = found(tier.store.get(&key).await)?.unzip();
+    }
+    match bytes.map(|bytes| decode(&bytes)) {
+        Some(Err(why @ ObjectError::Newer(_))) => Err(TierError::Object { key, why }),
+        decoded => Ok(Stored { value: decoded.and_then(Result::ok), version }),
+    }
+}
+
+/// The manifest that claiming the partition would store, without a generation.
+pub(super) async fn preview_claim(
+    tier: &Tier,
+    incarnation: u64,
+) -> Result<RemoteManifest, TierError> {
+    let manifest = claim_partition(&DryRun(tier.store.clone()), incarnation, u64::MAX / 2).await?;
+    Ok(RemoteManifest { generation: 0, ..manifest })
+}
+
+/// True for the error of a claim that concerns only its own partition.
+pub(super) fn is_lost(error: &TierError) -> bool {
+    matches!(error, TierError::Object { .. } | TierError::ManifestLost { .. })
+}
+
+/// A store whose writes have no effect.
+#[derive(Debug)]
+struct DryRun(Arc<dyn ObjectStore>);
+
+impl ObjectStore for DryRun {
+    fn location(&self) -> &str {
+        self.0.location()
+    }
+
+    fn get(&self, key: &str) -> Request<(Bytes, Version)> {
+        self.0.get(key)
+    }
+
+    fn get_range(&self, key: &str, range: Range<u64>) -> Request<Bytes> {
+        self.0.get_range(key, range)
+    }
+
+    fn list(&self, directory: &str) -> Request<Vec<(String, u64)>> {
+        self.0.list(directory)
+    }
+
+    fn put(&self, _: &str, _: Bytes) -> Request<()> {
+        Box::pin(async { Ok(()) })
+    }
+
+    fn put_if(&self, _: &str, _: Bytes, _: Option<&Version>) -> Request<Version> {
+        Box::pin(async { Ok(Version(String::new())) })
+    }
+
+    fn upload(&self, _: &str) -> Request<Box<dyn Upload>> {
+        Box::pin(async {
+            Err(StoreError::new(StoreErrorKind::Unavailable, "a dry run cannot upload"))
+        })
+    }
+
+    fn delete(&self, _: &str) -> Request<()> {
+        Box::pin(async { Ok(()) })
+    }
+}

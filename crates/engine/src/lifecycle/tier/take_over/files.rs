@@ -1,0 +1,175 @@
+//! The local changes of a take-over. Each is atomic, durable and repeatable, and deletes no message.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io::{ErrorKind, Write};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+
+use corelog_format::tier::{MANIFEST_COPY_FILE, RemoteManifest};
+use corelog_format::{OFFSET_ENTRIES_MAX, OffsetEntry, OffsetTable, SlotError, segment_file_name};
+use corelog_io::{IoError, IoOp};
+use corelog_shard::PartitionId;
+
+use crate::catalog::Entry;
+use crate::data_dir::{DataDir, create_dirs, list, read_small, sync_dir};
+use crate::lifecycle::copy::{failed, write};
+use crate::lifecycle::tier::compare::Verdict;
+use crate::lifecycle::tier::local_log::LocalLog;
+use crate::lifecycle::tier::restore::partition_files;
+
+const OFFSETS_FILE: &str = "consumer_offsets";
+
+pub(super) fn replace(path: &Path, bytes: &[u8], mode: u32) -> Result<(), IoError> {
+    let temporary = path.with_file_name("take-over.tmp");
+    let _ = fs::remove_file(&temporary);
+    let file = File::options().write(true).create_new(true).mode(mode).open(&temporary);
+    let written = file.and_then(|mut file| file.write_all(bytes).and_then(|()| file.sync_all()));
+    written.map_err(failed(IoOp::Write, &temporary))?;
+    rename(&temporary, path)
+}
+
+fn rename(from: &Path, to: &Path) -> Result<(), IoError> {
+    fs::rename(from, to).map_err(failed(IoOp::Rename, from))?;
+    to.parent().map_or(Ok(()), sync_dir)
+}
+
+/// `path` followed by `.{label}-N`, for the first N that is free.
+fn unused(path: &Path, label: &str) -> PathBuf {
+    let mut names = (1_u64..).map(|copy| {
+        let mut name = path.as_os_str().to_owned();
+        name.push(format!(".{label}-{copy}"));
+        PathBuf::from(name)
+    });
+    names.find(|name| fs::symlink_metadata(name).is_err()).expect("there are unused names")
+}
+
+fn link_or_copy(from: &Path, to: &Path) -> Result<(), IoError> {
+    let copy = |_| fs::copy(from, to).and_then(|_| File::open(to)?.sync_all());
+    fs::hard_link(from, to).or_else(copy).map_err(failed(IoOp::Write, to))
+}
+
+/// Keeps a file that is about to be replaced, if it exists.
+pub(super) fn keep_previous(path: &Path) -> Result<(), IoError> {
+    if path.is_file() { link_or_copy(path, &unused(path, "old")) } else { Ok(()) }
+}
+
+/// Moves a partition's directory to a name that nothing removes. One on another file system stays there.
+pub(super) fn set_aside(
+    dir: &DataDir,
+    id: PartitionId,
+    incarnation: u64,
+) -> Result<PathBuf, IoError> {
+    let (from, PartitionId { stream, topic, partition }) = (dir.partition(id), id);
+    create_dirs(&dir.trash())?;
+    let mut to =
+        unused(&dir.trash().join(format!("{stream}-{topic}-{partition}-{incarnation}")), "kept");
+    match rename(&from, &to) {
+        Err(error) if error.source.kind() == ErrorKind::CrossesDevices => {
+            to = unused(&from, "kept");
+            rename(&from, &to)?;
+        }
+        Err(error) if error.source.kind() == ErrorKind::ResourceBusy => {
+            let why = std::io::Error::other("it is a mount point; unmount it and take over again");
+            return Err(IoError::new(IoOp::Rename, from, why));
+        }
+        moved => moved?,
+    }
+    from.parent().map_or(Ok(()), sync_dir).map(|()| to)
+}
+
+/// Creates a directory that continues the bucket's log, in the place of none or of one without messages.
+pub(super) fn create(
+    dir: &DataDir,
+    entry: &Entry,
+    manifest: RemoteManifest,
+) -> Result<(), IoError> {
+    let path = dir.partition(entry.id);
+    let draft = path.with_extension("take-over");
+    let _ = fs::remove_dir_all(&draft);
+    create_dirs(&draft)?;
+    for (name, bytes) in partition_files(entry, manifest) {
+        write(&draft.join(name), &bytes)?;
+    }
+    sync_dir(&draft)?;
+    if path.is_symlink() || !list(&path)?.is_empty() {
+        set_aside(dir, entry.id, entry.incarnation)?;
+    }
+    rename(&draft, &path)
+}
+
+/// Makes the next opening continue `log` with `manifest`. Local segments that the bucket's start will
+/// delete are kept, unless they are known to be of its history; returns where.
+pub(super) fn adopt(
+    log: &LocalLog,
+    manifest: &RemoteManifest,
+    verdict: Verdict,
+) -> Result<Option<PathBuf>, IoError> {
+    let is_trimmed = log.first < manifest.start.min(log.end);
+    let kept = (verdict == Verdict::Unproven && is_trimmed).then(|| log.path.join("quarantine"));
+    if let Some(kept) = &kept {
+        create_dirs(kept)?;
+        for base in log.segments.iter().filter(|base| **base < manifest.start) {
+            let name = segment_file_name(*base);
+            link_or_copy(&log.path.join(&name), &unused(&kept.join(name), "kept"))?;
+        }
+        sync_dir(kept)?;
+    }
+    for fork in &log.forks {
+        let is_disproved = match verdict {
+            Verdict::Diverged(_) => false,
+            Verdict::Same { end, timestamp } if fork.excludes(end, timestamp) => true,
+            // No offset was issued again.
+            _ => (log.end..manifest.end()).contains(&fork.offset),
+        };
+        if is_disproved {
+            let path = log.path.join(fork.file_name());
+            fs::remove_file(&path).map_err(failed(IoOp::Remove, &path))?;
+            sync_dir(&log.path)?;
+        }
+    }
+    if manifest.segments != log.known.segments || manifest.start > log.start {
+        let copy = RemoteManifest { offsets: Vec::new(), ..manifest.clone() };
+        replace(&log.path.join(MANIFEST_COPY_FILE), &copy.encode(), 0o644)?;
+    }
+    Ok(kept)
+}
+
+/// Consumer offsets by kind and id.
+pub(super) type Offsets = BTreeMap<(u8, u32), OffsetEntry>;
+
+/// Applies `change` to the partition's stored consumer offsets.
+pub(super) fn update_offsets(
+    log: &LocalLog,
+    incarnation: u64,
+    change: impl FnOnce(&mut Offsets),
+) -> Result<(), IoError> {
+    let path = log.path.join(OFFSETS_FILE);
+    let before =
+        match OffsetTable::pick(&read_small(&path, 2 * OffsetTable::slot_len(OFFSET_ENTRIES_MAX))?)
+        {
+            Ok(Some((table, ..))) if table.incarnation == incarnation => table.entries,
+            Ok(_) | Err(SlotError::BothDamaged { .. }) => Vec::new(),
+            Err(newer) => {
+                return Err(IoError::new(
+                    IoOp::Read,
+                    path,
+                    std::io::Error::other(newer.to_string()),
+                ));
+            }
+        };
+    let mut offsets = before.iter().map(|entry| ((entry.kind.code(), entry.id), *entry)).collect();
+    change(&mut offsets);
+    let entries: Vec<_> = offsets.into_values().take(OFFSET_ENTRIES_MAX).collect();
+    if entries == before {
+        return Ok(());
+    }
+    let slot_len = OffsetTable::slot_len(entries.len());
+    let (mut table, mut bytes) =
+        (OffsetTable { sequence: 0, incarnation, entries }, vec![0; 2 * slot_len]);
+    for slot in bytes.chunks_mut(slot_len) {
+        table.sequence += 1;
+        table.encode(slot);
+    }
+    replace(&path, &bytes, 0o644)
+}

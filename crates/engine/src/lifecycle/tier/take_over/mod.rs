@@ -1,0 +1,116 @@
+//! Makes a stopped data directory the owner of its bucket, and adopts what the bucket has beyond it. Blocks.
+//!
+//! | step | file | a crash after it leaves |
+//! | --- | --- | --- |
+//! | both sides are read and compared | `survey`, `plan` | no change |
+//! | a marker records which side is newer | | a directory that opens only after another attempt |
+//! | the bucket gets the merged catalog and a new owner | | a fenced former owner |
+//! | each manifest is claimed, and its directory adjusted | `claim`, `files` | partitions that compare as equal |
+//! | the local catalog and the owner record are stored, and the marker is removed | | |
+
+mod claim;
+mod files;
+mod plan;
+pub(crate) mod report;
+mod survey;
+
+use std::path::Path;
+
+use corelog_format::tier::{CATALOG_KEY, Owner};
+use corelog_io::store::StoreErrorKind;
+use corelog_shard::ShardThread;
+use corelog_storage::probe_store;
+use futures_lite::future::block_on;
+
+use self::plan::Plan;
+use self::report::{TakeOverError, TakenOver};
+use super::settings::Tier;
+use super::{lost_catalog, owner_file, restore};
+use crate::catalog::Side;
+use crate::data_dir::lock::DirLock;
+use crate::data_dir::{DataDir, read_small};
+use crate::lifecycle::backup;
+use crate::lifecycle::error::OpenError;
+
+pub(super) const MARKER: &str = "TAKE-OVER-INCOMPLETE";
+/// Attempts at a conditional write that a running owner keeps winning.
+const ATTEMPTS: usize = 20;
+
+/// What [`take_over`] does if the directory and the bucket have different messages at the same offsets.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum OnDivergence {
+    /// It fails with [`TakeOverError::Diverged`].
+    #[default]
+    Refuse,
+    /// It continues with the local messages. The bucket's stay there, but are not served. This also accepts
+    /// an empty bucket, and undoes a purge after which nothing was uploaded.
+    KeepLocal,
+}
+
+/// Makes the data directory `path`, which no engine has open, the owner of `tier`'s bucket, and fences
+/// the former owner. Use it for a backup, an older copy, or a directory that is fenced.
+///
+/// The directory gets what only the bucket has: segments, trims, consumer offsets, streams, topics,
+/// partitions, groups and the embedder's files. What only the directory has is kept. What the former
+/// owner had not uploaded is lost, and **those offsets are given out again**.
+///
+/// # Errors
+/// See [`TakeOverError`]. The checks come first, and change nothing. After a later failure or a crash the
+/// directory does not open until this has succeeded.
+pub fn take_over(
+    path: impl AsRef<Path>,
+    tier: &Tier,
+    on_divergence: OnDivergence,
+) -> Result<TakenOver, TakeOverError> {
+    let (dir, _lock) = lock(path.as_ref())?;
+    let store = tier.retrying_store();
+    let (id, marker, mut attempt) = (owner_file::new_id(&dir)?, dir.root().join(MARKER), 0);
+    let recorded = read_small(&marker, 4096)?;
+    let newer = [Side::Local, Side::Bucket].into_iter().find(|side| recorded == marker_text(*side));
+    let mut plan = Plan::make(&dir, tier, on_divergence, newer)?;
+    block_on(probe_store(&*store, id))?;
+    files::replace(&marker, marker_text(plan.newer), 0o644)?;
+    let catalog = loop {
+        attempt += 1;
+        let (catalog, before) = (plan.catalog(id), &plan.survey.catalog);
+        if before.value.is_none() || !plan.report.unlisted.is_empty() {
+            block_on(lost_catalog::keep_catalog(tier, catalog.generation))?;
+        }
+        match block_on(store.put_if(CATALOG_KEY, catalog.encode().into(), before.version.as_ref()))
+        {
+            Ok(_) => break catalog,
+            Err(error) if error.kind == StoreErrorKind::Conflict && attempt < ATTEMPTS => {}
+            Err(error) => return Err(error.into()),
+        }
+        plan = Plan::make(&dir, tier, on_divergence, Some(plan.newer))?;
+    };
+    let report = plan.carry_out(&catalog)?;
+    owner_file::claim(&dir, &Owner { id, sequence: catalog.sequence, is_claimed: true })?;
+    owner_file::remove(&dir, MARKER)?;
+    Ok(report)
+}
+
+fn lock(path: &Path) -> Result<(DataDir, DirLock), TakeOverError> {
+    if ShardThread::is_current() {
+        return Err(OpenError::OnShard.into());
+    }
+    let is_missing = |name: &&str| matches!(path.join(name).try_exists(), Ok(false));
+    if ["catalog.redb", "streams"].iter().all(is_missing) {
+        return Err(TakeOverError::NoData { path: path.to_owned() });
+    }
+    let dir = DataDir::create(path)?;
+    let lock = DirLock::take(&dir)?;
+    backup::refuse_incomplete(&dir)?;
+    match restore::refuse_incomplete(&dir) {
+        Ok(()) | Err(OpenError::IncompleteTakeOver { .. }) => Ok((dir, lock)),
+        Err(error) => Err(error.into()),
+    }
+}
+
+fn marker_text(newer: Side) -> &'static [u8] {
+    match newer {
+        Side::Local => b"This take-over is incomplete. Run it again. The directory is newer.\n",
+        Side::Bucket => b"This take-over is incomplete. Run it again. The bucket is newer.\n",
+    }
+}

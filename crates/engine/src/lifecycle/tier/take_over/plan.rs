@@ -1,0 +1,216 @@
+//! A take-over that has passed its checks, and the steps that carry it out.
+
+use std::collections::HashMap;
+
+use corelog_format::tier::{RemoteCatalog, RemoteManifest, kept_manifest_key};
+use corelog_format::{ConsumerKind, OffsetEntry};
+use corelog_io::IoError;
+use corelog_shard::PartitionId;
+
+use super::OnDivergence;
+use super::claim::Claim;
+use super::files::{self, Offsets};
+use super::report::{Adjustment, TakeOverError, TakenOver};
+use super::survey::Survey;
+use crate::catalog::{CatalogCopy, Ended, Entry, Merged, Model, Side, now_us};
+use crate::data_dir::{Contents, DataDir, read_small};
+use crate::groups::GroupId;
+use crate::lifecycle::tier::compare::Verdict;
+use crate::lifecycle::tier::read_only::{for_all, is_lost};
+use crate::lifecycle::tier::settings::{Tier, is_embedders};
+
+pub(super) struct Plan<'a> {
+    dir: &'a DataDir,
+    tier: &'a Tier,
+    on: OnDivergence,
+    pub(super) newer: Side,
+    pub(super) survey: Survey,
+    merged: Merged,
+    live: HashMap<u64, PartitionId>,
+    claims: Vec<(Entry, Claim)>,
+    pub(super) report: TakenOver,
+}
+
+impl<'a> Plan<'a> {
+    /// Changes nothing. `newer` is what an interrupted attempt has decided.
+    pub(super) fn make(
+        dir: &'a DataDir,
+        tier: &'a Tier,
+        on: OnDivergence,
+        newer: Option<Side>,
+    ) -> Result<Plan<'a>, TakeOverError> {
+        let survey = Survey::take(dir, tier)?;
+        survey.check_related(dir, on)?;
+        let newer = newer.unwrap_or_else(|| survey.newer());
+        let (mut merged, mut diverged) = survey.merge(newer, on)?;
+        if survey.local.applied.is_some() {
+            if survey.is_behind() {
+                return Err(TakeOverError::OutdatedMember);
+            }
+            merged = survey.local.merge(&Model::default(), newer, &mut |_| Side::Local)?;
+        }
+        let (entries, live) = (merged.model.entries(), merged.model.incarnations());
+        let examined = for_all(&entries, async |entry| {
+            let copies = &survey.copies[&entry.incarnation];
+            match Claim::examine(
+                tier,
+                entry.incarnation,
+                copies.log.as_ref(),
+                copies.manifest.clone(),
+            )
+            .await
+            {
+                Err(error) if !is_lost(&error) => Err(error),
+                examined => Ok(examined),
+            }
+        })?;
+        let mut report = TakenOver {
+            partitions: entries.len(),
+            renamed: std::mem::take(&mut merged.renamed),
+            unlisted: survey.unlisted(&merged.model),
+            ..TakenOver::default()
+        };
+        let mut claims = Vec::new();
+        for (entry, examined) in entries.into_iter().zip(examined) {
+            match examined {
+                Ok(claim) => {
+                    diverged.extend(claim.divergence(&survey.copies[&entry.incarnation]));
+                    claims.push((entry, claim));
+                }
+                Err(lost) => report.changes.push((entry.id, Adjustment::Unreadable(lost))),
+            }
+        }
+        if on == OnDivergence::Refuse && !diverged.is_empty() {
+            diverged.sort_by_key(|divergence| divergence.partition);
+            return Err(TakeOverError::Diverged(diverged));
+        }
+        Ok(Plan { dir, tier, on, newer, survey, merged, live, claims, report })
+    }
+
+    /// The bucket's next catalog.
+    pub(super) fn catalog(&self, owner: u64) -> RemoteCatalog {
+        let RemoteCatalog { sequence, mut ended, mut files, .. } =
+            self.survey.catalog.value.clone().unwrap_or_default();
+        ended.retain(|incarnation| !self.live.contains_key(incarnation));
+        files.retain(|(name, bytes)| {
+            is_embedders(name) && self.tier.checks.get(name).is_none_or(|is_sound| is_sound(bytes))
+        });
+        let generation = (self.survey.generation() + 1).max(now_us() / 1_000_000);
+        let merged = CatalogCopy::of(&self.merged.model).to_remote();
+        RemoteCatalog { owner, generation, sequence: sequence + 1, ended, files, ..merged }
+    }
+
+    /// Claims the manifests and changes the directory, after `catalog` was stored.
+    pub(super) fn carry_out(mut self, catalog: &RemoteCatalog) -> Result<TakenOver, TakeOverError> {
+        let (dir, local) = (self.dir, &self.survey.local);
+        for Entry { id, incarnation, .. } in local.entries() {
+            if !self.live.contains_key(&incarnation)
+                && self.survey.copies[&incarnation].log.is_some()
+            {
+                let kept = files::set_aside(dir, id, incarnation)?;
+                self.report.changes.push((id, Adjustment::SetAside(kept)));
+            }
+        }
+        let changes = for_all(&self.claims, async |(entry, claim)| {
+            let copies = &self.survey.copies[&entry.incarnation];
+            let claim = claim.clone().store(self.tier, copies, catalog.generation, self.on).await?;
+            Ok::<_, TakeOverError>((entry.id, self.adjust(entry, claim)?))
+        })?;
+        for (id, changes) in changes {
+            self.report.changes.extend(changes.into_iter().map(|change| (id, change)));
+        }
+        self.report.changes.sort_by_key(|(id, _)| *id);
+        for (name, bytes) in &catalog.files {
+            let path = dir.root().join(name);
+            let ours = read_small(&path, bytes.len() + 1)?;
+            if ours != *bytes && (self.newer == Side::Bucket || !path.exists()) {
+                files::keep_previous(&path)?;
+                // They may hold credentials.
+                files::replace(&path, bytes, 0o600)?;
+                self.report.files.push(name.clone());
+            }
+        }
+        if CatalogCopy::of(local).to_remote().rows != catalog.rows {
+            files::keep_previous(&dir.catalog())?;
+        }
+        self.merged.model.write(&dir.catalog(), catalog)?;
+        Ok(self.report)
+    }
+
+    /// Makes a partition's directory continue its claimed manifest.
+    fn adjust(&self, entry: &Entry, claim: Claim) -> Result<Vec<Adjustment>, IoError> {
+        let (Claim { manifest, verdict, .. }, incarnation) = (claim, entry.incarnation);
+        let Some(log) = &self.survey.copies[&incarnation].log else {
+            return self.add(entry, manifest);
+        };
+        let is_extended = manifest.end() > log.end;
+        let kept = files::adopt(log, &manifest, verdict)?;
+        let mut changes = Vec::from_iter(kept.map(Adjustment::SetAside));
+        changes.extend(is_extended.then(|| Adjustment::Extended(log.end..manifest.end())));
+        if self.survey.is_ended(incarnation) {
+            changes.push(Adjustment::Revived(log.start.max(manifest.start)));
+        }
+        if let Verdict::Diverged(fork) = verdict {
+            let kept = kept_manifest_key(incarnation, manifest.generation);
+            changes.push(Adjustment::Forked { offset: fork.offset, kept });
+        }
+        if self.newer == Side::Bucket || (is_extended && !self.survey.is_unconfirmed()) {
+            let merge =
+                |offsets: &mut Offsets| self.merge_offsets(entry, &manifest, is_extended, offsets);
+            files::update_offsets(log, incarnation, merge)?;
+        }
+        Ok(changes)
+    }
+
+    /// Gives a partition its directory, unless it should have one.
+    fn add(&self, entry: &Entry, manifest: RemoteManifest) -> Result<Vec<Adjustment>, IoError> {
+        let (&Entry { id, incarnation, .. }, local) = (entry, &self.survey.local);
+        let is_listed = local.incarnation(id) == Some(incarnation);
+        let mut changes = vec![Adjustment::Added(manifest.start..manifest.end())];
+        match self.dir.contents(id)? {
+            Contents::Nothing if !is_listed => {}
+            Contents::Nothing if !local.was_created(incarnation) && manifest.end() == 0 => {
+                return Ok(Vec::new());
+            }
+            Contents::Nothing if !local.was_created(incarnation) => {}
+            Contents::Incarnation(found)
+                if !self.live.contains_key(&found)
+                    && (found < incarnation
+                        || local.is_deleted(Ended { id, incarnation: found })) =>
+            {
+                changes.insert(0, Adjustment::SetAside(files::set_aside(self.dir, id, found)?));
+            }
+            _ => return Ok(vec![Adjustment::Unavailable(self.dir.partition(id))]),
+        }
+        files::create(self.dir, entry, manifest)?;
+        Ok(changes)
+    }
+
+    /// If the bucket's log `is_longer`, its offsets are the later ones. Otherwise the higher ones count.
+    fn merge_offsets(
+        &self,
+        entry: &Entry,
+        manifest: &RemoteManifest,
+        is_longer: bool,
+        offsets: &mut Offsets,
+    ) {
+        let is_group = |stored: &OffsetEntry| stored.kind == ConsumerKind::ConsumerGroup;
+        let has_lost = |stored: &OffsetEntry, side| {
+            let group = GroupId::new(entry.id.stream, entry.id.topic, stored.id);
+            is_group(stored) && side != self.newer && self.merged.contested.contains(&group)
+        };
+        offsets.retain(|_, ours| !has_lost(ours, Side::Local));
+        // Higher offsets refer to messages that were never uploaded.
+        let Some(last) = manifest.end().checked_sub(1) else { return };
+        for theirs in manifest.offsets.iter().filter(|theirs| !has_lost(theirs, Side::Bucket)) {
+            if is_group(theirs) && !entry.follow.groups.contains(&theirs.id) {
+                continue;
+            }
+            let theirs = OffsetEntry { offset: theirs.offset.min(last), ..*theirs };
+            let ours = offsets.entry((theirs.kind.code(), theirs.id)).or_insert(theirs);
+            if is_longer || ours.offset < theirs.offset {
+                *ours = theirs;
+            }
+        }
+    }
+}

@@ -1,0 +1,216 @@
+//! Reads both sides of a take-over, and decides between their catalogs. Changes nothing.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+
+use corelog_format::tier::{RemoteCatalog, RemoteManifest};
+use corelog_shard::PartitionId;
+use futures_lite::future::block_on;
+
+use super::OnDivergence;
+use super::report::{Divergence, TakeOverError};
+use crate::catalog::{Clash, Merged, Model, Side};
+use crate::data_dir::{Contents, DataDir};
+use crate::lifecycle::tier::local_log::{LocalLog, journaled};
+use crate::lifecycle::tier::read_only::{
+    Stored, for_all, is_unconfirmed, read_catalog, read_manifest,
+};
+use crate::lifecycle::tier::settings::Tier;
+use crate::lifecycle::tier::{lost_catalog, owner_file};
+
+/// One incarnation that either catalog lists.
+pub(super) struct Copies {
+    pub(super) id: PartitionId,
+    /// `None` if the directory with that id is missing or another incarnation's.
+    pub(super) log: Option<LocalLog>,
+    pub(super) manifest: Stored<RemoteManifest>,
+}
+
+impl Copies {
+    fn bucket_end(&self) -> u64 {
+        self.manifest.value.as_ref().map_or(0, RemoteManifest::end)
+    }
+
+    fn is_behind(&self) -> bool {
+        self.log.as_ref().is_some_and(|log| log.end < self.bucket_end())
+    }
+}
+
+pub(super) struct Survey {
+    pub(super) local: Model,
+    /// Empty if the bucket's catalog is missing or damaged.
+    remote: Model,
+    pub(super) catalog: Stored<RemoteCatalog>,
+    pub(super) copies: HashMap<u64, Copies>,
+    /// Without a catalog: the incarnations with segments, and their generations.
+    pub(super) found: BTreeMap<u64, u64>,
+    ended: HashSet<u64>,
+    /// The id under which the directory last owned a bucket, and the sequence that it reached.
+    owner: Option<(u64, u64)>,
+}
+
+impl Survey {
+    pub(super) fn take(dir: &DataDir, tier: &Tier) -> Result<Survey, TakeOverError> {
+        let local = Model::read(dir)?;
+        let mut catalog = block_on(read_catalog(tier))?;
+        let mut ids = local.incarnations();
+        let remote = catalog.value.as_ref().map(|catalog| Model::from_remote(&catalog.rows));
+        let mut remote = remote.transpose()?.unwrap_or_default();
+        let mut found = BTreeMap::new();
+        // A restore without a catalog has given the partitions other ids.
+        if remote.incarnations().iter().any(|(one, id)| ids.get(one).is_some_and(|ours| ours != id))
+        {
+            (remote, catalog.value) = Default::default();
+        }
+        if catalog.value.is_none() {
+            found = block_on(lost_catalog::incarnations(tier))?;
+        }
+        ids.extend(remote.incarnations());
+        let (ids, journaled) = (Vec::from_iter(ids), journaled(dir)?);
+        let copies = for_all(&ids, async |&(incarnation, id)| {
+            let is_here = match dir.contents(id)? {
+                Contents::Nothing => false,
+                Contents::Incarnation(found) => found == incarnation,
+                _ => local.incarnation(id).is_none_or(|listed| listed == incarnation),
+            };
+            let journaled = journaled.get(&incarnation).cloned().unwrap_or_default();
+            let log = match is_here {
+                true => Some(LocalLog::read(dir, id, incarnation, journaled).await?),
+                false => None,
+            };
+            let manifest = read_manifest(tier, incarnation).await?;
+            Ok::<_, TakeOverError>((incarnation, Copies { id, log, manifest }))
+        })?;
+        let manifests = copies.iter().filter_map(|(_, copies)| copies.manifest.value.as_ref());
+        let buried = manifests.filter(|manifest| manifest.is_ended).map(|it| it.incarnation);
+        let ended = buried.chain(catalog.value.iter().flat_map(|it| it.ended.clone())).collect();
+        let recorded = local.claim().map(|claim| (claim.owner, claim.sequence));
+        let owner = owner_file::read(dir)?.map(|owner| (owner.id, owner.sequence)).or(recorded);
+        Ok(Survey {
+            local,
+            remote,
+            catalog,
+            copies: copies.into_iter().collect(),
+            found,
+            ended,
+            owner,
+        })
+    }
+
+    /// Refuses a bucket that nothing connects with the directory.
+    pub(super) fn check_related(
+        &self,
+        dir: &DataDir,
+        on: OnDivergence,
+    ) -> Result<(), TakeOverError> {
+        let is_shared = |(&one, copies): (&u64, &Copies)| {
+            let is_local = self.local.incarnation(copies.id) == Some(one)
+                || dir.contents(copies.id).is_ok_and(|found| found == Contents::Incarnation(one));
+            is_local
+                && (self.remote.incarnation(copies.id) == Some(one)
+                    || self.found.contains_key(&one)
+                    || copies.manifest.version.is_some())
+        };
+        let is_related = match &self.catalog.value {
+            _ if self.copies.iter().any(is_shared) => true,
+            Some(catalog) => {
+                self.local.has_origin_of(&self.remote)
+                    || self.owner.is_some_and(|(id, _)| id == catalog.owner)
+            }
+            None if !self.found.is_empty() => false,
+            None if self.catalog.version.is_some() || on == OnDivergence::KeepLocal => true,
+            None => return Err(TakeOverError::EmptyBucket),
+        };
+        is_related.then_some(()).ok_or(TakeOverError::Unrelated)
+    }
+
+    /// True if the bucket's last writer was a copy that the operator has not confirmed.
+    pub(super) fn is_unconfirmed(&self) -> bool {
+        self.catalog.value.as_ref().is_some_and(is_unconfirmed)
+    }
+
+    /// True if the bucket records that the partition was deleted or purged.
+    pub(super) fn is_ended(&self, incarnation: u64) -> bool {
+        self.ended.contains(&incarnation)
+    }
+
+    /// True if the bucket has partitions or messages that the directory has never had.
+    pub(super) fn is_behind(&self) -> bool {
+        self.has_older_catalog() || self.copies.values().any(Copies::is_behind)
+    }
+
+    fn has_older_catalog(&self) -> bool {
+        self.remote.incarnations().into_keys().any(|one| self.local.is_newer(one))
+    }
+
+    /// The side whose names, options, groups and embedder's files apply.
+    pub(super) fn newer(&self) -> Side {
+        let Some(catalog) = &self.catalog.value else { return Side::Local };
+        let is_local = match self.owner {
+            _ if self.local.applied.is_some() => true,
+            Some((id, sequence)) if id == catalog.owner && sequence >= catalog.sequence => {
+                let is_stale = self.local.claim().is_some_and(|it| it.sequence < catalog.sequence);
+                !is_stale && !self.has_older_catalog()
+            }
+            Some((id, _)) => id == catalog.owner && self.is_unconfirmed(),
+            None => !self.is_behind(),
+        };
+        if is_local { Side::Local } else { Side::Bucket }
+    }
+
+    /// The merged catalog, and the partitions of the bucket whose ids hold other messages here.
+    pub(super) fn merge(
+        &self,
+        newer: Side,
+        on: OnDivergence,
+    ) -> Result<(Merged, Vec<Divergence>), TakeOverError> {
+        let mut diverged = Vec::new();
+        let merged = self.local.merge(&self.remote, newer, &mut |clash| {
+            self.decide(clash, newer, on).unwrap_or_else(|| {
+                diverged.extend(clash.remote.iter().map(|theirs| self.divergence(*theirs)));
+                Side::Local
+            })
+        })?;
+        Ok((merged, diverged))
+    }
+
+    /// `None` if both sides have messages and no recorded decision has replaced either.
+    fn decide(&self, clash: &Clash, newer: Side, on: OnDivergence) -> Option<Side> {
+        let is_unused = |one: &u64| {
+            let Copies { log, manifest, .. } = &self.copies[one];
+            manifest.value.as_ref().map_or(manifest.version.is_none(), |it| it.end() == 0)
+                && log.as_ref().is_none_or(|log| log.end == 0)
+        };
+        let is_trusted = newer == Side::Bucket && !self.is_unconfirmed();
+        let is_replaced = clash.local.iter().any(|one| self.is_ended(*one))
+            || (is_trusted && (clash.is_purge || clash.local.iter().all(is_unused)));
+        let (keeps_local, is_empty) =
+            (on == OnDivergence::KeepLocal, clash.remote.iter().all(is_unused));
+        match is_replaced && !(keeps_local && is_empty) {
+            true => Some(Side::Bucket),
+            false => (keeps_local || is_empty).then_some(Side::Local),
+        }
+    }
+
+    fn divergence(&self, theirs: u64) -> Divergence {
+        let (partition, bucket_end) = (self.copies[&theirs].id, self.copies[&theirs].bucket_end());
+        let ours = self.local.incarnation(partition).and_then(|one| self.copies[&one].log.as_ref());
+        Divergence { partition, offset: 0, local_end: ours.map_or(0, |log| log.end), bucket_end }
+    }
+
+    /// The incarnations with segments that are neither in `merged` nor recorded as deleted.
+    pub(super) fn unlisted(&self, merged: &Model) -> Vec<u64> {
+        let listed = self.copies.iter().filter(|(_, copies)| copies.bucket_end() > 0);
+        let mut all: BTreeSet<u64> =
+            listed.map(|(one, _)| one).chain(self.found.keys()).copied().collect();
+        let (live, deleted) = (merged.incarnations(), merged.ended().collect::<HashSet<_>>());
+        all.retain(|one| !live.contains_key(one) && !self.is_ended(*one) && !deleted.contains(one));
+        all.into_iter().collect()
+    }
+
+    /// The highest generation in the bucket.
+    pub(super) fn generation(&self) -> u64 {
+        let manifests = self.copies.values().filter_map(|copies| copies.manifest.value.as_ref());
+        let all = manifests.map(|manifest| manifest.generation).chain(self.found.values().copied());
+        all.chain(self.catalog.value.as_ref().map(|catalog| catalog.generation)).max().unwrap_or(0)
+    }
+}

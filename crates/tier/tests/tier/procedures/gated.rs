@@ -1,0 +1,92 @@
+//! A store that lets a test fail or delay each request.
+
+use std::fmt;
+use std::ops::Range;
+use std::time::Duration;
+
+use corelog::Bytes;
+use corelog::tier::Tier;
+use corelog::tier::store::{Request, Upload, Version};
+use corelog_tier::{ObjectStore, Store, StoreError};
+
+use crate::support::Place;
+
+/// `gate` gets each request's key and whether it writes, and returns the delay of its reply or its error.
+pub(super) fn gated(
+    place: &Place,
+    gate: impl Fn(&str, bool) -> Result<Duration, StoreError> + Send + Sync + 'static,
+) -> Tier {
+    Tier::new(Gated { store: place.store.clone(), gate: Box::new(gate) }).file("users")
+}
+
+type Gate = dyn Fn(&str, bool) -> Result<Duration, StoreError> + Send + Sync;
+
+struct Gated {
+    store: Store,
+    gate: Box<Gate>,
+}
+
+impl fmt::Debug for Gated {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.store.fmt(f)
+    }
+}
+
+impl Gated {
+    fn pass<T: 'static>(
+        &self,
+        key: &str,
+        writes: bool,
+        start: impl FnOnce() -> Request<T>,
+    ) -> Request<T> {
+        match (self.gate)(key, writes) {
+            Err(error) => Box::pin(async { Err(error) }),
+            Ok(Duration::ZERO) => start(),
+            Ok(delay) => {
+                let (request, (elapse, elapsed)) = (start(), oneshot::channel());
+                std::thread::spawn(move || {
+                    std::thread::sleep(delay);
+                    let _ = elapse.send(());
+                });
+                Box::pin(async move {
+                    elapsed.await.unwrap();
+                    request.await
+                })
+            }
+        }
+    }
+}
+
+impl ObjectStore for Gated {
+    fn location(&self) -> &str {
+        self.store.location()
+    }
+
+    fn get(&self, key: &str) -> Request<(Bytes, Version)> {
+        self.pass(key, false, || self.store.get(key))
+    }
+
+    fn get_range(&self, key: &str, range: Range<u64>) -> Request<Bytes> {
+        self.pass(key, false, || self.store.get_range(key, range))
+    }
+
+    fn put(&self, key: &str, bytes: Bytes) -> Request<()> {
+        self.pass(key, true, || self.store.put(key, bytes))
+    }
+
+    fn put_if(&self, key: &str, bytes: Bytes, expected: Option<&Version>) -> Request<Version> {
+        self.pass(key, true, || self.store.put_if(key, bytes, expected))
+    }
+
+    fn upload(&self, key: &str) -> Request<Box<dyn Upload>> {
+        self.pass(key, true, || self.store.upload(key))
+    }
+
+    fn delete(&self, key: &str) -> Request<()> {
+        self.pass(key, true, || self.store.delete(key))
+    }
+
+    fn list(&self, directory: &str) -> Request<Vec<(String, u64)>> {
+        self.pass(directory, false, || self.store.list(directory))
+    }
+}
