@@ -247,7 +247,7 @@ impl Broker {
         };
         let bound = config.cluster.listen.zip(credentials).map(bind).transpose()?;
         let poll_bytes = config.engine.poll_bytes;
-        let builder = tier.into_iter().fold(config.builder(resources), EngineBuilder::tier);
+        let builder = tier.iter().cloned().fold(config.builder(resources), EngineBuilder::tier);
         let engine = builder.open().map_err(StartError::Engine)?;
         let is_member = engine.client().catalog().applied().is_some();
         if is_member && bound.is_none() {
@@ -278,6 +278,7 @@ impl Broker {
         may.grow(shards, memory_bytes);
         let mut shared = Shared::new(port.address, config.data, security, may, poll_bytes, shards);
         shared.is_tiered = config.tier.location.is_some();
+        shared.tier = tier;
         shared.cluster = node.as_ref().map(Node::cluster);
         let shared = Arc::new(shared);
         let supervisor =

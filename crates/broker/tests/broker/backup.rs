@@ -1,5 +1,7 @@
 //! `--backup` with a running, stopping, killed and stopped broker.
 
+mod tiered;
+
 use std::fs::{self, File};
 use std::io::{Read, Write};
 use std::net::Shutdown;

@@ -1,0 +1,50 @@
+//! Backups of a broker that has evicted segments.
+
+use corelog_broker::{Config, back_up, back_up_self_contained};
+
+use super::{directory, payload};
+use crate::messages::{From, ME, block, create, poll_body, polled, send, to};
+use crate::observe::until;
+use crate::running::Running;
+
+#[test]
+fn evicted_messages_are_reported_or_downloaded_by_a_running_and_a_stopped_broker() {
+    let dir = directory();
+    let path = |name: &str| dir.path().join(name);
+    let untiered = Config::new(path("data"));
+    let mut tiered = untiered.clone();
+    tiered.tier.location = Some(path("cold").to_str().unwrap().parse().unwrap());
+    tiered.tier.local_bytes = 0;
+    let start = |source: Config| {
+        Running::start_with(move |config| {
+            (config.data, config.tier) = (source.data.clone(), source.tier.clone());
+        })
+    };
+    let broker = start(tiered.clone());
+    let mut client = broker.log_in();
+    create(&mut client, 1, &block(&[("segment_size", "1MiB")]));
+    for offset in 0..60 {
+        assert_eq!(send(&mut client, &to(0), &[&payload(offset)]).status(), 0);
+    }
+    let first = path("data/streams/0/topics/0/partitions/0/00000000000000000000.log");
+    until("evicted", || !first.exists());
+    let check = |config: &Config, name: &str| {
+        let plain = back_up(config, &path(&format!("{name}-plain"))).unwrap();
+        assert!(plain.to_string().contains("not included: 52 evicted messages"), "{plain}");
+        let whole = back_up_self_contained(config, &path(name)).unwrap().to_string();
+        assert!(whole.ends_with(&format!("bytes downloaded: {}", plain.omitted_bytes)), "{whole}");
+        let copy = start(Config::new(path(name)));
+        let mut client = copy.log_in();
+        for offset in 0..60 {
+            let body = poll_body(&ME, Some(0), From::Offset(offset), 1, false);
+            assert!(polled(&client.question(100, &body)).messages == [(offset, payload(offset))]);
+        }
+    };
+    check(&untiered, "running");
+    drop((client, broker));
+    let catalog = std::fs::read(path("cold/catalog")).unwrap();
+    check(&tiered, "stopped");
+    assert_eq!(std::fs::read(path("cold/catalog")).unwrap(), catalog);
+    let error = back_up_self_contained(&untiered, &path("refused")).unwrap_err().to_string();
+    assert!(error.contains("retry with --tier"), "{error}");
+}
