@@ -123,6 +123,9 @@ fn restore(config: &Config, is_read_only: bool) -> Result<(), Box<dyn std::error
         };
         lost += usize::from(log.is_err());
         report(&format!("{partition}: {line}"));
+        if log.as_ref().is_ok_and(|log| log.is_manifest_rebuilt) {
+            report(&format!("{partition}: rebuilt from its objects, without consumer offsets"));
+        }
     }
     report_unlisted(&restored.unlisted);
     if restored.is_catalog_rebuilt {

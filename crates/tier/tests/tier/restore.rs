@@ -5,12 +5,12 @@ use std::os::unix::fs::PermissionsExt;
 use std::sync::atomic::{AtomicI64, Ordering};
 
 use corelog::consumers::ConsumerKey;
-use corelog::error::{OpenError, PollError, RestoreError, TierError};
+use corelog::error::{OpenError, RestoreError, TierError};
 use corelog::format::Identifier;
 use corelog::format::tier::RemoteManifest;
 use corelog::tier::store::{Request, Upload, Version};
 use corelog::tier::{Tier, restore};
-use corelog::{Ack, Bytes, PartitionId, Poll};
+use corelog::{Ack, Bytes, PartitionId};
 use corelog_tier::{ObjectStore, Store, StoreError, StoreErrorKind};
 use futures_lite::future::block_on;
 
@@ -153,15 +153,17 @@ fn a_used_directory_or_an_empty_bucket_is_refused_and_nothing_changes() {
 }
 
 #[test]
-fn a_damaged_manifest_costs_only_its_partition_and_its_objects_stay() {
+fn a_damaged_manifest_is_rebuilt_from_its_objects() {
     let place = abandoned();
     let incarnation = place.incarnations()[0];
     block_on(place.store.put(&format!("{incarnation}/manifest"), "garbage".into())).unwrap();
     let restored = restore(place.path("new"), &place.tier()).unwrap();
-    assert!(matches!(restored.partitions[..], [(P, Err(TierError::Object { .. })), (IDLE, Ok(_))]));
+    let rebuilt =
+        restored.partitions.iter().map(|(_, log)| log.as_ref().unwrap().is_manifest_rebuilt);
+    assert!(rebuilt.eq([true, false]));
     let (_engine, client) = place.open("new");
     append(&client, IDLE, 0..5, 2);
     until_evicted(&client, 1);
-    assert!(matches!(client.poll_blocking(P, Poll::first()), Err(PollError::PartitionFailed(_))));
+    check(&client, P, 0..8, 1);
     assert_eq!(place.objects(incarnation).len(), 5);
 }

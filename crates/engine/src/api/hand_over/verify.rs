@@ -2,7 +2,7 @@
 
 use std::collections::{HashMap, HashSet};
 
-use corelog_format::FileKind;
+use corelog_format::{FileKind, gap_file_name};
 use corelog_shard::PartitionId;
 use corelog_storage::{ConsumerKey, TierError};
 
@@ -109,6 +109,10 @@ pub(super) async fn partition(
         })?;
     }
     let log = LocalLog::read(dir, id, incarnation, Vec::new()).await.map_err(TierError::from)?;
+    for gap in log.gaps.iter().filter(|gap| bounds.start < gap.end && gap.end <= bounds.end) {
+        let key = format!("{incarnation}/{}", gap_file_name(gap));
+        require(objects.contains_key(&key), || format!("the bucket lacks `{key}` of {id}"))?;
+    }
     if let Some(base) = log.first_unlisted(&manifest) {
         return Err(Unverified::Pending(format!("the bucket lacks segment {base} of {id}")));
     }

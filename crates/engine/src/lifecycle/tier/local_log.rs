@@ -1,12 +1,13 @@
 //! What a stopped directory holds of a partition, read without recovery and without a write.
 
 use std::collections::HashMap;
+use std::ops::Range;
 use std::path::PathBuf;
 
 use corelog_format::tier::{Fork, MANIFEST_COPY_FILE, RemoteManifest};
 use corelog_format::{
     BatchHeader, FileKind, JOURNAL_RING_AT, JournalHead, SLOT_LEN, TieredManifest,
-    journal_file_name, parse_file_name, scan_journal, segment_file_name,
+    journal_file_name, parse_file_name, parse_gap_file_name, scan_journal, segment_file_name,
 };
 use corelog_io::IoError;
 use corelog_io::store::WHOLE_OBJECT_BYTES_MAX;
@@ -30,6 +31,8 @@ pub(crate) struct LocalLog {
     /// The directory's copy of the bucket's manifest; empty if there is none.
     pub(super) known: RemoteManifest,
     pub(super) forks: Vec<Fork>,
+    /// Offsets whose loss a repair has accepted.
+    pub(crate) gaps: Vec<Range<u64>>,
     journaled: Vec<BatchHeader>,
 }
 
@@ -41,9 +44,11 @@ impl LocalLog {
         journaled: Vec<BatchHeader>,
     ) -> Result<LocalLog, IoError> {
         let (path, mut segments, mut forks) = (dir.partition(id), Vec::new(), Vec::new());
+        let mut gaps = Vec::new();
         for entry in list(&path)?.iter().filter(|entry| entry.path().is_file()) {
             let name = entry.file_name().into_string().unwrap_or_default();
             forks.extend(Fork::parse(&name));
+            gaps.extend(parse_gap_file_name(&name));
             if let Some((base, FileKind::Log)) = parse_file_name(&name) {
                 segments.push(base);
             }
@@ -60,8 +65,18 @@ impl LocalLog {
         let known = read_small(&path.join(MANIFEST_COPY_FILE), WHOLE_OBJECT_BYTES_MAX as usize)?;
         let known = RemoteManifest::decode(&known, incarnation).unwrap_or_default();
         let (partition, end) = (id.partition, marked.max(segments.last().copied().unwrap_or(0)));
-        let log =
-            LocalLog { path, partition, start, first, end, segments, known, forks, journaled };
+        let log = LocalLog {
+            path,
+            partition,
+            start,
+            first,
+            end,
+            segments,
+            known,
+            forks,
+            gaps,
+            journaled,
+        };
         let last = log.last_below(u64::MAX).await?;
         Ok(LocalLog { end: last.as_ref().map_or(0, end_of).max(end), ..log })
     }

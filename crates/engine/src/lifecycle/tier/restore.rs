@@ -6,13 +6,15 @@
 
 use std::fs::{self, File};
 use std::io::Write;
+use std::ops::Range;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
+use corelog_format::gap_file_name;
 use corelog_format::tier::{CATALOG_KEY, Owner, RemoteCatalog, RemoteManifest};
 use corelog_io::{IoError, IoOp};
 use corelog_shard::{PartitionId, ShardThread, Unavailable};
-use corelog_storage::{Snapshot, TierError, claim_partition, take_over};
+use corelog_storage::{Snapshot, TierError, claim_partition, recorded_gaps, take_over};
 use futures_lite::future::block_on;
 
 use super::read_only::{for_all, is_lost, preview_claim, read_catalog, read_manifest};
@@ -31,7 +33,7 @@ const MARKER_TEXT: &str = "This restore is running or was interrupted. Run it ag
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct Restored {
-    /// Every partition of the bucket's catalog, by id. One whose manifest is damaged or lost gets no
+    /// Every partition of the bucket's catalog, by id. One whose manifest cannot be used gets no
     /// directory, and its objects stay.
     pub partitions: Vec<(PartitionId, Result<RestoredLog, TierError>)>,
     /// The embedder's files that were put back.
@@ -58,6 +60,8 @@ pub struct RestoredLog {
     pub bytes: u64,
     /// Those of them that were damaged when they were uploaded.
     pub damaged_segments: usize,
+    /// The manifest was lost or damaged, and was rebuilt from the objects. The consumer offsets are lost.
+    pub is_manifest_rebuilt: bool,
 }
 
 /// A restore was not completed. Run it again, with the same directory.
@@ -145,7 +149,10 @@ fn fill(path: &Path, tier: &Tier, access: Access) -> Result<Restored, RestoreErr
             Access::ReadOnly => preview_claim(tier, entry.incarnation).await,
         };
         match claimed {
-            Ok(manifest) => Ok((entry.id, Ok(create_partition(&dir, entry, manifest)?))),
+            Ok(manifest) => {
+                let gaps = recorded_gaps(&*store, entry.incarnation).await?;
+                Ok((entry.id, Ok(create_partition(&dir, entry, manifest, &gaps)?)))
+            }
             Err(lost) if is_lost(&lost) => Ok((entry.id, Err(lost))),
             Err(error) => Err(RestoreError::from(error)),
         }
@@ -254,6 +261,7 @@ fn create_partition(
     dir: &DataDir,
     entry: &Entry,
     manifest: RemoteManifest,
+    gaps: &[Range<u64>],
 ) -> Result<RestoredLog, IoError> {
     let log = RestoredLog {
         start: manifest.start,
@@ -261,18 +269,28 @@ fn create_partition(
         segments: manifest.segments.len(),
         bytes: manifest.segments.iter().map(|segment| segment.bytes).sum(),
         damaged_segments: manifest.segments.iter().filter(|segment| segment.is_damaged).count(),
+        // An owner's first manifest lists no segments.
+        is_manifest_rebuilt: manifest.sequence == 1 && !manifest.segments.is_empty(),
     };
     let path = dir.partition(entry.id);
     fs::create_dir_all(&path).map_err(failed(IoOp::CreateDir, &path))?;
-    for (name, bytes) in partition_files(entry, manifest) {
+    for (name, bytes) in partition_files(entry, manifest, gaps) {
         create(&path.join(name), &bytes, 0o644)?;
     }
     Ok(log)
 }
 
 /// Names and contents of the files of a partition that continues `manifest`.
-pub(super) fn partition_files(entry: &Entry, manifest: RemoteManifest) -> Vec<(String, Vec<u8>)> {
-    Snapshot::restored_files(manifest, &entry.follow.groups)
+pub(super) fn partition_files(
+    entry: &Entry,
+    manifest: RemoteManifest,
+    gaps: &[Range<u64>],
+) -> Vec<(String, Vec<u8>)> {
+    let (start, end) = (manifest.start, manifest.end());
+    let mut files = Snapshot::restored_files(manifest, &entry.follow.groups);
+    let retained = gaps.iter().filter(|gap| start < gap.end && gap.end <= end);
+    files.extend(retained.map(|gap| (gap_file_name(gap), Vec::new())));
+    files
 }
 
 /// Creates a file without syncing it.

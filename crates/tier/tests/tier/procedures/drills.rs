@@ -5,9 +5,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use corelog::consumers::OnGap;
 use corelog::error::RestoreError;
+use corelog::format::{gap_file_name, segment_file_name};
 use corelog::tier::{restore, restore_read_only};
-use corelog::{Ack, PartitionId};
+use corelog::{Ack, PartitionId, Poll};
 use corelog_tier::ObjectStore;
 use futures_lite::future::block_on;
 
@@ -88,4 +90,23 @@ fn a_repeated_restore_deletes_nothing_that_was_put_into_its_directory() {
     let before = files(&place.path("backup/saved"));
     restore(place.path("backup"), &tier(&place)).unwrap();
     assert_eq!(files(&place.path("backup/saved")), before);
+}
+
+#[test]
+fn an_accepted_gap_survives_every_procedure() {
+    let place = backed_up();
+    offline(&place, "old", |client| append(client, P, 6..14, 1));
+    let partition = place.path("old/streams/0/topics/0/partitions/0");
+    fs::remove_file(partition.join(segment_file_name(8))).unwrap();
+    fs::write(partition.join(gap_file_name(&(8..12))), "").unwrap();
+    upload(&place, "old");
+    restore_read_only(place.path("drill"), &tier(&place)).unwrap();
+    restore(place.path("new"), &tier(&place)).unwrap();
+    take(&place, "backup").unwrap();
+    for name in ["drill", "new", "backup"] {
+        let (_engine, client) =
+            with_client(place.builder(name).tier(tier(&place)).on_gap(OnGap::SkipRepaired));
+        let records = client.poll_blocking(P, Poll::offset(8)).expect(name);
+        assert_eq!(records.iter().next().unwrap().unwrap().offset(), 12, "{name}");
+    }
 }

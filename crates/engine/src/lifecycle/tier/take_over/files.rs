@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{ErrorKind, Write};
+use std::ops::Range;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
@@ -83,12 +84,13 @@ pub(super) fn create(
     dir: &DataDir,
     entry: &Entry,
     manifest: RemoteManifest,
+    gaps: &[Range<u64>],
 ) -> Result<(), IoError> {
     let path = dir.partition(entry.id);
     let draft = path.with_extension("take-over");
     let _ = fs::remove_dir_all(&draft);
     create_dirs(&draft)?;
-    for (name, bytes) in partition_files(entry, manifest) {
+    for (name, bytes) in partition_files(entry, manifest, gaps) {
         write(&draft.join(name), &bytes)?;
     }
     sync_dir(&draft)?;

@@ -1,11 +1,13 @@
 //! A take-over that has passed its checks, and the steps that carry it out.
 
 use std::collections::HashMap;
+use std::ops::Range;
 
 use corelog_format::tier::{RemoteCatalog, RemoteManifest, kept_manifest_key};
-use corelog_format::{ConsumerKind, OffsetEntry};
+use corelog_format::{ConsumerKind, OffsetEntry, gap_file_name};
 use corelog_io::IoError;
 use corelog_shard::PartitionId;
+use corelog_storage::recorded_gaps;
 
 use super::OnDivergence;
 use super::claim::Claim;
@@ -114,7 +116,11 @@ impl<'a> Plan<'a> {
         let changes = for_all(&self.claims, async |(entry, claim)| {
             let copies = &self.survey.copies[&entry.incarnation];
             let claim = claim.clone().store(self.tier, copies, catalog.generation, self.on).await?;
-            Ok::<_, TakeOverError>((entry.id, self.adjust(entry, claim)?))
+            let gaps = match claim.manifest.end() > copies.log.as_ref().map_or(0, |log| log.end) {
+                true => recorded_gaps(&*self.tier.store, entry.incarnation).await?,
+                false => Vec::new(),
+            };
+            Ok::<_, TakeOverError>((entry.id, self.adjust(entry, claim, &gaps)?))
         })?;
         for (id, changes) in changes {
             self.report.changes.extend(changes.into_iter().map(|change| (id, change)));
@@ -138,12 +144,24 @@ impl<'a> Plan<'a> {
     }
 
     /// Makes a partition's directory continue its claimed manifest.
-    fn adjust(&self, entry: &Entry, claim: Claim) -> Result<Vec<Adjustment>, IoError> {
+    fn adjust(
+        &self,
+        entry: &Entry,
+        claim: Claim,
+        gaps: &[Range<u64>],
+    ) -> Result<Vec<Adjustment>, IoError> {
         let (Claim { manifest, verdict, .. }, incarnation) = (claim, entry.incarnation);
         let Some(log) = &self.survey.copies[&incarnation].log else {
-            return self.add(entry, manifest);
+            return self.add(entry, manifest, gaps);
         };
         let is_extended = manifest.end() > log.end;
+        for gap in gaps.iter().filter(|gap| log.end < gap.end && gap.end <= manifest.end()) {
+            files::replace(
+                &log.path.join(gap_file_name(&(gap.start.max(log.end)..gap.end))),
+                &[],
+                0o644,
+            )?;
+        }
         let kept = files::adopt(log, &manifest, verdict)?;
         let mut changes = Vec::from_iter(kept.map(Adjustment::SetAside));
         changes.extend(is_extended.then(|| Adjustment::Extended(log.end..manifest.end())));
@@ -163,7 +181,12 @@ impl<'a> Plan<'a> {
     }
 
     /// Gives a partition its directory, unless it should have one.
-    fn add(&self, entry: &Entry, manifest: RemoteManifest) -> Result<Vec<Adjustment>, IoError> {
+    fn add(
+        &self,
+        entry: &Entry,
+        manifest: RemoteManifest,
+        gaps: &[Range<u64>],
+    ) -> Result<Vec<Adjustment>, IoError> {
         let (&Entry { id, incarnation, .. }, local) = (entry, &self.survey.local);
         let is_listed = local.incarnation(id) == Some(incarnation);
         let mut changes = vec![Adjustment::Added(manifest.start..manifest.end())];
@@ -182,7 +205,7 @@ impl<'a> Plan<'a> {
             }
             _ => return Ok(vec![Adjustment::Unavailable(self.dir.partition(id))]),
         }
-        files::create(self.dir, entry, manifest)?;
+        files::create(self.dir, entry, manifest, gaps)?;
         Ok(changes)
     }
 
