@@ -1,6 +1,8 @@
 //! Works out the manifest with which the bucket continues a partition, and stores it.
 
+use corelog_format::OffsetEntry;
 use corelog_format::tier::{RemoteManifest, kept_manifest_key, manifest_key};
+use corelog_io::IoError;
 use corelog_io::store::{StoreErrorKind, Version};
 use corelog_storage::TierError;
 
@@ -70,6 +72,7 @@ impl Claim {
         copies: &Copies,
         generation: u64,
         on: OnDivergence,
+        settle_offsets: impl Fn(&LocalLog, &RemoteManifest) -> Result<Vec<OffsetEntry>, IoError>,
     ) -> Result<Claim, TakeOverError> {
         let (incarnation, log, mut attempt) = (self.manifest.incarnation, copies.log.as_ref(), 0);
         loop {
@@ -93,6 +96,7 @@ impl Claim {
                 let evicted =
                     log.known.segments.iter().filter(|s| s.base >= end && s.end <= log.first);
                 self.manifest.segments.extend(evicted);
+                self.manifest.offsets = settle_offsets(log, &self.manifest)?;
                 self.manifest.last_timestamp =
                     self.manifest.last_timestamp.max(log.known.last_timestamp);
             }

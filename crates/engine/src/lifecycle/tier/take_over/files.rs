@@ -1,6 +1,5 @@
 //! The local changes of a take-over. Each is atomic, durable and repeatable, and deletes no message.
 
-use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{ErrorKind, Write};
 use std::ops::Range;
@@ -79,25 +78,28 @@ pub(super) fn set_aside(
     from.parent().map_or(Ok(()), sync_dir).map(|()| to)
 }
 
-/// Creates a directory that continues the bucket's log, in the place of none or of one without messages.
+/// Where [`create`] prepares a partition's directory.
+pub(super) fn draft(dir: &DataDir, id: PartitionId) -> PathBuf {
+    dir.partition(id).with_extension("take-over")
+}
+
+/// Creates a directory that continues the bucket's log. Returns where the previous one is kept.
 pub(super) fn create(
     dir: &DataDir,
     entry: &Entry,
     manifest: RemoteManifest,
     gaps: &[Range<u64>],
-) -> Result<(), IoError> {
-    let path = dir.partition(entry.id);
-    let draft = path.with_extension("take-over");
+) -> Result<Option<PathBuf>, IoError> {
+    let (path, draft) = (dir.partition(entry.id), draft(dir, entry.id));
     let _ = fs::remove_dir_all(&draft);
     create_dirs(&draft)?;
     for (name, bytes) in partition_files(entry, manifest, gaps) {
         write(&draft.join(name), &bytes)?;
     }
     sync_dir(&draft)?;
-    if path.is_symlink() || !list(&path)?.is_empty() {
-        set_aside(dir, entry.id, entry.incarnation)?;
-    }
-    rename(&draft, &path)
+    let is_occupied = path.is_symlink() || !list(&path)?.is_empty();
+    let kept = is_occupied.then(|| set_aside(dir, entry.id, entry.incarnation)).transpose()?;
+    rename(&draft, &path).map(|()| kept)
 }
 
 /// Makes the next opening continue `log` with `manifest`. Local segments that the bucket's start will
@@ -137,35 +139,29 @@ pub(super) fn adopt(
     Ok(kept)
 }
 
-/// Consumer offsets by kind and id.
-pub(super) type Offsets = BTreeMap<(u8, u32), OffsetEntry>;
-
-/// Applies `change` to the partition's stored consumer offsets.
-pub(super) fn update_offsets(
+/// The partition's consumer offsets; `None` if their file is missing or damaged.
+pub(super) fn offsets(
     log: &LocalLog,
     incarnation: u64,
-    change: impl FnOnce(&mut Offsets),
-) -> Result<(), IoError> {
+) -> Result<Option<Vec<OffsetEntry>>, IoError> {
     let path = log.path.join(OFFSETS_FILE);
-    let before =
-        match OffsetTable::pick(&read_small(&path, 2 * OffsetTable::slot_len(OFFSET_ENTRIES_MAX))?)
-        {
-            Ok(Some((table, ..))) if table.incarnation == incarnation => table.entries,
-            Ok(_) | Err(SlotError::BothDamaged { .. }) => Vec::new(),
-            Err(newer) => {
-                return Err(IoError::new(
-                    IoOp::Read,
-                    path,
-                    std::io::Error::other(newer.to_string()),
-                ));
-            }
-        };
-    let mut offsets = before.iter().map(|entry| ((entry.kind.code(), entry.id), *entry)).collect();
-    change(&mut offsets);
-    let entries: Vec<_> = offsets.into_values().take(OFFSET_ENTRIES_MAX).collect();
-    if entries == before {
+    let bytes = read_small(&path, 2 * OffsetTable::slot_len(OFFSET_ENTRIES_MAX))?;
+    match OffsetTable::pick(&bytes) {
+        Ok(Some((table, ..))) if table.incarnation == incarnation => Ok(Some(table.entries)),
+        Ok(_) | Err(SlotError::BothDamaged { .. }) => Ok(None),
+        Err(newer) => Err(IoError::new(IoOp::Read, path, std::io::Error::other(newer.to_string()))),
+    }
+}
+
+pub(super) fn store_offsets(
+    log: &LocalLog,
+    incarnation: u64,
+    entries: &[OffsetEntry],
+) -> Result<(), IoError> {
+    if offsets(log, incarnation)?.unwrap_or_default() == entries {
         return Ok(());
     }
+    let (path, entries) = (log.path.join(OFFSETS_FILE), entries.to_vec());
     let slot_len = OffsetTable::slot_len(entries.len());
     let (mut table, mut bytes) =
         (OffsetTable { sequence: 0, incarnation, entries }, vec![0; 2 * slot_len]);

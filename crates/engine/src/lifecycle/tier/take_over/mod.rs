@@ -66,11 +66,10 @@ pub fn take_over(
     let (dir, _lock) = lock(path.as_ref())?;
     let store = tier.retrying_store();
     let (id, marker, mut attempt) = (owner_file::new_id(&dir)?, dir.root().join(MARKER), 0);
-    let recorded = read_small(&marker, 4096)?;
-    let newer = [Side::Local, Side::Bucket].into_iter().find(|side| recorded == marker_text(*side));
-    let mut plan = Plan::make(&dir, tier, on_divergence, newer)?;
+    let recorded = Precedence::decode(&read_small(&marker, 4096)?);
+    let mut plan = Plan::make(&dir, tier, on_divergence, recorded)?;
     block_on(probe_store(&*store, id))?;
-    files::replace(&marker, marker_text(plan.newer), 0o644)?;
+    files::replace(&marker, plan.precedence.encode().as_bytes(), 0o644)?;
     let catalog = loop {
         attempt += 1;
         let (catalog, before) = (plan.catalog(id), &plan.survey.catalog);
@@ -83,7 +82,7 @@ pub fn take_over(
             Err(error) if error.kind == StoreErrorKind::Conflict && attempt < ATTEMPTS => {}
             Err(error) => return Err(error.into()),
         }
-        plan = Plan::make(&dir, tier, on_divergence, Some(plan.newer))?;
+        plan = Plan::make(&dir, tier, on_divergence, Some(plan.precedence))?;
     };
     let report = plan.carry_out(&catalog)?;
     owner_file::claim(&dir, &Owner { id, sequence: catalog.sequence, is_claimed: true })?;
@@ -108,9 +107,29 @@ fn lock(path: &Path) -> Result<(DataDir, DirLock), TakeOverError> {
     }
 }
 
-fn marker_text(newer: Side) -> &'static [u8] {
-    match newer {
-        Side::Local => b"This take-over is incomplete. Run it again. The directory is newer.\n",
-        Side::Bucket => b"This take-over is incomplete. Run it again. The bucket is newer.\n",
+/// What an attempt has concluded from the bucket's catalog, which it then replaces.
+#[derive(Clone, Copy)]
+struct Precedence {
+    /// The side whose names, options, groups and embedder's files apply.
+    newer: Side,
+    /// The bucket's last writer was a copy that the operator has not confirmed.
+    is_unconfirmed: bool,
+}
+
+impl Precedence {
+    fn encode(self) -> String {
+        let newer = if self.newer == Side::Local { "directory" } else { "bucket" };
+        format!(
+            "This take-over is incomplete. Run it again.\nnewer: {newer}\nunconfirmed: {}\n",
+            self.is_unconfirmed
+        )
+    }
+
+    fn decode(marker: &[u8]) -> Option<Precedence> {
+        let of = |newer| [false, true].map(|is_unconfirmed| Precedence { newer, is_unconfirmed });
+        [Side::Local, Side::Bucket]
+            .into_iter()
+            .flat_map(of)
+            .find(|it| it.encode().as_bytes() == marker)
     }
 }

@@ -1,23 +1,24 @@
 //! A take-over that has passed its checks, and the steps that carry it out.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::ops::Range;
 
 use corelog_format::tier::{RemoteCatalog, RemoteManifest, kept_manifest_key};
-use corelog_format::{ConsumerKind, OffsetEntry, gap_file_name};
+use corelog_format::{ConsumerKind, OFFSET_ENTRIES_MAX, OffsetEntry};
 use corelog_io::IoError;
 use corelog_shard::PartitionId;
 use corelog_storage::recorded_gaps;
 
-use super::OnDivergence;
 use super::claim::Claim;
-use super::files::{self, Offsets};
+use super::files;
 use super::report::{Adjustment, TakeOverError, TakenOver};
 use super::survey::Survey;
+use super::{OnDivergence, Precedence};
 use crate::catalog::{CatalogCopy, Ended, Entry, Merged, Model, Side, now_us};
 use crate::data_dir::{Contents, DataDir, read_small};
 use crate::groups::GroupId;
 use crate::lifecycle::tier::compare::Verdict;
+use crate::lifecycle::tier::local_log::LocalLog;
 use crate::lifecycle::tier::read_only::{for_all, is_lost};
 use crate::lifecycle::tier::settings::{Tier, is_embedders};
 
@@ -25,7 +26,7 @@ pub(super) struct Plan<'a> {
     dir: &'a DataDir,
     tier: &'a Tier,
     on: OnDivergence,
-    pub(super) newer: Side,
+    pub(super) precedence: Precedence,
     pub(super) survey: Survey,
     merged: Merged,
     live: HashMap<u64, PartitionId>,
@@ -34,16 +35,17 @@ pub(super) struct Plan<'a> {
 }
 
 impl<'a> Plan<'a> {
-    /// Changes nothing. `newer` is what an interrupted attempt has decided.
+    /// Changes nothing. `recorded` is what an interrupted attempt has decided.
     pub(super) fn make(
         dir: &'a DataDir,
         tier: &'a Tier,
         on: OnDivergence,
-        newer: Option<Side>,
+        recorded: Option<Precedence>,
     ) -> Result<Plan<'a>, TakeOverError> {
         let survey = Survey::take(dir, tier)?;
         survey.check_related(dir, on)?;
-        let newer = newer.unwrap_or_else(|| survey.newer());
+        let precedence = recorded.unwrap_or_else(|| survey.precedence());
+        let newer = precedence.newer;
         let (mut merged, mut diverged) = survey.merge(newer, on)?;
         if survey.local.applied.is_some() {
             if survey.is_behind() {
@@ -86,7 +88,7 @@ impl<'a> Plan<'a> {
             diverged.sort_by_key(|divergence| divergence.partition);
             return Err(TakeOverError::Diverged(diverged));
         }
-        Ok(Plan { dir, tier, on, newer, survey, merged, live, claims, report })
+        Ok(Plan { dir, tier, on, precedence, survey, merged, live, claims, report })
     }
 
     /// The bucket's next catalog.
@@ -115,7 +117,11 @@ impl<'a> Plan<'a> {
         }
         let changes = for_all(&self.claims, async |(entry, claim)| {
             let copies = &self.survey.copies[&entry.incarnation];
-            let claim = claim.clone().store(self.tier, copies, catalog.generation, self.on).await?;
+            let settle = |log: &LocalLog, manifest: &RemoteManifest| {
+                self.settle_offsets(entry, log, manifest)
+            };
+            let claim =
+                claim.clone().store(self.tier, copies, catalog.generation, self.on, settle).await?;
             let gaps = match claim.manifest.end() > copies.log.as_ref().map_or(0, |log| log.end) {
                 true => recorded_gaps(&*self.tier.store, entry.incarnation).await?,
                 false => Vec::new(),
@@ -129,7 +135,7 @@ impl<'a> Plan<'a> {
         for (name, bytes) in &catalog.files {
             let path = dir.root().join(name);
             let ours = read_small(&path, bytes.len() + 1)?;
-            if ours != *bytes && (self.newer == Side::Bucket || !path.exists()) {
+            if ours != *bytes && (self.precedence.newer == Side::Bucket || !path.exists()) {
                 files::keep_previous(&path)?;
                 // They may hold credentials.
                 files::replace(&path, bytes, 0o600)?;
@@ -155,14 +161,14 @@ impl<'a> Plan<'a> {
             return self.add(entry, manifest, gaps);
         };
         let is_extended = manifest.end() > log.end;
-        for gap in gaps.iter().filter(|gap| log.end < gap.end && gap.end <= manifest.end()) {
-            files::replace(
-                &log.path.join(gap_file_name(&(gap.start.max(log.end)..gap.end))),
-                &[],
-                0o644,
-            )?;
-        }
-        let kept = files::adopt(log, &manifest, verdict)?;
+        // A repair could not fill the local files across an accepted gap.
+        let kept = match gaps.iter().any(|gap| log.end < gap.end && gap.end <= manifest.end()) {
+            true => files::create(self.dir, entry, manifest.clone(), gaps)?,
+            false => {
+                files::store_offsets(log, incarnation, &manifest.offsets)?;
+                files::adopt(log, &manifest, verdict)?
+            }
+        };
         let mut changes = Vec::from_iter(kept.map(Adjustment::SetAside));
         changes.extend(is_extended.then(|| Adjustment::Extended(log.end..manifest.end())));
         if self.survey.is_ended(incarnation) {
@@ -171,11 +177,6 @@ impl<'a> Plan<'a> {
         if let Verdict::Diverged(fork) = verdict {
             let kept = kept_manifest_key(incarnation, manifest.generation);
             changes.push(Adjustment::Forked { offset: fork.offset, kept });
-        }
-        if self.newer == Side::Bucket || (is_extended && !self.survey.is_unconfirmed()) {
-            let merge =
-                |offsets: &mut Offsets| self.merge_offsets(entry, &manifest, is_extended, offsets);
-            files::update_offsets(log, incarnation, merge)?;
         }
         Ok(changes)
     }
@@ -191,7 +192,7 @@ impl<'a> Plan<'a> {
         let is_listed = local.incarnation(id) == Some(incarnation);
         let mut changes = vec![Adjustment::Added(manifest.start..manifest.end())];
         match self.dir.contents(id)? {
-            Contents::Nothing if !is_listed => {}
+            Contents::Nothing if !is_listed || files::draft(self.dir, id).exists() => {}
             Contents::Nothing if !local.was_created(incarnation) && manifest.end() == 0 => {
                 return Ok(Vec::new());
             }
@@ -209,31 +210,39 @@ impl<'a> Plan<'a> {
         Ok(changes)
     }
 
-    /// If the bucket's log `is_longer`, its offsets are the later ones. Otherwise the higher ones count.
-    fn merge_offsets(
+    /// The consumer offsets with which both sides continue. If the bucket's log is longer, its offsets are
+    /// the later ones. Otherwise the higher ones count.
+    fn settle_offsets(
         &self,
         entry: &Entry,
+        log: &LocalLog,
         manifest: &RemoteManifest,
-        is_longer: bool,
-        offsets: &mut Offsets,
-    ) {
+    ) -> Result<Vec<OffsetEntry>, IoError> {
+        let (ours, is_longer) = (files::offsets(log, entry.incarnation)?, manifest.end() > log.end);
+        let Precedence { newer, is_unconfirmed } = self.precedence;
+        if newer == Side::Local && (is_unconfirmed || (!is_longer && ours.is_some())) {
+            return Ok(ours.unwrap_or_default());
+        }
+        let keyed = ours.into_iter().flatten().map(|ours| ((ours.kind.code(), ours.id), ours));
+        let mut offsets: BTreeMap<_, _> = keyed.collect();
         let is_group = |stored: &OffsetEntry| stored.kind == ConsumerKind::ConsumerGroup;
         let has_lost = |stored: &OffsetEntry, side| {
             let group = GroupId::new(entry.id.stream, entry.id.topic, stored.id);
-            is_group(stored) && side != self.newer && self.merged.contested.contains(&group)
+            is_group(stored) && side != newer && self.merged.contested.contains(&group)
         };
         offsets.retain(|_, ours| !has_lost(ours, Side::Local));
-        // Higher offsets refer to messages that were never uploaded.
-        let Some(last) = manifest.end().checked_sub(1) else { return };
         for theirs in manifest.offsets.iter().filter(|theirs| !has_lost(theirs, Side::Bucket)) {
             if is_group(theirs) && !entry.follow.groups.contains(&theirs.id) {
                 continue;
             }
+            // Higher offsets refer to messages that were never uploaded.
+            let Some(last) = manifest.end().checked_sub(1) else { break };
             let theirs = OffsetEntry { offset: theirs.offset.min(last), ..*theirs };
             let ours = offsets.entry((theirs.kind.code(), theirs.id)).or_insert(theirs);
             if is_longer || ours.offset < theirs.offset {
                 *ours = theirs;
             }
         }
+        Ok(offsets.into_values().take(OFFSET_ENTRIES_MAX).collect())
     }
 }

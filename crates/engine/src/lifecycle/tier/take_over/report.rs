@@ -49,7 +49,7 @@ pub enum Adjustment {
     },
     /// The former owner had deleted or purged the partition. It is served from this offset on.
     Revived(u64),
-    /// The former owner had purged, replaced or trimmed the local messages. Their files are kept here.
+    /// The bucket's log has replaced the local one, as after a purge or a trim. Its files are kept here.
     SetAside(PathBuf),
     /// This directory is missing or another partition's, and was left as it is.
     Unavailable(PathBuf),
@@ -77,7 +77,7 @@ impl fmt::Display for Adjustment {
             ),
             Self::SetAside(path) => write!(
                 f,
-                "the local messages were purged, replaced or trimmed after this copy was made; their \
+                "the bucket's log replaces the local one, as after a purge or a trim; the local \
                  files are kept in {}",
                 path.display()
             ),

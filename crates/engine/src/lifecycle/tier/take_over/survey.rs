@@ -6,8 +6,8 @@ use corelog_format::tier::{RemoteCatalog, RemoteManifest};
 use corelog_shard::PartitionId;
 use futures_lite::future::block_on;
 
-use super::OnDivergence;
 use super::report::{Divergence, TakeOverError};
+use super::{OnDivergence, Precedence};
 use crate::catalog::{Clash, Merged, Model, Side};
 use crate::data_dir::{Contents, DataDir};
 use crate::lifecycle::tier::local_log::{LocalLog, journaled};
@@ -123,8 +123,11 @@ impl Survey {
         is_related.then_some(()).ok_or(TakeOverError::Unrelated)
     }
 
-    /// True if the bucket's last writer was a copy that the operator has not confirmed.
-    pub(super) fn is_unconfirmed(&self) -> bool {
+    pub(super) fn precedence(&self) -> Precedence {
+        Precedence { newer: self.newer(), is_unconfirmed: self.is_unconfirmed() }
+    }
+
+    fn is_unconfirmed(&self) -> bool {
         self.catalog.value.as_ref().is_some_and(is_unconfirmed)
     }
 
@@ -142,8 +145,7 @@ impl Survey {
         self.remote.incarnations().into_keys().any(|one| self.local.is_newer(one))
     }
 
-    /// The side whose names, options, groups and embedder's files apply.
-    pub(super) fn newer(&self) -> Side {
+    fn newer(&self) -> Side {
         let Some(catalog) = &self.catalog.value else { return Side::Local };
         let is_local = match self.owner {
             _ if self.local.applied.is_some() => true,
