@@ -5,10 +5,11 @@ use std::fs;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+use corelog::{Ack, BatchBuilder, Engine, Message, PartitionId, TopicConfig};
 use corelog_testkit::small_disk::{self, run};
 
 use crate::client::Client;
-use crate::messages::{From, ME, batch, create, poll_body, polled, send_body, to};
+use crate::messages::{From, ME, STREAM, TOPIC, batch, create, poll_body, polled, send_body, to};
 use crate::observe::get;
 use crate::observe::until;
 use crate::running::Running;
@@ -143,7 +144,7 @@ fn a_first_send_to_a_full_disk_is_refused_until_there_is_space() {
     assert_eq!(check(&mut client), u64::from(MESSAGES));
 }
 
-/// With the journal, one partition has batches that cannot be drained and the other has no directory.
+/// With the journal, the second partition has no directory and cannot get one.
 #[test]
 fn a_full_disk_is_backed_up_elsewhere_running_and_stopped() {
     for (kind, mib, journal) in [("ext4", 32, false), ("ext4", 32, true), ("btrfs", 160, true)] {
@@ -179,5 +180,38 @@ fn a_full_disk_is_backed_up_elsewhere_running_and_stopped() {
         back_up("running");
         drop((client, broker));
         back_up("stopped");
+    }
+}
+
+#[test]
+fn batches_that_a_full_disk_keeps_in_the_journal_are_backed_up() {
+    let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let (disk, _mounted) = small_disk::ext4(dir.path(), 32);
+    let (data, path) = (disk.join("data"), |name| dir.path().join(name));
+    let builder = Engine::builder(&data).shards(1).journal(true).journal_bytes(16 << 20);
+    let engine = builder.journal_above(0).open().unwrap();
+    let client = engine.client();
+    client.catalog().create_stream(STREAM).wait().unwrap();
+    client.catalog().create_topic(STREAM, TOPIC, TopicConfig::default()).wait().unwrap();
+    let append = |number| {
+        // A burst would go to the segment.
+        std::thread::sleep(Duration::from_millis(1));
+        let batch = BatchBuilder::build([Message::new(payload(number).as_bytes())]).unwrap();
+        client.append_blocking(PartitionId::new(0, 0, 0), batch, Ack::Durable).is_ok()
+    };
+    assert!(append(0));
+    client.backup(path("drained")).wait().unwrap();
+    fs::write(disk.join("taken"), vec![1; 32 << 20]).expect_err("it fills the disk");
+    let sent = (1..).find(|number| !append(*number)).unwrap();
+    client.backup(path("running")).wait().unwrap();
+    drop((client, engine));
+    corelog_broker::back_up(&corelog_broker::Config::new(&data), &path("stopped")).unwrap();
+    let segment = data.join("streams/0/topics/0/partitions/0/00000000000000000000.log");
+    assert!(fs::metadata(segment).unwrap().len() < sent * PAYLOAD as u64, "all was drained");
+    for backup in ["running", "stopped"].map(path) {
+        let copy = Running::start_with(move |config| config.data.clone_from(&backup));
+        let mut client = copy.log_in();
+        assert_eq!(send(&mut client, sent), 0);
+        assert_eq!(check(&mut client), sent + u64::from(MESSAGES));
     }
 }
