@@ -1,4 +1,4 @@
-//! Limits the bytes of uploads in flight to what the link carries in a few seconds.
+//! Limits the bytes of uploads in flight to what the link carries well within a timeout.
 //!
 //! Requests share the link, so too many of them at once would all time out.
 
@@ -8,9 +8,9 @@ use tokio::sync::{Mutex, watch};
 use tokio::time::{Instant, timeout};
 
 /// How long a request should take when the window is full.
-const TARGET: Duration = Duration::from_secs(10);
+const TARGET: Duration = Duration::from_secs(20);
 /// The window before anything was measured.
-const INITIAL_BYTES: usize = 16 << 20;
+const INITIAL_BYTES: usize = 32 << 20;
 
 pub(crate) struct Window {
     /// Admits requests in their order.
@@ -22,8 +22,18 @@ pub(crate) struct Window {
 struct State {
     limit: usize,
     bytes: usize,
-    requests: usize,
+    requests: u32,
     successes: u64,
+    /// The time that all requests together have been in flight, up to `counted`.
+    busy: Duration,
+    counted: Option<Instant>,
+}
+
+impl State {
+    fn count_until(&mut self, now: Instant) {
+        let since = self.counted.replace(now).unwrap_or(now);
+        self.busy += (now - since) * self.requests;
+    }
 }
 
 /// A request in the window.
@@ -31,8 +41,7 @@ pub(crate) struct Slot<'a> {
     window: &'a Window,
     bytes: usize,
     began: Instant,
-    /// The requests in flight when it began, including itself.
-    sharing: usize,
+    busy_before: Duration,
 }
 
 impl Window {
@@ -48,11 +57,12 @@ impl Window {
             let fits = |state: &State| state.requests == 0 || state.bytes + bytes <= state.limit;
             drop(self.state.subscribe().wait_for(fits).await);
             self.state.send_modify(|state| {
+                state.count_until(Instant::now());
                 state.bytes += bytes;
                 state.requests += 1;
             });
-            let sharing = self.state.borrow().requests;
-            Slot { window: self, bytes, began: Instant::now(), sharing }
+            let busy_before = self.state.borrow().busy;
+            Slot { window: self, bytes, began: Instant::now(), busy_before }
         });
         loop {
             let successes = self.state.borrow().successes;
@@ -69,8 +79,9 @@ impl Slot<'_> {
     pub(crate) fn finish(self, has_succeeded: bool) {
         let took = self.began.elapsed();
         self.window.state.send_modify(|state| {
-            let shared = self.bytes * self.sharing.min(state.requests);
-            let limit = (shared as f64 * TARGET.div_duration_f64(took)) as usize;
+            state.count_until(self.began + took);
+            let sharing = (state.busy - self.busy_before).div_duration_f64(took);
+            let limit = (self.bytes as f64 * sharing * TARGET.div_duration_f64(took)) as usize;
             // A failure may be fast on any link.
             state.limit = if has_succeeded { limit } else { limit.min(state.limit) };
             state.successes += u64::from(has_succeeded);
@@ -81,6 +92,7 @@ impl Slot<'_> {
 impl Drop for Slot<'_> {
     fn drop(&mut self) {
         self.window.state.send_modify(|state| {
+            state.count_until(Instant::now());
             state.bytes -= self.bytes;
             state.requests -= 1;
         });
@@ -89,19 +101,25 @@ impl Drop for Slot<'_> {
 
 #[cfg(test)]
 mod tests {
+    use futures_util::future::join_all;
+
     use super::*;
 
     #[tokio::test]
     async fn the_window_follows_the_speed_of_the_link() {
         let window = Window::new();
         let enter = || window.enter(8 << 20, Duration::from_millis(1));
-        for (seconds, has_succeeded, parts) in
-            [(8.4, true, 1), (0.1, false, 1), (2.1, true, 4), (188.0, false, 1)]
+        for (sharing, seconds, has_succeeded, parts) in
+            [(4, 33.6, true, 2), (1, 0.1, false, 2), (2, 6.2, true, 6), (6, 188.0, false, 1)]
         {
-            let mut slot = enter().await.unwrap();
-            slot.began -= Duration::from_secs_f64(seconds);
-            slot.finish(has_succeeded);
-            let slots = futures_util::future::join_all((0..24).map(|_| enter())).await;
+            let slots = join_all((0..sharing).map(|_| enter())).await;
+            let began = Instant::now() - Duration::from_secs_f64(seconds);
+            window.state.send_modify(|state| state.counted = Some(began));
+            for mut slot in slots.into_iter().map(Option::unwrap) {
+                slot.began = began;
+                slot.finish(has_succeeded);
+            }
+            let slots = join_all((0..24).map(|_| enter())).await;
             assert_eq!(slots.iter().flatten().count(), parts, "after {seconds} s");
         }
     }

@@ -76,11 +76,11 @@ fn parts_wait_until_the_link_has_proved_fast_and_manifests_do_not() {
     });
     let (mut upload, part) = (block_on(store.upload("a")).unwrap(), Bytes::from(vec![0; 8 << 20]));
     let parts: Vec<_> = (0..12).map(|_| upload.part(part.clone())).collect();
-    until("two parts", || arrived.load(SeqCst) >= 2);
+    until("four parts", || arrived.load(SeqCst) >= 4);
     block_on(store.put_if("manifest", part, None)).unwrap();
-    assert_eq!(arrived.load(SeqCst), 2);
-    released.store(8, SeqCst);
-    until("four parts at once", || arrived.load(SeqCst) == 12);
+    assert_eq!(arrived.load(SeqCst), 4);
+    released.store(6, SeqCst);
+    until("six parts at once", || arrived.load(SeqCst) == 12);
     released.store(12, SeqCst);
     assert!(block_on(join_all(parts)).iter().all(Result::is_ok));
 }
