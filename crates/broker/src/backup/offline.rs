@@ -2,19 +2,18 @@
 
 use std::error::Error;
 use std::fs::{self, Metadata};
-use std::io::{self, ErrorKind};
+use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
-use std::thread;
 
 use corelog::error::{CloseError, IoError, LockError, OpenError};
 use corelog::format::INCOMPLETE_BACKUP_FILE;
 use corelog::machine::{Resources, raise_soft_limits};
-use rustix::process::{Gid, Uid, geteuid};
-use rustix::thread::{set_thread_groups, set_thread_res_gid, set_thread_res_uid};
+use rustix::process::geteuid;
 
 use super::{BackupReport, Cause, Request, failed, write};
 use crate::Config;
+use crate::file_owner::run_as_owner;
 
 pub(super) fn back_up(config: &Config, request: &Request) -> Result<BackupReport, Cause> {
     let catalog = catalog(&config.data)?;
@@ -22,22 +21,12 @@ pub(super) fn back_up(config: &Config, request: &Request) -> Result<BackupReport
         raise_soft_limits();
     }
     let user = geteuid();
-    if user.as_raw() == catalog.uid() {
-        return open_and_copy(config, request);
-    }
-    if !user.is_root() {
+    if user.as_raw() != catalog.uid() && !user.is_root() {
         return Err(Cause::Permission(config.data.clone()));
     }
-    // Opening creates files, which the broker's user must own. On Linux each thread has its own
-    // credentials, and the engine's threads inherit them.
-    thread::scope(|scope| {
-        let spawned = thread::Builder::new().spawn_scoped(scope, || {
-            become_owner(&catalog).map_err(failed("switch to the owner of", &config.data))?;
-            open_and_copy(config, request)
-        });
-        let thread = spawned.map_err(failed("start a thread to back up", &config.data))?;
-        thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
-    })
+    // Opening creates files, which the broker's user must own.
+    run_as_owner(&catalog, || open_and_copy(config, request))
+        .map_err(failed("switch to the owner of", &config.data))?
 }
 
 /// Opening a directory without a catalog would create an empty one.
@@ -51,13 +40,6 @@ fn catalog(data: &Path) -> Result<Metadata, Cause> {
         ErrorKind::NotFound => Cause::NoCatalog(data.to_owned()),
         _ => failed("read", &path)(error),
     })
-}
-
-fn become_owner(file: &Metadata) -> io::Result<()> {
-    let (user, group) = (Uid::from_raw(file.uid()), Gid::from_raw(file.gid()));
-    set_thread_groups(&[])?;
-    set_thread_res_gid(group, group, group)?;
-    Ok(set_thread_res_uid(user, user, user)?)
 }
 
 fn open_and_copy(config: &Config, request: &Request) -> Result<BackupReport, Cause> {
