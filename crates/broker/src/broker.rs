@@ -30,6 +30,7 @@ use crate::serve::Here;
 use crate::shared::{Security, Shared};
 use crate::tier::{self, TierOptions};
 use crate::users::{self, Users, UsersFileError};
+use corelog::repair::{ScrubOptions, Scrubber};
 use corelog::{Engine, EngineBuilder, Limits, ShardContext};
 
 /// Between two looks whether all connections are over.
@@ -92,6 +93,10 @@ pub struct Config {
     pub tls_key: Option<PathBuf>,
     /// Tiered storage. Off by default.
     pub tier: TierOptions,
+    /// How often all data is verified; `None` for only on command. Default one week.
+    pub scrub_every: Option<Duration>,
+    /// How fast. Default 16 MiB.
+    pub scrub_bytes_per_second: usize,
     /// Replication. Off by default.
     pub cluster: ClusterOptions,
 }
@@ -120,6 +125,8 @@ impl Config {
             tls_cert: None,
             tls_key: None,
             tier: TierOptions::default(),
+            scrub_every: ScrubOptions::default().every,
+            scrub_bytes_per_second: ScrubOptions::default().bytes_per_second as usize,
             cluster: ClusterOptions::default(),
         }
     }
@@ -151,6 +158,7 @@ impl Config {
 #[must_use = "dropping the broker stops it"]
 pub struct Broker {
     supervisor: Supervisor,
+    scrubber: Arc<Scrubber>,
     /// Declared, and so dropped, before the engine.
     control: Option<backup::Server>,
     /// Likewise.
@@ -283,9 +291,15 @@ impl Broker {
         let shared = Arc::new(shared);
         let supervisor =
             Supervisor::start(engine.client(), Arc::clone(&shared)).map_err(StartError::Thread)?;
-        let control = backup::Server::start(engine.client(), &shared);
+        let mut scrub = ScrubOptions::default();
+        (scrub.every, scrub.bytes_per_second) =
+            (config.scrub_every, config.scrub_bytes_per_second as u64);
+        let scrubber =
+            Arc::new(Scrubber::start(&engine.client(), scrub).map_err(StartError::Thread)?);
+        let control = backup::Server::start(engine.client(), Arc::clone(&scrubber), &shared);
         let mut broker = Broker {
             supervisor,
+            scrubber,
             control,
             node,
             writer,
@@ -377,6 +391,7 @@ impl Broker {
     /// # Errors
     /// See [`CloseError`].
     pub fn stop(self) -> Result<(), CloseError> {
+        self.scrubber.stop();
         let Broker { engine, exporter, supervisor, control, node, writer, .. } = self;
         drop((exporter, supervisor, node, writer));
         match control {

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use corelog::TopicConfig;
 use corelog::format::JOURNAL_DIR;
+use corelog::repair::ScrubReport;
 use corelog::streams::{AdoptedTopic, rebuild_catalog};
 use corelog::tier::{HandOverProgress, OnDivergence, RestoredLog};
 use corelog_broker::config::{self, ConfigError, Settings};
@@ -30,8 +31,9 @@ fn main() -> ExitCode {
         Err(ConfigError::Flags(error)) => error.exit(),
         Err(error) => return told(&error, USAGE),
     };
-    // A rebuild uses no option but the data directory, and a cluster command checks its own.
-    if (settings.print || (settings.rebuild.is_none() && settings.cluster.is_none()))
+    // A rebuild or a scrub uses no option but the data directory, and a cluster command checks its own.
+    if (settings.print
+        || (settings.rebuild.is_none() && !settings.scrub && settings.cluster.is_none()))
         && let Err(error) = settings.check()
     {
         return told(&error, 1);
@@ -217,6 +219,20 @@ fn report_unlisted(incarnations: &[u64]) {
     }
 }
 
+fn scrub(config: &Config) -> Result<(), Box<dyn std::error::Error>> {
+    let ScrubReport { bytes, damaged, repaired, unchecked, .. } = corelog_broker::scrub(config)?;
+    let _ = writeln!(
+        std::io::stdout(),
+        "scrub complete: bytes verified: {bytes}, damaged: {damaged}, repaired: {repaired}, \
+         unchecked: {unchecked}"
+    );
+    if damaged > repaired || unchecked > 0 {
+        let why = "some data is damaged or unavailable; see the broker's log, and \"Corruption\" in docs/runbook.md";
+        return Err(why.into());
+    }
+    Ok(())
+}
+
 fn run(mut settings: Settings) -> Result<(), Box<dyn std::error::Error>> {
     if let Some(config) = settings.rebuild.take() {
         return rebuild(&settings.broker.data, config);
@@ -227,6 +243,9 @@ fn run(mut settings: Settings) -> Result<(), Box<dyn std::error::Error>> {
         // The command is done whether or not anybody reads this.
         let _ = writeln!(std::io::stdout(), "{}", printable(&status));
         return Ok(());
+    }
+    if settings.scrub {
+        return scrub(&settings.broker);
     }
     if settings.restore {
         return restore(&settings.broker, settings.read_only);

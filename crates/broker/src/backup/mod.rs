@@ -4,9 +4,11 @@
 //! | --- | --- |
 //! | `socket` | the control socket's address and messages |
 //! | `server` | the running broker's side |
+//! | `scrub` | the other command on that socket |
 //! | `offline` | the backup of a directory that no broker has open |
 
 mod offline;
+mod scrub;
 mod server;
 mod socket;
 
@@ -18,6 +20,7 @@ use corelog::Client;
 use corelog::error::{CloseError, IoError, OpenError};
 use corelog::tier::Tier;
 
+pub use scrub::{ScrubError, scrub};
 pub(crate) use server::Server;
 
 use crate::Config;

@@ -1,4 +1,4 @@
-//! Serves backup requests on the control socket of a running broker.
+//! Serves backup and scrub requests on the control socket of a running broker.
 
 use std::fs;
 use std::io;
@@ -9,14 +9,19 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use corelog::Client;
+use corelog::repair::Scrubber;
 
-use super::{socket, write};
+use super::socket::{self, Command};
+use super::{scrub, write};
 use crate::shared::Shared;
 
 /// The pause after a failed accept, usually for lack of descriptors.
 const RETRY_AFTER: Duration = Duration::from_millis(200);
 /// Time for an interrupted backup to report its outcome.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Scrub commands that wait at a time, each on a thread.
+const WAITING_MAX: usize = 16;
 
 /// Listens until it is dropped. That must precede closing the engine, after which the socket's name
 /// may belong to the next broker.
@@ -31,26 +36,32 @@ pub(crate) struct Server {
 /// What the server's threads share.
 struct Context {
     client: Client,
+    scrubber: Arc<Scrubber>,
     shared: Arc<Shared>,
     _running: oneshot::Sender<()>,
 }
 
 impl Server {
     /// Logs a failure and returns `None`: the broker can serve without the socket.
-    pub(crate) fn start(client: Client, shared: &Arc<Shared>) -> Option<Server> {
+    pub(crate) fn start(
+        client: Client,
+        scrubber: Arc<Scrubber>,
+        shared: &Arc<Shared>,
+    ) -> Option<Server> {
         let report = |error: &io::Error| {
             shared.events.control_unavailable(&shared.data.join(socket::NAME), error);
         };
-        Server::listen(client, shared).inspect_err(report).ok()
+        Server::listen(client, scrubber, shared).inspect_err(report).ok()
     }
 
-    fn listen(client: Client, shared: &Arc<Shared>) -> io::Result<Server> {
+    fn listen(client: Client, scrubber: Arc<Scrubber>, shared: &Arc<Shared>) -> io::Result<Server> {
         let path = std::path::absolute(shared.data.join(socket::NAME))?;
         let listener = Arc::new(socket::bind(&shared.data)?);
         let ((stop, stopped), (running, ended)) = (mpsc::channel(), oneshot::channel());
         let server =
             Server { listener: Arc::clone(&listener), path, stop: Some(stop), ended: Some(ended) };
-        let context = Arc::new(Context { client, shared: Arc::clone(shared), _running: running });
+        let context =
+            Arc::new(Context { client, scrubber, shared: Arc::clone(shared), _running: running });
         thread::Builder::new().name("broker-control".to_owned()).spawn(move || {
             loop {
                 match listener.accept() {
@@ -86,6 +97,19 @@ impl Drop for Server {
 }
 
 impl Context {
+    fn scrub(self: &Arc<Self>, peer: &UnixStream) -> io::Result<()> {
+        if Arc::strong_count(self) > WAITING_MAX {
+            return Err(io::Error::other(
+                "too many commands are waiting; retry after scrub_completed",
+            ));
+        }
+        let (context, peer) = (Arc::clone(self), peer.try_clone()?);
+        let wait = move || {
+            context.scrubber.scrub_now().map(|report| socket::send(&peer, &scrub::encode(report)))
+        };
+        thread::Builder::new().name("broker-scrub".to_owned()).spawn(wait).map(drop)
+    }
+
     /// Waits on another thread, so that a second request is refused at once. The engine runs one
     /// backup at a time, which bounds those threads.
     fn serve(self: &Arc<Self>, peer: UnixStream) {
@@ -94,7 +118,10 @@ impl Context {
             socket::reply(peer, &Err(format!("the broker refused the request: {error}")));
         };
         let request = match socket::read_request(&peer) {
-            Ok(request) => request,
+            Ok(Command::Backup(request)) => request,
+            Ok(Command::Scrub) => {
+                return self.scrub(&peer).unwrap_or_else(|error| refuse(&peer, error));
+            }
             Err(error) => return refuse(&peer, error),
         };
         let peer = Arc::new(peer);

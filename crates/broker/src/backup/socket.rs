@@ -5,7 +5,8 @@
 //!
 //! A request is `backup` or `self-contained`, NUL, an absolute path, NUL. The reply is `error TEXT` or
 //! `ok PARTITIONS LINKED COPIED`, and a line feed. `DOWNLOADED OMITTED_MESSAGES OMITTED_BYTES` follow
-//! `COPIED` unless all are zero. Each side closes its direction after writing.
+//! `COPIED` unless all are zero. The request `scrub`, NUL gets `ok BYTES DAMAGED REPAIRED UNCHECKED`.
+//! Each side closes its direction after writing.
 
 use std::ffi::OsStr;
 use std::fs;
@@ -23,6 +24,7 @@ use rustix::fs::{Mode, OFlags};
 use super::{BackupReport, Cause, Request, failed};
 
 pub(super) const NAME: &str = "control.sock";
+pub(super) const SCRUB: &[u8] = b"scrub\0";
 const BACKUP: &[u8] = b"backup\0";
 const SELF_CONTAINED: &[u8] = b"self-contained\0";
 /// Linux's limit, including the final NUL.
@@ -62,16 +64,20 @@ pub(super) fn connect(data: &Path) -> Result<Option<UnixStream>, Cause> {
     })
 }
 
-/// Requests a backup and waits for as long as it takes.
-pub(super) fn request(mut broker: UnixStream, request: &Request) -> Result<BackupReport, Cause> {
-    let (to, verb) = (&request.to, if request.is_self_contained { SELF_CONTAINED } else { BACKUP });
-    let request = [verb, to.as_os_str().as_bytes(), b"\0"].concat();
+/// Sends `request` and waits for the reply. `None` if the broker stops first.
+pub(super) fn exchange(mut broker: UnixStream, request: &[u8]) -> Option<String> {
     // A broker that refuses early resets the connection, but its reply can still be read.
-    let _ = broker.write_all(&request).and_then(|()| broker.shutdown(Shutdown::Write));
+    let _ = broker.write_all(request).and_then(|()| broker.shutdown(Shutdown::Write));
     let mut reply = Vec::new();
     let _ = broker.take(REPLY_MAX).read_to_end(&mut reply);
-    let reply = String::from_utf8_lossy(&reply);
-    let reply = reply.strip_suffix('\n').ok_or_else(|| Cause::Interrupted(to.to_owned()))?;
+    String::from_utf8_lossy(&reply).strip_suffix('\n').map(str::to_owned)
+}
+
+/// Requests a backup and waits for as long as it takes.
+pub(super) fn request(broker: UnixStream, request: &Request) -> Result<BackupReport, Cause> {
+    let (to, verb) = (&request.to, if request.is_self_contained { SELF_CONTAINED } else { BACKUP });
+    let request = [verb, to.as_os_str().as_bytes(), b"\0"].concat();
+    let reply = exchange(broker, &request).ok_or_else(|| Cause::Interrupted(to.to_owned()))?;
     if let Some(text) = reply.strip_prefix("error ") {
         return Err(Cause::Failed(text.to_owned()));
     }
@@ -90,8 +96,13 @@ pub(super) fn request(mut broker: UnixStream, request: &Request) -> Result<Backu
     report().ok_or_else(|| Cause::Failed(format!("unexpected reply from the broker: {reply:?}")))
 }
 
-/// The backup that `peer` requests, if it is root or this process's user.
-pub(super) fn read_request(mut peer: &UnixStream) -> io::Result<Request> {
+pub(super) enum Command {
+    Backup(Request),
+    Scrub,
+}
+
+/// What `peer` requests, if it is root or this process's user.
+pub(super) fn read_request(mut peer: &UnixStream) -> io::Result<Command> {
     let user = rustix::net::sockopt::socket_peercred(peer)?.uid;
     if !user.is_root() && user != rustix::process::geteuid() {
         let user = user.as_raw();
@@ -114,17 +125,20 @@ pub(super) fn read_request(mut peer: &UnixStream) -> io::Result<Request> {
             return Err(io::Error::other(format!("the path is longer than {PATH_MAX} bytes")));
         }
     }
+    if request == SCRUB {
+        return Ok(Command::Scrub);
+    }
     let is_self_contained = request.starts_with(SELF_CONTAINED);
     let verb = if is_self_contained { SELF_CONTAINED } else { BACKUP };
     let path = request.strip_prefix(verb).and_then(|rest| rest.strip_suffix(b"\0"));
     let path = path.map(|path| PathBuf::from(OsStr::from_bytes(path)));
     path.filter(|path| path.is_absolute())
-        .map(|to| Request { to, is_self_contained })
+        .map(|to| Command::Backup(Request { to, is_self_contained }))
         .ok_or_else(|| io::Error::other("unknown request; use corelog-broker --backup"))
 }
 
 /// A peer that has disconnected misses the reply; the log has the outcome too.
-pub(super) fn reply(mut peer: &UnixStream, outcome: &Result<BackupReport, String>) {
+pub(super) fn reply(peer: &UnixStream, outcome: &Result<BackupReport, String>) {
     let reply = match outcome {
         Ok(done) => {
             let tiered = match (done.downloaded_bytes, done.omitted_messages, done.omitted_bytes) {
@@ -135,5 +149,9 @@ pub(super) fn reply(mut peer: &UnixStream, outcome: &Result<BackupReport, String
         }
         Err(text) => format!("error {text}\n"),
     };
+    send(peer, &reply);
+}
+
+pub(super) fn send(mut peer: &UnixStream, reply: &str) {
     let _ = peer.set_write_timeout(Some(TIMEOUT)).and_then(|()| peer.write_all(reply.as_bytes()));
 }

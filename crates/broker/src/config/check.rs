@@ -36,6 +36,9 @@ impl Settings {
                 "journal_bytes = {bytes} is not allowed: choose a size from 256KiB to 4GiB"
             ));
         }
+        if config.scrub_bytes_per_second < 64 << 10 {
+            return Err("scrub_bytes_per_second must be at least 64KiB; to stop scrubbing, set scrub_every to off".to_owned());
+        }
         let absolute = |path| std::path::absolute(path).ok();
         let tier = config.tier.location.as_ref().and_then(|tier| absolute(tier.directory()?));
         if tier.zip(absolute(&config.data)).is_some_and(|(tier, data)| tier.starts_with(data)) {

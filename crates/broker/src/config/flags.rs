@@ -178,12 +178,12 @@ fn command() -> Command {
         .args(options)
 }
 
-/// The commands of tiered storage, and the switches that modify a command.
-fn tier_switches() -> [Arg; 5] {
+/// The commands of tiered storage and repair, and the switches that modify a command.
+fn tier_switches() -> [Arg; 6] {
     // clap waives a requirement that conflicts with a given command, so each names its conflicts too.
     let switch = |name: &'static str, of: &'static str, help: &'static str| {
         let commands =
-            ["rebuild-catalog", "backup", "restore", "cluster", "take-over", "hand-over"];
+            ["rebuild-catalog", "backup", "restore", "cluster", "take-over", "hand-over", "scrub"];
         let others = commands.into_iter().filter(|command| *command != of);
         let arg = Arg::new(name)
             .long(name)
@@ -220,6 +220,12 @@ fn tier_switches() -> [Arg; 5] {
             "hand-over",
             "Upload all messages, consumer offsets and users of this stopped data directory to --tier, \
              verify them there, then exit. Follow it with --restore on the new machine",
+        ),
+        switch(
+            "scrub",
+            "scrub",
+            "Have the running broker verify all stored data now and repair what it can, then exit. \
+             Fails if damage remains",
         ),
     ]
 }

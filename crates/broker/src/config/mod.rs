@@ -59,6 +59,8 @@ pub struct Settings {
     pub take_over: Option<corelog::tier::OnDivergence>,
     /// Upload everything instead of serving.
     pub hand_over: bool,
+    /// Have the running broker scrub instead of serving.
+    pub scrub: bool,
     /// Send this command to a running node instead of serving.
     pub cluster: Option<corelog_cluster::Action>,
 }

@@ -67,6 +67,7 @@ pub(super) fn defaults() -> Settings {
         read_only: false,
         take_over: None,
         hand_over: false,
+        scrub: false,
         cluster: None,
     }
 }
@@ -162,6 +163,10 @@ pub(super) const OPTIONS: &[Opt] = &[
         "Keep objects this long after retention, a purge or a deletion, for backups that refer to them"),
     option!("tier_cache_bytes", "SIZE" or "auto", in Size, broker.tier.cache_bytes,
         "Memory for reads from the object store, per shard; up to 128MiB by default"),
+    option!("scrub_every", "TIME" or "off", Option<Duration>, broker.scrub_every,
+        "Verify all stored data this often, and repair damage from the object store"),
+    option!("scrub_bytes_per_second", "SIZE", in Size, broker.scrub_bytes_per_second,
+        "How fast the scrubber reads"),
     option!("cluster_listen", "ADDRESS" or "off", Option<SocketAddr>, broker.cluster.listen,
         "Be a node of a cluster, and listen here for other nodes and for --cluster commands"),
     option!("cluster_secret_file", "FILE", Option<PathBuf>, broker.cluster.secret_file,

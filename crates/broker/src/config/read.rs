@@ -23,6 +23,7 @@ pub fn read(
     (settings.read_only, settings.self_contained) =
         (flags.has("read-only"), flags.has("self-contained"));
     (settings.take_over, settings.hand_over) = (flags.take_over(), flags.has("hand-over"));
+    settings.scrub = flags.has("scrub");
     let expand = |name: &str, text: &OsStr| {
         let expanded = path::expand(text, variable("HOME"));
         expanded.map_err(|why| ConfigError::Value { name: name.to_owned(), why })

@@ -62,13 +62,12 @@ impl Health {
     pub(crate) fn reasons(&self, stats: &EngineStats, data: &Path) -> Vec<String> {
         let mut reasons = Vec::new();
         let partitions = || stats.shards.iter().flat_map(|shard| &shard.partitions);
+        let directory = |PartitionId { stream, topic, partition }: &PartitionId| {
+            data.join(format!("streams/{stream}/topics/{topic}/partitions/{partition}"))
+        };
         // A partition may be linked to another disk.
-        let refused =
-            partitions().filter(|(_, partition)| partition.storage_full).map(|(id, _)| {
-                let PartitionId { stream, topic, partition } = id;
-                let dir = format!("streams/{stream}/topics/{topic}/partitions/{partition}");
-                (data.join(dir), FRAME_MAX as u64)
-            });
+        let refused = partitions().filter(|(_, partition)| partition.storage_full);
+        let refused = refused.map(|(id, _)| (directory(id), FRAME_MAX as u64));
         let mut disks = refused.take(REASONS_MAX).chain([(data.to_owned(), FREE_BYTES_MIN)]);
         reasons.extend(disks.find_map(|(dir, needed)| {
             let (free, total) = crate::process::disk(&dir);
@@ -93,7 +92,13 @@ impl Health {
         }
         let failed = stats.shards.iter().flat_map(|shard| &shard.failed).map(ToString::to_string);
         let poisoned = partitions().filter(|(_, partition)| partition.poisoned);
-        let poisoned = poisoned.map(|(id, _)| match self.journal_loss.affects(*id) {
+        let poisoned = poisoned.map(|(id, partition)| match self.journal_loss.affects(*id) {
+            _ if partition.files_missing => format!(
+                "{id} has lost its files, and only serves what the bucket holds; put back the directory \
+                 or create {} to continue at offset {}, then restart",
+                directory(id).join("accept-loss").display(),
+                partition.watermarks.appended()
+            ),
             true => format!(
                 "{id} is read-only because part of its journal is lost; restore that or create {}, \
                  then restart",

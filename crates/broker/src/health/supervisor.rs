@@ -84,7 +84,8 @@ impl State {
         self.backoff.retain(|_, (due, _)| now < *due + 2 * BACKOFF_MAX);
         for shard in &stats.shards {
             let poisoned = shard.partitions.iter().filter(|(_, partition)| partition.poisoned);
-            let poisoned = poisoned.filter(|(id, _)| !loss.affects(*id));
+            let poisoned =
+                poisoned.filter(|(id, partition)| !partition.files_missing && !loss.affects(*id));
             let failed = shard.failed.iter().filter(|failure| may_pass(&failure.reason));
             for id in poisoned.map(|(id, _)| *id).chain(failed.map(|failure| failure.partition)) {
                 let (due, delay) = self.backoff.entry(id).or_insert((now, INTERVAL / 2));

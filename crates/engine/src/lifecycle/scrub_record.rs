@@ -8,7 +8,7 @@ use corelog_storage::Scrubbed;
 
 use crate::data_dir::{DataDir, read_small};
 
-pub(crate) const FILE: &str = "scrub";
+const FILE: &str = "scrub";
 const PREFIX: &str = "corelog-scrub 1 ";
 
 /// What a scrub has found.

@@ -30,6 +30,7 @@ mod processes;
 mod protocol;
 mod refusals;
 mod removed_files;
+mod repair;
 mod replication;
 mod runtimes;
 mod shards;

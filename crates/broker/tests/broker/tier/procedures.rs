@@ -9,7 +9,7 @@ use crate::client::Client;
 use crate::observe::{get, until};
 
 /// Runs a command on the directory `data`, and checks its exit status and part of its output.
-fn run(place: &Place, data: &str, flags: &str, status: i32, expected: &str) {
+pub(super) fn run(place: &Place, data: &str, flags: &str, status: i32, expected: &str) {
     let mut command = Command::new(env!("CARGO_BIN_EXE_corelog-broker"));
     command
         .current_dir(place.path(""))

@@ -1,0 +1,51 @@
+//! The scrub command, which shares the control socket with backups.
+
+use std::fmt;
+use std::path::PathBuf;
+
+use corelog::repair::ScrubReport;
+
+use super::{Cause, socket};
+use crate::Config;
+
+/// Why [`scrub`] has no report.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum ScrubError {
+    /// No broker listens in this data directory.
+    #[error("no broker is running on {}; start it, or check the directory with `corelog-dump verify`", .0.display())]
+    NotRunning(PathBuf),
+    /// The broker stopped during the pass.
+    #[error("the broker stopped; the scrub resumes when it starts")]
+    Interrupted,
+    /// The broker cannot be reached, or has refused the request.
+    #[error("{0}")]
+    Failed(String),
+}
+
+/// Has the broker that runs on `config.data` scrub everything now, and waits for the result.
+///
+/// # Errors
+/// See [`ScrubError`]. Damage is not an error.
+pub fn scrub(config: &Config) -> Result<ScrubReport, ScrubError> {
+    let failed = |why: &dyn fmt::Display| ScrubError::Failed(why.to_string());
+    let broker = socket::connect(&config.data).map_err(|cause| match cause {
+        Cause::Permission(_) => {
+            failed(&"permission denied; run this as the broker's user or as root")
+        }
+        cause => failed(&cause),
+    })?;
+    let broker = broker.ok_or_else(|| ScrubError::NotRunning(config.data.clone()))?;
+    let reply = socket::exchange(broker, socket::SCRUB).ok_or(ScrubError::Interrupted)?;
+    let numbers = reply.strip_prefix("ok ").into_iter().flat_map(|numbers| numbers.split(' '));
+    let numbers: Vec<u64> = numbers.map_while(|number| number.parse().ok()).collect();
+    let mut report = ScrubReport::default();
+    [report.bytes, report.damaged, report.repaired, report.unchecked] =
+        *numbers.first_chunk().ok_or_else(|| failed(&reply.trim_start_matches("error ")))?;
+    Ok(report)
+}
+
+/// The broker's reply.
+pub(super) fn encode(report: ScrubReport) -> String {
+    format!("ok {} {} {} {}\n", report.bytes, report.damaged, report.repaired, report.unchecked)
+}

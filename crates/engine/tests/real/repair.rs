@@ -1,0 +1,88 @@
+//! The scrubber, and repair from another engine's log.
+
+use std::fs::{self, File};
+use std::os::unix::fs::FileExt;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use corelog::repair::{ScrubOptions, ScrubStatus, Scrubber};
+use corelog::{Ack, Client, Poll};
+use corelog_format::segment_file_name;
+
+use crate::support::{
+    P, batch, fresh_dir, partition_dir, poll_all, reopened, small_segments, with_topic,
+};
+
+fn fill(client: &Client) -> Vec<Vec<u8>> {
+    for tag in 0..30 {
+        client.append_blocking(P, batch(tag, 1, 300_000), Ack::Written).unwrap();
+    }
+    poll_all(client, P, 0, 1 << 20)
+}
+
+fn status_when(client: &Client, is_reached: impl Fn(&ScrubStatus) -> bool) -> ScrubStatus {
+    let began = Instant::now();
+    loop {
+        let status = client.stats_blocking().unwrap().scrub.unwrap();
+        if is_reached(&status) {
+            return status;
+        }
+        assert!(began.elapsed() < Duration::from_secs(60), "{status:?}");
+        std::thread::sleep(Duration::from_millis(10));
+    }
+}
+
+#[test]
+fn two_logs_repair_each_other_and_fail_where_both_are_damaged() {
+    let dirs = ["repair-a", "repair-b"].map(fresh_dir);
+    let engines = dirs.each_ref().map(|dir| with_topic(dir, 1, small_segments()));
+    let stored = fill(&engines[0].1);
+    for batch in &stored {
+        engines[1].1.log(P).append_stamped(batch.clone(), Ack::Written).wait().unwrap();
+    }
+    drop(engines);
+    let path =
+        |copy: usize, segment| partition_dir(&dirs[copy], P).join(segment_file_name(segment));
+    let sound = fs::read(path(0, 0)).unwrap();
+    for (copy, segment, at) in [(0, 0, 1_000), (1, 0, 400_000), (0, 8, 1_000), (1, 8, 1_000)] {
+        File::options()
+            .write(true)
+            .open(path(copy, segment))
+            .unwrap()
+            .write_all_at(b"damage", at)
+            .unwrap();
+    }
+    let engines = dirs.each_ref().map(|dir| reopened(dir, 1));
+    for (copy, (_, client)) in engines.iter().enumerate() {
+        let other = Arc::new(engines[1 - copy].1.log(P));
+        client.log(P).set_repair_source(Some(other)).wait().unwrap();
+    }
+    for (copy, (_, client)) in engines.iter().enumerate() {
+        let report = Scrubber::start(client, ScrubOptions::default()).unwrap().scrub_now().unwrap();
+        assert_eq!(report.damaged - report.repaired, 1);
+        assert!(fs::read(path(copy, 0)).unwrap() == sound);
+        assert!(
+            client.poll_blocking(P, Poll::offset(8)).unwrap_err().to_string().contains("damaged")
+        );
+    }
+}
+
+#[test]
+fn a_due_scrub_starts_by_itself_and_resumes_after_a_restart() {
+    let dir = fresh_dir("scrub-resumes");
+    let (engine, client) = with_topic(&dir, 1, small_segments());
+    let bytes = fill(&client).concat().len() as u64;
+    assert_eq!(client.stats_blocking().unwrap().scrub, None);
+    let mut options = ScrubOptions::default();
+    (options.every, options.bytes_per_second) = (Some(Duration::from_millis(1)), 1 << 20);
+    let scrubber = Scrubber::start(&client, options).unwrap();
+    assert!(Scrubber::start(&client, options).is_err());
+    let before = status_when(&client, |status| status.total.bytes > 0).total.bytes;
+    drop((scrubber, engine));
+
+    let (_engine, client) = reopened(&dir, 1);
+    let scrubber = Scrubber::start(&client, ScrubOptions::default()).unwrap();
+    let after = status_when(&client, |status| status.completed_us > 0).total.bytes;
+    assert!(after > 0 && before + after <= bytes, "{before} and {after} of {bytes}");
+    assert_eq!(scrubber.scrub_now().unwrap().bytes, bytes);
+}
