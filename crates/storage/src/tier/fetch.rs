@@ -16,10 +16,13 @@ use super::cache::{Batches, Content, Entry, Place};
 use crate::signal::Wait;
 
 /// The range of a sequential reader, and of any other.
-const RANGE_BYTES: u64 = 4 << 20;
+pub(super) const RANGE_BYTES: u64 = 4 << 20;
 const FIRST_RANGE_BYTES: u64 = 1 << 20;
-/// Read-ahead grows with an eighth of what was read in sequence, up to this.
-const AHEAD_BYTES_MAX: u64 = 16 << 20;
+/// On a slow link, ranges shrink until they arrive in this time, well within a poll's timeout.
+const RANGE_US: u64 = 2_000_000;
+const SLOW_RANGE_BYTES: u64 = 128 << 10;
+/// Read-ahead grows with an eighth of what was read in sequence, up to this many of the longest ranges.
+const AHEAD_FULL_RANGES: u64 = 4;
 const AHEAD_RANGES_MAX: usize = 16;
 /// Bytes that are verified before other tasks get a turn.
 const SLICE_BYTES: usize = 1 << 20;
@@ -69,7 +72,7 @@ impl<P: Platform> Tier<P> {
             offset.checked_sub(1).and_then(|last| self.cache.holding((key.0, false, last), now_us));
         let run = before.map_or(0, |before| before.run + before.len);
         let wanted = if run == 0 { FIRST_RANGE_BYTES } else { RANGE_BYTES };
-        let share = self.cache.share(now_us).min(RANGE_BYTES);
+        let share = self.cache.share(now_us).min(self.range_bytes.get());
         let cached = self.cache.after(key).unwrap_or(u64::MAX);
         let is_uncached =
             self.cache.after((key.0, false, segment.base)).is_none_or(|at| at >= segment.end);
@@ -136,7 +139,7 @@ impl<P: Platform> Tier<P> {
             return;
         }
         let (mut offset, mut ahead) = (entry.end, 0);
-        let wanted = (entry.run / 8).clamp(1, AHEAD_BYTES_MAX);
+        let wanted = (entry.run / 8).clamp(1, AHEAD_FULL_RANGES * self.range_bytes.get());
         for _ in 0..AHEAD_RANGES_MAX {
             let Some(object) = holding(offset).filter(|_| ahead < wanted) else { return };
             match self.range(object, offset, true) {
@@ -270,8 +273,15 @@ impl<P: Platform> Tier<P> {
 
     async fn get(&self, key: &str, range: Range<u64>) -> Result<Option<Bytes>, StoreError> {
         self.count(|stats| stats.fetches += 1);
+        let began_us = self.now_us();
         let bytes = found(self.store.get_range(key, range).await)?;
-        self.count(|stats| stats.fetched_bytes += bytes.as_ref().map_or(0, Bytes::len) as u64);
+        let len = bytes.as_ref().map_or(0, Bytes::len) as u64;
+        self.count(|stats| stats.fetched_bytes += len);
+        // A shorter read shows the latency, not the speed.
+        if len >= SLOW_RANGE_BYTES {
+            let in_time = len * RANGE_US / self.now_us().saturating_sub(began_us).max(1);
+            self.range_bytes.set(in_time.clamp(SLOW_RANGE_BYTES, RANGE_BYTES));
+        }
         Ok(bytes)
     }
 }

@@ -141,6 +141,8 @@ pub(crate) struct Tier<P: Platform> {
     pub(crate) config: TierConfig,
     pub(crate) cache: Cache,
     pub(crate) schedule: Schedule,
+    /// The longest range to fetch for a poll, by the speed of the last one.
+    range_bytes: Cell<u64>,
     stats: RefCell<TierStats>,
     uploads: Rc<Turns>,
     parts: Rc<Turns>,
@@ -160,6 +162,7 @@ impl<P: Platform> Tier<P> {
         let tier = Rc::new(Tier {
             cache: Cache::new(config.cache_bytes),
             schedule: Schedule::default(),
+            range_bytes: Cell::new(fetch::RANGE_BYTES),
             stats: RefCell::default(),
             uploads: Turns::new(UPLOADS_MAX),
             parts: Turns::new(PARTS_MAX * config.part_bytes),
