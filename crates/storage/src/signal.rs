@@ -87,13 +87,17 @@ impl Drop for Wait {
 }
 
 /// The result of `work`, unless `deadline` ends first.
-pub(crate) async fn before<T>(
+pub(crate) fn before<T>(
     deadline: impl Future<Output = ()>,
     work: impl Future<Output = T>,
-) -> Option<T> {
-    let mut result = None;
-    first_of(async { result = Some(work.await) }, deadline).await;
-    result
+) -> impl Future<Output = Option<T>> {
+    // Each level of nesting would otherwise hold several copies of it.
+    let work = Box::pin(work);
+    async {
+        let mut result = None;
+        first_of(async { result = Some(work.await) }, deadline).await;
+        result
+    }
 }
 
 /// Ends when one of the two has ended; the other one is dropped.

@@ -165,7 +165,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         (query, reader): (PollQuery, Reader),
         (start, end): (u64, u64),
         files: (u64, u64),
-        error: PollError,
+        mut error: PollError,
     ) -> Result<ControlFlow<Polled<BytesOf<P>>, From>, PollError> {
         // What it was about to read was deleted, evicted or repaired meanwhile.
         let has_changed = || {
@@ -177,6 +177,9 @@ impl<P: Platform, A: Answer> Inner<P, A> {
             && let Some(polled) = self.rescue((query, reader), (wanted, end), &error).await?
         {
             return Ok(ControlFlow::Break(polled));
+        }
+        if let Some(wanted) = wanted {
+            self.narrow(wanted, &mut error).await;
         }
         if has_changed()? {
             return Ok(ControlFlow::Continue(query.from));

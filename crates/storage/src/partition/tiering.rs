@@ -57,6 +57,7 @@ struct JobState {
     is_queued: Cell<bool>,
     failures: Cell<u32>,
     failed_us: Cell<u64>,
+    is_diverged: Cell<bool>,
 }
 
 impl<P: Platform> Tiering<P> {
@@ -109,6 +110,8 @@ impl<P: Platform, A: Answer> Member for Inner<P, A> {
             }
         }
         let is_failing = tiering.jobs.iter().any(|job| job.failures.get() > 0);
+        stats.diverged_partitions +=
+            u64::from(tiering.jobs[Job::Remote as usize].is_diverged.get());
         stats.failing_partitions += u64::from(is_failing);
         self.tend_tier();
         true
@@ -125,6 +128,7 @@ impl<P: Platform, A: Answer> Member for Inner<P, A> {
                 Job::Local => local_round(&partition, tiering).await,
             };
             let state = &tiering.jobs[job as usize];
+            state.is_diverged.set(matches!(result, Err(TierError::Diverged { .. })));
             match &result {
                 Ok(()) => state.failures.set(0),
                 Err(TierError::Closed) => {}

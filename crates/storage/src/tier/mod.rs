@@ -101,6 +101,8 @@ pub struct TierStats {
     pub failing_partitions: u64,
     /// Such failures.
     pub errors: u64,
+    /// Failing partitions of which the bucket holds later or other messages.
+    pub diverged_partitions: u64,
     /// Segments that were uploaded.
     pub uploaded_segments: u64,
     /// Their bytes.

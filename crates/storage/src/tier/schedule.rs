@@ -118,6 +118,7 @@ impl<P: Platform> Tier<P> {
                 lag_us,
                 remote_bytes,
                 failing_partitions,
+                diverged_partitions: sum.diverged_partitions,
                 damaged_objects: sum.damaged_objects,
                 ..*stats
             };

@@ -39,7 +39,7 @@ impl<P: Platform, A: Answer> Round<'_, P, A> {
 
     /// Verifies the objects that a listing, a poll or a scrub has found fault with.
     pub(super) async fn verify_suspects(&mut self) -> Result<(), TierError> {
-        let (remote, tier) = (&self.tiering.remote, &self.tiering.tier);
+        let remote = &self.tiering.remote;
         let listed = |base| remote.known.borrow().holding(base).copied().filter(|s| s.base == base);
         remote.suspects.borrow_mut().retain(|base, _| listed(*base).is_some());
         let suspects = remote.suspects.borrow().clone().into_iter();
@@ -47,9 +47,6 @@ impl<P: Platform, A: Answer> Round<'_, P, A> {
         let mut result = Ok(());
         for segment in suspects.filter_map(|(base, _)| listed(base)).take(ROUND_SEGMENTS) {
             self.may_write()?;
-            if tier.repair_index(self.inner.object(segment), &self.inner.unpaced()).await? {
-                self.object_repaired(segment.base);
-            }
             result = result.and(self.verify(segment).await);
         }
         result
@@ -70,6 +67,9 @@ impl<P: Platform, A: Answer> Round<'_, P, A> {
             (self.inner, &self.tiering.tier, &self.tiering.remote.suspects);
         let (object, offsets) = (inner.object(segment), segment.base..segment.end);
         let is_intact = tier.is_intact(object, &inner.unpaced()).await?;
+        if is_intact && tier.repair_index(object, &inner.unpaced()).await? {
+            self.object_repaired(segment.base);
+        }
         if !is_intact
             && suspects.borrow_mut().insert(segment.base, Suspicion::Damaged)
                 != Some(Suspicion::Damaged)

@@ -204,7 +204,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
     /// Returns how long the disk was read in vain.
     async fn attempt_repair(self: &Rc<Self>, segment: u64) -> Duration {
         let (_turn, mut reading) = (self.shared.repair_turn().await, Duration::ZERO);
-        let result = rebuild::repair(self, segment, &mut reading).await;
+        let result = Box::pin(rebuild::repair(self, segment, &mut reading)).await;
         let is_accepted = matches!(&result, Err(RepairError::Source { offsets, .. }) if self.gaps.covers(offsets));
         match &result {
             Ok(()) => self.forget_damage(segment),

@@ -68,4 +68,20 @@ impl<P: Platform, A: Answer> Inner<P, A> {
             .ok_or(PollError::Closed)?
             .ok_or(PollError::Fetching)
     }
+
+    /// Lowers the offset at which `error` resumes to the next one after `wanted` that the bucket can serve.
+    pub(in crate::partition) async fn narrow(&self, wanted: u64, error: &mut PollError) {
+        let (PollError::Corrupt { resume_offset, .. }
+        | PollError::Unreadable { resume_offset, .. }) = error
+        else {
+            return;
+        };
+        let Some(remote) = self.tiering.as_ref().map(|tiering| &tiering.remote) else { return };
+        if (self.local_start()..remote.known.borrow().end()).contains(&wanted)
+            && let Err(PollError::Corrupt { resume_offset: Some(next), .. }) =
+                read::read_published(&self.view, remote, wanted, 1).await
+        {
+            *resume_offset = Some(resume_offset.map_or(next, |local| local.min(next)));
+        }
+    }
 }

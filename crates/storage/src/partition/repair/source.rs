@@ -199,7 +199,8 @@ async fn local_batch<P: Platform, A: Answer>(
     let (start, end) = inner.view.readable(Reader::Consumer).ok()?;
     (start.max(inner.view.segments.borrow().first())..end).contains(&offset).then_some(())?;
     let query = PollQuery::new(From::Offset(offset), 1, 1);
-    let polled = read::poll(&inner.view, query, Reader::Replicator, start, end).await.ok()?;
+    let polled =
+        Box::pin(read::poll(&inner.view, query, Reader::Replicator, start, end)).await.ok()?;
     let bytes = polled.pieces.iter().flat_map(AsRef::as_ref).copied();
     BatchHeader::parse(&bytes.take(BATCH_HEADER_LEN).collect::<Vec<u8>>()).ok()
 }

@@ -205,6 +205,7 @@ fn a_partition_that_restarted_empty_does_not_overwrite_the_bucket() {
         world.sleep(60).await;
         assert_eq!((world.manifest(), world.objects()), (before, 4));
         assert_eq!((logs(&world.sim), node.stats().failing_partitions), (vec![0, 10], 1));
+        assert_eq!(node.stats().diverged_partitions, 1);
         // Nor once its retention has passed the bucket's offsets.
         world.segment(&node, &mut Model::default(), 10, 1_000).await;
         assert_eq!(node.log.trim(30).await.unwrap().start, 30);

@@ -195,3 +195,14 @@ fn an_accepted_gap_is_filled_if_the_bucket_has_it() {
         node.check(&model).await;
     });
 }
+
+#[test]
+fn only_what_both_copies_have_lost_is_skipped() {
+    let world = World::keeping();
+    world.sim.run(async {
+        world.published().await;
+        world.sim.disk().delete(log_file(10)).unwrap();
+        change(&world, &world.key(1, FileKind::Log), |log| log[3_000] ^= 1);
+        assert_eq!(lost(&world.start().await).await, [(12, 14)]);
+    });
+}
