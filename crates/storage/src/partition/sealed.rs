@@ -8,6 +8,7 @@ use corelog_io::{Disk, File, IoError, Open, Platform};
 
 use super::{Inner, Partition};
 use crate::batch::Answer;
+use crate::resources::FileOf;
 use crate::segment::index;
 use crate::segment::scanner::{ReadFault, Walker};
 use crate::segment::set::{Facts, index_path};
@@ -78,6 +79,16 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     }
 }
 
+/// A new handle of a segment's log, and the file's length. Only a sealed segment ends there.
+pub(super) async fn open_log<P: Platform, A: Answer>(
+    inner: &Inner<P, A>,
+    segment: u64,
+) -> Result<(Rc<FileOf<P>>, u64), IoError> {
+    let file = inner.shared.open(&inner.view.log_path(segment), Open::default()).await?;
+    let len = file.len().await?;
+    Ok((Rc::new(file), len))
+}
+
 /// Length and last time of a segment from its files. No time where its end is damaged.
 async fn look<P: Platform, A: Answer>(
     inner: &Rc<Inner<P, A>>,
@@ -85,13 +96,12 @@ async fn look<P: Platform, A: Answer>(
     end: u64,
 ) -> Result<(Option<u64>, Option<u64>), IoError> {
     let disk = inner.shared.platform().disk();
-    let file = match disk.open(&inner.view.log_path(first), Open::default()).await {
+    let (file, len) = match open_log(inner, first).await {
         Err(error) if error.is_not_found() && inner.tiering.is_some() => {
             return Ok((Some(0), None));
         }
-        opened => Rc::new(opened?),
+        opened => opened?,
     };
-    let len = file.len().await?;
     let path = index_path(&inner.place.dir, first);
     let opened = disk.open(&path, index::OPEN).await;
     let index = index::load(opened, inner.config.index_step).await;

@@ -4,10 +4,11 @@ use std::io::ErrorKind;
 use std::ops::Range;
 
 use corelog_format::parse_file_name;
-use corelog_io::{File, IoError, IoOp, Open, Platform};
+use corelog_io::{IoError, IoOp, Platform};
 
 use crate::batch::Answer;
 use crate::partition::Inner;
+use crate::partition::sealed::open_log;
 use crate::segment::audit::Audit;
 use crate::segment::index;
 use crate::segment::set::index_path;
@@ -39,13 +40,13 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         let opened =
             self.shared.open(&index_path(&self.place.dir, offsets.start), index::OPEN).await;
         let hints = index::load(opened, self.config.index_step).await.unwrap_or_default();
-        let file = match self.shared.open(&self.view.log_path(offsets.start), Open::default()).await
-        {
+        let (file, len) = match open_log(self, offsets.start).await {
             Err(error) if error.is_not_found() => return Ok(Audit::default()),
             opened => opened?,
         };
-        let extent = (offsets, bytes.min(file.len().await?));
-        Audit::of_file(&file, self.place.partition_id, extent, hints.entries().to_vec(), pace).await
+        let extent = (offsets, bytes.min(len));
+        Audit::of_file(&*file, self.place.partition_id, extent, hints.entries().to_vec(), pace)
+            .await
     }
 
     /// The sound batches of all sealed files that may hold some of `offsets`.
