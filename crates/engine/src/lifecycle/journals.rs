@@ -70,6 +70,10 @@ pub(crate) struct Journals {
     stage: Mutex<Stage>,
 }
 
+/// Marks journals that predate a rebuild of the catalog. A partition that the new catalog lacks may not have
+/// been deleted, so its batches are kept.
+pub(super) const REBUILT: &str = "catalog-rebuilt";
+
 impl Journals {
     /// Reads the journals of the last run, and gives each shard the batches of its partitions.
     pub(crate) fn recover(
@@ -93,7 +97,7 @@ impl Journals {
     }
 
     fn restore(&mut self, numbers: &BTreeSet<u32>, model: &Model) -> Result<(), OpenError> {
-        let live = model.incarnations();
+        let (live, is_rebuilt) = (model.incarnations(), self.dir.journals().join(REBUILT).exists());
         let mut replays = vec![Vec::new(); self.shards.count()];
         let read = |number: u32| {
             let shard = number as usize % self.shards.count();
@@ -114,11 +118,11 @@ impl Journals {
                 if let Some(id) = live.get(&incarnation) {
                     self.replaying.extend((replay.batches() > 0).then_some(*id));
                     replays[self.shards.owner(*id)].push((incarnation, replay));
-                } else if !model.has_issued(incarnation) {
+                } else if !model.has_issued(incarnation) || is_rebuilt {
                     if model.is_newer(incarnation) {
                         return Err(OpenError::CatalogOlderThanJournal { path: self.path(number) });
                     }
-                    // Of a catalog that was lost, and not adopted by this one.
+                    // Of a catalog that was lost or replaced, and not adopted by this one.
                     self.damaged.insert(number);
                 }
             }
@@ -253,11 +257,12 @@ impl Journals {
                 false => fs::remove_file(&path).map_err(failed(IoOp::Remove, &path))?,
             }
         }
-        // So that it does not cover a later loss.
-        let accept = dir.join(ACCEPT_LOSS);
-        if accept.exists() {
-            let removed = fs::remove_dir(&accept).or_else(|_| fs::remove_file(&accept));
-            removed.map_err(failed(IoOp::Remove, &accept))?;
+        // So that they do not apply to later journals.
+        for marker in
+            [ACCEPT_LOSS, REBUILT].map(|name| dir.join(name)).iter().filter(|it| it.exists())
+        {
+            let removed = fs::remove_dir(marker).or_else(|_| fs::remove_file(marker));
+            removed.map_err(failed(IoOp::Remove, marker))?;
         }
         if dir.exists() {
             sync_dir(&dir)?;

@@ -111,6 +111,11 @@ pub fn rebuild_catalog(
         }
     };
     give(&draft)?;
+    if journals.is_some() {
+        let marker = dir.journals().join(super::journals::REBUILT);
+        fs::write(&marker, []).map_err(failed(IoOp::Write, &marker))?;
+        sync_dir(&dir.journals()).map_err(OpenError::Directory)?;
+    }
     let mut names = (1_u64..).map(|copy| catalog.with_extension(format!("redb.old-{copy}")));
     let previous = names.find(|name| !name.exists()).filter(|_| catalog.is_file());
     if let Some(previous) = &previous {

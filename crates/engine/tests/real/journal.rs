@@ -244,6 +244,8 @@ fn a_catalog_older_than_the_journal_is_refused_until_it_is_rebuilt() {
         rebuild_catalog(&dir, TopicConfig::default()).unwrap();
         let (_engine, client) = open(journaled(&dir, 1));
         ledger.check(&client);
+        // This catalog has no record of the deletion: the directory may only be unmounted.
+        assert_eq!(journal_files(&dir)[1..] == ["quarantine"], is_deleted);
     }
 }
 
