@@ -1,5 +1,7 @@
 //! The client port with TLS: traffic, handshakes that go wrong, certificates and their reload.
 
+mod store;
+
 use std::fs;
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};

@@ -1,12 +1,9 @@
 //! Certificates and roles.
 
 use std::process::Command;
-use std::sync::Arc;
 
 use corelog_tier::{ObjectStore, Store};
 use futures_lite::future::block_on;
-use rustls::pki_types::PrivatePkcs8KeyDer;
-use rustls::{ServerConfig, ServerConnection, StreamOwned};
 
 use super::mock::{self, listen, object, respond};
 use crate::support::KEYS;
@@ -21,38 +18,9 @@ fn http_needs_no_ca_certificates() {
     // These variables replace the system's certificates for a whole process.
     let mut again = Command::new(std::env::current_exe().unwrap());
     again.env("SSL_CERT_FILE", "/dev/null").env_remove("SSL_CERT_DIR");
-    let output = again.args(["http_needs_no_ca", "a_ca_bundle_is_trusted"]).output().unwrap();
+    let output = again.arg("http_needs_no_ca").output().unwrap();
     let output = String::from_utf8_lossy(&output.stdout);
-    assert!(output.contains("ok. 2 passed"), "{output}");
-}
-
-#[test]
-fn a_ca_bundle_is_trusted() {
-    let generate = || rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
-    let (own, other) = (generate(), generate().cert.pem());
-    let key = PrivatePkcs8KeyDer::from(own.signing_key.serialize_der()).into();
-    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-    let config = ServerConfig::builder_with_provider(provider);
-    let config = config.with_safe_default_protocol_versions().unwrap().with_no_client_auth();
-    let config = Arc::new(config.with_single_cert(vec![own.cert.der().clone()], key).unwrap());
-    let address = listen(move |_, socket| {
-        let tls = ServerConnection::new(Arc::clone(&config)).unwrap();
-        respond(StreamOwned::new(tls, socket), |head| object(head, "private"));
-    });
-    let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-    let bundle = dir.path().join("bündel.pem");
-    let open = || {
-        let variables = KEYS.into_iter().chain([("AWS_CA_BUNDLE", bundle.to_str().unwrap())]);
-        Store::open_with(&format!("s3://test?endpoint=https://{address}"), variables)
-    };
-    std::fs::write(&bundle, other.clone() + &own.cert.pem()).unwrap();
-    assert_eq!(block_on(open().unwrap().get("a")).unwrap().0, "private");
-    std::fs::write(&bundle, other).unwrap();
-    assert!(block_on(open().unwrap().get("a")).unwrap_err().message.contains("certificate"));
-    std::fs::write(&bundle, "junk").unwrap();
-    assert!(open().unwrap_err().to_string().contains("AWS_CA_BUNDLE"));
-    std::fs::remove_file(&bundle).unwrap();
-    assert!(open().unwrap_err().to_string().contains("AWS_CA_BUNDLE"));
+    assert!(output.contains("ok. 1 passed"), "{output}");
 }
 
 #[test]
