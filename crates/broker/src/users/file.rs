@@ -7,16 +7,14 @@ use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use corelog::format::checksum::xxh3;
+use corelog::format::broker::{EnvelopeError, USERS_FILE, decode_users, encode_users};
 use serde::{Deserialize, Serialize};
 
 use super::table::Table;
 use super::user::User;
 use crate::root::ROOT_ID;
 
-pub(crate) const NAME: &str = "users";
-const MAGIC: &str = "corelog-users";
-const VERSION: u32 = 1;
+pub(crate) const NAME: &str = USERS_FILE;
 /// Every change rewrites the file, and all of it is kept in memory.
 pub(super) const BYTES_MAX: usize = 16 << 20;
 
@@ -38,8 +36,8 @@ pub struct UsersFileError {
 pub(crate) enum Cause {
     #[error("{0}")]
     Io(#[from] io::Error),
-    #[error("it has version {0}, but this build reads up to {VERSION}; use a newer release")]
-    Newer(u32),
+    #[error("it {0}")]
+    Newer(EnvelopeError),
     #[error(
         "it is corrupt ({0}); restore it from a backup, or move it away to start with only the \
          root user"
@@ -54,7 +52,7 @@ pub(super) fn encode(table: &Table) -> Vec<u8> {
     });
     let contents = Contents { next_id: table.next_id, users: users.collect() };
     let json = serde_json::to_string(&contents).expect("all keys are numbers or strings") + "\n";
-    format!("{MAGIC} {VERSION} {:016x}\n{json}", xxh3(json.as_bytes())).into_bytes()
+    encode_users(&json)
 }
 
 /// The stored users, or only the root user if there is no file. The root user has no password yet.
@@ -78,21 +76,12 @@ pub(crate) fn is_sound(bytes: &[u8]) -> bool {
 }
 
 pub(crate) fn decode(bytes: &[u8]) -> Result<Table, Cause> {
-    let parts = || {
-        let (header, json) = str::from_utf8(bytes).ok()?.split_once('\n')?;
-        let (version, checksum) = header.strip_prefix(MAGIC)?.strip_prefix(' ')?.split_once(' ')?;
-        Some((version.parse::<u32>().ok()?, checksum, json))
-    };
-    match parts().ok_or(Cause::Corrupt("not a users file"))? {
-        (version, ..) if version > VERSION => Err(Cause::Newer(version)),
-        (VERSION, checksum, json) if checksum == format!("{:016x}", xxh3(json.as_bytes())) => {
-            // The parser's message could quote a hash.
-            let contents =
-                serde_json::from_str(json).map_err(|_| Cause::Corrupt("invalid JSON"))?;
-            table(contents)
-        }
-        _ => Err(Cause::Corrupt("wrong checksum")),
-    }
+    let json = decode_users(bytes).map_err(|why| match why {
+        EnvelopeError::Corrupt(how) => Cause::Corrupt(how),
+        EnvelopeError::Newer { .. } => Cause::Newer(why),
+    })?;
+    // The parser's message could quote a hash.
+    table(serde_json::from_str(json).map_err(|_| Cause::Corrupt("invalid JSON"))?)
 }
 
 fn table(contents: Contents<'_>) -> Result<Table, Cause> {

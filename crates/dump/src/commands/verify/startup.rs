@@ -52,7 +52,8 @@ const RECORDS: [Record; 4] = [
         file: USERS_FILE,
         bytes_max: 32 << 20,
         check: |bytes| decode_users(bytes).map(drop),
-        remedy: "restore it from a backup, or move it away to start with only the root user",
+        remedy: "restore it from a backup, or move it away to start with only the root user \
+                 or, with --tier, with the bucket's copy",
     },
     Record {
         file: ROOT_PASSWORD_FILE,
@@ -70,7 +71,7 @@ const RECORDS: [Record; 4] = [
             }
             Err(_) => Err(EnvelopeError::Corrupt("not an owner record")),
         },
-        remedy: "run `corelog-broker --take-over` with the same `--data` and `--tier`",
+        remedy: "start the broker with --tier, which restores it",
     },
     Record {
         file: "cluster/checkpoint",
