@@ -43,6 +43,10 @@ pub enum Canary {
     IgnoredGeneration,
     /// A segment that one read shows as damaged is uploaded without a second read.
     TrustedRead,
+    /// A segment is evicted without a check of its object.
+    UncheckedEviction,
+    /// A repaired segment replaces the original before it is synced.
+    UnsyncedRepair,
 }
 
 #[cfg(feature = "canary")]

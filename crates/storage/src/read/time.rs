@@ -94,6 +94,10 @@ pub(super) async fn first_of_ours<P: Platform>(
             return retained(view, offset, start).map(Some);
         }
     }
+    if low == 0 {
+        // The files hold no batch, so any that are missing before them may hold this one.
+        retained(view, view.segments.borrow().first(), start)?;
+    }
     Ok(None)
 }
 

@@ -16,6 +16,7 @@ use super::unlink::COPY_FILE;
 use crate::config::Place;
 use crate::consumers::{CONSUMERS_FILE, CONSUMERS_TEMPORARY, Listed, REFERENCE_DIR};
 use crate::error::OpenError;
+use crate::segment::audit::Audit;
 use crate::segment::set::{index_path, log_path};
 use crate::tier::copy;
 
@@ -107,7 +108,8 @@ impl Survey {
             swap::resume(disk, place, segment, &mut survey.logs).await?;
         }
         survey.logs.sort_unstable();
-        survey.set_leftovers_apart(place, &indexes);
+        let kept = survey.first_kept(disk, place).await?;
+        survey.set_leftovers_apart(place, kept, &indexes);
         survey.leftovers.extend(unfinished);
         survey.is_new = survey.marker.is_none()
             && !survey.manifest_damaged
@@ -128,11 +130,24 @@ impl Survey {
         }
     }
 
-    /// What lies wholly below the first retained offset is what a trim did not come to remove.
-    fn set_leftovers_apart(&mut self, place: &Place, indexes: &[u64]) {
+    /// The offset below which no file begins that holds retained batches.
+    async fn first_kept<D: Disk>(&self, disk: &D, place: &Place) -> Result<u64, OpenError> {
         let start = self.first_offset();
-        let kept = self.logs.partition_point(|log| *log <= start).saturating_sub(1);
-        let kept = self.logs.get(kept).map_or(start, |log| start.min(*log));
+        let log = self.logs.iter().copied().rfind(|log| *log <= start).unwrap_or(start);
+        if log == start || self.mark().is_none_or(|mark| mark.segment <= log) {
+            return Ok(log);
+        }
+        // Either this file holds the start, or it is a leftover and the first retained file is lost.
+        let file = disk.open(&log_path(&place.dir, log), Open::default()).await?;
+        let extent = (log..u64::MAX, file.len().await?);
+        let audit = Audit::of_file(&file, place.partition_id, extent, Vec::new(), async |_| Ok(()));
+        let is_retained = Box::pin(audit).await?.runs.iter().any(|run| run.offsets.end > start);
+        file.close().await?;
+        Ok(if is_retained { log } else { start })
+    }
+
+    /// What lies wholly below the first retained offset is what a trim did not come to remove.
+    fn set_leftovers_apart(&mut self, place: &Place, kept: u64, indexes: &[u64]) {
         let below = |offset: &u64| *offset < kept;
         let indexes = indexes.iter().copied().filter(below);
         self.leftovers = indexes.map(|index| index_path(&place.dir, index)).collect();

@@ -73,14 +73,15 @@ impl Segments {
         self.list.push(Segment::new(first_offset));
     }
 
-    /// A repair has created or replaced this sealed segment.
-    pub(crate) fn replace(&mut self, first_offset: u64, facts: Facts) {
+    /// A repair has created or replaced this sealed segment, whose batches end at offset `end`.
+    pub(crate) fn replace(&mut self, first_offset: u64, end: u64, facts: Facts) {
         assert!(first_offset < self.active());
         let place = self.list.partition_point(|segment| segment.first_offset < first_offset);
         if self.list[place].first_offset != first_offset {
             self.list.insert(place, Segment::new(first_offset));
         }
-        self.list[place].facts = Some(facts);
+        // Facts would claim that the file also holds the missing offsets after it.
+        self.list[place].facts = (self.list[place + 1].first_offset == end).then_some(facts);
     }
 
     /// First offset of the oldest segment that stays when all that lie wholly below `up_to` are

@@ -82,8 +82,10 @@ impl Remote {
 
     /// The log's start if the evicted segments wholly below `up_to` are dropped.
     pub(crate) fn first_kept(&self, up_to: u64) -> u64 {
-        let start = self.known.borrow().start;
-        self.evicted(up_to).last().map_or(start, |last| last.end)
+        let known = self.known.borrow();
+        let dropped = self.evicted(up_to).last().map_or(known.start, |last| last.end);
+        // The segments before this one may be listed no longer.
+        known.holding(up_to).map_or(dropped, |kept| kept.base.max(dropped))
     }
 
     pub(crate) fn close(&self) {

@@ -129,7 +129,7 @@ impl Listing {
         let logs = self.logs_from(manifest.end(), manifest.generation);
         for attempts in logs.chunk_by(|a, b| a.base == b.base) {
             let base = attempts[0].base;
-            if base < manifest.end() || (base > manifest.end() && base >= published) {
+            if base < manifest.end() || (base > manifest.end() && base > published) {
                 continue;
             }
             let next = logs.get(logs.partition_point(|log| log.base <= base)).map(|log| log.base);
@@ -149,6 +149,43 @@ impl Listing {
             }
         }
         Ok(())
+    }
+
+    /// Replaces the missing or damaged logs of `manifest` by later uploads of the same bytes, which an
+    /// outdated manifest does not list.
+    pub(crate) async fn substitute(
+        &self,
+        store: &dyn ObjectStore,
+        manifest: &mut RemoteManifest,
+    ) -> Result<(), TierError> {
+        for log in self.logs_from(manifest.start, 0) {
+            let Ok(at) = manifest.segments.binary_search_by_key(&log.base, |s| s.base) else {
+                continue;
+            };
+            let listed = manifest.segments[at];
+            let later =
+                RemoteSegment { generation: log.generation, attempt: log.attempt, ..listed };
+            if identity(&later) > identity(&listed)
+                && !self.is_intact(store, listed).await?
+                && self.is_intact(store, later).await?
+            {
+                manifest.segments[at] = later;
+            }
+        }
+        Ok(())
+    }
+
+    /// True if the log of `segment` has its checksum, in one of two reads.
+    async fn is_intact(
+        &self,
+        store: &dyn ObjectStore,
+        segment: RemoteSegment,
+    ) -> Result<bool, TierError> {
+        let read = async || {
+            let found = self.describe(store, segment, Some(segment.end)).await?;
+            Ok::<_, TierError>(found.is_some_and(|found| found.checksum == segment.checksum))
+        };
+        Ok(self.has_log(&segment) && (read().await? || read().await?))
     }
 
     /// The entry of `log`, which another follows at offset `next`. `None` if its end is unknown.
@@ -199,6 +236,7 @@ impl Fetched {
         let manifest = &mut self.manifest;
         if !manifest.is_ended {
             let listing = Listing::take(store, manifest.incarnation).await?;
+            listing.substitute(store, manifest).await?;
             listing.extend(store, manifest, if self.is_lost { u64::MAX } else { 0 }).await?;
         }
         if self.is_lost {

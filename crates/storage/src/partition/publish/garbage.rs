@@ -1,6 +1,6 @@
 //! Compares a partition's objects with its manifest: deletes garbage, and finds what is missing.
 //!
-//! An object is garbage only if retention has passed it or a listed one replaces it, and a write of ours has
+//! An object is garbage only if retention has passed it or a sound one replaces it, and a write of ours has
 //! just succeeded without it: that write has defeated every delayed one that might list it.
 
 use bytes::Bytes;
@@ -38,7 +38,9 @@ impl<P: Platform, A: Answer> Round<'_, P, A> {
         for (key, object, _) in listing.segments().filter(|(_, s, _)| s.generation <= generation) {
             let is_garbage = match known.holding(object.base) {
                 Some(listed) if identity(listed) == identity(&object) => continue,
-                Some(listed) => !remote.suspects.borrow().contains_key(&listed.base),
+                Some(listed) => {
+                    !listed.is_damaged && !remote.suspects.borrow().contains_key(&listed.base)
+                }
                 // A restore has given up what the former owner did not publish.
                 None => {
                     object.base < known.start

@@ -11,6 +11,7 @@
 
 mod garbage;
 mod reconcile;
+mod unlisted;
 mod verify;
 
 use std::path::Path;
@@ -153,7 +154,8 @@ impl<P: Platform, A: Answer> Round<'_, P, A> {
             self.reconcile().await?;
         }
         let Some(stored) = &self.state.stored else { return Ok(()) };
-        if stored.version.is_none() {
+        // Nothing is evicted before the bucket's manifest lists it.
+        if stored.is_outdated {
             self.publish().await?;
         }
         // First, so that a full disk does not wait for an upload.

@@ -15,7 +15,7 @@ use crate::partition::tiering::Tiering;
 use crate::recover::manifest::Marker;
 use crate::tier::TierError;
 use crate::tier::merge::{LocalLog, LocalSegment, merge, union};
-use crate::tier::salvage::{Fetched, Listing, fetch};
+use crate::tier::salvage::{Fetched, fetch};
 
 impl<P: Platform, A: Answer> Round<'_, P, A> {
     /// Reads the manifest and adopts the segments that continue the log.
@@ -63,6 +63,12 @@ impl<P: Platform, A: Answer> Round<'_, P, A> {
         if self.state.pending.first().is_some_and(|first| first.base != end) {
             self.state.pending.clear();
         }
+        if merged
+            .iter()
+            .any(|new| remote.known.borrow().holding(new.base).is_some_and(|old| old != new))
+        {
+            tier.cache.forget(inner.place.incarnation);
+        }
         self.adopt(merged, stored.last_timestamp);
         remote.is_complete.set(self.generation.is_some());
         drop(marker);
@@ -94,44 +100,6 @@ impl<P: Platform, A: Answer> Round<'_, P, A> {
         remote.known.borrow_mut().offsets =
             if inner.consumers.unread().is_some() { stored.offsets } else { Vec::new() };
         self.partition.find_missing_files().await;
-        Ok(())
-    }
-
-    /// Adds to `stored` the objects that no manifest lists, if they hold what the disk lacks.
-    async fn salvage(&self, stored: &mut RemoteManifest) -> Result<(), TierError> {
-        let (inner, Tiering { tier, remote, .. }) = (self.inner, self.tiering);
-        if stored.is_ended || remote.is_complete.get() {
-            return Ok(());
-        }
-        let listing = Listing::take(&*tier.store, stored.incarnation).await?;
-        listing.gaps().for_each(|(_, gap)| inner.gaps.record(gap));
-        let mut all =
-            RemoteManifest { segments: union(stored, &remote.known.borrow()), ..stored.clone() };
-        all.trim(remote.known.borrow().start);
-        let sealed = self.local_segments().await;
-        let end = inner.appender.borrow().appended();
-        let local = LocalLog { sealed: &sealed, active: end.segment, forks: &[] };
-        let mut is_needed = false;
-        for log in listing.logs_from(all.end(), stored.generation) {
-            is_needed = is_needed
-                || match local.holding(log.base) {
-                    Some(file) if file.base == log.base => {
-                        !inner.is_sound(file.base..file.end).await?
-                    }
-                    Some(file) => file.is_cut_short,
-                    None => {
-                        log.base < end.segment
-                            || log.base >= end.next_offset
-                            || (log.base == end.segment && log.bytes > end.position)
-                    }
-                };
-        }
-        if is_needed {
-            let (before, first) = (all.segments.len(), inner.view.segments.borrow().first());
-            listing.extend(&*tier.store, &mut all, first).await?;
-            stored.segments.extend(&all.segments[before..]);
-            stored.last_timestamp = all.last_timestamp;
-        }
         Ok(())
     }
 
@@ -186,7 +154,7 @@ impl<P: Platform, A: Answer> Round<'_, P, A> {
         Ok(())
     }
 
-    async fn local_segments(&self) -> Vec<LocalSegment> {
+    pub(super) async fn local_segments(&self) -> Vec<LocalSegment> {
         let (view, mut sealed) = (&self.inner.view, self.partition.local_segments().await);
         // A segment may have been sealed meanwhile.
         while sealed.last().is_some_and(|last| last.end_offset < view.segments.borrow().active()) {

@@ -12,6 +12,7 @@ use corelog_io::{Buf, Clock, Disk, File, IoError, IoOp, Open, Platform, align_do
 
 use super::source::Gap;
 use crate::batch::Answer;
+use crate::canary::{self, Canary};
 use crate::notice::Notice;
 use crate::partition::{Inner, Partition, checkpoint};
 use crate::recover::{quarantine, swap};
@@ -158,7 +159,7 @@ async fn install<P: Platform, A: Answer>(
             }
         })?;
     let facts = Facts { bytes: summary.bytes, last_timestamp: summary.last_timestamp };
-    inner.view.segments.borrow_mut().replace(segment, facts);
+    inner.view.segments.borrow_mut().replace(segment, offsets.end, facts);
     inner.view.forget_files();
     inner.repairs().replaced.update(|count| count + 1);
     inner.tally.add(|c| &c.repaired_segments, 1);
@@ -207,7 +208,9 @@ impl<P: Platform, A: Answer> Output<'_, P, A> {
         }
         self.write(self.unwritten.len()).await?;
         self.file.set_len(self.summary.bytes).await?;
-        self.file.sync().await?;
+        if !canary::is(Canary::UnsyncedRepair) {
+            self.file.sync().await?;
+        }
         self.file.close().await?;
         Ok(self.summary)
     }

@@ -8,6 +8,7 @@ mod reads;
 mod rejoin;
 mod repair;
 mod retention;
+mod unlisted;
 
 use std::cell::Cell;
 use std::rc::Rc;

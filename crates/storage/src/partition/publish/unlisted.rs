@@ -1,0 +1,120 @@
+//! Adopts objects that no manifest lists, if they hold what the disk or the listed objects lack.
+
+use std::collections::BTreeSet;
+
+use corelog_format::tier::{RemoteManifest, RemoteSegment};
+use corelog_io::Platform;
+
+use super::Round;
+use crate::batch::Answer;
+use crate::partition::SealedSegment;
+use crate::partition::tiering::Tiering;
+use crate::tier::TierError;
+use crate::tier::merge::{LocalLog, LocalSegment, merge, union};
+use crate::tier::salvage::Listing;
+
+impl<P: Platform, A: Answer> Round<'_, P, A> {
+    /// Adds those objects to `stored`.
+    pub(super) async fn salvage(&self, stored: &mut RemoteManifest) -> Result<(), TierError> {
+        let (inner, Tiering { tier, remote, .. }) = (self.inner, self.tiering);
+        if stored.is_ended || remote.is_complete.get() {
+            return Ok(());
+        }
+        let listing = Listing::take(&*tier.store, stored.incarnation).await?;
+        listing.gaps().for_each(|(_, gap)| inner.gaps.record(gap));
+        let mut all =
+            RemoteManifest { segments: union(stored, &remote.known.borrow()), ..stored.clone() };
+        all.trim(remote.known.borrow().start);
+        let listed = all.clone();
+        listing.substitute(&*tier.store, &mut all).await?;
+        self.extend(&listing, &mut all).await?;
+        all.segments.retain(|segment| listed.holding(segment.base) != Some(segment));
+        (all.start, stored.last_timestamp) = (stored.start, all.last_timestamp);
+        stored.segments = union(stored, &all);
+        Ok(())
+    }
+
+    /// Continues `all` at least up to the last object that the disk needs. Local files replace the
+    /// missing or damaged objects before that one.
+    async fn extend(&self, listing: &Listing, all: &mut RemoteManifest) -> Result<(), TierError> {
+        let (inner, store) = (self.inner, &*self.tiering.tier.store);
+        let (sealed, forks) = (self.local_segments().await, inner.forks());
+        let active = inner.view.segments.borrow().active();
+        let local = LocalLog { sealed: &sealed, active, forks: &forks };
+        let logs = listing.logs_from(all.end(), all.generation);
+        let Some(needed) = self.last_needed(&logs, &local).await? else { return Ok(()) };
+        let first = sealed.first().map_or(active, |first| first.base);
+        let bases: BTreeSet<u64> = logs.iter().map(|log| log.base).collect();
+        let last = bases.range(..active.min(needed + 1)).next_back();
+        let mut end = last.map_or(first, |last| first.max(last + 1));
+        for file in &sealed {
+            if (all.end()..end).contains(&file.base) {
+                listing.extend(store, all, file.base).await?;
+            }
+            if !(all.end()..end).contains(&file.base) {
+                continue;
+            }
+            // An upload would pass for proof that the segments before it belong to this log.
+            if self.generation.is_none()
+                || merge(all, &self.tiering.remote.known.borrow(), &local).is_err()
+            {
+                end = file.base;
+                break;
+            }
+            all.segments.extend(self.upload_in_place(file, &bases).await?);
+        }
+        listing.extend(store, all, end).await
+    }
+
+    /// The first offset of the last of `logs` that may hold batches which the disk lacks.
+    async fn last_needed(
+        &self,
+        logs: &[RemoteSegment],
+        local: &LocalLog<'_>,
+    ) -> Result<Option<u64>, TierError> {
+        let end = self.inner.appender.borrow().appended();
+        for log in logs.iter().rev() {
+            let is_needed = match local.holding(log.base) {
+                Some(file) if file.base == log.base => !self.is_sound(file.base, file.end).await?,
+                Some(file) => file.is_cut_short,
+                None => {
+                    log.base < end.segment
+                        || log.base >= end.next_offset
+                        || (log.base == end.segment && log.bytes > end.position)
+                }
+            };
+            if is_needed {
+                return Ok(Some(log.base));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Reads twice, so that one bad read does not pass for damage.
+    async fn is_sound(&self, base: u64, end: u64) -> Result<bool, TierError> {
+        Ok(self.inner.is_sound(base..end).await? || self.inner.is_sound(base..end).await?)
+    }
+
+    /// Uploads `file`, unless it is damaged and one of the `objects` begins at its offset.
+    async fn upload_in_place(
+        &self,
+        file: &LocalSegment,
+        objects: &BTreeSet<u64>,
+    ) -> Result<Option<RemoteSegment>, TierError> {
+        // The file after it may be missing.
+        let next = objects.range(file.base + 1..file.end).next().filter(|_| file.is_cut_short);
+        let end_offset = next.copied().unwrap_or(file.end);
+        if objects.contains(&file.base) && !self.is_sound(file.base, end_offset).await? {
+            return Ok(None);
+        }
+        let last_timestamp =
+            file.last_timestamp.unwrap_or(self.inner.appender.borrow().last_timestamp());
+        let sealed = SealedSegment {
+            first_offset: file.base,
+            end_offset,
+            bytes: file.bytes,
+            last_timestamp,
+        };
+        self.upload_one(&sealed, self.may_write()?).await.map(Some)
+    }
+}
