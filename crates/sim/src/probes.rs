@@ -154,6 +154,12 @@ probes! {
     FencedRunning: "a running owner was fenced by a restore",
     TieredReplay: "a tiered partition replayed journaled batches",
     EvictedInDrain: "a segment was evicted during a drain",
+    FileRepaired: "a local segment was rebuilt from the bucket",
+    ObjectRepaired: "an object was uploaded again",
+    ScrubRepaired: "a scrub found and repaired damage",
+    CrashInRepair: "a crash interrupted a repair",
+    LocalManifestLost: "a partition's local manifest was lost",
+    RemoteManifestLost: "a partition's manifest in the bucket was lost, damaged or older",
 }
 
 /// How often each was reached.

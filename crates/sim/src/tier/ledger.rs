@@ -23,6 +23,8 @@ pub(super) struct Ledger {
     pub(super) stamps: RefCell<BTreeMap<u64, u64>>,
     /// Its catalog lists a journal.
     pub(super) has_journal: Cell<bool>,
+    /// An earlier version of its manifest in the bucket.
+    pub(super) older_manifest: RefCell<Option<Vec<u8>>>,
 }
 
 impl Ledger {
@@ -35,6 +37,7 @@ impl Ledger {
             trimmed: Cell::new(0),
             trim_asked: Cell::new(0),
             stamps: RefCell::default(),
+            older_manifest: RefCell::default(),
             has_journal: Cell::new(false),
         }
     }
@@ -51,6 +54,7 @@ impl Ledger {
             trimmed: Cell::new(start),
             trim_asked: Cell::new(start),
             stamps: RefCell::new(stamps),
+            older_manifest: RefCell::default(),
             has_journal: Cell::new(false),
         }
     }

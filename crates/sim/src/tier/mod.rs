@@ -6,8 +6,10 @@
 //! | `world` | what survives a crash: disk, bucket, ledgers; the bucket's invariants |
 //! | `ledger` | what one node's log must hold |
 //! | `journal` | the journal, which half of the seeds use |
+//! | `damage` | damage to one copy, and the check that it was repaired |
 //! | `node` | a running node: appends, trims and checked polls |
 
+mod damage;
 mod journal;
 mod ledger;
 mod node;
@@ -53,21 +55,24 @@ pub(crate) fn run(seed: u64, events: usize) -> Result<Report, Box<Failure>> {
 }
 
 fn restarts(world: &World, rng: &mut Rng) -> Checked {
+    let has_damage = rng.chance(2, 3);
     for _ in 0..rng.between(4, 10) {
-        world.set_store_faults(one_of(rng, &[0, 2, 10, 30]), rng.fork());
-        let steps = rng.between(50, 12_000);
-        world.sim.run_until_halt(steps, process(world, rng.fork())).transpose()?;
-        world.crash(rng.chance(1, 2), rng.next_u64())?;
-    }
-    world.set_store_faults(0, rng.fork());
-    let last = async {
-        // Delayed requests land.
-        world.sim.clock().sleep(Duration::from_secs(30)).await;
-        if world.is_restoring.get() {
-            world.restore().await?;
+        let settles = has_damage && rng.chance(1, 5);
+        if settles {
+            let settled = world.sim.run_until_halt(STEPS_MAX, settled_node(world, rng));
+            settled.ok_or("a process without faults is stuck")??;
+        } else {
+            world.set_store_faults(one_of(rng, &[0, 2, 10, 30]), rng.fork());
+            let steps = rng.between(50, 12_000);
+            world.sim.run_until_halt(steps, process(world, rng.fork())).transpose()?;
         }
-        let node = Node::start(world, world.owner()).await?;
-        node.settle().await?;
+        world.crash(rng.chance(1, 2), rng.next_u64())?;
+        if has_damage && rng.chance(2, 3) {
+            world.inject_damage(rng, settles);
+        }
+    }
+    let last = async {
+        let node = settled_node(world, rng).await?;
         node.read_all(rng).await?;
         // The bucket alone holds the whole log.
         let end = node.ledger.durable.get();
@@ -81,6 +86,26 @@ fn restarts(world: &World, rng: &mut Rng) -> Checked {
     world.sim.run_until_halt(STEPS_MAX, last).unwrap_or(Err("the last process is stuck".into()))
 }
 
+/// Starts a node without faults, and waits until it has nothing left to do.
+async fn settled_node<'a>(world: &'a World, rng: &mut Rng) -> Checked<Node<'a>> {
+    world.set_store_faults(0, rng.fork());
+    // Delayed requests land.
+    world.sim.clock().sleep(Duration::from_secs(30)).await;
+    if world.is_restoring.get() {
+        world.restore().await?;
+    }
+    let node = Node::start(world, world.owner()).await?;
+    if !world.damage.borrow().is_none() && rng.chance(1, 2) {
+        if !world.damage.borrow().logs.is_empty() {
+            // Polls fail with an I/O error while the local copy still lists a replaced object.
+            world.sim.clock().sleep(Duration::from_secs(1)).await;
+        }
+        node.read_all(rng).await?;
+    }
+    node.settle().await?;
+    Ok(node)
+}
+
 /// Runs until it is halted, or a disk error has poisoned the partition.
 async fn process(world: &World, mut rng: Rng) -> Checked {
     if world.is_restoring.get() {
@@ -89,9 +114,12 @@ async fn process(world: &World, mut rng: Rng) -> Checked {
     let node = Node::start(world, world.owner()).await?;
     let disk = world.sim.disk();
     for _ in 0..rng.below(3) {
-        let (op, part) = one_of(&mut rng, DISK_STEPS);
+        node.has_disk_faults.set(true);
+        let is_repair = !world.damage.borrow().files.is_empty() && rng.chance(2, 3);
+        let (op, part) = one_of(&mut rng, if is_repair { REPAIR_STEPS } else { DISK_STEPS });
+        let nth = rng.between(1, if is_repair { 2 } else { 4 });
         let fault = if rng.chance(1, 2) { Fault::halt() } else { Fault::fail(errno::ENOSPC) };
-        disk.inject(fault.of(op).on(part).from_nth(rng.between(1, 4)).times(rng.between(1, 3)));
+        disk.inject(fault.of(op).on(part).from_nth(nth).times(rng.between(1, 3)));
     }
     if rng.chance(1, 3) {
         node.may_misread.set(true);
@@ -104,7 +132,7 @@ async fn process(world: &World, mut rng: Rng) -> Checked {
     }
     let steps = rng.between(5, 60);
     node.work(&mut rng, steps, true).await?;
-    if !rng.chance(1, 3) || !node.is_owner() {
+    if !rng.chance(1, 3) || !node.is_owner() || world.damage.borrow().is_in_bucket() {
         return Ok(());
     }
     disk.lift_all();
@@ -131,4 +159,14 @@ const DISK_STEPS: &[(IoOp, &str)] = &[
     (IoOp::Write, "/manifest"),
     (IoOp::Remove, ".log"),
     (IoOp::Remove, ".index"),
+];
+
+/// The same for a repair.
+const REPAIR_STEPS: &[(IoOp, &str)] = &[
+    (IoOp::Write, "repair.tmp"),
+    (IoOp::Sync, "repair.tmp"),
+    (IoOp::Rename, "repair.tmp"),
+    (IoOp::Rename, ".log"),
+    (IoOp::SyncDir, "quarantine"),
+    (IoOp::Rename, ".repaired"),
 ];

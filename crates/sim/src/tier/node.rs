@@ -9,7 +9,7 @@ use std::time::Duration;
 use corelog_format::tier::{RemoteCatalog, RemotePartition};
 use corelog_format::{BatchBuilder, Message};
 use corelog_io::sim::Rng;
-use corelog_io::{Clock, Platform, Spawn};
+use corelog_io::{Clock, Disk, Platform, Spawn};
 use corelog_shard::{
     Client, ClientLimits, CopyOut, PartitionId, PollError, Shard, ShardLimits, Shards,
 };
@@ -34,6 +34,7 @@ pub(super) struct Node<'a> {
     ownership: Arc<Ownership>,
     /// A read of a local file may return wrong bytes once.
     pub(super) may_misread: Cell<bool>,
+    pub(super) has_disk_faults: Cell<bool>,
 }
 
 impl<'a> Node<'a> {
@@ -83,9 +84,20 @@ impl<'a> Node<'a> {
         };
         let report = open.await.map_err(|error| format!("the start failed: {error}"))?;
         world.note(&format!("opened: {}, {:?}", report.row, report.damage));
+        if !report.damage.is_empty() && world.damage.borrow().is_none() {
+            return Err(format!("recovery reports {:?} without damage", report.damage));
+        }
         world.backlog.take();
         let client = shards.client(&ClientLimits::default());
-        Ok(Node { world, ledger, shards, client, ownership, may_misread: Cell::new(false) })
+        Ok(Node {
+            world,
+            ledger,
+            shards,
+            client,
+            ownership,
+            may_misread: Cell::new(false),
+            has_disk_faults: Cell::new(false),
+        })
     }
 
     pub(super) fn is_fenced(&self) -> bool {
@@ -100,6 +112,9 @@ impl<'a> Node<'a> {
     async fn bounds(&self) -> Checked<(u64, u64)> {
         let marks = self.client.watermarks(ID).await.map_err(|error| error.to_string())?;
         let (start, end, ledger) = (marks.start(), marks.appended(), &self.ledger);
+        // Without its manifest, the log learns its start from the bucket.
+        let is_unknown = self.world.damage.borrow().local_manifest;
+        let start = if is_unknown { start.max(ledger.trimmed.get()) } else { start };
         if !(ledger.trimmed.get()..=ledger.trim_asked.get()).contains(&start)
             || end < ledger.durable.get()
         {
@@ -116,11 +131,45 @@ impl<'a> Node<'a> {
                 0..8 => self.append(end, rng.between(1, 20)).await?,
                 8..13 => self.world.sim.clock().sleep(Duration::from_millis(rng.below(600))).await,
                 13 => self.trim(rng.between(start, start.midpoint(end))).await,
+                14 if reads => drop(self.scrub(rng.between(start, end)).await?),
                 _ if reads => drop(self.poll(rng, start, end, true).await?),
                 _ => {}
             }
+            if reads {
+                self.stats().await?;
+            }
         }
         Ok(())
+    }
+
+    /// Fails if sound objects were replaced.
+    async fn stats(&self) -> Checked<TierStats> {
+        let totals = self.shards.totals(0).await.map_err(|error| error.to_string())?;
+        let stats = totals.tier.unwrap_or_default();
+        if stats.repaired_objects > 0 && !self.world.damage.borrow().is_in_bucket() {
+            return Err(format!("an object was repaired without damage: {stats:?}"));
+        }
+        Ok(stats)
+    }
+
+    /// Scrubs the segment at `offset`, and returns the offset of the next one.
+    async fn scrub(&self, offset: u64) -> Checked<Option<u64>> {
+        let scrubbed = self.client.scrub(ID, offset, 100 << 20).await;
+        let scrubbed = scrubbed.map_err(|error| format!("a scrub failed: {error}"))?;
+        self.world.note(&format!("at {offset}: {scrubbed:?}"));
+        if scrubbed.damaged > 0 && self.world.damage.borrow().is_none() {
+            return Err(format!("a scrub at {offset} reports {scrubbed:?} without damage"));
+        }
+        (scrubbed.repaired > 0).then(|| self.world.hit(Probe::ScrubRepaired));
+        Ok(scrubbed.next)
+    }
+
+    /// Whether `from` may meet damage: in a bad read, or while the bucket's copy cannot be used.
+    fn may_be_corrupt(&self, from: From) -> bool {
+        // A lookup by time needs the repaired file.
+        let is_blocked = self.world.has_store_faults.get()
+            || (self.has_disk_faults.get() && matches!(from, From::Timestamp(_)));
+        self.may_misread.get() || (is_blocked && !self.world.damage.borrow().files.is_empty())
     }
 
     async fn append(&self, end: u64, count: u64) -> Checked {
@@ -145,7 +194,7 @@ impl<'a> Node<'a> {
         let local_start = self.world.local_start(&self.ledger);
         if let Ok(trimmed) = self.client.trim(ID, up_to).await {
             self.world.note(&format!("node {} trimmed to {}", self.ledger.number, trimmed.start));
-            self.ledger.trimmed.set(trimmed.start);
+            self.ledger.trimmed.update(|start| start.max(trimmed.start));
             (trimmed.segments > 0 && trimmed.start <= local_start)
                 .then(|| self.world.hit(Probe::RemoteTrimmed));
         }
@@ -168,7 +217,7 @@ impl<'a> Node<'a> {
                 is_remote.then(|| self.world.hit(Probe::RemoteReadFailed));
                 return Ok(first);
             }
-            Err(PollError::Storage(Failed::Corrupt { .. })) if self.may_misread.get() => {
+            Err(PollError::Storage(Failed::Corrupt { .. })) if self.may_be_corrupt(from) => {
                 return Ok(first);
             }
             Err(error) => return Err(format!("{query:?} failed: {error}")),
@@ -196,20 +245,32 @@ impl<'a> Node<'a> {
         Ok(())
     }
 
-    /// Without faults, everything must be published, and all garbage deleted.
+    /// Without faults, everything must be published, all garbage deleted, and all damage repaired by
+    /// one scrub.
     pub(super) async fn settle(&self) -> Checked {
-        let end = self.bounds().await?.1;
+        let (world, (start, end)) = (self.world, self.bounds().await?);
         self.append(end, 1).await?;
-        self.world.sim.clock().sleep(Duration::from_secs(20)).await;
-        let stats = self.shards.totals(0).await.map_err(|error| error.to_string())?.tier;
-        let TierStats { lag_segments, failing_partitions, deleted_objects, .. } =
-            stats.unwrap_or_default();
-        (deleted_objects > 0).then(|| self.world.hit(Probe::ObjectsDeleted));
-        match (lag_segments, failing_partitions, self.world.unlisted_objects()) {
-            (0, 0, 0) => Ok(()),
-            (_, _, unlisted) => {
-                Err(format!("not settled, with {unlisted} unlisted objects: {stats:?}"))
-            }
+        world.sim.clock().sleep(Duration::from_secs(1)).await;
+        let mut next = Some(start);
+        while let Some(offset) = next {
+            next = self.scrub(offset).await?;
         }
+        world.sim.clock().sleep(Duration::from_secs(20)).await;
+        let (stats, unlisted) = (self.stats().await?, world.unlisted_objects());
+        (stats.deleted_objects > 0).then(|| world.hit(Probe::ObjectsDeleted));
+        (stats.repaired_objects > 0).then(|| world.hit(Probe::ObjectRepaired));
+        if stats.lag_segments + stats.failing_partitions + stats.damaged_objects > 0 || unlisted > 0
+        {
+            return Err(format!("not settled, with {unlisted} unlisted objects: {stats:?}"));
+        }
+        // The copy of the bucket's manifest is replaced without a sync of its name.
+        world
+            .sim
+            .disk()
+            .sync_dir(self.ledger.dir().as_ref())
+            .await
+            .map_err(|error| error.to_string())?;
+        world.note("settled");
+        world.check_repaired()
     }
 }

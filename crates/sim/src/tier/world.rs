@@ -2,6 +2,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, HashSet};
+use std::path::PathBuf;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -10,11 +11,12 @@ use corelog_format::tier::{
     MANIFEST_COPY_FILE, Owner, RemoteManifest, generation_of_key, manifest_key,
 };
 use corelog_format::{FileKind, SLOT_LEN, TieredManifest, parse_file_name};
-use corelog_io::sim::{Rng, Sim, SimStore, StoreFault, StoreOp};
+use corelog_io::sim::{Event, Rng, Sim, SimStore, StoreFault, StoreOp};
 use corelog_io::{Clock, IoOp};
 use corelog_storage::{Snapshot, TierConfig, TierError, claim_partition, take_over};
 
 use super::Checked;
+use super::damage::Damage;
 use super::journal::Backlog;
 use super::ledger::Ledger;
 use crate::history::History;
@@ -33,17 +35,14 @@ pub(super) struct World {
     pub(super) probes: RefCell<Probes>,
     /// A restore has begun, so the last node may be fenced.
     pub(super) is_restoring: Cell<bool>,
+    pub(super) has_store_faults: Cell<bool>,
+    pub(super) damage: Rc<RefCell<Damage>>,
+    /// The last manifest that a node has written to the bucket.
+    pub(super) published: Rc<RefCell<RemoteManifest>>,
     owner: RefCell<Rc<Ledger>>,
     restores: Cell<u64>,
-    /// The first violated invariant of the bucket.
+    /// The first violated invariant of the bucket or the disk.
     broken: Rc<RefCell<Option<String>>>,
-}
-
-fn manifest(objects: &BTreeMap<String, Bytes>) -> RemoteManifest {
-    let bytes = objects.get(&manifest_key(INCARNATION));
-    bytes
-        .map(|bytes| RemoteManifest::decode(bytes, INCARNATION).expect("it is intact"))
-        .unwrap_or_default()
 }
 
 /// What must hold after every change of the bucket.
@@ -51,18 +50,22 @@ fn check(
     before: &RemoteManifest,
     now: &RemoteManifest,
     objects: &BTreeMap<String, Bytes>,
+    damage: &Damage,
 ) -> Checked {
     if now.generation < before.generation {
         return Err(format!("generation {} overwrote {}", now.generation, before.generation));
     }
-    if now.start < before.start || now.end() < before.end() {
+    // Local segments that only a lost manifest listed are uploaded again.
+    if now.start < before.start || (now.end() < before.end() && damage.remote_manifest.is_none()) {
         return Err(format!("the manifest went back from {before:?} to {now:?}"));
     }
     let mut next = now.start;
     for segment in &now.segments {
-        let [log, index] = [FileKind::Log, FileKind::Index]
-            .map(|kind| objects.get(&segment.key(INCARNATION, kind)));
-        let is_whole = log.is_some_and(|log| log.len() as u64 == segment.bytes) && index.is_some();
+        let [log, index] =
+            [FileKind::Log, FileKind::Index].map(|kind| segment.key(INCARNATION, kind));
+        let has_log = objects.get(&log).is_some_and(|log| log.len() as u64 == segment.bytes);
+        let is_whole = damage.logs.contains(&segment.base)
+            || has_log && (objects.contains_key(&index) || damage.indexes.contains(&segment.base));
         if !is_whole || segment.is_damaged || segment.base != next {
             return Err(format!(
                 "after offset {next}, the manifest lists a bad segment: {segment:?}"
@@ -76,7 +79,7 @@ fn check(
 impl World {
     pub(super) fn new(rng: &mut Rng, events: usize) -> Self {
         let mut tier = TierConfig::default();
-        tier.local_bytes = one_of(rng, &[0, 0, 200_000]);
+        tier.local_bytes = one_of(rng, &[0, 0, 200_000, 600_000, 1 << 30]);
         tier.seal_after = Some(Duration::from_millis(one_of(rng, &[50, 800])));
         tier.cache_bytes = one_of(rng, &[100_000, 16 << 20]);
         tier.delete_after = Duration::from_millis(one_of(rng, &[0, 1_000]));
@@ -84,13 +87,20 @@ impl World {
         let sim = Sim::new(rng.next_u64());
         let (store, broken) =
             (SimStore::new(sim.platform(), rng.next_u64()), Rc::<RefCell<_>>::default());
-        let (mut before, found) = (RemoteManifest::default(), Rc::clone(&broken));
+        let damage = Rc::<RefCell<Damage>>::default();
+        let published = Rc::<RefCell<RemoteManifest>>::default();
+        let watched = (Rc::clone(&damage), Rc::clone(&published), Rc::clone(&broken));
         store.watch(move |objects| {
-            let now = manifest(objects);
-            if let Err(why) = check(&before, &now, objects) {
-                Option::get_or_insert(&mut found.borrow_mut(), why);
+            let (damage, mut before) = (watched.0.borrow(), watched.1.borrow_mut());
+            let bytes = objects.get(&manifest_key(INCARNATION));
+            let now = match bytes.filter(|_| damage.remote_manifest != Some(bytes.cloned())) {
+                Some(bytes) => RemoteManifest::decode(bytes, INCARNATION).expect("it is intact"),
+                None => before.clone(),
+            };
+            if let Err(why) = check(&before, &now, objects, &damage) {
+                Option::get_or_insert(&mut watched.2.borrow_mut(), why);
             }
-            before = now;
+            *before = now;
         });
         World {
             is_journaled: rng.chance(1, 2),
@@ -104,6 +114,9 @@ impl World {
             store,
             tier,
             broken,
+            damage,
+            published,
+            has_store_faults: Cell::new(false),
         }
     }
 
@@ -114,16 +127,30 @@ impl World {
     pub(super) fn note(&self, event: &str) {
         let mut history = self.history.borrow_mut();
         let (trace, ledger) = (self.sim.disk().trace(), self.owner());
+        let now_us = self.sim.clock().elapsed().as_micros() as u64;
         history.hash_disk(&trace);
         for event in &trace {
             self.backlog.update(|backlog| backlog.after(&ledger, event));
+            if event.op == IoOp::Rename && event.path.ends_with("repair.tmp") {
+                self.hit(Probe::FileRepaired);
+            }
+            if event.path.ends_with("repair.tmp")
+                && event.path.starts_with(ledger.dir())
+                && self.damage.borrow().files.is_empty()
+            {
+                self.broken.borrow_mut().get_or_insert("a repair began without damage".to_owned());
+            }
+            if matches!(event.op, IoOp::Rename | IoOp::Remove) {
+                let Event { op, path, errno, .. } = event;
+                history.note(now_us, &format!("    {op:?} {}, errno {errno:?}", path.display()));
+            }
             let is_eviction = event.op == IoOp::Remove
                 && ledger.segment_at(&event.path) >= Some(ledger.trim_asked.get());
             (is_eviction && self.backlog.get() == Backlog::Draining)
                 .then(|| self.hit(Probe::EvictedInDrain));
         }
         self.sim.disk().clear_trace();
-        history.note(self.sim.clock().elapsed().as_micros() as u64, event);
+        history.note(now_us, event);
     }
 
     pub(super) fn verdict(&self) -> Checked {
@@ -137,6 +164,8 @@ impl World {
 
     /// Makes `percent` of the requests go wrong.
     pub(super) fn set_store_faults(&self, percent: u64, mut rng: Rng) {
+        self.has_store_faults.set(percent > 0);
+        self.note(&format!("{percent}% of the requests fail"));
         let mut flipped = HashSet::new();
         self.store.set_rule(move |op, key| {
             let delay = Duration::from_millis(one_of(&mut rng, &[1, 300, 3_000, 20_000]));
@@ -167,7 +196,7 @@ impl World {
     pub(super) fn unlisted_objects(&self) -> usize {
         self.store.with(|objects| {
             let segments = objects.keys().filter(|key| generation_of_key(key).is_some());
-            segments.count().saturating_sub(2 * manifest(objects).segments.len())
+            segments.count().saturating_sub(2 * self.published.borrow().segments.len())
         })
     }
 
@@ -184,6 +213,10 @@ impl World {
         self.backlog.take();
         self.is_restoring.get().then(|| self.hit(Probe::CrashInRestore));
         (self.unlisted_objects() > 0).then(|| self.hit(Probe::CrashInUpload));
+        let is_repair = |path: &PathBuf| {
+            path.starts_with(ledger.dir()) && path.to_string_lossy().contains("repair")
+        };
+        disk.files().iter().any(is_repair).then(|| self.hit(Probe::CrashInRepair));
         let Some(TieredManifest { local, log_start }) = self.local_manifest(&ledger) else {
             return Ok(());
         };
@@ -195,7 +228,7 @@ impl World {
                 disk.contents(format!("{}/{MANIFEST_COPY_FILE}", ledger.dir())).unwrap_or_default();
             let known = RemoteManifest::decode(&copy, INCARNATION).map_or(0, |copy| copy.end());
             (known < local.first_offset).then(|| self.hit(Probe::CopyOutdated));
-            let published = self.store.with(|objects| manifest(objects).end());
+            let published = self.published.borrow().end();
             if published < local.first_offset {
                 return Err(format!(
                     "evicted up to {}, published up to {published}",
@@ -239,6 +272,7 @@ impl World {
         }
         // The new machine's clock is behind.
         self.sim.clock().step(-2_000_000);
+        self.damage.take();
         self.owner.replace(Rc::new(ledger));
         self.is_restoring.set(false);
         self.hit(Probe::Restored);

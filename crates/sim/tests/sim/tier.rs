@@ -22,6 +22,8 @@ fn planted_bugs_are_caught_and_their_seeds_replay() {
         (Canary::EarlyEviction, &["evicted up to", "bad segment", "failed"][..]),
         (Canary::IgnoredGeneration, &["overwrote"]),
         (Canary::TrustedRead, &["is_damaged: true"]),
+        (Canary::UncheckedEviction, &["not settled", "not repaired", "is damaged"]),
+        (Canary::UnsyncedRepair, &["without damage", "is damaged"]),
     ] {
         let run = |canary, seed| Scenario::Tier.run_after(move || set(canary), seed, 100);
         let failed = (0..SEEDS).find_map(|seed| run(Some(canary), seed).err());

@@ -6,6 +6,7 @@ use corelog_io::Platform;
 
 use super::{ROUND_BYTES, ROUND_SEGMENTS, Round};
 use crate::batch::Answer;
+use crate::canary::{self, Canary};
 use crate::notice::Notice;
 use crate::partition::repair::Source;
 use crate::repair_source::SourceError;
@@ -20,6 +21,7 @@ impl<P: Platform, A: Answer> Round<'_, P, A> {
     /// offset `fresh` on were uploaded in this round, and are not read back.
     pub(super) async fn clear_for_eviction(&mut self, fresh: u64) -> Result<(), TierError> {
         let (inner, tiering) = (self.inner, self.tiering);
+        let fresh = if canary::is(Canary::UncheckedEviction) { 0 } else { fresh };
         let Some(due) = inner.evictable(tiering, u64::MAX) else { return Ok(()) };
         let (mut next, mut bytes) =
             (tiering.cleared_end.get().max(tiering.remote.local_start.get()), 0);

@@ -1,0 +1,190 @@
+//! Damages files and objects between two runs, and always leaves one sound copy of each message.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use bytes::Bytes;
+use corelog_format::checksum::xxh3;
+use corelog_format::tier::{MANIFEST_COPY_FILE, RemoteManifest, RemoteSegment, manifest_key};
+use corelog_format::{FileKind, SLOT_LEN, segment_file_name};
+use corelog_io::Clock;
+use corelog_io::sim::Rng;
+
+use super::Checked;
+use super::world::{INCARNATION, World};
+use crate::Probe;
+use crate::params::one_of;
+
+/// What was damaged since both copies were last found sound.
+#[derive(Default, PartialEq, Eq)]
+pub(super) struct Damage {
+    /// The first offsets of local segments.
+    pub(super) files: BTreeSet<u64>,
+    /// The first offsets of objects.
+    pub(super) logs: BTreeSet<u64>,
+    pub(super) indexes: BTreeSet<u64>,
+    has_older_manifest: bool,
+    pub(super) local_manifest: bool,
+    pub(super) manifest_copy: bool,
+    /// What was put in the place of the bucket's manifest.
+    pub(super) remote_manifest: Option<Option<Bytes>>,
+}
+
+impl Damage {
+    pub(super) fn is_none(&self) -> bool {
+        *self == Damage::default()
+    }
+
+    /// True if, without the local manifest, trimmed segments could not be told from lost ones.
+    fn needs_local_start(&self) -> bool {
+        self.has_older_manifest && self.manifest_copy && self.remote_manifest.is_some()
+    }
+
+    /// True if a restore may lack published messages.
+    pub(super) fn is_in_bucket(&self) -> bool {
+        !self.logs.is_empty() || !self.indexes.is_empty() || self.remote_manifest.is_some()
+    }
+}
+
+/// `bytes` truncated, with a flipped bit or with a zeroed end; `None` if they are lost.
+fn damaged(bytes: &[u8], rng: &mut Rng) -> Option<Vec<u8>> {
+    let (mut bytes, at) = (bytes.to_vec(), rng.index(bytes.len().max(1)));
+    match rng.below(6) {
+        0 => bytes.truncate(one_of(rng, &[0, at])),
+        1 => bytes[at..].fill(0),
+        2 | 3 => *bytes.get_mut(at)? ^= 1 << rng.below(8),
+        _ => return None,
+    }
+    Some(bytes)
+}
+
+impl World {
+    /// Without its manifest a log cannot tell a torn tail from damage, so that is only damaged if the
+    /// last run `was_settled`.
+    pub(super) fn inject_damage(&self, rng: &mut Rng, was_settled: bool) {
+        let segments = self.published.borrow().segments.clone();
+        if self.is_restoring.get() || segments.is_empty() {
+            return;
+        }
+        let local_start = self.local_start(&self.owner());
+        let local = &segments[segments.partition_point(|segment| segment.base < local_start)..];
+        for _ in 0..rng.between(1, 4) {
+            match rng.below(12) {
+                0..7 if !local.is_empty() => self.damage_segment(one_of(rng, local), rng),
+                7 => self.damage_object(one_of(rng, &segments), FileKind::Index, rng),
+                8 | 9 => {
+                    let copy = self.file(MANIFEST_COPY_FILE).unwrap_or_default();
+                    self.replace_file(MANIFEST_COPY_FILE, self.older_or_damaged(&copy, rng));
+                    self.damage.borrow_mut().manifest_copy = true;
+                }
+                10 | 11 => self.damage_remote_manifest(rng),
+                _ => {}
+            }
+        }
+        if was_settled && !self.damage.borrow().needs_local_start() && rng.chance(1, 2) {
+            self.replace_file("manifest", rng.chance(1, 2).then(|| vec![7; 2 * SLOT_LEN]));
+            self.damage.borrow_mut().local_manifest = true;
+            self.hit(Probe::LocalManifestLost);
+        }
+        self.owner().older_manifest.replace(Some(self.published.borrow().encode()));
+    }
+
+    fn damage_segment(&self, segment: RemoteSegment, rng: &mut Rng) {
+        let name = segment_file_name(segment.base);
+        // A power cut or a lost manifest can undo a repair, so the other copy stays untouched.
+        let is_damaged = self.damage.borrow().files.contains(&segment.base)
+            || self.damage.borrow().logs.contains(&segment.base);
+        let Some(bytes) = self.file(&name).filter(|_| !is_damaged) else { return };
+        if rng.chance(2, 5) {
+            return self.damage_object(segment, FileKind::Log, rng);
+        }
+        self.replace_file(&name, damaged(&bytes, rng));
+        self.damage.borrow_mut().files.insert(segment.base);
+    }
+
+    fn damage_object(&self, segment: RemoteSegment, kind: FileKind, rng: &mut Rng) {
+        let key = segment.key(INCARNATION, kind);
+        self.replace_object(&key, self.object(&key).and_then(|bytes| damaged(&bytes, rng)));
+        let Damage { logs, indexes, .. } = &mut *self.damage.borrow_mut();
+        let damaged = if kind == FileKind::Log { logs } else { indexes };
+        damaged.insert(segment.base);
+    }
+
+    fn damage_remote_manifest(&self, rng: &mut Rng) {
+        // A former owner's delayed write would find its condition met again.
+        self.sim.run(self.sim.clock().sleep(Duration::from_secs(30)));
+        let (key, bytes) = (manifest_key(INCARNATION), self.published.borrow().encode());
+        self.replace_object(&key, self.older_or_damaged(&bytes, rng));
+        self.damage.borrow_mut().remote_manifest = Some(self.object(&key));
+        self.hit(Probe::RemoteManifestLost);
+    }
+
+    fn older_or_damaged(&self, manifest: &[u8], rng: &mut Rng) -> Option<Vec<u8>> {
+        let older = self.owner().older_manifest.borrow().clone();
+        let older = older.filter(|_| !self.damage.borrow().local_manifest && rng.chance(1, 3));
+        self.damage.borrow_mut().has_older_manifest |= older.is_some();
+        older.inspect(|_| self.note("an older manifest returns")).or_else(|| damaged(manifest, rng))
+    }
+
+    fn file(&self, name: &str) -> Option<Vec<u8>> {
+        self.sim.disk().contents(format!("{}/{name}", self.owner().dir())).ok()
+    }
+
+    fn object(&self, key: &str) -> Option<Bytes> {
+        self.store.with(|objects| objects.get(key).cloned())
+    }
+
+    fn replace_file(&self, name: &str, bytes: Option<Vec<u8>>) {
+        let (disk, path) = (self.sim.disk(), format!("{}/{name}", self.owner().dir()));
+        let Some(before) = self.file(name) else { return };
+        self.note(&format!(
+            "damaged {path}: {:?} of {} bytes",
+            bytes.as_ref().map(Vec::len),
+            before.len()
+        ));
+        bytes
+            .map_or_else(|| disk.delete(&path), |bytes| disk.put(&path, &bytes))
+            .expect("it exists");
+    }
+
+    fn replace_object(&self, key: &str, bytes: Option<Vec<u8>>) {
+        self.note(&format!("damaged object {key}: {:?} bytes", bytes.as_ref().map(Vec::len)));
+        self.store.with(|objects| match bytes {
+            Some(bytes) => objects.insert(key.to_owned(), bytes.into()),
+            None => objects.remove(key),
+        });
+    }
+
+    /// Checks that the manifests, all objects and all retained files of a settled node are sound.
+    pub(super) fn check_repaired(&self) -> Checked {
+        let decode = |bytes: &[u8]| RemoteManifest::decode(bytes, INCARNATION).ok();
+        let stored = self.object(&manifest_key(INCARNATION)).and_then(|bytes| decode(&bytes));
+        let stored = stored.ok_or("the bucket's manifest was not repaired")?;
+        let copy = self.file(MANIFEST_COPY_FILE).and_then(|bytes| decode(&bytes));
+        if copy.as_ref().is_none_or(|copy| copy.segments != stored.segments) {
+            return Err(format!("the copy of {stored:?} was not repaired: {copy:?}"));
+        }
+        let ledger = self.owner();
+        if stored.end() != ledger.durable.get() || stored.start < ledger.trimmed.get() {
+            return Err(format!("the bucket has the offsets {}..{}", stored.start, stored.end()));
+        }
+        for segment in &stored.segments {
+            for (kind, checksum) in
+                [(FileKind::Log, segment.checksum), (FileKind::Index, segment.index_checksum)]
+            {
+                let key = segment.key(INCARNATION, kind);
+                if self.object(&key).is_none_or(|bytes| xxh3(&bytes) != checksum) {
+                    return Err(format!("the object {key} was not repaired"));
+                }
+            }
+        }
+        for segment in stored.from(self.local_start(&ledger)) {
+            let name = segment_file_name(segment.base);
+            if self.file(&name).is_none_or(|bytes| xxh3(&bytes) != segment.checksum) {
+                return Err(format!("the file {name} was not repaired"));
+            }
+        }
+        self.damage.take();
+        Ok(())
+    }
+}
