@@ -9,7 +9,7 @@ use corelog::TopicConfig;
 use corelog::format::JOURNAL_DIR;
 use corelog::repair::ScrubReport;
 use corelog::streams::{AdoptedTopic, rebuild_catalog};
-use corelog::tier::{HandOverProgress, OnDivergence, RestoredLog};
+use corelog::tier::{Adjustment, HandOverProgress, OnDivergence, RestoredLog};
 use corelog_broker::config::{self, ConfigError, Settings};
 use corelog_broker::{
     Broker, Config, PASSWORD_VARIABLE, administer, back_up, back_up_self_contained, log_to_stderr,
@@ -171,6 +171,12 @@ fn take_over(
         report(&format!("Took the file {name:?} from the bucket."));
     }
     report_unlisted(&taken.unlisted);
+    if taken.changes.iter().any(|(_, change)| matches!(change, Adjustment::Extended(_))) {
+        report(
+            "The next start downloads the adopted messages, and logs that as repairs. Before starting \
+             an older release, run this one until corelog_damaged_segments stays 0.",
+        );
+    }
     report(&format!(
         "This directory owns the bucket, with {} partitions. The former owner is fenced; stop it if it \
          runs. The offsets of messages that it had not uploaded will be used again. Start the broker \
@@ -250,10 +256,10 @@ fn run(mut settings: Settings) -> Result<(), Box<dyn std::error::Error>> {
     if settings.restore {
         return restore(&settings.broker, settings.read_only);
     }
+    settings.broker.raise_soft_limits = true;
     if let Some(on_divergence) = settings.take_over {
         return take_over(&settings.broker, on_divergence);
     }
-    settings.broker.raise_soft_limits = true;
     let log = log_to_stderr(settings.log_level, settings.log_format)?;
     let back_up = if settings.self_contained { back_up_self_contained } else { back_up };
     let ended = match &settings.backup {

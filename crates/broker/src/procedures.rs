@@ -4,9 +4,10 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{fs, io};
 
+use corelog::EngineBuilder;
 use corelog::error::{self as engine, HandOverError, LockError, TakeOverError};
 use corelog::machine::{Resources, raise_soft_limits};
-use corelog::tier::{HandOverProgress, OnDivergence, Restored, TakenOver, Tier};
+use corelog::tier::{Adjustment, HandOverProgress, OnDivergence, Restored, TakenOver, Tier};
 use corelog_tier::{Location, OpenError};
 
 use crate::Config;
@@ -94,6 +95,9 @@ pub enum ProcedureError {
     /// The take-over was refused or failed.
     #[error("{0}")]
     TakeOver(#[source] TakeOverError),
+    /// The take-over is complete, but the directory does not open.
+    #[error("the bucket is taken over, but the directory does not open: {0}")]
+    Open(#[source] engine::OpenError),
     /// The hand-over failed.
     #[error("{0}")]
     HandOver(#[source] HandOverError),
@@ -109,12 +113,19 @@ pub fn take_over(
 ) -> Result<TakenOver, ProcedureError> {
     let owned = ["catalog.redb", "LOCK"].map(|name| config.data.join(name));
     with_tier(config, owned.iter().find(|file| file.exists()).unwrap_or(&config.data), |tier| {
-        corelog::tier::take_over(&config.data, tier, on_divergence).map_err(|error| match error {
-            TakeOverError::Lock(LockError::Held { dir, pid }) => {
-                ProcedureError::Running { dir, pid }
-            }
-            error => ProcedureError::TakeOver(error),
-        })
+        let taken = corelog::tier::take_over(&config.data, tier, on_divergence).map_err(
+            |error| match error {
+                TakeOverError::Lock(LockError::Held { dir, pid }) => {
+                    ProcedureError::Running { dir, pid }
+                }
+                error => ProcedureError::TakeOver(error),
+            },
+        )?;
+        // Opening moves each log's end. A release that does not do that would reuse the adopted offsets.
+        if taken.changes.iter().any(|(_, change)| matches!(change, Adjustment::Extended(_))) {
+            drop(builder(config).tier(tier.clone()).open().map_err(ProcedureError::Open)?);
+        }
+        Ok(taken)
     })
 }
 
@@ -129,14 +140,9 @@ pub fn hand_over(
     if corelog_cluster::is_member(&config.data) || config.cluster.listen.is_some() {
         return Err(ProcedureError::HandOver(HandOverError::Member));
     }
-    if config.raise_soft_limits {
-        raise_soft_limits();
-    }
-    let mut resources = Resources::detect();
-    resources.open_files -= DESCRIPTORS.min(resources.open_files / 4);
     // Opening a directory without a catalog would create an empty one.
     with_tier(config, &config.data.join("catalog.redb"), |tier| {
-        let builder = config.builder(resources).grow_cache(false);
+        let builder = builder(config);
         corelog::tier::hand_over(builder, tier, HAND_OVER_TIMEOUT, on_progress).map_err(|error| {
             match error {
                 HandOverError::Open(engine::OpenError::Lock(LockError::Held { dir, pid })) => {
@@ -146,6 +152,16 @@ pub fn hand_over(
             }
         })
     })
+}
+
+/// An engine that opens every partition and serves nobody.
+fn builder(config: &Config) -> EngineBuilder {
+    if config.raise_soft_limits {
+        raise_soft_limits();
+    }
+    let mut resources = Resources::detect();
+    resources.open_files -= DESCRIPTORS.min(resources.open_files / 4);
+    config.builder(resources).grow_cache(false).open_lazily(false)
 }
 
 /// Sets up the store and runs `work`, both as the owner of `path`.

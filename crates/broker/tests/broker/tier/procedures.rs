@@ -40,6 +40,7 @@ fn a_killed_broker_is_handed_over_to_a_drill_and_to_its_backup() {
 
     run(&place, "backup", "--hand-over", 1, "--take-over");
     run(&place, "backup", "--take-over", 0, "at offset 6, next offset 10");
+    assert!(place.path(&format!("backup/streams/0/topics/0/partitions/0/{:020}.log", 10)).exists());
     let mut owner = place.start("backup", "");
     Client::connect(owner.listen).log_in_with("1.0", &["alice", SECRET]).done();
     owner.send(10..15);
