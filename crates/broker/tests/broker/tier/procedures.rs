@@ -66,7 +66,7 @@ fn a_misplaced_switch_or_a_wrong_path_changes_nothing() {
         "--restore --keep-local",
         "--hand-over --take-over",
     ] {
-        run(&place, "data", flags, 2, "Usage");
+        run(&place, "data", &format!("{flags} --print-config"), 2, "Usage");
     }
     for command in ["--hand-over", "--take-over"] {
         run(&place, "data", command, 1, "check --data");
