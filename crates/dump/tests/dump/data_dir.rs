@@ -80,8 +80,14 @@ fn files_that_stop_the_broker_are_faults() {
     scratch.file("users", &encode_users("{}"));
     scratch.file("cluster/checkpoint", &checkpoint_header(b""));
     verify(scratch.path(), 0);
-    for file in ["users", "root-password", "tier-owner", "cluster/checkpoint", "RESTORE-INCOMPLETE"]
-    {
+    for file in [
+        "users",
+        "root-password",
+        "tier-owner",
+        "cluster/checkpoint",
+        "RESTORE-INCOMPLETE",
+        "TAKE-OVER-INCOMPLETE",
+    ] {
         for junk in [&b"secret"[..], b"\xff", b""] {
             let path = scratch.file(file, junk);
             assert!(!fault(&scratch, file).contains("secret"));

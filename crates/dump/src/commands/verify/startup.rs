@@ -22,6 +22,7 @@ use crate::source::discover::INCOMPLETE_RESTORE_FILE;
 
 /// The entry log of a cluster node, which is a data directory itself.
 const ENTRY_LOG: &str = "cluster/log";
+const INCOMPLETE_TAKE_OVER_FILE: &str = "TAKE-OVER-INCOMPLETE";
 const REPLACE_NODE: &str = "start this node on an empty directory and replace it in the cluster";
 
 /// A file that keeps the broker from starting, or from using its bucket.
@@ -96,6 +97,9 @@ pub(super) fn faults(
     let metadata = |name| home.path.join(name).symlink_metadata();
     if metadata(INCOMPLETE_RESTORE_FILE).is_ok() {
         fault(INCOMPLETE_RESTORE_FILE, "marks an incomplete restore; run the restore again");
+    }
+    if metadata(INCOMPLETE_TAKE_OVER_FILE).is_ok() {
+        fault(INCOMPLETE_TAKE_OVER_FILE, "marks an incomplete take-over; run --take-over again");
     }
     if metadata("LOCK").is_ok_and(|lock| !lock.is_file()) {
         fault("LOCK", "is not a regular file; move it away");
