@@ -72,7 +72,7 @@ impl World {
             match rng.below(12) {
                 0..7 if !local.is_empty() => self.damage_segment(one_of(rng, local), rng),
                 7 => self.damage_object(one_of(rng, &segments), FileKind::Index, rng),
-                8 | 9 => {
+                8 | 9 if was_settled || !self.owner().has_rebuilt_manifest.get() => {
                     let copy = self.file(MANIFEST_COPY_FILE).unwrap_or_default();
                     self.replace_file(MANIFEST_COPY_FILE, self.older_or_damaged(&copy, rng));
                     self.damage.borrow_mut().manifest_copy = true;
@@ -84,6 +84,7 @@ impl World {
         if was_settled && !self.damage.borrow().needs_local_start() && rng.chance(1, 2) {
             self.replace_file("manifest", rng.chance(1, 2).then(|| vec![7; 2 * SLOT_LEN]));
             self.damage.borrow_mut().local_manifest = true;
+            self.owner().has_rebuilt_manifest.set(true);
             self.hit(Probe::LocalManifestLost);
         }
         self.owner().older_manifest.replace(Some(self.published.borrow().encode()));
@@ -121,7 +122,7 @@ impl World {
 
     fn older_or_damaged(&self, manifest: &[u8], rng: &mut Rng) -> Option<Vec<u8>> {
         let older = self.owner().older_manifest.borrow().clone();
-        let older = older.filter(|_| !self.damage.borrow().local_manifest && rng.chance(1, 3));
+        let older = older.filter(|_| !self.owner().has_rebuilt_manifest.get() && rng.chance(1, 3));
         self.damage.borrow_mut().has_older_manifest |= older.is_some();
         older.inspect(|_| self.note("an older manifest returns")).or_else(|| damaged(manifest, rng))
     }

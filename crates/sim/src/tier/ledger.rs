@@ -25,6 +25,9 @@ pub(super) struct Ledger {
     pub(super) has_journal: Cell<bool>,
     /// An earlier version of its manifest in the bucket.
     pub(super) older_manifest: RefCell<Option<Vec<u8>>>,
+    /// A rebuilt local manifest does not record whether its start was a trim or a guess. Without the
+    /// copy of the bucket's manifest it counts as a guess, which undoes a trim that is not published.
+    pub(super) has_rebuilt_manifest: Cell<bool>,
 }
 
 impl Ledger {
@@ -37,6 +40,7 @@ impl Ledger {
             trimmed: Cell::new(0),
             trim_asked: Cell::new(0),
             stamps: RefCell::default(),
+            has_rebuilt_manifest: Cell::new(false),
             older_manifest: RefCell::default(),
             has_journal: Cell::new(false),
         }
@@ -54,6 +58,7 @@ impl Ledger {
             trimmed: Cell::new(start),
             trim_asked: Cell::new(start),
             stamps: RefCell::new(stamps),
+            has_rebuilt_manifest: Cell::new(false),
             older_manifest: RefCell::default(),
             has_journal: Cell::new(false),
         }

@@ -108,12 +108,16 @@ impl<'a> Node<'a> {
         self.ledger.owner.get().is_claimed
     }
 
+    fn is_start_guessed(&self) -> bool {
+        self.ledger.has_rebuilt_manifest.get() && self.world.damage.borrow().manifest_copy
+    }
+
     /// The log's start and end, which must fit the ledger.
     async fn bounds(&self) -> Checked<(u64, u64)> {
         let marks = self.client.watermarks(ID).await.map_err(|error| error.to_string())?;
         let (start, end, ledger) = (marks.start(), marks.appended(), &self.ledger);
         // Without its manifest, the log learns its start from the bucket.
-        let is_unknown = self.world.damage.borrow().local_manifest;
+        let is_unknown = self.is_start_guessed();
         let start = if is_unknown { start.max(ledger.trimmed.get()) } else { start };
         if !(ledger.trimmed.get()..=ledger.trim_asked.get()).contains(&start)
             || end < ledger.durable.get()
@@ -130,7 +134,9 @@ impl<'a> Node<'a> {
             match rng.below(20) {
                 0..8 => self.append(end, rng.between(1, 20)).await?,
                 8..13 => self.world.sim.clock().sleep(Duration::from_millis(rng.below(600))).await,
-                13 => self.trim(rng.between(start, start.midpoint(end))).await,
+                13 if !self.is_start_guessed() => {
+                    self.trim(rng.between(start, start.midpoint(end))).await
+                }
                 14 if reads => drop(self.scrub(rng.between(start, end)).await?),
                 _ if reads => drop(self.poll(rng, start, end, true).await?),
                 _ => {}
