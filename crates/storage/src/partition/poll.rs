@@ -132,7 +132,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         let mut query = self.resolved(query)?;
         loop {
             let (start, end) = self.view.readable(reader)?;
-            let files = (self.view.segments.borrow().first(), self.replaced_files());
+            let files = self.files();
             // Boxed, and apart from the result, so that the future of a poll stays small.
             let failed = {
                 let polled = read::poll(&self.view, query, reader, start, end).await;
@@ -158,20 +158,26 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         }
     }
 
-    /// Serves a failed poll from another copy, or returns where to repeat it. `files` are the first local
-    /// offset and the count of repairs when it began.
+    /// The first local offset, the count of repairs, and how far the bucket is known to hold what
+    /// precedes that offset.
+    fn files(&self) -> (u64, u64, u64) {
+        let first = self.view.segments.borrow().first();
+        let published = self.view.remote.as_ref().map_or(0, |remote| remote.known.borrow().end());
+        (first, self.replaced_files(), published.min(first))
+    }
+
+    /// Serves a failed poll from another copy, or returns where to repeat it. `files` are from when it
+    /// began.
     async fn after_error(
         self: &Rc<Self>,
         (query, reader): (PollQuery, Reader),
         (start, end): (u64, u64),
-        files: (u64, u64),
+        files: (u64, u64, u64),
         mut error: PollError,
     ) -> Result<ControlFlow<Polled<BytesOf<P>>, From>, PollError> {
         // What it was about to read was deleted, evicted or repaired meanwhile.
-        let has_changed = || {
-            let now = (self.view.segments.borrow().first(), self.replaced_files());
-            self.view.readable(reader).map(|(first, _)| first > start || now != files)
-        };
+        let has_changed =
+            || self.view.readable(reader).map(|(first, _)| first > start || self.files() != files);
         let wanted = query.from.offset(start, end);
         if !has_changed()?
             && let Some(polled) = self.rescue((query, reader), (wanted, end), &error).await?

@@ -119,17 +119,20 @@ fn the_leftover_of_a_trim_is_not_taken_for_the_lost_first_segment() {
 
 #[test]
 fn a_lookup_by_time_does_not_skip_lost_files_before_an_empty_one() {
-    let world = World::keeping();
-    world.sim.run(async {
-        world.published().await;
-        world.delete(MANIFEST_COPY_FILE);
-        for log in [0, 10, 20] {
-            world.sim.disk().delete(log_file(log)).unwrap();
-        }
-        let node = world.start().await;
-        let got = poll(&node.log, From::Timestamp(0), 1, 1).await.unwrap();
-        assert_eq!(got.batches().first().map(|batch| batch.header().base_offset), Some(0));
-    });
+    for local_bytes in [u64::MAX, 0] {
+        let mut world = World::keeping();
+        world.sim.run(world.published());
+        world.config.local_bytes = local_bytes;
+        world.sim.run(async {
+            world.delete(MANIFEST_COPY_FILE);
+            for log in [0, 10, 20] {
+                world.sim.disk().delete(log_file(log)).unwrap();
+            }
+            let node = world.start().await;
+            let got = poll(&node.log, From::Timestamp(0), 1, 1).await.unwrap();
+            assert_eq!(got.batches().first().map(|batch| batch.header().base_offset), Some(0));
+        });
+    }
 }
 
 #[test]
