@@ -163,8 +163,15 @@ impl Bucket {
                 self.held = held;
                 return Ok((Some(catalog), version));
             }
-            // It may be an old catalog of the previous owner.
-            Some(Ok(catalog)) if catalog.generation < held => TierError::Fenced,
+            Some(Ok(catalog)) if catalog.generation < held => {
+                // It is a previous owner's only if this directory has written a manifest since.
+                let newest = self.newest_generation(partitions).await?;
+                if newest <= Some(catalog.generation) || newest > Some(held) {
+                    return Err(self.ownership.fence());
+                }
+                self.held = held;
+                return Ok((None, version));
+            }
             Some(Ok(_)) => return Err(self.ownership.fence()),
             Some(Err(why @ ObjectError::Damaged(_))) => TierError::CatalogDamaged { why },
             Some(Err(why)) => return Err(TierError::Object { key: CATALOG_KEY.to_owned(), why }),
@@ -173,8 +180,7 @@ impl Bucket {
         };
         let newest = self.newest_generation(partitions).await?;
         let is_proven = newest.is_some_and(|newest| newest <= held);
-        let is_overtaken = self.generation != 0 && newest > Some(held);
-        if is_overtaken || (!is_proven && matches!(refusal, TierError::Fenced)) {
+        if self.generation != 0 && newest > Some(held) {
             return Err(self.ownership.fence());
         }
         if !is_proven && !is_forced {
