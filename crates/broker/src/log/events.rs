@@ -220,9 +220,11 @@ impl Events {
 
     pub(crate) fn backup_completed(&self, report: &BackupReport, took: Duration) {
         let BackupReport { ref path, partitions, linked_bytes, copied_bytes, .. } = *report;
+        let BackupReport { downloaded_bytes, omitted_messages, omitted_bytes, .. } = *report;
         let took_ms = took.as_millis() as u64;
         tell!(self, backup_completed, INFO,
-            { path = %path.display(), partitions, linked_bytes, copied_bytes, took_ms, },
+            { path = %path.display(), partitions, linked_bytes, copied_bytes, took_ms,
+              downloaded_bytes, omitted_messages, omitted_bytes, },
             "backup completed");
     }
 

@@ -148,7 +148,8 @@ fn a_backup_needs_no_broker_and_a_stale_socket_is_replaced() {
     assert_eq!(count(&mut restored(&dir.path().join("offline")).1), 3);
     let (program, _) = restored(&data);
     output(backup(&dir, "data", "online"), 0);
-    assert!(terminate(program).contains("backup_completed"));
+    let log = terminate(program);
+    assert!(log.contains("backup_completed") && log.contains("omitted_messages"), "{log}");
 }
 
 #[test]
