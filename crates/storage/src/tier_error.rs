@@ -39,8 +39,8 @@ pub enum TierError {
     #[error(
         "the local catalog is lost, rebuilt or older than the bucket's, so nothing is uploaded; \
          mount any missing directory, stop this node and run --rebuild-catalog, or --restore into a \
-         new directory; to delete what only the bucket has, run `mkdir tier-discard` in the data \
-         directory"
+         new directory; to keep the local catalog and delete what only the bucket has, run \
+         `mkdir tier-discard` in the data directory"
     )]
     Outdated,
     /// The store accepted a write whose condition did not hold.

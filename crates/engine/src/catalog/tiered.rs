@@ -66,7 +66,10 @@ impl TierView {
 
     /// True if a rebuild should start from `saved` instead.
     pub(crate) fn is_superseded_by(&self, saved: &RemoteCatalog) -> bool {
-        !self.is_replicated && (self.is_behind(saved, true) || !self.unknown(saved).is_empty())
+        let is_later = self.claim.is_some_and(|claim| claim.sequence >= saved.sequence);
+        !self.is_replicated
+            && !is_later
+            && (self.is_behind(saved, true) || !self.unknown(saved).is_empty())
     }
 }
 

@@ -1,4 +1,4 @@
-//! The bucket keeps the credential files and the catalog when the local ones are lost.
+//! The credential files, the catalog and its deletions, after losses and kills.
 
 use std::fs;
 
@@ -48,4 +48,34 @@ fn a_lost_catalog_fails_readiness_with_its_remedies() {
     });
     assert!(place.restore("new").output().unwrap().status.success());
     assert_eq!(place.start("new", "").check(0), 4);
+}
+
+#[test]
+fn a_confirmation_before_the_start_is_not_requested_again() {
+    let place = Place::new();
+    drop(place.filled(5));
+    fs::write(place.path("data/tier-owner.origin"), "junk").unwrap();
+    fs::create_dir(place.path("data/tier-confirm")).unwrap();
+    let _run = place.start("data", "");
+    let log = || fs::read_to_string(place.path("log")).unwrap();
+    until("logged", || log().contains("tier_confirmed"));
+    assert!(!log().contains("tier_unconfirmed"), "{}", log());
+}
+
+#[test]
+fn a_deletion_survives_kills_before_and_after_its_publication() {
+    let mut place = Place::new();
+    drop(place.filled(5));
+    let unmounted = place.path("unmounted").display().to_string();
+    let url = std::mem::replace(&mut place.url, unmounted);
+    let (delete_stream, stream_0) = (130, [1, 4, 0, 0, 0, 0]);
+    place.start("data", "").client.ask(delete_stream, &stream_0).done();
+    place.url = url;
+    for (grace, pending) in [("1h", 1), ("1h", 1), ("1s", 0), ("1h", 0)] {
+        let run = place.start("data", &format!("--tier-delete-after {grace}"));
+        until("published", || run.metric("catalog_current") == 1);
+        until("counted", || run.metric("ended_partitions") == pending);
+        until("published", || run.metric("catalog_current") == 1);
+        assert_eq!(run.metric("catalog_errors_total"), 0);
+    }
 }

@@ -22,6 +22,7 @@ use super::settings::Tier;
 use crate::catalog::{CatalogError, CatalogKeeper, Desk, Jobs, NotTaken, TierView, now_us};
 use crate::data_dir::DataDir;
 use crate::observe::Events;
+use files::AtStartup;
 use publisher::Publisher;
 
 const LOOK_EVERY: Duration = Duration::from_millis(100);
@@ -100,15 +101,16 @@ impl Keeper {
             state.status().is_read_only = true;
             return Ok(Some(Keeper { state, thread: Mutex::default() }));
         }
+        state.confirm_if_marked();
         if owner_file::may_be_copy(&state.dir) {
             state.ownership.set_provisional(true);
             state.events.tier_unconfirmed(&state.dir.root().join(CONFIRM));
         }
-        let lost_files = state.restore_files();
+        let at_startup = state.files_at_startup();
         let view = TierView::of(&catalog.model());
         let ((stop, stopped), kept) = (oneshot::channel::<()>(), Arc::clone(&state));
         let run = move || {
-            let work = or(kept.watch(), kept.run(view, lost_files));
+            let work = or(kept.watch(), kept.run(view, at_startup));
             block_on(or(async { stopped.await.unwrap_or_default() }, work));
         };
         let thread = thread::Builder::new().name("corelog-bucket".to_owned()).spawn(run)?;
@@ -179,8 +181,8 @@ impl State {
         })
     }
 
-    async fn run(&self, view: TierView, lost_files: Vec<String>) {
-        let (mut publisher, mut retry) = (Publisher::new(self, view, lost_files).await, LOOK_EVERY);
+    async fn run(&self, view: TierView, at_startup: AtStartup) {
+        let (mut publisher, mut retry) = (Publisher::new(self, view, at_startup).await, LOOK_EVERY);
         loop {
             match publisher.round().await {
                 Ok(pause) => {
@@ -209,6 +211,21 @@ impl State {
         Delay::new(*pause).await;
     }
 
+    fn confirm_if_marked(&self) {
+        if self.has(CONFIRM) {
+            match owner_file::confirm(&self.dir)
+                .and_then(|()| owner_file::remove(&self.dir, CONFIRM))
+            {
+                Ok(()) => {
+                    self.invalidate();
+                    self.ownership.set_provisional(false);
+                    self.events.tier_confirmed(self.tier.store.location());
+                }
+                Err(error) => self.events.tier_not_saved(&error),
+            }
+        }
+    }
+
     /// The checks that must not wait for the store. Never returns.
     async fn watch(&self) {
         loop {
@@ -218,18 +235,7 @@ impl State {
                     self.ownership.report_low_space(now_us());
                 }
             }
-            if self.has(CONFIRM) {
-                match owner_file::confirm(&self.dir)
-                    .and_then(|()| owner_file::remove(&self.dir, CONFIRM))
-                {
-                    Ok(()) => {
-                        self.invalidate();
-                        self.ownership.set_provisional(false);
-                        self.events.tier_confirmed(self.tier.store.location());
-                    }
-                    Err(error) => self.events.tier_not_saved(&error),
-                }
-            }
+            self.confirm_if_marked();
             Delay::new(WATCH_EVERY).await;
         }
     }

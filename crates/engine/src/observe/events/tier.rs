@@ -68,6 +68,12 @@ impl Events {
             "a file was missing, corrupt or outdated; restored it from its copy");
     }
 
+    pub(crate) fn tier_file_replaced(&self, kept: &Path) {
+        tell!(self, "tier_file_replaced", "corelog::tier", WARN, { kept = %kept.display(), },
+            "a file differed from the bucket's at startup and replaces it; if the local one is \
+             outdated, stop this node and rename the kept file over it");
+    }
+
     pub(crate) fn tier_file_lost(&self, path: &Path) {
         tell!(self, "tier_file_lost", "corelog::damage", ERROR, { path = %path.display(), },
             "a file was lost or corrupted, and the bucket keeps its copy; to restore that, remove the \

@@ -3,6 +3,7 @@
 use std::fs;
 
 use corelog::Bytes;
+use corelog::format::tier::RemoteCatalog;
 use corelog::tier::restore;
 use corelog_tier::ObjectStore;
 use futures_lite::future::block_on;
@@ -94,4 +95,42 @@ fn a_lost_damaged_or_older_owner_record_is_restored() {
             corelog::format::tier::Owner::decode(&fs::read(&path).unwrap()).unwrap().is_claimed
         );
     }
+}
+
+/// The members of a cluster also have the same partitions under different prefixes.
+#[test]
+fn the_owner_of_another_prefix_with_the_same_partitions_is_fenced() {
+    let (place, other) = (Place::filled(), Place::new());
+    let (engine, client) = place.open("data");
+    until_current(&client);
+    client.backup_self_contained(other.path("data"), Some(&place.tier())).wait().unwrap();
+    engine.close_blocking().unwrap();
+    let generation = |of: &Place| RemoteCatalog::decode(&of.catalog().unwrap()).unwrap().generation;
+    until("later", || publishes(&other, "data") && generation(&other) > generation(&place));
+    let before = place.catalog();
+    let (engine, client) = with_client(other.builder("data").tier(place.tier()));
+    until("decided", || status(&client).is_current || status(&client).is_fenced);
+    engine.close_blocking().unwrap();
+    assert!(place.catalog() == before, "the catalog was replaced");
+    assert!(publishes(&place, "data") && publishes(&other, "data"));
+}
+
+#[test]
+fn the_buckets_version_of_a_file_that_changed_between_runs_is_kept() {
+    let place = Place::new();
+    let open =
+        || with_client(place.builder("data").tier(place.tier().checked_file("keys", |_| true)));
+    let (file, kept) = (place.path("data/keys"), place.path("data/keys.replaced"));
+    for text in ["older", "newer"] {
+        let (_engine, client) = open();
+        fs::write(place.path("draft"), text).unwrap();
+        fs::rename(place.path("draft"), &file).unwrap();
+        client.catalog().create_stream(text).wait().unwrap();
+        until_current(&client);
+    }
+    assert!(!kept.exists());
+    fs::write(&file, "older").unwrap();
+    let (_engine, client) = open();
+    until_current(&client);
+    assert_eq!(fs::read_to_string(kept).unwrap(), "newer");
 }

@@ -198,3 +198,17 @@ fn a_copy_deletes_nothing_until_it_is_confirmed() {
     let (_engine, client) = place.open("renamed");
     assert!(!status(&client).is_provisional);
 }
+
+/// An older release does not update the copy.
+#[test]
+fn a_rebuild_keeps_a_catalog_that_is_newer_than_the_copy_of_the_buckets() {
+    let place = Place::filled();
+    let stale = fs::read(place.path("data/catalog.tier")).unwrap();
+    let (engine, client) = place.open("data");
+    client.catalog().delete_stream("shop").wait().unwrap();
+    until_current(&client);
+    until("deleted", || status(&client).ended_partitions == 0);
+    engine.close_blocking().unwrap();
+    fs::write(place.path("data/catalog.tier"), stale).unwrap();
+    assert!(!rebuild(&place));
+}

@@ -58,11 +58,11 @@ impl State {
     pub(super) fn store_owner(&self, owner: &Owner, generation: u64) -> Result<(), IoError> {
         let claim =
             Claim { owner: owner.id, sequence: owner.sequence, generation, is_fenced: false };
+        // The file comes first, so that a crash does not make it look outdated.
+        let is_stored = owner_file::read(&self.dir).is_ok_and(|stored| stored == Some(*owner));
+        let stored = if is_stored { Ok(()) } else { owner_file::store(&self.dir, owner) };
         let committed = self.in_catalog(move |desk| desk.set_claim(claim));
-        if owner_file::read(&self.dir).is_ok_and(|stored| stored == Some(*owner)) {
-            return Ok(());
-        }
-        match owner_file::store(&self.dir, owner) {
+        match stored {
             Err(error) if error.is_full() && committed.is_ok() => Ok(()),
             stored => stored,
         }

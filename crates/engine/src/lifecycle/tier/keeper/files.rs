@@ -5,6 +5,7 @@ use std::os::unix::fs::MetadataExt;
 use std::time::Duration;
 use std::{fs, io};
 
+use corelog_format::checksum::xxh3;
 use corelog_format::tier::{CATALOG_KEY, RemoteCatalog};
 use corelog_io::{IoError, IoOp};
 use futures_lite::future::{block_on, or};
@@ -21,6 +22,14 @@ const FETCH_TIMEOUT: Duration = Duration::from_secs(3);
 pub(super) type Signature = Vec<Option<(u64, u64, i64, i64)>>;
 /// Names and contents.
 type Files = Vec<(String, Vec<u8>)>;
+
+/// The checked files, before the embedder could change them.
+pub(super) struct AtStartup {
+    /// Those that were missing or damaged.
+    lost: Vec<String>,
+    /// The checksums of the others, until they have been compared with the bucket's.
+    sound: Vec<(String, u64)>,
+}
 
 impl State {
     pub(super) fn signature(&self) -> Signature {
@@ -41,13 +50,23 @@ impl State {
         Ok((existed && is_sound).then_some(bytes))
     }
 
-    /// The `stored` files, updated from the sound local ones. Those in `lost` are not updated: the
+    /// The `stored` files, updated from the sound local ones. Those that were lost are not updated: the
     /// embedder may have recreated them without their contents.
-    pub(super) fn files(&self, stored: Files, lost: &mut Vec<String>) -> Result<Files, IoError> {
+    pub(super) fn files(
+        &self,
+        stored: Files,
+        at_startup: &mut AtStartup,
+    ) -> Result<Files, IoError> {
+        let AtStartup { lost, sound } = at_startup;
         let (mut files, mut withheld) = (BTreeMap::from_iter(stored), 0);
         files.retain(|name, bytes| {
             self.tier.checks.get(name).is_none_or(|is_sound| is_sound(bytes))
         });
+        for (name, checksum) in sound.drain(..) {
+            if let Some(bytes) = files.get(&name).filter(|bytes| xxh3(bytes) != checksum) {
+                self.keep_replaced(&name, bytes);
+            }
+        }
         lost.retain(|name| files.contains_key(name));
         for name in &self.tier.files {
             match self.read_file(name)?.filter(|_| !lost.contains(name)) {
@@ -64,8 +83,24 @@ impl State {
         Ok(files.into_iter().collect())
     }
 
+    /// Keeps the bucket's version of a file, which may be the later one. A full disk must not stop uploads.
+    fn keep_replaced(&self, name: &str, bytes: &[u8]) {
+        let kept = format!("{name}.replaced");
+        match saved::replace_private(&self.dir, &kept, bytes) {
+            Ok(()) => self.events.tier_file_replaced(&self.dir.root().join(kept)),
+            Err(error) => self.events.tier_not_saved(&error),
+        }
+    }
+
+    /// Restores the checked files where possible, and records their state.
+    pub(super) fn files_at_startup(&self) -> AtStartup {
+        let lost = self.restore_files();
+        let sum = |name: &String| Some((name.clone(), xxh3(&self.read_file(name).ok()??)));
+        AtStartup { lost, sound: self.tier.checks.keys().filter_map(sum).collect() }
+    }
+
     /// Restores the checked files that are missing or damaged. Returns the names of those that still are.
-    pub(super) fn restore_files(&self) -> Vec<String> {
+    fn restore_files(&self) -> Vec<String> {
         let is_lost = |name: &&String| matches!(self.read_file(name), Ok(None));
         let mut lost: Vec<String> = self.tier.checks.keys().filter(is_lost).cloned().collect();
         if lost.is_empty() {

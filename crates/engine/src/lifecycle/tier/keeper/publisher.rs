@@ -10,7 +10,7 @@ use corelog_format::tier::{
 };
 use corelog_storage::{Bucket, TierError};
 
-use super::files::Signature;
+use super::files::{AtStartup, Signature};
 use super::{LOOK_EVERY, State, saved};
 use crate::catalog::{TierView, now_us};
 use crate::lifecycle::tier::owner_file::{self, UNCONFIRMED};
@@ -31,8 +31,7 @@ pub(super) struct Publisher<'a> {
     generation: u64,
     /// The catalog at startup, until it is known not to be behind the bucket's.
     unverified: Option<TierView>,
-    /// Checked files that were missing or damaged at startup.
-    lost_files: Vec<String>,
+    at_startup: AtStartup,
     files: Signature,
     checked: Instant,
     /// When each ended partition was first seen.
@@ -40,7 +39,7 @@ pub(super) struct Publisher<'a> {
 }
 
 impl<'a> Publisher<'a> {
-    pub(super) async fn new(state: &'a State, view: TierView, lost_files: Vec<String>) -> Self {
+    pub(super) async fn new(state: &'a State, view: TierView, at_startup: AtStartup) -> Self {
         let mut pause = LOOK_EVERY;
         let (owner, generation) = loop {
             match state.load_owner(&view) {
@@ -54,7 +53,7 @@ impl<'a> Publisher<'a> {
             bucket: Bucket::new(store, ownership, owner, now_us()),
             generation,
             unverified: Some(view),
-            lost_files,
+            at_startup,
             files: Signature::new(),
             checked: Instant::now(),
             ended: HashMap::new(),
@@ -104,7 +103,7 @@ impl<'a> Publisher<'a> {
         if !state.is_current() {
             self.verify(&mut view, &newest).await?;
             self.schedule(view.catalog.ended.iter().copied());
-            view.catalog.files = state.files(newest.files, &mut self.lost_files)?;
+            view.catalog.files = state.files(newest.files, &mut self.at_startup)?;
             view.catalog.files.retain(|(name, _)| name != UNCONFIRMED);
             if is_provisional {
                 view.catalog.ended.clear();
