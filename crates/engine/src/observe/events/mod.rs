@@ -171,6 +171,7 @@ mod tests {
             include_str!("engine.rs"),
             include_str!("journal.rs"),
             include_str!("tier.rs"),
+            include_str!("repair.rs"),
             include_str!("directories.rs"),
         ];
         let document = include_str!("../../../../../docs/operations.md");
