@@ -15,6 +15,12 @@ run scripts/test-programs.sh "$bin"
 step "real clients of the broker"
 run env CORELOG_BROKER="$bin/corelog-broker" scripts/interop.sh --quiet
 
+step "rollback to the previous release"
+run env CORELOG_BIN="$bin" scripts/test-rollback.sh
+
+step "the whole damage matrix"
+run env CORELOG_BIN="$bin" scripts/rot.sh matrix
+
 step "new seeds in every mode of the simulator"
 run scripts/sim.sh "${1:-10}"
 

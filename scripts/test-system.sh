@@ -1,5 +1,6 @@
 #!/bin/sh
-# The system tier: tests that need root (mounts, loop devices, FUSE) or tshark, and the kill and bit-rot campaigns.
+# The system tier: tests that need root (mounts, loop devices, FUSE) or tshark, the kill and bit-rot campaigns,
+# and a sample of the damage matrix.
 # Usage: scripts/test-system.sh [ARGUMENTS OF cargo test..]
 set -eu
 cd "$(dirname "$0")/.."
@@ -9,4 +10,4 @@ if [ "$(id -u)" != 0 ]; then
 fi
 # With --workspace, this reuses the build of the default tier.
 exec cargo test --workspace --locked --test system --test events --test hostile --test power \
-    --test kill --test rot "$@"
+    --test kill --test rot --test matrix "$@"

@@ -9,6 +9,9 @@ use std::time::Duration;
 /// Length of a header.
 pub(crate) const HEADER: usize = 256;
 
+/// The root password of every test broker.
+pub(crate) const PASSWORD: &str = "iggy";
+
 static CLIENTS: AtomicU64 = AtomicU64::new(1);
 
 pub(crate) struct Client {
@@ -154,7 +157,7 @@ impl Client {
     /// Ends the login and begins another one with the same client id.
     pub(crate) fn log_out_and_in(&mut self) {
         assert_eq!(self.ask(3, &[]).status(), 0);
-        self.log_in(crate::running::PASSWORD).done();
+        self.log_in(PASSWORD).done();
     }
 }
 

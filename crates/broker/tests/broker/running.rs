@@ -4,9 +4,7 @@ use corelog_broker::{Broker, Config, RootPassword};
 use tempfile::TempDir;
 
 use crate::client::Client;
-
-/// Its password.
-pub(crate) const PASSWORD: &str = "iggy";
+pub(crate) use crate::client::PASSWORD;
 
 /// A broker that runs on a directory which goes with it.
 pub(crate) struct Running {

@@ -1,0 +1,138 @@
+//! Selects cases and runs them concurrently, each once for every remedy that is offered first.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::path::PathBuf;
+use std::sync::Mutex;
+use std::thread;
+
+use crate::case::{Case, Mode};
+use crate::node::{JOURNAL, Node};
+use crate::observe::until;
+use crate::remedy::Remedy;
+use crate::settings::{scratch, setting};
+use crate::snapshot::{Snapshot, clear};
+use crate::specimen::Specimen;
+use crate::trial::Trial;
+
+const FAILED: &str = "failed";
+
+struct Campaign {
+    seed: u64,
+    plain: Specimen,
+    journaled: Specimen,
+    queue: Mutex<Vec<(Case, Option<Remedy>)>>,
+    outcomes: Mutex<BTreeMap<String, usize>>,
+}
+
+#[test]
+fn every_message_with_a_sound_copy_survives_damage_and_its_remedies() {
+    let seed = setting("CORELOG_MATRIX_SEED").unwrap_or(1);
+    let cases = select(&setting("CORELOG_MATRIX").unwrap_or("60".to_owned()), seed);
+    // A case mostly waits for the broker's timers.
+    let jobs = setting("CORELOG_MATRIX_JOBS").unwrap_or(16).clamp(1, cases.len());
+    println!("{} cases, seed {seed}", cases.len());
+    let mut dir = scratch();
+    dir.disable_cleanup(true);
+    let root = dir.path();
+    let build = |name, flags| Specimen::build(&Node { flags, ..Node::new(root.join(name)) });
+    let (plain, journaled) = thread::scope(|scope| {
+        let journaled = scope.spawn(|| build("journaled", vec![JOURNAL]));
+        (build("unjournaled", vec![]), journaled.join().unwrap())
+    });
+    let queue = Mutex::new(cases.into_iter().map(|case| (case, None)).collect());
+    let campaign = &Campaign { seed, plain, journaled, queue, outcomes: Mutex::default() };
+    thread::scope(|scope| {
+        for job in 0..jobs {
+            scope.spawn(move || campaign.work(root.join(job.to_string())));
+        }
+    });
+    let outcomes = campaign.outcomes.lock().unwrap();
+    outcomes.iter().for_each(|(outcome, count)| println!("{count:6} {outcome}"));
+    assert!(!outcomes.contains_key(FAILED), "the transcripts are in {}", root.display());
+    dir.disable_cleanup(false);
+}
+
+fn select(selection: &str, seed: u64) -> Vec<Case> {
+    let mut rng = fastrand::Rng::with_seed(seed);
+    let (mut singles, mut pairs) = (Case::singles(), Case::pairs(&mut rng));
+    rng.shuffle(&mut singles);
+    rng.shuffle(&mut pairs);
+    match (selection, selection.parse::<usize>()) {
+        ("all", _) => {}
+        ("singles", _) => pairs.clear(),
+        ("pairs", _) => singles.clear(),
+        (_, Ok(count)) => {
+            singles.truncate(count / 2);
+            pairs.truncate(count - singles.len());
+        }
+        (names, _) => {
+            let parse = |name| Case::parse(name).unwrap_or_else(|| panic!("no case {name:?}"));
+            return names.split(',').map(parse).collect();
+        }
+    }
+    [pairs, singles, Case::controls()].concat()
+}
+
+impl Campaign {
+    fn work(&self, root: PathBuf) {
+        let node = Node::new(root);
+        // A copied directory deletes nothing, so every case gets this directory's inode and origin.
+        let broker = node.start(&[]).unwrap();
+        until("ready", || broker.ready().is_ok());
+        broker.stop().unwrap();
+        let origin = Snapshot::take(&node.root).part("data/tier-owner.origin");
+        let next = || self.queue.lock().unwrap().pop();
+        while let Some((case, alternative)) = next() {
+            let outcome = self.run(&node, &origin, &case, alternative);
+            *self.outcomes.lock().unwrap().entry(outcome).or_default() += 1;
+        }
+    }
+
+    fn run(
+        &self,
+        node: &Node,
+        origin: &Snapshot,
+        case: &Case,
+        alternative: Option<Remedy>,
+    ) -> String {
+        let specimen = if case.mode == Mode::Journal { &self.journaled } else { &self.plain };
+        let mut files = specimen.files.clone();
+        files.0.extend(origin.0.clone());
+        if !case.faults.iter().all(|fault| fault.apply(&mut files, specimen, self.seed)) {
+            return match case.faults[..] {
+                [fault] => format!("skipped: {fault} changes nothing"),
+                _ => "skipped: one fault of the pair changes nothing".to_owned(),
+            };
+        }
+        fs::read_dir(&node.root).unwrap().for_each(|dir| clear(&dir.unwrap().path()));
+        fs::write(node.transcript(), "").unwrap();
+        files.write(&node.root);
+
+        let mut trial = Trial::new(node.clone(), case, specimen, &files, alternative);
+        let result = catch_unwind(AssertUnwindSafe(|| trial.run()));
+        if alternative.is_none() {
+            let others = trial.alternatives.iter().map(|remedy| (case.clone(), Some(*remedy)));
+            self.queue.lock().unwrap().extend(others);
+        }
+        let Err(panic) = result else {
+            return format!("passed with remedies {:?}", trial.followed);
+        };
+        let violation = panic.downcast_ref::<String>().map(String::as_str);
+        let violation = violation.or(panic.downcast_ref::<&str>().copied()).unwrap_or_default();
+        let suffix = alternative.map(|remedy| format!("-{remedy:?}")).unwrap_or_default();
+        let kept = node.root.with_file_name(format!("{case}{suffix}"));
+        fs::create_dir_all(&kept).unwrap();
+        files.write(&kept.join("damaged"));
+        Snapshot::take(&node.root).write(&kept.join("final"));
+        fs::copy(node.transcript(), kept.join("transcript")).unwrap();
+        println!(
+            "FAILED {case} after {:?}: {}\n  replay: scripts/rot.sh matrix {case} {}",
+            trial.followed,
+            violation.trim().replace('\n', " | "),
+            self.seed
+        );
+        FAILED.to_owned()
+    }
+}

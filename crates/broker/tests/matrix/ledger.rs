@@ -1,0 +1,95 @@
+//! The acknowledged messages, one per batch. Copies are found by comparing bytes, so the result does
+//! not depend on the product's recovery or checksums.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::client::Client;
+use crate::requests::Log;
+use crate::snapshot::Snapshot;
+
+/// Messages by log and offset.
+pub(crate) type Messages = BTreeSet<(Log, u64)>;
+
+/// The last byte of every payload, and so of every batch.
+const END: u8 = b'$';
+
+#[derive(Clone, Default)]
+pub(crate) struct Ledger(BTreeMap<(Log, u64), Vec<u8>>);
+
+/// The result of polling every log.
+#[derive(Debug, Default, PartialEq)]
+pub(crate) struct Reading {
+    /// Required messages that were not served.
+    pub(crate) missing: Messages,
+    /// Lost messages whose poll fails, which keeps a consumer from reaching required ones.
+    pub(crate) blocking: Messages,
+}
+
+impl Ledger {
+    pub(crate) fn all(&self) -> Messages {
+        self.0.keys().copied().collect()
+    }
+
+    /// Sends and records a message. Returns its offset, or the error status.
+    pub(crate) fn append(&mut self, client: &mut Client, log: Log) -> Result<u64, u32> {
+        let payload = format!("message {:04} in {log:?};", self.0.len()).repeat(4);
+        let payload = format!("{payload}{}", char::from(END));
+        let offset = client.send(log, &payload)?;
+        let polled = client.poll(log, offset).ok().and_then(|mut batches| batches.pop());
+        let (_, batch) = polled.expect("an acknowledged message is not served");
+        assert!(batch.ends_with(payload.as_bytes()), "another message is served at {offset}");
+        self.0.insert((log, offset), batch);
+        Ok(offset)
+    }
+
+    /// The messages whose whole batch is in any of the files.
+    pub(crate) fn copies(&self, files: &Snapshot) -> Messages {
+        let mut found = Messages::new();
+        for content in files.0.values() {
+            for end in (0..content.bytes.len()).filter(|at| content.bytes[*at] == END) {
+                let here = self.0.iter().find(|(_, batch)| content.bytes[..=end].ends_with(batch));
+                found.extend(here.map(|(message, _)| *message));
+            }
+        }
+        found
+    }
+
+    /// Polls every log. Panics if a reply has wrong bytes or skips a required message.
+    pub(crate) fn read(&self, client: &mut Client, required: &Messages) -> Reading {
+        let mut reading = Reading { missing: required.clone(), blocking: Messages::new() };
+        let last_offsets: BTreeMap<Log, u64> = self.0.keys().copied().collect();
+        for (log, last) in last_offsets {
+            let first_required = |from, to| required.range((log, from)..(log, to)).next();
+            let mut next = 0;
+            while next <= last {
+                let batches = client.poll(log, next).unwrap_or_else(|_| {
+                    if first_required(next, u64::MAX).is_some_and(|(_, at)| *at > next) {
+                        reading.blocking.insert((log, next));
+                    }
+                    Vec::new()
+                });
+                next += u64::from(batches.is_empty());
+                for (offset, batch) in batches {
+                    let is_right = offset >= next && self.0.get(&(log, offset)) == Some(&batch);
+                    assert!(is_right, "wrong message served: {log:?} at {offset}");
+                    assert!(
+                        first_required(next, offset).is_none(),
+                        "a poll skipped sound messages: {log:?} from {next} to {offset}"
+                    );
+                    reading.missing.remove(&(log, offset));
+                    next = offset + 1;
+                }
+            }
+        }
+        reading
+    }
+}
+
+/// Formats messages as offsets by log.
+pub(crate) fn describe(messages: &Messages) -> String {
+    let mut logs = BTreeMap::<Log, Vec<u64>>::new();
+    for (log, offset) in messages {
+        logs.entry(*log).or_default().push(*offset);
+    }
+    format!("{logs:?}")
+}

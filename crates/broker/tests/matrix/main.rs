@@ -1,0 +1,26 @@
+//! The damage matrix: damages a tiered node's files and objects, follows the remedies that the
+//! programs name, and checks that every message with a sound copy is served.
+//!
+//! | Variable | Meaning |
+//! | --- | --- |
+//! | `CORELOG_MATRIX` | `all`, `singles`, `pairs`, a sample size, or case names separated by commas |
+//! | `CORELOG_MATRIX_SEED` | Selects the sample, the damaged bytes and the mode of each pair |
+//! | `CORELOG_MATRIX_JOBS` | Cases that run at once |
+//! | `CORELOG_MATRIX_DIR` | Where the nodes and the transcripts of failed cases are stored |
+//! | `CORELOG_BIN` | The directory of `corelog-broker` and `corelog-dump`; by default this build's |
+
+mod campaign;
+mod case;
+#[expect(dead_code, reason = "shared with the default tier")]
+#[path = "../broker/client.rs"]
+mod client;
+mod ledger;
+mod node;
+#[path = "../broker/observe.rs"]
+mod observe;
+mod remedy;
+mod requests;
+mod settings;
+mod snapshot;
+mod specimen;
+mod trial;

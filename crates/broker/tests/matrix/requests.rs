@@ -1,0 +1,94 @@
+//! Requests by numeric id, because a rebuilt catalog may have other names.
+
+use corelog_format::{BatchBuilder, HeaderValue, Message, OptionsBuilder, UnverifiedBatch};
+
+use crate::client::{Client, join, name};
+
+/// A topic of stream 0, and a partition.
+pub(crate) type Log = (u32, u32);
+
+const CONSUMER: [u8; 7] = [1, 1, 4, 1, 0, 0, 0];
+
+fn id(id: u32) -> Vec<u8> {
+    join([&[1, 4], &id.to_le_bytes()])
+}
+
+fn consumer((topic, partition): Log) -> Vec<u8> {
+    join([&CONSUMER, &id(0), &id(topic), &[1], &partition.to_le_bytes()])
+}
+
+impl Client {
+    pub(crate) fn create_stream(&mut self) {
+        self.ask(128, &name("shop")).done();
+    }
+
+    pub(crate) fn create_topic(&mut self, topic: &str, partitions: u32) {
+        let mut options = OptionsBuilder::new();
+        for (key, value) in [("segment_size", "1MiB"), ("durability", "persisted")] {
+            options.push(key, HeaderValue::String(value)).unwrap();
+        }
+        let body = join([&id(0), &partitions.to_le_bytes(), &name(topic), options.block().bytes()]);
+        self.ask(132, &body).done();
+    }
+
+    pub(crate) fn delete_topic(&mut self, topic: u32) {
+        self.ask(134, &join([&id(0), &id(topic)])).done();
+    }
+
+    /// Creates a user, logs in as that user and returns a new token.
+    pub(crate) fn create_user(mut self, user: &str) -> String {
+        self.ask(141, &join([&name(user), &name("a-secret"), &[1, 0]])).done();
+        assert_eq!(self.ask(3, &[]).status(), 0);
+        assert!(self.accepts(&[user, "a-secret"]));
+        self.create_token()
+    }
+
+    pub(crate) fn create_token(&mut self) -> String {
+        let reply = self.ask(146, &join([&name("token"), &[0; 8]]));
+        String::from_utf8(reply.done()[1..].to_vec()).unwrap()
+    }
+
+    /// Logs in with a name and a password, or with a token.
+    pub(crate) fn accepts(&mut self, secret: &[&str]) -> bool {
+        let reply = self.log_in_with("1.0", secret);
+        reply.command() == 8 && reply.status() == 0 && reply.result() == 0
+    }
+
+    /// Returns the message's offset, or the error status.
+    pub(crate) fn send(&mut self, (topic, partition): Log, payload: &str) -> Result<u64, u32> {
+        let mut batch = BatchBuilder::new();
+        batch.push(Message::new(payload.as_bytes())).unwrap();
+        let to = join([&id(0), &id(topic), &[2, 4], &partition.to_le_bytes(), &[1, 0, 0, 0]]);
+        let body = join([&(to.len() as u32).to_le_bytes(), &to, &batch.finish().unwrap()]);
+        let reply = self.ask(160, &body);
+        match reply.status() {
+            0 => Ok(u64::from_le_bytes(reply.body[16..24].try_into().unwrap())),
+            status => Err(status),
+        }
+    }
+
+    /// Returns batches with their offsets, or the error status.
+    pub(crate) fn poll(&mut self, log: Log, from: u64) -> Result<Vec<(u64, Vec<u8>)>, u32> {
+        let body = join([&consumer(log), &[1], &from.to_le_bytes(), &[100, 0, 0, 0, 0]]);
+        let reply = self.question(100, &body);
+        if reply.status() != 0 {
+            return Err(reply.status());
+        }
+        let (mut batches, mut rest) = (Vec::new(), &reply.body[16..]);
+        while !rest.is_empty() {
+            let (batch, after) = UnverifiedBatch::split_first(rest).unwrap();
+            batches.push((batch.header().base_offset, rest[..rest.len() - after.len()].to_vec()));
+            rest = after;
+        }
+        Ok(batches)
+    }
+
+    pub(crate) fn store_offset(&mut self, log: Log, offset: u64) {
+        self.ask(161, &join([&consumer(log), &offset.to_le_bytes(), &[1]])).done();
+    }
+
+    pub(crate) fn stored_offset(&mut self, log: Log) -> Option<u64> {
+        let body = self.question(120, &consumer(log)).body;
+        Some(u64::from_le_bytes(body.get(12..)?.try_into().unwrap()))
+    }
+}

@@ -1,0 +1,159 @@
+//! A small healthy node, and earlier states of it.
+//!
+//! The subject partition has five segments of three messages: two evicted, two published and still
+//! local, and the active one. With the journal, the broker is killed while its last message is only there.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use corelog_format::tier::{MANIFEST_COPY_FILE, RemoteCatalog, RemoteManifest};
+
+use crate::client::Client;
+use crate::ledger::Ledger;
+use crate::node::{Broker, EVICT, JOURNAL, Node, SEAL};
+use crate::observe::until;
+use crate::requests::Log;
+use crate::snapshot::{Snapshot, segments};
+
+/// The partition whose files are damaged.
+pub(crate) const SUBJECT: Log = (0, 0);
+/// Its topic is deleted to show that the grace period has passed.
+pub(crate) const SPARE: Log = (1, 0);
+/// Its topic is newer than the first snapshot.
+const LATE: Log = (2, 0);
+/// Enough partitions for a shard to use its journal.
+const JOURNAL_PARTITIONS: u32 = 10;
+
+/// The subject's consumer offset in the first snapshot, and at the end.
+pub(crate) const OLD_OFFSET: u64 = 1;
+pub(crate) const OFFSET: u64 = 4;
+
+#[derive(Default)]
+pub(crate) struct Specimen {
+    pub(crate) files: Snapshot,
+    /// Oldest first.
+    pub(crate) history: Vec<Snapshot>,
+    pub(crate) ledger: Ledger,
+    /// Logs in without the cost of a password hash.
+    pub(crate) root_token: String,
+    /// Belongs to a user who is newer than the first snapshot.
+    pub(crate) user_token: String,
+}
+
+impl Specimen {
+    pub(crate) fn build(node: &Node) -> Specimen {
+        let has_journal = node.flags.contains(&JOURNAL);
+        let late_partitions = if has_journal { JOURNAL_PARTITIONS } else { 1 };
+        let mut it = Specimen::default();
+
+        let broker = Node { sets_password: true, ..node.clone() }.start(&[]).unwrap();
+        let mut client = broker.root().unwrap();
+        it.root_token = client.create_token();
+        client.create_stream();
+        client.create_topic("subject", 1);
+        client.create_topic("spare", 1);
+        it.append(&mut client, &[SUBJECT, SUBJECT, SUBJECT, SPARE]);
+        client.store_offset(SUBJECT, OLD_OFFSET);
+        stop(broker);
+        publish(node, &[SEAL, EVICT], &[(SUBJECT, 3), (SPARE, 1)]);
+
+        let (broker, mut client) = it.begin_segment(node);
+        it.user_token = broker.root().unwrap().create_user("alice");
+        client.create_topic("late", late_partitions);
+        it.append(&mut client, &[SUBJECT, LATE]);
+        client.store_offset(SUBJECT, OFFSET);
+        stop(broker);
+        publish(node, &[SEAL, EVICT], &[(SUBJECT, 6), (LATE, 1)]);
+
+        for end in [9, 12] {
+            let (broker, mut client) = it.begin_segment(node);
+            it.append(&mut client, &[SUBJECT]);
+            stop(broker);
+            publish(node, &[SEAL], &[(SUBJECT, end)]);
+        }
+
+        let (broker, mut client) = it.begin_segment(node);
+        until("journaling", || !has_journal || broker.metric("journal_active") == 1.0);
+        let late: Vec<Log> = (0..late_partitions).map(|partition| (LATE.0, partition)).collect();
+        // A poll creates the directory, which would slow the sends down.
+        late.iter().for_each(|log| assert!(client.poll(*log, 0).is_ok()));
+        // The journal is used only while that many partitions were written within a second.
+        until("sent quickly enough", || {
+            let began = Instant::now();
+            it.append(&mut client, &late);
+            !has_journal || began.elapsed() < Duration::from_millis(700)
+        });
+        it.append(&mut client, &[SUBJECT]);
+        if has_journal {
+            // Until the journal's head covers a record, damage to it looks like a torn write.
+            sleep(Duration::from_millis(2500));
+            drop(broker);
+        } else {
+            stop(broker);
+        }
+
+        it.files = Snapshot::take(&node.root);
+        assert_eq!(it.ledger.copies(&it.files), it.ledger.all());
+        let local = it.ledger.copies(&it.files.part("data/streams/0/topics/0"));
+        let local_end = if has_journal { 14 } else { 15 };
+        assert_eq!(local, (6..local_end).map(|offset| (SUBJECT, offset)).collect());
+        it
+    }
+
+    /// The directory of a partition's objects, relative to the node.
+    pub(crate) fn prefix(&self, log: Log) -> PathBuf {
+        let catalog = &self.files.0[Path::new("bucket/catalog")].bytes;
+        let key = corelog_format::tier::manifest_key(incarnation(catalog, log).unwrap());
+        Path::new("bucket").join(key).parent().unwrap().to_owned()
+    }
+
+    /// Appends two messages to the subject, with a snapshot and a restart between them.
+    fn begin_segment(&mut self, node: &Node) -> (Broker, Client) {
+        stop(self.start_and_append(node).0);
+        self.history.push(Snapshot::take(&node.root));
+        self.start_and_append(node)
+    }
+
+    fn start_and_append(&mut self, node: &Node) -> (Broker, Client) {
+        let broker = node.start(&[]).unwrap();
+        until("ready", || broker.ready().is_ok());
+        let mut client = broker.log_in(&[&self.root_token]).unwrap();
+        self.append(&mut client, &[SUBJECT]);
+        (broker, client)
+    }
+
+    fn append(&mut self, client: &mut Client, logs: &[Log]) {
+        for log in logs {
+            self.ledger.append(client, *log).unwrap();
+        }
+    }
+}
+
+fn stop(broker: Broker) {
+    until("ready", || broker.ready().is_ok());
+    broker.stop().unwrap();
+}
+
+fn incarnation(catalog: &[u8], log: Log) -> Option<u64> {
+    let partitions = RemoteCatalog::decode(catalog).ok()?.partitions;
+    Some(partitions.iter().find(|it| (it.topic, it.partition) == log)?.incarnation)
+}
+
+/// The offset up to which the node has published a log.
+pub(crate) fn published_end(node: &Node, log: Log) -> Option<u64> {
+    let incarnation = incarnation(&fs::read(node.bucket().join("catalog")).ok()?, log)?;
+    let manifest = fs::read(node.partition(log).join(MANIFEST_COPY_FILE)).ok()?;
+    Some(RemoteManifest::decode(&manifest, incarnation).ok()?.end())
+}
+
+/// Runs the broker until each log is published up to its end and, with [`EVICT`], evicted.
+pub(crate) fn publish(node: &Node, flags: &[&str], ends: &[(Log, u64)]) {
+    let broker = node.start(flags).unwrap();
+    for &(log, end) in ends {
+        until("published", || published_end(node, log) == Some(end));
+        until("evicted", || !flags.contains(&EVICT) || segments(&node.partition(log)) == [end]);
+    }
+    stop(broker);
+}

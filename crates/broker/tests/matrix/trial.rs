@@ -1,0 +1,417 @@
+//! The checker: takes one damaged node through its remedies, the grace period, eviction and a restore.
+//! It panics at the first violation.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::PathBuf;
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use crate::case::{Case, Damage, Mode, path_of};
+use crate::client::Client;
+use crate::ledger::{Ledger, Messages, describe};
+use crate::node::{Broker, EVICT, JOURNAL, Node, SEAL};
+use crate::remedy::Remedy;
+use crate::snapshot::{Snapshot, segments};
+use crate::specimen::{OFFSET, OLD_OFFSET, SPARE, SUBJECT, Specimen, published_end};
+
+const GRACE: &str = "--tier-delete-after 100ms";
+/// How long a broker runs before its advice is followed: many grace periods.
+const REACTION: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = Duration::from_secs(25);
+const REMEDIES_MAX: usize = 8;
+
+/// Damage to these may need a decision even if it is the only damage and no message is lost.
+const NEEDS_OPERATOR: &[&str] =
+    &["catalog", "owner", "origin", "password", "journal", "bucket-lock", "bucket-catalog"];
+const MOUNTS: &[&str] = &["streams", "partition", "journal", "bucket"];
+
+pub(crate) struct Trial<'a> {
+    node: Node,
+    case: &'a Case,
+    specimen: &'a Specimen,
+    ledger: Ledger,
+    /// The messages that have a sound copy.
+    required: Messages,
+    lost: Messages,
+    /// Messages that the operator chose not to serve. Their copies must remain.
+    set_aside: Messages,
+    has_appended: bool,
+    /// The remedy to follow first instead of the preferred one.
+    alternative: Option<Remedy>,
+    pub(crate) followed: Vec<Remedy>,
+    /// The remedies that were named together with the first one followed.
+    pub(crate) alternatives: Vec<Remedy>,
+}
+
+/// Why a node is not healthy.
+struct Problem {
+    symptom: String,
+    /// The program's output.
+    output: String,
+    /// What the documentation advises for the symptom.
+    documented: &'static [Remedy],
+}
+
+impl From<String> for Problem {
+    fn from(symptom: String) -> Problem {
+        Problem { symptom, output: String::new(), documented: &[] }
+    }
+}
+
+impl Problem {
+    fn advice(&self) -> String {
+        format!("{}\n{}", self.symptom, self.output)
+    }
+}
+
+impl<'a> Trial<'a> {
+    pub(crate) fn new(
+        mut node: Node,
+        case: &'a Case,
+        specimen: &'a Specimen,
+        damaged: &Snapshot,
+        alternative: Option<Remedy>,
+    ) -> Self {
+        node.flags.push(GRACE);
+        node.flags.extend((case.mode == Mode::Journal).then_some(JOURNAL));
+        let ledger = specimen.ledger.clone();
+        let required = ledger.copies(damaged);
+        let lost = &ledger.all() - &required;
+        node.note(&format!("{case}; without a sound copy: {}", describe(&lost)));
+        let (has_appended, followed, alternatives) = Default::default();
+        Trial {
+            node,
+            case,
+            specimen,
+            ledger,
+            required,
+            lost,
+            set_aside: Messages::new(),
+            has_appended,
+            alternative,
+            followed,
+            alternatives,
+        }
+    }
+
+    pub(crate) fn run(&mut self) {
+        let (broker, mut client) = self.recover();
+        // It fails if it finds damage. What it leaves behind is checked below.
+        let scrubbed = self.node.run("--scrub");
+        assert!(scrubbed.is_ok() || !self.case.faults.is_empty(), "a healthy node fails a scrub");
+        self.check_reports();
+        self.check_users(&broker);
+        self.check_offset(&mut client);
+        self.pass_grace_period(&mut client);
+        self.check_served("after the grace period", &mut client);
+        assert!(broker.stop().is_ok(), "the recovered broker does not stop cleanly");
+        if self.lost.is_empty() {
+            self.node.dump("verify", &self.node.data).expect("the disk is not repaired");
+        }
+        self.check_copies();
+        self.upload_and_evict();
+        self.check_restore();
+    }
+
+    /// Follows remedies until the broker is healthy.
+    fn recover(&mut self) -> (Broker, Client) {
+        let flags: &[&str] = if self.case.mode == Mode::Evicting { &[EVICT] } else { &[] };
+        loop {
+            let mut problem = match self.node.start(flags) {
+                Ok(broker) => match self.watch(&broker) {
+                    Ok(client) => return (broker, client),
+                    Err(problem) => {
+                        // A damaged node may also report its damage when it stops.
+                        let _ = broker.stop();
+                        self.node.note(&problem.symptom);
+                        problem
+                    }
+                },
+                Err(output) => {
+                    let verified = self.node.dump("verify", &self.node.data);
+                    assert!(verified.is_err(), "verify passes, but the broker refuses: {output}");
+                    format!("no start: {output}").into()
+                }
+            };
+            self.check_copies();
+            assert!(!self.must_heal_itself(), "not repaired automatically: {}", problem.symptom);
+            while let Err(output) = self.follow(&problem) {
+                problem = format!("the remedy failed: {output}").into();
+            }
+        }
+    }
+
+    /// Waits until the broker is healthy, names a remedy, or times out.
+    fn watch(&mut self, broker: &Broker) -> Result<Client, Problem> {
+        let mut client = self.log_in(broker);
+        let began = Instant::now();
+        loop {
+            let waited = began.elapsed();
+            let Err(mut problem) = self.probe(broker, client.as_mut()) else {
+                return Ok(client.unwrap());
+            };
+            problem.output = broker.output();
+            let is_new =
+                |remedy: &Remedy| *remedy != Remedy::Remount && !self.followed.contains(remedy);
+            let can_act = !self.must_heal_itself() && self.remedies(&problem).iter().any(is_new);
+            if waited > if can_act { REACTION } else { TIMEOUT } {
+                return Err(problem);
+            }
+            back_off(began);
+        }
+    }
+
+    fn probe(&mut self, broker: &Broker, client: Option<&mut Client>) -> Result<(), Problem> {
+        let Some(client) = client else {
+            broker.ready()?;
+            let symptom = "root cannot log in".to_owned();
+            return Err(Problem { documented: &[Remedy::SetPassword], ..symptom.into() });
+        };
+        let reading = self.ledger.read(client, &self.required);
+        broker.ready()?;
+        if !reading.missing.is_empty() {
+            let symptom = format!("not served: {}", describe(&reading.missing));
+            let is_corrupt = broker.output().contains("corelog::damage");
+            let documented: &[Remedy] = if is_corrupt { &[Remedy::Repair] } else { &[] };
+            return Err(Problem { documented, ..symptom.into() });
+        }
+        if broker.output().contains("tier_unconfirmed") {
+            return Err("the directory is not confirmed".to_owned().into());
+        }
+        let last = self.required.iter().rfind(|(log, _)| *log == SUBJECT);
+        if let Some(&(_, last)) = last.filter(|_| !self.has_appended) {
+            let sent = self.ledger.append(client, SUBJECT);
+            let offset = sent.map_err(|status| format!("a send gets status {status}"))?;
+            assert!(offset > last, "offset {offset} is assigned again");
+            self.required.insert((SUBJECT, offset));
+            self.has_appended = true;
+            return self.probe(broker, Some(client));
+        }
+        if !reading.blocking.is_empty() {
+            let symptom = format!("consumers are stuck at {}", describe(&reading.blocking));
+            let documented = &[Remedy::Repair, Remedy::SkipDamage];
+            return Err(Problem { documented, ..symptom.into() });
+        }
+        Ok(())
+    }
+
+    /// The remedies on offer, those not yet followed first.
+    fn remedies(&self, problem: &Problem) -> Vec<Remedy> {
+        let mut remedies = Remedy::named_in(&problem.advice());
+        remedies.retain(|remedy| !problem.documented.contains(remedy));
+        remedies.extend(problem.documented);
+        let uses = |remedy: &Remedy| self.followed.iter().filter(|it| *it == remedy).count();
+        remedies.retain(|remedy| match remedy {
+            Remedy::Remount => self.unmounted().is_some(),
+            Remedy::Restore | Remedy::SkipDamage => uses(remedy) == 0,
+            _ => uses(remedy) < self.case.faults.len(),
+        });
+        remedies.sort_by_key(|remedy| (*remedy == Remedy::Restore, uses(remedy)));
+        remedies
+    }
+
+    fn follow(&mut self, problem: &Problem) -> Result<(), String> {
+        let mut offered = self.remedies(problem);
+        let alternative = self.alternative.take().filter(|remedy| offered.contains(remedy));
+        // What is lost may be gone for good, so remounting must not be the only remedy.
+        let preferred = offered.iter().copied().find(|remedy| *remedy != Remedy::Remount);
+        let remedy = alternative.or(preferred).filter(|_| self.followed.len() < REMEDIES_MAX);
+        let remedy = remedy.unwrap_or_else(|| panic!("no remedy: {}", problem.symptom));
+        if self.followed.is_empty() {
+            offered.retain(|other| *other != remedy);
+            self.alternatives = offered;
+        }
+        self.followed.push(remedy);
+        let path = self.unmounted();
+        let unmounted = path.as_deref().map(|path| (path, self.specimen.files.part(path)));
+        remedy.follow(&mut self.node, &problem.advice(), unmounted)?;
+        match alternative {
+            // An operator who prefers a restore gives up what was not uploaded.
+            Some(Remedy::Restore) => {
+                let uploaded = self.ledger.copies(&Snapshot::take(&self.node.bucket()));
+                self.give_up(&self.required - &uploaded);
+            }
+            // One who prefers the local logs gives up what the bucket has beyond their ends.
+            Some(Remedy::KeepLocal) => {
+                let local = self.ledger.copies(&Snapshot::take(&self.node.data));
+                let beyond = self.required.iter().copied().filter(|&(log, offset)| {
+                    local.range((log, offset)..(log, u64::MAX)).next().is_none()
+                        && segments(&self.node.partition(log)).iter().all(|base| *base <= offset)
+                });
+                self.give_up(beyond.collect());
+            }
+            Some(Remedy::Remount) => {
+                self.required.extend(self.ledger.copies(&Snapshot::take(&self.node.root)));
+                self.lost = &self.lost - &self.required;
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn give_up(&mut self, messages: Messages) {
+        self.required = &self.required - &messages;
+        self.set_aside = &(&messages & &self.specimen.ledger.all()) - &self.lost;
+    }
+
+    fn unmounted(&self) -> Option<PathBuf> {
+        let mut lost = self.case.faults.iter().filter(|fault| fault.damage == Damage::Lost);
+        Some(lost.find(|fault| MOUNTS.contains(&fault.target))?.path(self.specimen))
+    }
+
+    fn must_heal_itself(&self) -> bool {
+        let faults = &self.case.faults;
+        self.lost.is_empty() && faults.iter().all(|fault| !NEEDS_OPERATOR.contains(&fault.target))
+    }
+
+    /// The damage to a target or to a directory above it.
+    fn damage(&self, target: &str) -> Option<Damage> {
+        let path = path_of(target, self.specimen);
+        let mut faults = self.case.faults.iter();
+        Some(faults.rfind(|fault| path.starts_with(fault.path(self.specimen)))?.damage)
+    }
+
+    fn log_in(&self, broker: &Broker) -> Option<Client> {
+        let by_token = || broker.log_in(&[&self.specimen.root_token]);
+        self.damage("password").is_none().then(by_token).flatten().or_else(|| broker.root())
+    }
+
+    fn check_copies(&self) {
+        let files = Snapshot::take(&self.node.root);
+        let mut destroyed = &self.required - &self.ledger.copies(&files);
+        if !self.set_aside.is_empty() {
+            destroyed.extend(&self.set_aside - &self.specimen.ledger.copies(&files));
+        }
+        assert!(destroyed.is_empty(), "the last sound copy is destroyed: {}", describe(&destroyed));
+    }
+
+    fn check_served(&self, when: &str, client: &mut Client) {
+        eventually(&format!("not served {when}"), || {
+            let reading = self.ledger.read(client, &self.required);
+            let failed = &reading.missing | &reading.blocking;
+            if failed.is_empty() { Ok(()) } else { Err(describe(&failed)) }
+        });
+    }
+
+    /// A loss is reported, and a healthy node reports nothing.
+    fn check_reports(&self) {
+        let transcript = fs::read_to_string(self.node.transcript()).unwrap();
+        let is_reported =
+            [" ERROR ", "WARN corelog::damage"].iter().any(|it| transcript.contains(it));
+        assert!(!is_reported || !self.case.faults.is_empty(), "a healthy node reports damage");
+        let unreported = &self.lost & &self.traceable();
+        assert!(
+            unreported.is_empty() || is_reported || !self.followed.is_empty(),
+            "a loss is not reported: {}",
+            describe(&unreported)
+        );
+    }
+
+    /// The messages of whose existence a record survives. Without one, the node cannot be told from
+    /// one that never received them.
+    fn traceable(&self) -> Messages {
+        let held_by = |path| self.specimen.ledger.copies(&self.specimen.files.part(path));
+        let mut messages = Messages::new();
+        if self.damage("manifest").is_none() {
+            messages.extend(&held_by("data/streams") | &held_by("bucket"));
+        }
+        if self.damage("tier-manifest").and(self.damage("bucket-manifest")).is_none() {
+            messages.extend(held_by("bucket"));
+        }
+        if self.damage("journal") != Some(Damage::Older) {
+            messages.extend(held_by("data/journal"));
+        }
+        messages
+    }
+
+    fn check_users(&self, broker: &Broker) {
+        let in_bucket = self.damage("bucket-catalog").is_none();
+        let must_exist = match self.damage("users") {
+            None => in_bucket || !self.followed.contains(&Remedy::Restore),
+            // An operator may have put it back on purpose.
+            Some(Damage::Older) => false,
+            Some(_) => in_bucket,
+        };
+        let exists = broker.log_in(&[&self.specimen.user_token]).is_some();
+        assert!(exists || !must_exist, "a user is lost");
+    }
+
+    fn check_offset(&self, client: &mut Client) {
+        let in_bucket = self.damage("bucket-manifest").is_none();
+        let lowest = match self.damage("offsets") {
+            _ if !self.required.contains(&(SUBJECT, OFFSET)) => None,
+            None if in_bucket || !self.followed.contains(&Remedy::Restore) => Some(OFFSET),
+            Some(Damage::Lost) if in_bucket => Some(OFFSET),
+            // An older table, or its other slot, looks like a consumer that went back.
+            Some(_) if in_bucket => Some(OLD_OFFSET),
+            _ => None,
+        };
+        eventually("wrong consumer offset", || match client.stored_offset(SUBJECT) {
+            stored if (lowest..=Some(OFFSET)).contains(&stored) => Ok(()),
+            stored => Err(format!("{stored:?}")),
+        });
+    }
+
+    /// Deletes a topic and waits for its objects to go, which also shows that this node deletes.
+    fn pass_grace_period(&mut self, client: &mut Client) {
+        if !self.required.remove(&(SPARE, 0)) {
+            return sleep(REACTION);
+        }
+        client.delete_topic(SPARE.0);
+        let prefix = self.node.root.join(self.specimen.prefix(SPARE));
+        eventually("a deleted topic keeps its objects", || match segments(&prefix) {
+            left if left.is_empty() => Ok(()),
+            left => Err(format!("{left:?}")),
+        });
+    }
+
+    fn upload_and_evict(&self) {
+        let broker =
+            self.node.start(&[SEAL, EVICT]).expect("the recovered broker does not restart");
+        for (log, last) in self.required.iter().copied().collect::<BTreeMap<_, _>>() {
+            eventually("tiering does not resume", || {
+                let (end, local) =
+                    (published_end(&self.node, log), segments(&self.node.partition(log)));
+                match end > Some(last) && local.iter().all(|base| *base > last) {
+                    true => Ok(()),
+                    false => {
+                        Err(format!("{log:?} is published to {end:?}, with {local:?} on disk"))
+                    }
+                }
+            });
+        }
+        eventually("not ready after a restart", || broker.ready());
+        if self.lost.is_empty() {
+            let verify = || self.node.dump("bucket --verify", &self.node.bucket());
+            eventually("the bucket is not repaired", verify);
+        }
+        assert!(broker.stop().is_ok(), "the restarted broker does not stop cleanly");
+        self.check_copies();
+    }
+
+    /// The bucket alone now holds everything.
+    fn check_restore(&self) {
+        let node = Node { data: self.node.root.join("restored"), ..self.node.clone() };
+        node.run("--restore").expect("the final restore fails");
+        let broker = node.start(&[]).expect("the restored broker does not start");
+        let mut client = self.log_in(&broker).expect("root cannot log in after a restore");
+        self.check_served("after a restore", &mut client);
+        self.check_users(&broker);
+        self.check_offset(&mut client);
+    }
+}
+
+fn eventually(violation: &str, mut check: impl FnMut() -> Result<(), String>) {
+    let began = Instant::now();
+    loop {
+        let is_last = began.elapsed() > TIMEOUT;
+        let Err(detail) = check() else { return };
+        assert!(!is_last, "{violation}: {detail}");
+        back_off(began);
+    }
+}
+
+fn back_off(began: Instant) {
+    sleep(Duration::from_millis(100) + began.elapsed() / 2);
+}

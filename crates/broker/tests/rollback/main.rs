@@ -1,0 +1,89 @@
+//! The previous release takes over a healthy node of this build, and this build then continues.
+//! `CORELOG_OLD_BIN` is the directory of its programs.
+
+#![expect(dead_code, reason = "the modules are shared with the damage matrix")]
+
+#[path = "../broker/client.rs"]
+mod client;
+#[path = "../matrix/ledger.rs"]
+mod ledger;
+#[path = "../matrix/node.rs"]
+mod node;
+#[path = "../broker/observe.rs"]
+mod observe;
+#[path = "../matrix/requests.rs"]
+mod requests;
+#[path = "../matrix/settings.rs"]
+mod settings;
+#[path = "../matrix/snapshot.rs"]
+mod snapshot;
+#[path = "../matrix/specimen.rs"]
+mod specimen;
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+use crate::ledger::Reading;
+use crate::node::{EVICT, JOURNAL, Node, SEAL};
+use crate::observe::until;
+use crate::settings::{scratch, setting};
+use crate::specimen::{OFFSET, SUBJECT, Specimen, publish};
+
+#[test]
+fn the_previous_release_serves_extends_and_restores_a_node_of_this_build() {
+    let bin: PathBuf = setting("CORELOG_OLD_BIN").expect("CORELOG_OLD_BIN is not set");
+    for flags in [vec![], vec![JOURNAL]] {
+        let dir = scratch();
+        let new = Node { flags, ..Node::new(dir.path().join("node")) };
+        let old = Node { bin: bin.clone(), ..new.clone() };
+        let mut specimen = Specimen::build(&new);
+        let steps = [
+            (&old, "data"),
+            (&new, "data"),
+            (&old, "restored-by-old"),
+            (&new, "restored-by-old"),
+            (&new, "restored-by-new"),
+            (&old, "restored-by-new"),
+            (&new, "restored-by-new"),
+        ];
+        for (step, (release, data)) in steps.into_iter().enumerate() {
+            let node = Node { data: release.root.join(data), ..release.clone() };
+            println!("{} on {data} {:?}", node.bin.display(), node.flags);
+            if !node.data.exists() {
+                node.run("--restore").unwrap();
+            }
+            serve_and_extend(&node, &mut specimen, step as u32, node.bin != bin);
+        }
+    }
+}
+
+/// Checks all that is stored, then adds a topic and messages, and uploads them.
+fn serve_and_extend(node: &Node, specimen: &mut Specimen, step: u32, is_new: bool) {
+    let ledger = &mut specimen.ledger;
+    let broker = node.start(&[]).unwrap();
+    until("ready", || broker.ready().is_ok());
+    let mut client = broker.root().unwrap();
+    assert_eq!(ledger.read(&mut client, &ledger.all()), Reading::default());
+    assert_eq!(client.stored_offset(SUBJECT), Some(OFFSET));
+    assert!(broker.log_in(&[&specimen.user_token]).is_some());
+
+    assert_eq!(ledger.append(&mut client, SUBJECT), Ok(15 + u64::from(step)));
+    client.create_topic(&format!("step-{step}"), 1);
+    assert_eq!(ledger.append(&mut client, (3 + step, 0)), Ok(0));
+    if is_new {
+        node.run("--scrub").unwrap();
+    }
+    let log = broker.output();
+    // The previous release reports that it ignores the fork records of a restore.
+    let lines = log.lines().filter(|line| is_new || !line.ends_with(".fork"));
+    let log = lines.collect::<Vec<_>>().join("\n");
+    for alarm in [" ERROR ", "WARN corelog::tier", "WARN corelog::open", "corelog::damage"] {
+        assert!(!log.contains(alarm), "{log}");
+    }
+    broker.stop().unwrap();
+
+    let ends: BTreeMap<_, _> = ledger.all().into_iter().map(|(log, at)| (log, at + 1)).collect();
+    publish(node, &[SEAL, EVICT], &Vec::from_iter(ends));
+    node.dump("verify", &node.data).unwrap();
+    node.dump("bucket --verify", &node.bucket()).unwrap();
+}
