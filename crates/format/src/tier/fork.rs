@@ -39,3 +39,15 @@ pub fn kept_manifest_key(incarnation: u64, generation: u64) -> String {
 pub fn is_kept_manifest_key(key: &str) -> bool {
     key.split_once("/kept-").is_some_and(|(_, generation)| generation.parse::<u64>().is_ok())
 }
+
+/// The key of the empty object that records a restore by the owner of `generation`. What earlier owners have
+/// uploaded from `offset` on is not part of the log.
+pub fn restore_key(incarnation: u64, offset: u64, generation: u64) -> String {
+    format!("{incarnation}/restored-{offset}-{generation}")
+}
+
+/// The offset and generation in a key made by [`restore_key`].
+pub fn parse_restore_key(key: &str) -> Option<(u64, u64)> {
+    let (offset, generation) = key.split_once("/restored-")?.1.split_once('-')?;
+    Some((offset.parse().ok()?, generation.parse().ok()?))
+}

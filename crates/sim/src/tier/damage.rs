@@ -40,6 +40,11 @@ impl Damage {
         self.has_older_manifest && self.manifest_copy && self.remote_manifest.is_some()
     }
 
+    /// The same without the bucket's manifest.
+    fn needs_remote_start(&self) -> bool {
+        self.has_older_manifest && self.manifest_copy && self.local_manifest
+    }
+
     /// True if a restore may lack published messages.
     pub(super) fn is_in_bucket(&self) -> bool {
         !self.logs.is_empty() || !self.indexes.is_empty() || self.remote_manifest.is_some()
@@ -77,7 +82,9 @@ impl World {
                     self.replace_file(MANIFEST_COPY_FILE, self.older_or_damaged(&copy, rng));
                     self.damage.borrow_mut().manifest_copy = true;
                 }
-                10 | 11 => self.damage_remote_manifest(rng),
+                10 | 11 if !self.damage.borrow().needs_remote_start() => {
+                    self.damage_remote_manifest(rng)
+                }
                 _ => {}
             }
         }

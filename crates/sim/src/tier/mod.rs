@@ -96,10 +96,6 @@ async fn settled_node<'a>(world: &'a World, rng: &mut Rng) -> Checked<Node<'a>> 
     }
     let node = Node::start(world, world.owner()).await?;
     if !world.damage.borrow().is_none() && rng.chance(1, 2) {
-        if !world.damage.borrow().logs.is_empty() {
-            // Polls fail with an I/O error while the local copy still lists a replaced object.
-            world.sim.clock().sleep(Duration::from_secs(1)).await;
-        }
         node.read_all(rng).await?;
     }
     node.settle().await?;

@@ -277,6 +277,8 @@ impl<'a> Node<'a> {
             .await
             .map_err(|error| error.to_string())?;
         world.note("settled");
+        // A trim that a crash has interrupted is final now, or forgotten.
+        self.ledger.trimmed.set(self.bounds().await?.0);
         world.check_repaired()
     }
 }

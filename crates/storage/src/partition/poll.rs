@@ -184,6 +184,12 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         {
             return Ok(ControlFlow::Break(polled));
         }
+        if let From::Timestamp(time) = query.from
+            && !has_changed()?
+            && let Some(offset) = self.look_up_published(time, &error).await?
+        {
+            return Ok(ControlFlow::Continue(From::Offset(offset)));
+        }
         if let Some(wanted) = wanted {
             self.narrow(wanted, &mut error).await;
         }

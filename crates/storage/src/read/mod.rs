@@ -29,6 +29,7 @@ pub(crate) use fetched::{poll_fetched, read_published};
 pub(crate) use foreign::{Foreign, latest_foreign};
 pub(crate) use gaps::Gaps;
 pub(crate) use hints::Hints;
+pub(crate) use remote::first_at as first_published_at;
 pub(crate) use slices::Slices;
 pub(crate) use view::{Extent, LogEnd, LogView, Reader};
 
@@ -268,7 +269,9 @@ async fn first_at<P: Platform>(
     loop {
         let first = view.segments.borrow().first();
         let last = remote.evicted(first).last().copied();
-        if let Some(offset) = remote::first_at(view, remote, time).await? {
+        if let Some(offset) =
+            remote::first_at(view, remote, time, || view.segments.borrow().first()).await?
+        {
             return Ok(offset.max(start));
         }
         let local = start.max(last.map_or(0, |last| last.end)).max(remote.local_start.get());

@@ -8,6 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use corelog_format::tier::{Lost, RemoteSegment, manifest_key};
 use corelog_format::{FileKind, FormatError, FormatErrorKind};
+use corelog_io::store::StoreErrorKind;
 use corelog_io::{Clock, IoError, IoOp, Platform, Spawn};
 
 use super::LogView;
@@ -114,17 +115,17 @@ fn take<P: Platform>(
     Ok(is_past_half)
 }
 
-/// The first evicted batch at or after `time`.
-pub(super) async fn first_at<P: Platform>(
+/// The first batch at or after `time` in the published segments that end by the offset `limit`.
+pub(crate) async fn first_at<P: Platform>(
     view: &LogView<P>,
     remote: &Remote,
     time: u64,
+    limit: impl Fn() -> u64,
 ) -> Result<Option<u64>, PollError> {
     let mut offset = 0;
     loop {
-        let first = view.segments.borrow().first();
         let may_hold = |s: &&RemoteSegment| s.base >= offset && s.last_timestamp >= time;
-        let Some(segment) = remote.evicted(first).iter().find(may_hold).copied() else {
+        let Some(segment) = remote.evicted(limit()).iter().find(may_hold).copied() else {
             return Ok(None);
         };
         let reader = Reader::new(view, remote, segment)?;
@@ -228,11 +229,31 @@ impl<'a, P: Platform> Reader<'a, P> {
         let timeout = tier.config.read_timeout;
         let (mut over, mut is_over) = (pin!(clock.sleep(timeout)), false);
         loop {
+            let segment = self.object.segment;
+            if segment.end > 0
+                && self
+                    .remote
+                    .known
+                    .borrow()
+                    .holding(segment.base)
+                    .is_some_and(|now| *now != segment)
+            {
+                // It was uploaded again, so the partition repeats the poll.
+                return Err(PollError::Fetching);
+            }
             let arrival = match attempt() {
                 Ok(done) => return Ok(done),
                 Err(Miss::Fetching(arrival)) => Some(arrival),
                 Err(Miss::Later) => None,
                 Err(Miss::Missing) => return Err(self.missing()),
+                Err(Miss::Failed(error))
+                    if error.kind == StoreErrorKind::Conflict
+                        && !is_over
+                        && !self.remote.is_complete.get() =>
+                {
+                    self.remote.is_stale.set(true);
+                    None
+                }
                 Err(Miss::Failed(error)) => return Err(self.unavailable(io::Error::other(error))),
             };
             if self.remote.is_closing.get() {

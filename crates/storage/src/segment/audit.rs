@@ -64,6 +64,20 @@ impl Audit {
         Ok(audit)
     }
 
+    /// The result of `audit`. A loss counts only if a second read has it too, because one bad read must not
+    /// cost a sound copy. `None` if the second has a loss of its own.
+    pub(crate) async fn confirmed<E>(
+        offsets: Range<u64>,
+        audit: impl AsyncFn() -> Result<Audit, E>,
+    ) -> Result<Option<Audit>, E> {
+        let first = audit().await?;
+        if first.lost(offsets.clone()).next().is_none() {
+            return Ok(Some(first));
+        }
+        let second = audit().await?;
+        Ok(second.covers(&first, offsets).then_some(second))
+    }
+
     /// Adds what a walk has found next.
     pub(crate) fn note(&mut self, found: &Found) {
         let &Found::Batch(last, position) = found else { return };

@@ -243,7 +243,8 @@ impl<P: Platform> Tier<P> {
         Ok(Some(summary.index))
     }
 
-    /// Bytes of the log. `None` only if it is missing twice from a bucket that should have it.
+    /// Bytes of the log. `None` only if it is missing twice from a bucket that should have it. Fails with
+    /// `Conflict` if the bucket lists another object in its place.
     async fn get_log(
         &self,
         object: Object,
@@ -268,7 +269,7 @@ impl<P: Platform> Tier<P> {
         }
         let why =
             format!("{key} is missing, and the bucket's manifest differs from the local copy");
-        Err(StoreError::new(StoreErrorKind::Unavailable, why))
+        Err(StoreError::new(StoreErrorKind::Conflict, why))
     }
 
     async fn get(&self, key: &str, range: Range<u64>) -> Result<Option<Bytes>, StoreError> {

@@ -17,6 +17,8 @@ pub(crate) struct Remote {
     pub(crate) local_start: Cell<u64>,
     /// `known` has all that the bucket holds.
     pub(crate) is_complete: Cell<bool>,
+    /// A poll has found that the bucket lists a later upload than `known`.
+    pub(crate) is_stale: Cell<bool>,
     /// By first offset, the published segments whose objects need attention.
     pub(crate) suspects: RefCell<BTreeMap<u64, Suspicion>>,
     /// A time, and an offset below which no batch is as late. A poll that may not wait resumes its
@@ -45,6 +47,7 @@ impl Remote {
             known: RefCell::new(known),
             local_start: Cell::new(local_start),
             is_complete: Cell::new(false),
+            is_stale: Cell::new(false),
             suspects: RefCell::default(),
             searched: Cell::default(),
             is_closing: Cell::new(false),
@@ -56,6 +59,11 @@ impl Remote {
     pub(crate) fn unknown(&self) -> Range<u64> {
         let end = self.known.borrow().end();
         end..if self.is_complete.get() { end } else { self.local_start.get() }
+    }
+
+    /// True if polls wait for the bucket's manifest to be read.
+    pub(crate) fn is_awaited(&self) -> bool {
+        self.is_stale.get() || !self.unknown().is_empty()
     }
 
     /// Has the objects of the segment at `base` verified, unless they are known to be damaged.

@@ -7,6 +7,7 @@ use std::ops::Range;
 use corelog_format::checksum::xxh3;
 use corelog_format::tier::{
     ObjectError, RemoteManifest, RemoteSegment, Summary, Walk, is_kept_manifest_key, manifest_key,
+    parse_restore_key,
 };
 use corelog_format::{BATCH_HEADER_LEN, BatchHeader, FileKind, IndexEntry, parse_gap_file_name};
 use corelog_io::store::{ObjectStore, Version, found};
@@ -63,6 +64,8 @@ pub(crate) struct Listing {
     kept: Vec<RemoteSegment>,
     /// A kept manifest is damaged, so anything up to its generation may belong to it.
     kept_up_to: Option<u64>,
+    /// The offset and generation of each restore.
+    restores: Vec<(u64, u64)>,
 }
 
 impl Listing {
@@ -78,7 +81,15 @@ impl Listing {
             }
         }
         kept.sort_unstable_by_key(identity);
-        Ok(Listing { incarnation, objects, kept, kept_up_to })
+        let restores = objects.keys().filter_map(|key| parse_restore_key(key)).collect();
+        Ok(Listing { incarnation, objects, kept, kept_up_to, restores })
+    }
+
+    /// True for an upload of a former owner that a restore has given up.
+    pub(crate) fn is_given_up(&self, upload: &RemoteSegment) -> bool {
+        self.restores
+            .iter()
+            .any(|(offset, generation)| upload.base >= *offset && upload.generation < *generation)
     }
 
     /// True if the log of `segment` exists with the right length.
@@ -112,9 +123,10 @@ impl Listing {
             *kind == FileKind::Log
                 && (end..OFFSET_MAX).contains(&log.base)
                 && log.generation >= generation
+                && !self.is_given_up(log)
         });
         let mut logs: Vec<RemoteSegment> = logs.map(|(_, log, _)| log).collect();
-        logs.sort_unstable_by_key(|log| (log.base, Reverse(identity(log))));
+        logs.sort_unstable_by_key(|log| (log.base, !self.has_index(log), Reverse(identity(log))));
         logs
     }
 

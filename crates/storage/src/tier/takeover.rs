@@ -1,6 +1,7 @@
 //! The bucket's side of a restore: the catalog and every manifest get a new generation.
 
-use corelog_format::tier::{CATALOG_KEY, RemoteCatalog, RemoteManifest, manifest_key};
+use bytes::Bytes;
+use corelog_format::tier::{CATALOG_KEY, RemoteCatalog, RemoteManifest, manifest_key, restore_key};
 use corelog_io::store::{ObjectStore, StoreErrorKind};
 
 use super::TierError;
@@ -72,7 +73,12 @@ pub async fn claim_partition(
         }
         (manifest.generation, manifest.sequence) = (generation, manifest.sequence + 1);
         match store.put_if(&key, manifest.encode().into(), version.as_ref()).await {
-            Ok(_) => return Ok(manifest),
+            Ok(_) => {
+                store
+                    .put(&restore_key(incarnation, manifest.end(), generation), Bytes::new())
+                    .await?;
+                return Ok(manifest);
+            }
             Err(error) if error.kind == StoreErrorKind::Conflict && attempt < ATTEMPTS => {}
             Err(error) => return Err(error.into()),
         }

@@ -4,7 +4,7 @@ use std::collections::{BTreeSet, HashMap, VecDeque};
 
 use corelog_format::tier::{
     ObjectError, RemoteManifest, RemotePartition, RemoteSegment, Summary, Walk,
-    is_kept_manifest_key, manifest_key,
+    is_kept_manifest_key, manifest_key, parse_restore_key,
 };
 use corelog_format::{FileKind, INDEX_ENTRY_LEN, IndexEntry, checksum, parse_gap_file_name};
 use corelog_io::store::{ObjectStore, found};
@@ -91,6 +91,7 @@ async fn take_records(
     objects: &mut HashMap<String, u64>,
     report: &mut Report,
 ) -> Result<Vec<String>, Failure> {
+    objects.retain(|key, _| parse_restore_key(key).is_none());
     let gap = |key: &str| parse_gap_file_name(key.split_once('/')?.1);
     let records = objects.extract_if(|key, _| gap(key).is_some() || is_kept_manifest_key(key));
     let mut listed = Vec::new();

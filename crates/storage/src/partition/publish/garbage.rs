@@ -21,7 +21,7 @@ impl<P: Platform, A: Answer> Round<'_, P, A> {
         let (inner, tier, remote) = (self.inner, &self.tiering.tier, &self.tiering.remote);
         let (generation, incarnation) = (self.may_write()?, inner.place.incarnation);
         let listing = Listing::take(&*tier.store, incarnation).await?;
-        let (known, forks) = (remote.known.borrow().clone(), inner.forks());
+        let known = remote.known.borrow().clone();
         let missing =
             known.segments.iter().filter(|s| !listing.has_log(s) || !listing.has_index(s));
         missing.for_each(|segment| remote.suspect(segment.base));
@@ -41,13 +41,7 @@ impl<P: Platform, A: Answer> Round<'_, P, A> {
                 Some(listed) => {
                     !listed.is_damaged && !remote.suspects.borrow().contains_key(&listed.base)
                 }
-                // A restore has given up what the former owner did not publish.
-                None => {
-                    object.base < known.start
-                        || (object.generation < generation
-                            && object.base >= known.end()
-                            && forks.iter().any(|fork| fork.offset <= object.base))
-                }
+                None => object.base < known.start || listing.is_given_up(&object),
             };
             self.state.has_strays |= !is_garbage;
             garbage.extend(is_garbage.then(|| key.to_owned()));

@@ -77,7 +77,7 @@ pub(super) fn is_due<P: Platform, A: Answer>(
 ) -> bool {
     let (publisher, config) = (tiering.publisher.borrow(), &tiering.tier.config);
     if tiering.tier.ownership.generation(inner.place.incarnation).is_none() {
-        return !tiering.remote.unknown().is_empty();
+        return tiering.remote.is_awaited();
     }
     let (known, segments) = (tiering.remote.known.borrow(), inner.view.segments.borrow());
     let Some(stored) = &publisher.stored else {
@@ -144,7 +144,7 @@ struct Round<'a, P: Platform, A: Answer> {
 
 impl<P: Platform, A: Answer> Round<'_, P, A> {
     async fn run(&mut self) -> Result<(), TierError> {
-        if self.generation.is_none() && self.tiering.remote.unknown().is_empty() {
+        if self.generation.is_none() && !self.tiering.remote.is_awaited() {
             return Ok(());
         }
         if self.tiering.is_check_wanted.replace(false) {
@@ -190,6 +190,10 @@ impl<P: Platform, A: Answer> Round<'_, P, A> {
         let mut known = self.tiering.remote.known.borrow_mut();
         if known.segments != segments {
             self.tiering.is_copy_outdated.set(true);
+        }
+        if segments.iter().any(|new| known.holding(new.base).is_some_and(|old| old != new)) {
+            self.tiering.tier.cache.forget(self.inner.place.incarnation);
+            self.inner.count_replacement();
         }
         known.segments = segments;
         known.last_timestamp = known.last_timestamp.max(last_timestamp);

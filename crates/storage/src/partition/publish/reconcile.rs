@@ -15,7 +15,7 @@ use crate::partition::tiering::Tiering;
 use crate::recover::manifest::Marker;
 use crate::tier::TierError;
 use crate::tier::merge::{LocalLog, LocalSegment, merge, union};
-use crate::tier::salvage::{Fetched, fetch};
+use crate::tier::salvage::{Fetched, fetch, identity};
 
 impl<P: Platform, A: Answer> Round<'_, P, A> {
     /// Reads the manifest and adopts the segments that continue the log.
@@ -63,13 +63,8 @@ impl<P: Platform, A: Answer> Round<'_, P, A> {
         if self.state.pending.first().is_some_and(|first| first.base != end) {
             self.state.pending.clear();
         }
-        if merged
-            .iter()
-            .any(|new| remote.known.borrow().holding(new.base).is_some_and(|old| old != new))
-        {
-            tier.cache.forget(inner.place.incarnation);
-        }
         self.adopt(merged, stored.last_timestamp);
+        remote.is_stale.set(false);
         remote.is_complete.set(self.generation.is_some());
         drop(marker);
         if stored.start > start {
@@ -110,7 +105,13 @@ impl<P: Platform, A: Answer> Round<'_, P, A> {
         if self.generation.is_none() {
             let (known, first) = (remote.known.borrow(), inner.view.segments.borrow().first());
             let mut merged = union(stored, &known);
-            merged.retain(|s| s.end <= first || known.holding(s.base) == Some(s));
+            // The owner may have another history: only a new upload of the same bytes replaces a segment.
+            merged.retain(|s| s.base >= known.end() && s.end <= first);
+            let current = known.segments.iter().map(|ours| {
+                let later = stored.holding(ours.base).filter(|s| identity(s) > identity(ours));
+                *later.filter(|s| (s.end, s.checksum) == (ours.end, ours.checksum)).unwrap_or(ours)
+            });
+            merged.splice(..0, current);
             let is_complete =
                 merged.last().is_some_and(|last| last.end >= remote.local_start.get());
             let lost = TierError::ManifestLost { key: manifest_key(stored.incarnation) };

@@ -75,7 +75,9 @@ impl<P: Platform, A: Answer> Round<'_, P, A> {
         let end = self.inner.appender.borrow().appended();
         for log in logs.iter().rev() {
             let is_needed = match local.holding(log.base) {
-                Some(file) if file.base == log.base => !self.is_sound(file.base, file.end).await?,
+                Some(file) if file.base == log.base => {
+                    !self.inner.is_sound(file.base..file.end).await?
+                }
                 Some(file) => file.is_cut_short,
                 None => {
                     log.base < end.segment
@@ -90,11 +92,6 @@ impl<P: Platform, A: Answer> Round<'_, P, A> {
         Ok(None)
     }
 
-    /// Reads twice, so that one bad read does not pass for damage.
-    async fn is_sound(&self, base: u64, end: u64) -> Result<bool, TierError> {
-        Ok(self.inner.is_sound(base..end).await? || self.inner.is_sound(base..end).await?)
-    }
-
     /// Uploads `file`, unless it is damaged and one of the `objects` begins at its offset.
     async fn upload_in_place(
         &self,
@@ -104,7 +101,7 @@ impl<P: Platform, A: Answer> Round<'_, P, A> {
         // The file after it may be missing.
         let next = objects.range(file.base + 1..file.end).next().filter(|_| file.is_cut_short);
         let end_offset = next.copied().unwrap_or(file.end);
-        if objects.contains(&file.base) && !self.is_sound(file.base, end_offset).await? {
+        if objects.contains(&file.base) && !self.inner.is_sound(file.base..end_offset).await? {
             return Ok(None);
         }
         let last_timestamp =

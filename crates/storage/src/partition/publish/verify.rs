@@ -86,7 +86,11 @@ impl<P: Platform, A: Answer> Round<'_, P, A> {
             let local = inner.audit_offsets(offsets.clone()).await?;
             self.check_history(&local, &segment).await?;
             if !is_sound {
-                let remote = tier.audit(object, &inner.unpaced()).await?;
+                let audit = async || tier.audit(object, &inner.unpaced()).await;
+                let unstable =
+                    || TierError::unavailable("two reads of an object returned different bytes");
+                let remote =
+                    Audit::confirmed(offsets.clone(), audit).await?.ok_or_else(unstable)?;
                 match (remote.covers(&local, offsets.clone()), local.covers(&remote, offsets)) {
                     (true, _) => {}
                     (false, true) => return self.replace(segment, &local).await,
@@ -138,7 +142,6 @@ impl<P: Platform, A: Answer> Round<'_, P, A> {
         })
         .await?;
         self.tiering.remote.suspects.borrow_mut().remove(&segment.base);
-        self.tiering.tier.cache.forget(self.inner.place.incarnation);
         self.object_repaired(segment.base);
         Ok(())
     }

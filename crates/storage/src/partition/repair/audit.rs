@@ -1,6 +1,6 @@
 //! Verifies a partition's local files, bypassing every cache.
 
-use std::io::ErrorKind;
+use std::io::{self, ErrorKind};
 use std::ops::Range;
 
 use corelog_format::parse_file_name;
@@ -58,9 +58,16 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         let mut all = Audit::default();
         for file in bases.windows(2).filter(|file| file[0] < offsets.end && file[1] > offsets.start)
         {
-            all.runs.extend(self.audit((file[0]..file[1], u64::MAX), self.unpaced()).await?.runs);
+            let audit = async || self.audit((file[0]..file[1], u64::MAX), self.unpaced()).await;
+            let audit = Audit::confirmed(file[0]..file[1], audit).await?;
+            all.runs.extend(audit.ok_or_else(|| self.unstable(file[0]))?.runs);
         }
         Ok(all)
+    }
+
+    pub(super) fn unstable(&self, segment: u64) -> IoError {
+        let why = io::Error::other("two reads returned different bytes");
+        IoError::new(IoOp::Read, self.view.log_path(segment), why)
     }
 
     /// True if the sealed files hold all of `offsets`.

@@ -45,7 +45,7 @@ pub(super) struct Repairs {
     /// Ends the pause before the next attempt.
     wanted: Rc<Signal>,
     attempted: Rc<Signal>,
-    /// The number of files that were replaced.
+    /// The number of files and objects that were replaced.
     replaced: Cell<u64>,
 }
 
@@ -157,7 +157,12 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         }
     }
 
-    /// Changes whenever a repair replaces a file.
+    /// Makes the polls in flight start again: a file or an object was replaced.
+    pub(super) fn count_replacement(&self) {
+        self.repairs().replaced.update(|count| count + 1);
+    }
+
+    /// Changes whenever a file or an object is replaced.
     pub(super) fn replaced_files(&self) -> u64 {
         self.repairs.get().map_or(0, |repairs| repairs.replaced.get())
     }

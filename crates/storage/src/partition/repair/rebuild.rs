@@ -1,6 +1,5 @@
 //! Builds a new file from a segment's sound batches and fetched ones, and puts it in the segment's place.
 
-use std::io;
 use std::ops::Range;
 use std::path::PathBuf;
 use std::rc::Rc;
@@ -161,7 +160,7 @@ async fn install<P: Platform, A: Answer>(
     let facts = Facts { bytes: summary.bytes, last_timestamp: summary.last_timestamp };
     inner.view.segments.borrow_mut().replace(segment, offsets.end, facts);
     inner.view.forget_files();
-    inner.repairs().replaced.update(|count| count + 1);
+    inner.count_replacement();
     inner.tally.add(|c| &c.repaired_segments, 1);
     let messages = audit.lost(offsets.clone()).map(|lost| lost.end - lost.start).sum();
     inner.shared.tell(&Notice::Repaired { segment, messages, original: original.as_deref() });
@@ -203,8 +202,7 @@ impl<P: Platform, A: Answer> Output<'_, P, A> {
             if is_bounded { u64::MAX } else { inner.config.segment_bytes.max(audit.bytes) };
         let end = self.fetch(next..offsets.end, bytes_max).await?;
         if self.summary.lost.is_some() || self.summary.sound_end() != end {
-            let why = io::Error::other("two reads returned different bytes");
-            return Err(IoError::new(IoOp::Read, original, why).into());
+            return Err(inner.unstable(offsets.start).into());
         }
         self.write(self.unwritten.len()).await?;
         self.file.set_len(self.summary.bytes).await?;

@@ -12,10 +12,11 @@ use crate::partition::Inner;
 use crate::read::{self, PollQuery, Polled, Reader};
 use crate::resources::BytesOf;
 use crate::signal::before;
+use crate::tier::remote::Remote;
 
 impl<P: Platform, A: Answer> Inner<P, A> {
     /// Reports the damage that a poll from offset `wanted` has met, and serves it from a source. A lookup
-    /// by time, which has no offset, waits for the repair.
+    /// by time, which has no offset, waits for the repair unless the bucket has the batches.
     pub(in crate::partition) async fn rescue(
         self: &Rc<Self>,
         poll: (PollQuery, Reader),
@@ -43,7 +44,9 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         }
         let rescue = async {
             if wanted.is_none() {
-                self.repair_attempted(self.segment_of(offset)?).await;
+                if self.published(offsets.end).is_none() || matches!(error, PollError::Io(_)) {
+                    self.repair_attempted(self.segment_of(offset)?).await;
+                }
                 return None;
             }
             // A replicator's read may be what another rescue is waiting for.
@@ -67,6 +70,38 @@ impl<P: Platform, A: Answer> Inner<P, A> {
             .await
             .ok_or(PollError::Closed)?
             .ok_or(PollError::Fetching)
+    }
+
+    /// The bucket's copy, if it reaches the offset `end`.
+    fn published(&self, end: u64) -> Option<&Remote> {
+        Some(&*self.tiering.as_ref()?.remote).filter(|remote| remote.known.borrow().end() >= end)
+    }
+
+    /// The offset for `time` according to the bucket, if that holds what `error` reports as damaged.
+    pub(in crate::partition) async fn look_up_published(
+        &self,
+        time: u64,
+        error: &PollError,
+    ) -> Result<Option<u64>, PollError> {
+        let resume = match error {
+            PollError::Corrupt { resume_offset, .. }
+            | PollError::Unreadable { resume_offset, .. } => *resume_offset,
+            _ => None,
+        };
+        let Some(resume) = resume.filter(|resume| *resume > self.local_start()) else {
+            return Ok(None);
+        };
+        let Some(remote) = self
+            .published(resume)
+            .filter(|remote| remote.known.borrow().holding(resume - 1).is_some())
+        else {
+            return Ok(None);
+        };
+        match read::first_published_at(&self.view, remote, time, || u64::MAX).await {
+            Ok(found) => Ok(found.or((remote.known.borrow().end() == resume).then_some(resume))),
+            Err(PollError::Fetching) => Err(PollError::Fetching),
+            Err(_) => Ok(None),
+        }
     }
 
     /// Lowers the offset at which `error` resumes to the next one after `wanted` that the bucket can serve.

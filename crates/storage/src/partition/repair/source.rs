@@ -180,6 +180,8 @@ impl Gap {
                     agreed = offsets_of(&neighbour).end;
                     break;
                 }
+                // The bucket reports a missing object this way while its manifest is lost too.
+                Err(SourceError::Unavailable(_)) if matches!(source, Source::Bucket) => {}
                 Err(error @ (SourceError::Diverged | SourceError::Unavailable(_))) => {
                     return Err(error);
                 }

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use corelog_format::tier::{MANIFEST_COPY_FILE, kept_manifest_key, manifest_key};
 use corelog_format::{FileKind, gap_file_name};
-use corelog_io::sim::{StoreFault, StoreOp};
+use corelog_io::IoOp;
+use corelog_io::sim::{Fault, StoreFault, StoreOp};
 use corelog_storage::{claim_partition, recorded_gaps};
 
 use super::World;
@@ -151,5 +152,47 @@ fn an_accepted_gap_is_published_and_raises_no_alarm() {
         assert_eq!(recorded_gaps(&*world.store.shared(), 3).await.unwrap().pop(), Some(4..6));
         assert_eq!((node.log.stats().repair_errors, node.shared.damaged_segments()), (0, 0));
         assert_eq!(scrub(&node.log, u64::MAX).await, (0, 0));
+    });
+}
+
+#[test]
+fn one_bad_read_does_not_cost_the_file_of_a_lost_object() {
+    let mut world = World::keeping();
+    world.config.local_age = Some(Duration::from_secs(20));
+    world.sim.run(async {
+        let (node, mut model) = (world.start().await, Model::default());
+        world.segment(&node, &mut model, 1, 1_000).await;
+        world.remove(&world.key(0, FileKind::Log));
+        let misread = world.sim.disk().inject(Fault::flip_read().of(IoOp::Read).on(".log"));
+        world.sleep(60).await;
+        assert_eq!((world.sim.disk().hits(misread), logs(&world.sim)), (1, vec![2]));
+        node.check(&model).await;
+    });
+}
+
+#[test]
+fn a_rebuilt_manifest_omits_what_a_former_owner_uploaded_after_a_restore() {
+    let world = World::new();
+    world.sim.run(async {
+        let (node, mut model) = world.with_segments(1).await;
+        claim_partition(&*world.store.shared(), 3, 98).await.unwrap();
+        world.segment(&node, &mut model, 5, 1_000).await;
+        world.remove(&manifest_key(3));
+        let rebuilt = claim_partition(&*world.store.shared(), 3, 99).await.unwrap();
+        assert_eq!((world.objects(), rebuilt.end()), (4, 10));
+    });
+}
+
+#[test]
+fn a_reader_with_an_older_copy_of_the_manifest_follows_a_replaced_object() {
+    let (world, copy) = (nearly_full(), place().dir.join(MANIFEST_COPY_FILE));
+    world.sim.run(async {
+        let (node, mut model) = world.with_published().await;
+        let older = world.sim.disk().contents(&copy).unwrap();
+        world.remove(&world.key(0, FileKind::Log));
+        world.segment(&node, &mut model, 5, 1_000).await;
+        node.log.close().await.unwrap();
+        world.sim.disk().put(&copy, &older).unwrap();
+        world.open().await.check(&model).await;
     });
 }

@@ -80,14 +80,16 @@ fn a_scrub_repairs_what_no_poll_has_met_and_keeps_the_original() {
 }
 
 #[test]
-fn unreadable_sectors_are_replaced_and_a_lookup_by_time_waits_for_that() {
+fn unreadable_sectors_are_replaced_and_a_lookup_by_time_uses_the_bucket() {
     let world = World::keeping();
     world.sim.run(async {
         let model = world.published().await;
         world.sim.disk().flip_bit(log_file(0), 3_000, 0).unwrap();
         let node = world.start().await;
+        let backup = node.log.snapshot().await.unwrap();
         let time = model.batches[1].1.base_timestamp;
         assert_eq!(poll(&node.log, From::Timestamp(time), 1, 1).await.unwrap().next, 3);
+        drop(backup);
         world.sleep(2).await;
         let before = files(&world);
         world
