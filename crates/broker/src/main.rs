@@ -220,7 +220,8 @@ fn report(line: &str) {
 fn report_unlisted(incarnations: &[u64]) {
     for incarnation in incarnations {
         report(&format!(
-            "The objects under {incarnation}/ stay in the bucket, but no partition serves them."
+            "The objects under {incarnation}/ stay in the bucket, but no partition serves them. To read \
+             them, copy that directory to an empty prefix and run --restore from there."
         ));
     }
 }

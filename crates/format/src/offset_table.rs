@@ -83,6 +83,16 @@ impl OffsetTable {
         let newer = newer(NAME, |table: &OffsetTable| table.sequence, read(a)?, read(b)?)?;
         Ok(newer.map(|(table, slot)| (table, slot, a.len())))
     }
+
+    /// True if the file has a valid slot and no damaged one.
+    pub fn is_sound(file: &[u8]) -> bool {
+        let (a, b) = file.split_at(file.len() / 2);
+        matches!(
+            (read(a), read(b)),
+            (Ok(Read::Valid(_)), Ok(Read::Valid(_) | Read::Absent))
+                | (Ok(Read::Absent), Ok(Read::Valid(_)))
+        )
+    }
 }
 
 fn is_slot_len(len: usize) -> bool {

@@ -35,6 +35,12 @@ pub enum TierError {
         /// What is wrong.
         why: ObjectError,
     },
+    /// The bucket has no catalog, but segments that are not this data directory's.
+    #[error(
+        "the bucket has segments of another data directory, and no object `{CATALOG_KEY}`; run \
+         --restore into a new directory to recover them, or use an empty prefix"
+    )]
+    Occupied,
     /// The bucket's catalog has changes that the local one lacks.
     #[error(
         "the local catalog is lost, rebuilt or older than the bucket's, so nothing is uploaded; \

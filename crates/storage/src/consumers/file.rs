@@ -130,6 +130,18 @@ async fn load_once<D: Disk>(
     }
 }
 
+/// True if the file has a damaged slot, or is missing although it `must_exist`.
+pub(super) async fn is_damaged<D: Disk>(
+    disk: &D,
+    dir: &Path,
+    must_exist: bool,
+) -> Result<bool, IoError> {
+    match read_file(disk, &dir.join(CONSUMERS_FILE), 2 * slot_max() as u64, false).await {
+        Err(error) if error.is_not_found() => Ok(must_exist),
+        read => Ok(!OffsetTable::is_sound(&read?)),
+    }
+}
+
 async fn found_by_reference<D: Disk>(disk: &D, dir: &Path) -> Found {
     match adopt(disk, dir).await {
         Ok(entries) if entries.is_empty() => Found::Nothing,
@@ -266,6 +278,11 @@ impl Table {
         (self.sequence, self.next, self.slot_len) = (sequence, Slot::B, slot_len);
         self.settled = true;
         Ok(())
+    }
+
+    /// Makes the next store create a new file.
+    pub(super) fn abandon_file(&mut self) {
+        self.slot_len = 0;
     }
 
     /// A file with slots of `slot_len` bytes takes the place of the one that is there.

@@ -152,6 +152,25 @@ pub(crate) trait StoresOffsets: Owner {
         let _ = done.await;
     }
 
+    /// Replaces the file if it is damaged or missing, unless it is being written. True if it did.
+    async fn scrub_offsets(self: &Rc<Self>) -> Result<bool, IoError> {
+        self.offsets_stored().await;
+        let state = &self.consumers().state;
+        let (stored, must_exist) = (state.borrow().stored, !state.borrow().offsets.is_empty());
+        let disk = self.shared().platform().disk();
+        let is_damaged = super::file::is_damaged(disk, &self.place().dir, must_exist).await?;
+        {
+            let mut state = state.borrow_mut();
+            if !is_damaged || state.check().is_err() || state.changed != stored {
+                return Ok(false);
+            }
+            state.table.iter_mut().for_each(Table::abandon_file);
+            state.changed += 1;
+        }
+        self.offsets_stored().await;
+        Ok(state.borrow().stored > stored)
+    }
+
     /// The partition closes: takes no more changes, and stores what is not stored.
     async fn close_offsets(self: &Rc<Self>) -> Result<(), IoError> {
         self.consumers().state.borrow_mut().ended = true;

@@ -12,6 +12,7 @@ use corelog_io::{Clock, Disk, IoError, Platform};
 use super::tiering::Tiering;
 use super::{Inner, Partition};
 use crate::batch::Answer;
+use crate::consumers::StoresOffsets;
 use crate::error::{AppendError, LogError};
 use crate::notice::Notice;
 use crate::recover::manifest::{Found, Marker};
@@ -43,7 +44,7 @@ pub struct Scrubbed {
 impl<P: Platform, A: Answer> Partition<P, A> {
     /// Verifies the segment that holds `offset`, or the first one, and waits for one attempt to repair it.
     /// Its object is downloaded if the segment is local too, and otherwise only checked for its length. The
-    /// last step checks the manifests. Cancel-safe.
+    /// last step checks the manifests and the consumer offsets. Cancel-safe.
     ///
     /// # Errors
     /// The partition was closed.
@@ -204,6 +205,11 @@ impl<P: Platform, A: Answer> Scrub<'_, P, A> {
             self.found(true);
         }
         drop(taken);
+        // A damaged file is the evidence that the bucket's offsets count.
+        let is_awaited = inner.tiering.as_ref().is_some_and(|tiering| tiering.lacks_offsets.get());
+        if !is_awaited && inner.scrub_offsets().await? {
+            self.found(true);
+        }
         let Some(tiering) = inner.tiering.as_deref().filter(|t| t.confirmed_end.get() > 0) else {
             return Ok(());
         };

@@ -211,6 +211,14 @@ async fn files<D: Disk>(
 fn origin(survey: &Survey) -> Mark {
     survey.mark().unwrap_or_else(|| {
         let segment = survey.logs.last().copied().unwrap_or(0);
+        let published = survey.remote.iter().flatten().find_map(|remote| remote.segments.last());
+        if let Some(last) = published.filter(|last| last.end == segment && !last.is_damaged) {
+            // Damage in a published segment is repaired, and must not end the active one.
+            return Mark {
+                last_timestamp: last.last_timestamp,
+                ..super::shorten::empty_at(segment)
+            };
+        }
         // The reference server leaves an empty segment behind a full one: begin one earlier, for
         // the time of the last batch.
         let before = survey.logs.len().checked_sub(2).map(|at| survey.logs[at]);

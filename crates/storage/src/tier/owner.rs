@@ -9,7 +9,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use bytes::Bytes;
 use corelog_format::tier::{
-    CATALOG_KEY, ObjectError, Owner, RemoteCatalog, RemoteManifest, RemotePartition, manifest_key,
+    CATALOG_KEY, ObjectError, Owner, RemoteCatalog, RemoteManifest, RemotePartition,
+    generation_of_key, manifest_key,
 };
 use corelog_io::IoError;
 use corelog_io::store::{ObjectStore, StoreError, StoreErrorKind, Version, found};
@@ -176,6 +177,9 @@ impl Bucket {
             Some(Err(why @ ObjectError::Damaged(_))) => TierError::CatalogDamaged { why },
             Some(Err(why)) => return Err(TierError::Object { key: CATALOG_KEY.to_owned(), why }),
             None if self.owner.is_claimed => TierError::NoCatalog,
+            None if !is_forced && self.has_other_segments(partitions).await? => {
+                return Err(TierError::Occupied);
+            }
             None => return Ok((None, None)),
         };
         let newest = self.newest_generation(partitions).await?;
@@ -188,6 +192,15 @@ impl Bucket {
         }
         self.held = held.max(newest.unwrap_or(0));
         Ok((None, version))
+    }
+
+    /// True if the bucket holds a segment that belongs to none of `partitions`.
+    async fn has_other_segments(&self, partitions: &[RemotePartition]) -> Result<bool, TierError> {
+        let ours: HashSet<u64> = partitions.iter().map(|p| p.incarnation).collect();
+        let incarnation =
+            |key: &str| generation_of_key(key).and(key.split_once('/')?.0.parse().ok());
+        let objects = self.store.list("").await?;
+        Ok(objects.iter().filter_map(|(key, _)| incarnation(key)).any(|of| !ours.contains(&of)))
     }
 
     /// The highest generation in the sound manifests of `partitions`.

@@ -8,10 +8,11 @@ use bytes::Bytes;
 use corelog_format::tier::Fork;
 use corelog_io::Clock;
 use corelog_io::sim::{Rng, Sim};
-use corelog_storage::{From, PollError, RepairSource, SourceError};
+use corelog_storage::{Ack, From, PollError, RepairSource, SourceError};
 
 use crate::common::{
-    Model, PARTITION, as_stored, filled, log_file, logs, open, place, poll, scrub, small_segments,
+    Model, PARTITION, as_stored, consumer, filled, log_file, logs, open, place, poll, scrub,
+    small_segments,
 };
 
 /// Batches, and the offsets at which they end.
@@ -98,5 +99,22 @@ fn a_scrub_keeps_its_rate_and_replaces_a_lost_manifest() {
         assert_eq!(scrub(&log, bytes as u64 / 10).await, (1, 1));
         assert_eq!((sim.clock().now_us() - began_us) / 1_000_000, 10);
         assert!(sim.disk().exists(&manifest));
+    });
+}
+
+#[test]
+fn a_scrub_rewrites_damaged_consumer_offsets() {
+    let (sim, file) = (Sim::new(1), place().dir.join("consumer_offsets"));
+    sim.run(async {
+        filled(sim.platform(), small_segments(), &[1_000; 3]).await;
+        let log = open(sim.platform(), small_segments()).await;
+        for offset in [0, 1] {
+            log.store_offset(consumer(1), offset, Ack::Durable).await.unwrap();
+        }
+        sim.disk().flip_bit(&file, 4_096 + 50, 0).unwrap();
+        assert_eq!([scrub(&log, u64::MAX).await, scrub(&log, u64::MAX).await], [(1, 1), (0, 0)]);
+        log.close().await.unwrap();
+        let log = open(sim.platform(), small_segments()).await;
+        assert_eq!(log.consumer_offset(consumer(1)).unwrap(), Some(1));
     });
 }
