@@ -61,7 +61,8 @@ fn a_restored_node_continues_each_log_and_the_former_owner_is_fenced() {
     let times = [check(&new, P, 0..8, 1), check(&new, P, 8..17, 2)].concat();
     assert!(times.is_sorted_by(|a, b| a < b));
     check(&new, IDLE, 0..5, 2);
-    until("swept", || place.objects(incarnation).len() == 9);
+    // Four logs, their indexes, the manifest and the record of the restore.
+    until("swept", || place.objects(incarnation).len() == 10);
 }
 
 /// Fails every request after the first few, and every read of a segment.
@@ -165,5 +166,6 @@ fn a_damaged_manifest_is_rebuilt_from_its_objects() {
     append(&client, IDLE, 0..5, 2);
     until_evicted(&client, 1);
     check(&client, P, 0..8, 1);
-    assert_eq!(place.objects(incarnation).len(), 5);
+    let objects = place.objects(incarnation);
+    assert!(objects.len() == 6 && objects[5].contains("/restored-8-"), "{objects:?}");
 }
