@@ -158,12 +158,12 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         }
     }
 
-    /// The first local offset, the count of repairs, and how far the bucket is known to hold what
-    /// precedes that offset.
-    fn files(&self) -> (u64, u64, u64) {
+    /// A number that grows when segments are evicted or evicted ones become known, and the count of
+    /// repairs.
+    fn files(&self) -> (u64, u64) {
         let first = self.view.segments.borrow().first();
         let published = self.view.remote.as_ref().map_or(0, |remote| remote.known.borrow().end());
-        (first, self.replaced_files(), published.min(first))
+        (first.wrapping_add(published.min(first)), self.replaced_files())
     }
 
     /// Serves a failed poll from another copy, or returns where to repeat it. `files` are from when it
@@ -172,7 +172,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         self: &Rc<Self>,
         (query, reader): (PollQuery, Reader),
         (start, end): (u64, u64),
-        files: (u64, u64, u64),
+        files: (u64, u64),
         mut error: PollError,
     ) -> Result<ControlFlow<Polled<BytesOf<P>>, From>, PollError> {
         // What it was about to read was deleted, evicted or repaired meanwhile.

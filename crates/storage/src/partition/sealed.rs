@@ -84,7 +84,8 @@ pub(super) async fn open_log<P: Platform, A: Answer>(
     inner: &Inner<P, A>,
     segment: u64,
 ) -> Result<(Rc<FileOf<P>>, u64), IoError> {
-    let file = inner.shared.open(&inner.view.log_path(segment), Open::default()).await?;
+    let file =
+        inner.shared.platform().disk().open(&inner.view.log_path(segment), Open::default()).await?;
     let len = file.len().await?;
     Ok((Rc::new(file), len))
 }
