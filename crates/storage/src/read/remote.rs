@@ -63,7 +63,7 @@ pub(super) async fn serve<P: Platform>(
         }
         Ok(Ok(()))
     };
-    reader.patiently(may_wait, attempt).await?.map_err(|lost| reader.corrupt(&lost))?;
+    reader.read(may_wait, attempt).await?;
     if !selection.is_done() {
         tier.platform.spawn().yield_now().await;
     }
@@ -152,7 +152,7 @@ pub(crate) async fn first_at<P: Platform>(
                 entry.spend();
                 Ok(lost.iter().find(hides).cloned().map_or(Ok((found, entry.end)), Err))
             };
-            match reader.patiently(true, attempt).await?.map_err(|lost| reader.corrupt(&lost))? {
+            match reader.read(true, attempt).await? {
                 (Some(found), _) => return Ok(Some(found)),
                 (None, end) => offset = end,
             }
@@ -217,6 +217,23 @@ impl<'a, P: Platform> Reader<'a, P> {
         let tier = view.shared.tier().ok_or_else(|| unknown(view))?;
         let (incarnation, partition_id) = (view.place.incarnation, view.place.partition_id);
         Ok(Reader { view, remote, tier, object: Object { incarnation, partition_id, segment } })
+    }
+
+    /// As [`Reader::patiently`], for an `attempt` that may find damage. The local copy of the manifest
+    /// may list an object that was replaced since, so damage is reported only after the bucket's was read.
+    async fn read<T>(
+        &self,
+        may_wait: bool,
+        mut attempt: impl FnMut() -> Result<Result<T, Lost>, Miss>,
+    ) -> Result<T, PollError> {
+        let confirmed = || match attempt()? {
+            Err(_) if !self.remote.was_compared.get() => {
+                self.remote.is_stale.set(true);
+                Err(Miss::Later)
+            }
+            result => Ok(result),
+        };
+        self.patiently(may_wait, confirmed).await?.map_err(|lost| self.corrupt(&lost))
     }
 
     /// Repeats `attempt` whenever what it missed may have arrived, up to the read timeout.

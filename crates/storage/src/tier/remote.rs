@@ -19,6 +19,8 @@ pub(crate) struct Remote {
     pub(crate) is_complete: Cell<bool>,
     /// A poll has found that the bucket lists a later upload than `known`.
     pub(crate) is_stale: Cell<bool>,
+    /// The bucket's manifest was compared with `known` in this run.
+    pub(crate) was_compared: Cell<bool>,
     /// By first offset, the published segments whose objects need attention.
     pub(crate) suspects: RefCell<BTreeMap<u64, Suspicion>>,
     /// A time, and an offset below which no batch is as late. A poll that may not wait resumes its
@@ -48,6 +50,7 @@ impl Remote {
             local_start: Cell::new(local_start),
             is_complete: Cell::new(false),
             is_stale: Cell::new(false),
+            was_compared: Cell::new(false),
             suspects: RefCell::default(),
             searched: Cell::default(),
             is_closing: Cell::new(false),

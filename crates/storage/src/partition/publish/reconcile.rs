@@ -39,7 +39,9 @@ impl<P: Platform, A: Answer> Round<'_, P, A> {
         self.salvage(&mut stored).await?;
         // Nothing is evicted, trimmed or repaired while the marker is held.
         let mut marker = inner.marks.take().await.ok_or(TierError::Closed)?;
-        let merged = self.merged(&stored).await?;
+        let merged = self.merged(&stored).await;
+        remote.was_compared.set(true);
+        let merged = merged?;
         if is_lost && (version.is_some() || !merged.is_empty()) {
             inner.shared.tell(&Notice::RemoteManifestReplaced);
         }
