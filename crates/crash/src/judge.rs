@@ -161,7 +161,7 @@ fn findings(history: &History, engine: &Engine) -> Result<Verdict, Broken> {
         let report = opened
             .as_ref()
             .map_err(|error| of(history.broken("a partition that opens after a crash", error)))?;
-        if !report.damage.is_empty() || report.read_only {
+        if !report.damage.is_empty() || report.altered.is_some() || report.read_only {
             return Err(of(history.broken("no corruption after a crash", format!("{report:?}"))));
         }
         verdict.recovered += u64::from(report.recovered_batches > 0);

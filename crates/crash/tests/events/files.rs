@@ -121,6 +121,8 @@ fn whole_batches_that_are_cut_off_are_kept_apart() {
     file.write_all(&torn).and_then(|()| file.write_all(last)).expect("it can be written");
 
     let engine = builder(&data).open().expect("that stops no opening");
+    let altered = await_told(&data, "tail_altered");
+    assert!(fs::read(&altered.fields["path"]).expect("the copy is there").starts_with(&torn));
     let kept = await_told(&data, "quarantined");
     assert!(fs::metadata(&kept.fields["path"]).expect("the copy is there").len() > 5_000);
     let recovered = await_told(&data, "partition_recovered");

@@ -45,6 +45,7 @@ pub(crate) fn is_clean(report: &OpenReport) -> bool {
         && report.replayed_batches == 0
         && report.cut_bytes == 0
         && report.quarantined.is_empty()
+        && report.altered.is_none()
         && report.damage.is_empty()
         && report.ignored.is_empty()
 }

@@ -15,7 +15,7 @@ use super::resync::Later;
 use super::survey::Survey;
 use super::table::Verdict;
 use super::walk::Walked;
-use super::{OpenReport, create, quarantine, rewrite, unlink};
+use super::{OpenReport, altered, create, quarantine, rewrite, unlink};
 use crate::config::{LogConfig, Place};
 use crate::error::OpenError;
 use crate::resources::{FileOf, Shared};
@@ -49,7 +49,12 @@ pub(super) async fn act<P: Platform>(
     mut walked: Walked<FileOf<P>>,
     mut report: OpenReport,
 ) -> Result<(Opened<P>, OpenReport), OpenError> {
-    let no_copy = match own_last_segment(shared, place, config, &mut walked).await {
+    let copied = async {
+        // First, because the rewrite changes the file's length, which is evidence.
+        report.altered = Box::pin(altered::record(shared, place, config, &survey, &walked)).await?;
+        own_last_segment(shared, place, config, &mut walked).await
+    };
+    let no_copy = match copied.await {
         Err(OpenError::Io(error)) if error.is_full() => Some(error),
         owned => owned.map(|()| None)?,
     };
@@ -86,7 +91,7 @@ pub(super) async fn act<P: Platform>(
         Err(OpenError::Io(error)) if error.is_full() => Some(error),
         Err(error) => return Err(error),
     };
-    let opened = finish(shared, place, survey, end, fault, &mut report).await?;
+    let opened = finish(shared, place, config, survey, end, fault, &mut report).await?;
     report.unsynced = unsynced_from.is_some();
     Ok((Opened { unsynced_from, ..opened }, report))
 }
@@ -194,6 +199,7 @@ async fn behind<P: Platform>(
 async fn finish<P: Platform>(
     shared: &Shared<P>,
     place: &Place,
+    config: &LogConfig,
     survey: Survey,
     end: End<FileOf<P>>,
     fault: Option<IoError>,
@@ -207,8 +213,7 @@ async fn finish<P: Platform>(
     }
     report.read_only = fault.is_some();
     if let Some(file) = file.as_ref().filter(|_| fault.is_none() && len != mark.position) {
-        file.set_len(mark.position).await?;
-        file.sync().await?;
+        altered::truncate(&**file, config, (mark.position, len), report.cut_bytes > 0).await?;
     }
     let last_block = last_block(file.as_deref(), mark.position).await?;
     // Without a manifest the first file says where the log begins; with one, a file that is missing

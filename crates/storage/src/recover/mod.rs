@@ -5,6 +5,7 @@
 //! | the directory is listed, the manifest read | `survey` |
 //! | the log's end is walked, what stands behind damage is searched | `walk`, `resync` |
 //! | the facts have one row in a table, which says what to do | `table` |
+//! | a tail that no crash explains is recorded | `altered`, `torn` |
 //! | it is done, and made durable | `act`, `rewrite`, `quarantine`, `create` |
 //! | journaled batches are matched with the log's end | `replay` |
 //! | what was found and done is told | `report` |
@@ -18,6 +19,7 @@
 //! closed is opened without a write.
 
 mod act;
+mod altered;
 mod create;
 mod intent;
 pub(crate) mod manifest;
@@ -31,6 +33,7 @@ pub(crate) mod shorten;
 mod survey;
 pub(crate) mod swap;
 mod table;
+mod torn;
 mod unlink;
 mod walk;
 

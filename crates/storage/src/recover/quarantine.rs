@@ -21,7 +21,7 @@ use crate::resources::{FileOf, Shared};
 use crate::segment::set::{index_path, log_path};
 
 /// Bytes copied at once.
-const COPY_BYTES: u64 = 256 << 10;
+pub(super) const COPY_BYTES: u64 = 256 << 10;
 
 /// Counts the bytes of `file` behind `end` as cut; if any whole batch stands in them, a copy of
 /// what is not zero goes to quarantine, durably, before the caller cuts.
@@ -61,6 +61,30 @@ pub(super) async fn rescue_tail<P: Platform>(
     shared.platform().disk().sync_dir(&aside.dir).await?;
     report.quarantined.push(to);
     Ok(())
+}
+
+/// Stores the altered `tail` of a log that now ends at `offset`, durably. Without a file the copy is empty.
+pub(super) async fn keep_altered<P: Platform>(
+    shared: &Shared<P>,
+    place: &Place,
+    offset: u64,
+    tail: Option<(&FileOf<P>, Range<u64>)>,
+) -> Result<PathBuf, OpenError> {
+    let disk = shared.platform().disk();
+    let Aside { dir, name, .. } = Aside::take(disk, place, format!("{offset:020}.altered")).await?;
+    let (temporary, to) = (dir.join(format!("{name}.tmp")), dir.join(name));
+    if let Some((file, range)) = tail {
+        if let Err(error) = copy(shared, file, range, &temporary).await {
+            let _ = disk.remove(&temporary).await;
+            return Err(error);
+        }
+    } else {
+        remove_if_there(disk, &temporary).await?;
+        disk.open(&temporary, Open { create_new: true, ..Open::default() }).await?.close().await?;
+    }
+    disk.rename(&temporary, &to).await?;
+    disk.sync_dir(&dir).await?;
+    Ok(to)
 }
 
 /// Writes journaled batches that are not replayed to quarantine, durably. The same batches get the same

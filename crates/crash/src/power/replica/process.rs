@@ -78,7 +78,9 @@ pub fn verify(seed: u64, dir: &Path, done: usize, begun: usize) -> Result<(), St
 fn check_log(script: &Script, dir: &Path, done: usize, begun: usize) -> Checked {
     let engine = open(dir)?;
     for (_, opened) in &engine.opened().not_clean {
-        if !opened.as_ref().is_ok_and(|report| report.damage.is_empty() && !report.read_only) {
+        if !opened.as_ref().is_ok_and(|report| {
+            report.damage.is_empty() && report.altered.is_none() && !report.read_only
+        }) {
             return Err(format!("recovery reports {opened:?}").into());
         }
     }

@@ -47,6 +47,11 @@ impl Events {
             tell_of!(self, shard, id, "quarantined", "corelog::open", WARN,
                 { path = %path, }, "recovery removed complete batches; a copy is in quarantine");
         }
+        if let Some(path) = &report.altered {
+            let path = path.display();
+            tell_of!(self, shard, id, "tail_altered", "corelog::damage", WARN, { path = %path, },
+                "recovery truncated bytes that no crash explains; acknowledged batches may be lost");
+        }
         for damage in &report.damage {
             self.damage_found(shard, id, damage);
         }

@@ -343,3 +343,9 @@ pub async fn scrub(log: &Log, bytes_per_second: u64) -> (u64, u64) {
     }
     found
 }
+
+/// Fails if any recovery on this disk has taken a tail for altered.
+pub fn assert_unaltered(sim: &Sim, what: &str) {
+    let copy = sim.disk().files().into_iter().find(|path| name(path).contains(".altered"));
+    assert_eq!(copy, None, "{what}");
+}

@@ -388,7 +388,13 @@ impl Situation {
     fn check_aside(&self, sim: &Sim, what: &str) {
         let dir = place().dir.join("quarantine");
         let files = sim.disk().files().into_iter().filter(|path| path.starts_with(&dir));
-        let names: Vec<PathBuf> = files.collect();
+        let (altered, names): (Vec<PathBuf>, _) =
+            files.partition(|path| name(path).ends_with(".altered"));
+        // After damage on a full disk, the mark can name a segment that was never created.
+        if self.damage.is_empty() {
+            // Each situation that keeps batches has a later segment, which no crash leaves.
+            assert_eq!(altered.len(), usize::from(!self.aside.is_empty()), "{what}: {altered:?}");
+        }
         assert_eq!(names.len(), self.aside.len(), "{what}: {names:?}");
         for frames in &self.aside {
             let holding = names.iter().filter(|path| {

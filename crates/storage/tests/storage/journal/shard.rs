@@ -146,6 +146,7 @@ impl<'a> Shard<'a> {
         assert_eq!(shard.recovered.damaged_batches, 0);
         for report in &shard.reports {
             assert!(report.damage.is_empty() && !report.read_only, "{report:?}");
+            assert_eq!(report.altered, None);
         }
         shard.check();
         shard

@@ -182,6 +182,7 @@ fn lives(seed: u64, count: usize) {
             let opened = open_limited(sim.platform(), config.clone(), limits.clone()).await;
             let (log, report) = opened.unwrap_or_else(|e| panic!("seed {seed} life {life}: {e}"));
             assert_eq!(report.damage, [], "seed {seed} life {life}: no disk lied");
+            assert_unaltered(&sim, &format!("seed {seed} life {life}"));
             oracle.check(&log, &made, seed).await;
             let bytes = batch(seed, &[10]);
             let appended = append_wait(&log, &bytes, Ack::Durable).await;

@@ -75,7 +75,7 @@ fn in_flight_writes_leave_the_longest_prefix_and_nothing_comes_back() {
         }
         let present = states.iter().take_while(|state| **state == 2).count();
         survives_with(&sim, &model, 1 + present, &format!("present {states:?}"));
-        let quarantined = sim.disk().files().iter().any(|p| p.to_str().unwrap().contains("quara"));
+        let quarantined = sim.disk().files().iter().any(|p| p.to_str().unwrap().contains(".from-"));
         let lost_whole = states[present..].contains(&2);
         assert_eq!(
             quarantined, lost_whole,

@@ -77,7 +77,7 @@ fn check(sim: &Sim, mut model: Model, start: u64, what: &str) -> u64 {
     for round in 0..2 {
         sim.run(async {
             let (log, report) = try_open(sim.platform(), config(false)).await.unwrap();
-            assert_eq!(report.damage, [], "{what}");
+            assert_eq!((&report.damage[..], &report.altered), (&[][..], &None), "{what}");
             first = log.watermarks().start();
             assert!(first >= start, "{what}: an answered trim is not taken back");
             model.batches.retain(|(_, appended)| appended.base_offset >= first);

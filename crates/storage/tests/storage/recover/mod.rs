@@ -1,5 +1,6 @@
 //! Recovery after crashes and damage.
 
+mod altered;
 mod crashes;
 mod damage;
 mod derived_files;

@@ -97,8 +97,7 @@ fn damage_at_its_first_byte_never_meets_its_own_name_again() {
                 let all = damaged.iter().rposition(|byte| *byte != 0).unwrap() + 1;
                 bytes.starts_with(&damaged[..all])
             });
-            let is_all_torn = ended == Ended::Killed && sizes.len() == 2;
-            assert_eq!(kept, !is_all_torn, "{what}: what may be read one day is kept");
+            assert!(kept, "{what}: what may be read one day is kept");
         }
     }
 }

@@ -247,7 +247,8 @@ fn a_file_that_was_taken_away_does_not_come_back_although_the_mark_does_not_move
             let left = sim.disk().image_of_power_cut(seed).files();
             assert!(!left.contains(&log_file(9)), "seed {seed}: {left:?}");
             let aside = left.iter().filter(|path| path.starts_with(place().dir.join("quarantine")));
-            assert_eq!(aside.count(), usize::from(!stray.is_empty()), "seed {seed}");
+            // The file, and the record of an altered tail.
+            assert_eq!(aside.count(), 2 * usize::from(!stray.is_empty()), "seed {seed}");
         }
         drop(log);
     }

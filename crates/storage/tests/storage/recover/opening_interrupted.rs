@@ -126,7 +126,7 @@ fn what_was_moved_away_does_not_come_back_into_a_log_that_has_grown_over_it() {
             sim.disk().power_cut(cut);
             sim.run(async {
                 let (log, report) = try_open(sim.platform(), small_segments()).await.unwrap();
-                assert_eq!(report.damage, [], "{what}");
+                assert_eq!((&report.damage[..], &report.altered), (&[][..], &None), "{what}");
                 assert_eq!(log.watermarks().durable(), model.end(), "{what}");
                 model.check_all(&log, &mut Rng::new(cut)).await;
             });

@@ -74,6 +74,7 @@ fn check(sim: &Sim, asked: Cut, is_done: bool, stored: &[u8], what: &str) {
     let (bounds, kept) = sim.run(async {
         let (log, report) = open_replica(sim).await;
         assert_eq!((&report.damage[..], &report.quarantined[..]), (&[][..], &[][..]), "{what}");
+        assert_unaltered(sim, what);
         let bounds = log.bounds();
         if (bounds.start, bounds.end) != goal(asked) {
             assert!(!is_done && bounds.start == START, "{what}: {bounds:?}");
@@ -89,6 +90,7 @@ fn check(sim: &Sim, asked: Cut, is_done: bool, stored: &[u8], what: &str) {
         let (log, report) = open_replica(sim).await;
         assert_eq!(log.bounds(), bounds, "{what}");
         assert_eq!((report.damage, report.ignored), (vec![], vec![]), "{what}");
+        assert_unaltered(sim, what);
         assert!(contents(&log).await == kept, "{what}");
         let bounds = cut(&log, asked).await.bounds();
         assert_eq!((bounds.start, bounds.end), goal(asked), "{what}");

@@ -1,0 +1,111 @@
+//! Decides whether an interrupted write explains an invalid batch. Pure.
+//!
+//! Writes end at a batch or block boundary, are padded with zeros, and replace zeros. A sector that
+//! missed its write therefore reads as zeros from the start of the batch to the end of the sector: it
+//! is *blank*. A batch is torn if the first part of it that fails its check overlaps a blank sector.
+
+use std::ops::Range;
+
+use corelog_format::checksum::xxh3;
+use corelog_format::layout::{batch_header, frame_header};
+use corelog_format::{BATCH_HEADER_LEN, BatchHeader, FRAME_HEADER_LEN, Mark, first_nonzero};
+
+/// The smallest unit that a device writes atomically.
+pub(super) const SECTOR: usize = 512;
+/// Most bytes hashed to find a flipped bit in a frame: enough for any frame of 8 KiB.
+const SEARCH_BYTES: usize = 1 << 29;
+/// The two length fields of a frame header.
+const LENGTHS: Range<usize> = frame_header::USER_HEADERS_LENGTH.at..frame_header::RESERVED.at;
+
+/// Which sectors of a batch are blank.
+struct Blanks {
+    /// The position of the batch in its first sector.
+    shift: usize,
+    sectors: Vec<bool>,
+}
+
+impl Blanks {
+    fn of(bytes: &[u8], position: u64) -> Blanks {
+        let shift = (position % SECTOR as u64) as usize;
+        let (first, rest) = bytes.split_at(SECTOR - shift);
+        let sectors = [first].into_iter().chain(rest.chunks(SECTOR));
+        Blanks { shift, sectors: sectors.map(|sector| first_nonzero(sector).is_none()).collect() }
+    }
+
+    fn contain(&self, at: usize) -> bool {
+        self.sectors[(self.shift + at) / SECTOR]
+    }
+
+    fn overlap(&self, mut range: Range<usize>) -> bool {
+        range.any(|at| self.contain(at))
+    }
+}
+
+/// True if the batch at `end` may be torn. `bytes` hold its header, the length that a valid header
+/// states, and the rest of the last sector. `may_be_short` says that the file need not hold all of the
+/// batch, and `stored` how many bytes it holds.
+pub(super) fn is_torn(
+    mut bytes: Vec<u8>,
+    (partition_id, end): (u32, Mark),
+    stored: u64,
+    may_be_short: bool,
+) -> bool {
+    let blanks = Blanks::of(&bytes, end.position);
+    let known = [u64::from(partition_id), end.next_offset].map(u64::to_le_bytes).concat();
+    if !may_be_short && stored < BATCH_HEADER_LEN as u64 {
+        return false;
+    }
+    if let Some(wrong) = known.iter().zip(&bytes).position(|(known, found)| known != found) {
+        return blanks.contain(wrong);
+    }
+    if blanks.overlap(known.len()..batch_header::RESERVED.at) {
+        return true;
+    }
+    let Ok(header) = BatchHeader::parse(&bytes) else { return false };
+    if !may_be_short && stored < header.batch_length {
+        return false;
+    }
+    bytes.truncate(header.batch_length as usize);
+    let mut at = BATCH_HEADER_LEN;
+    for _ in 0..header.message_count {
+        match frame(&bytes[at..]) {
+            None => return false,
+            Some(frame) if verifies(frame) => at += frame.len(),
+            Some(frame) => {
+                // Blank sectors only shorten the stated lengths, and then they overlap the header.
+                let range = at..at + frame.len();
+                return blanks.overlap(range.clone())
+                    && !has_flipped_bit(&mut bytes, range, &blanks);
+            }
+        }
+    }
+    false
+}
+
+/// The frame at the start of `bytes`, if its stated length fits.
+fn frame(bytes: &[u8]) -> Option<&[u8]> {
+    let lengths = bytes.get(LENGTHS)?.as_chunks().0.iter();
+    let len: usize = lengths.map(|length| u32::from_le_bytes(*length) as usize).sum();
+    bytes.get(..FRAME_HEADER_LEN + len)
+}
+
+fn verifies(frame: &[u8]) -> bool {
+    frame.split_first_chunk().is_some_and(|(sum, rest)| u64::from_le_bytes(*sum) == xxh3(rest))
+}
+
+/// True if the frame in `range` verifies with one bit flipped outside its blank sectors, which proves
+/// that their zeros are its content.
+fn has_flipped_bit(batch: &mut [u8], range: Range<usize>, blanks: &Blanks) -> bool {
+    let start = range.start;
+    let written = |range: Range<usize>| range.filter(|at| !blanks.contain(*at));
+    let is_cheap = 8 * written(range.clone()).count() * range.len() <= SEARCH_BYTES;
+    let searched = if is_cheap { range } else { start + LENGTHS.start..start + LENGTHS.end };
+    written(searched).any(|at| {
+        (0..8).any(|bit| {
+            batch[at] ^= 1 << bit;
+            let is_found = frame(&batch[start..]).is_some_and(verifies);
+            batch[at] ^= 1 << bit;
+            is_found
+        })
+    })
+}

@@ -1,0 +1,149 @@
+//! Recovery tells an altered tail from a torn one.
+
+use std::path::PathBuf;
+
+use corelog_format::{BatchBuilder, Message};
+use corelog_io::sim::Sim;
+use corelog_storage::{Ack, LogConfig};
+
+use crate::common::*;
+
+/// The files of a killed partition with two batches above its mark.
+struct Killed {
+    config: LogConfig,
+    manifest: Vec<u8>,
+    log: Vec<u8>,
+    /// Where the second batch begins and ends.
+    start: usize,
+    end: usize,
+}
+
+fn manifest() -> PathBuf {
+    place().dir.join("manifest")
+}
+
+impl Killed {
+    fn new(enforce_fsync: bool, start: usize, payloads: &[&[u8]]) -> Killed {
+        let (sim, config) = (Sim::new(1), LogConfig { enforce_fsync, ..LogConfig::default() });
+        let mut builder = BatchBuilder::new();
+        for payload in payloads {
+            builder.push(Message::new(payload)).unwrap();
+        }
+        let last = bytes::Bytes::from(builder.finish().unwrap());
+        let manifest = sim.run(async {
+            let log = open(sim.platform(), config.clone()).await;
+            let manifest = sim.disk().contents(manifest()).unwrap();
+            append_wait(&log, &batch(1, &[start - 304]), Ack::Durable).await;
+            append_wait(&log, &last, Ack::Durable).await;
+            manifest
+        });
+        let (mut log, end) = (sim.disk().contents(log_file(0)).unwrap(), start + last.len());
+        log.truncate(end.next_multiple_of(4096));
+        Killed { config, manifest, log, start, end }
+    }
+
+    fn disk(&self, change: impl FnOnce(&mut Vec<u8>)) -> Sim {
+        let (sim, mut log) = (Sim::new(1), self.log.clone());
+        change(&mut log);
+        sim.disk().put(manifest(), &self.manifest).unwrap();
+        sim.disk().put(log_file(0), &log).unwrap();
+        sim
+    }
+
+    /// Recovers, and returns the durable copy of an altered tail.
+    fn recover(&self, sim: &Sim) -> Option<Vec<u8>> {
+        let end = sim.run(async { open(sim.platform(), self.config.clone()).await.bounds().end });
+        sim.disk().power_cut(1);
+        sim.disk().contents(place().dir.join(format!("quarantine/{end:020}.altered"))).ok()
+    }
+
+    fn is_altered(&self, change: impl FnOnce(&mut Vec<u8>)) -> bool {
+        self.recover(&self.disk(change)).is_some()
+    }
+}
+
+#[test]
+fn every_flipped_bit_of_the_last_batch_is_detected() {
+    // A blank sector inside a frame; a header across sectors; a frame that ends in a blank sector.
+    let cases: [(bool, usize, &[&[u8]]); 3] =
+        [(true, 600, &[b"a", &[0; 600], b"z"]), (false, 500, &[b"abc"]), (true, 730, &[b""])];
+    for (enforce_fsync, start, payloads) in cases {
+        let killed = Killed::new(enforce_fsync, start, payloads);
+        assert!(!killed.is_altered(|_| {}));
+        for bit in 8 * start..8 * killed.end {
+            assert!(killed.is_altered(|log| log[bit / 8] ^= 1 << (bit % 8)), "{start}: bit {bit}");
+        }
+    }
+}
+
+#[test]
+fn no_set_of_unwritten_sectors_is_altered() {
+    // Sector boundaries in every field of the batch header and of the first frame header.
+    for start in (720..=768).chain(970..=1024) {
+        let killed = Killed::new(start % 2 == 0, start, &[&[1; 500], b"", &[1; 100]]);
+        for lost in 1..16 {
+            let tear = |log: &mut Vec<u8>| {
+                for sector in (1..5).filter(|sector| lost >> (sector - 1) & 1 == 1) {
+                    log[start.max(512 * sector)..512 * (sector + 1)].fill(0);
+                }
+            };
+            assert!(!killed.is_altered(tear), "{start}: {lost:b}");
+        }
+    }
+}
+
+#[test]
+fn a_length_that_no_crash_leaves_is_detected() {
+    for enforce_fsync in [false, true] {
+        let killed = Killed::new(enforce_fsync, 600, &[&[9; 9000]]);
+        for len in [killed.start + 20, 5000, killed.end - 1] {
+            assert!(killed.is_altered(|log| log.truncate(len)), "{len}");
+        }
+        assert_eq!(killed.is_altered(|log| log.truncate(8192)), enforce_fsync);
+        let sealed_and_zeroed = |log: &mut Vec<u8>| {
+            log.truncate(killed.end);
+            log[killed.start..].fill(0);
+        };
+        assert_eq!(killed.is_altered(sealed_and_zeroed), enforce_fsync);
+    }
+}
+
+#[test]
+fn a_missing_segment_or_a_later_one_is_detected() {
+    let killed = Killed::new(true, 600, &[b"a"]);
+    let sim = Sim::new(1);
+    sim.disk().put(manifest(), &killed.manifest).unwrap();
+    assert_eq!(killed.recover(&sim), Some(Vec::new()));
+    let sim = killed.disk(|log| log.truncate(killed.start));
+    sim.disk().put(log_file(2), &as_stored(&batch(2, &[10]), PARTITION, 2, 1)).unwrap();
+    assert_eq!(killed.recover(&sim), Some(Vec::new()));
+}
+
+#[test]
+fn the_copy_survives_a_power_cut_at_every_step() {
+    let killed = Killed::new(true, 600, &[&[9; 900]]);
+    for steps in 1.. {
+        let sim = killed.disk(|log| log.truncate(1500));
+        let opening = async { drop(open(sim.platform(), killed.config.clone()).await) };
+        let is_done = sim.run_until_halt(steps, opening).is_some();
+        sim.disk().power_cut(steps);
+        assert_eq!(killed.recover(&sim).unwrap(), killed.log[600..1500], "{steps}");
+        if is_done {
+            break;
+        }
+    }
+}
+
+#[test]
+fn a_torn_tail_does_not_mix_with_the_batches_that_replace_it() {
+    let killed = Killed::new(false, 9000, &[b"a"]);
+    for (steps, seed) in (1..120).flat_map(|steps| (0..8).map(move |seed| (steps, seed))) {
+        let sim = killed.disk(|log| log[8192..].fill(0));
+        let opening = || open(sim.platform(), killed.config.clone());
+        let _ = sim.run_until_halt(steps, async { drop(opening().await) });
+        sim.disk().process_kill(seed);
+        sim.run(async { append_wait(&opening().await, &batch(5, &[6000]), Ack::Written).await });
+        sim.disk().power_cut(steps * 8 + seed);
+        assert_eq!(killed.recover(&sim), None, "{steps} {seed}");
+    }
+}
