@@ -4,7 +4,8 @@
 //! | --- | --- | --- |
 //! | one slot of the head, or unused bytes | is served | take appends |
 //! | a batch | is reported as corrupt; its offsets stay taken | take appends |
-//! | a header, the head or the file | the same before a later record, else gone | read-only without one |
+//! | one byte of a header | is served | read-only without a record in a later group |
+//! | more of it, the head or the file | as for a batch before a later record, else gone | the same |
 //!
 //! The expectation comes from comparing the file's bytes, not from the engine's scan of them.
 
@@ -105,6 +106,8 @@ enum Fate {
     Intact,
     /// Its headers still say which batch it was.
     Damaged,
+    /// It is intact, and found although a header of its group is not.
+    Salvaged,
     Unidentified,
 }
 
@@ -197,12 +200,20 @@ impl JournalWound {
             |range: &Range<usize>| after.get(range.clone()) != journal.bytes.get(range.clone());
         let is_head_lost = is_changed(&(0..SLOT_LEN)) && is_changed(&(SLOT_LEN..RING_AT));
         let (mut fates, mut broken_group) = (Vec::new(), None);
+        let mut hidden_group = None;
         for record in &journal.records {
             // A record is found by the lengths in the headers before it.
             if is_changed(&record.group_header) || is_changed(&record.header) {
                 broken_group = Some(&record.group_header);
             }
+            let changed = record.header.clone().filter(|at| is_changed(&(*at..at + 1))).count();
+            if broken_group == Some(&record.group_header)
+                && (changed > 1 || is_changed(&record.batch))
+            {
+                hidden_group = broken_group;
+            }
             fates.push(match is_head_lost || broken_group == Some(&record.group_header) {
+                true if !is_head_lost && hidden_group != broken_group => Fate::Salvaged,
                 true => Fate::Unidentified,
                 false if is_changed(&record.batch) => Fate::Damaged,
                 false => Fate::Intact,
@@ -212,7 +223,10 @@ impl JournalWound {
         let is_end_lost = journal.next_group.is_some_and(|at| at + BLOCK > after.len());
         let loss_before = match is_head_lost || is_end_lost {
             true => Some(fates.len()),
-            false => fates.iter().rposition(|fate| *fate == Fate::Unidentified).map(|at| at + 1),
+            false => fates
+                .iter()
+                .rposition(|fate| matches!(fate, Fate::Salvaged | Fate::Unidentified))
+                .map(|at| at + 1),
         };
         Destroyed { fates, loss_before }
     }
@@ -228,7 +242,9 @@ impl JournalWound {
             let last_known = last_known.map(|(at, _)| at);
             let mut expect = Expect::default();
             for (at, record) in own() {
-                if fates[at] == Fate::Intact || batches[record.number].is_in_segment() {
+                if matches!(fates[at], Fate::Intact | Fate::Salvaged)
+                    || batches[record.number].is_in_segment()
+                {
                     continue;
                 }
                 expect.hurt.insert(record.number);

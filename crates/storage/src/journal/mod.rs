@@ -20,6 +20,7 @@
 //! | `driver` | carries out those steps |
 //! | `file` | creates the file and stores its head |
 //! | `recovered` | reads the file of an earlier run |
+//! | `salvage` | finds its batches after a damaged header |
 
 mod arena;
 pub(crate) mod backlog;
@@ -29,6 +30,7 @@ mod overlap;
 mod pins;
 mod recovered;
 mod ring;
+mod salvage;
 mod state;
 
 use std::cell::{Cell, RefCell};

@@ -12,6 +12,7 @@ use corelog_format::{
 use corelog_io::{BLOCK, Buf, File, IoError, IoOp, Open, Platform, align_down, align_up};
 
 use super::backlog::Entry;
+use super::salvage::salvage;
 use crate::error::OpenError;
 use crate::resources::{FileOf, Shared};
 
@@ -146,6 +147,10 @@ async fn read_open<P: Platform>(
             position: record.position,
             may_be_torn,
         });
+    }
+    for (incarnation, entry) in scan.lost.iter().flat_map(|lost| salvage(&head, &ring, lost)) {
+        let entries = &mut recovered.replays.entry(incarnation).or_default().entries;
+        entries.insert(entries.partition_point(|it| it.position < entry.position), entry);
     }
     Ok(Some(recovered))
 }

@@ -1,5 +1,6 @@
 //! Journals that are torn, rotten or partly lost at startup.
 
+use corelog_format::layout::{journal_group, journal_record};
 use corelog_format::{JOURNAL_RING_AT, SLOT_LEN};
 use corelog_io::sim::{Fault, Rng, Sim, errno};
 use corelog_io::{IoOp, align_down};
@@ -186,7 +187,11 @@ fn a_lost_header_makes_partitions_without_a_later_record_read_only() {
         let sim = Sim::new(4);
         let shard = with_one_later(&sim);
         let record = shard.header_byte(0, 1);
-        let shard = flipped(&sim, shard, if is_group_header { align_down(record) } else { record });
+        let first = if is_group_header { align_down(record) } else { record };
+        let shard = shard.restart(|| {
+            sim.disk().process_kill(1);
+            (first..record + 2).for_each(|byte| sim.disk().flip_bit(FILE, byte, 3).unwrap());
+        });
         let gap = OpenDamage::JournaledBatches { start: 1, end: 2 };
         assert!(shard.reports[1].damage.contains(&gap), "{:?}", shard.reports[1]);
         let mut shard = assert_read_only_until_accepted(shard, &[0, 2], 1);
@@ -278,4 +283,18 @@ fn consumer_offsets_return_with_a_journal_that_is_restored() {
     let shard = shard.restart(|| sim.disk().put(FILE, &whole).unwrap());
     assert_eq!(shard.replayed(), [3]);
     assert_eq!(shard.logs[0].consumer_offset(consumer(1)).unwrap(), Some(2));
+}
+
+#[test]
+fn a_changed_byte_in_a_group_or_record_header_costs_no_batch() {
+    for byte in 0..(journal_group::LEN + journal_record::LEN) as u64 {
+        let sim = Sim::new(byte);
+        let mut shard = Setup::of(2).start(&sim);
+        shard.rounds(3, 0..2, 100);
+        let group = align_down(shard.header_byte(0, 1));
+        let shard = flipped(&sim, shard, group + byte);
+        assert!(shard.recovered.loss.is_some(), "byte {byte} is not reported");
+        assert_eq!(shard.replayed(), [3, 3], "byte {byte}");
+        shard.check();
+    }
 }

@@ -1,0 +1,56 @@
+//! Recovers the sound batches that a damaged group or record header hides from a journal's scan.
+//!
+//! A record's header can be computed from its batch and incarnation. Its checksum includes the journal's
+//! salt and the position, so neither a payload nor an earlier lap is accepted.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+use corelog_format::layout::{journal_group, journal_record};
+use corelog_format::{BatchHeader, JournalHead, UnverifiedBatch};
+use corelog_io::{BLOCK, align_down};
+
+use super::backlog::Entry;
+
+/// The batches at the positions `lost`, with their incarnations. Others may remain hidden.
+pub(super) fn salvage(head: &JournalHead, ring: &Bytes, lost: &Range<u64>) -> Vec<(u64, Entry)> {
+    let groups = (align_down(lost.start)..lost.end).step_by(BLOCK);
+    let (mut found, mut position) = (Vec::new(), lost.start);
+    for first in [lost.start].into_iter().chain(groups.map(|at| at + journal_group::LEN as u64)) {
+        position = position.max(first);
+        while position < lost.end
+            && let Some((incarnation, entry)) = record_at(head, ring, position)
+        {
+            position += (journal_record::LEN + entry.bytes.len()) as u64;
+            found.push((incarnation, entry));
+        }
+    }
+    found
+}
+
+fn record_at(head: &JournalHead, ring: &Bytes, position: u64) -> Option<(u64, Entry)> {
+    let (stored, rest) = ring.get((position % head.size) as usize..)?.split_first_chunk()?;
+    let (batch, after) = UnverifiedBatch::split_first(rest).ok()?;
+    let incarnation = identify(head, position, stored, batch.header())?;
+    let &BatchHeader { base_offset, base_timestamp, message_count, .. } = batch.header();
+    base_offset.checked_add(message_count.into())?;
+    batch.verify().ok()?;
+    let (bytes, may_be_torn) = (ring.slice_ref(&rest[..rest.len() - after.len()]), false);
+    let entry = Entry { bytes, base_offset, base_timestamp, message_count, position, may_be_torn };
+    Some((incarnation, entry))
+}
+
+/// The incarnation for which the header of `batch` differs from `stored` in at most one byte.
+fn identify(
+    head: &JournalHead,
+    position: u64,
+    stored: &[u8; journal_record::LEN],
+    batch: &BatchHeader,
+) -> Option<u64> {
+    let named = u64::from_le_bytes(*stored[..journal_record::INCARNATION.end()].last_chunk()?);
+    let errors = (0..8).flat_map(|byte| (0..=0xff_u64).map(move |bits| bits << (8 * byte)));
+    errors.map(|error| named ^ error).find(|incarnation| {
+        let expected = head.record_header(position, *incarnation, batch);
+        expected.iter().zip(stored).filter(|(a, b)| a != b).nth(1).is_none()
+    })
+}
