@@ -53,8 +53,9 @@ pub(super) async fn serve<P: Platform>(
             false if next > batch.header.base_offset => Some((batch.header.base_offset, begin)),
             false => goes_on,
         };
-        // A sealed file has no length of its own to stop at: its last batch ends it.
-        let is_last = after.is_some() && batch.header.end_offset() == after;
+        // A sealed file has no length of its own to stop at: its last batch ends it. A stray file may
+        // begin inside a batch, and what is served must not depend on where the poll began.
+        let is_last = after.is_some() && batch.header.end_offset() >= after;
         if is_finished {
             cursor.drop_behind(reader.run, is_last);
         }

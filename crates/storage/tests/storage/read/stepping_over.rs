@@ -3,7 +3,7 @@
 use crate::common::*;
 use corelog_io::IoOp;
 use corelog_io::sim::{Fault, Rng, Sim, errno};
-use corelog_storage::{From, LogConfig, PollError};
+use corelog_storage::{Ack, From, LogConfig, PollError};
 
 /// Polls everything, stepping over damage: base offsets served, and how often damage was met.
 async fn read_over(log: &Log) -> (Vec<u64>, usize) {
@@ -187,5 +187,28 @@ fn an_index_that_points_behind_the_end_of_its_log_is_a_lie_like_others() {
         let (offsets, damages) = read_over(&log).await;
         assert_eq!((offsets, damages), (vec![0, 1, 2], 1));
         log.close().await.unwrap();
+    });
+}
+
+#[test]
+fn a_stray_file_that_begins_inside_a_batch_is_reported_wherever_the_poll_begins() {
+    let sim = Sim::new(1);
+    sim.run(async {
+        let (log, mut times) = (open(sim.platform(), small_segments()).await, Vec::new());
+        while logs(&sim).len() < 3 {
+            times.push(append_wait(&log, &batch(1, &[5_000; 2]), Ack::Durable).await.base_timestamp);
+        }
+        log.close().await.unwrap();
+        let next = logs(&sim)[1];
+        sim.disk().put(log_file(3), &[]).unwrap();
+        let log = open(sim.platform(), small_segments()).await;
+        assert_eq!(poll(&log, From::First, 1_000, 8 << 20).await.unwrap().next, 4);
+        for from in [From::Offset(4), From::Timestamp(times[2])] {
+            let error = poll(&log, from, 1, 1).await.unwrap_err();
+            assert!(
+                matches!(error, PollError::Corrupt { resume_offset, .. } if resume_offset == Some(next)),
+                "{error:?}"
+            );
+        }
     });
 }
