@@ -1,9 +1,7 @@
 //! Opens a partition that uses a journal: after recovery, its journaled batches are drained.
 
-use std::rc::Rc;
-
 use corelog_format::tier::Fork;
-use corelog_io::{File, IoError, Platform};
+use corelog_io::{IoError, Platform};
 
 use super::drain::{Link, drain};
 use super::{Partition, Start, recover};
@@ -86,9 +84,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
                 if let Some(error) = opened.fault {
                     return Err(error.into());
                 }
-                if let Some(file) = opened.file.take().and_then(Rc::into_inner) {
-                    file.close().await?;
-                }
+                opened.close_file().await?;
                 let before_us = first_us.map_or(floor_us, |first| first.saturating_sub(1));
                 shorten::skip_to(&shared, &place, &config, start, before_us).await?;
                 opened = recover(&shared, &place, &config, &[]).await?.0;

@@ -84,6 +84,16 @@ pub(crate) struct Opened<P: Platform> {
     pub(crate) unsynced_from: Option<Mark>,
 }
 
+impl<P: Platform> Opened<P> {
+    /// Closes the active segment's file, before the log is changed or recovered again.
+    pub(crate) async fn close_file(&mut self) -> Result<(), IoError> {
+        match self.file.take().and_then(Rc::into_inner) {
+            Some(file) => file.close().await,
+            None => Ok(()),
+        }
+    }
+}
+
 /// `journaled` is what the journal holds of this partition.
 pub(crate) async fn open<P: Platform>(
     shared: &Shared<P>,
@@ -101,9 +111,7 @@ pub(crate) async fn open<P: Platform>(
     if !Box::pin(rejoin::after_walk(shared, place, config, &mut opened)).await? {
         return Ok((opened, report));
     }
-    if let Some(file) = opened.file.take().and_then(Rc::into_inner) {
-        file.close().await?;
-    }
+    opened.close_file().await?;
     let offset = opened.end.next_offset;
     let (opened, again) =
         settle(shared, place, config, Survey::take(disk, place).await?, journaled).await?;
@@ -133,9 +141,7 @@ async fn settle<P: Platform>(
     if opened.fault.is_some() {
         return Ok((opened, report));
     }
-    if let Some(file) = opened.file.take().and_then(Rc::into_inner) {
-        file.close().await?;
-    }
+    opened.close_file().await?;
     shorten::settle(shared, place, config, opened.end, intent).await?;
     let (opened, again) = recover(Survey::take(disk, place).await?).await?;
     let damage = [report.damage, again.damage].concat();
@@ -175,7 +181,10 @@ async fn recover<P: Platform>(
         }
         unstored = marker.store(shared, mark).await.err().filter(|error| !error.is_full());
     }
-    if survey.manifest_damaged {
+    // Only the reference server's directories have segments and no manifest.
+    let is_tiered =
+        survey.remote.is_some() || (shared.tier().is_some() && !survey.listed.reference);
+    if survey.manifest_damaged || (survey.marker.is_none() && is_tiered) {
         report.damage.push(OpenDamage::Manifest);
     }
     if survey.remote == Some(None) {

@@ -31,7 +31,7 @@ pub enum OpenDamage {
         /// The first offset that has no segment.
         offset: u64,
     },
-    /// Neither slot of the manifest can be used; the log was read without its mark.
+    /// Neither slot of the manifest can be used, or a tiered partition has none; the log was read without its mark.
     Manifest,
     /// What consumers have stored cannot be read: neither slot is sound. They begin again.
     ConsumerOffsets,

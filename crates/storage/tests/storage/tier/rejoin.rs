@@ -42,6 +42,20 @@ fn without_both_manifests_the_start_comes_from_the_bucket() {
 }
 
 #[test]
+fn a_lost_manifest_is_reported_with_or_without_the_copy_of_the_buckets() {
+    for lost in [&["manifest"][..], &["manifest", MANIFEST_COPY_FILE]] {
+        let world = World::new();
+        world.sim.run(async {
+            let (node, _) = world.with_segments(2).await;
+            node.log.close().await.unwrap();
+            lost.iter().for_each(|name| world.sim.disk().delete(place().dir.join(name)).unwrap());
+            let opened = Log::open(node.shared.clone(), place(), LogConfig::default()).await;
+            assert_eq!(opened.unwrap().1.damage, [OpenDamage::Manifest], "{lost:?}");
+        });
+    }
+}
+
+#[test]
 fn an_outdated_manifest_does_not_cost_the_active_segment() {
     for (messages, has_copy) in [(0, true), (0, false), (1, true), (1, false)] {
         let (world, manifest) = (World::new(), place().dir.join("manifest"));
