@@ -6,7 +6,10 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 
 use redb::backends::InMemoryBackend;
-use redb::{Builder, ReadableDatabase, StorageBackend, TableDefinition};
+use redb::{
+    Builder, ReadTransaction, ReadableDatabase, ReadableTable, StorageBackend, TableDefinition,
+    TableError,
+};
 
 use crate::scan::records::content;
 
@@ -16,8 +19,8 @@ const BYTES_MAX: u64 = 512 << 20;
 /// The versions that the engine opens.
 const VERSIONS: RangeInclusive<u64> = 2..=5;
 
-/// What the journals are checked against.
-#[derive(Debug, Clone, Copy, Default)]
+/// What the journals and directories are checked against.
+#[derive(Debug, Clone, Default)]
 pub(crate) struct Catalog {
     /// The number of journals that it lists.
     pub(crate) journals: u16,
@@ -25,6 +28,18 @@ pub(crate) struct Catalog {
     pub(crate) next_incarnation: Option<u64>,
     /// Its version, if the engine of this release does not open it.
     pub(crate) unknown_version: Option<u64>,
+    /// The keys of the partitions that have had a directory: `stream << 32 | topic << 20 | partition`.
+    created: Vec<u64>,
+}
+
+impl Catalog {
+    /// The partition directories that must exist, relative to the data directory.
+    pub(crate) fn directories(&self) -> impl Iterator<Item = String> {
+        self.created.iter().map(|key| {
+            let (stream, topic, partition) = (key >> 32, (key >> 20) & 0xfff, key & 0xf_ffff);
+            format!("streams/{stream}/topics/{topic}/partitions/{partition}")
+        })
+    }
 }
 
 /// The catalog at `path`, or what is wrong with it. The copy of one
@@ -54,7 +69,8 @@ fn check(bytes: Vec<u8>) -> Result<Catalog, Box<dyn Error>> {
     let mut builder = Builder::new();
     builder.set_cache_size(16 << 20).set_check_integrity_on_open(true);
     let database = builder.create_with_backend(copy)?;
-    let meta = database.begin_read()?.open_table(TableDefinition::<&str, u64>::new("meta"))?;
+    let read = database.begin_read()?;
+    let meta = read.open_table(TableDefinition::<&str, u64>::new("meta"))?;
     let version = meta.get("version")?.ok_or("no format version")?.value();
     if !VERSIONS.contains(&version) {
         return Ok(Catalog { unknown_version: Some(version), ..Catalog::default() });
@@ -62,5 +78,23 @@ fn check(bytes: Vec<u8>) -> Result<Catalog, Box<dyn Error>> {
     let next_incarnation = meta.get("next_incarnation")?.map(|next| next.value());
     let journals = meta.get("journals")?.map_or(0, |count| count.value());
     let journals = u16::try_from(journals).map_err(|_| "it has too many journals")?;
-    Ok(Catalog { journals, next_incarnation, unknown_version: None })
+    let created = created(&read, meta.get("created_below")?.map_or(0, |below| below.value()))?;
+    Ok(Catalog { journals, next_incarnation, unknown_version: None, created })
+}
+
+/// The keys of the partitions with an incarnation `below`, except those that get a directory on first use.
+fn created(read: &ReadTransaction, below: u64) -> Result<Vec<u64>, Box<dyn Error>> {
+    let unmade = match read.open_table(TableDefinition::<u64, ()>::new("unmade")) {
+        Err(TableError::TableDoesNotExist(_)) => None,
+        table => Some(table?),
+    };
+    let mut keys = Vec::new();
+    for row in read.open_table(TableDefinition::<u64, &[u8]>::new("partitions"))?.iter()? {
+        let (key, record) = row?;
+        let incarnation = record.value().get(8..16).ok_or("a partition record is too short")?;
+        let incarnation = u64::from_le_bytes(incarnation.try_into()?);
+        let unmade = unmade.as_ref().map(|table| table.get(incarnation)).transpose()?.flatten();
+        keys.extend((incarnation < below && unmade.is_none()).then_some(key.value()));
+    }
+    Ok(keys)
 }

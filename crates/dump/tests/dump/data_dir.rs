@@ -121,3 +121,31 @@ fn the_catalog_versions_are_those_of_the_engine() {
         assert_eq!(Engine::builder(scratch.path()).shards(1).open().is_ok(), is_known, "{version}");
     }
 }
+
+#[test]
+fn a_lost_partition_directory_is_a_fault_until_that_is_accepted() {
+    for lost in [PARTITION, "streams"] {
+        let scratch = written();
+        fs::remove_dir_all(scratch.path().join(lost)).unwrap();
+        let marker = format!("{PARTITION}/accept-loss");
+        assert!(fault(&scratch, PARTITION).contains(&marker));
+        fs::create_dir_all(scratch.path().join(PARTITION).join("lost+found")).unwrap();
+        fault(&scratch, PARTITION);
+        fs::create_dir(scratch.path().join(marker)).unwrap();
+        verify(scratch.path(), 0);
+    }
+}
+
+#[test]
+fn an_unused_partition_of_a_journaled_engine_needs_no_directory() {
+    let scratch = written();
+    let builder =
+        || Engine::builder(scratch.path()).shards(1).journal(true).journal_bytes(256 << 10);
+    let engine = builder().open().unwrap();
+    engine.client().catalog().create_topic("s", "idle", TopicConfig::default()).wait().unwrap();
+    engine.close_blocking().unwrap();
+    // A startup records that the creation is complete.
+    builder().open().unwrap().close_blocking().unwrap();
+    assert!(!scratch.path().join("streams/0/topics/1/partitions/0").exists());
+    verify(scratch.path(), 0);
+}

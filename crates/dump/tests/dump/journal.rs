@@ -78,6 +78,7 @@ impl Data {
         let write = catalog.begin_write().unwrap();
         let meta = redb::TableDefinition::<&str, u64>::new("meta");
         write.open_table(meta).unwrap().insert("version", 4).unwrap();
+        write.open_table(redb::TableDefinition::<u64, &[u8]>::new("partitions")).unwrap();
         write.commit().unwrap();
         let data = Data { scratch, log, journal };
         data.store();

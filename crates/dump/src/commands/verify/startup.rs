@@ -23,13 +23,14 @@ use crate::source::discover::INCOMPLETE_RESTORE_FILE;
 /// The entry log of a cluster node, which is a data directory itself.
 const ENTRY_LOG: &str = "cluster/log";
 const INCOMPLETE_TAKE_OVER_FILE: &str = "TAKE-OVER-INCOMPLETE";
+const ACCEPT_LOSS: &str = "accept-loss";
 const REPLACE_NODE: &str = "start this node on an empty directory and replace it in the cluster";
 
-/// A file that keeps the broker from starting, or from using its bucket.
+/// A file that keeps the broker from starting, or from using a partition or its bucket.
 #[derive(Debug, Serialize)]
 pub(super) struct Fault {
     /// Relative to the data directory.
-    file: &'static str,
+    file: String,
     /// What is wrong, and the remedy.
     detail: String,
 }
@@ -93,7 +94,9 @@ pub(super) fn faults(
     journals: &[Rc<Journal>],
 ) -> Result<Vec<Fault>, Failure> {
     let mut faults = Vec::new();
-    let mut fault = |file, detail: &str| faults.push(Fault { file, detail: detail.to_owned() });
+    let mut fault = |file: &str, detail: &str| {
+        faults.push(Fault { file: file.to_owned(), detail: detail.to_owned() })
+    };
     let metadata = |name| home.path.join(name).symlink_metadata();
     if metadata(INCOMPLETE_RESTORE_FILE).is_ok() {
         fault(INCOMPLETE_RESTORE_FILE, "marks an incomplete restore; run the restore again");
@@ -111,6 +114,12 @@ pub(super) fn faults(
     if newest.zip(home.catalog.next_incarnation).is_some_and(|(newest, next)| newest >= next) {
         let remedy = "put back the current one, or run `corelog-broker --rebuild-catalog`";
         fault("catalog.redb", &format!("is older than the journals; {remedy}"));
+    }
+    for dir in home.catalog.directories().filter(|dir| is_lost(&home.path.join(dir))) {
+        let remedy = format!(
+            "mount or restore it, or run `mkdir -p {dir}/{ACCEPT_LOSS}` in the data directory"
+        );
+        fault(&dir, &format!("is missing or empty; {remedy}"));
     }
     for Record { file, bytes_max, check, remedy } in RECORDS {
         // The broker follows links to these files.
@@ -132,6 +141,16 @@ pub(super) fn faults(
         fault(ENTRY_LOG, &format!("is damaged; {REPLACE_NODE}"));
     }
     Ok(faults)
+}
+
+/// True if a partition's directory has neither a manifest nor a segment, and nobody has accepted that.
+fn is_lost(dir: &Path) -> bool {
+    match dir.read_dir() {
+        Ok(entries) => !entries.flatten().map(|entry| entry.file_name()).any(|name| {
+            name == "manifest" || name == ACCEPT_LOSS || name.as_encoded_bytes().ends_with(b".log")
+        }),
+        Err(error) => matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory),
+    }
 }
 
 fn is_damaged(data: &Path) -> bool {
