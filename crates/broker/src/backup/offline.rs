@@ -56,10 +56,11 @@ fn open_and_copy(config: &Config, request: &Request) -> Result<BackupReport, Cau
         true => config.tier.open().map_err(Cause::Tier)?,
         false => None,
     };
-    let engine = config.builder(Resources::detect()).open().map_err(|error| match error {
-        OpenError::Lock(LockError::Held { dir, pid }) => Cause::NoSocket { data: dir, pid },
-        error => Cause::Open(error),
-    })?;
+    let engine =
+        config.builder(Resources::detect()).pause_tier().open().map_err(|error| match error {
+            OpenError::Lock(LockError::Held { dir, pid }) => Cause::NoSocket { data: dir, pid },
+            error => Cause::Open(error),
+        })?;
     let outcome = write(&engine.client(), tier.as_ref(), request);
     let closed = engine.close_blocking();
     let report = outcome.map_err(Cause::Failed)?;

@@ -62,6 +62,7 @@ pub struct EngineBuilder {
     journal_bytes: Option<usize>,
     journal_above: Option<usize>,
     tier: Option<Tier>,
+    is_tier_paused: bool,
     rules: Rules,
 }
 
@@ -121,6 +122,7 @@ impl EngineBuilder {
             journal_bytes: None,
             journal_above: None,
             tier: None,
+            is_tier_paused: false,
             rules: Rules::default(),
         }
     }
@@ -290,6 +292,14 @@ impl EngineBuilder {
         self
     }
 
+    /// Declares that a tiered directory is opened without its store on purpose, and that its catalog will
+    /// not be changed, as for an offline backup.
+    #[doc(hidden)]
+    pub fn pause_tier(mut self) -> Self {
+        self.is_tier_paused = true;
+        self
+    }
+
     /// What polls do at offsets that cannot be served. Default: [`OnGap::Fail`].
     pub fn on_gap(mut self, on_gap: OnGap) -> Self {
         self.rules.policy.on_gap = on_gap;
@@ -365,7 +375,9 @@ impl EngineBuilder {
         let starting = Starting { shards: &shards, runtime: Some(runtime) };
         refuse_if_lost(&dir, self.rules.strict)?;
         let catalog = CatalogKeeper::open(&dir.catalog(), self.limits.groups(), &events)?;
-        if let Some(saved) = self.tier.as_ref().and_then(|_| saved::load(&dir)) {
+        if (self.tier.is_some() || self.is_tier_paused)
+            && let Some(saved) = saved::load(&dir)
+        {
             catalog.protect_if_behind(&saved.catalog);
         }
         let journals = Journals::recover(
@@ -397,11 +409,17 @@ impl EngineBuilder {
             ..summary(opened, deferred)
         };
         let (tier, dir) = (self.tier.take(), works.dir().clone());
-        let (keeper, no_keeper) =
-            match Keeper::start(tier, dir, ownership, &catalog, events.clone()) {
-                Ok(keeper) => (keeper, None),
-                Err(error) => (None, Some(error)),
-            };
+        let (keeper, no_keeper) = match Keeper::start(
+            tier,
+            self.is_tier_paused,
+            dir,
+            ownership,
+            &catalog,
+            events.clone(),
+        ) {
+            Ok(keeper) => (keeper, None),
+            Err(error) => (None, Some(error)),
+        };
         let control = Control {
             keeper,
             shards,

@@ -20,6 +20,7 @@ pub(super) fn run(place: &Place, data: &str, flags: &str, status: i32, expected:
         "{flags}: {}",
         text(&output)
     );
+    assert!(!text(&output).contains("tier_not_configured"), "{flags}");
 }
 
 #[test]
@@ -79,6 +80,7 @@ fn a_self_contained_backup_needs_no_bucket() {
     let mut place = Place::new();
     drop(place.filled(6));
     run(&place, "data", "--backup backup --self-contained", 0, "backup");
+    assert!(place.path("data/catalog.tier").exists());
     place.url = place.path("empty").display().to_string();
     assert_eq!(place.start("backup", "").check(0), 6);
 }

@@ -79,6 +79,7 @@ impl Keeper {
     /// Starts the thread if there is a `tier`. Call it before the catalog accepts deletions.
     pub(crate) fn start(
         tier: Option<Tier>,
+        is_paused: bool,
         dir: DataDir,
         ownership: Arc<Ownership>,
         catalog: &CatalogKeeper,
@@ -86,9 +87,11 @@ impl Keeper {
     ) -> io::Result<Option<Keeper>> {
         let Some(tier) = tier else {
             if dir.root().join(OWNER_FILE).exists() {
-                events.tier_not_configured();
                 catalog.set_tiered();
-                saved::discard(&dir);
+                if !is_paused {
+                    events.tier_not_configured();
+                    saved::discard(&dir);
+                }
             }
             return Ok(None);
         };
