@@ -23,6 +23,7 @@ mod specimen;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
+use crate::client::Client;
 use crate::ledger::Reading;
 use crate::node::{EVICT, JOURNAL, Node, SEAL};
 use crate::observe::until;
@@ -55,6 +56,27 @@ fn the_previous_release_serves_extends_and_restores_a_node_of_this_build() {
             serve_and_extend(&node, &mut specimen, step as u32, node.bin != bin);
         }
     }
+}
+
+#[test]
+fn a_change_that_the_previous_release_has_not_published_survives_the_upgrade() {
+    let dir = scratch();
+    let new = Node { sets_password: true, ..Node::new(dir.path().join("node")) };
+    let old = Node { bin: setting("CORELOG_OLD_BIN").unwrap(), ..new.clone() };
+    let without_bucket = Node { root: Node::new(dir.path().join("other")).root, ..old.clone() };
+    let run = |node: &Node, change: fn(&mut Client)| {
+        let broker = node.start(&[]).unwrap();
+        change(&mut broker.root().unwrap());
+        until("published", || {
+            assert!(!broker.output().contains("tier_catalog_outdated"));
+            node.root != new.root || broker.ready().is_ok()
+        });
+        broker.stop().unwrap();
+    };
+    run(&new, Client::create_stream);
+    run(&old, |client| client.create_topic("brief", 1));
+    run(&without_bucket, |client| client.delete_topic(0));
+    run(&new, |client| client.create_topic("brief", 1));
 }
 
 /// Checks all that is stored, then adds a topic and messages, and uploads them.

@@ -18,6 +18,9 @@ use crate::lifecycle::copy::failed;
 /// Listed among the files of a bucket's catalog that an unconfirmed copy wrote. No restore creates it.
 pub(super) const UNCONFIRMED: &str = "tier-owner.unconfirmed";
 
+/// A copy of the owner record. Releases that store no claim in the catalog do not update it either.
+const LAST_FILE: &str = "tier-owner.last";
+
 /// The stored record; `None` if it is missing or damaged.
 pub(super) fn read(dir: &DataDir) -> Result<Option<Owner>, IoError> {
     let path = dir.root().join(OWNER_FILE);
@@ -41,7 +44,18 @@ pub(super) fn new_id(dir: &DataDir) -> Result<u64, IoError> {
 }
 
 pub(super) fn store(dir: &DataDir, owner: &Owner) -> Result<(), IoError> {
+    // The copy is optional, but a stale one would look like the trace of an older release.
+    if is_disowned(owner) || write_record(dir, LAST_FILE, &owner.encode()).is_err() {
+        remove(dir, LAST_FILE)?;
+    }
     write_record(dir, OWNER_FILE, &owner.encode())
+}
+
+/// True if only an older release has advanced the record from `sequence` to `owner`.
+pub(super) fn is_advanced_by_older_release(dir: &DataDir, owner: &Owner, sequence: u64) -> bool {
+    let last = read_small(&dir.root().join(LAST_FILE), 4096).unwrap_or_default();
+    sequence < owner.sequence
+        && Owner::decode(&last).is_ok_and(|last| (last.id, last.sequence) == (owner.id, sequence))
 }
 
 /// Makes the directory the confirmed owner of a bucket that it has just taken over.

@@ -46,6 +46,17 @@ impl State {
         Ok((owner, generation))
     }
 
+    /// Advances the claim over what an older release has published from this catalog during a rollback.
+    pub(super) fn catch_up_claim(&self, view: &mut TierView, owner: &Owner) {
+        if let Some(claim) = view.claim.filter(|claim| claim.owner == owner.id)
+            && owner_file::is_advanced_by_older_release(&self.dir, owner, claim.sequence)
+        {
+            let claim = *view.claim.insert(Claim { sequence: owner.sequence, ..claim });
+            // The catalog logs a failure, and the next publication stores the claim again.
+            let _ = self.in_catalog(move |desk| desk.set_claim(claim));
+        }
+    }
+
     /// The highest generation in a partition's local copy of its manifest.
     fn generation_of(&self, p: &RemotePartition) -> Option<u64> {
         let dir = self.dir.partition(PartitionId::new(p.stream, p.topic, p.partition));

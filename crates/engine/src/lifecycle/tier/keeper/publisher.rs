@@ -39,7 +39,7 @@ pub(super) struct Publisher<'a> {
 }
 
 impl<'a> Publisher<'a> {
-    pub(super) async fn new(state: &'a State, view: TierView, at_startup: AtStartup) -> Self {
+    pub(super) async fn new(state: &'a State, mut view: TierView, at_startup: AtStartup) -> Self {
         let mut pause = LOOK_EVERY;
         let (owner, generation) = loop {
             match state.load_owner(&view) {
@@ -47,6 +47,7 @@ impl<'a> Publisher<'a> {
                 Err(error) => state.back_off(&error.into(), &mut pause).await,
             }
         };
+        state.catch_up_claim(&mut view, &owner);
         let (store, ownership) = (state.tier.retrying_store(), Arc::clone(&state.ownership));
         Publisher {
             state,
