@@ -170,6 +170,18 @@ fn take_over(
     for name in &taken.files {
         report(&format!("Took the file {name:?} from the bucket."));
     }
+    for stream in &taken.placeholder_streams {
+        report(&format!(
+            "The new stream {stream} holds partitions that no catalog listed. Set names and retention \
+             with `iggy stream update` and `iggy topic update`, and check the partition counts."
+        ));
+    }
+    if taken.is_copy_overruled {
+        report(
+            "An unconfirmed copy last wrote to the bucket, so this directory keeps its own names, \
+             retention, consumer offsets and users.",
+        );
+    }
     report_unlisted(&taken.unlisted);
     if taken.changes.iter().any(|(_, change)| matches!(change, Adjustment::Extended(_))) {
         report(

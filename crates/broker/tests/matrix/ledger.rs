@@ -42,6 +42,13 @@ impl Ledger {
         Ok(offset)
     }
 
+    /// Expects the messages of `from` in `to`, here and in `required`.
+    pub(crate) fn rename(&mut self, from: Log, to: Log, required: &mut Messages) {
+        let renamed = |(log, offset)| (if log == from { to } else { log }, offset);
+        self.0 = self.0.iter().map(|(message, batch)| (renamed(*message), batch.clone())).collect();
+        *required = required.iter().copied().map(renamed).collect();
+    }
+
     /// The messages whose whole batch is in any of the files.
     pub(crate) fn copies(&self, files: &Snapshot) -> Messages {
         let mut found = Messages::new();

@@ -10,7 +10,7 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use crate::client::{Client, PASSWORD};
 use crate::observe::{get, until};
-use crate::requests::Log;
+use crate::requests::{Log, TOPICS_PER_STREAM};
 
 pub(crate) const SEAL: &str = "--tier-seal-after 1ms";
 pub(crate) const EVICT: &str = "--tier-local-bytes 0";
@@ -57,7 +57,8 @@ impl Node {
     }
 
     pub(crate) fn partition(&self, (topic, partition): Log) -> PathBuf {
-        self.data.join(format!("streams/0/topics/{topic}/partitions/{partition}"))
+        let (stream, topic) = (topic / TOPICS_PER_STREAM, topic % TOPICS_PER_STREAM);
+        self.data.join(format!("streams/{stream}/topics/{topic}/partitions/{partition}"))
     }
 
     pub(crate) fn transcript(&self) -> PathBuf {

@@ -4,8 +4,10 @@ use corelog_format::{BatchBuilder, HeaderValue, Message, OptionsBuilder, Unverif
 
 use crate::client::{Client, join, name};
 
-/// A topic of stream 0, and a partition.
+/// A topic, numbered across streams, and a partition.
 pub(crate) type Log = (u32, u32);
+
+pub(crate) const TOPICS_PER_STREAM: u32 = 4096;
 
 const CONSUMER: [u8; 7] = [1, 1, 4, 1, 0, 0, 0];
 
@@ -13,8 +15,12 @@ fn id(id: u32) -> Vec<u8> {
     join([&[1, 4], &id.to_le_bytes()])
 }
 
+fn topic_id(topic: u32) -> Vec<u8> {
+    join([&id(topic / TOPICS_PER_STREAM), &id(topic % TOPICS_PER_STREAM)])
+}
+
 fn consumer((topic, partition): Log) -> Vec<u8> {
-    join([&CONSUMER, &id(0), &id(topic), &[1], &partition.to_le_bytes()])
+    join([&CONSUMER, &topic_id(topic), &[1], &partition.to_le_bytes()])
 }
 
 impl Client {
@@ -32,7 +38,7 @@ impl Client {
     }
 
     pub(crate) fn delete_topic(&mut self, topic: u32) {
-        self.ask(134, &join([&id(0), &id(topic)])).done();
+        self.ask(134, &topic_id(topic)).done();
     }
 
     /// Creates a user, logs in as that user and returns a new token.
@@ -58,7 +64,7 @@ impl Client {
     pub(crate) fn send(&mut self, (topic, partition): Log, payload: &str) -> Result<u64, u32> {
         let mut batch = BatchBuilder::new();
         batch.push(Message::new(payload.as_bytes())).unwrap();
-        let to = join([&id(0), &id(topic), &[2, 4], &partition.to_le_bytes(), &[1, 0, 0, 0]]);
+        let to = join([&topic_id(topic), &[2, 4], &partition.to_le_bytes(), &[1, 0, 0, 0]]);
         let body = join([&(to.len() as u32).to_le_bytes(), &to, &batch.finish().unwrap()]);
         let reply = self.ask(160, &body);
         match reply.status() {

@@ -3,6 +3,7 @@
 //! The subject partition has five segments of three messages: two evicted, two published and still
 //! local, and the active one. With the journal, the broker is killed while its last message is only there.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::thread::sleep;
@@ -14,7 +15,7 @@ use crate::client::Client;
 use crate::ledger::Ledger;
 use crate::node::{Broker, EVICT, JOURNAL, Node, SEAL};
 use crate::observe::until;
-use crate::requests::Log;
+use crate::requests::{Log, TOPICS_PER_STREAM};
 use crate::snapshot::{Snapshot, segments};
 
 /// The partition whose files are damaged.
@@ -105,8 +106,18 @@ impl Specimen {
     /// The directory of a partition's objects, relative to the node.
     pub(crate) fn prefix(&self, log: Log) -> PathBuf {
         let catalog = &self.files.0[Path::new("bucket/catalog")].bytes;
-        let key = corelog_format::tier::manifest_key(incarnation(catalog, log).unwrap());
+        let key = corelog_format::tier::manifest_key(incarnations(catalog)[&log]);
         Path::new("bucket").join(key).parent().unwrap().to_owned()
+    }
+
+    /// The new ids of the logs that a take-over has put into a placeholder stream.
+    pub(crate) fn moved(&self, node: &Node) -> BTreeMap<Log, Log> {
+        let before = incarnations(&self.files.0[Path::new("bucket/catalog")].bytes);
+        let now = incarnations(&fs::read(node.bucket().join("catalog")).unwrap());
+        let moved = now.range((TOPICS_PER_STREAM, 0)..).filter_map(|(to, incarnation)| {
+            Some((*before.iter().find(|(_, it)| *it == incarnation)?.0, *to))
+        });
+        moved.collect()
     }
 
     /// Appends two messages to the subject, with a snapshot and a restart between them.
@@ -136,14 +147,16 @@ fn stop(broker: Broker) {
     broker.stop().unwrap();
 }
 
-fn incarnation(catalog: &[u8], log: Log) -> Option<u64> {
-    let partitions = RemoteCatalog::decode(catalog).ok()?.partitions;
-    Some(partitions.iter().find(|it| (it.topic, it.partition) == log)?.incarnation)
+fn incarnations(catalog: &[u8]) -> BTreeMap<Log, u64> {
+    let partitions = RemoteCatalog::decode(catalog).unwrap_or_default().partitions.into_iter();
+    partitions
+        .map(|it| ((it.stream * TOPICS_PER_STREAM + it.topic, it.partition), it.incarnation))
+        .collect()
 }
 
 /// The offset up to which the node has published a log.
 pub(crate) fn published_end(node: &Node, log: Log) -> Option<u64> {
-    let incarnation = incarnation(&fs::read(node.bucket().join("catalog")).ok()?, log)?;
+    let incarnation = *incarnations(&fs::read(node.bucket().join("catalog")).ok()?).get(&log)?;
     let manifest = fs::read(node.partition(log).join(MANIFEST_COPY_FILE)).ok()?;
     Some(RemoteManifest::decode(&manifest, incarnation).ok()?.end())
 }

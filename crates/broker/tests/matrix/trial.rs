@@ -247,6 +247,14 @@ impl<'a> Trial<'a> {
             }
             _ => {}
         }
+        // Ids may change only if the bucket's catalog did not survive.
+        if matches!(remedy, Remedy::TakeOver | Remedy::KeepLocal)
+            && self.damage("bucket-catalog").is_some()
+        {
+            for (from, to) in self.specimen.moved(&self.node) {
+                self.ledger.rename(from, to, &mut self.required);
+            }
+        }
         Ok(())
     }
 

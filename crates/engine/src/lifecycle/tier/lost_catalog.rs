@@ -1,4 +1,4 @@
-//! Finds the partitions in a bucket whose catalog is lost or damaged.
+//! Finds the partitions in a bucket that no catalog lists.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -41,13 +41,17 @@ pub(super) struct Layout {
     /// Sorted by id.
     pub(super) partitions: Vec<(PartitionId, u64)>,
     pub(super) groups: BTreeSet<GroupId>,
-    /// Incarnations without a readable batch.
+    /// Incarnations without a readable batch, or without a free id.
     pub(super) unplaced: Vec<u64>,
 }
 
 /// Groups `incarnations` into topics. Batches carry their partition's number, and partitions that were
-/// created or purged together have consecutive incarnations.
-pub(super) fn layout(tier: &Tier, incarnations: &[u64]) -> Result<Layout, TierError> {
+/// created or purged together have consecutive incarnations. `streams` are the free ids, ascending.
+pub(super) fn layout(
+    tier: &Tier,
+    incarnations: &[u64],
+    streams: &[u32],
+) -> Result<Layout, TierError> {
     let numbered =
         for_all(incarnations, async |incarnation| match preview_claim(tier, *incarnation).await {
             Ok(manifest) => Ok(number(tier, &manifest).await?.zip(Some(manifest.offsets))),
@@ -62,7 +66,11 @@ pub(super) fn layout(tier: &Tier, incarnations: &[u64]) -> Result<Layout, TierEr
         };
         let next = topics.len() as u32;
         let topic = *topics.entry(incarnation.wrapping_sub(number.into())).or_insert(next);
-        let id = PartitionId::new(topic / TOPICS_MAX, topic % TOPICS_MAX, number);
+        let Some(&stream) = streams.get((topic / TOPICS_MAX) as usize) else {
+            layout.unplaced.push(incarnation);
+            continue;
+        };
+        let id = PartitionId::new(stream, topic % TOPICS_MAX, number);
         layout.partitions.push((id, incarnation));
         let groups =
             offsets.iter().filter(|e| e.kind == ConsumerKind::ConsumerGroup && e.id < u32::MAX);

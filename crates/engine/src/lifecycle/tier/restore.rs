@@ -25,6 +25,7 @@ use crate::data_dir::lock::{DirLock, LockError};
 use crate::data_dir::{DataDir, list, sync_dir};
 use crate::lifecycle::copy::{failed, write};
 use crate::lifecycle::error::OpenError;
+use crate::topic::STREAMS_MAX;
 
 const MARKER: &str = "RESTORE-INCOMPLETE";
 const MARKER_TEXT: &str = "This restore is running or was interrupted. Run it again.\n";
@@ -216,7 +217,7 @@ fn begin(
 fn rebuild_catalog(tier: &Tier) -> Result<(RemoteCatalog, Vec<u64>), RestoreError> {
     let found = block_on(lost_catalog::incarnations(tier))?;
     let incarnations: Vec<u64> = found.keys().copied().collect();
-    let layout = lost_catalog::layout(tier, &incarnations)?;
+    let layout = lost_catalog::layout(tier, &incarnations, &Vec::from_iter(0..STREAMS_MAX))?;
     if layout.partitions.is_empty() {
         // A damaged catalog is reported as such.
         let key = CATALOG_KEY.to_owned();

@@ -6,9 +6,9 @@ use std::time::Duration;
 use corelog::error::{HandOverError, TakeOverError};
 use corelog::format::tier::RemoteManifest;
 use corelog::streams::rebuild_catalog;
-use corelog::tier::{Adjustment, hand_over};
+use corelog::tier::{Adjustment, hand_over, restore};
 use corelog::{Ack, PartitionId, TopicConfig};
-use corelog_tier::ObjectStore;
+use corelog_tier::{ObjectStore, Store};
 use futures_lite::future::block_on;
 
 use super::{
@@ -129,6 +129,57 @@ fn two_topics_with_one_id_have_diverged() {
     assert_eq!(keep_local(&place, "backup").unlisted, [theirs]);
     check(&through_bucket(&place, "backup").1, Q, 0..2, 2);
     assert_eq!(place.objects(theirs).len(), 3);
+    assert!(take(&place, "backup").unwrap().placeholder_streams.is_empty());
+
+    // The remedy that the broker prints for unlisted objects.
+    let mut empty = Place::new();
+    let prefix = empty.path("prefix");
+    fs::create_dir_all(prefix.join(theirs.to_string())).unwrap();
+    empty.store = Store::open(prefix.to_str().unwrap()).unwrap();
+    for key in place.objects(theirs) {
+        fs::write(prefix.join(&key), block_on(place.store.get(&key)).unwrap().0).unwrap();
+    }
+    restore(empty.path("data"), &empty.tier()).unwrap();
+    check(&empty.open("data").1, P, 0..2, 1);
+}
+
+#[test]
+fn a_newer_topic_that_no_catalog_lists_is_adopted_into_a_new_stream() {
+    for is_lost in [true, false] {
+        let place = backed_up();
+        let older = place.catalog().unwrap();
+        offline(&place, "old", |client| {
+            add_topic(client, "returns");
+            append(client, Q, 0..2, 2);
+        });
+        upload(&place, "old");
+        block_on(place.store.delete("catalog")).unwrap();
+        if !is_lost {
+            block_on(place.store.put("catalog", older)).unwrap();
+        }
+        let taken = take(&place, "backup").unwrap();
+        assert_eq!((taken.placeholder_streams, taken.unlisted), (vec![1], vec![]));
+        assert!(take(&place, "backup").unwrap().changes.is_empty());
+        let (_engine, client) = through_bucket(&place, "backup");
+        check(&client, P, 0..6, 1);
+        check(&client, PartitionId::new(1, 0, 0), 0..2, 2);
+    }
+}
+
+#[test]
+fn a_backup_keeps_its_settings_and_users_over_those_of_an_unconfirmed_copy() {
+    let place = backed_up();
+    fs::write(place.path("backup/users"), "alice").unwrap();
+    copy(&place, "old", "copy");
+    fs::write(place.path("copy/users"), "nobody").unwrap();
+    online(&place, "copy", |client| {
+        client.catalog().rename_stream("shop", "staging").wait().unwrap();
+        until_current(client);
+    });
+    assert!(take(&place, "backup").unwrap().is_copy_overruled);
+    let (_engine, client) = through_bucket(&place, "backup");
+    assert!(client.catalog().topic("shop", "orders").is_some());
+    assert_eq!(fs::read(place.path("proof/users")).unwrap(), b"alice");
 }
 
 #[test]

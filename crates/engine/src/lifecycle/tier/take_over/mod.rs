@@ -73,7 +73,10 @@ pub fn take_over(
     let catalog = loop {
         attempt += 1;
         let (catalog, before) = (plan.catalog(id), &plan.survey.catalog);
-        if before.value.is_none() || !plan.report.unlisted.is_empty() {
+        if before.value.is_none()
+            || plan.report.is_copy_overruled
+            || !plan.report.unlisted.is_empty()
+        {
             block_on(lost_catalog::keep_catalog(tier, catalog.generation))?;
         }
         match block_on(store.put_if(CATALOG_KEY, catalog.encode().into(), before.version.as_ref()))

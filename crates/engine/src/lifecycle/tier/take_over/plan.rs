@@ -68,10 +68,13 @@ impl<'a> Plan<'a> {
                 examined => Ok(examined),
             }
         })?;
+        let placeholders = survey.orphans.iter().flat_map(Model::stream_infos);
         let mut report = TakenOver {
             partitions: entries.len(),
             renamed: std::mem::take(&mut merged.renamed),
             unlisted: survey.unlisted(&merged.model),
+            placeholder_streams: placeholders.map(|stream| stream.id).collect(),
+            is_copy_overruled: precedence.is_unconfirmed && newer == Side::Local,
             ..TakenOver::default()
         };
         let mut claims = Vec::new();

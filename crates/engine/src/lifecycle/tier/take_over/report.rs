@@ -30,6 +30,12 @@ pub struct TakenOver {
     pub renamed: Vec<(String, String)>,
     /// Incarnations whose objects stay in the bucket although the catalog does not list them.
     pub unlisted: Vec<u64>,
+    /// The ids of new streams for partitions that neither catalog listed. Their topics have placeholder names
+    /// and no retention.
+    pub placeholder_streams: Vec<u32>,
+    /// An unconfirmed copy wrote the bucket's catalog, so this directory's names, options, consumer offsets
+    /// and embedder's files still apply.
+    pub is_copy_overruled: bool,
 }
 
 /// What a take-over did with a partition.

@@ -16,6 +16,7 @@ use crate::lifecycle::tier::read_only::{
 };
 use crate::lifecycle::tier::settings::Tier;
 use crate::lifecycle::tier::{lost_catalog, owner_file};
+use crate::topic::STREAMS_MAX;
 
 /// One incarnation that either catalog lists.
 pub(super) struct Copies {
@@ -39,9 +40,11 @@ pub(super) struct Survey {
     pub(super) local: Model,
     /// Empty if the bucket's catalog is missing or damaged.
     remote: Model,
+    /// Placeholder streams for the partitions that only their objects show.
+    pub(super) orphans: Option<Model>,
     pub(super) catalog: Stored<RemoteCatalog>,
     pub(super) copies: HashMap<u64, Copies>,
-    /// Without a catalog: the incarnations with segments, and their generations.
+    /// The incarnations with segments, and their generations.
     pub(super) found: BTreeMap<u64, u64>,
     ended: HashSet<u64>,
     /// The id under which the directory last owned a bucket, and the sequence that it reached.
@@ -55,16 +58,19 @@ impl Survey {
         let mut ids = local.incarnations();
         let remote = catalog.value.as_ref().map(|catalog| Model::from_remote(&catalog.rows));
         let mut remote = remote.transpose()?.unwrap_or_default();
-        let mut found = BTreeMap::new();
         // A restore without a catalog has given the partitions other ids.
         if remote.incarnations().iter().any(|(one, id)| ids.get(one).is_some_and(|ours| ours != id))
         {
             (remote, catalog.value) = Default::default();
         }
-        if catalog.value.is_none() {
-            found = block_on(lost_catalog::incarnations(tier))?;
-        }
         ids.extend(remote.incarnations());
+        // Even a sound catalog may be outdated, or have been written by this directory after a loss.
+        let found = block_on(lost_catalog::incarnations(tier))?;
+        let mut ended: HashSet<u64> =
+            catalog.value.iter().flat_map(|it| it.ended.clone()).collect();
+        let unknown = found.keys().filter(|one| !ids.contains_key(one) && !ended.contains(one));
+        let orphans = place_orphans(dir, tier, &local, &remote, unknown.copied().collect())?;
+        ids.extend(orphans.iter().flat_map(Model::incarnations));
         let (ids, journaled) = (Vec::from_iter(ids), journaled(dir)?);
         let copies = for_all(&ids, async |&(incarnation, id)| {
             let is_here = match dir.contents(id)? {
@@ -82,12 +88,13 @@ impl Survey {
         })?;
         let manifests = copies.iter().filter_map(|(_, copies)| copies.manifest.value.as_ref());
         let buried = manifests.filter(|manifest| manifest.is_ended).map(|it| it.incarnation);
-        let ended = buried.chain(catalog.value.iter().flat_map(|it| it.ended.clone())).collect();
+        ended.extend(buried);
         let recorded = local.claim().map(|claim| (claim.owner, claim.sequence));
         let owner = owner_file::read(dir)?.map(|owner| (owner.id, owner.sequence)).or(recorded);
         Ok(Survey {
             local,
             remote,
+            orphans,
             catalog,
             copies: copies.into_iter().collect(),
             found,
@@ -153,7 +160,8 @@ impl Survey {
                 let is_stale = self.local.claim().is_some_and(|it| it.sequence < catalog.sequence);
                 !is_stale && !self.has_older_catalog()
             }
-            Some((id, _)) => id == catalog.owner && self.is_unconfirmed(),
+            _ if self.is_unconfirmed() => true,
+            Some(_) => false,
             None => !self.is_behind(),
         };
         if is_local { Side::Local } else { Side::Bucket }
@@ -166,12 +174,15 @@ impl Survey {
         on: OnDivergence,
     ) -> Result<(Merged, Vec<Divergence>), TakeOverError> {
         let mut diverged = Vec::new();
-        let merged = self.local.merge(&self.remote, newer, &mut |clash| {
+        let mut merged = self.local.merge(&self.remote, newer, &mut |clash| {
             self.decide(clash, newer, on).unwrap_or_else(|| {
                 diverged.extend(clash.remote.iter().map(|theirs| self.divergence(*theirs)));
                 Side::Local
             })
         })?;
+        if let Some(orphans) = &self.orphans {
+            merged.model = merged.model.merge(orphans, Side::Local, &mut |_| Side::Local)?.model;
+        }
         Ok((merged, diverged))
     }
 
@@ -215,4 +226,36 @@ impl Survey {
         let all = manifests.map(|manifest| manifest.generation).chain(self.found.values().copied());
         all.chain(self.catalog.value.as_ref().map(|catalog| catalog.generation)).max().unwrap_or(0)
     }
+}
+
+/// A catalog for those of the `unknown` incarnations that are newer than the directory. They get new streams,
+/// because the permissions of an existing one may not have been meant for them.
+fn place_orphans(
+    dir: &DataDir,
+    tier: &Tier,
+    local: &Model,
+    remote: &Model,
+    mut unknown: BTreeSet<u64>,
+) -> Result<Option<Model>, TakeOverError> {
+    for discarded in local.ended() {
+        unknown.remove(&discarded);
+    }
+    unknown.retain(|one| local.is_newer(*one));
+    if unknown.is_empty() || local.applied.is_some() {
+        return Ok(None);
+    }
+    let mut streams: BTreeSet<u32> =
+        (0..STREAMS_MAX).filter(|id| !local.has_stream(*id) && !remote.has_stream(*id)).collect();
+    for id in dir.partitions().0 {
+        streams.remove(&id.stream);
+        // A rebuild lists this one under its original id.
+        if let Contents::Incarnation(one) = dir.contents(id)? {
+            unknown.remove(&one);
+        }
+    }
+    let layout = lost_catalog::layout(tier, &Vec::from_iter(unknown), &Vec::from_iter(streams))?;
+    if layout.partitions.is_empty() {
+        return Ok(None);
+    }
+    Ok(Some(Model::placeholder(&layout.partitions, &layout.groups)?))
 }
