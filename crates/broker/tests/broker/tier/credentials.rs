@@ -11,22 +11,26 @@ use crate::observe::{get, until};
 fn lost_or_damaged_credentials_are_reported_and_come_back_at_the_next_start() {
     let place = Place::new();
     let mut run = place.start("data", "");
-    create_user(&mut run.client, "alice", &[0]).done();
     let copy = place.path("data/catalog.tier");
+    until("saved", || copy.exists());
+    let older = fs::read(&copy).unwrap();
+    create_user(&mut run.client, "alice", &[0]).done();
     until("stored", || {
         String::from_utf8_lossy(&fs::read(&copy).unwrap_or_default()).contains("alice")
     });
     let paths = ["data/users", "data/root-password"].map(|name| place.path(name));
     let contents = || paths.each_ref().map(|path| fs::read(path).unwrap());
     let before = contents();
-    for (lost, damaged, has_copy) in [(0, 1, true), (1, 0, false)] {
+    for (lost, damaged, state) in [(0, 1, "current"), (1, 0, "lost"), (0, 1, "older")] {
         fs::remove_file(&paths[lost]).unwrap();
         fs::write(&paths[damaged], b"\xffjunk").unwrap();
         until("reported", || run.metric("lost_files") == 2 && run.metric("catalog_current") == 1);
         assert!(get(run.http, "/ready").1.contains("credential file"));
         drop(run);
-        if !has_copy {
-            fs::remove_file(&copy).unwrap();
+        match state {
+            "lost" => fs::remove_file(&copy).unwrap(),
+            "older" => fs::write(&copy, &older).unwrap(),
+            _ => {}
         }
         run = place.start("data", "");
         assert_eq!(contents(), before);

@@ -106,8 +106,7 @@ impl State {
         if lost.is_empty() {
             return lost;
         }
-        let catalog = saved::load(&self.dir).map(|saved| saved.catalog).or_else(|| self.fetch());
-        for (name, bytes) in catalog.unwrap_or_default().files {
+        for (name, bytes) in self.last_published().unwrap_or_default().files {
             if lost.contains(&name) && self.tier.checks[&name](&bytes) {
                 let path = self.dir.root().join(&name);
                 // The damaged file may have later changes.
@@ -119,6 +118,16 @@ impl State {
             }
         }
         lost
+    }
+
+    /// The local copy of the bucket's catalog, unless the bucket has a later one.
+    fn last_published(&self) -> Option<RemoteCatalog> {
+        let saved = saved::load(&self.dir).map(|saved| saved.catalog);
+        let sequence = owner_file::read(&self.dir).ok().flatten().map_or(0, |it| it.sequence);
+        if saved.as_ref().is_some_and(|saved| saved.sequence >= sequence) {
+            return saved;
+        }
+        saved.into_iter().chain(self.fetch()).max_by_key(|catalog| catalog.sequence)
     }
 
     /// The bucket's catalog, if this directory wrote it and the store responds in time.
