@@ -129,6 +129,7 @@ fn restore(config: &Config, is_read_only: bool) -> Result<(), Box<dyn std::error
             report(&format!("{partition}: rebuilt from its objects, without consumer offsets"));
         }
     }
+    report_placeholders(&restored.placeholder_streams);
     report_unlisted(&restored.unlisted);
     if restored.is_catalog_rebuilt {
         report(
@@ -170,12 +171,7 @@ fn take_over(
     for name in &taken.files {
         report(&format!("Took the file {name:?} from the bucket."));
     }
-    for stream in &taken.placeholder_streams {
-        report(&format!(
-            "The new stream {stream} holds partitions that no catalog listed. Set names and retention \
-             with `iggy stream update` and `iggy topic update`, and check the partition counts."
-        ));
-    }
+    report_placeholders(&taken.placeholder_streams);
     if taken.is_copy_overruled {
         report(
             "An unconfirmed copy last wrote to the bucket, so this directory keeps its own names, \
@@ -227,6 +223,15 @@ fn hand_over(config: &Config) -> Result<(), Box<dyn std::error::Error>> {
 /// Prints a line about a command that is complete whether or not anybody reads it.
 fn report(line: &str) {
     let _ = writeln!(std::io::stdout(), "{}", printable(&line));
+}
+
+fn report_placeholders(streams: &[u32]) {
+    for stream in streams {
+        report(&format!(
+            "The new stream {stream} holds partitions that no catalog listed. Set names and retention \
+             with `iggy stream update` and `iggy topic update`, and check the partition counts."
+        ));
+    }
 }
 
 fn report_unlisted(incarnations: &[u64]) {

@@ -86,7 +86,12 @@ impl Campaign {
         let next = || self.queue.lock().unwrap().pop();
         while let Some((case, alternative)) = next() {
             let outcome = self.run(&node, &origin, &case, alternative);
-            *self.outcomes.lock().unwrap().entry(outcome).or_default() += 1;
+            let mut outcomes = self.outcomes.lock().unwrap();
+            *outcomes.entry(outcome).or_default() += 1;
+            let done: usize = outcomes.values().sum();
+            if done.is_multiple_of(100) {
+                println!("{done} trials done, {} queued", self.queue.lock().unwrap().len());
+            }
         }
     }
 

@@ -110,7 +110,7 @@ impl Specimen {
         Path::new("bucket").join(key).parent().unwrap().to_owned()
     }
 
-    /// The new ids of the logs that a take-over has put into a placeholder stream.
+    /// The new ids of the logs that a take-over or a restore has put into a placeholder stream.
     pub(crate) fn moved(&self, node: &Node) -> BTreeMap<Log, Log> {
         let before = incarnations(&self.files.0[Path::new("bucket/catalog")].bytes);
         let now = incarnations(&fs::read(node.bucket().join("catalog")).unwrap());

@@ -226,7 +226,11 @@ impl<'a> Trial<'a> {
         let path = self.unmounted();
         let unmounted = path.as_deref().map(|path| (path, self.specimen.files.part(path)));
         remedy.follow(&mut self.node, &problem.advice(), unmounted)?;
-        match alternative {
+        // Only this object can prove that an older log has not diverged. Without it the operator must choose.
+        let must_choose = remedy == Remedy::KeepLocal
+            && matches!(self.case.faults[..], [local, object]
+                if local.damage == Damage::Older && object.target == "bucket-evicted-log");
+        match alternative.or(must_choose.then_some(remedy)) {
             // An operator who prefers a restore gives up what was not uploaded.
             Some(Remedy::Restore) => {
                 let uploaded = self.ledger.copies(&Snapshot::take(&self.node.bucket()));
@@ -248,7 +252,7 @@ impl<'a> Trial<'a> {
             _ => {}
         }
         // Ids may change only if the bucket's catalog did not survive.
-        if matches!(remedy, Remedy::TakeOver | Remedy::KeepLocal)
+        if matches!(remedy, Remedy::TakeOver | Remedy::KeepLocal | Remedy::Restore)
             && self.damage("bucket-catalog").is_some()
         {
             for (from, to) in self.specimen.moved(&self.node) {

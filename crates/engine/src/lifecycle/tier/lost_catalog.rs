@@ -35,14 +35,12 @@ pub(super) async fn keep_catalog(tier: &Tier, generation: u64) -> Result<(), Tie
     Ok(())
 }
 
-/// New ids for what a bucket holds.
+/// New ids for what a bucket holds. It omits incarnations without a readable batch or a free id.
 #[derive(Default)]
 pub(super) struct Layout {
     /// Sorted by id.
     pub(super) partitions: Vec<(PartitionId, u64)>,
     pub(super) groups: BTreeSet<GroupId>,
-    /// Incarnations without a readable batch, or without a free id.
-    pub(super) unplaced: Vec<u64>,
 }
 
 /// Groups `incarnations` into topics. Batches carry their partition's number, and partitions that were
@@ -61,13 +59,11 @@ pub(super) fn layout(
     let (mut layout, mut topics) = (Layout::default(), BTreeMap::new());
     for (&incarnation, numbered) in incarnations.iter().zip(numbered) {
         let Some((number, offsets)) = numbered else {
-            layout.unplaced.push(incarnation);
             continue;
         };
         let next = topics.len() as u32;
         let topic = *topics.entry(incarnation.wrapping_sub(number.into())).or_insert(next);
         let Some(&stream) = streams.get((topic / TOPICS_MAX) as usize) else {
-            layout.unplaced.push(incarnation);
             continue;
         };
         let id = PartitionId::new(stream, topic % TOPICS_MAX, number);

@@ -4,6 +4,7 @@
 //! attempt replaces what an interrupted one left, unless messages have appeared there, and takes the bucket
 //! over again.
 
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::Write;
 use std::ops::Range;
@@ -20,7 +21,7 @@ use futures_lite::future::block_on;
 use super::read_only::{for_all, is_lost, preview_claim, read_catalog, read_manifest};
 use super::settings::{Tier, is_embedders};
 use super::{lost_catalog, owner_file};
-use crate::catalog::{CatalogCopy, CatalogError, Entry, Model, now_us};
+use crate::catalog::{CatalogCopy, CatalogError, Entry, Model, Side, now_us};
 use crate::data_dir::lock::{DirLock, LockError};
 use crate::data_dir::{DataDir, list, sync_dir};
 use crate::lifecycle::copy::{failed, write};
@@ -42,8 +43,11 @@ pub struct Restored {
     /// The bucket's catalog was lost or damaged. The partitions were found by their objects, and have new
     /// topics with placeholder names and no retention. The embedder's files are lost.
     pub is_catalog_rebuilt: bool,
-    /// In that case, the incarnations without a readable batch. Their objects stay.
+    /// Incarnations whose objects stay in the bucket although no partition serves them.
     pub unlisted: Vec<u64>,
+    /// The ids of new streams for partitions that are newer than the bucket's catalog. Their topics have
+    /// placeholder names and no retention.
+    pub placeholder_streams: Vec<u32>,
 }
 
 /// A restored partition.
@@ -182,12 +186,16 @@ fn begin(
     tier: &Tier,
     access: Access,
 ) -> Result<(RemoteCatalog, Restored), RestoreError> {
+    // First, so that a partition which a running owner adds meanwhile does not look unlisted.
+    let mut found = block_on(lost_catalog::incarnations(tier))?;
     let stored = block_on(read_catalog(tier))?;
     let is_catalog_rebuilt = stored.value.is_none();
-    let (mut remote, unlisted) = match stored.value {
-        Some(remote) => (remote, Vec::new()),
-        None => rebuild_catalog(tier)?,
+    let (mut remote, placeholder_streams) = match stored.value {
+        Some(remote) => complete_catalog(tier, remote, found.clone())?,
+        None => (rebuild_catalog(tier, &found)?, Vec::new()),
     };
+    remove_known(&mut found, &remote);
+    let unlisted = found.into_keys().collect();
     let accept =
         |remote: &RemoteCatalog| Ok::<_, RestoreError>(CatalogCopy::from_remote(&remote.rows)?);
     accept(&remote)?;
@@ -199,7 +207,7 @@ fn begin(
     sync_dir(dir.root())?;
     if access == Access::Owner {
         let store = tier.retrying_store();
-        if is_catalog_rebuilt {
+        if is_catalog_rebuilt || !placeholder_streams.is_empty() {
             block_on(lost_catalog::keep_catalog(tier, remote.generation))?;
             let written =
                 store.put_if(CATALOG_KEY, remote.encode().into(), stored.version.as_ref());
@@ -209,13 +217,52 @@ fn begin(
     }
     Ok((
         remote,
-        Restored { partitions: Vec::new(), files: Vec::new(), is_catalog_rebuilt, unlisted },
+        Restored {
+            partitions: Vec::new(),
+            files: Vec::new(),
+            is_catalog_rebuilt,
+            unlisted,
+            placeholder_streams,
+        },
     ))
 }
 
-/// A catalog for the partitions that have objects, and the incarnations that it cannot list.
-fn rebuild_catalog(tier: &Tier) -> Result<(RemoteCatalog, Vec<u64>), RestoreError> {
-    let found = block_on(lost_catalog::incarnations(tier))?;
+fn remove_known(found: &mut BTreeMap<u64, u64>, catalog: &RemoteCatalog) {
+    for known in catalog.partitions.iter().map(|it| &it.incarnation).chain(&catalog.ended) {
+        found.remove(known);
+    }
+}
+
+/// Adds the incarnations that are newer than `remote`. Also returns the ids of their new streams.
+fn complete_catalog(
+    tier: &Tier,
+    remote: RemoteCatalog,
+    mut found: BTreeMap<u64, u64>,
+) -> Result<(RemoteCatalog, Vec<u32>), RestoreError> {
+    let (model, generation) = (
+        Model::from_remote(&remote.rows)?,
+        found.values().copied().fold(remote.generation, u64::max),
+    );
+    remove_known(&mut found, &remote);
+    let newer = Vec::from_iter(found.into_keys().filter(|one| model.is_newer(*one)));
+    let free = Vec::from_iter((0..STREAMS_MAX).filter(|id| !model.has_stream(*id)));
+    let layout = lost_catalog::layout(tier, &newer, &free)?;
+    if layout.partitions.is_empty() {
+        return Ok((remote, Vec::new()));
+    }
+    let added = Model::placeholder(&layout.partitions, &layout.groups)?;
+    let merged = model.merge(&added, Side::Local, &mut |_| Side::Local)?.model;
+    let RemoteCatalog { partitions, rows, .. } = CatalogCopy::of(&merged).to_remote();
+    let streams = added.stream_infos().iter().map(|stream| stream.id).collect();
+    // Without an owner, as a rebuilt one: the former owner has not written these rows.
+    Ok((
+        RemoteCatalog { owner: 0, generation: generation + 1, partitions, rows, ..remote },
+        streams,
+    ))
+}
+
+/// A catalog for the incarnations in `found` that have a readable batch.
+fn rebuild_catalog(tier: &Tier, found: &BTreeMap<u64, u64>) -> Result<RemoteCatalog, RestoreError> {
     let incarnations: Vec<u64> = found.keys().copied().collect();
     let layout = lost_catalog::layout(tier, &incarnations, &Vec::from_iter(0..STREAMS_MAX))?;
     if layout.partitions.is_empty() {
@@ -232,7 +279,7 @@ fn rebuild_catalog(tier: &Tier) -> Result<(RemoteCatalog, Vec<u64>), RestoreErro
     })?;
     let generation = generations.into_iter().max().unwrap_or(0) + 1;
     let model = Model::placeholder(&layout.partitions, &layout.groups)?;
-    Ok((RemoteCatalog { generation, ..CatalogCopy::of(&model).to_remote() }, layout.unplaced))
+    Ok(RemoteCatalog { generation, ..CatalogCopy::of(&model).to_remote() })
 }
 
 /// Accepts an empty directory, and an interrupted restore to which no messages were added.

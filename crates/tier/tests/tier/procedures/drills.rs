@@ -110,3 +110,23 @@ fn an_accepted_gap_survives_every_procedure() {
         assert_eq!(records.iter().next().unwrap().unwrap().offset(), 12, "{name}");
     }
 }
+
+#[test]
+fn a_restore_serves_a_topic_that_is_newer_than_the_buckets_catalog() {
+    let place = backed_up();
+    let older = place.catalog().unwrap();
+    offline(&place, "old", |client| {
+        add_topic(client, "returns");
+        append(client, Q, 0..2, 2);
+    });
+    upload(&place, "old");
+    block_on(place.store.put("catalog", older)).unwrap();
+    let before = bucket(&place);
+    let drill = restore_read_only(place.path("drill"), &tier(&place)).unwrap();
+    assert_eq!((drill.placeholder_streams, bucket(&place)), (vec![1], before));
+    let restored = restore(place.path("new"), &tier(&place)).unwrap();
+    assert_eq!((restored.placeholder_streams, restored.unlisted), (vec![1], vec![]));
+    let (_engine, client) = through_bucket(&place, "new");
+    check(&client, client.catalog().partition("shop", "orders", 0).unwrap(), 0..6, 1);
+    check(&client, PartitionId::new(1, 0, 0), 0..2, 2);
+}
