@@ -134,6 +134,13 @@ fn a_restore_that_fails_at_any_request_is_not_opened_and_can_be_repeated() {
             assert!(requests > 10, "{requests}");
             break;
         }
+        // Nothing is written before the bucket is listed and its catalog read.
+        if requests < 2 {
+            assert!(
+                place.path("new").read_dir().unwrap().all(|it| it.unwrap().file_name() == "LOCK")
+            );
+            continue;
+        }
         assert!(matches!(place.builder("new").open(), Err(OpenError::IncompleteRestore { .. })));
     }
     let (_engine, client) = place.open("new");
