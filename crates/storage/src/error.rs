@@ -424,6 +424,15 @@ pub enum LogError {
     /// The partition uses tiered storage.
     #[error("a partition with tiered storage cannot be reset; purge its topic instead")]
     Tiered,
+    /// The partition assigns its own offsets.
+    #[error("only a replica can expect offsets; open the engine as a replica or a state machine")]
+    NotReplica,
+    /// No log reaches this offset.
+    #[error("offset {offset} is too high; pass an end below 2^63, or 0 to keep the log's end")]
+    OffsetTooHigh {
+        /// The requested offset.
+        offset: u64,
+    },
     /// The partition is poisoned or closed, or its consumer offsets are unreadable.
     #[error("{0}")]
     Unusable(#[from] AppendError),

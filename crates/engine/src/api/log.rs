@@ -1,5 +1,6 @@
 //! The calls that replicate one partition's log.
 
+use std::ops::Range;
 use std::pin::Pin;
 use std::sync::Arc;
 
@@ -74,7 +75,11 @@ impl Log {
     /// Removes the batches from offset `end` on, durably. `end` must be a batch boundary, and not
     /// below the visible end. Stored consumer offsets beyond the new end are lowered.
     ///
-    /// A crash before this completes may leave some of those batches, without gaps; repeat the call.
+    /// `end` may be in or after damage: the sound batches below it stay, and the other offsets are
+    /// [a hole](Log::expect_offsets).
+    ///
+    /// A crash before this completes may leave some of those batches, without gaps unless the log was
+    /// damaged; repeat the call.
     ///
     /// # Errors
     /// `Log` means that nothing changed. After `PartitionFailed` the log is as after a crash: call
@@ -92,6 +97,19 @@ impl Log {
     /// As [`Log::truncate_to`].
     pub fn reset_to(&self, offset: u64) -> Call<LogBounds, ControlError> {
         self.client.cut(self.id, Cut::Reset(offset))
+    }
+
+    /// States that a replica should hold `offsets`, whose ends are batch boundaries. A log that begins
+    /// above `offsets.start` then begins there, and one that ends below `offsets.end` continues there,
+    /// durably. Nothing is deleted. Pass `u64::MAX` as the start, or 0 as the end, to leave that side alone.
+    ///
+    /// The added offsets are a hole, which is filled from the [repair source](Log::set_repair_source).
+    /// Until then polls are served from that source, or fail with `Corrupt` and an offset to resume at.
+    ///
+    /// # Errors
+    /// As [`Log::truncate_to`].
+    pub fn expect_offsets(&self, offsets: Range<u64>) -> Call<LogBounds, ControlError> {
+        self.client.expect_offsets(self.id, offsets)
     }
 
     /// Repairs damaged or missing batches from `source`, such as another engine's `Log`, and serves polls

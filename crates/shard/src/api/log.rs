@@ -1,5 +1,6 @@
 //! The client's calls for replication, trimming, repair and backups.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -11,7 +12,7 @@ use crate::api::client::{AppendCall, Client, Outgoing, PollCall};
 use crate::error::{ControlError, OffsetError, Unavailable};
 use crate::placement::PartitionId;
 use crate::transport::reply::{Call, Replies, Reply};
-use crate::transport::request::{Ask, Request};
+use crate::transport::request::{Ask, LogChange, Request};
 use crate::transport::router::ByMailbox;
 
 impl Client {
@@ -34,6 +35,17 @@ impl Client {
 
     /// See [`corelog_storage::Partition::cut`]. Later requests to the partition wait for it.
     pub fn cut(&self, id: PartitionId, cut: Cut) -> Call<LogBounds, ControlError> {
+        let cut = LogChange::Cut(cut);
+        self.ask(id, &self.shards().owner_of(id).bounds, |reply| Ask::Cut { cut, reply })
+    }
+
+    /// See [`corelog_storage::Partition::plan_holes`].
+    pub fn expect_offsets(
+        &self,
+        id: PartitionId,
+        offsets: Range<u64>,
+    ) -> Call<LogBounds, ControlError> {
+        let cut = LogChange::Expect(offsets);
         self.ask(id, &self.shards().owner_of(id).bounds, |reply| Ask::Cut { cut, reply })
     }
 

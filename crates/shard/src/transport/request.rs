@@ -61,6 +61,12 @@ pub(crate) enum JournalRequest {
     Forget(u64),
 }
 
+/// A change for which a partition is closed and opened again.
+pub(crate) enum LogChange {
+    Cut(Cut),
+    Expect(std::ops::Range<u64>),
+}
+
 /// What an open partition answers.
 pub(crate) enum Ask {
     Append {
@@ -111,7 +117,7 @@ pub(crate) enum Ask {
         reply: Reply<LogBounds, ControlError>,
     },
     Cut {
-        cut: Cut,
+        cut: LogChange,
         reply: Reply<LogBounds, ControlError>,
     },
     Snapshot {

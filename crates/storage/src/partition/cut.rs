@@ -1,8 +1,10 @@
-//! Truncates or resets a log: the partition closes, its files change, and a new one opens.
+//! Truncates, resets or widens a log: the partition closes, its files change, and a new one opens.
 //!
 //! Opening again discards every cache, hint and index that could describe the removed batches.
 
+use std::ops::Range;
 use std::rc::Rc;
+use std::sync::Arc;
 
 use corelog_format::{Expect, IndexEntry, Mark};
 use corelog_io::{Disk, Open, Platform};
@@ -11,12 +13,15 @@ use super::Partition;
 use crate::batch::{Ack, Answer};
 use crate::error::{CloseError, LogError, OpenError};
 use crate::recover::{OpenReport, shorten};
+use crate::segment::audit::Audit;
 use crate::segment::index;
 use crate::segment::scanner::{ReadFault, Walker};
 use crate::segment::set::index_path;
 
 /// Bytes read at once between an index entry and the cut.
 const READ_BYTES: usize = 64 << 10;
+/// The highest offset that a bucket's manifest can hold.
+const OFFSET_MAX: u64 = u64::MAX / 2;
 
 /// A change to the end of a log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -27,13 +32,23 @@ pub enum Cut {
     Reset(u64),
 }
 
-/// A [`Cut`] that [`Partition::plan_cut`] has accepted.
+/// A change that [`Partition::plan_cut`] or [`Partition::plan_holes`] has accepted.
 #[derive(Debug)]
-pub struct CutPlan(Plan);
+pub struct CutPlan {
+    plan: Plan,
+    /// No repair replaces a file while this exists.
+    _hold: Arc<()>,
+}
 
 #[derive(Debug)]
 enum Plan {
     Truncate(Mark),
+    /// The damaged segment, if it has a file, ends at `kept`. The log continues in a new one at `end`.
+    TruncateDamaged {
+        kept: Option<Mark>,
+        end: u64,
+    },
+    Widen(Range<u64>),
     Reset(u64),
 }
 
@@ -44,19 +59,14 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     /// # Errors
     /// See [`LogError`].
     pub async fn plan_cut(&self, cut: Cut) -> Result<CutPlan, LogError> {
-        self.flush(Ack::Written).await?;
-        if self.inner.link.is_some() {
-            super::drain::drain(&self.inner).await?;
-        }
-        self.inner.trims.idle().await;
-        if self.inner.is_pinned() {
-            return Err(LogError::BackupRunning);
-        }
+        let _hold = self.quiesce().await?;
         let (Cut::Truncate(offset) | Cut::Reset(offset)) = cut;
         let last = self.inner.appender.borrow().appended();
         let (start, end) = (self.watermarks().start(), last.next_offset);
         let visible = self.inner.view.visible.get().clamp(start, end);
-        Ok(CutPlan(match cut {
+        // Evicted batches were visible before the log was opened.
+        let visible = visible.max(self.inner.local_start());
+        let plan = match cut {
             _ if offset < visible => return Err(LogError::Visible { offset, visible }),
             // Beyond the end it is like a trim, which the bucket's manifest can follow.
             Cut::Reset(_) if self.inner.view.remote.is_some() && !self.skips_ahead(offset, end) => {
@@ -65,9 +75,49 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             Cut::Reset(_) => Plan::Reset(offset),
             Cut::Truncate(_) if offset == end => Plan::Truncate(last),
             Cut::Truncate(_) if offset == start => Plan::Truncate(shorten::empty_at(start)),
-            Cut::Truncate(_) if offset < end => Plan::Truncate(self.mark_at(offset).await?),
+            Cut::Truncate(_) if offset < end => match self.mark_at(offset).await {
+                Err(LogError::Damaged { .. }) => {
+                    Plan::TruncateDamaged { kept: self.sound_below(offset).await?, end: offset }
+                }
+                found => Plan::Truncate(found?),
+            },
             Cut::Truncate(_) => return Err(LogError::OutOfRange { offset, start, end }),
-        }))
+        };
+        Ok(CutPlan { plan, _hold })
+    }
+
+    /// As [`Partition::plan_cut`], to lower a replica's start to `offsets.start` and raise its end to
+    /// `offsets.end`. The added offsets count as damaged until they are repaired. `None` if the log
+    /// reaches that far on both sides.
+    ///
+    /// # Errors
+    /// See [`LogError`].
+    pub async fn plan_holes(&self, offsets: Range<u64>) -> Result<Option<CutPlan>, LogError> {
+        if !self.inner.shared.has_replicas() {
+            return Err(LogError::NotReplica);
+        }
+        if offsets.end > OFFSET_MAX {
+            return Err(LogError::OffsetTooHigh { offset: offsets.end });
+        }
+        self.flush(Ack::Written).await?;
+        self.inner.trims.idle().await;
+        let is_guessed = self.inner.tiering.as_ref().is_some_and(|t| t.is_start_unknown.get());
+        let start = if is_guessed { self.inner.local_start() } else { self.watermarks().start() };
+        if start <= offsets.start && offsets.end <= self.watermarks().appended() {
+            return Ok(None);
+        }
+        Ok(Some(CutPlan { plan: Plan::Widen(offsets), _hold: self.quiesce().await? }))
+    }
+
+    /// Waits until the files hold every batch and no longer change.
+    async fn quiesce(&self) -> Result<Arc<()>, LogError> {
+        self.flush(Ack::Written).await?;
+        if self.inner.link.is_some() {
+            super::drain::drain(&self.inner).await?;
+        }
+        self.inner.trims.idle().await;
+        let hold = self.inner.hold_repairs().await;
+        if self.inner.is_pinned() { Err(LogError::BackupRunning) } else { Ok(hold) }
     }
 
     fn skips_ahead(&self, offset: u64, end: u64) -> bool {
@@ -92,7 +142,14 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             }
         }
         let (shared, place, config) = (&inner.shared, &*inner.place, &*inner.config);
-        match plan.0 {
+        match plan.plan {
+            Plan::TruncateDamaged { kept, end } => {
+                shorten::truncate_damaged(shared, place, config, kept, end).await?
+            }
+            Plan::Widen(offsets) => {
+                let end = inner.appender.borrow().appended();
+                shorten::widen(shared, place, config, end, offsets).await?;
+            }
             Plan::Truncate(mark) => shorten::truncate(shared, place, config, mark).await?,
             Plan::Reset(offset) => shorten::reset(shared, place, config, offset).await?,
         }
@@ -111,12 +168,34 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             // The previous segment stays sealed.
             Ok(mark) if begins_segment => Ok(Mark { segment: offset, position: 0, ..mark }),
             Err(LogError::Damaged { .. }) if begins_segment => Ok(shorten::empty_at(offset)),
-            // Retention has just removed it.
-            Err(LogError::Io(error)) if begins_segment && error.is_not_found() => {
-                Ok(shorten::empty_at(offset))
-            }
             found => found,
         }
+    }
+
+    /// The end of the last sound batch below `offset` in the file that should hold `offset - 1`.
+    async fn sound_below(&self, offset: u64) -> Result<Option<Mark>, LogError> {
+        let inner = &self.inner;
+        let Some(segment) = inner.view.segments.borrow().holding(offset - 1) else {
+            return Ok(None);
+        };
+        let extent = inner.extent_of(segment);
+        let audit = async || inner.audit(extent.clone(), inner.unpaced()).await;
+        let audit = Audit::confirmed(segment..offset, audit).await?;
+        let audit = audit.ok_or_else(|| inner.unstable(segment))?;
+        let Some(run) = audit.runs.iter().rfind(|run| run.offsets.start < offset) else {
+            let path = inner.view.log_path(segment);
+            return match inner.shared.open(&path, Open::default()).await {
+                Err(error) if error.is_not_found() => Ok(None),
+                opened => Ok(opened.map(|_| Some(shorten::empty_at(segment)))?),
+            };
+        };
+        let from = IndexEntry {
+            base_offset: run.offsets.start,
+            base_timestamp: 0,
+            position: run.positions.start,
+        };
+        let found = self.walk_to(segment, from, offset.min(run.offsets.end)).await?;
+        Ok(Some(found.ok_or_else(|| inner.unstable(segment))?))
     }
 
     async fn batch_ending_at(&self, offset: u64) -> Result<Mark, LogError> {
@@ -132,41 +211,49 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             let index = index::load(opened, inner.config.index_step).await;
             index.and_then(|index| index.at_offset(offset - 1))
         };
-        let file =
-            Rc::new(inner.shared.open(&inner.view.log_path(segment), Open::default()).await?);
         let origin = IndexEntry { base_offset: segment, base_timestamp: 0, position: 0 };
         // If the index is wrong, the whole segment is walked.
         for from in entry.into_iter().chain([origin]) {
-            let expect = Expect {
-                partition_id: Some(u64::from(inner.place.partition_id)),
-                next_offset: Some(from.base_offset),
-                after_timestamp: None,
-                time_may_go_back: true,
-            };
-            let mut walker = Walker::new(
-                Rc::clone(&file),
-                from.position,
-                u64::MAX,
-                u64::MAX,
-                expect,
-                READ_BYTES,
-            );
-            loop {
-                let header = match walker.next().await {
-                    Ok(Some(batch)) => batch.header,
-                    Err(ReadFault::Io(error)) => return Err(error.into()),
-                    Ok(None) | Err(ReadFault::Damage(_)) => break,
-                };
-                let (start, end) = (header.base_offset, header.end_offset().unwrap_or(u64::MAX));
-                if end > offset {
-                    return Err(LogError::InsideBatch { offset, start, end });
-                }
-                if end == offset {
-                    let (position, last_timestamp) = (walker.position(), header.base_timestamp);
-                    return Ok(Mark { segment, position, next_offset: offset, last_timestamp });
-                }
+            if let Some(mark) = self.walk_to(segment, from, offset).await? {
+                return Ok(mark);
             }
         }
         Err(LogError::Damaged { offset })
+    }
+
+    /// The end of the batch that ends at `offset`, if sound batches lead there.
+    async fn walk_to(
+        &self,
+        segment: u64,
+        from: IndexEntry,
+        offset: u64,
+    ) -> Result<Option<Mark>, LogError> {
+        let inner = &self.inner;
+        let file = match inner.shared.open(&inner.view.log_path(segment), Open::default()).await {
+            Err(error) if error.is_not_found() => return Ok(None),
+            opened => Rc::new(opened?),
+        };
+        let expect = Expect {
+            partition_id: Some(u64::from(inner.place.partition_id)),
+            next_offset: Some(from.base_offset),
+            after_timestamp: None,
+            time_may_go_back: true,
+        };
+        let mut walker = Walker::new(file, from.position, u64::MAX, u64::MAX, expect, READ_BYTES);
+        loop {
+            let header = match walker.next().await {
+                Ok(Some(batch)) => batch.header,
+                Err(ReadFault::Io(error)) if !error.is_unreadable() => return Err(error.into()),
+                Ok(None) | Err(_) => return Ok(None),
+            };
+            let (start, end) = (header.base_offset, header.end_offset().unwrap_or(u64::MAX));
+            if end > offset {
+                return Err(LogError::InsideBatch { offset, start, end });
+            }
+            if end == offset {
+                let (position, last_timestamp) = (walker.position(), header.base_timestamp);
+                return Ok(Some(Mark { segment, position, next_offset: offset, last_timestamp }));
+            }
+        }
     }
 }

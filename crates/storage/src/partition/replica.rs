@@ -36,6 +36,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     pub fn set_visible(&self, end: u64) {
         if end > self.inner.view.visible.get() {
             self.inner.view.visible.set(end);
+            self.inner.tend_holes();
             self.inner.changed.raise();
         }
     }

@@ -170,7 +170,11 @@ async fn behind<P: Platform>(
     let now_us = clock.now_us();
     let plausible = walked.known.last_timestamp.max(now_us).saturating_add(CLOCK_STEP_MAX_US);
     let found = Some(walked.found.last_timestamp).filter(|found| *found <= plausible);
-    let youngest = found.unwrap_or(0).max(now_us).min(clock.ceiling_us());
+    let youngest = match shared.has_replicas() {
+        // Its next batch may have been stamped long ago.
+        true => found.unwrap_or(0),
+        false => found.unwrap_or(0).max(now_us).min(clock.ceiling_us()),
+    };
     let last_timestamp = walked.known.last_timestamp.max(youngest);
     end.mark = Mark { segment: at, position: 0, next_offset: at, last_timestamp };
     (end.index, end.file, end.len) = (SparseIndex::default(), None, 0);

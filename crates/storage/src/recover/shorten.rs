@@ -1,4 +1,4 @@
-//! Truncates or resets the files of a closed partition.
+//! Truncates, resets or widens the files of a closed partition.
 //!
 //! | step of a truncation | a crash after it leaves |
 //! | --- | --- |
@@ -9,11 +9,12 @@
 //! A reset creates an empty segment, which recovery would remove, and takes effect with the manifest
 //! that names it as the start. If that name is not the highest, the log is truncated to nothing first.
 //!
-//! Both run under an [`Intent`]. If recovery finds one, it truncates the log to its own end, which
+//! All run under an [`Intent`]. If recovery finds one, it truncates the log to its own end, which
 //! repeats every change that may not be durable.
 
 use std::io;
 use std::ops::Range;
+use std::path::PathBuf;
 
 use corelog_format::{Mark, gap_file_name};
 use corelog_io::{BLOCK, Disk, File, IoError, IoOp, Open, Platform, align_up};
@@ -46,6 +47,56 @@ pub(crate) async fn truncate<P: Platform>(
     settle(shared, place, config, end, Intent::Cut).await
 }
 
+/// Makes a damaged segment end at `kept`, and the log continue in a new one at `end`, durably.
+pub(crate) async fn truncate_damaged<P: Platform>(
+    shared: &Shared<P>,
+    place: &Place,
+    config: &LogConfig,
+    kept: Option<Mark>,
+    end: u64,
+) -> Result<(), OpenError> {
+    // First, because recovery would not remove batches from a segment before the mark.
+    if let Some(kept) = kept {
+        cut_segment(shared, place, config, kept, Intent::Cut).await?;
+    }
+    let last_timestamp = kept.map_or(0, |kept| kept.last_timestamp);
+    truncate(shared, place, config, Mark { last_timestamp, ..empty_at(end) }).await
+}
+
+/// Makes the log, which ends at `end`, span at least `offsets`, durably. It takes effect with the
+/// manifest: until then recovery removes the new, empty files.
+pub(crate) async fn widen<P: Platform>(
+    shared: &Shared<P>,
+    place: &Place,
+    config: &LogConfig,
+    mut end: Mark,
+    offsets: Range<u64>,
+) -> Result<(), OpenError> {
+    let disk = shared.platform().disk();
+    Intent::Cut.begin(disk, place).await?;
+    let Files { mut marker, logs, leftovers, .. } = Files::find(disk, place).await?;
+    if offsets.end > end.next_offset {
+        end = Mark { last_timestamp: end.last_timestamp, ..empty_at(offsets.end) };
+        create::segment(disk, place, end.segment, config).await?.close().await?;
+    }
+    let (start, mut first) = (offsets.start, marker.first_offset());
+    if start < marker.log_start() && (shared.tier().is_some() || marker.log_start() < first) {
+        // The offsets count as evicted, and are restored in the bucket.
+        marker.store_trimmed(shared, start, end).await?;
+    } else if start < marker.log_start() {
+        for path in &leftovers {
+            remove_if_there(disk, path).await?;
+        }
+        // Retention deletes files, so the hole needs one.
+        if logs.first().is_none_or(|log| *log > start) {
+            create::segment(disk, place, start, config).await?.close().await?;
+        }
+        first = start;
+    }
+    marker.store_cut(shared, first, end).await?;
+    Ok(Intent::Cut.end(disk, place).await?)
+}
+
 /// Makes the log end at `end`, durably, and ends the `intent` that is recorded.
 pub(super) async fn settle<P: Platform>(
     shared: &Shared<P>,
@@ -55,7 +106,7 @@ pub(super) async fn settle<P: Platform>(
     intent: Intent,
 ) -> Result<(), OpenError> {
     let disk = shared.platform().disk();
-    let Files { mut marker, logs, gaps } = Files::find(disk, place).await?;
+    let Files { mut marker, logs, gaps, .. } = Files::find(disk, place).await?;
     if !canary::is(Canary::HighMark) {
         marker.store_cut(shared, marker.first_offset(), end).await?;
     }
@@ -149,16 +200,17 @@ struct Files {
     marker: Marker,
     logs: Vec<u64>,
     gaps: Vec<Range<u64>>,
+    leftovers: Vec<PathBuf>,
 }
 
 impl Files {
     async fn find<D: Disk>(disk: &D, place: &Place) -> Result<Files, OpenError> {
-        let Survey { marker, logs, gaps, .. } = Survey::take(disk, place).await?;
+        let Survey { marker, logs, gaps, leftovers, .. } = Survey::take(disk, place).await?;
         let lost = || {
             let why = io::Error::other("the manifest became unreadable");
             IoError::new(IoOp::Read, place.dir.join(MANIFEST_FILE), why)
         };
-        Ok(Files { marker: marker.ok_or_else(lost)?, logs, gaps })
+        Ok(Files { marker: marker.ok_or_else(lost)?, logs, gaps, leftovers })
     }
 }
 

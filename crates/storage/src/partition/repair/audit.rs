@@ -65,7 +65,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         Ok(all)
     }
 
-    pub(super) fn unstable(&self, segment: u64) -> IoError {
+    pub(in crate::partition) fn unstable(&self, segment: u64) -> IoError {
         let why = io::Error::other("two reads returned different bytes");
         IoError::new(IoOp::Read, self.view.log_path(segment), why)
     }

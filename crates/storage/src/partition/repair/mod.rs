@@ -6,6 +6,7 @@
 
 mod audit;
 mod forks;
+mod holes;
 mod rebuild;
 mod rescue;
 mod source;
@@ -47,12 +48,20 @@ pub(super) struct Repairs {
     attempted: Rc<Signal>,
     /// The number of files and objects that were replaced.
     replaced: Cell<u64>,
+    /// A planned cut holds a clone.
+    holds: Arc<()>,
+    /// A replica's segments were searched for holes.
+    is_surveyed: Cell<bool>,
+    /// A repair waits until the visible end reaches this offset.
+    awaited: Cell<Option<u64>>,
 }
 
 struct Report {
     /// In the shard's count. `None` if the operator has accepted the loss, which ends the attempts.
     counted: Option<Rc<()>>,
     is_attempted: bool,
+    /// Failed attempts at visible offsets.
+    failures: u32,
 }
 
 impl<P: Platform, A: Answer> Partition<P, A> {
@@ -61,6 +70,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         if source.is_some() || self.inner.repairs.get().is_some() {
             self.inner.repairs().source.replace(source);
             self.inner.start_repairs();
+            self.inner.tend_holes();
         }
     }
 
@@ -110,7 +120,11 @@ impl<P: Platform, A: Answer> Inner<P, A> {
             return;
         };
         if !self.repairs().reported.borrow().contains_key(&segment) {
-            let report = Report { counted: Some(self.shared.count_damaged()), is_attempted: false };
+            let report = Report {
+                counted: Some(self.shared.count_damaged()),
+                is_attempted: false,
+                failures: 0,
+            };
             self.repairs().reported.borrow_mut().insert(segment, report);
             self.start_repairs();
         }
@@ -201,8 +215,10 @@ impl<P: Platform, A: Answer> Inner<P, A> {
                 return;
             }
             let pause = (wasted * DUTY_DIVISOR).clamp(backoff, PAUSE_MAX);
+            let was_awaiting = repairs.awaited.get().is_some();
             before(clock.sleep(pause), repairs.wanted.wait()).await;
-            backoff = RETRY_MAX.min(2 * backoff);
+            let is_now_visible = was_awaiting && repairs.awaited.get().is_none();
+            backoff = if is_now_visible { RETRY_MIN } else { RETRY_MAX.min(2 * backoff) };
         }
     }
 
@@ -211,10 +227,13 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         let (_turn, mut reading) = (self.shared.repair_turn().await, Duration::ZERO);
         let result = Box::pin(rebuild::repair(self, segment, &mut reading)).await;
         let is_accepted = matches!(&result, Err(RepairError::Source { offsets, .. }) if self.gaps.covers(offsets));
+        let is_early = result.as_ref().is_err_and(|error| self.is_early(segment, error));
         match &result {
             Ok(()) => self.forget_damage(segment),
             Err(RepairError::Postponed) => {}
-            Err(_) if is_accepted || !self.is_tended() || segment < self.local_start() => {}
+            Err(_)
+                if is_accepted || is_early || !self.is_tended() || segment < self.local_start() => {
+            }
             Err(error) => {
                 self.tally.add(|c| &c.repair_errors, 1);
                 self.shared.tell(&Notice::RepairFailed { segment, error });

@@ -127,7 +127,7 @@ async fn replace<P: Platform, A: Answer>(
     let built = output.build(offsets.clone(), audit).await;
     let marker = inner.marks.take().await.ok_or(RepairError::Postponed)?;
     let is_wanted =
-        inner.is_tended() && !inner.is_pinned() && inner.segment_of(offsets.start).is_some();
+        inner.is_tended() && !inner.are_repairs_held() && inner.segment_of(offsets.start).is_some();
     let installed = match built {
         Ok(summary) if is_wanted => install(inner, offsets.start, audit, summary).await,
         built => built.and(Err(RepairError::Postponed)),

@@ -1,6 +1,7 @@
 //! Stamped appends, the visible end, truncation and resets.
 
 mod crashes;
+mod holes;
 mod repair;
 mod rules;
 

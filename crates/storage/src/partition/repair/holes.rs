@@ -1,0 +1,72 @@
+//! When a replica looks for missing offsets, and when their repair has to wait.
+
+use std::rc::Rc;
+use std::sync::Arc;
+
+use corelog_io::Platform;
+
+use crate::batch::Answer;
+use crate::partition::{Inner, Partition};
+use crate::repair_source::{RepairError, SourceError};
+
+/// Other replicas learn of a commit later, so they may be behind for this many attempts: about 4 s.
+const QUIET_FAILURES: u32 = 4;
+
+impl<P: Platform, A: Answer> Inner<P, A> {
+    /// Starts the repairs that a replica's source and visible end now allow.
+    pub(in crate::partition) fn tend_holes(self: &Rc<Self>) {
+        if !self.shared.has_replicas() {
+            return;
+        }
+        let repairs = self.repairs();
+        if repairs.awaited.get().is_some_and(|end| end <= self.view.visible.get()) {
+            repairs.awaited.set(None);
+            self.start_repairs();
+        }
+        if !repairs.is_surveyed.get() && self.has_peers() {
+            repairs.is_surveyed.set(true);
+            let partition = Partition { inner: Rc::clone(self) };
+            self.spawn(async move {
+                let _turn = partition.inner.shared.repair_turn().await;
+                if partition.inner.is_tended() {
+                    Box::pin(partition.find_missing_files()).await;
+                    partition.inner.start_repairs();
+                }
+            });
+        }
+    }
+
+    /// True for a replica with a source other than its bucket.
+    pub(in crate::partition) fn has_peers(&self) -> bool {
+        self.shared.has_replicas() && self.sources().count() > usize::from(self.tiering.is_some())
+    }
+
+    /// Counts a failed repair of `segment`. True if the source could not be expected to have the offsets.
+    pub(super) fn is_early(&self, segment: u64, error: &RepairError) -> bool {
+        let repairs = self.repairs();
+        if let RepairError::Source { offsets, .. } = error
+            && offsets.end > self.view.visible.get()
+        {
+            repairs.awaited.update(|end| Some(offsets.end.min(end.unwrap_or(u64::MAX))));
+            return true;
+        }
+        let mut reported = repairs.reported.borrow_mut();
+        let Some(report) = reported.get_mut(&segment) else { return false };
+        report.failures = report.failures.saturating_add(1);
+        self.shared.has_replicas()
+            && report.failures <= QUIET_FAILURES
+            && matches!(error, RepairError::Source { why: SourceError::Behind, .. })
+    }
+
+    /// Keeps repairs from changing files until the result is dropped.
+    pub(in crate::partition) async fn hold_repairs(&self) -> Arc<()> {
+        let hold = Arc::clone(&self.repairs().holds);
+        // A repair that is installing its file has the marker.
+        drop(self.marks.take().await);
+        hold
+    }
+
+    pub(super) fn are_repairs_held(&self) -> bool {
+        self.is_pinned() || Arc::strong_count(&self.repairs().holds) > 1
+    }
+}

@@ -1,0 +1,106 @@
+//! Expected offsets that a replica lacks, and truncation next to them.
+
+use std::ops::Range;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use corelog_io::Clock;
+use corelog_storage::{LogError, PollError, RepairSource, SourceError};
+
+use super::*;
+
+/// Has the batches of term 0, except where the function returns an error.
+pub(super) struct Peer<F>(pub(super) F);
+
+impl<F: Fn(u64) -> Option<SourceError> + Send + Sync + 'static> RepairSource for Peer<F> {
+    fn read(&self, offset: u64) -> Pin<Box<dyn Future<Output = Result<Bytes, SourceError>>>> {
+        let batch = || Ok(stamped(0, offset - offset % EACH));
+        Box::pin(std::future::ready(self.0(offset).map_or_else(batch, Err)))
+    }
+}
+
+pub(super) async fn expect(log: &Log, start: u64, end: u64) -> Log {
+    match log.plan_holes(start..end).await.unwrap() {
+        Some(plan) => log.cut(plan).await.unwrap().0,
+        None => log.clone(),
+    }
+}
+
+/// The offsets that the log cannot serve by itself. All others hold the batches of term 0.
+pub(super) async fn holes(log: &Log) -> Vec<(u64, u64)> {
+    let (mut holes, mut next) = (Vec::<Range<u64>>::new(), log.bounds().start);
+    while next < log.bounds().end {
+        next = match log.read_batches(query(From::Offset(next), 1, 1)).await {
+            Ok(read) => {
+                let pieces: Vec<&[u8]> = read.pieces.iter().map(AsRef::as_ref).collect();
+                assert!(pieces.concat() == stamped(0, next), "{next}");
+                read.next_offset
+            }
+            Err(PollError::Corrupt { resume_offset: Some(end), .. }) => {
+                let start = holes.pop_if(|last| last.end == next).map_or(next, |last| last.start);
+                holes.push(start..end);
+                end
+            }
+            Err(error) => panic!("{next}: {error}"),
+        };
+    }
+    holes.into_iter().map(|hole| (hole.start, hole.end)).collect()
+}
+
+pub(super) async fn wait(sim: &Sim, seconds: u64) {
+    sim.clock().sleep(Duration::from_secs(seconds)).await;
+}
+
+#[test]
+fn holes_on_both_sides_survive_a_restart_and_are_filled_without_a_poll() {
+    for held in [0, 2, 8] {
+        let sim = Sim::new(1);
+        sim.run(async {
+            let log = cut(&open_replica(&sim).await.0, Cut::Reset(10)).await;
+            extend(&log, 0, 10 + held).await;
+            log.set_visible(40);
+            let log = expect(&expect(&log, u64::MAX, 20).await, 4, 0).await;
+            let log = expect(&log, 0, 30).await;
+            assert!(log.plan_holes(0..30).await.unwrap().is_none());
+            let refused = log.plan_holes(0..u64::MAX).await;
+            assert!(matches!(refused, Err(LogError::OffsetTooHigh { .. })));
+            let expected = if held == 0 { vec![(0, 30)] } else { vec![(0, 10), (10 + held, 30)] };
+            assert_eq!(holes(&log).await, expected);
+            log.close().await.unwrap();
+            let (log, _) = open_replica(&sim).await;
+            log.set_repair_source(Some(Arc::new(Peer(|_| None))));
+            log.set_visible(30);
+            wait(&sim, 5).await;
+            extend(&log, 0, 32).await;
+            assert_eq!((log.bounds().start, holes(&log).await), (0, vec![]));
+        });
+    }
+}
+
+#[test]
+fn a_truncation_in_or_next_to_damage_keeps_every_sound_batch_below_it() {
+    for end in (0..=22).step_by(2) {
+        let sim = Sim::new(1);
+        sim.run(async {
+            let (log, _) = open_replica(&sim).await;
+            extend(&log, 0, 10).await;
+            let log = expect(&log, 0, 16).await;
+            extend(&log, 0, 22).await;
+            for segment in [0, 16] {
+                sim.disk().flip_bit(log_file(segment), 400_000, 0).unwrap();
+            }
+            sim.disk().delete(log_file(0).with_extension("index")).unwrap();
+            let plan = log.plan_cut(Cut::Truncate(end)).await.unwrap();
+            let (log, _) = log.cut(plan).await.unwrap();
+            assert_eq!(log.bounds().end, end);
+            extend(&log, 0, end + 2).await;
+            let lost = [(2, 4), (10, 16), (18, 20)].into_iter().filter(|lost| lost.0 < end);
+            let lost: Vec<_> = lost.map(|(from, to)| (from, end.min(to))).collect();
+            assert_eq!(holes(&log).await, lost, "{end}");
+            log.set_repair_source(Some(Arc::new(Peer(|_| None))));
+            wait(&sim, 5).await;
+            assert_eq!(holes(&log).await, [], "{end}");
+        });
+    }
+}
