@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use openraft::ChangeMembers;
 use openraft::async_runtime::WatchReceiver;
-use serde::{Deserialize, Serialize};
 
+use crate::action::{Action, Step};
 use crate::net::{Reply, Request, request};
 use crate::shared::{Running, Shared};
 use crate::{Addresses, Member, Role, Status, monitor};
@@ -17,40 +17,6 @@ use crate::{Addresses, Member, Role, Status, monitor};
 const STEP_TIME: Duration = Duration::from_secs(5);
 /// A learner becomes a voter when it lacks no more entries than this.
 const CAUGHT_UP: u64 = 1000;
-
-/// A command to a cluster. A node is named by its id or its peer address.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub enum Action {
-    /// Changes nothing.
-    Status,
-    /// Makes the node, with its data, a cluster of one. A member stays as it is.
-    Init,
-    /// Makes a member that has lost its majority for good a new cluster of one, with every entry that it
-    /// holds, committed or not.
-    ForceInit,
-    /// Adds the empty node at this peer address, and waits until it has caught up and votes. For a member,
-    /// it records its present addresses.
-    Add(String),
-    /// Removes a node.
-    Remove(String),
-    /// Adds the node at the second address and removes the first one, in one change of the voters.
-    Replace(String, String),
-}
-
-/// How far an attempt has come.
-#[derive(Serialize, Deserialize)]
-pub(crate) enum Step {
-    Done(Status),
-    /// Repeat it at this address.
-    Redirect(String),
-    /// Repeat it: this may take any time.
-    Progress(String),
-    /// Repeat it, but not for long.
-    Blocked(String),
-    /// The node is in no cluster.
-    Outside(Status),
-}
 
 /// The other result is a refusal.
 type Attempt = Result<Step, String>;

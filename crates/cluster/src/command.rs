@@ -3,7 +3,7 @@
 use std::io;
 use std::time::{Duration, Instant};
 
-use crate::admin::Step;
+use crate::action::Step;
 use crate::net::{Reply, Request, request, unexpected};
 use crate::{Action, Credentials, Status};
 

@@ -6,40 +6,16 @@ use std::time::Instant;
 
 use corelog::PartitionId;
 use corelog::consumers::ConsumerKey;
-use corelog::error::{ChangeError, FormatError};
+use corelog::error::ChangeError;
 use corelog::format::admit;
 use corelog::streams::Catalog;
 use tokio::sync::oneshot;
 
 use crate::Status;
 use crate::entry::{Command, Life, Outcome, Unstamped};
+use crate::error::{COMMAND_BYTES_MAX, WriteError};
 use crate::shared::{APPEND_BYTES, Shared};
 use crate::sync::lock;
-
-/// The largest record, and the largest change of the catalog.
-pub(crate) const COMMAND_BYTES_MAX: usize = 48 << 20;
-
-/// A change did not succeed.
-#[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
-pub enum WriteError {
-    /// It was not made and never will be: this node does not serve, its disk is nearly full, or the record
-    /// has changed. Try again, here or on the leader.
-    #[error("the change was not accepted; retry on the leader")]
-    NotAccepted,
-    /// The node lost its majority or its leadership meanwhile. The change may still take effect.
-    #[error("the leader changed; the change may or may not take effect")]
-    Unknown,
-    /// The partition was deleted or purged first.
-    #[error("there is no such partition")]
-    UnknownPartition,
-    /// The bytes are not exactly one valid batch.
-    #[error("{0}")]
-    Refused(#[from] FormatError),
-    /// A record has more than 48 MiB.
-    #[error("the record exceeds 48 MiB")]
-    TooLarge,
-}
 
 /// Changes the state of a cluster through its [`Node`](crate::Node). It is cheap to clone, and its futures
 /// work on any thread and runtime. Dropping one does not cancel a change that was proposed.

@@ -17,19 +17,24 @@
 //! run on each node by itself. `docs/cluster.md` is the operator's guide.
 #![forbid(unsafe_code)]
 
+mod action;
 mod admin;
 mod command;
 mod entry;
+mod error;
 mod events;
 mod handle;
 mod monitor;
 mod net;
 mod node;
 mod offsets;
+mod replicate;
+mod serve;
 mod shared;
 mod status;
 mod store;
 mod sync;
+mod timing;
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -37,10 +42,11 @@ use std::time::Duration;
 
 use corelog::machine::{DirectIo, Runtime};
 
-pub use admin::Action;
+pub use action::Action;
 pub use command::{CommandError, administer};
 pub use entry::Addresses;
-pub use handle::{Cluster, WriteError};
+pub use error::WriteError;
+pub use handle::Cluster;
 pub use net::auth::{Credentials, CredentialsError};
 pub use node::Node;
 pub use status::{Member, Role, Status};

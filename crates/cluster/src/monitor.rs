@@ -9,9 +9,9 @@ use openraft::async_runtime::WatchReceiver;
 use openraft::{Instant as _, RaftMetrics};
 
 use crate::entry::Types;
-use crate::node::ELECTION_MAX;
 use crate::shared::Running;
 use crate::sync::lock;
+use crate::timing::ELECTION_MAX;
 use crate::{Member, Role, Status};
 
 const LOOK_EVERY: Duration = Duration::from_millis(20);

@@ -18,18 +18,15 @@ use openraft::SnapshotPolicy;
 use tokio::sync::{Notify, mpsc, watch};
 
 use crate::entry::{Command, Outcome};
-use crate::handle::COMMAND_BYTES_MAX;
-use crate::net::peer::Network;
-use crate::net::serve::accept_all;
+use crate::error::COMMAND_BYTES_MAX;
+use crate::replicate::peer::Network;
+use crate::serve::accept_all;
 use crate::shared::{Raft, Running, Shared};
 use crate::store::{Store, open_wal};
 use crate::sync::lock;
+use crate::timing::{ELECTION_MAX, ELECTION_MIN, HEARTBEAT};
 use crate::{Cluster, DIRECTORY, Options, Record, Role, Status, WriteError, monitor, offsets};
 
-const HEARTBEAT: Duration = Duration::from_millis(250);
-/// A follower calls an election when it has heard nothing for `ELECTION_MAX` plus a time between these.
-const ELECTION_MIN: Duration = Duration::from_millis(600);
-pub(crate) const ELECTION_MAX: Duration = Duration::from_millis(1500);
 const PAUSE_MIN: Duration = Duration::from_millis(500);
 const PAUSE_MAX: Duration = Duration::from_secs(8);
 /// Changes of the catalog that wait for their turn.

@@ -13,9 +13,9 @@ use tokio::sync::{Notify, Semaphore, mpsc, oneshot, watch};
 
 use crate::entry::{Command, Consumer, LeaderId, Life, Outcome, Types};
 use crate::events::Events;
-use crate::node::ELECTION_MAX;
 use crate::store::Store;
 use crate::sync::lock;
+use crate::timing::ELECTION_MAX;
 use crate::{Options, Status, WriteError};
 
 pub(crate) type Raft = openraft::Raft<Types, Store>;

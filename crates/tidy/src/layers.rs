@@ -1,4 +1,4 @@
-//! The top-level modules of storage, shard and engine import one way.
+//! The top-level modules of storage, shard, engine and cluster import one way.
 //!
 //! A module may use itself and the modules before it in its crate's list. Files directly in `src/`
 //! that are not listed form the base, below everything else. Test code and `lib.rs` are exempt.
@@ -50,6 +50,22 @@ pub(crate) const CRATES: &[(&str, &[&str])] = &[
             "streams",
             "tier",
             "metrics",
+        ],
+    ),
+    (
+        "crates/cluster/src/",
+        &[
+            "net",
+            "store",
+            "shared",
+            "replicate",
+            "offsets",
+            "monitor",
+            "admin",
+            "serve",
+            "handle",
+            "node",
+            "command",
         ],
     ),
 ];

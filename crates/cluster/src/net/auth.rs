@@ -89,7 +89,7 @@ impl Credentials {
         self.tls.is_some() && self.certificate.is_none()
     }
 
-    pub(super) async fn dial(&self, from: u64, address: &str) -> io::Result<Connection> {
+    pub(crate) async fn dial(&self, from: u64, address: &str) -> io::Result<Connection> {
         within(HANDSHAKE_TIME, async {
             let socket = TcpStream::connect(address).await?;
             socket.set_nodelay(true)?;
@@ -125,7 +125,7 @@ impl Credentials {
         .await
     }
 
-    pub(super) async fn accept(&self, mut socket: TcpStream) -> io::Result<Connection> {
+    pub(crate) async fn accept(&self, mut socket: TcpStream) -> io::Result<Connection> {
         within(HANDSHAKE_TIME, async {
             socket.set_nodelay(true)?;
             let (mut stream, binding): (Box<dyn Duplex>, _) =

@@ -18,20 +18,20 @@ const HEADER_LEN: usize = 12;
 /// The largest message is a checkpoint.
 const MESSAGE_BYTES_MAX: usize = 512 << 20;
 
-pub(super) trait Duplex: AsyncRead + AsyncWrite + Send + Sync + Unpin {}
+pub(crate) trait Duplex: AsyncRead + AsyncWrite + Send + Sync + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Sync + Unpin> Duplex for T {}
 
 /// An authenticated connection.
 pub(crate) struct Connection {
-    pub(super) reader: Reader,
-    pub(super) writer: Writer,
+    pub(crate) reader: Reader,
+    pub(crate) writer: Writer,
 }
 
-pub(super) struct Reader(BufReader<ReadHalf<Box<dyn Duplex>>>);
-pub(super) struct Writer(WriteHalf<Box<dyn Duplex>>);
+pub(crate) struct Reader(BufReader<ReadHalf<Box<dyn Duplex>>>);
+pub(crate) struct Writer(WriteHalf<Box<dyn Duplex>>);
 
 impl Connection {
-    pub(super) fn new(stream: Box<dyn Duplex>) -> Connection {
+    pub(crate) fn new(stream: Box<dyn Duplex>) -> Connection {
         let (reader, writer) = tokio::io::split(stream);
         Connection {
             reader: Reader(BufReader::with_capacity(32 << 10, reader)),
@@ -40,7 +40,7 @@ impl Connection {
     }
 }
 
-pub(super) async fn within<T>(
+pub(crate) async fn within<T>(
     time: Duration,
     work: impl Future<Output = io::Result<T>>,
 ) -> io::Result<T> {
@@ -49,7 +49,7 @@ pub(super) async fn within<T>(
 
 impl Writer {
     /// Fails if no byte is accepted for `patience`.
-    pub(super) async fn send(
+    pub(crate) async fn send(
         &mut self,
         message: &(impl Serialize + Sync),
         batches: &[&[u8]],
@@ -75,7 +75,7 @@ impl Writer {
 
 impl Reader {
     /// Waits `patience` for a message to begin.
-    pub(super) async fn receive<T: DeserializeOwned>(
+    pub(crate) async fn receive<T: DeserializeOwned>(
         &mut self,
         patience: Duration,
     ) -> io::Result<T> {
@@ -87,7 +87,7 @@ impl Reader {
         is_intact.then(|| postcard::from_bytes(&body).ok()).flatten().ok_or_else(unexpected)
     }
 
-    pub(super) async fn batch(&mut self, len: u32) -> io::Result<Bytes> {
+    pub(crate) async fn batch(&mut self, len: u32) -> io::Result<Bytes> {
         self.bytes(len as usize, BATCH_BYTES_MAX as usize).await.map(Bytes::from)
     }
 

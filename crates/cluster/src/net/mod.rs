@@ -4,18 +4,12 @@
 //! | --- | --- |
 //! | `auth` | TLS, and the proof that both sides have the secret |
 //! | `frame` | messages on a connection |
-//! | `peer` | openraft's network: requests to one other node |
-//! | `serve` | answers to them |
-//! | `snapshot` | both sides of a snapshot's transfer |
 //!
 //! A connection carries one [`Request`] and its [`Reply`]. After `Appends` and `Snapshot` it continues
 //! with the messages of that exchange.
 
 pub(crate) mod auth;
-mod frame;
-pub(crate) mod peer;
-pub(crate) mod serve;
-mod snapshot;
+pub(crate) mod frame;
 
 use std::io;
 use std::time::Duration;
@@ -25,11 +19,11 @@ use serde::{Deserialize, Serialize};
 
 use self::auth::Credentials;
 use self::frame::Connection;
-use crate::admin::{Action, Step};
+use crate::action::{Action, Step};
 use crate::entry::Types;
 
 /// A connection that makes no progress for this long is given up.
-const PATIENCE: Duration = Duration::from_secs(5);
+pub(crate) const PATIENCE: Duration = Duration::from_secs(5);
 
 #[derive(Serialize, Deserialize)]
 pub(crate) enum Request {

@@ -8,9 +8,9 @@ use corelog::format::BATCH_BYTES_MAX;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse};
 use serde::{Deserialize, Serialize};
 
-use super::frame::Connection;
-use super::unexpected;
 use crate::entry::{Life, Types, Vote};
+use crate::net::frame::Connection;
+use crate::net::unexpected;
 use crate::shared::Running;
 use crate::store::{Checkpoint, Store};
 
@@ -30,7 +30,7 @@ enum Sent {
 /// The offset from which each life is wanted, or the vote of a later leader.
 type Wanted = Result<Vec<u64>, Vote>;
 
-pub(super) async fn send(
+pub(crate) async fn send(
     Connection { mut reader, mut writer }: Connection,
     store: &Store,
     vote: Vote,
@@ -66,7 +66,7 @@ pub(super) async fn send(
     reader.receive(PATIENCE).await
 }
 
-pub(super) async fn receive(
+pub(crate) async fn receive(
     Connection { mut reader, mut writer }: Connection,
     node: &Running,
 ) -> io::Result<()> {

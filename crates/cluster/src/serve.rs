@@ -12,10 +12,12 @@ use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 
-use super::frame::{Connection, Reader};
-use super::{Call, PATIENCE, Reply, Request, snapshot};
+use crate::action::Step;
 use crate::admin;
 use crate::entry::{Types, batch_of_mut};
+use crate::net::frame::{Connection, Reader};
+use crate::net::{Call, PATIENCE, Reply, Request};
+use crate::replicate::snapshot;
 use crate::shared::{Running, Shared};
 
 /// Connections that have not authenticated yet, and those that have.
@@ -65,7 +67,7 @@ async fn answer(mut connection: Connection, shared: &Arc<Shared>) -> io::Result<
         (Request::Admin { action, is_repeated }, _) => {
             admin::answer(shared, action, is_repeated).await
         }
-        (Request::Join { .. }, None) => Reply::Admin(admin::Step::Blocked(problem())),
+        (Request::Join { .. }, None) => Reply::Admin(Step::Blocked(problem())),
         (_, None) => Reply::Refused(problem()),
         (Request::Join { cluster }, Some(node)) => admin::join(&node, cluster).await,
         (Request::Raft { cluster, target, call }, Some(node)) => {

@@ -19,9 +19,10 @@ use openraft::raft::{
 use tokio::sync::{Semaphore, mpsc};
 use tokio::task::JoinHandle;
 
-use super::frame::Connection;
-use super::{Call, PATIENCE, Reply, Request, request, snapshot, unexpected};
+use super::snapshot;
 use crate::entry::{Addresses, Types, Vote, batch_of, weight};
+use crate::net::frame::Connection;
+use crate::net::{Call, PATIENCE, Reply, Request, request, unexpected};
 use crate::shared::Shared;
 use crate::store::{Checkpoint, Snapshot, Store};
 
