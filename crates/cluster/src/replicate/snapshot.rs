@@ -21,14 +21,14 @@ const CHUNK_BYTES: usize = 4 << 20;
 const SETTLE_BYTES: u64 = 256 << 20;
 
 #[derive(Serialize, Deserialize)]
-enum Sent {
+pub(crate) enum Sent {
     /// The batches of these lengths follow.
     Batches(Life, Vec<u32>),
     End,
 }
 
 /// The offset from which each life is wanted, or the vote of a later leader.
-type Wanted = Result<Vec<u64>, Vote>;
+pub(crate) type Wanted = Result<Vec<u64>, Vote>;
 
 pub(crate) async fn send(
     Connection { mut reader, mut writer }: Connection,

@@ -1,5 +1,6 @@
 //! The store on real engines, driven as openraft drives it.
 
+mod bytes;
 mod crashes;
 mod log;
 mod rig;
