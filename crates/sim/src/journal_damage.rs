@@ -67,7 +67,8 @@ pub(crate) fn rot(world: &World, rng: &mut Rng) {
 
 /// Before a journal is replayed: tells the oracles what it cannot deliver. True if it was damaged.
 pub(crate) fn review(world: &World, number: u32) -> bool {
-    let now = scan(world, number).unwrap_or_default();
+    let now = scan(world, number);
+    let (has_head, now) = (now.is_some(), now.unwrap_or_default());
     let harm = world.ledger.harm.borrow();
     let taken = harm.get(&number);
     for (partition, part) in world.parts.iter().enumerate() {
@@ -87,7 +88,7 @@ pub(crate) fn review(world: &World, number: u32) -> bool {
         for record in taken.iter().filter(is_own) {
             oracle.journal_lost(record.base_offset..end_of(record));
             // Rot in the last sync before a crash looks like a torn write.
-            if record.position >= now.torn_from && now.end > 0 {
+            if record.position >= now.torn_from && has_head {
                 oracle.may_end_at_journal_loss();
             }
         }

@@ -66,6 +66,13 @@ pub(crate) async fn empty_trash(world: &World) {
     let disk = world.sim.disk();
     let gone: Vec<PathBuf> =
         disk.files().into_iter().filter(|path| path.starts_with(TRASH)).collect();
+    // As in the engine, the renames are durable first.
+    let sources = (0..world.parts.len()).filter_map(|at| Some(dir_of(at).parent()?.to_owned()));
+    for dir in sources.chain([TRASH.into()]) {
+        if gone.is_empty() || disk.sync_dir(&dir).await.is_err_and(|error| !error.is_not_found()) {
+            return;
+        }
+    }
     for path in gone {
         let _ = disk.remove(&path).await;
     }

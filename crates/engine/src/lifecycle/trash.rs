@@ -3,6 +3,7 @@
 //! the catalog records as deleted is ever removed, and nothing that a link leads to outside the
 //! data directory.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::io;
 use std::os::unix::fs::{MetadataExt, symlink};
@@ -156,6 +157,8 @@ impl Trash {
         if discarded.is_empty() || self.stop.load(Ordering::Relaxed) {
             return;
         }
+        let source = |ended: &Ended| Some(self.dir.partition(ended.id).parent()?.to_owned());
+        let sources: BTreeSet<PathBuf> = discarded.iter().filter_map(source).collect();
         let mut work: Vec<_> =
             discarded.into_iter().map(|ended| (ended, self.path(ended))).collect();
         let (before, trash, jobs) = (remover.take(), self.dir.trash(), self.jobs.clone());
@@ -163,6 +166,15 @@ impl Trash {
         let spawned = thread::Builder::new().name("corelog-trash".to_owned()).spawn(move || {
             if let Some(before) = before {
                 let _ = before.join();
+            }
+            // An earlier run may have died before its rename was durable. A power cut must not return
+            // the directory without the manifest that identifies it.
+            let renamed = sources.iter().chain([&trash]);
+            if renamed
+                .map(|dir| sync_dir(dir))
+                .any(|it| it.is_err_and(|error| !error.is_not_found()))
+            {
+                return;
             }
             work.retain(|(_, path)| remove_tree(path, &stop));
             if sync_dir(&trash).err().is_none_or(|error| error.is_not_found()) {
@@ -260,6 +272,7 @@ fn empty_in_place(dir: &Path) -> Result<(), IoError> {
     let is_own = |name: &str| {
         parse_file_name(name).is_some()
             || parse_gap_file_name(name).is_some()
+            || name.ends_with(".fork")
             || OWN_NAMES.contains(&name)
     };
     for entry in list(dir)? {

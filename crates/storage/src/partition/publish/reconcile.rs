@@ -69,7 +69,8 @@ impl<P: Platform, A: Answer> Round<'_, P, A> {
         remote.is_stale.set(false);
         remote.is_complete.set(self.generation.is_some());
         drop(marker);
-        if stored.start > start {
+        // Another owner's trim is no decision about this log.
+        if stored.start > start && self.generation.is_some() {
             // The local manifest has lost a trim with a damaged slot.
             let _ = self.partition.trim(stored.start).await;
         }
