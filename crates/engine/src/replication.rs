@@ -31,4 +31,4 @@
 
 pub use crate::api::log::{Log, stamp};
 pub use crate::api::proposal::{Planned, Proposal};
-pub use corelog_storage::LogBounds;
+pub use corelog_storage::{Coordinator, Deletion, LogBounds, PlannedStart};

@@ -27,6 +27,7 @@ mod canary;
 mod config;
 mod consumer_key;
 mod consumers;
+mod coordinator;
 mod error;
 mod journal;
 mod notice;
@@ -50,6 +51,7 @@ pub use config::{
 };
 pub use consumer_key::ConsumerKey;
 pub use consumers::OffsetError;
+pub use coordinator::{Coordinator, CoordinatorSlot, Deletion, PlannedStart};
 pub use error::{
     AppendError, CloseError, Fault, LogError, OpenError, PollError, ReopenError, TrimError,
 };

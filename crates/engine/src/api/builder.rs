@@ -367,6 +367,7 @@ impl EngineBuilder {
         let (shards, seats) = Shards::timed(count, &self.limits.shard(), ticks);
         let doors: Arc<[Door<ShardContext>]> = (0..count).map(|_| Door::default()).collect();
         let panics = Arc::new(Panics::default());
+        let coordinator = role.coordinator.clone();
         let main = shard_main::main(seats, Arc::clone(&doors), &self.limits, role, &panics);
         let options = self.options(&dir, floor_us, &shards, &doors, &panics, &events);
         let runtime = ShardThreads::start(options, main)?;
@@ -427,6 +428,7 @@ impl EngineBuilder {
             catalog,
             works: Arc::clone(&works),
             panics,
+            coordinator,
             backing_up: Arc::default(),
             scrub: None.into(),
             direct_io: facts.direct,
@@ -459,7 +461,8 @@ impl EngineBuilder {
             return Err(InvalidLimit { option: "replica", value: 1, allowed });
         }
         let ownership = Arc::default();
-        let mut role = Role { is_replica: self.replica || self.rules.state_machine, tier: None };
+        let mut role =
+            Role { is_replica: self.replica || self.rules.state_machine, ..Role::default() };
         if let Some(tier) = &self.tier {
             let config = tier.config(resources.memory_bytes, shards)?;
             role.tier = Some((Arc::clone(&tier.store), Arc::clone(&ownership), config));

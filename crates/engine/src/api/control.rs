@@ -25,6 +25,7 @@ pub(crate) struct Control {
     pub(crate) keeper: Option<Keeper>,
     pub(crate) works: Arc<Works>,
     pub(crate) panics: Arc<Panics>,
+    pub(crate) coordinator: corelog_storage::CoordinatorSlot,
     /// A backup is running, so no partition may be deleted or purged.
     pub(crate) backing_up: Arc<AtomicBool>,
     pub(crate) scrub: Mutex<Option<ScrubStatus>>,

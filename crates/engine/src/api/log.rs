@@ -9,7 +9,10 @@ use corelog_format::{BATCH_HEADER_LEN, FormatError, admit};
 use corelog_shard::{
     AppendCall, Call, ControlError, OffsetError, PartitionId, PollCall, PollError,
 };
-use corelog_storage::{Ack, ConsumerKey, Cut, LogBounds, RepairSource, SourceError};
+use corelog_storage::{
+    Ack, ConsumerKey, Coordinator, Cut, Deletion, LogBounds, PlannedStart, RepairSource,
+    SourceError,
+};
 
 use crate::api::client::Client;
 use crate::api::poll::Poll;
@@ -30,6 +33,15 @@ impl Client {
     /// The replication primitives of `partition`.
     pub fn log(&self, partition: PartitionId) -> Log {
         Log { client: self.shard.pinned(), id: partition }
+    }
+
+    /// From now on retention deletes nothing by itself: it notifies `coordinator`, which agrees on a
+    /// start with the other replicas ([`Log::plan_start`], [`Log::set_start`]). Partitions without a
+    /// [source of their own](Log::set_repair_source) are repaired from the coordinator's.
+    ///
+    /// It is not stored. Call it before anything is made visible.
+    pub fn set_coordinator(&self, coordinator: Arc<dyn Coordinator>) {
+        self.control.coordinator.set(coordinator);
     }
 }
 
@@ -62,6 +74,19 @@ impl Log {
     /// Every consumer and group with its stored offset.
     pub fn offsets(&self) -> Call<Vec<(ConsumerKey, u64)>, OffsetError> {
         self.client.offsets(self.id)
+    }
+
+    /// Where the log would begin after `deletion`; `None` if that releases no segment. Deletes nothing.
+    pub fn plan_start(&self, deletion: Deletion) -> Call<Option<PlannedStart>, ControlError> {
+        self.client.plan_start(self.id, deletion)
+    }
+
+    /// Hides the messages below `start` from polls, and deletes the segments wholly below it in the
+    /// background. A value below an earlier one has no effect.
+    ///
+    /// It is not stored: after the engine opens, polls begin at the first segment again.
+    pub fn set_start(&self, start: u64) -> Call<LogBounds, ControlError> {
+        self.client.set_start(self.id, start)
     }
 
     /// Makes a replica's messages below `end` visible to polls, stored offsets and retention,

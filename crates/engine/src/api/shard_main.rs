@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use corelog_io::store::ObjectStore;
 use corelog_io::{Platform, Spawn};
 use corelog_shard::{Seat, Shard, ShardThread};
-use corelog_storage::{Ownership, TierConfig};
+use corelog_storage::{CoordinatorSlot, Ownership, TierConfig};
 
 use crate::api::context::{Lender, ShardContext};
 use crate::jobs::guests::{Door, Guests};
@@ -17,9 +17,10 @@ use crate::observe::{Panics, Watcher};
 use crate::runtime::{RealPlatform, ShardMain};
 
 /// What kind of partitions the shards have.
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub(crate) struct Role {
     pub(crate) is_replica: bool,
+    pub(crate) coordinator: CoordinatorSlot,
     pub(crate) tier: Option<(Arc<dyn ObjectStore + Send + Sync>, Arc<Ownership>, TierConfig)>,
 }
 
@@ -58,6 +59,7 @@ async fn live(
     let spawn = platform.spawn().clone();
     let watcher = Rc::new(Watcher::new(Rc::clone(platform.disk().meter()), panics));
     let shard = Shard::observed(seat, platform, lender, limits.shared(), watcher);
+    shard.use_coordinator(role.coordinator);
     if role.is_replica {
         shard.open_as_replicas();
     }

@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use corelog_storage::{
-    Ack, ConsumerKey, Cut, LogBounds, PollQuery, RepairSource, Scrubbed, Snapshot, Trimmed,
+    Ack, ConsumerKey, Cut, Deletion, LogBounds, PlannedStart, PollQuery, RepairSource, Scrubbed,
+    Snapshot, Trimmed,
 };
 
 use crate::api::client::{AppendCall, Client, Outgoing, PollCall};
@@ -26,6 +27,20 @@ impl Client {
         let handle = self.shards().owner_of(id);
         let asked = handle.asked();
         self.ask(id, &handle.polls, |reply| Ask::Poll { query, whole: true, asked, reply })
+    }
+
+    /// See [`corelog_storage::Partition::set_start`].
+    pub fn set_start(&self, id: PartitionId, start: u64) -> Call<LogBounds, ControlError> {
+        self.ask(id, &self.shards().owner_of(id).bounds, |reply| Ask::SetStart { start, reply })
+    }
+
+    /// See [`corelog_storage::Partition::plan_start`].
+    pub fn plan_start(
+        &self,
+        id: PartitionId,
+        deletion: Deletion,
+    ) -> Call<Option<PlannedStart>, ControlError> {
+        self.ask(id, &self.shards().owner_of(id).plans, |reply| Ask::PlanStart { deletion, reply })
     }
 
     /// See [`corelog_storage::Partition::set_visible`].

@@ -112,6 +112,14 @@ pub(crate) enum Ask {
         reply: Reply<Trimmed, ControlError>,
     },
     /// Raises the visible end, which 0 leaves as it is.
+    SetStart {
+        start: u64,
+        reply: Reply<LogBounds, ControlError>,
+    },
+    PlanStart {
+        deletion: corelog_storage::Deletion,
+        reply: Reply<Option<corelog_storage::PlannedStart>, ControlError>,
+    },
     SetVisible {
         end: u64,
         reply: Reply<LogBounds, ControlError>,
@@ -216,7 +224,9 @@ impl Ask {
             Ask::DeleteSegments { reply, .. } | Ask::Trim { reply, .. } => {
                 reply.send(Err(why.into()))
             }
-            Ask::SetVisible { reply, .. }
+            Ask::PlanStart { reply, .. } => reply.send(Err(why.into())),
+            Ask::SetStart { reply, .. }
+            | Ask::SetVisible { reply, .. }
             | Ask::Cut { reply, .. }
             | Ask::SetRepairSource { reply, .. } => reply.send(Err(why.into())),
             Ask::Snapshot { reply } => reply.send(Err(why.into())),

@@ -60,6 +60,7 @@ pub(crate) struct Handle {
     pub(crate) watermarks: Arc<Replies<Watermarks, PollError>>,
     pub(crate) stores: Arc<Replies<(), OffsetError>>,
     pub(crate) offsets: Arc<Replies<Option<u64>, OffsetError>>,
+    pub(crate) plans: Arc<Replies<Option<corelog_storage::PlannedStart>, ControlError>>,
     pub(crate) scrubs: Arc<Replies<corelog_storage::Scrubbed, ControlError>>,
     pub(crate) trims: Arc<Replies<Trimmed, ControlError>>,
     pub(crate) bounds: Arc<Replies<corelog_storage::LogBounds, ControlError>>,
@@ -328,6 +329,7 @@ impl Handle {
             watermarks: controls(),
             stores: controls(),
             offsets: controls(),
+            plans: controls(),
             scrubs: controls(),
             trims: controls(),
             bounds: controls(),
@@ -388,6 +390,7 @@ impl Handle {
         self.watermarks.close();
         self.stores.close();
         self.offsets.close();
+        self.plans.close();
         self.scrubs.close();
         self.trims.close();
         self.bounds.close();
@@ -410,6 +413,7 @@ impl Handle {
         self.watermarks.fail_all();
         self.stores.fail_all();
         self.offsets.fail_all();
+        self.plans.fail_all();
         self.scrubs.fail_all();
         self.trims.fail_all();
         self.bounds.fail_all();

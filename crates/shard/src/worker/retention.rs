@@ -28,6 +28,12 @@ pub(crate) struct Retentions {
     runs: Cell<bool>,
 }
 
+impl Retentions {
+    pub(crate) fn rule(&self, id: PartitionId) -> Retention {
+        self.rules.borrow().get(&id).copied().unwrap_or_default()
+    }
+}
+
 impl<P: Platform, L: Lend<BytesOf<P>>> State<P, L> {
     /// `rule` counts for partition `id` from now on.
     pub(crate) fn set_retention(self: &Rc<Self>, id: PartitionId, rule: Retention) {

@@ -142,6 +142,11 @@ impl<P: Platform, L: Lend<BytesOf<P>>> Shard<P, L> {
         self.state.shared.open_as_replicas();
     }
 
+    /// See [`Shared::use_coordinator`].
+    pub fn use_coordinator(&self, slot: corelog_storage::CoordinatorSlot) {
+        self.state.shared.use_coordinator(slot);
+    }
+
     /// See [`Shared::use_tier`].
     pub fn use_tier(
         &self,
@@ -366,6 +371,16 @@ impl<P: Platform, L: Lend<BytesOf<P>>> State<P, L> {
             }
             Ask::Trim { up_to, reply } => contained(|| partition.trim(up_to))
                 .map(|trimmed| self.control(id, trimmed, ControlError::Trim, reply)),
+            Ask::SetStart { start, reply } => contained(|| {
+                partition.set_start(start);
+                reply.send(Ok(partition.bounds()));
+            }),
+            Ask::PlanStart { deletion, reply } => {
+                let rule = self.retentions.rule(id);
+                let planned = async move { Ok(partition.plan_start(rule, deletion).await) };
+                self.control(id, planned, ControlError::Trim, reply);
+                Ok(())
+            }
             Ask::SetVisible { end, reply } => contained(|| {
                 partition.set_visible(end);
                 reply.send(Ok(partition.bounds()));

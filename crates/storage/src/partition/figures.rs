@@ -46,7 +46,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         Figures {
             segments: self.inner.segment_count(),
             bytes: bytes.sum::<u64>() + appender.appended().position + appender.uncopied() as u64,
-            messages: end.saturating_sub(appender.watermarks().start()),
+            messages: end.saturating_sub(appender.start().max(self.inner.view.visible_start.get())),
             last_offset: end.checked_sub(1),
         }
     }

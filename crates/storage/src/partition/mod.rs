@@ -265,6 +265,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             slices: Slices::default(),
             foreign: Foreign::new(opened.adopted_end, shared.platform().clock().now_us()),
             poor_index: Cell::new(None),
+            visible_start: Cell::new(0),
             visible: Cell::new(if shared.has_replicas() { 0 } else { u64::MAX }),
             life,
         };

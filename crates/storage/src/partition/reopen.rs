@@ -53,6 +53,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         partition.set_repair_source(inner.repair_source());
         partition.set_policy(inner.policy.get());
         partition.inner.view.visible.set(inner.view.visible.get());
+        partition.inner.view.visible_start.set(inner.view.visible_start.get());
         partition.inner.pin.replace(inner.pin.borrow().clone());
         partition.inner.tend_holes();
         Ok((partition, report))

@@ -1,9 +1,13 @@
-//! The visible end of a replica's log.
+//! The visible part of a replica's log.
 
-use corelog_io::Platform;
+use std::rc::Rc;
+use std::time::Duration;
 
-use super::Partition;
+use corelog_io::{Clock, Platform};
+
+use super::{Partition, trim};
 use crate::batch::Answer;
+use crate::error::TrimError;
 
 /// The offsets that bound a log: `start <= visible <= end`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -29,6 +33,29 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             end: self.watermarks().appended(),
             last_timestamp,
         }
+    }
+
+    /// Hides the messages below `start` from polls, and deletes the segments wholly below it in the
+    /// background, after any backup. A value below an earlier one has no effect. It is not stored.
+    pub fn set_start(&self, start: u64) {
+        let previous = self.inner.view.visible_start.get();
+        let start = start.max(previous);
+        self.inner.view.visible_start.set(start);
+        self.report_overtaken(previous.max(self.watermarks().start())..start);
+        if trim::first_kept(&self.inner, start).is_none() {
+            return;
+        }
+        let partition = Partition { inner: Rc::clone(&self.inner) };
+        self.inner.spawn(async move {
+            let inner = &partition.inner;
+            // The retention pass repeats and reports other failures.
+            while inner.is_tended()
+                && inner.view.visible_start.get() == start
+                && matches!(partition.trim(start).await, Err(TrimError::BackupRunning))
+            {
+                inner.shared.platform().clock().sleep(Duration::from_millis(250)).await;
+            }
+        });
     }
 
     /// Lets polls, stored offsets and retention reach the messages below `end`, including those that

@@ -2,13 +2,15 @@
 //! what a consumer has not read yet only if the [`Policy`] allows it.
 
 use std::cell::Cell;
+use std::ops::Range;
 use std::time::Duration;
 
 use corelog_io::{Clock, Platform};
 
-use super::{Partition, SealedSegment, Trimmed};
+use super::{Partition, SealedSegment, Trimmed, trim};
 use crate::batch::Answer;
 use crate::consumer_key::ConsumerKey;
+use crate::coordinator::{Deletion, PlannedStart};
 use crate::error::TrimError;
 use crate::notice::Notice;
 use crate::policy::{Policy, RetentionHold};
@@ -86,26 +88,70 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         if let (Some(expiry), true) = (rule.expiry, policy.roll_by_age) {
             self.roll_if_expired(expiry).await;
         }
-        let sealed = self.sealed_segments().await;
-        let now_us = self.inner.shared.platform().clock().settled_us();
+        let due = self.due(rule, u64::MAX).await;
+        if let Some(coordinator) = self.inner.shared.coordinator() {
+            if self.start_without(&due, !policy.ignore_consumers).is_some() {
+                coordinator.retention_due(self.inner.place.incarnation);
+            }
+            // A segment below the start may have been sealed since it was set.
+            let start = self.inner.view.visible_start.get();
+            return match trim::first_kept(&self.inner, start) {
+                Some(_) => self.trim(start).await,
+                None => Ok(self.nothing_trimmed()),
+            };
+        }
+        match policy.ignore_consumers {
+            true => self.drop_unread(&due).await,
+            false => self.drop_read(&due).await,
+        }
+    }
+
+    /// Where the log would begin after `deletion`; `None` if it releases nothing. Deletes nothing.
+    pub async fn plan_start(&self, rule: Retention, deletion: Deletion) -> Option<PlannedStart> {
+        match deletion {
+            Deletion::Retention { now_us } => {
+                let spares_unread = !self.inner.policy.get().ignore_consumers;
+                self.start_without(&self.due(rule, now_us).await, spares_unread)
+            }
+            Deletion::Oldest(count) => self.start_without(&self.oldest(count).await, true),
+        }
+    }
+
+    fn start_without(&self, due: &[SealedSegment], spares_unread: bool) -> Option<PlannedStart> {
+        let lowest = self.inner.consumers.lowest().filter(|_| spares_unread);
+        let limit = lowest.map_or(u64::MAX, |lowest| lowest.saturating_add(1));
+        let limit = limit.min(self.inner.view.visible.get());
+        let offset = due.iter().map(|segment| segment.end_offset).rfind(|end| *end <= limit)?;
+        Some(PlannedStart { offset, spares_unread })
+    }
+
+    /// The sealed segments that polls can reach.
+    async fn retained(&self) -> Vec<SealedSegment> {
+        let mut sealed = self.sealed_segments().await;
+        sealed.retain(|segment| segment.end_offset > self.inner.view.visible_start.get());
+        sealed
+    }
+
+    /// The segments that one pass releases, no later than `latest_us`. Reports a consumer that holds them.
+    async fn due(&self, rule: Retention, latest_us: u64) -> Vec<SealedSegment> {
+        let (policy, mut sealed) = (self.inner.policy.get(), self.retained().await);
+        let now_us = self.inner.shared.platform().clock().settled_us().min(latest_us);
         let by_age = self.expired(&sealed, rule.expiry, now_us).await;
         let by_size = over(&sealed, rule.sealed_bytes);
         let by_policy = over(&sealed, policy.sealed_bytes).min(sealed.len().saturating_sub(1));
         let count = by_age.max(by_size.min(SEGMENTS_A_PASS)).max(by_policy);
-        if policy.ignore_consumers {
-            return self.drop_unread(&sealed[..count]).await;
-        }
         let due = expired(&sealed, rule.expiry, now_us).max(by_size).max(by_policy);
         match self.hold_on(&sealed[..due]) {
             // The pass after a seal does not know the expiry, so it cannot tell what is held.
-            _ if rule.keeps_all() => {}
+            _ if rule.keeps_all() || policy.ignore_consumers => {}
             Some(hold) if self.inner.blocked.record(hold, now_us) => {
                 self.inner.shared.tell(&Notice::RetentionBlocked(hold));
             }
             Some(_) => {}
             None => self.inner.blocked.clear(),
         }
-        self.drop_oldest(&sealed, count).await
+        sealed.truncate(count);
+        sealed
     }
 
     /// Seals the active segment once its first batch has expired, so that a quiet log expires too.
@@ -151,13 +197,16 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     async fn drop_unread(&self, due: &[SealedSegment]) -> Result<Trimmed, TrimError> {
         let Some(last) = due.last() else { return Ok(self.nothing_trimmed()) };
         let unread = self.watermarks().start()..last.end_offset;
-        let trimmed = self.trim(last.end_offset).await?;
+        self.trim(last.end_offset).await.inspect(|_| self.report_overtaken(unread))
+    }
+
+    /// Reports the slowest consumer whose next message was among the `deleted` ones.
+    pub(super) fn report_overtaken(&self, deleted: Range<u64>) {
         let offsets = self.consumer_offsets().into_iter();
-        let overtaken = offsets.filter(|(_, offset)| unread.contains(&(offset + 1)));
+        let overtaken = offsets.filter(|(_, offset)| deleted.contains(&(offset + 1)));
         if let Some((consumer, offset)) = overtaken.min_by_key(|(_, offset)| *offset) {
             self.inner.shared.tell(&Notice::ConsumerOvertaken { consumer, offset });
         }
-        Ok(trimmed)
     }
 
     /// Drops the `count` oldest sealed segments, or as many as there are and consumers have read.
@@ -166,13 +215,18 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     /// As [`Partition::trim`].
     pub async fn delete_segments(&self, count: u32) -> Result<Trimmed, TrimError> {
         let _running = self.inner.trims.begin();
-        let mut sealed = self.sealed_segments().await;
+        self.drop_read(&self.oldest(count).await).await
+    }
+
+    async fn oldest(&self, count: u32) -> Vec<SealedSegment> {
+        let mut sealed = self.retained().await;
         // Segments that only the bucket's manifest lists cannot be counted.
         let unknown = self.inner.view.remote.as_ref().map(|remote| remote.unknown());
         if let Some(unknown) = unknown.filter(|unknown| !unknown.is_empty()) {
             sealed.retain(|segment| segment.end_offset <= unknown.start);
         }
-        self.drop_oldest(&sealed, count as usize).await
+        sealed.truncate(count as usize);
+        sealed
     }
 
     /// How many of the oldest have expired. Times of another server may go back: what its segment
@@ -210,12 +264,8 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         by_end
     }
 
-    async fn drop_oldest(
-        &self,
-        sealed: &[SealedSegment],
-        count: usize,
-    ) -> Result<Trimmed, TrimError> {
-        match sealed[..count.min(sealed.len())].last() {
+    async fn drop_read(&self, due: &[SealedSegment]) -> Result<Trimmed, TrimError> {
+        match due.last() {
             Some(last) => self.trim_read(last.end_offset).await,
             None => Ok(self.nothing_trimmed()),
         }

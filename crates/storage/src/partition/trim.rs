@@ -181,7 +181,7 @@ async fn trim_with<P: Platform, A: Answer>(
 }
 
 /// The log's start without the segments wholly below `up_to`; `None` if there are none.
-fn first_kept<P: Platform, A: Answer>(inner: &Inner<P, A>, up_to: u64) -> Option<u64> {
+pub(super) fn first_kept<P: Platform, A: Answer>(inner: &Inner<P, A>, up_to: u64) -> Option<u64> {
     let local = inner.view.segments.borrow();
     let Some(remote) = &inner.view.remote else {
         return Some(local.first_kept(up_to)).filter(|first| *first != local.first());

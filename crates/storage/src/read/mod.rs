@@ -207,9 +207,9 @@ pub(crate) async fn poll<P: Platform>(
         Begin::At(offset) => offset,
         // What waits for the disk is boxed, here and below: a poll of the tail's memory is a small
         // future, which is moved a few times on its way into a task.
-        Begin::Time(time) => {
-            Box::pin(first_at(view, time, start, end)).await?.min(view.limit(reader, start))
-        }
+        Begin::Time(time) => Box::pin(first_at(view, time, start, end))
+            .await?
+            .clamp(start, view.limit(reader, start)),
     };
     let mut selection = Selection::new(from, end, query.max_messages, query.max_bytes);
     selection.keeps_batches_whole = reader == Reader::Replicator;

@@ -73,6 +73,8 @@ pub(crate) struct LogView<P: Platform> {
     pub(crate) poor_index: Cell<Option<u64>>,
     /// Polls see nothing from this offset on. `u64::MAX` unless the partition is a replica.
     pub(crate) visible: Cell<u64>,
+    /// Polls see nothing below this offset, although its segment may remain.
+    pub(crate) visible_start: Cell<u64>,
     pub(crate) life: Life<P>,
 }
 
@@ -83,8 +85,11 @@ impl<P: Platform> LogView<P> {
         if extent.is_closed {
             return Err(PollError::Closed);
         }
-        let end = self.readable_end(extent);
-        Ok((extent.start, end.min(self.limit(reader, extent.start))))
+        let end = self.readable_end(extent).min(self.limit(reader, extent.start));
+        Ok(match reader {
+            Reader::Consumer => (extent.start.max(self.visible_start.get().min(end)), end),
+            Reader::Replicator => (extent.start, end),
+        })
     }
 
     /// The offset from which a log that begins at `start` is hidden from `reader`.

@@ -27,6 +27,7 @@ use self::window::Window;
 use self::windows::Stage;
 use self::write_budget::Room;
 use crate::config::{LogConfig, Place, SharedLimits};
+use crate::coordinator::{Coordinator, CoordinatorSlot};
 use crate::notice::{Notice, Observer};
 use crate::segment::index::SparseIndex;
 use crate::stats::{Counters, Counts, Tally};
@@ -85,6 +86,7 @@ struct Inner<P: Platform> {
     /// Partitions that have a fault now.
     poisoned: Cell<usize>,
     has_replicas: Cell<bool>,
+    coordinator: RefCell<CoordinatorSlot>,
     tier: OnceCell<Rc<Tier<P>>>,
     /// Of the partitions that were opened last.
     configs: RefCell<VecDeque<Rc<LogConfig>>>,
@@ -118,6 +120,7 @@ impl<P: Platform> Shared<P> {
             counters: Rc::default(),
             poisoned: Cell::new(0),
             has_replicas: Cell::new(false),
+            coordinator: RefCell::default(),
             tier: OnceCell::new(),
             configs: RefCell::default(),
             platform,
@@ -130,6 +133,15 @@ impl<P: Platform> Shared<P> {
     /// [`Partition::set_visible`](crate::Partition::set_visible) is called. Call it before opening any.
     pub fn open_as_replicas(&self) {
         self.inner.has_replicas.set(true);
+    }
+
+    /// The partitions follow the coordinator in `slot`, whenever it holds one.
+    pub fn use_coordinator(&self, slot: CoordinatorSlot) {
+        self.inner.coordinator.replace(slot);
+    }
+
+    pub(crate) fn coordinator(&self) -> Option<std::sync::Arc<dyn Coordinator>> {
+        self.inner.coordinator.borrow().get()
     }
 
     pub(crate) fn has_replicas(&self) -> bool {

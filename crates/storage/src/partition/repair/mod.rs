@@ -99,7 +99,8 @@ impl<P: Platform, A: Answer> Inner<P, A> {
 
     fn sources(&self) -> impl Iterator<Item = Source> + use<P, A> {
         let bucket = self.tiering.is_some().then_some(Source::Bucket);
-        bucket.into_iter().chain(self.repair_source().map(Source::Embedder))
+        let replicas = || Some(self.shared.coordinator()?.repair_source(self.place.incarnation));
+        bucket.into_iter().chain(self.repair_source().or_else(replicas).map(Source::Embedder))
     }
 
     /// The first offset that should have a local file.

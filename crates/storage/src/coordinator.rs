@@ -1,0 +1,53 @@
+//! Lets a replication layer decide on retention and supply repairs for all partitions.
+
+use std::sync::{Arc, PoisonError, RwLock};
+
+use crate::repair_source::RepairSource;
+
+/// A replication layer. Its methods are called on the shards' threads and must not block.
+pub trait Coordinator: Send + Sync + 'static {
+    /// Retention would delete segments of the partition with this incarnation. It is repeated about once
+    /// a second. Nothing is deleted until the coordinator sets the partition's start.
+    fn retention_due(&self, incarnation: u64);
+
+    /// The other copies of the partition with this incarnation.
+    fn repair_source(&self, incarnation: u64) -> Arc<dyn RepairSource>;
+}
+
+/// Holds an engine's [`Coordinator`], once it has one. Clones share it.
+#[derive(Clone, Default)]
+pub struct CoordinatorSlot(Arc<RwLock<Option<Arc<dyn Coordinator>>>>);
+
+impl CoordinatorSlot {
+    /// Replaces the coordinator.
+    pub fn set(&self, coordinator: Arc<dyn Coordinator>) {
+        *self.0.write().unwrap_or_else(PoisonError::into_inner) = Some(coordinator);
+    }
+
+    pub(crate) fn get(&self) -> Option<Arc<dyn Coordinator>> {
+        self.0.read().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+}
+
+/// Which of a log's oldest segments are to be deleted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Deletion {
+    /// Those that the topic's retention releases.
+    Retention {
+        /// Expiry uses this time, in microseconds since the Unix epoch, or the engine's if that is earlier.
+        now_us: u64,
+    },
+    /// This many, as far as consumers have read them.
+    Oldest(u32),
+}
+
+/// Where a log would begin after a [`Deletion`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct PlannedStart {
+    /// The first retained offset.
+    pub offset: u64,
+    /// The plan holds only while no consumer has stored an offset below `offset - 1`.
+    pub spares_unread: bool,
+}
