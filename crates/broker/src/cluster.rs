@@ -30,10 +30,14 @@ pub struct ClusterOptions {
     pub client_address: Option<String>,
     /// A file with the secret that all nodes share. It is required.
     pub secret_file: Option<PathBuf>,
+    /// A file with another secret that peers and commands may use, during a rotation. Default `None`.
+    pub second_secret_file: Option<PathBuf>,
     /// A PEM file with the authorities of the nodes' certificates. With it, peers use TLS. Default `None`.
     pub tls_ca: Option<PathBuf>,
     /// See [`Options::checkpoint_every`].
     pub checkpoint_every: Duration,
+    /// See [`Options::election_timeout`].
+    pub election_timeout: Duration,
 }
 
 impl Default for ClusterOptions {
@@ -43,7 +47,9 @@ impl Default for ClusterOptions {
             peer_address: None,
             client_address: None,
             secret_file: None,
+            second_secret_file: None,
             tls_ca: None,
+            election_timeout: Options::ELECTION_TIMEOUT,
             checkpoint_every: Options::CHECKPOINT_EVERY,
         }
     }
@@ -82,7 +88,12 @@ impl ClusterOptions {
     fn credentials(&self) -> Result<Credentials, Cause> {
         let missing = "a cluster needs cluster_secret_file; create one with `head -c 32 /dev/urandom | base64`";
         let secret = self.secret_file.as_ref().ok_or(Cause::Options(missing))?;
-        Credentials::load(secret, self.tls_ca.as_deref()).map_err(Cause::Credentials)
+        let credentials =
+            Credentials::load(secret, self.tls_ca.as_deref()).map_err(Cause::Credentials)?;
+        match &self.second_secret_file {
+            Some(second) => credentials.accepting(second).map_err(Cause::Credentials),
+            None => Ok(credentials),
+        }
     }
 }
 
@@ -115,6 +126,9 @@ pub(crate) fn check(config: &Config) -> Result<Option<Credentials>, ClusterError
         }
         Some(_) if options.checkpoint_every < Duration::from_millis(100) => {
             "cluster_checkpoint must be at least 100ms"
+        }
+        Some(_) if !(500..=60_000).contains(&options.election_timeout.as_millis()) => {
+            "cluster_election_timeout must be from 500ms to 60s"
         }
         Some(_) => return Ok(Some(options.credentials()?)),
     };
@@ -149,6 +163,7 @@ impl Bound {
         options.runtime = config.runtime.unwrap_or_else(Runtime::best_available);
         (options.checkpoint_every, options.direct_io) =
             (cluster.checkpoint_every, config.direct_io);
+        options.election_timeout = cluster.election_timeout;
         Ok(Node::start(client, options, listener, users).map_err(Cause::Start)?)
     }
 }

@@ -22,6 +22,11 @@ pub enum Action {
     Remove(String),
     /// Adds the node at the second address and removes the first one, in one change of the voters.
     Replace(String, String),
+    /// Raises the cluster to the highest level, if every member supports it. Older releases then refuse
+    /// the members' directories.
+    Upgrade,
+    /// Replaces the embedder's record with what [`Record::amend`](crate::Record::amend) makes of these bytes.
+    Amend(Vec<u8>),
 }
 
 /// How far an attempt has come.

@@ -10,7 +10,8 @@ use openraft::ChangeMembers;
 use openraft::async_runtime::WatchReceiver;
 
 use crate::action::{Action, Step};
-use crate::net::{Reply, Request, request};
+use crate::entry::{Command, Level, Outcome};
+use crate::net::{Reply, Request, levels, request};
 use crate::shared::{Running, Shared};
 use crate::{Addresses, Member, Role, Status, monitor};
 
@@ -61,14 +62,15 @@ async fn init(node: Arc<Running>) -> Attempt {
 }
 
 fn force_init(node: &Running, status: &Status) -> Attempt {
-    let is_alone = monitor::is_sole_voter(&node.raft.metrics().borrow_watched());
+    let is_suspect = node.store.is_suspect();
+    let is_alone = !is_suspect && monitor::is_sole_voter(&node.raft.metrics().borrow_watched());
     let has_leader = node.shared.serves() || status.leader().is_some_and(|it| it.id != status.id);
     if is_alone && node.shared.serves() {
         return Ok(Step::Done(status.clone()));
     } else if !is_alone && has_leader {
         return Err("the cluster has a leader; use `remove` or `replace`".to_owned());
     } else if !is_alone && node.may_vote() {
-        if node.store.is_receiving() || status.members.is_empty() {
+        if !is_suspect && (node.store.is_receiving() || status.members.is_empty()) {
             return Err("this node has not caught up from a snapshot; choose another".to_owned());
         }
         node.shared.is_forced.store(true, Ordering::Relaxed);
@@ -106,6 +108,8 @@ pub(crate) async fn join(node: &Running, cluster: u128) -> Reply {
 async fn change(node: &Running, status: &Status, action: Action, is_repeated: bool) -> Attempt {
     let (old, new) = match action {
         Action::Status | Action::Init | Action::ForceInit => return Ok(Step::Done(status.clone())),
+        Action::Upgrade => return upgrade(node, status).await,
+        Action::Amend(request) => return amend(node, status, &request).await,
         Action::Add(new) => (None, Some(new)),
         Action::Remove(old) => (Some(old), None),
         Action::Replace(old, new) => (Some(old), Some(new)),
@@ -172,6 +176,41 @@ async fn change(node: &Running, status: &Status, action: Action, is_repeated: bo
     change_voters(node, status, &old, new.map(|(id, _)| id)).await
 }
 
+async fn upgrade(node: &Running, status: &Status) -> Attempt {
+    if status.level == Level::HIGHEST as u32 {
+        return Ok(Step::Done(status.clone()));
+    }
+    for Member { id, addresses: Addresses { peer, .. }, .. } in
+        status.members.iter().filter(|it| it.id != status.id)
+    {
+        match levels(&node.shared.options.credentials, peer).await {
+            Ok(levels) if levels.supported >= Level::HIGHEST as u32 => {}
+            Ok(_) => {
+                return Err(format!("node {id} at {peer} runs an older release; upgrade it first"));
+            }
+            Err(error) => {
+                return Ok(Step::Blocked(format!(
+                    "cannot reach node {id} ({error}); start or remove it"
+                )));
+            }
+        }
+    }
+    if node.store.state().level < Level::HIGHEST {
+        let starts = node.store.served_starts().await.map_err(|error| error.to_string())?;
+        let _ = node.shared.propose(Command::Upgrade(starts)).await;
+    }
+    Ok(Step::Blocked("the upgrade is not committed yet".to_owned()))
+}
+
+async fn amend(node: &Running, status: &Status, request: &[u8]) -> Attempt {
+    let (version, state) = node.store.state().record.clone();
+    let amended = node.store.record.amend(&state, request).map_err(|error| error.to_string())?;
+    Ok(match node.shared.propose(Command::Record(version, amended.into())).await {
+        Ok(Outcome::Done) => Step::Done(status.clone()),
+        _ => Step::Blocked("the change is not committed yet".to_owned()),
+    })
+}
+
 async fn change_voters(
     node: &Running,
     status: &Status,
@@ -190,6 +229,9 @@ async fn change_voters(
     let configs = stored.membership().get_joint_config();
     let mut voters = configs.last().cloned().unwrap_or_default();
     if configs.len() > 1 {
+        if !voters.contains(&status.id) && monitor::hand_over(node, "it is being removed").await {
+            return Ok(Step::Blocked("the leader is handing over".to_owned()));
+        }
         return Ok(commit(node, ChangeMembers::ReplaceAllVoters(voters)).await);
     }
     voters.retain(|id| old.iter().all(|it| it.id != *id));
@@ -207,16 +249,27 @@ async fn change_voters(
         return Err("the last voter cannot be removed".to_owned());
     } else if 2 * answering <= voters.len() {
         return Ok(Step::Blocked("a majority of the remaining voters is unreachable".to_owned()));
-    } else if !voters.contains(&status.id) && monitor::hand_over(node).await {
+    } else if !voters.contains(&status.id) && monitor::hand_over(node, "it is being removed").await
+    {
         return Ok(Step::Blocked("the leader is handing over".to_owned()));
     }
+    // Without a follower to hand over to, the new node becomes one first.
+    voters.insert(status.id);
     Ok(commit(node, ChangeMembers::ReplaceAllVoters(voters)).await)
 }
 
 /// The id and addresses of the node at `peer`, which belongs to this cluster afterwards.
 async fn introduce(node: &Running, from: u64, peer: String) -> io::Result<(u64, Addresses)> {
     let join = Request::Join { cluster: node.store.state().own.cluster.unwrap_or_default() };
-    match request(&node.shared.options.credentials, from, &peer, &join, STEP_TIME).await {
+    let (credentials, level) = (&node.shared.options.credentials, node.store.state().level as u32);
+    let joined = async {
+        if levels(credentials, &peer).await?.supported < level {
+            let why = format!("its release is too old for a cluster of level {level}");
+            return Err(io::Error::new(io::ErrorKind::PermissionDenied, why));
+        }
+        request(credentials, from, &peer, &join, STEP_TIME).await
+    };
+    match joined.await {
         Ok((Reply::Joined { id, client }, _)) => Ok((id, Addresses { peer, client })),
         Ok((Reply::Admin(Step::Blocked(why)), _)) => {
             Err(io::Error::other(format!("cannot add {peer}: {why}")))
@@ -233,7 +286,9 @@ fn has_caught_up(node: &Running, learner: &Member) -> bool {
         .replication
         .as_ref()
         .is_some_and(|all| matches!(all.get(&learner.id), Some(Some(_))));
-    has_log && !learner.is_silent && learner.lag.is_some_and(|lag| lag <= CAUGHT_UP)
+    let keeps_up =
+        learner.lag == Some(0) || node.store.peers.report(learner.id).is_none_or(|it| it.is_fit);
+    has_log && keeps_up && !learner.is_silent && learner.lag.is_some_and(|lag| lag <= CAUGHT_UP)
 }
 
 async fn commit(node: &Running, change: ChangeMembers<u64, Addresses>) -> Step {

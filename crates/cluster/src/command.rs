@@ -4,7 +4,7 @@ use std::io;
 use std::time::{Duration, Instant};
 
 use crate::action::Step;
-use crate::net::{Reply, Request, request, unexpected};
+use crate::net::{Reply, Request, levels, request, unexpected};
 use crate::{Action, Credentials, Status};
 
 /// How long a command goes on without progress.
@@ -35,12 +35,23 @@ pub fn administer(
     let runtime = runtime.map_err(|error| failed(node, error.to_string()))?;
     let (mut address, mut since, mut last) = (node.to_owned(), Instant::now(), String::new());
     let (mut is_repeated, mut was_reached) = (false, false);
+    let levels_at = |address: &str| runtime.block_on(levels(credentials, address));
     loop {
         let sent = Request::Admin { action: action.clone(), is_repeated };
         // Initialising reads every partition.
         let patience = if *action == Action::Init { 20 * PATIENCE } else { PATIENCE };
         let step = match runtime.block_on(request(credentials, 0, &address, &sent, patience)) {
             Ok((Reply::Admin(step), _)) => step,
+            Err(error)
+                if is_cut_off(&error)
+                    && matches!(action, Action::Upgrade | Action::Amend(_))
+                    && levels_at(&address).is_ok_and(|levels| levels.supported == 1) =>
+            {
+                return Err(failed(
+                    &address,
+                    "this node runs an older release; upgrade it first".to_owned(),
+                ));
+            }
             Ok(_) => return Err(failed(&address, unexpected().to_string())),
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied && address == node => {
                 return Err(failed(&address, error.to_string()));
@@ -67,7 +78,12 @@ pub fn administer(
         };
         was_reached = true;
         let why = match step {
-            Step::Done(status) => return Ok(status),
+            Step::Done(status) => {
+                return Ok(Status {
+                    level: levels_at(&address).map_or(0, |it| it.current),
+                    ..status
+                });
+            }
             // It has taken the address of a leader that is gone.
             Step::Outside(_) if address != node => {
                 (address, is_repeated) =

@@ -6,7 +6,8 @@ use std::fmt;
 use bytes::Bytes;
 use corelog::PartitionId;
 use corelog::consumers::{ConsumerKey, ConsumerKind};
-use corelog::format::Admitted;
+use corelog::format::{Admitted, BatchHeader};
+use corelog::replication::PlannedStart;
 use openraft::EntryPayload;
 use openraft::type_config::alias;
 use serde::{Deserialize, Serialize};
@@ -85,10 +86,34 @@ pub(crate) struct Batch {
     pub(crate) end: End,
     pub(crate) len: u32,
     pub(crate) checksum: u64,
-    /// It is committed, and retention or a deletion has removed it and all before it. It has no bytes.
+    /// It is committed, and has no bytes. At level 1, it and all before it were deleted. At level 2 it may
+    /// also be damaged on every node, so the receiver deletes nothing.
     pub(crate) is_hollow: bool,
     #[serde(skip)]
     pub(crate) body: Option<Bytes>,
+}
+
+impl Batch {
+    /// Describes the batch with `header`.
+    pub(crate) fn new(life: Life, header: &BatchHeader) -> Batch {
+        Batch {
+            life,
+            base: header.base_offset,
+            end: End {
+                offset: header.end_offset().unwrap_or(u64::MAX),
+                timestamp: header.base_timestamp,
+            },
+            len: header.batch_length as u32,
+            checksum: header.batch_checksum,
+            is_hollow: false,
+            body: None,
+        }
+    }
+
+    pub(crate) fn is(&self, header: &BatchHeader) -> bool {
+        let other = Batch::new(self.life, header);
+        (self.base, self.end, self.checksum) == (other.base, other.end, other.checksum)
+    }
 }
 
 /// A verified batch that the leader stamps when it takes its place in the log.
@@ -102,23 +127,53 @@ pub(crate) struct Unstamped {
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) enum Command {
     Batch(Batch),
-    /// A batch whose partition had ended when it was to be stamped.
+    /// A batch or a deletion that was outdated when it reached the leader's log.
     Dropped,
     /// Rows from `Planned::rows`.
     Catalog(Bytes),
     /// Stored consumer offsets; `None` deletes one.
     Offsets(Vec<(Life, Consumer, Option<u64>)>),
-    /// Deletes the segments below an offset.
+    /// Raises a partition's start.
     Trim(Life, u64),
     /// Replaces the embedder's record, if its version is still this one.
     Record(u64, Bytes),
+    /// Raises the cluster to level 2, with these starts.
+    Upgrade(Starts),
+    /// Raises the starts of partitions.
+    Starts(Starts),
     /// Only between the proposal and the leader's log, which replaces it.
     #[serde(skip)]
     Send(Box<Unstamped>),
+    /// Likewise. The starts were planned when the entries below this index were applied.
+    #[serde(skip)]
+    Delete(u64, Vec<(Life, PlannedStart)>),
+}
+
+/// The first retained offsets of partitions.
+pub(crate) type Starts = Vec<(Life, u64)>;
+
+/// Which commands and files a cluster may use. `docs/cluster.md` lists the guarantees of each level.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Level {
+    #[default]
+    One = 1,
+    Two = 2,
+}
+
+impl Level {
+    pub(crate) const HIGHEST: Level = Level::Two;
+
+    /// The lowest level that has `entry`.
+    pub(crate) fn of(entry: &Entry) -> Level {
+        match entry.payload {
+            EntryPayload::Normal(Command::Upgrade(_) | Command::Starts(_)) => Level::Two,
+            _ => Level::One,
+        }
+    }
 }
 
 /// What applying a command has done.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Outcome {
     Done,
     /// The batch has this base offset.
@@ -149,6 +204,9 @@ pub(crate) fn weight(entry: &Entry, with_batch: bool) -> usize {
         EntryPayload::Normal(Command::Batch(batch)) if with_batch => batch.len as usize,
         EntryPayload::Normal(Command::Catalog(bytes) | Command::Record(_, bytes)) => bytes.len(),
         EntryPayload::Normal(Command::Offsets(offsets)) => size_of_val(&offsets[..]),
+        EntryPayload::Normal(Command::Upgrade(starts) | Command::Starts(starts)) => {
+            size_of_val(&starts[..])
+        }
         _ => 0,
     }
 }
@@ -160,7 +218,8 @@ impl fmt::Display for Command {
             Command::Batch(_) | Command::Dropped | Command::Send(_) => "batch",
             Command::Catalog(_) => "catalog",
             Command::Offsets(_) => "offsets",
-            Command::Trim(..) => "trim",
+            Command::Trim(..) | Command::Starts(_) | Command::Delete(..) => "trim",
+            Command::Upgrade(_) => "upgrade",
             Command::Record(..) => "record",
         })
     }

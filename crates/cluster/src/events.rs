@@ -2,9 +2,11 @@
 
 use std::fmt::Display;
 use std::net::SocketAddr;
+use std::ops::Range;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
+use corelog::PartitionId;
 use tracing::{error, info, warn};
 
 use crate::Role;
@@ -61,4 +63,36 @@ impl Events {
         let pause_ms = pause.as_millis() as u64;
         error!(name: "node_paused", target: TARGET, { error, pause_ms }, "this node has left replication, and recovers after a pause");
     }
+}
+
+pub(crate) fn node_suspect(why: &str) {
+    error!(name: "node_suspect", target: TARGET, { why }, "this node may have lost acknowledged entries, and does not vote until it has caught up");
+}
+
+pub(crate) fn node_trusted() {
+    info!(name: "node_trusted", target: TARGET, "this node has caught up, and votes again");
+}
+
+pub(crate) fn state_repaired(what: &str) {
+    warn!(name: "state_repaired", target: TARGET, { what }, "a damaged file of the cluster was rewritten; check the disk");
+}
+
+pub(crate) fn node_impaired(why: &str) {
+    warn!(name: "node_impaired", target: TARGET, { why }, "this node leads only if no other can");
+}
+
+pub(crate) fn handing_over(successor: u64, why: &str) {
+    info!(name: "handing_over", target: TARGET, { successor, why }, "this node is handing over the leadership");
+}
+
+pub(crate) fn network_slow(why: &str) {
+    warn!(name: "network_slow", target: TARGET, { why }, "the election timeout is too short for this network");
+}
+
+pub(crate) fn upgrade_available(level: u32) {
+    warn!(name: "upgrade_available", target: TARGET, { level }, "every member supports a higher level; run `--cluster upgrade`, after which no node can roll back");
+}
+
+pub(crate) fn snapshot_gap(partition: PartitionId, Range { start, end }: Range<u64>) {
+    warn!(name: "snapshot_gap", target: TARGET, { %partition, start, end }, "no reachable node has a sound copy of these offsets");
 }

@@ -11,11 +11,11 @@ use corelog::format::admit;
 use corelog::streams::Catalog;
 use tokio::sync::oneshot;
 
-use crate::Status;
 use crate::entry::{Command, Life, Outcome, Unstamped};
 use crate::error::{COMMAND_BYTES_MAX, WriteError};
 use crate::shared::{APPEND_BYTES, Shared};
 use crate::sync::lock;
+use crate::{Status, retention};
 
 /// Changes the state of a cluster through its [`Node`](crate::Node). It is cheap to clone, and its futures
 /// work on any thread and runtime. Dropping one does not cancel a change that was proposed.
@@ -59,7 +59,7 @@ impl Cluster {
         let send =
             Unstamped { life: Life::new(partition, incarnation), admitted, bytes: batch.to_vec() };
         #[cfg(feature = "canary")]
-        if let Some(base) = crate::store::early_ack(&self.0, &send).await {
+        if let Some(base) = crate::early_ack::early_ack(&self.0, &send).await {
             return Ok(base);
         }
         match self.0.propose(Command::Send(Box::new(send))).await? {
@@ -117,7 +117,25 @@ impl Cluster {
         }
     }
 
-    /// Deletes, on every node, the segments below `start`, which this node's engine has deleted.
+    /// As [`corelog::Client::delete_segments`], on every node. Nothing is deleted before that is committed.
+    ///
+    /// # Errors
+    /// See [`WriteError`].
+    pub async fn delete_segments(
+        &self,
+        partition: PartitionId,
+        incarnation: u64,
+        count: u32,
+    ) -> Result<(), WriteError> {
+        let node = self.0.running().filter(|_| self.serves()).ok_or(WriteError::NotAccepted)?;
+        let (life, runtime) = (Life::new(partition, incarnation), node.runtime.clone());
+        let task =
+            runtime.spawn(async move { retention::delete_segments(&node, life, count).await });
+        task.await.unwrap_or(Err(WriteError::Unknown))
+    }
+
+    /// Deletes, on every node, the segments below `start`, which this node's engine has deleted. If it
+    /// fails, this node alone lacks them, so prefer [`Cluster::delete_segments`].
     ///
     /// # Errors
     /// See [`WriteError`].

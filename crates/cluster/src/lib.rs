@@ -10,25 +10,34 @@
 //! | append a batch | [`Cluster::append`] |
 //! | streams, topics, partitions, groups | [`Cluster::catalog`] |
 //! | consumer offsets | change them in the engine, then [`Cluster::offset_stored`] or [`Cluster::offset_moved`] |
-//! | delete segments | delete them in the engine, then [`Cluster::trimmed`] |
+//! | delete segments | [`Cluster::delete_segments`] |
 //! | the embedder's own state, such as users | [`Record`] and [`Cluster::replace_record`] |
 //!
-//! A change that succeeded is durable on a majority. Polls see only such batches. Retention and tiering
-//! run on each node by itself. `docs/cluster.md` is the operator's guide.
+//! A change that succeeded is durable on a majority. Polls see only such batches. The node becomes the
+//! engine's [coordinator](corelog::Client::set_coordinator): the leader decides on retention, and damaged
+//! batches are repaired from the peers. Tiering runs on each node by itself. `docs/cluster.md` is the operator's guide.
 #![forbid(unsafe_code)]
 
 mod action;
 mod admin;
+mod canary;
+mod clock;
+mod codec;
 mod command;
+mod coordinator;
+#[cfg(feature = "canary")]
+mod early_ack;
 mod entry;
 mod error;
 mod events;
 mod handle;
+mod health;
 mod monitor;
 mod net;
 mod node;
 mod offsets;
 mod replicate;
+mod retention;
 mod serve;
 mod shared;
 mod status;
@@ -70,6 +79,15 @@ pub trait Record: Send + Sync {
     /// # Errors
     /// The node then pauses, and calls it again.
     fn replace(&self, bytes: &[u8]) -> io::Result<()>;
+
+    /// The state that the operator's `request`, from [`Action::Amend`], makes of `state`. It must not block.
+    ///
+    /// # Errors
+    /// The command is refused with it. By default every request is.
+    fn amend(&self, state: &[u8], request: &[u8]) -> io::Result<Vec<u8>> {
+        let _ = (state, request);
+        Err(io::ErrorKind::Unsupported.into())
+    }
 }
 
 /// How a [`Node`] runs.
@@ -85,6 +103,9 @@ pub struct Options {
     /// The longest time between two checkpoints. A node that lags by more than one or two of these
     /// intervals catches up from a snapshot. Default 30 s.
     pub checkpoint_every: Duration,
+    /// A follower calls an election when it has heard no leader for 1.4 to 2 times this. Heartbeats and the
+    /// lease follow from it. It should cover 15 round trips, and be equal on all nodes. Default 1.5 s.
+    pub election_timeout: Duration,
     /// For the entry log, as [`corelog::EngineBuilder::runtime`].
     pub runtime: Runtime,
     /// For the entry log, as [`corelog::EngineBuilder::direct_io`].
@@ -94,6 +115,9 @@ pub struct Options {
 impl Options {
     /// The default of [`Options::checkpoint_every`].
     pub const CHECKPOINT_EVERY: Duration = Duration::from_secs(30);
+
+    /// The default of [`Options::election_timeout`].
+    pub const ELECTION_TIMEOUT: Duration = timing::Timing::DEFAULT.0;
 
     /// With defaults for the rest.
     pub fn new(
@@ -106,6 +130,7 @@ impl Options {
             addresses,
             credentials,
             checkpoint_every: Options::CHECKPOINT_EVERY,
+            election_timeout: Options::ELECTION_TIMEOUT,
             runtime: Runtime::best_available(),
             direct_io: DirectIo::default(),
         }

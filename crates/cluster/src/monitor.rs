@@ -8,89 +8,158 @@ use std::time::{Duration, Instant};
 use openraft::async_runtime::WatchReceiver;
 use openraft::{Instant as _, RaftMetrics};
 
-use crate::entry::Types;
+use crate::clock::{Plausible, reached_by_majority};
+use crate::entry::{Level, Types};
+use crate::health::{self, CatchUp};
 use crate::shared::Running;
 use crate::sync::lock;
-use crate::timing::ELECTION_MAX;
-use crate::{Member, Role, Status};
+use crate::{Member, Role, Status, events};
 
 const LOOK_EVERY: Duration = Duration::from_millis(20);
-/// Followers vote for no other node for [`ELECTION_MAX`] after they have answered the leader. The margin
-/// allows for clocks that run at different rates.
-const LEASE: Duration = ELECTION_MAX.saturating_sub(Duration::from_millis(150));
-/// A node that has not answered for this long counts as unreachable.
-const SILENCE: Duration = Duration::from_secs(2);
-/// Writes in flight are given up when the node has not served for this long.
-const ABANDON_AFTER: Duration = Duration::from_secs(2);
 /// A leader whose own disk holds up committed entries for this long hands over.
 const STALL: Duration = Duration::from_secs(10);
 /// A checkpoint is also due after this many entries, or bytes of the entry log.
 const CHECKPOINT_ENTRIES: u64 = 100_000;
 const CHECKPOINT_BYTES: usize = 128 << 20;
-/// A node that is further behind reports it as a problem.
-const LAG_MAX: u64 = 10_000;
-/// Room for deletions and checkpoints: this much of the disk, or an eighth if that is less.
-const RESERVE_BYTES: u64 = 512 << 20;
 
 type Metrics = RaftMetrics<Types>;
 
 /// Runs until openraft stops.
 pub(crate) async fn watch(node: &Running) -> io::Result<()> {
     let (shared, began) = (&node.shared, Instant::now());
-    let (mut served, mut checkpointed, mut progressed) = (began, began, (began, 0));
-    let (mut previous, installed) = (None, shared.status().snapshots);
+    let (mut served, mut progressed) = (began, (began, 0));
+    let (mut catch_up, mut warned) = (CatchUp::default(), Warned::default());
+    let mut checkpoints = Checkpoints { asked: began, last: None, purging: 0 };
+    let installed = shared.status().snapshots;
     loop {
         let metrics: Metrics = node.raft.metrics().borrow_watched().clone();
         metrics.running_state.clone().map_err(io::Error::other)?;
+        track_peers(node, &metrics);
         shared.serve_until(lease(node, &metrics));
-        node.raft.runtime_config().elect(node.may_vote() || is_sole_voter(&metrics));
+        let is_trusted = !node.store.is_suspect();
+        node.raft
+            .runtime_config()
+            .elect(is_trusted && (node.may_vote() || is_sole_voter(&metrics)));
         if shared.serves() {
             served = Instant::now();
-        } else if served.elapsed() > ABANDON_AFTER {
+        } else if served.elapsed() > shared.timing().silence() {
             shared.abandoned.send_replace(());
         }
-        let mut status = status(node, &metrics);
+        let mut status = status(node, &metrics, &mut catch_up);
         status.snapshots = installed + node.store.state().installed;
+        let impairment = health::impairment(node);
+        node.is_fit.store(impairment.is_none() && status.problem.is_none(), Ordering::Relaxed);
+        warned.update(node, &status, impairment);
         if status.lag == 0 || status.applied != progressed.1 {
             progressed = (Instant::now(), status.applied);
         } else if progressed.0.elapsed() > STALL {
             progressed.0 = Instant::now();
-            hand_over(node).await;
+            hand_over(node, "its disk is stalled").await;
+        }
+        if let Some(why) = impairment
+            .filter(|_| shared.serves() && successor(node).is_some_and(|(_, is_fit)| is_fit))
+        {
+            hand_over(node, why).await;
         }
         let matched =
             metrics.replication.iter().flatten().filter(|(id, _)| !is_silent(node, &metrics, **id));
         let wanted = matched.map(|(_, matched)| matched.map_or(0, |it| it.index)).min();
         node.store.release(wanted.unwrap_or(u64::MAX).min(status.applied) + 1);
-
-        let last = metrics.snapshot.map(|last| last.index);
-        // The entries since the checkpoint before stay, for followers that lag a little.
-        if let Some(upto) =
-            std::mem::replace(&mut previous, last).filter(|before| Some(*before) != last)
-        {
-            let _ = node.raft.trigger().purge_log(upto).await;
-        }
-        let entries = status.applied.saturating_sub(last.unwrap_or(0));
-        let is_full =
-            entries >= CHECKPOINT_ENTRIES || node.store.state().logged_bytes >= CHECKPOINT_BYTES;
-        if entries > 0 && (is_full || checkpointed.elapsed() >= shared.options.checkpoint_every) {
-            checkpointed = Instant::now();
-            let _ = node.raft.trigger().snapshot().await;
-        }
+        checkpoints.update(node, &metrics, status.applied).await;
         publish(node, status);
         tokio::time::sleep(LOOK_EVERY).await;
     }
 }
 
-/// Until when this node may serve.
-fn lease(node: &Running, metrics: &Metrics) -> Option<Instant> {
-    let leader = node.raft.as_leader().ok()?.to_committed_leader_id();
-    let is_ready = *lock(&node.ready) == Some(leader) && *lock(&node.resigned) != Some(leader);
-    let now = (is_ready && metrics.vote.leader_id == leader).then(Instant::now)?;
-    // It sends no heartbeats that would renew the lease.
-    if is_sole_voter(metrics) {
-        return Some(now + LEASE);
+struct Checkpoints {
+    asked: Instant,
+    last: Option<u64>,
+    /// The index of the last purge that was requested.
+    purging: u64,
+}
+
+impl Checkpoints {
+    async fn update(&mut self, node: &Running, metrics: &Metrics, applied: u64) {
+        let last = metrics.snapshot.map(|last| last.index);
+        // The entries since the checkpoint before stay, for followers that lag a little.
+        if let Some(upto) =
+            std::mem::replace(&mut self.last, last).filter(|before| Some(*before) != last)
+        {
+            node.store.state().overdue_below = std::mem::replace(&mut self.purging, upto);
+            let _ = node.raft.trigger().purge_log(upto).await;
+        }
+        let entries = applied.saturating_sub(last.unwrap_or(0));
+        let is_urgent = {
+            let state = node.store.state();
+            entries >= CHECKPOINT_ENTRIES
+                || state.logged_bytes >= CHECKPOINT_BYTES
+                || state.checkpoint.as_ref().is_some_and(|stored| stored.level() < state.level)
+        };
+        if entries > 0
+            && (is_urgent || self.asked.elapsed() >= node.shared.options.checkpoint_every)
+        {
+            self.asked = Instant::now();
+            let _ = node.raft.trigger().snapshot().await;
+        }
     }
-    Some(now + LEASE.checked_sub(metrics.last_quorum_acked?.into_inner().elapsed())?)
+}
+
+/// The conditions that were logged and still hold.
+#[derive(Default)]
+struct Warned {
+    impairment: Option<&'static str>,
+    is_network_slow: bool,
+    can_upgrade: bool,
+}
+
+impl Warned {
+    fn update(&mut self, node: &Running, status: &Status, impairment: Option<&'static str>) {
+        if std::mem::replace(&mut self.impairment, impairment) != impairment {
+            impairment.into_iter().for_each(events::node_impaired);
+        }
+        let slow = health::slow_network(node);
+        if !std::mem::replace(&mut self.is_network_slow, slow.is_some()) {
+            slow.as_deref().into_iter().for_each(events::network_slow);
+        }
+        let (peers, highest) = (&node.store.peers, Level::HIGHEST as u32);
+        let supports = |id| peers.report(id).is_some_and(|report| report.supported >= highest);
+        let can_upgrade =
+            status.level < highest && node.shared.serves() && peers.ids().into_iter().all(supports);
+        if !std::mem::replace(&mut self.can_upgrade, can_upgrade) && can_upgrade {
+            events::upgrade_available(highest);
+        }
+    }
+}
+
+/// Keeps the peers' addresses and the bounds of the clock current.
+fn track_peers(node: &Running, metrics: &Metrics) {
+    let (peers, members, mut state) =
+        (&node.store.peers, &metrics.membership_config, node.store.state());
+    let addresses = members.nodes().map(|(id, addresses)| (*id, &addresses.peer)).collect();
+    peers.update((state.own.cluster.unwrap_or_default(), metrics.id), &addresses);
+    let clocks = members.voter_ids().filter_map(|id| peers.clock_us(id)).collect();
+    state.clock = Plausible::new(clocks, members.voter_ids().count());
+}
+
+/// Until when this node may serve. openraft's own time of the last quorum does not do: it can credit a
+/// response to a later request.
+fn lease(node: &Running, metrics: &Metrics) -> Option<Instant> {
+    let leader = node.leadership()?;
+    let is_ready = *lock(&node.ready) == Some(leader) && *lock(&node.resigned) != Some(leader);
+    // A leader that removes itself is succeeded without regard to its lease.
+    let stays = metrics.membership_config.voter_ids().any(|id| id == metrics.id);
+    let now = (is_ready && stays && metrics.vote.leader_id == leader).then(Instant::now)?;
+    let granted = |id: &u64| match *id == metrics.id {
+        true => Some(now + node.shared.timing().lease()),
+        false => node.store.peers.lease(*id, leader),
+    };
+    let configs = [&metrics.membership_config, &metrics.committed_membership_config];
+    let configs = configs.into_iter().flat_map(|config| config.get_joint_config());
+    configs
+        .map(|voters| {
+            reached_by_majority(voters.iter().filter_map(granted).collect(), voters.len())
+        })
+        .min()?
 }
 
 pub(crate) fn is_sole_voter(metrics: &Metrics) -> bool {
@@ -100,19 +169,20 @@ pub(crate) fn is_sole_voter(metrics: &Metrics) -> bool {
 }
 
 fn is_silent(node: &Running, metrics: &Metrics, id: u64) -> bool {
+    let silence = node.shared.timing().silence();
     match &metrics.heartbeat {
         _ if id == metrics.id => false,
         Some(heard) => {
-            heard.get(&id).copied().flatten().is_none_or(|at| at.into_inner().elapsed() > SILENCE)
+            heard.get(&id).copied().flatten().is_none_or(|at| at.into_inner().elapsed() > silence)
         }
         None if metrics.current_leader != Some(id) => false,
         None => Instant::now()
-            .checked_sub(SILENCE)
+            .checked_sub(silence)
             .is_some_and(|since| !node.shared.has_heard_leader_since(since)),
     }
 }
 
-fn status(node: &Running, metrics: &Metrics) -> Status {
+fn status(node: &Running, metrics: &Metrics, catch_up: &mut CatchUp) -> Status {
     let voters: Vec<u64> = metrics.membership_config.voter_ids().collect();
     let member = |(id, addresses): (&u64, &crate::Addresses)| {
         let matched = metrics.replication.as_ref().and_then(|all| all.get(id));
@@ -141,27 +211,54 @@ fn status(node: &Running, metrics: &Metrics) -> Status {
         applied,
         lag: committed.saturating_sub(applied),
         failures: node.shared.status().failures,
+        level: if members.is_empty() { 0 } else { node.store.state().level as u32 },
         members,
         ..Status::default()
     };
-    status.problem = problem(node, &status).map(str::to_owned);
+    let leader = status.leader().map(|leader| leader.id);
+    status.lag_bytes =
+        leader.and_then(|id| node.store.peers.report(id)).map_or(0, |it| it.ahead_bytes);
+    // A leader's commit index is complete once it has committed an entry of its own.
+    let known = metrics
+        .cluster_committed
+        .filter(|it| leader.is_some() && it.leader_id == metrics.vote.leader_id);
+    let is_current =
+        catch_up.update(applied, known.map(|_| committed), status.lag_bytes, Instant::now());
+    status.problem = problem(node, &status, is_current || status.role == Role::Leader);
     status
 }
 
-fn problem(node: &Running, status: &Status) -> Option<&'static str> {
+fn problem(node: &Running, status: &Status, is_current: bool) -> Option<String> {
     let is_joined = node.store.state().own.cluster.is_some();
-    Some(match status.role {
+    let with_cause = |what: &str| {
+        Some(health::slow_network(node).map_or(what.to_owned(), |why| format!("{what}: {why}")))
+    };
+    let problem = match status.role {
+        _ if node.store.is_suspect() => health::SUSPECT,
         Role::None if !is_joined => "this node is in no cluster; initialise it, or add it to one",
         Role::None if status.members.is_empty() => "this node is waiting for its first snapshot",
         Role::None => "this node is not a member of its cluster",
-        Role::Leader if !node.shared.serves() => "this leader has no majority, or is not ready yet",
-        _ if status.leader().is_none() => "no leader is reachable",
-        _ if status.lag > LAG_MAX || node.store.is_receiving() => "this node is catching up",
-        _ if node.shared.is_full.load(Ordering::Relaxed) => {
-            "the disk is nearly full, so this node accepts no sends"
+        Role::Leader if !node.shared.serves() => {
+            return with_cause("this leader has no majority, or is not ready yet");
         }
+        _ if status.leader().is_none() => {
+            let peers = &node.store.peers;
+            return match peers
+                .ids()
+                .into_iter()
+                .find(|id| peers.report(*id).is_some_and(|it| it.is_suspect))
+            {
+                Some(id) => Some(format!(
+                    "no leader is reachable: node {id} may have lost entries, and does not vote"
+                )),
+                None => with_cause("no leader is reachable"),
+            };
+        }
+        _ if !is_current || node.store.is_receiving() => "this node is catching up",
+        _ if node.shared.is_full.load(Ordering::Relaxed) => health::FULL,
         _ => return None,
-    })
+    };
+    Some(problem.to_owned())
 }
 
 fn publish(node: &Running, status: Status) {
@@ -179,28 +276,26 @@ fn publish(node: &Running, status: Status) {
     *lock(&node.shared.status) = Arc::new(status);
 }
 
-/// Keeps `is_full` current.
-pub(crate) async fn watch_disk(node: &Running) -> io::Result<()> {
-    loop {
-        let data = node.shared.options.data.clone();
-        let disk = crate::sync::blocking(move || Ok(rustix::fs::statvfs(data)?)).await?;
-        let (free, total) = (disk.f_bavail * disk.f_frsize, disk.f_blocks * disk.f_frsize);
-        node.shared.is_full.store(free < RESERVE_BYTES.min(total / 8), Ordering::Relaxed);
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
-}
-
-/// Asks openraft to make the most current follower the leader. False if this node does not lead, or no
-/// follower answers.
-pub(crate) async fn hand_over(node: &Running) -> bool {
-    let Ok(leader) = node.raft.as_leader().map(|leader| leader.to_committed_leader_id()) else {
-        return false;
-    };
+/// The follower that should lead next, and whether it reports itself as fit.
+pub(crate) fn successor(node: &Running) -> Option<(u64, bool)> {
     let status = node.shared.status();
     let followers = status.members.iter().filter(|it| it.role == Role::Follower && !it.is_silent);
-    let Some(next) = followers.min_by_key(|it| it.lag) else { return false };
+    let reports = followers.map(|it| (it, node.store.peers.report(it.id).unwrap_or_default()));
+    let best = reports
+        .filter(|(_, report)| !report.is_suspect)
+        .min_by_key(|(it, report)| (!report.is_fit, it.lag));
+    best.map(|(it, report)| (it.id, report.is_fit))
+}
+
+/// Replicates the consumer offsets, and asks openraft to make the [`successor`] the leader. False if this
+/// node does not lead, or has none.
+pub(crate) async fn hand_over(node: &Running, why: &str) -> bool {
+    node.shared.offsets_due.notify_one();
+    tokio::time::sleep(LOOK_EVERY).await;
+    let Some((leader, (next, _))) = node.leadership().zip(successor(node)) else { return false };
     // The successor does not wait for the lease.
     *lock(&node.resigned) = Some(leader);
     node.shared.serve_until(None);
-    node.raft.trigger().transfer_leader(next.id).await.is_ok()
+    events::handing_over(next, why);
+    node.raft.trigger().transfer_leader(next).await.is_ok()
 }

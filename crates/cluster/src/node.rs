@@ -14,18 +14,21 @@ use bytes::Bytes;
 use corelog::error::ChangeError;
 use corelog::replication::Proposal;
 use corelog::{Client, Engine};
-use openraft::SnapshotPolicy;
-use tokio::sync::{Notify, mpsc, watch};
+use tokio::sync::{mpsc, watch};
 
+use crate::coordinator::NodeCoordinator;
 use crate::entry::{Command, Outcome};
 use crate::error::COMMAND_BYTES_MAX;
+use crate::net::peers::Peers;
 use crate::replicate::peer::Network;
 use crate::serve::accept_all;
 use crate::shared::{Raft, Running, Shared};
 use crate::store::{Store, open_wal};
 use crate::sync::lock;
-use crate::timing::{ELECTION_MAX, ELECTION_MIN, HEARTBEAT};
-use crate::{Cluster, DIRECTORY, Options, Record, Role, Status, WriteError, monitor, offsets};
+use crate::{
+    Cluster, DIRECTORY, Options, Record, Role, Status, WriteError, canary, health, monitor,
+    offsets, retention,
+};
 
 const PAUSE_MIN: Duration = Duration::from_millis(500);
 const PAUSE_MAX: Duration = Duration::from_secs(8);
@@ -64,7 +67,8 @@ impl Node {
     /// [reopens](Client::reopen_partition) failed partitions.
     ///
     /// # Errors
-    /// The entry log cannot be opened, a thread cannot be started, or TLS lacks a certificate.
+    /// The entry log cannot be opened, a thread cannot be started, TLS lacks a certificate, or the
+    /// election timeout is too short.
     pub fn start(
         client: Client,
         options: Options,
@@ -74,6 +78,7 @@ impl Node {
         if options.credentials.lacks_certificate() {
             return Err(io::Error::other("a node that uses TLS needs a certificate"));
         }
+        crate::timing::Timing(options.election_timeout).raft_config()?;
         listener.set_nonblocking(true)?;
         let dir = options.data.join(DIRECTORY);
         // The entry log holds the embedder's record.
@@ -83,6 +88,9 @@ impl Node {
         let ((propose, proposals), (phase, phases)) =
             (mpsc::channel(PROPOSALS_MAX), watch::channel(Phase::Run));
         let shared = Arc::new(Shared::new(options, client, propose));
+        if !canary::is("local-retention") {
+            shared.client.set_coordinator(Arc::new(NodeCoordinator(Arc::downgrade(&shared))));
+        }
         let thread =
             Thread { shared: Arc::clone(&shared), record, listener, proposals, phase: phases };
         let thread =
@@ -102,7 +110,7 @@ impl Node {
         self.phase.send_replace(Phase::Resign);
         let can_hand_over = |status: &Status| {
             status.role == Role::Leader
-                && status.members.iter().any(|it| it.role == Role::Follower && !it.is_silent)
+                && self.cluster.0.running().is_some_and(|node| monitor::successor(&node).is_some())
         };
         let is_electing =
             |status: &Status| status.role == Role::Follower && status.leader().is_none();
@@ -185,34 +193,36 @@ impl Thread {
 
     /// One run. `Ok` asks for the next one at once.
     fn run(&mut self, wal: Option<Engine>) -> io::Result<()> {
+        // First, so that a run that fails does not leave the request to a later one.
+        let is_forced = self.shared.is_forced.swap(false, Ordering::Relaxed);
         let dir = self.shared.options.data.join(DIRECTORY);
         let wal = wal.map_or_else(|| open_wal(&dir, &self.shared.options), Ok)?;
         self.answering(async |this| {
             let shared = Arc::clone(&this.shared);
-            let store =
-                Store::open(shared.client.clone(), wal.client(), &dir, Arc::clone(&this.record))
-                    .await?;
-            if shared.is_forced.swap(false, Ordering::Relaxed) {
+            let peers = Peers::new(shared.options.credentials.clone(), shared.timing());
+            let store = Store::open(
+                shared.client.clone(),
+                wal.client(),
+                &dir,
+                Arc::clone(&this.record),
+                peers,
+            )
+            .await?;
+            if is_forced {
                 return store.secede(shared.options.addresses.clone()).await;
             }
             let (id, network) = (
                 store.state().own.id,
                 Network { shared: Arc::clone(&shared), store: store.clone() },
             );
-            let raft = Raft::new(id, config()?, network, store.clone(), store.clone())
-                .await
-                .map_err(io::Error::other)?;
-            let (ready, resigned, joining) = Default::default();
-            let node = Arc::new(Running {
-                shared,
-                raft,
-                store,
-                ready,
-                resigned,
-                restart: Notify::new(),
-                joining,
-                began: Instant::now(),
-            });
+            let raft = Raft::new(
+                id,
+                shared.timing().raft_config()?,
+                network,
+                store.clone(),
+                store.clone(),
+            );
+            let node = Arc::new(Running::new(shared, raft.await.map_err(io::Error::other)?, store));
             *lock(&node.shared.running) = Some(Arc::clone(&node));
             tokio::select! {
                 biased;
@@ -220,8 +230,11 @@ impl Thread {
                 () = node.restart.notified() => Ok(()),
                 result = offsets::tend(&node) => result,
                 result = monitor::watch(&node) => result,
-                result = monitor::watch_disk(&node) => result,
-                () = change_catalog(&node.shared, &mut this.proposals) => Ok(()),
+                result = health::watch_disk(&node) => result,
+                result = health::regain_trust(&node) => result,
+                () = health::collect_reports(&node) => Ok(()),
+                () = retention::run(&node) => Ok(()),
+                () = change_catalog(&node, &mut this.proposals) => Ok(()),
                 () = resign_when_asked(&node, &mut this.phase) => Ok(()),
             }
         })
@@ -239,29 +252,10 @@ impl Thread {
     }
 }
 
-fn config() -> io::Result<Arc<openraft::Config>> {
-    let millis = |time: Duration| time.as_millis() as u64;
-    let config = openraft::Config {
-        heartbeat_interval: millis(HEARTBEAT),
-        election_timeout_min: millis(ELECTION_MIN),
-        election_timeout_max: millis(ELECTION_MAX),
-        // Until the monitor allows it.
-        enable_elect: false,
-        enable_pre_vote: Some(true),
-        // A leader that restarts may have lost entries that it has sent, so it needs a new term.
-        enable_leader_restore: Some(false),
-        max_payload_entries: 1024,
-        // The monitor asks for checkpoints and purges.
-        snapshot_policy: SnapshotPolicy::Never,
-        max_in_snapshot_log_to_keep: u64::MAX / 2,
-        ..openraft::Config::default()
-    };
-    config.validate().map(Arc::new).map_err(io::Error::other)
-}
-
 /// Plans and proposes changes of the catalog, one at a time.
-async fn change_catalog(shared: &Shared, proposals: &mut mpsc::Receiver<Proposal>) {
+async fn change_catalog(node: &Running, proposals: &mut mpsc::Receiver<Proposal>) {
     while let Some(proposal) = proposals.recv().await {
+        let (shared, _planning) = (&node.shared, node.planning.lock().await);
         if !shared.serves() {
             proposal.refuse(ChangeError::Busy);
             continue;
@@ -287,10 +281,8 @@ async fn resign_when_asked(node: &Running, phase: &mut watch::Receiver<Phase>) {
     let _ = phase.wait_for(|phase| *phase != Phase::Run).await;
     loop {
         if node.shared.serves() {
-            node.shared.offsets_due.notify_one();
-            tokio::time::sleep(Duration::from_millis(20)).await;
-            monitor::hand_over(node).await;
+            monitor::hand_over(node, "it is stopping").await;
         }
-        tokio::time::sleep(HEARTBEAT).await;
+        tokio::time::sleep(node.shared.timing().heartbeat()).await;
     }
 }

@@ -31,9 +31,9 @@ pub(crate) async fn tend(node: &Running) -> io::Result<()> {
         let is_due =
             tokio::time::timeout(LOOK_EVERY, node.shared.offsets_due.notified()).await.is_ok();
         let applied = node.store.state().applied.last_log_id.map(|last| last.leader_id);
-        let leader = node.raft.as_leader().ok().map(|leader| leader.to_committed_leader_id());
         // A leader has applied all earlier terms once it has applied an entry of its own.
-        let leader = leader.filter(|leader| Some(*leader) == applied);
+        let leader =
+            node.leadership().filter(|leader| Some(*leader) == applied && !node.store.is_suspect());
         let ready = *lock(&node.ready);
         match leader.filter(|_| ready == leader) {
             Some(_) if !is_due && proposed.elapsed() < COALESCE => {}
@@ -44,6 +44,7 @@ pub(crate) async fn tend(node: &Running) -> io::Result<()> {
             None => {
                 *lock(&node.ready) = None;
                 follow(node).await?;
+                node.store.check_starts().await?;
                 // An offset waits while its batch is being placed.
                 let is_settled = leader.is_none() || node.store.state().stale.is_empty();
                 settled = if is_settled { Instant::now() } else { settled };
@@ -85,7 +86,7 @@ async fn follow(node: &Running) -> io::Result<()> {
     let unreplicated = std::mem::take(&mut *lock(&node.shared.moved));
     let (mut stale, is_all_stale) = {
         let mut state = node.store.state();
-        // Until then the engine is ahead, and an offset that went back or away could misguide retention.
+        // Until then the engine is ahead of the replicated offsets.
         if state.all_stale_until.is_some_and(|until| state.next_to_apply() < until) {
             return Ok(());
         }

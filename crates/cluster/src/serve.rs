@@ -9,22 +9,22 @@ use std::time::Duration;
 use futures_util::{StreamExt, stream};
 use openraft::raft::AppendEntriesRequest;
 use tokio::net::TcpListener;
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, oneshot};
 use tokio::task::JoinHandle;
 
 use crate::action::Step;
-use crate::admin;
-use crate::entry::{Types, batch_of_mut};
-use crate::net::frame::{Connection, Reader};
-use crate::net::{Call, PATIENCE, Reply, Request};
+use crate::codec::Coded;
+use crate::entry::{Level, Types, batch_of_mut};
+use crate::net::frame::{Connection, Reader, within};
+use crate::net::peers::{Query, Response};
+use crate::net::{Call, IDLE_TIME, Levels, PATIENCE, Reply, Request};
 use crate::replicate::snapshot;
 use crate::shared::{Running, Shared};
+use crate::{admin, health};
 
 /// Connections that have not authenticated yet, and those that have.
 const HANDSHAKES_MAX: usize = 16;
 const CONNECTIONS_MAX: usize = 32;
-/// A leader with nothing to replicate dials again after this.
-const IDLE_TIME: Duration = Duration::from_secs(30);
 
 /// Runs until its runtime ends.
 pub(crate) async fn accept_all(listener: TcpListener, shared: Arc<Shared>) {
@@ -61,12 +61,21 @@ pub(crate) async fn accept_all(listener: TcpListener, shared: Arc<Shared>) {
 }
 
 async fn answer(mut connection: Connection, shared: &Arc<Shared>) -> io::Result<()> {
-    let request = connection.reader.receive(PATIENCE).await?;
+    let request = match connection.reader.receive(PATIENCE).await {
+        Err(newer) if newer.kind() == io::ErrorKind::Unsupported => {
+            return connection.writer.send(&Reply::Refused(newer.to_string()), &[], PATIENCE).await;
+        }
+        request => request?,
+    };
     let problem = || shared.status().problem.clone().unwrap_or_default();
     let reply = match (request, shared.running()) {
         (Request::Admin { action, is_repeated }, _) => {
             admin::answer(shared, action, is_repeated).await
         }
+        (Request::Levels, _) => Reply::Levels(Levels {
+            current: shared.status().level,
+            supported: Level::HIGHEST as u32,
+        }),
         (Request::Join { .. }, None) => Reply::Admin(Step::Blocked(problem())),
         (_, None) => Reply::Refused(problem()),
         (Request::Join { cluster }, Some(node)) => admin::join(&node, cluster).await,
@@ -95,6 +104,9 @@ async fn answer_raft(
     call: Call,
 ) -> io::Result<()> {
     let reply = match call {
+        Call::Vote(_) | Call::PreVote(_) | Call::Transfer(_) if node.store.is_suspect() => {
+            Reply::Refused("the node may have lost entries, and does not vote".to_owned())
+        }
         Call::Vote(request) | Call::PreVote(request)
             if !node.may_vote() && !request.leadership_transfer =>
         {
@@ -113,9 +125,14 @@ async fn answer_raft(
             connection.writer.send(&Reply::Accepted, &[], PATIENCE).await?;
             return append_all(connection, node).await;
         }
-        Call::Snapshot => {
+        Call::Queries => {
             connection.writer.send(&Reply::Accepted, &[], PATIENCE).await?;
-            return snapshot::receive(connection, node).await;
+            return answer_queries(connection, node).await;
+        }
+        Call::Snapshot | Call::SnapshotWithStarts => {
+            let level = if matches!(call, Call::Snapshot) { Level::One } else { Level::Two };
+            connection.writer.send(&Reply::Accepted, &[], PATIENCE).await?;
+            return snapshot::receive(connection, node, level).await;
         }
     };
     connection.writer.send(&reply, &[], PATIENCE).await
@@ -126,22 +143,41 @@ async fn append_all(
     Connection { reader, mut writer }: Connection,
     node: &Running,
 ) -> io::Result<()> {
-    let requests = stream::unfold(reader, |mut reader| async {
-        Some((read_append(&mut reader).await.ok()?, reader))
+    let (is_open, closed) = oneshot::channel::<()>();
+    let requests = stream::unfold((reader, is_open), |(mut reader, is_open)| async {
+        Some((read_append(&mut reader).await.ok()?, (reader, is_open)))
     });
-    let mut responses = pin!(node.raft.stream_append(requests));
+    // While openraft waits for the disk, abandoned heartbeats must not keep their connections.
+    let mut responses = pin!(node.raft.stream_append(requests).take_until(closed));
     while let Some(response) = responses.next().await {
         let response = response.map_err(io::Error::other)?;
         if response.is_ok() {
             node.shared.heard_leader();
         }
-        writer.send(&response, &[], PATIENCE).await?;
+        writer.send(&Coded(response), &[], PATIENCE).await?;
     }
     Ok(())
 }
 
+async fn answer_queries(
+    Connection { mut reader, mut writer }: Connection,
+    node: &Running,
+) -> io::Result<()> {
+    loop {
+        let query = reader.receive(IDLE_TIME).await?;
+        let respond = async {
+            Ok(match query {
+                Query::Report(applied) => Response::Report(health::report(node, applied)),
+                Query::Committed(life, offset) => node.store.serve_committed(life, offset).await,
+                Query::Batch(index, batch) => node.store.serve_batch(index, &batch).await,
+            })
+        };
+        writer.send(&within(PATIENCE, respond).await?, &[], PATIENCE).await?;
+    }
+}
+
 async fn read_append(reader: &mut Reader) -> io::Result<AppendEntriesRequest<Types>> {
-    let mut request: AppendEntriesRequest<Types> = reader.receive(IDLE_TIME).await?;
+    let Coded::<AppendEntriesRequest<Types>>(mut request) = reader.receive(IDLE_TIME).await?;
     for batch in request.entries.iter_mut().filter_map(batch_of_mut).filter(|it| !it.is_hollow) {
         batch.body = Some(reader.batch(batch.len).await?);
     }

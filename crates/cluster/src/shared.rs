@@ -1,6 +1,6 @@
 //! What a node's thread shares with the embedder's handles.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
@@ -15,7 +15,7 @@ use crate::entry::{Command, Consumer, LeaderId, Life, Outcome, Types};
 use crate::events::Events;
 use crate::store::Store;
 use crate::sync::lock;
-use crate::timing::ELECTION_MAX;
+use crate::timing::Timing;
 use crate::{Options, Status, WriteError};
 
 pub(crate) type Raft = openraft::Raft<Types, Store>;
@@ -36,6 +36,8 @@ pub(crate) struct Shared {
     pub(crate) moved: Mutex<Moved>,
     /// Somebody waits for an offset in `moved`.
     pub(crate) offsets_due: Notify,
+    /// The incarnations whose retention is due, and the signal that there are some.
+    pub(crate) retention_due: (Mutex<HashSet<u64>>, Notify),
     /// The disk is nearly full, so no batch is proposed.
     pub(crate) is_full: AtomicBool,
     /// The next run makes this node a cluster of its own.
@@ -63,7 +65,12 @@ pub(crate) struct Running {
     pub(crate) restart: Notify,
     /// Held while the node becomes a member.
     pub(crate) joining: tokio::sync::Mutex<()>,
-    pub(crate) began: Instant,
+    /// Held while a change of the catalog or a deletion is planned and proposed, since one outdates the other.
+    pub(crate) planning: tokio::sync::Mutex<()>,
+    /// It knows no reason why another node should lead instead.
+    pub(crate) is_fit: AtomicBool,
+    pub(crate) runtime: tokio::runtime::Handle,
+    began: Instant,
 }
 
 impl Shared {
@@ -82,6 +89,7 @@ impl Shared {
             append_bytes: Semaphore::new(APPEND_BYTES),
             moved: Mutex::default(),
             offsets_due: Notify::new(),
+            retention_due: Default::default(),
             is_full: AtomicBool::new(false),
             is_forced: AtomicBool::new(false),
             abandoned: watch::Sender::new(()),
@@ -91,6 +99,10 @@ impl Shared {
             serves_until: AtomicU64::new(0),
             heard_leader: AtomicU64::new(0),
         }
+    }
+
+    pub(crate) fn timing(&self) -> Timing {
+        Timing(self.options.election_timeout)
     }
 
     pub(crate) fn running(&self) -> Option<Arc<Running>> {
@@ -135,9 +147,32 @@ impl Shared {
 }
 
 impl Running {
+    pub(crate) fn new(shared: Arc<Shared>, raft: Raft, store: Store) -> Running {
+        let (ready, resigned, restart, joining, planning, is_fit) = Default::default();
+        let (runtime, began) = (tokio::runtime::Handle::current(), Instant::now());
+        Running {
+            shared,
+            raft,
+            store,
+            ready,
+            resigned,
+            restart,
+            joining,
+            planning,
+            is_fit,
+            runtime,
+            began,
+        }
+    }
+
+    /// The term in which this node leads.
+    pub(crate) fn leadership(&self) -> Option<LeaderId> {
+        Some(self.raft.as_leader().ok()?.to_committed_leader_id())
+    }
+
     /// False while a leader's lease may still rest on an answer of the run before.
     pub(crate) fn may_vote(&self) -> bool {
-        self.began.elapsed() >= ELECTION_MAX
+        self.began.elapsed() >= self.shared.options.election_timeout
     }
 
     /// Proposes `command` in the term of `leader`, and waits until it is applied or discarded here.

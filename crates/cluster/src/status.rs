@@ -4,7 +4,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::Addresses;
+use crate::entry::{Addresses, Level};
 
 /// A node's part in the cluster.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -70,6 +70,13 @@ pub struct Status {
     pub problem: Option<String>,
     /// All nodes, by id.
     pub members: Vec<Member>,
+    /// The cluster's level, or 0 if the node does not know it. It is not serialized.
+    #[serde(skip)]
+    pub level: u32,
+    /// Bytes that the leader has applied and this node has not, as far as the leader's log reaches back.
+    /// It is not serialized.
+    #[serde(skip)]
+    pub lag_bytes: u64,
 }
 
 impl Status {
@@ -85,8 +92,16 @@ impl fmt::Display for Status {
         let Status { id, term, applied, .. } = self;
         write!(f, "Reported by node {id} in term {term}, at entry {applied}")?;
         match &self.problem {
-            Some(problem) => writeln!(f, ": {problem}.")?,
-            None => writeln!(f, ".")?,
+            Some(problem) => write!(f, ": {problem}.")?,
+            None => write!(f, ".")?,
+        }
+        match self.level {
+            0 => writeln!(f)?,
+            level if level < Level::HIGHEST as u32 => writeln!(
+                f,
+                " Level {level}; run `--cluster upgrade` once every node has this release."
+            )?,
+            level => writeln!(f, " Level {level}.")?,
         }
         let width = |of: fn(&Addresses) -> &String| {
             self.members.iter().map(|member| of(&member.addresses).len()).max().unwrap_or(0).max(6)

@@ -11,7 +11,7 @@ pub const ROOT_PASSWORD_FILE: &str = "root-password";
 const USERS_MAGIC: &str = "corelog-users";
 const USERS_VERSION: u32 = 1;
 const CHECKPOINT_MAGIC: &[u8; 12] = b"CLGCHECKPOIN";
-const CHECKPOINT_VERSION: u32 = 1;
+const CHECKPOINT_VERSION: u32 = 2;
 
 /// Why a file's contents cannot be used.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -54,9 +54,9 @@ pub fn decode_users(file: &[u8]) -> Result<&str, EnvelopeError> {
     }
 }
 
-/// The bytes that precede `body` in a cluster node's checkpoint.
-pub fn checkpoint_header(body: &[u8]) -> Vec<u8> {
-    [&CHECKPOINT_MAGIC[..], &CHECKPOINT_VERSION.to_le_bytes(), &xxh3(body).to_le_bytes()].concat()
+/// The bytes that precede `body` in a cluster node's checkpoint. `version` is the cluster's level.
+pub fn checkpoint_header(version: u32, body: &[u8]) -> Vec<u8> {
+    [&CHECKPOINT_MAGIC[..], &version.to_le_bytes(), &xxh3(body).to_le_bytes()].concat()
 }
 
 /// The body of a cluster node's checkpoint.
@@ -71,7 +71,7 @@ pub fn decode_checkpoint(file: &[u8]) -> Result<&[u8], EnvelopeError> {
     };
     match parts().ok_or(EnvelopeError::Corrupt("not a checkpoint"))? {
         (_, sum, body) if sum != xxh3(body) => Err(EnvelopeError::Corrupt("wrong checksum")),
-        (CHECKPOINT_VERSION, _, body) => Ok(body),
+        (1..=CHECKPOINT_VERSION, _, body) => Ok(body),
         (found, ..) => Err(EnvelopeError::Newer { found, known: CHECKPOINT_VERSION }),
     }
 }

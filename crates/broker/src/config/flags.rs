@@ -11,6 +11,8 @@ use corelog_cluster::Action;
 use super::options::{OPTIONS, defaults};
 use super::{ConfigError, address};
 use crate::PASSWORD_VARIABLE;
+use crate::RootPassword;
+use crate::credentials::Hasher;
 
 const ABOUT: &str = "A broker for Apache Iggy clients, on the Corelog storage engine";
 
@@ -79,18 +81,27 @@ impl Flags {
         self.has("take-over").then_some(choice)
     }
 
-    pub(super) fn cluster(&self) -> Result<Option<Action>, ConfigError> {
+    pub(super) fn cluster(
+        &self,
+        password: Option<&RootPassword>,
+    ) -> Result<Option<Action>, ConfigError> {
         let Some(words) = self.matches.get_many::<String>("cluster") else { return Ok(None) };
         let action = match words.map(|word| word.trim()).collect::<Vec<_>>()[..] {
             ["status"] => Ok(Action::Status),
             ["init"] => Ok(Action::Init),
             ["force-init"] => Ok(Action::ForceInit),
+            ["upgrade"] => Ok(Action::Upgrade),
+            ["reset-password"] => password
+                .ok_or_else(|| format!("reset-password needs the new password in {PASSWORD_VARIABLE}"))
+                .and_then(|new| Hasher::default().hash(new.bytes()).map_err(|it| it.to_string()))
+                .map(|hash| Action::Amend(hash.into_bytes())),
             ["add", new] => address::dialled(new).map(Action::Add),
             ["remove", old] => Ok(Action::Remove(old.to_owned())),
             ["replace", old, new] => {
                 address::dialled(new).map(|new| Action::Replace(old.to_owned(), new))
             }
-            _ => Err("expected status, init, add HOST:PORT, remove NODE, replace NODE HOST:PORT or force-init"
+            _ => Err("expected status, init, add HOST:PORT, remove NODE, replace NODE HOST:PORT, upgrade, \
+                      reset-password or force-init"
                 .to_owned()),
         };
         action.map(Some).map_err(|why| ConfigError::Value { name: "--cluster".to_owned(), why })
@@ -156,8 +167,8 @@ fn command() -> Command {
         .conflicts_with_all(["rebuild-catalog", "backup", "restore", "print-config"])
         .help(
             "Send a command to the running node at --cluster-listen, print the cluster's status, then \
-             exit: status, init, add HOST:PORT, remove NODE, replace NODE HOST:PORT or force-init. A NODE \
-             is an id or a peer address",
+             exit: status, init, add HOST:PORT, remove NODE, replace NODE HOST:PORT, upgrade, \
+             reset-password or force-init. A NODE is an id or a peer address",
         );
     debug_assert!(LONG_ABOUT.contains(PASSWORD_VARIABLE));
     Command::new("corelog-broker")

@@ -19,7 +19,7 @@ pub fn read(
 ) -> Result<Settings, ConfigError> {
     let flags = Flags::parse(args)?;
     let mut settings = Settings { print: flags.print(), rebuild: flags.rebuild(), ..defaults() };
-    (settings.restore, settings.cluster) = (flags.has("restore"), flags.cluster()?);
+    settings.restore = flags.has("restore");
     (settings.read_only, settings.self_contained) =
         (flags.has("read-only"), flags.has("self-contained"));
     (settings.take_over, settings.hand_over) = (flags.take_over(), flags.has("hand-over"));
@@ -60,6 +60,7 @@ pub fn read(
         find("engine_cache_bytes").is_some_and(|place| settings.sources[place] == Source::Default);
     settings.broker.password =
         variable(PASSWORD_VARIABLE).map(|text| password(&text)).transpose()?;
+    settings.cluster = flags.cluster(settings.broker.password.as_ref())?;
     if settings.broker.data.as_os_str().is_empty() && settings.cluster.is_none() {
         return Err(ConfigError::NoData);
     }

@@ -26,7 +26,7 @@ impl Hasher {
     ///
     /// # Errors
     /// The kernel has no random numbers.
-    pub(super) fn hash(&mut self, password: &[u8]) -> io::Result<String> {
+    pub(crate) fn hash(&mut self, password: &[u8]) -> io::Result<String> {
         let salt = crate::root::random::<SALT_LEN>()?;
         Ok(made(password, &salt, self.memory()).map_err(io::Error::other)?.to_string())
     }

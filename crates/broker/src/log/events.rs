@@ -88,7 +88,7 @@ impl Events {
             password_ignored,
             WARN,
             {},
-            "CORELOG_ROOT_PASSWORD differs from the cluster's and is ignored; change that with a client"
+            "CORELOG_ROOT_PASSWORD differs from the cluster's and is ignored; `--cluster reset-password` sets it"
         );
     }
 

@@ -19,6 +19,13 @@ const LAG: Metric = (
     Kind::Gauge,
     "Committed entries that this node has yet to apply.",
 );
+const LAG_BYTES: Metric = (
+    "corelog_broker_cluster_lag_bytes",
+    Kind::Gauge,
+    "Bytes that the leader has applied and this node has not.",
+);
+const LEVEL: Metric =
+    ("corelog_broker_cluster_level", Kind::Gauge, "The cluster's level, or 0 if it is unknown.");
 const SNAPSHOTS: Metric = (
     "corelog_broker_cluster_snapshots_total",
     Kind::Counter,
@@ -49,6 +56,8 @@ pub(super) fn put(families: &Families, cluster: &Cluster) {
     families.put(TERM, &[], status.term);
     families.put(APPLIED, &[], status.applied);
     families.put(LAG, &[], status.lag);
+    families.put(LAG_BYTES, &[], status.lag_bytes);
+    families.put(LEVEL, &[], status.level.into());
     families.put(SNAPSHOTS, &[], status.snapshots);
     families.put(PAUSES, &[], status.failures);
     for member in &status.members {

@@ -37,18 +37,15 @@ pub(super) async fn delete_segments(here: &Here, permit: Permit<'_>, body: &[u8]
     let client = here.client.pinned();
     let id = here.partition(topic, partition).map_err(Failure::Result)?;
     permit.confirm(here, id.stream, id.topic)?;
-    let replicated =
-        |cluster| Ok::<_, Failure>((cluster, cluster::incarnation(here, permit, topic, id)?));
-    let replicated = here.shared.cluster.as_ref().map(replicated).transpose()?;
+    if let Some(cluster) = &here.shared.cluster {
+        let incarnation = cluster::incarnation(here, permit, topic, id)?;
+        return match cluster.delete_segments(id, incarnation, count).await {
+            Ok(()) => Ok(Answer::done(&[])),
+            Err(error) => Err(Failure::Refused(status::of_write(error))),
+        };
+    }
     match client.delete_segments(id, count).await {
-        Ok(trimmed) => {
-            if let Some((cluster, incarnation)) = replicated {
-                // They are gone here, so the request must not be reported as not accepted.
-                let replicated = cluster.trimmed(id, incarnation, trimmed.start).await;
-                replicated.map_err(|_| Failure::Result(Status::NOT_DONE))?;
-            }
-            Ok(Answer::done(&[]))
-        }
+        Ok(_) => Ok(Answer::done(&[])),
         Err(error) => Err(Failure::Result(status::of_control(&error))),
     }
 }

@@ -179,6 +179,14 @@ impl Record for Published {
         with_root_password(&table, &file::encode(&table))
     }
 
+    /// `hash` becomes the root user's.
+    fn amend(&self, state: &[u8], hash: &[u8]) -> io::Result<Vec<u8>> {
+        let users = state.iter().position(|byte| *byte == b'\n');
+        let users =
+            users.filter(|_| credentials::is_sound(hash)).ok_or(io::ErrorKind::InvalidData)?;
+        Ok([hash.trim_ascii(), &state[users..]].concat())
+    }
+
     fn replace(&self, bytes: &[u8]) -> io::Result<()> {
         if bytes == self.current() {
             return Ok(());

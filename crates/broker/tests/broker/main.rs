@@ -21,6 +21,7 @@ mod names;
 mod observe;
 mod operating;
 mod permissions;
+mod process;
 mod program;
 mod recorded;
 mod released;

@@ -3,23 +3,13 @@
 use std::io::{BufRead, BufReader, Read};
 use std::net::SocketAddr;
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 
-use rustix::process::{Pid, Resource, Rlimit, Signal, getrlimit, kill_process, prlimit};
+use rustix::process::{Pid, Resource, Rlimit, Signal, getrlimit, prlimit};
 
 use crate::client::{Client, name};
 use crate::messages::{From, ME, create, poll_body, polled, send, to};
-
-/// A process that goes with the test, however that ends.
-pub(crate) struct Program(pub(crate) Child);
-
-impl Drop for Program {
-    fn drop(&mut self) {
-        // It has ended already where all went well.
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
+pub(crate) use crate::process::{Program, signal};
 
 fn program(data: &Path, password: Option<&str>) -> Command {
     listening_on("127.0.0.1:0", data, password)
@@ -51,11 +41,6 @@ pub(crate) fn address(process: &mut Program) -> SocketAddr {
 /// Waits until the program listens, and connects.
 fn connect(process: &mut Program) -> Client {
     Client::connect(address(process))
-}
-
-/// Asks the program to end.
-pub(crate) fn signal(process: &Program, signal: Signal) {
-    kill_process(Pid::from_child(&process.0), signal).unwrap();
 }
 
 /// Asks the program to end, and answers what it said on standard error.

@@ -6,10 +6,16 @@ mod backup;
 mod client;
 mod connections;
 mod full_disk;
+mod full_leader;
 #[path = "../broker/messages.rs"]
 mod messages;
+#[expect(dead_code, reason = "shared with the default tier")]
+#[path = "../broker/cluster/nodes.rs"]
+mod nodes;
 #[path = "../broker/observe.rs"]
 mod observe;
+#[path = "../broker/process.rs"]
+mod process;
 #[expect(dead_code, reason = "shared with the default tier")]
 #[path = "../broker/running.rs"]
 mod running;

@@ -25,9 +25,10 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 use super::frame::{Connection, Duplex, within};
 use crate::sync::random;
 
-/// Its last byte is the protocol's version.
+/// The same at every level, because nodes of level 1 accept no other.
 const MAGIC: &[u8; 8] = b"CLGPEER1";
-const HANDSHAKE_TIME: Duration = Duration::from_secs(2);
+/// For up to four round trips.
+const HANDSHAKE_TIME: Duration = Duration::from_secs(3);
 const SECRET_BYTES_MIN: usize = 16;
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
@@ -45,7 +46,8 @@ pub struct CredentialsError {
 /// What the nodes of a cluster, and commands, authenticate each other with.
 #[derive(Clone)]
 pub struct Credentials {
-    key: hmac::Key,
+    /// The first is for dialling. All are accepted.
+    keys: Vec<hmac::Key>,
     tls: Option<TlsConnector>,
     certificate: Option<Certificate>,
 }
@@ -64,15 +66,19 @@ impl Credentials {
     /// A file cannot be read or is invalid.
     pub fn load(secret: &Path, ca: Option<&Path>) -> Result<Credentials, CredentialsError> {
         let failed = |path: &Path, why| CredentialsError { path: path.to_owned(), why };
-        let key = read(secret).and_then(|bytes| match bytes.trim_ascii() {
-            secret if secret.len() >= SECRET_BYTES_MIN => Ok(hmac::Key::new(hmac::HMAC_SHA256, secret)),
-            _ => Err(format!(
-                "a secret needs at least {SECRET_BYTES_MIN} bytes; create one with `head -c 32 /dev/urandom | base64`"
-            )),
-        });
-        let key = key.map_err(|why| failed(secret, why))?;
+        let keys = vec![key(secret)?];
         let tls = ca.map(|ca| connector(ca).map_err(|why| failed(ca, why))).transpose()?;
-        Ok(Credentials { key, tls, certificate: None })
+        Ok(Credentials { keys, tls, certificate: None })
+    }
+
+    /// Also accepts peers that dial with the secret in the file `second`, so that a cluster can change
+    /// its secret one node at a time.
+    ///
+    /// # Errors
+    /// The file cannot be read or is invalid.
+    pub fn accepting(mut self, second: &Path) -> Result<Credentials, CredentialsError> {
+        self.keys.push(key(second)?);
+        Ok(self)
     }
 
     /// A node that uses TLS needs this. `certificate` is called for each connection, so it can be renewed.
@@ -91,7 +97,7 @@ impl Credentials {
 
     pub(crate) async fn dial(&self, from: u64, address: &str) -> io::Result<Connection> {
         within(HANDSHAKE_TIME, async {
-            let socket = TcpStream::connect(address).await?;
+            let socket = TcpStream::connect(&super::lookup::resolve(address).await?[..]).await?;
             socket.set_nodelay(true)?;
             let (mut stream, binding): (Box<dyn Duplex>, _) = match &self.tls {
                 None => (Box::new(socket), [0; 32]),
@@ -114,12 +120,15 @@ impl Credentials {
             send(&mut stream, &hello).await?;
             let answer: [u8; 40] = greeting(&mut stream).await?;
             let transcript = [&hello[..], &answer, &binding].concat();
-            send(&mut stream, hmac::sign(&self.key, &[b"dial", &transcript[..]].concat()).as_ref())
-                .await?;
+            send(
+                &mut stream,
+                hmac::sign(&self.keys[0], &[b"dial", &transcript[..]].concat()).as_ref(),
+            )
+            .await?;
             if stream.read_u8().await? != 1 {
                 return Err(refused("the peer has another cluster secret"));
             }
-            self.verify(&mut stream, &[b"accept", &transcript[..]].concat()).await?;
+            verify(&self.keys[..1], &mut stream, &[b"accept", &transcript[..]].concat()).await?;
             Ok(Connection::new(stream))
         })
         .await
@@ -146,24 +155,38 @@ impl Credentials {
             send(&mut stream, &nonce).await?;
             let hello: [u8; 48] = greeting(&mut stream).await?;
             let transcript = [&hello[..], MAGIC, &nonce, &binding].concat();
-            if let Err(error) = self.verify(&mut stream, &[b"dial", &transcript[..]].concat()).await
-            {
+            let key = verify(&self.keys, &mut stream, &[b"dial", &transcript[..]].concat()).await;
+            if key.is_err() {
                 let _ = send(&mut stream, &[0]).await;
-                return Err(error);
             }
-            let proof = hmac::sign(&self.key, &[b"accept", &transcript[..]].concat());
+            let proof = hmac::sign(key?, &[b"accept", &transcript[..]].concat());
             send(&mut stream, &[&[1], proof.as_ref()].concat()).await?;
             Ok(Connection::new(stream))
         })
         .await
     }
+}
 
-    async fn verify(&self, stream: &mut Box<dyn Duplex>, signed: &[u8]) -> io::Result<()> {
-        let mut proof = [0; 32];
-        stream.read_exact(&mut proof).await?;
-        hmac::verify(&self.key, signed, &proof)
-            .map_err(|_| refused("the peer has another cluster secret"))
-    }
+/// Reads the peer's proof of `signed`, and returns the one of `keys` that made it.
+async fn verify<'k>(
+    keys: &'k [hmac::Key],
+    stream: &mut Box<dyn Duplex>,
+    signed: &[u8],
+) -> io::Result<&'k hmac::Key> {
+    let mut proof = [0; 32];
+    stream.read_exact(&mut proof).await?;
+    let key = keys.iter().find(|key| hmac::verify(key, signed, &proof).is_ok());
+    key.ok_or_else(|| refused("the peer has another cluster secret"))
+}
+
+fn key(secret: &Path) -> Result<hmac::Key, CredentialsError> {
+    let key = read(secret).and_then(|bytes| match bytes.trim_ascii() {
+        secret if secret.len() >= SECRET_BYTES_MIN => Ok(hmac::Key::new(hmac::HMAC_SHA256, secret)),
+        _ => Err(format!(
+            "a secret needs at least {SECRET_BYTES_MIN} bytes; create one with `head -c 32 /dev/urandom | base64`"
+        )),
+    });
+    key.map_err(|why| CredentialsError { path: secret.to_owned(), why })
 }
 
 async fn send(stream: &mut Box<dyn Duplex>, bytes: &[u8]) -> io::Result<()> {

@@ -83,8 +83,10 @@ impl Reader {
         within(patience, self.0.read_exact(&mut len)).await?;
         within(PATIENCE, self.0.read_exact(&mut checksum)).await?;
         let body = self.bytes(u32::from_le_bytes(len) as usize, MESSAGE_BYTES_MAX).await?;
-        let is_intact = xxh3(&body) == u64::from_le_bytes(checksum);
-        is_intact.then(|| postcard::from_bytes(&body).ok()).flatten().ok_or_else(unexpected)
+        if xxh3(&body) != u64::from_le_bytes(checksum) {
+            return Err(unexpected());
+        }
+        crate::codec::decode("the message", &body)
     }
 
     pub(crate) async fn batch(&mut self, len: u32) -> io::Result<Bytes> {

@@ -4,12 +4,17 @@
 //! | --- | --- |
 //! | `auth` | TLS, and the proof that both sides have the secret |
 //! | `frame` | messages on a connection |
+//! | `lookup` | host names |
+//! | `peers` | what the other nodes report, and reads of their copies |
 //!
-//! A connection carries one [`Request`] and its [`Reply`]. After `Appends` and `Snapshot` it continues
-//! with the messages of that exchange.
+//! A connection carries one [`Request`] and its [`Reply`]. After `Appends`, `Queries` and a snapshot it
+//! continues with the messages of that exchange. A node of level 1 closes the connection when it gets a
+//! variant that it does not know.
 
 pub(crate) mod auth;
 pub(crate) mod frame;
+mod lookup;
+pub(crate) mod peers;
 
 use std::io;
 use std::time::Duration;
@@ -24,34 +29,60 @@ use crate::entry::Types;
 
 /// A connection that makes no progress for this long is given up.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(5);
+/// A node closes a connection without requests after this long.
+pub(crate) const IDLE_TIME: Duration = Duration::from_secs(30);
+/// So the dialler replaces it after this long.
+pub(crate) const REDIAL_AFTER: Duration = Duration::from_secs(20);
 
 #[derive(Serialize, Deserialize)]
 pub(crate) enum Request {
     /// For the node with this id in this cluster, and refused by any other.
-    Raft { cluster: u128, target: u64, call: Call },
+    Raft {
+        cluster: u128,
+        target: u64,
+        call: Call,
+    },
     /// Makes an empty node one of this cluster.
-    Join { cluster: u128 },
+    Join {
+        cluster: u128,
+    },
     /// `is_repeated` says that an earlier attempt may have taken effect.
-    Admin { action: Action, is_repeated: bool },
+    Admin {
+        action: Action,
+        is_repeated: bool,
+    },
+    Levels,
 }
 
 #[derive(Serialize, Deserialize)]
 pub(crate) enum Call {
-    Vote(VoteRequest<Types>),
-    PreVote(VoteRequest<Types>),
-    Transfer(TransferLeaderRequest<Types>),
+    Vote(#[serde(with = "crate::codec")] VoteRequest<Types>),
+    PreVote(#[serde(with = "crate::codec")] VoteRequest<Types>),
+    Transfer(#[serde(with = "crate::codec")] TransferLeaderRequest<Types>),
     Appends,
     Snapshot,
+    /// A snapshot whose sender states the starts.
+    SnapshotWithStarts,
+    Queries,
 }
 
 #[derive(Serialize, Deserialize)]
 pub(crate) enum Reply {
     Refused(String),
     Accepted,
-    Vote(VoteResponse<Types>),
-    Transfer(TransferLeaderResponse<Types>),
+    Vote(#[serde(with = "crate::codec")] VoteResponse<Types>),
+    Transfer(#[serde(with = "crate::codec")] TransferLeaderResponse<Types>),
     Joined { id: u64, client: String },
     Admin(Step),
+    Levels(Levels),
+}
+
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub(crate) struct Levels {
+    /// The cluster's, or 0 if the node does not know it.
+    pub(crate) current: u32,
+    /// The highest that the node's release supports.
+    pub(crate) supported: u32,
 }
 
 /// Makes a request to `address` as the node `from`, or as a command if that is 0. A refusal is an error
@@ -68,6 +99,20 @@ pub(crate) async fn request(
     match connection.reader.receive(patience).await? {
         Reply::Refused(why) => Err(io::Error::new(io::ErrorKind::PermissionDenied, why)),
         reply => Ok((reply, connection)),
+    }
+}
+
+/// The levels of the node at `address`.
+pub(crate) async fn levels(credentials: &Credentials, address: &str) -> io::Result<Levels> {
+    let mut connection = credentials.dial(0, address).await?;
+    connection.writer.send(&Request::Levels, &[], PATIENCE).await?;
+    match connection.reader.receive(PATIENCE).await {
+        Ok(Reply::Levels(levels)) => Ok(levels),
+        Ok(_) => Err(unexpected()),
+        Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
+            Ok(Levels { current: 1, supported: 1 })
+        }
+        Err(error) => Err(error),
     }
 }
 

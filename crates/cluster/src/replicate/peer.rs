@@ -2,7 +2,7 @@
 
 use std::io;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures_util::future::BoxFuture;
 use futures_util::stream::{self, BoxStream};
@@ -13,16 +13,17 @@ use openraft::network::{
     Backoff, NetBackoff, NetSnapshot, NetStreamAppend, NetTransferLeader, NetVote, RPCOption,
 };
 use openraft::raft::{
-    AppendEntriesRequest, SnapshotResponse, StreamAppendResult, TransferLeaderRequest,
-    TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, SnapshotResponse, StreamAppendError, StreamAppendResult,
+    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use tokio::sync::{Semaphore, mpsc};
 use tokio::task::JoinHandle;
 
-use super::snapshot;
-use crate::entry::{Addresses, Types, Vote, batch_of, weight};
+use super::{commits, snapshot};
+use crate::codec::Coded;
+use crate::entry::{Addresses, Level, Types, Vote, batch_of, weight};
 use crate::net::frame::Connection;
-use crate::net::{Call, PATIENCE, Reply, Request, request, unexpected};
+use crate::net::{Call, PATIENCE, REDIAL_AFTER, Reply, Request, request, unexpected};
 use crate::shared::Shared;
 use crate::store::{Checkpoint, Snapshot, Store};
 
@@ -32,6 +33,13 @@ const WINDOW_BYTES: usize = 16 << 20;
 const WINDOW_REQUESTS: usize = 32;
 
 type Appended = Result<StreamAppendResult<Types>, RPCError<Types>>;
+
+#[derive(PartialEq, Eq)]
+enum Ended {
+    Complete,
+    /// The requests continue on a new connection, before the follower closes this one.
+    Quiet,
+}
 
 pub(crate) struct Network {
     pub(crate) shared: Arc<Shared>,
@@ -60,7 +68,7 @@ struct Target {
 pub(crate) struct Peer {
     target: Target,
     /// A connection for appends that has nothing in flight.
-    idle: Option<Connection>,
+    idle: Option<(Connection, Instant)>,
     /// It outlives a heartbeat, whose deadline may be shorter than a handshake.
     dialling: Option<JoinHandle<io::Result<(Reply, Connection)>>>,
 }
@@ -97,7 +105,9 @@ impl Target {
 
 impl Peer {
     async fn connection(&mut self) -> io::Result<Connection> {
-        if let Some(connection) = self.idle.take() {
+        if let Some((connection, _)) =
+            self.idle.take().filter(|(_, at)| at.elapsed() < REDIAL_AFTER)
+        {
             return Ok(connection);
         }
         let dial = || tokio::spawn(self.target.clone().call(Call::Appends));
@@ -111,31 +121,46 @@ impl Peer {
         &mut self,
         mut requests: impl Stream<Item = AppendEntriesRequest<Types>> + Unpin,
         responses: &mpsc::Sender<Appended>,
-    ) -> io::Result<()> {
+    ) -> io::Result<Ended> {
         let mut connection = self.connection().await?;
         let (Connection { reader, writer }, window) =
             (&mut connection, Semaphore::new(WINDOW_BYTES));
         let (sent, mut awaited) = mpsc::channel(WINDOW_REQUESTS);
         let send = async {
             let sent = sent;
-            while let Ok(turn) = sent.reserve().await
-                && let Some(request) = requests.next().await
-            {
-                let bytes: usize = request.entries.iter().map(|entry| weight(entry, true)).sum();
+            while let Ok(turn) = sent.reserve().await {
+                let request = match tokio::time::timeout(REDIAL_AFTER, requests.next()).await {
+                    Ok(Some(request)) => Coded(request),
+                    Ok(None) => break,
+                    Err(_) => return Ok(Ended::Quiet),
+                };
+                // openraft purges no entry that a stream has yet to send.
+                let overdue = self.target.store.state().overdue_below;
+                if request.0.entries.first().is_some_and(|first| first.log_id.index < overdue) {
+                    return Err(io::Error::other(
+                        "it lags too far for the log, and gets a snapshot",
+                    ));
+                }
+                let bytes: usize = request.0.entries.iter().map(|entry| weight(entry, true)).sum();
                 let room = window.acquire_many(bytes.min(WINDOW_BYTES) as u32).await;
                 let bodies: Vec<&[u8]> = request
+                    .0
                     .entries
                     .iter()
                     .filter_map(|entry| batch_of(entry)?.body.as_deref())
                     .collect();
+                let sent_at = Instant::now();
                 writer.send(&request, &bodies, PATIENCE).await?;
-                turn.send(room);
+                turn.send((room, request.0.vote.leader_id, sent_at));
             }
-            io::Result::Ok(())
+            Ok(Ended::Complete)
         };
         let receive = async {
-            while let Some(_room) = awaited.recv().await {
-                let response: StreamAppendResult<Types> = reader.receive(PATIENCE).await?;
+            while let Some((_room, leader, sent_at)) = awaited.recv().await {
+                let Coded::<StreamAppendResult<Types>>(response) = reader.receive(PATIENCE).await?;
+                if !matches!(response, Err(StreamAppendError::HigherVote(_))) {
+                    self.target.store.peers.acknowledge(self.target.id, leader, sent_at);
+                }
                 let is_rejected = response.is_err();
                 let _ = responses.send(Ok(response)).await;
                 if is_rejected {
@@ -145,9 +170,9 @@ impl Peer {
             }
             Ok(())
         };
-        tokio::try_join!(send, receive)?;
-        self.idle = Some(connection);
-        Ok(())
+        let (ended, ()) = tokio::try_join!(send, receive)?;
+        self.idle = (ended == Ended::Complete).then(|| (connection, Instant::now()));
+        Ok(ended)
     }
 }
 
@@ -162,7 +187,12 @@ impl NetStreamAppend<Types> for Peer {
     {
         let (responses, mut received) = mpsc::channel(WINDOW_REQUESTS);
         let drive = stream::once(async move {
-            if let Err(error) = self.pipeline(requests, &responses).await {
+            let mut requests = commits::paced(requests).boxed();
+            let mut ended = Ok(Ended::Quiet);
+            while matches!(ended, Ok(Ended::Quiet)) {
+                ended = self.pipeline(&mut requests, &responses).await;
+            }
+            if let Err(error) = ended {
                 let _ = responses.send(Err(self.target.failed(&error))).await;
             }
         });
@@ -221,8 +251,10 @@ impl NetSnapshot<Types> for Peer {
         _: RPCOption,
     ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
         let send = async {
-            let (_, connection) = self.target.clone().call(Call::Snapshot).await?;
-            snapshot::send(connection, &self.target.store, vote, &snapshot.snapshot).await
+            let level = self.target.store.state().level;
+            let call = if level == Level::One { Call::Snapshot } else { Call::SnapshotWithStarts };
+            let (_, connection) = self.target.clone().call(call).await?;
+            snapshot::send(connection, &self.target.store, vote, &snapshot.snapshot, level).await
         };
         tokio::select! {
             sent = send => sent.map_err(|error| self.target.failed(&error).into()),

@@ -40,7 +40,7 @@ impl Refusal for OffsetError {
 
 impl Refusal for ChangeError {
     fn passes(&self) -> bool {
-        matches!(self, ChangeError::Busy | ChangeError::BackupRunning)
+        matches!(self, ChangeError::Busy)
     }
 }
 
@@ -81,6 +81,17 @@ where
         }
         drop(made);
         tokio::time::sleep(PAUSE).await;
+    }
+}
+
+/// If `error` reports damage, the offset after it.
+pub(super) fn damage_end(error: &PollError) -> Option<u64> {
+    use corelog::error::storage::PollError::{Corrupt, Unreadable};
+    match error {
+        PollError::Storage(Corrupt { resume_offset, .. } | Unreadable { resume_offset, .. }) => {
+            Some(resume_offset.unwrap_or(u64::MAX))
+        }
+        _ => None,
     }
 }
 

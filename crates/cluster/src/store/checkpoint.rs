@@ -16,23 +16,28 @@ use serde::{Deserialize, Serialize};
 
 use super::Store;
 use super::calls::Pending;
-use super::recover::damaged;
 use super::state::State;
-use crate::entry::{Consumer, End, Life, Meta, Types};
+use crate::entry::{Consumer, End, Level, Life, Meta, Starts, Types};
 use crate::sync::blocking;
+use crate::{codec, events};
 
 pub(crate) const NAME: &str = "checkpoint";
+const COPY: &str = "checkpoint.copy";
 
 pub(crate) type Snapshot = SnapshotOf<Types, Arc<Checkpoint>>;
 
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct Checkpoint {
+    #[serde(with = "codec")]
     pub(crate) meta: Meta,
     /// The catalog's export, and its applied index. That is beyond `meta` while entries are applied again.
     pub(super) catalog: (Option<u64>, Bytes),
     pub(super) record: (u64, Bytes),
     /// Those that have had messages.
     pub(crate) lives: Vec<(Life, End, BTreeMap<Consumer, u64>)>,
+    /// From level 2 on. They are stored and sent after the rest.
+    #[serde(skip)]
+    pub(crate) starts: Option<Starts>,
 }
 
 impl Checkpoint {
@@ -44,28 +49,63 @@ impl Checkpoint {
         self.meta.last_log_id.map(|last| last.index)
     }
 
+    pub(crate) fn level(&self) -> Level {
+        if self.starts.is_some() { Level::Two } else { Level::One }
+    }
+
+    /// The later of the two copies, which then replaces the other if they differ. Blocks.
+    ///
+    /// # Errors
+    /// `InvalidData` if both are damaged.
     pub(super) fn load(dir: &Path) -> io::Result<Option<Checkpoint>> {
-        let bytes = match fs::read(dir.join(NAME)) {
+        let [first, second] = [NAME, COPY].map(|name| Checkpoint::read(&dir.join(name)));
+        let is_damaged = !matches!(first, Ok(Some(_))) || second.is_err();
+        let later = match (first, second) {
+            (Ok(Some(first)), Ok(Some(second))) if first.meta == second.meta => {
+                return Ok(Some(first));
+            }
+            (Ok(Some(first)), Ok(Some(second))) if first.index() < second.index() => second,
+            (Ok(Some(sound)), _) | (_, Ok(Some(sound))) => sound,
+            (first, second) => return first.and(second),
+        };
+        // On a full disk, the next checkpoint restores the other copy.
+        if later.store(dir).is_ok() && is_damaged {
+            events::state_repaired("the checkpoint");
+        }
+        Ok(Some(later))
+    }
+
+    fn read(path: &Path) -> io::Result<Option<Checkpoint>> {
+        let bytes = match fs::read(path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             read => read?,
         };
-        match decode_checkpoint(&bytes) {
-            Ok(body) => postcard::from_bytes(body).map(Some).map_err(damaged),
-            Err(EnvelopeError::Corrupt(_)) => Err(damaged("the checkpoint is corrupt")),
-            Err(newer) => Err(io::Error::other(format!("the checkpoint {newer}"))),
-        }
+        let body = decode_checkpoint(&bytes).map_err(|error| match error {
+            EnvelopeError::Corrupt(_) => io::ErrorKind::InvalidData.into(),
+            newer => io::Error::other(format!("the checkpoint {newer}")),
+        })?;
+        let (checkpoint, rest) =
+            postcard::take_from_bytes(body).map_err(|_| codec::newer("the checkpoint"))?;
+        let starts =
+            (!rest.is_empty()).then(|| codec::decode("the checkpoint", rest)).transpose()?;
+        Ok(Some(Checkpoint { starts, ..checkpoint }))
     }
 
-    /// Replaces the file, atomically and durably. The record may hold credentials.
+    /// Replaces both files, each atomically and durably. The record may hold credentials.
     fn store(&self, dir: &Path) -> io::Result<()> {
-        let (body, new) =
-            (postcard::to_stdvec(self).map_err(io::Error::other)?, dir.join("checkpoint.new"));
-        let mut file =
-            File::options().write(true).create(true).truncate(true).mode(0o600).open(&new)?;
-        file.write_all(&checkpoint_header(&body))?;
-        file.write_all(&body)?;
-        file.sync_all()?;
-        fs::rename(&new, dir.join(NAME))?;
+        let mut body = postcard::to_stdvec(self).map_err(io::Error::other)?;
+        if let Some(starts) = &self.starts {
+            body = postcard::to_extend(starts, body).map_err(io::Error::other)?;
+        }
+        for name in [NAME, COPY] {
+            let new = dir.join(format!("{name}.new"));
+            let mut file =
+                File::options().write(true).create(true).truncate(true).mode(0o600).open(&new)?;
+            file.write_all(&checkpoint_header(self.level() as u32, &body))?;
+            file.write_all(&body)?;
+            file.sync_all()?;
+            fs::rename(&new, dir.join(name))?;
+        }
         File::open(dir)?.sync_all()
     }
 
@@ -77,6 +117,11 @@ impl Checkpoint {
             (track.applied, track.offsets) = (*end, offsets.clone());
             track.committed = track.committed.max(end.offset);
         }
+        for (life, start) in self.starts.iter().flatten() {
+            let track = state.track(*life);
+            track.start = track.start.max(*start);
+        }
+        (state.level, state.are_starts_unchecked) = (self.level(), true);
         (state.applied, state.record) = (self.meta.clone(), self.record.clone());
         state.retrace();
     }
@@ -100,15 +145,13 @@ impl Store {
     pub(super) async fn capture(&self) -> Capture {
         let _disk = self.disk.lock().await;
         let (mut state, mut lives, mut dirty) = (self.state(), Vec::new(), Vec::new());
+        let mut starts = Starts::new();
         state.tracks.retain(|life, track| {
             if !self.is_current(*life) {
                 return track.tail != track.applied;
             }
-            let id = life.id();
-            let exists = |who: &Consumer| {
-                !who.is_group || self.catalog.group(id.stream, id.topic, who.id).is_some()
-            };
-            track.offsets.retain(|who, _| exists(who));
+            track.offsets.retain(|who, _| self.exists(*life, *who));
+            starts.extend((track.start > 0).then_some((*life, track.start)));
             lives.extend(
                 (track.applied.offset > 0).then(|| (*life, track.applied, track.offsets.clone())),
             );
@@ -122,6 +165,7 @@ impl Store {
             catalog,
             record: state.record.clone(),
             lives,
+            starts: (state.level >= Level::Two).then_some(starts),
         };
         Capture(self.clone(), Arc::new(checkpoint), dirty)
     }
@@ -145,6 +189,7 @@ impl Store {
         let (dir, stored) = (self.dir.clone(), Arc::clone(&checkpoint));
         let failed = |error| io::Error::other(format!("cannot store the checkpoint: {error}"));
         blocking(move || stored.store(&dir)).await.map_err(failed)?;
+        self.save_identity(|identity| identity.checkpointed = checkpoint.index()).await?;
         self.state().checkpoint = Some(checkpoint);
         Ok(())
     }

@@ -11,6 +11,7 @@ use openraft::{Membership, RaftSnapshotBuilder};
 
 use super::calls::{failed, retry};
 use super::machine::RUN_ENTRIES;
+use super::state::Own;
 use super::{Checkpoint, Store};
 use crate::entry::{Addresses, End, LeaderId, Life, LogId, Meta, Types};
 use crate::sync::random;
@@ -24,6 +25,7 @@ impl Store {
             let (life, log) = (Life::new(id, incarnation), self.client.log(id));
             retry(|| self.client.flush(id, Ack::Durable)).await.map_err(failed(life))?;
             let bounds = retry(|| log.bounds()).await.map_err(failed(life))?;
+            self.state().track(life).stored = bounds.end;
             let offsets = retry(|| log.offsets()).await.map_err(failed(life))?;
             let offsets = offsets.into_iter().map(|(who, offset)| (who.into(), offset)).collect();
             io::Result::Ok((
@@ -39,13 +41,17 @@ impl Store {
         lives.retain(|(_, end, _)| end.offset > 0);
         let export = self.catalog.export();
         retry(|| self.catalog.import(export.clone())).await.map_err(io::Error::other)?;
-        let (id, index) = (self.state().own.id, self.catalog.applied().unwrap_or(0));
-        let last = Some(LogId::new(LeaderId { term: 0, node_id: id }, index));
+        let id = self.state().own.id;
+        let first = LogId::new(LeaderId { term: 0, node_id: id }, 0);
+        let last = self.state().applied.last_log_id.unwrap_or(first);
+        let index = last.index.max(self.catalog.applied().unwrap_or(0));
+        let last = Some(LogId::new(last.leader_id, index));
         let checkpoint = Checkpoint {
             meta: alone(id, addresses, last)?,
-            catalog: (Some(index), export.into()),
+            catalog: (self.catalog.applied(), export.into()),
             record: (index, self.record.current().into()),
             lives,
+            starts: Some(self.served_starts().await?),
         };
         self.save(Arc::new(checkpoint)).await?;
         self.new_cluster().await
@@ -66,6 +72,12 @@ impl Store {
                 break;
             }
             self.apply_run(run).await?;
+        }
+        if self.is_suspect() {
+            // The engine may hold more than the entries that are left.
+            self.found(addresses).await?;
+            let reset = |own: &mut Own| (own.is_suspect, own.staging_until) = (false, None);
+            return self.save_own(reset).await.map(drop);
         }
         {
             let mut state = self.state();

@@ -4,7 +4,6 @@
 //! leaves no gap in its partition's offsets. openraft reads entries only through the store.
 
 use std::io;
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use corelog::format::BATCH_HEADER_LEN;
 use openraft::storage::{IOFlushed, RaftLogStorage};
@@ -15,7 +14,8 @@ use super::calls::Pending;
 use super::state::{Own, Slot, State};
 use super::wal::{self, Record};
 use super::writer::Job;
-use crate::entry::{Batch, Command, End, Entry, LogId, Types, Unstamped, Vote};
+use crate::clock;
+use crate::entry::{Batch, Command, Entry, LogId, Types, Unstamped, Vote};
 
 impl RaftLogStorage<Types> for Store {
     type LogReader = Store;
@@ -43,6 +43,9 @@ impl RaftLogStorage<Types> for Store {
             entry.payload = match entry.payload {
                 EntryPayload::Normal(Command::Send(send)) => {
                     EntryPayload::Normal(self.stamp(&mut state, *send))
+                }
+                EntryPayload::Normal(Command::Delete(planned_at, plans)) => {
+                    EntryPayload::Normal(self.check_deletion(&mut state, planned_at, plans))
                 }
                 other => other,
             };
@@ -75,19 +78,12 @@ impl Store {
             return Command::Dropped;
         }
         let tail = state.track(life).tail;
-        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        let timestamp = (now.as_micros() as u64).max(tail.timestamp + 1);
+        let now_us = clock::now_us();
+        let timestamp =
+            state.clock.map_or(now_us, |clock| clock.correct(now_us)).max(tail.timestamp + 1);
         let header = admitted.stamp(life.id().partition.into(), tail.offset, timestamp);
         bytes[..BATCH_HEADER_LEN].copy_from_slice(&header);
-        Command::Batch(Batch {
-            life,
-            base: tail.offset,
-            end: End { offset: tail.offset + u64::from(admitted.message_count()), timestamp },
-            len: bytes.len() as u32,
-            checksum: admitted.header().batch_checksum,
-            is_hollow: false,
-            body: Some(bytes.into()),
-        })
+        Command::Batch(Batch { body: Some(bytes.into()), ..Batch::new(life, admitted.header()) })
     }
 
     /// Waits until the entry at `index` is flushed, if the log has it.
@@ -110,9 +106,10 @@ impl Store {
             let (mut wal, mut pending) = (self.disk.lock().await, Pending::default());
             let mut own = self.state().own.clone();
             change(&mut own);
-            let at = wal.record(&Record::Own(own.clone()), &mut pending).await?;
+            let at = wal.own(&own, &mut pending).await?;
             wal.write(&mut pending).await?;
             pending.finish(self).await?;
+            self.save_identity(|identity| identity.copy_from(&own)).await?;
             self.state().own = own;
             Ok(at)
         };

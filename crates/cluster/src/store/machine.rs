@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use corelog::error::ChangeError;
@@ -10,11 +11,13 @@ use futures_util::{Stream, StreamExt};
 use openraft::EntryPayload;
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::type_config::alias::StoredMembershipOf;
+use tokio::sync::MutexGuard;
 
 use super::calls::{Pending, failed, retry};
 use super::checkpoint::Capture;
+use super::wal::Wal;
 use super::{Checkpoint, Snapshot, Store};
-use crate::entry::{Command, Entry, Life, LogId, Meta, Outcome, Types, batch_of};
+use crate::entry::{Command, Entry, Level, Life, LogId, Meta, Outcome, Types, batch_of};
 use crate::sync::blocking;
 
 /// Entries that are applied, and then answered, together.
@@ -60,14 +63,25 @@ impl Store {
     pub(super) async fn apply_run(&self, run: Vec<EntryResponder<Types>>) -> io::Result<()> {
         let Some(last) = run.last().map(|(entry, _)| entry.log_id) else { return Ok(()) };
         self.flushed_to(last.index).await;
-        let disk = self.disk.lock().await;
+        let mut disk = self.disk.lock().await;
         let (mut touched, mut pending) = (Touched::new(), Pending::default());
         let mut outcomes = Vec::with_capacity(run.len());
         for (entry, responder) in &run {
             if batch_of(entry).is_none() {
                 self.show(&mut touched, &mut pending).await?;
             }
-            outcomes.push(self.apply_one(entry, responder.is_some(), &mut touched).await?);
+            outcomes.push(match &entry.payload {
+                EntryPayload::Normal(Command::Catalog(rows)) => {
+                    let applied;
+                    let apply = || self.catalog.apply(entry.log_id.index, rows.to_vec());
+                    (disk, applied) = self.change_catalog(disk, apply).await;
+                    match applied {
+                        Err(ChangeError::Outdated) => Outcome::Outdated,
+                        applied => applied.map(|()| Outcome::Done).map_err(io::Error::other)?,
+                    }
+                }
+                _ => self.apply_one(entry, responder.is_some(), &mut touched, &mut pending).await?,
+            });
             self.state().applied.last_log_id = Some(entry.log_id);
         }
         self.show(&mut touched, &mut pending).await?;
@@ -80,12 +94,35 @@ impl Store {
         Ok(())
     }
 
+    /// Makes a change of the catalog. While it waits for a backup, appends and votes have the `disk` lock.
+    pub(super) async fn change_catalog<'s, F>(
+        &'s self,
+        mut disk: MutexGuard<'s, Wal>,
+        change: impl Fn() -> F,
+    ) -> (MutexGuard<'s, Wal>, Result<(), ChangeError>)
+    where
+        F: IntoFuture<Output = Result<(), ChangeError>>,
+    {
+        loop {
+            let result = retry(&change).await;
+            let must_wait = matches!(result, Err(ChangeError::BackupRunning));
+            self.state().awaits_backup = must_wait;
+            if !must_wait {
+                return (disk, result);
+            }
+            drop(disk);
+            tokio::time::sleep(Duration::from_millis(50)).await;
+            disk = self.disk.lock().await;
+        }
+    }
+
     /// `is_own` says that this run of the node has proposed it.
     async fn apply_one(
         &self,
         entry: &Entry,
         is_own: bool,
         touched: &mut Touched,
+        pending: &mut Pending,
     ) -> io::Result<Outcome> {
         let index = entry.log_id.index;
         let command = match &entry.payload {
@@ -99,19 +136,27 @@ impl Store {
         };
         match command {
             Command::Batch(batch) => {
-                self.state().track(batch.life).applied = batch.end;
+                assert!(
+                    index < *self.flushed.borrow(),
+                    "entry {index} is applied before it is flushed"
+                );
+                let before =
+                    std::mem::replace(&mut self.state().track(batch.life).applied, batch.end);
                 if !self.is_current(batch.life) {
                     return Ok(Outcome::Gone);
                 }
+                assert_eq!(
+                    before.offset,
+                    batch.base,
+                    "entry {index} does not continue {}",
+                    batch.life.id()
+                );
                 touched.insert(batch.life, index);
                 return Ok(Outcome::Stored(batch.base));
             }
-            Command::Dropped | Command::Send(_) => return Ok(Outcome::Gone),
-            Command::Catalog(rows) => {
-                match retry(|| self.catalog.apply(index, rows.to_vec())).await {
-                    Err(ChangeError::Outdated) => return Ok(Outcome::Outdated),
-                    applied => applied.map_err(io::Error::other)?,
-                }
+            Command::Dropped => return Ok(Outcome::Gone),
+            Command::Send(_) | Command::Delete(..) | Command::Catalog(_) => {
+                unreachable!("{command} is handled earlier")
             }
             Command::Offsets(offsets) => {
                 let mut state = self.state();
@@ -126,8 +171,13 @@ impl Store {
                 }
             }
             Command::Trim(life, _) if !self.is_current(*life) => return Ok(Outcome::Gone),
-            Command::Trim(life, start) => {
-                retry(|| self.client.trim_to(life.id(), *start)).await.map_err(failed(*life))?;
+            Command::Trim(life, start) => self.raise_starts(&[(*life, *start)], pending).await?,
+            Command::Starts(starts) => self.raise_starts(starts, pending).await?,
+            Command::Upgrade(starts) => {
+                self.raise_starts(starts, pending).await?;
+                let mut state = self.state();
+                (state.level, state.upgraded_at, state.are_starts_unchecked) =
+                    (Level::Two, index, true);
             }
             Command::Record(base, _) if *base != self.state().record.0 => {
                 return Ok(Outcome::Outdated);

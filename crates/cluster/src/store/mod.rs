@@ -3,12 +3,17 @@
 //! | file | job |
 //! | --- | --- |
 //! | `state` | the entries and each partition's positions, in memory |
-//! | `wal` | the entry log on disk |
+//! | `wal`, `wal_files` | the entry log on disk |
+//! | `identity` | the node's id and vote, twice, outside the entry log |
 //! | `log`, `writer`, `reader` | openraft's log: appends, their writes, and reads for replication |
 //! | `place` | puts batches into their partitions |
 //! | `machine` | openraft's state machine |
 //! | `checkpoint` | the applied state as a file, which is also the snapshot |
 //! | `staging` | receives the batches of a snapshot |
+//! | `starts` | the partitions' replicated starts |
+//! | `copies` | reads batches from this node or a peer, and for a peer |
+//! | `replay` | reads the entry log at a start, and decides whether damage has cost entries |
+//! | `suspect` | a node that may have lost entries |
 //! | `recover` | makes the partitions match the entry log at a start |
 //! | `found` | makes the node a cluster of one |
 //! | `calls` | retries of engine calls |
@@ -20,26 +25,32 @@
 //!    or a large one follows it.
 //! 2. An entry is applied only after it is flushed on this node. So whatever was visible is committed, and
 //!    recovery never truncates it.
-//! 3. The entry log is truncated before the partitions. A start cuts them to it.
+//! 3. The entry log is truncated before the partitions. A start truncates them to it, unless
+//!    the node is suspect.
 //! 4. Applying an entry again changes nothing. A start applies all entries after the checkpoint.
-//! 5. Nothing holds back retention or deletions. An entry whose batch they removed is sent *hollow*, and
-//!    the receiver continues that log after it.
+//! 5. No follower holds back retention or deletions. An entry whose batch they removed is sent *hollow*.
+//! 6. At level 2, only a committed start deletes. Committed offsets that are missing above it are a hole,
+//!    which the engine repairs from the peers.
 
 mod calls;
-#[cfg(feature = "canary")]
-mod canary;
 mod checkpoint;
+mod copies;
 mod found;
+mod identity;
 mod log;
 mod machine;
 mod place;
 mod reader;
 mod recover;
+mod replay;
 mod staging;
+mod starts;
 mod state;
+mod suspect;
 #[cfg(test)]
 mod tests;
 mod wal;
+mod wal_files;
 mod writer;
 
 use std::io;
@@ -47,19 +58,20 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use corelog::Client;
+use corelog::replication::Log;
 use corelog::streams::Catalog;
 use tokio::sync::{mpsc, watch};
 
 pub(crate) use calls::retry;
-#[cfg(feature = "canary")]
-pub(crate) use canary::early_ack;
 pub(crate) use checkpoint::{Checkpoint, NAME as CHECKPOINT_FILE, Snapshot};
-pub(crate) use wal::open as open_wal;
+pub(crate) use copies::{Fetched, whole_batches};
+pub(crate) use wal_files::open as open_wal;
 
-use self::state::State;
+use self::state::{State, Track};
 use self::wal::Wal;
 use crate::Record;
 use crate::entry::Life;
+use crate::net::peers::Peers;
 use crate::sync::lock;
 
 /// The log and the state machine of one run of a node. Clones share them.
@@ -69,7 +81,8 @@ pub(crate) struct Store(Arc<Inner>);
 pub(crate) struct Inner {
     pub(crate) client: Client,
     pub(crate) catalog: Catalog,
-    record: Arc<dyn Record>,
+    pub(crate) record: Arc<dyn Record>,
+    pub(crate) peers: Peers,
     dir: PathBuf,
     state: Mutex<State>,
     /// Held while calls that change the entry log, a partition or the catalog are made, to order them.
@@ -77,9 +90,11 @@ pub(crate) struct Inner {
     wal: Client,
     /// Held while the checkpoint file is replaced.
     saving: tokio::sync::Mutex<()>,
+    /// As it is stored.
+    identity: tokio::sync::Mutex<identity::Identity>,
     jobs: mpsc::UnboundedSender<writer::Job>,
     /// The entries below this index are flushed.
-    flushed: watch::Sender<u64>,
+    pub(crate) flushed: watch::Sender<u64>,
     failure: watch::Sender<Option<String>>,
 }
 
@@ -96,9 +111,28 @@ impl Store {
         lock(&self.state)
     }
 
+    pub(crate) fn with_track<T>(&self, life: Life, access: impl FnOnce(&mut Track) -> T) -> T {
+        access(self.state().track(life))
+    }
+
     /// False for a life that has ended, or whose creation is not applied yet.
     pub(crate) fn is_current(&self, life: Life) -> bool {
         self.catalog.incarnation(life.id()) == Some(life.incarnation())
+    }
+
+    /// The partitions in the catalog.
+    pub(crate) fn lives(&self) -> Vec<Life> {
+        self.catalog
+            .incarnations()
+            .into_iter()
+            .map(|(id, incarnation)| Life::new(id, incarnation))
+            .collect()
+    }
+
+    /// The log of `life`, if that is current. It never reaches the next life.
+    pub(crate) fn log(&self, life: Life) -> Option<Log> {
+        // Pinned before the check.
+        Some(self.client.log(life.id())).filter(|_| self.is_current(life))
     }
 
     /// Passes `result` on. An error ends this run of the node: memory and disk may disagree after it.

@@ -9,9 +9,19 @@ use corelog::error::storage::LogError;
 
 use super::Store;
 use super::calls::{Pending, failed, retry};
+use super::copies::Fetched;
 use super::state::Track;
 use super::wal::Inlined;
-use crate::entry::Life;
+use crate::entry::{Batch, Level, Life};
+
+/// How a stored batch relates to the one that belongs at its offsets.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Comparison {
+    Same,
+    /// Its offsets lie in a hole, which a repair fills with whatever is committed.
+    Unreadable,
+    Different,
+}
 
 impl Store {
     /// True if an entry of `life` is hollow and not applied. Nothing can be placed after it.
@@ -71,25 +81,70 @@ impl Store {
         self.state().track(life).stored = end;
     }
 
-    /// Drops all batches and continues at `offset`, if the partition ends below it. The offsets below it
-    /// are committed and deleted.
-    pub(super) async fn skip_to(
-        &self,
-        life: Life,
-        offset: u64,
-        pending: &mut Pending,
-    ) -> io::Result<()> {
-        if self.state().track(life).stored < offset {
-            pending.finish(self).await?;
-            retry(|| self.client.log(life.id()).reset_to(offset)).await.map_err(failed(life))?;
-            let mut state = self.state();
-            let track = state.track(life);
-            (track.stored, track.committed) = (offset, offset);
+    /// Continues at `offset` after hollow entries, if the partition ends below it.
+    async fn skip_to(&self, life: Life, offset: u64, pending: &mut Pending) -> io::Result<()> {
+        if self.state().track(life).stored >= offset {
+            return Ok(());
+        }
+        pending.finish(self).await?;
+        let level = self.state().level;
+        match level {
+            Level::One => self.reset(life, offset).await,
+            Level::Two => self.leave_hole(life, offset).await,
+        }
+    }
+
+    /// Drops all batches and continues at `start`, below which everything is committed and deleted.
+    pub(super) async fn reset(&self, life: Life, start: u64) -> io::Result<()> {
+        retry(|| self.client.log(life.id()).reset_to(start)).await.map_err(failed(life))?;
+        self.with_track(life, |it| {
+            (it.stored, it.committed, it.unconfirmed_end) = (start, start, 0)
+        });
+        Ok(())
+    }
+
+    /// Continues at `end`, if the partition ends below it. The engine repairs what is missing.
+    pub(super) async fn leave_hole(&self, life: Life, end: u64) -> io::Result<()> {
+        let stored = self.state().track(life).stored;
+        if stored < end {
+            retry(|| self.client.log(life.id()).expect_offsets(stored..end))
+                .await
+                .map_err(failed(life))?;
+            self.state().track(life).stored = end;
         }
         Ok(())
     }
 
-    /// Truncates every partition to its `end`, but keeps what is committed.
+    /// Compares `batch` with what its partition holds at its offsets.
+    pub(super) async fn compare(&self, batch: &Batch) -> io::Result<Comparison> {
+        let (life, end) = (batch.life, batch.end.offset);
+        if self.with_track(life, |track| track.stored.max(track.unconfirmed_end)) < end {
+            return Ok(Comparison::Different);
+        }
+        // It may still be on its way to the partition.
+        retry(|| self.client.flush(life.id(), Ack::Written)).await.map_err(failed(life))?;
+        Ok(match self.read_local(life, batch.base, 1).await? {
+            Fetched::Batches(found) if batch.is(&found[0].0) => Comparison::Same,
+            Fetched::Deleted(next) | Fetched::Missing(next) if next >= end => {
+                Comparison::Unreadable
+            }
+            _ => Comparison::Different,
+        })
+    }
+
+    /// Compares `batch` with a batch that is not known to be committed, and truncates there if they differ.
+    pub(super) async fn confirm(&self, batch: &Batch) -> io::Result<Comparison> {
+        let comparison = self.compare(batch).await?;
+        match comparison {
+            Comparison::Different => self.cut(batch.life, batch.base).await?,
+            _ => self
+                .with_track(batch.life, |track| track.stored = track.stored.max(batch.end.offset)),
+        }
+        Ok(comparison)
+    }
+
+    /// Truncates every partition to its `end`, but keeps what is committed. A suspect node keeps the
+    /// rest too, as unconfirmed.
     pub(super) async fn cut_all(&self, end: impl Fn(&Track) -> u64) -> io::Result<()> {
         let beyond = |(life, track): (&Life, &Track)| {
             let end = end(track).max(track.committed);
@@ -97,13 +152,24 @@ impl Store {
         };
         let cuts: Vec<_> = self.state().tracks.iter().filter_map(beyond).collect();
         for (life, end) in cuts.into_iter().filter(|(life, _)| self.is_current(*life)) {
-            self.cut(life, end).await?;
+            if self.is_suspect() {
+                self.with_track(life, |it| {
+                    (it.unconfirmed_end, it.stored) = (it.unconfirmed_end.max(it.stored), end)
+                });
+            } else {
+                self.cut(life, end).await?;
+            }
         }
         Ok(())
     }
 
     pub(super) async fn cut(&self, life: Life, mut end: u64) -> io::Result<()> {
-        let log = self.client.log(life.id());
+        let (log, committed) = (self.client.log(life.id()), self.state().track(life).committed);
+        assert!(
+            end >= committed,
+            "{}: a truncation at {end} would remove committed batches",
+            life.id()
+        );
         loop {
             match retry(|| log.truncate_to(end)).await {
                 Ok(_) => break,
@@ -116,7 +182,7 @@ impl Store {
                 Err(error) => return Err(failed(life)(error)),
             }
         }
-        self.state().track(life).stored = end;
+        self.with_track(life, |track| (track.stored, track.unconfirmed_end) = (end, 0));
         Ok(())
     }
 }

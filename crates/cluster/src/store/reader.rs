@@ -3,19 +3,22 @@
 use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, RangeBounds};
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use corelog::{Poll, Records};
 use openraft::RaftLogReader;
 
 use super::Store;
-use super::calls::{failed, retry};
-use super::recover::damaged;
+use super::calls::failed;
+use super::copies::{Fetched, whole_batches};
 use super::wal::Inlined;
-use crate::entry::{Batch, Entry, Life, Types, Vote, batch_of_mut, weight};
+use crate::entry::{Batch, Entry, Level, LogId, Types, Vote, batch_of_mut, weight};
+use crate::net::peers::Query;
 
 /// A request to a follower ends with the entry that reaches this many bytes.
 const REQUEST_BYTES: usize = 1 << 20;
+/// How long a leader waits for the commit of an entry whose batch it cannot find.
+const COMMIT_TIME: Duration = Duration::from_secs(2);
 
 impl RaftLogReader<Types> for Store {
     async fn try_get_log_entries<R>(&mut self, range: R) -> io::Result<Vec<Entry>>
@@ -47,12 +50,13 @@ impl RaftLogReader<Types> for Store {
         }
         let (mut entries, mut inlined) = (Vec::with_capacity(found.len()), Inlined::default());
         for (mut entry, inline_at) in found {
+            let id = entry.log_id;
             if let Some(batch) =
                 batch_of_mut(&mut entry).filter(|it| it.body.is_none() && !it.is_hollow)
             {
                 let body = match inline_at {
                     Some(at) => inlined.get(&self.wal, at, batch.len as usize).await.map(Some),
-                    None => self.referenced(batch).await,
+                    None => self.referenced(id, batch).await,
                 };
                 batch.is_hollow = matches!(body, Ok(None));
                 batch.body = body.as_ref().ok().cloned().flatten();
@@ -71,41 +75,41 @@ impl RaftLogReader<Types> for Store {
 }
 
 impl Store {
-    /// Whole batches from `offset`, or from the partition's start if that is later. `None` if the life has
-    /// ended.
-    pub(crate) async fn read(
-        &self,
-        life: Life,
-        offset: u64,
-        bytes: usize,
-    ) -> io::Result<Option<Records>> {
-        // Pinned before the check, so it cannot reach the next life.
-        let log = self.client.log(life.id());
-        if !self.is_current(life) {
-            return Ok(None);
-        }
-        match retry(|| log.read_batches(Poll::offset(offset).max_bytes(bytes))).await {
-            Ok(records) => Ok(Some(records)),
-            Err(_) if !self.is_current(life) => Ok(None),
-            Err(error) => Err(failed(life)(error)),
-        }
-    }
-
-    /// The bytes of a batch that only its partition has; `None` if they were deleted.
-    async fn referenced(&self, batch: &Batch) -> io::Result<Option<Bytes>> {
-        let Some(records) = self.read(batch.life, batch.base, 1).await? else { return Ok(None) };
-        if records.first_offset().unwrap_or(records.end_offset()) >= batch.end.offset {
-            return Ok(None);
-        }
-        match records.batches().next() {
-            Some(Ok(found)) if found.header().batch_checksum == batch.checksum => {
-                Ok(Some(Bytes::copy_from_slice(found.bytes())))
+    /// The bytes of the batch of the entry `id`, from its partition or a peer; `None` to send it hollow.
+    async fn referenced(&self, id: LogId, batch: &Batch) -> io::Result<Option<Bytes>> {
+        let began = Instant::now();
+        loop {
+            match self.read_local(batch.life, batch.base, 1).await {
+                Ok(Fetched::Batches(mut found)) if batch.is(&found[0].0) => {
+                    return Ok(Some(found.swap_remove(0).1));
+                }
+                Ok(Fetched::Deleted(start)) if start >= batch.end.offset => return Ok(None),
+                _ => {}
             }
-            _ => Err(damaged(format!(
-                "{} lacks the batch at offset {}",
-                batch.life.id(),
-                batch.base
-            ))),
+            let found = self.peers.read(&Query::Batch(id.index, batch.clone())).await;
+            if let Some((_, body)) =
+                whole_batches(found.unwrap_or_default()).find(|(it, _)| batch.is(it))
+            {
+                return Ok(Some(body));
+            }
+            {
+                let state = self.state();
+                // The follower then has a hole, like every other node.
+                if state.level >= Level::Two
+                    && (state.upgraded_at..state.next_to_apply()).contains(&id.index)
+                {
+                    return Ok(None);
+                }
+            }
+            // It may never have been acknowledged. While this node pauses, the others can elect a leader without it.
+            if began.elapsed() > COMMIT_TIME {
+                let why = format!(
+                    "the batch at offset {} is damaged, and no reachable node has it; start the nodes that are down",
+                    batch.base
+                );
+                return Err(failed(batch.life)(why));
+            }
+            tokio::time::sleep(Duration::from_millis(100)).await;
         }
     }
 }

@@ -1,5 +1,6 @@
 //! Opens the store: reads the checkpoint and the entry log, and makes the partitions match them.
 
+use std::collections::{HashMap, HashSet};
 use std::fmt::Display;
 use std::io;
 use std::path::Path;
@@ -11,15 +12,18 @@ use openraft::EntryPayload;
 use tokio::sync::{mpsc, watch};
 
 use super::calls::{failed, retry};
+use super::identity::Identity;
+use super::replay::Replay;
 use super::state::{Slot, State};
-use super::wal::{Record as Logged, Wal};
-use super::{Checkpoint, Inner, Store};
-use crate::Record;
+use super::wal::{Found, Wal};
+use super::{Checkpoint, Inner, Store, wal_files};
 use crate::entry::{Command, Life, batch_of};
+use crate::net::peers::Peers;
 use crate::sync::random;
+use crate::{Record, canary, events};
 
-/// The node has lost something that it may have promised to keep, so it must not vote again.
-pub(super) fn damaged(why: impl Display) -> io::Error {
+/// The node cannot repair itself.
+fn damaged(why: impl Display) -> io::Error {
     io::Error::other(format!(
         "this node's data is damaged ({why}); start it on an empty directory and replace it in the cluster"
     ))
@@ -32,28 +36,30 @@ impl Store {
         wal: Client,
         dir: &Path,
         record: Arc<dyn Record>,
+        peers: Peers,
     ) -> io::Result<Store> {
-        let (mut state, mut was_flushed) = (State::default(), 0);
-        let checkpoint = Checkpoint::load(dir)?;
-        let first = checkpoint.as_ref().and_then(Checkpoint::index).map_or(0, |last| last + 1);
-        let writer = Wal::replay(wal.clone(), |at, logged| match logged {
-            Logged::Own(own) => state.own = own,
-            Logged::Truncate(from) => {
-                state.slots.split_off(&from);
-                was_flushed = from.min(was_flushed);
+        let (checkpoint, mut loss) = match Checkpoint::load(dir) {
+            Err(error) if error.kind() == io::ErrorKind::InvalidData => {
+                (None, Some("the checkpoint is corrupt"))
             }
-            Logged::Entry { entry, .. } if entry.log_id.index < first => {}
-            Logged::Entry { entry, inline_at, flushed } => {
-                was_flushed = flushed;
-                state.push(Slot {
-                    entry,
-                    at: Some(inline_at.unwrap_or(at)),
-                    is_inline: inline_at.is_some(),
-                });
-            }
-        });
-        let writer = writer.await?;
+            loaded => (loaded?, None),
+        };
+        let mut replay =
+            Replay::new(checkpoint.as_ref().and_then(Checkpoint::index).map_or(0, |last| last + 1));
+        let writer = Wal::replay(wal.clone(), |found| replay.take(found)).await?;
+        if wal_files::has_lost_tail(dir, writer.next, replay.next_index())? {
+            replay.take(Found::Hole(writer.next));
+        }
+        let identity = Identity::load(dir);
+        loss = loss.or(replay.finish(identity).map_err(damaged)?);
+        let Replay { mut state, was_flushed, has_hole, .. } = replay;
         let is_member = state.own.cluster.is_some();
+        // Without its other fields it is stored again, which repairs a damaged copy.
+        let identity = Identity {
+            sequence: identity.map_or(0, |it| it.sequence),
+            checkpointed: checkpoint.as_ref().and_then(Checkpoint::index).filter(|_| is_member),
+            ..Identity::default()
+        };
         // Without a cluster, it is of an initialisation that was interrupted.
         if let Some(checkpoint) = checkpoint.filter(|_| is_member) {
             checkpoint.restore(&mut state);
@@ -70,16 +76,38 @@ impl Store {
             disk: writer.into(),
             wal,
             saving: tokio::sync::Mutex::new(()),
+            identity: identity.into(),
+            peers,
             jobs,
             flushed: watch::Sender::new(0),
             failure: watch::Sender::new(None),
         }));
+        let loss =
+            loss.or(store.is_behind_catalog().then_some("the entry log is older than the catalog"));
+        let loss = loss.filter(|_| is_member && !canary::is("trusted-damage"));
+        // Short enough to read and to type.
+        let new_id = 100_000_000_000 + u64::from_le_bytes(random()?) % 900_000_000_000;
+        let is_rewritten = has_hole || loss.is_some();
+        if is_rewritten && !store.is_suspect() {
+            wal_files::keep_damaged(dir)?;
+        }
+        // The mark is durable before anything is truncated.
+        store
+            .save_own(|own| {
+                own.id = if own.id == 0 { new_id } else { own.id };
+                own.is_suspect |= loss.is_some();
+            })
+            .await?;
+        wal_files::clear_quarantine(dir)?;
+        if store.is_suspect() {
+            events::node_suspect(loss.unwrap_or("it was marked before this start"));
+        }
         if is_member {
             store.recover(was_flushed).await?;
-        } else if store.state().own.id == 0 {
-            // Short enough to read and to type.
-            let id = 100_000_000_000 + u64::from_le_bytes(random()?) % 900_000_000_000;
-            store.save_own(|own| own.id = id).await?;
+        }
+        if is_rewritten {
+            store.rewrite_wal().await?;
+            events::state_repaired("the entry log");
         }
         let writing = store.clone();
         tokio::spawn(async move { writing.check(writing.write_all(to_write).await) });
@@ -90,26 +118,19 @@ impl Store {
     async fn recover(&self, was_flushed: u64) -> io::Result<()> {
         self.check_catalog().await?;
         self.check_record().await?;
-        self.measure().await?;
-        let is_staging = self.is_staging();
-        let missing = self.first_missing()?;
-        if let Some(index) = missing {
-            // A snapshot removes batches only of entries that it covers or contradicts. But a vote must not
-            // go back to an older membership.
-            let is_membership =
-                |slot: &Slot| matches!(slot.entry.payload, EntryPayload::Membership(_));
-            let has_membership =
-                self.state().slots.range(index..).any(|(_, slot)| is_membership(slot));
-            if index < was_flushed && (!is_staging || has_membership) {
-                return Err(damaged(format!("the batch of entry {index} is missing")));
-            }
-        }
-        let next = missing.or_else(|| self.state().last().map(|last| last.index + 1)).unwrap_or(0);
+        let shortened = self.measure().await?;
+        let contradicted = if self.is_suspect() { self.first_contradicted().await? } else { None };
+        let next = contradicted.unwrap_or(self.state().next_index());
+        let next = self.keep_damaged_entries(next, was_flushed, shortened).await?;
         self.flushed.send_replace(u64::MAX);
         self.truncate(next).await?;
         let mut state = self.state();
         let State { slots, tracks, all_stale_until, .. } = &mut *state;
         *all_stale_until = Some(next);
+        for (life, track) in tracks.iter().filter(|(life, _)| self.is_current(**life)) {
+            let allowed = track.committed..=track.tail.offset.max(track.committed);
+            assert!(allowed.contains(&track.stored), "{} does not match the entry log", life.id());
+        }
         for (index, slot) in slots.iter() {
             if let Some(batch) = batch_of(&slot.entry).filter(|it| slot.is_inline || it.is_hollow) {
                 tracks.entry(batch.life).or_default().unplaced.push_back(*index);
@@ -151,55 +172,86 @@ impl Store {
         self.set_record(version, bytes).await
     }
 
-    /// Learns where each partition ends, and shows what is known to be committed.
-    async fn measure(&self) -> io::Result<()> {
+    /// An entry is applied only after it is flushed, so the catalog cannot be ahead after a crash.
+    fn is_behind_catalog(&self) -> bool {
+        let (applied, is_staging, state) =
+            (self.catalog.applied(), self.is_staging(), self.state());
+        let imported = state.checkpoint.as_ref().and_then(|checkpoint| checkpoint.catalog.0);
+        !is_staging && applied > imported && applied >= Some(state.next_index())
+    }
+
+    /// Learns where each partition ends, and shows what is known to be committed. Returns those that have
+    /// lost committed batches.
+    async fn measure(&self) -> io::Result<HashSet<Life>> {
         let staged = self.state().own.staged.clone();
         for (life, end) in staged {
             let mut state = self.state();
             let track = state.track(life);
             track.committed = track.committed.max(end);
         }
-        let measure = async |&(id, incarnation): &(_, u64)| {
-            let life = Life::new(id, incarnation);
-            let committed = self.state().track(life).committed;
-            let bounds =
-                retry(|| self.client.log(id).set_visible(committed)).await.map_err(failed(life))?;
-            if bounds.end < committed {
-                return Err(damaged(format!(
-                    "{id} ends at offset {} instead of {committed}",
-                    bounds.end
-                )));
-            }
-            let mut state = self.state();
-            let track = state.track(life);
+        let measure = async |&life: &Life| {
+            let (start, committed) = self.with_track(life, |track| (track.start, track.committed));
+            let log = self.client.log(life.id());
+            let bounds = retry(|| log.set_visible(committed)).await.map_err(failed(life))?;
             // The engine may have stayed open since the run before, and then remembers more.
-            (track.stored, track.committed) = (bounds.end, committed.max(bounds.visible));
-            Ok(())
+            self.with_track(life, |it| {
+                (it.stored, it.committed) = (bounds.end, committed.max(bounds.visible))
+            });
+            self.leave_hole(life, committed).await?;
+            retry(|| log.set_start(start)).await.map_err(failed(life))?;
+            io::Result::Ok((bounds.end < committed).then_some(life))
         };
-        for some in self.catalog.incarnations().chunks(256) {
+        let mut shortened = HashSet::new();
+        for lives in self.lives().chunks(256) {
             // Appends of the run before may still be queued, and openraft counts every entry as flushed.
-            let lives: Vec<_> =
-                some.iter().map(|(id, incarnation)| Life::new(*id, *incarnation)).collect();
-            self.flush(&lives).await?;
-            try_join_all(some.iter().map(&measure)).await?;
+            self.flush(lives).await?;
+            shortened.extend(try_join_all(lives.iter().map(&measure)).await?.into_iter().flatten());
         }
-        Ok(())
+        Ok(shortened)
     }
 
-    /// The first entry whose batch should be in its partition, and is not.
-    fn first_missing(&self) -> io::Result<Option<u64>> {
-        let state = self.state();
-        for (expected, (index, slot)) in (state.next_to_apply()..).zip(&state.slots) {
-            if *index != expected {
-                return Err(damaged(format!("the entry log lacks entry {expected}")));
-            }
-            if let Some(batch) = batch_of(&slot.entry).filter(|it| !slot.is_inline && !it.is_hollow)
-                && self.is_current(batch.life)
-                && state.tracks[&batch.life].stored < batch.end.offset
-            {
-                return Ok(Some(*index));
+    /// Looks at the entries below `next` whose batches should be in their partitions, and are not. Those that
+    /// damage explains stay, and their batches are repaired. Returns the first that was never durable.
+    async fn keep_damaged_entries(
+        &self,
+        mut next: u64,
+        was_flushed: u64,
+        shortened: HashSet<Life>,
+    ) -> io::Result<u64> {
+        let (is_staging, data) = (self.is_staging(), self.dir.parent().unwrap_or(&self.dir));
+        let mut ends: HashMap<Life, u64> = shortened.into_iter().map(|life| (life, 0)).collect();
+        {
+            let state = self.state();
+            for (&index, slot) in state.slots.range(..next).filter(|(_, slot)| !slot.is_inline) {
+                let Some(batch) =
+                    batch_of(&slot.entry).filter(|it| !it.is_hollow && self.is_current(it.life))
+                else {
+                    continue;
+                };
+                let (life, stored) = (batch.life, state.tracks[&batch.life].stored);
+                if stored >= batch.end.offset {
+                    continue;
+                }
+                // A snapshot removes batches only of entries that it covers or contradicts. But a vote must
+                // not go back to an older membership.
+                let is_membership =
+                    |slot: &Slot| matches!(slot.entry.payload, EntryPayload::Membership(_));
+                let is_needed =
+                    || !is_staging || state.slots.range(index..).any(|(_, it)| is_membership(it));
+                if ends.contains_key(&life)
+                    || (index < was_flushed && is_needed())
+                    || wal_files::was_altered(data, life.id(), stored)
+                {
+                    ends.insert(life, batch.end.offset);
+                } else {
+                    next = index;
+                    break;
+                }
             }
         }
-        Ok(None)
+        for (life, end) in ends {
+            self.leave_hole(life, end).await?;
+        }
+        Ok(next)
     }
 }

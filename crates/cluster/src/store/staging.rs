@@ -13,9 +13,11 @@ use bytes::Bytes;
 use corelog::Ack;
 use corelog::format::BatchHeader;
 
-use super::calls::{Pending, failed, retry};
+use super::calls::{Pending, failed};
+use super::place::Comparison;
+use super::state::State;
 use super::{Checkpoint, Store};
-use crate::entry::Life;
+use crate::entry::{Batch, Life, batch_of};
 
 impl Store {
     /// True if partitions may hold batches of a snapshot that no checkpoint covers.
@@ -33,18 +35,42 @@ impl Store {
     /// Imports the catalog. Returns the offset at which each of the snapshot's lives is to continue.
     pub(crate) async fn begin_staging(&self, snapshot: &Checkpoint) -> io::Result<Vec<u64>> {
         self.save_own(|own| own.staging_until = own.staging_until.max(snapshot.index())).await?;
-        let _disk = self.disk.lock().await;
+        let mut disk = self.disk.lock().await;
         let (applied, export) = &snapshot.catalog;
-        if self.catalog.applied() < *applied {
-            let imported = retry(|| self.catalog.import(export.to_vec())).await;
-            self.check(imported.map_err(io::Error::other))?;
-        }
+        let import = || async {
+            match self.catalog.applied() < *applied {
+                true => self.catalog.import(export.to_vec()).await,
+                false => Ok(()),
+            }
+        };
+        let imported;
+        (disk, imported) = self.change_catalog(disk, import).await;
+        self.check(imported.map_err(io::Error::other))?;
         let mut state = self.state();
+        let State { slots, tracks, .. } = &mut *state;
+        // An entry of the snapshot's last term is in the snapshot, and so are all before it.
+        let last = snapshot.meta.last_log_id;
+        let covered =
+            slots.range(..=snapshot.index().unwrap_or(0)).rev().map(|(_, slot)| &slot.entry);
+        let covered = covered
+            .skip_while(|entry| Some(entry.log_id.leader_id) != last.map(|last| last.leader_id));
+        for batch in covered.filter_map(batch_of) {
+            if let Some(track) =
+                tracks.get_mut(&batch.life).filter(|it| it.stored >= batch.end.offset)
+            {
+                track.committed = track.committed.max(batch.end.offset);
+            }
+        }
+        drop(disk);
         Ok(snapshot.lives.iter().map(|(life, ..)| state.track(*life).committed).collect())
     }
 
-    /// Stores consecutive committed batches. If they begin beyond what is committed here, the sender has
-    /// deleted those before them.
+    /// The sender has deleted the batches below `start`, which is not beyond the snapshot.
+    pub(crate) fn stage_start(&self, life: Life, start: u64) {
+        self.with_track(life, |track| track.start = track.start.max(start));
+    }
+
+    /// Stores consecutive committed batches. Offsets between the start and them become a hole.
     pub(crate) async fn stage(&self, life: Life, batches: Vec<Bytes>) -> io::Result<()> {
         let _disk = self.disk.lock().await;
         let mut pending = Pending::default();
@@ -58,22 +84,19 @@ impl Store {
     }
 
     async fn stage_one(&self, life: Life, body: Bytes, pending: &mut Pending) -> io::Result<()> {
-        let header = BatchHeader::parse(&body).map_err(failed(life))?;
-        let (base, end) = (header.base_offset, header.end_offset().unwrap_or(u64::MAX));
-        if end <= self.state().track(life).committed {
+        let batch = Batch::new(life, &BatchHeader::parse(&body).map_err(failed(life))?);
+        let (base, end, committed) =
+            (batch.base, batch.end.offset, self.state().track(life).committed);
+        if end <= committed {
             return Ok(());
         }
-        self.continue_at(life, base, pending).await?;
-        if base < self.state().track(life).stored {
-            // The entry of a batch that is hidden here may still be on its way to the partition.
-            retry(|| self.client.flush(life.id(), Ack::Written)).await.map_err(failed(life))?;
-            let hidden = self.read(life, base, 1).await?;
-            let is_same = |it: &corelog::Records| {
-                it.batches().next().is_some_and(|it| it.is_ok_and(|it| *it.header() == header))
-            };
-            if !hidden.as_ref().is_some_and(is_same) {
-                self.cut(life, base).await?;
-            }
+        // If this one is here, so are those before it.
+        if base > committed && self.compare(&batch).await? != Comparison::Same {
+            pending.finish(self).await?;
+            self.continue_at(life, base).await?;
+        }
+        if base < self.with_track(life, |track| track.stored.max(track.unconfirmed_end)) {
+            self.confirm(&batch).await?;
         }
         if self.state().track(life).stored < end {
             self.store_batch(life, body, end, Ack::Appended, pending).await;
@@ -84,20 +107,25 @@ impl Store {
         Ok(())
     }
 
-    /// Skips the offsets below `offset` that are not committed here, and drops all before them.
-    async fn continue_at(&self, life: Life, offset: u64, pending: &mut Pending) -> io::Result<()> {
-        let (committed, stored) = {
-            let mut state = self.state();
-            let track = state.track(life);
-            (track.committed, track.stored)
-        };
-        if offset > committed && stored >= offset {
+    /// Skips the offsets below `offset` that are not committed here.
+    async fn continue_at(&self, life: Life, offset: u64) -> io::Result<()> {
+        let (start, committed, held) =
+            self.with_track(life, |it| (it.start, it.committed, it.stored.max(it.unconfirmed_end)));
+        if offset <= committed {
+            return Ok(());
+        }
+        if held > committed {
             self.cut(life, committed).await?;
         }
-        self.skip_to(life, offset, pending).await
+        if start > committed {
+            self.reset(life, start.min(offset)).await?;
+        }
+        self.leave_hole(life, offset).await?;
+        self.state().track(life).committed = offset;
+        Ok(())
     }
 
-    /// Makes what was staged durable, and then visible, so that retention and tiering can free the disk.
+    /// Makes what was staged durable, and then visible, so that tiering can free the disk.
     pub(crate) async fn settle_staged(&self) -> io::Result<()> {
         let ahead = |(life, track): (&Life, &super::state::Track)| {
             (track.committed > track.applied.offset).then_some((*life, track.committed))
@@ -121,7 +149,7 @@ impl Store {
             let _disk = self.disk.lock().await;
             for (life, end, _) in snapshot.lives.iter().filter(|(life, ..)| self.is_current(*life))
             {
-                self.continue_at(*life, end.offset, &mut Pending::default()).await?;
+                self.continue_at(*life, end.offset).await?;
             }
             let has_last = {
                 let state = self.state();
@@ -150,6 +178,10 @@ impl Store {
             snapshot.restore(&mut state);
             (state.all_stale_until, state.installed) = (Some(0), state.installed + 1);
         }
+        let (starts, mut pending) =
+            (lives.iter().map(|life| (*life, 0)).collect::<Vec<_>>(), Pending::default());
+        self.raise_starts(&starts, &mut pending).await?;
+        pending.finish(self).await?;
         drop(disk);
         match self.is_staging() {
             true => Ok(()),

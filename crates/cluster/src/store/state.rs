@@ -4,10 +4,15 @@ use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use openraft::EntryPayload;
 use serde::{Deserialize, Serialize};
 
 use super::Checkpoint;
-use crate::entry::{Batch, Consumer, End, Entry, Life, LogId, Meta, Vote, batch_of, batch_of_mut};
+use crate::clock::Plausible;
+use crate::entry::{
+    Batch, Command, Consumer, End, Entry, Level, Life, LogId, Meta, Vote, batch_of, batch_of_mut,
+    weight,
+};
 
 /// Bytes of flushed batches that stay in memory for followers that have yet to get them.
 const CACHE_BYTES: usize = 64 << 20;
@@ -18,16 +23,20 @@ pub(crate) struct Own {
     /// Chosen with the entry log, so a node that has lost its vote is another node.
     pub(crate) id: u64,
     pub(crate) cluster: Option<u128>,
-    pub(super) vote: Option<Vote>,
+    #[serde(with = "crate::codec")]
+    pub(crate) vote: Option<Vote>,
     /// Until a checkpoint reaches this index, partitions may hold batches of a snapshot.
     pub(super) staging_until: Option<u64>,
     /// How far those batches are durable, and may be visible.
     pub(super) staged: Vec<(Life, u64)>,
+    /// It may have lost entries that it had acknowledged. This has a record of its own.
+    #[serde(skip)]
+    pub(crate) is_suspect: bool,
 }
 
 /// An entry. Its batch, if it has one, keeps its body until it is evicted.
-pub(super) struct Slot {
-    pub(super) entry: Entry,
+pub(crate) struct Slot {
+    pub(crate) entry: Entry,
     /// Where its records begin in the entry log; `None` until they are written.
     pub(super) at: Option<u64>,
     /// Its batch is at that offset too.
@@ -43,7 +52,11 @@ pub(crate) struct Track {
     /// The partition's end once the calls in flight are done.
     pub(super) stored: u64,
     /// What the partition holds below this offset is committed, whatever the log says.
-    pub(super) committed: u64,
+    pub(crate) committed: u64,
+    /// The committed start. At level 1 it is not stored.
+    pub(crate) start: u64,
+    /// On a suspect node, the batches from `stored` up to here have lost their entries.
+    pub(super) unconfirmed_end: u64,
     /// The indexes of entries whose batches may not be in the partition yet.
     pub(super) unplaced: VecDeque<u64>,
     /// It has applied batches that no checkpoint has flushed.
@@ -55,8 +68,8 @@ pub(crate) struct Track {
 #[derive(Default)]
 pub(crate) struct State {
     pub(crate) own: Own,
-    pub(super) slots: BTreeMap<u64, Slot>,
-    pub(super) purged: Option<LogId>,
+    pub(crate) slots: BTreeMap<u64, Slot>,
+    pub(crate) purged: Option<LogId>,
     pub(crate) tracks: HashMap<Life, Track>,
     /// The last applied entry and membership.
     pub(crate) applied: Meta,
@@ -73,6 +86,19 @@ pub(crate) struct State {
     pub(crate) logged_bytes: usize,
     /// Snapshots that this run has installed.
     pub(crate) installed: u64,
+    pub(crate) level: Level,
+    /// The index of the entry that raised the level in this run.
+    pub(super) upgraded_at: u64,
+    /// No entry from this index on changes the catalog.
+    pub(super) catalog_end: u64,
+    /// A partition may begin above its committed start.
+    pub(crate) are_starts_unchecked: bool,
+    /// A change of the catalog waits for a backup.
+    pub(crate) awaits_backup: bool,
+    /// Followers that need an entry below this index have postponed its purge for too long.
+    pub(crate) overdue_below: u64,
+    /// Bounds the timestamps that this node gives.
+    pub(crate) clock: Option<Plausible>,
     cached_bytes: usize,
     /// No entry below this index has a body.
     evicted_below: u64,
@@ -87,7 +113,7 @@ impl State {
         batch_of(&self.slots.get(&index)?.entry)
     }
 
-    pub(super) fn last(&self) -> Option<LogId> {
+    pub(crate) fn last(&self) -> Option<LogId> {
         self.slots.values().next_back().map(|slot| slot.entry.log_id).or(self.purged)
     }
 
@@ -95,10 +121,23 @@ impl State {
         self.applied.last_log_id.map_or(0, |last| last.index + 1)
     }
 
+    pub(super) fn next_index(&self) -> u64 {
+        self.last().map_or(0, |last| last.index + 1)
+    }
+
+    /// Bytes of the applied entries from `index` on, as far as the log has them.
+    pub(crate) fn applied_bytes_from(&self, index: u64) -> u64 {
+        let slots = self.slots.range(index..self.next_to_apply().max(index));
+        slots.map(|(_, slot)| weight(&slot.entry, true) as u64).sum()
+    }
+
     pub(super) fn push(&mut self, slot: Slot) {
         if let Some(batch) = batch_of(&slot.entry) {
             self.track(batch.life).tail = batch.end;
             self.cached_bytes += batch.body.as_ref().map_or(0, Bytes::len);
+        }
+        if matches!(slot.entry.payload, EntryPayload::Normal(Command::Catalog(_))) {
+            self.catalog_end = self.catalog_end.max(slot.entry.log_id.index + 1);
         }
         self.evicted_below = self.evicted_below.min(slot.entry.log_id.index);
         self.slots.insert(slot.entry.log_id.index, slot);
@@ -108,6 +147,7 @@ impl State {
     pub(super) fn truncate(&mut self, index: u64) {
         let dropped = self.slots.split_off(&index);
         self.uncache(&dropped);
+        self.catalog_end = self.catalog_end.min(index);
         self.all_stale_until = self.all_stale_until.map(|until| until.min(index));
         self.retrace();
     }

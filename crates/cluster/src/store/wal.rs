@@ -2,31 +2,27 @@
 //! message. An inline batch precedes its entry, in messages with the id [`PIECE`].
 
 use std::io;
-use std::path::Path;
 
 use bytes::Bytes;
-use corelog::error::{PollError, storage};
-use corelog::{
-    Ack, BatchBuilder, Client, Engine, Limits, Message, PartitionId, Poll, Records, TopicConfig,
-};
+use corelog::{Ack, BatchBuilder, Client, Message, PartitionId, Poll, Records};
 use serde::{Deserialize, Serialize};
 
-use super::calls::{Pending, retry};
-use super::recover::damaged;
+use super::calls::{Pending, damage_end, retry};
 use super::state::Own;
-use crate::Options;
-use crate::entry::Entry;
+use crate::codec;
+use crate::entry::{Entry, Level};
 
-const LOG: PartitionId = PartitionId::new(0, 0, 0);
+pub(super) const LOG: PartitionId = PartitionId::new(0, 0, 0);
 /// A message's id is [`PIECE`], or the version of its record.
 const PIECE: u128 = u128::MAX;
-const VERSION: u128 = 1;
-const MIB: usize = 1 << 20;
+pub(super) const MIB: usize = 1 << 20;
+pub(super) const SEGMENT_BYTES: usize = 32 * MIB;
 
 #[derive(Serialize, Deserialize)]
 pub(super) enum Record {
     Own(Own),
     Entry {
+        #[serde(with = "codec")]
         entry: Entry,
         /// The offset of its batch, if that is inline.
         inline_at: Option<u64>,
@@ -35,33 +31,37 @@ pub(super) enum Record {
     },
     /// The entries from this index on are void.
     Truncate(u64),
+    /// It follows each `Own` of a suspect node.
+    Suspect,
 }
 
-/// Opens the engine of the entry log in `dir`. Blocks.
-pub(crate) fn open(dir: &Path, options: &Options) -> io::Result<Engine> {
-    let limits = Limits {
-        registered_bytes: MIB,
-        write_bytes: 32 * MIB,
-        cache_bytes: MIB,
-        lease_bytes: 4 * MIB,
-        open_files: 4,
-        active_files: 2,
-        file_threads: 1,
-        ..Limits::default()
-    };
-    let builder = Engine::builder(dir.join("log")).shards(1).pin(false).huge_pages(false);
-    let builder = builder.runtime(options.runtime).direct_io(options.direct_io).limits(limits);
-    let engine = builder.strict_directories(true).open().map_err(io::Error::other)?;
-    let catalog = engine.client().catalog();
-    if catalog.stream(0).is_none() {
-        catalog.create_stream("cluster").wait().map_err(io::Error::other)?;
+impl Record {
+    /// The version that it is stored with. Releases of a lower level refuse the log.
+    fn level(&self) -> Level {
+        match self {
+            Record::Entry { entry, .. } => Level::of(entry),
+            Record::Suspect => Level::Two,
+            Record::Own(_) | Record::Truncate(_) => Level::One,
+        }
     }
-    if catalog.topic(0, 0).is_none() {
-        let config =
-            TopicConfig { enforce_fsync: true, segment_bytes: 32 << 20, ..TopicConfig::default() };
-        catalog.create_topic(0, "entries", config).wait().map_err(io::Error::other)?;
+
+    /// The record in the message with this `id`; `None` for a piece.
+    pub(super) fn decode(id: u128, payload: &[u8]) -> io::Result<Option<Record>> {
+        match id {
+            PIECE => Ok(None),
+            _ if id <= Level::HIGHEST as u128 => codec::decode("the entry log", payload).map(Some),
+            _ => Err(codec::newer("the entry log")),
+        }
     }
-    Ok(engine)
+}
+
+/// What a replay finds.
+pub(super) enum Found {
+    /// The log's first offset.
+    Start(u64),
+    Record(u64, Record),
+    /// Damage that ends at this offset.
+    Hole(u64),
 }
 
 /// The writing end.
@@ -69,29 +69,31 @@ pub(super) struct Wal {
     client: Client,
     batch: BatchBuilder,
     /// The offset of the next message.
-    next: u64,
+    pub(super) next: u64,
 }
 
 impl Wal {
-    /// Passes every record and its offset to `found`, in order.
-    pub(super) async fn replay(
-        client: Client,
-        mut found: impl FnMut(u64, Record),
-    ) -> io::Result<Wal> {
+    /// Passes the contents to `found`, in order.
+    pub(super) async fn replay(client: Client, mut found: impl FnMut(Found)) -> io::Result<Wal> {
         let bounds = retry(|| client.log(LOG).bounds()).await.map_err(io::Error::other)?;
         retry(|| client.flush(LOG, Ack::Durable)).await.map_err(io::Error::other)?;
         let mut next = bounds.start;
+        found(Found::Start(next));
         while next < bounds.end {
-            for message in read(&client, next, MIB).await? {
-                let message = message.map_err(damaged)?;
-                match message.id() {
-                    PIECE => {}
-                    VERSION => {
-                        found(next, postcard::from_bytes(message.payload()).map_err(damaged)?)
+            match read(&client, next).await? {
+                Ok(messages) => {
+                    for message in &messages {
+                        let message = message.map_err(io::Error::other)?;
+                        if let Some(record) = Record::decode(message.id(), message.payload())? {
+                            found(Found::Record(next, record));
+                        }
+                        next += 1;
                     }
-                    _ => return Err(io::Error::other("the entry log is from a newer release")),
                 }
-                next += 1;
+                Err(end) => {
+                    next = end.clamp(next + 1, bounds.end);
+                    found(Found::Hole(next));
+                }
             }
         }
         Ok(Wal { client, batch: BatchBuilder::new(), next })
@@ -113,7 +115,25 @@ impl Wal {
         pending: &mut Pending,
     ) -> io::Result<u64> {
         let (at, bytes) = (self.next, postcard::to_stdvec(record).map_err(io::Error::other)?);
-        self.add(VERSION, &bytes, pending).await.map(|()| at)
+        self.add(record.level() as u128, &bytes, pending).await.map(|()| at)
+    }
+
+    /// Adds the records of `own`, and returns their offset.
+    pub(super) async fn own(&mut self, own: &Own, pending: &mut Pending) -> io::Result<u64> {
+        let at = self.record(&Record::Own(own.clone()), pending).await?;
+        if own.is_suspect {
+            self.record(&Record::Suspect, pending).await?;
+        }
+        Ok(at)
+    }
+
+    /// Fills the active segment, so that all records so far can be trimmed.
+    pub(super) async fn fill_segment(&mut self, pending: &mut Pending) -> io::Result<()> {
+        let padding = vec![0xff; MIB];
+        for _ in 0..SEGMENT_BYTES / MIB {
+            self.add(PIECE, &padding, pending).await?;
+        }
+        self.write(pending).await
     }
 
     async fn add(&mut self, id: u128, bytes: &[u8], pending: &mut Pending) -> io::Result<()> {
@@ -141,13 +161,12 @@ pub(super) async fn trim(client: &Client, offset: u64) -> io::Result<()> {
     retry(|| client.trim_to(LOG, offset)).await.map(drop).map_err(io::Error::other)
 }
 
-/// At least the message at `offset`.
-async fn read(client: &Client, offset: u64, bytes: usize) -> io::Result<Records> {
-    match retry(|| client.poll(LOG, Poll::offset(offset).max_bytes(bytes))).await {
-        Ok(records) if records.first_offset() == Some(offset) => Ok(records),
-        Ok(_) => Err(damaged(format!("the entry log lacks offset {offset}"))),
-        Err(error @ PollError::Storage(storage::PollError::Corrupt { .. })) => Err(damaged(error)),
-        Err(error) => Err(io::Error::other(error)),
+/// At least the message at `offset`, or else the end of the damage there.
+async fn read(client: &Client, offset: u64) -> io::Result<Result<Records, u64>> {
+    match retry(|| client.poll(LOG, Poll::offset(offset).max_bytes(MIB))).await {
+        Ok(records) if records.first_offset() == Some(offset) => Ok(Ok(records)),
+        Ok(_) => Err(io::Error::other(format!("the entry log lacks offset {offset}"))),
+        Err(error) => damage_end(&error).map(Err).ok_or_else(|| io::Error::other(error)),
     }
 }
 
@@ -168,10 +187,12 @@ impl Inlined {
         let mut body = Vec::with_capacity(len);
         while body.len() < len {
             if !(self.first..self.first + self.messages.len() as u64).contains(&at) {
-                let messages = read(client, at, MIB).await?.to_owned().into_iter();
+                let damaged =
+                    |_| io::Error::other(format!("the entry log is damaged at offset {at}"));
+                let messages = read(client, at).await?.map_err(damaged)?.to_owned().into_iter();
                 let payloads = messages.map(|message| message.map(corelog::Record::into_payload));
                 (self.messages, self.first) =
-                    (payloads.collect::<Result<_, _>>().map_err(damaged)?, at);
+                    (payloads.collect::<Result<_, _>>().map_err(io::Error::other)?, at);
             }
             body.extend_from_slice(&self.messages[(at - self.first) as usize]);
             at += 1;

@@ -9,6 +9,7 @@ use tokio::sync::mpsc;
 
 use super::Store;
 use super::calls::{Pending, failed};
+use super::place::Comparison;
 use super::wal::{Record, Wal};
 use crate::entry::{Batch, Types, batch_of, weight};
 
@@ -46,6 +47,9 @@ impl Store {
                 pending.finish(self).await?;
                 for Job { indexes, callback } in group {
                     if let Some(last) = indexes.last() {
+                        let is_written =
+                            self.state().slots.get(last).is_some_and(|slot| slot.at.is_some());
+                        assert!(is_written, "entry {last} is reported as flushed without a record");
                         self.flushed.send_replace(last + 1);
                     }
                     callback.io_completed(Ok(()));
@@ -70,6 +74,9 @@ impl Store {
         pending: &mut Pending,
     ) -> io::Result<()> {
         let entry = self.state().slots[&index].entry.clone();
+        let has_bytes =
+            batch_of(&entry).is_none_or(|batch| batch.is_hollow || batch.body.is_some());
+        assert!(has_bytes, "the batch of entry {index} was evicted before it was flushed");
         let mut inline_at = None;
         if let Some(batch) = batch_of(&entry)
             && !self.write_by_reference(batch, pending).await?
@@ -92,6 +99,13 @@ impl Store {
 
     /// False if the batch is small or hollow, or its partition cannot take it before more is applied.
     async fn write_by_reference(&self, batch: &Batch, pending: &mut Pending) -> io::Result<bool> {
+        let unconfirmed = self.with_track(batch.life, |track| track.stored..track.unconfirmed_end);
+        if unconfirmed.contains(&batch.base)
+            && self.is_current(batch.life)
+            && self.confirm(batch).await? == Comparison::Unreadable
+        {
+            return Ok(false);
+        }
         let Some(body) = batch.body.clone().filter(|_| batch.len >= REFERENCE_BYTES) else {
             return Ok(false);
         };

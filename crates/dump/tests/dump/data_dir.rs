@@ -78,7 +78,7 @@ fn fault(scratch: &Scratch, file: &str) -> String {
 fn files_that_stop_the_broker_are_faults() {
     let scratch = written();
     scratch.file("users", &encode_users("{}"));
-    scratch.file("cluster/checkpoint", &checkpoint_header(b""));
+    scratch.file("cluster/checkpoint", &checkpoint_header(1, b""));
     verify(scratch.path(), 0);
     for file in [
         "users",

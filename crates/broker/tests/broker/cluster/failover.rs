@@ -18,7 +18,7 @@ fn offset_path(consumer: &[u8]) -> Vec<u8> {
     join([consumer, &topic(), &[1, 0, 0, 0, 0]])
 }
 
-fn store_body(consumer: &[u8], offset: u64) -> Vec<u8> {
+pub(super) fn store_body(consumer: &[u8], offset: u64) -> Vec<u8> {
     join([&offset_path(consumer), &offset.to_le_bytes(), &[1]])
 }
 

@@ -1,5 +1,10 @@
 //! Clusters of broker processes.
 
 mod failover;
+mod healing;
+mod links;
+mod network;
 mod nodes;
+mod operations;
+mod retention;
 mod setup;

@@ -11,13 +11,15 @@ use tempfile::TempDir;
 
 use crate::client::Client;
 use crate::observe::{get, until};
-use crate::program::{Program, signal};
+use crate::process::{Program, signal};
 use crate::running::PASSWORD;
 
 static HOSTS: AtomicU8 = AtomicU8::new(1);
 
 pub(super) struct Nodes {
-    running: [Option<Program>; 3],
+    running: [Option<Program>; 5],
+    /// For every node that starts from now on.
+    pub(super) options: Vec<&'static str>,
     /// A loopback address of its own, so that fixed ports collide with nothing.
     host: String,
     dir: TempDir,
@@ -31,7 +33,7 @@ impl Nodes {
         // As an editor on Windows saves it. Commands use the other file.
         fs::write(dir.path().join("secret"), "\u{feff}a secret of the tests\r\n").unwrap();
         fs::write(dir.path().join("plain"), "a secret of the tests").unwrap();
-        Nodes { running: [None, None, None], host, dir }
+        Nodes { running: Default::default(), options: Vec::new(), host, dir }
     }
 
     /// Three voters. Node 0 leads, and has what it had before.
@@ -92,10 +94,45 @@ impl Nodes {
     }
 
     pub(super) fn start(&mut self, node: usize) {
-        self.start_with(
-            node,
-            &["--cluster-listen", &self.peer(node), "--cluster-secret-file", "secret"],
-        );
+        let (peer, options) = (self.peer(node), self.options.clone());
+        let cluster = ["--cluster-listen", &peer, "--cluster-secret-file", "secret"];
+        self.start_with(node, &[&cluster, &options[..]].concat());
+    }
+
+    /// Waits until all running nodes are ready and have applied the same entries.
+    pub(super) fn settle(&self) {
+        until("settled", || {
+            let applied = |node| self.metric(node, "corelog_broker_cluster_applied_index");
+            let last = self.up().map(applied).max();
+            self.up().all(|node| self.ready(node).0 == 200 && Some(applied(node)) == last)
+        });
+    }
+
+    /// Restarts leaders until `node` is one.
+    pub(super) fn make_leader(&mut self, node: usize) {
+        loop {
+            self.settle();
+            let leader = self.leader();
+            if leader == node {
+                return;
+            }
+            let other = 3 - leader - node;
+            self.stop(other);
+            self.stop(leader);
+            self.start(other);
+            self.leader();
+            self.start(leader);
+        }
+    }
+
+    pub(super) fn metric(&self, node: usize, name: &str) -> u64 {
+        let metrics = get(self.metrics(node), "/metrics").1;
+        let values = metrics.lines().filter(|line| line.split([' ', '{']).next() == Some(name));
+        values.map(|line| line.rsplit(' ').next().unwrap().parse::<u64>().unwrap()).sum()
+    }
+
+    fn up(&self) -> impl Iterator<Item = usize> {
+        (0..self.running.len()).filter(|node| self.running[*node].is_some())
     }
 
     pub(super) fn kill(&mut self, node: usize) {
@@ -130,7 +167,7 @@ impl Nodes {
         let mut leader = None;
         until("a leader", || {
             let leads = |node: &usize| matches!(self.ready(*node), (200, body) if body.contains("role: leader"));
-            leader = (0..3).filter(|node| self.running[*node].is_some()).find(leads);
+            leader = self.up().find(leads);
             leader.is_some()
         });
         leader.unwrap()
@@ -144,5 +181,14 @@ impl Nodes {
 
     pub(super) fn log(&self, node: usize) -> String {
         fs::read_to_string(self.path(&format!("{node}.log"))).unwrap()
+    }
+}
+
+impl Drop for Nodes {
+    fn drop(&mut self) {
+        for node in (0..self.running.len()).filter(|_| std::thread::panicking()) {
+            let log = fs::read_to_string(self.path(&format!("{node}.log"))).unwrap_or_default();
+            log.lines().for_each(|line| eprintln!("{node}: {line}"));
+        }
     }
 }

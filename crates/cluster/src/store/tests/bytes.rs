@@ -5,8 +5,8 @@ use std::fmt::Write;
 
 use corelog::PartitionId;
 use openraft::raft::{
-    AppendEntriesRequest, SnapshotResponse, StreamAppendError, StreamAppendResult,
-    TransferLeaderError, TransferLeaderRequest, VoteRequest, VoteResponse,
+    AppendEntriesRequest, StreamAppendError, StreamAppendResult, TransferLeaderError,
+    TransferLeaderRequest, VoteRequest, VoteResponse,
 };
 use openraft::type_config::alias::StoredMembershipOf;
 use openraft::{EntryPayload, Membership};
@@ -15,10 +15,13 @@ use serde::de::DeserializeOwned;
 
 use super::rig::log_id;
 use crate::action::Step;
+use crate::codec::Coded;
 use crate::entry::{Batch, Command, Consumer, End, Entry, Life, Meta, Types, Vote};
-use crate::net::{Call, Reply, Request};
+use crate::net::peers::{Query, Report, Response};
+use crate::net::{Call, Levels, Reply, Request};
 use crate::replicate::snapshot::{Sent, Wanted};
 use crate::store::Checkpoint;
+use crate::store::identity::Identity;
 use crate::store::state::Own;
 use crate::store::wal::Record;
 use crate::{Action, Addresses, Member, Role, Status};
@@ -90,6 +93,7 @@ fn stored(lines: &mut Lines) {
         vote: Some(Vote::new(7, 12)),
         staging_until: Some(5),
         staged: vec![(life(), 6)],
+        is_suspect: false,
     };
     lines.add("record", [Record::Own(Own::default()), Record::Own(own), Record::Truncate(401)]);
     lines.add(
@@ -109,6 +113,7 @@ fn stored(lines: &mut Lines) {
             catalog: (Some(30), "rows".into()),
             record: (6, "users".into()),
             lives: vec![(life(), END, BTreeMap::from([(GROUP, 8)]))],
+            starts: None,
         }),
     );
 }
@@ -147,17 +152,17 @@ fn consensus(lines: &mut Lines) {
         entries: entries(),
         leader_commit: Some(log_id(6, 20)),
     };
-    lines.add("append", [append]);
+    lines.add("append", [Coded(append)]);
     let results: [StreamAppendResult<Types>; 4] = [
         Ok(None),
         Ok(last),
         Err(StreamAppendError::Conflict(log_id(6, 20))),
         Err(StreamAppendError::HigherVote(other)),
     ];
-    lines.add("appended", results);
-    lines.add("wanted", [Wanted::Ok(vec![1, 300]), Wanted::Err(other)]);
+    lines.add("appended", results.map(Coded));
+    lines.add("wanted", [Wanted::Ok(vec![1, 300]), Wanted::Err(Coded(other))]);
     lines.add("sent", [Sent::Batches(life(), vec![999, 304]), Sent::End]);
-    lines.add("installed", [SnapshotResponse::<Types>::new(vote)]);
+    lines.add("installed", [Coded(vote)]);
 }
 
 fn commands(lines: &mut Lines) {
@@ -184,6 +189,7 @@ fn commands(lines: &mut Lines) {
         failures: 6,
         problem: Some(text("why")),
         members: [Role::None, Role::Learner, Role::Follower, Role::Leader].map(member).into(),
+        ..Status::default()
     };
     let steps = [
         Step::Done(status),
@@ -195,11 +201,62 @@ fn commands(lines: &mut Lines) {
     lines.add("step", steps.map(Reply::Admin));
 }
 
+fn level_two(lines: &mut Lines) {
+    let starts = vec![(life(), 200)];
+    lines.add("starts", [Command::Upgrade(starts.clone()), Command::Starts(starts)]);
+    lines.add("suspect", [Record::Suspect]);
+    let identity = Identity {
+        sequence: 2,
+        id: 11,
+        cluster: Some(3),
+        vote: Some(Vote::new(7, 12)),
+        staging_until: Some(5),
+        is_suspect: true,
+        checkpointed: Some(6),
+    };
+    lines.add("identity", [identity]);
+    lines.add("exchange", [Call::SnapshotWithStarts, Call::Queries]);
+    lines.add("stated", [Sent::Start(life(), 200), Sent::Gap(life(), 5..9)]);
+    lines.add("operation", [Action::Upgrade, Action::Amend(vec![8])]);
+    lines.add("levels", [(Request::Levels, Reply::Levels(Levels { current: 1, supported: 2 }))]);
+    let batch = crate::entry::batch_of(&entries()[2]).unwrap().clone();
+    lines.add("query", [Query::Report(4), Query::Committed(life(), 5), Query::Batch(6, batch)]);
+    let report = Report {
+        supported: 2,
+        clock_us: 3,
+        election_timeout_ms: 4,
+        is_suspect: true,
+        is_fit: false,
+        last: Some(log_id(7, 400)),
+        ahead_bytes: 5,
+    };
+    lines.add(
+        "response",
+        [
+            Response::Report(report),
+            Response::Batches("b".into()),
+            Response::Deleted,
+            Response::Damaged,
+            Response::Behind,
+            Response::Failed("why".to_owned()),
+        ],
+    );
+}
+
+#[test]
+fn an_unknown_variant_or_version_asks_for_a_newer_release() {
+    for (version, bytes) in [(1, [99, 0]), (3, [2, 0])] {
+        let error = Record::decode(version, &bytes).map(drop).unwrap_err();
+        assert!(error.to_string().contains("newer release"), "{error}");
+    }
+}
+
 #[test]
 fn every_variant_keeps_its_bytes() {
     let mut lines = Lines::default();
     stored(&mut lines);
     consensus(&mut lines);
     commands(&mut lines);
+    level_two(&mut lines);
     assert!(lines.0 == include_str!("bytes.txt"), "the bytes are now:\n{}", lines.0);
 }

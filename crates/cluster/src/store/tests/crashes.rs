@@ -1,20 +1,12 @@
 //! Power cuts between the writes of one step: the entry log and the partitions each keep their state from
 //! before it or after it.
 
-use std::fs;
-
 use openraft::RaftLogReader;
 use openraft::storage::RaftLogStorage;
 
 use super::rig::{LARGE, Rig, SMALL, log_id};
 use crate::entry::{Command, Vote};
 use crate::{Addresses, Record};
-
-async fn refusal(opened: impl Future<Output = std::io::Result<Rig>>) -> String {
-    let text = opened.await.map(drop).unwrap_err().to_string();
-    assert!(text.contains("replace it in the cluster"), "{text}");
-    text
-}
 
 #[tokio::test]
 async fn an_append_keeps_the_entries_that_are_whole_and_no_batch_beyond_them() {
@@ -28,6 +20,7 @@ async fn an_append_keeps_the_entries_that_are_whole_and_no_batch_beyond_them() {
     {
         let mut node = log.open_with(engine).await.unwrap();
         assert_eq!(node.next_index(), 1 + kept.len() as u64);
+        assert!(!node.store.is_suspect());
         node.send(2, &[(9, LARGE)]).await;
         let mut node = node.image().open().await;
         node.apply().await;
@@ -113,26 +106,4 @@ async fn a_checkpoint_makes_small_batches_durable_and_the_vote_outlives_the_purg
         (Some(vote), vec![1])
     );
     assert_eq!(node.store.state().own.id, id);
-}
-
-#[tokio::test]
-async fn a_node_that_has_lost_what_it_flushed_does_not_start() {
-    let mut node = Rig::founder().await;
-    let empty = node.image();
-    node.send(1, &[(1, LARGE)]).await;
-    node.send(1, &[(2, SMALL)]).await;
-    assert!(refusal(node.image().open_with(&empty)).await.contains("batch of entry 1 is missing"));
-    node.apply().await;
-    node.checkpoint().await;
-    assert!(refusal(node.image().open_with(&empty)).await.contains("instead of 2"));
-    let created = node.image();
-    node.change(1, |catalog| catalog.create_stream("other")).await;
-    node.checkpoint().await;
-    assert!(refusal(node.image().open_with(&created)).await.contains("catalog is older"));
-
-    let image = node.image();
-    let mut bytes = fs::read(image.path("cluster/checkpoint")).unwrap();
-    bytes[40] ^= 1;
-    fs::write(image.path("cluster/checkpoint"), bytes).unwrap();
-    assert!(refusal(image.open_with(&image)).await.contains("checkpoint is corrupt"));
 }

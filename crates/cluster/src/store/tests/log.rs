@@ -4,7 +4,7 @@ use corelog::TopicConfig;
 use openraft::storage::RaftLogStorage;
 
 use super::rig::{LARGE, P, Rig, SMALL, log_id};
-use crate::entry::Command;
+use crate::entry::{Command, Level};
 
 #[tokio::test]
 async fn a_large_batch_is_written_once_and_nothing_is_visible_before_it_is_applied() {
@@ -50,17 +50,25 @@ async fn a_follower_takes_batches_of_a_partition_that_it_has_not_created_yet() {
 
 #[tokio::test]
 async fn a_follower_continues_after_batches_that_retention_has_deleted() {
-    let mut leader = Rig::founder().await;
-    let mut follower = leader.follower().await;
-    leader.send(1, &[1, 2, 3, 4, 5, 6].map(|tag| (tag, LARGE))).await;
-    follower.fetch(&leader, 1..2).await;
-    leader.apply().await;
-    assert_eq!(leader.store.client.trim_to(P, 5).await.unwrap().start, 4);
-    follower.fetch(&leader, 2..7).await;
-    for mut follower in [follower.image().open().await, follower] {
-        follower.apply().await;
-        assert_eq!(follower.visible().await, [5, 6]);
-        assert!(follower.stored().await == leader.stored().await);
+    for level in [Level::One, Level::Two] {
+        let mut leader = Rig::founder().await;
+        leader.store.state().level = level;
+        leader.checkpoint().await;
+        let mut follower = leader.follower().await;
+        leader.send(1, &[1, 2, 3, 4, 5, 6].map(|tag| (tag, LARGE))).await;
+        follower.fetch(&leader, 1..2).await;
+        leader.trim(1, 4).await;
+        follower.fetch(&leader, 2..8).await;
+        for mut follower in [follower.image().open().await, follower] {
+            follower.apply_below(7).await;
+            if level == Level::Two {
+                assert_eq!(follower.readable().await, [1, 0, 0, 0, 5, 6], "only the start deletes");
+            }
+            follower.apply().await;
+            assert_eq!(follower.visible().await, [5, 6]);
+            follower.store.client.trim_to(P, 0).await.unwrap();
+            assert!(follower.stored().await == leader.stored().await);
+        }
     }
 }
 
@@ -73,7 +81,7 @@ async fn batches_of_a_purged_topic_travel_without_bytes_and_never_reach_its_next
     leader.send(1, &[(3, LARGE)]).await;
     follower.fetch(&leader, 1..3).await;
     follower.apply().await;
-    assert_eq!(follower.visible().await, []);
+    assert_eq!(follower.readable().await, [0, 0]);
     follower.fetch(&leader, 3..5).await;
     follower.apply().await;
     assert_eq!(follower.visible().await, [3]);
@@ -89,4 +97,21 @@ async fn a_record_that_is_based_on_an_earlier_one_is_not_applied() {
     node.propose(1, [record(1, "second")]).await;
     node.apply().await;
     assert_eq!(*node.record.0.lock().unwrap(), b"second");
+}
+
+#[tokio::test]
+async fn a_deletion_that_waits_for_a_backup_holds_up_no_append_or_vote() {
+    let (mut node, is_running) = (Rig::founder().await, std::cell::Cell::new(true));
+    let store = node.store.clone();
+    let delete = || async {
+        if is_running.get() { Err(corelog::error::ChangeError::BackupRunning) } else { Ok(()) }
+    };
+    let deletion = store.change_catalog(store.disk.lock().await, delete);
+    let ((_, result), ()) = tokio::join!(deletion, async {
+        node.send(1, &[(1, LARGE)]).await;
+        node.store.save_vote(&crate::entry::Vote::new(2, 1)).await.unwrap();
+        assert!(node.store.state().awaits_backup);
+        is_running.set(false);
+    });
+    assert!(result.is_ok() && !store.state().awaits_backup);
 }

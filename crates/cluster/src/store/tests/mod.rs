@@ -2,7 +2,9 @@
 
 mod bytes;
 mod crashes;
+mod damage;
 mod log;
 mod rig;
 mod snapshots;
+mod starts;
 mod suite;

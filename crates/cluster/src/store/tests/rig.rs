@@ -16,7 +16,9 @@ use openraft::{EntryPayload, RaftLogReader, RaftSnapshotBuilder};
 use tempfile::TempDir;
 
 use crate::entry::{Command, Entry, LeaderId, Life, LogId, Unstamped};
-use crate::store::{Checkpoint, Store, open_wal};
+use crate::net::peers::Peers;
+use crate::store::{Checkpoint, Fetched, Store, open_wal};
+use crate::timing::Timing;
 use crate::{Addresses, Credentials, DIRECTORY, Options, Record};
 
 pub(super) const P: PartitionId = PartitionId::new(0, 0, 0);
@@ -66,6 +68,28 @@ pub(super) fn log_id(term: u64, index: u64) -> LogId {
 impl Image {
     pub(super) fn path(&self, name: &str) -> PathBuf {
         self.0.path().join(name)
+    }
+
+    /// Changes the first file under `dir` with a payload of `tag`. `change` gets the payload's position.
+    pub(super) fn damage(&self, dir: &str, tag: u8, change: impl FnOnce(&mut Vec<u8>, usize)) {
+        let dir = self.path(dir).join("streams/0/topics/0/partitions/0");
+        for path in fs::read_dir(dir)
+            .unwrap()
+            .map(|entry| entry.unwrap().path())
+            .filter(|path| path.is_file())
+        {
+            let mut bytes = fs::read(&path).unwrap();
+            if let Some(chunk) = bytes.chunks(32).position(|chunk| chunk == [tag; 32]) {
+                change(&mut bytes, 32 * chunk);
+                return fs::write(path, bytes).unwrap();
+            }
+        }
+        panic!("no payload has the tag {tag}");
+    }
+
+    pub(super) fn flip(self, dir: &str, tag: u8) -> Image {
+        self.damage(dir, tag, |bytes, at| bytes[at] ^= 0x80);
+        self
     }
 
     /// The node after a crash that has left its entry log as in this image, and the rest as in `engine`.
@@ -126,7 +150,9 @@ impl Rig {
         );
         let record = Kept(fs::read(dir.path().join("record")).unwrap_or_default().into());
         let (wal, record) = (open_wal(&cluster, &options)?, Arc::new(record));
-        let store = Store::open(engine.client(), wal.client(), &cluster, record.clone()).await?;
+        let peers = Peers::new(options.credentials, Timing::DEFAULT);
+        let store =
+            Store::open(engine.client(), wal.client(), &cluster, record.clone(), peers).await?;
         Ok(Rig { store, record, _engines: [engine, wal], dir })
     }
 
@@ -163,6 +189,27 @@ impl Rig {
             Command::Send(Box::new(Unstamped { life, admitted: admit(&bytes).unwrap(), bytes }))
         };
         self.propose(term, batches.iter().map(send)).await;
+    }
+
+    /// Commits `start`, and waits until the segments below it are deleted.
+    pub(super) async fn trim(&mut self, term: u64, start: u64) {
+        self.propose(term, [Command::Trim(self.life(), start)]).await;
+        self.apply().await;
+        self.store.client.trim_to(P, start).await.unwrap();
+    }
+
+    /// The tag at each visible offset, or 0 where it is damaged.
+    pub(super) async fn readable(&self) -> Vec<u8> {
+        let mut tags = Vec::new();
+        for offset in 0..self.store.client.log(P).bounds().await.unwrap().visible {
+            tags.push(
+                match self.store.client.poll(P, Poll::offset(offset).max_messages(1)).await {
+                    Ok(records) => records.iter().next().unwrap().unwrap().payload()[0],
+                    Err(error) => crate::store::calls::damage_end(&error).map(|_| 0).unwrap(),
+                },
+            );
+        }
+        tags
     }
 
     /// Proposes and applies a change of the catalog.
@@ -214,11 +261,18 @@ impl Rig {
         let wanted = self.store.begin_staging(&snapshot).await.unwrap();
         for ((life, end, _), mut next) in snapshot.lives.iter().zip(wanted) {
             while next < end.offset && sent < limit {
-                let records = leader.store.read(*life, next, 1).await.unwrap().unwrap();
-                let batch =
-                    Bytes::copy_from_slice(records.batches().next().unwrap().unwrap().bytes());
-                self.store.stage(*life, vec![batch]).await.unwrap();
-                (next, sent) = (records.next_offset(), sent + 1);
+                next = match leader.store.read_committed(*life, next, 1).await.unwrap() {
+                    Fetched::Batches(batches) => {
+                        self.store.stage(*life, vec![batches[0].1.clone()]).await.unwrap();
+                        sent += 1;
+                        batches[0].0.end_offset().unwrap()
+                    }
+                    Fetched::Deleted(start) => {
+                        self.store.stage_start(*life, start);
+                        start
+                    }
+                    Fetched::Missing(resume) => resume,
+                };
             }
         }
         (snapshot, sent)
@@ -242,7 +296,13 @@ impl Rig {
 
     /// The partition's batches, hidden ones included.
     pub(super) async fn stored(&self) -> Vec<Vec<u8>> {
-        let records = self.store.read(self.life(), 0, usize::MAX).await.unwrap().unwrap();
+        let records = self
+            .store
+            .client
+            .log(P)
+            .read_batches(Poll::first().max_bytes(usize::MAX))
+            .await
+            .unwrap();
         records.batches().map(|batch| batch.unwrap().bytes().to_vec()).collect()
     }
 }

@@ -84,8 +84,23 @@ async fn another_leader_can_send_entries_after_an_interrupted_transfer() {
 #[tokio::test]
 async fn a_snapshot_begins_where_the_leader_retains_messages() {
     let (mut leader, mut follower) = diverged().await;
-    assert_eq!(leader.store.client.trim_to(P, 5).await.unwrap().start, 5);
+    leader.trim(2, 5).await;
     leader.checkpoint().await;
     assert_eq!(follower.install(&leader).await, 1);
     assert_eq!(follower.image().open().await.visible().await, [6]);
+}
+
+#[tokio::test]
+async fn batches_that_do_not_arrive_are_a_gap_and_delete_nothing() {
+    let mut leader = Rig::founder().await;
+    let mut follower = leader.follower().await;
+    leader.send(1, &[1, 2, 3, 4, 5, 6].map(|tag| (tag, LARGE))).await;
+    follower.fetch(&leader, 1..3).await;
+    leader.apply().await;
+    leader.checkpoint().await;
+    let damaged = leader.image().flip("", 2).flip("", 6).open().await;
+    assert_eq!(damaged.follower().await.readable().await, [1, 0, 3, 4, 5, 0]);
+    leader.store.client.trim_to(P, 4).await.unwrap();
+    follower.install(&leader).await;
+    assert_eq!(follower.readable().await, [1, 2, 0, 0, 5, 6]);
 }

@@ -24,7 +24,7 @@ use crate::source::discover::INCOMPLETE_RESTORE_FILE;
 const ENTRY_LOG: &str = "cluster/log";
 const INCOMPLETE_TAKE_OVER_FILE: &str = "TAKE-OVER-INCOMPLETE";
 const ACCEPT_LOSS: &str = "accept-loss";
-const REPLACE_NODE: &str = "start this node on an empty directory and replace it in the cluster";
+const START_NODE: &str = "start this node in its cluster, which repairs it";
 
 /// A file that keeps the broker from starting, or from using a partition or its bucket.
 #[derive(Debug, Serialize)]
@@ -79,7 +79,7 @@ const RECORDS: [Record; 4] = [
         file: "cluster/checkpoint",
         bytes_max: 1 << 30,
         check: |bytes| decode_checkpoint(bytes).map(drop),
-        remedy: REPLACE_NODE,
+        remedy: START_NODE,
     },
 ];
 
@@ -138,7 +138,7 @@ pub(super) fn faults(
         }
     }
     if is_damaged(&home.path.join(ENTRY_LOG)) {
-        fault(ENTRY_LOG, &format!("is damaged; {REPLACE_NODE}"));
+        fault(ENTRY_LOG, &format!("is damaged; {START_NODE}"));
     }
     Ok(faults)
 }

@@ -7,7 +7,7 @@ use crate::shared::Shared;
 
 /// With `CORELOG_CANARY=early-ack`, proposes `send` and returns its offset once this node alone has it.
 pub(crate) async fn early_ack(shared: &Shared, send: &Unstamped) -> Option<u64> {
-    std::env::var_os("CORELOG_CANARY").filter(|which| which == "early-ack")?;
+    crate::canary::is("early-ack").then_some(())?;
     let node = shared.running().filter(|_| shared.serves())?;
     let first = node.store.state().last().map_or(0, |last| last.index + 1);
     let (responder, mut response) = ProgressResponder::complete_only();

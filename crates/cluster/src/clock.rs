@@ -1,0 +1,69 @@
+//! Combines the voters' clocks, so that one wrong clock neither expires nor stamps a message. Times are
+//! microseconds since the Unix epoch.
+
+use std::time::{Instant, SystemTime, UNIX_EPOCH};
+
+/// Clocks that differ by less than this agree.
+const TOLERANCE_US: u64 = 2_000_000;
+
+pub(crate) fn now_us() -> u64 {
+    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_micros() as u64
+}
+
+/// The highest of `values` that a majority of `voters` has reached.
+pub(crate) fn reached_by_majority<T: Ord>(mut values: Vec<T>, voters: usize) -> Option<T> {
+    values.sort_unstable();
+    values.into_iter().nth_back(voters / 2)
+}
+
+/// The times that no majority contradicts. They advance with the monotonic clock.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Plausible {
+    at: Instant,
+    earliest_us: u64,
+    latest_us: u64,
+}
+
+impl Plausible {
+    /// From the clocks of the `others` among the `voters`; `None` unless they are a majority.
+    pub(crate) fn new(mut others: Vec<u64>, voters: usize) -> Option<Plausible> {
+        others.sort_unstable();
+        let latest_us = others.get(voters / 2)?.saturating_add(TOLERANCE_US);
+        let earliest_us = reached_by_majority(others, voters)?.saturating_sub(TOLERANCE_US);
+        Some(Plausible { at: Instant::now(), earliest_us, latest_us })
+    }
+
+    /// The plausible time that is nearest to `own_us`.
+    pub(crate) fn correct(self, own_us: u64) -> u64 {
+        let elapsed = self.at.elapsed().as_micros() as u64;
+        own_us
+            .max(self.earliest_us.saturating_add(elapsed))
+            .min(self.latest_us.saturating_add(elapsed))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const HOUR: u64 = 3_600_000_000;
+
+    #[test]
+    fn a_minority_cannot_advance_the_time() {
+        assert_eq!(reached_by_majority(vec![5, 900, 6], 3), Some(6));
+        assert_eq!(reached_by_majority(vec![5, 900], 3), Some(5));
+        assert_eq!(reached_by_majority(vec![900, 901, 5, 6], 4), Some(6));
+        assert_eq!(reached_by_majority(vec![900, 901], 5), None);
+    }
+
+    #[test]
+    fn only_a_majority_corrects_a_clock() {
+        let correct = |own: u64, others: &[u64]| {
+            let plausible = Plausible::new(others.iter().map(|hours| hours * HOUR).collect(), 3)?;
+            Some((plausible.correct(own * HOUR) + HOUR / 2) / HOUR)
+        };
+        assert_eq!([correct(900, &[50, 50]), correct(1, &[50, 50])], [Some(50); 2]);
+        assert_eq!([correct(50, &[50, 900]), correct(50, &[1, 50])], [Some(50); 2]);
+        assert_eq!(correct(50, &[900]), None);
+    }
+}

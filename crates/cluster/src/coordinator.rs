@@ -1,0 +1,86 @@
+//! What the engine asks of the node: to decide on retention, and for the peers' copies of damaged batches.
+
+use std::pin::Pin;
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use corelog::repair::{RepairSource, SourceError};
+use corelog::replication::Coordinator;
+
+use crate::net::peers::Query;
+use crate::shared::{Running, Shared};
+use crate::store::whole_batches;
+use crate::sync::lock;
+
+/// A follower applies an entry a little after the leader, so a read waits this long for one that is behind.
+const APPLY_TIME: Duration = Duration::from_secs(1);
+
+/// The engine outlives the node, and then deletes and repairs nothing.
+pub(crate) struct NodeCoordinator(pub(crate) Weak<Shared>);
+
+impl Coordinator for NodeCoordinator {
+    fn retention_due(&self, incarnation: u64) {
+        if let Some(shared) = self.0.upgrade().filter(|shared| shared.serves()) {
+            let (due, signal) = &shared.retention_due;
+            lock(due).insert(incarnation);
+            signal.notify_one();
+        }
+    }
+
+    fn repair_source(&self, incarnation: u64) -> Arc<dyn RepairSource> {
+        Arc::new(PeerCopies { shared: self.0.clone(), incarnation })
+    }
+}
+
+struct PeerCopies {
+    shared: Weak<Shared>,
+    incarnation: u64,
+}
+
+/// Ends a read that the engine has given up.
+struct Abort(tokio::task::AbortHandle);
+
+impl Drop for Abort {
+    fn drop(&mut self) {
+        self.0.abort();
+    }
+}
+
+impl RepairSource for PeerCopies {
+    fn read(&self, offset: u64) -> Pin<Box<dyn Future<Output = Result<Bytes, SourceError>>>> {
+        let (node, incarnation) =
+            (self.shared.upgrade().and_then(|it| it.running()), self.incarnation);
+        Box::pin(async move {
+            let paused = || SourceError::Unavailable("this node is not replicating".to_owned());
+            let node = node.ok_or_else(paused)?;
+            let task =
+                node.runtime.clone().spawn(async move { read(&node, incarnation, offset).await });
+            let _abort = Abort(task.abort_handle());
+            task.await.map_err(|_| paused())?
+        })
+    }
+}
+
+async fn read(node: &Running, incarnation: u64, offset: u64) -> Result<Bytes, SourceError> {
+    let (store, began) = (&node.store, Instant::now());
+    let life = store.lives().into_iter().find(|life| life.incarnation() == incarnation);
+    let life = life.ok_or(SourceError::Deleted)?;
+    // Above this, the peers may have committed other batches than this node's entries name.
+    let committed = store.with_track(life, |track| track.committed);
+    if offset >= committed || store.peers.ids().is_empty() {
+        return Err(SourceError::Behind);
+    }
+    loop {
+        match store.peers.read(&Query::Committed(life, offset)).await {
+            Ok(bytes) => {
+                let wanted =
+                    whole_batches(bytes.clone()).take_while(|(it, _)| it.base_offset < committed);
+                return Ok(bytes.slice(..wanted.map(|(_, batch)| batch.len()).sum::<usize>()));
+            }
+            Err(SourceError::Behind) if began.elapsed() < APPLY_TIME => {}
+            Err(why) => return Err(why),
+        }
+        tokio::time::sleep(APPLY_TIME / 10).await;
+    }
+}

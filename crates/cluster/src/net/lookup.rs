@@ -1,0 +1,78 @@
+//! Resolves host names on threads of their own. A lookup cannot be cancelled, so one that hangs must hold
+//! up neither the node's file I/O nor its stop.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::{SocketAddr, ToSocketAddrs};
+use std::sync::Mutex;
+
+use tokio::sync::watch;
+
+use crate::sync::lock;
+
+const THREADS_MAX: usize = 32;
+
+type Found = Option<Result<Vec<SocketAddr>, String>>;
+
+/// The lookups in flight. Callers with the same address share one.
+static RUNNING: Mutex<BTreeMap<String, watch::Receiver<Found>>> = Mutex::new(BTreeMap::new());
+
+pub(super) async fn resolve(address: &str) -> io::Result<Vec<SocketAddr>> {
+    match address.parse() {
+        Ok(literal) => Ok(vec![literal]),
+        Err(_) => resolve_with(address, |name| Ok(name.to_socket_addrs()?.collect())).await,
+    }
+}
+
+async fn resolve_with(
+    address: &str,
+    resolver: fn(&str) -> io::Result<Vec<SocketAddr>>,
+) -> io::Result<Vec<SocketAddr>> {
+    let mut found = {
+        let mut running = lock(&RUNNING);
+        if !running.contains_key(address) {
+            if running.len() >= THREADS_MAX {
+                return Err(io::Error::other("too many name lookups have not returned"));
+            }
+            let ((sender, found), name) = (watch::channel(None), address.to_owned());
+            std::thread::Builder::new().name("corelog-lookup".to_owned()).spawn(move || {
+                let result = resolver(&name).map_err(|error| error.to_string());
+                lock(&RUNNING).remove(&name);
+                sender.send_replace(Some(result));
+            })?;
+            running.insert(address.to_owned(), found);
+        }
+        running[address].clone()
+    };
+    let found = found.wait_for(Option::is_some).await.map_err(io::Error::other)?;
+    found.clone().unwrap_or(Ok(Vec::new())).map_err(io::Error::other)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicUsize, Ordering};
+    use std::time::Duration;
+
+    use super::*;
+
+    #[test]
+    fn a_hung_lookup_takes_one_thread_and_none_of_the_runtime() {
+        static CALLS: AtomicUsize = AtomicUsize::new(0);
+        let hang = |_: &str| {
+            CALLS.fetch_add(1, Ordering::Relaxed);
+            loop {
+                std::thread::park();
+            }
+        };
+        let mut runtime = tokio::runtime::Builder::new_current_thread();
+        runtime.enable_all().max_blocking_threads(1).build().unwrap().block_on(async {
+            for _ in 0..2 * THREADS_MAX {
+                let lookup = resolve_with("hung:1", hang);
+                assert!(tokio::time::timeout(Duration::from_millis(1), lookup).await.is_err());
+            }
+            crate::sync::blocking(|| Ok(())).await.unwrap();
+            assert_eq!(resolve_with("other:1", |_| Ok(Vec::new())).await.unwrap(), []);
+        });
+        assert!(CALLS.load(Ordering::Relaxed) <= 1);
+    }
+}

@@ -1,0 +1,92 @@
+//! Limits how often a follower learns of a new commit index.
+//!
+//! openraft announces every commit at once, mostly in a request of its own. That doubles the messages, and
+//! has followers apply entries one by one although no client waits for them.
+
+use std::time::Duration;
+
+use futures_util::{Stream, StreamExt, stream};
+use openraft::raft::AppendEntriesRequest;
+use tokio::time::{Instant, timeout_at};
+
+use crate::entry::{LogId, Types};
+
+const ANNOUNCE_EVERY: Duration = Duration::from_millis(20);
+
+type Request = AppendEntriesRequest<Types>;
+
+struct Pacer<S> {
+    requests: stream::Fuse<S>,
+    announced: Option<LogId>,
+    /// When the next commit index may be announced.
+    due: Instant,
+    /// A request without entries that announces the latest one.
+    withheld: Option<Request>,
+}
+
+/// The `requests` with entries, undelayed, and as few others as announce the last commit index in time.
+/// A response also acknowledges all earlier requests, so openraft misses none.
+pub(super) fn paced(requests: impl Stream<Item = Request> + Unpin) -> impl Stream<Item = Request> {
+    let pacer =
+        Pacer { requests: requests.fuse(), announced: None, due: Instant::now(), withheld: None };
+    stream::unfold(pacer, |mut pacer| async { Some((pacer.next().await?, pacer)) })
+}
+
+impl<S: Stream<Item = Request> + Unpin> Pacer<S> {
+    async fn next(&mut self) -> Option<Request> {
+        loop {
+            let next = match self.withheld {
+                Some(_) => timeout_at(self.due, self.requests.next()).await.ok().flatten(),
+                None => self.requests.next().await,
+            };
+            let (withheld, now) = (self.withheld.take(), Instant::now());
+            let is_due = next.is_none() || now >= self.due;
+            let mut request = next.or(withheld)?;
+            if is_due {
+                (self.announced, self.due) = (request.leader_commit, now + ANNOUNCE_EVERY);
+                return Some(request);
+            }
+            let last = request.entries.last().map(|entry| entry.log_id);
+            self.withheld = Some(Request {
+                prev_log_id: last.or(request.prev_log_id),
+                entries: Vec::new(),
+                ..request
+            });
+            if last.is_some() {
+                request.leader_commit = self.announced;
+                return Some(request);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use openraft::EntryPayload;
+
+    use super::*;
+    use crate::entry::{Entry, LeaderId, Vote};
+
+    #[tokio::test]
+    async fn every_entry_and_the_last_commit_arrive_in_fewer_requests() {
+        let id = |index| LogId::new(LeaderId { term: 1, node_id: 1 }, index);
+        let request = |previous, entries| Request {
+            vote: Vote::new(1, 1),
+            prev_log_id: Some(id(previous)),
+            entries,
+            leader_commit: Some(id(previous)),
+        };
+        let requests = (1..=1000).flat_map(|index| {
+            let entry = Entry { log_id: id(index), payload: EntryPayload::Blank };
+            [request(index - 1, vec![entry]), request(index, Vec::new())]
+        });
+        let mut paced = Box::pin(paced(stream::iter(requests).chain(stream::pending())));
+        let (mut last, mut count) = (0, 0);
+        while let Some(request) = paced.next().await.filter(|it| it.leader_commit != Some(id(1000)))
+        {
+            assert_eq!(request.prev_log_id, Some(id(last)));
+            (last, count) = (last + request.entries.len() as u64, count + 1);
+        }
+        assert!(last == 1000 && count < 1500, "{last} entries in {count} requests");
+    }
+}

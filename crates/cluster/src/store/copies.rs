@@ -1,0 +1,131 @@
+//! Reads batches from this node's partitions or from a peer's, and for a peer.
+
+use std::io;
+
+use bytes::Bytes;
+use corelog::Poll;
+use corelog::format::{BatchHeader, UnverifiedBatch};
+
+use super::Store;
+use super::calls::{damage_end, failed, retry};
+use super::wal::Inlined;
+use crate::entry::{Batch, Level, Life, batch_of};
+use crate::net::peers::{Query, Response};
+
+const RESPONSE_BYTES: usize = 1 << 20;
+
+/// What a log has at an offset.
+pub(crate) enum Fetched {
+    /// The batch that holds it, and possibly more.
+    Batches(Vec<(BatchHeader, Bytes)>),
+    /// Everything below this offset was deleted.
+    Deleted(u64),
+    /// The batches up to this offset are damaged or missing.
+    Missing(u64),
+}
+
+/// The batches at the start of `bytes` that verify.
+pub(crate) fn whole_batches(bytes: Bytes) -> impl Iterator<Item = (BatchHeader, Bytes)> {
+    split(bytes).take_while(|(_, batch)| {
+        UnverifiedBatch::new(batch).and_then(UnverifiedBatch::verify_stored).is_ok()
+    })
+}
+
+fn split(mut bytes: Bytes) -> impl Iterator<Item = (BatchHeader, Bytes)> {
+    std::iter::from_fn(move || {
+        let header = *UnverifiedBatch::split_first(&bytes).ok()?.0.header();
+        Some((header, bytes.split_to(header.batch_length as usize)))
+    })
+}
+
+impl Store {
+    /// Reads about `bytes` from this node's partition, hidden batches included.
+    pub(super) async fn read_local(
+        &self,
+        life: Life,
+        offset: u64,
+        bytes: usize,
+    ) -> io::Result<Fetched> {
+        let Some(log) = self.log(life) else { return Ok(Fetched::Deleted(u64::MAX)) };
+        let result = match retry(|| log.read_batches(Poll::offset(offset).max_bytes(bytes))).await {
+            Ok(records) if records.first_offset().is_some_and(|first| first <= offset) => {
+                // A copy, because a slow receiver must not hold the engine's buffers.
+                return Ok(Fetched::Batches(split(records.slices().concat().into()).collect()));
+            }
+            Ok(records) => Ok(records.first_offset().unwrap_or(records.end_offset())),
+            Err(error) => Err(error),
+        };
+        let level = self.state().level;
+        let start = self.with_track(life, |track| track.start);
+        match result {
+            _ if !self.is_current(life) => Ok(Fetched::Deleted(u64::MAX)),
+            _ if offset < start => Ok(Fetched::Deleted(start)),
+            // The local start is all that this level knows.
+            Ok(first) if first > offset && level == Level::One => Ok(Fetched::Deleted(first)),
+            Ok(first) => Ok(Fetched::Missing(if first > offset { first } else { u64::MAX })),
+            Err(error) => {
+                damage_end(&error).map(Fetched::Missing).ok_or_else(|| failed(life)(error))
+            }
+        }
+    }
+
+    /// Reads about `bytes` from the committed `offset`, out of any sound copy.
+    pub(crate) async fn read_committed(
+        &self,
+        life: Life,
+        offset: u64,
+        bytes: usize,
+    ) -> io::Result<Fetched> {
+        let start = self.with_track(life, |track| track.start);
+        if offset < start {
+            return Ok(Fetched::Deleted(start));
+        }
+        let local = self.read_local(life, offset, bytes).await;
+        if matches!(local, Ok(Fetched::Missing(_)) | Err(_)) {
+            let found = self.peers.read(&Query::Committed(life, offset)).await;
+            let batches: Vec<_> = whole_batches(found.unwrap_or_default()).collect();
+            if batches.first().is_some_and(|(first, _)| first.base_offset == offset) {
+                return Ok(Fetched::Batches(batches));
+            }
+        }
+        local
+    }
+
+    /// Responds to [`Query::Committed`].
+    pub(crate) async fn serve_committed(&self, life: Life, offset: u64) -> Response {
+        let committed = self.state().tracks.get(&life).map_or(0, |track| track.committed);
+        if offset >= committed {
+            return Response::Behind;
+        }
+        respond(self.read_local(life, offset, RESPONSE_BYTES).await, |header| {
+            header.base_offset < committed
+        })
+    }
+
+    /// Responds to [`Query::Batch`].
+    pub(crate) async fn serve_batch(&self, index: u64, wanted: &Batch) -> Response {
+        let inline_at = self.state().slots.get(&index).and_then(|slot| {
+            let is_same = batch_of(&slot.entry)?.checksum == wanted.checksum;
+            slot.at.filter(|_| slot.is_inline && is_same)
+        });
+        if let Some(at) = inline_at
+            && let Ok(body) = Inlined::default().get(&self.wal, at, wanted.len as usize).await
+        {
+            return Response::Batches(body);
+        }
+        respond(self.read_local(wanted.life, wanted.base, 1).await, |header| wanted.is(header))
+    }
+}
+
+fn respond(read: io::Result<Fetched>, is_wanted: impl Fn(&BatchHeader) -> bool) -> Response {
+    match read {
+        Ok(Fetched::Batches(batches)) => {
+            let wanted = batches.into_iter().take_while(|(header, _)| is_wanted(header));
+            let bytes = wanted.map(|(_, batch)| batch).collect::<Vec<_>>().concat();
+            if bytes.is_empty() { Response::Behind } else { Response::Batches(bytes.into()) }
+        }
+        Ok(Fetched::Deleted(_)) => Response::Deleted,
+        Ok(Fetched::Missing(_)) => Response::Damaged,
+        Err(error) => Response::Failed(error.to_string()),
+    }
+}

@@ -1,0 +1,105 @@
+//! What a node must never forget, in two files outside the entry log. They are written after the entry
+//! log or the checkpoint, so if they are ahead of those, something was lost.
+
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+
+use corelog::format::checksum::xxh3;
+use serde::{Deserialize, Serialize};
+
+use super::Store;
+use super::state::Own;
+use crate::codec;
+use crate::entry::Vote;
+use crate::sync::blocking;
+
+const MAGIC: &[u8; 8] = b"CLGNODE1";
+/// Within one sector, so that it is overwritten atomically, and on a full disk too.
+const FILE_BYTES: usize = 256;
+const BODY_AT: usize = 16;
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
+pub(super) struct Identity {
+    /// The copy with the higher one is the later.
+    pub(super) sequence: u64,
+    pub(super) id: u64,
+    pub(super) cluster: Option<u128>,
+    #[serde(with = "codec")]
+    pub(super) vote: Option<Vote>,
+    pub(super) staging_until: Option<u64>,
+    pub(super) is_suspect: bool,
+    /// The index of the last checkpoint.
+    pub(super) checkpointed: Option<u64>,
+}
+
+/// One is beside the cluster's folder `dir`, so that it outlives its loss.
+fn paths(dir: &Path) -> [PathBuf; 2] {
+    [dir.join("node"), dir.with_file_name("cluster-node")]
+}
+
+impl Identity {
+    /// The later of the copies that can be read.
+    pub(super) fn load(dir: &Path) -> Option<Identity> {
+        let read = |path: &PathBuf| {
+            let mut bytes = [0; FILE_BYTES];
+            File::open(path).ok()?.read_exact_at(&mut bytes, 0).ok()?;
+            let (head, body) = bytes.split_at(BODY_AT);
+            (head.strip_prefix(MAGIC)? == xxh3(body).to_le_bytes()).then_some(())?;
+            postcard::from_bytes::<Identity>(body).ok()
+        };
+        paths(dir).iter().filter_map(read).max_by_key(|copy| copy.sequence)
+    }
+
+    fn store(&self, dir: &Path) -> io::Result<()> {
+        let mut body = [0; FILE_BYTES - BODY_AT];
+        postcard::to_slice(self, &mut body).map_err(io::Error::other)?;
+        let bytes = [&MAGIC[..], &xxh3(&body).to_le_bytes(), &body].concat();
+        for path in paths(dir) {
+            let write = || {
+                let is_new = !path.exists();
+                let file = File::options()
+                    .write(true)
+                    .create(true)
+                    .truncate(false)
+                    .mode(0o600)
+                    .open(&path)?;
+                file.write_all_at(&bytes, 0)?;
+                file.sync_data()?;
+                path.parent()
+                    .filter(|_| is_new)
+                    .map_or(Ok(()), |parent| File::open(parent)?.sync_all())
+            };
+            write().map_err(|error| {
+                io::Error::other(format!("cannot write {}: {error}", path.display()))
+            })?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn copy_from(&mut self, own: &Own) {
+        (self.id, self.cluster, self.vote) = (own.id, own.cluster, own.vote);
+        (self.staging_until, self.is_suspect) = (own.staging_until, own.is_suspect);
+    }
+
+    pub(super) fn copy_to(&self, own: &mut Own) {
+        (own.id, own.cluster, own.vote) = (self.id, self.cluster, self.vote);
+        own.staging_until = self.staging_until;
+    }
+}
+
+impl Store {
+    /// Stores both copies, unless `change` changes nothing.
+    pub(super) async fn save_identity(&self, change: impl FnOnce(&mut Identity)) -> io::Result<()> {
+        let mut stored = self.identity.lock().await;
+        let (mut next, dir) = (*stored, self.dir.clone());
+        change(&mut next);
+        if next != *stored {
+            next.sequence += 1;
+            blocking(move || next.store(&dir)).await?;
+            *stored = next;
+        }
+        Ok(())
+    }
+}

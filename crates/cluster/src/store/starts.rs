@@ -1,0 +1,119 @@
+//! The partitions' starts, which are replicated state.
+
+use std::collections::HashMap;
+use std::io;
+
+use corelog::replication::PlannedStart;
+use futures_util::future::try_join_all;
+use openraft::EntryPayload;
+
+use super::Store;
+use super::calls::{Pending, failed, retry};
+use super::state::State;
+use crate::entry::{Command, Consumer, Level, Life, Starts};
+
+impl Store {
+    /// The entry for `plans`, without those that an earlier entry has outdated. Every node applies the same
+    /// entries before it, so this one check on the leader holds for all of them.
+    pub(super) fn check_deletion(
+        &self,
+        state: &mut State,
+        planned_at: u64,
+        mut plans: Vec<(Life, PlannedStart)>,
+    ) -> Command {
+        if state.catalog_end > planned_at {
+            return Command::Dropped;
+        }
+        let mut unapplied: HashMap<Life, Vec<u64>> = HashMap::new();
+        for (_, slot) in state.slots.range(state.next_to_apply()..) {
+            if let EntryPayload::Normal(Command::Offsets(offsets)) = &slot.entry.payload {
+                offsets.iter().for_each(|(life, _, offset)| {
+                    unapplied.entry(*life).or_default().extend(offset)
+                });
+            }
+        }
+        plans.retain(|(life, plan)| {
+            let track = state.track(*life);
+            let stored = track.offsets.iter().filter(|(who, _)| self.exists(*life, **who));
+            let mut offsets =
+                stored.map(|(_, offset)| offset).chain(unapplied.get(life).into_iter().flatten());
+            (track.start + 1..=track.applied.offset).contains(&plan.offset)
+                && (!plan.spares_unread || offsets.all(|offset| *offset >= plan.offset - 1))
+        });
+        match (state.level, &plans[..]) {
+            (_, []) => Command::Dropped,
+            (Level::One, [(life, plan), ..]) => Command::Trim(*life, plan.offset),
+            (Level::Two, _) => {
+                Command::Starts(plans.iter().map(|(life, plan)| (*life, plan.offset)).collect())
+            }
+        }
+    }
+
+    /// False for a group that was deleted.
+    pub(super) fn exists(&self, life: Life, who: Consumer) -> bool {
+        !who.is_group || self.catalog.group(life.id().stream, life.id().topic, who.id).is_some()
+    }
+
+    /// Serves from these committed starts. The engine deletes below them in the background.
+    pub(super) async fn raise_starts(
+        &self,
+        starts: &[(Life, u64)],
+        pending: &mut Pending,
+    ) -> io::Result<()> {
+        for &(life, start) in starts {
+            let Some(log) = self.log(life) else { continue };
+            let start = self.with_track(life, |track| {
+                track.start = track.start.max(start.min(track.applied.offset));
+                track.start
+            });
+            pending.submit(Some(life), || log.set_start(start)).await;
+            pending.limit(self).await?;
+        }
+        Ok(())
+    }
+
+    /// Where this node's consumers begin, for the partitions that have lost a prefix.
+    pub(crate) async fn served_starts(&self) -> io::Result<Starts> {
+        let find = async |life: &Life| {
+            let Some(log) = self.log(*life) else { return Ok((*life, 0)) };
+            let local = match retry(|| log.bounds()).await {
+                Err(_) if !self.is_current(*life) => 0,
+                bounds => bounds.map_err(failed(*life))?.start,
+            };
+            io::Result::Ok((*life, self.with_track(*life, |track| track.start.max(local))))
+        };
+        let mut starts = Starts::new();
+        let mut lives = self.lives();
+        lives.retain(|life| self.with_track(*life, |track| track.stored > 0));
+        for lives in lives.chunks(256) {
+            starts.extend(try_join_all(lives.iter().map(&find)).await?);
+        }
+        starts.retain(|(_, start)| *start > 0);
+        Ok(starts)
+    }
+
+    /// Has the engine repair the partitions that begin above their committed start. It does nothing until
+    /// the entries that may have trimmed them are applied.
+    pub(crate) async fn check_starts(&self) -> io::Result<()> {
+        let is_due = |state: &State| {
+            state.are_starts_unchecked
+                && state.level >= Level::Two
+                && state.all_stale_until.is_none()
+                && !state.own.is_suspect
+        };
+        if !is_due(&self.state()) || self.is_receiving() {
+            return Ok(());
+        }
+        let _disk = self.disk.lock().await;
+        self.state().are_starts_unchecked = false;
+        for (life, local) in self.served_starts().await? {
+            let start = self.with_track(life, |track| track.start);
+            if local > start {
+                retry(|| self.client.log(life.id()).expect_offsets(start..local))
+                    .await
+                    .map_err(failed(life))?;
+            }
+        }
+        Ok(())
+    }
+}
