@@ -3,8 +3,8 @@
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
-use std::time::SystemTime;
+use std::sync::{Arc, Mutex, OnceLock};
+use std::time::{Instant, SystemTime};
 
 use corelog::tier::Tier;
 use corelog_cluster::Cluster;
@@ -46,6 +46,8 @@ pub(crate) struct Shared {
     pub(crate) tier: Option<Tier>,
     /// `None` on a single node.
     pub(crate) cluster: Option<Cluster>,
+    /// When a connection was last closed to move its client to another node.
+    pub(crate) dismissed: Mutex<Option<Instant>>,
     is_stopping: AtomicBool,
 }
 
@@ -85,6 +87,7 @@ impl Shared {
             is_tiered: false,
             tier: None,
             cluster: None,
+            dismissed: Mutex::default(),
             is_stopping: AtomicBool::new(false),
         }
     }

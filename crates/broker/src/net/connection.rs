@@ -10,6 +10,7 @@ use bytes::Bytes;
 use crate::limits::{Ended, Life, OWN_BODY, Room};
 use crate::net::migration::{Arrivals, Moving};
 use crate::net::socket::Socket;
+use crate::serve::dismissal::{Dismissal, Refused};
 use crate::serve::{self, Here};
 use crate::session::Session;
 use crate::wire::answer::Answer;
@@ -38,9 +39,8 @@ pub(crate) enum ConnectionError {
          open file limit"
     )]
     TooMany(usize),
-    /// Told so, a client would repeat the request, and take the answer of a follower for its outcome.
-    #[error("this node has no majority or no cluster, so the outcome of a request is unknown")]
-    OutcomeUnknown,
+    #[error(transparent)]
+    Dismissed(#[from] Dismissal),
     #[error("TLS handshake failed: {0}")]
     Handshake(io::Error),
     /// It took too long for something, or the broker stops.
@@ -97,6 +97,7 @@ pub(crate) async fn run(
             return Ok(Left::Closed);
         }
     }
+    let mut refused = Refused::default();
     let mut in_turn = 0..IN_ONE_GO;
     loop {
         if in_turn.next().is_none() {
@@ -136,9 +137,7 @@ pub(crate) async fn run(
             Ok(request) => {
                 counters.request(request.operation, request.code);
                 let (answer, _taken) = answer(here, &mut session, &request, body).await;
-                if here.shared.cluster.is_some() && answer.has(Status::NOT_DONE) {
-                    return Err(ConnectionError::OutcomeUnknown);
-                }
+                refused.check(&here.shared, &request, &answer)?;
                 life.stranger(session.user().is_none());
                 drop(room);
                 life.replying();

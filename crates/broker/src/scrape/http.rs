@@ -1,4 +1,4 @@
-//! Who asks for metrics: HTTP/1 with three paths, on threads of its own. A slow client costs one of
+//! Who asks for metrics: HTTP/1 with four paths, on threads of its own. A slow client costs one of
 //! the threads for two seconds, and no client costs more memory than a request may be long.
 
 use std::fmt::Write as _;
@@ -111,11 +111,15 @@ fn answer(mut socket: TcpStream, inner: &Inner) -> io::Result<()> {
             false => ("200 OK", TEXT, "serving\n".to_owned()),
             true => ("503 Service Unavailable", TEXT, "stopping\n".to_owned()),
         },
+        Ok("/leader") => match inner.shared.serves() && !inner.shared.is_stopping() {
+            true => ("200 OK", TEXT, "leader\n".to_owned()),
+            false => ("503 Service Unavailable", TEXT, "not the serving leader\n".to_owned()),
+        },
         Ok("/ready") => match inner.ready() {
             Ok(()) => ("200 OK", TEXT, format!("ready\n{}", inner.role())),
             Err(why) => ("503 Service Unavailable", TEXT, format!("{why}\n{}", inner.role())),
         },
-        Ok(_) => ("404 Not Found", TEXT, "try /metrics, /health or /ready\n".to_owned()),
+        Ok(_) => ("404 Not Found", TEXT, "try /metrics, /health, /ready or /leader\n".to_owned()),
         Err(status) => (*status, TEXT, String::new()),
     };
     let mut head = format!("HTTP/1.1 {status}\r\nContent-Type: {kind}\r\n");

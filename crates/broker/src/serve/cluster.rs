@@ -7,6 +7,7 @@ use corelog::consumers::ConsumerKey;
 use corelog_cluster::{Cluster, Member};
 
 use super::access::Permit;
+use super::dismissal::{self, has_heard_within};
 use super::{Answered, Here, login};
 use crate::session::Session;
 use crate::wire::answer::{self, Answer, Node, confirmation, put_u64};
@@ -16,17 +17,18 @@ use crate::wire::operation::{Operation, Question};
 use crate::wire::status::{self, Failure, Status};
 
 const NOT_ACCEPTED: Failure = Failure::Refused(Status::NOT_ACCEPTED);
-/// How long a request for the metadata waits for an election, and how often it looks.
+/// A request for the metadata waits until the leader has been silent for this long.
 const ELECTION_TIME: Duration = Duration::from_secs(4);
+const WAIT_MIN: Duration = Duration::from_millis(500);
 const LOOK_EVERY: Duration = Duration::from_millis(25);
 
 /// The answer of a node that does not serve, or `None` for a request that every member answers.
-pub(super) fn refusal(here: &Here, session: &Session, request: &Request) -> Option<Answer> {
+pub(super) async fn refusal(here: &Here, session: &Session, request: &Request) -> Option<Answer> {
     let is_open =
         [Question::Ping as u32, Question::GetClusterMetadata as u32].contains(&request.code);
     match request.operation {
-        // It knows neither the users nor another node. The connection is closed, and the client moves on.
-        Operation::Register if here.shared.cluster.as_ref()?.status().members.is_empty() => {
+        // The connection is closed, and the client moves on.
+        Operation::Register if refuses_login(here, here.shared.cluster.as_ref()?).await => {
             Some(Answer::refused(Status::NOT_DONE))
         }
         Operation::Register | Operation::Logout => None,
@@ -35,22 +37,37 @@ pub(super) fn refusal(here: &Here, session: &Session, request: &Request) -> Opti
     }
 }
 
-/// GET_CLUSTER_METADATA. A follower first waits for a sign of life from the leader, because a client that
-/// is sent to a dead one loses seconds.
-pub(super) async fn metadata(here: &Here) -> Answer {
-    let Some(cluster) = &here.shared.cluster else {
-        return Answer::plain(answer::cluster(here.shared.listen));
-    };
+/// A node without members knows neither the users nor another node. One without a leader would hold
+/// the clients that it has just dismissed.
+async fn refuses_login(here: &Here, cluster: &Cluster) -> bool {
+    cluster.status().members.is_empty()
+        || (dismissal::is_recent(&here.shared)
+            && !hears_leader(here, cluster, WAIT_MIN).await
+            && !cluster.serves())
+}
+
+/// Waits for the leader's next message, until it has been silent for `silence` or this node serves.
+async fn hears_leader(here: &Here, cluster: &Cluster, silence: Duration) -> bool {
     let (began, mut has_heard) = (Instant::now(), false);
     while !cluster.serves()
         && !has_heard
-        && began.elapsed() < ELECTION_TIME
+        && (began.elapsed() < WAIT_MIN || has_heard_within(cluster, silence))
         && !here.shared.is_stopping()
     {
         has_heard = cluster.has_heard_leader_since(began);
         // After that, the status needs a moment to name the leader.
         here.shard.sleep(LOOK_EVERY).await;
     }
+    has_heard
+}
+
+/// GET_CLUSTER_METADATA. A follower first waits for a sign of life from the leader, because a client that
+/// is sent to a dead one loses seconds.
+pub(super) async fn metadata(here: &Here) -> Answer {
+    let Some(cluster) = &here.shared.cluster else {
+        return Answer::plain(answer::cluster(here.shared.listen));
+    };
+    let has_heard = hears_leader(here, cluster, ELECTION_TIME).await;
     let status = cluster.status();
     let leader = match cluster.serves() {
         true => Some(status.id),

@@ -6,6 +6,7 @@
 //! | `rules`, `access` | whether the user may ask for it |
 //! | `questions` | about the broker and its clients |
 //! | `cluster` | where the leader is, and writes that are replicated |
+//! | `dismissal` | whether the client must reconnect to another node |
 //! | `users` | users, permissions and tokens |
 //! | `catalog` | streams and topics |
 //! | `partitions` | partitions and segments |
@@ -16,6 +17,7 @@
 mod access;
 mod catalog;
 mod cluster;
+pub(crate) mod dismissal;
 mod groups;
 mod login;
 mod messages;
@@ -141,7 +143,7 @@ pub(crate) async fn answer(
     }
     access::refresh(here, session);
     if !here.shared.serves()
-        && let Some(refusal) = cluster::refusal(here, session, request)
+        && let Some(refusal) = Box::pin(cluster::refusal(here, session, request)).await
     {
         return refusal;
     }

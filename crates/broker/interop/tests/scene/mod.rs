@@ -1,0 +1,239 @@
+//! Clients of the released SDK at work on a cluster whose leader can be made to fail.
+#![allow(dead_code, reason = "each test binary uses its part")]
+
+use std::io::{self, Read, Write};
+use std::net::{Shutdown, TcpListener, TcpStream};
+use std::process::{Child, Command, Stdio};
+use std::sync::{Arc, Mutex};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use corelog_interop::{
+    Cluster, Endpoint, PASSWORD, Port, Transport, USER, directory_for_data, id, messages, program,
+    wait_for,
+};
+use futures_util::future::join_all;
+use iggy::prelude::*;
+use tempfile::TempDir;
+use tokio::time::{sleep, timeout};
+
+#[derive(Debug, Clone, Copy)]
+enum Work {
+    Send,
+    /// The first send comes after the lease has ended.
+    LateSend,
+    Poll,
+    AutoCommit,
+    StoreOffset,
+}
+
+impl Work {
+    const ALL: [Work; 5] =
+        [Work::Send, Work::LateSend, Work::Poll, Work::AutoCommit, Work::StoreOffset];
+
+    async fn once(self, client: &IggyClient) -> Result<(), IggyError> {
+        let (s, t, me) = (id("s"), id("t"), Consumer::new(id(&format!("{self:?}"))));
+        let (to, next) = (Partitioning::partition_id(0), PollingStrategy::next());
+        let poll = |commits| client.poll_messages(&s, &t, Some(0), &me, &next, 1, commits);
+        match self {
+            Work::Send | Work::LateSend => {
+                client.send_messages(&s, &t, &to, &mut messages(&["a"])).await.map(drop)
+            }
+            Work::Poll => poll(false).await.map(drop),
+            Work::AutoCommit => poll(true).await.map(drop),
+            Work::StoreOffset => client.store_consumer_offset(&me, &s, &t, Some(0), 0).await,
+        }
+    }
+
+    /// The longest time without success from now on, in seconds.
+    async fn pause(self, client: &IggyClient) -> f64 {
+        let began = Instant::now();
+        if let Work::LateSend = self {
+            sleep(Duration::from_secs(2)).await;
+        }
+        let (mut succeeded, mut longest) = (began, Duration::ZERO);
+        // The old leader answers reads until its lease ends.
+        while succeeded < began + Duration::from_secs(3) {
+            if self.once(client).await.is_ok() {
+                (longest, succeeded) = (longest.max(succeeded.elapsed()), Instant::now());
+            }
+            sleep(Duration::from_millis(20)).await;
+        }
+        longest.as_secs_f64()
+    }
+}
+
+/// The number and id of the node whose peer traffic is held up.
+type Isolated = Arc<Mutex<Option<(usize, u64)>>>;
+
+/// Relays to the peer port of `node`, and returns the address to dial.
+fn relay(node: usize, port: String, isolated: Isolated) -> String {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = listener.local_addr().unwrap().to_string();
+    let serve = move |mut dialler: TcpStream| -> io::Result<()> {
+        // Eight magic bytes and the dialler's id.
+        let mut hello = [0; 16];
+        dialler.read_exact(&mut hello)?;
+        let is_cut = |(number, id): (usize, u64)| number == node || hello[8..] == id.to_le_bytes();
+        let mut target = TcpStream::connect(&port)?;
+        target.write_all(&hello)?;
+        let copy = |mut from: &TcpStream, mut to: &TcpStream| {
+            to.set_nodelay(true)?;
+            let mut buffer = [0; 16 << 10];
+            while let Ok(len @ 1..) = from.read(&mut buffer) {
+                while isolated.lock().unwrap().is_some_and(is_cut) {
+                    thread::sleep(Duration::from_millis(50));
+                }
+                to.write_all(&buffer[..len])?;
+            }
+            to.shutdown(Shutdown::Both)
+        };
+        thread::scope(|scope| {
+            scope.spawn(|| copy(&target, &dialler));
+            copy(&dialler, &target)
+        })
+    };
+    thread::spawn(move || {
+        for dialler in listener.incoming().flatten() {
+            let serve = serve.clone();
+            thread::spawn(move || serve(dialler));
+        }
+    });
+    address
+}
+
+/// How clients reach the cluster. Only the last changes a default of the SDK.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Route {
+    Direct,
+    Proxy,
+    ProxyWithoutPacing,
+}
+
+/// A cluster with one client for each kind of work.
+pub struct Scene {
+    pub cluster: Cluster,
+    pub leader: usize,
+    /// The address that the clients were given.
+    pub first: Endpoint,
+    clients: Vec<IggyClient>,
+    pub isolated: Isolated,
+    proxy: Option<Child>,
+    port: Port,
+    directory: TempDir,
+}
+
+impl Scene {
+    pub async fn new(route: Route) -> Scene {
+        let is_proxied = route != Route::Direct;
+        let directory = tempfile::tempdir_in(directory_for_data()).unwrap();
+        let mut cluster =
+            Cluster::new(&program("CORELOG_BROKER"), directory.path(), Transport::Tcp);
+        let (isolated, port) = (Isolated::default(), Port::reserve());
+        for (number, node) in cluster.nodes.iter_mut().enumerate() {
+            node.advertised = relay(number, node.peer.address(), isolated.clone());
+            node.args.extend(["--cluster-advertise".to_owned(), node.advertised.clone()]);
+            if is_proxied {
+                node.args.extend(["--advertise".to_owned(), port.address()]);
+            }
+        }
+        cluster.form(&["--shards", "1"]).unwrap();
+        let leader = cluster.ready().unwrap();
+        let (first, clients) = (cluster.endpoint(leader), Vec::new());
+        let mut scene =
+            Scene { cluster, leader, first, clients, isolated, proxy: None, port, directory };
+        if is_proxied {
+            scene.start_proxy();
+        }
+        let client = scene.first.root().await;
+        let options = TopicCreateOptions { partitions_count: Some(1), ..Default::default() };
+        client.create_stream("s").await.unwrap();
+        client.create_topic(&id("s"), "t", &options).await.unwrap();
+        for work in Work::ALL {
+            let mut builder = scene.first.builder();
+            if route == Route::ProxyWithoutPacing {
+                builder = builder.with_reestablish_after(IggyDuration::from(0));
+            }
+            let client = builder.build().unwrap();
+            client.connect().await.unwrap();
+            client.login_user(USER, PASSWORD).await.unwrap();
+            work.once(&client).await.unwrap();
+            scene.clients.push(client);
+        }
+        // After 5 s, the SDK reconnects to the same node first. Its heartbeat is due then too, and
+        // causes a second reconnection: the worst case.
+        sleep(Duration::from_secs(5)).await;
+        scene
+    }
+
+    /// Runs HAProxy with the shipped configuration.
+    fn start_proxy(&mut self) {
+        self.first.address = self.port.address();
+        let mut config = include_str!("../../../../../docs/haproxy.cfg")
+            .replace("bind :8090", &format!("bind {}", self.first.address));
+        for (number, node) in (1..).zip(&self.cluster.nodes) {
+            let line = std::fs::read_to_string(format!("/proc/{}/cmdline", node.pid().unwrap()));
+            let line = line.unwrap();
+            let metrics = line.split(['\0', ':']).skip_while(|word| *word != "--metrics").nth(2);
+            let server = format!("{} port {}", node.client.address(), metrics.unwrap());
+            config = config.replace(&format!("node{number}.example:8090 port 9090"), &server);
+        }
+        assert!(!config.contains(".example"), "{config}");
+        let [path, log] = ["haproxy.cfg", "haproxy.log"].map(|it| self.directory.path().join(it));
+        std::fs::write(&path, config).unwrap();
+        let mut command = Command::new("haproxy");
+        command.args(["-db", "-f"]).arg(path).stdout(Stdio::null());
+        command.stderr(std::fs::File::create(&log).unwrap());
+        self.proxy = Some(command.spawn().expect("please install haproxy"));
+        let has_checked =
+            || std::fs::read_to_string(&log).unwrap().matches("is DOWN").nth(1).map(drop);
+        wait_for("the first health checks", Duration::from_secs(30), has_checked).unwrap();
+    }
+
+    pub fn isolate_leader(&self) {
+        let members = self.cluster.status(self.leader).unwrap();
+        let id = members.iter().find(|member| member.role == "leader").unwrap().id;
+        *self.isolated.lock().unwrap() = Some((self.leader, id));
+    }
+
+    pub fn freeze_leader(&self) {
+        self.cluster.nodes[self.leader].signal(libc::SIGSTOP);
+    }
+
+    pub async fn resumes_within(&self, seconds: u64, what: &str) {
+        assert!(self.pauses(seconds + 30, what).await.iter().all(|pause| *pause < seconds as f64));
+    }
+
+    /// Prints and returns each client's pause, which is infinite beyond `seconds`.
+    pub async fn pauses(&self, seconds: u64, what: &str) -> Vec<f64> {
+        let pauses = Work::ALL.iter().zip(&self.clients).map(async |(work, client)| {
+            let pause = timeout(Duration::from_secs(seconds), work.pause(client)).await;
+            (work, pause.unwrap_or(f64::INFINITY))
+        });
+        let pauses = join_all(pauses).await;
+        println!("{what}: {pauses:.1?}");
+        pauses.into_iter().map(|(_, pause)| pause).collect()
+    }
+
+    /// True if a new client, which knows only the first address, can send in time.
+    pub async fn admits_within(&self, seconds: u64, what: &str) -> bool {
+        let began = Instant::now();
+        let send = async {
+            let client = self.first.root().await;
+            while Work::Send.once(&client).await.is_err() {
+                sleep(Duration::from_millis(20)).await;
+            }
+        };
+        let sent = timeout(Duration::from_secs(seconds), send).await;
+        println!("{what}, new client: {sent:?} after {:.1?}", began.elapsed());
+        sent.is_ok()
+    }
+}
+
+impl Drop for Scene {
+    fn drop(&mut self) {
+        if let Some(proxy) = &mut self.proxy {
+            let _ = (proxy.kill(), proxy.wait());
+        }
+    }
+}
