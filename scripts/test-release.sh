@@ -18,6 +18,9 @@ run env CORELOG_BROKER="$bin/corelog-broker" scripts/interop.sh --quiet
 step "rollback to the previous release"
 run env CORELOG_BIN="$bin" scripts/test-rollback.sh
 
+step "rolling upgrade of a cluster"
+run env CORELOG_BIN="$bin" scripts/test-upgrade.sh
+
 step "the whole damage matrix"
 run env CORELOG_BIN="$bin" scripts/rot.sh matrix
 

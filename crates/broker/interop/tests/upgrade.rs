@@ -1,0 +1,296 @@
+//! A rolling upgrade under load from the release in `CORELOG_OLD_BROKER`, with a rollback on the way.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::sync::mpsc;
+use std::time::Duration;
+
+use corelog_interop::{
+    Cluster, Endpoint, Transport, directory_for_data, id, messages, program, texts, wait_for,
+};
+use iggy::prelude::*;
+use tokio::time::{sleep, timeout};
+
+const OLD: &str = "CORELOG_OLD_BROKER";
+const NEW: &str = "CORELOG_BROKER";
+const OPTIONS: [&str; 4] = ["--shards", "1", "--cluster-checkpoint", "1s"];
+const TIMEOUT: Duration = Duration::from_secs(120);
+/// The first never expires. The second does, but a consumer holds all of it.
+const KEPT: [&str; 2] = ["lasting", "held"];
+
+/// The payload of message `number`. Every eighth is large enough to be stored by reference.
+fn payload(number: u64) -> String {
+    format!("{number:09} ").repeat(if number.is_multiple_of(8) { 20_000 } else { 10 })
+}
+
+/// Repeats a request until it is acknowledged.
+async fn retry<T>(request: impl AsyncFn() -> Result<T, IggyError>) -> T {
+    let mut last = None;
+    let attempts = async {
+        loop {
+            match request().await {
+                Ok(reply) => return reply,
+                Err(error) => last = Some(error),
+            }
+            sleep(Duration::from_millis(50)).await;
+        }
+    };
+    timeout(TIMEOUT, attempts).await.unwrap_or_else(|_| panic!("no service: {last:?}"))
+}
+
+/// A client, and what it has had acknowledged.
+struct Load {
+    client: IggyClient,
+    rounds: u64,
+    /// The message numbers by offset, as last read.
+    read: RefCell<BTreeMap<&'static str, Vec<u64>>>,
+    /// The highest start that the expiring topic has had.
+    start: Cell<u64>,
+}
+
+impl Load {
+    /// Works until `audits` is closed, and checks everything whenever it is asked to.
+    #[tokio::main(flavor = "current_thread")]
+    async fn run(endpoint: Endpoint, audits: mpsc::Receiver<mpsc::Sender<u64>>) {
+        let client = endpoint.root().await;
+        let mut load = Load { client, rounds: 0, read: RefCell::default(), start: Cell::new(0) };
+        load.client.create_stream("s").await.unwrap();
+        load.create("lasting", "none").await;
+        load.create("held", "2s").await;
+        load.create("expiring", "2s").await;
+        loop {
+            load.round().await;
+            match audits.try_recv() {
+                Ok(done) => {
+                    load.audit().await;
+                    // Retention must go on under this leader.
+                    while load
+                        .poll("expiring", 0)
+                        .await
+                        .first()
+                        .is_none_or(|it| it.0 <= load.start.get())
+                    {
+                        load.round().await;
+                    }
+                    done.send(load.rounds).unwrap();
+                }
+                Err(mpsc::TryRecvError::Empty) => {}
+                Err(mpsc::TryRecvError::Disconnected) => return load.audit().await,
+            }
+        }
+    }
+
+    async fn create(&self, topic: &str, expiry: &str) {
+        let options = TopicCreateOptions {
+            partitions_count: Some(1),
+            message_expiry: Some(expiry.parse().unwrap()),
+            segment_size: Some((1 << 20).into()),
+            ..Default::default()
+        };
+        retry(async || match self.client.get_topic(&id("s"), &id(topic)).await? {
+            Some(topic) => Ok(topic),
+            None => self.client.create_topic(&id("s"), topic, &options).await,
+        })
+        .await;
+    }
+
+    async fn round(&mut self) {
+        let (client, number, s) = (&self.client, self.rounds, id("s"));
+        let (to, text, me) = (Partitioning::partition_id(0), payload(number), Consumer::default());
+        for topic in ["lasting", "held", "expiring"].map(id) {
+            retry(async || client.send_messages(&s, &topic, &to, &mut messages(&[&text])).await)
+                .await;
+        }
+        let store = async |topic, offset| {
+            retry(async || {
+                client.store_consumer_offset(&me, &s, &id(topic), Some(0), offset).await
+            })
+            .await;
+        };
+        store("lasting", number).await;
+        if number == 0 {
+            store("held", 0).await;
+        }
+        if number.is_multiple_of(10) {
+            self.create(&format!("passing-{}", number / 10 + 1), "none").await;
+            let before = id(&format!("passing-{}", number / 10));
+            retry(async || match client.get_topic(&s, &before).await? {
+                Some(_) => client.delete_topic(&s, &before).await,
+                None => Ok(()),
+            })
+            .await;
+        }
+        self.rounds += 1;
+        sleep(Duration::from_millis(20)).await;
+    }
+
+    async fn poll(&self, topic: &str, offset: u64) -> Vec<(u64, String)> {
+        let (s, topic, me) = (id("s"), id(topic), Consumer::default());
+        let from = PollingStrategy::offset(offset);
+        let poll =
+            async || self.client.poll_messages(&s, &topic, Some(0), &me, &from, 50, false).await;
+        texts(&retry(poll).await)
+    }
+
+    async fn audit(&self) {
+        let (client, s, me) = (&self.client, id("s"), Consumer::default());
+        for (topic, stored) in KEPT.into_iter().zip([self.rounds - 1, 0]) {
+            let mut numbers = Vec::new();
+            while let polled @ [_, ..] = &self.poll(topic, numbers.len() as u64).await[..] {
+                for (offset, text) in polled {
+                    let number = text[..9].parse().unwrap();
+                    assert!(
+                        *offset == numbers.len() as u64 && *text == payload(number),
+                        "{topic} at {offset}"
+                    );
+                    numbers.push(number);
+                }
+            }
+            let before = self.read.borrow_mut().insert(topic, numbers.clone());
+            assert!(numbers.starts_with(&before.unwrap_or_default()), "{topic} has changed");
+            // A repeated send may be stored twice.
+            numbers.dedup();
+            assert_eq!(numbers, Vec::from_iter(0..self.rounds), "{topic}");
+            let found =
+                retry(async || client.get_consumer_offset(&me, &s, &id(topic), Some(0)).await);
+            assert_eq!(found.await.map(|it| it.stored_offset), Some(stored), "{topic}");
+        }
+        let topics = retry(async || client.get_topics(&s).await).await;
+        let mut names: Vec<_> = topics.into_iter().map(|topic| topic.name).collect();
+        names.sort();
+        let passing = format!("passing-{}", self.rounds.div_ceil(10));
+        assert_eq!(names, ["expiring", "held", "lasting", &passing]);
+        let start = self.poll("expiring", 0).await.first().map_or(0, |first| first.0);
+        self.start.set(self.start.get().max(start));
+    }
+}
+
+/// A cluster whose program is a link to either release.
+struct Mixed {
+    cluster: Cluster,
+    link: PathBuf,
+    releases: [&'static str; 3],
+    audits: mpsc::Sender<mpsc::Sender<u64>>,
+}
+
+fn select(link: &Path, release: &str) {
+    let _ = fs::remove_file(link);
+    std::os::unix::fs::symlink(program(release), link).unwrap();
+}
+
+impl Mixed {
+    /// Has the client check everything, and returns the leader.
+    fn audit(&self) -> usize {
+        let (leader, (done, audited)) = (self.cluster.ready().unwrap(), mpsc::channel());
+        self.audits.send(done).unwrap();
+        let rounds = audited.recv_timeout(TIMEOUT).expect("the audit failed, or nothing expires");
+        println!("{:?}, node {leader} leads: {rounds} rounds are intact", self.releases);
+        leader
+    }
+
+    fn restart(&mut self, node: usize, release: &'static str, away: Duration) {
+        self.cluster.nodes[node].signal(libc::SIGTERM);
+        self.cluster.nodes[node].stopped().unwrap();
+        self.cluster.ready().unwrap();
+        std::thread::sleep(away);
+        select(&self.link, release);
+        self.releases[node] = release;
+        self.cluster.nodes[node].spawn(&OPTIONS);
+        self.cluster.nodes[node].listening().unwrap();
+        let applied = |node: usize| self.cluster.nodes[node].metric("applied_index");
+        let goal = applied(self.audit());
+        wait_for("the node to catch up", TIMEOUT, || (applied(node) >= goal).then_some(()))
+            .unwrap();
+    }
+
+    /// Keeps the node away until it needs a snapshot, which only the other release can send.
+    fn restart_from_snapshot(&mut self, node: usize, release: &'static str) {
+        assert!((0..3).all(|other| other == node || self.releases[other] != release));
+        let has_snapshot = [6, 12, 24].into_iter().any(|seconds| {
+            self.restart(node, release, Duration::from_secs(seconds));
+            self.cluster.nodes[node].metric("snapshots_total") > Some(0)
+        });
+        assert!(has_snapshot);
+    }
+
+    fn raise_level(&self, through: usize) -> Result<String, String> {
+        select(&self.link, NEW);
+        self.cluster.command(through, &["upgrade"])
+    }
+
+    fn assert_level_stays(&self) {
+        for node in 0..3 {
+            println!("{}", self.raise_level(node).expect_err("an old node is a member"));
+            let status = self.cluster.command(node, &["status"]).unwrap();
+            assert!(status.contains("Level 1"), "{status}");
+        }
+    }
+}
+
+/// The segments of a topic's partition, concatenated.
+fn stored(data: &Path, topic: usize) -> Vec<u8> {
+    let files = fs::read_dir(data.join(format!("streams/0/topics/{topic}/partitions/0"))).unwrap();
+    let mut paths: Vec<_> = files.map(|file| file.unwrap().path()).collect();
+    paths.retain(|path| path.extension().is_some_and(|extension| extension == "log"));
+    paths.sort();
+    paths.iter().map(|path| fs::read(path).unwrap()).collect::<Vec<_>>().concat()
+}
+
+#[test]
+fn a_cluster_is_upgraded_one_node_at_a_time() {
+    let directory = tempfile::tempdir_in(directory_for_data()).unwrap().keep();
+    println!("after a failure, the nodes' logs are in {}", directory.display());
+    let link = directory.join("corelog-broker");
+    select(&link, OLD);
+    let mut cluster = Cluster::new(link.to_str().unwrap(), &directory, Transport::Tcp);
+    cluster.form(&OPTIONS).unwrap();
+    let (endpoint, (audits, requests)) = (cluster.endpoint(0), mpsc::channel());
+    let load = std::thread::spawn(|| Load::run(endpoint, requests));
+    let mut mixed = Mixed { cluster, link, releases: [OLD; 3], audits };
+    mixed.audit();
+
+    mixed.restart_from_snapshot(1, NEW);
+    mixed.assert_level_stays();
+    mixed.restart(2, NEW, Duration::ZERO);
+    mixed.restart_from_snapshot(0, OLD);
+    mixed.assert_level_stays();
+    mixed.restart(0, NEW, Duration::ZERO);
+
+    // A node that has led an upgraded cluster can still go back.
+    let leader = mixed.audit();
+    mixed.restart(leader, OLD, Duration::ZERO);
+    mixed.assert_level_stays();
+    mixed.restart(leader, NEW, Duration::ZERO);
+
+    let status = mixed.raise_level(leader).unwrap();
+    assert!(status.contains("Level 2"), "{status}");
+    let leader = mixed.audit();
+    mixed.cluster.nodes[leader].kill();
+    select(&mixed.link, OLD);
+    mixed.cluster.nodes[leader].spawn(&OPTIONS);
+    let node = &mut mixed.cluster.nodes[leader];
+    let refusal = || node.output().contains("use a newer release").then_some(());
+    wait_for("the old release to refuse the directory", TIMEOUT, refusal).unwrap();
+    assert!(node.role().is_none() && !node.output().contains("damaged"));
+    node.kill();
+    select(&mixed.link, NEW);
+    mixed.cluster.nodes[leader].spawn(&OPTIONS);
+    mixed.audit();
+
+    let Mixed { mut cluster, audits, .. } = mixed;
+    drop(audits);
+    load.join().unwrap();
+    cluster.level().unwrap();
+    for node in &mut cluster.nodes {
+        node.signal(libc::SIGTERM);
+        node.stopped().unwrap();
+        assert!(!fs::read_to_string(&node.log).unwrap().contains("node_suspect"));
+    }
+    for (topic, name) in KEPT.iter().enumerate() {
+        let logs: Vec<_> = cluster.nodes.iter().map(|node| stored(&node.data, topic)).collect();
+        assert!(logs.iter().all(|log| !log.is_empty() && *log == logs[0]), "{name} differs");
+    }
+    fs::remove_dir_all(directory).unwrap();
+}
