@@ -28,11 +28,17 @@ export CORELOG_BROKER=${CORELOG_BROKER:-$PWD/target/debug/corelog-broker}
 export CORELOG_IGGY_CLI=$target/debug/iggy
 export CORELOG_PYTHON=$venv/bin/python
 cargo test "${manifest[@]}" "$@"
-# A minute of what scripts/soak.sh does for an hour.
-"$target/debug/soak" 1
-# Each kind of fault of scripts/cluster-faults.sh once; power cuts and full disks need root.
+# A minute of what scripts/soak.sh does for an hour. Beside it runs a scenario of
+# scripts/cluster-faults.sh for each rule of docs/repair.md; they mostly wait.
+"$target/debug/soak" 1 &
+soak=$!
+trap 'kill "$soak" 2>/dev/null || true' EXIT
+"$target/debug/faults" --pace=4 --only=MissLongerExpiry,ClockJump,DamageVoter,RotEverywhere,sealed-log.lost 5 1
+wait "$soak"
+trap - EXIT
+# Each transient fault once; power cuts and full disks need root.
 if [ "$(id -u)" = 0 ]; then
-  "$target/debug/faults" --power-cuts 15
+  "$target/debug/faults" --nodes=3 --only=transient --power-cuts 15
 else
-  "$target/debug/faults" 12
+  "$target/debug/faults" --nodes=3 --only=transient 12
 fi

@@ -1,4 +1,4 @@
-//! Three broker processes on loopback, and the commands that make them a cluster.
+//! Broker processes on loopback, and the commands that make them a cluster.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -8,6 +8,9 @@ use crate::{Certificate, Endpoint, Node, Transport};
 
 /// The longest that healthy nodes may take to elect a leader and catch up.
 const PATIENCE: Duration = Duration::from_secs(60);
+
+/// The shortest pause of [`wait_for`].
+const PAUSE: Duration = Duration::from_millis(20);
 
 /// A line of `--cluster status`.
 #[derive(Debug)]
@@ -20,7 +23,7 @@ pub struct Member {
     pub role: String,
 }
 
-/// Three nodes.
+/// The nodes of one cluster.
 pub struct Cluster {
     /// They may be configured until [`Cluster::form`].
     pub nodes: Vec<Node>,
@@ -31,11 +34,19 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Nodes below `directory` that are not running. With TLS, both clients and peers use it.
+    /// Three nodes below `directory` that are not running. With TLS, clients and peers use it.
     ///
     /// # Panics
     /// When the directory cannot be written.
     pub fn new(program: &str, directory: &Path, transport: Transport) -> Cluster {
+        Cluster::of(3, program, directory, transport)
+    }
+
+    /// As [`Cluster::new`], with `count` nodes.
+    ///
+    /// # Panics
+    /// When the directory cannot be written.
+    pub fn of(count: usize, program: &str, directory: &Path, transport: Transport) -> Cluster {
         let text = |path: &Path| path.display().to_string();
         let secret = directory.join("secret");
         std::fs::write(&secret, format!("the secret of {}", directory.display())).unwrap();
@@ -53,7 +64,12 @@ impl Cluster {
             node.args = [&listen[..], &credentials, &identity].concat();
             node
         };
-        Cluster { nodes: (0..3).map(node).collect(), program: program.to_owned(), credentials, ca }
+        Cluster {
+            nodes: (0..count).map(node).collect(),
+            program: program.to_owned(),
+            credentials,
+            ca,
+        }
     }
 
     /// Starts the nodes with `more` options and makes them a cluster.
@@ -119,8 +135,8 @@ impl Cluster {
             (leaders.len() == 1).then(|| leaders[0])
         };
         wait_for("one leader and ready followers", PATIENCE, leader).map_err(|why| {
-            let body = |node: &Node| Some(node.get("/ready")?.split_once("\r\n\r\n")?.1.to_owned());
-            format!("{why}; /ready says {:?}", self.nodes.iter().map(body).collect::<Vec<_>>())
+            let bodies: Vec<_> = self.nodes.iter().map(Node::readiness).collect();
+            format!("{why}; /ready says {bodies:?}")
         })
     }
 
@@ -159,6 +175,6 @@ pub fn wait_for<T>(
         if begin.elapsed() > limit {
             return Err(format!("waited {limit:?} for {what}"));
         }
-        std::thread::sleep(Duration::from_millis(20));
+        std::thread::sleep((begin.elapsed() / 8).clamp(PAUSE, 10 * PAUSE));
     }
 }

@@ -21,6 +21,8 @@ pub struct Node {
     pub log: PathBuf,
     /// Options besides its directory and addresses.
     pub args: Vec<String>,
+    /// Environment variables of its processes.
+    pub env: Vec<(&'static str, String)>,
     /// Its port for clients.
     pub client: Port,
     /// Its port for peers.
@@ -42,6 +44,7 @@ impl Node {
             data: directory.join(name).join("data"),
             log: directory.join(format!("{name}.log")),
             args: Vec::new(),
+            env: Vec::new(),
             client: Port::reserve(),
             advertised: peer.address(),
             peer,
@@ -61,7 +64,7 @@ impl Node {
         let log = File::options().create(true).append(true).open(&self.log).unwrap();
         self.log_start = log.metadata().unwrap().len() as usize;
         let mut command = Command::new(&self.program);
-        command.arg("--data").arg(&self.data).args(&self.args).args(more);
+        command.arg("--data").arg(&self.data).args(&self.args).args(more).envs(self.env.clone());
         command.args(["--listen", &self.client.address(), "--metrics", &self.metrics.address()]);
         command.env("CORELOG_ROOT_PASSWORD", PASSWORD).stdout(log.try_clone().unwrap()).stderr(log);
         // SAFETY: the closure makes one system call, which is allowed between fork and exec.
@@ -136,6 +139,11 @@ impl Node {
     pub fn role(&self) -> Option<String> {
         let reply = self.get("/ready").filter(|reply| reply.split(' ').nth(1) == Some("200"))?;
         reply.lines().find_map(|line| line.strip_prefix("role: ")).map(str::to_owned)
+    }
+
+    /// The body of `/ready`, if it answers.
+    pub fn readiness(&self) -> Option<String> {
+        Some(self.get("/ready")?.split_once("\r\n\r\n")?.1.to_owned())
     }
 
     /// The value of `corelog_broker_cluster_NAME`, if it answers.

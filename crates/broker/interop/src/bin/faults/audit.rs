@@ -4,8 +4,8 @@ use corelog_interop::{Endpoint, PASSWORD, USER, id};
 use iggy::prelude::*;
 
 use crate::churn::Model;
-use crate::session::{PARTITIONS, STREAM, Shared};
-use crate::traffic::{READER, contents, poll};
+use crate::session::{HELD, PARTITIONS, STREAM, Shared};
+use crate::traffic::{PLAIN, READER, contents, poll};
 
 /// Records violations under the name `place`, and returns the catalog as lines of text.
 pub async fn audit(
@@ -17,14 +17,13 @@ pub async fn audit(
     let client = endpoint.login(USER, PASSWORD).await?;
     for (at, (topic, partition)) in PARTITIONS.into_iter().enumerate() {
         let place = (place, topic, partition);
-        let mut end = 0;
+        let mut end = shared.ledger(at).bounds().start;
         loop {
-            let polled = poll(&client, STREAM, (topic, partition), end).await?;
-            if polled.messages.is_empty() {
-                break;
-            }
-            shared.check(place, shared.ledger(at).polled(end, 0, contents(&polled)));
-            end += polled.messages.len() as u64;
+            let bounds = shared.ledger(at).bounds();
+            let polled = poll(&client, STREAM, (topic, partition), end, 200).await?;
+            shared.check(place, shared.ledger(at).polled(end, bounds, contents(&polled)));
+            let Some(last) = polled.messages.last() else { break };
+            end = last.header.offset + 1;
         }
         shared.check(place, shared.ledger(at).complete(end));
         let reader = Consumer::new(id(READER));
@@ -47,10 +46,11 @@ async fn catalog(client: &IggyClient) -> Result<Vec<String>, IggyError> {
         let stream = id(&name);
         for listed in client.get_topics(&stream).await? {
             let Topic { id: number, name, created_at, messages_count, options, .. } = listed;
-            lines
-                .push(format!("topic {number} {name} {created_at:?} {messages_count} {options:?}"));
+            // A node's first segment may begin below the committed start.
+            let count = (name != PARTITIONS[HELD].0).then_some(messages_count);
+            lines.push(format!("topic {number} {name} {created_at:?} {count:?} {options:?}"));
             let topic = id(&name);
-            let mut consumers = vec![Consumer::new(id(READER))];
+            let mut consumers = vec![Consumer::new(id(READER)), Consumer::new(id(PLAIN))];
             for group in client.get_consumer_groups(&stream, &topic).await? {
                 lines.push(format!("group {} {} of {name}", group.id, group.name));
                 consumers.push(Consumer::group(id(&group.name)));

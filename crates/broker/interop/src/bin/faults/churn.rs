@@ -7,7 +7,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use corelog_interop::{USER, id};
 use iggy::prelude::*;
-use tokio::time::sleep;
 
 use crate::batch::Batch;
 use crate::session::Session;
@@ -75,7 +74,7 @@ impl Model {
             let expected: Vec<_> = (0..).zip(expected).collect();
             let mut found = Vec::new();
             while found.len() <= expected.len() {
-                let polled = poll(client, STREAM, (topic, 0), found.len() as u64).await?;
+                let polled = poll(client, STREAM, (topic, 0), found.len() as u64, 200).await?;
                 if polled.messages.is_empty() {
                     break;
                 }
@@ -124,7 +123,7 @@ pub async fn run(mut session: Session) -> Model {
         if let Ok(result) = session.request(async |client| model.check(client).await).await {
             shared.check(STREAM, result);
         }
-        sleep(session.random.millis(0..600)).await;
+        session.pause(0..600).await;
     }
     model
 }

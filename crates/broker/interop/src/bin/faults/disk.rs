@@ -89,6 +89,15 @@ impl Disk {
         }
     }
 
+    pub fn is_full(&self) -> bool {
+        self.filler().exists()
+    }
+
+    /// Makes changes to a stopped node's files durable.
+    pub fn sync(&self) -> Result<(), String> {
+        run(Command::new("sync").arg("--file-system").arg(&self.point)).map(drop)
+    }
+
     fn filler(&self) -> PathBuf {
         self.point.join("filler")
     }
@@ -123,7 +132,8 @@ fn unmount(point: &Path) -> Result<(), String> {
 pub fn run(command: &mut Command) -> Result<String, String> {
     let output = command.output().map_err(|error| format!("{command:?}: {error}"))?;
     if !output.status.success() {
-        return Err(format!("{command:?}: {}", String::from_utf8_lossy(&output.stderr).trim()));
+        let printed = [output.stdout, output.stderr].concat();
+        return Err(format!("{command:?}: {}", String::from_utf8_lossy(&printed).trim()));
     }
     Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
 }

@@ -7,9 +7,13 @@ use std::time::{Duration, Instant};
 
 use corelog_interop::wait_for;
 
+use crate::backup::Backup;
+use crate::clock::YEAR;
 use crate::network::Link;
+use crate::operator::Retention;
 use crate::random::Random;
-use crate::rig::{Condition, NODES, Rig, SNAPSHOT_RECEIVED, SNAPSHOT_STARTED};
+use crate::rig::{Condition, Rig, SNAPSHOT_RECEIVED, SNAPSHOT_STARTED};
+use crate::{damage, retention};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fault {
@@ -28,10 +32,23 @@ pub enum Fault {
     PowerCutOne,
     PowerCutAll,
     FullDisk,
+    SlowLinks,
+    Backup,
+    ChangeRetention,
+    Depose,
+    ClockJump,
+    ExpireByClock,
+    MissLongerExpiry,
+    MissDeletion,
+    JoinWhileHeld,
+    RotLeader,
+    RotEverywhere,
+    DamageVoter,
+    Damage,
 }
 
-/// Each kind and its weight. The slow ones are rare.
-const WEIGHTS: [(Fault, usize); 15] = [
+/// Failures of processes, links and power, with their weights. The slow ones are rare.
+pub const TRANSIENT: &[(Fault, usize)] = &[
     (Fault::KillOne, 8),
     (Fault::KillLeader, 4),
     (Fault::KillAll, 2),
@@ -49,18 +66,32 @@ const WEIGHTS: [(Fault, usize); 15] = [
     (Fault::FullDisk, 3),
 ];
 
+/// The other kinds.
+pub const SCENARIOS: &[(Fault, usize)] = &[
+    (Fault::SlowLinks, 5),
+    (Fault::Backup, 3),
+    (Fault::ChangeRetention, 4),
+    (Fault::Depose, 1),
+    (Fault::ClockJump, 3),
+    (Fault::ExpireByClock, 1),
+    (Fault::MissLongerExpiry, 1),
+    (Fault::MissDeletion, 1),
+    (Fault::JoinWhileHeld, 1),
+    (Fault::RotLeader, 1),
+    (Fault::RotEverywhere, 2),
+    (Fault::DamageVoter, 1),
+    (Fault::Damage, 36),
+];
+
 /// Draws `count` faults, in episodes: those of an episode overlap and are healed together.
-/// Every kind comes once before any comes twice.
-pub fn plan(count: usize, has_disks: bool, random: &mut Random) -> Vec<Vec<Fault>> {
-    let kinds = WEIGHTS.into_iter().filter(|(fault, _)| has_disks || !fault.needs_disks());
-    let mut unused: Vec<Fault> = kinds.clone().map(|(fault, _)| fault).collect();
-    let weighted: Vec<Fault> = kinds.flat_map(|(fault, weight)| vec![fault; weight]).collect();
+/// Every kind comes at least once, if `count` allows it.
+pub fn plan(count: usize, kinds: &[(Fault, usize)], random: &mut Random) -> Vec<Vec<Fault>> {
+    let weighted: Vec<Fault> = kinds.iter().flat_map(|&(it, weight)| vec![it; weight]).collect();
+    let mut faults: Vec<Fault> = kinds.iter().map(|(fault, _)| *fault).collect();
+    faults.resize_with(count.max(kinds.len()), || random.pick(&weighted));
+    random.shuffle(&mut faults);
     let mut episodes: Vec<Vec<Fault>> = Vec::new();
-    for _ in 0..count {
-        let fault = match unused.len() {
-            0 => random.pick(&weighted),
-            left => unused.swap_remove(random.within(0..left)),
-        };
+    for fault in faults.into_iter().take(count) {
         let fits = |episode: &Vec<Fault>| {
             // After two nodes are down, a third fault still finds one that runs.
             let is_last = matches!(episode.last(), Some(Fault::KillAll | Fault::PowerCutAll));
@@ -75,22 +106,18 @@ pub fn plan(count: usize, has_disks: bool, random: &mut Random) -> Vec<Vec<Fault
 }
 
 impl Fault {
-    fn needs_disks(self) -> bool {
+    pub fn needs_disks(self) -> bool {
         matches!(self, Fault::PowerCutOne | Fault::PowerCutAll | Fault::FullDisk)
     }
 
     /// Whether it needs a leader, and so begins an episode.
     fn needs_health(self) -> bool {
         use Fault::*;
-        matches!(
+        let overlaps = matches!(
             self,
-            KillLeader
-                | IsolateLeader
-                | IsolateAndKillLeader
-                | PurgeWhileLagging
-                | KillDuringSnapshot
-                | Replace
-        )
+            KillOne | KillAll | Freeze | Restart | CutOneWay | LoseReplies | SlowLinks
+        );
+        !overlaps && !self.needs_disks()
     }
 
     /// Makes the fault, and leaves it in effect for a while.
@@ -99,28 +126,30 @@ impl Fault {
         rig.note(&format!("{self:?}, leader {leader:?}"));
         let any = random.pick(&rig.running());
         let leader = leader.unwrap_or(any);
-        let follower = (leader + random.within(1..3)) % 3;
+        let follower = random.pick(&rig.others(leader));
         let cut = random.pick(&[Link::Closed, Link::Stalled]);
         match self {
             Fault::KillOne => rig.strike(&[any], Condition::Dead)?,
             Fault::KillLeader => rig.strike(&[leader], Condition::Dead)?,
-            Fault::KillAll => rig.strike(&NODES, Condition::Dead)?,
+            Fault::KillAll => rig.strike(&rig.all(), Condition::Dead)?,
             Fault::Freeze => rig.strike(&[any], Condition::Frozen)?,
             Fault::Restart => rig.strike(&[any], Condition::Stopping)?,
-            Fault::CutOneWay if random.once_in(3) => set(rig, follower, leader, cut),
-            Fault::CutOneWay => set(rig, leader, follower, cut),
+            Fault::CutOneWay if random.once_in(3) => rig.set_link(follower, leader, cut),
+            Fault::CutOneWay => rig.set_link(leader, follower, cut),
             Fault::LoseReplies => {
-                set(rig, leader, follower, Link::Deaf);
+                rig.set_link(leader, follower, Link::Deaf);
                 if random.once_in(2) {
-                    set(rig, leader, 3 - leader - follower, Link::Deaf);
+                    for other in rig.others(leader) {
+                        rig.set_link(leader, other, Link::Deaf);
+                    }
                 }
             }
             Fault::IsolateLeader => {
-                isolate(rig, leader, cut);
+                rig.set_links(leader, cut);
                 sleep(random.millis(1500..3500));
             }
             Fault::IsolateAndKillLeader => {
-                isolate(rig, leader, Link::Closed);
+                rig.set_links(leader, Link::Closed);
                 sleep(random.millis(400..1000));
                 rig.strike(&[leader], Condition::Dead)?;
                 // Its log must lose against a successor's.
@@ -134,31 +163,57 @@ impl Fault {
                 wait_for("a snapshot in the metrics", Duration::from_secs(60), some)?;
             }
             Fault::KillDuringSnapshot => kill_during_snapshot(rig, random)?,
-            Fault::Replace => replace(rig, any, random)?,
+            Fault::Replace => rig.replace(any, random.once_in(2))?,
             Fault::PowerCutOne => cut_power(rig, &[any], random)?,
-            Fault::PowerCutAll => cut_power(rig, &NODES, random)?,
+            Fault::PowerCutAll => cut_power(rig, &rig.all(), random)?,
             Fault::FullDisk => {
                 rig.note(&format!("  node {any}: disk full"));
                 rig.disks[any].fill();
                 sleep(random.millis(500..1500));
             }
+            Fault::SlowLinks => {
+                rig.set_links(any, Link::Slow);
+                sleep(random.millis(500..1500));
+            }
+            Fault::Backup => {
+                rig.note(&format!("  node {any}: backup"));
+                let path = rig.directory.join("backup");
+                rig.backup = Some(Backup::start(rig.command(any), path, &rig.shared));
+            }
+            Fault::ChangeRetention => {
+                rig.set_retention(random.pick(&[
+                    Retention::Long,
+                    Retention::Short,
+                    Retention::BySize,
+                ]))?;
+            }
+            Fault::Depose => {
+                rig.elect(follower)?;
+                rig.shared.all_progress()?;
+            }
+            Fault::ClockJump => {
+                let node = random.pick(&[leader, follower]);
+                rig.shift_clock(node, random.pick(&[-YEAR, -3600, -10, 10, 3600, YEAR]));
+                sleep(random.millis(500..3000));
+                rig.check_service()?;
+                // With a second fault, no majority could contradict this clock.
+                rig.shift_clock(node, 0);
+                rig.cluster.ready()?;
+            }
+            Fault::ExpireByClock => retention::expire_by_clock(rig, follower)?,
+            Fault::MissLongerExpiry => retention::miss_longer_expiry(rig, follower)?,
+            Fault::MissDeletion => retention::miss_deletion(rig, follower)?,
+            Fault::JoinWhileHeld => retention::join_while_held(rig, follower)?,
+            Fault::RotLeader => damage::rot(rig, &[leader], random)?,
+            Fault::RotEverywhere => damage::rot(rig, &rig.all(), random)?,
+            Fault::DamageVoter => damage::damage_voter(rig, follower, random)?,
+            Fault::Damage => damage::next_case(rig, random)?,
         }
+        rig.check_logs()?;
         // Some last longer than an election.
         let is_long = random.once_in(12);
         sleep(random.millis(if is_long { 2000..4000 } else { 0..500 }));
         Ok(())
-    }
-}
-
-fn set(rig: &mut Rig, source: usize, target: usize, link: Link) {
-    rig.network.state().links[source][target] = link;
-    rig.note(&format!("  link {source} -> {target}: {link:?}"));
-}
-
-fn isolate(rig: &mut Rig, node: usize, link: Link) {
-    for other in NODES.into_iter().filter(|&other| other != node) {
-        set(rig, node, other, link);
-        set(rig, other, node, link);
     }
 }
 
@@ -177,15 +232,14 @@ fn purging_leader(rig: &mut Rig) -> Result<usize, String> {
 /// Cuts a follower off until the log has been purged past it. Returns the leader and the follower
 /// as soon as the snapshot has begun to arrive.
 fn force_snapshot(rig: &mut Rig, random: &mut Random) -> Result<[usize; 2], String> {
-    let step = random.within(1..3);
     // Three checkpoint intervals suffice, unless the machine is busy.
     for lag in [3, 6, 12] {
         let leader = purging_leader(rig)?;
-        let follower = (leader + step) % 3;
-        isolate(rig, follower, Link::Closed);
+        let follower = random.pick(&rig.others(leader));
+        rig.set_links(follower, Link::Closed);
         sleep(Duration::from_secs(lag));
         let started = logged(rig, follower, SNAPSHOT_STARTED);
-        isolate(rig, follower, Link::Open);
+        rig.set_links(follower, Link::Open);
         if started() {
             return Ok([leader, follower]);
         }
@@ -223,20 +277,6 @@ fn logged(rig: &Rig, node: usize, event: &'static str) -> impl FnOnce() -> bool 
     }
 }
 
-fn replace(rig: &mut Rig, node: usize, random: &mut Random) -> Result<(), String> {
-    let (id, address) = (rig.network.state().ids[node], rig.cluster.nodes[node].advertised.clone());
-    rig.wipe(node)?;
-    rig.revive(node, true)?;
-    rig.cluster.nodes[node].listening()?;
-    let old = if random.once_in(2) { id.to_string() } else { address.clone() };
-    rig.cluster.command((node + random.within(1..3)) % 3, &["replace", &old, &address])?;
-    rig.learn_ids()?;
-    if rig.network.state().ids[node] == id {
-        return Err(format!("the wiped node {node} is a member under its old id"));
-    }
-    Ok(())
-}
-
 /// The processes go first: none may acknowledge a sync that its disk has ignored.
 fn cut_power(rig: &mut Rig, nodes: &[usize], random: &mut Random) -> Result<(), String> {
     rig.strike(nodes, Condition::Unpowered)?;
@@ -252,9 +292,9 @@ mod tests {
 
     #[test]
     fn a_short_plan_has_every_kind_and_follows_from_its_seed() {
-        let plan = |has_disks| plan(WEIGHTS.len(), has_disks, &mut Random(7)).concat();
-        assert!(WEIGHTS.iter().all(|(fault, _)| plan(true).contains(fault)));
-        assert!(!plan(false).into_iter().any(Fault::needs_disks));
-        assert_eq!(plan(true), plan(true));
+        let kinds = [TRANSIENT, SCENARIOS].concat();
+        let plan = || plan(kinds.len(), &kinds, &mut Random(7)).concat();
+        assert!(kinds.iter().all(|(fault, _)| plan().contains(fault)));
+        assert_eq!(plan(), plan());
     }
 }

@@ -1,11 +1,16 @@
 //! What clients have been told about one partition, and whether it all fits one log.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::ops::Range;
+use std::time::{Duration, Instant};
 
 use crate::batch::Batch;
 
-/// Begins the report of the violation that the canary must cause.
+/// Begins the report of a loss.
 pub const LOST: &str = "lost an acknowledged batch";
+
+/// A leader whose clock is behind may stamp a batch this much too early.
+const CLOCK_TOLERANCE: Duration = Duration::from_millis(2500);
 
 /// What a client knows of a send.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -18,6 +23,7 @@ enum Outcome {
 struct Send {
     batch: Batch,
     outcome: Outcome,
+    at: Instant,
     /// The ledger's end before it was sent.
     floor: u64,
     /// Its base offset, once a confirmation or a poll has shown it.
@@ -34,6 +40,12 @@ pub struct Ledger {
     stored: Option<u64>,
     /// Stores without an answer. They may take effect at any later time.
     unanswered: BTreeSet<u64>,
+    /// The highest start that a poll has shown.
+    start: u64,
+    /// The shortest time for which the options that may be in effect keep a batch.
+    kept_for: Option<Duration>,
+    /// Earlier options allowed the deletion of what was sent before this.
+    expired: Option<Instant>,
 }
 
 impl Ledger {
@@ -42,8 +54,29 @@ impl Ledger {
         self.placed.last_key_value().map_or(0, |(base, batch)| base + batch.count)
     }
 
+    /// The offsets that have been acknowledged or polled, and were not found deleted.
+    pub fn bounds(&self) -> Range<u64> {
+        self.start..self.end()
+    }
+
+    /// Options that keep batches for this long, or for ever, are about to be requested.
+    pub fn changing_retention(&mut self, kept_for: Option<Duration>) {
+        self.kept_for = self.kept_for.into_iter().chain(kept_for).min();
+    }
+
+    /// Those options were acknowledged.
+    pub fn changed_retention(&mut self, kept_for: Option<Duration>) {
+        (self.expired, self.kept_for) = (self.expired(), kept_for);
+    }
+
     pub fn sending(&mut self, batch: Batch) {
-        let send = Send { batch, outcome: Outcome::Unknown, floor: self.end(), base: None };
+        let send = Send {
+            batch,
+            outcome: Outcome::Unknown,
+            at: Instant::now(),
+            floor: self.end(),
+            base: None,
+        };
         self.sends.insert(batch.number, send);
     }
 
@@ -60,14 +93,25 @@ impl Ledger {
         base.map_or(Ok(()), |base| self.place(batch, base))
     }
 
-    /// A poll from offset `from`, begun when the ledger ended at `end`, returned these messages.
+    /// A poll from offset `from`, begun when the ledger had `bounds`, returned these messages.
     pub fn polled<'a>(
         &mut self,
         from: u64,
-        end: u64,
+        bounds: Range<u64>,
         messages: impl IntoIterator<Item = (u64, &'a [u8])>,
     ) -> Result<(), String> {
-        let mut next = from;
+        let mut messages = messages.into_iter().peekable();
+        let first = messages.peek().map(|(offset, _)| *offset);
+        if let Some(first) = first.filter(|first| *first < bounds.start) {
+            return Err(format!("offset {first} returned after the log began at {}", bounds.start));
+        }
+        let mut next = first.unwrap_or(bounds.end).max(from);
+        if next > from {
+            self.skipped(from..next).map_err(|why| match first {
+                Some(first) => format!("{why}; a poll returned offset {first} instead of {from}"),
+                None => format!("{why}; a poll from {from} was empty"),
+            })?;
+        }
         for (offset, payload) in messages {
             if offset != next {
                 return Err(format!("a poll returned offset {offset} instead of {next}"));
@@ -77,17 +121,17 @@ impl Ledger {
             self.place(batch, offset - index)?;
             next += 1;
         }
-        if next == from && from < end {
-            return Err(format!("a poll from {from} was empty after the log had reached {end}"));
-        }
         Ok(())
     }
 
     /// The whole log has been polled, and ends at `end`.
     pub fn complete(&self, end: u64) -> Result<(), String> {
         let is_missing = |send: &&Send| match send.base {
-            Some(base) => base + send.batch.count > end,
-            None => send.outcome == Outcome::Acknowledged,
+            Some(base) => base + send.batch.count > end.max(self.start),
+            None => {
+                send.outcome == Outcome::Acknowledged
+                    && !(send.floor < self.start && Some(send.at) < self.expired())
+            }
         };
         let missing = self.sends.values().filter(is_missing);
         match missing.max_by_key(|send| send.outcome == Outcome::Acknowledged) {
@@ -111,6 +155,30 @@ impl Ledger {
             return Ok(());
         }
         Err(format!("the stored offset is {found:?}, but {:?} was acknowledged", self.stored))
+    }
+
+    /// Retention may have deleted what was sent before this.
+    fn expired(&self) -> Option<Instant> {
+        let now = self.kept_for.map(|time| Instant::now() - time.saturating_sub(CLOCK_TOLERANCE));
+        self.expired.max(now)
+    }
+
+    /// A poll has passed over these offsets, which only retention can justify.
+    fn skipped(&mut self, offsets: Range<u64>) -> Result<(), String> {
+        let (expired, unanswered) = (self.expired(), self.unanswered.last().copied());
+        let unread = self.stored.map_or(u64::MAX, |stored| stored.max(unanswered.unwrap_or(0)) + 1);
+        let ends = self.placed.range(..offsets.end).rev().map(|(at, it)| (at + it.count, it));
+        for (end, batch) in ends.take_while(|(end, _)| *end > offsets.start.max(self.start)) {
+            let send = &self.sends[&batch.number];
+            if end > unread || Some(send.at) > expired {
+                return Err(send.loss());
+            }
+        }
+        if expired.is_none() {
+            return Err("a log without retention has a gap".to_owned());
+        }
+        self.start = self.start.max(offsets.end);
+        Ok(())
     }
 
     fn send(&mut self, batch: Batch) -> Result<&mut Send, String> {
@@ -164,7 +232,11 @@ mod tests {
 
     fn poll(ledger: &mut Ledger, batch: Batch, base: u64) -> Result<(), String> {
         let messages = batch.messages();
-        ledger.polled(base, 0, (base..).zip(messages.iter().map(|message| &message.payload[..])))
+        ledger.polled(
+            base,
+            ledger.bounds(),
+            (base..).zip(messages.iter().map(|message| &message.payload[..])),
+        )
     }
 
     #[test]
@@ -193,11 +265,33 @@ mod tests {
         assert!(poll(&mut ledger, a, a.count).unwrap_err().contains("both"));
         ledger.refused(b).unwrap();
         assert!(poll(&mut ledger, b, a.count).unwrap_err().contains("refused"));
-        assert!(ledger.polled(0, ledger.end(), []).unwrap_err().contains("empty"));
+        assert!(ledger.polled(0, ledger.bounds(), []).unwrap_err().contains("empty"));
         let mut payload = a.messages()[0].payload.to_vec();
-        assert!(ledger.polled(0, 0, [(1, &payload[..])]).unwrap_err().contains("instead"));
+        assert!(ledger.polled(0, 0..0, [(1, &payload[..])]).unwrap_err().contains("instead"));
         *payload.last_mut().unwrap() ^= 1;
-        assert!(ledger.polled(0, 0, [(0, &payload[..])]).unwrap_err().contains("damaged"));
+        assert!(ledger.polled(0, 0..0, [(0, &payload[..])]).unwrap_err().contains("damaged"));
+    }
+
+    #[test]
+    fn retention_deletes_only_what_is_expired_and_read_and_never_returns_it() {
+        let (mut ledger, a, _) = two_sends();
+        let is_lost =
+            |it: &mut Ledger| it.polled(0, it.bounds(), []).is_err_and(|why| why.starts_with(LOST));
+        ledger.acknowledged(a, Some(0)).unwrap();
+        ledger.changing_retention(Some(Duration::from_secs(60)));
+        assert!(is_lost(&mut ledger), "it is too young");
+        ledger.changing_retention(Some(Duration::ZERO));
+        ledger.changed_retention(None);
+        ledger.stored(a.count - 2);
+        assert!(is_lost(&mut ledger), "its last message is unread");
+        ledger.storing(a.count - 1);
+        assert_eq!(ledger.polled(0, ledger.bounds(), []).and(ledger.complete(0)), Ok(()));
+        assert!(poll(&mut ledger, a, 0).unwrap_err().contains("returned after"));
+        let later = Batch::new(&mut Random(2), false);
+        ledger.sending(later);
+        ledger.acknowledged(later, Some(a.count)).unwrap();
+        ledger.stored(ledger.end() - 1);
+        assert!(is_lost(&mut ledger), "it was sent under the longer retention");
     }
 
     #[test]

@@ -1,28 +1,67 @@
-//! Compares the segment files of stopped nodes, byte for byte.
+//! Reads segment files, and compares those of the nodes byte for byte.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-/// Positions of fields, from `docs/format.md`: in a batch header, and in a manifest slot.
+/// Sizes and positions from `docs/format.md`.
+const BATCH_HEADER: usize = 256;
 const BASE_OFFSET: usize = 8;
 const BATCH_LENGTH: usize = 32;
+const MESSAGE_COUNT: usize = 48;
+const FRAME_HEADER: usize = 48;
 const INCARNATION: usize = 32;
 
-/// Checks that every partition has the same bytes in all data directories, each given with its tier
-/// if it has one. Returns how many bytes a node has.
-pub fn compare(nodes: &[(&Path, Option<&Path>)]) -> Result<u64, String> {
-    let partitions: BTreeSet<PathBuf> = nodes.iter().flat_map(|node| partitions(node.0)).collect();
+/// The partition of a node's entry log, relative to its data directory.
+pub const ENTRY_LOG: &str = "cluster/log/streams/0/topics/0/partitions/0";
+
+/// A batch in a segment.
+pub struct Stored {
+    pub offsets: Range<u64>,
+    pub bytes: Range<usize>,
+}
+
+impl Stored {
+    /// The offsets and payloads of a batch whose messages have one length and no user headers.
+    pub fn messages<'a>(&self, log: &'a [u8]) -> impl Iterator<Item = (u64, &'a [u8])> + use<'a> {
+        let frames = &log[self.bytes.clone()][BATCH_HEADER..];
+        let frames = frames.chunks(frames.len() / self.offsets.clone().count());
+        self.offsets.clone().zip(frames.map(|frame| &frame[FRAME_HEADER..]))
+    }
+}
+
+/// The whole batches at the beginning of `log`.
+pub fn batches(log: &[u8]) -> Vec<Stored> {
+    let (mut found, mut at) = (Vec::new(), 0);
+    while let Some(header) = log.get(at..at + BATCH_HEADER) {
+        let (base, len) = (field(header, BASE_OFFSET), field(header, BATCH_LENGTH) as usize);
+        if !(BATCH_HEADER..=log.len() - at).contains(&len) {
+            break;
+        }
+        let offsets = base..base.saturating_add(field(header, MESSAGE_COUNT));
+        found.push(Stored { offsets, bytes: at..at + len });
+        at += len;
+    }
+    found
+}
+
+/// Checks that every partition has the same bytes in all data directories, from its entry in
+/// `starts` if it has one. Returns how many bytes that is per node.
+pub fn compare(nodes: &[&Path], starts: &BTreeMap<PathBuf, u64>) -> Result<u64, String> {
+    let partitions: BTreeSet<PathBuf> = nodes.iter().flat_map(|node| partitions(node)).collect();
     let mut bytes = 0;
     for partition in partitions {
-        let first = log(&nodes[0].0.join(&partition), nodes[0].1)?;
-        for (number, (data, tier)) in nodes.iter().enumerate().skip(1) {
-            let other = log(&data.join(&partition), *tier)?;
+        let start = starts.get(&partition).copied().unwrap_or(0);
+        let first = log(&nodes[0].join(&partition), start);
+        for (number, data) in nodes.iter().enumerate().skip(1) {
+            let other = log(&data.join(&partition), start);
             if other != first {
                 let same = first.iter().zip(&other).take_while(|(a, b)| a == b).count();
                 let (partition, lengths) = (partition.display(), (first.len(), other.len()));
                 return Err(format!(
-                    "{partition} differs on nodes 0 and {number} from byte {same} of {lengths:?}"
+                    "{partition} differs on nodes 0 and {number} from byte {same} of {lengths:?} \
+                     after offset {start}"
                 ));
             }
         }
@@ -40,45 +79,27 @@ fn partitions(data: &Path) -> Vec<PathBuf> {
     found.iter().map(|path| path.strip_prefix(data).unwrap().to_owned()).collect()
 }
 
-/// A partition's segments, concatenated; the evicted ones come from the tier.
-fn log(partition: &Path, tier: Option<&Path>) -> Result<Vec<u8>, String> {
-    let local = segments(partition);
-    let mut bytes = Vec::new();
-    if let (Some(tier), Some(first)) = (tier, local.first()) {
-        let start = first.file_stem().unwrap().to_string_lossy().parse().unwrap();
-        let manifest = fs::read(partition.join("manifest")).unwrap();
-        let incarnation = manifest.chunks(4096).map(|slot| field(slot, INCARNATION)).max().unwrap();
-        bytes = evicted(&tier.join(incarnation.to_string()), start)?;
-    }
-    for segment in local {
-        bytes.extend_from_slice(&fs::read(segment).unwrap());
-    }
-    Ok(bytes)
+/// A partition's segments, concatenated, without the batches below `start`.
+pub fn log(partition: &Path, start: u64) -> Vec<u8> {
+    let retained = |segment| {
+        let mut bytes = fs::read(segment).unwrap();
+        let deleted = batches(&bytes).into_iter().take_while(|batch| batch.offsets.end <= start);
+        bytes.split_off(deleted.last().map_or(0, |batch| batch.bytes.end))
+    };
+    files(partition, "log").into_iter().map(retained).collect::<Vec<_>>().concat()
 }
 
-/// The batches below offset `end`. A kill can leave a segment uploaded more than once.
-fn evicted(objects: &Path, end: u64) -> Result<Vec<u8>, String> {
-    let mut batches = BTreeMap::new();
-    for object in segments(objects) {
-        let bytes = fs::read(&object).unwrap();
-        let mut rest = &bytes[..];
-        while !rest.is_empty() {
-            let len = rest.get(..256).map_or(0, |header| field(header, BATCH_LENGTH) as usize);
-            let split = rest.split_at_checked(len).filter(|_| len >= 256);
-            let (batch, behind) = split.ok_or_else(|| format!("{} is torn", object.display()))?;
-            let base = field(batch, BASE_OFFSET);
-            if batches.entry(base).or_insert_with(|| batch.to_vec()) != batch {
-                return Err(format!("{} has another batch at {base}", object.display()));
-            }
-            rest = behind;
-        }
-    }
-    Ok(batches.range(..end).map(|(_, batch)| &batch[..]).collect::<Vec<_>>().concat())
+/// A partition's directory in `bucket`.
+pub fn prefix(partition: &Path, bucket: &Path) -> Option<PathBuf> {
+    let manifest = fs::read(partition.join("manifest")).ok()?;
+    let incarnation = manifest.chunks_exact(4096).map(|slot| field(slot, INCARNATION)).max()?;
+    Some(bucket.join(incarnation.to_string()))
 }
 
-fn segments(directory: &Path) -> Vec<PathBuf> {
-    let is_segment = |path: &PathBuf| path.extension().is_some_and(|ending| ending == "log");
-    entries(directory).into_iter().filter(is_segment).collect()
+/// The files with this extension, in order.
+pub fn files(directory: &Path, extension: &str) -> Vec<PathBuf> {
+    let matches = |path: &PathBuf| path.extension().is_some_and(|ending| ending == extension);
+    entries(directory).into_iter().filter(matches).collect()
 }
 
 /// In order. A partition that was never written to may have no directory.
@@ -94,21 +115,37 @@ fn field(bytes: &[u8], at: usize) -> u64 {
 mod tests {
     use super::*;
 
-    #[test]
-    fn segment_boundaries_may_differ_but_bytes_may_not() {
-        let node = |segments: &[&str]| {
-            let data = tempfile::tempdir().unwrap();
-            let partition = data.path().join("streams/0/topics/0/partitions/0");
-            fs::create_dir_all(&partition).unwrap();
-            for (number, content) in segments.iter().enumerate() {
-                fs::write(partition.join(format!("{number}.log")), content).unwrap();
-            }
-            data
+    const PARTITION: &str = "streams/0/topics/0/partitions/0";
+
+    /// Each letter is a batch of one message. Its case changes the content and not the offset.
+    fn node(segments: &[&str]) -> tempfile::TempDir {
+        let batch = |letter: u8| {
+            let mut batch = [0; BATCH_HEADER + 1];
+            batch[BASE_OFFSET] = letter.to_ascii_lowercase() - b'a';
+            batch[BATCH_LENGTH..][..2].copy_from_slice(&257_u16.to_le_bytes());
+            (batch[MESSAGE_COUNT], batch[BATCH_HEADER]) = (1, letter);
+            batch
         };
+        let data = tempfile::tempdir().unwrap();
+        let partition = data.path().join(PARTITION);
+        fs::create_dir_all(&partition).unwrap();
+        for (number, letters) in segments.iter().enumerate() {
+            let content: Vec<u8> = letters.bytes().flat_map(batch).collect();
+            fs::write(partition.join(format!("{number}.log")), content).unwrap();
+        }
+        data
+    }
+
+    #[test]
+    fn boundaries_and_deleted_prefixes_may_differ_but_retained_bytes_may_not() {
         let first = node(&["ab", "c"]);
-        let against = |segments| compare(&[(first.path(), None), (node(segments).path(), None)]);
-        assert_eq!(against(&["a", "bc"]), Ok(3));
-        assert!(against(&["abd"]).unwrap_err().contains("from byte 2"));
-        assert!(against(&[]).unwrap_err().contains("from byte 0"));
+        let against = |segments, start| {
+            compare(&[first.path(), node(segments).path()], &[(PARTITION.into(), start)].into())
+        };
+        assert_eq!(against(&["a", "bc"], 0), Ok(3 * 257));
+        assert_eq!(against(&["bc"], 1), Ok(2 * 257));
+        assert!(against(&["abC"], 0).unwrap_err().contains("from byte 770"));
+        assert!(against(&["c"], 1).unwrap_err().contains("from byte 8"));
+        assert!(against(&[], 0).unwrap_err().contains("from byte 0"));
     }
 }

@@ -7,7 +7,12 @@ use std::thread;
 use std::time::Duration;
 
 /// How often an idle or stalled connection looks at its link.
-const TICK: Duration = Duration::from_millis(25);
+const TICK: Duration = Duration::from_millis(100);
+
+/// How long a slow link holds each read of up to 64 KiB.
+const DELAY: Duration = Duration::from_millis(20);
+
+const NODES_MAX: usize = 5;
 
 /// What happens to the connections that one node dials to another.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -20,14 +25,16 @@ pub enum Link {
     Stalled,
     /// Requests arrive and replies vanish. The connection breaks when the link opens again.
     Deaf,
+    /// A round trip takes at least 40 ms, and a connection carries at most 3 MB/s.
+    Slow,
 }
 
 #[derive(Default)]
 pub struct State {
     /// The id of each node.
-    pub ids: [u64; 3],
+    pub ids: [u64; NODES_MAX],
     /// By source and target.
-    pub links: [[Link; 3]; 3],
+    pub links: [[Link; NODES_MAX]; NODES_MAX],
     is_ended: bool,
 }
 
@@ -103,7 +110,7 @@ impl Connection<'_> {
     fn link(&self) -> Link {
         loop {
             let state = self.state.lock().unwrap();
-            match state.ids.iter().position(|id| *id == self.id) {
+            match state.ids.iter().position(|id| *id == self.id && *id != 0) {
                 _ if state.is_ended => return Link::Closed,
                 None => return Link::Open,
                 Some(source) => match state.links[source][self.target] {
@@ -132,6 +139,10 @@ impl Connection<'_> {
                 Link::Deaf if is_reply => has_lost |= len > 0,
                 Link::Closed => return Ok(()),
                 _ if has_lost => return Ok(()),
+                Link::Slow if len > 0 => {
+                    thread::sleep(DELAY);
+                    to.write_all(&buffer[..len])?;
+                }
                 _ => to.write_all(&buffer[..len])?,
             }
         }

@@ -31,6 +31,12 @@ impl Random {
         Duration::from_millis(self.within(range) as u64)
     }
 
+    pub fn shuffle<T>(&mut self, items: &mut [T]) {
+        for last in 1..items.len() {
+            items.swap(last, self.within(0..last + 1));
+        }
+    }
+
     pub fn pick<T: Copy>(&mut self, among: &[T]) -> T {
         among[self.within(0..among.len())]
     }

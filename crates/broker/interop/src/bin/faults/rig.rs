@@ -3,19 +3,33 @@
 use std::fs::{self, File};
 use std::io::Write;
 use std::path::{Path, PathBuf};
-use std::time::{Instant, SystemTime};
+use std::process::Command;
+use std::sync::Arc;
+use std::thread::sleep;
+use std::time::{Duration, Instant, SystemTime};
 
-use corelog_interop::{Cluster, Transport};
+use corelog_interop::{Cluster, Transport, wait_for};
+use tokio::runtime::Handle;
 
+use crate::args::Args;
+use crate::backup::Backup;
+use crate::clock::{self, Clock};
 use crate::disk::Disk;
-use crate::network::Network;
+use crate::matrix::{self, Case};
+use crate::network::{Link, Network};
+use crate::operator::{Operator, Retention};
 use crate::random::Random;
+use crate::session::{Session, Shared, Temper};
 
-pub const NODES: [usize; 3] = [0, 1, 2];
+/// Each seed begins this much further into the matrix: about as far as a round gets.
+const CASES_PER_SEED: usize = 17;
 
 /// Events in the log of a node that gets a snapshot.
 pub const SNAPSHOT_STARTED: &str = "snapshot_started";
 pub const SNAPSHOT_RECEIVED: &str = "snapshot_received";
+
+/// The event of a node that may have lost entries.
+pub const SUSPECT: &str = "node_suspect";
 
 /// With the short interval a node that lags soon needs a snapshot; with the long one it does not.
 const CHECKPOINTS: [&str; 2] = ["1s", "30s"];
@@ -35,11 +49,23 @@ pub struct Rig {
     pub network: Network,
     /// Empty without power cuts.
     pub disks: Vec<Disk>,
-    pub conditions: [Condition; 3],
+    pub conditions: Vec<Condition>,
     /// Whether each node's process has the short checkpoint interval.
-    pub purges_soon: [bool; 3],
-    /// The node that has a tier, and its directory.
-    pub tier: (usize, PathBuf),
+    pub purges_soon: Vec<bool>,
+    /// Whether each node's files were damaged by this fault in a way that may make it suspect.
+    pub is_damaged: Vec<bool>,
+    /// The tier of each node that has one.
+    pub buckets: Vec<Option<PathBuf>>,
+    /// The cases of damage, the next one first.
+    pub cases: Vec<Case>,
+    pub backup: Option<Backup>,
+    pub operator: Operator,
+    pub shared: Arc<Shared>,
+    pub directory: PathBuf,
+    program: String,
+    clocks: Vec<Clock>,
+    /// The bytes of each node's log that have been checked.
+    checked: Vec<usize>,
     history: File,
     begin: Instant,
 }
@@ -47,33 +73,65 @@ pub struct Rig {
 impl Rig {
     /// Forms a cluster below `directory`.
     pub fn new(
-        program: &str,
+        args: &Args,
+        seed: u64,
         directory: &Path,
-        has_disks: bool,
-        random: &mut Random,
+        shared: Arc<Shared>,
+        runtime: Handle,
     ) -> Result<Rig, String> {
-        let disk = |node| Disk::new(&directory.join(format!("node-{node}")));
-        let disks = NODES.into_iter().filter(|_| has_disks).map(disk).collect::<Result<_, _>>()?;
+        let mut random = Random(seed).fork();
+        let count = args.nodes.unwrap_or(if seed.is_multiple_of(4) { 5 } else { 3 });
+        let path = |name, node| directory.join(format!("{name}-{node}"));
+        let disks = (0..count).filter(|_| args.has_disks).map(|it| Disk::new(&path("node", it)));
+        let cluster = Cluster::of(count, &args.broker, directory, Transport::Tcp);
+        let endpoints = (0..count).map(|node| cluster.endpoint(node)).collect();
+        let session = Session::new(
+            "operator".into(),
+            Temper::Hasty,
+            endpoints,
+            shared.clone(),
+            random.fork(),
+        );
+        let (library, mut cases) = (clock::build(directory)?, args.cases.clone());
+        cases.rotate_left((seed as usize).wrapping_mul(CASES_PER_SEED) % args.cases.len());
+        // Each feature is on one node at least.
+        let [has_journal, has_tier] = [(); 2].map(|()| {
+            let mask = random.within(1..1 << count);
+            move |node: usize| mask & (1 << node) != 0
+        });
         let mut rig = Rig {
-            cluster: Cluster::new(program, directory, Transport::Tcp),
+            cluster,
             network: Network::default(),
-            disks,
-            conditions: [Condition::Running; 3],
-            purges_soon: [true; 3],
-            tier: (random.pick(&NODES), directory.join("tier")),
+            disks: disks.collect::<Result<_, _>>()?,
+            conditions: vec![Condition::Running; count],
+            purges_soon: vec![true; count],
+            is_damaged: vec![false; count],
+            buckets: (0..count).map(|node| has_tier(node).then(|| path("tier", node))).collect(),
+            cases,
+            backup: None,
+            operator: Operator { session, runtime },
+            shared,
+            directory: directory.to_owned(),
+            program: args.broker.clone(),
+            clocks: (0..count).map(|node| Clock::new(&library, &path("clock", node))).collect(),
+            checked: vec![0; count],
             history: File::create(directory.join("faults.log")).unwrap(),
             begin: Instant::now(),
         };
-        let (journaled, shards) = ((rig.tier.0 + 1) % 3, random.pick(&NODES));
+        let shards = random.within(0..3);
         for (number, node) in rig.cluster.nodes.iter_mut().enumerate() {
             node.advertised = rig.network.proxy(number, node.peer.address());
-            let (shards, tier) = ((1 + (shards + number) % 3).to_string(), rig.tier.1.display());
-            let tier = tier.to_string();
+            node.env.clone_from(&rig.clocks[number].env);
+            node.env.extend(args.canary.map(|bug| ("CORELOG_CANARY", bug.to_owned())));
+            let shards = (1 + (shards + number) % 3).to_string();
             let mut args = vec!["--cluster-advertise", &node.advertised, "--shards", &shards];
-            if number == journaled {
+            // Registered buffers are most of the cost of a start.
+            args.extend(["--engine-registered-bytes", "4MiB"]);
+            if has_journal(number) {
                 args.extend(["--journal", "--journal-bytes", "4MiB"]);
-            } else if number == rig.tier.0 {
-                args.extend(["--tier", &tier, "--tier-local-bytes", "1MiB"]);
+            }
+            if let Some(bucket) = &rig.buckets[number] {
+                args.extend(["--tier", bucket.to_str().unwrap(), "--tier-local-bytes", "1MiB"]);
             }
             writeln!(rig.history, "node {number}: {}", args.join(" ")).unwrap();
             node.args.extend(args.into_iter().map(str::to_owned));
@@ -81,6 +139,16 @@ impl Rig {
         rig.cluster.form(&["--cluster-checkpoint", CHECKPOINTS[0]])?;
         rig.learn_ids()?;
         Ok(rig)
+    }
+
+    /// The broker with a node's directory and tier, for a command.
+    pub fn command(&self, node: usize) -> Command {
+        let mut command = Command::new(&self.program);
+        command.arg("--data").arg(&self.cluster.nodes[node].data);
+        if let Some(bucket) = &self.buckets[node] {
+            command.arg("--tier").arg(bucket);
+        }
+        command
     }
 
     /// Adds a line to `faults.log`, with the time of day as in the nodes' logs.
@@ -97,8 +165,53 @@ impl Rig {
         logs.map(|log| String::from_utf8_lossy(&log).matches(event).count() as u64).sum()
     }
 
+    /// Checks what the nodes have logged since the last call, and clears `is_damaged`.
+    pub fn check_logs(&mut self) -> Result<(), String> {
+        for node in self.all() {
+            let log = fs::read(&self.cluster.nodes[node].log).unwrap();
+            let from = std::mem::replace(&mut self.checked[node], log.len());
+            let is_damaged = std::mem::take(&mut self.is_damaged[node]);
+            for line in String::from_utf8_lossy(&log[from..]).lines() {
+                if line.contains("panicked") || (line.contains(SUSPECT) && !is_damaged) {
+                    return Err(format!("node {node} had no reason to log: {line}"));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks that a send and a poll succeed with the current faults in effect.
+    pub fn check_service(&mut self) -> Result<(), String> {
+        let begin = Instant::now();
+        self.operator.check_service().map_err(|why| format!("a sound majority is down: {why}"))?;
+        self.note(&format!("  served after {:.1?}", begin.elapsed()));
+        let seconds = (begin.elapsed().as_secs() + 1).next_power_of_two();
+        self.shared.count(&format!("served during a fault within {seconds:2} s"), 1);
+        Ok(())
+    }
+
+    /// Whether all nodes but one are sound and connected.
+    pub fn has_one_faulty_node(&self) -> bool {
+        let links = self.network.state().links;
+        self.all().into_iter().map(|faulty| self.others(faulty)).any(|rest| {
+            rest.iter().all(|&node| {
+                self.conditions[node] == Condition::Running
+                    && !self.disks.get(node).is_some_and(Disk::is_full)
+                    && rest.iter().all(|&other| links[node][other] == Link::Open)
+            })
+        })
+    }
+
+    pub fn all(&self) -> Vec<usize> {
+        (0..self.cluster.nodes.len()).collect()
+    }
+
+    pub fn others(&self, node: usize) -> Vec<usize> {
+        self.all().into_iter().filter(|&other| other != node).collect()
+    }
+
     pub fn running(&self) -> Vec<usize> {
-        NODES.into_iter().filter(|&node| self.conditions[node] == Condition::Running).collect()
+        self.all().into_iter().filter(|&node| self.conditions[node] == Condition::Running).collect()
     }
 
     /// A running node that takes itself for the leader.
@@ -127,6 +240,69 @@ impl Rig {
         }
         self.note(&format!("  nodes {nodes:?}: {condition:?}"));
         Ok(())
+    }
+
+    /// Kills or stops `nodes`, and waits until their files no longer change.
+    pub fn halt(&mut self, nodes: &[usize], condition: Condition) -> Result<(), String> {
+        self.strike(nodes, condition)?;
+        for &node in nodes {
+            if condition == Condition::Stopping {
+                self.cluster.nodes[node].stopped()?;
+            }
+            self.cluster.nodes[node].kill();
+            self.conditions[node] = Condition::Dead;
+        }
+        // An io_uring completes its writes after its process has ended.
+        sleep(Duration::from_millis(100));
+        Ok(())
+    }
+
+    pub fn set_link(&mut self, source: usize, target: usize, link: Link) {
+        self.network.state().links[source][target] = link;
+        self.note(&format!("  link {source} -> {target}: {link:?}"));
+    }
+
+    /// Sets all links from and to `node`.
+    pub fn set_links(&mut self, node: usize, link: Link) {
+        for other in self.others(node) {
+            let links = &mut self.network.state().links;
+            (links[node][other], links[other][node]) = (link, link);
+        }
+        self.note(&format!("  links of {node}: {link:?}"));
+    }
+
+    pub fn shift_clock(&mut self, node: usize, seconds: i64) {
+        self.clocks[node].shift(seconds);
+        self.note(&format!("  node {node}: clock {seconds:+} s"));
+    }
+
+    pub fn set_retention(&mut self, retention: Retention) -> Result<(), String> {
+        self.operator.set_retention(retention)?;
+        self.note(&format!("  retention: {retention:?}"));
+        Ok(())
+    }
+
+    /// Makes `node` the leader and opens all links. The former leader keeps running.
+    pub fn elect(&mut self, node: usize) -> Result<(), String> {
+        for _ in 0..8 {
+            self.network.state().links = Default::default();
+            if self.cluster.ready()? == node {
+                return Ok(());
+            }
+            self.note(&format!("  electing node {node}"));
+            // First it alone gets entries, and then it alone can request votes.
+            for targets in [self.others(node), vec![node]] {
+                for source in self.others(node) {
+                    let links = &mut self.network.state().links[source];
+                    targets.iter().for_each(|&target| links[target] = Link::Closed);
+                }
+                sleep(Duration::from_millis(300));
+            }
+            let leads = || self.cluster.nodes[node].role().filter(|role| role == "leader");
+            // The next attempt follows a timeout.
+            let _ = wait_for("an election", Duration::from_secs(10), leads);
+        }
+        Err(format!("node {node} cannot become the leader"))
     }
 
     /// Makes a node run again, whatever was done to it. It may not listen yet.
@@ -158,7 +334,8 @@ impl Rig {
         self.note("heal");
         self.network.state().links = Default::default();
         self.disks.iter().for_each(Disk::free);
-        let mut nodes = NODES;
+        self.clocks.iter().for_each(|clock| clock.shift(0));
+        let mut nodes = self.all();
         // A graceful stop is waited for, which must not keep the others down.
         nodes.sort_by_key(|&node| self.conditions[node] == Condition::Stopping);
         for node in nodes {
@@ -167,23 +344,32 @@ impl Rig {
         self.cluster.nodes.iter_mut().try_for_each(|node| node.listening())
     }
 
-    /// Kills a node and removes all that it has stored.
-    pub fn wipe(&mut self, node: usize) -> Result<(), String> {
-        self.strike(&[node], Condition::Dead)?;
-        self.cluster.nodes[node].kill();
-        fs::remove_dir_all(&self.cluster.nodes[node].data).unwrap();
-        if node == self.tier.0 && self.tier.1.exists() {
-            fs::remove_dir_all(&self.tier.1).unwrap();
+    /// Removes all that a node has stored, and replaces it, naming it by its id or its address.
+    pub fn replace(&mut self, node: usize, by_id: bool) -> Result<(), String> {
+        let id = self.network.state().ids[node];
+        let address = self.cluster.nodes[node].advertised.clone();
+        self.halt(&[node], Condition::Dead)?;
+        matrix::remove(&self.cluster.nodes[node].data);
+        self.buckets[node].as_deref().and_then(matrix::remove);
+        self.revive(node, true)?;
+        self.cluster.nodes[node].listening()?;
+        let (old, others) =
+            (if by_id { id.to_string() } else { address.clone() }, self.others(node));
+        let through = self.operator.session.random.pick(&others);
+        self.cluster.command(through, &["replace", &old, &address])?;
+        self.learn_ids()?;
+        if self.network.state().ids[node] == id {
+            return Err(format!("the wiped node {node} is a member under its old id"));
         }
         Ok(())
     }
 
-    /// Tells the proxies the ids of the members, which must be the three nodes, as voters.
-    pub fn learn_ids(&mut self) -> Result<(), String> {
+    /// Tells the proxies the ids of the members, which must be all nodes, as voters.
+    fn learn_ids(&mut self) -> Result<(), String> {
         let members = self.cluster.status(self.cluster.ready()?)?;
         for (number, node) in self.cluster.nodes.iter().enumerate() {
             match members.iter().find(|member| member.peer == node.advertised) {
-                Some(member) if members.len() == 3 && member.role != "learner" => {
+                Some(member) if members.len() == self.all().len() && member.role != "learner" => {
                     self.network.state().ids[number] = member.id;
                 }
                 _ => return Err(format!("the members are {members:?}")),

@@ -1,7 +1,6 @@
 //! One cluster from its start to its comparison. A campaign has several, which bounds its disk.
 
 use std::path::Path;
-use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::thread::sleep;
@@ -14,22 +13,21 @@ use tokio::task::JoinHandle;
 
 use crate::churn::{self, Model};
 use crate::fault::Fault;
+use crate::operator::Retention;
 use crate::random::Random;
-use crate::rig::{Condition, NODES, Rig, SNAPSHOT_RECEIVED, SNAPSHOT_STARTED};
-use crate::session::{Session, Shared, Temper};
+use crate::rig::{Condition, Rig, SNAPSHOT_RECEIVED, SNAPSHOT_STARTED, SUSPECT};
+use crate::session::{self, EXPIRING, HELD, RECOVER_MAX, Session, Shared, Temper};
 use crate::{Args, audit, disk, logs, traffic};
 
 /// After healing, some producer must get an acknowledgement within this time.
 const RESUME_MAX: Duration = Duration::from_secs(30);
-
-/// And every client an answer within this one. It allows for one of the SDK's deadlines of 30 s.
-const RECOVER_MAX: Duration = Duration::from_secs(60);
 
 /// Longer than auto-commits are held back.
 const QUIET: Duration = Duration::from_millis(1500);
 
 pub struct Round<'a> {
     pub args: &'a Args,
+    pub seed: u64,
     pub directory: &'a Path,
     pub shared: Arc<Shared>,
     pub runtime: Runtime,
@@ -38,23 +36,34 @@ pub struct Round<'a> {
 impl Round<'_> {
     /// Runs the episodes. Violations that leave the cluster working are in `shared`.
     pub fn run(&self, episodes: &[Vec<Fault>], random: &mut Random) -> Result<(), String> {
-        let mut rig = Rig::new(&self.args.broker, self.directory, self.args.has_disks, random)?;
+        let runtime = self.runtime.handle().clone();
+        let mut rig = Rig::new(self.args, self.seed, self.directory, self.shared.clone(), runtime)?;
         let endpoint = rig.cluster.endpoint(0);
-        self.finish("creating the topics", async {
+        let token = self.finish("creating the topics", async {
             let client = endpoint.login(USER, PASSWORD).await?;
+            traffic::create(&client).await?;
             client.create_stream(churn::STREAM).await?;
-            traffic::create(&client).await
+            client.create_personal_access_token("faults", IggyExpiry::NeverExpire).await
         })?;
+        self.shared.token.get_or_init(|| token.token.to_string());
+        rig.operator.hold()?;
+        // The first faults find sealed and evicted segments.
+        for _ in 0..30 {
+            rig.operator.send(0, true)?;
+        }
+        rig.set_retention(Retention::Short)?;
         let (clients, churn) = self.start_clients(&rig, random);
-        self.all_progress()?;
+        self.shared.all_progress()?;
         for episode in episodes {
             self.episode(&mut rig, episode, &mut random.fork())?;
             if self.args.ends_with(&self.shared.violations.lock().unwrap()) {
-                break;
+                return Ok(());
             }
         }
         rig.note("end of the faults");
-        self.all_progress()?;
+        rig.set_retention(Retention::Long)?;
+        rig.operator.check_starts()?;
+        self.shared.all_progress()?;
         self.shared.is_ending.store(true, Ordering::Relaxed);
         for client in clients {
             self.finish("a client", client)?;
@@ -63,6 +72,7 @@ impl Round<'_> {
         let (started, received) = (rig.events(SNAPSHOT_STARTED), rig.events(SNAPSHOT_RECEIVED));
         self.shared.count("snapshots received", received);
         self.shared.count("snapshots interrupted", started - received);
+        self.shared.count("starts as a suspect", rig.events(SUSPECT));
         self.compare(&mut rig, &model)
     }
 
@@ -73,7 +83,8 @@ impl Round<'_> {
     ) -> (Vec<JoinHandle<()>>, JoinHandle<Model>) {
         use Temper::{Hasty, Patient};
         let mut session = |name: &str, temper| {
-            let endpoints = NODES.map(|node| rig.cluster.endpoint(node)).to_vec();
+            let endpoints = rig.all().into_iter().map(|node| rig.cluster.endpoint(node)).collect();
+            self.shared.progress.lock().unwrap().insert(name.to_owned(), Instant::now());
             Session::new(name.to_owned(), temper, endpoints, self.shared.clone(), seeds.fork())
         };
         let runtime = &self.runtime;
@@ -83,7 +94,8 @@ impl Round<'_> {
             runtime.spawn(traffic::produce(session("producer 2", Hasty))),
             runtime.spawn(traffic::produce(session("producer 3", Hasty))),
             runtime.spawn(traffic::follow(session("poller 0", Patient), vec![0, 3])),
-            runtime.spawn(traffic::follow(session("poller 1", Hasty), vec![1, 2, 4])),
+            runtime.spawn(traffic::follow(session("poller 1", Hasty), vec![1, 2, 4, HELD])),
+            runtime.spawn(traffic::consume_alone(session("plain consumer", Patient), 3)),
             runtime.spawn(traffic::consume(session("member 0", Patient), "persisted")),
             runtime.spawn(traffic::consume(session("member 1", Hasty), "persisted")),
         ];
@@ -94,6 +106,10 @@ impl Round<'_> {
         for fault in faults {
             fault.inject(rig, random)?;
             self.shared.count(&format!("faults: {fault:?}"), 1);
+        }
+        // The others are healed at once, which may be in the middle of an election.
+        if random.once_in(2) && rig.has_one_faulty_node() {
+            rig.check_service()?;
         }
         rig.heal(random)?;
         let healed = Instant::now();
@@ -107,20 +123,14 @@ impl Round<'_> {
         let took = healed.elapsed();
         rig.note(&format!("  writes resumed after {took:.1?}"));
         self.shared.count(&format!("writes resumed within {:2} s", took.as_secs() + 1), 1);
+        if let Some(backup) = rig.backup.take() {
+            backup.finish(faults.len() > 1, &self.shared)?;
+        }
+        rig.operator.check_starts()?;
+        rig.check_logs()?;
         // Lets the other clients return, and new data arrive for the next fault to meet.
         sleep(random.millis(100..700));
         Ok(())
-    }
-
-    /// Waits until every client has had a request succeed.
-    fn all_progress(&self) -> Result<(), String> {
-        let since = Instant::now();
-        let stuck = || -> Vec<String> {
-            let progress = self.shared.progress.lock().unwrap();
-            progress.iter().filter(|(_, at)| **at < since).map(|(name, _)| name.clone()).collect()
-        };
-        wait_for("every client's progress", RECOVER_MAX, || stuck().is_empty().then_some(()))
-            .map_err(|why| format!("{why}: {:?}", stuck()))
     }
 
     /// Audits the cluster, stops it, and compares each node's files and catalog with the others'.
@@ -132,17 +142,23 @@ impl Round<'_> {
         sleep(QUIET);
         let expected = audit(&rig.cluster.endpoint(rig.cluster.ready()?), "the cluster")?;
         rig.cluster.level()?;
-        rig.strike(&NODES, Condition::Stopping)?;
-        rig.cluster.nodes.iter_mut().try_for_each(Node::stopped)?;
-        let tier = |node| (node == rig.tier.0).then_some(rig.tier.1.as_path());
-        let stores = NODES.map(|node| (rig.cluster.nodes[node].data.as_path(), tier(node)));
-        self.shared.count("log bytes equal on all nodes", logs::compare(&stores)?);
-        for (node, (data, tier)) in stores.into_iter().enumerate() {
-            let mut copy = Node::new(&self.args.broker, self.directory, &format!("copy-{node}"));
+        rig.halt(&rig.all(), Condition::Stopping)?;
+        rig.check_logs()?;
+        // These hold the evicted segments too, and open as single nodes.
+        let mut copies = Vec::new();
+        for node in rig.all() {
+            let copy = Node::new(&self.args.broker, self.directory, &format!("copy-{node}"));
             std::fs::create_dir_all(&copy.data).unwrap();
-            let mut backup = Command::new(&self.args.broker);
-            disk::run(backup.arg("--data").arg(data).arg("--backup").arg(&copy.data))?;
-            copy.spawn(&tier.map_or(Vec::new(), |tier| vec!["--tier", tier.to_str().unwrap()]));
+            disk::run(rig.command(node).args(["--self-contained", "--backup"]).arg(&copy.data))?;
+            copies.push(copy);
+        }
+        let start = |at| (session::directory(at), self.shared.ledger(at).bounds().start);
+        let starts = [HELD, EXPIRING].map(start);
+        self.shared.count("messages deleted by retention", starts.iter().map(|it| it.1).sum());
+        let stores: Vec<_> = copies.iter().map(|copy| copy.data.as_path()).collect();
+        self.shared.count("log bytes equal on all nodes", logs::compare(&stores, &starts.into())?);
+        for (node, mut copy) in copies.into_iter().enumerate() {
+            copy.spawn(&[]);
             copy.listening()?;
             let endpoint = Endpoint { address: copy.client.address(), ca: None };
             let found = audit(&endpoint, &format!("node {node}"))?;

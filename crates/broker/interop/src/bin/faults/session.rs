@@ -1,11 +1,13 @@
 //! An SDK client that outlasts faults, and the state that all clients of a round share.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::{Duration, Instant};
 
-use corelog_interop::{Endpoint, PASSWORD, USER};
+use corelog_interop::{Endpoint, PASSWORD, USER, wait_for};
 use iggy::prelude::*;
 use tokio::time::{sleep, timeout};
 
@@ -14,8 +16,29 @@ use crate::random::Random;
 
 /// The stream of the topics that last, and their partitions.
 pub const STREAM: &str = "ledger";
-pub const PARTITIONS: [(&str, u32); 5] =
-    [("persisted", 0), ("persisted", 1), ("persisted", 2), ("default", 0), ("default", 1)];
+pub const PARTITIONS: [(&str, u32); 7] = [
+    ("persisted", 0),
+    ("persisted", 1),
+    ("persisted", 2),
+    ("default", 0),
+    ("default", 1),
+    ("retained", 0),
+    ("retained", 1),
+];
+
+/// The entries of [`PARTITIONS`] with retention: one has a slow consumer, and the other has none.
+pub const HELD: usize = 5;
+pub const EXPIRING: usize = 6;
+
+/// The directory of an entry of [`PARTITIONS`], relative to a data directory.
+pub fn directory(at: usize) -> PathBuf {
+    let topic = PARTITIONS[..=at].chunk_by(|a, b| a.0 == b.0).count() - 1;
+    format!("streams/0/topics/{topic}/partitions/{}", PARTITIONS[at].1).into()
+}
+
+/// After healing, every client must get a response within this time. It allows for one of the SDK's
+/// deadlines of 30 s.
+pub const RECOVER_MAX: Duration = Duration::from_secs(60);
 
 /// Counters by name.
 pub type Tally = BTreeMap<String, u64>;
@@ -26,12 +49,21 @@ pub struct Shared {
     ledgers: [Mutex<Ledger>; PARTITIONS.len()],
     pub violations: Mutex<Vec<String>>,
     pub tally: Mutex<Tally>,
-    /// When each client began its last successful request.
+    /// When each background client began its last successful request.
     pub progress: Mutex<BTreeMap<String, Instant>>,
     pub is_ending: AtomicBool,
+    /// Whether the slow consumer stands still.
+    pub is_holding: AtomicBool,
+    /// Root's access token. Frequent logins use it, because a password costs a hash.
+    pub token: OnceLock<String>,
+    pace: u32,
 }
 
 impl Shared {
+    pub fn new(pace: u32) -> Shared {
+        Shared { pace, ..Shared::default() }
+    }
+
     /// The ledger of an entry of [`PARTITIONS`].
     pub fn ledger(&self, partition: usize) -> MutexGuard<'_, Ledger> {
         self.ledgers[partition].lock().unwrap()
@@ -46,6 +78,17 @@ impl Shared {
         if let Err(what) = result {
             self.violations.lock().unwrap().push(format!("{what} (in {place:?})"));
         }
+    }
+
+    /// Waits until every client has had a request succeed.
+    pub fn all_progress(&self) -> Result<(), String> {
+        let since = Instant::now();
+        let stuck = || -> Vec<String> {
+            let progress = self.progress.lock().unwrap();
+            progress.iter().filter(|(_, at)| **at < since).map(|(name, _)| name.clone()).collect()
+        };
+        wait_for("every client's progress", RECOVER_MAX, || stuck().is_empty().then_some(()))
+            .map_err(|why| format!("{why}: {:?}", stuck()))
     }
 
     pub fn goes_on(&self) -> bool {
@@ -81,8 +124,12 @@ impl Session {
         shared: Arc<Shared>,
         random: Random,
     ) -> Session {
-        shared.progress.lock().unwrap().insert(name.clone(), Instant::now());
         Session { shared, random, name, temper, endpoints, client: None }
+    }
+
+    /// Waits between two requests.
+    pub async fn pause(&mut self, millis: Range<usize>) {
+        sleep(self.random.millis(millis) * self.shared.pace).await;
     }
 
     /// Makes one request, connecting first if necessary.
@@ -103,7 +150,10 @@ impl Session {
             self.client = Some(client);
         }
         match &result {
-            Ok(_) => drop(self.shared.progress.lock().unwrap().insert(self.name.clone(), begin)),
+            Ok(_) => {
+                let mut progress = self.shared.progress.lock().unwrap();
+                progress.entry(self.name.clone()).and_modify(|at| *at = begin);
+            }
             Err(error) => {
                 self.shared.count(&format!("errors: {}", error.as_string()), 1);
                 sleep(Duration::from_millis(50)).await;
@@ -120,7 +170,10 @@ impl Session {
             let endpoint = &self.endpoints[self.random.within(0..self.endpoints.len())];
             let login = async {
                 if self.temper == Temper::Hasty {
-                    return endpoint.login(USER, PASSWORD).await;
+                    return match self.shared.token.get().filter(|_| !self.random.once_in(16)) {
+                        Some(token) => endpoint.login_with_token(token).await,
+                        None => endpoint.login(USER, PASSWORD).await,
+                    };
                 }
                 let client = endpoint.builder().build()?;
                 client.connect().await?;

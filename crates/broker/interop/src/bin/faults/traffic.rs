@@ -1,17 +1,19 @@
 //! Producers, pollers and group members of the topics that last for a whole round.
 
-use std::time::Duration;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant, SystemTime};
 
 use corelog_interop::id;
 use iggy::prelude::*;
-use tokio::time::sleep;
 
 use crate::batch::Batch;
-use crate::session::{PARTITIONS, STREAM, Session};
+use crate::session::{HELD, PARTITIONS, STREAM, Session};
 
 /// The consumer whose offsets are stored explicitly, and the group that commits automatically.
 pub const READER: &str = "reader";
 pub const GROUP: &str = "group";
+/// The consumer outside a group that commits automatically.
+pub const PLAIN: &str = "plain";
 
 /// Creates the topics, with segments so small that they are sealed and tiered all the time.
 pub async fn create(client: &IggyClient) -> Result<(), IggyError> {
@@ -33,62 +35,98 @@ pub async fn create(client: &IggyClient) -> Result<(), IggyError> {
     Ok(())
 }
 
-/// Sends to all partitions, at about 250 kB/s.
+/// Sends to all partitions, at about 250 kB/s at the full pace.
 pub async fn produce(mut session: Session) {
-    let shared = session.shared.clone();
-    while shared.goes_on() {
+    while session.shared.goes_on() {
         let at = session.random.within(0..PARTITIONS.len());
         let is_large = session.random.once_in(8);
-        let batch = Batch::new(&mut session.random, is_large);
-        let (topic, partition) = PARTITIONS[at];
-        let send = async |client: &IggyClient| {
-            shared.ledger(at).sending(batch);
-            let to = Partitioning::partition_id(partition);
-            client.send_messages(&id(STREAM), &id(topic), &to, &mut batch.messages()).await
-        };
-        match session.request(send).await {
-            Ok(reply) => {
-                let base = reply.confirmations.first().map(|confirmed| confirmed.base_offset);
-                shared.check(PARTITIONS[at], shared.ledger(at).acknowledged(batch, base));
-                shared.count("acknowledged batches", 1);
-                shared.count("acknowledged bytes", batch.bytes());
-                shared.count("acknowledged messages", batch.count);
-            }
-            Err(IggyError::TransientNotAccepted) => {
-                shared.check(PARTITIONS[at], shared.ledger(at).refused(batch));
-            }
-            Err(_) => {}
-        }
+        // The ledger has the outcome.
+        let _ = send(&mut session, at, is_large).await;
         // In bursts, so that faults meet requests in flight.
         if session.random.once_in(4) {
-            sleep(session.random.millis(0..400)).await;
+            session.pause(0..400).await;
         }
     }
 }
 
-/// Follows the given entries of [`PARTITIONS`], stores its offsets and reads them back.
-pub async fn follow(mut session: Session, partitions: Vec<usize>) {
+/// Sends a new batch to an entry of [`PARTITIONS`], and records the outcome.
+pub async fn send(session: &mut Session, at: usize, is_large: bool) -> Result<Batch, IggyError> {
+    let (shared, batch) = (session.shared.clone(), Batch::new(&mut session.random, is_large));
+    let (topic, partition) = PARTITIONS[at];
+    let send = async |client: &IggyClient| {
+        shared.ledger(at).sending(batch);
+        let to = Partitioning::partition_id(partition);
+        client.send_messages(&id(STREAM), &id(topic), &to, &mut batch.messages()).await
+    };
+    let reply = session.request(send).await;
+    if matches!(reply, Err(IggyError::TransientNotAccepted)) {
+        shared.check(PARTITIONS[at], shared.ledger(at).refused(batch));
+    }
+    let base = reply?.confirmations.first().map(|confirmed| confirmed.base_offset);
+    shared.check(PARTITIONS[at], shared.ledger(at).acknowledged(batch, base));
+    shared.count("acknowledged batches", 1);
+    shared.count("acknowledged bytes", batch.bytes());
+    shared.count("acknowledged messages", batch.count);
+    Ok(batch)
+}
+
+/// Polls an entry of [`PARTITIONS`] and checks the reply. Returns its last offset.
+pub async fn read(
+    session: &mut Session,
+    at: usize,
+    from: u64,
+    count: u32,
+) -> Result<Option<u64>, IggyError> {
     let shared = session.shared.clone();
+    let bounds = shared.ledger(at).bounds();
+    let polled =
+        session.request(async |it| poll(it, STREAM, PARTITIONS[at], from, count).await).await?;
+    shared.check(PARTITIONS[at], shared.ledger(at).polled(from, bounds, contents(&polled)));
+    shared.count("polled messages", polled.messages.len() as u64);
+    let Some(last) = polled.messages.last().map(|last| &last.header) else { return Ok(None) };
+    let latest = SystemTime::UNIX_EPOCH.elapsed().unwrap() + Duration::from_secs(60);
+    if Duration::from_micros(last.timestamp) > latest {
+        shared.check(PARTITIONS[at], Err(format!("message {} is from the future", last.offset)));
+    }
+    Ok(Some(last.offset))
+}
+
+/// Stores the offset of [`READER`], and records the outcome.
+pub async fn store(session: &mut Session, at: usize, offset: u64) -> Result<(), IggyError> {
+    let (reader, (topic, partition)) = (Consumer::new(id(READER)), PARTITIONS[at]);
+    session.shared.ledger(at).storing(offset);
+    let store = async |it: &IggyClient| {
+        it.store_consumer_offset(&reader, &id(STREAM), &id(topic), Some(partition), offset).await
+    };
+    session.request(store).await?;
+    session.shared.ledger(at).stored(offset);
+    session.shared.count("acknowledged offset stores", 1);
+    Ok(())
+}
+
+/// Follows the given entries of [`PARTITIONS`], stores its offsets and reads them back. In
+/// [`HELD`] it advances only for 3 s in every 15, which is longer than the short expiry.
+pub async fn follow(mut session: Session, partitions: Vec<usize>) {
+    let (shared, begin) = (session.shared.clone(), Instant::now());
     let (stream, reader) = (id(STREAM), Consumer::new(id(READER)));
     let mut next = [0; PARTITIONS.len()];
     while shared.goes_on() {
-        sleep(Duration::from_millis(20)).await;
+        session.pause(10..40).await;
         let at = session.random.pick(&partitions);
         let (topic, partition) = (id(PARTITIONS[at].0), Some(PARTITIONS[at].1));
+        let rests =
+            begin.elapsed().as_secs() % 15 < 12 || shared.is_holding.load(Ordering::Relaxed);
+        if at == HELD && rests {
+            continue;
+        }
         let is_replay = session.random.once_in(20);
         let from = if is_replay {
             session.random.within(0..next[at] as usize + 1) as u64
         } else {
             next[at]
         };
-        let end = shared.ledger(at).end();
-        let polled =
-            session.request(async |client| poll(client, STREAM, PARTITIONS[at], from).await);
-        let Ok(polled) = polled.await else { continue };
-        shared.check(PARTITIONS[at], shared.ledger(at).polled(from, end, contents(&polled)));
-        shared.count("polled messages", polled.messages.len() as u64);
-        let Some(last) = polled.messages.last().filter(|_| !is_replay) else { continue };
-        let offset = last.header.offset;
+        let last = read(&mut session, at, from, 200).await.ok().flatten();
+        let Some(offset) = last.filter(|_| !is_replay) else { continue };
         next[at] = offset + 1;
         let get = async |client: &IggyClient| {
             client.get_consumer_offset(&reader, &stream, &topic, partition).await
@@ -97,14 +135,27 @@ pub async fn follow(mut session: Session, partitions: Vec<usize>) {
             let found = found.map(|info| info.stored_offset);
             shared.check(PARTITIONS[at], shared.ledger(at).found_stored(found));
         }
-        shared.ledger(at).storing(offset);
-        let store = async |client: &IggyClient| {
-            client.store_consumer_offset(&reader, &stream, &topic, partition, offset).await
+        // The ledger has the outcome.
+        let _ = store(&mut session, at, offset).await;
+    }
+}
+
+/// Polls an entry of [`PARTITIONS`] with auto-commit and sends nothing else, so that no other
+/// request takes the SDK to a new leader.
+pub async fn consume_alone(mut session: Session, at: usize) {
+    let (shared, (topic, partition)) = (session.shared.clone(), PARTITIONS[at]);
+    let (stream, plain, next) = (id(STREAM), Consumer::new(id(PLAIN)), PollingStrategy::next());
+    while shared.goes_on() {
+        session.pause(40..120).await;
+        let poll = async |client: &IggyClient| {
+            client
+                .poll_messages(&stream, &id(topic), Some(partition), &plain, &next, 100, true)
+                .await
         };
-        if session.request(store).await.is_ok() {
-            shared.ledger(at).stored(offset);
-            shared.count("acknowledged offset stores", 1);
-        }
+        let Ok(polled) = session.request(poll).await else { continue };
+        let Some((first, _)) = contents(&polled).next() else { continue };
+        shared.check(PARTITIONS[at], shared.ledger(at).polled(first, 0..0, contents(&polled)));
+        shared.count("polled messages, by the plain consumer", polled.messages.len() as u64);
     }
 }
 
@@ -115,7 +166,7 @@ pub async fn consume(mut session: Session, topic: &'static str) {
     let (stream, group, next) = (id(STREAM), Consumer::group(id(GROUP)), PollingStrategy::next());
     let mut is_member = false;
     while shared.goes_on() {
-        sleep(Duration::from_millis(40)).await;
+        session.pause(20..80).await;
         let poll = async |client: &IggyClient| {
             if !is_member {
                 client.join_consumer_group(&stream, &id(topic), &id(GROUP)).await?;
@@ -128,7 +179,7 @@ pub async fn consume(mut session: Session, topic: &'static str) {
         let Some(first) = polled.messages.first() else { continue };
         let place = (topic, polled.partition_id);
         let result = match PARTITIONS.iter().position(|partition| *partition == place) {
-            Some(at) => shared.ledger(at).polled(first.header.offset, 0, contents(&polled)),
+            Some(at) => shared.ledger(at).polled(first.header.offset, 0..0, contents(&polled)),
             None => Err("a poll named an unknown partition".to_owned()),
         };
         shared.check(place, result);
@@ -142,9 +193,12 @@ pub async fn poll(
     stream: &str,
     (topic, partition): (&str, u32),
     from: u64,
+    count: u32,
 ) -> Result<PolledMessages, IggyError> {
     let (reader, from) = (Consumer::new(id(READER)), PollingStrategy::offset(from));
-    client.poll_messages(&id(stream), &id(topic), Some(partition), &reader, &from, 200, false).await
+    client
+        .poll_messages(&id(stream), &id(topic), Some(partition), &reader, &from, count, false)
+        .await
 }
 
 /// Offsets and payloads.

@@ -1,0 +1,57 @@
+//! A wall clock for each node, through the preloaded library `clock.c`.
+
+use std::fs::{self, File};
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use crate::disk::run;
+
+pub const YEAR: i64 = 365 * 86_400;
+
+pub struct Clock {
+    file: File,
+    /// The variables that give a process this clock.
+    pub env: Vec<(&'static str, String)>,
+}
+
+/// Compiles the library into `directory`.
+pub fn build(directory: &Path) -> Result<PathBuf, String> {
+    let (source, library) = (directory.join("clock.c"), directory.join("clock.so"));
+    fs::write(&source, include_str!("clock.c")).unwrap();
+    run(Command::new("cc").args(["-shared", "-fPIC", "-o"]).args([&library, &source]).arg("-ldl"))?;
+    Ok(library)
+}
+
+impl Clock {
+    /// A correct clock, whose shift is stored at `path`.
+    pub fn new(library: &Path, path: &Path) -> Clock {
+        let env = [("LD_PRELOAD", library), ("FAULTS_CLOCK", path)];
+        let env = env.map(|(name, path)| (name, path.display().to_string())).to_vec();
+        let clock = Clock { file: File::create(path).unwrap(), env };
+        clock.shift(0);
+        clock
+    }
+
+    /// Sets the clock this far from the machine's.
+    pub fn shift(&self, seconds: i64) {
+        self.file.write_all_at(&seconds.to_ne_bytes(), 0).unwrap();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_process_sees_the_shifted_time() {
+        let directory = tempfile::tempdir().unwrap();
+        let clock = Clock::new(&build(directory.path()).unwrap(), &directory.path().join("shift"));
+        let [before, after] = [0, YEAR].map(|seconds| {
+            clock.shift(seconds);
+            let date = run(Command::new("date").arg("+%s").envs(clock.env.clone()));
+            date.unwrap().parse::<i64>().unwrap()
+        });
+        assert!((YEAR..YEAR + 3600).contains(&(after - before)));
+    }
+}

@@ -1,0 +1,177 @@
+//! The damage matrix: each kind of file and directory of a node, and what can happen to it.
+
+use std::fmt;
+use std::fs::{self, File};
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+
+use crate::logs::{self, ENTRY_LOG};
+use crate::random::Random;
+use Damage::{Flipped, Lost, Older, Truncated};
+use Directory::{Bucket, Data, Entries, Journal, Partition, Prefix};
+use Item::{Any, Earlier, Last, Named, Whole};
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Damage {
+    Lost,
+    Truncated,
+    Flipped,
+    Older,
+}
+
+#[derive(Clone, Copy)]
+enum Directory {
+    Data,
+    Journal,
+    Entries,
+    Partition,
+    Bucket,
+    /// A partition's directory in the bucket.
+    Prefix,
+}
+
+/// A directory itself, one of its entries, or one of its files with an extension.
+#[derive(Clone, Copy)]
+enum Item {
+    Whole,
+    Named(&'static str),
+    Any(&'static str),
+    Last(&'static str),
+    Earlier(&'static str),
+}
+
+type Target = (&'static str, Directory, Item, &'static [Damage]);
+
+const MUTABLE: &[Damage] = &[Lost, Truncated, Flipped, Older];
+const WRITTEN_ONCE: &[Damage] = &[Lost, Truncated, Flipped];
+const DIRECTORY: &[Damage] = &[Lost, Older];
+
+/// A node must repair these without an operator.
+const SELF_HEALING: &[Target] = &[
+    ("identity", Data, Named("cluster/node"), MUTABLE),
+    ("identity-copy", Data, Named("cluster-node"), MUTABLE),
+    ("checkpoint", Data, Named("cluster/checkpoint"), MUTABLE),
+    ("checkpoint-copy", Data, Named("cluster/checkpoint.copy"), MUTABLE),
+    ("cluster", Data, Named("cluster"), DIRECTORY),
+    ("entries", Data, Named("cluster/log"), DIRECTORY),
+    ("entries-catalog", Data, Named("cluster/log/catalog.redb"), WRITTEN_ONCE),
+    ("entries-manifest", Entries, Named("manifest"), MUTABLE),
+    ("entries-log", Entries, Last("log"), MUTABLE),
+    ("entries-index", Entries, Last("index"), WRITTEN_ONCE),
+    ("saved-catalog", Data, Named("catalog.tier"), MUTABLE),
+    ("manifest", Partition, Named("manifest"), MUTABLE),
+    ("tier-manifest", Partition, Named("tier-manifest"), MUTABLE),
+    ("offsets", Partition, Named("consumer_offsets"), MUTABLE),
+    ("sealed-log", Partition, Earlier("log"), WRITTEN_ONCE),
+    ("sealed-index", Partition, Earlier("index"), WRITTEN_ONCE),
+    ("active-log", Partition, Last("log"), MUTABLE),
+    ("active-index", Partition, Last("index"), WRITTEN_ONCE),
+    ("bucket-manifest", Prefix, Named("manifest"), MUTABLE),
+    ("bucket-index", Prefix, Any("index"), WRITTEN_ONCE),
+];
+
+/// For these it may name a remedy instead.
+const OTHERS: &[Target] = &[
+    ("data", Data, Whole, DIRECTORY),
+    ("catalog", Data, Named("catalog.redb"), MUTABLE),
+    ("owner", Data, Named("tier-owner"), MUTABLE),
+    ("origin", Data, Named("tier-owner.origin"), WRITTEN_ONCE),
+    ("users", Data, Named("users"), MUTABLE),
+    ("password", Data, Named("root-password"), WRITTEN_ONCE),
+    ("journal", Journal, Any("journal"), MUTABLE),
+    ("streams", Data, Named("streams"), DIRECTORY),
+    ("partition", Partition, Whole, DIRECTORY),
+    ("bucket", Bucket, Whole, DIRECTORY),
+    ("bucket-lock", Bucket, Named("lock#0"), &[Lost]),
+    ("bucket-catalog", Bucket, Named("catalog"), MUTABLE),
+    ("bucket-log", Prefix, Any("log"), WRITTEN_ONCE),
+    ("bucket-partition", Prefix, Whole, DIRECTORY),
+];
+
+#[derive(Clone, Copy)]
+pub struct Case {
+    target: &'static Target,
+    pub damage: Damage,
+    pub is_self_healing: bool,
+}
+
+/// All cases, in a fixed order that mixes the targets.
+pub fn cases() -> Vec<Case> {
+    let mut cases = Vec::new();
+    for (targets, is_self_healing) in [(SELF_HEALING, true), (OTHERS, false)] {
+        for target in targets {
+            cases.extend(target.3.iter().map(|&damage| Case { target, damage, is_self_healing }));
+        }
+    }
+    Random(0).shuffle(&mut cases);
+    cases
+}
+
+impl Case {
+    /// Whether only a poll may find it, because a scrub downloads no evicted segment.
+    pub fn is_latent(&self) -> bool {
+        self.target.0 == "bucket-log" && self.damage == Flipped
+    }
+
+    /// The file or directory, if the node has one. `partition` is relative to `data`.
+    pub fn find(
+        &self,
+        data: &Path,
+        bucket: Option<&Path>,
+        partition: &Path,
+        random: &mut Random,
+    ) -> Option<PathBuf> {
+        let directory = match self.target.1 {
+            Data => data.to_owned(),
+            Journal => data.join("journal"),
+            Entries => data.join(ENTRY_LOG),
+            Partition => data.join(partition),
+            Bucket => bucket?.to_owned(),
+            Prefix => logs::prefix(&data.join(partition), bucket?)?,
+        };
+        let mut paths = match self.target.2 {
+            Whole => vec![directory],
+            Named(name) => vec![directory.join(name)],
+            Any(extension) => logs::files(&directory, extension),
+            Last(extension) => vec![logs::files(&directory, extension).pop()?],
+            Earlier(extension) => logs::files(&directory, extension).split_last()?.1.to_vec(),
+        };
+        random.shuffle(&mut paths);
+        paths.into_iter().find(|path| path.metadata().is_ok_and(|it| it.len() > 0))
+    }
+}
+
+impl fmt::Display for Case {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&format!("{}.{:?}", self.target.0, self.damage).to_lowercase())
+    }
+}
+
+/// The position of a byte that is not zero, because most zeros are padding. Half are near the end,
+/// where damage resembles a torn write.
+pub fn used_byte(path: &Path, random: &mut Random) -> Option<usize> {
+    const SECTOR: usize = 512;
+    let bytes = fs::read(path).ok()?;
+    let is_used = |(_, sector): &(usize, &[u8])| **sector != [0; SECTOR][..sector.len()];
+    let used: Vec<_> = bytes.chunks(SECTOR).enumerate().filter(is_used).collect();
+    let last = used.len().checked_sub(1)?;
+    let from = if random.once_in(2) { last.saturating_sub(16) } else { 0 };
+    let (number, sector) = random.pick(&used[from..]);
+    let positions: Vec<usize> = (0..sector.len()).filter(|&at| sector[at] != 0).collect();
+    Some(number * SECTOR + random.pick(&positions))
+}
+
+/// Flips a bit of the byte at `at`, durably. Returns `None` if that byte is gone.
+pub fn flip(path: &Path, at: usize, random: &mut Random) -> Option<()> {
+    let (file, mut byte) = (File::options().read(true).write(true).open(path).ok()?, [0]);
+    file.read_exact_at(&mut byte, at as u64).ok()?;
+    file.write_all_at(&[byte[0] ^ (1 << random.within(0..8))], at as u64).unwrap();
+    file.sync_all().ok()
+}
+
+/// Removes a file or directory. Returns `None` if there is none.
+pub fn remove(path: &Path) -> Option<()> {
+    let is_directory = path.metadata().ok()?.is_dir();
+    if is_directory { fs::remove_dir_all(path) } else { fs::remove_file(path) }.unwrap();
+    Some(())
+}

@@ -1,0 +1,115 @@
+//! The blocking client with which faults prepare their data and check the service.
+
+use std::time::{Duration, Instant};
+
+use corelog_interop::id;
+use iggy::prelude::*;
+use tokio::runtime::Handle;
+
+use crate::batch::Batch;
+use crate::session::{EXPIRING, HELD, PARTITIONS, STREAM, Session};
+use crate::traffic;
+
+/// The longest that a cluster with a sound majority may fail a request.
+const OUTAGE_MAX: Duration = Duration::from_secs(40);
+
+pub const SHORT_EXPIRY: Duration = Duration::from_secs(5);
+/// Longer than a round, and shorter than a clock's jump.
+const LONG_EXPIRY: Duration = Duration::from_secs(1000 * 3600);
+
+/// The options of the topic with retention.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Retention {
+    Long,
+    Short,
+    BySize,
+}
+
+pub struct Operator {
+    pub session: Session,
+    pub runtime: Handle,
+}
+
+impl Operator {
+    /// Sends new batches to an entry of [`PARTITIONS`] until one is acknowledged.
+    pub fn send(&mut self, at: usize, is_large: bool) -> Result<Batch, String> {
+        self.retry("a send", async |session| traffic::send(session, at, is_large).await)
+    }
+
+    /// Polls everything that a partition had before this call.
+    pub fn read(&mut self, at: usize) -> Result<(), String> {
+        let (mut from, end) = (0, self.session.shared.ledger(at).end());
+        while from < end {
+            from = self.poll(at, from, 200)?.map_or(end, |last| last + 1);
+        }
+        Ok(())
+    }
+
+    /// Has the ledgers check where the partitions with retention begin.
+    pub fn check_starts(&mut self) -> Result<(), String> {
+        [HELD, EXPIRING].into_iter().try_for_each(|at| self.poll(at, 0, 1).map(drop))
+    }
+
+    /// Sends a batch and polls it.
+    pub fn check_service(&mut self) -> Result<(), String> {
+        let at = self.session.random.within(0..PARTITIONS.len());
+        let from = self.session.shared.ledger(at).end();
+        self.send(at, false)?;
+        self.poll(at, from, 200).map(drop)
+    }
+
+    /// Gives the slow consumer its first offset.
+    pub fn hold(&mut self) -> Result<(), String> {
+        self.send(HELD, false)?;
+        self.retry("storing an offset", async |session| traffic::store(session, HELD, 0).await)
+    }
+
+    pub fn set_retention(&mut self, retention: Retention) -> Result<(), String> {
+        let (expiry, size, kept_for) = match retention {
+            Retention::Long => (LONG_EXPIRY, MaxTopicSize::Unlimited, None),
+            Retention::Short => (SHORT_EXPIRY, MaxTopicSize::Unlimited, Some(SHORT_EXPIRY)),
+            Retention::BySize => {
+                (LONG_EXPIRY, MaxTopicSize::Custom((2 << 20).into()), Some(Duration::ZERO))
+            }
+        };
+        let options = TopicUpdateOptions {
+            message_expiry: Some(IggyExpiry::ExpireDuration(expiry.into())),
+            max_topic_size: Some(size),
+            ..TopicUpdateOptions::default()
+        };
+        let (shared, topic) = (self.session.shared.clone(), PARTITIONS[HELD].0);
+        for at in [HELD, EXPIRING] {
+            shared.ledger(at).changing_retention(kept_for);
+        }
+        self.retry("a change of retention", async |session| {
+            let (stream, old) = (id(STREAM), id(topic));
+            session.request(async |it| it.update_topic(&stream, &old, topic, &options).await).await
+        })?;
+        for at in [HELD, EXPIRING] {
+            shared.ledger(at).changed_retention(kept_for);
+        }
+        Ok(())
+    }
+
+    fn poll(&mut self, at: usize, from: u64, count: u32) -> Result<Option<u64>, String> {
+        let what = format!("a poll of {:?} from {from}", PARTITIONS[at]);
+        self.retry(&what, async |session| traffic::read(session, at, from, count).await)
+    }
+
+    fn retry<T>(
+        &mut self,
+        what: &str,
+        attempt: impl AsyncFn(&mut Session) -> Result<T, IggyError>,
+    ) -> Result<T, String> {
+        let (deadline, mut last) = (Instant::now() + OUTAGE_MAX, IggyError::NotConnected);
+        self.runtime.block_on(async {
+            loop {
+                match tokio::time::timeout_at(deadline.into(), attempt(&mut self.session)).await {
+                    Ok(Ok(result)) => return Ok(result),
+                    Ok(Err(error)) => last = error,
+                    Err(_) => return Err(format!("{what} failed for {OUTAGE_MAX:?}: {last}")),
+                }
+            }
+        })
+    }
+}

@@ -1,0 +1,110 @@
+//! Waits for a damaged node to repair itself, or follows the remedy that it names.
+
+use std::fs;
+use std::path::Path;
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use crate::disk::run;
+use crate::rig::{Condition, Rig};
+
+/// Begins the report of damage that stays although another node has a sound copy.
+pub const UNREPAIRED: &str = "damage was not repaired";
+
+/// How long a node runs before its advice is followed.
+const REACTION: Duration = Duration::from_secs(4);
+const REPAIR_MAX: Duration = Duration::from_secs(60);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Remedy {
+    Replace,
+    /// Runs the broker with this flag.
+    Run(&'static str),
+    /// Creates this marker in the data directory.
+    Mark(&'static str),
+    AcceptLoss,
+    RemoveUsers,
+}
+
+/// The phrases that name remedies, in order of preference.
+const PHRASES: &[(&str, Remedy)] = &[
+    ("replace it in the cluster", Remedy::Replace),
+    ("replace the node", Remedy::Replace),
+    ("in no cluster", Remedy::Replace),
+    ("--rebuild-catalog", Remedy::Run("--rebuild-catalog")),
+    ("tier-claim", Remedy::Mark("tier-claim")),
+    ("--take-over", Remedy::Run("--take-over")),
+    ("accept-loss", Remedy::AcceptLoss),
+    ("tier-confirm", Remedy::Mark("tier-confirm")),
+    ("move it away to start with only the root user", Remedy::RemoveUsers),
+    // Peers do not rebuild the object of an evicted segment. `docs/cluster.md` has the remedy.
+    ("object_lost", Remedy::Replace),
+];
+
+/// Returns when `node` is ready and passes a scrub.
+pub fn recover(rig: &mut Rig, node: usize, is_self_healing: bool) -> Result<(), String> {
+    let (mut since, mut followed, mut refusal) = (Instant::now(), Vec::new(), String::new());
+    while let Err(symptom) = examine(rig, node) {
+        let process = &rig.cluster.nodes[node];
+        let advice = format!("{symptom}\n{refusal}\n{}", process.output());
+        let waited = if process.pid().is_some() { since.elapsed() } else { Duration::MAX };
+        let named = PHRASES.iter().find(|it| advice.contains(it.0) && !followed.contains(&it.1));
+        match named.filter(|_| !is_self_healing && waited > REACTION) {
+            Some(&(_, remedy)) => {
+                rig.note(&format!("  node {node}: {remedy:?}, after {symptom:?}"));
+                rig.shared.count(&format!("remedies: {remedy:?}"), 1);
+                refusal = follow(rig, node, remedy, &advice)?;
+                followed.push(remedy);
+                since = Instant::now();
+            }
+            None if waited > REPAIR_MAX => {
+                return Err(format!("{UNREPAIRED} on node {node} after {followed:?}: {symptom}"));
+            }
+            None => sleep(Duration::from_millis(100) + waited / 8),
+        }
+    }
+    rig.note(&format!("  node {node}: sound"));
+    rig.cluster.ready().map(drop)
+}
+
+fn examine(rig: &mut Rig, node: usize) -> Result<(), String> {
+    let process = &mut rig.cluster.nodes[node];
+    process.listening()?;
+    if process.role().is_none() {
+        return Err(format!("/ready says {:?}", process.readiness()));
+    }
+    let is_current = |metrics: String| metrics.contains("\ncorelog_tier_catalog_current 1");
+    if rig.buckets[node].is_some() && !process.get("/metrics").is_some_and(is_current) {
+        return Err("the bucket's catalog is not current".to_owned());
+    }
+    run(rig.command(node).arg("--scrub")).map(drop)
+}
+
+/// Restarts the node with the remedy applied. Returns the error of a command that refuses.
+fn follow(rig: &mut Rig, node: usize, remedy: Remedy, advice: &str) -> Result<String, String> {
+    rig.cluster.nodes[node].kill();
+    rig.conditions[node] = Condition::Dead;
+    let (data, mut refusal) = (rig.cluster.nodes[node].data.clone(), String::new());
+    match remedy {
+        Remedy::Replace => return rig.replace(node, true).map(|()| refusal),
+        Remedy::Run(flag) => refusal.extend(run(rig.command(node).arg(flag)).err()),
+        Remedy::Mark(name) => fs::create_dir_all(data.join(name)).unwrap(),
+        Remedy::AcceptLoss => accept_loss(&data, advice),
+        Remedy::RemoveUsers => fs::remove_file(data.join("users")).unwrap(),
+    }
+    rig.revive(node, true).map(|()| refusal)
+}
+
+/// Creates the marker in every directory that is named together with it.
+fn accept_loss(data: &Path, advice: &str) {
+    for line in advice.lines().filter(|line| line.contains("accept-loss")) {
+        for rest in line.split(&format!("{}/", data.display())).skip(1) {
+            let path = rest.split([' ', ',', ';', ':', '`', '"', ')', '\\']).next().unwrap();
+            let dir = Path::new(path.trim_end_matches("/accept-loss"));
+            if dir.ends_with("journal") || dir.parent().is_some_and(|it| it.ends_with("partitions"))
+            {
+                fs::create_dir_all(data.join(dir).join("accept-loss")).unwrap();
+            }
+        }
+    }
+}
