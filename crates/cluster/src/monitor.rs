@@ -1,5 +1,6 @@
 //! Turns openraft's metrics into the node's status and lease, and asks for checkpoints.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -29,7 +30,8 @@ pub(crate) async fn watch(node: &Running) -> io::Result<()> {
     let (shared, began) = (&node.shared, Instant::now());
     let (mut served, mut progressed) = (began, (began, 0));
     let (mut catch_up, mut warned) = (CatchUp::default(), Warned::default());
-    let mut checkpoints = Checkpoints { asked: began, last: None, purging: 0 };
+    let mut checkpoints =
+        Checkpoints { asked: began, last: None, purging: 0, restoring: BTreeSet::new() };
     let installed = shared.status().snapshots;
     loop {
         let metrics: Metrics = node.raft.metrics().borrow_watched().clone();
@@ -76,6 +78,8 @@ struct Checkpoints {
     last: Option<u64>,
     /// The index of the last purge that was requested.
     purging: u64,
+    /// The followers that needed a snapshot, and have not passed the last checkpoint since.
+    restoring: BTreeSet<u64>,
 }
 
 impl Checkpoints {
@@ -95,12 +99,23 @@ impl Checkpoints {
                 || state.logged_bytes >= CHECKPOINT_BYTES
                 || state.checkpoint.as_ref().is_some_and(|stored| stored.level() < state.level)
         };
-        if entries > 0
-            && (is_urgent || self.asked.elapsed() >= node.shared.options.checkpoint_every)
-        {
+        let is_due = !self.awaits_follower(node, metrics)
+            && self.asked.elapsed() >= node.shared.options.checkpoint_every;
+        if entries > 0 && (is_urgent || is_due) {
             self.asked = Instant::now();
             let _ = node.raft.trigger().snapshot().await;
         }
+    }
+
+    /// True while a follower that responds is catching up from a snapshot. Further checkpoints would purge
+    /// the entries that it needs next, so a slow transfer would be followed by another one for ever.
+    fn awaits_follower(&mut self, node: &Running, metrics: &Metrics) -> bool {
+        let followers = metrics.replication.iter().flatten().filter(|(id, matched)| {
+            let was_restoring = self.restoring.contains(id) && **matched <= metrics.snapshot;
+            (was_restoring || **matched < metrics.purged) && !is_silent(node, metrics, **id)
+        });
+        self.restoring = followers.map(|(id, _)| *id).collect();
+        !self.restoring.is_empty()
     }
 }
 
