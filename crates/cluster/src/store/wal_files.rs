@@ -6,13 +6,13 @@ use std::path::{Path, PathBuf};
 
 use corelog::error::{CatalogError, OpenError};
 use corelog::format::{UnverifiedBatch, next_header};
+use corelog::streams::rebuild_catalog;
 use corelog::{Engine, Limits, PartitionId, TopicConfig};
 
 use super::wal::{LOG, MIB, Record, SEGMENT_BYTES};
 use crate::{Options, events};
 
 const NAME: &str = "log";
-const CATALOG: &str = "catalog.redb";
 
 /// Opens the engine of the entry log in the cluster's folder `dir`.
 pub(crate) fn open(dir: &Path, options: &Options) -> io::Result<Engine> {
@@ -25,7 +25,7 @@ pub(crate) fn open(dir: &Path, options: &Options) -> io::Result<Engine> {
         Err(OpenError::Catalog(error))
             if !matches!(error, CatalogError::Io(_) | CatalogError::Newer { .. }) =>
         {
-            replace_catalog(&root, options)?;
+            rebuild_catalog(&root, topic()).map_err(io::Error::other)?;
             events::state_repaired("the entry log's catalog");
             open_engine(&root, options)
         }
@@ -56,25 +56,17 @@ fn with_topic(engine: Engine) -> io::Result<Engine> {
         catalog.create_stream("cluster").wait().map_err(io::Error::other)?;
     }
     if catalog.topic(0, 0).is_none() {
-        let config = TopicConfig {
-            enforce_fsync: true,
-            segment_bytes: SEGMENT_BYTES as u64,
-            ..TopicConfig::default()
-        };
-        catalog.create_topic(0, "entries", config).wait().map_err(io::Error::other)?;
+        catalog.create_topic(0, "entries", topic()).wait().map_err(io::Error::other)?;
     }
     Ok(engine)
 }
 
-/// The catalog is the same for every entry log, so a new log's can replace it.
-fn replace_catalog(root: &Path, options: &Options) -> io::Result<()> {
-    let new = root.with_extension("new");
-    remove(&new)?;
-    let engine = with_topic(open_engine(&new, options).map_err(io::Error::other)?)?;
-    engine.close_blocking().map_err(io::Error::other)?;
-    fs::rename(new.join(CATALOG), root.join(CATALOG))?;
-    File::open(root)?.sync_all()?;
-    remove(&new)
+fn topic() -> TopicConfig {
+    TopicConfig {
+        enforce_fsync: true,
+        segment_bytes: SEGMENT_BYTES as u64,
+        ..TopicConfig::default()
+    }
 }
 
 fn partition_dir(root: &Path, id: PartitionId) -> PathBuf {
