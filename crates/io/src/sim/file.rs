@@ -157,6 +157,23 @@ impl File for SimFile {
         answer.await.map_err(|e| IoError::new(IoOp::Allocate, &self.path, e).at(len))
     }
 
+    /// As on ext4, a call that runs out of space keeps the blocks that it got, and the file grows by them.
+    async fn extend(&self, reserved: u64, len: u64) -> Result<(), IoError> {
+        let result = self.allocate(len).await;
+        if let Some(ino) = self.ino().filter(|_| result.as_ref().is_err_and(IoError::is_full)) {
+            let mut state = self.disk.inner.state.borrow_mut();
+            let free = state.limits.capacity.saturating_sub(state.used);
+            let reached = reserved.saturating_add(crate::align_down(free));
+            let needs = state.tree.content(ino).allocation_needs(reached.min(len));
+            if reserved < reached && reached < len && needs <= free {
+                state.used += needs;
+                let now = state.tick();
+                state.tree.content_mut(ino).allocate(reached, now);
+            }
+        }
+        result
+    }
+
     async fn set_len(&self, len: u64) -> Result<(), IoError> {
         self.check_writable("set length");
         let Some(ino) = self.ino() else { return Err(self.stale(IoOp::SetLen)) };

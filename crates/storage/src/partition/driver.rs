@@ -306,10 +306,14 @@ impl<P: Platform, A: Answer> Inner<P, A> {
 
     async fn allocate(self: &Rc<Self>, to: u64) {
         let Some(file) = self.active_file() else { return };
-        let from = align_up(self.appender.borrow().reserved());
+        let reserved = self.appender.borrow().reserved();
+        let from = align_up(reserved);
         let fault = match file.extend(from, to).await {
             Ok(()) => self.write_zeros(&file, from, to).await.err(),
             Err(error) if error.is_full() => {
+                // ext4 keeps what it could allocate, which is all the free space. If this fails too,
+                // the next seal or close gives it back.
+                let _ = file.set_len(reserved).await;
                 let told = error.duplicate();
                 if self.appender.borrow_mut().full(to, error) {
                     self.refused_for_space(&told);

@@ -272,3 +272,15 @@ fn without_descriptors_errors_are_typed_and_everything_works_again() {
         model.check_all(&log, &mut rng).await;
     });
 }
+
+#[test]
+fn a_failed_preallocation_gives_its_blocks_back() {
+    let sim = Sim::new(1);
+    sim.run(async {
+        let config = LogConfig { preallocate_segments: true, ..LogConfig::default() };
+        let mut logs = several(&sim, 2, &config).await;
+        sim.disk().set_capacity(4 << 20);
+        assert_eq!(burst(&mut logs[..1], 1, 0).await, 0);
+        assert_eq!(burst(&mut logs[1..], 1, 100).await, 0);
+    });
+}
