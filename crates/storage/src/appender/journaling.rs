@@ -150,7 +150,12 @@ impl<D: Disk, A> Appender<D, A> {
     /// The timestamp of the log's last batch.
     pub(crate) fn last_timestamp(&self) -> u64 {
         let journaled = self.journaling.as_ref().map_or(0, |journaling| journaling.last_timestamp);
-        self.appended.last_timestamp.max(journaled)
+        self.appended.last_timestamp.max(journaled).max(self.repaired_us)
+    }
+
+    /// A sealed segment holds a batch of this time. If it has filled a hole, that may be the last batch.
+    pub(crate) fn holds_timestamp(&mut self, timestamp: u64) {
+        self.repaired_us = self.repaired_us.max(timestamp);
     }
 
     /// The journal has brought the batches below `end` to `level`.

@@ -135,6 +135,8 @@ pub(crate) struct Appender<D: Disk, A> {
     watermarks: Watermarks,
     /// New timestamps are above this, even if the batches that had it were lost or truncated.
     floor_us: u64,
+    /// The latest timestamp of a batch that a repair has brought.
+    repaired_us: u64,
     tally: Tally,
     fault: Option<Arc<Fault>>,
     pub(crate) ready: VecDeque<Ready<A>>,
@@ -198,6 +200,7 @@ impl<D: Disk, A> Appender<D, A> {
             durable: end,
             watermarks: Watermarks::new(start, end.next_offset),
             floor_us: 0,
+            repaired_us: 0,
             space: Space::new(end.position, &config),
             config,
             busy: Busy::default(),

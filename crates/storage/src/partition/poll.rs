@@ -191,7 +191,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
             return Ok(ControlFlow::Continue(From::Offset(offset)));
         }
         if let Some(wanted) = wanted {
-            self.narrow(wanted, &mut error).await;
+            self.narrow(wanted, reader, &mut error).await;
         }
         if has_changed()? {
             return Ok(ControlFlow::Continue(query.from));

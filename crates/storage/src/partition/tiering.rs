@@ -245,8 +245,15 @@ impl<P: Platform, A: Answer> Inner<P, A> {
             let remote = known.from(base).first().filter(|remote| {
                 // Then a gap may follow it: a file that has grown is uploaded again before this.
                 let is_same_file = remote.base == base;
-                let is_covered = remote.base <= base
-                    && (remote.end >= end || is_same_file || segments.facts(base).is_none());
+                let is_covered = if self.shared.has_replicas() {
+                    // Its files need not begin or end with the objects.
+                    let mut parts = known.from(base).iter().take_while(|part| part.base < end);
+                    parts.try_fold(base, |next, part| (part.base <= next).then_some(part.end))
+                        >= Some(end)
+                } else {
+                    remote.base <= base
+                        && (remote.end >= end || is_same_file || segments.facts(base).is_none())
+                };
                 end <= limit && (is_missing || (is_covered && remote.end <= limit))
             });
             let age = remote.map(|remote| now_us.saturating_sub(remote.last_timestamp));

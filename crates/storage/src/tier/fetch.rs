@@ -176,6 +176,9 @@ impl<P: Platform> Tier<P> {
         positions: Range<u64>,
         mut hints: Option<Vec<IndexEntry>>,
     ) -> Result<Option<Content>, StoreError> {
+        if object.segment.bytes == 0 {
+            return Ok(None);
+        }
         let mut is_repeat = false;
         loop {
             let Some(bytes) = self.get_log(object, positions.clone()).await? else {

@@ -11,6 +11,7 @@ use corelog_format::{FileKind, IndexEntry, checksum};
 use corelog_io::store::{Request, StoreError};
 use corelog_io::{File, IoError, IoOp, Platform, Spawn, align_up};
 
+use super::fetch::Object;
 use super::turns::Turn;
 use super::{Tier, TierError};
 use crate::canary::{self, Canary};
@@ -92,6 +93,39 @@ impl<P: Platform> Tier<P> {
             time_goes_back: summary.time_goes_back,
             ..segment
         })
+    }
+
+    /// Permission to hold about `bytes` for [`Tier::upload_bytes`].
+    pub(crate) async fn buffer_turn(&self, bytes: usize) -> impl Sized + use<P> {
+        self.parts.take(bytes.min(self.config.part_bytes)).await
+    }
+
+    /// As [`Tier::upload`], for a log in memory.
+    pub(crate) async fn upload_bytes(
+        &self,
+        mut object: Object,
+        log: Bytes,
+    ) -> Result<RemoteSegment, TierError> {
+        self.attempts.update(|count| count + 1);
+        (object.segment.attempt, object.segment.bytes) = (self.attempts.get(), log.len() as u64);
+        let mut summary = Summary::new(object.walk(Vec::new()));
+        for bytes in log.chunks(READ_BYTES) {
+            summary.feed(bytes);
+            self.platform.spawn().yield_now().await;
+        }
+        let checksum = summary.finish();
+        let index: Vec<u8> = summary.index.iter().flat_map(IndexEntry::encode).collect();
+        let segment = RemoteSegment {
+            checksum,
+            index_checksum: checksum::xxh3(&index),
+            last_timestamp: summary.last_timestamp.max(object.segment.last_timestamp),
+            is_damaged: summary.lost.is_some(),
+            time_goes_back: summary.time_goes_back,
+            ..object.segment
+        };
+        self.store.put(&segment.key(object.incarnation, FileKind::Log), log).await?;
+        self.store.put(&segment.key(object.incarnation, FileKind::Index), index.into()).await?;
+        Ok(segment)
     }
 
     /// Holds `turn` until `request` ends, whatever becomes of the upload.

@@ -11,6 +11,7 @@
 
 mod garbage;
 mod reconcile;
+mod refill;
 mod unlisted;
 mod verify;
 
@@ -51,6 +52,7 @@ pub(super) struct Publisher {
     has_strays: bool,
     garbage: Vec<String>,
     garbage_us: u64,
+    refills: refill::Backoff,
 }
 
 /// The manifest in the bucket.
@@ -90,6 +92,7 @@ pub(super) fn is_due<P: Platform, A: Answer>(
         || tiering.is_check_wanted.get()
         || tiering.remote.suspects.borrow().values().any(|known| *known != Suspicion::Lost)
         || inner.evictable(tiering, u64::MAX).is_some_and(|due| due > tiering.cleared_end.get())
+        || !publisher.refills.due(inner, tiering).is_empty()
         || match publisher.garbage.is_empty() {
             true => !publisher.is_swept,
             false => is_over(config.delete_after, publisher.garbage_us, now_us),
@@ -170,7 +173,8 @@ impl<P: Platform, A: Answer> Round<'_, P, A> {
         let cleared = if cleared.is_ok() { self.clear_for_eviction(fresh).await } else { cleared };
         self.inner.forget_disproved_forks().await;
         let collected = self.collect_garbage().await;
-        uploaded.and(cleared).and(collected).and(self.verify_suspects().await)
+        let verified = self.verify_suspects().await;
+        uploaded.and(cleared).and(collected).and(verified).and(self.refill().await)
     }
 
     /// The offset from which segments are not uploaded.
@@ -210,6 +214,12 @@ impl<P: Platform, A: Answer> Round<'_, P, A> {
         // A replica's hidden batches may yet be truncated.
         let visible = inner.view.visible.get();
         sealed.retain(|segment| segment.first_offset >= next && segment.end_offset <= visible);
+        match sealed.iter().position(|segment| inner.expects_repair(segment.first_offset)) {
+            // The next look at the partition tries again.
+            Some(0) => return Err(TierError::Closed),
+            Some(sound) => sealed.truncate(sound),
+            None => {}
+        }
         sealed.truncate(ROUND_SEGMENTS.saturating_sub(self.state.pending.len()));
         sealed.retain(|segment| {
             let has_room = bytes < ROUND_BYTES;

@@ -35,6 +35,13 @@ impl<P: Platform, A: Answer> Round<'_, P, A> {
         if version.is_none() && found(tier.store.get_range(CATALOG_KEY, 0..1).await)?.is_none() {
             return Err(TierError::NoCatalog);
         }
+        // A replica's start is decided elsewhere, and may have been lowered.
+        let is_lowered = inner.shared.has_replicas()
+            && !self.tiering.is_start_unknown.get()
+            && remote.known.borrow().start < stored.start;
+        if is_lowered {
+            stored.start = remote.known.borrow().start;
+        }
         let listed = stored.segments.clone();
         self.salvage(&mut stored).await?;
         // Nothing is evicted, trimmed or repaired while the marker is held.
@@ -60,7 +67,7 @@ impl<P: Platform, A: Answer> Round<'_, P, A> {
                 .chain(merged.iter().copied())
                 .collect()
         });
-        let is_outdated = is_lost || *inherited.as_ref().unwrap_or(&merged) != listed;
+        let is_outdated = is_lost || is_lowered || *inherited.as_ref().unwrap_or(&merged) != listed;
         self.state.pending.retain(|pending| pending.base >= end);
         if self.state.pending.first().is_some_and(|first| first.base != end) {
             self.state.pending.clear();
@@ -130,6 +137,10 @@ impl<P: Platform, A: Answer> Round<'_, P, A> {
             forks: &forks,
         };
         let merged = merge(stored, &remote.known.borrow(), &local);
+        if inner.shared.has_replicas() && (merged.is_ok() || self.is_same_history(stored).await?) {
+            // Published batches are committed, whatever has become of the files since.
+            return Ok(union(stored, &remote.known.borrow()));
+        }
         let offset = match merged {
             Ok(merged) => return Ok(merged),
             Err(offset) => offset,
@@ -141,6 +152,31 @@ impl<P: Platform, A: Answer> Round<'_, P, A> {
                 .await?;
         }
         Err(TierError::Diverged { offset })
+    }
+
+    /// Compares the last published batch with a replica whose files differ from the published segments,
+    /// as they do after it has lost them and caught up.
+    async fn is_same_history(&self, stored: &RemoteManifest) -> Result<bool, TierError> {
+        let inner = self.inner;
+        let is_excluded = |s: &RemoteSegment| {
+            inner.forks().iter().any(|fork| fork.excludes(s.end, s.last_timestamp))
+        };
+        if stored.is_ended || stored.segments.iter().any(is_excluded) {
+            return Ok(false);
+        }
+        if stored.end() > inner.readable_end() {
+            return Err(TierError::unavailable(
+                "the bucket is ahead of this replica; uploads continue once it has caught up",
+            ));
+        }
+        let Some(last) = stored.segments.iter().rfind(|s| s.bytes > 0) else { return Ok(true) };
+        let audit = self.tiering.tier.audit(inner.object(*last), &inner.unpaced()).await?;
+        let Some(theirs) = audit.runs.last().map(|run| run.last) else { return Ok(true) };
+        Ok(self
+            .local_batches(theirs.base_offset)
+            .await?
+            .ok()
+            .is_none_or(|ours| ours[0].0 == theirs))
     }
 
     /// Records the start of a log whose manifest was lost: `remote`, or else its first local offset.

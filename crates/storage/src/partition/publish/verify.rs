@@ -28,7 +28,10 @@ impl<P: Platform, A: Answer> Round<'_, P, A> {
         while next < due && bytes < ROUND_BYTES {
             let segment = tiering.remote.known.borrow().from(next).first().copied();
             let segment = segment.filter(|segment| segment.base < due);
-            if let Some(segment) = segment.filter(|s| s.base < fresh && self.has_files(s)) {
+            // A repair may have filled a hole during its upload.
+            let is_unchecked =
+                |s: &RemoteSegment| s.base < fresh || (s.is_damaged && inner.has_peers());
+            if let Some(segment) = segment.filter(|s| is_unchecked(s) && self.has_files(s)) {
                 self.verify(segment).await?;
                 bytes += segment.bytes;
             }
@@ -58,9 +61,9 @@ impl<P: Platform, A: Answer> Round<'_, P, A> {
     fn has_files(&self, segment: &RemoteSegment) -> bool {
         let local = self.inner.view.segments.borrow();
         // A file without facts ends before the next one begins.
-        local
-            .holding(segment.end - 1)
-            .is_some_and(|file| file >= segment.base || local.facts(file).is_some())
+        local.holding(segment.end - 1).is_some_and(|file| {
+            file >= segment.base || local.facts(file).is_some() || self.inner.shared.has_replicas()
+        })
     }
 
     /// Ensures that the bucket holds every batch of `segment` that is sound on the disk.
@@ -93,6 +96,10 @@ impl<P: Platform, A: Answer> Round<'_, P, A> {
                     Audit::confirmed(offsets.clone(), audit).await?.ok_or_else(unstable)?;
                 match (remote.covers(&local, offsets.clone()), local.covers(&remote, offsets)) {
                     (true, _) => {}
+                    // Its files need not begin or end with the segment.
+                    (false, _) if inner.shared.has_replicas() && !is_same => {
+                        return self.rewrite(segment.base..segment.end).await;
+                    }
                     (false, true) => return self.replace(segment, &local).await,
                     (false, false) => return Err(self.both_damaged(&segment)),
                 }
@@ -107,10 +114,15 @@ impl<P: Platform, A: Answer> Round<'_, P, A> {
 
     /// Fails if the last sound local batch of `segment` is not the bucket's.
     async fn check_history(&self, local: &Audit, segment: &RemoteSegment) -> Result<(), TierError> {
-        let Some(run) = local.runs.iter().rfind(|run| run.offsets.end <= segment.end) else {
-            return Ok(());
-        };
-        match Source::Bucket.has(self.inner, &run.last).await {
+        let mut last =
+            local.runs.iter().rfind(|run| run.offsets.end <= segment.end).map(|run| run.last);
+        if self.inner.shared.has_replicas()
+            && let Ok(batches) = self.local_batches(segment.end - 1).await?
+        {
+            last = Some(batches[0].0);
+        }
+        let Some(last) = last else { return Ok(()) };
+        match Source::Bucket.has(self.inner, &last).await {
             Err(SourceError::Diverged) => Err(TierError::Diverged { offset: segment.base }),
             Err(SourceError::Unavailable(why)) => Err(TierError::unavailable(why)),
             _ => Ok(()),
@@ -146,7 +158,7 @@ impl<P: Platform, A: Answer> Round<'_, P, A> {
         Ok(())
     }
 
-    fn object_repaired(&self, segment: u64) {
+    pub(super) fn object_repaired(&self, segment: u64) {
         self.tiering.tier.count(|stats| stats.repaired_objects += 1);
         self.inner.shared.tell(&Notice::ObjectRepaired { segment });
     }

@@ -30,10 +30,34 @@ impl<P: Platform, A: Answer> Inner<P, A> {
                 let _turn = partition.inner.shared.repair_turn().await;
                 if partition.inner.is_tended() {
                     Box::pin(partition.find_missing_files()).await;
+                    partition.inner.learn_last_timestamp();
                     partition.inner.start_repairs();
                 }
             });
         }
+    }
+
+    /// A replica's mark does not know the time of batches that have filled a hole at its end.
+    pub(super) fn learn_last_timestamp(&self) {
+        let segments = self.view.segments.borrow();
+        let last = segments.all().rev().find_map(|segment| segments.facts(segment));
+        if let Some(last) = last
+            .filter(|_| self.shared.has_replicas() && segments.active() > self.view.foreign.end())
+        {
+            self.appender.borrow_mut().holds_timestamp(last.last_timestamp);
+        }
+    }
+
+    /// True during the first attempts to repair `segment` from other replicas.
+    pub(in crate::partition) fn expects_repair(&self, segment: u64) -> bool {
+        self.has_peers()
+            && self.repairs().is_running.get()
+            && self
+                .repairs()
+                .reported
+                .borrow()
+                .get(&segment)
+                .is_some_and(|report| report.counted.is_some() && report.failures <= QUIET_FAILURES)
     }
 
     /// True for a replica with a source other than its bucket.

@@ -11,7 +11,7 @@ mod rebuild;
 mod rescue;
 mod source;
 
-pub(super) use source::Source;
+pub(super) use source::{Batches, Gap, Source, verified};
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;

@@ -44,6 +44,8 @@ pub(super) async fn repair<P: Platform, A: Answer>(
         // Later missing files may have sound copies.
         Err(SourceError::Damaged)
             if published(inner, lost.start).is_some_and(|same| same.end < offsets.end) => {}
+        Err(SourceError::Damaged | SourceError::Deleted)
+            if obtainable(inner, &audit, offsets.clone()).await < offsets.end => {}
         Err(why) => return Err(RepairError::Source { offsets: lost, why }),
         Ok(_) => {}
     }
@@ -78,11 +80,16 @@ pub(super) async fn repair<P: Platform, A: Answer>(
         let sound_end = audit.runs.last().map_or(next + 1, |last| last.offsets.end);
         let end =
             published(inner, sound_end - 1).map_or(offsets.end, |same| same.end.min(offsets.end));
-        next = match replace(inner, next..end, &std::mem::take(&mut audit)).await {
+        let audit = std::mem::take(&mut audit);
+        next = match replace(inner, next..end, &audit).await {
             Ok(reached) => reached,
-            Err(error @ RepairError::Source { why: SourceError::Damaged, .. }) => {
+            Err(
+                error @ RepairError::Source {
+                    why: SourceError::Damaged | SourceError::Deleted, ..
+                },
+            ) => {
                 result = result.and(Err(error));
-                end
+                obtainable(inner, &audit, next..end).await
             }
             Err(error) => {
                 inner.report_damage(next);
@@ -94,6 +101,25 @@ pub(super) async fn repair<P: Platform, A: Answer>(
         }
     }
     result
+}
+
+/// Where a new file can begin with batches of other replicas, after a file that should hold `offsets` and
+/// cannot be completed. Their end if nowhere.
+async fn obtainable<P: Platform, A: Answer>(
+    inner: &Rc<Inner<P, A>>,
+    audit: &Audit,
+    offsets: Range<u64>,
+) -> u64 {
+    if !inner.has_peers() {
+        return offsets.end;
+    }
+    let (missing, last_passed) = match audit.runs.last() {
+        Some(run) => {
+            (run.offsets.end, run.offsets.end - u64::from(run.positions.end == audit.bytes))
+        }
+        None => (offsets.start, offsets.start),
+    };
+    Gap::new(inner, missing..offsets.end).await.resume_after(inner, last_passed).await
 }
 
 /// The offsets of the published segment that holds `offset`.
@@ -161,6 +187,7 @@ async fn install<P: Platform, A: Answer>(
     inner.view.segments.borrow_mut().replace(segment, offsets.end, facts);
     inner.view.forget_files();
     inner.count_replacement();
+    inner.learn_last_timestamp();
     inner.tally.add(|c| &c.repaired_segments, 1);
     let messages = audit.lost(offsets.clone()).map(|lost| lost.end - lost.start).sum();
     inner.shared.tell(&Notice::Repaired { segment, messages, original: original.as_deref() });
@@ -197,10 +224,27 @@ impl<P: Platform, A: Answer> Output<'_, P, A> {
                 .await?;
             next = run.offsets.end;
         }
-        let is_bounded = published(inner, next).is_some();
+        let is_bounded = inner.view.remote.as_ref().is_some_and(|remote| {
+            // A replica's damaged segment may stand for a hole of any length.
+            remote
+                .known
+                .borrow()
+                .holding(next)
+                .is_some_and(|same| !(same.is_damaged && inner.has_peers()))
+        });
         let bytes_max =
             if is_bounded { u64::MAX } else { inner.config.segment_bytes.max(audit.bytes) };
-        let end = self.fetch(next..offsets.end, bytes_max).await?;
+        let end = match self.fetch(next..offsets.end, bytes_max).await {
+            // The rest stays a hole.
+            Err(RepairError::Source { .. })
+                if inner.has_peers()
+                    && self.summary.sound_end() > next
+                    && offsets.end <= inner.view.visible.get() =>
+            {
+                self.summary.sound_end()
+            }
+            fetched => fetched?,
+        };
         if self.summary.lost.is_some() || self.summary.sound_end() != end {
             return Err(inner.unstable(offsets.start).into());
         }

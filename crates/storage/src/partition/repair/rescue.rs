@@ -104,13 +104,28 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         }
     }
 
-    /// Lowers the offset at which `error` resumes to the next one after `wanted` that the bucket can serve.
-    pub(in crate::partition) async fn narrow(&self, wanted: u64, error: &mut PollError) {
+    /// Lowers the offset at which `error` resumes to the next one after `wanted` that a source can serve.
+    pub(in crate::partition) async fn narrow(
+        self: &Rc<Self>,
+        wanted: u64,
+        reader: Reader,
+        error: &mut PollError,
+    ) {
         let (PollError::Corrupt { resume_offset, .. }
         | PollError::Unreadable { resume_offset, .. }) = error
         else {
             return;
         };
+        if let Some(end) =
+            resume_offset.as_mut().filter(|_| reader == Reader::Consumer && self.has_peers())
+        {
+            let search = async {
+                let _turn = self.shared.rescue_turns(1).await;
+                Gap::new(self, wanted..*end).await.resume_after(self, wanted).await
+            };
+            let found = before(self.shared.platform().clock().sleep(TIMEOUT), search).await;
+            *end = found.unwrap_or(*end);
+        }
         let Some(remote) = self.tiering.as_ref().map(|tiering| &tiering.remote) else { return };
         if (self.local_start()..remote.known.borrow().end()).contains(&wanted)
             && let Err(PollError::Corrupt { resume_offset: Some(next), .. }) =

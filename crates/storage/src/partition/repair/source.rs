@@ -20,10 +20,12 @@ use crate::signal::before;
 
 pub(super) const TIMEOUT: Duration = Duration::from_secs(10);
 const FETCH_BYTES: usize = 1 << 20;
+/// The search for the end of a loss tries about this many evenly spaced offsets.
+const SAMPLES: u64 = 16;
 const PAUSE: Duration = Duration::from_millis(5);
 
 /// At least one verified batch, without gaps.
-pub(super) type Batches = Vec<(BatchHeader, Bytes)>;
+pub(in crate::partition) type Batches = Vec<(BatchHeader, Bytes)>;
 
 #[derive(Clone)]
 pub(in crate::partition) enum Source {
@@ -47,20 +49,7 @@ impl Source {
         let bytes = before(inner.shared.platform().clock().sleep(TIMEOUT), read).await;
         let bytes =
             bytes.ok_or_else(|| SourceError::Unavailable("it does not respond".to_owned()))??;
-        let first = BatchHeader::parse(&bytes).ok().filter(|h| offsets_of(h).contains(&offset));
-        let offsets = first.ok_or(SourceError::Damaged)?.base_offset..u64::MAX;
-        let mut found = Vec::new();
-        Walk::new(inner.place.partition_id, offsets, 0..bytes.len() as u64, Vec::new())
-            .feed(&bytes, &mut |next| found.push(next));
-        let sound = found.into_iter().map_while(|found| match found {
-            Found::Batch(header, at) => {
-                Some((header, bytes.slice(at as usize..(at + header.batch_length) as usize)))
-            }
-            Found::Lost(_) => None,
-        });
-        Some(sound.collect::<Batches>())
-            .filter(|sound| !sound.is_empty())
-            .ok_or(SourceError::Damaged)
+        verified(inner.place.partition_id, &bytes, offset)
     }
 
     /// Succeeds if the source holds this very batch.
@@ -72,6 +61,26 @@ impl Source {
         let theirs = self.fetch(inner, batch.base_offset).await?[0].0;
         (theirs == *batch).then_some(()).ok_or(SourceError::Diverged)
     }
+}
+
+/// The sound batches at the beginning of `bytes`, the first of which must hold `offset`.
+pub(in crate::partition) fn verified(
+    partition_id: u32,
+    bytes: &Bytes,
+    offset: u64,
+) -> Result<Batches, SourceError> {
+    let first = BatchHeader::parse(bytes).ok().filter(|h| offsets_of(h).contains(&offset));
+    let offsets = first.ok_or(SourceError::Damaged)?.base_offset..u64::MAX;
+    let mut found = Vec::new();
+    Walk::new(partition_id, offsets, 0..bytes.len() as u64, Vec::new())
+        .feed(bytes, &mut |next| found.push(next));
+    let sound = found.into_iter().map_while(|found| match found {
+        Found::Batch(header, at) => {
+            Some((header, bytes.slice(at as usize..(at + header.batch_length) as usize)))
+        }
+        Found::Lost(_) => None,
+    });
+    Some(sound.collect::<Batches>()).filter(|sound| !sound.is_empty()).ok_or(SourceError::Damaged)
 }
 
 async fn read_bucket<P: Platform, A: Answer>(
@@ -97,7 +106,7 @@ async fn read_bucket<P: Platform, A: Answer>(
 }
 
 /// Damaged offsets, and the sound local batches next to them.
-pub(super) struct Gap {
+pub(in crate::partition) struct Gap {
     offsets: Range<u64>,
     previous: Option<BatchHeader>,
     next: Option<BatchHeader>,
@@ -106,7 +115,7 @@ pub(super) struct Gap {
 }
 
 impl Gap {
-    pub(super) async fn new<P: Platform, A: Answer>(
+    pub(in crate::partition) async fn new<P: Platform, A: Answer>(
         inner: &Rc<Inner<P, A>>,
         offsets: Range<u64>,
     ) -> Gap {
@@ -121,7 +130,7 @@ impl Gap {
     }
 
     /// Batches within the gap, from the one that holds `offset`, out of the first source that has them.
-    pub(super) async fn fetch<P: Platform, A: Answer>(
+    pub(in crate::partition) async fn fetch<P: Platform, A: Answer>(
         &mut self,
         inner: &Inner<P, A>,
         offset: u64,
@@ -139,6 +148,27 @@ impl Gap {
             }
         }
         Err(why)
+    }
+
+    /// The first offset after `lost` at which a source has a batch, or else the end of the gap. Sources do
+    /// not say where a loss ends, so this samples and bisects: it can miss a short run between two losses.
+    pub(in crate::partition) async fn resume_after<P: Platform, A: Answer>(
+        &mut self,
+        inner: &Inner<P, A>,
+        mut lost: u64,
+    ) -> u64 {
+        let (end, mut step) = (self.offsets.end, 1);
+        let (mut found, step_max) = (end, end.saturating_sub(lost).div_ceil(SAMPLES));
+        while lost + 1 < found && inner.is_tended() {
+            let offset =
+                if found < end { lost.midpoint(found) } else { (end - 1).min(lost + step) };
+            match self.fetch(inner, offset).await {
+                Ok(batches) if batches[0].0.base_offset > lost => found = batches[0].0.base_offset,
+                Err(SourceError::Unavailable(_)) => break,
+                _ => (lost, step) = (offset, step_max.min(2 * step)),
+            }
+        }
+        found
     }
 
     async fn fetch_from<P: Platform, A: Answer>(
@@ -188,8 +218,10 @@ impl Gap {
                 Err(_) => {}
             }
         }
-        // The bucket's segments were checked against the forks when they were adopted.
-        let is_forked = matches!(source, Source::Embedder(_))
+        // The bucket's segments were checked against the forks when they were adopted, and
+        // replicas share one committed history.
+        let is_forked = !inner.shared.has_replicas()
+            && matches!(source, Source::Embedder(_))
             && inner.forks().iter().any(|fork| (agreed..self.offsets.end).contains(&fork.offset));
         if is_forked { Err(SourceError::Diverged) } else { Ok(()) }
     }

@@ -11,7 +11,7 @@ use corelog_storage::{LogError, PollError, RepairSource, SourceError};
 use super::*;
 
 /// Has the batches of term 0, except where the function returns an error.
-pub(super) struct Peer<F>(pub(super) F);
+pub(crate) struct Peer<F>(pub(crate) F);
 
 impl<F: Fn(u64) -> Option<SourceError> + Send + Sync + 'static> RepairSource for Peer<F> {
     fn read(&self, offset: u64) -> Pin<Box<dyn Future<Output = Result<Bytes, SourceError>>>> {
@@ -20,7 +20,7 @@ impl<F: Fn(u64) -> Option<SourceError> + Send + Sync + 'static> RepairSource for
     }
 }
 
-pub(super) async fn expect(log: &Log, start: u64, end: u64) -> Log {
+pub(crate) async fn expect(log: &Log, start: u64, end: u64) -> Log {
     match log.plan_holes(start..end).await.unwrap() {
         Some(plan) => log.cut(plan).await.unwrap().0,
         None => log.clone(),
@@ -28,7 +28,7 @@ pub(super) async fn expect(log: &Log, start: u64, end: u64) -> Log {
 }
 
 /// The offsets that the log cannot serve by itself. All others hold the batches of term 0.
-pub(super) async fn holes(log: &Log) -> Vec<(u64, u64)> {
+pub(crate) async fn holes(log: &Log) -> Vec<(u64, u64)> {
     let (mut holes, mut next) = (Vec::<Range<u64>>::new(), log.bounds().start);
     while next < log.bounds().end {
         next = match log.read_batches(query(From::Offset(next), 1, 1)).await {
@@ -48,7 +48,7 @@ pub(super) async fn holes(log: &Log) -> Vec<(u64, u64)> {
     holes.into_iter().map(|hole| (hole.start, hole.end)).collect()
 }
 
-pub(super) async fn wait(sim: &Sim, seconds: u64) {
+async fn wait(sim: &Sim, seconds: u64) {
     sim.clock().sleep(Duration::from_secs(seconds)).await;
 }
 
@@ -103,4 +103,44 @@ fn a_truncation_in_or_next_to_damage_keeps_every_sound_batch_below_it() {
             assert_eq!(holes(&log).await, [], "{end}");
         });
     }
+}
+
+#[test]
+fn the_parts_of_a_hole_that_have_a_source_are_served_and_filled() {
+    let sim = Sim::new(1);
+    sim.run(async {
+        let log = expect(&open_replica(&sim).await.0, 0, 30).await;
+        log.set_visible(30);
+        log.set_repair_source(Some(Arc::new(Peer(|offset| match offset {
+            0..4 => Some(SourceError::Deleted),
+            10..16 | 20..22 => Some(SourceError::Damaged),
+            _ => None,
+        }))));
+        let lost = poll(&log, From::Offset(10), 1, 1).await;
+        assert!(matches!(lost, Err(PollError::Corrupt { resume_offset: Some(16), .. })));
+        assert_eq!(poll(&log, From::Offset(17), 1, 1).await.unwrap().next, 18);
+        wait(&sim, 2).await;
+        assert_eq!(holes(&log).await, [(0, 4), (10, 16), (20, 22)]);
+        assert_eq!(log.bounds().last_timestamp, 29_000);
+        log.set_repair_source(Some(Arc::new(Peer(|_| None))));
+        wait(&sim, 5).await;
+        assert_eq!(holes(&log).await, []);
+    });
+}
+
+#[test]
+fn a_hidden_hole_is_filled_soon_after_it_becomes_visible_and_without_errors() {
+    let (sim, committed) = (Sim::new(1), Arc::new(std::sync::OnceLock::new()));
+    sim.run(async {
+        let (log, known) =
+            (expect(&open_replica(&sim).await.0, 0, 4).await, Arc::clone(&committed));
+        let peer = Peer(move |_| known.get().is_none().then_some(SourceError::Behind));
+        log.set_repair_source(Some(Arc::new(peer)));
+        wait(&sim, 100).await;
+        log.set_visible(4);
+        wait(&sim, 1).await;
+        committed.set(()).unwrap();
+        wait(&sim, 2).await;
+        assert_eq!((log.stats().repaired_segments, log.stats().repair_errors), (1, 0));
+    });
 }

@@ -1,7 +1,7 @@
 //! Stamped appends, the visible end, truncation and resets.
 
 mod crashes;
-mod holes;
+pub(crate) mod holes;
 mod repair;
 mod rules;
 
@@ -37,7 +37,7 @@ async fn put(log: &Log, bytes: &Bytes) -> Result<Appended, AppendError> {
 }
 
 /// Appends the batches of `term` up to `end`, and returns their bytes.
-async fn extend(log: &Log, term: u64, end: u64) -> Vec<u8> {
+pub(crate) async fn extend(log: &Log, term: u64, end: u64) -> Vec<u8> {
     let mut all = Vec::new();
     for offset in (log.bounds().end..end).step_by(EACH as usize) {
         let bytes = stamped(term, offset);

@@ -7,6 +7,7 @@ mod objects;
 mod reads;
 mod rejoin;
 mod repair;
+mod replica;
 mod retention;
 mod unlisted;
 

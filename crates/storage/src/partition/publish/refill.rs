@@ -1,0 +1,251 @@
+//! Rewrites the parts of a replica's log that its bucket lacks, from any copy, without using the disk.
+//!
+//! They are lost or damaged objects, offsets below a lowered start, and the rest of a file that begins
+//! inside a published segment. An empty object that is listed as damaged stands for what no copy has.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use bytes::Bytes;
+use corelog_format::FileKind;
+use corelog_format::tier::RemoteSegment;
+use corelog_io::{Clock, Platform};
+
+use super::{ROUND_SEGMENTS, Round};
+use crate::batch::Answer;
+use crate::error::PollError;
+use crate::partition::Inner;
+use crate::partition::repair::{Batches, Gap, verified};
+use crate::partition::tiering::Tiering;
+use crate::read::{self, From, PollQuery, Reader};
+use crate::segment::audit::offsets_of;
+use crate::tier::remote::Suspicion;
+use crate::tier::{TierError, is_over};
+
+const READ_BYTES: usize = 1 << 20;
+/// An object is built in memory, and ends once it has this length.
+const OBJECT_BYTES: usize = 8 << 20;
+const PAUSE_MIN: Duration = Duration::from_millis(500);
+const PAUSE_MAX: Duration = Duration::from_secs(30);
+/// Attempts without a result take at most this fraction of the time, up to the longest rest.
+const DUTY_DIVISOR: u32 = 20;
+const REST_MAX: Duration = Duration::from_secs(600);
+
+/// When the next attempt may begin.
+#[derive(Default)]
+pub(super) struct Backoff {
+    since_us: u64,
+    pause: Duration,
+}
+
+impl Backoff {
+    /// The visible offsets that are due: damaged segments, and the ranges between segments.
+    pub(super) fn due<P: Platform, A: Answer>(
+        &self,
+        inner: &Inner<P, A>,
+        tiering: &Tiering<P>,
+    ) -> Vec<Range<u64>> {
+        if !inner.shared.has_replicas()
+            || !is_over(self.pause, self.since_us, tiering.tier.now_us())
+        {
+            return Vec::new();
+        }
+        let (known, suspects) = (tiering.remote.known.borrow(), tiering.remote.suspects.borrow());
+        let (mut due, mut next, has_peers) = (Vec::new(), known.start, inner.has_peers());
+        for segment in &known.segments {
+            due.extend((next < segment.base).then_some(next..segment.base));
+            if has_peers
+                && (segment.is_damaged || suspects.get(&segment.base) == Some(&Suspicion::Lost))
+            {
+                due.push(segment.base.max(known.start)..segment.end);
+            }
+            next = segment.end;
+        }
+        let files = inner.view.segments.borrow();
+        due.extend(files.all().find(|base| *base >= next).map(|base| next..base));
+        let limit = inner.view.visible.get().min(inner.marks.stored().segment);
+        due.retain(|it| !it.is_empty() && it.end <= limit && (has_peers || it.end > files.first()));
+        due
+    }
+}
+
+impl<P: Platform, A: Answer> Round<'_, P, A> {
+    /// Rewrites the ranges that are due, unless that would add nothing.
+    pub(super) async fn refill(&mut self) -> Result<(), TierError> {
+        let due = self.state.refills.due(self.inner, self.tiering);
+        if due.is_empty() {
+            return Ok(());
+        }
+        let (began_us, mut rewritten) = (self.tiering.tier.now_us(), 0);
+        for offsets in due {
+            if rewritten < ROUND_SEGMENTS && self.can_improve(&offsets).await? {
+                self.rewrite(offsets).await?;
+                rewritten += 1;
+            }
+        }
+        let since_us = self.tiering.tier.now_us();
+        let rest =
+            REST_MAX.min(Duration::from_micros(since_us.saturating_sub(began_us)) * DUTY_DIVISOR);
+        let pause = (2 * self.state.refills.pause).clamp(PAUSE_MIN, PAUSE_MAX).max(rest);
+        self.state.refills =
+            Backoff { since_us, pause: if rewritten > 0 { PAUSE_MIN } else { pause } };
+        Ok(())
+    }
+
+    async fn can_improve(&self, offsets: &Range<u64>) -> Result<bool, TierError> {
+        let inner = self.inner;
+        let listed = self.tiering.remote.known.borrow().holding(offsets.start).copied();
+        let Some(listed) = listed else { return Ok(true) };
+        let audit = self.tiering.tier.audit(inner.object(listed), &inner.unpaced()).await?;
+        for lost in audit.lost(offsets.clone()) {
+            let mut gap = Gap::new(inner, lost.clone()).await;
+            if gap.fetch(inner, lost.start).await.is_ok()
+                || gap.resume_after(inner, lost.start).await < lost.end
+            {
+                return Ok(true);
+            }
+        }
+        Ok(audit.lost(offsets.clone()).next().is_none())
+    }
+
+    /// Lists new objects for `offsets`, which are one published segment or have none. They hold every
+    /// batch that is sound on the disk or in the bucket, and what other replicas supply.
+    pub(super) async fn rewrite(&mut self, offsets: Range<u64>) -> Result<(), TierError> {
+        let (tier, mut objects) = (&self.tiering.tier, Vec::new());
+        self.state.is_swept = false;
+        if let Err(error) = Box::pin(self.upload_range(offsets.clone(), &mut objects)).await {
+            // They would not count as garbage while the range is damaged.
+            let keys = objects.iter().flat_map(|it| {
+                [FileKind::Log, FileKind::Index]
+                    .map(|kind| it.key(self.inner.place.incarnation, kind))
+            });
+            for key in keys {
+                tier.store.delete(&key).await?;
+            }
+            return Err(error);
+        }
+        let is_sound = objects.iter().all(|object| !object.is_damaged);
+        self.publish_with(|segments| {
+            let first = segments.partition_point(|listed| listed.end <= offsets.start);
+            let end = segments.partition_point(|listed| listed.base < offsets.end);
+            segments.splice(first..end, objects);
+        })
+        .await?;
+        self.tiering.remote.suspects.borrow_mut().remove(&offsets.start);
+        if is_sound {
+            self.object_repaired(offsets.start);
+        }
+        Ok(())
+    }
+
+    async fn upload_range(
+        &self,
+        offsets: Range<u64>,
+        objects: &mut Vec<RemoteSegment>,
+    ) -> Result<(), TierError> {
+        let (inner, tier, mut next) = (self.inner, &self.tiering.tier, offsets.start);
+        let mut gap = Gap::new(inner, offsets.clone()).await;
+        while next < offsets.end {
+            let _turn = tier.buffer_turn(OBJECT_BYTES).await;
+            // Only a file that ends with an object can be evicted.
+            let end = inner.view.segments.borrow().after(next).unwrap_or(u64::MAX).min(offsets.end);
+            let (base, mut log, mut last_timestamp) = (next, Vec::new(), 0);
+            while next < end && log.len() < OBJECT_BYTES {
+                self.may_write()?;
+                let batches = match self.own_batches(next).await? {
+                    Ok(batches) => batches,
+                    Err(_) if let Ok(batches) = gap.fetch(inner, next).await => batches,
+                    Err(_) if next > base => break,
+                    Err(resume) => {
+                        next = gap.resume_after(inner, next).await.min(resume).min(end);
+                        last_timestamp = match self.own_batches(next).await? {
+                            Ok(later) => later[0].0.base_timestamp,
+                            Err(_) => inner.appender.borrow().last_timestamp(),
+                        };
+                        break;
+                    }
+                };
+                for (header, batch) in batches.iter().take_while(|(it, _)| it.base_offset < end) {
+                    if header.base_offset != next || offsets_of(header).end > end {
+                        return Err(TierError::Diverged { offset: next });
+                    }
+                    log.extend_from_slice(batch);
+                    next = offsets_of(header).end;
+                }
+            }
+            let segment = RemoteSegment {
+                base,
+                end: next,
+                generation: self.may_write()?,
+                last_timestamp,
+                ..Default::default()
+            };
+            objects.push(tier.upload_bytes(inner.object(segment), log.into()).await?);
+        }
+        Ok(())
+    }
+
+    /// The batches at `offset` from the disk or the bucket, or the next offset that either may have.
+    async fn own_batches(&self, offset: u64) -> Result<Result<Batches, u64>, TierError> {
+        let resume = match self.local_batches(offset).await? {
+            Ok(batches) => return Ok(Ok(batches)),
+            Err(resume) => resume,
+        };
+        let read = loop {
+            match read::read_published(&self.inner.view, &self.tiering.remote, offset, READ_BYTES)
+                .await
+            {
+                Err(PollError::Fetching) => {
+                    self.tiering.tier.platform.clock().sleep(Duration::from_millis(5)).await
+                }
+                read => break read,
+            }
+            self.may_write()?;
+        };
+        Ok(self.batches_of(read, offset)?.map_err(|next| next.min(resume)))
+    }
+
+    /// The same from the disk alone.
+    pub(super) async fn local_batches(
+        &self,
+        offset: u64,
+    ) -> Result<Result<Batches, u64>, TierError> {
+        let view = &self.inner.view;
+        let (start, end) = view.readable(Reader::Replicator).map_err(|_| TierError::Closed)?;
+        let first = view.segments.borrow().first().max(start);
+        if !(first..end).contains(&offset) {
+            return Ok(Err(if offset < first { first } else { u64::MAX }));
+        }
+        let query = PollQuery::new(From::Offset(offset), u32::MAX, READ_BYTES);
+        let replaced = self.inner.replaced_files();
+        let read = Box::pin(read::poll(view, query, Reader::Replicator, start, end)).await;
+        if self.inner.replaced_files() != replaced {
+            // It may have cached the file that a repair has replaced meanwhile.
+            view.forget_files();
+            return Err(TierError::Closed);
+        }
+        if matches!(&read, Err(PollError::Io(error)) if error.is_not_found()) {
+            return Ok(Err(view.segments.borrow().after(offset).unwrap_or(u64::MAX)));
+        }
+        let read =
+            read.map(|it| it.pieces.iter().map(AsRef::as_ref).collect::<Vec<_>>().concat().into());
+        self.batches_of(read, offset)
+    }
+
+    fn batches_of(
+        &self,
+        read: Result<Bytes, PollError>,
+        offset: u64,
+    ) -> Result<Result<Batches, u64>, TierError> {
+        match read {
+            Ok(bytes) => {
+                Ok(verified(self.inner.place.partition_id, &bytes, offset).map_err(|_| offset + 1))
+            }
+            Err(
+                PollError::Corrupt { resume_offset, .. }
+                | PollError::Unreadable { resume_offset, .. },
+            ) => Ok(Err(resume_offset.unwrap_or(u64::MAX).max(offset + 1))),
+            Err(error) => Err(TierError::unavailable(error.to_string())),
+        }
+    }
+}

@@ -1,0 +1,115 @@
+//! A replica with a bucket of its own, and other replicas as its repair source.
+
+use corelog_storage::{From, SourceError};
+
+use super::*;
+use crate::common::{logs, poll};
+use crate::replica::extend;
+use crate::replica::holes::{Peer, expect, holes};
+
+async fn start(world: &World) -> Node {
+    let (shared, ownership) =
+        (Shared::new(world.sim.platform().clone(), SharedLimits::default()), Arc::default());
+    shared.open_as_replicas();
+    shared.use_tier(world.store.shared(), Arc::clone(&ownership), world.config.clone());
+    let (log, _) = Log::open(shared.clone(), place(), LogConfig::default()).await.unwrap();
+    log.set_repair_source(Some(Arc::new(Peer(|_| None))));
+    log.set_visible(1_000);
+    let node = Node { log, shared, ownership };
+    world.claim(&node).await.unwrap();
+    node
+}
+
+async fn segments(world: &World, node: &Node, ends: &[u64]) {
+    for end in ends {
+        extend(&node.log, 0, *end).await;
+        world.sleep(3).await;
+    }
+}
+
+/// The bucket alone holds the whole log, and no garbage.
+async fn check_published(world: &World, node: &Node, case: &str) {
+    world.sleep(60).await;
+    node.log.set_repair_source(None);
+    let (manifest, end) = (world.manifest(), node.log.bounds().end);
+    assert_eq!((manifest.start, manifest.end(), logs(&world.sim)), (0, end, vec![end]), "{case}");
+    assert_eq!((node.log.bounds().start, holes(&node.log).await), (0, vec![]), "{case}");
+    assert!(manifest.segments.iter().all(|segment| !segment.is_damaged), "{case}");
+    assert_eq!(world.objects(), 2 * manifest.segments.len(), "{case}");
+    assert_eq!((node.stats().failing_partitions, node.stats().damaged_objects), (0, 0), "{case}");
+}
+
+#[test]
+fn lost_and_damaged_objects_are_served_and_restored_from_the_source() {
+    let world = World::new();
+    world.sim.run(async {
+        let node = start(&world).await;
+        segments(&world, &node, &[4, 8]).await;
+        world.remove(&world.key(0, FileKind::Log));
+        let key = world.key(1, FileKind::Log);
+        let mut bytes = world.object(&key);
+        bytes[1_000] ^= 1;
+        world.store.with(|objects| objects.insert(key, bytes.into()));
+        let peer = Peer(|offset| (offset >= 6).then_some(SourceError::Damaged));
+        node.log.set_repair_source(Some(Arc::new(peer)));
+        for offset in [0, 4] {
+            assert_eq!(poll(&node.log, From::Offset(offset), 1, 1).await.unwrap().next, offset + 1);
+        }
+        check_published(&world, &node, "").await;
+    });
+}
+
+#[test]
+fn holes_reach_the_bucket_even_if_their_source_comes_late() {
+    for case in ["at once", "late"] {
+        let world = World::new();
+        world.sim.run(async {
+            let mut node = start(&world).await;
+            segments(&world, &node, &[4, 8]).await;
+            assert_eq!(node.log.trim(4).await.unwrap().start, 4);
+            world.sleep(10).await;
+            let peer = Peer(move |offset| {
+                (case == "late" && offset % 4 < 2).then_some(SourceError::Damaged)
+            });
+            node.log.set_repair_source(Some(Arc::new(peer)));
+            node.log = expect(&node.log, 0, 12).await;
+            segments(&world, &node, &[14]).await;
+            world.sleep(30).await;
+            assert_eq!(world.manifest().end(), 14);
+            assert_eq!(
+                holes(&node.log).await,
+                if case == "late" { vec![(0, 2), (8, 10)] } else { vec![] }
+            );
+            node.log.close().await.unwrap();
+            check_published(&world, &start(&world).await, case).await;
+        });
+    }
+}
+
+#[test]
+fn uploads_continue_after_local_files_were_lost() {
+    for lost in ["/manifest", "manifest", ".log", ""] {
+        for (mut world, expected) in
+            [(World::new(), 8), (World::new(), 2), (World::keeping(), 10), (World::keeping(), 6)]
+        {
+            world.sim.run(async {
+                let node = start(&world).await;
+                segments(&world, &node, &[4, 8]).await;
+                node.log.close().await.unwrap();
+            });
+            let files = world.sim.disk().files().into_iter();
+            for path in files.filter(|path| path.to_string_lossy().ends_with(lost)) {
+                world.sim.disk().delete(path).unwrap();
+            }
+            world.config.local_bytes = 0;
+            world.sim.run(async {
+                let mut node = start(&world).await;
+                world.sleep(2).await;
+                node.log = expect(&node.log, 0, expected).await;
+                world.sleep(2).await;
+                segments(&world, &node, &[12, 14]).await;
+                check_published(&world, &node, &format!("{lost} {expected}")).await;
+            });
+        }
+    }
+}
