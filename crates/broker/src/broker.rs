@@ -142,6 +142,7 @@ impl Config {
             .limits(self.engine.clone())
             .grow_cache(self.grow_cache)
             .state_machine(self.cluster.listen.is_some() || corelog_cluster::is_member(&self.data))
+            .accept_journal_loss(corelog_cluster::is_member(&self.data))
             .journal(self.journal)
             .open_lazily(self.open_lazily.unwrap_or(self.journal))
             .direct_io(self.direct_io)

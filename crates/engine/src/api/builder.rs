@@ -246,6 +246,12 @@ impl EngineBuilder {
         self
     }
 
+    /// Partitions stay writable after a journal was lost, for a state machine that restores their batches.
+    pub fn accept_journal_loss(mut self, accept: bool) -> Self {
+        self.rules.accept_journal_loss = accept;
+        self
+    }
+
     /// Gives each shard a journal, which takes the small batches of all its partitions in one write and
     /// one sync. They reach their segments later, many at a time, so they are written twice. Default false.
     ///
@@ -386,6 +392,7 @@ impl EngineBuilder {
             shards.clone(),
             events.clone(),
             journal,
+            self.rules.accept_journal_loss,
             &catalog.model(),
         )?;
         // A replica needs old journals gone before it can truncate.

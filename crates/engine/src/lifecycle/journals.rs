@@ -63,6 +63,8 @@ pub(crate) struct Journals {
     settings: Option<JournalSettings>,
     /// False if the shards know nothing of journals.
     is_used: bool,
+    /// A loss needs no decision of the operator.
+    accepts_loss: bool,
     /// Old files that go to quarantine.
     damaged: BTreeSet<u32>,
     /// Partitions that have batches to replay.
@@ -81,6 +83,7 @@ impl Journals {
         shards: Shards,
         events: Events,
         settings: Option<JournalSettings>,
+        accepts_loss: bool,
         model: &Model,
     ) -> Result<Journals, OpenError> {
         let mut numbers = files(&dir).map_err(OpenError::Directory)?;
@@ -88,8 +91,17 @@ impl Journals {
         let is_used = settings.is_some() || !numbers.is_empty();
         let stage = if is_used { Stage::Replaying { was_reported: false } } else { Stage::Done };
         let (damaged, replaying, stage) = (BTreeSet::new(), BTreeSet::new(), Mutex::new(stage));
-        let mut journals =
-            Journals { dir, shards, events, settings, is_used, damaged, replaying, stage };
+        let mut journals = Journals {
+            dir,
+            shards,
+            events,
+            settings,
+            is_used,
+            accepts_loss,
+            damaged,
+            replaying,
+            stage,
+        };
         if is_used {
             journals.restore(&numbers, model)?;
         }
@@ -166,7 +178,7 @@ impl Journals {
             self.events.journal_incomplete(&loss);
             return recovered.replays;
         }
-        if accept.exists() {
+        if self.accepts_loss || accept.exists() {
             self.events.journal_loss_accepted(&loss, victims.len());
             for victim in victims {
                 let replay = recovered.replays.entry(victim).or_default();

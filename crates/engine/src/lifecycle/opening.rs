@@ -50,6 +50,8 @@ pub(crate) struct Rules {
     pub(crate) lazy: bool,
     /// See [`EngineBuilder::state_machine`](crate::EngineBuilder::state_machine).
     pub(crate) state_machine: bool,
+    /// See [`EngineBuilder::accept_journal_loss`](crate::EngineBuilder::accept_journal_loss).
+    pub(crate) accept_journal_loss: bool,
     /// The engine has an object store.
     pub(crate) tiered: bool,
     /// The part of each partition's policy that does not depend on its topic.

@@ -181,6 +181,16 @@ fn a_missing_journal_makes_its_partitions_read_only_until_the_loss_is_accepted()
 }
 
 #[test]
+fn the_loss_of_a_journal_can_be_accepted_in_advance() {
+    let ((dir, mut ledger), (_, others)) = (crashed("journal_accepted"), by_shard());
+    fs::remove_file(dir.join("journal/0.journal")).unwrap();
+    ledger.0.retain(|id, _| others.contains(id));
+    let (_engine, client) = open(journaled(&dir, 2).accept_journal_loss(true));
+    ledger.append(&client, &parts(4), 1, 100);
+    ledger.check(&client);
+}
+
+#[test]
 fn a_missing_journal_that_is_put_back_loses_nothing() {
     let (dir, mut ledger) = crashed("journal_put_back");
     fs::rename(dir.join("journal"), dir.with_file_name("away")).unwrap();
