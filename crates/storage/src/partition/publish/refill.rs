@@ -14,6 +14,7 @@ use corelog_io::{Clock, Platform};
 use super::{ROUND_SEGMENTS, Round};
 use crate::batch::Answer;
 use crate::error::PollError;
+use crate::notice::Notice;
 use crate::partition::Inner;
 use crate::partition::repair::{Batches, Gap, verified};
 use crate::partition::tiering::Tiering;
@@ -92,7 +93,8 @@ impl<P: Platform, A: Answer> Round<'_, P, A> {
         Ok(())
     }
 
-    async fn can_improve(&self, offsets: &Range<u64>) -> Result<bool, TierError> {
+    /// True if a rewrite of `offsets` would add something.
+    pub(super) async fn can_improve(&self, offsets: &Range<u64>) -> Result<bool, TierError> {
         let inner = self.inner;
         let listed = self.tiering.remote.known.borrow().holding(offsets.start).copied();
         let Some(listed) = listed else { return Ok(true) };
@@ -124,7 +126,8 @@ impl<P: Platform, A: Answer> Round<'_, P, A> {
             }
             return Err(error);
         }
-        let is_sound = objects.iter().all(|object| !object.is_damaged);
+        let start = self.inner.view.visible_start.get();
+        let lost = objects.iter().find(|it| it.is_damaged && it.end > start).map(|it| it.base);
         self.publish_with(|segments| {
             let first = segments.partition_point(|listed| listed.end <= offsets.start);
             let end = segments.partition_point(|listed| listed.base < offsets.end);
@@ -132,8 +135,9 @@ impl<P: Platform, A: Answer> Round<'_, P, A> {
         })
         .await?;
         self.tiering.remote.suspects.borrow_mut().remove(&offsets.start);
-        if is_sound {
-            self.object_repaired(offsets.start);
+        match lost {
+            Some(segment) => self.inner.shared.tell(&Notice::UploadedDamaged { segment }),
+            None => self.object_repaired(offsets.start),
         }
         Ok(())
     }

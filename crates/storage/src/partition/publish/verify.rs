@@ -75,12 +75,19 @@ impl<P: Platform, A: Answer> Round<'_, P, A> {
         if is_intact && tier.repair_index(object, &inner.unpaced()).await? {
             self.object_repaired(segment.base);
         }
+        let is_restorable = !is_intact
+            && inner.has_peers()
+            && !self.has_files(&segment)
+            && self.can_improve(&offsets).await?;
         if !is_intact
             && suspects.borrow_mut().insert(segment.base, Suspicion::Damaged)
                 != Some(Suspicion::Damaged)
         {
-            let is_evicted = !self.has_files(&segment);
+            let is_evicted = !self.has_files(&segment) && !is_restorable;
             inner.shared.tell(&Notice::ObjectDamaged { segment: segment.base, is_evicted });
+        }
+        if is_restorable {
+            return self.rewrite(offsets).await;
         }
         let facts = Facts { bytes: segment.bytes, last_timestamp: segment.last_timestamp };
         let is_same = inner.view.segments.borrow().facts(segment.base) == Some(facts);

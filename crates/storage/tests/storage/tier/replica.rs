@@ -3,7 +3,7 @@
 use corelog_storage::{From, SourceError};
 
 use super::*;
-use crate::common::{logs, poll};
+use crate::common::{logs, poll, scrub};
 use crate::replica::extend;
 use crate::replica::holes::{Peer, expect, holes};
 
@@ -55,7 +55,11 @@ fn lost_and_damaged_objects_are_served_and_restored_from_the_source() {
         for offset in [0, 4] {
             assert_eq!(poll(&node.log, From::Offset(offset), 1, 1).await.unwrap().next, offset + 1);
         }
-        check_published(&world, &node, "").await;
+        check_published(&world, &node, "after polls").await;
+        node.log.set_repair_source(Some(Arc::new(Peer(|_| None))));
+        world.remove(&world.key(0, FileKind::Log));
+        assert_eq!(scrub(&node.log, u64::MAX).await, (1, 1));
+        check_published(&world, &node, "after a scrub").await;
     });
 }
 
