@@ -49,11 +49,13 @@ pub fn recover(rig: &mut Rig, node: usize, is_self_healing: bool) -> Result<(), 
         let advice = format!("{symptom}\n{refusal}\n{}", process.output());
         let waited = if process.pid().is_some() { since.elapsed() } else { Duration::MAX };
         let named = PHRASES.iter().find(|it| advice.contains(it.0) && !followed.contains(&it.1));
-        match named.filter(|_| !is_self_healing && waited > REACTION) {
+        let has_settled = waited > REACTION && !symptom.contains("the node is recovering");
+        match named.filter(|_| !is_self_healing && has_settled) {
             Some(&(_, remedy)) => {
                 rig.note(&format!("  node {node}: {remedy:?}, after {symptom:?}"));
                 rig.shared.count(&format!("remedies: {remedy:?}"), 1);
                 refusal = follow(rig, node, remedy, &advice)?;
+                refusal.lines().for_each(|line| rig.note(&format!("  {line}")));
                 followed.push(remedy);
                 since = Instant::now();
             }
@@ -82,8 +84,7 @@ fn examine(rig: &mut Rig, node: usize) -> Result<(), String> {
 
 /// Restarts the node with the remedy applied. Returns the error of a command that refuses.
 fn follow(rig: &mut Rig, node: usize, remedy: Remedy, advice: &str) -> Result<String, String> {
-    rig.cluster.nodes[node].kill();
-    rig.conditions[node] = Condition::Dead;
+    rig.halt(&[node], Condition::Dead)?;
     let (data, mut refusal) = (rig.cluster.nodes[node].data.clone(), String::new());
     match remedy {
         Remedy::Replace => return rig.replace(node, true).map(|()| refusal),
