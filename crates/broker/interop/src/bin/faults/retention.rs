@@ -8,6 +8,7 @@ use std::time::Duration;
 use corelog_interop::wait_for;
 
 use crate::clock::YEAR;
+use crate::ledger::LOST;
 use crate::network::Link;
 use crate::operator::{Retention, SHORT_EXPIRY};
 use crate::rig::Rig;
@@ -77,6 +78,8 @@ pub fn expire_by_clock(rig: &mut Rig, node: usize) -> Result<(), String> {
 
 fn lead(rig: &mut Rig, node: usize) -> Result<(), String> {
     rig.elect(node)?;
-    rig.operator.read(HELD)?;
-    rig.operator.read(EXPIRING)
+    rig.operator.send(EXPIRING, false)?;
+    // A node that has deleted committed offsets either skips them or fails the poll.
+    let read = [HELD, EXPIRING].into_iter().try_for_each(|at| rig.operator.read(at));
+    read.map_err(|why| format!("{LOST}, or cannot serve it: {why}"))
 }
