@@ -7,6 +7,8 @@ use std::path::Path;
 use std::sync::{Arc, Mutex};
 
 use corelog::Client;
+use corelog::error::storage::OpenError;
+use corelog::error::{ControlError, FailureReason, Unavailable};
 use futures_util::future::try_join_all;
 use openraft::EntryPayload;
 use tokio::sync::{mpsc, watch};
@@ -27,6 +29,20 @@ fn damaged(why: impl Display) -> io::Error {
     io::Error::other(format!(
         "this node's data is damaged ({why}); start it on an empty directory and replace it in the cluster"
     ))
+}
+
+/// The engine's advice for a missing directory is that for a single node.
+fn not_opened(life: Life, error: ControlError) -> io::Error {
+    if let ControlError::Unavailable(Unavailable::PartitionFailed(failure)) = &error
+        && let FailureReason::Open(cause) = &failure.reason
+        && matches!(**cause, OpenError::Missing { .. })
+    {
+        return damaged(format!(
+            "the directory of {} is missing; check that it is mounted",
+            life.id()
+        ));
+    }
+    failed(life)(error)
 }
 
 impl Store {
@@ -192,7 +208,9 @@ impl Store {
         let measure = async |&life: &Life| {
             let (start, committed) = self.with_track(life, |track| (track.start, track.committed));
             let log = self.client.log(life.id());
-            let bounds = retry(|| log.set_visible(committed)).await.map_err(failed(life))?;
+            let bounds = retry(|| log.set_visible(committed))
+                .await
+                .map_err(|error| not_opened(life, error))?;
             // The engine may have stayed open since the run before, and then remembers more.
             self.with_track(life, |it| {
                 (it.stored, it.committed) = (bounds.end, committed.max(bounds.visible))
