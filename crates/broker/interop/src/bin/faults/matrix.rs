@@ -67,6 +67,7 @@ const SELF_HEALING: &[Target] = &[
     ("active-log", Partition, Last("log"), MUTABLE),
     ("active-index", Partition, Last("index"), WRITTEN_ONCE),
     ("bucket-manifest", Prefix, Named("manifest"), MUTABLE),
+    ("bucket-log", Prefix, Any("log"), WRITTEN_ONCE),
     ("bucket-index", Prefix, Any("index"), WRITTEN_ONCE),
 ];
 
@@ -84,7 +85,6 @@ const OTHERS: &[Target] = &[
     ("bucket", Bucket, Whole, DIRECTORY),
     ("bucket-lock", Bucket, Named("lock#0"), &[Lost]),
     ("bucket-catalog", Bucket, Named("catalog"), MUTABLE),
-    ("bucket-log", Prefix, Any("log"), WRITTEN_ONCE),
     ("bucket-partition", Prefix, Whole, DIRECTORY),
 ];
 

@@ -37,8 +37,6 @@ const PHRASES: &[(&str, Remedy)] = &[
     ("accept-loss", Remedy::AcceptLoss),
     ("tier-confirm", Remedy::Mark("tier-confirm")),
     ("move it away to start with only the root user", Remedy::RemoveUsers),
-    // Peers do not rebuild the object of an evicted segment. `docs/cluster.md` has the remedy.
-    ("object_lost", Remedy::Replace),
 ];
 
 /// Returns when `node` is ready and passes a scrub.
