@@ -147,6 +147,10 @@ impl<P: Platform, A: Answer> Partition<P, A> {
                 shorten::truncate_damaged(shared, place, config, kept, end).await?
             }
             Plan::Widen(offsets) => {
+                // Cached ranges of trimmed objects would overlap those of the new ones.
+                if let Some(tier) = shared.tier() {
+                    tier.cache.forget(place.incarnation);
+                }
                 let end = inner.appender.borrow().appended();
                 shorten::widen(shared, place, config, end, offsets).await?;
             }

@@ -28,7 +28,7 @@ fn stamped(term: u64, offset: u64) -> Bytes {
     as_stored(&batch(term << 32 | offset, &[150_000; EACH as usize]), PARTITION, offset, time)
 }
 
-async fn put(log: &Log, bytes: &Bytes) -> Result<Appended, AppendError> {
+pub(crate) async fn put(log: &Log, bytes: &Bytes) -> Result<Appended, AppendError> {
     let reply = Reply::default();
     let batch = AdmittedBatch::admit(bytes.clone()).unwrap().already_stamped();
     log.append(batch, Ack::Durable, reply.clone());

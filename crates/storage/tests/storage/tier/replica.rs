@@ -1,11 +1,14 @@
 //! A replica with a bucket of its own, and other replicas as its repair source.
 
-use corelog_storage::{From, SourceError};
+use std::pin::Pin;
+
+use bytes::Bytes;
+use corelog_storage::{From, RepairSource, SourceError};
 
 use super::*;
-use crate::common::{logs, poll, scrub};
-use crate::replica::extend;
+use crate::common::{as_stored, logs, poll, scrub};
 use crate::replica::holes::{Peer, expect, holes};
+use crate::replica::{extend, put};
 
 async fn start(world: &World) -> Node {
     let (shared, ownership) =
@@ -93,12 +96,18 @@ fn holes_reach_the_bucket_even_if_their_source_comes_late() {
 #[test]
 fn uploads_continue_after_local_files_were_lost() {
     for lost in ["/manifest", "manifest", ".log", ""] {
-        for (mut world, expected) in
-            [(World::new(), 8), (World::new(), 2), (World::keeping(), 10), (World::keeping(), 6)]
-        {
+        for (mut world, expected) in [
+            (World::new(), 8),
+            (World::new(), 2),
+            (World::new(), 10),
+            (World::keeping(), 10),
+            (World::keeping(), 6),
+        ] {
             world.sim.run(async {
                 let node = start(&world).await;
-                segments(&world, &node, &[4, 8]).await;
+                segments(&world, &node, &[2, 4, 8]).await;
+                node.log.trim(2).await.unwrap();
+                world.sleep(2).await;
                 node.log.close().await.unwrap();
             });
             let files = world.sim.disk().files().into_iter();
@@ -116,4 +125,32 @@ fn uploads_continue_after_local_files_were_lost() {
             });
         }
     }
+}
+
+#[test]
+fn cached_ranges_of_trimmed_objects_do_not_hide_restored_ones() {
+    fn small(offset: u64) -> Bytes {
+        as_stored(&batch(offset, &[10]), PARTITION, offset, offset + 1)
+    }
+    struct Small;
+    impl RepairSource for Small {
+        fn read(&self, offset: u64) -> Pin<Box<dyn Future<Output = Result<Bytes, SourceError>>>> {
+            Box::pin(std::future::ready(Ok(small(offset))))
+        }
+    }
+    let world = World::new();
+    world.sim.run(async {
+        let log = start(&world).await.log;
+        log.set_repair_source(Some(Arc::new(Small)));
+        for offset in 0..6 {
+            put(&log, &small(offset)).await.unwrap();
+            world.sleep(2).await;
+        }
+        poll(&log, From::Offset(1), 1, 1).await.unwrap();
+        log.trim(6).await.unwrap();
+        world.sleep(10).await;
+        let log = expect(&log, 0, 0).await;
+        world.sleep(10).await;
+        assert_eq!(poll(&log, From::Offset(5), 1, 1).await.unwrap().next, 6);
+    });
 }
