@@ -28,6 +28,7 @@ mod allowed;
 mod batches;
 mod campaign;
 mod door;
+mod features;
 mod history;
 mod idle;
 mod journal_damage;

@@ -13,7 +13,7 @@ use corelog_sim::{Campaign, Outcome, Scenario};
 #[derive(Parser)]
 #[command(name = "corelog-sim", version)]
 struct Args {
-    /// Test the replication primitives instead of ordinary partitions.
+    /// Test the replication primitives instead of ordinary partitions. Some seeds use a journal or tiering.
     #[arg(long)]
     replica: bool,
     /// Test ordinary partitions with a journal per shard.

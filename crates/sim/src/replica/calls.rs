@@ -33,6 +33,8 @@ pub(super) enum Kind {
     Unchanged,
     /// After an I/O error, the request may have taken effect.
     Unknown,
+    /// A read has met a hole that ends at this offset.
+    Hole(u64),
     /// Nothing in the scenario can cause it: damage, for example.
     Impossible,
 }
@@ -57,6 +59,10 @@ pub(super) fn send(client: &Client, request: &Request) -> Pin<Box<dyn Future<Out
             then(call, |_| Ok(Done::Appended), of_append)
         }
         Request::Cut(cut) => then(client.cut(ID, cut), bounds, of_control),
+        Request::Expect { start, ref missing } => {
+            let end = missing.last().map_or(0, |last| last.offsets.end);
+            then(client.expect_offsets(ID, start..end), bounds, of_control)
+        }
         Request::SetVisible(end) => then(client.set_visible(ID, end), bounds, of_control),
         Request::Trim(up_to) => then(
             client.trim(ID, up_to),
@@ -108,6 +114,9 @@ fn of_append(error: &AppendError) -> Kind {
 fn of_poll(error: &PollError) -> Kind {
     match error {
         PollError::Storage(storage::PollError::Io(_)) => Kind::Unchanged,
+        PollError::Storage(storage::PollError::Corrupt { resume_offset: Some(end), .. }) => {
+            Kind::Hole(*end)
+        }
         PollError::PartitionFailed(failure) => of_failure(failure),
         _ => Kind::Impossible,
     }

@@ -1,14 +1,17 @@
 //! The replica scenario: one partition on one shard, with pipelined requests, I/O errors and crashes.
+//! The seed enables the journal, tiering and holes independently.
 //!
 //! | file | job |
 //! | --- | --- |
 //! | `requests` | draws requests |
 //! | `calls` | sends them and classifies the responses |
+//! | `copies` | the repair source and the bucket |
 //! | `oracle` | the logs that the responses allow |
 //! | `process` | one process: recovers the log, compares it with the oracle, sends requests |
 //! | `world` | what survives a crash: the disk, its hard links, the history |
 
 mod calls;
+mod copies;
 mod oracle;
 mod process;
 mod requests;
@@ -45,8 +48,18 @@ pub(crate) fn run(seed: u64, events: usize) -> Result<Report, Box<Failure>> {
             for task in world.sim.take_panics() {
                 broken += &format!("\n  a task panicked: {}", task.message);
             }
-            let (params, history) =
-                (format!("{:#?}", (&world.config, &world.limits)), history.tail());
+            let (params, history) = (
+                format!(
+                    "{:#?}",
+                    (
+                        &world.config,
+                        &world.limits,
+                        world.is_journaled,
+                        world.tier.as_ref().map(|it| &it.config)
+                    )
+                ),
+                history.tail(),
+            );
             Err(Box::new(Failure {
                 scenario: Scenario::Replica,
                 seed,
@@ -75,6 +88,7 @@ fn restarts(world: &World, rng: &mut Rng) -> Checked {
         match world.oracle.borrow().oldest_pending() {
             Some(Request::Cut(Cut::Truncate(_))) => world.hit(Probe::CrashInTruncation),
             Some(Request::Cut(Cut::Reset(_))) => world.hit(Probe::CrashInReset),
+            Some(Request::Expect { .. }) => world.hit(Probe::CrashInExpect),
             None if process.is_recovering => world.hit(Probe::CrashInRecovery),
             None if process.has_just_cut && is_power_cut => world.hit(Probe::PowerCutAfterCut),
             _ => {}

@@ -3,7 +3,7 @@
 //! Requests take effect in order. One with an unknown outcome forks the set of possible logs; reading
 //! the whole log after recovery reduces the set to one again.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::fmt;
 use std::ops::Range;
 use std::rc::Rc;
@@ -26,6 +26,9 @@ pub(super) enum Content {
     Batches(Vec<u8>),
     /// The ids of a consumer's messages.
     Messages(Vec<u128>),
+    /// The last batches of a backup whose earlier ones may be evicted or missing.
+    Suffix(Vec<u8>),
+    Hole,
 }
 
 impl fmt::Debug for Seen {
@@ -40,7 +43,7 @@ pub(super) struct Log {
     /// From `origin` to `end`. Trimmed ones stay, as a read may overtake a trim.
     pub(super) batches: Vec<Rc<Batch>>,
     /// The start after the last recovery or reset.
-    origin: u64,
+    pub(super) origin: u64,
     /// The highest start that was acknowledged.
     pub(super) start: u64,
     /// The highest offset that a trim has asked for.
@@ -53,6 +56,8 @@ pub(super) struct Log {
     durable: u64,
     /// An interrupted truncation or reset may have removed batches of this range that were written.
     cutting: Range<u64>,
+    /// Offsets that may be unreadable, because they were expected instead of appended.
+    pub(super) holes: BTreeSet<u64>,
 }
 
 impl Log {
@@ -73,9 +78,21 @@ impl Log {
             Request::Cut(Cut::Truncate(end)) if !self.is_boundary(end) => return None,
             Request::Cut(Cut::Truncate(end)) => {
                 log.batches.retain(|batch| batch.offsets.end <= end);
+                log.holes.retain(|offset| *offset < end);
                 log = Log { end, written: end, durable: end, ..log };
             }
             Request::Cut(Cut::Reset(at)) => log = Log::durable(at..at, Vec::new(), self.visible),
+            Request::Expect { start, ref missing } => {
+                log.batches.extend_from_slice(missing);
+                log.end = missing.last().map_or(self.end, |last| last.offsets.end);
+                log.holes.extend((start..self.start).chain(self.end..log.end));
+                if start < self.start {
+                    (log.start, log.trim_to) = (start, 0);
+                }
+                if (log.start, log.end) != (self.start, self.end) {
+                    (log.written, log.durable) = (log.end, log.end);
+                }
+            }
             Request::SetVisible(end) => log.visible = log.visible.max(end),
             Request::Trim(up_to) => log.trim_to = log.trim_to.max(up_to),
             Request::Poll(_) | Request::ReadBatches(_) | Request::Snapshot => {}
@@ -92,7 +109,7 @@ impl Log {
     fn perhaps_after(mut self, request: &Request) -> Vec<Log> {
         let Some(after) = self.after(request) else { return vec![self] };
         let kept = match *request {
-            Request::Append(..) => return vec![self, after],
+            Request::Append(..) | Request::Expect { .. } => return vec![self, after],
             Request::Cut(Cut::Truncate(end)) => end,
             Request::Cut(Cut::Reset(_)) => self.origin,
             _ => return vec![after],
@@ -100,6 +117,11 @@ impl Log {
         self.cutting = kept..self.written;
         (self.written, self.durable) = (self.written.min(kept), self.durable.min(kept));
         vec![self, after]
+    }
+
+    /// True if `request` truncates inside a batch that the replica may never have seen.
+    pub(super) fn splits_hole(&self, request: &Request) -> bool {
+        matches!(request, Request::Cut(Cut::Truncate(end)) if self.holes.contains(end) && !self.is_boundary(*end))
     }
 
     fn is_boundary(&self, offset: u64) -> bool {
@@ -120,7 +142,8 @@ impl Log {
     fn holds(&self, Seen { offsets, content }: &Seen) -> bool {
         let mut batches = self.overlapping(offsets);
         match content {
-            Content::Batches(bytes) => {
+            Content::Hole => offsets.clone().all(|offset| self.holes.contains(&offset)),
+            Content::Batches(bytes) | Content::Suffix(bytes) => {
                 let rest =
                     batches.try_fold(&bytes[..], |rest, it| rest.strip_prefix(&it.bytes[..]));
                 self.is_boundary(offsets.start)
@@ -148,6 +171,7 @@ impl Log {
             _ => (From::First, u64::MAX),
         };
         let latest = match from {
+            _ if matches!(seen.content, Content::Suffix(_) | Content::Hole) => u64::MAX,
             From::Offset(offset) => offset.max(self.start_max()),
             From::First => self.start_max(),
             _ => u64::MAX,
@@ -180,6 +204,27 @@ impl Oracle {
     /// The log, if no outcome is unknown.
     pub(super) fn log(&self) -> &Log {
         &self.possible[0]
+    }
+
+    /// The highest visible end of any possible log.
+    pub(super) fn committed(&self) -> u64 {
+        self.possible.iter().map(|log| log.visible).max().unwrap_or(0)
+    }
+
+    /// The offset from which no possible log has a hole.
+    pub(super) fn sound_from(&self) -> u64 {
+        self.possible.iter().filter_map(|log| log.holes.last()).max().map_or(0, |last| last + 1)
+    }
+
+    /// True if `offset` is visible and retained, and no pending request deletes anything.
+    pub(super) fn must_keep(&self, offset: u64) -> bool {
+        (self.log().start..self.log().visible).contains(&offset)
+            && !self.pending.iter().any(|it| matches!(it, Request::Cut(_) | Request::Trim(_)))
+    }
+
+    /// From now on every offset must be readable.
+    pub(super) fn repaired(&mut self) {
+        self.possible.iter_mut().for_each(|log| log.holes.clear());
     }
 
     pub(super) fn oldest_pending(&self) -> Option<&Request> {
@@ -217,7 +262,14 @@ impl Oracle {
                     (log.written, log.durable) = (log.end, log.end);
                 }
                 (Request::Append(_, Ack::Written), _) => log.written = log.end,
-                (Request::Cut(_), Done::Bounds(bounds)) if bounds.end != log.end => return None,
+                (Request::Cut(_) | Request::Expect { .. }, Done::Bounds(bounds))
+                    if bounds.end != log.end =>
+                {
+                    return None;
+                }
+                (Request::Expect { .. }, Done::Bounds(bounds)) if bounds.start != log.start => {
+                    return None;
+                }
                 (Request::Snapshot, Done::Read(seen)) => {
                     log.durable = log.durable.max(seen.offsets.end.min(log.end));
                     log.written = log.written.max(log.durable);
@@ -279,23 +331,31 @@ impl Oracle {
     pub(super) fn recovered(
         &mut self,
         bounds: LogBounds,
-        seen: &Seen,
+        seen: &[Seen],
         is_in_place: bool,
     ) -> Checked<bool> {
         let LogBounds { start, end, .. } = bounds;
         let fits = |log: &&Log| {
-            (log.start..=log.start_max()).contains(&start) && end >= log.written && log.holds(seen)
+            (log.start..=log.start_max()).contains(&start)
+                && end >= log.written
+                && log.is_boundary(start)
+                && log.is_boundary(end)
+                && seen.iter().all(|part| log.holds(part))
         };
         let Some(log) = self.possible.iter().find(fits) else {
-            return Err(format!("recovery found {seen:?}, which is none of {:?}", self.possible));
+            return Err(format!(
+                "recovery found {start}..{end} as {seen:?}, which is none of {:?}",
+                self.possible
+            ));
         };
         let visible = if is_in_place { log.visible } else { 0 };
         if bounds.visible != visible.clamp(start, end) {
             return Err(format!("recovery has {bounds:?}, but the visible end is {visible}"));
         }
         let is_halfway = log.cutting.start < end && end < log.cutting.end;
-        let batches = log.overlapping(&seen.offsets).cloned().collect();
-        self.possible = vec![Log::durable(start..end, batches, visible)];
+        let batches = log.overlapping(&(start..end)).cloned().collect();
+        let holes = log.holes.range(start..end).copied().collect();
+        self.possible = vec![Log { holes, ..Log::durable(start..end, batches, visible) }];
         Ok(is_halfway)
     }
 }

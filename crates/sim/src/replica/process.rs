@@ -1,18 +1,21 @@
 //! One process of a replica run: it recovers the log, then sends pipelines of requests under faults.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use corelog_io::sim::{Fault, FaultId, Rng, errno};
 use corelog_io::{Clock, IoOp, Platform, Spawn};
 use corelog_shard::{Client, ClientLimits, ControlError, CopyOut, Shard, ShardLimits, Shards};
-use corelog_storage::{Cut, From, OpenReport, Place, PollQuery};
+use corelog_storage::{Bucket, Cut, From, OpenReport, Place, PollQuery};
 
 use super::Checked;
 use super::calls::{Done, ID, Kind, Response, of_control, send};
-use super::oracle::{Content, Seen};
+use super::copies::INCARNATION;
+use super::oracle::{Content, Log, Seen};
 use super::requests::Request;
-use super::world::{DIR, World, segment_path};
+use super::world::{DIR, JOURNAL, World, segment_path};
 use crate::Probe;
+use crate::features::{self, Backlog};
 use crate::params::one_of;
 
 /// Each injected error occurs once, so recovery must succeed within this many attempts.
@@ -52,6 +55,12 @@ impl<'a> Process<'a> {
         for seat in seats {
             let shard = Shard::new(seat, platform.clone(), CopyOut, world.limits.clone());
             shard.open_as_replicas();
+            if let Some(tier) = &world.tier {
+                let (ownership, owner) = (Arc::default(), tier.owner.clone());
+                shard.use_tier(tier.store.shared(), Arc::clone(&ownership), tier.config.clone());
+                let bucket = Bucket::new(tier.store.shared(), ownership, owner.get(), 0);
+                features::claim(&world.sim, bucket, INCARNATION, move |new| owner.set(new));
+            }
             platform.spawn().spawn(shard.run());
         }
         let client = shards.client(&ClientLimits::default());
@@ -68,16 +77,52 @@ impl<'a> Process<'a> {
     }
 
     pub(super) async fn run(&mut self, exists: bool, has_faults: bool) -> Checked {
+        let world = self.world;
+        if world.is_journaled {
+            let restored =
+                features::restore_journal(JOURNAL.into(), &world.has_journal, &self.shards);
+            restored.await.map_err(|error| error.to_string())?;
+        }
         if exists && has_faults && self.rng.chance(1, 5) {
             self.inject()?;
         }
         self.recover().await?;
+        if world.is_journaled
+            && let Err(error) = features::replace_journal(
+                &world.sim,
+                JOURNAL.into(),
+                &world.has_journal,
+                &self.shards,
+            )
+            .await
+        {
+            self.excuse((Kind::Unchanged, error.to_string()))?;
+        }
+        world.note("ready")?;
+        world.backlog.take();
         for _ in 0..self.rng.between(1, 5) {
+            if let Some(peers) = &world.peers {
+                peers.follow(world.oracle.borrow().log(), || self.rng.chance(1, 5));
+            }
+            if world.tier.is_some() && self.rng.chance(1, 2) {
+                self.await_upload().await;
+            }
             if self.rng.chance(1, 10) {
                 // Long enough for the mark to be stored.
                 self.sleep_us(1_100_000).await;
             }
-            if !self.pipeline(has_faults).await? {
+            // A timer of 1 µs would use up the steps during a slow write.
+            let may_be_slow = world.config.flush_after > Duration::from_micros(1);
+            let is_usable = if may_be_slow
+                && world.is_journaled
+                && world.tier.is_some()
+                && self.rng.chance(1, 4)
+            {
+                self.drain_slowly(has_faults).await?
+            } else {
+                self.pipeline(Vec::new(), has_faults).await?
+            };
+            if !is_usable {
                 self.recover().await?;
             }
             // Any later sync would hide one that the cut has left out.
@@ -86,10 +131,61 @@ impl<'a> Process<'a> {
             }
         }
         if !has_faults {
+            self.settle().await?;
             self.shards.close(ID).await.map_err(|error| error.to_string())?;
             self.recover().await?;
         }
         Ok(())
+    }
+
+    /// Commits a sealed segment just before a slow drain, which its upload and eviction overtake.
+    async fn drain_slowly(&mut self, has_faults: bool) -> Checked<bool> {
+        let script = Request::segment(self.world.oracle.borrow().log(), &mut self.rng);
+        if !self.pipeline(script, has_faults).await? {
+            return Ok(false);
+        }
+        // Batches bypass the journal for a second after a long one.
+        self.sleep_us(1_100_000).await;
+        for op in [IoOp::Write, IoOp::Sync] {
+            self.world.sim.disk().inject(Fault::delay(Duration::from_secs(1)).of(op).on(".log"));
+        }
+        let script = Request::drain(self.world.oracle.borrow().log(), &mut self.rng);
+        self.pipeline(script, has_faults).await
+    }
+
+    fn is_uploading(&self) -> bool {
+        self.world.tier.as_ref().is_some_and(|tier| tier.is_uploading())
+    }
+
+    /// Lets the next requests meet an upload and the eviction after it, if one begins soon.
+    async fn await_upload(&self) {
+        for _ in 0..500 {
+            if self.is_uploading() {
+                break;
+            }
+            self.sleep_us(2_000).await;
+        }
+    }
+
+    /// Once everything is committed and the peers are sound, every hole must be filled and every sealed
+    /// segment published.
+    async fn settle(&self) -> Checked {
+        let world = self.world;
+        if world.peers.is_none() && world.tier.is_none() {
+            return Ok(());
+        }
+        let Log { start, end, .. } = *world.oracle.borrow().log();
+        self.commit(end).await?;
+        world.peers.iter().for_each(|peers| peers.follow(world.oracle.borrow().log(), || false));
+        self.sleep_us(60_000_000).await;
+        world.oracle.borrow_mut().repaired();
+        world.tier.iter().try_for_each(|tier| tier.check(start..world.active_segment()))
+    }
+
+    async fn commit(&self, end: u64) -> Checked {
+        self.world.oracle.borrow_mut().sent(Request::SetVisible(end));
+        let bounds = self.client.set_visible(ID, end).await.map_err(|error| error.to_string())?;
+        self.world.oracle.borrow_mut().done(Done::Bounds(bounds))
     }
 
     async fn sleep_us(&self, us: u64) {
@@ -114,15 +210,38 @@ impl<'a> Process<'a> {
         Ok(())
     }
 
-    /// Sends several requests, then checks their responses. False if the log needs recovery.
-    async fn pipeline(&mut self, has_faults: bool) -> Checked<bool> {
+    /// Sends `script`, or else random requests, then checks their responses. False if the log needs recovery.
+    async fn pipeline(&mut self, script: Vec<Request>, has_faults: bool) -> Checked<bool> {
         let (world, mut calls) = (self.world, Vec::new());
         let mut expected = world.oracle.borrow().log().clone();
-        for _ in 0..self.rng.between(1, 8) {
-            let request = Request::draw(&expected, &mut self.rng);
+        let mut widest = expected.clone();
+        let count = if script.is_empty() { 1 + self.rng.index(8) } else { script.len() };
+        let script = if !script.is_empty() {
+            script
+        } else if world.peers.is_some()
+            && self.rng.chance(if expected.origin < expected.start { 3 } else { 1 }, 4)
+        {
+            vec![Request::draw_expect(&expected, &mut self.rng)]
+        } else if world.peers.is_some() && self.rng.chance(1, 4) {
+            vec![Request::Trim(u64::MAX)]
+        } else {
+            Vec::new()
+        };
+        for number in 0..count {
+            let mut request = Request::draw(&expected, &mut self.rng);
+            if let Some(next) = script.get(number) {
+                request = next.clone();
+                widest = widest.after(&request).unwrap_or(widest);
+            } else if widest.splits_hole(&request) {
+                continue;
+            } else if world.is_state_machine() {
+                request = request.of_state_machine(&expected, &mut self.rng);
+            }
             expected = expected.after(&request).unwrap_or(expected);
             match request {
-                Request::Cut(_) if has_faults && self.rng.chance(1, 2) => self.inject()?,
+                Request::Cut(_) | Request::Expect { .. } if has_faults && self.rng.chance(1, 2) => {
+                    self.inject()?
+                }
                 _ if has_faults && self.rng.chance(1, 40) => self.inject()?,
                 // A slow read lets later requests overtake this one.
                 Request::Poll(_) | Request::ReadBatches(_) if self.rng.chance(1, 2) => {
@@ -132,6 +251,15 @@ impl<'a> Process<'a> {
                 _ => {}
             }
             world.note(&format!("{request:?}"))?;
+            match request {
+                Request::Cut(Cut::Truncate(_)) if world.backlog.get() == Backlog::Journaled => {
+                    world.hit(Probe::TruncatedWithBacklog)
+                }
+                Request::Cut(Cut::Reset(_)) if self.is_uploading() => {
+                    world.hit(Probe::ResetInUpload)
+                }
+                _ => {}
+            }
             world.oracle.borrow_mut().sent(request.clone());
             calls.push((send(&self.client, &request), request));
             if self.rng.chance(1, 4) {
@@ -152,9 +280,12 @@ impl<'a> Process<'a> {
                     if snapshot.end().next_offset < oracle.log().end && !self.has_had_error() {
                         return Err(format!("{snapshot:?} lacks earlier appends"));
                     }
-                    oracle.done(Done::Read(world.back_up(&snapshot)?))?;
+                    let seen = world.back_up(&snapshot, oracle.sound_from())?;
+                    oracle.done(Done::Read(seen))?;
                 }
                 Ok(done) => oracle.done(done)?,
+                Err((Kind::Hole(end), _)) => oracle
+                    .done(Done::Read(Seen { offsets: end - 1..end, content: Content::Hole }))?,
                 Err((Kind::Invalid, _)) => oracle.invalid()?,
                 Err((Kind::Pinned, _)) if has_snapshot => oracle.unchanged()?,
                 Err(error) => {
@@ -182,8 +313,14 @@ impl<'a> Process<'a> {
     fn count(&mut self, request: &Request, response: &Response) {
         let oracle = self.world.oracle.borrow();
         let (log, follows_cut) = (oracle.log(), self.has_just_cut);
-        self.has_just_cut = matches!((request, response), (Request::Cut(_), Ok(_)));
+        self.has_just_cut =
+            matches!((request, response), (Request::Cut(_) | Request::Expect { .. }, Ok(_)));
         self.world.hit(match (request, response) {
+            (Request::Expect { start, .. }, Ok(_)) if *start < log.start => Probe::StartLowered,
+            (_, Err((Kind::Hole(_), _))) => Probe::HoleRead,
+            (Request::Cut(Cut::Truncate(end)), Ok(_)) if log.holes.contains(end) => {
+                Probe::TruncatedInHole
+            }
             (Request::Cut(Cut::Truncate(end)), Ok(_)) if *end < log.end => {
                 match *end > log.start && self.world.sim.disk().exists(segment_path(*end)) {
                     true => Probe::TruncatedAtSegment,
@@ -213,6 +350,7 @@ impl<'a> Process<'a> {
     /// Opens the partition again and compares its whole log with the oracle.
     async fn recover(&mut self) -> Checked {
         (self.is_recovering, self.has_just_cut) = (true, false);
+        let committed = self.world.oracle.borrow().committed();
         for attempt in 0..RECOVERIES_MAX {
             let reopened = match attempt {
                 0 => self.shards.reopen(ID).await.ok(),
@@ -233,6 +371,16 @@ impl<'a> Process<'a> {
                 }
                 Ok(_) if self.compare(is_in_place).await? => {
                     self.is_recovering = false;
+                    if self.world.is_state_machine() {
+                        self.commit(committed).await?;
+                    }
+                    if let Some(peers) = &self.world.peers {
+                        peers.follow(self.world.oracle.borrow().log(), || true);
+                        self.client
+                            .set_repair_source(ID, Some(peers.clone()))
+                            .await
+                            .map_err(|error| error.to_string())?;
+                    }
                     return Ok(());
                 }
                 Ok(_) => {}
@@ -247,29 +395,33 @@ impl<'a> Process<'a> {
     async fn open(&self) -> Result<OpenReport, ControlError> {
         // It may be closed or have failed already.
         let _ = self.shards.close(ID).await;
-        let place = Place { root: "/".into(), dir: DIR.into(), partition_id: 0, incarnation: 1 };
+        let place =
+            Place { root: "/".into(), dir: DIR.into(), partition_id: 0, incarnation: INCARNATION };
         self.shards.open(ID, place, self.world.config.clone()).await
     }
 
     /// Reads the whole log and shows it to the oracle. False if an injected error prevented that.
     async fn compare(&self, is_in_place: bool) -> Checked<bool> {
         let bounds = self.client.set_visible(ID, 0).await.map_err(|error| error.to_string())?;
-        let (mut next, mut bytes) = (bounds.start, Vec::new());
+        let (mut next, mut seen) = (bounds.start, Vec::new());
         while next < bounds.end {
             let query = PollQuery::new(From::Offset(next), u32::MAX, usize::MAX);
             match send(&self.client, &Request::ReadBatches(query)).await {
-                Ok(Done::Read(Seen { offsets, content: Content::Batches(more) }))
+                Ok(Done::Read(Seen { offsets, content }))
                     if offsets.start == next && !offsets.is_empty() =>
                 {
                     next = offsets.end;
-                    bytes.extend(more);
+                    seen.push(Seen { offsets, content });
+                }
+                Err((Kind::Hole(end), _)) if end > next => {
+                    seen.push(Seen { offsets: next..end, content: Content::Hole });
+                    next = end;
                 }
                 Ok(done) => return Err(format!("reading at {next} of {bounds:?} gave {done:?}")),
                 Err(error) => return self.excuse(error).map(|_| false),
             }
         }
         self.world.note(&format!("recovered {bounds:?}"))?;
-        let seen = Seen { offsets: bounds.start..next, content: Content::Batches(bytes) };
         if self.world.oracle.borrow_mut().recovered(bounds, &seen, is_in_place)? {
             self.world.hit(Probe::PartlyCut);
         }

@@ -31,7 +31,11 @@ pub(super) struct Batch {
 
 impl Batch {
     fn draw(offset: u64, rng: &mut Rng) -> Self {
-        let (number, (count, len)) = (rng.next_u64() >> 16, one_of(rng, SHAPES));
+        Batch::shaped(offset, one_of(rng, SHAPES), rng)
+    }
+
+    fn shaped(offset: u64, (count, len): (usize, usize), rng: &mut Rng) -> Self {
+        let number = rng.next_u64() >> 16;
         let (mut builder, payload) = (BatchBuilder::new(), vec![number as u8 | 1; len]);
         for place in 0..count {
             let message = Message::new(&payload).id(message_id(number, place));
@@ -56,6 +60,11 @@ impl fmt::Debug for Batch {
 pub(super) enum Request {
     Append(Rc<Batch>, Ack),
     Cut(Cut),
+    /// Lowers the start, unless that is `u64::MAX`, and continues after batches that only the peers have.
+    Expect {
+        start: u64,
+        missing: Vec<Rc<Batch>>,
+    },
     SetVisible(u64),
     Trim(u64),
     Poll(PollQuery),
@@ -64,6 +73,43 @@ pub(super) enum Request {
 }
 
 impl Request {
+    /// Valid only for this very log.
+    pub(super) fn draw_expect(log: &Log, rng: &mut Rng) -> Self {
+        let mut missing: Vec<Rc<Batch>> = Vec::new();
+        for _ in 0..rng.below(6) {
+            missing.push(Rc::new(Batch::draw(
+                missing.last().map_or(log.end, |it| it.offsets.end),
+                rng,
+            )));
+        }
+        Request::Expect { start: one_of(rng, &[log.origin, log.origin, u64::MAX]), missing }
+    }
+
+    /// Batches that fill a segment and begin the next.
+    pub(super) fn segment(log: &Log, rng: &mut Rng) -> Vec<Self> {
+        let append = |at| {
+            Request::Append(Rc::new(Batch::shaped(log.end + at, (4, 135_000), rng)), Ack::Durable)
+        };
+        [0, 4, 8].map(append).into()
+    }
+
+    /// A batch for the journal, and a hidden one that has it drained.
+    pub(super) fn drain(log: &Log, rng: &mut Rng) -> Vec<Self> {
+        let mut append = |offset, len| {
+            Request::Append(Rc::new(Batch::shaped(offset, (1, len), rng)), Ack::Durable)
+        };
+        vec![Request::SetVisible(log.end + 1), append(log.end, 100), append(log.end + 1, 180_000)]
+    }
+
+    /// A state machine resets only forwards, and often knows of a commit before it has the batch.
+    pub(super) fn of_state_machine(self, log: &Log, rng: &mut Rng) -> Self {
+        match self {
+            Request::Cut(Cut::Reset(_)) => Request::Cut(Cut::Reset(log.end + 1_000)),
+            _ if rng.chance(1, 8) => Request::SetVisible(log.end + rng.below(6)),
+            request => request,
+        }
+    }
+
     pub(super) fn draw(log: &Log, rng: &mut Rng) -> Self {
         let (start, end) = (log.start, log.end);
         let lowest_cut = log.visible.min(end).max(start);

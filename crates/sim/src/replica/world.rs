@@ -1,23 +1,27 @@
 //! The state of a replica run that survives crashes.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
-use corelog_format::segment_file_name;
+use corelog_format::{FileKind, parse_file_name, segment_file_name};
 use corelog_io::IoOp;
 use corelog_io::sim::{Event, Rng, Sim};
 use corelog_storage::{LogConfig, SEGMENT_BYTES_MIN, SharedLimits, Snapshot};
 
 use super::Checked;
+use super::copies::{Peers, Tier};
 use super::oracle::{Content, Oracle, Seen};
+use crate::features::Backlog;
 use crate::history::History;
 use crate::params::one_of;
 use crate::{Probe, Probes, Scenario};
 
 /// The partition's directory.
 pub(super) const DIR: &str = "/replica";
+pub(super) const JOURNAL: &str = "/journal";
 
 pub(super) struct World {
     pub(super) sim: Sim,
@@ -26,12 +30,24 @@ pub(super) struct World {
     pub(super) oracle: RefCell<Oracle>,
     pub(super) history: RefCell<History>,
     pub(super) probes: RefCell<Probes>,
+    pub(super) is_journaled: bool,
+    /// The journal's file was created.
+    pub(super) has_journal: Cell<bool>,
+    pub(super) backlog: Cell<Backlog>,
+    pub(super) tier: Option<Tier>,
+    /// Only with them does the log get holes.
+    pub(super) peers: Option<Arc<Peers>>,
     /// Segments that a backup shares.
     linked: RefCell<BTreeSet<PathBuf>>,
 }
 
 pub(super) fn segment_path(segment: u64) -> PathBuf {
     Path::new(DIR).join(segment_file_name(segment))
+}
+
+fn segment_at(path: &Path) -> Option<u64> {
+    let (segment, kind) = parse_file_name(path.strip_prefix(DIR).ok()?.to_str()?)?;
+    (kind == FileKind::Log).then_some(segment)
 }
 
 impl World {
@@ -52,14 +68,47 @@ impl World {
             read_ahead_bytes: one_of(rng, &[0, 16 << 20]),
             ..SharedLimits::default()
         };
+        let sim = Sim::new(rng.next_u64());
+        let tier = rng.chance(1, 3).then(|| Tier::draw(&sim, rng));
         World {
-            sim: Sim::new(rng.next_u64()),
+            is_journaled: rng.chance(1, if tier.is_some() { 2 } else { 4 }),
+            has_journal: Cell::default(),
+            backlog: Cell::default(),
+            peers: rng.chance(1, 2).then(Arc::default),
+            tier,
+            sim,
             oracle: RefCell::new(Oracle::new(config.enforce_fsync)),
             history: RefCell::new(History::new(events)),
             probes: RefCell::new(Probes::of(Scenario::Replica)),
             linked: RefCell::default(),
             config,
             limits,
+        }
+    }
+
+    /// True if a batch that was visible must never be replaced, in any process.
+    pub(super) fn is_state_machine(&self) -> bool {
+        self.is_journaled || self.tier.is_some()
+    }
+
+    /// The first offset of the last segment.
+    pub(super) fn active_segment(&self) -> u64 {
+        self.sim.disk().files().iter().filter_map(|path| segment_at(path)).max().unwrap_or(0)
+    }
+
+    /// Counts the states that `event` shows.
+    fn count(&self, event: &Event) {
+        let segment = segment_at(&event.path);
+        self.backlog.update(|it| it.after(event, JOURNAL.as_ref(), segment.is_some()));
+        if event.op == IoOp::Rename && event.path.ends_with("repair.tmp") {
+            self.hit(Probe::HoleFilled);
+        }
+        if event.op == IoOp::Remove
+            && self.backlog.get() == Backlog::Draining
+            && self.tier.is_some()
+            && segment.is_some_and(|segment| self.oracle.borrow().must_keep(segment))
+        {
+            self.hit(Probe::ReplicaEvictedInDrain);
         }
     }
 
@@ -74,6 +123,7 @@ impl World {
         self.sim.disk().clear_trace();
         let mut history = self.history.borrow_mut();
         history.hash_disk(&trace);
+        trace.iter().for_each(|event| self.count(event));
         for Event { op, path, to, at, errno, .. } in &trace {
             let modifies =
                 matches!(op, IoOp::Write | IoOp::SetLen | IoOp::Allocate) && at.is_some();
@@ -98,12 +148,16 @@ impl World {
         Ok(())
     }
 
-    /// Links the snapshot's sealed segments, as a backup does, and returns what the backup holds.
-    pub(super) fn back_up(&self, snapshot: &Snapshot) -> Checked<Seen> {
+    /// Links the snapshot's sealed segments, as a backup does, and returns what the backup holds
+    /// from the first segment at or after offset `from`.
+    pub(super) fn back_up(&self, snapshot: &Snapshot, from: u64) -> Checked<Seen> {
         let (disk, end, mut bytes) = (self.sim.disk(), snapshot.end(), Vec::new());
         let lost = |error| format!("a segment of {snapshot:?} is lost: {error}");
-        for path in snapshot.sealed().iter().copied().map(segment_path) {
-            bytes.extend(disk.contents(&path).map_err(lost)?);
+        for segment in snapshot.sealed() {
+            let path = segment_path(*segment);
+            if *segment >= from {
+                bytes.extend(disk.contents(&path).map_err(lost)?);
+            }
             // Reserved space may remain if a seal's sync has failed. No batch here ends in a zero.
             bytes.truncate(bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1));
             disk.hard_link(&path).map_err(lost)?;
@@ -112,7 +166,12 @@ impl World {
         let mut active = disk.contents(segment_path(end.segment)).map_err(lost)?;
         active.truncate(end.position as usize);
         bytes.extend(active);
-        let first = snapshot.sealed().first().copied().unwrap_or(end.segment);
-        Ok(Seen { offsets: first..end.next_offset, content: Content::Batches(bytes) })
+        let first = snapshot.sealed().iter().copied().find(|it| *it >= from).unwrap_or(end.segment);
+        let content = if from > 0 || self.tier.is_some() {
+            Content::Suffix(bytes)
+        } else {
+            Content::Batches(bytes)
+        };
+        Ok(Seen { offsets: first..end.next_offset, content })
     }
 }

@@ -6,7 +6,6 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use corelog_format::tier::{RemoteCatalog, RemotePartition};
 use corelog_format::{BatchBuilder, Message};
 use corelog_io::sim::Rng;
 use corelog_io::{Clock, Disk, Platform, Spawn};
@@ -15,14 +14,14 @@ use corelog_shard::{
 };
 use corelog_storage::{
     Ack, Bucket, From, LogConfig, Ownership, Place, PollError as Failed, PollQuery, SharedLimits,
-    TierError, TierStats,
+    TierStats,
 };
 
 use super::ledger::Ledger;
 use super::world::{INCARNATION, World};
 use super::{Checked, journal};
-use crate::Probe;
 use crate::params::one_of;
+use crate::{Probe, features};
 
 const ID: PartitionId = PartitionId::new(0, 0, 0);
 
@@ -47,23 +46,10 @@ impl<'a> Node<'a> {
             shard.use_tier(world.store.shared(), Arc::clone(&ownership), world.tier.clone());
             platform.spawn().spawn(shard.run());
         }
-        let (clock, owned) = (platform.clock().clone(), Rc::clone(&ledger));
-        let mut bucket =
+        let owned = Rc::clone(&ledger);
+        let bucket =
             Bucket::new(world.store.shared(), Arc::clone(&ownership), ledger.owner.get(), 0);
-        platform.spawn().spawn(async move {
-            let partition =
-                RemotePartition { stream: 0, topic: 0, partition: 0, incarnation: INCARNATION };
-            let catalog = RemoteCatalog { partitions: vec![partition], ..RemoteCatalog::default() };
-            let remember = |owner: &_| {
-                owned.owner.set(*owner);
-                Ok(())
-            };
-            while let Err(TierError::Store(_)) =
-                bucket.publish(catalog.clone(), |_| false, remember).await
-            {
-                clock.sleep(Duration::from_millis(20)).await;
-            }
-        });
+        features::claim(&world.sim, bucket, INCARNATION, move |owner| owned.owner.set(owner));
         let place = Place {
             root: "/".into(),
             dir: ledger.dir().into(),
@@ -73,12 +59,19 @@ impl<'a> Node<'a> {
         let config = LogConfig { segment_bytes: 1 << 20, ..LogConfig::default() };
         let open = async {
             if world.is_journaled {
-                journal::restore(&ledger, &shards).await?;
+                features::restore_journal(journal::path(&ledger), &ledger.has_journal, &shards)
+                    .await?;
             }
             let report = shards.open(ID, place, config).await?;
             (report.replayed_batches > 0).then(|| world.hit(Probe::TieredReplay));
             if world.is_journaled {
-                journal::replace(world, &ledger, &shards).await?;
+                features::replace_journal(
+                    &world.sim,
+                    journal::path(&ledger),
+                    &ledger.has_journal,
+                    &shards,
+                )
+                .await?;
             }
             Ok::<_, Box<dyn Error>>(report)
         };

@@ -17,8 +17,9 @@ use corelog_storage::{Snapshot, TierConfig, TierError, claim_partition, take_ove
 
 use super::Checked;
 use super::damage::Damage;
-use super::journal::Backlog;
+use super::journal::backlog_after;
 use super::ledger::Ledger;
+use crate::features::Backlog;
 use crate::history::History;
 use crate::params::one_of;
 use crate::{Probe, Probes, Scenario};
@@ -130,7 +131,7 @@ impl World {
         let now_us = self.sim.clock().elapsed().as_micros() as u64;
         history.hash_disk(&trace);
         for event in &trace {
-            self.backlog.update(|backlog| backlog.after(&ledger, event));
+            self.backlog.update(|backlog| backlog_after(backlog, &ledger, event));
             if event.op == IoOp::Rename && event.path.ends_with("repair.tmp") {
                 self.hit(Probe::FileRepaired);
             }
