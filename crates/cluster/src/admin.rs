@@ -196,7 +196,14 @@ async fn upgrade(node: &Running, status: &Status) -> Attempt {
         }
     }
     if node.store.state().level < Level::HIGHEST {
-        let starts = node.store.served_starts().await.map_err(|error| error.to_string())?;
+        let mut others = Vec::new();
+        for id in node.store.peers.ids() {
+            match node.store.peers.holdings(id).await {
+                Ok(holdings) => others.extend(holdings),
+                Err(error) => return Ok(Step::Blocked(format!("node {id}: {error}"))),
+            }
+        }
+        let starts = node.store.first_starts(&others).await.map_err(|error| error.to_string())?;
         let _ = node.shared.propose(Command::Upgrade(starts)).await;
     }
     Ok(Step::Blocked("the upgrade is not committed yet".to_owned()))

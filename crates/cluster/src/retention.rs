@@ -79,14 +79,13 @@ async fn plan(
     Ok(plan.map(|plan| (life, plan)))
 }
 
-/// The time that the clocks of a majority have reached.
+/// The time that the clocks of a majority have reached. Nodes of level 1 report no clock.
 fn agreed_time_us(node: &Running) -> Option<u64> {
-    let (status, level) = (node.shared.status(), node.store.state().level);
+    let status = node.shared.status();
     let voters = || status.members.iter().filter(|member| member.role != Role::Learner);
     let clocks = voters().filter_map(|voter| match voter.id == status.id {
         true => Some(now_us()),
         false => node.store.peers.report(voter.id).and(node.store.peers.clock_us(voter.id)),
     });
-    // Older releases report no clock.
-    reached_by_majority(clocks.collect(), voters().count()).or((level == Level::One).then(now_us))
+    reached_by_majority(clocks.collect(), voters().count())
 }

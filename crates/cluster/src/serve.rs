@@ -169,6 +169,7 @@ async fn answer_queries(
             Ok(match query {
                 Query::Report(applied) => Response::Report(health::report(node, applied)),
                 Query::Committed(life, offset) => node.store.serve_committed(life, offset).await,
+                Query::Holdings => Response::Holdings(node.store.holdings().await?),
                 Query::Batch(index, batch) => node.store.serve_batch(index, &batch).await,
             })
         };

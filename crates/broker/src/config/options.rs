@@ -136,7 +136,7 @@ pub(super) const OPTIONS: &[Opt] = &[
     option!("tls_key", "FILE", Option<PathBuf>, broker.tls_key,
         "PEM private key of --tls-cert, unencrypted"),
     option!("metrics", "ADDRESS" or "off", Option<SocketAddr>, broker.metrics,
-        "Address to serve /metrics, /health and /ready on over HTTP; disabled if unset"),
+        "Address to serve /metrics, /health, /ready and /leader on over HTTP; disabled if unset"),
     option!("shards", "N" or "auto", Option<usize>, broker.shards,
         "Number of shards; by default one per CPU, within the cgroup's limits"),
     option!("cpus", "LIST" or "all", Option<Vec<usize>>, broker.cpus,

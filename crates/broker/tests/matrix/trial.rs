@@ -243,7 +243,10 @@ impl<'a> Trial<'a> {
                     local.range((log, offset)..(log, u64::MAX)).next().is_none()
                         && segments(&self.node.partition(log)).iter().all(|base| *base <= offset)
                 });
-                self.give_up(beyond.collect());
+                let beyond: crate::ledger::Messages = beyond.collect();
+                let kept = self.ledger.copies(&Snapshot::take(&self.node.bucket()));
+                assert!(!must_choose || beyond.is_subset(&kept), "the other history was not kept");
+                self.give_up(beyond);
             }
             Some(Remedy::Remount) => {
                 self.required.extend(self.ledger.copies(&Snapshot::take(&self.node.root)));

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::ops::Range;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
@@ -29,6 +30,7 @@ pub(crate) enum Query {
     Committed(Life, u64),
     /// The batch of the entry at this index, committed or not.
     Batch(u64, Batch),
+    Holdings,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -39,6 +41,16 @@ pub(crate) enum Response {
     Damaged,
     Behind,
     Failed(String),
+    Holdings(Vec<Holding>),
+}
+
+/// What a node has of one partition.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct Holding {
+    pub(crate) life: Life,
+    /// The committed start, as far as the node remembers it.
+    pub(crate) trimmed: u64,
+    pub(crate) stored: Range<u64>,
 }
 
 /// What a node reports about itself.
@@ -149,6 +161,13 @@ impl Peers {
         }
     }
 
+    pub(crate) async fn holdings(&self, id: u64) -> io::Result<Vec<Holding>> {
+        match self.query(id, &Query::Holdings).await?.0 {
+            Response::Holdings(holdings) => Ok(holdings),
+            _ => Err(unexpected()),
+        }
+    }
+
     /// The batches of the first node that has them. They are not verified.
     pub(crate) async fn read(&self, query: &Query) -> Result<Bytes, SourceError> {
         if crate::canary::is("no-repair") {
@@ -164,7 +183,7 @@ impl Peers {
                 Ok(Response::Damaged) => SourceError::Damaged,
                 Ok(Response::Behind) => SourceError::Behind,
                 Ok(Response::Failed(why)) => unavailable(why),
-                Ok(Response::Report(_)) => unavailable(unexpected().to_string()),
+                Ok(_) => unavailable(unexpected().to_string()),
                 Err(error) => unavailable(error.to_string()),
             });
         }

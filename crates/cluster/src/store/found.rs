@@ -51,7 +51,7 @@ impl Store {
             catalog: (self.catalog.applied(), export.into()),
             record: (index, self.record.current().into()),
             lives,
-            starts: Some(self.served_starts().await?),
+            starts: Some(self.first_starts(&[]).await?),
         };
         self.save(Arc::new(checkpoint)).await?;
         self.new_cluster().await

@@ -258,7 +258,11 @@ impl Store {
                     || !is_staging || state.slots.range(index..).any(|(_, it)| is_membership(it));
                 if ends.contains_key(&life)
                     || (index < was_flushed && is_needed())
-                    || wal_files::was_altered(data, life.id(), stored)
+                    || wal_files::was_altered(
+                        data,
+                        life.id(),
+                        state.tracks[&life].committed..=stored,
+                    )?
                 {
                     ends.insert(life, batch.end.offset);
                 } else {

@@ -11,6 +11,7 @@ use super::Store;
 use super::calls::{Pending, failed, retry};
 use super::state::State;
 use crate::entry::{Command, Consumer, Level, Life, Starts};
+use crate::net::peers::Holding;
 
 impl Store {
     /// The entry for `plans`, without those that an earlier entry has outdated. Every node applies the same
@@ -72,24 +73,39 @@ impl Store {
         Ok(())
     }
 
-    /// Where this node's consumers begin, for the partitions that have lost a prefix.
-    pub(crate) async fn served_starts(&self) -> io::Result<Starts> {
-        let find = async |life: &Life| {
-            let Some(log) = self.log(*life) else { return Ok((*life, 0)) };
-            let local = match retry(|| log.bounds()).await {
-                Err(_) if !self.is_current(*life) => 0,
-                bounds => bounds.map_err(failed(*life))?.start,
+    /// The partitions that have had messages.
+    pub(crate) async fn holdings(&self) -> io::Result<Vec<Holding>> {
+        let find = async |&life: &Life| {
+            let Some(log) = self.log(life) else { return Ok(None) };
+            let bounds = match retry(|| log.bounds()).await {
+                Err(_) if !self.is_current(life) => return Ok(None),
+                bounds => bounds.map_err(failed(life))?,
             };
-            io::Result::Ok((*life, self.with_track(*life, |track| track.start.max(local))))
+            let trimmed = self.with_track(life, |track| track.start);
+            io::Result::Ok(Some(Holding { life, trimmed, stored: bounds.start..bounds.end }))
         };
-        let mut starts = Starts::new();
-        let mut lives = self.lives();
+        let (mut holdings, mut lives) = (Vec::new(), self.lives());
         lives.retain(|life| self.with_track(*life, |track| track.stored > 0));
         for lives in lives.chunks(256) {
-            starts.extend(try_join_all(lives.iter().map(&find)).await?);
+            holdings.extend(try_join_all(lives.iter().map(&find)).await?.into_iter().flatten());
         }
-        starts.retain(|(_, start)| *start > 0);
-        Ok(starts)
+        Ok(holdings)
+    }
+
+    /// The starts with which level 2 begins. What this node or one of the `others` has deleted by itself
+    /// stays, if another still holds it.
+    pub(crate) async fn first_starts(&self, others: &[Holding]) -> io::Result<Starts> {
+        let mut all: HashMap<Life, Holding> =
+            self.holdings().await?.into_iter().map(|it| (it.life, it)).collect();
+        for other in others {
+            let Some(own) = all.get_mut(&other.life) else { continue };
+            own.trimmed = own.trimmed.max(other.trimmed);
+            if other.stored.end >= own.stored.start {
+                own.stored.start = own.stored.start.min(other.stored.start);
+            }
+        }
+        let starts = all.into_values().map(|it| (it.life, it.trimmed.max(it.stored.start)));
+        Ok(starts.filter(|(_, start)| *start > 0).collect())
     }
 
     /// Has the engine repair the partitions that begin above their committed start. It does nothing until
@@ -106,10 +122,9 @@ impl Store {
         }
         let _disk = self.disk.lock().await;
         self.state().are_starts_unchecked = false;
-        for (life, local) in self.served_starts().await? {
-            let start = self.with_track(life, |track| track.start);
-            if local > start {
-                retry(|| self.client.log(life.id()).expect_offsets(start..local))
+        for Holding { life, trimmed, stored } in self.holdings().await? {
+            if stored.start > trimmed {
+                retry(|| self.client.log(life.id()).expect_offsets(trimmed..stored.start))
                     .await
                     .map_err(failed(life))?;
             }

@@ -2,10 +2,11 @@
 
 use std::fs::{self, File};
 use std::io;
+use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 
 use corelog::error::{CatalogError, OpenError};
-use corelog::format::{UnverifiedBatch, next_header};
+use corelog::format::{FRAME_HEADER_LEN, UnverifiedBatch, next_header};
 use corelog::streams::rebuild_catalog;
 use corelog::{Engine, Limits, PartitionId, TopicConfig};
 
@@ -77,9 +78,14 @@ fn quarantine(root: &Path, id: PartitionId) -> PathBuf {
     partition_dir(root, id).join("quarantine")
 }
 
-/// True if recovery has truncated bytes at the offset `end` that no crash explains. `root` is an engine's.
-pub(super) fn was_altered(root: &Path, id: PartitionId, end: u64) -> bool {
-    quarantine(root, id).join(format!("{end:020}.altered")).exists()
+/// True if recovery has truncated bytes that no crash explains, at one of the `ends`. `root` is an engine's.
+pub(super) fn was_altered(
+    root: &Path,
+    id: PartitionId,
+    ends: RangeInclusive<u64>,
+) -> io::Result<bool> {
+    let end = |path: &PathBuf| path.file_name()?.to_str()?.strip_suffix(".altered")?.parse().ok();
+    Ok(files(&quarantine(root, id))?.iter().filter_map(end).any(|end: u64| ends.contains(&end)))
 }
 
 /// True if recovery has truncated records that were durable. The log now ends at the offset `end`, and
@@ -91,7 +97,7 @@ pub(super) fn has_lost_tail(dir: &Path, end: u64, next_index: u64) -> io::Result
             return Ok(true);
         }
     }
-    Ok(was_altered(&root, LOG, end))
+    was_altered(&root, LOG, end..=end)
 }
 
 /// The highest index that the sound records in `bytes` after offset `end` state as flushed.
@@ -100,10 +106,14 @@ fn flushed_after(mut bytes: &[u8], end: u64) -> u64 {
     while let Some(at) = next_header(bytes) {
         let batch =
             UnverifiedBatch::split_first(&bytes[at..]).and_then(|(batch, _)| batch.verify_stored());
+        // A user's batch inside a torn record follows the id of a piece, unless that was torn too.
+        let id = bytes[..at].last_chunk::<FRAME_HEADER_LEN>().map(|frame| &frame[8..24]);
+        let is_inline = id.is_some_and(|id| id == [0xff; 16]);
         bytes = &bytes[at + batch.as_ref().map_or(1, |batch| batch.bytes().len())..];
-        for frame in
-            batch.iter().filter(|batch| batch.first_offset() > end).flat_map(|batch| batch.frames())
-        {
+        let batch = batch
+            .ok()
+            .filter(|it| !is_inline && it.first_offset() > end && it.header().partition_id == 0);
+        for frame in batch.iter().flat_map(|batch| batch.frames()).filter(|frame| frame.id() > 0) {
             if let Ok(Some(Record::Entry { flushed, .. })) =
                 Record::decode(frame.id(), frame.payload())
             {

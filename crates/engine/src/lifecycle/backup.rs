@@ -295,7 +295,8 @@ fn other_files(copier: &mut Copier<'_>, from: &DataDir, to: &DataDir) -> Result<
         let (name, path) = (entry.file_name(), entry.path());
         let begins = |prefix: &str| name.as_encoded_bytes().starts_with(prefix.as_bytes());
         let is_own = path == from.lock() || begins("catalog.") || begins(OWNER_FILE);
-        if !is_own && path.is_file() {
+        // A copy must not take the identity of a cluster's member.
+        if !is_own && name != "cluster-node" && path.is_file() {
             match copier.file(&path, &to.root().join(name), None) {
                 // A temporary file that was renamed meanwhile.
                 Err(error) if error.is_not_found() && !path.exists() => {}

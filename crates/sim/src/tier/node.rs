@@ -227,7 +227,10 @@ impl<'a> Node<'a> {
         for (offset, record) in (first..).zip(records.iter()) {
             let record = record.map_err(|error| error.to_string())?;
             if record.offset() != offset || record.payload() != self.ledger.payload(offset) {
-                return Err(format!("{query:?} returned wrong data for offset {offset}"));
+                let (found, time) = (record.offset(), record.timestamp());
+                return Err(format!(
+                    "{query:?} returned wrong data for offset {offset}: {found}, stamped {time}"
+                ));
             }
         }
         let probe =

@@ -119,3 +119,17 @@ fn a_force_init_that_has_failed_does_not_take_effect_later() {
     until("running", || !nodes.ready(0).1.contains("paused"));
     assert!(nodes.command(0, &["status"]).unwrap().contains(&nodes.peer(2)));
 }
+
+#[test]
+fn the_backup_of_a_member_starts_a_cluster_of_its_own() {
+    let mut nodes = Nodes::new();
+    nodes.form();
+    let mut client = nodes.log_in(0);
+    create(&mut client, 1, &[]);
+    send_all(&mut client, 0..3, 10);
+    nodes.run(&["--data", "0", "--backup", "3"]).unwrap();
+    (0..3).for_each(|node| nodes.kill(node));
+    nodes.start(3);
+    nodes.command(3, &["init"]).unwrap();
+    assert_serves(&nodes, 0..3);
+}

@@ -17,7 +17,7 @@ use super::rig::log_id;
 use crate::action::Step;
 use crate::codec::Coded;
 use crate::entry::{Batch, Command, Consumer, End, Entry, Life, Meta, Types, Vote};
-use crate::net::peers::{Query, Report, Response};
+use crate::net::peers::{Holding, Query, Report, Response};
 use crate::net::{Call, Levels, Reply, Request};
 use crate::replicate::snapshot::{Sent, Wanted};
 use crate::store::Checkpoint;
@@ -221,6 +221,8 @@ fn level_two(lines: &mut Lines) {
     lines.add("levels", [(Request::Levels, Reply::Levels(Levels { current: 1, supported: 2 }))]);
     let batch = crate::entry::batch_of(&entries()[2]).unwrap().clone();
     lines.add("query", [Query::Report(4), Query::Committed(life(), 5), Query::Batch(6, batch)]);
+    let holding = Holding { life: life(), trimmed: 5, stored: 6..7 };
+    lines.add("holdings", [(Query::Holdings, Response::Holdings(vec![holding]))]);
     let report = Report {
         supported: 2,
         clock_us: 3,

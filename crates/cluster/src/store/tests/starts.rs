@@ -67,3 +67,16 @@ async fn a_prefix_that_no_entry_has_deleted_is_damage() {
     node.store.check_starts().await.unwrap();
     assert_eq!(node.readable().await, [0, 0, 0, 0, 5, 6]);
 }
+
+#[tokio::test]
+async fn an_upgrade_keeps_what_only_the_leader_has_deleted() {
+    let mut leader = filled().await;
+    leader.checkpoint().await;
+    let mut follower = leader.follower().await;
+    follower.trim(1, 1).await;
+    leader.store.client.trim_to(P, 4).await.unwrap();
+    let mut others = follower.store.holdings().await.unwrap();
+    assert_eq!(leader.store.first_starts(&others).await.unwrap(), [(leader.life(), 1)]);
+    others[0].stored.end = 3;
+    assert_eq!(leader.store.first_starts(&others).await.unwrap(), [(leader.life(), 4)]);
+}
