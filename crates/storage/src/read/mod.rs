@@ -294,8 +294,14 @@ async fn first_local<P: Platform>(
     start: u64,
     end: u64,
 ) -> Result<u64, PollError> {
+    // Missing files before the first one may hide the batch that is asked for.
+    let first = view.segments.borrow().first();
+    let unhidden = |found: u64| match start < first.min(view.foreign.end()) && found <= first {
+        true => Err(damage::hole(start, first)),
+        false => Ok(found),
+    };
     let torn = match time::first_foreign(view, time, start).await? {
-        time::Foreign::Found(offset) => return Ok(offset),
+        time::Foreign::Found(offset) => return unhidden(offset),
         time::Foreign::None(torn) => torn,
     };
     let ours = start.max(view.foreign.end());
@@ -306,7 +312,7 @@ async fn first_local<P: Platform>(
             let hidden = time::first_in(view, segment, &times, time).await?;
             Ok(hidden.unwrap_or(found).max(start))
         }
-        _ => Ok(found),
+        _ => unhidden(found),
     }
 }
 
