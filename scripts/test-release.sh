@@ -21,6 +21,10 @@ run env CORELOG_BIN="$bin" scripts/test-rollback.sh
 step "rolling upgrade of a cluster"
 run env CORELOG_BIN="$bin" scripts/test-upgrade.sh
 
+step "the cluster's fault campaign, and its planted bugs"
+run env CORELOG_BROKER="$bin/corelog-broker" scripts/cluster-faults.sh --power-cuts 200
+run env -u CORELOG_BROKER scripts/cluster-faults.sh --canary 20
+
 step "the whole damage matrix"
 run env CORELOG_BIN="$bin" scripts/rot.sh matrix
 

@@ -86,9 +86,16 @@ impl Health {
         reasons.extend(tier.is_fenced.then(|| TierError::Fenced.to_string()));
         reasons.extend(tier.is_outdated.then(|| TierError::Outdated.to_string()));
         if stats.shards.iter().filter_map(|shard| shard.tier).any(|t| t.diverged_partitions > 0) {
-            let reason = "the bucket holds later or other messages of a partition, which the event \
-                          tier_failed names; stop the broker and run it with --take-over";
-            reasons.push(reason.to_owned());
+            let remedy = match corelog_cluster::is_member(data) {
+                true => {
+                    "start this node on an empty directory and tier prefix, and replace it in the cluster"
+                }
+                false => "stop the broker and run it with --take-over",
+            };
+            reasons.push(format!(
+                "the bucket holds later or other messages of a partition, which the event tier_failed \
+                 names; {remedy}"
+            ));
         }
         if tier.lost_files > 0 {
             let reason = "only the bucket has a sound copy of a credential file; remove the file that \

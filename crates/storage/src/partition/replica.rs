@@ -41,7 +41,10 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         let previous = self.inner.view.visible_start.get();
         let start = start.max(previous);
         self.inner.view.visible_start.set(start);
-        self.report_overtaken(previous.max(self.watermarks().start())..start);
+        // Otherwise only an offset that has yet to be replicated can be below it.
+        if self.inner.policy.get().ignore_consumers {
+            self.report_overtaken(previous.max(self.watermarks().start())..start);
+        }
         if trim::first_kept(&self.inner, start).is_none() {
             return;
         }
