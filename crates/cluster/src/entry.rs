@@ -86,7 +86,7 @@ pub(crate) struct Batch {
     pub(crate) end: End,
     pub(crate) len: u32,
     pub(crate) checksum: u64,
-    /// It is committed, and has no bytes. At level 1, it and all before it were deleted. At level 2 it may
+    /// It has no bytes. At level 1, it and all before it are committed and deleted. At level 2 it may
     /// also be damaged on every node, so the receiver deletes nothing.
     pub(crate) is_hollow: bool,
     #[serde(skip)]

@@ -189,9 +189,9 @@ impl Peers {
         }
         // A node that is down must not keep a repair from using what the others have.
         let rank = |why: &SourceError| match why {
-            SourceError::Behind => 0,
-            SourceError::Unavailable(_) => 2,
-            _ => 1,
+            SourceError::Behind if matches!(query, Query::Committed(..)) => 0,
+            SourceError::Damaged | SourceError::Deleted => 1,
+            _ => 2,
         };
         Err(refusals.into_iter().min_by_key(rank).unwrap_or(SourceError::Behind))
     }

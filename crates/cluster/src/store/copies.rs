@@ -102,18 +102,24 @@ impl Store {
         })
     }
 
-    /// Responds to [`Query::Batch`].
+    /// Responds to [`Query::Batch`]. `Damaged` and `Deleted` mean that this node has the entry.
     pub(crate) async fn serve_batch(&self, index: u64, wanted: &Batch) -> Response {
-        let inline_at = self.state().slots.get(&index).and_then(|slot| {
+        let held = self.state().slots.get(&index).and_then(|slot| {
             let is_same = batch_of(&slot.entry)?.checksum == wanted.checksum;
-            slot.at.filter(|_| slot.is_inline && is_same)
+            is_same.then(|| slot.at.filter(|_| slot.is_inline))
         });
-        if let Some(at) = inline_at
+        if let Some(Some(at)) = held
             && let Ok(body) = Inlined::default().get(&self.wal, at, wanted.len as usize).await
         {
             return Response::Batches(body);
         }
-        respond(self.read_local(wanted.life, wanted.base, 1).await, |header| wanted.is(header))
+        let has_entry = held.is_some() || index < self.state().next_to_apply();
+        match respond(self.read_local(wanted.life, wanted.base, 1).await, |header| {
+            wanted.is(header)
+        }) {
+            Response::Damaged | Response::Deleted if !has_entry => Response::Behind,
+            response => response,
+        }
     }
 }
 

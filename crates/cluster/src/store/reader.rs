@@ -6,6 +6,7 @@ use std::ops::{Bound, RangeBounds};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use corelog::repair::SourceError;
 use openraft::RaftLogReader;
 
 use super::Store;
@@ -87,6 +88,8 @@ impl Store {
                 _ => {}
             }
             let found = self.peers.read(&Query::Batch(id.index, batch.clone())).await;
+            // After a restart nothing is known to be committed, and even a probe may need this entry.
+            let is_shared = matches!(found, Err(SourceError::Damaged | SourceError::Deleted));
             if let Some((_, body)) =
                 whole_batches(found.unwrap_or_default()).find(|(it, _)| batch.is(it))
             {
@@ -96,7 +99,8 @@ impl Store {
                 let state = self.state();
                 // The follower then has a hole, like every other node.
                 if state.level >= Level::Two
-                    && (state.upgraded_at..state.next_to_apply()).contains(&id.index)
+                    && id.index >= state.upgraded_at
+                    && (is_shared || id.index < state.next_to_apply())
                 {
                     return Ok(None);
                 }
