@@ -133,3 +133,20 @@ fn the_backup_of_a_member_starts_a_cluster_of_its_own() {
     nodes.command(3, &["init"]).unwrap();
     assert_serves(&nodes, 0..3);
 }
+
+#[test]
+fn format_6_keeps_its_starts_and_its_suspect_mark() {
+    let archive = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/format-6.tar.gz");
+    for directory in ["closed", "killed", "suspect"] {
+        let mut nodes = Nodes::new();
+        corelog_testkit::archive::extract(&archive, &nodes.path(""));
+        fs::rename(nodes.path(directory), nodes.path("0")).unwrap();
+        nodes.start(0);
+        if directory == "suspect" {
+            until("suspect", || nodes.ready(0).1.contains("suspect"));
+            nodes.command(0, &["force-init"]).unwrap();
+        }
+        assert_serves(&nodes, 8..11);
+        assert_eq!(nodes.metric(0, "corelog_broker_cluster_level"), 2);
+    }
+}
