@@ -265,8 +265,11 @@ impl Broker {
         let mut hasher = Hasher::default();
         // First, so that a failed start does not store a generated password that nobody has seen.
         let table = users::file::load(&config.data).map_err(StartError::Users)?;
-        // The members of a cluster have one password, which a client changes.
-        let given = config.password.as_ref().filter(|_| !is_member);
+        // The members of a cluster have one password. If its file is damaged, the given one stands in until
+        // the node has recovered the cluster's.
+        let stored = std::fs::read(config.data.join(credentials::FILE_NAME));
+        let is_damaged = stored.is_ok_and(|bytes| !credentials::is_sound(&bytes));
+        let given = config.password.as_ref().filter(|_| !is_member || is_damaged);
         let settled =
             credentials::settle(&config.data, given, &mut hasher).map_err(StartError::Password)?;
         let ignored = config.password.as_ref().filter(|_| is_member);

@@ -32,6 +32,10 @@ fn the_holder_of_the_secret_resets_the_root_password() {
     let leader = nodes.address(nodes.leader());
     Client::connect(leader).log_in("a new one").done();
     assert_ne!(Client::connect(leader).log_in(PASSWORD).eviction(), 0);
+    fs::write(nodes.path("0/root-password"), "junk").unwrap();
+    nodes.start(0);
+    nodes.settle();
+    Client::connect(nodes.address(0)).log_in("a new one").done();
 }
 
 #[test]
