@@ -29,6 +29,7 @@ enum Remedy {
 /// The phrases that name remedies, in order of preference.
 const PHRASES: &[(&str, Remedy)] = &[
     ("replace it in the cluster", Remedy::Replace),
+    ("--cluster replace", Remedy::Replace),
     ("replace the node", Remedy::Replace),
     ("in no cluster", Remedy::Replace),
     ("--rebuild-catalog", Remedy::Run("--rebuild-catalog")),
