@@ -208,9 +208,7 @@ impl Store {
         let measure = async |&life: &Life| {
             let (start, committed) = self.with_track(life, |track| (track.start, track.committed));
             let log = self.client.log(life.id());
-            let bounds = retry(|| log.set_visible(committed))
-                .await
-                .map_err(|error| not_opened(life, error))?;
+            let bounds = retry(|| log.set_visible(committed)).await.map_err(failed(life))?;
             // The engine may have stayed open since the run before, and then remembers more.
             self.with_track(life, |it| {
                 (it.stored, it.committed) = (bounds.end, committed.max(bounds.visible))
@@ -219,8 +217,12 @@ impl Store {
             retry(|| log.set_start(start)).await.map_err(failed(life))?;
             io::Result::Ok((bounds.end < committed).then_some(life))
         };
+        let open = async |&life: &Life| {
+            retry(|| self.client.log(life.id()).bounds()).await.map_err(|it| not_opened(life, it))
+        };
         let mut shortened = HashSet::new();
         for lives in self.lives().chunks(256) {
+            try_join_all(lives.iter().map(&open)).await?;
             // Appends of the run before may still be queued, and openraft counts every entry as flushed.
             self.flush(lives).await?;
             shortened.extend(try_join_all(lives.iter().map(&measure)).await?.into_iter().flatten());
