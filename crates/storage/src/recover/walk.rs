@@ -3,8 +3,8 @@
 use std::ops::Range;
 use std::rc::Rc;
 
-use corelog_format::{Expect, FormatError, FormatErrorKind, IndexEntry, Mark};
-use corelog_io::{BLOCK, Disk, File, Open};
+use corelog_format::{BatchHeader, Expect, FormatError, FormatErrorKind, IndexEntry, Mark};
+use corelog_io::{BLOCK, Disk, File, Open, align_down};
 
 use super::resync::{self, Later, Reached, Search, Searched};
 use super::survey::Survey;
@@ -127,7 +127,10 @@ pub(super) async fn walk<D: Disk>(
         rest.reached = Some(Reached { next_offset, last_timestamp: 0 });
     }
     let known = survey.mark().map_or_else(Reached::default, Reached::at).and(Reached::at(way.end));
-    let found = found(&way, rest);
+    let found = match rest.reached.is_none() && way.behind.is_empty() {
+        true => claimed(survey, &way).await?,
+        false => found(&way, rest),
+    };
     let row = decide(facts(survey, &way, rest));
     note(row, &way, rest, report);
     let (index, file, len) = match way.last {
@@ -146,6 +149,28 @@ fn zeroed<F>(survey: &Survey, way: &Way<F>) -> Option<Range<u64>> {
     // The name of a later file tells exactly what is missing.
     let is_last = way.halt.stop == Stop::End && way.behind.is_empty();
     (survey.manifest_damaged && is_last && is_exact && !zeros.is_empty()).then_some(zeros)
+}
+
+/// The offsets of the damaged batch at which the walk stopped, by its own header, if the mark is lost.
+/// It may have been acknowledged, so they must not be assigned again.
+async fn claimed<F: File>(survey: &Survey, way: &Way<F>) -> Result<Reached, OpenError> {
+    let is_in_doubt = survey.manifest_damaged && way.halt.stop == Stop::Damage;
+    let Some(part) = way.last.as_ref().filter(|_| is_in_doubt) else {
+        return Ok(Reached::default());
+    };
+    let (position, start) = (way.end.position, align_down(way.end.position));
+    let bytes = match part.file.read_at(start, 2 * BLOCK).await {
+        Err(error) if error.is_unreadable() => return Ok(Reached::default()),
+        read => read?,
+    };
+    let bytes = bytes.as_ref().get((position - start) as usize..).unwrap_or_default();
+    let header = BatchHeader::parse(bytes).ok().filter(|header| {
+        header.base_offset == way.end.next_offset
+            && header.batch_length <= part.len - position
+            && u64::from(header.message_count) <= resync::offsets_in(&(0..header.batch_length))
+    });
+    let next_offset = header.and_then(|header| header.end_offset()).unwrap_or(0);
+    Ok(Reached { next_offset, last_timestamp: 0 })
 }
 
 /// Searches the file that the walk stopped in for what stands behind.

@@ -243,9 +243,8 @@ fn without_a_mark(row: &'static str) -> Option<Situation> {
             scene.lose_manifest();
             scene.sim.disk().flip_bit(log_file(1), scene.at(3) + 300, 3).unwrap();
             let damage = &["Manifest", "Corrupt"];
-            // Nothing behind it verifies, and without a mark nothing says that it was there: its
-            // offset is given out again, in a file of its own.
-            Situation { damage, ..scene.is(row, 3, 3, &[0, 1, 3]) }
+            // Only its own header shows that its offset is taken.
+            Situation { damage, ..scene.is(row, 3, 4, &[0, 1, 4]) }
         }
         "gap without a mark" => {
             let scene = Scene::new(&SIZES, Closed);
