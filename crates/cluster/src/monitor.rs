@@ -33,6 +33,8 @@ pub(crate) async fn watch(node: &Running) -> io::Result<()> {
     let mut checkpoints =
         Checkpoints { asked: began, last: None, purging: 0, restoring: BTreeSet::new() };
     let installed = shared.status().snapshots;
+    // Until openraft has served a request, its metrics may be placeholders without members.
+    node.raft.is_initialized().await.map_err(io::Error::other)?;
     loop {
         let metrics: Metrics = node.raft.metrics().borrow_watched().clone();
         metrics.running_state.clone().map_err(io::Error::other)?;
