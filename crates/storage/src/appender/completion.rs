@@ -7,6 +7,7 @@ use corelog_io::{Disk, IoError, align_up};
 
 use super::Appender;
 use super::prealloc::Space;
+use super::states::{Roll, RollEvent};
 use super::tail::Tail;
 use super::waiting::{Pending, Ready};
 use crate::batch::Ack;
@@ -109,7 +110,10 @@ impl<D: Disk, A> Appender<D, A> {
 
     /// The active file was cut to `mark` and synced.
     pub(crate) fn sealed(&mut self, mark: Mark) {
-        assert!(self.busy.sealing || self.closed, "only a roll or a close seals a segment");
+        assert!(
+            self.roll == Roll::Sealing || self.is_closed(),
+            "only a roll or a close seals a segment"
+        );
         self.set_durable(mark);
         // The cut gave back what was reserved behind the end.
         self.space = Space::new(mark.position, &self.config);
@@ -119,7 +123,6 @@ impl<D: Disk, A> Appender<D, A> {
     /// The next segment could not be begun: the append that needed it is answered, the next one
     /// tries again.
     pub(crate) fn roll_failed(&mut self, error: IoError) {
-        self.rolling = false;
         let error = Arc::new(error);
         self.refuse_next(match error.is_full() {
             true => AppendError::StorageFull(error),
@@ -129,10 +132,9 @@ impl<D: Disk, A> Appender<D, A> {
 
     /// The active segment is sealed and durable; the empty one at `mark` is the active one now.
     pub(crate) fn rolled(&mut self, mark: Mark, reserved: u64) {
-        assert!(self.busy.sealing, "only a seal begins a segment");
+        self.roll.apply(RollEvent::NextBegan);
         assert!(self.writes.is_empty() && self.ends.is_empty(), "a seal waits for all writes");
         assert_eq!(mark.next_offset, self.appended.next_offset);
-        (self.rolling, self.retired) = (false, false);
         (self.appended, self.written) = (mark, mark);
         self.set_durable(mark);
         self.tail = Tail::new(0, &[]);
@@ -147,7 +149,10 @@ impl<D: Disk, A> Appender<D, A> {
 
     /// The task that sealed is over: index and mark are stored, or it stopped at an error.
     pub(crate) fn seal_ended(&mut self) {
-        self.end_step(|busy| &mut busy.sealing);
+        // After a panic, its guard may end it a second time.
+        if self.roll.is_in_flight() || (self.fault.is_none() && !std::thread::panicking()) {
+            self.roll.apply(RollEvent::SealEnded);
+        }
     }
 
     pub(crate) fn regrouped(&mut self) {

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use corelog_format::{BATCH_HEADER_LEN, BatchHeader};
 use corelog_io::Disk;
 
+use super::states::Mode;
 use super::waiting::{Pending, Waiter};
 use super::{Appender, Current, Lent, Step};
 use crate::batch::Ack;
@@ -134,9 +135,11 @@ impl<D: Disk, A> Appender<D, A> {
     pub(crate) fn mark_stored(&mut self, next_offset: u64, is_replayed: bool) {
         let Some(journaling) = &mut self.journaling else { return };
         journaling.wants_drain = false;
-        if journaling.is_replay {
+        if journaling.mode == Mode::Replay {
             journaling.backlog.borrow_mut().release(next_offset);
-            journaling.is_replay = !is_replayed;
+            if is_replayed {
+                journaling.mode.change(Mode::Queued);
+            }
         }
         if journaling.uncopied == 0 {
             journaling.failure = None;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use corelog_io::{Disk, IoError};
 
+use super::states::{Mode, RollEvent};
 use super::{Action, Appender};
 use crate::error::AppendError;
 
@@ -20,11 +21,11 @@ impl<D: Disk, A> Appender<D, A> {
 
     /// True where nothing needs the handle until the next call comes.
     pub(crate) fn is_at_rest(&self) -> bool {
-        let is_over = self.closing || self.closed;
+        let is_over = !self.lifecycle.is_open();
         // Room in the journal may depend on a drain that needs this handle.
-        let awaits_journal = self.journaling.as_ref().is_some_and(|journal| journal.awaits_room);
+        let awaits_journal = self.is_in(Mode::AwaitsRoom);
         // A drain or a roll that a fault has interrupted never ends.
-        let is_under_way = self.fault.is_none() && (self.is_draining() || self.rolling);
+        let is_under_way = self.fault.is_none() && (self.is_draining() || self.roll.blocks());
         (self.pending.is_empty() || awaits_journal)
             && self.waiting.is_empty()
             && !(is_over || is_under_way)
@@ -67,7 +68,7 @@ impl<D: Disk, A> Appender<D, A> {
     /// The file could not be opened again. Whoever needed it is answered; the next one tries anew.
     pub(crate) fn no_file(&mut self, error: Arc<IoError>) {
         self.end_step(|busy| &mut busy.opening);
-        self.rolling = false;
+        self.roll.apply(RollEvent::NoFile);
         // Only a flush can wait for a sync without having kept the handle.
         self.waiting.refuse_durable(&error, &mut self.ready);
         self.refuse_next(AppendError::NoFile(error));

@@ -12,6 +12,7 @@ use corelog_io::{Disk, prefetch_bytes};
 
 use super::Appender;
 use super::routing::Traffic;
+use super::states::Mode;
 use super::waiting::Waiting;
 use crate::batch::Ack;
 use crate::error::AppendError;
@@ -22,16 +23,9 @@ use crate::watermarks::Watermarks;
 /// What an appender keeps for its journal. A journaled append uses only the fields before `progress`.
 #[repr(C)]
 pub(super) struct Journaling<A> {
-    /// The log ends in the journal, and nothing is queued or wrong: a batch need not be queued either.
-    pub(super) has_shortcut: bool,
+    pub(super) mode: Mode,
     /// A batch was journaled since the partition was opened, so its consumer offsets are loaded.
     pub(super) is_used: bool,
-    /// The backlog is being replayed: no batch may follow it into the journal.
-    pub(super) is_replay: bool,
-    /// The next batch waits for room in the journal.
-    pub(super) awaits_room: bool,
-    /// The next batch waits until the segment is durable.
-    pub(super) awaits_sync: bool,
     /// A drain was asked for, so that the journal can be used again.
     pub(super) wants_drain: bool,
     /// The offset after the last journaled batch, and that batch's timestamp.
@@ -66,11 +60,8 @@ impl<D: Disk, A> Appender<D, A> {
             self.watermarks.set_written(end);
         }
         self.journaling = Some(Journaling {
-            has_shortcut: false,
+            mode: if is_replay { Mode::Replay } else { Mode::Queued },
             is_used: false,
-            is_replay,
-            awaits_room: false,
-            awaits_sync: false,
             wants_drain: false,
             end,
             last_timestamp,
@@ -101,7 +92,7 @@ impl<D: Disk, A> Appender<D, A> {
         let mut marks = self.watermarks;
         if let Some(journaling) = &self.journaling
             && journaling.end > marks.durable()
-            && !journaling.is_replay
+            && journaling.mode != Mode::Replay
         {
             let (backlog, progress) = (journaling.backlog.borrow(), &journaling.progress);
             marks.raise(Ack::Written, backlog.end_below(progress.written.get()));
@@ -115,11 +106,34 @@ impl<D: Disk, A> Appender<D, A> {
     }
 
     pub(crate) fn has_shortcut(&self) -> bool {
-        self.journaling.as_ref().is_some_and(|journaling| journaling.has_shortcut)
+        self.is_in(Mode::FastPath)
+    }
+
+    pub(super) fn is_in(&self, mode: Mode) -> bool {
+        self.journaling.as_ref().is_some_and(|journaling| journaling.mode == mode)
+    }
+
+    /// The condition that [`Mode::FastPath`] caches.
+    pub(super) fn may_skip_queue(&self) -> bool {
+        self.journaling.as_ref().is_some_and(|j| j.is_used && j.failure.is_none())
+            && self.ends_in_journal()
+            && self.pending.is_empty()
+            && self.refusal().is_none()
+    }
+
+    /// Recomputes what the appender caches, and panics on a difference.
+    pub(crate) fn check_invariants(&self) {
+        assert!(
+            !self.has_shortcut() || self.may_skip_queue(),
+            "the fast path outlived its condition"
+        );
+        assert!(self.pending_bytes == 0 || !self.pending.is_empty(), "an empty queue has bytes");
+        let ends = [self.durable, self.written, self.appended].map(|mark| mark.next_offset);
+        assert!(ends.is_sorted(), "durable, written and appended are {ends:?}");
     }
 
     pub(super) fn end_shortcut(&mut self) {
-        self.journaling.iter_mut().for_each(|journaling| journaling.has_shortcut = false);
+        self.journaling.iter_mut().for_each(|journaling| journaling.mode.leave(Mode::FastPath));
     }
 
     /// Frees the empty queues of a partition that uses the journal. With many partitions, memory that
@@ -144,7 +158,7 @@ impl<D: Disk, A> Appender<D, A> {
     /// True if the log's last batch went to the journal.
     pub(crate) fn ends_in_journal(&self) -> bool {
         let end = self.watermarks.appended();
-        self.journaling.as_ref().is_some_and(|j| j.end == end && end > 0 && !j.is_replay)
+        self.journaling.as_ref().is_some_and(|j| j.end == end && end > 0 && j.mode != Mode::Replay)
     }
 
     /// The timestamp of the log's last batch.
@@ -174,6 +188,6 @@ impl<D: Disk, A> Appender<D, A> {
     }
 
     pub(crate) fn journal_admitted(&mut self) {
-        self.journaling.iter_mut().for_each(|journaling| journaling.awaits_room = false);
+        self.journaling.iter_mut().for_each(|journaling| journaling.mode.leave(Mode::AwaitsRoom));
     }
 }

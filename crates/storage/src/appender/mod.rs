@@ -21,6 +21,7 @@ mod prealloc;
 mod regroup;
 mod routing;
 mod sizing;
+mod states;
 mod tail;
 pub(crate) mod waiting;
 mod writes;
@@ -39,6 +40,7 @@ use self::prealloc::Space;
 use self::regroup::Regroup;
 use self::routing::Route;
 use self::sizing::Sizing;
+use self::states::{Lifecycle, Mode, Roll, RollEvent};
 use self::tail::Tail;
 use self::waiting::{Pending, Ready, Waiter, Waiting};
 use self::writes::{Next, Writes};
@@ -118,7 +120,6 @@ struct Current<A> {
 struct Busy {
     allocating: bool,
     syncing: bool,
-    sealing: bool,
     flush_timer: bool,
     retrying: bool,
     awaiting_room: bool,
@@ -159,12 +160,8 @@ pub(crate) struct Appender<D: Disk, A> {
     /// Messages in the tail that no write covers.
     unsent_messages: u64,
     flush_now: bool,
-    rolling: bool,
-    /// The active segment takes no more batches although it is not full. A failed roll may leave the
-    /// next segment's file, which this segment must not grow past.
-    retired: bool,
-    closing: bool,
-    closed: bool,
+    roll: Roll,
+    lifecycle: Lifecycle,
 }
 
 /// What an attempt to place or copy came to.
@@ -206,10 +203,8 @@ impl<D: Disk, A> Appender<D, A> {
             busy: Busy::default(),
             unsent_messages: 0,
             flush_now: false,
-            rolling: false,
-            retired: false,
-            closing: false,
-            closed: false,
+            roll: Roll::Open,
+            lifecycle: Lifecycle::Open,
             fault: None,
             ready: VecDeque::new(),
             tally,
@@ -266,7 +261,7 @@ impl<D: Disk, A> Appender<D, A> {
     }
 
     pub(crate) fn is_closed(&self) -> bool {
-        self.closed
+        self.lifecycle == Lifecycle::Closed
     }
 
     pub(crate) fn wants_zeros(&self) -> bool {
@@ -293,10 +288,10 @@ impl<D: Disk, A> Appender<D, A> {
         self.end_shortcut();
         match (self.refusal(), work) {
             // A poisoned partition still closes: its handles go back.
-            (Some(_), Pending::Close) => self.closing = true,
+            (Some(_), Pending::Close) => self.lifecycle.advance(Lifecycle::Closing),
             (Some(error), work) => self.ready.extend(work.failed(error)),
             (None, Pending::Close) => {
-                self.closing = true;
+                self.lifecycle.advance(Lifecycle::Closing);
                 self.forget_failure();
                 self.pending.push_back(Pending::Close);
             }
@@ -311,13 +306,13 @@ impl<D: Disk, A> Appender<D, A> {
     }
 
     pub(crate) fn is_rolling(&self) -> bool {
-        (self.rolling || self.busy.sealing) && self.refusal().is_none()
+        (self.roll.blocks() || self.roll.is_in_flight()) && self.refusal().is_none()
     }
 
     /// Seals the active segment before it is full, unless it is empty.
     pub(crate) fn roll_early(&mut self) {
-        if self.appended.position > 0 && self.refusal().is_none() && !self.busy.sealing {
-            (self.rolling, self.retired) = (true, true);
+        if self.appended.position > 0 && self.refusal().is_none() && !self.roll.is_in_flight() {
+            self.roll.apply(RollEvent::Requested);
         }
     }
 
@@ -330,7 +325,7 @@ impl<D: Disk, A> Appender<D, A> {
     fn refusal(&self) -> Option<AppendError> {
         match &self.fault {
             Some(fault) => Some(AppendError::Poisoned(Arc::clone(fault))),
-            None if self.closing || self.closed => Some(AppendError::Closed),
+            None if !self.lifecycle.is_open() => Some(AppendError::Closed),
             None => None,
         }
     }
@@ -369,11 +364,11 @@ impl<D: Disk, A> Appender<D, A> {
                 self.busy.syncing = true;
                 return Some(Action::Sync(self.written));
             }
-            if self.rolling && self.is_quiet() {
+            if self.roll == Roll::Due && self.is_quiet() {
                 if !lent.has_file {
                     return self.open_file();
                 }
-                self.busy.sealing = true;
+                self.roll.apply(RollEvent::SealBegan);
                 return Some(Action::Seal);
             }
             if self.tail.is_dirty() && !self.busy.flush_timer {
@@ -400,7 +395,7 @@ impl<D: Disk, A> Appender<D, A> {
         if self.current.is_some() {
             return self.copy(lent);
         }
-        if self.rolling {
+        if self.roll.blocks() {
             return Step::Blocked;
         }
         if let Some(step) = self.drain(lent) {
@@ -478,7 +473,7 @@ impl<D: Disk, A> Appender<D, A> {
     fn allocate_ahead(&mut self) -> Step<D::Bytes> {
         let Some(to) = self.space.ahead(self.tail.end()) else { return Step::Blocked };
         // No append waits for a drain's allocation.
-        if self.busy.allocating || self.closing || self.ends_in_journal() {
+        if self.busy.allocating || !self.lifecycle.is_open() || self.ends_in_journal() {
             return Step::Blocked;
         }
         self.busy.allocating = true;
@@ -494,15 +489,15 @@ impl<D: Disk, A> Appender<D, A> {
         self.waiting.wanted() > self.written.next_offset
             || self.flush_now
             || self.awaits_sync()
-            || self.rolling
-            || self.closing
+            || self.roll.blocks()
+            || !self.lifecycle.is_open()
             || self.unsent_messages >= u64::from(self.config.messages_required_to_save)
             || unsent_bytes >= self.config.size_of_messages_required_to_save
     }
 
     /// The next batch goes to the journal when the segment is durable.
     fn awaits_sync(&self) -> bool {
-        self.journaling.as_ref().is_some_and(|journaling| journaling.awaits_sync)
+        self.is_in(Mode::AwaitsSync)
     }
 
     fn sync_is_due(&self) -> bool {
@@ -527,7 +522,7 @@ impl<D: Disk, A> Appender<D, A> {
             None => self.writes.is_empty() && !self.tail.is_dirty(),
         };
         let handle = busy.opening || busy.parking;
-        let busy = handle || busy.allocating || busy.syncing || busy.sealing;
+        let busy = handle || busy.allocating || busy.syncing || self.roll.is_in_flight();
         self.current.is_none() && written && !busy
     }
 
@@ -536,8 +531,7 @@ impl<D: Disk, A> Appender<D, A> {
             None => self.fault.is_some(),
             Some(work) => matches!(work, Pending::Close),
         };
-        if !self.closing
-            || self.closed
+        if self.lifecycle != Lifecycle::Closing
             || !drained
             || !self.is_quiet()
             || !self.is_backlog_settled()
@@ -545,7 +539,7 @@ impl<D: Disk, A> Appender<D, A> {
             return None;
         }
         self.pending.clear();
-        self.closed = true;
+        self.lifecycle.advance(Lifecycle::Closed);
         Some(Action::Close)
     }
 

@@ -3,6 +3,7 @@
 use corelog_format::{BATCH_HEADER_LEN, BatchHeader, IndexEntry, Mark};
 use corelog_io::{BLOCK, Disk, align_down};
 
+use super::states::{Roll, RollEvent};
 use super::waiting::{Pending, Waiter};
 use super::{Action, Appender, Current, Lent, Step};
 use crate::batch::Appended;
@@ -44,8 +45,8 @@ impl<D: Disk, A> Appender<D, A> {
     /// What has to happen before the segment takes `len` more bytes, if anything.
     pub(super) fn make_room(&mut self, len: u64) -> Option<Step<D::Bytes>> {
         let end = self.tail.end();
-        if end >= self.config.segment_bytes || self.retired {
-            self.rolling = true;
+        if end >= self.config.segment_bytes || self.roll == Roll::Failed {
+            self.roll.apply(RollEvent::Requested);
             return Some(Step::Moved);
         }
         let to = self.space.needed(end + len)?;

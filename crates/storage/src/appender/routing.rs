@@ -8,6 +8,7 @@
 use corelog_format::JOURNAL_BATCH_BYTES;
 use corelog_io::Disk;
 
+use super::states::Mode;
 use super::waiting::{Pending, Ready, Waiter};
 use super::{Action, Appender, Lent, Step};
 use crate::batch::{Ack, AdmittedBatch, Appended};
@@ -80,7 +81,7 @@ impl<D: Disk, A> Appender<D, A> {
         let earliest_us = self.earliest_timestamp();
         let Some(journaling) = &mut self.journaling else { return false };
         journaling.traffic.came(batch.len(), now_us);
-        let is_plain = journaling.has_shortcut
+        let is_plain = journaling.mode == Mode::FastPath
             && batch.kept_header().is_none()
             && earliest_us.max(now_us) <= ceiling_us
             && journaling.end.checked_add(batch.message_count().into()).is_some();
@@ -115,21 +116,23 @@ impl<D: Disk, A> Appender<D, A> {
 
     /// Gives the front of the queue to the journal, if it is to go there.
     pub(super) fn route(&mut self, lent: &Lent<'_, D>) -> Route<D::Bytes> {
-        let ends_in_journal = self.ends_in_journal();
         let Some(journaling) = &mut self.journaling else { return Route::Direct };
-        journaling.awaits_sync = false;
+        journaling.mode.leave(Mode::AwaitsSync);
         let route = match self.pending.front() {
             None => {
-                journaling.has_shortcut = ends_in_journal
-                    && journaling.is_used
-                    && journaling.failure.is_none()
-                    && !self.closing;
+                if journaling.mode == Mode::Queued && self.may_skip_queue() {
+                    self.journaling().mode.change(Mode::FastPath);
+                }
                 return Route::Direct;
             }
             Some(Pending::Close) if journaling.failure.is_some() => return Route::Direct,
             Some(Pending::Close) => Route::Direct,
             Some(&Pending::Flush { ack, .. }) => self.route_flush(self.raise(ack)),
-            Some(Pending::Append { .. }) if journaling.awaits_room && !self.closing => Route::Wait,
+            Some(Pending::Append { .. })
+                if journaling.mode == Mode::AwaitsRoom && self.lifecycle.is_open() =>
+            {
+                Route::Wait
+            }
             Some(Pending::Append { batch, ack, .. }) => self.route_append(lent, batch.len(), *ack),
         };
         if let (Route::Direct, Some(journaling)) = (&route, &mut self.journaling) {
@@ -159,8 +162,8 @@ impl<D: Disk, A> Appender<D, A> {
     }
 
     fn route_append(&mut self, lent: &Lent<'_, D>, len: usize, ack: Ack) -> Route<D::Bytes> {
-        let is_held_up = self.journaling().is_replay || self.drain_failure().is_some();
-        if is_held_up || self.closing || !self.may_journal_front(lent.visible) {
+        let is_held_up = self.is_in(Mode::Replay) || self.drain_failure().is_some();
+        if is_held_up || !self.lifecycle.is_open() || !self.may_journal_front(lent.visible) {
             return Route::Direct;
         }
         let (now_us, ends_in_journal) = ((lent.now_us)(), self.ends_in_journal());
@@ -179,11 +182,11 @@ impl<D: Disk, A> Appender<D, A> {
                 }
             }
             _ if !is_anchored => {
-                journaling.awaits_sync = true;
+                journaling.mode.change(Mode::AwaitsSync);
                 Route::Wait
             }
             Offer::Wait => {
-                journaling.awaits_room = true;
+                journaling.mode.change(Mode::AwaitsRoom);
                 Route::Taken(Step::Do(Action::AwaitJournal))
             }
             Offer::Take => match self.journal_front(now_us, lent.ceiling_us) {

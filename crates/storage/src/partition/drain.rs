@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use corelog_io::{Clock, IoError, Platform, Spawn};
 
-use super::panic_guard::Watch;
+use super::driver::Watch;
 use super::{Inner, checkpoint};
 use crate::appender::Appender;
 use crate::batch::{Ack, Answer};
@@ -86,7 +86,7 @@ impl<P: Platform, A: Answer> Member for Inner<P, A> {
     fn reached(self: Rc<Self>, level: Ack, end_offset: u64) {
         let watch = Watch::new(self, |_| {});
         let inner = &watch.inner;
-        inner.appender.borrow_mut().journal_reached(level, end_offset);
+        inner.record(|appender| appender.journal_reached(level, end_offset));
         inner.answer_journaled();
     }
 
@@ -108,8 +108,7 @@ impl<P: Platform, A: Answer> Member for Inner<P, A> {
 
     fn admitted(self: Rc<Self>) {
         self.prefetch_all();
-        self.appender.borrow_mut().journal_admitted();
-        Watch::new(self, |_| {}).inner.pump();
+        Watch::new(self, |_| {}).inner.drive(Appender::journal_admitted);
     }
 
     fn drain(self: Rc<Self>) -> Pin<Box<dyn Future<Output = ()>>> {
@@ -164,7 +163,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
             }
             Some(_) => {}
         }
-        self.appender.borrow_mut().mark_stored(next_offset, is_replayed);
+        self.record(|appender| appender.mark_stored(next_offset, is_replayed));
     }
 
     /// Schedules another drain, without keeping the partition alive.
@@ -204,7 +203,7 @@ fn drain_or_retry<P: Platform, A: Answer>(
     let (inner, (promise, done)) = (Rc::clone(inner), Promise::new());
     let draining = Draining::begin(&inner);
     let end = inner.appender.borrow().watermarks().appended();
-    inner.appender.borrow_mut().begin_drain(promise);
+    inner.record(|appender| appender.begin_drain(promise));
     async move {
         inner.pump();
         if canary::is(Canary::UnsyncedDrain) {

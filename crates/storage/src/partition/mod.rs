@@ -9,7 +9,6 @@ mod driver;
 mod figures;
 mod lost;
 mod offsets;
-mod panic_guard;
 mod parking;
 mod poll;
 mod publish;
@@ -22,7 +21,6 @@ mod retention;
 mod roll;
 mod scrub;
 mod sealed;
-mod shortcut;
 mod snapshot;
 mod tiering;
 mod trim;
@@ -46,6 +44,7 @@ use corelog_io::{Clock, Platform};
 
 use self::checkpoint::Marks;
 use self::drain::Link;
+use self::driver::Driven;
 use self::reindex::Reindexed;
 use self::retention::Blocked;
 use self::tiering::Tiering;
@@ -58,7 +57,7 @@ use crate::consumers::{Consumers, RereadsOffsets, StoresOffsets};
 use crate::error::{AppendError, CloseError, Fault, OpenError};
 use crate::journal::backlog::Entry;
 use crate::policy::Policy;
-use crate::read::{Foreign, Gaps, LogEnd, LogView, Reader, Slices};
+use crate::read::{Foreign, Gaps, LogView, Reader, Slices};
 use crate::recover::{OpenDamage, OpenReport, Opened};
 use crate::resources::open_files::Active;
 use crate::resources::tail_cache::Memory;
@@ -84,7 +83,7 @@ impl<P: Platform, A: Answer> Clone for Partition<P, A> {
 struct Inner<P: Platform, A: Answer> {
     shared: Shared<P>,
     config: Rc<LogConfig>,
-    appender: Rc<RefCell<Appender<P::Disk, A>>>,
+    appender: Driven<P::Disk, A>,
     changed: Rc<Signal>,
     /// Where polls ended when `changed` was raised last.
     announced: Cell<u64>,
@@ -270,7 +269,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             life,
         };
         let inner = Inner {
-            appender,
+            appender: Driven::new(appender),
             file: RefCell::new(None),
             used: Cell::new(false),
             marks: Marks::new(opened.marker),
@@ -330,13 +329,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             }
             None => None,
         };
-        let work = Pending::Append { batch, ack, answer };
-        match refusal {
-            None => self.inner.appender.borrow_mut().push(work),
-            Some(why) => self.inner.appender.borrow_mut().refuse(work, why),
-        }
-        self.inner.pump();
-        self.inner.appender.borrow_mut().shed_queues();
+        self.inner.submit(Pending::Append { batch, ack, answer }, refusal);
     }
 
     /// A hint that `partitions` are about to receive small batches: loads their state into the CPU's cache
@@ -352,9 +345,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     pub fn flush(&self, ack: Ack) -> impl Future<Output = Result<(), AppendError>> + use<P, A> {
         self.inner.prefetch_all();
         let (promise, done) = Promise::new();
-        self.inner.appender.borrow_mut().push(Pending::Flush { ack, promise });
-        self.inner.pump();
-        self.inner.appender.borrow_mut().shed_queues();
+        self.inner.submit(Pending::Flush { ack, promise }, None);
         async move { done.await.unwrap_or(Err(AppendError::Closed)) }
     }
 
@@ -398,8 +389,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             *closing = Some(promise);
         }
         self.end_waits();
-        self.inner.appender.borrow_mut().push(Pending::Close);
-        self.inner.pump();
+        self.inner.drive(|appender| appender.push(Pending::Close));
         match (done.await, self.fault()) {
             (Some(result), _) => result,
             // A panic ended it.
@@ -428,7 +418,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
 
 impl<P: Platform, A: Answer> Inner<P, A> {
     fn readable_end(&self) -> u64 {
-        let extent = self.appender.extent();
+        let extent = self.view.end.extent();
         self.view.readable_end(extent).min(self.view.limit(Reader::Consumer, extent.start))
     }
 

@@ -22,7 +22,7 @@ impl<P: Platform, A: Answer> Holder for Inner<P, A> {
             Some(_) if self.used.replace(false) => return Park::NotNow,
             Some(_) => {}
         }
-        if !self.appender.borrow_mut().begin_parking() {
+        if !self.record(|appender| appender.begin_parking()) {
             self.hasten();
             return Park::NotNow;
         }
@@ -48,7 +48,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         if self.appender.borrow().ends_in_journal() && self.appender.borrow().fault().is_none() {
             self.view.memory.borrow_mut().clear();
         }
-        self.appender.borrow_mut().parked();
+        self.record(|appender| appender.parked());
         drop(permit);
         self.pump();
     }
@@ -59,12 +59,12 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         match self.open_active().await {
             Ok(file) => {
                 self.hold(Rc::new(file), permit);
-                self.appender.borrow_mut().file_opened();
+                self.record(|appender| appender.file_opened());
             }
             Err(error) => {
                 drop(permit);
                 self.shared.tell(&Notice::NoFile(&error));
-                self.appender.borrow_mut().no_file(Arc::new(error));
+                self.record(|appender| appender.no_file(Arc::new(error)));
             }
         }
         self.pump();
@@ -104,7 +104,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
 
     /// Who waits for a handle does not wait for this partition's `flush_after`.
     fn hasten(self: &Rc<Self>) {
-        if self.appender.borrow_mut().hasten() {
+        if self.record(|appender| appender.hasten()) {
             self.pump_apart();
         }
     }

@@ -129,7 +129,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         report.unsynced |= !is_drained && self.watermarks().durable() < end;
         // What is not drained is durable in the journal, but says nothing about its predecessors.
         if self.inner.config.enforce_fsync || is_anchored {
-            self.inner.appender.borrow_mut().journal_reached(Ack::Durable, end);
+            self.inner.record(|appender| appender.journal_reached(Ack::Durable, end));
         }
     }
 }

@@ -175,8 +175,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         let first_us =
             inner.view.index.borrow().entries().first().map(|entry| entry.base_timestamp);
         if has_expired(first_us.unwrap_or(last_us).min(last_us)) {
-            inner.appender.borrow_mut().roll_early();
-            inner.pump();
+            inner.drive(|appender| appender.roll_early());
             for _ in (0..1000).take_while(|_| inner.appender.borrow().is_rolling()) {
                 clock.sleep(Duration::from_millis(1)).await;
             }

@@ -36,8 +36,7 @@ pub(super) async fn seal<P: Platform, A: Answer>(inner: &Rc<Inner<P, A>>) {
             let _ = Partition { inner: Rc::clone(inner) }.retain(Retention::default()).await;
         }
     }
-    inner.appender.borrow_mut().seal_ended();
-    inner.pump();
+    inner.drive(|appender| appender.seal_ended());
 }
 
 /// The index of the segment that was sealed, where the next one has begun.
@@ -49,8 +48,7 @@ async fn seal_and_begin<P: Platform, A: Answer>(
         inner.poison(error);
         return None;
     }
-    inner.appender.borrow_mut().sealed(end);
-    inner.pump();
+    inner.drive(|appender| appender.sealed(end));
     let disk = inner.shared.platform().disk();
     let next = || create(disk, &inner.place.dir, end.next_offset, &inner.config);
     let created = match next().await {
@@ -64,7 +62,7 @@ async fn seal_and_begin<P: Platform, A: Answer>(
                 true => inner.refused_for_space(&error),
                 false => inner.shared.tell(&Notice::NoFile(&error)),
             }
-            inner.appender.borrow_mut().roll_failed(error);
+            inner.record(|appender| appender.roll_failed(error));
         }
         Err(Create::Fault(error)) => inner.poison(error),
     }
@@ -108,7 +106,7 @@ fn begin<P: Platform, A: Answer>(
     if let Some(active) = &mut *inner.file.borrow_mut() {
         active.file = Rc::new(file);
     }
-    inner.appender.borrow_mut().rolled(mark, 0);
+    inner.record(|appender| appender.rolled(mark, 0));
     inner.tally.add(|c| &c.sealed_segments, 1);
     inner.has_space();
     let (segment, bytes, next) = (sealed.segment, sealed.position, mark.segment);
@@ -169,7 +167,7 @@ async fn close_in_order<P: Platform, A: Answer>(inner: &Rc<Inner<P, A>>) -> Resu
         let _ = super::checkpoint::close(inner, None).await;
         return Err(error.into());
     }
-    inner.appender.borrow_mut().sealed(end);
+    inner.record(|appender| appender.sealed(end));
     super::checkpoint::close(inner, Some(end)).await?;
     inner.shared.platform().disk().sync_dir(&inner.place.dir).await?;
     Ok(())

@@ -10,7 +10,7 @@ use std::time::Duration;
 use corelog_format::tier::RemoteSegment;
 use corelog_io::{Clock, IoError, Platform};
 
-use super::panic_guard::Watch;
+use super::driver::Watch;
 use super::publish::Publisher;
 use super::{Inner, Partition, trim};
 use crate::batch::Answer;

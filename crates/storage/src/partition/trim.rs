@@ -166,7 +166,7 @@ async fn trim_with<P: Platform, A: Answer>(
     }
     let stored = marker.store_trimmed(&inner.shared, first, durable).await;
     stored.map_err(TrimError::Manifest)?;
-    inner.appender.borrow_mut().trimmed(first);
+    inner.record(|appender| appender.trimmed(first));
     let before = inner.segment_count();
     let dropped = forget_local(inner, first);
     if let Some(remote) = &inner.view.remote {

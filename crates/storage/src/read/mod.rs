@@ -232,7 +232,8 @@ pub(crate) async fn poll<P: Platform>(
                 served = Served::FromFiles;
                 Box::pin(disk::serve(view, segment, &mut selection, &mut held)).await
             }
-            Source::Hole(first) if let Some(remote) = &view.remote => {
+            Source::Remote(first) => {
+                let remote = view.remote.as_ref().expect("only a tiered log has this source");
                 served = Served::FromFiles;
                 Box::pin(remote::serve(view, remote, &mut selection, first, query.max_bytes)).await
             }
@@ -255,7 +256,10 @@ fn source<P: Platform>(view: &LogView<P>, offset: u64, end: u64) -> Source {
     }
     let memory = view.memory.borrow().batches().front().map(|batch| batch.base_offset);
     let segments = view.segments.borrow();
-    plan::source(offset, end, memory, segments.holding(offset), segments.first())
+    match plan::source(offset, end, memory, segments.holding(offset), segments.first()) {
+        Source::Hole(first) if view.remote.is_some() => Source::Remote(first),
+        source => source,
+    }
 }
 
 /// Offset of the first batch at or after `time`; `end` where there is none.

@@ -52,6 +52,8 @@ pub(crate) enum Source {
     Segment(u64),
     /// No file holds it, the first that is there begins at this offset: files are missing.
     Hole(u64),
+    /// The bucket. The first local file begins at this offset.
+    Remote(u64),
 }
 
 /// Who serves `offset` in a log that is readable up to `end`. Memory holds whole batches from

@@ -187,7 +187,7 @@ impl<P: Platform, A: Answer> Round<'_, P, A> {
         let start = remote.unwrap_or(u64::MAX).min(marker.first_offset()).max(trimmed);
         marker.store_trimmed(&inner.shared, start, durable).await?;
         marker.store(&inner.shared, durable).await?;
-        inner.appender.borrow_mut().trimmed(start);
+        inner.record(|appender| appender.trimmed(start));
         tiering.remote.known.borrow_mut().trim(start);
         tiering.is_start_unknown.set(false);
         tiering.is_copy_outdated.set(true);

@@ -44,7 +44,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         if let Some(last) = last
             .filter(|_| self.shared.has_replicas() && segments.active() > self.view.foreign.end())
         {
-            self.appender.borrow_mut().holds_timestamp(last.last_timestamp);
+            self.record(|appender| appender.holds_timestamp(last.last_timestamp));
         }
     }
 

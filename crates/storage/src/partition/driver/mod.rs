@@ -3,6 +3,10 @@
 //! The appender decides, this file awaits; each I/O is a task of its own that is never cancelled,
 //! and its end comes back into [`Inner::pump`].
 
+mod access;
+mod panic_guard;
+mod shortcut;
+
 use std::cell::Cell;
 use std::future::Future;
 use std::rc::{Rc, Weak};
@@ -13,8 +17,10 @@ use corelog_format::Mark;
 use corelog_io::task::then;
 use corelog_io::{BLOCK, Buf, Clock, File, IoError, Platform, Spawn, align_up};
 
+pub(super) use self::access::Driven;
+pub(super) use self::panic_guard::Watch;
+use self::panic_guard::{Closing, Giving};
 use super::Inner;
-use super::panic_guard::{Closing, Giving, Watch};
 use crate::appender::{Action, Appender, Lent};
 use crate::batch::Answer;
 use crate::canary::{self, Canary};
@@ -69,7 +75,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
             self.answer();
         }
         self.look_for_rest();
-        self.announce(self.view.readable_end(self.appender.extent()));
+        self.announce(self.view.readable_end(self.appender.0.extent()));
     }
 
     /// Wakes the polls that wait, if they would end elsewhere than before.
@@ -133,7 +139,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
             has_file: self.file.borrow().is_some(),
             offer: &|now_us, gains, period| self.link().journal.offer(now_us, gains, period),
         };
-        let action = self.appender.borrow_mut().next(&lent);
+        let action = self.record(|appender| appender.next(&lent));
         if let Some(wall_us) = wall_us.get() {
             let stamped_us = self.appender.borrow().last_timestamp();
             self.check_lead(stamped_us, wall_us);

@@ -11,19 +11,22 @@ use crate::batch::Answer;
 use crate::error::CloseError;
 
 /// Poisons the partition when it is dropped by a panic.
-pub(super) struct Watch<P: Platform, A: Answer> {
-    pub(super) inner: Rc<Inner<P, A>>,
+pub(in crate::partition) struct Watch<P: Platform, A: Answer> {
+    pub(in crate::partition) inner: Rc<Inner<P, A>>,
     stopped: fn(&mut Appender<P::Disk, A>),
 }
 
 impl<P: Platform, A: Answer> Watch<P, A> {
     /// `stopped` tells the appender that what this watches is not under way any more.
-    pub(super) fn new(inner: Rc<Inner<P, A>>, stopped: fn(&mut Appender<P::Disk, A>)) -> Self {
+    pub(in crate::partition) fn new(
+        inner: Rc<Inner<P, A>>,
+        stopped: fn(&mut Appender<P::Disk, A>),
+    ) -> Self {
         Watch { inner, stopped }
     }
 
     /// It came to its end.
-    pub(super) fn ended(self) {}
+    pub(in crate::partition) fn ended(self) {}
 }
 
 impl<P: Platform, A: Answer> Drop for Watch<P, A> {
@@ -32,7 +35,7 @@ impl<P: Platform, A: Answer> Drop for Watch<P, A> {
             return;
         }
         // A panic may have happened under a borrow; then the next call meets the same bug.
-        let Ok(mut appender) = self.inner.appender.try_borrow_mut() else { return };
+        let Ok(mut appender) = self.inner.appender.0.try_borrow_mut() else { return };
         (self.stopped)(&mut appender);
         drop(appender);
         let text = "a task of the partition panicked: please report it";
@@ -44,21 +47,21 @@ impl<P: Platform, A: Answer> Drop for Watch<P, A> {
 
 /// A close that is under way. Dropped by a panic it lets the files go, and whoever waits for the close
 /// is not left waiting.
-pub(super) struct Closing<P: Platform, A: Answer> {
+pub(in crate::partition) struct Closing<P: Platform, A: Answer> {
     inner: Rc<Inner<P, A>>,
 }
 
 impl<P: Platform, A: Answer> Closing<P, A> {
-    pub(super) fn new(inner: Rc<Inner<P, A>>) -> Self {
+    pub(in crate::partition) fn new(inner: Rc<Inner<P, A>>) -> Self {
         Closing { inner }
     }
 
-    pub(super) fn partition(&self) -> &Rc<Inner<P, A>> {
+    pub(in crate::partition) fn partition(&self) -> &Rc<Inner<P, A>> {
         &self.inner
     }
 
     /// It came to this end.
-    pub(super) fn ended(self, result: Result<(), CloseError>) {
+    pub(in crate::partition) fn ended(self, result: Result<(), CloseError>) {
         let promise = self.inner.closing.borrow_mut().take();
         if let Some(promise) = promise {
             promise.give(result);
@@ -78,12 +81,12 @@ impl<P: Platform, A: Answer> Drop for Closing<P, A> {
 }
 
 /// Sees that what is due is given where an answer panics.
-pub(super) struct Giving<'a, P: Platform, A: Answer> {
+pub(in crate::partition) struct Giving<'a, P: Platform, A: Answer> {
     inner: &'a Rc<Inner<P, A>>,
 }
 
 impl<'a, P: Platform, A: Answer> Giving<'a, P, A> {
-    pub(super) fn new(inner: &'a Rc<Inner<P, A>>) -> Self {
+    pub(in crate::partition) fn new(inner: &'a Rc<Inner<P, A>>) -> Self {
         Giving { inner }
     }
 }

@@ -7,21 +7,21 @@ use std::rc::Rc;
 use corelog_io::{Clock, Platform, prefetch, prefetch_bytes};
 
 use super::Inner;
-use super::drain::Link;
 use super::panic_guard::Giving;
 use crate::appender::Appender;
 use crate::batch::{Ack, AdmittedBatch, Answer};
 use crate::journal::Offer;
+use crate::partition::drain::Link;
 
 impl<P: Platform, A: Answer> Inner<P, A> {
     /// Starts to load what a journaled append uses at `depth` pointers from here. Over many partitions none of
     /// it is in the CPU's cache, and misses that are started together overlap.
     #[inline]
-    pub(super) fn prefetch(&self, depth: usize) {
+    pub(in crate::partition) fn prefetch(&self, depth: usize) {
         match (depth, &self.link) {
             (0, _) => prefetch_bytes(self, offset_of!(Self, place)),
             (1, Some(link)) => {
-                Appender::prefetch(&self.appender);
+                Appender::prefetch(&self.appender.0);
                 prefetch(Rc::as_ptr(&link.backlog));
                 prefetch(Rc::as_ptr(&self.changed));
             }
@@ -34,10 +34,10 @@ impl<P: Platform, A: Answer> Inner<P, A> {
     }
 
     /// Starts to load what any step of a partition with a journal uses.
-    pub(super) fn prefetch_all(&self) {
+    pub(in crate::partition) fn prefetch_all(&self) {
         if let Some(link) = &self.link {
             prefetch(self);
-            prefetch(Rc::as_ptr(&self.appender));
+            prefetch(Rc::as_ptr(&self.appender.0));
             prefetch(Rc::as_ptr(&self.view));
             prefetch(Rc::as_ptr(&link.backlog));
         }
@@ -45,7 +45,12 @@ impl<P: Platform, A: Answer> Inner<P, A> {
 
     /// Notes an arriving batch. If it is to go straight to the journal, returns the time for
     /// [`Inner::append_journaled`].
-    pub(super) fn arrive(&self, link: &Link<P>, batch: &AdmittedBatch, ack: Ack) -> Option<u64> {
+    pub(in crate::partition) fn arrive(
+        &self,
+        link: &Link<P>,
+        batch: &AdmittedBatch,
+        ack: Ack,
+    ) -> Option<u64> {
         self.prefetch(0);
         self.prefetch(1);
         let clock = self.shared.platform().clock();
@@ -61,13 +66,14 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         appender.arrive((batch, ack), (now_us, clock.ceiling_us()), offer).then_some(now_us)
     }
 
-    pub(super) fn append_journaled(
+    pub(in crate::partition) fn append_journaled(
         self: &Rc<Self>,
         batch: AdmittedBatch,
         ack: Ack,
         answer: A,
         now_us: u64,
     ) {
+        self.check_invariants();
         let (stamped, urgency, ready) =
             self.appender.borrow_mut().stamp_for_journal(batch, ack, answer, now_us);
         let stamped_us = stamped.entry.base_timestamp;
@@ -82,7 +88,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
     }
 
     /// Gives the answers that the journal has made due.
-    pub(super) fn answer_journaled(self: &Rc<Self>) {
+    pub(in crate::partition) fn answer_journaled(self: &Rc<Self>) {
         // A request in the queue, such as a close, may have waited for the journal.
         if !self.appender.borrow().has_shortcut() || self.answering.get() {
             self.pump();

@@ -1,0 +1,72 @@
+//! Access to the appender. Any part of the partition may read it, and only the driver changes it.
+
+use std::cell::{Ref, RefCell, RefMut};
+use std::rc::Rc;
+
+use corelog_io::{Disk, Platform};
+
+use crate::appender::Appender;
+use crate::appender::waiting::Pending;
+use crate::batch::Answer;
+use crate::error::AppendError;
+use crate::partition::Inner;
+
+pub(in crate::partition) struct Driven<D: Disk, A>(pub(super) Rc<RefCell<Appender<D, A>>>);
+
+impl<D: Disk, A> Driven<D, A> {
+    pub(in crate::partition) fn new(appender: Rc<RefCell<Appender<D, A>>>) -> Self {
+        Driven(appender)
+    }
+
+    pub(in crate::partition) fn borrow(&self) -> Ref<'_, Appender<D, A>> {
+        self.0.borrow()
+    }
+
+    pub(super) fn borrow_mut(&self) -> RefMut<'_, Appender<D, A>> {
+        self.0.borrow_mut()
+    }
+}
+
+impl<P: Platform, A: Answer> Inner<P, A> {
+    /// Changes the appender, then does everything that the change allows.
+    pub(in crate::partition) fn drive(
+        self: &Rc<Self>,
+        change: impl FnOnce(&mut Appender<P::Disk, A>),
+    ) {
+        self.record(change);
+        self.pump();
+    }
+
+    /// A change that allows no new step, or that is part of a step whose end runs the driver.
+    pub(in crate::partition) fn record<T>(
+        &self,
+        change: impl FnOnce(&mut Appender<P::Disk, A>) -> T,
+    ) -> T {
+        let result = change(&mut self.appender.borrow_mut());
+        self.check_invariants();
+        result
+    }
+
+    /// Queues a request, or refuses it with `refusal`.
+    pub(in crate::partition) fn submit(
+        self: &Rc<Self>,
+        work: Pending<A>,
+        refusal: Option<AppendError>,
+    ) {
+        self.drive(|appender| match refusal {
+            None => appender.push(work),
+            Some(why) => appender.refuse(work, why),
+        });
+        self.appender.borrow_mut().shed_queues();
+    }
+
+    /// Only in tests and in the simulator.
+    pub(super) fn check_invariants(&self) {
+        if cfg!(any(debug_assertions, feature = "canary")) {
+            let appender = self.appender.borrow();
+            appender.check_invariants();
+            let is_refusing = self.consumers.unread().is_some();
+            assert!(!(appender.has_shortcut() && is_refusing), "the fast path skips a refusal");
+        }
+    }
+}
