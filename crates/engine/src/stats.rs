@@ -7,6 +7,6 @@ pub use crate::observe::{IoStats, Latencies, Latency, Timed};
 pub use crate::runtime::{MemoryUse, PoolPages, SmallBecause};
 pub use corelog_shard::{ConsumerLag, Scope, ShardStats};
 pub use corelog_storage::{
-    Counts, Figures, JournalStats, OpenDamage, OpenReport, PartitionStats, RetentionHold, Trimmed,
-    Watermarks,
+    Counts, Figures, IoClass, IoQueueStats, JournalStats, OpenDamage, OpenReport, PartitionStats,
+    RetentionHold, Trimmed, Watermarks,
 };

@@ -10,6 +10,11 @@ pub trait Clock: Clone + 'static {
     /// Microseconds since the Unix epoch. May repeat and may go back: stamping puts that right.
     fn now_us(&self) -> u64;
 
+    /// Microseconds for measuring durations, which steps of the wall clock do not affect.
+    fn monotonic_us(&self) -> u64 {
+        self.now_us()
+    }
+
     /// The time by which data expires: [`Clock::now_us`] without forward jumps that are too recent
     /// to trust, because a deletion cannot be undone.
     fn settled_us(&self) -> u64 {

@@ -10,7 +10,7 @@
 //! | `consumers` | stored consumer offsets |
 //! | `appender` | the write state machine; performs no I/O |
 //! | `journal` | the shard's journal for small batches, and the backlogs |
-//! | `resources` | what a shard's partitions share: cache, open files, read and write budgets |
+//! | `resources` | what a shard's partitions share: cache, open files, the I/O scheduler |
 //! | `tier` | the object store: ownership, uploads, and the cache of remote reads |
 //! | `segment` | segment files and their indexes |
 //!
@@ -68,6 +68,7 @@ pub use recover::rejoin::ACCEPT_LOSS;
 pub use recover::{OpenDamage, OpenReport};
 pub use repair_source::{RepairError, RepairSource, SourceError};
 pub use resources::Shared;
+pub use resources::scheduler::{IoClass, IoQueueStats};
 pub use stats::{Counts, PartitionStats};
 pub use tier::{
     Bucket, Ownership, TierConfig, TierStats, claim_partition, probe_store, recorded_gaps,

@@ -30,7 +30,7 @@ use corelog_shard::PartitionId;
 use crate::api::stats::EngineStats;
 use crate::observe::Latencies;
 use table::{
-    BUCKET, COUNTS, DEFERRED, ENGINE, FILES, JOURNAL, Kind, LATENCIES, MEMORY, Metric,
+    BUCKET, COUNTS, DEFERRED, ENGINE, FILES, IO_QUEUE, JOURNAL, Kind, LATENCIES, MEMORY, Metric,
     OF_PARTITION, SCRUB, SHARD, TIER,
 };
 
@@ -59,6 +59,7 @@ struct Given {
     counts: Vec<u64>,
     shard: Vec<u64>,
     deferred: Vec<u64>,
+    io_queues: Vec<Vec<u64>>,
     journal: Vec<u64>,
     tier: Vec<u64>,
     memory: Vec<u64>,
@@ -108,6 +109,11 @@ impl Publisher {
                 let shard = &stats.shards[number];
                 give(recorder, COUNTS, &shard.counts, &labels, &mut given.counts);
                 give(recorder, SHARD, shard, &labels, &mut given.shard);
+                given.io_queues.resize_with(shard.io_queues.len(), Vec::new);
+                for ((class, queue), given) in shard.io_queues.iter().zip(&mut given.io_queues) {
+                    let labels = and(&labels, [("class", class.name().to_owned())]);
+                    give(recorder, IO_QUEUE, queue, &labels, given);
+                }
                 // Once published, the gauge must follow the count back to 0.
                 if shard.journal.is_some() || shard.deferred > 0 || !given.deferred.is_empty() {
                     give(recorder, DEFERRED, shard, &labels, &mut given.deferred);

@@ -2,7 +2,7 @@
 
 use ::metrics::{KeyName, Recorder, Unit};
 use corelog_shard::ShardStats;
-use corelog_storage::{Counts, JournalStats, PartitionStats, TierStats};
+use corelog_storage::{Counts, IoQueueStats, JournalStats, PartitionStats, TierStats};
 
 use crate::api::stats::EngineStats;
 use crate::lifecycle::scrub_record::ScrubStatus;
@@ -172,6 +172,20 @@ pub(super) const SHARD: &[Metric<ShardStats>] = &[
 pub(super) const DEFERRED: &[Metric<ShardStats>] = &[
     gauge("corelog_partitions_deferred", Count, |s| s.deferred as u64,
         "Partitions that will be opened on first use or by the background sweep."),
+];
+
+#[rustfmt::skip]
+pub(super) const IO_QUEUE: &[Metric<IoQueueStats>] = &[
+    counter("corelog_io_queue_requests_total", Count, |q| q.requests,
+        "Reads and writes that the I/O scheduler passed to the device, by class."),
+    counter("corelog_io_queue_bytes_total", Bytes, |q| q.bytes,
+        "Bytes that the I/O scheduler passed to the device, by class."),
+    counter("corelog_io_queue_delay_microseconds_total", Unit::Microseconds, |q| q.delay_us,
+        "Time that requests waited in the I/O scheduler, by class."),
+    gauge("corelog_io_queue_waiting", Count, |q| q.waiting as u64,
+        "Requests that wait in the I/O scheduler, by class."),
+    gauge("corelog_io_queue_delay_seconds", Seconds, |q| q.oldest_us,
+        "Time that the next request of the class has waited so far."),
 ];
 
 #[rustfmt::skip]
@@ -376,6 +390,7 @@ pub(super) fn describe(recorder: &dyn Recorder) {
     describe_all(recorder, COUNTS);
     describe_all(recorder, SHARD);
     describe_all(recorder, DEFERRED);
+    describe_all(recorder, IO_QUEUE);
     describe_all(recorder, JOURNAL);
     describe_all(recorder, BUCKET);
     describe_all(recorder, TIER);

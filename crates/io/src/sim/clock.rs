@@ -81,6 +81,10 @@ impl Clock for SimClock {
         self.wall_us().max(self.wall.floor_us.get())
     }
 
+    fn monotonic_us(&self) -> u64 {
+        self.executor.now_us()
+    }
+
     fn ceiling_us(&self) -> u64 {
         let now = self.now_us();
         if !self.wall.held.get() && self.wall.ceiling_us.get() < now + CEILING_LEFT_US {

@@ -8,6 +8,7 @@ use super::Rng;
 use super::disk::SimDisk;
 use super::fault::{Fault, FaultId};
 use super::state::Harm;
+use super::throttle::Throttle;
 use super::trace::Event;
 use crate::{BufPool, IoOp};
 
@@ -86,6 +87,16 @@ impl SimDisk {
     /// times as long. 10 to 400 unless set.
     pub fn set_delay_us(&self, delay: RangeInclusive<u64>) {
         self.inner.state.borrow_mut().limits.delay_us = delay.into_inner();
+    }
+
+    /// Limits reads, writes and syncs together. They queue in order, and then take their usual time.
+    ///
+    /// # Panics
+    /// If a limit is 0.
+    pub fn set_throughput(&self, operations_per_second: u64, bytes_per_second: u64) {
+        assert!(operations_per_second > 0 && bytes_per_second > 0, "the disk would never respond");
+        let throttle = Throttle { operations_per_second, bytes_per_second, free_at_us: 0 };
+        self.inner.state.borrow_mut().limits.throttle = Some(throttle);
     }
 
     /// Buffers of [`Disk::alloc`](crate::Disk::alloc): set its limit to make `alloc` answer `None`.

@@ -76,6 +76,7 @@ mod state;
 mod store;
 mod submit;
 mod task;
+mod throttle;
 mod trace;
 mod tree;
 mod versions;

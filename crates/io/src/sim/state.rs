@@ -71,6 +71,7 @@ pub(super) struct Limits {
     pub(super) open_files: usize,
     /// Least and most virtual time of an operation.
     pub(super) delay_us: (u64, u64),
+    pub(super) throttle: Option<super::throttle::Throttle>,
 }
 
 /// Bytes of a file that are not what a write said they are: it was lost or landed elsewhere, or
@@ -118,7 +119,12 @@ impl DiskState {
             faults: Faults::default(),
             trace: Trace::default(),
             rng,
-            limits: Limits { capacity: u64::MAX, open_files: usize::MAX, delay_us: (10, 400) },
+            limits: Limits {
+                capacity: u64::MAX,
+                open_files: usize::MAX,
+                delay_us: (10, 400),
+                throttle: None,
+            },
             used: 0,
             violations: Vec::new(),
             harm: Vec::new(),

@@ -3,7 +3,9 @@
 use std::sync::Arc;
 
 use corelog_io::IoError;
-use corelog_storage::{CloseError, ConsumerKey, Counts, JournalStats, PartitionStats, TierStats};
+use corelog_storage::{
+    CloseError, ConsumerKey, Counts, IoClass, IoQueueStats, JournalStats, PartitionStats, TierStats,
+};
 
 use crate::error::PartitionFailure;
 use crate::placement::PartitionId;
@@ -93,6 +95,8 @@ pub struct ShardStats {
     pub tasks: usize,
     /// Bytes of log writes in flight.
     pub write_bytes_in_flight: usize,
+    /// The I/O scheduler's queues.
+    pub io_queues: Vec<(IoClass, IoQueueStats)>,
     /// Bytes of written buffers kept for readers.
     pub cached_bytes: usize,
     /// Open handles for reading segments.

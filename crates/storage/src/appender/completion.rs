@@ -164,11 +164,6 @@ impl<D: Disk, A> Appender<D, A> {
         self.flush_now = self.tail.is_dirty();
     }
 
-    /// The shard has room for a write again.
-    pub(crate) fn room(&mut self) {
-        self.end_step(|busy| &mut busy.awaiting_room);
-    }
-
     pub(crate) fn retry(&mut self) {
         self.end_step(|busy| &mut busy.retrying);
     }

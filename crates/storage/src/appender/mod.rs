@@ -10,6 +10,7 @@
 //! nothing is in flight and someone waits for it, a threshold was reached, `flush_after` has passed,
 //! or another partition waits for the handle. So while a write is out, what arrives gathers, and one
 //! write then answers all of it.
+//! Every write also waits for the shard's scheduler (`scheduling`).
 //! `sizing` says how long a window is, `regroup` when that write waits a turn for more.
 
 mod completion;
@@ -20,6 +21,7 @@ mod placing;
 mod prealloc;
 mod regroup;
 mod routing;
+mod scheduling;
 mod sizing;
 mod states;
 mod tail;
@@ -39,16 +41,18 @@ use self::journaling::Journaling;
 use self::prealloc::Space;
 use self::regroup::Regroup;
 use self::routing::Route;
+pub(crate) use self::scheduling::Scheduling;
 use self::sizing::Sizing;
 use self::states::{Lifecycle, Mode, Roll, RollEvent};
 use self::tail::Tail;
 use self::waiting::{Pending, Ready, Waiter, Waiting};
-use self::writes::{Next, Writes};
+use self::writes::Writes;
 use crate::batch::Ack;
 use crate::canary::{self, Canary};
 use crate::config::{LogConfig, SharedLimits};
 use crate::error::{AppendError, Fault};
 use crate::journal::{Offer, Stamped, Urgency};
+use crate::resources::scheduler::IoClass;
 use crate::resources::tail_cache::{BatchPlace, Chunk, Memory};
 use crate::segment::index::SparseIndex;
 use crate::stats::Tally;
@@ -57,9 +61,7 @@ use crate::watermarks::Watermarks;
 /// What the partition must do for its appender.
 pub(crate) enum Action<S> {
     /// Write `bytes` at `at` of the active file, then [`Appender::wrote`].
-    Write { id: u64, bytes: S, at: u64 },
-    /// A write is ready and the shard has no room for it: [`Appender::room`] when it has.
-    AwaitRoom,
+    Write { id: u64, bytes: S, at: u64, class: IoClass },
     /// Open the active file again, then [`Appender::file_opened`] or [`Appender::no_file`].
     OpenFile,
     /// Sync the active file, then [`Appender::synced`].
@@ -97,8 +99,7 @@ pub(crate) struct Lent<'a, D: Disk> {
     pub(crate) ceiling_us: u64,
     /// No batch below this offset is ever truncated.
     pub(crate) visible: u64,
-    /// A write may go out now, by what all partitions together have in flight.
-    pub(crate) room: bool,
+    pub(crate) scheduler: &'a dyn Scheduling,
     /// The active file is open.
     pub(crate) has_file: bool,
     /// Asks the journal to take a small batch: see `Journal::offer`.
@@ -122,7 +123,6 @@ struct Busy {
     syncing: bool,
     flush_timer: bool,
     retrying: bool,
-    awaiting_room: bool,
     opening: bool,
     parking: bool,
 }
@@ -336,13 +336,11 @@ impl<D: Disk, A> Appender<D, A> {
             if self.fault.is_some() {
                 return self.close_if_quiet();
             }
-            match self.writes.next(lent.room) {
-                Next::Write { id, bytes, at } => return Some(Action::Write { id, bytes, at }),
-                Next::NoRoom if !self.busy.awaiting_room => {
-                    self.busy.awaiting_room = true;
-                    return Some(Action::AwaitRoom);
-                }
-                Next::NoRoom | Next::None => {}
+            if let Some(index) = self.writes.ready()
+                && self.may_write(lent)
+            {
+                let (id, bytes, at) = self.writes.dispatch(index);
+                return Some(Action::Write { id, bytes, at, class: self.class() });
             }
             match self.advance(lent) {
                 Step::Moved => continue,
@@ -352,7 +350,7 @@ impl<D: Disk, A> Appender<D, A> {
             if self.regroup.begin() {
                 return Some(Action::Regroup);
             }
-            if self.partial_is_due() {
+            if self.partial_is_due() && self.may_write(lent) {
                 self.cut(lent.memory);
                 self.flush_now = false;
                 continue;
@@ -371,7 +369,8 @@ impl<D: Disk, A> Appender<D, A> {
                 self.roll.apply(RollEvent::SealBegan);
                 return Some(Action::Seal);
             }
-            if self.tail.is_dirty() && !self.busy.flush_timer {
+            self.flush_now &= self.tail.is_dirty();
+            if self.tail.is_dirty() && !self.busy.flush_timer && !self.flush_now {
                 self.busy.flush_timer = true;
                 return Some(Action::FlushTimer);
             }

@@ -6,7 +6,7 @@ use corelog_io::{BLOCK, Disk, align_down};
 use super::states::{Roll, RollEvent};
 use super::waiting::{Pending, Waiter};
 use super::{Action, Appender, Current, Lent, Step};
-use crate::batch::Appended;
+use crate::batch::{Ack, Appended};
 use crate::error::AppendError;
 use crate::resources::tail_cache::BatchPlace;
 
@@ -68,6 +68,12 @@ impl<D: Disk, A> Appender<D, A> {
         if let Some(step) = self.make_room(len) {
             return step;
         }
+        if let Some(Pending::Append { ack, .. }) = self.pending.front()
+            && self.raise(*ack) == Ack::Appended
+            && !lent.scheduler.may_buffer()
+        {
+            return Step::Blocked;
+        }
         let end = self.tail.end();
         let base_offset = self.appended.next_offset;
         let Some(next_offset) = base_offset.checked_add(u64::from(count)) else {
@@ -94,12 +100,12 @@ impl<D: Disk, A> Appender<D, A> {
     }
 
     pub(super) fn copy(&mut self, lent: &Lent<'_, D>) -> Step<D::Bytes> {
-        if self.tail.is_full() {
+        let Some(current) = &self.current else { return Step::Blocked };
+        let left = current.bytes.len() - current.copied;
+        if self.tail.is_full() && !self.grow_window(lent, left) {
             self.cut(lent.memory);
             return Step::Moved;
         }
-        let Some(current) = &self.current else { return Step::Blocked };
-        let left = current.bytes.len() - current.copied;
         if self.tail.room() == 0 && self.writes.is_backed_up() {
             return Step::Blocked;
         }
@@ -124,7 +130,8 @@ impl<D: Disk, A> Appender<D, A> {
     fn open_window(&mut self, lent: &Lent<'_, D>, left: usize) -> bool {
         let (start, carry) = (align_down(self.tail.end()), self.tail.carry_len());
         let known = left.max(self.uncopied()) + self.pending_bytes;
-        let (mut capacity, usable) = self.sizing.next(start, carry, known);
+        let (mut capacity, usable) =
+            self.sizing.next(start, carry, known, lent.scheduler.write_bytes());
         loop {
             match (lent.alloc)(capacity) {
                 Some(buf) => {

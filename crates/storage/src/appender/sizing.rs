@@ -44,16 +44,28 @@ impl Sizing {
         };
     }
 
+    /// The longest write within `limit`, a power of two.
+    pub(super) fn largest(&self, limit: usize) -> usize {
+        self.largest.min(limit)
+    }
+
     /// Bytes of the buffer for a window at position `start`, with `carry` bytes in front and `known`
     /// ones waiting; and how many of them the window may use.
-    pub(super) fn next(&self, start: u64, carry: usize, known: usize) -> (usize, usize) {
+    pub(super) fn next(
+        &self,
+        start: u64,
+        carry: usize,
+        known: usize,
+        limit: usize,
+    ) -> (usize, usize) {
+        let largest = self.largest(limit);
         let guessed = (carry + self.burst).min(BURST_MAX as usize);
         let wanted = (carry + known).max(guessed).max(self.doubled);
-        let buffer = wanted.clamp(BLOCK, self.largest).next_power_of_two();
+        let buffer = wanted.clamp(BLOCK, largest).next_power_of_two();
         // What fits one write is not made two.
-        if (carry + known).max(self.doubled) <= self.largest {
+        if (carry + known).max(self.doubled) <= largest {
             return (buffer, buffer);
         }
-        (buffer, self.largest - (start % self.largest as u64) as usize)
+        (buffer, largest - (start % largest as u64) as usize)
     }
 }

@@ -89,6 +89,20 @@ impl<B: Buf> Tail<B> {
         self.window = Some(Window { buf, start, capacity });
     }
 
+    /// The length of the window's buffer; 0 without a window.
+    pub(crate) fn held(&self) -> usize {
+        self.window.as_ref().map_or(0, |window| window.buf.as_ref().len())
+    }
+
+    /// Moves the window into `buf`, which is longer, and returns the bytes copied.
+    pub(crate) fn grow(&mut self, mut buf: B) -> usize {
+        let window = self.window.as_mut().expect("only an open window grows");
+        let used = (self.end - window.start) as usize;
+        buf.as_mut()[..used].copy_from_slice(&window.buf.as_ref()[..used]);
+        (window.capacity, window.buf) = (buf.as_ref().len(), buf);
+        used
+    }
+
     /// Copies as much of `bytes` as fits and says how much that was.
     pub(crate) fn copy(&mut self, bytes: &[u8]) -> usize {
         let count = bytes.len().min(self.room());

@@ -23,16 +23,6 @@ struct Write<S> {
     state: State<S>,
 }
 
-/// What may go out now.
-pub(crate) enum Next<S> {
-    /// This one.
-    Write { id: u64, bytes: S, at: u64 },
-    /// One that the shard has no room for at present.
-    NoRoom,
-    /// Nothing before one in flight has landed.
-    None,
-}
-
 /// The queue of one partition's writes.
 pub(crate) struct Writes<S> {
     queue: VecDeque<Write<S>>,
@@ -84,21 +74,16 @@ impl<S> Writes<S> {
         self.queue.push_back(Write { start, end, state: State::Queued(bytes) });
     }
 
-    /// The next write that may go out, now dispatched if there is `room` for it on the shard. The
-    /// only one of a partition needs none: what never comes back holds up its own partition only.
+    /// The index of the next write that may be dispatched.
     ///
     /// A write waits only for the one before it, and only where they share a block: if three share
     /// one, the second went out after the first was done.
-    pub(crate) fn next(&mut self, room: bool) -> Next<S> {
+    pub(crate) fn ready(&self) -> Option<usize> {
         if self.in_flight == self.limit {
-            return Next::None;
+            return None;
         }
         let is_queued = |write: &Write<S>| matches!(write.state, State::Queued(_));
-        match (0..self.queue.len()).find(|&i| is_queued(&self.queue[i]) && self.is_free(i)) {
-            None => Next::None,
-            Some(_) if !room && self.in_flight > 0 => Next::NoRoom,
-            Some(index) => self.dispatch(index),
-        }
+        (0..self.queue.len()).find(|&i| is_queued(&self.queue[i]) && self.is_free(i))
     }
 
     /// No write in flight touches a block of write `index`.
@@ -109,14 +94,14 @@ impl<S> Writes<S> {
         align_up(before.end) <= self.queue[index].start || matches!(before.state, State::Done)
     }
 
-    fn dispatch(&mut self, index: usize) -> Next<S> {
+    /// Returns the id, the bytes and the position of a write that is ready.
+    pub(crate) fn dispatch(&mut self, index: usize) -> (u64, S, u64) {
         let write = &mut self.queue[index];
         let State::Queued(bytes) = std::mem::replace(&mut write.state, State::Dispatched) else {
             panic!("only a queued write is dispatched");
         };
         self.in_flight += 1;
-        let (id, at) = (self.first + index as u64, write.start);
-        Next::Write { id, bytes, at }
+        (self.first + index as u64, bytes, write.start)
     }
 
     /// Write `id` has failed: it is no longer in flight, and the prefix never passes it.
@@ -159,11 +144,7 @@ mod tests {
 
     /// The id of the next write that may go out.
     fn next(writes: &mut Writes<u64>) -> Option<u64> {
-        match writes.next(true) {
-            Next::Write { id, .. } => Some(id),
-            Next::NoRoom => panic!("there is room for everything"),
-            Next::None => None,
-        }
+        writes.ready().map(|index| writes.dispatch(index).0)
     }
 
     #[test]
@@ -207,17 +188,5 @@ mod tests {
         assert_eq!(next(&mut writes), Some(0));
         assert_eq!(next(&mut writes), None);
         assert_eq!(writes.in_flight(), 1);
-    }
-
-    #[test]
-    fn all_but_the_only_one_wait_for_room() {
-        let mut writes = Writes::new(8);
-        for i in 0..2 {
-            writes.push(cut(i * 4096, i * 4096, (i + 1) * 4096));
-        }
-        assert!(matches!(writes.next(false), Next::Write { id: 0, at: 0, .. }));
-        assert!(matches!(writes.next(false), Next::NoRoom));
-        assert_eq!(next(&mut writes), Some(1));
-        assert!(matches!(writes.next(false), Next::None), "nothing waits for room any more");
     }
 }

@@ -9,6 +9,7 @@ use corelog_format::{
 use corelog_io::{Buf, Disk, File, IoError, IoOp, Open, Platform};
 
 use crate::resources::Shared;
+use crate::resources::scheduler::{IoClass, Transfer};
 
 /// Its name in a partition's directory.
 pub(crate) const CONSUMERS_FILE: &str = "consumer_offsets";
@@ -327,5 +328,7 @@ async fn write<P: Platform>(
 ) -> Result<(), IoError> {
     let mut buf = shared.alloc_soon(slot_len, path).await?;
     stored.encode(&mut buf.as_mut()[..slot_len]);
-    file.write_at(buf.freeze(slot_len), at).await
+    shared
+        .write_at((IoClass::Metadata, Transfer::SyncedWrite), file, buf.freeze(slot_len), at)
+        .await
 }

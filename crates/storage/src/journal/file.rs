@@ -10,6 +10,7 @@ use corelog_io::{Buf, Disk, File, IoError, IoOp, Open, Platform, align_up};
 
 use super::JournalConfig;
 use super::ring::Group;
+use crate::resources::scheduler::{IoClass, Transfer};
 use crate::resources::{BytesOf, Shared};
 
 /// Two handles of one file.
@@ -62,7 +63,8 @@ impl<F: File> Files<F> {
             let slot = if sequence.is_multiple_of(2) { Slot::B } else { Slot::A };
             let bytes = JournalHead { sequence, ..head }.encode();
             let bytes = self.filled(shared, SLOT_LEN, |into| into.copy_from_slice(&bytes)).await;
-            self.synced.write_at(bytes, slot.position()).await?;
+            let kind = (IoClass::Journal, Transfer::SyncedWrite);
+            shared.write_at(kind, &self.synced, bytes, slot.position()).await?;
             self.sequence.set(sequence);
         }
         Ok(())
@@ -73,9 +75,9 @@ impl<F: File> Files<F> {
         shared: &Shared<P>,
         group: &Group,
     ) -> Result<(), IoError> {
-        let file = if group.is_durable { &self.synced } else { &self.ring };
         let range = group.at..group.at + align_up(group.len);
-        self.write_pieces(shared, file, range, |done, into| group.copy(done, into)).await
+        self.write_pieces(shared, group.is_durable, range, |done, into| group.copy(done, into))
+            .await
     }
 
     pub(super) async fn write_zeros<P: Platform<Disk: Disk<Bytes = F::Bytes>>>(
@@ -83,23 +85,26 @@ impl<F: File> Files<F> {
         shared: &Shared<P>,
         range: Range<u64>,
     ) -> Result<(), IoError> {
-        self.write_pieces(shared, &self.synced, range, |_, into| into.fill(0)).await
+        self.write_pieces(shared, true, range, |_, into| into.fill(0)).await
     }
 
     /// Writes `range`, in pieces if buffers are scarce. `fill` is told how many bytes are done.
     async fn write_pieces<P: Platform<Disk: Disk<Bytes = F::Bytes>>>(
         &self,
         shared: &Shared<P>,
-        file: &F,
+        is_synced: bool,
         range: Range<u64>,
         fill: impl Fn(usize, &mut [u8]),
     ) -> Result<(), IoError> {
+        let file = if is_synced { &self.synced } else { &self.ring };
         let (mut done, len) = (0, (range.end - range.start) as usize);
         while done < len {
             let bytes = self.filled(shared, len - done, |into| fill(done, into)).await;
             let at = range.start + done as u64;
             done += bytes.as_ref().len();
-            file.write_at(bytes, at).await?;
+            shared
+                .write_at((IoClass::Journal, Transfer::write(is_synced)), file, bytes, at)
+                .await?;
         }
         Ok(())
     }

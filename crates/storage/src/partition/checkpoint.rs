@@ -12,6 +12,7 @@ use crate::batch::Answer;
 use crate::notice::Notice;
 use crate::recover::manifest::Marker;
 use crate::resources::BytesOf;
+use crate::resources::scheduler::IoClass;
 use crate::segment::index::{self, IndexWrite, SparseIndex};
 use crate::segment::set::index_path;
 use crate::signal::Signal;
@@ -284,6 +285,7 @@ async fn write_index<P: Platform, A: Answer>(
         }
         opened => opened?,
     };
+    let file = shared.scheduled(IoClass::Metadata, file);
     let entries = write.run(&file).await?;
     if durable {
         file.sync().await?;

@@ -13,6 +13,7 @@ use super::Partition;
 use crate::batch::{Ack, Answer};
 use crate::error::{CloseError, LogError, OpenError};
 use crate::recover::{OpenReport, shorten};
+use crate::resources::scheduler::IoClass;
 use crate::segment::audit::Audit;
 use crate::segment::index;
 use crate::segment::scanner::{ReadFault, Walker};
@@ -183,7 +184,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             return Ok(None);
         };
         let extent = inner.extent_of(segment);
-        let audit = async || inner.audit(extent.clone(), inner.unpaced()).await;
+        let audit = async || inner.audit(IoClass::Repair, extent.clone(), inner.unpaced()).await;
         let audit = Audit::confirmed(segment..offset, audit).await?;
         let audit = audit.ok_or_else(|| inner.unstable(segment))?;
         let Some(run) = audit.runs.iter().rfind(|run| run.offsets.start < offset) else {

@@ -60,6 +60,7 @@ use crate::policy::Policy;
 use crate::read::{Foreign, Gaps, LogView, Reader, Slices};
 use crate::recover::{OpenDamage, OpenReport, Opened};
 use crate::resources::open_files::Active;
+use crate::resources::scheduler::WriterState;
 use crate::resources::tail_cache::Memory;
 use crate::resources::{FileOf, Shared};
 use crate::signal::{Promise, Signal};
@@ -97,6 +98,7 @@ struct Inner<P: Platform, A: Answer> {
     file: RefCell<Option<Active<FileOf<P>>>>,
     /// The file was used since others have asked for it last.
     used: Cell<bool>,
+    writer: WriterState,
     marks: Marks,
     gaps: Gaps,
     policy: Cell<Policy>,
@@ -272,6 +274,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             appender: Driven::new(appender),
             file: RefCell::new(None),
             used: Cell::new(false),
+            writer: shared.new_writer(),
             marks: Marks::new(opened.marker),
             gaps: Gaps::new(opened.gaps),
             policy: Cell::default(),

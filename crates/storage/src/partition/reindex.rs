@@ -15,6 +15,7 @@ use corelog_io::Platform;
 
 use super::Inner;
 use crate::batch::Answer;
+use crate::resources::scheduler::IoClass;
 use crate::segment::index::SparseIndex;
 use crate::segment::scanner::Walker;
 
@@ -54,6 +55,7 @@ async fn walk<P: Platform, A: Answer>(
     after: u64,
 ) -> Option<SparseIndex> {
     let file = inner.view.life.reader(segment, &inner.view.log_path(segment)).await.ok()?;
+    let file = Rc::new(inner.shared.scheduled(IoClass::Repair, file));
     let expect = Expect {
         partition_id: Some(u64::from(inner.place.partition_id)),
         next_offset: Some(segment),

@@ -16,6 +16,7 @@ use crate::consumers::StoresOffsets;
 use crate::error::{AppendError, LogError};
 use crate::notice::Notice;
 use crate::recover::manifest::{Found, Marker};
+use crate::resources::scheduler::IoClass;
 use crate::tier::remote::Suspicion;
 use crate::tier::{TierError, copy};
 
@@ -130,8 +131,9 @@ impl<P: Platform, A: Answer> Scrub<'_, P, A> {
         let inner = self.inner;
         let find_damage = async || {
             let (offsets, bytes) = inner.extent_of(segment);
-            let audit =
-                inner.audit((offsets.clone(), bytes), async |len| self.pace(len).await).await?;
+            let audit = inner
+                .audit(IoClass::Scrub, (offsets.clone(), bytes), async |len| self.pace(len).await)
+                .await?;
             let lost = audit.lost(offsets).find(|lost| !inner.gaps.covers(lost));
             Ok::<_, IoError>(lost.filter(|lost| inner.segment_of(lost.start) == Some(segment)))
         };

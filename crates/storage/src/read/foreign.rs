@@ -16,6 +16,7 @@ use super::cursor::Cursor;
 use super::damage;
 use super::source::{Source, Start};
 use crate::error::PollError;
+use crate::resources::scheduler::IoClass;
 use crate::segment::scanner::{ReadFault, Walker};
 use crate::signal::Signal;
 
@@ -207,6 +208,7 @@ async fn walk<P: Platform>(view: &Rc<LogView<P>>, segment: u64) -> Result<Times,
             time_may_go_back: true,
         };
         let end = source.end;
+        let file = Rc::new(view.shared.scheduled(IoClass::Poll, file));
         let mut walker = Walker::new(file, start.position, end, end, expect, READ_BYTES);
         let mut next = start.offset;
         loop {

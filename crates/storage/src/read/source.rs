@@ -9,6 +9,7 @@ use super::LogView;
 use super::hints::Hint;
 use super::plan::{self, Reach, Want};
 use crate::error::PollError;
+use crate::resources::scheduler::IoClass;
 use crate::resources::window::{Cut, Window};
 use crate::resources::windows::Stage;
 use crate::resources::{BytesOf, FileOf};
@@ -100,6 +101,7 @@ impl<P: Platform> Source<P> {
     async fn load_index(view: &Rc<LogView<P>>, segment: u64) -> Rc<SparseIndex> {
         let path = index_path(&view.place.dir, segment);
         let opened = view.shared.open(&path, Open::default()).await;
+        let opened = opened.map(|file| view.shared.scheduled(IoClass::Poll, file));
         let loaded = index::load(opened, view.config.index_step).await;
         let Some(index) = loaded else { return Rc::default() };
         let index = Rc::new(index);
@@ -201,7 +203,8 @@ impl<P: Platform> Source<P> {
     /// Up to `len` bytes of the file from `position` on, for nobody else.
     pub(super) async fn bytes(&self, position: u64, len: u64) -> Result<Vec<u8>, IoError> {
         let start = align_down(position);
-        let bytes = self.file.read_at(start, (align_up(position + len) - start) as usize).await?;
+        let file = self.view.shared.scheduled(IoClass::Poll, Rc::clone(&self.file));
+        let bytes = file.read_at(start, (align_up(position + len) - start) as usize).await?;
         let bytes = bytes.as_ref().get((position - start) as usize..).unwrap_or_default();
         Ok(bytes[..bytes.len().min(len as usize)].to_vec())
     }
@@ -215,7 +218,7 @@ impl<P: Platform> Source<P> {
 
     fn window_max(&self) -> u64 {
         let shared = &self.view.shared;
-        shared.limits().read_bytes.min(1 << shared.read_budget().ilog2()) as u64
+        shared.limits().read_bytes.min(shared.read_bytes()) as u64
     }
 
     /// Begins to read a window with a batch at `position`; one with nothing but `at_least` bytes of

@@ -8,6 +8,7 @@ use corelog_format::{Manifest, ManifestError, Mark, SLOT_LEN, Slot, TieredManife
 use corelog_io::{Buf, Disk, File, IoError, Open, Platform};
 
 use crate::resources::Shared;
+use crate::resources::scheduler::{IoClass, Transfer};
 
 /// Name of the manifest in a partition's directory: slot A at byte 0, slot B at 4096.
 pub const MANIFEST_FILE: &str = "manifest";
@@ -201,7 +202,8 @@ impl Marker {
             Slot::A => 0,
             Slot::B => SLOT_LEN as u64,
         };
-        file.write_at(buf.freeze(SLOT_LEN), at).await?;
+        let kind = (IoClass::Metadata, Transfer::write(how.dsync));
+        shared.write_at(kind, &file, buf.freeze(SLOT_LEN), at).await?;
         file.close().await?;
         self.next = self.next.other();
         (self.manifest, self.log_start) = (manifest, log_start);

@@ -4,14 +4,13 @@
 mod cache;
 mod lru;
 pub(crate) mod open_files;
-mod read_queue;
 mod readers;
 mod remote;
 mod repairs;
+pub(crate) mod scheduler;
 pub(crate) mod tail_cache;
 pub(crate) mod window;
 pub(crate) mod windows;
-pub(crate) mod write_budget;
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::{HashMap, VecDeque};
@@ -22,10 +21,10 @@ use std::time::Duration;
 use corelog_io::{BLOCK, Clock, Disk, File, IoError, IoOp, Open, Platform, Spawn, align_up};
 
 use self::open_files::Actives;
+use self::scheduler::{IoClass, Scheduler, Ticket, Transfer};
 use self::tail_cache::Memory;
 use self::window::Window;
 use self::windows::Stage;
-use self::write_budget::Room;
 use crate::config::{LogConfig, Place, SharedLimits};
 use crate::coordinator::{Coordinator, CoordinatorSlot};
 use crate::notice::{Notice, Observer};
@@ -34,7 +33,6 @@ use crate::stats::{Counters, Counts, Tally};
 use crate::tier::Tier;
 use cache::Cache;
 use lru::ByLife;
-use read_queue::{Admitted, ReadQueue};
 
 /// How often, and how far apart, a buffer is asked for that something waits for: one second.
 const ALLOC_TRIES: u32 = 1000;
@@ -75,8 +73,7 @@ struct Inner<P: Platform> {
     /// Held by whoever makes an index again: one at a time.
     reindex: RefCell<Weak<()>>,
     repairs: repairs::Repairs,
-    room: Room,
-    reads: ReadQueue<P>,
+    scheduler: Scheduler<P>,
     /// A block kept for whoever cannot do without one: readers may hold all the others.
     spare: RefCell<Option<<P::Disk as Disk>::Buf>>,
     /// Incarnation and last timestamp of each partition that had a fault or was closed.
@@ -113,8 +110,7 @@ impl<P: Platform> Shared<P> {
             lives: Cell::new(0),
             reindex: RefCell::default(),
             repairs: repairs::Repairs::default(),
-            room: Room::default(),
-            reads: ReadQueue::default(),
+            scheduler: Scheduler::new(limits.flying_bytes),
             spare: RefCell::default(),
             stamped_us: RefCell::default(),
             counters: Rc::default(),
@@ -162,10 +158,6 @@ impl<P: Platform> Shared<P> {
 
     pub(crate) fn actives(&self) -> &Rc<Actives> {
         &self.inner.actives
-    }
-
-    pub(crate) fn room(&self) -> &Room {
-        &self.inner.room
     }
 
     /// The platform.
@@ -520,10 +512,11 @@ impl<P: Platform> Life<P> {
         self.shared.trim_cache();
         let (window, file) = (Rc::clone(window), Rc::clone(file));
         let tally = self.tally.clone();
-        let admitted = self.shared.admit_read(window.len(), is_urgent);
+        let class = if stage == Stage::Ahead { IoClass::ReadAhead } else { IoClass::Poll };
+        let admitted = self.shared.admit((class, Transfer::Read), window.len(), is_urgent);
         self.shared.platform().spawn().spawn(async move {
             let admitted = admitted.await;
-            let len = window.read(file, || admitted.into_iter().for_each(Admitted::ended)).await;
+            let len = window.read(file, || admitted.into_iter().for_each(Ticket::completed)).await;
             tally.add(|c| &c.disk_reads, 1);
             tally.add(|c| &c.disk_read_bytes, len as u64);
         });

@@ -103,6 +103,10 @@ impl Clock for RealClock {
         wall.max(self.floor_us)
     }
 
+    fn monotonic_us(&self) -> u64 {
+        crate::observe::ticks() / 1_000
+    }
+
     fn settled_us(&self) -> u64 {
         self.compare(wall_us()).for_retention()
     }

@@ -9,7 +9,7 @@ mod shortcut;
 
 use std::cell::Cell;
 use std::future::Future;
-use std::rc::{Rc, Weak};
+use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -21,13 +21,13 @@ pub(super) use self::access::Driven;
 pub(super) use self::panic_guard::Watch;
 use self::panic_guard::{Closing, Giving};
 use super::Inner;
-use crate::appender::{Action, Appender, Lent};
+use crate::appender::{Action, Appender, Lent, Scheduling};
 use crate::batch::Answer;
 use crate::canary::{self, Canary};
 use crate::error::Fault;
 use crate::notice::Notice;
 use crate::read::LogEnd;
-use crate::resources::write_budget::Writer;
+use crate::resources::scheduler::{IoClass, Transfer, Writer, WriterState};
 use crate::resources::{BytesOf, FileOf};
 
 /// How long to wait for a buffer or for the clock's ceiling before looking again.
@@ -39,9 +39,34 @@ const AHEAD_WARNING_US: u64 = 10_000_000;
 const ZERO_BYTES: usize = 256 << 10;
 
 impl<P: Platform, A: Answer> Writer for Inner<P, A> {
-    fn room(self: Rc<Self>) {
-        self.appender.borrow_mut().room();
-        self.pump();
+    fn state(&self) -> &WriterState {
+        &self.writer
+    }
+
+    fn resume(self: Rc<Self>) {
+        Watch::new(self, |_| {}).inner.pump();
+    }
+}
+
+impl<P: Platform, A: Answer> Scheduling for Rc<Inner<P, A>> {
+    fn may_write(&self, class: IoClass, unwritten: usize) -> bool {
+        let may_write = self.shared.may_write(&self.writer);
+        if !may_write && self.shared.await_write(self, class, unwritten) {
+            self.tally.add(|c| &c.room_waits, 1);
+        }
+        may_write
+    }
+
+    fn may_buffer(&self) -> bool {
+        self.shared.may_buffer(self)
+    }
+
+    fn write_bytes(&self) -> usize {
+        self.shared.request_bytes()
+    }
+
+    fn is_congested(&self) -> bool {
+        self.shared.is_congested()
     }
 }
 
@@ -121,7 +146,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         });
     }
 
-    fn next_action(&self) -> Option<Action<BytesOf<P>>> {
+    fn next_action(self: &Rc<Self>) -> Option<Action<BytesOf<P>>> {
         let clock = self.shared.platform().clock();
         let wall_us = Cell::new(None);
         let lent = Lent {
@@ -135,7 +160,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
             },
             ceiling_us: clock.ceiling_us(),
             visible: self.view.visible.get(),
-            room: self.shared.has_room(),
+            scheduler: self,
             has_file: self.file.borrow().is_some(),
             offer: &|now_us, gains, period| self.link().journal.offer(now_us, gains, period),
         };
@@ -177,18 +202,13 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         let inner = Rc::clone(self);
         let clock = self.shared.platform().clock();
         match action {
-            Action::Write { id, bytes, at } => self.write(id, bytes, at),
+            Action::Write { id, bytes, at, class } => self.write(id, bytes, at, class),
             Action::Journal(batch, urgency) => self.journal(batch, urgency),
             Action::FlushJournal(level, end) => {
                 self.link().journal.flush(self.member(), level, end)
             }
             Action::AwaitJournal => self.link().journal.await_room(self.member()),
             Action::Drain => self.drain_apart(),
-            Action::AwaitRoom => {
-                self.tally.add(|c| &c.room_waits, 1);
-                let inner: Weak<Self> = Rc::downgrade(self);
-                self.shared.await_room(inner);
-            }
             Action::OpenFile => {
                 self.spawn_step(Appender::file_opened, async move { inner.unpark().await });
             }
@@ -238,16 +258,17 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         }
     }
 
-    fn write(self: &Rc<Self>, id: u64, bytes: BytesOf<P>, at: u64) {
+    fn write(self: &Rc<Self>, id: u64, bytes: BytesOf<P>, at: u64, class: IoClass) {
         let Some(file) = self.active_file() else { return };
         self.tally.add(|c| &c.writes, 1);
         self.tally.add(|c| &c.bytes_written, bytes.as_ref().len() as u64);
-        let flight = self.shared.fly(bytes.as_ref().len());
+        let kind = (class, Transfer::write(self.config.enforce_fsync));
+        let ticket = self.shared.start_write(&self.writer, kind, bytes.as_ref().len());
         let watch = Watch::new(Rc::clone(self), |_| {});
         file.write_then(self.shared.platform().spawn(), bytes, at, move |outcome| {
             watch.inner.wrote(id, outcome);
             // Those who wait for room come first: they have been ready for longer.
-            flight.landed();
+            ticket.completed();
             watch.inner.pump();
             watch.ended();
         });
@@ -348,7 +369,9 @@ impl<P: Platform, A: Answer> Inner<P, A> {
             // Without a buffer the blocks stay unwritten: slower, not wrong.
             let Some(mut buf) = self.shared.alloc(len) else { break };
             buf.as_mut().fill(0);
-            file.write_at(buf.freeze(len), at).await?;
+            self.shared
+                .write_at((IoClass::Awaited, Transfer::SyncedWrite), file, buf.freeze(len), at)
+                .await?;
             self.tally.add(|c| &c.bytes_zeroed, len as u64);
             at += len as u64;
         }

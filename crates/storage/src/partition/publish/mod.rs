@@ -29,6 +29,7 @@ use super::tiering::Tiering;
 use super::{Inner, Partition, SealedSegment, checkpoint};
 use crate::batch::Answer;
 use crate::notice::Notice;
+use crate::resources::scheduler::IoClass;
 use crate::segment::index;
 use crate::segment::set::index_path;
 use crate::tier::remote::Suspicion;
@@ -264,7 +265,7 @@ impl<P: Platform, A: Answer> Round<'_, P, A> {
         let bytes = sealed.bytes.ok_or_else(|| unmeasured(&path))?;
         let (end, last_timestamp) = (sealed.end_offset, sealed.last_timestamp);
         let local = Local {
-            file,
+            file: inner.shared.scheduled(IoClass::Upload, file),
             path: &path,
             incarnation: inner.place.incarnation,
             partition_id: inner.place.partition_id,

@@ -9,6 +9,7 @@ use corelog_io::{IoError, IoOp, Platform};
 use crate::batch::Answer;
 use crate::partition::Inner;
 use crate::partition::sealed::open_log;
+use crate::resources::scheduler::IoClass;
 use crate::segment::audit::Audit;
 use crate::segment::index;
 use crate::segment::set::index_path;
@@ -34,6 +35,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
     /// Verifies up to `bytes` of the file that should hold `offsets`. A missing file holds nothing.
     pub(in crate::partition) async fn audit(
         &self,
+        class: IoClass,
         (offsets, bytes): (Range<u64>, u64),
         pace: impl AsyncFn(u64) -> Result<(), IoError>,
     ) -> Result<Audit, IoError> {
@@ -45,8 +47,8 @@ impl<P: Platform, A: Answer> Inner<P, A> {
             opened => opened?,
         };
         let extent = (offsets, bytes.min(len));
-        Audit::of_file(&*file, self.place.partition_id, extent, hints.entries().to_vec(), pace)
-            .await
+        let file = self.shared.scheduled(class, file);
+        Audit::of_file(&file, self.place.partition_id, extent, hints.entries().to_vec(), pace).await
     }
 
     /// The sound batches of all sealed files that may hold some of `offsets`.
@@ -58,7 +60,9 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         let mut all = Audit::default();
         for file in bases.windows(2).filter(|file| file[0] < offsets.end && file[1] > offsets.start)
         {
-            let audit = async || self.audit((file[0]..file[1], u64::MAX), self.unpaced()).await;
+            let audit = async || {
+                self.audit(IoClass::Repair, (file[0]..file[1], u64::MAX), self.unpaced()).await
+            };
             let audit = Audit::confirmed(file[0]..file[1], audit).await?;
             all.runs.extend(audit.ok_or_else(|| self.unstable(file[0]))?.runs);
         }

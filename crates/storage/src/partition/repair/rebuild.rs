@@ -17,6 +17,7 @@ use crate::partition::{Inner, Partition, checkpoint};
 use crate::recover::{quarantine, swap};
 use crate::repair_source::{RepairError, SourceError};
 use crate::resources::FileOf;
+use crate::resources::scheduler::{IoClass, Transfer};
 use crate::segment::audit::{Audit, READ_BYTES, offsets_of};
 use crate::segment::index::SparseIndex;
 use crate::segment::set::Facts;
@@ -33,7 +34,7 @@ pub(super) async fn repair<P: Platform, A: Answer>(
         return Ok(());
     }
     let (began_us, (offsets, bytes)) = (clock.now_us(), inner.extent_of(segment));
-    let audit = inner.audit((offsets.clone(), bytes), inner.unpaced()).await?;
+    let audit = inner.audit(IoClass::Repair, (offsets.clone(), bytes), inner.unpaced()).await?;
     *reading = Duration::from_micros(clock.now_us().saturating_sub(began_us));
     let Some(lost) = audit.lost(offsets.clone()).next() else {
         inner.view.forget_files();
@@ -283,7 +284,10 @@ impl<P: Platform, A: Answer> Output<'_, P, A> {
     async fn copy(&mut self, from: &FileOf<P>, positions: &Range<u64>) -> Result<(), IoError> {
         for at in positions.clone().step_by(READ_BYTES as usize) {
             let len = READ_BYTES.min(positions.end - at);
-            let bytes = quarantine::part(&quarantine::read(from, at, len).await?, at, len).to_vec();
+            let read = || quarantine::read(from, at, len);
+            let read =
+                self.inner.shared.schedule((IoClass::Repair, Transfer::Read), len as usize, read);
+            let bytes = quarantine::part(&read.await?, at, len).to_vec();
             self.push(&bytes).await?;
         }
         Ok(())
@@ -308,7 +312,11 @@ impl<P: Platform, A: Answer> Output<'_, P, A> {
                 (self.summary.bytes - self.unwritten.len() as u64, len.min(buf.as_ref().len()));
             buf.as_mut()[..taken].copy_from_slice(self.unwritten.drain(..taken).as_slice());
             buf.as_mut()[taken..].fill(0);
-            self.file.write_at(buf.freeze(align_up(taken as u64) as usize), at).await?;
+            let bytes = buf.freeze(align_up(taken as u64) as usize);
+            self.inner
+                .shared
+                .write_at((IoClass::Repair, Transfer::Write), &self.file, bytes, at)
+                .await?;
             len -= taken;
         }
         Ok(())

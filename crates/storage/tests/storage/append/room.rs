@@ -10,7 +10,7 @@ use corelog_io::sim::{Fault, Rng, Sim, errno};
 use corelog_io::{Clock, IoOp, Platform, Spawn};
 use corelog_storage::{Ack, AdmittedBatch, From, Place, Shared, SharedLimits};
 
-/// Room for one write at a time; a partition's only one needs none.
+/// Room for one write at a time.
 fn one_at_a_time() -> SharedLimits {
     SharedLimits { flying_bytes: 1, write_bytes: 64 << 10, ..SharedLimits::default() }
 }
@@ -83,7 +83,7 @@ fn all_partitions_together_keep_to_the_limit_and_everyone_gets_through() {
         })
     };
     let (most, waits) = at_once(one_at_a_time());
-    assert_eq!(most, 5, "one of each");
+    assert_eq!(most, 1);
     assert!(waits >= 5, "who waited for room was counted: {waits}");
     let (most, waits) = at_once(SharedLimits { flying_bytes: 1 << 30, ..one_at_a_time() });
     assert!(most > 10, "without the limit each has several: {most}");

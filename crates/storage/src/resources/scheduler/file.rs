@@ -1,0 +1,71 @@
+//! A file whose reads and writes wait for their turn, for code that does not know the shard.
+
+use std::rc::Rc;
+
+use corelog_io::{File, IoError, Platform};
+
+use super::{IoClass, Transfer};
+use crate::resources::{BytesOf, FileOf, Shared};
+
+pub(crate) struct Scheduled<P: Platform> {
+    shared: Shared<P>,
+    class: IoClass,
+    file: Rc<FileOf<P>>,
+}
+
+impl<P: Platform> Shared<P> {
+    /// [`File::write_at`], when it is its turn.
+    pub(crate) async fn write_at<F: File>(
+        &self,
+        kind: (IoClass, Transfer),
+        file: &F,
+        bytes: F::Bytes,
+        at: u64,
+    ) -> Result<(), IoError> {
+        self.schedule(kind, bytes.as_ref().len(), || file.write_at(bytes, at)).await
+    }
+
+    /// `file`, which is not O_DSYNC, with its transfers in `class`.
+    pub(crate) fn scheduled(&self, class: IoClass, file: impl Into<Rc<FileOf<P>>>) -> Scheduled<P> {
+        Scheduled { shared: self.clone(), class, file: file.into() }
+    }
+}
+
+impl<P: Platform> File for Scheduled<P> {
+    type Bytes = BytesOf<P>;
+
+    async fn read_at(&self, at: u64, len: usize) -> Result<Self::Bytes, IoError> {
+        self.shared.schedule((self.class, Transfer::Read), len, || self.file.read_at(at, len)).await
+    }
+
+    async fn write_at(&self, bytes: Self::Bytes, at: u64) -> Result<(), IoError> {
+        self.shared.write_at((self.class, Transfer::Write), &*self.file, bytes, at).await
+    }
+
+    async fn sync(&self) -> Result<(), IoError> {
+        self.file.sync().await
+    }
+
+    async fn allocate(&self, len: u64) -> Result<(), IoError> {
+        self.file.allocate(len).await
+    }
+
+    async fn set_len(&self, len: u64) -> Result<(), IoError> {
+        self.file.set_len(len).await
+    }
+
+    async fn len(&self) -> Result<u64, IoError> {
+        self.file.len().await
+    }
+
+    async fn is_linked(&self) -> Result<bool, IoError> {
+        self.file.is_linked().await
+    }
+
+    async fn close(self) -> Result<(), IoError> {
+        match Rc::into_inner(self.file) {
+            Some(file) => file.close().await,
+            None => Ok(()),
+        }
+    }
+}
