@@ -14,6 +14,7 @@ use corelog::machine::{DirectIo, Resources, Runtime, raise_soft_limits};
 use corelog_cluster::Node;
 use futures_lite::future::block_on;
 
+use crate::auto_journal;
 use crate::backup;
 use crate::cluster::{self, Bound, ClusterError, ClusterOptions};
 use crate::credentials::{self, Gate, Hasher, PasswordFileError};
@@ -81,6 +82,9 @@ pub struct Config {
     pub grow_cache: bool,
     /// Write small batches through a journal per shard: see [`EngineBuilder::journal`]. Default false.
     pub journal: bool,
+    /// Without `journal`, allocate one when it pays: see [`EngineBuilder::journal_on_demand`]. `None` does so in
+    /// a data directory that was created with `None`. Default `Some(false)`; `None` in the `corelog-broker` program.
+    pub journal_on_demand: Option<bool>,
     /// The size of each journal; `None`, the default, for that of [`EngineBuilder::journal_bytes`].
     pub journal_bytes: Option<usize>,
     /// Serve before the partitions are opened: see [`EngineBuilder::open_lazily`]. `None`, the default,
@@ -120,6 +124,7 @@ impl Config {
             raise_soft_limits: false,
             grow_cache: false,
             journal: false,
+            journal_on_demand: Some(false),
             journal_bytes: None,
             open_lazily: None,
             tls_cert: None,
@@ -257,7 +262,13 @@ impl Broker {
         let bound = config.cluster.listen.zip(credentials).map(bind).transpose()?;
         let poll_bytes = config.engine.poll_bytes;
         let builder = tier.iter().cloned().fold(config.builder(resources), EngineBuilder::tier);
-        let engine = builder.open().map_err(StartError::Engine)?;
+        let is_new = config.journal_on_demand.is_none() && auto_journal::is_new(&config.data);
+        let on_demand =
+            config.journal_on_demand.unwrap_or(is_new || auto_journal::is_marked(&config.data));
+        let engine = builder.journal_on_demand(on_demand).open().map_err(StartError::Engine)?;
+        if is_new {
+            auto_journal::mark(&config.data);
+        }
         let is_member = engine.client().catalog().applied().is_some();
         if is_member && bound.is_none() {
             return Err(StartError::Cluster(ClusterError::member(&config)));

@@ -21,6 +21,7 @@
 //! over a bucket.
 #![forbid(unsafe_code)]
 
+mod auto_journal;
 mod backup;
 mod broker;
 mod clients;

@@ -11,6 +11,7 @@ use corelog::tier::{Adjustment, HandOverProgress, OnDivergence, Restored, TakenO
 use corelog_tier::{Location, OpenError};
 
 use crate::Config;
+use crate::auto_journal;
 use crate::file_owner::run_as_owner;
 use crate::tier::DESCRIPTORS;
 
@@ -54,7 +55,13 @@ fn restore_with(
     config: &Config,
     fill: impl Fn(&Tier) -> Result<Restored, engine::RestoreError> + Sync,
 ) -> Result<Restored, RestoreError> {
-    let run = || Ok(fill(&config.tier.open()?.ok_or(RestoreError::NoTier)?)?);
+    let run = || {
+        let restored = fill(&config.tier.open()?.ok_or(RestoreError::NoTier)?)?;
+        if config.journal_on_demand.is_none() {
+            auto_journal::mark(&config.data);
+        }
+        Ok(restored)
+    };
     let store = config.tier.location.as_ref().and_then(Location::directory);
     let can_reach =
         || store.into_iter().chain([&*config.data]).all(|dir| fs::read_dir(dir).is_ok());

@@ -260,7 +260,16 @@ impl Journals {
         world.ledger.catalog.replace(self.numbers().collect());
         world.ledger.shards.set(self.setup.shards);
         direct.start();
+        if self.setup.is_automatic {
+            direct.automate(|| {});
+        }
         for shard in 0..self.setup.shards {
+            if self.setup.is_automatic {
+                patiently(world, || {
+                    self.shards.automate_journal(shard, std::sync::Arc::new(|| {}))
+                })
+                .await?;
+            }
             patiently(world, || self.shards.start_journal(shard)).await?;
         }
         Ok(())

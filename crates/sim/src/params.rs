@@ -94,6 +94,7 @@ pub(crate) struct Setup {
     /// `None` with the journal off.
     pub(crate) journal_bytes: Option<u64>,
     pub(crate) direct_partitions: usize,
+    pub(crate) is_automatic: bool,
 }
 
 pub(crate) fn one_of<T: Copy>(rng: &mut Rng, list: &[T]) -> T {
@@ -195,13 +196,19 @@ impl Params {
     /// Draws nothing in a run without journals.
     pub(crate) fn setup(&self, rng: &mut Rng) -> Setup {
         if !self.journal {
-            return Setup { shards: self.shards, journal_bytes: None, direct_partitions: 0 };
+            return Setup {
+                shards: self.shards,
+                journal_bytes: None,
+                direct_partitions: 0,
+                is_automatic: false,
+            };
         }
         let bytes = one_of(rng, &[256 << 10, 256 << 10, 256 << 10, 300 << 10, 1 << 20]);
         Setup {
             shards: one_of(rng, &[1, 1, 1, 2, self.shards]),
             journal_bytes: rng.chance(7, 8).then_some(bytes),
             direct_partitions: one_of(rng, &[0, 0, 0, 0, 1, 2]).min(self.partitions.len() - 1),
+            is_automatic: rng.chance(1, 4),
         }
     }
 

@@ -72,6 +72,9 @@ impl World {
         let sim = Sim::new(seed);
         sim.disk().buffers().set_limit(params.pool_bytes);
         sim.disk().set_delay_us(params.delay_us.0..=params.delay_us.1);
+        if seed.is_multiple_of(6) {
+            sim.disk().set_throughput(3_000, 40 << 20);
+        }
         let part = |(number, part): (usize, &crate::params::PartitionParams)| Part {
             oracle: RefCell::new(Oracle::new(number as u32, part.config.enforce_fsync)),
             door: RefCell::default(),

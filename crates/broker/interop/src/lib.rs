@@ -225,12 +225,13 @@ pub fn memory(pid: u32) -> Memory {
     Memory { resident: of("VmRSS:"), most: of("VmHWM:") }
 }
 
-/// Below the crate's target, which is on a real file system where the repository is.
+/// `CORELOG_TEST_DIR`, or else below the crate's target, which is on a real file system where the repository is.
 ///
 /// # Panics
 /// When it cannot be created.
 pub fn directory_for_data() -> std::path::PathBuf {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("target/data");
+    let path = std::env::var_os("CORELOG_TEST_DIR").map_or(path, Into::into);
     std::fs::create_dir_all(&path).unwrap();
     path
 }

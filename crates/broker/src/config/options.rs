@@ -54,7 +54,7 @@ pub(super) fn find(key: &str) -> Option<usize> {
 /// All at their defaults.
 pub(super) fn defaults() -> Settings {
     Settings {
-        broker: Config::new(""),
+        broker: Config { journal_on_demand: None, ..Config::new("") },
         log_level: LogLevel::default(),
         log_format: LogFormat::default(),
         stop_timeout: Duration::from_secs(10),
@@ -125,6 +125,20 @@ macro_rules! option {
     };
 }
 
+fn set_journal(settings: &mut Settings, text: &str) -> Result<(), String> {
+    let is_auto = text.eq_ignore_ascii_case("auto");
+    settings.broker.journal = !is_auto && bool::parse(text).map_err(|why| why + ", or auto")?;
+    settings.broker.journal_on_demand = Some(is_auto);
+    Ok(())
+}
+
+fn show_journal(settings: &Settings) -> Option<String> {
+    match settings.broker.journal || !settings.broker.journal_on_demand? {
+        true => settings.broker.journal.show(),
+        false => Some("\"auto\"".to_owned()),
+    }
+}
+
 #[rustfmt::skip]
 pub(super) const OPTIONS: &[Opt] = &[
     option!("data", "DIR", PathBuf, broker.data,
@@ -145,12 +159,13 @@ pub(super) const OPTIONS: &[Opt] = &[
         "Without O_DIRECT support: required (fail to start) or preferred (start anyway)"),
     option!("runtime", "NAME" or "auto", Option<Runtime>, broker.runtime,
         "I/O runtime: ring or glommio; by default ring if the kernel supports it"),
-    option!("journal", "BOOL", bool, broker.journal,
-        "Share one write among small batches to many partitions; they are then written twice"),
+    Opt { key: "journal", value: "BOOL", set: set_journal, show: show_journal,
+        help: "Share one write among small batches to many partitions: true, false or auto (when \
+               it pays); by default auto in a data directory that was created without this option" },
     option!("journal_bytes", "SIZE" or "auto", in Size, broker.journal_bytes,
         "Journal size per shard, 256KiB to 4GiB, on disk and in memory; up to 256MiB by default"),
     option!("open_lazily", "BOOL" or "auto", Option<bool>, broker.open_lazily,
-        "Serve at once and open partitions on first use; by default only with the journal"),
+        "Serve at once and open partitions on first use; by default only with --journal=true"),
     option!("tier", "URL" or "off", Option<Location>, broker.tier.location,
         "Upload sealed segments to s3://BUCKET/PREFIX or to a directory, and free the disk"),
     option!("tier_local_bytes", "SIZE", in Size, broker.tier.local_bytes,

@@ -258,3 +258,37 @@ fn a_rebuilt_catalog_keeps_journaled_messages_and_warns_of_unused_partitions() {
     run.check(3);
     assert!(total(&run.stop(), "partition_recovered", "replayed_batches") > 0);
 }
+
+#[test]
+fn a_new_directory_gets_a_journal_on_first_need_and_an_older_one_on_request() {
+    for (first, second) in [("", ""), ("--journal=false", "--journal=auto")] {
+        let (_dir, data) = directory();
+        let mut run = Run::start(&data, first);
+        create(&mut run.client, USED + 1, &block(&[]));
+        run.send(0..1);
+        run.stop();
+        Run::start(&data, "").stop();
+        assert_eq!(data.join("journal-auto").exists(), first.is_empty());
+        assert!(partition(&data, USED).exists() && !data.join("journal").exists());
+
+        let (mut run, mut rounds) =
+            (Run::start(&data, &format!("{second} --journal-bytes 8MiB")), 1);
+        assert!(!get(run.http, "/metrics").1.contains("corelog_journal_active"));
+        while !run.log().contains("journal_started") {
+            assert!(rounds < 990, "no journal was needed");
+            run.send(rounds..rounds + 1);
+            rounds += 1;
+            std::thread::sleep(std::time::Duration::from_millis(10));
+        }
+        run.send(rounds..rounds + 2);
+        let is_in_its_segment = |number| {
+            let file = fs::read(partition(&data, number).join(format!("{:020}.log", 0))).unwrap();
+            String::from_utf8_lossy(&file).contains(&payload(number, rounds + 1))
+        };
+        (0..USED).for_each(|number| until("drained", || is_in_its_segment(number)));
+        assert!(run.metric("corelog_journal_batches_total") > 0.0);
+        drop(run);
+        Run::start(&data, second).check(rounds + 2);
+        assert!(!data.join("journal").exists());
+    }
+}

@@ -1,11 +1,12 @@
 //! How an engine is opened.
 
+mod journal;
+
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use corelog_format::{JOURNAL_BYTES_MAX, JOURNAL_BYTES_MIN};
 use corelog_shard::{ControlError, PartitionId, ShardThread, Shards};
 use corelog_storage::{OnGap, OpenReport, Ownership};
 
@@ -20,7 +21,7 @@ use crate::data_dir::lock::DirLock;
 use crate::jobs::guests::Door;
 use crate::lifecycle::backup::refuse_incomplete;
 use crate::lifecycle::error::OpenError;
-use crate::lifecycle::journals::{JournalSettings, Journals};
+use crate::lifecycle::journals::Journals;
 use crate::lifecycle::opening::{Opened, Rules};
 use crate::lifecycle::progress::{Listener, Meter, OpenProgress};
 use crate::lifecycle::reconcile::{Startup, Works};
@@ -34,8 +35,6 @@ use crate::runtime::{DirectIo, PoolPages, Runtime, RuntimeOptions, ShardThreads,
 
 /// What a device that is well takes for nothing, a write of 16 MiB behind others included.
 const SLOW_IO: Duration = Duration::from_millis(500);
-/// The default size of each journal.
-const JOURNAL_BYTES: usize = 256 << 20;
 /// More shards than this are a mistake.
 const SHARDS_MAX: usize = 1024;
 
@@ -59,6 +58,7 @@ pub struct EngineBuilder {
     grow_cache: bool,
     replica: bool,
     journal: bool,
+    journal_on_demand: bool,
     journal_bytes: Option<usize>,
     journal_above: Option<usize>,
     tier: Option<Tier>,
@@ -119,6 +119,7 @@ impl EngineBuilder {
             grow_cache: false,
             replica: false,
             journal: false,
+            journal_on_demand: false,
             journal_bytes: None,
             journal_above: None,
             tier: None,
@@ -243,42 +244,6 @@ impl EngineBuilder {
     /// left to the embedder: only the `Ack` of a call counts.
     pub fn state_machine(mut self, state_machine: bool) -> Self {
         self.rules.state_machine = state_machine;
-        self
-    }
-
-    /// Partitions stay writable after a journal was lost, for a state machine that restores their batches.
-    pub fn accept_journal_loss(mut self, accept: bool) -> Self {
-        self.rules.accept_journal_loss = accept;
-        self
-    }
-
-    /// Gives each shard a journal, which takes the small batches of all its partitions in one write and
-    /// one sync. They reach their segments later, many at a time, so they are written twice. Default false.
-    ///
-    /// It is for batches that are spread over many partitions: durable ones below 64 KiB, and others
-    /// that average below 8 KiB. The rest bypass it.
-    /// Acknowledgements mean what they do without it. A new partition gets its directory on first use.
-    ///
-    /// It may be turned on or off at any start, because every start replays the journals that it finds.
-    /// Older releases refuse the directory until it has been opened without the journal. A replica
-    /// can use it only as a [state machine](Self::state_machine).
-    pub fn journal(mut self, journal: bool) -> Self {
-        self.journal = journal;
-        self
-    }
-
-    /// The size of each shard's journal, from 256 KiB to 4 GiB, rounded down to 4 KiB. It takes that much
-    /// disk space and up to that much memory. More partitions need more for the same speed. Default
-    /// 256 MiB, or less so that all journals take at most an eighth of the memory.
-    pub fn journal_bytes(mut self, bytes: usize) -> Self {
-        self.journal_bytes = Some(bytes);
-        self
-    }
-
-    /// A shard uses its journal while more than this many of its partitions receive small batches.
-    /// Default 8: fewer are faster without it. With 0 it takes every batch that fits.
-    pub fn journal_above(mut self, partitions: usize) -> Self {
-        self.journal_above = Some(partitions);
         self
     }
 
@@ -475,26 +440,6 @@ impl EngineBuilder {
             role.tier = Some((Arc::clone(&tier.store), Arc::clone(&ownership), config));
         }
         Ok((role, ownership))
-    }
-
-    fn journal_settings(
-        &self,
-        resources: &Resources,
-        shards: usize,
-    ) -> Result<Option<JournalSettings>, InvalidLimit> {
-        let (min, max) = (JOURNAL_BYTES_MIN as usize, JOURNAL_BYTES_MAX as usize);
-        let default = (resources.memory_bytes / 8 / shards).clamp(min, JOURNAL_BYTES);
-        let value = self.journal_bytes.unwrap_or(default);
-        if !(min..=max).contains(&value) {
-            let allowed = format!("a value from {min} (256 KiB) to {max} (4 GiB)");
-            return Err(InvalidLimit { option: "journal_bytes", value, allowed });
-        }
-        if self.journal && self.replica {
-            let allowed = "either `journal` or `replica`".to_owned();
-            return Err(InvalidLimit { option: "journal_bytes", value, allowed });
-        }
-        let bytes = corelog_io::align_down(value as u64);
-        Ok(self.journal.then_some(JournalSettings { bytes, direct_partitions: self.journal_above }))
     }
 
     /// The shard count, and whether scarce resources have reduced it.

@@ -68,7 +68,7 @@ impl Control {
         &self,
         plan: impl FnOnce(&Model) -> Result<(T, Plan), ChangeError> + Send + 'static,
     ) -> Result<oneshot::Receiver<Result<T, ChangeError>>, ChangeError> {
-        let is_lazy = self.works.journals().is_enabled();
+        let is_lazy = self.works.journals().defers_directories();
         let plan = move |model: &Model| {
             plan(model).map(|(answer, plan)| (answer, plan.creating(model, is_lazy)))
         };
@@ -80,7 +80,7 @@ impl Control {
         &self,
         plan: impl FnOnce(&Model) -> Result<Plan, ChangeError> + Send + 'static,
     ) -> Result<oneshot::Receiver<Result<(), ChangeError>>, ChangeError> {
-        let is_lazy = self.works.journals().is_enabled();
+        let is_lazy = self.works.journals().defers_directories();
         let plan = move |model: &Model| Ok(plan(model)?.touching(model, is_lazy));
         self.commit(plan, |touched, model, plan| touched.complete(model, plan))
     }

@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use corelog_shard::{Deferred, PartitionId, Shards};
+use corelog_shard::{Bell, Deferred, PartitionId, Shards};
 
 use super::opening::{call, until_accepted};
 use crate::catalog::{Desk, Jobs, NotTaken};
@@ -60,6 +60,12 @@ impl Deferrals {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Wakes the thread.
+    pub(super) fn bell(&self) -> Bell {
+        let bell = self.bell.clone();
+        Arc::new(move || bell.try_send(()).unwrap_or_default())
+    }
+
     pub(super) fn defer(&self, partitions: &[(PartitionId, Sweep)]) {
         let mut by_shard = vec![Vec::new(); self.shards.count()];
         let mut state = self.state();
@@ -72,8 +78,7 @@ impl Deferrals {
             by_shard[self.shards.owner(partition)].push(deferred);
         }
         drop(state);
-        let bell = self.bell.clone();
-        let bell = Arc::new(move || bell.try_send(()).unwrap_or_default());
+        let bell = self.bell();
         for (shard, partitions) in by_shard.iter().enumerate().filter(|(_, all)| !all.is_empty()) {
             // A shard that is gone answers its callers itself.
             let _ = call(|| self.shards.defer(shard, partitions.clone(), bell.clone()));

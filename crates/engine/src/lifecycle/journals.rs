@@ -14,13 +14,14 @@ use std::fs;
 use std::hash::{BuildHasher, RandomState};
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use corelog_format::{journal_file_name, parse_journal_file_name};
 use corelog_io::{IoError, IoOp};
-use corelog_shard::{ControlError, PartitionId, Shards};
+use corelog_shard::{Bell, ControlError, PartitionId, Shards};
 use corelog_storage::{JournalConfig, OpenError as StorageError, Recovered, Replay};
 
 use super::copy::failed;
@@ -35,6 +36,10 @@ const LOOK_AFTER: Duration = Duration::from_secs(1);
 /// How soon it tries again to remove or create the files.
 const RETRY_AFTER: Duration = Duration::from_secs(10);
 
+/// Automatic journals take at most this part of the free space, and are not shrunk below this size.
+const FREE_SPACE_DIVISOR: u64 = 16;
+const AUTOMATIC_BYTES_MIN: u64 = 16 << 20;
+
 type Failure = Box<dyn std::error::Error>;
 
 /// What the journals of this run are like.
@@ -42,6 +47,8 @@ type Failure = Box<dyn std::error::Error>;
 pub(crate) struct JournalSettings {
     pub(crate) bytes: u64,
     pub(crate) direct_partitions: Option<usize>,
+    /// They are created when a shard first needs one.
+    pub(crate) is_automatic: bool,
 }
 
 enum Stage {
@@ -53,6 +60,8 @@ enum Stage {
     Failed(Instant),
     /// Batches may be lost. The files stay until the operator accepts that.
     InDoubt,
+    /// There are no files, and automatic journals are not needed yet or have no space.
+    Standby,
     Done,
 }
 
@@ -69,6 +78,7 @@ pub(crate) struct Journals {
     damaged: BTreeSet<u32>,
     /// Partitions that have batches to replay.
     pub(super) replaying: BTreeSet<PartitionId>,
+    is_needed: Arc<AtomicBool>,
     stage: Mutex<Stage>,
 }
 
@@ -100,6 +110,7 @@ impl Journals {
             accepts_loss,
             damaged,
             replaying,
+            is_needed: Arc::default(),
             stage,
         };
         if is_used {
@@ -211,6 +222,44 @@ impl Journals {
         self.settings.is_some()
     }
 
+    /// True if a new partition gets its directory on first use.
+    pub(crate) fn defers_directories(&self) -> bool {
+        self.settings.is_some_and(|settings| !settings.is_automatic)
+    }
+
+    /// Makes automatic journals ring `bell` when they are needed.
+    pub(super) fn ring_on_need(&self, bell: Bell) {
+        let is_needed = Arc::clone(&self.is_needed);
+        let bell: Bell = Arc::new(move || {
+            is_needed.store(true, Ordering::SeqCst);
+            bell();
+        });
+        if self.settings.is_some_and(|settings| settings.is_automatic) {
+            for shard in 0..self.shards.count() {
+                // Only a shard that is gone refuses.
+                let _ = call(|| self.shards.automate_journal(shard, Arc::clone(&bell)));
+            }
+        }
+    }
+
+    /// The journals to create now. Automatic ones shrink to a small part of the free space.
+    fn due(&self) -> Option<JournalSettings> {
+        let settings = self.settings?;
+        if !settings.is_automatic {
+            return Some(settings);
+        }
+        self.is_needed.load(Ordering::SeqCst).then_some(())?;
+        let disk = rustix::fs::statvfs(self.dir.journals())
+            .or_else(|_| rustix::fs::statvfs(self.dir.root()))
+            .ok()?;
+        let share = disk.f_bavail.saturating_mul(disk.f_frsize)
+            / FREE_SPACE_DIVISOR
+            / self.shards.count() as u64;
+        let bytes = settings.bytes.min(corelog_io::align_down(share));
+        (bytes >= settings.bytes.min(AUTOMATIC_BYTES_MIN))
+            .then_some(JournalSettings { bytes, ..settings })
+    }
+
     /// True once the old files are gone and the new ones, if any, take batches.
     pub(crate) fn is_done(&self) -> bool {
         matches!(*self.stage.lock().unwrap_or_else(PoisonError::into_inner), Stage::Done)
@@ -227,13 +276,19 @@ impl Journals {
     /// that have some. Returns when to call again. A closing engine creates no new files.
     pub(super) fn tend(&self, desk: &Desk, is_closing: bool) -> Option<Duration> {
         let mut stage = self.stage.lock().unwrap_or_else(PoisonError::into_inner);
+        let settings = self.due().filter(|_| !is_closing);
+        let standby = self.is_needed.load(Ordering::SeqCst).then_some(RETRY_AFTER);
         match &mut *stage {
+            Stage::Standby if settings.is_none() => return standby,
             Stage::InDoubt | Stage::Done => return None,
             Stage::Failed(at) if at.elapsed() < RETRY_AFTER => return Some(LOOK_AFTER),
-            Stage::Failed(_) => {}
+            Stage::Failed(_) | Stage::Standby => {}
             Stage::Replaying { was_reported } => {
-                let replays =
-                    |shard| Some(call(|| self.shards.totals(shard)).ok()?.journal?.replays);
+                let replays = |shard| {
+                    Some(
+                        call(|| self.shards.totals(shard)).ok()?.journal.map_or(0, |it| it.replays),
+                    )
+                };
                 let left: usize = (0..self.shards.count()).map(replays).sum::<Option<_>>()?;
                 if left > 0 {
                     if !std::mem::replace(was_reported, true) {
@@ -243,7 +298,6 @@ impl Journals {
                 }
             }
         }
-        let settings = self.settings.filter(|_| !is_closing);
         let replaced = self.retire(desk).and_then(|()| match settings {
             Some(settings) => self.create(desk, settings),
             None => Ok(()),
@@ -252,6 +306,10 @@ impl Journals {
             self.events.journal_not_started(&*error);
             *stage = Stage::Failed(Instant::now());
             return Some(LOOK_AFTER);
+        }
+        if settings.is_none() && self.is_enabled() && !is_closing {
+            *stage = Stage::Standby;
+            return standby;
         }
         *stage = Stage::Done;
         None
@@ -279,7 +337,7 @@ impl Journals {
         if dir.exists() {
             sync_dir(&dir)?;
         }
-        if self.settings.is_none() {
+        if !self.defers_directories() {
             // It stays if it is a mount point or holds a quarantine.
             let _ = fs::remove_dir(&dir);
         }
@@ -302,8 +360,9 @@ impl Journals {
             let salt = RandomState::new().hash_one(shard);
             let mut config = JournalConfig::new(self.path(shard as u32), settings.bytes, salt);
             config.shards = count as u32;
-            config.direct_partitions =
-                settings.direct_partitions.unwrap_or(config.direct_partitions);
+            let default = if settings.is_automatic { usize::MAX } else { config.direct_partitions };
+            config.direct_partitions = settings.direct_partitions.unwrap_or(default);
+            config.routes_by_cost = settings.direct_partitions.is_none();
             self.shards.create_journal(shard, config)
         };
         let calls: Vec<_> = (0..count).map(create).collect();

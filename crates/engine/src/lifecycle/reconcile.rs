@@ -133,7 +133,7 @@ impl Works {
         let mut deferred = Vec::new();
         entries.retain(|&Entry { id, incarnation, .. }| {
             let has_replay = self.journals.replaying.contains(&id);
-            let is_unused = self.journals.is_enabled()
+            let is_unused = self.journals.defers_directories()
                 && model.is_unmade(incarnation)
                 && !has_replay
                 && matches!(self.dir.partition(id).try_exists(), Ok(false));
@@ -155,6 +155,7 @@ impl Works {
         if !self.rules.lazy && !self.journals.is_enabled() && self.journals.is_done() {
             return Ok(());
         }
+        self.journals.ring_on_need(self.deferrals.bell());
         let works = Arc::clone(self);
         self.deferrals.start(jobs, move |desk| works.tend(desk, false))
     }

@@ -58,6 +58,7 @@ pub(crate) enum JournalRequest {
     Restore(Vec<(u64, Replay)>, Reply<(), ControlError>),
     Create(JournalConfig, Reply<(), ControlError>),
     Start(Reply<(), ControlError>),
+    Automate(Bell, Reply<(), ControlError>),
     Forget(u64),
 }
 
@@ -196,6 +197,7 @@ impl Request {
                 JournalRequest::Read(_, reply) => reply.send(Err(why.into())),
                 JournalRequest::Restore(_, reply)
                 | JournalRequest::Create(_, reply)
+                | JournalRequest::Automate(_, reply)
                 | JournalRequest::Start(reply) => reply.send(Err(why.into())),
                 JournalRequest::Forget(_) => {}
             },

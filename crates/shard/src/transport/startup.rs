@@ -32,6 +32,11 @@ impl Shards {
         self.journal(index, |reply| JournalRequest::Restore(replays, reply))
     }
 
+    /// Makes the journal of shard `index` automatic. It rings `bell` when its file is needed.
+    pub fn automate_journal(&self, index: usize, bell: Bell) -> Call<(), ControlError> {
+        self.journal(index, |reply| JournalRequest::Automate(bell, reply))
+    }
+
     /// Creates the journal of shard `index`.
     pub fn create_journal(&self, index: usize, config: JournalConfig) -> Call<(), ControlError> {
         self.journal(index, |reply| JournalRequest::Create(config, reply))

@@ -40,6 +40,10 @@ impl<P: Platform, L: Lend<BytesOf<P>>> State<P, L> {
                 journal.start();
                 reply.send(Ok(()));
             }
+            JournalRequest::Automate(bell, reply) => {
+                journal.automate(move || bell());
+                reply.send(Ok(()));
+            }
             JournalRequest::Forget(incarnation) => journal.forget(incarnation),
         }
     }

@@ -84,7 +84,7 @@ impl<P: Platform, L: Lend<BytesOf<P>>> State<P, L> {
             open_handles: shared.open_handles(),
             active_handles: shared.active_handles(),
             deferred: self.gates.len(),
-            journal: self.journal.get().map(Journal::stats),
+            journal: self.journal.get().map(Journal::stats).filter(|stats| !stats.is_on_standby),
             tier: shared.tier_stats(),
         }
     }

@@ -70,7 +70,7 @@ impl<D: Disk, A> Appender<D, A> {
         }
         if let Some(Pending::Append { ack, .. }) = self.pending.front()
             && self.raise(*ack) == Ack::Appended
-            && !lent.scheduler.may_buffer()
+            && !lent.scheduler.may_buffer(len as usize)
         {
             return Step::Blocked;
         }

@@ -16,7 +16,7 @@ use crate::canary::{self, Canary};
 use crate::config::LogConfig;
 use crate::error::AppendError;
 use crate::journal::backlog::Entry;
-use crate::journal::{Offer, Stamped, Urgency};
+use crate::journal::{Arrival, Offer, Stamped, Urgency};
 use crate::watermarks::Watermarks;
 
 /// Batches that arrive within this many microseconds count as one burst.
@@ -93,6 +93,24 @@ impl<D: Disk, A> Appender<D, A> {
             self.pending.reserve_exact(1);
         }
         false
+    }
+
+    /// A batch as the journal counts it, unless it would bypass the journal anyway.
+    pub(crate) fn arrival(&self, bytes: usize, ack: Ack, now_us: u64) -> Option<Arrival> {
+        let is_small =
+            bytes < JOURNAL_BATCH_BYTES && !self.journaling.as_ref()?.traffic.is_hot(now_us);
+        let flush_after = (self.raise(ack) == Ack::Appended).then_some(self.config.flush_after);
+        is_small.then(|| Arrival {
+            now_us,
+            bytes,
+            flush_after,
+            follows_journaled: self.ends_in_journal(),
+        })
+    }
+
+    /// Sends the next second's batches to the segment.
+    pub(crate) fn bypass_journal(&mut self, now_us: u64) {
+        self.journaling().traffic.hot_us = Some(now_us);
     }
 
     /// Offers a batch of `len` bytes to the journal, unless it is better off in the segment.

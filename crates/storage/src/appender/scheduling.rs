@@ -11,7 +11,7 @@ pub(crate) trait Scheduling {
     /// Whether a write may start. The partition has `unwritten` bytes in all.
     fn may_write(&self, class: IoClass, unwritten: usize) -> bool;
     /// Whether one more batch may be acknowledged before it is written.
-    fn may_buffer(&self) -> bool;
+    fn may_buffer(&self, bytes: usize) -> bool;
     /// The longest write for this device.
     fn write_bytes(&self) -> usize;
     /// True if a copy costs less than another write.

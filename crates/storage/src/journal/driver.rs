@@ -39,6 +39,8 @@ impl<P: Platform> Core<P> {
                     async move |core, files| {
                         let began_us = core.now_us();
                         files.write(&core.shared, &group).await?;
+                        core.state.borrow_mut().unwritten_max =
+                            Some(core.shared.buffer_bytes() as u64);
                         if is_durable {
                             let overlap = &mut core.state.borrow_mut().overlap;
                             overlap.wrote(group.records(), began_us, core.now_us());

@@ -15,6 +15,7 @@
 //! | `backlog`, `arena` | a partition's journaled batches, and their memory |
 //! | `ring` | groups, positions and what is written and synced; no I/O |
 //! | `overlap` | whether a durable group waits for more records |
+//! | `cost` | whether batches are cheaper in the journal than in their segments |
 //! | `pins` | which partition holds which part of the ring |
 //! | `state` | decides the next step: admission, writes, syncs, drains; no I/O |
 //! | `driver` | carries out those steps |
@@ -24,6 +25,7 @@
 
 mod arena;
 pub(crate) mod backlog;
+mod cost;
 mod driver;
 mod file;
 mod overlap;
@@ -43,11 +45,13 @@ use std::sync::Arc;
 use corelog_format::{BATCH_HEADER_LEN, BatchHeader};
 use corelog_io::{IoError, Platform};
 
+pub(crate) use cost::Arrival;
 pub use recovered::{Recovered, Replay};
 pub(crate) use ring::Urgency;
 pub(crate) use state::Offer;
 
 use self::backlog::{Backlog, Entry};
+use self::cost::Costs;
 use self::file::Files;
 use self::ring::{Receipt, Ring};
 use self::state::State;
@@ -71,12 +75,14 @@ pub struct JournalConfig {
     /// The journal is used while more partitions than this receive small batches; with 0, for every batch
     /// that fits. Default 8.
     pub direct_partitions: usize,
+    /// It is also used whenever that costs the device less, by measurement. Default false.
+    pub routes_by_cost: bool,
 }
 
 impl JournalConfig {
     /// A journal of `bytes` at `path`.
     pub fn new(path: PathBuf, bytes: u64, salt: u64) -> Self {
-        JournalConfig { path, bytes, shards: 1, salt, direct_partitions: 8 }
+        JournalConfig { path, bytes, shards: 1, salt, direct_partitions: 8, routes_by_cost: false }
     }
 }
 
@@ -98,6 +104,8 @@ pub enum JournalNotice<'a> {
 pub struct JournalStats {
     /// It is started, and has neither failed nor stalled.
     pub is_active: bool,
+    /// It is automatic, has not been needed yet and has nothing to replay.
+    pub is_on_standby: bool,
     /// Bytes of the ring; 0 until it is created.
     pub capacity_bytes: u64,
     /// Bytes of the ring that cannot be reused yet.
@@ -171,6 +179,9 @@ struct Core<P: Platform> {
     shared: Shared<P>,
     state: RefCell<State>,
     files: RefCell<Option<Rc<Files<FileOf<P>>>>>,
+    /// `None` unless batches are routed by cost.
+    costs: RefCell<Option<Costs>>,
+    on_need: Cell<Option<Box<dyn FnOnce()>>>,
     is_pumping: Cell<bool>,
     /// Raised whenever there is no further step.
     rested: Rc<Signal>,
@@ -184,11 +195,21 @@ impl<P: Platform> Journal<P> {
             shared,
             state: RefCell::default(),
             files: RefCell::default(),
+            costs: RefCell::default(),
+            on_need: Cell::default(),
             is_pumping: Cell::new(false),
             rested: Rc::default(),
             observer: Box::new(observer),
         };
         Journal { core: Rc::new(core) }
+    }
+
+    /// Makes the journal automatic: it routes by cost, and drains a partition on a flush and when its traffic
+    /// stops. `on_need` is called when the file is worth creating, and must not call the journal.
+    pub fn automate(&self, on_need: impl FnOnce() + 'static) {
+        self.core.state.borrow_mut().is_automatic = true;
+        self.core.costs.borrow_mut().get_or_insert_default();
+        self.core.on_need.set(Some(Box::new(on_need)));
     }
 
     /// Reads a journal of an earlier run, of any shard, and makes what it holds durable.
@@ -220,6 +241,9 @@ impl<P: Platform> Journal<P> {
         let (files, head) = Files::create(&self.core.shared, config).await?;
         self.core.files.replace(Some(Rc::new(files)));
         self.core.state.borrow_mut().created(Ring::new(head), config.direct_partitions);
+        if config.routes_by_cost {
+            self.core.costs.borrow_mut().get_or_insert_default();
+        }
         Ok(())
     }
 
@@ -256,9 +280,26 @@ impl<P: Platform> Journal<P> {
         self.core.state.borrow().stats(self.core.now_us())
     }
 
-    /// Whether it takes a small batch now. `gains` says that the journal is faster for such a batch.
-    /// `period` is the caller's own, and begins at 0.
-    pub(crate) fn offer(&self, now_us: u64, gains: bool, period: &mut u64) -> Offer {
+    pub(crate) fn is_automatic(&self) -> bool {
+        self.core.state.borrow().is_automatic
+    }
+
+    /// Counts a small batch, and returns whether it is cheaper here than in its segment. `write_us` is the
+    /// partition's own, and begins at 0.
+    pub(crate) fn is_cheaper(&self, batch: Arrival, write_us: &mut u64) -> bool {
+        let Some(costs) = &mut *self.core.costs.borrow_mut() else { return false };
+        let is_cheaper = costs.count(batch, write_us, self.core.shared.capacity());
+        if costs.wants_journal()
+            && let Some(on_need) = self.core.on_need.take()
+        {
+            on_need();
+        }
+        is_cheaper
+    }
+
+    /// Whether it takes a batch now. `gains` says whether the batch counts towards `direct_partitions`, and
+    /// what [`Journal::is_cheaper`] has returned. `period` is the partition's own, and begins at 0.
+    pub(crate) fn offer(&self, now_us: u64, gains: (bool, bool), period: &mut u64) -> Offer {
         self.core.state.borrow_mut().offer(now_us, gains, period)
     }
 

@@ -31,6 +31,8 @@ pub(super) struct Pins {
     all: BTreeSet<(u64, u64)>,
     /// Those whose partition was not yet asked to drain.
     unasked: BTreeSet<(u64, u64)>,
+    /// Pins of partitions that receive no more batches.
+    idle: Vec<(u64, u64)>,
     /// Why a partition may have lost batches.
     doubts: HashMap<u64, Arc<IoError>>,
     /// The partitions that have yet to record a fork.
@@ -107,10 +109,23 @@ impl Pins {
         released
     }
 
-    /// The partition with the oldest pin below `position` that was not yet asked to drain.
+    /// Makes the partitions without a batch from `position` on due for a drain.
+    pub(super) fn find_idle(&mut self, position: u64) {
+        let is_idle = |(_, incarnation): &(u64, u64)| {
+            let backlog = self.slots[incarnation].backlog.borrow();
+            backlog.end_below(position) == backlog.end_offset()
+        };
+        self.idle = self.unasked.range(..(position, 0)).copied().filter(is_idle).collect();
+    }
+
+    /// The partition with the oldest pin below `position` that was not yet asked to drain, or an idle one.
     pub(super) fn next_to_drain(&mut self, position: u64) -> Option<Rc<dyn Member>> {
-        while self.unasked.first()?.0 < position {
-            let (_, incarnation) = self.unasked.pop_first()?;
+        while let Some(pin @ (_, incarnation)) =
+            self.unasked.first().copied().filter(|pin| pin.0 < position).or_else(|| self.idle.pop())
+        {
+            if !self.unasked.remove(&pin) {
+                continue;
+            }
             let member = self.slots[&incarnation].member.as_ref().and_then(Weak::upgrade);
             if member.is_some() {
                 return member;

@@ -147,8 +147,8 @@ impl Ring {
         self.end() + JOURNAL_GROUP_ROOM <= self.head.start + self.head.size
     }
 
-    pub(super) fn is_backed_up(&self) -> bool {
-        self.open.position - self.written >= UNWRITTEN_MAX
+    pub(super) fn is_backed_up(&self, limit: Option<u64>) -> bool {
+        self.open.position - self.written >= limit.unwrap_or(u64::MAX).min(UNWRITTEN_MAX)
     }
 
     /// Adds a record, and returns the position of its group.

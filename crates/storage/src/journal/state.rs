@@ -34,6 +34,8 @@ pub(super) const TICK: Duration = Duration::from_secs(1);
 const STALL_TICKS: u32 = 3;
 /// A batch is drained after this many ticks at the latest.
 const AGE_TICKS: usize = 600;
+/// An automatic journal drains a partition that was idle for one to two times this many ticks.
+const IDLE_TICKS: usize = 10;
 /// The most bytes that pacing admits at once.
 const CREDIT_MAX: i64 = 1 << 20;
 /// Partitions count as active for one to two periods of this many microseconds.
@@ -126,6 +128,11 @@ pub(super) struct State {
     pub(super) arena: Arena,
     pub(super) overlap: Overlap,
     pub(super) progress: Rc<Progress>,
+    /// Backlogs are drained when their traffic stops.
+    pub(super) is_automatic: bool,
+    /// Bytes that may wait to be written, for the device's current speed.
+    pub(super) unwritten_max: Option<u64>,
+    ticks: usize,
     ring: Option<Ring>,
     phase: Phase,
     busy: Busy,
@@ -186,12 +193,18 @@ impl State {
 
     fn has_room(&self, ring: &Ring) -> bool {
         let is_paced = self.credit <= 0 && self.busy.drains > 0 && self.is_crowded(ring);
-        ring.has_space() && !ring.is_backed_up() && !is_paced
+        ring.has_space() && !ring.is_backed_up(self.unwritten_max) && !is_paced
     }
 
-    pub(super) fn offer(&mut self, now_us: u64, gains: bool, period: &mut u64) -> Offer {
+    pub(super) fn offer(
+        &mut self,
+        now_us: u64,
+        (is_small, is_cheaper): (bool, bool),
+        period: &mut u64,
+    ) -> Offer {
         let is_wanted = self.direct_partitions == 0
-            || (gains && self.activity.count(now_us, period) > self.direct_partitions);
+            || (is_small && self.activity.count(now_us, period) > self.direct_partitions)
+            || is_cheaper;
         match &self.ring {
             Some(ring) if is_wanted && self.is_active() => match self.has_room(ring) {
                 true => {
@@ -440,9 +453,18 @@ impl State {
         if self.ends.back() == Some(&end) || self.pins.len() == 0 {
             self.arena.shrink();
         }
+        self.ticks += 1;
+        if self.is_automatic && self.ends.back() == Some(&end) {
+            self.aged_below = end;
+        } else if self.is_automatic
+            && self.ticks.is_multiple_of(IDLE_TICKS)
+            && let Some(earlier) = self.ends.iter().nth_back(IDLE_TICKS - 1)
+        {
+            self.pins.find_idle(*earlier);
+        }
         self.ends.push_back(end);
         if self.ends.len() > AGE_TICKS {
-            self.aged_below = self.ends.pop_front().unwrap_or_default();
+            self.aged_below = self.aged_below.max(self.ends.pop_front().unwrap_or_default());
         }
     }
 
@@ -477,6 +499,7 @@ impl State {
         let ring = self.ring.as_ref();
         JournalStats {
             is_active: self.is_active(),
+            is_on_standby: self.is_automatic && ring.is_none() && self.pins.replays() == 0,
             capacity_bytes: ring.map_or(0, |ring| ring.head.size),
             used_bytes: ring.map_or(0, |ring| ring.head.size.min(ring.end() - self.tail(ring))),
             backlog_bytes: self.pins.bytes(),

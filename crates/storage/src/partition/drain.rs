@@ -18,7 +18,7 @@ use crate::batch::{Ack, Answer};
 use crate::canary::{self, Canary};
 use crate::error::AppendError;
 use crate::journal::backlog::{Backlog, Entry};
-use crate::journal::{Journal, Member, Owner, Stamped, Urgency};
+use crate::journal::{Arrival, Journal, Member, Offer, Owner, Stamped, Urgency};
 use crate::signal::Promise;
 
 /// A backlog of this many bytes is drained, however empty the journal is.
@@ -31,6 +31,9 @@ pub(super) struct Link<P: Platform> {
     pub(super) journal: Journal<P>,
     pub(super) backlog: Rc<RefCell<Backlog>>,
     incarnation: u64,
+    /// The state and the last result of [`Journal::is_cheaper`].
+    write_us: Cell<u64>,
+    is_cheaper: Cell<bool>,
     /// A replay is settled when the stored mark reaches this offset.
     replay_end: Cell<Option<u64>>,
     drains: Cell<usize>,
@@ -50,6 +53,8 @@ impl<P: Platform> Link<P> {
             journal,
             backlog: Rc::new(RefCell::new(Backlog::new(entries.unwrap_or_default()))),
             incarnation,
+            write_us: Cell::new(0),
+            is_cheaper: Cell::new(false),
             replay_end: Cell::new(replay_end),
             drains: Cell::new(0),
             retry: Cell::new(None),
@@ -59,6 +64,16 @@ impl<P: Platform> Link<P> {
     pub(super) fn attach<A>(&self, appender: &mut Appender<P::Disk, A>) {
         let is_replay = self.replay_end.get().is_some();
         appender.use_journal(self.journal.progress(), Rc::clone(&self.backlog), is_replay);
+    }
+
+    pub(super) fn count(&self, batch: Arrival) {
+        let mut write_us = self.write_us.get();
+        self.is_cheaper.set(self.journal.is_cheaper(batch, &mut write_us));
+        self.write_us.set(write_us);
+    }
+
+    pub(super) fn offer(&self, now_us: u64, is_small: bool, period: &mut u64) -> Offer {
+        self.journal.offer(now_us, (is_small, self.is_cheaper.get()), period)
     }
 
     pub(super) fn is_draining(&self) -> bool {
@@ -138,6 +153,17 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         link.journal.push(owner, batch, urgency);
         if uncopied >= BACKLOG_MAX && !link.is_draining() {
             self.drain_apart();
+        }
+    }
+
+    /// After a flush, brings the batches of an automatic journal to the segment, for programs that read it.
+    /// If that fails they stay in the journal, where they have the level that was requested.
+    pub(super) async fn drain_flushed(self: Rc<Self>) {
+        // A producer that flushes often would pay for a drain each time.
+        self.record(|appender| appender.bypass_journal(self.shared.platform().clock().now_us()));
+        if self.link().backlog.borrow().end_offset() > self.appender.borrow().written().next_offset
+        {
+            let _ = drain(&self).await;
         }
     }
 

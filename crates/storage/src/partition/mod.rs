@@ -349,7 +349,15 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         self.inner.prefetch_all();
         let (promise, done) = Promise::new();
         self.inner.submit(Pending::Flush { ack, promise }, None);
-        async move { done.await.unwrap_or(Err(AppendError::Closed)) }
+        let automatic = self.inner.link.as_ref().filter(|link| link.journal.is_automatic());
+        let drained = automatic.map(|_| Box::pin(Rc::clone(&self.inner).drain_flushed()));
+        async move {
+            done.await.unwrap_or(Err(AppendError::Closed))?;
+            if let Some(drained) = drained {
+                drained.await;
+            }
+            Ok(())
+        }
     }
 
     /// Where the log stands.

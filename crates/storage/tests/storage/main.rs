@@ -9,4 +9,5 @@ mod read;
 mod recover;
 mod replica;
 mod retain;
+mod slow_disk;
 mod tier;

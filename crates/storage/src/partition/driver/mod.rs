@@ -57,8 +57,8 @@ impl<P: Platform, A: Answer> Scheduling for Rc<Inner<P, A>> {
         may_write
     }
 
-    fn may_buffer(&self) -> bool {
-        self.shared.may_buffer(self)
+    fn may_buffer(&self, bytes: usize) -> bool {
+        self.shared.may_buffer(self, bytes)
     }
 
     fn write_bytes(&self) -> usize {
@@ -162,7 +162,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
             visible: self.view.visible.get(),
             scheduler: self,
             has_file: self.file.borrow().is_some(),
-            offer: &|now_us, gains, period| self.link().journal.offer(now_us, gains, period),
+            offer: &|now_us, gains, period| self.link().offer(now_us, gains, period),
         };
         let action = self.record(|appender| appender.next(&lent));
         if let Some(wall_us) = wall_us.get() {

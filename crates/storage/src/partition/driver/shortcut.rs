@@ -57,10 +57,13 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         let now_us = clock.now_us();
         self.prefetch(2);
         let mut appender = self.appender.borrow_mut();
+        if let Some(arrival) = appender.arrival(batch.len(), ack, now_us) {
+            link.count(arrival);
+        }
         // Answers that are due go first, and a replica refuses a batch that is not stamped.
         let may_skip = appender.ready.is_empty() && !self.shared.has_replicas();
         let offer = |now_us, gains, period: &mut u64| match may_skip {
-            true => link.journal.offer(now_us, gains, period),
+            true => link.offer(now_us, gains, period),
             false => Offer::Decline,
         };
         appender.arrive((batch, ack), (now_us, clock.ceiling_us()), offer).then_some(now_us)

@@ -49,6 +49,9 @@ pub(crate) trait Writer {
 pub(super) struct Buffered {
     bytes: Cell<usize>,
     writers: Cell<usize>,
+    /// Bytes that are admitted although too much is buffered: a part of each write, so that producers slow
+    /// down instead of stopping.
+    credit: Cell<isize>,
 }
 
 /// One partition's place in the scheduler.
@@ -85,7 +88,9 @@ pub(super) fn resume(writer: &Weak<dyn Writer>, turn: Turn) {
     let state = writer.state();
     state.awaited.update(|turns| turns & !turn.bit());
     state.granted.set(Some(turn));
-    state.set_buffered(0);
+    if turn != Turn::Append {
+        state.set_buffered(0);
+    }
     // A partition that panics poisons itself, and must not fail the request that has just completed.
     let _ = catch_unwind(AssertUnwindSafe(|| Rc::clone(&writer).resume()));
     state.granted.set(None);
@@ -131,6 +136,9 @@ impl<P: Platform> Shared<P> {
     ) -> Ticket<P> {
         writer.granted.update(|turn| turn.filter(|turn| *turn == Turn::Append));
         writer.set_buffered(0);
+        if class == IoClass::Buffered {
+            writer.all.credit.update(|credit| credit.min(0) + 3 * bytes as isize / 4);
+        }
         self.inner.scheduler.wrote_in.set(Some(self.platform().spawn().turns()));
         self.start(Request { class, transfer, bytes }, self.monotonic_us())
     }
@@ -146,10 +154,13 @@ impl<P: Platform> Shared<P> {
     }
 
     /// True if `writer` may acknowledge one more batch before writing it. Otherwise it is resumed when it may.
-    pub(crate) fn may_buffer<W: Writer + 'static>(&self, writer: &Rc<W>) -> bool {
+    pub(crate) fn may_buffer<W: Writer + 'static>(&self, writer: &Rc<W>, bytes: usize) -> bool {
         let (state, mut held) = (writer.state(), self.inner.scheduler.held.borrow_mut());
         if state.granted.get() == Some(Turn::Append) {
             state.granted.set(None);
+            if self.is_backed_up() {
+                state.all.credit.update(|credit| credit - bytes as isize);
+            }
             return true;
         }
         let is_free = held.is_empty() && !self.is_backed_up();
@@ -173,6 +184,7 @@ impl<P: Platform> Shared<P> {
     }
 
     pub(super) fn next_held(&self) -> Option<Weak<dyn Writer>> {
-        self.inner.scheduler.held.borrow_mut().pop_front_if(|_| !self.is_backed_up())
+        let has_credit = self.inner.scheduler.buffered.credit.get() > 0;
+        self.inner.scheduler.held.borrow_mut().pop_front_if(|_| has_credit || !self.is_backed_up())
     }
 }

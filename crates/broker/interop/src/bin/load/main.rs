@@ -10,9 +10,11 @@
 //! | `window` | warm-up, the time that counts, and what both sides used in it |
 //! | `peer` | the echo and the server that does nothing, each a process of its own |
 //! | `storm` | instead of the shapes: many logins at once after a restart |
+//! | `disk` | instead of the shapes: loads for a disk with few IOPS |
 //! | `report` | medians of the rounds, as a table and as JSON |
 
 mod clients;
+mod disk;
 mod peer;
 mod report;
 mod shape;
@@ -37,6 +39,7 @@ Usage: load [OPTIONS], with CORELOG_BROKER as scripts/load.sh sets it
   --tls          each shape also over TLS, with the ratio to plain TCP
   --other FILE   each shape also against this broker program on plain TCP, with the ratio
   --json FILE    every round
+  --disk         instead of the shapes: loads for the slow disk that holds CORELOG_TEST_DIR
   --storm        instead of the shapes: clients log in at once after a restart, on TCP and TLS
   --clients N    clients of --storm [2000]";
 
@@ -52,6 +55,7 @@ struct Args {
     has_tls: bool,
     other: Option<String>,
     json: Option<String>,
+    is_disk: bool,
     is_storm: bool,
     clients: usize,
 }
@@ -76,7 +80,9 @@ fn main() {
         std::process::exit(2);
     });
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
-    if !args.is_storm {
+    if args.is_disk {
+        runtime.block_on(disk::run(&args));
+    } else if !args.is_storm {
         runtime.block_on(run(&args));
     } else if !runtime.block_on(storm::run(&args)) {
         std::process::exit(1);
@@ -138,6 +144,7 @@ fn parse(words: Vec<String>) -> Result<Args, String> {
         has_tls: false,
         other: None,
         json: None,
+        is_disk: false,
         is_storm: false,
         clients: 2000,
     };
@@ -146,6 +153,7 @@ fn parse(words: Vec<String>) -> Result<Args, String> {
         let switch = match &*word {
             "--broker-only" => Some(&mut args.is_broker_only),
             "--tls" => Some(&mut args.has_tls),
+            "--disk" => Some(&mut args.is_disk),
             "--storm" => Some(&mut args.is_storm),
             _ => None,
         };

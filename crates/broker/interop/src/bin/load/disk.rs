@@ -1,0 +1,217 @@
+//! Loads for a disk with few IOPS: device writes, the rate until all is synced, and latency beside bulk.
+
+use std::os::unix::fs::MetadataExt;
+use std::time::{Duration, Instant};
+
+use corelog_interop::{Broker, Transport, directory_for_data, id};
+use hdrhistogram::Histogram;
+use iggy::prelude::*;
+use tokio::task::JoinSet;
+use tokio::time::{sleep, sleep_until};
+
+use crate::Args;
+use crate::clients::start_broker;
+use crate::shape::{self, PAYLOAD};
+
+/// `PRODUCERSxMESSAGES/PARTITIONS`, then `@SENDS_PER_SECOND`, or `+` for a durable sender and a cold poller
+/// of other topics. `--shape` takes any such name.
+const LOADS: [&str; 9] = [
+    "8x1/2@5000",
+    "8x1/4@5000",
+    "8x1/16@5000",
+    "8x1/1000@5000",
+    "8x1/16",
+    "8x1/200",
+    "8x10/1000",
+    "8x100/8",
+    "8x100/8+",
+];
+
+/// Batches of 100 messages that the cold poller reads, each once.
+const COLD_BATCHES: u64 = 500;
+const PROBE_EVERY: Duration = Duration::from_millis(10);
+
+#[derive(Clone, Copy)]
+struct Load {
+    producers: u32,
+    batch: u32,
+    partitions: u32,
+    rate: Option<u32>,
+    has_probes: bool,
+}
+
+impl Load {
+    fn parse(name: &str) -> Option<Load> {
+        let mut numbers =
+            name.split(['x', '/', '@', '+']).map(|it| it.parse().ok().filter(|it| *it > 0));
+        let mut next = || numbers.next().flatten();
+        Some(Load {
+            producers: next()?,
+            batch: next()?,
+            partitions: next()?,
+            rate: next(),
+            has_probes: name.ends_with('+'),
+        })
+    }
+}
+
+/// Latencies count in the second half of a run, when buffers are full.
+#[derive(Clone, Copy)]
+struct Times {
+    began: Instant,
+    half: Instant,
+    end: Instant,
+}
+
+impl Times {
+    async fn record(self, latencies: &mut Histogram<u64>, request: impl Future<Output = ()>) {
+        let asked = Instant::now();
+        request.await;
+        if Instant::now() >= self.half {
+            latencies.record(asked.elapsed().as_micros() as u64).unwrap();
+        }
+    }
+}
+
+pub async fn run(args: &Args) {
+    let names =
+        if args.shapes.is_empty() { LOADS.map(String::from).to_vec() } else { args.shapes.clone() };
+    println!(
+        "Rates and writes per MB run until all is synced; the rest is of a run's second half."
+    );
+    for name in (0..args.rounds).flat_map(|_| &names) {
+        let load = Load::parse(name).expect("a load is named like 8x1/16, 8x1/16@5000 or 8x100/8+");
+        let others = args.other.iter().map(|other| ("other", other));
+        for (label, program) in [("broker", &args.broker)].into_iter().chain(others) {
+            let broker = start_broker(program, Transport::Tcp, args);
+            println!("{name:15}{label:7}{}", measure(broker, load, args.limit.time).await);
+        }
+    }
+}
+
+async fn measure(mut broker: Broker, load: Load, time: Duration) -> String {
+    let (stream, client) = (id("s"), broker.client().await);
+    client.create_stream("s").await.unwrap();
+    for (topic, count) in [("bulk", load.partitions), ("cold", 1), ("durable", 1)] {
+        let options = TopicCreateOptions {
+            partitions_count: Some(count),
+            durability: if topic == "durable" {
+                Durability::Persisted
+            } else {
+                Durability::default()
+            },
+            ..TopicCreateOptions::default()
+        };
+        client.create_topic(&stream, topic, &options).await.unwrap();
+    }
+    if load.has_probes {
+        let mut messages = shape::messages(0, 100);
+        for _ in 0..COLD_BATCHES {
+            send(&client, "cold", 0, &mut messages).await;
+        }
+        client.flush_unsaved_buffer(&stream, &id("cold"), 0, true).await.unwrap();
+        broker.kill_and_restart();
+    }
+    let (mut clients, probers) = (Vec::new(), [broker.client().await, broker.client().await]);
+    for _ in 0..load.producers {
+        clients.push(broker.client().await);
+    }
+    let (began, first) = (Instant::now(), device_writes());
+    let times = Times { began, half: began + time / 2, end: began + time };
+    let producers: JoinSet<_> =
+        (0..).zip(clients).map(|(number, client)| produce(client, number, load, times)).collect();
+    let probes = load.has_probes.then(|| tokio::spawn(probe(probers, times)));
+    sleep_until(times.half.into()).await;
+    let half = device_writes();
+    sleep_until(times.end.into()).await;
+    let per_second = 2.0 * (device_writes() - half) / time.as_secs_f64();
+    let (mut sends, mut latencies, mut flushes) = (0, Histogram::new(3).unwrap(), JoinSet::new());
+    for (number, (client, count, own)) in (0..).zip(producers.join_all().await) {
+        sends += u64::from(count);
+        latencies.add(own).unwrap();
+        flushes.spawn(async move {
+            for partition in (number..load.partitions).step_by(load.producers as usize) {
+                client.flush_unsaved_buffer(&id("s"), &id("bulk"), partition, true).await.unwrap();
+            }
+        });
+    }
+    flushes.join_all().await;
+    let (seconds, messages) = (began.elapsed().as_secs_f64(), sends * u64::from(load.batch));
+    let megabytes = messages as f64 * PAYLOAD as f64 / 1e6;
+    let (rate, per_megabyte) = (megabytes / seconds, (device_writes() - first) / megabytes);
+    let stored = broker.client().await.get_topic(&stream, &id("bulk")).await.unwrap().unwrap();
+    assert_eq!(stored.messages_count, messages);
+    let beside = match probes {
+        Some(probes) => probes.await.unwrap(),
+        None => String::new(),
+    };
+    format!(
+        "{rate:6.1} MB/s {per_megabyte:5.0} writes/MB {per_second:6.0} writes/s  send {}{beside}",
+        percentiles(&latencies)
+    )
+}
+
+async fn send(client: &IggyClient, topic: &str, partition: u32, messages: &mut [IggyMessage]) {
+    let to = Partitioning::partition_id(partition);
+    client.send_messages(&id("s"), &id(topic), &to, messages).await.unwrap();
+}
+
+/// Sends to all partitions in turn.
+async fn produce(
+    client: IggyClient,
+    number: u32,
+    load: Load,
+    times: Times,
+) -> (IggyClient, u32, Histogram<u64>) {
+    let mut messages = shape::messages(number as usize, load.batch);
+    let (mut sends, mut latencies) = (0, Histogram::new(3).unwrap());
+    while Instant::now() < times.end {
+        let due =
+            |rate| times.began + Duration::from_secs(1) * (sends * load.producers + number) / rate;
+        if let Some(due) = load.rate.map(due).filter(|due| *due > Instant::now()) {
+            sleep_until(due.into()).await;
+        }
+        let partition = (number * load.partitions / load.producers + sends) % load.partitions;
+        times.record(&mut latencies, send(&client, "bulk", partition, &mut messages)).await;
+        sends += 1;
+    }
+    (client, sends, latencies)
+}
+
+async fn probe([sender, poller]: [IggyClient; 2], times: Times) -> String {
+    let [mut sends, mut polls] = [(); 2].map(|()| Histogram::new(3).unwrap());
+    let (mut message, consumer) = (shape::messages(0, 1), Consumer::new(id("me")));
+    sleep_until(times.half.into()).await;
+    for batch in (0..COLD_BATCHES).rev().take_while(|_| Instant::now() < times.end) {
+        let poll = async {
+            let (stream, topic, from) = (id("s"), id("cold"), PollingStrategy::offset(100 * batch));
+            let polled =
+                poller.poll_messages(&stream, &topic, Some(0), &consumer, &from, 1, false).await;
+            assert_eq!(polled.unwrap().messages.len(), 1);
+        };
+        tokio::join!(
+            times.record(&mut sends, send(&sender, "durable", 0, &mut message)),
+            times.record(&mut polls, poll)
+        );
+        sleep(PROBE_EVERY).await;
+    }
+    format!("; durable send {}; cold poll {}", percentiles(&sends), percentiles(&polls))
+}
+
+fn percentiles(latencies: &Histogram<u64>) -> String {
+    let [median, high] = [0.5, 0.99].map(|at| latencies.value_at_quantile(at) as f64 / 1e3);
+    format!("p50 {median:.1} p99 {high:.1} ms")
+}
+
+/// Writes that the data directory's block device has completed.
+fn device_writes() -> f64 {
+    let device = std::fs::metadata(directory_for_data()).unwrap().dev();
+    let (major, minor) = ((device >> 8) & 0xfff, (device & 0xff) | ((device >> 12) & 0xf_ff00));
+    let stat = std::fs::read_to_string(format!("/sys/dev/block/{major}:{minor}/stat"));
+    stat.expect("CORELOG_TEST_DIR is on a block device")
+        .split_whitespace()
+        .nth(4)
+        .unwrap()
+        .parse()
+        .unwrap()
+}

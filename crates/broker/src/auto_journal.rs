@@ -1,0 +1,19 @@
+//! The marker of a data directory whose journal is automatic by default. Older directories have none, so an
+//! upgrade does not change how they are written.
+
+use std::path::Path;
+
+const MARKER: &str = "journal-auto";
+
+pub(crate) fn is_new(data: &Path) -> bool {
+    ["catalog.redb", "streams"].iter().all(|name| matches!(data.join(name).try_exists(), Ok(false)))
+}
+
+pub(crate) fn is_marked(data: &Path) -> bool {
+    data.join(MARKER).exists()
+}
+
+/// A failure costs only speed, after the next start.
+pub(crate) fn mark(data: &Path) {
+    let _ = std::fs::File::create(data.join(MARKER));
+}

@@ -1,0 +1,113 @@
+//! One shard on a simulated disk with limited IOPS and bandwidth. All times are virtual.
+
+mod journal;
+mod scheduler;
+
+use std::cell::{Cell, RefCell};
+use std::ops::Range;
+use std::rc::Rc;
+use std::time::Duration;
+
+use corelog_io::sim::{Sim, SimPlatform};
+use corelog_io::{Clock, IoOp, Platform, Spawn};
+use corelog_storage::{
+    Ack, IoClass, IoQueueStats, Journal, JournalConfig, LogConfig, Place, Shared, SharedLimits,
+};
+
+use crate::common::*;
+
+/// One of two shards' part of a default cloud volume.
+const IOPS: u64 = 1_500;
+const BANDWIDTH: u64 = 64_000_000;
+
+struct Shard {
+    sim: Sim,
+    shared: Shared<SimPlatform>,
+    journal: Journal<SimPlatform>,
+    logs: Vec<Log>,
+    is_stopped: Rc<Cell<bool>>,
+}
+
+/// The latencies of a client's requests, in milliseconds.
+type Latencies = Rc<RefCell<Vec<u128>>>;
+
+impl Shard {
+    fn new(partitions: u64, iops: u64) -> Shard {
+        let sim = Sim::new(partitions);
+        let shared = Shared::new(
+            sim.platform().clone(),
+            SharedLimits { cache_bytes: 8 << 20, ..SharedLimits::default() },
+        );
+        let journal = Journal::new(shared.clone(), |notice| panic!("{notice:?}"));
+        let open = |incarnation| {
+            let place = Place { dir: format!("/p{incarnation}").into(), incarnation, ..place() };
+            let opening =
+                Log::open_journaled(shared.clone(), journal.clone(), place, LogConfig::default());
+            sim.run(opening).unwrap().0
+        };
+        let logs = (0..partitions).map(open).collect();
+        sim.disk().set_throughput(iops, BANDWIDTH);
+        Shard { sim, shared, journal, logs, is_stopped: Rc::default() }
+    }
+
+    /// Creates the journal on first need, as the engine does.
+    fn automatic(self) -> Shard {
+        let (journal, spawn) = (self.journal.clone(), self.sim.platform().spawn().clone());
+        self.journal.automate(move || {
+            spawn.spawn(async move {
+                let mut config = JournalConfig::new("/0.journal".into(), 64 << 20, 1);
+                config.direct_partitions = usize::MAX;
+                journal.create(&config).await.unwrap();
+                journal.start();
+            });
+        });
+        self
+    }
+
+    /// Repeats `request` until the shard is stopped.
+    fn repeat(&self, mut request: impl AsyncFnMut() + 'static) -> Latencies {
+        let (latencies, clock) = (Latencies::default(), self.sim.clock().clone());
+        let (seen, is_stopped) = (Rc::clone(&latencies), Rc::clone(&self.is_stopped));
+        self.sim.platform().spawn().spawn(async move {
+            while !is_stopped.get() {
+                let began = clock.elapsed();
+                request().await;
+                seen.borrow_mut().push((clock.elapsed() - began).as_millis());
+            }
+        });
+        latencies
+    }
+
+    /// A producer that sends to `partitions` in turn, at most once per `pause_us`.
+    fn produce(
+        &self,
+        partitions: Range<usize>,
+        bytes: usize,
+        ack: Ack,
+        pause_us: u64,
+    ) -> Latencies {
+        let (clock, bytes) = (self.sim.clock().clone(), batch(1, &[bytes]));
+        let (logs, mut sent) = (self.logs[partitions].to_vec(), 0);
+        self.repeat(async move || {
+            let reply = append(&logs[sent % logs.len()], &bytes, ack);
+            sent += 1;
+            clock.sleep(Duration::from_micros(pause_us)).await;
+            while reply.get().transpose().unwrap().is_none() {
+                clock.sleep(Duration::from_micros(200)).await;
+            }
+        })
+    }
+
+    /// Runs for `millis`, and returns the device's writes and the bytes appended, per second.
+    fn run(&self, millis: u64) -> (u64, u64) {
+        let counts = || (self.sim.disk().count(IoOp::Write), self.shared.counts().bytes);
+        let before = counts();
+        self.sim.run(async { self.sim.clock().sleep(Duration::from_millis(millis)).await });
+        assert!(self.sim.take_panics().is_empty());
+        ((counts().0 - before.0) * 1000 / millis, (counts().1 - before.1) * 1000 / millis)
+    }
+
+    fn queue(&self, class: IoClass) -> IoQueueStats {
+        self.shared.io_queues().into_iter().find(|queue| queue.0 == class).unwrap().1
+    }
+}
