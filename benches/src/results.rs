@@ -13,6 +13,9 @@ use crate::stats::{median, median_interval};
 /// Length of an interval of a [`Series`].
 pub(crate) const INTERVAL: Duration = Duration::from_millis(100);
 
+/// A shorter round of a phase is start-up and noise.
+pub(crate) const PHASE_MIN: Duration = Duration::from_millis(50);
+
 /// One phase of the workload, over all rounds.
 #[derive(Debug, Clone)]
 pub(crate) struct Phase {
@@ -115,9 +118,36 @@ pub(crate) struct PhaseRound {
     pub(crate) engine: f64,
     /// The ceiling's, measured next to it; None when the user stopped the run before.
     pub(crate) ceiling: Option<f64>,
+    /// MB/s of the matched baseline, if the phase has one.
+    pub(crate) matched: Option<f64>,
+}
+
+/// A phase compared with the matched baseline, as medians over the rounds.
+#[derive(Debug, serde::Serialize)]
+pub(crate) struct OfMatched {
+    /// Of the baseline.
+    pub(crate) mb_per_s: f64,
+    pub(crate) ratio: f64,
+    pub(crate) ratio_interval_95: Option<(f64, f64)>,
 }
 
 impl Phase {
+    /// None if no round has a matched baseline.
+    pub(crate) fn matched(&self) -> Option<OfMatched> {
+        let pair = |round: &PhaseRound| round.matched.map(|rate| (rate, round.engine / rate));
+        let (rates, ratios): (Vec<_>, Vec<_>) = self.rounds.iter().filter_map(pair).unzip();
+        Some(OfMatched {
+            mb_per_s: median(&rates)?,
+            ratio: median(&ratios)?,
+            ratio_interval_95: median_interval(&ratios),
+        })
+    }
+
+    /// Whether the average round is long enough to tell what limited it.
+    pub(crate) fn is_long_enough(&self) -> bool {
+        self.elapsed() > PHASE_MIN * self.rounds.len() as u32
+    }
+
     /// Engine and ceiling of each round that has both.
     pub(crate) fn pairs(&self) -> Vec<(f64, f64)> {
         self.rounds.iter().filter_map(|round| Some((round.engine, round.ceiling?))).collect()
@@ -302,6 +332,7 @@ mod tests {
             used: Used::default(),
             engine,
             ceiling,
+            matched: None,
         };
         let mut phase = Phase {
             name: "durable",

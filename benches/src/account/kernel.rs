@@ -1,5 +1,7 @@
 //! The kernel's own counts: rusage, `/proc/self` and a block device's `stat`.
 
+use std::collections::HashMap;
+use std::ffi::OsString;
 use std::fs;
 use std::path::Path;
 use std::time::Duration;
@@ -38,6 +40,27 @@ impl Rusage {
     }
 }
 
+/// The CPU time of each live thread, by its id.
+#[derive(Debug)]
+pub(super) struct Threads(HashMap<OsString, Duration>);
+
+impl Threads {
+    pub(super) fn now() -> Threads {
+        let time = |task: fs::DirEntry| {
+            let stat = fs::read_to_string(task.path().join("schedstat")).ok()?;
+            let nanos = stat.split_whitespace().next()?.parse().ok()?;
+            Some((task.file_name(), Duration::from_nanos(nanos)))
+        };
+        let tasks = fs::read_dir("/proc/self/task").into_iter().flatten().flatten();
+        Threads(tasks.filter_map(time).collect())
+    }
+
+    /// The most time that a thread of both snapshots used between them.
+    pub(super) fn busiest_since(&self, begin: &Threads) -> Option<Duration> {
+        self.0.iter().filter_map(|(id, time)| time.checked_sub(*begin.0.get(id)?)).max()
+    }
+}
+
 /// `/proc/self/io`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Io {
@@ -67,6 +90,8 @@ impl Io {
 pub(crate) struct Device {
     pub(crate) read_bytes: u64,
     pub(crate) written_bytes: u64,
+    /// Completed read requests.
+    pub(crate) reads: u64,
     /// Write requests that the device ended.
     pub(crate) writes: u64,
     /// Flushes of its cache.
@@ -78,14 +103,15 @@ impl Device {
         Device::parse(&fs::read_to_string(stat).ok()?)
     }
 
-    /// Fields of Documentation/block/stat: 2 and 6 are sectors read and written, 4 write I/Os, 15
-    /// flushes (Linux 5.5; a kernel without them is None here).
+    /// Fields of Documentation/block/stat: 2 and 6 are sectors read and written, 0 and 4 requests,
+    /// 15 flushes (Linux 5.5; a kernel without them is None here).
     pub(super) fn parse(text: &str) -> Option<Device> {
         let fields: Vec<u64> =
             text.split_whitespace().map(str::parse).collect::<Result<_, _>>().ok()?;
         Some(Device {
             read_bytes: fields.get(2)?.checked_mul(SECTOR_BYTES)?,
             written_bytes: fields.get(6)?.checked_mul(SECTOR_BYTES)?,
+            reads: *fields.first()?,
             writes: *fields.get(4)?,
             flushes: *fields.get(15)?,
         })
@@ -95,6 +121,7 @@ impl Device {
         Device {
             read_bytes: self.read_bytes.saturating_sub(begin.read_bytes),
             written_bytes: self.written_bytes.saturating_sub(begin.written_bytes),
+            reads: self.reads.saturating_sub(begin.reads),
             writes: self.writes.saturating_sub(begin.writes),
             flushes: self.flushes.saturating_sub(begin.flushes),
         }
@@ -104,6 +131,7 @@ impl Device {
         Device {
             read_bytes: self.read_bytes.saturating_add(other.read_bytes),
             written_bytes: self.written_bytes.saturating_add(other.written_bytes),
+            reads: self.reads.saturating_add(other.reads),
             writes: self.writes.saturating_add(other.writes),
             flushes: self.flushes.saturating_add(other.flushes),
         }

@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 
 use counters::Counters;
 pub use journal::{JournalUse, STEADY_LAPS};
-use kernel::{Device, Io, Rusage};
+use kernel::{Device, Io, Rusage, Threads};
 
 /// Hardware counters count the threads that are started after them: see [`arm`].
 static COUNTERS: OnceLock<Counters> = OnceLock::new();
@@ -35,6 +35,7 @@ pub(crate) struct Meter {
     device_stat: Option<PathBuf>,
     began: Instant,
     seen: Seen,
+    threads: Threads,
     /// The peak of memory was set back, so what is read at the end is the phase's own.
     peak_is_ours: bool,
 }
@@ -56,6 +57,8 @@ pub(crate) struct Used {
     pub(crate) wall: Duration,
     pub(crate) cpu_user: Option<Duration>,
     pub(crate) cpu_system: Option<Duration>,
+    /// CPU time of the busiest thread that outlived the phase, normally a shard.
+    pub(crate) busiest_thread: Option<Duration>,
     pub(crate) switches_voluntary: Option<u64>,
     pub(crate) switches_involuntary: Option<u64>,
     pub(crate) faults_minor: Option<u64>,
@@ -89,8 +92,9 @@ impl Meter {
         let device_stat = crate::machine::device_dir(dir).map(|device| device.join("stat"));
         // 5 sets the peak back to what is resident now (proc(5), clear_refs).
         let peak_is_ours = fs::write("/proc/self/clear_refs", "5").is_ok();
+        let threads = Threads::now();
         let seen = Seen::now(device_stat.as_deref());
-        Meter { device_stat, began: Instant::now(), seen, peak_is_ours }
+        Meter { device_stat, began: Instant::now(), seen, threads, peak_is_ours }
     }
 
     /// What was used since.
@@ -98,6 +102,7 @@ impl Meter {
         let wall = self.began.elapsed();
         let mut used = between(&self.seen, &Seen::now(self.device_stat.as_deref()), wall);
         used.peak_rss_bytes = self.peak_is_ours.then(kernel::peak_rss_bytes).flatten();
+        used.busiest_thread = Threads::now().busiest_since(&self.threads);
         used
     }
 }
@@ -129,6 +134,7 @@ fn between(begin: &Seen, end: &Seen, wall: Duration) -> Used {
         wall,
         cpu_user: time(|used| used.user),
         cpu_system: time(|used| used.system),
+        busiest_thread: None,
         switches_voluntary: count(|used| used.switches_voluntary),
         switches_involuntary: count(|used| used.switches_involuntary),
         faults_minor: count(|used| used.faults_minor),
@@ -168,6 +174,7 @@ impl Used {
             wall: self.wall + other.wall,
             cpu_user: time(self.cpu_user, other.cpu_user),
             cpu_system: time(self.cpu_system, other.cpu_system),
+            busiest_thread: time(self.busiest_thread, other.busiest_thread),
             switches_voluntary: sum(self.switches_voluntary, other.switches_voluntary),
             switches_involuntary: sum(self.switches_involuntary, other.switches_involuntary),
             faults_minor: sum(self.faults_minor, other.faults_minor),
@@ -192,11 +199,13 @@ impl Used {
     /// A phase of a second and a half that wrote `bytes` to the device, for tests of reports.
     #[cfg(test)]
     pub(crate) fn sample(bytes: u64) -> Used {
-        let device = Device { read_bytes: 4096, written_bytes: bytes, writes: 90, flushes: 3 };
+        let device =
+            Device { read_bytes: 4096, written_bytes: bytes, reads: 60, writes: 90, flushes: 3 };
         Used {
             wall: Duration::from_millis(1500),
             cpu_user: Some(Duration::from_millis(600)),
             cpu_system: Some(Duration::from_millis(300)),
+            busiest_thread: Some(Duration::from_millis(750)),
             switches_voluntary: Some(1000),
             switches_involuntary: Some(10),
             faults_minor: Some(77),
@@ -237,6 +246,12 @@ impl Used {
         (bytes > 0).then_some(self.cpu()?.as_secs_f64() / (bytes as f64 / 1e9))
     }
 
+    /// Read and write requests that the device completed per second.
+    pub(crate) fn device_operations_per_s(&self) -> Option<f64> {
+        let (device, wall) = (self.device?, self.wall.as_secs_f64());
+        (wall > 0.0).then_some((device.reads + device.writes) as f64 / wall)
+    }
+
     /// Bytes written to the device for each byte appended; None where none was.
     pub(crate) fn write_amplification(&self, appended: u64) -> Option<f64> {
         (appended > 0).then_some(self.device?.written_bytes as f64 / appended as f64)
@@ -269,6 +284,8 @@ impl Used {
             "process_written_bytes": self.process_written_bytes,
             "device_read_bytes": self.device.map(|device| device.read_bytes),
             "device_written_bytes": self.device.map(|device| device.written_bytes),
+            "device_operations_per_s": self.device_operations_per_s(),
+            "device_reads": self.device.map(|device| device.reads),
             "device_writes": self.device.map(|device| device.writes),
             "device_flushes": self.device.map(|device| device.flushes),
             "device_bytes_per_appended_byte":

@@ -26,6 +26,7 @@ fn kernel_texts() {
     assert_eq!(device.read_bytes, 6_838_083_982 * 512);
     assert_eq!(device.written_bytes, 5_170_460_600 * 512);
     assert_eq!((device.writes, device.flushes), (93_667_513, 14_413_207));
+    assert_eq!(device.reads, 11_715_223);
     // A kernel before 5.5 counts no flushes.
     assert_eq!(Device::parse("1 2 3 4 5 6 7 8 9 10 11"), None);
     assert_eq!(Device::parse("one"), None);
@@ -75,6 +76,7 @@ fn what_was_used_between_is_the_difference_of_each() {
         device: Some(Device {
             read_bytes: 11 * times,
             written_bytes: 12 * times,
+            reads: 18 * times,
             writes: 13 * times,
             flushes: 14 * times,
         }),
@@ -89,7 +91,7 @@ fn what_was_used_between_is_the_difference_of_each() {
     assert_eq!((used.faults_minor, used.faults_major), (Some(10), Some(12)));
     assert_eq!((used.read_calls, used.write_calls), (Some(14), Some(16)));
     assert_eq!((used.process_read_bytes, used.process_written_bytes), (Some(18), Some(20)));
-    let device = Device { read_bytes: 22, written_bytes: 24, writes: 26, flushes: 28 };
+    let device = Device { read_bytes: 22, written_bytes: 24, reads: 36, writes: 26, flushes: 28 };
     assert_eq!(used.device, Some(device));
     assert_eq!(used.page_cache_growth_bytes, Some(30));
     assert_eq!((used.instructions, used.cycles), (Some(32), Some(34)));
@@ -104,7 +106,13 @@ fn sums_peaks_and_ratios() {
         switches_voluntary: Some(5),
         peak_rss_bytes: Some(100),
         page_cache_growth_bytes: Some(-10),
-        device: Some(Device { read_bytes: 1, written_bytes: 3_000, writes: 2, flushes: 1 }),
+        device: Some(Device {
+            read_bytes: 1,
+            written_bytes: 3_000,
+            reads: 1,
+            writes: 2,
+            flushes: 1,
+        }),
         ..Used::default()
     };
     let other = Used {

@@ -56,7 +56,7 @@ pub(crate) struct RunArgs {
     pub(crate) partitions: Option<u32>,
 
     /// Total bytes to append over all rounds; K, M, G are powers of 1000 and KiB, MiB, GiB powers
-    /// of 1024 [default: 4500M]
+    /// of 1024 [default: 4500M; without --rounds, less on a slow or small disk]
     #[arg(long, value_name = "SIZE", conflicts_with = "duration")]
     pub(crate) total: Option<Size>,
 
@@ -135,7 +135,8 @@ pub(crate) struct RunArgs {
     pub(crate) catch_up: Option<u32>,
 
     /// Number of rounds; each runs every phase, and ratios are medians [default: 9, or 1 with
-    /// --duration; without --rounds and --total, the run ends after about a minute]
+    /// --duration; without --rounds and --total, 3 on a slow disk, and the run ends within about
+    /// a minute]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1000))]
     pub(crate) rounds: Option<u32>,
 

@@ -7,6 +7,8 @@
 
 mod buffers;
 mod file;
+mod iops;
+mod matched;
 pub(crate) mod pairs;
 mod probe;
 mod ring;
@@ -27,6 +29,8 @@ use crate::live::Live;
 
 pub use buffers::Pages;
 pub(crate) use buffers::{BLOCK_BYTES, Slots};
+pub(crate) use iops::Iops;
+pub(crate) use matched::Matched;
 pub(crate) use probe::{Abilities, abilities};
 pub use ring::Granted;
 pub(crate) use ring::Ring;

@@ -58,6 +58,8 @@ pub(crate) struct Ring {
     files: Vec<File>,
     slots: ManuallyDrop<Slots>,
     busy: Vec<bool>,
+    /// The index of each slot's file.
+    targets: Vec<usize>,
     in_flight: usize,
     granted: Granted,
     _stays_on_its_thread: PhantomData<*const ()>,
@@ -92,6 +94,7 @@ impl Ring {
         let granted = Granted { deferred_taskrun, registered_buffers, pages: slots.pages() };
         Ok(Ring {
             ring,
+            targets: (0..slots.count()).map(|slot| slot % files.len()).collect(),
             files,
             busy: vec![false; slots.count()],
             slots: ManuallyDrop::new(slots),
@@ -127,6 +130,11 @@ impl Ring {
         // SAFETY: no request on this slot is in flight: `busy` is set by every push below and
         // cleared only when its last completion was seen.
         unsafe { self.slots.bytes_mut(slot) }
+    }
+
+    /// Directs the slot's later requests to the file with this index.
+    pub(super) fn assign(&mut self, slot: usize, file: usize) {
+        self.targets[slot] = file;
     }
 
     /// Queues a write of the whole slot to `position`, a multiple of 4096. Sent by `submit`.
@@ -190,7 +198,7 @@ impl Ring {
     }
 
     fn file_of(&self, slot: usize) -> types::Fixed {
-        types::Fixed(u32::try_from(slot % self.files.len()).expect("files are few"))
+        types::Fixed(u32::try_from(self.targets[slot]).expect("files are few"))
     }
 
     fn take(&mut self, slot: usize) -> (*mut u8, u32) {

@@ -21,7 +21,7 @@ use crate::cli::outputs::{Outputs, print};
 use crate::crash;
 use crate::interrupt::{Interrupt, Slow};
 use crate::live::Live;
-use crate::machine::{Machine, Mount};
+use crate::machine::{Load, Machine, Mount};
 use crate::place::{Place, PlaceError};
 use crate::progress::Progress;
 use crate::report::Report;
@@ -78,7 +78,7 @@ fn exit_code(error: &(dyn Error + 'static)) -> u8 {
 
 fn run_engine(args: &RunArgs) -> Result<ExitCode, Box<dyn Error>> {
     let cpus = thread::available_parallelism().map_or(1, usize::from);
-    let settings = args.settings(cpus)?;
+    let mut settings = args.settings(cpus)?;
     warn_of_blocks(&args.place, [&args.ceiling_block]);
     let interrupt = Interrupt::on_signals()?;
     let outputs = Outputs::check(args.place.json.as_deref(), &args.output)?;
@@ -87,8 +87,12 @@ fn run_engine(args: &RunArgs) -> Result<ExitCode, Box<dyn Error>> {
     // Longer than the place, whose files go at its end.
     let _slow = when_slow(&interrupt);
     let mut place = take_place(&args.place)?;
-    let machine = Machine::look(place.path());
+    let machine = Machine { load: Load::sample(), ..Machine::look(place.path()) };
     let quiet = args.place.quiet || outputs.json_to_stdout();
+    if !quiet {
+        warn(&args.place, machine.load.and_then(Load::warning).as_deref());
+    }
+    let fitted = run::fit_to_disk(&mut settings, &place, &interrupt)?;
     let progress = Progress::new("round", settings.rounds, quiet);
     let live = Live::default();
     let progress = progress.in_steps(settings.steps.len()).with_speed_of(&live);
@@ -96,7 +100,8 @@ fn run_engine(args: &RunArgs) -> Result<ExitCode, Box<dyn Error>> {
     let mut note = |round: u32, step: usize, name: &str| progress.begin_step(round, step, name);
     let ran = run::run(&Corelog, &settings, &place, &interrupt, &live, &mut note);
     drop(progress);
-    let outcome = with_evidence(ran, &mut place)?;
+    let mut outcome = with_evidence(ran, &mut place)?;
+    outcome.notes.extend(fitted);
     let percentiles = args.percentiles.clone().unwrap_or_default();
     let report =
         Report { settings: &settings, machine: &machine, outcome: &outcome, started, percentiles };
@@ -118,6 +123,9 @@ fn run_sweep(args: &RunArgs) -> Result<ExitCode, Box<dyn Error>> {
     let quiet = args.place.quiet || outputs.json_to_stdout();
     let say = |line: &str| if quiet { Ok(()) } else { print(|out| writeln!(out, "{line}")) };
     fit_machine(grid[0].shards, quiet);
+    if !quiet {
+        warn(&args.place, Load::sample().and_then(Load::warning).as_deref());
+    }
     account::arm();
     let _slow = when_slow(&interrupt);
     let (shards, journal) = (grid[0].shards, grid[0].journal_words());

@@ -2,7 +2,7 @@
 
 use super::trial::Ring;
 use super::{Check, Facts, Standing};
-use crate::machine::{Limit, Machine};
+use crate::machine::{Limit, Load, Machine};
 use crate::size::{human, human_block};
 
 /// Locked memory below which the glommio runtime does not start. The ring runtime still does.
@@ -44,6 +44,7 @@ pub(super) fn checks(facts: &Facts) -> Vec<Check> {
         memory(machine),
         cpu(machine),
         governor(machine),
+        load(machine),
     ]
 }
 
@@ -365,5 +366,16 @@ fn governor(machine: &Machine) -> Check {
                 .advise("cpupower frequency-set -g performance, for repeatable results")
         }
         Some(governor) => check(name, Standing::Fit, governor),
+    }
+}
+
+fn load(machine: &Machine) -> Check {
+    let name = "load";
+    match machine.load {
+        None => unknown(name),
+        Some(load) if load.is_busy() => {
+            check(name, Standing::Poor, format!("the machine is busy: {load}")).advise(Load::ADVICE)
+        }
+        Some(load) => check(name, Standing::Fit, load.to_string()),
     }
 }

@@ -13,7 +13,7 @@ use std::process;
 use serde_json::{Value, json};
 
 use crate::interrupt::Interrupt;
-use crate::machine::Machine;
+use crate::machine::{Load, Machine};
 use crate::place::{Place, PlaceError};
 use crate::report::SCHEMA;
 
@@ -75,7 +75,7 @@ pub(crate) struct Diagnosis {
 pub(crate) fn examine(dir: &Path, interrupt: &Interrupt) -> Result<Diagnosis, PlaceError> {
     let own = dir.join(format!("corelog-doctor-{}", process::id()));
     let place = Place::take(Some(&own), false)?;
-    let machine = Machine::look(place.path());
+    let machine = Machine { load: Load::sample(), ..Machine::look(place.path()) };
     let trial = Trial::run(&place, interrupt);
     let facts = Facts { machine, trial };
     let checks = checks(&facts);

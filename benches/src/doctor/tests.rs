@@ -47,6 +47,7 @@ fn fit() -> Facts {
             rotational: Some(0),
             ..Device::default()
         }),
+        load: Some(Load { cpu_share: 0.02, average: 0.5, host_cpus: 8 }),
         ..Machine::default()
     };
     let ring = Ring::Works { synced_p50_us: 40.0, registered_buffers: true };
@@ -78,7 +79,8 @@ fn a_machine_that_says_nothing_is_unknown_and_not_unfit() {
 fn each_fault_is_named_and_nothing_else() {
     type Break = fn(&mut Facts);
     use Standing::{Poor, Unfit};
-    let cases: [(Break, &str, Standing, &str); 25] = [
+    let cases: [(Break, &str, Standing, &str); 26] = [
+        (|f| f.machine.load.as_mut().unwrap().cpu_share = 1.0, "load", Poor, "idle"),
         (|f| refuse(f, Some(2)), "io_uring", Unfit, "io_uring_disabled=0"),
         (|f| refuse(f, Some(1)), "io_uring", Unfit, "io_uring_group"),
         (|f| refuse(f, Some(0)), "io_uring", Unfit, "seccomp"),
@@ -170,7 +172,7 @@ fn the_screen_and_the_json_say_the_same() {
     let text = String::from_utf8(text).unwrap();
     assert!(text.contains("UNFIT    space                1.07 GB free of 107.37 GB\n"), "{text}");
     assert!(text.contains("                              -> free at least 2.15 GB\n"), "{text}");
-    assert!(text.ends_with("/data is NOT suitable: 1 of 18 checks failed.\n"), "{text}");
+    assert!(text.ends_with("/data is NOT suitable: 1 of 19 checks failed.\n"), "{text}");
     assert!(text.lines().count() <= 24, "more than one screen:\n{text}");
 
     let json = diagnosis.to_json();

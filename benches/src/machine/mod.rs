@@ -3,6 +3,7 @@
 mod cgroup;
 mod cpu;
 mod device;
+mod load;
 mod mount;
 mod text;
 
@@ -15,6 +16,7 @@ use crate::ceiling::{Abilities, abilities};
 pub(crate) use corelog::machine::Cgroup;
 pub(crate) use cpu::{Cpu, Memory};
 pub(crate) use device::{Device, device_dir};
+pub(crate) use load::Load;
 pub(crate) use mount::{Alignment, Mount, Space};
 pub(crate) use text::Limit;
 
@@ -31,6 +33,8 @@ pub(crate) struct Machine {
     pub(crate) space: Option<Space>,
     pub(crate) direct_io: Option<Alignment>,
     pub(crate) device: Option<Device>,
+    /// Sampling takes time, so `look` leaves it to the commands that warn about it.
+    pub(crate) load: Option<Load>,
 }
 
 /// What is known of io_uring here.
@@ -57,6 +61,7 @@ impl Machine {
             space: mount::space(dir),
             direct_io: mount::alignment(dir),
             device: device_dir(dir).map(|disk| Device::read(&disk)),
+            load: None,
         }
     }
 

@@ -4,12 +4,9 @@ use std::time::Duration;
 
 use super::Report;
 use crate::account::{STEADY_LAPS, Used};
-use crate::machine::Mount;
-use crate::results::{Figure, Pacing, Phase, Slot};
+use crate::machine::{Load, Mount};
+use crate::results::{Figure, PHASE_MIN, Pacing, Phase, Slot};
 use crate::stats::{mb_per_s, median};
-
-/// A phase that is shorter than this is start-up and noise.
-const PHASE_MIN: Duration = Duration::from_millis(50);
 
 /// How far half of the rounds' ceilings may lie from their median, as a share of it.
 const CEILING_SPREAD: f64 = 0.3;
@@ -31,6 +28,7 @@ impl Report<'_> {
     pub(crate) fn doubts(&self) -> Vec<String> {
         let mut doubts = Vec::new();
         doubts.extend(self.machine.file_system.as_ref().and_then(Mount::memory_warning));
+        doubts.extend(self.machine.load.and_then(Load::warning));
         // Rounds share --total, so more rounds alone are shorter rounds.
         let (length, more_rounds) = match self.settings.duration {
             Some(_) => ("--duration", "--rounds"),

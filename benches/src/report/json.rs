@@ -35,7 +35,9 @@ impl Report<'_> {
             put(name, Value::Null);
         }
         for phase in outcome.phases.iter().filter(|phase| !phase.rounds.is_empty()) {
-            put(phase.name, phase_json(phase));
+            let mut json = phase_json(phase);
+            json["limit"] = self.utilisation(phase).to_json();
+            put(phase.name, json);
         }
         put("ceiling", self.ceiling_json());
         put("ratio", self.of_phases(|phase| json!(phase.ratio())));
@@ -89,6 +91,9 @@ impl Report<'_> {
             "block_bytes": settings.shape.block,
             "depth": settings.shape.depth,
             "rings": settings.shape.rings,
+            "matched_files": outcome.matched_files,
+            "read_iops": outcome.iops.map(|iops| iops.read),
+            "write_iops": outcome.iops.map(|iops| iops.write),
             "granted": outcome.granted.map(granted_json),
         })
     }
@@ -150,6 +155,7 @@ fn phase_json(phase: &Phase) -> Value {
             "ceiling_is": phase.ceiling,
             "of_ceiling": phase.of_ceiling(),
         },
+        "matched": phase.matched(),
         "usage": used.map(|used| used.to_json(bytes, is_append.then_some(bytes))),
         "rounds": phase.rounds.iter().map(round_json).collect::<Vec<_>>(),
     })
@@ -170,6 +176,7 @@ fn round_json(round: &PhaseRound) -> Value {
         "cpu_s_per_gb": round.used.cpu_s_per_gb(round.bytes),
         "engine": round.engine,
         "ceiling": round.ceiling,
+        "matched": round.matched,
         "series": series_json(&round.series, round.elapsed),
     })
 }

@@ -11,6 +11,7 @@ mod doubts;
 pub(crate) mod hdr;
 pub(crate) mod html;
 mod json;
+mod limit;
 pub(crate) mod schema;
 mod text;
 

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 use super::*;
 use crate::account::Used;
-use crate::ceiling::{Granted, Pages, Synced};
+use crate::ceiling::{Granted, Iops, Pages, Synced};
 use crate::latency::Latency;
 use crate::results::{Pacing, PhaseRound, Series};
 use crate::run::Ended;
@@ -51,6 +51,7 @@ fn fill(phase: &mut Phase, bytes: u64, messages: u64, pairs: [(f64, f64); 3]) {
             used: Used::sample(bytes / 2),
             engine,
             ceiling: Some(ceiling),
+            matched: (phase.name != "durable").then_some(ceiling * 0.9375),
         });
     }
 }
@@ -73,6 +74,8 @@ fn outcome() -> Outcome {
             registered_buffers: true,
             pages: Pages::Transparent,
         }),
+        matched_files: Some(4),
+        iops: Some(Iops { read: 480.0, write: 360.0 }),
         batch_bytes: 1_048_256,
         rounds: 3,
         ended: Ended::Complete,
@@ -364,6 +367,8 @@ fn a_run_without_a_whole_round_has_no_figures_and_no_made_up_ones() {
         phases: Settings::sample().phases(None),
         synced: Synced::default(),
         granted: None,
+        matched_files: None,
+        iops: None,
         batch_bytes: 1,
         rounds: 0,
         ended: Ended::Interrupted,
@@ -396,4 +401,38 @@ fn no_figure_is_negative_and_times_say_their_unit() {
         }
     }
     walk("", &report(&outcome(), |report| report.to_json()));
+}
+
+#[test]
+fn the_limit_is_the_saturated_resource() {
+    // Rounds of 1.5 s on a disk of 360 writes and 2,000 MB per second.
+    for (writes, mb, thread_ms, elapsed_ms, expected) in [
+        (500, 100, 100, 1500, "iops"),
+        (400, 2990, 1500, 1500, "bandwidth"),
+        (10, 100, 1400, 1500, "cpu"),
+        (10, 100, 100, 1500, "unknown"),
+        (500, 100, 100, 10, "unknown"),
+    ] {
+        let mut outcome = outcome();
+        for round in &mut outcome.phases[0].rounds {
+            round.elapsed = Duration::from_millis(elapsed_ms);
+            round.used = Used::sample(mb * 1_000_000);
+            round.used.device.as_mut().unwrap().writes = writes;
+            round.used.busiest_thread = Some(Duration::from_millis(thread_ms));
+        }
+        let limit = &report(&outcome, |report| report.to_json())["append"]["limit"];
+        assert_eq!(limit["resource"], expected, "{limit}");
+    }
+}
+
+#[test]
+fn a_busy_machine_is_doubted() {
+    let doubts = |average| {
+        let load = Some(crate::machine::Load { cpu_share: 0.0, average, host_cpus: 2 });
+        let machine = &Machine { load, ..Machine::default() };
+        let percentiles = Percentiles::default();
+        report(&outcome(), |report| Report { machine, percentiles, ..*report }.doubts())
+    };
+    assert!(doubts(15.0).concat().contains("load average 15.0"));
+    assert!(doubts(0.5).is_empty());
 }

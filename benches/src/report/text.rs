@@ -1,4 +1,4 @@
-//! The report for people: two or three lines a phase.
+//! The report for people: a few lines per phase.
 
 use std::io::{self, Write};
 
@@ -34,6 +34,10 @@ impl Report<'_> {
                 size::human_block(settings.shape.block as u64),
                 describe(granted),
             )?;
+        }
+        if let Some(files) = outcome.matched_files {
+            let work = "every byte copied before a write and checksummed after a read";
+            writeln!(out, "matched baseline: files {files}, {work}")?;
         }
         writeln!(out)?;
         for phase in &outcome.phases {
@@ -73,9 +77,30 @@ impl Report<'_> {
                 writeln!(out, "{name:<8} {engine:.digits$} {unit}, raw I/O baseline not measured")?
             }
         }
+        if let Some(matched) = phase.matched() {
+            let percent = |ratio: f64| format!("{:.1} %", ratio * 100.0);
+            writeln!(
+                out,
+                "{:<8} {} of matched ({:.0} MB/s){}",
+                "",
+                percent(matched.ratio),
+                matched.mb_per_s,
+                interval_words(matched.ratio_interval_95, percent)
+            )?;
+        }
         self.print_latency(out, phase)?;
         print_usage(out, phase)?;
+        self.print_limit(out, phase)?;
         print_journal(out, phase)
+    }
+
+    fn print_limit(&self, out: &mut dyn Write, phase: &Phase) -> io::Result<()> {
+        let used = Used::merged(phase.rounds.iter().map(|round| &round.used));
+        let operations = match used.and_then(|used| used.device_operations_per_s()) {
+            Some(rate) => format!("{rate:.0} device operations/s"),
+            None => "no device counters".to_owned(),
+        };
+        writeln!(out, "{:<8} {operations}; {}", "", self.utilisation(phase).words())
     }
 }
 

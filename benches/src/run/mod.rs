@@ -4,6 +4,7 @@
 //! rounds', so that a device that drifts drifts out of it. `preset` and `settings` say what a round
 //! does, `round` does it.
 
+mod fit;
 pub(crate) mod kept;
 pub(crate) mod preset;
 mod round;
@@ -12,10 +13,11 @@ pub(crate) mod sweep;
 
 use std::time::{Duration, Instant};
 
-use self::preset::Step;
+pub(crate) use self::fit::fit_to_disk;
+use self::preset::{Preset, Step};
 use self::round::Runner;
 pub(crate) use self::settings::{Rate, Settings};
-use crate::ceiling::{Ceiling, Granted, Synced};
+use crate::ceiling::{Ceiling, Granted, Iops, Matched, Synced};
 use crate::content::Content;
 use crate::interrupt::Interrupt;
 use crate::live::Live;
@@ -53,6 +55,10 @@ pub(crate) struct Outcome {
     pub(crate) phases: Vec<Phase>,
     pub(crate) synced: Synced,
     pub(crate) granted: Option<Granted>,
+    /// Files of the matched baseline; None without it.
+    pub(crate) matched_files: Option<usize>,
+    /// None if the run was interrupted or too short to need it.
+    pub(crate) iops: Option<Iops>,
     /// The mean of the batches.
     pub(crate) batch_bytes: u64,
     /// Rounds that are whole.
@@ -98,16 +104,26 @@ pub(crate) fn run<O: Opener>(
     let content = Content::of(settings.seed, &settings.sizes)?;
     let small = Content::new(settings.seed, 1, DURABLE_PAYLOAD_BYTES)?;
     let batches_per_s = settings.rate.map(|rate| rate.batches_per_s(&content));
-    let Extent { plan, ceiling_bytes } = extent(settings, place, &content)?;
+    let Extent { plan, ceiling_bytes, has_room_for_matched } = extent(settings, place, &content)?;
+    // A sweep reports neither the matched baseline nor limits.
+    let is_detailed = settings.preset != Preset::Sweep;
+    let matched = (is_detailed && settings.has(Step::Append) && has_room_for_matched)
+        .then(|| Matched::new(ceiling_bytes, settings.partitions, settings.shape));
     let mut outcome = Outcome {
         phases: settings.phases(batches_per_s),
         synced: Synced::default(),
         granted: None,
+        matched_files: matched.map(|matched| matched.files),
+        iops: None,
         batch_bytes: content.batch_len_mean(),
         rounds: 0,
         ended: Ended::Complete,
         notes: Vec::new(),
     };
+    if !has_room_for_matched {
+        let note = "The matched baseline was skipped: free some disk space to measure it.";
+        outcome.notes.push(note.to_owned());
+    }
     let begun = Instant::now();
     let ceiling = Ceiling::new(place.ceiling_dir()?, interrupt.clone()).telling(live);
     let runner = Runner {
@@ -122,6 +138,7 @@ pub(crate) fn run<O: Opener>(
         batches_per_s,
         ceiling,
         ceiling_bytes,
+        matched,
         begun,
     };
     for number in 0..settings.rounds {
@@ -140,6 +157,13 @@ pub(crate) fn run<O: Opener>(
             Err(error) => return Err(error),
         }
     }
+    if is_detailed && !interrupt.is_raised() && outcome.phases.iter().any(Phase::is_long_enough) {
+        place.settle()?;
+        match Iops::measure(&runner.ceiling, settings.shape.rings).map_err(RunError::from) {
+            Err(error) if error.is_interrupt() => outcome.ended = Ended::Interrupted,
+            iops => outcome.iops = Some(iops?),
+        }
+    }
     Ok(outcome)
 }
 
@@ -147,15 +171,21 @@ pub(crate) fn run<O: Opener>(
 struct Extent {
     plan: Plan,
     ceiling_bytes: u64,
+    has_room_for_matched: bool,
+}
+
+/// Disk space that a run needs beyond its data.
+fn slack_bytes(settings: &Settings, kept_rounds: u64) -> u64 {
+    SPACE_SLACK_BYTES
+        + settings.all_partitions() * PARTITION_SLACK_BYTES
+        + settings.journal_space() * kept_rounds
 }
 
 /// Decides how much a round moves, and refuses a disk that has no room for it.
 fn extent(settings: &Settings, place: &Place, content: &Content) -> Result<Extent, RunError> {
     let batch_bytes = content.batch_len_mean();
     let kept_rounds = if place.keeps() { u64::from(settings.rounds) } else { 1 };
-    let slack = SPACE_SLACK_BYTES
-        + settings.all_partitions() * PARTITION_SLACK_BYTES
-        + settings.journal_space() * kept_rounds;
+    let slack = slack_bytes(settings, kept_rounds);
     let Settings { producers, partitions, seed, skew, .. } = *settings;
     let plan = |batches| match settings.shuffle {
         false => Plan::new(producers, partitions, batches),
@@ -163,7 +193,11 @@ fn extent(settings: &Settings, place: &Place, content: &Content) -> Result<Exten
     };
     if !settings.has(Step::Append) {
         place.need_space(slack, None)?;
-        return Ok(Extent { plan: plan(1), ceiling_bytes: CEILING_BYTES });
+        return Ok(Extent {
+            plan: plan(1),
+            ceiling_bytes: CEILING_BYTES,
+            has_room_for_matched: true,
+        });
     }
     // What consumers catch up with is appended before, by the engine and by the ceiling.
     let times = if settings.catch_up > 0 { 2 } else { 1 };
@@ -172,13 +206,15 @@ fn extent(settings: &Settings, place: &Place, content: &Content) -> Result<Exten
         let ceiling_bytes = scaled.clamp(CEILING_BYTES_MIN, CEILING_BYTES);
         // As much as the disk has room for; old segments that are deleted make room themselves.
         let room = place.available()?.saturating_sub(slack + times * ceiling_bytes);
+        let has_room_for_matched = room >= 2 * ceiling_bytes;
+        let room = if has_room_for_matched { room - ceiling_bytes } else { room };
         let batches = match settings.log.max_topic_size {
             Some(_) => u64::from(u32::MAX),
             None => room / (kept_rounds * times) / batch_bytes,
         };
         let plan = plan(batches);
         place.need_space(slack + times * ceiling_bytes + plan.lane_count() * batch_bytes, None)?;
-        return Ok(Extent { plan, ceiling_bytes });
+        return Ok(Extent { plan, ceiling_bytes, has_room_for_matched });
     }
     let round_bytes = settings.total_bytes.div_ceil(u64::from(settings.rounds));
     let plan = plan(round_bytes.div_ceil(batch_bytes));
@@ -187,7 +223,8 @@ fn extent(settings: &Settings, place: &Place, content: &Content) -> Result<Exten
     let data = bytes.saturating_mul(times).saturating_mul(kept_rounds.saturating_add(1));
     place.need_space(data.saturating_add(slack), Some("--total"))?;
     let ceiling_bytes = plan.timed_batches() * batch_bytes;
-    Ok(Extent { plan, ceiling_bytes })
+    let has_room_for_matched = place.available()? >= data + slack + ceiling_bytes;
+    Ok(Extent { plan, ceiling_bytes, has_room_for_matched })
 }
 
 #[cfg(test)]

@@ -3,9 +3,11 @@
 use std::future::Future;
 use std::ops::Range;
 use std::path::Path;
+use std::thread;
 use std::time::Duration;
 
 use bytes::Bytes;
+use corelog::error::{AppendError, PollError};
 use corelog::{Client, Limits, PartitionId, Poll, TopicConfig};
 
 use crate::account::JournalUse;
@@ -17,6 +19,9 @@ const STREAM: u32 = 0;
 
 /// Partitions that one request creates.
 const CREATED_AT_ONCE: u32 = 50;
+
+/// The pause before a call that was refused as busy is repeated.
+const BUSY_PAUSE: Duration = Duration::from_micros(200);
 
 /// Opens Corelog.
 pub(crate) struct Corelog;
@@ -160,6 +165,19 @@ fn limits(demand: &Demand) -> Limits {
     }
 }
 
+/// Repeats a call until the engine has room for it. Blocking keeps the caller's appends in order.
+/// It cannot deadlock: `limits` provides a reply slot for every outstanding call, and the engine
+/// frees all other room when it answers.
+fn admitted<C>(call: impl Fn() -> C, is_busy: impl Fn(&C) -> bool) -> C {
+    loop {
+        let call = call();
+        if !is_busy(&call) {
+            return call;
+        }
+        thread::sleep(BUSY_PAUSE);
+    }
+}
+
 impl Engine for Open {
     type Records = corelog::Records;
 
@@ -174,7 +192,10 @@ impl Engine for Open {
             Topic::Durable => corelog::Ack::Durable,
         };
         // The call takes the place in the order; only the answer is awaited.
-        let call = self.client.append(id(topic, partition), batch, ack);
+        let call = admitted(
+            || self.client.append(id(topic, partition), batch.clone(), ack),
+            |call| matches!(call.refusal(), Some(AppendError::Busy)),
+        );
         async move { Ok(call.await.map(drop)?) }
     }
 
@@ -186,8 +207,11 @@ impl Engine for Open {
         bytes_max: usize,
         wait: Duration,
     ) -> impl Future<Output = Result<corelog::Records, EngineError>> + Send {
-        let poll = Poll::offset(offset).max_bytes(bytes_max).max_wait(wait);
-        let call = self.client.poll(id(topic, partition), poll);
+        let poll = || Poll::offset(offset).max_bytes(bytes_max).max_wait(wait);
+        let call = admitted(
+            || self.client.poll(id(topic, partition), poll()),
+            |call| matches!(call.refusal(), Some(PollError::Busy)),
+        );
         async move { Ok(call.await?) }
     }
 
@@ -227,5 +251,43 @@ fn number(topic: Topic) -> u32 {
     match topic {
         Topic::Written => 0,
         Topic::Durable => 1,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::content::{BatchId, Content, Outbox};
+    use crate::outstanding::Outstanding;
+    use crate::place::tests::test_dir;
+    use crate::run::Settings;
+
+    #[test]
+    fn calls_wait_while_too_much_is_in_flight() {
+        let (place, interrupt) = (test_dir("subject-busy"), Interrupt::default());
+        let content = Content::new(1, 1, 100).unwrap();
+        let limits = Limits { client_requests_in_flight: 1, ..Limits::default() };
+        let builder = corelog::Engine::builder(place.round_dir(0)).shards(1);
+        let engine = builder.limits(limits).open().unwrap();
+        let open = Open { client: engine.client(), engine, ack: corelog::Ack::Written };
+        open.client.catalog().create_stream("bench").wait().unwrap();
+        let demand = Settings::sample().demand(&content, 1);
+        create(&open.client, Topic::Written, &demand, &interrupt).unwrap();
+        let id = BatchId { round: 0, producer: 0, partition: 0, sequence: 0 };
+        // A poll of an empty partition holds the only place until its wait ends.
+        let holder = open.poll(Topic::Written, 1, 0, 4096, Duration::from_millis(50));
+        let append = open.append(Topic::Written, 0, Outbox::new(&content).batch(id));
+        let poll = open.poll(Topic::Written, 0, 0, 4096, Duration::ZERO);
+        let all = async {
+            assert!(holder.await.unwrap().slices().is_empty());
+            append.await.unwrap();
+            poll.await.unwrap().next_offset()
+        };
+        let mut outstanding = Outstanding::on_this_thread();
+        let ended = outstanding.push(std::time::Instant::now(), all);
+        let (next_offset, _) = ended.or_else(|| outstanding.wait_any(&interrupt).unwrap()).unwrap();
+        assert_eq!(next_offset, 1);
+        drop(outstanding);
+        open.close().unwrap();
     }
 }

@@ -123,7 +123,8 @@ pub(crate) trait Engine: Sync {
     type Records: Records;
 
     /// Appends a producer's batch. It takes its place in the partition's order now, not when the
-    /// future is first polled; the future ends when the topic's promise holds.
+    /// future is first polled; the future ends when the topic's promise holds. Like `poll`, the call
+    /// blocks while the engine has no room.
     fn append(
         &self,
         topic: Topic,

@@ -249,3 +249,38 @@ fn a_sweep_reports_and_draws_every_point() {
     let page = std::fs::read_to_string(dir.join("sweep.html")).unwrap();
     assert_eq!(page.matches("<circle").count(), 3 * points.len());
 }
+
+#[test]
+fn the_matched_baseline_and_the_limit_are_reported_and_optional() {
+    fn remove(value: &mut Value, keys: &[&str]) {
+        match value {
+            Value::Object(map) => {
+                map.retain(|key, _| !keys.contains(&key.as_str()));
+                map.values_mut().for_each(|value| remove(value, keys));
+            }
+            Value::Array(all) => all.iter_mut().for_each(|value| remove(value, keys)),
+            _ => {}
+        }
+    }
+    let dir = dir("matched");
+    let text = prints(&dir, 0, &format!("{RUN} --ceiling-block 64KiB --json new --html page"));
+    let page = || fs::read_to_string(dir.join("page")).unwrap();
+    for (shown, limit) in [(text, "; limit: "), (page(), "Limit: ")] {
+        assert_eq!(shown.matches("% of matched (").count(), 2, "{shown}");
+        assert_eq!(shown.matches(limit).count(), 3, "{shown}");
+    }
+    let mut run = read(&dir.join("new"));
+    assert_eq!(run["ceiling"]["matched_files"], 2);
+    for phase in ["append", "poll"] {
+        let rounds = run[phase]["rounds"].as_array().unwrap();
+        assert!(rounds.iter().all(|round| round["matched"].as_f64() > Some(0.0)), "{phase}");
+    }
+
+    remove(&mut run, &["matched", "matched_files", "limit", "read_iops", "write_iops"]);
+    remove(&mut run, &["device_reads", "device_operations_per_s"]);
+    as_its_schema_says("run", &run);
+    fs::write(dir.join("old"), run.to_string()).unwrap();
+    assert!(prints(&dir, 0, "compare old new").contains("ratio.append"));
+    prints(&dir, 0, "report old --html page");
+    assert!(!page().contains("% of matched") && !page().contains("Limit: "));
+}

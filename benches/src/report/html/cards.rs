@@ -46,6 +46,19 @@ fn card(run: &Value, phase: &Phase<'_>) -> String {
             interval(run, name, is_time).unwrap_or_default(),
         );
     }
+    if let Some(ratio) = number(json, "/matched/ratio") {
+        let (share, rate) = (figure(ratio * 100.0), figure_of(&json["matched"]["mb_per_s"]));
+        let _ = writeln!(card, "<p>{share} % of matched ({rate}\u{a0}MB/s)</p>");
+    }
+    if let Some(resource) = json["limit"]["resource"].as_str() {
+        let limit = match resource {
+            "iops" => "IOPS",
+            "bandwidth" => "bandwidth",
+            "cpu" => "CPU",
+            _ => "cannot tell",
+        };
+        let _ = writeln!(card, "<p>Limit: {limit}</p>");
+    }
     let latency = &json["latency_us"];
     let _ = writeln!(
         card,

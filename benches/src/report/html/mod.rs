@@ -24,6 +24,9 @@ const HOW_TO_READ: &str = "\
 same disk, so changes in disk speed affect both. The percentage of raw speed is the median of the \
 ratios of the rounds, so it can differ from the ratio of the two medians. For a latency it is the \
 raw time divided by the engine&#39;s. Its 95 % confidence interval needs 6 rounds.</p>
+<p>The matched baseline adds the work that no log can avoid: it uses several files, copies every \
+byte that it writes and checksums every byte that it reads. A resource is named as the limit if \
+the phase used at least 80 % of it.</p>
 <p>Where a phase&#39;s main figure is a time, its p50 is that figure: the median over the rounds. \
 All other percentiles, and the latency chart, come from one histogram of all samples. In a closed \
 loop each operation waits for an earlier one to complete, so latencies are service times. In an \
@@ -137,7 +140,7 @@ fn date(unix_s: f64) -> String {
 /// A row of a table over the phases: its words, and where the figure stands.
 type Row = (&'static str, &'static str);
 
-const FIGURES: [Row; 14] = [
+const FIGURES: [Row; 15] = [
     ("MB/s", "/mb_per_s"),
     ("messages per second", "/messages_per_s"),
     ("operations per second", "/operations_per_s"),
@@ -152,9 +155,14 @@ const FIGURES: [Row; 14] = [
     ("service time p50, us", "/service_latency_us/p50"),
     ("service time p99, us", "/service_latency_us/p99"),
     ("% of raw speed", "/figure/of_ceiling"),
+    ("% of matched", "/matched/ratio"),
 ];
 
-const COSTS: [Row; 21] = [
+const COSTS: [Row; 26] = [
+    ("device operations per second", "/usage/device_operations_per_s"),
+    ("IOPS used, %", "/limit/iops_share"),
+    ("bandwidth used, %", "/limit/bandwidth_share"),
+    ("CPU used, %", "/limit/cpu_share"),
     ("CPU, % of a core", "/usage/cpu_percent"),
     ("CPU, seconds per GB", "/usage/cpu_s_per_gb"),
     ("context switches, voluntary", "/usage/context_switches_voluntary"),
@@ -166,6 +174,7 @@ const COSTS: [Row; 21] = [
     ("process writes, MB", "/usage/process_written_bytes"),
     ("device writes, MB", "/usage/device_written_bytes"),
     ("device reads, MB", "/usage/device_read_bytes"),
+    ("device read requests", "/usage/device_reads"),
     ("device write requests", "/usage/device_writes"),
     ("device flushes", "/usage/device_flushes"),
     ("device bytes per byte appended", "/usage/device_bytes_per_appended_byte"),
@@ -190,7 +199,7 @@ fn costs(phases: &[Phase<'_>]) -> String {
 fn scale(path: &str) -> f64 {
     if path.ends_with("bytes") {
         1e-6
-    } else if path.ends_with("of_ceiling") {
+    } else if ["of_ceiling", "ratio", "share"].iter().any(|end| path.ends_with(end)) {
         100.0
     } else {
         1.0

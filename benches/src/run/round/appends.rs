@@ -5,6 +5,7 @@ use std::thread;
 use std::time::Duration;
 
 use super::{Begin, Outcome, Runner, State, ring_rate, uninterrupted};
+use crate::ceiling::Matched;
 use crate::phases::follow::{self, Follow, From};
 use crate::phases::moved::Moved;
 use crate::phases::plan::Sent;
@@ -51,8 +52,9 @@ impl<O: Opener> Runner<'_, O> {
         }
         self.open(state)?;
         let shape = settings.shape;
-        let (wrote, appended) = self.beside(
+        let (wrote, matched, appended) = self.between(
             state.number,
+            Matched::write,
             || {
                 uninterrupted(match settings.catch_up {
                     0 => self.ceiling.write_once(self.ceiling_bytes, shape).map(|one| (one, None)),
@@ -88,7 +90,9 @@ impl<O: Opener> Runner<'_, O> {
                 append.elapsed().as_secs_f64()
             ));
         }
-        self.add(outcome, "append", (append, used.clone()), written);
+        // The matched writes had the disk to themselves, unlike appends during a catch-up.
+        let matched = matched.filter(|_| settings.catch_up == 0);
+        self.add_matched(outcome, "append", (append, used.clone()), written, matched);
         for (name, moved, ceiling) in [("tail", tail, written), ("catch_up", catch_up, read)] {
             if let Some(moved) = moved {
                 self.add(outcome, name, (moved, used.clone()), ceiling);

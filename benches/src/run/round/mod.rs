@@ -12,7 +12,7 @@ use super::preset::Step;
 use super::{Outcome, Settings};
 use crate::account::{Meter, Used};
 use crate::ceiling::pairs::{self, pair};
-use crate::ceiling::{Ceiling, CeilingError};
+use crate::ceiling::{Ceiling, CeilingError, Matched};
 use crate::content::Content;
 use crate::interrupt::Interrupt;
 use crate::live::Live;
@@ -46,6 +46,7 @@ pub(super) struct Runner<'a, O> {
     pub(super) ceiling: Ceiling,
     /// Bytes that the ceiling moves beside the appends and the polls.
     pub(super) ceiling_bytes: u64,
+    pub(super) matched: Option<Matched>,
     /// When the run began.
     pub(super) begun: Instant,
 }
@@ -91,6 +92,9 @@ impl<O: Opener> Runner<'_, O> {
         }
         self.close(&mut state)?;
         self.ceiling.remove_files(self.settings.shape.rings)?;
+        if let Some(matched) = self.matched {
+            matched.remove_files(&self.ceiling)?;
+        }
         if self.place.keeps() && self.settings.has(Step::Append) {
             self.kept(number, state.sent).save(self.place)?;
         }
@@ -112,8 +116,9 @@ impl<O: Opener> Runner<'_, O> {
         self.open(state)?;
         let State { number, engine, sent, .. } = state;
         let engine = engine.as_ref().expect("opened before");
-        let (read, polled) = self.beside(
+        let (read, matched, polled) = self.between(
             *number,
+            Matched::read,
             || self.read_ring(),
             || {
                 self.measured(Some(engine), |begin| {
@@ -125,7 +130,7 @@ impl<O: Opener> Runner<'_, O> {
             },
         )?;
         let ceiling = ring_rate("poll", &read, &mut outcome.notes);
-        self.add(outcome, "poll", polled, ceiling);
+        self.add_matched(outcome, "poll", polled, ceiling, matched);
         Ok(())
     }
 
@@ -175,6 +180,26 @@ impl<O: Opener> Runner<'_, O> {
             Some(_) => pairs::around(self.place, ring, engine)?,
         };
         Ok((figures.into_iter().flatten().collect(), measured))
+    }
+
+    /// Like `beside`, with the matched baseline on the other side of the engine, so that both
+    /// baselines are its neighbours in time.
+    fn between<C, E>(
+        &self,
+        round: u32,
+        transfer: fn(Matched, &Ceiling) -> Result<f64, CeilingError>,
+        ring: impl Fn() -> Result<Option<C>, RunError>,
+        engine: impl FnOnce() -> Result<E, RunError>,
+    ) -> Result<(Vec<C>, Option<f64>, E), RunError> {
+        let others = || self.beside(round, ring, engine);
+        let (matched, (raw, measured)) = match self.matched {
+            Some(matched) => {
+                let baseline = || uninterrupted(transfer(matched, &self.ceiling));
+                pair(self.place, round + 1, baseline, others)?
+            }
+            None => (None, others()?),
+        };
+        Ok((raw, matched, measured))
     }
 
     /// What the ring reads of the files that it has written.
@@ -237,8 +262,20 @@ impl<O: Opener> Runner<'_, O> {
         &self,
         outcome: &mut Outcome,
         name: &str,
+        measured: (Moved, Used),
+        ceiling: Option<f64>,
+    ) {
+        self.add_matched(outcome, name, measured, ceiling, None);
+    }
+
+    /// Like `add`, with the MB/s of the matched baseline.
+    fn add_matched(
+        &self,
+        outcome: &mut Outcome,
+        name: &str,
         (moved, used): (Moved, Used),
         ceiling: Option<f64>,
+        matched: Option<f64>,
     ) {
         let mut phases = outcome.phases.iter_mut();
         let phase = phases.find(|phase| phase.name == name).expect("the workload has the phase");
@@ -266,6 +303,7 @@ impl<O: Opener> Runner<'_, O> {
             used,
             engine,
             ceiling,
+            matched,
         });
     }
 }

@@ -1,0 +1,77 @@
+//! How many small requests per second the device completes.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use super::ring::{Ring, Sync};
+use super::{BLOCK_BYTES, Ceiling, CeilingError, Shape, Slots, Step, file, together};
+use crate::rng::Rng;
+
+const DEPTH: usize = 32;
+/// Blocks in each ring's file.
+const BLOCKS: usize = 2048;
+/// Visits every block, and keeps requests in flight apart so that the kernel cannot merge them.
+const STRIDE: usize = 37;
+/// Not counted: a throttled volume allows a short burst.
+const WARM_UP: Duration = Duration::from_millis(200);
+const COUNTED: Duration = Duration::from_millis(300);
+
+/// Scattered 4 KiB requests per second.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Iops {
+    pub(crate) read: f64,
+    pub(crate) write: f64,
+}
+
+impl Iops {
+    /// Replaces the files of the sequential baseline, and removes them.
+    pub(crate) fn measure(ceiling: &Ceiling, rings: usize) -> Result<Iops, CeilingError> {
+        let bytes = (rings * BLOCKS * BLOCK_BYTES) as u64;
+        ceiling.write_once(bytes, Shape { block: 1 << 20, depth: 2, rings })?;
+        let iops = Iops { read: rate(ceiling, rings, false)?, write: rate(ceiling, rings, true)? };
+        ceiling.remove_files(rings)?;
+        Ok(iops)
+    }
+}
+
+fn rate(ceiling: &Ceiling, rings: usize, writes: bool) -> Result<f64, CeilingError> {
+    let paths: Vec<_> = (0..rings).map(|ring| ceiling.sequential_path(ring)).collect();
+    let total = AtomicU64::new(0);
+    together::run(
+        &paths,
+        |path| {
+            let failed = |step| move |error| CeilingError::new(step, path, error);
+            let slots = Slots::new(DEPTH, BLOCK_BYTES).map_err(failed(Step::Map))?;
+            let mut ring = Ring::new(file::reopen(path)?, slots).map_err(failed(Step::Ring))?;
+            (0..DEPTH).for_each(|slot| Rng::new(slot as u64).fill(ring.idle_slot(slot)));
+            Ok(ring)
+        },
+        |path, ring| {
+            let failed = |error| CeilingError::new(Step::Ring, path, error);
+            let mut idle: Vec<usize> = (0..DEPTH).collect();
+            let (start, mut block, mut count) = (Instant::now(), 0, 0);
+            while start.elapsed() < WARM_UP + COUNTED {
+                ceiling.check_interrupt(path)?;
+                for slot in idle.drain(..) {
+                    block = (block + STRIDE) % BLOCKS;
+                    let position = (block * BLOCK_BYTES) as u64;
+                    match writes {
+                        true => ring.write(slot, position, Sync::No),
+                        false => ring.read(slot, position),
+                    }
+                }
+                ring.submit(1).map_err(failed)?;
+                while let Some(done) = ring.ended() {
+                    done.result.map_err(failed)?;
+                    idle.push(done.slot);
+                }
+                if start.elapsed() >= WARM_UP {
+                    count += idle.len() as u64;
+                }
+            }
+            total.fetch_add(count, Ordering::Relaxed);
+            Ok(())
+        },
+    )?;
+    Ok(total.into_inner().max(1) as f64 / COUNTED.as_secs_f64())
+}

@@ -1,0 +1,238 @@
+//! The matched baseline: raw I/O plus the work that no log can avoid.
+//!
+//! It spreads its blocks over a file per partition, copies every byte before writing it, and
+//! verifies a checksum over every byte that it reads. Each request is submitted before the next
+//! block is touched, so the device works meanwhile.
+
+use std::collections::VecDeque;
+use std::io;
+use std::path::PathBuf;
+
+use corelog_format::checksum::xxh3;
+
+use super::buffers::Slots;
+use super::ring::{Ring, Sync};
+use super::{Ceiling, CeilingError, Shape, Step, file, together};
+use crate::rng::Rng;
+use crate::stats::mb_per_s;
+
+/// Fits into the descriptors that an open engine leaves to the rest of the process.
+const FILES_MAX: usize = 64;
+const BLOCK_MAX: usize = 1 << 20;
+/// Requests in flight per ring.
+const DEPTH: usize = 8;
+/// Buffers per ring, and blocks to copy from: enough that neither stays in a core's own cache.
+const BUFFERS: usize = 32;
+const SOURCES: usize = 16;
+/// A stored message with 1,000 bytes of payload.
+const FRAME_BYTES: usize = 1048;
+/// A block starts with its number, and each frame after that with its checksum.
+const WORD: usize = 8;
+
+/// The dimensions of the matched baseline.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Matched {
+    pub(crate) files: usize,
+    rings: usize,
+    block: usize,
+    blocks_per_ring: usize,
+}
+
+impl Matched {
+    /// For `bytes` over `partitions`, beside a raw baseline of this shape. Like a shard, a ring
+    /// without a partition does nothing.
+    pub(crate) fn new(bytes: u64, partitions: u32, raw: Shape) -> Matched {
+        let block = raw.block.min(BLOCK_MAX);
+        let blocks = bytes.div_ceil(block as u64).max(1) as usize;
+        let files = (partitions as usize).min(FILES_MAX.max(raw.rings)).min(blocks);
+        let rings = raw.rings.min(files);
+        Matched { files, rings, block, blocks_per_ring: blocks.div_ceil(rings) }
+    }
+
+    /// Writes new, preallocated files, and returns MB/s. They are synced after the clock stops.
+    pub(crate) fn write(self, ceiling: &Ceiling) -> Result<f64, CeilingError> {
+        let sources = vec![framed(self.block); SOURCES.min(self.blocks_per_ring)];
+        let rate = self.measure(ceiling, Some(&sources))?;
+        for path in self.paths(ceiling) {
+            let synced = file::reopen(&path)?.sync_all();
+            synced.map_err(|error| CeilingError::new(Step::Sync, &path, error))?;
+        }
+        Ok(rate)
+    }
+
+    /// Reads and verifies what `write` wrote, and returns MB/s.
+    pub(crate) fn read(self, ceiling: &Ceiling) -> Result<f64, CeilingError> {
+        self.measure(ceiling, None)
+    }
+
+    pub(crate) fn remove_files(self, ceiling: &Ceiling) -> Result<(), CeilingError> {
+        self.paths(ceiling).try_for_each(|path| file::remove(&path))
+    }
+
+    fn paths(self, ceiling: &Ceiling) -> impl Iterator<Item = PathBuf> {
+        (0..self.files).map(|number| ceiling.dir.join(format!("matched-{number}")))
+    }
+
+    fn measure(self, ceiling: &Ceiling, sources: Option<&[Vec<u8>]>) -> Result<f64, CeilingError> {
+        let job = |ring| Job {
+            ceiling,
+            paths: self.paths(ceiling).skip(ring).step_by(self.rings).collect(),
+            block: self.block,
+            blocks: self.blocks_per_ring,
+            sources,
+        };
+        let jobs: Vec<_> = (0..self.rings).map(job).collect();
+        let spans = together::run(&jobs, Job::prepare, Job::transfer)?;
+        let bytes = self.rings * self.blocks_per_ring * self.block;
+        Ok(mb_per_s(bytes as u64, together::elapsed(&spans)))
+    }
+}
+
+/// A block of random frames with their checksums.
+fn framed(bytes: usize) -> Vec<u8> {
+    let mut block = vec![0; bytes];
+    Rng::new(0).fill(&mut block);
+    for frame in block[WORD..].chunks_mut(FRAME_BYTES) {
+        let (checksum, body) = frame.split_at_mut(WORD);
+        checksum.copy_from_slice(&xxh3(body).to_le_bytes());
+    }
+    block
+}
+
+fn is_intact(block: &[u8], number: usize) -> bool {
+    let is_valid = |frame: &[u8]| frame[..WORD] == xxh3(&frame[WORD..]).to_le_bytes();
+    block[..WORD] == (number as u64).to_le_bytes()
+        && block[WORD..].chunks(FRAME_BYTES).all(is_valid)
+}
+
+/// One ring's share. Its blocks go to its files in turn.
+struct Job<'a> {
+    ceiling: &'a Ceiling,
+    paths: Vec<PathBuf>,
+    block: usize,
+    blocks: usize,
+    /// The blocks to write; None to read.
+    sources: Option<&'a [Vec<u8>]>,
+}
+
+impl Job<'_> {
+    fn prepare(&self) -> Result<Ring, CeilingError> {
+        let failed = |step| move |error| CeilingError::new(step, &self.paths[0], error);
+        let bytes = self.blocks.div_ceil(self.paths.len()) * self.block;
+        let files = self.paths.iter().map(|path| match self.sources {
+            Some(_) => file::create(path, bytes as u64),
+            None => file::reopen(path),
+        });
+        let files = files.collect::<Result<_, _>>()?;
+        let slots = Slots::new(BUFFERS.min(self.blocks), self.block).map_err(failed(Step::Map))?;
+        Ring::over_files(files, slots).map_err(failed(Step::Ring))
+    }
+
+    fn transfer(&self, ring: &mut Ring) -> Result<(), CeilingError> {
+        let mut numbers = vec![0; ring.slots()];
+        let mut idle: VecDeque<usize> = (0..ring.slots()).collect();
+        let mut unsent = 0..self.blocks;
+        let mut completed: Option<usize> = None;
+        loop {
+            while ring.in_flight() < DEPTH
+                && let Some(number) = unsent.next()
+            {
+                let slot = idle.pop_front().expect("there are more buffers than requests");
+                numbers[slot] = number;
+                self.submit(ring, slot, number).map_err(|error| self.failed(number, error))?;
+            }
+            if let Some(slot) = completed.take() {
+                if self.sources.is_none() && !is_intact(ring.idle_slot(slot), numbers[slot]) {
+                    let what = "the block read back differs from the block written";
+                    return Err(self.failed(numbers[slot], io::Error::other(what)));
+                }
+                self.ceiling.live.add(self.block as u64, 0);
+                idle.push_back(slot);
+            }
+            if ring.in_flight() == 0 {
+                return Ok(());
+            }
+            self.ceiling.check_interrupt(&self.paths[0])?;
+            let Some(done) = ring.ended() else {
+                let waited = ring.submit(1);
+                waited.map_err(|error| CeilingError::new(Step::Ring, &self.paths[0], error))?;
+                continue;
+            };
+            let number = numbers[done.slot];
+            let moved = done.result.map_err(|error| self.failed(number, error))?;
+            if moved as usize != self.block {
+                let what = format!("only {moved} bytes of {} were transferred", self.block);
+                return Err(self.failed(number, io::Error::other(what)));
+            }
+            completed = Some(done.slot);
+        }
+    }
+
+    fn submit(&self, ring: &mut Ring, slot: usize, number: usize) -> io::Result<()> {
+        let (file, position) = self.locate(number);
+        ring.assign(slot, file);
+        match self.sources {
+            Some(sources) => {
+                let buffer = ring.idle_slot(slot);
+                buffer.copy_from_slice(&sources[number % sources.len()]);
+                buffer[..WORD].copy_from_slice(&(number as u64).to_le_bytes());
+                ring.write(slot, position, Sync::No);
+            }
+            None => ring.read(slot, position),
+        }
+        ring.submit(0)
+    }
+
+    /// The file and the position of a block.
+    fn locate(&self, number: usize) -> (usize, u64) {
+        (number % self.paths.len(), (number / self.paths.len() * self.block) as u64)
+    }
+
+    fn failed(&self, number: usize, error: io::Error) -> CeilingError {
+        let (file, position) = self.locate(number);
+        let step = match self.sources {
+            Some(_) => Step::Write { position },
+            None => Step::Read { position },
+        };
+        CeilingError::new(step, &self.paths[file], error)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+    use crate::interrupt::Interrupt;
+    use crate::place::tests::test_dir;
+
+    const RAW: Shape = Shape { block: 4096, depth: 4, rings: 2 };
+
+    #[test]
+    fn files_follow_the_partitions_within_bounds() {
+        for (bytes, partitions, expected) in
+            [(1 << 30, 1, (1, 1)), (1 << 30, 5, (5, 2)), (1 << 30, 999, (64, 2)), (9000, 9, (3, 2))]
+        {
+            let matched = Matched::new(bytes, partitions, RAW);
+            assert_eq!((matched.files, matched.rings), expected);
+        }
+    }
+
+    #[test]
+    fn a_read_verifies_whole_blocks_in_every_file() {
+        let dir = test_dir("matched");
+        let ceiling = Ceiling::new(dir.ceiling_dir().unwrap(), Interrupt::default());
+        let matched = Matched::new(96 * 4096, 5, RAW);
+        matched.write(&ceiling).unwrap();
+        matched.read(&ceiling).unwrap();
+        for (path, at) in matched.paths(&ceiling).zip([0, 8, 1000, 3000, 4095]) {
+            let intact = fs::read(&path).unwrap();
+            let (mut damaged, last) = (intact.clone(), intact.len() - 4096);
+            damaged[last + at] ^= 1;
+            fs::write(&path, damaged).unwrap();
+            let error = matched.read(&ceiling).unwrap_err();
+            assert_eq!((error.step, &error.path), (Step::Read { position: last as u64 }, &path));
+            fs::write(&path, intact).unwrap();
+        }
+    }
+}

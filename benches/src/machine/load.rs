@@ -1,0 +1,99 @@
+//! How busy other programs keep the machine.
+
+use std::time::Duration;
+use std::{fmt, thread};
+
+use rustix::thread::{CpuSet, sched_getaffinity};
+
+use super::text;
+
+const SAMPLE: Duration = Duration::from_millis(200);
+const BUSY_SHARE: f64 = 0.3;
+/// High enough that the load average left by a previous run does not reach it.
+const BUSY_TASKS_PER_CPU: f64 = 2.0;
+
+/// The load while this process is idle.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub(crate) struct Load {
+    /// The used share of the CPUs that this process may run on, including stolen time.
+    pub(crate) cpu_share: f64,
+    /// The one-minute load average, which includes tasks that wait for a disk.
+    pub(crate) average: f64,
+    /// All CPUs of the host, because the load average covers them even in a container.
+    pub(crate) host_cpus: usize,
+}
+
+impl Load {
+    pub(crate) const ADVICE: &str = "stop other programs, or measure when the machine is idle";
+
+    /// Watches the machine for a moment.
+    pub(crate) fn sample() -> Option<Load> {
+        let allowed = sched_getaffinity(None).ok()?;
+        let before = text::read("/proc/stat")?;
+        thread::sleep(SAMPLE);
+        let (after, average) = (text::read("/proc/stat")?, text::read("/proc/loadavg")?);
+        Load::parse(&before, &after, &average, |cpu| cpu < CpuSet::MAX_CPU && allowed.is_set(cpu))
+    }
+
+    fn parse(
+        before: &str,
+        after: &str,
+        average: &str,
+        ours: impl Fn(usize) -> bool,
+    ) -> Option<Load> {
+        let sum = |stat: &str| {
+            let cpus = stat.lines().filter_map(ticks).filter(|(cpu, ..)| ours(*cpu));
+            cpus.fold((0_u64, 0_u64), |sum, (_, busy, all)| (sum.0 + busy, sum.1 + all))
+        };
+        let (first, last) = (sum(before), sum(after));
+        let all = last.1.checked_sub(first.1).filter(|all| *all > 0)?;
+        Some(Load {
+            cpu_share: last.0.saturating_sub(first.0) as f64 / all as f64,
+            average: average.split_whitespace().next()?.parse().ok()?,
+            host_cpus: after.lines().filter_map(ticks).count(),
+        })
+    }
+
+    pub(crate) fn is_busy(self) -> bool {
+        self.cpu_share >= BUSY_SHARE || self.average > BUSY_TASKS_PER_CPU * self.host_cpus as f64
+    }
+
+    pub(crate) fn warning(self) -> Option<String> {
+        self.is_busy()
+            .then(|| format!("The machine was busy before the run ({self}): {}.", Load::ADVICE))
+    }
+}
+
+impl fmt::Display for Load {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "CPUs {:.0} % used, load average {:.1}", self.cpu_share * 100.0, self.average)
+    }
+}
+
+/// The CPU's number, busy ticks and all ticks in a `cpuN` line of `/proc/stat`.
+fn ticks(line: &str) -> Option<(usize, u64, u64)> {
+    let mut fields = line.split_whitespace();
+    let cpu = fields.next()?.strip_prefix("cpu")?.parse().ok()?;
+    // Later fields repeat guest time, which the first two include.
+    let ticks: Vec<u64> = fields.take(8).map(str::parse).collect::<Result<_, _>>().ok()?;
+    let (all, idle, iowait) = (ticks.iter().sum::<u64>(), ticks.get(3)?, ticks.get(4)?);
+    Some((cpu, all - idle - iowait, all))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn busy_means_our_cpus_are_used_or_the_host_is_overloaded() {
+        let before = "cpu 2 2 2 2 2 2 2 2\ncpu0 1 1 1 1 1 1 1 1 0\ncpu1 1 1 1 1 1 1 1 1 0\nctxt 9";
+        let after = "cpu 7 2 2 22 12 2 2 7\ncpu0 6 1 1 11 1 1 1 6 5\ncpu1 1 1 1 11 11 1 1 1 0";
+        let load = |ours, average| Load::parse(before, after, average, |cpu| cpu == ours);
+        let used = load(0, "0.25 9 9 1/9 9").unwrap();
+        assert_eq!(used, Load { cpu_share: 0.5, average: 0.25, host_cpus: 2 });
+        assert!(used.is_busy());
+        assert!(!load(1, "3.0").unwrap().is_busy());
+        assert!(load(1, "15.0").unwrap().is_busy());
+        assert_eq!(load(2, "1.0"), None);
+    }
+}

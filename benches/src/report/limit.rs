@@ -1,0 +1,82 @@
+//! Which resource limited a phase: its use of each, divided by what the run found available.
+
+use serde_json::{Value, json};
+
+use super::Report;
+use crate::account::Used;
+use crate::results::Phase;
+
+/// A resource counts as the limit from this share on.
+const SATURATED: f64 = 0.8;
+
+/// The used share of each resource; None if unknown.
+#[derive(Debug, Default)]
+pub(super) struct Utilisation {
+    iops: Option<f64>,
+    bandwidth: Option<f64>,
+    cpu: Option<f64>,
+}
+
+impl Report<'_> {
+    pub(super) fn utilisation(&self, phase: &Phase) -> Utilisation {
+        let used = Used::merged(phase.rounds.iter().map(|round| &round.used));
+        let Some(used) = used.filter(|_| phase.is_long_enough()) else {
+            return Utilisation::default();
+        };
+        let wall = used.wall.as_secs_f64();
+        let iops = used.device.zip(self.outcome.iops).map(|(device, iops)| {
+            (device.reads as f64 / iops.read + device.writes as f64 / iops.write) / wall
+        });
+        let bandwidth = used.device.zip(self.raw_mb_per_s(phase)).map(|(device, raw)| {
+            (device.read_bytes + device.written_bytes) as f64 / 1e6 / wall / raw
+        });
+        let process = used.cpu().zip(self.machine.cpu.cpus);
+        let process = process.map(|(time, cpus)| time.as_secs_f64() / wall / cpus as f64);
+        let thread = used.busiest_thread.map(|time| time.as_secs_f64() / wall);
+        Utilisation { iops, bandwidth, cpu: process.into_iter().chain(thread).reduce(f64::max) }
+    }
+
+    /// The raw bandwidth for the phase's mix of reads and writes.
+    fn raw_mb_per_s(&self, phase: &Phase) -> Option<f64> {
+        let raw = |name| self.phase(name).and_then(Phase::ceiling_figure);
+        match phase.name {
+            "poll" | "verify" => phase.ceiling_figure(),
+            "open_clean" | "open_killed" => None,
+            _ => Some(raw("append")? + raw("catch_up").unwrap_or(0.0)),
+        }
+    }
+}
+
+impl Utilisation {
+    fn shares(&self) -> [(&'static str, Option<f64>); 3] {
+        [("IOPS", self.iops), ("bandwidth", self.bandwidth), ("CPU", self.cpu)]
+    }
+
+    /// A saturated device takes precedence, because more CPU would not help then.
+    fn limit(&self) -> Option<&'static str> {
+        let [iops, bandwidth, cpu] = self.shares();
+        let device = if iops.1 > bandwidth.1 { iops } else { bandwidth };
+        [device, cpu].into_iter().find(|(_, share)| *share >= Some(SATURATED)).map(|(name, _)| name)
+    }
+
+    pub(super) fn words(&self) -> String {
+        let known = |(name, share): (&str, Option<f64>)| {
+            share.map(|share| format!("{name} {:.0} %", share * 100.0))
+        };
+        let shares: Vec<_> = self.shares().into_iter().filter_map(known).collect();
+        let limit = self.limit().unwrap_or("cannot tell");
+        match shares.is_empty() {
+            true => format!("limit: {limit}"),
+            false => format!("limit: {limit} (used: {})", shares.join(", ")),
+        }
+    }
+
+    pub(super) fn to_json(&self) -> Value {
+        json!({
+            "resource": self.limit().unwrap_or("unknown").to_lowercase(),
+            "iops_share": self.iops,
+            "bandwidth_share": self.bandwidth,
+            "cpu_share": self.cpu,
+        })
+    }
+}

@@ -1,0 +1,119 @@
+//! Fits the size of a default run to the disk's speed and free space.
+
+use std::time::Duration;
+
+use super::preset::Step;
+use super::{Settings, slack_bytes};
+use crate::ceiling::{Ceiling, CeilingError, Shape};
+use crate::interrupt::Interrupt;
+use crate::place::Place;
+use crate::run_error::RunError;
+use crate::size::human;
+
+/// Seconds for all transfers at raw speed. The rest of the minute is for the other work.
+const TRANSFER_S: f64 = 33.0;
+/// The size is only ever halved, so that runs on one disk tend to get the same size.
+const HALVINGS_MAX: u32 = 6;
+/// Rounds on a disk that is too slow for a quarter of the size. A throttled volume allows a burst
+/// after each pause, which would distort many short rounds.
+const SLOW_ROUNDS: u32 = 3;
+/// Trial writes grow until one takes this long.
+const TRIAL_TIME: Duration = Duration::from_millis(250);
+const TRIAL_BYTES: [u64; 4] = [4 << 20, 16 << 20, 64 << 20, 256 << 20];
+
+/// Lowers the total unless the user chose the run's length. Returns a note if it did.
+pub(crate) fn fit_to_disk(
+    settings: &mut Settings,
+    place: &Place,
+    interrupt: &Interrupt,
+) -> Result<Option<String>, RunError> {
+    if settings.time_limit.is_none() || !settings.has(Step::Append) {
+        return Ok(None);
+    }
+    let kept_rounds = if place.keeps() { u64::from(settings.rounds) } else { 1 };
+    let room = place.available()?.saturating_sub(slack_bytes(settings, kept_rounds));
+    if room == 0 {
+        // The run reports how much space it needs.
+        return Ok(None);
+    }
+    let ceiling = Ceiling::new(place.ceiling_dir()?, interrupt.clone());
+    let bytes_per_s = match write_speed(&ceiling).map_err(RunError::from) {
+        Err(error) if error.is_interrupt() => return Ok(None),
+        speed => speed?,
+    };
+    let preset = settings.total_bytes;
+    (settings.total_bytes, settings.rounds) = size(settings, bytes_per_s, room, kept_rounds);
+    Ok((settings.total_bytes < preset).then(|| {
+        format!(
+            "The run was reduced from {} to {} to fit this disk (about {:.0} MB/s, {} usable). \
+             Set --total to choose the size.",
+            human(preset),
+            human(settings.total_bytes),
+            bytes_per_s / 1e6,
+            human(room),
+        )
+    }))
+}
+
+/// Bytes per second.
+fn write_speed(ceiling: &Ceiling) -> Result<f64, CeilingError> {
+    let shape = Shape { block: 1 << 20, depth: 4, rings: 1 };
+    let mut speed = 0.0;
+    for bytes in TRIAL_BYTES {
+        let trial = ceiling.write_durably(bytes, shape)?;
+        speed = trial.bytes as f64 / trial.elapsed.as_secs_f64();
+        if trial.elapsed >= TRIAL_TIME {
+            break;
+        }
+    }
+    ceiling.remove_files(shape.rings)?;
+    Ok(speed)
+}
+
+/// Total bytes and rounds.
+fn size(settings: &Settings, bytes_per_s: f64, room: u64, kept_rounds: u64) -> (u64, u32) {
+    let has_backlog = settings.catch_up > 0;
+    // How often the engine and the baselines transfer each byte.
+    let passes = settings.steps.iter().map(|step| match step {
+        Step::Append if has_backlog => 8.0,
+        Step::Append | Step::Poll => 3.0,
+        Step::Verify | Step::Opening => 2.0,
+        Step::Durable | Step::DurableShared | Step::DurableSpread => 0.0,
+    });
+    let by_time = (bytes_per_s * TRANSFER_S / passes.sum::<f64>()) as u64;
+    let rounds = if by_time < settings.total_bytes / 4 { SLOW_ROUNDS } else { settings.rounds };
+    let copies = (kept_rounds.min(rounds.into()) + 1) * (1 + u64::from(has_backlog)) + 1;
+    let by_space = (room / copies).saturating_mul(rounds.into());
+    let fits = |halvings: &u32| settings.total_bytes >> halvings <= by_time.min(by_space);
+    (settings.total_bytes >> (0..HALVINGS_MAX).find(fits).unwrap_or(HALVINGS_MAX), rounds)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::place::tests::test_dir;
+
+    #[test]
+    fn a_slow_or_small_disk_gets_a_smaller_run() {
+        let settings = Settings { total_bytes: 4_500_000_000, rounds: 9, ..Settings::sample() };
+        let mb = |speed, room, kept| {
+            let (bytes, rounds) = size(&settings, speed, room, kept);
+            (bytes / 1_000_000, rounds)
+        };
+        assert_eq!(mb(3e9, 1 << 40, 1), (4500, 9));
+        assert_eq!(mb(131e6, 1 << 40, 1), (562, 3));
+        assert_eq!(mb(3e9, 1 << 30, 1), (2250, 9));
+        assert_eq!(mb(3e9, 1 << 30, 9), (562, 9));
+        assert_eq!(mb(1.0, 1, 1), (70, 3));
+    }
+
+    #[test]
+    fn only_a_default_size_is_changed() {
+        let place = test_dir("fit");
+        for (time_limit, expected) in [(None, 1 << 60), (Some(Duration::MAX), 1 << 54)] {
+            let mut settings = Settings { total_bytes: 1 << 60, time_limit, ..Settings::sample() };
+            let note = fit_to_disk(&mut settings, &place, &Interrupt::default()).unwrap();
+            assert_eq!((settings.total_bytes, note.is_some()), (expected, time_limit.is_some()));
+        }
+    }
+}
