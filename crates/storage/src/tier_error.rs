@@ -35,9 +35,9 @@ pub enum TierError {
         /// What is wrong.
         why: ObjectError,
     },
-    /// The bucket has no catalog, but segments that are not this data directory's.
+    /// The bucket has no sound catalog, but segments that are not this data directory's.
     #[error(
-        "the bucket has segments of another data directory, and no object `{CATALOG_KEY}`; run \
+        "the bucket has segments of another data directory, and no sound object `{CATALOG_KEY}`; run \
          --restore into a new directory to recover them, or use an empty prefix"
     )]
     Occupied,

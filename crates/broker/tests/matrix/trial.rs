@@ -277,7 +277,9 @@ impl<'a> Trial<'a> {
 
     fn must_heal_itself(&self) -> bool {
         let faults = &self.case.faults;
-        self.lost.is_empty() && faults.iter().all(|fault| !NEEDS_OPERATOR.contains(&fault.target))
+        // The data directory contains the catalog and the owner record.
+        let needs_operator = |target| target == "data" || NEEDS_OPERATOR.contains(&target);
+        self.lost.is_empty() && faults.iter().all(|fault| !needs_operator(fault.target))
     }
 
     /// The damage to a target or to a directory above it.
@@ -397,7 +399,11 @@ impl<'a> Trial<'a> {
             });
         }
         eventually("not ready after a restart", || broker.ready());
-        if self.lost.is_empty() {
+        // A restore cannot repair an object whose only sound copy is in the directory that it replaces.
+        let uploaded = self.specimen.ledger.copies(&self.specimen.files.part("bucket"));
+        let is_abandoned =
+            self.followed.contains(&Remedy::Restore) && !self.set_aside.is_disjoint(&uploaded);
+        if self.lost.is_empty() && !is_abandoned {
             let verify = || self.node.dump("bucket --verify", &self.node.bucket());
             eventually("the bucket is not repaired", verify);
         }

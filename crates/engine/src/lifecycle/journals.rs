@@ -19,6 +19,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use corelog_format::tier::{OWNER_FILE, SAVED_CATALOG_FILE};
 use corelog_format::{journal_file_name, parse_journal_file_name};
 use corelog_io::{IoError, IoOp};
 use corelog_shard::{Bell, ControlError, PartitionId, Shards};
@@ -127,7 +128,7 @@ impl Journals {
             self.shards.read_journal(shard, self.path(number))
         };
         let calls: Vec<_> = numbers.iter().map(|number| (*number, read(*number))).collect();
-        let mut all = Vec::new();
+        let (mut all, mut unlisted) = (Vec::new(), 0);
         for (number, first) in calls {
             let (mut result, patience) = (wait(first, || read(number)), Instant::now());
             while is_locked(&result) && patience.elapsed() < LOCKED_PATIENCE {
@@ -147,8 +148,17 @@ impl Journals {
                     }
                     // Of a catalog that was lost or replaced, and not adopted by this one.
                     self.damaged.insert(number);
+                    unlisted += 1;
                 }
             }
+        }
+        // The bucket's catalog may list them, and nothing replays a quarantined journal.
+        let accept = self.dir.journals().join(ACCEPT_LOSS);
+        let is_tiered =
+            [OWNER_FILE, SAVED_CATALOG_FILE].iter().any(|it| self.dir.root().join(it).exists());
+        if unlisted > 0 && is_tiered && !self.accepts_loss && !accept.exists() {
+            self.events.journal_unlisted(unlisted, &accept);
+            self.stage = Mutex::new(Stage::InDoubt);
         }
         for (shard, replays) in replays.into_iter().enumerate() {
             call(|| self.shards.restore_journal(shard, replays.clone()))

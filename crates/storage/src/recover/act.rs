@@ -186,6 +186,11 @@ async fn behind<P: Platform>(
     for later in walked.behind.iter().filter(|later| !stays(later)) {
         quarantine::move_away(disk, place, later, report).await?;
     }
+    if let Some(last) =
+        walked.behind.iter().rfind(stays).filter(|last| last.reached().next_offset == at)
+    {
+        release_preallocation(shared, place, last).await?;
+    }
     let walked_file = walked.file.take().and_then(Rc::into_inner);
     if let (Some(file), true) = (walked_file, walked.end.segment == at) {
         // Its lock goes with the handle.
@@ -196,6 +201,27 @@ async fn behind<P: Platform>(
     (end.is_free, end.is_named) = (true, false);
     end.file = Some(Rc::new(create::segment(disk, place, at, config).await?));
     Ok(())
+}
+
+/// Seals a file that was active, if only preallocated zeros follow its last batch. In a sealed segment they
+/// would count as damage.
+async fn release_preallocation<P: Platform>(
+    shared: &Shared<P>,
+    place: &Place,
+    later: &Later,
+) -> Result<(), IoError> {
+    let end = later.searched.sound_end;
+    if end != later.searched.used || later.searched.unreadable.is_some() {
+        return Ok(());
+    }
+    let how = Open { write: true, lock: true, ..Open::default() };
+    let file = shared.open(&log_path(&place.dir, later.segment), how).await?;
+    let len = file.len().await?;
+    if len > end && len == align_down(len) && !file.is_linked().await? {
+        file.set_len(end).await?;
+        file.sync().await?;
+    }
+    file.close().await
 }
 
 /// Makes everything durable that has changed, then moves the mark. After a fault only what is

@@ -58,6 +58,8 @@ pub(super) struct Searched {
     pub(super) strays: bool,
     /// End of the bytes that are not zero or could not be read; 0 where there are none.
     pub(super) used: u64,
+    /// End of the last batch that verifies.
+    pub(super) sound_end: u64,
     /// The first block that the device did not give back.
     pub(super) unreadable: Option<u64>,
 }
@@ -144,6 +146,7 @@ impl Progress {
         }
         self.found.reached = Some(self.found.reached.unwrap_or_default().and(reached));
         self.found.used = self.found.used.max(end);
+        self.found.sound_end = end;
     }
 
     /// Whether no batch that begins at the anchor or behind can carry one at `position`.

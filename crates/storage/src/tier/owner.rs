@@ -174,6 +174,14 @@ impl Bucket {
                 return Ok((None, version));
             }
             Some(Ok(_)) => return Err(self.ownership.fence()),
+            // A new directory that claimed it would hide those segments from a restore.
+            Some(Err(ObjectError::Damaged(_)))
+                if !self.owner.is_claimed
+                    && !is_forced
+                    && self.has_other_segments(partitions).await? =>
+            {
+                TierError::Occupied
+            }
             Some(Err(why @ ObjectError::Damaged(_))) => TierError::CatalogDamaged { why },
             Some(Err(why)) => return Err(TierError::Object { key: CATALOG_KEY.to_owned(), why }),
             None if self.owner.is_claimed => TierError::NoCatalog,
