@@ -18,8 +18,9 @@ use crate::segment::set::index_path;
 use crate::signal::Signal;
 
 const LAG_BYTES_MAX: u64 = 64 << 20;
-/// Fewer index entries are not worth a write after each drain: recovery walks that much more instead.
-const DRAIN_INDEX_ENTRIES: usize = 4;
+/// Fewer index entries are not worth their I/O if a partition uses the journal: recovery walks that much more
+/// instead. Truncating the index to its length costs a read and a second write.
+const DRAIN_INDEX_ENTRIES: usize = 12;
 const LAG_TIME_MAX: Duration = Duration::from_secs(1);
 
 /// The marker, and whether someone is storing it or about to. Whoever has the marker may also write
@@ -133,9 +134,13 @@ pub(super) fn durable_moved<P: Platform, A: Answer>(inner: &Rc<Inner<P, A>>) {
         let taken = this.marks.take().await;
         this.marks.awaited(now).set(false);
         let durable = this.appender.borrow().durable();
+        let ends_in_journal = this.appender.borrow().ends_in_journal();
         if let Some(taken) = taken {
             // The mark lags until the next sync tries again: that is always allowed.
-            let _ = store(&this, taken, durable, false).await;
+            let _ = match ends_in_journal && !is_index_due(&this) {
+                true => store_mark(&this, taken, durable, true).await,
+                false => store(&this, taken, durable, false).await,
+            };
         }
     });
 }
@@ -166,11 +171,15 @@ pub(super) async fn now<P: Platform, A: Answer>(inner: &Rc<Inner<P, A>>) -> Opti
 pub(super) async fn drained<P: Platform, A: Answer>(inner: &Rc<Inner<P, A>>) {
     let Some(taken) = inner.marks.take().await else { return };
     let mark = inner.appender.borrow().durable();
-    if inner.view.index.borrow().unsaved_entries() >= DRAIN_INDEX_ENTRIES {
+    if is_index_due(inner) {
         let _ = save_index(inner, false).await;
     }
     // The drain tries again.
     let _ = store_mark(inner, taken, mark, false).await;
+}
+
+fn is_index_due<P: Platform, A: Answer>(inner: &Inner<P, A>) -> bool {
+    inner.view.index.borrow().unsaved_entries() >= DRAIN_INDEX_ENTRIES
 }
 
 /// The index of a sealed segment was made again: stores it.

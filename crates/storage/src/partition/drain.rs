@@ -163,7 +163,11 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         self.record(|appender| appender.bypass_journal(self.shared.platform().clock().now_us()));
         if self.link().backlog.borrow().end_offset() > self.appender.borrow().written().next_offset
         {
-            let _ = drain(&self).await;
+            // The flush does not wait for the index and the mark.
+            let (promise, synced) = Promise::new();
+            self.record(|appender| appender.begin_drain(promise));
+            self.drain_apart();
+            synced.await;
         }
     }
 

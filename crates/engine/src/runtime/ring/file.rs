@@ -11,6 +11,11 @@ use io_uring::{opcode, squeue};
 use super::buffer::Buffer;
 use super::local::{self, Local};
 use super::ops::{Kept, Op};
+use super::queues::Wait;
+
+/// A transfer of this many bytes gets a system call of its own, so that the device works while the shard
+/// copies or verifies the next one.
+const SUBMIT_AT_ONCE: usize = 256 << 10;
 
 /// An open file of this thread's executor. It is closed with the last of its operations, and of its
 /// handles.
@@ -143,11 +148,20 @@ impl File {
     ///
     /// As [`Op::start`].
     async unsafe fn run(&self, entry: squeue::Entry, kept: Kept) -> (io::Result<usize>, Kept) {
+        let is_large = kept
+            .bytes
+            .as_deref()
+            .or(kept.buffer.as_ref())
+            .is_some_and(|it| it.len() >= SUBMIT_AT_ONCE);
         // SAFETY: passed on.
         let op = match unsafe { Op::start(&self.opened.local, entry, kept) } {
             Ok(op) => op,
             Err((error, kept)) => return (Err(error), kept),
         };
+        if is_large && let Some(queues) = &mut *self.opened.local.queues.borrow_mut() {
+            // The loop's next call reports a failure.
+            let _ = queues.enter(Wait::No);
+        }
         let (result, kept) = op.await;
         let count = usize::try_from(result);
         (count.map_err(|_| io::Error::from_raw_os_error(-result)), kept)

@@ -6,7 +6,7 @@
 
 /// A request costs its bytes and this many more. Cloud volumes charge about as much for an operation.
 pub(super) const OPERATION_BYTES: usize = 32 << 10;
-pub(super) const BUDGET_MIN: usize = 256 << 10;
+const BUDGET_MIN: usize = 256 << 10;
 pub(super) const BUDGET_INITIAL: usize = 4 << 20;
 const BUDGET_MAX: usize = 32 << 20;
 /// The horizon is twice the latency of the idle device, within these bounds.

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use super::class::{CLASSES, IoClass, IoQueueStats, TABLE};
-use super::device::{BUDGET_MIN, Device, Transfer};
+use super::device::{Device, Transfer};
 
 /// Bytes of reads in flight, each of which holds a buffer.
 const READ_BYTES_MAX: usize = 8 << 20;
@@ -118,7 +118,7 @@ impl<W> Queue<W> {
     pub(super) fn read_limit(&self, now_us: u64) -> usize {
         match self.load(|load| load.awaited_bytes) {
             0 if now_us >= self.awaited_until_us => READ_BYTES_MAX,
-            awaited => (awaited / 2).clamp(BUDGET_MIN, READ_BYTES_MAX),
+            awaited => (awaited / 2).clamp(super::REQUEST_BYTES_MIN, READ_BYTES_MAX),
         }
     }
 
