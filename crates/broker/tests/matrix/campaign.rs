@@ -17,6 +17,15 @@ use crate::specimen::Specimen;
 use crate::trial::Trial;
 
 const FAILED: &str = "failed";
+/// Pairs that every sample includes.
+const REGRESSIONS: [&str; 6] = [
+    "journal+manifest.older+tier-manifest.older",
+    "journal+data.older+journal.lost",
+    "journal+catalog.lost+streams.lost",
+    "journal+data.lost+bucket-catalog.flipped",
+    "plain+data.older+streams.lost",
+    "evicting+catalog.older+bucket-sealed-log.truncated",
+];
 
 struct Campaign {
     seed: u64,
@@ -66,6 +75,7 @@ fn select(selection: &str, seed: u64) -> Vec<Case> {
         (_, Ok(count)) => {
             singles.truncate(count / 2);
             pairs.truncate(count - singles.len());
+            pairs.extend(REGRESSIONS.map(|name| Case::parse(name).unwrap()));
         }
         (names, _) => {
             let parse = |name| Case::parse(name).unwrap_or_else(|| panic!("no case {name:?}"));
