@@ -8,8 +8,7 @@ use crate::subject::JournalOptions;
 #[derive(Debug, Clone, Default, Args)]
 #[command(next_help_heading = "Journal options")]
 pub(crate) struct JournalArgs {
-    /// Give each shard a journal, which takes batches below 8KiB (64KiB if durable) while more than
-    /// 8 of the shard's partitions receive them
+    /// Give each shard a journal, in which small batches of many partitions share writes
     #[arg(long)]
     journal: bool,
 

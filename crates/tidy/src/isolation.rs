@@ -6,13 +6,14 @@ use crate::source::{Source, begins};
 /// Where storage may read a file's length: any number of times in a folder, once in a file.
 /// Files are preallocated, so their length is not the end of their data.
 const FILE_LENGTH_READERS: &[&str] = &[
-    "recover/",              // derives the logical end, which nothing else knows yet
-    "consumers/file.rs",     // bounds the read of a table that has its own length and checksum
-    "journal/recovered.rs",  // bounds the read of a ring whose records say where it ends
-    "partition/sealed.rs",   // the size of a sealed segment, for retention
-    "segment/create.rs",     // an existing file may be reused for a new segment if it is empty
+    "recover/",                    // derives the logical end, which nothing else knows yet
+    "consumers/file.rs", // bounds the read of a table that has its own length and checksum
+    "journal/recovered.rs", // bounds the read of a ring whose records say where it ends
+    "partition/sealed.rs", // the size of a sealed segment, for retention
+    "resources/scheduler/file.rs", // forwards the call for one of the others
+    "segment/create.rs", // an existing file may be reused for a new segment if it is empty
     "segment/index/load.rs", // bounds the read of an index, which is only a hint
-    "tier/copy.rs",          // bounds the read of a record that has its own checksum
+    "tier/copy.rs",      // bounds the read of a record that has its own checksum
 ];
 
 /// Calls that the simulator cannot intercept, as token patterns.

@@ -216,7 +216,12 @@ pub(super) async fn flush(here: &Here, body: &[u8]) -> Answered {
     let shard = here.shard.pinned();
     let id = here.partition(topic, partition).map_err(Failure::Refused)?;
     let ack = if is_durable { Ack::Durable } else { Ack::Written };
-    match shard.flush(id, ack).await {
+    let mut flushed = shard.flush(id, ack).await;
+    if flushed.is_ok() && is_durable && here.shared.cluster.is_some() {
+        // Only this level drains a replica's automatic journal.
+        flushed = shard.flush(id, Ack::Written).await;
+    }
+    match flushed {
         Ok(()) => Ok(Answer::empty()),
         Err(error) => Err(Failure::Refused(status::of_append(&error))),
     }

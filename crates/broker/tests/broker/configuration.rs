@@ -56,7 +56,8 @@ fn ordinary_forms_equal_the_clean_one() {
         ("\u{feff}shards = '2'\r\nconnections = '1_000'\r\n", "shards = 2\nconnections = 1000"),
         ("frame_bytes = 1e6\nidle_timeout = '30 S'", "frame_bytes = '1MB'\nidle_timeout = '30s'"),
         ("journal = 'ON'\njournal-bytes = 1048576", "journal = true\njournal_bytes = '1MiB'"),
-        ("journal = false\njournal_bytes = 'Auto'\nopen_lazily = 'auto'", ""),
+        ("journal = 'Off'\njournal_bytes = 'Auto'\nopen_lazily = 'auto'", "journal = false"),
+        ("journal = 'AUTO'", "journal = 'auto'"),
         ("metrics = 'off'\nshards = 'auto'\ncpus = 'ALL'\nruntime = 'auto'", ""),
     ] {
         let expected = place.print(clean);

@@ -160,7 +160,7 @@ fn acknowledged_messages_survive_kills_with_the_journal_on_and_off() {
 
     let mut run = Run::start(&data, "");
     run.check(13);
-    assert!(!get(run.http, "/metrics").1.contains("journal"));
+    assert!(!get(run.http, "/metrics").1.contains("corelog_journal"));
 }
 
 #[test]

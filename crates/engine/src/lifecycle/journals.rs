@@ -207,6 +207,8 @@ impl Journals {
             }
             return recovered.replays;
         }
+        // So that the marker can be created.
+        let _ = create_dirs(&self.dir.journals());
         self.events.journal_lost(&loss, victims.len(), &accept);
         self.stage = Mutex::new(Stage::InDoubt);
         let why = format!(

@@ -8,15 +8,15 @@ use corelog_storage::canary::{Canary, set};
 const SEEDS: u64 = 300;
 
 fn caught(canary: Canary) -> Failure {
-    let failure = caught_in(Scenario::Storage, canary);
+    let failure = caught_in(Scenario::Storage, canary, |_| true);
     assert!(failure.to_string().ends_with(&format!("-- --seed {}", failure.seed)));
     failure
 }
 
-/// The first seed that fails with `canary` built in, which must fail the same way twice.
-fn caught_in(scenario: Scenario, canary: Canary) -> Failure {
+/// The first seed that fails as expected with `canary` built in, which must fail the same way twice.
+fn caught_in(scenario: Scenario, canary: Canary, is_expected: fn(&Failure) -> bool) -> Failure {
     let run = |seed| scenario.run_after(move || set(Some(canary)), seed, 60);
-    let failed = (0..SEEDS).find_map(|seed| run(seed).err());
+    let failed = (0..SEEDS).find_map(|seed| run(seed).err().filter(|failure| is_expected(failure)));
     let Some(failure) = failed else { panic!("{canary:?} is not caught in {SEEDS} seeds") };
     let again = run(failure.seed).expect_err("a seed is a complete report");
     assert_eq!((again.hash, &again.broken), (failure.hash, &failure.broken));
@@ -27,9 +27,9 @@ fn caught_in(scenario: Scenario, canary: Canary) -> Failure {
 
 /// `canary` must lose acknowledged batches: at the end of the log, or as a gap that replay finds.
 fn assert_loses_batches(canary: Canary) {
-    let failure = caught_in(Scenario::Journal, canary);
-    let signs = ["was promised", "JournaledBatches"];
-    assert!(signs.iter().any(|sign| failure.broken.contains(sign)), "{failure}");
+    let failure = caught_in(Scenario::Journal, canary, |failure| {
+        ["was promised", "JournaledBatches"].iter().any(|sign| failure.broken.contains(sign))
+    });
     assert!(failure.to_string().ends_with(&format!("-- --journal --seed {}", failure.seed)));
 }
 

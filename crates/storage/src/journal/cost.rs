@@ -29,7 +29,7 @@ const STAY_PERIODS: u64 = 100;
 /// Writes that the journal must have been able to save before it is worth its space.
 const SAVED_MIN: u64 = 500;
 /// Batches of a partition that are further apart would each need a drain of their own.
-const RARE_US: u64 = 10_000_000;
+pub(super) const RARE_US: u64 = 10_000_000;
 
 /// A small batch.
 #[derive(Clone, Copy)]
@@ -81,7 +81,11 @@ impl Lane {
         let sharing = if is_awaited && scarce.is_none() { SHARING_IN_PARALLEL } else { SHARING };
         let is_shared =
             margin * writes >= WRITES_MIN.max(sharing * self.counts.journal_writes as f64);
-        (is_shared || !is_cheaper).then_some(is_cheaper)
+        // Backpressure can slow a load down until it seems to share nothing.
+        let is_throttled = !is_awaited
+            && fewest >= SHARING_IN_PARALLEL
+            && scarce.is_some_and(|requests| 2.0 * fewest * 1e6 / PERIOD_US as f64 >= requests);
+        (is_shared || is_throttled || !is_cheaper).then_some(is_cheaper)
     }
 
     fn begin_period(&mut self, period: u64, is_awaited: bool, device: Capacity) {
@@ -91,7 +95,10 @@ impl Lane {
         match gains {
             Some(true) if had_gained => {
                 self.stays_for = STAY_PERIODS;
-                self.saved += counts.segment_writes.saturating_sub(counts.journal_writes);
+                self.saved += counts
+                    .segment_writes
+                    .saturating_sub(counts.journal_writes)
+                    .max(counts.partitions);
             }
             Some(false) => self.stays_for = self.stays_for.saturating_sub(9),
             _ => {}
@@ -130,7 +137,7 @@ impl Costs {
             lane.write_us = now_us;
             lane.counts.journal_writes += 1;
         }
-        (lane.stays_for > 0 || stays) && (batch.follows_journaled || !is_rare)
+        (lane.stays_for > 0 || stays) && !is_rare
     }
 
     /// True if the gain has lasted long enough to allocate a journal.

@@ -19,6 +19,7 @@ use corelog_format::{BatchHeader, JOURNAL_GROUP_ROOM, JournalHead};
 use corelog_io::IoError;
 
 use super::arena::Arena;
+use super::cost::RARE_US;
 use super::overlap::Overlap;
 use super::pins::Pins;
 use super::ring::{Group, Receipt, Ring, Urgency};
@@ -133,6 +134,9 @@ pub(super) struct State {
     /// Bytes that may wait to be written, for the device's current speed.
     pub(super) unwritten_max: Option<u64>,
     ticks: usize,
+    taken_us: u64,
+    /// The last pause was short. To drain in each would cost more writes than the journal saves.
+    is_bursty: bool,
     ring: Option<Ring>,
     phase: Phase,
     busy: Busy,
@@ -208,6 +212,10 @@ impl State {
         match &self.ring {
             Some(ring) if is_wanted && self.is_active() => match self.has_room(ring) {
                 true => {
+                    let pause_us = now_us.abs_diff(std::mem::replace(&mut self.taken_us, now_us));
+                    if pause_us >= TICK.as_micros() as u64 {
+                        self.is_bursty = pause_us <= RARE_US;
+                    }
                     self.overlap.appended(now_us);
                     Offer::Take
                 }
@@ -454,7 +462,7 @@ impl State {
             self.arena.shrink();
         }
         self.ticks += 1;
-        if self.is_automatic && self.ends.back() == Some(&end) {
+        if self.is_automatic && !self.is_bursty && self.ends.back() == Some(&end) {
             self.aged_below = end;
         } else if self.is_automatic
             && self.ticks.is_multiple_of(IDLE_TICKS)

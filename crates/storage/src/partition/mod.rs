@@ -349,7 +349,10 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         self.inner.prefetch_all();
         let (promise, done) = Promise::new();
         self.inner.submit(Pending::Flush { ack, promise }, None);
-        let automatic = self.inner.link.as_ref().filter(|link| link.journal.is_automatic());
+        // A replica's owner makes every partition durable at each of its checkpoints.
+        let is_routine = ack == Ack::Durable && self.inner.shared.has_replicas();
+        let automatic =
+            self.inner.link.as_ref().filter(|link| link.journal.is_automatic() && !is_routine);
         let drained = automatic.map(|_| Box::pin(Rc::clone(&self.inner).drain_flushed()));
         async move {
             done.await.unwrap_or(Err(AppendError::Closed))?;

@@ -66,8 +66,12 @@ async fn a_follower_continues_after_batches_that_retention_has_deleted() {
             }
             follower.apply().await;
             assert_eq!(follower.visible().await, [5, 6]);
-            follower.store.client.trim_to(P, 0).await.unwrap();
-            assert!(follower.stored().await == leader.stored().await);
+            // Files below the start are removed in the background.
+            let began = std::time::Instant::now();
+            while follower.stored().await != leader.stored().await {
+                assert!(began.elapsed().as_secs() < 20, "the logs differ at {level:?}");
+                tokio::time::sleep(std::time::Duration::from_millis(10)).await;
+            }
         }
     }
 }

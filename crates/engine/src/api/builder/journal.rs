@@ -36,7 +36,7 @@ impl EngineBuilder {
     ///
     /// So that other programs can read the files, directories are created at once, and a partition's batches
     /// reach its segment on a flush and when its traffic stops. The journals take at most a sixteenth of
-    /// the free space.
+    /// the free space. On a [state machine](Self::state_machine), a flush with `Ack::Durable` does not drain.
     pub fn journal_on_demand(mut self, on_demand: bool) -> Self {
         self.journal_on_demand = on_demand;
         self

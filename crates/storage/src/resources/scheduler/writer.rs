@@ -181,6 +181,8 @@ impl<P: Platform> Shared<P> {
         let useful = self.buffer_bytes().max(writers * REQUEST_BYTES_MIN / 2);
         bytes > useful.min(BUFFERED_BYTES_MAX)
             || bytes + writers * OPERATION_BYTES > BUFFERED_BUDGETS_MAX * self.budget()
+// The least budget overstates a very slow device.
+|| self.capacity().requests_per_second.is_some_and(|rate| writers as f64 > rate)
     }
 
     pub(super) fn next_held(&self) -> Option<Weak<dyn Writer>> {

@@ -61,3 +61,29 @@ fn a_flush_and_the_end_of_traffic_drain_it() {
     shard.run(2_200);
     assert!((0..10).all(|partition| shard.is_in_its_segment(partition)));
 }
+
+#[test]
+fn periodic_bursts_cost_no_more_writes_than_without_it() {
+    for (pause, most) in [(3_000, 250), (25_000, 700)] {
+        let (shard, bytes) = (Shard::new(600, IOPS).automatic(), batch(1, &[500]));
+        let burst = || {
+            let before = shard.sim.disk().count(IoOp::Write);
+            for log in &shard.logs {
+                append(log, &bytes, Ack::Appended);
+                shard.run(1);
+            }
+            shard.run(pause);
+            shard.sim.disk().count(IoOp::Write) - before
+        };
+        let writes = [(); 6].map(|()| burst());
+        assert!(writes[5] <= most, "{pause}: {writes:?}");
+    }
+}
+
+#[test]
+fn it_engages_under_backpressure_on_a_very_slow_disk() {
+    let shard = Shard::new(500, 250).automatic();
+    (0..4).for_each(|at| _ = shard.produce(at * 125..(at + 1) * 125, 10_000, Ack::Appended, 2_000));
+    let rates = (0..20).map(|_| shard.run(500).1);
+    assert!(rates.skip(1).any(|rate| rate > 15_000_000));
+}
