@@ -157,7 +157,7 @@ impl Journals {
         let is_tiered =
             [OWNER_FILE, SAVED_CATALOG_FILE].iter().any(|it| self.dir.root().join(it).exists());
         if unlisted > 0 && is_tiered && !self.accepts_loss && !accept.exists() {
-            self.events.journal_unlisted(unlisted, &accept);
+            self.events.journal_unlisted(unlisted);
             self.stage = Mutex::new(Stage::InDoubt);
         }
         for (shard, replays) in replays.into_iter().enumerate() {

@@ -66,12 +66,11 @@ impl Events {
             "continuing without part of a journal; these partitions may reuse lost offsets");
     }
 
-    pub(crate) fn journal_unlisted(&self, partitions: usize, accept: &Path) {
-        tell!(self, "journal_unlisted", "corelog::journal", WARN,
-            { partitions, accept = %accept.display(), },
+    pub(crate) fn journal_unlisted(&self, partitions: usize) {
+        tell!(self, "journal_unlisted", "corelog::journal", WARN, { partitions, },
             "the old journals stay, and no new ones start, because they have batches of partitions \
              that only the bucket's catalog may list; first resolve any error about the bucket, and \
-             if this remains, create the directory named in `accept` and restart");
+             if this remains, see this event in the runbook");
     }
 
     pub(crate) fn journal_quarantined(&self, path: &Path) {
