@@ -43,7 +43,7 @@ impl<P: Platform, A: Answer> Round<'_, P, A> {
             stored.start = remote.known.borrow().start;
         }
         let listed = stored.segments.clone();
-        self.salvage(&mut stored).await?;
+        self.salvage(&mut stored, is_lost).await?;
         // Nothing is evicted, trimmed or repaired while the marker is held.
         let mut marker = inner.marks.take().await.ok_or(TierError::Closed)?;
         let merged = self.merged(&stored).await;

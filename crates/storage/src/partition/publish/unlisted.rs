@@ -15,7 +15,11 @@ use crate::tier::salvage::Listing;
 
 impl<P: Platform, A: Answer> Round<'_, P, A> {
     /// Adds those objects to `stored`.
-    pub(super) async fn salvage(&self, stored: &mut RemoteManifest) -> Result<(), TierError> {
+    pub(super) async fn salvage(
+        &self,
+        stored: &mut RemoteManifest,
+        is_lost: bool,
+    ) -> Result<(), TierError> {
         let (inner, Tiering { tier, remote, .. }) = (self.inner, self.tiering);
         if stored.is_ended || remote.is_complete.get() {
             return Ok(());
@@ -28,6 +32,9 @@ impl<P: Platform, A: Answer> Round<'_, P, A> {
         let listed = all.clone();
         listing.substitute(&*tier.store, &mut all).await?;
         self.extend(&listing, &mut all).await?;
+        if is_lost && !listing.logs_from(all.end(), all.generation).is_empty() {
+            self.adopt_copies(&listing, &mut all).await?;
+        }
         all.segments.retain(|segment| listed.holding(segment.base) != Some(segment));
         (all.start, stored.last_timestamp) = (stored.start, all.last_timestamp);
         stored.segments = union(stored, &all);
@@ -64,6 +71,26 @@ impl<P: Platform, A: Answer> Round<'_, P, A> {
             all.segments.extend(self.upload_in_place(file, &bases).await?);
         }
         listing.extend(store, all, end).await
+    }
+
+    /// Continues `all` with the objects that match local files. A new manifest without them would disown
+    /// them, and leave those files without a second copy until they are uploaded again.
+    async fn adopt_copies(
+        &self,
+        listing: &Listing,
+        all: &mut RemoteManifest,
+    ) -> Result<(), TierError> {
+        let mut longer = all.clone();
+        listing.extend(&*self.tiering.tier.store, &mut longer, 0).await?;
+        let (sealed, forks) = (self.local_segments().await, self.inner.forks());
+        let active = self.inner.view.segments.borrow().active();
+        let local = LocalLog { sealed: &sealed, active, forks: &forks };
+        if longer.end() <= self.inner.marks.stored().segment
+            && merge(&longer, &self.tiering.remote.known.borrow(), &local).is_ok()
+        {
+            *all = longer;
+        }
+        Ok(())
     }
 
     /// The first offset of the last of `logs` that may hold batches which the disk lacks.

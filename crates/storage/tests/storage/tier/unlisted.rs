@@ -171,3 +171,15 @@ fn a_repaired_file_is_not_taken_to_hold_the_lost_one_after_it() {
         node.check(&model).await;
     });
 }
+
+#[test]
+fn a_replaced_manifest_lists_the_objects_of_sound_files() {
+    let world = World::keeping();
+    world.sim.run(async {
+        let (model, listed) = (world.published().await, world.manifest().segments);
+        world.remove(&manifest_key(3));
+        world.delete(MANIFEST_COPY_FILE);
+        world.assert_recovers(&model).await;
+        assert_eq!(world.manifest().segments, listed);
+    });
+}
