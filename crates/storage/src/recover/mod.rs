@@ -142,6 +142,7 @@ async fn settle<P: Platform>(
         return Ok((opened, report));
     }
     opened.close_file().await?;
+    shorten::recall_removal(disk, place, opened.end.next_offset).await?;
     shorten::settle(shared, place, config, opened.end, intent).await?;
     let (opened, again) = recover(Survey::take(disk, place).await?).await?;
     let damage = [report.damage, again.damage].concat();

@@ -221,13 +221,28 @@ pub(super) async fn remove<D: Disk>(disk: &D, place: &Place, segment: u64) -> Re
     remove_if_there(disk, &path).await?;
     let synced = disk.sync_dir(&place.dir).await;
     if synced.is_err() {
-        // No later sync covers this removal, and the file could return in the middle of the new log.
-        // Recovery removes an empty file of that name with a sync of its own.
-        if let Ok(file) = disk.open(&path, Open { create_new: true, ..Open::default() }).await {
-            let _ = file.close().await;
-        }
+        // Recovery tries again if this fails too.
+        let _ = recall_removal(disk, place, segment).await;
     }
     synced
+}
+
+/// No later sync covers a removal whose own sync has failed, so the file could return in the middle of the
+/// new log. This creates an empty file of that name, which is then removed with a sync of its own.
+pub(super) async fn recall_removal<D: Disk>(
+    disk: &D,
+    place: &Place,
+    segment: u64,
+) -> Result<(), IoError> {
+    match disk
+        .open(&log_path(&place.dir, segment), Open { create_new: true, ..Open::default() })
+        .await
+    {
+        Err(error) if error.source.kind() == io::ErrorKind::AlreadyExists || error.is_full() => {
+            Ok(())
+        }
+        created => created?.close().await,
+    }
 }
 
 async fn shorten<P: Platform>(
