@@ -3,7 +3,7 @@
 use corelog::TopicConfig;
 use openraft::storage::RaftLogStorage;
 
-use super::rig::{LARGE, P, Rig, SMALL, log_id};
+use super::rig::{LARGE, Rig, SMALL, log_id};
 use crate::entry::{Command, Level};
 
 #[tokio::test]
