@@ -37,7 +37,11 @@ fn a_restored_node_continues_each_log_and_the_former_owner_is_fenced() {
     until("published", || {
         RemoteManifest::decode(&manifest(), incarnation).unwrap().offsets.len() == 2
     });
-    until("stored", || block_on(place.store.get("catalog")).unwrap().0.ends_with(b"alice"));
+    until("stored", || {
+        // One publication may have the file and an earlier state of the catalog.
+        let catalog = block_on(place.store.get("catalog")).unwrap().0;
+        catalog.ends_with(b"alice") && catalog.windows(7).any(|name| name == b"billing")
+    });
 
     let restored = restore(place.path("new"), &place.tier()).unwrap();
     let ends: Vec<_> =
