@@ -40,3 +40,10 @@ fn a_truncation_below_the_durable_mark_is_caught() {
     let broken = &failure.broken;
     assert!(broken.contains("response to Cut") || broken.contains("damage"), "{failure}");
 }
+
+#[test]
+fn a_restarted_replica_reads_the_bucket_while_its_log_is_hidden() {
+    Scenario::Replica
+        .run_after(|| (), 53_004_088, 100)
+        .unwrap_or_else(|failure| panic!("{failure}"));
+}

@@ -34,3 +34,8 @@ fn planted_bugs_are_caught_and_their_seeds_replay() {
         run(None, failure.seed).unwrap_or_else(|failure| panic!("without the canary: {failure}"));
     }
 }
+
+#[test]
+fn a_repair_outlasts_store_errors_before_the_manifest_is_read() {
+    Scenario::Tier.run_after(|| (), 53_001_862, 100).unwrap_or_else(|failure| panic!("{failure}"));
+}

@@ -12,6 +12,7 @@ use crate::consumers::StoresOffsets;
 use crate::notice::Notice;
 use crate::partition::SealedSegment;
 use crate::partition::tiering::Tiering;
+use crate::read::Reader;
 use crate::recover::manifest::Marker;
 use crate::tier::TierError;
 use crate::tier::merge::{LocalLog, LocalSegment, merge, union};
@@ -164,19 +165,24 @@ impl<P: Platform, A: Answer> Round<'_, P, A> {
         if stored.is_ended || stored.segments.iter().any(is_excluded) {
             return Ok(false);
         }
-        if stored.end() > inner.readable_end() {
-            return Err(TierError::unavailable(
-                "the bucket is ahead of this replica; uploads continue once it has caught up",
-            ));
+        let behind = TierError::unavailable(
+            "the bucket is ahead of this replica; uploads continue once it has caught up",
+        );
+        // Hidden batches count: after a restart, the replicator reads before it reveals them.
+        let (_, end) = inner.view.readable(Reader::Replicator).map_err(|_| TierError::Closed)?;
+        if stored.end() > end {
+            return Err(behind);
         }
         let Some(last) = stored.segments.iter().rfind(|s| s.bytes > 0) else { return Ok(true) };
         let audit = self.tiering.tier.audit(inner.object(*last), &inner.unpaced()).await?;
         let Some(theirs) = audit.runs.last().map(|run| run.last) else { return Ok(true) };
-        Ok(self
-            .local_batches(theirs.base_offset)
-            .await?
-            .ok()
-            .is_none_or(|ours| ours[0].0 == theirs))
+        let is_visible = stored.end() <= inner.readable_end();
+        match self.local_batches(theirs.base_offset).await? {
+            Ok(ours) if ours[0].0 == theirs => Ok(true),
+            // A hidden batch may still be truncated.
+            _ if !is_visible => Err(behind),
+            ours => Ok(ours.is_err()),
+        }
     }
 
     /// Records the start of a log whose manifest was lost: `remote`, or else its first local offset.

@@ -94,7 +94,7 @@ async fn read_bucket<P: Platform, A: Answer>(
                 Ok(bytes) => return Ok(bytes),
                 Err(PollError::Fetching) => {}
                 // The bucket's manifest may list a later upload.
-                Err(PollError::Corrupt { .. }) if tiering.is_starting() => {}
+                Err(_) if tiering.is_starting() => {}
                 Err(PollError::Corrupt { .. }) => return Err(SourceError::Damaged),
                 Err(error) => return Err(SourceError::Unavailable(error.to_string())),
             }
