@@ -39,3 +39,8 @@ fn planted_bugs_are_caught_and_their_seeds_replay() {
 fn a_repair_outlasts_store_errors_before_the_manifest_is_read() {
     Scenario::Tier.run_after(|| (), 53_001_862, 100).unwrap_or_else(|failure| panic!("{failure}"));
 }
+
+#[test]
+fn a_lookup_by_time_past_a_lost_segment_serves_nothing_older() {
+    Scenario::Tier.run_after(|| (), 61_000_150, 100).unwrap_or_else(|failure| panic!("{failure}"));
+}

@@ -5,7 +5,7 @@ use std::rc::Rc;
 use corelog_io::{Clock, Platform};
 
 use super::audit;
-use super::source::{Gap, TIMEOUT};
+use super::source::{Gap, TIMEOUT, local_batch};
 use crate::batch::Answer;
 use crate::error::PollError;
 use crate::partition::Inner;
@@ -98,7 +98,13 @@ impl<P: Platform, A: Answer> Inner<P, A> {
             return Ok(None);
         };
         match read::first_published_at(&self.view, remote, time, || u64::MAX).await {
-            Ok(found) => Ok(found.or((remote.known.borrow().end() == resume).then_some(resume))),
+            Ok(None) if remote.known.borrow().end() == resume => {
+                // The failed search may not have seen the batch after the damage.
+                let is_next = resume >= self.readable_end()
+                    || local_batch(self, resume).await.is_some_and(|it| it.base_timestamp >= time);
+                Ok(is_next.then_some(resume))
+            }
+            Ok(found) => Ok(found),
             Err(PollError::Fetching) => Err(PollError::Fetching),
             Err(_) => Ok(None),
         }

@@ -228,7 +228,7 @@ impl Gap {
 }
 
 /// The header of the batch that holds `offset`, if that is sound, local and visible.
-async fn local_batch<P: Platform, A: Answer>(
+pub(super) async fn local_batch<P: Platform, A: Answer>(
     inner: &Inner<P, A>,
     offset: u64,
 ) -> Option<BatchHeader> {
