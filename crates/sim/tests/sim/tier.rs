@@ -44,3 +44,8 @@ fn a_repair_outlasts_store_errors_before_the_manifest_is_read() {
 fn a_lookup_by_time_past_a_lost_segment_serves_nothing_older() {
     Scenario::Tier.run_after(|| (), 61_000_150, 100).unwrap_or_else(|failure| panic!("{failure}"));
 }
+
+#[test]
+fn a_poll_of_a_replaced_object_waits_until_a_lost_manifest_is_rebuilt() {
+    Scenario::Tier.run_after(|| (), 61_000_283, 100).unwrap_or_else(|failure| panic!("{failure}"));
+}
