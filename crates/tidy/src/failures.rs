@@ -1,10 +1,10 @@
-//! Every test that docs/known-failures.md names as `file.rs::function` exists.
+//! Every test that known-failures.md names as `file.rs::function` exists.
 
 use crate::finding::Finding;
 use crate::markdown;
 use crate::source::{Source, begins};
 
-pub(crate) const PAGE: &str = "docs/known-failures.md";
+pub(crate) const PAGE: &str = "crates/storage/tests/known-failures.md";
 
 /// Paths that name no crate are relative to this folder.
 const DEFAULT_DIR: &str = "crates/storage/tests/storage/";
