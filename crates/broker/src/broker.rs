@@ -24,7 +24,8 @@ use crate::log::Events;
 use crate::net::listener;
 use crate::net::port::Port;
 use crate::net::sockets::Sockets;
-use crate::net::tls::{Certificate, TlsError};
+use crate::net::tls::{Certificate, TlsError, Watcher};
+use crate::private_dir;
 use crate::root::{ROOT_ID, RootPassword};
 use crate::scrape::Exporter;
 use crate::serve::Here;
@@ -164,6 +165,7 @@ impl Config {
 #[must_use = "dropping the broker stops it"]
 pub struct Broker {
     supervisor: Supervisor,
+    _tls_watcher: Option<Watcher>,
     scrubber: Arc<Scrubber>,
     /// Declared, and so dropped, before the engine.
     control: Option<backup::Server>,
@@ -265,7 +267,10 @@ impl Broker {
         let is_new = config.journal_on_demand.is_none() && auto_journal::is_new(&config.data);
         let on_demand =
             config.journal_on_demand.unwrap_or(is_new || auto_journal::is_marked(&config.data));
-        let engine = builder.journal_on_demand(on_demand).open().map_err(StartError::Engine)?;
+        let open = || builder.journal_on_demand(on_demand).open();
+        let engine =
+            private_dir::create_for(&config.data, private_dir::MODE, OpenError::Directory, open)
+                .map_err(StartError::Engine)?;
         if is_new {
             auto_journal::mark(&config.data);
         }
@@ -302,10 +307,13 @@ impl Broker {
         let mut shared = Shared::new(port.address, config.data, security, may, poll_bytes, shards);
         shared.is_tiered = config.tier.location.is_some();
         shared.tier = tier;
+        shared.advertised = config.cluster.client_address;
         shared.cluster = node.as_ref().map(Node::cluster);
         let shared = Arc::new(shared);
         let supervisor =
             Supervisor::start(engine.client(), Arc::clone(&shared)).map_err(StartError::Thread)?;
+        let watcher =
+            shared.tls.clone().map(Watcher::start).transpose().map_err(StartError::Thread)?;
         let mut scrub = ScrubOptions::default();
         (scrub.every, scrub.bytes_per_second) =
             (config.scrub_every, config.scrub_bytes_per_second as u64);
@@ -314,6 +322,7 @@ impl Broker {
         let control = backup::Server::start(engine.client(), Arc::clone(&scrubber), &shared);
         let mut broker = Broker {
             supervisor,
+            _tls_watcher: watcher,
             scrubber,
             control,
             node,
@@ -337,7 +346,7 @@ impl Broker {
             broker.exporter = Some(exporter);
         }
         match &broker.shared.tls {
-            Some(certificate) => broker.announce(certificate),
+            Some(certificate) => certificate.announce(&broker.shared.events),
             None if broker.listen().ip().to_canonical().is_loopback() => {}
             None => broker.shared.events.traffic_unencrypted(broker.listen()),
         }
@@ -346,22 +355,14 @@ impl Broker {
     }
 
     /// Reads the certificate and its key again, for new connections, and logs the outcome. Does nothing
-    /// without TLS.
+    /// without TLS. The broker also does this by itself, about two seconds after the files change.
     ///
     /// # Errors
     /// They cannot be used. The previous ones stay in use.
     pub fn reload_tls(&self) -> Result<(), TlsError> {
         let Some(certificate) = &self.shared.tls else { return Ok(()) };
-        certificate.reload().inspect_err(|error| self.shared.events.tls_not_reloaded(error))?;
-        self.announce(certificate);
-        Ok(())
-    }
-
-    fn announce(&self, certificate: &Certificate) {
-        self.shared.events.tls_loaded(certificate.path());
-        if certificate.is_authority() {
-            self.shared.events.tls_ca_certificate(certificate.path());
-        }
+        let events = &self.shared.events;
+        certificate.reload(events).inspect_err(|error| events.tls_not_reloaded(error))
     }
 
     /// Where clients connect.

@@ -1,13 +1,13 @@
 //! Who is connected, on all shards: a table that is looked at, and never waited for.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
 use crate::wire::answer::Connected;
-use corelog::consumers::ClientId;
+use corelog::consumers::{ClientId, GroupId, Member};
 
 /// The connections, and the logins on them.
 pub(crate) struct Clients {
@@ -32,6 +32,9 @@ struct Entry {
     user: u32,
     /// Likewise.
     session: u64,
+    /// The groups that it joined and has not asked to leave: it is a member, or was evicted. This outlives a
+    /// login. Once it has [`JOINED_MAX`] entries, it stands for every group.
+    joined: BTreeSet<GroupId>,
     pulse: Arc<Pulse>,
 }
 
@@ -57,6 +60,8 @@ pub(crate) struct Seat {
 /// seconds, whatever they do.
 const SILENCE_MAX: u64 = 36;
 
+const JOINED_MAX: usize = 256;
+
 impl Default for Clients {
     fn default() -> Self {
         let (table, sessions) = (Mutex::default(), AtomicU64::new(0));
@@ -75,7 +80,14 @@ impl Clients {
         table.next += 1;
         let pulse = Arc::new(Pulse::default());
         pulse.heard.store(self.now(), Ordering::Relaxed);
-        let entry = Entry { peer, client: None, user: 0, session: 0, pulse: Arc::clone(&pulse) };
+        let entry = Entry {
+            peer,
+            client: None,
+            user: 0,
+            session: 0,
+            joined: BTreeSet::new(),
+            pulse: Arc::clone(&pulse),
+        };
         table.connections.insert(number, entry);
         Some(Seat { clients: Arc::clone(self), number, pulse })
     }
@@ -150,6 +162,19 @@ impl Clients {
 }
 
 impl Entry {
+    fn set_joined(&mut self, group: GroupId, is_joined: bool) {
+        if self.joined.len() < JOINED_MAX {
+            match is_joined {
+                true => self.joined.insert(group),
+                false => self.joined.remove(&group),
+            };
+        }
+    }
+
+    fn has_joined(&self, group: GroupId) -> bool {
+        self.joined.len() == JOINED_MAX || self.joined.contains(&group)
+    }
+
     fn told(&self, number: u64) -> (Connected, Option<ClientId>) {
         // Clients know the low half of the number.
         let id = number as u32;
@@ -176,13 +201,16 @@ impl Seat {
     pub(crate) fn log_in(&self, client: ClientId, user: u32) -> u64 {
         let mut table = self.clients.lock();
         let before = table.latest.insert(client, self.number);
+        let mut inherited = BTreeSet::new();
         if let Some(entry) = before.and_then(|number| table.connections.get(&number)) {
             entry.pulse.is_fenced.store(true, Ordering::Release);
+            inherited.clone_from(&entry.joined);
         }
         self.pulse.is_fenced.store(false, Ordering::Release);
         let session = self.clients.sessions.fetch_add(1, Ordering::Relaxed) + 1;
         if let Some(entry) = table.connections.get_mut(&self.number) {
             (entry.client, entry.user, entry.session) = (Some(client), user, session);
+            inherited.into_iter().for_each(|group| entry.set_joined(group, true));
         }
         session
     }
@@ -213,6 +241,22 @@ impl Seat {
     pub(crate) fn unless_fenced<T>(&self, act: impl FnOnce() -> T) -> Option<T> {
         let _table = self.clients.lock();
         (!self.is_fenced()).then(act)
+    }
+
+    /// Records that this connection has joined `group`, or has left it by its own request.
+    pub(crate) fn set_joined(&self, group: GroupId, is_joined: bool) {
+        if let Some(entry) = self.clients.lock().connections.get_mut(&self.number) {
+            entry.set_joined(group, is_joined);
+        }
+    }
+
+    /// Runs `act` unless this connection, or the one on which `who` is logged in, is a member of the group or
+    /// was evicted from it. Nobody joins a group meanwhile.
+    pub(crate) fn as_outsider<T>(&self, who: Member, act: impl FnOnce() -> Option<T>) -> Option<T> {
+        let table = self.clients.lock();
+        let is_outsider =
+            |number| table.connections.get(number).is_some_and(|it| !it.has_joined(who.group));
+        (is_outsider(&self.number) && is_outsider(table.latest.get(&who.client)?)).then(act)?
     }
 }
 

@@ -26,7 +26,8 @@ pub struct ClusterOptions {
     pub listen: Option<SocketAddr>,
     /// The `HOST:PORT` that other nodes dial. Default: `listen`.
     pub peer_address: Option<String>,
-    /// The `HOST:PORT` that clients are sent to. Default: the address that the broker listens on.
+    /// The `HOST:PORT` that clients are sent to, also by a single node. Default: the address that the broker
+    /// listens on, or the one that a client reached if a single node listens on every interface.
     pub client_address: Option<String>,
     /// A file with the secret that all nodes share. It is required.
     pub secret_file: Option<PathBuf>,
@@ -108,9 +109,7 @@ pub(crate) fn check(config: &Config) -> Result<Option<Credentials>, ClusterError
         None if options.secret_file.is_some() || options.tls_ca.is_some() => {
             "a cluster node needs cluster_listen"
         }
-        None if options.peer_address.is_some() || options.client_address.is_some() => {
-            "advertise and cluster_advertise need cluster_listen"
-        }
+        None if options.peer_address.is_some() => "cluster_advertise needs cluster_listen",
         None => return Ok(None),
         Some(listen) if listen == config.listen && listen.port() != 0 => {
             "listen and cluster_listen need different ports"

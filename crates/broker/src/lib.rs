@@ -33,6 +33,7 @@ mod health;
 mod limits;
 mod log;
 mod net;
+mod private_dir;
 mod private_file;
 mod procedures;
 mod process;

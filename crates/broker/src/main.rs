@@ -10,7 +10,7 @@ use corelog::format::JOURNAL_DIR;
 use corelog::repair::ScrubReport;
 use corelog::streams::{AdoptedTopic, rebuild_catalog};
 use corelog::tier::{Adjustment, HandOverProgress, OnDivergence, RestoredLog};
-use corelog_broker::config::{self, ConfigError, Settings};
+use corelog_broker::config::{self, ConfigError, Settings, UnknownVariable};
 use corelog_broker::{
     Broker, Config, PASSWORD_VARIABLE, administer, back_up, back_up_self_contained, log_to_stderr,
 };
@@ -25,6 +25,16 @@ static ALLOCATOR: corelog::machine::HugePageAlloc = corelog::machine::HugePageAl
 const USAGE: u8 = 2;
 
 fn main() -> ExitCode {
+    let mut unknown = UnknownVariable::among(std::env::vars_os().map(|(name, _)| name));
+    let code = configure_and_run(&mut unknown);
+    // These were not logged, because no log was started.
+    for variable in unknown {
+        let _ = writeln!(std::io::stderr(), "corelog-broker: warning: {variable}");
+    }
+    code
+}
+
+fn configure_and_run(unknown: &mut Vec<UnknownVariable>) -> ExitCode {
     let settings = match config::read(std::env::args_os(), |name| std::env::var_os(name)) {
         Ok(settings) => settings,
         // It also says what help there is, on standard output and with 0.
@@ -42,7 +52,7 @@ fn main() -> ExitCode {
         print!("{}", settings.printed());
         return ExitCode::SUCCESS;
     }
-    match run(settings) {
+    match run(settings, unknown) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => told(&*error, 1),
     }
@@ -257,7 +267,10 @@ fn scrub(config: &Config) -> Result<(), Box<dyn std::error::Error>> {
     Ok(())
 }
 
-fn run(mut settings: Settings) -> Result<(), Box<dyn std::error::Error>> {
+fn run(
+    mut settings: Settings,
+    unknown: &mut Vec<UnknownVariable>,
+) -> Result<(), Box<dyn std::error::Error>> {
     if let Some(config) = settings.rebuild.take() {
         return rebuild(&settings.broker.data, config);
     }
@@ -279,6 +292,7 @@ fn run(mut settings: Settings) -> Result<(), Box<dyn std::error::Error>> {
         return take_over(&settings.broker, on_divergence);
     }
     let log = log_to_stderr(settings.log_level, settings.log_format)?;
+    unknown.drain(..).for_each(|variable| variable.log());
     let back_up = if settings.self_contained { back_up_self_contained } else { back_up };
     let ended = match &settings.backup {
         Some(to) => back_up(&settings.broker, to)

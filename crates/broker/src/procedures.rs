@@ -13,6 +13,7 @@ use corelog_tier::{Location, OpenError};
 use crate::Config;
 use crate::auto_journal;
 use crate::file_owner::run_as_owner;
+use crate::private_dir;
 use crate::tier::DESCRIPTORS;
 
 /// A hand-over fails after this long without progress. A part of an upload may take most of it.
@@ -56,7 +57,13 @@ fn restore_with(
     fill: impl Fn(&Tier) -> Result<Restored, engine::RestoreError> + Sync,
 ) -> Result<Restored, RestoreError> {
     let run = || {
-        let restored = fill(&config.tier.open()?.ok_or(RestoreError::NoTier)?)?;
+        let tier = config.tier.open()?.ok_or(RestoreError::NoTier)?;
+        let restored = private_dir::create_for(
+            &config.data,
+            private_dir::MODE,
+            engine::RestoreError::Io,
+            || fill(&tier),
+        )?;
         if config.journal_on_demand.is_none() {
             auto_journal::mark(&config.data);
         }

@@ -20,6 +20,8 @@ pub(crate) struct Session {
     /// Its place in the table of connections.
     pub(crate) seat: Seat,
     pub(crate) peer: SocketAddr,
+    /// The address that the client reached.
+    pub(crate) local: SocketAddr,
     groups: Groups,
     /// Since a login, until a logout.
     pub(crate) login: Option<LoggedIn>,
@@ -34,10 +36,11 @@ pub(crate) struct Session {
 
 impl Session {
     /// A connection on which nobody is logged in.
-    pub(crate) fn new(seat: Seat, peer: SocketAddr, groups: Groups) -> Session {
+    pub(crate) fn new(seat: Seat, peer: SocketAddr, local: SocketAddr, groups: Groups) -> Session {
         Session {
             seat,
             peer,
+            local,
             groups,
             login: None,
             turn: 0,

@@ -23,6 +23,8 @@ use crate::wire::answer::Stats;
 
 pub(crate) struct Shared {
     pub(crate) listen: SocketAddr,
+    /// The `HOST:PORT` that clients are sent to, if it is configured.
+    pub(crate) advertised: Option<String>,
     pub(crate) data: PathBuf,
     pub(crate) gate: Gate,
     pub(crate) users: Users,
@@ -70,6 +72,7 @@ impl Shared {
     ) -> Shared {
         Shared {
             listen,
+            advertised: None,
             data,
             gate,
             users,

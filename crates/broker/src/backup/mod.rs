@@ -23,7 +23,7 @@ use corelog::tier::Tier;
 pub use scrub::{ScrubError, scrub};
 pub(crate) use server::Server;
 
-use crate::Config;
+use crate::{Config, private_dir};
 
 /// A completed backup.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -147,14 +147,19 @@ fn run(config: &Config, to: &Path, is_self_contained: bool) -> Result<BackupRepo
 }
 
 /// Writes a backup. The error is the text for the operator.
-fn write(client: &Client, tier: Option<&Tier>, request: &Request) -> Result<BackupReport, String> {
+fn write(
+    client: &Client,
+    data: &Path,
+    tier: Option<&Tier>,
+    request: &Request,
+) -> Result<BackupReport, String> {
     use corelog::error::BackupError::{Closed, Io, NoTier};
     let to = &request.to;
-    let backup = match request.is_self_contained {
+    let backup = || match request.is_self_contained {
         true => client.backup_self_contained(to, tier),
         false => client.backup(to),
     };
-    match backup.wait() {
+    match private_dir::create_for(to, private_dir::mode_of_copy(data), Io, || backup().wait()) {
         Ok(done) => Ok(BackupReport {
             path: done.path,
             partitions: done.partitions,

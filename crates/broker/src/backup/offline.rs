@@ -61,7 +61,7 @@ fn open_and_copy(config: &Config, request: &Request) -> Result<BackupReport, Cau
             OpenError::Lock(LockError::Held { dir, pid }) => Cause::NoSocket { data: dir, pid },
             error => Cause::Open(error),
         })?;
-    let outcome = write(&engine.client(), tier.as_ref(), request);
+    let outcome = write(&engine.client(), &config.data, tier.as_ref(), request);
     let closed = engine.close_blocking();
     let report = outcome.map_err(Cause::Failed)?;
     match closed {

@@ -129,7 +129,8 @@ impl Context {
         let spawned = thread::Builder::new().name("broker-backup".to_owned()).spawn(move || {
             let (events, began) = (&context.shared.events, Instant::now());
             events.backup_started(&request.to);
-            let outcome = write(&context.client, context.shared.tier.as_ref(), &request);
+            let Shared { data, tier, .. } = &*context.shared;
+            let outcome = write(&context.client, data, tier.as_ref(), &request);
             match &outcome {
                 Ok(report) => events.backup_completed(report, began.elapsed()),
                 Err(error) => events.backup_failed(&request.to, error),

@@ -104,7 +104,7 @@ fn unknown(key: &str, value: &DeValue<'_>) -> String {
     let name = canonical(key);
     let advice = match name.strip_prefix("corelog_").unwrap_or(&name) {
         "root_password" | "password" => {
-            "set the password with the CORELOG_ROOT_PASSWORD variable".to_owned()
+            "set the password with the CORELOG_ROOT_PASSWORD variable, or name a file with root_password_file".to_owned()
         }
         _ if value.is_table() => {
             "the file has no sections; write flat keys such as engine_cache_bytes".to_owned()

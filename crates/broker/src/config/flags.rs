@@ -3,6 +3,7 @@
 use std::ffi::OsString;
 use std::path::PathBuf;
 
+use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Command};
 use corelog::TopicConfig;
 use corelog::tier::OnDivergence;
@@ -19,9 +20,10 @@ const ABOUT: &str = "A broker for Apache Iggy clients, on the Corelog storage en
 const LONG_ABOUT: &str = "\
 A broker for Apache Iggy clients, on the Corelog storage engine.
 
-The root user is \"iggy\". Set its password with CORELOG_ROOT_PASSWORD; a hash is stored in the data
-directory. If no password is set or stored, one is generated and printed once to standard error.
-Manage other users, permissions and tokens with an Iggy client, such as `iggy user create`.
+The root user is \"iggy\". Set its password with CORELOG_ROOT_PASSWORD or --root-password-file; a hash
+is stored in the data directory. If no password is set or stored, one is generated and printed once
+to standard error. Manage other users, permissions and tokens with an Iggy client, such as
+`iggy user create`.
 
 Options can be set by flag (--log-level), environment variable (CORELOG_LOG_LEVEL) or key in the
 --config file (log_level). Flags override the environment, which overrides the file.";
@@ -39,6 +41,10 @@ SIGHUP reloads the TLS certificate and key.
 
 Exit status: 0 on success; 1 if a limit is out of range, or startup, shutdown or a command failed;
 2 for unknown or malformed options.";
+
+/// The flags that do something else than serve.
+const COMMANDS: [&str; 7] =
+    ["rebuild-catalog", "backup", "restore", "cluster", "take-over", "hand-over", "scrub"];
 
 /// What stands on the command line.
 pub(super) struct Flags {
@@ -92,7 +98,7 @@ impl Flags {
             ["force-init"] => Ok(Action::ForceInit),
             ["upgrade"] => Ok(Action::Upgrade),
             ["reset-password"] => password
-                .ok_or_else(|| format!("reset-password needs the new password in {PASSWORD_VARIABLE}"))
+                .ok_or_else(|| format!("reset-password needs the new password in {PASSWORD_VARIABLE} or --root-password-file"))
                 .and_then(|new| Hasher::default().hash(new.bytes()).map_err(|it| it.to_string()))
                 .map(|hash| Action::Amend(hash.into_bytes())),
             ["add", new] => address::dialled(new).map(Action::Add),
@@ -105,6 +111,13 @@ impl Flags {
                 .to_owned()),
         };
         action.map(Some).map_err(|why| ConfigError::Value { name: "--cluster".to_owned(), why })
+    }
+
+    /// False for a command that makes no use of the root password.
+    pub(super) fn needs_password(&self) -> bool {
+        let is_given = |flag| self.matches.value_source(flag) == Some(ValueSource::CommandLine);
+        let action = self.option("cluster").map(|word| word.trim());
+        action == Some("reset-password") || !COMMANDS.into_iter().any(is_given)
     }
 
     pub(super) fn print(&self) -> bool {
@@ -193,9 +206,7 @@ fn command() -> Command {
 fn tier_switches() -> [Arg; 6] {
     // clap waives a requirement that conflicts with a given command, so each names its conflicts too.
     let switch = |name: &'static str, of: &'static str, help: &'static str| {
-        let commands =
-            ["rebuild-catalog", "backup", "restore", "cluster", "take-over", "hand-over", "scrub"];
-        let others = commands.into_iter().filter(|command| *command != of);
+        let others = COMMANDS.into_iter().filter(|command| *command != of);
         let arg = Arg::new(name)
             .long(name)
             .action(ArgAction::SetTrue)

@@ -7,6 +7,8 @@
 //! | `address`, `path` | host names, and paths that start with `~` |
 //! | `file` | the TOML file |
 //! | `flags` | the command line |
+//! | `password` | the root password and its file |
+//! | `variables` | variables that set no option |
 //! | `read` | merges the sources |
 //! | `check` | ranges and conflicts |
 //!
@@ -19,13 +21,16 @@ mod file;
 mod flags;
 mod kinds;
 mod options;
+mod password;
 mod path;
 mod read;
+mod variables;
 
 use std::path::PathBuf;
 use std::time::Duration;
 
 pub use read::read;
+pub use variables::UnknownVariable;
 
 use crate::{Config, LogFormat, LogLevel};
 
@@ -41,6 +46,8 @@ pub struct Settings {
     pub log_format: LogFormat,
     /// Time for connections to finish what they do when the process is asked to stop.
     pub stop_timeout: Duration,
+    /// The file with the root password.
+    password_file: Option<PathBuf>,
     /// Where each option is from, in the order of the table.
     sources: Vec<Source>,
     /// True where the operator wants to see all this instead of a broker.

@@ -5,8 +5,8 @@ use std::fmt::Write;
 
 use super::flags::Flags;
 use super::options::{OPTIONS, Opt, defaults, find};
-use super::{ConfigError, Settings, Source, file, path};
-use crate::{PASSWORD_VARIABLE, RootPassword};
+use super::{ConfigError, Settings, Source, file, password, path};
+use crate::PASSWORD_VARIABLE;
 
 /// Reads the command line, the environment, and the file that one of them names. `variable` looks up
 /// a variable of the environment.
@@ -58,8 +58,7 @@ pub fn read(
     }
     settings.broker.grow_cache =
         find("engine_cache_bytes").is_some_and(|place| settings.sources[place] == Source::Default);
-    settings.broker.password =
-        variable(PASSWORD_VARIABLE).map(|text| password(&text)).transpose()?;
+    password::resolve(&mut settings, variable(PASSWORD_VARIABLE), flags.needs_password())?;
     settings.cluster = flags.cluster(settings.broker.password.as_ref())?;
     if settings.broker.data.as_os_str().is_empty() && settings.cluster.is_none() {
         return Err(ConfigError::NoData);
@@ -81,13 +80,6 @@ fn set(
         }
         _ => (option.set)(settings, text.to_str().ok_or_else(invalid)?.trim()),
     }
-}
-
-/// What is wrong with it is told without a word of it.
-fn password(text: &OsStr) -> Result<RootPassword, ConfigError> {
-    let failed = |why| ConfigError::Value { name: PASSWORD_VARIABLE.to_owned(), why };
-    let text = text.to_str().ok_or_else(|| failed("the value is not valid UTF-8".to_owned()))?;
-    RootPassword::new(text).map_err(|error| failed(error.to_string()))
 }
 
 impl Settings {
@@ -116,6 +108,7 @@ impl Settings {
             written.expect("a string takes everything");
         }
         let password = match self.broker.password {
+            _ if self.password_file.is_some() => "from root_password_file, not shown",
             Some(_) => "from CORELOG_ROOT_PASSWORD, not shown",
             None => "as stored, or generated on first start",
         };

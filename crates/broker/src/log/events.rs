@@ -65,6 +65,9 @@ pub(crate) struct Events {
     tls_loaded: Pace,
     tls_not_reloaded: Pace,
     tls_ca_certificate: Pace,
+    tls_expiring: Pace,
+    tls_expired: Pace,
+    variable_unknown: Pace,
 }
 
 impl Events {
@@ -88,7 +91,7 @@ impl Events {
             password_ignored,
             WARN,
             {},
-            "CORELOG_ROOT_PASSWORD differs from the cluster's and is ignored; `--cluster reset-password` sets it"
+            "the configured root password differs from the cluster's and is ignored; `--cluster reset-password` sets it"
         );
     }
 
@@ -163,6 +166,21 @@ impl Events {
     pub(crate) fn tls_not_reloaded(&self, error: &dyn Display) {
         tell!(self, tls_not_reloaded, ERROR, { error = %error, },
             "the previous TLS certificate stays in use");
+    }
+
+    pub(crate) fn tls_expiring(&self, path: &Path, expiry: &dyn Display) {
+        tell!(self, tls_expiring, WARN, { path = %path.display(), expiry = %expiry, },
+            "the TLS certificate or its issuer expires soon; renew the files");
+    }
+
+    pub(crate) fn tls_expired(&self, path: &Path, expiry: &dyn Display) {
+        tell!(self, tls_expired, ERROR, { path = %path.display(), expiry = %expiry, },
+            "the TLS certificate or its issuer has expired, so clients cannot connect; renew the files");
+    }
+
+    pub(crate) fn variable_unknown(&self, variable: &str, suggestion: Option<&str>) {
+        tell!(self, variable_unknown, WARN, { variable, suggestion, },
+            "this environment variable is ignored; see corelog-broker --help");
     }
 
     pub(crate) fn tls_ca_certificate(&self, path: &Path) {

@@ -6,6 +6,7 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use futures_lite::future::or;
 
 use crate::limits::{Ended, Life, OWN_BODY, Room};
 use crate::net::migration::{Arrivals, Moving};
@@ -14,6 +15,7 @@ use crate::serve::dismissal::{Dismissal, Refused};
 use crate::serve::{self, Here};
 use crate::session::Session;
 use crate::wire::answer::Answer;
+use crate::wire::foreign::Foreign;
 use crate::wire::frame::{FrameError, HEADER_LEN, Request, eviction, frame_len, reply};
 use crate::wire::status::Status;
 
@@ -24,6 +26,9 @@ const IN_ONE_GO: u32 = 16;
 /// How long a poll waits for the object store, and its longest pause between two attempts.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(10);
 const FETCH_PAUSE_MAX: Duration = Duration::from_millis(250);
+
+/// How long a client of the legacy protocol has to log in and read its refusal.
+const LEGACY_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Why a connection ended that its client did not end.
 #[derive(Debug, thiserror::Error)]
@@ -67,14 +72,18 @@ pub(crate) enum Left {
 ///
 /// # Errors
 /// There are too many.
-pub(crate) fn admit(here: &Here, peer: SocketAddr) -> Result<Session, ConnectionError> {
+pub(crate) fn admit(
+    here: &Here,
+    peer: SocketAddr,
+    local: SocketAddr,
+) -> Result<Session, ConnectionError> {
     let may = &here.shared.may;
     if here.lives.count() > may.connections_per_shard {
         return Err(ConnectionError::TooMany(may.connections_per_shard));
     }
     let seat = here.shared.clients.seat(peer, may.connections);
     let seat = seat.ok_or(ConnectionError::TooMany(may.connections))?;
-    Ok(Session::new(seat, peer, here.groups.clone()))
+    Ok(Session::new(seat, peer, local, here.groups.clone()))
 }
 
 /// Serves a connection until its client ends it, it moves, or the broker stops. Dropped, it ends at
@@ -110,7 +119,11 @@ pub(crate) async fn run(
             return Err(ConnectionError::Ended(Ended::Stopping));
         }
         life.idle();
-        let Some(header) = socket.header().await? else { return Ok(Left::Closed) };
+        let header = match socket.header(session.login.is_none()).await {
+            Ok(Some(header)) => header,
+            Ok(None) => return Ok(Left::Closed),
+            Err(error) => return Err(Box::pin(refuse(here, &mut socket, error)).await),
+        };
         let header: &[u8; HEADER_LEN] = header[..].try_into().expect("so many bytes were received");
         let len = frame_len(header, may.frame_bytes).map_err(ConnectionError::Frame)?;
         let mut request = Request::decode(header);
@@ -155,6 +168,14 @@ pub(crate) async fn run(
             }
         }
     }
+}
+
+/// Reports `error` to a client of the legacy protocol, if that is its cause.
+async fn refuse(here: &Here, socket: &mut Socket, error: io::Error) -> ConnectionError {
+    if error.get_ref().and_then(|cause| cause.downcast_ref()) == Some(&Foreign::Legacy) {
+        or(here.shard.sleep(LEGACY_TIMEOUT), async { drop(socket.refuse_legacy().await) }).await;
+    }
+    error.into()
 }
 
 /// Where the connection goes on behind a request and a reply of `bytes`, unless that is here.

@@ -121,15 +121,15 @@ fn serve(here: &Rc<Here>, accepted: OwnedFd) {
     counters.accepted.add(1);
     let living = here.lives.begin();
     let socket = Socket::new(accepted, &here.sockets, Rc::clone(living.life()));
-    let socket = socket.and_then(|socket| Ok((socket.peer()?, socket)));
-    let (peer, socket) = match socket {
-        Ok(both) => both,
+    let socket = socket.and_then(|socket| Ok((socket.peer()?, socket.local()?, socket)));
+    let (peer, local, socket) = match socket {
+        Ok(all) => all,
         Err(error) => {
             counters.ended(Err(None));
             return here.shared.events.connection_lost(&error);
         }
     };
-    match connection::admit(here, peer) {
+    match connection::admit(here, peer, local) {
         Ok(session) => live(here, living, socket, session),
         Err(error) => left(here, peer, Err(error)),
     }

@@ -18,6 +18,7 @@ use crate::limits::{AT_ONCE, Budget, Life};
 use crate::net::sockets::Sockets;
 use crate::net::tcp::{self, Tcp};
 use crate::net::tls::{Stream, is_client_hello};
+use crate::wire::foreign::{Foreign, LEGACY_PING, LEGACY_REFUSAL};
 use crate::wire::frame::HEADER_LEN;
 
 /// Views of one call to `sendmsg`; the kernel takes 1,024.
@@ -121,18 +122,41 @@ impl Socket {
         self.tcp.peer()
     }
 
+    pub(crate) fn local(&self) -> io::Result<SocketAddr> {
+        self.tcp.local()
+    }
+
+    /// Refuses the login of a legacy client, which a heartbeat may precede. If it were only disconnected, it
+    /// would reconnect without end and report nothing.
+    ///
+    /// # Errors
+    /// Those of the socket.
+    pub(crate) async fn refuse_legacy(&mut self) -> io::Result<()> {
+        for _ in 0..2 {
+            let request = self.body(LEGACY_PING.len()).await?;
+            self.send(vec![Bytes::from_static(LEGACY_REFUSAL)]).await?;
+            if request[..] != LEGACY_PING {
+                break;
+            }
+        }
+        self.finish().await
+    }
+
     /// Receives the header of a frame; `None` where the other side has ended before its first byte.
     ///
     /// # Errors
     /// Those of the socket; `UnexpectedEof` where it ended in the middle. What was received is kept
-    /// where this is dropped.
-    pub(crate) async fn header(&mut self) -> io::Result<Option<Bytes>> {
+    /// where this is dropped. A stranger's bytes may also be [`Foreign`].
+    pub(crate) async fn header(&mut self, is_stranger: bool) -> io::Result<Option<Bytes>> {
         // Of what came with the last frame, this one has begun.
         self.tcp.life.received(self.received.len());
         while self.received.len() < HEADER_LEN {
             if self.receive().await? == 0 {
                 let none = self.received.is_empty();
                 return if none { Ok(None) } else { Err(io::ErrorKind::UnexpectedEof.into()) };
+            }
+            if is_stranger && let Some(foreign) = Foreign::of(&self.received) {
+                return Err(io::Error::new(io::ErrorKind::InvalidData, foreign));
             }
             if is_client_hello(&self.received) {
                 let why = "the client uses TLS, which is off; set --tls-cert and --tls-key";
@@ -337,7 +361,7 @@ mod tests {
                 sockets.look(&mut Vec::with_capacity(8));
             };
             send(pieces[0]);
-            let header = socket.header().await.unwrap().unwrap();
+            let header = socket.header(false).await.unwrap().unwrap();
             assert_eq!(header[..], frame[..HEADER_LEN]);
             pieces[1..].iter().for_each(|len| send(*len));
             let before = socket.received.len();

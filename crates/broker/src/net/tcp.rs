@@ -10,8 +10,8 @@ use bytes::{Bytes, BytesMut};
 use rustix::buffer::spare_capacity;
 use rustix::io::Errno;
 use rustix::net::{
-    RecvFlags, SendAncillaryBuffer, SendFlags, Shutdown, getpeername, recv, sendmsg, shutdown,
-    sockopt,
+    RecvFlags, SendAncillaryBuffer, SendFlags, Shutdown, getpeername, getsockname, recv, sendmsg,
+    shutdown, sockopt,
 };
 
 use crate::limits::{AT_ONCE, Life};
@@ -59,6 +59,10 @@ impl Tcp {
     pub(super) fn peer(&self) -> io::Result<SocketAddr> {
         let peer = getpeername(&self.socket)?.ok_or(io::ErrorKind::NotConnected)?;
         Ok(SocketAddr::try_from(peer)?)
+    }
+
+    pub(super) fn local(&self) -> io::Result<SocketAddr> {
+        Ok(SocketAddr::try_from(getsockname(&self.socket)?)?)
     }
 
     /// Receives something, after what `into` holds; 0 at the end.

@@ -1,6 +1,7 @@
 //! The broker's counters as metrics. Their names stand in `docs/broker.md`.
 
 use std::sync::atomic::Ordering;
+use std::time::UNIX_EPOCH;
 
 use corelog::consumers::ConsumerKind;
 use corelog::stats::EngineStats;
@@ -55,6 +56,11 @@ const WAITS: Metric = (
 const CONNECTIONS: Metric = ("corelog_broker_connections", Kind::Gauge, "Open connections.");
 const STOPPING: Metric =
     ("corelog_broker_stopping", Kind::Gauge, "1 while the broker is shutting down, otherwise 0.");
+const TLS_EXPIRY: Metric = (
+    "corelog_broker_tls_certificate_expiry_timestamp_seconds",
+    Kind::Gauge,
+    "When the served TLS certificate or its issuer expires, in seconds since the Unix epoch.",
+);
 const BUILD: Metric =
     ("corelog_build_info", Kind::Gauge, "Always 1; the label holds the broker version.");
 
@@ -113,6 +119,10 @@ pub(super) fn render(shared: &Shared, stats: &EngineStats) -> String {
     shared.cluster.iter().for_each(|cluster| super::cluster::put(families, cluster));
     families.put(CONNECTIONS, &[], shared.clients.count() as u64);
     families.put(STOPPING, &[], shared.is_stopping().into());
+    if let Some(certificate) = &shared.tls {
+        let expiry = certificate.validity().expiry.duration_since(UNIX_EPOCH);
+        families.put(TLS_EXPIRY, &[], expiry.unwrap_or_default().as_secs());
+    }
     families.put(BUILD, &[("version", env!("CARGO_PKG_VERSION"))], 1);
     let fractional = put_process(families, shared);
     families.render() + &fractional

@@ -193,6 +193,7 @@ impl Inner {
         }
         let mut reasons = self.shared.health.reasons(&self.stats()?, &self.shared.data);
         reasons.extend(self.shared.cluster.as_ref().and_then(|it| it.status().problem.clone()));
+        reasons.extend(self.shared.tls.as_ref().and_then(|it| it.problem()));
         if reasons.is_empty() { Ok(()) } else { Err(reasons.join("\n")) }
     }
 

@@ -1,5 +1,6 @@
 //! What a node of a cluster does differently: it leads clients to the leader, and replicates writes.
 
+use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use corelog::PartitionId;
@@ -63,9 +64,11 @@ async fn hears_leader(here: &Here, cluster: &Cluster, silence: Duration) -> bool
 
 /// GET_CLUSTER_METADATA. A follower first waits for a sign of life from the leader, because a client that
 /// is sent to a dead one loses seconds.
-pub(super) async fn metadata(here: &Here) -> Answer {
+pub(super) async fn metadata(here: &Here, local: SocketAddr) -> Answer {
     let Some(cluster) = &here.shared.cluster else {
-        return Answer::plain(answer::cluster(here.shared.listen));
+        let reached = || (local.ip().to_canonical().to_string(), local.port());
+        let (host, port) = here.shared.advertised.as_deref().map_or_else(reached, host_and_port);
+        return Answer::plain(answer::cluster(host, port));
     };
     let has_heard = hears_leader(here, cluster, ELECTION_TIME).await;
     let status = cluster.status();
@@ -78,13 +81,17 @@ pub(super) async fn metadata(here: &Here) -> Answer {
     Answer::plain(answer::nodes("corelog", &nodes))
 }
 
-fn node(member: &Member, is_leader: bool) -> Node {
-    let address = &member.addresses.client;
+fn host_and_port(address: &str) -> (String, u16) {
     let (host, port) = address.rsplit_once(':').unwrap_or((address, ""));
+    (host.trim_matches(['[', ']']).to_owned(), port.parse().unwrap_or(0))
+}
+
+fn node(member: &Member, is_leader: bool) -> Node {
+    let (host, port) = host_and_port(&member.addresses.client);
     Node {
         name: member.id.to_string(),
-        host: host.trim_matches(['[', ']']).to_owned(),
-        port: port.parse().unwrap_or(0),
+        host,
+        port,
         is_leader,
         is_healthy: is_leader || !member.is_silent,
     }

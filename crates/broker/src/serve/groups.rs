@@ -53,19 +53,24 @@ pub(super) fn get_all(here: &Here, body: &[u8]) -> Answered {
     Ok(Answer::plain(out))
 }
 
-pub(super) fn join(here: &Here, client: ClientId, permit: Permit<'_>, body: &[u8]) -> Answered {
+pub(super) fn join(
+    here: &Here,
+    client: ClientId,
+    permit: Permit<'_>,
+    body: &[u8],
+) -> Result<GroupId, Failure> {
     let group = find(here, &GroupPath::decode(body)?).map_err(Failure::Result)?;
     permit.confirm(here, group.stream, group.topic)?;
     match here.groups.join(Member { group, client }) {
-        Ok(_) => Ok(Answer::done(&[])),
+        Ok(_) => Ok(group),
         Err(error) => Err(Failure::Result(status::of_group(&error))),
     }
 }
 
-pub(super) fn leave(here: &Here, client: ClientId, body: &[u8]) -> Answered {
+pub(super) fn leave(here: &Here, client: ClientId, body: &[u8]) -> Result<GroupId, Failure> {
     let group = find(here, &GroupPath::decode(body)?).map_err(Failure::Result)?;
     match here.groups.leave(Member { group, client }) {
-        Ok(()) => Ok(Answer::done(&[])),
+        Ok(()) => Ok(group),
         Err(error) => Err(Failure::Result(status::of_group(&error))),
     }
 }

@@ -38,6 +38,8 @@ async fn checked(here: &Here, session: &mut Session, request: &Request, body: &[
     let Ok(login) = command::Login::decode(body) else { return Answer::Evict(Eviction::Malformed) };
     let command::Login { version, sdk, sdk_version, secret } = login;
     if !protocol::is_spoken(version) {
+        let why = "unsupported protocol version; use a client of protocol 0.11";
+        here.shared.events.login_refused(session.peer, why);
         let (max, min) = (protocol::VERSION, protocol::VERSION_MIN);
         return Answer::Evict(Eviction::Version { max, min });
     }

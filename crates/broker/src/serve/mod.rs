@@ -214,7 +214,7 @@ async fn question(here: &Here, session: &mut Session, request: &Request, body: &
         Question::GetUser => users::get(here, session, body),
         Question::GetUsers => Ok(users::get_all(here)),
         Question::GetPersonalAccessTokens => users::get_tokens(session),
-        Question::GetClusterMetadata => Ok(Box::pin(cluster::metadata(here)).await),
+        Question::GetClusterMetadata => Ok(Box::pin(cluster::metadata(here, session.local)).await),
         Question::GetPollRouting | Question::GetConsumerOffsetRouting => {
             cluster::route(here, session, request)
         }
@@ -285,14 +285,16 @@ async fn change(here: &Here, session: &mut Session, change: Change, body: &[u8])
         operation if operation.is_of_users() => users::change(here, session, operation, body).await,
         // A login elsewhere comes before such a change, or behind it.
         Operation::JoinConsumerGroup | Operation::LeaveConsumerGroup => {
-            let act = || match change.operation {
-                Operation::JoinConsumerGroup => groups::join(here, client, permit, body),
-                _ => groups::leave(here, client, body),
+            let is_join = change.operation == Operation::JoinConsumerGroup;
+            let act = || match is_join {
+                true => groups::join(here, client, permit, body),
+                false => groups::leave(here, client, body),
             };
-            match session.seat.unless_fenced(act) {
-                Some(answered) => answered,
-                None => return fenced(session),
-            }
+            let Some(group) = session.seat.unless_fenced(act) else { return fenced(session) };
+            group.map(|group| {
+                session.seat.set_joined(group, is_join);
+                Answer::done(&[])
+            })
         }
         _ => Err(Failure::Refused(Status::FEATURE_UNAVAILABLE)),
     };

@@ -4,7 +4,7 @@ use corelog::error::GroupOffsetError;
 
 use super::access::Permit;
 use super::cluster::Moving;
-use super::{Answered, Here, groups};
+use super::{Answered, Here, groups, rules};
 use crate::session::Session;
 use crate::wire::answer::{Answer, put_u32, put_u64};
 use crate::wire::command::{OffsetPath, StoreOffset, Undecodable};
@@ -57,14 +57,14 @@ async fn put(
     permit.confirm(here, partition.stream, partition.topic)?;
     let ack = if here.shared.cluster.is_some() { Ack::Appended } else { Ack::Durable };
     let (number, moving) = (partition.partition, Moving::new(here, partition, who, true));
+    let unfenced = || match offset {
+        Some(offset) => shard.store_offset(partition, who, offset, ack),
+        None => shard.delete_offset(partition, who, ack),
+    };
     let done = match group {
         None => {
             here.consumer(session, path.consumer.id);
-            let call = match offset {
-                Some(offset) => shard.store_offset(partition, who, offset, ack),
-                None => shard.delete_offset(partition, who, ack),
-            };
-            call.await.map_err(|error| status::of_offset(&error))
+            unfenced().await.map_err(|error| status::of_offset(&error))
         }
         Some(group) => {
             let member = member(session, group)?;
@@ -72,7 +72,13 @@ async fn put(
                 Some(offset) => shard.store_offset_as(groups, member, number, offset, ack),
                 None => shard.delete_offset_as(groups, member, number, ack),
             };
-            call.await.map_err(of_member)
+            match call.await {
+                Err(GroupOffsetError::Group(_)) => match if_idle(here, session, member, unfenced) {
+                    Some(call) => call.await.map_err(|error| status::of_offset(&error)),
+                    None => Err(Status::RESOURCE_NOT_FOUND),
+                },
+                done => done.map_err(of_member),
+            }
         }
     };
     if let Err(status) = done {
@@ -80,6 +86,23 @@ async fn put(
         return Err(Failure::Refused(status));
     }
     moving.replicated().await.map(|()| Answer::done(&[])).map_err(Failure::Refused)
+}
+
+/// Runs `submit` if the group has no members and the user may manage its topic. An evicted member is refused,
+/// because its late commit could undo its successor's.
+fn if_idle<T>(
+    here: &Here,
+    session: &Session,
+    who: Member,
+    submit: impl FnOnce() -> T,
+) -> Option<T> {
+    let topic = here.resolve(who.group.stream, Some(who.group.topic))?;
+    if !session.user()?.permissions.as_ref()?.on(topic).allows(rules::MOVE_IDLE_GROUPS) {
+        return None;
+    }
+    session
+        .seat
+        .as_outsider(who, || here.groups.details(who.group).ok()?.members.is_empty().then(submit))
 }
 
 /// Nothing where nothing is stored, and where there is no such topic or group.

@@ -29,6 +29,8 @@ const READ_TOPICS: Flags = Flags::READ_STREAMS.or(Flags::READ_TOPICS);
 const MANAGE_TOPICS: Flags = Flags::MANAGE_STREAMS.or(Flags::MANAGE_TOPICS);
 /// Also what a member needs to stay in a consumer group.
 pub(super) const USE_GROUPS: Flags = READ_TOPICS;
+/// What a user needs to change the offsets of a group that has no members.
+pub(super) const MOVE_IDLE_GROUPS: Flags = MANAGE_TOPICS;
 
 #[rustfmt::skip]
 pub(super) const fn of(command: Command) -> Option<Rule> {

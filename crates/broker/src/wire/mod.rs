@@ -2,6 +2,7 @@
 //!
 //! | module | contents |
 //! | --- | --- |
+//! | `foreign` | the first bytes of other protocols |
 //! | `frame` | the 256-byte request and reply headers |
 //! | `operation` | operation and command codes |
 //! | `command` | request bodies |
@@ -11,6 +12,7 @@
 
 pub(crate) mod answer;
 pub(crate) mod command;
+pub(crate) mod foreign;
 pub(crate) mod frame;
 pub(crate) mod operation;
 pub(crate) mod protocol;

@@ -8,6 +8,7 @@ mod commands;
 mod configuration;
 #[cfg(target_arch = "x86_64")]
 mod copies;
+mod deployment;
 mod exposition;
 mod faults;
 mod flood;

@@ -1,5 +1,6 @@
 //! The client port with TLS: traffic, handshakes that go wrong, certificates and their reload.
 
+mod renewal;
 mod store;
 
 use std::fs;

@@ -7,12 +7,19 @@ use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
 use arc_swap::ArcSwap;
+use corelog::format::checksum::xxh3;
 use rustls::client::verify_server_cert_signed_by_trust_anchor;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 use rustls::server::{NoServerSessionStorage, ParsedCertificate};
 use rustls::{CertificateError, CipherSuite, Error, RootCertStore, ServerConfig};
+
+use super::validity::Validity;
+use crate::log::Events;
+
+/// The hashes of the two files; `None` for one that cannot be read.
+pub(super) type Fingerprint = [Option<u64>; 2];
 
 /// Far more than any chain needs.
 const FILE_BYTES_MAX: u64 = 1 << 20;
@@ -39,7 +46,11 @@ pub(crate) struct Certificate {
 
 struct Loaded {
     config: Arc<ServerConfig>,
+    /// A CA certificate, which `openssl req -x509` makes by default. Iggy's clients reject it as a server's,
+    /// but others accept it.
     is_authority: bool,
+    validity: Validity,
+    fingerprint: Fingerprint,
 }
 
 impl Certificate {
@@ -55,8 +66,14 @@ impl Certificate {
     }
 
     /// Reads the files again. After an error the previous certificate stays in use.
-    pub(crate) fn reload(&self) -> Result<(), TlsError> {
-        self.current.store(Arc::new(load(&self.chain, &self.key)?));
+    pub(crate) fn reload(&self, events: &Events) -> Result<(), TlsError> {
+        let loaded = load(&self.chain, &self.key)?;
+        // Any chain may replace one that has expired, as it could at startup.
+        if !self.validity().is_expired() {
+            self.check_expiry(loaded.validity)?;
+        }
+        self.current.store(Arc::new(loaded));
+        self.announce(events);
         Ok(())
     }
 
@@ -68,11 +85,40 @@ impl Certificate {
         &self.chain
     }
 
-    /// True for a CA certificate, which `openssl req -x509` makes by default. Iggy's clients reject it as a
-    /// server's, but others accept it.
-    pub(crate) fn is_authority(&self) -> bool {
-        self.current.load().is_authority
+    pub(crate) fn validity(&self) -> Validity {
+        self.current.load().validity
     }
+
+    /// Why the broker is not ready.
+    pub(crate) fn problem(&self) -> Option<String> {
+        self.check_expiry(self.validity()).err().map(|error| error.to_string())
+    }
+
+    fn check_expiry(&self, validity: Validity) -> Result<(), TlsError> {
+        if !validity.is_expired() {
+            return Ok(());
+        }
+        let why = format!("the certificate or its issuer expired at {}; renew it", validity.date());
+        Err(TlsError(Cause::File { option: "tls_cert", path: self.chain.clone(), why }))
+    }
+
+    /// The files' fingerprint, if they differ from what is served.
+    pub(super) fn changed(&self) -> Option<Fingerprint> {
+        let found = fingerprint([&read(&self.chain), &read(&self.key)]);
+        (found != self.current.load().fingerprint).then_some(found)
+    }
+
+    /// Logs the certificate that is served.
+    pub(crate) fn announce(&self, events: &Events) {
+        events.tls_loaded(&self.chain);
+        if self.current.load().is_authority {
+            events.tls_ca_certificate(&self.chain);
+        }
+    }
+}
+
+fn fingerprint(files: [&Result<Vec<u8>, String>; 2]) -> Fingerprint {
+    files.map(|file| file.as_deref().ok().map(xxh3))
 }
 
 fn load(chain_path: &Path, key_path: &Path) -> Result<Loaded, TlsError> {
@@ -83,9 +129,13 @@ fn load(chain_path: &Path, key_path: &Path) -> Result<Loaded, TlsError> {
     let mut provider = rustls::crypto::aws_lc_rs::default_provider();
     // The fastest suite with AES instructions; clients list AES-256 first.
     provider.cipher_suites.sort_by_key(|it| it.suite() != CipherSuite::TLS13_AES_128_GCM_SHA256);
-    let chain = read_chain(chain_path).map_err(failed("tls_cert", chain_path))?;
+    let (chain, key) = (read(chain_path), read(key_path));
+    let fingerprint = fingerprint([&chain, &key]);
+    let chain =
+        chain.and_then(|text| parse_chain(&text)).map_err(failed("tls_cert", chain_path))?;
     let is_authority = check(&chain[0], &provider).map_err(failed("tls_cert", chain_path))?;
-    let key = read_key(key_path).map_err(failed("tls_key", key_path))?;
+    let validity = Validity::of(&chain, &provider).map_err(failed("tls_cert", chain_path))?;
+    let key = key.and_then(|text| parse_key(&text)).map_err(failed("tls_key", key_path))?;
     let config = ServerConfig::builder_with_provider(Arc::new(provider))
         .with_safe_default_protocol_versions()
         .and_then(|builder| builder.with_no_client_auth().with_single_cert(chain, key))
@@ -102,23 +152,29 @@ fn load(chain_path: &Path, key_path: &Path) -> Result<Loaded, TlsError> {
     config.ignore_client_order = true;
     // Connections are long-lived, and a session cache would be a lock that all shards share.
     (config.session_storage, config.send_tls13_tickets) = (Arc::new(NoServerSessionStorage {}), 0);
-    Ok(Loaded { config: Arc::new(config), is_authority })
+    Ok(Loaded { config: Arc::new(config), is_authority, validity, fingerprint })
 }
 
 /// At least one certificate.
-fn read_chain(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
-    match CertificateDer::pem_slice_iter(&read(path)?).collect::<Result<Vec<_>, _>>() {
-        Ok(chain) if chain.is_empty() => {
-            Err("it has no PEM certificate (-----BEGIN CERTIFICATE-----)".to_owned())
+fn parse_chain(text: &[u8]) -> Result<Vec<CertificateDer<'static>>, String> {
+    let chain = CertificateDer::pem_slice_iter(text).collect::<Result<Vec<_>, _>>();
+    let chain = chain.map_err(|error| malformed(&error))?;
+    // The parser skips a certificate whose BEGIN line is damaged, or joined to the previous line.
+    let ends =
+        text.split(|byte| *byte == b'\n').filter(|line| line.starts_with(b"-----END CERTIFICATE-"));
+    match chain.len() {
+        0 => Err("it has no PEM certificate (-----BEGIN CERTIFICATE-----)".to_owned()),
+        len if len < ends.count() => {
+            Err("each certificate needs -----BEGIN CERTIFICATE----- on a line of its own"
+                .to_owned())
         }
-        chain => chain.map_err(|error| malformed(&error)),
+        _ => Ok(chain),
     }
 }
 
-fn read_key(path: &Path) -> Result<PrivateKeyDer<'static>, String> {
-    let text = read(path)?;
-    PrivateKeyDer::from_pem_slice(&text).map_err(|error| match error {
-        _ if String::from_utf8_lossy(&text).contains("ENCRYPTED") => {
+fn parse_key(text: &[u8]) -> Result<PrivateKeyDer<'static>, String> {
+    PrivateKeyDer::from_pem_slice(text).map_err(|error| match error {
+        _ if String::from_utf8_lossy(text).contains("ENCRYPTED") => {
             "the key is encrypted; decrypt it with `openssl pkey`".to_owned()
         }
         pem::Error::NoItemsFound => {

@@ -3,11 +3,16 @@
 //! | module | contents |
 //! | --- | --- |
 //! | `certificate` | loads, checks and reloads the PEM files |
+//! | `validity` | the structure and the expiry of a chain |
+//! | `watcher` | reloads changed files, and warns of the expiry |
 //! | `stream` | the encryption of one connection; no I/O |
 
 mod certificate;
 mod stream;
+mod validity;
+mod watcher;
 
 pub(crate) use certificate::Certificate;
 pub use certificate::TlsError;
 pub(super) use stream::{Stream, is_client_hello};
+pub(crate) use watcher::Watcher;

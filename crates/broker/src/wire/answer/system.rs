@@ -33,12 +33,9 @@ pub(crate) fn login(user: u32, session: u64) -> Vec<u8> {
 }
 
 /// The one node of the cluster.
-pub(crate) fn cluster(listen: SocketAddr) -> Vec<u8> {
-    let (name, host) = ("iggy-node".to_owned(), listen.ip().to_string());
-    nodes(
-        "single-node",
-        &[Node { name, host, port: listen.port(), is_leader: true, is_healthy: true }],
-    )
+pub(crate) fn cluster(host: String, port: u16) -> Vec<u8> {
+    let name = "iggy-node".to_owned();
+    nodes("single-node", &[Node { name, host, port, is_leader: true, is_healthy: true }])
 }
 
 /// A node as clients know it.

@@ -7,14 +7,14 @@ use crate::exposition::metric_at;
 use crate::messages::{From, ME, batch, create, poll_body, polled, send, send_body, to, topic};
 use crate::observe::until;
 
-const GROUP: [u8; 4] = [2, 2, 1, b'g'];
+pub(super) const GROUP: [u8; 4] = [2, 2, 1, b'g'];
 
 pub(super) fn payloads(client: &mut Client) -> Vec<String> {
     let all = polled(&client.question(100, &poll_body(&ME, Some(0), From::First, 100, false)));
     all.messages.into_iter().map(|(_, payload)| payload.chars().take(8).collect()).collect()
 }
 
-fn offset_path(consumer: &[u8]) -> Vec<u8> {
+pub(super) fn offset_path(consumer: &[u8]) -> Vec<u8> {
     join([consumer, &topic(), &[1, 0, 0, 0, 0]])
 }
 

@@ -2,6 +2,7 @@
 
 mod failover;
 mod healing;
+mod idle_group;
 mod links;
 mod network;
 mod nodes;

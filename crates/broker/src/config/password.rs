@@ -1,0 +1,54 @@
+//! The root password, from a variable or a file. No error quotes it.
+
+use std::ffi::OsString;
+use std::fs::{self, File};
+use std::io::{self, Read};
+use std::path::Path;
+
+use super::options::find;
+use super::{ConfigError, Settings, Source};
+use crate::{PASSWORD_VARIABLE, RootPassword};
+
+const OPTION: &str = "root_password_file";
+const FILE_BYTES_MAX: u64 = 4096;
+
+/// Sets the password from `variable` or from the file, whichever has the higher precedence. The file is
+/// read only if `is_needed`: the user of a command such as `--backup` may have no access to it.
+pub(super) fn resolve(
+    settings: &mut Settings,
+    variable: Option<OsString>,
+    is_needed: bool,
+) -> Result<(), ConfigError> {
+    let failed = |name: &str, why| ConfigError::Value { name: name.to_owned(), why };
+    let source = find(OPTION).map(|option| settings.sources[option]);
+    if let Some(text) = variable.filter(|_| source != Some(Source::CommandLine)) {
+        let password = match text.to_str() {
+            _ if source == Some(Source::Environment) => {
+                Err(format!("{PASSWORD_VARIABLE}_FILE is set too; unset one of them"))
+            }
+            Some(text) => RootPassword::new(text).map_err(|error| error.to_string()),
+            None => Err("the value is not valid UTF-8".to_owned()),
+        };
+        settings.broker.password = Some(password.map_err(|why| failed(PASSWORD_VARIABLE, why))?);
+        settings.password_file = None;
+    } else if let Some(path) = settings.password_file.as_ref().filter(|_| is_needed) {
+        let unusable = |error| failed(OPTION, format!("cannot use {}: {error}", path.display()));
+        settings.broker.password = Some(read(path).map_err(unusable)?);
+    }
+    Ok(())
+}
+
+fn read(path: &Path) -> io::Result<RootPassword> {
+    let malformed =
+        || io::Error::other("expected a regular file with only the password, on one line");
+    let about = fs::metadata(path)?;
+    if !about.is_file() || about.len() > FILE_BYTES_MAX {
+        return Err(malformed());
+    }
+    let text = io::read_to_string(File::open(path)?.take(FILE_BYTES_MAX))?;
+    let line = text.trim_start_matches('\u{feff}').trim_end_matches(['\r', '\n']);
+    if line.contains('\n') {
+        return Err(malformed());
+    }
+    RootPassword::new(line).map_err(io::Error::other)
+}

@@ -1,0 +1,87 @@
+//! The structure and the dates of a certificate chain, read with the verifier that clients use.
+
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use rustls::client::verify_server_cert_signed_by_trust_anchor as verify;
+use rustls::crypto::CryptoProvider;
+use rustls::pki_types::{CertificateDer, UnixTime};
+use rustls::server::ParsedCertificate;
+use rustls::{CertificateError, Error, RootCertStore};
+
+/// Warnings begin this long before the expiry, or in the last fifth of a shorter lifetime: automatic
+/// renewal usually leaves a third.
+const NOTICE_MAX: Duration = Duration::from_secs(14 * 24 * 3600);
+
+/// Until when clients accept a chain.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Validity {
+    pub(crate) expiry: SystemTime,
+    notice: Duration,
+}
+
+impl Validity {
+    /// That of the first certificate, or of its issuer if that is in the chain and expires earlier.
+    /// Clients may not need the others, such as a cross-signed root.
+    pub(super) fn of(
+        chain: &[CertificateDer<'_>],
+        provider: &CryptoProvider,
+    ) -> Result<Self, String> {
+        let malformed = |index: usize| {
+            format!(
+                "certificate {} of {} is malformed; get the chain from its issuer again",
+                index + 1,
+                chain.len()
+            )
+        };
+        let leaf = ParsedCertificate::try_from(&chain[0]).map_err(|_| malformed(0))?;
+        let end = not_after(&leaf).ok_or_else(|| malformed(0))?;
+        let algorithms = provider.signature_verification_algorithms.all;
+        let mut issuer_end = None;
+        for (index, certificate) in chain.iter().enumerate().skip(1) {
+            // Unlike `ParsedCertificate`, this accepts version 1, which old roots have.
+            let mut roots = RootCertStore::empty();
+            roots.add(certificate.clone()).map_err(|_| malformed(index))?;
+            if verify(&leaf, &roots, &[], end, algorithms).is_ok()
+                && let Ok(issuer) = ParsedCertificate::try_from(certificate)
+            {
+                issuer_end = issuer_end.max(not_after(&issuer));
+            }
+        }
+        let lifetime =
+            Duration::from_secs(end.as_secs() - not_before(&leaf).map_or(0, |it| it.as_secs()));
+        let end = issuer_end.map_or(end, |issuer| issuer.min(end));
+        let expiry = UNIX_EPOCH + Duration::from_secs(end.as_secs());
+        Ok(Validity { expiry, notice: NOTICE_MAX.min(lifetime / 5) })
+    }
+
+    pub(super) fn is_expiring(self) -> bool {
+        SystemTime::now() + self.notice > self.expiry
+    }
+
+    pub(super) fn is_expired(self) -> bool {
+        SystemTime::now() > self.expiry
+    }
+
+    pub(super) fn date(self) -> humantime::Rfc3339Timestamp {
+        humantime::format_rfc3339_seconds(self.expiry)
+    }
+}
+
+fn not_before(certificate: &ParsedCertificate<'_>) -> Option<UnixTime> {
+    bound(certificate, Duration::ZERO)
+}
+
+fn not_after(certificate: &ParsedCertificate<'_>) -> Option<UnixTime> {
+    bound(certificate, Duration::MAX)
+}
+
+/// The end of the validity period that `time` is beyond. rustls exposes the dates only in its errors.
+fn bound(certificate: &ParsedCertificate<'_>, time: Duration) -> Option<UnixTime> {
+    match verify(certificate, &RootCertStore::empty(), &[], UnixTime::since_unix_epoch(time), &[]) {
+        Err(Error::InvalidCertificate(
+            CertificateError::ExpiredContext { not_after: bound, .. }
+            | CertificateError::NotValidYetContext { not_before: bound, .. },
+        )) => Some(bound),
+        _ => None,
+    }
+}

@@ -1,0 +1,78 @@
+//! A thread that reloads the certificate when its files change, and warns of its expiry.
+//!
+//! It compares contents, so it notices a swapped symbolic link or mount and needs no timestamps.
+
+use std::io;
+use std::sync::Arc;
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use super::certificate::{Certificate, Fingerprint};
+use super::validity::Validity;
+use crate::log::Events;
+
+const INTERVAL: Duration = Duration::from_secs(1);
+const REMIND_AFTER: Duration = Duration::from_secs(3600);
+
+/// Runs until it is dropped.
+pub(crate) struct Watcher {
+    _stop: mpsc::Sender<()>,
+}
+
+#[derive(Default)]
+struct State {
+    events: Events,
+    /// The files at the previous check.
+    seen: Option<Fingerprint>,
+    /// The failure to load them has been logged.
+    has_failed: bool,
+    /// The subject of the last warning, whether it had expired, and when that was.
+    warned: Option<((Validity, bool), Instant)>,
+}
+
+impl Watcher {
+    pub(crate) fn start(certificate: Arc<Certificate>) -> io::Result<Watcher> {
+        let (stop, stopped) = mpsc::channel();
+        thread::Builder::new().name("broker-tls".to_owned()).spawn(move || {
+            let mut state = State::default();
+            while stopped.recv_timeout(INTERVAL) == Err(RecvTimeoutError::Timeout) {
+                state.reload(&certificate);
+                state.warn(&certificate);
+            }
+        })?;
+        Ok(Watcher { _stop: stop })
+    }
+}
+
+impl State {
+    /// Waits until the files are unchanged for an interval, since they are written one by one. A failure is
+    /// retried, because a certificate may become valid.
+    fn reload(&mut self, certificate: &Certificate) {
+        let changed = certificate.changed();
+        if changed != self.seen {
+            (self.seen, self.has_failed) = (changed, false);
+        } else if changed.is_some()
+            && let Err(error) = certificate.reload(&self.events)
+            && !std::mem::replace(&mut self.has_failed, true)
+        {
+            self.events.tls_not_reloaded(&error);
+        }
+    }
+
+    fn warn(&mut self, certificate: &Certificate) {
+        let validity = certificate.validity();
+        let is_expired = validity.is_expired();
+        let subject = (validity, is_expired);
+        let is_known =
+            self.warned.is_some_and(|(was, at)| was == subject && at.elapsed() < REMIND_AFTER);
+        if is_known || !validity.is_expiring() {
+            return;
+        }
+        self.warned = Some((subject, Instant::now()));
+        match is_expired {
+            true => self.events.tls_expired(certificate.path(), &validity.date()),
+            false => self.events.tls_expiring(certificate.path(), &validity.date()),
+        }
+    }
+}

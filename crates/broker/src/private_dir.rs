@@ -1,0 +1,47 @@
+//! Creates data and backup directories that other users cannot enter.
+
+use std::fs::{self, DirBuilder, File};
+use std::io::ErrorKind;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt};
+use std::path::{Path, PathBuf};
+
+use corelog::error::{IoError, IoOp};
+
+/// The mode of a new data directory, before the umask.
+pub(crate) const MODE: u32 = 0o750;
+
+/// The mode of a new copy of `data`, which is at least as private.
+pub(crate) fn mode_of_copy(data: &Path) -> u32 {
+    fs::metadata(data).map_or(0, |about| about.mode() & 0o070) | 0o700
+}
+
+/// Durably creates `dir` with `mode` unless it exists, then runs `fill`. After an error, the directories that
+/// were created are removed if they are empty.
+pub(crate) fn create_for<T, E>(
+    dir: &Path,
+    mode: u32,
+    failed: impl FnOnce(IoError) -> E,
+    fill: impl FnOnce() -> Result<T, E>,
+) -> Result<T, E> {
+    let mut created = Vec::new();
+    let absolute =
+        std::path::absolute(dir).map_err(|error| IoError::new(IoOp::CreateDir, dir, error));
+    let made = absolute.and_then(|dir| create(&dir, mode, &mut created));
+    made.map_err(failed).and_then(|()| fill()).inspect_err(|_| {
+        let _ = created.iter().rev().try_for_each(fs::remove_dir);
+    })
+}
+
+fn create(dir: &Path, mode: u32, created: &mut Vec<PathBuf>) -> Result<(), IoError> {
+    let (Some(parent), Ok(false)) = (dir.parent(), dir.try_exists()) else { return Ok(()) };
+    create(parent, 0o755, created)?;
+    match DirBuilder::new().mode(mode).create(dir) {
+        Err(error) if error.kind() == ErrorKind::AlreadyExists => Ok(()),
+        Err(error) => Err(IoError::new(IoOp::CreateDir, dir, error)),
+        Ok(()) => {
+            created.push(dir.to_owned());
+            let synced = File::open(parent).and_then(|parent| parent.sync_all());
+            synced.map_err(|error| IoError::new(IoOp::SyncDir, parent, error))
+        }
+    }
+}

@@ -1,0 +1,192 @@
+//! The program as it is deployed: mounted secrets, inherited variables, directory modes and other clients.
+
+use std::fs::{self, Permissions};
+use std::io::{self, Read};
+use std::net::SocketAddr;
+use std::os::unix::fs::PermissionsExt;
+use std::process::Command;
+
+use tempfile::TempDir;
+
+use crate::client::{Client, PASSWORD, join};
+use crate::messages::create;
+use crate::observe::until;
+use crate::program::{Program, address, started, terminate};
+
+fn directory() -> TempDir {
+    tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap()
+}
+
+/// Starts the program in `dir`. Each of the `words` is an argument, or a variable if it has `=`.
+fn start(dir: &TempDir, words: &str) -> Program {
+    started("data".as_ref(), |command: &mut Command| {
+        command.current_dir(dir).env_clear();
+        for word in words.split_whitespace() {
+            match word.split_once('=') {
+                Some((name, value)) => command.env(name, value),
+                None => command.arg(word),
+            };
+        }
+    })
+}
+
+/// The output of a command that succeeded or failed.
+fn run(dir: &TempDir, words: &str) -> Result<String, String> {
+    let child = &mut start(dir, words).0;
+    let both = child.stdout.take().unwrap().chain(child.stderr.take().unwrap());
+    let text = io::read_to_string(both).unwrap();
+    if child.wait().unwrap().success() { Ok(text) } else { Err(text) }
+}
+
+#[test]
+fn the_root_password_comes_from_a_file_by_the_usual_precedence() {
+    let dir = directory();
+    fs::write(dir.path().join("toml"), "root_password_file = 'secret'").unwrap();
+    for (contents, words, password) in [
+        (" one two \n", "CORELOG_ROOT_PASSWORD_FILE=secret", " one two "),
+        ("\u{feff}flag\r\n", "CORELOG_ROOT_PASSWORD=variable --root-password-file secret", "flag"),
+        ("key", "--config toml", "key"),
+        ("key", "CORELOG_ROOT_PASSWORD=variable --config toml", "variable"),
+    ] {
+        fs::write(dir.path().join("secret"), contents).unwrap();
+        let mut program = start(&dir, words);
+        Client::connect(address(&mut program)).log_in(password).done();
+        terminate(program);
+    }
+    run(&dir, "--root-password-file absent --backup copy").unwrap();
+}
+
+#[test]
+fn an_unusable_password_file_is_named_and_not_quoted() {
+    let dir = directory();
+    for (contents, words, expected) in [
+        ("\n", "secret", "secret: the password must be 3 to 100 bytes long, got 0"),
+        ("iggy\nhunter2\n", "secret", "on one line"),
+        ("", "absent", "absent: No such file"),
+        ("", ".", "expected a regular file"),
+        ("hunter2", "secret CORELOG_ROOT_PASSWORD=hunter2", "unset one of them"),
+    ] {
+        fs::write(dir.path().join("secret"), contents).unwrap();
+        let text =
+            run(&dir, &format!("--print-config CORELOG_ROOT_PASSWORD_FILE={words}")).unwrap_err();
+        assert!(text.contains(expected) && !text.contains("hunter2"), "{text}");
+    }
+    let text = run(&dir, "--print-config --root-password-file secret").unwrap();
+    assert!(text.contains("from root_password_file") && !text.contains("hunter2"), "{text}");
+}
+
+#[test]
+fn unknown_variables_get_a_warning_and_a_suggestion() {
+    let dir = directory();
+    for (name, expected) in [
+        ("CORELOG_DATA_DIR", "did you mean CORELOG_DATA?"),
+        ("CORELOG_PASSWORD", "did you mean CORELOG_ROOT_PASSWORD?"),
+        ("CORELOG_PORT", "did you mean CORELOG_LISTEN?"),
+        ("corelog_shards", "did you mean CORELOG_SHARDS?"),
+        ("CORELOG_\x1b[2J", "CORELOG_\\u{1b}[2J is ignored; see corelog-broker --help"),
+    ] {
+        let text = run(&dir, &format!("--print-config {name}=hunter2")).unwrap();
+        assert!(text.contains(expected) && !text.contains("hunter2"), "{text}");
+    }
+    let mut program = start(
+        &dir,
+        "CORELOG_TLS_CERT_FILE=x CORELOG_ROOT_PASSWORD=iggy CORELOG_LOG_FORMAT=json CORELOG_TEST_DIR=x \
+         CORELOG_SERVICE_HOST=x CORELOG_SERVICE_PORT_TCP=x CORELOG_PORT=x CORELOG_0_SERVICE_HOST=x \
+         CORELOG_0_PORT_8090_TCP_ADDR=x",
+    );
+    address(&mut program);
+    let log = terminate(program);
+    assert_eq!(log.matches("variable_unknown").count(), 1, "{log}");
+    assert!(log.contains(r#""suggestion":"CORELOG_TLS_CERT""#), "{log}");
+    assert!(log.lines().all(|line| line.starts_with('{')), "{log}");
+}
+
+#[test]
+fn new_directories_are_private_and_existing_ones_keep_their_mode() {
+    let dir = directory();
+    let mode = |name| fs::metadata(dir.path().join(name)).unwrap().permissions().mode() & 0o777;
+    let set = |name, mode| {
+        fs::set_permissions(dir.path().join(name), Permissions::from_mode(mode)).unwrap()
+    };
+    let mut program = start(&dir, "--tier ./bucket CORELOG_ROOT_PASSWORD=iggy");
+    let mut client = Client::connect(address(&mut program));
+    client.log_in(PASSWORD).done();
+    create(&mut client, 1, &[]);
+    drop(client);
+    assert_eq!(mode("data") & 0o007, 0);
+    set("data", 0o700);
+    run(&dir, "--backup strict").unwrap();
+    set("data", 0o755);
+    run(&dir, "--backup backups/online").unwrap();
+    run(&dir, "--backup data/streams/a/b").unwrap_err();
+    assert!(!dir.path().join("data/streams/a").exists());
+    terminate(program);
+    fs::create_dir(dir.path().join("existing")).unwrap();
+    set("existing", 0o755);
+    for words in
+        ["--backup offline", "--backup existing", "--hand-over", "--restore --data restored"]
+    {
+        run(&dir, &format!("--tier ./bucket {words}")).unwrap();
+    }
+    assert_eq!(
+        ["bucket", "backups/online", "offline", "restored"].map(|it| mode(it) & 0o007),
+        [0; 4]
+    );
+    address(&mut start(&dir, "--tier ./bucket"));
+    assert_eq!(["data", "existing", "strict"].map(mode), [0o755, 0o755, 0o700]);
+}
+
+#[test]
+fn a_single_node_advertises_the_configured_address_or_the_one_reached() {
+    let dir = directory();
+    for (words, host, port) in [
+        ("", "127.0.0.1", None),
+        ("--advertise broker.example:9", "broker.example", Some(9)),
+        ("--advertise [::1]:9", "::1", Some(9)),
+    ] {
+        let mut program =
+            start(&dir, &format!("CORELOG_ROOT_PASSWORD=iggy --listen 0.0.0.0:0 {words}"));
+        let bound = address(&mut program).port();
+        let mut client = Client::connect(SocketAddr::from(([127, 0, 0, 1], bound)));
+        client.log_in(PASSWORD).done();
+        let expected = join([
+            &[host.len() as u8, 0, 0, 0],
+            host.as_bytes(),
+            &port.unwrap_or(bound).to_le_bytes(),
+        ]);
+        let body = client.question(12, &[]).body;
+        assert!(body.windows(expected.len()).any(|it| it == expected), "{}", body.escape_ascii());
+        drop(client);
+        terminate(program);
+    }
+    assert!(run(&dir, "--advertise 0.0.0.0:9 --print-config").unwrap_err().contains("to dial"));
+}
+
+#[test]
+fn other_protocols_are_closed_without_a_timeout_and_named() {
+    let dir = directory();
+    let log = dir.path().join("log");
+    let mut program = started(&dir.path().join("data"), |command| {
+        command.stderr(fs::File::create(&log).unwrap());
+    });
+    let address = address(&mut program);
+    // Recorded from Python's apache-iggy 0.8.0.
+    let ping = b"\x04\0\0\0\x01\0\0\0";
+    let login = b"\x1c\0\0\0&\0\0\0\x04iggy\x04iggy\x06\0\0\x000.10.0\0\0\0\0";
+    for (bytes, refusals, cause) in [
+        (&login[..], 1, "Iggy before 0.11"),
+        (ping, 1, "Iggy before 0.11"),
+        (&join([ping, login]), 2, "Iggy before 0.11"),
+        (b"GET /ready HTTP/1.1\r\n\r\n", 0, "HTTP"),
+        (b"\0\0\0\x0a\0\x12\0\0\0\0\0\x01\0\0", 0, "Kafka"),
+    ] {
+        let (mut client, mut reply) = (Client::connect(address), Vec::new());
+        let peer = client.socket().local_addr().unwrap().to_string();
+        client.send_raw(bytes);
+        client.socket().read_to_end(&mut reply).unwrap();
+        assert_eq!(reply, 7_u64.to_le_bytes().repeat(refusals));
+        drop(client);
+        let is_logged = |line: &str| line.contains(&peer) && line.contains(cause);
+        until(cause, || fs::read_to_string(&log).unwrap().lines().any(is_logged));
+    }
+}
