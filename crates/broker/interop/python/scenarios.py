@@ -158,6 +158,17 @@ async def send_and_poll(payload, *earlier):
     assert received == expected
 
 
+async def app_sends():
+    await send(await log_in("app", PASSWORD), b"python")
+
+
+async def app_consumes(expected):
+    app = await log_in("app", PASSWORD)
+    member = await app.consumer_group("python", "shop", "orders")
+    message = await anext(member.iter_messages())
+    assert message.payload() == expected.encode()
+
+
 async def an_untrusted_certificate():
     login = AutoLogin.username_password("iggy", PASSWORD)
     await fails(connect(login, ca=None), "Cannot establish connection")

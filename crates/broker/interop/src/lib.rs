@@ -107,6 +107,21 @@ impl Broker {
         self.endpoint.root().await
     }
 
+    /// Runs a scenario of `python/scenarios.py` against it.
+    ///
+    /// # Panics
+    /// When the scenario fails.
+    pub fn run_python(&self, scenario: &str, args: &[&str]) {
+        let mut command = Command::new(program("CORELOG_PYTHON"));
+        // Isolated, so that no variable of the caller turns assertions off.
+        command.args(["-I", concat!(env!("CARGO_MANIFEST_DIR"), "/python/scenarios.py"), scenario]);
+        command.args(args).env("BROKER_ADDRESS", self.address()).env("BROKER_PASSWORD", PASSWORD);
+        command.env("BROKER_CA", self.endpoint().ca.clone().unwrap_or_default());
+        let output = command.output().unwrap();
+        let errors = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.success(), "{scenario}: {}\n{errors}", output.status);
+    }
+
     fn end(&mut self) {
         // Dead already is as good.
         let _ = self.process.kill();

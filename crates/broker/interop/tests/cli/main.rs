@@ -1,5 +1,7 @@
 //! The command-line client, driven through the commands of the README and through most others.
 
+mod recipes;
+
 use std::process::Command;
 
 use corelog_interop::{Broker, PASSWORD, Transport, USER, program};
