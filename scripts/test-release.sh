@@ -15,6 +15,9 @@ run scripts/test-programs.sh "$bin"
 step "real clients of the broker"
 run env CORELOG_BROKER="$bin/corelog-broker" scripts/interop.sh --quiet
 
+step "the commands of the manual"
+run scripts/test-manual.sh "$bin"
+
 step "rollback to the previous release"
 run env CORELOG_BIN="$bin" scripts/test-rollback.sh
 

@@ -1,0 +1,1 @@
+"""Runs the commands of the manual word for word: see scripts/test-manual.sh."""

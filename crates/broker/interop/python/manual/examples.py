@@ -1,0 +1,25 @@
+"""The first examples of the README and the broker page."""
+
+import sys
+from importlib.metadata import version
+from pathlib import Path
+
+from .client import Client
+from .machine import Shell
+from .pages import BROKER, README
+
+
+def readme() -> None:
+    installation = README.blocks["Run the broker"][0].text
+    assert f"apache-iggy=={version('apache-iggy')}" in installation.split()
+    Path(".venv").symlink_to(sys.prefix)
+    output = Shell().run(README.block("Run the broker", 2))
+    assert output.endswith("hello\nworld\n")
+
+
+def command_line() -> None:
+    shell = Shell()
+    assert shell.run("iggy --version").split()[-1] in BROKER.blocks["Broker"][0].text.split()
+    output = shell.run(BROKER.block("Broker", 2))
+    assert output.count("hello") == output.count("world") == 2, "one from each reader"
+    Client().expect("hello world")
