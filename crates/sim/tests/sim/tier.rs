@@ -49,3 +49,8 @@ fn a_lookup_by_time_past_a_lost_segment_serves_nothing_older() {
 fn a_poll_of_a_replaced_object_waits_until_a_lost_manifest_is_rebuilt() {
     Scenario::Tier.run_after(|| (), 61_000_283, 100).unwrap_or_else(|failure| panic!("{failure}"));
 }
+
+#[test]
+fn evicted_objects_of_an_earlier_generation_outlive_an_outdated_manifest() {
+    Scenario::Tier.run_after(|| (), 61_002_677, 100).unwrap_or_else(|failure| panic!("{failure}"));
+}

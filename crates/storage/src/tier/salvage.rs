@@ -66,6 +66,9 @@ pub(crate) struct Listing {
     kept_up_to: Option<u64>,
     /// The offset and generation of each restore.
     restores: Vec<(u64, u64)>,
+    /// The log was evicted below this offset. Objects of any generation count there, because a rebuilt
+    /// manifest may have adopted them.
+    pub(crate) evicted_end: u64,
 }
 
 impl Listing {
@@ -82,7 +85,7 @@ impl Listing {
         }
         kept.sort_unstable_by_key(identity);
         let restores = objects.keys().filter_map(|key| parse_restore_key(key)).collect();
-        Ok(Listing { incarnation, objects, kept, kept_up_to, restores })
+        Ok(Listing { incarnation, objects, kept, kept_up_to, restores, evicted_end: 0 })
     }
 
     /// True for an upload of a former owner that a restore has given up.
@@ -122,7 +125,7 @@ impl Listing {
         let logs = self.segments().filter(|(_, log, kind)| {
             *kind == FileKind::Log
                 && (end..OFFSET_MAX).contains(&log.base)
-                && log.generation >= generation
+                && (log.generation >= generation || log.base < self.evicted_end)
                 && !self.is_given_up(log)
         });
         let mut logs: Vec<RemoteSegment> = logs.map(|(_, log, _)| log).collect();

@@ -24,7 +24,8 @@ impl<P: Platform, A: Answer> Round<'_, P, A> {
         if stored.is_ended || remote.is_complete.get() {
             return Ok(());
         }
-        let listing = Listing::take(&*tier.store, stored.incarnation).await?;
+        let mut listing = Listing::take(&*tier.store, stored.incarnation).await?;
+        listing.evicted_end = remote.local_start.get();
         listing.gaps().for_each(|(_, gap)| inner.gaps.record(gap));
         let mut all =
             RemoteManifest { segments: union(stored, &remote.known.borrow()), ..stored.clone() };
