@@ -35,7 +35,7 @@ use crate::scan::journal::backlog::Backlog;
 use crate::scan::select::Selection;
 use crate::scan::visit::Order;
 use crate::session::Session;
-use crate::source::discover::{self, Found, Partition};
+use crate::source::discover::{self, Accept, Found, Partition};
 use crate::source::{Access, kind};
 
 /// What to do, ready to be done.
@@ -52,7 +52,7 @@ enum Task {
     Ls { found: Found, json: bool },
     Show { found: Found, rows: Rows },
     Hex { found: Found, target: Target, look: Look },
-    Follow { path: PathBuf, from: From, rows: Rows },
+    Follow { path: PathBuf, found: Found, from: From, rows: Rows },
     Stats { found: Found, selection: Selection, output: stats::Output },
     Diff { a: Found, b: Found, json: bool },
     Extract { found: Found, selection: Selection, target: extract::Target },
@@ -76,11 +76,11 @@ impl Job {
         };
         let warnings = select.map(|select| select.warnings(now_us())).unwrap_or_default();
         let task = match args.command {
-            Command::Ls(LsArgs { paths, json }) => {
-                Task::Ls { found: discover::discover(&paths), json }
+            Command::Ls(LsArgs { paths, topics, json }) => {
+                Task::Ls { found: topics.discover(&paths, Accept::Streams), json }
             }
             Command::Show(show) => Task::Show {
-                found: discover::discover(&show.paths),
+                found: show.topics.discover(&show.paths, Accept::Streams),
                 rows: Rows {
                     shape: Shape {
                         ndjson: show.json || show.rows.ndjson,
@@ -96,8 +96,8 @@ impl Job {
             },
             Command::Hex(hex) => hex_task(hex),
             Command::Follow(follow) => follow_task(follow),
-            Command::Stats(StatsArgs { paths, select, svg, json }) => Task::Stats {
-                found: discover::discover(&paths),
+            Command::Stats(StatsArgs { paths, topics, select, svg, json }) => Task::Stats {
+                found: topics.discover(&paths, Accept::Streams),
                 selection: select.resolve(now_us()),
                 output: stats::Output { json, svg },
             },
@@ -147,7 +147,9 @@ impl Job {
                     _ => hex::run(session, &partitions, target, look),
                 }
             }
-            Task::Follow { path, from, rows } => follow::run(session, &path, from, rows),
+            Task::Follow { path, found, from, rows } => {
+                follow::run(session, &path, found, from, rows)
+            }
             Task::Stats { found, selection, output } => {
                 let partitions = announced(session, found)?;
                 stats::run(session, &partitions, &selection, &output)
@@ -204,18 +206,19 @@ fn follow_task(follow: FollowArgs) -> Task {
         limit: follow.limit.unwrap_or(u64::MAX),
         list: None,
     };
-    Task::Follow { path: follow.path, from: follow.from, rows }
+    let found = follow.topics.discover(std::slice::from_ref(&follow.path), Accept::InPlace);
+    Task::Follow { path: follow.path, found, from: follow.from, rows }
 }
 
 fn extract_task(extract: ExtractArgs) -> Task {
-    let ExtractArgs { paths, select, format, output, payload, pipe, framing } = extract;
+    let ExtractArgs { paths, topics, select, format, output, payload, pipe, framing } = extract;
     let output = output.filter(|path| !is_stdout(path));
     let target = match pipe {
         Some(command) => extract::Target::Pipe { command, framing },
         None => extract::Target::Copy { format, payload, output },
     };
     let selection = select.resolve(now_us());
-    Task::Extract { found: discover::discover(&paths), selection, target }
+    Task::Extract { found: topics.discover(&paths, Accept::Streams), selection, target }
 }
 
 /// Says what `command`, which reads only segments, leaves out of `partitions`.

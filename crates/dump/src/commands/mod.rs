@@ -18,5 +18,6 @@ pub(crate) mod repair;
 pub(crate) mod select_args;
 pub(crate) mod show;
 pub(crate) mod stats;
+pub(crate) mod topic_args;
 pub(crate) mod upkeep;
 pub(crate) mod verify;

@@ -16,8 +16,8 @@ pub(crate) struct SelectArgs {
     #[arg(long, value_name = "A..B", value_parser = ranges::offsets, allow_hyphen_values = true)]
     offset: Option<Range<u64>>,
     /// Select batches by server timestamp: A..B, A.., ..B or a single day. Each bound is a date or
-    /// time (2026-11-29 20:22:26, in UTC unless a zone is given), a relative time (-1h30m, now) or
-    /// a Unix time with a unit (s, ms, us or ns; the default is us).
+    /// time (2026-11-29 20:22:26, in UTC unless a zone is given), a relative time (-1h30m, now,
+    /// today, yesterday) or a Unix time with a unit (s, ms, us or ns; the default is us).
     #[arg(long, value_name = "A..B", value_parser = moments::parse, allow_hyphen_values = true)]
     time: Option<Moments>,
     /// Select messages with this id: a number or a UUID. Repeat to match any of several.
@@ -53,7 +53,14 @@ impl SelectArgs {
     /// Why the flags probably do not select what was meant.
     pub(crate) fn warnings(&self, now: u64) -> Vec<String> {
         let warnings = self.time.iter().flat_map(|time| time.warnings(now));
-        warnings.map(|why| format!("warning: --time: {why}")).collect()
+        let empty =
+            self.offset.iter().filter(|range| range.is_empty()).map(|Range { end, .. }| {
+                format!(
+                    "warning: --offset: the range is empty, because its end is excluded; write \
+                 --offset {end} for that one message"
+                )
+            });
+        warnings.map(|why| format!("warning: --time: {why}")).chain(empty).collect()
     }
 
     /// What was selected, `now` being the present in microseconds.

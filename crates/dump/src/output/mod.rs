@@ -2,6 +2,7 @@
 
 pub(crate) mod annotate;
 pub(crate) mod json;
+pub(crate) mod names;
 pub(crate) mod progress;
 pub(crate) mod render;
 pub(crate) mod rows;

@@ -12,6 +12,7 @@ use corelog_format::{BatchHeader, Frame};
 use serde::Serialize;
 
 use crate::output::json::{self, Hex, Out, Text};
+use crate::output::names::Names;
 use crate::output::render::{self, BatchFields, HumanHeaders};
 use crate::output::style::{Colour, Style};
 use crate::output::time::Utc;
@@ -21,7 +22,7 @@ const SCHEMA: u64 = 1;
 
 /// What a line looks like.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Shape {
+pub(crate) struct Shape<'a> {
     /// A line for each message, not for each batch.
     pub(crate) messages: bool,
     /// JSON objects, not text.
@@ -32,6 +33,8 @@ pub(crate) struct Shape {
     pub(crate) payload: Payload,
     /// For a batch in a journal, the incarnation of its partition.
     pub(crate) journal: Option<u64>,
+    /// The batch's stream and topic, if they are known.
+    pub(crate) names: Option<&'a Names>,
 }
 
 /// Marks a row as coming from a journal.
@@ -40,7 +43,7 @@ struct InJournal {
     incarnation: u64,
 }
 
-impl Shape {
+impl Shape<'_> {
     fn in_journal(self) -> Option<InJournal> {
         self.journal.map(|incarnation| InJournal { incarnation })
     }
@@ -48,6 +51,11 @@ impl Shape {
     /// Begins a line of text.
     fn label(self, out: Out<'_>, style: Style) -> io::Result<()> {
         self.journal.map_or(Ok(()), |_| write!(out, "{} ", style.paint(Colour::Title, "journal")))
+    }
+
+    fn topic(self, out: Out<'_>, style: Style) -> io::Result<()> {
+        let Some(names) = self.names else { return Ok(()) };
+        write!(out, " {} {names}", style.paint(Colour::Name, "topic"))
     }
 
     fn object(self, out: Out<'_>, row: &impl Serialize) -> io::Result<()> {
@@ -76,6 +84,8 @@ struct BatchRow<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     journal: Option<InJournal>,
     #[serde(flatten)]
+    names: Option<&'a Names>,
+    #[serde(flatten)]
     header: BatchFields,
 }
 
@@ -86,6 +96,8 @@ struct MessageRow<'a, M> {
     batch_position: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
     journal: Option<InJournal>,
+    #[serde(flatten)]
+    names: Option<&'a Names>,
     base_timestamp: u64,
     #[serde(flatten)]
     message: M,
@@ -116,17 +128,18 @@ pub(crate) fn batch(
     path: &Path,
     at: u64,
     header: &BatchHeader,
-    shape: Shape,
+    shape: Shape<'_>,
     style: Style,
 ) -> io::Result<()> {
     if shape.ndjson {
         let (path, journal, header) = (path.to_string_lossy(), shape.in_journal(), header.into());
-        return shape
-            .object(out, &BatchRow { schema: SCHEMA, path, position: at, journal, header });
+        let names = shape.names;
+        let row = BatchRow { schema: SCHEMA, path, position: at, journal, names, header };
+        return shape.object(out, &row);
     }
     shape.label(out, style)?;
     let name = |name| style.paint(Colour::Name, name);
-    writeln!(
+    write!(
         out,
         "@{at} {} {}..{} {} {} {} {} {} {} {} {} {} {} {} {}",
         name("offsets"),
@@ -144,7 +157,9 @@ pub(crate) fn batch(
         Utc(header.origin_timestamp),
         name("sum"),
         style.paint(Colour::Sum, format_args!("{:#018x}", header.batch_checksum)),
-    )
+    )?;
+    shape.topic(out, style)?;
+    out.write_all(b"\n")
 }
 
 /// One message. `at` is the file position of its batch.
@@ -153,7 +168,7 @@ pub(crate) fn message(
     at: u64,
     header: &BatchHeader,
     frame: &Frame<'_>,
-    shape: Shape,
+    shape: Shape<'_>,
     style: Style,
 ) -> io::Result<()> {
     if shape.ndjson {
@@ -162,6 +177,7 @@ pub(crate) fn message(
             partition_id: header.partition_id,
             batch_position: at,
             journal: shape.in_journal(),
+            names: shape.names,
             base_timestamp: header.base_timestamp,
             message: render::message(header, frame),
             payload: encode(frame.payload(), shape.payload),
@@ -172,7 +188,7 @@ pub(crate) fn message(
     let name = |name| style.paint(Colour::Name, name);
     write!(
         out,
-        "{} {} {} {} {} {} {} {} {} {}",
+        "{} {} {} {} {} {} {} {}",
         name("offset"),
         render::offset(header, frame),
         name("time"),
@@ -181,9 +197,9 @@ pub(crate) fn message(
         Utc(render::origin(header, frame)),
         name("id"),
         frame.id(),
-        name("payload"),
-        style.paint(Colour::Size, frame.payload().len()),
     )?;
+    shape.topic(out, style)?;
+    write!(out, " {} {}", name("payload"), style.paint(Colour::Size, frame.payload().len()))?;
     if !frame.user_headers().is_empty() {
         write!(out, " {} {}", name("headers"), HumanHeaders(frame.user_headers()))?;
     }

@@ -1,4 +1,4 @@
-//! Checks the integrity of `catalog.redb` on a copy in memory, because opening it may write.
+//! Reads and checks `catalog.redb` on a copy in memory, because opening it may write.
 
 use std::error::Error;
 use std::ops::RangeInclusive;
@@ -45,31 +45,43 @@ impl Catalog {
 /// The catalog at `path`, or what is wrong with it. The copy of one
 /// that `is_live` may be inconsistent, so only its signature is checked, and it lists nothing.
 pub(crate) fn read(path: &Path, is_live: bool) -> Result<Catalog, String> {
-    let bytes = match content(path, BYTES_MAX) {
-        Ok(Some(bytes)) if !bytes.starts_with(b"redb") => {
-            return Err("is not a catalog".to_owned());
-        }
-        Ok(Some(_)) if is_live => return Ok(Catalog::default()),
-        Ok(Some(bytes)) => bytes,
-        Ok(None) => return Err("is missing".to_owned()),
-        Err(error) => return Err(format!("cannot be read: {error}")),
+    let bytes = copy(path)?;
+    if is_live { Ok(Catalog::default()) } else { query(bytes, check) }
+}
+
+/// The bytes of the catalog at `path`.
+pub(super) fn copy(path: &Path) -> Result<Vec<u8>, String> {
+    match content(path, BYTES_MAX) {
+        Ok(Some(bytes)) if bytes.starts_with(b"redb") => Ok(bytes),
+        Ok(Some(_)) => Err("is not a catalog".to_owned()),
+        Ok(None) => Err("is missing".to_owned()),
+        Err(error) => Err(format!("cannot be read: {error}")),
+    }
+}
+
+/// Verifies the checksums of a catalog's `bytes`, then runs `read` on its tables.
+pub(super) fn query<T>(
+    bytes: Vec<u8>,
+    read: impl FnOnce(&ReadTransaction) -> Result<T, Box<dyn Error>>,
+) -> Result<T, String> {
+    let open_and_read = || {
+        let copy = InMemoryBackend::new();
+        copy.set_len(bytes.len() as u64)?;
+        copy.write(0, &bytes)?;
+        drop(bytes);
+        let mut builder = Builder::new();
+        builder.set_cache_size(16 << 20).set_check_integrity_on_open(true);
+        let database = builder.create_with_backend(copy)?;
+        read(&database.begin_read()?)
     };
     // Some damage passes the store's own checks and makes it panic later.
-    match catch_unwind(AssertUnwindSafe(|| check(bytes))) {
+    match catch_unwind(AssertUnwindSafe(open_and_read)) {
         Ok(checked) => checked.map_err(|error| format!("is damaged: {error}")),
         Err(_) => Err("is damaged".to_owned()),
     }
 }
 
-fn check(bytes: Vec<u8>) -> Result<Catalog, Box<dyn Error>> {
-    let copy = InMemoryBackend::new();
-    copy.set_len(bytes.len() as u64)?;
-    copy.write(0, &bytes)?;
-    drop(bytes);
-    let mut builder = Builder::new();
-    builder.set_cache_size(16 << 20).set_check_integrity_on_open(true);
-    let database = builder.create_with_backend(copy)?;
-    let read = database.begin_read()?;
+fn check(read: &ReadTransaction) -> Result<Catalog, Box<dyn Error>> {
     let meta = read.open_table(TableDefinition::<&str, u64>::new("meta"))?;
     let version = meta.get("version")?.ok_or("no format version")?.value();
     if !VERSIONS.contains(&version) {
@@ -78,7 +90,7 @@ fn check(bytes: Vec<u8>) -> Result<Catalog, Box<dyn Error>> {
     let next_incarnation = meta.get("next_incarnation")?.map(|next| next.value());
     let journals = meta.get("journals")?.map_or(0, |count| count.value());
     let journals = u16::try_from(journals).map_err(|_| "it has too many journals")?;
-    let created = created(&read, meta.get("created_below")?.map_or(0, |below| below.value()))?;
+    let created = created(read, meta.get("created_below")?.map_or(0, |below| below.value()))?;
     Ok(Catalog { journals, next_incarnation, unknown_version: None, created })
 }
 
@@ -89,12 +101,20 @@ fn created(read: &ReadTransaction, below: u64) -> Result<Vec<u64>, Box<dyn Error
         table => Some(table?),
     };
     let mut keys = Vec::new();
+    for (key, incarnation) in incarnations(read)? {
+        let unmade = unmade.as_ref().map(|table| table.get(incarnation)).transpose()?.flatten();
+        keys.extend((incarnation < below && unmade.is_none()).then_some(key));
+    }
+    Ok(keys)
+}
+
+/// The key and incarnation of each partition, sorted by key.
+pub(super) fn incarnations(read: &ReadTransaction) -> Result<Vec<(u64, u64)>, Box<dyn Error>> {
+    let mut all = Vec::new();
     for row in read.open_table(TableDefinition::<u64, &[u8]>::new("partitions"))?.iter()? {
         let (key, record) = row?;
         let incarnation = record.value().get(8..16).ok_or("a partition record is too short")?;
-        let incarnation = u64::from_le_bytes(incarnation.try_into()?);
-        let unmade = unmade.as_ref().map(|table| table.get(incarnation)).transpose()?.flatten();
-        keys.extend((incarnation < below && unmade.is_none()).then_some(key.value()));
+        all.push((key.value(), u64::from_le_bytes(incarnation.try_into()?)));
     }
-    Ok(keys)
+    Ok(all)
 }

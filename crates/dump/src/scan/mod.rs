@@ -18,5 +18,6 @@ pub(crate) mod reverse;
 pub(crate) mod seek;
 pub(crate) mod select;
 pub(crate) mod tiered;
+pub(crate) mod topics;
 pub(crate) mod visit;
 pub(crate) mod walk;

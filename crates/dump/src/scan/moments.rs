@@ -15,6 +15,8 @@ enum Moment {
     At(u64),
     /// Microseconds before the program was started.
     Ago(u64),
+    /// Midnight in UTC, this many days after the one that began today.
+    Midnight(i64),
 }
 
 /// A time range.
@@ -32,13 +34,22 @@ impl Moments {
         let resolve = |moment| match moment {
             Moment::At(us) => us,
             Moment::Ago(us) => now.saturating_sub(us),
+            Moment::Midnight(days) => (now / DAY_US).saturating_add_signed(days) * DAY_US,
         };
         resolve(self.start)..resolve(self.end)
     }
 
     /// Why the range probably does not select what was meant.
     pub(crate) fn warnings(&self, now: u64) -> Vec<String> {
-        self.doubts.iter().cloned().chain(reversed(&self.resolve(now))).collect()
+        let range = self.resolve(now);
+        let empty = (range.start == range.end).then(|| {
+            format!(
+                "the range is empty, because its end {} is excluded; use a later end, or a date \
+                 alone for a whole day",
+                Utc(range.end)
+            )
+        });
+        self.doubts.iter().cloned().chain(reversed(&range)).chain(empty).collect()
     }
 }
 
@@ -54,6 +65,9 @@ pub(crate) fn parse(text: &str) -> Result<Moments, String> {
         return match moment(text, &mut doubts)? {
             Moment::At(day) if !text.contains(':') && time::parse(text).is_some() => {
                 Ok(Moments { start: Moment::At(day), end: Moment::At(day + DAY_US), doubts })
+            }
+            start @ Moment::Midnight(days) => {
+                Ok(Moments { start, end: Moment::Midnight(days + 1), doubts })
             }
             _ => Err(format!("expected a time range, such as \"{text}..\" or \"..{text}\"")),
         };
@@ -76,8 +90,11 @@ fn moment(text: &str, doubts: &mut Vec<String>) -> Result<Moment, String> {
     if let Some(us) = time::parse(text) {
         return Ok(Moment::At(us));
     }
-    if text.eq_ignore_ascii_case("now") {
-        return Ok(Moment::Ago(0));
+    match text.to_ascii_lowercase().as_str() {
+        "now" => return Ok(Moment::Ago(0)),
+        "today" => return Ok(Moment::Midnight(0)),
+        "yesterday" => return Ok(Moment::Midnight(-1)),
+        _ => {}
     }
     let relative = text.strip_prefix("now").unwrap_or(text).trim_start().strip_prefix('-');
     if let Some(span) = relative.or_else(|| text.strip_suffix("ago")) {
@@ -97,8 +114,8 @@ fn moment(text: &str, doubts: &mut Vec<String>) -> Result<Moment, String> {
         )),
         Ok(us) => Err(format!("{text:?} after 1970 is {}; check the unit", Utc(us))),
         Err(_) => Err(format!(
-            "{text:?} is not a time; use 2026-11-29, 2026-11-29T20:22:24Z, -1h30m, now, or a Unix \
-             time with a unit (s, ms, us or ns)"
+            "{text:?} is not a time; use 2026-11-29, 2026-11-29T20:22:24Z, -1h30m, now, today, or a \
+             Unix time with a unit (s, ms, us or ns)"
         )),
     }
 }
@@ -142,6 +159,17 @@ mod tests {
     use super::*;
 
     #[test]
+    fn named_days_begin_at_midnight() {
+        for now in [9 * DAY_US, 10 * DAY_US - 1] {
+            let at = |text| parse(text).unwrap().resolve(now);
+            assert_eq!(at("Today"), 9 * DAY_US..10 * DAY_US);
+            assert_eq!(at("yesterday"), 8 * DAY_US..9 * DAY_US);
+            assert_eq!(at("yesterday..today"), at("yesterday"));
+            assert_eq!(at("today..now"), 9 * DAY_US..now);
+        }
+    }
+
+    #[test]
     fn ranges_of_times() {
         let at = |text| parse(text).map(|range| range.resolve(10_000_000_000));
         assert_eq!(at("1970-01-01T00:00:01Z.."), Ok(1_000_000..u64::MAX));
@@ -152,7 +180,7 @@ mod tests {
         assert_eq!(at("-9d.."), Ok(0..u64::MAX));
         assert_eq!(at("1970-01-02..1970-01-03"), Ok(DAY_US..2 * DAY_US));
         assert_eq!(at("1970-01-02"), Ok(DAY_US..2 * DAY_US));
-        for bad in ["", "17", "-1..", "-1x..", "-h..", "yesterday..", "20..10", "-1h..x"] {
+        for bad in ["", "17", "-1..", "-1x..", "-h..", "soon..", "20..10", "-1h..x"] {
             assert!(parse(bad).is_err(), "{bad}");
         }
     }

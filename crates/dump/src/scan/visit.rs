@@ -6,6 +6,7 @@ use std::path::Path;
 use corelog_format::Batch;
 
 use crate::failure::{Failure, Shown};
+use crate::output::names::Names;
 use crate::scan::durable::{self, Durable};
 use crate::scan::journal::backlog::Backlog;
 use crate::scan::journal::merge::Merge;
@@ -35,11 +36,13 @@ pub(crate) struct At<'a> {
     pub(crate) position: u64,
     /// In a journal, the incarnation of its partition.
     pub(crate) journal: Option<u64>,
+    /// Its stream and topic, if they are known.
+    pub(crate) names: Option<&'a Names>,
 }
 
 impl<'a> At<'a> {
     pub(crate) fn in_segment(segment: &'a Segment, position: u64) -> At<'a> {
-        At { path: &segment.path, position, journal: None }
+        At { path: &segment.path, position, journal: None, names: None }
     }
 }
 
@@ -62,6 +65,8 @@ pub(crate) fn each_batch(
         ordered.reverse();
     }
     for partition in ordered {
+        let names = partition.names.as_deref();
+        let on: &mut OnBatch<'_> = &mut |session, at, batch| on(session, At { names, ..at }, batch);
         let backlog = Backlog::checked(session, partition, &selection.offsets)?;
         // The segment that the backlog continues may have been created since the listing.
         let relisted = backlog.is_live.then(|| discover::relisted(&partition.dir)).flatten();

@@ -2,12 +2,14 @@
 //!
 //! A file that the user names is judged by its content. What is found in a directory must
 //! carry exactly the name of a segment and be a regular file: quarantined copies, leftovers and
-//! planted links are named on standard error and never read as data.
+//! planted links are named on standard error and never read as data. A quarantine directory is read
+//! only if it is named itself.
 
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
 use std::fs::{DirEntry, FileType};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use corelog_format::tier::{Fork, OWNER_FILE};
 use corelog_format::{
@@ -15,6 +17,7 @@ use corelog_format::{
 };
 
 use crate::failure::{Failure, Shown};
+use crate::output::names::Names;
 use crate::source::input::{self, Input, Spool};
 use crate::source::kind::{self, Kind};
 use crate::source::{Access, Links, Source};
@@ -78,6 +81,8 @@ pub(crate) struct Partition {
     pub(crate) dir: PathBuf,
     /// The partition's id, where the directory says it: `partitions/{id}`.
     pub(crate) id: Option<u64>,
+    /// Its stream and topic, if they were looked up and the catalog has them.
+    pub(crate) names: Option<Arc<Names>>,
     /// Its segments: all of them, or the ones that were named.
     pub(crate) segments: Vec<Segment>,
     /// Whether `segments` is all that the directory holds.
@@ -102,6 +107,9 @@ pub(crate) struct Found {
 /// The levels of a data directory: each directory holds one named child or numbered children.
 const LEVELS: [&str; 3] = ["streams", "topics", "partitions"];
 
+/// The directory for damaged files, in a partition and in `journal/`.
+pub(crate) const QUARANTINE: &str = "quarantine";
+
 /// Files beside the segments of a partition that are known, so that nobody is told about them.
 /// `quarantine` holds what recovery put aside: copies, and no part of the log.
 const KNOWN_IN_PARTITION: [&str; 12] = [
@@ -113,7 +121,7 @@ const KNOWN_IN_PARTITION: [&str; 12] = [
     "consumer_offsets",
     "consumer_offsets.tmp",
     "offsets",
-    "quarantine",
+    QUARANTINE,
     "superblock.a",
     "superblock.b",
     "purge.gen",
@@ -154,12 +162,16 @@ pub(crate) fn is_data_dir(dir: &Path) -> bool {
     KNOWN_IN_DATA.iter().chain(&LEVELS[..1]).any(|name| dir.join(name).exists())
 }
 
+pub(crate) fn is_quarantine(dir: &Path) -> bool {
+    dir.canonicalize().is_ok_and(|dir| dir.ends_with(QUARANTINE))
+}
+
 /// Finds the files behind `paths`.
 pub(crate) fn accepting(paths: &[PathBuf], accept: Accept) -> Found {
     let mut found = Found::default();
     for path in paths {
         let looked = match !input::is_stdin(path) && path.is_dir() {
-            true => found.directory(path),
+            true => found.directory(path, accept),
             false => found.named_file(path, accept),
         };
         if let Err(failure) = looked {
@@ -170,7 +182,7 @@ pub(crate) fn accepting(paths: &[PathBuf], accept: Accept) -> Found {
 }
 
 impl Found {
-    fn ignore(&mut self, path: &Path, why: &str) {
+    pub(crate) fn ignore(&mut self, path: &Path, why: &str) {
         self.ignored.push(format!("{}: ignored, {why}", Shown(path)));
     }
 
@@ -207,6 +219,7 @@ impl Found {
             None => self.partitions.push(Partition {
                 dir: dir.to_path_buf(),
                 id: partition_id(dir),
+                names: None,
                 segments: vec![segment],
                 whole: false,
                 ignored: Vec::new(),
@@ -216,7 +229,7 @@ impl Found {
     }
 
     /// A directory that was named: any level of a data directory, or any place with segments.
-    fn directory(&mut self, dir: &Path) -> Result<(), Failure> {
+    fn directory(&mut self, dir: &Path, accept: Accept) -> Result<(), Failure> {
         let has_journals = [LEVELS[0], JOURNAL_DIR].iter().all(|name| dir.join(name).is_dir());
         if has_journals || KNOWN_IN_DATA.iter().any(|name| dir.join(name).exists()) {
             self.homes.extend(std::fs::canonicalize(dir));
@@ -243,12 +256,49 @@ impl Found {
                 .any(|(it, _)| kind::journal_named(&it.path()).is_some())
             {
                 true => "it holds journals; use corelog-dump journal, or pass the data directory",
+                false if is_quarantine(dir) => return self.quarantine(dir, accept),
                 false => {
                     "no streams, topics, partitions or segment files (20 digits plus .log) found"
                 }
             };
             return Err(Failure::not_ours(dir, why));
         }
+        Ok(())
+    }
+
+    /// A partition's quarantine. Its copies may overlap, so they are read as separate files.
+    fn quarantine(&mut self, dir: &Path, accept: Accept) -> Result<(), Failure> {
+        if accept == Accept::InPlace {
+            let why = "quarantined files can only be read; pass the partition's directory";
+            return Err(Failure::not_ours(dir, why));
+        }
+        let is_index = accept == Accept::Indexes;
+        let wanted = if is_index { FileKind::Index } else { FileKind::Log };
+        let mut segments = Vec::new();
+        for (entry, file_type) in list(dir)? {
+            let path = entry.path();
+            match kind::quarantined(&path) {
+                None => self.ignore(&path, "not a complete copy from a segment"),
+                Some(_) if !file_type.is_file() => self.ignore(&path, "not a regular file"),
+                Some(kind) if kind == wanted => {
+                    segments.push(Segment { is_index, ..Segment::unnamed(path, Links::Refuse) });
+                }
+                Some(_) => {}
+            }
+        }
+        if segments.is_empty() {
+            self.ignore(dir, "it has no file that this command reads");
+            return Ok(());
+        }
+        let (dir, ignored) = (dir.to_path_buf(), Vec::new());
+        self.partitions.push(Partition {
+            dir,
+            id: None,
+            names: None,
+            segments,
+            whole: false,
+            ignored,
+        });
         Ok(())
     }
 
@@ -310,7 +360,7 @@ impl Found {
         }
         let (dir, id) = (dir.to_path_buf(), partition_id(dir));
         let ignored = self.ignored[ignored_before..].to_vec();
-        self.partitions.push(Partition { dir, id, segments, whole: true, ignored });
+        self.partitions.push(Partition { dir, id, names: None, segments, whole: true, ignored });
         Ok(())
     }
 }

@@ -66,6 +66,15 @@ fn named_like(path: &Path) -> Option<FileKind> {
     parse_file_name(original_name(path)?).map(|(_, kind)| kind)
 }
 
+/// What a file in a partition's quarantine was copied from: `{original}[.{part}].{n}`, or
+/// `{offset}.altered` for the tail of a log. Unfinished copies have other endings.
+pub(super) fn quarantined(path: &Path) -> Option<FileKind> {
+    match path.extension()?.to_str()? {
+        "altered" => named_like(&path.with_extension("log")),
+        count => named_like(path).filter(|_| count.parse::<u64>().is_ok()),
+    }
+}
+
 /// The shard whose journal has this name or is the original of this copy, `{shard}.journal.{time}`.
 pub(crate) fn journal_named(path: &Path) -> Option<u32> {
     parse_journal_file_name(original_name(path)?)

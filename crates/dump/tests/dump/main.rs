@@ -19,6 +19,8 @@ mod journal_engine;
 mod live;
 mod mark;
 mod motion;
+mod names;
+mod quarantine;
 mod real_segment;
 mod schema;
 mod select;

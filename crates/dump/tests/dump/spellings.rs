@@ -52,6 +52,8 @@ fn a_doubtful_time_names_the_cause() {
         ("..1795983746", 0, "seconds, so write 1795983746s"),
         ("1795983746000000000..", 0, "nanoseconds"),
         ("20261129..", 0, "write a date as"),
+        ("2026-11-29..2026-11-29", 0, "the range is empty"),
+        ("today..today", 0, "the range is empty"),
         ("-1h..-2h", 0, "after its end"),
         ("2026-11-29..1795983746000", 2, "milliseconds"),
         ("1795983746000s..", 2, "check the unit"),
@@ -63,6 +65,14 @@ fn a_doubtful_time_names_the_cause() {
         let ran = show(&["--time", time]).expect(code);
         assert!(ran.err.contains(cause), "{time}: {ran:?}");
     }
+}
+
+#[test]
+fn an_empty_offset_range_causes_a_warning() {
+    let ran = show(&["--messages", "--offset", "7..7"]).expect(0);
+    assert!(ran.out.is_empty() && ran.err.contains("write --offset 7 "), "{ran:?}");
+    let ran = show(&["--messages", "--offset", "7"]).expect(0);
+    assert_eq!((ran.out.lines().count(), &*ran.err), (1, ""));
 }
 
 #[test]

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use clap::{Args, ValueEnum};
 
 use crate::commands::select_args::SelectArgs;
+use crate::commands::topic_args::TopicArgs;
 use crate::output::rows::Payload;
 
 /// Export the selection as raw batches or NDJSON messages, or pipe its payloads to a command.
@@ -20,6 +21,8 @@ pub(crate) struct ExtractArgs {
     /// Segment files (plain or gzip), directories that contain them, or - for standard input.
     #[arg(required = true, value_name = "FILE")]
     pub(crate) paths: Vec<PathBuf>,
+    #[command(flatten)]
+    pub(crate) topics: TopicArgs,
     #[command(flatten)]
     pub(crate) select: SelectArgs,
     /// Output format: raw (batches) or ndjson (messages).

@@ -93,8 +93,8 @@ fn messages(
 ) -> Result<(), Failure> {
     let mut line = Vec::new();
     each_batch(session, partitions, selection, Order::Forwards, &mut |session, at, batch| {
-        let (header, journal) = (batch.header(), at.journal);
-        let shape = Shape { messages: true, ndjson: true, in_list: false, payload, journal };
+        let (header, journal, names) = (batch.header(), at.journal, at.names);
+        let shape = Shape { messages: true, ndjson: true, in_list: false, payload, journal, names };
         for frame in batch.frames().filter(|frame| selection.takes(header, frame)) {
             line.clear();
             rows::message(&mut line, at.position, header, &frame, shape, Style::default())?;

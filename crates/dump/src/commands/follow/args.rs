@@ -7,6 +7,7 @@ use clap::Args;
 use crate::commands::follow::From;
 use crate::commands::select_args::SelectArgs;
 use crate::commands::show::args::RowArgs;
+use crate::commands::topic_args::TopicArgs;
 
 /// Print new batches or messages as they are appended to a partition. Ctrl-C exits successfully.
 ///
@@ -16,12 +17,14 @@ use crate::commands::show::args::RowArgs;
 /// Example: corelog-dump follow --messages --payload text --from 1200 streams/0/topics/0/partitions/0
 #[derive(Debug, Args)]
 pub(crate) struct FollowArgs {
-    /// A partition directory.
+    /// A partition directory, or a data directory with flags that select one partition.
     #[arg(required = true, value_name = "PARTITION")]
     pub(crate) path: PathBuf,
     /// Where to start: start, end or an offset.
     #[arg(long, value_name = "WHERE", default_value = "end", value_parser = From::parse)]
     pub(crate) from: From,
+    #[command(flatten)]
+    pub(crate) topics: TopicArgs,
     #[command(flatten)]
     pub(crate) select: SelectArgs,
     #[command(flatten)]

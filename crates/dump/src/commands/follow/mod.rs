@@ -29,7 +29,7 @@ use crate::scan::select::Selection;
 use crate::scan::visit::At;
 use crate::scan::walk::{Event, Flow, Known, Start, walk_from};
 use crate::session::Session;
-use crate::source::discover::{self, Accept, Partition, Segment};
+use crate::source::discover::{self, Found, Partition, Segment};
 use crate::source::{Access, Source};
 
 /// How often is looked whether something came.
@@ -66,6 +66,7 @@ impl From {
 pub(crate) fn run(
     session: &mut Session,
     dir: &Path,
+    found: Found,
     from: From,
     mut rows: Rows,
 ) -> Result<(), Failure> {
@@ -73,7 +74,9 @@ pub(crate) fn run(
     if let From::Offset(offset) = from {
         rows.selection.offsets.start = rows.selection.offsets.start.max(offset);
     }
-    let Some(mut tail) = Tail::open(session, dir, from, &rows.selection)? else { return Ok(()) };
+    let Some(mut tail) = Tail::open(session, dir, found, from, &rows.selection)? else {
+        return Ok(());
+    };
     let mut stuck_since: Option<Instant> = None;
     loop {
         let mut moved = false;
@@ -155,10 +158,10 @@ impl Tail {
     fn open(
         session: &mut Session,
         dir: &Path,
+        found: Found,
         from: From,
         selection: &Selection,
     ) -> Result<Option<Tail>, Failure> {
-        let found = discover::accepting(&[dir.to_path_buf()], Accept::InPlace);
         if let Some(failure) = found.failures.into_iter().next() {
             session.fail(failure)?;
             return Ok(None);
@@ -167,7 +170,8 @@ impl Tail {
         let (Some(partition), 0) = (partitions.pop(), partitions.len()) else {
             return Err(Failure::not_ours(
                 dir,
-                "not a single partition; pass one partition directory",
+                "not a single partition; pass one partition directory, or select one with \
+                 --stream, --topic and --partition",
             ));
         };
         let backlog = Backlog::of(session, &partition)?;
@@ -233,7 +237,8 @@ impl Tail {
                 Step::Batch { batch, .. } => {
                     let header = *batch.header();
                     if rows.selection.may_be_in(&header) {
-                        let place = At::in_segment(&self.segment, at);
+                        let names = self.partition.names.as_deref();
+                        let place = At { names, ..At::in_segment(&self.segment, at) };
                         rows.print(session, place, &batch)?;
                     }
                     self.here = Start::behind(at, &header);
@@ -304,7 +309,8 @@ impl Tail {
             Err(failure) => return Err(failure),
         };
         self.here = Start::first(known(&partition, &next));
-        (self.partition, self.segment) = (partition, next);
+        self.partition = Partition { names: self.partition.names.take(), ..partition };
+        self.segment = next;
         Ok(true)
     }
 

@@ -131,6 +131,7 @@ fn messages(
             in_list: args.json,
             payload: args.payload,
             journal: Some(part.incarnation()),
+            names: None,
         };
         if !shape.ndjson {
             writeln!(session.out, "{part}")?;

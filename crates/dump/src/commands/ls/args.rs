@@ -4,6 +4,8 @@ use std::path::PathBuf;
 
 use clap::Args;
 
+use crate::commands::topic_args::TopicArgs;
+
 /// List segments with their offsets, times, sizes, counts and index state. Reads only headers.
 ///
 /// A segment is sealed if its partition has a later one, and active otherwise. An asterisk marks a
@@ -16,6 +18,8 @@ pub(crate) struct LsArgs {
     /// Data directories, topics, partitions or .log files.
     #[arg(required = true, value_name = "PATH")]
     pub(crate) paths: Vec<PathBuf>,
+    #[command(flatten)]
+    pub(crate) topics: TopicArgs,
     /// Print one JSON document instead of a table.
     #[arg(long)]
     pub(crate) json: bool,

@@ -46,15 +46,17 @@ pub(crate) fn run(
     partitions: &[Partition],
     json: bool,
 ) -> Result<(), Failure> {
+    let column = TopicColumn::fitting(partitions);
     if json {
         write!(session.out, "{{\"schema\":{SCHEMA},\"segments\":[")?;
     } else if partitions.iter().any(|partition| !partition.segments.is_empty()) {
-        title(&mut session.out, session.style)?;
+        title(&mut session.out, &column.cell(TopicColumn::TITLE), session.style)?;
     }
     let mut separator = "\n";
     let mut backlogs = Vec::new();
     for partition in partitions {
         let backlog = Backlog::checked(session, partition, &(0..u64::MAX))?;
+        let topic = column.cell(&or_dash(partition.names.as_ref()));
         for segment in &partition.segments {
             let listed = match look(session, partition, segment) {
                 Ok(listed) => listed,
@@ -66,9 +68,9 @@ pub(crate) fn run(
             if json {
                 write!(session.out, "{separator}")?;
                 separator = ",\n";
-                json::write(&mut session.out, &listed.json())?;
+                json::write(&mut session.out, &with_names(listed.json(), partition))?;
             } else {
-                listed.line(&mut session.out, session.style)?;
+                listed.line(&mut session.out, &topic, session.style)?;
             }
             if let Some(why) = listed.broken {
                 session.damage();
@@ -87,9 +89,9 @@ pub(crate) fn run(
                     "journal": journal.to_string_lossy(),
                     "journal_only": extent,
                 });
-                json::write(&mut backlogs, &element)?;
+                json::write(&mut backlogs, &with_names(element, partition))?;
             }
-            Some((journal, extent)) => backlog_line(&mut session.out, journal, extent)?,
+            Some((journal, extent)) => backlog_line(&mut session.out, &topic, journal, extent)?,
             None => {}
         }
     }
@@ -103,11 +105,40 @@ pub(crate) fn run(
     Ok(())
 }
 
+/// The column of names, which is left out if no partition has any.
+struct TopicColumn {
+    width: Option<usize>,
+}
+
+impl TopicColumn {
+    const TITLE: &str = "STREAM/TOPIC";
+    /// Longer names shift only their own rows.
+    const WIDTH_MAX: usize = 40;
+
+    fn fitting(partitions: &[Partition]) -> TopicColumn {
+        let names = partitions.iter().filter_map(|partition| partition.names.as_ref());
+        let longest = names.map(|names| names.to_string().chars().count()).max();
+        TopicColumn { width: longest.map(|it| it.clamp(Self::TITLE.len(), Self::WIDTH_MAX)) }
+    }
+
+    fn cell(&self, text: &str) -> String {
+        self.width.map(|width| format!("{text:width$} ")).unwrap_or_default()
+    }
+}
+
+fn with_names(mut object: Value, partition: &Partition) -> Value {
+    if let Some(names) = &partition.names {
+        object["stream_name"] = json!(names.stream_name);
+        object["topic_name"] = json!(names.topic_name);
+    }
+    object
+}
+
 /// The row for the batches of a partition that are only in `journal`.
-fn backlog_line(out: Out<'_>, journal: &Path, extent: Extent) -> io::Result<()> {
+fn backlog_line(out: Out<'_>, topic: &str, journal: &Path, extent: Extent) -> io::Result<()> {
     writeln!(
         out,
-        "{:>20} {:>20} {:<27} {:<27} {:>12} {:>9} {:>12} {:<7} {:<14} journal {}",
+        "{:>20} {:>20} {:<27} {:<27} {:>12} {:>9} {:>12} {:<7} {:<14} journal {topic}{}",
         extent.first_offset,
         extent.last_offset,
         Utc(extent.first_timestamp).to_string(),
@@ -197,9 +228,9 @@ fn names(dir: &Path) -> impl Iterator<Item = u64> {
     })
 }
 
-fn title(out: Out<'_>, style: Style) -> io::Result<()> {
+fn title(out: Out<'_>, topic: &str, style: Style) -> io::Result<()> {
     let columns = format!(
-        "{:>20} {:>20} {:<27} {:<27} {:>12} {:>9} {:>12} {:<7} {:<14} {:<7} FILE",
+        "{:>20} {:>20} {:<27} {:<27} {:>12} {:>9} {:>12} {:<7} {:<14} {:<7} {topic}FILE",
         "BASE",
         "LAST",
         "FIRST TIME",
@@ -228,7 +259,7 @@ impl Listed<'_> {
         if self.sealed { "sealed" } else { "active" }
     }
 
-    fn line(&self, out: Out<'_>, style: Style) -> io::Result<()> {
+    fn line(&self, out: Out<'_>, topic: &str, style: Style) -> io::Result<()> {
         let tail = match &self.broken {
             Some(_) => format!("broken@{}", self.end),
             None if self.end < self.bytes => format!("{} zeros", self.bytes - self.end),
@@ -237,7 +268,7 @@ impl Listed<'_> {
         let bad = |is: bool| if is { Colour::Bad } else { Colour::Dim };
         writeln!(
             out,
-            "{:>20} {:>20} {:<27} {:<27} {:>12} {:>9} {:>12} {:<7} {:<14} {:<7} {}",
+            "{:>20} {:>20} {:<27} {:<27} {:>12} {:>9} {:>12} {:<7} {:<14} {:<7} {topic}{}",
             or_dash(self.base()),
             or_dash(self.last_offset()),
             or_dash(self.first.map(|header| Utc(header.base_timestamp))),

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use clap::Args;
 
 use crate::commands::select_args::SelectArgs;
+use crate::commands::topic_args::TopicArgs;
 use crate::output::rows::{Payload, Shape};
 
 /// Print the batches or messages in segment files. Everything printed is verified first.
@@ -23,6 +24,8 @@ pub(crate) struct ShowArgs {
     /// Segment files (plain or gzip), directories that contain them, or - for standard input.
     #[arg(required = true, value_name = "FILE")]
     pub(crate) paths: Vec<PathBuf>,
+    #[command(flatten)]
+    pub(crate) topics: TopicArgs,
     #[command(flatten)]
     pub(crate) select: SelectArgs,
     #[command(flatten)]
@@ -44,7 +47,7 @@ pub(crate) struct ShowArgs {
 /// What a line looks like.
 #[derive(Debug, Args)]
 pub(crate) struct RowArgs {
-    /// Print one line per message instead of one per batch.
+    /// Print one line per message instead of one per batch. Add --payload text for its content.
     #[arg(long)]
     pub(crate) messages: bool,
     /// Print one JSON object per line instead of text.
@@ -58,8 +61,8 @@ pub(crate) struct RowArgs {
 
 impl RowArgs {
     /// The shape of a line.
-    pub(crate) fn shape(&self) -> Shape {
+    pub(crate) fn shape(&self) -> Shape<'static> {
         let RowArgs { messages, ndjson, payload } = *self;
-        Shape { messages, ndjson, in_list: false, payload, journal: None }
+        Shape { messages, ndjson, in_list: false, payload, journal: None, names: None }
     }
 }

@@ -19,7 +19,7 @@ pub(crate) struct Rows {
     /// What is selected.
     pub(crate) selection: Selection,
     /// What a line looks like.
-    pub(crate) shape: Shape,
+    pub(crate) shape: Shape<'static>,
     /// In which order.
     pub(crate) order: Order,
     /// Lines that are still to be passed over.
@@ -61,7 +61,8 @@ impl Rows {
     ) -> Result<(), Failure> {
         if !self.shape.messages {
             if self.selection.takes_some_of(batch) && self.begin_line(session)? {
-                let (path, shape) = (at.path, Shape { journal: at.journal, ..self.shape });
+                let (path, shape) =
+                    (at.path, Shape { journal: at.journal, names: at.names, ..self.shape });
                 let style = session.style;
                 rows::batch(&mut session.out, path, at.position, batch.header(), shape, style)?;
             }
@@ -89,7 +90,8 @@ impl Rows {
                 break;
             }
             if self.selection.takes(header, &frame) && self.begin_line(session)? {
-                let (shape, style) = (Shape { journal: at.journal, ..self.shape }, session.style);
+                let (shape, style) =
+                    (Shape { journal: at.journal, names: at.names, ..self.shape }, session.style);
                 rows::message(&mut session.out, at.position, header, &frame, shape, style)?;
             }
         }

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use clap::Args;
 
 use crate::commands::select_args::SelectArgs;
+use crate::commands::topic_args::TopicArgs;
 
 /// Chart batch and message sizes, time between batches, producer-to-server delay and throughput.
 ///
@@ -17,6 +18,8 @@ pub(crate) struct StatsArgs {
     /// Data directories, topics, partitions or .log files.
     #[arg(required = true, value_name = "PATH")]
     pub(crate) paths: Vec<PathBuf>,
+    #[command(flatten)]
+    pub(crate) topics: TopicArgs,
     #[command(flatten)]
     pub(crate) select: SelectArgs,
     /// Write the charts to this SVG file, which must not exist. With -, print only the SVG.

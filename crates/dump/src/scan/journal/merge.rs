@@ -55,7 +55,7 @@ impl<'a> Merge<'a> {
             let flow = journal.with_batch(&record, session.access, |position, batch| {
                 let (path, journal) = (&journal.file.path, Some(record.incarnation));
                 match selection.may_be_in(batch.header()) {
-                    true => on(session, At { path, position, journal }, batch),
+                    true => on(session, At { path, position, journal, names: None }, batch),
                     false => Ok(Flow::Continue),
                 }
             })?;

@@ -14,8 +14,6 @@ use crate::session::Session;
 use crate::source::discover::{self, Partition, Segment};
 use crate::source::{Links, kind};
 
-/// The directory, in that of the journals, where an engine keeps damaged ones.
-pub(crate) const QUARANTINE: &str = "quarantine";
 /// The operator creates it to accept that batches may be lost.
 const ACCEPT_LOSS: &str = "accept-loss";
 
@@ -71,7 +69,7 @@ impl Journals {
     }
 
     fn list(&mut self) -> Result<Vec<Segment>, Failure> {
-        let is_quarantine = self.dir.canonicalize().is_ok_and(|dir| dir.ends_with(QUARANTINE));
+        let is_quarantine = discover::is_quarantine(&self.dir);
         let mut files = Vec::new();
         for (entry, _) in discover::list(&self.dir)? {
             let (name, path) = (entry.file_name(), entry.path());
@@ -85,7 +83,9 @@ impl Journals {
                     continue;
                 }
                 None if name == ACCEPT_LOSS => continue,
-                None if name == QUARANTINE => "it holds damaged journals; pass it to read them",
+                None if name == discover::QUARANTINE => {
+                    "it holds damaged journals; pass it to read them"
+                }
                 None => "not a journal file name",
             };
             self.ignored.push(format!("{}: ignored, {why}", Shown(&path)));

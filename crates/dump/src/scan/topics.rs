@@ -1,0 +1,90 @@
+//! Looks up the stream and topic names of partition directories in the catalog.
+
+use std::collections::HashMap;
+use std::error::Error;
+use std::path::Path;
+use std::sync::Arc;
+
+use redb::{ReadTransaction, ReadableTable, TableDefinition};
+
+use crate::output::names::Names;
+use crate::scan::catalog;
+use crate::scan::durable::Durable;
+
+/// How often a catalog that keeps changing is read.
+const READS_MAX: usize = 50;
+const RECORD_VERSION: [u8; 2] = 2_u16.to_le_bytes();
+
+/// The topics of one data directory.
+pub(crate) struct Topics {
+    /// By `stream << 12 | topic`.
+    names: HashMap<u32, Arc<Names>>,
+    incarnations: Vec<(u64, u64)>,
+}
+
+impl Topics {
+    /// Reads the catalog at `path` without a lock. Two equal copies show that no engine wrote in
+    /// between, so the copy is what a crash would leave, and it opens at its last commit.
+    pub(crate) fn read(path: &Path) -> Result<Topics, String> {
+        let mut bytes = catalog::copy(path)?;
+        for _ in 1..READS_MAX {
+            if std::mem::replace(&mut bytes, catalog::copy(path)?) == bytes {
+                return catalog::query(bytes, Topics::from_tables);
+            }
+        }
+        Err("changes too often to be read".to_owned())
+    }
+
+    fn from_tables(read: &ReadTransaction) -> Result<Topics, Box<dyn Error>> {
+        let streams = names_in(read, "streams", 2, 16)?;
+        let mut names = HashMap::new();
+        for (key, topic_name) in names_in(read, "topics", 28, 80)? {
+            let stream_name = streams.get(&(key >> 12)).ok_or("a topic has no stream")?.clone();
+            names.insert(key, Arc::new(Names { stream_name, topic_name }));
+        }
+        Ok(Topics { names, incarnations: catalog::incarnations(read)? })
+    }
+
+    pub(crate) fn all(&self) -> impl Iterator<Item = &Names> {
+        self.names.values().map(Arc::as_ref)
+    }
+
+    /// The names of the partition in `dir`. Ids are reused, so a directory of another incarnation
+    /// than the catalog's has none.
+    pub(crate) fn of(&self, dir: &Path) -> Option<Arc<Names>> {
+        let spellings = [std::path::absolute(dir), dir.canonicalize()];
+        let key = spellings.into_iter().flatten().find_map(|dir| partition_key(&dir))?;
+        let row = self.incarnations.binary_search_by_key(&key, |(key, _)| *key).ok()?;
+        let stored = Durable::read(dir).ok().and_then(|(it, _)| Some(it.manifest()?.incarnation));
+        let is_listed = stored.is_none_or(|stored| stored == self.incarnations[row].1);
+        self.names.get(&((key >> 20) as u32)).filter(|_| is_listed).cloned()
+    }
+}
+
+/// The catalog's key for `streams/{id}/topics/{id}/partitions/{id}`.
+fn partition_key(dir: &Path) -> Option<u64> {
+    let id = |above: usize, bits: u32| {
+        let id: u64 = dir.ancestors().nth(above)?.file_name()?.to_str()?.parse().ok()?;
+        (id >> bits == 0).then_some(id)
+    };
+    Some(id(4, 20)? << 32 | id(2, 12)? << 20 | id(0, 20)?)
+}
+
+/// The name in each record of `table`. `docs/format.md` has the positions.
+fn names_in(
+    read: &ReadTransaction,
+    table: &str,
+    length_at: usize,
+    name_at: usize,
+) -> Result<HashMap<u32, String>, Box<dyn Error>> {
+    let mut names = HashMap::new();
+    for row in read.open_table(TableDefinition::<u32, &[u8]>::new(table))?.iter()? {
+        let (key, record) = row?;
+        let record = record.value();
+        let length = record.get(length_at).filter(|_| record.starts_with(&RECORD_VERSION));
+        let name = length.and_then(|length| record.get(name_at..name_at + usize::from(*length)));
+        let name = name.ok_or("a record is too short or from a newer release")?;
+        names.insert(key.value(), str::from_utf8(name)?.to_owned());
+    }
+    Ok(names)
+}

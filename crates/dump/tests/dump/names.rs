@@ -1,0 +1,125 @@
+//! Stream and topic names from the catalog, in the output and as filters.
+
+use std::fs;
+
+use corelog::{Ack, BatchBuilder, Engine, Message, PartitionId, TopicConfig};
+
+use crate::schema::assert_fits;
+use crate::support::{Ran, Scratch, dump, real_partition, with_path};
+
+/// An open engine with one message in each partition, whose payload is the three ids.
+fn written(has_journal: bool) -> (Scratch, Engine) {
+    let scratch = Scratch::new();
+    let builder = Engine::builder(scratch.path()).shards(1).journal_bytes(256 << 10);
+    let engine = builder.journal(has_journal).open().unwrap();
+    let client = engine.client();
+    for (stream, topics) in [("shop", ["orders", "0"]), ("lab", ["runs", "orders"])] {
+        client.catalog().create_stream(stream).wait().unwrap();
+        for topic in topics {
+            let config = TopicConfig { partitions: 2, ..TopicConfig::default() };
+            let (s, t) = client.catalog().create_topic(stream, topic, config).wait().unwrap();
+            for p in 0..2 {
+                let (mut batch, id) = (BatchBuilder::new(), PartitionId::new(s, t, p));
+                batch.push(Message::new(format!("{s}{t}{p}").as_bytes())).unwrap();
+                client.append_blocking(id, batch.finish().unwrap(), Ack::Durable).unwrap();
+            }
+        }
+    }
+    (scratch, engine)
+}
+
+fn run(scratch: &Scratch, words: &str) -> Ran {
+    dump(with_path(&words.split_whitespace().collect::<Vec<_>>(), scratch.path()))
+}
+
+fn payloads(scratch: &Scratch, filter: &str) -> String {
+    let ran = run(scratch, &format!("show --messages --ndjson --payload text {filter}")).expect(0);
+    ran.lines().iter().map(|row| row["payload"].as_str().unwrap()).collect::<Vec<_>>().join(" ")
+}
+
+#[test]
+fn names_select_partitions_of_an_open_or_closed_directory() {
+    for has_journal in [false, true] {
+        let (scratch, engine) = written(has_journal);
+        let check = || {
+            assert_eq!(payloads(&scratch, "--stream lab"), "100 101 110 111");
+            assert_eq!(payloads(&scratch, "--topic orders"), "000 001 110 111");
+            assert_eq!(payloads(&scratch, "--stream lab --topic orders --partition 1"), "111");
+            assert_eq!(payloads(&scratch, "--topic 0"), "010 011");
+            assert_fits(&run(&scratch, "ls --json").expect(0).json(), "ls");
+        };
+        check();
+        engine.close_blocking().unwrap();
+        let catalog = || fs::read(scratch.path().join("catalog.redb")).unwrap();
+        let before = catalog();
+        check();
+        assert!(catalog() == before);
+    }
+}
+
+#[test]
+fn names_are_printed_and_cannot_drive_the_terminal() {
+    const NAME: &str = "a/b\n\u{1b}[2J";
+    let (scratch, engine) = written(false);
+    engine.client().catalog().rename_stream("lab", NAME).wait().unwrap();
+    let one = |command| run(&scratch, &format!("{command} --topic runs --partition 1")).expect(0);
+    for command in ["ls", "show", "show --messages", "follow --from start --limit 1"] {
+        let out = one(command).out;
+        assert_eq!(out.matches(r#" "a/b\n\u{1b}[2J"/runs"#).count(), 1, "{out}");
+    }
+    let rows = ["show --ndjson", "show --messages --ndjson", "extract --format ndjson"];
+    let listed = one("ls --json").json()["segments"][0].clone();
+    for row in rows.map(|command| one(command).json()).into_iter().chain([listed]) {
+        assert!(row["stream_name"] == NAME && row["topic_name"] == "runs", "{row}");
+    }
+    assert_eq!(one("stats --json").json()["messages"], 1);
+    let log = scratch.path().join(format!("streams/0/topics/0/partitions/1/{:020}.log", 0));
+    assert!(dump(with_path(&["ls"], &log)).expect(0).out.contains(" shop/orders "));
+}
+
+#[test]
+fn names_are_read_while_the_catalog_changes() {
+    let (scratch, engine) = written(false);
+    let catalog = engine.client().catalog();
+    std::thread::scope(|scope| {
+        let reader = scope.spawn(|| {
+            (0..20).for_each(|_| assert_eq!(payloads(&scratch, "--topic runs"), "100 101"));
+        });
+        for count in (0_u64..).take_while(|_| !reader.is_finished()) {
+            catalog.rename_stream(1, &format!("lab-{count}")).wait().unwrap();
+        }
+    });
+}
+
+#[test]
+fn a_name_that_cannot_be_resolved_is_an_error() {
+    let (scratch, engine) = written(false);
+    engine.close_blocking().unwrap();
+    let refused = |ran: Ran, why| {
+        let ran = ran.expect(2);
+        assert!(ran.out.is_empty() && ran.err.contains(why), "{ran:?}");
+    };
+    refused(run(&scratch, "show --stream shop --topic runs"), "no topic named \"runs\" in a");
+    refused(run(&scratch, "follow --topic runs"), "--partition");
+    refused(dump(with_path(&["ls", "--topic", "t"], &real_partition())), "names are unknown");
+    scratch.file("catalog.redb", b"redb, but damaged");
+    refused(run(&scratch, "show --topic runs"), "catalog.redb: is damaged");
+    let ran = run(&scratch, "show").expect(0);
+    assert_eq!((ran.out.lines().count(), &*ran.err), (8, ""));
+}
+
+#[test]
+fn an_outdated_catalog_does_not_name_the_successor_of_a_topic() {
+    let (scratch, engine) = written(false);
+    let outdated = fs::read(scratch.path().join("catalog.redb")).unwrap();
+    let (client, mut batch) = (engine.client(), BatchBuilder::new());
+    client.catalog().delete_topic("lab", "runs").wait().unwrap();
+    client.catalog().create_topic("lab", "new", TopicConfig::default()).wait().unwrap();
+    batch.push(Message::new(b"new")).unwrap();
+    let id = PartitionId::new(1, 0, 0);
+    client.append_blocking(id, batch.finish().unwrap(), Ack::Durable).unwrap();
+    engine.close_blocking().unwrap();
+    scratch.file("catalog.redb", &outdated);
+    let ran = run(&scratch, "show --topic runs").expect(0);
+    assert!(ran.out.is_empty() && ran.err.contains("the catalog does not list it"), "{ran:?}");
+}
