@@ -1,7 +1,6 @@
 #!/usr/bin/env bash
 # Runs the micro-benchmarks and prints their tables in Markdown; then names the rows that differ from
-# the committed results
-# (benches/results), beyond the noise. Takes over an hour on a disk of 3 GB/s; nothing else
+# this machine's baseline beyond the noise. Takes over an hour on a disk of 3 GB/s; nothing else
 # should run.
 #
 #   scripts/bench.sh [--save] [ROUNDS] [BENCH...]
@@ -9,12 +8,12 @@
 # Each benchmark runs three times: on glommio with the allocator that puts buffers on 2 MiB pages,
 # without that, and on the ring runtime.
 # ROUNDS are 15 unless given, of partitions and journal 7 at most. journal runs only if it is named.
-# --save makes the results the committed ones: for a change that is meant, on the same machine.
+# --save keeps the results as the baseline, in .bench-baseline/, which git ignores.
 # Exit status: 0 no row is worse, 1 one is worse or gone, 2 wrong usage.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
-readonly committed=benches/results
+readonly baseline=.bench-baseline
 save=
 if [[ "${1:-}" == --save ]]; then
     save=1
@@ -49,20 +48,20 @@ for bench in "${benches[@]}"; do
         name=$bench${variant:+-$variant}.json
         cargo bench --locked --quiet -p corelog-bench --bench "$bench" -- --rounds "$most" \
             --json "$results/$name" "${flags[@]}"
-        [[ -s $committed/$name ]] && before+=("$committed/$name")
+        [[ -s $baseline/$name ]] && before+=("$baseline/$name")
     done
 done
 
 status=0
 if [[ ${#before[@]} -gt 0 ]]; then
-    printf '\nWhat moved since the committed results:\n'
+    printf '\nWhat moved since the baseline:\n'
     "${CARGO_TARGET_DIR:-target}/release/corelog-bench" moved \
         "$(IFS=,; echo "${before[*]}")" "$results" || status=$?
-else
-    echo "no committed results of these in $committed: nothing to compare with" >&2
+elif [[ -z $save ]]; then
+    echo "no baseline to compare with; run again with --save to keep one" >&2
 fi
 if [[ -n $save ]]; then
-    mkdir -p "$committed"
-    cp "$results"/*.json "$committed/"
+    mkdir -p "$baseline"
+    cp "$results"/*.json "$baseline/"
 fi
 exit "$status"
