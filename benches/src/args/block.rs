@@ -18,6 +18,7 @@ impl FromStr for Block {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Block, String> {
+        let text = text.trim();
         let valid = |Size(bytes)| {
             let is_valid =
                 (1..=1 << 30).contains(&bytes) && bytes.is_multiple_of(BLOCK_BYTES as u64);

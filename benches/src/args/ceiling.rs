@@ -26,8 +26,7 @@ pub(crate) struct CeilingArgs {
     pub(crate) blocks: Vec<Block>,
 
     /// Queue depths to measure
-    #[arg(long, value_name = "N,..", value_delimiter = ',', default_value = "1,4,16",
-          value_parser = clap::value_parser!(u16).range(1..=1024))]
+    #[arg(long, value_name = "N,..", value_delimiter = ',', default_value = "1,4,16", value_parser = depth)]
     pub(crate) depths: Vec<u16>,
 
     /// Number of rings, each with its own thread and file
@@ -49,13 +48,17 @@ pub(crate) struct CeilingArgs {
     pub(crate) synced_blocks: Vec<Block>,
 
     /// Queue depths for concurrent synced writes
-    #[arg(long, value_name = "N,..", value_delimiter = ',', default_value = "1,8,64",
-          value_parser = clap::value_parser!(u16).range(1..=1024))]
+    #[arg(long, value_name = "N,..", value_delimiter = ',', default_value = "1,8,64", value_parser = depth)]
     pub(crate) synced_depths: Vec<u16>,
 
     /// Duration of each concurrent synced write measurement; 0s skips them
     #[arg(long, value_name = "TIME", default_value = "200ms")]
     pub(crate) synced_time: Time,
+}
+
+fn depth(text: &str) -> Result<u16, &'static str> {
+    let depth = text.trim().parse().ok().filter(|depth| (1..=1024).contains(depth));
+    depth.ok_or("expected a number in 1..=1024")
 }
 
 impl CeilingArgs {
@@ -101,6 +104,24 @@ mod tests {
     use clap::Parser;
 
     use crate::args::{Cli, Command};
+
+    #[test]
+    fn lists_may_have_spaces_around_their_commas() {
+        let parse = |flag, list| {
+            let cli = Cli::try_parse_from(["corelog-bench", "ceiling", flag, list]).ok()?;
+            let Command::Ceiling(args) = cli.command else { return None };
+            Some((args.blocks, args.depths, args.synced_blocks, args.synced_depths))
+        };
+        for (flag, spaced, plain) in [
+            ("--blocks", "4k, 8k", "4096,8192"),
+            ("--synced-blocks", "4k , 8k ", "4096,8192"),
+            ("--depths", "2, 3", "2,3"),
+            ("--synced-depths", " 2 ,3", "2,3"),
+        ] {
+            assert_eq!(parse(flag, spaced).expect(flag), parse(flag, plain).unwrap());
+            assert_eq!(parse(flag, " 0"), None);
+        }
+    }
 
     #[test]
     fn the_sweep_is_every_block_at_every_depth() {
