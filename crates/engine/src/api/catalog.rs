@@ -15,15 +15,14 @@ use crate::catalog::{
 };
 use crate::topic::{TopicOptions, TopicUpdate};
 
-/// What there is: streams, their topics, and the partitions and consumer groups of those. From
+/// Creates, changes and looks up streams, topics, partitions and consumer groups. Get one from
 /// [`Client::catalog`](crate::Client::catalog).
 ///
-/// Lookups are answered from memory, on the calling thread, at once. A change is durable, and its
-/// partitions are served or gone, when it is answered; changes are made one after the other, in the
-/// order of the calls, and each as a whole or not at all, whatever crashes.
+/// Lookups read memory on the calling thread. Changes are applied in call order, and each is atomic
+/// across a crash. When a change completes, it is durable and its partitions are served or removed.
 ///
-/// Ids are numbers from 0, the lowest free one first; those of consumer groups are never used
-/// again. Names are 1 to 255 bytes of UTF-8, unique among their like, and never become paths.
+/// Ids start at 0 and the lowest free one is used, except that consumer group ids are never reused.
+/// Names are 1 to 255 bytes of UTF-8, unique within their parent, and never used as paths.
 ///
 /// ```
 /// # use corelog::{Client, PartitionId, TopicConfig};
@@ -32,11 +31,17 @@ use crate::topic::{TopicOptions, TopicUpdate};
 /// let stream = catalog.create_stream("shop").wait()?;
 /// let config = TopicConfig { partitions: 3, ..TopicConfig::default() };
 /// catalog.create_topic(stream.id, "orders", config).wait()?;
-/// let topic = catalog.topic("shop", "orders").expect("it was made just now");
+/// let topic = catalog.topic("shop", "orders").expect("it was just created");
 /// let first = PartitionId::new(topic.stream, topic.id, 0);
 /// # Ok(())
 /// # }
 /// ```
+///
+/// # Errors
+/// Besides the variants of [`ChangeError`] that each method names, a change can fail with `Name`
+/// for an invalid name, `Unknown` for a missing stream, topic or group, `Busy` if too many changes
+/// are queued, `Catalog` if it cannot be stored, and `Closed`. Waiting on a shard's thread returns
+/// `OnShard`. After `Partition` the change was made, but one of its partitions is not served.
 #[derive(Clone)]
 pub struct Catalog {
     pub(super) control: Arc<Control>,
@@ -77,7 +82,7 @@ impl Catalog {
     /// Creates a stream.
     ///
     /// # Errors
-    /// See [`ChangeError`], here and below.
+    /// `NameTaken`, or `Full` at 1,048,576 streams.
     pub fn create_stream(&self, name: &str) -> Change<StreamInfo> {
         let (name, now_us) = (name.to_owned(), crate::catalog::now_us());
         self.change(move |model| {
@@ -87,25 +92,38 @@ impl Catalog {
         })
     }
 
-    /// Gives a stream another name.
+    /// Renames a stream.
+    ///
+    /// # Errors
+    /// `NameTaken` if another stream has the name.
     pub fn rename_stream(&self, stream: impl Into<Ident>, name: &str) -> Change<()> {
         let (stream, name) = (stream.into(), name.to_owned());
         self.change(move |model| model.rename_stream(stream.identifier()?, &name))
     }
 
     /// Deletes a stream with its topics and all their messages.
+    ///
+    /// # Errors
+    /// `BackupRunning` during a backup.
     pub fn delete_stream(&self, stream: impl Into<Ident>) -> Change<()> {
         let stream = stream.into();
         self.change(move |model| model.delete_stream(stream.identifier()?))
     }
 
-    /// Deletes all messages of a stream's topics: see [`Catalog::purge_topic`].
+    /// Purges every topic of a stream, like [`Catalog::purge_topic`].
+    ///
+    /// # Errors
+    /// `BackupRunning` during a backup.
     pub fn purge_stream(&self, stream: impl Into<Ident>) -> Change<()> {
         let stream = stream.into();
         self.change(move |model| model.purge_stream(stream.identifier()?))
     }
 
-    /// Creates a topic with its partitions. Returns the stream's id and the topic's.
+    /// Creates a topic with its partitions. Returns the ids of the stream and the topic.
+    ///
+    /// # Errors
+    /// `NameTaken`, `Full` at 4,096 topics in the stream, `PartitionsPerRequest` for more than
+    /// 1,000 partitions, and `Option` or `Config` for an invalid setting.
     pub fn create_topic(
         &self,
         stream: impl Into<Ident>,
@@ -117,7 +135,8 @@ impl Catalog {
         self.change(move |model| model.create_topic(stream.identifier()?, &name, &options, now_us))
     }
 
-    /// Renames a topic or changes its settings, atomically. Returns the stream's id and the topic's.
+    /// Renames a topic or changes its settings, atomically. The settings are in effect on
+    /// completion. Returns the ids of the stream and the topic.
     ///
     /// ```
     /// # use std::time::Duration;
@@ -128,6 +147,9 @@ impl Catalog {
     /// # Ok(())
     /// # }
     /// ```
+    ///
+    /// # Errors
+    /// `NameTaken`, or `Option` for an invalid setting.
     pub fn alter_topic(
         &self,
         stream: impl Into<Ident>,
@@ -140,10 +162,11 @@ impl Catalog {
         })
     }
 
-    /// [`Catalog::alter_topic`] for an encoded options block, as a broker receives it.
+    /// Like [`Catalog::alter_topic`], for an encoded options block as a broker receives it. `name`
+    /// may be the current name. Only the options in `patch` change ([`TopicOptions::patched`]).
     ///
-    /// Gives a topic the name `name`, which may be the one that it has, and changes the options
-    /// that `patch` names ([`TopicOptions::patched`]). They are in force when this is answered.
+    /// # Errors
+    /// `NameTaken`, or `Option` for an invalid setting.
     pub fn update_topic(
         &self,
         stream: impl Into<Ident>,
@@ -159,20 +182,31 @@ impl Catalog {
         })
     }
 
-    /// Deletes a topic with all its messages, its groups and what consumers stored.
+    /// Deletes a topic with its messages, consumer groups and consumer offsets.
+    ///
+    /// # Errors
+    /// `BackupRunning` during a backup.
     pub fn delete_topic(&self, stream: impl Into<Ident>, topic: impl Into<Ident>) -> Change<()> {
         let (stream, topic) = (stream.into(), topic.into());
         self.change(move |model| model.delete_topic(stream.identifier()?, topic.identifier()?))
     }
 
-    /// Deletes all messages of a topic and what consumers stored. Offsets begin at 0 again; groups
-    /// stay.
+    /// Deletes a topic's messages and consumer offsets, and keeps its groups. Offsets restart at 0.
+    ///
+    /// # Errors
+    /// `BackupRunning` during a backup.
     pub fn purge_topic(&self, stream: impl Into<Ident>, topic: impl Into<Ident>) -> Change<()> {
         let (stream, topic) = (stream.into(), topic.into());
         self.change(move |model| model.purge_topic(stream.identifier()?, topic.identifier()?))
     }
 
-    /// Adds `count` partitions, 1 to 1,000, behind those that there are.
+    /// Adds `count` partitions after the existing ones. Returns the ids of the stream and the
+    /// topic.
+    ///
+    /// # Errors
+    /// `PartitionsPerRequest` unless `count` is 1 to 1,000, `Full` above 1,000,000 partitions,
+    /// `Unlisted` if a new partition's directory already holds data, and `Option` if the topic
+    /// would preallocate too much.
     pub fn add_partitions(
         &self,
         stream: impl Into<Ident>,
@@ -186,7 +220,12 @@ impl Catalog {
         })
     }
 
-    /// Deletes the last `count` partitions, 1 to 1,000, with all their messages.
+    /// Deletes the last `count` partitions with their messages. Returns the ids of the stream and
+    /// the topic.
+    ///
+    /// # Errors
+    /// `PartitionsPerRequest` unless `count` is 1 to 1,000, `TooFewPartitions` if the topic has
+    /// fewer, and `BackupRunning` during a backup.
     pub fn remove_partitions(
         &self,
         stream: impl Into<Ident>,
@@ -199,7 +238,10 @@ impl Catalog {
         })
     }
 
-    /// Creates a consumer group. Answers the stream's id, the topic's and the group's.
+    /// Creates a consumer group. Returns the ids of the stream, the topic and the group.
+    ///
+    /// # Errors
+    /// `NameTaken`, or `Full` if the topic has used all group ids.
     pub fn create_group(
         &self,
         stream: impl Into<Ident>,
@@ -213,7 +255,7 @@ impl Catalog {
         })
     }
 
-    /// Deletes a consumer group and what was stored for it.
+    /// Deletes a consumer group and its stored offsets.
     pub fn delete_group(
         &self,
         stream: impl Into<Ident>,
@@ -231,7 +273,7 @@ impl Catalog {
         self.control.catalog.model().stream_info(stream.into().identifier().ok()?)
     }
 
-    /// All streams, by id.
+    /// All streams, sorted by id.
     pub fn streams(&self) -> Vec<StreamInfo> {
         self.control.catalog.model().stream_infos()
     }
@@ -248,7 +290,7 @@ impl Catalog {
         self.control.catalog.model().options(partition.stream, partition.topic).cloned()
     }
 
-    /// The topics of a stream, by id; nothing where there is no such stream.
+    /// The topics of a stream, sorted by id, or `None` if the stream does not exist.
     pub fn topics(&self, stream: impl Into<Ident>) -> Option<Vec<TopicInfo>> {
         self.control.catalog.model().topic_infos(stream.into().identifier().ok()?)
     }
@@ -270,7 +312,7 @@ impl Catalog {
         Router::new(Arc::clone(&self.control))
     }
 
-    /// The consumer groups of a topic, by id; nothing where there is no such topic.
+    /// The consumer groups of a topic, sorted by id, or `None` if the topic does not exist.
     pub fn groups(
         &self,
         stream: impl Into<Ident>,
@@ -293,9 +335,9 @@ impl Catalog {
         model.partition(stream.identifier().ok()?, topic.identifier().ok()?, partition)
     }
 
-    /// The partition that a batch goes to: the one that is named, the one of the key (XXH32, seed 0,
-    /// of its bytes, modulo the number of partitions, as clients compute it), or the next one of the
-    /// topic in turn. Nothing where there is no such topic or partition.
+    /// Chooses the partition for a batch: by id, round-robin, or by key (XXH32 with seed 0, modulo
+    /// the number of partitions, as clients compute it). Returns `None` if the topic or partition
+    /// does not exist.
     pub fn route(
         &self,
         stream: impl Into<Ident>,

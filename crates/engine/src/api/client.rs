@@ -1,4 +1,4 @@
-//! The way in from any thread and any runtime.
+//! The client API, for any thread and any runtime.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -19,17 +19,19 @@ use crate::api::poll::Poll;
 use crate::api::stats::EngineStats;
 use crate::groups::Member;
 
-/// Appends to and polls from all partitions, and leads to the [`Catalog`] of them. Clone + Send +
-/// Sync; clones share one set of limits (`Limits::client_..`).
+/// Appends to and polls any partition, and gives access to the [`Catalog`]. It is `Clone`, `Send`
+/// and `Sync`; clones share one set of limits (`Limits::client_*`).
 ///
-/// Calls never wait. Each takes its place in the order when it is made, not when its future is
-/// polled: two appends of one thread to one partition are stored in the order of the calls. Where
-/// something is full a call is answered `Busy` at once and nothing is done; a [`Producer`] keeps
-/// its order across that.
+/// A request is submitted when the method is called, not when its future is polled, so one thread's
+/// appends to a partition are stored in call order. The future works on any runtime. Dropping it
+/// discards the result but does not [cancel](crate#cancellation) the request. Only the `*_blocking`
+/// methods block.
 ///
-/// What a call returns is its answer, a future for any runtime. Dropping it gives up the answer,
-/// not the request (see [the crate's table](crate#cancellation)). The `.._blocking` twins wait on the
-/// calling thread; on a shard's own thread they answer `OnShard` and do nothing.
+/// # Errors
+/// Any request to a shard can fail with [`Unavailable`]: `UnknownPartition`, `PartitionFailed` (see
+/// [`Client::reopen_partition`]), `Closed`, or `Busy` if a mailbox or an in-flight limit is full. A
+/// request that fails with `Busy` or `OnShard` has no effect. A [`Producer`] keeps its appends in
+/// order when they are retried.
 #[derive(Clone)]
 pub struct Client {
     pub(super) shard: corelog_shard::Client,
@@ -41,28 +43,26 @@ impl Client {
         Client { shard, control }
     }
 
-    /// Appends `batch`, exactly one batch as a producer builds it (`BatchBuilder`), to
-    /// `partition`. The bytes are verified here, on the calling thread, and are not copied on their
-    /// way to the owning shard. Answered when `ack` is reached: what survives what then stands in
-    /// [the crate's table](crate#acknowledgement-levels). To append a polled batch again, use
-    /// [`RecordBatch::to_appendable`](crate::calls::RecordBatch::to_appendable).
+    /// Appends `batch`, exactly one batch from a `BatchBuilder`, to `partition`, and completes when
+    /// it has reached the [level](crate#acknowledgement-levels) `ack`. The bytes are verified on
+    /// the calling thread and passed to the owning shard without a copy. To append a polled batch
+    /// again, use [`RecordBatch::to_appendable`](crate::calls::RecordBatch::to_appendable).
     ///
     /// # Errors
-    /// Unsound bytes are `Refused` with the field and its position, and no shard is asked. `Busy`
-    /// where a mailbox or a limit of what is in flight is full: nothing was stored, try again. Each
-    /// variant of [`AppendError`] says whether the batch may be stored.
+    /// `Refused`, with the field and its position, if the batch is invalid. `Busy` if a mailbox or
+    /// an in-flight limit is full: nothing was stored, so retry. `Poisoned` after a failed write or
+    /// sync. Each variant of [`AppendError`] documents whether the batch may be stored.
     ///
     /// # Cancel safety
-    /// Dropped, the future gives up the answer: the batch may be stored or not; where it is, whole
-    /// and in its place.
+    /// If the future is dropped, the batch is either stored whole and in order, or not at all.
     pub fn append(&self, partition: PartitionId, batch: impl Into<Bytes>, ack: Ack) -> AppendCall {
         self.shard.append(partition, batch.into(), ack)
     }
 
-    /// [`Client::append`], waiting on this thread.
+    /// The blocking form of [`Client::append`].
     ///
     /// # Errors
-    /// As there, and `OnShard`.
+    /// The errors of `append`, or `OnShard` if called on a shard's thread.
     pub fn append_blocking(
         &self,
         partition: PartitionId,
@@ -80,57 +80,62 @@ impl Client {
         Client::new(self.shard.pinned(), Arc::clone(&self.control))
     }
 
-    /// A handle for one producer's appends to `partition`, in order even across `Busy`.
+    /// Returns a handle that keeps its appends to `partition` in order, even after `Busy`.
     pub fn producer(&self, partition: PartitionId) -> Producer {
         self.shard.producer(partition)
     }
 
-    /// Ends when everything appended to `partition` before the call has reached `ack`.
+    /// Completes when everything appended to `partition` before the call has reached `ack`.
     ///
     /// # Errors
-    /// Of [`AppendError`] what may happen to a batch on its way; `Poisoned` where a write or sync
-    /// failed, which is never tried again.
+    /// [`Unavailable`], or a storage error of [`AppendError`]. `Poisoned` means that a write or
+    /// sync failed; it is never retried.
     ///
     /// # Cancel safety
-    /// Dropped, the future gives up the answer; the flush goes on.
+    /// The flush continues if the future is dropped.
     pub fn flush(&self, partition: PartitionId, ack: Ack) -> FlushCall {
         self.shard.flush(partition, ack)
     }
 
-    /// [`Client::flush`], waiting on this thread.
+    /// The blocking form of [`Client::flush`].
     ///
     /// # Errors
-    /// As there, and `OnShard`.
+    /// The errors of `flush`, or `OnShard` if called on a shard's thread.
     pub fn flush_blocking(&self, partition: PartitionId, ack: Ack) -> Result<(), AppendError> {
         self.shard.flush_blocking(partition, ack)
     }
 
-    /// Whole batches from where `poll` says, in offset order and without a gap. The records lend
-    /// memory of the shard: see [`Records`]. Every byte of them was verified. At the end of the log
-    /// they are empty, which is no error.
+    /// Reads whole, verified batches in offset order, without a gap, from the position of `poll`.
+    /// The result is empty at the end of the log. [`Records`] holds memory of the shard until it is
+    /// dropped.
     ///
     /// # Errors
-    /// `Busy` where a mailbox is full or too many polls are in flight. Damage is `Corrupt`, with
-    /// its place and the offset from which polls may go on; the rest stands at [`PollError`].
+    /// `Busy` if a mailbox is full or too many polls are in flight. `Corrupt` for damage, with its
+    /// position and the offset at which polls can resume. [`PollError`] lists the others.
     ///
     /// # Cancel safety
-    /// Dropped, the future gives up the answer, and what was lent for it goes home. With
-    /// [`Poll::auto_commit`] it may be stored as done all the same.
+    /// Dropping the future releases the result's memory. With [`Poll::auto_commit`], the offset may
+    /// still be stored.
     pub fn poll(&self, partition: PartitionId, poll: Poll) -> PollCall {
         self.shard.poll(partition, poll.into())
     }
 
-    /// [`Client::poll`], waiting on this thread.
+    /// The blocking form of [`Client::poll`].
     ///
     /// # Errors
-    /// As there, and `OnShard`.
+    /// The errors of `poll`, or `OnShard` if called on a shard's thread.
     pub fn poll_blocking(&self, partition: PartitionId, poll: Poll) -> Result<Records, PollError> {
         self.shard.poll_blocking(partition, poll.into())
     }
 
-    /// Stores `offset` for `who`: that of the last message that it is done with. It may go back; one
-    /// above the last message is refused. In force before any later call of this thread; with
-    /// `Ack::Appended` durable within a second, with the others when this is answered.
+    /// Stores the `offset` of the last message that `who` has processed. It may be lower than the
+    /// previous one. Later calls from this thread see it. It is durable on completion, or within a
+    /// second with `Ack::Appended`.
+    ///
+    /// # Errors
+    /// `OutOfRange` if it is above the last message, `GroupIsGone` for a deleted group, `TooMany`
+    /// at the limit of consumers, and `Unreadable` if the stored offsets could not be loaded. After
+    /// `Io` the offset is in effect but not yet durable.
     pub fn store_offset(
         &self,
         partition: PartitionId,
@@ -141,7 +146,10 @@ impl Client {
         self.shard.store_offset(partition, who, offset, ack)
     }
 
-    /// Deletes what `who` has stored. `NothingStored` where that is nothing.
+    /// Deletes the stored offset of `who`.
+    ///
+    /// # Errors
+    /// `NothingStored` if there is none; `Unreadable` and `Io` as for [`Client::store_offset`].
     pub fn delete_offset(
         &self,
         partition: PartitionId,
@@ -151,7 +159,10 @@ impl Client {
         self.shard.delete_offset(partition, who, ack)
     }
 
-    /// What `who` has stored, if anything.
+    /// Returns the stored offset of `who`, if there is one.
+    ///
+    /// # Errors
+    /// `Unreadable` if the stored offsets could not be loaded.
     pub fn offset(
         &self,
         partition: PartitionId,
@@ -160,24 +171,28 @@ impl Client {
         self.shard.offset(partition, who)
     }
 
-    /// The members of consumer groups.
+    /// Returns the handle for joining and leaving consumer groups.
     pub fn groups(&self) -> Groups {
         Groups::new(Arc::clone(&self.control))
     }
 
-    /// [`Client::poll`] as a member of a consumer group; refused where the partition of the group's
-    /// topic is not the member's. Its consumer is the group, whoever `poll` names.
+    /// Polls a partition of the group's topic as `member`. The consumer is always the group,
+    /// whichever one `poll` names.
     ///
-    /// Where the partition goes to another member before the answer, the messages are that one's,
-    /// and the answer is a refusal; unless the poll stores them as done by itself
-    /// ([`Poll::auto_commit`]).
+    /// # Errors
+    /// The errors of [`Client::poll`], `Unknown` for a missing group, `NotMember`, `NotOwner` if
+    /// the partition is not assigned to the member, and `Leaving` while it is being reassigned. A
+    /// reassignment also fails a poll in flight, unless it uses [`Poll::auto_commit`].
     pub fn poll_as(&self, member: Member, partition: u32, poll: Poll) -> MemberPoll {
         let offset = |id, who| self.offset(id, who);
         self.groups().poll(member, partition, poll, offset, |id, query| self.shard.poll(id, query))
     }
 
-    /// [`Client::store_offset`] as a member of a consumer group, of its group; refused where the
-    /// partition of the group's topic is not the member's.
+    /// Stores the group's offset for a partition that is assigned to `member`.
+    ///
+    /// # Errors
+    /// The errors of [`Client::store_offset`], `Unknown` for a missing group, `NotMember` and
+    /// `NotOwner`.
     pub fn store_offset_as(
         &self,
         member: Member,
@@ -189,15 +204,21 @@ impl Client {
         self.groups().store(member, partition, Some(offset), ask)
     }
 
-    /// [`Client::delete_offset`] as a member of a consumer group, of its group; refused where the
-    /// partition of the group's topic is not the member's.
+    /// Deletes the group's offset for a partition that is assigned to `member`.
+    ///
+    /// # Errors
+    /// The errors of [`Client::delete_offset`], `Unknown` for a missing group, `NotMember` and
+    /// `NotOwner`.
     pub fn delete_offset_as(&self, member: Member, partition: u32, ack: Ack) -> MemberStore {
         let ask = |id, who| self.delete_offset(id, who, ack);
         self.groups().store(member, partition, None, ask)
     }
 
-    /// Deletes the `count` oldest sealed segments; fewer where there are not so many, or where a
-    /// consumer has stored an offset in front of their end. The active one always stays.
+    /// Deletes up to `count` of the oldest sealed segments. It stops at one that a consumer with a
+    /// stored offset has not finished, and never deletes the active segment.
+    ///
+    /// # Errors
+    /// [`ControlError::Trim`] if the segments could not be deleted.
     pub fn delete_segments(
         &self,
         partition: PartitionId,
@@ -207,48 +228,50 @@ impl Client {
     }
 
     /// Deletes the sealed segments whose messages are all below `offset`, whether or not consumers
-    /// have read them. [`Trimmed::start`] is the new first offset: `offset`, or the beginning of the
-    /// segment that holds it. A replica keeps what is not visible yet.
+    /// have read them. [`Trimmed::start`] is the new first offset: `offset`, or the beginning of
+    /// the segment that holds it. A replica keeps what is not visible yet.
+    ///
+    /// # Errors
+    /// [`ControlError::Trim`] if the segments could not be deleted.
     pub fn trim_to(&self, partition: PartitionId, offset: u64) -> Call<Trimmed, ControlError> {
         self.shard.trim(partition, offset)
     }
 
-    /// How far the log of `partition` has come.
+    /// Returns the offsets up to which `partition` is appended, written and durable.
+    ///
+    /// # Errors
+    /// [`Unavailable`].
     pub fn watermarks(&self, partition: PartitionId) -> WatermarksCall {
         self.shard.watermarks(partition)
     }
 
-    /// [`Client::watermarks`], waiting on this thread.
+    /// The blocking form of [`Client::watermarks`].
     ///
     /// # Errors
-    /// As there, and `OnShard`.
+    /// The errors of `watermarks`, or `OnShard` if called on a shard's thread.
     pub fn watermarks_blocking(&self, partition: PartitionId) -> Result<Watermarks, PollError> {
         self.shard.watermarks_blocking(partition)
     }
 
-    /// Requests of this client (and its clones) that are not answered yet, and the bytes of its
-    /// appends among them: what `Limits::client_requests_in_flight` and `client_bytes_in_flight`
-    /// bound.
+    /// Returns the number of requests that this client and its clones have in flight, and the bytes
+    /// of the appends among them. `Limits::client_requests_in_flight` and `client_bytes_in_flight`
+    /// bound them.
     pub fn in_flight(&self) -> (usize, usize) {
         self.shard.in_flight()
     }
 
-    /// The streams, topics, partitions and consumer groups.
+    /// Returns the catalog of streams, topics, partitions and consumer groups.
     pub fn catalog(&self) -> Catalog {
         Catalog::new(Arc::clone(&self.control))
     }
 
-    /// Brings a partition back that takes no more appends since a fault of the disk
-    /// ([`crate::error::storage::AppendError::Poisoned`]), or that could not be opened. The others
-    /// are not affected, and no other call has to be stopped for it.
+    /// Recovers a partition that could not be opened, or that refuses appends after a disk fault
+    /// ([`crate::error::storage::AppendError::Poisoned`]). Other partitions and calls can continue.
     ///
-    /// Polls are served while the old life's I/O ends; then the log is recovered in place, and what
-    /// is asked meanwhile waits for that. Everything that was answered as written or durable is
-    /// there afterwards; a batch that was answered `Poisoned` may be there. A write that the device
-    /// never answers is waited for: it might land in the new life.
-    ///
-    /// The request is on its way when this returns. Dropping the future gives up the answer; a
-    /// partition that could not be opened may then stay closed.
+    /// It first waits for all of the partition's I/O, without a timeout, because a late write could
+    /// damage the recovered log. Polls are served until then; during the recovery, requests wait.
+    /// Every batch that was acknowledged as written or durable is kept, and one that failed with
+    /// `Poisoned` may be.
     ///
     /// ```
     /// # use corelog::{Ack, Client, PartitionId};
@@ -259,7 +282,7 @@ impl Client {
     ///     Err(AppendError::Storage(storage::AppendError::Poisoned(fault))) => {
     ///         eprintln!("{fault}: reopening");
     ///         client.reopen_partition(partition).await?;
-    ///         // The batch may be stored: look, before it is sent a second time.
+    ///         // The batch may be stored: check before sending it again.
     ///     }
     ///     answer => println!("offset {}", answer?.base_offset),
     /// }
@@ -268,7 +291,12 @@ impl Client {
     /// ```
     ///
     /// # Errors
-    /// See [`ReopenError`].
+    /// [`ReopenError::Partition`] with `NotPoisoned` if the partition is healthy, or with the cause
+    /// if recovery fails. [`ReopenError`] lists the others.
+    ///
+    /// # Cancel safety
+    /// The request is submitted by the call. If the future is dropped, a partition that could not
+    /// be opened may stay closed.
     pub fn reopen_partition(
         &self,
         partition: PartitionId,
@@ -287,10 +315,10 @@ impl Client {
         }
     }
 
-    /// [`Client::reopen_partition`], waiting on this thread.
+    /// The blocking form of [`Client::reopen_partition`].
     ///
     /// # Errors
-    /// As there, and `OnShard`.
+    /// The errors of `reopen_partition`, or `OnShard` if called on a shard's thread.
     pub fn reopen_partition_blocking(
         &self,
         partition: PartitionId,
@@ -309,8 +337,8 @@ impl Client {
         .and_then(|report| control.all_durable(partition, report))
     }
 
-    /// What partitions hold: segments, bytes, messages, the last offset, by id. Those that are not
-    /// served are not in the answer, nor is what does not exist.
+    /// Returns the segment, byte and message counts and the last offset of each partition in
+    /// `scope`, sorted by id. Partitions that do not exist or are not served are omitted.
     ///
     /// ```
     /// # use corelog::Client;
@@ -321,6 +349,9 @@ impl Client {
     /// # Ok(())
     /// # }
     /// ```
+    ///
+    /// # Errors
+    /// [`Unavailable`] if a shard cannot respond.
     pub fn figures(
         &self,
         scope: Scope,
@@ -337,10 +368,10 @@ impl Client {
         }
     }
 
-    /// [`Client::figures`], waiting on this thread.
+    /// The blocking form of [`Client::figures`].
     ///
     /// # Errors
-    /// As there, and `OnShard`.
+    /// The errors of `figures`, or `OnShard` if called on a shard's thread.
     pub fn figures_blocking(
         &self,
         scope: Scope,
@@ -356,30 +387,36 @@ impl Client {
         Ok(all)
     }
 
-    /// Counters of the engine, its shards and each of its partitions. The shards gather them beside
-    /// their work; for ten thousand partitions the answer takes some megabytes.
+    /// Returns the counters of the engine, each shard and each partition. The shards keep serving
+    /// while they collect them. For ten thousand partitions the result takes a few megabytes.
+    ///
+    /// # Errors
+    /// [`Unavailable`] if a shard cannot respond.
     pub fn stats(&self) -> impl Future<Output = Result<EngineStats, ControlError>> + Send + use<> {
         self.ask_stats(true)
     }
 
-    /// [`Client::stats`], waiting on this thread.
+    /// The blocking form of [`Client::stats`].
     ///
     /// # Errors
-    /// As there, and `OnShard`.
+    /// The errors of `stats`, or `OnShard` if called on a shard's thread.
     pub fn stats_blocking(&self) -> Result<EngineStats, ControlError> {
         self.wait_for_stats(true)
     }
 
-    /// As [`Client::stats`] without the partitions, which are all in the shards' sums: as cheap with
-    /// ten thousand as with one.
+    /// Like [`Client::stats`], but with only each shard's sums, so its cost does not depend on the
+    /// number of partitions.
+    ///
+    /// # Errors
+    /// [`Unavailable`] if a shard cannot respond.
     pub fn totals(&self) -> impl Future<Output = Result<EngineStats, ControlError>> + Send + use<> {
         self.ask_stats(false)
     }
 
-    /// [`Client::totals`], waiting on this thread.
+    /// The blocking form of [`Client::totals`].
     ///
     /// # Errors
-    /// As there, and `OnShard`.
+    /// The errors of `totals`, or `OnShard` if called on a shard's thread.
     pub fn totals_blocking(&self) -> Result<EngineStats, ControlError> {
         self.wait_for_stats(false)
     }

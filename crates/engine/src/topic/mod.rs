@@ -30,41 +30,44 @@ pub(crate) const PREALLOCATED_BYTES_MAX: u64 = 64 << 30;
 /// Partitions created by one request.
 pub(crate) const PARTITIONS_PER_REQUEST_MAX: u32 = 1_000;
 
-/// What a topic is created with: how many partitions, and how each one's log behaves. Stored in the
-/// catalog as given, so a later release's other defaults change nothing for it.
+/// The settings of a new topic. Every value is stored in the catalog, so new defaults in a later
+/// release do not affect existing topics.
+///
+/// [`Catalog::create_topic`](crate::streams::Catalog::create_topic) rejects a value outside its
+/// range with `PartitionsPerRequest`, `Option` or `Config`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TopicConfig {
     /// Partitions when the topic is created, 0..=1,000; more can be added. Default 1.
     pub partitions: u32,
-    /// What producers say of their payloads. Stored and told; nothing is compressed by it. Default
-    /// none.
+    /// The compression that producers declare. It is stored and reported; the engine compresses
+    /// nothing. Default none.
     pub compression_algorithm: Compression,
     /// A segment is sealed when its first batch is older than this, and deleted when its last one
     /// is. At least 1 us, whole microseconds. Default `None`: never.
     pub message_expiry: Option<Duration>,
-    /// The oldest sealed segments of a partition are deleted while all its sealed ones have more
-    /// bytes than this divided by the partitions (the newest sealed segment stays).
-    /// At least `segment_bytes`. Default `None`: no limit.
+    /// The size limit in bytes, divided equally among the partitions. While a partition's sealed
+    /// segments exceed its share, the oldest is deleted; the newest sealed segment is kept. At
+    /// least `segment_bytes`. Default `None`: no limit.
     pub max_topic_size: Option<u64>,
     /// A segment that has reached this many bytes is sealed before the next batch. A multiple of
     /// 512 in 1 MiB..=1 GiB. Default 1 GiB.
     pub segment_bytes: u64,
-    /// Durable BEFORE an append is answered, whatever ack was asked for; polls end at what is
-    /// durable. Default false.
+    /// Acknowledge an append only when it is durable, whichever level it requests, and poll only
+    /// durable messages. Default false.
     pub enforce_fsync: bool,
-    /// Buffered messages are sent to the device when this many wait, at the latest.
-    /// 1..=16,777,216. Default 1,024.
+    /// Start a write at the latest when this many messages are buffered. 1..=16,777,216. Default
+    /// 1,024.
     pub messages_required_to_save: u32,
-    /// Buffered bytes are sent to the device when this many wait, at the latest. 1..=1 GiB.
-    /// Default 1 MiB.
+    /// Start a write at the latest when this many bytes are buffered. 1..=1 GiB. Default 1 MiB.
     pub size_of_messages_required_to_save: u64,
-    /// Reserve a whole segment's space when it is created. Default false.
+    /// Reserve a whole segment's space when it is created. `partitions` times `segment_bytes` must
+    /// then be at most 64 GiB. Default false.
     pub preallocate_segments: bool,
-    /// Buffered bytes are sent to the device after this long, at the latest. 1 us..=60 s, whole
+    /// Start a write at the latest when data has been buffered this long. 1 us..=60 s, whole
     /// microseconds. Default 5 ms.
     pub flush_after: Duration,
-    /// One index entry at the first batch that starts at or after each step of log, bytes.
-    /// 4 KiB..=1 GiB. Default 64 KiB.
+    /// The bytes of log per index entry: the first batch at or after each multiple is indexed. 4
+    /// KiB..=1 GiB. Default 64 KiB.
     pub index_step: u64,
     /// Check both checksums of every batch that is read from the disk. Default true; false checks
     /// only the layout.
