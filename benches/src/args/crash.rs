@@ -31,7 +31,7 @@ pub(crate) struct CrashArgs {
           value_parser = clap::value_parser!(u64).range(1..=1_000_000))]
     pub(crate) batches: u64,
 
-    /// Engine runtime: glommio or ring
+    /// Engine runtime: glommio, ring or epoll
     #[arg(long, value_name = "NAME", default_value_t = Runtime::best_available())]
     runtime: Runtime,
 

@@ -43,7 +43,7 @@ pub(crate) struct RunArgs {
     #[arg(long)]
     pub(crate) verify: bool,
 
-    /// Engine runtime: glommio or ring
+    /// Engine runtime: glommio, ring or epoll
     #[arg(long, value_name = "NAME", default_value_t = Runtime::best_available())]
     pub(crate) runtime: Runtime,
 

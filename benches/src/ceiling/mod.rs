@@ -17,6 +17,7 @@ mod sequential;
 pub(crate) mod sweep;
 mod synced;
 mod synced_many;
+mod threads;
 mod together;
 
 use std::fmt;

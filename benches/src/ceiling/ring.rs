@@ -11,10 +11,11 @@ use std::marker::PhantomData;
 use std::mem::ManuallyDrop;
 use std::os::fd::AsRawFd;
 
-use io_uring::squeue::{Entry, Flags};
+use io_uring::squeue::Flags;
 use io_uring::{IoUring, opcode, types};
 
 use super::buffers::{Pages, Slots};
+use super::threads::{self, Request, Threads};
 
 /// Set in `user_data` for the sync half of a linked pair; the rest is the slot.
 const SYNC_BIT: u64 = 1 << 32;
@@ -52,9 +53,14 @@ pub(crate) struct Done {
     pub(crate) result: io::Result<u32>,
 }
 
+enum Interface {
+    Uring(Box<IoUring>),
+    Threads(Threads),
+}
+
 /// A ring, its file and its slots; stays on the thread that made it.
 pub(crate) struct Ring {
-    ring: IoUring,
+    interface: Interface,
     files: Vec<File>,
     slots: ManuallyDrop<Slots>,
     busy: Vec<bool>,
@@ -78,6 +84,9 @@ impl Ring {
 
     /// The same; without `register_buffers` as under a memlock limit that forbids it.
     fn over(files: Vec<File>, slots: Slots, register_buffers: bool) -> io::Result<Ring> {
+        if threads::is_fallback() {
+            return Ring::on_threads(files, slots);
+        }
         // Twice the slots: a linked pair is two entries.
         let entries = (slots.count() * 2).next_power_of_two() as u32;
         let (ring, deferred_taskrun) = build(entries)?;
@@ -92,8 +101,20 @@ impl Ring {
         let registered_buffers =
             register_buffers && unsafe { ring.submitter().register_buffers(&region) }.is_ok();
         let granted = Granted { deferred_taskrun, registered_buffers, pages: slots.pages() };
-        Ok(Ring {
-            ring,
+        Ok(Ring::on(Interface::Uring(Box::new(ring)), files, slots, granted))
+    }
+
+    fn on_threads(files: Vec<File>, slots: Slots) -> io::Result<Ring> {
+        let threads =
+            Threads::start(slots.count()).map_err(|error| told("starting threads", &error))?;
+        let granted =
+            Granted { deferred_taskrun: false, registered_buffers: false, pages: slots.pages() };
+        Ok(Ring::on(Interface::Threads(threads), files, slots, granted))
+    }
+
+    fn on(interface: Interface, files: Vec<File>, slots: Slots, granted: Granted) -> Ring {
+        Ring {
+            interface,
             targets: (0..slots.count()).map(|slot| slot % files.len()).collect(),
             files,
             busy: vec![false; slots.count()],
@@ -101,7 +122,7 @@ impl Ring {
             in_flight: 0,
             granted,
             _stays_on_its_thread: PhantomData,
-        })
+        }
     }
 
     /// What the kernel granted.
@@ -139,38 +160,25 @@ impl Ring {
 
     /// Queues a write of the whole slot to `position`, a multiple of 4096. Sent by `submit`.
     pub(crate) fn write(&mut self, slot: usize, position: u64, sync: Sync) {
-        let (pointer, len) = self.take(slot);
-        let flags = if sync == Sync::Dsync { libc::RWF_DSYNC } else { 0 };
-        let file = self.file_of(slot);
-        let entry = if self.granted.registered_buffers {
-            opcode::WriteFixed::new(file, pointer, len, 0).offset(position).rw_flags(flags).build()
-        } else {
-            opcode::Write::new(file, pointer, len).offset(position).rw_flags(flags).build()
-        };
-        if sync != Sync::LinkedFdatasync {
-            return self.push(entry.user_data(slot as u64));
-        }
-        self.push(entry.flags(Flags::IO_LINK).user_data(slot as u64));
-        let fdatasync = opcode::Fsync::new(file).flags(types::FsyncFlags::DATASYNC).build();
-        self.push(fdatasync.user_data(slot as u64 | SYNC_BIT));
+        self.push(slot, position, Some(sync));
     }
 
     /// Queues a read of a whole slot from `position`, a multiple of 4096. Sent by `submit`.
     pub(crate) fn read(&mut self, slot: usize, position: u64) {
-        let (pointer, len) = self.take(slot);
-        let file = self.file_of(slot);
-        let entry = if self.granted.registered_buffers {
-            opcode::ReadFixed::new(file, pointer, len, 0).offset(position).build()
-        } else {
-            opcode::Read::new(file, pointer, len).offset(position).build()
-        };
-        self.push(entry.user_data(slot as u64));
+        self.push(slot, position, None);
     }
 
     /// Sends what is queued and waits until at least `ended` requests have ended.
     pub(crate) fn submit(&mut self, ended: usize) -> io::Result<()> {
+        let ring = match &mut self.interface {
+            Interface::Uring(ring) => ring,
+            Interface::Threads(threads) => {
+                threads.submit(ended);
+                return Ok(());
+            }
+        };
         loop {
-            match self.ring.submit_and_wait(ended) {
+            match ring.submit_and_wait(ended) {
                 Ok(_) => return Ok(()),
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) => return Err(error),
@@ -181,10 +189,16 @@ impl Ring {
     /// The next request that has ended, if one has. Its slot is idle again once both halves of a
     /// linked pair were seen (the write's completion comes first).
     pub(crate) fn ended(&mut self) -> Option<Done> {
-        let completion = self.ring.completion().next()?;
-        let user_data = completion.user_data();
-        let slot = (user_data & !SYNC_BIT) as usize;
-        let is_sync = user_data & SYNC_BIT != 0;
+        let done = match &mut self.interface {
+            Interface::Uring(ring) => ring.completion().next().map(|completion| Done {
+                slot: (completion.user_data() & !SYNC_BIT) as usize,
+                is_sync: completion.user_data() & SYNC_BIT != 0,
+                result: u32::try_from(completion.result())
+                    .map_err(|_| io::Error::from_raw_os_error(-completion.result())),
+            }),
+            Interface::Threads(threads) => threads.completion(),
+        }?;
+        let Done { slot, is_sync, .. } = done;
         // Counted before anything can panic: `Drop` waits until none is left.
         self.in_flight = self.in_flight.checked_sub(1).expect("a completion of no request");
         // The sync half does not touch the slot, so the data half alone sets it free.
@@ -192,28 +206,55 @@ impl Ring {
             assert!(self.busy[slot], "a completion for slot {slot}, which has no request");
             self.busy[slot] = false;
         }
-        let result = u32::try_from(completion.result())
-            .map_err(|_| io::Error::from_raw_os_error(-completion.result()));
-        Some(Done { slot, is_sync, result })
+        Some(done)
     }
 
-    fn file_of(&self, slot: usize) -> types::Fixed {
-        types::Fixed(u32::try_from(self.targets[slot]).expect("files are few"))
-    }
-
-    fn take(&mut self, slot: usize) -> (*mut u8, u32) {
+    /// Queues a write, or a read if `write` is `None`.
+    fn push(&mut self, slot: usize, position: u64, write: Option<Sync>) {
         assert!(!self.busy[slot], "slot {slot} already has a request in flight");
         self.busy[slot] = true;
-        let len = u32::try_from(self.slots.slot_bytes()).expect("a slot is at most 1 GiB");
-        (self.slots.pointer(slot), len)
-    }
-
-    fn push(&mut self, entry: Entry) {
-        // SAFETY: the entry's memory is a slot that `take` marked busy (or none, for a sync); it
-        // stays mapped and untouched until its completion. The files stay open: `Ring` owns them.
-        unsafe { self.ring.submission().push(&entry) }
-            .expect("the ring has two entries a slot and a slot one request");
-        self.in_flight += 1;
+        let (pointer, len, target) =
+            (self.slots.pointer(slot), self.slots.slot_bytes(), self.targets[slot]);
+        let is_linked = write == Some(Sync::LinkedFdatasync);
+        match &mut self.interface {
+            Interface::Uring(ring) => {
+                let len = u32::try_from(len).expect("a slot is at most 1 GiB");
+                let file = types::Fixed(u32::try_from(target).expect("files are few"));
+                let flags = if write == Some(Sync::Dsync) { libc::RWF_DSYNC } else { 0 };
+                let entry = match (write, self.granted.registered_buffers) {
+                    (Some(_), true) => opcode::WriteFixed::new(file, pointer, len, 0)
+                        .offset(position)
+                        .rw_flags(flags)
+                        .build(),
+                    (Some(_), false) => opcode::Write::new(file, pointer, len)
+                        .offset(position)
+                        .rw_flags(flags)
+                        .build(),
+                    (None, true) => {
+                        opcode::ReadFixed::new(file, pointer, len, 0).offset(position).build()
+                    }
+                    (None, false) => opcode::Read::new(file, pointer, len).offset(position).build(),
+                };
+                let entry = entry.user_data(slot as u64);
+                let entries: &[_] = if is_linked {
+                    let sync = opcode::Fsync::new(file).flags(types::FsyncFlags::DATASYNC).build();
+                    &[entry.flags(Flags::IO_LINK), sync.user_data(slot as u64 | SYNC_BIT)]
+                } else {
+                    &[entry]
+                };
+                // SAFETY: the slot is busy, so it stays mapped and untouched until its completion.
+                // The files stay open: `Ring` owns them.
+                unsafe { ring.submission().push_multiple(entries) }
+                    .expect("the ring has two entries per slot");
+            }
+            Interface::Threads(threads) => {
+                let memory = libc::iovec { iov_base: pointer.cast(), iov_len: len };
+                let fd = self.files[target].as_raw_fd();
+                // SAFETY: as above.
+                unsafe { threads.push(Request { slot, fd, memory, position, write }) };
+            }
+        }
+        self.in_flight += 1 + usize::from(is_linked);
     }
 }
 

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
+use super::threads::is_fallback;
 use super::{Ceiling, CeilingError, Granted, Many, Shape, Step, Synced};
 use crate::args::CeilingArgs;
 use crate::latency::Latency;
@@ -136,8 +137,9 @@ impl Sweep {
         writeln!(out, "{}", machine.line())?;
         writeln!(
             out,
-            "raw io_uring, O_DIRECT, new preallocated files, one block per request; {}; medians \
+            "raw {}, O_DIRECT, new preallocated files, one block per request; {}; medians \
              of {} rounds{}\n",
+            if is_fallback() { "I/O" } else { "io_uring" },
             self.granted.map_or_else(|| "nothing measured".to_owned(), describe),
             self.rounds,
             if self.ended == Ended::Interrupted { " (interrupted)" } else { "" },
@@ -245,6 +247,9 @@ impl Sweep {
 /// What the kernel granted, for people.
 pub(crate) fn describe(granted: Granted) -> String {
     let Granted { deferred_taskrun, registered_buffers, pages } = granted;
+    if is_fallback() {
+        return format!("blocking threads instead of io_uring, buffers on {} pages", pages.name());
+    }
     format!(
         "buffers {} on {} pages, task work {}",
         if registered_buffers { "registered" } else { "not registered (memlock limit)" },
@@ -255,9 +260,13 @@ pub(crate) fn describe(granted: Granted) -> String {
 
 /// What the kernel granted, as JSON.
 pub(crate) fn granted_json(granted: Granted) -> Value {
-    json!({
+    let mut json = json!({
         "deferred_taskrun": granted.deferred_taskrun,
         "registered_buffers": granted.registered_buffers,
         "buffer_pages": granted.pages.name(),
-    })
+    });
+    if is_fallback() {
+        json["fallback"] = "threads".into();
+    }
+    json
 }

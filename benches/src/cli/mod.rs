@@ -10,7 +10,7 @@ use std::time::SystemTime;
 
 use clap::Parser;
 use corelog::Limits;
-use corelog::machine::{Resources, raise_soft_limits};
+use corelog::machine::{Resources, Runtime, raise_soft_limits};
 
 use crate::account;
 use crate::args::{
@@ -82,7 +82,7 @@ fn run_engine(args: &RunArgs) -> Result<ExitCode, Box<dyn Error>> {
     warn_of_blocks(&args.place, [&args.ceiling_block]);
     let interrupt = Interrupt::on_signals()?;
     let outputs = Outputs::check(args.place.json.as_deref(), &args.output)?;
-    fit_machine(settings.shards, args.place.quiet || outputs.json_to_stdout());
+    fit_machine(settings.runtime, settings.shards, args.place.quiet || outputs.json_to_stdout());
     account::arm();
     // Longer than the place, whose files go at its end.
     let _slow = when_slow(&interrupt);
@@ -122,7 +122,7 @@ fn run_sweep(args: &RunArgs) -> Result<ExitCode, Box<dyn Error>> {
     let outputs = Outputs::check(args.place.json.as_deref(), &args.output)?;
     let quiet = args.place.quiet || outputs.json_to_stdout();
     let say = |line: &str| if quiet { Ok(()) } else { print(|out| writeln!(out, "{line}")) };
-    fit_machine(grid[0].shards, quiet);
+    fit_machine(args.runtime, grid[0].shards, quiet);
     if !quiet {
         warn(&args.place, Load::sample().and_then(Load::warning).as_deref());
     }
@@ -168,8 +168,11 @@ fn warn(args: &PlaceArgs, warning: Option<&str>) {
     }
 }
 
-/// Raises the soft limits, and reports that and any engine defaults that are scaled down.
-fn fit_machine(shards: u16, quiet: bool) {
+/// Raises the soft limits, and reports that, a fallback runtime and defaults that are scaled down.
+fn fit_machine(runtime: Runtime, shards: u16, quiet: bool) {
+    if let Some(notice) = runtime.fallback_notice().filter(|_| !quiet) {
+        eprintln!("corelog-bench: {notice}");
+    }
     let mut notes = raise_soft_limits();
     let limits = Resources::detect().fit(Limits::default(), shards.into());
     if limits != Limits::default() {
@@ -186,7 +189,7 @@ fn kill_processes(args: &CrashArgs) -> Result<ExitCode, Box<dyn Error>> {
     let settings = args.settings(cpus)?;
     let interrupt = Interrupt::on_signals()?;
     let outputs = Outputs::check(args.place.json.as_deref(), &OutputArgs::default())?;
-    fit_machine(settings.shards, args.place.quiet || outputs.json_to_stdout());
+    fit_machine(settings.runtime, settings.shards, args.place.quiet || outputs.json_to_stdout());
     // Longer than the place, whose files go at its end.
     let _slow = when_slow(&interrupt);
     let mut place = take_place(&args.place)?;

@@ -75,7 +75,11 @@ fn uring(machine: &Machine) -> Check {
             None => unknown(name),
         };
     };
-    let refused = check(name, Standing::Unfit, format!("refused: {refusal}"));
+    let refused = check(
+        name,
+        Standing::Poor,
+        format!("refused: {refusal}; only the slower epoll runtime works"),
+    );
     match uring.disabled {
         Some(2) => refused
             .advise("sysctl kernel.io_uring_disabled=0 (currently 2: disabled for all users)"),
@@ -98,7 +102,7 @@ fn operations(machine: &Machine) -> Check {
         return check(name, Standing::Fit, format!("all {needed} required operations supported"));
     }
     let missing = abilities.missing_operations.join(", ");
-    check(name, Standing::Unfit, format!("missing (of {needed} required): {missing}"))
+    check(name, Standing::Poor, format!("missing (of {needed} required): {missing}"))
         .advise("use a newer kernel: Linux 5.8 supports all of them")
 }
 
@@ -266,6 +270,9 @@ fn memlock(facts: &Facts) -> Check {
         Limit::At(bytes) => format!("at most {}", human_block(bytes)),
         Limit::Max => "no limit".to_owned(),
     };
+    if facts.machine.uring.refusal.is_some() && facts.trial.engine == Some(Ok(())) {
+        return check(name, Standing::Fit, format!("{found}: not needed without io_uring"));
+    }
     let advice = "ulimit -l unlimited, LimitMEMLOCK=infinity, or docker run --ulimit memlock=-1";
     let refused = matches!(facts.trial.ring, Ring::Works { registered_buffers: false, .. });
     if limit.is_below(MEMLOCK_MIN) {

@@ -81,14 +81,14 @@ fn each_fault_is_named_and_nothing_else() {
     use Standing::{Poor, Unfit};
     let cases: [(Break, &str, Standing, &str); 26] = [
         (|f| f.machine.load.as_mut().unwrap().cpu_share = 1.0, "load", Poor, "idle"),
-        (|f| refuse(f, Some(2)), "io_uring", Unfit, "io_uring_disabled=0"),
-        (|f| refuse(f, Some(1)), "io_uring", Unfit, "io_uring_group"),
-        (|f| refuse(f, Some(0)), "io_uring", Unfit, "seccomp"),
-        (|f| refuse(f, None), "io_uring", Unfit, "Linux 5.8"),
+        (|f| refuse(f, Some(2)), "io_uring", Poor, "io_uring_disabled=0"),
+        (|f| refuse(f, Some(1)), "io_uring", Poor, "io_uring_group"),
+        (|f| refuse(f, Some(0)), "io_uring", Poor, "seccomp"),
+        (|f| refuse(f, None), "io_uring", Poor, "Linux 5.8"),
         (
             |f| abilities(f).missing_operations = vec!["STATX", "OPENAT"],
             "io_uring operations",
-            Unfit,
+            Poor,
             "newer kernel",
         ),
         (|f| abilities(f).deferred_taskrun = false, "io_uring completions", Poor, "6.1"),

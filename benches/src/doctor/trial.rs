@@ -55,9 +55,12 @@ impl Trial {
             let engine = || try_engine(place, number, runtime, interrupt);
             works.then(|| engine().map_err(|error| error.to_string()))
         };
+        let best = Runtime::best_available();
+        if best == Runtime::Epoll {
+            return Trial { ring, engine: tried(0, best), ..Trial::default() };
+        }
         let (on_glommio, on_ring) = (tried(0, Runtime::Glommio), tried(1, Runtime::Ring));
-        let is_ring_default = Runtime::best_available() == Runtime::Ring;
-        let engine = if is_ring_default { on_ring.clone() } else { on_glommio.clone() };
+        let engine = if best == Runtime::Ring { on_ring.clone() } else { on_glommio.clone() };
         Trial { ring, engine, on_ring, on_glommio }
     }
 }

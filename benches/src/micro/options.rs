@@ -21,7 +21,7 @@ pub struct Options {
     #[arg(long)]
     pub system_alloc: bool,
 
-    /// Engine runtime: glommio or ring
+    /// Engine runtime: glommio, ring or epoll
     #[arg(long, value_name = "NAME", default_value_t)]
     pub runtime: Runtime,
 

@@ -1,6 +1,7 @@
 //! The binary as people and scripts meet it; one program of tests, as linking it takes longest.
 
 mod cli;
+mod fallback;
 mod input;
 mod journal;
 mod page;

@@ -58,6 +58,11 @@ fn what_was_answered_outlives_a_hundred_kills_on_the_ring_runtime() {
 }
 
 #[test]
+fn acknowledged_data_survives_kills_without_io_uring() {
+    corelog_testkit::without_io_uring(libc::EPERM, || campaign_with_journals("epoll", 5_000));
+}
+
+#[test]
 fn what_was_answered_outlives_a_hundred_kills_on_one_shard_with_more_producers() {
     campaign("one", 2_000, &["--shards=1", "--producers=2", "--partitions=1"]);
 }

@@ -58,6 +58,11 @@ fn promises_survive_power_cuts_on_the_ring_runtime() {
     promises_survive_on("ext4", "ring");
 }
 
+#[test]
+fn promises_survive_power_cuts_without_io_uring() {
+    corelog_testkit::without_io_uring(libc::ENOSYS, || promises_survive_on("ext4", "epoll"));
+}
+
 fn promises_survive_with_journals_on(fs: &str, runtime: &str, seed: &str) {
     let run = ["--runtime", runtime, "run", "--journal", "--fs", fs, "--seed", seed];
     let args = [&run[..], &["--rounds", "2", "--cuts", "6"]].concat();

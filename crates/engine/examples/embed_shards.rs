@@ -11,6 +11,7 @@ use std::error::Error;
 use std::path::{Path, PathBuf};
 
 use corelog::error::{AppendError, PollError};
+use corelog::machine::Runtime;
 use corelog::{Ack, BatchBuilder, Engine, Message, PartitionId, Poll, ShardContext, TopicConfig};
 
 pub(crate) type Failure = Box<dyn Error + Send + Sync>;
@@ -28,7 +29,7 @@ fn main() -> Result<(), Failure> {
 
 /// The whole way; answers how many messages came back.
 pub(crate) fn run(dir: &Path) -> Result<u64, Failure> {
-    let engine = Engine::builder(dir).shards(2).open()?;
+    let engine = Engine::builder(dir).runtime(Runtime::best_available()).shards(2).open()?;
     let catalog = engine.client().catalog();
     let config = TopicConfig { partitions: PARTITIONS, ..TopicConfig::default() };
     catalog.create_stream("shop").wait()?;

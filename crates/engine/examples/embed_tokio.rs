@@ -9,6 +9,7 @@
 use std::error::Error;
 use std::path::PathBuf;
 
+use corelog::machine::Runtime;
 use corelog::{Ack, BatchBuilder, Client, Engine, Message, PartitionId, Poll, TopicConfig};
 
 const BATCHES: u64 = 100;
@@ -26,7 +27,7 @@ async fn main() -> Result<(), Box<dyn Error + Send + Sync>> {
 /// The whole way; answers how many bytes of payload came back.
 pub(crate) async fn run(dir: PathBuf) -> Result<usize, Box<dyn Error + Send + Sync>> {
     // Opening blocks: not on a thread of the runtime.
-    let open = move || Engine::builder(dir).shards(1).open();
+    let open = move || Engine::builder(dir).runtime(Runtime::best_available()).shards(1).open();
     let engine = tokio::task::spawn_blocking(open).await??;
     let client = engine.client();
     client.catalog().create_stream("shop").await?;

@@ -5,6 +5,7 @@
 use std::error::Error;
 use std::path::Path;
 
+use corelog::machine::Runtime;
 use corelog::replication::Log;
 use corelog::{Ack, BatchBuilder, Client, Engine, Message, PartitionId, Poll, TopicConfig};
 
@@ -22,8 +23,12 @@ fn main() -> Result<()> {
 
 /// Appends to the source, brings the mirror up to date and returns the end of both logs.
 pub(crate) fn run(source_dir: &Path, mirror_dir: &Path) -> Result<u64> {
-    let source = Engine::builder(source_dir).shards(1).open()?;
-    let mirror = Engine::builder(mirror_dir).shards(1).replica(true).open()?;
+    let source = Engine::builder(source_dir).runtime(Runtime::best_available()).shards(1).open()?;
+    let mirror = Engine::builder(mirror_dir)
+        .runtime(Runtime::best_available())
+        .shards(1)
+        .replica(true)
+        .open()?;
     let (from, to) = (orders(&source.client())?, orders(&mirror.client())?);
     for order in 0..100 {
         let mut batch = BatchBuilder::new();

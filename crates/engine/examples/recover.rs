@@ -15,6 +15,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use corelog::error::{PollError, storage};
+use corelog::machine::Runtime;
 use corelog::{Ack, BatchBuilder, Client, Engine, Message, PartitionId, Poll, TopicConfig};
 
 pub(crate) type Failure = Box<dyn Error + Send + Sync>;
@@ -41,7 +42,7 @@ fn main() -> Result<(), Failure> {
 
 /// Appends, and dies with much on its way.
 fn write_and_die(dir: &Path) -> Result<(), Failure> {
-    let engine = Engine::builder(dir).shards(1).open()?;
+    let engine = Engine::builder(dir).runtime(Runtime::best_available()).shards(1).open()?;
     let client = engine.client();
     client.catalog().create_stream("shop").wait()?;
     client.catalog().create_topic("shop", "orders", TopicConfig::default()).wait()?;
@@ -64,6 +65,7 @@ pub(crate) struct Found {
 /// Opens `dir`, tells what it finds, reads all of it.
 pub(crate) fn run(dir: &Path) -> Result<Found, Failure> {
     let engine = Engine::builder(dir)
+        .runtime(Runtime::best_available())
         .on_progress(|progress| {
             println!("{} of {} partitions are open", progress.done, progress.partitions);
             ControlFlow::Continue(())

@@ -16,6 +16,7 @@ use std::time::{Duration, Instant};
 use corelog::calls::Call;
 use corelog::error::AppendError;
 use corelog::format::{Expect, Step, UnverifiedBatch, scan};
+use corelog::machine::Runtime;
 use corelog::{Ack, Appended, Bytes, Client, Engine, PartitionId, Poll, TopicConfig};
 
 /// The partition that the segment is replayed into.
@@ -46,7 +47,7 @@ fn main() -> ExitCode {
 fn replay(segment: &[u8]) -> Result<Vec<String>, Box<dyn Error>> {
     let source = Source::read(segment)?;
     let dir = tempfile::Builder::new().prefix(".replay-").tempdir_in(".")?;
-    let engine = Engine::builder(dir.path()).shards(1).open()?;
+    let engine = Engine::builder(dir.path()).runtime(Runtime::best_available()).shards(1).open()?;
     let client = engine.client();
     client.catalog().create_stream("replay").wait()?;
     client.catalog().create_topic(0, "segment", TopicConfig::default()).wait()?;

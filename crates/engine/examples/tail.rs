@@ -13,6 +13,7 @@ use std::thread;
 use std::time::Duration;
 
 use corelog::consumers::{ConsumerKey, ConsumerKind};
+use corelog::machine::Runtime;
 use corelog::{Ack, BatchBuilder, Client, Engine, Message, PartitionId, Poll, TopicConfig};
 
 pub(crate) type Failure = Box<dyn Error + Send + Sync>;
@@ -33,7 +34,7 @@ fn main() -> Result<(), Failure> {
 
 /// The whole way; answers the lines that were read.
 pub(crate) fn run(dir: &Path) -> Result<Vec<String>, Failure> {
-    let engine = Engine::builder(dir).shards(1).open()?;
+    let engine = Engine::builder(dir).runtime(Runtime::best_available()).shards(1).open()?;
     let client = engine.client();
     if client.catalog().stream("shop").is_none() {
         client.catalog().create_stream("shop").wait()?;

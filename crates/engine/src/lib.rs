@@ -7,8 +7,9 @@
 //! # std::fs::create_dir_all(parent)?;
 //! # let temporary = tempfile::tempdir_in(parent)?;
 //! # let dir = temporary.path().join("data");
+//! use corelog::machine::Runtime;
 //! use corelog::{Ack, BatchBuilder, Engine, Message, PartitionId, Poll, TopicConfig};
-//! let engine = Engine::builder(dir).shards(1).open()?;
+//! let engine = Engine::builder(dir).runtime(Runtime::best_available()).shards(1).open()?;
 //! let (client, config) = (engine.client(), TopicConfig::default());
 //! client.catalog().create_stream("shop").wait()?;
 //! let (stream, topic) = client.catalog().create_topic("shop", "orders", config).wait()?;

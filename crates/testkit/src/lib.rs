@@ -6,4 +6,7 @@
 pub mod archive;
 pub mod fuse;
 pub mod process;
+mod seccomp;
 pub mod small_disk;
+
+pub use seccomp::without_io_uring;

@@ -20,8 +20,8 @@ const STYLE: &str = include_str!("style.css");
 
 /// What the page explains at its end.
 const HOW_TO_READ: &str = "\
-<p>Each engine phase alternates with the same I/O on a raw io_uring (the raw I/O baseline) on the \
-same disk, so changes in disk speed affect both. The percentage of raw speed is the median of the \
+<p>Each engine phase alternates with the same I/O on a raw io_uring (the raw I/O baseline; \
+blocking threads where io_uring is unavailable) on the same disk, so changes in disk speed affect both. The percentage of raw speed is the median of the \
 ratios of the rounds, so it can differ from the ratio of the two medians. For a latency it is the \
 raw time divided by the engine&#39;s. Its 95 % confidence interval needs 6 rounds.</p>
 <p>The matched baseline adds the work that no log can avoid: it uses several files, copies every \

@@ -97,6 +97,9 @@ impl OpenSummary {
     fn log(&self, events: &Events, shards: usize, took: Duration) {
         let (not_clean, direct_io) = (self.not_clean.len(), !self.without_direct_io);
         events.engine_opened(shards, self.partitions, not_clean, self.runtime, direct_io, took);
+        if let Some(notice) = self.runtime.fallback_notice() {
+            events.runtime_fallback(notice);
+        }
     }
 }
 

@@ -1,59 +1,86 @@
-//! The two runtimes, by name.
+//! The runtimes, and the automatic choice between them.
 
 use std::fmt;
 use std::str::FromStr;
+use std::sync::OnceLock;
 
 use super::executor::uring::{self, UringError};
 
-/// What drives the shards of an engine: their tasks, their timers, their file I/O. Chosen when the
-/// engine is opened ([`EngineBuilder::runtime`](crate::EngineBuilder::runtime)).
+/// Why [`Runtime::best_available`] has fallen back, once it has.
+static FALLBACK_NOTICE: OnceLock<String> = OnceLock::new();
+
+/// Runs the tasks, timers and file I/O of an engine's shards. Select it with
+/// [`EngineBuilder::runtime`](crate::EngineBuilder::runtime).
 ///
-/// Both keep the same promises, pass the same tests and leave the same files: a data directory that
-/// one of them has written opens on the other.
+/// All runtimes give the same guarantees and write the same files, so the choice may change between
+/// runs. An engine never replaces the selected runtime: if that is unavailable, opening fails with
+/// [`OpenError::Start`](crate::error::OpenError::Start).
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Runtime {
-    /// The executor of the crate glommio. Code on a shard may use glommio itself, its sockets for
-    /// instance.
+    /// The glommio executor. Code on a shard may use glommio directly, for example its sockets.
+    /// Needs io_uring and Linux 5.8.
     #[default]
     Glommio,
-    /// An executor of our own over one io_uring a shard: fewer system calls an operation, and no
-    /// thread that watches over sleeps. Code on a shard has what
-    /// [`ShardContext`](crate::ShardContext) offers, and channels; nothing of glommio's works there.
-    /// Needs Linux 5.13.
+    /// Corelog's own executor, with one io_uring per shard and fewer system calls per operation. Code
+    /// on a shard may use [`ShardContext`](crate::ShardContext) and runtime-independent futures, but
+    /// not glommio. Needs io_uring and Linux 5.13.
     Ring,
+    /// The executor of [`Runtime::Ring`] without io_uring: it uses epoll, and up to 32 I/O threads per
+    /// shard. Each file operation costs two more thread switches.
+    Epoll,
 }
 
 /// A word that names no [`Runtime`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("unknown runtime {word:?}: choose {} or {}", Runtime::ALL[0], Runtime::ALL[1])]
+#[error("unknown runtime {word:?}: choose glommio, ring or epoll")]
 pub struct UnknownRuntime {
     word: String,
 }
 
 impl Runtime {
-    /// Both.
+    /// The runtimes that use io_uring.
     pub const ALL: [Runtime; 2] = [Runtime::Glommio, Runtime::Ring];
 
-    /// [`Runtime::Ring`], which is faster and needs less locked memory, unless the kernel is too old
-    /// for it.
+    pub(crate) const EVERY: [Runtime; 3] = [Runtime::Glommio, Runtime::Ring, Runtime::Epoll];
+
+    /// The fastest runtime that works here: [`Runtime::Ring`], [`Runtime::Glommio`] if the kernel is
+    /// too old for that, or [`Runtime::Epoll`] if io_uring is denied or missing.
+    ///
+    /// A shortage of memory or descriptors causes no fallback; opening the engine reports it.
     pub fn best_available() -> Runtime {
-        Runtime::after_probe(&uring::check(Runtime::Ring))
+        Runtime::best_of(uring::check)
     }
 
-    /// Any other failure would stop glommio too, and is reported when the engine opens.
-    fn after_probe(ring: &Result<(), UringError>) -> Runtime {
-        match ring {
-            Err(UringError::Missing { .. }) => Runtime::Glommio,
-            _ => Runtime::Ring,
+    fn best_of(check: impl Fn(Runtime) -> Result<(), UringError>) -> Runtime {
+        let Some(why) = check(Runtime::Ring).err().and_then(|error| error.unavailability()) else {
+            return Runtime::Ring;
+        };
+        if check(Runtime::Glommio).is_ok() {
+            return Runtime::Glommio;
         }
+        FALLBACK_NOTICE.get_or_init(|| {
+            format!(
+                "using the epoll runtime, which gives the same guarantees but needs more CPU and \
+                 adds tens of microseconds to each disk operation. io_uring is unavailable because \
+                 {why}"
+            )
+        });
+        Runtime::Epoll
     }
 
-    /// Its name, in lower case, as command lines and results have it.
+    /// If [`Runtime::best_available`] has fallen back to this runtime: what that costs, and how to
+    /// allow io_uring. The first engine to open logs it as the event `runtime_fallback`.
+    pub fn fallback_notice(self) -> Option<&'static str> {
+        FALLBACK_NOTICE.get().filter(|_| self == Runtime::Epoll).map(String::as_str)
+    }
+
+    /// The lower-case name that command lines and results use.
     pub const fn name(self) -> &'static str {
         match self {
             Runtime::Glommio => "glommio",
             Runtime::Ring => "ring",
+            Runtime::Epoll => "epoll",
         }
     }
 }
@@ -68,7 +95,7 @@ impl FromStr for Runtime {
     type Err = UnknownRuntime;
 
     fn from_str(word: &str) -> Result<Runtime, UnknownRuntime> {
-        let named = Runtime::ALL.into_iter().find(|runtime| runtime.name() == word);
+        let named = Runtime::EVERY.into_iter().find(|runtime| runtime.name() == word);
         named.ok_or_else(|| UnknownRuntime { word: word.to_owned() })
     }
 }
@@ -79,17 +106,19 @@ mod tests {
 
     #[test]
     fn an_old_kernel_gets_the_runtime_that_it_can_drive() {
-        let old = UringError::Missing { runtime: Runtime::Ring, operations: vec!["POLL_ADD"] };
-        assert_eq!(Runtime::after_probe(&Err(old)), Runtime::Glommio);
-        assert_eq!(Runtime::after_probe(&Err(UringError::Memlock { limit: 0 })), Runtime::Ring);
+        let old = |runtime| Err(UringError::Missing { runtime, operations: vec!["POLL_ADD"] });
+        let before_ring = |runtime| if runtime == Runtime::Ring { old(runtime) } else { Ok(()) };
+        assert_eq!(Runtime::best_of(before_ring), Runtime::Glommio);
+        assert_eq!(Runtime::best_of(old), Runtime::Epoll);
+        assert_eq!(Runtime::best_of(|_| Err(UringError::Memlock { limit: 0 })), Runtime::Ring);
     }
 
     #[test]
     fn names_go_there_and_back() {
-        for runtime in Runtime::ALL {
+        for runtime in Runtime::EVERY {
             assert_eq!(runtime.to_string().parse(), Ok(runtime));
         }
         let unknown = "tokio".parse::<Runtime>().unwrap_err().to_string();
-        assert_eq!(unknown, "unknown runtime \"tokio\": choose glommio or ring");
+        assert_eq!(unknown, "unknown runtime \"tokio\": choose glommio, ring or epoll");
     }
 }

@@ -157,7 +157,7 @@ fn every_descriptor_is_closed_once() {
 fn too_little_locked_memory_is_named() {
     let name = "limits::too_little_locked_memory_is_named";
     let Some(dir) = in_child(name, &["prlimit", "--memlock=0:0"]) else { return };
-    if chosen::runtime() == Runtime::Ring {
+    if chosen::runtime() != Runtime::Glommio {
         let (engine, client) = with_topic(&dir, 1, TopicConfig::default());
         append(&client, 1);
         return engine.close_blocking().expect("nothing is wrong");

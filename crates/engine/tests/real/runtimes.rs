@@ -1,4 +1,4 @@
-//! The two runtimes: one directory, by turns.
+//! The runtimes: one directory in turns, and the choice where io_uring is denied.
 
 use corelog::machine::Runtime;
 use corelog::{Ack, PartitionId, TopicConfig};
@@ -12,7 +12,7 @@ fn both_open_the_same_directory_one_after_the_other() {
     let dir = fresh_dir("both_runtimes");
     let ids: Vec<_> = (0..4).map(|partition| PartitionId::new(0, 0, partition)).collect();
     let mut sent: Vec<Vec<Sent>> = vec![Vec::new(); ids.len()];
-    let turns = [Runtime::Glommio, Runtime::Ring, Runtime::Glommio, Runtime::Ring];
+    let turns = [Runtime::Glommio, Runtime::Ring, Runtime::Glommio, Runtime::Epoll, Runtime::Ring];
     for (turn, runtime) in (0..).zip(turns) {
         let engine = builder(&dir, 2).runtime(runtime).open().expect("whoever had it closed it");
         assert_eq!(engine.opened().runtime, runtime);
@@ -42,5 +42,23 @@ fn both_open_the_same_directory_one_after_the_other() {
             assert_same(*id, sent, &poll_all(&client, *id, 0, 300_000));
         }
         engine.close_blocking().expect("nothing is wrong");
+    }
+}
+
+#[test]
+fn only_the_automatic_choice_falls_back_where_io_uring_is_denied() {
+    for errno in [libc::EPERM, libc::ENOSYS] {
+        let dir = fresh_dir(&format!("denied_{errno}"));
+        corelog_testkit::without_io_uring(errno, || {
+            for runtime in Runtime::ALL {
+                let error = builder(&dir, 1).runtime(runtime).open().map(drop).unwrap_err();
+                assert!(error.to_string().contains("Runtime::best_available()"), "{error}");
+            }
+            let engine = builder(&dir, 1).runtime(Runtime::best_available()).open().unwrap();
+            assert_eq!(engine.opened().runtime, Runtime::Epoll);
+            assert!(Runtime::Epoll.fallback_notice().unwrap().contains("allow io_uring_setup"));
+            assert_eq!(Runtime::Ring.fallback_notice(), None);
+            engine.close_blocking().unwrap();
+        });
     }
 }

@@ -2,6 +2,7 @@
 
 use std::fmt::Display;
 use std::path::Path;
+use std::sync::Once;
 use std::time::Duration;
 
 use super::disk::millis;
@@ -32,6 +33,15 @@ impl Events {
         tell!(self, "engine_opened", "corelog::engine", INFO,
             { shards, partitions, not_clean, runtime = %runtime, direct_io, took_ms, },
             "engine opened");
+    }
+
+    /// Logged once per process, however many engines it opens.
+    pub(crate) fn runtime_fallback(&self, detail: &str) {
+        static LOGGED: Once = Once::new();
+        LOGGED.call_once(|| {
+            tell!(self, "runtime_fallback", "corelog::engine", WARN, { detail, },
+                "running without io_uring");
+        });
     }
 
     pub(crate) fn engine_closed(&self, result: &Result<(), impl Display>, took: Duration) {

@@ -16,6 +16,13 @@ pub(in crate::runtime) fn allowed() -> io::Result<Vec<usize>> {
     Ok((0..CpuSet::MAX_CPU).filter(|cpu| set.is_set(*cpu)).collect())
 }
 
+/// The set of `cpus`, which come from [`allowed`].
+pub(in crate::runtime) fn set_of(cpus: &[usize]) -> CpuSet {
+    let mut set = CpuSet::new();
+    cpus.iter().for_each(|cpu| set.set(*cpu));
+    set
+}
+
 /// Keeps the calling thread on `cpu`.
 pub(in crate::runtime) fn pin_to(cpu: usize) -> io::Result<()> {
     let mut set = CpuSet::new();

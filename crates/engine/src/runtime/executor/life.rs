@@ -86,7 +86,7 @@ pub(in crate::runtime) fn run_shard(
 ) -> ShardEnd {
     match seat.options.runtime {
         Runtime::Glommio => run_on::<Glommio>(seat, ready, start, main),
-        Runtime::Ring => run_on::<Ring>(seat, ready, start, main),
+        Runtime::Ring | Runtime::Epoll => run_on::<Ring>(seat, ready, start, main),
     }
 }
 
@@ -126,9 +126,12 @@ fn not_started(ready: &mpsc::Sender<Readiness>, error: StartError) -> ShardEnd {
 
 /// The io-wq workers, then the executor: its ring inherits their number and affinity.
 fn prepare<E: Executor>(mut seat: Seat) -> Result<Ready<E>, StartError> {
-    let workers = placement::worker_cpus(seat.place, &seat.allowed);
-    // A kernel that refuses (before 5.14) leaves the workers where they were: slower, not wrong.
-    let _ = affinity::prepare_workers(&workers);
+    // A seccomp filter may punish any use of io_uring by killing the process.
+    if seat.options.runtime != Runtime::Epoll {
+        let workers = placement::worker_cpus(seat.place, &seat.allowed);
+        // A kernel that refuses (before 5.14) leaves the workers where they were: slower, not wrong.
+        let _ = affinity::prepare_workers(&workers);
+    }
     let executor = E::make(&mut seat)?;
     Ok(Ready { seat, executor })
 }

@@ -7,12 +7,13 @@ use super::affinity;
 use super::life::{Executor, Seat};
 use super::placement::Place;
 use super::spawn::RealSpawn;
+use crate::runtime::choice::Runtime;
 use crate::runtime::fs::handle::Adopter;
 use crate::runtime::memory::pages::{PoolPages, SmallBecause};
 use crate::runtime::ring;
 use crate::runtime::start_error::StartError;
 
-/// A shard's executor of the ring runtime.
+/// A shard's executor of the ring or epoll runtime.
 pub(in crate::runtime) struct Ring {
     executor: ring::Executor,
 }
@@ -33,6 +34,8 @@ impl Executor for Ring {
             huge_pages: seat.options.huge_pages,
             spin: (is_alone && !spin.is_zero()).then_some(spin),
             anticipate: is_alone && spin.is_zero() && seat.options.anticipate,
+            io_threads: (seat.options.runtime == Runtime::Epoll)
+                .then(|| affinity::set_of(&seat.allowed)),
             ..ring::Options::default()
         };
         let executor = ring::Executor::new(options).map_err(StartError::Executor)?;

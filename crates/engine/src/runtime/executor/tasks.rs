@@ -19,7 +19,7 @@ impl Runtime {
     pub(in crate::runtime) fn queue(self, task: impl Future<Output = ()> + 'static) {
         match self {
             Runtime::Glommio => glommio::tasks::queue(task),
-            Runtime::Ring => ring::spawn(task),
+            Runtime::Ring | Runtime::Epoll => ring::spawn(task),
         }
     }
 
@@ -30,7 +30,7 @@ impl Runtime {
     ) -> impl Future<Output = ()> + 'static {
         match self {
             Runtime::Glommio => OfEither::Glommio { future: glommio::timers::sleep(duration) },
-            Runtime::Ring => OfEither::Ring { future: ring::sleep(duration) },
+            Runtime::Ring | Runtime::Epoll => OfEither::Ring { future: ring::sleep(duration) },
         }
     }
 
@@ -41,7 +41,7 @@ impl Runtime {
     ) -> io::Result<impl Future<Output = ()> + 'static> {
         Ok(match self {
             Runtime::Glommio => OfEither::Glommio { future: glommio::readable::readable(fd)? },
-            Runtime::Ring => OfEither::Ring { future: ring::readable(fd)? },
+            Runtime::Ring | Runtime::Epoll => OfEither::Ring { future: ring::readable(fd)? },
         })
     }
 
@@ -49,7 +49,7 @@ impl Runtime {
     pub(in crate::runtime) fn yield_now(self) -> impl Future<Output = ()> + 'static {
         match self {
             Runtime::Glommio => OfEither::Glommio { future: glommio::tasks::yield_now() },
-            Runtime::Ring => OfEither::Ring { future: ring::yield_now() },
+            Runtime::Ring | Runtime::Epoll => OfEither::Ring { future: ring::yield_now() },
         }
     }
 
@@ -57,7 +57,7 @@ impl Runtime {
     pub(in crate::runtime) fn turn_to_io(self) -> impl Future<Output = ()> + 'static {
         match self {
             Runtime::Glommio => OfEither::Glommio { future: glommio::tasks::turn_to_io() },
-            Runtime::Ring => OfEither::Ring { future: ring::turn_to_io() },
+            Runtime::Ring | Runtime::Epoll => OfEither::Ring { future: ring::turn_to_io() },
         }
     }
 
@@ -65,7 +65,7 @@ impl Runtime {
     pub(in crate::runtime) fn turns(self) -> u64 {
         match self {
             Runtime::Glommio => glommio::counts::counts().turns,
-            Runtime::Ring => ring::turns(),
+            Runtime::Ring | Runtime::Epoll => ring::turns(),
         }
     }
 
@@ -78,7 +78,7 @@ impl Runtime {
     ) -> impl Future<Output = io::Result<T>> {
         match self {
             Runtime::Glommio => OfEither::Glommio { future: glommio::tasks::detached(task) },
-            Runtime::Ring => OfEither::Ring { future: finished(task) },
+            Runtime::Ring | Runtime::Epoll => OfEither::Ring { future: finished(task) },
         }
     }
 
@@ -97,7 +97,7 @@ impl Runtime {
     ) -> impl Future<Output = io::Result<T>> {
         match self {
             Runtime::Glommio => OfEither::Glommio { future: self.spawned(task) },
-            Runtime::Ring => OfEither::Ring { future: finished(task) },
+            Runtime::Ring | Runtime::Epoll => OfEither::Ring { future: finished(task) },
         }
     }
 

@@ -145,7 +145,7 @@ impl ShardThreads {
             FileThreads::start(options.file_threads.max(1)).map_err(StartError::Thread)?;
         let watch = match options.runtime {
             Runtime::Glommio => Some(Watch::start().map_err(StartError::Thread)?),
-            Runtime::Ring => None,
+            Runtime::Ring | Runtime::Epoll => None,
         };
         let places = placement::places(options.shards, options.pin, &allowed);
         let template = PathBuf::from(format!("/proc/self/fd/{}", probed.file.as_raw_fd()));

@@ -51,12 +51,15 @@ const OF_RING: [(u8, &str); 7] = [
     (opcode::AsyncCancel::CODE, "ASYNC_CANCEL"),
 ];
 
+const WAY_OUT: &str = "or run without io_uring: `Runtime::best_available()` selects \
+                       `Runtime::Epoll` (--runtime epoll) where it is denied or missing";
+
 /// io_uring cannot be used here, and why.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum UringError {
     /// The kernel refused a ring.
-    #[error("io_uring cannot be used ({source}): {}", remedy(.source, .facts))]
+    #[error("io_uring cannot be used ({source}): {}; {WAY_OUT}", remedy(.source, .facts))]
     Refused {
         /// Its answer.
         source: io::Error,
@@ -65,7 +68,7 @@ pub enum UringError {
     },
     /// The kernel lacks what the chosen runtime needs.
     #[error(
-        "the kernel's io_uring lacks {}: the runtime {runtime} needs Linux {} or newer",
+        "the kernel's io_uring lacks {}: the runtime {runtime} needs Linux {} or newer; {WAY_OUT}",
         .operations.join(", "), first_linux(*.runtime)
     )]
     Missing {
@@ -83,6 +86,23 @@ pub enum UringError {
         /// The limit, in bytes.
         limit: u64,
     },
+}
+
+impl UringError {
+    /// The cause and its remedy, if io_uring is denied or missing and not just short of a resource.
+    pub(in crate::runtime) fn unavailability(&self) -> Option<String> {
+        match self {
+            UringError::Refused { source, facts } => matches!(
+                source.raw_os_error(),
+                Some(libc::EPERM | libc::EACCES | libc::ENOSYS | libc::EINVAL | libc::EOPNOTSUPP)
+            )
+            .then(|| remedy(source, facts)),
+            UringError::Missing { runtime, .. } => {
+                Some(format!("the kernel is too old: use Linux {} or newer", first_linux(*runtime)))
+            }
+            UringError::Memlock { .. } => None,
+        }
+    }
 }
 
 /// What decides whether io_uring is allowed.
@@ -110,6 +130,11 @@ impl Facts {
 
 /// Checks that a ring can be had, with all that `runtime` needs.
 pub(crate) fn check(runtime: Runtime) -> Result<(), UringError> {
+    let required: &[_] = match runtime {
+        Runtime::Glommio => &URING_OPERATIONS,
+        Runtime::Ring => &OF_RING,
+        Runtime::Epoll => return Ok(()),
+    };
     let facts = Facts::gather();
     let is_too_low = |limit: &u64| runtime == Runtime::Glommio && *limit < MEMLOCK_MIN;
     if let Some(limit) = facts.memlock.filter(is_too_low) {
@@ -118,11 +143,9 @@ pub(crate) fn check(runtime: Runtime) -> Result<(), UringError> {
     let mut probe = Probe::new();
     let ring = IoUring::new(2)
         .and_then(|ring| ring.submitter().register_probe(&mut probe).map(|()| ring))
+        // A filter may deny any one of the three system calls.
+        .and_then(|ring| ring.submit().map(|_| ring))
         .map_err(|source| UringError::Refused { source, facts })?;
-    let required: &[_] = match runtime {
-        Runtime::Glommio => &URING_OPERATIONS,
-        Runtime::Ring => &OF_RING,
-    };
     let lacking = required.iter().filter(|(code, _)| !probe.is_supported(*code));
     let mut operations: Vec<_> = lacking.map(|(_, name)| *name).collect();
     // Came with the feature that is asked for, and has none of its own.
@@ -134,10 +157,7 @@ pub(crate) fn check(runtime: Runtime) -> Result<(), UringError> {
 
 /// The first Linux that has all of it.
 fn first_linux(runtime: Runtime) -> &'static str {
-    match runtime {
-        Runtime::Glommio => "5.8",
-        Runtime::Ring => "5.13",
-    }
+    if runtime == Runtime::Glommio { "5.8" } else { "5.13" }
 }
 
 fn remedy(source: &io::Error, facts: &Facts) -> String {
@@ -146,7 +166,7 @@ fn remedy(source: &io::Error, facts: &Facts) -> String {
             "the sysctl kernel.io_uring_disabled is {value}: set it to 0 (or 1 and add this user \
              to kernel.io_uring_group)"
         ),
-        (Some(libc::EPERM), _) => {
+        (Some(libc::EPERM | libc::EACCES), _) => {
             "a security policy forbids it, usually a container's seccomp profile: allow \
              io_uring_setup, io_uring_enter and io_uring_register there"
                 .to_owned()
@@ -166,6 +186,7 @@ fn remedy(source: &io::Error, facts: &Facts) -> String {
              LimitNOFILE=)",
             limit(facts.files)
         ),
+        (Some(libc::EINVAL), _) => "the kernel is too old: use Linux 5.13 or newer".to_owned(),
         _ => "see io_uring_setup(2)".to_owned(),
     }
 }

@@ -65,7 +65,7 @@ impl Boxes {
     pub(in crate::runtime) fn new(runtime: Runtime) -> Boxes {
         match runtime {
             Runtime::Glommio => Boxes::Glommio(Spares::new()),
-            Runtime::Ring => Boxes::Ring(Spares::new()),
+            Runtime::Ring | Runtime::Epoll => Boxes::Ring(Spares::new()),
         }
     }
 

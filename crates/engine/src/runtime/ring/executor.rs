@@ -15,8 +15,10 @@ use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 
 use rustix::event::{EventfdFlags, eventfd};
+use rustix::thread::CpuSet;
 
 use super::anticipation::Anticipation;
+use super::epoll::Epoll;
 use super::local::{self, Local};
 use super::memory::Pool;
 use super::ops::Ops;
@@ -25,6 +27,7 @@ use super::remote::Remote;
 use super::tasks::{Alive, guarded};
 use super::timers::Timers;
 use super::turns::DRAIN_PATIENCE;
+use super::uring::Uring;
 use crate::runtime::memory::pages::PoolPages;
 
 /// How an executor is made.
@@ -45,6 +48,8 @@ pub(in crate::runtime) struct Options {
     pub(in crate::runtime) messages: bool,
     /// Places for registered files; further files work without.
     pub(in crate::runtime) files: u32,
+    /// Use epoll and I/O threads on these CPUs instead of io_uring.
+    pub(in crate::runtime) io_threads: Option<CpuSet>,
 }
 
 impl Default for Options {
@@ -57,6 +62,7 @@ impl Default for Options {
             anticipate: true,
             messages: true,
             files: 1024,
+            io_threads: None,
         }
     }
 }
@@ -78,15 +84,22 @@ impl Executor {
             return Err(io::Error::other("this thread already has a ring executor"));
         }
         let event = eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?;
-        let queues = Queues::new(options.entries, options.files, event.as_raw_fd())?;
-        let ring = if options.messages { queues.messages() } else { None };
-        let remote = Arc::new(Remote::new(event, ring));
+        let (mut queues, remote) = if let Some(cpus) = options.io_threads {
+            let remote = Arc::new(Remote::new(event, None));
+            (Queues::Epoll(Epoll::new(&remote, cpus)?), remote)
+        } else {
+            let ring = Uring::new(options.entries, options.files, event.as_raw_fd())?;
+            let messages = if options.messages { ring.messages() } else { None };
+            (Queues::Uring(ring), Arc::new(Remote::new(event, messages)))
+        };
         let pool = Pool::new(options.pool, options.huge_pages)?;
         let pieces = pool.pieces();
         // Without registration (RLIMIT_MEMLOCK, usually) each call pins its memory: slower, not
         // wrong.
-        let registered = if pieces.is_empty() { Ok(()) } else { queues.register_memory(&pieces) };
-        pool.set_registered(registered.is_ok());
+        let registered =
+            queues.uring().filter(|_| !pieces.is_empty()).map(|ring| ring.register_memory(&pieces));
+        pool.set_registered(matches!(registered, Some(Ok(()))));
+        let registered = registered.unwrap_or(Ok(()));
         let local = Rc::new(Local {
             remote,
             queue: RefCell::new(VecDeque::new()),
@@ -119,7 +132,12 @@ impl Executor {
     /// Calls of io_uring_enter so far.
     #[cfg(test)]
     pub(in crate::runtime) fn enters(&self) -> u64 {
-        self.local.queues.borrow().as_ref().map_or(0, Queues::enters)
+        self.local
+            .queues
+            .borrow_mut()
+            .as_mut()
+            .and_then(Queues::uring)
+            .map_or(0, |ring| ring.enters())
     }
 
     /// Runs `main` to its end, and tasks meanwhile. Then those that are ready are run once more,
@@ -162,7 +180,8 @@ impl Wake for Woken {
     }
 
     fn wake_by_ref(self: &Arc<Self>) {
-        self.flag.store(true, Ordering::Release);
+        // A store would end the release sequence of an earlier waker.
+        self.flag.swap(true, Ordering::Release);
         self.remote.wake();
     }
 }

@@ -1,17 +1,15 @@
-//! A file: each of its operations is one entry of the ring.
+//! A file: each of its operations is one request.
 #![allow(unsafe_code, reason = "entries that name memory and descriptors: docs/unsafe.md")]
 
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, IntoRawFd, OwnedFd};
 use std::rc::Rc;
 
-use io_uring::types::{Fd, Fixed, FsyncFlags};
-use io_uring::{opcode, squeue};
-
 use super::buffer::Buffer;
 use super::local::{self, Local};
 use super::ops::{Kept, Op};
-use super::queues::Wait;
+use super::queues::Queues;
+use super::request::{Action, Request, Transfer, Wait};
 
 /// A transfer of this many bytes gets a system call of its own, so that the device works while the shard
 /// copies or verifies the next one.
@@ -37,8 +35,8 @@ impl File {
     pub(in crate::runtime) fn adopt(fd: OwnedFd) -> io::Result<File> {
         let local = local::current().ok_or_else(|| io::Error::other("the shard has ended"))?;
         let mut place = None;
-        if let Some(queues) = &mut *local.queues.borrow_mut() {
-            place = queues.register_file(fd.as_raw_fd());
+        if let Some(ring) = local.queues.borrow_mut().as_mut().and_then(Queues::uring) {
+            place = ring.register_file(fd.as_raw_fd());
         }
         Ok(File { opened: Rc::new(Opened { fd: Some(fd), place, local }) })
     }
@@ -68,21 +66,11 @@ impl File {
         len: usize,
     ) -> (io::Result<usize>, Buffer) {
         assert!(len <= buffer.len(), "a read of {len} bytes to {buffer:?}");
-        let memory = buffer.memory();
-        let (to, bytes, registered) = (memory.pointer(), call_len(len), memory.registered());
-        let entry = match (self.opened.place, registered) {
-            (Some(place), Some(index)) => {
-                opcode::ReadFixed::new(Fixed(place), to, bytes, index).offset(at).build()
-            }
-            (None, Some(index)) => {
-                opcode::ReadFixed::new(self.number(), to, bytes, index).offset(at).build()
-            }
-            (Some(place), None) => opcode::Read::new(Fixed(place), to, bytes).offset(at).build(),
-            (None, None) => opcode::Read::new(self.number(), to, bytes).offset(at).build(),
-        };
+        let (memory, fixed) = (buffer.memory().pointer(), buffer.memory().registered());
+        let read = Action::Read(Transfer { memory, len: call_len(len), at, fixed });
         let kept = Kept { buffer: Some(buffer), bytes: None, file: Rc::clone(&self.opened) };
-        // SAFETY: the entry names the buffer and the file that are kept.
-        let (result, kept) = unsafe { self.run(entry, kept) }.await;
+        // SAFETY: the request names the buffer and the file that are kept.
+        let (result, kept) = unsafe { self.run(read, kept) }.await;
         (result, kept.buffer.expect("a read keeps its buffer"))
     }
 
@@ -99,34 +87,19 @@ impl File {
         at: u64,
     ) -> io::Result<usize> {
         assert!(from < bytes.len(), "a write from {from} of {bytes:?}");
-        let memory = bytes.memory();
-        let start = memory.pointer().wrapping_add(from).cast_const();
-        let (len, registered) = (call_len(bytes.len() - from), memory.registered());
-        let entry = match (self.opened.place, registered) {
-            (Some(place), Some(index)) => {
-                opcode::WriteFixed::new(Fixed(place), start, len, index).offset(at).build()
-            }
-            (None, Some(index)) => {
-                opcode::WriteFixed::new(self.number(), start, len, index).offset(at).build()
-            }
-            (Some(place), None) => opcode::Write::new(Fixed(place), start, len).offset(at).build(),
-            (None, None) => opcode::Write::new(self.number(), start, len).offset(at).build(),
-        };
+        let memory = bytes.memory().pointer().wrapping_add(from);
+        let (len, fixed) = (call_len(bytes.len() - from), bytes.memory().registered());
+        let write = Action::Write(Transfer { memory, len, at, fixed });
         let (bytes, file) = (Some(Rc::clone(bytes)), Rc::clone(&self.opened));
-        // SAFETY: the entry names the bytes and the file that are kept.
-        unsafe { self.run(entry, Kept { buffer: None, bytes, file }) }.await.0
+        // SAFETY: the request names the bytes and the file that are kept.
+        unsafe { self.run(write, Kept { buffer: None, bytes, file }) }.await.0
     }
 
     /// Syncs the file's data and length; what was written before is durable when it has ended well.
     pub(in crate::runtime) async fn fdatasync(&self) -> io::Result<()> {
-        let flags = FsyncFlags::DATASYNC;
-        let entry = match self.opened.place {
-            Some(place) => opcode::Fsync::new(Fixed(place)).flags(flags).build(),
-            None => opcode::Fsync::new(self.number()).flags(flags).build(),
-        };
         let kept = Kept { buffer: None, bytes: None, file: Rc::clone(&self.opened) };
-        // SAFETY: the entry names the file that is kept, and no memory.
-        unsafe { self.run(entry, kept) }.await.0.map(|_| ())
+        // SAFETY: the request names the file that is kept, and no memory.
+        unsafe { self.run(Action::Fdatasync, kept) }.await.0.map(|_| ())
     }
 
     /// Closes it, and answers the error of that; where operations are under way, the last of them
@@ -140,27 +113,25 @@ impl File {
         self.opened.place.is_some()
     }
 
-    fn number(&self) -> Fd {
-        Fd(self.as_fd().as_raw_fd())
-    }
-
     /// # Safety
     ///
     /// As [`Op::start`].
-    async unsafe fn run(&self, entry: squeue::Entry, kept: Kept) -> (io::Result<usize>, Kept) {
+    async unsafe fn run(&self, action: Action, kept: Kept) -> (io::Result<usize>, Kept) {
+        let request =
+            Request { fd: self.as_fd().as_raw_fd(), fixed_file: self.opened.place, action };
         let is_large = kept
             .bytes
             .as_deref()
             .or(kept.buffer.as_ref())
             .is_some_and(|it| it.len() >= SUBMIT_AT_ONCE);
         // SAFETY: passed on.
-        let op = match unsafe { Op::start(&self.opened.local, entry, kept) } {
+        let op = match unsafe { Op::start(&self.opened.local, request, kept) } {
             Ok(op) => op,
             Err((error, kept)) => return (Err(error), kept),
         };
-        if is_large && let Some(queues) = &mut *self.opened.local.queues.borrow_mut() {
+        if is_large && let Some(Queues::Uring(ring)) = &mut *self.opened.local.queues.borrow_mut() {
             // The loop's next call reports a failure.
-            let _ = queues.enter(Wait::No);
+            let _ = ring.enter(Wait::No);
         }
         let (result, kept) = op.await;
         let count = usize::try_from(result);
@@ -177,10 +148,10 @@ impl AsFd for File {
 impl Opened {
     fn close(&mut self) -> io::Result<()> {
         let Some(fd) = self.fd.take() else { return Ok(()) };
-        if let (Some(place), Some(queues)) =
+        if let (Some(place), Some(Queues::Uring(ring))) =
             (self.place.take(), &mut *self.local.queues.borrow_mut())
         {
-            queues.forget_file(place);
+            ring.forget_file(place);
         }
         // SAFETY: the number is ours and open, and nobody knows it any more: no operation is under
         // way on it, as each keeps `self`.

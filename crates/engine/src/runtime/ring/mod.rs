@@ -1,4 +1,4 @@
-//! A runtime on io_uring and nothing else: one executor a thread, and the I/O of its tasks.
+//! The ring and epoll runtimes: one executor per thread, and the I/O of its tasks.
 //!
 //! It knows nothing of shards, budgets or panics' texts: that is the layer above, which is the same
 //! over glommio.
@@ -8,7 +8,8 @@
 //! | `executor`, `turns` | the loop |
 //! | `tasks`, `remote` | tasks on this thread; and those that other threads have woken |
 //! | `anticipation` | when the loop's sleep ends, where an operation is under way |
-//! | `queues`, `ops` | the ring; what each operation keeps until the kernel has answered |
+//! | `request`, `ops` | an operation; what it keeps until it completes |
+//! | `queues` | the choice between `uring`, and `epoll` with `io_threads` |
 //! | `file`, `buffer` | what tasks work with |
 //! | `readable` | waits for what is none of these: an embedder's descriptors |
 //! | `memory`, `buddy` | the pool that buffers are from |
@@ -18,17 +19,21 @@
 mod anticipation;
 mod buddy;
 mod buffer;
+mod epoll;
 mod executor;
 mod file;
+mod io_threads;
 mod local;
 mod memory;
 mod ops;
 mod queues;
 mod readable;
 mod remote;
+mod request;
 mod tasks;
 mod timers;
 mod turns;
+mod uring;
 
 #[cfg(test)]
 mod tests;

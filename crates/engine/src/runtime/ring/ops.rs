@@ -6,16 +6,16 @@ use std::cell::RefCell;
 use std::future::Future;
 use std::io;
 use std::mem;
+use std::os::fd::RawFd;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 
-use io_uring::squeue;
-
 use super::buffer::Buffer;
 use super::file::Opened;
 use super::local::Local;
-use super::queues::{Ended, Queues};
+use super::queues::Queues;
+use super::request::{Ended, Request};
 use super::tasks::guarded;
 
 /// What an operation keeps alive: the kernel may read or write it until it has answered.
@@ -124,37 +124,33 @@ pub(super) struct Op {
 }
 
 impl Op {
-    /// Queues the operation that `entry` describes.
+    /// Queues `request`.
     ///
     /// # Safety
     ///
-    /// The entry names no memory and no file but those of `kept`, which do not move with it.
+    /// The request names no memory and no file but those of `kept`, which do not move with it.
     pub(super) unsafe fn start(
         local: &Rc<Local>,
-        entry: squeue::Entry,
+        request: Request,
         kept: Kept,
     ) -> Result<Op, (io::Error, Kept)> {
-        // SAFETY: passed on.
-        unsafe { Op::start_as(Queues::push, local, entry, kept) }
+        // SAFETY: `start_with` keeps what the request names.
+        Op::start_with(local, kept, |queues, key| unsafe { queues.push(request, key) })
     }
 
-    /// # Safety
-    ///
-    /// As [`Op::start`].
-    unsafe fn start_as(
-        push: unsafe fn(&mut Queues, squeue::Entry, u64),
+    /// Keeps `kept` until [`Ops::end`] is called with the completion of what `push` queues. Without a
+    /// completion it is leaked with the queues.
+    fn start_with(
         local: &Rc<Local>,
-        entry: squeue::Entry,
         kept: Kept,
+        push: impl FnOnce(&mut Queues, u64),
     ) -> Result<Op, (io::Error, Kept)> {
         let mut queues = local.queues.borrow_mut();
         let Some(queues) = &mut *queues else {
             return Err((io::Error::other("the executor has ended"), kept));
         };
         let key = local.ops.enter(kept);
-        // SAFETY: the slot keeps both until `Ops::end` is called with the completion; it is leaked
-        // with the queues where the kernel never answers.
-        unsafe { push(queues, entry, key as u64) };
+        push(queues, key as u64);
         Ok(Op { local: Rc::clone(local), key: Some(key) })
     }
 }
@@ -186,18 +182,18 @@ pub(super) struct Wanted {
 }
 
 impl Wanted {
-    /// As [`Op::start`].
+    /// Waits until `fd` is readable.
     ///
     /// # Safety
     ///
-    /// As [`Op::start`].
+    /// `fd` is the descriptor of `kept`.
     pub(super) unsafe fn start(
         local: &Rc<Local>,
-        entry: squeue::Entry,
+        fd: RawFd,
         kept: Kept,
     ) -> Result<Wanted, (io::Error, Kept)> {
-        // SAFETY: passed on.
-        let op = unsafe { Op::start_as(Queues::push_wait, local, entry, kept) }?;
+        // SAFETY: `start_with` keeps the descriptor.
+        let op = Op::start_with(local, kept, |queues, key| unsafe { queues.push_wait(fd, key) })?;
         Ok(Wanted { op })
     }
 }

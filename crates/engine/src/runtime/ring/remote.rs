@@ -7,12 +7,12 @@
 #![allow(unsafe_code, reason = "a task goes through the list as a raw pointer: docs/unsafe.md")]
 
 use std::mem::ManuallyDrop;
-use std::os::fd::{AsFd, OwnedFd};
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::ptr::{self, NonNull};
 use std::sync::atomic::{AtomicBool, AtomicPtr, Ordering, fence};
 
-use super::queues::send_message;
 use super::tasks::Ready;
+use super::uring::send_message;
 
 /// Shared by an executor and the wakers of all its tasks.
 pub(super) struct Remote {
@@ -36,6 +36,10 @@ impl Remote {
     /// Of the loop that waits for `event`, and for messages to `ring`.
     pub(super) fn new(event: OwnedFd, ring: Option<OwnedFd>) -> Remote {
         Remote { head: AtomicPtr::default(), sleeping: AtomicBool::new(false), ring, event }
+    }
+
+    pub(super) fn event(&self) -> BorrowedFd<'_> {
+        self.event.as_fd()
     }
 
     /// Hands a task that was woken to its executor.

@@ -13,7 +13,8 @@ use std::time::{Duration, Instant};
 
 use super::anticipation::{LINGER, Step};
 use super::local::{self, Local};
-use super::queues::{Ended, Queues, Wait};
+use super::queues::Queues;
+use super::request::{Ended, Wait};
 use super::tasks::{Ready, guarded};
 
 /// Tasks of a turn, at most.
@@ -171,8 +172,8 @@ impl Local {
             Some(queues) => queues.enter(wait),
             None => Ok(()),
         };
-        if let Err(error) = entered {
-            panic!("io_uring_enter failed: {error}");
+        if let Err((call, error)) = entered {
+            panic!("{call} failed: {error}");
         }
     }
 
@@ -258,7 +259,9 @@ impl Local {
                 }
                 // Those that were waiting for room come with the next round, and are cancelled
                 // then.
+                self.remote.fall_asleep();
                 self.enter(Wait::AtMost((until - now).min(Duration::from_millis(100))));
+                self.remote.awake();
                 self.note_ended();
             }
             true

@@ -71,7 +71,7 @@ fn kill(runtime: Runtime) {
             let queued = glommio::spawn_local_into(dies_there(), TaskQueueHandle::default());
             queued.expect("the default queue is there").detach();
         }
-        Runtime::Ring => ring::refuse(),
+        Runtime::Ring | Runtime::Epoll => ring::refuse(),
     }
 }
 
@@ -136,6 +136,7 @@ fn dies_alone(runtime: Runtime) {
             let why = match runtime {
                 Runtime::Glommio => "past the engine",
                 Runtime::Ring => "io_uring_enter failed",
+                Runtime::Epoll => "epoll_wait failed",
             };
             assert!(text.contains(why), "{text}");
         }

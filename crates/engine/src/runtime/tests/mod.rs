@@ -37,12 +37,14 @@ pub(super) fn two_cores() -> MutexGuard<'static, ()> {
     CORES.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Runs `test` on each runtime.
-fn on_each(test: impl Fn(Runtime)) {
+/// Runs `test` on each runtime, the fallback with io_uring denied.
+fn on_each(test: impl Fn(Runtime) + Sync) {
     for runtime in Runtime::ALL {
         println!("on {runtime}:");
         test(runtime);
     }
+    println!("on epoll:");
+    corelog_testkit::without_io_uring(libc::EPERM, || test(Runtime::Epoll));
 }
 
 /// A directory of the test's own, empty, on the file system of the build.

@@ -21,13 +21,13 @@ pub(super) fn dir() -> TempDir {
     tempfile::tempdir_in(base).expect("a directory")
 }
 
-fn open(path: &Path) -> OwnedFd {
+pub(super) fn open(path: &Path) -> OwnedFd {
     let mut options = fs::OpenOptions::new();
     options.read(true).write(true).create(true).truncate(false).custom_flags(libc::O_DIRECT);
     options.open(path).expect("O_DIRECT works here").into()
 }
 
-fn filled(len: usize, with: u8) -> Rc<Buffer> {
+pub(super) fn filled(len: usize, with: u8) -> Rc<Buffer> {
     let mut buffer = Buffer::alloc(len);
     buffer.as_bytes_mut().fill(with);
     Rc::new(buffer)
@@ -42,12 +42,12 @@ pub(super) async fn write_on(path: PathBuf) {
     }
 }
 
-async fn read(file: &File, at: u64, len: usize) -> Vec<u8> {
+pub(super) async fn read(file: &File, at: u64, len: usize) -> Vec<u8> {
     let (count, buffer) = file.read_at(Buffer::alloc(len), at, len).await;
     buffer.as_bytes()[..count.expect("it reads")].to_vec()
 }
 
-async fn round_trip(file: &File) {
+pub(super) async fn round_trip(file: &File) {
     for block in 0..8 {
         let written = file.write_at(&filled(BLOCK, block), 0, u64::from(block) * 4096).await;
         assert_eq!(written.expect("it writes"), BLOCK);

@@ -1,5 +1,6 @@
 //! Tests of the ring's executor.
 
+mod epoll;
 mod io;
 mod room;
 mod tasks;

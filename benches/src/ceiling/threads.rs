@@ -1,0 +1,107 @@
+//! The baseline without io_uring: one thread per request in flight, each making blocking calls.
+#![expect(unsafe_code, reason = "hands memory to the kernel; contracts in docs/unsafe.md")]
+
+use std::collections::VecDeque;
+use std::io;
+use std::os::fd::RawFd;
+use std::sync::LazyLock;
+use std::sync::mpsc::{Receiver, Sender, channel};
+use std::thread;
+
+use corelog::machine::Runtime;
+
+use super::ring::{Done, Sync};
+
+/// Deeper queues share these threads.
+const THREADS_MAX: usize = 256;
+
+/// True if io_uring is denied or missing, so that the baseline uses threads.
+pub(super) fn is_fallback() -> bool {
+    static IS: LazyLock<bool> = LazyLock::new(|| Runtime::best_available() == Runtime::Epoll);
+    *IS
+}
+
+pub(super) struct Request {
+    pub(super) slot: usize,
+    pub(super) fd: RawFd,
+    pub(super) memory: libc::iovec,
+    pub(super) position: u64,
+    /// `None` for a read.
+    pub(super) write: Option<Sync>,
+}
+
+// SAFETY: the memory is lent to the request until it completes.
+unsafe impl Send for Request {}
+
+impl Request {
+    /// Reports the completions that io_uring would.
+    ///
+    /// # Safety
+    ///
+    /// As for [`Threads::push`].
+    unsafe fn perform(self, done: &Sender<Done>) {
+        let Request { slot, fd, memory, position, write } = self;
+        let checked = |result: isize| u32::try_from(result).map_err(|_| io::Error::last_os_error());
+        let flags = if write == Some(Sync::Dsync) { libc::RWF_DSYNC } else { 0 };
+        let call = if write.is_some() { libc::pwritev2 } else { libc::preadv2 };
+        // SAFETY: guaranteed by the caller.
+        let result = checked(unsafe { call(fd, &memory, 1, position.cast_signed(), flags) });
+        let synced = (write == Some(Sync::LinkedFdatasync)).then(|| match result {
+            // SAFETY: the descriptor is open, and no memory is passed.
+            Ok(_) => checked(unsafe { libc::fdatasync(fd) } as isize),
+            Err(_) => Err(io::Error::from_raw_os_error(libc::ECANCELED)),
+        });
+        let _ = done.send(Done { slot, is_sync: false, result });
+        if let Some(result) = synced {
+            let _ = done.send(Done { slot, is_sync: true, result });
+        }
+    }
+}
+
+/// The threads end when this is dropped.
+pub(super) struct Threads {
+    /// Empty for a single slot, whose calls the caller makes itself.
+    threads: Vec<Sender<Request>>,
+    queued: Vec<Request>,
+    done: (Sender<Done>, Receiver<Done>),
+    received: VecDeque<Done>,
+}
+
+impl Threads {
+    pub(super) fn start(slots: usize) -> io::Result<Threads> {
+        let done = channel();
+        let start = |_| {
+            let ((sender, requests), done) = (channel::<Request>(), done.0.clone());
+            // SAFETY: by the contract of `push`.
+            let serve = move || requests.iter().for_each(|it| unsafe { it.perform(&done) });
+            thread::Builder::new().name("baseline-io".to_owned()).spawn(serve).map(|_| sender)
+        };
+        let count = if slots == 1 { 0 } else { slots.min(THREADS_MAX) };
+        let threads = (0..count).map(start).collect::<io::Result<_>>()?;
+        Ok(Threads { threads, queued: Vec::new(), done, received: VecDeque::new() })
+    }
+
+    /// # Safety
+    ///
+    /// The file stays open, and the memory mapped and otherwise unused, until the request completes.
+    pub(super) unsafe fn push(&mut self, request: Request) {
+        self.queued.push(request);
+    }
+
+    /// Starts the queued requests, and waits until `count` completions are available.
+    pub(super) fn submit(&mut self, count: usize) {
+        for request in self.queued.drain(..) {
+            match request.slot.checked_rem(self.threads.len()) {
+                Some(thread) => self.threads[thread].send(request).expect("the thread is running"),
+                // SAFETY: by the contract of `push`.
+                None => unsafe { request.perform(&self.done.0) },
+            }
+        }
+        let missing = count.saturating_sub(self.received.len());
+        self.received.extend(self.done.1.iter().take(missing));
+    }
+
+    pub(super) fn completion(&mut self) -> Option<Done> {
+        self.received.pop_front().or_else(|| self.done.1.try_recv().ok())
+    }
+}

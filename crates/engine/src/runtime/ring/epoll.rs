@@ -1,0 +1,191 @@
+//! The fallback for io_uring: epoll for readiness, and I/O threads for files.
+//!
+//! The loop sleeps in `ppoll`, because `epoll_wait` rounds its timeout up to a millisecond and older
+//! seccomp profiles deny `epoll_pwait2`.
+#![allow(unsafe_code, reason = "borrows the descriptors that operations hold: docs/unsafe.md")]
+
+use std::collections::{HashMap, VecDeque};
+use std::io;
+use std::mem::MaybeUninit;
+use std::num::NonZeroU64;
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd, RawFd};
+use std::sync::Arc;
+
+use rustix::event::epoll::{self, CreateFlags, EventData, EventFlags};
+use rustix::event::{PollFd, PollFlags, Timespec};
+use rustix::io::Errno;
+use rustix::thread::CpuSet;
+
+use super::io_threads::IoThreads;
+use super::remote::Remote;
+use super::request::{Action, Ended, Request, Wait};
+
+/// This many waits are passed to `ppoll` instead of being added to the epoll set. An embedder typically
+/// waits for one epoll set of its own, and adding that would walk all its members under a global lock.
+const DIRECT_WAITS: usize = 4;
+
+/// The key of the eventfd through which other threads wake the loop.
+const WAKE: u64 = u64::MAX;
+
+pub(super) struct Epoll {
+    set: OwnedFd,
+    /// Separate pools, so that slow syncs do not delay reads, nor reads appends.
+    readers: IoThreads,
+    writers: IoThreads,
+    direct: [Option<(u64, BorrowedFd<'static>)>; DIRECT_WAITS],
+    added: HashMap<u64, BorrowedFd<'static>>,
+    /// Completed waits that the loop has not taken yet.
+    ready: VecDeque<Ended>,
+}
+
+impl Epoll {
+    /// The I/O threads run on `cpus`.
+    pub(super) fn new(remote: &Arc<Remote>, cpus: CpuSet) -> io::Result<Epoll> {
+        let set = epoll::create(CreateFlags::CLOEXEC)?;
+        // Edge-triggered: each write is an event, and the counter is never read.
+        epoll::add(
+            &set,
+            remote.event(),
+            EventData::new_u64(WAKE),
+            EventFlags::IN | EventFlags::ET,
+        )?;
+        // The default slack of 50 microseconds is as long as the shortest timers.
+        let _ = rustix::thread::set_current_timer_slack(NonZeroU64::new(1_000));
+        Ok(Epoll {
+            set,
+            readers: IoThreads::start("corelog-read", remote, cpus)?,
+            writers: IoThreads::start("corelog-write", remote, cpus)?,
+            direct: [None; DIRECT_WAITS],
+            added: HashMap::new(),
+            ready: VecDeque::new(),
+        })
+    }
+
+    /// # Safety
+    ///
+    /// As for [`IoThreads::push`].
+    pub(super) unsafe fn push(&mut self, request: Request, key: u64) {
+        let threads = match request.action {
+            Action::Read(_) => &mut self.readers,
+            Action::Write(_) | Action::Fdatasync => &mut self.writers,
+        };
+        // SAFETY: guaranteed by the caller.
+        unsafe { threads.push(request, key) };
+    }
+
+    /// # Safety
+    ///
+    /// `fd` stays open until [`Epoll::take`] has returned `key`.
+    pub(super) unsafe fn push_wait(&mut self, fd: RawFd, key: u64) {
+        // SAFETY: `end_wait` forgets the descriptor before `take` can return the key.
+        let fd = unsafe { BorrowedFd::borrow_raw(fd) };
+        if let Some(free) = self.direct.iter_mut().find(|slot| slot.is_none()) {
+            *free = Some((key, fd));
+        } else if let Err(error) =
+            epoll::add(&self.set, fd, EventData::new_u64(key), EventFlags::IN)
+        {
+            // For example a regular file, which is always readable.
+            self.ready.push_back(Ended { key, result: -error.raw_os_error() });
+        } else {
+            self.added.insert(key, fd);
+        }
+    }
+
+    /// Completes a wait, unless it has completed already.
+    fn end_wait(&mut self, key: u64, result: i32) {
+        if let Some(slot) = self.direct.iter_mut().find(|slot| slot.is_some_and(|it| it.0 == key)) {
+            *slot = None;
+        } else if let Some(fd) = self.added.remove(&key) {
+            // Closing a duplicate would not remove it.
+            let _ = epoll::delete(&self.set, fd);
+        } else {
+            return;
+        }
+        self.ready.push_back(Ended { key, result });
+    }
+
+    fn waits(&self) -> usize {
+        self.direct.iter().flatten().count() + self.added.len()
+    }
+
+    pub(super) fn under_way(&self) -> usize {
+        self.ending() + self.waits() + self.ready.len()
+    }
+
+    pub(super) fn ending(&self) -> usize {
+        self.readers.in_flight() + self.writers.in_flight()
+    }
+
+    fn has_completions(&self) -> bool {
+        !self.ready.is_empty() || self.readers.has_completions() || self.writers.has_completions()
+    }
+
+    pub(super) fn has_news(&mut self) -> bool {
+        // The loop's next call reports a failure.
+        self.has_completions() || self.enter(Wait::No).is_err() || !self.ready.is_empty()
+    }
+
+    /// Completes the waits that are ready. Only after [`Remote::fall_asleep`] does the completion of
+    /// a file operation end the sleep.
+    pub(super) fn enter(&mut self, wait: Wait) -> io::Result<()> {
+        let timeout = match if self.has_completions() { Wait::No } else { wait } {
+            Wait::No if self.waits() == 0 => return Ok(()),
+            Wait::No => Some(Timespec::default()),
+            Wait::AtMost(time) => Timespec::try_from(time).ok(),
+            Wait::Ever => None,
+        };
+        match self.poll(timeout.as_ref()) {
+            Ok(()) | Err(Errno::INTR | Errno::NOMEM) => Ok(()),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    fn poll(&mut self, timeout: Option<&Timespec>) -> Result<(), Errno> {
+        let direct = self.direct;
+        let mut fds = [self.set.as_fd(); DIRECT_WAITS + 1];
+        let mut len = 1;
+        for (_, fd) in direct.iter().flatten() {
+            fds[len] = *fd;
+            len += 1;
+        }
+        let mut fds = fds.map(|fd| PollFd::from_borrowed_fd(fd, PollFlags::IN));
+        rustix::event::poll(&mut fds[..len], timeout)?;
+        let [is_set_ready, are_ready @ ..] = fds.map(|fd| !fd.revents().is_empty());
+        for ((key, _), is_ready) in direct.into_iter().flatten().zip(are_ready) {
+            if is_ready {
+                self.end_wait(key, 0);
+            }
+        }
+        if is_set_ready {
+            let mut events = [MaybeUninit::uninit(); 64];
+            for event in epoll::wait(&self.set, &mut events, Some(&Timespec::default()))?.0 {
+                self.end_wait({ event.data }.u64(), 0);
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn take(&mut self, into: &mut [Ended]) -> usize {
+        let mut count = self.ready.len().min(into.len());
+        into.iter_mut().zip(self.ready.drain(..count)).for_each(|(slot, ended)| *slot = ended);
+        count += self.writers.take(&mut into[count..]);
+        count + self.readers.take(&mut into[count..])
+    }
+
+    pub(super) fn cancel_wait(&mut self, key: u64) {
+        self.end_wait(key, -libc::ECANCELED);
+    }
+
+    pub(super) fn cancel_all(&mut self) {
+        let direct = self.direct.iter().flatten().map(|(key, _)| key);
+        let keys: Vec<u64> = direct.chain(self.added.keys()).copied().collect();
+        keys.into_iter().for_each(|key| self.cancel_wait(key));
+        self.readers.cancel_queued();
+        self.writers.cancel_queued();
+    }
+
+    #[cfg(test)]
+    pub(super) fn descriptor(&self) -> RawFd {
+        std::os::fd::AsRawFd::as_raw_fd(&self.set)
+    }
+}
