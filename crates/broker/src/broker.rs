@@ -61,9 +61,7 @@ pub struct Config {
     pub cpus: Option<Vec<usize>>,
     /// On a file system that refuses O_DIRECT. Default: the broker does not start.
     pub direct_io: DirectIo,
-    /// What drives the shards. `None`, the default: [`Runtime::Ring`], which needs less CPU under a
-    /// broker, or [`Runtime::Glommio`] where the kernel is too old for it. Another start may choose
-    /// another one.
+    /// What drives the shards. `None`, the default, selects [`Runtime::best_available`] at each start.
     pub runtime: Option<Runtime>,
     /// What the engine may use.
     pub engine: Limits,

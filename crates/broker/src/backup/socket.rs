@@ -101,11 +101,20 @@ pub(super) enum Command {
     Scrub,
 }
 
+/// A peer in another PID namespace has pid 0, which rustix's credentials cannot hold.
+fn uid_of(peer: &UnixStream) -> io::Result<u32> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build()?;
+    let _entered = runtime.enter();
+    peer.set_nonblocking(true)?;
+    let credentials = tokio::net::UnixStream::from_std(peer.try_clone()?)?.peer_cred();
+    peer.set_nonblocking(false)?;
+    Ok(credentials?.uid())
+}
+
 /// What `peer` requests, if it is root or this process's user.
 pub(super) fn read_request(mut peer: &UnixStream) -> io::Result<Command> {
-    let user = rustix::net::sockopt::socket_peercred(peer)?.uid;
-    if !user.is_root() && user != rustix::process::geteuid() {
-        let user = user.as_raw();
+    let user = uid_of(peer)?;
+    if user != 0 && user != rustix::process::geteuid().as_raw() {
         return Err(io::Error::other(format!("uid {user} is neither the broker's user nor root")));
     }
     let (began, mut request, mut chunk) = (Instant::now(), Vec::new(), [0; 1024]);

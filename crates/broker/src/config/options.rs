@@ -161,7 +161,7 @@ pub(super) const OPTIONS: &[Opt] = &[
     option!("direct_io", "WORD", DirectIo, broker.direct_io,
         "Without O_DIRECT support: required (fail to start) or preferred (start anyway)"),
     option!("runtime", "NAME" or "auto", Option<Runtime>, broker.runtime,
-        "I/O runtime: ring or glommio; by default ring if the kernel supports it"),
+        "I/O runtime: ring, glommio or epoll; by default ring, or epoll without io_uring"),
     Opt { key: "journal", value: "BOOL", set: set_journal, show: show_journal,
         help: "Share one write among small batches to many partitions: true, false or auto (when \
                it pays); by default auto in a data directory that was created without this option" },

@@ -190,3 +190,19 @@ fn other_protocols_are_closed_without_a_timeout_and_named() {
         until(cause, || fs::read_to_string(&log).unwrap().lines().any(is_logged));
     }
 }
+
+#[test]
+fn without_io_uring_it_falls_back_and_logs_that_once_unless_a_runtime_is_chosen() {
+    let dir = directory();
+    corelog_testkit::without_io_uring(rustix::io::Errno::PERM.raw_os_error(), || {
+        for (words, warnings) in [("", 1), ("--runtime epoll", 0)] {
+            let mut program = start(&dir, &format!("CORELOG_ROOT_PASSWORD={PASSWORD} {words}"));
+            Client::connect(address(&mut program)).log_in(PASSWORD).done();
+            let log = terminate(program);
+            assert_eq!(log.matches("allow io_uring_setup").count(), warnings, "{log}");
+        }
+        run(&dir, "--backup copy").unwrap();
+        let text = run(&dir, "CORELOG_ROOT_PASSWORD=iggy --runtime ring").unwrap_err();
+        assert!(text.contains("--runtime epoll"), "{text}");
+    });
+}

@@ -24,6 +24,12 @@ fn the_other_runtime_answers_the_same() {
     replay(Runtime::Ring);
 }
 
+#[test]
+fn the_recording_replays_without_io_uring() {
+    let errno = rustix::io::Errno::NOSYS.raw_os_error();
+    corelog_testkit::without_io_uring(errno, || replay(Runtime::Epoll));
+}
+
 fn replay(runtime: Runtime) {
     let broker = Running::start_with(move |config| config.runtime = Some(runtime));
     let mut clients: HashMap<u64, Client> = HashMap::new();
