@@ -7,11 +7,32 @@
 mod free;
 #[path = "../src/transport/remote_wake.rs"]
 mod remote_wake;
+#[path = "loom/runtime.rs"]
+mod runtime;
+#[path = "../src/transport/slab.rs"]
+mod slab;
 mod sync {
     pub(crate) use loom::sync::Mutex;
     pub(crate) use loom::sync::atomic::{
         AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering, fence,
     };
+
+    /// Publishes with release and acquire, as the standard one does.
+    pub(crate) struct OnceLock<T>(std::sync::OnceLock<T>, AtomicBool);
+
+    impl<T> OnceLock<T> {
+        pub(crate) fn new() -> Self {
+            OnceLock(std::sync::OnceLock::new(), AtomicBool::new(false))
+        }
+
+        pub(crate) fn set(&self, value: T) -> Result<(), T> {
+            self.0.set(value).map(|()| self.1.store(true, Ordering::Release))
+        }
+
+        pub(crate) fn get(&self) -> Option<&T> {
+            self.1.load(Ordering::Acquire).then(|| self.0.get().unwrap())
+        }
+    }
 
     /// A queue whose looks are weaker than the real one's, as [`super::Mailbox`].
     pub(crate) struct Queue<T> {
@@ -278,5 +299,26 @@ fn a_slot_has_one_holder() {
         thread.join().unwrap();
         let left = std::iter::from_fn(|| slots.take()).count();
         assert_eq!(left, SLOTS as usize, "a slot was lost");
+    });
+}
+
+/// `Replies::begin` against `Replies::fail_all`: a request is either refused or failed.
+#[test]
+fn closing_misses_no_slot_of_a_growing_slab() {
+    loom::model(|| {
+        let slab = slab::Slab::<sync::Mutex<bool>>::new(1);
+        slab.take().unwrap();
+        let table = Arc::new((slab, AtomicBool::new(false)));
+        let other = Arc::clone(&table);
+        let caller = loom::thread::spawn(move || {
+            let (slab, closed) = &*other;
+            let mut is_waiting = slab.get(slab.take().unwrap()).lock().unwrap();
+            *is_waiting = !closed.load(Ordering::Relaxed);
+        });
+        let (slab, closed) = &*table;
+        closed.store(true, Ordering::Relaxed);
+        slab.iter().for_each(|is_waiting| *is_waiting.lock().unwrap() = false);
+        caller.join().unwrap();
+        assert!(slab.iter().all(|is_waiting| !*is_waiting.lock().unwrap()), "a caller hangs");
     });
 }

@@ -3,10 +3,10 @@
 //! The first `capacity` slots are made at open. More are made only where callers hold on to answers
 //! that they have got but neither read nor dropped; each step doubles what is there.
 
-use std::sync::{OnceLock, PoisonError};
+use std::sync::PoisonError;
 
-use crate::transport::free::FreeStack;
-use crate::transport::sync::{AtomicU32, Mutex};
+use super::free::FreeStack;
+use super::sync::{AtomicU32, Mutex, OnceLock};
 
 /// The first chunk and up to 11 doublings: 2048 times the capacity.
 const CHUNKS: usize = 12;
@@ -32,7 +32,7 @@ impl<S: Default> Slab<S> {
     pub(crate) fn new(capacity: usize) -> Self {
         let bits = capacity.clamp(1, 1 << 20).next_power_of_two().ilog2();
         let slab = Slab {
-            chunks: [const { OnceLock::new() }; CHUNKS],
+            chunks: std::array::from_fn(|_| OnceLock::new()),
             bits,
             free: FreeStack::new(),
             made: Mutex::new(0),
@@ -58,9 +58,11 @@ impl<S: Default> Slab<S> {
         &self.entry(slot).item
     }
 
-    /// All slots that there are, in use or not.
+    /// All slots that there are, in use or not. A thread that takes a slot which this misses sees
+    /// everything that the caller stored before.
     pub(crate) fn iter(&self) -> impl Iterator<Item = &S> {
-        self.chunks.iter().filter_map(OnceLock::get).flatten().map(|entry| &entry.item)
+        let made = *self.made.lock().unwrap_or_else(PoisonError::into_inner);
+        self.chunks[..made].iter().filter_map(OnceLock::get).flatten().map(|entry| &entry.item)
     }
 
     fn entry(&self, slot: u32) -> &Entry<S> {
@@ -99,6 +101,7 @@ impl<S: Default> Slab<S> {
 }
 
 #[cfg(test)]
+#[cfg(not(loom))]
 mod tests {
     use std::collections::HashSet;
     use std::sync::Arc;

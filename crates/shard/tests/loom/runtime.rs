@@ -1,0 +1,137 @@
+//! The engine's lock-free stacks: returned leases and tasks that other threads woke.
+//!
+//! The engine's dependencies do not compile with `--cfg loom`. `scripts/loom.sh` therefore extracts
+//! its modules `lease` and `remote`, and this file stands in for what they import.
+#![allow(dead_code, unused_unsafe, reason = "the models use parts of the modules, with safe mocks")]
+
+use std::sync::Arc;
+
+use loom::cell::Cell;
+use loom::sync::Notify;
+use loom::thread;
+
+include!(env!("CORELOG_LOOM_MODULES"));
+
+loom::lazy_static! {
+    static ref EVENT: Notify = Notify::new();
+    static ref LINKS: [remote::Link; 2] = Default::default();
+    /// Plain memory that a stack hands over. Loom reports any access that is not ordered.
+    static ref MEMORY: [Cell<bool>; 2] = Default::default();
+}
+
+mod buffer {
+    /// A buffer whose last owner reuses the memory.
+    #[derive(Clone, Default)]
+    pub(super) struct RealBytes(pub(super) std::rc::Rc<[u8; 2]>);
+
+    impl RealBytes {
+        pub(super) fn charged(&self) -> usize {
+            0
+        }
+    }
+
+    impl AsRef<[u8]> for RealBytes {
+        fn as_ref(&self) -> &[u8] {
+            &*self.0
+        }
+    }
+
+    impl Drop for RealBytes {
+        fn drop(&mut self) {
+            if std::rc::Rc::strong_count(&self.0) == 1 && !std::thread::panicking() {
+                super::MEMORY[0].set(true);
+            }
+        }
+    }
+}
+
+mod tasks {
+    use std::num::NonZero;
+    use std::ptr::NonNull;
+
+    /// A task, by its index.
+    pub(super) struct Ready(pub(super) usize);
+
+    impl Ready {
+        pub(super) fn into_raw(self) -> NonNull<()> {
+            NonNull::without_provenance(NonZero::<usize>::MIN.saturating_add(self.0))
+        }
+
+        pub(super) fn from_raw(raw: NonNull<()>) -> Ready {
+            Ready(raw.addr().get() - 1)
+        }
+
+        pub(super) fn metadata(&self) -> &super::remote::Link {
+            &super::LINKS[self.0]
+        }
+    }
+}
+
+mod io {
+    pub(super) fn send_message(_ring: std::os::fd::BorrowedFd<'_>) -> Result<(), ()> {
+        Err(())
+    }
+
+    pub(super) fn write<F>(_event: F, bytes: &[u8]) -> usize {
+        super::EVENT.notify();
+        bytes.len()
+    }
+}
+
+fn model(run: fn()) {
+    let mut model = loom::model::Builder::new();
+    model.preemption_bound = Some(2);
+    model.check(move || {
+        // Initialising these on another thread would order it with this one.
+        let _ = (&*EVENT, &*LINKS, &*MEMORY);
+        run();
+    });
+}
+
+#[test]
+fn a_buffer_is_reused_only_after_its_readers() {
+    model(|| {
+        let (leases, buffer) = (lease::Leases::new(2, 2), buffer::RealBytes::default());
+        let readers = [0..1, 1..2].map(|range| {
+            let view = leases.lend(&buffer, range);
+            thread::spawn(move || {
+                assert!(!MEMORY[0].get(), "reused while it is lent");
+                drop(view);
+            })
+        });
+        drop(buffer);
+        while !MEMORY[0].get() {
+            thread::yield_now();
+            leases.reclaim();
+        }
+        readers.into_iter().for_each(|reader| reader.join().unwrap());
+    });
+}
+
+#[test]
+fn woken_tasks_reach_an_executor_that_falls_asleep() {
+    model(|| {
+        let event = std::fs::File::open("/dev/null").unwrap().into();
+        let remote = Arc::new(remote::Remote::new(event, None));
+        let wakers = [0, 1].map(|task| {
+            let remote = Arc::clone(&remote);
+            thread::spawn(move || {
+                MEMORY[task].set(true);
+                remote.push(tasks::Ready(task));
+            })
+        });
+        let mut ran = 0;
+        while ran < wakers.len() {
+            remote.fall_asleep();
+            if remote.is_empty() {
+                EVENT.wait();
+            }
+            remote.awake();
+            remote.take(|task| {
+                assert!(MEMORY[task.0].replace(false), "a task ran twice");
+                ran += 1;
+            });
+        }
+        wakers.into_iter().for_each(|waker| waker.join().unwrap());
+    });
+}
