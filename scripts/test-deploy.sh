@@ -1,0 +1,174 @@
+#!/usr/bin/env bash
+# Tests scripts/deploy without a container engine. Brokers run with the Dockerfile's command and
+# environment, as PID 1 with a read-only root and an arbitrary uid. Their metrics feed the alert rules.
+# Usage: scripts/test-deploy.sh target/PROFILE
+# Needs root, the tools below, and the CLI from `scripts/interop.sh --build` or CORELOG_IGGY_CLI.
+set -euo pipefail
+# In its own namespaces, the default ports are free and no process outlives the script.
+[ $$ = 1 ] || exec unshare --net --pid --kill-child --mount-proc "$0" "$@"
+bin=$(realpath "${1:?usage: $0 target/PROFILE}")
+cd "$(dirname "$0")/.."
+. scripts/steps.sh
+cli=${CORELOG_IGGY_CLI:-$PWD/target/interop/debug/iggy}
+for tool in bwrap curl ip jq openssl promtool setpriv "$cli"; do
+  command -v "$tool" >/dev/null || fail "$tool is missing; see the top of this script"
+done
+deploy=$PWD/scripts/deploy
+mkdir -p target
+scratch=$(mktemp -d "$PWD/target/deploy.XXXXXX")
+trap '[ $? = 0 ] || tail -n 20 "$scratch"/*.log || true; rm -rf "$scratch"' EXIT
+cd "$scratch"
+ip link set lo up
+umask 022
+
+instruction() { sed -n "s/^$1 //p" "$deploy/Dockerfile"; }
+mapfile -t environment < <(instruction ENV && sed -n 's/^ *\(CORELOG_.*\): /\1=/p' "$deploy/service.yaml")
+mapfile -t entrypoint < <(instruction ENTRYPOINT | jq -r '.[]')
+mapfile -t healthcheck < <(instruction 'HEALTHCHECK .* CMD' | jq -r '.[]')
+read -ra volume_mode < <(instruction 'RUN install' | sed 's/ [^ ]*$//')
+volume=$(instruction VOLUME)
+mkdir secrets
+echo from-a-file >secrets/root-password
+openssl rand -base64 32 >secrets/cluster
+
+# container NAME [ARGUMENT..]: `docker run --read-only --cap-drop ALL --user 54321`, on the volume NAME.
+container() {
+  install "${volume_mode[@]}" "$1"
+  bwrap --unshare-pid --as-pid-1 --info-fd 3 --chdir / --proc /proc --dev /dev --ro-bind /sys /sys \
+    --ro-bind /usr /usr --ro-bind /lib /lib --ro-bind-try /lib64 /lib64 --ro-bind "$bin" /usr/local/bin \
+    --dir /run/secrets --ro-bind secrets /run/secrets --dir "$volume" --bind "$1" "$volume" --remount-ro / \
+    setpriv --reuid 54321 --regid 0 --clear-groups --inh-caps -all --bounding-set -all \
+    env -i PATH=/usr/local/bin "${environment[@]}" "${entrypoint[@]}" "${@:2}"
+}
+once() { container "$@" 3>/dev/null; }
+eventually() {
+  local deadline=$((SECONDS + 60))
+  until "$@"; do
+    ((SECONDS < deadline)) || fail "timed out: $*"
+    sleep 0.1
+  done
+}
+declare -A job pid
+start() {
+  : >"$1.log"
+  container "$@" 3>"$1.info" >>"$1.log" 2>&1 &
+  job[$1]=$!
+  eventually grep -q '^listening on' "$1.log"
+  pid[$1]=$(jq '."child-pid"' "$1.info")
+  grep -q '^NSpid:.*\s1$' "/proc/${pid[$1]}/status" || fail "$1 is not PID 1"
+}
+stop() {
+  kill -TERM "${pid[$1]}"
+  eventually test ! -e "/proc/${pid[$1]}"
+  wait "${job[$1]}" || fail "$1 exited with $? after SIGTERM"
+}
+# Without the user's contexts and keyring.
+iggy() {
+  timeout 60 env -i HOME="$scratch" DBUS_SESSION_BUS_ADDRESS="unix:path=$scratch/none" \
+    "$cli" --tcp-server-address 127.0.0.1:8090 -u iggy -p from-a-file "$@"
+}
+
+# scrape NAME PATTERN [PORT..]: saves the samples as Prometheus labels them; fails without PATTERN.
+scrape() {
+  local port
+  for port in 9090 "${@:3}"; do
+    { curl -fs --noproxy '*' "http://127.0.0.1:$port/metrics" && echo 'up 1' || echo 'up 0'; } |
+      sed -E "/^(#|$)/d; s/^(\w+) /\1{} /; s/\{/{job=\"corelog\",instance=\"$port\",/"
+  done >"$1.prom"
+  grep -q "$2" "$1.prom"
+}
+metrics=$(grep -o 'corelog_\w*' "$deploy/alerts.yaml" | sort -u)
+
+# fires BEFORE AFTER [ALERT..]: exactly these alerts fire when one scrape is followed by 90 minutes
+# of the other. promtool's clock starts at 0, so timestamps are shifted.
+fires() {
+  echo "from $1 to $2, expecting: ${*:3}"
+  jq -n --arg rules "$deploy/alerts.yaml" --args '
+    def samples: [split("\n")[] | capture("(?<key>.*) (?<value>.*)")
+      | if .key | contains("_timestamp_seconds") then .value |= (tonumber - now | floor) else . end];
+    ($before | samples | from_entries) as $first
+    | {rule_files: [$rules], tests: [{
+        interval: "1m",
+        input_series: $after | samples | map({series: .key, values: "\($first[.key] // "_") \(.value)+0x90"}),
+        promql_expr_test: [{
+          expr: "max by (alertname) (max_over_time(ALERTS{alertstate=\"firing\"}[2h]))",
+          eval_time: "90m",
+          exp_samples: $ARGS.positional | map({labels: "{alertname=\"Corelog\(.)\"}", value: 1})}]}]}' \
+    --arg before "$(grep -wF -e up -e "$metrics" "$1.prom")" \
+    --arg after "$(grep -wF -e up -e "$metrics" "$2.prom")" "${@:3}" >test.json
+  promtool test rules test.json
+}
+
+step "the rules and the seccomp recipe"
+promtool check rules --lint-fatal "$deploy/alerts.yaml"
+jq -n '{defaultAction: "SCMP_ACT_ERRNO", syscalls: [["io_uring_setup", "swapon"], ["io_uring_enter"]]
+    | map({names: ., action: "SCMP_ACT_KILL"})}' | jq -f "$deploy/allow-io-uring.jq" |
+  jq -e '. == {defaultAction: "SCMP_ACT_ERRNO", syscalls: [{names: ["swapon"], action: "SCMP_ACT_KILL"},
+    {names: ["io_uring_setup", "io_uring_enter", "io_uring_register"], action: "SCMP_ACT_ALLOW"}]}'
+
+step "one node keeps a message across SIGTERM"
+start single
+"${healthcheck[@]}"
+scrape started '^up.* 1$'
+iggy stream create shop
+iggy topic create shop orders 1 none
+iggy message send --partition-id 0 shop orders first-order
+once single --backup "$volume/backup"
+scrape used '^up.* 1$'
+fires started used
+stop single
+start single
+iggy message poll shop orders 0 --offset 0 | grep first-order
+stop single
+
+step "damage"
+start single
+segment=$(grep -rl --include '*.log' first-order single/data)
+printf X | dd of="$segment" bs=1 seek="$(grep -abo first-order "$segment" | cut -d: -f1)" conv=notrunc,fsync status=none
+! iggy message poll shop orders 0 --offset 0 || fail "a damaged message was served"
+eventually scrape damaged '^corelog_damaged_segments.* 1$'
+fires used damaged DamageFound DataDamaged
+stop single
+
+step "certificates"
+for days in 90 3; do
+  openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -noenc -subj /CN=localhost -days $days \
+    -keyout secrets/key -out secrets/cert
+  chmod g+r secrets/key
+  start tls --tls-cert /run/secrets/cert --tls-key /run/secrets/key
+  scrape $days-days '^up.* 1$'
+  stop tls
+done
+fires 90-days 90-days
+fires 90-days 3-days CertificateExpiring
+
+step "a cluster with tiering and the journal"
+environment+=(CORELOG_CLUSTER_SECRET_FILE=/run/secrets/cluster CORELOG_SHARDS=1)
+for n in 0 1 2; do
+  start node$n --listen 127.0.0.1:809$n --metrics 127.0.0.1:909$n --cluster-listen 127.0.0.1:810$n \
+    --tier "$volume/bucket" --journal --journal-bytes 1MiB
+done
+cluster() { once node0 --cluster-listen 127.0.0.1:8100 --cluster "$@"; }
+# A scrape stands for 90 minutes, so it must not catch a short wait for the bucket or the lease.
+settled() { scrape "$1" "$2" 9091 9092 && ! grep -q '^corelog_tier_catalog_current.* 0$' "$1.prom"; }
+members_up() {
+  settled "$1" 'cluster_leader.* 1$' && [ "$(grep -c 'cluster_peer_up.* 1$' "$1.prom")" = "$2" ]
+}
+eventually settled apart 'cluster_leader.* 0$'
+fires apart apart NoLeader
+cluster init
+cluster add 127.0.0.1:8101
+cluster add 127.0.0.1:8102
+eventually members_up joined 3
+fires apart joined
+stop node2
+eventually members_up degraded 2
+fires joined degraded Down PeerDown
+stop node1
+stop node0
+
+step "every metric of the rules exists"
+for metric in $metrics; do
+  grep -q "^$metric{" ./*.prom || fail "no broker reported $metric"
+done
+summary
