@@ -1,4 +1,4 @@
-//! An executor's buffer pool, moved onto 2 MiB pages after the fact.
+//! An executor's buffer pool, moved onto huge pages after the fact.
 //!
 //! glommio allocates its pool in `make()`, through the host's allocator, and registers it with its
 //! three rings, which pins every page where it is. Pinned pages cannot be collapsed into huge ones.
@@ -11,9 +11,10 @@
 
 use std::fs;
 use std::io;
+use std::ops::Range;
 use std::os::fd::RawFd;
 
-use crate::runtime::memory::huge_alloc::HUGE;
+use crate::runtime::memory::huge_alloc::huge_page_bytes;
 use crate::runtime::memory::pages::{PoolPages, SmallBecause, is_huge_but_for, is_switched_off};
 
 /// A pool as the kernel has it registered.
@@ -28,7 +29,7 @@ struct Pool {
 /// address of a pool buffer, on the executor's thread, with no I/O in flight. After an error the
 /// executor must not be used: its pool may no longer be registered.
 pub(in crate::runtime) fn collapse(address: usize, pool_len: usize) -> io::Result<PoolPages> {
-    if pool_len < 2 * HUGE {
+    if pool_len < 2 * huge_page_bytes() {
         return Ok(PoolPages::Small(SmallBecause::PoolSize));
     }
     let Some(pool) = find(address) else {
@@ -100,21 +101,25 @@ fn registered(fdinfo: &str, address: usize) -> Option<(usize, usize)> {
 
 impl Pool {
     fn is_mostly_huge(&self) -> bool {
-        // Its two ends may share their huge page with others.
-        is_huge_but_for(2 * HUGE, self.start, self.len)
+        is_huge_but_for(self.len - self.whole_pages().len(), self.start, self.len)
+    }
+
+    /// The pool without its two ends, which may share their huge page with other memory.
+    fn whole_pages(&self) -> Range<usize> {
+        let huge = huge_page_bytes();
+        self.start.next_multiple_of(huge)..(self.start + self.len) / huge * huge
     }
 
     /// Asks the kernel to move the pool onto huge pages, now.
     fn request_collapse(&self) -> io::Result<()> {
         /// Since Linux 6.1; the libc crate does not have it yet.
         const MADV_COLLAPSE: libc::c_int = 25;
-        let first = self.start.next_multiple_of(HUGE);
-        let end = (self.start + self.len) / HUGE * HUGE;
+        let pages = self.whole_pages();
         for request in [libc::MADV_HUGEPAGE, MADV_COLLAPSE] {
-            let range = std::ptr::with_exposed_provenance_mut(first);
+            let range = std::ptr::with_exposed_provenance_mut(pages.start);
             // SAFETY: the range lies within the pool, which the executor keeps alive. Both requests
             // change where the bytes are in physical memory, not what they are.
-            if unsafe { libc::madvise(range, end - first, request) } < 0 {
+            if unsafe { libc::madvise(range, pages.len(), request) } < 0 {
                 return Err(io::Error::last_os_error());
             }
         }

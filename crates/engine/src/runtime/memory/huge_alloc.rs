@@ -1,15 +1,21 @@
-//! A global allocator that puts buffer pools on 2 MiB pages, for binaries that want to install it.
+//! A global allocator that puts buffer pools on huge pages, for binaries that want to install it.
 #![allow(unsafe_code, reason = "a global allocator is unsafe by its trait")]
 
 use std::alloc::{GlobalAlloc, Layout, System};
 
 use rustix::mm::Advice;
 
-/// The size of a huge page of x86-64 and of aarch64 with 4 KiB pages.
-pub(in crate::runtime) const HUGE: usize = 2 << 20;
+/// The size of a transparent huge page: 2 MiB, 32 MiB or 512 MiB for pages of 4, 16 or 64 KiB.
+/// It is computed, because an allocator cannot read it from a file.
+pub(in crate::runtime) fn huge_page_bytes() -> usize {
+    // SAFETY: reads a constant of the process, and does not allocate.
+    let page = usize::try_from(unsafe { libc::sysconf(libc::_SC_PAGESIZE) }).unwrap_or(4096);
+    // A huge page replaces one page of page table entries.
+    page * (page / size_of::<u64>())
+}
 
 /// The system's allocator, but for allocations that look like a pool of I/O buffers (aligned to
-/// 4096 bytes, 2 MiB or more): those are aligned to 2 MiB and given huge pages, so that the device
+/// 4096 bytes, a huge page or more): those are aligned to and given huge pages, so that the device
 /// sees them in a few large pieces.
 ///
 /// A library may not choose its host's allocator; a binary can:
@@ -26,8 +32,8 @@ pub struct HugePageAlloc;
 
 /// The layout in which `layout` is allocated, where it is a pool's.
 fn pool_layout(layout: Layout) -> Option<Layout> {
-    if layout.align() == 4096 && layout.size() >= HUGE {
-        Layout::from_size_align(layout.size(), HUGE).ok()
+    if layout.align() == 4096 && layout.size() >= huge_page_bytes() {
+        Layout::from_size_align(layout.size(), huge_page_bytes()).ok()
     } else {
         None
     }
@@ -45,7 +51,7 @@ unsafe impl GlobalAlloc for HugePageAlloc {
         // SAFETY: the size is that of `layout`, not zero by the caller's contract.
         let start = unsafe { System.alloc(pool) };
         if !start.is_null() {
-            let len = pool.size() / HUGE * HUGE;
+            let len = pool.size() / pool.align() * pool.align();
             // SAFETY: the range was allocated above, and the advice changes no contents. An error
             // leaves small pages, which is correct as well.
             let _ = unsafe { rustix::mm::madvise(start.cast(), len, Advice::LinuxHugepage) };
@@ -101,13 +107,13 @@ mod tests {
 
     #[test]
     fn pools_are_aligned_to_huge_pages_and_survive_every_way_of_growing() {
-        let (small, pool) = (layout(4096, 4096), layout(5 << 20, 4096));
+        let (small, pool) = (layout(4096, 4096), layout(huge_page_bytes() + (1 << 20), 4096));
         // SAFETY: layouts are those of the allocations; nothing is read that was not written.
         unsafe {
             let start = HugePageAlloc.alloc(small);
             start.write_bytes(0xA5, small.size());
             let grown = HugePageAlloc.realloc(start, small, pool.size());
-            assert_eq!(grown.addr() % HUGE, 0);
+            assert_eq!(grown.addr() % huge_page_bytes(), 0);
             assert_eq!((*grown, *grown.add(4095)), (0xA5, 0xA5));
             let shrunk = HugePageAlloc.realloc(grown, pool, small.size());
             assert_eq!((*shrunk, *shrunk.add(4095)), (0xA5, 0xA5));
@@ -120,8 +126,9 @@ mod tests {
 
     #[test]
     fn other_allocations_are_the_systems() {
-        assert!(pool_layout(layout(HUGE, 8)).is_none());
-        assert!(pool_layout(layout(HUGE - 1, 4096)).is_none());
-        assert_eq!(pool_layout(layout(HUGE, 4096)), Some(layout(HUGE, HUGE)));
+        let huge = huge_page_bytes();
+        assert!(pool_layout(layout(huge, 8)).is_none());
+        assert!(pool_layout(layout(huge - 1, 4096)).is_none());
+        assert_eq!(pool_layout(layout(huge, 4096)), Some(layout(huge, huge)));
     }
 }

@@ -6,10 +6,10 @@ use std::fs;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum PoolPages {
-    /// 2 MiB pages from the start: those of the ring runtime, or given by the host's allocator (such as
+    /// Huge pages from the start: those of the ring runtime, or given by the host's allocator (such as
     /// [`crate::machine::HugePageAlloc`]) or its system-wide setting.
     Huge,
-    /// 2 MiB pages, collapsed by us.
+    /// Huge pages, collapsed by us.
     Collapsed,
     /// Small pages, and why.
     Small(SmallBecause),

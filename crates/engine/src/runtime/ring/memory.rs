@@ -11,7 +11,7 @@ use corelog_io::BLOCK;
 use rustix::mm::{Advice, MapFlags, ProtFlags, madvise, mmap_anonymous, munmap};
 
 use super::buddy::{Buddy, ORDER_MAX};
-use crate::runtime::memory::huge_alloc::HUGE;
+use crate::runtime::memory::huge_alloc::huge_page_bytes;
 use crate::runtime::memory::pages::{self, PoolPages, SmallBecause};
 
 /// As much as the kernel registers in one piece.
@@ -35,14 +35,15 @@ impl Pool {
     pub(super) fn new(len: usize, huge: bool) -> io::Result<Rc<Pool>> {
         let len = len / BLOCK * BLOCK;
         let blocks = u32::try_from(len / BLOCK).map_err(|_| io::ErrorKind::OutOfMemory)?;
+        let align = if len < huge_page_bytes() { BLOCK } else { huge_page_bytes() };
         // So much more that an aligned start lies inside.
-        let map_len = len.checked_add(HUGE).ok_or(io::ErrorKind::OutOfMemory)?;
+        let map_len = len.checked_add(align).ok_or(io::ErrorKind::OutOfMemory)?;
         let access = ProtFlags::READ | ProtFlags::WRITE;
         // SAFETY: a new private anonymous mapping at an address of the kernel's choice.
         let map = unsafe { mmap_anonymous(ptr::null_mut(), map_len, access, MapFlags::PRIVATE) }?;
         let map = map.cast::<u8>();
-        // SAFETY: less than a huge page, by which the mapping is longer than `len`.
-        let start = unsafe { map.add(map.align_offset(HUGE)) };
+        // SAFETY: less than `align`, by which the mapping is longer than `len`.
+        let start = unsafe { map.add(map.align_offset(align)) };
         let free = RefCell::new(Buddy::new(blocks));
         let pages = PoolPages::Small(SmallBecause::NotWanted);
         let registered = Cell::new(false);
@@ -56,7 +57,7 @@ impl Pool {
     fn fault_in(&mut self, huge: bool) -> io::Result<()> {
         self.pages = match huge {
             false => PoolPages::Small(SmallBecause::NotWanted),
-            true if self.len < 2 * HUGE => PoolPages::Small(SmallBecause::PoolSize),
+            true if self.len < 2 * huge_page_bytes() => PoolPages::Small(SmallBecause::PoolSize),
             true => self.advise(),
         };
         // SAFETY: the range is of our mapping, and keeps its contents.
@@ -85,7 +86,7 @@ impl Pool {
 
     /// True where all but an end shorter than a huge page lies on huge pages.
     fn is_huge(&self) -> bool {
-        pages::is_huge_but_for(HUGE, self.start.addr(), self.len)
+        pages::is_huge_but_for(self.len % huge_page_bytes(), self.start.addr(), self.len)
     }
 
     /// On what pages it lies.
