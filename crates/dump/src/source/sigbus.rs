@@ -55,7 +55,7 @@ impl Guard {
             place.start.compare_exchange(0, usize::MAX, Ordering::AcqRel, Ordering::Relaxed).is_ok()
         })?;
         TABLE[place].was_cut.store(false, Ordering::Relaxed);
-        TABLE[place].end.store(end, Ordering::Relaxed);
+        TABLE[place].end.store(end, Ordering::Release);
         TABLE[place].start.store(start, Ordering::Release);
         Some(Guard { place })
     }
@@ -80,7 +80,9 @@ extern "C" fn on_bus_error(signal: c_int, info: *mut siginfo_t, _context: *mut c
     for place in &TABLE {
         let start = place.start.load(Ordering::Acquire);
         let end = place.end.load(Ordering::Acquire);
-        if start <= address && address < end {
+        // Another thread may have reused the entry between the two loads.
+        let is_one_range = start != 0 && place.start.load(Ordering::Relaxed) == start;
+        if is_one_range && start <= address && address < end {
             let page = address & !(PAGE_BYTES.load(Ordering::Relaxed) - 1);
             let flags = libc::MAP_PRIVATE | libc::MAP_ANONYMOUS | libc::MAP_FIXED;
             // SAFETY: the range is part of a mapping that its owner keeps while it is in the table

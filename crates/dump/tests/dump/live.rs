@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::{Child, Stdio};
 use std::time::{Duration, Instant};
 
-use rustix::fs::{FlockOperation, flock};
+use rustix::fs::{FlockOperation, OFlags, flock};
 
 use crate::support::{Scratch, Segment, binary, log_flags, reads_around_the_cache, verify_one};
 
@@ -105,5 +105,5 @@ fn reads_around_the_cache_if(waiting: &mut Waiting, direct: bool) -> bool {
     }
     // It has had the time to change its mind.
     std::thread::sleep(Duration::from_millis(100));
-    log_flags(&waiting.0).iter().all(|flags| flags & 0o40000 == 0)
+    log_flags(&waiting.0).iter().all(|flags| flags & OFlags::DIRECT.bits() == 0)
 }

@@ -117,10 +117,9 @@ pub(crate) fn dump_with_input<A: AsRef<OsStr>>(
 
 /// Waits until a running program has a log open with O_DIRECT; false where it does not come to that.
 pub(crate) fn reads_around_the_cache(child: &Child) -> bool {
-    const O_DIRECT: u32 = 0o40000;
     let began = Instant::now();
     while began.elapsed() < Duration::from_secs(5) {
-        if log_flags(child).iter().any(|flags| flags & O_DIRECT != 0) {
+        if log_flags(child).iter().any(|flags| flags & rustix::fs::OFlags::DIRECT.bits() != 0) {
             return true;
         }
     }
