@@ -4,7 +4,9 @@
 #![forbid(unsafe_code)]
 
 pub mod archive;
+pub mod block;
 pub mod fuse;
+pub mod machine;
 pub mod process;
 mod seccomp;
 pub mod small_disk;

@@ -20,7 +20,7 @@ const OURS: &[(&str, &[&str])] = &[
     ("corelog-broker", &["corelog", "corelog-cluster", "corelog-format", "corelog-tier"]),
     ("corelog-bench", &["corelog", "corelog-format"]),
     ("corelog-peers", &["corelog"]),
-    ("corelog-interop", &[]),
+    ("corelog-interop", &["corelog-testkit"]),
     ("corelog-testkit", &[]),
     ("corelog-tidy", &[]),
 ];

@@ -1,26 +1,15 @@
 //! A recorded device, as a block device of this machine, and file systems on it.
-//!
-//! Whatever is attached and mounted here is taken down again in its order when it is dropped. If
-//! the process is killed the kernel does it: the program runs in a mount namespace of its own
-//! ([`super::machine`]), and a loop device goes with its last user once it is mounted.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::{Duration, Instant};
 
-use fuser::{BackgroundSession, Config, MountOption};
-use rustix::io::Errno;
-use rustix::mount::{UnmountFlags, unmount};
+use corelog_testkit::block::BlockDevice;
 use tempfile::TempDir;
 
 use super::image::Image;
 use super::machine::{Trouble, run};
-use super::recorder::{FILE, Recorder, Recording};
-
-/// What is busy is tried again this long: an io_uring lets go of its files a while after its
-/// process has ended.
-const PATIENCE: Duration = Duration::from_secs(20);
+use super::recorder::{Recorder, Recording};
 
 /// The UUID of every XFS here, and its bytes, which each block of its metadata has.
 const XFS_UUID: &str = "636f7265-6c6f-672d-706f-776572637574";
@@ -87,7 +76,7 @@ impl FileSystem {
                 command.args(["-q", "-f", "-K", "-m"]).arg(format!("uuid={XFS_UUID}"))
             }
         };
-        run(command.arg(&device.node))?;
+        run(command.arg(device.block.node()))?;
         device.detach()
     }
 }
@@ -95,13 +84,8 @@ impl FileSystem {
 /// A device that is attached, and what is mounted on it.
 #[derive(Debug)]
 pub struct Device {
-    /// `/dev/loopN`.
-    node: PathBuf,
-    /// The loop device goes by itself when its last user does.
-    leaves: bool,
-    mounted: bool,
-    /// Mounted in `dir`/fuse.
-    session: Option<BackgroundSession>,
+    /// First, so that it is unmounted before `dir` is removed.
+    block: BlockDevice,
     recording: Recording,
     dir: TempDir,
 }
@@ -118,41 +102,9 @@ impl Device {
         for made in [&fuse, &point] {
             fs::create_dir(made).map_err(|error| Trouble::new("make", made, &error))?;
         }
-        let failed = |error| Trouble::new("mount a FUSE file system on", &fuse, &error);
+        let failed = |error| Trouble::new("start the recorder of", &fuse, &error);
         let (recorder, recording) = Recorder::new(image, seed).map_err(failed)?;
-        let mut config = Config::default();
-        config.mount_options = vec![MountOption::FSName("recorder".to_owned())];
-        let session = fuser::spawn_mount(recorder, &fuse, &config).map_err(failed)?;
-        let mut device = Device {
-            node: PathBuf::new(),
-            leaves: true,
-            mounted: false,
-            session: Some(session),
-            recording,
-            dir,
-        };
-        let mut losetup = Command::new("losetup");
-        losetup.args(["--find", "--show", "--direct-io=on"]).arg(fuse.join(FILE));
-        device.node = PathBuf::from(run(&mut losetup)?.trim());
-        device.leaves = false;
-        device.check()?;
-        Ok(device)
-    }
-
-    /// A loop device that went through the page cache, or swallowed flushes, would prove nothing.
-    fn check(&self) -> Result<(), Trouble> {
-        let name = self.node.file_name().unwrap_or_default();
-        let sys = Path::new("/sys/block").join(name);
-        for (file, wanted) in [("loop/dio", "1"), ("queue/write_cache", "write back")] {
-            let path = sys.join(file);
-            let said = fs::read_to_string(&path);
-            let said = said.map_err(|error| Trouble::new("read", &path, &error))?;
-            if said.trim() != wanted {
-                let what = format!("reports {:?}; the harness needs {wanted:?}", said.trim());
-                return Err(Trouble { doing: format!("look at {}", path.display()), what });
-            }
-        }
-        Ok(())
+        Ok(Device { block: BlockDevice::attach(recorder, &fuse)?, recording, dir })
     }
 
     /// Mounts the file system that is on the device; its journal is replayed. Returns where.
@@ -160,30 +112,14 @@ impl Device {
     /// # Errors
     /// The kernel does not take it: it says why in its log.
     pub fn mount(&mut self, fs: FileSystem) -> Result<PathBuf, Trouble> {
-        let point = self.point();
-        let mut mount = Command::new("mount");
-        mount.args(["-t", fs.name()]);
+        let point = self.dir.path().join("disk");
+        let mut arguments = vec!["-t", fs.name()];
         if fs == FileSystem::Xfs {
             // Other cuts of the same file system may be mounted.
-            mount.args(["-o", "nouuid"]);
+            arguments.extend(["-o", "nouuid"]);
         }
-        run(mount.arg(&self.node).arg(&point))?;
-        self.mounted = true;
-        self.leave()?;
+        self.block.mount(&arguments, &point)?;
         Ok(point)
-    }
-
-    /// Lets the loop device go as soon as nobody uses it, and not before.
-    fn leave(&mut self) -> Result<(), Trouble> {
-        if !self.leaves {
-            self.leaves = true;
-            run(Command::new("losetup").arg("--detach").arg(&self.node))?;
-        }
-        Ok(())
-    }
-
-    fn point(&self) -> PathBuf {
-        self.dir.path().join("disk")
     }
 
     /// What is being recorded.
@@ -196,53 +132,8 @@ impl Device {
     /// # Errors
     /// Something stays in use.
     pub fn detach(mut self) -> Result<Image, Trouble> {
-        self.take_down()?;
+        self.block.detach()?;
         Ok(self.recording.image())
-    }
-
-    fn take_down(&mut self) -> Result<(), Trouble> {
-        if self.mounted {
-            until_free(&self.point())?;
-            self.mounted = false;
-        }
-        self.leave()?;
-        if let Some(session) = self.session.take() {
-            let fuse = self.dir.path().join("fuse");
-            until_free(&fuse)?;
-            match session.join() {
-                // It is unmounted, and how the last wait for a request ends depends on the moment.
-                Err(error) if error.raw_os_error() == Some(Errno::CONNABORTED.raw_os_error()) => {}
-                ended => {
-                    ended.map_err(|error| Trouble::new("end the session of", &fuse, &error))?
-                }
-            }
-        }
-        Ok(())
-    }
-}
-
-impl Drop for Device {
-    fn drop(&mut self) {
-        if let Err(trouble) = self.take_down() {
-            eprintln!("{trouble}");
-            // Out of sight now, and gone with the last user.
-            let _ = unmount(self.point(), UnmountFlags::DETACH);
-            let _ = unmount(self.dir.path().join("fuse"), UnmountFlags::DETACH);
-        }
-    }
-}
-
-/// Unmounts `point` as soon as nothing uses it.
-fn until_free(point: &Path) -> Result<(), Trouble> {
-    let began = Instant::now();
-    loop {
-        match unmount(point, UnmountFlags::empty()) {
-            Ok(()) => return Ok(()),
-            Err(Errno::BUSY) if began.elapsed() < PATIENCE => {
-                std::thread::sleep(Duration::from_millis(2));
-            }
-            Err(error) => return Err(Trouble::new("unmount", point, &error)),
-        }
     }
 }
 

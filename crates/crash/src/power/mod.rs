@@ -31,7 +31,6 @@ pub mod cut;
 pub mod device;
 pub mod image;
 pub mod journal;
-pub mod machine;
 pub mod plan;
 pub mod recorder;
 pub mod replica;
@@ -40,3 +39,5 @@ pub mod tally;
 pub mod verify;
 pub mod watch;
 pub mod writer;
+
+pub use corelog_testkit::machine;

@@ -5,12 +5,10 @@ use std::os::fd::AsRawFd;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::Duration;
 
-use corelog_interop::wait_for;
-use fuser::{BackgroundSession, Config};
+use corelog_testkit::block::BlockDevice;
 
-use crate::device::{BYTES, Device, SECTOR};
+use crate::cache::{BYTES, CachedImage, SECTOR};
 use crate::random::Random;
 
 /// Set in the program that runs in its own mount namespace.
@@ -31,9 +29,8 @@ pub fn enter_namespace() -> Result<(), String> {
 /// A mounted file system. Its image stays when this is dropped.
 pub struct Disk {
     point: PathBuf,
-    fuse: PathBuf,
-    device: Device,
-    _session: BackgroundSession,
+    medium: CachedImage,
+    device: BlockDevice,
 }
 
 impl Disk {
@@ -48,23 +45,21 @@ impl Disk {
         let mut mkfs = Command::new("mkfs.ext4");
         mkfs.args(["-q", "-b", "4096", "-m", "0", "-J", "size=16"]);
         run(mkfs.args(["-E", "lazy_itable_init=0,lazy_journal_init=0"]).arg(&image))?;
-        let device = Device::new(file);
-        let session = fuser::spawn_mount(device.clone(), &fuse, &Config::default());
-        let session = session.map_err(|error| format!("mounting FUSE needs root: {error}"))?;
-        let disk = Disk { point: point.to_owned(), fuse, device, _session: session };
-        disk.mount()?;
-        Ok(disk)
+        let medium = CachedImage::new(file);
+        let device = mount(&medium, point)?;
+        Ok(Disk { point: point.to_owned(), medium, device })
     }
 
     pub fn cut_power(&self, random: &mut Random) {
-        self.device.cut_power(random);
+        self.medium.cut_power(random);
     }
 
     /// Mounts what a power cut has left. The node must be dead.
-    pub fn restore_power(&self) -> Result<(), String> {
-        unmount(&self.point)?;
-        self.device.restore_power();
-        self.mount()
+    pub fn restore_power(&mut self) -> Result<(), String> {
+        self.device.detach().map_err(|trouble| trouble.to_string())?;
+        self.medium.restore_power();
+        self.device = mount(&self.medium, &self.point)?;
+        Ok(())
     }
 
     /// Takes all free space.
@@ -101,31 +96,12 @@ impl Disk {
     fn filler(&self) -> PathBuf {
         self.point.join("filler")
     }
-
-    fn mount(&self) -> Result<(), String> {
-        let mut losetup = Command::new("losetup");
-        losetup.args(["--find", "--show", "--direct-io=on", "--sector-size", &SECTOR.to_string()]);
-        let device = run(losetup.arg(self.fuse.join("device")))?;
-        let mounted = run(Command::new("mount").args(["-t", "ext4", &device]).arg(&self.point));
-        // The loop device now goes with its last user.
-        run(Command::new("losetup").args(["--detach", &device]))?;
-        mounted.map(drop)
-    }
 }
 
-impl Drop for Disk {
-    fn drop(&mut self) {
-        if let Err(why) = unmount(&self.point).and_then(|()| unmount(&self.fuse)) {
-            eprintln!("{why}");
-        }
-    }
-}
-
-/// An io_uring lets go of its files a while after its process has ended.
-fn unmount(point: &Path) -> Result<(), String> {
-    let what = format!("the unmount of {}", point.display());
-    let attempt = || run(Command::new("umount").arg(point)).ok().map(drop);
-    wait_for(&what, Duration::from_secs(20), attempt)
+fn mount(medium: &CachedImage, point: &Path) -> Result<BlockDevice, String> {
+    BlockDevice::attach(medium.clone(), &point.with_extension("fuse"))
+        .and_then(|mut device| device.mount(&["-t", "ext4"], point).map(|()| device))
+        .map_err(|trouble| trouble.to_string())
 }
 
 /// Runs a program to its end and returns what it printed.

@@ -13,7 +13,7 @@
 //! | `operator` | the client that faults use |
 //! | `rig` | the processes, and healing |
 //! | `network` | proxies that cut or slow links between peers |
-//! | `disk`, `device` | file systems that lose unsynced data, or fill up |
+//! | `disk`, `cache` | file systems that lose unsynced data, or fill up |
 //! | `session` | a client that outlasts faults |
 //! | `traffic`, `batch` | producers, pollers and a group, and their messages |
 //! | `churn` | topics and users that come and go |
@@ -24,10 +24,10 @@ mod args;
 mod audit;
 mod backup;
 mod batch;
+mod cache;
 mod churn;
 mod clock;
 mod damage;
-mod device;
 mod disk;
 mod fault;
 mod ledger;

@@ -1,4 +1,4 @@
-//! What the rig needs of the machine, and words for what it does not get.
+//! The programs, privileges and mount namespace that power-cut harnesses need.
 
 use std::fmt;
 use std::io;

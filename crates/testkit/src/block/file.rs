@@ -1,0 +1,185 @@
+//! A FUSE file system of one file, which passes every request to a [`Medium`].
+//!
+//! What the kernel makes of it (Linux 6.18, a loop device with direct I/O on the file): each O_DIRECT
+//! write and each write of the file system above arrives as one FUSE write, or as several where it
+//! is long, each cache flush as one FUSE fsync. The loop device offers no FUA, so the block layer
+//! turns a FUA write into a write and then a flush. A write that comes while a flush is being
+//! answered waits in the kernel. Discards and the zeroing of ranges would come as fallocate, are
+//! refused, and come as plain writes then or not at all.
+
+use std::ffi::OsStr;
+use std::io;
+use std::time::{Duration, UNIX_EPOCH};
+
+use fuser::{
+    Errno, FileAttr, FileHandle, FileType, Filesystem, FopenFlags, Generation, INodeNo, InitFlags,
+    KernelConfig, LockOwner, OpenFlags, ReplyAttr, ReplyData, ReplyEmpty, ReplyEntry, ReplyOpen,
+    ReplyWrite, Request, WriteFlags,
+};
+
+/// Name of the file.
+pub(super) const FILE: &str = "device";
+const FILE_INO: INodeNo = INodeNo(2);
+const TTL: Duration = Duration::from_secs(3600);
+
+/// The storage of a block device. Requests cover whole sectors within the device.
+pub trait Medium: Send + Sync + 'static {
+    /// The sector size in bytes.
+    const SECTOR: usize = 512;
+
+    /// The size of the device.
+    fn bytes(&self) -> u64;
+
+    /// Fills `into` from position `at`.
+    fn read(&self, at: u64, into: &mut [u8]);
+
+    /// Writes `data` at position `at`. The request may be completed later, on any thread.
+    fn write(&self, at: u64, data: &[u8], completion: Completion);
+
+    /// Makes the completed writes durable.
+    fn flush(&self);
+}
+
+/// A write in flight. Dropping it fails the write.
+#[derive(Debug)]
+pub struct Completion {
+    reply: ReplyWrite,
+    len: u32,
+}
+
+impl Completion {
+    /// Reports success to the kernel.
+    pub fn complete(self) {
+        self.reply.written(self.len);
+    }
+}
+
+pub(super) struct OneFile<M>(pub(super) M);
+
+impl<M: Medium> OneFile<M> {
+    fn is_valid(&self, at: u64, len: usize) -> bool {
+        at.is_multiple_of(M::SECTOR as u64)
+            && len.is_multiple_of(M::SECTOR)
+            && at.saturating_add(len as u64) <= self.0.bytes()
+    }
+
+    fn attr(&self, ino: INodeNo) -> Option<FileAttr> {
+        let len = self.0.bytes();
+        let (kind, perm, size) = match ino {
+            INodeNo::ROOT => (FileType::Directory, 0o755, 0),
+            FILE_INO => (FileType::RegularFile, 0o600, len),
+            _ => return None,
+        };
+        Some(FileAttr {
+            ino,
+            size,
+            blocks: size / 512,
+            atime: UNIX_EPOCH,
+            mtime: UNIX_EPOCH,
+            ctime: UNIX_EPOCH,
+            crtime: UNIX_EPOCH,
+            kind,
+            perm,
+            nlink: 1,
+            uid: 0,
+            gid: 0,
+            rdev: 0,
+            blksize: 4096,
+            flags: 0,
+        })
+    }
+}
+
+impl<M: Medium> Filesystem for OneFile<M> {
+    fn init(&mut self, _: &Request, config: &mut KernelConfig) -> io::Result<()> {
+        config.add_capabilities(InitFlags::FUSE_ASYNC_DIO).map_err(|missing| {
+            io::Error::new(io::ErrorKind::Unsupported, format!("this kernel's FUSE: {missing:?}"))
+        })?;
+        // The loop device keeps up to 128 requests in flight.
+        config.set_max_background(256).map_err(|_| io::ErrorKind::InvalidInput)?;
+        config.set_max_write(1 << 20).map_err(|_| io::ErrorKind::InvalidInput)?;
+        Ok(())
+    }
+
+    fn lookup(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
+        match self.attr(FILE_INO) {
+            Some(attr) if parent == INodeNo::ROOT && name == FILE => {
+                reply.entry(&TTL, &attr, Generation(0));
+            }
+            _ => reply.error(Errno::ENOENT),
+        }
+    }
+
+    fn getattr(&self, _: &Request, ino: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
+        match self.attr(ino) {
+            Some(attr) => reply.attr(&TTL, &attr),
+            None => reply.error(Errno::ENOENT),
+        }
+    }
+
+    fn open(&self, _: &Request, _: INodeNo, _: OpenFlags, reply: ReplyOpen) {
+        // Past the page cache, and without one writer at a time: a queue as a disk has it.
+        let flags = FopenFlags::FOPEN_DIRECT_IO | FopenFlags::FOPEN_PARALLEL_DIRECT_WRITES;
+        reply.opened(FileHandle(0), flags);
+    }
+
+    fn read(
+        &self,
+        _: &Request,
+        _: INodeNo,
+        _: FileHandle,
+        offset: u64,
+        size: u32,
+        _: OpenFlags,
+        _: Option<LockOwner>,
+        reply: ReplyData,
+    ) {
+        if !self.is_valid(offset, size as usize) {
+            return reply.error(Errno::EIO);
+        }
+        let mut bytes = vec![0; size as usize];
+        self.0.read(offset, &mut bytes);
+        reply.data(&bytes);
+    }
+
+    fn write(
+        &self,
+        _: &Request,
+        _: INodeNo,
+        _: FileHandle,
+        offset: u64,
+        data: &[u8],
+        _: WriteFlags,
+        _: OpenFlags,
+        _: Option<LockOwner>,
+        reply: ReplyWrite,
+    ) {
+        if !self.is_valid(offset, data.len()) {
+            return reply.error(Errno::EIO);
+        }
+        self.0.write(offset, data, Completion { reply, len: data.len() as u32 });
+    }
+
+    fn fsync(&self, _: &Request, _: INodeNo, _: FileHandle, _: bool, reply: ReplyEmpty) {
+        self.0.flush();
+        reply.ok();
+    }
+
+    fn flush(&self, _: &Request, _: INodeNo, _: FileHandle, _: LockOwner, reply: ReplyEmpty) {
+        // A descriptor was closed: nothing of a disk's.
+        reply.ok();
+    }
+
+    fn fallocate(
+        &self,
+        _: &Request,
+        _: INodeNo,
+        _: FileHandle,
+        _: u64,
+        _: u64,
+        _: i32,
+        reply: ReplyEmpty,
+    ) {
+        reply.error(Errno::EOPNOTSUPP);
+    }
+}

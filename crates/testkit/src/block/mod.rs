@@ -1,0 +1,141 @@
+//! A loop device whose reads, writes and cache flushes are served by a [`Medium`] in this process.
+//!
+//! Dropping it unmounts and detaches it. If the process is killed the kernel does that, provided that
+//! it has [its own mount namespace](crate::machine::apart).
+
+mod file;
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use fuser::{BackgroundSession, Config};
+use rustix::io::Errno;
+use rustix::mount::{UnmountFlags, unmount};
+
+pub use self::file::{Completion, Medium};
+use self::file::{FILE, OneFile};
+use crate::machine::{Trouble, run};
+
+/// An io_uring releases its files a while after its process has ended.
+const UNMOUNT_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// An attached loop device, and the file system that is mounted from it.
+#[derive(Debug)]
+pub struct BlockDevice {
+    node: PathBuf,
+    /// The loop device goes by itself when its last user does.
+    leaves: bool,
+    mounted: Option<PathBuf>,
+    fuse: PathBuf,
+    session: Option<BackgroundSession>,
+}
+
+impl BlockDevice {
+    /// Attaches `medium` through a FUSE mount on the directory `fuse`.
+    ///
+    /// # Errors
+    /// FUSE or loop devices are not available.
+    pub fn attach<M: Medium>(medium: M, fuse: &Path) -> Result<BlockDevice, Trouble> {
+        let session = fuser::spawn_mount(OneFile(medium), fuse, &Config::default())
+            .map_err(|error| Trouble::new("mount a FUSE file system on", fuse, &error))?;
+        let mut device = BlockDevice {
+            node: PathBuf::new(),
+            leaves: true,
+            mounted: None,
+            fuse: fuse.to_owned(),
+            session: Some(session),
+        };
+        let mut losetup = Command::new("losetup");
+        losetup.args(["--find", "--show", "--direct-io=on", "--sector-size"]);
+        device.node = run(losetup.arg(M::SECTOR.to_string()).arg(fuse.join(FILE)))?.trim().into();
+        device.leaves = false;
+        device.check()?;
+        Ok(device)
+    }
+
+    /// `/dev/loopN`.
+    pub fn node(&self) -> &Path {
+        &self.node
+    }
+
+    /// A loop device that went through the page cache, or swallowed flushes, would prove nothing.
+    fn check(&self) -> Result<(), Trouble> {
+        let name = self.node.file_name().unwrap_or_default();
+        let sys = Path::new("/sys/block").join(name);
+        for (file, wanted) in [("loop/dio", "1"), ("queue/write_cache", "write back")] {
+            let path = sys.join(file);
+            let said = fs::read_to_string(&path);
+            let said = said.map_err(|error| Trouble::new("read", &path, &error))?;
+            if said.trim() != wanted {
+                let what = format!("reports {:?}; the harness needs {wanted:?}", said.trim());
+                return Err(Trouble { doing: format!("look at {}", path.display()), what });
+            }
+        }
+        Ok(())
+    }
+
+    /// Mounts the device on `point`, passing `arguments` to mount(8).
+    ///
+    /// # Errors
+    /// The kernel rejects the file system, and logs why.
+    pub fn mount(&mut self, arguments: &[&str], point: &Path) -> Result<(), Trouble> {
+        run(Command::new("mount").args(arguments).arg(&self.node).arg(point))?;
+        self.mounted = Some(point.to_owned());
+        self.leave()
+    }
+
+    /// Lets the loop device go as soon as nobody uses it, and not before.
+    fn leave(&mut self) -> Result<(), Trouble> {
+        if !self.leaves {
+            self.leaves = true;
+            run(Command::new("losetup").arg("--detach").arg(&self.node))?;
+        }
+        Ok(())
+    }
+
+    /// Unmounts and detaches. The medium gets no requests afterwards.
+    ///
+    /// # Errors
+    /// A mount stays in use.
+    pub fn detach(&mut self) -> Result<(), Trouble> {
+        if let Some(point) = &self.mounted {
+            until_free(point)?;
+            self.mounted = None;
+        }
+        self.leave()?;
+        let Some(session) = self.session.take() else { return Ok(()) };
+        until_free(&self.fuse)?;
+        match session.join() {
+            // It is unmounted, and how the last wait for a request ends depends on the moment.
+            Err(error) if error.raw_os_error() == Some(Errno::CONNABORTED.raw_os_error()) => Ok(()),
+            ended => ended.map_err(|error| Trouble::new("end the session of", &self.fuse, &error)),
+        }
+    }
+}
+
+impl Drop for BlockDevice {
+    fn drop(&mut self) {
+        if let Err(trouble) = self.detach() {
+            eprintln!("{trouble}");
+            for point in self.mounted.iter().chain([&self.fuse]) {
+                let _ = unmount(point, UnmountFlags::DETACH);
+            }
+        }
+    }
+}
+
+/// Unmounts `point` as soon as nothing uses it.
+fn until_free(point: &Path) -> Result<(), Trouble> {
+    let began = Instant::now();
+    loop {
+        match unmount(point, UnmountFlags::empty()) {
+            Ok(()) => return Ok(()),
+            Err(Errno::BUSY) if began.elapsed() < UNMOUNT_TIMEOUT => {
+                std::thread::sleep(Duration::from_millis(2));
+            }
+            Err(error) => return Err(Trouble::new("unmount", point, &error)),
+        }
+    }
+}
