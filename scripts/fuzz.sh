@@ -1,10 +1,14 @@
 #!/usr/bin/env bash
-# Runs every fuzz target of crates/format and crates/broker for the given number of seconds each, 60
-# by default.
-# Needs a nightly compiler; installs cargo-fuzz when it is missing. Stops at the first finding,
-# which cargo-fuzz prints together with the command that replays it.
+# Runs the fuzz targets of crates/format and crates/broker for SECONDS each, 60 by default, and prints
+# their executions. Needs a nightly compiler and a C++ compiler.
 #
 #   scripts/fuzz.sh [SECONDS] [TARGET...]
+#
+# FUZZ_JOBS         targets to run at a time [1]
+# FUZZ_SANITIZER    address, or none [address]
+# FUZZ_CARGO_FLAGS  more flags for cargo build, such as --config profile.release.opt-level=1
+#
+# Logs and failing inputs go to crates/*/fuzz/artifacts/. Exit status: 1 for a finding, 2 for wrong usage.
 set -euo pipefail
 
 seconds="${1:-60}"
@@ -14,16 +18,30 @@ if ! [[ "$seconds" =~ ^[1-9][0-9]*$ ]]; then
 fi
 shift || true
 
-cd "$(dirname "${BASH_SOURCE[0]}")/../crates/format"
-hosts=(../format ../broker)
+cd "$(dirname "${BASH_SOURCE[0]}")/.."
+builds=$(realpath -m "${CARGO_TARGET_DIR:-target}/fuzz")
+cd crates/format
+
+# Each is PACKAGE/fuzz_targets/TARGET.rs.
+sources=()
+for target in "${@:-*}"; do
+    matches=$(compgen -G "../*/fuzz/fuzz_targets/$target.rs") ||
+        { echo "no such target: $target" >&2; exit 2; }
+    mapfile -t -O "${#sources[@]}" sources <<<"$matches"
+done
 
 if ! rustc +nightly --version >/dev/null 2>&1; then
     echo "no nightly compiler: rustup toolchain install nightly --profile minimal" >&2
     exit 2
 fi
-if ! cargo fuzz --version >/dev/null 2>&1; then
-    cargo +nightly install cargo-fuzz --locked
-fi
+
+# In memory if possible, because a restore syncs its whole file system.
+scratch=$(mktemp -d -p /dev/shm 2>/dev/null || mktemp -d)
+trap 'rm -rf "$scratch"' EXIT
+
+unhex() {
+    printf '%b' "$(sed 's/../\\x&/g' <<<"$1")"
+}
 
 # The vectors are the seeds: without them no input would soon reach a thousand options.
 seed() { # TARGET TYPE
@@ -34,9 +52,7 @@ seed() { # TARGET TYPE
         [[ "$row" == *"\"type\": \"$2\""* ]] || continue
         hex="${row#*\"hex\": \"}"
         hex="${hex%%\"*}"
-        # The format is the data: two digits become one escaped byte.
-        # shellcheck disable=SC2059
-        printf "$(sed 's/../\\x&/g' <<<"$hex")" >"$corpus/vector-$line"
+        unhex "$hex" >"$corpus/vector-$line"
     done <tests/vectors/wire.jsonl
 }
 seed headers user_headers
@@ -54,13 +70,11 @@ seed_broker() {
         hex="${hex%%\"*}"
         # Sends have batches of any length, which do not fit into two bytes.
         ((${#hex} <= 8192)) || continue
-        # shellcheck disable=SC2059
-        printf "$(sed 's/../\\x&/g' <<<"$hex")" >"$frames/recorded-$line"
+        unhex "$hex" >"$frames/recorded-$line"
         local body="${hex:512}" len
         len="$(printf '%04x' $((${#body} / 2)))"
         local head="${hex:352:2}${hex:392:4}${len:2:2}${len:0:2}"
-        # shellcheck disable=SC2059
-        printf "$(sed 's/../\\x&/g' <<<"$head$body")" >"$requests/recorded-$line"
+        unhex "$head$body" >"$requests/recorded-$line"
     done <../broker/tests/vectors/exchanges.jsonl
     # The recording has no users: create one with a stream's and a topic's permissions, and a token.
     local grants='\1\040\0\0\0\1\1\1\1\1\1\1\1\1\1\1\0\0\0\0\1\1\1\1\1\1\1\0\0\0\0\1\1\1\1\0\0'
@@ -70,17 +84,58 @@ seed_broker() {
 }
 seed_broker
 
-wanted=("$@")
-found=0
-for host in "${hosts[@]}"; do
-    cd "$host"
-    mapfile -t targets < <(cargo +nightly fuzz list)
-    for target in "${targets[@]}"; do
-        [[ ${#wanted[@]} -eq 0 || " ${wanted[*]} " == *" $target "* ]] || continue
-        echo "== $target, $seconds s"
-        cargo +nightly fuzz run "$target" -- -max_total_time="$seconds" -print_final_stats=1
-        found=$((found + 1))
+# The recorded bytes of every message between nodes.
+seed_peer() {
+    local corpus=../broker/fuzz/corpus/peer kind number hex
+    mkdir -p "$corpus"
+    while read -r kind number hex; do
+        unhex "$hex" >"$corpus/$kind-$number"
+    done <../cluster/src/store/tests/bytes.txt
+}
+seed_peer
+
+# The objects, keys and local records of a bucket that a release wrote.
+seed_bucket() {
+    local files=fuzz/corpus/bucket buckets=../broker/fuzz/corpus/restore count=0 file
+    mkdir -p "$files" "$buckets"
+    tar -xzf ../tier/tests/fixtures/format-4-restored.tar.gz -C "$scratch"
+    for file in "$scratch"/closed-bucket/{catalog,*/*} "$scratch"/closed/*tier*; do
+        count=$((count + 1))
+        cp "$file" "$files/object-$count"
+        printf '%s' "${file#"$scratch"/*/}" >"$files/key-$count"
     done
+    cat "$scratch"/closed-bucket/{catalog,*/manifest} >"$buckets/recorded"
+}
+seed_bucket
+
+# Coverage instrumentation for libFuzzer. With --target, build scripts do not get it.
+flags=(--cfg fuzzing -Cdebug-assertions -Cpasses=sancov-module
+    -Cllvm-args=-sanitizer-coverage-{level=4,inline-8bit-counters,pc-table,trace-compares})
+[[ ${FUZZ_SANITIZER:=address} == none ]] || flags+=("-Zsanitizer=$FUZZ_SANITIZER")
+host=$(rustc +nightly --print host-tuple)
+read -ra cargo_flags <<<"${FUZZ_CARGO_FLAGS:-}"
+for package in $(printf '%s\n' "${sources[@]%/fuzz_targets/*}" | sort -u); do
+    # ThinLTO can discard sections that the coverage tables refer to.
+    RUSTFLAGS="${flags[*]}" CARGO_PROFILE_RELEASE_LTO=off cargo +nightly build --release --bins \
+        --manifest-path "$package/Cargo.toml" --target "$host" --target-dir "$builds" "${cargo_flags[@]}"
 done
-((found > 0)) || { echo "no such target: ${wanted[*]}" >&2; exit 2; }
-echo "== nothing found in $found targets"
+
+run() { # SOURCE
+    local package target
+    package=$(realpath "${1%/fuzz_targets/*}")
+    target=$(basename "$1" .rs)
+    local program=$builds/$host/release/$target artifacts=$package/artifacts/$target
+    mkdir -p "$artifacts" "$package/corpus/$target"
+    if TMPDIR=$scratch "$program" -max_total_time="$seconds" -timeout=60 -print_final_stats=1 \
+        -artifact_prefix="$artifacts/" "$package/corpus/$target" &>"$artifacts/log"; then
+        echo "== $target: $(awk '/number_of_executed_units/ { print $2 }' "$artifacts/log") executions"
+    else
+        tail -n 30 "$artifacts/log"
+        echo "== $target FAILED: see $artifacts/log; to replay, pass the input file to $program"
+        return 1
+    fi
+}
+export -f run
+export builds host scratch seconds
+printf '%s\n' "${sources[@]}" | xargs -P "${FUZZ_JOBS:-1}" -n 1 bash -c 'run "$1"' run || exit 1
+echo "== nothing found in ${#sources[@]} targets"

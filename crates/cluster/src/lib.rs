@@ -30,6 +30,9 @@ mod early_ack;
 mod entry;
 mod error;
 mod events;
+#[cfg(feature = "fuzz")]
+#[doc(hidden)]
+pub mod fuzz;
 mod handle;
 mod health;
 mod monitor;

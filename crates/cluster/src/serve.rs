@@ -177,7 +177,7 @@ async fn answer_queries(
     }
 }
 
-async fn read_append(reader: &mut Reader) -> io::Result<AppendEntriesRequest<Types>> {
+pub(crate) async fn read_append(reader: &mut Reader) -> io::Result<AppendEntriesRequest<Types>> {
     let Coded::<AppendEntriesRequest<Types>>(mut request) = reader.receive(IDLE_TIME).await?;
     for batch in request.entries.iter_mut().filter_map(batch_of_mut).filter(|it| !it.is_hollow) {
         batch.body = Some(reader.batch(batch.len).await?);

@@ -70,6 +70,7 @@ pub(crate) const CRATES: &[(&str, &[&str])] = &[
             "handle",
             "node",
             "command",
+            "fuzz",
         ],
     ),
 ];

@@ -1,0 +1,63 @@
+//! The entry point of the fuzz target `peer`.
+
+use std::io::Cursor;
+
+use corelog::format::checksum::xxh3;
+use openraft::raft::{AppendEntriesRequest, StreamAppendResult};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use crate::action::Step;
+use crate::codec::Coded;
+use crate::entry::{Starts, Types, Vote, batch_of};
+use crate::net::frame::{Connection, Reader};
+use crate::net::peers::{Query, Response};
+use crate::net::{PATIENCE, Reply, Request};
+use crate::replicate::snapshot::{Sent, Wanted};
+use crate::serve::read_append;
+use crate::store::Checkpoint;
+
+/// Receives `input` as the bytes of a connection, and as the body of every kind of message.
+///
+/// # Panics
+/// If a message that was accepted changes when it is sent on.
+pub async fn receive(input: &[u8]) {
+    let _ = reader(input).receive::<Request>(PATIENCE).await;
+    // The second copy supplies the batches that follow an append.
+    let stream = [&framed(input), input].concat();
+    round_trip::<Request>(&stream).await;
+    round_trip::<Query>(&stream).await;
+    round_trip::<Response>(&stream).await;
+    round_trip::<Coded<AppendEntriesRequest<Types>>>(&stream).await;
+    round_trip::<Coded<StreamAppendResult<Types>>>(&stream).await;
+    round_trip::<Coded<Vote>>(&stream).await;
+    round_trip::<Checkpoint>(&stream).await;
+    round_trip::<Option<Starts>>(&stream).await;
+    round_trip::<Wanted>(&stream).await;
+    round_trip::<Sent>(&stream).await;
+    if let Some(Reply::Admin(Step::Done(status))) = round_trip(&stream).await {
+        assert!(status.to_string().lines().count() > status.members.len());
+    }
+    if let Ok(request) = read_append(&mut reader(&stream)).await {
+        for batch in request.entries.iter().filter_map(batch_of) {
+            let received = batch.body.as_ref().map(|body| body.len() as u32);
+            assert_eq!(received, (!batch.is_hollow).then_some(batch.len));
+        }
+    }
+}
+
+async fn round_trip<T: Serialize + DeserializeOwned>(stream: &[u8]) -> Option<T> {
+    let encode = |message: &T| postcard::to_stdvec(message).expect("it can be sent");
+    let sent = encode(&reader(stream).receive(PATIENCE).await.ok()?);
+    let again = reader(&framed(&sent)).receive(PATIENCE).await.expect("it can be received");
+    assert_eq!(encode(&again), sent);
+    Some(again)
+}
+
+fn framed(body: &[u8]) -> Vec<u8> {
+    [&(body.len() as u32).to_le_bytes()[..], &xxh3(body).to_le_bytes(), body].concat()
+}
+
+fn reader(stream: &[u8]) -> Reader {
+    Connection::new(Box::new(Cursor::new(stream.to_vec()))).reader
+}
