@@ -14,15 +14,13 @@ pub(super) trait HasName {
 pub(super) struct Named<T> {
     by_id: BTreeMap<u32, T>,
     ids: HashMap<Arc<str>, u32>,
-    /// Ids below `next` that are free.
+    /// The first id of each run of free ids, so that memory does not depend on how high the ids are.
     gaps: BTreeSet<u32>,
-    /// One more than the highest id.
-    next: u32,
 }
 
 impl<T> Default for Named<T> {
     fn default() -> Self {
-        Named { by_id: BTreeMap::new(), ids: HashMap::new(), gaps: BTreeSet::new(), next: 0 }
+        Named { by_id: BTreeMap::new(), ids: HashMap::new(), gaps: BTreeSet::from([0]) }
     }
 }
 
@@ -48,7 +46,7 @@ impl<T: HasName> Named<T> {
     }
 
     pub(super) fn lowest_free(&self) -> u32 {
-        self.gaps.first().copied().unwrap_or(self.next)
+        self.gaps.first().copied().unwrap_or(u32::MAX)
     }
 
     /// The lowest free id that `is_reserved` does not exclude.
@@ -65,20 +63,15 @@ impl<T: HasName> Named<T> {
         self.by_id.iter().map(|(id, item)| (*id, item))
     }
 
-    /// Puts `item` under a free id. False, with nothing changed, where its name is taken.
+    /// Puts `item` under `id`. False, with nothing changed, if the id or the name is taken.
     pub(super) fn insert(&mut self, id: u32, item: T) -> bool {
-        if self.ids.contains_key(item.name()) {
+        if self.by_id.contains_key(&id) || self.ids.contains_key(item.name()) {
             return false;
         }
         self.ids.insert(Arc::clone(item.name()), id);
-        if id >= self.next {
-            self.gaps.extend(self.next..id);
-            self.next = id + 1;
-        } else {
-            self.gaps.remove(&id);
-        }
-        let old = self.by_id.insert(id, item);
-        debug_assert!(old.is_none(), "{id} is taken");
+        self.gaps.remove(&id);
+        self.gaps.extend(id.checked_add(1).filter(|next| !self.by_id.contains_key(next)));
+        self.by_id.insert(id, item);
         true
     }
 
@@ -99,9 +92,11 @@ impl<T: HasName> Named<T> {
     pub(super) fn remove(&mut self, id: u32) -> Option<T> {
         let item = self.by_id.remove(&id)?;
         self.ids.remove(item.name());
-        self.gaps.insert(id);
-        while self.next.checked_sub(1).is_some_and(|last| self.gaps.remove(&last)) {
-            self.next -= 1;
+        if let Some(next) = id.checked_add(1) {
+            self.gaps.remove(&next);
+        }
+        if id.checked_sub(1).is_none_or(|previous| self.by_id.contains_key(&previous)) {
+            self.gaps.insert(id);
         }
         Some(item)
     }
@@ -143,8 +138,19 @@ mod tests {
         for id in [0, 1] {
             named.remove(id);
         }
-        assert_eq!((named.lowest_free(), named.len(), named.gaps.len()), (0, 0, 0));
+        assert_eq!((named.lowest_free(), named.len(), named.gaps.len()), (0, 0, 1));
         assert!(insert(&mut named, 9, "far"));
+        assert_eq!(named.lowest_free(), 0);
+    }
+
+    #[test]
+    fn high_ids_take_no_more_memory_and_are_unique() {
+        let mut named = Named::default();
+        assert!(insert(&mut named, 100_000, "high"));
+        assert!(named.gaps.len() <= 2);
+        assert!(!insert(&mut named, 100_000, "again"));
+        assert!(insert(&mut named, u32::MAX, "last"));
+        assert!(named.remove(u32::MAX).is_some());
         assert_eq!(named.lowest_free(), 0);
     }
 

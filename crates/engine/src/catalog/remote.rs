@@ -10,6 +10,7 @@ use corelog_shard::PartitionId;
 use super::record::{GroupRecord, PartitionRecord, StreamRecord, TopicRecord};
 use super::row::Row;
 use super::{CatalogCopy, CatalogError, Model, key};
+use crate::topic::STREAMS_MAX;
 
 const FIRST_INCARNATION: u8 = 1;
 const NEXT_INCARNATION: u8 = 2;
@@ -86,6 +87,9 @@ pub(super) fn decode(
             FIRST_INCARNATION => Row::FirstIncarnation(key),
             NEXT_INCARNATION => Row::NextIncarnation(key),
             APPLIED => Row::Applied(key),
+            STREAM if key >= u64::from(STREAMS_MAX) => {
+                return Err(damaged(format!("a stream has the id {key}")));
+            }
             STREAM => Row::Stream {
                 id: key as u32,
                 record: record.map(StreamRecord::decode).transpose()?,
@@ -137,4 +141,16 @@ fn split(bytes: &[u8]) -> Option<(u8, u64, &[u8], &[u8])> {
     let (len, bytes) = bytes.split_first_chunk()?;
     let (record, rest) = bytes.split_at_checked(u32::from_le_bytes(*len) as usize)?;
     Some((*tag, u64::from_le_bytes(*key), record, rest))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_stream_id_that_does_not_fit_the_keys_is_damage() {
+        let row = |id| encode(&[Row::Stream { id, record: None }]);
+        assert!(decode(&row(STREAMS_MAX - 1), CatalogError::damaged).is_ok());
+        assert!(decode(&row(STREAMS_MAX), CatalogError::damaged).is_err());
+    }
 }

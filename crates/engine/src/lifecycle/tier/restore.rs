@@ -245,7 +245,8 @@ fn complete_catalog(
     );
     remove_known(&mut found, &remote);
     let newer = Vec::from_iter(found.into_keys().filter(|one| model.is_newer(*one)));
-    let free = Vec::from_iter((0..STREAMS_MAX).filter(|id| !model.has_stream(*id)));
+    let free =
+        Vec::from_iter((0..STREAMS_MAX).filter(|id| !model.has_stream(*id)).take(newer.len()));
     let layout = lost_catalog::layout(tier, &newer, &free)?;
     if layout.partitions.is_empty() {
         return Ok((remote, Vec::new()));
@@ -264,7 +265,8 @@ fn complete_catalog(
 /// A catalog for the incarnations in `found` that have a readable batch.
 fn rebuild_catalog(tier: &Tier, found: &BTreeMap<u64, u64>) -> Result<RemoteCatalog, RestoreError> {
     let incarnations: Vec<u64> = found.keys().copied().collect();
-    let layout = lost_catalog::layout(tier, &incarnations, &Vec::from_iter(0..STREAMS_MAX))?;
+    let free = Vec::from_iter((0..STREAMS_MAX).take(incarnations.len()));
+    let layout = lost_catalog::layout(tier, &incarnations, &free)?;
     if layout.partitions.is_empty() {
         // A damaged catalog is reported as such.
         let key = CATALOG_KEY.to_owned();
