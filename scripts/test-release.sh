@@ -7,7 +7,9 @@ cd "$(dirname "$0")/.."
 bin=$PWD/target/release
 
 step "build the release profile"
-run cargo build --release --locked --workspace --bins --example replay
+# The simulator would enable its invariant checks in the programs.
+run cargo build --release --locked --workspace --exclude corelog-sim \
+  --bin corelog-broker --bin corelog-bench --bin corelog-dump --example replay
 
 step "programs on real input"
 run scripts/test-programs.sh "$bin"

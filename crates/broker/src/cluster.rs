@@ -158,8 +158,8 @@ impl Bound {
             peer: cluster.peer_address.clone().unwrap_or_else(|| bound.to_string()),
             client: cluster.client_address.clone().unwrap_or_else(|| listen.to_string()),
         };
-        let mut options = Options::new(&config.data, addresses, credentials);
-        options.runtime = config.runtime.unwrap_or_else(Runtime::best_available);
+        let runtime = config.runtime.unwrap_or_else(Runtime::best_available);
+        let mut options = Options::with_runtime(&config.data, addresses, credentials, runtime);
         (options.checkpoint_every, options.direct_io) =
             (cluster.checkpoint_every, config.direct_io);
         options.election_timeout = cluster.election_timeout;

@@ -128,13 +128,23 @@ impl Options {
         addresses: Addresses,
         credentials: Credentials,
     ) -> Options {
+        Options::with_runtime(data, addresses, credentials, Runtime::best_available())
+    }
+
+    /// As [`Options::new`], but does not probe for io_uring.
+    pub fn with_runtime(
+        data: impl Into<PathBuf>,
+        addresses: Addresses,
+        credentials: Credentials,
+        runtime: Runtime,
+    ) -> Options {
         Options {
             data: data.into(),
             addresses,
             credentials,
             checkpoint_every: Options::CHECKPOINT_EVERY,
             election_timeout: Options::ELECTION_TIMEOUT,
-            runtime: Runtime::best_available(),
+            runtime,
             direct_io: DirectIo::default(),
         }
     }

@@ -11,7 +11,7 @@ use std::fmt;
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use aws_lc_rs::hmac;
@@ -48,7 +48,7 @@ pub struct CredentialsError {
 pub struct Credentials {
     /// The first is for dialling. All are accepted.
     keys: Vec<hmac::Key>,
-    tls: Option<TlsConnector>,
+    tls: Option<Arc<Authorities>>,
     certificate: Option<Certificate>,
 }
 
@@ -60,14 +60,17 @@ impl fmt::Debug for Credentials {
 
 impl Credentials {
     /// Reads the shared `secret`, which has at least 16 bytes without the white space around it. With `ca`,
-    /// a PEM file of the authorities that issue the nodes' certificates, connections use TLS.
+    /// a PEM file of the authorities that issue the nodes' certificates, connections use TLS. That file
+    /// is read again for each connection, so that it can be renewed with the certificates.
     ///
     /// # Errors
     /// A file cannot be read or is invalid.
     pub fn load(secret: &Path, ca: Option<&Path>) -> Result<Credentials, CredentialsError> {
         let failed = |path: &Path, why| CredentialsError { path: path.to_owned(), why };
         let keys = vec![key(secret)?];
-        let tls = ca.map(|ca| connector(ca).map_err(|why| failed(ca, why))).transpose()?;
+        let tls = ca
+            .map(|ca| Authorities::load(ca).map(Arc::new).map_err(|why| failed(ca, why)))
+            .transpose()?;
         Ok(Credentials { keys, tls, certificate: None })
     }
 
@@ -106,7 +109,9 @@ impl Credentials {
                     let name = ServerName::try_from(host.trim_matches(['[', ']']).to_owned())
                         .map_err(refused)?;
                     let stream =
-                        tls.connect(name, socket).await.map_err(|error| match error.kind() {
+                        tls.connector().connect(name, socket).await.map_err(|error| match error
+                            .kind()
+                        {
                             io::ErrorKind::InvalidData => {
                                 refused(format!("TLS handshake failed: {error}"))
                             }
@@ -232,9 +237,34 @@ fn read(path: &Path) -> Result<Vec<u8>, String> {
     read().map_err(|error| error.to_string())
 }
 
-fn connector(ca: &Path) -> Result<TlsConnector, String> {
-    let (pem, mut roots) = (read(ca)?, RootCertStore::empty());
-    roots.add_parsable_certificates(CertificateDer::pem_slice_iter(&pem).flatten());
+/// The file of trusted authorities, with its last usable content.
+struct Authorities {
+    path: PathBuf,
+    last: Mutex<(Vec<u8>, TlsConnector)>,
+}
+
+impl Authorities {
+    fn load(path: &Path) -> Result<Authorities, String> {
+        let pem = read(path)?;
+        let connector = connector(&pem)?;
+        Ok(Authorities { path: path.to_owned(), last: Mutex::new((pem, connector)) })
+    }
+
+    fn connector(&self) -> TlsConnector {
+        let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Ok(pem) = read(&self.path)
+            && pem != last.0
+            && let Ok(connector) = connector(&pem)
+        {
+            *last = (pem, connector);
+        }
+        last.1.clone()
+    }
+}
+
+fn connector(pem: &[u8]) -> Result<TlsConnector, String> {
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(CertificateDer::pem_slice_iter(pem).flatten());
     if roots.is_empty() {
         return Err("it has no valid PEM certificate (-----BEGIN CERTIFICATE-----)".to_owned());
     }

@@ -2,10 +2,11 @@
 
 use std::fs;
 use std::io::{BufRead, BufReader};
-use std::net::SocketAddr;
+use std::net::{SocketAddr, TcpListener};
 use std::os::unix::fs::symlink;
 use std::time::{Duration, UNIX_EPOCH};
 
+use corelog_cluster::{Action, Credentials, administer};
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, date_time_ymd};
 use tempfile::TempDir;
 
@@ -24,11 +25,19 @@ struct Mounted {
 
 impl Mounted {
     fn start(identity: &Identity) -> Mounted {
+        Mounted::start_with(identity, "")
+    }
+
+    fn start_with(identity: &Identity, flags: &str) -> Mounted {
         let dir = directory();
+        fs::write(dir.path().join("secret"), [b's'; 32]).unwrap();
         swap(&dir, identity);
         let mut program = started(&dir.path().join("data"), |command| {
             command.args(["--tls-cert", "live/cert.pem", "--tls-key", "live/key.pem"]);
-            command.current_dir(&dir).args(["--metrics", "127.0.0.1:0"]);
+            command
+                .current_dir(&dir)
+                .args(["--metrics", "127.0.0.1:0"])
+                .args(flags.split_whitespace());
             command.stderr(fs::File::create(dir.path().join("log")).unwrap());
         });
         let mut lines = BufReader::new(program.0.stdout.as_mut().unwrap()).lines();
@@ -136,4 +145,26 @@ fn a_malformed_chain_is_refused() {
         let error = std::io::read_to_string(program.0.stderr.take().unwrap()).unwrap();
         assert!(!program.0.wait().unwrap().success() && error.contains(expected), "{error}");
     }
+}
+
+#[test]
+fn a_peer_follows_the_authority_that_is_renewed_with_the_certificate() {
+    let peer = TcpListener::bind("127.43.0.77:0").unwrap().local_addr().unwrap();
+    let name = |params: &mut CertificateParams| {
+        params.subject_alt_names.push(rcgen::SanType::IpAddress(peer.ip()))
+    };
+    let [first, second] = [(); 2].map(|()| Identity::new(name));
+    let flags = format!(
+        "--cluster-listen {peer} --cluster-secret-file secret --cluster-tls-ca live/cert.pem"
+    );
+    let broker = Mounted::start_with(&first, &flags);
+    let [secret, ca] = ["secret", "live/cert.pem"].map(|name| broker.dir.path().join(name));
+    let credentials = Credentials::load(&secret, Some(&ca)).unwrap();
+    let dial = || administer(&peer.to_string(), &credentials, &Action::Status, |_| ()).unwrap();
+    dial();
+    swap(&broker.dir, &second);
+    until("swapped", || broker.logged("tls_loaded") == 2);
+    dial();
+    fs::write(&ca, "half written").unwrap();
+    dial();
 }

@@ -114,7 +114,7 @@ impl Events {
         tell_of!(self, shard, id, "partition_poisoned", "corelog::fault", ERROR,
             { since_us = *since_us, op = error.op.name(), path = %error.path.display(),
               error = %error, },
-            "write or sync failed; the partition rejects appends until it is reopened");
+            "disk I/O failed; the partition rejects appends until it is reopened");
     }
 
     pub(crate) fn gap_skipped(

@@ -9,6 +9,7 @@ use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread::{self, JoinHandle};
+use std::time::{Duration, Instant};
 
 use rustix::thread::CpuSet;
 
@@ -17,13 +18,14 @@ use super::request::{Ended, Request};
 
 /// The most threads of a pool, and so its queue depth at the device. They start on demand.
 pub(super) const THREADS_MAX: usize = 16;
+const RETRY_AFTER: Duration = Duration::from_secs(1);
 const STACK_BYTES: usize = 256 << 10;
 
 pub(super) struct IoThreads {
     exchange: Arc<Exchange>,
     threads: Vec<JoinHandle<()>>,
-    /// Lowered when the system refuses a thread.
-    threads_max: usize,
+    /// When the system last refused a thread.
+    refused: Option<Instant>,
     /// Requests whose completions have not been taken.
     in_flight: usize,
 }
@@ -62,7 +64,7 @@ impl IoThreads {
             has_completions: AtomicBool::new(false),
         });
         let threads = vec![exchange.spawn()?];
-        Ok(IoThreads { exchange, threads, threads_max: THREADS_MAX, in_flight: 0 })
+        Ok(IoThreads { exchange, threads, refused: None, in_flight: 0 })
     }
 
     /// # Safety
@@ -77,10 +79,12 @@ impl IoThreads {
         if has_idle {
             self.exchange.work.notify_one();
         }
-        if self.threads.len() < unfinished.min(self.threads_max) {
+        if self.threads.len() < unfinished.min(THREADS_MAX)
+            && self.refused.is_none_or(|at| at.elapsed() >= RETRY_AFTER)
+        {
             match self.exchange.spawn() {
                 Ok(thread) => self.threads.push(thread),
-                Err(_) => self.threads_max = self.threads.len(),
+                Err(_) => self.refused = Some(Instant::now()),
             }
         }
     }

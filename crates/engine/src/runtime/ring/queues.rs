@@ -92,8 +92,7 @@ impl Queues {
         use std::os::fd::AsRawFd;
         let other = std::fs::File::open("/dev/null").expect("it opens");
         // SAFETY: both descriptors are open. The kernel keeps a ring until its requests complete.
-        assert!(
-            unsafe { libc::dup2(other.as_raw_fd(), either!(self, it => it.descriptor())) } >= 0
-        );
+        let new = unsafe { libc::dup2(other.as_raw_fd(), either!(self, it => it.descriptor())) };
+        assert!(new >= 0);
     }
 }

@@ -45,7 +45,11 @@ fn every_shard_runs_and_gets_its_number() {
 fn pinned_shards_get_a_cpu_each_and_their_pools_huge_pages() {
     on_each(|runtime| {
         let dir = fresh_dir(runtime, "pinned");
-        let options = RuntimeOptions { pin: true, io_memory: 8 * MIB, ..options(runtime, &dir, 1) };
+        let options = RuntimeOptions {
+            pin: true,
+            io_memory: 4 * crate::runtime::memory::huge_alloc::huge_page_bytes(),
+            ..options(runtime, &dir, 1)
+        };
         let threads = ShardThreads::start(options, nothing()).expect("the runtime starts");
         let facts = threads.facts().shards[0];
         let alone = std::thread::available_parallelism().expect("it is known").get() == 1;
