@@ -7,15 +7,16 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 
 target=${CARGO_TARGET_DIR:-$PWD/target}
-build=(--release)
+build=(--release -p corelog-broker)
 built=$target/release/corelog-broker
 if [[ " $* " == *" --canary"* ]]; then
-  build=(--features corelog-cluster/canary)
+  # The example selects the features of the tests, whose dependencies are then reused.
+  build=(--workspace --bin corelog-broker --example replay --features corelog-cluster/canary)
   built=$target/debug/corelog-broker
 fi
 # CORELOG_BROKER may name a broker that is already built.
 if [ -z "${CORELOG_BROKER:-}" ]; then
-  CARGO_TARGET_DIR=$target cargo build --locked -p corelog-broker "${build[@]}"
+  CARGO_TARGET_DIR=$target cargo build --locked "${build[@]}"
 fi
 cargo build --quiet --locked --manifest-path crates/broker/interop/Cargo.toml \
   --target-dir "$target/interop" --bin faults

@@ -188,7 +188,8 @@ fn batches_that_a_full_disk_keeps_in_the_journal_are_backed_up() {
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let (disk, _mounted) = small_disk::ext4(dir.path(), 32);
     let (data, path) = (disk.join("data"), |name| dir.path().join(name));
-    let builder = Engine::builder(&data).shards(1).journal(true).journal_bytes(16 << 20);
+    let builder = Engine::builder(&data).runtime(corelog::machine::Runtime::best_available());
+    let builder = builder.shards(1).journal(true).journal_bytes(16 << 20);
     let engine = builder.journal_above(0).open().unwrap();
     let client = engine.client();
     client.catalog().create_stream(STREAM).wait().unwrap();
