@@ -33,6 +33,7 @@ mod events;
 #[cfg(feature = "fuzz")]
 #[doc(hidden)]
 pub mod fuzz;
+mod group_commit;
 mod handle;
 mod health;
 mod monitor;

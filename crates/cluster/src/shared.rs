@@ -9,10 +9,12 @@ use corelog::Client;
 use corelog::replication::Proposal;
 use openraft::errors::ClientWriteError;
 use openraft::impls::ProgressResponder;
+use openraft::raft::ClientWriteResult;
 use tokio::sync::{Notify, Semaphore, mpsc, oneshot, watch};
 
 use crate::entry::{Command, Consumer, LeaderId, Life, Outcome, Types};
 use crate::events::Events;
+use crate::group_commit::GroupCommit;
 use crate::store::Store;
 use crate::sync::lock;
 use crate::timing::Timing;
@@ -25,6 +27,11 @@ pub(crate) type Moved = HashMap<(Life, Consumer), Vec<oneshot::Sender<()>>>;
 
 /// Bytes of the appends that are proposed and not answered.
 pub(crate) const APPEND_BYTES: usize = 128 << 20;
+
+/// A send of at most this many bytes may wait for others.
+const SMALL_SEND_BYTES: usize = 16 << 10;
+
+type Write = (Command, LeaderId, ProgressResponder<Types, ClientWriteResult<Types>>);
 
 /// It lasts as long as the node.
 pub(crate) struct Shared {
@@ -70,6 +77,8 @@ pub(crate) struct Running {
     /// It knows no reason why another node should lead instead.
     pub(crate) is_fit: AtomicBool,
     pub(crate) runtime: tokio::runtime::Handle,
+    /// Each caller of [`Running::write`] holds a clone, so that they can be counted.
+    writes: mpsc::Sender<Write>,
     began: Instant,
 }
 
@@ -150,6 +159,8 @@ impl Running {
     pub(crate) fn new(shared: Arc<Shared>, raft: Raft, store: Store) -> Running {
         let (ready, resigned, restart, joining, planning, is_fit) = Default::default();
         let (runtime, began) = (tokio::runtime::Handle::current(), Instant::now());
+        let (writes, queue) = mpsc::channel(4096);
+        runtime.spawn(submit(raft.clone(), queue, writes.downgrade()));
         Running {
             shared,
             raft,
@@ -161,6 +172,7 @@ impl Running {
             planning,
             is_fit,
             runtime,
+            writes,
             began,
         }
     }
@@ -182,12 +194,28 @@ impl Running {
         leader: LeaderId,
     ) -> Result<Outcome, WriteError> {
         let (responder, response) = ProgressResponder::complete_only();
-        let sent = self.raft.write(command).with_leader(leader).responder(responder).await;
-        sent.map_err(|_| WriteError::NotAccepted)?;
+        let writes = self.writes.clone();
+        writes.send((command, leader, responder)).await.map_err(|_| WriteError::NotAccepted)?;
         match response.await {
             Ok(Ok(response)) => Ok(response.data),
             Ok(Err(ClientWriteError::ForwardToLeader(_))) => Err(WriteError::NotAccepted),
             _ => Err(WriteError::Unknown),
+        }
+    }
+}
+
+/// Passes the queued writes to openraft, in order, until that stops.
+async fn submit(raft: Raft, mut queue: mpsc::Receiver<Write>, writers: mpsc::WeakSender<Write>) {
+    let mut group_commit = GroupCommit::default();
+    let outstanding = || writers.strong_count().saturating_sub(1);
+    let is_small = |write: &Write| matches!(&write.0, Command::Send(send) if send.bytes.len() <= SMALL_SEND_BYTES);
+    while !queue.is_closed() {
+        for (command, leader, responder) in
+            group_commit.next(&mut queue, outstanding, is_small).await
+        {
+            if raft.write(command).with_leader(leader).responder(responder).await.is_err() {
+                return;
+            }
         }
     }
 }

@@ -1,0 +1,102 @@
+//! Gathers the small sends of a few producers into one round of replication.
+//!
+//! Producers that send again after each acknowledgement split into groups, and each group waits for the
+//! other's write before its own. Waiting until all are back saves that write and its messages. Other loads
+//! make the wait time out, which suspends it.
+
+use std::time::Duration;
+
+use tokio::sync::mpsc::Receiver;
+
+/// More producers than this form large groups without waiting.
+const PRODUCERS_MAX: usize = 16;
+const TIMEOUT: Duration = Duration::from_millis(1);
+const BACKOFF_MAX: u32 = 4096;
+
+#[derive(Default)]
+pub(crate) struct GroupCommit {
+    /// The most producers that had a request outstanding at once, since the last timeout.
+    producers: usize,
+    /// Remaining rounds that do not wait.
+    skip: u32,
+    /// The rounds to skip after a timeout. Timeouts double it, and successes shrink it.
+    backoff: u32,
+}
+
+impl GroupCommit {
+    /// The next round's requests, in order; none if the queue is closed. `outstanding` counts the requests
+    /// that are queued or in flight. Only those for which `may_wait` holds are delayed.
+    pub(crate) async fn next<T>(
+        &mut self,
+        queue: &mut Receiver<T>,
+        outstanding: impl Fn() -> usize,
+        may_wait: impl Fn(&T) -> bool,
+    ) -> Vec<T> {
+        let mut group = Vec::new();
+        queue.recv_many(&mut group, 256).await;
+        if self.skip > 0 {
+            self.skip -= 1;
+            return group;
+        }
+        self.producers = self.producers.max(outstanding());
+        if group.len() >= self.producers {
+            return group;
+        }
+        let mut gather = async || {
+            while group.len() < self.producers && group.iter().all(&may_wait) {
+                let Some(request) = queue.recv().await else { break };
+                group.push(request);
+            }
+        };
+        if self.producers <= PRODUCERS_MAX && tokio::time::timeout(TIMEOUT, gather()).await.is_ok()
+        {
+            self.backoff -= self.backoff.div_ceil(16);
+        } else {
+            self.backoff = (2 * self.backoff + 16).min(BACKOFF_MAX);
+            (self.producers, self.skip) = (0, self.backoff);
+        }
+        group
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+
+    use futures_util::FutureExt;
+    use tokio::sync::mpsc::channel;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_round_waits_for_every_producer_but_never_delays_an_urgent_request() {
+        let ((sender, mut queue), mut commit) = (channel(8), GroupCommit::default());
+        for round in [&[1, 2, 3][..], &[4, 0], &[0]] {
+            let mut next = pin!(commit.next(&mut queue, || 3, |request| *request > 0));
+            for request in round {
+                assert_eq!(next.as_mut().now_or_never(), None);
+                sender.try_send(*request).unwrap();
+            }
+            assert_eq!(next.now_or_never().unwrap(), round);
+        }
+    }
+
+    #[tokio::test]
+    async fn few_rounds_wait_for_producers_that_do_not_return() {
+        for (producers, most) in [(1, 0), (2, 10), (PRODUCERS_MAX + 1, 0)] {
+            let ((sender, mut queue), mut commit, mut waits) =
+                (channel(8), GroupCommit::default(), 0);
+            for request in 0..2_000 {
+                // Renews the task's budget, whose end would look like a wait.
+                tokio::task::yield_now().await;
+                sender.try_send(request).unwrap();
+                let mut next = pin!(commit.next(&mut queue, || producers, |_| true));
+                if next.as_mut().now_or_never().is_none() {
+                    assert_eq!(next.await, [request]);
+                    waits += 1;
+                }
+            }
+            assert!(waits <= most, "{waits} waits with {producers} producers");
+        }
+    }
+}
