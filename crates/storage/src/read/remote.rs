@@ -263,12 +263,9 @@ impl<'a, P: Platform> Reader<'a, P> {
                 Err(Miss::Fetching(arrival)) => Some(arrival),
                 Err(Miss::Later) => None,
                 Err(Miss::Missing) => return Err(self.missing()),
-                // The bucket's manifest differs or is lost. Reconciling may find a later upload.
                 Err(Miss::Failed(error))
-                    if matches!(
-                        error.kind,
-                        StoreErrorKind::Conflict | StoreErrorKind::NotFound
-                    ) && !is_over
+                    if error.kind == StoreErrorKind::Conflict
+                        && !is_over
                         && !self.remote.is_complete.get() =>
                 {
                     self.remote.is_stale.set(true);

@@ -6,7 +6,9 @@ use std::ops::Range;
 use std::rc::Rc;
 
 use bytes::Bytes;
-use corelog_format::tier::{Found, RemoteManifest, RemoteSegment, Summary, Walk, manifest_key};
+use corelog_format::tier::{
+    CATALOG_KEY, Found, RemoteManifest, RemoteSegment, Summary, Walk, manifest_key,
+};
 use corelog_format::{BATCH_BYTES_MAX, FileKind, INDEX_ENTRY_LEN, IndexEntry, checksum};
 use corelog_io::store::{StoreError, StoreErrorKind, found};
 use corelog_io::{Platform, Spawn};
@@ -264,7 +266,14 @@ impl<P: Platform> Tier<P> {
             }
         }
         // A wrong or absent bucket answers in the same way, and must not make a reader skip.
-        let manifest = self.store.get(&manifest_key(incarnation)).await?.0;
+        let manifest = match self.store.get(&manifest_key(incarnation)).await {
+            // In a bucket that is present, a lost manifest is rebuilt like a damaged one.
+            Err(error) if error.kind == StoreErrorKind::NotFound => {
+                found(self.store.get_range(CATALOG_KEY, 0..1).await)?.ok_or(error)?;
+                Bytes::new()
+            }
+            result => result?.0,
+        };
         let is_listed =
             |stored: RemoteManifest| stored.holding(segment.base).is_none_or(|s| *s == segment);
         if RemoteManifest::decode(&manifest, incarnation).is_ok_and(is_listed) {
