@@ -101,7 +101,7 @@ fn registered(fdinfo: &str, address: usize) -> Option<(usize, usize)> {
 
 impl Pool {
     fn is_mostly_huge(&self) -> bool {
-        is_huge_but_for(2 * huge_page_bytes(), self.start, self.len)
+        is_huge_but_for(self.len - self.whole_pages().len(), self.start, self.len)
     }
 
     /// The pool without its two ends, which may share their huge page with other memory.
