@@ -11,7 +11,7 @@ use std::fmt;
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use aws_lc_rs::hmac;
@@ -23,7 +23,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use super::frame::{Connection, Duplex, within};
-use crate::sync::random;
+use crate::sync::{lock, random};
 
 /// The same at every level, because nodes of level 1 accept no other.
 const MAGIC: &[u8; 8] = b"CLGPEER1";
@@ -251,7 +251,7 @@ impl Authorities {
     }
 
     fn connector(&self) -> TlsConnector {
-        let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = lock(&self.last);
         if let Ok(pem) = read(&self.path)
             && pem != last.0
             && let Ok(connector) = connector(&pem)

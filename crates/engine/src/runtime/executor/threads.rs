@@ -28,8 +28,7 @@ use crate::runtime::platform::RealPlatform;
 use crate::runtime::start_error::StartError;
 
 /// How long a shard thread with a CPU of its own may take to become ready before it is replaced; each
-/// next one has twice as long, as it may be the machine that is slow (31 s together). On a busy machine about one start
-/// in two thousand is slept over: it is to cost its caller a second and not ten.
+/// next one has twice as long, as it may be the machine that is slow (31 s together).
 const START_PATIENCE: Duration = Duration::from_secs(1);
 const START_PATIENCE_MAX: Duration = Duration::from_secs(10);
 const START_ATTEMPTS: u32 = 5;
@@ -232,9 +231,8 @@ impl Launched {
         Ok(Launched { shard, ready, go, thread })
     }
 
-    /// Waits until the shard is ready. The very first turn of an executor of glommio's has no pulse
-    /// yet, so it can be slept over (`glommio/timers.rs`): such a thread is given up for a new one. It
-    /// ends by itself should it ever wake, as nobody tells it to go on.
+    /// Waits until the shard is ready. If the host blocks SIGURG, glommio may never run its first task
+    /// (`glommio/interrupt.rs`), so a late thread is replaced. It ends by itself if it ever becomes ready.
     fn ready_or_replaced(
         mut self,
         mut patience: Duration,

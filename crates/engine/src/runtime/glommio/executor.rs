@@ -55,10 +55,11 @@ impl Executor for Glommio {
             Ok(pages) => Ok(Glommio { made, pages, heart }),
             Err(_) => {
                 // The pool could not be registered again, but the executor relies on it: a new one.
-                heart.leave();
-                drop(made);
-                let (made, _) = make(seat)?;
                 let pages = PoolPages::Small(SmallBecause::NotRegistered);
+                let mut unusable = Glommio { made, pages, heart: Arc::clone(&heart) };
+                let adopter = unusable.adopter();
+                unusable.leave(Some(adopter), None);
+                let (made, _) = make(seat)?;
                 Ok(Glommio { made, pages, heart })
             }
         }
@@ -114,7 +115,10 @@ fn make(seat: &mut Seat) -> Result<(Made, usize), StartError> {
     .map_err(StartError::Executor)?;
     let (path, heart) = (seat.template.clone(), Arc::clone(&seat.heart));
     let pool_len = seat.options.io_memory;
+    heart.enter(&super::interrupt::this_thread());
     let opened = executor.run(async move {
+        // From here on, the pulse ends any wait.
+        heart.leave();
         super::buffers::initialise_pool(pool_len);
         let timers = Timers::start(heart)?;
         let template = OpenOptions::new().read(true).write(true).dma_open(path).await;

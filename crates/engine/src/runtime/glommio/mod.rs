@@ -6,6 +6,7 @@
 //! | `tasks` | its tasks |
 //! | `timers` | sleeps; and a pulse that keeps glommio from sleeping over tasks that are ready |
 //! | `watch` | a thread that wakes executors whose pulse has stopped all the same |
+//! | `interrupt` | wakes an executor that has run no task yet |
 //! | `counts` | what the executor has done so far |
 //! | `fd` | raw descriptors |
 //! | `buffers` | its buffers, initialised |
@@ -19,6 +20,7 @@ pub(super) mod error;
 pub(super) mod executor;
 pub(super) mod fd;
 pub(super) mod huge_pool;
+mod interrupt;
 pub(super) mod readable;
 pub(super) mod tasks;
 pub(super) mod timers;

@@ -25,7 +25,7 @@ const LOOKS_MAX: u32 = 128;
 #[derive(Default)]
 pub(in crate::runtime) struct Heart {
     beats: AtomicU64,
-    /// Of a task that never ends; `None` before the executor runs and when it is to be dropped.
+    /// Of a task that never ends, or of the thread before its first task. `None` without an executor.
     waker: Mutex<Option<Waker>>,
 }
 
