@@ -47,7 +47,7 @@ groups:
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: The journal takes no batches. See docs/runbook.md#an-inactive-or-stalled-journal.
+          summary: The journal takes no batches. See docs/journal.md#an-inactive-or-stalled-journal.
       - alert: CorelogRetentionBlocked
         expr: corelog_broker_retention_held_bytes > 0
         for: 1h

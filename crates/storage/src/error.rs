@@ -276,9 +276,13 @@ pub enum OpenError {
         why: ManifestError,
     },
     /// The directory must exist and does not.
-    #[error("{} is missing: put back the directory, or create it to start again at offset 0", dir.display())]
+    #[error(
+        "{} is missing or empty: put back the directory, or create {} to start again at offset 0",
+        dir.parent().filter(|_| dir.ends_with(crate::ACCEPT_LOSS)).unwrap_or(dir).display(),
+        dir.display()
+    )]
     Missing {
-        /// The partition's directory.
+        /// The partition's directory, or the marker in it that accepts its loss.
         dir: PathBuf,
     },
     /// The directory belongs to an earlier or later partition of the same id.

@@ -196,7 +196,7 @@ pub(super) const OPTIONS: &[Opt] = &[
     option!("cluster_advertise", "HOST:PORT", Option<String>, broker.cluster.peer_address,
         "Address that other nodes dial; by default --cluster-listen"),
     option!("advertise", "HOST:PORT", Option<String>, broker.cluster.client_address,
-        "Address that clients are sent to; by default --listen"),
+        "Address that clients are sent to; by default the one they reached, or --listen in a cluster"),
     option!("cluster_tls_ca", "FILE", Option<PathBuf>, broker.cluster.tls_ca,
         "PEM authorities of the nodes' --tls-cert; with it, nodes talk to each other over TLS"),
     option!("cluster_checkpoint", "TIME", Duration, broker.cluster.checkpoint_every,

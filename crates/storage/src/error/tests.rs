@@ -123,6 +123,10 @@ fn open_errors() -> Vec<(OpenError, &'static [&'static str])> {
     vec![
         (OpenError::Io(io_error()), IO),
         (OpenError::Missing { dir: "/data/p".into() }, &["/data/p"]),
+        (
+            OpenError::Missing { dir: "/data/p/accept-loss".into() },
+            &["/data/p is missing", "create /data/p/accept-loss to"],
+        ),
         (OpenError::Config(config), &["segment_size = 1", "from 2 to 3"]),
         (OpenError::Locked { path: PATH.into() }, &[PATH]),
         (OpenError::Manifest { path: PATH.into(), why: newer }, &[PATH, "version 9"]),
