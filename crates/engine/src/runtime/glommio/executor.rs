@@ -12,9 +12,9 @@ use glommio::io::{DmaFile, OpenOptions};
 use glommio::{LocalExecutor, LocalExecutorBuilder, Placement, PoolPlacement};
 
 use super::error::os_error;
-use super::huge_pool;
 use super::timers::Timers;
 use super::watch::Heart;
+use super::{huge_pool, interrupt};
 use crate::runtime::executor::life::{Executor, Seat};
 use crate::runtime::executor::placement::Place;
 use crate::runtime::executor::spawn::RealSpawn;
@@ -115,11 +115,12 @@ fn make(seat: &mut Seat) -> Result<(Made, usize), StartError> {
     .map_err(StartError::Executor)?;
     let (path, heart) = (seat.template.clone(), Arc::clone(&seat.heart));
     let pool_len = seat.options.io_memory;
-    heart.enter(&super::interrupt::this_thread());
+    heart.enter(&interrupt::this_thread());
     let opened = executor.run(async move {
-        // From here on, the pulse ends any wait.
+        // Zeroing takes long enough to look like a stall.
         heart.leave();
         super::buffers::initialise_pool(pool_len);
+        heart.enter(&interrupt::this_thread());
         let timers = Timers::start(heart)?;
         let template = OpenOptions::new().read(true).write(true).dma_open(path).await;
         let address = glommio::allocate_dma_buffer(BLOCK).as_ptr().addr();
