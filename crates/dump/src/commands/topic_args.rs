@@ -91,7 +91,7 @@ impl TopicArgs {
     }
 }
 
-fn add_names(found: &mut Found) -> Catalogs {
+pub(super) fn add_names(found: &mut Found) -> Catalogs {
     let read = |home: &PathBuf| Topics::read(&home.join(CATALOG_FILE));
     let mut catalogs: Catalogs = found.homes.iter().map(|it| (it.clone(), read(it))).collect();
     for partition in &mut found.partitions {

@@ -11,7 +11,7 @@ use crate::support::{Ran, Scratch, dump, real_partition, with_path};
 fn written(has_journal: bool) -> (Scratch, Engine) {
     let scratch = Scratch::new();
     let builder = Engine::builder(scratch.path()).shards(1).journal_bytes(256 << 10);
-    let engine = builder.journal(has_journal).open().unwrap();
+    let engine = builder.journal_above(0).journal(has_journal).open().unwrap();
     let client = engine.client();
     for (stream, topics) in [("shop", ["orders", "0"]), ("lab", ["runs", "orders"])] {
         client.catalog().create_stream(stream).wait().unwrap();
@@ -122,4 +122,12 @@ fn an_outdated_catalog_does_not_name_the_successor_of_a_topic() {
     scratch.file("catalog.redb", &outdated);
     let ran = run(&scratch, "show --topic runs").expect(0);
     assert!(ran.out.is_empty() && ran.err.contains("the catalog does not list it"), "{ran:?}");
+}
+
+#[test]
+fn the_messages_of_a_journal_have_their_names() {
+    let (scratch, _engine) = written(true);
+    let rows = run(&scratch, "journal --messages --ndjson --payload text").expect(0).lines();
+    let last = rows.iter().find(|row| row["payload"] == "111").unwrap();
+    assert!(last["stream_name"] == "lab" && last["topic_name"] == "orders", "{last}");
 }

@@ -16,6 +16,7 @@ fn beside_an_engine_changes_are_refused() {
     segment.bytes.extend_from_slice(&[0xA5; 300]);
     segment.index[1].position += 1;
     let log = segment.write(&scratch, DIR);
+    Segment::new(8, 0, &[2]).write(&scratch, "streams/0/topics/0/partitions/8");
     let lock = scratch.file("LOCK", b"");
     let path = scratch.path().to_str().expect("UTF-8");
     for held in [&lock, &log] {
@@ -23,7 +24,7 @@ fn beside_an_engine_changes_are_refused() {
         flock(&engine, FlockOperation::LockExclusive).expect("locked");
         for args in [&["repair", path][..], &["repair", "--apply", path]] {
             let ran = dump(args).expect(3);
-            assert!(ran.err.contains("held by another process"), "{args:?}: {ran:?}");
+            assert_eq!(ran.err.matches("held by another process").count(), 1, "{args:?}: {ran:?}");
         }
         dump(["index", "rebuild", "--apply", path]).expect(3);
         assert_eq!(fs::read(&log).expect("read"), segment.bytes);

@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 use std::fmt::{self, Display};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use corelog_format::JournalRecord;
 use serde::Serialize;
@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 
 use super::args::JournalArgs;
 use super::report;
+use crate::commands::topic_args::add_names;
 use crate::failure::{Failure, Shown};
 use crate::output::json::Seq;
 use crate::output::time::Utc;
@@ -17,14 +18,15 @@ use crate::scan::durable::{self, Durable};
 use crate::scan::journal::backlog::{Extent, Replay, State, end_offset};
 use crate::scan::journal::file::Journal;
 use crate::session::Session;
-use crate::source::discover;
+use crate::source::discover::{self, Partition};
 
 /// The partitions of a data directory, by the incarnation in their manifests.
-pub(super) struct Directories(HashMap<u64, (PathBuf, Durable)>);
+pub(super) struct Directories(HashMap<u64, (Partition, Durable)>);
 
 impl Directories {
     pub(super) fn read(session: &mut Session, home: &Path) -> Result<Directories, Failure> {
-        let found = discover::discover(&[home.to_path_buf()]);
+        let mut found = discover::discover(&[home.to_path_buf()]);
+        add_names(&mut found);
         // A running engine may delete a partition during the listing.
         for failure in found.failures.into_iter().filter(|failure| !failure.is_not_found()) {
             session.fail(failure)?;
@@ -33,7 +35,7 @@ impl Directories {
         for partition in found.partitions {
             let durable = durable::load(session, &partition.dir)?;
             if let Some(incarnation) = durable.manifest().map(|manifest| manifest.incarnation) {
-                directories.insert(incarnation, (partition.dir, durable));
+                directories.insert(incarnation, (partition, durable));
             }
         }
         Ok(Directories(directories))
@@ -46,7 +48,7 @@ pub(super) struct Part<'a> {
     pub(super) records: &'a [JournalRecord],
     /// Of each record.
     states: Vec<State>,
-    dir: Option<&'a Path>,
+    pub(super) partition: Option<&'a Partition>,
 }
 
 /// One journal and its partitions.
@@ -71,7 +73,7 @@ impl<'a> Listing<'a> {
             let states = match place {
                 None => vec![State::Unknown; records.len()],
                 Some(None) => vec![State::NoPartition; records.len()],
-                Some(Some((dir, durable))) => {
+                Some(Some((Partition { dir, .. }, durable))) => {
                     let end = records.iter().map(end_offset).max().unwrap_or(0);
                     let mut replay = Replay::begin(session, dir, durable, end)?;
                     records.iter().map(|record| replay.step(journal, record)).collect()
@@ -80,7 +82,7 @@ impl<'a> Listing<'a> {
             parts.push(Part {
                 records,
                 states,
-                dir: place.flatten().map(|(dir, _)| dir.as_path()),
+                partition: place.flatten().map(|(partition, _)| partition),
             });
         }
         Ok(Listing { journal, parts, with_records: args.records })
@@ -181,7 +183,7 @@ impl Part<'_> {
     fn json(&self) -> Value {
         let mut object = json!({
             "incarnation": self.incarnation(),
-            "path": self.dir.map(Path::to_string_lossy),
+            "path": self.partition.map(|partition| partition.dir.to_string_lossy()),
             "all": Extent::of(self.records.iter()),
         });
         for state in [State::InSegment, State::JournalOnly, State::Lost, State::NotReplayed] {
@@ -195,7 +197,7 @@ impl Part<'_> {
 impl Display for Part<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "incarnation {}", self.incarnation())?;
-        if let Some(dir) = self.dir {
+        if let Some(Partition { dir, .. }) = self.partition {
             write!(f, " {}", Shown(dir))?;
         }
         let mut separator = ":";

@@ -131,7 +131,7 @@ fn messages(
             in_list: args.json,
             payload: args.payload,
             journal: Some(part.incarnation()),
-            names: None,
+            names: part.partition.and_then(|partition| partition.names.as_deref()),
         };
         if !shape.ndjson {
             writeln!(session.out, "{part}")?;

@@ -71,6 +71,7 @@ pub(crate) fn run(
     how: How,
 ) -> Result<(), Failure> {
     let mut documents = Documents::begin(session, how, "partitions")?;
+    let mut held = None;
     for partition in partitions {
         let partition = match alone::whole(partition) {
             Ok(Ok(partition)) => partition,
@@ -90,7 +91,9 @@ pub(crate) fn run(
                 }
                 documents.push(session, || done.json(), &*done)?;
             }
-            Ok(Outcome::Held(path)) => refuse(session, &path)?,
+            // The partitions of a data directory share its lock.
+            Ok(Outcome::Held(path)) if held.as_ref() == Some(&path) => {}
+            Ok(Outcome::Held(path)) => refuse(session, held.insert(path).as_path())?,
             Ok(Outcome::Journaled(why)) => session.refuse(why)?,
             Err(failure) => session.fail(failure)?,
         }
