@@ -17,10 +17,13 @@ fi
 # CORELOG_BROKER may name a broker that is already built.
 if [ -z "${CORELOG_BROKER:-}" ]; then
   CARGO_TARGET_DIR=$target cargo build --locked "${build[@]}"
+  # Another build may replace the program during the campaign.
+  mkdir -p "$target/faults-bin"
+  cp --remove-destination "$built" "$target/faults-bin/"
 fi
 cargo build --quiet --locked --manifest-path crates/broker/interop/Cargo.toml \
   --target-dir "$target/interop" --bin faults
-export CORELOG_BROKER=${CORELOG_BROKER:-$built}
+export CORELOG_BROKER=${CORELOG_BROKER:-$target/faults-bin/corelog-broker}
 [[ " $* " == *" --canary "* ]] || exec "$target/interop/debug/faults" "$@"
 for bug in early-ack local-retention trusted-damage no-repair; do
   "$target/interop/debug/faults" "${@/%--canary/--canary=$bug}"
