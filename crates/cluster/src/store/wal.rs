@@ -4,13 +4,14 @@
 use std::io;
 
 use bytes::Bytes;
+use corelog::format::{BATCH_HEADER_LEN, admit};
 use corelog::{Ack, BatchBuilder, Client, Message, PartitionId, Poll, Records};
 use serde::{Deserialize, Serialize};
 
 use super::calls::{Pending, damage_end, retry};
 use super::state::Own;
-use crate::codec;
 use crate::entry::{Entry, Level};
+use crate::{clock, codec};
 
 pub(super) const LOG: PartitionId = PartitionId::new(0, 0, 0);
 /// A message's id is [`PIECE`], or the version of its record.
@@ -70,6 +71,8 @@ pub(super) struct Wal {
     batch: BatchBuilder,
     /// The offset of the next message.
     pub(super) next: u64,
+    /// That of the last batch.
+    timestamp: u64,
 }
 
 impl Wal {
@@ -96,7 +99,7 @@ impl Wal {
                 }
             }
         }
-        Ok(Wal { client, batch: BatchBuilder::new(), next })
+        Ok(Wal { client, batch: BatchBuilder::new(), next, timestamp: bounds.last_timestamp })
     }
 
     /// Adds a batch that is inline, and returns its offset.
@@ -146,11 +149,20 @@ impl Wal {
     }
 
     /// Writes what was added. It is durable when `pending` has finished.
+    ///
+    /// The batch is stamped with its offset. Otherwise it would take the place of an earlier one that the
+    /// engine has refused, as on a full disk.
     pub(super) async fn write(&mut self, pending: &mut Pending) -> io::Result<()> {
         if self.batch.message_count() > 0 {
-            let batch = Bytes::from(self.batch.finish().map_err(io::Error::other)?);
+            let base = self.next - u64::from(self.batch.message_count());
+            let mut batch = self.batch.finish().map_err(io::Error::other)?;
             self.batch = BatchBuilder::new();
-            pending.submit(None, || self.client.append(LOG, batch.clone(), Ack::Durable)).await;
+            self.timestamp = clock::now_us().max(self.timestamp + 1);
+            let mut admitted = admit(&batch).map_err(io::Error::other)?;
+            let header = admitted.stamp(LOG.partition.into(), base, self.timestamp);
+            batch[..BATCH_HEADER_LEN].copy_from_slice(&header);
+            let (log, batch) = (self.client.log(LOG), Bytes::from(batch));
+            pending.submit(None, || log.append_stamped(batch.clone(), Ack::Durable)).await;
         }
         Ok(())
     }

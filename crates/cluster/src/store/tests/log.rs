@@ -119,3 +119,15 @@ async fn a_deletion_that_waits_for_a_backup_holds_up_no_append_or_vote() {
     });
     assert!(result.is_ok() && !store.state().awaits_backup);
 }
+
+#[tokio::test]
+async fn no_record_is_stored_after_one_that_the_engine_refused() {
+    let mut node = Rig::founder().await;
+    node.send(1, &[(1, SMALL)]).await;
+    // A refused record has used its offset in the writer only.
+    node.store.disk.lock().await.next += 1;
+    node.store.truncate(1).await.unwrap_err();
+    let mut node = node.image().open().await;
+    node.apply().await;
+    assert_eq!((node.visible().await, node.store.is_suspect()), (vec![1], false));
+}
