@@ -8,6 +8,10 @@ pub const SEGMENT_BYTES_MIN: u64 = 1 << 20;
 /// Largest segment that may be configured, bytes.
 pub const SEGMENT_BYTES_MAX: u64 = 1 << 30;
 
+/// An entry of this name in a partition's empty directory lets it continue without its files, once.
+/// Opened at that entry instead of its directory, the partition only serves what the bucket holds.
+pub const ACCEPT_LOSS: &str = "accept-loss";
+
 /// How one partition's log behaves. Fixed while the partition is open.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LogConfig {

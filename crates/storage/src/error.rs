@@ -10,7 +10,7 @@ use std::sync::Arc;
 use corelog_format::{FormatError, ManifestError};
 use corelog_io::IoError;
 
-use crate::config::ConfigError;
+use crate::config::{ACCEPT_LOSS, ConfigError};
 
 /// The first fault of a partition; later operations point back to it.
 #[derive(Debug)]
@@ -278,7 +278,7 @@ pub enum OpenError {
     /// The directory must exist and does not.
     #[error(
         "{} is missing or empty: put back the directory, or create {} to start again at offset 0",
-        dir.parent().filter(|_| dir.ends_with(crate::ACCEPT_LOSS)).unwrap_or(dir).display(),
+        dir.parent().filter(|_| dir.ends_with(ACCEPT_LOSS)).unwrap_or(dir).display(),
         dir.display()
     )]
     Missing {

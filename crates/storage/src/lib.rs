@@ -47,7 +47,7 @@ mod watermarks;
 
 pub use batch::{Ack, AdmittedBatch, Answer, Appended, Scratch};
 pub use config::{
-    ConfigError, LogConfig, Place, SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN, SharedLimits,
+    ACCEPT_LOSS, ConfigError, LogConfig, Place, SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN, SharedLimits,
 };
 pub use consumer_key::ConsumerKey;
 pub use consumers::OffsetError;
@@ -64,7 +64,6 @@ pub use partition::{
 pub use policy::{OnGap, Policy, RetentionHold};
 pub use read::{From, Piece, PollQuery, Polled, Served};
 pub use recover::manifest::MANIFEST_FILE;
-pub use recover::rejoin::ACCEPT_LOSS;
 pub use recover::{OpenDamage, OpenReport};
 pub use repair_source::{RepairError, RepairSource, SourceError};
 pub use resources::Shared;

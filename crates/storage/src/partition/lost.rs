@@ -6,11 +6,10 @@ use corelog_io::Platform;
 
 use super::{Partition, Start};
 use crate::batch::Answer;
-use crate::config::{LogConfig, Place};
+use crate::config::{ACCEPT_LOSS, LogConfig, Place};
 use crate::consumers::{self, Consumers, Found, Listed};
 use crate::error::OpenError;
-use crate::recover::rejoin::{self, ACCEPT_LOSS};
-use crate::recover::{OpenDamage, OpenReport};
+use crate::recover::{OpenDamage, OpenReport, rejoin};
 use crate::resources::Shared;
 use crate::tier::recorded_gaps;
 

@@ -24,9 +24,6 @@ use crate::segment::set::{Segment, Segments};
 use crate::signal::before;
 use crate::tier::{TierError, copy, is_over, salvage};
 
-/// An entry of this name in a partition's empty directory lets it continue without its files, once.
-/// Opened at that entry instead of its directory, the partition only serves what the bucket holds.
-pub const ACCEPT_LOSS: &str = "accept-loss";
 /// How long an opening waits for the store, and how long the others then do not try.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
