@@ -11,7 +11,7 @@ use corelog::{Client, Engine, PartitionId, Poll};
 use corelog_crash::history::{Crash, History};
 use corelog_crash::hostile::{Answer, Kind, Op, Rule, When};
 
-use crate::support::{Mounted, Running, builder, mounted, unhurt, unmet};
+use crate::support::{Mounted, Running, builder, mounted, temp_dir, unhurt, unmet};
 
 /// What a killed engine has left, and what is known about it.
 struct Left {
@@ -19,9 +19,23 @@ struct Left {
     histories: Vec<(PartitionId, History)>,
 }
 
+/// Files whose recovery writes to a partition 0. On a busy machine, the durable mark may reach the end of
+/// the log before the copy is made, which leaves nothing to write.
+fn left() -> Left {
+    let needs_a_write = |left: &Left| {
+        let trial = temp_dir();
+        copy_files(&left.mounted.backing, trial.path());
+        let engine = builder(trial.path()).open().expect("a healthy disk");
+        engine.opened().not_clean.iter().any(|(id, report)| {
+            id.partition == 0 && report.as_ref().expect("it recovers").rewritten_bytes > 0
+        })
+    };
+    (0..10).map(|_| killed()).find(needs_a_write).expect("a copy has batches after its mark")
+}
+
 /// Runs traffic for a while and copies the files under the engine's feet when all is answered: what
 /// a kill leaves.
-fn left() -> Left {
+fn killed() -> Left {
     let (mounted, copy) = (mounted(), mounted());
     let running = Running::start(&mounted.point, 2);
     let start = running.counts();
