@@ -15,6 +15,7 @@
 //! | `replay` | reads the entry log at a start, and decides whether damage has cost entries |
 //! | `suspect` | a node that may have lost entries |
 //! | `recover` | makes the partitions match the entry log at a start |
+//! | `salvage` | puts back sound batches from quarantine |
 //! | `found` | makes the node a cluster of one |
 //! | `calls` | retries of engine calls |
 //!
@@ -43,6 +44,7 @@ mod place;
 mod reader;
 mod recover;
 mod replay;
+mod salvage;
 mod staging;
 mod starts;
 mod state;

@@ -213,7 +213,7 @@ impl Store {
             self.with_track(life, |it| {
                 (it.stored, it.committed) = (bounds.end, committed.max(bounds.visible))
             });
-            self.leave_hole(life, committed).await?;
+            self.salvage(life, committed).await?;
             retry(|| log.set_start(start)).await.map_err(failed(life))?;
             io::Result::Ok((bounds.end < committed).then_some(life))
         };
@@ -274,7 +274,7 @@ impl Store {
             }
         }
         for (life, end) in ends {
-            self.leave_hole(life, end).await?;
+            self.salvage(life, end).await?;
         }
         Ok(next)
     }

@@ -78,6 +78,14 @@ fn quarantine(root: &Path, id: PartitionId) -> PathBuf {
     partition_dir(root, id).join("quarantine")
 }
 
+/// The copies that recovery has made of truncated tails with whole batches. `root` is an engine's.
+pub(super) fn truncated_tails(root: &Path, id: PartitionId) -> io::Result<Vec<PathBuf>> {
+    let mut paths = files(&quarantine(root, id))?;
+    paths.retain(|path| path.file_name().is_some_and(|it| it.to_string_lossy().contains(".from-")));
+    paths.sort();
+    Ok(paths)
+}
+
 /// True if recovery has truncated bytes that no crash explains, at one of the `ends`. `root` is an engine's.
 pub(super) fn was_altered(
     root: &Path,
