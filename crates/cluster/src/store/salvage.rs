@@ -8,6 +8,7 @@ use std::fs::File;
 use std::io;
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
+use std::path::Path;
 
 use bytes::Bytes;
 use corelog::Ack;
@@ -27,36 +28,36 @@ impl Store {
     pub(super) async fn salvage(&self, life: Life, end: u64) -> io::Result<()> {
         // The entries of such a node may be of another history than its partitions.
         let is_in_doubt = self.is_staging() || self.is_suspect();
-        if !is_in_doubt && self.with_track(life, |track| track.stored) < end {
-            // Whatever fails here becomes a hole, which is reported and repaired.
-            let _ = self.append_quarantined(life, end).await;
+        let stored = self.with_track(life, |track| track.stored);
+        if !is_in_doubt && stored < end {
+            let data = self.dir.parent().unwrap_or(&self.dir);
+            for path in wal_files::truncated_tails(data, life.id(), stored)? {
+                // Whatever fails here becomes a hole, which is reported and repaired.
+                let _ = self.append_quarantined(life, &path, end).await;
+            }
             self.flush(&[life]).await?;
         }
         self.leave_hole(life, end).await
     }
 
-    async fn append_quarantined(&self, life: Life, end: u64) -> io::Result<()> {
+    async fn append_quarantined(&self, life: Life, path: &Path, end: u64) -> io::Result<()> {
         let known: Known = {
             let state = self.state();
             let batches = state.slots.values().filter_map(|slot| batch_of(&slot.entry));
             let ends = batches.filter(|batch| batch.life == life).map(|batch| batch.end);
-            let ends = ends.chain([state.tracks[&life].applied]).filter(|it| it.offset <= end);
-            ends.map(|it| (it.offset, it.timestamp)).collect()
+            ends.chain([state.tracks[&life].applied]).map(|it| (it.offset, it.timestamp)).collect()
         };
-        let (data, log) = (self.dir.parent().unwrap_or(&self.dir), self.client.log(life.id()));
-        for path in wal_files::truncated_tails(data, life.id())? {
-            let tail = Tail { file: File::open(path)?, life };
-            for mut run in tail.proven_runs(&known)? {
-                while !run.is_empty()
-                    && let Some((batch, body)) = tail.batch_at(run.start)?
-                {
-                    run.start += u64::from(batch.len);
-                    if batch.base >= self.with_track(life, |track| track.stored) {
-                        self.leave_hole(life, batch.base).await?;
-                        let append = || log.append_stamped(body.clone(), Ack::Appended);
-                        retry(append).await.map_err(failed(life))?;
-                        self.state().track(life).stored = batch.end.offset;
-                    }
+        let (tail, log) = (Tail { file: File::open(path)?, life }, self.client.log(life.id()));
+        for mut run in tail.proven_runs(&known)? {
+            while !run.is_empty()
+                && let Some((batch, body)) = tail.batch_at(run.start)?
+            {
+                run.start += u64::from(batch.len);
+                if (self.with_track(life, |track| track.stored)..end).contains(&batch.base) {
+                    self.leave_hole(life, batch.base).await?;
+                    let append = || log.append_stamped(body.clone(), Ack::Appended);
+                    retry(append).await.map_err(failed(life))?;
+                    self.state().track(life).stored = batch.end.offset;
                 }
             }
         }

@@ -78,10 +78,14 @@ fn quarantine(root: &Path, id: PartitionId) -> PathBuf {
     partition_dir(root, id).join("quarantine")
 }
 
-/// The copies that recovery has made of truncated tails with whole batches. `root` is an engine's.
-pub(super) fn truncated_tails(root: &Path, id: PartitionId) -> io::Result<Vec<PathBuf>> {
+/// The quarantined tails of segments, and the segments from offset `end` on. `root` is an engine's.
+pub(super) fn truncated_tails(root: &Path, id: PartitionId, end: u64) -> io::Result<Vec<PathBuf>> {
+    let is_wanted = |path: &Path| {
+        let (base, suffix) = path.file_name()?.to_str()?.split_once(".log")?;
+        Some(suffix.starts_with(".from-") || base.parse::<u64>().ok()? >= end)
+    };
     let mut paths = files(&quarantine(root, id))?;
-    paths.retain(|path| path.file_name().is_some_and(|it| it.to_string_lossy().contains(".from-")));
+    paths.retain(|path| is_wanted(path) == Some(true));
     paths.sort();
     Ok(paths)
 }
