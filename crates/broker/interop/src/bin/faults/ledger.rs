@@ -105,21 +105,20 @@ impl Ledger {
         if let Some(first) = first.filter(|first| *first < bounds.start) {
             return Err(format!("offset {first} returned after the log began at {}", bounds.start));
         }
-        let mut next = first.unwrap_or(bounds.end).max(from);
-        if next > from {
-            self.skipped(from..next).map_err(|why| match first {
+        let begin = first.unwrap_or(bounds.end).max(from);
+        if begin > from {
+            self.skipped(from..begin).map_err(|why| match first {
                 Some(first) => format!("{why}; a poll returned offset {first} instead of {from}"),
                 None => format!("{why}; a poll from {from} was empty"),
             })?;
         }
-        for (offset, payload) in messages {
+        for (next, (offset, payload)) in (begin..).zip(messages) {
             if offset != next {
                 return Err(format!("a poll returned offset {offset} instead of {next}"));
             }
             let origin = Batch::of(payload).filter(|(_, index)| *index <= offset);
             let (batch, index) = origin.ok_or_else(|| format!("message {offset} is damaged"))?;
             self.place(batch, offset - index)?;
-            next += 1;
         }
         Ok(())
     }
