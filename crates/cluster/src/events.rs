@@ -3,6 +3,7 @@
 use std::fmt::Display;
 use std::net::SocketAddr;
 use std::ops::Range;
+use std::path::Path;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
@@ -75,6 +76,10 @@ pub(crate) fn node_trusted() {
 
 pub(crate) fn state_repaired(what: &str) {
     warn!(name: "state_repaired", target: TARGET, { what }, "a damaged file of the cluster was rewritten; check the disk");
+}
+
+pub(crate) fn salvage_failed(path: &Path, error: &dyn Display) {
+    warn!(name: "salvage_failed", target: TARGET, { path = %path.display(), %error }, "quarantined batches were not put back, and need a peer's copy");
 }
 
 pub(crate) fn node_impaired(why: &str) {

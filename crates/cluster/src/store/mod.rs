@@ -16,6 +16,7 @@
 //! | `suspect` | a node that may have lost entries |
 //! | `recover` | makes the partitions match the entry log at a start |
 //! | `salvage` | puts back sound batches from quarantine |
+//! | `shortened` | keeps the evidence of damage across an interrupted start |
 //! | `found` | makes the node a cluster of one |
 //! | `calls` | retries of engine calls |
 //!
@@ -45,6 +46,7 @@ mod reader;
 mod recover;
 mod replay;
 mod salvage;
+mod shortened;
 mod staging;
 mod starts;
 mod state;

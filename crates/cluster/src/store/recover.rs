@@ -18,7 +18,7 @@ use super::identity::Identity;
 use super::replay::Replay;
 use super::state::{Slot, State};
 use super::wal::{Found, Wal};
-use super::{Checkpoint, Inner, Store, wal_files};
+use super::{Checkpoint, Inner, Store, shortened, wal_files};
 use crate::entry::{Command, Life, batch_of};
 use crate::net::peers::Peers;
 use crate::sync::random;
@@ -138,6 +138,7 @@ impl Store {
         let contradicted = if self.is_suspect() { self.first_contradicted().await? } else { None };
         let next = contradicted.unwrap_or(self.state().next_index());
         let next = self.keep_damaged_entries(next, was_flushed, shortened).await?;
+        shortened::clear(&self.dir)?;
         self.flushed.send_replace(u64::MAX);
         self.truncate(next).await?;
         let mut state = self.state();
@@ -213,9 +214,11 @@ impl Store {
             self.with_track(life, |it| {
                 (it.stored, it.committed) = (bounds.end, committed.max(bounds.visible))
             });
+            let is_shortened =
+                shortened::record(&self.dir, life, bounds.end, committed).map_err(failed(life))?;
             self.salvage(life, committed).await?;
             retry(|| log.set_start(start)).await.map_err(failed(life))?;
-            io::Result::Ok((bounds.end < committed).then_some(life))
+            io::Result::Ok(is_shortened.then_some(life))
         };
         let open = async |&life: &Life| {
             retry(|| self.client.log(life.id()).bounds()).await.map_err(|it| not_opened(life, it))

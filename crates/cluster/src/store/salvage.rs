@@ -19,6 +19,7 @@ use super::copies::whole_batches;
 use super::wal::MIB;
 use super::{Store, wal_files};
 use crate::entry::{Batch, Life, batch_of};
+use crate::events;
 
 /// The end offsets and timestamps of the batches that the checkpoint or an entry names.
 type Known = HashSet<(u64, u64)>;
@@ -26,29 +27,39 @@ type Known = HashSet<(u64, u64)>;
 impl Store {
     /// Extends the partition to `end`: with its quarantined batches, and with holes for the others.
     pub(super) async fn salvage(&self, life: Life, end: u64) -> io::Result<()> {
-        // The entries of such a node may be of another history than its partitions.
-        let is_in_doubt = self.is_staging() || self.is_suspect();
         let stored = self.with_track(life, |track| track.stored);
-        if !is_in_doubt && stored < end {
-            let data = self.dir.parent().unwrap_or(&self.dir);
+        if stored < end {
+            let (data, known) = (self.dir.parent().unwrap_or(&self.dir), self.known(life));
             for path in wal_files::truncated_tails(data, life.id(), stored)? {
-                // Whatever fails here becomes a hole, which is reported and repaired.
-                let _ = self.append_quarantined(life, &path, end).await;
+                if let Err(error) = self.append_quarantined(life, &path, &known, end).await {
+                    events::salvage_failed(&path, &error);
+                }
             }
             self.flush(&[life]).await?;
         }
         self.leave_hole(life, end).await
     }
 
-    async fn append_quarantined(&self, life: Life, path: &Path, end: u64) -> io::Result<()> {
-        let known: Known = {
-            let state = self.state();
-            let batches = state.slots.values().filter_map(|slot| batch_of(&slot.entry));
-            let ends = batches.filter(|batch| batch.life == life).map(|batch| batch.end);
-            ends.chain([state.tracks[&life].applied]).map(|it| (it.offset, it.timestamp)).collect()
-        };
+    fn known(&self, life: Life) -> Known {
+        // The entries of such a node may contradict what is committed.
+        let is_in_doubt = self.is_staging() || self.is_suspect();
+        let state = self.state();
+        let track = &state.tracks[&life];
+        let trusts_entries = !is_in_doubt || track.stored >= track.committed;
+        let batches = state.slots.values().filter_map(|slot| batch_of(&slot.entry));
+        let ends = batches.filter(|it| trusts_entries && it.life == life).map(|batch| batch.end);
+        ends.chain([track.applied]).map(|it| (it.offset, it.timestamp)).collect()
+    }
+
+    async fn append_quarantined(
+        &self,
+        life: Life,
+        path: &Path,
+        known: &Known,
+        end: u64,
+    ) -> io::Result<()> {
         let (tail, log) = (Tail { file: File::open(path)?, life }, self.client.log(life.id()));
-        for mut run in tail.proven_runs(&known)? {
+        for mut run in tail.proven_runs(known)? {
             while !run.is_empty()
                 && let Some((batch, body)) = tail.batch_at(run.start)?
             {

@@ -6,7 +6,7 @@ use corelog::Ack;
 use openraft::RaftLogReader;
 use openraft::storage::RaftLogStorage;
 
-use super::rig::{Image, LARGE, P, Rig, SMALL};
+use super::rig::{LARGE, P, Rig, SMALL};
 use crate::Addresses;
 use crate::entry::{Level, Vote};
 use crate::store::wal::{Found, Record, Wal};
@@ -170,43 +170,4 @@ async fn a_node_without_its_vote_or_its_catalog_must_be_replaced() {
     leader.change(1, |catalog| catalog.create_stream("other")).await;
     leader.checkpoint().await;
     assert!(refusal(leader.image().open_with(&before)).await.contains("catalog is older"));
-}
-
-const MANIFEST: &str = "streams/0/topics/0/partitions/0/manifest";
-
-/// Sends the tags, and returns an image whose durable mark is below them all.
-async fn unmarked(node: &mut Rig, tags: [u8; 5], checkpointed: u64) -> Image {
-    let manifest = fs::read(node.image().path(MANIFEST)).unwrap();
-    node.send(1, &tags.map(|tag| (tag, if tag == 3 { SMALL } else { 70_000 }))).await;
-    if checkpointed > 0 {
-        node.apply_below(checkpointed + 1).await;
-        node.checkpoint().await;
-    }
-    let image = node.image();
-    fs::write(image.path(MANIFEST), manifest).unwrap();
-    image
-}
-
-#[tokio::test]
-async fn damage_above_the_durable_mark_costs_only_its_own_batch() {
-    for (checkpointed, in_header) in [(0, false), (4, false), (5, true)] {
-        let image = unmarked(&mut Rig::founder().await, [1, 2, 3, 4, 5], checkpointed).await;
-        image.damage("", 2, |bytes, at| bytes[at - if in_header { 150 } else { 0 }] ^= 0x80);
-        let node = image.open().await;
-        for mut node in [node.image().open().await, node] {
-            node.apply().await;
-            assert_eq!(node.readable().await, [1, 0, 3, 4, 5], "{checkpointed}");
-        }
-    }
-}
-
-#[tokio::test]
-async fn quarantined_batches_of_another_history_are_not_put_back() {
-    let mut node = Rig::founder().await;
-    let mut other = node.image().open().await;
-    let abandoned = unmarked(&mut other, [6, 7, 8, 9, 10], 0).await.flip("", 6);
-    let mut node =
-        unmarked(&mut node, [1, 2, 3, 4, 5], 5).await.open_with(&abandoned).await.unwrap();
-    node.apply().await;
-    assert_eq!(node.readable().await, [0; 5]);
 }

@@ -5,6 +5,7 @@ mod crashes;
 mod damage;
 mod log;
 mod rig;
+mod salvage;
 mod snapshots;
 mod starts;
 mod suite;

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command as Program;
 use std::sync::{Arc, Mutex, mpsc};
 use std::time::Duration;
-use std::{fs, io};
+use std::{fs, io, task};
 
 use bytes::Bytes;
 use corelog::format::admit;
@@ -103,6 +103,24 @@ impl Image {
 
     pub(super) async fn open(&self) -> Rig {
         self.open_with(self).await.unwrap()
+    }
+
+    /// The files of a node that stops when its start has waited `steps` times; `None` if it needs fewer.
+    pub(super) async fn interrupt_start(&self, mut steps: usize) -> Option<Image> {
+        let mut dir = directory();
+        copy(self.0.path(), dir.path());
+        dir.disable_cleanup(true);
+        let (path, mut start) = (dir.path().to_owned(), Box::pin(Rig::open(dir)));
+        let step = |context: &mut task::Context<'_>| {
+            let Some(left) = steps.checked_sub(1) else { return task::Poll::Ready(true) };
+            steps = left;
+            start.as_mut().poll(context).map(|opened| opened.map(|_| false).unwrap())
+        };
+        let is_interrupted = std::future::poll_fn(step).await;
+        drop(start);
+        let image = directory();
+        fs::rename(path, image.path()).unwrap();
+        is_interrupted.then_some(Image(image))
     }
 }
 
