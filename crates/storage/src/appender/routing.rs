@@ -296,6 +296,7 @@ impl<D: Disk, A> Appender<D, A> {
             message_count,
             position: 0,
             may_be_torn: false,
+            may_follow_loss: false,
         };
         (Stamped { header, entry, awaited }, urgency, ready)
     }

@@ -20,6 +20,8 @@ pub(crate) struct Entry {
     pub(crate) position: u64,
     /// Recovered from after a torn write, which may have held its predecessors.
     pub(crate) may_be_torn: bool,
+    /// Recovered from a journal with a lost part, which may have held its predecessors.
+    pub(crate) may_follow_loss: bool,
 }
 
 impl Entry {

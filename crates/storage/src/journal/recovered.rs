@@ -146,6 +146,7 @@ async fn read_open<P: Platform>(
             message_count: record.message_count,
             position: record.position,
             may_be_torn,
+            may_follow_loss: !scan.lost.is_empty(),
         });
     }
     for (incarnation, entry) in scan.lost.iter().flat_map(|lost| salvage(&head, &ring, lost)) {

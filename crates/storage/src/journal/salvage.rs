@@ -35,8 +35,16 @@ fn record_at(head: &JournalHead, ring: &Bytes, position: u64) -> Option<(u64, En
     let &BatchHeader { base_offset, base_timestamp, message_count, .. } = batch.header();
     base_offset.checked_add(message_count.into())?;
     batch.verify().ok()?;
-    let (bytes, may_be_torn) = (ring.slice_ref(&rest[..rest.len() - after.len()]), false);
-    let entry = Entry { bytes, base_offset, base_timestamp, message_count, position, may_be_torn };
+    let bytes = ring.slice_ref(&rest[..rest.len() - after.len()]);
+    let entry = Entry {
+        bytes,
+        base_offset,
+        base_timestamp,
+        message_count,
+        position,
+        may_be_torn: false,
+        may_follow_loss: true,
+    };
     Some((incarnation, entry))
 }
 

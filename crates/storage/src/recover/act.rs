@@ -51,7 +51,8 @@ pub(super) async fn act<P: Platform>(
 ) -> Result<(Opened<P>, OpenReport), OpenError> {
     let copied = async {
         // First, because the rewrite changes the file's length, which is evidence.
-        report.altered = Box::pin(altered::record(shared, place, config, &survey, &walked)).await?;
+        let altered = Box::pin(altered::record(shared, place, config, &survey, &walked)).await?;
+        report.altered = altered.or(report.altered.take());
         own_last_segment(shared, place, config, &mut walked).await
     };
     let no_copy = match copied.await {

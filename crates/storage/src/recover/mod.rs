@@ -7,7 +7,7 @@
 //! | the facts have one row in a table, which says what to do | `table` |
 //! | a tail that no crash explains is recorded | `altered`, `torn` |
 //! | it is done, and made durable | `act`, `rewrite`, `quarantine`, `create` |
-//! | journaled batches are matched with the log's end | `replay` |
+//! | journaled batches are matched with the log's end | `replay`, `bypassed` |
 //! | what was found and done is told | `report` |
 //!
 //! `shorten` truncates or resets a closed log, `unlink` copies a segment that a backup shares, and
@@ -20,6 +20,7 @@
 
 mod act;
 mod altered;
+mod bypassed;
 mod create;
 mod intent;
 pub(crate) mod manifest;
@@ -196,7 +197,8 @@ async fn recover<P: Platform>(
     }
     report.adopted = survey.marker.is_none();
     report.left = remove_leftovers(shared, place, &mut survey).await?;
-    let walked = walk::walk(disk, place, config, &survey, &mut report).await?;
+    let walked =
+        bypassed::walk_and_restore(shared, place, config, &survey, journaled, &mut report).await?;
     // Only batches prove that the creation was completed. Without them it fails again.
     if let Some(error) = unstored.filter(|_| walked.end.next_offset == 0 && journaled.is_empty()) {
         return Err(error.into());

@@ -82,7 +82,8 @@ pub struct OpenReport {
     pub cut_bytes: u64,
     /// Copies of what was cut or moved away although it held whole batches.
     pub quarantined: Vec<PathBuf>,
-    /// The copy of a truncated tail that no crash explains. It may have held acknowledged batches.
+    /// The copy of a truncated tail that no crash explains. It may have held acknowledged batches. Without
+    /// one, the copy of damaged batches that were restored from the journal.
     pub altered: Option<PathBuf>,
     /// Damage that was left in place.
     pub damage: Vec<OpenDamage>,

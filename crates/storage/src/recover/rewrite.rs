@@ -73,6 +73,27 @@ pub(super) async fn in_doubt<P: Platform>(
     Ok(last)
 }
 
+/// Writes `batches` over the bytes at which the walk stopped. [`in_doubt`] syncs them after the next walk.
+pub(super) async fn at_stop<P: Platform>(
+    shared: &Shared<P>,
+    place: &Place,
+    walked: &Walked<FileOf<P>>,
+    batches: &[&[u8]],
+) -> Result<(), OpenError> {
+    let file = handle(shared, place, walked, walked.end.segment).await?;
+    let path = log_path(&place.dir, walked.end.segment);
+    let mut part = Part { shared, path, file, partition_id: place.partition_id, window: None };
+    part.window = Some(part.open(walked.end.position).await?);
+    for batch in batches {
+        part.push(batch).await?;
+    }
+    if let Some(mut window) = part.window.take() {
+        part.close(&mut window).await?;
+        part.write(window).await?;
+    }
+    Ok(part.file.set_len(walked.len).await?)
+}
+
 /// Segments that will stand below the mark and that no mark has called synced.
 fn unsynced<F>(survey: &Survey, walked: &Walked<F>) -> Vec<u64> {
     let stop = walked.file.is_some().then_some(walked.end.segment);

@@ -9,10 +9,11 @@ use corelog_io::{BLOCK, Disk, File, Open, align_down};
 use super::resync::{self, Later, Reached, Search, Searched};
 use super::survey::Survey;
 use super::table::{Behind, Facts, Row, Stop, Verdict, decide};
-use super::{OpenDamage, OpenReport};
+use super::{OpenDamage, OpenReport, bypassed};
 use crate::canary::{self, Canary};
 use crate::config::{LogConfig, Place};
 use crate::error::OpenError;
+use crate::journal::backlog::Entry;
 use crate::segment::index::{self, SparseIndex};
 use crate::segment::scanner::{Damage, ReadFault, Walker};
 use crate::segment::set::{index_path, log_path};
@@ -113,6 +114,7 @@ pub(super) async fn walk<D: Disk>(
     place: &Place,
     config: &LogConfig,
     survey: &Survey,
+    journaled: &[Entry],
     report: &mut OpenReport,
 ) -> Result<Walked<D::File>, OpenError> {
     let mut way = files(disk, place, config, survey, report).await?;
@@ -131,6 +133,8 @@ pub(super) async fn walk<D: Disk>(
         true => claimed(survey, &way).await?,
         false => found(&way, rest),
     };
+    way.halt.below_mark |=
+        bypassed::contains_damage(journaled, way.end.next_offset, rest, &way.behind);
     let row = decide(facts(survey, &way, rest));
     note(row, &way, rest, report);
     let (index, file, len) = match way.last {

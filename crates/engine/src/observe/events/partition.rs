@@ -50,7 +50,7 @@ impl Events {
         if let Some(path) = &report.altered {
             let path = path.display();
             tell_of!(self, shard, id, "tail_altered", "corelog::damage", WARN, { path = %path, },
-                "recovery truncated bytes that no crash explains; acknowledged batches may be lost");
+                "recovery truncated or replaced bytes that no crash explains; acknowledged batches may be lost");
         }
         for damage in &report.damage {
             self.damage_found(shard, id, damage);

@@ -96,7 +96,7 @@ fn rot_is_harmless_if_the_segment_has_a_copy() {
 }
 
 /// The partition serves every acknowledged batch but the one at `lost`, which is `Corrupt`.
-fn assert_gap(sim: &Sim, shard: &Shard<'_>, partition: usize, lost: usize) {
+pub(super) fn assert_gap(sim: &Sim, shard: &Shard<'_>, partition: usize, lost: usize) {
     let (log, batches) = (&shard.logs[partition], &shard.models[partition].batches);
     assert_eq!(log.watermarks().appended(), batches.len() as u64, "its offset stays taken");
     for (offset, (bytes, appended)) in batches.iter().enumerate() {

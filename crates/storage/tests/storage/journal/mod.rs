@@ -1,5 +1,6 @@
 //! The shard's journal: what goes through it, and its answer to each failure.
 
+mod bypassed;
 mod damage;
 mod faults;
 mod paths;

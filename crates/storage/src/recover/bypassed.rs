@@ -1,0 +1,110 @@
+//! Keeps the batches that bypassed the journal when damage above the mark precedes them.
+//!
+//! A batch is journaled only if each predecessor is in the journal or durable in a segment. A gap between
+//! records therefore proves a sync that the mark may not show yet.
+
+use std::ops::Range;
+use std::rc::Rc;
+
+use corelog_io::{File, Platform};
+
+use super::resync::{Later, Searched};
+use super::survey::Survey;
+use super::table::Verdict;
+use super::walk::{self, Walked};
+use super::{OpenReport, quarantine, rewrite};
+use crate::config::{LogConfig, Place};
+use crate::error::OpenError;
+use crate::journal::backlog::Entry;
+use crate::resources::{FileOf, Shared};
+
+/// The first offsets from `next` on that bypassed the journal and are proven synced.
+fn first_gap(journaled: &[Entry], mut next: u64) -> Option<Range<u64>> {
+    for entry in journaled.iter().take_while(|entry| !entry.may_be_torn && !entry.may_follow_loss) {
+        if entry.base_offset > next {
+            return Some(next..entry.base_offset);
+        }
+        next = next.max(entry.end_offset());
+    }
+    None
+}
+
+/// True if all damage from offset `stop` on lies in one gap, before a sound batch of that gap. Leaving it in
+/// place then neither hides a journaled batch nor keeps a torn write.
+pub(super) fn contains_damage(
+    journaled: &[Entry],
+    stop: u64,
+    rest: Searched,
+    behind: &[Later],
+) -> bool {
+    let (mut sound_from, mut end) = (rest.last_run, rest.reached.map(|it| it.next_offset));
+    for later in behind {
+        if end != Some(later.searched.last_run.unwrap_or(later.reached().next_offset)) {
+            sound_from = later.searched.last_run;
+        }
+        end = Some(later.reached().next_offset);
+    }
+    let gap = first_gap(journaled, stop).filter(|gap| gap.start == stop);
+    gap.zip(sound_from).is_some_and(|(gap, sound_from)| gap.contains(&sound_from))
+}
+
+/// Walks the log. Damaged batches before a gap are restored from the journal, because their truncation
+/// would remove the gap's batches too.
+pub(super) async fn walk_and_restore<P: Platform>(
+    shared: &Shared<P>,
+    place: &Place,
+    config: &LogConfig,
+    survey: &Survey,
+    journaled: &[Entry],
+    report: &mut OpenReport,
+) -> Result<Walked<FileOf<P>>, OpenError> {
+    let (disk, mut last_stop) = (shared.platform().disk(), None);
+    loop {
+        report.recovered_batches = 0;
+        let walked = walk::walk(disk, place, config, survey, journaled, report).await?;
+        let stop = Some(walked.end.next_offset);
+        if walked.row.verdict != Verdict::Cut || std::mem::replace(&mut last_stop, stop) >= stop {
+            return Ok(walked);
+        }
+        match Box::pin(restore(shared, place, journaled, &walked, report)).await {
+            Err(OpenError::Io(error)) if error.is_full() => return Ok(walked),
+            Err(error) => return Err(error),
+            Ok(false) => return Ok(walked),
+            Ok(true) => {}
+        }
+        // The next walk needs its lock.
+        if let Some(file) = walked.file.and_then(Rc::into_inner) {
+            file.close().await?;
+        }
+    }
+}
+
+/// True if it has written the journal's copies where the walk stopped. The old bytes go to quarantine.
+async fn restore<P: Platform>(
+    shared: &Shared<P>,
+    place: &Place,
+    journaled: &[Entry],
+    walked: &Walked<FileOf<P>>,
+    report: &mut OpenReport,
+) -> Result<bool, OpenError> {
+    let stop = walked.end;
+    let gap =
+        first_gap(journaled, stop.next_offset).filter(|it| it.start < walked.found.next_offset);
+    let (Some(gap), Some(file)) = (gap, &walked.file) else { return Ok(false) };
+    let limit = walked.behind.first().map_or(gap.start, |later| later.segment.min(gap.start));
+    let (mut copies, mut next, mut end) = (Vec::new(), stop.next_offset, stop.position);
+    for entry in journaled.iter().skip_while(|entry| entry.base_offset < stop.next_offset) {
+        if entry.base_offset != next || entry.end_offset() > limit || entry.bytes.is_empty() {
+            break;
+        }
+        copies.push(&entry.bytes[..]);
+        (next, end) = (entry.end_offset(), end + entry.bytes.len() as u64);
+    }
+    if copies.is_empty() || end > walked.len || file.is_linked().await? {
+        return Ok(false);
+    }
+    let old = Some((&**file, stop.position..end));
+    report.altered = Some(quarantine::keep_altered(shared, place, stop.next_offset, old).await?);
+    rewrite::at_stop(shared, place, walked, &copies).await?;
+    Ok(true)
+}

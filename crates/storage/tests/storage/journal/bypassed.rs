@@ -1,0 +1,67 @@
+//! Damage above the durable mark, in a log whose large batches bypassed the journal.
+
+use corelog_format::JOURNAL_RING_AT;
+use corelog_io::sim::Sim;
+
+use super::damage::assert_gap;
+use super::shard::{FILE, Setup, Shard};
+
+const SMALL: usize = 3_000;
+const LARGE: usize = 70_000;
+
+/// Appends durable batches, and restarts with the mark below them and a flipped bit in each of `damaged`.
+fn restarted<'a>(sim: &'a Sim, sizes: &[usize], damaged: &[usize]) -> Shard<'a> {
+    let mut shard = Setup::of(1).start(sim);
+    let unmarked = sim.disk().contents("/p0/manifest").unwrap();
+    let mut head = None;
+    for &size in sizes {
+        shard.rounds(1, 0..1, size);
+        head.get_or_insert_with(|| {
+            sim.disk().contents(FILE).unwrap()[..JOURNAL_RING_AT as usize].to_vec()
+        });
+        // Ends the bypass.
+        shard.sleep(1_500);
+    }
+    let end =
+        |last: &usize| shard.models[0].batches[..=*last].iter().map(|it| it.0.len() as u64).sum();
+    let ends: Vec<u64> = damaged.iter().map(end).collect();
+    shard.restart(|| {
+        sim.disk().process_kill(1);
+        sim.disk().put("/p0/manifest", &unmarked).unwrap();
+        sim.disk().overwrite(FILE, 0, &head.unwrap()).unwrap();
+        for end in ends {
+            sim.disk().flip_bit(format!("/p0/{:020}.log", 0), end - 10, 3).unwrap();
+        }
+    })
+}
+
+#[test]
+fn damage_in_a_large_batch_costs_only_that_batch() {
+    // The longest run continues in a later segment.
+    for (large, lost) in [(3, 0), (3, 1), (3, 2), (20, 1)] {
+        let sim = Sim::new(lost as u64);
+        let mut shard = restarted(&sim, &[vec![LARGE; large], vec![SMALL; 2]].concat(), &[lost]);
+        assert_eq!(shard.replayed(), [2]);
+        assert_ne!(shard.reports[0].damage, []);
+        assert_gap(&sim, &shard, 0, lost);
+        shard.rounds(1, 0..1, SMALL);
+        assert_gap(&sim, &shard.cut_power(), 0, lost);
+    }
+}
+
+#[test]
+fn damage_in_a_journaled_batch_is_reported_and_costs_nothing() {
+    for damaged in [&[0][..], &[1], &[0, 1, 3]] {
+        let sim = Sim::new(1);
+        let shard = restarted(&sim, &[SMALL, SMALL, LARGE, SMALL, LARGE, SMALL], damaged);
+        assert!(sim.disk().exists(shard.reports[0].altered.as_ref().unwrap()));
+        shard.assert_survives();
+    }
+}
+
+#[test]
+fn a_second_break_does_not_keep_the_journal_from_being_replayed() {
+    let sim = Sim::new(1);
+    let shard = restarted(&sim, &[LARGE, LARGE, SMALL, SMALL, LARGE], &[0, 2]);
+    assert_eq!(shard.replayed(), [2]);
+}
