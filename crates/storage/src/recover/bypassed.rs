@@ -6,12 +6,13 @@
 use std::ops::Range;
 use std::rc::Rc;
 
+use corelog_format::Mark;
 use corelog_io::{File, Platform};
 
 use super::resync::{Later, Searched};
 use super::survey::Survey;
 use super::table::Verdict;
-use super::walk::{self, Walked};
+use super::walk::{self, Above, Walked};
 use super::{OpenReport, quarantine, rewrite};
 use crate::config::{LogConfig, Place};
 use crate::error::OpenError;
@@ -29,23 +30,31 @@ fn first_gap(journaled: &[Entry], mut next: u64) -> Option<Range<u64>> {
     None
 }
 
-/// True if all damage from offset `stop` on lies in one gap, before a sound batch of that gap. Leaving it in
-/// place then neither hides a journaled batch nor keeps a torn write.
-pub(super) fn contains_damage(
+/// The sound batches that end the log, if they begin in the same gap as the damage at `stop`. Leaving the
+/// damage in place then neither hides a journaled batch nor keeps a torn write.
+pub(super) fn sound_tail(
     journaled: &[Entry],
-    stop: u64,
+    stop: Mark,
     rest: Searched,
     behind: &[Later],
-) -> bool {
-    let (mut sound_from, mut end) = (rest.last_run, rest.reached.map(|it| it.next_offset));
-    for later in behind {
-        if end != Some(later.searched.last_run.unwrap_or(later.reached().next_offset)) {
-            sound_from = later.searched.last_run;
+) -> Option<Vec<Above>> {
+    let gap = first_gap(journaled, stop.next_offset).filter(|gap| gap.start == stop.next_offset)?;
+    let (mut tail, mut end) = (Vec::new(), None);
+    for file in [Later { segment: stop.segment, searched: rest }].iter().chain(behind) {
+        let Searched { last_run, sound_end, used, .. } = file.searched;
+        let run = last_run.filter(|_| used <= sound_end);
+        let continues =
+            end == Some(file.segment) && (file.is_blank() || run == Some((0, file.segment)));
+        if !continues {
+            tail.clear();
         }
-        end = Some(later.reached().next_offset);
+        if let Some((position, next_offset)) = run {
+            let range = position..sound_end;
+            tail.push(Above { segment: file.segment, next_offset, range, len: sound_end });
+        }
+        end = Some(file.reached().next_offset);
     }
-    let gap = first_gap(journaled, stop).filter(|gap| gap.start == stop);
-    gap.zip(sound_from).is_some_and(|(gap, sound_from)| gap.contains(&sound_from))
+    gap.contains(&tail.first()?.next_offset).then_some(tail)
 }
 
 /// Walks the log. Damaged batches before a gap are restored from the journal, because their truncation

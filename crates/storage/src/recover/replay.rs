@@ -32,7 +32,7 @@ pub(super) fn passed_over<F>(
     walked: &Walked<F>,
     report: &OpenReport,
 ) -> Result<Vec<Entry>, IoError> {
-    if walked.row.verdict != Verdict::NewSegment {
+    if walked.row.verdict != Verdict::NewSegment || walked.has_sound_tail {
         return Ok(Vec::new());
     }
     let (from, to) = (walked.end.next_offset, walked.known.and(walked.found).next_offset);

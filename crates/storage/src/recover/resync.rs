@@ -60,8 +60,8 @@ pub(super) struct Searched {
     pub(super) used: u64,
     /// End of the last batch that verifies.
     pub(super) sound_end: u64,
-    /// The first offset of the consecutive batches that end there; `None` if some bytes were not searched.
-    pub(super) last_run: Option<u64>,
+    /// Position and offset of the run of batches that ends there; `None` if some bytes were not searched.
+    pub(super) last_run: Option<(u64, u64)>,
     /// The first block that the device did not give back.
     pub(super) unreadable: Option<u64>,
 }
@@ -249,7 +249,7 @@ impl<F: File> Search<F> {
             match self.batches(from, &mut progress.budget, bytes_read).await? {
                 Some((run_end, reached)) => {
                     let first = BatchHeader::parse(&rest[place..]);
-                    progress.found.last_run = first.ok().map(|header| header.base_offset);
+                    progress.found.last_run = first.ok().map(|header| (from, header.base_offset));
                     progress.batches(from, run_end, reached);
                     from = run_end;
                 }

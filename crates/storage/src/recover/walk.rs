@@ -45,6 +45,8 @@ pub(super) struct Walked<F> {
     pub(super) known: Reached,
     /// How far what verifies behind reaches, and what may stand where nobody could look.
     pub(super) found: Reached,
+    /// The damage hides no journaled batch, and `above` includes the batches after it.
+    pub(super) has_sound_tail: bool,
 }
 
 /// Batches of one segment that no sync is known to have covered.
@@ -133,8 +135,12 @@ pub(super) async fn walk<D: Disk>(
         true => claimed(survey, &way).await?,
         false => found(&way, rest),
     };
-    way.halt.below_mark |=
-        bypassed::contains_damage(journaled, way.end.next_offset, rest, &way.behind);
+    let is_above =
+        survey.mark().is_some() && !way.halt.below_mark && way.halt.stop != Stop::Unreadable;
+    let tail = bypassed::sound_tail(journaled, way.end, rest, &way.behind).filter(|_| is_above);
+    let has_sound_tail = tail.is_some();
+    way.halt.below_mark |= has_sound_tail;
+    way.above.extend(tail.into_iter().flatten());
     let row = decide(facts(survey, &way, rest));
     note(row, &way, rest, report);
     let (index, file, len) = match way.last {
@@ -142,7 +148,20 @@ pub(super) async fn walk<D: Disk>(
         None => (SparseIndex::default(), None, 0),
     };
     let Way { end, kept, above, behind, .. } = way;
-    Ok(Walked { end, index, file, len, row, kept, above, rest, behind, known, found })
+    Ok(Walked {
+        end,
+        index,
+        file,
+        len,
+        row,
+        kept,
+        above,
+        rest,
+        behind,
+        known,
+        found,
+        has_sound_tail,
+    })
 }
 
 /// Zeros that have replaced the last batches of a log whose mark is lost. Preallocation ends at a block

@@ -60,8 +60,22 @@ fn damage_in_a_journaled_batch_is_reported_and_costs_nothing() {
 }
 
 #[test]
-fn a_second_break_does_not_keep_the_journal_from_being_replayed() {
+fn the_batches_after_the_damage_are_rewritten_before_they_count_as_durable() {
     let sim = Sim::new(1);
-    let shard = restarted(&sim, &[LARGE, LARGE, SMALL, SMALL, LARGE], &[0, 2]);
-    assert_eq!(shard.replayed(), [2]);
+    let shard = restarted(&sim, &[LARGE, LARGE, SMALL, LARGE], &[0]);
+    let report = &shard.reports[0];
+    assert!(
+        report.rewritten_bytes > 2 * LARGE as u64 && report.quarantined.is_empty(),
+        "{report:?}"
+    );
+    assert_gap(&sim, &shard.cut_power(), 0, 0);
+}
+
+#[test]
+fn after_a_second_break_the_log_is_truncated_and_the_journal_replayed() {
+    for second in [2, 4] {
+        let sim = Sim::new(1);
+        let shard = restarted(&sim, &[LARGE, LARGE, SMALL, SMALL, LARGE], &[0, second]);
+        assert_eq!((shard.replayed(), shard.reports[0].altered.is_some()), (vec![2], true));
+    }
 }
