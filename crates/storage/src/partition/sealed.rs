@@ -124,7 +124,7 @@ async fn look<P: Platform, A: Answer>(
                     // Files of the reference server may hold time that went back.
                     youngest = youngest.max(batch.header.base_timestamp);
                     if batch.header.end_offset() == Some(end) {
-                        return Ok((Some(len), Some(youngest.max(from.base_timestamp))));
+                        return Ok((Some(len), Some(youngest)));
                     }
                 }
                 Err(ReadFault::Io(error)) if !error.is_unreadable() => return Err(error),

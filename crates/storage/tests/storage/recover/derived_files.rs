@@ -277,6 +277,18 @@ fn zeros_in_an_index_make_no_segment_old() {
 }
 
 #[test]
+fn a_damaged_timestamp_in_an_index_does_not_postpone_expiry() {
+    let sim = Sim::new(7);
+    let model = sim.run(filled(sim.platform(), config(), &[7_000; 400]));
+    // The second highest byte of the last entry's timestamp.
+    let byte = sim.disk().contents(index_file(0)).unwrap().len() as u64 - 10;
+    sim.disk().flip_bit(index_file(0), byte, 6).unwrap();
+    let first = sim.run(async { open(sim.platform(), config()).await.sealed_segments().await[0] });
+    let last_batch = model.batches[first.end_offset as usize - 1].1;
+    assert_eq!(first.last_timestamp, last_batch.base_timestamp);
+}
+
+#[test]
 fn what_is_made_again_is_what_was_written_live() {
     let sim = Sim::new(8);
     let mut sizes = Rng::new(8);
