@@ -54,3 +54,10 @@ fn a_poll_of_a_replaced_object_waits_until_a_lost_manifest_is_rebuilt() {
 fn evicted_objects_of_an_earlier_generation_outlive_an_outdated_manifest() {
     Scenario::Tier.run_after(|| (), 61_002_677, 100).unwrap_or_else(|failure| panic!("{failure}"));
 }
+
+#[test]
+fn a_replaced_object_that_two_outdated_manifests_list_is_not_reported_as_lost() {
+    Scenario::Tier
+        .run_after(|| (), 1_798_449_842_804, 100)
+        .unwrap_or_else(|failure| panic!("{failure}"));
+}

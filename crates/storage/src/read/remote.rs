@@ -262,6 +262,11 @@ impl<'a, P: Platform> Reader<'a, P> {
                 Ok(done) => return Ok(done),
                 Err(Miss::Fetching(arrival)) => Some(arrival),
                 Err(Miss::Later) => None,
+                // Both manifests may be outdated, and the listing may show a later upload.
+                Err(Miss::Missing) if !self.remote.was_compared.get() => {
+                    self.remote.is_stale.set(true);
+                    None
+                }
                 Err(Miss::Missing) => return Err(self.missing()),
                 Err(Miss::Failed(error))
                     if error.kind == StoreErrorKind::Conflict
