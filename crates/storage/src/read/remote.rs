@@ -219,18 +219,22 @@ impl<'a, P: Platform> Reader<'a, P> {
         Ok(Reader { view, remote, tier, object: Object { incarnation, partition_id, segment } })
     }
 
-    /// As [`Reader::patiently`], for an `attempt` that may find damage. The local copy of the manifest
-    /// may list an object that was replaced since, so damage is reported only after the bucket's was read.
+    /// Asks for the bucket's manifest and listing; false if they were read already. Until then, a damaged or
+    /// missing object may have been replaced.
+    fn request_comparison(&self) -> bool {
+        let is_due = !self.remote.was_compared.get();
+        self.remote.is_stale.update(|is_stale| is_stale || is_due);
+        is_due
+    }
+
+    /// As [`Reader::patiently`], for an `attempt` that may find damage.
     async fn read<T>(
         &self,
         may_wait: bool,
         mut attempt: impl FnMut() -> Result<Result<T, Lost>, Miss>,
     ) -> Result<T, PollError> {
         let confirmed = || match attempt()? {
-            Err(_) if !self.remote.was_compared.get() => {
-                self.remote.is_stale.set(true);
-                Err(Miss::Later)
-            }
+            Err(_) if self.request_comparison() => Err(Miss::Later),
             result => Ok(result),
         };
         self.patiently(may_wait, confirmed).await?.map_err(|lost| self.corrupt(&lost))
@@ -262,11 +266,7 @@ impl<'a, P: Platform> Reader<'a, P> {
                 Ok(done) => return Ok(done),
                 Err(Miss::Fetching(arrival)) => Some(arrival),
                 Err(Miss::Later) => None,
-                // Both manifests may be outdated, and the listing may show a later upload.
-                Err(Miss::Missing) if !self.remote.was_compared.get() => {
-                    self.remote.is_stale.set(true);
-                    None
-                }
+                Err(Miss::Missing) if self.request_comparison() => None,
                 Err(Miss::Missing) => return Err(self.missing()),
                 Err(Miss::Failed(error))
                     if error.kind == StoreErrorKind::Conflict
