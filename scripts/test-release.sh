@@ -6,6 +6,9 @@ cd "$(dirname "$0")/.."
 . scripts/steps.sh
 bin=$PWD/target/release
 
+step "new seeds in every mode of the simulator"
+run scripts/sim.sh "${1:-10}"
+
 step "build the release profile"
 # The simulator would enable its invariant checks in the programs.
 run cargo build --release --locked --workspace --exclude corelog-sim \
@@ -32,9 +35,6 @@ run env -u CORELOG_BROKER scripts/cluster-faults.sh --canary 20
 
 step "the whole damage matrix"
 run env CORELOG_BIN="$bin" scripts/rot.sh matrix
-
-step "new seeds in every mode of the simulator"
-run scripts/sim.sh "${1:-10}"
 
 step "lock-free protocols"
 run scripts/loom.sh
