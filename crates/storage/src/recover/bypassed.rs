@@ -58,7 +58,8 @@ pub(super) fn sound_tail(
 }
 
 /// Walks the log. Damaged batches before a gap are restored from the journal, because their truncation
-/// would remove the gap's batches too.
+/// would remove the gap's batches too. Each restored run costs another walk. Runs are a second apart, so few
+/// are above the mark.
 pub(super) async fn walk_and_restore<P: Platform>(
     shared: &Shared<P>,
     place: &Place,
@@ -75,11 +76,8 @@ pub(super) async fn walk_and_restore<P: Platform>(
         if walked.row.verdict != Verdict::Cut || std::mem::replace(&mut last_stop, stop) >= stop {
             return Ok(walked);
         }
-        match Box::pin(restore(shared, place, journaled, &walked, report)).await {
-            Err(OpenError::Io(error)) if error.is_full() => return Ok(walked),
-            Err(error) => return Err(error),
-            Ok(false) => return Ok(walked),
-            Ok(true) => {}
+        if !Box::pin(restore(shared, place, journaled, &walked, report)).await? {
+            return Ok(walked);
         }
         // The next walk needs its lock.
         if let Some(file) = walked.file.and_then(Rc::into_inner) {

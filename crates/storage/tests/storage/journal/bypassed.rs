@@ -1,16 +1,21 @@
 //! Damage above the durable mark, in a log whose large batches bypassed the journal.
 
 use corelog_format::JOURNAL_RING_AT;
-use corelog_io::sim::Sim;
+use corelog_io::sim::{Fault, Sim, errno};
 
 use super::damage::assert_gap;
 use super::shard::{FILE, Setup, Shard};
+use crate::common::Model;
 
 const SMALL: usize = 3_000;
 const LARGE: usize = 70_000;
 
 /// Appends durable batches, and restarts with the mark below them and a flipped bit in each of `damaged`.
 fn restarted<'a>(sim: &'a Sim, sizes: &[usize], damaged: &[usize]) -> Shard<'a> {
+    Shard::try_open(sim, Setup::of(1), killed(sim, sizes, damaged)).unwrap()
+}
+
+fn killed(sim: &Sim, sizes: &[usize], damaged: &[usize]) -> Vec<Model> {
     let mut shard = Setup::of(1).start(sim);
     let unmarked = sim.disk().contents("/p0/manifest").unwrap();
     let mut head = None;
@@ -25,14 +30,13 @@ fn restarted<'a>(sim: &'a Sim, sizes: &[usize], damaged: &[usize]) -> Shard<'a> 
     let end =
         |last: &usize| shard.models[0].batches[..=*last].iter().map(|it| it.0.len() as u64).sum();
     let ends: Vec<u64> = damaged.iter().map(end).collect();
-    shard.restart(|| {
-        sim.disk().process_kill(1);
-        sim.disk().put("/p0/manifest", &unmarked).unwrap();
-        sim.disk().overwrite(FILE, 0, &head.unwrap()).unwrap();
-        for end in ends {
-            sim.disk().flip_bit(format!("/p0/{:020}.log", 0), end - 10, 3).unwrap();
-        }
-    })
+    sim.disk().process_kill(1);
+    sim.disk().put("/p0/manifest", &unmarked).unwrap();
+    sim.disk().overwrite(FILE, 0, &head.unwrap()).unwrap();
+    for end in ends {
+        sim.disk().flip_bit(format!("/p0/{:020}.log", 0), end - 10, 3).unwrap();
+    }
+    shard.models
 }
 
 #[test]
@@ -77,5 +81,40 @@ fn after_a_second_break_the_log_is_truncated_and_the_journal_replayed() {
         let sim = Sim::new(1);
         let shard = restarted(&sim, &[LARGE, LARGE, SMALL, SMALL, LARGE], &[0, second]);
         assert_eq!((shard.replayed(), shard.reports[0].altered.is_some()), (vec![2], true));
+    }
+}
+
+/// Starts with `fault` at each operation in turn, and then without it.
+fn assert_restore_survives(fault: impl Fn() -> Fault, end: impl Fn(&Sim, u64)) {
+    for nth in 1.. {
+        let sim = Sim::new(nth);
+        let models = killed(&sim, &[SMALL, SMALL, LARGE, SMALL], &[1]);
+        let batch = models[0].batches[0].0.len();
+        let damaged = sim.disk().contents(format!("/p0/{:020}.log", 0)).unwrap();
+        let fault = sim.disk().inject(fault().on("/p0").from_nth(nth));
+        let first = Shard::try_open(&sim, Setup::of(1), models.clone());
+        if sim.disk().hits(fault) == 0 {
+            return assert!(nth > 20);
+        }
+        end(&sim, nth);
+        drop(first);
+        sim.disk().lift_all();
+        Shard::try_open(&sim, Setup::of(1), models).unwrap().assert_survives();
+        let evidence = sim.disk().contents(format!("/p0/quarantine/{:020}.altered", 1)).unwrap();
+        assert!(evidence == damaged[batch..2 * batch], "operation {nth}");
+    }
+}
+
+#[test]
+fn an_interrupted_restore_from_the_journal_loses_nothing() {
+    assert_restore_survives(Fault::halt, |sim, seed| sim.disk().process_kill(seed));
+    assert_restore_survives(Fault::halt, |sim, seed| sim.disk().power_cut(seed));
+}
+
+#[test]
+fn a_full_disk_postpones_the_restore_from_the_journal() {
+    for times in [1, 1_000] {
+        let full = || Fault::fail(errno::ENOSPC).times(times);
+        assert_restore_survives(full, |sim, seed| sim.disk().power_cut(seed));
     }
 }

@@ -11,8 +11,8 @@ use corelog_format::{JOURNAL_RING_AT, JournalHead, JournalRecord, SLOT_LEN, scan
 use corelog_io::Clock;
 use corelog_io::sim::{Rng, Sim, SimPlatform};
 use corelog_storage::{
-    Ack, AppendError, Journal, JournalConfig, JournalNotice, JournalStats, LogConfig, OpenReport,
-    Place, Recovered, Shared, SharedLimits,
+    Ack, AppendError, Journal, JournalConfig, JournalNotice, JournalStats, LogConfig, OpenError,
+    OpenReport, Place, Recovered, Shared, SharedLimits,
 };
 
 use crate::common::*;
@@ -79,8 +79,16 @@ pub(super) fn dir(partition: usize) -> String {
 }
 
 impl<'a> Shard<'a> {
-    /// Reads the old journal and opens the partitions, as the engine does.
     fn open(sim: &'a Sim, setup: Setup, models: Vec<Model>) -> Self {
+        Shard::try_open(sim, setup, models).unwrap()
+    }
+
+    /// Reads the old journal and opens the partitions, as the engine does. No error means a halt.
+    pub(super) fn try_open(
+        sim: &'a Sim,
+        setup: Setup,
+        models: Vec<Model>,
+    ) -> Result<Self, Option<OpenError>> {
         let shared = Shared::new(sim.platform().clone(), setup.limits.clone());
         let notices = Rc::new(RefCell::new(Vec::new()));
         let seen = Rc::clone(&notices);
@@ -105,12 +113,12 @@ impl<'a> Shard<'a> {
             let place = Place { dir: format!("/p{number}").into(), incarnation, ..place() };
             let config = setup.config.clone();
             let opening = Log::open_journaled(shared.clone(), journal.clone(), place, config);
-            let (log, report) = sim.run(opening).unwrap();
+            let (log, report) = sim.run_until_halt(1 << 24, opening).ok_or(None)??;
             logs.push(log);
             reports.push(report);
         }
         let rng = Rng::new(sim.steps());
-        Shard { sim, setup, shared, journal, logs, models, reports, recovered, notices, rng }
+        Ok(Shard { sim, setup, shared, journal, logs, models, reports, recovered, notices, rng })
     }
 
     /// Replaces the old journal, which must be replayed, and starts the new one.
