@@ -233,7 +233,7 @@ async fn finish<P: Platform>(
     config: &LogConfig,
     survey: Survey,
     end: End<FileOf<P>>,
-    fault: Option<IoError>,
+    mut fault: Option<IoError>,
     report: &mut OpenReport,
 ) -> Result<Opened<P>, OpenError> {
     let disk = shared.platform().disk();
@@ -259,8 +259,20 @@ async fn finish<P: Platform>(
                 if !is_named {
                     disk.sync_dir(&place.dir).await?;
                 }
-                // The mark lags until the next sync tries again: that is always allowed.
-                let _ = marker.store(shared, mark).await;
+                let stored = marker.store(shared, mark).await;
+                // The mark may lag, but not across damage: from there, the next recovery could take the
+                // new segment for a torn tail. That holds for both slots.
+                if is_free && fault.is_none() {
+                    stored?;
+                    marker.store(shared, mark).await?;
+                }
+            } else if fault.is_none() && marker.may_be_unsynced_skip() {
+                match marker.store(shared, mark).await {
+                    Err(error) if error.is_full() => {
+                        (fault, report.read_only) = (Some(error), true)
+                    }
+                    stored => stored?,
+                }
             }
             marker
         }

@@ -21,6 +21,8 @@ pub(crate) struct Marker {
     manifest: Manifest,
     /// Below `first_offset` if segments were evicted.
     log_start: u64,
+    /// As loaded, the older slot's mark is in another segment.
+    has_changed_segment: bool,
 }
 
 /// What a partition's directory says about itself.
@@ -46,7 +48,13 @@ impl Marker {
     ) -> Self {
         let manifest = Manifest { sequence: 0, incarnation, first_offset, adopted_end, mark };
         let path = dir.join(MANIFEST_FILE).as_path().into();
-        Marker { path, next: Slot::A, manifest, log_start: first_offset }
+        Marker {
+            path,
+            next: Slot::A,
+            manifest,
+            log_start: first_offset,
+            has_changed_segment: false,
+        }
     }
 
     /// The same for a log that begins in the bucket, at `log_start`.
@@ -69,7 +77,13 @@ impl Marker {
             Ok(None) => Ok(Found::None),
             Ok(Some((TieredManifest { local: manifest, log_start }, slot))) => {
                 let next = slot.other();
-                Ok(Found::Some(Marker { path: path.as_path().into(), next, manifest, log_start }))
+                let older = TieredManifest::pick(&slots[usize::from(next == Slot::B)], &[]);
+                let has_changed_segment = older
+                    .ok()
+                    .flatten()
+                    .is_some_and(|(older, _)| older.local.mark.segment != manifest.mark.segment);
+                let path = path.as_path().into();
+                Ok(Found::Some(Marker { path, next, manifest, log_start, has_changed_segment }))
             }
             Err(ManifestError::BothDamaged { .. }) => Ok(Found::Damaged),
             Err(why) => Err(LoadError::Version(path, why)),
@@ -101,6 +115,12 @@ impl Marker {
         self.manifest.sequence == 1
     }
 
+    /// True if the loaded mark may have skipped damage in a write that failed or was interrupted, which can
+    /// leave it readable but not durable.
+    pub(crate) fn may_be_unsynced_skip(&self) -> bool {
+        self.has_changed_segment && self.mark().position == 0
+    }
+
     pub(crate) fn path(&self) -> &Path {
         &self.path
     }
@@ -118,8 +138,7 @@ impl Marker {
         Ok(file)
     }
 
-    /// Stores the manifest with a new mark, durably. After an error the stored mark lags, which is
-    /// always allowed.
+    /// Stores the manifest with a new mark, durably. After an error the stored mark lags.
     pub(crate) async fn store<P: Platform>(
         &mut self,
         shared: &Shared<P>,

@@ -16,3 +16,4 @@ mod recovery_table;
 mod reopening;
 mod resync_cost;
 mod rubbish;
+mod skipped_damage;

@@ -1,0 +1,71 @@
+//! The mark that recovery moves past damage must be durable before the new segment takes appends.
+
+use corelog_format::SLOT_LEN;
+use corelog_io::IoOp;
+use corelog_io::sim::{Fault, Sim, errno};
+use corelog_storage::{Ack, From, LogConfig, MANIFEST_FILE};
+
+use crate::common::*;
+
+/// A log whose batches above the mark are unreadable until the faults are lifted.
+fn unreadable(seed: u64) -> Sim {
+    let sim = Sim::new(seed);
+    sim.run(async {
+        let log = open(sim.platform(), LogConfig::default()).await;
+        append_wait(&log, &batch(1, &[10]), Ack::Durable).await;
+        log.close().await.unwrap();
+        let log = open(sim.platform(), LogConfig::default()).await;
+        append_wait(&log, &batch(2, &[9_000]), Ack::Written).await;
+    });
+    sim.disk().process_kill(seed);
+    sim.disk().inject(Fault::fail(errno::EIO).of(IoOp::Read).on(name(&log_file(0))).for_ever());
+    sim
+}
+
+fn fail_manifest(sim: &Sim, code: i32) {
+    sim.disk().inject(Fault::fail(code).of(IoOp::Write).on(MANIFEST_FILE).for_ever());
+}
+
+/// Opens the log and appends a durable batch, which the mark does not follow.
+fn try_append(sim: &Sim) -> Option<u64> {
+    sim.run(async {
+        let (log, _) = try_open(sim.platform(), LogConfig::default()).await.ok()?;
+        fail_manifest(sim, errno::ENOSPC);
+        Some(append_wait(&log, &batch(3, &[10]), Ack::Durable).await.base_offset)
+    })
+}
+
+fn assert_serves(sim: &Sim, offset: u64) {
+    sim.disk().lift_all();
+    sim.run(async {
+        let (log, report) = try_open(sim.platform(), LogConfig::default()).await.unwrap();
+        assert_eq!(log.watermarks().durable(), offset + 1, "{report:?}");
+        assert_eq!(poll(&log, From::Offset(offset), 9, 1 << 20).await.unwrap().messages, 1);
+    });
+}
+
+#[test]
+fn a_failed_manifest_write_costs_no_later_append() {
+    for (seed, code) in (0..60).zip([errno::EIO, errno::ENOSPC].into_iter().cycle()) {
+        let sim = unreadable(seed);
+        fail_manifest(&sim, code);
+        let offset = try_append(&sim).or_else(|| {
+            sim.disk().process_kill(seed);
+            sim.disk().lift_all();
+            try_append(&sim)
+        });
+        sim.disk().power_cut(seed);
+        assert_serves(&sim, offset.unwrap());
+    }
+}
+
+#[test]
+fn a_damaged_manifest_slot_costs_no_later_append() {
+    for slot in [0, SLOT_LEN as u64] {
+        let sim = unreadable(slot);
+        let offset = try_append(&sim).unwrap();
+        sim.disk().power_cut(slot);
+        sim.disk().flip_bit(place().dir.join(MANIFEST_FILE), slot + 20, 1).unwrap();
+        assert_serves(&sim, offset);
+    }
+}
