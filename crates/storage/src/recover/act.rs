@@ -259,15 +259,15 @@ async fn finish<P: Platform>(
                 if !is_named {
                     disk.sync_dir(&place.dir).await?;
                 }
-                let stored = marker.store(shared, mark).await;
-                // The mark may lag, but not across damage: from there, the next recovery could take the
-                // new segment for a torn tail. That holds for both slots.
                 if is_free && fault.is_none() {
-                    stored?;
-                    marker.store(shared, mark).await?;
+                    marker.store_skip(shared, mark).await?;
+                } else {
+                    // The mark lags until the next sync tries again.
+                    let _ = marker.store(shared, mark).await;
                 }
-            } else if fault.is_none() && marker.may_be_unsynced_skip() {
-                match marker.store(shared, mark).await {
+            } else if fault.is_none() && mark.position == 0 && segments.len() > 1 {
+                // A skip whose write failed or was interrupted can be readable without being durable.
+                match marker.store_skip(shared, mark).await {
                     Err(error) if error.is_full() => {
                         (fault, report.read_only) = (Some(error), true)
                     }

@@ -21,8 +21,6 @@ pub(crate) struct Marker {
     manifest: Manifest,
     /// Below `first_offset` if segments were evicted.
     log_start: u64,
-    /// As loaded, the older slot's mark is in another segment.
-    has_changed_segment: bool,
 }
 
 /// What a partition's directory says about itself.
@@ -48,13 +46,7 @@ impl Marker {
     ) -> Self {
         let manifest = Manifest { sequence: 0, incarnation, first_offset, adopted_end, mark };
         let path = dir.join(MANIFEST_FILE).as_path().into();
-        Marker {
-            path,
-            next: Slot::A,
-            manifest,
-            log_start: first_offset,
-            has_changed_segment: false,
-        }
+        Marker { path, next: Slot::A, manifest, log_start: first_offset }
     }
 
     /// The same for a log that begins in the bucket, at `log_start`.
@@ -77,13 +69,7 @@ impl Marker {
             Ok(None) => Ok(Found::None),
             Ok(Some((TieredManifest { local: manifest, log_start }, slot))) => {
                 let next = slot.other();
-                let older = TieredManifest::pick(&slots[usize::from(next == Slot::B)], &[]);
-                let has_changed_segment = older
-                    .ok()
-                    .flatten()
-                    .is_some_and(|(older, _)| older.local.mark.segment != manifest.mark.segment);
-                let path = path.as_path().into();
-                Ok(Found::Some(Marker { path, next, manifest, log_start, has_changed_segment }))
+                Ok(Found::Some(Marker { path: path.as_path().into(), next, manifest, log_start }))
             }
             Err(ManifestError::BothDamaged { .. }) => Ok(Found::Damaged),
             Err(why) => Err(LoadError::Version(path, why)),
@@ -115,12 +101,6 @@ impl Marker {
         self.manifest.sequence == 1
     }
 
-    /// True if the loaded mark may have skipped damage in a write that failed or was interrupted, which can
-    /// leave it readable but not durable.
-    pub(crate) fn may_be_unsynced_skip(&self) -> bool {
-        self.has_changed_segment && self.mark().position == 0
-    }
-
     pub(crate) fn path(&self) -> &Path {
         &self.path
     }
@@ -145,6 +125,17 @@ impl Marker {
         mark: Mark,
     ) -> Result<(), IoError> {
         self.store_evicted(shared, self.manifest.first_offset, mark).await
+    }
+
+    /// Stores a mark that may follow damage or a gap, in both slots. From an older mark, recovery could
+    /// take the later segments for a torn tail.
+    pub(crate) async fn store_skip<P: Platform>(
+        &mut self,
+        shared: &Shared<P>,
+        mark: Mark,
+    ) -> Result<(), IoError> {
+        self.store(shared, mark).await?;
+        self.store(shared, mark).await
     }
 
     /// Stores the manifest of a log that now spans `first_offset` to `end`, in both slots: a damaged

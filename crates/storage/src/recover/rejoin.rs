@@ -130,7 +130,7 @@ pub(super) async fn before_walk<P: Platform>(
         return Ok(());
     }
     disk.sync_dir(&place.dir).await?;
-    marker.store(shared, Mark { last_timestamp, ..empty_at(later) }).await?;
+    marker.store_skip(shared, Mark { last_timestamp, ..empty_at(later) }).await?;
     Ok(())
 }
 

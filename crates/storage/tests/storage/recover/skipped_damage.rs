@@ -29,7 +29,8 @@ fn fail_manifest(sim: &Sim, code: i32) {
 /// Opens the log and appends a durable batch, which the mark does not follow.
 fn try_append(sim: &Sim) -> Option<u64> {
     sim.run(async {
-        let (log, _) = try_open(sim.platform(), LogConfig::default()).await.ok()?;
+        let opened = try_open(sim.platform(), LogConfig::default()).await;
+        let (log, _) = opened.ok().filter(|(_, report)| !report.read_only)?;
         fail_manifest(sim, errno::ENOSPC);
         Some(append_wait(&log, &batch(3, &[10]), Ack::Durable).await.base_offset)
     })
@@ -45,14 +46,18 @@ fn assert_serves(sim: &Sim, offset: u64) {
 }
 
 #[test]
-fn a_failed_manifest_write_costs_no_later_append() {
-    for (seed, code) in (0..60).zip([errno::EIO, errno::ENOSPC].into_iter().cycle()) {
+fn failed_manifest_writes_cost_no_later_append() {
+    for (seed, code) in (0..600).zip([errno::EIO, errno::ENOSPC].into_iter().cycle()) {
         let sim = unreadable(seed);
-        fail_manifest(&sim, code);
-        let offset = try_append(&sim).or_else(|| {
+        let failures = 1 + seed % 3;
+        let offset = (0..=failures).find_map(|attempt| {
+            if attempt < failures {
+                fail_manifest(&sim, code);
+            }
+            let offset = try_append(&sim);
             sim.disk().process_kill(seed);
             sim.disk().lift_all();
-            try_append(&sim)
+            offset
         });
         sim.disk().power_cut(seed);
         assert_serves(&sim, offset.unwrap());
