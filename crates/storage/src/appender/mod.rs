@@ -507,6 +507,8 @@ impl<D: Disk, A> Appender<D, A> {
             self.ends_in_journal() && self.waiting.first_durable() > self.written.next_offset;
         !self.config.enforce_fsync
             && !self.busy.syncing
+            // A seal syncs too. Of two syncs, one may succeed although the other has lost the data.
+            && self.roll != Roll::Sealing
             && !is_early
             && is_wanted
             && self.written.next_offset > self.durable.next_offset

@@ -297,3 +297,20 @@ fn a_full_journal_overwrites_nothing_that_is_not_drained() {
     });
     shard.check();
 }
+
+#[test]
+fn the_sync_of_a_roll_does_not_hide_a_failed_one() {
+    let sim = Sim::new(1);
+    let mut shard = Setup::of(1).start(&sim);
+    shard.round(0..1, &[1 << 20], Ack::Written);
+    sim.disk().inject(Fault::delay(Duration::from_secs(2)).of(IoOp::SetLen).on(".log"));
+    sim.disk().inject(Fault::fail(errno::EIO).of(IoOp::Sync).on(".log"));
+    let mut sent = shard.send(0..1, &[100], Ack::Written);
+    // The bypass ends during the roll, and entering the journal needs a sync.
+    shard.sleep(1_500);
+    sent.extend(shard.send(0..1, &[100], Ack::Written));
+    shard.sleep(1_500);
+    assert_eq!((shard.settle(sent).len(), shard.logs[0].watermarks().durable()), (2, 0));
+    shard.reopen(0);
+    shard.assert_survives();
+}
