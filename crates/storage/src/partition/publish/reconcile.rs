@@ -176,6 +176,10 @@ impl<P: Platform, A: Answer> Round<'_, P, A> {
         let Some(last) = stored.segments.iter().rfind(|s| s.bytes > 0) else { return Ok(true) };
         let audit = self.tiering.tier.audit(inner.object(*last), &inner.unpaced()).await?;
         let Some(theirs) = audit.runs.last().map(|run| run.last) else { return Ok(true) };
+        if theirs.base_offset < inner.view.segments.borrow().first() {
+            // No file will ever hold it, and reads of the bucket wait for this comparison.
+            return Ok(true);
+        }
         let is_visible = stored.end() <= inner.readable_end();
         match self.local_batches(theirs.base_offset).await? {
             Ok(ours) if ours[0].0 == theirs => Ok(true),

@@ -48,7 +48,7 @@ pub(crate) async fn extend(log: &Log, term: u64, end: u64) -> Vec<u8> {
 }
 
 /// Every batch of the log, visible or not.
-async fn contents(log: &Log) -> Vec<u8> {
+pub(crate) async fn contents(log: &Log) -> Vec<u8> {
     let (mut all, mut next) = (Vec::new(), log.bounds().start);
     while next < log.bounds().end {
         let read = log.read_batches(query(From::Offset(next), u32::MAX, 1 << 20)).await.unwrap();

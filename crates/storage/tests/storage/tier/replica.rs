@@ -8,16 +8,20 @@ use corelog_storage::{From, RepairSource, SourceError};
 use super::*;
 use crate::common::{as_stored, logs, poll, scrub};
 use crate::replica::holes::{Peer, expect, holes};
-use crate::replica::{extend, put};
+use crate::replica::{contents, extend, put};
 
 async fn start(world: &World) -> Node {
+    start_showing(world, 1_000).await
+}
+
+async fn start_showing(world: &World, visible: u64) -> Node {
     let (shared, ownership) =
         (Shared::new(world.sim.platform().clone(), SharedLimits::default()), Arc::default());
     shared.open_as_replicas();
     shared.use_tier(world.store.shared(), Arc::clone(&ownership), world.config.clone());
     let (log, _) = Log::open(shared.clone(), place(), LogConfig::default()).await.unwrap();
     log.set_repair_source(Some(Arc::new(Peer(|_| None))));
-    log.set_visible(1_000);
+    log.set_visible(visible);
     let node = Node { log, shared, ownership };
     world.claim(&node).await.unwrap();
     node
@@ -152,5 +156,32 @@ fn cached_ranges_of_trimmed_objects_do_not_hide_restored_ones() {
         let log = expect(&log, 0, 0).await;
         world.sleep(10).await;
         assert_eq!(poll(&log, From::Offset(5), 1, 1).await.unwrap().next, 6);
+    });
+}
+
+#[test]
+fn a_hidden_log_is_readable_if_the_last_sound_published_batch_has_no_file() {
+    let world = World::keeping();
+    let (first, with_hole) = world.sim.run(async {
+        let log = start(&world).await.log;
+        log.set_repair_source(None);
+        let first = extend(&log, 0, 4).await;
+        let _log = expect(&log, 0, 8).await;
+        world.sleep(30).await;
+        assert!(world.manifest().segments[0].is_damaged);
+        (first, world.store.with(|objects| objects.clone()))
+    });
+    // The same log after a repair, a trim and a lowered start, none of which the bucket has seen.
+    let world = World::keeping();
+    world.sim.run(async {
+        let node = start(&world).await;
+        segments(&world, &node, &[4, 8]).await;
+        assert_eq!(node.log.trim(4).await.unwrap().start, 4);
+        expect(&node.log, 0, 8).await.close().await.unwrap();
+        world.store.with(|objects| *objects = with_hole);
+        world.sim.disk().delete(place().dir.join("tier-manifest")).unwrap();
+        let log = start_showing(&world, 0).await.log;
+        log.set_repair_source(None);
+        assert!(contents(&log).await.starts_with(&first));
     });
 }
