@@ -237,7 +237,9 @@ async fn files<D: Disk>(
     }
     for segment in &logs[first..] {
         let goes_on = way.halt.stop == Stop::End && !way.halt.below_mark;
-        let continues = way.last.is_none() || *segment == way.end.next_offset;
+        let continues = way.last.is_none()
+            || (*segment == way.end.next_offset
+                && !is_placeholder(disk, place, survey, *segment).await?);
         if !(goes_on && continues && way.behind.iter().all(Later::is_blank)) {
             way.behind.push(resync::later(disk, place, *segment, &mut report.bytes_read).await?);
             continue;
@@ -252,6 +254,23 @@ async fn files<D: Disk>(
         way.last = Some(part);
     }
     Ok(way)
+}
+
+/// True for an empty last file during a truncation. Unlike one from a roll, it does not prove that the
+/// segment before it is durable, so the log must end there and be truncated again.
+async fn is_placeholder<D: Disk>(
+    disk: &D,
+    place: &Place,
+    survey: &Survey,
+    segment: u64,
+) -> Result<bool, OpenError> {
+    if survey.intent.is_none() || survey.marker.is_none() || survey.logs.last() != Some(&segment) {
+        return Ok(false);
+    }
+    let file = disk.open(&log_path(&place.dir, segment), Open::default()).await?;
+    let len = file.len().await?;
+    file.close().await?;
+    Ok(len == 0)
 }
 
 /// Where the walk begins: at the mark; without one, at the start of the last segment that may hold
