@@ -47,3 +47,18 @@ fn a_restarted_replica_reads_the_bucket_while_its_log_is_hidden() {
         .run_after(|| (), 53_004_088, 100)
         .unwrap_or_else(|failure| panic!("{failure}"));
 }
+
+/// The truncation is killed before its sync, and so is the recovery after it.
+#[test]
+fn a_truncation_that_is_interrupted_twice_becomes_durable() {
+    Scenario::Replica
+        .run_after(|| (), 179_845_951_100_496, 100)
+        .unwrap_or_else(|failure| panic!("{failure}"));
+}
+
+#[test]
+fn a_roll_does_not_continue_after_a_trim_has_failed_to_sync_the_directory() {
+    Scenario::Replica
+        .run_after(|| (), 179_845_959_200_094, 100)
+        .unwrap_or_else(|failure| panic!("{failure}"));
+}

@@ -56,6 +56,8 @@ async fn seal_and_begin<P: Platform, A: Answer>(
         created => created,
     };
     match created {
+        // Another task's failed sync of the directory may have lost the name. Recovery creates it again.
+        Ok(file) if inner.appender.borrow().fault().is_some() => drop(file.close().await),
         Ok(file) => return Some(begin(inner, end, file)),
         Err(Create::NotNow(error)) => {
             match error.is_full() {

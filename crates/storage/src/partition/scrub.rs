@@ -203,7 +203,9 @@ impl<P: Platform, A: Answer> Scrub<'_, P, A> {
             for _slot in 0..2 {
                 marker.store(&inner.shared, marker.mark()).await?;
             }
-            disk.sync_dir(&inner.place.dir).await?;
+            disk.sync_dir(&inner.place.dir)
+                .await
+                .inspect_err(|error| inner.poison_if_dir_sync(error))?;
             self.found(true);
         }
         drop(taken);

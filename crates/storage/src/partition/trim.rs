@@ -18,7 +18,7 @@ use std::cell::Cell;
 use std::future::Future;
 use std::rc::Rc;
 
-use corelog_io::{Disk, IoError, IoOp, Platform};
+use corelog_io::{Disk, IoError, Platform};
 
 use super::{Inner, Partition};
 use crate::batch::Answer;
@@ -208,15 +208,8 @@ pub(super) async fn unlink<P: Platform, A: Answer>(
     dropped: &[u64],
 ) -> Result<(), IoError> {
     let removed = remove(inner, dropped).await;
-    if let Err(error) = inner.shared.platform().disk().sync_dir(&inner.place.dir).await {
-        if error.op != IoOp::Open {
-            // Other names in the directory may be lost with these: a new segment's, too.
-            inner.poison(error.duplicate());
-            inner.pump();
-        }
-        return Err(error);
-    }
-    removed
+    let synced = inner.shared.platform().disk().sync_dir(&inner.place.dir).await;
+    synced.inspect_err(|error| inner.poison_if_dir_sync(error)).and(removed)
 }
 
 /// Removes the files of `dropped`. One that cannot be removed does not hold up the others; the

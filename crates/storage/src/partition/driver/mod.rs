@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use corelog_format::Mark;
 use corelog_io::task::then;
-use corelog_io::{BLOCK, Buf, Clock, File, IoError, Platform, Spawn, align_up};
+use corelog_io::{BLOCK, Buf, Clock, File, IoError, IoOp, Platform, Spawn, align_up};
 
 pub(super) use self::access::Driven;
 pub(super) use self::panic_guard::Watch;
@@ -394,6 +394,14 @@ impl<P: Platform, A: Answer> Inner<P, A> {
             }
             self.view.life.poisoned();
             self.shared.tell(&Notice::Poisoned(&fault));
+        }
+    }
+
+    /// A failed sync of the directory may lose other names too, such as a new segment's.
+    pub(super) fn poison_if_dir_sync(self: &Rc<Self>, error: &IoError) {
+        if error.op == IoOp::SyncDir {
+            self.poison(error.duplicate());
+            self.pump();
         }
     }
 

@@ -1,5 +1,7 @@
 //! The offsets at which an open log has left the history of its other copies.
 
+use std::rc::Rc;
+
 use corelog_format::tier::Fork;
 use corelog_io::{Disk, IoError, Platform};
 
@@ -18,13 +20,17 @@ impl<P: Platform, A: Answer> Inner<P, A> {
     }
 
     /// Stores `fork` durably, unless a stored one implies it.
-    pub(in crate::partition) async fn record_fork(&self, fork: Fork) -> Result<(), IoError> {
+    pub(in crate::partition) async fn record_fork(
+        self: &Rc<Self>,
+        fork: Fork,
+    ) -> Result<(), IoError> {
         if !self
             .forks()
             .iter()
             .any(|known| known.offset <= fork.offset && known.epoch >= fork.epoch)
         {
-            store_fork(self.shared.platform().disk(), &self.place.dir, fork).await?;
+            let stored = store_fork(self.shared.platform().disk(), &self.place.dir, fork).await;
+            stored.inspect_err(|error| self.poison_if_dir_sync(error))?;
             self.add_fork(fork);
         }
         Ok(())

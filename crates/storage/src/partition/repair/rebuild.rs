@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use corelog_format::gap_file_name;
 use corelog_format::tier::{Summary, Walk};
-use corelog_io::{Buf, Clock, Disk, File, IoError, IoOp, Open, Platform, align_down, align_up};
+use corelog_io::{Buf, Clock, Disk, File, IoError, Open, Platform, align_down, align_up};
 
 use super::source::Gap;
 use crate::batch::Answer;
@@ -176,14 +176,9 @@ async fn install<P: Platform, A: Answer>(
     summary: Summary,
 ) -> Result<(u64, SparseIndex), RepairError> {
     let (disk, offsets) = (inner.shared.platform().disk(), segment..summary.sound_end());
-    let original =
-        swap::install(disk, &inner.place, segment, audit.bytes > 0).await.inspect_err(|error| {
-            if error.op == IoOp::SyncDir {
-                // Other names in the directory may be lost with these.
-                inner.poison(error.duplicate());
-                inner.pump();
-            }
-        })?;
+    let original = swap::install(disk, &inner.place, segment, audit.bytes > 0)
+        .await
+        .inspect_err(|error| inner.poison_if_dir_sync(error))?;
     let facts = Facts { bytes: summary.bytes, last_timestamp: summary.last_timestamp };
     inner.view.segments.borrow_mut().replace(segment, offsets.end, facts);
     inner.view.forget_files();
