@@ -240,11 +240,13 @@ impl Table {
     }
 
     /// Stores `entries`, ascending, durably: in the slot that does not hold the last ones, or in a
-    /// new file with longer slots. After an error the last ones stand.
+    /// new file with longer slots. After an error the last ones stand. `failed` hears of a failed directory
+    /// sync before any other task runs.
     pub(crate) async fn store<P: Platform>(
         &mut self,
         shared: &Shared<P>,
         entries: Vec<OffsetEntry>,
+        failed: impl FnOnce(&IoError),
     ) -> Result<(), IoError> {
         let need = OffsetTable::slot_len(entries.len());
         if self.slot_len > 0 {
@@ -275,7 +277,7 @@ impl Table {
         let slot_len = need.max(self.slot_len);
         // Until it is done nobody knows which file stands there, and how long its slots are.
         self.slot_len = 0;
-        self.create(shared, &stored, slot_len).await?;
+        self.create(shared, &stored, slot_len, failed).await?;
         (self.sequence, self.next, self.slot_len) = (sequence, Slot::B, slot_len);
         self.settled = true;
         Ok(())
@@ -292,6 +294,7 @@ impl Table {
         shared: &Shared<P>,
         stored: &OffsetTable,
         slot_len: usize,
+        failed: impl FnOnce(&IoError),
     ) -> Result<(), IoError> {
         let disk = shared.platform().disk();
         let temporary = self.dir.join(CONSUMERS_TEMPORARY);
@@ -307,7 +310,7 @@ impl Table {
         file.sync().await?;
         file.close().await?;
         disk.rename(&temporary, &self.dir.join(CONSUMERS_FILE)).await?;
-        let synced = disk.sync_dir(&self.dir).await;
+        let synced = disk.sync_dir(&self.dir).await.inspect_err(failed);
         // No later sync covers this name. The temporary one makes the next opening replace the file.
         if synced.is_err()
             && let Ok(file) = disk.open(&temporary, how).await

@@ -209,16 +209,17 @@ impl<O: Owner> Storing<O> {
         };
         let table = self.table.as_mut().expect("one task stores at a time");
         let lowest = entries.iter().map(|entry| entry.offset).min();
+        let poison = |error: &IoError| {
+            if error.op == IoOp::SyncDir {
+                // Other names in the directory may be lost with this one: a new segment's, too.
+                self.inner.fail(again(error));
+            }
+        };
         let result = match change == in_file {
             true => table.settle(self.inner.shared()).await,
-            false => table.store(self.inner.shared(), entries).await,
+            false => table.store(self.inner.shared(), entries, poison).await,
         };
-        if let Err(error) = &result
-            && error.op == IoOp::SyncDir
-        {
-            // Other names in the directory may be lost with this one: a new segment's, too.
-            self.inner.fail(again(error));
-        }
+        let result = result.inspect_err(poison);
         let answered: Vec<_> = {
             let mut state = self.inner.consumers().state.borrow_mut();
             match &result {

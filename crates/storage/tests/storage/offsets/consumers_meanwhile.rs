@@ -196,3 +196,15 @@ fn the_first_message_behind_an_opening_is_served_at_once() {
         });
     }
 }
+
+/// A roll that ended in between would take its segment's name for durable.
+#[test]
+fn a_failed_sync_of_the_directory_poisons_before_the_store_cleans_up() {
+    let sim = Sim::new(14);
+    let log = sim.run(log_of(&sim, 10));
+    sim.disk().inject(Fault::fail(errno::EIO).of(IoOp::SyncDir));
+    sim.disk().inject(Fault::halt().of(IoOp::Open).on(".tmp").from_nth(2));
+    let store = async { log.store_offset(consumer(1), 5, Ack::Durable).await };
+    assert!(sim.run_until_halt(1 << 20, store).is_none());
+    assert!(log.fault().is_some());
+}
