@@ -62,3 +62,10 @@ fn a_roll_does_not_continue_after_a_trim_has_failed_to_sync_the_directory() {
         .run_after(|| (), 179_845_959_200_094, 100)
         .unwrap_or_else(|failure| panic!("{failure}"));
 }
+
+#[test]
+fn a_segment_whose_name_recovery_failed_to_sync_is_created_again() {
+    Scenario::Replica
+        .run_after(|| (), 179_846_038_100_620, 100)
+        .unwrap_or_else(|failure| panic!("{failure}"));
+}

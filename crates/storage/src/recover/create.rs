@@ -96,6 +96,11 @@ pub(super) async fn segment<D: Disk>(
 ) -> Result<D::File, OpenError> {
     match segment::create(disk, &place.dir, first_offset, config).await {
         Ok(file) => Ok(file),
-        Err(Create::NotNow(error) | Create::Fault(error)) => Err(error.into()),
+        Err(Create::NotNow(error)) => Err(error.into()),
+        Err(Create::Fault(error)) => {
+            // The mark may still move here, and the next open would then take the name for durable.
+            let _ = disk.remove(&log_path(&place.dir, first_offset)).await;
+            Err(error.into())
+        }
     }
 }
