@@ -16,7 +16,7 @@
 //!
 //! Every step is idempotent and leaves a state that the next attempt reads the same way: cuts are
 //! synced before the mark moves, and the mark is the last thing that changes. A partition that was
-//! closed is opened without a write.
+//! closed is opened without a write, except of a manifest that may not be durable.
 
 mod act;
 mod altered;
@@ -216,10 +216,12 @@ async fn remove_leftovers<P: Platform>(
     survey: &mut Survey,
 ) -> Result<Vec<PathBuf>, OpenError> {
     // A failed or interrupted write can leave a start that is readable but not durable. A power cut
-    // would then bring back the old start without its files.
+    // would then bring back the old start without its files. A trim of evicted segments leaves none.
+    let copied_start = survey.remote.iter().flatten().next().map_or(0, |copy| copy.start);
     if let Some(marker) = &mut survey.marker
         && marker.first_offset() > 0
-        && !survey.leftovers.is_empty()
+        && (!survey.leftovers.is_empty()
+            || (shared.tier().is_some() && marker.log_start() > copied_start))
     {
         match marker.store(shared, marker.mark()).await {
             Err(error) if error.is_full() => return Ok(survey.leftovers.clone()),
