@@ -61,3 +61,17 @@ fn a_replaced_object_that_two_outdated_manifests_list_is_not_reported_as_lost() 
         .run_after(|| (), 1_798_449_842_804, 100)
         .unwrap_or_else(|failure| panic!("{failure}"));
 }
+
+#[test]
+fn an_earlier_upload_replaces_a_missing_one_that_an_outdated_manifest_lists() {
+    Scenario::Tier
+        .run_after(|| (), 179_846_026_200_210, 100)
+        .unwrap_or_else(|failure| panic!("{failure}"));
+}
+
+#[test]
+fn an_interrupted_trim_of_evicted_segments_is_durable_once_it_is_visible() {
+    Scenario::Tier
+        .run_after(|| (), 179_846_035_000_006, 100)
+        .unwrap_or_else(|failure| panic!("{failure}"));
+}

@@ -166,8 +166,8 @@ impl Listing {
         Ok(())
     }
 
-    /// Replaces the missing or damaged logs of `manifest` by later uploads of the same bytes, which an
-    /// outdated manifest does not list.
+    /// Replaces the missing or damaged logs of `manifest` by other uploads of the same bytes, which an
+    /// outdated manifest does not list. Those are later ones, unless a rebuild has kept an earlier one.
     pub(crate) async fn substitute(
         &self,
         store: &dyn ObjectStore,
@@ -178,13 +178,13 @@ impl Listing {
                 continue;
             };
             let listed = manifest.segments[at];
-            let later =
+            let other =
                 RemoteSegment { generation: log.generation, attempt: log.attempt, ..listed };
-            if identity(&later) > identity(&listed)
+            if (identity(&other) > identity(&listed) || !self.has_log(&listed))
                 && !self.is_intact(store, listed).await?
-                && self.is_intact(store, later).await?
+                && self.is_intact(store, other).await?
             {
-                manifest.segments[at] = later;
+                manifest.segments[at] = other;
             }
         }
         Ok(())

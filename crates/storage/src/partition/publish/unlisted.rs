@@ -11,7 +11,7 @@ use crate::partition::SealedSegment;
 use crate::partition::tiering::Tiering;
 use crate::tier::TierError;
 use crate::tier::merge::{LocalLog, LocalSegment, merge, union};
-use crate::tier::salvage::Listing;
+use crate::tier::salvage::{Listing, identity};
 
 impl<P: Platform, A: Answer> Round<'_, P, A> {
     /// Adds those objects to `stored`.
@@ -32,6 +32,11 @@ impl<P: Platform, A: Answer> Round<'_, P, A> {
         all.trim(remote.known.borrow().start);
         let listed = all.clone();
         listing.substitute(&*tier.store, &mut all).await?;
+        for (missing, earlier) in listed.segments.iter().zip(&all.segments) {
+            if identity(earlier) < identity(missing) {
+                self.fall_back(stored, missing, *earlier);
+            }
+        }
         self.extend(&listing, &mut all).await?;
         if is_lost && !listing.logs_from(all.end(), all.generation).is_empty() {
             self.adopt_copies(&listing, &mut all).await?;
@@ -40,6 +45,21 @@ impl<P: Platform, A: Answer> Round<'_, P, A> {
         (all.start, stored.last_timestamp) = (stored.start, all.last_timestamp);
         stored.segments = union(stored, &all);
         Ok(())
+    }
+
+    /// Replaces `missing` in both manifests, because their union would prefer it.
+    fn fall_back(
+        &self,
+        stored: &mut RemoteManifest,
+        missing: &RemoteSegment,
+        earlier: RemoteSegment,
+    ) {
+        let mut known = self.tiering.remote.known.borrow_mut();
+        let segments = stored.segments.iter_mut().chain(&mut known.segments);
+        segments.filter(|segment| *segment == missing).for_each(|segment| *segment = earlier);
+        self.tiering.is_copy_outdated.set(true);
+        self.tiering.tier.cache.forget(stored.incarnation);
+        self.inner.count_replacement();
     }
 
     /// Continues `all` at least up to the last object that the disk needs. Local files replace the
