@@ -75,3 +75,10 @@ fn an_interrupted_trim_of_evicted_segments_is_durable_once_it_is_visible() {
         .run_after(|| (), 179_846_035_000_006, 100)
         .unwrap_or_else(|failure| panic!("{failure}"));
 }
+
+#[test]
+fn a_lookup_by_time_passes_a_damaged_file_and_the_damaged_object_after_it() {
+    Scenario::Tier
+        .run_after(|| (), 179_846_062_200_344, 100)
+        .unwrap_or_else(|failure| panic!("{failure}"));
+}

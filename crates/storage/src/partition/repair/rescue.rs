@@ -106,6 +106,14 @@ impl<P: Platform, A: Answer> Inner<P, A> {
             }
             Ok(found) => Ok(found),
             Err(PollError::Fetching) => Err(PollError::Fetching),
+            // A later object may be the damaged one. Then the lookup succeeds on the repaired file.
+            Err(PollError::Corrupt { .. }) if let Some(segment) = self.segment_of(resume - 1) => {
+                let deadline = self.shared.platform().clock().sleep(TIMEOUT);
+                before(deadline, self.repair_attempted(segment))
+                    .await
+                    .ok_or(PollError::Fetching)?;
+                Ok(None)
+            }
             Err(_) => Ok(None),
         }
     }
