@@ -135,7 +135,8 @@ pub(crate) fn reindex(
     Ok(kept)
 }
 
-/// Writes the manifest to the slot that does not count, so that a torn write leaves the other.
+/// Writes the manifest to both slots, the older first, so that a torn write leaves the other. From the old
+/// mark, recovery could take the segments after a gap for a torn tail.
 fn store(place: &Place, manifest: &Manifest) -> Result<(), Failure> {
     let path = place.path("manifest");
     let bytes = std::fs::read(&path).map_err(Failure::io(&path, "read"))?;
@@ -145,5 +146,6 @@ fn store(place: &Place, manifest: &Manifest) -> Result<(), Failure> {
         // A guessed start would drop the evicted segments.
         _ => return Err(Failure::not_ours(&path, "it became unreadable; run the repair again")),
     };
-    place.overwrite("manifest", slot.position(), &manifest.encode())
+    place.overwrite("manifest", slot.position(), &manifest.encode())?;
+    place.overwrite("manifest", slot.other().position(), &manifest.encode())
 }

@@ -226,6 +226,20 @@ fn an_end_behind_any_step_loses_nothing_and_is_made_good() {
 }
 
 #[test]
+fn a_moved_mark_survives_the_loss_of_either_slot() {
+    let moves_mark = |scratch: &Scratch| scratch.plan().manifest.is_some();
+    for slot in [0, SLOT_LEN] {
+        let scratch = scenarios().iter().map(made).find(moves_mark).expect("a scenario");
+        assert!(repaired(&scratch, usize::MAX));
+        let (mark, path) = (scratch.mark(), scratch.0.join("manifest"));
+        let mut bytes = fs::read(&path).expect("read");
+        bytes[slot + 30] ^= 1;
+        fs::write(&path, bytes).expect("written");
+        assert_eq!(scratch.mark(), mark);
+    }
+}
+
+#[test]
 fn a_plan_changes_nothing() {
     for scenario in scenarios() {
         let scratch = made(&scenario);
