@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Runs the fuzz targets of crates/format and crates/broker for SECONDS each, 60 by default, and prints
-# their executions. Needs a nightly compiler and a C++ compiler.
+# their executions. Needs a C++ compiler.
 #
 #   scripts/fuzz.sh [SECONDS] [TARGET...]
 #
@@ -29,11 +29,6 @@ for target in "${@:-*}"; do
         { echo "no such target: $target" >&2; exit 2; }
     mapfile -t -O "${#sources[@]}" sources <<<"$matches"
 done
-
-if ! rustc +nightly --version >/dev/null 2>&1; then
-    echo "no nightly compiler: rustup toolchain install nightly --profile minimal" >&2
-    exit 2
-fi
 
 # In memory if possible, because a restore syncs its whole file system.
 scratch=$(mktemp -d -p /dev/shm 2>/dev/null || mktemp -d)
@@ -111,12 +106,16 @@ seed_bucket
 # Coverage instrumentation for libFuzzer. With --target, build scripts do not get it.
 flags=(--cfg fuzzing -Cdebug-assertions -Cpasses=sancov-module
     -Cllvm-args=-sanitizer-coverage-{level=4,inline-8bit-counters,pc-table,trace-compares})
-[[ ${FUZZ_SANITIZER:=address} == none ]] || flags+=("-Zsanitizer=$FUZZ_SANITIZER")
-host=$(rustc +nightly --print host-tuple)
+if [[ ${FUZZ_SANITIZER:=address} != none ]]; then
+    # The flag is unstable, but stable toolchains ship the sanitizers.
+    export RUSTC_BOOTSTRAP=1
+    flags+=("-Zsanitizer=$FUZZ_SANITIZER")
+fi
+host=$(rustc --print host-tuple)
 read -ra cargo_flags <<<"${FUZZ_CARGO_FLAGS:-}"
 for package in $(printf '%s\n' "${sources[@]%/fuzz_targets/*}" | sort -u); do
     # ThinLTO can discard sections that the coverage tables refer to.
-    RUSTFLAGS="${flags[*]}" CARGO_PROFILE_RELEASE_LTO=off cargo +nightly build --release --bins \
+    RUSTFLAGS="${flags[*]}" CARGO_PROFILE_RELEASE_LTO=off cargo build --release --bins \
         --manifest-path "$package/Cargo.toml" --target "$host" --target-dir "$builds" "${cargo_flags[@]}"
 done
 
