@@ -50,3 +50,10 @@ fn a_full_disk_hides_no_batch_of_a_synced_topic() {
     let ran = run(912_252_584, 20).unwrap_or_else(|failure| panic!("{failure}"));
     assert!(ran.events > 20);
 }
+
+/// Recovery skips unreadable bytes, and the write of the new mark fails but is readable.
+#[test]
+fn damage_is_reported_when_the_mark_cannot_be_stored() {
+    let ran = run(1_798_481_229_858, 20).unwrap_or_else(|failure| panic!("{failure}"));
+    assert!(ran.events > 100);
+}

@@ -255,24 +255,19 @@ async fn finish<P: Platform>(
         Some(mut marker) => {
             // Without its file as well (which needs space, and the mark none): polls name this end,
             // and whoever has gone there must not find new messages below.
-            if (fault.is_none() || is_free) && marker.mark() != mark {
-                if !is_named {
-                    disk.sync_dir(&place.dir).await?;
-                }
-                if is_free && fault.is_none() {
-                    marker.store_skip(shared, mark).await?;
-                } else {
-                    // The mark lags until the next sync tries again.
-                    let _ = marker.store(shared, mark).await;
-                }
-            } else if fault.is_none() && mark.position == 0 && segments.len() > 1 {
-                // A skip whose write failed or was interrupted can be readable without being durable.
-                match marker.store_skip(shared, mark).await {
-                    Err(error) if error.is_full() => {
-                        (fault, report.read_only) = (Some(error), true)
-                    }
-                    stored => stored?,
-                }
+            let moves = (fault.is_none() || is_free) && marker.mark() != mark;
+            if moves && !is_named {
+                disk.sync_dir(&place.dir).await?;
+            }
+            // A skip whose write failed or was interrupted can be readable without being durable.
+            let may_skip = if moves { is_free } else { mark.position == 0 && segments.len() > 1 };
+            if may_skip && fault.is_none() {
+                // Failing the open would lose the report: the next one may start after the damage.
+                fault = marker.store_skip(shared, mark).await.err();
+                report.read_only = fault.is_some();
+            } else if moves {
+                // The mark lags until the next sync tries again.
+                let _ = marker.store(shared, mark).await;
             }
             marker
         }

@@ -3,7 +3,7 @@
 use corelog_format::SLOT_LEN;
 use corelog_io::IoOp;
 use corelog_io::sim::{Fault, Sim, errno};
-use corelog_storage::{Ack, From, LogConfig, MANIFEST_FILE};
+use corelog_storage::{Ack, From, LogConfig, MANIFEST_FILE, OpenDamage};
 
 use crate::common::*;
 
@@ -61,6 +61,20 @@ fn failed_manifest_writes_cost_no_later_append() {
         });
         sim.disk().power_cut(seed);
         assert_serves(&sim, offset.unwrap());
+    }
+}
+
+/// A failed write can still be readable, and then the next open starts after the damage.
+#[test]
+fn the_damage_is_reported_although_the_manifest_write_fails() {
+    for code in [errno::EIO, errno::ENOSPC] {
+        let sim = unreadable(1);
+        fail_manifest(&sim, code);
+        sim.run(async {
+            let (log, report) = try_open(sim.platform(), LogConfig::default()).await.unwrap();
+            assert!(matches!(report.damage[..], [OpenDamage::Unreadable { segment: 0, .. }]));
+            assert!(report.read_only && log.fault().is_some(), "{report:?}");
+        });
     }
 }
 
