@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::thread::sleep;
-use std::time::{Duration, Instant};
+use std::time::{Duration, UNIX_EPOCH};
 
 use corelog_format::tier::{MANIFEST_COPY_FILE, RemoteCatalog, RemoteManifest};
 
@@ -80,11 +80,13 @@ impl Specimen {
         let late: Vec<Log> = (0..late_partitions).map(|partition| (LATE.0, partition)).collect();
         // A poll creates the directory, which would slow the sends down.
         late.iter().for_each(|log| assert!(client.poll(*log, 0).is_ok()));
-        // The journal is used only while that many partitions were written within a second.
-        until("sent quickly enough", || {
-            let began = Instant::now();
+        // The journal counts active partitions per second of the wall clock, and is then used until
+        // the end of the next second.
+        let second = || UNIX_EPOCH.elapsed().unwrap().as_secs();
+        until("sent within one second of the clock", || {
+            let began = second();
             it.append(&mut client, &late);
-            !has_journal || began.elapsed() < Duration::from_millis(700)
+            !has_journal || second() == began
         });
         it.append(&mut client, &[SUBJECT]);
         if has_journal {
