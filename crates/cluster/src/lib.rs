@@ -70,7 +70,7 @@ pub const DIRECTORY: &str = "cluster";
 /// True if the data directory `data` holds a cluster's state. Its engine must then be opened as a state
 /// machine, since it may have batches that were never committed.
 pub fn is_member(data: &Path) -> bool {
-    data.join(DIRECTORY).join(store::CHECKPOINT_FILE).exists()
+    store::CHECKPOINT_FILES.iter().any(|name| data.join(DIRECTORY).join(name).exists())
 }
 
 /// State of the embedder that all nodes share. It is replicated whole, so it must be small.

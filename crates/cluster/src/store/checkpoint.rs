@@ -21,8 +21,8 @@ use crate::entry::{Consumer, End, Level, Life, Meta, Starts, Types};
 use crate::sync::blocking;
 use crate::{codec, events};
 
-pub(crate) const NAME: &str = "checkpoint";
-const COPY: &str = "checkpoint.copy";
+/// The two copies of the checkpoint.
+pub(crate) const NAMES: [&str; 2] = ["checkpoint", "checkpoint.copy"];
 
 pub(crate) type Snapshot = SnapshotOf<Types, Arc<Checkpoint>>;
 
@@ -58,7 +58,7 @@ impl Checkpoint {
     /// # Errors
     /// `InvalidData` if both are damaged.
     pub(super) fn load(dir: &Path) -> io::Result<Option<Checkpoint>> {
-        let [first, second] = [NAME, COPY].map(|name| Checkpoint::read(&dir.join(name)));
+        let [first, second] = NAMES.map(|name| Checkpoint::read(&dir.join(name)));
         let is_damaged = !matches!(first, Ok(Some(_))) || second.is_err();
         let later = match (first, second) {
             (Ok(Some(first)), Ok(Some(second))) if first.meta == second.meta => {
@@ -97,7 +97,7 @@ impl Checkpoint {
         if let Some(starts) = &self.starts {
             body = postcard::to_extend(starts, body).map_err(io::Error::other)?;
         }
-        for name in [NAME, COPY] {
+        for name in NAMES {
             let new = dir.join(format!("{name}.new"));
             let mut file =
                 File::options().write(true).create(true).truncate(true).mode(0o600).open(&new)?;

@@ -67,7 +67,7 @@ use corelog::streams::Catalog;
 use tokio::sync::{mpsc, watch};
 
 pub(crate) use calls::retry;
-pub(crate) use checkpoint::{Checkpoint, NAME as CHECKPOINT_FILE, Snapshot};
+pub(crate) use checkpoint::{Checkpoint, NAMES as CHECKPOINT_FILES, Snapshot};
 pub(crate) use copies::{Fetched, whole_batches};
 pub(crate) use wal_files::open as open_wal;
 

@@ -114,6 +114,18 @@ async fn damage_that_costs_no_entry_is_repaired_without_a_mark() {
 }
 
 #[tokio::test]
+async fn either_checkpoint_copy_identifies_a_member() {
+    let (_, mut node) = pair().await;
+    node.apply().await;
+    node.checkpoint().await;
+    for name in ["cluster/checkpoint", "cluster/checkpoint.copy"] {
+        let image = node.image();
+        fs::remove_file(image.path(name)).unwrap();
+        assert!(crate::is_member(&image.path("")), "without {name}");
+    }
+}
+
+#[tokio::test]
 async fn a_node_without_its_folder_keeps_its_id_and_gets_a_snapshot() {
     let (mut leader, follower) = pair().await;
     let image = follower.image();
