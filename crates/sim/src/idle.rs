@@ -3,6 +3,7 @@
 
 use corelog_io::{BLOCK, Clock, Platform};
 
+use crate::door::Door;
 use crate::mischief;
 use crate::opening::Engine;
 use crate::probes::Probe;
@@ -43,13 +44,16 @@ async fn front(world: &World, partition: usize) {
     let known = part.oracle.borrow().observed();
     if !rule.keeps_all() {
         part.oracle.borrow_mut().start_rests();
+        if matches!(door, Door::Direct(_)) {
+            // Before the call: a crash can interrupt it after the start has moved.
+            part.oracle.borrow_mut().rule_is(rule);
+        }
     }
     let mut passes = 0;
     while let Some(result) = door.retain(rule).await
         && result.is_ok_and(|trimmed| trimmed.segments > 0)
         && passes < 100
     {
-        part.oracle.borrow_mut().rule_is(rule);
         passes += 1;
     }
     let Some(marks) = door.watermarks().await else { return };
