@@ -142,16 +142,30 @@ fn walked(log: &[u8], len: usize, index: &[IndexEntry], piece: usize) -> Vec<u64
 }
 
 #[test]
-fn a_walk_loses_at_most_an_index_step_to_a_flipped_bit_however_it_is_fed() {
+fn a_walk_loses_one_batch_to_a_flipped_bit_however_it_is_fed() {
     let (log, index) = segment();
     for at in 0..log.len() {
         let mut damaged = log.clone();
         damaged[at] ^= 1 << (at % 8);
         let whole = walked(&damaged, log.len(), &index, log.len());
-        assert!((6..8).contains(&whole.len()), "byte {at}: {whole:?}");
+        assert_eq!(whole.len(), 7, "byte {at}: {whole:?}");
         assert_eq!(walked(&damaged, log.len(), &index, 1 + at % 700), whole, "byte {at}");
-        assert!(walked(&damaged, log.len(), &[], 1 + at % 700).len() < 8);
+        assert_eq!(walked(&damaged, log.len(), &[], 1 + at % 700), whole, "byte {at}");
         assert!(walked(&log[..at], log.len(), &index, 100).len() < 8);
         assert_eq!(walked(&log, log.len(), &index, 1 + at).len(), 8);
     }
+}
+
+#[test]
+fn a_walk_resumes_after_a_zeroed_header_but_not_inside_a_payload() {
+    let (mut log, index) = segment();
+    let (at, next) = (index[2].position as usize, index[3].position as usize);
+    let header_of_5 = at + 256 + 48 + 200;
+    log[at..header_of_5].fill(0);
+    assert_eq!(walked(&log, log.len(), &index, 100), [0, 1, 2, 3, 5, 6, 7]);
+
+    // A valid batch that does not lead to the next index entry.
+    log.copy_within(header_of_5..next, header_of_5 - 10);
+    log[next - 10..next].fill(0);
+    assert_eq!(walked(&log, log.len(), &index, 100), [0, 1, 2, 3, 6, 7]);
 }

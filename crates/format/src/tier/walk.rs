@@ -1,17 +1,27 @@
 //! Verifies a sealed segment, or a range of it, while its bytes stream by.
 //!
-//! After damage it continues where the damaged batch's header says that it ends, or else at the next
-//! index entry.
+//! After damage it continues where the damaged batch's header says that it ends. If that header is damaged
+//! too, it continues at the first header from which a chain of headers leads to the next index entry, or else
+//! at that entry.
 
+use std::iter::successors;
 use std::ops::Range;
 
 use crate::checksum::Xxh3Stream;
 use crate::{
     BATCH_HEADER_LEN, BatchHeader, Expect, FormatError, FormatErrorKind, IndexEntry, Scan, Step,
+    may_follow, next_header,
 };
 
 /// The index of an uploaded segment has an entry per this many bytes of log.
 const INDEX_STEP: u64 = 64 << 10;
+/// Bytes after the start of a damaged batch that are searched. They hold every header up to the next entry.
+const SEARCH_BYTES: u64 = 2 * INDEX_STEP;
+/// Headers from which a search follows a chain. This bounds its work.
+const CANDIDATES_MAX: usize = 64;
+
+/// The position and first offset of a batch.
+type Place = (u64, u64);
 
 /// What a [`Walk`] finds, in offset order and without gaps.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -61,7 +71,7 @@ impl Walk {
         Walk { partition_id, offsets, positions, hints, lost: None, fed, carry: Vec::new() }
     }
 
-    /// Takes the next bytes. Keeps at most one batch of them.
+    /// Takes the next bytes. Keeps at most one batch of them, or 128 KiB after damage.
     pub fn feed(&mut self, mut bytes: &[u8], found: &mut impl FnMut(Found)) {
         let mut carry = std::mem::take(&mut self.carry);
         while !carry.is_empty() {
@@ -130,9 +140,14 @@ impl Walk {
                 }
                 Err(why) => why,
             };
-            let offsets = self.offsets.clone();
-            let first = self.lost.get_or_insert(Lost { offsets, position: at, why }).offsets.start;
-            (self.positions.start, self.offsets.start) = self.after_damage(header.ok(), first);
+            match self.after_damage(header.ok(), window) {
+                Ok(place) => {
+                    let offsets = self.offsets.clone();
+                    self.lost.get_or_insert(Lost { offsets, position: at, why });
+                    (self.positions.start, self.offsets.start) = place;
+                }
+                Err(need) => return need,
+            }
         }
         0
     }
@@ -160,19 +175,59 @@ impl Walk {
         }
     }
 
-    /// The position and offset to try after a damaged batch. The damage began at offset `first`.
-    fn after_damage(&self, header: Option<BatchHeader>, first: u64) -> (u64, u64) {
-        let is_plausible = |&(position, offset): &(u64, u64)| {
+    /// Where to continue after the damaged batch at the start of `window`, or the bytes needed to tell.
+    fn after_damage(&self, header: Option<BatchHeader>, window: &[u8]) -> Result<Place, usize> {
+        let at = self.positions.start;
+        let first = self.lost.as_ref().map_or(self.offsets.start, |lost| lost.offsets.start);
+        let is_plausible = |&(position, offset): &Place| {
             position < self.positions.end && first < offset && offset < self.offsets.end
         };
-        let later = self.hints.partition_point(|hint| hint.position <= self.positions.start);
+        let later = self.hints.partition_point(|hint| hint.position <= at);
         let hints = self.hints[later..].iter().map(|hint| (hint.position, hint.base_offset));
-        let hinted = hints.filter(|hint| hint.0 > self.positions.start).find(is_plausible);
+        let hinted = hints.filter(|hint| hint.0 > at).find(is_plausible);
+        let goal = hinted.unwrap_or((self.positions.end, self.offsets.end));
         let header = header.filter(|header| header.base_offset == self.offsets.start);
-        let stated =
-            header.and_then(|h| Some((self.positions.start + h.batch_length, h.end_offset()?)));
-        let stated = stated.filter(|s| is_plausible(s) && hinted.is_none_or(|hint| s.0 < hint.0));
-        stated.or(hinted).unwrap_or((self.positions.end, self.offsets.start))
+        let stated = header.and_then(|h| Some((at + h.batch_length, h.end_offset()?)));
+        let is_last = stated.is_some_and(|stated| stated.0 == goal.0);
+        let stated = stated.filter(|stated| is_plausible(stated) && stated.0 < goal.0);
+        let fallback = stated.or(hinted).unwrap_or((self.positions.end, self.offsets.start));
+        if is_last {
+            return Ok(fallback);
+        }
+        let len = (goal.0 - at).min(SEARCH_BYTES) as usize;
+        let window = window.get(..len).ok_or(len)?;
+        // A payload may contain a batch, so it is not searched while the header's length may be right.
+        let may_be_right = stated.is_some_and(|stated| {
+            stated.0 - at + BATCH_HEADER_LEN as u64 > len as u64
+                || self.after(window, stated).is_some()
+        });
+        Ok(if may_be_right { fallback } else { self.search(window, goal).unwrap_or(fallback) })
+    }
+
+    /// The first batch after the start of `window` from which a chain of headers leads to `goal`.
+    fn search(&self, window: &[u8], goal: Place) -> Option<Place> {
+        let mut from = 0;
+        for _ in 0..CANDIDATES_MAX {
+            from += 1 + next_header(window.get(from + 1..)?)?;
+            let offset = BatchHeader::parse(&window[from..]).ok()?.base_offset;
+            let candidate = (self.positions.start + from as u64, offset);
+            if offset < goal.1
+                && may_follow(self.offsets.start, from as u64, offset)
+                && successors(Some(candidate), |place| self.after(window, *place))
+                    .any(|place| place == goal)
+            {
+                return Some(candidate);
+            }
+        }
+        None
+    }
+
+    /// Where the batch at `place` ends, if `window` holds a header there that states that place.
+    fn after(&self, window: &[u8], (position, offset): Place) -> Option<Place> {
+        let at = usize::try_from(position - self.positions.start).ok()?;
+        let header = BatchHeader::parse(window.get(at..)?).ok()?;
+        let fits = header.partition_id == self.partition_id && header.base_offset == offset;
+        Some((position.checked_add(header.batch_length)?, header.end_offset()?)).filter(|_| fits)
     }
 }
 
