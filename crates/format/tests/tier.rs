@@ -157,7 +157,7 @@ fn a_walk_loses_one_batch_to_a_flipped_bit_however_it_is_fed() {
 }
 
 #[test]
-fn a_walk_resumes_after_a_zeroed_header_but_not_inside_a_payload() {
+fn a_walk_resumes_after_zeroed_bytes_at_a_batch_that_leads_to_the_next_entry() {
     let (mut log, index) = segment();
     let (at, next) = (index[2].position as usize, index[3].position as usize);
     let header_of_5 = at + 256 + 48 + 200;
@@ -168,4 +168,25 @@ fn a_walk_resumes_after_a_zeroed_header_but_not_inside_a_payload() {
     log.copy_within(header_of_5..next, header_of_5 - 10);
     log[next - 10..next].fill(0);
     assert_eq!(walked(&log, log.len(), &index, 100), [0, 1, 2, 3, 6, 7]);
+}
+
+#[test]
+fn a_walk_does_not_resume_inside_a_sound_message() {
+    let stamped = |offset, payloads: &[&[u8]]| {
+        let batch = BatchBuilder::build(payloads.iter().map(|it| Message::new(it))).unwrap();
+        [&admit(&batch).unwrap().stamp(1, offset, offset + 1)[..], &batch[256..]].concat()
+    };
+    let mut log = stamped(0, &[b"real", &stamped(1, &[b"embedded"])]);
+    log.extend((2..8).flat_map(|offset| stamped(offset, &[b"real"])));
+    log[8] ^= 1;
+    assert_eq!(walked(&log, log.len(), &[], 100), [2, 3, 4, 5, 6, 7]);
+}
+
+#[test]
+fn a_walk_does_not_wait_for_more_bytes_after_a_damaged_payload() {
+    let (mut log, _) = segment();
+    log[300] ^= 1;
+    let mut found = Vec::new();
+    Walk::new(1, 0..u64::MAX, 0..u64::MAX, Vec::new()).feed(&log, &mut |it| found.push(it));
+    assert_eq!(found.len(), 8);
 }

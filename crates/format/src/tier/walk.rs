@@ -9,13 +9,14 @@ use std::ops::Range;
 
 use crate::checksum::Xxh3Stream;
 use crate::{
-    BATCH_HEADER_LEN, BatchHeader, Expect, FormatError, FormatErrorKind, IndexEntry, Scan, Step,
-    may_follow, next_header,
+    BATCH_HEADER_LEN, BatchHeader, Expect, FormatError, FormatErrorKind, Frame, IndexEntry, Scan,
+    Step, may_follow, next_header,
 };
 
 /// The index of an uploaded segment has an entry per this many bytes of log.
 const INDEX_STEP: u64 = 64 << 10;
-/// Bytes after the start of a damaged batch that are searched. They hold every header up to the next entry.
+/// Bytes after the start of a damaged batch that are searched. With an entry per [`INDEX_STEP`], they hold
+/// every header up to the next entry.
 const SEARCH_BYTES: u64 = 2 * INDEX_STEP;
 /// Headers from which a search follows a chain. This bounds its work.
 const CANDIDATES_MAX: usize = 64;
@@ -195,20 +196,23 @@ impl Walk {
             return Ok(fallback);
         }
         let len = (goal.0 - at).min(SEARCH_BYTES) as usize;
-        let window = window.get(..len).ok_or(len)?;
         // A payload may contain a batch, so it is not searched while the header's length may be right.
-        let may_be_right = stated.is_some_and(|stated| {
-            stated.0 - at + BATCH_HEADER_LEN as u64 > len as u64
-                || self.after(window, stated).is_some()
-        });
-        Ok(if may_be_right { fallback } else { self.search(window, goal).unwrap_or(fallback) })
+        if let Some(stated) = stated {
+            let need = (stated.0 - at) as usize + BATCH_HEADER_LEN;
+            if need > len || self.after(window.get(..need).ok_or(need)?, stated).is_some() {
+                return Ok(stated);
+            }
+        }
+        Ok(self.search(window.get(..len).ok_or(len)?, goal).unwrap_or(fallback))
     }
 
-    /// The first batch after the start of `window` from which a chain of headers leads to `goal`.
+    /// The first batch after the sound messages of the damaged one, from which a chain of headers leads to
+    /// `goal`.
     fn search(&self, window: &[u8], goal: Place) -> Option<Place> {
-        let mut from = 0;
+        let after_frame = |at: &usize| Some(at + Frame::whole(window.get(*at..)?)?.bytes().len());
+        let mut from = successors(Some(BATCH_HEADER_LEN), after_frame).last()?;
         for _ in 0..CANDIDATES_MAX {
-            from += 1 + next_header(window.get(from + 1..)?)?;
+            from += next_header(window.get(from..)?)?;
             let offset = BatchHeader::parse(&window[from..]).ok()?.base_offset;
             let candidate = (self.positions.start + from as u64, offset);
             if offset < goal.1
@@ -218,6 +222,7 @@ impl Walk {
             {
                 return Some(candidate);
             }
+            from += 1;
         }
         None
     }
@@ -248,6 +253,8 @@ pub struct Summary {
     /// The number of messages that cannot be read.
     pub lost_messages: u64,
     is_after_damage: bool,
+    /// The positions of the entries that follow damage, ascending.
+    resumed: Vec<u64>,
     sound_end: u64,
 }
 
@@ -264,6 +271,7 @@ impl Summary {
             lost: None,
             lost_messages: 0,
             is_after_damage: false,
+            resumed: Vec::new(),
             sound_end: 0,
         }
     }
@@ -291,6 +299,16 @@ impl Summary {
         self.sound_end
     }
 
+    /// True if `stored` is the index, except for entries after damage, which it may predate.
+    pub fn confirms(&self, stored: &[IndexEntry]) -> bool {
+        let mut stored = stored.iter().peekable();
+        let is_explained = |entry: &IndexEntry| {
+            stored.next_if_eq(&entry).is_some()
+                || self.resumed.binary_search(&entry.position).is_ok()
+        };
+        self.index.iter().all(is_explained) && stored.next().is_none()
+    }
+
     fn note(&mut self, found: Found) {
         match found {
             Found::Batch(
@@ -299,6 +317,7 @@ impl Summary {
             ) => {
                 self.sound_end = base_offset + u64::from(message_count);
                 let is_due = |last: &IndexEntry| position / INDEX_STEP > last.position / INDEX_STEP;
+                self.resumed.extend(self.is_after_damage.then_some(position));
                 if std::mem::take(&mut self.is_after_damage) || self.index.last().is_none_or(is_due)
                 {
                     self.index.push(IndexEntry { base_offset, base_timestamp, position });

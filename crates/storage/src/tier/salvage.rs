@@ -222,7 +222,8 @@ impl Listing {
                     BatchHeader::parse(&header).ok().map(|header| header.partition_id as u32);
             }
         }
-        let walk = Walk::new(partition_id.unwrap_or(0), log.base..OFFSET_MAX, 0..log.bytes, hints);
+        let walk =
+            Walk::new(partition_id.unwrap_or(0), log.base..OFFSET_MAX, 0..log.bytes, hints.clone());
         let mut summary = Summary::new(walk);
         for at in (0..log.bytes).step_by(PIECE_BYTES as usize) {
             summary.feed(&store.get_range(&key, at..log.bytes.min(at + PIECE_BYTES)).await?);
@@ -230,9 +231,11 @@ impl Listing {
         let (checksum, sound_end) = (summary.finish(), summary.sound_end());
         // The walk expects endless batches, so a sound log has one loss, which begins at its end.
         let is_damaged =
-            log.bytes == 0 || summary.lost.is_some_and(|lost| lost.position < log.bytes);
+            log.bytes == 0 || summary.lost.as_ref().is_some_and(|lost| lost.position < log.bytes);
         let end = sound_end.max(next.filter(|_| is_damaged).unwrap_or(0));
-        let index: Vec<u8> = summary.index.iter().flat_map(IndexEntry::encode).collect();
+        // Without the stored index, a reader could not pass the damage.
+        let entries = if summary.confirms(&hints) { &hints } else { &summary.index };
+        let index: Vec<u8> = entries.iter().flat_map(IndexEntry::encode).collect();
         Ok((end > log.base).then_some(RemoteSegment {
             end,
             checksum,

@@ -82,6 +82,29 @@ fn damage_in_an_object_is_reported_with_the_offset_after_it_whatever_verify_read
 }
 
 #[test]
+fn a_damaged_header_between_index_entries_costs_one_batch() {
+    for loses_manifests in [false, true] {
+        let world = World::new();
+        world.sim.run(async {
+            let (node, mut model) = (world.start().await, Model::default());
+            for _ in 0..2 {
+                // A batch has 4,352 bytes.
+                world.segment(&node, &mut model, 100, 2_000).await;
+            }
+            node.log.close().await.unwrap();
+            change(&world, &world.key(0, FileKind::Log), |log| log[3 * 4_352 + 8] ^= 1);
+            if loses_manifests {
+                world.remove(&manifest_key(3));
+                world.sim.disk().delete(place().dir.join(MANIFEST_COPY_FILE)).unwrap();
+            }
+            let node = world.start().await;
+            world.sleep(20).await;
+            assert_eq!(lost(&node).await, [(6, 8)], "without manifests: {loses_manifests}");
+        });
+    }
+}
+
+#[test]
 fn a_missing_object_is_corrupt_until_it_is_put_back() {
     let world = World::new();
     world.sim.run(async {
