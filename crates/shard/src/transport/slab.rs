@@ -1,20 +1,26 @@
 //! Numbered slots that are made once and used for ever: a steady crossing allocates nothing.
 //!
-//! The first `capacity` slots are made at open. More are made only where callers hold on to answers
-//! that they have got but neither read nor dropped; each step doubles what is there.
+//! A slab starts small and doubles when all slots are in use. It exceeds its capacity only if
+//! callers keep responses that they have neither read nor dropped.
 
 use std::sync::PoisonError;
 
 use super::free::FreeStack;
 use super::sync::{AtomicU32, Mutex, OnceLock};
 
-/// The first chunk and up to 11 doublings: 2048 times the capacity.
-const CHUNKS: usize = 12;
+/// The first chunk holds at most 2^6 slots.
+const FIRST_BITS: u32 = 6;
+/// The capacity is at most 2^20 slots.
+const CAPACITY_BITS: u32 = 20;
+/// A slab grows to at most 2^11 times its capacity.
+const EXCESS_BITS: u32 = 11;
+const CHUNKS: usize = (1 + CAPACITY_BITS - FIRST_BITS + EXCESS_BITS) as usize;
 
 pub(crate) struct Slab<S> {
     /// Chunk 0 holds `1 << bits` slots, chunk `k` from 1 on `1 << (bits + k - 1)`.
     chunks: [OnceLock<Box<[Entry<S>]>>; CHUNKS],
     bits: u32,
+    chunks_max: usize,
     free: FreeStack,
     /// Chunks made so far.
     made: Mutex<usize>,
@@ -30,10 +36,12 @@ struct Entry<S> {
 impl<S: Default> Slab<S> {
     /// A slab with room for `capacity` slots, rounded up to a power of two, at most 2^20.
     pub(crate) fn new(capacity: usize) -> Self {
-        let bits = capacity.clamp(1, 1 << 20).next_power_of_two().ilog2();
+        let capacity_bits = capacity.clamp(1, 1 << CAPACITY_BITS).next_power_of_two().ilog2();
+        let bits = capacity_bits.min(FIRST_BITS);
         let slab = Slab {
             chunks: std::array::from_fn(|_| OnceLock::new()),
             bits,
+            chunks_max: (1 + capacity_bits - bits + EXCESS_BITS) as usize,
             free: FreeStack::new(),
             made: Mutex::new(0),
         };
@@ -86,7 +94,7 @@ impl<S: Default> Slab<S> {
         }
         let first = match *made {
             0 => 0,
-            CHUNKS => return None,
+            chunk if chunk == self.chunks_max => return None,
             chunk => 1_u32 << (self.bits + chunk as u32 - 1),
         };
         let len = first.max(1 << self.bits);
@@ -124,7 +132,7 @@ mod tests {
     fn a_slab_grows_where_slots_are_kept_and_ends_at_its_limit() {
         let slab: Slab<Mutex<u32>> = Slab::new(1);
         let mut seen = HashSet::new();
-        for n in 0..1 << (CHUNKS - 1) {
+        for n in 0..1 << EXCESS_BITS {
             let slot = slab.take().unwrap();
             assert!(seen.insert(slot), "slot {slot} was given twice");
             *slab.get(slot).lock().unwrap() = n;
@@ -132,9 +140,16 @@ mod tests {
         assert_eq!(slab.take(), None);
         assert_eq!(slab.iter().count(), seen.len());
         let sum: u64 = slab.iter().map(|item| u64::from(*item.lock().unwrap())).sum();
-        assert_eq!(sum, (0..1 << (CHUNKS - 1)).sum::<u64>(), "two numbers share a slot");
+        assert_eq!(sum, (0..1 << EXCESS_BITS).sum::<u64>(), "two numbers share a slot");
         slab.give(5);
         assert_eq!(slab.take(), Some(5));
+    }
+
+    #[test]
+    fn a_large_slab_starts_small_and_keeps_its_limit() {
+        let slab: Slab<()> = Slab::new(128);
+        assert_eq!(slab.iter().count(), 64);
+        assert_eq!(std::iter::from_fn(|| slab.take()).count(), 128 << EXCESS_BITS);
     }
 
     #[test]
