@@ -51,6 +51,7 @@
 #![forbid(unsafe_code)]
 
 mod api;
+mod client_budget;
 mod error;
 mod limits;
 mod panics;

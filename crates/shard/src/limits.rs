@@ -3,6 +3,8 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
+use crate::client_budget::{Charge, ClientBudget};
+
 /// What one shard takes in before it answers `Busy`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ShardLimits {
@@ -58,8 +60,24 @@ impl Default for ClientLimits {
     }
 }
 
-/// Requests and bytes in flight, below a limit of each.
+impl ClientLimits {
+    /// Multiplies the limits that are at their defaults by the number of shards.
+    #[must_use]
+    pub fn scaled(self, shards: usize) -> Self {
+        let default = ClientLimits::default();
+        let scale = |value: usize, default| {
+            if value == default { value.saturating_mul(shards) } else { value }
+        };
+        ClientLimits {
+            requests_in_flight: scale(self.requests_in_flight, default.requests_in_flight),
+            bytes_in_flight: scale(self.bytes_in_flight, default.bytes_in_flight),
+        }
+    }
+}
+
+/// Requests and bytes in flight on one shard, below a limit of each. On cache lines of its own.
 #[derive(Debug)]
+#[repr(align(128))]
 pub(crate) struct Budget {
     requests: AtomicUsize,
     bytes: AtomicUsize,
@@ -122,40 +140,35 @@ fn add(counter: &AtomicUsize, next: impl FnMut(usize) -> Option<usize>) -> bool 
     counter.fetch_update(Ordering::Relaxed, Ordering::Relaxed, next).is_ok()
 }
 
+/// A client's budget, and the number of the shard that it calls.
+pub(crate) type Caller<'a> = (&'a ClientBudget, usize);
+
 /// One request's share of two budgets, given back when dropped.
 #[derive(Debug)]
 pub(crate) struct Permit {
     shard: Arc<Budget>,
-    client: Option<Arc<Budget>>,
+    _client: Option<Charge>,
     bytes: usize,
 }
 
 impl Permit {
-    /// Room for a request of `bytes` bytes at the shard and, if it has one, the client.
+    /// Charges a request of `bytes` bytes to the shard and, if there is one, to the client.
     pub(crate) fn take(
         shard: &Arc<Budget>,
-        client: Option<&Arc<Budget>>,
+        client: Option<Caller<'_>>,
         bytes: usize,
     ) -> Option<Self> {
-        if client.is_some_and(|client| !client.take(bytes)) {
-            return None;
-        }
-        if !shard.take(bytes) {
-            if let Some(client) = client {
-                client.give(bytes);
-            }
-            return None;
-        }
-        Some(Permit { shard: Arc::clone(shard), client: client.cloned(), bytes })
+        let _client = match client {
+            Some((budget, index)) => Some(budget.take(index, bytes)?),
+            None => None,
+        };
+        shard.take(bytes).then(|| Permit { shard: Arc::clone(shard), _client, bytes })
     }
 }
 
 impl Drop for Permit {
     fn drop(&mut self) {
         self.shard.give(self.bytes);
-        if let Some(client) = &self.client {
-            client.give(self.bytes);
-        }
     }
 }
 
@@ -190,10 +203,10 @@ mod tests {
 
     #[test]
     fn a_permit_is_whole_or_not_at_all() {
-        let (shard, client) = (Arc::new(Budget::new(1, 100)), Arc::new(Budget::new(9, 900)));
-        let permit = Permit::take(&shard, Some(&client), 70).unwrap();
+        let (shard, client) = (Arc::new(Budget::new(1, 100)), ClientBudget::new(9, 900, 1));
+        let permit = Permit::take(&shard, Some((&client, 0)), 70).unwrap();
         assert_eq!((shard.in_flight(), client.in_flight()), ((1, 70), (1, 70)));
-        assert!(Permit::take(&shard, Some(&client), 1).is_none());
+        assert!(Permit::take(&shard, Some((&client, 0)), 1).is_none());
         assert_eq!((shard.in_flight(), client.in_flight()), ((1, 70), (1, 70)));
         drop(permit);
         assert_eq!((shard.in_flight(), client.in_flight()), ((0, 0), (0, 0)));

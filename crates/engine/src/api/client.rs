@@ -36,11 +36,13 @@ use crate::groups::Member;
 pub struct Client {
     pub(super) shard: corelog_shard::Client,
     pub(super) control: Arc<Control>,
+    /// Kept so that the calls of a group member write to no shared reference count.
+    groups: Groups,
 }
 
 impl Client {
     pub(crate) fn new(shard: corelog_shard::Client, control: Arc<Control>) -> Client {
-        Client { shard, control }
+        Client { shard, groups: Groups::new(Arc::clone(&control)), control }
     }
 
     /// Appends `batch`, exactly one batch from a `BatchBuilder`, to `partition`, and completes when
@@ -173,7 +175,7 @@ impl Client {
 
     /// Returns the handle for joining and leaving consumer groups.
     pub fn groups(&self) -> Groups {
-        Groups::new(Arc::clone(&self.control))
+        self.groups.clone()
     }
 
     /// Polls a partition of the group's topic as `member`. The consumer is always the group,
@@ -185,7 +187,7 @@ impl Client {
     /// reassignment also fails a poll in flight, unless it uses [`Poll::auto_commit`].
     pub fn poll_as(&self, member: Member, partition: u32, poll: Poll) -> MemberPoll {
         let offset = |id, who| self.offset(id, who);
-        self.groups().poll(member, partition, poll, offset, |id, query| self.shard.poll(id, query))
+        self.groups.poll(member, partition, poll, offset, |id, query| self.shard.poll(id, query))
     }
 
     /// Stores the group's offset for a partition that is assigned to `member`.
@@ -201,7 +203,7 @@ impl Client {
         ack: Ack,
     ) -> MemberStore {
         let ask = |id, who| self.store_offset(id, who, offset, ack);
-        self.groups().store(member, partition, Some(offset), ask)
+        self.groups.store(member, partition, Some(offset), ask)
     }
 
     /// Deletes the group's offset for a partition that is assigned to `member`.
@@ -211,7 +213,7 @@ impl Client {
     /// `NotOwner`.
     pub fn delete_offset_as(&self, member: Member, partition: u32, ack: Ack) -> MemberStore {
         let ask = |id, who| self.delete_offset(id, who, ack);
-        self.groups().store(member, partition, None, ask)
+        self.groups.store(member, partition, None, ask)
     }
 
     /// Deletes up to `count` of the oldest sealed segments. It stops at one that a consumer with a

@@ -8,8 +8,9 @@ use corelog_storage::{
 };
 
 use crate::api::producer::Producer;
+use crate::client_budget::ClientBudget;
 use crate::error::{AppendError, ControlError, OffsetError, PollError, Unavailable};
-use crate::limits::{Budget, ClientLimits};
+use crate::limits::ClientLimits;
 use crate::placement::PartitionId;
 use crate::thread::ShardThread;
 use crate::transport::records::Records;
@@ -40,7 +41,7 @@ pub type WatermarksCall = Call<Watermarks, PollError>;
 #[derive(Clone)]
 pub struct Client {
     shards: Shards,
-    pub(super) budget: Arc<Budget>,
+    pub(super) budget: Arc<ClientBudget>,
     epoch: Option<u64>,
 }
 
@@ -82,7 +83,8 @@ impl Shards {
 
 impl Client {
     fn new(shards: Shards, limits: &ClientLimits) -> Self {
-        let budget = Budget::new(limits.requests_in_flight, limits.bytes_in_flight);
+        let budget =
+            ClientBudget::new(limits.requests_in_flight, limits.bytes_in_flight, shards.count());
         Client { shards, budget: Arc::new(budget), epoch: None }
     }
 
@@ -224,7 +226,7 @@ impl Client {
         // Room before admission: an overloaded engine must not verify what it will refuse.
         let room = match route.is_full(handle) {
             true => Err(Unavailable::Busy),
-            false => handle.appends.permit(Some(&self.budget), batch.len()),
+            false => handle.appends.permit(Some((&self.budget, handle.index)), batch.len()),
         };
         let permit = match room {
             Ok(permit) => permit,

@@ -23,7 +23,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll};
 
 use crate::error::Unavailable;
-use crate::limits::{Budget, Permit};
+use crate::limits::{Budget, Caller, Permit};
 use crate::thread::{ShardThread, block_on};
 use crate::transport::current::Waiter;
 use crate::transport::slab::Slab;
@@ -85,7 +85,7 @@ impl<V, E: From<Unavailable>> Replies<V, E> {
     /// Room for a request of `bytes` bytes, or the reason why not.
     pub(crate) fn permit(
         &self,
-        client: Option<&Arc<Budget>>,
+        client: Option<Caller<'_>>,
         bytes: usize,
     ) -> Result<Permit, Unavailable> {
         if self.closed.load(Ordering::Relaxed) {

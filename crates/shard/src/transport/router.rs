@@ -7,8 +7,9 @@ use corelog_storage::{
     Figures, LogConfig, OpenReport, Place, Policy, Scratch, Trimmed, Watermarks,
 };
 
+use crate::client_budget::ClientBudget;
 use crate::error::{AppendError, ControlError, OffsetError, PollError, Unavailable};
-use crate::limits::{Budget, ShardLimits};
+use crate::limits::ShardLimits;
 use crate::placement::PartitionId;
 use crate::timing::{Asked, Ticks, asked};
 use crate::transport::mailbox::{Receiver, Refused, Sender, mailbox};
@@ -30,6 +31,7 @@ pub struct Shards {
     handles: Arc<[Arc<Handle>]>,
     /// Counts deletions; see `worker/epoch.rs`.
     epoch: Arc<AtomicU64>,
+    pub(crate) devices: corelog_storage::Devices,
 }
 
 /// One shard's side of [`Shards`], to be moved into the shard's thread and made a
@@ -77,7 +79,7 @@ pub(crate) struct Handle {
 
 impl Shards {
     /// `count` shards (at least one) that take in what `limits` allow, each, and their seats in
-    /// order. Everything that is limited is allocated here.
+    /// order.
     pub fn new(count: usize, limits: &ShardLimits) -> (Shards, Vec<Seat>) {
         Self::with(count, limits, None)
     }
@@ -90,7 +92,8 @@ impl Shards {
     fn with(count: usize, limits: &ShardLimits, ticks: Option<Ticks>) -> (Shards, Vec<Seat>) {
         let (handles, inboxes): (Vec<_>, Vec<_>) =
             (0..count.max(1)).map(|index| Handle::new(index, limits, ticks)).unzip();
-        let shards = Shards { handles: handles.into(), epoch: Arc::default() };
+        let shards =
+            Shards { handles: handles.into(), epoch: Arc::default(), devices: Default::default() };
         let seats = inboxes
             .into_iter()
             .zip(shards.handles.iter())
@@ -365,10 +368,11 @@ impl Handle {
     pub(crate) fn call<V, E: From<Unavailable>>(
         &self,
         replies: &Arc<Replies<V, E>>,
-        client: Option<&Arc<Budget>>,
+        client: Option<&Arc<ClientBudget>>,
         route: &impl Route,
         make: impl FnOnce(Reply<V, E>) -> Request,
     ) -> Call<V, E> {
+        let client = client.map(|budget| (&**budget, self.index));
         match replies.permit(client, 0).and_then(|permit| replies.begin(permit)) {
             Ok((call, reply)) => match route.deliver(self, make(reply)) {
                 None => call,

@@ -1,0 +1,188 @@
+//! A client's limit on requests and bytes in flight, divided so that shards share no counter.
+//!
+//! Each shard has a share of the unused capacity. A request takes from the share of its shard and
+//! returns to it. Only a share that runs out takes from the others, so capacity moves to where the
+//! load is, and the limit stays exact.
+
+use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::{AtomicBool, AtomicUsize};
+use std::sync::{Arc, Mutex, PoisonError};
+
+/// Bounds the size of a client. Further shards use the same shares again.
+const SHARES_MAX: usize = 64;
+
+/// The budget of a client and its clones. The alignment keeps it apart from its reference count.
+#[derive(Debug)]
+#[repr(align(128))]
+pub(crate) struct ClientBudget {
+    /// A power of two of them.
+    shares: Box<[Arc<Share>]>,
+    requests_max: usize,
+    bytes_max: usize,
+    /// Held while capacity moves between shares.
+    transfer: Mutex<()>,
+    /// Makes new requests wait for a transfer. Otherwise, one caller that alternates between
+    /// shards could be counted in each of them.
+    is_transferring: AtomicBool,
+}
+
+/// Unused capacity, on cache lines of its own.
+#[derive(Debug)]
+#[repr(align(128))]
+struct Share {
+    requests: AtomicUsize,
+    bytes: AtomicUsize,
+    /// Bytes by which a request in flight exceeds the whole limit.
+    excess: AtomicUsize,
+}
+
+/// One request's part of a [`ClientBudget`], returned when dropped.
+#[derive(Debug)]
+pub(crate) struct Charge {
+    share: Arc<Share>,
+    bytes: usize,
+    is_oversized: bool,
+}
+
+impl ClientBudget {
+    pub(crate) fn new(requests_max: usize, bytes_max: usize, shards: usize) -> Self {
+        let bytes_max = bytes_max.max(1);
+        let count = shards.next_power_of_two().min(SHARES_MAX);
+        let share = |index| {
+            let part =
+                |all: usize| AtomicUsize::new(all / count + usize::from(index < all % count));
+            Arc::new(Share {
+                requests: part(requests_max),
+                bytes: part(bytes_max),
+                excess: 0.into(),
+            })
+        };
+        ClientBudget {
+            shares: (0..count).map(share).collect(),
+            requests_max,
+            bytes_max,
+            transfer: Mutex::new(()),
+            is_transferring: AtomicBool::new(false),
+        }
+    }
+
+    /// Charges a request of `len` bytes to `shard`, or returns `None` if the client is at a limit.
+    /// A request larger than the limit takes all of it, so it passes when no bytes are in flight.
+    pub(crate) fn take(&self, shard: usize, len: usize) -> Option<Charge> {
+        let index = shard & (self.shares.len() - 1);
+        let (share, bytes) = (&self.shares[index], len.min(self.bytes_max));
+        if !self.withdraw(index, 1, |share| &share.requests) {
+            return None;
+        }
+        if bytes > 0 && !self.withdraw(index, bytes, |share| &share.bytes) {
+            share.requests.fetch_add(1, SeqCst);
+            return None;
+        }
+        let is_oversized = len > bytes;
+        if is_oversized {
+            share.excess.store(len - bytes, SeqCst);
+        }
+        Some(Charge { share: Arc::clone(share), bytes, is_oversized })
+    }
+
+    /// Requests and bytes in flight.
+    pub(crate) fn in_flight(&self) -> (usize, usize) {
+        let _transfer = self.transfer.lock().unwrap_or_else(PoisonError::into_inner);
+        self.shares.iter().fold((self.requests_max, self.bytes_max), |(requests, bytes), share| {
+            let bytes = bytes - share.bytes.load(SeqCst) + share.excess.load(SeqCst);
+            (requests - share.requests.load(SeqCst), bytes)
+        })
+    }
+
+    /// Takes `amount` from a counter of share `index`, refilled from the others if necessary.
+    fn withdraw(
+        &self,
+        index: usize,
+        amount: usize,
+        counter: impl Fn(&Share) -> &AtomicUsize,
+    ) -> bool {
+        let own = counter(&self.shares[index]);
+        if !self.is_transferring.load(SeqCst)
+            && own.fetch_update(SeqCst, SeqCst, |unused| unused.checked_sub(amount)).is_ok()
+        {
+            return true;
+        }
+        let _transfer = self.transfer.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut gathered = own.swap(0, SeqCst);
+        if gathered < amount {
+            self.is_transferring.store(true, SeqCst);
+            for share in self.shares[index..].iter().chain(&self.shares[..index]) {
+                // Taking at least half makes the next transfer rare.
+                let part = |unused: usize| (amount - gathered).max(unused / 2).min(unused);
+                let rest = |unused| (unused > 0).then(|| unused - part(unused));
+                gathered += counter(share).fetch_update(SeqCst, SeqCst, rest).map_or(0, part);
+                if gathered >= amount {
+                    break;
+                }
+            }
+            self.is_transferring.store(false, SeqCst);
+        }
+        own.fetch_add(gathered.checked_sub(amount).unwrap_or(gathered), SeqCst);
+        gathered >= amount
+    }
+}
+
+impl Drop for Charge {
+    fn drop(&mut self) {
+        if self.is_oversized {
+            self.share.excess.store(0, SeqCst);
+        }
+        self.share.bytes.fetch_add(self.bytes, SeqCst);
+        self.share.requests.fetch_add(1, SeqCst);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_request_writes_only_to_the_share_of_its_shard() {
+        let budget = ClientBudget::new(40, 400, 4);
+        let _charge = budget.take(2, 30).unwrap();
+        let state = |share: &Arc<Share>| {
+            (share.requests.load(SeqCst), share.bytes.load(SeqCst), Arc::strong_count(share))
+        };
+        let states: Vec<_> = budget.shares.iter().map(state).collect();
+        assert_eq!(states, [(10, 100, 1), (10, 100, 1), (9, 70, 2), (10, 100, 1)]);
+    }
+
+    #[test]
+    fn any_shard_can_use_exactly_the_whole_limit() {
+        let budget = ClientBudget::new(10, 100, 100);
+        for shard in 0..100 {
+            for (len, count) in [(0, 10), (7, 10), (25, 4), (51, 1), (1000, 1)] {
+                let held: Vec<_> = (0..20).filter_map(|_| budget.take(shard, len)).collect();
+                assert_eq!((held.len(), budget.in_flight()), (count, (count, count * len)));
+                assert!(budget.take(shard + 1, len).is_none());
+            }
+        }
+        let _small = budget.take(0, 1).unwrap();
+        assert!(budget.take(1, usize::MAX).is_none());
+        assert_eq!(budget.in_flight(), (1, 1));
+    }
+
+    #[test]
+    fn threads_are_refused_only_above_the_limit() {
+        for threads in [3, 6] {
+            let (budget, held) = (ClientBudget::new(3, 30, 8), AtomicUsize::new(0));
+            let work = || {
+                for shard in 0..50_000 {
+                    let Some(_charge) = budget.take(shard, 10) else {
+                        assert!(threads > 3, "refused below the limit");
+                        continue;
+                    };
+                    assert!(held.fetch_add(1, SeqCst) < 3);
+                    held.fetch_sub(1, SeqCst);
+                }
+            };
+            std::thread::scope(|scope| (0..threads).for_each(|_| drop(scope.spawn(work))));
+            assert_eq!(budget.in_flight(), (0, 0));
+        }
+    }
+}
