@@ -158,6 +158,7 @@ pub use api::context::ShardContext;
 pub use api::engine::Engine;
 pub use api::poll::Poll;
 pub use limits::Limits;
+pub use runtime::Pinning;
 pub use topic::{TopicConfig, TopicUpdate};
 
 pub use bytes::Bytes;

@@ -89,7 +89,7 @@ fn directory() -> tempfile::TempDir {
 }
 
 fn open(dir: &Path, tier: Option<Tier>) -> (Engine, Client) {
-    let builder = Engine::builder(dir).shards(1).runtime(Runtime::best_available());
+    let builder = Engine::builder(dir).shards(1).pin(true).runtime(Runtime::best_available());
     let engine = tier.into_iter().fold(builder, corelog::EngineBuilder::tier).open().unwrap();
     let client = engine.client();
     if client.catalog().create_stream("bench").wait().is_ok() {

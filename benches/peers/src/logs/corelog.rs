@@ -38,7 +38,7 @@ pub(super) fn open(
     runtime: Runtime,
     enforce_fsync: bool,
 ) -> Result<Box<dyn Log>, Fault> {
-    let mut builder = Engine::builder(dir.join("data")).shards(1).runtime(runtime);
+    let mut builder = Engine::builder(dir.join("data")).shards(1).pin(true).runtime(runtime);
     if let Some(bytes) = work.journal_bytes {
         builder = builder.journal(true).journal_bytes(bytes);
     }

@@ -31,7 +31,9 @@ use crate::lifecycle::tier::settings::Tier;
 use crate::limits::{FOREVER, InvalidLimit, Limits};
 use crate::machine::Resources;
 use crate::observe::{Events, Panics, ScaledDefaults, is_clean, ticks};
-use crate::runtime::{DirectIo, PoolPages, Runtime, RuntimeOptions, ShardThreads, StartError};
+use crate::runtime::{
+    DirectIo, Pinning, PoolPages, Runtime, RuntimeOptions, ShardThreads, StartError, SyncMethod,
+};
 
 /// What a device that is well takes for nothing, a write of 16 MiB behind others included.
 const SLOW_IO: Duration = Duration::from_millis(500);
@@ -46,9 +48,10 @@ pub struct EngineBuilder {
     runtime: Runtime,
     shards: Option<usize>,
     cpus: Option<Vec<usize>>,
-    pin: bool,
+    pinning: Pinning,
     spin: Duration,
     anticipate: bool,
+    sync_method: Option<SyncMethod>,
     huge_pages: bool,
     direct_io: DirectIo,
     limits: Limits,
@@ -110,9 +113,10 @@ impl EngineBuilder {
             runtime: Runtime::default(),
             shards: None,
             cpus: None,
-            pin: true,
+            pinning: Pinning::default(),
             spin: Duration::ZERO,
             anticipate: true,
+            sync_method: None,
             huge_pages: true,
             direct_io: DirectIo::default(),
             limits: Limits::default(),
@@ -153,10 +157,15 @@ impl EngineBuilder {
         self
     }
 
-    /// Give each shard a CPU of its own where there are enough. Default true.
-    pub fn pin(mut self, pin: bool) -> Self {
-        self.pin = pin;
+    /// Whether each shard is pinned to a CPU of its own. Default: [`Pinning::Auto`].
+    pub fn pinning(mut self, pinning: Pinning) -> Self {
+        self.pinning = pinning;
         self
+    }
+
+    /// Sets [`pinning`](Self::pinning) to [`Pinning::Always`] or [`Pinning::Never`].
+    pub fn pin(self, pin: bool) -> Self {
+        self.pinning(if pin { Pinning::Always } else { Pinning::Never })
     }
 
     /// How long a shard that has nothing to do looks out for work before it sleeps. Default zero.
@@ -165,7 +174,7 @@ impl EngineBuilder {
     /// small synced write of a lone producer pays for it. With 100 to 200 us, a shard that waits for
     /// such writes uses its whole core; an idle one looks out as long a few hundred times a second.
     /// Let fewer shards run than there are CPUs, as the kernel needs one to end the I/O on. No effect
-    /// on shards that are not pinned.
+    /// with [`Pinning::Never`], on a single CPU, or with more shards than CPUs. Use it with pinned shards.
     pub fn spin(mut self, spin: Duration) -> Self {
         self.spin = spin.min(FOREVER);
         self
@@ -176,10 +185,16 @@ impl EngineBuilder {
     /// then over when the device is done. Default true.
     ///
     /// A lone synced write is answered sooner by a sixth for that and takes some 5 us more of a CPU; a
-    /// shard without I/O under way is not woken. The ring runtime has it, on shards that are pinned
-    /// and do not [spin](Self::spin); no effect elsewhere.
+    /// shard without I/O under way is not woken. The ring runtime has it, on shards that could
+    /// [spin](Self::spin) but do not; no effect elsewhere.
     pub fn anticipate(mut self, anticipate: bool) -> Self {
         self.anticipate = anticipate;
+        self
+    }
+
+    /// Fixes how writes are made durable. By default each shard uses the method that it measures to be fastest.
+    pub fn sync_method(mut self, method: SyncMethod) -> Self {
+        self.sync_method = Some(method);
         self
     }
 
@@ -411,7 +426,7 @@ impl EngineBuilder {
             events,
         };
         opened.log(&control.events, count, began.elapsed());
-        let client_limits = self.limits.client();
+        let client_limits = self.limits.client().scaled(count);
         let engine = Engine::new(Arc::new(control), runtime, lock, client_limits, opened);
         // Dropped, it closes what was opened.
         if meter.is_stopped() {
@@ -477,9 +492,10 @@ impl EngineBuilder {
             data_dir: dir.root().to_owned(),
             shards: shards.count(),
             cpus: self.cpus.clone(),
-            pin: self.pin,
+            pinning: self.pinning,
             spin: self.spin,
             anticipate: self.anticipate,
+            sync_method: self.sync_method,
             direct_io: self.direct_io,
             io_memory: self.limits.registered_bytes,
             huge_pages: self.huge_pages,

@@ -19,8 +19,10 @@ mod ring;
 mod start_error;
 
 pub use choice::{Runtime, UnknownRuntime};
+pub use executor::placement::Pinning;
 pub use executor::uring::{Facts as UringFacts, URING_OPERATIONS, UringError};
 pub use fs::direct::{DirectIo, DirectIoError};
+pub use fs::sync_method::SyncMethod;
 pub use memory::huge_alloc::HugePageAlloc;
 pub use memory::pages::{PoolPages, SmallBecause};
 pub use start_error::StartError;

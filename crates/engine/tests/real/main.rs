@@ -12,6 +12,7 @@ mod embedding;
 mod emptying;
 mod examples;
 mod exports;
+mod footprint;
 mod group_commit;
 mod groups;
 mod journal;

@@ -196,3 +196,44 @@ fn shards_are_pinned_where_each_can_have_a_cpu_of_its_own() {
     assert_eq!(engine.opened().shards[0].0, want);
     engine.close_blocking().expect("nothing is wrong");
 }
+
+#[test]
+fn by_default_shards_are_pinned_only_to_all_cpus_or_to_selected_ones() {
+    fn affinity() -> Vec<usize> {
+        let set = rustix::thread::sched_getaffinity(None).unwrap();
+        (0..rustix::thread::CpuSet::MAX_CPU).filter(|cpu| set.is_set(*cpu)).collect()
+    }
+    let (dir, all) = (fresh_dir("pinned_by_default"), affinity());
+    let of_first_shard = |builder: corelog::EngineBuilder| {
+        let engine = builder.open().unwrap();
+        crate::callers::block_on(engine.run_on_shard(0, |_| async { affinity() })).unwrap()
+    };
+    let default = |shards| {
+        corelog::Engine::builder(&dir)
+            .runtime(crate::chosen::runtime())
+            .limits(crate::support::small())
+            .shards(shards)
+    };
+    let last = [all[all.len() - 1]];
+    assert_eq!(of_first_shard(default(1)), all);
+    assert_eq!(of_first_shard(default(1).spin(std::time::Duration::from_micros(10))), all);
+    assert_eq!(of_first_shard(default(all.len())), all[..1]);
+    assert_eq!(of_first_shard(default(1).pinning(corelog::Pinning::Always)), all[..1]);
+    assert_eq!(of_first_shard(default(1).cpus(last)), last);
+    assert_eq!(of_first_shard(default(2).cpus(last)), last);
+}
+
+#[test]
+fn the_default_limit_of_a_client_grows_with_the_shards() {
+    let limits = corelog::Limits {
+        mailbox_requests: 1 << 14,
+        polls_in_flight: 1 << 14,
+        ..crate::support::small()
+    };
+    let engine = builder(&fresh_dir("client_default"), 2).limits(limits).open().unwrap();
+    let client = engine.client();
+    crate::support::create_topic(&client, TopicConfig::default());
+    let poll = || corelog::Poll::first().max_wait(std::time::Duration::from_secs(600));
+    let calls: Vec<_> = (0..9000).map(|_| client.poll(crate::support::P, poll())).collect();
+    assert_eq!(calls.iter().filter(|call| call.refusal().is_none()).count(), 2 * 4096);
+}

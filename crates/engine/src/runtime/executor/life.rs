@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use super::affinity;
 use super::clock::RealClock;
-use super::placement::{self, Place};
+use super::placement::{self, Pinning, Place};
 use super::ring_executor::Ring;
 use super::spawn::RealSpawn;
 use super::threads::{RuntimeOptions, ShardEnd, ShardFacts, ShardMain};
@@ -22,6 +22,8 @@ use crate::runtime::fs::file_threads::FileOps;
 use crate::runtime::fs::fileops::panic_text;
 use crate::runtime::fs::handle::Adopter;
 use crate::runtime::fs::near::Near;
+use crate::runtime::fs::volume::Volumes;
+use crate::runtime::fs::writer::WriteOptions;
 use crate::runtime::glommio::executor::Glommio;
 use crate::runtime::glommio::watch::Heart;
 use crate::runtime::memory::pages::PoolPages;
@@ -39,10 +41,20 @@ pub(in crate::runtime) struct Seat {
     /// Of glommio's executors; nobody looks at another's.
     pub(in crate::runtime) heart: Arc<Heart>,
     pub(in crate::runtime) direct: bool,
+    /// The `st_dev` of files in the data directory.
+    pub(in crate::runtime) device: u64,
     /// Weak, because a thread that is given up at startup may never end.
     pub(in crate::runtime) near: Weak<Near>,
     /// The probe file, by a path that leads to a descriptor the starter keeps open.
     pub(in crate::runtime) template: PathBuf,
+}
+
+impl Seat {
+    /// Whether the shard may poll instead of sleeping: only if it need not share a CPU with another
+    /// shard, and the kernel can complete I/O on a second one.
+    pub(in crate::runtime) fn may_spin(&self) -> bool {
+        self.options.pinning != Pinning::Never && self.options.shards.max(2) <= self.allowed.len()
+    }
 }
 
 /// A runtime's executor, on its thread.
@@ -126,6 +138,10 @@ fn not_started(ready: &mpsc::Sender<Readiness>, error: StartError) -> ShardEnd {
 
 /// The io-wq workers, then the executor: its ring inherits their number and affinity.
 fn prepare<E: Executor>(mut seat: Seat) -> Result<Ready<E>, StartError> {
+    if seat.options.cpus.is_some() {
+        // Unpinned shards stay on the selected CPUs too. This fails only if all of them are gone.
+        let _ = rustix::thread::sched_setaffinity(None, &affinity::set_of(&seat.allowed));
+    }
     // A seccomp filter may punish any use of io_uring by killing the process.
     if seat.options.runtime != Runtime::Epoll {
         let workers = placement::worker_cpus(seat.place, &seat.allowed);
@@ -145,7 +161,13 @@ fn serve<E: Executor>(shard: Ready<E>, main: &ShardMain) -> ShardEnd {
     let (options, number, main) = (&seat.options, seat.number, Arc::clone(main));
     let meter = Rc::new(Meter::new(number, options.events.clone()));
     let place = (seat.direct, seat.near.upgrade());
-    let io = Rc::new(ShardIo::new(runtime, seat.ops, adopter, place, options.memory, meter));
+    let writes = WriteOptions {
+        runtime,
+        method: options.sync_method,
+        cpus: affinity::set_of(&seat.allowed),
+    };
+    let volumes = Volumes::new(seat.device, seat.ops, writes);
+    let io = Rc::new(ShardIo::new(runtime, volumes, adopter, place, options.memory, meter));
     let spawn = RealSpawn::new(runtime, seat.number, Arc::clone(&options.on_panic));
     let platform = RealPlatform::new(
         RealDisk::new(Rc::clone(&io)),

@@ -1,5 +1,21 @@
 //! Which CPU a shard runs on: a pure decision from what the process may use.
 
+/// Whether each shard's thread is pinned to a CPU of its own. Shards are never pinned if they
+/// outnumber the CPUs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[non_exhaustive]
+pub enum Pinning {
+    /// Pin if the shards cover all CPUs that the process may use, or if
+    /// [`EngineBuilder::cpus`](crate::EngineBuilder::cpus) is given. Otherwise, engines that share
+    /// a machine would all choose the same CPUs.
+    #[default]
+    Auto,
+    /// Pin to the first usable CPUs.
+    Always,
+    /// Let the kernel move the shards among the usable CPUs.
+    Never,
+}
+
 /// Where a shard's thread runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Place {
@@ -19,16 +35,22 @@ impl Place {
     }
 }
 
-/// Places for `shards` shards on the CPUs the process is allowed (`sched_getaffinity`, which knows
-/// cpusets and taskset; "all CPUs that are online" does not).
-///
-/// Pinned, one CPU each, where every shard gets one of its own and one is not all there is: on a
-/// single CPU pinning gains nothing, and shards that share a CPU must be able to move.
-pub(crate) fn places(shards: usize, pin: bool, allowed: &[usize]) -> Vec<Place> {
-    if pin && allowed.len() > 1 && shards <= allowed.len() {
-        allowed.iter().take(shards).map(|cpu| Place::Pinned(*cpu)).collect()
-    } else {
-        vec![Place::Anywhere; shards]
+/// Places `shards` shards. `allowed` is the affinity of the process, and `chosen` is the part of it
+/// that the user selected, if any. A process with a single CPU gains nothing from pinning.
+pub(crate) fn places(
+    shards: usize,
+    pinning: Pinning,
+    allowed: &[usize],
+    chosen: Option<&[usize]>,
+) -> Vec<Place> {
+    let pin = match pinning {
+        Pinning::Auto => chosen.is_some() || shards == allowed.len(),
+        Pinning::Always => true,
+        Pinning::Never => false,
+    };
+    match chosen.unwrap_or(allowed).get(..shards) {
+        Some(cpus) if pin && allowed.len() > 1 => cpus.iter().copied().map(Place::Pinned).collect(),
+        _ => vec![Place::Anywhere; shards],
     }
 }
 
@@ -48,17 +70,18 @@ mod tests {
 
     #[test]
     fn table() {
-        let cases: [(usize, bool, &[usize], Vec<Place>); 6] = [
-            (1, true, &[0], vec![Anywhere]),
-            (2, true, &[3], vec![Anywhere, Anywhere]),
-            (1, true, &[2, 5], vec![Pinned(2)]),
-            (2, true, &[2, 5], vec![Pinned(2), Pinned(5)]),
-            (3, true, &[2, 5], vec![Anywhere; 3]),
-            (2, false, &[2, 5], vec![Anywhere; 2]),
-        ];
-        for (shards, pin, allowed, want) in cases {
-            assert_eq!(places(shards, pin, allowed), want, "{shards} {pin} {allowed:?}");
-        }
+        use Pinning::{Always, Auto, Never};
+        assert_eq!(places(1, Always, &[0], None), [Anywhere]);
+        assert_eq!(places(2, Always, &[3], None), [Anywhere; 2]);
+        assert_eq!(places(1, Always, &[2, 5], None), [Pinned(2)]);
+        assert_eq!(places(2, Always, &[2, 5], None), [Pinned(2), Pinned(5)]);
+        assert_eq!(places(3, Always, &[2, 5], None), [Anywhere; 3]);
+        assert_eq!(places(2, Never, &[2, 5], None), [Anywhere; 2]);
+        assert_eq!(places(1, Never, &[2, 5], Some(&[5])), [Anywhere]);
+        assert_eq!(places(1, Auto, &[2, 5], None), [Anywhere]);
+        assert_eq!(places(2, Auto, &[2, 5], None), [Pinned(2), Pinned(5)]);
+        assert_eq!(places(1, Auto, &[2, 5], Some(&[5])), [Pinned(5)]);
+        assert_eq!(places(2, Auto, &[2, 5], Some(&[5])), [Anywhere; 2]);
     }
 
     #[test]

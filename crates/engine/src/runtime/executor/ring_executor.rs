@@ -9,6 +9,7 @@ use super::placement::Place;
 use super::spawn::RealSpawn;
 use crate::runtime::choice::Runtime;
 use crate::runtime::fs::handle::Adopter;
+use crate::runtime::memory::memlock;
 use crate::runtime::memory::pages::{PoolPages, SmallBecause};
 use crate::runtime::ring;
 use crate::runtime::start_error::StartError;
@@ -26,14 +27,13 @@ impl Executor for Ring {
             // The CPU may have gone; the shard runs unpinned then.
             seat.place = Place::Anywhere;
         }
-        // As on glommio: who shares its CPU with others does not keep it from them.
-        let is_alone = seat.place != Place::Anywhere;
         let spin = seat.options.spin;
         let options = ring::Options {
             pool: seat.options.io_memory,
+            lockable: memlock::share(seat.options.io_memory, seat.options.shards),
             huge_pages: seat.options.huge_pages,
-            spin: (is_alone && !spin.is_zero()).then_some(spin),
-            anticipate: is_alone && spin.is_zero() && seat.options.anticipate,
+            spin: (seat.may_spin() && !spin.is_zero()).then_some(spin),
+            anticipate: seat.may_spin() && spin.is_zero() && seat.options.anticipate,
             io_threads: (seat.options.runtime == Runtime::Epoll)
                 .then(|| affinity::set_of(&seat.allowed)),
             ..ring::Options::default()

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use super::affinity;
 use super::life::{self, Readiness, Seat};
-use super::placement::{self, Place};
+use super::placement::{self, Pinning, Place};
 use super::spawn::PanicHook;
 use super::uring;
 use crate::observe::Events;
@@ -22,6 +22,7 @@ use crate::runtime::fs::disk::MemoryLimits;
 use crate::runtime::fs::file_threads::FileThreads;
 use crate::runtime::fs::fileops::panic_text;
 use crate::runtime::fs::near::Near;
+use crate::runtime::fs::sync_method::SyncMethod;
 use crate::runtime::glommio::watch::Watch;
 use crate::runtime::memory::pages::PoolPages;
 use crate::runtime::platform::RealPlatform;
@@ -44,15 +45,17 @@ pub(crate) struct RuntimeOptions {
     pub(crate) shards: usize,
     /// The CPUs to use; those that the process may not use do not count. None: all that it may.
     pub(crate) cpus: Option<Vec<usize>>,
-    /// Give every shard a CPU of its own where there are enough.
-    pub(crate) pin: bool,
+    /// Whether every shard gets a CPU of its own.
+    pub(crate) pinning: Pinning,
     /// How long an executor without work polls before it parks.
     pub(crate) spin: Duration,
     /// Whether a sleep ends just before the operation that is waited for; the ring runtime's.
     pub(crate) anticipate: bool,
+    /// `None` chooses by measurement.
+    pub(crate) sync_method: Option<SyncMethod>,
     /// What to do where O_DIRECT is refused.
     pub(crate) direct_io: DirectIo,
-    /// Bytes of a shard's registered buffer pool, a power of two. It is pinned memory.
+    /// The size to which a shard's buffer pool may grow, a power of two.
     pub(crate) io_memory: usize,
     /// Put the pools on 2 MiB pages where the host's allocator did not.
     pub(crate) huge_pages: bool,
@@ -146,7 +149,9 @@ impl ShardThreads {
             Runtime::Glommio => Some(Watch::start().map_err(StartError::Thread)?),
             Runtime::Ring | Runtime::Epoll => None,
         };
-        let places = placement::places(options.shards, options.pin, &allowed);
+        let of_process = affinity::allowed().map_err(StartError::Cpus)?;
+        let chosen = options.cpus.is_some().then_some(&allowed[..]);
+        let places = placement::places(options.shards, options.pinning, &of_process, chosen);
         let template = PathBuf::from(format!("/proc/self/fd/{}", probed.file.as_raw_fd()));
         let near = probed.direct.then(|| Near::of(&options.data_dir)).flatten().map(Arc::new);
 
@@ -158,6 +163,7 @@ impl ShardThreads {
             ops: ops.clone(),
             heart: Arc::default(),
             direct: probed.direct,
+            device: rustix::fs::fstat(&probed.file).map_or(0, |stat| stat.st_dev),
             near: near.as_ref().map(Arc::downgrade).unwrap_or_default(),
             template: template.clone(),
         };
@@ -231,7 +237,7 @@ impl Launched {
         Ok(Launched { shard, ready, go, thread })
     }
 
-    /// Waits until the shard is ready. If the host blocks SIGURG, glommio may never run its first task
+    /// Waits until the shard is ready. Before Linux 6.0, glommio may never run its first task
     /// (`glommio/interrupt.rs`), so a late thread is replaced. It ends by itself if it ever becomes ready.
     fn ready_or_replaced(
         mut self,

@@ -3,39 +3,57 @@
 
 #![allow(unsafe_code, reason = "uninitialised memory can only be written through a pointer")]
 
-use std::cell::Cell;
+use std::cell::RefCell;
 
 use glommio::io::DmaBuffer;
 
+use super::pool::Pool;
+
 thread_local! {
-    /// Start and end address of the initialised part of this thread's pool.
-    static INITIALISED: Cell<(usize, usize)> = const { Cell::new((0, 0)) };
+    static POOL: RefCell<Option<Pool>> = const { RefCell::new(None) };
 }
 
-/// Zeroes most of a new executor's pool once, so that [`allocate`] need not zero every buffer.
-///
-/// The pool is a buddy allocator that spends under 1/256 of it on its own tables. While unused, it
-/// therefore holds one block of each size requested here, adjacent and largest first.
-pub(super) fn initialise_pool(pool_len: usize) {
-    INITIALISED.set((0, 0));
-    let lens = (1..8).map(|shift| pool_len >> shift).filter(|len| *len >= 64 << 10);
-    let blocks: Vec<DmaBuffer> = lens.map(allocate).collect();
-    let start = blocks.first().map_or(0, |block| block.as_ptr().addr());
-    let end = blocks
-        .iter()
-        .try_fold(start, |at, block| (block.as_ptr().addr() == at).then_some(at + block.len()));
-    INITIALISED.set((start, end.unwrap_or(start)));
+/// Keeps a pool installed on this thread. Drop it before the executor.
+pub(super) struct Installed(());
+
+/// Makes [`allocate`] and [`note_read`] grow `pool`.
+pub(super) fn install(pool: Pool) -> Installed {
+    POOL.set(Some(pool));
+    Installed(())
+}
+
+impl Drop for Installed {
+    fn drop(&mut self) {
+        POOL.set(None);
+    }
 }
 
 /// A buffer of `len` bytes that holds zeros or the bytes of an earlier buffer.
 pub(in crate::runtime) fn allocate(len: usize) -> DmaBuffer {
-    let mut buffer = glommio::allocate_dma_buffer(len);
-    let ((start, end), at) = (INITIALISED.get(), buffer.as_ptr().addr());
-    if at < start || at + len > end {
-        // SAFETY: the buffer owns `len` writable bytes at this pointer.
-        unsafe { buffer.as_mut_ptr().write_bytes(0, len) };
-    }
-    buffer
+    POOL.with_borrow_mut(|pool| {
+        loop {
+            let mut buffer = glommio::allocate_dma_buffer(len);
+            if pool.as_ref().is_some_and(|pool| pool.holds(buffer.as_ptr())) {
+                return buffer;
+            }
+            if !pool.as_mut().is_some_and(|pool| pool.grow(len)) {
+                // SAFETY: the buffer owns `len` writable bytes at this pointer.
+                unsafe { buffer.as_mut_ptr().write_bytes(0, len) };
+                return buffer;
+            }
+        }
+    })
+}
+
+/// Grows the pool if a read did not fit into it. glommio allocates the buffers of reads itself.
+pub(in crate::runtime) fn note_read(bytes: &[u8]) {
+    POOL.with_borrow_mut(|pool| {
+        if let Some(pool) = pool
+            && !pool.holds(bytes.as_ptr())
+        {
+            pool.grow(bytes.len());
+        }
+    });
 }
 
 #[cfg(test)]
@@ -47,15 +65,32 @@ mod tests {
         const POOL: usize = 256 << 10;
         let executor = glommio::LocalExecutorBuilder::default().io_memory(POOL).make().unwrap();
         executor.run(async {
-            INITIALISED.set((0, 0));
             let forty = || -> Vec<_> { (0..40).map(|_| allocate(16 << 10)).collect() };
             forty().iter_mut().for_each(|buffer| buffer.as_bytes_mut().fill(0xEE));
-            initialise_pool(POOL);
-            let (start, end) = INITIALISED.get();
-            assert_eq!(end - start, POOL / 4 * 3);
+            let _pool = install(Pool::new(POOL, false, usize::MAX).0);
             for buffer in forty() {
                 assert!(!buffer.as_bytes().windows(8).any(|bytes| bytes == [0xEE; 8]));
             }
         });
+    }
+
+    #[test]
+    fn glommio_never_hands_out_the_inactive_part_of_a_pool() {
+        for len in (16..=26).map(|shift| 1 << shift) {
+            let executor = glommio::LocalExecutorBuilder::default().io_memory(len).make().unwrap();
+            executor.run(async {
+                let (mut pool, _) = Pool::new(len, true, usize::MAX);
+                let mut held = Vec::new();
+                loop {
+                    let buffer = glommio::allocate_dma_buffer(4096);
+                    let is_active = pool.holds(buffer.as_ptr());
+                    assert_eq!(format!("{buffer:?}").contains("UringBuffer"), is_active, "{len}");
+                    held.push(buffer);
+                    if !is_active && !pool.grow(4096) {
+                        break;
+                    }
+                }
+            });
+        }
     }
 }

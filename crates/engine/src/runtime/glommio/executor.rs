@@ -7,62 +7,64 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use corelog_io::{BLOCK, Spawn};
+use corelog_io::Spawn;
 use glommio::io::{DmaFile, OpenOptions};
-use glommio::{LocalExecutor, LocalExecutorBuilder, Placement, PoolPlacement};
+use glommio::{CpuSet, LocalExecutor, LocalExecutorBuilder, Placement, PoolPlacement};
 
+use super::buffers::{self, Installed};
 use super::error::os_error;
+use super::interrupt;
+use super::pool::Pool;
 use super::timers::Timers;
 use super::watch::Heart;
-use super::{huge_pool, interrupt};
 use crate::runtime::executor::life::{Executor, Seat};
 use crate::runtime::executor::placement::Place;
 use crate::runtime::executor::spawn::RealSpawn;
 use crate::runtime::fs::handle::Adopter;
-use crate::runtime::memory::pages::{PoolPages, SmallBecause};
+use crate::runtime::memory::memlock;
+use crate::runtime::memory::pages::PoolPages;
 use crate::runtime::start_error::StartError;
 
 /// A task queue runs this long before the executor turns to I/O (stock: 100 ms, and a read waits
 /// for two of them behind a busy task).
 const PREEMPT_EVERY: Duration = Duration::from_micros(200);
 
-/// A shard's executor of glommio's.
+/// A shard's glommio executor. The fields must be dropped in this order.
 pub(in crate::runtime) struct Glommio {
-    made: Made,
+    /// None once the shard's files are made from it.
+    template: Option<DmaFile>,
+    pool: Installed,
+    executor: LocalExecutor,
+    timers: Rc<Timers>,
     pages: PoolPages,
     heart: Arc<Heart>,
 }
 
-/// An executor and what it is never without. Dropped from the top.
-struct Made {
-    /// None once the shard's files are made from it.
-    template: Option<DmaFile>,
-    executor: LocalExecutor,
-    timers: Rc<Timers>,
-}
-
 impl Executor for Glommio {
-    /// The executor, then the template file, which primes glommio's probe of the device. Huge pages
-    /// last, while nothing is in flight.
+    /// Builds the executor, takes over its pool before any I/O, and opens the template file, which
+    /// primes glommio's probe of the device.
     fn make(seat: &mut Seat) -> Result<Glommio, StartError> {
-        let (made, address) = make(seat)?;
-        let heart = Arc::clone(&seat.heart);
-        if !seat.options.huge_pages {
-            let pages = PoolPages::Small(SmallBecause::NotWanted);
-            return Ok(Glommio { made, pages, heart });
-        }
-        match huge_pool::collapse(address, seat.options.io_memory) {
-            Ok(pages) => Ok(Glommio { made, pages, heart }),
-            Err(_) => {
-                // The pool could not be registered again, but the executor relies on it: a new one.
-                let pages = PoolPages::Small(SmallBecause::NotRegistered);
-                let mut unusable = Glommio { made, pages, heart: Arc::clone(&heart) };
-                let adopter = unusable.adopter();
-                unusable.leave(Some(adopter), None);
-                let (made, _) = make(seat)?;
-                Ok(Glommio { made, pages, heart })
-            }
-        }
+        let executor = placement(seat).and_then(|placement| build(seat, placement)).or_else(|_| {
+            // Topology files may be missing in a container; the shard runs unpinned then.
+            seat.place = Place::Anywhere;
+            build(seat, Placement::Unbound)
+        });
+        let executor = executor.map_err(StartError::Executor)?;
+        let (options, heart) = (&seat.options, Arc::clone(&seat.heart));
+        let lockable = memlock::share(options.io_memory, options.shards);
+        heart.enter(&interrupt::this_thread());
+        let opened = executor.run(async {
+            let (pool, pages) = Pool::new(options.io_memory, options.huge_pages, lockable);
+            let pool = buffers::install(pool);
+            let timers = Timers::start(Arc::clone(&heart))?;
+            let template = OpenOptions::new().read(true).write(true).dma_open(&seat.template).await;
+            Ok((template.map_err(os_error::<()>)?, pool, timers, pages))
+        });
+        let (template, pool, timers, pages) = opened.map_err(|error| {
+            heart.leave();
+            StartError::Executor(error)
+        })?;
+        Ok(Glommio { template: Some(template), pool, executor, timers, pages, heart })
     }
 
     fn pages(&self) -> PoolPages {
@@ -70,11 +72,11 @@ impl Executor for Glommio {
     }
 
     fn adopter(&mut self) -> Adopter {
-        Adopter::Glommio(self.made.template.take().expect("asked for once"))
+        Adopter::Glommio(self.template.take().expect("asked for once"))
     }
 
     fn run<T>(&self, main: impl Future<Output = T>) -> T {
-        self.made.executor.run(main)
+        self.executor.run(main)
     }
 
     /// The executor is dropped before the timers that its rings read from.
@@ -82,7 +84,7 @@ impl Executor for Glommio {
     /// glommio leaks a task that still waits when its executor is dropped, with all that it holds: a
     /// buffer, and so the whole pool, or a partition, and so the shard.
     fn leave(self, adopter: Option<Adopter>, tasks: Option<&RealSpawn>) {
-        let Glommio { made: Made { template: _, executor, timers }, heart, .. } = self;
+        let Glommio { pool, executor, timers, heart, .. } = self;
         executor.run(async {
             if let Some(tasks) = tasks {
                 tasks.end();
@@ -93,57 +95,34 @@ impl Executor for Glommio {
             timers.stop().await;
         });
         heart.leave();
+        drop(pool);
         drop(executor);
     }
 
     fn lose(self) {
         self.heart.forget();
-        mem::forget(self.made);
+        mem::forget(self);
     }
 }
 
-/// An executor, and the address of one of its pool's buffers.
-fn make(seat: &mut Seat) -> Result<(Made, usize), StartError> {
-    let executor = match build(seat, seat.place) {
-        // Topology files may be missing in a container; the shard runs unpinned then.
-        Err(_) if seat.place != Place::Anywhere => {
-            seat.place = Place::Anywhere;
-            build(seat, Place::Anywhere)
-        }
-        other => other,
-    }
-    .map_err(StartError::Executor)?;
-    let (path, heart) = (seat.template.clone(), Arc::clone(&seat.heart));
-    let pool_len = seat.options.io_memory;
-    heart.enter(&interrupt::this_thread());
-    let opened = executor.run(async move {
-        // Zeroing takes long enough to look like a stall.
-        heart.leave();
-        super::buffers::initialise_pool(pool_len);
-        heart.enter(&interrupt::this_thread());
-        let timers = Timers::start(heart)?;
-        let template = OpenOptions::new().read(true).write(true).dma_open(path).await;
-        let address = glommio::allocate_dma_buffer(BLOCK).as_ptr().addr();
-        Ok((timers, template.map_err(os_error::<()>)?, address))
-    });
-    // The executor is dropped where it failed.
-    let (timers, template, address) = opened.map_err(|error| {
-        seat.heart.leave();
-        StartError::Executor(error)
-    })?;
-    Ok((Made { template: Some(template), executor, timers }, address))
-}
-
-fn build(seat: &Seat, place: Place) -> io::Result<LocalExecutor> {
-    let placement = match place {
+fn placement(seat: &Seat) -> io::Result<Placement> {
+    Ok(match seat.place {
         Place::Pinned(cpu) => Placement::Fixed(cpu),
+        // An unbound executor never spins.
+        Place::Anywhere if seat.may_spin() && !seat.options.spin.is_zero() => {
+            let online = CpuSet::online().map_err(os_error)?;
+            Placement::Fenced(online.filter(|location| seat.allowed.contains(&location.cpu)))
+        }
         Place::Anywhere => Placement::Unbound,
-    };
+    })
+}
+
+fn build(seat: &Seat, placement: Placement) -> io::Result<LocalExecutor> {
     LocalExecutorBuilder::new(placement)
         .name("corelog")
         .io_memory(seat.options.io_memory)
         .preempt_timer(PREEMPT_EVERY)
-        .spin_before_park(seat.options.spin)
+        .spin_before_park(if seat.may_spin() { seat.options.spin } else { Duration::ZERO })
         .blocking_thread_pool_placement(PoolPlacement::Unbound(1))
         .make()
         .map_err(os_error)

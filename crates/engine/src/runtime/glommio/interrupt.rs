@@ -1,58 +1,107 @@
-//! Wakes an executor that has not run any task yet.
+//! Wakes an executor that has not run any task yet, without a signal.
 //!
-//! glommio can park before its first task (see `timers`). No waker or timer exists at that point, and its
-//! eventfd is private, so only a signal ends the wait. SIGURG is ignored by default, and programs that
-//! handle it must tolerate spurious ones.
-#![allow(unsafe_code, reason = "rustix has no stable call that signals one thread")]
+//! glommio can park before its first task (see `timers`). No waker or timer exists at that point, and
+//! its descriptors are private. But `/proc` shows on which ring the thread waits. That ring polls a
+//! second one, and cancelling the poll ends the wait; glommio submits a new one before each sleep.
+//! A ring message would break its count of requests. Before Linux 6.0 the thread is replaced instead.
+#![allow(unsafe_code, reason = "glommio's rings can only be named by number")]
 
-use std::sync::{Arc, LazyLock};
+use std::fs::File;
+use std::os::fd::RawFd;
+use std::os::unix::fs::FileExt;
+use std::sync::Arc;
 use std::task::{Wake, Waker};
 
-use rustix::process::{Pid, getpid};
+use super::registration::all_rings;
 
-/// An ignored signal interrupts nothing. The handler calls the previous one, if any.
-static HAS_HANDLER: LazyLock<bool> =
-    LazyLock::new(|| signal_hook::flag::register(libc::SIGURG, Arc::default()).is_ok());
+/// A thread's `syscall` file. Unlike a thread id, it can never refer to a later thread.
+struct Interrupt(File);
 
-struct Interrupt(Pid);
-
-/// A waker that interrupts the wait of the calling thread, unless that blocks SIGURG.
+/// A waker that ends the calling thread's wait on a ring. Drop it before that ring is closed.
 pub(super) fn this_thread() -> Waker {
-    Arc::new(Interrupt(rustix::thread::gettid())).into()
+    match File::open("/proc/thread-self/syscall") {
+        Ok(file) => Arc::new(Interrupt(file)).into(),
+        Err(_) => Waker::noop().clone(),
+    }
+}
+
+impl Interrupt {
+    /// The ring on which the thread is blocked, if any.
+    fn ring(&self) -> Option<RawFd> {
+        let mut line = [0; 256];
+        let len = self.0.read_at(&mut line, 0).ok()?;
+        let mut words = str::from_utf8(&line[..len]).ok()?.split(' ');
+        words.next().filter(|call| call.parse() == Ok(libc::SYS_io_uring_enter))?;
+        RawFd::from_str_radix(words.next()?.strip_prefix("0x")?, 16).ok()
+    }
 }
 
 impl Wake for Interrupt {
     fn wake(self: Arc<Self>) {
-        if *HAS_HANDLER {
-            let (process, thread) = (getpid().as_raw_pid(), self.0.as_raw_pid());
-            // SAFETY: the call takes no pointers, and reaches only threads of this process.
-            unsafe { libc::syscall(libc::SYS_tgkill, process, thread, libc::SIGURG) };
+        if let Some(ring) = self.ring() {
+            all_rings().into_iter().flatten().find(|polled| cancel(ring, *polled));
         }
+    }
+}
+
+/// Cancels a request of `ring` on the descriptor `fd`. Returns whether there was one.
+fn cancel(ring: RawFd, fd: RawFd) -> bool {
+    const REGISTER_SYNC_CANCEL: u32 = 24;
+    const BY_DESCRIPTOR: u32 = 2;
+    /// The kernel's `io_uring_sync_cancel_reg`.
+    #[repr(C)]
+    #[derive(Default)]
+    struct Cancel {
+        user_data: u64,
+        fd: RawFd,
+        flags: u32,
+        timeout: [i64; 2],
+        reserved: [u64; 4],
+    }
+    let cancel = Cancel { fd, flags: BY_DESCRIPTOR, ..Cancel::default() };
+    // SAFETY: the kernel copies the struct, which names no memory.
+    unsafe {
+        libc::syscall(libc::SYS_io_uring_register, ring, REGISTER_SYNC_CANCEL, &raw const cancel, 1)
+            >= 0
     }
 }
 
 #[cfg(test)]
 mod tests {
     use std::sync::mpsc::channel;
-    use std::thread;
     use std::time::Duration;
-
-    use rustix::event::{Timespec, poll};
+    use std::{fs, thread};
 
     use super::*;
 
     #[test]
-    fn a_wake_interrupts_the_wait_of_its_thread() {
-        let (sender, receiver) = channel();
-        let waiter = thread::spawn(move || {
-            sender.send(this_thread()).unwrap();
-            poll(&mut [], Some(&Timespec { tv_sec: 20, tv_nsec: 0 }))
+    fn a_parked_executor_is_woken_without_a_signal_handler() {
+        let executor = glommio::LocalExecutorBuilder::default().io_memory(0).make().unwrap();
+        let (waker, (stop, stopped)) = (this_thread(), channel::<()>());
+        let watch = thread::spawn(move || {
+            while stopped.recv_timeout(Duration::from_millis(1)).is_err() {
+                waker.wake_by_ref();
+            }
         });
-        let waker = receiver.recv().unwrap();
-        while !waiter.is_finished() {
-            waker.wake_by_ref();
-            thread::sleep(Duration::from_millis(1));
-        }
-        assert_eq!(waiter.join().unwrap(), Err(rustix::io::Errno::INTR));
+        // Left alone, the executor takes a few turns per sleep.
+        let turns = executor.run(async {
+            let mut turns = 0;
+            for _ in 0..50 {
+                glommio::timer::sleep(Duration::from_millis(200)).await;
+                // Reading the statistics resets them.
+                turns = glommio::executor().executor_stats().scheduler_runs();
+                if turns > 10 {
+                    break;
+                }
+            }
+            turns
+        });
+        stop.send(()).unwrap();
+        watch.join().unwrap();
+        assert!(turns > 10, "{turns} turns");
+        let status = fs::read_to_string("/proc/self/status").unwrap();
+        let caught = status.lines().find_map(|line| line.strip_prefix("SigCgt:")).unwrap();
+        let caught = u64::from_str_radix(caught.trim(), 16).unwrap();
+        assert_eq!(caught & (1 << (libc::SIGURG - 1)), 0);
     }
 }

@@ -10,7 +10,7 @@
 //! | `counts` | what the executor has done so far |
 //! | `fd` | raw descriptors |
 //! | `buffers` | its buffers, initialised |
-//! | `huge_pool` | its buffer pool, on 2 MiB pages |
+//! | `pool`, `registration` | grow its buffer pool on demand, on huge pages |
 //! | `readable` | waits for descriptors that are none of its files |
 //! | `error` | its errors, reduced to the system's |
 
@@ -19,9 +19,10 @@ pub(super) mod counts;
 pub(super) mod error;
 pub(super) mod executor;
 pub(super) mod fd;
-pub(super) mod huge_pool;
 mod interrupt;
+mod pool;
 pub(super) mod readable;
+mod registration;
 pub(super) mod tasks;
 pub(super) mod timers;
 pub(super) mod watch;

@@ -26,7 +26,7 @@ pub(in crate::runtime) fn huge_page_bytes() -> usize {
 /// ```
 ///
 /// Without it the engine does the same to its pools after the fact, where the kernel allows it
-/// (Linux 6.1 or newer); with it the pools need no copying at start.
+/// (Linux 6.1 or newer).
 #[derive(Debug, Default, Clone, Copy)]
 pub struct HugePageAlloc;
 

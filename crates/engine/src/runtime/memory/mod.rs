@@ -4,6 +4,7 @@
 //! | --- | --- |
 //! | `buffer`, `boxes` | aligned buffers from the registered pool, and their reuse |
 //! | `budget` | per-shard memory limits |
+//! | `memlock` | how much of a pool may be registered with io_uring |
 //! | `lease` | lends buffers to other threads without copying |
 //! | `huge_alloc`, `pages` | places the pool on 2 MiB pages |
 
@@ -12,4 +13,5 @@ pub(super) mod budget;
 pub(super) mod buffer;
 pub(super) mod huge_alloc;
 pub(super) mod lease;
+pub(super) mod memlock;
 pub(super) mod pages;

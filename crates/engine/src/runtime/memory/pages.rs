@@ -25,11 +25,11 @@ pub enum SmallBecause {
     PoolSize,
     /// Transparent huge pages are switched off on this system.
     SwitchedOff,
-    /// The pool is not registered (RLIMIT_MEMLOCK, usually), or the kernel does not tell where.
+    /// The pool is not registered (RLIMIT_MEMLOCK, usually). It may still get huge pages.
     NotRegistered,
-    /// The kernel cannot collapse on request (before Linux 6.1).
+    /// The registration of glommio's pool cannot be changed (before Linux 5.13) or found.
     OldKernel,
-    /// The kernel found no free huge pages.
+    /// The kernel found no free huge pages, or cannot move glommio's pool to them (before Linux 6.1).
     NoMemory,
 }
 

@@ -4,6 +4,7 @@ use std::fmt;
 
 use super::local;
 use super::memory::Memory;
+use super::queues::Queues;
 
 /// Whole blocks of memory with one owner, out of the executor's registered pool where that has
 /// room. May be dropped at any time on its thread, also after the executor.
@@ -17,8 +18,15 @@ impl Buffer {
     /// are whatever the memory held before. Never fails: what the pool has no room for comes from
     /// the system's allocator.
     pub(in crate::runtime) fn alloc(len: usize) -> Buffer {
-        let pool = local::current().map(|local| std::rc::Rc::clone(&local.pool));
-        Buffer { memory: Memory::new(pool.as_ref(), len), len }
+        let local = local::current();
+        let memory = Memory::new(local.as_ref().map(|local| &local.pool), len);
+        if let (Some(index), Some(local)) = (memory.new_chunk(), &local)
+            && let Some(ring) = local.queues.borrow_mut().as_mut().and_then(Queues::uring)
+        {
+            // The buffer also works unregistered.
+            let _ = local.pool.register(ring, index);
+        }
+        Buffer { memory, len }
     }
 
     /// Bytes it shows.

@@ -36,8 +36,10 @@ pub(in crate::runtime) struct Options {
     /// Entries of the ring: as many operations are handed over in one call. The kernel rounds it up
     /// to a power of two. Eight times as many are with the kernel at most, others wait.
     pub(in crate::runtime) entries: u32,
-    /// Bytes of the pool for buffers, registered with the ring.
+    /// The size to which the buffer pool may grow.
     pub(in crate::runtime) pool: usize,
+    /// How many bytes of the pool may be registered with the ring.
+    pub(in crate::runtime) lockable: usize,
     /// Whether the pool lies on huge pages where it can.
     pub(in crate::runtime) huge_pages: bool,
     /// How long the loop looks out for work before it sleeps.
@@ -57,6 +59,7 @@ impl Default for Options {
         Options {
             entries: 256,
             pool: 0,
+            lockable: usize::MAX,
             huge_pages: true,
             spin: None,
             anticipate: true,
@@ -93,13 +96,7 @@ impl Executor {
             (Queues::Uring(ring), Arc::new(Remote::new(event, messages)))
         };
         let pool = Pool::new(options.pool, options.huge_pages)?;
-        let pieces = pool.pieces();
-        // Without registration (RLIMIT_MEMLOCK, usually) each call pins its memory: slower, not
-        // wrong.
-        let registered =
-            queues.uring().filter(|_| !pieces.is_empty()).map(|ring| ring.register_memory(&pieces));
-        pool.set_registered(matches!(registered, Some(Ok(()))));
-        let registered = registered.unwrap_or(Ok(()));
+        let registered = queues.uring().map_or(Ok(()), |ring| pool.attach(ring, options.lockable));
         let local = Rc::new(Local {
             remote,
             queue: RefCell::new(VecDeque::new()),
@@ -199,7 +196,7 @@ impl Drop for Executor {
         if ended && dropped {
             let queues = local.queues.borrow_mut().take();
             drop(queues);
-            local.pool.set_registered(false);
+            local.pool.detach();
         } else {
             // The kernel may still write to what it was given, and a task may still come.
             mem::forget(Rc::clone(local));

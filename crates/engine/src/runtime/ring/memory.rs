@@ -1,8 +1,11 @@
-//! The memory of buffers: a pool on huge pages, mapped once, and aligned memory beyond it.
+//! The memory of buffers: a pool on huge pages, and aligned memory beyond it.
+//!
+//! The pool starts as address space. Each chunk becomes resident, and is registered with the ring,
+//! when a buffer first uses it.
 #![allow(unsafe_code, reason = "maps memory and lends it in pieces; contracts in docs/unsafe.md")]
 
 use std::alloc::{Layout, alloc_zeroed, dealloc, handle_alloc_error};
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::io;
 use std::ptr::{self, NonNull};
 use std::rc::Rc;
@@ -11,11 +14,22 @@ use corelog_io::BLOCK;
 use rustix::mm::{Advice, MapFlags, ProtFlags, madvise, mmap_anonymous, munmap};
 
 use super::buddy::{Buddy, ORDER_MAX};
+use super::uring::Uring;
 use crate::runtime::memory::huge_alloc::huge_page_bytes;
 use crate::runtime::memory::pages::{self, PoolPages, SmallBecause};
 
-/// As much as the kernel registers in one piece.
-const PIECE: usize = BLOCK << ORDER_MAX;
+/// The smallest unit of registration. It holds the buffers of ordinary reads and writes.
+const CHUNK_MIN: usize = 2 << 20;
+/// The size limit of a ring's buffer table on Linux 5.13.
+const CHUNKS_MAX: usize = 1024;
+
+/// Whether a chunk is registered with the ring.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Chunk {
+    Unused,
+    Registered,
+    Refused,
+}
 
 /// One region of memory, lent in pieces of a power of two of blocks. It lives as long as a piece of
 /// it.
@@ -25,13 +39,15 @@ pub(super) struct Pool {
     start: *mut u8,
     len: usize,
     free: RefCell<Buddy>,
-    /// Whether the ring has it registered.
-    registered: Cell<bool>,
+    /// Bytes of a chunk, as a power of two.
+    chunk_shift: u32,
+    /// The chunks that may be registered, by their index in the ring's table.
+    chunks: RefCell<Vec<Chunk>>,
     pages: PoolPages,
 }
 
 impl Pool {
-    /// A pool of `len` bytes, whole blocks of them, faulted in.
+    /// A pool that can grow to `len` bytes, rounded down to whole blocks.
     pub(super) fn new(len: usize, huge: bool) -> io::Result<Rc<Pool>> {
         let len = len / BLOCK * BLOCK;
         let blocks = u32::try_from(len / BLOCK).map_err(|_| io::ErrorKind::OutOfMemory)?;
@@ -46,30 +62,29 @@ impl Pool {
         let start = unsafe { map.add(map.align_offset(align)) };
         let free = RefCell::new(Buddy::new(blocks));
         let pages = PoolPages::Small(SmallBecause::NotWanted);
-        let registered = Cell::new(false);
-        let mut pool = Pool { map, map_len, start, len, free, registered, pages };
+        let chunk_shift = len.div_ceil(CHUNKS_MAX).max(CHUNK_MIN).next_power_of_two().ilog2();
+        let chunks = RefCell::default();
+        let mut pool = Pool { map, map_len, start, len, free, chunk_shift, chunks, pages };
         if len > 0 {
-            pool.fault_in(huge)?;
+            pool.choose_pages(huge);
         }
         Ok(Rc::new(pool))
     }
 
-    fn fault_in(&mut self, huge: bool) -> io::Result<()> {
+    /// Requests huge pages if wanted, and touches the first one to see whether it is granted.
+    fn choose_pages(&mut self, huge: bool) {
         self.pages = match huge {
             false => PoolPages::Small(SmallBecause::NotWanted),
             true if self.len < 2 * huge_page_bytes() => PoolPages::Small(SmallBecause::PoolSize),
             true => self.advise(),
         };
-        // SAFETY: the range is of our mapping, and keeps its contents.
-        match unsafe { madvise(self.start.cast(), self.len, Advice::LinuxPopulateWrite) } {
-            // Before Linux 5.14 there is no such advice: the first use of a page faults it in.
-            Ok(()) | Err(rustix::io::Errno::INVAL) => {}
-            Err(error) => return Err(error.into()),
+        if self.pages == PoolPages::Huge {
+            // SAFETY: the byte is in our mapping, of which nothing is lent yet.
+            unsafe { self.start.write_volatile(0) };
+            if !pages::is_huge_but_for(0, self.start.addr(), huge_page_bytes()) {
+                self.pages = PoolPages::Small(SmallBecause::NoMemory);
+            }
         }
-        if self.pages == PoolPages::Huge && !self.is_huge() {
-            self.pages = PoolPages::Small(SmallBecause::NoMemory);
-        }
-        Ok(())
     }
 
     /// Asks for huge pages.
@@ -84,29 +99,44 @@ impl Pool {
         }
     }
 
-    /// True where all but an end shorter than a huge page lies on huge pages.
-    fn is_huge(&self) -> bool {
-        pages::is_huge_but_for(self.len % huge_page_bytes(), self.start.addr(), self.len)
-    }
-
     /// On what pages it lies.
     pub(super) fn pages(&self) -> PoolPages {
         self.pages
     }
 
-    /// What is to be registered with the ring, in its order.
-    pub(super) fn pieces(&self) -> Vec<libc::iovec> {
-        let piece = |at: usize| libc::iovec {
-            // `at` is within the pool.
-            iov_base: self.start.wrapping_add(at).cast(),
-            iov_len: PIECE.min(self.len - at),
+    /// Lets the first `lockable` bytes be registered with `ring`, and registers the first chunk.
+    pub(super) fn attach(&self, ring: &Uring, lockable: usize) -> io::Result<()> {
+        if self.len == 0 {
+            return Ok(());
+        }
+        let count = match self.len <= lockable {
+            true => self.len.div_ceil(1 << self.chunk_shift),
+            false => lockable >> self.chunk_shift,
         };
-        (0..self.len).step_by(PIECE).map(piece).collect()
+        if count == 0 {
+            return Err(io::Error::other("RLIMIT_MEMLOCK is too low"));
+        }
+        ring.create_buffer_table(count)?;
+        self.chunks.replace(vec![Chunk::Unused; count]);
+        self.register(ring, 0)
     }
 
-    /// The ring has registered the pieces, or has gone.
-    pub(super) fn set_registered(&self, registered: bool) {
-        self.registered.set(registered);
+    /// Forgets all registrations, because the ring is gone.
+    pub(super) fn detach(&self) {
+        self.chunks.take();
+    }
+
+    /// Registers a chunk. After a refusal it is used unregistered, and each I/O pins its pages.
+    pub(super) fn register(&self, ring: &Uring, index: u16) -> io::Result<()> {
+        let at = usize::from(index) << self.chunk_shift;
+        let chunk = libc::iovec {
+            iov_base: self.start.wrapping_add(at).cast(),
+            iov_len: (self.len - at).min(1 << self.chunk_shift),
+        };
+        let result = ring.register_memory(index, chunk);
+        self.chunks.borrow_mut()[usize::from(index)] =
+            if result.is_ok() { Chunk::Registered } else { Chunk::Refused };
+        result
     }
 }
 
@@ -166,14 +196,23 @@ impl Memory {
         Memory { start, len, from: From::Beyond(layout) }
     }
 
-    /// The number under which the ring has it registered.
+    /// Its index in the ring's buffer table, if it is registered.
     pub(super) fn registered(&self) -> Option<u16> {
-        match &self.from {
-            From::Pool { pool, at, .. } if pool.registered.get() => {
-                u16::try_from(*at as usize * BLOCK / PIECE).ok()
-            }
-            From::Pool { .. } | From::Beyond(_) => None,
-        }
+        self.chunk_if(Chunk::Registered)
+    }
+
+    /// The index of its chunk, if that is still to be registered.
+    pub(super) fn new_chunk(&self) -> Option<u16> {
+        self.chunk_if(Chunk::Unused)
+    }
+
+    /// The index of the chunk that holds all of it, if there is one in this `state`.
+    fn chunk_if(&self, state: Chunk) -> Option<u16> {
+        let From::Pool { pool, at, .. } = &self.from else { return None };
+        // A piece is aligned to its size, so one that fits into a chunk never spans two.
+        let index = (*at as usize * BLOCK) >> pool.chunk_shift;
+        let fits = self.len <= 1 << pool.chunk_shift;
+        (fits && pool.chunks.borrow().get(index) == Some(&state)).then_some(index as u16)
     }
 
     /// Where it begins, for the kernel.
@@ -240,7 +279,6 @@ mod tests {
     #[test]
     fn a_pool_of_nothing_gives_nothing() {
         let pool = Pool::new(BLOCK - 1, true).expect("a pool");
-        assert!(pool.pieces().is_empty());
         assert!(matches!(Memory::new(Some(&pool), BLOCK).from, From::Beyond(_)));
     }
 }

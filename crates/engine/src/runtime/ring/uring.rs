@@ -86,12 +86,18 @@ impl Uring {
         send_message(ring.as_fd()).is_ok().then_some(ring)
     }
 
-    /// Registers memory. What is registered stays where it is until the ring has gone.
-    pub(super) fn register_memory(&self, pieces: &[libc::iovec]) -> io::Result<()> {
-        // SAFETY: the pieces are a pool's, which the executor keeps longer than the ring; the
-        // kernel pins the pages itself, so that even memory that was unmapped would not be
-        // another's.
-        unsafe { self.ring.submitter().register_buffers(pieces) }
+    /// Creates the table of registered buffers, with `count` empty entries.
+    pub(super) fn create_buffer_table(&self, count: usize) -> io::Result<()> {
+        let empty = vec![libc::iovec { iov_base: ptr::null_mut(), iov_len: 0 }; count];
+        // SAFETY: the entries name no memory.
+        unsafe { self.ring.submitter().register_buffers(&empty) }
+    }
+
+    /// Registers a chunk of the pool at `index`, which faults it in and pins it until the ring is gone.
+    pub(super) fn register_memory(&self, index: u16, chunk: libc::iovec) -> io::Result<()> {
+        // SAFETY: the executor keeps the pool longer than the ring. The kernel pins the pages, so
+        // they could not be reused even if they were unmapped.
+        unsafe { self.ring.submitter().register_buffers_update(index.into(), &[chunk], None) }
     }
 
     /// A place in the table of registered files for `fd`, where there is one.

@@ -46,7 +46,7 @@ fn pinned_shards_get_a_cpu_each_and_their_pools_huge_pages() {
     on_each(|runtime| {
         let dir = fresh_dir(runtime, "pinned");
         let options = RuntimeOptions {
-            pin: true,
+            pinning: crate::Pinning::Always,
             io_memory: 4 * crate::runtime::memory::huge_alloc::huge_page_bytes(),
             ..options(runtime, &dir, 1)
         };

@@ -245,6 +245,31 @@ fn a_file_is_closed_once_by_whoever_is_last() {
 }
 
 #[test]
+fn the_pool_is_registered_in_chunks_up_to_its_share_of_locked_memory() {
+    const MIB: usize = 1 << 20;
+    // Only a privileged process can count on more than one chunk.
+    let chunks = if crate::runtime::memory::memlock::share(0, 1) == usize::MAX { 3 } else { 1 };
+    let lockable = usize::from(chunks) * 2 * MIB;
+    let dir = dir();
+    registered(Options { pool: 16 * MIB, lockable, ..Options::default() }).run(async {
+        let file = File::adopt(open(&dir.path().join("a"))).expect("adopted");
+        let mut held = Vec::new();
+        for number in 0..10 {
+            let buffer = filled(MIB, number);
+            assert_eq!(
+                buffer.memory().registered(),
+                Some(u16::from(number / 2)).filter(|index| *index < chunks)
+            );
+            assert_eq!(file.write_at(&buffer, 0, 0).await.expect("it writes"), MIB);
+            assert!(read(&file, 0, MIB).await == buffer.as_bytes());
+            held.push(buffer);
+        }
+        held.clear();
+        assert_eq!(Buffer::alloc(3 * MIB).memory().registered(), None, "it spans two chunks");
+    });
+}
+
+#[test]
 fn places_of_registered_files_go_round() {
     let dir = dir();
     let executor = tiny(0);
@@ -317,4 +342,19 @@ fn io_goes_on_beside_a_task_that_never_waits() {
         });
         reached(&ended, 100).await;
     });
+}
+
+impl File {
+    pub(super) fn adopt(fd: std::os::fd::OwnedFd) -> std::io::Result<File> {
+        File::on_device(fd, 0)
+    }
+
+    pub(super) async fn write_at(
+        &self,
+        bytes: &Rc<Buffer>,
+        from: usize,
+        at: u64,
+    ) -> std::io::Result<usize> {
+        self.write(bytes, from, at, false).await
+    }
 }

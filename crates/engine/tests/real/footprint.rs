@@ -1,0 +1,83 @@
+//! Resident memory follows the load, on every runtime. Each test is alone in its process.
+
+use std::fs;
+use std::path::Path;
+
+use corelog::machine::Runtime;
+use corelog::{Ack, Engine, Limits, TopicConfig};
+
+use crate::support::{P, Sent, assert_same, batch, create_topic, in_child, poll_all};
+
+/// Anonymous memory only, which excludes the test binary.
+fn resident_mib() -> usize {
+    let status = fs::read_to_string("/proc/self/status").unwrap();
+    let line = status.lines().find_map(|line| line.strip_prefix("RssAnon:")).unwrap();
+    line.split_whitespace().next().unwrap().parse::<usize>().unwrap() >> 10
+}
+
+/// Bytes registered with all rings of the process. It is 0 without enough locked memory.
+fn registered() -> usize {
+    // Some kernels omit the buffers of a ring that is busy.
+    (0..20).map(|_| registered_once()).max().unwrap()
+}
+
+fn registered_once() -> usize {
+    let files = fs::read_dir("/proc/self/fdinfo").unwrap().flatten();
+    let text: String = files.filter_map(|file| fs::read_to_string(file.path()).ok()).collect();
+    let len = |line: &str| line.split_once(": 0x")?.1.split_once('/')?.1.parse::<usize>().ok();
+    text.lines().filter_map(len).sum()
+}
+
+/// Checks the memory of a lightly used engine, then makes its pool grow by writes and by reads.
+fn starts_small_and_grows(dir: &Path, shards: usize) {
+    for runtime in [Runtime::Ring, Runtime::Epoll, Runtime::Glommio] {
+        let before = resident_mib();
+        let limits = Limits { file_threads: 1, ..Limits::default() };
+        let builder = Engine::builder(dir.join(runtime.to_string())).runtime(runtime);
+        // With larger base pages, a single huge page exceeds the bound.
+        let builder =
+            builder.shards(shards).limits(limits).huge_pages(cfg!(target_arch = "x86_64"));
+        let engine = builder.clone().open().unwrap();
+        let client = engine.client();
+        create_topic(&client, TopicConfig::default());
+        let send = |tag, len| {
+            let bytes = batch(tag, 1, len);
+            Sent {
+                appended: client.append_blocking(P, bytes.clone(), Ack::Written).unwrap(),
+                bytes,
+            }
+        };
+        let mut sent: Vec<_> = (0..100).map(|tag| send(tag, 100)).collect();
+        let grown = resident_mib().saturating_sub(before);
+        assert!(grown <= 8 + 8 * shards, "{runtime}: {grown} MiB");
+        let at_first = registered();
+        sent.extend((0..24).map(|tag| send(tag, 100_000 << (tag % 6))));
+        assert!(at_first == 0 || registered() >= 2 * at_first, "{runtime}: after writes");
+        engine.close_blocking().unwrap();
+        let engine = builder.open().unwrap();
+        assert_same(P, &sent, &poll_all(&engine.client(), P, 0, 4 << 20));
+        assert!(at_first == 0 || registered() > at_first, "{runtime}: after reads");
+        engine.close_blocking().unwrap();
+    }
+}
+
+#[test]
+fn pools_grow_on_demand() {
+    let Some(dir) = in_child("footprint::pools_grow_on_demand", &["env"]) else { return };
+    starts_small_and_grows(&dir, 1);
+}
+
+#[test]
+fn pools_grow_with_little_locked_memory() {
+    use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+    use rustix::thread::{CapabilitySet, capabilities, set_capabilities};
+    let name = "footprint::pools_grow_with_little_locked_memory";
+    let Some(dir) = in_child(name, &["env"]) else { return };
+    let mut sets = capabilities(None).unwrap();
+    sets.effective.remove(CapabilitySet::IPC_LOCK);
+    set_capabilities(None, sets).unwrap();
+    let limit = getrlimit(Resource::Memlock);
+    let current = Some(limit.current.unwrap_or(u64::MAX).min(8 << 20));
+    setrlimit(Resource::Memlock, Rlimit { current, ..limit }).unwrap();
+    starts_small_and_grows(&dir, 5);
+}
