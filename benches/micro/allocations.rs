@@ -8,8 +8,8 @@ use std::process::ExitCode;
 use bytes::Bytes;
 use corelog::{Ack, Limits, TopicConfig};
 use corelog_bench::micro::{
-    self, Awaited, BenchAlloc, Blamed, Failed, OneShard, Options, Row, Run, Sample, Table, blame,
-    counted, partition, traced,
+    self, BenchAlloc, Blamed, Failed, OneShard, Options, Row, Run, Sample, Table, blame, counted,
+    partition, traced,
 };
 
 #[global_allocator]

@@ -9,8 +9,8 @@ use corelog::{Ack, Limits, PartitionId, ShardContext, TopicConfig};
 use corelog_bench::ceiling::{CeilingError, Layout, Many, Method};
 use corelog_bench::latency::Latency;
 use corelog_bench::micro::{
-    self, Awaited, BenchAlloc, Cpu, Failed, OneShard, Options, Ratio, Row, Run, Sample, Table,
-    Unit, partition,
+    self, BenchAlloc, Cpu, Failed, OneShard, Options, Ratio, Row, Run, Sample, Table, Unit,
+    partition,
 };
 
 #[global_allocator]

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use corelog::{Ack, PartitionId, ShardContext, TopicConfig};
 use corelog_bench::latency::Latency;
 use corelog_bench::micro::{
-    self, Awaited, BenchAlloc, Failed, Options, Row, Run, Sample, Table, Unit, partition,
+    self, BenchAlloc, Failed, Options, Row, Run, Sample, Table, Unit, partition,
 };
 
 #[global_allocator]

@@ -5,8 +5,7 @@ use std::time::{Duration, Instant};
 
 use corelog::{Ack, Limits, Poll, Records, TopicConfig};
 use corelog_bench::micro::{
-    self, Awaited, BenchAlloc, Cpu, Failed, OneShard, Options, Row, Run, Sample, Table, Unit,
-    partition,
+    self, BenchAlloc, Cpu, Failed, OneShard, Options, Row, Run, Sample, Table, Unit, partition,
 };
 use corelog_bench::outstanding::Outstanding;
 

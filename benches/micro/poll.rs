@@ -11,8 +11,8 @@ use clap::Parser;
 use corelog::{Ack, Limits, Poll, TopicConfig};
 use corelog_bench::ceiling::Shape;
 use corelog_bench::micro::{
-    self, Awaited, BenchAlloc, Cpu, Failed, HasOptions, OneShard, Options, Ratio, Row, Run, Sample,
-    Table, Unit, partition,
+    self, BenchAlloc, Cpu, Failed, HasOptions, OneShard, Options, Ratio, Row, Run, Sample, Table,
+    Unit, partition,
 };
 use corelog_bench::stats::mb_per_s;
 

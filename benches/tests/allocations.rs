@@ -7,9 +7,7 @@ use std::path::{Path, PathBuf};
 
 use corelog::{Ack, Limits, TopicConfig};
 use corelog_bench::interrupt::Interrupt;
-use corelog_bench::micro::{
-    self, Awaited, BenchAlloc, Blamed, Failed, OneShard, blame, partition, traced,
-};
+use corelog_bench::micro::{self, BenchAlloc, Blamed, Failed, OneShard, blame, partition, traced};
 
 #[global_allocator]
 static ALLOCATOR: BenchAlloc = BenchAlloc;

@@ -55,7 +55,7 @@ pub use allocator::{BenchAlloc, counted, traced};
 pub use blame::{Blamed, blame};
 pub use cpu::Cpu;
 pub use many::Many;
-pub use one_shard::{Awaited, OneShard, engine, partition};
+pub use one_shard::{OneShard, engine, partition};
 pub use options::{HasOptions, Options};
 pub use table::{Ratio, Row, Sample, Table, Unit};
 

@@ -33,7 +33,7 @@ pub(super) fn run_on(runtime: Runtime) {
 
 /// An engine on the runtime of the flags.
 pub fn engine(dir: &Path) -> EngineBuilder {
-    Engine::builder(dir).runtime(RUNTIME.get().copied().unwrap_or_default())
+    Engine::builder(dir).pin(true).runtime(RUNTIME.get().copied().unwrap_or_default())
 }
 
 /// An open engine of one shard.
@@ -157,14 +157,9 @@ impl OneShard {
     }
 }
 
-/// Waiting for one future on a plain thread.
-pub trait Awaited {
-    /// The future's output, unless the user stops the wait.
-    fn awaited<F: Future>(&self, future: F) -> Result<F::Output, Failed>;
-}
-
-impl Awaited for Interrupt {
-    fn awaited<F: Future>(&self, future: F) -> Result<F::Output, Failed> {
+impl Interrupt {
+    /// Blocks until `future` completes, or fails if the user stops the wait.
+    pub fn awaited<F: Future>(&self, future: F) -> Result<F::Output, Failed> {
         let mut alone = Outstanding::on_this_thread();
         if let Some((output, _)) = alone.push(Instant::now(), future) {
             return Ok(output);
