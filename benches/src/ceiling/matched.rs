@@ -2,7 +2,8 @@
 //!
 //! It spreads its blocks over a file per partition, copies every byte before writing it, and
 //! verifies a checksum over every byte that it reads. Each request is submitted before the next
-//! block is touched, so the device works meanwhile.
+//! block is touched, so the device works meanwhile. It uses as little memory as possible, because
+//! cache misses are work that a log can avoid.
 
 use std::collections::VecDeque;
 use std::io;
@@ -21,9 +22,8 @@ const FILES_MAX: usize = 64;
 const BLOCK_MAX: usize = 1 << 20;
 /// Requests in flight per ring.
 const DEPTH: usize = 8;
-/// Buffers per ring, and blocks to copy from: enough that neither stays in a core's own cache.
-const BUFFERS: usize = 32;
-const SOURCES: usize = 16;
+/// Buffers per ring: those in flight, and the one that is being verified.
+const BUFFERS: usize = DEPTH + 1;
 /// A stored message with 1,000 bytes of payload.
 const FRAME_BYTES: usize = 1048;
 /// A block starts with its number, and each frame after that with its checksum.
@@ -51,8 +51,7 @@ impl Matched {
 
     /// Writes new, preallocated files, and returns MB/s. They are synced after the clock stops.
     pub(crate) fn write(self, ceiling: &Ceiling) -> Result<f64, CeilingError> {
-        let sources = vec![framed(self.block); SOURCES.min(self.blocks_per_ring)];
-        let rate = self.measure(ceiling, Some(&sources))?;
+        let rate = self.measure(ceiling, Some(&framed(self.block)))?;
         for path in self.paths(ceiling) {
             let synced = file::reopen(&path)?.sync_all();
             synced.map_err(|error| CeilingError::new(Step::Sync, &path, error))?;
@@ -73,13 +72,13 @@ impl Matched {
         (0..self.files).map(|number| ceiling.dir.join(format!("matched-{number}")))
     }
 
-    fn measure(self, ceiling: &Ceiling, sources: Option<&[Vec<u8>]>) -> Result<f64, CeilingError> {
+    fn measure(self, ceiling: &Ceiling, source: Option<&[u8]>) -> Result<f64, CeilingError> {
         let job = |ring| Job {
             ceiling,
             paths: self.paths(ceiling).skip(ring).step_by(self.rings).collect(),
             block: self.block,
             blocks: self.blocks_per_ring,
-            sources,
+            source,
         };
         let jobs: Vec<_> = (0..self.rings).map(job).collect();
         let spans = together::run(&jobs, Job::prepare, Job::transfer)?;
@@ -111,15 +110,15 @@ struct Job<'a> {
     paths: Vec<PathBuf>,
     block: usize,
     blocks: usize,
-    /// The blocks to write; None to read.
-    sources: Option<&'a [Vec<u8>]>,
+    /// The block to copy from; None to read.
+    source: Option<&'a [u8]>,
 }
 
 impl Job<'_> {
     fn prepare(&self) -> Result<Ring, CeilingError> {
         let failed = |step| move |error| CeilingError::new(step, &self.paths[0], error);
         let bytes = self.blocks.div_ceil(self.paths.len()) * self.block;
-        let files = self.paths.iter().map(|path| match self.sources {
+        let files = self.paths.iter().map(|path| match self.source {
             Some(_) => file::create(path, bytes as u64),
             None => file::reopen(path),
         });
@@ -142,7 +141,7 @@ impl Job<'_> {
                 self.submit(ring, slot, number).map_err(|error| self.failed(number, error))?;
             }
             if let Some(slot) = completed.take() {
-                if self.sources.is_none() && !is_intact(ring.idle_slot(slot), numbers[slot]) {
+                if self.source.is_none() && !is_intact(ring.idle_slot(slot), numbers[slot]) {
                     let what = "the block read back differs from the block written";
                     return Err(self.failed(numbers[slot], io::Error::other(what)));
                 }
@@ -171,10 +170,10 @@ impl Job<'_> {
     fn submit(&self, ring: &mut Ring, slot: usize, number: usize) -> io::Result<()> {
         let (file, position) = self.locate(number);
         ring.assign(slot, file);
-        match self.sources {
-            Some(sources) => {
+        match self.source {
+            Some(source) => {
                 let buffer = ring.idle_slot(slot);
-                buffer.copy_from_slice(&sources[number % sources.len()]);
+                buffer.copy_from_slice(source);
                 buffer[..WORD].copy_from_slice(&(number as u64).to_le_bytes());
                 ring.write(slot, position, Sync::No);
             }
@@ -190,7 +189,7 @@ impl Job<'_> {
 
     fn failed(&self, number: usize, error: io::Error) -> CeilingError {
         let (file, position) = self.locate(number);
-        let step = match self.sources {
+        let step = match self.source {
             Some(_) => Step::Write { position },
             None => Step::Read { position },
         };
@@ -216,6 +215,18 @@ mod tests {
             let matched = Matched::new(bytes, partitions, RAW);
             assert_eq!((matched.files, matched.rings), expected);
         }
+    }
+
+    #[test]
+    fn a_ring_has_one_buffer_more_than_requests_in_flight() {
+        let dir = test_dir("matched-buffers");
+        let ceiling = Ceiling::new(dir.ceiling_dir().unwrap(), Interrupt::default());
+        let paths = vec![ceiling.dir.join("only")];
+        let job =
+            Job { ceiling: &ceiling, paths, block: 4096, blocks: 100, source: Some(&[0; 4096]) };
+        let mut ring = job.prepare().unwrap();
+        job.transfer(&mut ring).unwrap();
+        assert_eq!(ring.slots(), DEPTH + 1);
     }
 
     #[test]
