@@ -24,8 +24,10 @@ use crate::live::Live;
 use crate::machine::{Load, Machine, Mount};
 use crate::place::{Place, PlaceError};
 use crate::progress::Progress;
-use crate::report::Report;
+use crate::report::{Report, html};
 use crate::run::kept::{Checked, Kept};
+use crate::run::preset::Preset;
+use crate::run::series::Row;
 use crate::run::{self, Ended};
 use crate::run_error::RunError;
 use crate::subject::engine::Corelog;
@@ -43,8 +45,11 @@ const NOTHING: &str = "corelog-bench: interrupted before anything was measured";
 /// Runs what the command line asks for.
 pub fn main() -> ExitCode {
     let done = match Cli::parse().command {
-        Command::Run(args) if args.preset == run::preset::Preset::Sweep => run_sweep(&args),
-        Command::Run(args) => run_engine(&args),
+        Command::Run(args) => match args.preset {
+            Preset::Sweep => run_series(&args, html::sweep::page),
+            Preset::Scale => run_series(&args, html::scale::page),
+            _ => run_engine(&args),
+        },
         Command::Ceiling(args) => measure_ceiling(&args),
         Command::Crash(args) => kill_processes(&args),
         Command::Verify(args) => verify_kept(&args),
@@ -115,27 +120,35 @@ fn run_engine(args: &RunArgs) -> Result<ExitCode, Box<dyn Error>> {
     Ok(after(outcome.ended))
 }
 
-fn run_sweep(args: &RunArgs) -> Result<ExitCode, Box<dyn Error>> {
-    let grid = run::sweep::grid(args, thread::available_parallelism().map_or(1, usize::from))?;
+/// Runs a preset that consists of several runs. `page` renders its HTML report.
+fn run_series<R: Row>(
+    args: &RunArgs,
+    page: fn(&[R]) -> String,
+) -> Result<ExitCode, Box<dyn Error>> {
+    if args.place.keep || args.output.hdr.is_some() || args.output.csv.is_some() {
+        let name = args.preset.name();
+        return Err(format!("the {name} preset does not support --keep, --hdr or --csv").into());
+    }
+    let mut grid = R::runs(args, thread::available_parallelism().map_or(1, usize::from))?;
     warn_of_blocks(&args.place, [&args.ceiling_block]);
     let interrupt = Interrupt::on_signals()?;
     let outputs = Outputs::check(args.place.json.as_deref(), &args.output)?;
     let quiet = args.place.quiet || outputs.json_to_stdout();
     let say = |line: &str| if quiet { Ok(()) } else { print(|out| writeln!(out, "{line}")) };
-    fit_machine(args.runtime, grid[0].shards, quiet);
+    fit_machine(args.runtime, grid[grid.len() - 1].shards, quiet);
     if !quiet {
         warn(&args.place, Load::sample().and_then(Load::warning).as_deref());
     }
     account::arm();
     let _slow = when_slow(&interrupt);
-    let (shards, journal) = (grid[0].shards, grid[0].journal_words());
-    say(&format!("runtime {}{journal}, shards {shards}\n{}", args.runtime, run::sweep::HEADING))?;
+    say(&R::heading(&grid[0]))?;
     let (mut points, mut ended) = (Vec::new(), Ended::Complete);
-    for settings in &grid {
+    for settings in &mut grid {
         let mut place = match points.is_empty() {
             true => take_place(&args.place)?,
             false => Place::take(args.place.dir.as_deref(), false)?,
         };
+        warn(&args.place, run::fit_to_disk(settings, &place, &interrupt)?.as_deref());
         let ran =
             run::run(&Corelog, settings, &place, &interrupt, &Live::default(), &mut |_, _, _| ());
         let outcome = with_evidence(ran, &mut place)?;
@@ -143,11 +156,11 @@ fn run_sweep(args: &RunArgs) -> Result<ExitCode, Box<dyn Error>> {
         if ended == Ended::Interrupted {
             break;
         }
-        let point = run::sweep::Point::new(settings, &outcome);
+        let point = R::new(settings, &outcome);
         say(&point.to_string())?;
         points.push(point);
     }
-    outputs.write_sweep(&points)?;
+    outputs.write_series(&points, page)?;
     Ok(after(ended))
 }
 

@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use crate::args::OutputArgs;
 use crate::report::{Report, html};
-use crate::run::sweep::Point;
+use crate::run::series::Row;
 
 /// As the name of a file: standard output.
 const STDOUT: &str = "-";
@@ -63,11 +63,15 @@ impl Outputs {
         write(path, |out| writeln!(out, "{value:#}"))
     }
 
-    /// Writes the JSON and the page of a sweep.
-    pub(crate) fn write_sweep(&self, points: &[Point]) -> Result<(), String> {
+    /// Writes the JSON and the page of a series of runs.
+    pub(crate) fn write_series<R: Row>(
+        &self,
+        points: &[R],
+        page: fn(&[R]) -> String,
+    ) -> Result<(), String> {
         self.write_json(&serde_json::json!(points))?;
         let Some(path) = &self.html else { return Ok(()) };
-        write(path, |out| out.write_all(html::sweep::page(points).as_bytes()))
+        write(path, |out| out.write_all(page(points).as_bytes()))
     }
 
     /// Writes everything that a run was asked for, JSON first: it has all the others need.

@@ -8,6 +8,8 @@ mod fit;
 pub(crate) mod kept;
 pub(crate) mod preset;
 mod round;
+pub(crate) mod scale;
+pub(crate) mod series;
 mod settings;
 pub(crate) mod sweep;
 
@@ -105,8 +107,8 @@ pub(crate) fn run<O: Opener>(
     let small = Content::new(settings.seed, 1, DURABLE_PAYLOAD_BYTES)?;
     let batches_per_s = settings.rate.map(|rate| rate.batches_per_s(&content));
     let Extent { plan, ceiling_bytes, has_room_for_matched } = extent(settings, place, &content)?;
-    // A sweep reports neither the matched baseline nor limits.
-    let is_detailed = settings.preset != Preset::Sweep;
+    // A series of runs reports neither the matched baseline nor limits.
+    let is_detailed = !matches!(settings.preset, Preset::Sweep | Preset::Scale);
     let matched = (is_detailed && settings.has(Step::Append) && has_room_for_matched)
         .then(|| Matched::new(ceiling_bytes, settings.partitions, settings.shape));
     let mut outcome = Outcome {

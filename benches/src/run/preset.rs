@@ -24,6 +24,8 @@ pub(crate) enum Preset {
     Verify,
     /// One short run per batch size and number of readers and partitions; --html draws the chart
     Sweep,
+    /// One run each with 1, 2, 4 ... shards, up to the CPU count or --shards; --html draws the chart
+    Scale,
 }
 
 /// What a round does, in this order.
@@ -88,6 +90,7 @@ impl Preset {
             Preset::Shuffle => "shuffle",
             Preset::Verify => "verify",
             Preset::Sweep => "sweep",
+            Preset::Scale => "scale",
         }
     }
 
@@ -110,6 +113,9 @@ impl Preset {
             Preset::Standard => standard,
             Preset::Sweep => {
                 Workload { steps: &[Append, Poll], total_bytes: 1_000_000_000, ..standard }
+            }
+            Preset::Scale => {
+                Workload { steps: &[Append, Poll], total_bytes: 1_500_000_000, ..standard }
             }
             Preset::Fsync => {
                 Workload { steps: &[Durable, DurableShared, DurableSpread], ..standard }

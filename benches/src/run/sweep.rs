@@ -5,6 +5,7 @@ use std::fmt;
 
 use serde::Serialize;
 
+use super::series::Row;
 use super::{Outcome, Settings};
 use crate::account::Used;
 use crate::args::{RunArgs, Span};
@@ -14,14 +15,11 @@ const BATCH_MESSAGES: [u32; 3] = [10, 100, 1000];
 const READERS: [u32; 5] = [1, 4, 16, 64, 256];
 
 /// The heading above the printed points.
-pub(crate) const HEADING: &str =
+const HEADING: &str =
     "batch partitions readers  append MB/s  of raw  poll MB/s  of raw  read per byte";
 
 /// The runs of the sweep. A flag fixes its dimension; each reader needs a partition.
-pub(crate) fn grid(args: &RunArgs, cpus: usize) -> Result<Vec<Settings>, String> {
-    if args.place.keep || args.output.hdr.is_some() || args.output.csv.is_some() {
-        return Err("the sweep preset does not support --keep, --hdr or --csv".to_owned());
-    }
+fn grid(args: &RunArgs, cpus: usize) -> Result<Vec<Settings>, String> {
     let swept = BATCH_MESSAGES.map(|messages| Span(messages..messages + 1)).to_vec();
     let batches = args.batch_messages.clone().map_or(swept, |given| vec![given]);
     let mut shapes = READERS
@@ -68,8 +66,21 @@ pub(crate) struct Speed {
     pub(crate) of_ceiling: f64,
 }
 
-impl Point {
-    pub(crate) fn new(settings: &Settings, outcome: &Outcome) -> Point {
+impl Row for Point {
+    fn runs(args: &RunArgs, cpus: usize) -> Result<Vec<Settings>, String> {
+        grid(args, cpus)
+    }
+
+    fn heading(first: &Settings) -> String {
+        format!(
+            "runtime {}{}, shards {}\n{HEADING}",
+            first.runtime,
+            first.journal_words(),
+            first.shards
+        )
+    }
+
+    fn new(settings: &Settings, outcome: &Outcome) -> Point {
         let of = |name, figure: fn(&Phase) -> Option<f64>| {
             outcome.phase(name).and_then(figure).unwrap_or(f64::NAN)
         };

@@ -237,6 +237,25 @@ fn the_schema_is_printed() {
 }
 
 #[test]
+fn scale_reports_and_draws_throughput_per_shard() {
+    let dir = dir("scale");
+    let text =
+        prints(&dir, 0, "run scale --shards 3 --total 24M --rounds 1 --json out --html page");
+    assert_eq!((text.matches("per shard").count(), text.lines().count()), (2, 5), "{text}");
+    let points: Value = serde_json::from_slice(&fs::read(dir.join("out")).unwrap()).unwrap();
+    for shards in 1..=3 {
+        let point = &points[shards - 1];
+        assert!(point["shards"] == shards && point["partitions"] == 4 * shards, "{point}");
+        for phase in ["append", "poll"] {
+            let of = |key: &str| point[phase][key].as_f64().unwrap();
+            assert_eq!((of("mb_per_s") / of("mb_per_s_per_shard")).round(), shards as f64);
+        }
+    }
+    let page = fs::read_to_string(dir.join("page")).unwrap();
+    assert_eq!(page.matches("<circle").count(), 4 * 2 * 3);
+}
+
+#[test]
 fn a_sweep_reports_and_draws_every_point() {
     let dir = dir("sweep");
     let line = "run sweep --total 8M --partitions 4 --json - --html sweep.html";

@@ -7,6 +7,7 @@ mod cards;
 mod charts;
 mod markup;
 mod plot;
+pub(crate) mod scale;
 pub(crate) mod sweep;
 
 use std::fmt::Write;

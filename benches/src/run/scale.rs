@@ -1,0 +1,108 @@
+//! The `scale` preset: appends and cold polls with 1, 2, 4 ... shards and the same load per shard.
+
+use std::fmt;
+
+use serde::Serialize;
+
+use super::series::Row;
+use super::{Outcome, Settings};
+use crate::args::RunArgs;
+use crate::results::Phase;
+
+const ROUNDS: u32 = 3;
+/// The most that the engine starts.
+const SHARDS_MAX: u16 = 1024;
+const PRODUCERS_PER_SHARD: u16 = 2;
+
+/// The result for one shard count. What was not measured is NaN.
+#[derive(Serialize)]
+pub(crate) struct Point {
+    pub(crate) shards: u16,
+    partitions: u32,
+    producers: u16,
+    total_bytes: u64,
+    pub(crate) append: Throughput,
+    pub(crate) poll: Throughput,
+}
+
+/// A phase's throughput, and that of the raw I/O baseline with one ring per shard.
+#[derive(Serialize)]
+pub(crate) struct Throughput {
+    pub(crate) mb_per_s: f64,
+    mb_per_s_per_shard: f64,
+    pub(crate) ceiling_mb_per_s: f64,
+    of_ceiling: f64,
+}
+
+/// The powers of two below `most`, then `most`.
+fn shard_counts(most: u16) -> impl Iterator<Item = u16> {
+    (0..u16::BITS).map(|shift| 1 << shift).take_while(move |count| *count < most).chain([most])
+}
+
+impl Row for Point {
+    /// Partitions, clients and bytes grow with the shards, unless a flag fixes them.
+    fn runs(args: &RunArgs, cpus: usize) -> Result<Vec<Settings>, String> {
+        let per_shard = args.preset.workload();
+        let run = |shards: u16| {
+            let scaled = RunArgs {
+                shards: Some(shards),
+                partitions: args.partitions.or(Some(per_shard.partitions * u32::from(shards))),
+                producers: args.producers.or(Some(PRODUCERS_PER_SHARD.saturating_mul(shards))),
+                ..args.clone()
+            };
+            // Not set as flags, which would keep the run from being fitted to the disk.
+            let mut settings = scaled.settings(cpus)?;
+            settings.rounds = args.rounds.unwrap_or(settings.rounds.min(ROUNDS));
+            if args.total.is_none() {
+                settings.total_bytes *= u64::from(shards);
+            }
+            Ok(settings)
+        };
+        shard_counts(args.shards.unwrap_or(cpus.min(SHARDS_MAX.into()) as u16)).map(run).collect()
+    }
+
+    fn heading(first: &Settings) -> String {
+        let columns = |phase| format!("{phase:>8} MB/s  per shard  raw MB/s  of raw");
+        let (append, poll) = (columns("append"), columns("poll"));
+        format!("runtime {}{}\nshards{append}{poll}", first.runtime, first.journal_words())
+    }
+
+    fn new(settings: &Settings, outcome: &Outcome) -> Point {
+        let Settings { shards, partitions, producers, total_bytes, .. } = *settings;
+        let throughput = |name| {
+            let of = |value: fn(&Phase) -> Option<f64>| {
+                outcome.phase(name).and_then(value).unwrap_or(f64::NAN)
+            };
+            Throughput {
+                mb_per_s: of(Phase::engine),
+                mb_per_s_per_shard: of(Phase::engine) / f64::from(shards),
+                ceiling_mb_per_s: of(Phase::ceiling_figure),
+                of_ceiling: of(Phase::ratio),
+            }
+        };
+        let (append, poll) = (throughput("append"), throughput("poll"));
+        Point { shards, partitions, producers, total_bytes, append, poll }
+    }
+}
+
+impl fmt::Display for Point {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:6}", self.shards)?;
+        [&self.append, &self.poll].into_iter().try_for_each(|phase| {
+            write!(f, "{:13.0}{:11.0}", phase.mb_per_s, phase.mb_per_s_per_shard)?;
+            write!(f, "{:10.0}{:6.0} %", phase.ceiling_mb_per_s, phase.of_ceiling * 100.0)
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn shards_double_up_to_the_cpu_count() {
+        assert!(shard_counts(1).eq([1]));
+        assert!(shard_counts(8).eq([1, 2, 4, 8]));
+        assert!(shard_counts(24).eq([1, 2, 4, 8, 16, 24]));
+    }
+}
