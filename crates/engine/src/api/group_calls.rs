@@ -9,13 +9,12 @@ use std::task::{Context, Poll, ready};
 use corelog_shard::{Call, OffsetError, PollCall, PollError, Records};
 use corelog_storage as storage;
 
-use crate::groups::{ClientId, GroupOffsetError, GroupPollError, Roster, Turn};
+use crate::groups::{ClientId, GroupOffsetError, GroupPollError, PartitionSlot, Turn};
 
 /// What a member has begun with a partition.
 pub(super) struct Begun {
-    pub(super) roster: Arc<Roster>,
+    pub(super) slot: Arc<PartitionSlot>,
     pub(super) client: ClientId,
-    pub(super) partition: u32,
     pub(super) turn: Turn,
 }
 
@@ -108,9 +107,9 @@ impl Future for MemberPoll {
 
 impl Running {
     fn learn(&self, stored: Result<Option<u64>, OffsetError>) {
-        let Begun { roster, partition, turn, .. } = &self.begun;
+        let Begun { slot, turn, .. } = &self.begun;
         if let Ok(stored) = stored {
-            roster.learn(*partition, *turn, stored);
+            slot.learn(*turn, stored);
         }
     }
 
@@ -118,8 +117,8 @@ impl Running {
         let records = answer.map_err(GroupPollError::Poll)?;
         let last = (!records.is_empty()).then(|| records.next_offset() - 1);
         self.is_over = true;
-        let Begun { roster, client, partition, turn } = &self.begun;
-        match roster.end_poll(*client, *partition, *turn, last, self.stores) {
+        let Begun { slot, client, turn } = &self.begun;
+        match slot.end_poll(*client, *turn, last, self.stores) {
             // What is stored as done nobody else gets any more.
             Err(_) if self.stores && last.is_some() => Ok(records),
             ended => ended.map(|()| records).map_err(GroupPollError::Group),
@@ -132,11 +131,11 @@ impl Drop for Running {
         if self.is_over {
             return;
         }
-        let Begun { roster, client, partition, turn } = &self.begun;
-        let _ = roster.end_poll(*client, *partition, *turn, None, false);
+        let Begun { slot, client, turn } = &self.begun;
+        let _ = slot.end_poll(*client, *turn, None, false);
         if self.stores {
             // It may have served and stored something all the same.
-            roster.end_store(*partition, *turn, None);
+            slot.end_store(*turn, None);
         }
     }
 }
@@ -210,11 +209,11 @@ impl Future for MemberStore {
 
 impl Telling {
     fn tell(mut self, answer: Result<(), OffsetError>) -> Result<(), GroupOffsetError> {
-        let Begun { roster, partition, turn, .. } = &self.begun;
+        let Begun { slot, turn, .. } = &self.begun;
         match &answer {
             // In force, whether it is durable or not.
             Ok(()) | Err(OffsetError::Storage(storage::OffsetError::Io(_))) => {
-                roster.end_store(*partition, *turn, Some(self.offset));
+                slot.end_store(*turn, Some(self.offset));
                 self.is_told = true;
             }
             // The partition has changed nothing.
@@ -229,8 +228,8 @@ impl Telling {
 impl Drop for Telling {
     fn drop(&mut self) {
         if !self.is_told {
-            let Begun { roster, partition, turn, .. } = &self.begun;
-            roster.end_store(*partition, *turn, None);
+            let Begun { slot, turn, .. } = &self.begun;
+            slot.end_store(*turn, None);
         }
     }
 }

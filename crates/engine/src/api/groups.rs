@@ -10,7 +10,7 @@ use crate::api::group_calls::{Begun, MemberPoll, MemberStore};
 use crate::api::poll::Poll;
 use crate::groups::{
     Assignment, ClientId, GroupDetails, GroupError, GroupId, GroupOffsetError, GroupPollError,
-    Member, Roster, Turn,
+    Member, PartitionSlot, Roster, Turn,
 };
 
 /// The members of consumer groups. From [`Client::groups`](crate::Client::groups).
@@ -126,8 +126,7 @@ impl Groups {
         ask: impl FnOnce(PartitionId, PollQuery) -> PollCall,
     ) -> MemberPoll {
         let id = member.group.partition(partition);
-        let begun =
-            self.begin(member, partition, |roster| roster.begin_poll(member.client, partition));
+        let begun = self.begin(member, partition, |slot| slot.begin_poll(member.client));
         match begun {
             Ok((begun, is_unknown)) => {
                 let who = member.group.consumer();
@@ -149,8 +148,8 @@ impl Groups {
         ask: impl FnOnce(PartitionId, ConsumerKey) -> Call<(), OffsetError>,
     ) -> MemberStore {
         let id = member.group.partition(partition);
-        let begun = self.begin(member, partition, |roster| {
-            roster.begin_store(member.client, partition).map(|turn| (turn, ()))
+        let begun = self.begin(member, partition, |slot| {
+            slot.begin_store(member.client).map(|turn| (turn, ()))
         });
         match begun {
             Ok((begun, ())) => MemberStore::new(begun, offset, ask(id, member.group.consumer())),
@@ -162,21 +161,24 @@ impl Groups {
         }
     }
 
-    /// Lets the group say whether a member may; `None` where the topic has no such partition.
+    /// Checks that the member may make a call. The error is `None` if the topic has no such partition.
     fn begin<T>(
         &self,
         member: Member,
         partition: u32,
-        ask: impl FnOnce(&Roster) -> Result<(Turn, T), GroupError>,
+        ask: impl FnOnce(&PartitionSlot) -> Result<(Turn, T), GroupError>,
     ) -> Result<(Begun, T), Option<GroupError>> {
-        let model = self.control.catalog.model();
-        let found = model.roster(member.group).ok_or(GroupError::Unknown(member.group))?;
-        if !model.has(member.group.partition(partition)) {
-            return Err(None);
-        }
-        let (turn, more) = ask(found)?;
-        let roster = Arc::clone(found);
-        Ok((Begun { roster, client: member.client, partition, turn }, more))
+        let (catalog, Member { group, client }) = (&self.control.catalog, member);
+        let slot = PartitionSlot::cached((catalog.identity(), group, partition), || {
+            let model = catalog.model();
+            let roster = model.roster(group).ok_or(Some(GroupError::Unknown(group)))?;
+            model
+                .has(group.partition(partition))
+                .then(|| roster.slot(partition))
+                .ok_or(None::<GroupError>)
+        })?;
+        let (turn, more) = ask(&slot)?;
+        Ok((Begun { slot, client, turn }, more))
     }
 
     fn with<T>(

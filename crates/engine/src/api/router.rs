@@ -10,6 +10,7 @@ use corelog_shard::PartitionId;
 
 use crate::api::control::Control;
 use crate::catalog::{Resolved, Route};
+use crate::groups::GroupId;
 
 /// Topics in one snapshot; it starts over beyond that.
 const TOPICS_MAX: usize = 4096;
@@ -23,6 +24,7 @@ pub struct Router {
     key: RefCell<Vec<u8>>,
     topics: RefCell<BTreeMap<Vec<u8>, Route>>,
     resolved: RefCell<BTreeMap<Vec<u8>, Option<Resolved>>>,
+    groups: RefCell<BTreeMap<Vec<u8>, GroupId>>,
 }
 
 impl Router {
@@ -35,6 +37,7 @@ impl Router {
             key: RefCell::default(),
             topics: RefCell::default(),
             resolved: RefCell::default(),
+            groups: RefCell::default(),
         }
     }
 
@@ -72,13 +75,32 @@ impl Router {
         resolved
     }
 
+    /// The ids of a consumer group; `None` if it does not exist.
+    pub fn group(
+        &self,
+        stream: Identifier<'_>,
+        topic: Identifier<'_>,
+        group: Identifier<'_>,
+    ) -> Option<GroupId> {
+        let key = self.key([stream, topic, group]);
+        let mut known = self.groups.borrow_mut();
+        if let Some(id) = known.get(&*key) {
+            return Some(*id);
+        }
+        let info = self.control.catalog.model().group_info(stream, topic, group)?;
+        Some(*known.entry(key.clone()).or_insert(GroupId::new(info.stream, info.topic, info.id)))
+    }
+
     /// The key of `path`, after dropping the entries that may be outdated.
     fn key<'a>(&self, path: impl IntoIterator<Item = Identifier<'a>>) -> RefMut<'_, Vec<u8>> {
         let (mut topics, mut resolved) = (self.topics.borrow_mut(), self.resolved.borrow_mut());
+        let mut groups = self.groups.borrow_mut();
+        let entries = topics.len().max(resolved.len()).max(groups.len());
         let changes = self.changes.load(Ordering::Acquire);
-        if self.seen.replace(changes) != changes || topics.len().max(resolved.len()) > TOPICS_MAX {
+        if self.seen.replace(changes) != changes || entries > TOPICS_MAX {
             topics.clear();
             resolved.clear();
+            groups.clear();
         }
         let mut key = self.key.borrow_mut();
         key.clear();

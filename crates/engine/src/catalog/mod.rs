@@ -256,6 +256,11 @@ impl CatalogKeeper {
         self.jobs.run(job)
     }
 
+    /// Differs from that of every other catalog whose groups still exist.
+    pub(crate) fn identity(&self) -> usize {
+        Arc::as_ptr(&self.model).addr()
+    }
+
     pub(crate) fn jobs(&self) -> Jobs {
         self.jobs.clone()
     }

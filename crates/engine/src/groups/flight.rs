@@ -40,18 +40,19 @@ impl Flight {
         self.polls > 0 || !all_done
     }
 
-    pub(super) fn stored(&self) -> Stored {
-        self.stored
-    }
-
-    pub(super) fn begin_poll(&mut self) {
+    /// Begins a poll, and returns whether it must look up the stored offset.
+    pub(super) fn begin_poll(&mut self) -> bool {
         self.polls += 1;
+        self.stored == Stored::Unknown
     }
 
-    /// A poll is over that has served messages up to `last`.
-    pub(super) fn end_poll(&mut self, last: Option<u64>) {
+    /// Ends a poll that has served messages up to `last`, and committed them if it `has_stored`.
+    pub(super) fn end_poll(&mut self, last: Option<u64>, has_stored: bool) {
         self.polls = self.polls.checked_sub(1).expect("each poll ends once");
         self.polled = self.polled.max(last);
+        if has_stored && let Some(last) = last {
+            self.raise_stored(last);
+        }
     }
 
     /// What was stored when somebody looked; what is known already is younger.
@@ -66,7 +67,7 @@ impl Flight {
     }
 
     /// As a poll that stores what it serves does: never back.
-    pub(super) fn raise_stored(&mut self, to: u64) {
+    fn raise_stored(&mut self, to: u64) {
         self.stored = match self.stored {
             Stored::Offset(stored) => Stored::Offset(stored.max(to)),
             Stored::Unknown | Stored::Nothing => Stored::Offset(to),

@@ -8,12 +8,14 @@
 //! | --- | --- |
 //! | `group` | one group as a state machine without I/O or clock: members, assignment, fencing, generation |
 //! | `flight` | polls and stores in flight in one partition |
+//! | `slot` | one partition's state under its own lock, so that polls do not share the group's |
 //! | `seats` | the lock around each group, and the limits on all groups |
 
 mod error;
 mod flight;
 mod group;
 mod seats;
+mod slot;
 
 use std::fmt;
 
@@ -23,6 +25,7 @@ use corelog_storage::ConsumerKey;
 pub use error::{GroupError, GroupOffsetError, GroupPollError};
 pub(crate) use group::Turn;
 pub(crate) use seats::{GroupLimits, Roster, Seats};
+pub(crate) use slot::PartitionSlot;
 
 /// A consumer group's address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]

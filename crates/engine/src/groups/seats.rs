@@ -4,8 +4,8 @@
 //! beside the group's record, so that a group's members end with the group, and hear of its topic's
 //! partitions in the same moment as everybody else does.
 //!
-//! Locks are taken in this order: the catalog's model (to read), a group, the memberships. None is
-//! held across a wait.
+//! Locks are taken in this order: the catalog's model (to read), a group, then either the memberships or
+//! the group's slots and one of those. None is held across a wait.
 
 use std::collections::{BTreeSet, HashMap};
 use std::fmt;
@@ -13,7 +13,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use super::group::{Fence, Group, Turn};
-use super::{Assignment, ClientId, GroupDetails, GroupError, GroupId, Member};
+use super::{Assignment, ClientId, GroupDetails, GroupError, GroupId, Member, PartitionSlot};
 
 /// What consumer groups may use, in the whole engine.
 #[derive(Debug, Clone, Copy)]
@@ -119,17 +119,19 @@ pub(crate) struct Roster {
     id: GroupId,
     seats: Arc<Seats>,
     group: Mutex<Group>,
+    /// The partitions whose state is checked out of `group`.
+    slots: Mutex<HashMap<u32, Arc<PartitionSlot>>>,
 }
 
 impl Roster {
     pub(crate) fn new(id: GroupId, partitions: u32, seats: &Arc<Seats>) -> Arc<Roster> {
         let patience_us = u64::try_from(seats.limits.patience.as_micros()).unwrap_or(u64::MAX);
         let group = Mutex::new(Group::new(partitions, patience_us));
-        Arc::new(Roster { id, seats: Arc::clone(seats), group })
+        Arc::new(Roster { id, seats: Arc::clone(seats), group, slots: Mutex::default() })
     }
 
     pub(crate) fn join(&self, client: ClientId) -> Result<Assignment, GroupError> {
-        let mut group = self.lock();
+        let mut group = self.lock_all();
         if !group.has(client) {
             self.seats.take(self.member(client))?;
             if group.is_empty()
@@ -144,7 +146,7 @@ impl Roster {
     }
 
     pub(crate) fn leave(&self, client: ClientId) -> Result<(), GroupError> {
-        let mut group = self.lock();
+        let mut group = self.lock_all();
         if !group.leave(client) {
             return Err(GroupError::NotMember(self.member(client)));
         }
@@ -173,12 +175,12 @@ impl Roster {
         client: ClientId,
         partition: u32,
     ) -> Result<(Turn, bool), GroupError> {
-        let begun = self.lock().begin_poll(client, partition);
+        let begun = self.lock_partition(partition).begin_poll(client, partition);
         begun.map_err(|fence| self.refusal(fence, client, partition))
     }
 
     pub(crate) fn learn(&self, partition: u32, turn: Turn, stored: Option<u64>) {
-        self.lock().learn(partition, turn, stored);
+        self.lock_partition(partition).learn(partition, turn, stored);
     }
 
     /// Refused where the partition went elsewhere meanwhile.
@@ -190,7 +192,7 @@ impl Roster {
         last: Option<u64>,
         has_stored: bool,
     ) -> Result<(), GroupError> {
-        let mut group = self.lock();
+        let mut group = self.lock_partition(partition);
         if group.end_poll(partition, turn, last, has_stored) {
             return Ok(());
         }
@@ -199,12 +201,12 @@ impl Roster {
     }
 
     pub(crate) fn begin_store(&self, client: ClientId, partition: u32) -> Result<Turn, GroupError> {
-        let begun = self.lock().begin_store(client, partition);
+        let begun = self.lock_partition(partition).begin_store(client, partition);
         begun.map_err(|fence| self.refusal(fence, client, partition))
     }
 
     pub(crate) fn end_store(&self, partition: u32, turn: Turn, stored: Option<Option<u64>>) {
-        self.lock().end_store(partition, turn, stored);
+        self.lock_partition(partition).end_store(partition, turn, stored);
     }
 
     fn refusal(&self, fence: Fence, client: ClientId, partition: u32) -> GroupError {
@@ -219,7 +221,7 @@ impl Roster {
     /// The group's topic has so many partitions now. Where there is no room for that, the group's
     /// members have to join again, who are told why it cannot be.
     pub(crate) fn set_partitions(&self, count: u32) {
-        let mut group = self.lock();
+        let mut group = self.lock_all();
         if !group.is_empty() && self.seats.count(group.partitions(), count).is_err() {
             self.end_all(&mut group);
         }
@@ -228,12 +230,12 @@ impl Roster {
 
     /// A partition of the group's topic was emptied.
     pub(crate) fn purged(&self, partition: u32) {
-        self.lock().purged(partition);
+        self.lock_partition(partition).purged(partition);
     }
 
     /// The group is deleted. Calls that are on their way find nobody here.
     pub(crate) fn close(&self) {
-        let mut group = self.lock();
+        let mut group = self.lock_all();
         if !group.is_empty() {
             self.end_all(&mut group);
         }
@@ -255,9 +257,41 @@ impl Roster {
         Member { group: self.id, client }
     }
 
-    /// The group as it is now: nobody moves what waits for its time but who looks.
+    /// The slot of `partition`. It is empty unless the partition is stable.
+    pub(crate) fn slot(self: &Arc<Self>, partition: u32) -> Arc<PartitionSlot> {
+        let group = self.lock();
+        let new = |state| PartitionSlot::new(self, self.id, partition, state);
+        match group.check_out(partition) {
+            None => new(None),
+            state => Arc::clone(self.slots().entry(partition).or_insert_with(|| new(state))),
+        }
+    }
+
+    fn slots(&self) -> MutexGuard<'_, HashMap<u32, Arc<PartitionSlot>>> {
+        self.slots.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Locks the group with all partitions checked in.
+    fn lock_all(&self) -> MutexGuard<'_, Group> {
+        let mut group = self.lock();
+        std::mem::take(&mut *self.slots()).values().for_each(|slot| slot.empty_into(&mut group));
+        group
+    }
+
+    /// Locks the group with `partition` checked in.
+    fn lock_partition(&self, partition: u32) -> MutexGuard<'_, Group> {
+        let mut group = self.lock();
+        if let Some(slot) = self.slots().remove(&partition) {
+            slot.empty_into(&mut group);
+        }
+        group
+    }
+
+    /// Locks the group, and completes the reassignments that have timed out.
     fn lock(&self) -> MutexGuard<'_, Group> {
         let mut group = self.group.lock().unwrap_or_else(PoisonError::into_inner);
+        #[cfg(test)]
+        LOCKS.set(LOCKS.get() + 1);
         group.tick(self.seats.now_us());
         group
     }
@@ -268,6 +302,12 @@ impl fmt::Debug for Roster {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Roster").field("id", &self.id).finish_non_exhaustive()
     }
+}
+
+#[cfg(test)]
+thread_local! {
+    /// How often this thread has locked a group.
+    pub(super) static LOCKS: std::cell::Cell<usize> = const { std::cell::Cell::new(0) };
 }
 
 #[cfg(test)]

@@ -77,6 +77,13 @@ pub(crate) enum Fence {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Turn(u64);
 
+/// The state of a partition that is not being reassigned. Its owner's polls and stores need no more.
+pub(super) struct Stable {
+    pub(super) owner: ClientId,
+    pub(super) turn: Turn,
+    pub(super) flight: Flight,
+}
+
 impl Group {
     /// A group without members of a topic with `partitions` partitions. A leaving partition stays
     /// at most `timeout_us`.
@@ -217,8 +224,7 @@ impl Group {
         if part.leaving.is_some() {
             return Err(Fence::Leaving);
         }
-        part.flight.begin_poll();
-        Ok((Turn(part.turn), part.flight.stored() == Stored::Unknown))
+        Ok((Turn(part.turn), part.flight.begin_poll()))
     }
 
     /// What was stored for the group when a poll of this turn began.
@@ -241,10 +247,7 @@ impl Group {
         let Some(part) = self.in_turn(partition, turn) else {
             return false;
         };
-        part.flight.end_poll(last);
-        if has_stored && let Some(last) = last {
-            part.flight.raise_stored(last);
-        }
+        part.flight.end_poll(last, has_stored);
         self.settle(partition);
         true
     }
@@ -265,6 +268,19 @@ impl Group {
             part.flight.set_stored(stored);
             self.settle(partition);
         }
+    }
+
+    /// A copy of the partition's state, if it is stable. [`Group::check_in`] must return it before a change
+    /// of members or partitions, and before any call that names this partition.
+    pub(super) fn check_out(&self, partition: u32) -> Option<Stable> {
+        let part = self.parts.get(partition as usize).filter(|part| part.leaving.is_none())?;
+        let owner = self.member(part.owner).client;
+        Some(Stable { owner, turn: Turn(part.turn), flight: part.flight })
+    }
+
+    pub(super) fn check_in(&mut self, partition: u32, state: &Stable) {
+        let part = self.in_turn(partition, state.turn);
+        part.expect("a partition is not reassigned while it is checked out").flight = state.flight;
     }
 
     fn member(&self, slot: u32) -> &Member {

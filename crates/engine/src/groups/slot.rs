@@ -1,0 +1,211 @@
+//! The fast path of a member's polls and stores, which writes nothing that other partitions share.
+//!
+//! While a partition is not being reassigned, its state is checked out of the group into a slot with its
+//! own lock. The group empties the slot, for good, before it needs that state. Calls that find it empty go
+//! to the group. Deleting the group or the partition empties it too, so a thread that has cached a full
+//! slot need not consult the catalog.
+
+use std::cell::RefCell;
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+
+use super::flight::{Flight, Stored};
+use super::group::{Group, Stable};
+use super::{ClientId, GroupError, GroupId, Member, Roster, Turn};
+
+/// Slots in one thread's cache; it starts over beyond that.
+const CACHED_MAX: usize = 1 << 14;
+
+/// The identity of a catalog, a group in it, and a partition.
+type Key = (usize, GroupId, u32);
+
+thread_local! {
+    static CACHE: RefCell<HashMap<Key, Weak<PartitionSlot>>> = RefCell::default();
+}
+
+/// One partition of one group. Its methods match those of [`Roster`].
+#[repr(align(128))]
+pub(crate) struct PartitionSlot {
+    roster: Weak<Roster>,
+    group: GroupId,
+    partition: u32,
+    state: Mutex<Option<Stable>>,
+}
+
+impl PartitionSlot {
+    pub(super) fn new(
+        roster: &Arc<Roster>,
+        group: GroupId,
+        partition: u32,
+        state: Option<Stable>,
+    ) -> Arc<PartitionSlot> {
+        let (roster, state) = (Arc::downgrade(roster), Mutex::new(state));
+        Arc::new(PartitionSlot { roster, group, partition, state })
+    }
+
+    /// The slot from this thread's cache if it is still current, and otherwise from `find`.
+    pub(crate) fn cached<E>(
+        key: Key,
+        find: impl FnOnce() -> Result<Arc<PartitionSlot>, E>,
+    ) -> Result<Arc<PartitionSlot>, E> {
+        // The cache may be gone if the thread is exiting.
+        if let Ok(Some(slot)) = CACHE.try_with(|cache| cache.borrow().get(&key)?.upgrade())
+            && slot.roster.strong_count() > 0
+            && slot.lock().is_some()
+        {
+            return Ok(slot);
+        }
+        let slot = find()?;
+        let _ = CACHE.try_with(|cache| {
+            let mut cache = cache.borrow_mut();
+            if cache.len() >= CACHED_MAX {
+                cache.clear();
+            }
+            cache.insert(key, Arc::downgrade(&slot));
+        });
+        Ok(slot)
+    }
+
+    pub(super) fn empty_into(&self, group: &mut Group) {
+        if let Some(state) = self.lock().take() {
+            group.check_in(self.partition, &state);
+        }
+    }
+
+    pub(crate) fn begin_poll(&self, client: ClientId) -> Result<(Turn, bool), GroupError> {
+        let begun = self.if_owner(client, |state| (state.turn, state.flight.begin_poll()));
+        begun.map_or_else(|| self.roster(client)?.begin_poll(client, self.partition), Ok)
+    }
+
+    pub(crate) fn learn(&self, turn: Turn, stored: Option<u64>) {
+        if !self.if_in_turn(turn, |flight| flight.learn(stored))
+            && let Some(roster) = self.roster.upgrade()
+        {
+            roster.learn(self.partition, turn, stored);
+        }
+    }
+
+    pub(crate) fn end_poll(
+        &self,
+        client: ClientId,
+        turn: Turn,
+        last: Option<u64>,
+        has_stored: bool,
+    ) -> Result<(), GroupError> {
+        match self.if_in_turn(turn, |flight| flight.end_poll(last, has_stored)) {
+            true => Ok(()),
+            false => self.roster(client)?.end_poll(client, self.partition, turn, last, has_stored),
+        }
+    }
+
+    pub(crate) fn begin_store(&self, client: ClientId) -> Result<Turn, GroupError> {
+        let begun = self.if_owner(client, |state| state.turn);
+        begun.map_or_else(|| self.roster(client)?.begin_store(client, self.partition), Ok)
+    }
+
+    pub(crate) fn end_store(&self, turn: Turn, stored: Option<Option<u64>>) {
+        let known = stored.map_or(Stored::Unknown, Stored::from);
+        if !self.if_in_turn(turn, |flight| flight.set_stored(known))
+            && let Some(roster) = self.roster.upgrade()
+        {
+            roster.end_store(self.partition, turn, stored);
+        }
+    }
+
+    fn if_owner<T>(&self, client: ClientId, then: impl FnOnce(&mut Stable) -> T) -> Option<T> {
+        self.lock().as_mut().filter(|state| state.owner == client).map(then)
+    }
+
+    fn if_in_turn(&self, turn: Turn, then: impl FnOnce(&mut Flight)) -> bool {
+        let mut state = self.lock();
+        state.as_mut().filter(|it| it.turn == turn).map(|it| then(&mut it.flight)).is_some()
+    }
+
+    /// A group that is gone has no members.
+    fn roster(&self, client: ClientId) -> Result<Arc<Roster>, GroupError> {
+        self.roster.upgrade().ok_or(GroupError::NotMember(Member { group: self.group, client }))
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Option<Stable>> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+    use crate::groups::seats::LOCKS;
+    use crate::groups::{GroupLimits, Seats};
+
+    const GROUP: GroupId = GroupId::new(0, 0, 0);
+
+    fn roster() -> Arc<Roster> {
+        let limits = GroupLimits { patience: Duration::MAX, ..GroupLimits::default() };
+        Roster::new(GROUP, 4, &Arc::new(Seats::new(limits)))
+    }
+
+    fn slot(roster: &Arc<Roster>, partition: u32) -> Arc<PartitionSlot> {
+        PartitionSlot::cached((0, GROUP, partition), || Ok::<_, ()>(roster.slot(partition)))
+            .unwrap()
+    }
+
+    #[test]
+    fn a_stable_group_is_locked_once_per_partition() {
+        let (roster, client) = (roster(), ClientId(1));
+        roster.join(client).unwrap();
+        LOCKS.set(0);
+        for number in 0..100 {
+            let slot = slot(&roster, number % 4);
+            let (turn, _) = slot.begin_poll(client).unwrap();
+            slot.learn(turn, None);
+            slot.end_poll(client, turn, Some(7), false).unwrap();
+            slot.end_store(slot.begin_store(client).unwrap(), Some(Some(7)));
+        }
+        assert_eq!(LOCKS.get(), 4);
+    }
+
+    #[test]
+    fn a_group_behaves_the_same_with_and_without_slots() {
+        for seed in 0..200 {
+            let (mut rng, fast, plain) = (fastrand::Rng::with_seed(seed), roster(), roster());
+            let (mut polls, mut stores) = (Vec::new(), Vec::new());
+            for _ in 0..400 {
+                let (client, partition) = (ClientId(rng.u128(..3)), rng.u32(..4));
+                let (offset, flag) = (rng.bool().then(|| rng.u64(..4)), rng.bool());
+                match rng.u32(..40) {
+                    0..3 => assert_eq!(fast.join(client), plain.join(client)),
+                    3 => assert_eq!(fast.leave(client), plain.leave(client)),
+                    4 if flag => [&fast, &plain].iter().for_each(|it| it.purged(partition)),
+                    4 => [&fast, &plain].iter().for_each(|it| it.set_partitions(partition + 2)),
+                    5..18 => {
+                        let slot = slot(&fast, partition);
+                        let begun = slot.begin_poll(client);
+                        assert_eq!(begun, plain.begin_poll(client, partition), "{seed}");
+                        polls.extend(begun.map(|(turn, _)| (slot, client, turn)));
+                    }
+                    18..26 => {
+                        let slot = slot(&fast, partition);
+                        let begun = slot.begin_store(client);
+                        assert_eq!(begun, plain.begin_store(client, partition), "{seed}");
+                        stores.extend(begun.map(|turn| (slot, turn)));
+                    }
+                    26..34 => {
+                        let Some((slot, client, turn)) = polls.pop() else { continue };
+                        slot.learn(turn, None);
+                        plain.learn(slot.partition, turn, None);
+                        let expected = plain.end_poll(client, slot.partition, turn, offset, flag);
+                        assert_eq!(slot.end_poll(client, turn, offset, flag), expected, "{seed}");
+                    }
+                    _ => {
+                        let Some((slot, turn)) = stores.pop() else { continue };
+                        slot.end_store(turn, flag.then_some(offset));
+                        plain.end_store(slot.partition, turn, flag.then_some(offset));
+                    }
+                }
+                assert_eq!(fast.details(), plain.details(), "{seed}");
+            }
+        }
+    }
+}
