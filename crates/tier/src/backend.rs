@@ -1,4 +1,4 @@
-//! The requests themselves, on the store's thread.
+//! The requests themselves, on the store's threads.
 
 use std::io;
 use std::ops::Range;

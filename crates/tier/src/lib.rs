@@ -15,7 +15,7 @@
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 //!
-//! A [`Store`] runs the `object_store` crate on one thread of its own, so its requests can be awaited on
+//! A [`Store`] runs the `object_store` crate on its own threads, so its requests can be awaited on
 //! any runtime. See [`Location`] for URLs and [`Store::open`] for credentials.
 #![forbid(unsafe_code)]
 

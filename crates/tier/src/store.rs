@@ -1,4 +1,4 @@
-//! A store's handle, and the thread that runs its requests.
+//! A store's handle, and the threads that run its requests.
 
 use std::fmt;
 use std::ops::Range;
@@ -23,6 +23,8 @@ use crate::window::Window;
 /// Requests in flight, each with a connection. Reads for polls do not wait for uploads.
 pub(crate) const READS_MAX: usize = 24;
 pub(crate) const WRITES_MAX: usize = 24;
+/// Threads for TLS and request signing: one per CPU, up to this many. Each hashes about 1.5 GB/s.
+const THREADS_MAX: usize = 8;
 /// The time for a request, besides that for its bytes.
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// The lowest speed at which a request does not time out, in bytes per second.
@@ -54,7 +56,7 @@ impl Load {
     }
 }
 
-/// An object store. Clones share one thread, which ends with the last of them.
+/// An object store. Clones share its threads, which end with the last of them.
 #[derive(Clone)]
 pub struct Store {
     inner: Arc<Inner>,
@@ -66,7 +68,7 @@ struct Inner {
     reads: Arc<Semaphore>,
     writes: Arc<Semaphore>,
     window: Arc<Window>,
-    /// Dropping it ends the thread.
+    /// Dropping it ends the threads.
     _stop: tokio::sync::oneshot::Sender<()>,
 }
 
@@ -98,7 +100,8 @@ impl Store {
         let variables = variables.into_iter().map(|(name, value)| (name.into(), value.into()));
         let backend = Arc::new(Backend::new(&url.parse::<Location>()?, variables)?);
         let failed = |error: std::io::Error| OpenError::Client(error.to_string());
-        let mut builder = Builder::new_current_thread();
+        let mut builder = Builder::new_multi_thread();
+        builder.worker_threads(threads());
         // Each request may block one thread on a lock that another needs a thread to release.
         builder
             .enable_all()
@@ -119,7 +122,7 @@ impl Store {
         })
     }
 
-    /// Starts `work` on the store's thread. `verb` and `key` describe it in an error.
+    /// Starts `work` on the store's threads. `verb` and `key` describe it in an error.
     pub(crate) fn request<T, F>(
         &self,
         verb: &'static str,
@@ -174,6 +177,10 @@ impl Store {
     }
 }
 
+fn threads() -> usize {
+    thread::available_parallelism().map_or(1, usize::from).min(THREADS_MAX)
+}
+
 impl ObjectStore for Store {
     fn location(&self) -> &str {
         &self.inner.backend.name
@@ -225,5 +232,32 @@ impl ObjectStore for Store {
 impl fmt::Debug for Store {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_tuple("Store").field(&self.location()).finish()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::{Condvar, Mutex};
+
+    use super::*;
+
+    #[test]
+    fn uploads_compute_on_several_threads_at_once() {
+        let directory = tempfile::tempdir().unwrap();
+        let store = Store::open(directory.path().to_str().unwrap()).unwrap();
+        let running = Arc::new((Mutex::new(0), Condvar::new()));
+        let start = |_| {
+            let running = Arc::clone(&running);
+            // Occupies its thread, as hashing does, until all have started.
+            store.request("write", "key", Load::Upload(0), async move |_, _| {
+                let (mut count, changed) = (running.0.lock().unwrap(), &running.1);
+                *count += 1;
+                changed.notify_all();
+                Ok(*changed.wait_timeout_while(count, TIMEOUT / 3, |it| *it < threads()).unwrap().0)
+            })
+        };
+        for request in (0..threads()).map(start).collect::<Vec<_>>() {
+            assert_eq!(futures_lite::future::block_on(request).unwrap(), threads());
+        }
     }
 }
