@@ -25,7 +25,7 @@ const WRITE_BYTES_MIN: usize = 4 * MIB;
 /// down to the machine: see [`Resources::fit`](crate::machine::Resources::fit).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Limits {
-    /// Buffers that the kernel has registered, bytes: locked memory, allocated at open. A power of
+    /// The buffer pool in bytes. It grows on demand, as locked memory if that is allowed. A power of
     /// two from 64 KiB. Buffers beyond it come from the allocator, a little slower. Default 64 MiB.
     pub registered_bytes: usize,
     /// Buffers with data on its way to the disk or kept for readers, bytes. Appends wait where it
@@ -68,10 +68,10 @@ pub struct Limits {
     /// Most bytes one poll gets, whatever it asks for (one batch may be longer). Default 8 MiB.
     pub poll_bytes: usize,
     /// Requests of one client (and its clones) that are not answered yet, on ALL shards together;
-    /// `Busy` beyond. Default 4,096.
+    /// `Busy` beyond. The default, 4,096, is multiplied by the number of shards.
     pub client_requests_in_flight: usize,
     /// Bytes of one client's appends that are not answered yet, on ALL shards together; `Busy`
-    /// beyond. One append is always taken. Default 128 MiB.
+    /// beyond. One append is always taken. The default, 128 MiB, is multiplied by the number of shards.
     pub client_bytes_in_flight: usize,
     /// Partitions that are opened or closed side by side. Default 64.
     pub openings: usize,
@@ -84,7 +84,8 @@ pub struct Limits {
     /// bytes. Default 16,384.
     pub group_members: usize,
     /// Partitions of the topics of all groups that have members, of the WHOLE engine, each group's
-    /// counted apart; `TooMany` beyond. Each takes some 90 bytes. Default 4,194,304.
+    /// counted apart; `TooMany` beyond. Each takes some 90 bytes, and 300 more once it is polled.
+    /// Default 4,194,304.
     pub group_partitions: usize,
     /// How long a member may keep a partition that is to go to another one, since it has polled
     /// messages there that it has not stored as done. Default 30 s.
@@ -128,7 +129,7 @@ impl Default for Limits {
 
 /// Buffer of a read of the largest batch: it begins and ends inside of blocks, and the pool knows
 /// powers of two only.
-fn largest_read() -> usize {
+pub(crate) fn largest_read() -> usize {
     (BATCH_BYTES_MAX as usize + 2 * BLOCK).next_power_of_two()
 }
 
@@ -230,7 +231,7 @@ impl Limits {
 
     /// With less, a poll could wait for ever: leases, which their holder may never give back, keep
     /// at most twice `lease_bytes`, and what the cache keeps goes only as far as its own limit.
-    fn read_bytes_min(&self) -> usize {
+    pub(crate) fn read_bytes_min(&self) -> usize {
         let wanted = largest_read().max(self.cache_bytes);
         wanted.saturating_add(self.lease_bytes.saturating_mul(2))
     }

@@ -3,14 +3,14 @@
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use super::{Cgroup, Quota};
-use crate::limits::Limits;
+use crate::limits::{Limits, largest_read};
 
 const MIB: usize = 1 << 20;
 /// Memory per shard with which the default buffers are used; they take about half of it.
 const SHARD_MEMORY: usize = 256 * MIB;
 /// The default shard count leaves each shard at least this much memory.
 const SHARD_MEMORY_MIN: usize = 128 * MIB;
-/// A grown buffer pool is at most this large per shard. It is resident from the start.
+/// A grown buffer pool is at most this large per shard.
 const GROWN_POOL_MAX: usize = 128 * MIB;
 /// Descriptors per shard with which the default file limits are used.
 const SHARD_FILES: usize = 2048;
@@ -31,9 +31,24 @@ pub struct Resources {
     pub memory_bytes: usize,
     /// The soft limit on open files.
     pub open_files: usize,
+    /// Which of [`Resources::SCALED`] were chosen explicitly.
+    kept: [bool; Resources::SCALED.len()],
 }
 
 impl Resources {
+    /// The fields of [`Limits`] whose defaults depend on the resources.
+    pub const SCALED: &[&str] = &[
+        "active_files",
+        "open_files",
+        "openings",
+        "registered_bytes",
+        "cache_bytes",
+        "lease_bytes",
+        "append_bytes_in_flight",
+        "write_bytes",
+        "read_bytes",
+    ];
+
     /// The resources of this process.
     pub fn detect() -> Resources {
         let system = rustix::system::sysinfo();
@@ -52,7 +67,21 @@ impl Resources {
             _ => usize::MAX,
         };
         let open_files = files.map_or(usize::MAX, |files| files as usize);
-        Resources { cpus, memory_bytes: memory as usize, open_files }
+        Resources { cpus, memory_bytes: memory as usize, open_files, kept: Default::default() }
+    }
+
+    /// Declares that the field `limit` of [`Limits`] was chosen explicitly, so that it is not scaled even
+    /// if it equals its default. Names that are not in [`Resources::SCALED`] have no effect.
+    #[must_use]
+    pub fn keeping(mut self, limit: &str) -> Resources {
+        for (name, kept) in Resources::SCALED.iter().zip(&mut self.kept) {
+            *kept |= *name == limit;
+        }
+        self
+    }
+
+    fn keeps(&self, limit: &str) -> bool {
+        Resources::SCALED.iter().zip(self.kept).any(|(name, kept)| kept && *name == limit)
     }
 
     /// The default shard count with `cpus` usable CPUs.
@@ -64,32 +93,48 @@ impl Resources {
     /// `limits` for `shards` shards, with the values that are at their defaults scaled down to fit.
     pub fn fit(&self, mut limits: Limits, shards: usize) -> Limits {
         let (default, shards) = (Limits::default(), shards.max(1));
+        let memory = (self.memory_bytes / shards).max(1);
+        // Opening a partition reads its last batch. If the shards cannot all fill their `read_bytes` with
+        // long ones, each opens one partition at a time.
+        let is_crowded = shards > 1 && memory < largest_read();
+        if is_crowded && limits.openings == default.openings && !self.keeps("openings") {
+            limits.openings = 1;
+        }
         let files = self.open_files.saturating_sub(OTHER_FILES) / shards;
         let files = files.saturating_sub(RUNTIME_FILES).min(SHARD_FILES);
-        for (value, default) in [
-            (&mut limits.active_files, default.active_files),
-            (&mut limits.open_files, default.open_files),
-            (&mut limits.openings, default.openings),
+        for (name, value, default) in [
+            ("active_files", &mut limits.active_files, default.active_files),
+            ("open_files", &mut limits.open_files, default.open_files),
+            ("openings", &mut limits.openings, default.openings),
         ] {
-            if *value == default {
+            if *value == default && !self.keeps(name) {
                 *value = (default * files / SHARD_FILES).max(1);
             }
         }
-        let memory = (self.memory_bytes / shards).max(1);
         let divisor = SHARD_MEMORY.div_ceil(memory).next_power_of_two().min(16);
-        for (value, default) in [
-            (&mut limits.registered_bytes, default.registered_bytes),
-            (&mut limits.cache_bytes, default.cache_bytes),
-            (&mut limits.lease_bytes, default.lease_bytes),
-            (&mut limits.append_bytes_in_flight, default.append_bytes_in_flight),
+        for (name, value, default) in [
+            ("registered_bytes", &mut limits.registered_bytes, default.registered_bytes),
+            ("cache_bytes", &mut limits.cache_bytes, default.cache_bytes),
+            ("lease_bytes", &mut limits.lease_bytes, default.lease_bytes),
+            (
+                "append_bytes_in_flight",
+                &mut limits.append_bytes_in_flight,
+                default.append_bytes_in_flight,
+            ),
         ] {
-            if *value == default {
+            if *value == default && !self.keeps(name) {
                 *value /= divisor;
             }
         }
-        if limits.write_bytes == default.write_bytes {
+        if limits.write_bytes == default.write_bytes && !self.keeps("write_bytes") {
             let least = limits.write_bytes_min().min(default.write_bytes);
             limits.write_bytes = (default.write_bytes / divisor).max(least);
+        }
+        if divisor > 1 && limits.read_bytes == default.read_bytes && !self.keeps("read_bytes") {
+            // The part for the largest batch cannot shrink. The rest is too small for another long one.
+            let rest = 2 * default.lease_bytes + default.cache_bytes + default.shared().held_bytes;
+            let scaled = largest_read() + rest / divisor;
+            limits.read_bytes = scaled.max(limits.read_bytes_min().min(default.read_bytes));
         }
         limits
     }
@@ -99,7 +144,9 @@ impl Resources {
     pub(crate) fn grow_cache(&self, limits: Limits, shards: usize) -> Limits {
         let buffers =
             |of: &Limits| (of.cache_bytes, of.write_bytes, of.read_bytes, of.registered_bytes);
-        if buffers(&limits) != buffers(&Limits::default()) {
+        let names = ["cache_bytes", "write_bytes", "read_bytes", "registered_bytes"];
+        if buffers(&limits) != buffers(&Limits::default()) || names.iter().any(|it| self.keeps(it))
+        {
             return limits;
         }
         let pool =
@@ -159,6 +206,7 @@ mod tests {
             limits.validate().unwrap();
             assert!(shards * limits.registered_bytes <= 128 * MIB, "{limits:?}");
             assert!(shards * limits.write_bytes <= 256 * MIB, "{limits:?}");
+            assert!(shards * limits.shared().held_bytes <= 128 * MIB, "{limits:?}");
             let files = limits.active_files + limits.open_files + 3 * limits.openings;
             assert!(shards * (files + RUNTIME_FILES) < 1024, "{limits:?}");
         }
@@ -185,5 +233,11 @@ mod tests {
         let limits = in_cgroup("max 100000", "1", 64).fit(chosen, 4);
         limits.validate().unwrap();
         assert_eq!((limits.active_files, limits.cache_bytes), (900, 30 * MIB));
+        let small = in_cgroup("max 100000", "1", 64);
+        let explicit = Resources::SCALED.iter().copied().fold(small, Resources::keeping);
+        assert_eq!(explicit.fit(Limits::default(), 4), Limits::default());
+        for name in Resources::SCALED {
+            small.keeping(name).fit(Limits::default(), 4).validate().unwrap();
+        }
     }
 }

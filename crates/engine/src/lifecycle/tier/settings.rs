@@ -15,6 +15,12 @@ use crate::limits::{FOREVER, InvalidLimit};
 const CACHE_BYTES_MIN: usize = 1 << 20;
 const CACHE_BYTES_MAX: usize = 1 << 40;
 
+/// The smallest part that S3 accepts.
+const PART_BYTES_MIN: usize = 5 << 20;
+/// Parts that a shard buffers, and the memory in which it verifies objects.
+const PARTS: usize = 4;
+const VERIFY_BYTES: usize = 16 << 20;
+
 type FileCheck = fn(&[u8]) -> bool;
 
 /// An object store and the rules for it, for [`EngineBuilder::tier`](crate::EngineBuilder::tier). The
@@ -118,15 +124,32 @@ impl Tier {
         self.config.delete_after
     }
 
+    /// The most memory that each of `shards` shards uses for its cache and its transfers, in an engine
+    /// that has `memory_bytes` of [resources](crate::machine::Resources).
+    pub fn shard_memory(&self, memory_bytes: usize, shards: usize) -> usize {
+        let config = self.scaled(memory_bytes, shards);
+        config.cache_bytes.saturating_add(PARTS * config.part_bytes + VERIFY_BYTES)
+    }
+
+    /// The settings, with the default buffers scaled down to the memory.
+    fn scaled(&self, memory_bytes: usize, shards: usize) -> TierConfig {
+        let (mut config, memory) = (self.config.clone(), memory_bytes / shards.max(1));
+        let cache = (memory / 16).clamp(CACHE_BYTES_MIN, config.cache_bytes);
+        config.cache_bytes = self.cache_bytes.unwrap_or(cache);
+        if PARTS * config.part_bytes > memory / 8 {
+            config.part_bytes = PART_BYTES_MIN;
+        }
+        config
+    }
+
     /// The settings of each of `shards` shards.
     pub(crate) fn config(
         &self,
         memory_bytes: usize,
         shards: usize,
     ) -> Result<TierConfig, InvalidLimit> {
-        let mut config = self.config.clone();
-        let default = (memory_bytes / 16 / shards).clamp(CACHE_BYTES_MIN, config.cache_bytes);
-        let value = self.cache_bytes.unwrap_or(default);
+        let mut config = self.scaled(memory_bytes, shards);
+        let value = config.cache_bytes;
         if !(CACHE_BYTES_MIN..=CACHE_BYTES_MAX).contains(&value) {
             let allowed = format!("a value from {CACHE_BYTES_MIN} (1 MiB) to {CACHE_BYTES_MAX}");
             return Err(InvalidLimit { option: "tier_cache_bytes", value, allowed });
@@ -135,7 +158,6 @@ impl Tier {
             let allowed = "a plain file name that the engine does not use".to_owned();
             return Err(InvalidLimit { option: "tier file number", value, allowed });
         }
-        config.cache_bytes = value;
         // A segment that is sealed at once would hold one batch.
         config.seal_after = config.seal_after.map(|age| age.max(Duration::from_millis(1)));
         if self.seals_at_once {
