@@ -21,8 +21,9 @@ pub(crate) struct Budget {
     told: Arc<Told>,
 }
 
-/// What a budget shows of itself.
+/// A budget's statistics. Aligned, because those of all shards are allocated one after the other.
 #[derive(Debug, Default)]
+#[repr(align(128))]
 pub(crate) struct Told {
     /// Bytes in use.
     pub(crate) used: AtomicU64,

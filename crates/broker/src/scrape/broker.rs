@@ -114,7 +114,7 @@ pub(super) fn render(shared: &Shared, stats: &EngineStats) -> String {
     let families = &Families::default();
     put_consumers(families, stats);
     for (number, shard) in shared.counters.iter().enumerate() {
-        put_shard(families, &number.to_string(), shard);
+        put_shard(families, number, shard);
     }
     shared.cluster.iter().for_each(|cluster| super::cluster::put(families, cluster));
     families.put(CONNECTIONS, &[], shared.clients.count() as u64);
@@ -128,8 +128,13 @@ pub(super) fn render(shared: &Shared, stats: &EngineStats) -> String {
     families.render() + &fractional
 }
 
-fn put_shard(families: &Families, number: &str, of: &Counters) {
-    let shard = ("shard", number);
+/// Shards that export a series for every command, error code and reason. The others omit those that
+/// are still 0, which are about half of a shard's series.
+const SHARDS_WITH_ZEROS: usize = 8;
+
+fn put_shard(families: &Families, number: usize, of: &Counters) {
+    let label = number.to_string();
+    let shard = ("shard", label.as_str());
     let one = |metric: Metric, count: &Count| {
         families.put(metric, &[shard], count.get());
     };
@@ -141,7 +146,9 @@ fn put_shard(families: &Families, number: &str, of: &Counters) {
     one(PASSED_OVER, &of.passed_over);
     one(EVICTIONS, &of.evictions);
     let each = |metric: Metric, key: &'static str, word: &str, count: &Count| {
-        families.put(metric, &[shard, (key, word)], count.get());
+        if number < SHARDS_WITH_ZEROS || count.get() > 0 {
+            families.put(metric, &[shard, (key, word)], count.get());
+        }
     };
     for ((why, _), count) in ENDS.iter().zip(&of.ended) {
         each(ENDED, "why", why, count);

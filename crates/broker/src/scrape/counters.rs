@@ -116,6 +116,11 @@ mod tests {
     use super::*;
 
     #[test]
+    fn no_two_shards_share_a_cache_line() {
+        assert_eq!([align_of::<Counters>(), align_of::<Told>()], [128; 2]);
+    }
+
+    #[test]
     fn everything_is_counted_in_its_place() {
         let counters = Counters::default();
         counters.request(Operation::SendMessages, 0);

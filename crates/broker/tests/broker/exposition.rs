@@ -157,6 +157,19 @@ fn what_was_done_is_told_by_the_rules_of_the_format() {
     }
 }
 
+#[test]
+fn shards_beyond_the_eighth_export_only_the_commands_that_they_have_served() {
+    let broker = Running::start_with(|config| {
+        (config.shards, config.metrics) = (Some(12), "127.0.0.1:0".parse().ok());
+    });
+    (0..60).for_each(|_| assert_eq!(broker.connect().question(1, &[]).status(), 0));
+    let samples = parsed(&get(broker.broker().metrics().unwrap(), "/metrics").1);
+    let name = "corelog_broker_requests_total";
+    assert_eq!(sum(&samples, name, &[]), 60.0);
+    assert_eq!(sum(&samples, name, &["SendMessages"]), 0.0);
+    assert_eq!(samples.keys().filter(|series| series.contains("SendMessages")).count(), 8);
+}
+
 fn buckets_only_grow(samples: &Samples) {
     let mut histograms: BTreeMap<String, Vec<(f64, f64)>> = BTreeMap::new();
     for (series, value) in samples.iter().filter(|(series, _)| series.contains("_bucket{")) {
