@@ -26,6 +26,9 @@ const REMEMBERED_FOR: Duration = Duration::from_secs(60);
 /// An attempt that has waited this long is not checked: its client is about to give up.
 const WAIT_MAX: Duration = Duration::from_secs(25);
 
+/// The memory for hashes is released after this long without a job.
+const IDLE_AFTER: Duration = Duration::from_millis(500);
+
 type Job = Box<dyn FnOnce(&mut Checker) + Send>;
 
 /// The way to the thread, which ends when this is dropped.
@@ -125,7 +128,11 @@ impl Checker {
     fn run(mut self, jobs: &Receiver<Job>) {
         let mut cleared = Instant::now();
         loop {
-            match jobs.recv_timeout(REMEMBERED_FOR.saturating_sub(cleared.elapsed())) {
+            let job = jobs.recv_timeout(IDLE_AFTER).or_else(|_| {
+                self.hasher.release();
+                jobs.recv_timeout(REMEMBERED_FOR.saturating_sub(cleared.elapsed()))
+            });
+            match job {
                 Ok(job) => job(&mut self),
                 Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => return,

@@ -10,8 +10,11 @@ use argon2::{Algorithm, Argon2, Block, Params, Version};
 /// Bytes of a salt.
 const SALT_LEN: usize = 16;
 
-/// The memory that hashes are computed in. It is kept: an allocator that gets such blocks back hands
-/// them to others piece by piece, and gives the kernel nothing any more.
+/// The capacity to allocate, in blocks of 1 KiB. Above 32 MiB, glibc always maps an allocation separately
+/// and unmaps it when it is freed. The unused part is never touched.
+const BLOCKS_RESERVED: usize = 33 << 10;
+
+/// The memory that hashes are computed in. It is reused until [`Hasher::release`].
 #[derive(Default)]
 pub(crate) struct Hasher {
     memory: Vec<Block>,
@@ -41,11 +44,17 @@ impl Hasher {
         again(&stored, password, self.memory()).is_ok_and(|hash| stored.hash == Some(hash))
     }
 
+    /// Returns the memory to the kernel.
+    pub(crate) fn release(&mut self) {
+        self.memory = Vec::new();
+    }
+
     fn memory(&mut self) -> &mut Vec<Block> {
         #[cfg(test)]
         {
             self.hashes += 1;
         }
+        self.memory.reserve(BLOCKS_RESERVED.saturating_sub(self.memory.len()));
         &mut self.memory
     }
 }
