@@ -19,7 +19,7 @@ use crate::backup;
 use crate::cluster::{self, Bound, ClusterError, ClusterOptions};
 use crate::credentials::{self, Gate, Hasher, PasswordFileError};
 use crate::health::Supervisor;
-use crate::limits::ClientsMay;
+use crate::limits::{ClientsMay, MemoryPlan, Trimmer};
 use crate::log::Events;
 use crate::net::listener;
 use crate::net::port::Port;
@@ -33,7 +33,7 @@ use crate::shared::{Security, Shared};
 use crate::tier::{self, TierOptions};
 use crate::users::{self, Users, UsersFileError};
 use corelog::repair::{ScrubOptions, Scrubber};
-use corelog::{Engine, EngineBuilder, Limits, ShardContext};
+use corelog::{Engine, EngineBuilder, Limits, Pinning, ShardContext};
 
 /// Between two looks whether all connections are over.
 const LOOK_EVERY: Duration = Duration::from_millis(5);
@@ -59,10 +59,15 @@ pub struct Config {
     pub shards: Option<usize>,
     /// The CPUs that shards may run on, by number; `None` for all, the default.
     pub cpus: Option<Vec<usize>>,
+    /// Whether each shard is pinned to a CPU. Default [`Pinning::Auto`].
+    pub pin: Pinning,
     /// On a file system that refuses O_DIRECT. Default: the broker does not start.
     pub direct_io: DirectIo,
     /// What drives the shards. `None`, the default, selects [`Runtime::best_available`] at each start.
     pub runtime: Option<Runtime>,
+    /// The memory that defaults are scaled to, in bytes, if it is less than the machine and the cgroup
+    /// allow. Default `None`.
+    pub memory_limit: Option<usize>,
     /// What the engine may use.
     pub engine: Limits,
     /// What clients may use.
@@ -76,6 +81,9 @@ pub struct Config {
     /// Raise the process's soft limits on open files and locked memory. Default false; the
     /// `corelog-broker` program sets it.
     pub raise_soft_limits: bool,
+    /// Call [`trim_heap`](corelog::machine::trim_heap) near the memory limit. Default false; the
+    /// `corelog-broker` program sets it.
+    pub trim_heap: bool,
     /// Size the engine's cache from the available memory: see [`EngineBuilder::grow_cache`]. Default
     /// false; the `corelog-broker` program sets it unless `engine_cache_bytes` is given.
     pub grow_cache: bool,
@@ -102,6 +110,8 @@ pub struct Config {
     pub scrub_bytes_per_second: usize,
     /// Replication. Off by default.
     pub cluster: ClusterOptions,
+    /// The options that were set. They are not scaled even if they equal their defaults.
+    pub(crate) explicit: Vec<&'static str>,
 }
 
 impl Config {
@@ -113,14 +123,17 @@ impl Config {
             password: None,
             shards: None,
             cpus: None,
+            pin: Pinning::default(),
             direct_io: DirectIo::default(),
             runtime: None,
+            memory_limit: None,
             engine: Limits::default(),
             clients: ClientsMay::default(),
             metrics: None,
             skip_damage: false,
             retention_ignores_consumers: false,
             raise_soft_limits: false,
+            trim_heap: false,
             grow_cache: false,
             journal: false,
             journal_on_demand: Some(false),
@@ -132,6 +145,7 @@ impl Config {
             scrub_every: ScrubOptions::default().every,
             scrub_bytes_per_second: ScrubOptions::default().bytes_per_second as usize,
             cluster: ClusterOptions::default(),
+            explicit: Vec::new(),
         }
     }
 
@@ -139,16 +153,20 @@ impl Config {
         Certificate::load(self.tls_cert.as_deref(), self.tls_key.as_deref())
     }
 
-    pub(crate) fn builder(&self, resources: Resources) -> EngineBuilder {
+    pub(crate) fn builder(&self, mut resources: Resources) -> EngineBuilder {
+        resources.memory_bytes =
+            resources.memory_bytes.min(self.memory_limit.unwrap_or(usize::MAX));
+        let explicit = self.explicit.iter().filter_map(|key| key.strip_prefix("engine_"));
         let builder = Engine::builder(&self.data)
             .runtime(self.runtime.unwrap_or_else(Runtime::best_available))
-            .resources(resources)
+            .resources(explicit.fold(resources, Resources::keeping))
             .limits(self.engine.clone())
             .grow_cache(self.grow_cache)
             .state_machine(self.cluster.listen.is_some() || corelog_cluster::is_member(&self.data))
             .accept_journal_loss(corelog_cluster::is_member(&self.data))
             .journal(self.journal)
             .open_lazily(self.open_lazily.unwrap_or(self.journal))
+            .pinning(self.pin)
             .direct_io(self.direct_io)
             .strict_directories(true)
             .on_gap(if self.skip_damage { OnGap::Skip } else { OnGap::SkipRepaired })
@@ -164,6 +182,7 @@ impl Config {
 pub struct Broker {
     supervisor: Supervisor,
     _tls_watcher: Option<Watcher>,
+    _trimmer: Option<Trimmer>,
     scrubber: Arc<Scrubber>,
     /// Declared, and so dropped, before the engine.
     control: Option<backup::Server>,
@@ -241,7 +260,10 @@ impl Broker {
         let tier = config.tier.open().map_err(StartError::Tier)?;
         let mut changes = if config.raise_soft_limits { raise_soft_limits() } else { Vec::new() };
         let mut resources = Resources::detect();
-        let memory_bytes = resources.memory_bytes;
+        let plan = MemoryPlan::new(&config, &resources, tier.as_ref());
+        resources.memory_bytes = plan.engine_bytes;
+        let trimmer = config.trim_heap.then(|| Trimmer::start(plan.trim_above));
+        let trimmer = trimmer.transpose().map_err(StartError::Thread)?;
         if tier.is_some() {
             resources.open_files -= tier::DESCRIPTORS.min(resources.open_files / 4);
         }
@@ -260,8 +282,10 @@ impl Broker {
             Ok(Bound { listener, credentials })
         };
         let bound = config.cluster.listen.zip(credentials).map(bind).transpose()?;
-        let poll_bytes = config.engine.poll_bytes;
+        let exporter = metrics.map(Exporter::start).transpose().map_err(StartError::Thread)?;
         let builder = tier.iter().cloned().fold(config.builder(resources), EngineBuilder::tier);
+        let builder =
+            exporter.iter().map(Exporter::on_progress).fold(builder, EngineBuilder::on_progress);
         let is_new = config.journal_on_demand.is_none() && auto_journal::is_new(&config.data);
         let on_demand =
             config.journal_on_demand.unwrap_or(is_new || auto_journal::is_marked(&config.data));
@@ -269,6 +293,7 @@ impl Broker {
         let engine =
             private_dir::create_for(&config.data, private_dir::MODE, OpenError::Directory, open)
                 .map_err(StartError::Engine)?;
+        exporter.iter().for_each(|exporter| exporter.recovered(engine.opened().partitions));
         if is_new {
             auto_journal::mark(&config.data);
         }
@@ -301,8 +326,16 @@ impl Broker {
         let gate = Gate::start(hasher, may.failed_logins, may.connections.min(LOGINS_WAITING_MAX));
         let security = Security { gate: gate.map_err(StartError::Thread)?, users, tls };
         let shards = engine.shards();
-        may.grow(shards, memory_bytes);
-        let mut shared = Shared::new(port.address, config.data, security, may, poll_bytes, shards);
+        let budgets =
+            plan.divide(&config, &mut may, &engine.opened().limits, shards, tier.as_ref());
+        budgets.changes.iter().for_each(|change| Events::default().limit_adjusted(change));
+        budgets
+            .shortage
+            .iter()
+            .for_each(|shortage| Events::default().memory_insufficient(shortage));
+        let mut shared = Shared::new(port.address, config.data, security, may, budgets, shards);
+        shared.has_older_batches =
+            node.is_some() || !engine.client().catalog().streams().is_empty();
         shared.is_tiered = config.tier.location.is_some();
         shared.tier = tier;
         shared.advertised = config.cluster.client_address;
@@ -321,13 +354,14 @@ impl Broker {
         let mut broker = Broker {
             supervisor,
             _tls_watcher: watcher,
+            _trimmer: trimmer,
             scrubber,
             control,
             node,
             writer,
             engine,
             shared,
-            exporter: None,
+            exporter,
             made,
             stops: Vec::new(),
         };
@@ -338,10 +372,8 @@ impl Broker {
         for (shard, socket) in sockets.into_iter().enumerate() {
             broker.listen_on(shard, socket)?;
         }
-        if let Some(listener) = metrics {
-            let (client, shared) = (broker.engine.client(), Arc::clone(&broker.shared));
-            let exporter = Exporter::start(listener, client, shared).map_err(StartError::Thread)?;
-            broker.exporter = Some(exporter);
+        if let Some(exporter) = &broker.exporter {
+            exporter.started(broker.engine.client(), Arc::clone(&broker.shared));
         }
         match &broker.shared.tls {
             Some(certificate) => certificate.announce(&broker.shared.events),

@@ -288,6 +288,7 @@ fn run(
         return restore(&settings.broker, settings.read_only);
     }
     settings.broker.raise_soft_limits = true;
+    settings.broker.trim_heap = true;
     if let Some(on_divergence) = settings.take_over {
         return take_over(&settings.broker, on_divergence);
     }

@@ -54,12 +54,16 @@ pub(crate) fn usage(began: SystemTime) -> Usage {
     let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile);
     Usage {
         cpu_seconds: f64::from(cpu_seconds()),
-        resident_bytes: Fields::read("/proc/self/status").kib("VmRSS"),
+        resident_bytes: resident_bytes() as u64,
         // Without the one that lists them.
         open_files: files.saturating_sub(1) as u64,
         open_files_max: limit.current.unwrap_or(u64::MAX),
         start_seconds: since_epoch(began).as_secs_f64(),
     }
+}
+
+pub(crate) fn resident_bytes() -> usize {
+    Fields::read("/proc/self/status").kib("VmRSS") as usize
 }
 
 pub(crate) fn since_epoch(time: SystemTime) -> Duration {

@@ -12,7 +12,7 @@ use corelog_cluster::Cluster;
 use crate::clients::Clients;
 use crate::credentials::Gate;
 use crate::health::{Health, Names};
-use crate::limits::ClientsMay;
+use crate::limits::{Budgets, ClientsMay, Oversized};
 use crate::log::Events;
 use crate::net::migration::{Arrivals, Followers};
 use crate::net::tls::Certificate;
@@ -33,6 +33,9 @@ pub(crate) struct Shared {
     pub(crate) may: ClientsMay,
     /// What the engine gives to a poll, bytes, or else one batch.
     pub(crate) poll_bytes: usize,
+    pub(crate) oversized: Oversized,
+    /// There may be batches that this run has not received from a client.
+    pub(crate) has_older_batches: bool,
     pub(crate) began: SystemTime,
     pub(crate) events: Events,
     /// Of each shard.
@@ -61,13 +64,13 @@ pub(crate) struct Security {
 }
 
 impl Shared {
-    /// Of a broker with `shards` shards that begins now.
+    /// The state of a broker that starts now with `shards` shards.
     pub(crate) fn new(
         listen: SocketAddr,
         data: PathBuf,
         Security { gate, users, tls }: Security,
         may: ClientsMay,
-        poll_bytes: usize,
+        Budgets { poll_bytes, oversized, .. }: Budgets,
         shards: usize,
     ) -> Shared {
         Shared {
@@ -80,6 +83,8 @@ impl Shared {
             clients: Arc::default(),
             may,
             poll_bytes,
+            oversized,
+            has_older_batches: true,
             began: SystemTime::now(),
             events: Events::default(),
             counters: (0..shards).map(|_| Counters::default()).collect(),

@@ -7,6 +7,7 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use bytesize::ByteSize;
+use corelog::Pinning;
 use corelog::machine::{DirectIo, Runtime};
 use corelog_tier::Location;
 
@@ -194,6 +195,25 @@ impl Kind for DirectIo {
         quoted(match self {
             DirectIo::Preferred => "preferred",
             _ => "required",
+        })
+    }
+}
+
+impl Kind for Pinning {
+    fn parse(text: &str) -> Result<Pinning, String> {
+        match text.to_ascii_lowercase().as_str() {
+            "auto" => Ok(Pinning::Auto),
+            "always" => Ok(Pinning::Always),
+            "never" => Ok(Pinning::Never),
+            _ => Err(format!("{text:?}: expected one of auto, always, never")),
+        }
+    }
+
+    fn show(&self) -> Option<String> {
+        quoted(match self {
+            Pinning::Always => "always",
+            Pinning::Never => "never",
+            _ => "auto",
         })
     }
 }

@@ -5,7 +5,8 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use corelog::machine::{DirectIo, Runtime};
+use corelog::Pinning;
+use corelog::machine::{DirectIo, Resources, Runtime};
 use corelog_tier::Location;
 
 use super::Settings;
@@ -33,6 +34,12 @@ impl Opt {
     /// `CORELOG_LOG_LEVEL`
     pub(super) fn variable(&self) -> String {
         format!("CORELOG_{}", self.key.to_ascii_uppercase())
+    }
+
+    /// True if its default is scaled to the machine at startup.
+    pub(super) fn is_scaled(&self) -> bool {
+        ["frame_memory", "reply_memory", "engine_poll_bytes"].contains(&self.key)
+            || self.key.strip_prefix("engine_").is_some_and(|it| Resources::SCALED.contains(&it))
     }
 
     /// Its help with its default and its variable.
@@ -153,11 +160,15 @@ pub(super) const OPTIONS: &[Opt] = &[
     option!("tls_key", "FILE", Option<PathBuf>, broker.tls_key,
         "PEM private key of --tls-cert, unencrypted"),
     option!("metrics", "ADDRESS" or "off", Option<SocketAddr>, broker.metrics,
-        "Address to serve /metrics, /health, /ready and /leader on over HTTP; disabled if unset"),
+        "Address to serve /metrics, /health and the other probes on over HTTP; disabled if unset"),
     option!("shards", "N" or "auto", Option<usize>, broker.shards,
         "Number of shards; by default one per CPU, within the cgroup's limits"),
     option!("cpus", "LIST" or "all", Option<Vec<usize>>, broker.cpus,
         "CPUs that shards may run on, such as 0,2-5; all by default"),
+    option!("pin", "WORD", Pinning, broker.pin,
+        "Pin each shard to a CPU: always, never, or auto (if the shards cover all CPUs or --cpus is set)"),
+    option!("memory_limit", "SIZE" or "auto", in Size, broker.memory_limit,
+        "Memory to scale the defaults to, if less than the machine's and the cgroup's"),
     option!("direct_io", "WORD", DirectIo, broker.direct_io,
         "Without O_DIRECT support: required (fail to start) or preferred (start anyway)"),
     option!("runtime", "NAME" or "auto", Option<Runtime>, broker.runtime,
@@ -218,7 +229,8 @@ pub(super) const OPTIONS: &[Opt] = &[
     option!("frame_bytes", "SIZE", in Size, broker.clients.frame_bytes,
         "Maximum request frame size, up to 64 MiB"),
     option!("frame_memory", "SIZE", in Size, broker.clients.frame_memory,
-        "Total memory for requests over 4 KiB; when it is exhausted, socket reads pause"),
+        "Total memory for requests over 4 KiB; when it is exhausted, socket reads pause. The default \
+         grows with the number of shards"),
     option!("reply_memory", "SIZE", in Size, broker.clients.reply_memory,
         "Total memory for unsent replies; the default grows with the number of shards"),
     option!("failed_logins", "N", in Word, broker.clients.failed_logins,

@@ -4,7 +4,7 @@ use std::ffi::{OsStr, OsString};
 use std::fmt::Write;
 
 use super::flags::Flags;
-use super::options::{OPTIONS, Opt, defaults, find};
+use super::options::{OPTIONS, Opt, defaults};
 use super::{ConfigError, Settings, Source, file, password, path};
 use crate::PASSWORD_VARIABLE;
 
@@ -56,8 +56,9 @@ pub fn read(
                 .map_err(|why| ConfigError::Value { name: format!("--{}", option.flag()), why })?;
         }
     }
-    settings.broker.grow_cache =
-        find("engine_cache_bytes").is_some_and(|place| settings.sources[place] == Source::Default);
+    let given = OPTIONS.iter().zip(&settings.sources).filter(|(_, it)| **it != Source::Default);
+    settings.broker.explicit = given.map(|(option, _)| option.key).collect();
+    settings.broker.grow_cache = !settings.broker.explicit.contains(&"engine_cache_bytes");
     password::resolve(&mut settings, variable(PASSWORD_VARIABLE), flags.needs_password())?;
     settings.cluster = flags.cluster(settings.broker.password.as_ref())?;
     if settings.broker.data.as_os_str().is_empty() && settings.cluster.is_none() {
@@ -102,6 +103,10 @@ impl Settings {
             // Unset, it would be read back as its default.
             let off = || (option.key == "tier_seal_after").then(|| "\"off\"".to_owned());
             let written = match value.or_else(off) {
+                // A saved file would otherwise make the value explicit.
+                Some(value) if option.is_scaled() && *source == Source::Default => {
+                    writeln!(out, "# {} = {value} # default, scaled to the machine", option.key)
+                }
                 Some(value) => writeln!(out, "{} = {value} # {from}", option.key),
                 None => writeln!(out, "# {} is not set. {}", option.key, option.help),
             };

@@ -34,6 +34,11 @@ impl Frames {
         Some(part.take(len).await)
     }
 
+    /// True if a body of `len` bytes exceeds this shard's memory for large frames.
+    pub(crate) fn is_oversized(&self, len: usize) -> bool {
+        len > self.large.max().max(SMALL_BODY)
+    }
+
     /// True while somebody waits for what others use.
     pub(crate) fn is_short(&self) -> bool {
         self.small.is_short() || self.large.is_short()

@@ -4,6 +4,9 @@
 //! | --- | --- |
 //! | `budget` | bytes that are handed out to frames and replies of a shard; who gets none waits |
 //! | `frames` | those of frames: small ones do not wait for large ones |
+//! | `plan` | divides the memory at startup |
+//! | `oversized`, `readers` | shared memory for batches that exceed a shard's budgets, and which polls need it |
+//! | `trimmer` | returns freed memory to the kernel near the limit |
 //! | `life` | what a connection is doing, as it says itself, and the word that ends it |
 //! | `overdue` | who has taken too long for what it is doing: a pure decision |
 //! | `lives` | the connections of a shard, looked at now and then |
@@ -14,7 +17,11 @@ mod frames;
 mod life;
 mod lives;
 mod overdue;
+mod oversized;
+mod plan;
+mod readers;
 mod signal;
+mod trimmer;
 
 use std::time::Duration;
 
@@ -24,7 +31,11 @@ pub(crate) use budget::{Budget, Room, Told};
 pub(crate) use frames::Frames;
 pub(crate) use life::{Ended, Life};
 pub(crate) use lives::{Lives, Living};
+pub(crate) use oversized::Oversized;
+pub(crate) use plan::{Budgets, MemoryPlan, Shortage};
+pub(crate) use readers::Readers;
 pub(crate) use signal::Signal;
+pub(crate) use trimmer::Trimmer;
 
 use crate::wire::frame::{FRAME_MAX, HEADER_LEN};
 
@@ -58,7 +69,7 @@ pub struct ClientsMay {
     /// Memory for bodies of more than 3,840 bytes that are received or served, bytes, of all shards
     /// together, each of which has its part; a quarter of it for those up to 64 KiB. Where it is used
     /// up sockets are not read until there is some. One longer body than a shard has memory for is
-    /// taken alone. Default 256 MiB.
+    /// taken alone. The default, 256 MiB, grows to 64 MiB per shard, up to an eighth of the memory.
     pub frame_memory: usize,
     /// Memory for replies that clients have not taken yet, bytes, of all shards together, each of
     /// which has its part. A poll takes what it may get before it begins (`poll_bytes` of the
@@ -98,39 +109,12 @@ impl Default for ClientsMay {
 }
 
 impl ClientsMay {
-    /// Grows the default reply memory, so that more shards do not mean fewer concurrent polls on each.
-    pub(crate) fn grow(&mut self, shards: usize, memory_bytes: usize) {
-        if self.reply_memory == ClientsMay::default().reply_memory {
-            self.reply_memory = (shards * 128 * MIB).min(memory_bytes / 8).max(self.reply_memory);
-        }
-    }
-    /// Scales the limits down to `machine`, leaves the engine's share there, and describes each change.
-    pub(crate) fn fit(&mut self, machine: &mut Resources) -> Vec<String> {
-        let (default, memory) = (ClientsMay::default(), (machine.memory_bytes / 8).max(MIB));
-        let unless_chosen = |value, default| if value == default { memory } else { value };
-        let limits = [
-            ("connections", machine.open_files / 2, &mut self.connections),
-            (
-                "frame_memory",
-                unless_chosen(self.frame_memory, default.frame_memory),
-                &mut self.frame_memory,
-            ),
-            (
-                "reply_memory",
-                unless_chosen(self.reply_memory, default.reply_memory),
-                &mut self.reply_memory,
-            ),
-        ];
-        let mut changes = Vec::new();
-        for (name, max, value) in limits {
-            if *value > max {
-                changes.push(format!("reduced {name} from {value} to {max}"));
-                *value = max;
-            }
-        }
+    /// Takes the descriptors for connections out of `machine`, and describes any reduction.
+    pub(crate) fn fit(&mut self, machine: &mut Resources) -> Option<String> {
+        let (wanted, max) = (self.connections, machine.open_files / 2);
+        self.connections = wanted.min(max);
         machine.open_files -= self.connections;
-        machine.memory_bytes -= machine.memory_bytes / 4;
-        changes
+        (wanted > max).then(|| format!("reduced connections from {wanted} to {max}"))
     }
 
     /// What is wrong with it, by the name of the field.
@@ -167,20 +151,6 @@ impl ClientsMay {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn default_reply_memory_grows_with_the_shards() {
-        for (given, shards, memory, grown) in [
-            (256, 1, 65_536, 256),
-            (256, 32, 65_536, 4096),
-            (256, 32, 8192, 1024),
-            (64, 32, 8192, 64),
-        ] {
-            let mut may = ClientsMay { reply_memory: given * MIB, ..ClientsMay::default() };
-            may.grow(shards, memory * MIB);
-            assert_eq!(may.reply_memory, grown * MIB);
-        }
-    }
 
     #[test]
     fn the_defaults_are_allowed_and_each_wrong_value_is_named() {

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use super::pace::Pace;
 use crate::BackupReport;
+use crate::limits::Shortage;
 use corelog::PartitionId;
 use corelog::consumers::{ClientId, ConsumerKey};
 use corelog::streams::Resolved;
@@ -51,6 +52,7 @@ pub(crate) struct Events {
     scrape_failed: Pace,
     change_failed: Pace,
     limit_adjusted: Pace,
+    memory_insufficient: Pace,
     consumer_blocks_retention: Pace,
     partition_read_only: Pace,
     backup_started: Pace,
@@ -213,6 +215,12 @@ impl Events {
 
     pub(crate) fn limit_adjusted(&self, change: &str) {
         tell!(self, limit_adjusted, INFO, { change, }, "adjusted a limit to fit this machine");
+    }
+
+    pub(crate) fn memory_insufficient(&self, shortage: &Shortage) {
+        let Shortage { limit_bytes, needed_bytes, uses } = shortage;
+        tell!(self, memory_insufficient, WARN, { limit_bytes, needed_bytes, uses = uses.as_str(), },
+            "these settings can exceed the memory limit under load; lower them or raise the limit");
     }
 
     pub(crate) fn consumer_blocks_retention(

@@ -129,7 +129,7 @@ pub(crate) async fn run(
         let mut request = Request::decode(header);
         let body_len = len - HEADER_LEN;
         let mut body = Bytes::new();
-        let mut room = None;
+        let (mut room, mut reserved) = (None, None);
         if body_len > OWN_BODY && session.user().is_none() {
             socket.skip(body_len).await?;
             // No answer to a stranger depends on such a body.
@@ -140,9 +140,22 @@ pub(crate) async fn run(
             if body_len > OWN_BODY {
                 life.serving();
                 room = here.frames.take(body_len).await;
+                here.shared.oversized.observe(body_len);
+                if here.frames.is_oversized(body_len) {
+                    reserved =
+                        Some(here.shared.oversized.for_frame(body_len, &counters.frames).await);
+                }
                 life.receiving();
             }
             body = socket.body(body_len).await?;
+            // A poll must not hold the memory that it may wait for. The rest of such a body is padding.
+            if reserved.is_some()
+                && let Ok(request) = &mut request
+                && request.is_poll()
+            {
+                (body, request.checksum) = (Bytes::copy_from_slice(&body[..OWN_BODY]), 0);
+                reserved = None;
+            }
         }
         life.serving();
         counters.received_bytes.add(len as u64);
@@ -152,7 +165,7 @@ pub(crate) async fn run(
                 let (answer, _taken) = answer(here, &mut session, &request, body).await;
                 refused.check(&here.shared, &request, &answer)?;
                 life.stranger(session.user().is_none());
-                drop(room);
+                drop((room, reserved));
                 life.replying();
                 let bytes = len + answer.views_len();
                 socket.send(frame(here, &request, &session, answer)).await?;

@@ -84,7 +84,8 @@ pub(crate) fn look_after_connections(here: &Rc<Here>) {
         let interval = Lives::interval(&shared.may);
         loop {
             shard.sleep(interval).await;
-            lives.look(&shared.may, frames.is_short(), replies.is_short());
+            let both = shared.oversized.is_short();
+            lives.look(&shared.may, both || frames.is_short(), both || replies.is_short());
         }
     });
 }

@@ -1,23 +1,25 @@
-//! Who asks for metrics: HTTP/1 with four paths, on threads of its own. A slow client costs one of
-//! the threads for two seconds, and no client costs more memory than a request may be long.
+//! The HTTP/1 server for metrics and probes. It has its own threads and runs before the engine opens. A
+//! slow client occupies one thread for two seconds, and no more memory than the longest request.
 
 use std::fmt::Write as _;
 use std::future::Future;
 use std::io::{self, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::ops::ControlFlow;
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::task::{Context, Poll, Wake, Waker};
 use std::thread::{self, Thread};
 use std::time::{Duration, Instant};
 
 use corelog::Client;
-use corelog::stats::EngineStats;
+use corelog::stats::{EngineStats, OpenProgress};
 
 use super::broker;
 use super::recorder::Published;
 use crate::shared::Shared;
+use crate::sync::lock;
 
 /// Requests are served side by side on so many threads.
 const THREADS: usize = 2;
@@ -38,32 +40,64 @@ pub(crate) struct Exporter {
 }
 
 struct Inner {
-    client: Client,
-    shared: Arc<Shared>,
-    published: Mutex<Published>,
+    listener: TcpListener,
+    began: Instant,
+    /// The partitions that are opened, and all that are to be.
+    progress: Mutex<Option<(usize, usize)>>,
+    started: OnceLock<Started>,
     is_over: AtomicBool,
 }
 
+/// A broker that has completed its startup.
+struct Started {
+    client: Client,
+    shared: Arc<Shared>,
+    published: Mutex<Published>,
+}
+
+/// The status, the content type and the body.
+type Response = (&'static str, &'static str, String);
+
 impl Exporter {
-    /// Serves on `listener`.
+    /// Serves on `listener`. It reports a broker that is starting until [`Exporter::started`] is called.
     ///
     /// # Errors
-    /// There are no threads for it.
-    pub(crate) fn start(
-        listener: TcpListener,
-        client: Client,
-        shared: Arc<Shared>,
-    ) -> io::Result<Exporter> {
+    /// A thread cannot be started.
+    pub(crate) fn start(listener: TcpListener) -> io::Result<Exporter> {
         let address = listener.local_addr()?;
-        let (published, is_over) = (Mutex::default(), AtomicBool::new(false));
-        let inner = Arc::new(Inner { client, shared, published, is_over });
+        let inner = Arc::new(Inner {
+            listener,
+            began: Instant::now(),
+            progress: Mutex::default(),
+            started: OnceLock::new(),
+            is_over: AtomicBool::new(false),
+        });
         let exporter = Exporter { address, inner };
         for _ in 0..THREADS {
-            let (listener, inner) = (listener.try_clone()?, Arc::clone(&exporter.inner));
+            let inner = Arc::clone(&exporter.inner);
             let thread = thread::Builder::new().name("broker-metrics".to_owned());
-            thread.spawn(move || serve(&listener, &inner))?;
+            thread.spawn(move || serve(&inner))?;
         }
         Ok(exporter)
+    }
+
+    /// A listener for the progress of recovery, which `/ready` reports.
+    pub(crate) fn on_progress(&self) -> impl Fn(OpenProgress) -> ControlFlow<()> + use<> {
+        let inner = Arc::clone(&self.inner);
+        move |progress| {
+            *lock(&inner.progress) = Some((progress.done, progress.partitions));
+            ControlFlow::Continue(())
+        }
+    }
+
+    /// Reports that the recovery of all `partitions` has ended.
+    pub(crate) fn recovered(&self, partitions: usize) {
+        *lock(&self.inner.progress) = Some((partitions, partitions));
+    }
+
+    /// Reports the state of this broker from now on.
+    pub(crate) fn started(&self, client: Client, shared: Arc<Shared>) {
+        self.inner.started.get_or_init(|| Started { client, shared, published: Mutex::default() });
     }
 
     /// Where it listens.
@@ -75,22 +109,17 @@ impl Exporter {
 impl Drop for Exporter {
     fn drop(&mut self) {
         self.inner.is_over.store(true, Ordering::Release);
-        for _ in 0..THREADS {
-            // They wait for connections: here is one each. One that serves a slow client ends behind
-            // it, and nobody waits for that.
-            let _ = TcpStream::connect_timeout(&self.address, PATIENCE);
-        }
+        // This wakes the threads, and frees the port even if one of them still serves a slow client.
+        let _ = rustix::net::shutdown(&self.inner.listener, rustix::net::Shutdown::Both);
     }
 }
 
-fn serve(listener: &TcpListener, inner: &Inner) {
-    while !inner.is_over.load(Ordering::Acquire) {
-        match listener.accept() {
-            Ok((socket, _)) if !inner.is_over.load(Ordering::Acquire) => {
-                // Who does not take his answer gets none.
-                let _ = answer(socket, inner);
-            }
-            Ok(_) => {}
+fn serve(inner: &Inner) {
+    loop {
+        match inner.listener.accept() {
+            _ if inner.is_over.load(Ordering::Acquire) => return,
+            // A failure affects only this client.
+            Ok((socket, _)) => drop(answer(socket, inner)),
             Err(_) => thread::sleep(Duration::from_millis(50)),
         }
     }
@@ -98,35 +127,15 @@ fn serve(listener: &TcpListener, inner: &Inner) {
 
 fn answer(mut socket: TcpStream, inner: &Inner) -> io::Result<()> {
     let end = Instant::now() + PATIENCE;
-    let path = read_path(&mut socket, end)?;
-    let (status, kind, body) = match path.as_deref() {
-        Ok("/metrics") => match inner.metrics() {
-            Ok(text) => ("200 OK", "text/plain; version=0.0.4; charset=utf-8", text),
-            Err(why) => {
-                inner.shared.events.scrape_failed(&why);
-                ("503 Service Unavailable", TEXT, format!("{why}\n"))
-            }
-        },
-        Ok("/health") => match inner.shared.is_stopping() {
-            false => ("200 OK", TEXT, "serving\n".to_owned()),
-            true => ("503 Service Unavailable", TEXT, "stopping\n".to_owned()),
-        },
-        Ok("/leader") => match inner.shared.serves() && !inner.shared.is_stopping() {
-            true => ("200 OK", TEXT, "leader\n".to_owned()),
-            false => ("503 Service Unavailable", TEXT, "not the serving leader\n".to_owned()),
-        },
-        Ok("/ready") => match inner.ready() {
-            Ok(()) => ("200 OK", TEXT, format!("ready\n{}", inner.role())),
-            Err(why) => ("503 Service Unavailable", TEXT, format!("{why}\n{}", inner.role())),
-        },
-        Ok(_) => ("404 Not Found", TEXT, "try /metrics, /health, /ready or /leader\n".to_owned()),
-        Err(status) => (*status, TEXT, String::new()),
+    let (status, kind, body) = match read_path(&mut socket, end)? {
+        Ok(path) => inner.respond(&path),
+        Err(status) => (status, TEXT, String::new()),
     };
     let mut head = format!("HTTP/1.1 {status}\r\nContent-Type: {kind}\r\n");
     let _ = write!(head, "Content-Length: {}\r\nConnection: close\r\n\r\n", body.len());
     send(&mut socket, head.as_bytes(), Instant::now() + PATIENCE)?;
     send(&mut socket, body.as_bytes(), Instant::now() + PATIENCE)?;
-    // What the client may have sent besides would reset the connection, and the answer with it.
+    // Closing with unread input would reset the connection and lose the response.
     socket.shutdown(Shutdown::Write)?;
     while Instant::now() < end && socket.read(&mut [0; 512])? > 0 {}
     Ok(())
@@ -134,6 +143,8 @@ fn answer(mut socket: TcpStream, inner: &Inner) -> io::Result<()> {
 
 const TEXT: &str = "text/plain; charset=utf-8";
 
+const OK: &str = "200 OK";
+const UNAVAILABLE: &str = "503 Service Unavailable";
 const BAD_REQUEST: &str = "400 Bad Request";
 const TOO_LARGE: &str = "431 Request Header Fields Too Large";
 
@@ -182,6 +193,48 @@ fn left(end: Instant) -> io::Result<Duration> {
 }
 
 impl Inner {
+    fn respond(&self, path: &str) -> Response {
+        match (path, self.started.get()) {
+            ("/health", None) => (OK, TEXT, "starting\n".to_owned()),
+            ("/metrics" | "/serving" | "/ready" | "/leader", None) => {
+                (UNAVAILABLE, TEXT, self.startup())
+            }
+            ("/metrics", Some(broker)) => match broker.metrics() {
+                Ok(text) => (OK, "text/plain; version=0.0.4; charset=utf-8", text),
+                Err(why) => {
+                    broker.shared.events.scrape_failed(&why);
+                    (UNAVAILABLE, TEXT, format!("{why}\n"))
+                }
+            },
+            ("/health" | "/serving", Some(broker)) => match broker.shared.is_stopping() {
+                false => (OK, TEXT, "serving\n".to_owned()),
+                true => (UNAVAILABLE, TEXT, "stopping\n".to_owned()),
+            },
+            ("/leader", Some(Started { shared, .. })) => {
+                match shared.serves() && !shared.is_stopping() {
+                    true => (OK, TEXT, "leader\n".to_owned()),
+                    false => (UNAVAILABLE, TEXT, "not the serving leader\n".to_owned()),
+                }
+            }
+            ("/ready", Some(broker)) => match broker.ready() {
+                Ok(()) => (OK, TEXT, format!("ready\n{}", broker.role())),
+                Err(why) => (UNAVAILABLE, TEXT, format!("{why}\n{}", broker.role())),
+            },
+            _ => {
+                let hint = "try /metrics, /health, /serving, /ready or /leader\n";
+                ("404 Not Found", TEXT, hint.to_owned())
+            }
+        }
+    }
+
+    fn startup(&self) -> String {
+        let progress = lock(&self.progress)
+            .map_or_else(String::new, |(done, all)| format!(", {done} of {all} partitions opened"));
+        format!("starting: {} s elapsed{progress}\n", self.began.elapsed().as_secs())
+    }
+}
+
+impl Started {
     fn stats(&self) -> Result<EngineStats, String> {
         let stats = within(FIGURES_MAX, self.client.stats());
         stats.ok_or("timed out waiting for shard statistics")?.map_err(|error| error.to_string())

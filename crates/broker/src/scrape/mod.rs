@@ -7,7 +7,7 @@
 //! | `cluster` | those of a node of a cluster |
 //! | `recorder` | the engine's metrics |
 //! | `text`, `histogram` | rendering |
-//! | `http` | serves `/metrics`, `/health`, `/ready` and `/leader` |
+//! | `http` | serves `/metrics`, `/health`, `/serving`, `/ready` and `/leader` |
 
 mod broker;
 mod cluster;

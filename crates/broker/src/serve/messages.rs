@@ -5,13 +5,14 @@ use corelog::error::{GroupPollError, PollError};
 
 use super::access::Permit;
 use super::cluster::{self, Moving};
-use super::{Answered, Here, groups, offsets};
+use super::{Answered, Here, offsets};
 use crate::session::Session;
+use crate::shared::Shared;
 use crate::wire::answer::{Answer, Body, confirmation, put_u32, put_u64};
 use crate::wire::command::{Flush, PollMessages, SendMessages};
 use crate::wire::status::{self, Failure, Status};
 use corelog::consumers::{ConsumerKey, ConsumerKind, GroupId, Member};
-use corelog::format::{PollingKind, PollingStrategy};
+use corelog::format::{Identifier, Partitioning, PollingKind, PollingStrategy};
 use corelog::{Ack, PartitionId, Poll, Records};
 
 /// A poll's partition where a group's member may not poll what it asked for: clients ask anew which
@@ -82,13 +83,9 @@ pub(super) async fn poll(
                 return nothing(here, partition).await;
             };
             session.habit.asks(partition);
-            let moving = Moving::new(here, partition, who, command.auto_commit);
-            let polled = shard.poll(partition, query).await;
-            moving.unless(!polled.as_ref().is_ok_and(|records| !records.is_empty()));
-            match polled {
-                Ok(records) => Ok(of_records(partition.partition, records)),
-                Err(error) => failed(here, partition, &error),
-            }
+            let poll = || shard.poll(partition, query);
+            let polled = within_memory(here, session, &command, partition, who, poll).await;
+            polled.or_else(|error| failed(here, partition, &error))
         }
         ConsumerKind::ConsumerGroup => poll_as_member(here, session, permit, &command).await,
     }
@@ -102,18 +99,18 @@ async fn poll_as_member(
 ) -> Answered {
     let path = command.topic;
     let refused = || Ok(served(NOT_YOURS, 0, None));
-    let Some(info) = here.catalog.group(path.stream, path.topic, command.consumer.id) else {
+    let Some(group) = here.router.group(path.stream, path.topic, command.consumer.id) else {
         here.topic(path).map_err(Failure::Refused)?;
         return refused();
     };
-    permit.confirm(here, info.stream, info.topic)?;
+    permit.confirm(here, group.stream, group.topic)?;
     let Some(login) = &session.login else { return refused() };
-    let member = Member { group: groups::id_of(&info), client: login.member };
+    let member = Member { group, client: login.member };
     let Some(partition) = command.partition else {
         return poll_in_turn(here, session, command, member).await;
     };
     session.habit.asks(PartitionId::new(member.group.stream, member.group.topic, partition));
-    poll_partition(here, command, member, partition).await
+    poll_partition(here, session, command, member, partition).await
 }
 
 /// A member's poll of whichever of its partitions has something, beginning behind the last one.
@@ -129,7 +126,7 @@ async fn poll_in_turn(
     for _ in 0..partitions.len().min(IN_TURN_MAX) {
         let partition = partitions[session.turn % partitions.len()];
         session.turn = session.turn.wrapping_add(1);
-        let answer = poll_partition(here, command, member, partition).await?;
+        let answer = poll_partition(here, session, command, member, partition).await?;
         if let Answer::Reply { body, .. } = &answer
             && !body.views.is_empty()
         {
@@ -142,6 +139,7 @@ async fn poll_in_turn(
 
 async fn poll_partition(
     here: &Here,
+    session: &Session,
     command: &PollMessages<'_>,
     member: Member,
     partition: u32,
@@ -151,18 +149,46 @@ async fn poll_partition(
     let Some(query) = query(here, command, group.consumer()) else {
         return nothing(here, id).await;
     };
-    let moving = Moving::new(here, id, group.consumer(), command.auto_commit);
-    let polled = shard.poll_as(&here.groups, member, partition, query).await;
-    moving.unless(!polled.as_ref().is_ok_and(|records| !records.is_empty()));
-    match polled {
-        Ok(records) => Ok(of_records(partition, records)),
+    let poll = || shard.poll_as(&here.groups, member, partition, query);
+    match within_memory(here, session, command, id, group.consumer(), poll).await {
+        Ok(answer) => Ok(answer),
         Err(GroupPollError::Poll(error)) => failed(here, id, &error),
         Err(_) => Ok(served(NOT_YOURS, 0, None)),
     }
 }
 
+/// Runs `poll` once there is memory for the longest batch that it may return.
+async fn within_memory<E, F: Future<Output = Result<Records, E>>>(
+    here: &Here,
+    session: &Session,
+    command: &PollMessages<'_>,
+    partition: PartitionId,
+    who: ConsumerKey,
+    poll: impl FnOnce() -> F,
+) -> Result<Answer, E> {
+    let Shared { oversized, has_older_batches, may, .. } = &*here.shared;
+    let login = session.login.as_ref().filter(|_| *has_older_batches && oversized.limits_polls());
+    let reader = login.map(|login| (login.session, partition, who));
+    let is_behind = reader.is_some_and(|reader| !here.readers.has_caught_up(reader, command));
+    let unobserved_bytes = if is_behind { may.frame_bytes } else { 0 };
+    let reserved = oversized.for_poll(unobserved_bytes, &here.counters().replies).await;
+    let moving = Moving::new(here, partition, who, command.auto_commit);
+    let polled = poll().await;
+    moving.unless(!polled.as_ref().is_ok_and(|records| !records.is_empty()));
+    let records = polled?;
+    if let Some(reader) = reader {
+        here.readers.record(reader, command, &records);
+    }
+    let mut answer = of_records(partition.partition, records);
+    if let Answer::Reply { body, .. } = &mut answer {
+        oversized.settle(reserved, &mut body.views);
+    }
+    Ok(answer)
+}
+
 fn group_partition(here: &Here, group: GroupId, partition: u32) -> Result<PartitionId, Failure> {
-    let found = here.catalog.partition(group.stream, group.topic, partition);
+    let [stream, topic] = [group.stream, group.topic].map(Identifier::Numeric);
+    let found = here.router.route(stream, topic, &Partitioning::PartitionId(partition));
     found.ok_or(Failure::Refused(Status::PARTITION_NOT_FOUND))
 }
 

@@ -32,7 +32,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::limits::{Budget, Frames, Lives};
+use crate::limits::{Budget, Frames, Lives, Readers};
 use crate::net::sockets::Sockets;
 use crate::repeats::Write;
 use crate::scrape::Counters;
@@ -69,6 +69,7 @@ pub(crate) struct Here {
     pub(crate) frames: Frames,
     /// Memory for replies that are not taken yet.
     pub(crate) replies: Rc<Budget>,
+    readers: Readers,
     /// The turn to compute a step of a TLS handshake.
     pub(crate) handshakes: Rc<Budget>,
     /// What a poll may get, bytes, or else one batch.
@@ -88,7 +89,7 @@ impl Here {
         let part = |all: usize| all / shared.counters.len();
         let frames = Frames::new(part(shared.may.frame_memory), &counters.frames);
         let replies = Budget::new(part(shared.may.reply_memory), Arc::clone(&counters.replies));
-        let poll_bytes = shared.poll_bytes.min(REPLY_BYTES_MAX).min(replies.max());
+        let poll_bytes = shared.poll_bytes.min(REPLY_BYTES_MAX);
         let lives = Rc::default();
         Rc::new(Here {
             shard,
@@ -101,6 +102,7 @@ impl Here {
             lives,
             frames,
             replies,
+            readers: Readers::default(),
             handshakes: Budget::new(1, Arc::default()),
             poll_bytes,
         })

@@ -4,7 +4,7 @@ use corelog::error::GroupOffsetError;
 
 use super::access::Permit;
 use super::cluster::Moving;
-use super::{Answered, Here, groups, rules};
+use super::{Answered, Here, rules};
 use crate::session::Session;
 use crate::wire::answer::{Answer, put_u32, put_u64};
 use crate::wire::command::{OffsetPath, StoreOffset, Undecodable};
@@ -152,8 +152,7 @@ fn target(here: &Here, path: &OffsetPath<'_>) -> Option<Target> {
             Some(Target { partition, group: None, who: ConsumerKey::consumer(path.consumer.id) })
         }
         ConsumerKind::ConsumerGroup => {
-            let info = here.catalog.group(path.topic.stream, path.topic.topic, path.consumer.id)?;
-            let group = groups::id_of(&info);
+            let group = here.router.group(path.topic.stream, path.topic.topic, path.consumer.id)?;
             Some(Target { partition, group: Some(group), who: group.consumer() })
         }
     }
@@ -164,7 +163,7 @@ fn is_known(here: &Here, path: &OffsetPath<'_>) -> bool {
     let (topic, id) = (path.topic, path.consumer.id);
     match path.consumer.kind {
         ConsumerKind::Consumer => true,
-        ConsumerKind::ConsumerGroup => here.catalog.group(topic.stream, topic.topic, id).is_some(),
+        ConsumerKind::ConsumerGroup => here.router.group(topic.stream, topic.topic, id).is_some(),
     }
 }
 

@@ -6,6 +6,8 @@ use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
 
+use rustix::process::Pid;
+use rustix::thread::sched_getaffinity;
 use tempfile::TempDir;
 
 use crate::client::{Client, PASSWORD, join};
@@ -205,4 +207,27 @@ fn without_io_uring_it_falls_back_and_logs_that_once_unless_a_runtime_is_chosen(
         let text = run(&dir, "CORELOG_ROOT_PASSWORD=iggy --runtime ring").unwrap_err();
         assert!(text.contains("--runtime epoll"), "{text}");
     });
+}
+
+#[test]
+fn a_lone_shard_is_pinned_only_on_request() {
+    let dir = directory();
+    fs::write(dir.path().join("toml"), "pin = 'always'").unwrap();
+    let allowed = sched_getaffinity(None).unwrap().count();
+    for (words, expected) in [
+        ("", allowed),
+        ("--pin always", 1),
+        ("--config toml", 1),
+        ("--cpus 0-1023", 1),
+        ("--cpus 0-1023 CORELOG_PIN=never", allowed),
+    ] {
+        let mut program = start(&dir, words);
+        address(&mut program);
+        let threads = fs::read_dir(format!("/proc/{}/task", program.0.id())).unwrap();
+        let ids = threads.filter_map(|it| it.ok()?.file_name().to_str()?.parse().ok());
+        let sets = ids.filter_map(|id| sched_getaffinity(Pid::from_raw(id)).ok());
+        assert_eq!(sets.map(|set| set.count()).min(), Some(expected), "{words}");
+        terminate(program);
+    }
+    assert!(run(&dir, "--pin yes").unwrap_err().contains("auto, always, never"));
 }

@@ -81,7 +81,11 @@ class Client:
             connection.close()
 
     def wait_ready(self, status: int = 200) -> None:
-        wait_for(f"{status} from {self.host}/ready", lambda: self.get("/ready")[0] == status)
+        def check() -> bool:
+            found, body = self.get("/ready")
+            return found == status and not body.startswith("starting")
+
+        wait_for(f"{status} from {self.host}/ready", check)
 
     def wait_metric(self, name: str, is_reached: Callable[[float], bool] = bool) -> None:
         """Wait for a condition on the sum of a metric's series; by default, that it is not 0."""

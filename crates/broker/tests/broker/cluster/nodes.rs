@@ -88,9 +88,9 @@ impl Nodes {
             .stdout(Stdio::null())
             .stderr(log);
         self.running[node] = Some(Program(command.spawn().unwrap()));
-        // The port is bound early, and answered when the broker has started.
-        until("started", || std::net::TcpStream::connect(&metrics).is_ok());
+        until("bound", || std::net::TcpStream::connect(&metrics).is_ok());
         assert_eq!(get(self.metrics(node), "/health").0, 200);
+        until("started", || get(self.metrics(node), "/serving").0 == 200);
     }
 
     pub(super) fn start(&mut self, node: usize) {

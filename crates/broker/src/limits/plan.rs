@@ -1,0 +1,170 @@
+//! Divides the memory among the process, the clients, the engine and oversized batches.
+
+use corelog::Limits;
+use corelog::machine::Resources;
+use corelog::tier::Tier;
+
+use super::{ClientsMay, MIB, Oversized};
+use crate::Config;
+
+/// The program, its threads, the catalog and one password hash.
+const PROCESS_BYTES: usize = 32 * MIB;
+/// A shard's stack, queues and tables.
+const SHARD_BYTES: usize = 2 * MIB;
+/// The default frame and reply memory grow to this much per shard.
+const SHARD_FRAME_BYTES: usize = 64 * MIB;
+const SHARD_REPLY_BYTES: usize = 128 * MIB;
+/// The default size of a poll shrinks, down to the minimum, until a shard can run this many at once.
+const SHARD_POLLS: usize = 4;
+const POLL_BYTES_MIN: usize = 2 * MIB;
+/// See [`corelog::EngineBuilder::journal_bytes`].
+const JOURNAL_BYTES: usize = 256 * MIB;
+
+/// The division that is made before the engine opens.
+pub(crate) struct MemoryPlan {
+    limit: usize,
+    /// The most that frames take by default, and likewise replies.
+    client_bytes: usize,
+    /// The memory that the engine's defaults are scaled to. They take a little over half of it.
+    pub(crate) engine_bytes: usize,
+    /// The resident memory above which the heap is trimmed.
+    pub(crate) trim_above: usize,
+}
+
+/// The budgets for the shards that the engine has started.
+pub(crate) struct Budgets {
+    /// The most bytes that a poll returns, unless its first batch is longer.
+    pub(crate) poll_bytes: usize,
+    pub(crate) oversized: Oversized,
+    /// Descriptions of the defaults that were reduced.
+    pub(crate) changes: Vec<String>,
+    pub(crate) shortage: Option<Shortage>,
+}
+
+/// The settings allow more memory use than the limit does.
+#[derive(Debug)]
+pub(crate) struct Shortage {
+    pub(crate) limit_bytes: usize,
+    pub(crate) needed_bytes: usize,
+    /// The parts of `needed_bytes`, named by their options.
+    pub(crate) uses: String,
+}
+
+impl MemoryPlan {
+    pub(crate) fn new(config: &Config, machine: &Resources, tier: Option<&Tier>) -> MemoryPlan {
+        let limit = machine.memory_bytes.min(config.memory_limit.unwrap_or(usize::MAX));
+        let reserved = PROCESS_BYTES + Oversized::poll_cost(config.clients.frame_bytes);
+        let rest = limit.saturating_sub(reserved).max(limit / 4);
+        let trim_above = rest.min(limit / 2);
+        let for_engine = |rest: usize| (rest + rest / 3).min(limit - limit / 4);
+        let mut share = *machine;
+        share.memory_bytes = for_engine(rest);
+        let cpus = || std::thread::available_parallelism().map_or(1, usize::from);
+        let shards = config.shards.unwrap_or_else(|| share.shards(cpus()));
+        let tiering = tier.map_or(0, |tier| tier.shard_memory(share.memory_bytes, shards));
+        let rest = rest - tiering.saturating_mul(shards).min(rest / 2);
+        MemoryPlan { limit, client_bytes: rest / 8, engine_bytes: for_engine(rest), trim_above }
+    }
+
+    /// Scales the default budgets in `may`, and leaves the remaining memory to oversized batches. `engine`
+    /// holds the limits in force.
+    pub(crate) fn divide(
+        &self,
+        config: &Config,
+        may: &mut ClientsMay,
+        engine: &Limits,
+        shards: usize,
+        tier: Option<&Tier>,
+    ) -> Budgets {
+        let (default, mut changes) = (ClientsMay::default(), Vec::new());
+        let mut scale = |name: &str, value: &mut usize, default: usize, scaled: usize| {
+            if *value == default && !config.explicit.contains(&name) {
+                *value = scaled;
+                changes.extend(
+                    (scaled < default)
+                        .then(|| format!("reduced {name} from {default} to {scaled}")),
+                );
+            }
+        };
+        for (name, value, default, per_shard) in [
+            ("frame_memory", &mut may.frame_memory, default.frame_memory, SHARD_FRAME_BYTES),
+            ("reply_memory", &mut may.reply_memory, default.reply_memory, SHARD_REPLY_BYTES),
+        ] {
+            let scaled = default.max(shards * per_shard).min(self.client_bytes).max(MIB);
+            scale(name, value, default, scaled);
+        }
+        let (mut poll_bytes, replies) = (engine.poll_bytes, may.reply_memory / shards);
+        let scaled = (replies / SHARD_POLLS).max(POLL_BYTES_MIN).min(poll_bytes);
+        scale("engine_poll_bytes", &mut poll_bytes, Limits::default().poll_bytes, scaled);
+        let poll_bytes = poll_bytes.min(replies);
+
+        let buffers = engine.registered_bytes.max(engine.write_bytes + engine.cache_bytes);
+        let journal = match config.journal || config.journal_on_demand != Some(false) {
+            true => {
+                config.journal_bytes.unwrap_or(JOURNAL_BYTES.min(self.engine_bytes / 8 / shards))
+            }
+            false => 0,
+        };
+        let one_batch = Oversized::poll_cost(may.frame_bytes);
+        let uses = [
+            ("the process and its shards", PROCESS_BYTES + shards * SHARD_BYTES),
+            ("engine buffers", shards * buffers),
+            ("journal_bytes", shards * journal),
+            ("tier", tier.map_or(0, |tier| shards * tier.shard_memory(self.engine_bytes, shards))),
+            ("frame_memory", may.frame_memory),
+            ("reply_memory", may.reply_memory),
+            ("twice frame_bytes", one_batch),
+        ];
+        let needed_bytes = uses.iter().map(|(_, bytes)| *bytes).fold(0, usize::saturating_add);
+        let shortage = (needed_bytes > self.limit).then(|| {
+            let uses = uses.map(|(name, bytes)| format!("{name} {} MiB", bytes.div_ceil(MIB)));
+            Shortage { limit_bytes: self.limit, needed_bytes, uses: uses.join(", ") }
+        });
+        let spare = self.limit.saturating_sub(needed_bytes) + one_batch;
+        // Every concurrent poll may return a copy of the longest batch.
+        let copies = (may.reply_memory / poll_bytes).saturating_mul(may.frame_bytes);
+        let is_scarce = copies.saturating_add(shards * engine.read_bytes) > spare;
+        let oversized = Oversized::new(spare, is_scarce.then_some(poll_bytes));
+        Budgets { poll_bytes, oversized, changes, shortage }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn divided(mib: usize, config: &Config) -> (ClientsMay, Option<Shortage>) {
+        let mut machine = Resources::detect();
+        (machine.memory_bytes, machine.cpus, machine.open_files) = (mib * MIB, 64, 1 << 20);
+        let plan = MemoryPlan::new(config, &machine, None);
+        machine.memory_bytes = plan.engine_bytes;
+        let shards = config.shards.unwrap_or(machine.shards(64));
+        let (mut may, engine) = (config.clients.clone(), machine.fit(Limits::default(), shards));
+        let shortage = plan.divide(config, &mut may, &engine, shards, None).shortage;
+        (may, shortage)
+    }
+
+    #[test]
+    fn the_defaults_fit_from_256_mib() {
+        for mib in (256..16_384).step_by(64) {
+            let shortage = divided(mib, &Config { journal: true, ..Config::new("") }).1;
+            assert!(shortage.is_none(), "{shortage:?}");
+        }
+    }
+
+    #[test]
+    fn default_budgets_follow_the_shards_and_the_memory() {
+        for (shards, mib, expected) in [
+            (1, 65_536, [256, 256]),
+            (64, 65_536, [4096, 8172]),
+            (32, 8192, [1004, 1004]),
+            (2, 256, [12, 12]),
+        ] {
+            let mut config = Config { shards: Some(shards), ..Config::new("") };
+            let may = divided(mib, &config).0;
+            assert_eq!([may.frame_memory / MIB, may.reply_memory / MIB], expected);
+            (config.clients.frame_memory, config.explicit) = (64 * MIB, vec!["reply_memory"]);
+            assert_eq!(divided(mib, &config).0, config.clients);
+        }
+    }
+}

@@ -1,0 +1,43 @@
+//! Trims the heap near the memory limit. The budgets bound the memory in use, but not what the allocator
+//! keeps after it is freed.
+
+use std::io;
+use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
+use std::thread;
+use std::time::Duration;
+
+use corelog::machine::trim_heap;
+
+use super::MIB;
+use crate::process::resident_bytes;
+
+/// The assumed fastest growth. It determines how soon the next check is due.
+const BYTES_PER_MS: usize = 2 * MIB;
+/// The growth after which another trim is worthwhile.
+const STEP_BYTES: usize = 8 * MIB;
+
+/// A thread that ends when this is dropped.
+pub(crate) struct Trimmer {
+    _stop: Sender<()>,
+}
+
+impl Trimmer {
+    /// Trims whenever the resident memory grows while it is above `threshold` bytes.
+    pub(crate) fn start(threshold: usize) -> io::Result<Trimmer> {
+        let (_stop, stopped) = channel();
+        thread::Builder::new().name("broker-memory".to_owned()).spawn(move || {
+            let (mut lowest, mut pause) = (0, Duration::ZERO);
+            while stopped.recv_timeout(pause) == Err(RecvTimeoutError::Timeout) {
+                let resident = resident_bytes();
+                lowest = resident.min(lowest);
+                if resident > threshold.max(lowest + STEP_BYTES) {
+                    trim_heap();
+                    lowest = resident_bytes();
+                }
+                let due_ms = threshold.saturating_sub(resident) / BYTES_PER_MS;
+                pause = Duration::from_millis(due_ms.clamp(50, 1000) as u64);
+            }
+        })?;
+        Ok(Trimmer { _stop })
+    }
+}
