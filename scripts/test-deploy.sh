@@ -20,6 +20,8 @@ trap '[ $? = 0 ] || tail -n 20 "$scratch"/*.log || true; rm -rf "$scratch"' EXIT
 cd "$scratch"
 ip link set lo up
 umask 022
+# The usual limit on locked memory, which a rootless engine cannot raise.
+ulimit -l 8192
 
 instruction() { sed -n "s/^$1 //p" "$deploy/Dockerfile"; }
 mapfile -t environment < <(instruction ENV && sed -n 's/^ *\(CORELOG_.*\): /\1=/p' "$deploy/service.yaml")
@@ -119,6 +121,13 @@ fires started used
 stop single
 start single
 iggy message poll shop orders 0 --offset 0 | grep first-order
+stop single
+
+step "64 shards start beside another broker of the same user"
+start single
+iggy message poll shop orders 0 --offset 0 | grep first-order
+start many --shards 64 --listen 127.0.0.1:8091 --metrics off
+stop many
 stop single
 
 step "damage"

@@ -22,5 +22,5 @@ ENV CORELOG_DATA=/var/lib/corelog/data
 ENV CORELOG_LISTEN=0.0.0.0:8090
 ENV CORELOG_METRICS=0.0.0.0:9090
 EXPOSE 8090 9090
-HEALTHCHECK --start-period=5m CMD ["curl", "-fsS", "--noproxy", "*", "http://127.0.0.1:9090/health"]
+HEALTHCHECK --start-period=5m CMD ["curl", "-fsS", "--noproxy", "*", "http://127.0.0.1:9090/serving"]
 ENTRYPOINT ["corelog-broker"]

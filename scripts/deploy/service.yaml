@@ -14,7 +14,6 @@ services:
       # To allow io_uring, create this file with allow-io-uring.jq:
       # - seccomp=seccomp.json
     ulimits:
-      memlock: -1
       nofile: 65536
     environment:
       CORELOG_ROOT_PASSWORD_FILE: /run/secrets/root-password
