@@ -156,6 +156,11 @@ pub trait File: 'static {
     /// opening. Only recovery may ask: afterwards the appender knows the logical end.
     fn len(&self) -> impl Future<Output = Result<u64, IoError>>;
 
+    /// Identifies the device that holds the file. That of the data directory is 0.
+    fn device(&self) -> u64 {
+        0
+    }
+
     /// True if the file has other names (hard links), under which a write would show too.
     fn is_linked(&self) -> impl Future<Output = Result<bool, IoError>> {
         async { Ok(false) }

@@ -67,7 +67,7 @@ pub use recover::manifest::MANIFEST_FILE;
 pub use recover::{OpenDamage, OpenReport};
 pub use repair_source::{RepairError, RepairSource, SourceError};
 pub use resources::Shared;
-pub use resources::scheduler::{IoClass, IoQueueStats};
+pub use resources::scheduler::{Devices, IoClass, IoQueueStats};
 pub use stats::{Counts, PartitionStats};
 pub use tier::{
     Bucket, Ownership, TierConfig, TierStats, claim_partition, probe_store, recorded_gaps,

@@ -2,13 +2,13 @@
 //! it was asked.
 
 use std::ops::RangeInclusive;
+use std::path::PathBuf;
 use std::task::Waker;
 
 use super::Rng;
 use super::disk::SimDisk;
 use super::fault::{Fault, FaultId};
 use super::state::Harm;
-use super::throttle::Throttle;
 use super::trace::Event;
 use crate::{BufPool, IoOp};
 
@@ -95,8 +95,30 @@ impl SimDisk {
     /// If a limit is 0.
     pub fn set_throughput(&self, operations_per_second: u64, bytes_per_second: u64) {
         assert!(operations_per_second > 0 && bytes_per_second > 0, "the disk would never respond");
-        let throttle = Throttle { operations_per_second, bytes_per_second, free_at_us: 0 };
-        self.inner.state.borrow_mut().limits.throttle = Some(throttle);
+        self.inner.state.borrow_mut().limits.throttles.0[0].rates =
+            Some((operations_per_second, bytes_per_second));
+    }
+
+    /// Adds a write cache: a sync waits until earlier writes are drained at this rate. 0 removes it.
+    pub fn set_flush_rate(&self, bytes_per_second: u64) {
+        self.inner.state.borrow_mut().limits.throttles.0[0].flush_rate =
+            (bytes_per_second > 0).then_some(bytes_per_second);
+    }
+
+    /// Puts the files below `dir` on another device, with limits as for [`SimDisk::set_throughput`].
+    pub fn add_device(
+        &self,
+        dir: impl Into<PathBuf>,
+        operations_per_second: u64,
+        bytes_per_second: u64,
+    ) {
+        assert!(operations_per_second > 0 && bytes_per_second > 0, "the disk would never respond");
+        self.inner
+            .state
+            .borrow_mut()
+            .limits
+            .throttles
+            .mount(dir.into(), (operations_per_second, bytes_per_second));
     }
 
     /// Buffers of [`Disk::alloc`](crate::Disk::alloc): set its limit to make `alloc` answer `None`.

@@ -80,6 +80,10 @@ impl SimFile {
 impl File for SimFile {
     type Bytes = AlignedBytes;
 
+    fn device(&self) -> u64 {
+        self.disk.inner.state.borrow().limits.throttles.device(&self.path) as u64
+    }
+
     async fn read_at(&self, at: u64, len: usize) -> Result<AlignedBytes, IoError> {
         self.check_aligned("read", at, len);
         if len == 0 {

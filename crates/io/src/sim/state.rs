@@ -71,7 +71,7 @@ pub(super) struct Limits {
     pub(super) open_files: usize,
     /// Least and most virtual time of an operation.
     pub(super) delay_us: (u64, u64),
-    pub(super) throttle: Option<super::throttle::Throttle>,
+    pub(super) throttles: super::throttle::Throttles,
 }
 
 /// Bytes of a file that are not what a write said they are: it was lost or landed elsewhere, or
@@ -123,7 +123,7 @@ impl DiskState {
                 capacity: u64::MAX,
                 open_files: usize::MAX,
                 delay_us: (10, 400),
-                throttle: None,
+                throttles: super::throttle::Throttles::new(),
             },
             used: 0,
             violations: Vec::new(),

@@ -126,12 +126,9 @@ impl SimDisk {
     }
 
     fn meet_faults(&self, state: &mut DiskState, request: &Request<'_>) -> Met {
-        let mut delay_us = state.draw_delay_us();
-        if let Some(throttle) = &mut state.limits.throttle
-            && matches!(request.op, IoOp::Read | IoOp::Write | IoOp::Sync | IoOp::SyncDir)
-        {
-            delay_us += throttle.delay_us(request.len, self.inner.executor.now_us());
-        }
+        let (bytes, now_us) = (request.len as u64, self.inner.executor.now_us());
+        let delay_us = state.draw_delay_us()
+            + state.limits.throttles.delay_us(request.op, request.path, bytes, now_us);
         let (verdict, stalled_by) = (Verdict::Run, Vec::new());
         let mut met = Met { verdict, stalled_by, delay_us, panics: false };
         for (fault, effect) in state.faults.meet(request) {

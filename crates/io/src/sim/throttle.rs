@@ -1,18 +1,59 @@
-//! Limits on operations and bytes per second, as on a cloud volume. Requests are served in order.
+//! The speed of the simulated devices: limits on operations and bytes per second, as on a cloud volume, and a
+//! write cache that syncs must drain. Each device serves its requests in order.
 
+use std::path::{Path, PathBuf};
+
+use crate::IoOp;
+
+/// The first device holds every path that no other does.
+pub(super) struct Throttles(pub(super) Vec<Throttle>);
+
+#[derive(Default)]
 pub(super) struct Throttle {
-    pub(super) operations_per_second: u64,
-    pub(super) bytes_per_second: u64,
-    /// When everything submitted so far is served.
-    pub(super) free_at_us: u64,
+    mount: PathBuf,
+    /// Operations and bytes per second.
+    pub(super) rates: Option<(u64, u64)>,
+    /// Bytes per second at which a sync drains the write cache.
+    pub(super) flush_rate: Option<u64>,
+    cached_bytes: u64,
+    /// When everything submitted so far is served, and flushed.
+    free_at_us: u64,
+    flushed_at_us: u64,
 }
 
-impl Throttle {
+impl Throttles {
+    pub(super) fn new() -> Self {
+        Throttles(vec![Throttle::default()])
+    }
+
+    pub(super) fn mount(&mut self, mount: PathBuf, rates: (u64, u64)) {
+        self.0.push(Throttle { mount, rates: Some(rates), ..Throttle::default() });
+    }
+
+    pub(super) fn device(&self, path: &Path) -> usize {
+        (1..self.0.len()).rfind(|at| path.starts_with(&self.0[*at].mount)).unwrap_or(0)
+    }
+
     /// The time from `now_us` until a new request of `bytes` is served.
-    pub(super) fn delay_us(&mut self, bytes: usize, now_us: u64) -> u64 {
-        let transfer_us = bytes as u64 * 1_000_000 / self.bytes_per_second;
-        self.free_at_us =
-            self.free_at_us.max(now_us) + transfer_us.max(1_000_000 / self.operations_per_second);
-        self.free_at_us - now_us
+    pub(super) fn delay_us(&mut self, op: IoOp, path: &Path, bytes: u64, now_us: u64) -> u64 {
+        if !matches!(op, IoOp::Read | IoOp::Write | IoOp::Sync | IoOp::SyncDir) {
+            return 0;
+        }
+        let device = self.device(path);
+        let device = &mut self.0[device];
+        device.free_at_us = device.free_at_us.max(now_us);
+        if let Some((operations, bandwidth)) = device.rates {
+            device.free_at_us += (bytes * 1_000_000 / bandwidth).max(1_000_000 / operations);
+        }
+        match (op, device.flush_rate) {
+            (IoOp::Write, Some(_)) => device.cached_bytes += bytes,
+            (IoOp::Sync | IoOp::SyncDir, Some(rate)) => {
+                let flush_us = std::mem::take(&mut device.cached_bytes) * 1_000_000 / rate;
+                device.flushed_at_us = device.flushed_at_us.max(device.free_at_us) + flush_us;
+                return device.flushed_at_us - now_us;
+            }
+            _ => {}
+        }
+        device.free_at_us - now_us
     }
 }

@@ -115,8 +115,8 @@ impl<P: Platform, L: Lend<BytesOf<P>>> Shard<P, L> {
     ) -> Self {
         let state = State {
             watch: Watch::new(seat.handle.ticks, observer),
+            shared: Shared::with_devices(platform, limits, seat.shards.devices.clone()),
             seat,
-            shared: Shared::new(platform, limits),
             lender,
             partitions: RefCell::new(Partitions::new()),
             retired: RefCell::default(),

@@ -44,10 +44,11 @@ impl<D: Disk, A> Appender<D, A> {
         self.writes.first()
     }
 
-    /// A sync that covered `mark` has returned; with `None` it failed.
-    pub(crate) fn synced(&mut self, mark: Option<Mark>) {
+    /// A sync that covered `mark` has returned after so many microseconds; with `None` it failed.
+    pub(crate) fn synced(&mut self, mark: Option<(Mark, u64)>) {
         self.end_step(|busy| &mut busy.syncing);
-        if let Some(mark) = mark {
+        if let Some((mark, took_us)) = mark {
+            self.sync_ahead.ended(mark.position.saturating_sub(self.durable.position), took_us);
             self.set_durable(mark);
             self.answer();
         }
@@ -166,6 +167,7 @@ impl<D: Disk, A> Appender<D, A> {
 
     pub(crate) fn retry(&mut self) {
         self.end_step(|busy| &mut busy.retrying);
+        self.sync_ahead.waited();
     }
 
     /// Step `what` of the disk failed for good: no more appends, nobody is told that anything

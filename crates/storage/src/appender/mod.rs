@@ -24,6 +24,7 @@ mod routing;
 mod scheduling;
 mod sizing;
 mod states;
+mod sync_ahead;
 mod tail;
 pub(crate) mod waiting;
 mod writes;
@@ -44,6 +45,7 @@ use self::routing::Route;
 pub(crate) use self::scheduling::Scheduling;
 use self::sizing::Sizing;
 use self::states::{Lifecycle, Mode, Roll, RollEvent};
+use self::sync_ahead::SyncAhead;
 use self::tail::Tail;
 use self::waiting::{Pending, Ready, Waiter, Waiting};
 use self::writes::Writes;
@@ -52,7 +54,7 @@ use crate::canary::{self, Canary};
 use crate::config::{LogConfig, SharedLimits};
 use crate::error::{AppendError, Fault};
 use crate::journal::{Offer, Stamped, Urgency};
-use crate::resources::scheduler::IoClass;
+use crate::resources::scheduler::Request;
 use crate::resources::tail_cache::{BatchPlace, Chunk, Memory};
 use crate::segment::index::SparseIndex;
 use crate::stats::Tally;
@@ -61,7 +63,7 @@ use crate::watermarks::Watermarks;
 /// What the partition must do for its appender.
 pub(crate) enum Action<S> {
     /// Write `bytes` at `at` of the active file, then [`Appender::wrote`].
-    Write { id: u64, bytes: S, at: u64, class: IoClass },
+    Write { id: u64, bytes: S, at: u64, request: Request },
     /// Open the active file again, then [`Appender::file_opened`] or [`Appender::no_file`].
     OpenFile,
     /// Sync the active file, then [`Appender::synced`].
@@ -76,7 +78,7 @@ pub(crate) enum Action<S> {
     Regroup,
     /// Come back after `flush_after`: [`Appender::flush_due`].
     FlushTimer,
-    /// No buffer, or no time to stamp: come back a little later ([`Appender::retry`]).
+    /// No buffer, no timestamp, or backpressure: try again shortly ([`Appender::retry`]).
     Retry,
     /// Push this batch into the journal, before anything else.
     Journal(Stamped, Urgency),
@@ -156,6 +158,7 @@ pub(crate) struct Appender<D: Disk, A> {
     written: Mark,
     durable: Mark,
     space: Space,
+    sync_ahead: SyncAhead,
     busy: Busy,
     /// Messages in the tail that no write covers.
     unsent_messages: u64,
@@ -199,6 +202,7 @@ impl<D: Disk, A> Appender<D, A> {
             floor_us: 0,
             repaired_us: 0,
             space: Space::new(end.position, &config),
+            sync_ahead: SyncAhead::default(),
             config,
             busy: Busy::default(),
             unsent_messages: 0,
@@ -337,10 +341,10 @@ impl<D: Disk, A> Appender<D, A> {
                 return self.close_if_quiet();
             }
             if let Some(index) = self.writes.ready()
-                && self.may_write(lent)
+                && let Some(request) = self.admit_write(lent, self.writes.range(index))
             {
                 let (id, bytes, at) = self.writes.dispatch(index);
-                return Some(Action::Write { id, bytes, at, class: self.class() });
+                return Some(Action::Write { id, bytes, at, request });
             }
             match self.advance(lent) {
                 Step::Moved => continue,
@@ -350,16 +354,19 @@ impl<D: Disk, A> Appender<D, A> {
             if self.regroup.begin() {
                 return Some(Action::Regroup);
             }
-            if self.partial_is_due() && self.may_write(lent) {
+            if self.partial_is_due()
+                && self.admit_write(lent, self.tail.sent()..self.tail.end()).is_some()
+            {
                 self.cut(lent.memory);
                 self.flush_now = false;
                 continue;
             }
-            if self.sync_is_due() {
+            if self.sync_is_due(lent.has_file) {
                 if !lent.has_file {
                     return self.open_file();
                 }
                 self.busy.syncing = true;
+                self.sync_ahead.began(self.tail.end(), self.segment_left());
                 return Some(Action::Sync(self.written));
             }
             if self.roll == Roll::Due && self.is_quiet() {
@@ -499,9 +506,10 @@ impl<D: Disk, A> Appender<D, A> {
         self.is_in(Mode::AwaitsSync)
     }
 
-    fn sync_is_due(&self) -> bool {
+    fn sync_is_due(&self, has_file: bool) -> bool {
         let is_wanted = self.waiting.wanted_durable() > self.durable.next_offset
-            || (self.awaits_sync() && self.written == self.appended);
+            || (self.awaits_sync() && self.written == self.appended)
+            || (has_file && self.is_sync_ahead_due());
         // A drain of several writes needs one sync.
         let is_early =
             self.ends_in_journal() && self.waiting.first_durable() > self.written.next_offset;

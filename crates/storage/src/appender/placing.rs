@@ -68,6 +68,9 @@ impl<D: Disk, A> Appender<D, A> {
         if let Some(step) = self.make_room(len) {
             return step;
         }
+        if self.outruns_sync() {
+            return self.retry_later();
+        }
         if let Some(Pending::Append { ack, .. }) = self.pending.front()
             && self.raise(*ack) == Ack::Appended
             && !lent.scheduler.may_buffer(len as usize)
@@ -126,10 +129,13 @@ impl<D: Disk, A> Appender<D, A> {
         Step::Moved
     }
 
-    /// Opens a window for `left` bytes and what waits behind them. False where no buffer is free.
+    /// Opens a window for `left` bytes and the batches after them. False if no buffer is available.
     fn open_window(&mut self, lent: &Lent<'_, D>, left: usize) -> bool {
         let (start, carry) = (align_down(self.tail.end()), self.tail.carry_len());
         let known = left.max(self.uncopied()) + self.pending_bytes;
+        if !lent.scheduler.may_hold(self.unwritten() + known) {
+            return false;
+        }
         let (mut capacity, usable) =
             self.sizing.next(start, carry, known, lent.scheduler.write_bytes());
         loop {

@@ -86,6 +86,11 @@ impl<S> Writes<S> {
         (0..self.queue.len()).find(|&i| is_queued(&self.queue[i]) && self.is_free(i))
     }
 
+    /// The bytes of the file that write `index` covers, without its padding.
+    pub(crate) fn range(&self, index: usize) -> std::ops::Range<u64> {
+        self.queue[index].start..self.queue[index].end
+    }
+
     /// No write in flight touches a block of write `index`.
     fn is_free(&self, index: usize) -> bool {
         let Some(before) = index.checked_sub(1).map(|index| &self.queue[index]) else {

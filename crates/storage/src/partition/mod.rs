@@ -40,7 +40,7 @@ use std::rc::Rc;
 use std::sync::{Arc, Weak};
 
 use corelog_format::tier::RemoteManifest;
-use corelog_io::{Clock, Platform};
+use corelog_io::{Clock, File, Platform};
 
 use self::checkpoint::Marks;
 use self::drain::Link;
@@ -182,6 +182,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         start: Start<P>,
         report: &mut OpenReport,
     ) -> Self {
+        let shared = shared.on_device(start.opened.file.as_ref().map_or(0, |file| file.device()));
         let listed = start.opened.listed;
         let (found, table, damaged) =
             crate::consumers::load(&shared, &place.dir, place.incarnation, listed).await;

@@ -13,7 +13,7 @@ pub(crate) mod window;
 pub(crate) mod windows;
 
 use std::cell::{Cell, OnceCell, RefCell};
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::path::{Path, PathBuf};
 use std::rc::{Rc, Weak};
 use std::time::Duration;
@@ -21,7 +21,7 @@ use std::time::Duration;
 use corelog_io::{BLOCK, Clock, Disk, File, IoError, IoOp, Open, Platform, Spawn, align_up};
 
 use self::open_files::Actives;
-use self::scheduler::{IoClass, Scheduler, Ticket, Transfer};
+use self::scheduler::{Devices, IoClass, Scheduler, Ticket, Transfer};
 use self::tail_cache::Memory;
 use self::window::Window;
 use self::windows::Stage;
@@ -48,13 +48,16 @@ type MemoryOf<P> = RefCell<Memory<BytesOf<P>>>;
 /// One a shard; cheap to clone.
 pub struct Shared<P: Platform> {
     inner: Rc<Inner<P>>,
+    /// For the device of the partition that this handle is for.
+    scheduler: Rc<Scheduler<P>>,
     /// Of the partition that this handle is for.
     pub(crate) observer: Option<Rc<dyn Observer>>,
 }
 
 impl<P: Platform> Clone for Shared<P> {
     fn clone(&self) -> Self {
-        Shared { inner: Rc::clone(&self.inner), observer: self.observer.clone() }
+        let (inner, scheduler) = (Rc::clone(&self.inner), Rc::clone(&self.scheduler));
+        Shared { inner, scheduler, observer: self.observer.clone() }
     }
 }
 
@@ -73,7 +76,8 @@ struct Inner<P: Platform> {
     /// Held by whoever makes an index again: one at a time.
     reindex: RefCell<Weak<()>>,
     repairs: repairs::Repairs,
-    scheduler: Scheduler<P>,
+    devices: Devices,
+    schedulers: RefCell<BTreeMap<u64, Rc<Scheduler<P>>>>,
     /// A block kept for whoever cannot do without one: readers may hold all the others.
     spare: RefCell<Option<<P::Disk as Disk>::Buf>>,
     /// Incarnation and last timestamp of each partition that had a fault or was closed.
@@ -100,6 +104,12 @@ pub(crate) struct Life<P: Platform> {
 impl<P: Platform> Shared<P> {
     /// What partitions on `platform` share within `limits`.
     pub fn new(platform: P, limits: SharedLimits) -> Self {
+        Self::with_devices(platform, limits, Devices::default())
+    }
+
+    /// As [`Shared::new`], for one of several shards that use the same `devices`.
+    pub fn with_devices(platform: P, limits: SharedLimits, devices: Devices) -> Self {
+        let scheduler = Scheduler::new(&devices, 0, limits.flying_bytes);
         let inner = Inner {
             cache: RefCell::new(Cache::new(limits.cache_bytes)),
             handles: RefCell::new(ByLife::new(limits.open_files)),
@@ -110,7 +120,8 @@ impl<P: Platform> Shared<P> {
             lives: Cell::new(0),
             reindex: RefCell::default(),
             repairs: repairs::Repairs::default(),
-            scheduler: Scheduler::new(limits.flying_bytes),
+            devices,
+            schedulers: RefCell::new([(0, Rc::clone(&scheduler))].into()),
             spare: RefCell::default(),
             stamped_us: RefCell::default(),
             counters: Rc::default(),
@@ -122,7 +133,7 @@ impl<P: Platform> Shared<P> {
             platform,
             limits,
         };
-        Shared { inner: Rc::new(inner), observer: None }
+        Shared { inner: Rc::new(inner), scheduler, observer: None }
     }
 
     /// Makes the partitions replicas: they accept only stamped batches, and polls see nothing until

@@ -27,7 +27,7 @@ use crate::canary::{self, Canary};
 use crate::error::Fault;
 use crate::notice::Notice;
 use crate::read::LogEnd;
-use crate::resources::scheduler::{IoClass, Transfer, Writer, WriterState};
+use crate::resources::scheduler::{IoClass, Request, Transfer, Writer, WriterState};
 use crate::resources::{BytesOf, FileOf};
 
 /// How long to wait for a buffer or for the clock's ceiling before looking again.
@@ -49,9 +49,9 @@ impl<P: Platform, A: Answer> Writer for Inner<P, A> {
 }
 
 impl<P: Platform, A: Answer> Scheduling for Rc<Inner<P, A>> {
-    fn may_write(&self, class: IoClass, unwritten: usize) -> bool {
-        let may_write = self.shared.may_write(&self.writer);
-        if !may_write && self.shared.await_write(self, class, unwritten) {
+    fn may_write(&self, request: Request, unwritten: usize) -> bool {
+        let may_write = self.shared.may_write(&self.writer, request);
+        if !may_write && self.shared.await_write(self, request, unwritten) {
             self.tally.add(|c| &c.room_waits, 1);
         }
         may_write
@@ -59,6 +59,10 @@ impl<P: Platform, A: Answer> Scheduling for Rc<Inner<P, A>> {
 
     fn may_buffer(&self, bytes: usize) -> bool {
         self.shared.may_buffer(self, bytes)
+    }
+
+    fn may_hold(&self, bytes: usize) -> bool {
+        self.shared.may_hold(bytes)
     }
 
     fn write_bytes(&self) -> usize {
@@ -202,7 +206,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         let inner = Rc::clone(self);
         let clock = self.shared.platform().clock();
         match action {
-            Action::Write { id, bytes, at, class } => self.write(id, bytes, at, class),
+            Action::Write { id, bytes, at, request } => self.write(id, bytes, at, request),
             Action::Journal(batch, urgency) => self.journal(batch, urgency),
             Action::FlushJournal(level, end) => {
                 self.link().journal.flush(self.member(), level, end)
@@ -258,12 +262,11 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         }
     }
 
-    fn write(self: &Rc<Self>, id: u64, bytes: BytesOf<P>, at: u64, class: IoClass) {
+    fn write(self: &Rc<Self>, id: u64, bytes: BytesOf<P>, at: u64, request: Request) {
         let Some(file) = self.active_file() else { return };
         self.tally.add(|c| &c.writes, 1);
         self.tally.add(|c| &c.bytes_written, bytes.as_ref().len() as u64);
-        let kind = (class, Transfer::write(self.config.enforce_fsync));
-        let ticket = self.shared.start_write(&self.writer, kind, bytes.as_ref().len());
+        let ticket = self.shared.start_write(&self.writer, request);
         let watch = Watch::new(Rc::clone(self), |_| {});
         file.write_then(self.shared.platform().spawn(), bytes, at, move |outcome| {
             watch.inner.wrote(id, outcome);
@@ -313,13 +316,16 @@ impl<P: Platform, A: Answer> Inner<P, A> {
     async fn sync(self: &Rc<Self>, mark: Mark) {
         let Some(file) = self.active_file() else { return };
         self.tally.add(|c| &c.syncs, 1);
+        let clock = self.shared.platform().clock();
+        let began_us = clock.monotonic_us();
         let synced = match canary::is(Canary::SkippedSync) {
             true => Ok(()),
             false => file.sync().await,
         };
         match synced {
             Ok(()) => {
-                self.appender.borrow_mut().synced(Some(mark));
+                let took_us = clock.monotonic_us().saturating_sub(began_us);
+                self.appender.borrow_mut().synced(Some((mark, took_us)));
                 super::checkpoint::durable_moved(self);
             }
             // A failed sync may have dropped what it was to keep: it is never tried again.

@@ -1,173 +1,188 @@
-//! Learns from completions how much a shard should have in flight. No I/O.
+//! The state that all shards share per device: what is in flight, and whose request is next. No I/O.
 //!
-//! The budget is the cost that the device completes for this shard within the horizon. Latency below the
-//! horizon therefore raises it, and latency above lowers it. Shards that share a device see each other
-//! only through that latency.
+//! Requests are counted by generation. One stops counting only when later requests overtake it, which shows
+//! that its file hangs and the device works. While nothing completes, one probe per period is sent to find
+//! that out. A device that is merely slow completes its requests in order, so they keep counting.
 
-/// A request costs its bytes and this many more. Cloud volumes charge about as much for an operation.
-pub(super) const OPERATION_BYTES: usize = 32 << 10;
-const BUDGET_MIN: usize = 256 << 10;
-pub(super) const BUDGET_INITIAL: usize = 4 << 20;
-const BUDGET_MAX: usize = 32 << 20;
-/// The horizon is twice the latency of the idle device, within these bounds.
-const HORIZON_US: [u64; 2] = [5_000, 50_000];
-/// A round of measurement has at least this much busy time and this many requests.
-const ROUND_US: u64 = 20_000;
-const ROUND_REQUESTS: u64 = 4;
-/// The best of this many rounds counts, because a shard without a CPU looks like a slow device.
-const ROUNDS: usize = 4;
-/// Limits that were not confirmed for this long are measured again.
-const LIMITS_FOR_US: u64 = 600_000_000;
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::Waker;
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Transfer {
-    Read,
-    Write,
-    /// Through an O_DSYNC handle.
-    SyncedWrite,
-}
+use super::estimate::{Estimate, Estimator, Sample};
 
-impl Transfer {
-    pub(crate) fn write(is_synced: bool) -> Self {
-        if is_synced { Transfer::SyncedWrite } else { Transfer::Write }
-    }
+/// The period of the check for hung requests is the highest recent latency, within these bounds.
+pub(super) const PERIOD_US: [u64; 2] = [50_000, 1_000_000];
+/// A shard counts as active for this long after it has used the device.
+const ACTIVE_FOR_US: u64 = 200_000;
 
-    pub(super) fn cost(self, bytes: usize) -> usize {
-        match self {
-            // Most of its time is a flush, which concurrent writes share.
-            Transfer::SyncedWrite => bytes + OPERATION_BYTES / 8,
-            _ => bytes + OPERATION_BYTES,
-        }
+/// The I/O budgets of the devices that several shards use. Clones share them.
+#[derive(Clone, Default)]
+pub struct Devices(Arc<Mutex<HashMap<u64, Arc<Mutex<Device>>>>>);
+
+impl Devices {
+    pub(super) fn get(&self, id: u64) -> Arc<Mutex<Device>> {
+        Arc::clone(lock(&self.0).entry(id).or_default())
     }
 }
 
-/// What this shard got from the device when that was last the bottleneck.
-#[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Capacity {
-    /// With small requests.
-    pub(crate) requests_per_second: Option<f64>,
-    /// With large requests.
-    pub(crate) bytes_per_second: Option<f64>,
-    /// The moving average of recent writes' latency.
-    pub(crate) write_us: u64,
+/// A shard that panics must not stop the others.
+pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Sums over the requests that completed in one round.
-#[derive(Clone, Copy, Default)]
-struct Round {
-    busy_us: u64,
-    requests: u64,
-    bytes: u64,
-    latency_us: u64,
-    horizon_us: u64,
-    cost_by_horizon: u64,
-    had_queue: bool,
-    /// What the round supports, once it has ended.
-    budget: usize,
+/// A shard's next request. The one that finishes first in virtual time is granted first.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) struct Bid {
+    pub(super) finish: u64,
+    pub(super) cost: usize,
 }
 
-impl Round {
-    fn is_saturated(&self) -> bool {
-        let is_loaded = self.had_queue || self.latency_us >= 2 * self.busy_us;
-        is_loaded && 3 * self.latency_us > self.horizon_us
-    }
+/// A shard's completions since its last report.
+#[derive(Default)]
+pub(super) struct Completed {
+    pub(super) sample: Sample,
+    pub(super) cost: usize,
+    pub(super) oldest_generation: Option<u64>,
 }
 
+#[derive(Default)]
+struct Member {
+    /// The cost in flight at its last report, of this generation and the previous one.
+    cost: [usize; 2],
+    /// Granted, and not yet collected.
+    granted: usize,
+    waker: Option<Waker>,
+    active_until_us: u64,
+}
+
+#[derive(Default)]
 pub(super) struct Device {
-    pub(super) budget: usize,
-    pub(super) capacity: Capacity,
-    saturated_us: u64,
-    /// The lowest latency of a small request on an idle shard: of any, and of a synced write.
-    idle_us: [Option<u64>; 2],
-    busy_since_us: u64,
-    round: Round,
-    rounds: [Round; ROUNDS],
-}
-
-impl Default for Device {
-    fn default() -> Self {
-        Device {
-            budget: BUDGET_INITIAL,
-            capacity: Capacity::default(),
-            saturated_us: 0,
-            idle_us: [None; 2],
-            busy_since_us: 0,
-            round: Round::default(),
-            rounds: Default::default(),
-        }
-    }
+    pub(super) generation: u64,
+    /// The latest virtual time of any shard.
+    pub(super) virtual_time: u64,
+    estimator: Estimator,
+    members: Vec<Member>,
+    /// At most one per member, in the order in which they are granted.
+    bids: Vec<(Bid, usize)>,
+    /// The sums over `members`.
+    in_flight: usize,
+    granted: usize,
+    reported_us: u64,
+    /// Of the requests that completed in this period.
+    oldest_completed: Option<u64>,
+    slowest_us: u64,
+    period_us: u64,
+    period_ends_us: u64,
 }
 
 impl Device {
-    /// A request starts while none is in flight.
-    pub(super) fn became_busy(&mut self, now_us: u64) {
-        self.busy_since_us = now_us;
+    /// Adds a shard, and returns its member number.
+    pub(super) fn join(&mut self) -> usize {
+        self.members.push(Member::default());
+        self.members.len() - 1
     }
 
-    pub(super) fn queued(&mut self) {
-        self.round.had_queue = true;
+    pub(super) fn estimate(&self) -> Estimate {
+        self.estimator.estimate
     }
 
-    /// A request that found nothing in flight took `latency_us`.
-    pub(super) fn was_idle(&mut self, transfer: Transfer, bytes: usize, latency_us: u64) {
-        if bytes <= OPERATION_BYTES {
-            for least in &mut self.idle_us[..=usize::from(transfer == Transfer::SyncedWrite)] {
-                *least = Some(least.map_or(latency_us, |least| least.min(latency_us)));
-            }
-        }
+    /// The cost that a shard may start or complete without reporting it. The device's count is therefore
+    /// wrong by at most a quarter of the budget.
+    pub(super) fn lease(&self) -> usize {
+        self.estimator.estimate.budget / (4 * self.members.len())
     }
 
-    pub(super) fn completed(
+    /// Records what `member` has completed, and the `cost` that it has in flight now.
+    pub(super) fn report(
         &mut self,
-        transfer: Transfer,
-        bytes: usize,
-        latency_us: u64,
+        member: usize,
+        mut completed: Completed,
+        cost: [usize; 2],
         now_us: u64,
     ) {
-        let idle_us =
-            self.idle_us[usize::from(transfer == Transfer::SyncedWrite)].or(self.idle_us[0]);
-        let horizon_us = (2 * idle_us.unwrap_or(0)).clamp(HORIZON_US[0], HORIZON_US[1]);
-        if transfer != Transfer::Read {
-            self.capacity.write_us = (15 * self.capacity.write_us + latency_us) / 16;
-        }
-        let round = &mut self.round;
-        round.busy_us += now_us.saturating_sub(std::mem::replace(&mut self.busy_since_us, now_us));
-        round.requests += 1;
-        round.bytes += bytes as u64;
-        round.latency_us += latency_us;
-        round.horizon_us += horizon_us;
-        round.cost_by_horizon =
-            round.cost_by_horizon.saturating_add(transfer.cost(bytes) as u64 * horizon_us);
-        if round.busy_us >= ROUND_US && round.requests >= ROUND_REQUESTS {
-            self.end_round(now_us);
-        }
-    }
-
-    fn end_round(&mut self, now_us: u64) {
-        let mut round = std::mem::take(&mut self.round);
-        // A device that keeps up has not shown its limit.
-        let least = if round.latency_us < round.horizon_us { self.budget } else { BUDGET_MIN };
-        round.budget = ((round.cost_by_horizon / round.busy_us) as usize).clamp(least, BUDGET_MAX);
-        self.rounds.rotate_right(1);
-        self.rounds[0] = round;
-        self.budget = self.rounds.iter().map(|round| round.budget).fold(0, usize::max);
-        if self.rounds.iter().all(Round::is_saturated) {
-            self.saturated_us = now_us;
-            self.learn_capacity();
-        } else if now_us.saturating_sub(self.saturated_us) > LIMITS_FOR_US {
-            (self.capacity.requests_per_second, self.capacity.bytes_per_second) = (None, None);
+        let elapsed_us = now_us.saturating_sub(self.reported_us);
+        self.reported_us += elapsed_us;
+        // The shards' busy times overlap, and the device does not know of requests within a lease.
+        let busy_us = &mut completed.sample.busy_us;
+        *busy_us = if self.in_flight > 0 { elapsed_us } else { elapsed_us.min(*busy_us) };
+        let own = &mut self.members[member];
+        let others = self.in_flight - own.cost[0] - own.cost[1];
+        (own.cost, own.active_until_us) = (cost, now_us + ACTIVE_FOR_US);
+        self.in_flight = others + cost[0] + cost[1];
+        self.oldest_completed =
+            self.oldest_completed.into_iter().chain(completed.oldest_generation).min();
+        self.slowest_us = self.slowest_us.max(completed.sample.slowest_us);
+        if self.estimator.add(&completed.sample, others == 0) {
+            let active = self.members.iter().filter(|member| member.active_until_us > now_us);
+            self.estimator.end_round(active.count(), now_us);
         }
     }
 
-    fn learn_capacity(&mut self) {
-        let sum = |of: fn(&Round) -> u64| self.rounds.iter().map(of).sum::<u64>() as f64;
-        let (requests, bytes) = (sum(|round| round.requests), sum(|round| round.bytes));
-        let seconds = sum(|round| round.busy_us) / 1e6;
-        let (known, rate) = match (bytes / requests) as usize / OPERATION_BYTES {
-            0 => (&mut self.capacity.requests_per_second, requests / seconds),
-            1..8 => return,
-            _ => (&mut self.capacity.bytes_per_second, bytes / seconds),
-        };
-        *known = Some(known.map_or(rate, |known| known + (rate - known) / 8.0));
+    /// Replaces the bid of `member` and grants what fits in the budget. True if its own bid is granted: that
+    /// cost then counts as in flight. Otherwise `waker` is among the `woken` of the call that grants it.
+    pub(super) fn bid(
+        &mut self,
+        member: usize,
+        bid: Option<Bid>,
+        waker: Option<&Waker>,
+        woken: &mut Vec<Waker>,
+    ) -> bool {
+        let own = &mut self.members[member];
+        let earlier = std::mem::take(&mut own.granted);
+        own.waker = None;
+        self.granted -= earlier;
+        self.bids.retain(|(_, bidder)| *bidder != member);
+        match bid {
+            Some(bid) if bid.cost <= earlier => self.grant(bid, member, woken),
+            Some(bid) => {
+                let at = self.bids.partition_point(|(other, bidder)| {
+                    (other.finish, *bidder) < (bid.finish, member)
+                });
+                self.bids.insert(at, (bid, member));
+            }
+            None => {}
+        }
+        while !self.bids.is_empty()
+            && self.in_flight + self.granted < self.estimator.estimate.budget
+        {
+            let (bid, bidder) = self.bids.remove(0);
+            self.grant(bid, bidder, woken);
+        }
+        let own = &mut self.members[member];
+        let collected = std::mem::take(&mut own.granted);
+        own.cost[0] += collected;
+        own.waker = waker.filter(|_| bid.is_some() && collected == 0).cloned();
+        self.granted -= collected;
+        self.in_flight += collected;
+        collected > 0
+    }
+
+    fn grant(&mut self, bid: Bid, member: usize, woken: &mut Vec<Waker>) {
+        self.members[member].granted = bid.cost;
+        self.granted += bid.cost;
+        woken.extend(self.members[member].waker.take());
+    }
+
+    /// Checks for hung requests if the period has ended. True if the caller is to send a probe.
+    pub(super) fn tick(&mut self, now_us: u64) -> bool {
+        if now_us < self.period_ends_us {
+            return false;
+        }
+        let oldest = self.oldest_completed.take();
+        if oldest.is_some() {
+            self.period_us = std::mem::take(&mut self.slowest_us);
+        }
+        self.period_ends_us = now_us + self.period_us.clamp(PERIOD_US[0], PERIOD_US[1]);
+        let is_overtaken = oldest == Some(self.generation);
+        if is_overtaken || self.members.iter().all(|member| member.cost[1] == 0) {
+            self.generation += 1;
+            // A blocked shard must not keep its grant. It has been woken, and bids again when it runs.
+            self.granted = 0;
+            for member in &mut self.members {
+                self.in_flight -= member.cost[1];
+                (member.cost, member.granted) = ([0, member.cost[0]], 0);
+            }
+        }
+        oldest.is_none()
     }
 }

@@ -58,6 +58,10 @@ impl<P: Platform> File for Scheduled<P> {
         self.file.len().await
     }
 
+    fn device(&self) -> u64 {
+        self.file.device()
+    }
+
     async fn is_linked(&self) -> Result<bool, IoError> {
         self.file.is_linked().await
     }

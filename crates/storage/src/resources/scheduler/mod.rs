@@ -1,47 +1,56 @@
-//! A shard's I/O scheduler. The device gets only what it completes in a few milliseconds. The rest waits
-//! here, where classes share the device fairly, a read holds no buffer and a write can still grow.
+//! The I/O scheduler. A device gets only what it completes in a few milliseconds, from all shards together. The
+//! rest waits here, where shards and classes get fair shares, a read holds no buffer and a write can still grow.
 //!
 //! | file | contents |
 //! | --- | --- |
-//! | `class` | the classes, their weights and their counters |
-//! | `device` | learns the budget and the device's limits |
-//! | `queue` | picks the next request, and writes off hung ones |
+//! | `class`, `request` | the classes, their weights and counters; the cost of a request |
+//! | `estimate` | learns a device's budget and limits |
+//! | `device` | divides the budget between shards, and writes off hung requests |
+//! | `lease` | one shard's part of it |
+//! | `queue` | picks a shard's next request |
 //! | `writer` | a partition's segment writes, and backpressure on buffered appends |
 //! | `file` | a file whose reads and writes are scheduled |
 
 mod class;
 mod device;
+mod estimate;
 mod file;
+mod lease;
 mod queue;
+mod request;
 mod writer;
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
+use std::future::poll_fn;
+use std::pin::pin;
 use std::rc::{Rc, Weak};
 use std::time::Duration;
 
 use corelog_io::{Clock, Platform, Spawn};
 
 pub use class::{IoClass, IoQueueStats};
-pub(crate) use device::{Capacity, Transfer};
+pub use device::Devices;
+pub(crate) use estimate::Capacity;
+pub(crate) use request::{Request, Transfer};
 pub(crate) use writer::{Writer, WriterState};
 
-use self::queue::{Queue, Request, Started};
+use self::lease::{Lease, Started};
+use self::queue::Queue;
 use self::writer::{Buffered, Turn};
 use super::Shared;
 use crate::signal::Promise;
 
-/// Requests that make no progress for one to two of these periods, while others wait, count as hung.
-const TICK: Duration = Duration::from_millis(50);
 /// Sequential requests are not made smaller than this, or a device with few IOPS would lose bandwidth.
 const REQUEST_BYTES_MIN: usize = 512 << 10;
 
+/// One shard's scheduler for one device.
 pub(super) struct Scheduler<P: Platform> {
     queue: RefCell<Queue<Waiter<P>>>,
     buffered: Rc<Buffered>,
     /// Partitions whose next append waits until less is buffered.
     held: RefCell<VecDeque<Weak<dyn Writer>>>,
-    is_ticking: Cell<bool>,
+    is_served: Cell<bool>,
     /// The thread's turn in which a segment write, and a read, last started.
     wrote_in: Cell<Option<u64>>,
     read_in: Cell<Option<u64>>,
@@ -53,16 +62,24 @@ enum Waiter<P: Platform> {
     Writer(Weak<dyn Writer>),
 }
 
+impl<P: Platform> Waiter<P> {
+    /// The current length of a partition's next write.
+    fn grown(&self) -> Option<usize> {
+        let Waiter::Writer(writer) = self else { return None };
+        writer.upgrade().map(|writer| writer.state().next_bytes.get())
+    }
+}
+
 impl<P: Platform> Scheduler<P> {
-    pub(super) fn new(write_bytes_max: usize) -> Self {
-        Scheduler {
-            queue: RefCell::new(Queue::new(write_bytes_max)),
+    pub(super) fn new(devices: &Devices, device: u64, write_bytes_max: usize) -> Rc<Self> {
+        Rc::new(Scheduler {
+            queue: RefCell::new(Queue::new(Lease::new(devices.get(device)), write_bytes_max)),
             buffered: Rc::default(),
             held: RefCell::default(),
-            is_ticking: Cell::new(false),
+            is_served: Cell::new(false),
             wrote_in: Cell::new(None),
             read_in: Cell::new(None),
-        }
+        })
     }
 }
 
@@ -83,7 +100,7 @@ impl<P: Platform> Ticket<P> {
 
     fn end(&mut self, now_us: Option<u64>) {
         if let Some(started) = self.started.take() {
-            self.shared.inner.scheduler.queue.borrow_mut().end(&started, now_us);
+            self.shared.scheduler.queue.borrow_mut().end(&started, now_us);
         }
     }
 }
@@ -95,22 +112,45 @@ impl<P: Platform> Drop for Ticket<P> {
 }
 
 impl<P: Platform> Shared<P> {
-    /// The scheduler's counters, by class.
+    /// This handle, with its I/O scheduled on `device`: see [`corelog_io::File::device`].
+    pub(crate) fn on_device(mut self, device: u64) -> Self {
+        let new = || Scheduler::new(&self.inner.devices, device, self.inner.limits.flying_bytes);
+        self.scheduler =
+            Rc::clone(self.inner.schedulers.borrow_mut().entry(device).or_insert_with(new));
+        self
+    }
+
+    /// The scheduler's counters by class, summed over all devices.
     pub fn io_queues(&self) -> Vec<(IoClass, IoQueueStats)> {
-        self.inner.scheduler.queue.borrow().stats(self.monotonic_us())
+        let mut sums = class::TABLE.map(|row| (row.0, IoQueueStats::default())).to_vec();
+        for scheduler in self.inner.schedulers.borrow().values() {
+            scheduler.queue.borrow().add_stats(&mut sums, self.monotonic_us());
+        }
+        sums
     }
 
     /// Bytes of segment writes in flight.
     pub fn bytes_in_flight(&self) -> usize {
-        self.inner.scheduler.queue.borrow().segment_bytes
+        self.inner
+            .schedulers
+            .borrow()
+            .values()
+            .map(|scheduler| scheduler.queue.borrow().segment_bytes)
+            .sum()
     }
 
     pub(crate) fn capacity(&self) -> Capacity {
-        self.inner.scheduler.queue.borrow().device.capacity
+        self.scheduler.queue.borrow().lease.capacity()
     }
 
+    /// The cost that the device completes in about 5 ms.
     fn budget(&self) -> usize {
-        self.inner.scheduler.queue.borrow().device.budget
+        self.scheduler.queue.borrow().lease.estimate.base_budget
+    }
+
+    /// This shard's share of it.
+    fn share(&self) -> usize {
+        self.budget() / self.scheduler.queue.borrow().lease.estimate.active
     }
 
     fn monotonic_us(&self) -> u64 {
@@ -120,21 +160,21 @@ impl<P: Platform> Shared<P> {
     /// The longest sequential request that does not delay others for long: a power of two.
     pub(crate) fn request_bytes(&self) -> usize {
         match self.budget() {
-            device::BUDGET_INITIAL.. => 1 << 30,
+            estimate::BUDGET_INITIAL.. => 1 << 30,
             budget => 1 << (budget / 2).max(REQUEST_BYTES_MIN).ilog2(),
         }
     }
 
     /// The same for a read.
     pub(crate) fn read_bytes(&self) -> usize {
-        let limit = self.inner.scheduler.queue.borrow().read_limit(self.monotonic_us());
+        let limit = self.scheduler.queue.borrow().read_limit(self.monotonic_us());
         self.request_bytes().min(1 << limit.ilog2())
     }
 
     /// True if enough reads wait to keep the device busy without reading further ahead.
     pub(super) fn has_read_backlog(&self) -> bool {
-        let queue = self.inner.scheduler.queue.borrow();
-        queue.waiting_poll_bytes >= queue.device.budget.min(queue.read_limit(self.monotonic_us()))
+        let queue = self.scheduler.queue.borrow();
+        queue.waiting_poll_bytes >= self.budget().min(queue.read_limit(self.monotonic_us()))
     }
 
     /// Queues a request when called. An urgent one, whose poll already holds buffers, is the first of its class.
@@ -145,14 +185,14 @@ impl<P: Platform> Shared<P> {
         is_urgent: bool,
     ) -> impl Future<Output = Option<Ticket<P>>> + use<P> {
         let (request, now_us) = (Request { class, transfer, bytes }, self.monotonic_us());
-        let admitted = if self.inner.scheduler.queue.borrow().is_open(transfer, now_us) {
+        let admitted = if self.scheduler.queue.borrow_mut().admit(request, now_us) {
             Ok(request)
         } else {
             let (promise, ticket) = Promise::new();
             self.enqueue(request, is_urgent, Waiter::Task(promise));
             Err(ticket)
         };
-        let admitted = admitted.map(|request| self.start(request, now_us));
+        let admitted = admitted.map(|request| self.start(request, request.lane(), now_us));
         async move {
             match admitted {
                 Ok(ticket) => Some(ticket),
@@ -177,37 +217,39 @@ impl<P: Platform> Shared<P> {
     /// Waits until the kernel has the reads that started last. Call it before verifying a window, or the
     /// device is idle meanwhile.
     pub(crate) async fn reads_sent(&self) {
-        if self.inner.scheduler.read_in.get() == Some(self.platform().spawn().turns()) {
+        if self.scheduler.read_in.get() == Some(self.platform().spawn().turns()) {
             self.platform().spawn().turn_to_io().await;
         }
     }
 
-    fn start(&self, request: Request, now_us: u64) -> Ticket<P> {
-        let scheduler = &self.inner.scheduler;
+    fn start(&self, request: Request, lane: usize, now_us: u64) -> Ticket<P> {
+        let scheduler = &self.scheduler;
         if request.transfer == Transfer::Read {
             scheduler.read_in.set(Some(self.platform().spawn().turns()));
         }
         Ticket {
             shared: self.clone(),
-            started: Some(scheduler.queue.borrow_mut().start(request, now_us)),
+            started: Some(scheduler.queue.borrow_mut().start(request, lane, now_us)),
         }
     }
 
     fn enqueue(&self, request: Request, is_urgent: bool, waiter: Waiter<P>) {
-        let scheduler = &self.inner.scheduler;
+        let scheduler = &self.scheduler;
         scheduler.queue.borrow_mut().push(request, is_urgent, waiter, self.monotonic_us());
-        if !scheduler.is_ticking.replace(true) {
-            self.platform().spawn().spawn(self.clone().tick());
+        if !scheduler.is_served.replace(true) {
+            self.platform().spawn().spawn(self.clone().serve());
         }
     }
 
     fn dispatch(&self, now_us: u64) {
         loop {
-            let next = self.inner.scheduler.queue.borrow_mut().pop(now_us);
+            let next = self.scheduler.queue.borrow_mut().pop(now_us, Waiter::grown);
             match next {
-                Some((request, Waiter::Task(promise))) => promise.give(self.start(request, now_us)),
+                Some((request, Waiter::Task(promise))) => {
+                    promise.give(self.start(request, request.lane(), now_us))
+                }
                 Some((request, Waiter::Writer(writer))) => {
-                    writer::resume(&writer, Turn::Write(request.class))
+                    writer::resume(&writer, Turn::Write(request.lane()))
                 }
                 None if let Some(writer) = self.next_held() => {
                     writer::resume(&writer, Turn::Append)
@@ -217,14 +259,23 @@ impl<P: Platform> Shared<P> {
         }
     }
 
-    /// Runs while requests wait. Appends are held only while writes wait.
-    async fn tick(self) {
-        let scheduler = &self.inner.scheduler;
-        while scheduler.is_ticking.get() {
-            self.platform().clock().sleep(TICK).await;
-            scheduler.queue.borrow_mut().tick();
+    /// Runs while requests wait: collects the device's grants and checks for hung requests. Appends are held
+    /// only while writes wait.
+    async fn serve(self) {
+        let scheduler = &self.scheduler;
+        while scheduler.is_served.get() {
+            let mut period =
+                pin!(self.platform().clock().sleep(Duration::from_micros(device::PERIOD_US[0])));
+            poll_fn(|cx| {
+                scheduler.queue.borrow_mut().lease.listen(Some(cx.waker()));
+                self.dispatch(self.monotonic_us());
+                period.as_mut().poll(cx)
+            })
+            .await;
+            scheduler.queue.borrow_mut().tick(self.monotonic_us());
             self.dispatch(self.monotonic_us());
-            scheduler.is_ticking.set(!scheduler.queue.borrow().is_empty());
+            scheduler.is_served.set(!scheduler.queue.borrow().is_empty());
         }
+        scheduler.queue.borrow_mut().lease.listen(None);
     }
 }

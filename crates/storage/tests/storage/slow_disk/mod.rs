@@ -1,7 +1,9 @@
-//! One shard on a simulated disk with limited IOPS and bandwidth. All times are virtual.
+//! Shards on a simulated disk with limited IOPS and bandwidth. All times are virtual.
 
 mod journal;
+mod rolls;
 mod scheduler;
+mod shards;
 
 use std::cell::{Cell, RefCell};
 use std::ops::Range;
@@ -11,7 +13,8 @@ use std::time::Duration;
 use corelog_io::sim::{Sim, SimPlatform};
 use corelog_io::{Clock, IoOp, Platform, Spawn};
 use corelog_storage::{
-    Ack, IoClass, IoQueueStats, Journal, JournalConfig, LogConfig, Place, Shared, SharedLimits,
+    Ack, Devices, IoClass, IoQueueStats, Journal, JournalConfig, LogConfig, Place, Shared,
+    SharedLimits,
 };
 
 use crate::common::*;
@@ -21,7 +24,7 @@ const IOPS: u64 = 1_500;
 const BANDWIDTH: u64 = 64_000_000;
 
 struct Shard {
-    sim: Sim,
+    sim: Rc<Sim>,
     shared: Shared<SimPlatform>,
     journal: Journal<SimPlatform>,
     logs: Vec<Log>,
@@ -33,10 +36,17 @@ type Latencies = Rc<RefCell<Vec<u128>>>;
 
 impl Shard {
     fn new(partitions: u64, iops: u64) -> Shard {
-        let sim = Sim::new(partitions);
-        let shared = Shared::new(
+        let shard = Shard::on(Rc::new(Sim::new(partitions)), &Devices::default(), 0..partitions);
+        shard.sim.disk().set_throughput(iops, BANDWIDTH);
+        shard
+    }
+
+    /// A shard whose partitions are in `/p<number>`.
+    fn on(sim: Rc<Sim>, devices: &Devices, partitions: Range<u64>) -> Shard {
+        let shared = Shared::with_devices(
             sim.platform().clone(),
             SharedLimits { cache_bytes: 8 << 20, ..SharedLimits::default() },
+            devices.clone(),
         );
         let journal = Journal::new(shared.clone(), |notice| panic!("{notice:?}"));
         let open = |incarnation| {
@@ -45,8 +55,7 @@ impl Shard {
                 Log::open_journaled(shared.clone(), journal.clone(), place, LogConfig::default());
             sim.run(opening).unwrap().0
         };
-        let logs = (0..partitions).map(open).collect();
-        sim.disk().set_throughput(iops, BANDWIDTH);
+        let logs = partitions.map(open).collect();
         Shard { sim, shared, journal, logs, is_stopped: Rc::default() }
     }
 

@@ -1,0 +1,198 @@
+//! Learns from completions how much a device should have in flight. No I/O.
+//!
+//! The budget is the cost that the device completes within the horizon. Latency below the horizon therefore
+//! raises it, and latency above lowers it.
+
+use super::request::{OPERATION_BYTES, Request, Transfer};
+
+const BUDGET_MIN: usize = 256 << 10;
+pub(super) const BUDGET_INITIAL: usize = 4 << 20;
+/// Per active shard.
+const BUDGET_MAX: usize = 32 << 20;
+/// The base horizon is twice the latency of the idle device, within these bounds.
+const HORIZON_US: [u64; 2] = [5_000, 50_000];
+/// The second and the third active shard each extend it by this much. Capacity that passes between threads
+/// is unused while they wait for a CPU.
+const HANDOVER_US: u64 = 5_000;
+/// A round of measurement has at least this much busy time and this many requests.
+const ROUND_US: u64 = 20_000;
+const ROUND_REQUESTS: u64 = 4;
+/// The best of this many rounds counts, because a shard without a CPU looks like a slow device.
+const ROUNDS: usize = 4;
+/// Limits that were not confirmed for this long are measured again.
+const LIMITS_FOR_US: u64 = 600_000_000;
+
+/// A shard's share of what the device delivered when it was last the bottleneck.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Capacity {
+    /// With small requests.
+    pub(crate) requests_per_second: Option<f64>,
+    /// With large requests.
+    pub(crate) bytes_per_second: Option<f64>,
+    /// The moving average of the latency of the shard's recent writes.
+    pub(crate) write_us: u64,
+}
+
+/// What is known about a device. Each shard works with a recent copy.
+#[derive(Clone, Copy)]
+pub(super) struct Estimate {
+    /// The cost that all shards together may have in flight.
+    pub(super) budget: usize,
+    /// The same for the base horizon. It measures the device's speed, whatever the number of shards.
+    pub(super) base_budget: usize,
+    /// Shards that used the device recently; at least one.
+    pub(super) active: usize,
+    requests_per_second: Option<f64>,
+    bytes_per_second: Option<f64>,
+    /// The lowest latency of a small request: of any, and of a synced write. It is unknown until one had
+    /// the device to itself.
+    idle_us: [Option<u64>; 2],
+}
+
+impl Default for Estimate {
+    fn default() -> Self {
+        Estimate {
+            budget: BUDGET_INITIAL,
+            base_budget: BUDGET_INITIAL,
+            active: 1,
+            requests_per_second: None,
+            bytes_per_second: None,
+            idle_us: [None; 2],
+        }
+    }
+}
+
+impl Estimate {
+    pub(super) fn capacity(&self, write_us: u64) -> Capacity {
+        let share = |rate: f64| rate / self.active as f64;
+        Capacity {
+            requests_per_second: self.requests_per_second.map(share),
+            bytes_per_second: self.bytes_per_second.map(share),
+            write_us,
+        }
+    }
+
+    /// The sample of one completed request. `was_alone` if its shard had no other in flight.
+    pub(super) fn sample(&self, request: Request, latency_us: u64, was_alone: bool) -> Sample {
+        let is_synced = request.transfer == Transfer::SyncedWrite;
+        let idle_us = self.idle_us[usize::from(is_synced)].or(self.idle_us[0]);
+        let base_us = (2 * idle_us.unwrap_or(0)).clamp(HORIZON_US[0], HORIZON_US[1]);
+        let handovers = if request.gains_by_waiting() { 0 } else { self.active.min(3) as u64 - 1 };
+        let horizon = |us: u64| Horizon { us, by_cost: us * request.cost() as u64 };
+        let lone_us = (was_alone && request.is_small()).then_some(latency_us);
+        Sample {
+            requests: 1,
+            bytes: request.bytes as u64,
+            latency_us,
+            slowest_us: latency_us,
+            horizons: [base_us + handovers * HANDOVER_US, base_us].map(horizon),
+            lone_us: [lone_us, lone_us.filter(|_| is_synced)],
+            ..Sample::default()
+        }
+    }
+}
+
+/// The sum of requests' horizons, plain and weighted by their cost.
+#[derive(Clone, Copy, Default)]
+struct Horizon {
+    us: u64,
+    by_cost: u64,
+}
+
+/// Sums over completed requests.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Sample {
+    pub(super) busy_us: u64,
+    pub(super) had_queue: bool,
+    pub(super) slowest_us: u64,
+    requests: u64,
+    bytes: u64,
+    latency_us: u64,
+    /// For the budget and for the base budget.
+    horizons: [Horizon; 2],
+    /// Candidates for [`Estimate::idle_us`].
+    lone_us: [Option<u64>; 2],
+}
+
+fn lowest(one: Option<u64>, other: Option<u64>) -> Option<u64> {
+    one.into_iter().chain(other).min()
+}
+
+impl Sample {
+    pub(super) fn add(&mut self, other: &Sample) {
+        self.busy_us += other.busy_us;
+        self.had_queue |= other.had_queue;
+        self.slowest_us = self.slowest_us.max(other.slowest_us);
+        self.requests += other.requests;
+        self.bytes += other.bytes;
+        self.latency_us += other.latency_us;
+        for (sum, part) in self.horizons.iter_mut().zip(other.horizons) {
+            sum.us += part.us;
+            sum.by_cost = sum.by_cost.saturating_add(part.by_cost);
+        }
+        self.lone_us = [0, 1].map(|kind| lowest(self.lone_us[kind], other.lone_us[kind]));
+    }
+
+    fn is_saturated(&self) -> bool {
+        let is_loaded = self.had_queue || self.latency_us >= 2 * self.busy_us;
+        is_loaded && 3 * self.latency_us > self.horizons[1].us
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Estimator {
+    pub(super) estimate: Estimate,
+    saturated_us: u64,
+    round: Sample,
+    /// The last rounds, each with the two budgets that it supports.
+    rounds: [(Sample, [usize; 2]); ROUNDS],
+}
+
+impl Estimator {
+    /// Adds a shard's sample. `is_alone` if no other shard has requests in flight. True if the round is complete.
+    pub(super) fn add(&mut self, sample: &Sample, is_alone: bool) -> bool {
+        for (idle_us, lone_us) in self.estimate.idle_us.iter_mut().zip(sample.lone_us) {
+            *idle_us = lowest(*idle_us, lone_us.filter(|_| is_alone || idle_us.is_some()));
+        }
+        self.round.add(sample);
+        // A round that ended between completions would understate the rate.
+        sample.requests > 0
+            && self.round.busy_us >= ROUND_US
+            && self.round.requests >= ROUND_REQUESTS
+    }
+
+    pub(super) fn end_round(&mut self, active: usize, now_us: u64) {
+        let (round, estimate) = (std::mem::take(&mut self.round), &mut self.estimate);
+        estimate.active = active.max(1);
+        self.rounds.rotate_right(1);
+        self.rounds[0].0 = round;
+        for (at, budget) in
+            [&mut estimate.budget, &mut estimate.base_budget].into_iter().enumerate()
+        {
+            let horizon = round.horizons[at];
+            // A device that keeps up has not shown its limit.
+            let least = if round.latency_us < horizon.us { *budget } else { BUDGET_MIN };
+            let supported = (horizon.by_cost / round.busy_us) as usize;
+            self.rounds[0].1[at] = supported.max(least).min(BUDGET_MAX * estimate.active);
+            *budget = self.rounds.iter().map(|round| round.1[at]).fold(0, usize::max);
+        }
+        if self.rounds.iter().all(|round| round.0.is_saturated()) {
+            self.saturated_us = now_us;
+            self.learn_capacity();
+        } else if now_us.saturating_sub(self.saturated_us) > LIMITS_FOR_US {
+            (estimate.requests_per_second, estimate.bytes_per_second) = (None, None);
+        }
+    }
+
+    fn learn_capacity(&mut self) {
+        let mut sum = Sample::default();
+        self.rounds.iter().for_each(|round| sum.add(&round.0));
+        let (known, amount) = match (sum.bytes / sum.requests) as usize / OPERATION_BYTES {
+            0 => (&mut self.estimate.requests_per_second, sum.requests),
+            1..8 => return,
+            _ => (&mut self.estimate.bytes_per_second, sum.bytes),
+        };
+        let rate = amount as f64 * 1e6 / sum.busy_us as f64;
+        *known = Some(known.map_or(rate, |known| known + (rate - known) / 8.0));
+    }
+}

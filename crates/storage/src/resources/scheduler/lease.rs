@@ -1,0 +1,196 @@
+//! A shard's part of a device's budget. No I/O.
+//!
+//! Each grant comes with a lease for further requests, and completions are reported in amounts of the same
+//! size. The faster the device, the larger the lease, so the rate at which its lock is taken stays low.
+
+use std::sync::{Arc, Mutex};
+use std::task::Waker;
+
+use super::class::IoClass;
+use super::device::{Bid, Completed, Device, lock};
+use super::estimate::{Capacity, Estimate};
+use super::request::{Request, Transfer};
+
+/// A lease and its copy of the estimate expire after this long.
+const LEASE_US: u64 = 5_000;
+
+/// A request in flight.
+pub(super) struct Started {
+    pub(super) request: Request,
+    at_us: u64,
+    generation: u64,
+    was_alone: bool,
+}
+
+/// Sums over requests in flight.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Load {
+    cost: usize,
+    pub(super) read_bytes: usize,
+    pub(super) write_bytes: usize,
+    pub(super) awaited_bytes: usize,
+}
+
+impl Load {
+    fn count(&mut self, request: Request, apply: fn(&mut usize, usize)) {
+        apply(&mut self.cost, request.cost());
+        match request.transfer {
+            Transfer::Read => apply(&mut self.read_bytes, request.bytes),
+            _ => apply(&mut self.write_bytes, request.bytes),
+        }
+        if request.class == IoClass::Awaited {
+            apply(&mut self.awaited_bytes, request.bytes);
+        }
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Lease {
+    pub(super) estimate: Estimate,
+    /// The latest start of a request in virtual time, on any shard.
+    pub(super) virtual_time: u64,
+    device: Arc<Mutex<Device>>,
+    member: usize,
+    /// The cost that may still be started, and the size of the lease.
+    credit: usize,
+    size: usize,
+    expires_us: u64,
+    /// The device counts requests of this shard.
+    is_counted: bool,
+    /// The bid that waits at the device, and the task that a grant wakes.
+    bid: Option<Bid>,
+    waker: Option<Waker>,
+    /// Of this generation and the previous one. Older requests are hung, and do not count.
+    loads: [Load; 2],
+    generation: u64,
+    completed: Completed,
+    busy_since_us: u64,
+    write_us: u64,
+    /// Empty; kept for its memory.
+    woken: Vec<Waker>,
+}
+
+impl Lease {
+    pub(super) fn new(device: Arc<Mutex<Device>>) -> Self {
+        let mut lease = Lease::default();
+        lease.member = lock(&device).join();
+        lease.device = device;
+        lease
+    }
+
+    pub(super) fn capacity(&self) -> Capacity {
+        self.estimate.capacity(self.write_us)
+    }
+
+    pub(super) fn load(&self, of: fn(&Load) -> usize) -> usize {
+        self.loads.iter().map(of).sum()
+    }
+
+    /// Sets the task that a grant wakes. The next call asks the device, because one may have arrived.
+    pub(super) fn listen(&mut self, waker: Option<&Waker>) {
+        (self.waker, self.expires_us) = (waker.cloned(), 0);
+    }
+
+    /// Notes a request that has to wait. The first of a lane may make a better bid than the current one.
+    pub(super) fn queued(&mut self, is_first: bool) {
+        self.completed.sample.had_queue = true;
+        if let Some(waker) = self.waker.as_ref().filter(|_| is_first && self.bid.is_some()) {
+            waker.wake_by_ref();
+        }
+    }
+
+    fn is_report_due(&self, now_us: u64) -> bool {
+        let has_become_idle = self.completed.cost > 0 && self.load(|load| load.cost) == 0;
+        now_us >= self.expires_us
+            || self.completed.cost > self.size
+            || (has_become_idle && self.is_counted)
+    }
+
+    /// True if the request may start. Otherwise its bid waits at the device.
+    pub(super) fn acquire(&mut self, bid: Bid, now_us: u64) -> bool {
+        if self.is_report_due(now_us) || (self.credit < bid.cost && self.bid != Some(bid)) {
+            self.exchange(Some(bid), now_us);
+        }
+        self.credit >= bid.cost
+    }
+
+    /// No request is ready: returns what other shards can use.
+    pub(super) fn release(&mut self, now_us: u64) {
+        if self.is_report_due(now_us) || self.bid.is_some() || self.credit > self.size {
+            self.exchange(None, now_us);
+        }
+    }
+
+    /// See [`Device::tick`].
+    pub(super) fn tick(&mut self, now_us: u64) -> bool {
+        let is_probing = lock(&self.device).tick(now_us);
+        self.exchange(self.bid, now_us);
+        is_probing
+    }
+
+    /// Reports to the device, replaces the bid and renews the lease.
+    fn exchange(&mut self, bid: Option<Bid>, now_us: u64) {
+        let mut device = lock(&self.device);
+        self.loads = match device.generation - self.generation {
+            0 => self.loads,
+            1 => [Load::default(), self.loads[0]],
+            _ => Default::default(),
+        };
+        self.generation = device.generation;
+        self.virtual_time = self.virtual_time.max(device.virtual_time);
+        device.virtual_time = self.virtual_time;
+        let cost = self.loads.map(|load| load.cost);
+        device.report(self.member, std::mem::take(&mut self.completed), cost, now_us);
+        let is_granted = device.bid(self.member, bid, self.waker.as_ref(), &mut self.woken);
+        (self.estimate, self.size) = (device.estimate(), device.lease());
+        drop(device);
+        self.credit = match bid {
+            Some(bid) if is_granted => bid.cost + self.size,
+            Some(_) => 0,
+            None => self.credit.min(self.size),
+        };
+        self.bid = bid.filter(|_| !is_granted);
+        self.is_counted = is_granted || cost != [0; 2];
+        self.expires_us = now_us + LEASE_US;
+        self.woken.drain(..).for_each(Waker::wake);
+    }
+
+    pub(super) fn start(&mut self, request: Request, now_us: u64) -> Started {
+        let was_alone = self.load(|load| load.cost) == 0;
+        if was_alone {
+            self.busy_since_us = now_us;
+        }
+        self.loads[0].count(request, |sum, part| *sum += part);
+        // A probe has no grant.
+        if request.cost() > self.credit {
+            self.expires_us = 0;
+        }
+        self.credit = self.credit.saturating_sub(request.cost());
+        Started { request, at_us: now_us, generation: self.generation, was_alone }
+    }
+
+    /// A request has completed at `now_us`, or was abandoned.
+    pub(super) fn end(&mut self, started: &Started, now_us: Option<u64>) {
+        let request = started.request;
+        if let Some(load) = self.loads.get_mut((self.generation - started.generation) as usize) {
+            load.count(request, |sum, part| *sum -= part);
+        }
+        self.completed.cost += request.cost();
+        let Some(now_us) = now_us else { return };
+        let oldest = self.completed.oldest_generation.get_or_insert(started.generation);
+        *oldest = started.generation.min(*oldest);
+        let latency_us = now_us.saturating_sub(started.at_us);
+        if request.transfer != Transfer::Read {
+            self.write_us = (15 * self.write_us + latency_us) / 16;
+        }
+        let mut sample = self.estimate.sample(request, latency_us, started.was_alone);
+        sample.busy_us = now_us.saturating_sub(std::mem::replace(&mut self.busy_since_us, now_us));
+        self.completed.sample.add(&sample);
+    }
+}
+
+impl Drop for Lease {
+    fn drop(&mut self) {
+        self.exchange(None, self.busy_since_us);
+    }
+}

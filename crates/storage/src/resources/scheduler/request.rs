@@ -1,0 +1,73 @@
+//! A read or write, what it costs the device, and the lane in which it waits.
+
+use super::class::{CLASSES, IoClass};
+
+/// A request costs its bytes and this many more. Cloud volumes charge about as much for an operation.
+pub(super) const OPERATION_BYTES: usize = 32 << 10;
+/// One lane per class, and one in which small awaited writes pass large ones.
+pub(super) const LANES: usize = CLASSES + 1;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Transfer {
+    Read,
+    Write,
+    /// A write that is durable when it completes.
+    SyncedWrite,
+}
+
+impl Transfer {
+    pub(crate) fn write(is_synced: bool) -> Self {
+        if is_synced { Transfer::SyncedWrite } else { Transfer::Write }
+    }
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Request {
+    pub(crate) class: IoClass,
+    pub(crate) transfer: Transfer,
+    pub(crate) bytes: usize,
+}
+
+impl Request {
+    pub(super) fn cost(self) -> usize {
+        match self.transfer {
+            // Most of its time is a flush, which concurrent writes share.
+            Transfer::SyncedWrite => self.bytes + OPERATION_BYTES / 8,
+            _ => self.bytes + OPERATION_BYTES,
+        }
+    }
+
+    /// How far it advances its lane's virtual time.
+    pub(super) fn duration(self) -> u64 {
+        self.cost() as u64 / self.class.weight()
+    }
+
+    pub(super) fn is_small(self) -> bool {
+        self.bytes <= OPERATION_BYTES
+    }
+
+    /// True if waiting saves the device work, because later batches join the write.
+    pub(super) fn gains_by_waiting(self) -> bool {
+        self.is_small()
+            && self.transfer == Transfer::Write
+            && matches!(self.class, IoClass::Buffered | IoClass::Journal)
+    }
+
+    pub(super) fn lane(self) -> usize {
+        if self.class == IoClass::Awaited && self.is_small() {
+            CLASSES
+        } else {
+            self.class as usize
+        }
+    }
+
+    pub(super) fn poll_bytes(self) -> usize {
+        if matches!(self.class, IoClass::Poll | IoClass::ReadAhead) { self.bytes } else { 0 }
+    }
+
+    pub(super) fn segment_bytes(self) -> usize {
+        let is_segment =
+            matches!(self.class, IoClass::Awaited | IoClass::Buffered | IoClass::Drain);
+        if is_segment { self.bytes } else { 0 }
+    }
+}

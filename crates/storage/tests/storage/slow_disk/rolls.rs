@@ -1,0 +1,23 @@
+//! Segment rolls on a device with a large write cache.
+
+use super::*;
+
+#[test]
+fn no_append_waits_until_a_whole_segment_is_flushed() {
+    let sim = Sim::new(1);
+    sim.disk().set_throughput(100_000, 2_000_000_000);
+    sim.disk().set_flush_rate(500_000_000);
+    sim.run(async {
+        let config = LogConfig { segment_bytes: 192 << 20, ..LogConfig::default() };
+        let (log, bytes) = (open(sim.platform(), config).await, batch(1, &[1_000_000]));
+        let mut slowest = Duration::ZERO;
+        while log.stats().segments < 2 {
+            let began = sim.clock().elapsed();
+            append_wait(&log, &bytes, Ack::Appended).await;
+            slowest = slowest.max(sim.clock().elapsed() - began);
+        }
+        assert!(slowest < Duration::from_millis(60), "{slowest:?}");
+        // Flushing alone takes 403 ms.
+        assert!(sim.clock().elapsed() < Duration::from_millis(500), "{:?}", sim.clock().elapsed());
+    });
+}

@@ -1,0 +1,163 @@
+//! Up to 64 shards on one device, and shards with two devices.
+
+use corelog_io::sim::Fault;
+
+use super::*;
+
+/// A default cloud volume.
+const VOLUME: (u64, u64) = (3_000, 125 << 20);
+
+struct Server {
+    sim: Rc<Sim>,
+    shards: Vec<Shard>,
+    /// Partitions per shard for the load. One more is for the durable producer.
+    each: usize,
+}
+
+impl Server {
+    fn new(shards: usize, partitions: usize) -> Server {
+        let (sim, devices) = (Rc::new(Sim::new(shards as u64)), Devices::default());
+        let each = partitions.div_ceil(shards);
+        let first = |shard: usize| (shard * (each + 1)) as u64;
+        let shards = (0..shards)
+            .map(|at| Shard::on(Rc::clone(&sim), &devices, first(at)..first(at + 1)))
+            .collect();
+        sim.disk().set_throughput(VOLUME.0, VOLUME.1);
+        Server { sim, shards, each }
+    }
+
+    /// One producer of 500 KB batches per partition.
+    fn bulk(&self, ack: Ack) {
+        for shard in &self.shards {
+            (0..self.each).for_each(|at| _ = shard.produce(at..at + 1, 500_000, ack, 200));
+        }
+    }
+
+    /// Runs for `millis`. Returns the median latency of a small durable append, and each shard's bytes written.
+    fn measure(&self, millis: u64) -> (u128, Vec<u64>) {
+        let written = || self.shards.iter().map(|shard| shard.shared.counts().bytes_written);
+        let before: Vec<_> = written().collect();
+        let durable = self.shards[0].produce(self.each..self.each + 1, 100, Ack::Durable, 200);
+        self.shards[0].run(millis);
+        let mut latencies = durable.take();
+        latencies.sort_unstable();
+        let median = latencies.get(latencies.len() / 2).copied().unwrap_or(u128::MAX);
+        (median, written().zip(before).map(|(after, before)| after - before).collect())
+    }
+
+    fn in_flight(&self) -> usize {
+        self.shards.iter().map(|shard| shard.shared.bytes_in_flight()).sum()
+    }
+}
+
+#[test]
+fn bulk_producers_fill_the_device_without_delaying_a_small_append() {
+    for (shards, ack) in
+        [(1, Ack::Written), (8, Ack::Appended), (24, Ack::Written), (64, Ack::Appended)]
+    {
+        let server = Server::new(shards, 32);
+        server.bulk(ack);
+        server.shards[0].run(600);
+        let (median, written) = server.measure(500);
+        let percent = 200 * written.iter().sum::<u64>() / VOLUME.1;
+        assert!(median <= 60 && percent >= 90, "{shards} shards: {median} ms, {percent} %");
+    }
+}
+
+#[test]
+fn scattered_single_appends_keep_their_rate_and_a_short_queue() {
+    for shards in [8, 64] {
+        let server = Server::new(shards, 256);
+        let produce = |shard: &Shard| {
+            shard.run(1);
+            shard.produce(0..server.each, 1_000, Ack::Appended, 250 * shards as u64)
+        };
+        let sends: Vec<_> = server.shards.iter().map(produce).collect();
+        let sent = || sends.iter().map(|latencies| latencies.take().len()).sum::<usize>();
+        server.shards[0].run(1_000);
+        sent();
+        let (median, _) = server.measure(1_000);
+        // The write and the sync each wait for the device once.
+        let sent = sent();
+        assert!(median <= 2 * 8 && sent >= 3_900, "{shards} shards: {median} ms, {sent} sends");
+    }
+}
+
+#[test]
+fn latency_settles_after_the_device_gets_ten_times_slower() {
+    for shards in [1, 64] {
+        let server = Server::new(shards, 8);
+        server.bulk(Ack::Appended);
+        server.shards[0].run(600);
+        server.sim.disk().set_throughput(VOLUME.0 / 10, VOLUME.1 / 10);
+        server.shards[0].run(2_000);
+        let (median, _) = server.measure(1_000);
+        // One bulk write takes 40 ms now.
+        assert!(median <= 130, "{shards} shards: {median} ms");
+        assert!(server.in_flight() <= 1 << 20, "{shards} shards: {}", server.in_flight());
+    }
+}
+
+#[test]
+fn a_very_slow_device_is_not_taken_for_a_hung_one() {
+    let server = Server::new(32, 32);
+    server.sim.disk().set_throughput(100, 4 << 20);
+    server.bulk(Ack::Written);
+    server.shards[0].run(4_000);
+    for _ in 0..10 {
+        server.shards[0].run(100);
+        assert!(server.in_flight() <= 2 << 20, "{}", server.in_flight());
+    }
+}
+
+#[test]
+fn shards_get_equal_shares_whatever_their_load() {
+    let server = Server::new(8, 64);
+    for (number, shard) in server.shards.iter().enumerate() {
+        (0..=number).for_each(|at| _ = shard.produce(at..at + 1, 300_000, Ack::Appended, 200));
+    }
+    server.shards[0].run(500);
+    let (_, written) = server.measure(1_000);
+    let (least, most) = (written.iter().min().unwrap(), written.iter().max().unwrap());
+    assert!(10 * least >= 8 * most, "{written:?}");
+}
+
+#[test]
+fn a_hung_file_of_an_idle_shard_does_not_keep_the_budget() {
+    let server = Server::new(2, 2);
+    server.sim.disk().inject(Fault::stall().of(IoOp::Write).on("/p2/").for_ever());
+    append(&server.shards[1].logs[0], &batch(1, &[4_000_000]), Ack::Written);
+    server.shards[0].run(100);
+    server.shards[0].produce(0..1, 500_000, Ack::Appended, 200);
+    server.shards[0].run(500);
+    let (_, rate) = server.shards[0].run(300);
+    assert!(rate > VOLUME.1 * 8 / 10, "{rate}");
+}
+
+#[test]
+fn a_slow_or_hung_second_device_does_not_delay_the_first() {
+    for is_hung in [false, true] {
+        let sim = Rc::new(Sim::new(2));
+        sim.disk().buffers().set_limit(48 << 20);
+        sim.disk().add_device("/", 100, 4 << 20);
+        sim.disk().add_device("/p0", VOLUME.0, VOLUME.1);
+        let shard = Shard::on(sim, &Devices::default(), 0..9);
+        for number in 1..9 {
+            if is_hung {
+                shard
+                    .sim
+                    .disk()
+                    .inject(Fault::stall().of(IoOp::Write).on(format!("/p{number}/")).for_ever());
+            }
+            shard.produce(number..number + 1, 8_000_000, Ack::Written, 200);
+        }
+        shard.run(3_000);
+        let latencies = shard.produce(0..1, 100_000, Ack::Durable, 200);
+        shard.run(300);
+        let latencies = latencies.take();
+        assert!(
+            latencies.len() > 80 && latencies.iter().all(|millis| *millis <= 10),
+            "{latencies:?}"
+        );
+    }
+}
