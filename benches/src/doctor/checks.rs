@@ -36,6 +36,7 @@ pub(super) fn checks(facts: &Facts) -> Vec<Check> {
         runtime("runtime ring", facts.trial.on_ring.as_ref(), "it needs Linux 5.13 or newer"),
         runtime("runtime glommio", facts.trial.on_glommio.as_ref(), "use the ring runtime"),
         write_cache(facts),
+        sync_methods(facts),
         scheduler(machine),
         space(machine),
         memlock(facts),
@@ -231,6 +232,22 @@ fn write_cache(facts: &Facts) -> Check {
         );
     }
     check(name, Standing::Fit, found)
+}
+
+fn sync_methods(facts: &Facts) -> Check {
+    let (name, mut medians) = ("sync methods", Vec::new());
+    for (method, median_us) in &facts.trial.sync_methods {
+        match median_us {
+            Ok(us) => medians.push(format!("{} {us:.0} us", method.name())),
+            Err(error) => {
+                return check(name, Standing::Unknown, format!("{} failed: {error}", method.name()));
+            }
+        }
+    }
+    match medians.is_empty() {
+        true => check(name, Standing::Unknown, "not tested"),
+        false => check(name, Standing::Fit, format!("a durable append: {}", medians.join(", "))),
+    }
 }
 
 fn scheduler(machine: &Machine) -> Check {

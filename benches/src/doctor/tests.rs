@@ -52,7 +52,15 @@ fn fit() -> Facts {
     };
     let ring = Ring::Works { synced_p50_us: 40.0, registered_buffers: true };
     let works = || Some(Ok(()));
-    Facts { machine, trial: Trial { ring, engine: works(), on_ring: works(), on_glommio: works() } }
+    let sync_methods = corelog::machine::SyncMethod::ALL
+        .iter()
+        .copied()
+        .zip([4000.0, 4100.0, 300.0].map(Ok))
+        .collect();
+    Facts {
+        machine,
+        trial: Trial { ring, engine: works(), on_ring: works(), on_glommio: works(), sync_methods },
+    }
 }
 
 fn judged(facts: &Facts) -> BTreeMap<&'static str, Check> {
@@ -65,6 +73,12 @@ fn a_fit_machine_is_fit_without_a_word_of_advice() {
     for check in checks(&facts) {
         assert_eq!((check.standing, &check.advice), (Standing::Fit, &None), "{check:?}");
     }
+}
+
+#[test]
+fn sync_methods_are_shown_side_by_side() {
+    let found = &judged(&fit())["sync methods"].found;
+    assert_eq!(found, "a durable append: dsync 4000 us, write+fdatasync 4100 us, thread 300 us");
 }
 
 #[test]

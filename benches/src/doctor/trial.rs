@@ -1,12 +1,14 @@
 //! The disk itself, tried: a raw ring's synced writes, and the engine's whole way of a batch.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use corelog::machine::Runtime;
+use corelog::machine::{Runtime, SyncMethod};
 
 use crate::ceiling::{Ceiling, CeilingError, Step};
 use crate::content::{BatchId, Content, Outbox};
 use crate::interrupt::Interrupt;
+use crate::latency::Latency;
+use crate::micro::{self, OneShard};
 use crate::outstanding::Outstanding;
 use crate::place::Place;
 use crate::subject::engine::Corelog;
@@ -26,6 +28,8 @@ pub(super) struct Trial {
     pub(super) on_ring: Option<Result<(), String>>,
     /// The same on the glommio runtime.
     pub(super) on_glommio: Option<Result<(), String>>,
+    /// The median of a small durable append by each method, in microseconds.
+    pub(super) sync_methods: Vec<(SyncMethod, Result<f64, String>)>,
 }
 
 /// What a raw ring could do.
@@ -56,12 +60,19 @@ impl Trial {
             works.then(|| engine().map_err(|error| error.to_string()))
         };
         let best = Runtime::best_available();
+        let timed = |(method, number): (&SyncMethod, u32)| {
+            let builder = corelog::Engine::builder(place.round_dir(number))
+                .runtime(best)
+                .sync_method(*method);
+            (*method, durable_p50_us(builder, interrupt).map_err(|error| error.to_string()))
+        };
+        let sync_methods = SyncMethod::ALL.iter().filter(|_| works).zip(2..).map(timed).collect();
         if best == Runtime::Epoll {
-            return Trial { ring, engine: tried(0, best), ..Trial::default() };
+            return Trial { ring, engine: tried(0, best), sync_methods, ..Trial::default() };
         }
         let (on_glommio, on_ring) = (tried(0, Runtime::Glommio), tried(1, Runtime::Ring));
         let engine = if best == Runtime::Ring { on_ring.clone() } else { on_glommio.clone() };
-        Trial { ring, engine, on_ring, on_glommio }
+        Trial { ring, engine, on_ring, on_glommio, sync_methods }
     }
 }
 
@@ -117,6 +128,27 @@ fn try_engine(
             Err(format!("read back {bytes} bytes, expected {}", content.batch_len_max()).into())
         }
     }
+}
+
+fn durable_p50_us(
+    builder: corelog::EngineBuilder,
+    interrupt: &Interrupt,
+) -> Result<f64, EngineError> {
+    let engine = OneShard::open_with(builder, interrupt)?;
+    engine.topic(0, corelog::TopicConfig { enforce_fsync: true, ..Default::default() })?;
+    let batch = micro::batches(1, 100)?.remove(0);
+    let (mut latency, began) = (Latency::default(), Instant::now());
+    while latency.count() < 4 * u64::from(WRITES) && began.elapsed() < BUDGET {
+        let sent = Instant::now();
+        interrupt.awaited(engine.client().append(
+            micro::partition(0, 0),
+            batch.clone(),
+            corelog::Ack::Durable,
+        ))??;
+        latency.record(sent.elapsed());
+    }
+    engine.close()?;
+    Ok(latency.percentile_us(50.0))
 }
 
 fn wait<F: Future>(

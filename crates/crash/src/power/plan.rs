@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use corelog::machine::SyncMethod;
 use corelog::{Ack, PartitionId, TopicConfig};
 
 use crate::content::Content;
@@ -76,6 +77,12 @@ impl Plan {
                 return setup;
             }
         }
+    }
+
+    /// The writer's sync method in run number `life`: each in turn, and `None` for the engine's own choice.
+    pub fn sync_method(&self, life: usize) -> Option<SyncMethod> {
+        let turn = (self.content.seed() as usize).wrapping_add(life);
+        SyncMethod::ALL.get(turn % (SyncMethod::ALL.len() + 1)).copied()
     }
 
     /// How the checker opens an image, and then opens it again. `image` tells images apart.

@@ -31,6 +31,8 @@ pub fn write(plan: &Plan, dir: &Path) -> Result<(), String> {
     for (life, lasts) in plan.lives.iter().enumerate() {
         Event::Opening.print();
         let builder = plan.setup(life).apply(small_engine(dir, plan.shards));
+        let builder =
+            plan.sync_method(life).into_iter().fold(builder, |it, method| it.sync_method(method));
         let engine = builder.open().map_err(|error| error.to_string())?;
         let client = engine.client();
         if life == 0 {

@@ -27,7 +27,7 @@ pub enum Runtime {
     /// not glommio. Needs io_uring and Linux 5.13.
     Ring,
     /// The executor of [`Runtime::Ring`] without io_uring: it uses epoll, and up to 32 I/O threads per
-    /// shard. Each file operation costs two more thread switches.
+    /// shard and disk. Each file operation costs two more thread switches.
     Epoll,
 }
 

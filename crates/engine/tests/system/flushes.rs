@@ -6,10 +6,11 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
+use corelog::machine::SyncMethod;
 use corelog::{Ack, TopicConfig};
 use corelog_testkit::small_disk;
 
-use crate::support::{P, batch, fresh_dir, with_topic};
+use crate::support::{P, batch, builder, create_topic, fresh_dir, with_topic};
 
 /// Reads, writes and flushes that the device of `path` has completed.
 fn requests(path: &Path) -> [u64; 3] {
@@ -21,20 +22,28 @@ fn requests(path: &Path) -> [u64; 3] {
 }
 
 #[test]
-fn a_small_durable_append_costs_one_flush() {
+fn a_small_durable_append_costs_one_flush_by_every_method() {
     const APPENDS: u64 = 1000;
     for (kind, options) in [("ext4", &["-O", "has_journal"][..]), ("xfs", &[])] {
         let dir = fresh_dir(&format!("flushes_{kind}"));
         let (disk, _mounted) = small_disk::on_sectors(&dir, kind, options, 400, 512);
-        let config = TopicConfig { enforce_fsync: true, ..TopicConfig::default() };
-        let (_engine, client) = with_topic(&disk.join("data"), 1, config);
-        let [_, _, before] = requests(&disk);
-        for tag in 0..APPENDS {
-            client.append_blocking(P, batch(tag, 1, 100), Ack::Durable).unwrap();
+        for method in SyncMethod::ALL.iter().copied().map(Some).chain([None]) {
+            let builder = builder(&disk.join(format!("{method:?}")), 1);
+            let engine = method
+                .into_iter()
+                .fold(builder, |it, method| it.sync_method(method))
+                .open()
+                .unwrap();
+            let client = engine.client();
+            create_topic(&client, TopicConfig { enforce_fsync: true, ..TopicConfig::default() });
+            let [_, _, before] = requests(&disk);
+            for tag in 0..APPENDS {
+                client.append_blocking(P, batch(tag, 1, 100), Ack::Durable).unwrap();
+            }
+            let flushes = requests(&disk)[2] - before;
+            println!("{kind}, {method:?}: {flushes} flushes for {APPENDS} appends");
+            assert!((APPENDS..APPENDS * 5 / 4).contains(&flushes), "{kind}, {method:?}: {flushes}");
         }
-        let flushes = requests(&disk)[2] - before;
-        println!("{kind}: {flushes} flushes for {APPENDS} appends");
-        assert!((APPENDS..APPENDS * 5 / 4).contains(&flushes), "{kind}: {flushes}");
     }
 }
 

@@ -4,6 +4,7 @@
 mod chosen;
 mod file_systems;
 mod flushes;
+mod frozen;
 mod full_disk;
 mod mounts;
 mod no_direct_io;

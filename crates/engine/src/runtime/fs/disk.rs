@@ -15,11 +15,12 @@ use corelog_io::task::then;
 use corelog_io::{Disk, IoError, IoOp, Open};
 
 use super::file::RealFile;
-use super::file_threads::FileOps;
 use super::fileops;
 use super::handle::Adopter;
 use super::inflight::{Flight, InFlight};
 use super::near::Near;
+use super::volume::Volumes;
+use super::writer::Syncs;
 use crate::observe::{Meter, Operation};
 use crate::runtime::choice::Runtime;
 use crate::runtime::executor::spawn::contained;
@@ -40,7 +41,7 @@ pub(crate) struct RealDisk {
 /// What a shard's files share.
 pub(in crate::runtime) struct ShardIo {
     pub(in crate::runtime) runtime: Runtime,
-    pub(in crate::runtime) ops: FileOps,
+    volumes: Volumes,
     pub(in crate::runtime) flights: InFlight,
     pub(in crate::runtime) phase: Cell<Phase>,
     pub(in crate::runtime) leases: Leases<RealBytes>,
@@ -110,7 +111,7 @@ pub struct MemoryUse {
 impl ShardIo {
     pub(in crate::runtime) fn new(
         runtime: Runtime,
-        ops: FileOps,
+        volumes: Volumes,
         adopter: Adopter,
         (direct, near): (bool, Option<Arc<Near>>),
         limits: MemoryLimits,
@@ -118,7 +119,7 @@ impl ShardIo {
     ) -> ShardIo {
         ShardIo {
             runtime,
-            ops,
+            volumes,
             flights: InFlight::default(),
             phase: Cell::new(Phase::Open),
             leases: Leases::new(limits.lease_slots, limits.lease_bytes),
@@ -292,54 +293,62 @@ impl Disk for RealDisk {
     }
 
     async fn open(&self, path: &Path, how: Open) -> Result<RealFile, IoError> {
-        let direct = self.io.direct;
-        let open = move |path: &Path| fileops::open(path, how, direct);
+        let (direct, volumes) = (self.io.direct, &self.io.volumes);
+        let flags = Open { dsync: volumes.options.syncs(how) == Syncs::ByDescriptor, ..how };
         let opening = async {
             let near = self.io.near.borrow().clone();
-            match near.and_then(|near| near.open(path, how)) {
-                Some(opened) => opened,
-                None => self.io.ops.run_or_refuse(IoOp::Open, path, open).await,
+            if let Some(opened) = near.and_then(|near| near.open(path, flags)) {
+                return Ok((opened?, None));
             }
+            let (home, ops) = (volumes.home_device, volumes.home.ops.clone());
+            let open = move |path: &Path| {
+                let opened = fileops::open(path, flags, direct)?;
+                let device = rustix::fs::fstat(&opened.0).map_or(home, |stat| stat.st_dev);
+                Ok((opened, (device != home).then(|| (device, ops.for_device(device)))))
+            };
+            volumes.ops(path).run_or_refuse(IoOp::Open, path, open).await
         };
-        let (fd, len) = self.timed(IoOp::Open, path, opening).await?;
+        let ((fd, len), other) = self.timed(IoOp::Open, path, opening).await?;
+        let volume = volumes.opened(path, other);
         let failed = |source| IoError::new(IoOp::Open, path, source);
         let _opening = self.io.begin().map_err(failed)?;
         let handle = match &*self.io.adopter.borrow() {
-            Some(adopter) => adopter.adopt(fd),
+            Some(adopter) => adopter.adopt(fd, volume.device),
             None => Err(io::Error::other("the shard has ended")),
         };
         let handle = handle.map_err(failed)?;
-        Ok(RealFile::new(Rc::clone(&self.io), path, handle, how, len))
+        Ok(RealFile::new(Rc::clone(&self.io), volume, path, handle, how, len))
     }
 
     async fn list(&self, dir: &Path) -> Result<Vec<(OsString, bool)>, IoError> {
-        self.timed(IoOp::List, dir, self.io.ops.run_io(IoOp::List, dir, fileops::list)).await
+        self.timed(IoOp::List, dir, self.io.volumes.ops(dir).run_io(IoOp::List, dir, fileops::list))
+            .await
     }
 
     async fn create_dir(&self, dir: &Path) -> Result<(), IoError> {
         let op = IoOp::CreateDir;
-        self.timed(op, dir, self.io.ops.run_io(op, dir, fileops::create_dir)).await
+        self.timed(op, dir, self.io.volumes.ops(dir).run_io(op, dir, fileops::create_dir)).await
     }
 
     async fn sync_dir(&self, dir: &Path) -> Result<(), IoError> {
         let op = IoOp::SyncDir;
-        self.timed(op, dir, self.io.ops.run_io(op, dir, fileops::sync_dir)).await
+        self.timed(op, dir, self.io.volumes.ops(dir).run_io(op, dir, fileops::sync_dir)).await
     }
 
     async fn rename(&self, from: &Path, to: &Path) -> Result<(), IoError> {
         let (op, to) = (IoOp::Rename, to.to_path_buf());
         let rename = move |from: &Path| fileops::rename(from, &to);
-        self.timed(op, from, self.io.ops.run_io(op, from, rename)).await
+        self.timed(op, from, self.io.volumes.ops(from).run_io(op, from, rename)).await
     }
 
     async fn remove(&self, path: &Path) -> Result<(), IoError> {
         let op = IoOp::Remove;
-        self.timed(op, path, self.io.ops.run_io(op, path, fileops::remove)).await
+        self.timed(op, path, self.io.volumes.ops(path).run_io(op, path, fileops::remove)).await
     }
 
     async fn remove_dir(&self, dir: &Path) -> Result<(), IoError> {
         let op = IoOp::Remove;
-        self.timed(op, dir, self.io.ops.run_io(op, dir, fileops::remove_dir)).await
+        self.timed(op, dir, self.io.volumes.ops(dir).run_io(op, dir, fileops::remove_dir)).await
     }
 }
 

@@ -1,10 +1,14 @@
-//! Descriptors of open files, on file-operations threads.
+//! Descriptors of open files, on other threads.
 #![allow(unsafe_code, reason = "a thread gets a descriptor by number; a task keeps it open")]
 
+use std::future::poll_fn;
 use std::io;
+use std::mem::ManuallyDrop;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
 
 use super::file::Running;
+use crate::runtime::memory::buffer::RealBytes;
+use crate::runtime::ring::{IoThreads, Request};
 
 /// Runs `job` with the descriptor of a file on a file-operations thread. Dropping the future does
 /// not stop the job, and the file stays open until the job has ended.
@@ -13,8 +17,7 @@ pub(in crate::runtime) async fn with_fd<T: Send + 'static>(
     job: impl FnOnce(BorrowedFd<'_>) -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
     let number = running.handle().as_fd().as_raw_fd();
-    let shard = running.shard();
-    let (runtime, ops) = (shard.runtime, shard.ops.clone());
+    let (runtime, ops) = (running.shard().runtime, running.volume().ops.clone());
     let task = async move {
         let job = move || {
             // SAFETY: `number` belongs to the file of `running`, which this task drops only after the
@@ -27,4 +30,24 @@ pub(in crate::runtime) async fn with_fd<T: Send + 'static>(
         answer
     };
     runtime.apart(task).await?
+}
+
+/// As [`Handle::write`](super::handle::Handle::write), as a blocking call on `thread`, which is idle.
+pub(super) async fn write_on(
+    thread: IoThreads,
+    file: &Running,
+    (bytes, done): (&RealBytes, usize),
+    at: u64,
+    is_synced: bool,
+) -> (IoThreads, io::Result<usize>) {
+    let mut kept = ManuallyDrop::new((thread, bytes.clone(), file.keep_open()));
+    let (thread, bytes, _) = &mut *kept;
+    let request =
+        Request::write(file.handle().as_fd(), &bytes.as_ref()[done..], at + done as u64, is_synced);
+    // SAFETY: `kept` holds the immutable bytes and the open file until the completion is taken. If this future
+    // is dropped before that, they are leaked.
+    unsafe { thread.push(request, 0) };
+    let result = poll_fn(|cx| thread.poll_take(cx)).await;
+    let written = usize::try_from(result).map_err(|_| io::Error::from_raw_os_error(-result));
+    (ManuallyDrop::into_inner(kept).0, written)
 }

@@ -15,7 +15,10 @@ use super::fd;
 use super::fileops::{self, retry};
 use super::handle::Handle;
 use super::inflight::{Flight, InFlight};
-use super::transfer::{Whole, read_all, write_all};
+use super::sync_method::SyncMethod;
+use super::transfer::{Whole, read_all};
+use super::volume::Volume;
+use super::writer::Plan;
 use crate::observe::Operation;
 use crate::runtime::executor::spawn::contained;
 use crate::runtime::memory::budget::Charge;
@@ -44,6 +47,7 @@ struct OpenFile {
     /// The same until anything but a read was done, of a file that no other handle appends to.
     end: Cell<Option<u64>>,
     shard: Rc<ShardIo>,
+    volume: Rc<Volume>,
     flights: InFlight,
 }
 
@@ -57,8 +61,9 @@ pub(in crate::runtime) struct Running {
 
 impl RealFile {
     /// A file of `len` bytes.
-    pub(in crate::runtime) fn new(
+    pub(super) fn new(
         shard: Rc<ShardIo>,
+        volume: Rc<Volume>,
         path: &Path,
         handle: Handle,
         how: Open,
@@ -66,8 +71,16 @@ impl RealFile {
     ) -> RealFile {
         let end = Cell::new((how.lock || how.short).then_some(len));
         let (flights, len) = (InFlight::default(), Cell::new(Some(len)));
-        let file =
-            OpenFile { handle: Some(handle), path: path.into(), how, len, end, shard, flights };
+        let file = OpenFile {
+            handle: Some(handle),
+            path: path.into(),
+            how,
+            len,
+            end,
+            shard,
+            volume,
+            flights,
+        };
         RealFile { file: Rc::new(file) }
     }
 
@@ -116,10 +129,10 @@ impl Drop for OpenFile {
             return;
         }
         let (runtime, shard) = (self.shard.runtime, Rc::clone(&self.shard));
-        let (how, flight) = (self.how, shard.flights.begin());
+        let (volume, how, flight) = (Rc::clone(&self.volume), self.how, shard.flights.begin());
         let closing = async move {
             // A dropped handle has nobody to tell.
-            let _ = retire(&shard, handle, how).await;
+            let _ = retire(&shard, &volume, handle, how).await;
             drop(flight);
         };
         runtime.queue(then(contained(closing), drop));
@@ -133,11 +146,11 @@ impl Drop for OpenFile {
 /// takes milliseconds for a long one. The lock is released by hand before, as io_uring may keep a
 /// reference to the description for a moment after an operation was answered, and whoever opens the
 /// file next must find it free.
-async fn retire(shard: &ShardIo, handle: Handle, how: Open) -> io::Result<()> {
+async fn retire(shard: &ShardIo, volume: &Volume, handle: Handle, how: Open) -> io::Result<()> {
     if how.short && !how.lock {
         return handle.close().await;
     }
-    let near = shard.near.borrow().clone();
+    let near = shard.near.borrow().clone().filter(|_| volume.device == 0);
     if near.is_some_and(|near| near.can_close(handle.as_fd())) {
         if how.lock {
             unlock(handle.as_fd());
@@ -148,7 +161,7 @@ async fn retire(shard: &ShardIo, handle: Handle, how: Open) -> io::Result<()> {
     let twin = handle.as_fd().try_clone_to_owned().ok();
     let closed = handle.close().await;
     if let Some(twin) = twin {
-        shard
+        volume
             .ops
             .run(move || {
                 if how.lock {
@@ -188,12 +201,18 @@ impl File for RealFile {
         check_blocks(at, bytes.as_ref().len()).map_err(failed)?;
         let running = self.running().map_err(failed)?;
         let operation = running.timed(IoOp::Write, Some(at));
+        let plan = running.plan(&bytes);
+        let method = plan.method;
         let write = async move {
-            let written = running.write(bytes, at).await;
+            let written = running.write(plan, bytes, at).await;
             operation.ended(written.is_err());
             written
         };
-        self.file.shard.runtime.detached(write).await.map_err(failed)
+        let written = match method {
+            SyncMethod::Thread => self.file.shard.runtime.apart(write).await,
+            _ => self.file.shard.runtime.detached(write).await,
+        };
+        written.map_err(failed)
     }
 
     fn write_then<S: Spawn>(
@@ -213,7 +232,7 @@ impl File for RealFile {
             let outcome = match begun {
                 Ok(running) => {
                     let operation = running.timed(IoOp::Write, Some(at));
-                    let write = contained(running.write(bytes, at)).await;
+                    let write = contained(running.write(running.plan(&bytes), bytes, at)).await;
                     let outcome = write.unwrap_or_else(|panic| Err(io::Error::other(panic)));
                     operation.ended(outcome.is_err());
                     drop((running, file));
@@ -231,6 +250,7 @@ impl File for RealFile {
         // Never repeated, not even for EINTR: the kernel reports a lost write once.
         let operation = running.timed(IoOp::Sync, None);
         let sync = async move {
+            let _entered = running.volume().enter().await;
             let synced = running.handle().fdatasync().await;
             operation.ended(synced.is_err());
             synced
@@ -250,10 +270,14 @@ impl File for RealFile {
         self.on_file_thread(IoOp::SetLen, move |fd| retry(|| rustix::fs::ftruncate(fd, len))).await
     }
 
+    fn device(&self) -> u64 {
+        self.file.volume.device
+    }
+
     async fn is_linked(&self) -> Result<bool, IoError> {
         let is_linked = |fd: BorrowedFd<'_>| Ok(rustix::fs::fstat(fd)?.st_nlink > 1);
         // On a local file system this does not block, and every partition asks at startup.
-        if self.file.shard.near.borrow().is_some() {
+        if self.device() == 0 && self.file.shard.near.borrow().is_some() {
             return is_linked(self.file.handle().as_fd()).map_err(|e| self.error(IoOp::Open, e));
         }
         self.on_file_thread(IoOp::Open, is_linked).await
@@ -280,10 +304,10 @@ impl File for RealFile {
             failed(io::Error::other("an operation started while the file was closing"))
         })?;
         let handle = file.handle.take().expect("only the last owner takes it");
-        let shard = Rc::clone(&file.shard);
+        let (shard, volume) = (Rc::clone(&file.shard), Rc::clone(&file.volume));
         let (runtime, how, flight) = (shard.runtime, file.how, shard.flights.begin());
         let closing = async move {
-            let closed = retire(&shard, handle, how).await;
+            let closed = retire(&shard, &volume, handle, how).await;
             drop(flight);
             closed
         };
@@ -329,8 +353,21 @@ impl Running {
         })
     }
 
-    async fn write(&self, bytes: RealBytes, at: u64) -> io::Result<()> {
-        let once = async |done| self.handle().write(&bytes, done, at).await;
-        write_all(bytes.as_ref().len(), once).await
+    pub(super) fn volume(&self) -> &Volume {
+        &self.file.volume
+    }
+
+    /// Keeps the descriptor open until the result is dropped.
+    pub(super) fn keep_open(&self) -> impl Sized + use<> {
+        Rc::clone(&self.file)
+    }
+
+    fn plan(&self, bytes: &RealBytes) -> Plan {
+        self.volume().writer.plan(self.file.how, bytes.as_ref().len())
+    }
+
+    async fn write(&self, plan: Plan, bytes: RealBytes, at: u64) -> io::Result<()> {
+        let _entered = self.volume().enter().await;
+        self.volume().writer.write(plan, self, &bytes, at).await
     }
 }

@@ -6,7 +6,7 @@
 //! itself, and the next lookout is started. What came in for those that hang ends when they do. Only
 //! when [`THREADS_MAX`] hang does everything wait; then what may be refused is, with a clear error.
 
-use std::collections::VecDeque;
+use std::collections::{HashMap, VecDeque};
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
@@ -23,6 +23,9 @@ use super::fileops::panic_text;
 const PATIENCE: Duration = Duration::from_millis(250);
 /// Threads at most, the lookout among them.
 pub(crate) const THREADS_MAX: usize = 64;
+/// Further file systems that get threads of their own, and the most that each keeps while none hangs.
+const DEVICES_MAX: usize = 32;
+const DEVICE_THREADS: usize = 4;
 
 type Job = Box<dyn FnOnce() + Send>;
 
@@ -47,6 +50,8 @@ struct Pool {
     alarm: Condvar,
     /// A thread has ended.
     ended: Condvar,
+    /// The pools of further file systems, by `st_dev`.
+    others: Mutex<HashMap<u64, FileThreads>>,
 }
 
 struct Queue {
@@ -83,7 +88,14 @@ impl FileThreads {
             ending: false,
         };
         let [work, alarm, ended] = [(); 3].map(|()| Condvar::new());
-        let pool = Arc::new(Pool { count, queue: Mutex::new(queue), work, alarm, ended });
+        let pool = Arc::new(Pool {
+            count,
+            queue: Mutex::new(queue),
+            work,
+            alarm,
+            ended,
+            others: Mutex::default(),
+        });
         let threads = FileThreads { pool: Arc::clone(&pool) };
         for _ in 0..count {
             pool.begin(Role::Worker)?;
@@ -99,6 +111,8 @@ impl FileThreads {
         while queue.threads > 0 {
             queue = self.pool.ended.wait(queue).unwrap_or_else(PoisonError::into_inner);
         }
+        drop(queue);
+        self.pool.others().drain().for_each(|(_, threads)| threads.join());
     }
 }
 
@@ -112,6 +126,10 @@ impl Pool {
     /// Nothing panics while it is held.
     fn queue(&self) -> MutexGuard<'_, Queue> {
         self.queue.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn others(&self) -> MutexGuard<'_, HashMap<u64, FileThreads>> {
+        self.others.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn end(&self) {
@@ -233,6 +251,21 @@ impl Queue {
 }
 
 impl FileOps {
+    /// The threads for another file system, or these if no more can be started. Call it on a file thread:
+    /// new threads inherit the caller's CPUs.
+    pub(super) fn for_device(&self, device: u64) -> FileOps {
+        let mut others = self.pool.others();
+        if !others.contains_key(&device)
+            && others.len() < DEVICES_MAX
+            && let Ok((threads, _)) = FileThreads::start(self.pool.count.min(DEVICE_THREADS))
+        {
+            others.insert(device, threads);
+        }
+        FileOps {
+            pool: Arc::clone(others.get(&device).map_or(&self.pool, |threads| &threads.pool)),
+        }
+    }
+
     /// Runs `job` on a file thread. A job that panics is an error here, and nothing there.
     /// The job runs even where the future is dropped.
     pub(crate) async fn run<T: Send + 'static>(

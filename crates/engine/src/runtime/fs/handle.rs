@@ -27,10 +27,10 @@ pub(in crate::runtime) enum Adopter {
 
 impl Adopter {
     /// A file whose I/O goes through the open file description of `fd`.
-    pub(in crate::runtime) fn adopt(&self, fd: OwnedFd) -> io::Result<Handle> {
+    pub(in crate::runtime) fn adopt(&self, fd: OwnedFd, device: u64) -> io::Result<Handle> {
         match self {
             Adopter::Glommio(template) => fd::adopt(template, fd).map(Handle::Glommio),
-            Adopter::Ring => ring::File::adopt(fd).map(Handle::Ring),
+            Adopter::Ring => ring::File::on_device(fd, device).map(Handle::Ring),
         }
     }
 }
@@ -50,20 +50,22 @@ impl Handle {
         }
     }
 
-    /// One write of what follows the first `done` of `bytes`, which belong at `at`; answers how much
-    /// that was.
+    /// One write of what follows the first `done` of `bytes`, which belong at `at`. Returns the bytes
+    /// written. `is_synced` adds `RWF_DSYNC`.
     pub(in crate::runtime) async fn write(
         &self,
         bytes: &RealBytes,
         done: usize,
         at: u64,
+        is_synced: bool,
     ) -> io::Result<usize> {
         let to = at + done as u64;
         match (self, bytes.writable()) {
             (Handle::Ring(file), Some(Frozen::Ring(shared))) => {
-                file.write_at(shared.data(), done, to).await
+                file.write(shared.data(), done, to, is_synced).await
             }
-            (Handle::Ring(file), _) => file.write_at(&copied(bytes, done), 0, to).await,
+            (Handle::Ring(file), _) => file.write(&copied(bytes, done), 0, to, is_synced).await,
+            (Handle::Glommio(_), _) if is_synced => unreachable!("glommio syncs by descriptor"),
             (Handle::Glommio(file), Some(Frozen::Glommio(shared))) if done == 0 => {
                 file.write_rc_at(Rc::clone(shared.data()), to).await.map_err(os_error)
             }

@@ -4,6 +4,8 @@
 //! | --- | --- |
 //! | `disk`, `file` | the `corelog-io` traits, implemented |
 //! | `handle` | single I/O calls on either runtime |
+//! | `writer`, `sync_method` | the ways to write durably, and the choice between them |
+//! | `volume` | keeps file systems from delaying each other |
 //! | `transfer` | retries short reads and writes |
 //! | `inflight` | counts operations in flight |
 //! | `file_threads`, `fileops`, `fd` | the thread pool and its blocking calls |
@@ -19,4 +21,7 @@ pub(super) mod fileops;
 pub(super) mod handle;
 pub(super) mod inflight;
 pub(super) mod near;
+pub(super) mod sync_method;
 pub(super) mod transfer;
+pub(super) mod volume;
+pub(super) mod writer;

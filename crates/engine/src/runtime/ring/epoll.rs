@@ -4,7 +4,7 @@
 //! seccomp profiles deny `epoll_pwait2`.
 #![allow(unsafe_code, reason = "borrows the descriptors that operations hold: docs/unsafe.md")]
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::io;
 use std::mem::MaybeUninit;
 use std::num::NonZeroU64;
@@ -29,9 +29,10 @@ const WAKE: u64 = u64::MAX;
 
 pub(super) struct Epoll {
     set: OwnedFd,
-    /// Separate pools, so that slow syncs do not delay reads, nor reads appends.
-    readers: IoThreads,
-    writers: IoThreads,
+    /// By device, and by whether they read: slow syncs must not delay reads, nor one disk another.
+    pools: BTreeMap<(u64, bool), IoThreads>,
+    remote: Arc<Remote>,
+    cpus: CpuSet,
     direct: [Option<(u64, BorrowedFd<'static>)>; DIRECT_WAITS],
     added: HashMap<u64, BorrowedFd<'static>>,
     /// Completed waits that the loop has not taken yet.
@@ -53,8 +54,9 @@ impl Epoll {
         let _ = rustix::thread::set_current_timer_slack(NonZeroU64::new(1_000));
         Ok(Epoll {
             set,
-            readers: IoThreads::start("corelog-read", remote, cpus)?,
-            writers: IoThreads::start("corelog-write", remote, cpus)?,
+            pools: BTreeMap::new(),
+            remote: Arc::clone(remote),
+            cpus,
             direct: [None; DIRECT_WAITS],
             added: HashMap::new(),
             ready: VecDeque::new(),
@@ -65,10 +67,10 @@ impl Epoll {
     ///
     /// As for [`IoThreads::push`].
     pub(super) unsafe fn push(&mut self, request: Request, key: u64) {
-        let threads = match request.action {
-            Action::Read(_) => &mut self.readers,
-            Action::Write(_) | Action::Fdatasync => &mut self.writers,
-        };
+        let is_read = matches!(request.action, Action::Read(_));
+        let name = if is_read { "corelog-read" } else { "corelog-write" };
+        let new = || IoThreads::of_loop(name, Some(Arc::clone(&self.remote)), self.cpus);
+        let threads = self.pools.entry((request.device, is_read)).or_insert_with(new);
         // SAFETY: guaranteed by the caller.
         unsafe { threads.push(request, key) };
     }
@@ -113,11 +115,11 @@ impl Epoll {
     }
 
     pub(super) fn ending(&self) -> usize {
-        self.readers.in_flight() + self.writers.in_flight()
+        self.pools.values().map(IoThreads::in_flight).sum()
     }
 
     fn has_completions(&self) -> bool {
-        !self.ready.is_empty() || self.readers.has_completions() || self.writers.has_completions()
+        !self.ready.is_empty() || self.pools.values().any(IoThreads::has_completions)
     }
 
     pub(super) fn has_news(&mut self) -> bool {
@@ -166,10 +168,9 @@ impl Epoll {
     }
 
     pub(super) fn take(&mut self, into: &mut [Ended]) -> usize {
-        let mut count = self.ready.len().min(into.len());
+        let count = self.ready.len().min(into.len());
         into.iter_mut().zip(self.ready.drain(..count)).for_each(|(slot, ended)| *slot = ended);
-        count += self.writers.take(&mut into[count..]);
-        count + self.readers.take(&mut into[count..])
+        self.pools.values_mut().fold(count, |count, pool| count + pool.take(&mut into[count..]))
     }
 
     pub(super) fn cancel_wait(&mut self, key: u64) {
@@ -180,8 +181,7 @@ impl Epoll {
         let direct = self.direct.iter().flatten().map(|(key, _)| key);
         let keys: Vec<u64> = direct.chain(self.added.keys()).copied().collect();
         keys.into_iter().for_each(|key| self.cancel_wait(key));
-        self.readers.cancel_queued();
-        self.writers.cancel_queued();
+        self.pools.values_mut().for_each(IoThreads::cancel_queued);
     }
 
     #[cfg(test)]

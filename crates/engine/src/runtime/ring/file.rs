@@ -9,7 +9,7 @@ use super::buffer::Buffer;
 use super::local::{self, Local};
 use super::ops::{Kept, Op};
 use super::queues::Queues;
-use super::request::{Action, Request, Transfer, Wait};
+use super::request::{Action, Request, Transfer, Wait, call_len};
 
 /// A transfer of this many bytes gets a system call of its own, so that the device works while the shard
 /// copies or verifies the next one.
@@ -27,24 +27,25 @@ pub(super) struct Opened {
     fd: Option<OwnedFd>,
     /// Its place in the table of registered files, which saves the kernel a reference an operation.
     place: Option<u32>,
+    device: u64,
     local: Rc<Local>,
 }
 
 impl File {
     /// A file whose I/O goes through `fd`, with the executor of this thread.
-    pub(in crate::runtime) fn adopt(fd: OwnedFd) -> io::Result<File> {
+    pub(in crate::runtime) fn on_device(fd: OwnedFd, device: u64) -> io::Result<File> {
         let local = local::current().ok_or_else(|| io::Error::other("the shard has ended"))?;
         let mut place = None;
         if let Some(ring) = local.queues.borrow_mut().as_mut().and_then(Queues::uring) {
             place = ring.register_file(fd.as_raw_fd());
         }
-        Ok(File { opened: Rc::new(Opened { fd: Some(fd), place, local }) })
+        Ok(File { opened: Rc::new(Opened { fd: Some(fd), place, device, local }) })
     }
 
     /// A file of `local`'s that takes no place among the registered ones: for a few operations.
     pub(super) fn unregistered(fd: OwnedFd, local: &Rc<Local>) -> File {
         let local = Rc::clone(local);
-        File { opened: Rc::new(Opened { fd: Some(fd), place: None, local }) }
+        File { opened: Rc::new(Opened { fd: Some(fd), place: None, device: 0, local }) }
     }
 
     /// What its operations keep.
@@ -74,22 +75,23 @@ impl File {
         (result, kept.buffer.expect("a read keeps its buffer"))
     }
 
-    /// Writes the bytes from `from` on at `at`, or the beginning of them, and answers how many that
-    /// were. May be interrupted. Dropping the future loses the answer, never the operation.
+    /// Writes the bytes from `from` on at `at`, or the beginning of them, and returns their number.
+    /// `is_synced` makes them durable. It may be interrupted. Dropping the future does not cancel it.
     ///
     /// # Panics
     ///
     /// Where there are no bytes from `from` on.
-    pub(in crate::runtime) async fn write_at(
+    pub(in crate::runtime) async fn write(
         &self,
         bytes: &Rc<Buffer>,
         from: usize,
         at: u64,
+        is_synced: bool,
     ) -> io::Result<usize> {
         assert!(from < bytes.len(), "a write from {from} of {bytes:?}");
         let memory = bytes.memory().pointer().wrapping_add(from);
         let (len, fixed) = (call_len(bytes.len() - from), bytes.memory().registered());
-        let write = Action::Write(Transfer { memory, len, at, fixed });
+        let write = Action::Write(Transfer { memory, len, at, fixed }, is_synced);
         let (bytes, file) = (Some(Rc::clone(bytes)), Rc::clone(&self.opened));
         // SAFETY: the request names the bytes and the file that are kept.
         unsafe { self.run(write, Kept { buffer: None, bytes, file }) }.await.0
@@ -117,8 +119,12 @@ impl File {
     ///
     /// As [`Op::start`].
     async unsafe fn run(&self, action: Action, kept: Kept) -> (io::Result<usize>, Kept) {
-        let request =
-            Request { fd: self.as_fd().as_raw_fd(), fixed_file: self.opened.place, action };
+        let request = Request {
+            fd: self.as_fd().as_raw_fd(),
+            device: self.opened.device,
+            fixed_file: self.opened.place,
+            action,
+        };
         let is_large = kept
             .bytes
             .as_deref()
@@ -167,10 +173,4 @@ impl Drop for Opened {
         // A dropped handle has nobody to tell.
         let _ = self.close();
     }
-}
-
-/// The kernel moves less than 2 GiB a call; the rest is asked for again.
-fn call_len(len: usize) -> u32 {
-    const MOST: usize = 1 << 30;
-    len.min(MOST) as u32
 }

@@ -8,6 +8,7 @@ use std::collections::VecDeque;
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::task::{Context, Poll, Waker};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
@@ -18,10 +19,12 @@ use super::request::{Ended, Request};
 
 /// The most threads of a pool, and so its queue depth at the device. They start on demand.
 pub(super) const THREADS_MAX: usize = 16;
+/// Threads that were not needed for one to two of these periods end.
+const IDLE_PERIOD: Duration = Duration::from_secs(2);
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 const STACK_BYTES: usize = 256 << 10;
 
-pub(super) struct IoThreads {
+pub(in crate::runtime) struct IoThreads {
     exchange: Arc<Exchange>,
     threads: Vec<JoinHandle<()>>,
     /// When the system last refused a thread.
@@ -33,7 +36,7 @@ pub(super) struct IoThreads {
 struct Exchange {
     name: &'static str,
     cpus: CpuSet,
-    remote: Arc<Remote>,
+    remote: Option<Arc<Remote>>,
     state: Mutex<State>,
     work: Condvar,
     /// Written under the lock. The fences of [`Remote`] order it against the loop's sleep.
@@ -44,49 +47,74 @@ struct Exchange {
 struct State {
     requests: VecDeque<(Request, u64)>,
     completions: VecDeque<Ended>,
+    waker: Option<Waker>,
+    threads: usize,
     idle: usize,
+    /// The most threads that were needed at once, in this period and the previous one.
+    needed: [usize; 2],
+    period: Option<Instant>,
     is_closed: bool,
 }
 
 impl IoThreads {
-    /// Starts one thread, so that requests complete even if no other can be started.
-    pub(super) fn start(
+    /// A pool whose completions wake the loop of `remote`.
+    pub(super) fn of_loop(
         name: &'static str,
-        remote: &Arc<Remote>,
+        remote: Option<Arc<Remote>>,
         cpus: CpuSet,
-    ) -> io::Result<IoThreads> {
-        let exchange = Arc::new(Exchange {
-            name,
-            cpus,
-            remote: Arc::clone(remote),
-            state: Mutex::default(),
-            work: Condvar::new(),
-            has_completions: AtomicBool::new(false),
-        });
-        let threads = vec![exchange.spawn()?];
-        Ok(IoThreads { exchange, threads, refused: None, in_flight: 0 })
+    ) -> IoThreads {
+        let (state, work, has_completions) = Default::default();
+        let exchange = Arc::new(Exchange { name, cpus, remote, state, work, has_completions });
+        IoThreads { exchange, threads: Vec::new(), refused: None, in_flight: 0 }
     }
 
+    /// A pool for [`IoThreads::poll_take`].
+    pub(in crate::runtime) fn new(name: &'static str, cpus: CpuSet) -> IoThreads {
+        IoThreads::of_loop(name, None, cpus)
+    }
+
+    /// If the system allows no thread at all, this blocks until the request is complete.
+    ///
     /// # Safety
     ///
-    /// The contract of [`Request::perform`] holds until [`IoThreads::take`] has returned `key`.
-    pub(super) unsafe fn push(&mut self, request: Request, key: u64) {
+    /// The contract of [`Request::perform`] holds until the completion with `key` has been taken.
+    pub(in crate::runtime) unsafe fn push(&mut self, request: Request, key: u64) {
         self.in_flight += 1;
         let mut state = self.exchange.state();
+        let needed = (self.in_flight - state.completions.len()).min(THREADS_MAX);
+        state.needed[0] = state.needed[0].max(needed);
+        if state.threads < needed && self.refused.is_none_or(|at| at.elapsed() >= RETRY_AFTER) {
+            self.threads.retain(|thread| !thread.is_finished());
+            match self.exchange.spawn() {
+                Ok(thread) => {
+                    self.threads.push(thread);
+                    state.threads += 1;
+                }
+                Err(_) => self.refused = Some(Instant::now()),
+            }
+        }
+        if state.threads == 0 {
+            // SAFETY: guaranteed by the caller.
+            let result = unsafe { request.perform() };
+            return self.exchange.complete(&mut state, Ended { key, result });
+        }
         state.requests.push_back((request, key));
-        let (has_idle, unfinished) = (state.idle > 0, self.in_flight - state.completions.len());
+        let has_idle = state.idle > 0;
         drop(state);
         if has_idle {
             self.exchange.work.notify_one();
         }
-        if self.threads.len() < unfinished.min(THREADS_MAX)
-            && self.refused.is_none_or(|at| at.elapsed() >= RETRY_AFTER)
-        {
-            match self.exchange.spawn() {
-                Ok(thread) => self.threads.push(thread),
-                Err(_) => self.refused = Some(Instant::now()),
-            }
-        }
+    }
+
+    /// Takes the [`Ended::result`] of the next completion.
+    pub(in crate::runtime) fn poll_take(&mut self, cx: &Context<'_>) -> Poll<i32> {
+        let mut state = self.exchange.state();
+        let Some(ended) = state.completions.pop_front() else {
+            state.waker = Some(cx.waker().clone());
+            return Poll::Pending;
+        };
+        self.in_flight -= 1;
+        Poll::Ready(ended.result)
     }
 
     pub(super) fn in_flight(&self) -> usize {
@@ -147,16 +175,32 @@ impl Exchange {
         while let Some((request, key)) = self.next() {
             // SAFETY: by the contract of `push`; the completion is published afterwards.
             let result = unsafe { request.perform() };
-            self.complete(&mut self.state(), Ended { key, result });
-            self.remote.wake();
+            let mut state = self.state();
+            self.complete(&mut state, Ended { key, result });
+            let waker = state.waker.take();
+            drop(state);
+            waker.into_iter().for_each(Waker::wake);
+            self.remote.iter().for_each(|remote| remote.wake());
         }
     }
 
+    /// The next request, or `None` if this thread is to end.
     fn next(&self) -> Option<(Request, u64)> {
         let mut state = self.state();
-        while state.requests.is_empty() && !state.is_closed {
+        while state.requests.is_empty() {
+            if state.period.is_none_or(|began| began.elapsed() >= IDLE_PERIOD) {
+                (state.period, state.needed) = (Some(Instant::now()), [0, state.needed[0]]);
+            }
+            if state.is_closed || state.threads > state.needed[0].max(state.needed[1]) {
+                state.threads -= 1;
+                return None;
+            }
             state.idle += 1;
-            state = self.work.wait(state).unwrap_or_else(PoisonError::into_inner);
+            state = self
+                .work
+                .wait_timeout(state, IDLE_PERIOD)
+                .unwrap_or_else(PoisonError::into_inner)
+                .0;
             state.idle -= 1;
         }
         state.requests.pop_front()

@@ -2,14 +2,16 @@
 #![allow(unsafe_code, reason = "requests name memory and descriptors: docs/unsafe.md")]
 
 use std::io;
-use std::os::fd::RawFd;
+use std::os::fd::{AsRawFd, BorrowedFd, RawFd};
 use std::time::Duration;
 
 use io_uring::types::{Fd, FsyncFlags};
 use io_uring::{opcode, squeue};
 
-pub(super) struct Request {
+pub(in crate::runtime) struct Request {
     pub(super) fd: RawFd,
+    /// Selects the I/O threads on epoll.
+    pub(super) device: u64,
     /// The file's index in the ring's table, if it is registered.
     pub(super) fixed_file: Option<u32>,
     pub(super) action: Action,
@@ -18,7 +20,8 @@ pub(super) struct Request {
 #[derive(Clone, Copy)]
 pub(super) enum Action {
     Read(Transfer),
-    Write(Transfer),
+    /// With `RWF_DSYNC` if true.
+    Write(Transfer, bool),
     Fdatasync,
 }
 
@@ -34,7 +37,33 @@ pub(super) struct Transfer {
 // SAFETY: the pointer is used only by `perform`, whose caller guarantees access to the memory.
 unsafe impl Send for Request {}
 
+/// The kernel moves less than 2 GiB per call; the caller requests the rest again.
+pub(super) fn call_len(len: usize) -> u32 {
+    len.min(1 << 30) as u32
+}
+
 impl Request {
+    /// A write of memory that is not registered.
+    pub(in crate::runtime) fn write(
+        fd: BorrowedFd<'_>,
+        bytes: &[u8],
+        at: u64,
+        is_synced: bool,
+    ) -> Request {
+        let transfer = Transfer {
+            memory: bytes.as_ptr().cast_mut(),
+            len: call_len(bytes.len()),
+            at,
+            fixed: None,
+        };
+        Request {
+            fd: fd.as_raw_fd(),
+            device: 0,
+            fixed_file: None,
+            action: Action::Write(transfer, is_synced),
+        }
+    }
+
     #[inline]
     pub(super) fn entry(&self) -> squeue::Entry {
         let (fd, flags) = match self.fixed_file {
@@ -46,10 +75,16 @@ impl Request {
                 Some(index) => opcode::ReadFixed::new(fd, memory, len, index).offset(at).build(),
                 None => opcode::Read::new(fd, memory, len).offset(at).build(),
             },
-            Action::Write(Transfer { memory, len, at, fixed }) => match fixed {
-                Some(index) => opcode::WriteFixed::new(fd, memory, len, index).offset(at).build(),
-                None => opcode::Write::new(fd, memory, len).offset(at).build(),
-            },
+            Action::Write(Transfer { memory, len, at, fixed }, is_synced) => {
+                let sync = if is_synced { libc::RWF_DSYNC } else { 0 };
+                match fixed {
+                    Some(index) => opcode::WriteFixed::new(fd, memory, len, index)
+                        .offset(at)
+                        .rw_flags(sync)
+                        .build(),
+                    None => opcode::Write::new(fd, memory, len).offset(at).rw_flags(sync).build(),
+                }
+            }
             Action::Fdatasync => opcode::Fsync::new(fd).flags(FsyncFlags::DATASYNC).build(),
         };
         entry.flags(flags)
@@ -68,17 +103,37 @@ impl Request {
                 Action::Read(Transfer { memory, len, at, .. }) => {
                     libc::pread(self.fd, memory.cast(), len as usize, at.cast_signed())
                 }
-                Action::Write(Transfer { memory, len, at, .. }) => {
+                Action::Write(Transfer { memory, len, at, .. }, true) => {
+                    let piece = libc::iovec { iov_base: memory.cast(), iov_len: len as usize };
+                    match libc::pwritev2(self.fd, &piece, 1, at.cast_signed(), libc::RWF_DSYNC) {
+                        // Some emulators and sandboxes lack the call.
+                        ..0 if matches!(errno(), libc::ENOSYS | libc::EOPNOTSUPP | libc::EPERM) => {
+                            let count = libc::pwrite(
+                                self.fd,
+                                memory.cast(),
+                                len as usize,
+                                at.cast_signed(),
+                            );
+                            if count > 0 && libc::fdatasync(self.fd) < 0 { -1 } else { count }
+                        }
+                        count => count,
+                    }
+                }
+                Action::Write(Transfer { memory, len, at, .. }, false) => {
                     libc::pwrite(self.fd, memory.cast(), len as usize, at.cast_signed())
                 }
                 Action::Fdatasync => libc::fdatasync(self.fd) as isize,
             }
         };
         match result {
-            ..0 => -io::Error::last_os_error().raw_os_error().unwrap_or(libc::EIO),
+            ..0 => -errno(),
             count => count as i32,
         }
     }
+}
+
+fn errno() -> i32 {
+    io::Error::last_os_error().raw_os_error().unwrap_or(libc::EIO)
 }
 
 /// An operation has ended.

@@ -22,14 +22,15 @@ fn flags_of(path: &Path) -> Vec<libc::c_int> {
         .collect()
 }
 
-/// glommio gets the descriptor that we opened: O_DIRECT, O_DSYNC and close-on-exec are on it, O_NONBLOCK
-/// (which io_uring would take for "answer EAGAIN") is not, and there is one of it, not two.
+/// The runtime uses the one descriptor that we opened, without O_NONBLOCK, on which io_uring returns EAGAIN. Only a
+/// short file has O_DSYNC on every runtime; `tests/system/flushes.rs` counts the flushes of the others.
 #[test]
 fn flags_reach_the_descriptor_that_does_the_io() {
     on_shard("flags", |platform, dir| async move {
         let disk = platform.disk();
         let path = dir.join("file");
-        let how = Open { create_new: true, dsync: true, lock: true, ..Open::default() };
+        let how =
+            Open { create_new: true, dsync: true, lock: true, short: true, ..Open::default() };
         let file = disk.open(&path, how).await.expect("create");
         file.write_at(pattern(disk, BLOCK, 1), 0).await.expect("write");
         let [flags] = flags_of(&path)[..] else { panic!("{:?}", flags_of(&path)) };

@@ -31,7 +31,7 @@ fn results_and_errors_are_the_kernels() {
 }
 
 #[test]
-fn a_burst_uses_a_bounded_number_of_threads_that_end_with_the_executor() {
+fn a_burst_uses_a_bounded_number_of_threads_that_end_when_idle_or_with_the_executor() {
     // Threads inherit the filters, whose number tells this test's threads from those of other tests.
     let threads = || {
         let filters = |task: std::path::PathBuf| {
@@ -58,7 +58,11 @@ fn a_burst_uses_a_bounded_number_of_threads_that_end_with_the_executor() {
             for write in writes {
                 assert_eq!(write.await.unwrap(), BLOCK);
             }
-            assert!((3..=THREADS_MAX + 1).contains(&threads()), "{} threads", threads());
+            assert!((2..=THREADS_MAX).contains(&threads()), "{} threads", threads());
+            while threads() > 1 {
+                assert_eq!(file.write_at(&blocks[0], 0, 0).await.unwrap(), BLOCK);
+                sleep(Duration::from_millis(20)).await;
+            }
             for number in 0..1_000 {
                 assert_eq!(read(&file, number * 4096, BLOCK).await, [number as u8; BLOCK]);
             }

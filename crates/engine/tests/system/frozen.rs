@@ -1,0 +1,50 @@
+//! A second file system that hangs.
+
+use std::fs;
+use std::os::unix::fs::symlink;
+use std::path::Path;
+use std::process::Command;
+use std::sync::mpsc;
+use std::time::Duration;
+
+use corelog::{Ack, Limits, PartitionId, TopicConfig};
+use corelog_testkit::small_disk;
+
+use crate::support::{batch, builder, create_topic, fresh_dir, small, small_segments};
+
+fn fsfreeze(flag: &str, disk: &Path) {
+    assert!(Command::new("fsfreeze").arg(flag).arg(disk).status().unwrap().success());
+}
+
+#[test]
+fn partitions_on_a_frozen_file_system_stop_no_others() {
+    const FROZEN: u32 = 150;
+    let dir = fresh_dir("frozen");
+    let ((disk, _mounted), data) = (small_disk::ext4(&dir, 64), dir.join("data"));
+    fs::create_dir_all(data.join("streams/0/topics")).unwrap();
+    symlink(&disk, data.join("streams/0/topics/0")).unwrap();
+    let engine = builder(&data, 1).limits(Limits { active_files: 200, ..small() }).open().unwrap();
+    let client = engine.client();
+    create_topic(&client, TopicConfig { partitions: FROZEN, ..TopicConfig::default() });
+    create_topic(&client, small_segments());
+    let send =
+        |number| client.append(PartitionId::new(0, 0, number), batch(0, 1, 100), Ack::Written);
+    // Half of them will hang in a write, and the others in an allocation.
+    (0..FROZEN / 2).for_each(|number| _ = send(number).wait().unwrap());
+    fsfreeze("--freeze", &disk);
+    let hung: Vec<_> = (0..FROZEN).map(send).collect();
+    let ((done, ended), other) = (mpsc::channel(), client.clone());
+    std::thread::spawn(move || {
+        for tag in 0..40 {
+            other
+                .append_blocking(PartitionId::new(0, 1, 0), batch(tag, 1, 100_000), Ack::Durable)
+                .unwrap();
+        }
+        done.send(())
+    });
+    let ended = ended.recv_timeout(Duration::from_secs(40));
+    fsfreeze("--unfreeze", &disk);
+    ended.expect("the other topic writes, syncs and rolls");
+    hung.into_iter().for_each(|call| _ = call.wait().unwrap());
+    engine.close_blocking().unwrap();
+}
