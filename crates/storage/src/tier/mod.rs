@@ -45,8 +45,6 @@ use crate::turns::{self, Turns};
 
 /// Segments that a shard uploads at a time. Each takes a descriptor.
 const UPLOADS_MAX: usize = 8;
-/// Parts that a shard fills or sends at a time.
-const PARTS_MAX: usize = 4;
 
 /// How a shard uses the object store.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -68,6 +66,23 @@ pub struct TierConfig {
     pub offsets_every: Duration,
     /// The part size of uploads, a multiple of 4 KiB. S3 needs 5 MiB. Default 8 MiB.
     pub part_bytes: usize,
+    /// Parts that are filled or sent at a time; at least 2. Each also allows 4 MiB for verifying objects. Default 4.
+    pub parts: usize,
+}
+
+impl TierConfig {
+    /// The most memory that uploads and verification use.
+    pub fn transfer_bytes(&self) -> usize {
+        self.upload_bytes() + self.verified_pieces() * read_back::PIECE_BYTES as usize
+    }
+
+    fn upload_bytes(&self) -> usize {
+        self.parts.max(2) * self.part_bytes
+    }
+
+    fn verified_pieces(&self) -> usize {
+        self.parts.max(2) * read_back::WINDOW_MAX / 2
+    }
 }
 
 impl Default for TierConfig {
@@ -81,6 +96,7 @@ impl Default for TierConfig {
             delete_after: Duration::from_secs(60),
             offsets_every: Duration::from_secs(60),
             part_bytes: 8 << 20,
+            parts: 4,
         }
     }
 }
@@ -167,8 +183,8 @@ impl<P: Platform> Tier<P> {
             range_bytes: Cell::new(fetch::RANGE_BYTES),
             stats: RefCell::default(),
             uploads: Turns::new(UPLOADS_MAX),
-            parts: Turns::new(PARTS_MAX * config.part_bytes),
-            read_backs: Turns::new(2 * read_back::WINDOW_MAX),
+            parts: Turns::new(config.upload_bytes()),
+            read_backs: Turns::new(config.verified_pieces()),
             failed_opening_us: Cell::new(0),
             attempts: Cell::new(0),
             platform,

@@ -13,7 +13,7 @@ use super::fetch::Object;
 use super::{Tier, TierError, is_over};
 use crate::segment::audit::Audit;
 
-const PIECE_BYTES: u64 = 1 << 20;
+pub(super) const PIECE_BYTES: u64 = 1 << 20;
 /// Pieces of one object that are in flight.
 pub(super) const WINDOW_MAX: usize = 8;
 /// The window grows while pieces take less than this, so a slow link stays usable for polls.

@@ -17,9 +17,6 @@ const CACHE_BYTES_MAX: usize = 1 << 40;
 
 /// The smallest part that S3 accepts.
 const PART_BYTES_MIN: usize = 5 << 20;
-/// Parts that a shard buffers, and the memory in which it verifies objects.
-const PARTS: usize = 4;
-const VERIFY_BYTES: usize = 16 << 20;
 
 type FileCheck = fn(&[u8]) -> bool;
 
@@ -128,7 +125,7 @@ impl Tier {
     /// that has `memory_bytes` of [resources](crate::machine::Resources).
     pub fn shard_memory(&self, memory_bytes: usize, shards: usize) -> usize {
         let config = self.scaled(memory_bytes, shards);
-        config.cache_bytes.saturating_add(PARTS * config.part_bytes + VERIFY_BYTES)
+        config.cache_bytes.saturating_add(config.transfer_bytes())
     }
 
     /// The settings, with the default buffers scaled down to the memory.
@@ -136,8 +133,9 @@ impl Tier {
         let (mut config, memory) = (self.config.clone(), memory_bytes / shards.max(1));
         let cache = (memory / 16).clamp(CACHE_BYTES_MIN, config.cache_bytes);
         config.cache_bytes = self.cache_bytes.unwrap_or(cache);
-        if PARTS * config.part_bytes > memory / 8 {
+        if config.parts * config.part_bytes > memory / 8 {
             config.part_bytes = PART_BYTES_MIN;
+            config.parts = (memory / 8 / PART_BYTES_MIN).clamp(2, config.parts);
         }
         config
     }

@@ -164,6 +164,7 @@ fn serve<E: Executor>(shard: Ready<E>, main: &ShardMain) -> ShardEnd {
     let writes = WriteOptions {
         runtime,
         method: options.sync_method,
+        is_direct: seat.direct,
         cpus: affinity::set_of(&seat.allowed),
     };
     let volumes = Volumes::new(seat.device, seat.ops, writes);

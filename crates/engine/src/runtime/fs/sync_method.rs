@@ -8,7 +8,7 @@
 pub enum SyncMethod {
     /// One write with `O_DSYNC` semantics, submitted by the runtime. It needs the least CPU.
     Dsync,
-    /// A write, then `fdatasync`. This is faster on some consumer drives.
+    /// A write, then `fdatasync`. This is faster on some consumer drives. Without `O_DIRECT`, `Dsync` replaces it.
     WriteThenSync,
     /// A blocking `O_DSYNC` write on another thread. It does not wait for the kernel worker that completes
     /// asynchronous writes, which a busy CPU delays by milliseconds.

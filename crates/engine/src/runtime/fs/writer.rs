@@ -42,6 +42,8 @@ pub(in crate::runtime) struct WriteOptions {
     pub(in crate::runtime) runtime: Runtime,
     /// `None` chooses by measurement.
     pub(in crate::runtime) method: Option<SyncMethod>,
+    /// Files have `O_DIRECT`.
+    pub(in crate::runtime) is_direct: bool,
     /// Where threads may run.
     pub(in crate::runtime) cpus: CpuSet,
 }
@@ -50,6 +52,8 @@ impl WriteOptions {
     pub(super) fn syncs(&self, how: Open) -> Syncs {
         match (self.method, self.runtime) {
             _ if !how.dsync => Syncs::Never,
+            // In the page cache, the sync after one write could consume the error of another.
+            _ if !self.is_direct => Syncs::ByDescriptor,
             (Some(WriteThenSync), _) => Syncs::PerWrite,
             // glommio cannot set a write's flags.
             (_, Runtime::Glommio) => Syncs::ByDescriptor,
@@ -140,5 +144,22 @@ impl Writer {
             self.choosers[plan.syncs as usize][size].borrow_mut().record(plan.method, took_us);
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_direct_writes_are_followed_by_a_sync_of_the_whole_file() {
+        for (is_direct, method) in
+            [true, false].into_iter().flat_map(|it| [(it, None), (it, Some(WriteThenSync))])
+        {
+            let options =
+                WriteOptions { runtime: Runtime::Ring, method, is_direct, cpus: CpuSet::new() };
+            let syncs = options.syncs(Open { dsync: true, ..Open::default() });
+            assert_eq!(options.methods(syncs).contains(&WriteThenSync), is_direct);
+        }
     }
 }

@@ -71,6 +71,8 @@ pub(super) struct Device {
     /// Of the requests that completed in this period.
     oldest_completed: Option<u64>,
     slowest_us: u64,
+    /// Nothing completed in the previous period.
+    is_probing: bool,
     period_us: u64,
     period_ends_us: u64,
 }
@@ -111,6 +113,9 @@ impl Device {
         self.in_flight = others + cost[0] + cost[1];
         self.oldest_completed =
             self.oldest_completed.into_iter().chain(completed.oldest_generation).min();
+        if self.is_probing && self.is_overtaken() {
+            self.begin_generation();
+        }
         self.slowest_us = self.slowest_us.max(completed.sample.slowest_us);
         if self.estimator.add(&completed.sample, others == 0) {
             let active = self.members.iter().filter(|member| member.active_until_us > now_us);
@@ -118,15 +123,15 @@ impl Device {
         }
     }
 
-    /// Replaces the bid of `member` and grants what fits in the budget. True if its own bid is granted: that
-    /// cost then counts as in flight. Otherwise `waker` is among the `woken` of the call that grants it.
+    /// Replaces the bid of `member` and grants what fits in the budget. Returns the cost granted to it, which then
+    /// counts as in flight. If that is 0, `waker` is among the `woken` of the call that grants it.
     pub(super) fn bid(
         &mut self,
         member: usize,
         bid: Option<Bid>,
         waker: Option<&Waker>,
         woken: &mut Vec<Waker>,
-    ) -> bool {
+    ) -> usize {
         let own = &mut self.members[member];
         let earlier = std::mem::take(&mut own.granted);
         own.waker = None;
@@ -154,12 +159,15 @@ impl Device {
         own.waker = waker.filter(|_| bid.is_some() && collected == 0).cloned();
         self.granted -= collected;
         self.in_flight += collected;
-        collected > 0
+        collected
     }
 
+    /// Grants the bid, and as much of a lease as the budget allows.
     fn grant(&mut self, bid: Bid, member: usize, woken: &mut Vec<Waker>) {
-        self.members[member].granted = bid.cost;
-        self.granted += bid.cost;
+        let free = self.estimator.estimate.budget.saturating_sub(self.in_flight + self.granted);
+        let cost = free.clamp(bid.cost, bid.cost + self.lease());
+        self.members[member].granted = cost;
+        self.granted += cost;
         woken.extend(self.members[member].waker.take());
     }
 
@@ -168,21 +176,30 @@ impl Device {
         if now_us < self.period_ends_us {
             return false;
         }
-        let oldest = self.oldest_completed.take();
-        if oldest.is_some() {
+        if self.is_overtaken() || self.members.iter().all(|member| member.cost[1] == 0) {
+            self.begin_generation();
+        }
+        self.is_probing = self.oldest_completed.take().is_none();
+        if !self.is_probing {
             self.period_us = std::mem::take(&mut self.slowest_us);
         }
         self.period_ends_us = now_us + self.period_us.clamp(PERIOD_US[0], PERIOD_US[1]);
-        let is_overtaken = oldest == Some(self.generation);
-        if is_overtaken || self.members.iter().all(|member| member.cost[1] == 0) {
-            self.generation += 1;
-            // A blocked shard must not keep its grant. It has been woken, and bids again when it runs.
-            self.granted = 0;
-            for member in &mut self.members {
-                self.in_flight -= member.cost[1];
-                (member.cost, member.granted) = ([0, member.cost[0]], 0);
-            }
+        self.is_probing
+    }
+
+    /// True if requests completed in this period, and all were of the current generation.
+    fn is_overtaken(&self) -> bool {
+        self.oldest_completed == Some(self.generation)
+    }
+
+    /// Stops counting the previous generation.
+    fn begin_generation(&mut self) {
+        self.generation += 1;
+        // A blocked shard must not keep its grant. It has been woken, and bids again when it runs.
+        self.granted = 0;
+        for member in &mut self.members {
+            self.in_flight -= member.cost[1];
+            (member.cost, member.granted) = ([0, member.cost[0]], 0);
         }
-        oldest.is_none()
     }
 }

@@ -77,7 +77,14 @@ impl Estimate {
         let is_synced = request.transfer == Transfer::SyncedWrite;
         let idle_us = self.idle_us[usize::from(is_synced)].or(self.idle_us[0]);
         let base_us = (2 * idle_us.unwrap_or(0)).clamp(HORIZON_US[0], HORIZON_US[1]);
-        let handovers = if request.gains_by_waiting() { 0 } else { self.active.min(3) as u64 - 1 };
+        let horizon_us = match self.active {
+            // Many shards saturate a device with such writes at a low rate. They lose nothing by a short queue.
+            3.. if request.gains_by_waiting() => {
+                (2 * idle_us.unwrap_or(0)).clamp(base_us / 2, base_us)
+            }
+            _ if request.gains_by_waiting() => base_us,
+            active => base_us + (active.min(3) as u64 - 1) * HANDOVER_US,
+        };
         let horizon = |us: u64| Horizon { us, by_cost: us * request.cost() as u64 };
         let lone_us = (was_alone && request.is_small()).then_some(latency_us);
         Sample {
@@ -85,7 +92,7 @@ impl Estimate {
             bytes: request.bytes as u64,
             latency_us,
             slowest_us: latency_us,
-            horizons: [base_us + handovers * HANDOVER_US, base_us].map(horizon),
+            horizons: [horizon_us, base_us].map(horizon),
             lone_us: [lone_us, lone_us.filter(|_| is_synced)],
             ..Sample::default()
         }
@@ -166,12 +173,15 @@ impl Estimator {
         estimate.active = active.max(1);
         self.rounds.rotate_right(1);
         self.rounds[0].0 = round;
+        // A queue that is kept shorter than the base horizon proves nothing about that.
+        let is_short = round.had_queue && round.horizons[0].us < round.horizons[1].us;
         for (at, budget) in
             [&mut estimate.budget, &mut estimate.base_budget].into_iter().enumerate()
         {
             let horizon = round.horizons[at];
             // A device that keeps up has not shown its limit.
-            let least = if round.latency_us < horizon.us { *budget } else { BUDGET_MIN };
+            let keeps_up = round.latency_us < horizon.us && (at == 0 || !is_short);
+            let least = if keeps_up { *budget } else { BUDGET_MIN };
             let supported = (horizon.by_cost / round.busy_us) as usize;
             self.rounds[0].1[at] = supported.max(least).min(BUDGET_MAX * estimate.active);
             *budget = self.rounds.iter().map(|round| round.1[at]).fold(0, usize::max);

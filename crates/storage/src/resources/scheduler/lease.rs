@@ -131,26 +131,26 @@ impl Lease {
     /// Reports to the device, replaces the bid and renews the lease.
     fn exchange(&mut self, bid: Option<Bid>, now_us: u64) {
         let mut device = lock(&self.device);
-        self.loads = match device.generation - self.generation {
-            0 => self.loads,
-            1 => [Load::default(), self.loads[0]],
-            _ => Default::default(),
+        let mut catch_up = |generation: u64| {
+            self.loads = match generation - std::mem::replace(&mut self.generation, generation) {
+                0 => self.loads,
+                1 => [Load::default(), self.loads[0]],
+                _ => Default::default(),
+            };
+            self.loads.map(|load| load.cost)
         };
-        self.generation = device.generation;
         self.virtual_time = self.virtual_time.max(device.virtual_time);
         device.virtual_time = self.virtual_time;
-        let cost = self.loads.map(|load| load.cost);
+        let cost = catch_up(device.generation);
         device.report(self.member, std::mem::take(&mut self.completed), cost, now_us);
-        let is_granted = device.bid(self.member, bid, self.waker.as_ref(), &mut self.woken);
+        // The report may have begun a generation.
+        let cost = catch_up(device.generation);
+        let granted = device.bid(self.member, bid, self.waker.as_ref(), &mut self.woken);
         (self.estimate, self.size) = (device.estimate(), device.lease());
         drop(device);
-        self.credit = match bid {
-            Some(bid) if is_granted => bid.cost + self.size,
-            Some(_) => 0,
-            None => self.credit.min(self.size),
-        };
-        self.bid = bid.filter(|_| !is_granted);
-        self.is_counted = is_granted || cost != [0; 2];
+        self.credit = if bid.is_some() { granted } else { self.credit.min(self.size) };
+        self.bid = bid.filter(|_| granted == 0);
+        self.is_counted = granted > 0 || cost != [0; 2];
         self.expires_us = now_us + LEASE_US;
         self.woken.drain(..).for_each(Waker::wake);
     }

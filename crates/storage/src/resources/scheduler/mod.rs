@@ -144,13 +144,13 @@ impl<P: Platform> Shared<P> {
     }
 
     /// The cost that the device completes in about 5 ms.
-    fn budget(&self) -> usize {
+    fn base_budget(&self) -> usize {
         self.scheduler.queue.borrow().lease.estimate.base_budget
     }
 
     /// This shard's share of it.
     fn share(&self) -> usize {
-        self.budget() / self.scheduler.queue.borrow().lease.estimate.active
+        self.base_budget() / self.scheduler.queue.borrow().lease.estimate.active
     }
 
     fn monotonic_us(&self) -> u64 {
@@ -159,7 +159,7 @@ impl<P: Platform> Shared<P> {
 
     /// The longest sequential request that does not delay others for long: a power of two.
     pub(crate) fn request_bytes(&self) -> usize {
-        match self.budget() {
+        match self.base_budget() {
             estimate::BUDGET_INITIAL.. => 1 << 30,
             budget => 1 << (budget / 2).max(REQUEST_BYTES_MIN).ilog2(),
         }
@@ -174,7 +174,7 @@ impl<P: Platform> Shared<P> {
     /// True if enough reads wait to keep the device busy without reading further ahead.
     pub(super) fn has_read_backlog(&self) -> bool {
         let queue = self.scheduler.queue.borrow();
-        queue.waiting_poll_bytes >= self.budget().min(queue.read_limit(self.monotonic_us()))
+        queue.waiting_poll_bytes >= self.base_budget().min(queue.read_limit(self.monotonic_us()))
     }
 
     /// Queues a request when called. An urgent one, whose poll already holds buffers, is the first of its class.

@@ -170,7 +170,7 @@ impl<P: Platform> Shared<P> {
 
     /// True while requests wait for a device so slow that a copy costs less than another write.
     pub(crate) fn is_congested(&self) -> bool {
-        !self.scheduler.queue.borrow().is_empty() && self.budget() < BUDGET_INITIAL
+        !self.scheduler.queue.borrow().is_empty() && self.base_budget() < BUDGET_INITIAL
     }
 
     /// True if `writer` may acknowledge one more batch before writing it. Otherwise it is resumed when it may.
