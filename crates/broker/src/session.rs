@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use crate::clients::Seat;
+use crate::limits::Claim;
 use crate::net::migration::Habit;
 use crate::repeats::Repeats;
 use crate::users::{Principal, User};
@@ -28,6 +29,8 @@ pub(crate) struct Session {
     /// Where a group's next poll without a partition begins.
     pub(crate) turn: usize,
     pub(crate) habit: Habit,
+    /// The oversized memory of the current poll.
+    pub(crate) claim: Claim,
     /// The option keys that its client knows.
     pub(crate) keys: OptionKeys,
     /// The named consumer that it used last.
@@ -45,6 +48,7 @@ impl Session {
             login: None,
             turn: 0,
             habit: Habit::default(),
+            claim: Claim::default(),
             keys: OptionKeys::Both,
             consumer: None,
         }

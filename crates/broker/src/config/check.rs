@@ -36,6 +36,9 @@ impl Settings {
                 "journal_bytes = {bytes} is not allowed: choose a size from 256KiB to 4GiB"
             ));
         }
+        if let Some(bytes) = config.memory_limit.filter(|bytes| *bytes < 32 << 20) {
+            return Err(format!("memory_limit must be at least 32MiB, got {bytes} bytes"));
+        }
         if config.scrub_bytes_per_second < 64 << 10 {
             return Err("scrub_bytes_per_second must be at least 64KiB; to stop scrubbing, set scrub_every to off".to_owned());
         }

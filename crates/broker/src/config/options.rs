@@ -166,9 +166,10 @@ pub(super) const OPTIONS: &[Opt] = &[
     option!("cpus", "LIST" or "all", Option<Vec<usize>>, broker.cpus,
         "CPUs that shards may run on, such as 0,2-5; all by default"),
     option!("pin", "WORD", Pinning, broker.pin,
-        "Pin each shard to a CPU: always, never, or auto (if the shards cover all CPUs or --cpus is set)"),
+        "Pin each shard to a CPU: always (needs a CPU per shard), never, or auto (if the shards \
+         cover all CPUs or --cpus is set)"),
     option!("memory_limit", "SIZE" or "auto", in Size, broker.memory_limit,
-        "Memory to scale the defaults to, if less than the machine's and the cgroup's"),
+        "Memory to scale the defaults to, if less than the machine's and the cgroup's; at least 32MiB"),
     option!("direct_io", "WORD", DirectIo, broker.direct_io,
         "Without O_DIRECT support: required (fail to start) or preferred (start anyway)"),
     option!("runtime", "NAME" or "auto", Option<Runtime>, broker.runtime,

@@ -5,13 +5,14 @@
 //! | `budget` | bytes that are handed out to frames and replies of a shard; who gets none waits |
 //! | `frames` | those of frames: small ones do not wait for large ones |
 //! | `plan` | divides the memory at startup |
-//! | `oversized`, `readers` | shared memory for batches that exceed a shard's budgets, and which polls need it |
+//! | `oversized`, `batches`, `readers` | shared memory for batches that exceed a shard's budgets, and which polls need it |
 //! | `trimmer` | returns freed memory to the kernel near the limit |
 //! | `life` | what a connection is doing, as it says itself, and the word that ends it |
 //! | `overdue` | who has taken too long for what it is doing: a pure decision |
 //! | `lives` | the connections of a shard, looked at now and then |
 //! | `signal` | a word that one task waits for |
 
+mod batches;
 mod budget;
 mod frames;
 mod life;
@@ -27,13 +28,14 @@ use std::time::Duration;
 
 use corelog::machine::Resources;
 
+pub(crate) use batches::{Arrival, Batches};
 pub(crate) use budget::{Budget, Room, Told};
 pub(crate) use frames::Frames;
 pub(crate) use life::{Ended, Life};
 pub(crate) use lives::{Lives, Living};
-pub(crate) use oversized::Oversized;
+pub(crate) use oversized::{Claim, Oversized};
 pub(crate) use plan::{Budgets, MemoryPlan, Shortage};
-pub(crate) use readers::Readers;
+pub(crate) use readers::{Progress, Readers};
 pub(crate) use signal::Signal;
 pub(crate) use trimmer::Trimmer;
 

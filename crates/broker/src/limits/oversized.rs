@@ -1,13 +1,19 @@
 //! Memory for batches that exceed a shard's own budgets. All shards share it: one such batch on each
 //! of them might not fit.
 
+use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 
 use bytes::Bytes;
+use futures_lite::future::or;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::Told;
+
+/// How long a poll keeps its reservation without an answer, so that a hung read does not block the others.
+const LEASE: Duration = Duration::from_secs(2);
 
 /// The broker's budget for oversized frames and replies. Waiters are served in order.
 pub(crate) struct Oversized {
@@ -15,8 +21,6 @@ pub(crate) struct Oversized {
     free: Arc<Semaphore>,
     /// The longest batch that a poll's reply memory covers; `None` if any batch fits anyway.
     ordinary_bytes: Option<usize>,
-    /// The longest frame or reply of this run, if that is above `ordinary_bytes`.
-    longest: AtomicUsize,
     /// Cloned by each request that waits.
     waiters: Arc<()>,
     /// Cloned by each reservation that only a client's progress can release.
@@ -25,8 +29,39 @@ pub(crate) struct Oversized {
 
 /// Bytes of the budget, which are released when this is dropped.
 pub(crate) struct Reservation {
-    permit: OwnedSemaphorePermit,
+    _permit: OwnedSemaphorePermit,
     _transfer: Option<Arc<()>>,
+}
+
+/// A poll's share of the budget. A poll that cannot have it at once is deferred: its connection releases
+/// the reply memory, waits for the share, and repeats the request.
+#[derive(Default)]
+pub(crate) struct Claim {
+    permit: Option<OwnedSemaphorePermit>,
+    wanted: Option<u32>,
+}
+
+impl Claim {
+    pub(crate) fn is_deferred(&self) -> bool {
+        self.wanted.is_some()
+    }
+
+    /// Awaits `work`, and releases the share if that takes longer than [`LEASE`].
+    pub(crate) async fn during<T, S: Future<Output = ()>>(
+        &mut self,
+        work: Pin<&mut impl Future<Output = T>>,
+        sleep: impl FnOnce(Duration) -> S,
+    ) -> T {
+        if self.permit.is_none() {
+            return work.await;
+        }
+        let expiry = Box::pin(async {
+            sleep(LEASE).await;
+            self.permit = None;
+            std::future::pending().await
+        });
+        or(work, expiry).await
+    }
 }
 
 /// A part of a reply that holds a reservation until it is sent.
@@ -47,7 +82,6 @@ impl Oversized {
             bytes,
             free: Arc::new(Semaphore::new(bytes)),
             ordinary_bytes,
-            longest: AtomicUsize::new(0),
             waiters: Arc::default(),
             transfers: Arc::default(),
         }
@@ -63,42 +97,45 @@ impl Oversized {
         self.ordinary_bytes.is_some()
     }
 
-    /// Notes that a batch of `len` bytes may be stored, and returns whether that is oversized for a poll.
-    pub(crate) fn observe(&self, len: usize) -> bool {
-        let is_oversized = self.ordinary_bytes.is_some_and(|ordinary| len > ordinary);
-        if is_oversized {
-            self.longest.fetch_max(len, Relaxed);
-        }
-        is_oversized
+    /// True if a poll's reply memory does not cover a batch of `len` bytes.
+    pub(crate) fn exceeds_a_poll(&self, len: usize) -> bool {
+        self.ordinary_bytes.is_some_and(|ordinary| len > ordinary)
     }
 
     /// Reserves memory to receive a frame. Cancel-safe.
     pub(crate) async fn for_frame(&self, len: usize, stats: &Told) -> Reservation {
-        let permit = self.take(len, stats).await;
-        Reservation { permit, _transfer: Some(Arc::clone(&self.transfers)) }
+        let permit = self.take(self.permits(len), stats).await;
+        Reservation { _permit: permit, _transfer: Some(Arc::clone(&self.transfers)) }
     }
 
-    /// Reserves memory for a poll, if it may meet an oversized batch: one that was observed, or another of
-    /// up to `unobserved_bytes`. Cancel-safe.
-    pub(crate) async fn for_poll(
-        &self,
-        unobserved_bytes: usize,
-        stats: &Told,
-    ) -> Option<Reservation> {
-        let longest = self.longest.load(Relaxed).max(unobserved_bytes);
-        self.ordinary_bytes.filter(|ordinary| longest > *ordinary)?;
-        let permit = self.take(Oversized::poll_cost(longest), stats).await;
-        Some(Reservation { permit, _transfer: None })
+    /// Makes `claim` cover a poll of a batch of `longest` bytes, or defers it.
+    pub(crate) fn for_poll(&self, claim: &mut Claim, longest: usize) {
+        let held = std::mem::take(claim).permit;
+        if self.exceeds_a_poll(longest) {
+            let bytes = self.permits(Oversized::poll_cost(longest));
+            let held = held.and_then(|mut permit| permit.split(bytes as usize));
+            claim.permit =
+                held.or_else(|| Arc::clone(&self.free).try_acquire_many_owned(bytes).ok());
+            claim.wanted = claim.permit.is_none().then_some(bytes);
+        }
+    }
+
+    /// Waits for the share of a deferred poll. Cancel-safe.
+    pub(crate) async fn grant(&self, claim: &mut Claim, stats: &Told) {
+        if let Some(bytes) = claim.wanted {
+            *claim = Claim { permit: Some(self.take(bytes, stats).await), wanted: None };
+        }
     }
 
     /// Releases a poll's reservation, except for what an oversized reply occupies until it is sent.
-    pub(crate) fn settle(&self, reserved: Option<Reservation>, views: &mut [Bytes]) {
+    pub(crate) fn settle(&self, claim: Claim, views: &mut [Bytes]) {
         let len = views.iter().map(Bytes::len).sum();
-        if self.observe(len)
-            && let Some((Reservation { mut permit, .. }, last)) = reserved.zip(views.last_mut())
+        if self.exceeds_a_poll(len)
+            && let Some((mut permit, last)) = claim.permit.zip(views.last_mut())
         {
             let permit = permit.split(len).unwrap_or(permit);
-            let _reservation = Reservation { permit, _transfer: Some(Arc::clone(&self.transfers)) };
+            let _reservation =
+                Reservation { _permit: permit, _transfer: Some(Arc::clone(&self.transfers)) };
             *last = Bytes::from_owner(ReservedView { view: std::mem::take(last), _reservation });
         }
     }
@@ -108,8 +145,11 @@ impl Oversized {
         Arc::strong_count(&self.waiters) > 1 && Arc::strong_count(&self.transfers) > 1
     }
 
-    async fn take(&self, bytes: usize, stats: &Told) -> OwnedSemaphorePermit {
-        let bytes = u32::try_from(bytes.min(self.bytes)).expect("a batch has at most 64 MiB");
+    fn permits(&self, bytes: usize) -> u32 {
+        u32::try_from(bytes.min(self.bytes)).expect("a batch has at most 64 MiB")
+    }
+
+    async fn take(&self, bytes: u32, stats: &Told) -> OwnedSemaphorePermit {
         if let Ok(permit) = Arc::clone(&self.free).try_acquire_many_owned(bytes) {
             return permit;
         }
@@ -123,24 +163,43 @@ impl Oversized {
 
 #[cfg(test)]
 mod tests {
-    use futures_lite::future::{block_on, poll_once};
+    use futures_lite::future::{block_on, poll_once, yield_now};
 
     use super::*;
+
+    fn claim(budget: &Oversized, longest: usize) -> Claim {
+        let mut claim = Claim::default();
+        budget.for_poll(&mut claim, longest);
+        claim
+    }
+
+    #[test]
+    fn a_hung_poll_loses_its_reservation_when_the_lease_ends() {
+        let budget = Oversized::new(200, Some(10));
+        let (mut claim, mut hung) = (claim(&budget, 100), std::future::pending::<()>());
+        let mut poll = Box::pin(claim.during(Pin::new(&mut hung), |_| yield_now()));
+        for free in [0, 200] {
+            assert!(block_on(poll_once(&mut poll)).is_none());
+            assert_eq!(budget.free.available_permits(), free);
+        }
+    }
 
     #[test]
     fn only_an_oversized_reply_keeps_its_reservation() {
         let (budget, stats) = (Oversized::new(200, Some(10)), Told::default());
-        assert!(block_on(budget.for_poll(0, &stats)).is_none());
+        assert!(claim(&budget, 10).permit.is_none());
         let mut short = [Bytes::from(vec![0; 10])];
-        budget.settle(block_on(budget.for_poll(100, &stats)), &mut short);
+        budget.settle(claim(&budget, 100), &mut short);
         assert_eq!(budget.free.available_permits(), 200);
 
         let mut long = [Bytes::from(vec![0; 90])];
-        budget.settle(block_on(budget.for_poll(100, &stats)), &mut long);
+        budget.settle(claim(&budget, 100), &mut long);
         assert_eq!(budget.free.available_permits(), 110);
-        let mut next = Box::pin(budget.for_poll(0, &stats));
+        let mut deferred = claim(&budget, 90);
+        let mut next = Box::pin(budget.grant(&mut deferred, &stats));
         assert!(block_on(poll_once(&mut next)).is_none() && budget.is_short());
         drop(long);
-        assert!(block_on(next).is_some() && !budget.is_short());
+        block_on(next);
+        assert!(deferred.permit.is_some() && !budget.is_short());
     }
 }

@@ -36,7 +36,7 @@ pub(crate) struct Budgets {
     /// The most bytes that a poll returns, unless its first batch is longer.
     pub(crate) poll_bytes: usize,
     pub(crate) oversized: Oversized,
-    /// Descriptions of the defaults that were reduced.
+    /// Descriptions of the settings that were reduced.
     pub(crate) changes: Vec<String>,
     pub(crate) shortage: Option<Shortage>,
 }
@@ -77,26 +77,29 @@ impl MemoryPlan {
         tier: Option<&Tier>,
     ) -> Budgets {
         let (default, mut changes) = (ClientsMay::default(), Vec::new());
-        let mut scale = |name: &str, value: &mut usize, default: usize, scaled: usize| {
-            if *value == default && !config.explicit.contains(&name) {
-                *value = scaled;
-                changes.extend(
-                    (scaled < default)
-                        .then(|| format!("reduced {name} from {default} to {scaled}")),
-                );
-            }
+        let is_default = |name: &str, value: usize, default: usize| {
+            value == default && !config.explicit.contains(&name)
+        };
+        let mut set = |name: &str, value: &mut usize, new: usize| {
+            changes.extend((new < *value).then(|| format!("reduced {name} from {value} to {new}")));
+            *value = new;
         };
         for (name, value, default, per_shard) in [
             ("frame_memory", &mut may.frame_memory, default.frame_memory, SHARD_FRAME_BYTES),
             ("reply_memory", &mut may.reply_memory, default.reply_memory, SHARD_REPLY_BYTES),
         ] {
             let scaled = default.max(shards * per_shard).min(self.client_bytes).max(MIB);
-            scale(name, value, default, scaled);
+            if is_default(name, *value, default) {
+                set(name, value, scaled);
+            }
         }
         let (mut poll_bytes, replies) = (engine.poll_bytes, may.reply_memory / shards);
-        let scaled = (replies / SHARD_POLLS).max(POLL_BYTES_MIN).min(poll_bytes);
-        scale("engine_poll_bytes", &mut poll_bytes, Limits::default().poll_bytes, scaled);
-        let poll_bytes = poll_bytes.min(replies);
+        let wanted = match is_default("engine_poll_bytes", poll_bytes, Limits::default().poll_bytes)
+        {
+            true => (replies / SHARD_POLLS).max(POLL_BYTES_MIN).min(poll_bytes),
+            false => poll_bytes,
+        };
+        set("engine_poll_bytes", &mut poll_bytes, wanted.min(replies));
 
         let buffers = engine.registered_bytes.max(engine.write_bytes + engine.cache_bytes);
         let journal = match config.journal || config.journal_on_demand != Some(false) {

@@ -1,7 +1,6 @@
-//! Which consumers read only batches that this run has received.
+//! Which consumers may meet an oversized batch.
 //!
-//! The engine returns a batch of any length, and a poll cannot ask for that length first. The broker knows
-//! the longest batch that it has received, but must assume the worst of older ones.
+//! The engine returns a batch of any length, and a poll cannot ask for that length first.
 
 use std::cell::RefCell;
 use std::collections::HashMap;
@@ -22,8 +21,22 @@ pub(crate) type Reader = (u64, PartitionId, ConsumerKey);
 #[derive(Default)]
 pub(crate) struct Readers(RefCell<HashMap<Reader, Position>>);
 
+/// Where a poll starts.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Progress {
+    /// After all batches that are oversized or of unknown length.
+    CaughtUp,
+    /// In the backlog.
+    Behind,
+    /// In the backlog, after a poll that ended early, as it does before an oversized batch.
+    CutShort,
+}
+
 struct Position {
-    /// The end of the log at the reader's first poll.
+    /// The number of oversized sends that the partition had accepted before the last poll.
+    accepted: u64,
+    was_cut_short: bool,
+    /// The end of the log at the reader's first poll after those sends.
     new_from: u64,
     /// The end at its last poll.
     end: u64,
@@ -31,32 +44,75 @@ struct Position {
     next: u64,
 }
 
+/// The offsets and the message count of a poll's result.
+#[derive(Clone, Copy)]
+pub(crate) struct Extent {
+    first: Option<u64>,
+    next: u64,
+    end: u64,
+    messages: u32,
+}
+
+impl From<&Records> for Extent {
+    fn from(records: &Records) -> Extent {
+        Extent {
+            first: records.first_offset(),
+            next: records.next_offset(),
+            end: records.end_offset(),
+            messages: records.messages(),
+        }
+    }
+}
+
 impl Readers {
-    /// True if `poll` starts after all messages that the reader's first poll could see.
-    pub(crate) fn has_caught_up(&self, reader: Reader, poll: &PollMessages<'_>) -> bool {
-        self.0.borrow().get(&reader).is_some_and(|position| {
+    /// Where `poll` starts in a partition that has `accepted` oversized sends.
+    pub(crate) fn progress(
+        &self,
+        reader: Reader,
+        poll: &PollMessages<'_>,
+        accepted: u64,
+    ) -> Progress {
+        self.0.borrow().get(&reader).map_or(Progress::Behind, |position| {
             let start = match poll.strategy.kind {
                 PollingKind::Offset => poll.strategy.value,
                 PollingKind::Next => position.next,
                 PollingKind::Last => position.end.saturating_sub(poll.count.into()),
                 PollingKind::First | PollingKind::Timestamp => 0,
             };
-            start >= position.new_from
+            if position.accepted == accepted && start >= position.new_from {
+                Progress::CaughtUp
+            } else if position.was_cut_short {
+                Progress::CutShort
+            } else {
+                Progress::Behind
+            }
         })
     }
 
-    /// Notes the result of `poll`.
-    pub(crate) fn record(&self, reader: Reader, poll: &PollMessages<'_>, records: &Records) {
-        let (mut readers, end) = (self.0.borrow_mut(), records.end_offset());
+    /// Notes the result of `poll`. `has_room` says that the reply is far from its size limit.
+    pub(crate) fn record(
+        &self,
+        reader: Reader,
+        poll: &PollMessages<'_>,
+        extent: Extent,
+        accepted: u64,
+        has_room: bool,
+    ) {
+        let (mut readers, end) = (self.0.borrow_mut(), extent.end);
         if readers.len() >= READERS_MAX {
             readers.clear();
         }
-        let position = readers.entry(reader).or_insert(Position { new_from: end, end, next: 0 });
+        let first = Position { accepted, was_cut_short: false, new_from: end, end, next: 0 };
+        let position = readers.entry(reader).or_insert(first);
+        if position.accepted != accepted {
+            (position.accepted, position.new_from) = (accepted, end);
+        }
+        position.was_cut_short = has_room && extent.messages < poll.count && extent.next < end;
         // A purge moves the end back.
         (position.new_from, position.end) = (position.new_from.min(end), end);
         if poll.strategy.kind == PollingKind::Next {
-            let uncommitted = records.first_offset().filter(|_| !poll.auto_commit);
-            position.next = uncommitted.unwrap_or(records.next_offset());
+            let uncommitted = extent.first.filter(|_| !poll.auto_commit);
+            position.next = uncommitted.unwrap_or(extent.next);
         }
     }
 }

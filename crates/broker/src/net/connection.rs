@@ -2,13 +2,14 @@
 
 use std::io;
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_lite::future::or;
 
-use crate::limits::{Ended, Life, OWN_BODY, Room};
+use crate::limits::{Claim, Ended, Life, OWN_BODY, Room};
 use crate::net::migration::{Arrivals, Moving};
 use crate::net::socket::Socket;
 use crate::serve::dismissal::{Dismissal, Refused};
@@ -140,7 +141,6 @@ pub(crate) async fn run(
             if body_len > OWN_BODY {
                 life.serving();
                 room = here.frames.take(body_len).await;
-                here.shared.oversized.observe(body_len);
                 if here.frames.is_oversized(body_len) {
                     reserved =
                         Some(here.shared.oversized.for_frame(body_len, &counters.frames).await);
@@ -216,8 +216,17 @@ async fn answer(
     }
     let mut began = None;
     loop {
-        let mut room = here.replies.promise(here.poll_bytes).await;
+        let sleep = |time| here.shard.sleep(time);
+        let mut room =
+            session.claim.during(pin!(here.replies.promise(here.poll_bytes)), sleep).await;
         let answer = serve::answer(here, session, request, body.clone()).await;
+        if session.claim.is_deferred() {
+            drop(room);
+            here.shared.oversized.grant(&mut session.claim, &here.counters().replies).await;
+            continue;
+        }
+        // A repeated request may be refused before it uses its share.
+        session.claim = Claim::default();
         let is_busy = answer.has(Status::NOT_ACCEPTED) && here.shared.serves();
         if !(is_busy && here.shared.is_tiered) || here.shared.is_stopping() {
             room.settle(answer.views_len());

@@ -10,7 +10,7 @@ use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::task::{Context, Poll, Wake, Waker};
-use std::thread::{self, Thread};
+use std::thread::{self, JoinHandle, Thread};
 use std::time::{Duration, Instant};
 
 use corelog::Client;
@@ -21,8 +21,8 @@ use super::recorder::Published;
 use crate::shared::Shared;
 use crate::sync::lock;
 
-/// Requests are served side by side on so many threads.
-const THREADS: usize = 2;
+/// Each connection gets a thread, up to this many. Beyond that, the accepting thread serves it.
+const THREADS_MAX: usize = 32;
 
 /// Longest request, bytes.
 const REQUEST_MAX: usize = 8 << 10;
@@ -73,11 +73,8 @@ impl Exporter {
             is_over: AtomicBool::new(false),
         });
         let exporter = Exporter { address, inner };
-        for _ in 0..THREADS {
-            let inner = Arc::clone(&exporter.inner);
-            let thread = thread::Builder::new().name("broker-metrics".to_owned());
-            thread.spawn(move || serve(&inner))?;
-        }
+        let inner = Arc::clone(&exporter.inner);
+        spawn(move || serve(&inner))?;
         Ok(exporter)
     }
 
@@ -109,32 +106,45 @@ impl Exporter {
 impl Drop for Exporter {
     fn drop(&mut self) {
         self.inner.is_over.store(true, Ordering::Release);
-        // This wakes the threads, and frees the port even if one of them still serves a slow client.
+        // This wakes the accepting thread, and frees the port even if a thread still serves a slow client.
         let _ = rustix::net::shutdown(&self.inner.listener, rustix::net::Shutdown::Both);
     }
 }
 
-fn serve(inner: &Inner) {
+fn spawn(work: impl FnOnce() + Send + 'static) -> io::Result<JoinHandle<()>> {
+    thread::Builder::new().name("broker-metrics".to_owned()).spawn(work)
+}
+
+fn serve(inner: &Arc<Inner>) {
+    let mut threads: Vec<JoinHandle<()>> = Vec::new();
     loop {
         match inner.listener.accept() {
             _ if inner.is_over.load(Ordering::Acquire) => return,
-            // A failure affects only this client.
-            Ok((socket, _)) => drop(answer(socket, inner)),
+            Ok((socket, _)) => {
+                threads.retain(|thread| !thread.is_finished());
+                let (socket, inner) = (Arc::new(socket), Arc::clone(inner));
+                // A failure affects only this client.
+                let work = move || drop(answer(&socket, &inner));
+                match (threads.len() < THREADS_MAX).then(|| spawn(work.clone())) {
+                    Some(Ok(thread)) => threads.push(thread),
+                    _ => work(),
+                }
+            }
             Err(_) => thread::sleep(Duration::from_millis(50)),
         }
     }
 }
 
-fn answer(mut socket: TcpStream, inner: &Inner) -> io::Result<()> {
+fn answer(mut socket: &TcpStream, inner: &Inner) -> io::Result<()> {
     let end = Instant::now() + PATIENCE;
-    let (status, kind, body) = match read_path(&mut socket, end)? {
+    let (status, kind, body) = match read_path(socket, end)? {
         Ok(path) => inner.respond(&path),
         Err(status) => (status, TEXT, String::new()),
     };
     let mut head = format!("HTTP/1.1 {status}\r\nContent-Type: {kind}\r\n");
     let _ = write!(head, "Content-Length: {}\r\nConnection: close\r\n\r\n", body.len());
-    send(&mut socket, head.as_bytes(), Instant::now() + PATIENCE)?;
-    send(&mut socket, body.as_bytes(), Instant::now() + PATIENCE)?;
+    send(socket, head.as_bytes(), Instant::now() + PATIENCE)?;
+    send(socket, body.as_bytes(), Instant::now() + PATIENCE)?;
     // Closing with unread input would reset the connection and lose the response.
     socket.shutdown(Shutdown::Write)?;
     while Instant::now() < end && socket.read(&mut [0; 512])? > 0 {}
@@ -149,7 +159,7 @@ const BAD_REQUEST: &str = "400 Bad Request";
 const TOO_LARGE: &str = "431 Request Header Fields Too Large";
 
 /// Reads a request head. Returns its path, or the status to reject it with.
-fn read_path(socket: &mut TcpStream, end: Instant) -> io::Result<Result<String, &'static str>> {
+fn read_path(mut socket: &TcpStream, end: Instant) -> io::Result<Result<String, &'static str>> {
     let (mut head, mut len) = ([0; REQUEST_MAX], 0);
     while len < REQUEST_MAX {
         socket.set_read_timeout(Some(left(end)?))?;
@@ -178,7 +188,7 @@ fn parse(head: &[u8]) -> Result<Option<&str>, &'static str> {
     }
 }
 
-fn send(socket: &mut TcpStream, mut bytes: &[u8], end: Instant) -> io::Result<()> {
+fn send(mut socket: &TcpStream, mut bytes: &[u8], end: Instant) -> io::Result<()> {
     while !bytes.is_empty() {
         socket.set_write_timeout(Some(left(end)?))?;
         let gone = socket.write(bytes)?;

@@ -1,11 +1,14 @@
 //! Appends, polls and flushes.
 
+use std::pin::pin;
+
 use bytes::Bytes;
 use corelog::error::{GroupPollError, PollError};
 
 use super::access::Permit;
 use super::cluster::{self, Moving};
 use super::{Answered, Here, offsets};
+use crate::limits::{Arrival, Progress};
 use crate::session::Session;
 use crate::shared::Shared;
 use crate::wire::answer::{Answer, Body, confirmation, put_u32, put_u64};
@@ -40,13 +43,18 @@ pub(super) async fn send(
     if !is_tight || count_of(&batch) != Some(messages) {
         return Err(Failure::Refused(Status::INVALID_COMMAND));
     }
+    let is_oversized = here.shared.oversized.exceeds_a_poll(batch.len());
+    let arrival = is_oversized.then(|| here.shared.batches.announce(partition, batch.len()));
+    let accept = || arrival.into_iter().for_each(Arrival::accept);
     if let Some(cluster) = &here.shared.cluster {
         let incarnation = cluster::incarnation(here, permit, topic, partition)?;
-        return Box::pin(cluster::send(cluster, partition, incarnation, &batch)).await;
+        let sent = Box::pin(cluster::send(cluster, partition, incarnation, &batch)).await;
+        return sent.inspect(|_| accept());
     }
     session.habit.asks(partition);
     match shard.append(partition, batch, Ack::Appended).await {
         Ok(appended) => {
+            accept();
             here.shared.health.append_succeeded(partition);
             Ok(Answer::plain(confirmation(partition, appended.base_offset)))
         }
@@ -127,6 +135,11 @@ async fn poll_in_turn(
         let partition = partitions[session.turn % partitions.len()];
         session.turn = session.turn.wrapping_add(1);
         let answer = poll_partition(here, session, command, member, partition).await?;
+        if session.claim.is_deferred() {
+            // The repeated request starts with this partition.
+            session.turn = session.turn.wrapping_sub(1);
+            return Ok(answer);
+        }
         if let Answer::Reply { body, .. } = &answer
             && !body.views.is_empty()
         {
@@ -139,7 +152,7 @@ async fn poll_in_turn(
 
 async fn poll_partition(
     here: &Here,
-    session: &Session,
+    session: &mut Session,
     command: &PollMessages<'_>,
     member: Member,
     partition: u32,
@@ -157,31 +170,50 @@ async fn poll_partition(
     }
 }
 
-/// Runs `poll` once there is memory for the longest batch that it may return.
+/// Runs `poll` if there is memory for the longest batch that it is expected to return. Otherwise the
+/// session's claim is deferred, and the answer is a placeholder.
 async fn within_memory<E, F: Future<Output = Result<Records, E>>>(
     here: &Here,
-    session: &Session,
+    session: &mut Session,
     command: &PollMessages<'_>,
     partition: PartitionId,
     who: ConsumerKey,
     poll: impl FnOnce() -> F,
 ) -> Result<Answer, E> {
-    let Shared { oversized, has_older_batches, may, .. } = &*here.shared;
-    let login = session.login.as_ref().filter(|_| *has_older_batches && oversized.limits_polls());
-    let reader = login.map(|login| (login.session, partition, who));
-    let is_behind = reader.is_some_and(|reader| !here.readers.has_caught_up(reader, command));
-    let unobserved_bytes = if is_behind { may.frame_bytes } else { 0 };
-    let reserved = oversized.for_poll(unobserved_bytes, &here.counters().replies).await;
+    let Shared { oversized, batches, has_older_batches, may, .. } = &*here.shared;
+    let login = session.login.as_ref().filter(|_| oversized.limits_polls());
+    let tracked = login.map(|login| {
+        let (reader, lengths) = ((login.session, partition, who), batches.of(partition));
+        (reader, lengths, here.readers.progress(reader, command, lengths.accepted))
+    });
+    if let Some((_, lengths, progress)) = tracked {
+        let is_unknown = progress == Progress::CutShort || !lengths.is_sampled();
+        let stored = match progress {
+            Progress::CaughtUp => 0,
+            _ if *has_older_batches && is_unknown => may.frame_bytes.max(lengths.stored),
+            _ => lengths.stored,
+        };
+        oversized.for_poll(&mut session.claim, stored.max(lengths.arriving));
+        if session.claim.is_deferred() {
+            return Ok(served(partition.partition, 0, None));
+        }
+    }
+    let mut claim = std::mem::take(&mut session.claim);
     let moving = Moving::new(here, partition, who, command.auto_commit);
-    let polled = poll().await;
+    let polled = claim.during(pin!(poll()), |time| here.shard.sleep(time)).await;
     moving.unless(!polled.as_ref().is_ok_and(|records| !records.is_empty()));
     let records = polled?;
-    if let Some(reader) = reader {
-        here.readers.record(reader, command, &records);
-    }
+    let extent = (&records).into();
     let mut answer = of_records(partition.partition, records);
-    if let Answer::Reply { body, .. } = &mut answer {
-        oversized.settle(reserved, &mut body.views);
+    if let Some((reader, lengths, progress)) = tracked {
+        let len = answer.views_len();
+        here.readers.record(reader, command, extent, lengths.accepted, len < here.poll_bytes / 2);
+        if len > 0 && progress != Progress::CaughtUp {
+            batches.sample(partition, oversized.exceeds_a_poll(len).then_some(len));
+        }
+        if let Answer::Reply { body, .. } = &mut answer {
+            oversized.settle(claim, &mut body.views);
+        }
     }
     Ok(answer)
 }

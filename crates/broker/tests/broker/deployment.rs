@@ -231,3 +231,8 @@ fn a_lone_shard_is_pinned_only_on_request() {
     }
     assert!(run(&dir, "--pin yes").unwrap_err().contains("auto, always, never"));
 }
+
+#[test]
+fn a_tiny_memory_limit_is_refused() {
+    assert!(run(&directory(), "--memory-limit 31MiB").unwrap_err().contains("at least 32MiB"));
+}

@@ -153,3 +153,51 @@ fn tiering_fits_the_limit_unless_its_cache_is_too_large() {
         assert_eq!(log.contains("memory_insufficient"), is_too_large, "{log}");
     }
 }
+
+#[test]
+fn ordinary_backlogs_are_served_while_other_polls_wait_for_oversized_memory() {
+    let mut broker = Running::start_with(|config| {
+        (config.memory_limit, config.metrics) = (Some(64 << 20), "127.0.0.1:0".parse().ok());
+        (config.shards, config.clients.reply_memory) = (Some(1), 1 << 20);
+    });
+    let mut client = broker.log_in();
+    create(&mut client, 3, &[]);
+    for partition in [0; 40].into_iter().chain([1]) {
+        assert_eq!(send(&mut client, &to(partition), &[&"x".repeat(100_000)]).status(), 0);
+    }
+    drop(client);
+    broker.restart();
+    let [mut consumer, mut waiter, mut stalled] = [(); 3].map(|()| broker.log_in());
+    let poll = |client: &mut Client, partition, offset| {
+        let body = poll_body(&ME, Some(partition), From::Offset(offset), 100, false);
+        polled(&client.question(100, &body)).messages.len()
+    };
+    assert_eq!(send(&mut stalled, &to(2), &[&"x".repeat(3 << 20)]).status(), 0);
+    assert_eq!(poll(&mut consumer, 2, 0), 1);
+    assert_eq!([0; 4].map(|offset| poll(&mut consumer, 0, offset)), [10; 4]);
+
+    stalled.send_raw(&stalled.frame(160, 0, &vec![0; 60_000_000])[..1000]);
+    until("reserved", || metric(&broker, "corelog_broker_memory_bytes", &["frames"]) > 0.0);
+    let waits = || metric(&broker, "corelog_broker_memory_waits_total", &["replies"]);
+    let waiter = thread::spawn(move || poll(&mut waiter, 1, 0));
+    until("waiting", || waits() > 0.0);
+    assert_eq!([10, 20, 30].map(|offset| poll(&mut consumer, 0, offset)), [10; 3]);
+    assert_eq!((poll(&mut consumer, 2, 1), waits()), (0, 1.0));
+    drop(stalled);
+    assert_eq!(waiter.join().unwrap(), 1);
+}
+
+#[test]
+fn the_final_poll_size_is_logged() {
+    let data = directory();
+    for explicit in ["", "--engine-poll-bytes 4MiB"] {
+        let flags = format!("--shards 1 --reply-memory 1MiB {explicit}");
+        let log = terminate(limited(data.path(), &flags).0);
+        let lines = log.lines().filter(|line| line.contains("reduced engine_poll_bytes"));
+        assert_eq!(
+            lines.map(|line| line.contains("to 1048576")).collect::<Vec<_>>(),
+            [true],
+            "{log}"
+        );
+    }
+}
