@@ -50,7 +50,8 @@ impl Report<'_> {
     fn journal_unused(&self) -> Option<String> {
         let journals = self.outcome.phases.iter().filter_map(Phase::journal);
         (journals.map(|journal| journal.batches).max()? == 0).then(|| {
-            "No batch went through the journal. It takes batches below 8 KiB (64 KiB if durable) \
+            "No batch went through the journal. It takes batches below 16 KiB (8 KiB with \
+             --ack appended, 64 KiB if durable) \
              while more than 8 partitions of a shard receive them, each less than 64 KiB in 5 ms. \
              Raise --partitions or lower --batch-messages."
                 .to_owned()

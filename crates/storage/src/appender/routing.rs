@@ -24,7 +24,7 @@ const BURST_US: u64 = 5_000;
 /// After a burst that fills a write, batches go to the segment for this many microseconds.
 const HOT_US: u64 = 1_000_000;
 /// From this mean batch length on, a write of its own costs less than writing it twice and syncing it,
-/// unless it has to be durable anyway.
+/// unless it has to be durable anyway. It doubles for awaited writes, which cannot gather further batches.
 const GAINS_BELOW: usize = 8 << 10;
 
 /// How a partition's batches have been arriving.
@@ -121,8 +121,9 @@ impl<D: Disk, A> Appender<D, A> {
         now_us: u64,
         offer: impl FnOnce(u64, bool, &mut u64) -> Offer,
     ) -> Offer {
+        let limit = if ack == Ack::Written { 2 * GAINS_BELOW } else { GAINS_BELOW };
         // The margin keeps a partition near the limit from switching back and forth.
-        let gains_below = GAINS_BELOW + if self.ends_in_journal() { GAINS_BELOW / 4 } else { 0 };
+        let gains_below = limit + if self.ends_in_journal() { limit / 4 } else { 0 };
         let is_durable = self.raise(ack) == Ack::Durable;
         match self.journaling.as_mut().map(|journaling| &mut journaling.traffic) {
             Some(traffic) if len < JOURNAL_BATCH_BYTES && !traffic.is_hot(now_us) => {

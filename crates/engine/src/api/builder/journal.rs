@@ -51,7 +51,8 @@ impl EngineBuilder {
     }
 
     /// A shard uses its journal while more than this many of its partitions receive small batches: durable
-    /// ones below 64 KiB, and others that average below 8 KiB. With 0 it takes every batch that fits.
+    /// ones below 64 KiB, and others that average below 8 KiB, or 16 KiB at `Written`.
+    /// With 0 it takes every batch that fits.
     /// By default this is 8, and the journal also takes batches whenever that costs the device less.
     pub fn journal_above(mut self, partitions: usize) -> Self {
         self.journal_above = Some(partitions);

@@ -85,10 +85,14 @@ fn a_durable_group_after_an_unsynced_one_syncs_both() {
 }
 
 #[test]
-fn batches_of_8_kib_use_the_journal_only_to_become_durable() {
-    for (len, ack, is_journaled) in
-        [(7_000, Ack::Written, true), (9_000, Ack::Written, false), (9_000, Ack::Durable, true)]
-    {
+fn a_stronger_acknowledgement_admits_longer_batches() {
+    for (len, ack, is_journaled) in [
+        (7_000, Ack::Appended, true),
+        (9_000, Ack::Appended, false),
+        (15_000, Ack::Written, true),
+        (17_000, Ack::Written, false),
+        (17_000, Ack::Durable, true),
+    ] {
         let sim = Sim::new(3);
         let mut shard = Setup { direct_partitions: 1, ..Setup::of(2) }.start(&sim);
         shard.round(0..2, &[len], ack);
