@@ -240,7 +240,11 @@ fn sync_methods(facts: &Facts) -> Check {
         match median_us {
             Ok(us) => medians.push(format!("{} {us:.0} us", method.name())),
             Err(error) => {
-                return check(name, Standing::Unknown, format!("{} failed: {error}", method.name()));
+                return check(
+                    name,
+                    Standing::Unknown,
+                    format!("{} failed: {error}", method.name()),
+                );
             }
         }
     }
