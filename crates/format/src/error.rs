@@ -18,6 +18,11 @@ impl FormatError {
         FormatError { at, field, kind }
     }
 
+    /// True if the input is sound, and only too new: nothing may truncate, repair or renumber it.
+    pub const fn is_newer_format(&self) -> bool {
+        matches!(self.kind, FormatErrorKind::NewerFormat { .. })
+    }
+
     /// The same error seen from an outer input in which this one began at byte `base`.
     #[must_use]
     pub const fn inside(mut self, base: u64) -> Self {
@@ -96,5 +101,13 @@ pub enum FormatErrorKind {
     KeyNotString {
         /// The kind code found.
         found: u8,
+    },
+    /// A stored batch verifies, but has a section that this version does not support. It is not damaged.
+    #[error("this batch has a newer format; use the server that wrote it")]
+    NewerFormat {
+        /// The length of the batch.
+        len: u64,
+        /// The offset after its last message.
+        end_offset: u64,
     },
 }

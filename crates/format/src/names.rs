@@ -5,6 +5,39 @@ use std::ops::Range;
 /// A data directory that holds a file of this name is a backup that was not completed.
 pub const INCOMPLETE_BACKUP_FILE: &str = "BACKUP-INCOMPLETE";
 
+/// The marker with which an operator accepts the loss of a partition's directory, or of a journal.
+pub const ACCEPT_LOSS: &str = "accept-loss";
+
+/// The folder in a partition's directory that keeps what recovery or a repair has taken out of the log.
+pub const QUARANTINE_DIR: &str = "quarantine";
+
+/// A file, other than a log or an index, that is named after one offset.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum SegmentNote {
+    /// An empty file: damage was found in the segment that holds the offset.
+    Damaged,
+    /// The complete replacement of a segment, before it takes the log's name.
+    Repaired,
+}
+
+impl SegmentNote {
+    /// The name of this file for `offset`.
+    pub fn file_name(self, offset: u64) -> String {
+        match self {
+            SegmentNote::Damaged => format!("{offset:0DIGITS$}.damaged"),
+            SegmentNote::Repaired => format!("{offset:0DIGITS$}.repaired"),
+        }
+    }
+
+    /// The offset and kind in a name made by [`SegmentNote::file_name`].
+    pub fn parse(name: &str) -> Option<(u64, SegmentNote)> {
+        let offset = name.get(..DIGITS)?.parse().ok()?;
+        let mut kinds = [SegmentNote::Damaged, SegmentNote::Repaired].into_iter();
+        Some((offset, kinds.find(|kind| kind.file_name(offset) == name)?))
+    }
+}
+
 /// What a file of a partition holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FileKind {

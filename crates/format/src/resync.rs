@@ -4,25 +4,38 @@
 //! [`SearchBudget`] bounds the work. Which classes to accept is the caller's policy: recovery must
 //! never reuse an offset, while the dump tool must not mistake a payload for a batch of the log.
 
+use crate::batch::newer::SECTION_END;
 use crate::scan::first_nonzero;
-use crate::{BATCH_BYTES_MAX, BATCH_HEADER_LEN, BatchHeader, FRAME_HEADER_LEN};
+use crate::{BATCH_BYTES_MAX, BATCH_HEADER_LEN, BatchHeader, FRAME_HEADER_LEN, FormatError};
 
 /// The first position in `window` at which a whole batch header stands that
 /// [`BatchHeader::parse`] accepts. Batches stand at any byte, so every byte is looked at, but runs
 /// of zeros cost one pass, not 256. A header found so is a candidate, nothing more.
 pub fn next_header(window: &[u8]) -> Option<usize> {
+    find(window, BatchHeader::parse).map(|(at, _)| at)
+}
+
+/// As [`next_header`], for [`BatchHeader::parse_any`]. Returns the header too.
+pub fn next_any_header(window: &[u8]) -> Option<(usize, BatchHeader)> {
+    find(window, BatchHeader::parse_any)
+}
+
+fn find(
+    window: &[u8],
+    parse: impl Fn(&[u8]) -> Result<BatchHeader, FormatError>,
+) -> Option<(usize, BatchHeader)> {
     let mut at = 0;
-    while let Some(header) = window.get(at..at + BATCH_HEADER_LEN) {
-        if BatchHeader::parse(header).is_ok() {
-            return Some(at);
-        }
-        // No header is all zeros: behind a run of them the next one ends where the run does.
-        at += match header[0] == 0 && first_nonzero(header).is_none() {
-            false => 1,
-            true => first_nonzero(&window[at + BATCH_HEADER_LEN..])? + 1,
+    loop {
+        let header = window.get(at..at + BATCH_HEADER_LEN)?;
+        at += match header[SECTION_END..].iter().rposition(|byte| *byte != 0) {
+            // No header has this byte among its trailing zeros.
+            Some(last) => last + 1,
+            None if let Ok(header) = parse(header) => return Some((at, header)),
+            None if first_nonzero(header).is_some() => 1,
+            // No header is all zeros.
+            None => first_nonzero(&window[at + BATCH_HEADER_LEN..])? + 1,
         };
     }
-    None
 }
 
 /// Whether a batch with `base_offset` can be what follows `lost` bytes of damage at whose front

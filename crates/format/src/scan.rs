@@ -6,6 +6,7 @@
 
 mod expect;
 
+use crate::batch::newer;
 use crate::layout::batch_header;
 use crate::{BATCH_HEADER_LEN, Batch, BatchHeader, FormatError, FormatErrorKind, UnverifiedBatch};
 
@@ -256,7 +257,7 @@ fn look(window: &[u8], left: u64, checks: Checks) -> Look<'_> {
     }
     let header = match BatchHeader::parse(window) {
         Ok(header) => header,
-        Err(why) => return Look::Damage(why),
+        Err(why) => return refused(window, left, why),
     };
     if header.batch_length > left {
         let kind = FormatErrorKind::Truncated { needed: header.batch_length, have: left };
@@ -274,6 +275,17 @@ fn look(window: &[u8], left: u64, checks: Checks) -> Look<'_> {
     match verified {
         Ok(batch) => Look::Batch(batch),
         Err(why) => Look::Damage(why),
+    }
+}
+
+/// Tells a batch of a newer format from damage, after its header was refused because of `why`.
+#[cold]
+fn refused(window: &[u8], left: u64, why: FormatError) -> Look<'_> {
+    let header = BatchHeader::parse_any(window).ok().filter(|header| header.batch_length <= left);
+    let Some(header) = header else { return Look::Damage(why) };
+    match window.get(..header.batch_length as usize) {
+        Some(batch) => Look::Damage(newer::recognise(&header, batch).unwrap_or(why)),
+        None => Look::Need(header.batch_length),
     }
 }
 

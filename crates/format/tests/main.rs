@@ -6,4 +6,5 @@ mod format_doc;
 mod journal;
 mod records;
 mod tier;
+mod tier_search;
 mod wire;

@@ -1,6 +1,6 @@
 //! Bugs on demand: known mistakes that the simulator must catch, so that its silence means something.
 //!
-//! Only the feature `canary` builds them, and only `corelog-sim` enables that, for its own tests. In
+//! Only the feature `canary` builds them, and only the tests of this crate and of `corelog-sim` enable that. In
 //! every other build [`is`] is the constant `false`. A bug is switched on for the calling thread.
 //!
 //! To add one: a variant that says what goes wrong, `canary::is(..)` at the place where the mistake
@@ -47,6 +47,12 @@ pub enum Canary {
     UncheckedEviction,
     /// A repaired segment replaces the original before it is synced.
     UnsyncedRepair,
+    /// A directory accepts changes after a failed sync.
+    NoLatch,
+    /// Every change of the manifest takes only one slot.
+    OneSlot,
+    /// Recovery stores its evidence after it has changed the log.
+    LateEvidence,
 }
 
 #[cfg(feature = "canary")]

@@ -10,7 +10,7 @@ pub const SEGMENT_BYTES_MAX: u64 = 1 << 30;
 
 /// An entry of this name in a partition's empty directory lets it continue without its files, once.
 /// Opened at that entry instead of its directory, the partition only serves what the bucket holds.
-pub const ACCEPT_LOSS: &str = "accept-loss";
+pub const ACCEPT_LOSS: &str = corelog_format::ACCEPT_LOSS;
 
 /// How one partition's log behaves. Fixed while the partition is open.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -275,6 +275,15 @@ pub enum OpenError {
         #[source]
         why: ManifestError,
     },
+    /// The log ends with a batch that only a newer server can read. No segment was changed.
+    #[error("{}: {why}", path.display())]
+    NewerFormat {
+        /// The segment's path.
+        path: PathBuf,
+        /// The section that is not supported.
+        #[source]
+        why: FormatError,
+    },
     /// The directory must exist and does not.
     #[error(
         "{} is missing or empty: put back the directory, or create {} to start again at offset 0",
@@ -299,6 +308,15 @@ pub enum OpenError {
         /// The incarnation that was to be opened.
         expected: u64,
     },
+}
+
+/// The error for a batch in the file at `path` that only a newer server can read.
+pub(crate) fn newer_format(path: PathBuf, why: FormatError) -> IoError {
+    IoError::new(
+        corelog_io::IoOp::Read,
+        path,
+        std::io::Error::new(std::io::ErrorKind::Unsupported, why),
+    )
 }
 
 impl From<IoError> for OpenError {

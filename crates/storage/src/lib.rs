@@ -5,11 +5,12 @@
 //! | folder | responsibility |
 //! | --- | --- |
 //! | `partition` | the public handle; drives the appender's I/O, rolls, checkpoints, retention, repair |
-//! | `recover` | the manifest, and recovery at startup |
+//! | `recover` | recovery at startup, and truncation: a survey, a pure plan and its executor |
 //! | `read` | polls, from a read-only view of the log |
 //! | `consumers` | stored consumer offsets |
 //! | `appender` | the write state machine; performs no I/O |
 //! | `journal` | the shard's journal for small batches, and the backlogs |
+//! | `dir` | the owner of the partition's directory and its manifest |
 //! | `resources` | what a shard's partitions share: cache, open files, the I/O scheduler |
 //! | `tier` | the object store: ownership, uploads, and the cache of remote reads |
 //! | `segment` | segment files and their indexes |
@@ -28,6 +29,7 @@ mod config;
 mod consumer_key;
 mod consumers;
 mod coordinator;
+mod dir;
 mod error;
 mod journal;
 mod notice;
@@ -52,6 +54,7 @@ pub use config::{
 pub use consumer_key::ConsumerKey;
 pub use consumers::OffsetError;
 pub use coordinator::{Coordinator, CoordinatorSlot, Deletion, PlannedStart};
+pub use dir::manifest::MANIFEST_FILE;
 pub use error::{
     AppendError, CloseError, Fault, LogError, OpenError, PollError, ReopenError, TrimError,
 };
@@ -63,7 +66,6 @@ pub use partition::{
 };
 pub use policy::{OnGap, Policy, RetentionHold};
 pub use read::{From, Piece, PollQuery, Polled, Served};
-pub use recover::manifest::MANIFEST_FILE;
 pub use recover::{OpenDamage, OpenReport};
 pub use repair_source::{RepairError, RepairSource, SourceError};
 pub use resources::Shared;

@@ -110,6 +110,8 @@ pub enum Notice<'a> {
         /// The next readable one.
         end: u64,
     },
+    /// The file of an evicted segment is kept but not served. Its object is damaged, and the file cannot replace it.
+    EvictedFileKept(&'a Path),
     /// A scrub could not check a file or an object.
     ScrubFailed(&'a TierError),
     /// The local files of published segments were removed.

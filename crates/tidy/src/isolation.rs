@@ -8,10 +8,11 @@ use crate::source::{Source, begins};
 const FILE_LENGTH_READERS: &[&str] = &[
     "recover/",                    // derives the logical end, which nothing else knows yet
     "consumers/file.rs", // bounds the read of a table that has its own length and checksum
+    "dir/quarantine.rs", // compares a copy, which is not preallocated
     "journal/recovered.rs", // bounds the read of a ring whose records say where it ends
     "partition/sealed.rs", // the size of a sealed segment, for retention
     "resources/scheduler/file.rs", // forwards the call for one of the others
-    "segment/create.rs", // an existing file may be reused for a new segment if it is empty
+    "dir/segment.rs",    // an existing file may be reused for a new segment if it is empty
     "segment/index/load.rs", // bounds the read of an index, which is only a hint
     "tier/copy.rs",      // bounds the read of a record that has its own checksum
 ];
@@ -44,6 +45,64 @@ pub(crate) fn direct_io(source: &Source) -> Vec<Finding> {
         }
     }
     findings
+}
+
+/// Only the owners of a partition's directory and of a journal's file change names.
+pub(crate) fn name_changes(source: &Source) -> Vec<Finding> {
+    let file = source.path.strip_prefix("crates/storage/src/");
+    if source.is_test()
+        || file.is_none_or(|file| file.starts_with("dir/") || file == "journal/file.rs")
+    {
+        return vec![];
+    }
+    let calls = [
+        "sync_dir",
+        "create_dir",
+        "remove_dir",
+        "create_new : true",
+        "disk . rename",
+        "disk . remove",
+        "disk ( ) . rename",
+        "disk ( ) . remove",
+    ];
+    let shipped = source.shipped();
+    let tokens = shipped.tokens();
+    let changes =
+        (0..tokens.len()).filter(|i| calls.iter().any(|call| begins(&tokens[*i..], call)));
+    let what = "only PartitionDir may create, rename, remove or sync a name";
+    changes.map(|i| Finding::new(&source.path, source.line(tokens[i].at), what)).collect()
+}
+
+/// Recovery's survey calls nothing that writes, and its plan awaits nothing.
+pub(crate) fn recovery_phases(source: &Source) -> Vec<Finding> {
+    let forbidden: &[&str] = match source.path.strip_prefix("crates/storage/src/recover/") {
+        Some(file) if file.starts_with("plan/") => &["async", "Platform"],
+        Some(file) if file.starts_with("survey/") => &[
+            "write_at",
+            "set_len",
+            "allocate",
+            "sync",
+            "create",
+            "recreate",
+            "touch",
+            "record",
+            "install",
+            "rename",
+            "remove",
+            "commit",
+            "advance",
+            "rewrite_manifest",
+            "Executor",
+        ],
+        _ => return vec![],
+    };
+    let shipped = source.shipped();
+    let found = shipped.tokens().into_iter().filter(|token| forbidden.contains(&token.text));
+    found
+        .map(|token| {
+            Finding::new(&source.path, source.line(token.at), "this belongs to recovery's executor")
+        })
+        .collect()
 }
 
 /// Storage reads file lengths only in [`FILE_LENGTH_READERS`].
@@ -81,14 +140,25 @@ mod tests {
     }
 
     #[test]
+    fn a_change_outside_its_owner_is_reported() {
+        let text = "async fn f() {\ndisk.remove(p).await;\nx.disk().sync_dir(p).await;\ndir.sync().await; }";
+        let source = |file| Source::new(&format!("crates/storage/src/{file}"), text);
+        assert_eq!(lines(&name_changes(&source("partition/a.rs"))), [2, 3]);
+        assert!(name_changes(&source("dir/a.rs")).is_empty());
+        assert_eq!(lines(&recovery_phases(&source("recover/plan/a.rs"))), [1]);
+        assert_eq!(lines(&recovery_phases(&source("recover/survey/a.rs"))), [2, 4]);
+        assert!(recovery_phases(&source("recover/execute/a.rs")).is_empty());
+    }
+
+    #[test]
     fn a_file_length_read_elsewhere_is_reported() {
         let ask = "async fn end(f: &F) { f\n.len()\n.await }\n";
         let check = |path: &str, text: &str| {
             file_lengths(&Source::new(&format!("crates/storage/{path}"), text)).len()
         };
         assert_eq!(check("src/recover/scan.rs", &ask.repeat(3)), 0);
-        assert_eq!(check("src/segment/create.rs", ask), 0);
-        assert_eq!(check("src/segment/create.rs", &ask.repeat(3)), 2);
+        assert_eq!(check("src/dir/segment.rs", ask), 0);
+        assert_eq!(check("src/dir/segment.rs", &ask.repeat(3)), 2);
         assert_eq!(check("src/appender.rs", ask), 1);
         assert_eq!(check("src/read.rs", "fn f() { x.metadata()?.len() }"), 1);
         assert_eq!(check("tests/a.rs", ask), 0);

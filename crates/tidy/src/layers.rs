@@ -16,6 +16,7 @@ pub(crate) const CRATES: &[(&str, &[&str])] = &[
             "segment",
             "tier",
             "resources",
+            "dir",
             "journal",
             "appender",
             "consumers",

@@ -59,6 +59,12 @@ fn storage_and_shard_do_no_direct_io() {
 }
 
 #[test]
+fn only_their_owners_change_a_partitions_files() {
+    every_source(isolation::name_changes);
+    every_source(isolation::recovery_phases);
+}
+
+#[test]
 fn the_length_of_a_file_is_asked_for_in_few_places() {
     every_source(isolation::file_lengths);
 }

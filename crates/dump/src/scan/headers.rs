@@ -1,7 +1,9 @@
 //! A segment's batch headers, hopped over by their lengths: what `ls` counts. No checksum is
 //! compared, and of the bytes between two headers none is read.
 
-use corelog_format::{BATCH_HEADER_LEN, BatchHeader, FormatError, FormatErrorKind};
+use corelog_format::{
+    BATCH_HEADER_LEN, BatchHeader, Expect, FormatError, FormatErrorKind, Scan, Step,
+};
 
 use crate::failure::Failure;
 use crate::source::Source;
@@ -29,6 +31,7 @@ pub(crate) fn each_header(
                 at += header.batch_length;
             }
             Err(why) => {
+                refuse_newer_format(source, at)?;
                 let zeros = source.zeros_to_end(at)?;
                 if !zeros && source.was_in_motion()? {
                     continue;
@@ -39,6 +42,20 @@ pub(crate) fn each_header(
         }
     }
     Ok(Hopped { end: at, broken: None })
+}
+
+/// Fails if the batch at `at` has a newer format. Only its checksums distinguish that from damage.
+fn refuse_newer_format(source: &mut Source, at: u64) -> Result<(), Failure> {
+    let Ok(header) = BatchHeader::parse_any(source.window(at, BATCH_HEADER_LEN as u64)?) else {
+        return Ok(());
+    };
+    let mut scan = Scan::new(at, source.len(), 0, Expect::default());
+    match scan.next(source.window(at, header.batch_length)?) {
+        Step::Torn { why, .. } if why.is_newer_format() => {
+            Err(Failure::not_ours(source.path(), why.to_string()))
+        }
+        _ => Ok(()),
+    }
 }
 
 /// The header at the front of `window`, if `left` bytes of the file are enough for its batch.

@@ -2,7 +2,7 @@
 
 use corelog_format::{
     Anchor, BATCH_BYTES_MAX, BATCH_HEADER_LEN, BatchHeader, Continuity, Expect, FRAME_HEADER_LEN,
-    FormatErrorKind, Frame, Scan, SearchBudget, Step, may_be_payload, next_header,
+    FormatErrorKind, Frame, Scan, SearchBudget, Step, may_be_payload, next_any_header,
 };
 
 use crate::failure::Failure;
@@ -122,9 +122,9 @@ fn search(
             return Ok(doubtful.map_or(Next::None, Next::At));
         }
         let window = source.window(at, HEADER)?;
-        match next_header(window) {
+        match next_any_header(window) {
             None => at += window.len() as u64 - (HEADER - 1),
-            Some(candidate) => {
+            Some((candidate, _)) => {
                 at += candidate as u64;
                 let header = verifies(source, at, anchor, &mut effort.misses)?;
                 let found = header.map(|header| Candidate { damaged, at, header });
@@ -243,7 +243,7 @@ fn run_end(
 /// The header of the batch at `at`, if it verifies and is as expected.
 fn batch_at(source: &mut Source, at: u64, expect: Expect) -> Result<Option<BatchHeader>, Failure> {
     let len = source.len();
-    let Ok(header) = BatchHeader::parse(source.window(at, HEADER)?) else {
+    let Ok(header) = BatchHeader::parse_any(source.window(at, HEADER)?) else {
         return Ok(None);
     };
     if len - at < header.batch_length {
@@ -285,7 +285,7 @@ fn header_at(
     from: u64,
     anchor: Option<Anchor>,
 ) -> Result<Option<BatchHeader>, Failure> {
-    let header = BatchHeader::parse(source.window(from, HEADER)?).ok();
+    let header = BatchHeader::parse_any(source.window(from, HEADER)?).ok();
     Ok(header.filter(|header| anchor.is_none_or(|a| a.partition_id == header.partition_id)))
 }
 
@@ -301,7 +301,7 @@ fn verifies(
     anchor: Option<Anchor>,
     budget: &mut SearchBudget,
 ) -> Result<Option<BatchHeader>, Failure> {
-    match BatchHeader::parse(source.window(at, HEADER)?) {
+    match BatchHeader::parse_any(source.window(at, HEADER)?) {
         Ok(header) if goes_on(&header, anchor) => whole_batch(source, at, budget),
         _ => Ok(None),
     }
@@ -313,7 +313,7 @@ fn whole_batch(
     at: u64,
     budget: &mut SearchBudget,
 ) -> Result<Option<BatchHeader>, Failure> {
-    let Ok(header) = BatchHeader::parse(source.window(at, HEADER)?) else {
+    let Ok(header) = BatchHeader::parse_any(source.window(at, HEADER)?) else {
         return Ok(None);
     };
     if source.len() - at < header.batch_length {
@@ -330,6 +330,8 @@ fn whole_batch(
     let window = source.window(at, header.batch_length)?;
     let looked_at = match Scan::new(at, len, 0, place).next(window) {
         Step::Batch { .. } => return Ok(Some(header)),
+        // The walk resumes there, and reports it.
+        Step::Torn { why, .. } if why.is_newer_format() => return Ok(Some(header)),
         // A checksum is found wrong only after all that it covers; what the frame before it took
         // is not known here, so the whole batch is charged.
         Step::Torn { why, .. } if !matches!(why.kind, FormatErrorKind::Checksum { .. }) => {

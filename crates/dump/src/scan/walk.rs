@@ -363,6 +363,9 @@ fn run(
             Step::Torn { at, why } => (at, why, false),
             Step::Corrupt { at, why } => (at, why, true),
         };
+        if why.is_newer_format() {
+            return Err(Failure::not_ours(source.path(), why.to_string()));
+        }
         // The tail of a file that is being written may have been seen half way: look again.
         if source.was_in_motion()? {
             len = source.len();

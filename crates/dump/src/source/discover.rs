@@ -13,7 +13,8 @@ use std::sync::Arc;
 
 use corelog_format::tier::{Fork, OWNER_FILE};
 use corelog_format::{
-    FileKind, INCOMPLETE_BACKUP_FILE, JOURNAL_DIR, parse_file_name, parse_gap_file_name,
+    FileKind, INCOMPLETE_BACKUP_FILE, JOURNAL_DIR, SegmentNote, parse_file_name,
+    parse_gap_file_name,
 };
 
 use crate::failure::{Failure, Shown};
@@ -379,11 +380,11 @@ impl Partition {
     }
 }
 
-/// True for the record of a gap or a fork, and for a repaired segment that is not yet in place.
+/// True for the record of a gap, a fork or damage, and for a repaired segment that is not yet in place.
 fn is_named_by_offset(name: &str) -> bool {
-    let repaired =
-        name.strip_suffix(".repaired").and_then(|it| parse_file_name(&format!("{it}.log")));
-    parse_gap_file_name(name).is_some() || Fork::parse(name).is_some() || repaired.is_some()
+    parse_gap_file_name(name).is_some()
+        || Fork::parse(name).is_some()
+        || SegmentNote::parse(name).is_some()
 }
 
 /// The entries of a directory with their types, which do not follow symbolic links.

@@ -90,7 +90,7 @@ fn original_name(path: &Path) -> Option<&str> {
 pub(super) fn of(path: &Path, source: &mut Source) -> Result<Kind, Failure> {
     let head = source.window(0, HEAD_BYTES as u64)?;
     let head = head[..head.len().min(HEAD_BYTES)].to_vec();
-    if BatchHeader::parse(&head).is_ok() {
+    if BatchHeader::parse_any(&head).is_ok() {
         return Ok(Kind::Segment);
     }
     if is_gzip(&head) {

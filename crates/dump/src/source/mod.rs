@@ -233,6 +233,10 @@ impl Source {
         let _ = direct(&self.file, &self.path, false);
     }
 
+    pub(crate) fn path(&self) -> &Path {
+        &self.path
+    }
+
     /// Whether this is the file that `path` names now.
     pub(crate) fn is_at(&self, path: &Path) -> bool {
         let there = std::fs::symlink_metadata(path);

@@ -20,6 +20,7 @@ mod live;
 mod mark;
 mod motion;
 mod names;
+mod newer_format;
 mod quarantine;
 mod real_segment;
 mod schema;

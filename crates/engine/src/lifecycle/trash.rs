@@ -272,6 +272,7 @@ fn empty_in_place(dir: &Path) -> Result<(), IoError> {
     let is_own = |name: &str| {
         parse_file_name(name).is_some()
             || parse_gap_file_name(name).is_some()
+            || corelog_format::SegmentNote::parse(name).is_some()
             || name.ends_with(".fork")
             || OWN_NAMES.contains(&name)
     };

@@ -12,6 +12,7 @@ mod builder;
 mod frame;
 mod header;
 mod message;
+pub(crate) mod newer;
 mod slice;
 mod unverified;
 mod verified;

@@ -5,6 +5,7 @@ mod envelope;
 mod fork;
 mod local;
 mod manifest;
+mod summary;
 mod walk;
 
 pub use catalog::{CATALOG_KEY, OWNER_FILE, Owner, RemoteCatalog, RemotePartition};
@@ -14,4 +15,5 @@ pub use local::{ORIGIN_FILE, Origin, READ_ONLY_FILE, SAVED_CATALOG_FILE, SavedCa
 pub use manifest::{
     MANIFEST_COPY_FILE, RemoteManifest, RemoteSegment, generation_of_key, manifest_key,
 };
-pub use walk::{Found, Lost, Summary, Walk};
+pub use summary::Summary;
+pub use walk::{Found, Lost, Walk};

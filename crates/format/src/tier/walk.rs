@@ -1,28 +1,19 @@
-//! Verifies a sealed segment, or a range of it, while its bytes stream by.
+//! Verifies a segment, or a range of it, while its bytes stream by, and finds the batches after damage.
 //!
-//! After damage it continues where the damaged batch's header says that it ends. If that header is damaged
-//! too, it continues at the first header from which a chain of headers leads to the next index entry, or else
-//! at that entry.
+//! Polls, scrubs, repairs and uploads all use this search, so every copy of a segment serves the same batches.
+//! A damaged batch ends where its header or its sound frames say, if the next header is there. Otherwise the
+//! bytes are searched. A payload may contain batches, so a run that the search finds counts only once it
+//! reaches an index entry or the end of the range, or is longer than any payload.
 
-use std::iter::successors;
 use std::ops::Range;
 
-use crate::checksum::Xxh3Stream;
 use crate::{
-    BATCH_HEADER_LEN, BatchHeader, Expect, FormatError, FormatErrorKind, Frame, IndexEntry, Scan,
-    Step, may_follow, next_header,
+    BATCH_BYTES_MAX, BATCH_HEADER_LEN, BatchHeader, Expect, FormatError, FormatErrorKind, Frame,
+    IndexEntry, Scan, Step, first_nonzero, may_follow, next_any_header,
 };
 
-/// The index of an uploaded segment has an entry per this many bytes of log.
-const INDEX_STEP: u64 = 64 << 10;
-/// Bytes after the start of a damaged batch that are searched. With an entry per [`INDEX_STEP`], they hold
-/// every header up to the next entry.
-const SEARCH_BYTES: u64 = 2 * INDEX_STEP;
-/// Headers from which a search follows a chain. This bounds its work.
-const CANDIDATES_MAX: usize = 64;
-
-/// The position and first offset of a batch.
-type Place = (u64, u64);
+/// A step needs this many bytes from the walk's position on.
+struct Need(usize);
 
 /// What a [`Walk`] finds, in offset order and without gaps.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -44,20 +35,28 @@ pub struct Lost {
     pub why: FormatError,
 }
 
-/// A walk over the batches with given offsets, at given positions.
+/// A walk over the batches with given offsets, at given positions. Its time is linear in their length.
 #[derive(Debug)]
 pub struct Walk {
     partition_id: u64,
-    /// What remains.
+    /// The offsets that were not reported yet.
     offsets: Range<u64>,
+    /// The bytes that were not examined yet.
     positions: Range<u64>,
     hints: Vec<IndexEntry>,
-    /// Damage after which no batch has verified yet.
+    /// The offset of the batch at `positions.start`; `None` during a search.
+    expected: Option<u64>,
+    /// Damage after which nothing was reported yet.
     lost: Option<Lost>,
-    /// The position of the next byte that is fed.
-    fed: u64,
-    /// The bytes of an incomplete batch, up to `fed`.
+    /// The position at which a search has found a run, and what the run holds, until it is proven.
+    unproven: Option<(u64, Vec<Found>)>,
+    /// Bytes spent on batches that did not verify.
+    wasted: u64,
+    /// The positions that were fed.
+    fed: Range<u64>,
+    /// The last bytes that were fed, if the next step needs them, and how many it needs.
     carry: Vec<u8>,
+    need: usize,
 }
 
 impl Walk {
@@ -68,97 +67,149 @@ impl Walk {
         positions: Range<u64>,
         hints: Vec<IndexEntry>,
     ) -> Self {
-        let (partition_id, fed) = (partition_id.into(), positions.start);
-        Walk { partition_id, offsets, positions, hints, lost: None, fed, carry: Vec::new() }
+        Walk {
+            partition_id: partition_id.into(),
+            expected: Some(offsets.start),
+            fed: positions.start..positions.start,
+            offsets,
+            positions,
+            hints,
+            lost: None,
+            unproven: None,
+            wasted: 0,
+            carry: Vec::new(),
+            need: 0,
+        }
     }
 
-    /// Takes the next bytes. Keeps at most one batch of them, or 128 KiB after damage.
+    /// Takes the next bytes. Keeps at most one batch of them, or two of the longest after damage.
     pub fn feed(&mut self, mut bytes: &[u8], found: &mut impl FnMut(Found)) {
         let mut carry = std::mem::take(&mut self.carry);
         while !carry.is_empty() {
-            let need = self.run(&carry, self.fed, found);
-            let kept = self.fed.saturating_sub(self.positions.start) as usize;
-            carry.drain(..carry.len() - kept.min(carry.len()));
-            if need == 0 {
-                return;
-            }
-            if bytes.is_empty() {
+            let missing = self.need.saturating_sub(self.unexamined());
+            let more;
+            (more, bytes) = bytes.split_at(missing.min(bytes.len()));
+            carry.reserve(missing);
+            carry.extend_from_slice(more);
+            self.fed.end += more.len() as u64;
+            if more.len() < missing {
                 self.carry = carry;
                 return;
             }
-            if !carry.is_empty() {
-                let more;
-                (more, bytes) = bytes.split_at((need - carry.len()).min(bytes.len()));
-                carry.reserve_exact(need - carry.len());
-                carry.extend_from_slice(more);
-                self.fed += more.len() as u64;
+            self.run(&carry, found);
+            // Moving a long carry after every short step would take quadratic time.
+            if self.unexamined() <= carry.len() / 2 {
+                carry.drain(..carry.len() - self.unexamined());
             }
         }
-        self.fed += bytes.len() as u64;
-        if self.run(bytes, self.fed, found) > 0 {
-            let kept = self.fed.saturating_sub(self.positions.start) as usize;
-            carry.extend_from_slice(&bytes[bytes.len() - kept..]);
-        }
+        self.fed.end += bytes.len() as u64;
+        self.run(bytes, found);
+        carry.extend_from_slice(&bytes[bytes.len() - self.unexamined()..]);
         self.carry = carry;
     }
 
     /// Reports the offsets that the bytes did not reach.
     pub fn finish(mut self, found: &mut impl FnMut(Found)) {
         // An object that ends early: a damaged length must not hide the batches that did arrive.
-        self.positions.end = self.positions.end.min(self.fed);
+        (self.positions.end, self.need) = (self.positions.end.min(self.fed.end), 0);
         self.feed(&[], found);
-        if self.lost.is_some() || !self.offsets.is_empty() {
+        if !self.offsets.is_empty() {
             let (position, kind) =
                 (self.positions.start, FormatErrorKind::Truncated { needed: 1, have: 0 });
             let why = FormatError::new(position, "batch_header", kind);
-            let lost = self.lost.unwrap_or(Lost { offsets: self.offsets.clone(), position, why });
-            found(Found::Lost(Lost { offsets: lost.offsets.start..self.offsets.end, ..lost }));
+            let lost = self.lost.unwrap_or(Lost { offsets: 0..0, position, why });
+            found(Found::Lost(Lost { offsets: self.offsets, ..lost }));
         }
     }
 
-    /// Walks through `bytes`, which end at position `end`. Returns how many bytes the next step needs;
-    /// 0 if there is none.
-    fn run(&mut self, bytes: &[u8], end: u64, found: &mut impl FnMut(Found)) -> usize {
-        while !self.offsets.is_empty() && !self.positions.is_empty() {
-            let at = self.positions.start;
-            let window = &bytes[bytes.len() - end.saturating_sub(at) as usize..];
-            let header_len = (self.positions.end - at).min(BATCH_HEADER_LEN as u64) as usize;
-            if window.len() < header_len {
-                return header_len;
-            }
-            let header = BatchHeader::parse(window).map_err(|why| why.inside(at));
-            let why = match header.and_then(|_| self.check(window)) {
-                Ok(Err(need)) => return need,
-                Ok(Ok(header)) => {
-                    if let Some(lost) = self.lost.take() {
-                        let offsets = lost.offsets.start..header.base_offset;
-                        found(Found::Lost(Lost { offsets, ..lost }));
-                    }
-                    found(Found::Batch(header, at));
-                    self.positions.start += header.batch_length;
-                    self.offsets.start += u64::from(header.message_count);
-                    continue;
-                }
-                Err(why) => why,
+    fn is_done(&self) -> bool {
+        self.offsets.is_empty() || self.positions.is_empty()
+    }
+
+    /// The number of bytes that were fed and are still needed.
+    fn unexamined(&self) -> usize {
+        if self.is_done() { 0 } else { (self.fed.end - self.positions.start) as usize }
+    }
+
+    /// Walks through `bytes`, which are the last that were fed.
+    fn run(&mut self, bytes: &[u8], found: &mut impl FnMut(Found)) {
+        while !self.is_done() {
+            let window = &bytes[bytes.len() - self.unexamined()..];
+            let window = &window[..self.at_most(window.len())];
+            let stepped = match self.expected {
+                Some(offset) => self.step(window, offset, found),
+                None => self.search(window),
             };
-            match self.after_damage(header.ok(), window) {
-                Ok(place) => {
-                    let offsets = self.offsets.clone();
-                    self.lost.get_or_insert(Lost { offsets, position: at, why });
-                    (self.positions.start, self.offsets.start) = place;
-                }
-                Err(need) => return need,
+            if let Err(Need(need)) = stepped {
+                assert!(need > window.len(), "a step asks only for bytes that it lacks");
+                self.need = need;
+                return;
             }
         }
-        0
+        if self.expected == Some(self.offsets.end) {
+            self.prove(found);
+        }
     }
 
-    /// The header of the verified batch at the start of `window`, or the bytes needed to tell.
-    fn check(&self, window: &[u8]) -> Result<Result<BatchHeader, usize>, FormatError> {
+    /// `len`, or the length of the rest of the range.
+    fn at_most(&self, len: usize) -> usize {
+        (self.positions.end - self.positions.start).min(len as u64) as usize
+    }
+
+    /// The bytes of a header at `at`; fewer at the end of the range.
+    fn header_at<'a>(&self, window: &'a [u8], at: usize) -> Result<&'a [u8], Need> {
+        let end = self.at_most(at + BATCH_HEADER_LEN);
+        window.get(at..end).ok_or(Need(end))
+    }
+
+    /// Passes the batch at the start of `window`, which should begin with `offset`.
+    fn step(
+        &mut self,
+        window: &[u8],
+        offset: u64,
+        found: &mut impl FnMut(Found),
+    ) -> Result<(), Need> {
+        let position = self.positions.start;
+        if offset == self.offsets.end && self.is_boundary(window, 0, offset)? {
+            self.positions.end = position;
+            return Ok(());
+        }
+        let (item, (len, next)) = match self.check(window, offset)? {
+            Ok(header) => (
+                Found::Batch(header, position),
+                (header.batch_length as usize, header.end_offset()),
+            ),
+            Err(why) => {
+                let extent = self.damaged_extent(window, offset)?;
+                let stated = BatchHeader::parse_any(window).map_or(0, |header| header.batch_length);
+                self.wasted += stated.min(window.len() as u64);
+                (Found::Lost(Lost { offsets: offset..offset, position, why }), extent)
+            }
+        };
+        let is_proof = |(start, _): &(u64, _)| {
+            position - start > BATCH_BYTES_MAX || self.is_hinted(position, offset)
+        };
+        if self.unproven.as_ref().is_some_and(is_proof) {
+            self.prove(found);
+        }
+        match &mut self.unproven {
+            Some((_, run)) => run.push(item),
+            None => self.report(item, found),
+        }
+        self.positions.start += len as u64;
+        self.expected = next;
+        Ok(())
+    }
+
+    /// The header of the batch at the start of `window`, or why it does not verify.
+    fn check(&self, window: &[u8], offset: u64) -> Result<Result<BatchHeader, FormatError>, Need> {
         let Range { start, end } = self.positions;
+        if let Err(why) = BatchHeader::parse_any(self.header_at(window, 0)?) {
+            return Ok(Err(why.inside(start)));
+        }
         let expect = Expect {
             partition_id: Some(self.partition_id),
-            next_offset: Some(self.offsets.start),
+            next_offset: Some(offset),
             after_timestamp: None,
             time_may_go_back: true,
         };
@@ -166,169 +217,124 @@ impl Walk {
             Step::Batch { batch, .. } => {
                 let (found, max) =
                     (batch.header().end_offset().unwrap_or(u64::MAX), self.offsets.end);
-                let kind = FormatErrorKind::OutOfRange { found, min: self.offsets.start, max };
+                let kind = FormatErrorKind::OutOfRange { found, min: offset, max };
                 let beyond = FormatError::new(start, "message_count", kind);
-                (found <= max).then_some(Ok(*batch.header())).ok_or(beyond)
+                Ok((found <= max).then_some(*batch.header()).ok_or(beyond))
             }
-            Step::NeedBytes { len } => Ok(Err(len as usize)),
-            Step::Torn { why, .. } | Step::Corrupt { why, .. } => Err(why),
+            Step::NeedBytes { len } => Err(Need(len as usize)),
+            Step::Torn { why, .. } | Step::Corrupt { why, .. } => Ok(Err(why)),
             Step::End { .. } => unreachable!("a header was parsed"),
         }
     }
 
-    /// Where to continue after the damaged batch at the start of `window`, or the bytes needed to tell.
-    fn after_damage(&self, header: Option<BatchHeader>, window: &[u8]) -> Result<Place, usize> {
-        let at = self.positions.start;
-        let first = self.lost.as_ref().map_or(self.offsets.start, |lost| lost.offsets.start);
-        let is_plausible = |&(position, offset): &Place| {
-            position < self.positions.end && first < offset && offset < self.offsets.end
+    /// The length of the damaged batch at the start of `window` and the offset after it. If its end is
+    /// unknown, the number of bytes that need no search.
+    fn damaged_extent(&self, window: &[u8], offset: u64) -> Result<(usize, Option<u64>), Need> {
+        let header = BatchHeader::parse_any(window).ok();
+        if let Some(header) = header.filter(|header| header.base_offset == offset)
+            && let Some(end) = header.end_offset()
+            && self.is_boundary(window, header.batch_length as usize, end)?
+        {
+            return Ok((header.batch_length as usize, Some(end)));
+        }
+        // A sound batch with another offset is a candidate itself.
+        if let Some(header) = header.filter(|header| header.base_offset != offset)
+            && self.check(window, header.base_offset)?.is_ok()
+        {
+            return Ok((0, None));
+        }
+        let (mut at, mut end, limit) =
+            (BATCH_HEADER_LEN, offset, self.at_most(BATCH_BYTES_MAX as usize));
+        // Doubling keeps the repeated checks of the same frames linear.
+        let more = |Need(len)| Need(len.max(limit.min(2 * window.len())));
+        while at < limit
+            && let Some((_, len)) = Frame::stated(self.header_at(window, at).map_err(more)?)
+            && let Some(next) = Some(at + len as usize).filter(|next| *next <= limit)
+            && Frame::whole(window.get(at..next).ok_or(more(Need(next)))?).is_some()
+        {
+            (at, end) = (next, end.saturating_add(1));
+        }
+        match end == offset {
+            true => Ok((1, None)),
+            false => Ok((at, self.is_boundary(window, at, end)?.then_some(end))),
+        }
+    }
+
+    /// True if a header at `at` states `offset`, or the range ends there with that offset.
+    fn is_boundary(&self, window: &[u8], at: usize, offset: u64) -> Result<bool, Need> {
+        if at > self.at_most(at) || offset > self.offsets.end {
+            return Ok(false);
+        }
+        let bytes = self.header_at(window, at)?;
+        Ok(match BatchHeader::parse_any(bytes) {
+            Ok(header) => (header.partition_id, header.base_offset) == (self.partition_id, offset),
+            // Preallocated space may follow the last batch.
+            Err(_) => offset == self.offsets.end && first_nonzero(bytes).is_none(),
+        })
+    }
+
+    /// Moves to the next header that may continue the log, or past `window`.
+    fn search(&mut self, window: &[u8]) -> Result<(), Need> {
+        let is_last = self.at_most(window.len() + 1) == window.len();
+        let Some((at, header)) = next_any_header(window) else {
+            let searched = if is_last {
+                window.len()
+            } else {
+                window.len().saturating_sub(BATCH_HEADER_LEN - 1)
+            };
+            self.positions.start += searched as u64;
+            return if searched > 0 {
+                Ok(())
+            } else {
+                Err(Need(self.at_most(16 * BATCH_HEADER_LEN)))
+            };
         };
-        let later = self.hints.partition_point(|hint| hint.position <= at);
-        let hints = self.hints[later..].iter().map(|hint| (hint.position, hint.base_offset));
-        let hinted = hints.filter(|hint| hint.0 > at).find(is_plausible);
-        let goal = hinted.unwrap_or((self.positions.end, self.offsets.end));
-        let header = header.filter(|header| header.base_offset == self.offsets.start);
-        let stated = header.and_then(|h| Some((at + h.batch_length, h.end_offset()?)));
-        let is_last = stated.is_some_and(|stated| stated.0 == goal.0);
-        let stated = stated.filter(|stated| is_plausible(stated) && stated.0 < goal.0);
-        let fallback = stated.or(hinted).unwrap_or((self.positions.end, self.offsets.start));
-        if is_last {
-            return Ok(fallback);
+        self.positions.start += at as u64;
+        let (position, offset) = (self.positions.start, header.base_offset);
+        let skipped = position - self.lost.as_ref().expect("a search follows damage").position;
+        let is_affordable = self.wasted / 4 <= position - self.fed.start + BATCH_BYTES_MAX;
+        let is_plausible =
+            is_affordable && (skipped == 0 || may_follow(self.offsets.start, skipped, offset));
+        if header.partition_id == self.partition_id
+            && (self.offsets.start + 1..self.offsets.end).contains(&offset)
+            && (is_plausible || self.is_hinted(position, offset))
+        {
+            (self.expected, self.unproven) = (Some(offset), Some((position, Vec::new())));
+        } else {
+            self.positions.start += 1;
         }
-        let len = (goal.0 - at).min(SEARCH_BYTES) as usize;
-        // A payload may contain a batch, so it is not searched while the header's length may be right.
-        if let Some(stated) = stated {
-            let need = (stated.0 - at) as usize + BATCH_HEADER_LEN;
-            if need > len || self.after(window.get(..need).ok_or(need)?, stated).is_some() {
-                return Ok(stated);
+        Ok(())
+    }
+
+    fn is_hinted(&self, position: u64, offset: u64) -> bool {
+        let at = self.hints.binary_search_by_key(&position, |hint| hint.position);
+        at.is_ok_and(|at| self.hints[at].base_offset == offset)
+    }
+
+    /// Reports the run that a search has found.
+    fn prove(&mut self, found: &mut impl FnMut(Found)) {
+        for item in self.unproven.take().into_iter().flat_map(|(_, run)| run) {
+            self.report(item, found);
+        }
+    }
+
+    /// Reports a batch, after the damage that precedes it.
+    fn report(&mut self, item: Found, found: &mut impl FnMut(Found)) {
+        match item {
+            Found::Lost(new) => {
+                let lost = self.lost.get_or_insert(new.clone());
+                // Adjacent damage must not hide that some of the range may not be repaired.
+                lost.why = if new.why.is_newer_format() { new.why } else { lost.why };
             }
-        }
-        Ok(self.search(window.get(..len).ok_or(len)?, goal).unwrap_or(fallback))
-    }
-
-    /// The first batch after the sound messages of the damaged one, from which a chain of headers leads to
-    /// `goal`.
-    fn search(&self, window: &[u8], goal: Place) -> Option<Place> {
-        let after_frame = |at: &usize| Some(at + Frame::whole(window.get(*at..)?)?.bytes().len());
-        let mut from = successors(Some(BATCH_HEADER_LEN), after_frame).last()?;
-        for _ in 0..CANDIDATES_MAX {
-            from += next_header(window.get(from..)?)?;
-            let offset = BatchHeader::parse(&window[from..]).ok()?.base_offset;
-            let candidate = (self.positions.start + from as u64, offset);
-            if offset < goal.1
-                && may_follow(self.offsets.start, from as u64, offset)
-                && successors(Some(candidate), |place| self.after(window, *place))
-                    .any(|place| place == goal)
-            {
-                return Some(candidate);
-            }
-            from += 1;
-        }
-        None
-    }
-
-    /// Where the batch at `place` ends, if `window` holds a header there that states that place.
-    fn after(&self, window: &[u8], (position, offset): Place) -> Option<Place> {
-        let at = usize::try_from(position - self.positions.start).ok()?;
-        let header = BatchHeader::parse(window.get(at..)?).ok()?;
-        let fits = header.partition_id == self.partition_id && header.base_offset == offset;
-        Some((position.checked_add(header.batch_length)?, header.end_offset()?)).filter(|_| fits)
-    }
-}
-
-/// Checksum, index and damage of a whole segment.
-pub struct Summary {
-    walk: Option<Walk>,
-    checksum: Xxh3Stream,
-    /// The bytes that were fed.
-    pub bytes: u64,
-    /// Entries of verified batches: one per 64 KiB, and one after each damage.
-    pub index: Vec<IndexEntry>,
-    /// The highest timestamp of a verified batch.
-    pub last_timestamp: u64,
-    /// A batch is older than an earlier one.
-    pub time_goes_back: bool,
-    /// The first damage.
-    pub lost: Option<Lost>,
-    /// The number of messages that cannot be read.
-    pub lost_messages: u64,
-    is_after_damage: bool,
-    /// The positions of the entries that follow damage, ascending.
-    resumed: Vec<u64>,
-    sound_end: u64,
-}
-
-impl Summary {
-    /// Of what `walk` covers.
-    pub fn new(walk: Walk) -> Self {
-        Summary {
-            walk: Some(walk),
-            checksum: Xxh3Stream::default(),
-            bytes: 0,
-            index: Vec::new(),
-            last_timestamp: 0,
-            time_goes_back: false,
-            lost: None,
-            lost_messages: 0,
-            is_after_damage: false,
-            resumed: Vec::new(),
-            sound_end: 0,
-        }
-    }
-
-    /// Takes the next bytes.
-    pub fn feed(&mut self, bytes: &[u8]) {
-        self.checksum.update(bytes);
-        self.bytes += bytes.len() as u64;
-        if let Some(mut walk) = self.walk.take() {
-            walk.feed(bytes, &mut |found| self.note(found));
-            self.walk = Some(walk);
-        }
-    }
-
-    /// Ends the walk, and returns the checksum of the bytes.
-    pub fn finish(&mut self) -> u64 {
-        if let Some(walk) = self.walk.take() {
-            walk.finish(&mut |found| self.note(found));
-        }
-        self.checksum.finish()
-    }
-
-    /// The offset after the last verified batch; 0 if there is none.
-    pub fn sound_end(&self) -> u64 {
-        self.sound_end
-    }
-
-    /// True if `stored` is the index, except for entries after damage, which it may predate.
-    pub fn confirms(&self, stored: &[IndexEntry]) -> bool {
-        let mut stored = stored.iter().peekable();
-        let is_explained = |entry: &IndexEntry| {
-            stored.next_if_eq(&entry).is_some()
-                || self.resumed.binary_search(&entry.position).is_ok()
-        };
-        self.index.iter().all(is_explained) && stored.next().is_none()
-    }
-
-    fn note(&mut self, found: Found) {
-        match found {
-            Found::Batch(
-                BatchHeader { base_offset, base_timestamp, message_count, .. },
-                position,
-            ) => {
-                self.sound_end = base_offset + u64::from(message_count);
-                let is_due = |last: &IndexEntry| position / INDEX_STEP > last.position / INDEX_STEP;
-                self.resumed.extend(self.is_after_damage.then_some(position));
-                if std::mem::take(&mut self.is_after_damage) || self.index.last().is_none_or(is_due)
-                {
-                    self.index.push(IndexEntry { base_offset, base_timestamp, position });
+            Found::Batch(header, _) => {
+                if let Some(lost) = self.lost.take() {
+                    found(Found::Lost(Lost {
+                        offsets: self.offsets.start..header.base_offset,
+                        ..lost
+                    }));
                 }
-                self.time_goes_back |= base_timestamp < self.last_timestamp;
-                self.last_timestamp = self.last_timestamp.max(base_timestamp);
-            }
-            Found::Lost(lost) => {
-                self.lost_messages += lost.offsets.end - lost.offsets.start;
-                self.lost.get_or_insert(lost);
-                self.is_after_damage = true;
+                self.offsets.start = header.base_offset + u64::from(header.message_count);
+                found(item);
             }
         }
     }

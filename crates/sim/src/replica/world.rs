@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use corelog_format::BatchHeader;
 use corelog_format::{FileKind, parse_file_name, segment_file_name};
 use corelog_io::IoOp;
 use corelog_io::sim::{Event, Rng, Sim};
@@ -166,12 +167,18 @@ impl World {
         let mut active = disk.contents(segment_path(end.segment)).map_err(lost)?;
         active.truncate(end.position as usize);
         bytes.extend(active);
+        let mut next = end.next_offset;
+        for batch in snapshot.journaled() {
+            bytes.extend(batch);
+            next +=
+                u64::from(BatchHeader::parse(batch).map_err(|why| why.to_string())?.message_count);
+        }
         let first = snapshot.sealed().iter().copied().find(|it| *it >= from).unwrap_or(end.segment);
         let content = if from > 0 || self.tier.is_some() {
             Content::Suffix(bytes)
         } else {
             Content::Batches(bytes)
         };
-        Ok(Seen { offsets: first..end.next_offset, content })
+        Ok(Seen { offsets: first..next, content })
     }
 }

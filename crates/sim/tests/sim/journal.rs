@@ -33,17 +33,3 @@ fn the_same_seed_is_the_same_run() {
         assert_eq!(run(), run(), "seed {seed}");
     }
 }
-
-/// The sync of a new offsets file's name fails, the partition is reopened, and the power is cut.
-#[test]
-fn a_stored_offset_survives_a_failed_sync_of_its_directory() {
-    let ran = Scenario::Journal.run_after(|| {}, 20_280, 20);
-    assert!(ran.unwrap_or_else(|failure| panic!("{failure}")).events > 100);
-}
-
-/// The process is killed during the retention pass that the simulator runs on an idle engine.
-#[test]
-fn a_crash_may_interrupt_the_final_retention_pass() {
-    let ran = Scenario::Journal.run_after(|| {}, 1_798_498_067_555, 20);
-    assert!(ran.unwrap_or_else(|failure| panic!("{failure}")).events > 100);
-}

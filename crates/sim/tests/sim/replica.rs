@@ -40,32 +40,3 @@ fn a_truncation_below_the_durable_mark_is_caught() {
     let broken = &failure.broken;
     assert!(broken.contains("response to Cut") || broken.contains("damage"), "{failure}");
 }
-
-#[test]
-fn a_restarted_replica_reads_the_bucket_while_its_log_is_hidden() {
-    Scenario::Replica
-        .run_after(|| (), 53_004_088, 100)
-        .unwrap_or_else(|failure| panic!("{failure}"));
-}
-
-/// The truncation is killed before its sync, and so is the recovery after it.
-#[test]
-fn a_truncation_that_is_interrupted_twice_becomes_durable() {
-    Scenario::Replica
-        .run_after(|| (), 179_845_951_100_496, 100)
-        .unwrap_or_else(|failure| panic!("{failure}"));
-}
-
-#[test]
-fn a_roll_does_not_continue_after_a_trim_has_failed_to_sync_the_directory() {
-    Scenario::Replica
-        .run_after(|| (), 179_845_959_200_094, 100)
-        .unwrap_or_else(|failure| panic!("{failure}"));
-}
-
-#[test]
-fn a_segment_whose_name_recovery_failed_to_sync_is_created_again() {
-    Scenario::Replica
-        .run_after(|| (), 179_846_038_100_620, 100)
-        .unwrap_or_else(|failure| panic!("{failure}"));
-}

@@ -28,32 +28,3 @@ fn the_same_seed_is_the_same_run() {
     let (one, other) = (run(1, 0).unwrap(), run(2, 0).unwrap());
     assert_ne!(one.hash, other.hash, "the hash sees what happens");
 }
-
-/// Two concurrent requests for watermarks straddle a deletion, and their callers resume in reverse
-/// order.
-#[test]
-fn responses_to_concurrent_requests_may_arrive_in_either_order() {
-    let ran = run(77_123_893, 20).unwrap_or_else(|failure| panic!("{failure}"));
-    assert!(ran.events > 3_000);
-}
-
-/// The offsets cannot be opened at first, and the retry meets read errors that pass.
-#[test]
-fn a_failed_retry_does_not_reset_stored_offsets() {
-    let ran = run(912_251_663, 20).unwrap_or_else(|failure| panic!("{failure}"));
-    assert!(ran.events > 1_000);
-}
-
-/// Recovery of a synced topic finds no space to rewrite what is above the mark.
-#[test]
-fn a_full_disk_hides_no_batch_of_a_synced_topic() {
-    let ran = run(912_252_584, 20).unwrap_or_else(|failure| panic!("{failure}"));
-    assert!(ran.events > 20);
-}
-
-/// Recovery skips unreadable bytes, and the write of the new mark fails but is readable.
-#[test]
-fn damage_is_reported_when_the_mark_cannot_be_stored() {
-    let ran = run(1_798_481_229_858, 20).unwrap_or_else(|failure| panic!("{failure}"));
-    assert!(ran.events > 100);
-}

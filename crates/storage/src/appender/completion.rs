@@ -44,11 +44,10 @@ impl<D: Disk, A> Appender<D, A> {
         self.writes.first()
     }
 
-    /// A sync that covered `mark` has returned after so many microseconds; with `None` it failed.
-    pub(crate) fn synced(&mut self, mark: Option<(Mark, u64)>) {
+    /// A sync that covered `mark` has returned; with `None` it failed.
+    pub(crate) fn synced(&mut self, mark: Option<Mark>) {
         self.end_step(|busy| &mut busy.syncing);
-        if let Some((mark, took_us)) = mark {
-            self.sync_ahead.ended(mark.position.saturating_sub(self.durable.position), took_us);
+        if let Some(mark) = mark {
             self.set_durable(mark);
             self.answer();
         }

@@ -1,6 +1,6 @@
 //! The file of the stored offsets, and the reference server's, which are read once.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use corelog_format::{
     ConsumerKind, OFFSET_ENTRIES_MAX, OFFSET_RECORD_LEN, OffsetEntry, OffsetRecord, OffsetTable,
@@ -8,6 +8,7 @@ use corelog_format::{
 };
 use corelog_io::{Buf, Disk, File, IoError, IoOp, Open, Platform};
 
+use crate::dir::PartitionDir;
 use crate::resources::Shared;
 use crate::resources::scheduler::{IoClass, Transfer};
 
@@ -24,7 +25,6 @@ const READ_BYTES: usize = 1 << 20;
 /// Where the next table goes.
 #[derive(Debug)]
 pub(crate) struct Table {
-    dir: PathBuf,
     incarnation: u64,
     sequence: u64,
     next: Slot,
@@ -91,14 +91,7 @@ async fn load_once<D: Disk>(
     incarnation: u64,
     listed: Listed,
 ) -> (Found, Table, bool) {
-    let mut table = Table {
-        dir: dir.to_owned(),
-        incarnation,
-        sequence: 0,
-        next: Slot::A,
-        slot_len: 0,
-        settled: true,
-    };
+    let mut table = Table { incarnation, sequence: 0, next: Slot::A, slot_len: 0, settled: true };
     if !listed.own {
         let found = match listed.reference {
             true => found_by_reference(disk, dir).await,
@@ -212,13 +205,16 @@ async fn adopt<D: Disk>(disk: &D, dir: &Path) -> Result<Vec<OffsetEntry>, IoErro
 impl Table {
     /// Makes durable what was found at the opening. After a failed sync nobody knows what the disk
     /// has: the next store makes a new file then.
-    pub(crate) async fn settle<P: Platform>(&mut self, shared: &Shared<P>) -> Result<(), IoError> {
+    pub(crate) async fn settle<P: Platform>(
+        &mut self,
+        dir: &PartitionDir<P>,
+    ) -> Result<(), IoError> {
         if self.settled {
             return Ok(());
         }
-        let path = self.dir.join(CONSUMERS_FILE);
+        let path = dir.path(CONSUMERS_FILE);
         let how = Open { write: true, short: true, ..Open::default() };
-        match shared.open(&path, how).await {
+        match dir.shared.open(&path, how).await {
             // Somebody removed it: it is made again.
             Err(error) if error.is_not_found() => {
                 self.slot_len = 0;
@@ -234,31 +230,29 @@ impl Table {
             }
         }
         // It may have got its name just before the end.
-        shared.platform().disk().sync_dir(&self.dir).await?;
+        dir.sync().await?;
         self.settled = true;
         Ok(())
     }
 
     /// Stores `entries`, ascending, durably: in the slot that does not hold the last ones, or in a
-    /// new file with longer slots. After an error the last ones stand. `failed` hears of a failed directory
-    /// sync before any other task runs.
+    /// new file with longer slots. After an error the last ones stand.
     pub(crate) async fn store<P: Platform>(
         &mut self,
-        shared: &Shared<P>,
+        dir: &PartitionDir<P>,
         entries: Vec<OffsetEntry>,
-        failed: impl FnOnce(&IoError),
     ) -> Result<(), IoError> {
         let need = OffsetTable::slot_len(entries.len());
         if self.slot_len > 0 {
             // Before the only slot is written over that a power cut would surely leave.
-            self.settle(shared).await?;
+            self.settle(dir).await?;
         }
         let sequence = self.sequence + 1;
         let stored = OffsetTable { sequence, incarnation: self.incarnation, entries };
         if need <= self.slot_len {
-            let path = self.dir.join(CONSUMERS_FILE);
+            let path = dir.path(CONSUMERS_FILE);
             let how = Open { write: true, dsync: true, short: true, ..Open::default() };
-            match shared.open(&path, how).await {
+            match dir.shared.open(&path, how).await {
                 // Somebody removed it: it is made again.
                 Err(error) if error.is_not_found() => {}
                 opened => {
@@ -267,7 +261,7 @@ impl Table {
                         Slot::A => 0,
                         Slot::B => self.slot_len as u64,
                     };
-                    write(shared, &file, &path, &stored, self.slot_len, at).await?;
+                    write(&dir.shared, &file, &path, &stored, self.slot_len, at).await?;
                     file.close().await?;
                     (self.sequence, self.next) = (sequence, self.next.other());
                     return Ok(());
@@ -277,7 +271,7 @@ impl Table {
         let slot_len = need.max(self.slot_len);
         // Until it is done nobody knows which file stands there, and how long its slots are.
         self.slot_len = 0;
-        self.create(shared, &stored, slot_len, failed).await?;
+        self.create(dir, &stored, slot_len).await?;
         (self.sequence, self.next, self.slot_len) = (sequence, Slot::B, slot_len);
         self.settled = true;
         Ok(())
@@ -291,33 +285,18 @@ impl Table {
     /// A file with slots of `slot_len` bytes takes the place of the one that is there.
     async fn create<P: Platform>(
         &self,
-        shared: &Shared<P>,
+        dir: &PartitionDir<P>,
         stored: &OffsetTable,
         slot_len: usize,
-        failed: impl FnOnce(&IoError),
     ) -> Result<(), IoError> {
-        let disk = shared.platform().disk();
-        let temporary = self.dir.join(CONSUMERS_TEMPORARY);
-        match disk.remove(&temporary).await {
-            Err(error) if !error.is_not_found() => return Err(error),
-            _ => {}
-        }
-        let how =
-            Open { write: true, dsync: true, create_new: true, short: true, ..Open::default() };
-        let file = shared.open(&temporary, how).await?;
+        let how = Open { write: true, dsync: true, short: true, ..Open::default() };
+        let file = dir.recreate(CONSUMERS_TEMPORARY, how).await?;
         file.set_len(2 * slot_len as u64).await?;
-        write(shared, &file, &temporary, stored, slot_len, 0).await?;
+        write(&dir.shared, &file, &dir.path(CONSUMERS_TEMPORARY), stored, slot_len, 0).await?;
         file.sync().await?;
         file.close().await?;
-        disk.rename(&temporary, &self.dir.join(CONSUMERS_FILE)).await?;
-        let synced = disk.sync_dir(&self.dir).await.inspect_err(failed);
-        // No later sync covers this name. The temporary one makes the next opening replace the file.
-        if synced.is_err()
-            && let Ok(file) = disk.open(&temporary, how).await
-        {
-            let _ = file.close().await;
-        }
-        synced
+        dir.rename(CONSUMERS_TEMPORARY, CONSUMERS_FILE).await?;
+        dir.or_leave(dir.sync().await, CONSUMERS_TEMPORARY).await
     }
 }
 

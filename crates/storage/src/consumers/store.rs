@@ -4,13 +4,14 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use corelog_format::ConsumerKind;
-use corelog_io::{Clock, IoError, IoOp, Platform};
+use corelog_io::{Clock, IoError, Platform};
 
 use super::{Consumers, OffsetError, Table};
 use crate::batch::Ack;
 use crate::canary::{self, Canary};
 use crate::config::Place;
 use crate::consumer_key::ConsumerKey;
+use crate::dir::PartitionDir;
 use crate::resources::Shared;
 use crate::signal::{Promise, first_of};
 
@@ -30,8 +31,7 @@ pub(crate) trait Owner: Sized + 'static {
     fn has_durable_offsets(&self) -> bool;
     /// Runs a task whose panic poisons the partition.
     fn spawn_guarded(self: &Rc<Self>, task: impl Future<Output = ()> + 'static);
-    /// Poisons the partition.
-    fn fail(self: &Rc<Self>, error: IoError);
+    fn dir(&self) -> &PartitionDir<Self::Platform>;
 }
 
 /// Changes offsets and writes them to their file, on behalf of an [`Owner`].
@@ -209,17 +209,10 @@ impl<O: Owner> Storing<O> {
         };
         let table = self.table.as_mut().expect("one task stores at a time");
         let lowest = entries.iter().map(|entry| entry.offset).min();
-        let poison = |error: &IoError| {
-            if error.op == IoOp::SyncDir {
-                // Other names in the directory may be lost with this one: a new segment's, too.
-                self.inner.fail(again(error));
-            }
-        };
         let result = match change == in_file {
-            true => table.settle(self.inner.shared()).await,
-            false => table.store(self.inner.shared(), entries, poison).await,
+            true => table.settle(self.inner.dir()).await,
+            false => table.store(self.inner.dir(), entries).await,
         };
-        let result = result.inspect_err(poison);
         let answered: Vec<_> = {
             let mut state = self.inner.consumers().state.borrow_mut();
             match &result {
@@ -233,7 +226,7 @@ impl<O: Owner> Storing<O> {
         for (_, promise) in answered {
             promise.give(match &result {
                 Ok(()) => Ok(()),
-                Err(error) => Err(OffsetError::Io(again(error))),
+                Err(error) => Err(OffsetError::Io(error.duplicate())),
             });
         }
         result
@@ -256,18 +249,5 @@ impl<O: Owner> Drop for Storing<O> {
         };
         drop(waiting);
         consumers.idle.raise();
-    }
-}
-
-/// The same error for one more who waits.
-fn again(error: &IoError) -> IoError {
-    let source = match error.source.raw_os_error() {
-        Some(code) => std::io::Error::from_raw_os_error(code),
-        None => error.source.kind().into(),
-    };
-    let same = IoError::new(error.op, &error.path, source);
-    match error.at {
-        Some(position) => same.at(position),
-        None => same,
     }
 }

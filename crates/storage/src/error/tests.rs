@@ -115,13 +115,20 @@ fn open_errors() -> Vec<(OpenError, &'static [&'static str])> {
         | OpenError::Config(_)
         | OpenError::Locked { .. }
         | OpenError::Manifest { .. }
+        | OpenError::NewerFormat { .. }
         | OpenError::Missing { .. }
         | OpenError::OtherIncarnation { .. } => {}
     };
     let newer = ManifestError::UnknownVersion { record: "manifest", found: 9 };
+    let kind = FormatErrorKind::NewerFormat { len: 304, end_offset: 1 };
+    let why = FormatError::new(52, "idempotent_producer", kind);
     let config = ConfigError { option: "segment_size", value: 1, min: 2, max: 3 };
     vec![
         (OpenError::Io(io_error()), IO),
+        (
+            OpenError::NewerFormat { path: "/data/p/0.log".into(), why },
+            &["/data/p/0.log", "byte 52", "newer format"],
+        ),
         (OpenError::Missing { dir: "/data/p".into() }, &["/data/p"]),
         (
             OpenError::Missing { dir: "/data/p/accept-loss".into() },

@@ -4,13 +4,13 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
 
-use corelog_format::Mark;
+use corelog_format::{Mark, index_file_name};
 use corelog_io::{Clock, File, IoError, Open, Platform};
 
 use super::Inner;
 use crate::batch::Answer;
+use crate::dir::manifest::Marker;
 use crate::notice::Notice;
-use crate::recover::manifest::Marker;
 use crate::resources::BytesOf;
 use crate::resources::scheduler::IoClass;
 use crate::segment::index::{self, IndexWrite, SparseIndex};
@@ -48,7 +48,7 @@ enum Held {
 impl Marks {
     pub(super) fn new(marker: Marker) -> Self {
         Marks {
-            stored: Cell::new(marker.mark()),
+            stored: Cell::new(marker.bounds().mark),
             marker: RefCell::new(Held::Here(marker)),
             back: Rc::default(),
             timer: Cell::default(),
@@ -105,7 +105,7 @@ impl Taken<'_> {
 impl Drop for Taken<'_> {
     fn drop(&mut self) {
         if let Some(marker) = self.marker.take() {
-            self.marks.stored.set(marker.mark());
+            self.marks.stored.set(marker.bounds().mark);
             self.marks.marker.replace(Held::Here(marker));
             self.marks.back.raise();
         }
@@ -246,19 +246,15 @@ async fn store_mark<P: Platform, A: Answer>(
     is_flushed: bool,
 ) -> Result<(), IoError> {
     let marker = taken.marker();
-    let before = marker.mark();
+    let before = marker.bounds().mark;
     let ahead = (mark.next_offset, mark.segment, mark.position)
         > (before.next_offset, before.segment, before.position);
-    let result = match ahead {
-        true if is_flushed => marker.store(&inner.shared, mark).await,
-        true => marker.store_unflushed(&inner.shared, mark).await,
-        false => Ok(()),
-    };
+    let result = if ahead { inner.dir.advance(marker, mark, is_flushed).await } else { Ok(()) };
     inner.marks.failed.set(result.is_err());
     if let Err(error) = &result {
         inner.shared.tell(&Notice::MarkLags(error));
     }
-    inner.mark_stored(marker.mark().next_offset);
+    inner.mark_stored(marker.bounds().mark.next_offset);
     result
 }
 
@@ -290,7 +286,7 @@ async fn write_index<P: Platform, A: Answer>(
     let how = Open { write: true, ..index::OPEN };
     let file = match shared.open(&path, how).await {
         Err(error) if error.is_not_found() => {
-            shared.open(&path, Open { create_new: true, ..how }).await?
+            inner.dir.create(&index_file_name(segment), how).await?
         }
         opened => opened?,
     };

@@ -11,8 +11,11 @@ use corelog_io::{Disk, Open, Platform};
 
 use super::Partition;
 use crate::batch::{Ack, Answer};
+use crate::dir::PartitionDir;
+use crate::dir::manifest::empty_at;
 use crate::error::{CloseError, LogError, OpenError};
-use crate::recover::{OpenReport, shorten};
+use crate::recover::plan::change::Change;
+use crate::recover::{self, OpenReport};
 use crate::resources::scheduler::IoClass;
 use crate::segment::audit::Audit;
 use crate::segment::index;
@@ -36,21 +39,9 @@ pub enum Cut {
 /// A change that [`Partition::plan_cut`] or [`Partition::plan_holes`] has accepted.
 #[derive(Debug)]
 pub struct CutPlan {
-    plan: Plan,
+    plan: Change,
     /// No repair replaces a file while this exists.
     _hold: Arc<()>,
-}
-
-#[derive(Debug)]
-enum Plan {
-    Truncate(Mark),
-    /// The damaged segment, if it has a file, ends at `kept`. The log continues in a new one at `end`.
-    TruncateDamaged {
-        kept: Option<Mark>,
-        end: u64,
-    },
-    Widen(Range<u64>),
-    Reset(u64),
 }
 
 impl<P: Platform, A: Answer> Partition<P, A> {
@@ -73,14 +64,14 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             Cut::Reset(_) if self.inner.view.remote.is_some() && !self.skips_ahead(offset, end) => {
                 return Err(LogError::Tiered);
             }
-            Cut::Reset(_) => Plan::Reset(offset),
-            Cut::Truncate(_) if offset == end => Plan::Truncate(last),
-            Cut::Truncate(_) if offset == start => Plan::Truncate(shorten::empty_at(start)),
+            Cut::Reset(_) => Change::Reset(offset),
+            Cut::Truncate(_) if offset == end => Change::Truncate(last),
+            Cut::Truncate(_) if offset == start => Change::Truncate(empty_at(start, 0)),
             Cut::Truncate(_) if offset < end => match self.mark_at(offset).await {
                 Err(LogError::Damaged { .. }) => {
-                    Plan::TruncateDamaged { kept: self.sound_below(offset).await?, end: offset }
+                    Change::TruncateDamaged { kept: self.sound_below(offset).await?, end: offset }
                 }
-                found => Plan::Truncate(found?),
+                found => Change::Truncate(found?),
             },
             Cut::Truncate(_) => return Err(LogError::OutOfRange { offset, start, end }),
         };
@@ -107,7 +98,11 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         if start <= offsets.start && offsets.end <= self.watermarks().appended() {
             return Ok(None);
         }
-        Ok(Some(CutPlan { plan: Plan::Widen(offsets), _hold: self.quiesce().await? }))
+        let _hold = self.quiesce().await?;
+        Ok(Some(CutPlan {
+            plan: Change::Widen(self.inner.appender.borrow().appended(), offsets),
+            _hold,
+        }))
     }
 
     /// Waits until the files hold every batch and no longer change.
@@ -142,22 +137,12 @@ impl<P: Platform, A: Answer> Partition<P, A> {
                 return Err(OpenError::Locked { path: inner.place.dir.clone() });
             }
         }
-        let (shared, place, config) = (&inner.shared, &*inner.place, &*inner.config);
-        match plan.plan {
-            Plan::TruncateDamaged { kept, end } => {
-                shorten::truncate_damaged(shared, place, config, kept, end).await?
-            }
-            Plan::Widen(offsets) => {
-                // Cached ranges of trimmed objects would overlap those of the new ones.
-                if let Some(tier) = shared.tier() {
-                    tier.cache.forget(place.incarnation);
-                }
-                let end = inner.appender.borrow().appended();
-                shorten::widen(shared, place, config, end, offsets).await?;
-            }
-            Plan::Truncate(mark) => shorten::truncate(shared, place, config, mark).await?,
-            Plan::Reset(offset) => shorten::reset(shared, place, config, offset).await?,
+        // Cached ranges of trimmed objects would overlap those of the new ones.
+        if let (Change::Widen(..), Some(tier)) = (&plan.plan, inner.shared.tier()) {
+            tier.cache.forget(inner.place.incarnation);
         }
+        let dir = PartitionDir::new(inner.shared.clone(), Rc::clone(&inner.place));
+        recover::change(&dir, &inner.config, plan.plan).await?;
         self.successor().await
     }
 
@@ -172,7 +157,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         match self.batch_ending_at(offset).await {
             // The previous segment stays sealed.
             Ok(mark) if begins_segment => Ok(Mark { segment: offset, position: 0, ..mark }),
-            Err(LogError::Damaged { .. }) if begins_segment => Ok(shorten::empty_at(offset)),
+            Err(LogError::Damaged { .. }) if begins_segment => Ok(empty_at(offset, 0)),
             found => found,
         }
     }
@@ -191,7 +176,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             let path = inner.view.log_path(segment);
             return match inner.shared.open(&path, Open::default()).await {
                 Err(error) if error.is_not_found() => Ok(None),
-                opened => Ok(opened.map(|_| Some(shorten::empty_at(segment)))?),
+                opened => Ok(opened.map(|_| Some(empty_at(segment, 0)))?),
             };
         };
         let from = IndexEntry {

@@ -2,14 +2,15 @@
 //!
 //! The directory may only be unmounted, and may hold later messages, so no offset is issued.
 
-use corelog_io::Platform;
+use corelog_io::{IoError, IoOp, Platform};
 
 use super::{Partition, Start};
 use crate::batch::Answer;
 use crate::config::{ACCEPT_LOSS, LogConfig, Place};
 use crate::consumers::{self, Consumers, Found, Listed};
+use crate::dir::manifest::{Bounds, Marker, empty_at};
 use crate::error::OpenError;
-use crate::recover::{OpenDamage, OpenReport, rejoin};
+use crate::recover::{OpenDamage, OpenReport, Opened, Records, published};
 use crate::resources::Shared;
 use crate::tier::recorded_gaps;
 
@@ -23,19 +24,35 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         place: Place,
         config: LogConfig,
     ) -> Result<(Self, OpenReport), OpenError> {
-        let Some((remote, tier)) = rejoin::published(&shared, &place).await?.zip(shared.tier())
-        else {
+        let Some((remote, tier)) = published(&shared, &place).await?.zip(shared.tier()) else {
             return Err(OpenError::Missing { dir: place.dir });
         };
-        // Offsets are kept in memory: this path stays absent even once the marker exists.
-        let absent = place.dir.join(ACCEPT_LOSS);
         let (_, table, _) =
-            consumers::load(&shared, &absent, place.incarnation, Listed::default()).await;
+            consumers::load(&shared, &place.dir, place.incarnation, Listed::default()).await;
         let (consumers, _) =
             Consumers::new(Found::Stored(remote.offsets.clone()), table, remote.end());
-        let mut opened = rejoin::without_files(&place, remote);
-        opened.gaps = recorded_gaps(&*tier.store, place.incarnation).await.unwrap_or_default();
+        let end = empty_at(remote.end(), remote.last_timestamp);
+        let why = format!(
+            "the partition's files are missing, so it only serves what the bucket holds; put them back, or \
+             create this directory to continue at offset {}, then restart",
+            end.next_offset
+        );
+        let fault = IoError::new(IoOp::Open, &place.dir, std::io::Error::other(why));
+        let gaps = recorded_gaps(&*tier.store, place.incarnation).await.unwrap_or_default();
+        let opened = Opened {
+            segments: vec![end.segment],
+            end,
+            index: Default::default(),
+            file: None,
+            last_block: Vec::new(),
+            marker: Marker::new(Bounds::empty(end).starting_at(remote.start)),
+            records: Records { gaps, remote: Some(Box::new(remote)), ..Records::default() },
+            fault: Some(fault.duplicate()),
+            unsynced_from: None,
+        };
         let inner = Self::assemble(shared, place, config, Start::new(opened), consumers);
+        // Consumer offsets are kept in memory only.
+        inner.dir.latch(&fault);
         inner.marks.end();
         let report = OpenReport {
             row: "missing segment",

@@ -48,12 +48,14 @@ use self::driver::Driven;
 use self::reindex::Reindexed;
 use self::retention::Blocked;
 use self::tiering::Tiering;
-use self::trim::Trims;
+use self::trim::Tasks;
 use crate::appender::Appender;
 use crate::appender::waiting::Pending;
 use crate::batch::{Ack, AdmittedBatch, Answer};
 use crate::config::{LogConfig, Place};
 use crate::consumers::{Consumers, RereadsOffsets, StoresOffsets};
+use crate::dir::PartitionDir;
+use crate::dir::manifest::Bounds;
 use crate::error::{AppendError, CloseError, Fault, OpenError};
 use crate::journal::backlog::Entry;
 use crate::policy::Policy;
@@ -63,6 +65,7 @@ use crate::resources::open_files::Active;
 use crate::resources::scheduler::WriterState;
 use crate::resources::tail_cache::Memory;
 use crate::resources::{FileOf, Shared};
+use crate::segment::set::{Segment, Segments};
 use crate::signal::{Promise, Signal};
 use crate::stats::{Now, PartitionStats, Tally};
 use crate::tier::remote::Remote;
@@ -94,6 +97,7 @@ struct Inner<P: Platform, A: Answer> {
     stamps_ahead: Cell<bool>,
     link: Option<Link<P>>,
     place: Rc<Place>,
+    dir: PartitionDir<P>,
     /// The active segment's file; `None` while parked, with a fault at the opening, once closed.
     file: RefCell<Option<Active<FileOf<P>>>>,
     /// The file was used since others have asked for it last.
@@ -117,7 +121,7 @@ struct Inner<P: Platform, A: Answer> {
     pin: RefCell<Weak<()>>,
     /// Closed for a truncation or reset: a new [`Partition`] takes its place.
     is_replaced: Cell<bool>,
-    trims: Rc<Trims>,
+    trims: Rc<Tasks>,
     view: Rc<LogView<P>>,
     tiering: Option<Box<Tiering<P>>>,
     repairs: OnceCell<Box<repair::Repairs>>,
@@ -179,11 +183,11 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         shared: Shared<P>,
         place: Place,
         config: LogConfig,
-        start: Start<P>,
+        mut start: Start<P>,
         report: &mut OpenReport,
     ) -> Self {
         let shared = shared.on_device(start.opened.file.as_ref().map_or(0, |file| file.device()));
-        let listed = start.opened.listed;
+        let listed = start.opened.records.offsets;
         let (found, table, damaged) =
             crate::consumers::load(&shared, &place.dir, place.incarnation, listed).await;
         if damaged {
@@ -193,6 +197,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         let end = if start.is_in_doubt { u64::MAX } else { start.end };
         let (consumers, must_store) = Consumers::new(found, table, end);
         report.stored_groups = consumers.group_ids();
+        let recorded = std::mem::take(&mut start.opened.records.damaged);
         let inner = Self::assemble(shared, place, config, start, consumers);
         // Before an append could give an offset that counts as consumed.
         if must_store
@@ -209,7 +214,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         if let Some(tiering) = &inner.tiering {
             tiering.lacks_offsets.set((damaged || !listed.own) && !inner.shared.has_replicas());
         }
-        inner.report_recovery(&report.damage);
+        inner.report_recovery(&report.damage, recorded);
         Partition { inner }
     }
 
@@ -220,15 +225,14 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         start: Start<P>,
         consumers: Consumers,
     ) -> Rc<Inner<P, A>> {
-        let Start { mut opened, link, floor_us, .. } = start;
+        let Start { opened, link, floor_us, .. } = start;
+        let Bounds { start, local_start, adopted_end, .. } = opened.marker.bounds();
         // A manifest that was rebuilt from the files begins with the first of them.
         let is_start_unknown = shared.tier().is_some()
-            && opened.remote.is_none()
-            && opened.start == opened.marker.first_offset()
-            && (1..=opened.adopted_end).contains(&opened.start);
-        if is_start_unknown {
-            opened.start = 0;
-        }
+            && opened.records.remote.is_none()
+            && start == local_start
+            && (1..=adopted_end).contains(&start);
+        let start = if is_start_unknown { 0 } else { start };
         let (place, config) = (Rc::new(place), shared.intern(config));
         let life = shared.begin_life();
         let mut appender = Appender::new(
@@ -236,7 +240,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             Rc::clone(&config),
             shared.limits(),
             life.tally().clone(),
-            opened.start,
+            start,
             opened.end,
             &opened.last_block,
         )
@@ -245,11 +249,10 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         link.iter().for_each(|link| link.attach(&mut appender));
         let backlog = link.as_ref().map(|link| Rc::clone(&link.backlog));
         let appender = Rc::new(RefCell::new(appender));
-        let local_start = opened.marker.first_offset();
-        let remote = (shared.tier().is_some() || opened.start < local_start).then(|| {
+        let remote = (shared.tier().is_some() || start < local_start).then(|| {
             let empty = || RemoteManifest { incarnation: place.incarnation, ..Default::default() };
-            let known = opened.remote.map_or_else(empty, |known| *known);
-            Rc::new(Remote::new(known, opened.start, local_start))
+            let known = opened.records.remote.map_or_else(empty, |known| *known);
+            Rc::new(Remote::new(known, start, local_start, opened.records.returned))
         });
         let tiering = shared.tier().cloned().zip(remote.clone());
         let view = LogView {
@@ -258,14 +261,16 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             config: Rc::clone(&config),
             tally: life.tally().clone(),
             end: appender.clone(),
-            segments: RefCell::new(opened.segments),
+            segments: RefCell::new(Segments::new(
+                opened.segments.into_iter().map(Segment::new).collect(),
+            )),
             index: RefCell::new(opened.index),
             memory: Rc::new(RefCell::new(Memory::new(opened.end.position))),
             backlog,
             remote,
             hints: RefCell::default(),
             slices: Slices::default(),
-            foreign: Foreign::new(opened.adopted_end, shared.platform().clock().now_us()),
+            foreign: Foreign::new(adopted_end, shared.platform().clock().now_us()),
             poor_index: Cell::new(None),
             visible_start: Cell::new(0),
             visible: Cell::new(if shared.has_replicas() { 0 } else { u64::MAX }),
@@ -277,7 +282,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             used: Cell::new(false),
             writer: shared.new_writer(),
             marks: Marks::new(opened.marker),
-            gaps: Gaps::new(opened.gaps),
+            gaps: Gaps::new(opened.records.gaps),
             policy: Cell::default(),
             blocked: Blocked::default(),
             stamps_ahead: Cell::new(false),
@@ -299,6 +304,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             tiering: tiering
                 .map(|(tier, remote)| Box::new(Tiering::new(tier, remote, is_start_unknown))),
             repairs: OnceCell::new(),
+            dir: PartitionDir::new(shared.clone(), Rc::clone(&place)),
             shared,
             place,
             config,
@@ -307,7 +313,14 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             inner.poison(error);
         }
         let inner = Rc::new(inner);
-        opened.forks.into_iter().for_each(|fork| inner.add_fork(fork));
+        let weak = Rc::downgrade(&inner);
+        inner.dir.on_failure(move |error| {
+            if let Some(inner) = weak.upgrade() {
+                inner.poison(error);
+                inner.pump();
+            }
+        });
+        opened.records.forks.into_iter().for_each(|fork| inner.add_fork(fork));
         opened.file.into_iter().for_each(|file| inner.enter(file));
         if let Some(tiering) = &inner.tiering {
             tiering.tier.schedule.join(Rc::<Inner<P, A>>::downgrade(&inner));

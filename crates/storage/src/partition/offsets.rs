@@ -3,13 +3,14 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
-use corelog_io::{IoError, Platform};
+use corelog_io::Platform;
 
 use super::{Inner, Partition};
 use crate::batch::{Ack, Answer};
 use crate::config::Place;
 use crate::consumer_key::ConsumerKey;
 use crate::consumers::{Consumers, OffsetError, Owner, StoresOffsets};
+use crate::dir::PartitionDir;
 use crate::resources::Shared;
 
 impl<P: Platform, A: Answer> Partition<P, A> {
@@ -96,8 +97,7 @@ impl<P: Platform, A: Answer> Owner for Inner<P, A> {
         self.spawn(task);
     }
 
-    fn fail(self: &Rc<Self>, error: IoError) {
-        self.poison(error);
-        self.pump();
+    fn dir(&self) -> &PartitionDir<P> {
+        &self.dir
     }
 }

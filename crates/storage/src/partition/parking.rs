@@ -4,7 +4,7 @@ use std::rc::{Rc, Weak};
 use std::sync::Arc;
 
 use corelog_format::Mark;
-use corelog_io::{File, IoError, Open, Platform, Spawn};
+use corelog_io::{File, IoError, Platform, Spawn};
 
 use super::Inner;
 use crate::appender::Appender;
@@ -82,10 +82,8 @@ impl<P: Platform, A: Answer> Inner<P, A> {
 
     /// The active file, opened anew and locked.
     pub(super) async fn open_active(&self) -> Result<FileOf<P>, IoError> {
-        let path = self.view.log_path(self.view.segments.borrow().active());
-        let dsync = self.config.enforce_fsync;
-        let how = Open { write: true, dsync, lock: true, ..Open::default() };
-        self.shared.open(&path, how).await
+        let active = self.view.segments.borrow().active();
+        self.dir.lock_segment(active, self.config.enforce_fsync).await
     }
 
     /// `file` is the active segment's, open since the opening of the partition.

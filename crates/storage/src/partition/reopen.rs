@@ -2,7 +2,7 @@
 //!
 //! Why this is a recovery and not a flag that is taken back: after a failed write nobody knows which
 //! blocks hold what; after a failed sync what can be read need not be what a power cut leaves. So
-//! everything above the durable mark is read, verified and written again (`recover/rewrite`), and
+//! everything above the durable mark is read, verified and written again (`recover/execute/rewrite`), and
 //! what does not verify is cut. What was answered as `written` or `durable` is there afterwards.
 
 use corelog_io::Platform;

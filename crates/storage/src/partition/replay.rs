@@ -8,10 +8,13 @@ use super::{Partition, Start, recover};
 use crate::batch::{Ack, Answer};
 use crate::canary::{self, Canary};
 use crate::config::{LogConfig, Place};
+use crate::dir::PartitionDir;
+use crate::dir::manifest::empty_at;
 use crate::error::{AppendError, CloseError, OpenError};
 use crate::journal::Journal;
-use crate::recover::replay::{Plan, Run};
-use crate::recover::{OpenDamage, OpenReport, quarantine, shorten};
+use crate::recover::plan::change::Change;
+use crate::recover::plan::replay::{Plan, Run};
+use crate::recover::{OpenDamage, OpenReport, change, keep_batches};
 use crate::resources::Shared;
 
 impl<P: Platform, A: Answer> Partition<P, A> {
@@ -69,7 +72,8 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         report: &mut OpenReport,
     ) -> Result<Self, OpenError> {
         let Plan { runs, end, strays, lost, floor_us } = plan;
-        match quarantine::keep_batches(&shared, &place, &strays, report).await {
+        let dir = PartitionDir::new(shared.clone(), place.clone().into());
+        match keep_batches(&dir, &config, &strays, report).await {
             Err(OpenError::Io(error)) if error.is_full() => {
                 (opened.fault, report.read_only) = (Some(error), true);
             }
@@ -86,7 +90,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
                 }
                 opened.close_file().await?;
                 let before_us = first_us.map_or(floor_us, |first| first.saturating_sub(1));
-                shorten::skip_to(&shared, &place, &config, start, before_us).await?;
+                change(&dir, &config, Change::SkipTo(empty_at(start, before_us))).await?;
                 opened = recover(&shared, &place, &config, &[]).await?.0;
                 if opened.end.next_offset != start {
                     return Err(changed(&place).into());

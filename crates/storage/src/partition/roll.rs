@@ -10,16 +10,16 @@
 use std::rc::Rc;
 
 use corelog_format::Mark;
-use corelog_io::{Clock, Disk, File, IoError, Platform};
+use corelog_io::{Clock, File, IoError, Platform};
 
 use super::{Inner, Partition, Retention};
 use crate::batch::Answer;
 use crate::consumers::StoresOffsets;
+use crate::dir::Create;
 use crate::error::{AppendError, CloseError};
 use crate::notice::Notice;
 use crate::resources::FileOf;
 use crate::resources::open_files::Active;
-use crate::segment::create::{Create, create};
 use crate::segment::index::SparseIndex;
 use crate::segment::set::Facts;
 
@@ -49,14 +49,13 @@ async fn seal_and_begin<P: Platform, A: Answer>(
         return None;
     }
     inner.drive(|appender| appender.sealed(end));
-    let disk = inner.shared.platform().disk();
-    let next = || create(disk, &inner.place.dir, end.next_offset, &inner.config);
+    let next = || inner.dir.create_segment(end.next_offset, inner.config.enforce_fsync);
     let created = match next().await {
         Err(Create::NotNow(error)) if inner.shared.gave_back(&error).await => next().await,
         created => created,
     };
     match created {
-        // Another task's failed sync of the directory may have lost the name. Recovery creates it again.
+        // It was poisoned meanwhile.
         Ok(file) if inner.appender.borrow().fault().is_some() => drop(file.close().await),
         Ok(file) => return Some(begin(inner, end, file)),
         Err(Create::NotNow(error)) => {
@@ -120,6 +119,9 @@ fn begin<P: Platform, A: Answer>(
 pub(super) async fn close<P: Platform, A: Answer>(
     inner: &Rc<Inner<P, A>>,
 ) -> Result<(), CloseError> {
+    if let Some(repairs) = inner.repairs.get() {
+        repairs.checks.idle().await;
+    }
     let offsets = inner.close_offsets().await;
     let fault = inner.appender.borrow().fault().cloned();
     let mut result = match fault {
@@ -171,6 +173,6 @@ async fn close_in_order<P: Platform, A: Answer>(inner: &Rc<Inner<P, A>>) -> Resu
     }
     inner.record(|appender| appender.sealed(end));
     super::checkpoint::close(inner, Some(end)).await?;
-    inner.shared.platform().disk().sync_dir(&inner.place.dir).await?;
+    inner.dir.sync().await?;
     Ok(())
 }

@@ -7,16 +7,15 @@ use std::time::Duration;
 
 use corelog_format::FileKind;
 use corelog_io::store::found;
-use corelog_io::{Clock, Disk, IoError, Platform};
+use corelog_io::{Clock, IoError, Platform};
 
 use super::tiering::Tiering;
 use super::{Inner, Partition};
 use crate::batch::Answer;
 use crate::consumers::StoresOffsets;
+use crate::dir::manifest::Found;
 use crate::error::{AppendError, LogError};
 use crate::notice::Notice;
-use crate::recover::manifest::{Found, Marker};
-use crate::resources::scheduler::IoClass;
 use crate::tier::remote::Suspicion;
 use crate::tier::{TierError, copy};
 
@@ -70,6 +69,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             (Some(_), None) => {}
             (None, _) => scrub.checked(scrub.manifests().await),
         }
+        inner.record_damage().await;
         scrub.pause(SEGMENT_COST).await.map_err(|_| AppendError::Closed)?;
         if next.is_none() && super::lost::is_lost(&inner.place) {
             scrub.found(false);
@@ -128,22 +128,8 @@ impl<P: Platform, A: Answer> Scrub<'_, P, A> {
     }
 
     async fn file(&self, segment: u64) -> Result<(), TierError> {
-        let inner = self.inner;
-        let find_damage = async || {
-            let (offsets, bytes) = inner.extent_of(segment);
-            let audit = inner
-                .audit(IoClass::Scrub, (offsets.clone(), bytes), async |len| self.pace(len).await)
-                .await?;
-            let lost = audit.lost(offsets).find(|lost| !inner.gaps.covers(lost));
-            Ok::<_, IoError>(lost.filter(|lost| inner.segment_of(lost.start) == Some(segment)))
-        };
-        // A second read rules out a bad transfer, and a write or a repair that ran meanwhile.
-        let lost = if find_damage().await?.is_some() { find_damage().await? } else { None };
-        inner.forget_damage(segment);
-        if let Some(Range { start, end }) = lost {
-            inner.shared.tell(&Notice::ScrubFoundDamage { segment, start, end });
-            inner.report_damage(segment);
-            self.found(inner.repair_attempted(segment).await);
+        if self.inner.verify(segment, &async |len| self.pace(len).await).await? {
+            self.found(self.inner.repair_attempted(segment).await);
         }
         Ok(())
     }
@@ -198,14 +184,9 @@ impl<P: Platform, A: Answer> Scrub<'_, P, A> {
         let Some(mut taken) = inner.marks.take().await.filter(|_| inner.is_tended()) else {
             return Ok(());
         };
-        if let Ok(Found::None | Found::Damaged) = Marker::load(disk, &inner.place.dir).await {
+        if let Ok(Found::None | Found::Damaged) = inner.dir.load_manifest().await {
             let marker = taken.marker();
-            for _slot in 0..2 {
-                marker.store(&inner.shared, marker.mark()).await?;
-            }
-            disk.sync_dir(&inner.place.dir)
-                .await
-                .inspect_err(|error| inner.poison_if_dir_sync(error))?;
+            inner.dir.commit(marker, marker.bounds()).await?;
             self.found(true);
         }
         drop(taken);

@@ -15,9 +15,9 @@ use corelog_io::Platform;
 use super::{Inner, Partition, checkpoint};
 use crate::batch::{Ack, Answer};
 use crate::consumers::CONSUMERS_FILE;
+use crate::dir::manifest::MANIFEST_FILE;
 use crate::error::{AppendError, LogError};
 use crate::journal::backlog::Entry;
-use crate::recover::manifest::MANIFEST_FILE;
 
 /// A durable prefix of a log, with its consumer offsets. Until this is dropped, the partition refuses
 /// to trim, truncate or reset, so the bytes of that prefix stay in their files.

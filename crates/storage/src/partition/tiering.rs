@@ -7,7 +7,7 @@ use std::rc::Rc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use corelog_format::tier::RemoteSegment;
+use corelog_format::tier::{MANIFEST_COPY_FILE, RemoteSegment};
 use corelog_io::{Clock, IoError, Platform};
 
 use super::driver::Watch;
@@ -15,11 +15,13 @@ use super::publish::Publisher;
 use super::{Inner, Partition, trim};
 use crate::batch::Answer;
 use crate::canary::{self, Canary};
+use crate::dir::Content;
+use crate::dir::manifest::Bounds;
 use crate::notice::Notice;
 use crate::tier::fetch::Object;
 use crate::tier::remote::{Remote, Suspicion};
 use crate::tier::schedule::{Job, Member};
-use crate::tier::{Tier, TierError, TierStats, copy, is_over};
+use crate::tier::{Tier, TierError, TierStats, is_over};
 
 /// After an append was refused for lack of space, everything published is evicted for this long.
 const FULL_FOR: Duration = Duration::from_secs(10);
@@ -81,7 +83,7 @@ impl<P: Platform> Tiering<P> {
 
     /// True while the first read of the bucket's manifest is expected soon.
     pub(super) fn is_starting(&self) -> bool {
-        !self.remote.is_complete.get()
+        !self.remote.is_known()
             && !self.remote.is_closing.get()
             && !self.tier.ownership.is_fenced()
             && self.jobs[Job::Remote as usize].failures.get() == 0
@@ -140,6 +142,7 @@ impl<P: Platform, A: Answer> Member for Inner<P, A> {
                     inner.shared.tell(&Notice::TierFailed(error));
                 }
             }
+            inner.record_damage_soon();
             state.is_queued.set(false);
             tiering.remote_rounds.update(|count| count + u64::from(job == Job::Remote));
             if job == Job::Remote && !matches!(result, Err(TierError::Closed)) {
@@ -291,7 +294,8 @@ async fn local_round<P: Platform, A: Answer>(
     let copied = store_copy(inner, tiering).await;
     if let Some(first) = inner.evictable(tiering, tiering.cleared_end.get()) {
         let durable = inner.appender.borrow().durable();
-        taken.marker().store_evicted(&inner.shared, first, durable).await?;
+        let bounds = Bounds { local_start: first, mark: durable, ..taken.marker().bounds() };
+        inner.dir.commit(taken.marker(), bounds).await?;
         tiering.remote.local_start.set(first);
         let evicted = trim::forget_local(inner, first);
         tiering.tier.count(|stats| stats.evicted_segments += evicted.len() as u64);
@@ -312,7 +316,7 @@ async fn store_copy<P: Platform, A: Answer>(
     if !tiering.is_copy_outdated.replace(false) {
         return Ok(());
     }
-    let (disk, bytes) = (inner.shared.platform().disk(), tiering.remote.known.borrow().encode());
-    let stored = copy::store(disk, |len| inner.shared.alloc(len), &inner.place.dir, &bytes).await;
+    let bytes = tiering.remote.known.borrow().encode();
+    let stored = inner.dir.install(MANIFEST_COPY_FILE, Content::Bytes(&bytes)).await;
     stored.inspect_err(|_| tiering.is_copy_outdated.set(true))
 }

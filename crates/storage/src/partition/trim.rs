@@ -18,16 +18,15 @@ use std::cell::Cell;
 use std::future::Future;
 use std::rc::Rc;
 
-use corelog_io::{Disk, IoError, Platform};
+use corelog_io::{IoError, Platform};
 
 use super::{Inner, Partition};
 use crate::batch::Answer;
 use crate::canary::{self, Canary};
 use crate::consumers::StoresOffsets;
+use crate::dir::manifest::{Bounds, Marker};
 use crate::error::TrimError;
 use crate::notice::Notice;
-use crate::recover::manifest::Marker;
-use crate::segment::set::{index_path, log_path};
 use crate::signal::{Promise, Signal};
 
 /// What a trim has come to.
@@ -79,17 +78,17 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     }
 }
 
-/// Counts the trims that were requested and have not ended, so that a cut can wait for them.
+/// Counts tasks that have not ended, such as trims, so that a cut or a close can wait for them.
 #[derive(Default)]
-pub(super) struct Trims {
+pub(super) struct Tasks {
     running: Cell<usize>,
     ended: Rc<Signal>,
 }
 
-/// One trim, until this is dropped.
-pub(super) struct Running(Rc<Trims>);
+/// One task, until this is dropped.
+pub(super) struct Running(Rc<Tasks>);
 
-impl Trims {
+impl Tasks {
     pub(super) fn begin(self: &Rc<Self>) -> Running {
         self.running.update(|count| count + 1);
         Running(Rc::clone(self))
@@ -162,16 +161,19 @@ async fn trim_with<P: Platform, A: Answer>(
     if canary::is(Canary::EarlyUnlink) {
         let early: Vec<u64> =
             inner.view.segments.borrow().all().take_while(|s| *s < first).collect();
-        let _ = remove(inner, &early).await;
+        let _ = inner.dir.remove_segments(&early).await;
     }
-    let stored = marker.store_trimmed(&inner.shared, first, durable).await;
+    let stored = inner
+        .dir
+        .commit(marker, Bounds { mark: durable, ..marker.bounds() }.starting_at(first))
+        .await;
     stored.map_err(TrimError::Manifest)?;
     inner.record(|appender| appender.trimmed(first));
     let before = inner.segment_count();
     let dropped = forget_local(inner, first);
     if let Some(remote) = &inner.view.remote {
         remote.known.borrow_mut().trim(first);
-        remote.local_start.set(marker.first_offset());
+        remote.local_start.set(marker.bounds().local_start);
     }
     let segments = before - inner.segment_count();
     inner.tally.add(|c| &c.dropped_segments, segments as u64);
@@ -207,26 +209,7 @@ pub(super) async fn unlink<P: Platform, A: Answer>(
     inner: &Rc<Inner<P, A>>,
     dropped: &[u64],
 ) -> Result<(), IoError> {
-    let removed = remove(inner, dropped).await;
-    let synced = inner.shared.platform().disk().sync_dir(&inner.place.dir).await;
-    synced.inspect_err(|error| inner.poison_if_dir_sync(error)).and(removed)
-}
-
-/// Removes the files of `dropped`. One that cannot be removed does not hold up the others; the
-/// first error is told.
-async fn remove<P: Platform, A: Answer>(
-    inner: &Inner<P, A>,
-    dropped: &[u64],
-) -> Result<(), IoError> {
-    let (disk, dir) = (inner.shared.platform().disk(), &inner.place.dir);
-    let mut result = Ok(());
-    for segment in dropped {
-        for path in [index_path(dir, *segment), log_path(dir, *segment)] {
-            match disk.remove(&path).await {
-                Err(error) if !error.is_not_found() => result = result.and(Err(error)),
-                _ => {}
-            }
-        }
-    }
-    result
+    inner.record_damage_soon();
+    let removed = inner.dir.remove_segments(dropped).await;
+    inner.dir.sync().await.and(removed)
 }

@@ -193,7 +193,7 @@ impl<P: Platform> Cursor<P> {
             let kind = FormatErrorKind::Truncated { needed: BATCH_HEADER_LEN as u64, have: 0 };
             return Err(FormatError::new(at, "batch_header", kind));
         }
-        let header = BatchHeader::parse(rest).map_err(|why| why.inside(at))?;
+        let header = BatchHeader::parse_any(rest).map_err(|why| why.inside(at))?;
         let len = header.batch_length;
         if (rest.len() as u64) < len && len <= left {
             return Ok(Look::Need(len));

@@ -44,6 +44,9 @@ pub(super) async fn serve<P: Platform>(
     let segment = match segment {
         Some(segment) if segment.base <= offset => segment,
         None if remote.unknown().contains(&offset) => return learn(view, remote).await,
+        _ if offset < remote.local_start.get() && !remote.confirms_loss(offset, false) => {
+            return wait_for_manifest(view, remote, || remote.confirms_loss(offset, false)).await;
+        }
         next => return Err(hole(offset, next.map_or(first, |next| next.base.min(first)))),
     };
     let reader = Reader::new(view, remote, segment)?;
@@ -168,8 +171,16 @@ pub(super) async fn learn<P: Platform>(
     view: &LogView<P>,
     remote: &Remote,
 ) -> Result<(), PollError> {
+    wait_for_manifest(view, remote, || remote.unknown().is_empty()).await
+}
+
+async fn wait_for_manifest<P: Platform>(
+    view: &LogView<P>,
+    remote: &Remote,
+    is_read: impl Fn() -> bool,
+) -> Result<(), PollError> {
     let reader = Reader::new(view, remote, RemoteSegment::default())?;
-    let attempt = || remote.unknown().is_empty().then_some(()).ok_or(Miss::Later);
+    let attempt = || is_read().then_some(()).ok_or(Miss::Later);
     match reader.patiently(true, attempt).await {
         Err(PollError::Fetching) if !reader.tier.config.read_timeout.is_zero() => {
             Err(unknown(view))
@@ -219,14 +230,6 @@ impl<'a, P: Platform> Reader<'a, P> {
         Ok(Reader { view, remote, tier, object: Object { incarnation, partition_id, segment } })
     }
 
-    /// Asks for the bucket's manifest and listing; false if they were read already. Until then, a damaged or
-    /// missing object may have been replaced.
-    fn request_comparison(&self) -> bool {
-        let is_due = !self.remote.was_compared.get();
-        self.remote.is_stale.update(|is_stale| is_stale || is_due);
-        is_due
-    }
-
     /// As [`Reader::patiently`], for an `attempt` that may find damage.
     async fn read<T>(
         &self,
@@ -234,7 +237,9 @@ impl<'a, P: Platform> Reader<'a, P> {
         mut attempt: impl FnMut() -> Result<Result<T, Lost>, Miss>,
     ) -> Result<T, PollError> {
         let confirmed = || match attempt()? {
-            Err(_) if self.request_comparison() => Err(Miss::Later),
+            Err(_) if !self.remote.confirms_loss(self.object.segment.base, false) => {
+                Err(Miss::Later)
+            }
             result => Ok(result),
         };
         self.patiently(may_wait, confirmed).await?.map_err(|lost| self.corrupt(&lost))
@@ -266,14 +271,13 @@ impl<'a, P: Platform> Reader<'a, P> {
                 Ok(done) => return Ok(done),
                 Err(Miss::Fetching(arrival)) => Some(arrival),
                 Err(Miss::Later) => None,
-                Err(Miss::Missing) if self.request_comparison() => None,
+                Err(Miss::Missing) if !self.remote.confirms_loss(segment.base, false) => None,
                 Err(Miss::Missing) => return Err(self.missing()),
                 Err(Miss::Failed(error))
                     if error.kind == StoreErrorKind::Conflict
                         && !is_over
-                        && !self.remote.is_complete.get() =>
+                        && !self.remote.confirms_loss(segment.base, true) =>
                 {
-                    self.remote.is_stale.set(true);
                     None
                 }
                 Err(Miss::Failed(error)) => return Err(self.unavailable(io::Error::other(error))),

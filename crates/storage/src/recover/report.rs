@@ -99,3 +99,27 @@ pub struct OpenReport {
     /// Bytes of log that were read.
     pub bytes_read: u64,
 }
+
+impl OpenDamage {
+    /// An offset of the segment that is damaged, if one is.
+    pub(crate) fn offset(&self) -> Option<u64> {
+        match *self {
+            OpenDamage::Corrupt { segment: offset, .. }
+            | OpenDamage::Unreadable { segment: offset, .. }
+            | OpenDamage::MissingSegment { offset }
+            | OpenDamage::JournaledBatches { start: offset, .. } => Some(offset),
+            _ => None,
+        }
+    }
+}
+
+impl OpenReport {
+    /// Adds what no earlier round has found.
+    pub(super) fn add_damage(&mut self, found: impl IntoIterator<Item = OpenDamage>) {
+        for damage in found {
+            if !self.damage.contains(&damage) {
+                self.damage.push(damage);
+            }
+        }
+    }
+}

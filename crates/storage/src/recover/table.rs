@@ -1,11 +1,11 @@
 //! The decision about a log's end: a table of facts and verdicts, and the function that looks a
-//! case up in it. Pure: the walk brings the facts, `act` carries the verdict out.
+//! case up in it. Pure: the walk brings the facts, and the plan turns the verdict into steps.
 //!
 //! `docs/durability.md` shows the same table, written from the rows; a test compares the two.
 
 /// How the walk over the log's end stopped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Stop {
+pub(crate) enum Stop {
     /// Behind the last batch of a file.
     End,
     /// Inside a batch that the end of the file cuts short.
@@ -20,9 +20,11 @@ pub(super) enum Stop {
 
 /// Where the walk stopped, by what the manifest says.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Place {
+pub(crate) enum Position {
     /// Below the durable mark: these bytes were synced.
     Below,
+    /// Above the mark, in bytes that the journal proves synced.
+    Proven,
     /// At the mark or above it.
     Above,
     /// There is no manifest: the files are the reference server's.
@@ -33,7 +35,7 @@ pub(super) enum Place {
 
 /// What stands behind the place where the walk stopped, in the same file or in files behind it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Behind {
+pub(crate) enum Behind {
     Nothing,
     /// Files without a byte that is not zero, made ahead of need or left by a roll.
     Blank,
@@ -43,15 +45,15 @@ pub(super) enum Behind {
 
 /// What is known about the end of a log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Facts {
-    pub(super) stop: Stop,
-    pub(super) place: Place,
-    pub(super) behind: Behind,
+pub(crate) struct Facts {
+    pub(crate) stop: Stop,
+    pub(crate) place: Position,
+    pub(crate) behind: Behind,
 }
 
 /// What is done about it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Verdict {
+pub(crate) enum Verdict {
     /// Create the partition.
     Create,
     /// Go on where the walk stopped.
@@ -64,26 +66,33 @@ pub(super) enum Verdict {
 }
 
 /// One row: it applies where each fact is one of those listed.
-pub(super) struct Row {
-    pub(super) name: &'static str,
+pub(crate) struct Row {
+    pub(crate) name: &'static str,
     stop: &'static [Stop],
-    place: &'static [Place],
+    place: &'static [Position],
     behind: &'static [Behind],
-    pub(super) verdict: Verdict,
+    pub(crate) verdict: Verdict,
     /// Why it is done, for people.
-    pub(super) why: &'static str,
+    pub(crate) why: &'static str,
 }
 
-const ANY_PLACE: &[Place] = &[Place::Below, Place::Above, Place::NoManifest, Place::ManifestLost];
-const NO_MARK: &[Place] = &[Place::NoManifest, Place::ManifestLost];
+const ANY_PLACE: &[Position] = &[
+    Position::Below,
+    Position::Proven,
+    Position::Above,
+    Position::NoManifest,
+    Position::ManifestLost,
+];
+const SYNCED: &[Position] = &[Position::Below, Position::Proven];
+const NO_MARK: &[Position] = &[Position::NoManifest, Position::ManifestLost];
 const ANY: &[Behind] = &[Behind::Nothing, Behind::Blank, Behind::Bytes];
 
 /// Every combination of facts has exactly one row.
-pub(super) const TABLE: &[Row] = &[
+pub(crate) const TABLE: &[Row] = &[
     Row {
         name: "new",
         stop: &[Stop::Missing],
-        place: &[Place::NoManifest],
+        place: &[Position::NoManifest],
         behind: ANY,
         verdict: Verdict::Create,
         why: "no data exists; files left by an interrupted creation are reused",
@@ -91,7 +100,7 @@ pub(super) const TABLE: &[Row] = &[
     Row {
         name: "whole",
         stop: &[Stop::End],
-        place: &[Place::Above],
+        place: &[Position::Above],
         behind: &[Behind::Nothing, Behind::Blank],
         verdict: Verdict::Keep,
         why: "the log is intact; preallocated empty files are removed",
@@ -107,7 +116,7 @@ pub(super) const TABLE: &[Row] = &[
     Row {
         name: "torn tail",
         stop: &[Stop::Incomplete, Stop::Damage],
-        place: &[Place::Above],
+        place: &[Position::Above],
         behind: ANY,
         verdict: Verdict::Cut,
         why: "a write was interrupted; its remains must not reappear after new batches",
@@ -115,7 +124,7 @@ pub(super) const TABLE: &[Row] = &[
     Row {
         name: "stray segment",
         stop: &[Stop::End],
-        place: &[Place::Above],
+        place: &[Position::Above],
         behind: &[Behind::Bytes],
         verdict: Verdict::Cut,
         why: "a later file does not continue the log, so it is treated like a torn tail",
@@ -123,7 +132,7 @@ pub(super) const TABLE: &[Row] = &[
     Row {
         name: "begun again",
         stop: &[Stop::Missing],
-        place: &[Place::Above],
+        place: &[Position::Above],
         behind: ANY,
         verdict: Verdict::Cut,
         why: "the mark is at the start of the missing file, so it held no synced data",
@@ -131,7 +140,7 @@ pub(super) const TABLE: &[Row] = &[
     Row {
         name: "corrupt",
         stop: &[Stop::Incomplete, Stop::Damage],
-        place: &[Place::Below],
+        place: SYNCED,
         behind: ANY,
         verdict: Verdict::NewSegment,
         why: "synced bytes changed, which no crash causes; nothing is truncated or repaired",
@@ -139,7 +148,7 @@ pub(super) const TABLE: &[Row] = &[
     Row {
         name: "cut short",
         stop: &[Stop::End],
-        place: &[Place::Below],
+        place: SYNCED,
         behind: ANY,
         verdict: Verdict::NewSegment,
         why: "the log ends before the mark: synced batches are lost and their offsets are not reused",
@@ -147,7 +156,7 @@ pub(super) const TABLE: &[Row] = &[
     Row {
         name: "missing segment",
         stop: &[Stop::Missing],
-        place: &[Place::Below],
+        place: SYNCED,
         behind: ANY,
         verdict: Verdict::NewSegment,
         why: "the file that holds the mark is missing; its offsets are not reused",
@@ -195,7 +204,7 @@ pub(super) const TABLE: &[Row] = &[
     Row {
         name: "no log left",
         stop: &[Stop::Missing],
-        place: &[Place::ManifestLost],
+        place: &[Position::ManifestLost],
         behind: ANY,
         verdict: Verdict::NewSegment,
         why: "a manifest exists without a log: the log restarts, and this is reported",
@@ -211,7 +220,7 @@ impl Row {
 }
 
 /// The row that applies.
-pub(super) fn decide(facts: Facts) -> &'static Row {
+pub(crate) fn decide(facts: Facts) -> &'static Row {
     // Total by test, over every combination there is.
     TABLE.iter().find(|row| row.fits(facts)).expect("a row for every combination of facts")
 }
@@ -239,14 +248,14 @@ mod tests {
                 }
             }
         }
-        assert_eq!(met.iter().sum::<i32>(), 60, "all lists above are complete");
+        assert_eq!(met.iter().sum::<i32>(), 75, "all lists above are complete");
         assert!(met.iter().all(|count| *count > 0), "a row that nothing can reach");
     }
 
     #[test]
     fn synced_bytes_are_never_cut_and_nothing_unreadable_is() {
         for row in TABLE.iter().filter(|row| matches!(row.verdict, Verdict::Cut | Verdict::Keep)) {
-            assert!(!row.place.contains(&Place::Below), "{}", row.name);
+            assert!(!row.place.iter().any(|place| SYNCED.contains(place)), "{}", row.name);
             assert!(!row.stop.contains(&Stop::Unreadable), "{}", row.name);
         }
     }
@@ -277,10 +286,11 @@ mod tests {
                 Stop::Missing => "before it begins: no file",
             });
             let place = words(row.place, ANY_PLACE.len(), |place| match place {
-                Place::Below => "below the mark",
-                Place::Above => "above the mark",
-                Place::NoManifest => "absent",
-                Place::ManifestLost => "lost",
+                Position::Below => "below the mark",
+                Position::Proven => "proven",
+                Position::Above => "above the mark",
+                Position::NoManifest => "absent",
+                Position::ManifestLost => "lost",
             });
             let behind = words(row.behind, ANY.len(), |behind| match behind {
                 Behind::Nothing => "nothing",

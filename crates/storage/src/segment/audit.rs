@@ -3,11 +3,13 @@
 use std::ops::Range;
 
 use corelog_format::tier::{Found, Walk};
-use corelog_format::{BatchHeader, IndexEntry};
+use corelog_format::{BatchHeader, FormatError, IndexEntry};
 use corelog_io::{BLOCK, File, IoError, align_up};
 
 /// Bytes that are read and verified at once.
 pub(crate) const READ_BYTES: u64 = 256 << 10;
+/// Stands in for unreadable bytes. It is not zero, which a batch may really hold there.
+pub(crate) const UNREADABLE: u8 = 0xa5;
 /// Batches after this many damaged ranges count as damaged too.
 const RUNS_MAX: usize = 4096;
 
@@ -26,6 +28,8 @@ pub(crate) struct Audit {
     pub(crate) runs: Vec<Run>,
     /// The length of the copy.
     pub(crate) bytes: u64,
+    /// Some of what seems lost has a newer format.
+    pub(crate) newer: Option<FormatError>,
 }
 
 impl Audit {
@@ -38,7 +42,7 @@ impl Audit {
         hints: Vec<IndexEntry>,
         pace: impl AsyncFn(u64) -> Result<(), IoError>,
     ) -> Result<Audit, IoError> {
-        let mut audit = Audit { runs: Vec::new(), bytes };
+        let mut audit = Audit { bytes, ..Audit::default() };
         let mut walk = Walk::new(partition_id, offsets, 0..bytes, hints);
         let (mut at, mut unreadable_below) = (0, 0);
         while at < bytes {
@@ -50,8 +54,7 @@ impl Audit {
             match file.read_at(at, align_up(len) as usize).await {
                 Ok(read) => feed(read.as_ref()),
                 Err(error) if !error.is_unreadable() => return Err(error),
-                // Not zeros, which a batch may really hold there.
-                Err(_) if at < unreadable_below => feed(&[0xa5; BLOCK]),
+                Err(_) if at < unreadable_below => feed(&[UNREADABLE; BLOCK]),
                 Err(_) => {
                     unreadable_below = at + len;
                     continue;
@@ -80,7 +83,13 @@ impl Audit {
 
     /// Adds what a walk has found next.
     pub(crate) fn note(&mut self, found: &Found) {
-        let &Found::Batch(last, position) = found else { return };
+        let (last, position) = match found {
+            Found::Batch(header, position) => (*header, *position),
+            Found::Lost(lost) => {
+                self.newer = self.newer.or(Some(lost.why).filter(FormatError::is_newer_format));
+                return;
+            }
+        };
         let (offsets, positions) = (offsets_of(&last), position..position + last.batch_length);
         if let Some(run) = self.runs.last_mut()
             && (run.offsets.end, run.positions.end) == (offsets.start, position)

@@ -1,7 +1,6 @@
 //! Segment files: their order, their creation, their sparse indexes, and a verifying scan.
 
 pub(crate) mod audit;
-pub(crate) mod create;
 pub(crate) mod index;
 pub(crate) mod scanner;
 pub(crate) mod set;

@@ -235,10 +235,13 @@ impl<P: Platform> Tier<P> {
 
     /// The index. If its object is missing or damaged, it is rebuilt from the log.
     async fn fetch_index(&self, object: Object) -> Result<Option<Vec<IndexEntry>>, StoreError> {
-        if let Some(index) = self.stored_index(object).await? {
-            return Ok(Some(index));
+        let (len, stored) = (object.segment.bytes, self.stored_index(object).await?);
+        // Earlier releases could end an index at damage, too far from the end for one range.
+        let last = stored.as_ref().map(|index| index.last().map_or(0, |entry| entry.position));
+        if last.is_some_and(|last| !object.segment.is_damaged || len <= last + BATCH_BYTES_MAX) {
+            return Ok(stored);
         }
-        let (len, mut summary) = (object.segment.bytes, Summary::new(object.walk(Vec::new())));
+        let mut summary = Summary::new(object.walk(stored.unwrap_or_default()));
         for at in (0..len).step_by(SLICE_BYTES) {
             let range = at..len.min(at + SLICE_BYTES as u64);
             let Some(bytes) = self.get_log(object, range).await? else { return Ok(None) };

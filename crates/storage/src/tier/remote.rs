@@ -1,7 +1,7 @@
 //! What a partition knows of its segments in the bucket.
 
 use std::cell::{Cell, Ref, RefCell};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::rc::Rc;
 
@@ -15,12 +15,9 @@ pub(crate) struct Remote {
     pub(crate) known: RefCell<RemoteManifest>,
     /// The offsets below this have no local files.
     pub(crate) local_start: Cell<u64>,
-    /// `known` has all that the bucket holds.
-    pub(crate) is_complete: Cell<bool>,
-    /// A poll has found that the bucket lists a later upload than `known`.
-    pub(crate) is_stale: Cell<bool>,
-    /// The bucket's manifest was compared with `known` in this run.
-    pub(crate) was_compared: Cell<bool>,
+    view: Cell<View>,
+    /// Evicted segments that have a file, until it was compared with the object.
+    pub(crate) returned: RefCell<BTreeSet<u64>>,
     /// By first offset, the published segments whose objects need attention.
     pub(crate) suspects: RefCell<BTreeMap<u64, Suspicion>>,
     /// A time, and an offset below which no batch is as late. A poll that may not wait resumes its
@@ -29,6 +26,19 @@ pub(crate) struct Remote {
     /// The partition is about to close, so no poll waits for the store.
     pub(crate) is_closing: Cell<bool>,
     pub(crate) closing: Rc<Signal>,
+}
+
+/// How far `known` can be trusted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum View {
+    /// It is the local copy, which may be outdated.
+    Unread,
+    /// A poll waits for its comparison with the bucket.
+    Reconciling,
+    /// It was compared, but another owner or another history may change the bucket.
+    Compared,
+    /// It has all that the bucket holds.
+    Known,
 }
 
 /// What is known of a segment whose objects may be missing or damaged.
@@ -42,15 +52,19 @@ pub(crate) enum Suspicion {
 }
 
 impl Remote {
-    pub(crate) fn new(mut known: RemoteManifest, start: u64, local_start: u64) -> Self {
+    pub(crate) fn new(
+        mut known: RemoteManifest,
+        start: u64,
+        local_start: u64,
+        returned: BTreeSet<u64>,
+    ) -> Self {
         known.trim(start);
         known.start = start;
         Remote {
             known: RefCell::new(known),
             local_start: Cell::new(local_start),
-            is_complete: Cell::new(false),
-            is_stale: Cell::new(false),
-            was_compared: Cell::new(false),
+            view: Cell::new(View::Unread),
+            returned: RefCell::new(returned),
             suspects: RefCell::default(),
             searched: Cell::default(),
             is_closing: Cell::new(false),
@@ -58,15 +72,37 @@ impl Remote {
         }
     }
 
+    pub(crate) fn is_known(&self) -> bool {
+        self.view.get() == View::Known
+    }
+
+    /// `known` was compared with the bucket. With `is_owner`, only this partition changes that.
+    pub(crate) fn reconciled(&self, is_owner: bool) {
+        self.view.set(if is_owner { View::Known } else { View::Compared });
+    }
+
+    /// Every poll passes this gate before it reports that the bucket lacks offsets of `segment`. If it returns false,
+    /// another copy may exist, and the poll waits. `is_contradicted` means that the bucket lists another object.
+    pub(crate) fn confirms_loss(&self, segment: u64, is_contradicted: bool) -> bool {
+        match self.view.get() {
+            View::Known => !self.returned.borrow().contains(&segment),
+            View::Compared if !is_contradicted => !self.returned.borrow().contains(&segment),
+            View::Unread | View::Reconciling | View::Compared => {
+                self.view.set(View::Reconciling);
+                false
+            }
+        }
+    }
+
     /// Evicted offsets whose segments only the bucket's manifest lists: the local copy is outdated.
     pub(crate) fn unknown(&self) -> Range<u64> {
         let end = self.known.borrow().end();
-        end..if self.is_complete.get() { end } else { self.local_start.get() }
+        end..if self.is_known() { end } else { self.local_start.get() }
     }
 
     /// True if polls wait for the bucket's manifest to be read.
     pub(crate) fn is_awaited(&self) -> bool {
-        self.is_stale.get() || !self.unknown().is_empty()
+        self.view.get() == View::Reconciling || !self.unknown().is_empty()
     }
 
     /// Has the objects of the segment at `base` verified, unless they are known to be damaged.

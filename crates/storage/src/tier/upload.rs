@@ -67,6 +67,10 @@ impl<P: Platform> Tier<P> {
             sent.push(self.send(request, turn, Rc::clone(&failure)));
         }
         let checksum = summary.finish();
+        // The bucket could not serve such a batch, so its file must stay.
+        if let Some(lost) = summary.lost.as_ref().filter(|lost| lost.why.is_newer_format()) {
+            return Err(crate::error::newer_format(local.path.to_owned(), lost.why).into());
+        }
         let index: Vec<u8> = summary.index.iter().flat_map(IndexEntry::encode).collect();
         let index_checksum = checksum::xxh3(&index);
         let index =

@@ -244,6 +244,9 @@ impl Tail {
                     self.here = Start::behind(at, &header);
                     return Ok(true);
                 }
+                Step::Torn { why, .. } if why.is_newer_format() => {
+                    return Err(Failure::not_ours(self.source.path(), why.to_string()));
+                }
                 Step::Torn { why, .. } | Step::Corrupt { why, .. } => {
                     self.why = why.to_string();
                     return Ok(false);

@@ -13,6 +13,8 @@ use phc::PasswordHash;
 use serde::Serialize;
 
 use super::verdicts::verdicts;
+use corelog_format::ACCEPT_LOSS;
+
 use crate::failure::{Failure, Shown};
 use crate::scan::journal::file::Journal;
 use crate::scan::records::{self, Home};
@@ -23,7 +25,6 @@ use crate::source::discover::INCOMPLETE_RESTORE_FILE;
 /// The entry log of a cluster node, which is a data directory itself.
 const ENTRY_LOG: &str = "cluster/log";
 const INCOMPLETE_TAKE_OVER_FILE: &str = "TAKE-OVER-INCOMPLETE";
-const ACCEPT_LOSS: &str = "accept-loss";
 const START_NODE: &str = "start this node in its cluster, which repairs it";
 
 /// A file that keeps the broker from starting, or from using a partition or its bucket.

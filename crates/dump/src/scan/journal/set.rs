@@ -5,7 +5,9 @@ use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
-use corelog_format::{JOURNAL_DIR, JournalRecord, journal_file_name, parse_journal_file_name};
+use corelog_format::{
+    ACCEPT_LOSS, JOURNAL_DIR, JournalRecord, journal_file_name, parse_journal_file_name,
+};
 
 use super::file::{Head, Journal};
 use crate::failure::{Failure, Shown};
@@ -13,9 +15,6 @@ use crate::scan::records;
 use crate::session::Session;
 use crate::source::discover::{self, Partition, Segment};
 use crate::source::{Links, kind};
-
-/// The operator creates it to accept that batches may be lost.
-const ACCEPT_LOSS: &str = "accept-loss";
 
 /// The journals in one directory.
 #[derive(Debug, Default)]

@@ -39,6 +39,11 @@ impl Events {
                     { segment, from = start, resume_offset = end, },
                     "the scrubber found corrupt, unreadable or missing messages");
             }
+            Notice::EvictedFileKept(path) => {
+                tell_of!(self, shard, id, "evicted_file_kept", "corelog::damage", WARN, { path = ?path, },
+                    "this file cannot replace its segment's lost or damaged object, so it is kept but not served; \
+                     put back a complete copy of the same segment and restart, or read it with corelog-dump");
+            }
             Notice::ScrubFailed(error) => {
                 tell_of!(self, shard, id, "scrub_failed", "corelog::scrub", WARN, { error = %error, },
                     "the scrubber cannot check a file or an object");

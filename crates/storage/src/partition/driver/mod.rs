@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use corelog_format::Mark;
 use corelog_io::task::then;
-use corelog_io::{BLOCK, Buf, Clock, File, IoError, IoOp, Platform, Spawn, align_up};
+use corelog_io::{BLOCK, Buf, Clock, File, IoError, Platform, Spawn, align_up};
 
 pub(super) use self::access::Driven;
 pub(super) use self::panic_guard::Watch;
@@ -316,16 +316,13 @@ impl<P: Platform, A: Answer> Inner<P, A> {
     async fn sync(self: &Rc<Self>, mark: Mark) {
         let Some(file) = self.active_file() else { return };
         self.tally.add(|c| &c.syncs, 1);
-        let clock = self.shared.platform().clock();
-        let began_us = clock.monotonic_us();
         let synced = match canary::is(Canary::SkippedSync) {
             true => Ok(()),
             false => file.sync().await,
         };
         match synced {
             Ok(()) => {
-                let took_us = clock.monotonic_us().saturating_sub(began_us);
-                self.appender.borrow_mut().synced(Some((mark, took_us)));
+                self.appender.borrow_mut().synced(Some(mark));
                 super::checkpoint::durable_moved(self);
             }
             // A failed sync may have dropped what it was to keep: it is never tried again.
@@ -400,14 +397,6 @@ impl<P: Platform, A: Answer> Inner<P, A> {
             }
             self.view.life.poisoned();
             self.shared.tell(&Notice::Poisoned(&fault));
-        }
-    }
-
-    /// A failed sync of the directory may lose other names too, such as a new segment's.
-    pub(super) fn poison_if_dir_sync(self: &Rc<Self>, error: &IoError) {
-        if error.op == IoOp::SyncDir {
-            self.poison(error.duplicate());
-            self.pump();
         }
     }
 

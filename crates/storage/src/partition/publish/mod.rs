@@ -12,6 +12,7 @@
 mod garbage;
 mod reconcile;
 mod refill;
+mod returned;
 mod unlisted;
 mod verify;
 
@@ -91,6 +92,7 @@ pub(super) fn is_due<P: Platform, A: Answer>(
     visible.nth(1).is_some_and(|last| last >= known.end())
         || must_publish(inner, tiering, stored, now_us)
         || tiering.is_check_wanted.get()
+        || !tiering.remote.returned.borrow().is_empty()
         || tiering.remote.suspects.borrow().values().any(|known| *known != Suspicion::Lost)
         || inner.evictable(tiering, u64::MAX).is_some_and(|due| due > tiering.cleared_end.get())
         || !publisher.refills.due(inner, tiering).is_empty()
@@ -162,7 +164,9 @@ impl<P: Platform, A: Answer> Round<'_, P, A> {
         if stored.is_outdated {
             self.publish().await?;
         }
-        // First, so that a full disk does not wait for an upload.
+        // Reads of their objects wait for this, including those of the steps below.
+        Box::pin(self.settle_returned()).await?;
+        // A full disk must not wait for an upload.
         let cleared = self.clear_for_eviction(u64::MAX).await;
         let fresh = self.next_upload();
         let uploaded = self.upload().await;
@@ -257,7 +261,11 @@ impl<P: Platform, A: Answer> Round<'_, P, A> {
     ) -> Result<RemoteSegment, TierError> {
         let (inner, tier, base) = (self.inner, &self.tiering.tier, sealed.first_offset);
         let _turn = tier.upload_turn().await;
-        let is_wanted = || self.may_write().is_ok() && base >= inner.view.segments.borrow().first();
+        let is_returned = self.tiering.remote.returned.borrow().contains(&base);
+        let is_wanted = || {
+            self.may_write().is_ok()
+                && (is_returned || base >= inner.view.segments.borrow().first())
+        };
         let opened = inner.shared.open(&index_path(&inner.place.dir, base), Open::default()).await;
         let hints = index::load(opened, inner.config.index_step).await.unwrap_or_default();
         let path = inner.view.log_path(base);

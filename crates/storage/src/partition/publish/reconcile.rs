@@ -9,11 +9,11 @@ use crate::batch::Answer;
 use crate::canary::{self, Canary};
 use crate::consumer_key::ConsumerKey;
 use crate::consumers::StoresOffsets;
+use crate::dir::manifest::{Bounds, Marker};
 use crate::notice::Notice;
 use crate::partition::SealedSegment;
 use crate::partition::tiering::Tiering;
 use crate::read::Reader;
-use crate::recover::manifest::Marker;
 use crate::tier::TierError;
 use crate::tier::merge::{LocalLog, LocalSegment, merge, union};
 use crate::tier::salvage::{Fetched, fetch, identity};
@@ -47,9 +47,8 @@ impl<P: Platform, A: Answer> Round<'_, P, A> {
         self.salvage(&mut stored, is_lost).await?;
         // Nothing is evicted, trimmed or repaired while the marker is held.
         let mut marker = inner.marks.take().await.ok_or(TierError::Closed)?;
-        let merged = self.merged(&stored).await;
-        remote.was_compared.set(true);
-        let merged = merged?;
+        let merged =
+            self.merged(&stored).await.inspect_err(|_| remote.reconciled(remote.is_known()))?;
         if is_lost && (version.is_some() || !merged.is_empty()) {
             inner.shared.tell(&Notice::RemoteManifestReplaced);
         }
@@ -74,8 +73,7 @@ impl<P: Platform, A: Answer> Round<'_, P, A> {
             self.state.pending.clear();
         }
         self.adopt(merged, stored.last_timestamp);
-        remote.is_stale.set(false);
-        remote.is_complete.set(self.generation.is_some());
+        remote.reconciled(self.generation.is_some());
         drop(marker);
         // Another owner's trim is no decision about this log.
         if stored.start > start && self.generation.is_some() {
@@ -194,9 +192,11 @@ impl<P: Platform, A: Answer> Round<'_, P, A> {
         let (inner, tiering) = (self.inner, self.tiering);
         let (trimmed, durable) =
             (inner.appender.borrow().start(), inner.appender.borrow().durable());
-        let start = remote.unwrap_or(u64::MAX).min(marker.first_offset()).max(trimmed);
-        marker.store_trimmed(&inner.shared, start, durable).await?;
-        marker.store(&inner.shared, durable).await?;
+        let start = remote.unwrap_or(u64::MAX).min(marker.bounds().local_start).max(trimmed);
+        inner
+            .dir
+            .commit(marker, Bounds { mark: durable, ..marker.bounds() }.starting_at(start))
+            .await?;
         inner.record(|appender| appender.trimmed(start));
         tiering.remote.known.borrow_mut().trim(start);
         tiering.is_start_unknown.set(false);

@@ -21,7 +21,7 @@ impl<P: Platform, A: Answer> Round<'_, P, A> {
         is_lost: bool,
     ) -> Result<(), TierError> {
         let (inner, Tiering { tier, remote, .. }) = (self.inner, self.tiering);
-        if stored.is_ended || remote.is_complete.get() {
+        if stored.is_ended || remote.is_known() {
             return Ok(());
         }
         let mut listing = Listing::take(&*tier.store, stored.incarnation).await?;

@@ -8,6 +8,7 @@ use super::{ROUND_BYTES, ROUND_SEGMENTS, Round};
 use crate::batch::Answer;
 use crate::canary::{self, Canary};
 use crate::notice::Notice;
+use crate::partition::SealedSegment;
 use crate::partition::repair::Source;
 use crate::repair_source::SourceError;
 use crate::segment::audit::Audit;
@@ -96,11 +97,7 @@ impl<P: Platform, A: Answer> Round<'_, P, A> {
             let local = inner.audit_offsets(offsets.clone()).await?;
             self.check_history(&local, &segment).await?;
             if !is_sound {
-                let audit = async || tier.audit(object, &inner.unpaced()).await;
-                let unstable =
-                    || TierError::unavailable("two reads of an object returned different bytes");
-                let remote =
-                    Audit::confirmed(offsets.clone(), audit).await?.ok_or_else(unstable)?;
+                let remote = self.audit_object(segment).await?;
                 match (remote.covers(&local, offsets.clone()), local.covers(&remote, offsets)) {
                     (true, _) => {}
                     // Its files need not begin or end with the segment.
@@ -117,6 +114,15 @@ impl<P: Platform, A: Answer> Round<'_, P, A> {
             false => suspects.borrow_mut().insert(segment.base, Suspicion::Lost),
         };
         Ok(())
+    }
+
+    /// The sound batches of an object.
+    pub(super) async fn audit_object(&self, segment: RemoteSegment) -> Result<Audit, TierError> {
+        let audit = async || {
+            self.tiering.tier.audit(self.inner.object(segment), &self.inner.unpaced()).await
+        };
+        let unstable = || TierError::unavailable("two reads of an object returned different bytes");
+        Audit::confirmed(segment.base..segment.end, audit).await?.ok_or_else(unstable)
     }
 
     /// Fails if the last sound local batch of `segment` is not the bucket's.
@@ -145,9 +151,19 @@ impl<P: Platform, A: Answer> Round<'_, P, A> {
             .filter(|_| local.runs.iter().all(|run| run.offsets.end <= segment.end));
         let last = last.ok_or(TierError::Diverged { offset: segment.base })?;
         last.end_offset = last.end_offset.min(segment.end);
+        self.replace_by(segment, &files, local).await
+    }
+
+    /// Uploads `files`, whose sound batches are `local`, and lists them in place of `segment`.
+    pub(super) async fn replace_by(
+        &mut self,
+        segment: RemoteSegment,
+        files: &[SealedSegment],
+        local: &Audit,
+    ) -> Result<(), TierError> {
         let mut uploads = Vec::new();
         self.state.is_swept = false;
-        for file in &files {
+        for file in files {
             let upload = self.upload_one(file, self.may_write()?).await?;
             if upload.is_damaged && local.lost(upload.base..upload.end).next().is_none() {
                 return Err(self.both_damaged(&segment));

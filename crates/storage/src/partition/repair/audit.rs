@@ -7,6 +7,7 @@ use corelog_format::parse_file_name;
 use corelog_io::{IoError, IoOp, Platform};
 
 use crate::batch::Answer;
+use crate::error::newer_format;
 use crate::partition::Inner;
 use crate::partition::sealed::open_log;
 use crate::resources::scheduler::IoClass;
@@ -46,9 +47,13 @@ impl<P: Platform, A: Answer> Inner<P, A> {
             Err(error) if error.is_not_found() => return Ok(Audit::default()),
             opened => opened?,
         };
+        let path = self.view.log_path(offsets.start);
         let extent = (offsets, bytes.min(len));
         let file = self.shared.scheduled(class, file);
-        Audit::of_file(&file, self.place.partition_id, extent, hints.entries().to_vec(), pace).await
+        let audit =
+            Audit::of_file(&file, self.place.partition_id, extent, hints.entries().to_vec(), pace)
+                .await?;
+        audit.newer.map_or(Ok(audit), |why| Err(newer_format(path, why)))
     }
 
     /// The sound batches of all sealed files that may hold some of `offsets`.

@@ -3,11 +3,10 @@
 use std::rc::Rc;
 
 use corelog_format::tier::Fork;
-use corelog_io::{Disk, IoError, Platform};
+use corelog_io::{IoError, Platform};
 
 use crate::batch::Answer;
 use crate::partition::Inner;
-use crate::recover::rejoin::store_fork;
 
 impl<P: Platform, A: Answer> Inner<P, A> {
     pub(in crate::partition) fn forks(&self) -> Vec<Fork> {
@@ -29,8 +28,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
             .iter()
             .any(|known| known.offset <= fork.offset && known.epoch >= fork.epoch)
         {
-            let stored = store_fork(self.shared.platform().disk(), &self.place.dir, fork).await;
-            stored.inspect_err(|error| self.poison_if_dir_sync(error))?;
+            self.dir.record(&fork.file_name()).await?;
             self.add_fork(fork);
         }
         Ok(())
@@ -44,13 +42,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
             let first = remote.known.borrow().from(fork.offset).first().copied();
             if first.is_some_and(|first| fork.excludes(first.end, first.last_timestamp))
                 && let Some(_marker) = self.marks.take().await
-                && self
-                    .shared
-                    .platform()
-                    .disk()
-                    .remove(&self.place.dir.join(fork.file_name()))
-                    .await
-                    .is_ok()
+                && self.dir.remove(&fork.file_name()).await.is_ok()
             {
                 self.repairs().forks.borrow_mut().retain(|known| *known != fork);
             }

@@ -8,13 +8,14 @@ mod audit;
 mod forks;
 mod holes;
 mod rebuild;
+mod records;
 mod rescue;
 mod source;
 
 pub(super) use source::{Batches, Gap, Source, verified};
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,7 +26,6 @@ use corelog_io::{Clock, Platform};
 use super::{Inner, Partition};
 use crate::batch::Answer;
 use crate::notice::Notice;
-use crate::recover::OpenDamage;
 use crate::repair_source::{RepairError, RepairSource};
 use crate::signal::{Signal, before};
 
@@ -42,6 +42,11 @@ pub(super) struct Repairs {
     forks: RefCell<Vec<Fork>>,
     /// By first offset. A segment extends to the next file, so it includes missing ones.
     reported: RefCell<BTreeMap<u64, Report>>,
+    /// The offsets that have a `.damaged` file, and whether a task is about to update those.
+    recorded: RefCell<BTreeSet<u64>>,
+    is_record_due: Cell<bool>,
+    /// The check of a recorded segment that is running. A close waits for its file.
+    pub(super) checks: Rc<super::trim::Tasks>,
     is_running: Cell<bool>,
     /// Ends the pause before the next attempt.
     wanted: Rc<Signal>,
@@ -127,20 +132,8 @@ impl<P: Platform, A: Answer> Inner<P, A> {
                 failures: 0,
             };
             self.repairs().reported.borrow_mut().insert(segment, report);
+            self.record_damage_soon();
             self.start_repairs();
-        }
-    }
-
-    /// Reports what recovery has found.
-    pub(super) fn report_recovery(self: &Rc<Self>, damage: &[OpenDamage]) {
-        for damage in damage {
-            if let OpenDamage::Corrupt { segment: offset, .. }
-            | OpenDamage::Unreadable { segment: offset, .. }
-            | OpenDamage::MissingSegment { offset }
-            | OpenDamage::JournaledBatches { start: offset, .. } = *damage
-            {
-                self.report_damage(offset);
-            }
         }
     }
 
@@ -244,6 +237,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
             report.is_attempted = true;
             report.counted.take_if(|_| is_accepted);
         }
+        self.record_damage_soon();
         self.repairs().attempted.raise();
         result.map_or(reading, |()| Duration::ZERO)
     }

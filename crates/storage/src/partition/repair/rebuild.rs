@@ -7,14 +7,15 @@ use std::time::Duration;
 
 use corelog_format::gap_file_name;
 use corelog_format::tier::{Summary, Walk};
-use corelog_io::{Buf, Clock, Disk, File, IoError, Open, Platform, align_down, align_up};
+use corelog_io::{Buf, Clock, File, IoError, Open, Platform, align_down, align_up};
 
 use super::source::Gap;
 use crate::batch::Answer;
 use crate::canary::{self, Canary};
+use crate::dir::read_range;
+use crate::dir::swap::TEMPORARY_FILE;
 use crate::notice::Notice;
 use crate::partition::{Inner, Partition, checkpoint};
-use crate::recover::{quarantine, swap};
 use crate::repair_source::{RepairError, SourceError};
 use crate::resources::FileOf;
 use crate::resources::scheduler::{IoClass, Transfer};
@@ -141,16 +142,19 @@ async fn replace<P: Platform, A: Answer>(
     offsets: Range<u64>,
     audit: &Audit,
 ) -> Result<u64, RepairError> {
-    let (disk, path) = (inner.shared.platform().disk(), inner.place.dir.join(swap::TEMPORARY_FILE));
     // Names change only under the marker, which a close and a backup wait for.
     let marker = inner.marks.take().await.ok_or(RepairError::Postponed)?;
-    quarantine::remove_if_there(disk, &path).await?;
-    let file =
-        inner.shared.open(&path, Open { create_new: true, write: true, ..Open::default() }).await?;
+    let file = inner.dir.recreate(TEMPORARY_FILE, Open { write: true, ..Open::default() }).await?;
     drop(marker);
     let summary =
         Summary::new(Walk::new(inner.place.partition_id, offsets.clone(), 0..u64::MAX, Vec::new()));
-    let output = Output { inner, file, path: path.clone(), summary, unwritten: Vec::new() };
+    let output = Output {
+        inner,
+        file,
+        path: inner.dir.path(TEMPORARY_FILE),
+        summary,
+        unwritten: Vec::new(),
+    };
     let built = output.build(offsets.clone(), audit).await;
     let marker = inner.marks.take().await.ok_or(RepairError::Postponed)?;
     let is_wanted =
@@ -160,7 +164,7 @@ async fn replace<P: Platform, A: Answer>(
         built => built.and(Err(RepairError::Postponed)),
     };
     if installed.is_err() {
-        let _ = disk.remove(&path).await;
+        inner.dir.abandon(TEMPORARY_FILE).await;
     }
     drop(marker);
     let (end, index) = installed?;
@@ -175,10 +179,8 @@ async fn install<P: Platform, A: Answer>(
     audit: &Audit,
     summary: Summary,
 ) -> Result<(u64, SparseIndex), RepairError> {
-    let (disk, offsets) = (inner.shared.platform().disk(), segment..summary.sound_end());
-    let original = swap::install(disk, &inner.place, segment, audit.bytes > 0)
-        .await
-        .inspect_err(|error| inner.poison_if_dir_sync(error))?;
+    let offsets = segment..summary.sound_end();
+    let original = inner.dir.swap(segment, audit.bytes > 0).await?;
     let facts = Facts { bytes: summary.bytes, last_timestamp: summary.last_timestamp };
     inner.view.segments.borrow_mut().replace(segment, offsets.end, facts);
     inner.view.forget_files();
@@ -191,7 +193,7 @@ async fn install<P: Platform, A: Answer>(
         remote.check_again(segment);
     }
     for gap in inner.gaps.fill(&offsets) {
-        let _ = disk.remove(&inner.place.dir.join(gap_file_name(&gap))).await;
+        let _ = inner.dir.remove(&gap_file_name(&gap)).await;
     }
     let mut index = SparseIndex::default();
     summary.index.iter().for_each(|entry| index.note(*entry, inner.config.index_step));
@@ -279,10 +281,10 @@ impl<P: Platform, A: Answer> Output<'_, P, A> {
     async fn copy(&mut self, from: &FileOf<P>, positions: &Range<u64>) -> Result<(), IoError> {
         for at in positions.clone().step_by(READ_BYTES as usize) {
             let len = READ_BYTES.min(positions.end - at);
-            let read = || quarantine::read(from, at, len);
+            let read = || read_range(from, at..at + len);
             let read =
                 self.inner.shared.schedule((IoClass::Repair, Transfer::Read), len as usize, read);
-            let bytes = quarantine::part(&read.await?, at, len).to_vec();
+            let bytes = read.await?;
             self.push(&bytes).await?;
         }
         Ok(())

@@ -114,11 +114,6 @@ impl SparseIndex {
         behind.checked_sub(1).map(|i| self.entries[i])
     }
 
-    /// The first entry above file position `position`.
-    pub(crate) fn after_position(&self, position: u64) -> Option<IndexEntry> {
-        self.entries.get(self.entries.partition_point(|e| e.position <= position)).copied()
-    }
-
     /// Entries that are not in the file.
     pub(crate) fn unsaved_entries(&self) -> usize {
         self.entries.len() - self.saved

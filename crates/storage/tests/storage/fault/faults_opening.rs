@@ -90,6 +90,8 @@ fn a_name_whose_sync_failed_is_made_anew() {
 fn an_empty_log_does_not_open_until_its_first_manifest_is_known_to_be_durable() {
     let sim = Sim::new(1);
     sim.run(filled(sim.platform(), LogConfig::default(), &[]));
+    // The creation was interrupted before the second slot.
+    sim.disk().zero(place().dir.join("manifest"), 4_096..8_192).unwrap();
     let fault =
         sim.disk().inject(Fault::fail(errno::EIO).of(IoOp::Write).on("manifest").for_ever());
     let opened = sim.run(try_open(sim.platform(), LogConfig::default())).map(drop);

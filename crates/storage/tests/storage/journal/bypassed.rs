@@ -15,7 +15,7 @@ fn restarted<'a>(sim: &'a Sim, sizes: &[usize], damaged: &[usize]) -> Shard<'a> 
     Shard::try_open(sim, Setup::of(1), killed(sim, sizes, damaged)).unwrap()
 }
 
-fn killed(sim: &Sim, sizes: &[usize], damaged: &[usize]) -> Vec<Model> {
+pub(crate) fn killed(sim: &Sim, sizes: &[usize], damaged: &[usize]) -> Vec<Model> {
     let mut shard = Setup::of(1).start(sim);
     let unmarked = sim.disk().contents("/p0/manifest").unwrap();
     let mut head = None;

@@ -1,8 +1,9 @@
 //! The shard's journal: what goes through it, and its answer to each failure.
 
-mod bypassed;
+pub(crate) mod bypassed;
 mod damage;
 mod faults;
 mod paths;
 mod polls;
 mod shard;
+mod snapshots;

@@ -53,9 +53,7 @@ fn one_damaged_batch_hides_no_other() {
     }
 }
 
-/// Two damaged batches between two index entries hide none that stands between them, as long as one
-/// of their headers is whole: it says where the next batch begins, or that the way to the next
-/// known place is the log's. Without both nothing tells what stands between from a payload.
+/// A damaged batch's header or its frames show where the next one begins.
 #[test]
 fn two_damaged_batches_hide_none_between_them() {
     const COUNT: u64 = 30;
@@ -70,10 +68,7 @@ fn two_damaged_batches_hide_none_between_them() {
             let len = sim.disk().contents(log_file(0)).unwrap().len() as u64 / COUNT;
             sim.disk().flip_bit(log_file(0), first * len + harms.0, 3).unwrap();
             sim.disk().flip_bit(log_file(0), second * len + harms.1, 3).unwrap();
-            let is_hidden = |offset: u64| match harms == (HEADER, HEADER) {
-                true => (first..=second).contains(&offset),
-                false => offset == first || offset == second,
-            };
+            let is_hidden = |offset: u64| offset == first || offset == second;
             sim.run(async {
                 let log = open(sim.platform(), config).await;
                 let rest: Vec<u64> = (0..COUNT).filter(|offset| !is_hidden(*offset)).collect();

@@ -2,6 +2,7 @@
 
 mod crashes;
 pub(crate) mod holes;
+mod regressions;
 mod repair;
 mod rules;
 

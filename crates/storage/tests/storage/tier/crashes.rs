@@ -55,7 +55,7 @@ fn at_no_step_is_a_message_in_neither_tier_and_everything_is_finished_later() {
 }
 
 #[test]
-fn an_eviction_that_recovery_has_finished_survives_a_power_cut() {
+fn an_eviction_that_recovery_has_seen_survives_a_power_cut() {
     let mut finished = 0;
     for seed in 0..16 {
         let world = World::new();
@@ -71,13 +71,25 @@ fn an_eviction_that_recovery_has_finished_survives_a_power_cut() {
         assert!(ended.is_none());
         disk.process_kill(seed);
         world.sim.run(async { drop(world.open().await) });
-        let first = logs(&world.sim)[0];
+        let local_start = || {
+            let slots = disk.contents(place().dir.join("manifest")).unwrap();
+            TieredManifest::pick(&slots[..4096], &slots[4096..])
+                .unwrap()
+                .unwrap()
+                .0
+                .local
+                .first_offset
+        };
+        let first = local_start();
         finished += first;
         disk.power_cut(seed);
-        let slots = disk.contents(place().dir.join("manifest")).unwrap();
-        let (stored, _) = TieredManifest::pick(&slots[..4096], &slots[4096..]).unwrap().unwrap();
-        assert_eq!(stored.local.first_offset, first, "seed {seed}");
-        world.sim.run(async { world.start().await.check(&model).await });
+        assert_eq!(local_start(), first, "seed {seed}");
+        world.sim.run(async {
+            let node = world.start().await;
+            world.sleep(5).await;
+            assert_eq!(logs(&world.sim), [10], "seed {seed}");
+            node.check(&model).await;
+        });
     }
     assert!(finished > 0, "no interrupted write became readable");
 }

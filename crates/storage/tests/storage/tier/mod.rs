@@ -3,8 +3,10 @@
 mod crashes;
 mod damage;
 mod failures;
+mod last_copy;
 mod objects;
 mod reads;
+mod regressions;
 mod rejoin;
 mod repair;
 mod replica;

@@ -185,3 +185,27 @@ fn a_hidden_log_is_readable_if_the_last_sound_published_batch_has_no_file() {
         assert!(contents(&log).await.starts_with(&first));
     });
 }
+
+/// Its files differ from the published segments, so it must compare a batch that is still hidden.
+#[test]
+fn a_restarted_replica_reads_the_bucket_while_its_log_is_hidden() {
+    let world = World::keeping();
+    let (all, published) = world.sim.run(async {
+        let node = start(&world).await;
+        segments(&world, &node, &[4, 8]).await;
+        (contents(&node.log).await, world.store.with(|objects| objects.clone()))
+    });
+    let world = World::keeping();
+    world.sim.run(async {
+        let node = start(&world).await;
+        segments(&world, &node, &[4, 6, 8]).await;
+        node.log.trim(4).await.unwrap();
+        expect(&node.log, 0, 8).await.close().await.unwrap();
+        world.store.with(|objects| *objects = published);
+        world.sim.disk().delete(place().dir.join("tier-manifest")).unwrap();
+        assert_eq!((logs(&world.sim), world.manifest().segments.len()), (vec![4, 6, 8], 2));
+        let log = start_showing(&world, 0).await.log;
+        log.set_repair_source(None);
+        assert!(contents(&log).await == all);
+    });
+}

@@ -1,4 +1,4 @@
-//! On the file system of the target directory. Where that is none of those, nothing is near.
+//! On the file system of the target directory.
 
 use std::fs::{self, File};
 use std::os::fd::AsFd;
@@ -17,15 +17,22 @@ fn dir() -> TempDir {
 }
 
 /// A directory with a file of five bytes in it.
-fn with_file() -> Option<(TempDir, Near, PathBuf)> {
+fn with_file() -> (TempDir, Near, PathBuf) {
     let dir = dir();
     let file = dir.path().join("a");
     fs::write(&file, [1; 5]).expect("it is new");
-    let Some(near) = Near::of(dir.path()) else {
-        eprintln!("left out: {} is on another file system than ext4", dir.path().display());
-        return None;
-    };
-    Some((dir, near, file))
+    // Built directly, so that the tests run on every file system.
+    let opened = File::open(dir.path()).expect("it is there");
+    let device = rustix::fs::fstat(&opened).expect("it is open").st_dev;
+    let near = Near { path: dir.path().to_owned(), dir: opened.into(), device };
+    (dir, near, file)
+}
+
+#[test]
+fn only_a_directory_on_ext4_qualifies() {
+    let (dir, expected, _) = with_file();
+    let is_ext4 = rustix::fs::statfs(dir.path()).expect("it is there").f_type == 0xef53;
+    assert_eq!(Near::of(dir.path()).map(|near| near.device), is_ext4.then_some(expected.device));
 }
 
 const LOCKED: Open =
@@ -33,7 +40,7 @@ const LOCKED: Open =
 
 #[test]
 fn a_file_that_is_known_is_opened_and_locked() {
-    let Some((_dir, near, file)) = with_file() else { return };
+    let (_dir, near, file) = with_file();
     let opened = near.open(&file, LOCKED).expect("it is in memory");
     let (fd, len) = opened.expect("nothing is wrong with it");
     assert_eq!(len, 5);
@@ -47,7 +54,7 @@ fn a_file_that_is_known_is_opened_and_locked() {
 
 #[test]
 fn everything_else_is_left_to_a_file_thread() {
-    let Some((dir, near, file)) = with_file() else { return };
+    let (dir, near, file) = with_file();
     let new = Open { create_new: true, ..LOCKED };
     assert!(near.open(&dir.path().join("b"), new).is_none() && !dir.path().join("b").exists());
     assert!(near.open(&dir.path().join("absent"), LOCKED).is_none());
@@ -66,7 +73,7 @@ fn everything_else_is_left_to_a_file_thread() {
 
 #[test]
 fn a_file_without_a_name_and_one_of_another_file_system_are_closed_elsewhere() {
-    let Some((_dir, near, file)) = with_file() else { return };
+    let (_dir, near, file) = with_file();
     let open = File::open(&file).expect("it is there");
     assert!(near.can_close(open.as_fd()));
     fs::remove_file(&file).expect("it is there");

@@ -12,27 +12,43 @@
 use std::io;
 use std::ops::Range;
 
-use corelog_format::Mark;
+use corelog_format::{Mark, segment_file_name};
 use corelog_io::{IoError, IoOp};
 
-use super::table::Verdict;
-use super::walk::Walked;
-use super::{OpenDamage, OpenReport};
-use crate::config::Place;
+use super::Context;
 use crate::journal::backlog::Entry;
+use crate::recover::OpenDamage;
+use crate::recover::step::Step;
+use crate::recover::survey::walk::Walked;
+use crate::recover::table::Position;
 use crate::segment::set::log_path;
+
+/// The step that quarantines `batches`. The same batches get the same name, so a repeat replaces its copy.
+pub(in crate::recover) fn keep(batches: &[Entry]) -> Option<Step> {
+    let first = batches.first()?;
+    let name = format!(
+        "{}.journal-{}-{}.0",
+        segment_file_name(first.base_offset),
+        first.base_timestamp,
+        batches.len()
+    );
+    Some(Step::KeepBatches(
+        name,
+        batches.iter().map(|batch| &batch.bytes[..]).collect::<Vec<_>>().concat(),
+    ))
+}
 
 /// The journaled batches whose offsets recovery is about to pass over because of damage.
 ///
 /// # Errors
 /// Some may exist only in the journal, and another attempt may be able to read the segment.
-pub(super) fn passed_over<F>(
-    place: &Place,
-    journaled: &[Entry],
-    walked: &Walked<F>,
-    report: &OpenReport,
+pub(super) fn passed_over(
+    context: &Context<'_>,
+    walked: &Walked,
+    damage: &[OpenDamage],
 ) -> Result<Vec<Entry>, IoError> {
-    if walked.row.verdict != Verdict::NewSegment || walked.has_sound_tail {
+    let Context { place, journaled, .. } = context;
+    if walked.position == Position::Proven {
         return Ok(Vec::new());
     }
     let (from, to) = (walked.end.next_offset, walked.known.and(walked.found).next_offset);
@@ -42,7 +58,7 @@ pub(super) fn passed_over<F>(
     let passed: Vec<Entry> = journaled.iter().filter(is_passed).cloned().collect();
     let is_only_copy =
         passed.last().is_some_and(|last| last.end_offset() > walked.known.next_offset);
-    for damage in report.damage.iter().filter(|_| is_only_copy) {
+    for damage in damage.iter().filter(|_| is_only_copy) {
         if let OpenDamage::Unreadable { segment, position } = damage {
             let why = io::Error::other(format!(
                 "unreadable from byte {position}, so the journaled batches cannot be placed; reopen \

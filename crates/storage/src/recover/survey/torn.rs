@@ -11,7 +11,9 @@ use corelog_format::layout::{batch_header, frame_header};
 use corelog_format::{BATCH_HEADER_LEN, BatchHeader, FRAME_HEADER_LEN, Mark, first_nonzero};
 
 /// The smallest unit that a device writes atomically.
-pub(super) const SECTOR: usize = 512;
+pub(crate) const SECTOR: usize = 512;
+/// Bytes of a tail that remain between the two steps of its truncation.
+pub(crate) const STUB: u64 = 1;
 /// Most bytes hashed to find a flipped bit in a frame: enough for any frame of 8 KiB.
 const SEARCH_BYTES: usize = 1 << 29;
 /// The two length fields of a frame header.

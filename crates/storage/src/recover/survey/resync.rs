@@ -13,33 +13,38 @@ use std::rc::Rc;
 
 use corelog_format::{
     Anchor, BATCH_BYTES_MAX, BATCH_HEADER_LEN, BatchHeader, Continuity, Expect, FRAME_HEADER_LEN,
-    Mark, SearchBudget, first_nonzero, may_be_payload, next_header,
+    FormatError, FormatErrorKind, Mark, SearchBudget, first_nonzero, may_be_payload,
+    next_any_header,
 };
 use corelog_io::{BLOCK, Disk, File, Open, align_down, align_up};
 
 use crate::config::{Place, SEGMENT_BYTES_MAX};
 use crate::error::OpenError;
-use crate::segment::scanner::{ReadFault, Walker};
+use crate::segment::scanner::{Damage, ReadFault, Walker};
 use crate::segment::set::log_path;
 
 /// Blocks searched at once: 1 MiB.
 const AHEAD_BLOCKS: u64 = (1 << 20) / BLOCK as u64;
 
 /// How far batches reach. Those that nobody could look at count by the offsets that they may have; of
-/// their times `act` says what is assumed.
+/// their times the plan says what is assumed.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Reached {
-    pub(super) next_offset: u64,
-    pub(super) last_timestamp: u64,
+pub(crate) struct Reached {
+    pub(crate) next_offset: u64,
+    pub(crate) last_timestamp: u64,
 }
 
 impl Reached {
-    pub(super) fn at(mark: Mark) -> Self {
+    pub(crate) fn at(mark: Mark) -> Self {
         Reached { next_offset: mark.next_offset, last_timestamp: mark.last_timestamp }
     }
 
+    pub(crate) fn offset(next_offset: u64) -> Self {
+        Reached { next_offset, last_timestamp: 0 }
+    }
+
     /// The higher of each.
-    pub(super) fn and(self, other: Reached) -> Self {
+    pub(crate) fn and(self, other: Reached) -> Self {
         Reached {
             next_offset: self.next_offset.max(other.next_offset),
             last_timestamp: self.last_timestamp.max(other.last_timestamp),
@@ -49,38 +54,40 @@ impl Reached {
 
 /// What a search found.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Searched {
+pub(crate) struct Searched {
     /// How far the batches that verify reach; `None` without one. Where bytes could not be read, or
     /// were made to cost too much, the furthest offset that they could reach.
-    pub(super) reached: Option<Reached>,
+    pub(crate) reached: Option<Reached>,
     /// A batch that verifies has an offset that cannot be reached from the damage; assumed as well
     /// where looking for one was made to cost too much.
-    pub(super) strays: bool,
+    pub(crate) strays: bool,
     /// End of the bytes that are not zero or could not be read; 0 where there are none.
-    pub(super) used: u64,
+    pub(crate) used: u64,
     /// End of the last batch that verifies.
-    pub(super) sound_end: u64,
+    pub(crate) sound_end: u64,
     /// Position and offset of the run of batches that ends there; `None` if some bytes were not searched.
-    pub(super) last_run: Option<(u64, u64)>,
+    pub(crate) last_run: Option<(u64, u64)>,
     /// The first block that the device did not give back.
-    pub(super) unreadable: Option<u64>,
+    pub(crate) unreadable: Option<u64>,
+    /// A batch of a newer format that cannot be part of a payload.
+    pub(crate) newer: Option<FormatError>,
 }
 
 /// A file behind the place where the walk stopped.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Later {
-    pub(super) segment: u64,
-    pub(super) searched: Searched,
+pub(crate) struct Later {
+    pub(crate) segment: u64,
+    pub(crate) searched: Searched,
 }
 
 impl Later {
     /// No byte in it is anything but zero.
-    pub(super) fn is_blank(&self) -> bool {
+    pub(crate) fn is_blank(&self) -> bool {
         self.searched.used == 0
     }
 
     /// How far it says that the log reaches, by its name alone or by what stands in it.
-    pub(super) fn reached(&self) -> Reached {
+    pub(crate) fn reached(&self) -> Reached {
         let named = Reached { next_offset: self.segment, last_timestamp: 0 };
         named.and(self.searched.reached.unwrap_or_default())
     }
@@ -91,7 +98,7 @@ impl Later {
 const LOG_BYTES_MAX: u64 = SEGMENT_BYTES_MAX + BATCH_BYTES_MAX;
 
 /// Searches a whole file.
-pub(super) async fn later<D: Disk>(
+pub(crate) async fn later<D: Disk>(
     disk: &D,
     place: &Place,
     segment: u64,
@@ -114,16 +121,16 @@ pub(super) async fn later<D: Disk>(
 }
 
 /// Search of one file.
-pub(super) struct Search<F: File> {
-    pub(super) file: Rc<F>,
-    pub(super) partition_id: u32,
+pub(crate) struct Search<F: File> {
+    pub(crate) file: Rc<F>,
+    pub(crate) partition_id: u32,
     /// Offsets below are taken.
-    pub(super) next_offset: u64,
+    pub(crate) next_offset: u64,
     /// What is searched.
-    pub(super) range: Range<u64>,
+    pub(crate) range: Range<u64>,
     /// The last place where the log's offset is known, position and offset: bytes that nobody can
     /// look at hold the offsets from there on.
-    pub(super) known: (u64, u64),
+    pub(crate) known: (u64, u64),
 }
 
 /// What a search has met so far.
@@ -182,7 +189,7 @@ impl Progress {
 impl<F: File> Search<F> {
     /// Searches all of the range. A batch may stand at its first byte, where the walk stopped: one
     /// that verifies and does not continue the log.
-    pub(super) async fn run(&self, bytes_read: &mut u64) -> Result<Searched, OpenError> {
+    pub(crate) async fn run(&self, bytes_read: &mut u64) -> Result<Searched, OpenError> {
         let budget = SearchBudget::of_file(self.range.end - self.range.start);
         let mut progress = Progress {
             found: Searched::default(),
@@ -247,9 +254,14 @@ impl<F: File> Search<F> {
                 continue;
             }
             match self.batches(from, &mut progress.budget, bytes_read).await? {
-                Some((run_end, reached)) => {
+                Some((run_end, reached, newer)) => {
+                    progress.found.newer =
+                        progress.found.newer.or(newer.filter(|_| progress.is_no_payload(from)));
                     let first = BatchHeader::parse(&rest[place..]);
-                    progress.found.last_run = first.ok().map(|header| (from, header.base_offset));
+                    progress.found.last_run = first
+                        .ok()
+                        .filter(|_| newer.is_none())
+                        .map(|header| (from, header.base_offset));
                     progress.batches(from, run_end, reached);
                     from = run_end;
                 }
@@ -301,8 +313,8 @@ impl<F: File> Search<F> {
         let anchor = Anchor { partition_id: u64::from(self.partition_id), next_offset };
         let mut from = 0;
         loop {
-            let place = from + next_header(window.get(from..)?)?;
-            let header = BatchHeader::parse(&window[place..]).ok()?;
+            let (skipped, header) = next_any_header(window.get(from..)?)?;
+            let place = from + skipped;
             let position = at + place as u64;
             let is_no_payload = progress.is_no_payload(position);
             let class = anchor.classify(&header, position - anchored_at);
@@ -319,13 +331,13 @@ impl<F: File> Search<F> {
         }
     }
 
-    /// Batches one behind the other from `from` on: where they end, and how far they reach.
+    /// The end and the reach of the consecutive batches at `from`. A batch of a newer format is their last.
     async fn batches(
         &self,
         from: u64,
         budget: &mut SearchBudget,
         bytes_read: &mut u64,
-    ) -> Result<Option<(u64, Reached)>, OpenError> {
+    ) -> Result<Option<(u64, Reached, Option<FormatError>)>, OpenError> {
         let expect = Expect {
             partition_id: Some(u64::from(self.partition_id)),
             time_may_go_back: true,
@@ -340,7 +352,13 @@ impl<F: File> Search<F> {
                     let next_offset = found.header.end_offset().unwrap_or(u64::MAX);
                     let last_timestamp = found.header.base_timestamp;
                     reached = reached.and(Reached { next_offset, last_timestamp });
-                    run = Some((walker.position(), reached));
+                    run = Some((walker.position(), reached, None));
+                }
+                Err(ReadFault::Damage(Damage { at, why, .. }))
+                    if let FormatErrorKind::NewerFormat { len, end_offset } = why.kind =>
+                {
+                    run = Some((at + len, reached.and(Reached::offset(end_offset)), Some(why)));
+                    break;
                 }
                 Err(ReadFault::Io(error)) if !error.is_unreadable() => return Err(error.into()),
                 Ok(None) | Err(_) => break,
@@ -361,6 +379,6 @@ fn last_nonzero(bytes: &[u8]) -> Option<usize> {
 }
 
 /// Most offsets that these bytes can hold.
-pub(super) fn offsets_in(range: &Range<u64>) -> u64 {
+pub(crate) fn offsets_in(range: &Range<u64>) -> u64 {
     (range.end - range.start) / FRAME_HEADER_LEN as u64
 }

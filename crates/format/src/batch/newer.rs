@@ -1,0 +1,43 @@
+//! Recognises stored batches with a producer section, which newer servers write.
+
+use std::ops::Range;
+
+use super::walk::walk;
+use super::{BATCH_HEADER_LEN, BatchHeader};
+use crate::checksum::Pieces;
+use crate::{FormatError, FormatErrorKind};
+
+/// The flag, the producer id, the epoch and the sequence. The batch checksum covers them.
+const FIELDS: [Range<usize>; 4] = [52..53, 56..64, 64..66, 68..72];
+/// From this byte on, a header of any known format is zero.
+pub(crate) const SECTION_END: usize = FIELDS[3].end;
+
+impl BatchHeader {
+    /// As [`BatchHeader::parse`], but also accepts a header with a producer section, which it ignores.
+    ///
+    /// # Errors
+    /// Those of [`BatchHeader::parse`].
+    pub fn parse_any(bytes: &[u8]) -> Result<Self, FormatError> {
+        Self::parse(bytes).or_else(|why| {
+            let header = bytes.first_chunk::<BATCH_HEADER_LEN>();
+            let mut plain = *header.filter(|header| header[FIELDS[0].start] == 1).ok_or(why)?;
+            FIELDS.into_iter().for_each(|field| plain[field].fill(0));
+            Self::parse(&plain).map_err(|_| why)
+        })
+    }
+}
+
+/// The error for `batch`, if it verifies with its producer section.
+pub(crate) fn recognise(header: &BatchHeader, batch: &[u8]) -> Option<FormatError> {
+    let mut sums = Pieces::new();
+    sums.push(&header.covered());
+    FIELDS.into_iter().flatten().for_each(|at| sums.push(&[batch[at]]));
+    let frames = walk(batch, header.message_count, |visit| {
+        sums.push(visit.frame.checksum_bytes());
+        visit.frame.check_checksum(visit.at)
+    });
+    let kind =
+        FormatErrorKind::NewerFormat { len: header.batch_length, end_offset: header.end_offset()? };
+    let why = FormatError::new(FIELDS[0].start as u64, "idempotent_producer", kind);
+    (frames.is_ok() && sums.finish() == header.batch_checksum).then_some(why)
+}

@@ -1,0 +1,102 @@
+//! Computes the checksum and the index of a segment while its bytes stream by.
+
+use super::{Found, Lost, Walk};
+use crate::checksum::Xxh3Stream;
+use crate::{BatchHeader, IndexEntry};
+
+/// The index of an uploaded segment has an entry per this many bytes of log.
+const INDEX_STEP: u64 = 64 << 10;
+
+/// Checksum, index and damage of a whole segment.
+pub struct Summary {
+    walk: Option<Walk>,
+    checksum: Xxh3Stream,
+    /// The bytes that were fed.
+    pub bytes: u64,
+    /// Entries of verified batches: one per 64 KiB, and one after each damage.
+    pub index: Vec<IndexEntry>,
+    /// The highest timestamp of a verified batch.
+    pub last_timestamp: u64,
+    /// A batch is older than an earlier one.
+    pub time_goes_back: bool,
+    /// The first damage.
+    pub lost: Option<Lost>,
+    /// The number of messages that cannot be read.
+    pub lost_messages: u64,
+    is_after_damage: bool,
+    sound_end: u64,
+}
+
+impl Summary {
+    /// Of what `walk` covers.
+    pub fn new(walk: Walk) -> Self {
+        Summary {
+            walk: Some(walk),
+            checksum: Xxh3Stream::default(),
+            bytes: 0,
+            index: Vec::new(),
+            last_timestamp: 0,
+            time_goes_back: false,
+            lost: None,
+            lost_messages: 0,
+            is_after_damage: false,
+            sound_end: 0,
+        }
+    }
+
+    /// Takes the next bytes.
+    pub fn feed(&mut self, bytes: &[u8]) {
+        self.checksum.update(bytes);
+        self.bytes += bytes.len() as u64;
+        if let Some(mut walk) = self.walk.take() {
+            walk.feed(bytes, &mut |found| self.note(found));
+            self.walk = Some(walk);
+        }
+    }
+
+    /// Ends the walk, and returns the checksum of the bytes.
+    pub fn finish(&mut self) -> u64 {
+        if let Some(walk) = self.walk.take() {
+            walk.finish(&mut |found| self.note(found));
+        }
+        self.checksum.finish()
+    }
+
+    /// The offset after the last verified batch; 0 if there is none.
+    pub fn sound_end(&self) -> u64 {
+        self.sound_end
+    }
+
+    /// True if `stored` is the index, except for entries after damage, which it may predate.
+    pub fn confirms(&self, stored: &[IndexEntry]) -> bool {
+        let mut stored = stored.iter().peekable();
+        let is_explained = |entry: &IndexEntry| {
+            stored.next_if_eq(&entry).is_some()
+                || self.lost.as_ref().is_some_and(|lost| lost.position < entry.position)
+        };
+        self.index.iter().all(is_explained) && stored.next().is_none()
+    }
+
+    fn note(&mut self, found: Found) {
+        match found {
+            Found::Batch(
+                BatchHeader { base_offset, base_timestamp, message_count, .. },
+                position,
+            ) => {
+                self.sound_end = base_offset + u64::from(message_count);
+                let is_due = |last: &IndexEntry| position / INDEX_STEP > last.position / INDEX_STEP;
+                if std::mem::take(&mut self.is_after_damage) || self.index.last().is_none_or(is_due)
+                {
+                    self.index.push(IndexEntry { base_offset, base_timestamp, position });
+                }
+                self.time_goes_back |= base_timestamp < self.last_timestamp;
+                self.last_timestamp = self.last_timestamp.max(base_timestamp);
+            }
+            Found::Lost(lost) => {
+                self.lost_messages += lost.offsets.end - lost.offsets.start;
+                self.lost.get_or_insert(lost);
+                self.is_after_damage = true;
+            }
+        }
+    }
+}

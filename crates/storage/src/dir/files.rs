@@ -1,0 +1,78 @@
+//! Writes whole files, atomically.
+
+use std::ops::Range;
+
+use corelog_io::{Buf, File, IoError, Open, Platform, align_down, align_up};
+
+use super::PartitionDir;
+use crate::resources::FileOf;
+use crate::segment::audit::READ_BYTES;
+
+/// What a new file holds.
+pub(crate) enum Content<'a, F> {
+    Bytes(&'a [u8]),
+    /// A range of another file.
+    Copy(&'a F, Range<u64>),
+}
+
+impl<P: Platform> PartitionDir<P> {
+    /// Creates or replaces the file `name` atomically. The next sync of its folder makes that durable.
+    pub(crate) async fn install(
+        &self,
+        name: &str,
+        content: Content<'_, FileOf<P>>,
+    ) -> Result<(), IoError> {
+        let temporary = format!("{name}.tmp");
+        self.write(&temporary, content).await?;
+        self.rename(&temporary, name).await
+    }
+
+    /// Writes and syncs the file `name`. After an error it is removed, to free its space.
+    pub(crate) async fn write(
+        &self,
+        name: &str,
+        content: Content<'_, FileOf<P>>,
+    ) -> Result<(), IoError> {
+        let file = self.recreate(name, Open { write: true, ..Open::default() }).await?;
+        let len = match &content {
+            Content::Bytes(bytes) => bytes.len() as u64,
+            Content::Copy(_, range) => range.end - range.start,
+        };
+        let written = async {
+            let mut at = 0;
+            while at < len {
+                let mut buf = self
+                    .shared
+                    .alloc_up_to(READ_BYTES.min(len - at) as usize, &self.path(name))
+                    .await?;
+                let end = len.min(at + buf.as_ref().len() as u64);
+                let piece = match &content {
+                    Content::Bytes(bytes) => &bytes[at as usize..end as usize],
+                    Content::Copy(from, range) => {
+                        &read_range(*from, range.start + at..range.start + end).await?
+                    }
+                };
+                buf.as_mut()[..piece.len()].copy_from_slice(piece);
+                buf.as_mut()[piece.len()..].fill(0);
+                file.write_at(buf.freeze(align_up(end - at) as usize), at).await?;
+                at = end;
+            }
+            file.set_len(len).await?;
+            file.sync().await?;
+            file.close().await
+        };
+        let written = written.await;
+        if written.is_err() {
+            self.abandon(name).await;
+        }
+        written
+    }
+}
+
+/// The bytes of `range`, which need not be aligned; fewer at the end of the file.
+pub(crate) async fn read_range<F: File>(file: &F, range: Range<u64>) -> Result<Vec<u8>, IoError> {
+    let start = align_down(range.start);
+    let blocks = file.read_at(start, (align_up(range.end) - start) as usize).await?;
+    let bytes = blocks.as_ref().get((range.start - start) as usize..).unwrap_or_default();
+    Ok(bytes[..bytes.len().min((range.end - range.start) as usize)].to_vec())
+}

@@ -1,0 +1,171 @@
+//! The owner of a partition's directory. Nothing else creates, renames, removes or syncs a name in it, or
+//! stores its manifest.
+//!
+//! A failed sync of a directory may have dropped any change that was pending, and no later sync covers those.
+//! The first failure is therefore latched: it poisons the partition, and every later change is refused.
+
+mod files;
+pub(crate) mod manifest;
+pub(crate) mod quarantine;
+mod segment;
+pub(crate) mod swap;
+
+pub(crate) use files::{Content, read_range};
+pub(crate) use segment::Create;
+
+use std::cell::OnceCell;
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+use std::rc::Rc;
+
+use corelog_io::{Disk, File, IoError, IoOp, Open, Platform};
+
+use crate::canary::{self, Canary};
+use crate::config::Place;
+use crate::resources::{FileOf, Shared};
+
+/// A partition's directory, for one recovery or one open partition. Names are relative to it.
+pub(crate) struct PartitionDir<P: Platform> {
+    pub(crate) shared: Shared<P>,
+    pub(crate) place: Rc<Place>,
+    failure: OnceCell<Box<IoError>>,
+    poison: OnceCell<Box<dyn Fn(IoError)>>,
+}
+
+impl<P: Platform> PartitionDir<P> {
+    pub(crate) fn new(shared: Shared<P>, place: Rc<Place>) -> Self {
+        PartitionDir { shared, place, failure: OnceCell::new(), poison: OnceCell::new() }
+    }
+
+    /// Calls `poison` when a sync fails, before any other task runs.
+    pub(crate) fn on_failure(&self, poison: impl Fn(IoError) + 'static) {
+        assert!(self.poison.set(Box::new(poison)).is_ok(), "a directory has one partition");
+    }
+
+    /// Refuses every later change with `error`.
+    pub(crate) fn latch(&self, error: &IoError) {
+        if !canary::is(Canary::NoLatch) && self.failure.set(Box::new(error.duplicate())).is_ok() {
+            self.poison.get().inspect(|poison| poison(error.duplicate()));
+        }
+    }
+
+    /// Returns the latched failure, if there is one.
+    pub(crate) fn check(&self) -> Result<(), IoError> {
+        self.failure.get().map_or(Ok(()), |error| Err(error.duplicate()))
+    }
+
+    pub(crate) fn path(&self, name: &str) -> PathBuf {
+        self.place.dir.join(name)
+    }
+
+    fn disk(&self) -> &P::Disk {
+        self.shared.platform().disk()
+    }
+
+    /// Makes all earlier changes of names durable.
+    pub(crate) async fn sync(&self) -> Result<(), IoError> {
+        self.sync_folder(&self.place.dir).await
+    }
+
+    async fn sync_folder(&self, folder: &Path) -> Result<(), IoError> {
+        self.check()?;
+        let synced = self.disk().sync_dir(folder).await;
+        // A failure to open the folder has lost nothing.
+        if let Some(error) = synced.as_ref().err().filter(|error| error.op == IoOp::SyncDir) {
+            self.latch(error);
+        }
+        // A concurrent sync may have failed with the same changes pending.
+        synced.and(self.check())
+    }
+
+    /// Creates a file that must not exist.
+    pub(crate) async fn create(&self, name: &str, how: Open) -> Result<FileOf<P>, IoError> {
+        self.check()?;
+        self.shared.open(&self.path(name), Open { create_new: true, ..how }).await
+    }
+
+    /// Creates a file, after removing one of the same name.
+    pub(crate) async fn recreate(&self, name: &str, how: Open) -> Result<FileOf<P>, IoError> {
+        self.remove(name).await?;
+        self.create(name, how).await
+    }
+
+    /// Creates an empty file, unless the name exists.
+    pub(crate) async fn touch(&self, name: &str) -> Result<(), IoError> {
+        self.check()?;
+        self.create_empty(name).await
+    }
+
+    /// Creates an empty file, durably. One from an earlier attempt is replaced, because its sync may have failed.
+    pub(crate) async fn record(&self, name: &str) -> Result<(), IoError> {
+        self.recreate(name, Open { short: true, ..Open::default() }).await?.close().await?;
+        let synced = self.sync().await;
+        if synced.is_err() {
+            self.abandon(name).await;
+        }
+        synced
+    }
+
+    /// Returns `synced`. After a failure it leaves the empty file `trace`, which makes the next recovery repeat the
+    /// change.
+    pub(crate) async fn or_leave(
+        &self,
+        synced: Result<(), IoError>,
+        trace: &str,
+    ) -> Result<(), IoError> {
+        if synced.is_err() {
+            let _ = self.create_empty(trace).await;
+        }
+        synced
+    }
+
+    async fn create_empty(&self, name: &str) -> Result<(), IoError> {
+        let how = Open { create_new: true, short: true, ..Open::default() };
+        match self.shared.open(&self.path(name), how).await {
+            Err(error) if error.source.kind() == ErrorKind::AlreadyExists => Ok(()),
+            created => created?.close().await,
+        }
+    }
+
+    pub(crate) async fn rename(&self, from: &str, to: &str) -> Result<(), IoError> {
+        self.check()?;
+        self.disk().rename(&self.path(from), &self.path(to)).await
+    }
+
+    /// Removes a file, if it exists.
+    pub(crate) async fn remove(&self, name: &str) -> Result<(), IoError> {
+        self.check()?;
+        match self.disk().remove(&self.path(name)).await {
+            Err(error) if error.is_not_found() => Ok(()),
+            removed => removed,
+        }
+    }
+
+    /// Tries to remove a file whose creation was not completed, even after a failed sync.
+    pub(crate) async fn abandon(&self, name: &str) {
+        let _ = self.disk().remove(&self.path(name)).await;
+    }
+
+    /// Creates the directory and its parents below the root. Existing ones are synced too, because an
+    /// earlier attempt may have been interrupted.
+    pub(crate) async fn create_all(&self) -> Result<(), IoError> {
+        let folders: Vec<&Path> =
+            self.place.dir.ancestors().take_while(|it| *it != self.place.root).collect();
+        for folder in folders.into_iter().rev() {
+            self.create_folder(folder).await?;
+        }
+        Ok(())
+    }
+
+    async fn create_folder(&self, folder: &Path) -> Result<(), IoError> {
+        self.check()?;
+        self.disk().create_dir(folder).await?;
+        let Some(parent) = folder.parent() else { return Ok(()) };
+        let synced = self.sync_folder(parent).await;
+        if synced.is_err() {
+            // The next attempt must create it again. A folder that is not empty stays.
+            let _ = self.disk().remove_dir(folder).await;
+        }
+        synced
+    }
+}

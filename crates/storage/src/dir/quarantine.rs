@@ -1,0 +1,90 @@
+//! Keeps what recovery or a repair takes out of the log. Every method is durable on return, and repeating an
+//! interrupted one leaves a single copy.
+
+use std::ops::Range;
+use std::path::PathBuf;
+
+use corelog_format::QUARANTINE_DIR;
+use corelog_io::{Disk, File, IoError, Open, Platform};
+
+use super::{Content, PartitionDir, read_range};
+use crate::resources::FileOf;
+use crate::segment::audit::READ_BYTES;
+
+impl<P: Platform> PartitionDir<P> {
+    pub(crate) async fn sync_quarantine(&self) -> Result<(), IoError> {
+        self.sync_folder(&self.path(QUARANTINE_DIR)).await
+    }
+
+    /// Files enter the folder only after a sync of its name. An empty one may have had a failed sync.
+    async fn create_quarantine(&self) -> Result<(), IoError> {
+        match self.disk().list(&self.path(QUARANTINE_DIR)).await {
+            Ok(names) if names.is_empty() => {
+                drop(self.disk().remove_dir(&self.path(QUARANTINE_DIR)).await)
+            }
+            Ok(_) => return Ok(()),
+            Err(_) => {}
+        }
+        self.create_folder(&self.path(QUARANTINE_DIR)).await
+    }
+
+    /// Stores `content` in quarantine as `name`, in place of an earlier copy.
+    pub(crate) async fn keep(
+        &self,
+        name: &str,
+        content: Content<'_, FileOf<P>>,
+    ) -> Result<PathBuf, IoError> {
+        self.create_quarantine().await?;
+        let name = format!("{QUARANTINE_DIR}/{name}");
+        self.install(&name, content).await?;
+        self.sync_quarantine().await.map(|()| self.path(&name))
+    }
+
+    /// Stores `range` of `file` as a numbered copy of `stem`. Copies of other bytes stay.
+    pub(crate) async fn keep_part(
+        &self,
+        stem: &str,
+        file: &FileOf<P>,
+        range: Range<u64>,
+    ) -> Result<PathBuf, IoError> {
+        let (copies, mut name) = self.copies(stem).await?;
+        for copy in copies {
+            match is_copy(
+                &self.shared.open(&self.path(&copy), Open::default()).await?,
+                file,
+                &range,
+            )
+            .await
+            {
+                // It is written again, because the sync of its name may have failed.
+                Ok(true) => name = copy,
+                Err(error) if !error.is_unreadable() => return Err(error),
+                Ok(false) | Err(_) => {}
+            }
+        }
+        self.install(&name, Content::Copy(file, range)).await?;
+        self.sync_quarantine().await.map(|()| self.path(&name))
+    }
+
+    /// The names of the numbered copies of `stem` in quarantine, and the name for the next.
+    pub(crate) async fn copies(&self, stem: &str) -> Result<(Vec<String>, String), IoError> {
+        self.create_quarantine().await?;
+        let names = self.disk().list(&self.path(QUARANTINE_DIR)).await?;
+        let number = |name: &str| name.strip_prefix(stem)?.strip_prefix('.')?.parse::<u32>().ok();
+        let numbers = names.iter().filter_map(|(name, _)| number(name.to_str()?)).map(u64::from);
+        let name = |number| format!("{QUARANTINE_DIR}/{stem}.{number}");
+        Ok((numbers.clone().map(name).collect(), name(numbers.max().map_or(0, |last| last + 1))))
+    }
+}
+
+async fn is_copy<F: File>(copy: &F, original: &F, range: &Range<u64>) -> Result<bool, IoError> {
+    for at in range.clone().step_by(READ_BYTES as usize) {
+        let end = range.end.min(at + READ_BYTES);
+        if read_range(copy, at - range.start..end - range.start).await?
+            != read_range(original, at..end).await?
+        {
+            return Ok(false);
+        }
+    }
+    Ok(copy.len().await? == range.end - range.start)
+}

@@ -1,0 +1,71 @@
+//! Creates, opens and removes the files of segments.
+
+use std::io::ErrorKind;
+
+use corelog_format::{index_file_name, segment_file_name};
+use corelog_io::{File, IoError, IoOp, Open, Platform};
+
+use super::PartitionDir;
+use crate::resources::FileOf;
+
+/// Why a segment was not created.
+pub(crate) enum Create {
+    /// Nothing has changed; the next attempt may succeed.
+    NotNow(IoError),
+    /// It is unknown what a crash would leave.
+    Fault(IoError),
+}
+
+impl<P: Platform> PartitionDir<P> {
+    /// Opens a segment for writing, and locks it.
+    pub(crate) async fn lock_segment(
+        &self,
+        segment: u64,
+        dsync: bool,
+    ) -> Result<FileOf<P>, IoError> {
+        let how = Open { write: true, dsync, lock: true, ..Open::default() };
+        self.shared.open(&self.path(&segment_file_name(segment)), how).await
+    }
+
+    /// Creates an empty, locked segment, durably. An empty file from a failed attempt is reused.
+    pub(crate) async fn create_segment(
+        &self,
+        segment: u64,
+        dsync: bool,
+    ) -> Result<FileOf<P>, Create> {
+        let how = Open { write: true, dsync, lock: true, ..Open::default() };
+        let (file, exists) = match self.create(&segment_file_name(segment), how).await {
+            Err(error) if error.source.kind() == ErrorKind::AlreadyExists => {
+                (self.lock_segment(segment, dsync).await.map_err(Create::NotNow)?, Some(error))
+            }
+            created => (created.map_err(Create::NotNow)?, None),
+        };
+        let synced = async {
+            if let Some(exists) = exists
+                && file.len().await.map_err(Create::NotNow)? > 0
+            {
+                return Err(Create::NotNow(exists));
+            }
+            file.sync().await.map_err(Create::Fault)?;
+            self.sync().await.map_err(|error| match error.op {
+                IoOp::Open => Create::NotNow(error),
+                _ => Create::Fault(error),
+            })
+        };
+        if let Err(why) = synced.await {
+            // The next attempt needs the lock.
+            let _ = file.close().await;
+            return Err(why);
+        }
+        Ok(file)
+    }
+
+    /// Removes the indexes and logs of `segments`. Tries all of them, and returns the first error.
+    pub(crate) async fn remove_segments(&self, segments: &[u64]) -> Result<(), IoError> {
+        let mut result = Ok(());
+        for name in segments.iter().flat_map(|it| [index_file_name(*it), segment_file_name(*it)]) {
+            result = result.and(self.remove(&name).await);
+        }
+        result
+    }
+}

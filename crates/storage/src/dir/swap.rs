@@ -1,0 +1,49 @@
+//! Puts a repaired segment in the place of the damaged one. Only names change, so a backup that shares the
+//! original by hard link is unaffected.
+//!
+//! | step | a crash after it leaves |
+//! | --- | --- |
+//! | `repair.tmp` is written and synced | the original; recovery removes the copy |
+//! | it becomes `{offset}.repaired`, and the index is removed | the same |
+//! | the original moves to quarantine | the copy, which recovery renames |
+//! | the copy gets the original's name | the repaired segment |
+
+use std::path::PathBuf;
+
+use corelog_format::{SegmentNote, index_file_name, segment_file_name};
+use corelog_io::{Disk, IoError, Platform};
+
+use super::PartitionDir;
+
+/// The repaired segment while it is written.
+pub(crate) const TEMPORARY_FILE: &str = "repair.tmp";
+
+impl<P: Platform> PartitionDir<P> {
+    /// Makes [`TEMPORARY_FILE`] the log of `segment`, durably. Returns where the original is kept.
+    pub(crate) async fn swap(
+        &self,
+        segment: u64,
+        has_original: bool,
+    ) -> Result<Option<PathBuf>, IoError> {
+        let (log, complete) =
+            (segment_file_name(segment), SegmentNote::Repaired.file_name(segment));
+        self.rename(TEMPORARY_FILE, &complete).await?;
+        self.remove(&index_file_name(segment)).await?;
+        self.sync().await?;
+        let kept = if has_original { Some(self.copies(&log).await?.1) } else { None };
+        let swapped = async {
+            if let Some(kept) = &kept {
+                self.rename(&log, kept).await?;
+                self.sync_quarantine().await?;
+            }
+            self.rename(&complete, &log).await
+        };
+        let (swapped, kept) = (swapped.await, kept.as_ref().map(|name| self.path(name)));
+        if let (Err(_), Some(kept)) = (&swapped, &kept) {
+            // Even a poisoned partition still serves the original.
+            let _ = self.disk().rename(kept, &self.path(&log)).await;
+        }
+        swapped?;
+        self.sync().await.map(|()| kept)
+    }
+}

@@ -1,0 +1,119 @@
+//! Handles the files of evicted segments: an interrupted eviction has left them, or an operator has put them back.
+//!
+//! Such a file may be the last copy. It replaces a damaged object of the same history, and is removed only after a
+//! download has shown that the bucket holds all of its batches.
+
+use std::io::ErrorKind;
+use std::ops::Range;
+
+use corelog_format::tier::RemoteSegment;
+use corelog_io::{IoError, Platform};
+
+use super::Round;
+use crate::batch::Answer;
+use crate::notice::Notice;
+use crate::partition::{SealedSegment, trim};
+use crate::resources::scheduler::IoClass;
+use crate::segment::audit::Audit;
+use crate::tier::TierError;
+
+impl<P: Platform, A: Answer> Round<'_, P, A> {
+    pub(super) async fn settle_returned(&mut self) -> Result<(), TierError> {
+        let (inner, remote) = (self.inner, &self.tiering.remote);
+        let returned = remote.returned.borrow().clone();
+        for base in returned {
+            let is_redundant = match self.audit_file(base..remote.local_start.get()).await {
+                Err(error)
+                    if matches!(
+                        error.source.kind(),
+                        ErrorKind::Unsupported | ErrorKind::PermissionDenied
+                    ) =>
+                {
+                    false
+                }
+                Err(error) => return Err(error.into()),
+                Ok(file) => {
+                    self.is_in_bucket(base, &file).await?
+                        || (self.restore(base, &file).await?
+                            && self.is_in_bucket(base, &file).await?)
+                }
+            };
+            remote.returned.borrow_mut().remove(&base);
+            if is_redundant {
+                let _marker = inner.marks.take().await.ok_or(TierError::Closed)?;
+                trim::unlink(inner, &[base]).await?;
+            } else {
+                inner.shared.tell(&Notice::EvictedFileKept(&inner.view.log_path(base)));
+            }
+        }
+        Ok(())
+    }
+
+    async fn audit_file(&self, offsets: Range<u64>) -> Result<Audit, IoError> {
+        let audit = async || {
+            self.inner
+                .audit(IoClass::Repair, (offsets.clone(), u64::MAX), self.inner.unpaced())
+                .await
+        };
+        Audit::confirmed(offsets.clone(), audit)
+            .await?
+            .ok_or_else(|| self.inner.unstable(offsets.start))
+    }
+
+    fn listed(&self, offset: u64) -> Option<RemoteSegment> {
+        self.tiering.remote.known.borrow().holding(offset).copied()
+    }
+
+    /// True if intact objects serve every retained batch of the `file` at `base`.
+    async fn is_in_bucket(&self, base: u64, file: &Audit) -> Result<bool, TierError> {
+        let mut next = base.max(self.tiering.remote.known.borrow().start);
+        while next < file.runs.last().map_or(base + 1, |run| run.offsets.end) {
+            let Some(segment) = self.listed(next) else { return Ok(false) };
+            if !self
+                .tiering
+                .tier
+                .is_intact(self.inner.object(segment), &self.inner.unpaced())
+                .await?
+                || (segment.is_damaged
+                    && !self.audit_object(segment).await?.covers(file, next..segment.end))
+            {
+                return Ok(false);
+            }
+            next = segment.end;
+        }
+        Ok(true)
+    }
+
+    /// Uploads the `file` at `base` if it is a better copy of the listed segment. True if it did.
+    async fn restore(&mut self, base: u64, file: &Audit) -> Result<bool, TierError> {
+        let (Some(segment), Some(run)) = (self.listed(base), file.runs.last()) else {
+            return Ok(false);
+        };
+        let RemoteSegment { end, last_timestamp, .. } = segment;
+        if segment.base != base || run.offsets.end > end {
+            return Ok(false);
+        }
+        let (file, object) = (self.audit_file(base..end).await?, self.audit_object(segment).await?);
+        // Logs that agree on a batch agree on all earlier ones.
+        let is_same_history = match object.runs.last() {
+            _ if (run.offsets.end, run.last.base_timestamp) == (end, last_timestamp) => true,
+            Some(theirs) => self
+                .audit_file(base..theirs.offsets.end)
+                .await?
+                .runs
+                .last()
+                .is_some_and(|it| it.last == theirs.last),
+            None => false,
+        };
+        if !is_same_history || !file.covers(&object, base..end) {
+            return Ok(false);
+        }
+        let sealed = SealedSegment {
+            first_offset: base,
+            end_offset: end,
+            bytes: Some(file.bytes),
+            last_timestamp,
+        };
+        self.replace_by(segment, &[sealed], &file).await.map(|()| true)
+    }
+}

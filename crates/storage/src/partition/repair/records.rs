@@ -1,0 +1,131 @@
+//! Remembers damage across restarts, until it is repaired, accepted or deleted.
+//!
+//! Each damaged segment or evicted object has an empty `.damaged` file. The next start counts it as damaged, and
+//! verifies it again, because an operator may have repaired it meanwhile.
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+use std::rc::Rc;
+
+use corelog_format::SegmentNote;
+use corelog_io::{IoError, Platform};
+
+use crate::batch::Answer;
+use crate::notice::Notice;
+use crate::partition::Inner;
+use crate::recover::OpenDamage;
+use crate::resources::scheduler::IoClass;
+use crate::tier::remote::Suspicion;
+
+impl<P: Platform, A: Answer> Inner<P, A> {
+    /// Reports what recovery has `found`, and the damage that `earlier` runs have recorded.
+    pub(in crate::partition) fn report_recovery(
+        self: &Rc<Self>,
+        found: &[OpenDamage],
+        earlier: BTreeSet<u64>,
+    ) {
+        let found: BTreeSet<u64> = found.iter().filter_map(OpenDamage::offset).collect();
+        for &offset in found.union(&earlier) {
+            self.repairs().recorded.borrow_mut().insert(offset);
+            self.report_damage(offset);
+        }
+        for &offset in earlier.difference(&found) {
+            match self.segment_of(offset) {
+                None => self.view.remote.iter().for_each(|remote| remote.suspect(offset)),
+                // A repair verifies the segment itself.
+                Some(_) if self.sources().next().is_some() => {}
+                Some(segment) => {
+                    let inner = Rc::clone(self);
+                    self.spawn(async move {
+                        let _turn = inner.shared.repair_turn().await;
+                        let _running = inner.repairs().checks.begin();
+                        if !inner.waits_end.get()
+                            && let Err(error) =
+                                Box::pin(inner.verify(segment, &inner.unpaced())).await
+                            && inner.is_tended()
+                        {
+                            inner.shared.tell(&Notice::ScrubFailed(&error.into()));
+                        }
+                        inner.record_damage().await;
+                    });
+                }
+            }
+        }
+        self.record_damage_soon();
+    }
+
+    /// Reads a local segment, and reports or forgets its damage. True if it has any that was not accepted.
+    pub(in crate::partition) async fn verify(
+        self: &Rc<Self>,
+        segment: u64,
+        pace: &impl AsyncFn(u64) -> Result<(), IoError>,
+    ) -> Result<bool, IoError> {
+        let find_damage = async || {
+            let (offsets, bytes) = self.extent_of(segment);
+            let audit = self.audit(IoClass::Scrub, (offsets.clone(), bytes), pace).await?;
+            let lost = audit.lost(offsets).find(|lost| !self.gaps.covers(lost));
+            Ok::<_, IoError>(lost.filter(|lost| self.segment_of(lost.start) == Some(segment)))
+        };
+        // A second read rules out a bad transfer, and a write or a repair that ran meanwhile.
+        let lost = if find_damage().await?.is_some() { find_damage().await? } else { None };
+        self.forget_damage(segment);
+        if let Some(Range { start, end }) = lost {
+            self.shared.tell(&Notice::ScrubFoundDamage { segment, start, end });
+            self.report_damage(segment);
+        }
+        Ok(lost.is_some())
+    }
+
+    /// The offsets that need a record, and those that have one.
+    fn damage_records(&self) -> (BTreeSet<u64>, BTreeSet<u64>) {
+        let (mut needed, mut recorded) = (BTreeSet::new(), BTreeSet::new());
+        if let Some(repairs) = self.repairs.get() {
+            needed.extend(
+                repairs
+                    .reported
+                    .borrow()
+                    .iter()
+                    .filter(|(_, it)| it.counted.is_some())
+                    .map(|(at, _)| at),
+            );
+            recorded.clone_from(&repairs.recorded.borrow());
+        }
+        if let Some(remote) = &self.view.remote {
+            let evicted = remote.known.borrow().start..self.local_start();
+            let is_lost = |(base, known): &(&u64, &Suspicion)| {
+                evicted.contains(base) && (**known == Suspicion::Lost || recorded.contains(base))
+            };
+            needed.extend(remote.suspects.borrow().iter().filter(is_lost).map(|(base, _)| base));
+        }
+        (needed, recorded)
+    }
+
+    pub(in crate::partition) fn record_damage_soon(self: &Rc<Self>) {
+        let (needed, recorded) = self.damage_records();
+        if needed != recorded && !self.repairs().is_record_due.replace(true) {
+            let inner = Rc::clone(self);
+            self.spawn(async move { inner.record_damage().await });
+        }
+    }
+
+    /// Brings the records up to date. After a failure, the next scrub or repair tries again.
+    pub(in crate::partition) async fn record_damage(&self) {
+        let marker = self.marks.take().await;
+        self.repairs.get().inspect(|repairs| repairs.is_record_due.set(false));
+        let (needed, recorded) = self.damage_records();
+        let store = async {
+            for offset in needed.difference(&recorded) {
+                self.dir.record(&SegmentNote::Damaged.file_name(*offset)).await?;
+                self.repairs().recorded.borrow_mut().insert(*offset);
+            }
+            for offset in recorded.difference(&needed) {
+                self.dir.remove(&SegmentNote::Damaged.file_name(*offset)).await?;
+                self.repairs().recorded.borrow_mut().remove(offset);
+            }
+            Ok::<_, IoError>(())
+        };
+        if needed != recorded && marker.is_some() && self.is_tended() {
+            let _ = Box::pin(store).await;
+        }
+    }
+}

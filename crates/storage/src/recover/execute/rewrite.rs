@@ -1,0 +1,149 @@
+//! Writes the batches above the durable mark again, before they count as durable.
+//!
+//! A sync may have failed before the process died, and left them only in a cache. A new sync covers only new
+//! writes. Each batch is verified again and written to the same position, and the other bytes of its blocks are
+//! preserved, so an interruption changes nothing but the number of trailing zeros.
+
+use std::io;
+use std::path::PathBuf;
+use std::rc::Rc;
+
+use corelog_format::{Expect, segment_file_name};
+use corelog_io::{BLOCK, Buf, File, IoError, IoOp, Platform, align_down, align_up};
+
+use crate::dir::PartitionDir;
+use crate::recover::survey::walk::Above;
+use crate::resources::FileOf;
+use crate::segment::scanner::{Damage, ReadFault, Walker};
+
+/// Bytes read and written at once.
+const COPY_BYTES: usize = 256 << 10;
+
+/// Writes bytes at any position of a segment.
+pub(super) struct Rewriter<'a, P: Platform> {
+    dir: &'a PartitionDir<P>,
+    path: PathBuf,
+    file: Rc<FileOf<P>>,
+    /// Bytes that belong at `start`, which is a block boundary.
+    unwritten: Vec<u8>,
+    start: u64,
+}
+
+impl<'a, P: Platform> Rewriter<'a, P> {
+    pub(super) fn new(dir: &'a PartitionDir<P>, segment: u64, file: Rc<FileOf<P>>) -> Self {
+        Rewriter {
+            dir,
+            path: dir.path(&segment_file_name(segment)),
+            file,
+            unwritten: Vec::new(),
+            start: 0,
+        }
+    }
+
+    /// Rewrites the batches in `above`, sets the file's length to `len`, and syncs it.
+    pub(super) async fn rewrite(mut self, above: &Above, len: u64) -> Result<(), IoError> {
+        let expect = Expect {
+            partition_id: Some(self.dir.place.partition_id.into()),
+            next_offset: Some(above.next_offset),
+            after_timestamp: None,
+            time_may_go_back: true,
+        };
+        let mut walker = Walker::new(
+            Rc::clone(&self.file),
+            above.range.start,
+            above.range.end,
+            u64::MAX,
+            expect,
+            COPY_BYTES,
+        );
+        self.seek(above.range.start).await?;
+        loop {
+            match walker.next().await {
+                Ok(Some(found)) => self.push(&found.bytes.as_ref()[found.range]).await?,
+                Ok(None) => break,
+                Err(ReadFault::Io(error)) => return Err(error),
+                Err(ReadFault::Damage(Damage { at, .. })) => return Err(self.unstable(at)),
+            }
+        }
+        self.finish(len).await?;
+        // The length is in doubt too, and a sync covers it only after a change.
+        if above.len == len {
+            self.file.set_len(align_up(len) + BLOCK as u64).await?;
+        }
+        self.file.set_len(len).await?;
+        self.file.sync().await
+    }
+
+    /// Writes `bytes` at `position` of a file of length `len`, without a sync.
+    pub(super) async fn overwrite(
+        mut self,
+        position: u64,
+        bytes: &[u8],
+        len: u64,
+    ) -> Result<(), IoError> {
+        self.seek(position).await?;
+        self.push(bytes).await?;
+        self.finish(len).await?;
+        self.file.set_len(len).await
+    }
+
+    async fn seek(&mut self, position: u64) -> Result<(), IoError> {
+        self.start = align_down(position);
+        if position > self.start {
+            self.unwritten = self.block(self.start).await?;
+            self.unwritten.truncate((position - self.start) as usize);
+        }
+        Ok(())
+    }
+
+    async fn push(&mut self, bytes: &[u8]) -> Result<(), IoError> {
+        for bytes in bytes.chunks(COPY_BYTES) {
+            self.unwritten.extend_from_slice(bytes);
+            self.write_down_to(COPY_BYTES - 1).await?;
+        }
+        Ok(())
+    }
+
+    /// Completes the last block with the file's bytes, if it extends to `len`, and writes the rest.
+    async fn finish(&mut self, len: u64) -> Result<(), IoError> {
+        let (end, filled) =
+            (self.start + self.unwritten.len() as u64, self.unwritten.len() % BLOCK);
+        if filled > 0 {
+            let block = if len > end { self.block(align_down(end)).await? } else { vec![0; BLOCK] };
+            self.unwritten.extend_from_slice(&block[filled..]);
+        }
+        self.write_down_to(0).await
+    }
+
+    /// Writes whole blocks until at most `kept` bytes are unwritten.
+    async fn write_down_to(&mut self, kept: usize) -> Result<(), IoError> {
+        while self.unwritten.len() > kept {
+            let wanted = self.unwritten.len().min(COPY_BYTES);
+            let mut buf = self.dir.shared.alloc_up_to(wanted, &self.path).await?;
+            let len = wanted.min(buf.as_ref().len());
+            buf.as_mut()[..len].copy_from_slice(self.unwritten.drain(..len).as_slice());
+            self.file.write_at(buf.freeze(len), self.start).await?;
+            self.start += len as u64;
+        }
+        Ok(())
+    }
+
+    /// One block, padded with zeros. No checksum covers a part of a batch, so two reads must agree.
+    async fn block(&self, start: u64) -> Result<Vec<u8>, IoError> {
+        let mut block = self.file.read_at(start, BLOCK).await?.as_ref().to_vec();
+        if block != self.file.read_at(start, BLOCK).await?.as_ref() {
+            return Err(self.unstable(start));
+        }
+        block.resize(BLOCK, 0);
+        Ok(block)
+    }
+
+    fn unstable(&self, at: u64) -> IoError {
+        IoError::new(
+            IoOp::Read,
+            &self.path,
+            io::Error::other("two reads returned different bytes; open again"),
+        )
+        .at(at)
+    }
+}

@@ -1,0 +1,179 @@
+//! The steps that move the end of a recovered log.
+//!
+//! | step of a truncation | a crash after it leaves |
+//! | --- | --- |
+//! | the mark is lowered to the cut | the whole log, with the suffix above the mark |
+//! | later segments are removed, newest first | a prefix that reaches at least to the cut |
+//! | the segment with the cut loses its index and is shortened | the new log |
+//!
+//! The other changes create empty segments, which recovery would remove, and take effect with the manifest.
+
+use std::ops::Range;
+
+use corelog_format::tier::Fork;
+use corelog_format::{Mark, gap_file_name, index_file_name, segment_file_name};
+
+use super::{Context, Outcome, directory};
+use crate::canary::{self, Canary};
+use crate::dir::manifest::{Bounds, empty_at};
+use crate::recover::step::{COPY_INTENT, CUT_INTENT, Step};
+use crate::recover::survey::Survey;
+use crate::recover::{OpenDamage, OpenReport};
+
+/// A change to a closed log.
+#[derive(Debug)]
+pub(crate) enum Change {
+    Truncate(Mark),
+    /// The damaged segment, if it has a file, ends at `kept`. The log continues in a new one at `end`.
+    TruncateDamaged {
+        kept: Option<Mark>,
+        end: u64,
+    },
+    /// The log, which ends at the mark, spans at least these offsets.
+    Widen(Mark, Range<u64>),
+    /// The log becomes empty, and continues at this offset.
+    Reset(u64),
+    /// The log continues in this empty segment. Polls report the offsets before it as damaged.
+    SkipTo(Mark),
+}
+
+impl Change {
+    pub(in crate::recover) fn plan(
+        self,
+        survey: &Survey,
+        mut bounds: Bounds,
+        is_tiered: bool,
+    ) -> Vec<Step> {
+        let mut steps = Vec::from_iter(directory::finish_repairs(survey));
+        let (begin, finish) =
+            (Step::Touch(CUT_INTENT.to_owned()), Step::Remove(CUT_INTENT.to_owned()));
+        let truncate = |bounds: Bounds, end| truncate(survey, &survey.logs, bounds.ending_at(end));
+        match self {
+            Change::Truncate(end) => steps.extend(truncate(bounds, end)),
+            Change::TruncateDamaged { kept, end } => {
+                // First, because recovery would not remove batches from a segment before the mark.
+                steps.extend(kept.map(|end| Step::CutSegment { end, must_copy: false }));
+                steps.extend(truncate(
+                    bounds,
+                    empty_at(end, kept.map_or(0, |kept| kept.last_timestamp)),
+                ));
+            }
+            Change::Widen(mut end, Range { start, end: end_offset }) => {
+                steps.push(begin);
+                if end_offset > end.next_offset {
+                    end = empty_at(end_offset, end.last_timestamp);
+                    steps.push(Step::CreateSegment(end_offset));
+                }
+                if start < bounds.start {
+                    steps.extend(survey.leftovers.iter().cloned().map(Step::Remove));
+                    // With a bucket the offsets count as evicted, and are restored there.
+                    if !is_tiered && bounds.start == bounds.local_start {
+                        // Retention deletes files, so the hole needs one.
+                        steps.extend(
+                            survey
+                                .logs
+                                .first()
+                                .is_none_or(|log| *log > start)
+                                .then_some(Step::CreateSegment(start)),
+                        );
+                        bounds.local_start = start;
+                    }
+                    bounds.start = start;
+                }
+                steps.extend([Step::Commit(bounds.ending_at(end)), finish]);
+            }
+            Change::Reset(offset) => {
+                if survey.logs.last().is_some_and(|last| *last >= offset) {
+                    steps.extend(truncate(bounds, empty_at(bounds.local_start, 0)));
+                }
+                steps.extend([
+                    begin,
+                    Step::CreateSegment(offset),
+                    Step::Commit(Bounds::empty(empty_at(offset, 0))),
+                ]);
+                let logs =
+                    survey.logs.iter().chain([&bounds.local_start]).filter(|log| **log < offset);
+                let names = logs.flat_map(|log| [index_file_name(*log), segment_file_name(*log)]);
+                steps.extend(
+                    names.chain(survey.records.gaps.iter().map(gap_file_name)).map(Step::Remove),
+                );
+                steps.extend([Step::SyncDirectory, finish]);
+            }
+            Change::SkipTo(end) => {
+                let lost = bounds.mark.next_offset;
+                steps.splice(..0, (lost < end.next_offset).then_some(Step::RecordDamage(lost)));
+                steps.extend([
+                    Step::CreateSegment(end.segment),
+                    Step::Commit(bounds.ending_at(end)),
+                ]);
+            }
+        }
+        steps.push(Step::Close);
+        steps
+    }
+}
+
+/// Makes the segments `logs` end at the mark of `bounds`.
+fn truncate(survey: &Survey, logs: &[u64], bounds: Bounds) -> Vec<Step> {
+    let (end, mut steps) = (bounds.mark, vec![Step::Touch(CUT_INTENT.to_owned())]);
+    steps.extend((!canary::is(Canary::HighMark)).then_some(Step::Commit(bounds)));
+    steps.extend(
+        logs.iter()
+            .copied()
+            .rev()
+            .take_while(|log| *log >= end.next_offset)
+            .map(Step::RemoveSegment),
+    );
+    let gaps = survey.records.gaps.iter().filter(|gap| gap.end > end.next_offset);
+    steps.extend(gaps.map(gap_file_name).map(Step::Remove));
+    steps.push(match end.position {
+        0 => Step::CreateSegment(end.segment),
+        _ => Step::CutSegment { end, must_copy: survey.has_copy_intent },
+    });
+    steps.extend([COPY_INTENT, CUT_INTENT].map(|name| Step::Remove(name.to_owned())));
+    steps
+}
+
+/// The steps that a recovered log still needs. It must be surveyed again after them.
+pub(in crate::recover) fn follow_up(
+    context: &mut Context<'_>,
+    survey: &Survey,
+    outcome: &Outcome,
+    report: &mut OpenReport,
+) -> Option<Vec<Step>> {
+    let (mut bounds, end) = (outcome.bounds, outcome.bounds.mark);
+    if survey.has_intent && !std::mem::replace(&mut context.progress.has_truncated, true) {
+        // A truncation to the log's own end repeats every change that may not be durable. That includes the removal
+        // of the next segment, so its name is created and removed again.
+        let mut steps = vec![Step::Close, Step::Touch(segment_file_name(end.next_offset))];
+        steps.extend(truncate(survey, &[end.next_offset], bounds.ending_at(end)));
+        return Some(steps);
+    }
+    // Published offsets are never issued again. A replica is left alone: its leader decides where its log ends.
+    let remote = survey.records.remote.as_ref().filter(|_| !context.is_replica)?;
+    let (is_behind, mut steps) = (end.next_offset < remote.end(), Vec::new());
+    if !(is_behind || bounds.start < remote.start)
+        || std::mem::replace(&mut context.progress.has_rejoined, true)
+    {
+        return None;
+    }
+    if is_behind {
+        report.add_damage([OpenDamage::MissingSegment { offset: end.next_offset }]);
+        bounds.mark = empty_at(remote.end(), end.last_timestamp.max(remote.last_timestamp));
+        if end.next_offset == bounds.local_start {
+            bounds.local_start = remote.end();
+        } else {
+            steps.push(Step::RecordDamage(end.next_offset));
+        }
+        let fork =
+            Fork { offset: remote.end(), epoch: bounds.mark.last_timestamp.saturating_add(1) };
+        steps.extend([Step::RecordFork(fork), Step::CreateSegment(remote.end())]);
+    }
+    bounds = bounds.starting_at(bounds.start.max(remote.start));
+    steps.push(Step::Commit(bounds));
+    if is_behind && end.next_offset <= bounds.local_start {
+        // They are trimmed, or hold no batch.
+        steps.extend(outcome.segments.iter().copied().map(Step::RemoveSegment));
+    }
+    Some(steps)
+}

@@ -1,0 +1,114 @@
+//! The steps before the walk: they make the directory's state durable, and complete what was interrupted.
+
+use corelog_format::tier::{Fork, MANIFEST_COPY_FILE};
+use corelog_format::{SegmentNote, segment_file_name};
+
+use super::{Context, Space};
+use crate::dir::manifest::{Bounds, empty_at};
+use crate::recover::step::Step;
+use crate::recover::survey::Survey;
+use crate::recover::{OpenDamage, OpenReport};
+
+/// Returns the steps, and updates `survey` to the state after them.
+pub(in crate::recover) fn prepare(
+    context: &Context<'_>,
+    survey: &mut Survey,
+    report: &mut OpenReport,
+) -> Vec<Step> {
+    // Whoever left these signs may have been killed before a sync, and a power cut must not undo what this
+    // start relies on.
+    let mut steps = Vec::from_iter(survey.has_quarantine.then_some(Step::SyncQuarantine));
+    steps.extend(
+        (survey.has_quarantine || survey.has_intent || survey.is_unsettled)
+            .then_some(Step::SyncDirectory),
+    );
+    // The slots also agree if only the write of the second has failed, so any sign of a recent commit counts.
+    let may_follow_commit = survey.bounds.is_some_and(|Bounds { local_start, mark, .. }| {
+        survey.has_intent
+            || !survey.leftovers.is_empty()
+            || !survey.records.returned.is_empty()
+            || (mark.position == 0 && mark.segment > local_start)
+    });
+    if (survey.is_unsettled || may_follow_commit) && context.space == Space::Available {
+        steps.push(Step::SettleManifest);
+        survey.is_unsettled = false;
+    }
+    steps.extend(finish_repairs(survey));
+    survey.repaired.clear();
+    if survey.is_unsettled {
+        // The old start may come back, and needs its files.
+        report.left = survey.leftovers.iter().map(|name| context.place.dir.join(name)).collect();
+    } else if !survey.leftovers.is_empty() {
+        steps.push(Step::RemoveLeftovers(std::mem::take(&mut survey.leftovers)));
+    }
+    let records = &mut survey.records;
+    match survey.published.take() {
+        Some(Some(remote)) => {
+            steps.extend([Step::Install(MANIFEST_COPY_FILE, remote.encode()), Step::SyncDirectory]);
+            (records.remote, survey.has_copy) = (Some(Box::new(remote)), true);
+        }
+        Some(None) if survey.is_new && records.forks.is_empty() => {
+            records.forks.push(Fork { offset: 0, epoch: context.now_us });
+            steps.push(Step::RecordFork(records.forks[0]));
+        }
+        _ => {}
+    }
+    report.ignored.clone_from(&survey.ignored);
+    if survey.is_new {
+        if survey.has_copy && (records.remote.is_none() || context.is_replica) {
+            steps.push(Step::Remove(MANIFEST_COPY_FILE.to_owned()));
+            records.remote = None;
+        }
+        return steps;
+    }
+    // Only the reference server's directories have segments and no manifest.
+    let is_ours = survey.is_manifest_damaged
+        || survey.has_copy
+        || (context.is_tiered && !records.offsets.reference);
+    report.adopted |= survey.bounds.is_none();
+    report.add_damage((survey.bounds.is_none() && is_ours).then_some(OpenDamage::Manifest));
+    report.add_damage(
+        (survey.has_copy && records.remote.is_none()).then_some(OpenDamage::RemoteManifestCopy),
+    );
+    if let Some(bounds) = past_published(survey).filter(|_| !context.is_replica) {
+        steps.extend(survey.empty_last.map(Step::RenewSegment));
+        steps.extend([Step::Close, Step::SyncDirectory, Step::Commit(bounds)]);
+        survey.bounds = Some(bounds);
+    }
+    steps
+}
+
+/// Completes a swap that has moved the original away, and abandons one that has not.
+pub(super) fn finish_repairs(survey: &Survey) -> impl Iterator<Item = Step> {
+    survey.repaired.iter().flat_map(|&(segment, has_original)| {
+        let name = SegmentNote::Repaired.file_name(segment);
+        [
+            if has_original {
+                Step::Remove(name)
+            } else {
+                Step::Rename(name, segment_file_name(segment))
+            },
+            Step::SyncDirectory,
+        ]
+    })
+}
+
+/// The bounds with the mark after the published segments, if it is outdated. From such a mark the walk would stop
+/// at an evicted segment, and discard the files after it.
+fn past_published(survey: &Survey) -> Option<Bounds> {
+    let (bounds, remote) = (survey.bounds?, survey.records.remote.as_ref()?);
+    let later = *survey.logs.iter().find(|log| **log >= remote.end())?;
+    let mut needed = remote
+        .from(bounds.mark.segment)
+        .iter()
+        .map(|it| it.base)
+        .chain([bounds.mark.segment, remote.end()]);
+    let is_outdated = bounds.mark.segment < remote.end()
+        && bounds.mark.next_offset <= later
+        && needed.any(|log| survey.logs.binary_search(&log).is_err());
+    let last = remote.segments.last().filter(|last| !last.is_damaged && !last.time_goes_back);
+    is_outdated.then_some(Bounds {
+        mark: empty_at(later, last.map_or(0, |last| last.last_timestamp)),
+        ..bounds
+    })
+}

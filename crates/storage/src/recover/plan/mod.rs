@@ -1,0 +1,74 @@
+//! Turns the facts of a survey into steps and a report. Nothing in this module performs I/O.
+
+pub(crate) mod change;
+pub(super) mod directory;
+pub(super) mod end;
+pub(crate) mod replay;
+
+use corelog_format::Mark;
+
+use crate::config::{LogConfig, Place};
+use crate::dir::manifest::Bounds;
+use crate::journal::backlog::Entry;
+
+/// The facts that are not in the directory.
+pub(super) struct Context<'a> {
+    pub(super) place: &'a Place,
+    pub(super) config: &'a LogConfig,
+    pub(super) journaled: &'a [Entry],
+    pub(super) is_replica: bool,
+    pub(super) is_tiered: bool,
+    pub(super) now_us: u64,
+    /// No timestamp of ours is later than this.
+    pub(super) ceiling_us: u64,
+    pub(super) space: Space,
+    pub(super) progress: Progress,
+}
+
+/// What the disk still accepts, as earlier rounds have shown. Without space the log opens read-only.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Space {
+    Available,
+    /// Only writes in place succeed, and perhaps empty files.
+    Full,
+    /// Not even those, as on a copy-on-write file system.
+    Frozen,
+}
+
+/// What earlier rounds have done. None of it is planned twice, which bounds the number of rounds.
+#[derive(Default)]
+pub(super) struct Progress {
+    /// The offset at which journaled batches were last restored.
+    pub(super) restored: Option<u64>,
+    has_truncated: bool,
+    has_rejoined: bool,
+    pub(super) is_creating: bool,
+}
+
+impl Context<'_> {
+    /// One round, and one more per kind of [`Progress`], per restored batch and per lower [`Space`].
+    pub(super) fn rounds_max(&self) -> usize {
+        5 + self.journaled.len()
+    }
+
+    /// A step has failed for lack of space. False if no plan can do with less.
+    pub(super) fn lower_space(&mut self) -> bool {
+        let lower = if self.space == Space::Available { Space::Full } else { Space::Frozen };
+        // A log that is not created yet, or is behind its bucket, cannot be served.
+        std::mem::replace(&mut self.space, lower) != lower
+            && !self.progress.has_rejoined
+            && !self.progress.is_creating
+    }
+}
+
+/// The log after a plan's steps.
+pub(super) struct Outcome {
+    /// First offsets, ascending. Without space, the last may have no file.
+    pub(super) segments: Vec<u64>,
+    /// Their mark is the log's end.
+    pub(super) bounds: Bounds,
+    /// The log continues where the walk stopped.
+    pub(super) is_continued: bool,
+    pub(super) unsynced_from: Option<Mark>,
+    pub(super) cut_bytes: u64,
+}

@@ -1,0 +1,69 @@
+//! Detects a tail that no crash can have left, before recovery truncates it.
+//!
+//! The mark lags, so acknowledged batches may be above it, and a replica must know that it has lost
+//! some. Only the first invalid batch matters: if that is torn, nothing after it was durable.
+
+use corelog_format::{BATCH_HEADER_LEN, BatchHeader};
+use corelog_io::{File, IoError};
+
+use super::Survey;
+use super::torn::{SECTOR, STUB, is_torn};
+use super::walk::Walked;
+use crate::config::{LogConfig, Place};
+use crate::dir::read_range;
+use crate::recover::table::Verdict;
+use crate::segment::audit::READ_BYTES;
+
+pub(super) async fn is_altered<F: File>(
+    place: &Place,
+    config: &LogConfig,
+    survey: &Survey,
+    walked: &Walked,
+    file: Option<&F>,
+) -> Result<bool, IoError> {
+    if survey.mark().is_none() {
+        return Ok(false);
+    }
+    // A segment is durable before the next one is created.
+    if walked.behind.iter().any(|later| !later.is_blank()) {
+        return Ok(true);
+    }
+    // Its name is durable before the mark moves to it, except during a truncation.
+    let Some(file) = file else { return Ok(!survey.has_intent) };
+    let (position, is_aligned) = (walked.end.position, walked.len.is_multiple_of(SECTOR as u64));
+    let stored = walked.len.saturating_sub(position);
+    // A synced topic's file gets its exact length only after all of its batches are durable.
+    if config.enforce_fsync && !is_aligned && stored > 0 && !survey.has_intent {
+        return Ok(true);
+    }
+    // An interrupted rewrite may have added zeros to the stub.
+    let is_stub = walked.rest.used <= position + STUB;
+    if walked.row().verdict != Verdict::Cut || (is_stub && !config.enforce_fsync) {
+        return Ok(false);
+    }
+    let mut bytes = Vec::new();
+    read_sectors(file, position, BATCH_HEADER_LEN as u64, &mut bytes).await?;
+    if let Ok(header) = BatchHeader::parse(&bytes) {
+        read_sectors(file, position, header.batch_length, &mut bytes).await?;
+    }
+    // A synced topic allocates durably before it writes.
+    let may_be_short = is_aligned && !config.enforce_fsync;
+    Ok(!is_torn(bytes, (place.partition_id, walked.end), stored, may_be_short))
+}
+
+/// Extends `bytes`, which begin at `start`, to `len` and the end of that sector. What the file lacks
+/// reads as zeros.
+async fn read_sectors<F: File>(
+    file: &F,
+    start: u64,
+    len: u64,
+    bytes: &mut Vec<u8>,
+) -> Result<(), IoError> {
+    let end = (start + len).next_multiple_of(SECTOR as u64);
+    for at in (start + bytes.len() as u64..end).step_by(READ_BYTES as usize) {
+        let len = (end - at).min(READ_BYTES);
+        bytes.extend_from_slice(&read_range(file, at..at + len).await?);
+        bytes.resize((at + len - start) as usize, 0);
+    }
+    Ok(())
+}

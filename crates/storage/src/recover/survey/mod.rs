@@ -1,0 +1,230 @@
+//! Reads what is in a partition's directory. Nothing in this module changes a file.
+
+mod altered;
+pub(super) mod bucket;
+pub(super) mod resync;
+pub(super) mod torn;
+pub(super) mod walk;
+
+use std::collections::BTreeSet;
+use std::ffi::OsString;
+use std::ops::Range;
+
+use corelog_format::tier::{Fork, MANIFEST_COPY_FILE, RemoteManifest};
+use corelog_format::{
+    FileKind, Mark, QUARANTINE_DIR, SegmentNote, gap_file_name, index_file_name, parse_file_name,
+    parse_gap_file_name, segment_file_name,
+};
+use corelog_io::{Disk, File, IoError, Open, Platform};
+
+use super::step::{COPY_FILE, COPY_INTENT, CUT_INTENT};
+use crate::config::Place;
+use crate::consumers::{CONSUMERS_FILE, CONSUMERS_TEMPORARY, Listed, REFERENCE_DIR};
+use crate::dir::manifest::{Bounds, Found, MANIFEST_FILE, Marker};
+use crate::dir::{PartitionDir, swap};
+use crate::error::OpenError;
+use crate::resources::FileOf;
+use crate::segment::audit::Audit;
+use crate::tier::copy;
+
+/// What the directory records besides the log, for the running partition.
+#[derive(Default)]
+pub(crate) struct Records {
+    pub(crate) offsets: Listed,
+    /// Offsets whose loss an operator has accepted.
+    pub(crate) gaps: Vec<Range<u64>>,
+    pub(crate) forks: Vec<Fork>,
+    /// Offsets in segments that were found damaged.
+    pub(crate) damaged: BTreeSet<u64>,
+    /// Evicted segments that have a file: an eviction was interrupted, or an operator has put it back.
+    pub(crate) returned: BTreeSet<u64>,
+    /// The local copy of the bucket's manifest, if it is sound.
+    pub(crate) remote: Option<Box<RemoteManifest>>,
+}
+
+#[derive(Default)]
+pub(super) struct Survey {
+    /// `None` if the manifest is absent or damaged.
+    pub(super) bounds: Option<Bounds>,
+    pub(super) is_manifest_damaged: bool,
+    /// The manifest may not be durable as it was read.
+    pub(super) is_unsettled: bool,
+    /// First offsets of the local segments, ascending.
+    pub(super) logs: Vec<u64>,
+    /// Segments with a complete replacement, and whether the original is still in place.
+    pub(super) repaired: Vec<(u64, bool)>,
+    /// Temporary files, and those of trimmed offsets.
+    pub(super) leftovers: Vec<String>,
+    pub(super) ignored: Vec<OsString>,
+    pub(super) records: Records,
+    /// The copy of the bucket's manifest exists, even if it is damaged.
+    pub(super) has_copy: bool,
+    /// The bucket's manifest, if [`Survey::lacks_end`]. `Some(None)` if the bucket holds nothing.
+    pub(super) published: Option<Option<RemoteManifest>>,
+    /// The last segment, if it is empty and the mark is behind the published ones.
+    pub(super) empty_last: Option<u64>,
+    pub(super) has_quarantine: bool,
+    /// A truncation or a copy of the last segment was interrupted, and whether it was a copy.
+    pub(super) has_intent: bool,
+    pub(super) has_copy_intent: bool,
+    /// Nothing was ever stored here. An interrupted creation counts as nothing.
+    pub(super) is_new: bool,
+}
+
+impl Survey {
+    /// Lists the directory and reads the manifests. At most two segments are opened.
+    pub(super) async fn take<P: Platform>(
+        dir: &PartitionDir<P>,
+    ) -> Result<(Survey, Option<Marker>), OpenError> {
+        let (disk, place, mut survey) =
+            (dir.shared.platform().disk(), &dir.place, Survey::default());
+        let names = match disk.list(&place.dir).await {
+            Err(error) if error.is_not_found() && place.dir == place.root => {
+                return Err(OpenError::Missing { dir: place.dir.clone() });
+            }
+            Err(error) if error.is_not_found() => {
+                return Ok((Survey { is_new: true, ..survey }, None));
+            }
+            listed => listed?,
+        };
+        let mut indexes = Vec::new();
+        for (name, is_no_file) in names {
+            if !name.to_str().is_some_and(|name| survey.classify(name, !is_no_file, &mut indexes)) {
+                survey.ignored.push(name);
+            }
+        }
+        for (segment, has_original) in &mut survey.repaired {
+            *has_original = survey.logs.contains(segment);
+            survey.logs.extend((!*has_original).then_some(*segment));
+        }
+        survey.logs.sort_unstable();
+        survey.ignored.sort_unstable();
+        if survey.has_copy {
+            survey.records.remote =
+                copy::load(disk, &place.dir, place.incarnation).await?.map(Box::new);
+        }
+        match dir.load_manifest().await? {
+            Found::Some(marker) => {
+                (survey.bounds, survey.is_unsettled) =
+                    (Some(marker.bounds()), !marker.is_settled());
+                let first = survey.first_local(dir, marker.bounds()).await?;
+                survey.set_apart(marker.bounds().start, first, indexes);
+                if let (Some(remote), Some(&last)) = (&survey.records.remote, survey.logs.last())
+                    && marker.bounds().mark.segment < remote.end()
+                {
+                    survey.empty_last = survey.is_empty(dir, last).await?.then_some(last);
+                }
+                return Ok((survey, Some(marker)));
+            }
+            Found::Damaged => survey.is_manifest_damaged = true,
+            // An empty log with another name shows that there were messages.
+            Found::None => {
+                survey.is_new = survey.logs.is_empty()
+                    || (survey.logs == [0] && survey.is_empty(dir, 0).await?)
+            }
+        }
+        Ok((survey, None))
+    }
+
+    /// Notes one entry of the directory. False if it is none of ours.
+    fn classify(&mut self, name: &str, is_file: bool, indexes: &mut Vec<u64>) -> bool {
+        let records = &mut self.records;
+        match name {
+            CONSUMERS_FILE => {
+                // If it is no file, reading the offsets reports that.
+                records.offsets.own = true;
+                return is_file;
+            }
+            QUARANTINE_DIR if !is_file => self.has_quarantine = true,
+            REFERENCE_DIR if !is_file => records.offsets.reference = true,
+            _ if let Some(fork) = Fork::parse(name) => records.forks.push(fork),
+            _ if let Some(gap) = parse_gap_file_name(name) => records.gaps.push(gap),
+            _ if !is_file => return false,
+            MANIFEST_FILE | copy::TEMPORARY_FILE => {}
+            MANIFEST_COPY_FILE => self.has_copy = true,
+            CONSUMERS_TEMPORARY => records.offsets.temporary = true,
+            CUT_INTENT => self.has_intent = true,
+            COPY_INTENT => (self.has_intent, self.has_copy_intent) = (true, true),
+            COPY_FILE | swap::TEMPORARY_FILE => self.leftovers.push(name.to_owned()),
+            _ => match parse_file_name(name).ok_or_else(|| SegmentNote::parse(name)) {
+                Ok((segment, FileKind::Log)) => self.logs.push(segment),
+                Ok((segment, FileKind::Index)) => indexes.push(segment),
+                Err(Some((segment, SegmentNote::Repaired))) => self.repaired.push((segment, false)),
+                Err(Some((offset, SegmentNote::Damaged))) => records.damaged.extend([offset]),
+                Err(_) => return false,
+            },
+        }
+        true
+    }
+
+    /// The offset below which no file holds batches of the local log.
+    async fn first_local<P: Platform>(
+        &self,
+        dir: &PartitionDir<P>,
+        bounds: Bounds,
+    ) -> Result<u64, IoError> {
+        let start = bounds.local_start;
+        let log = self.logs.iter().copied().rfind(|log| *log <= start).unwrap_or(start);
+        if log == start || bounds.mark.segment <= log {
+            return Ok(log);
+        }
+        // Either this file holds the start, or it is a leftover and the first retained file is lost.
+        let file = self.open(dir, log).await?;
+        let extent = (log..u64::MAX, file.len().await?);
+        let audit =
+            Audit::of_file(&file, dir.place.partition_id, extent, Vec::new(), async |_| Ok(()));
+        let is_retained = Box::pin(audit).await?.runs.iter().any(|run| run.offsets.end > start);
+        file.close().await?;
+        Ok(if is_retained { log } else { start })
+    }
+
+    /// Sorts out the files below `first`. Those below `start` were trimmed. The others were only evicted, and may
+    /// be the last copy.
+    fn set_apart(&mut self, start: u64, first: u64, mut indexes: Vec<u64>) {
+        let (returned, trimmed): (BTreeSet<u64>, _) =
+            self.logs.extract_if(.., |log| *log < first).partition(|log| *log >= start);
+        indexes.retain(|index| *index < first && !returned.contains(index));
+        self.leftovers.extend(indexes.into_iter().map(index_file_name));
+        self.leftovers.extend(trimmed.into_iter().map(segment_file_name));
+        self.leftovers.extend(
+            self.records.gaps.extract_if(.., |gap| gap.end <= start).map(|gap| gap_file_name(&gap)),
+        );
+        self.records.returned = returned;
+    }
+
+    async fn open<P: Platform>(
+        &self,
+        dir: &PartitionDir<P>,
+        segment: u64,
+    ) -> Result<FileOf<P>, IoError> {
+        let name = match self.repaired.contains(&(segment, false)) {
+            true => SegmentNote::Repaired.file_name(segment),
+            false => segment_file_name(segment),
+        };
+        dir.shared.open(&dir.path(&name), Open::default()).await
+    }
+
+    async fn is_empty<P: Platform>(
+        &self,
+        dir: &PartitionDir<P>,
+        segment: u64,
+    ) -> Result<bool, IoError> {
+        let file = self.open(dir, segment).await?;
+        let len = file.len().await?;
+        file.close().await.map(|()| len == 0)
+    }
+
+    pub(super) fn mark(&self) -> Option<Mark> {
+        self.bounds.map(|bounds| bounds.mark)
+    }
+
+    /// True if files are lost, and only the bucket can show which offsets were issued.
+    pub(super) fn lacks_end(&self, place: &Place) -> bool {
+        self.records.remote.is_none()
+            && match self.mark() {
+                Some(mark) => mark.position == 0 && !self.logs.contains(&mark.segment),
+                None if self.is_new => place.dir == place.root || self.has_copy,
+                None => self.logs.is_empty(),
+            }
+    }
+}

@@ -1,0 +1,54 @@
+//! Damage that was found is remembered across restarts, until it is repaired, accepted or deleted.
+
+use std::time::Duration;
+
+use corelog_format::gap_file_name;
+use corelog_io::Clock;
+use corelog_io::sim::Sim;
+use corelog_storage::{From, Shared, SharedLimits};
+
+use super::plan_kinds::{LEN, manifest, segment};
+use crate::common::*;
+
+/// Opens the log, runs `work`, and cuts the power. Returns the gauge from before `work`.
+fn run(sim: &Sim, work: impl AsyncFnOnce(&Log)) -> usize {
+    let damaged = sim.run(async {
+        let shared = Shared::new(sim.platform().clone(), SharedLimits::default());
+        let (log, report) = Log::open(shared.clone(), place(), small_segments()).await.unwrap();
+        assert!(report.ignored.is_empty(), "{report:?}");
+        sim.clock().sleep(Duration::from_secs(1)).await;
+        let damaged = shared.damaged_segments();
+        work(&log).await;
+        sim.clock().sleep(Duration::from_secs(1)).await;
+        damaged
+    });
+    sim.disk().power_cut(1);
+    damaged
+}
+
+#[test]
+fn damage_is_remembered_until_it_is_repaired_accepted_or_deleted() {
+    for (finder, end) in [("scrub", "repair"), ("scrub", "accept"), ("poll", "delete")] {
+        let sim = Sim::new(1);
+        segment(&sim, 0..3);
+        segment(&sim, 3..4);
+        manifest(&sim, [0, 0], 3, 4);
+        sim.disk().flip_bit(log_file(0), LEN + 900, 1).unwrap();
+        let before = run(&sim, async |log| match finder {
+            "scrub" => assert_eq!(scrub(log, 1 << 30).await, (1, 0)),
+            _ => assert!(poll(log, From::Offset(1), 1, 1).await.is_err()),
+        });
+        assert_eq!(
+            [before, run(&sim, async |_| {}), run(&sim, async |_| {})],
+            [0, 1, 1],
+            "{finder}"
+        );
+        match end {
+            "repair" => segment(&sim, 0..3),
+            "accept" => sim.disk().put(place().dir.join(gap_file_name(&(1..2))), &[]).unwrap(),
+            _ => drop(run(&sim, async |log| assert_eq!(log.trim(3).await.unwrap().start, 3))),
+        }
+        let has_record = || sim.disk().files().iter().any(|path| name(path).ends_with("damaged"));
+        assert_eq!(run(&sim, async |_| assert!(!has_record(), "{end}")), 0, "{end}");
+    }
+}

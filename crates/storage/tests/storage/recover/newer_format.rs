@@ -1,0 +1,62 @@
+//! A batch with a valid producer section is not damage: nothing truncates, repairs, skips or renumbers it.
+
+use corelog_format::checksum::xxh3;
+use corelog_io::sim::Sim;
+use corelog_storage::{AdmittedBatch, From, OnGap, OpenError, Policy};
+
+use super::plan_kinds::{LEN, manifest, segment};
+use crate::common::*;
+
+/// A segment with two plain batches, and a third with a producer section.
+fn with_section(sim: &Sim) -> Vec<u8> {
+    segment(sim, 0..3);
+    let mut file = sim.disk().contents(log_file(0)).unwrap();
+    let last = &mut file[2 * LEN as usize..];
+    (last[52], last[56], last[64], last[68]) = (1, 7, 8, 9);
+    let sum =
+        xxh3(&[&last[..40], &last[48..53], &last[56..66], &last[68..72], &last[256..264]].concat());
+    last[40..48].copy_from_slice(&sum.to_le_bytes());
+    assert!(AdmittedBatch::admit(last.to_vec().into()).is_err(), "a send stays refused");
+    sim.disk().put(log_file(0), &file).unwrap();
+    file
+}
+
+#[test]
+fn a_log_that_ends_with_a_newer_batch_is_refused_unchanged() {
+    for mark in [None, Some(0), Some(2), Some(3)] {
+        let sim = Sim::new(1);
+        let file = with_section(&sim);
+        mark.inspect(|end| manifest(&sim, [0, 0], 0, *end));
+        let files = sim.disk().files();
+        let error = sim.run(try_open(sim.platform(), small_segments())).err().unwrap();
+        assert!(matches!(error, OpenError::NewerFormat { .. }), "{mark:?}: {error}");
+        assert_eq!((sim.disk().files(), sim.disk().contents(log_file(0)).unwrap()), (files, file));
+    }
+}
+
+#[test]
+fn a_flipped_flag_is_damage_and_the_offset_of_a_newer_batch_after_it_stays_taken() {
+    let sim = Sim::new(1);
+    with_section(&sim);
+    sim.disk().flip_bit(log_file(0), LEN + 52, 0).unwrap();
+    let (log, report) = sim.run(try_open(sim.platform(), small_segments())).unwrap();
+    assert_eq!((report.row, log.bounds().end), ("damage without a mark", 3));
+}
+
+#[test]
+fn a_newer_batch_in_a_sealed_segment_is_neither_skipped_nor_counted_as_damage() {
+    let sim = Sim::new(1);
+    with_section(&sim);
+    segment(&sim, 3..4);
+    manifest(&sim, [0, 0], 3, 4);
+    sim.run(async {
+        let (log, mut policy) = (open(sim.platform(), small_segments()).await, Policy::default());
+        policy.on_gap = OnGap::Skip;
+        log.set_policy(policy);
+        assert_eq!(poll(&log, From::Offset(0), 10, 1 << 20).await.unwrap().next, 2);
+        let error = poll(&log, From::Offset(2), 1, 1).await.err().unwrap();
+        assert!(error.to_string().contains("newer format"), "{error}");
+        let scrubbed = log.scrub(0, 1 << 30).await.unwrap();
+        assert_eq!((scrubbed.damaged, scrubbed.unchecked), (0, 1));
+    });
+}

@@ -1,0 +1,276 @@
+//! Fails and crashes every step of every kind of plan, and then every step of the next start. The third start must
+//! reach the log, the damage and the evidence of an undisturbed one, and keep them through a power cut.
+//!
+//! The second start gets each kind of fault in turn. `CORELOG_SEEDS=4` gives it all of them at every step.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::time::Duration;
+
+use corelog_format::checksum::xxh3;
+use corelog_io::sim::{Fault, Image, Sim, SimPlatform, errno};
+use corelog_io::{Clock, IoOp};
+use corelog_storage::canary::{self, Canary};
+use corelog_storage::{
+    Ack, AdmittedBatch, From, Journal, MANIFEST_FILE, Place, Shared, SharedLimits,
+};
+
+use super::plan_kinds::{Start, build};
+use crate::common::*;
+
+#[derive(Debug, Clone, Copy, PartialEq)]
+enum Hit {
+    Kill,
+    PowerCut,
+    /// The operation fails once. The process is killed when the start has ended.
+    Error(i32),
+}
+
+const HITS: [Hit; 4] =
+    [Hit::Kill, Hit::PowerCut, Hit::Error(errno::EIO), Hit::Error(errno::ENOSPC)];
+
+#[derive(Debug, PartialEq)]
+struct Outcome {
+    offsets: (u64, u64),
+    /// For each offset, a hash of its message if it is served.
+    served: Vec<Option<u64>>,
+    damaged_segments: usize,
+    forks: usize,
+    /// Hashes of the quarantined files.
+    evidence: BTreeSet<u64>,
+}
+
+struct Case {
+    image: Image,
+    start: Start,
+    place: Place,
+}
+
+impl Case {
+    fn new(kind: &str) -> Case {
+        let sim = Sim::new(1);
+        let start = build(&sim, kind);
+        let place = match start {
+            Start::Journaled => Place { dir: "/p0".into(), incarnation: 10, ..place() },
+            _ => place(),
+        };
+        Case { image: sim.disk().image_of_power_cut(1), start, place }
+    }
+
+    async fn open(&self, sim: &Sim) -> Option<(Log, Shared<SimPlatform>)> {
+        let shared = Shared::new(sim.platform().clone(), SharedLimits::default());
+        let (place, config) = (self.place.clone(), small_segments());
+        if let Start::Cut(_) | Start::Widen(_) = self.start {
+            shared.open_as_replicas();
+        }
+        let opened = if let Start::Journaled = self.start {
+            let journal = Journal::new(shared.clone(), |_| {});
+            let mut recovered = journal.read(Path::new("/journal/0.journal")).await.ok()?;
+            journal.restore(10, recovered.replays.remove(&10)?);
+            Log::open_journaled(shared.clone(), journal, place, config).await
+        } else {
+            Log::open(shared.clone(), place, config).await
+        };
+        Some((opened.ok()?.0, shared))
+    }
+
+    async fn start(&self, sim: &Sim) -> Option<Log> {
+        let (log, _) = self.open(sim).await?;
+        let plan = match &self.start {
+            Start::Cut(cut) => Some(log.plan_cut(*cut).await.ok()?),
+            Start::Widen(offsets) => log.plan_holes(offsets.clone()).await.ok()?,
+            _ => None,
+        };
+        let Some(plan) = plan else { return Some(log) };
+        Some(log.cut(plan).await.ok()?.0)
+    }
+
+    /// The disk after one start for each of `hits`, at the operation with that number.
+    fn after(&self, hits: &[(u64, Hit)]) -> Result<Sim, String> {
+        let sim = Sim::from_image(1, &self.image);
+        match &self.start {
+            Start::Linked(segment) => sim.disk().hard_link(log_file(*segment)).unwrap(),
+            Start::With(fault) => drop(sim.disk().inject(fault.clone())),
+            _ => {}
+        }
+        for &(nth, hit) in hits {
+            let fault = if let Hit::Error(code) = hit { Fault::fail(code) } else { Fault::halt() };
+            let fault = sim.disk().inject(fault.from_nth(nth));
+            sim.disk().clear_trace();
+            let log = sim.run_until_halt(1 << 24, self.start(&sim));
+            let mut syncs = sim
+                .disk()
+                .trace()
+                .into_iter()
+                .skip(nth as usize - 1)
+                .map(|it| it.op == IoOp::SyncDir);
+            if syncs.next() == Some(true) && syncs.any(|is_sync| is_sync) {
+                return Err(format!("{hits:?}: a failed sync of the directory was repeated"));
+            }
+            match hit {
+                Hit::PowerCut => sim.disk().power_cut(nth),
+                _ => sim.disk().process_kill(nth),
+            }
+            sim.disk().lift(fault);
+            drop(log);
+        }
+        Ok(sim)
+    }
+
+    /// The numbers of the operations that can change the disk in the start after `hits`.
+    fn steps(&self, hits: &[(u64, Hit)]) -> Result<Vec<u64>, String> {
+        let sim = self.after(hits)?;
+        sim.disk().clear_trace();
+        sim.run(self.start(&sim)).ok_or(format!("{hits:?}: the log does not open"))?;
+        let steps = (1..).zip(sim.disk().trace()).filter(|(_, event)| match event.op {
+            IoOp::SetLen => event.at.is_some(),
+            IoOp::Open => !name(&event.path).ends_with("index"),
+            op => !matches!(op, IoOp::Read | IoOp::Close | IoOp::List | IoOp::Lock),
+        });
+        Ok(steps.map(|(nth, _)| nth).collect())
+    }
+
+    /// Starts without a fault and appends. Then the power is cut, and two seeds in three damage a manifest slot.
+    fn outcome(&self, sim: &Sim, seed: u64) -> Option<Outcome> {
+        let (log, disk, reply) = (sim.run(self.start(sim))?, sim.disk(), Reply::default());
+        let next = as_stored(
+            &batch(99, &[10]),
+            PARTITION,
+            log.bounds().end,
+            log.bounds().last_timestamp + 1_000,
+        );
+        sim.run(async {
+            log.append(
+                AdmittedBatch::admit(next).unwrap().already_stamped(),
+                Ack::Durable,
+                reply.clone(),
+            );
+            log.flush(Ack::Durable).await.ok()
+        })?;
+        reply.get()?.ok()?;
+        disk.power_cut(seed);
+        if let Some(slot) = (seed % 3).checked_sub(1) {
+            disk.flip_bit(self.place.dir.join(MANIFEST_FILE), slot * 4_096 + 20, 1).unwrap();
+        }
+        sim.run(async {
+            let (log, shared) = self.open(sim).await?;
+            sim.clock().sleep(Duration::from_millis(500)).await;
+            let (damaged_segments, offsets) =
+                (shared.damaged_segments(), (log.bounds().start, log.bounds().end));
+            log.set_visible(u64::MAX);
+            let mut served = Vec::new();
+            for offset in (offsets.0..offsets.1).filter(|at| *at < 12 || at + 1 == offsets.1) {
+                let got = poll(&log, From::Offset(offset), 1, 1).await.ok();
+                served.push(got.map(|got| xxh3(&got.batches()[0].bytes()[256..])));
+            }
+            let forks = disk.files().iter().filter(|path| name(path).ends_with("fork")).count();
+            let kept = disk
+                .files()
+                .into_iter()
+                .filter(|path| path.starts_with(self.place.dir.join("quarantine")));
+            let kept = kept
+                .filter(|path| !name(path).ends_with("tmp"))
+                .map(|path| disk.contents(path).unwrap());
+            let evidence =
+                kept.filter(|bytes| !bytes.is_empty()).map(|bytes| xxh3(&bytes)).collect();
+            Some(Outcome { offsets, served, damaged_segments, forks, evidence })
+        })
+    }
+}
+
+fn enumerate(kind: &str) -> Result<(), String> {
+    let case = Case::new(kind);
+    let expected = case.outcome(&case.after(&[])?, 0).expect("an undisturbed start succeeds");
+    let rounds =
+        std::env::var("CORELOG_SEEDS").map_or(1, |count| count.parse().unwrap()).min(HITS.len());
+    let mut seed = 0;
+    let mut check = |hits: &[(u64, Hit)]| {
+        seed += 1;
+        match case.outcome(&case.after(hits)?, seed) {
+            Some(found) if found == expected => Ok(()),
+            found => Err(format!("{hits:?}, seed {seed}:\n{found:?} is not\n     {expected:?}")),
+        }
+    };
+    let steps = case.steps(&[])?;
+    assert!(steps.len() > 3, "{kind} changes nothing");
+    for (turn, first) in steps.iter().flat_map(|nth| HITS.map(|hit| (*nth, hit))).enumerate() {
+        check(&[first])?;
+        for (step, nth) in case.steps(&[first])?.into_iter().enumerate() {
+            (0..rounds).try_for_each(|round| {
+                check(&[first, (nth, HITS[(turn / 4 + step + round) % 4])])
+            })?;
+        }
+    }
+    Ok(())
+}
+
+fn assert_converge(kinds: &[&str]) {
+    let failed =
+        kinds.iter().filter_map(|kind| Some(format!("{kind}: {}\n", enumerate(kind).err()?)));
+    let failed: String = failed.collect();
+    assert!(failed.is_empty(), "{failed}");
+}
+
+#[test]
+fn plans_that_keep_or_create_the_log() {
+    assert_converge(&[
+        "create",
+        "unmarked, blank",
+        "unmarked, rolled",
+        "never created",
+        "linked",
+        "foreign",
+        "manifest lost",
+    ]);
+}
+
+#[test]
+fn plans_that_truncate_a_tail() {
+    assert_converge(&["unmarked, torn", "unmarked, flipped", "stray", "foreign, torn"]);
+}
+
+#[test]
+fn plans_that_continue_after_damage() {
+    assert_converge(&[
+        "flipped",
+        "torn, blank",
+        "missing",
+        "unreadable",
+        "manifest lost, flipped",
+        "foreign, stray",
+    ]);
+}
+
+#[test]
+fn plans_that_complete_an_interrupted_change() {
+    assert_converge(&["trimmed", "swap", "swap, first missing", "cut.tmp", "unlink.tmp"]);
+}
+
+#[test]
+fn plans_that_follow_the_bucket() {
+    assert_converge(&["bucket ahead", "unmarked, first missing, first published"]);
+}
+
+#[test]
+fn plans_that_use_the_journal() {
+    assert_converge(&["restore", "proven", "replay after a gap"]);
+}
+
+#[test]
+fn plans_that_move_the_end() {
+    assert_converge(&["truncate", "flipped, truncate at 4", "reset", "trimmed, widen"]);
+}
+
+#[test]
+fn each_safeguard_is_missed_when_it_is_removed() {
+    for (removed, kind) in [
+        (Canary::NoLatch, "flipped"),
+        (Canary::OneSlot, "truncate"),
+        (Canary::OneSlot, "trimmed"),
+        (Canary::LateEvidence, "flipped"),
+    ] {
+        canary::set(Some(removed));
+        assert!(enumerate(kind).is_err(), "{removed:?} is not caught by {kind}");
+    }
+    canary::set(None);
+}

@@ -1,0 +1,126 @@
+//! Eviction and its leftovers never cost a sound batch.
+
+use corelog_storage::{From, OnGap, Policy};
+
+use super::*;
+use crate::common::{as_stored, index_file, log_file, logs, poll};
+
+/// The offsets that a consumer gets if it skips damage.
+async fn served(node: &Node) -> Vec<u64> {
+    let (mut policy, mut offsets, mut next) = (Policy::default(), Vec::new(), 0);
+    policy.on_gap = OnGap::Skip;
+    node.log.set_policy(policy);
+    while next < node.log.bounds().end {
+        let got = poll(&node.log, From::Offset(next), u32::MAX, 1 << 20).await.unwrap();
+        offsets.extend(
+            got.batches()
+                .iter()
+                .flat_map(|it| it.first_offset()..it.header().end_offset().unwrap()),
+        );
+        next = got.next;
+    }
+    offsets
+}
+
+/// Evicts three segments and closes. Returns the key and the bytes of the second.
+async fn evicted(world: &World) -> (String, Vec<u8>) {
+    world.with_segments(3).await.0.log.close().await.unwrap();
+    let key = world.key(1, FileKind::Log);
+    (key.clone(), world.object(&key))
+}
+
+fn flip(world: &World, key: &str) {
+    let mut bytes = world.object(key);
+    bytes[3_000] ^= 1;
+    world.store.with(|objects| objects.insert(key.to_owned(), bytes.into()));
+}
+
+#[test]
+fn a_file_that_is_put_back_replaces_its_lost_object_before_any_poll_skips() {
+    for damage in [World::remove, flip] {
+        let world = World::new();
+        world.sim.run(async {
+            let (key, bytes) = evicted(&world).await;
+            damage(&world, &key);
+            world.sim.disk().put(log_file(10), &bytes).unwrap();
+            let node = world.start().await;
+            assert_eq!(served(&node).await, Vec::from_iter(0..30));
+            world.sleep(10).await;
+            assert_eq!(world.object(&world.key(1, FileKind::Log)), bytes);
+            assert_eq!((logs(&world.sim), node.stats().damaged_objects), (vec![30], 0));
+        });
+    }
+}
+
+#[test]
+fn a_leftover_of_eviction_stays_until_its_object_is_verified() {
+    let world = World::new();
+    world.sim.run(async {
+        let (_, bytes) = evicted(&world).await;
+        world.sim.disk().put(log_file(10), &bytes).unwrap();
+        let node = world.start().await;
+        world.take_down(Duration::ZERO);
+        world.sleep(10).await;
+        assert_eq!(logs(&world.sim), [10, 30]);
+        world.bring_up();
+        world.sleep(20).await;
+        assert_eq!((logs(&world.sim), node.stats().uploaded_segments), (vec![30], 0));
+    });
+}
+
+#[test]
+fn a_file_of_another_history_is_kept_and_not_served() {
+    let world = World::new();
+    world.sim.run(async {
+        world.remove(&evicted(&world).await.0);
+        world
+            .sim
+            .disk()
+            .put(log_file(10), &as_stored(&batch(1, &[5; 10]), PARTITION, 10, 77))
+            .unwrap();
+        let node = world.start().await;
+        assert_eq!(served(&node).await, Vec::from_iter((0..10).chain(20..30)));
+        world.sleep(10).await;
+        assert_eq!((logs(&world.sim), node.stats().damaged_objects), (vec![10, 30], 1));
+    });
+}
+
+#[test]
+fn a_damaged_object_is_remembered_across_a_restart() {
+    let world = World::new();
+    world.sim.run(async {
+        flip(&world, &evicted(&world).await.0);
+        for is_polled in [true, false, false] {
+            let node = world.start().await;
+            assert!(!is_polled || served(&node).await.len() == 28);
+            world.sleep(5).await;
+            assert_eq!(node.stats().damaged_objects, 1);
+            node.log.close().await.unwrap();
+        }
+    });
+}
+
+#[test]
+fn without_an_index_the_bucket_serves_what_the_disk_served_after_a_damaged_header() {
+    // One byte of the header, or the header and the frames after it.
+    for len in [1, 1_000] {
+        let mut world = World::keeping();
+        let expected = Vec::from_iter((0..2).chain(4..80));
+        world.sim.run(async {
+            let node = world.open().await;
+            world.segment(&node, &mut Model::default(), 40, 20_000).await;
+            node.log.close().await.unwrap();
+            world.sim.disk().overwrite(log_file(0), 40_352 + 100, &vec![1; len]).unwrap();
+            world.sim.disk().delete(index_file(0)).unwrap();
+            let node = world.open().await;
+            assert_eq!(served(&node).await, expected);
+            node.log.close().await.unwrap();
+        });
+        world.config.local_bytes = 0;
+        world.sim.run(async {
+            let node = world.start().await;
+            world.sleep(10).await;
+            assert_eq!((logs(&world.sim), served(&node).await), (vec![80], expected));
+        });
+    }
+}
