@@ -1,0 +1,83 @@
+//! A batch with a valid producer section is reported as a newer format, and is never repaired.
+
+use std::fs;
+
+use corelog_format::checksum::xxh3;
+
+use crate::support::{Scratch, Segment, dump, with_path};
+
+/// Two plain batches, and a third with a producer section.
+fn with_section() -> Segment {
+    let mut segment = Segment::new(0, 0, &[1, 1, 1]);
+    let last = &mut segment.bytes[segment.batches[2].clone()];
+    (last[52], last[56], last[64], last[68]) = (1, 7, 8, 9);
+    let sum =
+        xxh3(&[&last[..40], &last[48..53], &last[56..66], &last[68..72], &last[256..264]].concat());
+    last[40..48].copy_from_slice(&sum.to_le_bytes());
+    segment
+}
+
+#[test]
+fn every_command_reports_a_newer_format_and_no_damage() {
+    let segment = with_section();
+    for mark in [None, Some(segment.bytes.len())] {
+        let scratch = Scratch::new();
+        let log = segment.write(&scratch, "p");
+        if let Some(mark) = mark {
+            scratch.file("p/manifest", &segment.manifest_at(mark));
+        }
+        let newer = scratch.file("extracted", &segment.bytes[segment.batches[2].clone()]);
+        for command in
+            ["verify", "verify --no-mmap", "show", "show --reverse", "ls", "stats", "extract"]
+        {
+            for path in [&log, log.parent().unwrap(), &newer] {
+                let ran = dump(with_path(&Vec::from_iter(command.split(' ')), path));
+                assert!(
+                    ran.code == Some(2) && ran.err.contains("newer format"),
+                    "{command}: {ran:?}"
+                );
+                let text = [ran.out, ran.err].concat().to_lowercase();
+                let text = text.replace("0 torn", "").replace("0 corrupt", "");
+                for word in ["torn", "corrupt", "damage", "invalid", "broken"] {
+                    assert!(!text.contains(word), "{command}: {text}");
+                }
+            }
+        }
+    }
+}
+
+#[test]
+fn a_repair_changes_nothing_even_after_a_damaged_batch() {
+    let damages: [fn(&mut [u8]); 4] =
+        [|_| {}, |batch| batch[310] ^= 1, |batch| batch[52] ^= 1, |batch| batch.fill(0)];
+    for (kind, damage) in damages.into_iter().enumerate() {
+        for (damaged, has_manifest) in [(0, false), (1, false), (0, true), (1, true)] {
+            let (scratch, mut segment) = (Scratch::new(), with_section());
+            damage(&mut segment.bytes[segment.batches[damaged].clone()]);
+            segment.write(&scratch, "p");
+            if has_manifest {
+                scratch.file("p/manifest", &segment.manifest_at(segment.bytes.len()));
+            }
+            let dir = scratch.path().join("p");
+            let files = || {
+                let paths = fs::read_dir(&dir).unwrap().map(|entry| entry.unwrap().path());
+                let mut files = Vec::from_iter(paths.map(|path| (fs::read(&path).ok(), path)));
+                files.sort();
+                files
+            };
+            let (before, ran) = (files(), dump(with_path(&["repair", "--apply"], &dir)));
+            assert!(files() == before, "damage {kind} in batch {damaged}: {ran:?}");
+            assert!(ran.expect(2).err.contains("newer format"));
+        }
+    }
+}
+
+#[test]
+fn a_section_that_does_not_verify_is_damage() {
+    let (scratch, mut segment) = (Scratch::new(), with_section());
+    segment.bytes[segment.batches[2].start + 56] ^= 1;
+    let log = segment.write(&scratch, "p");
+    for command in ["verify", "show", "ls"] {
+        assert!(!dump(with_path(&[command], &log)).expect(1).err.contains("newer format"));
+    }
+}

@@ -1,0 +1,140 @@
+//! The search of a streamed segment for the batches after damage.
+
+use std::ops::Range;
+
+use corelog_format::tier::{Found, Walk};
+use corelog_format::{
+    BATCH_BYTES_MAX, BATCH_HEADER_LEN, BatchBuilder, FRAME_HEADER_LEN, IndexEntry, Message, admit,
+};
+
+/// The headers of a batch and of its first frame. Without both, only a search finds the next batch.
+const HEADERS: usize = BATCH_HEADER_LEN + FRAME_HEADER_LEN;
+
+fn stamped(offset: u64, payload: &[u8]) -> Vec<u8> {
+    let mut batch = BatchBuilder::build([Message::new(payload)]).unwrap();
+    let header = admit(&batch).unwrap().stamp(1, offset, offset + 1);
+    batch[..BATCH_HEADER_LEN].copy_from_slice(&header);
+    batch
+}
+
+fn batches(offsets: Range<u64>) -> Vec<u8> {
+    offsets.flat_map(|offset| stamped(offset, &vec![7; 90 * offset as usize])).collect()
+}
+
+/// Walks the offsets below `end`. The result must cover them, and be the same for every size of chunks.
+fn walk(log: &[u8], end: u64, hints: &[IndexEntry], chunks: &[usize]) -> Vec<Found> {
+    let in_chunks = |len| {
+        let mut found = Vec::new();
+        let mut walk = Walk::new(1, 0..end, 0..log.len() as u64, hints.to_vec());
+        log.chunks(len).for_each(|chunk| walk.feed(chunk, &mut |it| found.push(it)));
+        walk.finish(&mut |it| found.push(it));
+        found
+    };
+    let whole = in_chunks(log.len());
+    for len in chunks {
+        assert_eq!(in_chunks(*len), whole, "chunks of {len}");
+    }
+    let reached = whole.iter().try_fold(0, |next, found| match found {
+        Found::Batch(header, _) => (header.base_offset == next).then_some(next + 1),
+        Found::Lost(lost) => (lost.offsets.start == next).then_some(lost.offsets.end),
+    });
+    assert_eq!(reached, Some(end), "{whole:?}");
+    whole
+}
+
+fn lost(found: &[Found]) -> Vec<(u64, u64)> {
+    let offsets = |found: &Found| match found {
+        Found::Lost(lost) => Some((lost.offsets.start, lost.offsets.end)),
+        Found::Batch(..) => None,
+    };
+    found.iter().filter_map(offsets).collect()
+}
+
+#[test]
+fn the_result_is_the_same_for_any_chunking() {
+    let sound = batches(0..12);
+    let hint =
+        IndexEntry { base_offset: 6, base_timestamp: 7, position: batches(0..6).len() as u64 };
+    for at in (0..sound.len()).step_by(61) {
+        for (len, byte) in [(1, 0xff), (HEADERS, 0), (700, 0xa5), (5_000, 0)] {
+            let mut log = sound.clone();
+            log[at..sound.len().min(at + len)].fill(byte);
+            log[at * 7 % sound.len()] ^= 1;
+            // Preallocated space.
+            log.resize(sound.len() + at % 3 * 200, 0);
+            for hints in [&[][..], &[hint]] {
+                walk(&log, 12, hints, &[1, 47, 255, 256, 257, 4_096, at + 1]);
+            }
+        }
+    }
+}
+
+#[test]
+fn a_search_without_an_index_reaches_the_end_of_a_long_segment() {
+    let (payload, end) = (vec![7; 1 << 20], (BATCH_BYTES_MAX >> 20) + 8);
+    for zeroed in [BATCH_HEADER_LEN, HEADERS] {
+        let len = end * (HEADERS + payload.len()) as u64;
+        let (mut walk, mut found) = (Walk::new(1, 0..end, 0..len, Vec::new()), Vec::new());
+        for offset in 0..end {
+            let mut batch = stamped(offset, &payload);
+            if offset == 1 {
+                batch[..zeroed].fill(0);
+            }
+            if offset == end - 1 {
+                assert_eq!(
+                    found.len() as u64,
+                    offset,
+                    "a run longer than any payload is not held back"
+                );
+            }
+            batch.chunks(300_000).for_each(|chunk| walk.feed(chunk, &mut |it| found.push(it)));
+        }
+        walk.finish(&mut |it| found.push(it));
+        assert_eq!((lost(&found), found.len() as u64), (vec![(1, 2)], end));
+    }
+}
+
+/// Zeroes the headers of batch 1, whose payload has batches with the `embedded` offsets and then `padding`.
+fn assert_skips(embedded: Range<u64>, padding: &[u8]) {
+    let payload = [&[7; 2_000][..], &batches(embedded.clone()), padding].concat();
+    let sound = [batches(0..1), stamped(1, &payload), batches(2..6)].concat();
+    for zeroed in [BATCH_HEADER_LEN, HEADERS] {
+        let mut log = sound.clone();
+        log[batches(0..1).len()..][..zeroed].fill(0);
+        let found = walk(&log, 6, &[], &[1, 300]);
+        assert_eq!(lost(&found), [(1, 2)], "{embedded:?}");
+        assert_eq!(found[2..], walk(&sound, 6, &[], &[])[2..], "{embedded:?}");
+    }
+}
+
+#[test]
+fn a_batch_inside_a_payload_is_not_reported() {
+    for embedded in [0..1, 1..2, 2..3, 2..5, 2..6, 5..6, 9..10] {
+        assert_skips(embedded.clone(), &[]);
+        assert_skips(embedded, &[7; 300]);
+    }
+}
+
+#[test]
+#[ignore = "known fault: a run inside a payload counts once it reaches the last offset"]
+fn zeros_inside_a_payload_are_not_taken_for_the_end_of_the_segment() {
+    assert_skips(5..6, &[0; 300]);
+}
+
+#[test]
+#[ignore = "known fault: a run inside a payload counts once it reaches the last offset"]
+fn batches_inside_a_payload_that_pass_the_last_offset_do_not_end_the_search() {
+    assert_skips(4..8, &[]);
+}
+
+/// Each false batch has a frame of 8 MiB to hash. Checking all of them would hash half a tebibyte.
+#[test]
+fn many_false_headers_do_not_stall_the_search() {
+    let mut log = stamped(1, &vec![7; 8 << 20])[..HEADERS].repeat(100_000);
+    let hint = IndexEntry { base_offset: 2, base_timestamp: 3, position: log.len() as u64 };
+    log.extend(batches(2..6));
+    let began = std::time::Instant::now();
+    assert_eq!(lost(&walk(&log, 6, &[hint], &[4_096])), [(0, 2)]);
+    walk(&log, 6, &[], &[]);
+    assert!(began.elapsed().as_secs() < 30, "{:?}", began.elapsed());
+}

@@ -1,0 +1,104 @@
+//! Sequences of disk faults around a start that the simulator has found.
+
+use std::time::Duration;
+
+use corelog_io::sim::{Fault, Rng, Sim, errno};
+use corelog_io::{Clock, IoOp};
+use corelog_storage::{Ack, From, LogConfig, OpenError};
+
+use super::plan_kinds::build;
+use crate::common::*;
+
+/// Opens the log as each of several power cuts would leave it.
+fn after_power_cuts(sim: &Sim, check: impl AsyncFn(Log)) {
+    for seed in 0..16 {
+        let sim = Sim::from_image(seed, &sim.disk().image_of_power_cut(seed));
+        sim.run(async { check(open(sim.platform(), small_segments()).await).await });
+    }
+}
+
+#[test]
+fn a_failed_retry_does_not_reset_stored_offsets() {
+    let sim = Sim::new(1);
+    sim.run(async {
+        let log = log_of(&sim, 5).await;
+        log.store_offset(consumer(1), 3, Ack::Durable).await.unwrap();
+        log.close().await.unwrap();
+        let fail = |code, op| {
+            sim.disk().inject(Fault::fail(code).of(op).on("consumer_offsets").for_ever())
+        };
+        let (opens, reads) = (fail(errno::EMFILE, IoOp::Open), fail(errno::EIO, IoOp::Read));
+        let log = open(sim.platform(), small_segments()).await;
+        for fault in [opens, reads] {
+            assert!(sim.disk().hits(fault) > 0);
+            log.consumer_offset(consumer(1)).expect_err("the offsets are unknown");
+            sim.disk().lift(fault);
+            sim.clock().sleep(Duration::from_secs(2)).await;
+        }
+        assert_eq!(log.consumer_offset(consumer(1)).unwrap(), Some(3));
+    });
+}
+
+#[test]
+fn a_stored_offset_survives_an_earlier_failed_sync_of_its_directory() {
+    let sim = Sim::new(1);
+    sim.run(async {
+        let log = log_of(&sim, 5).await;
+        log.flush(Ack::Durable).await.unwrap();
+        sim.disk().inject(Fault::fail(errno::EIO).of(IoOp::SyncDir));
+        log.store_offset(consumer(1), 1, Ack::Durable).await.unwrap_err();
+        let (log, _) = log.reopen().await.unwrap();
+        assert_eq!(log.consumer_offset(consumer(1)).unwrap(), Some(1), "the file is visible");
+        log.store_offset(consumer(1), 3, Ack::Durable).await.unwrap();
+    });
+    after_power_cuts(&sim, async |log| {
+        assert_eq!(log.consumer_offset(consumer(1)).unwrap(), Some(3))
+    });
+}
+
+/// If the log opened without the rewrite, its polls would end at the mark.
+#[test]
+fn a_full_disk_hides_no_batch_of_a_synced_topic() {
+    let (sim, config) = (Sim::new(1), LogConfig { enforce_fsync: true, ..small_segments() });
+    let model = filled_and_killed(&sim, config.clone(), &[100; 3]);
+    let full = sim.disk().inject(Fault::fail(errno::ENOSPC).of(IoOp::Write).on(".log").for_ever());
+    sim.run(async {
+        let end = try_open(sim.platform(), config.clone()).await.map(|(log, _)| log.readable_end());
+        assert!(matches!(&end, Err(OpenError::Io(error)) if error.is_full()), "{end:?}");
+    });
+    sim.disk().process_kill(1);
+    sim.disk().lift(full);
+    sim.run(async { model.check_all(&open(sim.platform(), config).await, &mut Rng::new(1)).await });
+}
+
+#[test]
+fn a_segment_whose_name_recovery_failed_to_sync_is_created_again() {
+    for kind in ["never created", "missing"] {
+        for code in [errno::ENOSPC, errno::EIO] {
+            let mut was_visible = false;
+            for nth in 1.. {
+                let sim = Sim::new(nth);
+                build(&sim, kind);
+                let fault = sim.disk().inject(Fault::fail(code).of(IoOp::SyncDir).from_nth(nth));
+                drop(sim.run(try_open(sim.platform(), small_segments())));
+                if sim.disk().hits(fault) == 0 {
+                    break;
+                }
+                sim.disk().process_kill(nth);
+                was_visible |= sim.disk().exists(log_file(6));
+                sim.run(async {
+                    let log = open(sim.platform(), small_segments()).await;
+                    assert_eq!(
+                        append_wait(&log, &batch(6, &[10]), Ack::Durable).await.base_offset,
+                        6
+                    );
+                });
+                after_power_cuts(&sim, async |log| {
+                    let got = poll(&log, From::Offset(6), 1, 1).await.map(|got| got.messages);
+                    assert!(matches!(got, Ok(1)), "{kind}, error {code} in sync {nth}: {got:?}");
+                });
+            }
+            assert!(was_visible, "{kind}: no sync failed after the segment was created");
+        }
+    }
+}

@@ -1,0 +1,184 @@
+//! Combinations of outdated manifests, damage and crashes that the simulator has found.
+
+use std::path::PathBuf;
+
+use corelog_format::tier::MANIFEST_COPY_FILE;
+use corelog_io::IoOp;
+use corelog_io::sim::Fault;
+use corelog_storage::{From, MANIFEST_FILE, PollError};
+
+use super::damage::change;
+use super::*;
+use crate::common::{log_file, logs, poll};
+
+fn local_copy() -> PathBuf {
+    place().dir.join(MANIFEST_COPY_FILE)
+}
+
+fn store_manifest(world: &World, manifest: &RemoteManifest) {
+    change(world, &manifest_key(3), |bytes| *bytes = manifest.encode());
+}
+
+/// Keeps the next repair from finishing before a poll needs it.
+fn delay_repair(world: &World) {
+    world.sim.disk().inject(Fault::delay(Duration::from_secs(2)).of(IoOp::Write).on("repair.tmp"));
+}
+
+/// A closed log with three evicted segments.
+fn evicted() -> (World, Model) {
+    let world = World::new();
+    let model = world.sim.run(world.published());
+    assert_eq!(logs(&world.sim), [30]);
+    (world, model)
+}
+
+/// The same after the second object was replaced. The local copy and the returned manifest list the old one.
+fn with_replaced_object() -> (World, Model, RemoteManifest) {
+    let mut world = World::keeping();
+    let (model, older) = (world.sim.run(world.published()), world.manifest());
+    world.remove(&world.key(1, FileKind::Log));
+    world.config.local_bytes = 0;
+    world.sim.run(async {
+        let node = world.start().await;
+        world.sleep(20).await;
+        node.log.close().await.unwrap();
+    });
+    assert_eq!(logs(&world.sim), [30]);
+    assert_ne!(world.manifest().segments[1], older.segments[1]);
+    world.sim.disk().put(local_copy(), &older.encode()).unwrap();
+    (world, model, older)
+}
+
+#[test]
+fn a_poll_of_a_replaced_object_waits_until_a_lost_manifest_is_rebuilt() {
+    let (world, model, _) = with_replaced_object();
+    world.remove(&manifest_key(3));
+    // Without a claim, nothing reads the bucket before the poll does.
+    world.sim.run(async { world.open().await.check(&model).await });
+}
+
+#[test]
+fn a_replaced_object_that_two_outdated_manifests_list_is_not_reported_as_lost() {
+    let (world, model, older) = with_replaced_object();
+    store_manifest(&world, &older);
+    world.sim.run(async {
+        let node = world.open().await;
+        node.check(&model).await;
+        assert_eq!(node.log.stats().corrupt_reads, 0);
+    });
+}
+
+/// The manifest is from before a rebuild adopted those objects.
+#[test]
+fn evicted_objects_of_an_earlier_generation_outlive_an_outdated_manifest() {
+    let (world, model) = evicted();
+    let mut outdated = world.manifest();
+    let unlisted = outdated.segments.split_off(1);
+    outdated.generation = unlisted[0].generation + 1;
+    store_manifest(&world, &outdated);
+    world.sim.disk().delete(local_copy()).unwrap();
+    world.sim.run(async {
+        let node = world.start().await;
+        world.sleep(20).await;
+        node.check(&model).await;
+    });
+    assert_eq!(world.manifest().segments[1..], unlisted);
+}
+
+/// The manifest is from before a rebuild kept the earlier upload and deleted the later one.
+#[test]
+fn an_earlier_upload_replaces_a_missing_one_that_an_outdated_manifest_lists() {
+    for is_copy_outdated in [false, true] {
+        let (world, model) = evicted();
+        let (mut outdated, uploaded) = (world.manifest(), world.manifest().segments);
+        outdated.segments[1].attempt += 100;
+        store_manifest(&world, &outdated);
+        if is_copy_outdated {
+            world.sim.disk().put(local_copy(), &outdated.encode()).unwrap();
+        }
+        world.sim.run(async {
+            let node = world.start().await;
+            world.sleep(20).await;
+            node.check(&model).await;
+        });
+        assert_eq!(world.manifest().segments, uploaded);
+    }
+}
+
+/// Such a trim leaves no files that show the next start that it was interrupted.
+#[test]
+fn an_interrupted_trim_of_evicted_segments_is_durable_once_it_is_visible() {
+    let mut visible = 0;
+    // The seed decides which sectors of the interrupted write land, and which survive.
+    for seed in 0..32 {
+        let world = World::new();
+        let (sim, disk) = (&world.sim, world.sim.disk());
+        let (node, _) = sim.run(world.with_segments(2));
+        disk.inject(Fault::halt().of(IoOp::Write).on(format!("/{MANIFEST_FILE}")));
+        assert!(sim.run_until_halt(1 << 24, async { node.log.trim(10).await }).is_none());
+        disk.process_kill(seed);
+        drop(node);
+        let start = sim.run(world.open()).log.watermarks().start();
+        visible += u32::from(start == 10);
+        disk.power_cut(seed + 100);
+        assert_eq!(sim.run(world.open()).log.watermarks().start(), start, "seed {seed}");
+    }
+    assert!(visible > 0);
+}
+
+#[test]
+fn a_repair_outlasts_store_errors_before_the_manifest_is_read() {
+    let world = World::keeping();
+    world.sim.run(async {
+        let model = world.published().await;
+        world.sim.disk().flip_bit(log_file(10), 3_000, 0).unwrap();
+        let requests = world.fail(StoreOp::GetRange, StoreFault::Fail(Duration::ZERO), 3);
+        let node = world.open().await;
+        node.check(&model).await;
+        world.sleep(2).await;
+        assert!(requests.get() > 3);
+        assert_eq!((node.log.stats().repaired_segments, node.log.stats().repair_errors), (1, 0));
+    });
+}
+
+/// The lost segment is the last that was adopted without a manifest, so it may hold any timestamp. The bucket
+/// ends with it, and the batch after it is too old as well.
+#[test]
+fn a_lookup_by_time_past_a_lost_segment_serves_nothing_older() {
+    let mut world = World::keeping();
+    world.sim.run(world.published());
+    world.sim.disk().delete(place().dir.join(MANIFEST_FILE)).unwrap();
+    world.config.seal_after = None;
+    let last = world.sim.run(async {
+        let node = world.start().await;
+        let last = append_wait(&node.log, &batch(30, &[10]), Ack::Durable).await;
+        node.log.close().await.unwrap();
+        last
+    });
+    assert_eq!(world.manifest().end(), last.base_offset);
+    world.sim.disk().delete(log_file(20)).unwrap();
+    delay_repair(&world);
+    world.sim.run(async {
+        let (node, from) = (world.start().await, From::Timestamp(last.base_timestamp + 1));
+        assert_eq!(logs(&world.sim), [0, 10, 30]);
+        let served = poll(&node.log, from, 1, 1).await.map(|got| got.messages);
+        assert!(node.log.stats().corrupt_reads > 0, "the lookup has met the loss");
+        assert!(matches!(served, Ok(0) | Err(PollError::Corrupt { .. })), "{served:?}");
+        world.sleep(20).await;
+        assert_eq!(poll(&node.log, from, 1, 1).await.unwrap().messages, 0);
+    });
+}
+
+#[test]
+fn a_lookup_by_time_passes_a_damaged_file_and_the_damaged_object_after_it() {
+    let world = World::keeping();
+    world.sim.run(async {
+        let wanted = world.published().await.batches[5].1;
+        world.sim.disk().flip_bit(log_file(0), 3_000, 0).unwrap();
+        change(&world, &world.key(1, FileKind::Log), |log| log[1_000] ^= 1);
+        delay_repair(&world);
+        let node = world.start().await;
+        let got = poll(&node.log, From::Timestamp(wanted.base_timestamp), 1, 1).await.unwrap();
+        assert_eq!((got.next, node.log.stats().repaired_segments), (wanted.base_offset + 1, 1));
+    });
+}
