@@ -1,4 +1,4 @@
-//! What the engine asks of the node: to decide on retention, and for the peers' copies of damaged batches.
+//! What the engine asks of the node: to decide on retention, and for other copies of damaged batches.
 
 use std::pin::Pin;
 use std::sync::{Arc, Weak};
@@ -68,9 +68,10 @@ async fn read(node: &Running, incarnation: u64, offset: u64) -> Result<Bytes, So
     let life = life.ok_or(SourceError::Deleted)?;
     // Above this, the peers may have committed other batches than this node's entries name.
     let committed = store.with_track(life, |track| track.committed);
-    if offset >= committed || store.peers.ids().is_empty() {
+    if offset >= committed {
         return Err(SourceError::Behind);
     }
+    let has_peers = !store.peers.ids().is_empty();
     loop {
         match store.peers.read(&Query::Committed(life, offset)).await {
             Ok(bytes) => {
@@ -78,7 +79,10 @@ async fn read(node: &Running, incarnation: u64, offset: u64) -> Result<Bytes, So
                     whole_batches(bytes.clone()).take_while(|(it, _)| it.base_offset < committed);
                 return Ok(bytes.slice(..wanted.map(|(_, batch)| batch.len()).sum::<usize>()));
             }
-            Err(SourceError::Behind) if began.elapsed() < APPLY_TIME => {}
+            Err(_) if let Some(own) = store.quarantined_committed(life, offset).await => {
+                return Ok(own.into_iter().flat_map(|(_, batch)| batch).collect());
+            }
+            Err(SourceError::Behind) if has_peers && began.elapsed() < APPLY_TIME => {}
             Err(why) => return Err(why),
         }
         tokio::time::sleep(APPLY_TIME / 10).await;

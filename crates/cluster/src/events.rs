@@ -78,7 +78,7 @@ pub(crate) fn state_repaired(what: &str) {
     warn!(name: "state_repaired", target: TARGET, { what }, "a damaged file of the cluster was rewritten; check the disk");
 }
 
-pub(crate) fn salvage_failed(path: &Path, error: &dyn Display) {
+pub(crate) fn salvage_failed(path: &Path, error: &std::io::Error) {
     warn!(name: "salvage_failed", target: TARGET, { path = %path.display(), %error }, "quarantined batches were not put back, and need a peer's copy");
 }
 

@@ -23,8 +23,8 @@ const LAG_BYTES: u64 = 64 << 20;
 
 pub(crate) const FULL: &str = "the disk is nearly full, so this node accepts no sends";
 pub(crate) const SUSPECT: &str = "this node is suspect: it may have lost entries, and does not vote until it has caught up \
-    with a leader. Start the nodes that are down; if no majority is free of this mark, run `--cluster force-init` on the \
-    most current node";
+    with a leader. An election needs a running majority without this mark; if there can be none, run \
+    `--cluster force-init` on the most current node";
 
 /// This node's report for a peer that has applied the entries below `applied`.
 pub(crate) fn report(node: &Running, applied: u64) -> Report {

@@ -157,6 +157,8 @@ pub use api::client::Client;
 pub use api::context::ShardContext;
 pub use api::engine::Engine;
 pub use api::poll::Poll;
+#[doc(hidden)]
+pub use data_dir::{quarantine::Quarantine, replace_file};
 pub use limits::Limits;
 pub use runtime::Pinning;
 pub use topic::{TopicConfig, TopicUpdate};

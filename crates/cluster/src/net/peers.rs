@@ -191,7 +191,8 @@ impl Peers {
         let rank = |why: &SourceError| match why {
             SourceError::Behind if matches!(query, Query::Committed(..)) => 0,
             SourceError::Damaged | SourceError::Deleted => 1,
-            _ => 2,
+            SourceError::Unavailable(_) => 2,
+            _ => 3,
         };
         Err(refusals.into_iter().min_by_key(rank).unwrap_or(SourceError::Behind))
     }

@@ -1,9 +1,8 @@
 //! The applied state at one index, without the messages: the file `checkpoint`, and Raft's snapshot.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File};
-use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use std::fs;
+use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -97,16 +96,10 @@ impl Checkpoint {
         if let Some(starts) = &self.starts {
             body = postcard::to_extend(starts, body).map_err(io::Error::other)?;
         }
-        for name in NAMES {
-            let new = dir.join(format!("{name}.new"));
-            let mut file =
-                File::options().write(true).create(true).truncate(true).mode(0o600).open(&new)?;
-            file.write_all(&checkpoint_header(self.level() as u32, &body))?;
-            file.write_all(&body)?;
-            file.sync_all()?;
-            fs::rename(&new, dir.join(name))?;
-        }
-        File::open(dir)?.sync_all()
+        let bytes = [&checkpoint_header(self.level() as u32, &body)[..], &body].concat();
+        let replace =
+            |name| corelog::replace_file(&dir.join(name), &format!("{name}.new"), &bytes, 0o600);
+        NAMES.into_iter().try_for_each(replace)
     }
 
     /// Makes it the applied state.

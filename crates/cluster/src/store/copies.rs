@@ -69,6 +69,13 @@ impl Store {
         }
     }
 
+    /// Reads from the committed `offset`, out of this node's partition or its quarantine.
+    async fn read_own(&self, life: Life, offset: u64, bytes: usize) -> io::Result<Fetched> {
+        let local = self.read_local(life, offset, bytes).await?;
+        let Fetched::Missing(_) = local else { return Ok(local) };
+        Ok(self.quarantined_committed(life, offset).await.map_or(local, Fetched::Batches))
+    }
+
     /// Reads about `bytes` from the committed `offset`, out of any sound copy.
     pub(crate) async fn read_committed(
         &self,
@@ -80,7 +87,7 @@ impl Store {
         if offset < start {
             return Ok(Fetched::Deleted(start));
         }
-        let local = self.read_local(life, offset, bytes).await;
+        let local = self.read_own(life, offset, bytes).await;
         if matches!(local, Ok(Fetched::Missing(_)) | Err(_)) {
             let found = self.peers.read(&Query::Committed(life, offset)).await;
             let batches: Vec<_> = whole_batches(found.unwrap_or_default()).collect();
@@ -97,7 +104,7 @@ impl Store {
         if offset >= committed {
             return Response::Behind;
         }
-        respond(self.read_local(life, offset, RESPONSE_BYTES).await, |header| {
+        respond(self.read_own(life, offset, RESPONSE_BYTES).await, |header| {
             header.base_offset < committed
         })
     }
@@ -114,9 +121,10 @@ impl Store {
             return Response::Batches(body);
         }
         let has_entry = held.is_some() || index < self.state().next_to_apply();
-        match respond(self.read_local(wanted.life, wanted.base, 1).await, |header| {
-            wanted.is(header)
-        }) {
+        let local = self.read_local(wanted.life, wanted.base, 1).await;
+        match respond(local, |header| wanted.is(header)) {
+            found @ Response::Batches(_) => found,
+            _ if let Some(body) = self.quarantined_batch(wanted).await => Response::Batches(body),
             Response::Damaged | Response::Deleted if !has_entry => Response::Behind,
             response => response,
         }

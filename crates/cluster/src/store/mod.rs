@@ -15,7 +15,7 @@
 //! | `replay` | reads the entry log at a start, and decides whether damage has cost entries |
 //! | `suspect` | a node that may have lost entries |
 //! | `recover` | makes the partitions match the entry log at a start |
-//! | `salvage` | puts back sound batches from quarantine |
+//! | `salvage` | proves quarantined batches, for this node and its peers |
 //! | `shortened` | keeps the evidence of damage across an interrupted start |
 //! | `found` | makes the node a cluster of one |
 //! | `calls` | retries of engine calls |
@@ -92,6 +92,7 @@ pub(crate) struct Inner {
     /// Held while calls that change the entry log, a partition or the catalog are made, to order them.
     disk: tokio::sync::Mutex<Wal>,
     wal: Client,
+    quarantine: Arc<tokio::sync::Mutex<corelog::Quarantine>>,
     /// Held while the checkpoint file is replaced.
     saving: tokio::sync::Mutex<()>,
     /// As it is stored.

@@ -20,6 +20,8 @@ use crate::net::peers::Query;
 const REQUEST_BYTES: usize = 1 << 20;
 /// How long a leader waits for the commit of an entry whose batch it cannot find.
 const COMMIT_TIME: Duration = Duration::from_secs(2);
+const NO_COPY: &str = "no other node has it; if the others cannot elect a leader, run \
+    `--cluster force-init` on the most current node";
 
 impl RaftLogReader<Types> for Store {
     async fn try_get_log_entries<R>(&mut self, range: R) -> io::Result<Vec<Entry>>
@@ -76,7 +78,7 @@ impl RaftLogReader<Types> for Store {
 }
 
 impl Store {
-    /// The bytes of the batch of the entry `id`, from its partition or a peer; `None` to send it hollow.
+    /// The bytes of the batch of the entry `id`, from this node or a peer; `None` to send it hollow.
     async fn referenced(&self, id: LogId, batch: &Batch) -> io::Result<Option<Bytes>> {
         let began = Instant::now();
         loop {
@@ -85,13 +87,14 @@ impl Store {
                     return Ok(Some(found.swap_remove(0).1));
                 }
                 Ok(Fetched::Deleted(start)) if start >= batch.end.offset => return Ok(None),
+                _ if let Some(body) = self.quarantined_batch(batch).await => return Ok(Some(body)),
                 _ => {}
             }
             let found = self.peers.read(&Query::Batch(id.index, batch.clone())).await;
             // After a restart nothing is known to be committed, and even a probe may need this entry.
             let is_shared = matches!(found, Err(SourceError::Damaged | SourceError::Deleted));
             if let Some((_, body)) =
-                whole_batches(found.unwrap_or_default()).find(|(it, _)| batch.is(it))
+                whole_batches(found.clone().unwrap_or_default()).find(|(it, _)| batch.is(it))
             {
                 return Ok(Some(body));
             }
@@ -107,10 +110,13 @@ impl Store {
             }
             // It may never have been acknowledged. While this node pauses, the others can elect a leader without it.
             if began.elapsed() > COMMIT_TIME {
-                let why = format!(
-                    "the batch at offset {} is damaged, and no reachable node has it; start the nodes that are down",
-                    batch.base
-                );
+                let advice = match found {
+                    Err(SourceError::Unavailable(why)) => {
+                        format!("a node that may have it is unavailable ({why})")
+                    }
+                    _ => NO_COPY.to_owned(),
+                };
+                let why = format!("the batch at offset {} is damaged, and {advice}", batch.base);
                 return Err(failed(batch.life)(why));
             }
             tokio::time::sleep(Duration::from_millis(100)).await;

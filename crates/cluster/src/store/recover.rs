@@ -6,9 +6,9 @@ use std::io;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 
-use corelog::Client;
 use corelog::error::storage::OpenError;
 use corelog::error::{ControlError, FailureReason, Unavailable};
+use corelog::{Client, Quarantine};
 use futures_util::future::try_join_all;
 use openraft::EntryPayload;
 use tokio::sync::{mpsc, watch};
@@ -91,6 +91,7 @@ impl Store {
             state: Mutex::new(state),
             disk: writer.into(),
             wal,
+            quarantine: Arc::new(Quarantine::new(dir.parent().unwrap_or(dir)).into()),
             saving: tokio::sync::Mutex::new(()),
             identity: identity.into(),
             peers,
@@ -241,7 +242,7 @@ impl Store {
         was_flushed: u64,
         shortened: HashSet<Life>,
     ) -> io::Result<u64> {
-        let (is_staging, data) = (self.is_staging(), self.dir.parent().unwrap_or(&self.dir));
+        let (is_staging, quarantine) = (self.is_staging(), self.quarantine.lock().await);
         let mut ends: HashMap<Life, u64> = shortened.into_iter().map(|life| (life, 0)).collect();
         {
             let state = self.state();
@@ -261,13 +262,10 @@ impl Store {
                     |slot: &Slot| matches!(slot.entry.payload, EntryPayload::Membership(_));
                 let is_needed =
                     || !is_staging || state.slots.range(index..).any(|(_, it)| is_membership(it));
+                let uncommitted = state.tracks[&life].committed..=stored;
                 if ends.contains_key(&life)
                     || (index < was_flushed && is_needed())
-                    || wal_files::was_altered(
-                        data,
-                        life.id(),
-                        state.tracks[&life].committed..=stored,
-                    )?
+                    || quarantine.altered(life.id())?.iter().any(|end| uncommitted.contains(end))
                 {
                     ends.insert(life, batch.end.offset);
                 } else {
@@ -276,6 +274,7 @@ impl Store {
                 }
             }
         }
+        drop(quarantine);
         for (life, end) in ends {
             self.salvage(life, end).await?;
         }

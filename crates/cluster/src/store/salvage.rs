@@ -1,38 +1,35 @@
-//! Puts back the sound batches that the engine's recovery has truncated together with a damaged one.
+//! Proves which quarantined batches belong to the log, so that this node and its peers can use them.
 //!
-//! Above the durable mark, recovery moves everything from the first damaged batch on to quarantine. If that
-//! happens on every node, no peer can serve the later batches.
+//! Above the durable mark, recovery moves everything from the first damaged batch on to quarantine. The
+//! only sound copy of a later batch may be there.
 
-use std::collections::HashSet;
-use std::fs::File;
 use std::io;
-use std::ops::Range;
-use std::os::unix::fs::FileExt;
-use std::path::Path;
+use std::sync::Arc;
 
 use bytes::Bytes;
-use corelog::Ack;
-use corelog::format::{BATCH_HEADER_LEN, BatchHeader, next_header};
+use corelog::format::BatchHeader;
+use corelog::{Ack, Quarantine};
 
+use super::Store;
 use super::calls::{failed, retry};
-use super::copies::whole_batches;
-use super::wal::MIB;
-use super::{Store, wal_files};
-use crate::entry::{Batch, Life, batch_of};
+use super::copies::{Fetched, whole_batches};
+use crate::entry::{Batch, End, Life, batch_of};
 use crate::events;
+use crate::sync::blocking;
 
-/// The end offsets and timestamps of the batches that the checkpoint or an entry names.
-type Known = HashSet<(u64, u64)>;
+type Batches = Vec<(BatchHeader, Bytes)>;
 
 impl Store {
     /// Extends the partition to `end`: with its quarantined batches, and with holes for the others.
     pub(super) async fn salvage(&self, life: Life, end: u64) -> io::Result<()> {
-        let stored = self.with_track(life, |track| track.stored);
-        if stored < end {
-            let (data, known) = (self.dir.parent().unwrap_or(&self.dir), self.known(life));
-            for path in wal_files::truncated_tails(data, life.id(), stored)? {
-                if let Err(error) = self.append_quarantined(life, &path, &known, end).await {
-                    events::salvage_failed(&path, &error);
+        let (stored, committed) = self.with_track(life, |it| (it.stored, it.committed));
+        if stored < end && self.has_quarantine(life).await {
+            // The entries of such a node may contradict what is committed.
+            let is_in_doubt = (self.is_staging() || self.is_suspect()) && stored < committed;
+            for proof in self.named(life, if is_in_doubt { 0 } else { u64::MAX }) {
+                if let Err(error) = self.put_back(life, proof, end).await {
+                    events::salvage_failed(self.dir.parent().unwrap_or(&self.dir), &error);
+                    break;
                 }
             }
             self.flush(&[life]).await?;
@@ -40,98 +37,86 @@ impl Store {
         self.leave_hole(life, end).await
     }
 
-    fn known(&self, life: Life) -> Known {
-        // The entries of such a node may contradict what is committed.
-        let is_in_doubt = self.is_staging() || self.is_suspect();
-        let state = self.state();
-        let track = &state.tracks[&life];
-        let trusts_entries = !is_in_doubt || track.stored >= track.committed;
-        let batches = state.slots.values().filter_map(|slot| batch_of(&slot.entry));
-        let ends = batches.filter(|it| trusts_entries && it.life == life).map(|batch| batch.end);
-        ends.chain([track.applied]).map(|it| (it.offset, it.timestamp)).collect()
-    }
-
-    async fn append_quarantined(
-        &self,
-        life: Life,
-        path: &Path,
-        known: &Known,
-        end: u64,
-    ) -> io::Result<()> {
-        let (tail, log) = (Tail { file: File::open(path)?, life }, self.client.log(life.id()));
-        for mut run in tail.proven_runs(known)? {
-            while !run.is_empty()
-                && let Some((batch, body)) = tail.batch_at(run.start)?
-            {
-                run.start += u64::from(batch.len);
-                if (self.with_track(life, |track| track.stored)..end).contains(&batch.base) {
-                    self.leave_hole(life, batch.base).await?;
+    async fn put_back(&self, life: Life, proof: End, end: u64) -> io::Result<()> {
+        let (log, stored) = (self.client.log(life.id()), || self.state().track(life).stored);
+        let mut next = stored();
+        while next < end.min(proof.offset) {
+            let batches = self.proven(life, next, proof).await;
+            next = batches.last().and_then(|(last, _)| last.end_offset()).unwrap_or(end);
+            for (header, body) in batches {
+                if (stored()..end).contains(&header.base_offset) {
+                    self.leave_hole(life, header.base_offset).await?;
                     let append = || log.append_stamped(body.clone(), Ack::Appended);
                     retry(append).await.map_err(failed(life))?;
-                    self.state().track(life).stored = batch.end.offset;
+                    self.state().track(life).stored = Batch::new(life, &header).end.offset;
                 }
             }
         }
         Ok(())
     }
-}
 
-/// The quarantined end of a segment. Its methods block.
-struct Tail {
-    file: File,
-    life: Life,
-}
+    /// The quarantined copy of the batch that an entry names.
+    pub(super) async fn quarantined_batch(&self, batch: &Batch) -> Option<Bytes> {
+        let (header, body) = self.proven(batch.life, batch.base, batch.end).await.pop()?;
+        batch.is(&header).then_some(body)
+    }
 
-impl Tail {
-    /// The positions of consecutive batches that end with a known one. A quarantine may be of an abandoned
-    /// history, but logs that agree on a batch agree on all earlier ones.
-    fn proven_runs(&self, known: &Known) -> io::Result<Vec<Range<u64>>> {
-        let (mut runs, mut run, mut next_offset) = (Vec::new(), 0..0, None);
-        let (mut at, len) = (0, self.file.metadata()?.len());
-        while at < len {
-            let Some((batch, _)) = self.batch_at(at)? else {
-                (at, next_offset) = (self.after_damage(at)?, None);
-                continue;
-            };
-            if next_offset.replace(batch.end.offset) != Some(batch.base) {
-                runs.extend(Some(std::mem::replace(&mut run, at..at)).filter(|it| !it.is_empty()));
-            }
-            at += u64::from(batch.len);
-            if known.contains(&(batch.end.offset, batch.end.timestamp)) {
-                run.end = at;
+    /// Quarantined batches that are committed, from the one that holds `offset`.
+    pub(crate) async fn quarantined_committed(&self, life: Life, offset: u64) -> Option<Batches> {
+        self.has_quarantine(life).await.then_some(())?;
+        let (committed, applied) = {
+            let state = self.state();
+            // After a snapshot, the entries that await their purge may be of another history.
+            let last = state.applied.last_log_id?;
+            let has_last = state.slots.get(&last.index).is_some_and(|it| it.entry.log_id == last);
+            (state.tracks.get(&life)?.committed, if has_last { last.index + 1 } else { 0 })
+        };
+        // The nearest proof is enough, because a run that reaches a later one contains it.
+        let mut proof = self.named(life, applied).into_iter().find(|end| end.offset > offset);
+        let mut next = offset;
+        while next < proof.map_or(committed, |it| it.offset) {
+            match self.read_local(life, next, 1).await {
+                Ok(Fetched::Missing(resume)) if resume > next => next = resume,
+                Ok(Fetched::Batches(found)) => {
+                    next = proof.insert(Batch::new(life, &found[0].0).end).offset
+                }
+                _ => break,
             }
         }
-        runs.push(run);
-        Ok(runs)
+        let batches = self.proven(life, offset, proof?).await;
+        (batches.first()?.0.base_offset <= offset).then_some(batches)
     }
 
-    /// Prefers the damaged batch's own length to a search, because a payload may contain batches.
-    fn after_damage(&self, at: u64) -> io::Result<u64> {
-        if let Some(len) = self.length_at(at)?
-            && self.length_at(at + len)?.is_some()
-        {
-            return Ok(at + len);
-        }
-        let found = next_header(&self.read(at + 1, MIB)?);
-        Ok(at + 1 + found.unwrap_or(MIB - BATCH_HEADER_LEN) as u64)
+    /// The batches that the checkpoint, the applied state and the entries below `index` name, in order.
+    fn named(&self, life: Life, index: u64) -> Vec<End> {
+        let state = self.state();
+        let batches = state.slots.range(..index).filter_map(|(_, slot)| batch_of(&slot.entry));
+        let mut ends: Vec<_> = batches.filter(|it| it.life == life).map(|it| it.end).collect();
+        let checkpointed = state.checkpoint.iter().flat_map(|it| &it.lives).find(|it| it.0 == life);
+        ends.extend(checkpointed.map(|it| it.1));
+        ends.extend(state.tracks.get(&life).map(|track| track.applied));
+        ends.sort_by_key(|end| end.offset);
+        ends
     }
 
-    fn batch_at(&self, at: u64) -> io::Result<Option<(Batch, Bytes)>> {
-        let Some(len) = self.length_at(at)? else { return Ok(None) };
-        let sound = whole_batches(self.read(at, len as usize)?).next();
-        Ok(sound.map(|(header, body)| (Batch::new(self.life, &header), body)))
+    async fn has_quarantine(&self, life: Life) -> bool {
+        self.with_quarantine(move |it| !it.is_empty(life.id())).await
     }
 
-    fn length_at(&self, at: u64) -> io::Result<Option<u64>> {
-        let header = BatchHeader::parse(&self.read(at, BATCH_HEADER_LEN)?);
-        Ok(header.ok().map(|header| header.batch_length))
+    /// See [`Quarantine::read`].
+    async fn proven(&self, life: Life, offset: u64, proof: End) -> Batches {
+        let proof = (proof.offset, proof.timestamp);
+        let read = self
+            .with_quarantine(move |it| it.read(life.id(), offset, proof, events::salvage_failed));
+        whole_batches(read.await).collect()
     }
 
-    /// Pads with zeros, because the copy lacks its trailing ones.
-    fn read(&self, at: u64, len: usize) -> io::Result<Bytes> {
-        let stored = self.file.metadata()?.len().saturating_sub(at).min(len as u64);
-        let mut bytes = vec![0; len];
-        self.file.read_exact_at(&mut bytes[..stored as usize], at)?;
-        Ok(bytes.into())
+    /// Occupies one thread at most, even if callers give up.
+    async fn with_quarantine<T: Default + Send + 'static>(
+        &self,
+        read: impl FnOnce(&mut Quarantine) -> T + Send + 'static,
+    ) -> T {
+        let mut quarantine = Arc::clone(&self.quarantine).lock_owned().await;
+        blocking(move || Ok(read(&mut quarantine))).await.unwrap_or_default()
     }
 }

@@ -2,13 +2,12 @@
 
 use std::fs::{self, File};
 use std::io;
-use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 
 use corelog::error::{CatalogError, OpenError};
-use corelog::format::{FRAME_HEADER_LEN, UnverifiedBatch, next_header};
+use corelog::format::{FRAME_HEADER_LEN, QUARANTINE_DIR};
 use corelog::streams::rebuild_catalog;
-use corelog::{Engine, Limits, PartitionId, TopicConfig};
+use corelog::{Engine, Limits, Quarantine, TopicConfig};
 
 use super::wal::{LOG, MIB, Record, SEGMENT_BYTES};
 use crate::{Options, events};
@@ -18,7 +17,7 @@ const NAME: &str = "log";
 /// Opens the engine of the entry log in the cluster's folder `dir`.
 pub(crate) fn open(dir: &Path, options: &Options) -> io::Result<Engine> {
     let root = dir.join(NAME);
-    if files(&partition_dir(&root, LOG))?.is_empty() {
+    if files(&partition_dir(&root))?.is_empty() {
         // It has no record left. The node's identity shows whether it ever had one.
         remove(&root)?;
     }
@@ -70,80 +69,33 @@ fn topic() -> TopicConfig {
     }
 }
 
-fn partition_dir(root: &Path, id: PartitionId) -> PathBuf {
-    root.join(format!("streams/{}/topics/{}/partitions/{}", id.stream, id.topic, id.partition))
-}
-
-fn quarantine(root: &Path, id: PartitionId) -> PathBuf {
-    partition_dir(root, id).join("quarantine")
-}
-
-/// The quarantined tails of segments, and the segments from offset `end` on. `root` is an engine's.
-pub(super) fn truncated_tails(root: &Path, id: PartitionId, end: u64) -> io::Result<Vec<PathBuf>> {
-    let is_wanted = |path: &Path| {
-        let (base, suffix) = path.file_name()?.to_str()?.split_once(".log")?;
-        Some(suffix.starts_with(".from-") || base.parse::<u64>().ok()? >= end)
-    };
-    let mut paths = files(&quarantine(root, id))?;
-    paths.retain(|path| is_wanted(path) == Some(true));
-    paths.sort();
-    Ok(paths)
-}
-
-/// True if recovery has truncated bytes that no crash explains, at one of the `ends`. `root` is an engine's.
-pub(super) fn was_altered(
-    root: &Path,
-    id: PartitionId,
-    ends: RangeInclusive<u64>,
-) -> io::Result<bool> {
-    let end = |path: &PathBuf| path.file_name()?.to_str()?.strip_suffix(".altered")?.parse().ok();
-    Ok(files(&quarantine(root, id))?.iter().filter_map(end).any(|end: u64| ends.contains(&end)))
+fn partition_dir(root: &Path) -> PathBuf {
+    root.join(format!("streams/{}/topics/{}/partitions/{}", LOG.stream, LOG.topic, LOG.partition))
 }
 
 /// True if recovery has truncated records that were durable. The log now ends at the offset `end`, and
 /// holds the entries below `next_index`.
 pub(super) fn has_lost_tail(dir: &Path, end: u64, next_index: u64) -> io::Result<bool> {
-    let root = dir.join(NAME);
-    for path in files(&quarantine(&root, LOG))? {
-        if flushed_after(&fs::read(path)?, end) > next_index {
-            return Ok(true);
-        }
-    }
-    was_altered(&root, LOG, end..=end)
-}
-
-/// The highest index that the sound records in `bytes` after offset `end` state as flushed.
-fn flushed_after(mut bytes: &[u8], end: u64) -> u64 {
-    let mut highest = 0;
-    while let Some(at) = next_header(bytes) {
-        let batch =
-            UnverifiedBatch::split_first(&bytes[at..]).and_then(|(batch, _)| batch.verify_stored());
+    let quarantine = Quarantine::new(&dir.join(NAME));
+    let mut is_lost = quarantine.altered(LOG)?.contains(&end);
+    quarantine.for_each(LOG, |before, batch| {
         // A user's batch inside a torn record follows the id of a piece, unless that was torn too.
-        let id = bytes[..at].last_chunk::<FRAME_HEADER_LEN>().map(|frame| &frame[8..24]);
-        let is_inline = id.is_some_and(|id| id == [0xff; 16]);
-        bytes = &bytes[at + batch.as_ref().map_or(1, |batch| batch.bytes().len())..];
-        let batch = batch
-            .ok()
-            .filter(|it| !is_inline && it.first_offset() > end && it.header().partition_id == 0);
-        for frame in batch.iter().flat_map(|batch| batch.frames()).filter(|frame| frame.id() > 0) {
-            if let Ok(Some(Record::Entry { flushed, .. })) =
-                Record::decode(frame.id(), frame.payload())
-            {
-                highest = highest.max(flushed);
-            }
+        let is_inline = before.len() == FRAME_HEADER_LEN && before[8..24] == [0xff; 16];
+        let is_later = !is_inline && batch.first_offset() > end;
+        for frame in batch.frames().filter(|frame| is_later && frame.id() > 0) {
+            let record = Record::decode(frame.id(), frame.payload());
+            is_lost |=
+                matches!(record, Ok(Some(Record::Entry { flushed, .. })) if flushed > next_index);
         }
-    }
-    highest
+    })?;
+    Ok(is_lost)
 }
 
 /// Links the log's files into `damaged/`, in place of those of an earlier damage.
 pub(super) fn keep_damaged(dir: &Path) -> io::Result<()> {
-    let (root, kept) = (dir.join(NAME), dir.join("damaged"));
+    let (log, kept) = (partition_dir(&dir.join(NAME)), dir.join("damaged"));
     remove(&kept)?;
-    for (from, to) in [
-        (partition_dir(&root, LOG), kept.clone()),
-        (quarantine(&root, LOG), kept.join("quarantine")),
-    ] {
+    for (from, to) in ["", QUARANTINE_DIR].map(|name| (log.join(name), kept.join(name))) {
         fs::create_dir(&to)?;
         for path in files(&from)? {
             fs::hard_link(&path, to.join(path.file_name().unwrap_or_default()))?;
@@ -155,8 +107,8 @@ pub(super) fn keep_damaged(dir: &Path) -> io::Result<()> {
 /// Deletes what recovery has set aside, so that a later start does not take it as evidence.
 pub(super) fn clear_quarantine(dir: &Path) -> io::Result<()> {
     let root = dir.join(NAME);
-    remove(&quarantine(&root, LOG))?;
-    File::open(partition_dir(&root, LOG))?.sync_all()
+    remove(&partition_dir(&root).join(QUARANTINE_DIR))?;
+    File::open(partition_dir(&root))?.sync_all()
 }
 
 fn files(dir: &Path) -> io::Result<Vec<PathBuf>> {

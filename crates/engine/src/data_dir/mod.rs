@@ -11,9 +11,10 @@
 
 pub(crate) mod clock_record;
 pub(crate) mod lock;
+pub(crate) mod quarantine;
 
 use std::fs::{self, DirBuilder, File};
-use std::io::{self, Read};
+use std::io::{self, Read, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
@@ -145,6 +146,26 @@ impl DataDir {
 pub(crate) fn partition_path(id: PartitionId) -> String {
     let PartitionId { stream, topic, partition } = id;
     format!("streams/{stream}/topics/{topic}/partitions/{partition}")
+}
+
+/// Makes `bytes` the contents of `path`, durably, through the file `temporary` beside it. After a crash or
+/// an error the file has its old contents or its new ones. For Corelog's own crates; not a stable API.
+///
+/// # Errors
+/// Those of the file system.
+pub fn replace_file(path: &Path, temporary: &str, bytes: &[u8], mode: u32) -> io::Result<()> {
+    let temporary = path.with_file_name(temporary);
+    match fs::remove_file(&temporary) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+        _ => {}
+    }
+    // Before the rename, so that a lack of descriptors cannot keep it from being synced.
+    let directory = File::open(path.with_file_name("."))?;
+    let mut file = File::options().write(true).create_new(true).mode(mode).open(&temporary)?;
+    file.write_all(bytes)?;
+    file.sync_all()?;
+    fs::rename(&temporary, path)?;
+    directory.sync_all()
 }
 
 /// True for a full disk or an exhausted quota.

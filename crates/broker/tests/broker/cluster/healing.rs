@@ -172,3 +172,67 @@ fn a_follower_whose_directory_went_back_catches_up() {
     nodes.make_leader(2);
     assert_serves(&nodes, 0..5);
 }
+
+/// Batch 3 is sound only in the quarantine of node 1, which has lost the entries that name it.
+fn heal_from_a_peers_quarantine(is_checkpointed: bool) {
+    let mut nodes = Nodes::new();
+    for node in (0..3).rev() {
+        let interval = if node == 0 && is_checkpointed { "100ms" } else { "1h" };
+        nodes.options = vec!["--cluster-checkpoint", interval];
+        nodes.start(node);
+    }
+    nodes.command(0, &["init"]).unwrap();
+    (1..3).for_each(|node| drop(nodes.command(0, &["add", &nodes.peer(node)]).unwrap()));
+    let mut client = nodes.log_in(nodes.leader());
+    create(&mut client, 1, &block(&[("segment_size", "4MiB")]));
+    send_all(&mut client, 0..1, LARGE);
+    nodes.settle();
+    nodes.stop(2);
+    let with_bytes = |path: PathBuf| (fs::read(&path).unwrap(), path);
+    let marks = ["0", "1"].map(|it| with_bytes(nodes.path(it).join(PARTITION).join("manifest")));
+    let (earlier, entries) = with_bytes(segments(&nodes.path("1/cluster/log")).pop().unwrap());
+    send_all(&mut client, 1..7, LARGE);
+    // Later entries make the checkpoint advance, and the entries of the batches are purged.
+    for number in (7..10).filter(|_| is_checkpointed) {
+        let (checkpoint, path) = with_bytes(nodes.path("0/cluster/checkpoint"));
+        send_all(&mut client, number..number + 1, LARGE);
+        until("checkpointed", || fs::read(&path).unwrap() != checkpoint);
+    }
+    let all = 0..if is_checkpointed { 10 } else { 7 };
+    (0..2).for_each(|node| nodes.kill(node));
+    marks.iter().for_each(|(bytes, path)| fs::write(path, bytes).unwrap());
+    flip(&nodes.path("0"), 3);
+    flip(&nodes.path("1"), 1);
+    let mut bytes = fs::read(&entries).unwrap();
+    let first_new = bytes.iter().zip(&earlier).take_while(|(now, then)| now == then).count();
+    bytes[first_new + corelog::format::BATCH_HEADER_LEN] ^= 1;
+    fs::write(entries, bytes).unwrap();
+
+    nodes.start(0);
+    nodes.start(2);
+    if !is_checkpointed {
+        until("the missing node named", || {
+            nodes.log(0).contains("may have it is unavailable (node")
+        });
+    }
+    nodes.start(1);
+    nodes.settle();
+    assert!(nodes.log(1).contains("may have lost acknowledged entries"));
+    assert_serves(&nodes, all);
+    for node in ["0", "1", "2"] {
+        let holds = |path: &PathBuf| {
+            fs::read(path).is_ok_and(|bytes| String::from_utf8_lossy(&bytes).contains(&label(3)))
+        };
+        until("repaired", || segments(&nodes.path(node)).iter().any(holds));
+    }
+}
+
+#[test]
+fn the_batch_of_an_entry_is_repaired_from_a_peers_quarantine() {
+    heal_from_a_peers_quarantine(false);
+}
+
+#[test]
+fn a_checkpointed_batch_is_repaired_from_a_peers_quarantine() {
+    heal_from_a_peers_quarantine(true);
+}

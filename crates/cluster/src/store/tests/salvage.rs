@@ -2,7 +2,11 @@
 
 use std::fs;
 
+use corelog::format::{BATCH_HEADER_LEN, FRAME_HEADER_LEN};
+
 use super::rig::{Image, LARGE, Rig, SMALL};
+use crate::net::peers::Response;
+use crate::store::whole_batches;
 
 const MANIFEST: &str = "streams/0/topics/0/partitions/0/manifest";
 
@@ -88,5 +92,52 @@ async fn an_interrupted_start_keeps_the_entries_after_a_damaged_batch() {
         node.apply().await;
         assert_eq!(node.readable().await, [1, 0, 3, 4, 5], "after {steps} steps");
         assert!(!node.image().path("cluster/shortened").exists());
+    }
+}
+
+fn first_tag(response: Response) -> Option<u8> {
+    let Response::Batches(bytes) = response else { return None };
+    Some(whole_batches(bytes).next().unwrap().1[BATCH_HEADER_LEN + FRAME_HEADER_LEN])
+}
+
+#[tokio::test]
+async fn a_node_without_its_entries_serves_the_quarantined_batch_that_a_peer_names() {
+    let mut leader = Rig::founder().await;
+    let before = leader.image();
+    // The copy lacks the last payload, which is all zeros.
+    let same = unmarked(&mut leader, [1, 2, 3, 4, 0], 0).await;
+    let abandoned = unmarked(&mut before.open().await, [1, 2, 3, 4, 0], 0).await;
+    for (engine, is_same) in [(same, true), (abandoned, false)] {
+        let node = before.open_with(&engine.flip("", 1)).await.unwrap();
+        for (index, tag) in (1..).zip([None, Some(2), Some(3), Some(4), Some(0)]) {
+            let batch = leader.store.state().batch(index).unwrap().clone();
+            let served = first_tag(node.store.serve_batch(index, &batch).await);
+            assert_eq!(served, tag.filter(|_| is_same), "{index} {is_same}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_snapshot_proves_the_quarantined_batches_in_its_gap() {
+    let mut leader = Rig::founder().await;
+    let before = leader.image();
+    unmarked(&mut leader, [1, 2, 4, 5, 6], 5).await;
+    let mut other = before.open().await;
+    unmarked(&mut other, [1, 2, 4, 5, 6], 0).await;
+    let sealed = leader.image().open().await;
+    // The proofs are the next batch and the checkpoint. None reaches across damage, or to another history.
+    for (history, also_damaged, (offset, lost), is_proven) in [
+        (&leader, 6, (1, 2), true),
+        (&leader, 5, (4, 6), true),
+        (&leader, 4, (1, 2), false),
+        (&other, 6, (1, 2), false),
+    ] {
+        let engine = history.image().flip("", 1).flip("", also_damaged);
+        fs::copy(before.path(MANIFEST), engine.path(MANIFEST)).unwrap();
+        let mut node = before.open_with(&engine).await.unwrap();
+        node.install(&sealed.image().flip("", lost).open().await).await;
+        assert_eq!(node.readable().await[offset], 0);
+        let served = first_tag(node.store.serve_committed(node.life(), offset as u64).await);
+        assert_eq!(served, is_proven.then_some(lost), "{also_damaged} {lost}");
     }
 }

@@ -299,7 +299,7 @@ fn refuse_used(dir: &DataDir) -> Result<(), RestoreError> {
 fn has_messages(path: &Path) -> Result<bool, IoError> {
     let is_segment = path.extension().is_some_and(|extension| extension == "log");
     if path.is_symlink()
-        || path.ends_with("quarantine")
+        || path.ends_with(corelog_format::QUARANTINE_DIR)
         || (is_segment && !path.metadata().is_ok_and(|file| file.len() == 0))
     {
         return Ok(true);

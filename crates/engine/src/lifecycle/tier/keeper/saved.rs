@@ -1,14 +1,10 @@
 //! The local copy of the bucket's catalog. It restores a lost catalog or file without the store.
 
-use std::fs::{self, File};
-use std::io::Write;
-use std::os::unix::fs::OpenOptionsExt;
-
 use corelog_format::tier::{SAVED_CATALOG_FILE, SavedCatalog};
 use corelog_io::store::WHOLE_OBJECT_BYTES_MAX;
 use corelog_io::{IoError, IoOp};
 
-use crate::data_dir::{DataDir, read_small, sync_dir};
+use crate::data_dir::{DataDir, read_small, replace_file};
 use crate::lifecycle::tier::owner_file;
 
 /// `None` if it is missing, unreadable or damaged.
@@ -29,11 +25,7 @@ pub(super) fn discard(dir: &DataDir) {
 
 /// Atomically and durably replaces a file that may hold credentials.
 pub(super) fn replace_private(dir: &DataDir, name: &str, bytes: &[u8]) -> Result<(), IoError> {
-    let (path, temporary) = (dir.root().join(name), dir.root().join("catalog.tier.tmp"));
-    let _ = fs::remove_file(&temporary);
-    let file = File::options().write(true).create_new(true).mode(0o600).open(&temporary);
-    file.and_then(|mut file| file.write_all(bytes).and_then(|()| file.sync_data()))
-        .and_then(|()| fs::rename(&temporary, &path))
-        .map_err(|error| IoError::new(IoOp::Write, &path, error))?;
-    sync_dir(dir.root())
+    let path = dir.root().join(name);
+    replace_file(&path, "catalog.tier.tmp", bytes, 0o600)
+        .map_err(|error| IoError::new(IoOp::Write, &path, error))
 }

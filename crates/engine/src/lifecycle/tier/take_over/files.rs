@@ -1,18 +1,19 @@
 //! The local changes of a take-over. Each is atomic, durable and repeatable, and deletes no message.
 
 use std::fs::{self, File};
-use std::io::{ErrorKind, Write};
+use std::io::ErrorKind;
 use std::ops::Range;
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use corelog_format::tier::{MANIFEST_COPY_FILE, RemoteManifest};
-use corelog_format::{OFFSET_ENTRIES_MAX, OffsetEntry, OffsetTable, SlotError, segment_file_name};
+use corelog_format::{
+    OFFSET_ENTRIES_MAX, OffsetEntry, OffsetTable, QUARANTINE_DIR, SlotError, segment_file_name,
+};
 use corelog_io::{IoError, IoOp};
 use corelog_shard::PartitionId;
 
 use crate::catalog::Entry;
-use crate::data_dir::{DataDir, create_dirs, list, read_small, sync_dir};
+use crate::data_dir::{DataDir, create_dirs, list, read_small, replace_file, sync_dir};
 use crate::lifecycle::copy::{failed, write};
 use crate::lifecycle::tier::compare::Verdict;
 use crate::lifecycle::tier::local_log::LocalLog;
@@ -21,12 +22,7 @@ use crate::lifecycle::tier::restore::partition_files;
 const OFFSETS_FILE: &str = "consumer_offsets";
 
 pub(super) fn replace(path: &Path, bytes: &[u8], mode: u32) -> Result<(), IoError> {
-    let temporary = path.with_file_name("take-over.tmp");
-    let _ = fs::remove_file(&temporary);
-    let file = File::options().write(true).create_new(true).mode(mode).open(&temporary);
-    let written = file.and_then(|mut file| file.write_all(bytes).and_then(|()| file.sync_all()));
-    written.map_err(failed(IoOp::Write, &temporary))?;
-    rename(&temporary, path)
+    replace_file(path, "take-over.tmp", bytes, mode).map_err(failed(IoOp::Write, path))
 }
 
 fn rename(from: &Path, to: &Path) -> Result<(), IoError> {
@@ -110,7 +106,7 @@ pub(super) fn adopt(
     verdict: Verdict,
 ) -> Result<Option<PathBuf>, IoError> {
     let is_trimmed = log.first < manifest.start.min(log.end);
-    let kept = (verdict == Verdict::Unproven && is_trimmed).then(|| log.path.join("quarantine"));
+    let kept = (verdict == Verdict::Unproven && is_trimmed).then(|| log.path.join(QUARANTINE_DIR));
     if let Some(kept) = &kept {
         create_dirs(kept)?;
         for base in log.segments.iter().filter(|base| **base < manifest.start) {

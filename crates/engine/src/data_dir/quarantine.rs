@@ -1,0 +1,254 @@
+//! Reads what recovery and repairs have taken out of the partitions. It changes nothing, and it blocks.
+//!
+//! A quarantined batch may be of an abandoned history. But logs that agree on a batch agree on all earlier
+//! ones, so a batch that the caller can name proves the consecutive batches before it.
+
+use std::cell::RefCell;
+use std::collections::HashMap;
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+use std::time::SystemTime;
+
+use bytes::Bytes;
+use corelog_format::{
+    BATCH_BYTES_MAX, BATCH_HEADER_LEN, Batch, BatchHeader, FRAME_HEADER_LEN, Frame, QUARANTINE_DIR,
+    SearchBudget, UnverifiedBatch, next_any_header,
+};
+use corelog_shard::PartitionId;
+
+use super::partition_path;
+
+/// A read returns about this much, and looks in this many files: those that begin closest to its proof.
+const READ_BYTES: u64 = 1 << 20;
+const FILES_MAX: usize = 16;
+/// The distance between index entries, and the number of them above which all are dropped.
+const INDEX_STEP: u64 = 16 << 10;
+const INDEXED_MAX: usize = 2 << 20;
+const HEADER: u64 = BATCH_HEADER_LEN as u64;
+const FRAME_HEADER: u64 = FRAME_HEADER_LEN as u64;
+
+/// The quarantines of a data directory. For `corelog-cluster`; not a stable API.
+#[derive(Debug)]
+pub struct Quarantine {
+    root: PathBuf,
+    /// So that each version of a file is searched once.
+    runs: HashMap<(PathBuf, SystemTime), Vec<Run>>,
+    indexed: usize,
+}
+
+/// Sound batches whose offsets and positions are consecutive.
+#[derive(Debug, Default)]
+struct Run {
+    /// The base offsets and positions of the first and of some others.
+    index: Vec<(u64, u64)>,
+    /// The offset and the position after the last.
+    end: (u64, u64),
+}
+
+impl Quarantine {
+    /// `root` is the data directory.
+    pub fn new(root: &Path) -> Quarantine {
+        Quarantine { root: root.to_owned(), runs: HashMap::new(), indexed: 0 }
+    }
+
+    /// True if the partition's quarantine is known to hold no part of a segment.
+    pub fn is_empty(&self, id: PartitionId) -> bool {
+        self.files(id, ".log").is_ok_and(|files| files.is_empty())
+    }
+
+    /// The offsets at which recovery has truncated bytes that no crash explains.
+    ///
+    /// # Errors
+    /// The quarantine cannot be listed.
+    pub fn altered(&self, id: PartitionId) -> io::Result<Vec<u64>> {
+        let is_complete = |path: &Path| path.extension().is_some_and(|it| it == "altered");
+        Ok(self.files(id, "")?.into_iter().filter(|it| is_complete(&it.1)).map(|it| it.0).collect())
+    }
+
+    /// Visits every sound batch, proven or not, with up to a frame header's length of the bytes before it.
+    ///
+    /// # Errors
+    /// A file cannot be read.
+    pub fn for_each(
+        &self,
+        id: PartitionId,
+        mut visit: impl FnMut(&[u8], &Batch<'_>),
+    ) -> io::Result<()> {
+        self.files(id, "")?.iter().try_for_each(|(_, path)| {
+            Reader::open(path)?.scan(id, |_, before, batch| visit(before, batch))
+        })
+    }
+
+    /// The first consecutive batches that end after `offset` and lead up to the batch whose end offset and
+    /// timestamp are `proof`. The caller verifies them. Files that cannot be read are reported and skipped.
+    pub fn read(
+        &mut self,
+        id: PartitionId,
+        offset: u64,
+        proof: (u64, u64),
+        report: impl Fn(&Path, &io::Error),
+    ) -> Bytes {
+        if self.indexed > INDEXED_MAX {
+            *self = Quarantine::new(&self.root);
+        }
+        let files = self.files(id, ".log").inspect_err(|error| report(&self.dir(id), error));
+        let mut earliest = (u64::MAX, Vec::new());
+        for (_, path) in files.iter().flatten().rev().filter(|it| it.0 < proof.0).take(FILES_MAX) {
+            match self.read_file(id, path, offset, proof) {
+                Ok(Some((first, bytes))) if first <= offset => return bytes.into(),
+                Ok(Some(found)) if found.0 < earliest.0 => earliest = found,
+                Ok(_) => {}
+                Err(error) => report(path, &error),
+            }
+        }
+        earliest.1.into()
+    }
+
+    /// Returns the first offset too.
+    fn read_file(
+        &mut self,
+        id: PartitionId,
+        path: &Path,
+        offset: u64,
+        (end, timestamp): (u64, u64),
+    ) -> io::Result<Option<(u64, Vec<u8>)>> {
+        let reader = Reader::open(path)?;
+        let key = (path.to_owned(), reader.file.metadata()?.modified()?);
+        if !self.runs.contains_key(&key) {
+            // After an error, the runs before it stay usable.
+            let runs = self.runs.entry(key.clone()).or_default();
+            reader.scan(id, |at, _, batch| {
+                let header = batch.header();
+                let start = (header.base_offset, at);
+                let mut run = runs.pop_if(|run| run.end == start).unwrap_or_default();
+                if run.index.last().is_none_or(|last| at - last.1 >= INDEX_STEP) {
+                    run.index.push(start);
+                    self.indexed += 1;
+                }
+                run.end = (header.end_offset().unwrap_or(u64::MAX), at + header.batch_length);
+                runs.push(run);
+            })?;
+        }
+        let may_prove = |run: &&Run| offset.max(run.index[0].0) < end && end <= run.end.0;
+        for run in self.runs[&key].iter().filter(may_prove) {
+            let (last_at, last) = reader.seek(run, end - 1)?;
+            if (last.end_offset(), last.base_timestamp) == (Some(end), timestamp) {
+                let (at, first) = reader.seek(run, offset)?;
+                let len =
+                    (last_at + last.batch_length - at).min(READ_BYTES).max(first.batch_length);
+                return Ok(Some((first.base_offset, reader.read(at, len)?)));
+            }
+        }
+        Ok(None)
+    }
+
+    fn dir(&self, id: PartitionId) -> PathBuf {
+        self.root.join(partition_path(id)).join(QUARANTINE_DIR)
+    }
+
+    /// The files whose names begin with an offset and `kind`, in order. None holds a batch below its offset.
+    fn files(&self, id: PartitionId, kind: &str) -> io::Result<Vec<(u64, PathBuf)>> {
+        let entries = match fs::read_dir(self.dir(id)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+            entries => entries?.collect::<io::Result<Vec<_>>>()?,
+        };
+        let parse = |path: PathBuf| {
+            let name = path.file_name()?.to_str()?;
+            let (offset, rest) = name.split_at(name.find('.')?);
+            Some((offset.parse().ok().filter(|_| rest.starts_with(kind))?, path))
+        };
+        let mut files: Vec<_> = entries.iter().map(fs::DirEntry::path).filter_map(parse).collect();
+        files.sort();
+        Ok(files)
+    }
+}
+
+/// One quarantined file. Its offsets are unknown, and it may begin with damage.
+struct Reader {
+    file: File,
+    len: u64,
+    budget: RefCell<SearchBudget>,
+}
+
+impl Reader {
+    fn open(path: &Path) -> io::Result<Reader> {
+        let file = File::open(path)?;
+        let len = file.metadata()?.len();
+        // A false header can state the longest length, however short the file is.
+        Ok(Reader { file, len, budget: SearchBudget::of_file(len + 4 * BATCH_BYTES_MAX).into() })
+    }
+
+    /// Visits each sound batch with its position and the bytes before it. Gives up after too many false headers.
+    fn scan(
+        &self,
+        id: PartitionId,
+        mut visit: impl FnMut(u64, &[u8], &Batch<'_>),
+    ) -> io::Result<()> {
+        let mut at = 0;
+        while at < self.len && !self.budget.borrow().is_used_up() {
+            let header = self.header(at)?.filter(|it| it.partition_id == u64::from(id.partition));
+            let (len, lead) = (header.map_or(0, |it| it.batch_length), at.min(FRAME_HEADER));
+            let bytes = self.read(at - lead, lead + len)?;
+            let (before, bytes) = bytes.split_at(lead as usize);
+            if let Ok(batch) = UnverifiedBatch::new(bytes).and_then(UnverifiedBatch::verify_stored)
+            {
+                visit(at, before, &batch);
+                at += len;
+            } else {
+                at = self.after_damage(at, header)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Prefers the damaged batch's header and sound frames to a search, because a payload may contain batches.
+    fn after_damage(&self, at: u64, header: Option<BatchHeader>) -> io::Result<u64> {
+        if let Some(header) = header
+            && let Some(next) = self.header(at + header.batch_length)?
+            && header.end_offset() == Some(next.base_offset)
+        {
+            return Ok(at + header.batch_length);
+        }
+        let (mut from, mut frame) = (at + 1, at + HEADER);
+        while let Some((_, len)) = Frame::stated(&self.read(frame, FRAME_HEADER)?)
+            && frame + len <= self.len.min(at + BATCH_BYTES_MAX)
+            && Frame::whole(&self.read(frame, len)?).is_some()
+        {
+            frame += len;
+            from = frame;
+        }
+        while from < self.len {
+            if let Some((found, _)) = next_any_header(&self.read(from, 16 * HEADER)?) {
+                return Ok(from + found as u64);
+            }
+            from += 15 * HEADER;
+        }
+        Ok(from)
+    }
+
+    /// The position and header of the first batch of `run` that ends after `offset`.
+    fn seek(&self, run: &Run, offset: u64) -> io::Result<(u64, BatchHeader)> {
+        let mut at = run.index[run.index.partition_point(|it| it.0 <= offset).saturating_sub(1)].1;
+        loop {
+            let header = self.header(at)?.ok_or(io::ErrorKind::InvalidData)?;
+            if header.end_offset() > Some(offset) {
+                return Ok((at, header));
+            }
+            at += header.batch_length;
+        }
+    }
+
+    fn header(&self, at: u64) -> io::Result<Option<BatchHeader>> {
+        Ok(BatchHeader::parse_any(&self.read(at, HEADER)?).ok())
+    }
+
+    /// Pads with zeros, because a copy lacks its trailing ones.
+    fn read(&self, at: u64, len: u64) -> io::Result<Vec<u8>> {
+        self.budget.borrow_mut().charge(len);
+        let mut bytes = vec![0; len as usize];
+        self.file.read_exact_at(&mut bytes[..self.len.saturating_sub(at).min(len) as usize], at)?;
+        Ok(bytes)
+    }
+}
