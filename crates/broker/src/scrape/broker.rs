@@ -128,10 +128,6 @@ pub(super) fn render(shared: &Shared, stats: &EngineStats) -> String {
     families.render() + &fractional
 }
 
-/// Shards that export a series for every command, error code and reason. The others omit those that
-/// are still 0, which are about half of a shard's series.
-const SHARDS_WITH_ZEROS: usize = 8;
-
 fn put_shard(families: &Families, number: usize, of: &Counters) {
     let label = number.to_string();
     let shard = ("shard", label.as_str());
@@ -146,9 +142,7 @@ fn put_shard(families: &Families, number: usize, of: &Counters) {
     one(PASSED_OVER, &of.passed_over);
     one(EVICTIONS, &of.evictions);
     let each = |metric: Metric, key: &'static str, word: &str, count: &Count| {
-        if number < SHARDS_WITH_ZEROS || count.get() > 0 {
-            families.put(metric, &[shard, (key, word)], count.get());
-        }
+        families.put(metric, &[shard, (key, word)], count.get());
     };
     for ((why, _), count) in ENDS.iter().zip(&of.ended) {
         each(ENDED, "why", why, count);
