@@ -116,13 +116,11 @@ fn a_batch_inside_a_payload_is_not_reported() {
 }
 
 #[test]
-#[ignore = "known fault: a run inside a payload counts once it reaches the last offset"]
 fn zeros_inside_a_payload_are_not_taken_for_the_end_of_the_segment() {
     assert_skips(5..6, &[0; 300]);
 }
 
 #[test]
-#[ignore = "known fault: a run inside a payload counts once it reaches the last offset"]
 fn batches_inside_a_payload_that_pass_the_last_offset_do_not_end_the_search() {
     assert_skips(4..8, &[]);
 }

@@ -41,5 +41,5 @@ impl JournalLoss {
 
 /// The directory that an operator creates to accept the loss.
 pub(super) fn marker(data: &Path) -> PathBuf {
-    data.join(JOURNAL_DIR).join("accept-loss")
+    data.join(JOURNAL_DIR).join(corelog::format::ACCEPT_LOSS)
 }

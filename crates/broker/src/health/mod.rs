@@ -108,7 +108,7 @@ impl Health {
             _ if partition.files_missing => format!(
                 "{id} has lost its files, and only serves what the bucket holds; put back the directory \
                  or create {} to continue at offset {}, then restart",
-                directory(id).join("accept-loss").display(),
+                directory(id).join(corelog::format::ACCEPT_LOSS).display(),
                 partition.watermarks.appended()
             ),
             true => format!(

@@ -250,7 +250,10 @@ fn batch_at(source: &mut Source, at: u64, expect: Expect) -> Result<Option<Batch
         return Ok(None);
     }
     let window = source.window(at, header.batch_length)?;
-    let is_batch = matches!(Scan::new(at, len, 0, expect).next(window), Step::Batch { .. });
+    let is_batch = match Scan::new(at, len, 0, expect).next(window) {
+        Step::Torn { why, .. } => why.is_newer_format(),
+        step => matches!(step, Step::Batch { .. }),
+    };
     Ok(is_batch.then_some(header))
 }
 

@@ -109,7 +109,7 @@ pub(crate) struct Found {
 const LEVELS: [&str; 3] = ["streams", "topics", "partitions"];
 
 /// The directory for damaged files, in a partition and in `journal/`.
-pub(crate) const QUARANTINE: &str = "quarantine";
+pub(crate) const QUARANTINE: &str = corelog_format::QUARANTINE_DIR;
 
 /// Files beside the segments of a partition that are known, so that nobody is told about them.
 /// `quarantine` holds what recovery put aside: copies, and no part of the log.

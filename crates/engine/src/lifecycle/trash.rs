@@ -29,7 +29,7 @@ const OWN_NAMES: [&str; 6] = [
     "consumer_offsets",
     "consumer_offsets.tmp",
     "offsets",
-    "quarantine",
+    corelog_format::QUARANTINE_DIR,
     "tier-manifest",
     "tier-manifest.tmp",
 ];

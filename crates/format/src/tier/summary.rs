@@ -19,7 +19,7 @@ pub struct Summary {
     pub last_timestamp: u64,
     /// A batch is older than an earlier one.
     pub time_goes_back: bool,
-    /// The first damage.
+    /// The first damage, or a later batch of a newer format.
     pub lost: Option<Lost>,
     /// The number of messages that cannot be read.
     pub lost_messages: u64,
@@ -94,7 +94,9 @@ impl Summary {
             }
             Found::Lost(lost) => {
                 self.lost_messages += lost.offsets.end - lost.offsets.start;
-                self.lost.get_or_insert(lost);
+                if self.lost.is_none() || lost.why.is_newer_format() {
+                    self.lost = Some(lost);
+                }
                 self.is_after_damage = true;
             }
         }

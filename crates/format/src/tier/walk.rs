@@ -3,7 +3,7 @@
 //! Polls, scrubs, repairs and uploads all use this search, so every copy of a segment serves the same batches.
 //! A damaged batch ends where its header or its sound frames say, if the next header is there. Otherwise the
 //! bytes are searched. A payload may contain batches, so a run that the search finds counts only once it
-//! reaches an index entry or the end of the range, or is longer than any payload.
+//! reaches an index entry, is longer than any payload, or is the last and ends with the last offset.
 
 use std::ops::Range;
 
@@ -50,6 +50,8 @@ pub struct Walk {
     lost: Option<Lost>,
     /// The position at which a search has found a run, and what the run holds, until it is proven.
     unproven: Option<(u64, Vec<Found>)>,
+    /// An unproven run that ends with the last offset. It counts unless a different batch follows it.
+    complete: Vec<Found>,
     /// Bytes spent on batches that did not verify.
     wasted: u64,
     /// The positions that were fed.
@@ -76,6 +78,7 @@ impl Walk {
             hints,
             lost: None,
             unproven: None,
+            complete: Vec::new(),
             wasted: 0,
             carry: Vec::new(),
             need: 0,
@@ -87,6 +90,7 @@ impl Walk {
         let mut carry = std::mem::take(&mut self.carry);
         while !carry.is_empty() {
             let missing = self.need.saturating_sub(self.unexamined());
+            let unfed = bytes;
             let more;
             (more, bytes) = bytes.split_at(missing.min(bytes.len()));
             carry.reserve(missing);
@@ -97,8 +101,13 @@ impl Walk {
                 return;
             }
             self.run(&carry, found);
-            // Moving a long carry after every short step would take quadratic time.
-            if self.unexamined() <= carry.len() / 2 {
+            if self.unexamined() <= more.len() {
+                // The rest is in the caller's bytes too, so the copying ends here.
+                bytes = &unfed[more.len() - self.unexamined()..];
+                self.fed.end -= self.unexamined() as u64;
+                carry.clear();
+            } else if self.unexamined() <= carry.len() / 2 {
+                // Moving a long carry after every short step would take quadratic time.
                 carry.drain(..carry.len() - self.unexamined());
             }
         }
@@ -113,6 +122,9 @@ impl Walk {
         // An object that ends early: a damaged length must not hide the batches that did arrive.
         (self.positions.end, self.need) = (self.positions.end.min(self.fed.end), 0);
         self.feed(&[], found);
+        for item in std::mem::take(&mut self.complete) {
+            self.report(item, found);
+        }
         if !self.offsets.is_empty() {
             let (position, kind) =
                 (self.positions.start, FormatErrorKind::Truncated { needed: 1, have: 0 });
@@ -146,9 +158,6 @@ impl Walk {
                 return;
             }
         }
-        if self.expected == Some(self.offsets.end) {
-            self.prove(found);
-        }
     }
 
     /// `len`, or the length of the rest of the range.
@@ -170,10 +179,6 @@ impl Walk {
         found: &mut impl FnMut(Found),
     ) -> Result<(), Need> {
         let position = self.positions.start;
-        if offset == self.offsets.end && self.is_boundary(window, 0, offset)? {
-            self.positions.end = position;
-            return Ok(());
-        }
         let (item, (len, next)) = match self.check(window, offset)? {
             Ok(header) => (
                 Found::Batch(header, position),
@@ -182,10 +187,18 @@ impl Walk {
             Err(why) => {
                 let extent = self.damaged_extent(window, offset)?;
                 let stated = BatchHeader::parse_any(window).map_or(0, |header| header.batch_length);
-                self.wasted += stated.min(window.len() as u64);
+                let frame =
+                    window.get(extent.0.max(BATCH_HEADER_LEN)..).filter(|_| extent.1.is_none());
+                let hashed = frame.and_then(Frame::stated).map_or(0, |(_, len)| len);
+                self.wasted += stated.max(hashed).min(window.len() as u64);
                 (Found::Lost(Lost { offsets: offset..offset, position, why }), extent)
             }
         };
+        if let Found::Batch(header, _) = &item
+            && !holds(&self.complete, header)
+        {
+            self.complete.clear();
+        }
         let is_proof = |(start, _): &(u64, _)| {
             position - start > BATCH_BYTES_MAX || self.is_hinted(position, offset)
         };
@@ -197,7 +210,14 @@ impl Walk {
             None => self.report(item, found),
         }
         self.positions.start += len as u64;
-        self.expected = next;
+        self.expected = next.filter(|next| *next < self.offsets.end);
+        if next == Some(self.offsets.end) {
+            match self.unproven.take() {
+                Some((_, run)) if self.complete.is_empty() => self.complete = run,
+                Some(_) => {}
+                None => self.positions.end = self.positions.start,
+            }
+        }
         Ok(())
     }
 
@@ -313,6 +333,7 @@ impl Walk {
 
     /// Reports the run that a search has found.
     fn prove(&mut self, found: &mut impl FnMut(Found)) {
+        self.complete.clear();
         for item in self.unproven.take().into_iter().flat_map(|(_, run)| run) {
             self.report(item, found);
         }
@@ -338,4 +359,13 @@ impl Walk {
             }
         }
     }
+}
+
+/// True if `run` has this very batch.
+fn holds(run: &[Found], batch: &BatchHeader) -> bool {
+    let at = run.partition_point(|item| match item {
+        Found::Batch(header, _) => header.base_offset < batch.base_offset,
+        Found::Lost(lost) => lost.offsets.start < batch.base_offset,
+    });
+    matches!(run.get(at), Some(Found::Batch(header, _)) if header == batch)
 }

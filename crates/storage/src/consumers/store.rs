@@ -9,10 +9,8 @@ use corelog_io::{Clock, IoError, Platform};
 use super::{Consumers, OffsetError, Table};
 use crate::batch::Ack;
 use crate::canary::{self, Canary};
-use crate::config::Place;
 use crate::consumer_key::ConsumerKey;
 use crate::dir::PartitionDir;
-use crate::resources::Shared;
 use crate::signal::{Promise, first_of};
 
 /// A stored offset that nobody waits for is durable within this time.
@@ -23,8 +21,6 @@ pub(crate) trait Owner: Sized + 'static {
     type Platform: Platform;
 
     fn consumers(&self) -> &Consumers;
-    fn shared(&self) -> &Shared<Self::Platform>;
-    fn place(&self) -> &Place;
     /// The offset at which polls end.
     fn end_offset(&self) -> u64;
     /// True if every offset is durable before it is acknowledged.
@@ -50,7 +46,7 @@ pub(crate) trait StoresOffsets: Owner {
     /// The number of the change.
     fn put_offset(&self, who: ConsumerKey, offset: u64) -> Result<u64, OffsetError> {
         let end = self.end_offset();
-        let max = self.shared().limits().consumers;
+        let max = self.dir().shared.limits().consumers;
         let mut state = self.consumers().state.borrow_mut();
         state.check()?;
         if offset >= end {
@@ -115,7 +111,7 @@ pub(crate) trait StoresOffsets: Owner {
             loop {
                 let hurry = inner.consumers().hurry.wait();
                 if inner.consumers().state.borrow().waiting.is_empty() {
-                    let sleep = inner.shared().platform().clock().sleep(STORE_WITHIN);
+                    let sleep = inner.dir().shared.platform().clock().sleep(STORE_WITHIN);
                     first_of(sleep, hurry).await;
                 }
                 // After a failure it is tried again in its time.
@@ -157,8 +153,8 @@ pub(crate) trait StoresOffsets: Owner {
         self.offsets_stored().await;
         let state = &self.consumers().state;
         let (stored, must_exist) = (state.borrow().stored, !state.borrow().offsets.is_empty());
-        let disk = self.shared().platform().disk();
-        let is_damaged = super::file::is_damaged(disk, &self.place().dir, must_exist).await?;
+        let disk = self.dir().shared.platform().disk();
+        let is_damaged = super::file::is_damaged(disk, &self.dir().place.dir, must_exist).await?;
         {
             let mut state = state.borrow_mut();
             if !is_damaged || state.check().is_err() || state.changed != stored {

@@ -37,7 +37,7 @@ pub(crate) trait RereadsOffsets: Owner {
     /// Tells of offsets that could not be read, and sees that they are read again.
     fn offsets_unread(self: &Rc<Self>) {
         let Some(why) = self.consumers().unread() else { return };
-        self.shared().tell(&Notice::OffsetsUnread(&why));
+        self.dir().shared.tell(&Notice::OffsetsUnread(&why));
         self.read_offsets_later();
     }
 
@@ -49,7 +49,7 @@ pub(crate) trait RereadsOffsets: Owner {
                 return;
             }
         }
-        let platform = self.shared().platform();
+        let platform = self.dir().shared.platform();
         let (sleep, weak) = (platform.clock().sleep(READ_AGAIN_AFTER), Rc::downgrade(self));
         platform.spawn().spawn(async move {
             sleep.await;
@@ -70,9 +70,9 @@ pub(crate) trait RereadsOffsets: Owner {
         }
         // A close waits for the end of it.
         let mut storing = Storing { inner: Rc::clone(self), table: None };
-        let place = self.place();
+        let place = &self.dir().place;
         let (found, table, damaged) =
-            load(self.shared(), &place.dir, place.incarnation, Listed::PERHAPS).await;
+            load(&self.dir().shared, &place.dir, place.incarnation, Listed::PERHAPS).await;
         let must_store = {
             let mut state = self.consumers().state.borrow_mut();
             state.table = Some(table);
@@ -92,7 +92,7 @@ pub(crate) trait RereadsOffsets: Owner {
             state.drop_groups();
         }
         self.store_offsets_soon();
-        self.shared().tell(&Notice::OffsetsRead { damaged });
+        self.dir().shared.tell(&Notice::OffsetsRead { damaged });
     }
 }
 

@@ -6,7 +6,7 @@ use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use corelog_format::{Expect, IndexEntry, Mark};
+use corelog_format::{IndexEntry, Mark};
 use corelog_io::{Disk, Open, Platform};
 
 use super::Partition;
@@ -19,7 +19,7 @@ use crate::recover::{self, OpenReport};
 use crate::resources::scheduler::IoClass;
 use crate::segment::audit::Audit;
 use crate::segment::index;
-use crate::segment::scanner::{ReadFault, Walker};
+use crate::segment::scanner::{ReadFault, Walker, expect_at};
 use crate::segment::set::index_path;
 
 /// Bytes read at once between an index entry and the cut.
@@ -223,12 +223,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             Err(error) if error.is_not_found() => return Ok(None),
             opened => Rc::new(opened?),
         };
-        let expect = Expect {
-            partition_id: Some(u64::from(inner.place.partition_id)),
-            next_offset: Some(from.base_offset),
-            after_timestamp: None,
-            time_may_go_back: true,
-        };
+        let expect = expect_at(inner.place.partition_id, from.base_offset);
         let mut walker = Walker::new(file, from.position, u64::MAX, u64::MAX, expect, READ_BYTES);
         loop {
             let header = match walker.next().await {

@@ -54,6 +54,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         // Consumer offsets are kept in memory only.
         inner.dir.latch(&fault);
         inner.marks.end();
+        inner.view.remote.iter().for_each(|remote| remote.reconciled(false));
         let report = OpenReport {
             row: "missing segment",
             why: "the partition's files are missing; it serves what the bucket holds",

@@ -7,11 +7,9 @@ use corelog_io::Platform;
 
 use super::{Inner, Partition};
 use crate::batch::{Ack, Answer};
-use crate::config::Place;
 use crate::consumer_key::ConsumerKey;
 use crate::consumers::{Consumers, OffsetError, Owner, StoresOffsets};
 use crate::dir::PartitionDir;
-use crate::resources::Shared;
 
 impl<P: Platform, A: Answer> Partition<P, A> {
     /// Every consumer and group with its stored offset.
@@ -75,14 +73,6 @@ impl<P: Platform, A: Answer> Owner for Inner<P, A> {
 
     fn consumers(&self) -> &Consumers {
         &self.consumers
-    }
-
-    fn shared(&self) -> &Shared<P> {
-        &self.shared
-    }
-
-    fn place(&self) -> &Place {
-        &self.place
     }
 
     fn end_offset(&self) -> u64 {

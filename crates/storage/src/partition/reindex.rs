@@ -10,14 +10,14 @@ use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
-use corelog_format::{Expect, IndexEntry};
+use corelog_format::IndexEntry;
 use corelog_io::Platform;
 
 use super::Inner;
 use crate::batch::Answer;
 use crate::resources::scheduler::IoClass;
 use crate::segment::index::SparseIndex;
-use crate::segment::scanner::Walker;
+use crate::segment::scanner::{Walker, expect_at};
 
 /// Read at once.
 const READ_BYTES: usize = 256 << 10;
@@ -56,12 +56,7 @@ async fn walk<P: Platform, A: Answer>(
 ) -> Option<SparseIndex> {
     let file = inner.view.life.reader(segment, &inner.view.log_path(segment)).await.ok()?;
     let file = Rc::new(inner.shared.scheduled(IoClass::Repair, file));
-    let expect = Expect {
-        partition_id: Some(u64::from(inner.place.partition_id)),
-        next_offset: Some(segment),
-        after_timestamp: None,
-        time_may_go_back: true,
-    };
+    let expect = expect_at(inner.place.partition_id, segment);
     // The batch of an entry is verified when the entry is used.
     let walker = Walker::new(file, 0, u64::MAX, u64::MAX, expect, READ_BYTES);
     let mut walker = walker.layout_only();

@@ -3,14 +3,14 @@
 
 use std::rc::Rc;
 
-use corelog_format::{Expect, IndexEntry};
+use corelog_format::IndexEntry;
 use corelog_io::{Disk, File, IoError, Open, Platform};
 
 use super::{Inner, Partition};
 use crate::batch::Answer;
 use crate::resources::FileOf;
 use crate::segment::index;
-use crate::segment::scanner::{ReadFault, Walker};
+use crate::segment::scanner::{ReadFault, Walker, expect_at};
 use crate::segment::set::{Facts, index_path};
 
 /// Bytes read at once on the way from the last index entry to the segment's end.
@@ -110,12 +110,7 @@ async fn look<P: Platform, A: Answer>(
     let last = index.and_then(|index| index.entries().last().copied());
     // The index may lie: then the whole segment is walked.
     for from in last.into_iter().chain([origin]) {
-        let expect = Expect {
-            partition_id: Some(u64::from(inner.place.partition_id)),
-            next_offset: Some(from.base_offset),
-            after_timestamp: None,
-            time_may_go_back: true,
-        };
+        let expect = expect_at(inner.place.partition_id, from.base_offset);
         let mut walker = Walker::new(Rc::clone(&file), from.position, len, len, expect, READ_BYTES);
         let mut youngest = 0;
         loop {

@@ -1,5 +1,6 @@
 //! What a backup needs to copy a partition while appends continue.
 
+use std::collections::BTreeSet;
 use std::future::Future;
 use std::ops::Range;
 use std::rc::Rc;
@@ -7,8 +8,8 @@ use std::sync::Arc;
 
 use corelog_format::tier::{Fork, MANIFEST_COPY_FILE, RemoteManifest};
 use corelog_format::{
-    ConsumerKind, Manifest, Mark, OffsetEntry, OffsetTable, TieredManifest, gap_file_name,
-    segment_file_name,
+    ConsumerKind, Manifest, Mark, OffsetEntry, OffsetTable, SegmentNote, TieredManifest,
+    gap_file_name, segment_file_name,
 };
 use corelog_io::Platform;
 
@@ -32,6 +33,7 @@ pub struct Snapshot {
     offsets: Vec<OffsetEntry>,
     gaps: Vec<Range<u64>>,
     forks: Vec<Fork>,
+    damaged: BTreeSet<u64>,
     _pin: Arc<()>,
 }
 
@@ -59,6 +61,7 @@ impl Snapshot {
             remote: Some(remote),
             sealed: Vec::new(),
             gaps: Vec::new(),
+            damaged: BTreeSet::new(),
             forks: vec![Fork { offset: end, epoch: last_timestamp.saturating_add(1) }],
             _pin: Arc::default(),
         };
@@ -122,6 +125,9 @@ impl Snapshot {
         files.extend(remote.map(|remote| (MANIFEST_COPY_FILE.to_owned(), remote.encode())));
         files.extend(self.gaps.iter().map(|gap| (gap_file_name(gap), Vec::new())));
         files.extend(self.forks.iter().map(|fork| (fork.file_name(), Vec::new())));
+        files.extend(
+            self.damaged.iter().map(|at| (SegmentNote::Damaged.file_name(*at), Vec::new())),
+        );
         let mut entries = self.offsets.clone();
         entries.retain(|entry| entry.kind == ConsumerKind::Consumer || groups.contains(&entry.id));
         if !entries.is_empty() {
@@ -185,6 +191,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
                 offsets,
                 gaps: gaps.collect(),
                 forks: inner.forks(),
+                damaged: inner.damage_records().0,
                 _pin: pin,
             })
         }

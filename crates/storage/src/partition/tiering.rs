@@ -19,7 +19,7 @@ use crate::dir::Content;
 use crate::dir::manifest::Bounds;
 use crate::notice::Notice;
 use crate::tier::fetch::Object;
-use crate::tier::remote::{Remote, Suspicion};
+use crate::tier::remote::Remote;
 use crate::tier::schedule::{Job, Member};
 use crate::tier::{Tier, TierError, TierStats, is_over};
 
@@ -100,10 +100,7 @@ impl<P: Platform, A: Answer> Member for Inner<P, A> {
         {
             let (known, segments) = (tiering.remote.known.borrow(), self.view.segments.borrow());
             stats.remote_bytes += known.segments.iter().map(|segment| segment.bytes).sum::<u64>();
-            let suspects = tiering.remote.suspects.borrow();
-            let damaged =
-                suspects.range(known.start..).filter(|(_, known)| **known != Suspicion::Unchecked);
-            stats.damaged_objects += damaged.count() as u64;
+            stats.damaged_objects += self.damaged_objects(&tiering.remote);
             for base in segments.all().rev().skip(1).take_while(|base| *base >= known.end()) {
                 stats.lag_segments += 1;
                 let Some(facts) = segments.facts(base) else { continue };

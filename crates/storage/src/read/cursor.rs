@@ -7,7 +7,7 @@ use std::ops::Range;
 use std::rc::Rc;
 
 use corelog_format::{
-    BATCH_HEADER_LEN, BatchHeader, Expect, FormatError, FormatErrorKind, Scan, Step, first_nonzero,
+    BATCH_HEADER_LEN, BatchHeader, FormatError, FormatErrorKind, Scan, Step, first_nonzero,
 };
 use corelog_io::{Platform, Spawn};
 
@@ -16,7 +16,7 @@ use super::source::{Source, Start};
 use crate::resources::BytesOf;
 use crate::resources::window::Window;
 use crate::resources::windows::Stage;
-use crate::segment::scanner::{Damage, ReadFault};
+use crate::segment::scanner::{Damage, ReadFault, expect_at};
 
 /// Work between two turns of other tasks, in bytes to check: some 100 us. A message costs as much
 /// as this many bytes of payload, and a 1 MiB batch of 1,000 messages is a slice of its own.
@@ -216,13 +216,7 @@ impl<P: Platform> Cursor<P> {
     /// The one scan that all of the engine shares says whether this is a batch of this place.
     fn check(&self, rest: &[u8]) -> Result<(), FormatError> {
         let view = &self.source.view;
-        let expect = Expect {
-            partition_id: Some(u64::from(view.place.partition_id)),
-            next_offset: Some(self.offset),
-            after_timestamp: None,
-            // Adopted files of the reference server may hold time that went back.
-            time_may_go_back: true,
-        };
+        let expect = expect_at(view.place.partition_id, self.offset);
         let scan = Scan::new(self.position, self.source.end, u64::MAX, expect);
         let mut scan = if view.config.verify_reads { scan } else { scan.layout_only() };
         match scan.next(rest) {

@@ -3,8 +3,8 @@
 use std::cell::OnceCell;
 
 use corelog_format::tier::{Found, Walk};
-use corelog_format::{FormatError, FormatErrorKind};
-use corelog_io::{BLOCK, Platform, align_down};
+use corelog_format::{FormatError, FormatErrorKind, IndexEntry};
+use corelog_io::{BLOCK, IoError, Platform, align_down};
 
 use super::cursor::Cursor;
 use super::plan::Want;
@@ -29,7 +29,7 @@ pub(super) async fn past<P: Platform>(
     if !fault.is_of_place() {
         return Err(error(&cursor, fault, None));
     }
-    match behind(&cursor).await {
+    match behind(&cursor).await? {
         Some(start) if start.offset <= wanted => Ok(cursor.restart(start)),
         behind => Err(error(&cursor, fault, behind)),
     }
@@ -37,8 +37,8 @@ pub(super) async fn past<P: Platform>(
 
 /// The poll's error for the fault that stopped `cursor`, with the place where reading may go on.
 pub(super) async fn failed<P: Platform>(cursor: &Cursor<P>, fault: ReadFault) -> PollError {
-    let behind = if fault.is_of_place() { behind(cursor).await } else { None };
-    error(cursor, fault, behind)
+    let behind = if fault.is_of_place() { behind(cursor).await } else { Ok(None) };
+    behind.map_or_else(PollError::Io, |behind| error(cursor, fault, behind))
 }
 
 fn error<P: Platform>(cursor: &Cursor<P>, fault: ReadFault, behind: Option<Start>) -> PollError {
@@ -67,7 +67,7 @@ fn error<P: Platform>(cursor: &Cursor<P>, fault: ReadFault, behind: Option<Start
 }
 
 /// The first sound batch of the segment after the damage at which `cursor` stopped.
-pub(super) async fn behind<P: Platform>(cursor: &Cursor<P>) -> Option<Start> {
+pub(super) async fn behind<P: Platform>(cursor: &Cursor<P>) -> Result<Option<Start>, IoError> {
     let (source, mut at) = (cursor.source(), cursor.position());
     let (view, written) = (&source.view, source.view.end.extent().written);
     let sealed_end = view.segments.borrow().after(source.segment);
@@ -88,7 +88,7 @@ pub(super) async fn behind<P: Platform>(cursor: &Cursor<P>) -> Option<Start> {
         let bytes = match source.bytes(at, len).await {
             Ok(bytes) if bytes.is_empty() => break,
             Ok(bytes) => bytes,
-            Err(error) if !error.is_unreadable() => return None,
+            Err(error) if !error.is_unreadable() => return Err(error),
             Err(_) if step > BLOCK as u64 && unreadable < UNREADABLE_MAX => {
                 step = BLOCK as u64;
                 continue;
@@ -102,7 +102,13 @@ pub(super) async fn behind<P: Platform>(cursor: &Cursor<P>) -> Option<Start> {
         (at, step) = (at + bytes.len() as u64, READ_BYTES.min(4 * step));
     }
     walk.finish(&mut note);
-    first.into_inner()
+    // After too many unreadable bytes, only the index can show where to continue.
+    let is_later = |entry: &&IndexEntry| {
+        entry.position >= at && (cursor.offset() + 1..offset_end).contains(&entry.base_offset)
+    };
+    let indexed =
+        source.look(|index| index.entries().iter().find(is_later).copied().map(Start::of));
+    Ok(first.into_inner().or(indexed.filter(|_| unreadable == 2 * UNREADABLE_MAX)))
 }
 
 /// No segment holds `offset`: files are missing in front of `first`.

@@ -8,7 +8,6 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use corelog_format::Expect;
 use corelog_io::Platform;
 
 use super::LogView;
@@ -17,7 +16,7 @@ use super::damage;
 use super::source::{Source, Start};
 use crate::error::PollError;
 use crate::resources::scheduler::IoClass;
-use crate::segment::scanner::{ReadFault, Walker};
+use crate::segment::scanner::{ReadFault, Walker, expect_at};
 use crate::signal::Signal;
 
 /// Read at once.
@@ -201,12 +200,7 @@ async fn walk<P: Platform>(view: &Rc<LogView<P>>, segment: u64) -> Result<Times,
     while let Some(start) = from.take() {
         let file = view.life.reader(segment, &view.log_path(segment)).await?;
         let source = Source::open(view, segment).await?;
-        let expect = Expect {
-            partition_id: Some(u64::from(view.place.partition_id)),
-            next_offset: Some(start.offset),
-            after_timestamp: None,
-            time_may_go_back: true,
-        };
+        let expect = expect_at(view.place.partition_id, start.offset);
         let end = source.end;
         let file = Rc::new(view.shared.scheduled(IoClass::Poll, file));
         let mut walker = Walker::new(file, start.position, end, end, expect, READ_BYTES);
@@ -237,7 +231,7 @@ async fn walk<P: Platform>(view: &Rc<LogView<P>>, segment: u64) -> Result<Times,
                     let at = walker.position();
                     times.place(at, next);
                     let stopped = Start { position: at, offset: next, hint: false };
-                    from = damage::behind(&Cursor::new(source, stopped)).await;
+                    from = damage::behind(&Cursor::new(source, stopped)).await?;
                     (behind_damage, times.torn) = (true, from.is_none());
                     break;
                 }

@@ -44,7 +44,11 @@ pub(super) async fn serve<P: Platform>(
     let segment = match segment {
         Some(segment) if segment.base <= offset => segment,
         None if remote.unknown().contains(&offset) => return learn(view, remote).await,
-        _ if offset < remote.local_start.get() && !remote.confirms_loss(offset, false) => {
+        // A poisoned partition does not read the manifest.
+        _ if offset < remote.local_start.get()
+            && !view.life.is_poisoned()
+            && !remote.confirms_loss(offset, false) =>
+        {
             return wait_for_manifest(view, remote, || remote.confirms_loss(offset, false)).await;
         }
         next => return Err(hole(offset, next.map_or(first, |next| next.base.min(first)))),
@@ -327,6 +331,9 @@ impl<'a, P: Platform> Reader<'a, P> {
     }
 
     fn corrupt(&self, lost: &Lost) -> PollError {
+        if lost.why.is_newer_format() {
+            return self.unavailable(io::Error::new(io::ErrorKind::Unsupported, lost.why));
+        }
         self.view.tally.add(|c| &c.corrupt_reads, 1);
         if !self.object.segment.is_damaged {
             self.remote.suspect(self.object.segment.base);

@@ -41,6 +41,12 @@ impl ReadFault {
     }
 }
 
+/// Expects the batch at `offset`. Another server's timestamps may go back, so they are not checked.
+pub(crate) fn expect_at(partition_id: u32, offset: u64) -> Expect {
+    let (partition_id, next_offset) = (Some(partition_id.into()), Some(offset));
+    Expect { partition_id, next_offset, after_timestamp: None, time_may_go_back: true }
+}
+
 /// A walk over a segment's batches.
 pub(crate) struct Walker<F: File> {
     file: Rc<F>,

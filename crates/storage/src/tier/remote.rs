@@ -86,7 +86,7 @@ impl Remote {
     pub(crate) fn confirms_loss(&self, segment: u64, is_contradicted: bool) -> bool {
         match self.view.get() {
             View::Known => !self.returned.borrow().contains(&segment),
-            View::Compared if !is_contradicted => !self.returned.borrow().contains(&segment),
+            View::Compared if !is_contradicted => true,
             View::Unread | View::Reconciling | View::Compared => {
                 self.view.set(View::Reconciling);
                 false

@@ -27,7 +27,7 @@ impl Place {
     /// The directory `dir`, with a quarantine that is durably there and holds nothing unfinished of
     /// ours.
     pub(crate) fn prepare(dir: &Path) -> Result<Place, Failure> {
-        let quarantine = dir.join("quarantine");
+        let quarantine = dir.join(corelog_format::QUARANTINE_DIR);
         match fs::create_dir(&quarantine) {
             Err(error) if error.kind() != io::ErrorKind::AlreadyExists => {
                 return Err(Failure::io(&quarantine, "create")(error));

@@ -136,9 +136,12 @@ pub(crate) fn plan(
     durable: &Durable,
     access: Access,
 ) -> Result<Plan, Failure> {
-    let mut files = Vec::new();
+    // The engine compares the file of an evicted segment with its object, and needs it whole.
+    let (mut files, evicted) = (Vec::new(), Tiered::read(&partition.dir).evicted);
     for segment in &partition.segments {
-        let Some(named) = segment.named_offset else { continue };
+        let Some(named) = segment.named_offset.filter(|named| !evicted.contains(named)) else {
+            continue;
+        };
         files.push((segment, named, survey(partition, segment, (durable, access), &[])?));
     }
     let mut taken: Vec<Range<u64>> = files

@@ -7,6 +7,7 @@ use corelog_format::{Manifest, segment_file_name};
 
 use crate::commands::verify::report::{Fault, Finding, Report, Said};
 use crate::scan::durable::Durable;
+use crate::scan::tiered::Tiered;
 use crate::scan::walk::Verdict;
 
 /// Judges the reports of one whole partition, in order of first offset, by what their neighbours
@@ -39,9 +40,10 @@ pub(crate) fn hold_together(reports: &mut Vec<Report>, dir: &Path, durable: &Dur
     if let Some(first_retained) = durable.first_retained() {
         for report in reports.iter_mut() {
             if report.last_offset.is_some_and(|last| last < first_retained) {
-                let detail = format!(
-                    "the whole segment is below the first retained offset {first_retained}"
-                );
+                let detail = match report.last_offset.is_some_and(|last| Tiered::read(dir).evicted.contains(&last)) {
+    true => "the segment was evicted; keep the file until the broker has verified its object".to_owned(),
+    false => format!("the whole segment is below the first retained offset {first_retained}"),
+};
                 report.findings.push(Finding { what: "not_retained", place: None, detail });
             }
         }

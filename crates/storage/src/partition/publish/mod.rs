@@ -164,8 +164,7 @@ impl<P: Platform, A: Answer> Round<'_, P, A> {
         if stored.is_outdated {
             self.publish().await?;
         }
-        // Reads of their objects wait for this, including those of the steps below.
-        Box::pin(self.settle_returned()).await?;
+        let returned = Box::pin(self.settle_returned()).await;
         // A full disk must not wait for an upload.
         let cleared = self.clear_for_eviction(u64::MAX).await;
         let fresh = self.next_upload();
@@ -178,6 +177,8 @@ impl<P: Platform, A: Answer> Round<'_, P, A> {
         let cleared = if cleared.is_ok() { self.clear_for_eviction(fresh).await } else { cleared };
         self.inner.forget_disproved_forks().await;
         let collected = self.collect_garbage().await;
+        // The remaining steps read evicted objects, which waits for the returned files.
+        returned?;
         let verified = self.verify_suspects().await;
         uploaded.and(cleared).and(collected).and(verified).and(self.refill().await)
     }

@@ -18,35 +18,41 @@ use crate::segment::audit::Audit;
 use crate::tier::TierError;
 
 impl<P: Platform, A: Answer> Round<'_, P, A> {
+    /// Tries every file, and returns the first error.
     pub(super) async fn settle_returned(&mut self) -> Result<(), TierError> {
-        let (inner, remote) = (self.inner, &self.tiering.remote);
-        let returned = remote.returned.borrow().clone();
+        let (returned, mut result) = (self.tiering.remote.returned.borrow().clone(), Ok(()));
         for base in returned {
-            let is_redundant = match self.audit_file(base..remote.local_start.get()).await {
-                Err(error)
-                    if matches!(
-                        error.source.kind(),
-                        ErrorKind::Unsupported | ErrorKind::PermissionDenied
-                    ) =>
-                {
-                    false
-                }
-                Err(error) => return Err(error.into()),
-                Ok(file) => {
-                    self.is_in_bucket(base, &file).await?
-                        || (self.restore(base, &file).await?
-                            && self.is_in_bucket(base, &file).await?)
-                }
-            };
-            remote.returned.borrow_mut().remove(&base);
-            if is_redundant {
-                let _marker = inner.marks.take().await.ok_or(TierError::Closed)?;
-                trim::unlink(inner, &[base]).await?;
-            } else {
-                inner.shared.tell(&Notice::EvictedFileKept(&inner.view.log_path(base)));
-            }
+            result = result.and(self.settle(base).await);
         }
-        Ok(())
+        result
+    }
+
+    async fn settle(&mut self, base: u64) -> Result<(), TierError> {
+        let (inner, remote) = (self.inner, &self.tiering.remote);
+        let audited = async {
+            // The search after damage needs the exact end, but a replica's file may span several objects.
+            let wide = self.audit_file(base..remote.local_start.get()).await?;
+            let is_longer = |end| wide.runs.last().is_some_and(|run| run.offsets.end >= end);
+            match self.listed(base).filter(|segment| !is_longer(segment.end)) {
+                Some(segment) => self.audit_file(base..segment.end).await,
+                None => Ok(wide),
+            }
+        };
+        let is_redundant = match audited.await {
+            Err(error) if error.source.kind() == ErrorKind::Unsupported => false,
+            Err(error) => return Err(error.into()),
+            Ok(file) => {
+                self.is_in_bucket(base, &file).await?
+                    || (self.restore(base, &file).await? && self.is_in_bucket(base, &file).await?)
+            }
+        };
+        remote.returned.borrow_mut().remove(&base);
+        if !is_redundant {
+            inner.shared.tell(&Notice::EvictedFileKept(&inner.view.log_path(base)));
+            return Ok(());
+        }
+        let _marker = inner.marks.take().await.ok_or(TierError::Closed)?;
+        Ok(trim::unlink(inner, &[base]).await?)
     }
 
     async fn audit_file(&self, offsets: Range<u64>) -> Result<Audit, IoError> {
@@ -93,7 +99,7 @@ impl<P: Platform, A: Answer> Round<'_, P, A> {
         if segment.base != base || run.offsets.end > end {
             return Ok(false);
         }
-        let (file, object) = (self.audit_file(base..end).await?, self.audit_object(segment).await?);
+        let object = self.audit_object(segment).await?;
         // Logs that agree on a batch agree on all earlier ones.
         let is_same_history = match object.runs.last() {
             _ if (run.offsets.end, run.last.base_timestamp) == (end, last_timestamp) => true,
@@ -114,6 +120,6 @@ impl<P: Platform, A: Answer> Round<'_, P, A> {
             bytes: Some(file.bytes),
             last_timestamp,
         };
-        self.replace_by(segment, &[sealed], &file).await.map(|()| true)
+        self.replace_by(segment, &[sealed], file).await.map(|()| true)
     }
 }

@@ -8,6 +8,7 @@ use std::ops::Range;
 use std::rc::Rc;
 
 use corelog_format::SegmentNote;
+use corelog_format::tier::RemoteSegment;
 use corelog_io::{IoError, Platform};
 
 use crate::batch::Answer;
@@ -15,7 +16,7 @@ use crate::notice::Notice;
 use crate::partition::Inner;
 use crate::recover::OpenDamage;
 use crate::resources::scheduler::IoClass;
-use crate::tier::remote::Suspicion;
+use crate::tier::remote::{Remote, Suspicion};
 
 impl<P: Platform, A: Answer> Inner<P, A> {
     /// Reports what recovery has `found`, and the damage that `earlier` runs have recorded.
@@ -76,8 +77,29 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         Ok(lost.is_some())
     }
 
+    /// The number of objects that are known to be damaged, or were evicted with a loss that nobody has accepted.
+    pub(in crate::partition) fn damaged_objects(&self, remote: &Remote) -> u64 {
+        let (known, recorded, gaps) =
+            (remote.known.borrow(), self.damage_records().1, self.gaps.repaired());
+        let is_damaged =
+            |segment: &&RemoteSegment| match remote.suspects.borrow().get(&segment.base) {
+                Some(known)
+                    if *known != Suspicion::Unchecked || recorded.contains(&segment.base) =>
+                {
+                    true
+                }
+                _ => {
+                    segment.is_damaged
+                        && segment.end <= remote.local_start.get()
+                        && segment.end > self.view.visible_start.get()
+                        && !gaps.iter().any(|gap| gap.start < segment.end && segment.base < gap.end)
+                }
+            };
+        known.segments.iter().filter(is_damaged).count() as u64
+    }
+
     /// The offsets that need a record, and those that have one.
-    fn damage_records(&self) -> (BTreeSet<u64>, BTreeSet<u64>) {
+    pub(in crate::partition) fn damage_records(&self) -> (BTreeSet<u64>, BTreeSet<u64>) {
         let (mut needed, mut recorded) = (BTreeSet::new(), BTreeSet::new());
         if let Some(repairs) = self.repairs.get() {
             needed.extend(

@@ -8,13 +8,13 @@ use std::io;
 use std::path::PathBuf;
 use std::rc::Rc;
 
-use corelog_format::{Expect, segment_file_name};
+use corelog_format::segment_file_name;
 use corelog_io::{BLOCK, Buf, File, IoError, IoOp, Platform, align_down, align_up};
 
 use crate::dir::PartitionDir;
 use crate::recover::survey::walk::Above;
 use crate::resources::FileOf;
-use crate::segment::scanner::{Damage, ReadFault, Walker};
+use crate::segment::scanner::{Damage, ReadFault, Walker, expect_at};
 
 /// Bytes read and written at once.
 const COPY_BYTES: usize = 256 << 10;
@@ -42,12 +42,7 @@ impl<'a, P: Platform> Rewriter<'a, P> {
 
     /// Rewrites the batches in `above`, sets the file's length to `len`, and syncs it.
     pub(super) async fn rewrite(mut self, above: &Above, len: u64) -> Result<(), IoError> {
-        let expect = Expect {
-            partition_id: Some(self.dir.place.partition_id.into()),
-            next_offset: Some(above.next_offset),
-            after_timestamp: None,
-            time_may_go_back: true,
-        };
+        let expect = expect_at(self.dir.place.partition_id, above.next_offset);
         let mut walker = Walker::new(
             Rc::clone(&self.file),
             above.range.start,

@@ -41,6 +41,14 @@ pub(in crate::recover) fn prepare(
     } else if !survey.leftovers.is_empty() {
         steps.push(Step::RemoveLeftovers(std::mem::take(&mut survey.leftovers)));
     }
+    // On a full disk, the mark passes damage without a record and without the new segment.
+    if let (Some(mark), Some(&last)) = (survey.mark(), survey.logs.last())
+        && (mark.position == 0 && last < mark.segment && !survey.has_intent)
+        && context.space == Space::Available
+        && survey.records.damaged.insert(last)
+    {
+        steps.insert(0, Step::RecordDamage(last));
+    }
     let records = &mut survey.records;
     match survey.published.take() {
         Some(Some(remote)) => {

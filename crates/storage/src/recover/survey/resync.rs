@@ -88,8 +88,7 @@ impl Later {
 
     /// How far it says that the log reaches, by its name alone or by what stands in it.
     pub(crate) fn reached(&self) -> Reached {
-        let named = Reached { next_offset: self.segment, last_timestamp: 0 };
-        named.and(self.searched.reached.unwrap_or_default())
+        Reached::offset(self.segment).and(self.searched.reached.unwrap_or_default())
     }
 }
 
@@ -112,8 +111,7 @@ pub(crate) async fn later<D: Disk>(
     let search = Search { file, partition_id, next_offset: segment, range, known };
     let mut searched = search.run(bytes_read).await?;
     if len > LOG_BYTES_MAX {
-        let next_offset = segment.saturating_add(offsets_in(&(0..len)));
-        let furthest = Reached { next_offset, last_timestamp: 0 };
+        let furthest = Reached::offset(segment.saturating_add(offsets_in(&(0..len))));
         searched.reached = Some(searched.reached.unwrap_or_default().and(furthest));
         searched.used = len;
     }
@@ -279,9 +277,9 @@ impl<F: File> Search<F> {
         if blind {
             found.last_run = None;
             let (position, offset) = self.known;
-            let next_offset =
-                offset.saturating_add(offsets_in(&(position..found.used.max(position))));
-            let furthest = Reached { next_offset, last_timestamp: 0 };
+            let furthest = Reached::offset(
+                offset.saturating_add(offsets_in(&(position..found.used.max(position)))),
+            );
             found.reached = Some(found.reached.unwrap_or_default().and(furthest));
         }
         found

@@ -121,6 +121,7 @@ fn without_an_index_the_bucket_serves_what_the_disk_served_after_a_damaged_heade
             let node = world.start().await;
             world.sleep(10).await;
             assert_eq!((logs(&world.sim), served(&node).await), (vec![80], expected));
+            assert_eq!(node.stats().damaged_objects, 1, "eviction does not forget the damage");
         });
     }
 }
