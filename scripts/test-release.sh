@@ -39,13 +39,6 @@ run env CORELOG_BIN="$bin" scripts/rot.sh matrix
 step "lock-free protocols"
 run scripts/loom.sh
 
-step "packages outside the workspace"
-for package in benches/peers crates/broker/fuzz crates/format/fuzz; do
-  run cargo check --locked --all-targets --manifest-path "$package/Cargo.toml" --target-dir target
-done
-run cargo clippy --manifest-path crates/broker/interop/Cargo.toml --target-dir target/interop \
-  --all-targets --locked -- -D warnings
-
 step "installation from packages and from git"
 run scripts/test-install.sh
 

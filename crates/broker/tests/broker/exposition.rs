@@ -158,7 +158,7 @@ fn what_was_done_is_told_by_the_rules_of_the_format() {
 }
 
 #[test]
-fn shards_beyond_the_eighth_export_only_the_commands_that_they_have_served() {
+fn every_shard_exports_the_commands_that_it_has_not_served() {
     let broker = Running::start_with(|config| {
         (config.shards, config.metrics) = (Some(12), "127.0.0.1:0".parse().ok());
     });
@@ -167,7 +167,7 @@ fn shards_beyond_the_eighth_export_only_the_commands_that_they_have_served() {
     let name = "corelog_broker_requests_total";
     assert_eq!(sum(&samples, name, &[]), 60.0);
     assert_eq!(sum(&samples, name, &["SendMessages"]), 0.0);
-    assert_eq!(samples.keys().filter(|series| series.contains("SendMessages")).count(), 8);
+    assert_eq!(samples.keys().filter(|series| series.contains("SendMessages")).count(), 12);
 }
 
 fn buckets_only_grow(samples: &Samples) {

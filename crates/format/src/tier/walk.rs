@@ -213,7 +213,8 @@ impl Walk {
         self.expected = next.filter(|next| *next < self.offsets.end);
         if next == Some(self.offsets.end) {
             match self.unproven.take() {
-                Some((_, run)) if self.complete.is_empty() => self.complete = run,
+                Some((_, run)) if run.len() >= self.complete.len() => self.complete = run,
+                // The last batches are stored twice.
                 Some(_) => {}
                 None => self.positions.end = self.positions.start,
             }

@@ -17,7 +17,7 @@ use crate::common::{
 };
 
 /// Seeds of each kind, where `CORELOG_SEEDS` names no others.
-const ROUNDS: u64 = 4_000;
+const ROUNDS: u64 = 6_000;
 const REPAIRS: u64 = 1_500;
 /// The mark's and every batch's time: below what the simulated clock allows.
 const TIME: u64 = 1_000;

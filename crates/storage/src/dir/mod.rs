@@ -78,16 +78,22 @@ impl<P: Platform> PartitionDir<P> {
         synced.and(self.check())
     }
 
-    /// Creates a file that must not exist.
+    /// Creates a file that must not exist. After an error it may exist, even if descriptors have run out.
     pub(crate) async fn create(&self, name: &str, how: Open) -> Result<FileOf<P>, IoError> {
         self.check()?;
-        self.shared.open(&self.path(name), Open { create_new: true, ..how }).await
+        self.disk().open(&self.path(name), Open { create_new: true, ..how }).await
     }
 
     /// Creates a file, after removing one of the same name.
     pub(crate) async fn recreate(&self, name: &str, how: Open) -> Result<FileOf<P>, IoError> {
-        self.remove(name).await?;
-        self.create(name, how).await
+        let attempt = async || {
+            self.remove(name).await?;
+            self.create(name, how).await
+        };
+        match attempt().await {
+            Err(error) if self.shared.gave_back(&error).await => attempt().await,
+            created => created,
+        }
     }
 
     /// Creates an empty file, unless the name exists.
