@@ -35,6 +35,8 @@ pub(super) struct Marks {
     hurry: Cell<bool>,
     /// The last attempt failed: the next one waits for its time.
     failed: Cell<bool>,
+    /// Recovery was not completed. The mark stays, or the next one would take its remaining steps for done.
+    is_frozen: bool,
 }
 
 enum Held {
@@ -46,7 +48,7 @@ enum Held {
 }
 
 impl Marks {
-    pub(super) fn new(marker: Marker) -> Self {
+    pub(super) fn new(marker: Marker, is_frozen: bool) -> Self {
         Marks {
             stored: Cell::new(marker.bounds().mark),
             marker: RefCell::new(Held::Here(marker)),
@@ -54,6 +56,7 @@ impl Marks {
             timer: Cell::default(),
             hurry: Cell::default(),
             failed: Cell::default(),
+            is_frozen,
         }
     }
 
@@ -247,8 +250,9 @@ async fn store_mark<P: Platform, A: Answer>(
 ) -> Result<(), IoError> {
     let marker = taken.marker();
     let before = marker.bounds().mark;
-    let ahead = (mark.next_offset, mark.segment, mark.position)
-        > (before.next_offset, before.segment, before.position);
+    let ahead = !inner.marks.is_frozen
+        && (mark.next_offset, mark.segment, mark.position)
+            > (before.next_offset, before.segment, before.position);
     let result = if ahead { inner.dir.advance(marker, mark, is_flushed).await } else { Ok(()) };
     inner.marks.failed.set(result.is_err());
     if let Err(error) = &result {

@@ -281,7 +281,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             file: RefCell::new(None),
             used: Cell::new(false),
             writer: shared.new_writer(),
-            marks: Marks::new(opened.marker),
+            marks: Marks::new(opened.marker, opened.fault.is_some()),
             gaps: Gaps::new(opened.records.gaps),
             policy: Cell::default(),
             blocked: Blocked::default(),

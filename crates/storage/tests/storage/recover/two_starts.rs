@@ -22,7 +22,7 @@ use crate::common::*;
 enum Hit {
     Kill,
     PowerCut,
-    /// The operation fails once. The process is killed when the start has ended.
+    /// The operation fails once. The process is killed when the start has ended, and a read-only log is closed.
     Error(i32),
 }
 
@@ -106,6 +106,9 @@ impl Case {
                 .map(|it| it.op == IoOp::SyncDir);
             if syncs.next() == Some(true) && syncs.any(|is_sync| is_sync) {
                 return Err(format!("{hits:?}: a failed sync of the directory was repeated"));
+            }
+            if let Some(log) = log.iter().flatten().find(|log| log.fault().is_some()) {
+                sim.run(log.close()).unwrap_err();
             }
             match hit {
                 Hit::PowerCut => sim.disk().power_cut(nth),
