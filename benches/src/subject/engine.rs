@@ -47,7 +47,9 @@ impl Opener for Corelog {
 
     fn open(&self, dir: &Path, demand: Demand, interrupt: &Interrupt) -> Result<Open, EngineError> {
         let is_new = !dir.exists();
-        let builder = corelog::Engine::builder(dir).runtime(demand.runtime).pin(true);
+        // Each round has a new engine, whose first page faults would count as I/O time.
+        let builder =
+            corelog::Engine::builder(dir).runtime(demand.runtime).pin(true).prefault(true);
         let mut builder = builder.shards(demand.shards.into()).journal(demand.journal.is_some());
         if let Some(bytes) = demand.journal.and_then(|journal| journal.bytes) {
             builder = builder.journal_bytes(bytes);

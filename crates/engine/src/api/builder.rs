@@ -53,6 +53,7 @@ pub struct EngineBuilder {
     anticipate: bool,
     sync_method: Option<SyncMethod>,
     huge_pages: bool,
+    prefault: bool,
     direct_io: DirectIo,
     limits: Limits,
     slow_io: Duration,
@@ -118,6 +119,7 @@ impl EngineBuilder {
             anticipate: true,
             sync_method: None,
             huge_pages: true,
+            prefault: false,
             direct_io: DirectIo::default(),
             limits: Limits::default(),
             slow_io: SLOW_IO,
@@ -195,6 +197,13 @@ impl EngineBuilder {
     /// Fixes how writes are made durable. By default each shard uses the method that it measures to be fastest.
     pub fn sync_method(mut self, method: SyncMethod) -> Self {
         self.sync_method = Some(method);
+        self
+    }
+
+    /// Makes the buffer pools resident at startup. By default they grow on demand, and the first heavy load waits
+    /// for the page faults, which can take 100 ms in a virtual machine.
+    pub fn prefault(mut self, prefault: bool) -> Self {
+        self.prefault = prefault;
         self
     }
 
@@ -499,6 +508,7 @@ impl EngineBuilder {
             direct_io: self.direct_io,
             io_memory: self.limits.registered_bytes,
             huge_pages: self.huge_pages,
+            prefault: self.prefault,
             memory: self.limits.memory(),
             file_threads: self.limits.file_threads_for(shards.count()),
             lease_patience: self.limits.lease_patience.min(FOREVER),

@@ -68,6 +68,21 @@ fn pools_grow_on_demand() {
 }
 
 #[test]
+fn pools_grow_at_startup_on_request() {
+    let Some(dir) = in_child("footprint::pools_grow_at_startup_on_request", &["env"]) else {
+        return;
+    };
+    for runtime in [Runtime::Ring, Runtime::Epoll] {
+        let before = resident_mib();
+        let limits = Limits { registered_bytes: 32 << 20, ..Limits::default() };
+        let builder = Engine::builder(&dir).runtime(runtime).shards(1).limits(limits);
+        let engine = builder.prefault(true).open().unwrap();
+        assert!(resident_mib() >= before + 30, "{runtime}");
+        engine.close_blocking().unwrap();
+    }
+}
+
+#[test]
 fn pools_grow_with_little_locked_memory() {
     use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
     use rustix::thread::{CapabilitySet, capabilities, set_capabilities};

@@ -32,6 +32,7 @@ impl Executor for Ring {
             pool: seat.options.io_memory,
             lockable: memlock::share(seat.options.io_memory, seat.options.shards),
             huge_pages: seat.options.huge_pages,
+            prefault: seat.options.prefault,
             spin: (seat.may_spin() && !spin.is_zero()).then_some(spin),
             anticipate: seat.may_spin() && spin.is_zero() && seat.options.anticipate,
             io_threads: (seat.options.runtime == Runtime::Epoll)

@@ -59,6 +59,8 @@ pub(crate) struct RuntimeOptions {
     pub(crate) io_memory: usize,
     /// Put the pools on 2 MiB pages where the host's allocator did not.
     pub(crate) huge_pages: bool,
+    /// Make the pools resident at startup.
+    pub(crate) prefault: bool,
     /// A shard's limits on buffers and leases.
     pub(crate) memory: MemoryLimits,
     /// File-operations threads for all shards together, at least one.

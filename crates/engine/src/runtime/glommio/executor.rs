@@ -54,7 +54,8 @@ impl Executor for Glommio {
         let lockable = memlock::share(options.io_memory, options.shards);
         heart.enter(&interrupt::this_thread());
         let opened = executor.run(async {
-            let (pool, pages) = Pool::new(options.io_memory, options.huge_pages, lockable);
+            let (mut pool, pages) = Pool::new(options.io_memory, options.huge_pages, lockable);
+            while options.prefault && pool.grow(1) {}
             let pool = buffers::install(pool);
             let timers = Timers::start(Arc::clone(&heart))?;
             let template = OpenOptions::new().read(true).write(true).dma_open(&seat.template).await;

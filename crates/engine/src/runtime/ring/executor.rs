@@ -42,6 +42,8 @@ pub(in crate::runtime) struct Options {
     pub(in crate::runtime) lockable: usize,
     /// Whether the pool lies on huge pages where it can.
     pub(in crate::runtime) huge_pages: bool,
+    /// Whether the whole pool is resident from the start.
+    pub(in crate::runtime) prefault: bool,
     /// How long the loop looks out for work before it sleeps.
     pub(in crate::runtime) spin: Option<Duration>,
     /// Whether a sleep ends just before the operation that is waited for, as far as one can know.
@@ -61,6 +63,7 @@ impl Default for Options {
             pool: 0,
             lockable: usize::MAX,
             huge_pages: true,
+            prefault: false,
             spin: None,
             anticipate: true,
             messages: true,
@@ -96,6 +99,9 @@ impl Executor {
             (Queues::Uring(ring), Arc::new(Remote::new(event, messages)))
         };
         let pool = Pool::new(options.pool, options.huge_pages)?;
+        if options.prefault {
+            pool.prefault();
+        }
         let registered = queues.uring().map_or(Ok(()), |ring| pool.attach(ring, options.lockable));
         let local = Rc::new(Local {
             remote,

@@ -87,6 +87,12 @@ impl Pool {
         }
     }
 
+    /// Makes all free memory resident.
+    pub(super) fn prefault(self: &Rc<Self>) {
+        let mut blocks: Vec<_> = std::iter::from_fn(|| Memory::of_pool(self, BLOCK)).collect();
+        blocks.iter_mut().for_each(|block| block.bytes_mut()[0] = 0);
+    }
+
     /// Asks for huge pages.
     fn advise(&self) -> PoolPages {
         if pages::is_switched_off() {

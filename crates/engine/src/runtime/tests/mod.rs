@@ -69,6 +69,7 @@ fn options(runtime: Runtime, dir: &Path, shards: usize) -> RuntimeOptions {
         direct_io: DirectIo::Required,
         io_memory: MIB,
         huge_pages: true,
+        prefault: false,
         memory: MemoryLimits {
             write_bytes: 4 * MIB,
             read_bytes: 4 * MIB,
