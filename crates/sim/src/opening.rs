@@ -198,7 +198,7 @@ impl Engine {
         judge_damage(world, partition, report);
         let part = &world.parts[partition];
         if part.unread_before.take() {
-            part.oracle.borrow_mut().may_have_jumped(marks.appended());
+            part.oracle.borrow_mut().may_have_jumped(marks.appended(), &report.earlier_damage);
         }
         // A slot of the table that the device does not give back counts as damaged.
         let lost = world.allowed.borrow().injected_any(IoOp::Read);

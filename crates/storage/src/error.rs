@@ -348,8 +348,8 @@ pub enum ReopenError {
 #[non_exhaustive]
 pub enum TrimError {
     /// The manifest could not be stored. Nothing was removed and the log begins where it began; the
-    /// partition goes on. Trim again. (If the process ends before the manifest is stored again, the
-    /// next opening may find the log trimmed.)
+    /// partition goes on. Trim again. If the process crashes before the manifest is stored again, the
+    /// next start may find the log trimmed.
     Manifest(IoError),
     /// The log begins at `start` now, durably, but a file below is still there, or may come back.
     /// It is never served; the next opening removes it. A failed sync of the directory poisons the

@@ -96,14 +96,14 @@ impl Oracle {
             .extend((self.safe_from_kill < end).then_some(self.safe_from_kill..end));
     }
 
-    /// The log ends at `end` now. Where that is more than was ever appended, an opening that nobody
-    /// heard of has gone on in a new segment, behind bytes that it could not read.
-    pub(crate) fn may_have_jumped(&mut self, end: u64) {
+    /// The log ends at `end` now. An interrupted start may have continued it in a new segment, after bytes that it
+    /// could not read. That shows in an end beyond all appends, or in the damage that the start has `recorded`.
+    pub(crate) fn may_have_jumped(&mut self, end: u64, recorded: &[u64]) {
         let open = self.sent.iter().filter(|sent| sent.fate == Fate::Unknown);
         let most: usize = open.map(|sent| sent.batch.ends.len()).sum();
         let known = self.known_end();
-        if end > known + most as u64 {
-            let segment = self.damage.segment_of(known.saturating_sub(1));
+        let segment = self.damage.segment_of(known.saturating_sub(1));
+        if end > known + most as u64 || (end > known && recorded.contains(&segment)) {
             let position = self.known_in(segment).last().map_or(0, |(_, _, bytes)| bytes.end);
             self.harmed(segment, position..u64::MAX);
         }

@@ -78,12 +78,14 @@ pub(crate) struct Marker {
     sequence: u64,
     next: Slot,
     is_settled: bool,
+    /// A commit has failed, and the file may hold its bounds.
+    needs_rollback: bool,
 }
 
 impl Marker {
     /// For a manifest that is yet to be stored.
     pub(crate) fn new(bounds: Bounds) -> Marker {
-        Marker { bounds, sequence: 0, next: Slot::A, is_settled: true }
+        Marker { bounds, sequence: 0, next: Slot::A, is_settled: true, needs_rollback: false }
     }
 
     pub(crate) fn bounds(&self) -> Bounds {
@@ -136,6 +138,7 @@ impl<P: Platform> PartitionDir<P> {
             sequence: newer.local.sequence,
             next: slot.other(),
             is_settled,
+            needs_rollback: false,
         }))
     }
 
@@ -153,7 +156,13 @@ impl<P: Platform> PartitionDir<P> {
         self.settle(marker).await
     }
 
+    /// Overwrites what a failed commit may have stored.
+    pub(crate) async fn roll_back(&self, marker: &mut Marker) -> Result<(), IoError> {
+        if marker.needs_rollback { self.write_both(marker, marker.bounds).await } else { Ok(()) }
+    }
+
     async fn settle(&self, marker: &mut Marker) -> Result<(), IoError> {
+        self.roll_back(marker).await?;
         if !marker.is_settled && !canary::is(Canary::OneSlot) {
             // The same bytes as before, so a torn write changes nothing.
             self.write_slot(marker.next.other(), marker.sequence, marker.bounds, WRITE).await?;
@@ -182,15 +191,20 @@ impl<P: Platform> PartitionDir<P> {
         Ok(())
     }
 
-    /// Stores `bounds` durably, in both slots. After an error `marker` has the old bounds, but until they are
-    /// stored again the next recovery may find the new ones.
+    /// Stores `bounds` durably, in both slots. After an error `marker` has the old bounds, but until the
+    /// rollback the next recovery may find the new ones.
     pub(crate) async fn commit(&self, marker: &mut Marker, bounds: Bounds) -> Result<(), IoError> {
         self.check()?;
         self.settle(marker).await?;
+        self.write_both(marker, bounds).await
+    }
+
+    async fn write_both(&self, marker: &mut Marker, bounds: Bounds) -> Result<(), IoError> {
+        marker.needs_rollback = true;
         for _slot in 0..2 - usize::from(canary::is(Canary::OneSlot)) {
             self.write_next(marker, bounds, WRITE).await?;
         }
-        marker.bounds = bounds;
+        (marker.bounds, marker.needs_rollback) = (bounds, false);
         Ok(())
     }
 

@@ -250,10 +250,13 @@ async fn store_mark<P: Platform, A: Answer>(
 ) -> Result<(), IoError> {
     let marker = taken.marker();
     let before = marker.bounds().mark;
-    let ahead = !inner.marks.is_frozen
-        && (mark.next_offset, mark.segment, mark.position)
-            > (before.next_offset, before.segment, before.position);
-    let result = if ahead { inner.dir.advance(marker, mark, is_flushed).await } else { Ok(()) };
+    let ahead = (mark.next_offset, mark.segment, mark.position)
+        > (before.next_offset, before.segment, before.position);
+    let result = match (inner.marks.is_frozen, ahead) {
+        (true, _) => Ok(()),
+        (false, true) => inner.dir.advance(marker, mark, is_flushed).await,
+        (false, false) => inner.dir.roll_back(marker).await,
+    };
     inner.marks.failed.set(result.is_err());
     if let Err(error) = &result {
         inner.shared.tell(&Notice::MarkLags(error));

@@ -8,7 +8,7 @@
 //!
 //! A round first makes the directory's state durable and completes what was interrupted. It then walks the log's
 //! end, stores the evidence of any damage, changes the files, and moves the mark last. A crash after any step leaves
-//! a state from which the next start reaches the same log. A partition that was closed is opened without a write.
+//! a state from which the next start reaches the same log.
 
 mod bypassed;
 mod execute;
@@ -93,8 +93,11 @@ pub(crate) async fn open<P: Platform>(
         progress: plan::Progress::default(),
     };
     let (mut report, mut fault) = (OpenReport::default(), None);
-    for _ in 0..context.rounds_max() {
+    for number in 0..context.rounds_max() {
         let (survey, marker) = Survey::take(&dir).await?;
+        if number == 0 {
+            report.earlier_damage.extend(&survey.records.damaged);
+        }
         let mut executor = Executor::new(&dir, config, marker, &mut report);
         match round(&mut context, survey, &mut executor).await {
             Ok(Some((outcome, walked, records))) => {

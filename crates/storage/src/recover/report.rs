@@ -87,6 +87,8 @@ pub struct OpenReport {
     pub altered: Option<PathBuf>,
     /// Damage that was left in place.
     pub damage: Vec<OpenDamage>,
+    /// An offset of each segment in which an earlier run found damage, unless that was since repaired or accepted.
+    pub earlier_damage: Vec<u64>,
     /// Files of trimmed segments that could not be removed. They are not served; the next opening
     /// tries again.
     pub left: Vec<PathBuf>,

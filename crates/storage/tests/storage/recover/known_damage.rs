@@ -18,6 +18,7 @@ fn run(sim: &Sim, work: impl AsyncFnOnce(&Log)) -> usize {
         assert!(report.ignored.is_empty(), "{report:?}");
         sim.clock().sleep(Duration::from_secs(1)).await;
         let damaged = shared.damaged_segments();
+        assert!(damaged == 0 || report.earlier_damage == [0], "{report:?}");
         work(&log).await;
         sim.clock().sleep(Duration::from_secs(1)).await;
         damaged

@@ -211,7 +211,8 @@ fn recovery_makes_the_start_of_a_failed_trim_durable_before_it_removes_files() {
             let log = open(sim.platform(), small_segments()).await;
             sim.disk().inject(Fault::fail(errno::EIO).of(IoOp::Write).on("manifest"));
             assert!(matches!(log.trim(u64::MAX).await, Err(TrimError::Manifest(_))));
-            log.close().await.unwrap();
+            sim.disk().inject(Fault::fail(errno::EMFILE).of(IoOp::Open).on("manifest"));
+            log.close().await.expect_err("the rollback fails");
             (model, open(sim.platform(), small_segments()).await.watermarks().start())
         });
         finished += start;
@@ -223,6 +224,21 @@ fn recovery_makes_the_start_of_a_failed_trim_durable_before_it_removes_files() {
         });
     }
     assert!(finished > 0, "no failed write became readable");
+}
+
+#[test]
+fn a_close_rolls_back_a_failed_trim() {
+    for (op, nth) in [(IoOp::Close, 1), (IoOp::Open, 2), (IoOp::Write, 2), (IoOp::Close, 2)] {
+        let sim = Sim::new(nth);
+        sim.run(async {
+            let model = filled(sim.platform(), small_segments(), &[1_100_000, 100]).await;
+            let log = open(sim.platform(), small_segments()).await;
+            sim.disk().inject(Fault::fail(errno::EIO).of(op).on("manifest").from_nth(nth));
+            assert!(matches!(log.trim(u64::MAX).await, Err(TrimError::Manifest(_))));
+            log.close().await.unwrap();
+            model.check_all(&open(sim.platform(), small_segments()).await, &mut Rng::new(1)).await;
+        });
+    }
 }
 
 #[test]
