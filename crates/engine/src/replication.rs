@@ -31,4 +31,5 @@
 
 pub use crate::api::log::{Log, stamp};
 pub use crate::api::proposal::{Planned, Proposal};
+pub use crate::lifecycle::replica::OfflineReplica;
 pub use corelog_storage::{Coordinator, Deletion, LogBounds, PlannedStart};

@@ -13,7 +13,7 @@
 //! | `merge`, `offline` | the union with a bucket's catalog; access without an engine |
 //! | `copy` | the catalog of a backup |
 //! | `remote` | the rows as bytes, for the bucket of tiered storage and for replicas |
-//! | `replicated` | plans from the rows of another node |
+//! | `replicated`, `restored` | plans, and a whole catalog, from the rows of another node |
 //! | `tiered` | tombstones for the bucket, and the comparison with its catalog |
 //! | `headroom` | disk space that lets a deletion be recorded on a full disk |
 //! | `store`, `record`, `key` | the tables, the bytes of their rows, their keys |
@@ -34,6 +34,7 @@ mod protocol;
 mod record;
 mod remote;
 mod replicated;
+mod restored;
 mod row;
 mod store;
 mod tiered;
@@ -58,6 +59,7 @@ pub(crate) use merge::{Clash, Merged, Side};
 pub(crate) use model::Model;
 pub(crate) use plan::{Ended, Plan};
 pub(crate) use protocol::{Step, after, opening};
+pub(crate) use restored::Remains;
 use store::Store;
 pub(crate) use tiered::{Claim, TierView, create_from_saved};
 

@@ -8,6 +8,7 @@
 //! | `journals` | replays, removes and creates the journal files |
 //! | `trash` | removes the directories of deleted partitions |
 //! | `rebuild` | rebuilds the catalog from the partition directories |
+//! | `replica` | restores a replica's catalog and directories |
 //! | `backup`, `copy` | copies a running engine's data directory; copies one partition |
 //! | `tier` | keeps the bucket's catalog current; restores a directory from the bucket |
 //! | `error` | why an engine did not open |
@@ -21,6 +22,7 @@ pub(crate) mod opening;
 pub(crate) mod progress;
 pub(crate) mod rebuild;
 pub(crate) mod reconcile;
+pub(crate) mod replica;
 pub(crate) mod scrub_record;
 pub(crate) mod tier;
 pub(crate) mod trash;

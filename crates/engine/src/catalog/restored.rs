@@ -1,0 +1,74 @@
+//! Builds a replica's catalog from another replica's export and from what remains on its own disk.
+
+use std::collections::HashSet;
+use std::path::Path;
+use std::sync::Arc;
+
+use corelog_format::tier::{RemoteCatalog, SavedCatalog};
+use corelog_shard::PartitionId;
+
+use super::row::Row;
+use super::{CatalogError, Claim, Ended, Model, remote, store};
+use crate::data_dir::Contents;
+
+/// The sources of the rows that an export lacks, because they describe local files.
+pub(crate) struct Remains<'a> {
+    /// Those that hold anything, sorted by id.
+    pub(crate) directories: &'a [(PartitionId, Contents)],
+    /// Earlier exports and planned rows.
+    pub(crate) history: &'a [&'a [u8]],
+    pub(crate) journals: u32,
+    pub(crate) saved: Option<SavedCatalog>,
+    /// That of the previous catalog, if it can be read.
+    pub(crate) claim: Option<Claim>,
+}
+
+impl Model {
+    /// Replaces the catalog file `path`, atomically and durably.
+    pub(crate) fn restore(
+        path: &Path,
+        export: &[u8],
+        remains: Remains<'_>,
+    ) -> Result<(), CatalogError> {
+        let Remains { directories, history, journals, saved, claim } = remains;
+        let decode = |bytes| remote::decode(bytes, CatalogError::damaged);
+        let model = Model::load(decode(export)?, Arc::default()).map_err(CatalogError::damaged)?;
+        let (live, mut rows, mut known) = (model.incarnations(), model.rows(), HashSet::new());
+        rows.extend([Row::CreatedBelow(model.next_incarnation), Row::Journals(journals)]);
+        for bytes in history {
+            known.extend(decode(bytes)?.into_iter().filter_map(|row| match row {
+                Row::Partition { record, .. } => Some(record?.incarnation),
+                _ => None,
+            }));
+        }
+        let has_ended = |it: &u64| model.has_issued(*it) && !live.contains_key(it);
+        for &(id, contents) in directories {
+            if let Contents::Incarnation(incarnation) = contents
+                && known.contains(&incarnation)
+                && has_ended(&incarnation)
+            {
+                rows.push(Row::Deleted(Ended { id, incarnation }));
+            }
+        }
+        // A known partition without a directory counts as lost. The others have yet to be created.
+        let is_unmade = |(incarnation, id): &(&u64, &PartitionId)| match directories
+            .binary_search_by_key(*id, |it| it.0)
+            .map(|at| directories[at].1)
+        {
+            Ok(contents) => matches!(contents, Contents::Incarnation(it) if has_ended(&it)),
+            Err(_) => !known.contains(incarnation),
+        };
+        rows.extend(live.iter().filter(is_unmade).map(|(it, _)| Row::Unmade(*it, true)));
+        if let Some(SavedCatalog { catalog, .. }) = saved {
+            let RemoteCatalog { owner, sequence, generation, .. } = catalog;
+            let is_fenced = claim.is_some_and(|claim| claim.is_fenced);
+            rows.push(Row::Claim(Claim { owner, sequence, generation, is_fenced }));
+            let listed = catalog.partitions.iter().map(|it| it.incarnation);
+            let ended = listed.filter(|it| known.contains(it)).chain(catalog.ended);
+            rows.extend(ended.filter(has_ended).map(|it| Row::Ended(it, true)));
+        } else {
+            rows.extend(claim.map(Row::Claim));
+        }
+        store::create(path, &rows)
+    }
+}

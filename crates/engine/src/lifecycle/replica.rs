@@ -1,0 +1,105 @@
+//! Restores the catalog and the partition directories of a replica that no engine has open.
+
+use std::fs;
+use std::path::Path;
+use std::time::Duration;
+
+use corelog_format::ACCEPT_LOSS;
+use corelog_shard::PartitionId;
+
+use super::error::OpenError;
+use super::tier::keeper::saved;
+use crate::catalog::{CatalogError, CatalogKeeper, Model, Remains};
+use crate::data_dir::lock::DirLock;
+use crate::data_dir::{Contents, DataDir, create_dirs};
+use crate::groups::GroupLimits;
+use crate::observe::Events;
+
+/// The data directory of a [state machine](crate::EngineBuilder::state_machine) before its engine opens.
+/// It holds the directory's lock, and all methods block.
+pub struct OfflineReplica {
+    dir: DataDir,
+    /// `None` if it is lost or damaged.
+    catalog: Option<CatalogKeeper>,
+    /// The partition directories that hold anything, sorted by id.
+    found: Vec<(PartitionId, Contents)>,
+    _lock: DirLock,
+}
+
+impl OfflineReplica {
+    /// Reads the catalog and the partitions' manifests.
+    ///
+    /// # Errors
+    /// The directory is locked or cannot be read, or its catalog is of another release.
+    pub fn open(path: &Path) -> Result<OfflineReplica, OpenError> {
+        let dir = DataDir::create(path).map_err(OpenError::Directory)?;
+        let lock = DirLock::take(&dir)?;
+        let (ids, mut errors) = dir.partitions();
+        errors.pop().map_or(Ok(()), Err).map_err(OpenError::Directory)?;
+        let found = ids.into_iter().map(|id| (id, dir.contents(id).unwrap_or(Contents::Damaged)));
+        let mut found: Vec<_> = found.filter(|(_, it)| *it != Contents::Nothing).collect();
+        found.sort_unstable_by_key(|(id, _)| *id);
+        Ok(OfflineReplica { catalog: open_catalog(&dir)?, dir, found, _lock: lock })
+    }
+
+    /// The catalog's [applied index](crate::streams::Catalog::applied). `None` also if the catalog is lost,
+    /// damaged or older than a partition's directory.
+    pub fn applied(&self) -> Option<u64> {
+        let model = self.catalog.as_ref()?.model();
+        let is_newer = |(_, contents): &(_, Contents)| matches!(*contents, Contents::Incarnation(it) if model.is_newer(it));
+        model.applied.filter(|_| !self.found.iter().any(is_newer))
+    }
+
+    /// Replaces the catalog atomically with an [export](crate::streams::Catalog::export) that has every change
+    /// this replica has ever applied. The previous file is kept as `catalog.redb.old-N`.
+    ///
+    /// `history` holds earlier exports and planned rows. The next startup deletes the partitions that they
+    /// list and `export` does not; other unlisted directories stay.
+    ///
+    /// # Errors
+    /// The rows are invalid, or the file cannot be written.
+    pub fn replace_catalog(&mut self, export: &[u8], history: &[&[u8]]) -> Result<(), OpenError> {
+        let (path, previous) = (self.dir.catalog(), self.catalog.take());
+        let journals = super::journals::files(&self.dir).map_err(OpenError::Directory)?;
+        let remains = Remains {
+            directories: &self.found,
+            history,
+            journals: journals.last().map_or(0, |last| last.saturating_add(1).min(u16::MAX.into())),
+            saved: saved::load(&self.dir),
+            claim: previous.and_then(|catalog| catalog.model().claim()),
+        };
+        let mut names = (1_u64..).map(|copy| path.with_extension(format!("redb.old-{copy}")));
+        let _ = names.find(|name| !name.exists()).map(|name| fs::hard_link(&path, name));
+        Model::restore(&path, export, remains)?;
+        self.catalog = open_catalog(&self.dir)?;
+        Ok(())
+    }
+
+    /// The partitions whose files are gone, with their incarnations.
+    pub fn lost_partitions(&self) -> Vec<(PartitionId, u64)> {
+        let Some(model) = self.catalog.as_ref().map(CatalogKeeper::model) else {
+            return Vec::new();
+        };
+        let is_lost = |(id, incarnation): &(PartitionId, u64)| {
+            model.was_created(*incarnation)
+                && self.found.binary_search_by_key(id, |it| it.0).is_err()
+        };
+        model.entries().into_iter().map(|it| (it.id, it.incarnation)).filter(is_lost).collect()
+    }
+
+    /// Lets the next startup create a lost partition again, so that it can be repaired from other replicas.
+    ///
+    /// # Errors
+    /// Its directory cannot be created, for example because a link leads to a volume that is not mounted.
+    pub fn recreate(&self, id: PartitionId) -> Result<(), OpenError> {
+        create_dirs(&self.dir.partition(id).join(ACCEPT_LOSS)).map_err(OpenError::Directory)
+    }
+}
+
+fn open_catalog(dir: &DataDir) -> Result<Option<CatalogKeeper>, CatalogError> {
+    let (path, events) = (dir.catalog(), Events::new(dir.root(), Duration::MAX));
+    match path.exists().then(|| CatalogKeeper::open(&path, GroupLimits::default(), &events)) {
+        Some(Err(CatalogError::Damaged { .. } | CatalogError::Store(_))) => Ok(None),
+        opened => opened.transpose(),
+    }
+}
