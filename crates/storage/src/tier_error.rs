@@ -4,7 +4,7 @@ use corelog_format::tier::{CATALOG_KEY, ObjectError};
 use corelog_io::IoError;
 use corelog_io::store::{StoreError, StoreErrorKind};
 
-const RECLAIM: &str = "run `mkdir tier-claim` in its owner's data directory and restart that node, \
+const RECLAIM: &str = "run --tier-claim on its owner's data directory and restart that node, \
                        or run --take-over --keep-local on a backup";
 
 /// Why something was not uploaded, published, evicted or deleted. Local data is not affected.
@@ -20,7 +20,8 @@ pub enum TierError {
     /// Another data directory owns the bucket, or a newer copy of this one.
     #[error(
         "another data directory owns the bucket, so this one only reads it; check the URL, or stop \
-         this node and run --take-over to make it the owner"
+         this node and run --take-over if it is a copy or a former owner, and otherwise --restore \
+         into a new directory"
     )]
     Fenced,
     /// The bucket has no catalog, although one was expected.
@@ -46,7 +47,7 @@ pub enum TierError {
         "the local catalog is lost, rebuilt or older than the bucket's, so nothing is uploaded; \
          mount any missing directory, stop this node and run --rebuild-catalog, or --restore into a \
          new directory; to keep the local catalog and delete what only the bucket has, run \
-         `mkdir tier-discard` in the data directory"
+         --tier-discard"
     )]
     Outdated,
     /// The store accepted a write whose condition did not hold.
@@ -90,6 +91,19 @@ pub enum TierError {
     /// The partition was closed meanwhile.
     #[error("the partition is closed")]
     Closed,
+    /// The data directory is new, and the bucket has another one's data.
+    #[error(
+        "this data directory is new, and the bucket has the data of another; to continue with that \
+         data, stop this node and run --restore with the same --data and --tier; to start empty, or \
+         as a node of a cluster, use an empty prefix"
+    )]
+    NotRestored,
+    /// The data directory is new, and its bucket was not read yet.
+    #[error(
+        "this data directory is new, and accepts no sends until it has read the bucket, which may \
+         have data to restore; check the store, its URL and the event tier_catalog_failed"
+    )]
+    Unread,
 }
 
 impl TierError {

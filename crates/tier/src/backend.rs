@@ -37,12 +37,13 @@ impl Backend {
     pub(crate) fn new(
         location: &Location,
         variables: impl IntoIterator<Item = (String, String)>,
+        retries: usize,
     ) -> Result<Backend, OpenError> {
         let mut downloader = None;
         let (objects, prefix, root, secrets): (Arc<dyn ObjectStore>, _, _, _) = match &location.kind
         {
             Kind::S3(bucket) => {
-                let (client, secrets) = s3::client(bucket, variables)?;
+                let (client, secrets) = s3::client(bucket, variables, retries)?;
                 (
                     Arc::new(downloader.insert(client).pooled.clone()),
                     bucket.prefix.clone(),

@@ -17,13 +17,14 @@ const CA_BUNDLE_BYTES_MAX: u64 = 16 << 20;
 pub(crate) fn client(
     bucket: &Bucket,
     variables: impl IntoIterator<Item = (String, String)>,
+    max_retries: usize,
 ) -> Result<(Downloader, Vec<String>), OpenError> {
     let mut variables: Vec<_> = variables.into_iter().collect();
     // AWS_REGION then overrides AWS_DEFAULT_REGION.
     variables.sort();
-    // Few retries, because the engine retries too. Late ones are allowed: a failed part restarts its segment.
+    // Late retries are allowed: a failed part restarts its segment.
     let backoff = BackoffConfig { max_backoff: Duration::from_secs(1), ..BackoffConfig::default() };
-    let retry = RetryConfig { backoff, max_retries: 2, retry_timeout: Duration::from_secs(120) };
+    let retry = RetryConfig { backoff, max_retries, retry_timeout: Duration::from_secs(120) };
     // `Store` gives each request a timeout that suits its length.
     let mut options = ClientOptions::new()
         .with_timeout_disabled()

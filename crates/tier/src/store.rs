@@ -36,6 +36,10 @@ const WINDOWED_BYTES_MIN: usize = 64 << 10;
 /// How long a request waits for a connection, or for any upload before it to succeed.
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(200);
 
+/// Repetitions of a request to S3. They are few, because the engine retries too.
+const RETRIES: usize = 2;
+const TOOL_RETRIES: usize = 50;
+
 /// What a request transfers, in bytes.
 #[derive(Clone, Copy)]
 pub(crate) enum Load {
@@ -83,10 +87,16 @@ impl Store {
     /// # Errors
     /// See [`OpenError`].
     pub fn open(url: &str) -> Result<Store, OpenError> {
-        let text = |(name, value): (std::ffi::OsString, std::ffi::OsString)| {
-            Some((name.into_string().ok()?, value.into_string().ok()?))
-        };
-        Store::open_with(url, std::env::vars_os().filter_map(text))
+        Store::open_with(url, environment())
+    }
+
+    /// As [`Store::open`], for a tool that does not retry by itself. A request to S3 is repeated for about 20 s while
+    /// the server is unreachable or overloaded.
+    ///
+    /// # Errors
+    /// See [`OpenError`].
+    pub fn open_retrying(url: &str) -> Result<Store, OpenError> {
+        Store::start(url, environment(), TOOL_RETRIES)
     }
 
     /// As [`Store::open`], with `variables` in place of the environment.
@@ -98,7 +108,15 @@ impl Store {
         variables: impl IntoIterator<Item = (impl Into<String>, impl Into<String>)>,
     ) -> Result<Store, OpenError> {
         let variables = variables.into_iter().map(|(name, value)| (name.into(), value.into()));
-        let backend = Arc::new(Backend::new(&url.parse::<Location>()?, variables)?);
+        Store::start(url, variables, RETRIES)
+    }
+
+    fn start(
+        url: &str,
+        variables: impl Iterator<Item = (String, String)>,
+        retries: usize,
+    ) -> Result<Store, OpenError> {
+        let backend = Arc::new(Backend::new(&url.parse::<Location>()?, variables, retries)?);
         let failed = |error: std::io::Error| OpenError::Client(error.to_string());
         let mut builder = Builder::new_multi_thread();
         builder.worker_threads(threads());
@@ -175,6 +193,11 @@ impl Store {
             result.await.unwrap_or_else(lost)
         })
     }
+}
+
+fn environment() -> impl Iterator<Item = (String, String)> {
+    std::env::vars_os()
+        .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
 }
 
 fn threads() -> usize {

@@ -1,6 +1,7 @@
 //! Appends, polls and flushes.
 
 use std::pin::pin;
+use std::time::Duration;
 
 use bytes::Bytes;
 use corelog::error::{GroupPollError, PollError};
@@ -25,6 +26,10 @@ const NOT_YOURS: u32 = u32::MAX;
 /// Partitions that one poll looks into: the next one goes on behind them.
 const IN_TURN_MAX: usize = 64;
 
+/// A send to a new directory waits this many times this long for the first read of the bucket.
+const BUCKET_WAITS: usize = 1000;
+const BUCKET_WAIT: Duration = Duration::from_millis(10);
+
 /// SEND_MESSAGES. Answered when the topic says so: durable first with `enforce_fsync`.
 pub(super) async fn send(
     here: &Here,
@@ -36,9 +41,17 @@ pub(super) async fn send(
     let Ok(command) = SendMessages::decode(body) else { return Err(NO_TARGET) };
     let SendMessages { topic, partitioning, messages, is_tight, batch } = command;
     let shard = here.shard.pinned();
+    let is_new = here.shared.is_tiered
+        && here.shared.cluster.is_none()
+        && here.client.tier_status_if_new().is_some();
+    let refusal = if is_new { Box::pin(await_bucket(here)).await } else { None };
     let routed = here.router.route(topic.stream, topic.topic, &partitioning);
     let partition = routed.ok_or(NO_TARGET)?;
     permit.confirm(here, partition.stream, partition.topic)?;
+    if let Some(why) = refusal {
+        here.shared.events.append_refused(partition, &why);
+        return Err(Failure::Refused(Status::NOT_ACCEPTED));
+    }
     let batch = body.slice(batch);
     if !is_tight || count_of(&batch) != Some(messages) {
         return Err(Failure::Refused(Status::INVALID_COMMAND));
@@ -64,6 +77,18 @@ pub(super) async fn send(
             Err(Failure::Refused(status::of_append(&error)))
         }
     }
+}
+
+/// Why a new directory accepts no message, after its first attempt to read the bucket.
+async fn await_bucket(here: &Here) -> Option<String> {
+    for _ in 0..BUCKET_WAITS {
+        let status = here.client.tier_status_if_new()?;
+        if status.needs_restore || status.errors > 0 || here.shared.is_stopping() {
+            break;
+        }
+        here.shard.sleep(BUCKET_WAIT).await;
+    }
+    Some(here.client.tier_status_if_new()?.ownership_error()?.to_string())
 }
 
 /// How many messages a batch says it has, so that it can be held against what the request says;

@@ -41,9 +41,10 @@ impl Client {
 
     /// As [`Client::backup`], but downloads and verifies the evicted segments, so that the backup needs
     /// no bucket. It only reads `tier`, and the engine need not have been opened with it. With `None`
-    /// it fails if anything was evicted.
+    /// it fails if anything was evicted. Of a damaged object it keeps the sound batches, provided that
+    /// the loss of the others was accepted.
     pub fn backup_self_contained(&self, path: impl AsRef<Path>, tier: Option<&Tier>) -> Backup {
-        self.start_backup(path.as_ref(), Evicted::Download(tier.cloned()))
+        self.start_backup(path.as_ref(), Evicted::Download(tier.map(Tier::for_procedure)))
     }
 
     fn start_backup(&self, path: &Path, evicted: Evicted) -> Backup {

@@ -45,6 +45,12 @@ impl Client {
         Client { shard, groups: Groups::new(Arc::clone(&control)), control }
     }
 
+    /// The standing with the bucket while the directory [is new](crate::tier::TierStatus::is_new).
+    /// Otherwise `None`, at the cost of one atomic load.
+    pub fn tier_status_if_new(&self) -> Option<crate::tier::TierStatus> {
+        self.control.keeper.as_ref().filter(|keeper| keeper.is_new()).map(|keeper| keeper.status())
+    }
+
     /// Appends `batch`, exactly one batch from a `BatchBuilder`, to `partition`, and completes when
     /// it has reached the [level](crate#acknowledgement-levels) `ack`. The bytes are verified on
     /// the calling thread and passed to the owning shard without a copy. To append a polled batch

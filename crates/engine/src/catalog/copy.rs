@@ -23,6 +23,7 @@ impl CatalogCopy {
                     | Row::Journals(_)
                     | Row::Applied(_)
                     | Row::Ended(..)
+                    | Row::EndedSince(..)
                     | Row::Claim(_)
             )
         });

@@ -1,7 +1,7 @@
 //! The catalog in memory: made from its rows, and changed by the rows of each change once they are
 //! durable. Everybody looks things up here; only the catalog's thread changes it.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::AtomicU32;
 
@@ -37,6 +37,8 @@ pub(crate) struct Model {
     deleted: BTreeSet<Ended>,
     /// See [`Row::Ended`].
     ended: BTreeSet<u64>,
+    /// See [`Row::EndedSince`].
+    pub(super) ended_since: BTreeMap<u64, u64>,
     /// See [`Row::Claim`].
     pub(super) claim: Option<Claim>,
     /// The directory has or had a bucket. Not stored.
@@ -123,8 +125,14 @@ impl Model {
             Row::Applied(index) => self.applied = Some(index),
             Row::Unmade(incarnation, true) => drop(self.unmade.insert(incarnation)),
             Row::Unmade(incarnation, false) => drop(self.unmade.remove(&incarnation)),
-            Row::Ended(incarnation, true) => drop(self.ended.insert(incarnation)),
-            Row::Ended(incarnation, false) => drop(self.ended.remove(&incarnation)),
+            Row::Ended(incarnation, is_ended) => {
+                self.ended_since.remove(&incarnation);
+                match is_ended {
+                    true => self.ended.insert(incarnation),
+                    false => self.ended.remove(&incarnation),
+                };
+            }
+            Row::EndedSince(incarnation, us) => drop(self.ended_since.insert(incarnation, us)),
             Row::Claim(claim) => (self.claim, self.is_tiered) = (Some(claim), true),
             Row::Deleted(ended) => drop(self.deleted.insert(ended)),
             Row::Removed(ended) => drop(self.deleted.remove(&ended)),
@@ -175,6 +183,7 @@ impl Model {
         rows.extend(self.unmade.iter().map(|incarnation| Row::Unmade(*incarnation, true)));
         rows.extend(self.deleted().map(Row::Deleted));
         rows.extend(self.ended().map(|incarnation| Row::Ended(incarnation, true)));
+        rows.extend(self.ended_since.iter().map(|(ended, us)| Row::EndedSince(*ended, *us)));
         rows.extend(self.claim.map(Row::Claim));
         for (id, stream) in self.streams.iter() {
             rows.push(Row::Stream { id, record: Some(stream.record.clone()) });

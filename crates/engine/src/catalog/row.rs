@@ -47,6 +47,8 @@ pub(crate) enum Row {
     Removed(Ended),
     /// Whether this incarnation was deleted and may still have objects in the bucket.
     Ended(u64, bool),
+    /// When the grace period of its objects began, in microseconds. Any [`Row::Ended`] removes it.
+    EndedSince(u64, u64),
     /// What was last sent to the bucket.
     Claim(Claim),
 }

@@ -50,6 +50,8 @@ const UNMADE: TableDefinition<'_, u64, ()> = TableDefinition::new("unmade");
 
 /// See [`Row::Ended`]. Only a tiered directory has it, in any version; older releases ignore it.
 const ENDED: TableDefinition<'_, u64, ()> = TableDefinition::new("tier_ended");
+/// See [`Row::EndedSince`]. Likewise.
+const ENDED_SINCE: TableDefinition<'_, u64, u64> = TableDefinition::new("tier_ended_since");
 /// The fields of [`Row::Claim`]. Likewise.
 const META_CLAIM: [&str; 4] = ["tier_owner", "tier_sequence", "tier_generation", "tier_fenced"];
 
@@ -169,6 +171,15 @@ impl Store {
                 }
             }
         }
+        match read.open_table(ENDED_SINCE) {
+            Err(TableError::TableDoesNotExist(_)) => {}
+            since => {
+                for row in since.map_err(|e| self.failed(e))?.iter().map_err(|e| self.failed(e))? {
+                    let (incarnation, us) = row.map_err(|e| self.failed(e))?;
+                    rows.push(Row::EndedSince(incarnation.value(), us.value()));
+                }
+            }
+        }
         let streams = read.open_table(STREAMS).map_err(|e| self.failed(e))?;
         for row in streams.iter().map_err(|e| self.failed(e))? {
             let (id, record) = row.map_err(|e| self.failed(e))?;
@@ -209,7 +220,10 @@ impl Store {
         rows: &[Row],
         all: impl Fn() -> Vec<Row>,
     ) -> Result<(), CatalogError> {
-        if rows.iter().any(|row| matches!(row, Row::Deleted(_) | Row::Claim(_))) {
+        if rows
+            .iter()
+            .any(|row| matches!(row, Row::Deleted(_) | Row::Claim(_) | Row::EndedSince(..)))
+        {
             headroom::release(&self.path);
         }
         // Put back only when all is well: a panic leaves nothing that is half done behind either.
@@ -293,10 +307,14 @@ fn put(write: &WriteTransaction, rows: &[Row]) -> Result<(), redb::Error> {
             Row::FirstIncarnation(first) => drop(meta.insert(META_FIRST_INCARNATION, first)?),
             Row::NextIncarnation(next) => drop(meta.insert(META_NEXT_INCARNATION, next)?),
             Row::CreatedBelow(below) => drop(meta.insert(META_CREATED_BELOW, below)?),
-            Row::Ended(incarnation, true) => {
-                drop(write.open_table(ENDED)?.insert(incarnation, ())?)
+            Row::Ended(incarnation, is_ended) => {
+                write.open_table(ENDED_SINCE)?.remove(incarnation)?;
+                let mut ended = write.open_table(ENDED)?;
+                if *is_ended { ended.insert(incarnation, ()) } else { ended.remove(incarnation) }?;
             }
-            Row::Ended(incarnation, false) => drop(write.open_table(ENDED)?.remove(incarnation)?),
+            Row::EndedSince(incarnation, us) => {
+                write.open_table(ENDED_SINCE)?.insert(incarnation, us)?;
+            }
             Row::Claim(claim) => {
                 let values =
                     [claim.owner, claim.sequence, claim.generation, claim.is_fenced.into()];

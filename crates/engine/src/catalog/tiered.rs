@@ -3,12 +3,13 @@
 use std::collections::HashSet;
 use std::path::Path;
 use std::sync::{Arc, PoisonError};
+use std::time::Duration;
 
 use corelog_format::tier::{RemoteCatalog, SavedCatalog};
 use corelog_shard::PartitionId;
 
 use super::row::Row;
-use super::{CatalogCopy, CatalogError, CatalogKeeper, Desk, Model, remote};
+use super::{CatalogCopy, CatalogError, CatalogKeeper, Desk, Model, now_us, remote};
 
 /// A second copy of the owner record. It is stored with the rows, so it also dates them.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -118,6 +119,22 @@ impl Desk {
         is_ended: bool,
     ) -> Result<(), CatalogError> {
         self.record(incarnations.iter().map(|ended| Row::Ended(*ended, is_ended)).collect())
+    }
+
+    /// How long each of `ended` has been in its grace period. It starts now for those without one.
+    pub(crate) fn start_grace_periods(&self, ended: &[u64]) -> Vec<(u64, Duration)> {
+        let (now_us, mut rows, mut ages) = (now_us(), Vec::new(), Vec::new());
+        for &ended in ended {
+            let age_us =
+                self.model().ended_since.get(&ended).and_then(|us| now_us.checked_sub(*us));
+            rows.extend(age_us.is_none().then_some(Row::EndedSince(ended, now_us)));
+            ages.push((ended, Duration::from_micros(age_us.unwrap_or(0))));
+        }
+        if !rows.is_empty() {
+            // The catalog logs a failure, which only prolongs the periods.
+            let _ = self.record(rows);
+        }
+        ages
     }
 
     /// Commits rows without counting a change, which would be published in turn.

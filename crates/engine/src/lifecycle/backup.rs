@@ -108,11 +108,13 @@ pub enum BackupError {
     },
     /// A self-contained backup could not read the store.
     #[error("the backup failed: {0}; retry when the store is available")]
-    Store(#[source] StoreError),
-    /// The bucket has no sound copy of evicted messages that a self-contained backup needs.
+    Store(#[from] StoreError),
+    /// The bucket has no sound copy of evicted messages that a self-contained backup needs, and their
+    /// loss was not accepted.
     #[error(
         "cannot back up offsets {offsets:?} of {partition}: {object} is missing or damaged; check \
-         the tier's URL, put the object back, or take a backup that is not self-contained"
+         the tier's URL, put the object back, or run `corelog-broker --losses --full` to review and \
+         accept the loss"
     )]
     Object {
         /// The partition.

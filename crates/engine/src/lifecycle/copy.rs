@@ -17,7 +17,7 @@ const CHUNK: usize = 1 << 20;
 /// A copy is synced after this many chunks: a long sync would stall appends on the same file system.
 const CHUNKS_PER_SYNC: u64 = 16;
 /// No valid index is longer.
-const INDEX_BYTES_MAX: u64 = 96 << 20;
+pub(super) const INDEX_BYTES_MAX: u64 = 96 << 20;
 
 /// Copies files and counts their bytes.
 pub(super) struct Copier<'a> {
@@ -148,7 +148,7 @@ impl<'a> Copier<'a> {
 
     /// Passes up to `len` bytes of a file to `take` and returns how many there were. Reads bypass the
     /// page cache where possible: cached pages can go stale beside the engine's direct writes.
-    fn read(
+    pub(super) fn read(
         &mut self,
         path: &Path,
         len: u64,

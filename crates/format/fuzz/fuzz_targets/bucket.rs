@@ -3,8 +3,8 @@
 
 use corelog_format::checksum::xxh3;
 use corelog_format::tier::{
-    Fork, Found, Origin, Owner, RemoteCatalog, RemoteManifest, RemoteSegment, SavedCatalog, Walk,
-    parse_restore_key, restore_key,
+    Fork, Found, Garbage, Origin, Owner, RemoteCatalog, RemoteManifest, RemoteSegment,
+    SavedCatalog, Walk, parse_restore_key, restore_key,
 };
 use corelog_format::{BatchHeader, IndexEntry};
 use libfuzzer_sys::fuzz_target;
@@ -38,6 +38,7 @@ fn records(object: &[u8]) {
         manifest.map(|it| it.encode()),
         RemoteCatalog::decode(object).map(|it| it.encode()),
         SavedCatalog::decode(object).map(|it| it.encode()),
+        Garbage::decode(object).map(|it| it.encode()),
         Owner::decode(object).map(|it| it.encode()),
         Origin::decode(object).map(|it| it.encode()),
     ];

@@ -1,11 +1,14 @@
 //! Computes the checksum and the index of a segment while its bytes stream by.
 
+use std::ops::Range;
+
 use super::{Found, Lost, Walk};
 use crate::checksum::Xxh3Stream;
 use crate::{BatchHeader, IndexEntry};
 
 /// The index of an uploaded segment has an entry per this many bytes of log.
 const INDEX_STEP: u64 = 64 << 10;
+const LOST_RANGES_MAX: usize = 4096;
 
 /// Checksum, index and damage of a whole segment.
 pub struct Summary {
@@ -23,6 +26,8 @@ pub struct Summary {
     pub lost: Option<Lost>,
     /// The number of messages that cannot be read.
     pub lost_messages: u64,
+    /// Their offsets, ascending. The 4,096th range extends over all later ones.
+    pub lost_offsets: Vec<Range<u64>>,
     is_after_damage: bool,
     sound_end: u64,
 }
@@ -39,6 +44,7 @@ impl Summary {
             time_goes_back: false,
             lost: None,
             lost_messages: 0,
+            lost_offsets: Vec::new(),
             is_after_damage: false,
             sound_end: 0,
         }
@@ -94,6 +100,10 @@ impl Summary {
             }
             Found::Lost(lost) => {
                 self.lost_messages += lost.offsets.end - lost.offsets.start;
+                match self.lost_offsets.get_mut(LOST_RANGES_MAX - 1) {
+                    Some(last) => last.end = lost.offsets.end,
+                    None => self.lost_offsets.push(lost.offsets.clone()),
+                }
                 if self.lost.is_none() || lost.why.is_newer_format() {
                     self.lost = Some(lost);
                 }

@@ -26,6 +26,8 @@ use crate::journal::backlog::Entry;
 pub struct Snapshot {
     manifest: Manifest,
     log_start: u64,
+    /// A replica serves nothing below this.
+    visible_start: u64,
     /// Durable batches after the mark, which could not be drained.
     journaled: Vec<Entry>,
     remote: Option<RemoteManifest>,
@@ -56,6 +58,7 @@ impl Snapshot {
                 mark,
             },
             log_start: remote.start,
+            visible_start: 0,
             journaled: Vec::new(),
             offsets: std::mem::take(&mut remote.offsets).into_iter().filter_map(lowered).collect(),
             remote: Some(remote),
@@ -94,6 +97,11 @@ impl Snapshot {
     /// The offsets that were evicted from the disk.
     pub fn evicted(&self) -> Range<u64> {
         self.log_start..self.manifest.first_offset
+    }
+
+    /// The offsets that a copy may lack: deleted ones, and accepted losses.
+    pub fn given_up(&self) -> impl Iterator<Item = Range<u64>> {
+        self.gaps.iter().cloned().chain(std::iter::once(0..self.log_start.max(self.visible_start)))
     }
 
     /// Describes a copy that has the evicted segments too, and does not refer to the bucket. Timestamps
@@ -185,6 +193,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             Ok(Snapshot {
                 manifest,
                 log_start,
+                visible_start: inner.view.visible_start.get(),
                 journaled,
                 remote,
                 sealed,

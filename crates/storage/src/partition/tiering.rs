@@ -1,10 +1,9 @@
-//! A partition's tiering: when its jobs are due, and the local ones, sealing by age and eviction.
+//! A partition's tiering: when its jobs are due, and the local ones, sealing and eviction.
 
 use std::cell::{Cell, RefCell};
 use std::future::Future;
 use std::pin::Pin;
 use std::rc::Rc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use corelog_format::tier::{MANIFEST_COPY_FILE, RemoteSegment};
@@ -23,8 +22,6 @@ use crate::tier::remote::Remote;
 use crate::tier::schedule::{Job, Member};
 use crate::tier::{Tier, TierError, TierStats, is_over};
 
-/// After an append was refused for lack of space, everything published is evicted for this long.
-const FULL_FOR: Duration = Duration::from_secs(10);
 const START_WITHIN: Duration = Duration::from_secs(5);
 const RETRY_MIN: Duration = Duration::from_millis(200);
 const RETRY_MAX: Duration = Duration::from_secs(10);
@@ -49,6 +46,8 @@ pub(super) struct Tiering<P: Platform> {
     is_measured: Cell<bool>,
     /// The remote jobs that have ended.
     pub(super) remote_rounds: Cell<u64>,
+    /// The length of the active segment, as the demand for space counts it.
+    active_bytes: Cell<u64>,
     opened_us: u64,
     jobs: [JobState; 2],
 }
@@ -77,8 +76,13 @@ impl<P: Platform> Tiering<P> {
             lacks_offsets: Cell::new(false),
             is_check_wanted: Cell::new(false),
             is_measured: Cell::new(false),
+            active_bytes: Cell::new(0),
             jobs: Default::default(),
         }
+    }
+
+    fn count_active(&self, bytes: u64) {
+        self.tier.ownership.pressure.count_active(self.active_bytes.replace(bytes), bytes);
     }
 
     /// True while the first read of the bucket's manifest is expected soon.
@@ -88,6 +92,12 @@ impl<P: Platform> Tiering<P> {
             && !self.tier.ownership.is_fenced()
             && self.jobs[Job::Remote as usize].failures.get() == 0
             && !is_over(START_WITHIN, self.opened_us, self.tier.now_us())
+    }
+}
+
+impl<P: Platform> Drop for Tiering<P> {
+    fn drop(&mut self) {
+        self.count_active(0);
     }
 }
 
@@ -108,6 +118,7 @@ impl<P: Platform, A: Answer> Member for Inner<P, A> {
                 stats.lag_us = stats.lag_us.max(now_us.saturating_sub(facts.last_timestamp));
             }
         }
+        tiering.count_active(self.appender.borrow().appended().position);
         let is_failing = tiering.jobs.iter().any(|job| job.failures.get() > 0);
         stats.diverged_partitions +=
             u64::from(tiering.jobs[Job::Remote as usize].is_diverged.get());
@@ -170,6 +181,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
                 (!tiering.is_measured.get() && self.view.segments.borrow().active() > local_start)
                     || tiering.is_copy_outdated.get()
                     || self.is_due_to_seal(tiering)
+                    || self.seal_frees_space(tiering)
                     || tiering.cleared_end.get() > local_start
             }
         };
@@ -206,6 +218,15 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         !self.waits_end.get() && self.appender.borrow().fault().is_none()
     }
 
+    /// True if the active segment's space is needed, and it would be uploaded and evicted next.
+    fn seal_frees_space(&self, tiering: &Tiering<P>) -> bool {
+        let (ownership, active) = (&tiering.tier.ownership, self.appender.borrow().appended());
+        ownership.pressure.seals(active.position, tiering.tier.now_us())
+            && ownership.generation(self.place.incarnation).is_some()
+            && tiering.remote.known.borrow().end() >= active.segment
+            && !self.is_pinned()
+    }
+
     fn is_due_to_seal(&self, tiering: &Tiering<P>) -> bool {
         let Some(age) = tiering.tier.config.seal_after else { return false };
         let journaled = self.view.in_backlog(|all| all.first().map(|first| first.base_timestamp));
@@ -237,8 +258,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
             None => known.from(base).iter().take_while(|s| s.base < end).map(|s| s.bytes).sum(),
         };
         let mut local: u64 = spans().map(bytes).sum();
-        let is_full =
-            !is_over(FULL_FOR, tier.ownership.full_at_us.load(Ordering::Relaxed), tier.now_us());
+        let is_full = tier.ownership.pressure.evicts(tier.now_us());
         let (now_us, mut first) = (self.shared.platform().clock().settled_us(), None);
         for (base, end) in spans() {
             let is_missing = missing == Some(base);
@@ -282,7 +302,11 @@ async fn local_round<P: Platform, A: Answer>(
     if !tiering.is_measured.replace(true) {
         partition.find_missing_files().await;
     }
-    if let Some(age) = tiering.tier.config.seal_after.filter(|_| inner.is_due_to_seal(tiering)) {
+    if inner.seal_frees_space(tiering) {
+        partition.roll_if_expired(Duration::ZERO).await;
+    } else if let Some(age) =
+        tiering.tier.config.seal_after.filter(|_| inner.is_due_to_seal(tiering))
+    {
         partition.roll_if_expired(age).await;
     }
     // A close waits for the marker, so no file changes after it.

@@ -4,6 +4,7 @@
 //! | --- | --- |
 //! | `owner`, `takeover` | who may write: the bucket's catalog, and a restore's claims |
 //! | `schedule` | which partition works next |
+//! | `space` | what a lack of disk space seals and evicts |
 //! | `upload` | one segment, verified while it is read |
 //! | `merge` | whether the bucket's manifest continues the local log |
 //! | `read_back`, `salvage` | whole objects: to verify them, and to rebuild a manifest |
@@ -21,6 +22,7 @@ pub(crate) mod read_back;
 pub(crate) mod remote;
 pub(crate) mod salvage;
 pub(crate) mod schedule;
+mod space;
 mod takeover;
 pub(crate) mod upload;
 
@@ -33,7 +35,6 @@ pub use takeover::{claim_partition, probe_store, take_over};
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use corelog_io::store::ObjectStore;
@@ -200,9 +201,9 @@ impl<P: Platform> Tier<P> {
         self.platform.clock().now_us()
     }
 
-    /// Makes every shard evict what it has published.
+    /// Makes every shard seal its larger segments and evict what it has published.
     pub(crate) fn disk_is_full(&self) {
-        self.ownership.full_at_us.store(self.now_us(), Ordering::Relaxed);
+        self.ownership.pressure.seal_and_evict(self.now_us());
     }
 
     pub(crate) fn count(&self, change: impl FnOnce(&mut TierStats)) {

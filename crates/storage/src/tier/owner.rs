@@ -17,6 +17,7 @@ use corelog_io::store::{ObjectStore, StoreError, StoreErrorKind, Version, found}
 use corelog_io::task::join_all;
 
 use super::TierError;
+use super::space::Pressure;
 
 /// Objects of one partition that are deleted at a time.
 pub(crate) const DELETES_AT_ONCE: usize = 16;
@@ -34,8 +35,7 @@ pub struct Ownership {
     named_below: AtomicU64,
     is_fenced: AtomicBool,
     is_provisional: AtomicBool,
-    /// When any shard last refused an append for lack of space.
-    pub(crate) full_at_us: AtomicU64,
+    pub(crate) pressure: Pressure,
 }
 
 impl Ownership {
@@ -63,7 +63,12 @@ impl Ownership {
 
     /// Makes every shard evict its published segments, as after an append that found the disk full.
     pub fn report_low_space(&self, now_us: u64) {
-        self.full_at_us.store(now_us, Ordering::Relaxed);
+        self.pressure.evict(now_us);
+    }
+
+    /// Evicts published segments if space is low, and seals active ones if they take more than is free.
+    pub fn report_space(&self, free_bytes: u64, disk_bytes: u64, now_us: u64) {
+        self.pressure.report(free_bytes, disk_bytes, now_us);
     }
 
     pub(crate) fn fence(&self) -> TierError {

@@ -100,6 +100,10 @@ impl Listing {
         self.objects.get(&segment.key(self.incarnation, FileKind::Log)) == Some(&segment.bytes)
     }
 
+    pub(crate) fn has(&self, key: &str) -> bool {
+        self.objects.contains_key(key)
+    }
+
     pub(crate) fn has_index(&self, segment: &RemoteSegment) -> bool {
         self.objects.contains_key(&segment.key(self.incarnation, FileKind::Index))
     }

@@ -22,7 +22,7 @@ const SLICE: usize = 256;
 pub(crate) enum Job {
     /// Upload, publish, delete objects.
     Remote,
-    /// Seal by age, evict.
+    /// Seal early, evict.
     Local,
 }
 

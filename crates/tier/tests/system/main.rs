@@ -54,3 +54,15 @@ fn deleting_a_topic_frees_a_full_tier_directory() {
         engine.close_blocking().unwrap();
     }
 }
+
+#[test]
+fn an_active_segment_leaves_a_small_disk_before_an_append_is_refused() {
+    let place = Place::new();
+    let _mounted = small_disk::on_sectors(&place.path(""), "ext4", &["-m0", "-b4096"], 48, 512);
+    let tier = place.tier().local_bytes(1 << 30);
+    let (_engine, client) = with_client(place.builder("disk/data").tier(tier));
+    create(&client, 1, 1 << 30);
+    append(&client, P, 0..88, 1);
+    until_evicted(&client, 1);
+    check(&client, P, 0..88, 1);
+}

@@ -133,7 +133,8 @@ fn abandoned() -> Place {
 fn a_restore_that_fails_at_any_request_is_not_opened_and_can_be_repeated() {
     let place = abandoned();
     for requests in 1.. {
-        let tier = Tier::new(Breaks(place.store.clone(), requests.into()));
+        let tier = Tier::new(Breaks(place.store.clone(), requests.into()))
+            .retry_for(std::time::Duration::ZERO);
         if restore(place.path("new"), &tier).is_ok() {
             assert!(requests > 10, "{requests}");
             break;

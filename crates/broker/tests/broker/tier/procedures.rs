@@ -6,6 +6,7 @@ use std::process::Command;
 use super::{KEYS, Place, text};
 use crate::accounts::{SECRET, create_user};
 use crate::client::Client;
+use crate::messages::{block, create, send, to};
 use crate::observe::{get, until};
 
 /// Runs a command on the directory `data`, and checks its exit status and part of its output.
@@ -83,4 +84,36 @@ fn a_self_contained_backup_needs_no_bucket() {
     assert!(place.path("data/catalog.tier").exists());
     place.url = place.path("empty").display().to_string();
     assert_eq!(place.start("backup", "").check(0), 6);
+}
+
+#[test]
+fn a_new_volume_refuses_sends_until_it_is_restored() {
+    const NOT_ACCEPTED: u32 = 58;
+    let mut place = Place::new();
+    drop(place.filled(6));
+    let is_logged =
+        |place: &Place, text| fs::read_to_string(place.path("log")).unwrap().contains(text);
+    // A store whose catalog cannot be read.
+    fs::create_dir(place.path("broken")).unwrap();
+    fs::write(place.path("broken/catalog"), "junk").unwrap();
+    let broken = place.path("broken").display().to_string();
+    let url = std::mem::replace(&mut place.url, broken);
+    let mut new = place.start("new", "--journal");
+    create(&mut new.client, 1, &block(&[]));
+    create_user(&mut new.client, "alice", &[0]).done();
+    assert_eq!(send(&mut new.client, &to(0), &["early"]).status(), NOT_ACCEPTED);
+    drop(new);
+
+    place.url = url;
+    let mut new = place.start("new", "--journal");
+    assert_eq!(send(&mut new.client, &to(0), &["early"]).status(), NOT_ACCEPTED);
+    until("advised", || is_logged(&place, "run --restore with the same --data"));
+    until("unready", || get(new.http, "/ready").1.contains("--restore"));
+    drop(new);
+    run(&place, "new", "--restore", 0, "next offset 4");
+    assert!(!place.path("new/users").exists() && place.path("new/users.old-1").exists());
+    run(&place, "new", "--restore", 1, "is not empty");
+    let mut new = place.start("new", "");
+    new.send(4..5);
+    assert_eq!(new.check(0), 5);
 }

@@ -1,5 +1,6 @@
 //! A planned move: runs an engine without clients until its bucket has everything. Blocks.
 
+mod objects;
 pub(crate) mod report;
 mod verify;
 mod watched;
@@ -14,6 +15,7 @@ use corelog_shard::PartitionId;
 use futures_lite::future::{block_on, or};
 use futures_timer::Delay;
 
+use self::objects::Objects;
 use self::report::{HandOverError, HandOverProgress};
 use self::verify::Unverified;
 use self::watched::Watched;
@@ -29,11 +31,12 @@ const CHECK_EVERY: Duration = Duration::from_millis(200);
 /// offsets, the catalog and the embedder's files, and closes it. A [`restore`](crate::tier::restore)
 /// then loses nothing, unless the directory has been used in between.
 ///
-/// It succeeds only after reading all that back from the bucket. Of the segments it checks the lengths
-/// and each partition's last batch. `on_progress` is called about five times a second.
+/// It succeeds only after reading all that back from the bucket. It downloads every segment, and replaces
+/// a damaged one from the disk. Only accepted losses may be missing. Nothing is evicted unless space is low.
+/// `on_progress` is called about five times a second.
 ///
 /// # Errors
-/// See [`HandOverError`]. It gives up when nothing has reached the bucket for `timeout`.
+/// See [`HandOverError`]. It gives up when no transfer has made progress for `timeout`.
 pub fn hand_over(
     builder: EngineBuilder,
     tier: &Tier,
@@ -41,7 +44,7 @@ pub fn hand_over(
     mut on_progress: impl FnMut(HandOverProgress),
 ) -> Result<HandOverProgress, HandOverError> {
     let store = Watched::new(Arc::clone(&tier.store));
-    let mut tier = tier.clone().offsets_every(Duration::ZERO);
+    let mut tier = tier.clone().offsets_every(Duration::ZERO).local_bytes(u64::MAX).local_age(None);
     (tier.store, tier.seals_at_once) = (Arc::new(store.clone()), true);
     let engine = builder.open_lazily(false).tier(tier.clone()).open()?;
     let client = engine.client();
@@ -53,7 +56,14 @@ pub fn hand_over(
         entries.into_iter().map(|entry| (entry.id, entry.incarnation)).collect();
     let progress = HandOverProgress { partitions: pending.len(), ..HandOverProgress::default() };
     let lack = RefCell::new("the store does not respond".to_owned());
-    let run = Run { client, tier, store, progress: Cell::new(progress), lack };
+    let run = Run {
+        objects: Objects::new(&tier),
+        client,
+        tier,
+        store,
+        progress: Cell::new(progress),
+        lack,
+    };
     block_on(or(run.verify(pending), run.supervise(timeout, &mut on_progress)))?;
     engine.close_blocking()?;
     Ok(run.progress())
@@ -63,6 +73,7 @@ struct Run {
     client: Client,
     tier: Tier,
     store: Watched,
+    objects: Objects,
     progress: Cell<HandOverProgress>,
     /// What the last failed check has missed.
     lack: RefCell<String>,
@@ -70,7 +81,12 @@ struct Run {
 
 impl Run {
     fn progress(&self) -> HandOverProgress {
-        HandOverProgress { uploaded_bytes: self.store.activity().bytes, ..self.progress.get() }
+        let activity = self.store.activity();
+        HandOverProgress {
+            uploaded_bytes: activity.bytes,
+            downloaded_bytes: activity.read_bytes,
+            ..self.progress.get()
+        }
     }
 
     async fn verify(&self, mut pending: VecDeque<(PartitionId, u64)>) -> Result<(), HandOverError> {
@@ -78,7 +94,7 @@ impl Run {
         while !pending.is_empty() {
             let due: Vec<_> = pending.drain(..PARTITIONS_AT_ONCE.min(pending.len())).collect();
             let check = |&(id, incarnation): &_| {
-                verify::partition(&self.client, &self.tier, id, incarnation)
+                verify::partition(&self.client, &self.tier, &self.objects, id, incarnation)
             };
             let mut progress = self.progress.get();
             for (partition, checked) in due.iter().zip(join_all(due.iter().map(check)).await) {

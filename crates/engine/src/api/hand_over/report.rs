@@ -1,5 +1,6 @@
 //! The progress and the outcomes of a hand-over.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use corelog_io::IoError;
@@ -21,6 +22,8 @@ pub struct HandOverProgress {
     pub uploaded_bytes: u64,
     /// Segments of the verified partitions that were damaged when they were uploaded.
     pub damaged_segments: usize,
+    /// Bytes of segments that this hand-over has read back.
+    pub downloaded_bytes: u64,
 }
 
 /// The bucket may lack something. Keep the directory; it can be opened or handed over again.
@@ -70,4 +73,18 @@ pub enum HandOverError {
     /// The engine did not close cleanly.
     #[error("{0}")]
     Close(#[from] CloseError),
+    /// Neither the bucket nor the disk has a sound copy of some messages, and their loss was not accepted.
+    #[error(
+        "cannot hand over offsets {offsets:?} of {partition}: {object} is missing or damaged, and the \
+         disk lacks them too; put the object back, or run `corelog-broker --losses --full` to review and \
+         accept the loss"
+    )]
+    Lost {
+        /// The partition.
+        partition: PartitionId,
+        /// The first lost messages.
+        offsets: Range<u64>,
+        /// The store's location and the object's key.
+        object: String,
+    },
 }

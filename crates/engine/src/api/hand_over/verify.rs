@@ -1,11 +1,12 @@
 //! Checks in the bucket that it has what an idle engine has.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashSet;
 
-use corelog_format::{FileKind, gap_file_name};
+use corelog_format::gap_file_name;
 use corelog_shard::PartitionId;
 use corelog_storage::{ConsumerKey, TierError};
 
+use super::objects::Objects;
 use super::report::HandOverError;
 use crate::api::client::Client;
 use crate::catalog::CatalogCopy;
@@ -70,6 +71,7 @@ pub(super) async fn catalog(client: &Client, tier: &Tier) -> Result<(), Unverifi
 pub(super) async fn partition(
     client: &Client,
     tier: &Tier,
+    objects: &Objects,
     id: PartitionId,
     incarnation: u64,
 ) -> Result<usize, Unverified> {
@@ -82,7 +84,7 @@ pub(super) async fn partition(
         let path = dir.partition(id).display().to_string();
         return Err(failed(format!(
             "{path} is missing or empty; put it back, or give up what was not uploaded with \
-             `mkdir -p {path}/accept-loss`"
+             `corelog-broker --losses`"
         )));
     }
     let bounds = client.log(id).bounds().await.map_err(|why| failed(why.to_string()))?;
@@ -97,29 +99,24 @@ pub(super) async fn partition(
         manifest.offsets.iter().map(|it| (ConsumerKey { kind: it.kind, id: it.id }, it.offset));
     let is_published = published.collect::<HashSet<_>>() == offsets.into_iter().collect();
     require(is_published, || format!("the bucket lacks consumer offsets of {id}"))?;
-    let objects = tier.store.list(&incarnation.to_string()).await.map_err(TierError::from)?;
-    let objects: HashMap<String, u64> = objects.into_iter().collect();
-    for segment in &manifest.segments {
-        let key = segment.key(incarnation, FileKind::Log);
-        require(objects.get(&key) == Some(&segment.bytes), || {
-            format!(
-                "the object `{key}` of {id} is missing or incomplete; put it back, or start the broker \
-                 and repair it with `corelog-broker --scrub`"
-            )
-        })?;
-    }
+    let keys = tier.store.list(&incarnation.to_string()).await.map_err(TierError::from)?;
+    let keys: HashSet<String> = keys.into_iter().map(|(key, _)| key).collect();
     let log = LocalLog::read(dir, id, incarnation, Vec::new()).await.map_err(TierError::from)?;
     for gap in log.gaps.iter().filter(|gap| bounds.start < gap.end && gap.end <= bounds.end) {
         let key = format!("{incarnation}/{}", gap_file_name(gap));
-        require(objects.contains_key(&key), || format!("the bucket lacks `{key}` of {id}"))?;
+        require(keys.contains(&key), || format!("the bucket lacks `{key}` of {id}"))?;
     }
     if let Some(base) = log.first_unlisted(&manifest) {
         return Err(Unverified::Pending(format!("the bucket lacks segment {base} of {id}")));
     }
-    match compare(&*tier.store, &log, &manifest).await? {
-        Verdict::Diverged(fork) => {
-            Err(failed(TierError::Diverged { offset: fork.offset }.to_string()))
-        }
-        _ => Ok(manifest.segments.iter().filter(|segment| segment.is_damaged).count()),
+    if let Verdict::Diverged(fork) = compare(&*tier.store, &log, &manifest).await? {
+        return Err(failed(TierError::Diverged { offset: fork.offset }.to_string()));
     }
+    let verified = objects.verify(client, id, &log, &manifest).await;
+    // A repair or retention may have replaced or deleted objects meanwhile.
+    let current = read_manifest(tier, incarnation).await?.value.unwrap_or_default();
+    require(current.segments == manifest.segments, || {
+        format!("the segments of {id} keep changing")
+    })?;
+    verified.map(|()| manifest.segments.iter().filter(|segment| segment.is_damaged).count())
 }

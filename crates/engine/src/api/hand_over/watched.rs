@@ -1,4 +1,4 @@
-//! A store that records how far uploads have come, and the last failure.
+//! A store that records how far transfers have come, and the last failure.
 
 use std::collections::HashMap;
 use std::ops::Range;
@@ -7,6 +7,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use bytes::Bytes;
 use corelog_io::store::{ObjectStore, Request, StoreError, StoreErrorKind, Upload, Version};
 
+/// Verifying and repairing a segment takes fewer reads of it. Further ones are no progress.
+const READS_MAX: u64 = 16;
+
 #[derive(Debug, Default)]
 pub(super) struct Activity {
     /// Bytes of segments that the store has accepted. Repeated attempts count once.
@@ -14,6 +17,15 @@ pub(super) struct Activity {
     pub(super) last_error: Option<StoreError>,
     /// The most bytes of one attempt, by incarnation and first offset.
     segments: HashMap<String, u64>,
+    /// Bytes of segments that were read.
+    pub(super) read_bytes: u64,
+    /// Those of each segment, and its known length.
+    reads: HashMap<String, (u64, u64)>,
+}
+
+/// The incarnation and first offset in the key of a log.
+fn segment_of(key: &str) -> Option<String> {
+    Some(key.strip_suffix(".log")?.split('-').next()?.to_owned())
 }
 
 #[derive(Debug, Clone)]
@@ -44,9 +56,8 @@ impl Watched {
 
     /// Watches a write of the object `key` up to byte `end`.
     fn watch_write(&self, key: &str, end: u64, request: Request<()>) -> Request<()> {
-        let segment = key.strip_suffix(".log").and_then(|key| key.split('-').next());
         let (watched, request) = (self.clone(), self.watch(request));
-        let Some(segment) = segment.map(str::to_owned) else { return request };
+        let Some(segment) = segment_of(key) else { return request };
         Box::pin(async move {
             request.await?;
             let Activity { bytes, segments, .. } = &mut *watched.activity();
@@ -68,7 +79,20 @@ impl ObjectStore for Watched {
     }
 
     fn get_range(&self, key: &str, range: Range<u64>) -> Request<Bytes> {
-        self.watch(self.store.get_range(key, range))
+        let (watched, end) = (self.clone(), range.end);
+        let request = self.watch(self.store.get_range(key, range));
+        let Some(segment) = segment_of(key) else { return request };
+        Box::pin(async move {
+            let bytes = request.await?;
+            let Activity { read_bytes, reads, .. } = &mut *watched.activity();
+            let (read, len) = reads.entry(segment).or_default();
+            *len = end.max(*len);
+            if *read < READS_MAX * *len {
+                *read += bytes.len() as u64;
+                *read_bytes += bytes.len() as u64;
+            }
+            Ok(bytes)
+        })
     }
 
     fn put(&self, key: &str, bytes: Bytes) -> Request<()> {

@@ -1,19 +1,15 @@
 //! Counts or downloads the part of a snapshot that is only in the bucket. Blocks, and never writes there.
 
-use std::collections::VecDeque;
 use std::fs::{self, File};
-use std::io::Write;
 use std::ops::Range;
+use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::time::Duration;
 
-use corelog_format::checksum::xxh3;
-use corelog_format::tier::{
-    MANIFEST_COPY_FILE, RemoteManifest, RemoteSegment, Summary, Walk, manifest_key,
-};
+use corelog_format::tier::{MANIFEST_COPY_FILE, RemoteManifest, RemoteSegment, manifest_key};
 use corelog_format::{FileKind, IndexEntry, index_file_name, segment_file_name};
 use corelog_io::IoOp;
-use corelog_io::store::{ObjectStore, Request, WHOLE_OBJECT_BYTES_MAX, found};
+use corelog_io::store::{ObjectStore, WHOLE_OBJECT_BYTES_MAX, found};
 use corelog_storage::Snapshot;
 use futures_lite::future::{block_on, or};
 use futures_timer::Delay;
@@ -21,12 +17,11 @@ use futures_timer::Delay;
 use super::BackupError;
 use crate::catalog::Entry;
 use crate::data_dir::{create_dirs, read_small};
-use crate::lifecycle::copy::{Copier, failed, write};
+use crate::lifecycle::copy::{Copier, INDEX_BYTES_MAX, failed, write};
+use crate::lifecycle::tier::download::{Downloaded, Downloader, first_uncovered, summary};
 
-const RANGE_BYTES: u64 = 4 << 20;
-const RANGES_IN_FLIGHT: usize = 4;
 /// A long sync would stall appends on the same file system.
-const SYNC_BYTES: u64 = 4 * RANGE_BYTES;
+const SYNC_BYTES: u64 = 16 << 20;
 /// How often a wait for the store checks whether the engine was closed.
 const CHECK_EVERY: Duration = Duration::from_millis(100);
 
@@ -88,25 +83,50 @@ impl Download<'_> {
                 read_small(&from.join(MANIFEST_COPY_FILE), WHOLE_OBJECT_BYTES_MAX as usize).ok()?;
             RemoteManifest::decode(&bytes, self.entry.incarnation).ok()
         });
-        for segment in published(snapshot, known.as_ref()).chain(&unlisted) {
+        let segments = || published(snapshot, known.as_ref()).chain(&unlisted);
+        let listed = segments().map(|segment| segment.base..segment.end);
+        if let Some(hole) =
+            first_uncovered(&[snapshot.evicted()], listed.chain(snapshot.given_up()))
+        {
+            return Err(self.unusable(&manifest_key(self.entry.incarnation), hole));
+        }
+        for segment in segments() {
             let local = local_files(snapshot, segment);
             let path = from.join(segment_file_name(segment.base));
             // A file that has grown may hold batches that the object lacks.
             let is_replaced = local == [segment.base]
                 && self.store.is_some()
-                && !segment.is_damaged
                 && !fs::metadata(&path).is_ok_and(|file| file.len() > segment.bytes)
                 && copier.checksum(&path).ok() != Some(segment.checksum);
             if !local.is_empty() && !is_replaced {
                 continue;
             }
-            if self.segment(segment)? {
-                bytes += segment.bytes;
-                unordered_end = if segment.time_goes_back { segment.end } else { unordered_end };
-            } else if local.is_empty() {
-                let key = segment.key(self.entry.incarnation, FileKind::Log);
-                return Err(self.unusable(&key, segment.base..segment.end));
+            let copy = self.to.join(segment_file_name(segment.base));
+            let object = self.log(segment, &copy)?;
+            let beyond = |lost: &[Range<u64>], other: &[Range<u64>]| {
+                first_uncovered(lost, other.iter().cloned().chain(snapshot.given_up()))
+            };
+            // Of two damaged copies, the backup needs one that has all that the other has.
+            let mut lost_here = Vec::new();
+            if is_replaced
+                && !object.lost.is_empty()
+                && let Some(lost) = self.lost_in_file(segment, from, copier)
+            {
+                if beyond(&lost, &object.lost).is_none() {
+                    fs::remove_file(&copy).map_err(failed(IoOp::Remove, &copy))?;
+                    continue;
+                }
+                lost_here = lost;
             }
+            if let Some(lost) = beyond(&object.lost, &lost_here) {
+                return Err(
+                    self.unusable(&segment.key(self.entry.incarnation, FileKind::Log), lost)
+                );
+            }
+            let index: Vec<u8> = object.index.iter().flat_map(IndexEntry::encode).collect();
+            write(&self.to.join(index_file_name(segment.base)), &index)?;
+            bytes += object.bytes;
+            unordered_end = if segment.time_goes_back { segment.end } else { unordered_end };
         }
         snapshot.make_self_contained(unordered_end);
         Ok(bytes)
@@ -119,77 +139,59 @@ impl Download<'_> {
         }
         let key = manifest_key(self.entry.incarnation);
         let stored = self
-            .wait(self.store()?.get(&key))?
+            .wait(async { Ok(found(self.store()?.get(&key).await)?) })?
             .and_then(|(bytes, _)| RemoteManifest::decode(&bytes, self.entry.incarnation).ok())
             .filter(|m| !m.is_ended && m.start <= offsets.start && m.end() >= offsets.end)
             .ok_or_else(|| self.unusable(&key, offsets.clone()))?;
         Ok(stored.from(offsets.start).iter().filter(|s| s.base < offsets.end).copied().collect())
     }
 
-    /// Creates the segment's log and index. False if its object is missing or damaged.
-    fn segment(&self, segment: &RemoteSegment) -> Result<bool, BackupError> {
-        let path = self.to.join(segment_file_name(segment.base));
-        let index = match self.log(segment, &path) {
-            Ok(None) | Err(BackupError::Store(_)) => self.log(segment, &path),
-            first => first,
-        };
-        let Some(index) = index? else {
-            fs::remove_file(&path).map_err(failed(IoOp::Remove, &path))?;
-            return Ok(false);
-        };
-        let index: Vec<u8> = index.iter().flat_map(IndexEntry::encode).collect();
-        write(&self.to.join(index_file_name(segment.base)), &index)?;
-        Ok(true)
-    }
-
-    /// Downloads the log to `path`. Returns its index if it has the manifest's checksum.
-    fn log(
-        &self,
-        segment: &RemoteSegment,
-        path: &Path,
-    ) -> Result<Option<Vec<IndexEntry>>, BackupError> {
-        let RemoteSegment { base, end, bytes: len, .. } = *segment;
-        let (store, key) = (self.store()?, segment.key(self.entry.incarnation, FileKind::Log));
-        let walk = Walk::new(self.entry.id.partition, base..end, 0..len, self.hints(segment)?);
-        let mut summary = Summary::new(walk);
-        let mut file = File::create(path).map_err(failed(IoOp::Open, path))?;
-        let mut requests = (0..len)
-            .step_by(RANGE_BYTES as usize)
-            .map(|at| store.get_range(&key, at..len.min(at + RANGE_BYTES)));
-        let mut in_flight: VecDeque<_> = requests.by_ref().take(RANGES_IN_FLIGHT).collect();
-        while let Some(request) = in_flight.pop_front() {
-            let Some(bytes) = self.wait(request)? else { return Ok(None) };
-            in_flight.extend(requests.next());
-            summary.feed(&bytes);
-            file.write_all(&bytes).map_err(failed(IoOp::Write, path))?;
-            if summary.bytes.is_multiple_of(SYNC_BYTES) {
+    /// Downloads the log to `path`, with any damage.
+    fn log(&self, segment: &RemoteSegment, path: &Path) -> Result<Downloaded, BackupError> {
+        let (store, of) = (self.store()?, (self.entry.incarnation, self.entry.id.partition));
+        let file = File::create(path).map_err(failed(IoOp::Open, path))?;
+        let write = |bytes: &[u8], at: u64| {
+            if at > 0 && at.is_multiple_of(SYNC_BYTES) {
                 file.sync_data().map_err(failed(IoOp::Sync, path))?;
             }
-        }
+            Ok(file.write_all_at(bytes, at).map_err(failed(IoOp::Write, path))?)
+        };
+        let object = self.wait(Downloader::default().read(store, of, segment, write))?;
+        file.set_len(object.bytes).map_err(failed(IoOp::Write, path))?;
         file.sync_all().map_err(failed(IoOp::Sync, path))?;
-        Ok((summary.finish() == segment.checksum).then_some(summary.index))
+        Ok(object)
     }
 
-    /// The index of a segment that was uploaded with damage. It locates the batches after the damage.
-    fn hints(&self, segment: &RemoteSegment) -> Result<Vec<IndexEntry>, BackupError> {
-        if !segment.is_damaged {
-            return Ok(Vec::new());
-        }
-        let key = segment.key(self.entry.incarnation, FileKind::Index);
-        let index = self.wait(self.store()?.get(&key))?.map(|(bytes, _)| bytes);
-        let index = index.filter(|bytes| xxh3(bytes) == segment.index_checksum).unwrap_or_default();
-        Ok(index.as_chunks().0.iter().map(IndexEntry::decode).collect())
+    /// The offsets that the segment's file in `from` lacks; `None` if it cannot be read.
+    fn lost_in_file(
+        &self,
+        segment: &RemoteSegment,
+        from: &Path,
+        copier: &mut Copier<'_>,
+    ) -> Option<Vec<Range<u64>>> {
+        let index = read_small(&from.join(index_file_name(segment.base)), INDEX_BYTES_MAX as usize);
+        let mut summary = summary(self.entry.id.partition, segment, &index.unwrap_or_default());
+        let feed = |bytes: &[u8]| {
+            summary.feed(bytes);
+            Ok(())
+        };
+        copier.read(&from.join(segment_file_name(segment.base)), segment.bytes, feed).ok()?;
+        summary.finish();
+        Some(summary.lost_offsets)
     }
 
-    /// `None` if the object does not exist.
-    fn wait<T>(&self, request: Request<T>) -> Result<Option<T>, BackupError> {
+    /// Runs `work` unless the engine is closed first.
+    fn wait<T>(
+        &self,
+        work: impl Future<Output = Result<T, BackupError>>,
+    ) -> Result<T, BackupError> {
         let closed = async {
             while !(self.is_closed)() {
                 Delay::new(CHECK_EVERY).await;
             }
             Err(BackupError::Closed)
         };
-        block_on(or(closed, async { found(request.await).map_err(BackupError::Store) }))
+        block_on(or(closed, work))
     }
 
     fn store(&self) -> Result<&(dyn ObjectStore + Send + Sync), BackupError> {

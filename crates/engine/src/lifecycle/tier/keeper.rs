@@ -6,7 +6,7 @@ mod publisher;
 pub(crate) mod saved;
 
 use std::io;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
@@ -17,8 +17,8 @@ use corelog_storage::{Ownership, TierError};
 use futures_lite::future::{block_on, or};
 use futures_timer::Delay;
 
-use super::owner_file;
 use super::settings::Tier;
+use super::{new_dir, owner_file};
 use crate::catalog::{CatalogError, CatalogKeeper, Desk, Jobs, NotTaken, TierView, now_us};
 use crate::data_dir::DataDir;
 use crate::observe::Events;
@@ -27,10 +27,6 @@ use publisher::Publisher;
 
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 const RETRY_MAX: Duration = Duration::from_secs(10);
-/// How often the free space and the [`CONFIRM`] marker are checked.
-const WATCH_EVERY: Duration = Duration::from_secs(1);
-/// Space is low below this, or below a tenth of a small disk.
-const LOW_SPACE_BYTES: u64 = 1 << 30;
 /// The operator's marker that a copied or moved directory replaces its original.
 const CONFIRM: &str = "tier-confirm";
 
@@ -45,7 +41,7 @@ pub struct TierStatus {
     /// The directory was restored read-only, and never writes to the bucket.
     pub is_read_only: bool,
     /// The directory may be a copy. It deletes nothing that it inherited until the entry `tier-confirm` is
-    /// created in it.
+    /// created in it, as `corelog-broker --tier-confirm` does.
     pub is_provisional: bool,
     /// The bucket's catalog has changes that the local one lacks. Nothing is written to the bucket.
     pub is_outdated: bool,
@@ -55,6 +51,22 @@ pub struct TierStatus {
     pub errors: u64,
     /// Deleted or purged partitions whose objects may remain.
     pub ended_partitions: u64,
+    /// The directory was opened without messages, and its bucket is unread or another directory's. An append
+    /// would prevent a [`restore`](crate::tier::restore) into it, so the broker refuses sends.
+    pub is_new: bool,
+    /// The directory is new, and the bucket has another one's data.
+    pub needs_restore: bool,
+}
+
+impl TierStatus {
+    /// Why the directory does not own its bucket, with the remedy, if it is fenced or new.
+    pub fn ownership_error(&self) -> Option<TierError> {
+        match self {
+            TierStatus { needs_restore: true, .. } => Some(TierError::NotRestored),
+            TierStatus { is_new: true, .. } => Some(TierError::Unread),
+            _ => self.is_fenced.then_some(TierError::Fenced),
+        }
+    }
 }
 
 /// The handle of the thread. Dropping it stops the thread.
@@ -72,6 +84,8 @@ struct State {
     events: Events,
     /// The count of catalog changes that the bucket has, plus one; 0 if it needs an update anyway.
     published: AtomicU64,
+    /// See [`TierStatus::is_new`]. Every send of a broker reads it.
+    is_new: AtomicBool,
     status: Mutex<TierStatus>,
 }
 
@@ -97,10 +111,20 @@ impl Keeper {
         };
         catalog.set_tiered();
         let (jobs, changes) = (catalog.jobs(), Arc::clone(&catalog.changes));
+        let is_new = new_dir::mark(&dir, &catalog.model()).into();
         let (published, status) = Default::default();
-        let state =
-            Arc::new(State { tier, dir, ownership, jobs, changes, events, published, status });
-        if state.has(READ_ONLY_FILE) {
+        let state = Arc::new(State {
+            tier,
+            dir,
+            ownership,
+            jobs,
+            changes,
+            events,
+            published,
+            is_new,
+            status,
+        });
+        if is_paused || state.has(READ_ONLY_FILE) {
             state.status().is_read_only = true;
             return Ok(Some(Keeper { state, thread: Mutex::default() }));
         }
@@ -129,12 +153,17 @@ impl Keeper {
         }
     }
 
+    pub(crate) fn is_new(&self) -> bool {
+        self.state.is_new.load(Ordering::Relaxed)
+    }
+
     pub(crate) fn status(&self) -> TierStatus {
         let (state, status) = (&self.state, *self.state.status());
         TierStatus {
             is_current: state.is_current(),
             is_fenced: state.ownership.is_fenced(),
             is_provisional: state.ownership.is_provisional(),
+            is_new: self.is_new(),
             ..status
         }
     }
@@ -188,6 +217,17 @@ impl State {
         let (mut publisher, mut retry) = (Publisher::new(self, view, at_startup).await, LOOK_EVERY);
         loop {
             match publisher.round().await {
+                Err(TierError::Fenced | TierError::Occupied)
+                    if self.is_new.load(Ordering::Relaxed) =>
+                {
+                    self.status().needs_restore = true;
+                    if self.ownership.is_fenced() {
+                        return self
+                            .events
+                            .tier_fenced(self.tier.store.location(), &TierError::NotRestored);
+                    }
+                    self.back_off(&TierError::NotRestored, &mut retry).await;
+                }
                 Ok(pause) => {
                     retry = LOOK_EVERY;
                     Delay::new(pause).await;
@@ -234,12 +274,10 @@ impl State {
         loop {
             if let Ok(disk) = rustix::fs::statvfs(self.dir.root()) {
                 let bytes = |blocks: u64| blocks.saturating_mul(disk.f_frsize);
-                if bytes(disk.f_bavail) < LOW_SPACE_BYTES.min(bytes(disk.f_blocks) / 10) {
-                    self.ownership.report_low_space(now_us());
-                }
+                self.ownership.report_space(bytes(disk.f_bavail), bytes(disk.f_blocks), now_us());
             }
             self.confirm_if_marked();
-            Delay::new(WATCH_EVERY).await;
+            Delay::new(LOOK_EVERY).await;
         }
     }
 }

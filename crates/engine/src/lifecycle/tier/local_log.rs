@@ -91,6 +91,16 @@ impl LocalLog {
         retained.find(|base| manifest.holding(*base).is_none() && has_bytes(*base))
     }
 
+    /// True if a sound local batch has any offset of `ranges`.
+    pub(crate) async fn has_any(&self, ranges: &[Range<u64>]) -> Result<bool, IoError> {
+        for range in ranges.iter().filter(|range| !range.is_empty()) {
+            if self.last_below(range.end).await?.is_some_and(|last| end_of(&last) > range.start) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
     /// The last sound batch in the segments or the journal that begins before `offset`.
     pub(super) async fn last_below(&self, offset: u64) -> Result<Option<BatchHeader>, IoError> {
         let mut written = None;

@@ -18,6 +18,7 @@ use corelog_shard::{PartitionId, ShardThread, Unavailable};
 use corelog_storage::{Snapshot, TierError, claim_partition, recorded_gaps, take_over};
 use futures_lite::future::block_on;
 
+use super::new_dir::{self, has_messages};
 use super::read_only::{for_all, is_lost, preview_claim, read_catalog, read_manifest};
 use super::settings::{Tier, is_embedders};
 use super::{lost_catalog, owner_file};
@@ -108,6 +109,7 @@ pub(crate) fn refuse_incomplete(dir: &DataDir) -> Result<(), OpenError> {
 
 /// Makes `path`, a new or empty directory, the owner of `tier`'s bucket, and fills it with the catalog,
 /// the embedder's files and a partition that continues each uploaded log. Open it with the same store.
+/// A directory that an engine [reports as new](crate::tier::TierStatus::is_new) is accepted until it has a message.
 ///
 /// A former owner that still runs can no longer change the bucket. What it had not uploaded is lost, and
 /// **those offsets are given out again**.
@@ -138,24 +140,25 @@ fn fill(path: &Path, tier: &Tier, access: Access) -> Result<Restored, RestoreErr
     if ShardThread::is_current() {
         return Err(RestoreError::OnShard);
     }
-    let dir = DataDir::create(path)?;
+    let (dir, tier) = (DataDir::create(path)?, &tier.for_procedure());
     refuse_used(&dir)?;
     let _lock = DirLock::take(&dir)?;
     refuse_used(&dir)?;
     let (remote, mut restored) = begin(&dir, tier, access)?;
-    let (catalog, store) = (CatalogCopy::from_remote(&remote.rows)?, tier.retrying_store());
+    let (catalog, store) = (CatalogCopy::from_remote(&remote.rows)?, &*tier.store);
+    new_dir::clear(&dir, tier)?;
     let streams = dir.root().join("streams");
     if streams.exists() {
         fs::remove_dir_all(&streams).map_err(failed(IoOp::Remove, &streams))?;
     }
     restored.partitions = for_all(&catalog.partitions, async |entry| {
         let claimed = match access {
-            Access::Owner => claim_partition(&*store, entry.incarnation, remote.generation).await,
+            Access::Owner => claim_partition(store, entry.incarnation, remote.generation).await,
             Access::ReadOnly => preview_claim(tier, entry.incarnation).await,
         };
         match claimed {
             Ok(manifest) => {
-                let gaps = recorded_gaps(&*store, entry.incarnation).await?;
+                let gaps = recorded_gaps(store, entry.incarnation).await?;
                 Ok((entry.id, Ok(create_partition(&dir, entry, manifest, &gaps)?)))
             }
             Err(lost) if is_lost(&lost) => Ok((entry.id, Err(lost))),
@@ -206,14 +209,14 @@ fn begin(
     }
     sync_dir(dir.root())?;
     if access == Access::Owner {
-        let store = tier.retrying_store();
+        let store = &*tier.store;
         if is_catalog_rebuilt || !placeholder_streams.is_empty() {
             block_on(lost_catalog::keep_catalog(tier, remote.generation))?;
             let written =
                 store.put_if(CATALOG_KEY, remote.encode().into(), stored.version.as_ref());
             block_on(written).map_err(TierError::from)?;
         }
-        remote = block_on(take_over(&*store, owner_file::new_id(dir)?, now_us(), accept))?.0;
+        remote = block_on(take_over(store, owner_file::new_id(dir)?, now_us(), accept))?.0;
     }
     Ok((
         remote,
@@ -284,7 +287,7 @@ fn rebuild_catalog(tier: &Tier, found: &BTreeMap<u64, u64>) -> Result<RemoteCata
     Ok(RemoteCatalog { generation, ..CatalogCopy::of(&model).to_remote() })
 }
 
-/// Accepts an empty directory, and an interrupted restore to which no messages were added.
+/// Accepts an empty or a new directory, and an interrupted restore to which no messages were added.
 fn refuse_used(dir: &DataDir) -> Result<(), RestoreError> {
     let is_used = match dir.root().join(MARKER).exists() {
         true => dir.journals().exists() || has_messages(&dir.root().join("streams"))?,
@@ -292,19 +295,11 @@ fn refuse_used(dir: &DataDir) -> Result<(), RestoreError> {
             .iter()
             .any(|it| it.file_name() != "lost+found" && it.path() != dir.lock()),
     };
-    if is_used { Err(RestoreError::NotEmpty { path: dir.root().to_owned() }) } else { Ok(()) }
-}
-
-/// True if a link, a quarantine or a segment with bytes is at or below `path`. A restore creates none.
-fn has_messages(path: &Path) -> Result<bool, IoError> {
-    let is_segment = path.extension().is_some_and(|extension| extension == "log");
-    if path.is_symlink()
-        || path.ends_with(corelog_format::QUARANTINE_DIR)
-        || (is_segment && !path.metadata().is_ok_and(|file| file.len() == 0))
-    {
-        return Ok(true);
+    if is_used && !new_dir::is_new(dir)? {
+        Err(RestoreError::NotEmpty { path: dir.root().to_owned() })
+    } else {
+        Ok(())
     }
-    list(path)?.iter().try_fold(false, |found, entry| Ok(found || has_messages(&entry.path())?))
 }
 
 fn create_partition(

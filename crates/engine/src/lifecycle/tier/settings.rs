@@ -9,6 +9,7 @@ use std::time::Duration;
 use corelog_io::store::ObjectStore;
 use corelog_storage::TierConfig;
 
+use self::retrying::{Retry, Retrying};
 use crate::limits::{FOREVER, InvalidLimit};
 
 /// The bounds of each shard's cache, in bytes.
@@ -33,6 +34,7 @@ pub struct Tier {
     pub(crate) seals_at_once: bool,
     config: TierConfig,
     cache_bytes: Option<usize>,
+    retry_for: Duration,
 }
 
 impl Tier {
@@ -45,6 +47,7 @@ impl Tier {
             seals_at_once: false,
             config: TierConfig::default(),
             cache_bytes: None,
+            retry_for: Duration::from_secs(120),
         }
     }
 
@@ -82,7 +85,15 @@ impl Tier {
         self
     }
 
-    /// How long objects outlive retention, a purge or a deletion, for readers of them. Default 60 s.
+    /// How long a restore, a take-over or a self-contained backup repeats a request that fails. Until the
+    /// store's first response it is at most 20 s. Default two minutes.
+    pub fn retry_for(mut self, timeout: Duration) -> Self {
+        self.retry_for = timeout;
+        self
+    }
+
+    /// How long objects at least outlive retention, a purge or a deletion, for readers of them. The period
+    /// continues across restarts. Default 60 s.
     pub fn delete_after(mut self, grace: Duration) -> Self {
         self.config.delete_after = grace.min(FOREVER);
         self
@@ -114,7 +125,13 @@ impl Tier {
 
     /// The store, for the probe and the catalog. It tolerates a limit of one write per key per second.
     pub(crate) fn retrying_store(&self) -> Arc<dyn ObjectStore> {
-        Arc::new(retrying::Retrying(Arc::clone(&self.store)))
+        Arc::new(Retrying::new(Arc::clone(&self.store), Retry::WritesOnce))
+    }
+
+    /// The tier for one run of a procedure: see [`Tier::retry_for`].
+    pub(crate) fn for_procedure(&self) -> Tier {
+        let store = Retrying::new(Arc::clone(&self.store), Retry::For(self.retry_for));
+        Tier { store: Arc::new(store), ..self.clone() }
     }
 
     pub(crate) fn delay_of_deletions(&self) -> Duration {

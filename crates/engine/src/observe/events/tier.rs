@@ -48,13 +48,13 @@ impl Events {
 
     pub(crate) fn tier_discarded(&self, partitions: usize) {
         tell!(self, "tier_discarded", "corelog::tier", WARN, { partitions, },
-            "deleting what only the bucket's catalog lists, as the marker tier-discard requests");
+            "deleting what only the bucket's catalog lists, as --tier-discard requests");
     }
 
     pub(crate) fn tier_unconfirmed(&self, marker: &Path) {
         tell!(self, "tier_unconfirmed", "corelog::tier", WARN, { marker = %marker.display(), },
             "this data directory was copied or moved; it takes the bucket over but deletes nothing \
-             that it inherited; if it replaces the original, create the marker with mkdir; otherwise \
+             that it inherited; if it replaces the original, run --tier-confirm; otherwise \
              stop both and run --take-over on the original");
     }
 

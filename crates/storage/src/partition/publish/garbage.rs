@@ -2,10 +2,17 @@
 //!
 //! An object is garbage only if retention has passed it or a sound one replaces it, and a write of ours has
 //! just succeeded without it: that write has defeated every delayed one that might list it.
+//!
+//! One set of garbage at a time waits for its grace period. The bucket records when that began, so that it
+//! continues after a restart or a restore.
+
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use corelog_format::gap_file_name;
+use corelog_format::tier::{Garbage, garbage_key};
 use corelog_io::Platform;
+use corelog_io::store::found;
 use corelog_io::task::join_all;
 
 use super::Round;
@@ -20,12 +27,14 @@ impl<P: Platform, A: Answer> Round<'_, P, A> {
     async fn sweep(&mut self) -> Result<(), TierError> {
         let (inner, tier, remote) = (self.inner, &self.tiering.tier, &self.tiering.remote);
         let (generation, incarnation) = (self.may_write()?, inner.place.incarnation);
+        self.state.gaps = None;
         let listing = Listing::take(&*tier.store, incarnation).await?;
         let known = remote.known.borrow().clone();
         let missing =
             known.segments.iter().filter(|s| !listing.has_log(s) || !listing.has_index(s));
         missing.for_each(|segment| remote.suspect(segment.base));
-        for gap in inner.gaps.repaired().iter().filter(|gap| gap.end > known.start) {
+        let gaps = inner.gaps.repaired();
+        for gap in gaps.iter().filter(|gap| gap.end > known.start) {
             if listing.gaps().all(|(_, stored)| stored != *gap) {
                 tier.store
                     .put(&format!("{incarnation}/{}", gap_file_name(gap)), Bytes::new())
@@ -53,29 +62,68 @@ impl<P: Platform, A: Answer> Round<'_, P, A> {
         if !garbage.is_empty() && !stored.is_some_and(|s| s.is_ours && s.start >= known.start) {
             self.publish().await?;
         }
-        (self.state.garbage, self.state.garbage_us) = (garbage, tier.now_us());
+        let is_complete = self.schedule(garbage, listing.has(&garbage_key(incarnation))).await?;
         // A trim during the listing is published, and swept, by the next round.
-        self.state.is_swept = remote.known.borrow().start == known.start;
+        self.state.is_swept = is_complete && remote.known.borrow().start == known.start;
+        self.state.gaps = Some(gaps);
         Ok(())
     }
 
-    pub(super) async fn collect_garbage(&mut self) -> Result<(), TierError> {
-        let tier = &self.tiering.tier;
-        if self.state.garbage.is_empty() && !self.state.is_swept {
-            self.sweep().await?;
+    /// Continues the grace period that some of `keys` are in, or starts one for all. False if any are left out.
+    async fn schedule(&mut self, keys: Vec<String>, is_recorded: bool) -> Result<bool, TierError> {
+        let (tier, key) = (&self.tiering.tier, garbage_key(self.inner.place.incarnation));
+        let stored = if is_recorded { found(tier.store.get(&key).await)? } else { None };
+        let stored = stored.and_then(|(bytes, _)| Garbage::decode(&bytes).ok());
+        self.may_write()?;
+        let (garbage, count, now_us) = (&mut self.state.garbage, keys.len(), tier.now_us());
+        if garbage.keys.is_empty() {
+            *garbage = stored.clone().unwrap_or_default();
         }
-        if !is_over(tier.config.delete_after, self.state.garbage_us, tier.now_us()) {
+        let current = BTreeSet::from_iter(&keys);
+        garbage.keys.retain(|key| current.contains(key));
+        if garbage.keys.is_empty() || garbage.since_us > now_us {
+            *garbage = Garbage { since_us: now_us, keys };
+        }
+        if garbage.keys.is_empty() || tier.config.delete_after.is_zero() {
+            if is_recorded {
+                tier.store.delete(&key).await?;
+            }
+        } else if stored.as_ref() != Some(garbage) {
+            // After a failure the period runs in memory, because a full store needs the deletions.
+            tier.store.put(&key, garbage.encode().into()).await?;
+        }
+        Ok(garbage.keys.len() == count)
+    }
+
+    pub(super) async fn collect_garbage(&mut self) -> Result<(), TierError> {
+        let is_due = (self.state.garbage.keys.is_empty() && !self.state.is_swept)
+            || self.state.gaps != Some(self.inner.gaps.repaired());
+        let swept = if is_due { self.sweep().await } else { Ok(()) };
+        self.delete_expired().await.and(swept)
+    }
+
+    async fn delete_expired(&mut self) -> Result<(), TierError> {
+        let (tier, garbage) = (&self.tiering.tier, &self.state.garbage);
+        let grace = tier.config.delete_after;
+        // Without `stored`, a write has failed, and the manifest must be read again first.
+        if garbage.keys.is_empty()
+            || self.state.stored.is_none()
+            || !is_over(grace, garbage.since_us, tier.now_us())
+        {
             return Ok(());
         }
         for _ in 0..ROUND_DELETES / DELETES_AT_ONCE {
             self.may_write()?;
-            let kept = self.state.garbage.len().saturating_sub(DELETES_AT_ONCE);
+            let kept = self.state.garbage.keys.len().saturating_sub(DELETES_AT_ONCE);
             let deleted =
-                join_all(self.state.garbage[kept..].iter().map(|key| tier.store.delete(key))).await;
+                join_all(self.state.garbage.keys[kept..].iter().map(|key| tier.store.delete(key)))
+                    .await;
             tier.count(|stats| stats.deleted_objects += deleted.iter().flatten().count() as u64);
             deleted.into_iter().collect::<Result<(), _>>()?;
-            self.state.garbage.truncate(kept);
+            self.state.garbage.keys.truncate(kept);
         }
+        // The next sweep replaces or removes the record.
+        self.state.is_swept &= grace.is_zero();
         Ok(())
     }
 }

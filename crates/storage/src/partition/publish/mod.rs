@@ -16,12 +16,13 @@ mod returned;
 mod unlisted;
 mod verify;
 
+use std::ops::Range;
 use std::path::Path;
 use std::rc::Rc;
 
 use corelog_format::OffsetEntry;
 use corelog_format::checksum::xxh3;
-use corelog_format::tier::{RemoteManifest, RemoteSegment, manifest_key};
+use corelog_format::tier::{Garbage, RemoteManifest, RemoteSegment, manifest_key};
 use corelog_io::store::{StoreErrorKind, Version};
 use corelog_io::task::join_all;
 use corelog_io::{IoError, IoOp, Open, Platform};
@@ -52,8 +53,9 @@ pub(super) struct Publisher {
     is_swept: bool,
     /// That listing had objects that the next upload may turn into garbage.
     has_strays: bool,
-    garbage: Vec<String>,
-    garbage_us: u64,
+    /// The accepted losses that the last sweep has stored; `None` until one succeeds.
+    gaps: Option<Vec<Range<u64>>>,
+    garbage: Garbage,
     refills: refill::Backoff,
 }
 
@@ -96,9 +98,10 @@ pub(super) fn is_due<P: Platform, A: Answer>(
         || tiering.remote.suspects.borrow().values().any(|known| *known != Suspicion::Lost)
         || inner.evictable(tiering, u64::MAX).is_some_and(|due| due > tiering.cleared_end.get())
         || !publisher.refills.due(inner, tiering).is_empty()
-        || match publisher.garbage.is_empty() {
+        || publisher.gaps != Some(inner.gaps.repaired())
+        || match publisher.garbage.keys.is_empty() {
             true => !publisher.is_swept,
-            false => is_over(config.delete_after, publisher.garbage_us, now_us),
+            false => is_over(config.delete_after, publisher.garbage.since_us, now_us),
         }
 }
 

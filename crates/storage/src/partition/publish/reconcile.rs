@@ -91,7 +91,7 @@ impl<P: Platform, A: Answer> Round<'_, P, A> {
         }
         self.state.is_swept = false;
         // An older manifest may have come back.
-        self.state.garbage.retain(|_| !is_outdated);
+        self.state.garbage.keys.retain(|_| !is_outdated);
         self.state.stored = self.generation.map(|_| Stored {
             version,
             sequence: stored.sequence,

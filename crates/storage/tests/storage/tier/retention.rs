@@ -2,10 +2,13 @@
 
 use std::time::Duration;
 
+use corelog_format::tier::garbage_key;
+use corelog_io::Clock;
+use corelog_io::sim::{StoreFault, StoreOp};
 use corelog_storage::{Ack, Cut, From, LogError, Retention};
 
 use super::World;
-use crate::common::{Model, consumer, logs, poll};
+use crate::common::{Model, append, batch, consumer, logs, poll};
 
 #[test]
 fn local_retention_keeps_the_newest_bytes_until_they_are_old_and_ignores_consumers() {
@@ -86,5 +89,62 @@ fn an_ended_partition_leaves_the_catalog_first_and_keeps_a_tombstone() {
         assert!(world.manifest().is_ended && world.objects() == 0);
         world.publish(&mut bucket, Vec::new()).await.unwrap();
         assert_eq!(bucket.check().await.unwrap().unwrap().0.ended, []);
+    });
+}
+
+#[test]
+fn a_grace_period_continues_across_restarts_and_covers_no_later_garbage() {
+    let mut world = World::new();
+    world.config.delete_after = Duration::from_secs(25);
+    world.sim.run(async {
+        let (mut node, _) = world.with_segments(3).await;
+        world.fail(StoreOp::Put, StoreFault::Fail(Duration::ZERO), 1);
+        for (start, objects) in [(10, 6), (10, 6), (20, 4), (20, 4)] {
+            node.log.trim(start).await.unwrap();
+            world.sleep(10).await;
+            assert_eq!(world.objects(), objects);
+            node.log.close().await.unwrap();
+            node = world.start().await;
+        }
+        world.sleep(15).await;
+        assert_eq!(world.objects(), 2);
+        assert!(!world.store.with(|objects| objects.contains_key(&garbage_key(3))));
+    });
+}
+
+#[test]
+fn low_space_seals_the_active_segment_only_if_that_helps() {
+    let mut world = World::keeping();
+    world.config.seal_after = None;
+    world.sim.run(async {
+        let (node, mut model) = (world.start().await, Model::default());
+        let mut logs_with = async |free| {
+            world.segment(&node, &mut model, 5, 1_000).await;
+            node.ownership.report_space(free, 1 << 30, world.sim.clock().now_us());
+            world.sleep(3).await;
+            logs(&world.sim)
+        };
+        assert_eq!(logs_with(1 << 20).await, [0]);
+        assert_eq!(logs_with(10_000).await, [20]);
+        world.take_down(Duration::ZERO);
+        assert_eq!(logs_with(0).await, [20, 30]);
+        assert_eq!(logs_with(0).await, [20, 30]);
+    });
+}
+
+#[test]
+fn a_disk_that_the_active_segment_has_filled_accepts_appends_again() {
+    let mut world = World::keeping();
+    world.config.seal_after = None;
+    world.sim.run(async {
+        let (node, mut model) = (world.start().await, Model::default());
+        world.segment(&node, &mut model, 10, 100_000).await;
+        world.sim.disk().set_capacity(world.sim.disk().used());
+        let refused = append(&node.log, &batch(1, &[8 << 20]), Ack::Durable);
+        world.sleep(5).await;
+        assert!(matches!(refused.get(), Some(Err(_))));
+        assert_eq!(logs(&world.sim), [20]);
+        world.segment(&node, &mut model, 5, 100_000).await;
+        node.check(&model).await;
     });
 }

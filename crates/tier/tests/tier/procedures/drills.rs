@@ -130,3 +130,23 @@ fn a_restore_serves_a_topic_that_is_newer_than_the_buckets_catalog() {
     check(&client, client.catalog().partition("shop", "orders", 0).unwrap(), 0..6, 1);
     check(&client, PartitionId::new(1, 0, 0), 0..2, 2);
 }
+
+#[test]
+fn a_new_directory_with_a_message_is_not_restored_over() {
+    let place = backed_up();
+    let builder = place.builder("new").journal(true).journal_bytes(1 << 20).journal_above(0);
+    let (engine, client) = with_client(builder.tier(tier(&place)));
+    crate::support::until("refused", || client.tier_status_if_new().unwrap().needs_restore);
+    create(&client, 1, 1 << 20);
+    let batch = corelog::BatchBuilder::build([corelog::Message::new(b"kept")]).unwrap();
+    client.append_blocking(P, batch, Ack::Durable).unwrap();
+    fs::create_dir(place.path("journaled")).unwrap();
+    for part in ["new/journal", "new/tier-owner.new"] {
+        super::copy(&place, part, "journaled");
+    }
+    engine.close_blocking().unwrap();
+    for name in ["journaled", "new"] {
+        let refused = restore(place.path(name), &tier(&place));
+        assert!(matches!(refused, Err(RestoreError::NotEmpty { .. })), "{name}");
+    }
+}

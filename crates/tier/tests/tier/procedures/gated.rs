@@ -16,7 +16,14 @@ pub(super) fn gated(
     place: &Place,
     gate: impl Fn(&str, bool) -> Result<Duration, StoreError> + Send + Sync + 'static,
 ) -> Tier {
-    Tier::new(Gated { store: place.store.clone(), gate: Box::new(gate) }).file("users")
+    Tier::new(Gated { store: place.store.clone(), gate: Box::new(gate), repeats_writes: false })
+        .file("users")
+}
+
+/// Each conditional write is sent twice, as after a lost response.
+pub(super) fn losing_responses(place: &Place) -> Tier {
+    let gate = Box::new(|_: &str, _| Ok(Duration::ZERO));
+    Tier::new(Gated { store: place.store.clone(), gate, repeats_writes: true })
 }
 
 type Gate = dyn Fn(&str, bool) -> Result<Duration, StoreError> + Send + Sync;
@@ -24,6 +31,7 @@ type Gate = dyn Fn(&str, bool) -> Result<Duration, StoreError> + Send + Sync;
 struct Gated {
     store: Store,
     gate: Box<Gate>,
+    repeats_writes: bool,
 }
 
 impl fmt::Debug for Gated {
@@ -75,6 +83,9 @@ impl ObjectStore for Gated {
     }
 
     fn put_if(&self, key: &str, bytes: Bytes, expected: Option<&Version>) -> Request<Version> {
+        if self.repeats_writes {
+            let _ = futures_lite::future::block_on(self.store.put_if(key, bytes.clone(), expected));
+        }
         self.pass(key, true, || self.store.put_if(key, bytes, expected))
     }
 

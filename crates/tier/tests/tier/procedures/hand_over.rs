@@ -81,9 +81,10 @@ fn it_fails_with_the_cause_while_the_bucket_lacks_anything() {
         client.store_offset(P, reader(), 3, Ack::Durable).wait().unwrap()
     });
     stalls(denying("manifest"), "consumer offsets");
-    let evicted = &place.objects(place.incarnations()[0])[1];
-    block_on(place.store.delete(evicted)).unwrap();
-    stalls(tier(&place), evicted);
+    let objects = place.objects(place.incarnations()[0]);
+    let local = objects.iter().rfind(|key| key.ends_with(".log")).unwrap();
+    block_on(place.store.delete(local)).unwrap();
+    stalls(denying(".log"), local);
 }
 
 #[test]

@@ -1,10 +1,12 @@
 //! Take-overs, hand-overs, and restores that are drills or have no catalog.
 
 mod catalogs;
+mod damage;
 mod drills;
 mod gated;
 mod hand_over;
 mod logs;
+mod outages;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

@@ -102,8 +102,9 @@ fn without_a_sound_object_the_backup_stays_incomplete() {
     {
         let store = &place.store;
         block_on(bytes.map_or_else(|| store.delete(key), |bytes| store.put(key, bytes))).unwrap();
+        let offsets = if name == "flipped" { "offsets 0..1" } else { "offsets 0..4" };
         let error = fail(name, Some(&tier)).to_string();
-        assert!(error.contains("offsets 0..4") && error.contains(key), "{error}");
+        assert!(error.contains(offsets) && error.contains(key), "{error}");
     }
     block_on(place.store.put(key, sound)).unwrap();
     client.backup_self_contained(place.path("whole"), Some(&tier)).wait().unwrap();

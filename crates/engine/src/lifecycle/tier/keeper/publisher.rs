@@ -13,6 +13,7 @@ use corelog_storage::{Bucket, TierError};
 use super::files::{AtStartup, Signature};
 use super::{LOOK_EVERY, State, saved};
 use crate::catalog::{TierView, now_us};
+use crate::lifecycle::tier::new_dir;
 use crate::lifecycle::tier::owner_file::{self, UNCONFIRMED};
 
 /// How often an unchanged catalog is read, to notice its loss or a restore elsewhere.
@@ -34,7 +35,7 @@ pub(super) struct Publisher<'a> {
     at_startup: AtStartup,
     files: Signature,
     checked: Instant,
-    /// When each ended partition was first seen.
+    /// When the grace period of each ended partition is over.
     ended: HashMap<u64, Instant>,
 }
 
@@ -89,6 +90,9 @@ impl<'a> Publisher<'a> {
         let examined =
             self.bucket.examine(&view.catalog.partitions, self.generation, is_forced).await;
         let stored = examined.inspect_err(|_| state.invalidate())?;
+        new_dir::unmark(&state.dir)?;
+        state.is_new.store(false, Ordering::Relaxed);
+        state.status().needs_restore = false;
         let saved = saved::load(&state.dir).map(|saved| saved.catalog);
         let is_lost = stored.0.as_ref().map_or(owner.is_claimed, |stored| {
             let is_later =
@@ -103,7 +107,7 @@ impl<'a> Publisher<'a> {
         let is_provisional = state.ownership.is_provisional();
         if !state.is_current() {
             self.verify(&mut view, &newest).await?;
-            self.schedule(view.catalog.ended.iter().copied());
+            self.schedule(&view.catalog.ended)?;
             view.catalog.files = state.files(newest.files, &mut self.at_startup)?;
             view.catalog.files.retain(|(name, _)| name != UNCONFIRMED);
             if is_provisional {
@@ -119,7 +123,7 @@ impl<'a> Publisher<'a> {
             if is_lost {
                 state.events.tier_catalog_replaced(state.tier.store.location());
             }
-            self.schedule(catalog.ended.iter().copied());
+            self.schedule(&catalog.ended)?;
             self.save(catalog, view.unmade);
             self.files = files;
         } else if !is_saved {
@@ -185,18 +189,23 @@ impl<'a> Publisher<'a> {
         }
     }
 
-    /// Starts the grace period of the incarnations that are new among `ended`.
-    fn schedule(&mut self, ended: impl Iterator<Item = u64>) {
-        for incarnation in ended {
-            self.ended.entry(incarnation).or_insert_with(Instant::now);
+    /// Starts or resumes the grace period of the incarnations that are new among `ended`.
+    fn schedule(&mut self, ended: &[u64]) -> Result<(), TierError> {
+        let (state, grace) = (self.state, self.state.tier.delay_of_deletions());
+        let new = Vec::from_iter(ended.iter().copied().filter(|it| !self.ended.contains_key(it)));
+        if !new.is_empty() {
+            for (ended, age) in state.in_catalog(move |desk| Ok(desk.start_grace_periods(&new)))? {
+                self.ended.insert(ended, Instant::now() + grace.saturating_sub(age));
+            }
         }
-        self.state.status().ended_partitions = self.ended.len() as u64;
+        state.status().ended_partitions = self.ended.len() as u64;
+        Ok(())
     }
 
     /// Deletes the objects of some partitions whose grace period is over. False if there are none.
     async fn bury(&mut self) -> Result<bool, TierError> {
-        let (state, grace) = (self.state, self.state.tier.delay_of_deletions());
-        let due = self.ended.iter().filter(|(_, since)| since.elapsed() >= grace);
+        let (state, now) = (self.state, Instant::now());
+        let due = self.ended.iter().filter(|(_, due)| **due <= now);
         let due: Vec<u64> = due.map(|(ended, _)| *ended).take(BURIALS_AT_ONCE).collect();
         if due.is_empty() || state.ownership.is_provisional() {
             return Ok(false);

@@ -103,7 +103,7 @@ impl Claim {
             (self.manifest.generation, self.manifest.sequence) =
                 (generation, self.manifest.sequence + 1);
             let (key, bytes) = (manifest_key(incarnation), self.manifest.encode().into());
-            match tier.retrying_store().put_if(&key, bytes, self.version.as_ref()).await {
+            match tier.store.put_if(&key, bytes, self.version.as_ref()).await {
                 Ok(_) => return Ok(self),
                 Err(error) if error.kind == StoreErrorKind::Conflict && attempt < ATTEMPTS => {}
                 Err(error) => return Err(error.into()),

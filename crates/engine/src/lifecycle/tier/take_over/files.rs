@@ -46,7 +46,7 @@ fn link_or_copy(from: &Path, to: &Path) -> Result<(), IoError> {
 }
 
 /// Keeps a file that is about to be replaced, if it exists.
-pub(super) fn keep_previous(path: &Path) -> Result<(), IoError> {
+pub(crate) fn keep_previous(path: &Path) -> Result<(), IoError> {
     if path.is_file() { link_or_copy(path, &unused(path, "old")) } else { Ok(()) }
 }
 
@@ -80,15 +80,25 @@ pub(super) fn draft(dir: &DataDir, id: PartitionId) -> PathBuf {
 }
 
 /// Creates a directory that continues the bucket's log. Returns where the previous one is kept.
+///
+/// It also gets the segments of the `previous` log. The engine removes each once it has verified or repaired its
+/// object, so the kept directory never has the only sound copy.
 pub(super) fn create(
     dir: &DataDir,
     entry: &Entry,
     manifest: RemoteManifest,
     gaps: &[Range<u64>],
+    previous: Option<&LocalLog>,
 ) -> Result<Option<PathBuf>, IoError> {
     let (path, draft) = (dir.partition(entry.id), draft(dir, entry.id));
     let _ = fs::remove_dir_all(&draft);
     create_dirs(&draft)?;
+    if let Some(log) = previous {
+        for base in log.segments.iter().filter(|base| (manifest.start..log.end).contains(base)) {
+            let name = segment_file_name(*base);
+            link_or_copy(&log.path.join(&name), &draft.join(name))?;
+        }
+    }
     for (name, bytes) in partition_files(entry, manifest, gaps) {
         write(&draft.join(name), &bytes)?;
     }

@@ -9,7 +9,7 @@
 //! | the local catalog and the owner record are stored, and the marker is removed | | |
 
 mod claim;
-mod files;
+pub(super) mod files;
 mod plan;
 pub(crate) mod report;
 mod survey;
@@ -64,11 +64,12 @@ pub fn take_over(
     on_divergence: OnDivergence,
 ) -> Result<TakenOver, TakeOverError> {
     let (dir, _lock) = lock(path.as_ref())?;
-    let store = tier.retrying_store();
+    let tier = &tier.for_procedure();
+    let store = &*tier.store;
     let (id, marker, mut attempt) = (owner_file::new_id(&dir)?, dir.root().join(MARKER), 0);
     let recorded = Precedence::decode(&read_small(&marker, 4096)?);
     let mut plan = Plan::make(&dir, tier, on_divergence, recorded)?;
-    block_on(probe_store(&*store, id))?;
+    block_on(probe_store(store, id))?;
     files::replace(&marker, plan.precedence.encode().as_bytes(), 0o644)?;
     let catalog = loop {
         attempt += 1;

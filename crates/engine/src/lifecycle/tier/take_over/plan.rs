@@ -166,7 +166,7 @@ impl<'a> Plan<'a> {
         let is_extended = manifest.end() > log.end;
         // A repair could not fill the local files across an accepted gap.
         let kept = match gaps.iter().any(|gap| log.end < gap.end && gap.end <= manifest.end()) {
-            true => files::create(self.dir, entry, manifest.clone(), gaps)?,
+            true => files::create(self.dir, entry, manifest.clone(), gaps, Some(log))?,
             false => {
                 files::store_offsets(log, incarnation, &manifest.offsets)?;
                 files::adopt(log, &manifest, verdict)?
@@ -209,7 +209,7 @@ impl<'a> Plan<'a> {
             }
             _ => return Ok(vec![Adjustment::Unavailable(self.dir.partition(id))]),
         }
-        files::create(self.dir, entry, manifest, gaps)?;
+        files::create(self.dir, entry, manifest, gaps, None)?;
         Ok(changes)
     }
 

@@ -1,0 +1,92 @@
+//! Downloads every object of a partition, and has the engine replace damaged ones from the disk.
+
+use std::cell::RefCell;
+use std::collections::HashMap;
+use std::iter::once;
+use std::ops::Range;
+
+use corelog_format::FileKind;
+use corelog_format::tier::{RemoteManifest, RemoteSegment, manifest_key};
+use corelog_shard::PartitionId;
+use corelog_storage::TierError;
+
+use super::report::HandOverError;
+use super::verify::Unverified;
+use crate::api::client::Client;
+use crate::lifecycle::tier::download::{Downloader, first_uncovered};
+use crate::lifecycle::tier::local_log::LocalLog;
+use crate::lifecycle::tier::settings::Tier;
+
+pub(super) struct Objects {
+    tier: Tier,
+    downloader: Downloader,
+    /// By key, the offsets that each downloaded log lacks. A repair uses a new key.
+    lost: RefCell<HashMap<String, Vec<Range<u64>>>>,
+}
+
+impl Objects {
+    pub(super) fn new(tier: &Tier) -> Objects {
+        Objects {
+            tier: tier.for_procedure(),
+            downloader: Downloader::default(),
+            lost: RefCell::default(),
+        }
+    }
+
+    /// Passes if the objects of `manifest` hold every message, except accepted losses that `log` lacks too.
+    pub(super) async fn verify(
+        &self,
+        client: &Client,
+        id: PartitionId,
+        log: &LocalLog,
+        manifest: &RemoteManifest,
+    ) -> Result<(), Unverified> {
+        let given_up = || log.gaps.iter().cloned().chain(once(0..manifest.start));
+        let listed = manifest.segments.iter().map(|segment| segment.base..segment.end);
+        let all = manifest.start..manifest.end();
+        let hole = first_uncovered(&[all], listed.chain(given_up()));
+        let mut loss = hole.map(|offsets| (manifest_key(manifest.incarnation), offsets));
+        let mut repaired = None;
+        for segment in &manifest.segments {
+            let key = segment.key(manifest.incarnation, FileKind::Log);
+            let (lost, is_suspect) =
+                self.examine((manifest.incarnation, id.partition), segment).await?;
+            let is_repairable = log.has_any(&lost).await.map_err(TierError::from)?;
+            if is_suspect || is_repairable {
+                // The bucket shows the result.
+                let _ = client.shard.scrub(id, segment.base, u64::MAX).await;
+                repaired = Some(key);
+            } else if !lost.is_empty()
+                && let Some(offsets) = first_uncovered(&lost, given_up())
+            {
+                loss.get_or_insert((key, offsets));
+            }
+        }
+        if let Some(key) = repaired {
+            return Err(Unverified::Pending(format!(
+                "the damaged object `{key}` of {id} is not replaced"
+            )));
+        }
+        let Some((key, offsets)) = loss else { return Ok(()) };
+        let object = format!("{}/{key}", self.tier.store.location());
+        Err(Unverified::Failed(HandOverError::Lost { partition: id, offsets, object }))
+    }
+
+    /// The offsets that an object lacks, and whether this call has found a fault in it or its index.
+    async fn examine(
+        &self,
+        of: (u64, u32),
+        segment: &RemoteSegment,
+    ) -> Result<(Vec<Range<u64>>, bool), TierError> {
+        let key = segment.key(of.0, FileKind::Log);
+        if let Some(lost) = self.lost.borrow().get(&key) {
+            return Ok((lost.clone(), false));
+        }
+        let object = self
+            .downloader
+            .read::<TierError>(&*self.tier.store, of, segment, |_, _| Ok(()))
+            .await?;
+        self.lost.borrow_mut().insert(key, object.lost.clone());
+        Ok((object.lost, !object.is_intact || segment.is_damaged))
+    }
+}

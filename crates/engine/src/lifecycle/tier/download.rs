@@ -1,0 +1,115 @@
+//! Reads whole objects in bounded memory, and finds the messages that the bucket lacks.
+
+use std::collections::VecDeque;
+use std::ops::Range;
+use std::rc::Rc;
+
+use corelog_format::checksum::xxh3;
+use corelog_format::tier::{RemoteSegment, Summary, Walk};
+use corelog_format::{FileKind, IndexEntry};
+use corelog_io::store::{ObjectStore, StoreError, found};
+
+const RANGE_BYTES: u64 = 1 << 20;
+/// Concurrent downloads share these, but each gets at least one.
+const RANGES_IN_FLIGHT: usize = 16;
+
+/// What a download has found.
+pub(crate) struct Downloaded {
+    /// The log and its index have the checksums of their upload.
+    pub(crate) is_intact: bool,
+    /// The offsets without a sound batch.
+    pub(crate) lost: Vec<Range<u64>>,
+    pub(crate) index: Vec<IndexEntry>,
+    pub(crate) bytes: u64,
+}
+
+#[derive(Default)]
+pub(crate) struct Downloader {
+    /// Each running download holds a clone.
+    running: Rc<()>,
+}
+
+impl Downloader {
+    /// Passes each piece of a log to `write`, with its position. A log with a wrong checksum is read twice, because
+    /// of bad transfers. A missing one is empty.
+    pub(crate) async fn read<E: From<StoreError>>(
+        &self,
+        store: &dyn ObjectStore,
+        (incarnation, partition): (u64, u32),
+        segment: &RemoteSegment,
+        mut write: impl FnMut(&[u8], u64) -> Result<(), E>,
+    ) -> Result<Downloaded, E> {
+        let (running, len) = (Rc::clone(&self.running), segment.bytes);
+        let [key, index] =
+            [FileKind::Log, FileKind::Index].map(|kind| segment.key(incarnation, kind));
+        let index = found(store.get(&index).await)?.unzip().0;
+        let index = index.filter(|bytes| xxh3(bytes) == segment.index_checksum);
+        let mut read = async || {
+            let mut summary = summary(partition, segment, index.as_deref().unwrap_or_default());
+            let mut requests = (0..len)
+                .step_by(RANGE_BYTES as usize)
+                .map(|at| store.get_range(&key, at..len.min(at + RANGE_BYTES)));
+            let mut in_flight = VecDeque::new();
+            loop {
+                let window = (RANGES_IN_FLIGHT / (Rc::strong_count(&running) - 1)).max(1);
+                in_flight.extend(requests.by_ref().take(window.saturating_sub(in_flight.len())));
+                let Some(request) = in_flight.pop_front() else { break };
+                let Some(bytes) = found(request.await)? else { break };
+                write(&bytes, summary.bytes)?;
+                summary.feed(&bytes);
+            }
+            Ok::<_, E>((summary.finish() == segment.checksum, summary))
+        };
+        let (has_checksum, summary) = match read().await? {
+            (false, _) => read().await?,
+            intact => intact,
+        };
+        Ok(Downloaded {
+            is_intact: has_checksum && index.is_some(),
+            lost: if has_checksum && !segment.is_damaged {
+                Vec::new()
+            } else {
+                summary.lost_offsets
+            },
+            index: summary.index,
+            bytes: summary.bytes,
+        })
+    }
+}
+
+/// Begins to verify a copy of `segment`. Its `index` locates the batches after damage.
+pub(crate) fn summary(partition: u32, segment: &RemoteSegment, index: &[u8]) -> Summary {
+    let hints = index.as_chunks().0.iter().map(IndexEntry::decode).collect();
+    Summary::new(Walk::new(partition, segment.base..segment.end, 0..segment.bytes, hints))
+}
+
+/// The first part of `lost` that is in none of `covered`.
+pub(crate) fn first_uncovered(
+    lost: &[Range<u64>],
+    covered: impl IntoIterator<Item = Range<u64>>,
+) -> Option<Range<u64>> {
+    let mut covered = Vec::from_iter(covered.into_iter().filter(|range| !range.is_empty()));
+    covered.sort_unstable_by_key(|range| range.start);
+    lost.iter().find_map(|&Range { mut start, mut end }| {
+        for range in &covered {
+            match range.start <= start {
+                true => start = start.max(range.end),
+                false => end = end.min(range.start),
+            }
+        }
+        (start < end).then_some(start..end)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_loss_is_covered_only_by_ranges_without_a_hole() {
+        let lost = [2..4, 10..20];
+        assert_eq!(first_uncovered(&lost, [15..20, 0..15]), None);
+        assert_eq!(first_uncovered(&lost, [16..20, 0..15]), Some(15..16));
+        assert_eq!(first_uncovered(&lost, [3..3, 4..30]), Some(2..4));
+    }
+}

@@ -1,0 +1,72 @@
+//! Recognises a directory that was first started with a bucket, has not claimed it, and has no messages.
+//!
+//! It may be the replacement of a lost volume, so a restore accepts it as if it were empty.
+
+use std::fs;
+use std::path::Path;
+
+use corelog_format::tier::OWNER_FILE;
+use corelog_io::{IoError, IoOp};
+
+use super::local_log::journaled;
+use super::owner_file;
+use super::settings::Tier;
+use super::take_over::files::keep_previous;
+use crate::catalog::Model;
+use crate::data_dir::{DataDir, list, sync_dir};
+use crate::lifecycle::copy::{failed, write};
+
+const MARKER: &str = "tier-owner.new";
+
+/// Marks the directory if it is new, and returns whether it is.
+pub(super) fn mark(dir: &DataDir, model: &Model) -> bool {
+    if model.claim().is_some() || dir.root().join(OWNER_FILE).exists() {
+        return false;
+    }
+    if model.stream_infos().is_empty() {
+        // It may exist already.
+        let _ = write(&dir.root().join(MARKER), &[]).and_then(|()| sync_dir(dir.root()));
+    }
+    is_new(dir).unwrap_or(false)
+}
+
+pub(super) fn unmark(dir: &DataDir) -> Result<(), IoError> {
+    owner_file::remove(dir, MARKER)
+}
+
+pub(super) fn is_new(dir: &DataDir) -> Result<bool, IoError> {
+    let has = |name| dir.root().join(name).exists();
+    Ok(has(MARKER)
+        && !has(OWNER_FILE)
+        && !has("cluster-node")
+        && !has_messages(&dir.root().join("streams"))?
+        && journaled(dir)?.is_empty())
+}
+
+/// Prepares a new directory for a restore. Its catalog and the embedder's files are kept as `NAME.old-N`.
+pub(super) fn clear(dir: &DataDir, tier: &Tier) -> Result<(), IoError> {
+    if is_new(dir)? {
+        keep_previous(&dir.catalog())?;
+        for name in &tier.files {
+            keep_previous(&dir.root().join(name))?;
+            owner_file::remove(dir, name)?;
+        }
+        if dir.journals().exists() {
+            fs::remove_dir_all(dir.journals()).map_err(failed(IoOp::Remove, &dir.journals()))?;
+            sync_dir(dir.root())?;
+        }
+    }
+    unmark(dir)
+}
+
+/// True if a link, a quarantine or a segment with bytes is at or below `path`. A restore creates none.
+pub(super) fn has_messages(path: &Path) -> Result<bool, IoError> {
+    let is_segment = path.extension().is_some_and(|extension| extension == "log");
+    if path.is_symlink()
+        || path.ends_with(corelog_format::QUARANTINE_DIR)
+        || (is_segment && !path.metadata().is_ok_and(|file| file.len() == 0))
+    {
+        return Ok(true);
+    }
+    list(path)?.iter().try_fold(false, |found, entry| Ok(found || has_messages(&entry.path())?))
+}

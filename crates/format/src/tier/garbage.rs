@@ -1,0 +1,45 @@
+//! The record of a partition's objects that await their deletion.
+
+use super::envelope::{ObjectError, Writer, bytes, list, open};
+use crate::{FormatError, FormatErrorKind};
+
+const MAGIC: [u8; 8] = *b"CLOGTGAR";
+
+/// The key of a partition's [`Garbage`].
+pub fn garbage_key(incarnation: u64) -> String {
+    format!("{incarnation}/garbage")
+}
+
+/// When the grace period of some objects began. It is no reason to delete them: the manifest decides that.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Garbage {
+    /// Microseconds since the Unix epoch.
+    pub since_us: u64,
+    /// The keys of the objects.
+    pub keys: Vec<String>,
+}
+
+impl Garbage {
+    /// The object's bytes.
+    pub fn encode(&self) -> Vec<u8> {
+        let mut out = Writer::new(MAGIC);
+        out.numbers([self.since_us]);
+        out.list(&self.keys, |out, key| out.bytes(key.as_bytes()));
+        out.finish()
+    }
+
+    /// Reads the object.
+    ///
+    /// # Errors
+    /// It is damaged or of a newer version.
+    pub fn decode(object: &[u8]) -> Result<Self, ObjectError> {
+        open(object, MAGIC, |reader| {
+            let since_us = reader.u64("since")?;
+            let keys = list(reader, "keys", |reader| {
+                String::from_utf8(bytes(reader, "key")?.to_vec())
+                    .map_err(|_| FormatError::new(0, "key", FormatErrorKind::NotUtf8))
+            })?;
+            Ok(Garbage { since_us, keys })
+        })
+    }
+}

@@ -1,0 +1,67 @@
+//! Decides when a lack of disk space evicts published segments and seals active ones.
+//!
+//! Only the larger active segments are sealed, and only if that matters. Otherwise a disk that other files
+//! keep nearly full would flood the bucket with tiny objects.
+
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use super::is_over;
+
+/// Space is low below both this and a tenth of the disk. Below either, active segments must not exceed it.
+const LOW_BYTES: u64 = 1 << 30;
+const EVICT_FOR: Duration = Duration::from_secs(10);
+/// Every partition is checked within this time.
+const SEAL_FOR: Duration = Duration::from_secs(2);
+
+/// The demand for disk space, shared by all shards.
+#[derive(Debug, Default)]
+pub(crate) struct Pressure {
+    /// The active segments that are not empty, and their bytes.
+    active_segments: AtomicU64,
+    active_bytes: AtomicU64,
+    evict_at_us: AtomicU64,
+    seal_at_us: AtomicU64,
+    seal_above_bytes: AtomicU64,
+}
+
+impl Pressure {
+    /// Counts a change in the length of a partition's active segment.
+    pub(crate) fn count_active(&self, before: u64, now: u64) {
+        if before != now {
+            self.active_bytes.fetch_add(now.wrapping_sub(before), Relaxed);
+            self.active_segments.fetch_add(now.min(1).wrapping_sub(before.min(1)), Relaxed);
+        }
+    }
+
+    pub(crate) fn report(&self, free_bytes: u64, disk_bytes: u64, now_us: u64) {
+        if free_bytes < LOW_BYTES.max(disk_bytes / 10).min(self.active_bytes.load(Relaxed)) {
+            self.seal_and_evict(now_us);
+        } else if free_bytes < LOW_BYTES.min(disk_bytes / 10) {
+            self.evict(now_us);
+        }
+    }
+
+    pub(crate) fn evict(&self, now_us: u64) {
+        self.evict_at_us.store(now_us, Relaxed);
+    }
+
+    pub(crate) fn seal_and_evict(&self, now_us: u64) {
+        let mean = self.active_bytes.load(Relaxed) / self.active_segments.load(Relaxed).max(1);
+        self.seal_above_bytes.store(mean / 2, Relaxed);
+        self.seal_at_us.store(now_us, Relaxed);
+        self.evict(now_us);
+    }
+
+    /// True if every published segment is to be evicted.
+    pub(crate) fn evicts(&self, now_us: u64) -> bool {
+        !is_over(EVICT_FOR, self.evict_at_us.load(Relaxed), now_us)
+    }
+
+    /// True if an active segment of `bytes` is to be sealed.
+    pub(crate) fn seals(&self, bytes: u64, now_us: u64) -> bool {
+        bytes > self.seal_above_bytes.load(Relaxed)
+            && !is_over(SEAL_FOR, self.seal_at_us.load(Relaxed), now_us)
+    }
+}

@@ -1,0 +1,61 @@
+//! Procedures outlast failures of the store, and grace periods outlast restarts.
+
+use std::collections::HashMap;
+use std::sync::Mutex;
+use std::time::Duration;
+
+use corelog::error::BackupError;
+use corelog::tier::{OnDivergence, restore, take_over};
+use corelog_tier::{StoreError, StoreErrorKind};
+
+use super::gated::{gated, losing_responses};
+use super::{backed_up, offline, online};
+use crate::support::{P, check, status, until_current, with_client};
+
+#[test]
+fn every_request_of_a_procedure_is_repeated() {
+    let (place, requests) = (backed_up(), Mutex::new(HashMap::<String, u32>::new()));
+    let tier = gated(&place, move |key, _| {
+        match *requests.lock().unwrap().entry(key.to_owned()).and_modify(|n| *n += 1).or_insert(1)
+            % 3
+        {
+            0 => Ok(Duration::ZERO),
+            _ => Err(StoreError::new(StoreErrorKind::Unavailable, "503")),
+        }
+    });
+    offline(&place, "old", |client| {
+        let back_up =
+            |name, tier| client.backup_self_contained(place.path(name), Some(&tier)).wait();
+        back_up("whole", tier.clone()).unwrap();
+        assert!(matches!(
+            back_up("failed", tier.clone().retry_for(Duration::ZERO)),
+            Err(BackupError::Store(_))
+        ));
+    });
+    restore(place.path("first"), &losing_responses(&place)).unwrap();
+    restore(place.path("second"), &tier).unwrap();
+    take_over(place.path("backup"), &tier, OnDivergence::Refuse).unwrap();
+    online(&place, "backup", |client| check(client, P, 0..6, 1).clear());
+}
+
+#[test]
+fn the_grace_period_of_a_deleted_topic_passes_while_the_engine_is_stopped() {
+    const GRACE: Duration = Duration::from_secs(1);
+    let place = backed_up();
+    let incarnation = place.incarnations()[0];
+    let open = |grace| with_client(place.builder("old").tier(place.tier().delete_after(grace)));
+    // The second publication follows a round in which due objects were deleted.
+    let run = |grace, streams: [&str; 2]| {
+        let (_engine, client) = open(grace);
+        for name in streams {
+            client.catalog().create_stream(name).wait().unwrap();
+            until_current(&client);
+        }
+        (status(&client).ended_partitions, place.objects(incarnation).len())
+    };
+    offline(&place, "old", |client| client.catalog().delete_stream("shop").wait().unwrap());
+    assert_eq!(run(1000 * GRACE, ["a", "b"]), (1, 3));
+    std::thread::sleep(GRACE);
+    assert_eq!(run(1000 * GRACE, ["c", "d"]), (1, 3));
+    assert_eq!(run(GRACE, ["e", "f"]), (0, 1));
+}
