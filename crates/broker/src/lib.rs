@@ -18,7 +18,7 @@
 //! `limits` enforces memory limits and timeouts. `config` reads the options; `log`, `scrape` and
 //! `health` provide logs, metrics and readiness. `backup` is the backup command and its socket. `tier`
 //! sets up the object store, and `cluster` the node of a cluster. `procedures` restores, takes over and hands
-//! over a bucket.
+//! over a bucket. `losses` and `tier_decision` record the decisions of an operator.
 #![forbid(unsafe_code)]
 
 mod auto_journal;
@@ -32,6 +32,7 @@ mod file_owner;
 mod health;
 mod limits;
 mod log;
+mod losses;
 mod net;
 mod private_dir;
 mod private_file;
@@ -45,6 +46,7 @@ mod session;
 mod shared;
 mod sync;
 mod tier;
+mod tier_decision;
 mod users;
 mod wire;
 
@@ -57,10 +59,12 @@ pub use cluster::{ClusterError, ClusterOptions, administer};
 pub use credentials::PasswordFileError;
 pub use limits::ClientsMay;
 pub use log::{Log, LogFormat, LogLevel, UnknownWord, log_to_stderr};
+pub use losses::{LossError, LossOptions, resolve_losses};
 pub use net::tls::TlsError;
 pub use procedures::{
     ProcedureError, RestoreError, hand_over, restore, restore_read_only, take_over,
 };
 pub use root::{PASSWORD_VARIABLE, PasswordLength, RootPassword};
 pub use tier::TierOptions;
+pub use tier_decision::TierDecision;
 pub use users::UsersFileError;

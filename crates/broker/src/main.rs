@@ -1,6 +1,6 @@
 //! The broker as a program.
 
-use std::io::Write;
+use std::io::{IsTerminal, Write};
 use std::path::Path;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
@@ -41,9 +41,13 @@ fn configure_and_run(unknown: &mut Vec<UnknownVariable>) -> ExitCode {
         Err(ConfigError::Flags(error)) => error.exit(),
         Err(error) => return told(&error, USAGE),
     };
-    // A rebuild or a scrub uses no option but the data directory, and a cluster command checks its own.
-    if (settings.print
-        || (settings.rebuild.is_none() && !settings.scrub && settings.cluster.is_none()))
+    // These commands check the few options that they use.
+    let checks_itself = settings.rebuild.is_some()
+        || settings.scrub
+        || settings.cluster.is_some()
+        || settings.losses.is_some()
+        || settings.tier_decision.is_some();
+    if (settings.print || !checks_itself)
         && let Err(error) = settings.check()
     {
         return told(&error, 1);
@@ -261,10 +265,19 @@ fn scrub(config: &Config) -> Result<(), Box<dyn std::error::Error>> {
          unchecked: {unchecked}"
     );
     if damaged > repaired || unchecked > 0 {
-        let why = "some data is damaged or unavailable; see the broker's log, and \"Corruption\" in docs/runbook.md";
+        let why = "some data is damaged or unavailable; see the broker's log, and list what is lost with --losses";
         return Err(why.into());
     }
     Ok(())
+}
+
+/// Asks the operator, if there is a terminal.
+fn confirm() -> bool {
+    let mut answer = String::new();
+    std::io::stdin().is_terminal()
+        && write!(std::io::stderr(), "Give up these messages? Type yes: ").is_ok()
+        && std::io::stdin().read_line(&mut answer).is_ok()
+        && answer.trim().eq_ignore_ascii_case("yes")
 }
 
 fn run(
@@ -289,6 +302,12 @@ fn run(
     }
     settings.broker.raise_soft_limits = true;
     settings.broker.trim_heap = true;
+    if let Some(options) = &settings.losses {
+        return Ok(corelog_broker::resolve_losses(&settings.broker, options, report, confirm)?);
+    }
+    if let Some(decision) = settings.tier_decision {
+        return Ok(decision.record(&settings.broker).map(report)?);
+    }
     if let Some(on_divergence) = settings.take_over {
         return take_over(&settings.broker, on_divergence);
     }

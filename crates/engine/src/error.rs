@@ -17,11 +17,13 @@
 //! | `tier::restore`, `tier::restore_read_only` | [`RestoreError`] |
 //! | `tier::take_over` | [`TakeOverError`] |
 //! | `tier::hand_over` | [`HandOverError`] |
+//! | `repair::accept_loss` | [`AcceptError`] |
 //! | `run_on_shard` | [`RunError`] |
 //! | `close` | [`CloseError`] |
 
 pub use crate::api::error::{CloseError, ReopenError};
 pub use crate::api::hand_over::report::HandOverError;
+pub use crate::api::losses::AcceptError;
 pub use crate::api::tail::TailError;
 pub use crate::catalog::{CatalogError, CatalogItem, ChangeError};
 pub use crate::data_dir::clock_record::ClockError;

@@ -3,7 +3,8 @@
 //! With a [tier](crate::tier), the disk and the bucket repair each other without any setup. Another copy is
 //! added with [`Log::set_repair_source`](crate::replication::Log::set_repair_source). A poll that meets
 //! damage starts the repair, and is served from the other copy meanwhile. A [`Scrubber`] reads everything
-//! periodically, so that damage is repaired while the other copy is still sound.
+//! periodically, so that damage is repaired while the other copy is still sound. [`find_losses`] lists what
+//! no copy holds, and [`accept_loss`] gives it up.
 //!
 //! ```
 //! # fn example(client: &corelog::Client) -> std::io::Result<()> {
@@ -16,6 +17,7 @@
 //! # }
 //! ```
 
+pub use crate::api::losses::{Effective, Loss, LossId, accept_loss, find_losses};
 pub use crate::api::scrubber::{ScrubOptions, Scrubber};
 pub use crate::lifecycle::scrub_record::{ScrubReport, ScrubStatus};
-pub use corelog_storage::{RepairSource, SourceError};
+pub use corelog_storage::{AcceptedLoss, RepairSource, SourceError};

@@ -286,9 +286,8 @@ pub enum OpenError {
     },
     /// The directory must exist and does not.
     #[error(
-        "{} is missing or empty: put back the directory, or create {} to start again at offset 0",
-        dir.parent().filter(|_| dir.ends_with(ACCEPT_LOSS)).unwrap_or(dir).display(),
-        dir.display()
+        "{} is missing or empty: put back the directory, or accept its loss with `corelog-broker --losses`",
+        dir.parent().filter(|_| dir.ends_with(ACCEPT_LOSS)).unwrap_or(dir).display()
     )]
     Missing {
         /// The partition's directory, or the marker in it that accepts its loss.
@@ -403,6 +402,9 @@ impl std::error::Error for TrimError {
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum LogError {
+    /// The decision to accept a loss could not be stored.
+    #[error("{0}; {remedy}", remedy = .0.remedy())]
+    NotRecorded(#[source] IoError),
     /// Polls may have seen the messages that would be replaced.
     #[error(
         "offset {offset} is below the visible end, {visible}; only a replica's hidden messages \

@@ -61,13 +61,13 @@ pub use error::{
 pub use journal::{Journal, JournalConfig, JournalNotice, JournalStats, Recovered, Replay};
 pub use notice::{Notice, Observer};
 pub use partition::{
-    Cut, CutPlan, Figures, LogBounds, Partition, Retention, Scrubbed, SealedSegment, Snapshot,
-    Trimmed,
+    Cut, CutPlan, Figures, LogBounds, LossQuery, LostRange, Partition, Retention, Scrubbed,
+    SealedSegment, Snapshot, Trimmed,
 };
 pub use policy::{OnGap, Policy, RetentionHold};
 pub use read::{From, Piece, PollQuery, Polled, Served};
 pub use recover::{OpenDamage, OpenReport};
-pub use repair_source::{RepairError, RepairSource, SourceError};
+pub use repair_source::{AcceptedLoss, RepairError, RepairSource, SourceError};
 pub use resources::Shared;
 pub use resources::scheduler::{Devices, IoClass, IoQueueStats};
 pub use stats::{Counts, PartitionStats};

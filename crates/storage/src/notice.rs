@@ -101,6 +101,13 @@ pub enum Notice<'a> {
         /// Why.
         error: &'a RepairError,
     },
+    /// A loss was accepted, here or on another replica.
+    LossAccepted {
+        /// The first lost offset.
+        start: u64,
+        /// The offset after the last one.
+        end: u64,
+    },
     /// A scrub has found damage in a local segment.
     ScrubFoundDamage {
         /// Its first offset.

@@ -9,7 +9,7 @@ pub enum OnGap {
     /// Fail with the offset at which reading can resume.
     #[default]
     Fail,
-    /// Continue after a gap that `corelog-dump repair --apply` has recorded; fail at any other.
+    /// Continue after offsets whose loss was accepted; fail at any other damage.
     SkipRepaired,
     /// Continue after any corrupt, unreadable or missing batch.
     Skip,

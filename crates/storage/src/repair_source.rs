@@ -13,7 +13,18 @@ pub trait RepairSource: Send + Sync + 'static {
     ///
     /// It is called on the shard's thread and must not block. The future is dropped after 10 s.
     fn read(&self, offset: u64) -> Pin<Box<dyn Future<Output = Result<Bytes, SourceError>>>>;
+
+    /// The offsets around `offset` whose loss was accepted on another copy. The engine then accepts it too.
+    ///
+    /// A source that stands for several copies returns `Unavailable` instead of `None` while one of them does not
+    /// respond, so that no loss is accepted without it.
+    fn accepted_loss(&self, _offset: u64) -> AcceptedLoss {
+        Box::pin(async { Ok(None) })
+    }
 }
+
+/// The result of [`RepairSource::accepted_loss`].
+pub type AcceptedLoss = Pin<Box<dyn Future<Output = Result<Option<Range<u64>>, SourceError>>>>;
 
 /// Why a source did not return a batch.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

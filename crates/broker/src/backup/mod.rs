@@ -4,13 +4,13 @@
 //! | --- | --- |
 //! | `socket` | the control socket's address and messages |
 //! | `server` | the running broker's side |
-//! | `scrub` | the other command on that socket |
-//! | `offline` | the backup of a directory that no broker has open |
+//! | `scrub` | the scrub command on that socket |
+//! | `offline` | commands on a directory that no broker has open |
 
-mod offline;
+pub(crate) mod offline;
 mod scrub;
 mod server;
-mod socket;
+pub(crate) mod socket;
 
 use std::fmt;
 use std::io;
@@ -82,12 +82,12 @@ impl fmt::Display for BackupReport {
 pub struct BackupError(Cause);
 
 #[derive(Debug, thiserror::Error)]
-enum Cause {
+pub(crate) enum Cause {
     #[error("cannot {action} {}: {source}", path.display())]
     Io { action: &'static str, path: PathBuf, source: io::Error },
     #[error("{} is not a data directory: it has no catalog; check --data", .0.display())]
     NoCatalog(PathBuf),
-    #[error("no permission to back up {}; run this as the broker's user or as root", .0.display())]
+    #[error("no permission to use {}; run this as the broker's user or as root", .0.display())]
     Permission(PathBuf),
     #[error(
         "{} is in use{}, but nothing listens on its control socket; retry if the broker is \

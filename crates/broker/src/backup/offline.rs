@@ -1,4 +1,4 @@
-//! Backs up a data directory that no broker has open.
+//! Opens and backs up a data directory that no broker has open.
 
 use std::error::Error;
 use std::fs::{self, Metadata};
@@ -9,6 +9,8 @@ use std::path::Path;
 use corelog::error::{CloseError, IoError, LockError, OpenError};
 use corelog::format::INCOMPLETE_BACKUP_FILE;
 use corelog::machine::{Resources, raise_soft_limits};
+use corelog::tier::Tier;
+use corelog::{Engine, EngineBuilder};
 use rustix::process::geteuid;
 
 use super::{BackupReport, Cause, Request, failed, write};
@@ -16,6 +18,14 @@ use crate::Config;
 use crate::file_owner::run_as_owner;
 
 pub(super) fn back_up(config: &Config, request: &Request) -> Result<BackupReport, Cause> {
+    as_owner(config, || open_and_copy(config, request))?
+}
+
+/// Runs `work` as the owner of the data directory's catalog.
+pub(crate) fn as_owner<T: Send>(
+    config: &Config,
+    work: impl FnOnce() -> T + Send,
+) -> Result<T, Cause> {
     let catalog = catalog(&config.data)?;
     if config.raise_soft_limits {
         raise_soft_limits();
@@ -25,8 +35,7 @@ pub(super) fn back_up(config: &Config, request: &Request) -> Result<BackupReport
         return Err(Cause::Permission(config.data.clone()));
     }
     // Opening creates files, which the broker's user must own.
-    run_as_owner(&catalog, || open_and_copy(config, request))
-        .map_err(failed("switch to the owner of", &config.data))?
+    run_as_owner(&catalog, work).map_err(failed("switch to the owner of", &config.data))
 }
 
 /// Opening a directory without a catalog would create an empty one.
@@ -42,7 +51,8 @@ fn catalog(data: &Path) -> Result<Metadata, Cause> {
     })
 }
 
-fn open_and_copy(config: &Config, request: &Request) -> Result<BackupReport, Cause> {
+/// Opens an engine that serves nobody, and only reads `tier`.
+pub(crate) fn open(config: &Config, tier: Option<Tier>) -> Result<Engine, Cause> {
     // Nothing is served, so one shard with the default cache and no new journal is enough.
     let config = Config {
         shards: config.shards.or(Some(1)),
@@ -51,16 +61,19 @@ fn open_and_copy(config: &Config, request: &Request) -> Result<BackupReport, Cau
         open_lazily: Some(false),
         ..config.clone()
     };
-    // The engine does not get the tier, so that a backup never changes the bucket.
+    let builder = tier.into_iter().fold(config.builder(Resources::detect()), EngineBuilder::tier);
+    builder.pause_tier().open().map_err(|error| match error {
+        OpenError::Lock(LockError::Held { dir, pid }) => Cause::NoSocket { data: dir, pid },
+        error => Cause::Open(error),
+    })
+}
+
+fn open_and_copy(config: &Config, request: &Request) -> Result<BackupReport, Cause> {
     let tier = match request.is_self_contained {
         true => config.tier.open().map_err(Cause::Tier)?,
         false => None,
     };
-    let engine =
-        config.builder(Resources::detect()).pause_tier().open().map_err(|error| match error {
-            OpenError::Lock(LockError::Held { dir, pid }) => Cause::NoSocket { data: dir, pid },
-            error => Cause::Open(error),
-        })?;
+    let engine = open(config, None)?;
     let outcome = write(&engine.client(), &config.data, tier.as_ref(), request);
     let closed = engine.close_blocking();
     let report = outcome.map_err(Cause::Failed)?;

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use corelog::repair::ScrubReport;
 
-use super::{Cause, socket};
+use super::socket;
 use crate::Config;
 
 /// Why [`scrub`] has no report.
@@ -29,12 +29,7 @@ pub enum ScrubError {
 /// See [`ScrubError`]. Damage is not an error.
 pub fn scrub(config: &Config) -> Result<ScrubReport, ScrubError> {
     let failed = |why: &dyn fmt::Display| ScrubError::Failed(why.to_string());
-    let broker = socket::connect(&config.data).map_err(|cause| match cause {
-        Cause::Permission(_) => {
-            failed(&"permission denied; run this as the broker's user or as root")
-        }
-        cause => failed(&cause),
-    })?;
+    let broker = socket::connect(&config.data).map_err(|cause| failed(&cause))?;
     let broker = broker.ok_or_else(|| ScrubError::NotRunning(config.data.clone()))?;
     let reply = socket::exchange(broker, socket::SCRUB).ok_or(ScrubError::Interrupted)?;
     let numbers = reply.strip_prefix("ok ").into_iter().flat_map(|numbers| numbers.split(' '));

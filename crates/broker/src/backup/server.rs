@@ -1,4 +1,4 @@
-//! Serves backup and scrub requests on the control socket of a running broker.
+//! Serves the requests on the control socket of a running broker.
 
 use std::fs;
 use std::io;
@@ -13,6 +13,7 @@ use corelog::repair::Scrubber;
 
 use super::socket::{self, Command};
 use super::{scrub, write};
+use crate::losses::service::execute;
 use crate::shared::Shared;
 
 /// The pause after a failed accept, usually for lack of descriptors.
@@ -20,7 +21,7 @@ const RETRY_AFTER: Duration = Duration::from_millis(200);
 /// Time for an interrupted backup to report its outcome.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Scrub commands that wait at a time, each on a thread.
+/// Commands that wait at a time, each on a thread.
 const WAITING_MAX: usize = 16;
 
 /// Listens until it is dropped. That must precede closing the engine, after which the socket's name
@@ -97,17 +98,20 @@ impl Drop for Server {
 }
 
 impl Context {
-    fn scrub(self: &Arc<Self>, peer: &UnixStream) -> io::Result<()> {
+    /// Computes a reply on another thread. `None` means that the broker is stopping.
+    fn reply_later(
+        self: &Arc<Self>,
+        peer: &UnixStream,
+        reply: impl FnOnce(&Context) -> Option<String> + Send + 'static,
+    ) -> io::Result<()> {
         if Arc::strong_count(self) > WAITING_MAX {
             return Err(io::Error::other(
-                "too many commands are waiting; retry after scrub_completed",
+                "too many commands are waiting; retry when they have finished",
             ));
         }
         let (context, peer) = (Arc::clone(self), peer.try_clone()?);
-        let wait = move || {
-            context.scrubber.scrub_now().map(|report| socket::send(&peer, &scrub::encode(report)))
-        };
-        thread::Builder::new().name("broker-scrub".to_owned()).spawn(wait).map(drop)
+        let wait = move || reply(&context).map(|reply| socket::send(&peer, &reply));
+        thread::Builder::new().name("broker-command".to_owned()).spawn(wait).map(drop)
     }
 
     /// Waits on another thread, so that a second request is refused at once. The engine runs one
@@ -120,7 +124,15 @@ impl Context {
         let request = match socket::read_request(&peer) {
             Ok(Command::Backup(request)) => request,
             Ok(Command::Scrub) => {
-                return self.scrub(&peer).unwrap_or_else(|error| refuse(&peer, error));
+                let reply = |context: &Context| context.scrubber.scrub_now().map(scrub::encode);
+                return self.reply_later(&peer, reply).unwrap_or_else(|error| refuse(&peer, error));
+            }
+            Ok(Command::Losses(request)) => {
+                let reply = move |context: &Context| {
+                    let reply = execute(&context.client, &context.shared.data, &request);
+                    Some(serde_json::to_string(&reply).ok()? + "\n")
+                };
+                return self.reply_later(&peer, reply).unwrap_or_else(|error| refuse(&peer, error));
             }
             Err(error) => return refuse(&peer, error),
         };

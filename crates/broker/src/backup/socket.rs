@@ -6,7 +6,7 @@
 //! A request is `backup` or `self-contained`, NUL, an absolute path, NUL. The reply is `error TEXT` or
 //! `ok PARTITIONS LINKED COPIED`, and a line feed. `DOWNLOADED OMITTED_MESSAGES OMITTED_BYTES` follow
 //! `COPIED` unless all are zero. The request `scrub`, NUL gets `ok BYTES DAMAGED REPAIRED UNCHECKED`.
-//! Each side closes its direction after writing.
+//! The request `losses`, NUL, JSON gets a line of JSON. Each side closes its direction after writing.
 
 use std::ffi::OsStr;
 use std::fs;
@@ -22,14 +22,16 @@ use std::time::{Duration, Instant};
 use rustix::fs::{Mode, OFlags};
 
 use super::{BackupReport, Cause, Request, failed};
+use crate::losses::service as losses;
 
 pub(super) const NAME: &str = "control.sock";
 pub(super) const SCRUB: &[u8] = b"scrub\0";
+const LOSSES: &[u8] = b"losses\0";
 const BACKUP: &[u8] = b"backup\0";
 const SELF_CONTAINED: &[u8] = b"self-contained\0";
 /// Linux's limit, including the final NUL.
 const PATH_MAX: usize = 4096;
-const REPLY_MAX: u64 = 64 << 10;
+const REPLY_MAX: u64 = 64 << 20;
 /// Time to send a whole request.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -56,7 +58,7 @@ pub(super) fn bind(data: &Path) -> io::Result<UnixListener> {
 }
 
 /// `None` if no broker listens.
-pub(super) fn connect(data: &Path) -> Result<Option<UnixStream>, Cause> {
+pub(crate) fn connect(data: &Path) -> Result<Option<UnixStream>, Cause> {
     at(data, UnixStream::connect_addr).map(Some).or_else(|error| match error.kind() {
         ErrorKind::NotFound | ErrorKind::NotADirectory | ErrorKind::ConnectionRefused => Ok(None),
         ErrorKind::PermissionDenied => Err(Cause::Permission(data.to_owned())),
@@ -96,7 +98,15 @@ pub(super) fn request(broker: UnixStream, request: &Request) -> Result<BackupRep
     report().ok_or_else(|| Cause::Failed(format!("unexpected reply from the broker: {reply:?}")))
 }
 
+/// `None` if the broker stops first.
+pub(crate) fn ask_losses(broker: UnixStream, request: &losses::Request) -> Option<losses::Reply> {
+    let reply = exchange(broker, &[LOSSES, &serde_json::to_vec(request).ok()?].concat())?;
+    let refusal = |_| losses::Reply::Failed(reply.trim_start_matches("error ").to_owned());
+    Some(serde_json::from_str(&reply).unwrap_or_else(refusal))
+}
+
 pub(super) enum Command {
+    Losses(losses::Request),
     Backup(Request),
     Scrub,
 }
@@ -133,6 +143,9 @@ pub(super) fn read_request(mut peer: &UnixStream) -> io::Result<Command> {
         if request.len() > SELF_CONTAINED.len() + PATH_MAX {
             return Err(io::Error::other(format!("the path is longer than {PATH_MAX} bytes")));
         }
+    }
+    if let Some(json) = request.strip_prefix(LOSSES) {
+        return Ok(Command::Losses(serde_json::from_slice(json)?));
     }
     if request == SCRUB {
         return Ok(Command::Scrub);

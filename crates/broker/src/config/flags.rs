@@ -9,11 +9,10 @@ use corelog::TopicConfig;
 use corelog::tier::OnDivergence;
 use corelog_cluster::Action;
 
-use super::options::{OPTIONS, defaults};
+use super::options::{HEADINGS, OPTIONS, defaults};
 use super::{ConfigError, address};
-use crate::PASSWORD_VARIABLE;
-use crate::RootPassword;
 use crate::credentials::Hasher;
+use crate::{LossOptions, PASSWORD_VARIABLE, RootPassword, TierDecision};
 
 const ABOUT: &str = "A broker for Apache Iggy clients, on the Corelog storage engine";
 
@@ -43,8 +42,19 @@ Exit status: 0 on success; 1 if a limit is out of range, or startup, shutdown or
 2 for unknown or malformed options.";
 
 /// The flags that do something else than serve.
-const COMMANDS: [&str; 7] =
-    ["rebuild-catalog", "backup", "restore", "cluster", "take-over", "hand-over", "scrub"];
+const COMMANDS: [&str; 11] = [
+    "rebuild-catalog",
+    "backup",
+    "restore",
+    "cluster",
+    "take-over",
+    "hand-over",
+    "scrub",
+    "losses",
+    "tier-claim",
+    "tier-confirm",
+    "tier-discard",
+];
 
 /// What stands on the command line.
 pub(super) struct Flags {
@@ -79,6 +89,20 @@ impl Flags {
 
     pub(super) fn has(&self, switch: &str) -> bool {
         self.matches.get_flag(switch)
+    }
+
+    pub(super) fn losses(&self) -> Option<LossOptions> {
+        let ids = self.matches.get_many::<String>("accept").into_iter().flatten();
+        let accept = ids.map(|id| id.trim().to_ascii_lowercase()).collect();
+        self.has("losses").then(|| LossOptions {
+            full: self.has("full"),
+            accept,
+            yes: self.has("yes"),
+        })
+    }
+
+    pub(super) fn tier_decision(&self) -> Option<TierDecision> {
+        TierDecision::ALL.into_iter().find(|decision| self.has(decision.name()))
     }
 
     pub(super) fn take_over(&self) -> Option<OnDivergence> {
@@ -127,13 +151,18 @@ impl Flags {
 
 fn command() -> Command {
     let defaults = defaults();
-    let options = OPTIONS.iter().map(|option| {
+    let mut options: Vec<_> = OPTIONS.iter().collect();
+    options.sort_by_key(|option| option.heading());
+    let options = options.into_iter().map(|option| {
         let arg = Arg::new(option.key).long(option.flag()).value_name(option.value);
         let arg = match option.value {
             "BOOL" => arg.num_args(0..=1).default_missing_value("true"),
             _ => arg,
         };
+        let (heading, _) = HEADINGS[option.heading()];
         arg.help(option.long_help(&defaults))
+            .help_heading((option.heading() > 0).then_some(heading))
+            .hide_short_help(heading.starts_with("Tuning"))
     });
     let config = Arg::new("config")
         .long("config")
@@ -144,45 +173,6 @@ fn command() -> Command {
         .long("print-config")
         .action(ArgAction::SetTrue)
         .help("Check the options, print them and their sources as TOML, then exit");
-    let rebuild = Arg::new("rebuild-catalog")
-        .long("rebuild-catalog")
-        .value_name("DURABILITY")
-        .value_parser(["persisted", "replicated"])
-        .ignore_case(true)
-        .num_args(0..=1)
-        .default_missing_value("persisted")
-        .help(
-            "Add every partition directory to the catalog, then exit. Use this for a lost or \
-             outdated catalog, or to import an Iggy server's data. Adopted topics get this \
-             durability (persisted if omitted)",
-        );
-    let backup = Arg::new("backup")
-        .long("backup")
-        .value_name("DEST")
-        .value_parser(clap::value_parser!(PathBuf))
-        .conflicts_with("rebuild-catalog")
-        .help(
-            "Write a consistent copy of the data directory to this new or empty directory, then \
-             exit. A running broker keeps serving. To restore, start a broker on the copy",
-        );
-    let restore = Arg::new("restore")
-        .long("restore")
-        .action(ArgAction::SetTrue)
-        .conflicts_with_all(["rebuild-catalog", "backup"])
-        .help(
-            "Rebuild a lost node from --tier into a new or empty data directory, print where each \
-             log ends, then exit. The former node can no longer write to the bucket",
-        );
-    let cluster = Arg::new("cluster")
-        .long("cluster")
-        .value_name("COMMAND")
-        .num_args(1..=3)
-        .conflicts_with_all(["rebuild-catalog", "backup", "restore", "print-config"])
-        .help(
-            "Send a command to the running node at --cluster-listen, print the cluster's status, then \
-             exit: status, init, add HOST:PORT, remove NODE, replace NODE HOST:PORT, upgrade, \
-             reset-password or force-init. A NODE is an id or a peer address",
-        );
     debug_assert!(LONG_ABOUT.contains(PASSWORD_VARIABLE));
     Command::new("corelog-broker")
         .version(env!("CARGO_PKG_VERSION"))
@@ -193,62 +183,78 @@ fn command() -> Command {
         // The last one holds, so that a script can add to what another one says.
         .args_override_self(true)
         .arg(config)
-        .arg(print)
-        .arg(rebuild)
-        .arg(backup)
-        .arg(restore)
-        .args(tier_switches())
-        .arg(cluster)
         .args(options)
+        .next_help_heading("One-off commands")
+        .arg(print)
+        .args(commands())
+        .next_help_heading("One-off commands for tiered storage")
+        .args(tier_commands())
 }
 
-/// The commands of tiered storage and repair, and the switches that modify a command.
-fn tier_switches() -> [Arg; 6] {
+/// A command, or a flag that modifies the command `of`.
+fn flag(name: &'static str, of: &'static str, help: &'static str) -> Arg {
     // clap waives a requirement that conflicts with a given command, so each names its conflicts too.
-    let switch = |name: &'static str, of: &'static str, help: &'static str| {
-        let others = COMMANDS.into_iter().filter(|command| *command != of);
-        let arg = Arg::new(name)
-            .long(name)
-            .action(ArgAction::SetTrue)
-            .conflicts_with_all(others)
-            .help(help);
-        if name == of { arg } else { arg.requires(of) }
-    };
+    let others = COMMANDS.into_iter().filter(|command| *command != of);
+    let arg = Arg::new(name).long(name).conflicts_with_all(others).help(help);
+    if name == of { arg } else { arg.requires(of) }
+}
+
+fn switch(name: &'static str, of: &'static str, help: &'static str) -> Arg {
+    flag(name, of, help).action(ArgAction::SetTrue)
+}
+
+#[rustfmt::skip]
+fn commands() -> [Arg; 9] {
     [
-        switch(
-            "read-only",
-            "restore",
-            "With --restore: a drill. Neither the restore nor a broker on the new directory writes to the bucket",
-        ),
-        switch(
-            "self-contained",
-            "backup",
-            "With --backup: also download the evicted segments, so that the backup needs no bucket",
-        ),
-        switch(
-            "take-over",
-            "take-over",
-            "Make this stopped data directory, such as a backup or a fenced one, the owner of --tier, \
-             and adopt what only the bucket has, then exit. Changes nothing if the two have diverged",
-        ),
-        switch(
-            "keep-local",
-            "take-over",
-            "With --take-over: where the two have diverged, continue with the local messages. The \
-             bucket's are kept there, but not served",
-        ),
-        switch(
-            "hand-over",
-            "hand-over",
-            "Upload all messages, consumer offsets and users of this stopped data directory to --tier, \
-             verify them there, then exit. Follow it with --restore on the new machine",
-        ),
-        switch(
-            "scrub",
-            "scrub",
-            "Have the running broker verify all stored data now and repair what it can, then exit. \
-             Fails if damage remains",
-        ),
+        flag("backup", "backup",
+            "Write a consistent copy of the data directory to this new or empty directory. A running broker keeps \
+             serving. To restore, start a broker on a copy of it; with --tier, first run --take-over there")
+            .value_name("DEST").value_parser(clap::value_parser!(PathBuf)),
+        switch("self-contained", "backup",
+            "With --backup: also download the evicted segments, so that the backup needs no bucket"),
+        switch("scrub", "scrub",
+            "Have the running broker verify all stored data now and repair what it can. Fails if damage remains"),
+        switch("losses", "losses",
+            "List the messages that no copy holds, on a running or stopped broker. Fails if there are any"),
+        switch("full", "losses",
+            "With --losses: verify every message, including the evicted ones, not only known damage"),
+        flag("accept", "losses", "With --losses: give up these losses, or `all`, after a confirmation")
+            .value_name("ID").num_args(1..).value_delimiter(',').action(ArgAction::Append),
+        switch("yes", "losses", "With --accept: confirm without a prompt").requires("accept"),
+        flag("rebuild-catalog", "rebuild-catalog",
+            "Add every partition directory to the catalog. Use this for a lost or outdated catalog, or to import an \
+             Iggy server's data. Adopted topics get this durability (persisted if omitted)")
+            .value_name("DURABILITY").value_parser(["persisted", "replicated"]).ignore_case(true)
+            .num_args(0..=1).default_missing_value("persisted"),
+        flag("cluster", "cluster",
+            "Send a command to the running node at --cluster-listen, and print the cluster's status: status, init, \
+             add HOST:PORT, remove NODE, replace NODE HOST:PORT, upgrade, reset-password or force-init. A NODE is \
+             an id or a peer address")
+            .value_name("COMMAND").num_args(1..=3).conflicts_with("print-config"),
+    ]
+}
+
+#[rustfmt::skip]
+fn tier_commands() -> [Arg; 8] {
+    [
+        switch("restore", "restore",
+            "Rebuild a lost node from --tier into a new or empty data directory, and print where each log ends. \
+             The former node can no longer write to the bucket"),
+        switch("read-only", "restore",
+            "With --restore: a drill. Neither the restore nor a broker on the new directory writes to the bucket"),
+        switch("take-over", "take-over",
+            "Make this stopped data directory, such as a backup or a fenced one, the owner of --tier, and adopt \
+             what only the bucket has. Changes nothing if the two have diverged"),
+        switch("keep-local", "take-over",
+            "With --take-over: where the two have diverged, continue with the local messages. The bucket's are kept \
+             there, but not served"),
+        switch("hand-over", "hand-over",
+            "Upload all messages, consumer offsets and users of this stopped data directory to --tier, and verify \
+             them there. Follow it with --restore on the new machine"),
+        switch("tier-confirm", "tier-confirm", "Confirm that this copied or moved data directory replaces the original"),
+        switch("tier-claim", "tier-claim", "Continue in a bucket that is empty or has lost its catalog"),
+        switch("tier-discard", "tier-discard",
+            "Keep the local catalog although the bucket's is newer, and DELETE what only the bucket has"),
     ]
 }
 
@@ -259,5 +265,16 @@ mod tests {
     #[test]
     fn the_command_is_sound() {
         command().debug_assert();
+    }
+
+    #[test]
+    fn only_the_long_help_has_tuning_and_commands_stand_apart() {
+        let [short, long] =
+            [command().render_help(), command().render_long_help()].map(|it| it.to_string());
+        assert!(OPTIONS.iter().all(|option| long.contains(&format!("  --{} ", option.flag()))));
+        assert!(!short.contains("--engine-") && !short.contains("Tuning"), "{short}");
+        let (options, commands) = short.split_once("One-off commands:").unwrap();
+        assert!(options.contains("Tiered storage:\n      --tier <URL>"), "{options}");
+        assert!(COMMANDS.iter().all(|name| commands.contains(&format!("  --{name}"))));
     }
 }

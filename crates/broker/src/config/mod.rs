@@ -68,6 +68,10 @@ pub struct Settings {
     pub hand_over: bool,
     /// Have the running broker scrub instead of serving.
     pub scrub: bool,
+    /// List or accept losses instead of serving.
+    pub losses: Option<crate::LossOptions>,
+    /// Record this decision instead of serving.
+    pub tier_decision: Option<crate::TierDecision>,
     /// Send this command to a running node instead of serving.
     pub cluster: Option<corelog_cluster::Action>,
 }

@@ -42,6 +42,13 @@ impl Opt {
             || self.key.strip_prefix("engine_").is_some_and(|it| Resources::SCALED.contains(&it))
     }
 
+    /// Its place in [`HEADINGS`].
+    pub(super) fn heading(&self) -> usize {
+        let has =
+            |(_, prefixes): &(&str, &str)| prefixes.split(' ').any(|it| self.key.starts_with(it));
+        HEADINGS.iter().rposition(has).unwrap_or(0)
+    }
+
     /// Its help with its default and its variable.
     pub(super) fn long_help(&self, defaults: &Settings) -> String {
         let mut help = self.help.to_owned();
@@ -52,6 +59,22 @@ impl Opt {
         help + " [env: " + &self.variable() + "]"
     }
 }
+
+/// The headings of the help, with the prefixes of their keys. The last match counts.
+pub(super) const HEADINGS: [(&str, &str); 9] = [
+    ("Options", ""),
+    ("Security", "root_ tls_"),
+    ("Storage", "journal scrub_ retention_"),
+    ("Tiered storage", "tier"),
+    ("Cluster", "cluster_"),
+    (
+        "Tuning: CPUs and disks",
+        "cpus pin direct_io runtime journal_ open_ scrub_bytes skip_ tier_cache",
+    ),
+    ("Tuning: cluster", "cluster_election cluster_checkpoint"),
+    ("Tuning: clients", "connections frame_ reply_ failed_ login_ idle_ stop_"),
+    ("Tuning: engine", "engine_"),
+];
 
 /// The option with this key.
 pub(super) fn find(key: &str) -> Option<usize> {
@@ -76,6 +99,8 @@ pub(super) fn defaults() -> Settings {
         take_over: None,
         hand_over: false,
         scrub: false,
+        losses: None,
+        tier_decision: None,
         cluster: None,
     }
 }
@@ -194,7 +219,7 @@ pub(super) const OPTIONS: &[Opt] = &[
     option!("tier_cache_bytes", "SIZE" or "auto", in Size, broker.tier.cache_bytes,
         "Memory for reads from the object store, per shard; up to 128MiB by default"),
     option!("scrub_every", "TIME" or "off", Option<Duration>, broker.scrub_every,
-        "Verify all stored data this often, and repair damage from the object store"),
+        "Verify all stored data this often, and repair damage from the bucket or a peer"),
     option!("scrub_bytes_per_second", "SIZE", in Size, broker.scrub_bytes_per_second,
         "How fast the scrubber reads"),
     option!("cluster_listen", "ADDRESS" or "off", Option<SocketAddr>, broker.cluster.listen,
@@ -214,7 +239,7 @@ pub(super) const OPTIONS: &[Opt] = &[
     option!("cluster_checkpoint", "TIME", Duration, broker.cluster.checkpoint_every,
         "Longest time between checkpoints; a node that lags more catches up from a snapshot"),
     option!("skip_damage", "BOOL", bool, broker.skip_damage,
-        "Let polls skip corrupt messages instead of failing until the partition is repaired"),
+        "Let polls skip all damage, present and future. Prefer --losses, which accepts chosen losses"),
     option!("retention_ignores_consumers", "BOOL", bool, broker.retention_ignores_consumers,
         "Let retention delete messages that consumers have not read"),
     option!("log_level", "LEVEL", in Word, log_level,

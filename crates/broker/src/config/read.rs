@@ -24,6 +24,7 @@ pub fn read(
         (flags.has("read-only"), flags.has("self-contained"));
     (settings.take_over, settings.hand_over) = (flags.take_over(), flags.has("hand-over"));
     settings.scrub = flags.has("scrub");
+    (settings.losses, settings.tier_decision) = (flags.losses(), flags.tier_decision());
     let expand = |name: &str, text: &OsStr| {
         let expanded = path::expand(text, variable("HOME"));
         expanded.map_err(|why| ConfigError::Value { name: name.to_owned(), why })

@@ -106,15 +106,14 @@ impl Health {
         let poisoned = partitions().filter(|(_, partition)| partition.poisoned);
         let poisoned = poisoned.map(|(id, partition)| match self.journal_loss.affects(*id) {
             _ if partition.files_missing => format!(
-                "{id} has lost its files, and only serves what the bucket holds; put back the directory \
-                 or create {} to continue at offset {}, then restart",
-                directory(id).join(corelog::format::ACCEPT_LOSS).display(),
+                "{id} has lost its files, and only serves what the bucket holds; put back {} and restart, \
+                 or accept the loss with `corelog-broker --losses` to continue at offset {}",
+                directory(id).display(),
                 partition.watermarks.appended()
             ),
             true => format!(
-                "{id} is read-only because part of its journal is lost; restore that or create {}, \
-                 then restart",
-                journal_loss::marker(data).display()
+                "{id} is read-only because part of its journal is lost; restore the journal and restart, or \
+                 accept the loss with `corelog-broker --losses`"
             ),
             false => format!("{id} rejects appends after an I/O error"),
         });

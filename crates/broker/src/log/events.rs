@@ -237,7 +237,7 @@ impl Events {
     pub(crate) fn partition_read_only(&self, partition: PartitionId, accept: &Path) {
         tell!(self, partition_read_only, ERROR, { %partition, accept = %accept.display(), },
             "the partition may have lost journaled batches and stays read-only; restore the \
-             journal, or create the directory named in `accept`, then restart");
+             journal and restart, or accept the loss with `corelog-broker --losses`");
     }
 
     pub(crate) fn backup_started(&self, path: &Path) {

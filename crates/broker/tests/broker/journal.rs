@@ -186,7 +186,7 @@ fn a_lost_journal_leaves_partitions_read_only_until_that_is_accepted() {
     let mut run = Run::start(&data, JOURNAL);
     until("explained", || {
         let (status, why) = get(run.http, "/ready");
-        status == 503 && why.lines().all(|line| line.contains("journal/accept-loss"))
+        status == 503 && why.lines().all(|line| line.contains("--losses"))
     });
     until("logged", || run.log().contains("partition_read_only"));
     // Each reopening counts a fault, and the next ones would be due within this time.
@@ -198,9 +198,13 @@ fn a_lost_journal_leaves_partitions_read_only_until_that_is_accepted() {
     run.check(3);
     assert_eq!(send(&mut run.client, &to(0), &["refused"]).status(), 1);
     assert_eq!(send(&mut run.client, &to(USED), &["unaffected"]).status(), 0);
+    let mut accept = std::process::Command::new(env!("CARGO_BIN_EXE_corelog-broker"));
+    accept.arg("--data").arg(&data).args(["--losses", "--accept", "journal", "--yes"]);
+    let said = String::from_utf8(accept.output().unwrap().stdout).unwrap();
+    assert_eq!(said.matches("any from 3 on").count(), USED as usize, "{said}");
+    assert!(said.ends_with("Accepted journal; restart the broker to apply it.\n"), "{said}");
     drop(run);
 
-    fs::create_dir(data.join("journal/accept-loss")).unwrap();
     let mut run = Run::start(&data, JOURNAL);
     run.journal(3..6);
     run.check(6);

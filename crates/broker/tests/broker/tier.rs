@@ -1,6 +1,7 @@
 //! `--tier` and `--restore` with the program, on a directory or, under `scripts/test-s3.sh`, on S3.
 
 mod credentials;
+mod losses;
 mod repair;
 
 use std::collections::BTreeSet;

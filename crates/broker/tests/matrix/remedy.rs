@@ -20,10 +20,8 @@ pub(crate) enum Remedy {
     SetPassword,
     /// Puts back a lost directory or journal.
     Remount,
-    /// The runbook's remedy for status 4011.
+    /// The inspector's remedy for a damaged segment.
     Repair,
-    /// The remedy for status 4011 that also covers the bucket.
-    SkipDamage,
 }
 
 /// Each remedy with the phrases that name it, in order of preference.
@@ -32,7 +30,7 @@ const PHRASES: &[(Remedy, &[&str])] = &[
     (Remedy::Claim, &["tier-claim"]),
     (Remedy::TakeOver, &["--take-over"]),
     (Remedy::KeepLocal, &["--keep-local"]),
-    (Remedy::AcceptLoss, &["accept-loss"]),
+    (Remedy::AcceptLoss, &["loss with `corelog-broker --losses`"]),
     (Remedy::Confirm, &["tier-confirm"]),
     (Remedy::Restore, &["--restore", "restore from the bucket"]),
     (Remedy::RemoveUsers, &["move it away to start with only the root user"]),
@@ -48,21 +46,20 @@ impl Remedy {
         named.map(|(remedy, _)| *remedy).collect()
     }
 
-    /// Follows `advice` on a stopped node. Returns the output of a command that fails.
+    /// Applies the remedy to a stopped node. Returns the output of a command that fails.
     pub(crate) fn follow(
         self,
         node: &mut Node,
-        advice: &str,
         unmounted: Option<(&Path, Snapshot)>,
     ) -> Result<(), String> {
         node.note(&format!("remedy: {self:?}"));
         match self {
             Remedy::RebuildCatalog => node.run("--rebuild-catalog")?,
-            Remedy::Claim => fs::create_dir_all(node.data.join("tier-claim")).unwrap(),
+            Remedy::Claim => node.run("--tier-claim")?,
             Remedy::TakeOver => node.run("--take-over")?,
             Remedy::KeepLocal => node.run("--take-over --keep-local")?,
-            Remedy::AcceptLoss => accept_loss(&node.data, advice),
-            Remedy::Confirm => fs::create_dir_all(node.data.join("tier-confirm")).unwrap(),
+            Remedy::AcceptLoss => node.run("--losses --accept all --yes")?,
+            Remedy::Confirm => node.run("--tier-confirm")?,
             Remedy::Restore => {
                 let new = Node { data: node.root.join("replacement"), ..node.clone() };
                 new.run("--restore")?;
@@ -77,22 +74,7 @@ impl Remedy {
             }
             // It exits with 1 if a gap remains. The next polls show whether it has worked.
             Remedy::Repair => drop(node.dump("repair --apply", &node.data)),
-            Remedy::SkipDamage => node.flags.push("--skip-damage"),
         }
         Ok(())
-    }
-}
-
-/// Creates the marker in every directory that is named together with it.
-fn accept_loss(data: &Path, advice: &str) {
-    for line in advice.lines().filter(|line| line.contains("accept-loss")) {
-        for rest in line.split(&format!("{}/", data.display())).skip(1) {
-            let path = rest.split([' ', ',', ';', ':', '`', '"', ')']).next().unwrap();
-            let dir = Path::new(path.trim_end_matches("/accept-loss"));
-            if dir.ends_with("journal") || dir.parent().is_some_and(|it| it.ends_with("partitions"))
-            {
-                fs::create_dir_all(data.join(dir).join("accept-loss")).unwrap();
-            }
-        }
     }
 }

@@ -190,7 +190,7 @@ impl<'a> Trial<'a> {
         }
         if !reading.blocking.is_empty() {
             let symptom = format!("consumers are stuck at {}", describe(&reading.blocking));
-            let documented = &[Remedy::Repair, Remedy::SkipDamage];
+            let documented = &[Remedy::AcceptLoss];
             return Err(Problem { documented, ..symptom.into() });
         }
         Ok(())
@@ -204,7 +204,7 @@ impl<'a> Trial<'a> {
         let uses = |remedy: &Remedy| self.followed.iter().filter(|it| *it == remedy).count();
         remedies.retain(|remedy| match remedy {
             Remedy::Remount => self.unmounted().is_some(),
-            Remedy::Restore | Remedy::SkipDamage => uses(remedy) == 0,
+            Remedy::Restore => uses(remedy) == 0,
             _ => uses(remedy) < self.case.faults.len(),
         });
         remedies.sort_by_key(|remedy| (*remedy == Remedy::Restore, uses(remedy)));
@@ -225,7 +225,7 @@ impl<'a> Trial<'a> {
         self.followed.push(remedy);
         let path = self.unmounted();
         let unmounted = path.as_deref().map(|path| (path, self.specimen.files.part(path)));
-        remedy.follow(&mut self.node, &problem.advice(), unmounted)?;
+        remedy.follow(&mut self.node, unmounted)?;
         // Only this object can prove that an older log has not diverged. Without it the operator must choose.
         let must_choose = remedy == Remedy::KeepLocal
             && matches!(self.case.faults[..], [local, object]

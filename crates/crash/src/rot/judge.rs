@@ -13,7 +13,6 @@ use crate::random::Random;
 
 use super::dumped::Dumped;
 use super::expect::Expect;
-use super::journal_wound::ACCEPT_LOSS;
 use super::specimen::{Partition, Stored, header, sent};
 
 /// Bytes of one poll.
@@ -154,7 +153,7 @@ impl<'a> Trial<'a> {
         let id = self.partition.id;
         let is_refused = || match client.append_blocking(id, sent(id, 0), Ack::Durable) {
             Err(AppendError::Storage(error @ storage::AppendError::Poisoned(_)))
-                if error.to_string().contains(ACCEPT_LOSS) =>
+                if error.to_string().contains("--losses") =>
             {
                 Ok(())
             }

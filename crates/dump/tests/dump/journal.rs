@@ -211,7 +211,7 @@ fn one_head_slot_is_enough_and_none_is_a_loss() {
         file[..RING].fill(junk);
         let path = data.scratch.file("journal/0.journal", &file);
         assert_eq!(column(&report(&path, 1)["faults"], "what"), json!(["head"]));
-        assert!(data.run(&["verify"], "", 1).out.contains("journal/accept-loss"));
+        assert!(data.run(&["verify"], "", 1).out.contains("--losses"));
         assert!(data.run(&["show"], PARTITION, 1).err.contains("may be missing"));
     }
 }

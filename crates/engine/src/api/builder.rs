@@ -249,8 +249,8 @@ impl EngineBuilder {
     /// | unlisted segments without a manifest | the next topic with that id adopts them | the id is reserved |
     /// | offsets of a group that was never created | dropped | the group is added to the catalog |
     ///
-    /// To let a partition whose files are lost restart at offset 0, create the directory
-    /// `accept-loss` in its directory and open it again.
+    /// To let a partition whose files are lost restart at offset 0, call
+    /// [`accept_loss`](crate::repair::accept_loss).
     pub fn strict_directories(mut self, strict: bool) -> Self {
         self.rules.strict = strict;
         self
@@ -290,8 +290,8 @@ impl EngineBuilder {
         self
     }
 
-    /// Declares that a tiered directory is opened without its store on purpose, and that its catalog will
-    /// not be changed, as for an offline backup.
+    /// Declares that the catalog will not be changed, as for an offline backup. A tiered directory then needs no
+    /// store, and only reads one that it is given.
     #[doc(hidden)]
     pub fn pause_tier(mut self) -> Self {
         self.is_tier_paused = true;

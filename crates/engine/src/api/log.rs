@@ -10,7 +10,7 @@ use corelog_shard::{
     AppendCall, Call, ControlError, OffsetError, PartitionId, PollCall, PollError,
 };
 use corelog_storage::{
-    Ack, ConsumerKey, Coordinator, Cut, Deletion, LogBounds, PlannedStart, RepairSource,
+    Ack, ConsumerKey, Coordinator, Cut, Deletion, LogBounds, LossQuery, PlannedStart, RepairSource,
     SourceError,
 };
 
@@ -135,6 +135,15 @@ impl Log {
     /// As [`Log::truncate_to`].
     pub fn expect_offsets(&self, offsets: Range<u64>) -> Call<LogBounds, ControlError> {
         self.client.expect_offsets(self.id, offsets)
+    }
+
+    /// The offsets whose loss was [accepted](crate::repair::accept_loss), for [`RepairSource::accepted_loss`].
+    ///
+    /// # Errors
+    /// The partition is unavailable.
+    pub async fn accepted_losses(&self) -> Result<Vec<Range<u64>>, ControlError> {
+        let accepted = self.client.losses(self.id, LossQuery::Accepted).await?;
+        Ok(accepted.into_iter().map(|loss| loss.offsets).collect())
     }
 
     /// Repairs damaged or missing batches from `source`, such as another engine's `Log`, and serves polls

@@ -28,6 +28,7 @@ pub(crate) mod group_calls;
 pub(crate) mod groups;
 pub(crate) mod hand_over;
 pub(crate) mod log;
+pub(crate) mod losses;
 pub(crate) mod poll;
 pub(crate) mod proposal;
 pub(crate) mod router;

@@ -111,6 +111,18 @@ impl Drop for Scrubber {
 }
 
 impl Control {
+    /// In order, without those that were never used: a request would create their directories.
+    pub(crate) fn used_partitions(&self) -> Vec<PartitionId> {
+        let model = self.catalog.model();
+        let all = model.incarnations().into_iter();
+        let mut all: Vec<_> =
+            all.map(|(incarnation, id)| (id, model.is_unmade(incarnation))).collect();
+        drop(model);
+        all.retain(|(id, is_unmade)| !is_unmade || self.works.dir().partition(*id).exists());
+        all.sort_unstable();
+        all.into_iter().map(|(id, _)| id).collect()
+    }
+
     pub(crate) fn scrub_status(&self) -> MutexGuard<'_, Option<ScrubStatus>> {
         self.scrub.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -163,7 +175,7 @@ impl Worker {
         self.control.events.scrub_started(self.record.report != ScrubReport::default());
         self.publish(&Scrubbed::default());
         let mut stored: Option<Instant> = None;
-        for id in self.partitions().into_iter().filter(|id| *id >= first) {
+        for id in self.control.used_partitions().into_iter().filter(|id| *id >= first) {
             let mut next = Some(if id == first { offset } else { 0 });
             while let Some(offset) = next {
                 self.record.next = Some((id, offset));
@@ -188,20 +200,6 @@ impl Worker {
         self.control.events.scrub_completed(bytes, damaged, repaired, unchecked);
         self.waiting.drain(..).for_each(|done| drop(done.send(report)));
         Some(())
-    }
-
-    /// In order, without those that were never used: a request would create their directories.
-    fn partitions(&self) -> Vec<PartitionId> {
-        let model = self.control.catalog.model();
-        let all = model.incarnations().into_iter();
-        let mut all: Vec<_> =
-            all.map(|(incarnation, id)| (id, model.is_unmade(incarnation))).collect();
-        drop(model);
-        all.retain(|(id, is_unmade)| {
-            !is_unmade || self.control.works.dir().partition(*id).exists()
-        });
-        all.sort_unstable();
-        all.into_iter().map(|(id, _)| id).collect()
     }
 
     async fn step(&self, id: PartitionId, offset: u64) -> Option<Scrubbed> {

@@ -79,6 +79,8 @@ pub(crate) struct Journals {
     damaged: BTreeSet<u32>,
     /// Partitions that have batches to replay.
     pub(super) replaying: BTreeSet<PartitionId>,
+    /// The losses that wait for the operator: each cause, with the partitions that it makes read-only.
+    pub(crate) doubts: Vec<(String, Vec<PartitionId>)>,
     is_needed: Arc<AtomicBool>,
     stage: Mutex<Stage>,
 }
@@ -111,6 +113,7 @@ impl Journals {
             accepts_loss,
             damaged,
             replaying,
+            doubts: Vec::new(),
             is_needed: Arc::default(),
             stage,
         };
@@ -158,6 +161,9 @@ impl Journals {
             [OWNER_FILE, SAVED_CATALOG_FILE].iter().any(|it| self.dir.root().join(it).exists());
         if unlisted > 0 && is_tiered && !self.accepts_loss && !accept.exists() {
             self.events.journal_unlisted(unlisted);
+            let cause =
+                format!("{unlisted} partitions have journaled batches, but are not in the catalog");
+            self.doubts.push((cause, Vec::new()));
             self.stage = Mutex::new(Stage::InDoubt);
         }
         for (shard, replays) in replays.into_iter().enumerate() {
@@ -210,12 +216,14 @@ impl Journals {
         // So that the marker can be created.
         let _ = create_dirs(&self.dir.journals());
         self.events.journal_lost(&loss, victims.len(), &accept);
+        let mut ids: Vec<_> = victims.iter().map(|victim| live[victim]).collect();
+        ids.sort_unstable();
+        self.doubts.push((loss.to_string(), ids));
         self.stage = Mutex::new(Stage::InDoubt);
         let why = format!(
-            "{}, so this partition's last batches may be lost; restore the file, or create {} and \
-             restart",
-            loss.source,
-            accept.display()
+            "{}, so this partition's last batches may be lost; restore the file and restart, or \
+             accept the loss with `corelog-broker --losses`",
+            loss.source
         );
         let why = Arc::new(IoError::new(IoOp::Read, &path, io::Error::other(why)));
         for victim in victims {

@@ -135,7 +135,7 @@ impl Opener {
         } else if must_exist && self.is_lost(entry.id) {
             self.events.partition_unavailable(&dir);
             // Storage would initialise an empty directory. Given the absent marker instead, it serves
-            // what the bucket holds, or fails with an error that names what to create.
+            // what the bucket holds, or fails with `Missing`.
             dir.push(ACCEPT_LOSS);
         }
         let place = Place {
@@ -297,7 +297,7 @@ pub(super) fn is_io_error(result: &Result<OpenReport, ControlError>) -> bool {
 }
 
 /// Waits for `call`; one that a full mailbox refused on its way is made again.
-pub(super) fn wait<T>(
+pub(crate) fn wait<T>(
     mut call: Call<T, ControlError>,
     again: impl Fn() -> Call<T, ControlError>,
 ) -> Result<T, ControlError> {
@@ -313,7 +313,7 @@ pub(super) fn wait<T>(
 }
 
 /// Makes a call and waits for it, as often as it is answered `Busy`.
-pub(super) fn call<T>(make: impl Fn() -> Call<T, ControlError>) -> Result<T, ControlError> {
+pub(crate) fn call<T>(make: impl Fn() -> Call<T, ControlError>) -> Result<T, ControlError> {
     wait(make(), make)
 }
 

@@ -296,7 +296,7 @@ fn an_emptied_directory_is_not_served_until_the_loss_is_accepted() {
     assert!(engine.client().reopen_partition_blocking(P).is_err());
     let error = engine.client().watermarks_blocking(P).unwrap_err().to_string();
     assert!(error.contains(partition.to_str().unwrap()), "{error}");
-    assert!(error.contains("accept-loss") && names(&partition, "").is_empty(), "{error}");
+    assert!(error.contains("--losses") && names(&partition, "").is_empty(), "{error}");
     drop(engine);
     fs::write(&marker, "").unwrap();
     assert!(served(&dir) == ["s/t=0"] && !marker.exists());

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use corelog_storage::{
-    Ack, ConsumerKey, Cut, Deletion, LogBounds, PlannedStart, PollQuery, RepairSource, Scrubbed,
-    Snapshot, Trimmed,
+    Ack, ConsumerKey, Cut, Deletion, LogBounds, LossQuery, LostRange, PlannedStart, PollQuery,
+    RepairSource, Scrubbed, Snapshot, Trimmed,
 };
 
 use crate::api::client::{AppendCall, Client, Outgoing, PollCall};
@@ -77,6 +77,11 @@ impl Client {
     /// See [`corelog_storage::Partition::snapshot`].
     pub fn snapshot(&self, id: PartitionId) -> Call<Box<Snapshot>, ControlError> {
         self.ask(id, &self.shards().owner_of(id).snapshots, |reply| Ask::Snapshot { reply })
+    }
+
+    /// See [`corelog_storage::Partition::losses`].
+    pub fn losses(&self, id: PartitionId, query: LossQuery) -> Call<Vec<LostRange>, ControlError> {
+        self.ask(id, &self.shards().owner_of(id).losses, |reply| Ask::Losses { query, reply })
     }
 
     /// See [`corelog_storage::Partition::scrub`].

@@ -132,6 +132,10 @@ pub(crate) enum Ask {
     Snapshot {
         reply: Reply<Box<Snapshot>, ControlError>,
     },
+    Losses {
+        query: corelog_storage::LossQuery,
+        reply: Reply<Vec<corelog_storage::LostRange>, ControlError>,
+    },
     Scrub {
         offset: u64,
         bytes_per_second: u64,
@@ -232,6 +236,7 @@ impl Ask {
             | Ask::Cut { reply, .. }
             | Ask::SetRepairSource { reply, .. } => reply.send(Err(why.into())),
             Ask::Snapshot { reply } => reply.send(Err(why.into())),
+            Ask::Losses { reply, .. } => reply.send(Err(why.into())),
             Ask::Scrub { reply, .. } => reply.send(Err(why.into())),
             Ask::Follow(_) | Ask::Policy(_) => {}
         }

@@ -63,6 +63,7 @@ pub(crate) struct Handle {
     pub(crate) stores: Arc<Replies<(), OffsetError>>,
     pub(crate) offsets: Arc<Replies<Option<u64>, OffsetError>>,
     pub(crate) plans: Arc<Replies<Option<corelog_storage::PlannedStart>, ControlError>>,
+    pub(crate) losses: Arc<Replies<Vec<corelog_storage::LostRange>, ControlError>>,
     pub(crate) scrubs: Arc<Replies<corelog_storage::Scrubbed, ControlError>>,
     pub(crate) trims: Arc<Replies<Trimmed, ControlError>>,
     pub(crate) bounds: Arc<Replies<corelog_storage::LogBounds, ControlError>>,
@@ -333,6 +334,7 @@ impl Handle {
             stores: controls(),
             offsets: controls(),
             plans: controls(),
+            losses: controls(),
             scrubs: controls(),
             trims: controls(),
             bounds: controls(),
@@ -395,6 +397,7 @@ impl Handle {
         self.stores.close();
         self.offsets.close();
         self.plans.close();
+        self.losses.close();
         self.scrubs.close();
         self.trims.close();
         self.bounds.close();
@@ -418,6 +421,7 @@ impl Handle {
         self.stores.fail_all();
         self.offsets.fail_all();
         self.plans.fail_all();
+        self.losses.fail_all();
         self.scrubs.fail_all();
         self.trims.fail_all();
         self.bounds.fail_all();

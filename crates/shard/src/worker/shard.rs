@@ -393,6 +393,15 @@ impl<P: Platform, L: Lend<BytesOf<P>>> State<P, L> {
                 let taken = async move { taken.await.map(Box::new) };
                 self.control(id, taken, ControlError::Log, reply);
             }),
+            Ask::Losses { query, reply } => {
+                self.control(
+                    id,
+                    async move { partition.losses(query).await },
+                    ControlError::Log,
+                    reply,
+                );
+                Ok(())
+            }
             Ask::Scrub { offset, bytes_per_second, reply } => {
                 let scrubbed = async move { partition.scrub(offset, bytes_per_second).await };
                 self.control(id, scrubbed, ControlError::Log, reply);

@@ -132,7 +132,7 @@ fn open_errors() -> Vec<(OpenError, &'static [&'static str])> {
         (OpenError::Missing { dir: "/data/p".into() }, &["/data/p"]),
         (
             OpenError::Missing { dir: "/data/p/accept-loss".into() },
-            &["/data/p is missing", "create /data/p/accept-loss to"],
+            &["/data/p is missing", "--losses"],
         ),
         (OpenError::Config(config), &["segment_size = 1", "from 2 to 3"]),
         (OpenError::Locked { path: PATH.into() }, &[PATH]),

@@ -33,11 +33,15 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             Consumers::new(Found::Stored(remote.offsets.clone()), table, remote.end());
         let end = empty_at(remote.end(), remote.last_timestamp);
         let why = format!(
-            "the partition's files are missing, so it only serves what the bucket holds; put them back, or \
-             create this directory to continue at offset {}, then restart",
+            "the partition's files are missing, so it only serves what the bucket holds; put them back and restart, \
+             or accept their loss with `corelog-broker --losses` to continue at offset {}",
             end.next_offset
         );
-        let fault = IoError::new(IoOp::Open, &place.dir, std::io::Error::other(why));
+        let fault = IoError::new(
+            IoOp::Open,
+            place.dir.parent().unwrap_or(&place.dir),
+            std::io::Error::other(why),
+        );
         let gaps = recorded_gaps(&*tier.store, place.incarnation).await.unwrap_or_default();
         let opened = Opened {
             segments: vec![end.segment],

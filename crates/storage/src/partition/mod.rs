@@ -27,6 +27,7 @@ mod trim;
 
 pub use cut::{Cut, CutPlan};
 pub use figures::Figures;
+pub use repair::{LossQuery, LostRange};
 pub use replica::LogBounds;
 pub use retention::Retention;
 pub use scrub::Scrubbed;

@@ -9,14 +9,17 @@ use std::rc::Rc;
 
 use corelog_io::{Clock, Disk, Platform};
 
+use super::repair::{local_batch, missing_segment};
 use super::{Inner, Partition};
 use crate::appender::Appender;
 use crate::batch::Answer;
 use crate::consumers::StoresOffsets;
 use crate::error::PollError;
 use crate::notice::Notice;
+use crate::policy::OnGap;
 use crate::read::{self, Extent, From, LogEnd, PollQuery, Polled, Reader, Served};
 use crate::resources::BytesOf;
+use crate::segment::audit::offsets_of;
 use crate::signal::first_of;
 
 impl<P: Platform, A: Answer> Partition<P, A> {
@@ -196,10 +199,32 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         if has_changed()? {
             return Ok(ControlFlow::Continue(query.from));
         }
-        let resume = self.gaps.resume(self.policy.get().on_gap, wanted, &error);
-        let resume = resume.filter(|_| reader == Reader::Consumer).ok_or(error)?;
+        let (rule, resume) = match (self.policy.get().on_gap, &error) {
+            (rule, _) if rule == OnGap::Fail || reader == Reader::Replicator => return Err(error),
+            (
+                rule,
+                PollError::Corrupt { resume_offset, .. }
+                | PollError::Unreadable { resume_offset, .. },
+            ) => (rule, *resume_offset),
+            // A file that has vanished during this run may only be unmounted, so skipping it takes a decision.
+            (_, PollError::Io(why)) if let Some(segment) = missing_segment(why) => {
+                (OnGap::SkipRepaired, self.view.segments.borrow().after(segment))
+            }
+            _ => return Err(error),
+        };
+        if self.gaps.resume(rule, wanted, resume, end).is_none() {
+            let _ = self.learn_gap(wanted.unwrap_or(resume.unwrap_or(end).saturating_sub(1))).await;
+        }
+        let mut resume = self.gaps.resume(rule, wanted, resume, end).ok_or(error)?;
         if self.gaps.is_new(resume) {
             self.shared.tell(&Notice::GapSkipped { from: wanted, resume });
+        }
+        // The damage may have stopped a lookup by time before its target.
+        while let From::Timestamp(time) = query.from
+            && let Some(older) =
+                local_batch(self, resume).await.filter(|it| it.base_timestamp < time)
+        {
+            resume = offsets_of(&older).end;
         }
         Ok(ControlFlow::Continue(From::Offset(resume)))
     }

@@ -174,7 +174,9 @@ impl<P: Platform, A: Answer> Scrub<'_, P, A> {
                 remote.suspects.borrow_mut().insert(segment.base, Suspicion::Unchecked);
                 let is_pending = || suspicion().is_some_and(|known| known != Suspicion::Lost);
                 inner.await_remote_job(tiering, is_pending).await;
-                self.found(suspicion().is_none());
+                if !inner.is_object_accepted(segment.base) {
+                    self.found(suspicion().is_none());
+                }
             }
         }
     }

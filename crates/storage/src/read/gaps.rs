@@ -3,12 +3,11 @@
 use std::cell::{Cell, RefCell};
 use std::ops::Range;
 
-use crate::error::PollError;
 use crate::policy::OnGap;
 
 /// The gaps of one partition.
 pub(crate) struct Gaps {
-    /// Ranges that a repair has recorded as lost.
+    /// Ranges whose loss was accepted.
     repaired: RefCell<Vec<Range<u64>>>,
     last_skipped: Cell<Option<u64>>,
 }
@@ -22,12 +21,27 @@ impl Gaps {
         self.repaired.borrow().clone()
     }
 
-    /// True if a repair has recorded all of `offsets` as lost.
+    /// True if the loss of all of `offsets` was accepted.
     pub(crate) fn covers(&self, offsets: &Range<u64>) -> bool {
-        self.repaired
-            .borrow()
-            .iter()
-            .any(|gap| gap.start <= offsets.start && offsets.end <= gap.end)
+        self.first_uncovered(offsets.clone()).is_none()
+    }
+
+    /// True if the loss of any of `offsets` was accepted.
+    pub(crate) fn touches(&self, offsets: &Range<u64>) -> bool {
+        self.repaired.borrow().iter().any(|gap| gap.start < offsets.end && offsets.start < gap.end)
+    }
+
+    /// The first run of `offsets` that lies in no gap.
+    pub(crate) fn first_uncovered(
+        &self,
+        Range { mut start, end }: Range<u64>,
+    ) -> Option<Range<u64>> {
+        let gaps = self.repaired.borrow();
+        while let Some(gap) = gaps.iter().find(|gap| gap.contains(&start)) {
+            start = gap.end;
+        }
+        let end = gaps.iter().map(|gap| gap.start).filter(|next| *next > start).fold(end, u64::min);
+        (start < end).then_some(start..end)
     }
 
     pub(crate) fn record(&self, gap: Range<u64>) {
@@ -42,28 +56,25 @@ impl Gaps {
         self.repaired.borrow_mut().extract_if(.., is_filled).collect()
     }
 
-    /// The offset at which a poll continues after `error`, if it may. `wanted` is `None` for a
-    /// lookup by time.
+    /// The offset at which a poll continues after damage, if it may. `wanted` is `None` for a lookup by time, and
+    /// `resume` if the damage reaches the log's `end`.
     pub(crate) fn resume(
         &self,
         rule: OnGap,
         wanted: Option<u64>,
-        error: &PollError,
+        resume: Option<u64>,
+        end: u64,
     ) -> Option<u64> {
-        let resume = match (rule, error) {
-            (
-                OnGap::Skip,
-                PollError::Corrupt { resume_offset, .. }
-                | PollError::Unreadable { resume_offset, .. },
-            ) => (*resume_offset)?,
-            (OnGap::SkipRepaired, PollError::Corrupt { resume_offset, .. }) => {
-                let resume = (*resume_offset)?;
-                let first = wanted.unwrap_or(resume.saturating_sub(1));
-                self.covers(&(first..resume)).then_some(resume)?
+        let end = resume.unwrap_or(end);
+        let first = wanted.unwrap_or(end.saturating_sub(1));
+        let next = match rule {
+            OnGap::Skip if resume.is_some() => end,
+            OnGap::Skip | OnGap::SkipRepaired => {
+                self.first_uncovered(first..end).map_or(end, |open| open.start)
             }
-            _ => return None,
+            OnGap::Fail => return None,
         };
-        wanted.is_none_or(|wanted| resume > wanted).then_some(resume)
+        (next > first).then_some(next)
     }
 
     /// False for a repeat of the last skip: a reader waiting at a gap at the end of the log skips

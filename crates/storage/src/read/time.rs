@@ -123,7 +123,11 @@ async fn first_time<P: Platform>(
     segments: &[u64],
 ) -> Result<Option<(usize, u64)>, PollError> {
     for (at, segment) in segments.iter().enumerate() {
-        let source = Source::open(view, *segment).await?;
+        let source = match Source::open(view, *segment).await {
+            // The caller meets a missing file again if that may hold the batch.
+            Err(PollError::Io(error)) if error.is_not_found() => continue,
+            opened => opened?,
+        };
         let origin = source.origin();
         let mut cursor = Cursor::new(source, origin);
         match cursor.next(&ONE_BATCH).await {

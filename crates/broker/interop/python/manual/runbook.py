@@ -70,8 +70,8 @@ def corruption() -> None:
     shell.run("systemctl start corelog")
     refused(client.words)
     shell.run(REPAIR.block("Scrubbing"), status=1)
-    assert segment.name in shell.run(RUNBOOK.inline("dump verify"), status=1)
-    shell.run(RUNBOOK.block("Corruption"))
+    assert '"orders"' in shell.run(RUNBOOK.block("Corruption"), status=1)
+    shell.run(RUNBOOK.block("Corruption", 2))
     expect_recovery("before after")
 
 
@@ -79,12 +79,12 @@ def catalog() -> None:
     shell = install()
     client.send("kept")
     shell.run("systemctl stop corelog; rm $DATA/catalog.redb")
-    shell.run(RUNBOOK.block("Catalog and directories", 2))
+    shell.run(RUNBOOK.block("Catalog and directories"))
     expect_recovery("kept")
 
     shell.run(f"systemctl stop corelog; rm -r {PARTITION}; systemctl start corelog")
     client.wait_ready(503)
-    shell.run(RUNBOOK.block("Catalog and directories"))
+    shell.run(RUNBOOK.block("Corruption", 2))
     expect_recovery("")
 
 
@@ -106,7 +106,8 @@ def journal() -> None:
     shell.run("systemctl kill --signal=KILL corelog; rm -r $DATA/journal; systemctl start corelog")
     client.wait_ready(503)
     refused(lambda: client.send("refused"))
-    shell.run(JOURNAL.block("A lost or damaged journal"))
+    assert "restart" in shell.run(RUNBOOK.block("Corruption", 2))
+    shell.run("systemctl restart corelog")
     expect_recovery("kept")
 
     client.wait_metric("corelog_journal_active")

@@ -44,11 +44,12 @@ fn a_lost_directory_is_served_from_the_bucket_and_readiness_names_the_way_on() {
         let mut broker = place.start("data", flags);
         assert_eq!(broker.check(0), 8);
         assert_ne!(send(&mut broker.client, &to(0), &["refused"]).status(), 0);
-        let marker = place.path(PARTITION).join("accept-loss");
-        let advice = format!("create {} to continue at offset 8", marker.display());
-        until("advised", || get(broker.http, "/ready").1.contains(&advice));
+        let advice = "--losses` to continue at offset 8";
+        until("advised", || get(broker.http, "/ready").1.contains(advice));
+        run(&place, "data", "--losses", 1, "any from 8 on");
         assert!(!place.path(PARTITION).exists());
-        fs::create_dir_all(marker).unwrap();
+
+        run(&place, "data", "--losses --accept all --yes", 0, "restart the broker");
         drop(broker);
         let mut broker = place.start("data", flags);
         broker.send(8..13);

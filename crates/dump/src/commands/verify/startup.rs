@@ -117,9 +117,7 @@ pub(super) fn faults(
         fault("catalog.redb", &format!("is older than the journals; {remedy}"));
     }
     for dir in home.catalog.directories().filter(|dir| is_lost(&home.path.join(dir))) {
-        let remedy = format!(
-            "mount or restore it, or run `mkdir -p {dir}/{ACCEPT_LOSS}` in the data directory"
-        );
+        let remedy = "mount or restore it, or accept its loss with `corelog-broker --losses`";
         fault(&dir, &format!("is missing or empty; {remedy}"));
     }
     for Record { file, bytes_max, check, remedy } in RECORDS {

@@ -141,7 +141,7 @@ impl Journals {
 
     /// What to do about records that cannot be identified.
     pub(crate) fn loss_remedy() -> String {
-        format!("restore the file, or create {JOURNAL_DIR}/{ACCEPT_LOSS} and start the engine")
+        "restore the file, or accept the loss with `corelog-broker --losses`".to_owned()
     }
 }
 

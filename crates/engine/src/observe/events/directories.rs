@@ -40,8 +40,8 @@ impl Events {
 
     pub(crate) fn partition_unavailable(&self, path: &Path) {
         tell!(self, "partition_unavailable", "corelog::open", ERROR, { path = %path.display(), },
-            "a partition's directory is missing or empty; mount or restore it, or create the \
-             directory `accept-loss` in it to give up its local messages, and restart");
+            "a partition's directory is missing or empty; mount or restore it and restart, or \
+             accept its loss with `corelog-broker --losses`");
     }
 
     pub(crate) fn partition_lost(&self, path: &Path) {

@@ -57,7 +57,7 @@ impl Events {
         tell!(self, "journal_lost", "corelog::damage", ERROR,
             { error = %error, partitions, accept = %accept.display(), },
             "these partitions may have lost their last batches and are read-only; restore the \
-             journal, or create the directory named in `accept` and restart");
+             journal and restart, or accept the loss with `corelog-broker --losses`");
     }
 
     pub(crate) fn journal_loss_accepted(&self, error: &IoError, partitions: usize) {
@@ -70,7 +70,7 @@ impl Events {
         tell!(self, "journal_unlisted", "corelog::journal", WARN, { partitions, },
             "the old journals stay, and no new ones start, because they have batches of partitions \
              that only the bucket's catalog may list; first resolve any error about the bucket, and \
-             if this remains, see this event in the runbook");
+             if this remains, see this event in docs/journal.md");
     }
 
     pub(crate) fn journal_quarantined(&self, path: &Path) {

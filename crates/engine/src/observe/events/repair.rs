@@ -1,7 +1,7 @@
 //! Events of repair and scrubbing.
 
 use corelog_shard::PartitionId;
-use corelog_storage::Notice;
+use corelog_storage::{Notice, RepairError, SourceError};
 
 use super::{Events, tell, tell_of};
 
@@ -16,10 +16,20 @@ impl Events {
                     "rebuilt a damaged or missing segment from another copy");
             }
             Notice::RepairFailed { segment, error } => {
+                let advice = match error {
+                    RepairError::Source { why, .. }
+                        if !matches!(why, SourceError::Unavailable(_)) =>
+                    {
+                        "restore the file from a backup, or accept the loss with `corelog-broker --losses`"
+                    }
+                    _ => "it is retried",
+                };
                 tell_of!(self, shard, id, "repair_failed", "corelog::damage", ERROR,
-                    { segment, error = %error, },
-                    "cannot repair a segment; retrying. If no copy is left, restore the file from a \
-                     backup, or accept the loss with `corelog-dump repair --apply`");
+                    { segment, error = %error, }, "cannot repair a segment; {advice}");
+            }
+            Notice::LossAccepted { start, end } => {
+                tell_of!(self, shard, id, "loss_accepted", "corelog::damage", WARN,
+                    { from = start, resume_offset = end, }, "consumers now skip these lost messages");
             }
             Notice::ObjectDamaged { segment, is_evicted: false } => {
                 tell_of!(self, shard, id, "object_damaged", "corelog::damage", ERROR, { segment, },
@@ -27,8 +37,8 @@ impl Events {
             }
             Notice::ObjectDamaged { segment, is_evicted: true } => {
                 tell_of!(self, shard, id, "object_lost", "corelog::damage", ERROR, { segment, },
-                    "an evicted segment's object is missing or damaged; put it back, or let consumers \
-                     pass it with --skip-damage");
+                    "an evicted segment's object is missing or damaged; put it back, or list the messages \
+                     that no copy holds with `corelog-broker --losses`");
             }
             Notice::ObjectRepaired { segment } => {
                 tell_of!(self, shard, id, "object_repaired", "corelog::damage", WARN, { segment, },

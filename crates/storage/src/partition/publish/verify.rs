@@ -80,7 +80,11 @@ impl<P: Platform, A: Answer> Round<'_, P, A> {
             && inner.has_peers()
             && !self.has_files(&segment)
             && self.can_improve(&offsets).await?;
+        let is_accepted = !is_intact
+            && inner.gaps.touches(&offsets)
+            && inner.judge_object(&segment, &self.audit_object(segment).await?);
         if !is_intact
+            && !is_accepted
             && suspects.borrow_mut().insert(segment.base, Suspicion::Damaged)
                 != Some(Suspicion::Damaged)
         {
@@ -118,11 +122,7 @@ impl<P: Platform, A: Answer> Round<'_, P, A> {
 
     /// The sound batches of an object.
     pub(super) async fn audit_object(&self, segment: RemoteSegment) -> Result<Audit, TierError> {
-        let audit = async || {
-            self.tiering.tier.audit(self.inner.object(segment), &self.inner.unpaced()).await
-        };
-        let unstable = || TierError::unavailable("two reads of an object returned different bytes");
-        Audit::confirmed(segment.base..segment.end, audit).await?.ok_or_else(unstable)
+        self.inner.audit_object(self.tiering, segment).await
     }
 
     /// Fails if the last sound local batch of `segment` is not the bucket's.

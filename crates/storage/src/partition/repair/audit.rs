@@ -1,19 +1,22 @@
-//! Verifies a partition's local files, bypassing every cache.
+//! Verifies a partition's files and objects, bypassing every cache.
 
 use std::io::{self, ErrorKind};
 use std::ops::Range;
 
 use corelog_format::parse_file_name;
+use corelog_format::tier::RemoteSegment;
 use corelog_io::{IoError, IoOp, Platform};
 
 use crate::batch::Answer;
 use crate::error::newer_format;
 use crate::partition::Inner;
 use crate::partition::sealed::open_log;
+use crate::partition::tiering::Tiering;
 use crate::resources::scheduler::IoClass;
 use crate::segment::audit::Audit;
 use crate::segment::index;
 use crate::segment::set::index_path;
+use crate::tier::TierError;
 
 impl<P: Platform, A: Answer> Inner<P, A> {
     /// A pace that only stops a long read when the partition closes.
@@ -74,6 +77,17 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         Ok(all)
     }
 
+    /// The sound batches of an object.
+    pub(in crate::partition) async fn audit_object(
+        &self,
+        tiering: &Tiering<P>,
+        segment: RemoteSegment,
+    ) -> Result<Audit, TierError> {
+        let audit = async || tiering.tier.audit(self.object(segment), &self.unpaced()).await;
+        let unstable = || TierError::unavailable("two reads of an object returned different bytes");
+        Audit::confirmed(segment.base..segment.end, audit).await?.ok_or_else(unstable)
+    }
+
     pub(in crate::partition) fn unstable(&self, segment: u64) -> IoError {
         let why = io::Error::other("two reads returned different bytes");
         IoError::new(IoOp::Read, self.view.log_path(segment), why)
@@ -89,7 +103,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
 }
 
 /// The first offset of the segment whose file `error` reports as missing.
-pub(super) fn missing_segment(error: &IoError) -> Option<u64> {
+pub(in crate::partition) fn missing_segment(error: &IoError) -> Option<u64> {
     let (segment, _) = parse_file_name(error.path.file_name()?.to_str()?)?;
     error.is_not_found().then_some(segment)
 }

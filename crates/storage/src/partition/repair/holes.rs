@@ -9,7 +9,7 @@ use crate::batch::Answer;
 use crate::partition::{Inner, Partition};
 use crate::repair_source::{RepairError, SourceError};
 
-/// Other replicas learn of a commit later, so they may be behind for this many attempts: about 4 s.
+/// Other replicas start, and learn of a commit, a little later. They get this many attempts: about 4 s.
 const QUIET_FAILURES: u32 = 4;
 
 impl<P: Platform, A: Answer> Inner<P, A> {
@@ -79,7 +79,10 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         report.failures = report.failures.saturating_add(1);
         self.shared.has_replicas()
             && report.failures <= QUIET_FAILURES
-            && matches!(error, RepairError::Source { why: SourceError::Behind, .. })
+            && matches!(
+                error,
+                RepairError::Source { why: SourceError::Behind | SourceError::Unavailable(_), .. }
+            )
     }
 
     /// Keeps repairs from changing files until the result is dropped.

@@ -4,15 +4,19 @@
 //! reported segments, one per shard at a time, and retries with backoff. Polls do not wait for that: they
 //! read from the source meanwhile.
 
+mod accepted;
 mod audit;
 mod forks;
 mod holes;
+mod losses;
 mod rebuild;
 mod records;
 mod rescue;
 mod source;
 
-pub(super) use source::{Batches, Gap, Source, verified};
+pub(super) use audit::missing_segment;
+pub use losses::{LossQuery, LostRange};
+pub(super) use source::{Batches, Gap, Source, local_batch, verified};
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,7 +30,7 @@ use corelog_io::{Clock, Platform};
 use super::{Inner, Partition};
 use crate::batch::Answer;
 use crate::notice::Notice;
-use crate::repair_source::{RepairError, RepairSource};
+use crate::repair_source::{RepairError, RepairSource, SourceError};
 use crate::signal::{Signal, before};
 
 const RETRY_MIN: Duration = Duration::from_millis(250);
@@ -47,6 +51,8 @@ pub(super) struct Repairs {
     is_record_due: Cell<bool>,
     /// The check of a recorded segment that is running. A close waits for its file.
     pub(super) checks: Rc<super::trim::Tasks>,
+    /// The damaged objects whose whole loss was accepted, by first offset.
+    accepted_objects: RefCell<BTreeSet<u64>>,
     is_running: Cell<bool>,
     /// Ends the pause before the next attempt.
     wanted: Rc<Signal>,
@@ -219,7 +225,21 @@ impl<P: Platform, A: Answer> Inner<P, A> {
     /// Returns how long the disk was read in vain.
     async fn attempt_repair(self: &Rc<Self>, segment: u64) -> Duration {
         let (_turn, mut reading) = (self.shared.repair_turn().await, Duration::ZERO);
-        let result = Box::pin(rebuild::repair(self, segment, &mut reading)).await;
+        let mut result = Box::pin(rebuild::repair(self, segment, &mut reading)).await;
+        if let Err(RepairError::Source {
+            offsets,
+            why: why @ (SourceError::Damaged | SourceError::Behind),
+        }) = &mut result
+            && offsets.end <= self.view.visible.get()
+            && let Some(open) = self.gaps.first_uncovered(offsets.clone())
+        {
+            match Box::pin(self.learn_gap(open.start)).await {
+                // The next attempt looks for further damage.
+                Ok(true) => result = Err(RepairError::Postponed),
+                Ok(false) => {}
+                Err(untried) => *why = untried,
+            }
+        }
         let is_accepted = matches!(&result, Err(RepairError::Source { offsets, .. }) if self.gaps.covers(offsets));
         let is_early = result.as_ref().is_err_and(|error| self.is_early(segment, error));
         match &result {

@@ -30,7 +30,10 @@ impl<P: Platform, A: Answer> Inner<P, A> {
             self.repairs().recorded.borrow_mut().insert(offset);
             self.report_damage(offset);
         }
-        for &offset in earlier.difference(&found) {
+        // What recovery has found needs no second look, unless its loss may have been accepted.
+        let is_certain =
+            |offset: &u64| found.contains(offset) && !self.gaps.touches(&(*offset..u64::MAX));
+        for &offset in found.union(&earlier).filter(|offset| !is_certain(offset)) {
             match self.segment_of(offset) {
                 None => self.view.remote.iter().for_each(|remote| remote.suspect(offset)),
                 // A repair verifies the segment itself.
@@ -79,22 +82,20 @@ impl<P: Platform, A: Answer> Inner<P, A> {
 
     /// The number of objects that are known to be damaged, or were evicted with a loss that nobody has accepted.
     pub(in crate::partition) fn damaged_objects(&self, remote: &Remote) -> u64 {
-        let (known, recorded, gaps) =
-            (remote.known.borrow(), self.damage_records().1, self.gaps.repaired());
-        let is_damaged =
-            |segment: &&RemoteSegment| match remote.suspects.borrow().get(&segment.base) {
-                Some(known)
-                    if *known != Suspicion::Unchecked || recorded.contains(&segment.base) =>
-                {
-                    true
-                }
-                _ => {
-                    segment.is_damaged
-                        && segment.end <= remote.local_start.get()
-                        && segment.end > self.view.visible_start.get()
-                        && !gaps.iter().any(|gap| gap.start < segment.end && segment.base < gap.end)
-                }
-            };
+        let (known, suspects) = (remote.known.borrow(), remote.suspects.borrow());
+        let is_recorded =
+            |base| self.repairs.get().is_some_and(|it| it.recorded.borrow().contains(&base));
+        let is_damaged = |segment: &&RemoteSegment| match suspects.get(&segment.base) {
+            Some(known) if *known != Suspicion::Unchecked || is_recorded(segment.base) => {
+                !self.is_object_accepted(segment.base)
+            }
+            _ => {
+                segment.is_damaged
+                    && segment.end <= remote.local_start.get()
+                    && segment.end > self.view.visible_start.get()
+                    && !self.gaps.touches(&(segment.base..segment.end))
+            }
+        };
         known.segments.iter().filter(is_damaged).count() as u64
     }
 
@@ -115,7 +116,9 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         if let Some(remote) = &self.view.remote {
             let evicted = remote.known.borrow().start..self.local_start();
             let is_lost = |(base, known): &(&u64, &Suspicion)| {
-                evicted.contains(base) && (**known == Suspicion::Lost || recorded.contains(base))
+                evicted.contains(base)
+                    && !self.is_object_accepted(**base)
+                    && (**known == Suspicion::Lost || recorded.contains(base))
             };
             needed.extend(remote.suspects.borrow().iter().filter(is_lost).map(|(base, _)| base));
         }

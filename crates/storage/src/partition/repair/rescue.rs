@@ -36,7 +36,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         };
         let offsets = offset..resume.unwrap_or(end);
         let has_source = self.sources().next().is_some();
-        if has_source || !self.gaps.covers(&offsets) {
+        if has_source || offsets.is_empty() || !self.gaps.covers(&offsets) {
             self.report_damage(offset);
         }
         if !has_source || offsets.is_empty() {

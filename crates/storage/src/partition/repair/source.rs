@@ -129,6 +129,28 @@ impl Gap {
         self.sources.retain(|(source, _)| matches!(source, Source::Bucket));
     }
 
+    pub(super) fn skip_bucket(&mut self) {
+        self.sources.retain(|(source, _)| !matches!(source, Source::Bucket));
+    }
+
+    /// The end of the batches that a source has from `offset` on, or else each source's name and reason.
+    pub(super) async fn try_each<P: Platform, A: Answer>(
+        &mut self,
+        inner: &Inner<P, A>,
+        offset: u64,
+    ) -> Result<u64, Vec<(&'static str, SourceError)>> {
+        let mut tried = Vec::new();
+        for at in 0..self.sources.len() {
+            let name =
+                if matches!(self.sources[at].0, Source::Bucket) { "bucket" } else { "peers" };
+            match self.fetch_from(inner, at, offset).await {
+                Ok(batches) => return Ok(offsets_of(&batches[batches.len() - 1].0).end),
+                Err(why) => tried.push((name, why)),
+            }
+        }
+        Err(tried)
+    }
+
     /// Batches within the gap, from the one that holds `offset`, out of the first source that has them.
     pub(in crate::partition) async fn fetch<P: Platform, A: Answer>(
         &mut self,
@@ -228,7 +250,7 @@ impl Gap {
 }
 
 /// The header of the batch that holds `offset`, if that is sound, local and visible.
-pub(super) async fn local_batch<P: Platform, A: Answer>(
+pub(in crate::partition) async fn local_batch<P: Platform, A: Answer>(
     inner: &Inner<P, A>,
     offset: u64,
 ) -> Option<BatchHeader> {

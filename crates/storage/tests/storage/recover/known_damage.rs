@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use corelog_format::gap_file_name;
-use corelog_io::Clock;
-use corelog_io::sim::Sim;
-use corelog_storage::{From, Shared, SharedLimits};
+use corelog_io::sim::{Fault, Sim, errno};
+use corelog_io::{Clock, IoOp};
+use corelog_storage::{From, LogError, LossQuery, OnGap, Policy, Shared, SharedLimits};
 
 use super::plan_kinds::{LEN, manifest, segment};
 use crate::common::*;
@@ -52,4 +52,31 @@ fn damage_is_remembered_until_it_is_repaired_accepted_or_deleted() {
         let has_record = || sim.disk().files().iter().any(|path| name(path).ends_with("damaged"));
         assert_eq!(run(&sim, async |_| assert!(!has_record(), "{end}")), 0, "{end}");
     }
+}
+
+#[test]
+fn an_accepted_loss_survives_a_power_cut_and_lookups_by_time_pass_it() {
+    let sim = Sim::new(1);
+    segment(&sim, 0..5);
+    manifest(&sim, [0, 0], 0, 5);
+    run(&sim, async |log| {
+        sim.disk().flip_bit(log_file(0), LEN + 900, 1).unwrap();
+        let fault =
+            sim.disk().inject(Fault::fail(errno::ENOSPC).of(IoOp::Open).on(".gap").for_ever());
+        assert!(matches!(log.losses(LossQuery::Accept(0..5)).await, Err(LogError::NotRecorded(_))));
+        sim.disk().lift(fault);
+        assert_eq!(log.losses(LossQuery::Accept(0..5)).await.unwrap()[0].offsets, 1..2);
+    });
+    let damaged = run(&sim, async |log| {
+        let mut policy = Policy::default();
+        policy.on_gap = OnGap::SkipRepaired;
+        log.set_policy(policy);
+        assert_eq!(log.losses(LossQuery::All).await.unwrap(), []);
+        let first = async |from| {
+            log.poll(corelog_storage::PollQuery::new(from, 1, 1)).await.unwrap().first_offset
+        };
+        assert_eq!(first(From::Offset(1)).await, Some(2));
+        assert_eq!(first(From::Timestamp(log.bounds().last_timestamp)).await, Some(4));
+    });
+    assert_eq!(damaged, 0);
 }

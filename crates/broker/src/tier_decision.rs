@@ -1,0 +1,70 @@
+//! The commands that record an operator's decision about the bucket, as a marker that the engine consumes.
+
+use std::fs::{self, File};
+use std::io;
+use std::path::Path;
+
+use corelog::format::tier::{OWNER_FILE, SAVED_CATALOG_FILE};
+
+use crate::Config;
+use crate::backup::offline;
+
+/// A decision that the engine cannot make itself.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum TierDecision {
+    /// Write to a bucket whose catalog is missing or damaged.
+    Claim,
+    /// This copied or moved directory replaces the original.
+    Confirm,
+    /// Keep the local catalog, and delete what only the bucket has.
+    Discard,
+}
+
+impl TierDecision {
+    pub(crate) const ALL: [TierDecision; 3] =
+        [TierDecision::Claim, TierDecision::Confirm, TierDecision::Discard];
+
+    /// The name of both the flag and the marker.
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            TierDecision::Claim => "tier-claim",
+            TierDecision::Confirm => "tier-confirm",
+            TierDecision::Discard => "tier-discard",
+        }
+    }
+
+    /// Stores the decision in `config.data`, whether or not a broker runs. Returns what happens next.
+    ///
+    /// # Errors
+    /// That is no tiered data directory, or it cannot be written.
+    pub fn record(self, config: &Config) -> io::Result<&'static str> {
+        let data: &Path = &config.data;
+        let store = || {
+            let is_tiered =
+                [OWNER_FILE, SAVED_CATALOG_FILE].iter().any(|name| data.join(name).exists());
+            if !is_tiered && config.tier.location.is_none() {
+                return Err(io::Error::other(
+                    "it has no record of a bucket; check --data, or add --tier",
+                ));
+            }
+            fs::create_dir_all(data.join(self.name()))?;
+            File::open(data)?.sync_all()
+        };
+        let stored = offline::as_owner(config, store).map_err(io::Error::other)?;
+        stored.map_err(|error| {
+            io::Error::new(error.kind(), format!("{}: {error}", data.display()))
+        })?;
+        Ok(match self {
+            TierDecision::Claim => {
+                "Recorded. Restart the broker: it then writes its catalog to the bucket, and uploads what it has."
+            }
+            TierDecision::Confirm => {
+                "Recorded. This directory replaces the original, which must stay stopped. No restart is needed."
+            }
+            TierDecision::Discard => {
+                "Recorded. Restart the broker. It keeps its own catalog, and deletes what only the bucket has after --tier-delete-after."
+            }
+        })
+    }
+}

@@ -1,0 +1,187 @@
+//! `--losses` and the decisions about a bucket, with the program.
+
+use std::fs::{self, File};
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+
+use super::procedures::run;
+use super::{CANNOT_READ, Place, Run, poll};
+use crate::exposition::metric_at;
+use crate::messages::{From, ME, block, create, poll_body, polled};
+use crate::observe::{get, until};
+
+const PARTITION: &str = "data/streams/0/topics/0/partitions/0";
+
+/// A place whose bucket is a directory, also in a run on S3.
+fn place() -> Place {
+    let place = Place::new();
+    Place { url: place.path("cold").display().to_string(), ..place }
+}
+
+fn untiered() -> Place {
+    Place { url: "off".to_owned(), ..Place::new() }
+}
+
+fn segment(place: &Place, base: u64) -> PathBuf {
+    place.path(&format!("{PARTITION}/{base:020}.log"))
+}
+
+fn objects(place: &Place, extension: &str) -> Vec<PathBuf> {
+    let list = |dir: PathBuf| fs::read_dir(dir).into_iter().flatten().map(|it| it.unwrap().path());
+    let mut all: Vec<_> = list(place.path("cold")).flat_map(list).collect();
+    all.retain(|path| path.extension().is_some_and(|it| it == extension));
+    all.sort();
+    all
+}
+
+/// Damages the `nth` message of a segment.
+fn damage(path: &Path, nth: u64) {
+    File::options()
+        .write(true)
+        .open(path)
+        .unwrap()
+        .write_all_at(b"x", nth * (256 << 10) + 9_000)
+        .unwrap();
+}
+
+/// The offsets that a consumer gets, and the status that ends them.
+fn consume(broker: &mut Run) -> (Vec<u64>, u32) {
+    let mut offsets = Vec::new();
+    loop {
+        let reply = broker.client.question(100, &poll(offsets.last().map_or(0, |last| last + 1)));
+        if reply.status() != 0 || polled(&reply).messages.is_empty() {
+            return (offsets, reply.status());
+        }
+        offsets.extend(polled(&reply).messages.iter().map(|(offset, _)| offset));
+    }
+}
+
+fn await_no_damage(broker: &Run) {
+    until("no damage counted", || metric_at(broker.http, "corelog_damaged_segments", &[]) == 0.0);
+}
+
+#[test]
+fn only_confirmed_and_chosen_losses_are_skipped_and_no_file_changes() {
+    let place = untiered();
+    let mut broker = place.start("data", "");
+    create(&mut broker.client, 1, &block(&[("segment_size", "1MiB"), ("durability", "persisted")]));
+    broker.send(0..14);
+    drop(broker);
+    let mut broker = place.start("data", "");
+    [(0, 0), (0, 2), (12, 1)]
+        .into_iter()
+        .for_each(|(base, nth)| damage(&segment(&place, base), nth));
+    let damaged = fs::read(segment(&place, 0)).unwrap();
+    run(&place, "data", "--losses", 0, "Add --full");
+    fs::remove_file(segment(&place, 4)).unwrap();
+    run(&place, "data", "--losses --full", 1, "unresolved losses: 4");
+    run(&place, "data", "--losses", 1, "4 to 7 (4 in all)\n  cause:        missing on the disk");
+    run(&place, "data", "--losses --accept all", 1, "nothing was accepted");
+    run(&place, "data", "--losses --accept 0/0/0:0-0,0/0/0:1-1 --yes", 1, "no loss has the id");
+    assert_eq!(consume(&mut broker), (vec![], CANNOT_READ));
+
+    run(&place, "data", "--losses --accept 0/0/0:0-0 --yes", 0, "Accepted 0/0/0:0-0.");
+    assert_eq!(consume(&mut broker), (vec![1], CANNOT_READ));
+    run(&place, "data", "--losses --accept all --yes", 0, "Accepted 0/0/0:13-13.");
+    broker.send(14..15);
+    for _ in 0..2 {
+        assert_eq!(consume(&mut broker), (vec![1, 3, 8, 9, 10, 11, 12, 14], 0));
+        let by_time =
+            broker.client.question(100, &poll_body(&ME, Some(0), From::Timestamp(1), 1, false));
+        assert_eq!(polled(&by_time).messages[0].0, 1);
+        await_no_damage(&broker);
+        run(&place, "data", "--scrub", 0, "damaged: 0");
+        drop(broker);
+        broker = place.start("data", "");
+    }
+    assert!(fs::read(segment(&place, 0)).unwrap() == damaged);
+}
+
+#[test]
+fn a_running_broker_gives_up_a_directory() {
+    let place = untiered();
+    let mut broker = place.start("data", "");
+    create(&mut broker.client, 1, &block(&[]));
+    broker.send(0..2);
+    drop(broker);
+    fs::remove_dir_all(place.path(PARTITION)).unwrap();
+    run(&place, "data", "--losses", 1, "any from 0 on");
+    assert!(!place.path(PARTITION).exists());
+    let mut broker = place.start("data", "");
+    assert!(get(broker.http, "/ready").1.contains("--losses"));
+    run(&place, "data", "--losses --accept 0/0/0 --yes", 0, "Accepted 0/0/0.");
+    broker.send(0..1);
+    assert_eq!(broker.check(0), 1);
+}
+
+#[test]
+fn accepted_losses_of_evicted_objects_reach_backups_and_restores() {
+    let (place, rest) = (place(), (vec![0, 2, 3, 8, 9, 10, 11, 12], 0));
+    drop(place.filled(13));
+    damage(&objects(&place, "log")[0], 1);
+    fs::remove_file(&objects(&place, "log")[1]).unwrap();
+    run(&place, "data", "--backup failed --self-contained", 1, "--losses");
+    run(&place, "data", "--losses --tier off", 1, "name its bucket");
+    run(
+        &place,
+        "data",
+        "--losses --full --accept all --yes --tier ./unmounted",
+        1,
+        "restore access",
+    );
+
+    let catalog = fs::read(place.path("cold/catalog")).unwrap();
+    run(&place, "data", "--losses --full", 1, "unresolved losses: 2");
+    run(&place, "data", "--losses --accept 0/0/0:1-1 --yes", 0, "Accepted");
+    assert!(
+        fs::read(place.path("cold/catalog")).unwrap() == catalog,
+        "a stopped directory only reads"
+    );
+    let mut broker = place.start("data", "");
+    assert_eq!(consume(&mut broker), (vec![0, 2, 3], CANNOT_READ));
+    run(&place, "data", "--losses --accept all --yes", 0, "Accepted 0/0/0:4-7.");
+    assert_eq!(consume(&mut broker), rest);
+    until("recorded", || {
+        objects(&place, "gap").len() == 2 && broker.metric("damaged_objects") == 0
+    });
+    run(&place, "data", "--backup whole --self-contained", 0, "backup complete");
+    drop(broker);
+    assert_eq!(consume(&mut place.start("whole", "--tier off")), rest);
+
+    run(&place, "data", "--hand-over", 0, "--restore");
+    run(&place, "new", "--restore", 0, "Restored 1");
+    let mut broker = place.start("new", "");
+    assert_eq!(consume(&mut broker), rest);
+    until("owner", || broker.metric("catalog_current") == 1);
+    run(&place, "new", "--scrub", 0, "damaged: 0");
+    assert!(!fs::read_to_string(place.path("log")).unwrap().contains("object_lost"));
+}
+
+#[test]
+fn damage_that_the_bucket_can_repair_is_no_loss() {
+    let place = place();
+    drop(place.filled(5));
+    let mut broker = place.start("data", "--tier-local-bytes 1GiB");
+    broker.send(5..10);
+    until("published", || broker.metric("remote_bytes") > 2 << 20);
+    damage(&segment(&place, 4), 1);
+    damage(&segment(&place, 4), 2);
+    damage(&objects(&place, "log")[1], 2);
+    let listed = "6 to 6 (1 in all)\n  cause:        corrupt or unreadable on the disk\n  other copies: bucket (damaged too)";
+    run(&place, "data", "--losses --full --accept all --yes", 0, listed);
+    drop(broker);
+    assert_eq!(consume(&mut place.start("data", "")), (vec![0, 1, 2, 3, 4, 5, 7, 8, 9], 0));
+}
+
+#[test]
+fn a_command_claims_an_empty_bucket() {
+    let place = place();
+    let broker = place.filled(1);
+    until("published", || broker.metric("catalog_current") == 1);
+    drop(broker);
+    fs::remove_dir_all(place.path("cold")).unwrap();
+    run(&place, "typo", "--tier-claim", 1, "typo");
+    run(&place, "data", "--tier-claim", 0, "Restart the broker");
+    let broker = place.start("data", "");
+    until("claimed", || broker.metric("catalog_current") == 1);
+}
