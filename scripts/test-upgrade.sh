@@ -1,12 +1,16 @@
 #!/usr/bin/env bash
-# Upgrades a cluster of the previous release one node at a time under load, with one rollback, and then
-# raises its level. CORELOG_OLD_BIN and CORELOG_BIN are as for scripts/test-rollback.sh.
+# Upgrades a cluster of each earlier release one node at a time under load, with rollbacks, and then raises
+# its level. CORELOG_OLD_BIN, which selects one release, and CORELOG_BIN are as for scripts/test-rollback.sh.
 set -euo pipefail
 cd "$(dirname "$0")/.."
-. scripts/previous.sh
 
 [ -n "${CORELOG_BIN:-}" ] || cargo build --locked --target-dir target -p corelog-broker
 export CORELOG_BROKER=${CORELOG_BIN:-$PWD/target/debug}/corelog-broker
-export CORELOG_OLD_BROKER=$CORELOG_OLD_BIN/corelog-broker
-exec cargo test --locked --manifest-path crates/broker/interop/Cargo.toml --target-dir target/interop \
-  --test upgrade -- --nocapture
+for previous in 95c94d12 8264dd9; do
+  (
+    . scripts/previous.sh
+    CORELOG_OLD_BROKER=$CORELOG_OLD_BIN/corelog-broker cargo test --locked --target-dir target/interop \
+      --manifest-path crates/broker/interop/Cargo.toml --test upgrade -- --nocapture
+  )
+  [ -z "${CORELOG_OLD_BIN:-}" ] || break
+done

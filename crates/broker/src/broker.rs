@@ -272,6 +272,7 @@ impl Broker {
         }
         changes.extend(may.fit(&mut resources));
         changes.iter().for_each(|change| Events::default().limit_adjusted(change));
+        cluster::restore(&config, credentials.clone()).map_err(StartError::Cluster)?;
         let refused = |address, option| move |error| StartError::Listen { address, option, error };
         let port = Port::bind(config.listen).map_err(refused(config.listen, "listen"))?;
         let bind = |address| TcpListener::bind(address).map_err(refused(address, "metrics"));
@@ -301,21 +302,23 @@ impl Broker {
         if is_member && bound.is_none() {
             return Err(StartError::Cluster(ClusterError::member(&config)));
         }
+        if is_member {
+            cluster::set_aside_damaged_credentials(&config.data);
+        }
         let mut hasher = Hasher::default();
         // First, so that a failed start does not store a generated password that nobody has seen.
         let table = users::file::load(&config.data).map_err(StartError::Users)?;
-        // The members of a cluster have one password. If its file is damaged, the given one stands in until
-        // the node has recovered the cluster's.
-        let stored = std::fs::read(config.data.join(credentials::FILE_NAME));
-        let is_damaged = stored.is_ok_and(|bytes| !credentials::is_sound(&bytes));
-        let given = config.password.as_ref().filter(|_| !is_member || is_damaged);
+        // The members of a cluster have one password. If its file is lost, another stands in until the node
+        // has recovered the cluster's.
+        let is_lost = !config.data.join(credentials::FILE_NAME).exists();
+        let given = config.password.as_ref().filter(|_| !is_member || is_lost);
         let settled =
             credentials::settle(&config.data, given, &mut hasher).map_err(StartError::Password)?;
         let ignored = config.password.as_ref().filter(|_| is_member);
         if ignored.is_some_and(|ignored| !hasher.verify(Some(&settled.hash), ignored.bytes())) {
             Events::default().password_ignored();
         }
-        let (made, is_changed) = (settled.made, settled.is_changed);
+        let (made, is_changed) = (settled.made.filter(|_| !is_member), settled.is_changed);
         let table = table.with_root_password(settled.hash);
         let (users, writer) = Users::start(&config.data, table).map_err(StartError::Thread)?;
         let start = |bound: Bound| {

@@ -1,19 +1,20 @@
 //! The broker as a node of a cluster: its options, its start, and commands to it.
 
-use std::io;
 use std::net::{SocketAddr, TcpListener};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
+use std::{fs, io};
 
 use corelog::Client;
 use corelog::machine::Runtime;
 use corelog_cluster::{
     Action, Addresses, CommandError, Credentials, CredentialsError, Node, Options, Record, Status,
 };
+use rustix::io::Errno;
 
-use crate::Config;
 use crate::net::tls::Certificate;
+use crate::{Config, credentials, users};
 
 /// Descriptors that are set aside for peers and for the entry log.
 pub(crate) const DESCRIPTORS: usize = 80;
@@ -134,6 +135,44 @@ pub(crate) fn check(config: &Config) -> Result<Option<Credentials>, ClusterError
     Err(Cause::Options(problem).into())
 }
 
+fn node_options(config: &Config, addresses: Addresses, credentials: Credentials) -> Options {
+    let runtime = config.runtime.unwrap_or_else(Runtime::best_available);
+    let mut options = Options::with_runtime(&config.data, addresses, credentials, runtime);
+    options.checkpoint_every = config.cluster.checkpoint_every;
+    options.election_timeout = config.cluster.election_timeout;
+    options.direct_io = config.direct_io;
+    options
+}
+
+/// See [`corelog_cluster::restore`]. A single node has no `credentials`.
+pub(crate) fn restore(
+    config: &Config,
+    credentials: Option<Credentials>,
+) -> Result<(), ClusterError> {
+    let Some(credentials) = credentials else { return Ok(()) };
+    let options = node_options(config, Addresses::default(), credentials);
+    Ok(corelog_cluster::restore(&options).map_err(Cause::Start)?)
+}
+
+/// Renames a member's damaged credential files to `{name}.damaged`. The node writes the cluster's
+/// before it accepts a login.
+pub(crate) fn set_aside_damaged_credentials(data: &Path) {
+    // No checksum covers the version of `users`, so a newer one counts as damage too.
+    let has_users: fn(&[u8]) -> bool = |bytes| users::file::decode(bytes).is_ok();
+    for (name, is_sound) in
+        [(users::file::NAME, has_users), (credentials::FILE_NAME, credentials::is_sound)]
+    {
+        let is_damaged = match fs::read(data.join(name)) {
+            Ok(bytes) => !is_sound(&bytes),
+            Err(error) => Errno::from_io_error(&error) == Some(Errno::IO),
+        };
+        if is_damaged {
+            // After a failure, loading the file reports the damage.
+            let _ = fs::rename(data.join(name), data.join(format!("{name}.damaged")));
+        }
+    }
+}
+
 /// A node that has its port, and waits for the engine.
 pub(crate) struct Bound {
     pub(crate) listener: TcpListener,
@@ -158,11 +197,7 @@ impl Bound {
             peer: cluster.peer_address.clone().unwrap_or_else(|| bound.to_string()),
             client: cluster.client_address.clone().unwrap_or_else(|| listen.to_string()),
         };
-        let runtime = config.runtime.unwrap_or_else(Runtime::best_available);
-        let mut options = Options::with_runtime(&config.data, addresses, credentials, runtime);
-        (options.checkpoint_every, options.direct_io) =
-            (cluster.checkpoint_every, config.direct_io);
-        options.election_timeout = cluster.election_timeout;
+        let options = node_options(config, addresses, credentials);
         Ok(Node::start(client, options, listener, users).map_err(Cause::Start)?)
     }
 }

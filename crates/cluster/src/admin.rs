@@ -1,6 +1,6 @@
 //! Carries out a command on a node. Each attempt takes a few seconds at most, and can be repeated.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -13,7 +13,7 @@ use crate::action::{Action, Step};
 use crate::entry::{Command, Level, Outcome};
 use crate::net::{Reply, Request, levels, request};
 use crate::shared::{Running, Shared};
-use crate::{Addresses, Member, Role, Status, monitor};
+use crate::{Addresses, Member, Role, Status, monitor, moves};
 
 const STEP_TIME: Duration = Duration::from_secs(5);
 /// A learner becomes a voter when it lacks no more entries than this.
@@ -23,6 +23,9 @@ const CAUGHT_UP: u64 = 1000;
 type Attempt = Result<Step, String>;
 
 pub(crate) async fn answer(shared: &Shared, action: Action, is_repeated: bool) -> Reply {
+    if let (Action::Add(address), Some(node)) = (&action, shared.running()) {
+        moves::search_at(&node, address).await;
+    }
     let (status, node) = (shared.status(), shared.running());
     let leader = status.leader().filter(|leader| leader.id != status.id);
     let blocked =
@@ -35,7 +38,10 @@ pub(crate) async fn answer(shared: &Shared, action: Action, is_repeated: bool) -
             force_init(&node, &status)
         }
         (Action::Status, _, Some(_)) if is_repeated => Ok(Step::Done(Status::clone(&status))),
-        (_, _, Some(leader)) => Ok(Step::Redirect(leader.addresses.peer.clone())),
+        (_, node, Some(leader)) => {
+            let address = node.and_then(|node| node.store.peers.address(leader.id));
+            Ok(Step::Redirect(address.unwrap_or_else(|| leader.addresses.peer.clone())))
+        }
         (_, Some(node), _) if node.store.state().own.cluster.is_none() => {
             Ok(Step::Outside(Status::clone(&status)))
         }
@@ -139,13 +145,14 @@ async fn change(node: &Running, status: &Status, action: Action, is_repeated: bo
     if let Some((id, addresses)) = &new {
         let is_in_the_way =
             |it: &&Member| it.addresses.peer == addresses.peer && !is_new(it) && !old.contains(it);
-        if let Some(other) = status.members.iter().find(is_in_the_way) {
+        let member = status.members.iter().find(|it| is_new(it));
+        if let (None, Some(other)) = (member, status.members.iter().find(is_in_the_way)) {
             return Err(format!(
                 "{} is the address of node {}; use `replace`",
                 addresses.peer, other.id
             ));
         }
-        match status.members.iter().find(|it| is_new(it)) {
+        match member {
             Some(member) if member.addresses == *addresses => {
                 if member.role == Role::Learner && !has_caught_up(node, member) {
                     return Ok(match member.is_silent {
@@ -155,9 +162,8 @@ async fn change(node: &Running, status: &Status, action: Action, is_repeated: bo
                 }
             }
             Some(member)
-                if member.addresses.peer != addresses.peer
-                    && !member.is_silent
-                    && *id != status.id =>
+                if !member.is_silent
+                    && node.store.peers.address(*id).is_some_and(|it| it != addresses.peer) =>
             {
                 return Ok(Step::Blocked(format!(
                     "node {id} still answers at {}; never run a copy of a node's directory",
@@ -165,11 +171,9 @@ async fn change(node: &Running, status: &Status, action: Action, is_repeated: bo
                 )));
             }
             _ => {
-                return Ok(commit(
-                    node,
-                    ChangeMembers::SetNodes(BTreeMap::from([(*id, addresses.clone())])),
-                )
-                .await);
+                let mut members = moves::recorded(node);
+                moves::assign(&mut members, *id, addresses.clone());
+                return Ok(commit(node, ChangeMembers::SetNodes(members)).await);
             }
         }
     }

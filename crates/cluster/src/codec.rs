@@ -51,6 +51,27 @@ pub(crate) fn newer(what: &str) -> io::Error {
     )
 }
 
+/// An optional last field of a message. Older releases neither send it nor read it.
+pub(crate) mod trailing {
+    use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+    pub(crate) fn serialize<T: Serialize, S: Serializer>(
+        value: &Option<T>,
+        to: S,
+    ) -> Result<S::Ok, S::Error> {
+        match value {
+            Some(value) => value.serialize(to),
+            None => to.serialize_unit(),
+        }
+    }
+
+    pub(crate) fn deserialize<'de, T: Deserialize<'de>, D: Deserializer<'de>>(
+        from: D,
+    ) -> Result<Option<T>, D::Error> {
+        Ok(T::deserialize(from).ok())
+    }
+}
+
 impl Codec for () {
     type Form = ();
 

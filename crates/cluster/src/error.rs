@@ -9,8 +9,8 @@ pub(crate) const COMMAND_BYTES_MAX: usize = 48 << 20;
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum WriteError {
-    /// It was not made and never will be: this node does not serve, its disk is nearly full, or the record
-    /// has changed. Try again, here or on the leader.
+    /// It was not made and never will be: this node does not serve, it or a majority lacks disk space, or
+    /// the record has changed. Try again, here or on the leader.
     #[error("the change was not accepted; retry on the leader")]
     NotAccepted,
     /// The node lost its majority or its leadership meanwhile. The change may still take effect.

@@ -10,8 +10,8 @@ use std::time::{Duration, Instant};
 use corelog::PartitionId;
 use tracing::{error, info, warn};
 
-use crate::Role;
 use crate::sync::lock;
+use crate::{Addresses, Role};
 
 const TARGET: &str = "corelog::cluster";
 /// A warning about one subject is repeated this often at most.
@@ -78,12 +78,24 @@ pub(crate) fn state_repaired(what: &str) {
     warn!(name: "state_repaired", target: TARGET, { what }, "a damaged file of the cluster was rewritten; check the disk");
 }
 
+pub(crate) fn catalog_wanted() {
+    warn!(name: "catalog_wanted", target: TARGET, "the catalog is lost, damaged or outdated; waiting for the leader's");
+}
+
 pub(crate) fn salvage_failed(path: &Path, error: &std::io::Error) {
     warn!(name: "salvage_failed", target: TARGET, { path = %path.display(), %error }, "quarantined batches were not put back, and need a peer's copy");
 }
 
 pub(crate) fn node_impaired(why: &str) {
     warn!(name: "node_impaired", target: TARGET, { why }, "this node leads only if no other can");
+}
+
+pub(crate) fn sends_refused(why: &str) {
+    warn!(name: "sends_refused", target: TARGET, { why }, "the cluster keeps its remaining space for deletions");
+}
+
+pub(crate) fn member_moved(node: u64, Addresses { peer, client }: &Addresses) {
+    info!(name: "member_moved", target: TARGET, { node, peer, client }, "a member's addresses have changed");
 }
 
 pub(crate) fn handing_over(successor: u64, why: &str) {

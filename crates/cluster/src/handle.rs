@@ -1,7 +1,6 @@
 //! The embedder's way to change replicated state.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use corelog::PartitionId;
@@ -53,9 +52,7 @@ impl Cluster {
     ) -> Result<u64, WriteError> {
         let admitted = admit(batch)?;
         let _room = self.0.append_bytes.acquire_many(batch.len().min(APPEND_BYTES) as u32).await;
-        if self.0.is_full.load(Ordering::Relaxed) {
-            return Err(WriteError::NotAccepted);
-        }
+        let _admission = self.0.space.admit(batch.len()).ok_or(WriteError::NotAccepted)?;
         let send =
             Unstamped { life: Life::new(partition, incarnation), admitted, bytes: batch.to_vec() };
         #[cfg(feature = "canary")]

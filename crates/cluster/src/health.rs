@@ -5,31 +5,31 @@ use std::io;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use openraft::RaftMetrics;
+use openraft::async_runtime::WatchReceiver;
 use tokio::task::JoinHandle;
 
-use crate::clock::now_us;
-use crate::entry::{Level, LogId};
-use crate::net::peers::Report;
+use crate::clock::{now_us, reached_by_majority};
+use crate::entry::{Entry, Level, LogId, Types, batch_of};
+use crate::net::peers::{Details, Report, Response};
 use crate::shared::Running;
+use crate::space::{FULL, cost, limit};
 use crate::timing::Timing;
 
 const REPORT_EVERY: Duration = Duration::from_millis(400);
 const LOOK_EVERY: Duration = Duration::from_millis(50);
-/// Space for deletions and checkpoints: this much of the disk, or an eighth if that is less.
-const RESERVE_BYTES: u64 = 512 << 20;
 /// A node is catching up if it takes longer to apply a committed entry, or lacks more bytes.
 const LAG_TIME: Duration = Duration::from_secs(2);
 const LAG_BYTES: u64 = 64 << 20;
 
-pub(crate) const FULL: &str = "the disk is nearly full, so this node accepts no sends";
 pub(crate) const SUSPECT: &str = "this node is suspect: it may have lost entries, and does not vote until it has caught up \
     with a leader. An election needs a running majority without this mark; if there can be none, run \
     `--cluster force-init` on the most current node";
 
 /// This node's report for a peer that has applied the entries below `applied`.
-pub(crate) fn report(node: &Running, applied: u64) -> Report {
+pub(crate) fn report(node: &Running, applied: u64) -> Response {
     let (leader, state) = (node.leadership(), node.store.state());
-    Report {
+    let report = Report {
         supported: Level::HIGHEST as u32,
         clock_us: now_us(),
         election_timeout_ms: node.shared.options.election_timeout.as_millis() as u64,
@@ -37,7 +37,13 @@ pub(crate) fn report(node: &Running, applied: u64) -> Report {
         is_fit: node.is_fit.load(Ordering::Relaxed),
         last: state.last().filter(|last| Some(last.leader_id) == leader),
         ahead_bytes: leader.map_or(0, |_| state.applied_bytes_from(applied)),
-    }
+    };
+    let details = Details {
+        spare_bytes: node.shared.space.spare_bytes(),
+        is_exhausted: node.shared.space.is_exhausted(),
+        client: node.shared.options.addresses.client.clone(),
+    };
+    Response::Report(report, Some(details))
 }
 
 /// Keeps the peers' reports current. Never ends.
@@ -47,9 +53,10 @@ pub(crate) async fn collect_reports(node: &Running) {
         asked.retain(|_, task| !task.is_finished());
         for id in node.store.peers.ids() {
             let (store, applied) = (node.store.clone(), node.store.state().next_to_apply());
+            let completed = node.shared.space.completed();
             asked.entry(id).or_insert_with(|| {
                 tokio::spawn(async move {
-                    store.peers.refresh(id, applied).await;
+                    store.peers.refresh(id, applied, completed).await;
                     tokio::time::sleep(REPORT_EVERY).await;
                 })
             });
@@ -77,21 +84,35 @@ pub(crate) async fn regain_trust(node: &Running) -> io::Result<()> {
     std::future::pending().await
 }
 
-/// Keeps `is_full` current.
-pub(crate) async fn watch_disk(node: &Running) -> io::Result<()> {
-    loop {
-        let data = node.shared.options.data.clone();
-        let disk = crate::sync::blocking(move || Ok(rustix::fs::statvfs(data)?)).await?;
-        let (free, total) = (disk.f_bavail * disk.f_frsize, disk.f_blocks * disk.f_frsize);
-        node.shared.is_full.store(free < RESERVE_BYTES.min(total / 8), Ordering::Relaxed);
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
+/// Waits until a follower may store `entries`. A deletion cannot overtake uncommitted batches, so even
+/// an exhausted node takes those.
+pub(crate) async fn receive_entries(node: &Running, entries: &[Entry]) -> io::Result<()> {
+    let cost_of = |entry| Some(cost(batch_of(entry)?.body.as_ref()?.len()));
+    let Some(first) = entries.iter().find(|entry| cost_of(entry).is_some()) else { return Ok(()) };
+    let is_needed = || node.raft.metrics().borrow_watched().cluster_committed < Some(first.log_id);
+    node.shared.space.receive(entries.iter().filter_map(cost_of).sum(), is_needed).await
+}
+
+/// Sets the limit that a majority of the voters grants, of those that follow this leader now.
+pub(crate) fn update_limit(node: &Running, metrics: &RaftMetrics<Types>) {
+    let (peers, leader, now) = (&node.store.peers, node.leadership(), Instant::now());
+    let granted = |id: &u64| match *id == metrics.id {
+        true => Some(u64::MAX),
+        false => (peers.lease(*id, leader?)? > now).then(|| {
+            peers.space(*id).map_or(u64::MAX, |(completed, spare)| limit(completed, spare))
+        }),
+    };
+    let configs = metrics.membership_config.get_joint_config().iter();
+    let limits = configs.filter_map(|voters| {
+        reached_by_majority(voters.iter().filter_map(granted).collect(), voters.len())
+    });
+    node.shared.space.set_majority_limit(limits.min().unwrap_or(u64::MAX));
 }
 
 /// Why another node should lead instead of this one.
 pub(crate) fn impairment(node: &Running) -> Option<&'static str> {
     let (state, own_us) = (node.store.state(), now_us());
-    if node.shared.is_full.load(Ordering::Relaxed) {
+    if node.shared.space.is_full() {
         Some(FULL)
     } else if state.clock.is_some_and(|clock| clock.correct(own_us) != own_us) {
         Some("its clock differs from the majority's by more than 2 s")

@@ -3,7 +3,8 @@
 //!
 //! Open the engine as a [state machine](corelog::EngineBuilder::state_machine), start a [`Node`] on it, and
 //! make every change through its [`Cluster`] handle. Read from the engine directly, while
-//! [`Cluster::serves`]. [`administer`] initialises a cluster and changes its members.
+//! [`Cluster::serves`]. [`administer`] initialises a cluster and changes its members, and [`restore`]
+//! repairs what a member's engine needs to open.
 //!
 //! | change | how |
 //! | --- | --- |
@@ -37,13 +38,16 @@ mod group_commit;
 mod handle;
 mod health;
 mod monitor;
+mod moves;
 mod net;
 mod node;
 mod offsets;
 mod replicate;
+mod restore;
 mod retention;
 mod serve;
 mod shared;
+mod space;
 mod status;
 mod store;
 mod sync;
@@ -62,6 +66,7 @@ pub use error::WriteError;
 pub use handle::Cluster;
 pub use net::auth::{Credentials, CredentialsError};
 pub use node::Node;
+pub use restore::restore;
 pub use status::{Member, Role, Status};
 
 /// The folder of a data directory that holds the entry log and the checkpoint.

@@ -14,7 +14,7 @@ use crate::entry::{Level, Types};
 use crate::health::{self, CatchUp};
 use crate::shared::Running;
 use crate::sync::lock;
-use crate::{Member, Role, Status, events};
+use crate::{Member, Role, Status, events, space};
 
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 /// A leader whose own disk holds up committed entries for this long hands over.
@@ -22,6 +22,8 @@ const STALL: Duration = Duration::from_secs(10);
 /// A checkpoint is also due after this many entries, or bytes of the entry log.
 const CHECKPOINT_ENTRIES: u64 = 100_000;
 const CHECKPOINT_BYTES: usize = 128 << 20;
+/// The longest interval while a follower lacks space, because only a snapshot brings it deletions.
+const CHECKPOINT_EXHAUSTED: Duration = Duration::from_secs(5);
 
 type Metrics = RaftMetrics<Types>;
 
@@ -39,6 +41,7 @@ pub(crate) async fn watch(node: &Running) -> io::Result<()> {
         let metrics: Metrics = node.raft.metrics().borrow_watched().clone();
         metrics.running_state.clone().map_err(io::Error::other)?;
         track_peers(node, &metrics);
+        health::update_limit(node, &metrics);
         shared.serve_until(lease(node, &metrics));
         let is_trusted = !node.store.is_suspect();
         node.raft
@@ -91,8 +94,7 @@ impl Checkpoints {
         if let Some(upto) =
             std::mem::replace(&mut self.last, last).filter(|before| Some(*before) != last)
         {
-            node.store.state().overdue_below = std::mem::replace(&mut self.purging, upto);
-            let _ = node.raft.trigger().purge_log(upto).await;
+            self.purge(node, upto).await;
         }
         let entries = applied.saturating_sub(last.unwrap_or(0));
         let is_urgent = {
@@ -101,12 +103,23 @@ impl Checkpoints {
                 || state.logged_bytes >= CHECKPOINT_BYTES
                 || state.checkpoint.as_ref().is_some_and(|stored| stored.level() < state.level)
         };
-        let is_due = !self.awaits_follower(node, metrics)
-            && self.asked.elapsed() >= node.shared.options.checkpoint_every;
+        let mut interval = node.shared.options.checkpoint_every;
+        if metrics.replication.iter().flatten().any(|(id, _)| node.store.peers.is_exhausted(*id)) {
+            interval = interval.min(CHECKPOINT_EXHAUSTED);
+        }
+        let is_due = !self.awaits_follower(node, metrics) && self.asked.elapsed() >= interval;
         if entries > 0 && (is_urgent || is_due) {
             self.asked = Instant::now();
             let _ = node.raft.trigger().snapshot().await;
+        } else if let Some(last) = last.filter(|last| is_due && self.purging < *last) {
+            // An idle cluster has no next checkpoint, and a follower may have no space for the entries.
+            self.purge(node, last).await;
         }
+    }
+
+    async fn purge(&mut self, node: &Running, upto: u64) {
+        node.store.state().overdue_below = std::mem::replace(&mut self.purging, upto);
+        let _ = node.raft.trigger().purge_log(upto).await;
     }
 
     /// True while a follower that responds is catching up from a snapshot. Further checkpoints would purge
@@ -114,7 +127,9 @@ impl Checkpoints {
     fn awaits_follower(&mut self, node: &Running, metrics: &Metrics) -> bool {
         let followers = metrics.replication.iter().flatten().filter(|(id, matched)| {
             let was_restoring = self.restoring.contains(id) && **matched <= metrics.snapshot;
-            (was_restoring || **matched < metrics.purged) && !is_silent(node, metrics, **id)
+            (was_restoring || **matched < metrics.purged)
+                && !is_silent(node, metrics, **id)
+                && !node.store.peers.is_exhausted(**id)
         });
         self.restoring = followers.map(|(id, _)| *id).collect();
         !self.restoring.is_empty()
@@ -125,6 +140,7 @@ impl Checkpoints {
 #[derive(Default)]
 struct Warned {
     impairment: Option<&'static str>,
+    is_majority_full: bool,
     is_network_slow: bool,
     can_upgrade: bool,
 }
@@ -133,6 +149,10 @@ impl Warned {
     fn update(&mut self, node: &Running, status: &Status, impairment: Option<&'static str>) {
         if std::mem::replace(&mut self.impairment, impairment) != impairment {
             impairment.into_iter().for_each(events::node_impaired);
+        }
+        let is_full = node.shared.space.is_majority_full();
+        if !std::mem::replace(&mut self.is_majority_full, is_full) && is_full {
+            events::sends_refused(space::MAJORITY_FULL);
         }
         let slow = health::slow_network(node);
         if !std::mem::replace(&mut self.is_network_slow, slow.is_some()) {
@@ -271,8 +291,9 @@ fn problem(node: &Running, status: &Status, is_current: bool) -> Option<String> 
                 None => with_cause("no leader is reachable"),
             };
         }
+        _ if node.shared.space.is_full() => space::FULL,
+        _ if node.shared.space.is_majority_full() => space::MAJORITY_FULL,
         _ if !is_current || node.store.is_receiving() => "this node is catching up",
-        _ if node.shared.is_full.load(Ordering::Relaxed) => health::FULL,
         _ => return None,
     };
     Some(problem.to_owned())

@@ -23,10 +23,11 @@ use crate::net::peers::Peers;
 use crate::replicate::peer::Network;
 use crate::serve::accept_all;
 use crate::shared::{Raft, Running, Shared};
+use crate::space::Gauge;
 use crate::store::{Store, open_wal};
 use crate::sync::lock;
 use crate::{
-    Cluster, DIRECTORY, Options, Record, Role, Status, WriteError, canary, health, monitor,
+    Cluster, DIRECTORY, Options, Record, Role, Status, WriteError, canary, health, monitor, moves,
     offsets, retention,
 };
 
@@ -211,6 +212,7 @@ impl Thread {
             if is_forced {
                 return store.secede(shared.options.addresses.clone()).await;
             }
+            let gauge = Gauge::default().measure(&shared.options.data, &shared.space).await?;
             let (id, network) = (
                 store.state().own.id,
                 Network { shared: Arc::clone(&shared), store: store.clone() },
@@ -230,9 +232,11 @@ impl Thread {
                 () = node.restart.notified() => Ok(()),
                 result = offsets::tend(&node) => result,
                 result = monitor::watch(&node) => result,
-                result = health::watch_disk(&node) => result,
+                result = gauge.watch(&node.shared.options.data, &node.shared.space) => result,
                 result = health::regain_trust(&node) => result,
                 () = health::collect_reports(&node) => Ok(()),
+                () = moves::search(&node) => Ok(()),
+                () = moves::record(&node) => Ok(()),
                 () = retention::run(&node) => Ok(()),
                 () = change_catalog(&node, &mut this.proposals) => Ok(()),
                 () = resign_when_asked(&node, &mut this.phase) => Ok(()),

@@ -20,7 +20,7 @@ use crate::net::peers::{Query, Response};
 use crate::net::{Call, IDLE_TIME, Levels, PATIENCE, Reply, Request};
 use crate::replicate::snapshot;
 use crate::shared::{Running, Shared};
-use crate::{admin, health};
+use crate::{admin, health, restore};
 
 /// Connections that have not authenticated yet, and those that have.
 const HANDSHAKES_MAX: usize = 16;
@@ -79,6 +79,11 @@ async fn answer(mut connection: Connection, shared: &Arc<Shared>) -> io::Result<
         (Request::Join { .. }, None) => Reply::Admin(Step::Blocked(problem())),
         (_, None) => Reply::Refused(problem()),
         (Request::Join { cluster }, Some(node)) => admin::join(&node, cluster).await,
+        (Request::Locate(addresses), Some(node)) => {
+            node.store.peers.locate(&addresses).await;
+            Reply::Accepted
+        }
+        (Request::Catalog { cluster }, Some(node)) => restore::export(&node, cluster).await,
         (Request::Raft { cluster, target, call }, Some(node)) => {
             let own = {
                 let state = node.store.state();
@@ -86,7 +91,7 @@ async fn answer(mut connection: Connection, shared: &Arc<Shared>) -> io::Result<
             };
             match own {
                 (_, id) if id != target => Reply::Refused(format!(
-                    "node {id} is at this address now; replace node {target}"
+                    "node {id} is at this address now; `add` node {target} at its new address, or `replace` it if its data is lost"
                 )),
                 (own, _) if own != Some(cluster) => {
                     Reply::Refused("the node is not in this cluster".to_owned())
@@ -141,11 +146,14 @@ async fn answer_raft(
 /// Ends after a rejection. The leader's window bounds what is in flight.
 async fn append_all(
     Connection { reader, mut writer }: Connection,
-    node: &Running,
+    node: &Arc<Running>,
 ) -> io::Result<()> {
     let (is_open, closed) = oneshot::channel::<()>();
-    let requests = stream::unfold((reader, is_open), |(mut reader, is_open)| async {
-        Some((read_append(&mut reader).await.ok()?, (reader, is_open)))
+    let state = (reader, is_open, Arc::clone(node));
+    let requests = stream::unfold(state, |(mut reader, is_open, node)| async {
+        let request = read_append(&mut reader).await.ok()?;
+        health::receive_entries(&node, &request.entries).await.ok()?;
+        Some((request, (reader, is_open, node)))
     });
     // While openraft waits for the disk, abandoned heartbeats must not keep their connections.
     let mut responses = pin!(node.raft.stream_append(requests).take_until(closed));
@@ -167,8 +175,11 @@ async fn answer_queries(
         let query = reader.receive(IDLE_TIME).await?;
         let respond = async {
             Ok(match query {
-                Query::Report(applied) => Response::Report(health::report(node, applied)),
+                Query::Report(applied) => health::report(node, applied),
                 Query::Committed(life, offset) => node.store.serve_committed(life, offset).await,
+                Query::AcceptedLoss(life, offset) => {
+                    node.store.serve_accepted_loss(life, offset).await
+                }
                 Query::Holdings => Response::Holdings(node.store.holdings().await?),
                 Query::Batch(index, batch) => node.store.serve_batch(index, &batch).await,
             })

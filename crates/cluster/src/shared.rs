@@ -15,6 +15,7 @@ use tokio::sync::{Notify, Semaphore, mpsc, oneshot, watch};
 use crate::entry::{Command, Consumer, LeaderId, Life, Outcome, Types};
 use crate::events::Events;
 use crate::group_commit::GroupCommit;
+use crate::space::Space;
 use crate::store::Store;
 use crate::sync::lock;
 use crate::timing::Timing;
@@ -45,8 +46,7 @@ pub(crate) struct Shared {
     pub(crate) offsets_due: Notify,
     /// The incarnations whose retention is due, and the signal that there are some.
     pub(crate) retention_due: (Mutex<HashSet<u64>>, Notify),
-    /// The disk is nearly full, so no batch is proposed.
-    pub(crate) is_full: AtomicBool,
+    pub(crate) space: Space,
     /// The next run makes this node a cluster of its own.
     pub(crate) is_forced: AtomicBool,
     /// Raised when writes in flight are no longer worth waiting for.
@@ -99,7 +99,7 @@ impl Shared {
             moved: Mutex::default(),
             offsets_due: Notify::new(),
             retention_due: Default::default(),
-            is_full: AtomicBool::new(false),
+            space: Space::default(),
             is_forced: AtomicBool::new(false),
             abandoned: watch::Sender::new(()),
             status: Mutex::new(Arc::new(status)),

@@ -58,6 +58,7 @@ pub(crate) const CRATES: &[(&str, &[&str])] = &[
         &[
             "net",
             "store",
+            "space",
             "shared",
             "replicate",
             "offsets",
@@ -66,6 +67,8 @@ pub(crate) const CRATES: &[(&str, &[&str])] = &[
             "health",
             "early_ack",
             "monitor",
+            "moves",
+            "restore",
             "admin",
             "serve",
             "handle",

@@ -172,6 +172,8 @@ struct Mixed {
     cluster: Cluster,
     link: PathBuf,
     releases: [&'static str; 3],
+    /// The old release has only level 1.
+    is_level_one: bool,
     audits: mpsc::Sender<mpsc::Sender<u64>>,
 }
 
@@ -221,7 +223,7 @@ impl Mixed {
     }
 
     fn assert_level_stays(&self) {
-        for node in 0..3 {
+        for node in (0..3).filter(|_| self.is_level_one) {
             println!("{}", self.raise_level(node).expect_err("an old node is a member"));
             let status = self.cluster.command(node, &["status"]).unwrap();
             assert!(status.contains("Level 1"), "{status}");
@@ -248,7 +250,8 @@ fn a_cluster_is_upgraded_one_node_at_a_time() {
     cluster.form(&OPTIONS).unwrap();
     let (endpoint, (audits, requests)) = (cluster.endpoint(0), mpsc::channel());
     let load = std::thread::spawn(|| Load::run(endpoint, requests));
-    let mut mixed = Mixed { cluster, link, releases: [OLD; 3], audits };
+    let is_level_one = !cluster.command(0, &["status"]).unwrap().contains("Level 2");
+    let mut mixed = Mixed { cluster, link, releases: [OLD; 3], is_level_one, audits };
     mixed.audit();
 
     mixed.restart_from_snapshot(1, NEW);
@@ -270,11 +273,15 @@ fn a_cluster_is_upgraded_one_node_at_a_time() {
     mixed.cluster.nodes[leader].kill();
     select(&mixed.link, OLD);
     mixed.cluster.nodes[leader].spawn(&OPTIONS);
-    let node = &mut mixed.cluster.nodes[leader];
-    let refusal = || node.output().contains("use a newer release").then_some(());
-    wait_for("the old release to refuse the directory", TIMEOUT, refusal).unwrap();
-    assert!(node.role().is_none() && !node.output().contains("damaged"));
-    node.kill();
+    if is_level_one {
+        let node = &mut mixed.cluster.nodes[leader];
+        let refusal = || node.output().contains("use a newer release").then_some(());
+        wait_for("the old release to refuse the directory", TIMEOUT, refusal).unwrap();
+        assert!(node.role().is_none() && !node.output().contains("damaged"));
+    } else {
+        mixed.audit();
+    }
+    mixed.cluster.nodes[leader].kill();
     select(&mixed.link, NEW);
     mixed.cluster.nodes[leader].spawn(&OPTIONS);
     mixed.audit();

@@ -19,3 +19,4 @@ mod process;
 #[expect(dead_code, reason = "shared with the default tier")]
 #[path = "../broker/running.rs"]
 mod running;
+mod unequal_disks;

@@ -52,6 +52,12 @@ pub(crate) enum Request {
         is_repeated: bool,
     },
     Levels,
+    /// Members that the node cannot reach may be at these peer addresses.
+    Locate(Vec<String>),
+    /// For the leader of this cluster: an export of its catalog with every committed change.
+    Catalog {
+        cluster: u128,
+    },
 }
 
 #[derive(Serialize, Deserialize)]
@@ -75,6 +81,7 @@ pub(crate) enum Reply {
     Joined { id: u64, client: String },
     Admin(Step),
     Levels(Levels),
+    Catalog(Vec<u8>),
 }
 
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]

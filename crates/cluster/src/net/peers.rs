@@ -8,13 +8,14 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use corelog::repair::SourceError;
+use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
 
 use super::auth::Credentials;
 use super::frame::Connection;
 use super::{Call, REDIAL_AFTER, Request, request, unexpected};
-use crate::entry::{Batch, LeaderId, Life, LogId};
+use crate::entry::{Addresses, Batch, LeaderId, Life, LogId};
 use crate::sync::lock;
 use crate::timing::Timing;
 
@@ -31,17 +32,20 @@ pub(crate) enum Query {
     /// The batch of the entry at this index, committed or not.
     Batch(u64, Batch),
     Holdings,
+    /// The accepted loss that covers this offset. Older releases close the connection.
+    AcceptedLoss(Life, u64),
 }
 
 #[derive(Serialize, Deserialize)]
 pub(crate) enum Response {
-    Report(Report),
+    Report(Report, #[serde(with = "crate::codec::trailing")] Option<Details>),
     Batches(Bytes),
     Deleted,
     Damaged,
     Behind,
     Failed(String),
     Holdings(Vec<Holding>),
+    AcceptedLoss(Option<Range<u64>>),
 }
 
 /// What a node has of one partition.
@@ -70,6 +74,17 @@ pub(crate) struct Report {
     pub(crate) ahead_bytes: u64,
 }
 
+/// The part of a report that release 95c94d12 lacks.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Details {
+    /// The disk space that it offers for new sends.
+    pub(crate) spare_bytes: u64,
+    /// It stores no committed batches, for lack of space.
+    pub(crate) is_exhausted: bool,
+    /// The address that it advertises to clients.
+    pub(crate) client: String,
+}
+
 /// It lasts for one run of the node.
 pub(crate) struct Peers {
     credentials: Credentials,
@@ -82,7 +97,12 @@ pub(crate) struct Peers {
 
 #[derive(Default)]
 struct Known {
-    address: String,
+    /// The peer address in the membership.
+    recorded: String,
+    /// Where it was found since that was recorded.
+    found: Option<String>,
+    /// With the cost of the sends that were complete before them.
+    details: Option<(Details, u64)>,
     idle: Vec<(Connection, Instant)>,
     report: Option<(Report, Instant)>,
     round_trips: [Duration; ROUND_TRIPS],
@@ -102,7 +122,10 @@ impl Peers {
         let mut nodes = lock(&self.nodes);
         nodes.retain(|id, _| members.contains_key(id));
         for (id, address) in members.iter().filter(|(id, _)| **id != own.1) {
-            nodes.entry(*id).or_default().address.clone_from(address);
+            let known = nodes.entry(*id).or_default();
+            if known.recorded != **address {
+                (known.recorded, known.found) = ((*address).clone(), None);
+            }
         }
     }
 
@@ -118,6 +141,46 @@ impl Peers {
     pub(crate) fn report(&self, id: u64) -> Option<Report> {
         let (report, at) = self.with(id, |known| known.report)??;
         (at.elapsed() < self.timing.silence()).then_some(report)
+    }
+
+    /// The address at which a node is dialled.
+    pub(crate) fn address(&self, id: u64) -> Option<String> {
+        self.with(id, |known| known.found.as_ref().unwrap_or(&known.recorded).clone())
+    }
+
+    /// The addresses of a reachable node. They are the `recorded` ones unless it is known to have others.
+    pub(crate) fn seen(&self, id: u64, recorded: &Addresses) -> Option<Addresses> {
+        self.report(id)?;
+        self.with(id, |known| Addresses {
+            peer: known.found.as_ref().unwrap_or(&recorded.peer).clone(),
+            client: known.details.as_ref().map_or(&recorded.client, |(it, _)| &it.client).clone(),
+        })
+    }
+
+    /// Seeks the unreachable nodes at `addresses`. True if one is found.
+    pub(crate) async fn locate(&self, addresses: &[String]) -> bool {
+        let probe = async |(id, address): (u64, &String)| {
+            self.address(id).filter(|dialled| dialled != address && self.report(id).is_none())?;
+            self.connect(id, address).await.ok()?;
+            self.with(id, |known| known.found = Some(address.clone()))
+        };
+        let mut probes = Vec::new();
+        for id in self.ids() {
+            probes.extend(addresses.iter().map(|address| probe((id, address))));
+        }
+        join_all(probes).await.contains(&Some(()))
+    }
+
+    /// The `completed` of a node's last [refresh](Peers::refresh), and its spare bytes. Older releases report none.
+    pub(crate) fn space(&self, id: u64) -> Option<(u64, u64)> {
+        self.with(id, |known| {
+            known.details.as_ref().map(|(it, completed)| (*completed, it.spare_bytes))
+        })?
+    }
+
+    pub(crate) fn is_exhausted(&self, id: u64) -> bool {
+        let reported = self.with(id, |known| Some(known.details.as_ref()?.0.is_exhausted));
+        self.report(id).and(reported.flatten()) == Some(true)
     }
 
     /// What a node's clock shows now, unless it has jumped since its last report.
@@ -149,12 +212,15 @@ impl Peers {
         Some(sent + theirs.unwrap_or(Timing::DEFAULT).min(self.timing).lease())
     }
 
-    /// Asks a node for its report. This node has applied the entries below `applied`.
-    pub(crate) async fn refresh(&self, id: u64, applied: u64) {
-        if let Ok((Response::Report(report), time)) = self.query(id, &Query::Report(applied)).await
+    /// Asks a node for its report. This node has applied the entries below `applied`, and `completed` is the
+    /// cost of its completed sends.
+    pub(crate) async fn refresh(&self, id: u64, applied: u64, completed: u64) {
+        if let Ok((Response::Report(report, details), time)) =
+            self.query(id, &Query::Report(applied)).await
         {
             self.with(id, |known| {
                 known.report = Some((report, Instant::now()));
+                known.details = details.zip(Some(completed));
                 known.round_trips.rotate_right(1);
                 known.round_trips[0] = time;
             });
@@ -197,23 +263,49 @@ impl Peers {
         Err(refusals.into_iter().min_by_key(rank).unwrap_or(SourceError::Behind))
     }
 
+    /// The loss at `offset` that any node has accepted. It is `None` only if all of them could tell.
+    pub(crate) async fn accepted_loss(
+        &self,
+        life: Life,
+        offset: u64,
+    ) -> Result<Option<Range<u64>>, SourceError> {
+        let (_turn, mut ids, mut result) = (self.reads.acquire().await, self.ids(), Ok(None));
+        ids.sort_by_cached_key(|id| self.report(*id).is_none());
+        for id in ids {
+            let why = match self.query(id, &Query::AcceptedLoss(life, offset)).await {
+                Ok((Response::AcceptedLoss(None), _)) => continue,
+                Ok((Response::AcceptedLoss(found), _)) => return Ok(found),
+                Ok(_) => "has not caught up".to_owned(),
+                Err(error) => format!("is down or runs an older release: {error}"),
+            };
+            result = Err(SourceError::Unavailable(format!("node {id} {why}")));
+        }
+        result
+    }
+
+    /// Opens a connection for queries. Only the node `id` of this cluster accepts it.
+    async fn connect(&self, id: u64, address: &str) -> io::Result<Connection> {
+        let (cluster, from) = *lock(&self.own);
+        let call = Request::Raft { cluster, target: id, call: Call::Queries };
+        Ok(request(&self.credentials, from, address, &call, 2 * self.timing.silence()).await?.1)
+    }
+
     /// Returns the response and its round-trip time.
     async fn query(&self, id: u64, query: &Query) -> io::Result<(Response, Duration)> {
         let timeout = 2 * self.timing.silence();
         loop {
-            let known = self.with(id, |known| {
+            let idle = self.with(id, |known| {
                 known.idle.retain(|(_, since)| since.elapsed() < REDIAL_AFTER);
-                (known.address.clone(), known.idle.pop())
+                known.idle.pop()
             });
-            let (address, idle) =
-                known.ok_or_else(|| io::Error::other("it is no longer a member"))?;
-            let (is_reused, (cluster, from)) = (idle.is_some(), *lock(&self.own));
+            let (address, idle) = self
+                .address(id)
+                .zip(idle)
+                .ok_or_else(|| io::Error::other("it is no longer a member"))?;
+            let is_reused = idle.is_some();
             let mut connection = match idle {
                 Some((connection, _)) => connection,
-                None => {
-                    let call = Request::Raft { cluster, target: id, call: Call::Queries };
-                    request(&self.credentials, from, &address, &call, timeout).await?.1
-                }
+                None => self.connect(id, &address).await?,
             };
             let sent = Instant::now();
             let exchange = async {

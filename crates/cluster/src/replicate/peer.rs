@@ -85,9 +85,7 @@ impl Target {
 
     /// openraft keeps its clients when a member's address changes.
     fn address(&self) -> String {
-        let status = self.shared.status();
-        let member = status.members.iter().find(|member| member.id == self.id);
-        member.map_or(&self.address, |member| &member.addresses.peer).clone()
+        self.store.peers.address(self.id).unwrap_or_else(|| self.address.clone())
     }
 
     fn failed(&self, error: &io::Error) -> RPCError<Types> {

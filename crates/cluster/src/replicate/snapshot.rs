@@ -138,6 +138,10 @@ pub(crate) async fn receive(
         for len in lens {
             batches.push(reader.batch(len).await?);
         }
+        if node.shared.space.is_exhausted() {
+            store.stage_deletions(&snapshot).await?;
+        }
+        node.shared.space.receive(chunk, || false).await?;
         let first = BatchHeader::parse(batches.first().ok_or_else(unexpected)?);
         infer_start(life, first.map_err(io::Error::other)?.base_offset);
         store.stage(life, batches).await?;

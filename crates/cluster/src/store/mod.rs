@@ -17,6 +17,7 @@
 //! | `recover` | makes the partitions match the entry log at a start |
 //! | `salvage` | proves quarantined batches, for this node and its peers |
 //! | `shortened` | keeps the evidence of damage across an interrupted start |
+//! | `history` | the members and the catalog's rows, before the engine opens |
 //! | `found` | makes the node a cluster of one |
 //! | `calls` | retries of engine calls |
 //!
@@ -38,6 +39,7 @@ mod calls;
 mod checkpoint;
 mod copies;
 mod found;
+mod history;
 mod identity;
 mod log;
 mod machine;
@@ -69,7 +71,10 @@ use tokio::sync::{mpsc, watch};
 pub(crate) use calls::retry;
 pub(crate) use checkpoint::{Checkpoint, NAMES as CHECKPOINT_FILES, Snapshot};
 pub(crate) use copies::{Fetched, whole_batches};
+pub(crate) use history::History;
+pub(crate) use shortened::mark_lost;
 pub(crate) use wal_files::open as open_wal;
+pub(crate) use writer::REFERENCE_BYTES;
 
 use self::state::{State, Track};
 use self::wal::Wal;

@@ -187,7 +187,9 @@ impl Store {
             }
             state.record.clone()
         };
-        self.set_record(version, bytes).await
+        self.set_record(version, bytes).await?;
+        events::state_repaired("the users");
+        Ok(())
     }
 
     /// An entry is applied only after it is flushed, so the catalog cannot be ahead after a crash.

@@ -3,7 +3,7 @@
 
 use std::fs::{self, File};
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use super::wal_files::remove;
 use crate::entry::Life;
@@ -12,16 +12,27 @@ const NAME: &str = "shortened";
 
 /// True if the partition's `end` is below `committed`, or was at an interrupted start. `dir` is the cluster's.
 pub(super) fn record(dir: &Path, life: Life, end: u64, committed: u64) -> io::Result<bool> {
-    let marks = dir.join(NAME);
-    let mark = marks.join(format!("{}-{committed}", life.incarnation()));
+    let exists = |committed| path(dir, life.incarnation(), committed).try_exists();
     if end >= committed {
-        return mark.try_exists();
+        return Ok(exists(committed)? || exists(0)?);
     }
-    fs::create_dir_all(&marks)?;
-    File::create(mark)?.sync_all()?;
-    File::open(marks)?.sync_all()?;
-    File::open(dir)?.sync_all()?;
-    Ok(true)
+    mark(dir, life.incarnation(), committed).map(|()| true)
+}
+
+/// Records that a partition has lost its directory, and with it the batches of any entry.
+pub(crate) fn mark_lost(dir: &Path, incarnation: u64) -> io::Result<()> {
+    mark(dir, incarnation, 0)
+}
+
+fn path(dir: &Path, incarnation: u64, committed: u64) -> PathBuf {
+    dir.join(NAME).join(format!("{incarnation}-{committed}"))
+}
+
+fn mark(dir: &Path, incarnation: u64, committed: u64) -> io::Result<()> {
+    fs::create_dir_all(dir.join(NAME))?;
+    File::create(path(dir, incarnation, committed))?.sync_all()?;
+    File::open(dir.join(NAME))?.sync_all()?;
+    File::open(dir)?.sync_all()
 }
 
 /// Durable, so that a later torn write is not taken for damage.

@@ -34,7 +34,10 @@ impl Store {
 
     /// Imports the catalog. Returns the offset at which each of the snapshot's lives is to continue.
     pub(crate) async fn begin_staging(&self, snapshot: &Checkpoint) -> io::Result<Vec<u64>> {
-        self.save_own(|own| own.staging_until = own.staging_until.max(snapshot.index())).await?;
+        if self.state().own.staging_until < snapshot.index() {
+            self.save_own(|own| own.staging_until = own.staging_until.max(snapshot.index()))
+                .await?;
+        }
         let mut disk = self.disk.lock().await;
         let (applied, export) = &snapshot.catalog;
         let import = || async {
@@ -68,6 +71,27 @@ impl Store {
     /// The sender has deleted the batches below `start`, which is not beyond the snapshot.
     pub(crate) fn stage_start(&self, life: Life, start: u64) {
         self.with_track(life, |track| track.start = track.start.max(start));
+    }
+
+    /// Frees space before the rest of `snapshot` arrives: deletes below its starts, and lets tiering evict.
+    pub(crate) async fn stage_deletions(&self, snapshot: &Checkpoint) -> io::Result<()> {
+        self.settle_staged().await?;
+        let (_disk, mut pending) = (self.disk.lock().await, Pending::default());
+        let delete = async {
+            for &(life, start) in snapshot.starts.iter().flatten() {
+                let (committed, held) =
+                    self.with_track(life, |it| (it.committed, it.stored.max(it.unconfirmed_end)));
+                // Hidden batches that reach beyond the start may belong to the log.
+                let start = if held > start { start.min(committed) } else { start };
+                if self.is_current(life) {
+                    self.stage_start(life, start);
+                    self.continue_at(life, start).await?;
+                    self.raise_starts(&[(life, start)], &mut pending).await?;
+                }
+            }
+            pending.finish(self).await
+        };
+        self.check(delete.await)
     }
 
     /// Stores consecutive committed batches. Offsets between the start and them become a hole.
@@ -133,7 +157,9 @@ impl Store {
         let staged: Vec<_> = self.state().tracks.iter().filter_map(ahead).collect();
         let lives: Vec<_> = staged.iter().map(|(life, _)| *life).collect();
         self.check(self.flush(&lives).await)?;
-        self.save_own(|own| own.staged.clone_from(&staged)).await?;
+        if self.state().own.staged != staged {
+            self.save_own(|own| own.staged.clone_from(&staged)).await?;
+        }
         let (_disk, mut pending) = (self.disk.lock().await, Pending::default());
         for (life, end) in staged.into_iter().filter(|(life, _)| self.is_current(*life)) {
             pending.submit(Some(life), || self.client.log(life.id()).set_visible(end)).await;

@@ -15,7 +15,7 @@ use crate::entry::{Batch, Types, batch_of, weight};
 
 /// A batch of at least this many bytes is written only to its partition. For a smaller one, a second
 /// copy costs less than a sync of its own.
-pub(super) const REFERENCE_BYTES: u32 = 64 << 10;
+pub(crate) const REFERENCE_BYTES: u32 = 64 << 10;
 /// Groups of appends whose writes are in flight. Those that wait meanwhile become one group.
 const GROUPS_IN_FLIGHT: usize = 8;
 

@@ -42,12 +42,15 @@ impl OfflineReplica {
         Ok(OfflineReplica { catalog: open_catalog(&dir)?, dir, found, _lock: lock })
     }
 
-    /// The catalog's [applied index](crate::streams::Catalog::applied). `None` also if the catalog is lost,
-    /// damaged or older than a partition's directory.
+    /// The catalog's [applied index](crate::streams::Catalog::applied); `None` also if it is lost or damaged.
     pub fn applied(&self) -> Option<u64> {
-        let model = self.catalog.as_ref()?.model();
-        let is_newer = |(_, contents): &(_, Contents)| matches!(*contents, Contents::Incarnation(it) if model.is_newer(it));
-        model.applied.filter(|_| !self.found.iter().any(is_newer))
+        self.catalog.as_ref()?.model().applied
+    }
+
+    /// True if a partition's directory is newer than the catalog, which suggests an old copy of the catalog.
+    pub fn has_newer_directory(&self) -> bool {
+        let Some(model) = self.catalog.as_ref().map(CatalogKeeper::model) else { return false };
+        self.found.iter().any(|it| matches!(it.1, Contents::Incarnation(it) if model.is_newer(it)))
     }
 
     /// Replaces the catalog atomically with an [export](crate::streams::Catalog::export) that has every change

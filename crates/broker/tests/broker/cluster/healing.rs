@@ -53,7 +53,7 @@ pub(super) fn segments(root: &Path) -> Vec<PathBuf> {
     logs
 }
 
-fn flip(root: &Path, number: u64) {
+pub(super) fn flip(root: &Path, number: u64) {
     let label = label(number);
     for path in segments(root) {
         let mut bytes = fs::read(&path).unwrap();
@@ -65,7 +65,7 @@ fn flip(root: &Path, number: u64) {
     panic!("{} lacks {label}", root.display());
 }
 
-fn formed(options: &[&'static str]) -> (Nodes, Client) {
+pub(super) fn formed(options: &[&'static str]) -> (Nodes, Client) {
     let mut nodes = Nodes::new();
     nodes.options = options.to_vec();
     nodes.form();

@@ -20,6 +20,8 @@ pub(super) struct Nodes {
     running: [Option<Program>; 5],
     /// For every node that starts from now on.
     pub(super) options: Vec<&'static str>,
+    /// The offset of each node's client and peer ports.
+    pub(super) ports: [usize; 5],
     /// A loopback address of its own, so that fixed ports collide with nothing.
     host: String,
     dir: TempDir,
@@ -33,7 +35,13 @@ impl Nodes {
         // As an editor on Windows saves it. Commands use the other file.
         fs::write(dir.path().join("secret"), "\u{feff}a secret of the tests\r\n").unwrap();
         fs::write(dir.path().join("plain"), "a secret of the tests").unwrap();
-        Nodes { running: Default::default(), options: Vec::new(), host, dir }
+        Nodes {
+            running: Default::default(),
+            options: Vec::new(),
+            ports: [0, 1, 2, 3, 4],
+            host,
+            dir,
+        }
     }
 
     /// Three voters. Node 0 leads, and has what it had before.
@@ -49,11 +57,11 @@ impl Nodes {
     }
 
     pub(super) fn address(&self, node: usize) -> SocketAddr {
-        format!("{}:{}", self.host, 18090 + node).parse().unwrap()
+        format!("{}:{}", self.host, 18090 + self.ports[node]).parse().unwrap()
     }
 
     pub(super) fn peer(&self, node: usize) -> String {
-        format!("{}:{}", self.host, 18100 + node)
+        format!("{}:{}", self.host, 18100 + self.ports[node])
     }
 
     pub(super) fn metrics(&self, node: usize) -> SocketAddr {

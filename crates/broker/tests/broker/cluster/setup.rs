@@ -8,7 +8,7 @@ use super::failover::{payloads, stored};
 use super::nodes::Nodes;
 use crate::client::{Client, name, named};
 use crate::messages::{ME, create, send, to};
-use crate::observe::{get, until};
+use crate::observe::get;
 use crate::running::Running;
 
 #[test]
@@ -115,17 +115,6 @@ fn a_wiped_node_is_another_node_and_a_survivor_can_begin_anew() {
     drop(silent);
     nodes.command(1, &["remove", &nodes.peer(1)]).unwrap();
     assert_eq!(payloads(&mut nodes.log_in(0)), ["kept", "last", "new"]);
-}
-
-#[test]
-fn a_member_moves_to_another_address() {
-    let mut nodes = Nodes::new();
-    nodes.form();
-    nodes.stop(2);
-    let moved = nodes.peer(3);
-    nodes.start_with(2, &["--cluster-listen", &moved, "--cluster-secret-file", "secret"]);
-    assert!(nodes.command(0, &["add", &moved]).unwrap().contains(&moved));
-    until("reached", || nodes.ready(2).0 == 200);
 }
 
 #[test]

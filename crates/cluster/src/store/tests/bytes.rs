@@ -17,7 +17,7 @@ use super::rig::log_id;
 use crate::action::Step;
 use crate::codec::Coded;
 use crate::entry::{Batch, Command, Consumer, End, Entry, Life, Meta, Types, Vote};
-use crate::net::peers::{Holding, Query, Report, Response};
+use crate::net::peers::{Details, Holding, Query, Report, Response};
 use crate::net::{Call, Levels, Reply, Request};
 use crate::replicate::snapshot::{Sent, Wanted};
 use crate::store::Checkpoint;
@@ -235,7 +235,7 @@ fn level_two(lines: &mut Lines) {
     lines.add(
         "response",
         [
-            Response::Report(report),
+            Response::Report(report, None),
             Response::Batches("b".into()),
             Response::Deleted,
             Response::Damaged,
@@ -243,6 +243,10 @@ fn level_two(lines: &mut Lines) {
             Response::Failed("why".to_owned()),
         ],
     );
+    let details = Details { spare_bytes: 6, is_exhausted: true, client: "c:2".to_owned() };
+    lines.add("details", [Response::Report(report, Some(details))]);
+    lines.add("locate", [Request::Locate(vec!["p:1".to_owned()])]);
+    lines.add("catalog", [(Request::Catalog { cluster: 3 }, Reply::Catalog(vec![8]))]);
 }
 
 #[test]

@@ -77,7 +77,23 @@ impl Disk {
         }
     }
 
-    /// Undoes [`Disk::fill`], durably.
+    /// Takes the free space beyond `bytes`.
+    pub fn leave(&self, bytes: u64) {
+        let taken = self.filler().metadata().map_or(0, |filler| filler.len());
+        let len = taken + self.space().0.saturating_sub(bytes);
+        run(Command::new("fallocate").arg(format!("--length={}", len.max(1))).arg(self.filler()))
+            .unwrap();
+    }
+
+    /// The free and the total bytes.
+    pub fn space(&self) -> (u64, u64) {
+        let printed =
+            run(Command::new("stat").args(["-f", "-c", "%a %b %S"]).arg(&self.point)).unwrap();
+        let numbers: Vec<u64> = printed.split(' ').map(|it| it.parse().unwrap()).collect();
+        (numbers[0] * numbers[2], numbers[1] * numbers[2])
+    }
+
+    /// Undoes [`Disk::fill`] and [`Disk::leave`], durably.
     pub fn free(&self) {
         if fs::remove_file(self.filler()).is_ok() {
             File::open(&self.point).unwrap().sync_all().unwrap();

@@ -13,7 +13,7 @@ use crate::network::Link;
 use crate::operator::Retention;
 use crate::random::Random;
 use crate::rig::{Condition, Rig, SNAPSHOT_RECEIVED, SNAPSHOT_STARTED};
-use crate::{damage, retention};
+use crate::{damage, deletion, retention};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fault {
@@ -41,6 +41,9 @@ pub enum Fault {
     MissLongerExpiry,
     MissDeletion,
     JoinWhileHeld,
+    UnequalDisks,
+    SwapAddresses,
+    RestartDuringGrace,
     RotLeader,
     RotEverywhere,
     DamageVoter,
@@ -77,6 +80,9 @@ pub const SCENARIOS: &[(Fault, usize)] = &[
     (Fault::MissLongerExpiry, 1),
     (Fault::MissDeletion, 1),
     (Fault::JoinWhileHeld, 1),
+    (Fault::UnequalDisks, 2),
+    (Fault::SwapAddresses, 3),
+    (Fault::RestartDuringGrace, 1),
     (Fault::RotLeader, 1),
     (Fault::RotEverywhere, 2),
     (Fault::DamageVoter, 1),
@@ -107,7 +113,10 @@ pub fn plan(count: usize, kinds: &[(Fault, usize)], random: &mut Random) -> Vec<
 
 impl Fault {
     pub fn needs_disks(self) -> bool {
-        matches!(self, Fault::PowerCutOne | Fault::PowerCutAll | Fault::FullDisk)
+        matches!(
+            self,
+            Fault::PowerCutOne | Fault::PowerCutAll | Fault::FullDisk | Fault::UnequalDisks
+        )
     }
 
     /// Whether it needs a leader, and so begins an episode.
@@ -117,7 +126,7 @@ impl Fault {
             self,
             KillOne | KillAll | Freeze | Restart | CutOneWay | LoseReplies | SlowLinks
         );
-        !overlaps && !self.needs_disks()
+        !overlaps && !matches!(self, PowerCutOne | PowerCutAll | FullDisk)
     }
 
     /// Makes the fault, and leaves it in effect for a while.
@@ -169,6 +178,9 @@ impl Fault {
             Fault::FullDisk => {
                 rig.note(&format!("  node {any}: disk full"));
                 rig.disks[any].fill();
+                // The node has freed its ballast by then.
+                sleep(Duration::from_millis(300));
+                rig.disks[any].fill();
                 sleep(random.millis(500..1500));
             }
             Fault::SlowLinks => {
@@ -204,6 +216,11 @@ impl Fault {
             Fault::MissLongerExpiry => retention::miss_longer_expiry(rig, follower)?,
             Fault::MissDeletion => retention::miss_deletion(rig, follower)?,
             Fault::JoinWhileHeld => retention::join_while_held(rig, follower)?,
+            Fault::UnequalDisks => deletion::unequal_disks(rig, leader, random)?,
+            Fault::SwapAddresses => {
+                rig.swap_addresses(any, random.pick(&rig.others(any)), random)?
+            }
+            Fault::RestartDuringGrace => deletion::restart_during_grace(rig, random)?,
             Fault::RotLeader => damage::rot(rig, &[leader], random)?,
             Fault::RotEverywhere => damage::rot(rig, &rig.all(), random)?,
             Fault::DamageVoter => damage::damage_voter(rig, follower, random)?,

@@ -8,6 +8,7 @@
 //! | `fault` | the kinds of fault and their order |
 //! | `damage`, `matrix`, `remedy` | damage to files, its cases, and the recovery from it |
 //! | `retention` | followers with a wrong view of retention |
+//! | `deletion` | unequal disks, and restarts during a grace period |
 //! | `backup` | backups of running nodes |
 //! | `clock` | a wall clock for each node |
 //! | `operator` | the client that faults use |
@@ -28,6 +29,7 @@ mod cache;
 mod churn;
 mod clock;
 mod damage;
+mod deletion;
 mod disk;
 mod fault;
 mod ledger;

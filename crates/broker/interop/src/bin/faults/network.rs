@@ -35,6 +35,8 @@ pub struct State {
     pub ids: [u64; NODES_MAX],
     /// By source and target.
     pub links: [[Link; NODES_MAX]; NODES_MAX],
+    /// The node behind each proxy, with the address that it listens on.
+    routes: Vec<(usize, String)>,
     is_ended: bool,
 }
 
@@ -50,18 +52,28 @@ impl Network {
     pub fn proxy(&mut self, target: usize, behind: String) -> String {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap().to_string();
+        let proxy = self.addresses.len();
         self.addresses.push(address.clone());
+        self.state().routes.push((target, behind));
         let state = self.state.clone();
         thread::spawn(move || {
             for stream in listener.incoming().flatten() {
                 if state.lock().unwrap().is_ended {
                     return;
                 }
-                let (state, behind) = (state.clone(), behind.clone());
+                let (target, behind) = state.lock().unwrap().routes[proxy].clone();
+                let state = state.clone();
                 thread::spawn(move || serve(&state, &stream, target, &behind));
             }
         });
         address
+    }
+
+    /// Makes the proxies of two nodes lead to each other's node.
+    pub fn swap(&self, nodes: [usize; 2]) {
+        let routes = &mut self.state().routes;
+        let [a, b] = nodes.map(|node| routes.iter().position(|it| it.0 == node).unwrap());
+        routes.swap(a, b);
     }
 
     pub fn state(&self) -> MutexGuard<'_, State> {

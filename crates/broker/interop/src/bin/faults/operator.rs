@@ -91,6 +91,15 @@ impl Operator {
         Ok(())
     }
 
+    /// Repeats a request until it succeeds.
+    pub fn request<T>(
+        &mut self,
+        what: &str,
+        request: impl AsyncFn(&IggyClient) -> Result<T, IggyError>,
+    ) -> Result<T, String> {
+        self.retry(what, async |session| session.request(&request).await)
+    }
+
     fn poll(&mut self, at: usize, from: u64, count: u32) -> Result<Option<u64>, String> {
         let what = format!("a poll of {:?} from {from}", PARTITIONS[at]);
         self.retry(&what, async |session| traffic::read(session, at, from, count).await)

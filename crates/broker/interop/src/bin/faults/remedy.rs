@@ -1,7 +1,5 @@
 //! Waits for a damaged node to repair itself, or follows the remedy that it names.
 
-use std::fs;
-use std::path::Path;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
@@ -20,10 +18,7 @@ enum Remedy {
     Replace,
     /// Runs the broker with this flag.
     Run(&'static str),
-    /// Creates this marker in the data directory.
-    Mark(&'static str),
     AcceptLoss,
-    RemoveUsers,
 }
 
 /// The phrases that name remedies, in order of preference.
@@ -33,11 +28,10 @@ const PHRASES: &[(&str, Remedy)] = &[
     ("replace the node", Remedy::Replace),
     ("in no cluster", Remedy::Replace),
     ("--rebuild-catalog", Remedy::Run("--rebuild-catalog")),
-    ("tier-claim", Remedy::Mark("tier-claim")),
+    ("--tier-claim", Remedy::Run("--tier-claim")),
     ("--take-over", Remedy::Run("--take-over")),
-    ("accept-loss", Remedy::AcceptLoss),
-    ("tier-confirm", Remedy::Mark("tier-confirm")),
-    ("move it away to start with only the root user", Remedy::RemoveUsers),
+    ("--losses", Remedy::AcceptLoss),
+    ("--tier-confirm", Remedy::Run("--tier-confirm")),
 ];
 
 /// Returns when `node` is ready and passes a scrub.
@@ -53,7 +47,7 @@ pub fn recover(rig: &mut Rig, node: usize, is_self_healing: bool) -> Result<(), 
             Some(&(_, remedy)) => {
                 rig.note(&format!("  node {node}: {remedy:?}, after {symptom:?}"));
                 rig.shared.count(&format!("remedies: {remedy:?}"), 1);
-                refusal = follow(rig, node, remedy, &advice)?;
+                refusal = follow(rig, node, remedy)?;
                 refusal.lines().for_each(|line| rig.note(&format!("  {line}")));
                 followed.push(remedy);
                 since = Instant::now();
@@ -82,29 +76,14 @@ fn examine(rig: &mut Rig, node: usize) -> Result<(), String> {
 }
 
 /// Restarts the node with the remedy applied. Returns the error of a command that refuses.
-fn follow(rig: &mut Rig, node: usize, remedy: Remedy, advice: &str) -> Result<String, String> {
+fn follow(rig: &mut Rig, node: usize, remedy: Remedy) -> Result<String, String> {
+    let mut command = rig.command(node);
+    let outcome = match remedy {
+        Remedy::Replace => return rig.replace(node, true).map(|()| String::new()),
+        Remedy::Run(flag) => rig.halt(&[node], Condition::Dead).map(|()| run(command.arg(flag)))?,
+        // A member must run, to try its peers' copies.
+        Remedy::AcceptLoss => run(command.args(["--losses", "--accept", "all", "--yes"])),
+    };
     rig.halt(&[node], Condition::Dead)?;
-    let (data, mut refusal) = (rig.cluster.nodes[node].data.clone(), String::new());
-    match remedy {
-        Remedy::Replace => return rig.replace(node, true).map(|()| refusal),
-        Remedy::Run(flag) => refusal.extend(run(rig.command(node).arg(flag)).err()),
-        Remedy::Mark(name) => fs::create_dir_all(data.join(name)).unwrap(),
-        Remedy::AcceptLoss => accept_loss(&data, advice),
-        Remedy::RemoveUsers => fs::remove_file(data.join("users")).unwrap(),
-    }
-    rig.revive(node, true).map(|()| refusal)
-}
-
-/// Creates the marker in every directory that is named together with it.
-fn accept_loss(data: &Path, advice: &str) {
-    for line in advice.lines().filter(|line| line.contains("accept-loss")) {
-        for rest in line.split(&format!("{}/", data.display())).skip(1) {
-            let path = rest.split([' ', ',', ';', ':', '`', '"', ')', '\\']).next().unwrap();
-            let dir = Path::new(path.trim_end_matches("/accept-loss"));
-            if dir.ends_with("journal") || dir.parent().is_some_and(|it| it.ends_with("partitions"))
-            {
-                fs::create_dir_all(data.join(dir).join("accept-loss")).unwrap();
-            }
-        }
-    }
+    rig.revive(node, true).map(|()| outcome.err().unwrap_or_default())
 }

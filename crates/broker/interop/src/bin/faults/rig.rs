@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::thread::sleep;
 use std::time::{Duration, Instant, SystemTime};
 
-use corelog_interop::{Cluster, Transport, wait_for};
+use corelog_interop::{Cluster, Node, Transport, wait_for};
 use tokio::runtime::Handle;
 
 use crate::args::Args;
@@ -362,6 +362,38 @@ impl Rig {
             return Err(format!("the wiped node {node} is a member under its old id"));
         }
         Ok(())
+    }
+
+    /// Restarts two nodes, or all, with the peer and client addresses of the two swapped. The cluster must
+    /// serve and record them without a command.
+    pub fn swap_addresses(
+        &mut self,
+        a: usize,
+        b: usize,
+        random: &mut Random,
+    ) -> Result<(), String> {
+        let (ids, stopped) =
+            (self.network.state().ids, if random.once_in(3) { vec![a, b] } else { self.all() });
+        self.halt(&stopped, random.pick(&[Condition::Dead, Condition::Stopping]))?;
+        self.note(&format!("  nodes {a} and {b}: addresses swapped"));
+        self.network.swap([a, b]);
+        let [one, other] = self.cluster.nodes.get_disjoint_mut([a, b]).unwrap();
+        std::mem::swap(&mut one.client, &mut other.client);
+        std::mem::swap(&mut one.advertised, &mut other.advertised);
+        for node in [one, other] {
+            let flag = node.args.iter().position(|it| it == "--cluster-advertise").unwrap();
+            node.args[flag + 1].clone_from(&node.advertised);
+        }
+        self.heal(random)?;
+        self.check_service()?;
+        wait_for("the swapped addresses in the status", Duration::from_secs(60), || {
+            let status = self.cluster.command(a, &["status"]).ok()?;
+            let is_listed = |(node, id): (&Node, u64)| {
+                let row = [id.to_string(), node.advertised.clone(), node.client.address()];
+                status.lines().any(|line| line.split_whitespace().take(3).eq(&row))
+            };
+            self.cluster.nodes.iter().zip(ids).all(is_listed).then_some(())
+        })
     }
 
     /// Tells the proxies the ids of the members, which must be all nodes, as voters.

@@ -1,0 +1,120 @@
+//! Clusters whose followers have smaller disks than their leader.
+
+use std::fs::File;
+use std::path::PathBuf;
+
+use corelog_testkit::small_disk::{self, Mounted};
+use rustix::fs::{FallocateFlags, fallocate};
+use tempfile::TempDir;
+
+use crate::client::{Client, join, name, named};
+use crate::messages::{STREAM, block, create, send, to, topic};
+use crate::nodes::Nodes;
+use crate::observe::until;
+
+const DISK_MIB: usize = 64;
+/// Batches that are stored in the entry log too, and batches that are not.
+const SMALL: usize = 60_000;
+const LARGE: usize = 500_000;
+
+type Disk = ((PathBuf, Mounted), TempDir);
+
+fn disk() -> Disk {
+    let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    (small_disk::ext4(dir.path(), DISK_MIB as u64), dir)
+}
+
+/// Node 0 leads, and the next ones have `disks`.
+fn formed(disks: &[Disk], checkpoint: &'static str) -> (Nodes, Client) {
+    let mut nodes = Nodes::new();
+    nodes.options = vec!["--cluster-checkpoint", checkpoint];
+    for (((disk, _), _), node) in disks.iter().zip(["1", "2"]) {
+        std::os::unix::fs::symlink(disk, nodes.path(node)).unwrap();
+    }
+    nodes.form();
+    let client = nodes.log_in(0);
+    (nodes, client)
+}
+
+#[test]
+fn sends_are_refused_while_a_majority_can_still_commit_a_deletion() {
+    let disks = [disk(), disk()];
+    let (nodes, mut client) = formed(&disks, "1s");
+    for (partitions, len) in [(1, LARGE), (16, SMALL)] {
+        create(&mut client, partitions, &[]);
+        let (payload, mut sent) = ("x".repeat(len), 0);
+        until("refused for lack of space", || {
+            let status = loop {
+                match send(&mut client, &to(sent % partitions), &[&payload]).status() {
+                    0 => sent += 1,
+                    status => break status,
+                }
+            };
+            assert_eq!(status, 58);
+            sent > 0 && nodes.ready(0).1.contains("no reachable majority has disk space")
+        });
+        client.ask(130, &named(STREAM)).done();
+        nodes.settle();
+    }
+}
+
+#[test]
+fn a_majority_whose_disks_another_program_has_filled_commits_a_deletion() {
+    let disks = [disk(), disk()];
+    let (nodes, mut client) = formed(&disks, "1s");
+    create(&mut client, 1, &[]);
+    for _ in 0..24 {
+        until("accepted", || send(&mut client, &to(0), &[&"x".repeat(LARGE)]).status() == 0);
+    }
+    nodes.settle();
+    for ((disk, _), _) in &disks {
+        let taken = File::create(disk.join("taken")).unwrap();
+        fallocate(taken, FallocateFlags::empty(), 0, 1 << 30).expect_err("it fills the disk");
+        until("the ballast freed", || {
+            rustix::fs::statvfs(disk).is_ok_and(|it| it.f_bavail * it.f_frsize > 1 << 20)
+        });
+    }
+    client.ask(130, &named(STREAM)).done();
+    nodes.settle();
+}
+
+#[test]
+fn a_full_follower_resumes_in_an_idle_cluster_after_a_deletion() {
+    let delete_segments = join([&topic(), &0_u32.to_le_bytes(), &1000_u32.to_le_bytes()]);
+    let run = |operation, body: &[u8], len: usize, copies: usize| {
+        let disks = [disk()];
+        let (nodes, mut client) = formed(&disks, "1h");
+        create(&mut client, 1, &block(&[("segment_size", "4MiB")]));
+        let payload = "x".repeat(len);
+        for _ in 0..(DISK_MIB << 20) / (len * copies) {
+            until("accepted", || send(&mut client, &to(0), &[&payload]).status() == 0);
+        }
+        until("full", || nodes.ready(1).1.contains("full"));
+        client.ask(operation, body).done();
+        nodes.settle();
+    };
+    std::thread::scope(|scope| {
+        scope.spawn(|| run(134, &topic(), SMALL, 2));
+        run(138, &delete_segments, LARGE, 1);
+    });
+}
+
+#[test]
+fn a_follower_that_a_full_disk_has_paused_resumes_in_an_idle_cluster() {
+    let disks = [disk()];
+    let (nodes, mut client) = formed(&disks, "1h");
+    let (path, mut number) = (disks[0].0.0.join("taken"), 0);
+    create(&mut client, 1, &[]);
+    until("paused", || {
+        let taken = File::options().create(true).append(true).open(&path).unwrap();
+        fallocate(taken, FallocateFlags::empty(), 0, 1 << 30).expect_err("it fills the disk");
+        number += 1;
+        client
+            .ask(132, &join([&named(STREAM), &4_u32.to_le_bytes(), &name(&format!("t{number}"))]))
+            .done();
+        send(&mut client, &to(0), &[&"x".repeat(SMALL)]).done();
+        nodes.log(1).contains("node_paused")
+    });
+    std::fs::remove_file(path).unwrap();
+    nodes.settle();
+}

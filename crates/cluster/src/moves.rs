@@ -1,0 +1,106 @@
+//! Finds members whose addresses have changed, and records the new ones.
+//!
+//! Every request names its target's id, so a wrong address is harmless. An unreachable member is sought
+//! only at the other members' addresses and where the operator says: a node elsewhere may be a copy.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use openraft::ChangeMembers;
+use openraft::async_runtime::WatchReceiver;
+
+use crate::net::{PATIENCE, Request, request};
+use crate::shared::Running;
+use crate::{Addresses, events};
+
+const SEARCH_EVERY: Duration = Duration::from_millis(400);
+const RECORD_EVERY: Duration = Duration::from_millis(100);
+
+pub(crate) type Members = BTreeMap<u64, Addresses>;
+
+/// Seeks the unreachable members at the recorded addresses where no other one responds. Never ends.
+pub(crate) async fn search(node: &Running) {
+    loop {
+        tokio::time::sleep(SEARCH_EVERY).await;
+        let (status, taken) = (node.shared.status(), reachable(node));
+        let recorded = status.members.iter().map(|member| member.addresses.peer.clone());
+        let vacant: Vec<_> = recorded.filter(|address| !taken.contains(address)).collect();
+        node.store.peers.locate(&vacant).await;
+    }
+}
+
+/// Seeks the unreachable members at the operator's `address`. If one is there, passes all working
+/// addresses on, because only another node may be current enough to win an election.
+pub(crate) async fn search_at(node: &Running, address: &String) {
+    if node.store.peers.locate(std::slice::from_ref(address)).await {
+        let mut addresses = reachable(node);
+        addresses.push(address.clone());
+        let (credentials, id) = (&node.shared.options.credentials, node.shared.status().id);
+        let hint = Request::Locate(addresses.clone());
+        join_all(addresses[1..].iter().map(|to| request(credentials, id, to, &hint, PATIENCE)))
+            .await;
+    }
+}
+
+/// This node's peer address, then those of the members that respond.
+fn reachable(node: &Running) -> Vec<String> {
+    let peers = &node.store.peers;
+    let others = peers.ids().into_iter().filter_map(|id| peers.report(id).and(peers.address(id)));
+    [node.shared.options.addresses.peer.clone()].into_iter().chain(others).collect()
+}
+
+/// On the leader, commits the addresses that the members have now. Never ends.
+pub(crate) async fn record(node: &Running) {
+    loop {
+        tokio::time::sleep(RECORD_EVERY).await;
+        let is_joint =
+            node.raft.metrics().borrow_watched().membership_config.get_joint_config().len() > 1;
+        if is_joint || !node.shared.serves() {
+            continue;
+        }
+        let recorded = recorded(node);
+        let current = current(node, &recorded);
+        if current != recorded
+            && node
+                .raft
+                .change_membership(ChangeMembers::SetNodes(current.clone()), false)
+                .await
+                .is_ok()
+        {
+            let moved = current.iter().filter(|(id, addresses)| recorded[id] != **addresses);
+            moved.for_each(|(id, addresses)| events::member_moved(*id, addresses));
+        }
+    }
+}
+
+pub(crate) fn recorded(node: &Running) -> Members {
+    let metrics = node.raft.metrics();
+    metrics.borrow_watched().membership_config.nodes().map(|(id, it)| (*id, it.clone())).collect()
+}
+
+fn current(node: &Running, recorded: &Members) -> Members {
+    let (id, mut own) = (node.shared.status().id, node.shared.options.addresses.clone());
+    let seen = recorded.iter().filter_map(|(id, it)| Some((*id, node.store.peers.seen(*id, it)?)));
+    let (seen, mut members) = (seen.collect::<Members>(), recorded.clone());
+    let Some(before) = recorded.get(&id) else { return members };
+    // Without evidence of a move, the recorded address may be another name of the advertised one.
+    let has = |members: &Members, peer: &str| members.values().any(|it| it.peer == peer);
+    if !has(recorded, &own.peer) && !has(&seen, &before.peer) {
+        own.peer.clone_from(&before.peer);
+    }
+    for (id, addresses) in [(id, own)].into_iter().chain(seen) {
+        assign(&mut members, id, addresses);
+    }
+    members
+}
+
+/// Sets the addresses of the member `id`. One that it displaces gets its former peer address, which
+/// thus stays among those that are searched.
+pub(crate) fn assign(members: &mut Members, id: u64, addresses: Addresses) {
+    if let Some(former) = members.remove(&id) {
+        let displaced = members.values_mut().filter(|it| it.peer == addresses.peer);
+        displaced.for_each(|it| it.peer.clone_from(&former.peer));
+    }
+    members.insert(id, addresses);
+}

@@ -1,0 +1,97 @@
+//! Restores the replicated files that the engine needs to open: the catalog and the partitions' directories.
+//!
+//! The leader's catalog may be ahead of this node's entries. The node is then suspect until it has caught up.
+
+use std::io;
+use std::time::{Duration, Instant};
+
+use corelog::replication::OfflineReplica;
+use futures_util::FutureExt;
+use futures_util::future::select_ok;
+use openraft::async_runtime::WatchReceiver;
+
+use crate::net::{PATIENCE, Reply, Request, request, unexpected};
+use crate::shared::Running;
+use crate::store::{History, mark_lost};
+use crate::{DIRECTORY, Options, events};
+
+/// A node waits this many election timeouts for a leader.
+const ELECTIONS: u32 = 20;
+const PAUSE: Duration = Duration::from_millis(200);
+
+/// Replaces a member's lost, damaged or outdated catalog with the leader's, and has its lost partitions
+/// created again, for repair from the peers. Call it before opening the engine. It blocks, and does nothing
+/// to a sound directory, to that of a sole member, or to one that cannot be read.
+///
+/// # Errors
+/// The catalog needs a leader and none has responded for 20 election timeouts, or a write has failed.
+pub fn restore(options: &Options) -> io::Result<()> {
+    // Opening the engine and the node reports the errors that end this early.
+    let replica = crate::is_member(&options.data).then(|| OfflineReplica::open(&options.data));
+    let Some(Ok(mut replica)) = replica else { return Ok(()) };
+    let dir = options.data.join(DIRECTORY);
+    let Some(mut history) = History::checkpointed(&dir) else { return Ok(()) };
+    let is_usable = replica.applied() >= history.catalog_applied;
+    let needs_catalog = !is_usable || replica.has_newer_directory();
+    if !needs_catalog && replica.lost_partitions().is_empty() {
+        return Ok(());
+    }
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    runtime.block_on(history.add_entries(&dir, options))?;
+    if history.members.keys().all(|id| *id == history.id) {
+        return Ok(());
+    }
+    if needs_catalog {
+        events::catalog_wanted();
+        let export = match runtime.block_on(fetch(options, &history)) {
+            // The directory may be a stray one, and an election may need this node.
+            Err(_) if is_usable => return Ok(()),
+            export => export?,
+        };
+        let rows: Vec<&[u8]> = history.rows.iter().map(|rows| &rows[..]).collect();
+        replica.replace_catalog(&export, &rows).map_err(io::Error::other)?;
+        events::state_repaired("the catalog");
+    }
+    for (id, incarnation) in replica.lost_partitions() {
+        mark_lost(&dir, incarnation)?;
+        if replica.recreate(id).is_ok() {
+            events::state_repaired(&format!("the directory of {id}"));
+        }
+    }
+    Ok(())
+}
+
+/// Asks at every member's address, this node's included, since they may have been swapped.
+async fn fetch(options: &Options, history: &History) -> io::Result<Vec<u8>> {
+    let (began, wanted) = (Instant::now(), Request::Catalog { cluster: history.cluster });
+    let ask =
+        async |address| match request(&options.credentials, history.id, address, &wanted, PATIENCE)
+            .await?
+        {
+            (Reply::Catalog(export), _) => Ok(export),
+            _ => Err(unexpected()),
+        };
+    while began.elapsed() < ELECTIONS * options.election_timeout {
+        let requests = history.members.values().map(|it| ask(&it.peer).boxed_local());
+        if let Ok((export, _)) = select_ok(requests).await {
+            return Ok(export);
+        }
+        tokio::time::sleep(PAUSE).await;
+    }
+    Err(io::Error::other(
+        "its catalog is lost, damaged or outdated, and no leader has sent a copy; start it again when a \
+         node of this release leads, or start it on an empty directory and replace it in the cluster",
+    ))
+}
+
+/// Responds to [`Request::Catalog`].
+pub(crate) async fn export(node: &Running, cluster: u128) -> Reply {
+    let leads = node.shared.serves() && node.store.state().own.cluster == Some(cluster);
+    // A follower may have applied an entry before the leader.
+    let committed = node.raft.metrics().borrow_watched().cluster_committed.map(|it| it.index);
+    let wait = node.raft.wait(Some(PATIENCE));
+    match leads && wait.applied_index_at_least(committed, "export").await.is_ok() {
+        true => Reply::Catalog(node.store.catalog.export()),
+        false => Reply::Refused("the node does not lead this cluster".to_owned()),
+    }
+}

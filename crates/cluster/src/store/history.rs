@@ -1,0 +1,58 @@
+//! Reads what the checkpoint and the entry log record about the members and the catalog, without the engine.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::Path;
+
+use bytes::Bytes;
+use openraft::EntryPayload;
+
+use super::identity::Identity;
+use super::wal::{Found, Record, Wal};
+use super::{Checkpoint, open_wal};
+use crate::entry::Command;
+use crate::{Addresses, Options};
+
+pub(crate) struct History {
+    pub(crate) id: u64,
+    pub(crate) cluster: u128,
+    pub(crate) members: BTreeMap<u64, Addresses>,
+    /// A sound catalog has applied at least this index.
+    pub(crate) catalog_applied: Option<u64>,
+    /// The checkpoint's catalog, and the changes in the entry log, committed or not.
+    pub(crate) rows: Vec<Bytes>,
+    checkpointed: Option<u64>,
+}
+
+impl History {
+    /// `None` unless the cluster's folder `dir` has a member's identity and checkpoint. Blocks.
+    pub(crate) fn checkpointed(dir: &Path) -> Option<History> {
+        let (identity, checkpoint) = (Identity::load(dir)?, Checkpoint::load(dir).ok()??);
+        let members = checkpoint.meta.last_membership.nodes();
+        Some(History {
+            id: identity.id,
+            cluster: identity.cluster?,
+            members: members.map(|(id, it)| (*id, it.clone())).collect(),
+            checkpointed: checkpoint.index(),
+            catalog_applied: checkpoint.catalog.0,
+            rows: vec![checkpoint.catalog.1],
+        })
+    }
+
+    pub(crate) async fn add_entries(&mut self, dir: &Path, options: &Options) -> io::Result<()> {
+        let wal = open_wal(dir, options)?;
+        let add = |found| {
+            let Found::Record(_, Record::Entry { entry, .. }) = found else { return };
+            match entry.payload {
+                EntryPayload::Normal(Command::Catalog(rows)) => self.rows.push(rows),
+                EntryPayload::Membership(members)
+                    if Some(entry.log_id.index) > self.checkpointed =>
+                {
+                    self.members = members.nodes().map(|(id, it)| (*id, it.clone())).collect();
+                }
+                _ => {}
+            }
+        };
+        Wal::replay(wal.client(), add).await.map(drop)
+    }
+}
