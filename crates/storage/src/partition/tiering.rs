@@ -59,6 +59,7 @@ struct JobState {
     failures: Cell<u32>,
     failed_us: Cell<u64>,
     is_diverged: Cell<bool>,
+    has_disk_error: Cell<bool>,
 }
 
 impl<P: Platform> Tiering<P> {
@@ -85,13 +86,18 @@ impl<P: Platform> Tiering<P> {
         self.tier.ownership.pressure.count_active(self.active_bytes.replace(bytes), bytes);
     }
 
-    /// True while the first read of the bucket's manifest is expected soon.
+    /// True while the first comparison with the bucket is expected to succeed. A slow or failing local disk only
+    /// delays it, and says nothing about what the bucket holds.
     pub(super) fn is_starting(&self) -> bool {
-        !self.remote.is_known()
+        let job = &self.jobs[Job::Remote as usize];
+        let is_expected = match job.failures.get() {
+            0 => job.is_queued.get() || !is_over(START_WITHIN, self.opened_us, self.tier.now_us()),
+            _ => job.has_disk_error.get(),
+        };
+        is_expected
+            && !self.remote.is_known()
             && !self.remote.is_closing.get()
             && !self.tier.ownership.is_fenced()
-            && self.jobs[Job::Remote as usize].failures.get() == 0
-            && !is_over(START_WITHIN, self.opened_us, self.tier.now_us())
     }
 }
 
@@ -139,6 +145,7 @@ impl<P: Platform, A: Answer> Member for Inner<P, A> {
             };
             let state = &tiering.jobs[job as usize];
             state.is_diverged.set(matches!(result, Err(TierError::Diverged { .. })));
+            state.has_disk_error.set(matches!(result, Err(TierError::Io(_))));
             match &result {
                 Ok(()) => state.failures.set(0),
                 Err(TierError::Closed) => {}

@@ -66,10 +66,18 @@ impl<P: Platform, A: Answer> Inner<P, A> {
             }
         };
         // After a timeout not all sources were tried, so the damage must not be skipped.
-        before(closing, before(deadline, rescue))
+        let rescued = before(closing, before(deadline, rescue))
             .await
             .ok_or(PollError::Closed)?
-            .ok_or(PollError::Fetching)
+            .ok_or(PollError::Fetching)?;
+        let is_sealed = offset < self.view.segments.borrow().active();
+        let may_be_published =
+            is_sealed && self.tiering.as_ref().is_some_and(|it| it.is_starting());
+        if rescued.is_none() && self.published(offset + 1).is_none() && may_be_published {
+            Err(PollError::Fetching)
+        } else {
+            Ok(rescued)
+        }
     }
 
     /// The bucket's copy, if it reaches the offset `end`.

@@ -1,6 +1,8 @@
 //! Eviction and its leftovers never cost a sound batch.
 
-use corelog_storage::{From, OnGap, Policy};
+use corelog_io::IoOp;
+use corelog_io::sim::{Fault, errno};
+use corelog_storage::{From, OnGap, Policy, PollError};
 
 use super::*;
 use crate::common::{as_stored, index_file, log_file, logs, poll};
@@ -122,6 +124,25 @@ fn without_an_index_the_bucket_serves_what_the_disk_served_after_a_damaged_heade
             world.sleep(10).await;
             assert_eq!((logs(&world.sim), served(&node).await), (vec![80], expected));
             assert_eq!(node.stats().damaged_objects, 1, "eviction does not forget the damage");
+        });
+    }
+}
+
+#[test]
+fn a_disk_that_delays_the_comparison_with_the_bucket_makes_no_poll_report_a_loss() {
+    for fault in [Fault::delay(Duration::from_secs(15)), Fault::fail(errno::EMFILE)] {
+        let world = World::keeping();
+        world.sim.run(async {
+            world.published().await;
+            world.sim.disk().put(log_file(0), &[]).unwrap();
+            world.sim.disk().delete(place().dir.join("tier-manifest")).unwrap();
+            let fault = world.sim.disk().inject(fault.of(IoOp::Open).on("10.log").for_ever());
+            let node = world.start().await;
+            let early = poll(&node.log, From::Offset(0), 1, 1).await;
+            assert!(matches!(early, Ok(_) | Err(PollError::Fetching)), "{:?}", early.err());
+            world.sim.disk().lift(fault);
+            world.sleep(60).await;
+            assert_eq!(served(&node).await, Vec::from_iter(0..30));
         });
     }
 }
