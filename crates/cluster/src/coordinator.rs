@@ -5,9 +5,10 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use corelog::repair::{RepairSource, SourceError};
+use corelog::repair::{AcceptedLoss, RepairSource, SourceError};
 use corelog::replication::Coordinator;
 
+use crate::entry::Life;
 use crate::net::peers::Query;
 use crate::shared::{Running, Shared};
 use crate::store::whole_batches;
@@ -47,25 +48,42 @@ impl Drop for Abort {
     }
 }
 
-impl RepairSource for PeerCopies {
-    fn read(&self, offset: u64) -> Pin<Box<dyn Future<Output = Result<Bytes, SourceError>>>> {
+impl PeerCopies {
+    /// Runs `work` on the node's runtime.
+    fn spawn<T: Send + 'static, F: Future<Output = Result<T, SourceError>> + Send + 'static>(
+        &self,
+        work: impl FnOnce(Arc<Running>, Life) -> F + Send + 'static,
+    ) -> Pin<Box<dyn Future<Output = Result<T, SourceError>>>> {
         let (node, incarnation) =
             (self.shared.upgrade().and_then(|it| it.running()), self.incarnation);
         Box::pin(async move {
             let paused = || SourceError::Unavailable("this node is not replicating".to_owned());
             let node = node.ok_or_else(paused)?;
-            let task =
-                node.runtime.clone().spawn(async move { read(&node, incarnation, offset).await });
+            let task = node.runtime.clone().spawn(async move {
+                let life =
+                    node.store.lives().into_iter().find(|life| life.incarnation() == incarnation);
+                work(node, life.ok_or(SourceError::Deleted)?).await
+            });
             let _abort = Abort(task.abort_handle());
             task.await.map_err(|_| paused())?
         })
     }
 }
 
-async fn read(node: &Running, incarnation: u64, offset: u64) -> Result<Bytes, SourceError> {
+impl RepairSource for PeerCopies {
+    fn read(&self, offset: u64) -> Pin<Box<dyn Future<Output = Result<Bytes, SourceError>>>> {
+        self.spawn(move |node, life| async move { read(&node, life, offset).await })
+    }
+
+    fn accepted_loss(&self, offset: u64) -> AcceptedLoss {
+        self.spawn(
+            move |node, life| async move { node.store.peers.accepted_loss(life, offset).await },
+        )
+    }
+}
+
+async fn read(node: &Running, life: Life, offset: u64) -> Result<Bytes, SourceError> {
     let (store, began) = (&node.store, Instant::now());
-    let life = store.lives().into_iter().find(|life| life.incarnation() == incarnation);
-    let life = life.ok_or(SourceError::Deleted)?;
     // Above this, the peers may have committed other batches than this node's entries name.
     let committed = store.with_track(life, |track| track.committed);
     if offset >= committed {

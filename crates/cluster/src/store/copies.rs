@@ -109,6 +109,18 @@ impl Store {
         })
     }
 
+    /// Responds to [`Query::AcceptedLoss`].
+    pub(crate) async fn serve_accepted_loss(&self, life: Life, offset: u64) -> Response {
+        let committed = self.state().tracks.get(&life).map_or(0, |track| track.committed);
+        let Some(log) = self.log(life).filter(|_| offset < committed) else {
+            return Response::Behind;
+        };
+        match log.accepted_losses().await {
+            Ok(all) => Response::AcceptedLoss(all.into_iter().find(|it| it.contains(&offset))),
+            Err(error) => Response::Failed(error.to_string()),
+        }
+    }
+
     /// Responds to [`Query::Batch`]. `Damaged` and `Deleted` mean that this node has the entry.
     pub(crate) async fn serve_batch(&self, index: u64, wanted: &Batch) -> Response {
         let held = self.state().slots.get(&index).and_then(|slot| {
