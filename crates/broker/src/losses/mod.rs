@@ -121,7 +121,13 @@ fn run(
             }
         }
     }
-    if refused > 0 { Err(failed(format!("losses not accepted: {refused}"))) } else { Ok(()) }
+    if refused > 0 {
+        Err(failed(format!(
+            "losses not accepted: {refused}. Run this again once the broker is running and ready"
+        )))
+    } else {
+        Ok(())
+    }
 }
 
 fn reason(reply: Reply) -> String {

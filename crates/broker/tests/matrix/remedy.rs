@@ -58,7 +58,10 @@ impl Remedy {
             Remedy::Claim => node.run("--tier-claim")?,
             Remedy::TakeOver => node.run("--take-over")?,
             Remedy::KeepLocal => node.run("--take-over --keep-local")?,
-            Remedy::AcceptLoss => node.run("--losses --accept all --yes")?,
+            // After a refusal it says to start the broker and to try again.
+            Remedy::AcceptLoss => node.run("--losses --accept all --yes").or_else(|output| {
+                if output.contains("Run this again once") { Ok(()) } else { Err(output) }
+            })?,
             Remedy::Confirm => node.run("--tier-confirm")?,
             Remedy::Restore => {
                 let new = Node { data: node.root.join("replacement"), ..node.clone() };

@@ -204,6 +204,8 @@ impl<'a> Trial<'a> {
         let uses = |remedy: &Remedy| self.followed.iter().filter(|it| *it == remedy).count();
         remedies.retain(|remedy| match remedy {
             Remedy::Remount => self.unmounted().is_some(),
+            // Once for a journal or a directory, and once for the messages that turn out to be lost with it.
+            Remedy::AcceptLoss => uses(remedy) <= self.case.faults.len(),
             Remedy::Restore => uses(remedy) == 0,
             _ => uses(remedy) < self.case.faults.len(),
         });

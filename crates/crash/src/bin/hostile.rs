@@ -33,7 +33,7 @@ struct Args {
     /// Use small journals; each start draws its shard count, its journal size or none, and lazy opening
     #[arg(long)]
     journal: bool,
-    /// Runtime: `glommio` or `ring` [default: the engine's default]
+    /// Runtime: `glommio`, `ring` or `epoll` [default: the engine's default]
     #[arg(long)]
     runtime: Option<Runtime>,
 }

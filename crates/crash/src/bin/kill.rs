@@ -40,7 +40,7 @@ struct Args {
     /// Producers of each of the three kinds
     #[arg(long, default_value_t = 1)]
     producers: u32,
-    /// Runtime: `glommio` or `ring` [default: the engine's default]
+    /// Runtime: `glommio`, `ring` or `epoll` [default: the engine's default]
     #[arg(long)]
     runtime: Option<Runtime>,
     /// Copy the data to `killed` before recovery

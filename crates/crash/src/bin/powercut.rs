@@ -24,7 +24,7 @@ use rustix::process::{Signal, set_parent_process_death_signal};
 struct Args {
     #[command(subcommand)]
     what: What,
-    /// Runtime: `glommio` or `ring` [default: the engine's default]
+    /// Runtime: `glommio`, `ring` or `epoll` [default: the engine's default]
     #[arg(long, global = true)]
     runtime: Option<Runtime>,
 }

@@ -40,7 +40,7 @@ struct Args {
     /// Rounds of random cases per ending, without --minutes
     #[arg(long, default_value_t = 50)]
     rounds: u64,
-    /// Runtime: `glommio` or `ring` [default: the engine's default]
+    /// Runtime: `glommio`, `ring` or `epoll` [default: the engine's default]
     #[arg(long, global = true)]
     runtime: Option<Runtime>,
     /// Seed for the random cases

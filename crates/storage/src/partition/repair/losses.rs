@@ -198,10 +198,8 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         found(tier.store.get_range(CATALOG_KEY, 0..1).await)?.ok_or(TierError::NoCatalog)?;
         let mut waited = Duration::ZERO;
         while !remote.confirms_loss(listed.map_or(at, |it| it.base), false) {
-            if waited >= MANIFEST_TIMEOUT || self.waits_end.get() {
-                return Err(TierError::unavailable(
-                    "its manifest has not been read; see tier_failed in the log",
-                ));
+            if waited >= MANIFEST_TIMEOUT || !self.is_tended() {
+                return Err(TierError::unavailable("the bucket's manifest has not been read"));
             }
             self.shared.platform().clock().sleep(PAUSE).await;
             waited += PAUSE;
