@@ -12,7 +12,8 @@ use corelog::streams::{AdoptedTopic, rebuild_catalog};
 use corelog::tier::{Adjustment, HandOverProgress, OnDivergence, RestoredLog};
 use corelog_broker::config::{self, ConfigError, Settings, UnknownVariable};
 use corelog_broker::{
-    Broker, Config, PASSWORD_VARIABLE, administer, back_up, back_up_self_contained, log_to_stderr,
+    Broker, Config, PASSWORD_VARIABLE, TierDecision, administer, back_up, back_up_self_contained,
+    log_to_stderr,
 };
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
@@ -272,10 +273,10 @@ fn scrub(config: &Config) -> Result<(), Box<dyn std::error::Error>> {
 }
 
 /// Asks the operator, if there is a terminal.
-fn confirm() -> bool {
+fn confirm(question: &str) -> bool {
     let mut answer = String::new();
     std::io::stdin().is_terminal()
-        && write!(std::io::stderr(), "Give up these messages? Type yes: ").is_ok()
+        && write!(std::io::stderr(), "{question} Type yes: ").is_ok()
         && std::io::stdin().read_line(&mut answer).is_ok()
         && answer.trim().eq_ignore_ascii_case("yes")
 }
@@ -303,9 +304,14 @@ fn run(
     settings.broker.raise_soft_limits = true;
     settings.broker.trim_heap = true;
     if let Some(options) = &settings.losses {
+        let confirm = || settings.yes || confirm("Give up these messages?");
         return Ok(corelog_broker::resolve_losses(&settings.broker, options, report, confirm)?);
     }
     if let Some(decision) = settings.tier_decision {
+        let effect = "--tier-discard deletes every topic and partition that only the bucket has, even while the broker runs.";
+        if decision == TierDecision::Discard && !settings.yes && !confirm(effect) {
+            return Err(format!("{effect} To confirm, type yes at a terminal, or add --yes").into());
+        }
         return Ok(decision.record(&settings.broker).map(report)?);
     }
     if let Some(on_divergence) = settings.take_over {

@@ -57,13 +57,13 @@ impl TierDecision {
         })?;
         Ok(match self {
             TierDecision::Claim => {
-                "Recorded. Restart the broker: it then writes its catalog to the bucket, and uploads what it has."
+                "Recorded. Restart the broker: it then takes a bucket that has no sound catalog. Another node's bucket needs --restore instead."
             }
             TierDecision::Confirm => {
                 "Recorded. This directory replaces the original, which must stay stopped. No restart is needed."
             }
             TierDecision::Discard => {
-                "Recorded. Restart the broker. It keeps its own catalog, and deletes what only the bucket has after --tier-delete-after."
+                "Recorded. A running broker acts at once, and deletes the objects after --tier-delete-after. Restart it to resume retention."
             }
         })
     }

@@ -66,7 +66,7 @@ pub use error::WriteError;
 pub use handle::Cluster;
 pub use net::auth::{Credentials, CredentialsError};
 pub use node::Node;
-pub use restore::restore;
+pub use restore::{expect_empty_partition, restore};
 pub use status::{Member, Role, Status};
 
 /// The folder of a data directory that holds the entry log and the checkpoint.

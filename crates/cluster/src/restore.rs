@@ -3,6 +3,7 @@
 //! The leader's catalog may be ahead of this node's entries. The node is then suspect until it has caught up.
 
 use std::io;
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use corelog::replication::OfflineReplica;
@@ -59,6 +60,14 @@ pub fn restore(options: &Options) -> io::Result<()> {
         }
     }
     Ok(())
+}
+
+/// Records that the operator has given up a partition's directory, so that its offsets become a hole.
+///
+/// # Errors
+/// The record cannot be written.
+pub fn expect_empty_partition(data: &Path, incarnation: u64) -> io::Result<()> {
+    mark_lost(&data.join(DIRECTORY), incarnation)
 }
 
 /// Asks at every member's address, this node's included, since they may have been swapped.

@@ -4,7 +4,7 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 
 use clap::parser::ValueSource;
-use clap::{Arg, ArgAction, ArgMatches, Command};
+use clap::{Arg, ArgAction, ArgGroup, ArgMatches, Command};
 use corelog::TopicConfig;
 use corelog::tier::OnDivergence;
 use corelog_cluster::Action;
@@ -94,11 +94,7 @@ impl Flags {
     pub(super) fn losses(&self) -> Option<LossOptions> {
         let ids = self.matches.get_many::<String>("accept").into_iter().flatten();
         let accept = ids.map(|id| id.trim().to_ascii_lowercase()).collect();
-        self.has("losses").then(|| LossOptions {
-            full: self.has("full"),
-            accept,
-            yes: self.has("yes"),
-        })
+        self.has("losses").then(|| LossOptions { full: self.has("full"), accept })
     }
 
     pub(super) fn tier_decision(&self) -> Option<TierDecision> {
@@ -189,6 +185,7 @@ fn command() -> Command {
         .args(commands())
         .next_help_heading("One-off commands for tiered storage")
         .args(tier_commands())
+        .group(ArgGroup::new("confirmed").args(["accept", "tier-discard"]))
 }
 
 /// A command, or a flag that modifies the command `of`.
@@ -220,7 +217,8 @@ fn commands() -> [Arg; 9] {
             "With --losses: verify every message, including the evicted ones, not only known damage"),
         flag("accept", "losses", "With --losses: give up these losses, or `all`, after a confirmation")
             .value_name("ID").num_args(1..).value_delimiter(',').action(ArgAction::Append),
-        switch("yes", "losses", "With --accept: confirm without a prompt").requires("accept"),
+        Arg::new("yes").long("yes").action(ArgAction::SetTrue).requires("confirmed")
+            .help("With --accept or --tier-discard: confirm without a prompt"),
         flag("rebuild-catalog", "rebuild-catalog",
             "Add every partition directory to the catalog. Use this for a lost or outdated catalog, or to import an \
              Iggy server's data. Adopted topics get this durability (persisted if omitted)")

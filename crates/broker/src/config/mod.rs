@@ -70,6 +70,8 @@ pub struct Settings {
     pub scrub: bool,
     /// List or accept losses instead of serving.
     pub losses: Option<crate::LossOptions>,
+    /// The operator has confirmed the command in advance.
+    pub yes: bool,
     /// Record this decision instead of serving.
     pub tier_decision: Option<crate::TierDecision>,
     /// Send this command to a running node instead of serving.

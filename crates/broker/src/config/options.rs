@@ -100,6 +100,7 @@ pub(super) fn defaults() -> Settings {
         hand_over: false,
         scrub: false,
         losses: None,
+        yes: false,
         tier_decision: None,
         cluster: None,
     }

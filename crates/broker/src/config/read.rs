@@ -23,7 +23,7 @@ pub fn read(
     (settings.read_only, settings.self_contained) =
         (flags.has("read-only"), flags.has("self-contained"));
     (settings.take_over, settings.hand_over) = (flags.take_over(), flags.has("hand-over"));
-    settings.scrub = flags.has("scrub");
+    (settings.scrub, settings.yes) = (flags.has("scrub"), flags.has("yes"));
     (settings.losses, settings.tier_decision) = (flags.losses(), flags.tier_decision());
     let expand = |name: &str, text: &OsStr| {
         let expanded = path::expand(text, variable("HOME"));

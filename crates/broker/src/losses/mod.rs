@@ -8,6 +8,9 @@ use self::service::{Reply, Request, Row};
 use crate::Config;
 use crate::backup::{offline, socket};
 
+/// The engine cuts no list that is shorter than this.
+const LISTED_MIN: usize = 1000;
+
 /// What `--losses` does.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
@@ -16,8 +19,6 @@ pub struct LossOptions {
     pub full: bool,
     /// The ids of the losses to accept, or `all`.
     pub accept: Vec<String>,
-    /// Do not ask for confirmation.
-    pub yes: bool,
 }
 
 /// The command failed, or a loss remains.
@@ -30,7 +31,7 @@ fn failed(why: impl ToString) -> LossError {
 }
 
 /// Runs the command on the broker of `config.data`, or on the stopped directory. It passes its output to `print`, and
-/// accepts nothing unless `options.yes` is set or `confirm` returns true.
+/// accepts nothing unless `confirm` returns true.
 ///
 /// # Errors
 /// A listing has found losses, or a chosen one was not accepted.
@@ -97,16 +98,18 @@ fn run(
     rows.iter().for_each(|row| print(&row.text));
     rows.dedup_by(|one, other| one.id == other.id);
     if options.accept.is_empty() {
-        return Err(failed(format!(
-            "unresolved losses: {}. Put back the files and restart, or give them up: add `--accept {}` or `--accept all`",
-            rows.len(),
-            rows[0].id
-        )));
+        let advice = match rows.iter().find(|row| !row.is_uncertain) {
+            Some(Row { id, .. }) => format!(
+                "Put back the files and restart, or give them up: add `--accept {id}` or `--accept all`"
+            ),
+            None => "Make every copy readable, then run this again".to_owned(),
+        };
+        return Err(failed(format!("unresolved losses: {}. {advice}", rows.len())));
     }
-    if !options.yes && !confirm() {
+    if !confirm() {
         return Err(failed("nothing was accepted; type yes at a terminal, or add --yes"));
     }
-    let mut refused = 0;
+    let (mut refused, may_be_cut) = (0, rows.len() >= LISTED_MIN);
     for Row { id, .. } in rows {
         match ask(Request::Accept(id.clone())) {
             Reply::Accepted { needs_restart } => {
@@ -125,6 +128,8 @@ fn run(
         Err(failed(format!(
             "losses not accepted: {refused}. Run this again once the broker is running and ready"
         )))
+    } else if may_be_cut {
+        Err(failed("the list was at its limit, so more losses may remain; run this again"))
     } else {
         Ok(())
     }

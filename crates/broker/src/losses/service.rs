@@ -4,6 +4,7 @@ use std::path::Path;
 
 use corelog::Client;
 use corelog::repair::{Effective, Loss, LossId, accept_loss, find_losses};
+use corelog_cluster::{expect_empty_partition, is_member};
 use serde::{Deserialize, Serialize};
 
 #[derive(Serialize, Deserialize)]
@@ -24,33 +25,38 @@ pub(crate) enum Reply {
 pub(crate) struct Row {
     pub(super) id: String,
     pub(super) text: String,
+    pub(super) is_uncertain: bool,
 }
 
-const REPLACE: &str = "a member cannot give up a directory; mount it, or use --cluster replace";
-
 pub(crate) fn execute(client: &Client, data: &Path, request: &Request) -> Reply {
-    let needs_replacement =
-        |id: &LossId| matches!(id, LossId::Directory(_)) && corelog_cluster::is_member(data);
     let run = || -> Result<Reply, Box<dyn std::error::Error>> {
         Ok(match request {
-            Request::List { reads_all } => {
-                let losses = find_losses(client, *reads_all)?;
-                Reply::Listed(
-                    losses.iter().map(|it| row(client, it, needs_replacement(&it.id))).collect(),
-                )
-            }
+            Request::List { reads_all } => Reply::Listed(
+                find_losses(client, *reads_all)?
+                    .iter()
+                    .map(|loss| row(client, loss, is_member(data)))
+                    .collect(),
+            ),
             Request::Accept(id) => {
-                let id = Some(id.parse()?).filter(|id| !needs_replacement(id)).ok_or(REPLACE)?;
-                Reply::Accepted {
-                    needs_restart: accept_loss(client, &id)? == Effective::AfterRestart,
+                let (id, mut needs_restart) = (id.parse()?, false);
+                if let LossId::Directory(id) = id
+                    && is_member(data)
+                {
+                    let topic = client.catalog().topic(id.stream, id.topic);
+                    let incarnation =
+                        topic.and_then(|it| it.partitions.get(id.partition as usize).copied());
+                    expect_empty_partition(data, incarnation.ok_or("it was deleted")?)?;
+                    needs_restart = true;
                 }
+                needs_restart |= accept_loss(client, &id)? == Effective::AfterRestart;
+                Reply::Accepted { needs_restart }
             }
         })
     };
     run().unwrap_or_else(|error| Reply::Failed(error.to_string()))
 }
 
-fn row(client: &Client, loss: &Loss, needs_replacement: bool) -> Row {
+fn row(client: &Client, loss: &Loss, is_member: bool) -> Row {
     let Loss { id, offsets, cause, tried, .. } = loss;
     let (catalog, is_open_ended) = (client.catalog(), offsets.end == u64::MAX);
     let place = loss.partition.and_then(|id| {
@@ -73,7 +79,9 @@ fn row(client: &Client, loss: &Loss, needs_replacement: bool) -> Row {
     let tried = if tried.is_empty() { "none".to_owned() } else { tried.join(", ") };
     let effect = match () {
         () if loss.is_uncertain => "refused until every copy can be read",
-        () if needs_replacement => REPLACE,
+        () if is_open_ended && is_member => {
+            "creates it again; messages that no peer holds are then listed as lost"
+        }
         () if loss.partition.is_none() => "moves the journals to quarantine",
         () if is_open_ended => "lets sends resume, which reuse these offsets",
         () => "lets consumers skip these offsets",
@@ -81,5 +89,5 @@ fn row(client: &Client, loss: &Loss, needs_replacement: bool) -> Row {
     let text = format!(
         "{id}  {place}\n  offsets:      {offsets}\n  cause:        {cause}\n  other copies: {tried}\n  accepting:    {effect}"
     );
-    Row { id: id.to_string(), text }
+    Row { id: id.to_string(), text, is_uncertain: loss.is_uncertain }
 }

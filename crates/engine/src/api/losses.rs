@@ -82,7 +82,8 @@ pub enum AcceptError {
     Reopen(#[from] ReopenError),
 }
 
-/// Lists the losses that were not accepted, up to about 10,000. It verifies the segments that are known to be damaged,
+/// Lists the losses that were not accepted, up to about 1,000 per partition and 10,000 in all.
+/// It verifies the segments that are known to be damaged,
 /// or with `reads_all` every segment including the evicted ones, and tries all other copies. Blocks.
 ///
 /// # Errors

@@ -112,9 +112,10 @@ pub enum BackupError {
     /// The bucket has no sound copy of evicted messages that a self-contained backup needs, and their
     /// loss was not accepted.
     #[error(
-        "cannot back up offsets {offsets:?} of {partition}: {object} is missing or damaged; check \
-         the tier's URL, put the object back, or run `corelog-broker --losses --full` to review and \
-         accept the loss"
+        "cannot back up offsets {} to {} of {partition}: {object} is missing or damaged; check \
+         the tier's URL, put the object back, or run `corelog-broker --losses --full` with the same \
+         --data and --tier to review and accept the loss",
+        offsets.start, offsets.end.saturating_sub(1)
     )]
     Object {
         /// The partition.

@@ -155,6 +155,11 @@ impl<P: Platform, A: Answer> Scrub<'_, P, A> {
             offsets.start = segment.end;
             let suspicion = || remote.suspects.borrow().get(&segment.base).copied();
             let object = inner.object(segment);
+            if inner.gaps.touches(&(segment.base..segment.end)) {
+                let audit = tier.audit(object, &async |len| self.pace(len).await).await?;
+                inner.withdraw_gaps(&audit).await?;
+                inner.judge_object(&segment, &audit);
+            }
             let has_log =
                 if segment.end > inner.local_start() || suspicion().is_some() || segment.bytes == 0
                 {

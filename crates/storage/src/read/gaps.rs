@@ -50,6 +50,12 @@ impl Gaps {
         }
     }
 
+    pub(crate) fn replace(&self, gap: &Range<u64>, parts: impl Iterator<Item = Range<u64>>) {
+        let mut gaps = self.repaired.borrow_mut();
+        gaps.retain(|other| other != gap);
+        gaps.extend(parts);
+    }
+
     /// Forgets the gaps within `offsets`, which are readable again, and returns them.
     pub(crate) fn fill(&self, offsets: &Range<u64>) -> Vec<Range<u64>> {
         let is_filled = |gap: &mut Range<u64>| offsets.start <= gap.start && gap.end <= offsets.end;

@@ -3,6 +3,8 @@
 use std::fs;
 
 use super::healing::{LARGE, consume, flip, formed, segments, send_all};
+use super::nodes::Nodes;
+use crate::messages::{block, create};
 use crate::observe::until;
 
 #[test]
@@ -35,4 +37,25 @@ fn a_loss_is_accepted_once_for_all_nodes_and_only_after_all_were_tried() {
         nodes.run(&["--data", &node.to_string(), "--losses"]).unwrap();
         until("no damage counted", || nodes.metric(node, "corelog_damaged_segments") == 0);
     }
+}
+
+#[test]
+fn a_sole_member_gives_up_a_directory_and_reuses_no_offset() {
+    let mut nodes = Nodes::new();
+    nodes.start(0);
+    nodes.command(0, &["init"]).unwrap();
+    let mut client = nodes.log_in(nodes.leader());
+    create(&mut client, 1, &block(&[]));
+    send_all(&mut client, 0..3, LARGE);
+    nodes.stop(0);
+    fs::remove_dir_all(nodes.path("0/streams")).unwrap();
+    nodes.start(0);
+    let accept = ["--data", "0", "--losses", "--accept", "all", "--yes"];
+    assert!(nodes.run(&accept).unwrap().contains("Accepted 0/0/0; restart"));
+    nodes.kill(0);
+    nodes.start(0);
+    let mut client = nodes.log_in(nodes.leader());
+    send_all(&mut client, 3..4, 10);
+    assert!(nodes.run(&accept).unwrap().contains("Accepted 0/0/0:0-2."));
+    assert_eq!(consume(&mut client, 0), (vec![3], 0));
 }

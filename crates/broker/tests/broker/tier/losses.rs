@@ -121,14 +121,10 @@ fn accepted_losses_of_evicted_objects_reach_backups_and_restores() {
     damage(&objects(&place, "log")[0], 1);
     fs::remove_file(&objects(&place, "log")[1]).unwrap();
     run(&place, "data", "--backup failed --self-contained", 1, "--losses");
+    fs::create_dir(place.path("foreign")).unwrap();
+    fs::copy(place.path("cold/catalog"), place.path("foreign/catalog")).unwrap();
     run(&place, "data", "--losses --tier off", 1, "name its bucket");
-    run(
-        &place,
-        "data",
-        "--losses --full --accept all --yes --tier ./unmounted",
-        1,
-        "restore access",
-    );
+    run(&place, "data", "--losses --full --accept all --yes --tier ./foreign", 1, "restore access");
 
     let catalog = fs::read(place.path("cold/catalog")).unwrap();
     run(&place, "data", "--losses --full", 1, "unresolved losses: 2");
@@ -180,8 +176,26 @@ fn a_command_claims_an_empty_bucket() {
     until("published", || broker.metric("catalog_current") == 1);
     drop(broker);
     fs::remove_dir_all(place.path("cold")).unwrap();
+    run(&place, "data", "--tier-discard", 1, "add --yes");
     run(&place, "typo", "--tier-claim", 1, "typo");
     run(&place, "data", "--tier-claim", 0, "Restart the broker");
     let broker = place.start("data", "");
     until("claimed", || broker.metric("catalog_current") == 1);
+}
+
+#[test]
+fn an_acceptance_ends_when_the_messages_are_back() {
+    let place = place();
+    let broker = place.filled(5);
+    let object = objects(&place, "log").remove(0);
+    let sound = fs::read(&object).unwrap();
+    fs::remove_file(&object).unwrap();
+    run(&place, "data", "--losses --full --accept all --yes", 0, "Accepted 0/0/0:0-3.");
+    until("recorded", || objects(&place, "gap").len() == 1);
+    fs::write(&object, sound).unwrap();
+    run(&place, "data", "--scrub", 0, "damaged: 0");
+    until("withdrawn", || objects(&place, "gap").is_empty());
+    drop(broker);
+    damage(&object, 1);
+    assert_eq!(consume(&mut place.start("data", "")), (vec![0], CANNOT_READ));
 }

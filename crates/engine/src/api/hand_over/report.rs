@@ -75,9 +75,10 @@ pub enum HandOverError {
     Close(#[from] CloseError),
     /// Neither the bucket nor the disk has a sound copy of some messages, and their loss was not accepted.
     #[error(
-        "cannot hand over offsets {offsets:?} of {partition}: {object} is missing or damaged, and the \
-         disk lacks them too; put the object back, or run `corelog-broker --losses --full` to review and \
-         accept the loss"
+        "cannot hand over offsets {} to {} of {partition}: {object} is missing or damaged, and the \
+         disk lacks them too; put the object back, or run `corelog-broker --losses --full` with the same \
+         --data and --tier to review and accept the loss",
+        offsets.start, offsets.end.saturating_sub(1)
     )]
     Lost {
         /// The partition.

@@ -41,6 +41,14 @@ impl<P: Platform, A: Answer> Round<'_, P, A> {
                     .await?;
             }
         }
+        let is_inherited =
+            self.state.stored.as_ref().is_none_or(|stored| stored.inherited.is_some());
+        for (key, gap) in listing.gaps().filter(|(_, gap)| gap.end > known.start && !is_inherited) {
+            // The first comparison adopted all of them, so this one was withdrawn.
+            if !inner.gaps.covers(&gap) {
+                tier.store.delete(key).await?;
+            }
+        }
         let passed = listing.gaps().filter(|(_, gap)| gap.end <= known.start);
         let mut garbage: Vec<String> = passed.map(|(key, _)| key.to_owned()).collect();
         self.state.has_strays = false;
@@ -56,7 +64,7 @@ impl<P: Platform, A: Answer> Round<'_, P, A> {
             garbage.extend(is_garbage.then(|| key.to_owned()));
         }
         let stored = self.state.stored.as_ref();
-        if stored.is_none_or(|stored| stored.inherited.is_some()) {
+        if is_inherited {
             garbage.clear();
         }
         if !garbage.is_empty() && !stored.is_some_and(|s| s.is_ours && s.start >= known.start) {

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use corelog_format::gap_file_name;
 use corelog_format::tier::RemoteSegment;
-use corelog_io::{Clock, Platform};
+use corelog_io::{Clock, IoError, Platform};
 
 use super::source::Source;
 use crate::batch::Answer;
@@ -28,7 +28,30 @@ impl<P: Platform, A: Answer> Inner<P, A> {
             self.dir.record(&gap_file_name(&offsets)).await.map_err(LogError::NotRecorded)?;
             self.shared.tell(&Notice::LossAccepted { start: offsets.start, end: offsets.end });
             self.gaps.record(offsets);
-            self.tiering.iter().for_each(|tiering| tiering.is_check_wanted.set(true));
+        }
+        Ok(())
+    }
+
+    /// Withdraws the acceptance of the offsets that `audit` found sound, so that it cannot hide new damage there.
+    pub(in crate::partition) async fn withdraw_gaps(&self, audit: &Audit) -> Result<(), IoError> {
+        for sound in audit.runs.iter().map(|run| &run.offsets).filter(|it| self.gaps.touches(it)) {
+            let Some(_marker) = self.marks.take().await else { break };
+            for gap in self
+                .gaps
+                .repaired()
+                .iter()
+                .filter(|it| it.start < sound.end && sound.start < it.end)
+            {
+                let rest = [gap.start..sound.start, sound.end..gap.end]
+                    .into_iter()
+                    .filter(|it| !it.is_empty());
+                for part in rest.clone() {
+                    self.dir.record(&gap_file_name(&part)).await?;
+                }
+                self.dir.remove(&gap_file_name(gap)).await?;
+                self.gaps.replace(gap, rest);
+            }
+            self.dir.sync().await?;
         }
         Ok(())
     }

@@ -6,7 +6,7 @@ use std::ops::Range;
 use std::rc::Rc;
 use std::time::Duration;
 
-use corelog_format::tier::{CATALOG_KEY, RemoteSegment};
+use corelog_format::tier::{RemoteSegment, manifest_key};
 use corelog_io::store::found;
 use corelog_io::{Clock, Platform};
 
@@ -14,6 +14,7 @@ use super::source::Gap;
 use crate::batch::Answer;
 use crate::error::{AppendError, LogError};
 use crate::notice::Notice;
+use crate::partition::tiering::Tiering;
 use crate::partition::{Inner, Partition, checkpoint};
 use crate::read::Reader;
 use crate::repair_source::SourceError;
@@ -101,6 +102,15 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     }
 }
 
+fn unverified(offsets: Range<u64>, error: &TierError) -> LostRange {
+    LostRange {
+        offsets,
+        cause: format!("not verified: {error}"),
+        tried: Vec::new(),
+        is_uncertain: true,
+    }
+}
+
 fn overlap(one: &Range<u64>, other: &Range<u64>) -> Range<u64> {
     one.start.max(other.start)..one.end.min(other.end)
 }
@@ -109,6 +119,19 @@ impl<P: Platform, A: Answer> Inner<P, A> {
     /// Searches the segments that hold `within`: all of them, or only the suspected ones.
     async fn find_losses(self: &Rc<Self>, mut within: Range<u64>, all: bool) -> Vec<LostRange> {
         let mut losses = Vec::new();
+        let published_end = self
+            .view
+            .remote
+            .as_ref()
+            .map_or(0, |it| it.known.borrow().end())
+            .max(self.local_start());
+        if within.start < published_end
+            && (self.tiering.is_some() || within.start < self.local_start())
+            && let Err(error) = self.check_bucket().await
+        {
+            losses.push(unverified(within.start..published_end, &error));
+            within.start = published_end;
+        }
         while !within.is_empty() && losses.len() < LOSSES_MAX {
             let at = within.start.max(self.appender.borrow().start());
             let (offsets, result) = match self.segment_of(at) {
@@ -125,12 +148,25 @@ impl<P: Platform, A: Answer> Inner<P, A> {
                 }
             };
             within.start = if offsets.end > at { offsets.end } else { within.end };
-            losses.extend(result.unwrap_or_else(|error| {
-                let cause = format!("not verified: {error}");
-                vec![LostRange { offsets, cause, tried: Vec::new(), is_uncertain: true }]
-            }));
+            losses.extend(result.unwrap_or_else(|error| vec![unverified(offsets, &error)]));
         }
         losses
+    }
+
+    /// An unmounted or foreign bucket must not pass for one that has lost its objects.
+    async fn check_bucket(&self) -> Result<(), TierError> {
+        let Tiering { tier, remote, .. } = self.bucket()?;
+        let manifest =
+            found(tier.store.get_range(&manifest_key(self.place.incarnation), 0..1).await)?;
+        // The buckets of all replicas have a manifest of that name.
+        let is_ours = manifest.is_some() && (remote.is_known() || !self.shared.has_replicas());
+        let why =
+            "the bucket has no manifest of this partition; check --tier, and see the broker's log";
+        is_ours.then_some(()).ok_or_else(|| TierError::unavailable(why))
+    }
+
+    fn bucket(&self) -> Result<&Tiering<P>, TierError> {
+        self.tiering.as_deref().ok_or_else(|| TierError::unavailable("no bucket is configured"))
     }
 
     async fn local_losses(
@@ -142,7 +178,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         let ends_early = bytes == u64::MAX && self.view.segments.borrow().facts(segment).is_none();
         let is_reported =
             self.repairs.get().is_some_and(|it| it.reported.borrow().contains_key(&segment));
-        if !(all || ends_early || is_reported) {
+        if !(all || ends_early || is_reported || self.gaps.touches(&offsets)) {
             return Ok(Vec::new());
         }
         let audit =
@@ -162,6 +198,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
             };
             self.try_copies(lost, cause, true, &mut losses).await;
         }
+        self.withdraw_gaps(&audit).await?;
         match self.is_accepted(&audit, offsets) {
             true => self.forget_damage(segment),
             false => self.report_damage(segment),
@@ -182,20 +219,17 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         at: u64,
         all: bool,
     ) -> Result<Vec<LostRange>, TierError> {
-        let tiering = self
-            .tiering
-            .as_deref()
-            .ok_or_else(|| TierError::unavailable("no bucket is configured"))?;
-        let (tier, remote, listed) = (&tiering.tier, &tiering.remote, self.evicted_at(at).1);
+        let tiering = self.bucket()?;
+        let (remote, listed) = (&tiering.remote, self.evicted_at(at).1);
         if !all
             && listed.is_some_and(|it| {
-                !it.is_damaged && !remote.suspects.borrow().contains_key(&it.base)
+                !it.is_damaged
+                    && !self.gaps.touches(&(it.base..it.end))
+                    && !remote.suspects.borrow().contains_key(&it.base)
             })
         {
             return Ok(Vec::new());
         }
-        // An unmounted bucket must not pass for one that has lost its objects.
-        found(tier.store.get_range(CATALOG_KEY, 0..1).await)?.ok_or(TierError::NoCatalog)?;
         let mut waited = Duration::ZERO;
         while !remote.confirms_loss(listed.map_or(at, |it| it.base), false) {
             if waited >= MANIFEST_TIMEOUT || !self.is_tended() {
@@ -221,6 +255,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
             )
             .await;
         }
+        self.withdraw_gaps(&audit).await?;
         if !self.judge_object(&segment, &audit)
             && !losses.is_empty()
             && remote.suspects.borrow_mut().insert(segment.base, Suspicion::Lost)

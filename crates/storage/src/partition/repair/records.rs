@@ -67,6 +67,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         let find_damage = async || {
             let (offsets, bytes) = self.extent_of(segment);
             let audit = self.audit(IoClass::Scrub, (offsets.clone(), bytes), pace).await?;
+            self.withdraw_gaps(&audit).await?;
             let lost = audit.lost(offsets).find(|lost| !self.gaps.covers(lost));
             Ok::<_, IoError>(lost.filter(|lost| self.segment_of(lost.start) == Some(segment)))
         };
