@@ -279,7 +279,9 @@ fn a_cluster_is_upgraded_one_node_at_a_time() {
         wait_for("the old release to refuse the directory", TIMEOUT, refusal).unwrap();
         assert!(node.role().is_none() && !node.output().contains("damaged"));
     } else {
+        mixed.releases[leader] = OLD;
         mixed.audit();
+        mixed.releases[leader] = NEW;
     }
     mixed.cluster.nodes[leader].kill();
     select(&mixed.link, NEW);

@@ -7,7 +7,7 @@ use corelog_testkit::small_disk::{self, Mounted};
 use rustix::fs::{FallocateFlags, fallocate};
 use tempfile::TempDir;
 
-use crate::client::{Client, join, name, named};
+use crate::client::{Client, join, named};
 use crate::messages::{STREAM, block, create, send, to, topic};
 use crate::nodes::Nodes;
 use crate::observe::until;
@@ -100,21 +100,24 @@ fn a_full_follower_resumes_in_an_idle_cluster_after_a_deletion() {
 }
 
 #[test]
-fn a_follower_that_a_full_disk_has_paused_resumes_in_an_idle_cluster() {
-    let disks = [disk()];
-    let (nodes, mut client) = formed(&disks, "1h");
-    let (path, mut number) = (disks[0].0.0.join("taken"), 0);
-    create(&mut client, 1, &[]);
-    until("paused", || {
-        let taken = File::options().create(true).append(true).open(&path).unwrap();
-        fallocate(taken, FallocateFlags::empty(), 0, 1 << 30).expect_err("it fills the disk");
-        number += 1;
-        client
-            .ask(132, &join([&named(STREAM), &4_u32.to_le_bytes(), &name(&format!("t{number}"))]))
-            .done();
-        send(&mut client, &to(0), &[&"x".repeat(SMALL)]).done();
-        nodes.log(1).contains("node_paused")
-    });
-    std::fs::remove_file(path).unwrap();
-    nodes.settle();
+fn a_tiered_node_evicts_before_it_refuses_sends() {
+    let ((disk, _mounted), _dir) = &disk();
+    let mut nodes = Nodes::new();
+    nodes.options = vec!["--tier", nodes.path("bucket").display().to_string().leak()];
+    std::os::unix::fs::symlink(disk, nodes.path("0")).unwrap();
+    nodes.start(0);
+    nodes.command(0, &["init"]).unwrap();
+    let (mut client, payload) = (nodes.log_in(0), "x".repeat(LARGE));
+    create(&mut client, 1, &block(&[("segment_size", "1MiB")]));
+    for _ in 0..20 {
+        until("accepted", || send(&mut client, &to(0), &[&payload]).status() == 0);
+    }
+    // Leaves a little less than the reserve of an eighth.
+    let space = rustix::fs::statvfs(disk).unwrap();
+    let bytes = (space.f_bavail - space.f_blocks * 2 / 17) * space.f_frsize;
+    fallocate(File::create(disk.join("taken")).unwrap(), FallocateFlags::empty(), 0, bytes)
+        .unwrap();
+    let first = disk.join("streams/0/topics/0/partitions/0/00000000000000000000.log");
+    until("evicted", || !first.exists());
+    until("accepted", || send(&mut client, &to(0), &[&payload]).status() == 0);
 }

@@ -9,7 +9,8 @@ use std::time::Duration;
 
 use super::is_over;
 
-/// Space is low below both this and a tenth of the disk. Below either, active segments must not exceed it.
+/// Space is low below both this and a sixth of the disk, before a cluster refuses sends at an eighth. Below
+/// this or a tenth, active segments must not exceed it.
 const LOW_BYTES: u64 = 1 << 30;
 const EVICT_FOR: Duration = Duration::from_secs(10);
 /// Every partition is checked within this time.
@@ -38,7 +39,7 @@ impl Pressure {
     pub(crate) fn report(&self, free_bytes: u64, disk_bytes: u64, now_us: u64) {
         if free_bytes < LOW_BYTES.max(disk_bytes / 10).min(self.active_bytes.load(Relaxed)) {
             self.seal_and_evict(now_us);
-        } else if free_bytes < LOW_BYTES.min(disk_bytes / 10) {
+        } else if free_bytes < LOW_BYTES.min(disk_bytes / 6) {
             self.evict(now_us);
         }
     }

@@ -247,6 +247,7 @@ fn level_two(lines: &mut Lines) {
     lines.add("details", [Response::Report(report, Some(details))]);
     lines.add("locate", [Request::Locate(vec!["p:1".to_owned()])]);
     lines.add("catalog", [(Request::Catalog { cluster: 3 }, Reply::Catalog(vec![8]))]);
+    lines.add("loss", [(Query::AcceptedLoss(life(), 5), Response::AcceptedLoss(Some(5..9)))]);
 }
 
 #[test]

@@ -12,6 +12,7 @@ use crate::random::Random;
 use crate::rig::{Condition, Rig};
 
 const MIB: u64 = 1 << 20;
+const BATCH_BYTES: u64 = MIB / 4;
 const TOPIC: &str = "bulk";
 /// Longer than a node runs between its restarts.
 const GRACE: Duration = Duration::from_secs(8);
@@ -19,7 +20,7 @@ const DELETION_MAX: Duration = Duration::from_secs(90);
 
 /// The disks of a majority fill up, but not the leader's. It must refuse sends and still delete.
 pub fn unequal_disks(rig: &mut Rig, leader: usize, random: &mut Random) -> Result<(), String> {
-    let (stream, mut small) = (Scratch::create(rig, 24, random)?, rig.others(leader));
+    let (stream, mut small) = (Scratch::create(rig, 8, random)?, rig.others(leader));
     random.shuffle(&mut small);
     small.truncate(rig.all().len() / 2 + 1);
     let reserve = rig.disks[leader].space().1 / 8;
@@ -52,7 +53,7 @@ pub fn unequal_disks(rig: &mut Rig, leader: usize, random: &mut Random) -> Resul
 /// A tiered node restarts more often than its grace period lasts. It must delete an object, but not early.
 pub fn restart_during_grace(rig: &mut Rig, random: &mut Random) -> Result<(), String> {
     let tiered: Vec<_> = rig.all().into_iter().filter(|&it| rig.buckets[it].is_some()).collect();
-    let (node, stream) = (random.pick(&tiered), Scratch::create(rig, 3, random)?);
+    let (node, stream) = (random.pick(&tiered), Scratch::create(rig, 1, random)?);
     let restart = |rig: &mut Rig, random: &mut Random| {
         rig.halt(&[node], random.pick(&[Condition::Dead, Condition::Stopping]))?;
         rig.revive(node, true)?;
@@ -101,12 +102,12 @@ struct Scratch {
 }
 
 impl Scratch {
-    /// Creates one with this many segments of 1 MiB.
-    fn create(rig: &mut Rig, segments: usize, random: &mut Random) -> Result<Scratch, String> {
+    /// Creates one with three segments of `mib` MiB.
+    fn create(rig: &mut Rig, mib: u64, random: &mut Random) -> Result<Scratch, String> {
         let name = format!("scratch-{}", random.next());
         let options = TopicCreateOptions {
             partitions_count: Some(1),
-            segment_size: Some(MIB.into()),
+            segment_size: Some((mib * MIB).into()),
             ..TopicCreateOptions::default()
         };
         let id = rig.operator.request("creating a stream", async |client| {
@@ -120,7 +121,7 @@ impl Scratch {
             Ok(stream.id)
         })?;
         let stream = Scratch { name, id };
-        for _ in 0..segments {
+        for _ in 0..=3 * mib * MIB / BATCH_BYTES {
             rig.operator.request("a send", async |client| stream.send(client).await)?;
         }
         Ok(stream)
@@ -128,7 +129,7 @@ impl Scratch {
 
     async fn send(&self, client: &IggyClient) -> Result<(), IggyError> {
         let (to, mut batch) =
-            (Partitioning::partition_id(0), messages(&[&"x".repeat(MIB as usize)]));
+            (Partitioning::partition_id(0), messages(&[&"x".repeat(BATCH_BYTES as usize)]));
         client.send_messages(&id(&self.name), &id(TOPIC), &to, &mut batch).await.map(drop)
     }
 
