@@ -44,7 +44,10 @@ impl Client {
     /// it fails if anything was evicted. Of a damaged object it keeps the sound batches, provided that
     /// the loss of the others was accepted.
     pub fn backup_self_contained(&self, path: impl AsRef<Path>, tier: Option<&Tier>) -> Backup {
-        self.start_backup(path.as_ref(), Evicted::Download(tier.map(Tier::for_procedure)))
+        self.start_backup(
+            path.as_ref(),
+            Evicted::Download(tier.map(Tier::for_procedure).map(Box::new)),
+        )
     }
 
     fn start_backup(&self, path: &Path, evicted: Evicted) -> Backup {

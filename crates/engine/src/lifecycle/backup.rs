@@ -57,7 +57,7 @@ pub struct BackupReport {
 /// What a backup does with evicted segments.
 pub(crate) enum Evicted {
     Omit,
-    Download(Option<Tier>),
+    Download(Option<Box<Tier>>),
 }
 
 /// A backup was not completed. If its directory was created, it is marked as incomplete; delete it.

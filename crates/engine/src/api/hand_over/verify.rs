@@ -39,6 +39,9 @@ pub(super) async fn catalog(client: &Client, tier: &Tier) -> Result<(), Unverifi
         (client.control.works.dir(), || "the bucket's catalog is not current".to_owned());
     let not_owner = || Unverified::Failed(HandOverError::NotOwner);
     let status = client.control.keeper.as_ref().map(|keeper| keeper.status()).unwrap_or_default();
+    if status.needs_restore || (status.is_new && status.is_fenced) {
+        return Err(Unverified::Failed(TierError::NotRestored.into()));
+    }
     if status.is_fenced || status.is_read_only {
         return Err(not_owner());
     }
