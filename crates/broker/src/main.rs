@@ -212,12 +212,14 @@ fn take_over(
 fn hand_over(config: &Config) -> Result<(), Box<dyn std::error::Error>> {
     let mut due = Instant::now();
     let done = corelog_broker::hand_over(config, |progress| {
-        let HandOverProgress { verified, partitions, uploaded_bytes, .. } = progress;
+        let HandOverProgress { verified, partitions, uploaded_bytes, downloaded_bytes, .. } =
+            progress;
         if Instant::now() >= due {
             due = Instant::now() + Duration::from_secs(2);
             let _ = writeln!(
                 std::io::stderr(),
-                "corelog-broker: {verified} of {partitions} partitions verified, {uploaded_bytes} bytes uploaded"
+                "corelog-broker: {verified} of {partitions} partitions verified, {uploaded_bytes} bytes uploaded, \
+                 {downloaded_bytes} read back"
             );
         }
     })?;

@@ -83,7 +83,11 @@ impl Health {
             reasons.push("a disk operation is stalled".to_owned());
         }
         let tier = stats.tier.unwrap_or_default();
-        reasons.extend(tier.is_fenced.then(|| TierError::Fenced.to_string()));
+        // A member accepts sends before it has read its bucket.
+        let blocks = |why: &TierError| {
+            !matches!(why, TierError::Unread) || !corelog_cluster::is_member(data)
+        };
+        reasons.extend(tier.ownership_error().filter(blocks).map(|why| why.to_string()));
         reasons.extend(tier.is_outdated.then(|| TierError::Outdated.to_string()));
         if stats.shards.iter().filter_map(|shard| shard.tier).any(|t| t.diverged_partitions > 0) {
             let remedy = match corelog_cluster::is_member(data) {

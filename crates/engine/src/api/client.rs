@@ -18,6 +18,7 @@ use crate::api::groups::Groups;
 use crate::api::poll::Poll;
 use crate::api::stats::EngineStats;
 use crate::groups::Member;
+use crate::lifecycle::tier::keeper::TierStatus;
 
 /// Appends to and polls any partition, and gives access to the [`Catalog`]. It is `Clone`, `Send`
 /// and `Sync`; clones share one set of limits (`Limits::client_*`).
@@ -45,9 +46,9 @@ impl Client {
         Client { shard, groups: Groups::new(Arc::clone(&control)), control }
     }
 
-    /// The standing with the bucket while the directory [is new](crate::tier::TierStatus::is_new).
+    /// The standing with the bucket while the directory [is new](TierStatus::is_new).
     /// Otherwise `None`, at the cost of one atomic load.
-    pub fn tier_status_if_new(&self) -> Option<crate::tier::TierStatus> {
+    pub fn tier_status_if_new(&self) -> Option<TierStatus> {
         self.control.keeper.as_ref().filter(|keeper| keeper.is_new()).map(|keeper| keeper.status())
     }
 

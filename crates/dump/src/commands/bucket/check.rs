@@ -3,7 +3,7 @@
 use std::collections::{BTreeSet, HashMap, VecDeque};
 
 use corelog_format::tier::{
-    ObjectError, RemoteManifest, RemotePartition, RemoteSegment, Summary, Walk,
+    ObjectError, RemoteManifest, RemotePartition, RemoteSegment, Summary, Walk, garbage_key,
     is_kept_manifest_key, manifest_key, parse_restore_key,
 };
 use corelog_format::{FileKind, INDEX_ENTRY_LEN, IndexEntry, checksum, parse_gap_file_name};
@@ -92,6 +92,7 @@ async fn take_records(
     report: &mut Report,
 ) -> Result<Vec<String>, Failure> {
     objects.retain(|key, _| parse_restore_key(key).is_none());
+    objects.remove(&garbage_key(report.incarnation));
     let gap = |key: &str| parse_gap_file_name(key.split_once('/')?.1);
     let records = objects.extract_if(|key, _| gap(key).is_some() || is_kept_manifest_key(key));
     let mut listed = Vec::new();
