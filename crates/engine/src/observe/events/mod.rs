@@ -154,7 +154,7 @@ mod tests {
             let (name, target) = (quoted.next()?, quoted.next()?);
             let level =
                 ["ERROR", "WARN", "INFO", "DEBUG"].into_iter().find(|l| call.contains(l))?;
-            let fields = call.split_once('{')?.1.rsplit_once('}')?.0;
+            let fields = call.split_once('{')?.1.split_once('}')?.0;
             let field = |field: &str| field.split('=').next().map(|name| name.trim().to_owned());
             let fields = fields.split(',').filter_map(field).filter(|name| !name.is_empty());
             let fields = fields.map(|name| format!("`{name}`")).collect::<Vec<_>>().join(", ");
