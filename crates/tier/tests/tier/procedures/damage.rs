@@ -79,7 +79,7 @@ fn damaged_objects_are_replaced_from_their_files() {
     block_on(place.store.delete(&key(&place, 8))).unwrap();
     back_up(&place, "whole").unwrap();
     flip_file(&place, 6);
-    assert!(back_up(&place, "refused").unwrap_err().contains("offsets 5..6"));
+    assert!(back_up(&place, "refused").unwrap_err().contains("offsets 5 to 5"));
     check(&through_bucket(&place, "old").1, P, 0..13, 1);
 }
 
@@ -100,7 +100,7 @@ fn a_loss_stops_a_backup_and_a_hand_over_until_it_is_accepted() {
     [0..4, 8..12, 12..16, 16..17, 20..21].into_iter().for_each(|gap| accept(&place, gap));
     let moved = hand_over(place.builder("old"), &tier(&place), TIMEOUT, |_| {});
     for error in [moved.unwrap_err().to_string(), back_up(&place, "refused").unwrap_err()] {
-        assert!(error.contains("offsets 5..6") && error.contains("--losses"), "{error}");
+        assert!(error.contains("offsets 5 to 5") && error.contains("--losses"), "{error}");
     }
     accept(&place, 5..6);
     back_up(&place, "whole").unwrap();

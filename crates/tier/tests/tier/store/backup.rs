@@ -102,7 +102,7 @@ fn without_a_sound_object_the_backup_stays_incomplete() {
     {
         let store = &place.store;
         block_on(bytes.map_or_else(|| store.delete(key), |bytes| store.put(key, bytes))).unwrap();
-        let offsets = if name == "flipped" { "offsets 0..1" } else { "offsets 0..4" };
+        let offsets = if name == "flipped" { "offsets 0 to 0" } else { "offsets 0 to 3" };
         let error = fail(name, Some(&tier)).to_string();
         assert!(error.contains(offsets) && error.contains(key), "{error}");
     }
