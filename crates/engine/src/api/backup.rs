@@ -59,8 +59,7 @@ impl Client {
         let ((done, outcome), to) = (oneshot::channel(), path.clone());
         let spawned = thread::Builder::new().name("corelog-backup".to_owned()).spawn(move || {
             let client = control.shards.client(&ClientLimits::default());
-            let result =
-                back_up(control.works.dir(), &to, &client, &control.catalog.jobs(), &evicted);
+            let result = back_up(&control.works, &to, &client, &control.catalog.jobs(), &evicted);
             drop((running, client, control));
             let _ = done.send(result);
         });

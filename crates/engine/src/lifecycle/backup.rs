@@ -13,7 +13,7 @@ use std::thread;
 use std::time::Duration;
 
 use corelog_format::tier::{OWNER_FILE, RemoteManifest};
-use corelog_format::{INCOMPLETE_BACKUP_FILE, JOURNAL_DIR, SLOT_LEN, segment_file_name};
+use corelog_format::{INCOMPLETE_BACKUP_FILE, JOURNAL_DIR, Manifest, SLOT_LEN, segment_file_name};
 use corelog_io::store::StoreError;
 use corelog_io::{IoError, IoOp};
 use corelog_shard::{Client, ControlError, PartitionId, Unavailable};
@@ -26,6 +26,7 @@ use super::tier::owner_file;
 use super::tier::settings::Tier;
 use crate::catalog::{CatalogCopy, CatalogError, Entry, Jobs, Model, NotTaken};
 use crate::data_dir::{DataDir, create_dirs, list, sync_dir};
+use crate::lifecycle::reconcile::Works;
 
 /// Partitions that flush at a time.
 const SNAPSHOTS_IN_FLIGHT: usize = 64;
@@ -136,18 +137,19 @@ pub(crate) fn refuse_incomplete(dir: &DataDir) -> Result<(), OpenError> {
 
 /// Copies `from` to `to`. The caller keeps partitions from being deleted meanwhile.
 pub(crate) fn back_up(
-    from: &DataDir,
+    works: &Works,
     to: &Path,
     client: &Client,
     jobs: &Jobs,
     evicted: &Evicted,
 ) -> Result<BackupReport, BackupError> {
+    let from = works.dir();
     let to = prepare(from, to)?;
     let catalog = catalog(jobs)?;
     // All at the start, so that the partitions are of nearly one moment.
     let mut snapshots = Vec::with_capacity(catalog.partitions.len());
     for entries in catalog.partitions.chunks(SNAPSHOTS_IN_FLIGHT) {
-        snapshots.extend(take_snapshots(client, entries, |entry| is_unused(from, jobs, entry))?);
+        snapshots.extend(take_snapshots(client, entries, |entry| is_unused(works, jobs, entry))?);
     }
     let is_closed = || jobs.is_closed();
     let mut copier = Copier::new(&is_closed);
@@ -242,13 +244,22 @@ fn read_model<T: Send + 'static>(
 }
 
 /// True if neither the catalog nor any file shows that the partition's creation was completed.
-fn is_unused(from: &DataDir, jobs: &Jobs, &Entry { id, incarnation, .. }: &Entry) -> bool {
+fn is_unused(works: &Works, jobs: &Jobs, &Entry { id, incarnation, .. }: &Entry) -> bool {
     let is_blank = |file: &fs::DirEntry| {
         file.metadata().is_ok_and(|about| about.len() <= 2 * SLOT_LEN as u64)
-            && fs::read(file.path()).is_ok_and(|bytes| bytes.iter().all(|byte| *byte == 0))
+            && fs::read(file.path()).is_ok_and(|bytes| precedes_use(&bytes, incarnation))
     };
     read_model(jobs, move |model| model.is_unmade(incarnation)).unwrap_or(false)
-        && list(&from.partition(id)).is_ok_and(|files| files.iter().all(is_blank))
+        && !works.journals().replaying.contains(&id)
+        && list(&works.dir().partition(id)).is_ok_and(|files| files.iter().all(is_blank))
+}
+
+/// True for what an interrupted creation leaves in a file: zeros, or only the first slot of an empty log's manifest.
+fn precedes_use(bytes: &[u8], incarnation: u64) -> bool {
+    let (first, second) = bytes.split_at(SLOT_LEN.min(bytes.len()));
+    let is_zero = |bytes: &[u8]| bytes.iter().all(|byte| *byte == 0);
+    let is_empty_log = matches!(Manifest::pick(first, second), Ok(Some((it, _))) if it.incarnation == incarnation && it.mark.next_offset == 0);
+    is_zero(second) && (is_zero(first) || is_empty_log)
 }
 
 fn create_empty(incarnation: u64, to: &Path) -> Result<(), IoError> {
@@ -308,4 +319,23 @@ fn other_files(copier: &mut Copier<'_>, from: &DataDir, to: &DataDir) -> Result<
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use corelog_format::Mark;
+
+    use super::*;
+
+    #[test]
+    fn a_creation_that_stopped_between_the_slots_is_unused() {
+        let slot = |next_offset| {
+            let mark = Mark { segment: next_offset, next_offset, ..Mark::default() };
+            Manifest { sequence: 1, incarnation: 7, first_offset: 0, adopted_end: 0, mark }.encode()
+        };
+        let half = [slot(0), [0; SLOT_LEN]].concat();
+        assert!(precedes_use(&half, 7) && precedes_use(&[], 7) && !precedes_use(&half, 8));
+        assert!(!precedes_use(&[slot(0), slot(0)].concat(), 7));
+        assert!(!precedes_use(&[slot(1), [0; SLOT_LEN]].concat(), 7));
+    }
 }
