@@ -73,6 +73,7 @@ def corruption() -> None:
     assert '"orders"' in shell.run(RUNBOOK.block("Corruption"), status=1)
     shell.run(RUNBOOK.block("Corruption", 2))
     expect_recovery("before after")
+    assert segment.name in shell.run(REPAIR.inline("dump verify"), status=1)
 
 
 def catalog() -> None:
