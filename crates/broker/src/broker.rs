@@ -272,18 +272,19 @@ impl Broker {
         }
         changes.extend(may.fit(&mut resources));
         changes.iter().for_each(|change| Events::default().limit_adjusted(change));
-        cluster::restore(&config, credentials.clone()).map_err(StartError::Cluster)?;
         let refused = |address, option| move |error| StartError::Listen { address, option, error };
         let port = Port::bind(config.listen).map_err(refused(config.listen, "listen"))?;
         let bind = |address| TcpListener::bind(address).map_err(refused(address, "metrics"));
         let metrics = config.metrics.map(bind).transpose()?;
+        let exporter = metrics.map(Exporter::start).transpose().map_err(StartError::Thread)?;
+        // This may wait for a leader, so `/health` must already respond.
+        cluster::restore(&config, credentials.clone()).map_err(StartError::Cluster)?;
         let bind = |(address, credentials)| {
             let listener =
                 TcpListener::bind(address).map_err(refused(address, "cluster-listen"))?;
             Ok(Bound { listener, credentials })
         };
         let bound = config.cluster.listen.zip(credentials).map(bind).transpose()?;
-        let exporter = metrics.map(Exporter::start).transpose().map_err(StartError::Thread)?;
         let builder = tier.iter().cloned().fold(config.builder(resources), EngineBuilder::tier);
         let builder =
             exporter.iter().map(Exporter::on_progress).fold(builder, EngineBuilder::on_progress);

@@ -6,6 +6,8 @@ use super::healing::{LARGE, assert_serves, formed, send_all};
 use super::nodes::Nodes;
 use crate::accounts::create_user;
 use crate::messages::topic;
+use crate::observe::{get, until};
+use crate::program::Program;
 
 /// Restarts node 2 after `damage`, and waits until it has caught up.
 fn restart_after(nodes: &mut Nodes, damage: impl FnOnce(&Nodes)) {
@@ -65,10 +67,30 @@ fn a_node_that_has_lost_a_directory_still_votes_for_its_batches() {
     (0..2).for_each(|node| nodes.kill(node));
     fs::remove_dir_all(nodes.path("1/streams")).unwrap();
     (1..3).for_each(|node| nodes.start(node));
-    crate::observe::until("waiting for node 0", || {
-        nodes.log(1).contains("may have it is unavailable")
-    });
+    until("waiting for node 0", || nodes.log(1).contains("may have it is unavailable"));
     nodes.start(0);
     nodes.settle();
     assert_serves(&nodes, 0..1);
+}
+
+#[test]
+fn a_node_that_waits_for_a_catalog_is_alive_but_not_ready() {
+    let (mut nodes, _client) = formed(&[]);
+    nodes.settle();
+    (0..3).for_each(|node| nodes.kill(node));
+    fs::remove_file(nodes.path("2/catalog.redb")).unwrap();
+    let (http, mut command) =
+        (nodes.metrics(2), nodes.program(&["--data", "2", "--cluster-secret-file", "secret"]));
+    command.args([
+        "--listen",
+        &nodes.address(2).to_string(),
+        "--metrics",
+        &http.to_string(),
+        "--cluster-listen",
+        &nodes.peer(2),
+    ]);
+    let _node =
+        Program(command.stderr(fs::File::create(nodes.path("2.log")).unwrap()).spawn().unwrap());
+    until("waiting", || nodes.log(2).contains("catalog_wanted"));
+    assert_eq!((get(http, "/health").0, get(http, "/ready").0), (200, 503));
 }
