@@ -1,8 +1,8 @@
 //! The manifest: the log's start and its durable mark, in two slots so that a torn write loses neither.
 //!
-//! An ordinary advance of the mark takes one slot, because the mark may lag. Every other change takes both, so
-//! that a damaged slot cannot undo it. The second is written only after the first is durable. Slots that differ
-//! in more than an advance are *unsettled*: what was read from them may not be durable.
+//! An ordinary advance of the mark takes one slot, because the mark may lag. A close and every other change take
+//! both, so that a damaged slot cannot undo them. The second is written only after the first is durable. Slots
+//! that differ in more than an advance are *unsettled*: what was read from them may not be durable.
 
 use corelog_format::{Manifest, ManifestError, Mark, SLOT_LEN, Slot, TieredManifest};
 use corelog_io::{Buf, File, IoError, Open, Platform};
@@ -78,6 +78,8 @@ pub(crate) struct Marker {
     sequence: u64,
     next: Slot,
     is_settled: bool,
+    /// The older slot holds an earlier mark.
+    is_older_behind: bool,
     /// A commit has failed, and the file may hold its bounds.
     needs_rollback: bool,
 }
@@ -85,7 +87,14 @@ pub(crate) struct Marker {
 impl Marker {
     /// For a manifest that is yet to be stored.
     pub(crate) fn new(bounds: Bounds) -> Marker {
-        Marker { bounds, sequence: 0, next: Slot::A, is_settled: true, needs_rollback: false }
+        Marker {
+            bounds,
+            sequence: 0,
+            next: Slot::A,
+            is_settled: true,
+            is_older_behind: false,
+            needs_rollback: false,
+        }
     }
 
     pub(crate) fn bounds(&self) -> Bounds {
@@ -132,12 +141,13 @@ impl<P: Platform> PartitionDir<P> {
         }
         let (bounds, older) =
             (Bounds::of(newer), TieredManifest::pick(if slot == Slot::A { &b } else { &a }, &[]));
-        let is_settled = matches!(older, Ok(Some((older, _))) if bounds.follows(Bounds::of(older)));
+        let older = older.ok().flatten().map(|(older, _)| Bounds::of(older));
         Ok(Found::Some(Marker {
             bounds,
             sequence: newer.local.sequence,
             next: slot.other(),
-            is_settled,
+            is_settled: older.is_some_and(|older| bounds.follows(older)),
+            is_older_behind: older != Some(bounds),
             needs_rollback: false,
         }))
     }
@@ -167,7 +177,7 @@ impl<P: Platform> PartitionDir<P> {
             // The same bytes as before, so a torn write changes nothing.
             self.write_slot(marker.next.other(), marker.sequence, marker.bounds, WRITE).await?;
             self.write_next(marker, marker.bounds, WRITE).await?;
-            marker.is_settled = true;
+            (marker.is_settled, marker.is_older_behind) = (true, false);
         }
         Ok(())
     }
@@ -187,7 +197,16 @@ impl<P: Platform> PartitionDir<P> {
             Open { dsync: is_flushed, ..WRITE },
         )
         .await?;
-        marker.bounds.mark = mark;
+        (marker.bounds.mark, marker.is_older_behind) = (mark, true);
+        Ok(())
+    }
+
+    /// Copies the last advance to the other slot, so that damage to one slot cannot move the mark back.
+    pub(crate) async fn mirror(&self, marker: &mut Marker) -> Result<(), IoError> {
+        if marker.is_older_behind && marker.is_settled {
+            self.write_next(marker, marker.bounds, WRITE).await?;
+            marker.is_older_behind = false;
+        }
         Ok(())
     }
 
@@ -204,7 +223,7 @@ impl<P: Platform> PartitionDir<P> {
         for _slot in 0..2 - usize::from(canary::is(Canary::OneSlot)) {
             self.write_next(marker, bounds, WRITE).await?;
         }
-        (marker.bounds, marker.needs_rollback) = (bounds, false);
+        (marker.bounds, marker.needs_rollback, marker.is_older_behind) = (bounds, false, false);
         Ok(())
     }
 

@@ -210,9 +210,8 @@ async fn save_sealed<P: Platform, A: Answer>(
     }
 }
 
-/// The partition closes: stores index and mark at `end`, and nothing after. Without one, after a
-/// fault, at what was durable, as far as the disk lets it: what stands below is not cut then,
-/// whatever the fault has done to it.
+/// Stores the index and the mark for the last time, at `end`. After a fault there is no `end`: the durable
+/// end is stored instead, if the disk allows it, so that recovery truncates nothing below it.
 pub(super) async fn close<P: Platform, A: Answer>(
     inner: &Rc<Inner<P, A>>,
     end: Option<Mark>,
@@ -226,6 +225,13 @@ pub(super) async fn close<P: Platform, A: Answer>(
             Ok(())
         }
     };
+    if !inner.marks.is_frozen
+        && !inner.marks.failed.get()
+        && let Some(mut taken) = inner.marks.take().await
+        && let Err(error) = inner.dir.mirror(taken.marker()).await
+    {
+        inner.shared.tell(&Notice::MarkLags(&error));
+    }
     inner.marks.end();
     result
 }

@@ -82,6 +82,20 @@ fn a_seal_moves_the_mark_and_a_close_sets_it_to_the_end() {
 }
 
 #[test]
+fn a_damaged_slot_does_not_turn_damage_in_a_closed_log_into_a_torn_tail() {
+    for slot in [0, SLOT_LEN as u64] {
+        let sim = Sim::new(3);
+        let starts = starts(&sim.run(filled(sim.platform(), LogConfig::default(), &[10, 20, 30])));
+        sim.disk().flip_bit(path(), slot + 40, 1).unwrap();
+        sim.disk().flip_bit(log_file(0), starts[2] - 1, 1).unwrap();
+        sim.run(async {
+            let log = open(sim.platform(), LogConfig::default()).await;
+            assert_eq!(log.watermarks().durable(), 3, "slot at {slot}");
+        });
+    }
+}
+
+#[test]
 fn the_mark_never_leads() {
     for (seed, enforce_fsync) in [(1, false), (2, true), (3, false), (4, true)] {
         let sim = Sim::new(seed);
