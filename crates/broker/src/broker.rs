@@ -338,8 +338,6 @@ impl Broker {
             .iter()
             .for_each(|shortage| Events::default().memory_insufficient(shortage));
         let mut shared = Shared::new(port.address, config.data, security, may, budgets, shards);
-        shared.has_older_batches =
-            node.is_some() || !engine.client().catalog().streams().is_empty();
         shared.is_tiered = config.tier.location.is_some();
         shared.tier = tier;
         shared.advertised = config.cluster.client_address;

@@ -12,7 +12,7 @@ use corelog_cluster::Cluster;
 use crate::clients::Clients;
 use crate::credentials::Gate;
 use crate::health::{Health, Names};
-use crate::limits::{Batches, Budgets, ClientsMay, Oversized};
+use crate::limits::{Budgets, ClientsMay, Oversized};
 use crate::log::Events;
 use crate::net::migration::{Arrivals, Followers};
 use crate::net::tls::Certificate;
@@ -34,9 +34,6 @@ pub(crate) struct Shared {
     /// What the engine gives to a poll, bytes, or else one batch.
     pub(crate) poll_bytes: usize,
     pub(crate) oversized: Oversized,
-    pub(crate) batches: Batches,
-    /// There may be batches that this run has not received from a client.
-    pub(crate) has_older_batches: bool,
     pub(crate) began: SystemTime,
     pub(crate) events: Events,
     /// Of each shard.
@@ -85,8 +82,6 @@ impl Shared {
             may,
             poll_bytes,
             oversized,
-            batches: Batches::default(),
-            has_older_batches: true,
             began: SystemTime::now(),
             events: Events::default(),
             counters: (0..shards).map(|_| Counters::default()).collect(),

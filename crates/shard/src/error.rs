@@ -142,6 +142,16 @@ pub enum PollError {
     Storage(#[from] corelog_storage::PollError),
 }
 
+impl PollError {
+    /// The length in bytes of the batch that exceeded the poll's batch limit, if that is the error.
+    pub fn batch_too_long(&self) -> Option<usize> {
+        match self {
+            PollError::Storage(corelog_storage::PollError::BatchTooLong(bytes)) => Some(*bytes),
+            _ => None,
+        }
+    }
+}
+
 impl From<Unavailable> for PollError {
     fn from(why: Unavailable) -> Self {
         match why {

@@ -191,6 +191,8 @@ pub enum PollError {
     Fetching,
     /// The partition is closed.
     Closed,
+    /// The poll needs a batch of this many bytes, which exceeds its limit. No offset was committed.
+    BatchTooLong(usize),
 }
 
 impl fmt::Display for PollError {
@@ -215,6 +217,9 @@ impl fmt::Display for PollError {
                     None => f.write_str("; nothing readable follows"),
                 }
             }
+            PollError::BatchTooLong(bytes) => {
+                write!(f, "the next batch has {bytes} bytes; poll again with a higher batch limit")
+            }
             PollError::Io(error) => {
                 let remedy = error.remedy();
                 write!(f, "cannot read the log; {remedy} and poll again: {error}")
@@ -238,7 +243,7 @@ impl std::error::Error for PollError {
             PollError::Corrupt { why, .. } => Some(why),
             PollError::Unreadable { error, .. } | PollError::Io(error) => Some(error),
             PollError::Offsets(error) => Some(error.as_ref()),
-            PollError::Fetching | PollError::Closed => None,
+            PollError::Fetching | PollError::Closed | PollError::BatchTooLong(_) => None,
         }
     }
 }

@@ -5,14 +5,13 @@
 //! | `budget` | bytes that are handed out to frames and replies of a shard; who gets none waits |
 //! | `frames` | those of frames: small ones do not wait for large ones |
 //! | `plan` | divides the memory at startup |
-//! | `oversized`, `batches`, `readers` | shared memory for batches that exceed a shard's budgets, and which polls need it |
+//! | `oversized` | shared memory for batches that exceed a shard's budgets |
 //! | `trimmer` | returns freed memory to the kernel near the limit |
 //! | `life` | what a connection is doing, as it says itself, and the word that ends it |
 //! | `overdue` | who has taken too long for what it is doing: a pure decision |
 //! | `lives` | the connections of a shard, looked at now and then |
 //! | `signal` | a word that one task waits for |
 
-mod batches;
 mod budget;
 mod frames;
 mod life;
@@ -20,7 +19,6 @@ mod lives;
 mod overdue;
 mod oversized;
 mod plan;
-mod readers;
 mod signal;
 mod trimmer;
 
@@ -28,14 +26,12 @@ use std::time::Duration;
 
 use corelog::machine::Resources;
 
-pub(crate) use batches::{Arrival, Batches};
 pub(crate) use budget::{Budget, Room, Told};
 pub(crate) use frames::Frames;
 pub(crate) use life::{Ended, Life};
 pub(crate) use lives::{Lives, Living};
 pub(crate) use oversized::{Claim, Oversized};
 pub(crate) use plan::{Budgets, MemoryPlan, Shortage};
-pub(crate) use readers::{Progress, Readers};
 pub(crate) use signal::Signal;
 pub(crate) use trimmer::Trimmer;
 

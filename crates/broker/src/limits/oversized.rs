@@ -13,7 +13,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use super::Told;
 
 /// How long a poll keeps its reservation without an answer, so that a hung read does not block the others.
-const LEASE: Duration = Duration::from_secs(2);
+const LEASE: Duration = Duration::from_secs(10);
 
 /// The broker's budget for oversized frames and replies. Waiters are served in order.
 pub(crate) struct Oversized {
@@ -92,13 +92,17 @@ impl Oversized {
         2 * batch_bytes
     }
 
-    /// False if there is so much memory that polls never need a reservation.
-    pub(crate) fn limits_polls(&self) -> bool {
-        self.ordinary_bytes.is_some()
+    /// The longest batch that a poll with `claim` may load.
+    pub(crate) fn batch_max(&self, claim: &Claim) -> usize {
+        let held = claim.permit.as_ref().map_or(0, OwnedSemaphorePermit::num_permits);
+        match self.ordinary_bytes {
+            Some(ordinary) if held < self.bytes => ordinary.max(held / Oversized::poll_cost(1)),
+            _ => usize::MAX,
+        }
     }
 
     /// True if a poll's reply memory does not cover a batch of `len` bytes.
-    pub(crate) fn exceeds_a_poll(&self, len: usize) -> bool {
+    fn exceeds_a_poll(&self, len: usize) -> bool {
         self.ordinary_bytes.is_some_and(|ordinary| len > ordinary)
     }
 

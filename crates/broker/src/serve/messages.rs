@@ -9,7 +9,6 @@ use corelog::error::{GroupPollError, PollError};
 use super::access::Permit;
 use super::cluster::{self, Moving};
 use super::{Answered, Here, offsets};
-use crate::limits::{Arrival, Progress};
 use crate::session::Session;
 use crate::shared::Shared;
 use crate::wire::answer::{Answer, Body, confirmation, put_u32, put_u64};
@@ -56,18 +55,13 @@ pub(super) async fn send(
     if !is_tight || count_of(&batch) != Some(messages) {
         return Err(Failure::Refused(Status::INVALID_COMMAND));
     }
-    let is_oversized = here.shared.oversized.exceeds_a_poll(batch.len());
-    let arrival = is_oversized.then(|| here.shared.batches.announce(partition, batch.len()));
-    let accept = || arrival.into_iter().for_each(Arrival::accept);
     if let Some(cluster) = &here.shared.cluster {
         let incarnation = cluster::incarnation(here, permit, topic, partition)?;
-        let sent = Box::pin(cluster::send(cluster, partition, incarnation, &batch)).await;
-        return sent.inspect(|_| accept());
+        return Box::pin(cluster::send(cluster, partition, incarnation, &batch)).await;
     }
     session.habit.asks(partition);
     match shard.append(partition, batch, Ack::Appended).await {
         Ok(appended) => {
-            accept();
             here.shared.health.append_succeeded(partition);
             Ok(Answer::plain(confirmation(partition, appended.base_offset)))
         }
@@ -116,7 +110,7 @@ pub(super) async fn poll(
                 return nothing(here, partition).await;
             };
             session.habit.asks(partition);
-            let poll = || shard.poll(partition, query);
+            let poll = |limit| shard.with_batch_limit(limit).poll(partition, query);
             let polled = within_memory(here, session, &command, partition, who, poll).await;
             polled.or_else(|error| failed(here, partition, &error))
         }
@@ -187,7 +181,8 @@ async fn poll_partition(
     let Some(query) = query(here, command, group.consumer()) else {
         return nothing(here, id).await;
     };
-    let poll = || shard.poll_as(&here.groups, member, partition, query);
+    let poll =
+        |limit| shard.with_batch_limit(limit).poll_as(&here.groups, member, partition, query);
     match within_memory(here, session, command, id, group.consumer(), poll).await {
         Ok(answer) => Ok(answer),
         Err(GroupPollError::Poll(error)) => failed(here, id, &error),
@@ -195,52 +190,57 @@ async fn poll_partition(
     }
 }
 
-/// Runs `poll` if there is memory for the longest batch that it is expected to return. Otherwise the
-/// session's claim is deferred, and the answer is a placeholder.
-async fn within_memory<E, F: Future<Output = Result<Records, E>>>(
+/// The error of a poll that may have met a batch over its limit.
+trait OverLimit {
+    fn needed_bytes(&self) -> Option<usize>;
+}
+
+impl OverLimit for PollError {
+    fn needed_bytes(&self) -> Option<usize> {
+        self.batch_too_long()
+    }
+}
+
+impl OverLimit for GroupPollError {
+    fn needed_bytes(&self) -> Option<usize> {
+        if let GroupPollError::Poll(error) = self { error.batch_too_long() } else { None }
+    }
+}
+
+/// Runs `poll` with the batch limit that the session's claim covers, and enlarges the claim when the
+/// engine asks for more. If that has to wait, the claim is deferred and the answer is a placeholder.
+async fn within_memory<E: OverLimit, F: Future<Output = Result<Records, E>>>(
     here: &Here,
     session: &mut Session,
     command: &PollMessages<'_>,
     partition: PartitionId,
     who: ConsumerKey,
-    poll: impl FnOnce() -> F,
+    poll: impl Fn(usize) -> F,
 ) -> Result<Answer, E> {
-    let Shared { oversized, batches, has_older_batches, may, .. } = &*here.shared;
-    let login = session.login.as_ref().filter(|_| oversized.limits_polls());
-    let tracked = login.map(|login| {
-        let (reader, lengths) = ((login.session, partition, who), batches.of(partition));
-        (reader, lengths, here.readers.progress(reader, command, lengths.accepted))
-    });
-    if let Some((_, lengths, progress)) = tracked {
-        let is_unknown = progress == Progress::CutShort || !lengths.is_sampled();
-        let stored = match progress {
-            Progress::CaughtUp => 0,
-            _ if *has_older_batches && is_unknown => may.frame_bytes.max(lengths.stored),
-            _ => lengths.stored,
-        };
-        oversized.for_poll(&mut session.claim, stored.max(lengths.arriving));
-        if session.claim.is_deferred() {
-            return Ok(served(partition.partition, 0, None));
-        }
+    let Shared { oversized, may, .. } = &*here.shared;
+    let claim = &mut session.claim;
+    // The limit does not apply to the search for a timestamp.
+    if command.strategy.kind == PollingKind::Timestamp
+        && oversized.batch_max(claim) < may.frame_bytes
+    {
+        oversized.for_poll(claim, may.frame_bytes);
     }
-    let mut claim = std::mem::take(&mut session.claim);
-    let moving = Moving::new(here, partition, who, command.auto_commit);
-    let polled = claim.during(pin!(poll()), |time| here.shard.sleep(time)).await;
-    moving.unless(!polled.as_ref().is_ok_and(|records| !records.is_empty()));
-    let records = polled?;
-    let extent = (&records).into();
-    let mut answer = of_records(partition.partition, records);
-    if let Some((reader, lengths, progress)) = tracked {
-        let len = answer.views_len();
-        here.readers.record(reader, command, extent, lengths.accepted, len < here.poll_bytes / 2);
-        if len > 0 && progress != Progress::CaughtUp {
-            batches.sample(partition, oversized.exceeds_a_poll(len).then_some(len));
+    while !claim.is_deferred() {
+        let moving = Moving::new(here, partition, who, command.auto_commit);
+        let limit = oversized.batch_max(claim);
+        let polled = claim.during(pin!(poll(limit)), |time| here.shard.sleep(time)).await;
+        moving.unless(!polled.as_ref().is_ok_and(|records| !records.is_empty()));
+        if let Some(bytes) = polled.as_ref().err().and_then(E::needed_bytes) {
+            oversized.for_poll(claim, bytes);
+            continue;
         }
+        let mut answer = of_records(partition.partition, polled?);
         if let Answer::Reply { body, .. } = &mut answer {
-            oversized.settle(claim, &mut body.views);
+            oversized.settle(std::mem::take(claim), &mut body.views);
         }
+        return Ok(answer);
     }
-    Ok(answer)
+    Ok(served(partition.partition, 0, None))
 }
 
 fn group_partition(here: &Here, group: GroupId, partition: u32) -> Result<PartitionId, Failure> {

@@ -32,7 +32,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::limits::{Budget, Frames, Lives, Readers};
+use crate::limits::{Budget, Frames, Lives};
 use crate::net::sockets::Sockets;
 use crate::repeats::Write;
 use crate::scrape::Counters;
@@ -69,7 +69,6 @@ pub(crate) struct Here {
     pub(crate) frames: Frames,
     /// Memory for replies that are not taken yet.
     pub(crate) replies: Rc<Budget>,
-    readers: Readers,
     /// The turn to compute a step of a TLS handshake.
     pub(crate) handshakes: Rc<Budget>,
     /// What a poll may get, bytes, or else one batch.
@@ -102,7 +101,6 @@ impl Here {
             lives,
             frames,
             replies,
-            readers: Readers::default(),
             handshakes: Budget::new(1, Arc::default()),
             poll_bytes,
         })

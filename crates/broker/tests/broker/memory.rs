@@ -14,6 +14,7 @@ use crate::program::{Program, address, started, terminate};
 use crate::running::Running;
 
 const LIMIT_MIB: usize = 256;
+const LONG: usize = 4_000_000;
 
 fn directory() -> TempDir {
     tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap()
@@ -121,14 +122,20 @@ fn an_idle_broker_releases_the_memory_of_password_hashes() {
     }
 }
 
+/// A broker with memory for one poll of a `LONG` message.
+fn scarce() -> Running {
+    Running::start_with(|config| {
+        (config.memory_limit, config.metrics) = (Some(32 << 20), "127.0.0.1:0".parse().ok());
+        (config.shards, config.clients.frame_bytes) = (Some(1), 4 << 20);
+        (config.clients.frame_memory, config.clients.reply_memory) = (1 << 20, 1 << 20);
+    })
+}
+
 #[test]
-fn a_stalled_oversized_frame_is_evicted_for_a_poll_of_older_batches_only() {
-    let mut broker = Running::start_with(|config| {
-        (config.memory_limit, config.metrics) = (Some(64 << 20), "127.0.0.1:0".parse().ok());
-        (config.shards, config.clients.frame_memory) = (Some(1), 1 << 20);
-    });
+fn a_stalled_oversized_frame_is_evicted_for_a_poll_of_a_long_batch_only() {
+    let mut broker = scarce();
     create(&mut broker.log_in(), 1, &[]);
-    send(&mut broker.log_in(), &to(0), &["old"]);
+    send(&mut broker.log_in(), &to(0), &[&"x".repeat(LONG)]);
     broker.restart();
     let (mut consumer, mut stalled) = (broker.log_in(), broker.log_in());
     let mut poll = |from, padding| {
@@ -156,14 +163,11 @@ fn tiering_fits_the_limit_unless_its_cache_is_too_large() {
 
 #[test]
 fn ordinary_backlogs_are_served_while_other_polls_wait_for_oversized_memory() {
-    let mut broker = Running::start_with(|config| {
-        (config.memory_limit, config.metrics) = (Some(64 << 20), "127.0.0.1:0".parse().ok());
-        (config.shards, config.clients.reply_memory) = (Some(1), 1 << 20);
-    });
+    let mut broker = scarce();
     let mut client = broker.log_in();
     create(&mut client, 3, &[]);
-    for partition in [0; 40].into_iter().chain([1]) {
-        assert_eq!(send(&mut client, &to(partition), &[&"x".repeat(100_000)]).status(), 0);
+    for (partition, len) in [(0, 100_000); 40].into_iter().chain([(1, LONG)]) {
+        assert_eq!(send(&mut client, &to(partition), &[&"x".repeat(len)]).status(), 0);
     }
     drop(client);
     broker.restart();
@@ -176,7 +180,7 @@ fn ordinary_backlogs_are_served_while_other_polls_wait_for_oversized_memory() {
     assert_eq!(poll(&mut consumer, 2, 0), 1);
     assert_eq!([0; 4].map(|offset| poll(&mut consumer, 0, offset)), [10; 4]);
 
-    stalled.send_raw(&stalled.frame(160, 0, &vec![0; 60_000_000])[..1000]);
+    stalled.send_raw(&stalled.frame(160, 0, &vec![0; LONG])[..1000]);
     until("reserved", || metric(&broker, "corelog_broker_memory_bytes", &["frames"]) > 0.0);
     let waits = || metric(&broker, "corelog_broker_memory_waits_total", &["replies"]);
     let waiter = thread::spawn(move || poll(&mut waiter, 1, 0));

@@ -67,6 +67,17 @@ impl ShardContext {
         ShardContext::new(self.inner.pinned(), self.guests.clone())
     }
 
+    /// A clone whose polls end before a batch of more than `bytes`, instead of loading it.
+    ///
+    /// If that leaves nothing to return, the poll fails, and
+    /// [`PollError::batch_too_long`](crate::error::PollError::batch_too_long) gives the length.
+    /// Reserve the memory, and poll again with a higher limit. The search for a timestamp still reads
+    /// the batches that it passes, one at a time.
+    #[must_use]
+    pub fn with_batch_limit(&self, bytes: usize) -> ShardContext {
+        ShardContext::new(self.inner.with_batch_limit(bytes), self.guests.clone())
+    }
+
     /// The shard's number.
     pub fn index(&self) -> usize {
         self.inner.index()

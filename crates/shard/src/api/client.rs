@@ -15,7 +15,7 @@ use crate::placement::PartitionId;
 use crate::thread::ShardThread;
 use crate::transport::records::Records;
 use crate::transport::reply::Call;
-use crate::transport::request::{Ask, Request};
+use crate::transport::request::{Ask, Reader, Request};
 use crate::transport::router::{ByMailbox, Route, Shards};
 
 /// An append on its way.
@@ -265,9 +265,9 @@ impl Client {
         query: PollQuery,
     ) -> PollCall {
         let (handle, client) = (self.shards.owner_of(id), Some(&self.budget));
-        let asked = handle.asked();
+        let (asked, reader) = (handle.asked(), Reader::Consumer(route.batch_max()));
         handle.call(&handle.polls, client, route, |reply| {
-            Request::Ask(id, self.epoch(route), Ask::Poll { query, whole: false, asked, reply })
+            Request::Ask(id, self.epoch(route), Ask::Poll { query, reader, asked, reply })
         })
     }
 

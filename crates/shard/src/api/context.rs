@@ -26,6 +26,7 @@ pub struct ShardContext<P: Platform, L: Lend<BytesOf<P>>> {
     state: Rc<State<P, L>>,
     client: Rc<Client>,
     epoch: Option<u64>,
+    batch_max: u32,
 }
 
 impl<P: Platform, L: Lend<BytesOf<P>>> Route for ShardContext<P, L> {
@@ -40,15 +41,15 @@ impl<P: Platform, L: Lend<BytesOf<P>>> Route for ShardContext<P, L> {
     fn epoch(&self) -> Option<u64> {
         self.epoch
     }
+
+    fn batch_max(&self) -> u32 {
+        self.batch_max
+    }
 }
 
 impl<P: Platform, L: Lend<BytesOf<P>>> Clone for ShardContext<P, L> {
     fn clone(&self) -> Self {
-        ShardContext {
-            state: Rc::clone(&self.state),
-            client: Rc::clone(&self.client),
-            epoch: self.epoch,
-        }
+        ShardContext { state: Rc::clone(&self.state), client: Rc::clone(&self.client), ..*self }
     }
 }
 
@@ -62,13 +63,19 @@ impl<P: Platform, L: Lend<BytesOf<P>>> Shard<P, L> {
 impl<P: Platform, L: Lend<BytesOf<P>>> ShardContext<P, L> {
     fn new(state: Rc<State<P, L>>, limits: &ClientLimits) -> Self {
         let client = state.seat.shards.client(limits);
-        ShardContext { state, client: Rc::new(client), epoch: None }
+        ShardContext { state, client: Rc::new(client), epoch: None, batch_max: u32::MAX }
     }
 
     /// As [`Client::pinned`]. Writes to no memory that other threads share.
     #[must_use]
     pub fn pinned(&self) -> Self {
         ShardContext { epoch: Some(self.client.epoch(self)), ..self.clone() }
+    }
+
+    /// A clone whose polls are [`corelog_storage::Partition::poll_within`] this many bytes.
+    #[must_use]
+    pub fn with_batch_limit(&self, bytes: usize) -> Self {
+        ShardContext { batch_max: u32::try_from(bytes).unwrap_or(u32::MAX), ..self.clone() }
     }
 
     /// The shard's number.

@@ -13,7 +13,7 @@ use crate::api::client::{AppendCall, Client, Outgoing, PollCall};
 use crate::error::{ControlError, OffsetError, Unavailable};
 use crate::placement::PartitionId;
 use crate::transport::reply::{Call, Replies, Reply};
-use crate::transport::request::{Ask, LogChange, Request};
+use crate::transport::request::{Ask, LogChange, Reader, Request};
 use crate::transport::router::ByMailbox;
 
 impl Client {
@@ -26,7 +26,12 @@ impl Client {
     pub fn read_batches(&self, id: PartitionId, query: PollQuery) -> PollCall {
         let handle = self.shards().owner_of(id);
         let asked = handle.asked();
-        self.ask(id, &handle.polls, |reply| Ask::Poll { query, whole: true, asked, reply })
+        self.ask(id, &handle.polls, |reply| Ask::Poll {
+            query,
+            reader: Reader::Replicator,
+            asked,
+            reply,
+        })
     }
 
     /// See [`corelog_storage::Partition::set_start`].

@@ -68,6 +68,15 @@ pub(crate) enum LogChange {
     Expect(std::ops::Range<u64>),
 }
 
+/// Who polls.
+#[derive(Clone, Copy)]
+pub(crate) enum Reader {
+    /// Takes batches of up to this many bytes.
+    Consumer(u32),
+    /// Takes whole batches, also above the visible end.
+    Replicator,
+}
+
 /// What an open partition answers.
 pub(crate) enum Ask {
     Append {
@@ -82,8 +91,7 @@ pub(crate) enum Ask {
     },
     Poll {
         query: PollQuery,
-        /// Whole batches for replication, instead of a consumer's messages.
-        whole: bool,
+        reader: Reader,
         asked: Option<Asked>,
         reply: Reply<Records, PollError>,
     },

@@ -268,6 +268,11 @@ pub(crate) trait Route {
     fn epoch(&self) -> Option<u64> {
         None
     }
+
+    /// The longest batch that polls on this route take, in bytes.
+    fn batch_max(&self) -> u32 {
+        u32::MAX
+    }
 }
 
 /// From any thread: through the mailbox.

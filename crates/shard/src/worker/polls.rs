@@ -14,7 +14,7 @@ use crate::placement::PartitionId;
 use crate::timing::{ShardNotice, Timed, Took};
 use crate::transport::records::{Lend, Records};
 use crate::transport::reply::Reply;
-use crate::transport::request::Ask;
+use crate::transport::request::{Ask, Reader};
 use crate::worker::partitions::Open;
 use crate::worker::shard::{BytesOf, State};
 
@@ -75,13 +75,18 @@ impl<P: Platform, L: Lend<BytesOf<P>>> State<P, L> {
         id: PartitionId,
         partition: Open<P>,
         mut query: PollQuery,
-        whole: bool,
+        reader: Reader,
         mut timed: Option<Timed>,
         reply: Reply<Records, PollError>,
     ) {
         query.max_bytes = query.max_bytes.min(self.seat.limits.poll_bytes);
-        if !whole && self.at_once.allows(id, &query) {
-            let serve = || Some(self.polled(id, Ok(partition.poll_memory(query)?), timed.take()));
+        if let Reader::Consumer(batch_max) = reader
+            && self.at_once.allows(id, &query)
+        {
+            let serve = || {
+                let polled = partition.poll_memory_within(query, batch_max as usize)?;
+                Some(self.polled(id, Ok(polled), timed.take()))
+            };
             if let Some(polled) = contained(serve).transpose() {
                 self.at_once.served(polled.iter().flatten().map(Records::len).sum());
                 return self.answer_poll(id, polled, reply);
@@ -91,9 +96,9 @@ impl<P: Platform, L: Lend<BytesOf<P>>> State<P, L> {
         let state = Rc::clone(self);
         self.spawn(async move {
             let lent = async {
-                let polled = match whole {
-                    false => partition.poll(query).await,
-                    true => Box::pin(partition.read_batches(query)).await,
+                let polled = match reader {
+                    Reader::Consumer(max) => partition.poll_within(query, max as usize).await,
+                    Reader::Replicator => Box::pin(partition.read_batches(query)).await,
                 };
                 state.polled(id, polled, timed)
             };
@@ -104,7 +109,7 @@ impl<P: Platform, L: Lend<BytesOf<P>>> State<P, L> {
             state.at_once.task_ends(id, &query);
             match polled {
                 Some(Ok(Err(corelog_storage::PollError::Closed))) if partition.is_replaced() => {
-                    state.ask(id, Ask::Poll { query, whole, asked: None, reply });
+                    state.ask(id, Ask::Poll { query, reader, asked: None, reply });
                 }
                 Some(polled) => state.answer_poll(id, polled, reply),
                 None => {}

@@ -352,8 +352,8 @@ impl<P: Platform, L: Lend<BytesOf<P>>> State<P, L> {
             Ask::Flush { ack, reply } => {
                 contained(|| partition.flush(ack)).map(|flushed| self.flush(id, flushed, reply))
             }
-            Ask::Poll { query, whole, asked, reply } => {
-                self.poll(id, partition, query, whole, self.watch.timed(asked), reply);
+            Ask::Poll { query, reader, asked, reply } => {
+                self.poll(id, partition, query, reader, self.watch.timed(asked), reply);
                 Ok(())
             }
             Ask::StoreOffset { who, offset, ack, reply } => contained(|| match offset {

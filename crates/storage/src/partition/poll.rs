@@ -33,6 +33,16 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         self.poll_as(Reader::Consumer, query).await
     }
 
+    /// As [`Partition::poll`], but ends before a batch of more than `batch_max` bytes. If that is the
+    /// first one, it fails with [`PollError::BatchTooLong`].
+    pub fn poll_within(
+        &self,
+        query: PollQuery,
+        batch_max: usize,
+    ) -> impl Future<Output = Result<Polled<BytesOf<P>>, PollError>> {
+        self.poll_as(Reader::within(batch_max), query)
+    }
+
     /// As [`Partition::poll`], for replication: every batch is whole and as stored, also above the
     /// visible end. It commits no offset and skips no gap. Cancel-safe.
     pub async fn read_batches(&self, query: PollQuery) -> Result<Polled<BytesOf<P>>, PollError> {
@@ -49,7 +59,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         let polled = self.inner.poll(reader, query).await;
         match &polled {
             Ok(polled) => self.count_served(polled),
-            Err(PollError::Fetching) => {}
+            Err(PollError::Fetching | PollError::BatchTooLong(_)) => {}
             Err(_) => tally.add(|c| &c.poll_errors, 1),
         }
         polled
@@ -58,7 +68,17 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     /// What [`Partition::poll`] would answer, where that begins at a message in the memory of the
     /// log's end and cuts no long batch. Else `None`: nothing is done or counted then.
     pub fn poll_memory(&self, query: PollQuery) -> Option<Polled<BytesOf<P>>> {
-        let polled = read::poll_memory(&self.inner.view, self.inner.resolved(query).ok()?)?;
+        self.poll_memory_within(query, usize::MAX)
+    }
+
+    /// The same for [`Partition::poll_within`].
+    pub fn poll_memory_within(
+        &self,
+        query: PollQuery,
+        batch_max: usize,
+    ) -> Option<Polled<BytesOf<P>>> {
+        let resolved = self.inner.resolved(query).ok()?;
+        let polled = read::poll_memory(&self.inner.view, resolved, Reader::within(batch_max))?;
         self.inner.commit(query, &polled);
         self.inner.tally.add(|c| &c.polls, 1);
         self.count_served(&polled);
@@ -151,7 +171,10 @@ impl<P: Platform, A: Answer> Inner<P, A> {
                     self.view.forget_files();
                     continue;
                 }
-                let Err(error) = polled else { return polled };
+                let error = match polled {
+                    Ok(_) | Err(PollError::BatchTooLong(_)) => return polled,
+                    Err(error) => error,
+                };
                 Box::pin(self.after_error((query, reader), (start, end), files, error))
             };
             match failed.await? {

@@ -42,12 +42,13 @@ pub(super) struct Cursor<P: Platform> {
     known: bool,
     window: Option<Rc<Window<BytesOf<P>>>>,
     work: u64,
+    refused: Option<u64>,
 }
 
 impl<P: Platform> Cursor<P> {
     pub(super) fn new(source: Source<P>, start: Start) -> Self {
         let Start { position, offset, hint } = start;
-        Cursor { source, position, offset, known: !hint, window: None, work: 0 }
+        Cursor { source, position, offset, known: !hint, window: None, work: 0, refused: None }
     }
 
     /// The same segment from another place.
@@ -67,6 +68,11 @@ impl<P: Platform> Cursor<P> {
     /// Offset of the next batch.
     pub(super) fn offset(&self) -> u64 {
         self.offset
+    }
+
+    /// The length of the batch that ended the walk because it exceeds `Want::batch_max`.
+    pub(super) fn refused(&self) -> Option<u64> {
+        self.refused
     }
 
     /// Memory that the window of the last batch costs.
@@ -115,7 +121,7 @@ impl<P: Platform> Cursor<P> {
         }
     }
 
-    /// The next batch; `None` at the end of what is written. Cancel-safe.
+    /// The next batch; `None` at the end of what is written, or if it is refused. Cancel-safe.
     pub(super) async fn next(
         &mut self,
         want: &Want,
@@ -135,6 +141,10 @@ impl<P: Platform> Cursor<P> {
             let range = window.range(&bytes, self.position);
             let found = self.look(&window, &bytes.as_ref()[range.clone()], left);
             match found {
+                Ok(Look::Need(len)) if len > want.batch_max.max(need) => {
+                    self.refused = Some(len);
+                    return Ok(None);
+                }
                 // A read that brought less than it was asked for met the end of the file.
                 Ok(Look::Need(len)) if range.len() as u64 >= need => need = len,
                 Ok(Look::Need(_)) => return Err(self.short(need, range.len() as u64)),

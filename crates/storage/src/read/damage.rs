@@ -14,7 +14,7 @@ use crate::segment::audit::{READ_BYTES, UNREADABLE};
 use crate::segment::scanner::{Damage, ReadFault};
 
 /// One batch is looked at, and nothing behind it.
-pub(super) const ONE_BATCH: Want = Want { bytes: 0, until: 0, way: 0, run: 0 };
+pub(super) const ONE_BATCH: Want = Want { bytes: 0, until: 0, way: 0, run: 0, batch_max: u64::MAX };
 
 /// A search steps over this many unreadable blocks singly, and gives up after as many longer reads.
 const UNREADABLE_MAX: usize = 64;

@@ -67,6 +67,9 @@ pub(super) async fn serve<P: Platform>(
         want = self::want(selection, 0, &reader);
         (cursor, found) = self::next(cursor, &want, wanted).await?;
     }
+    if let Some(len) = cursor.refused() {
+        selection.refuse(len);
+    }
     let next = selection.next();
     if let Some((base_offset, position)) = goes_on {
         if reader.is_counted {
@@ -152,10 +155,11 @@ fn find<P: Platform>(source: &Source<P>, offset: u64) -> Start {
 
 fn want<S: corelog_io::SharedBytes>(selection: &Selection<S>, way: u64, reader: &Hint) -> Want {
     let (bytes, until) = (selection.bytes_left() as u64, selection.until());
+    let batch_max = selection.batch_max;
     match reader.is_counted {
         // A poll's byte limit says little about what it will take; the reader's pace does.
-        true => Want { bytes: bytes.min(reader.pace), until, way, run: reader.pace },
-        false => Want { bytes, until, way, run: 0 },
+        true => Want { bytes: bytes.min(reader.pace), until, way, run: reader.pace, batch_max },
+        false => Want { bytes, until, way, run: 0, batch_max },
     }
 }
 

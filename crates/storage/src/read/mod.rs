@@ -165,8 +165,9 @@ impl<B: SharedBytes> AsRef<[u8]> for Piece<B> {
 pub(crate) fn poll_memory<P: Platform>(
     view: &LogView<P>,
     query: PollQuery,
+    reader: Reader,
 ) -> Option<Polled<BytesOf<P>>> {
-    let (start, end) = view.readable(Reader::Consumer).ok()?;
+    let (start, end) = view.readable(reader).ok()?;
     let from = query.from.offset(start, end)?;
     let is_in_memory = matches!(source(view, from, end), Source::Memory | Source::Backlog);
     if query.max_messages == 0 || !is_in_memory {
@@ -176,8 +177,9 @@ pub(crate) fn poll_memory<P: Platform>(
     if [from, selection.until()].into_iter().any(|cut| memory::is_slow_to_cut(view, cut)) {
         return None;
     }
+    selection.batch_max = reader.batch_max();
     serve_memory(view, &mut selection, end);
-    Some(selection.finish())
+    selection.refused().is_none().then(|| selection.finish())
 }
 
 /// Serves a poll for as long as its next offset is in the tail or the backlog.
@@ -213,6 +215,7 @@ pub(crate) async fn poll<P: Platform>(
     };
     let mut selection = Selection::new(from, end, query.max_messages, query.max_bytes);
     selection.keeps_batches_whole = reader == Reader::Replicator;
+    selection.batch_max = reader.batch_max();
     let (mut held, mut served) = (view.shared.hold(), Served::FromMemory);
     while !selection.is_done() {
         let step = match source(view, selection.next(), end) {
@@ -246,7 +249,10 @@ pub(crate) async fn poll<P: Platform>(
             Err(error) => return Err(error),
         }
     }
-    Ok(Polled { served, ..selection.finish() })
+    match selection.refused() {
+        Some(bytes) => Err(PollError::BatchTooLong(bytes)),
+        None => Ok(Polled { served, ..selection.finish() }),
+    }
 }
 
 /// Who serves `offset` now.

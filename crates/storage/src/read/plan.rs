@@ -86,6 +86,8 @@ pub(crate) struct Want {
     pub(crate) way: u64,
     /// Bytes that the reader has read in sequence recently; 0 where it is not known to be sequential.
     pub(crate) run: u64,
+    /// The walk ends before a longer batch, unless that has been read already.
+    pub(crate) batch_max: u64,
 }
 
 /// How to read for a reader: see [`Want::reach`].

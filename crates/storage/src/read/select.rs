@@ -36,6 +36,9 @@ pub(crate) struct Selection<S> {
     pieces: Vec<Piece<S>>,
     /// Takes all of every batch that it takes a message of.
     pub(crate) keeps_batches_whole: bool,
+    /// The poll ends before a longer batch, without reading it.
+    pub(crate) batch_max: u64,
+    refused: Option<u64>,
 }
 
 impl<S: SharedBytes> Selection<S> {
@@ -50,6 +53,8 @@ impl<S: SharedBytes> Selection<S> {
             stopped: false,
             pieces: Vec::new(),
             keeps_batches_whole: false,
+            batch_max: u64::MAX,
+            refused: None,
         }
     }
 
@@ -88,6 +93,16 @@ impl<S: SharedBytes> Selection<S> {
         self.stopped
     }
 
+    /// Ends the poll before a batch of `len` bytes, which exceeds `batch_max`.
+    pub(crate) fn refuse(&mut self, len: u64) {
+        (self.stopped, self.refused) = (true, Some(len));
+    }
+
+    /// The length of the batch that has kept this poll from serving anything.
+    pub(crate) fn refused(&self) -> Option<usize> {
+        self.refused.filter(|_| !self.has_any()).map(|len| len as usize)
+    }
+
     pub(crate) fn has_any(&self) -> bool {
         self.messages > 0
     }
@@ -109,6 +124,10 @@ impl<S: SharedBytes> Selection<S> {
         let too_long = self.has_any() && len > self.bytes_left;
         if self.is_done() || low >= high || too_long {
             self.stopped = true;
+            return Take::Stop;
+        }
+        if len as u64 > self.batch_max {
+            self.refuse(len as u64);
             return Take::Stop;
         }
         let (low, high) = if self.keeps_batches_whole { (base, batch_end) } else { (low, high) };

@@ -147,7 +147,13 @@ async fn first_from<P: Platform>(
 ) -> Result<Option<u64>, PollError> {
     let view = Rc::clone(&source.view);
     let after = view.segments.borrow().after(source.segment);
-    let want = Want { bytes: view.config.index_step, until: u64::MAX, way: 0, run: 0 };
+    let want = Want {
+        bytes: view.config.index_step,
+        until: u64::MAX,
+        way: 0,
+        run: 0,
+        batch_max: u64::MAX,
+    };
     let mut cursor = Cursor::new(source, start);
     let (mut is_first, mut lies) = (true, 0);
     loop {

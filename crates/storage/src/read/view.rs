@@ -33,8 +33,24 @@ pub(crate) trait LogEnd {
 pub(crate) enum Reader {
     /// Gets the selected messages, below the visible end.
     Consumer,
+    /// A consumer that has no memory for a batch of more bytes than this.
+    Limited(u32),
     /// Gets whole batches, also above the visible end, and never skips a gap.
     Replicator,
+}
+
+impl Reader {
+    /// A consumer with a limit, in bytes per batch.
+    pub(crate) fn within(batch_max: usize) -> Reader {
+        u32::try_from(batch_max).map_or(Reader::Consumer, Reader::Limited)
+    }
+
+    pub(super) fn batch_max(self) -> u64 {
+        match self {
+            Reader::Limited(bytes) => bytes.into(),
+            Reader::Consumer | Reader::Replicator => u64::MAX,
+        }
+    }
 }
 
 /// The bounds of a log at one moment.
@@ -87,7 +103,9 @@ impl<P: Platform> LogView<P> {
         }
         let end = self.readable_end(extent).min(self.limit(reader, extent.start));
         Ok(match reader {
-            Reader::Consumer => (extent.start.max(self.visible_start.get().min(end)), end),
+            Reader::Consumer | Reader::Limited(_) => {
+                (extent.start.max(self.visible_start.get().min(end)), end)
+            }
             Reader::Replicator => (extent.start, end),
         })
     }
@@ -95,7 +113,7 @@ impl<P: Platform> LogView<P> {
     /// The offset from which a log that begins at `start` is hidden from `reader`.
     pub(crate) fn limit(&self, reader: Reader, start: u64) -> u64 {
         match reader {
-            Reader::Consumer => self.visible.get().max(start),
+            Reader::Consumer | Reader::Limited(_) => self.visible.get().max(start),
             Reader::Replicator => u64::MAX,
         }
     }

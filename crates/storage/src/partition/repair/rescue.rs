@@ -50,7 +50,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
                 return None;
             }
             // A replicator's read may be what another rescue is waiting for.
-            let _turn = self.shared.rescue_turns(usize::from(poll.1 == Reader::Consumer)).await;
+            let _turn = self.shared.rescue_turns(usize::from(poll.1 != Reader::Replicator)).await;
             let mut gap = Gap::new(self, offsets).await;
             if poll.1 == Reader::Replicator {
                 // Two copies that are each other's source would pass the read back and forth.
@@ -139,7 +139,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
             return;
         };
         if let Some(end) =
-            resume_offset.as_mut().filter(|_| reader == Reader::Consumer && self.has_peers())
+            resume_offset.as_mut().filter(|_| reader != Reader::Replicator && self.has_peers())
         {
             let search = async {
                 let _turn = self.shared.rescue_turns(1).await;

@@ -152,14 +152,19 @@ fn how_far_to_read_follows_what_was_read() {
         (4_000, 0, 50 << 20, 1 << 20, 4 << 20, false),
     ];
     for (bytes, way, run, size, ahead, bounded) in cases {
-        let reach = Want { bytes, until: 77, way, run }.reach(&limits, 64 * K);
+        let reach = Want { bytes, until: 77, way, run, batch_max: u64::MAX }.reach(&limits, 64 * K);
         let until = if bounded { 77 } else { u64::MAX };
         let expected = Reach { size, long: 8 << 20, ahead, until, stride: None, is_ample: false };
         assert_eq!(reach, expected, "{bytes} bytes, {way} on the way, after {run}");
     }
     let none = SharedLimits { read_bytes: 4 << 10, read_ahead_bytes: 0, ..limits };
-    let reach = Want { bytes: 1 << 20, until: 1, way: 0, run: 1 << 30 }.reach(&none, 64 * K);
+    let reach = Want { bytes: 1 << 20, until: 1, way: 0, run: 1 << 30, batch_max: u64::MAX }
+        .reach(&none, 64 * K);
     assert_eq!((reach.size, reach.ahead), (4 * K, 0), "small windows, nothing ahead");
-    let long = |run| Want { bytes: 4_000, until: 1, way: 0, run }.reach(&limits, 2 << 20).long;
+    let long = |run| {
+        Want { bytes: 4_000, until: 1, way: 0, run, batch_max: u64::MAX }
+            .reach(&limits, 2 << 20)
+            .long
+    };
     assert_eq!([long(0), long(300 * K), long(2 << 20)], [64 * K, 512 * K, 8 << 20], "long steps");
 }

@@ -1,5 +1,6 @@
 //! Polls: read-ahead, the cache, indexes and damage.
 
+mod batch_limit;
 mod foreign_times;
 mod held_buffers;
 mod lying_index;

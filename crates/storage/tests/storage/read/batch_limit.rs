@@ -1,0 +1,35 @@
+//! Polls that have no memory for a long batch.
+
+use crate::common::*;
+use corelog_io::sim::Sim;
+use corelog_storage::{Ack, From, LogConfig, PollError, PollQuery, Shared};
+
+#[test]
+fn a_batch_over_the_limit_is_measured_and_neither_served_nor_committed() {
+    for (payload, is_cold) in [(50_000, false), (50_000, true), (40 << 20, true)] {
+        let (sim, long) = (Sim::new(1), batch(2, &[payload]));
+        sim.run(async {
+            let shared = Shared::new(sim.platform().clone(), Default::default());
+            let open = || Log::open(shared.clone(), place(), LogConfig::default());
+            let mut log = open().await.unwrap().0;
+            for bytes in [&batch(1, &[10]), &long] {
+                append_wait(&log, bytes, Ack::Written).await;
+            }
+            if is_cold {
+                log.close().await.unwrap();
+                log = open().await.unwrap().0;
+            }
+            let next = PollQuery {
+                commit: Some(consumer(1)),
+                ..query(From::Next(consumer(1)), 9, usize::MAX)
+            };
+            let before = shared.counts().disk_read_bytes;
+            assert_eq!(log.poll_within(next, long.len() - 1).await.unwrap().messages, 1);
+            assert!(log.poll_memory_within(next, long.len() - 1).is_none());
+            let error = log.poll_within(next, long.len() - 1).await.map(drop).unwrap_err();
+            assert!(matches!(error, PollError::BatchTooLong(len) if len == long.len()), "{error}");
+            assert!(shared.counts().disk_read_bytes - before < 20 << 20);
+            assert_eq!(log.poll_within(next, long.len()).await.unwrap().first_offset, Some(1));
+        });
+    }
+}
