@@ -27,13 +27,14 @@ pub(crate) fn run(args: &ChildArgs) -> Result<(), Fault> {
     let _ = set_parent_process_death_signal(Some(Signal::KILL));
     let work = args.class.work(args.size);
     std::fs::create_dir_all(&args.dir)?;
+    let opening = args.log.fills_when_opened().then(|| (Counters::now(&args.dir), Instant::now()));
     let log = logs::open(args.log, args.class, work, &args.dir)?;
-    let before = Counters::now(&args.dir);
+    let before = opening.map_or_else(|| Counters::now(&args.dir), |(counters, _)| counters);
     let producers = append_all(log.as_ref(), work)?;
     let used = before.until(Counters::now(&args.dir));
     let begun = producers.iter().map(|one| one.begun).min().expect("at least one producer");
     let ended = producers.iter().map(|one| one.ended).max().expect("at least one producer");
-    let elapsed = ended - begun;
+    let elapsed = ended - opening.map_or(begun, |(_, at)| at);
     let synced = Instant::now();
     let has_sync = log.sync()?;
     let until_durable = has_sync.then(|| elapsed + synced.elapsed());
@@ -120,7 +121,7 @@ fn append(log: &dyn Log, work: Work, producer: u32, warm: &Barrier) -> Result<Ap
             break;
         }
     }
-    match failed {
+    match failed.or_else(|| log.settle().err()) {
         Some(fault) => Err(fault),
         None => Ok(Appended { begun, ended: Instant::now(), nanos }),
     }

@@ -148,7 +148,7 @@ fn classes_give_all_logs_the_same() {
         let work = class.work(FULL);
         assert_eq!(work, class.work(FULL));
         assert!(work.timed_bytes() < work.payload_bytes() && work.timed_bytes() > 0);
-        assert_eq!(class.work(Size { scale: 1, journal_mib: 1, ..FULL }).batches, 2);
+        assert_eq!(class.work(Size { scale: 0, journal_mib: 1, ..FULL }).batches, 2);
         let logs = Kind::value_variants().iter().filter(|kind| kind.offers(*class)).count();
         assert!(logs >= if *class == Class::DurableSpread { 3 } else { 4 }, "{class}: {logs}");
     }

@@ -6,14 +6,15 @@ use clap::{Args, ValueEnum, value_parser};
 
 use crate::Fault;
 
-/// Payload bytes of a record, except in [`Class::DurableSpread`].
+/// Payload bytes of a record, except in the classes of small records.
 pub(crate) const RECORD_BYTES: usize = 1000;
 
-/// Producers of that class, and the payload bytes of its records.
+/// Producers of [`Class::DurableSpread`].
 const SPREAD_PRODUCERS: u32 = 64;
-const SPREAD_RECORD_BYTES: usize = 100;
+/// Payload bytes of a small record.
+const SMALL_RECORD_BYTES: usize = 100;
 /// Bytes that such a record takes in Corelog's journal: batch, frame and record headers come on top.
-const JOURNALED_BYTES: u64 = 256 + 48 + 48 + SPREAD_RECORD_BYTES as u64;
+const JOURNALED_BYTES: u64 = 256 + 48 + 48 + SMALL_RECORD_BYTES as u64;
 /// Laps of the journal in that class. Fewer would leave out much of the cost of draining it.
 const LAPS: u64 = 5;
 
@@ -51,6 +52,12 @@ pub(crate) enum Class {
     DurableMany,
     /// Batches survive a power failure; 64 producers over many partitions or Raft groups.
     DurableSpread,
+    /// Single small records, acknowledged from memory; one producer.
+    AppendedSmall,
+    /// Single small records that survive a process crash; one producer, 1,024 in flight.
+    PipelinedSmall,
+    /// Single small records that survive a power failure; one producer.
+    DurableSmall,
 }
 
 impl Class {
@@ -62,11 +69,21 @@ impl Class {
             Class::Durable => "Durable before the answer, one producer",
             Class::DurableMany => "Durable before the answer, 16 producers (group commit)",
             Class::DurableSpread => "Durable before the answer, 64 producers, many partitions",
+            Class::AppendedSmall => "Acknowledged from memory, one producer, small records",
+            Class::PipelinedSmall => "Written, one producer with 1,024 small records in flight",
+            Class::DurableSmall => "Durable, one producer, small records",
         }
     }
 
     pub(crate) fn is_durable(self) -> bool {
-        matches!(self, Class::Durable | Class::DurableMany | Class::DurableSpread)
+        matches!(
+            self,
+            Class::Durable | Class::DurableMany | Class::DurableSpread | Class::DurableSmall
+        )
+    }
+
+    pub(crate) fn is_small(self) -> bool {
+        matches!(self, Class::AppendedSmall | Class::PipelinedSmall | Class::DurableSmall)
     }
 
     /// How much of it.
@@ -75,8 +92,11 @@ impl Class {
         let (producers, batches, records) = match self {
             Class::Written => (1, 300, 1000),
             Class::WrittenMany => (8, 40, 1000),
-            Class::Durable => (1, 300, 10),
-            Class::DurableMany => (16, 100, 1),
+            Class::Durable => (1, 10_000, 10),
+            Class::DurableMany => (16, 2_000, 1),
+            Class::AppendedSmall => (1, 300_000, 1),
+            Class::PipelinedSmall => (1, 1_000_000, 1),
+            Class::DurableSmall => (1, 10_000, 1),
             Class::DurableSpread => {
                 let turn = JOURNALED_BYTES * u64::from(SPREAD_PRODUCERS);
                 (SPREAD_PRODUCERS, (LAPS * journal_bytes).div_ceil(turn), 1)
@@ -84,11 +104,14 @@ impl Class {
         };
         let batches = (batches * u64::from(size.scale) / 1000).max(2);
         let work = Work::new(producers, batches, records);
+        if self.is_small() {
+            return Work { record_bytes: SMALL_RECORD_BYTES, ..work };
+        }
         if self != Class::DurableSpread {
             return work;
         }
         Work {
-            record_bytes: SPREAD_RECORD_BYTES,
+            record_bytes: SMALL_RECORD_BYTES,
             lanes: size.partitions.unwrap_or(producers),
             journal_bytes: Some(journal_bytes as usize),
             ..work

@@ -4,8 +4,11 @@
 //! and paid for in this class. Where answers are durable the topic has `enforce_fsync`, which is
 //! what it is for. Where the work has a journal, each lane is a partition.
 
+use std::collections::VecDeque;
 use std::path::Path;
+use std::sync::Mutex;
 
+use corelog::calls::AppendCall;
 use corelog::machine::Runtime;
 use corelog::{Ack, BatchBuilder, Client, Engine, Message, PartitionId, Poll, TopicConfig};
 
@@ -15,6 +18,18 @@ use crate::work::{Class, Work};
 
 /// Partitions that one request creates.
 const A_REQUEST: u32 = 1000;
+
+/// Appends in flight in [`Class::PipelinedSmall`].
+const IN_FLIGHT: usize = 1024;
+
+pub(super) fn batch(records: &[&[u8]]) -> Result<Vec<u8>, Fault> {
+    let frames: usize = records.iter().map(|record| record.len() + 48).sum();
+    let mut batch = BatchBuilder::with_capacity(256 + frames);
+    for record in records {
+        batch.push(Message::new(record))?;
+    }
+    Ok(batch.finish()?)
+}
 
 fn partitions(work: Work) -> u32 {
     if work.journal_bytes.is_some() { work.lanes } else { 1 }
@@ -29,6 +44,7 @@ struct Open {
     client: Client,
     ack: Ack,
     partitions: u32,
+    in_flight: Option<Mutex<VecDeque<AppendCall>>>,
 }
 
 pub(super) fn open(
@@ -57,18 +73,36 @@ pub(super) fn open(
     for partition in 0..partitions {
         client.flush_blocking(id(partition), Ack::Written)?;
     }
-    let ack = if class.is_durable() { Ack::Durable } else { Ack::Written };
-    Ok(Box::new(Open { engine, client, ack, partitions }))
+    let ack = match class {
+        Class::AppendedSmall => Ack::Appended,
+        _ if class.is_durable() => Ack::Durable,
+        _ => Ack::Written,
+    };
+    let in_flight = (class == Class::PipelinedSmall).then(Mutex::default);
+    Ok(Box::new(Open { engine, client, ack, partitions, in_flight }))
 }
 
 impl Log for Open {
     fn append(&self, lane: u32, _: u64, records: &[&[u8]]) -> Result<(), Fault> {
-        let bytes = records.iter().map(|record| record.len() + 64).sum();
-        let mut batch = BatchBuilder::with_capacity(bytes);
-        for record in records {
-            batch.push(Message::new(record))?;
+        let call = self.client.append(id(lane % self.partitions), batch(records)?, self.ack);
+        let due = match &self.in_flight {
+            None => Some(call),
+            Some(calls) => {
+                let mut calls = calls.lock().expect("no producer has panicked");
+                calls.push_back(call);
+                if calls.len() < IN_FLIGHT { None } else { calls.pop_front() }
+            }
+        };
+        due.map(AppendCall::wait).transpose()?;
+        Ok(())
+    }
+
+    fn settle(&self) -> Result<(), Fault> {
+        if let Some(calls) = &self.in_flight {
+            for call in calls.lock().expect("no producer has panicked").drain(..) {
+                call.wait()?;
+            }
         }
-        self.client.append_blocking(id(lane % self.partitions), batch.finish()?, self.ack)?;
         Ok(())
     }
 

@@ -1,5 +1,6 @@
 //! The logs, each behind the same few calls. What is fair to each stands in its file.
 
+mod baseline;
 mod commitlog;
 mod corelog;
 mod fjall;
@@ -24,6 +25,11 @@ pub(crate) trait Log: Send + Sync {
     /// record in the lane.
     fn append(&self, lane: u32, first: u64, records: &[&[u8]]) -> Result<(), Fault>;
 
+    /// Waits for the appends that are still in flight.
+    fn settle(&self) -> Result<(), Fault> {
+        Ok(())
+    }
+
     /// Makes all durable. False where the log has no call for it.
     fn sync(&self) -> Result<bool, Fault>;
 
@@ -43,6 +49,8 @@ pub(crate) enum Kind {
     CorelogRing,
     /// Durability requested per append, on a topic without enforce_fsync.
     CorelogAsked,
+    /// Corelog's batches in a plain file: buffered, or O_DSYNC over written blocks.
+    Baseline,
     RawDirect,
     RawBuffered,
     Commitlog,
@@ -61,6 +69,7 @@ impl Kind {
             Kind::Corelog => "corelog",
             Kind::CorelogRing => "corelog on ring",
             Kind::CorelogAsked => "corelog on ring, a topic without enforce_fsync",
+            Kind::Baseline => "a file with Corelog's batches",
             Kind::RawDirect => "a file, O_DIRECT, allocated before",
             Kind::RawBuffered => "a file, pwrite (and fdatasync)",
             Kind::Commitlog => "commitlog 0.2.0",
@@ -73,18 +82,24 @@ impl Kind {
         }
     }
 
+    /// True if opening it fills its files with zeros. That is timed, as Corelog's zeros are.
+    pub(crate) fn fills_when_opened(self) -> bool {
+        self == Kind::Okaywal
+    }
+
     /// Whether it makes the promise of this class, to so many producers.
     pub(crate) fn offers(self, class: Class) -> bool {
         match self {
             Kind::Corelog | Kind::CorelogRing | Kind::RaftEngine => true,
+            Kind::Baseline => {
+                !matches!(class, Class::WrittenMany | Class::DurableMany | Class::DurableSpread)
+            }
             // The others have no partitions, and with the journal enforce_fsync changes no write.
             _ if class == Class::DurableSpread => false,
+            Kind::Okaywal | Kind::CorelogAsked => class.is_durable(),
+            _ if class.is_small() => false,
             // Syncs no data, and is appended to by one at a time.
             Kind::Commitlog => class == Class::Written,
-            // Have no answer without a sync.
-            Kind::Okaywal => class.is_durable(),
-            // The same as on ring where no answer is durable.
-            Kind::CorelogAsked => class.is_durable(),
             // A batch always syncs; single entries of many producers do not share one.
             Kind::Walrus => class.is_durable(),
             // Appends are in memory only until the commit, which syncs; one producer.
@@ -105,11 +120,12 @@ pub(crate) fn open(
         Kind::Corelog => corelog::open(dir, class, work, Runtime::Glommio, class.is_durable()),
         Kind::CorelogRing => corelog::open(dir, class, work, Runtime::Ring, class.is_durable()),
         Kind::CorelogAsked => corelog::open(dir, class, work, Runtime::Ring, false),
+        Kind::Baseline => baseline::open(dir, class, work),
         Kind::RawDirect => raw::open(dir, class, work, true),
         Kind::RawBuffered => raw::open(dir, class, work, false),
         Kind::Commitlog => commitlog::open(dir),
         Kind::Fjall => fjall::open(dir, class),
-        Kind::Okaywal => okaywal::open(dir),
+        Kind::Okaywal => okaywal::open(dir, work),
         Kind::OpenWal => open_wal::open(dir),
         Kind::RaftEngine => raft_engine::open(dir, class),
         Kind::WalDb => wal_db::open(dir, class),
@@ -130,11 +146,12 @@ pub(crate) fn read(
         Kind::Corelog | Kind::CorelogRing | Kind::CorelogAsked => {
             corelog::read(dir, work, &mut sink)?
         }
+        Kind::Baseline => baseline::read(dir, class, &mut sink)?,
         Kind::RawDirect => raw::read(dir, work, true, &mut sink)?,
         Kind::RawBuffered => raw::read(dir, work, false, &mut sink)?,
         Kind::Commitlog => commitlog::read(dir, &mut sink)?,
         Kind::Fjall => fjall::read(dir, &mut sink)?,
-        Kind::Okaywal => okaywal::read(dir, &mut sink)?,
+        Kind::Okaywal => okaywal::read(dir, work, &mut sink)?,
         Kind::OpenWal => open_wal::read(dir, &mut sink)?,
         Kind::RaftEngine => raft_engine::read(dir, class, work, &mut sink)?,
         Kind::WalDb => wal_db::read(dir, &mut sink)?,

@@ -9,19 +9,22 @@ use okaywal::{Configuration, Entry, EntryId, LogManager, LogVoid, SegmentReader,
 
 use super::{Log, Sink};
 use crate::Fault;
+use crate::work::Work;
 
 const LOG_BYTES: u32 = 1 << 30;
 
 struct Open(WriteAheadLog);
 
-fn configuration(dir: &Path) -> Configuration {
+/// It fills just the space that `work` needs, with its headers.
+fn configuration(dir: &Path, work: Work) -> Configuration {
+    let headers = u64::from(work.producers) * (work.batches + work.records_each()) * 10;
     Configuration::default_for(dir.join("log"))
-        .preallocate_bytes(64 << 20)
+        .preallocate_bytes((work.payload_bytes() + headers + 4096).min(LOG_BYTES.into()) as u32)
         .checkpoint_after_bytes(LOG_BYTES.into())
 }
 
-pub(super) fn open(dir: &Path) -> Result<Box<dyn Log>, Fault> {
-    Ok(Box::new(Open(configuration(dir).open(LogVoid)?)))
+pub(super) fn open(dir: &Path, work: Work) -> Result<Box<dyn Log>, Fault> {
+    Ok(Box::new(Open(configuration(dir, work).open(LogVoid)?)))
 }
 
 impl Log for Open {
@@ -66,9 +69,9 @@ impl LogManager for Recovered {
     }
 }
 
-pub(super) fn read(dir: &Path, sink: Sink<'_>) -> Result<(), Fault> {
+pub(super) fn read(dir: &Path, work: Work, sink: Sink<'_>) -> Result<(), Fault> {
     let (found, records) = channel();
-    let log = configuration(dir).open(Recovered(found))?;
+    let log = configuration(dir, work).open(Recovered(found))?;
     // What is there was recovered by now.
     while let Ok(record) = records.try_recv() {
         sink(&record)?;

@@ -1,0 +1,73 @@
+//! A plain file that gets Corelog's batches on the caller's thread, one system call each.
+//!
+//! Durable batches are padded to blocks, and written with O_DIRECT and O_DSYNC over zeros whose
+//! writing is not timed. The others go to the page cache.
+
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, Read, Write};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::Path;
+
+use ::corelog::format::UnverifiedBatch;
+use rustix::fs::{Advice, OFlags, fadvise};
+
+use super::corelog::batch;
+use super::{Log, Sink};
+use crate::Fault;
+use crate::work::{Class, Work};
+
+const BLOCK: usize = 4096;
+
+struct Baseline {
+    file: File,
+    is_durable: bool,
+}
+
+pub(super) fn open(dir: &Path, class: Class, work: Work) -> Result<Box<dyn Log>, Fault> {
+    let (path, is_durable) = (dir.join("file"), class.is_durable());
+    let mut file = File::create_new(&path)?;
+    if is_durable {
+        let record = vec![0; work.record_bytes];
+        let step = batch(&vec![&record[..]; work.records as usize])?.len().next_multiple_of(BLOCK);
+        let bytes = step as u64 * work.batches * u64::from(work.producers);
+        io::copy(&mut io::repeat(0).take(bytes), &mut file)?;
+        file.sync_all()?;
+        fadvise(&file, 0, None, Advice::DontNeed)?;
+        let flags = OFlags::DIRECT.bits() as i32 | nix::libc::O_DSYNC;
+        file = OpenOptions::new().write(true).custom_flags(flags).open(path)?;
+    }
+    Ok(Box::new(Baseline { file, is_durable }))
+}
+
+impl Log for Baseline {
+    fn append(&self, _: u32, _: u64, records: &[&[u8]]) -> Result<(), Fault> {
+        let batch = batch(records)?;
+        if !self.is_durable {
+            return Ok((&self.file).write_all(&batch)?);
+        }
+        let padded = batch.len().next_multiple_of(BLOCK);
+        let mut buffer = vec![0; padded + BLOCK];
+        let start = buffer.as_ptr().align_offset(BLOCK);
+        buffer[start..][..batch.len()].copy_from_slice(&batch);
+        Ok((&self.file).write_all(&buffer[start..][..padded])?)
+    }
+
+    fn sync(&self) -> Result<bool, Fault> {
+        self.file.sync_data()?;
+        Ok(true)
+    }
+
+    fn close(self: Box<Self>) -> Result<(), Fault> {
+        Ok(())
+    }
+}
+
+pub(super) fn read(dir: &Path, class: Class, sink: Sink<'_>) -> Result<(), Fault> {
+    let (bytes, mut at) = (fs::read(dir.join("file"))?, 0);
+    while at < bytes.len() {
+        let batch = UnverifiedBatch::split_first(&bytes[at..])?.0.verify()?;
+        batch.frames().try_for_each(|frame| sink(frame.payload()))?;
+        at += batch.bytes().len().next_multiple_of(if class.is_durable() { BLOCK } else { 1 });
+    }
+    Ok(())
+}
