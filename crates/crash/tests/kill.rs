@@ -91,3 +91,15 @@ fn acknowledged_appends_survive_kills_with_journals() {
 fn acknowledged_appends_survive_kills_with_journals_on_the_ring_runtime() {
     campaign_with_journals("ring", 5_000);
 }
+
+#[test]
+fn conditional_appends_store_each_batch_once_across_kills() {
+    let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join("kills");
+    let output = Command::new(env!("CARGO_BIN_EXE_corelog-kill"))
+        .args(["once", "--rounds=40", "--dir"])
+        .arg(dir)
+        .output()
+        .unwrap();
+    assert!(output.status.success(), "{output:?}");
+    assert!(count(&String::from_utf8_lossy(&output.stdout), " of them repeated") > 0);
+}

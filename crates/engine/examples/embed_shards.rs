@@ -7,19 +7,17 @@
 //!
 //! Without a directory it uses a temporary one below the working directory.
 
-use std::error::Error;
 use std::path::{Path, PathBuf};
 
-use corelog::error::{AppendError, PollError};
 use corelog::machine::Runtime;
-use corelog::{Ack, BatchBuilder, Engine, Message, PartitionId, Poll, ShardContext, TopicConfig};
-
-pub(crate) type Failure = Box<dyn Error + Send + Sync>;
+use corelog::{
+    Ack, BatchBuilder, Engine, Message, PartitionId, Poll, Result, ShardContext, TopicConfig,
+};
 
 const PARTITIONS: u32 = 4;
 const BATCHES: u64 = 50;
 
-fn main() -> Result<(), Failure> {
+fn main() -> Result<()> {
     let temporary = tempfile::Builder::new().prefix(".embed-").tempdir_in(".")?;
     let dir = std::env::args_os().nth(1).map_or_else(|| temporary.path().into(), PathBuf::from);
     let messages = run(&dir)?;
@@ -27,79 +25,54 @@ fn main() -> Result<(), Failure> {
     Ok(())
 }
 
-/// The whole way; answers how many messages came back.
-pub(crate) fn run(dir: &Path) -> Result<u64, Failure> {
+/// Returns the number of messages that were read back.
+pub(crate) fn run(dir: &Path) -> Result<u64> {
     let engine = Engine::builder(dir).runtime(Runtime::best_available()).shards(2).open()?;
-    let catalog = engine.client().catalog();
     let config = TopicConfig { partitions: PARTITIONS, ..TopicConfig::default() };
-    catalog.create_stream("shop").wait()?;
-    catalog.create_topic("shop", "orders", config).wait()?;
+    let partitions = engine.client().catalog().ensure_topic("shop", "orders", config).wait()?;
 
-    // A broker would accept connections here; this one is its own client. The closure goes to the
-    // shard, the future that it makes never leaves it.
-    let served: Vec<_> =
-        (0..engine.shards()).map(|shard| engine.run_on_shard(shard, serve)).collect();
+    // A broker would accept connections here. The closure moves to the shard, and its future stays there.
+    let start = |index| {
+        let partitions = partitions.clone();
+        engine.run_on_shard(index, |shard| serve(shard, partitions))
+    };
+    let shards: Vec<_> = (0..engine.shards()).map(start).collect();
     let runtime = tokio::runtime::Builder::new_current_thread().build()?;
     let mut messages = 0;
-    for served in served {
-        messages += runtime.block_on(served)??;
+    for shard in shards {
+        messages += runtime.block_on(shard)??;
     }
     runtime.block_on(engine.close())?;
     Ok(messages)
 }
 
-/// What one shard does: a task for each of its own partitions, side by side.
-async fn serve(shard: ShardContext) -> Result<u64, Failure> {
-    let (done, all) = std::sync::mpsc::channel();
-    let own = (0..PARTITIONS).map(|number| PartitionId::new(0, 0, number));
-    let own: Vec<_> = own.filter(|id| shard.owns(*id)).collect();
-    for id in &own {
-        let (inside, done, id) = (shard.clone(), done.clone(), *id);
-        shard.spawn(async move {
-            let _ = done.send(produce_and_consume(&inside, id).await);
-        });
-    }
+/// Runs one task per partition that this shard owns.
+async fn serve(shard: ShardContext, partitions: Vec<PartitionId>) -> Result<u64> {
+    let own = partitions.into_iter().filter(|id| shard.owns(*id));
+    let tasks: Vec<_> =
+        own.map(|id| shard.spawn_joinable(produce_and_consume(shard.clone(), id))).collect();
     let mut messages = 0;
-    for _ in &own {
-        // Nothing on a shard may block: ask, and let the others run.
-        let answer = loop {
-            match all.try_recv() {
-                Ok(answer) => break answer,
-                Err(_) => shard.yield_now().await,
-            }
-        };
-        messages += answer?;
+    for task in tasks {
+        messages += task.await??;
     }
     Ok(messages)
 }
 
-async fn produce_and_consume(shard: &ShardContext, id: PartitionId) -> Result<u64, Failure> {
-    let mut batch = BatchBuilder::new();
+async fn produce_and_consume(shard: ShardContext, id: PartitionId) -> Result<u64> {
+    let start = shard.watermarks(id).await?.appended();
+    let mut in_flight = Vec::new();
     for number in 0..BATCHES {
-        batch.push(Message::new(format!("order {number}").as_bytes()))?;
-        let bytes = corelog::Bytes::from(batch.finish()?);
-        // An overloaded engine says `Busy` at once and has done nothing: wait a moment, try again.
-        loop {
-            match shard.append(id, bytes.clone(), Ack::Written).await {
-                Err(AppendError::Busy) => shard.yield_now().await,
-                answer => {
-                    answer?;
-                    break;
-                }
-            }
-        }
+        let batch = BatchBuilder::build([Message::new(format!("order {number}").as_bytes())])?;
+        // This waits only for capacity, so the batches share writes.
+        in_flight.push(shard.send(id, batch, Ack::Written).await?);
     }
-    let mut next = 0;
-    while next < BATCHES {
-        let records = match shard.poll(id, Poll::offset(next)).await {
-            Err(PollError::Busy) => {
-                shard.yield_now().await;
-                continue;
-            }
-            answer => answer?,
-        };
-        next = records.next_offset();
-        // `records` lends the shard's own buffers; its slices can be sent as they are.
+    for acknowledgement in in_flight {
+        acknowledgement.await?;
     }
-    Ok(next)
+    let mut next = start;
+    while next < start + BATCHES {
+        // The records refer to the shard's buffers, which can be sent without a copy.
+        next = shard.poll(id, Poll::offset(next)).await?.next_offset();
+    }
+    Ok(next - start)
 }

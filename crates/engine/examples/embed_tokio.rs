@@ -30,10 +30,8 @@ pub(crate) async fn run(dir: PathBuf) -> Result<usize, Box<dyn Error + Send + Sy
     let open = move || Engine::builder(dir).runtime(Runtime::best_available()).shards(1).open();
     let engine = tokio::task::spawn_blocking(open).await??;
     let client = engine.client();
-    client.catalog().create_stream("shop").await?;
-    client.catalog().create_topic("shop", "orders", TopicConfig::default()).await?;
-
-    let partition = PartitionId::new(0, 0, 0);
+    let partition =
+        client.catalog().ensure_topic("shop", "orders", TopicConfig::default()).await?[0];
     let consumer = tokio::spawn(consume(client.clone(), partition));
     produce(&client, partition).await?;
     let bytes = consumer.await??;

@@ -66,14 +66,7 @@ fn catch_up(source: &Log, mirror: &Log) -> Result<u64> {
 
 /// The partition of the topic `shop/orders`, which is created if it is missing.
 fn orders(client: &Client) -> Result<PartitionId> {
-    let catalog = client.catalog();
-    if catalog.stream("shop").is_none() {
-        catalog.create_stream("shop").wait()?;
-    }
-    if catalog.topic("shop", "orders").is_none() {
-        // With equal segment sizes, the files are equal too.
-        let config = TopicConfig { segment_bytes: 1 << 20, ..TopicConfig::default() };
-        catalog.create_topic("shop", "orders", config).wait()?;
-    }
-    Ok(catalog.partition("shop", "orders", 0).ok_or("the topic has no partition")?)
+    // With equal segment sizes, the files are equal too.
+    let config = TopicConfig { segment_bytes: 1 << 20, ..TopicConfig::default() };
+    Ok(client.catalog().ensure_topic("shop", "orders", config).wait()?[0])
 }

@@ -44,8 +44,7 @@ fn main() -> Result<(), Failure> {
 fn write_and_die(dir: &Path) -> Result<(), Failure> {
     let engine = Engine::builder(dir).runtime(Runtime::best_available()).shards(1).open()?;
     let client = engine.client();
-    client.catalog().create_stream("shop").wait()?;
-    client.catalog().create_topic("shop", "orders", TopicConfig::default()).wait()?;
+    client.catalog().ensure_topic("shop", "orders", TopicConfig::default()).wait()?;
     let mut batch = BatchBuilder::new();
     for number in 0_u64..1_000 {
         batch.push(Message::new(&[number as u8; 10_000]))?;

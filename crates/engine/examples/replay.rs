@@ -49,8 +49,7 @@ fn replay(segment: &[u8]) -> Result<Vec<String>, Box<dyn Error>> {
     let dir = tempfile::Builder::new().prefix(".replay-").tempdir_in(".")?;
     let engine = Engine::builder(dir.path()).runtime(Runtime::best_available()).shards(1).open()?;
     let client = engine.client();
-    client.catalog().create_stream("replay").wait()?;
-    client.catalog().create_topic(0, "segment", TopicConfig::default()).wait()?;
+    client.catalog().ensure_topic("replay", "segment", TopicConfig::default()).wait()?;
 
     let start = Instant::now();
     append(&client, &source.batches)?;

@@ -36,10 +36,7 @@ fn main() -> Result<(), Failure> {
 pub(crate) fn run(dir: &Path) -> Result<Vec<String>, Failure> {
     let engine = Engine::builder(dir).runtime(Runtime::best_available()).shards(1).open()?;
     let client = engine.client();
-    if client.catalog().stream("shop").is_none() {
-        client.catalog().create_stream("shop").wait()?;
-        client.catalog().create_topic("shop", "orders", TopicConfig::default()).wait()?;
-    }
+    client.catalog().ensure_topic("shop", "orders", TopicConfig::default()).wait()?;
     let writer = client.clone();
     let writing = thread::spawn(move || write(&writer));
     let mut lines = Vec::new();

@@ -1,10 +1,10 @@
-//! Every error of the public API: one enum per operation.
+//! Every error of the public API: one enum per operation. Each converts into [`Error`](crate::Error).
 //!
 //! | call | error |
 //! | --- | --- |
 //! | `EngineBuilder::open` | [`OpenError`] |
 //! | changes of the catalog | [`ChangeError`] |
-//! | `append`, `flush` | [`AppendError`] |
+//! | `append`, `append_if`, `send`, `flush` | [`AppendError`] |
 //! | `poll`, `watermarks` | [`PollError`] |
 //! | `tail` | [`TailError`] |
 //! | `store_offset`, `delete_offset`, `offset` | [`OffsetError`] |
@@ -18,7 +18,7 @@
 //! | `tier::take_over` | [`TakeOverError`] |
 //! | `tier::hand_over` | [`HandOverError`] |
 //! | `repair::accept_loss` | [`AcceptError`] |
-//! | `run_on_shard` | [`RunError`] |
+//! | `run_on_shard`, `spawn_joinable` | [`RunError`] |
 //! | `close` | [`CloseError`] |
 
 pub use crate::api::error::{CloseError, ReopenError};

@@ -8,18 +8,16 @@
 //! # let temporary = tempfile::tempdir_in(parent)?;
 //! # let dir = temporary.path().join("data");
 //! use corelog::machine::Runtime;
-//! use corelog::{Ack, BatchBuilder, Engine, Message, PartitionId, Poll, TopicConfig};
+//! use corelog::{Ack, BatchBuilder, Engine, Message, Poll, TopicConfig};
 //! let engine = Engine::builder(dir).runtime(Runtime::best_available()).shards(1).open()?;
-//! let (client, config) = (engine.client(), TopicConfig::default());
-//! client.catalog().create_stream("shop").wait()?;
-//! let (stream, topic) = client.catalog().create_topic("shop", "orders", config).wait()?;
-//! let orders = PartitionId::new(stream, topic, 0);
+//! let client = engine.client();
+//! let orders = client.catalog().ensure_topic("shop", "orders", TopicConfig::default()).wait()?[0];
 //! client.append_blocking(orders, BatchBuilder::build([Message::new(b"hello")])?, Ack::Durable)?;
 //! for record in client.poll_blocking(orders, Poll::first())? {
 //!     assert_eq!(record?.payload(), b"hello");
 //! }
 //! # engine.close_blocking()?;
-//! # Ok::<(), Box<dyn std::error::Error>>(())
+//! # Ok::<(), corelog::Error>(())
 //! ```
 //!
 //! # Entry points
@@ -29,7 +27,8 @@
 //! | a thread that may block | the `_blocking` methods of [`Client`] |
 //! | a task on any async runtime | the methods of [`Client`] that return futures |
 //! | code on a shard, such as a broker's connections | [`ShardContext`], from [`Engine::run_on_shard`] |
-//! | a producer that needs ordering under backpressure | [`calls::Producer`], from [`Client::producer`] |
+//! | a producer that waits for capacity and keeps its order | [`calls::Producer`], from [`Client::producer`] |
+//! | a writer that must store each batch once | [`Client::append_if`] |
 //! | a consumer that follows a partition | a `Stream` from [`Client::tail`], or an iterator from [`Client::tail_blocking`] |
 //! | a replication layer | [`replication::Log`], from [`Client::log`]; [`Client::trim_to`] deletes a prefix |
 //! | an operator's backup job | [`Client::backup`] |
@@ -92,6 +91,7 @@
 //! | dropped future | effect |
 //! | --- | --- |
 //! | `append` | the batch is stored completely and in order, or not at all |
+//! | `send` | the batch is not stored: unlike the others, it is queued when this future completes |
 //! | `flush` | the flush continues |
 //! | `poll` | the records are released; with [`Poll::auto_commit`] their offset may still be stored |
 //! | `poll_as` | as `poll`; the group treats the poll as finished immediately |
@@ -111,7 +111,7 @@
 //!
 //! | exhausted resource | behaviour |
 //! | --- | --- |
-//! | requests or bytes in flight, or a mailbox ([`Limits`]) | the call fails immediately with `Busy` and has no effect |
+//! | requests or bytes in flight, or a mailbox ([`Limits`]) | the call fails immediately with `Busy` and has no effect; `send` waits |
 //! | buffers | appends and polls wait; records beyond the lease limit are copied |
 //! | a journal ([`EngineBuilder::journal_bytes`]) | small appends wait until older batches are in their segments |
 //! | a segment ([`TopicConfig::segment_bytes`]) | it is sealed and a new one starts; nothing is overwritten |
@@ -121,12 +121,13 @@
 //!
 //! # Errors and observability
 //!
-//! [`error`] has one enum per operation. [`stats`] has counters and latencies, and the `metrics`
+//! [`error`] has one enum per operation, and each converts into [`Error`].
+//! [`stats`] has counters and latencies, and the `metrics`
 //! feature publishes them to exporters. Operational events go to `tracing` and are listed in
 //! `docs/operations.md`; this crate installs no subscriber.
 //!
-//! Types that may gain fields or variants are `non_exhaustive`. [`Limits`] and [`TopicConfig`] may
-//! gain fields too, so construct them with `..Default::default()`.
+//! Types that may gain fields or variants are `non_exhaustive`. Construct [`Limits`] and
+//! [`TopicConfig`] with `..Default::default()`.
 #![deny(unsafe_code)]
 
 mod api;
@@ -152,6 +153,7 @@ pub mod streams;
 pub mod tier;
 mod topic;
 
+pub use api::any_error::{Error, Result};
 pub use api::builder::EngineBuilder;
 pub use api::client::Client;
 pub use api::context::ShardContext;
@@ -166,6 +168,6 @@ pub use topic::{TopicConfig, TopicUpdate};
 pub use bytes::Bytes;
 pub use corelog_format::{BatchBuilder, HeaderValue, Message};
 pub use corelog_shard::{PartitionId, Record, Records};
-pub use corelog_storage::{Ack, Appended};
+pub use corelog_storage::{Ack, Appended, Position};
 
 pub use corelog_format as format;

@@ -8,6 +8,8 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::sync::{Arc, Mutex, PoisonError};
 
+use crate::transport::wait_queue::WaitQueue;
+
 /// Bounds the size of a client. Further shards use the same shares again.
 const SHARES_MAX: usize = 64;
 
@@ -34,6 +36,10 @@ struct Share {
     bytes: AtomicUsize,
     /// Bytes by which a request in flight exceeds the whole limit.
     excess: AtomicUsize,
+    /// The appends to this shard that wait for capacity. Only the first one tries to get it.
+    turns: WaitQueue,
+    /// Woken when any share of the client gets capacity back.
+    released: Arc<WaitQueue>,
 }
 
 /// One request's part of a [`ClientBudget`], returned when dropped.
@@ -42,12 +48,14 @@ pub(crate) struct Charge {
     share: Arc<Share>,
     bytes: usize,
     is_oversized: bool,
+    is_returned: bool,
 }
 
 impl ClientBudget {
     pub(crate) fn new(requests_max: usize, bytes_max: usize, shards: usize) -> Self {
         let bytes_max = bytes_max.max(1);
         let count = shards.next_power_of_two().min(SHARES_MAX);
+        let released = Arc::default();
         let share = |index| {
             let part =
                 |all: usize| AtomicUsize::new(all / count + usize::from(index < all % count));
@@ -55,6 +63,8 @@ impl ClientBudget {
                 requests: part(requests_max),
                 bytes: part(bytes_max),
                 excess: 0.into(),
+                turns: WaitQueue::default(),
+                released: Arc::clone(&released),
             })
         };
         ClientBudget {
@@ -82,7 +92,17 @@ impl ClientBudget {
         if is_oversized {
             share.excess.store(len - bytes, SeqCst);
         }
-        Some(Charge { share: Arc::clone(share), bytes, is_oversized })
+        Some(Charge { share: Arc::clone(share), bytes, is_oversized, is_returned: false })
+    }
+
+    /// The order of the appends that wait to be sent to `shard`.
+    pub(crate) fn turns(&self, shard: usize) -> &WaitQueue {
+        &self.shares[shard & (self.shares.len() - 1)].turns
+    }
+
+    /// Woken when a request of this client completes.
+    pub(crate) fn released(&self) -> &WaitQueue {
+        &self.shares[0].released
     }
 
     /// Requests and bytes in flight.
@@ -129,6 +149,20 @@ impl ClientBudget {
 
 impl Drop for Charge {
     fn drop(&mut self) {
+        self.give_back();
+    }
+}
+
+impl Charge {
+    pub(crate) fn wake_waiters(&self) {
+        self.share.released.wake_all();
+    }
+
+    /// Returns the capacity, once, without waking anyone.
+    pub(crate) fn give_back(&mut self) {
+        if std::mem::replace(&mut self.is_returned, true) {
+            return;
+        }
         if self.is_oversized {
             self.share.excess.store(0, SeqCst);
         }

@@ -86,6 +86,7 @@ pub enum AppendError {
     /// An earlier append of this producer was refused for `Busy` and not retried yet. Nothing was
     /// stored.
     #[error("an earlier append of this producer was rejected as busy; retry or skip it first")]
+    #[doc(hidden)]
     OutOfTurn,
     /// The shard has no such partition. Nothing was stored.
     #[error("{}", Unavailable::UnknownPartition(*.0))]
@@ -103,7 +104,27 @@ pub enum AppendError {
     OnShard,
     /// The partition refused or failed.
     #[error("{0}")]
-    Storage(#[from] corelog_storage::AppendError),
+    Storage(#[source] corelog_storage::AppendError),
+    /// A conditional append would have got another offset. Nothing was stored.
+    #[error("{}", corelog_storage::AppendError::Conflict(*end))]
+    Conflict {
+        /// The offset that it would have got. All messages below it have reached the requested level.
+        end: u64,
+    },
+    /// A conditional append names another incarnation, because the topic was purged or recreated.
+    /// Nothing was stored.
+    #[error("{}", corelog_storage::AppendError::Replaced)]
+    Replaced,
+}
+
+impl From<corelog_storage::AppendError> for AppendError {
+    fn from(error: corelog_storage::AppendError) -> Self {
+        match error {
+            corelog_storage::AppendError::Conflict(end) => AppendError::Conflict { end },
+            corelog_storage::AppendError::Replaced => AppendError::Replaced,
+            error => AppendError::Storage(error),
+        }
+    }
 }
 
 impl From<Unavailable> for AppendError {

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use crate::client_budget::{Charge, ClientBudget};
+use crate::transport::wait_queue::WaitQueue;
 
 /// What one shard takes in before it answers `Busy`.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -84,6 +85,8 @@ pub(crate) struct Budget {
     requests_max: usize,
     bytes_max: usize,
     refused: AtomicU64,
+    /// Woken when a request completes, the mailbox gets room, or the shard ends.
+    pub(crate) released: WaitQueue,
 }
 
 impl Budget {
@@ -94,6 +97,7 @@ impl Budget {
             requests_max,
             bytes_max,
             refused: AtomicU64::new(0),
+            released: WaitQueue::default(),
         }
     }
 
@@ -120,8 +124,8 @@ impl Budget {
 
     /// Gives back what [`Budget::take`] took.
     pub(crate) fn give(&self, bytes: usize) {
-        self.requests.fetch_sub(1, Ordering::Relaxed);
-        self.bytes.fetch_sub(bytes, Ordering::Relaxed);
+        self.requests.fetch_sub(1, Ordering::SeqCst);
+        self.bytes.fetch_sub(bytes, Ordering::SeqCst);
     }
 
     /// Requests and bytes in flight now.
@@ -147,8 +151,9 @@ pub(crate) type Caller<'a> = (&'a ClientBudget, usize);
 #[derive(Debug)]
 pub(crate) struct Permit {
     shard: Arc<Budget>,
-    _client: Option<Charge>,
-    bytes: usize,
+    client: Option<Charge>,
+    /// `None` once the capacity is returned.
+    bytes: Option<usize>,
 }
 
 impl Permit {
@@ -158,17 +163,25 @@ impl Permit {
         client: Option<Caller<'_>>,
         bytes: usize,
     ) -> Option<Self> {
-        let _client = match client {
+        let client = match client {
             Some((budget, index)) => Some(budget.take(index, bytes)?),
             None => None,
         };
-        shard.take(bytes).then(|| Permit { shard: Arc::clone(shard), _client, bytes })
+        shard.take(bytes).then(|| Permit { shard: Arc::clone(shard), client, bytes: Some(bytes) })
+    }
+
+    /// Returns the capacity. Waiters are woken only by the drop, so this may be called under a lock.
+    pub(crate) fn give_back(&mut self) {
+        self.bytes.take().into_iter().for_each(|bytes| self.shard.give(bytes));
+        self.client.iter_mut().for_each(Charge::give_back);
     }
 }
 
 impl Drop for Permit {
     fn drop(&mut self) {
-        self.shard.give(self.bytes);
+        self.give_back();
+        self.shard.released.wake_all();
+        self.client.iter().for_each(Charge::wake_waiters);
     }
 }
 

@@ -60,6 +60,16 @@ pub struct AdmittedBatch {
     bytes: Bytes,
     scratch: Option<Scratch>,
     is_stamped: bool,
+    condition: Option<Position>,
+}
+
+/// The position that a conditional append must get. It stays valid across restarts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub struct Position {
+    /// The partition's incarnation, from `Catalog::incarnation`. Purging or recreating a topic changes it.
+    pub incarnation: u64,
+    /// The offset of the batch's first message.
+    pub offset: u64,
 }
 
 impl AdmittedBatch {
@@ -67,14 +77,20 @@ impl AdmittedBatch {
     /// checksums in one pass (message-batches.md). Refused bytes name the field and its position.
     pub fn admit(bytes: Bytes) -> Result<Self, FormatError> {
         let admitted = admit_with(&bytes, Vec::new())?;
-        Ok(AdmittedBatch { admitted, bytes, scratch: None, is_stamped: false })
+        Ok(AdmittedBatch { admitted, bytes, scratch: None, is_stamped: false, condition: None })
     }
 
     /// [`AdmittedBatch::admit`] in memory of `scratch`. It goes back there when the batch is
     /// stamped, and is freed where that never happens.
     pub fn admit_in(bytes: Bytes, scratch: &Scratch) -> Result<Self, FormatError> {
         let admitted = admit_with(&bytes, scratch.take())?;
-        Ok(AdmittedBatch { admitted, bytes, scratch: Some(scratch.clone()), is_stamped: false })
+        Ok(AdmittedBatch {
+            admitted,
+            bytes,
+            scratch: Some(scratch.clone()),
+            is_stamped: false,
+            condition: None,
+        })
     }
 
     /// Keeps the partition, offset and timestamp in the batch's header: it is stored verbatim, and
@@ -82,6 +98,20 @@ impl AdmittedBatch {
     #[must_use]
     pub fn already_stamped(self) -> Self {
         AdmittedBatch { is_stamped: true, ..self }
+    }
+
+    /// Makes the append conditional: the batch is stored at `position` or not at all.
+    #[must_use]
+    pub fn only_at(self, position: Position) -> Self {
+        AdmittedBatch { condition: Some(position), ..self }
+    }
+
+    pub(crate) fn allows_offset(&self, offset: u64) -> bool {
+        self.condition.is_none_or(|position| position.offset == offset)
+    }
+
+    pub(crate) fn allows_incarnation(&self, incarnation: impl FnOnce() -> u64) -> bool {
+        self.condition.is_none_or(|position| position.incarnation == incarnation())
     }
 
     /// The header, if the batch keeps it.
@@ -111,6 +141,7 @@ impl AdmittedBatch {
         base_offset: u64,
         base_timestamp: u64,
     ) -> ([u8; BATCH_HEADER_LEN], Bytes) {
+        assert!(self.allows_offset(base_offset), "the condition was checked");
         let header = self.admitted.stamp(u64::from(partition_id), base_offset, base_timestamp);
         if let Some(scratch) = self.scratch {
             scratch.give(self.admitted.into_scratch());
@@ -125,6 +156,7 @@ impl AdmittedBatch {
         base_offset: u64,
         base_timestamp: u64,
     ) -> (BatchHeader, Bytes) {
+        assert!(self.allows_offset(base_offset), "the condition was checked");
         self.admitted.stamp(u64::from(partition_id), base_offset, base_timestamp);
         let header = *self.admitted.header();
         if let Some(scratch) = self.scratch {

@@ -80,6 +80,12 @@ pub enum AppendError {
         /// The batch's `base_timestamp`.
         found: u64,
     },
+    /// A conditional append found the log ending at this offset. A shard reports its own variant.
+    #[doc(hidden)]
+    Conflict(u64),
+    /// A conditional append names another incarnation. A shard reports its own variant.
+    #[doc(hidden)]
+    Replaced,
 }
 
 impl fmt::Display for AppendError {
@@ -123,6 +129,12 @@ impl fmt::Display for AppendError {
                      append to another partition"
                 )
             }
+            AppendError::Conflict(end) => {
+                write!(f, "the log ends at offset {end}, not at the expected one; nothing stored")
+            }
+            AppendError::Replaced => f.write_str(
+                "the partition was purged or recreated, nothing stored; look up its new incarnation",
+            ),
             AppendError::NotStamped => {
                 f.write_str("a replica accepts only stamped batches; use `append_stamped`")
             }

@@ -47,7 +47,7 @@ mod tier_error;
 mod turns;
 mod watermarks;
 
-pub use batch::{Ack, AdmittedBatch, Answer, Appended, Scratch};
+pub use batch::{Ack, AdmittedBatch, Answer, Appended, Position, Scratch};
 pub use config::{
     ACCEPT_LOSS, ConfigError, LogConfig, Place, SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN, SharedLimits,
 };

@@ -6,13 +6,13 @@ use std::time::{Duration, Instant};
 
 use clap::Parser;
 use corelog::machine::Runtime;
-use corelog_crash::kill::{Campaign, Life};
+use corelog_crash::kill::{Campaign, Life, Once};
 use corelog_crash::{damage, runtime};
 
 /// Repeatedly kill a writer and verify that every acknowledged append survives.
 ///
 /// Exit status: 0 if all checks pass, 1 on a violation (`data` and the event log `ledger` are kept),
-/// 2 if the test harness fails.
+/// 2 if the test harness fails. `corelog-kill once` tests conditional appends instead.
 #[derive(Parser)]
 #[command(name = "corelog-kill", version)]
 struct Args {
@@ -59,7 +59,23 @@ struct LifeArgs {
     runtime: Runtime,
 }
 
+#[derive(Parser)]
+#[command(name = "corelog-kill once")]
+struct OnceArgs {
+    #[command(flatten)]
+    once: Once,
+    /// Runtime: `glommio`, `ring` or `epoll` [default: the engine's default]
+    #[arg(long)]
+    runtime: Option<Runtime>,
+}
+
 fn main() -> ExitCode {
+    if std::env::args_os().nth(1).is_some_and(|word| word == "once") {
+        let args = OnceArgs::parse_from(std::env::args_os().skip(1));
+        runtime::choose(args.runtime);
+        let result = args.once.run().inspect_err(|error| eprintln!("corelog-kill: {error}"));
+        return ExitCode::from(u8::from(result.is_err()));
+    }
     if std::env::args_os().nth(1).is_some_and(|word| word == "life") {
         let args = LifeArgs::parse_from(std::env::args_os().skip(1));
         runtime::choose(Some(args.runtime));

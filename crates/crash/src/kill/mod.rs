@@ -6,6 +6,7 @@
 //!   watch    starts a life as a process, reads its ledger, kills it at that moment
 //!   life     in that process: opens the engine; producers, a reader, a close in order
 //!   judge    what the engine shows afterwards, against everything that was ever answered
+//! once       another campaign: a writer that stores each batch once with conditional appends
 //! ```
 //!
 //! A directory is used for some rounds, then the next begins empty with the next seed, so a failure
@@ -13,6 +14,7 @@
 
 mod campaign;
 mod life;
+mod once;
 mod plan;
 mod producer;
 mod reader;
@@ -20,6 +22,7 @@ mod watch;
 
 pub use campaign::{Campaign, Failure, Summary};
 pub use life::Life;
+pub use once::Once;
 
 use std::time::Duration;
 

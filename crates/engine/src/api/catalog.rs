@@ -25,14 +25,11 @@ use crate::topic::{TopicOptions, TopicUpdate};
 /// Names are 1 to 255 bytes of UTF-8, unique within their parent, and never used as paths.
 ///
 /// ```
-/// # use corelog::{Client, PartitionId, TopicConfig};
-/// # fn example(client: &Client) -> Result<(), corelog::error::ChangeError> {
-/// let catalog = client.catalog();
-/// let stream = catalog.create_stream("shop").wait()?;
+/// # use corelog::{Client, TopicConfig};
+/// # fn example(client: &Client) -> corelog::Result<()> {
 /// let config = TopicConfig { partitions: 3, ..TopicConfig::default() };
-/// catalog.create_topic(stream.id, "orders", config).wait()?;
-/// let topic = catalog.topic("shop", "orders").expect("it was just created");
-/// let first = PartitionId::new(topic.stream, topic.id, 0);
+/// let partitions = client.catalog().ensure_topic("shop", "orders", config).wait()?;
+/// assert_eq!(client.catalog().partition("shop", "orders", 2), Some(partitions[2]));
 /// # Ok(())
 /// # }
 /// ```
@@ -133,6 +130,26 @@ impl Catalog {
         let (stream, name, options) = (stream.into(), name.to_owned(), options.into());
         let now_us = crate::catalog::now_us();
         self.change(move |model| model.create_topic(stream.identifier()?, &name, &options, now_us))
+    }
+
+    /// Returns the partitions of a topic in order, after creating the topic and its stream if they do not
+    /// exist. It is one atomic change, so any number of threads may call it at every start.
+    ///
+    /// An existing topic is not modified. It keeps its number of partitions, its retention and its
+    /// `compression_algorithm`, which can be changed later and so may differ from `options`.
+    ///
+    /// # Errors
+    /// `Option` with [`Fixed`](crate::error::OptionError::Fixed) if any other setting differs from the
+    /// existing topic's, and the errors of [`Catalog::create_topic`] except `NameTaken`.
+    pub fn ensure_topic(
+        &self,
+        stream: &str,
+        topic: &str,
+        options: impl Into<TopicOptions>,
+    ) -> Change<Vec<PartitionId>> {
+        let (stream, topic, options) = (stream.to_owned(), topic.to_owned(), options.into());
+        let now_us = crate::catalog::now_us();
+        self.change(move |model| model.ensure_topic(&stream, &topic, &options, now_us))
     }
 
     /// Renames a topic or changes its settings, atomically. The settings are in effect on

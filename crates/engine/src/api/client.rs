@@ -8,7 +8,9 @@ use corelog_shard::{
     AppendCall, AppendError, Call, ControlError, FlushCall, OffsetError, PartitionId, PollCall,
     PollError, Producer, Records, Scope, ShardThread, Unavailable, WatermarksCall,
 };
-use corelog_storage::{Ack, Appended, ConsumerKey, Figures, OpenReport, Trimmed, Watermarks};
+use corelog_storage::{
+    Ack, Appended, ConsumerKey, Figures, OpenReport, Position, Trimmed, Watermarks,
+};
 
 use crate::api::catalog::Catalog;
 use crate::api::control::{AskedShard, Control};
@@ -31,8 +33,8 @@ use crate::lifecycle::tier::keeper::TierStatus;
 /// # Errors
 /// Any request to a shard can fail with [`Unavailable`]: `UnknownPartition`, `PartitionFailed` (see
 /// [`Client::reopen_partition`]), `Closed`, or `Busy` if a mailbox or an in-flight limit is full. A
-/// request that fails with `Busy` or `OnShard` has no effect. A [`Producer`] keeps its appends in
-/// order when they are retried.
+/// request that fails with `Busy` or `OnShard` has no effect. A [`Producer`] waits for capacity
+/// instead.
 #[derive(Clone)]
 pub struct Client {
     pub(super) shard: corelog_shard::Client,
@@ -81,6 +83,34 @@ impl Client {
         self.shard.append_blocking(partition, batch.into(), ack)
     }
 
+    /// Like [`Client::append`], but stores the batch only if it gets the offset of `position`, in that
+    /// [incarnation](Catalog::incarnation) of the partition. Await the result, or block with
+    /// [`wait`](Call::wait).
+    ///
+    /// Appends are decided in the order in which they reach the shard, so of two writers that race for an
+    /// offset exactly one wins. Several may be in flight, each expecting the end of the one before.
+    ///
+    /// # Storing each batch once
+    /// A partition's only writer gives each batch its position before the first attempt, and repeats the
+    /// same batch at the same position after any error or crash. `Conflict` with an `end` at or after
+    /// the batch's end then means that an earlier attempt is stored. It is reported only when the log
+    /// has reached `ack`, so it is as good as an acknowledgement. A lower `end` means that earlier
+    /// batches are missing: repeat from there. Recovery from disk damage can skip offsets, so check
+    /// [`Engine::opened`](crate::Engine::opened) first.
+    ///
+    /// # Errors
+    /// `Conflict` with the actual end, `Replaced` if the topic was purged or recreated, and the errors
+    /// of `append`.
+    pub fn append_if(
+        &self,
+        partition: PartitionId,
+        position: Position,
+        batch: impl Into<Bytes>,
+        ack: Ack,
+    ) -> AppendCall {
+        self.shard.append_if(partition, position, batch.into(), ack)
+    }
+
     /// A clone whose calls fail with `UnknownPartition` for every partition that is deleted from now
     /// on, even after its id is reused. Pin before looking up an id in the [`Catalog`], and the id
     /// cannot come to mean another topic. A [`Producer`] is always pinned.
@@ -89,7 +119,7 @@ impl Client {
         Client::new(self.shard.pinned(), Arc::clone(&self.control))
     }
 
-    /// Returns a handle that keeps its appends to `partition` in order, even after `Busy`.
+    /// Returns a handle whose appends to `partition` wait for capacity and keep their order.
     pub fn producer(&self, partition: PartitionId) -> Producer {
         self.shard.producer(partition)
     }

@@ -9,9 +9,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use corelog_io::{Clock, Platform, Spawn};
 use corelog_shard::{
-    AppendCall, Call, FlushCall, Lend, OffsetError, PartitionId, PollCall, WatermarksCall,
+    AppendCall, AppendError, Call, FlushCall, Lend, OffsetError, PartitionId, PollCall,
+    WatermarksCall,
 };
-use corelog_storage::{Ack, ConsumerKey};
+use corelog_storage::{Ack, ConsumerKey, Position};
 
 use crate::api::control::ShardReport;
 use crate::api::group_calls::{MemberPoll, MemberStore};
@@ -19,6 +20,7 @@ use crate::api::groups::Groups;
 use crate::api::poll::Poll;
 use crate::groups::Member;
 use crate::jobs::guests::Guests;
+use crate::jobs::run::{self, RunError};
 use crate::runtime::{MemoryUse, RealBytes, RealDisk, RealPlatform};
 
 /// Lends a shard's buffers by the runtime's leases.
@@ -91,6 +93,31 @@ impl ShardContext {
     /// As [`Client::append`](crate::Client::append).
     pub fn append(&self, partition: PartitionId, batch: impl Into<Bytes>, ack: Ack) -> AppendCall {
         self.inner.append(partition, batch.into(), ack)
+    }
+
+    /// As [`Client::append_if`](crate::Client::append_if).
+    pub fn append_if(
+        &self,
+        partition: PartitionId,
+        position: Position,
+        batch: impl Into<Bytes>,
+        ack: Ack,
+    ) -> AppendCall {
+        self.inner.append_if(partition, position, batch.into(), ack)
+    }
+
+    /// Waits for capacity and queues the batch, like [`Producer::send`](crate::calls::Producer::send).
+    /// Sends to a partition are stored in the order in which they are first polled.
+    ///
+    /// # Errors
+    /// The errors of `Producer::send`.
+    pub async fn send(
+        &self,
+        partition: PartitionId,
+        batch: impl Into<Bytes>,
+        ack: Ack,
+    ) -> Result<AppendCall, AppendError> {
+        self.inner.send(partition, batch.into(), ack).await
     }
 
     /// As [`Client::flush`](crate::Client::flush).
@@ -190,6 +217,20 @@ impl ShardContext {
     /// close drops tasks that have not ended by then.
     pub fn spawn(&self, task: impl Future<Output = ()> + 'static) {
         self.inner.spawn(self.guests.hosted(task));
+    }
+
+    /// Like [`ShardContext::spawn`], and returns a future of the task's result. The task runs whether
+    /// or not that is polled or dropped.
+    ///
+    /// # Errors
+    /// `Panicked`, or `Closed` if the engine was closed before the task finished.
+    pub fn spawn_joinable<F: Future + 'static>(
+        &self,
+        task: F,
+    ) -> impl Future<Output = Result<F::Output, RunError>> + use<F> {
+        let (done, result) = oneshot::channel();
+        self.spawn(async move { drop(done.send(run::caught(task).await)) });
+        async move { result.await.unwrap_or(Err(RunError::Closed)) }
     }
 
     /// Ends after at least `duration`. Cancel-safe, and costs a busy shard nothing meanwhile.

@@ -168,6 +168,9 @@ impl Desk {
     ) -> Result<(T, Plan), ChangeError> {
         // Nobody else changes the model, so what was planned stays true.
         let (answer, mut plan) = plan(&read(&self.model))?;
+        if plan.is_empty() {
+            return Ok((answer, plan));
+        }
         if self.model().is_tiered {
             plan.rows.extend(plan.ended.iter().map(|it| row::Row::Ended(it.incarnation, true)));
         }

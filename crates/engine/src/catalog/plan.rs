@@ -11,6 +11,7 @@ use corelog_shard::{Follow, PartitionId};
 use super::Entry;
 use super::error::{CatalogItem, ChangeError};
 use super::model::{Model, Stream, Topic};
+use super::named::Named;
 use super::record::{GroupRecord, PartitionRecord, StreamRecord, TopicRecord};
 use super::row::Row;
 use crate::topic::{
@@ -113,6 +114,46 @@ impl Model {
                 id,
             });
         }
+        self.new_topic(stream_id, &stream.topics, name, options, now_us)
+    }
+
+    /// The partitions of a topic, which is created with its stream if necessary.
+    pub(crate) fn ensure_topic(
+        &self,
+        stream: &str,
+        name: &str,
+        options: &TopicOptions,
+        now_us: u64,
+    ) -> Planned<Vec<PartitionId>> {
+        let (name, no_topics) = (checked(name)?, Named::default());
+        let ((stream, before), topics) =
+            match self.find_stream(Identifier::String(Name::new(stream)?)) {
+                Some((id, found)) => ((id, Plan::default()), &found.topics),
+                None => (self.create_stream(stream, now_us)?, &no_topics),
+            };
+        let ids = |topic, count| {
+            (0..count).map(|number| PartitionId::new(stream, topic, number)).collect()
+        };
+        if let Some(id) = topics.id_of(&name)
+            && let Some(topic) = topics.get(id)
+        {
+            topic.record.options.check_same_fixed(options)?;
+            return Ok((ids(id, topic.record.partitions()), before));
+        }
+        let ((_, id), mut plan) = self.new_topic(stream, topics, name, options, now_us)?;
+        plan.rows.splice(..0, before.rows);
+        Ok((ids(id, options.config().partitions), plan))
+    }
+
+    /// Adds a topic to `topics`, none of which has its name.
+    fn new_topic(
+        &self,
+        stream_id: u32,
+        topics: &Named<Topic>,
+        name: Arc<str>,
+        options: &TopicOptions,
+        now_us: u64,
+    ) -> Planned<(u32, u32)> {
         options.config().validate()?;
         let count = options.config().partitions;
         // A topic may begin without partitions.
@@ -121,8 +162,7 @@ impl Model {
             let next = self.reserved_from(PartitionId::new(stream_id, id, 0));
             next.is_some_and(|at| (at.stream, at.topic) == (stream_id, id))
         };
-        let id =
-            free(CatalogItem::Topic, stream.topics.lowest_unreserved(is_reserved), TOPICS_MAX)?;
+        let id = free(CatalogItem::Topic, topics.lowest_unreserved(is_reserved), TOPICS_MAX)?;
         let options = Arc::new(options.clone().with_legacy(Legacy::default()));
         let record = TopicRecord { created_us: now_us, name, options, next_group: 0 };
         let mut plan = Plan::default();

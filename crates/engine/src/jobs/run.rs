@@ -2,9 +2,7 @@
 
 use std::future::Future;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::pin::Pin;
 use std::sync::{Arc, Mutex, PoisonError};
-use std::task::{Context, Poll};
 
 use crate::jobs::guests::Job;
 
@@ -81,7 +79,7 @@ where
         Box::pin(async move {
             let made = catch_unwind(AssertUnwindSafe(|| code(context)));
             let result = match made {
-                Ok(future) => Caught { future: Box::pin(future) }.await,
+                Ok(future) => caught(future).await,
                 Err(_) => Err(RunError::Panicked),
             };
             answer.send(result);
@@ -89,20 +87,7 @@ where
     })
 }
 
-/// The embedder's future; its panic is an answer.
-struct Caught<F> {
-    future: Pin<Box<F>>,
-}
-
-impl<F: Future> Future for Caught<F> {
-    type Output = Result<F::Output, RunError>;
-
-    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        let polled = catch_unwind(AssertUnwindSafe(|| self.future.as_mut().poll(cx)));
-        match polled {
-            Ok(Poll::Pending) => Poll::Pending,
-            Ok(Poll::Ready(answer)) => Poll::Ready(Ok(answer)),
-            Err(_) => Poll::Ready(Err(RunError::Panicked)),
-        }
-    }
+/// Runs an embedder's task, and turns its panic into an error.
+pub(crate) fn caught<F: Future>(task: F) -> impl Future<Output = Result<F::Output, RunError>> {
+    corelog_io::task::caught(Box::pin(task), |_| RunError::Panicked)
 }

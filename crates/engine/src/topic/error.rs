@@ -12,8 +12,8 @@ pub enum OptionError {
         /// The key.
         key: String,
     },
-    /// A key that only a creation may have.
-    #[error("{key} is fixed when a topic is created; create another topic")]
+    /// An option that cannot be changed after the topic is created.
+    #[error("{key} is fixed when a topic is created; keep its value, or create another topic")]
     Fixed {
         /// The key.
         key: &'static str,

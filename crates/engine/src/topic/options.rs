@@ -99,6 +99,34 @@ impl TopicOptions {
         Ok(options)
     }
 
+    /// Fails with the first setting that is fixed at creation and differs in `other`.
+    pub(crate) fn check_same_fixed(&self, other: &Self) -> Result<(), OptionError> {
+        macro_rules! compared {
+            ($($field:ident),*) => {{
+                // Exhaustive, so that a new field cannot be forgotten.
+                let TopicConfig {
+                    partitions: _, compression_algorithm: _, message_expiry: _, max_topic_size: _,
+                    $($field),*
+                } = other.config;
+                [$((stringify!($field), self.config.$field != $field)),*]
+            }};
+        }
+        let fields = compared!(
+            segment_bytes,
+            enforce_fsync,
+            messages_required_to_save,
+            size_of_messages_required_to_save,
+            preallocate_segments,
+            flush_after,
+            index_step,
+            verify_reads
+        );
+        let [ours, theirs] = [self, other].map(|options| options.persisted_offsets() == Some(true));
+        let offsets = (TopicOption::ConsumerOffsetDurability.key(), ours != theirs);
+        let differing = fields.into_iter().chain([offsets]).find(|(_, differs)| *differs);
+        differing.map_or(Ok(()), |(key, _)| Err(OptionError::Fixed { key }))
+    }
+
     /// The values in force.
     pub fn config(&self) -> &TopicConfig {
         &self.config

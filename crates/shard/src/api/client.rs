@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use corelog_storage::{
-    Ack, AdmittedBatch, Appended, ConsumerKey, PollQuery, Scratch, Trimmed, Watermarks,
+    Ack, AdmittedBatch, Appended, ConsumerKey, PollQuery, Position, Scratch, Trimmed, Watermarks,
 };
 
 use crate::api::producer::Producer;
@@ -50,13 +50,16 @@ pub(crate) enum Outgoing {
     Raw(Bytes),
     /// Keeps its header.
     Stamped(Bytes),
+    Conditional(Bytes, Position),
     Admitted(AdmittedBatch),
 }
 
 impl Outgoing {
     fn len(&self) -> usize {
         match self {
-            Outgoing::Raw(bytes) | Outgoing::Stamped(bytes) => bytes.len(),
+            Outgoing::Raw(bytes) | Outgoing::Stamped(bytes) | Outgoing::Conditional(bytes, _) => {
+                bytes.len()
+            }
             Outgoing::Admitted(batch) => batch.len(),
         }
     }
@@ -68,6 +71,9 @@ impl Outgoing {
             }
             Outgoing::Stamped(bytes) => {
                 Outgoing::Raw(bytes).admit(scratch).map(AdmittedBatch::already_stamped)
+            }
+            Outgoing::Conditional(bytes, position) => {
+                Outgoing::Raw(bytes).admit(scratch).map(|batch| batch.only_at(position))
             }
             Outgoing::Admitted(batch) => Ok(batch),
         }
@@ -106,6 +112,17 @@ impl Client {
     /// without asking a shard.
     pub fn append(&self, partition: PartitionId, bytes: Bytes, ack: Ack) -> AppendCall {
         self.append_by(&ByMailbox, partition, Outgoing::Raw(bytes), ack).0
+    }
+
+    /// As [`Client::append`], but stores the batch only at `position`.
+    pub fn append_if(
+        &self,
+        partition: PartitionId,
+        position: Position,
+        bytes: Bytes,
+        ack: Ack,
+    ) -> AppendCall {
+        self.append_by(&ByMailbox, partition, Outgoing::Conditional(bytes, position), ack).0
     }
 
     /// [`Client::append`], waiting on this thread. On a shard's own thread nothing is appended.
@@ -224,7 +241,7 @@ impl Client {
     ) -> (AppendCall, Option<Outgoing>) {
         let (handle, epoch) = (self.shards.owner_of(partition), self.epoch(route));
         // Room before admission: an overloaded engine must not verify what it will refuse.
-        let room = match route.is_full(handle) {
+        let room = match route.is_full(handle) && !handle.appends.is_closed() {
             true => Err(Unavailable::Busy),
             false => handle.appends.permit(Some((&self.budget, handle.index)), batch.len()),
         };
@@ -305,7 +322,7 @@ impl Client {
     }
 }
 
-fn may_block() -> Result<(), Unavailable> {
+pub(super) fn may_block() -> Result<(), Unavailable> {
     match ShardThread::is_current() {
         true => Err(Unavailable::OnShard),
         false => Ok(()),

@@ -5,10 +5,10 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use corelog_io::{Platform, Spawn};
-use corelog_storage::{Ack, ConsumerKey, PollQuery};
+use corelog_storage::{Ack, ConsumerKey, PollQuery, Position};
 
 use crate::api::client::{AppendCall, Client, FlushCall, Outgoing, PollCall, WatermarksCall};
-use crate::error::{OffsetError, Unavailable};
+use crate::error::{AppendError, OffsetError, Unavailable};
 use crate::limits::ClientLimits;
 use crate::placement::PartitionId;
 use crate::transport::records::Lend;
@@ -91,6 +91,27 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardContext<P, L> {
     /// As [`Client::append`].
     pub fn append(&self, partition: PartitionId, bytes: Bytes, ack: Ack) -> AppendCall {
         self.client.append_by(self, partition, Outgoing::Raw(bytes), ack).0
+    }
+
+    /// As [`Client::append_if`].
+    pub fn append_if(
+        &self,
+        partition: PartitionId,
+        position: Position,
+        bytes: Bytes,
+        ack: Ack,
+    ) -> AppendCall {
+        self.client.append_by(self, partition, Outgoing::Conditional(bytes, position), ack).0
+    }
+
+    /// As [`Producer::send`](crate::Producer::send).
+    pub async fn send(
+        &self,
+        partition: PartitionId,
+        bytes: Bytes,
+        ack: Ack,
+    ) -> Result<AppendCall, AppendError> {
+        self.client.send_by(&self.pinned(), partition, bytes, ack).await
     }
 
     /// As [`Client::flush`].

@@ -8,3 +8,4 @@ pub(crate) mod client;
 pub(crate) mod context;
 mod log;
 pub(crate) mod producer;
+mod send;

@@ -1,28 +1,22 @@
 //! One producer's appends to one partition, in order even across `Busy`.
 
+use std::pin::pin;
+
 use bytes::Bytes;
 use corelog_storage::Ack;
 
-use crate::api::client::{AppendCall, Client, Outgoing};
+use crate::api::client::{AppendCall, Client, Outgoing, may_block};
 use crate::error::AppendError;
 use crate::placement::PartitionId;
+use crate::thread::block_on;
 use crate::transport::reply::Call;
 use crate::transport::router::ByMailbox;
 
-/// Appends to one partition in the order of the calls.
+/// Appends to one partition in order, and waits when the engine is at a limit.
 ///
-/// A [`Client`] alone keeps that order among the appends that were taken in; but when one is
-/// refused for `Busy`, the next may pass, and the refused one comes behind it when it is tried
-/// again. A producer keeps the refused batch and answers `OutOfTurn` to all others until
-/// [`Producer::retry`] got it on its way or [`Producer::skip`] gave it up:
-///
-/// | state | `append` | `retry` |
-/// | --- | --- | --- |
-/// | nothing refused | goes its way, or is refused and kept | `None` |
-/// | one is kept | `OutOfTurn`, nothing stored, not kept | the kept one goes its way, or is refused and kept |
-///
-/// Only `Busy` keeps a batch. An append that was taken in and failed later (no space, a fault) is
-/// answered as such, and appends that were made after it may be stored.
+/// [`send`](Producer::send) completes when the batch is queued, and returns the call that completes
+/// with its acknowledgement. Keep several such calls in flight for throughput. If one fails, for example
+/// on a full disk, later ones may still be stored.
 ///
 /// Once its partition is deleted, a producer fails with `UnknownPartition`, even if the id is
 /// reused. It keeps working after a purge.
@@ -42,32 +36,71 @@ impl Producer {
         self.partition
     }
 
-    /// [`Client::append`], in turn.
+    /// Waits for capacity, and queues `batch` after this producer's earlier ones. The returned call
+    /// completes when it has reached `ack`: `producer.send(batch, ack).await?.await?`.
+    ///
+    /// # Errors
+    /// `Refused` for an invalid batch, or `Closed`; nothing was stored then. The returned call has the
+    /// other errors of an append. Neither fails with `Busy`.
+    ///
+    /// # Cancel safety
+    /// If this future is dropped, the batch is not stored. The waiting sends of a client take turns, so
+    /// drop one that you no longer poll.
+    pub async fn send(
+        &mut self,
+        batch: impl Into<Bytes>,
+        ack: Ack,
+    ) -> Result<AppendCall, AppendError> {
+        if self.kept.is_some() {
+            return Err(AppendError::OutOfTurn);
+        }
+        self.client.send_by(&ByMailbox, self.partition, batch.into(), ack).await
+    }
+
+    /// The blocking form of [`Producer::send`]: `producer.send_blocking(batch, ack)?.wait()?`.
+    ///
+    /// # Errors
+    /// The errors of `send`, or `OnShard` if called on a shard's thread.
+    pub fn send_blocking(
+        &mut self,
+        batch: impl Into<Bytes>,
+        ack: Ack,
+    ) -> Result<AppendCall, AppendError> {
+        may_block()?;
+        block_on(pin!(self.send(batch, ack)))
+    }
+
+    /// Appends without waiting. After `Busy` it keeps the batch, and refuses others with `OutOfTurn`
+    /// until [`Producer::retry`] has queued it or [`Producer::skip`] has discarded it.
+    #[doc(hidden)]
     pub fn append(&mut self, bytes: Bytes, ack: Ack) -> AppendCall {
         match self.kept {
             Some(_) => Call::refused(AppendError::OutOfTurn),
-            None => self.send(Outgoing::Raw(bytes), ack),
+            None => self.submit(Outgoing::Raw(bytes), ack),
         }
     }
 
     /// Tries the kept batch again; `None` where none is kept. Where it passed the checks before,
     /// they are not made again.
+    #[doc(hidden)]
     pub fn retry(&mut self) -> Option<AppendCall> {
         let (batch, ack) = self.kept.take()?;
-        Some(self.send(batch, ack))
+        Some(self.submit(batch, ack))
     }
 
     /// True while a refused batch is kept.
+    #[doc(hidden)]
     pub fn is_behind(&self) -> bool {
         self.kept.is_some()
     }
 
     /// Gives the kept batch up. True where there was one.
+    #[doc(hidden)]
     pub fn skip(&mut self) -> bool {
         self.kept.take().is_some()
     }
 
-    fn send(&mut self, batch: Outgoing, ack: Ack) -> AppendCall {
+    fn submit(&mut self, batch: Outgoing, ack: Ack) -> AppendCall {
         let (call, back) = self.client.append_by(&ByMailbox, self.partition, batch, ack);
         if matches!(call.refusal(), Some(AppendError::Busy)) {
             self.kept = back.map(|batch| (batch, ack));

@@ -18,4 +18,5 @@ pub(crate) mod router;
 mod slab;
 mod startup;
 mod sync;
+pub(crate) mod wait_queue;
 mod wake;

@@ -111,9 +111,14 @@ impl<V, E: From<Unavailable>> Replies<V, E> {
         Ok((Call { state: Stage::Waiting(claim) }, reply))
     }
 
+    pub(crate) fn is_closed(&self) -> bool {
+        self.closed.load(Ordering::Relaxed)
+    }
+
     /// Hands out no slot any more. What is on its way is still answered.
     pub(crate) fn close(&self) {
-        self.closed.store(true, Ordering::Relaxed);
+        self.closed.store(true, Ordering::SeqCst);
+        self.budget.released.wake_all();
     }
 
     /// Answers everyone `Closed`, now and for ever. Callable from any thread, any number of times.
@@ -146,11 +151,12 @@ impl<V, E> Replies<V, E> {
     fn answer(&self, slot: u32, result: Result<V, E>) {
         let mut state = self.lock(slot);
         match mem::take(&mut *state) {
-            State::Waiting { waiter, permit, .. } => {
+            State::Waiting { waiter, mut permit, .. } => {
                 *state = State::Answered(result);
                 // A caller that sees the answer must find room for its next request.
-                drop(permit);
+                permit.give_back();
                 drop(state);
+                drop(permit);
                 wake(waiter);
             }
             State::Abandoned { permit } => {

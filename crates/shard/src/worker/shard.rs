@@ -267,6 +267,7 @@ impl<P: Platform, L: Lend<BytesOf<P>>> State<P, L> {
         self.waits.look(&self.seat.handle.missed);
         if drained.requests > 0 {
             self.runs.set(self.runs.get() + 1);
+            self.seat.handle.appends.budget().released.wake_all();
         }
         drained
     }

@@ -393,6 +393,7 @@ impl<D: Disk, A> Appender<D, A> {
         if self.current.as_ref().is_some_and(|current| current.waiter.is_some()) {
             return self.copy(lent);
         }
+        self.check_condition();
         // The journal takes batches while a drain or a roll is under way.
         let is_direct = match self.route(lent) {
             Route::Taken(step) => return step,
@@ -411,8 +412,8 @@ impl<D: Disk, A> Appender<D, A> {
             None | Some(Pending::Close) if !lent.has_file => Step::Blocked,
             None | Some(Pending::Close) => self.allocate_ahead(),
             Some(Pending::Flush { .. }) => {
-                if let Some(Pending::Flush { ack, promise }) = self.pending.pop_front() {
-                    self.wait(self.raise(ack), Waiter::Flush(promise));
+                if let Some(Pending::Flush { ack, waiter }) = self.pending.pop_front() {
+                    self.wait(self.raise(ack), waiter);
                 }
                 Step::Moved
             }

@@ -37,6 +37,18 @@ impl<D: Disk, A> Appender<D, A> {
         }
     }
 
+    /// Turns a conditional append at the front of the queue into a flush if it would get another offset.
+    /// A writer takes the conflict as proof that its earlier attempt is stored, so it must not be
+    /// reported before the log has reached the requested level.
+    pub(super) fn check_condition(&mut self) {
+        let end = self.watermarks.appended();
+        let conflicts = |work: &mut Pending<A>| matches!(work, Pending::Append { batch, .. } if !batch.allows_offset(end));
+        if let Some(Pending::Append { batch, ack, answer }) = self.pending.pop_front_if(conflicts) {
+            self.pending_bytes -= batch.len();
+            self.pending.push_front(Pending::Flush { ack, waiter: Waiter::Conflict(answer, end) });
+        }
+    }
+
     /// The lowest timestamp that the next batch may get.
     pub(super) fn earliest_timestamp(&self) -> u64 {
         self.last_timestamp().max(self.floor_us).saturating_add(1)

@@ -83,6 +83,7 @@ impl<D: Disk, A> Appender<D, A> {
         journaling.traffic.came(batch.len(), now_us);
         let is_plain = journaling.mode == Mode::FastPath
             && batch.kept_header().is_none()
+            && batch.allows_offset(journaling.end)
             && earliest_us.max(now_us) <= ceiling_us
             && journaling.end.checked_add(batch.message_count().into()).is_some();
         if is_plain && self.offer(batch.len(), ack, now_us, offer) == Offer::Take {
@@ -169,14 +170,14 @@ impl<D: Disk, A> Appender<D, A> {
         if !is_reached && !self.ends_in_journal() {
             return Route::Direct;
         }
-        let Some(Pending::Flush { promise, .. }) = self.pending.pop_front() else {
+        let Some(Pending::Flush { waiter, .. }) = self.pending.pop_front() else {
             panic!("the front of the queue was a flush");
         };
         if is_reached {
-            self.ready.push_back(Waiter::Flush(promise).fine());
+            self.ready.push_back(waiter.fine());
             return Route::Taken(Step::Moved);
         }
-        self.journaling().waiting.push(ack, end, Waiter::Flush(promise));
+        self.journaling().waiting.push(ack, end, waiter);
         Route::Taken(Step::Do(Action::FlushJournal(ack, end)))
     }
 

@@ -19,7 +19,7 @@ pub(crate) enum Pending<A> {
     /// Everything before it must reach `ack`.
     Flush {
         ack: Ack,
-        promise: Promise<Result<(), AppendError>>,
+        waiter: Waiter<A>,
     },
     /// Everything before it must be durable, and nothing comes after it.
     Close,
@@ -28,6 +28,8 @@ pub(crate) enum Pending<A> {
 /// One who is answered when a watermark reaches `end_offset`.
 pub(crate) enum Waiter<A> {
     Append(A, Appended),
+    /// A conditional append that found the log ending at this offset.
+    Conflict(A, u64),
     Flush(Promise<Result<(), AppendError>>),
 }
 
@@ -38,9 +40,9 @@ pub(crate) enum Ready<A> {
 }
 
 impl<A: Answer> Ready<A> {
-    /// An append that is answered with an error.
+    /// An append that has failed. A conflict is a result, not a failure.
     pub(crate) fn is_refused_append(&self) -> bool {
-        matches!(self, Ready::Append(_, Err(_)))
+        matches!(self, Ready::Append(_, Err(error)) if !matches!(error, AppendError::Conflict(_)))
     }
 
     pub(crate) fn give(self) {
@@ -55,13 +57,16 @@ impl<A> Waiter<A> {
     pub(crate) fn fine(self) -> Ready<A> {
         match self {
             Waiter::Append(answer, appended) => Ready::Append(answer, Ok(appended)),
+            Waiter::Conflict(answer, end) => Ready::Append(answer, Err(AppendError::Conflict(end))),
             Waiter::Flush(promise) => Ready::Flush(promise, Ok(())),
         }
     }
 
     pub(crate) fn failed(self, error: AppendError) -> Ready<A> {
         match self {
-            Waiter::Append(answer, _) => Ready::Append(answer, Err(error)),
+            Waiter::Append(answer, _) | Waiter::Conflict(answer, _) => {
+                Ready::Append(answer, Err(error))
+            }
             Waiter::Flush(promise) => Ready::Flush(promise, Err(error)),
         }
     }
@@ -72,7 +77,7 @@ impl<A> Pending<A> {
     pub(crate) fn failed(self, error: AppendError) -> Option<Ready<A>> {
         match self {
             Pending::Append { answer, .. } => Some(Ready::Append(answer, Err(error))),
-            Pending::Flush { promise, .. } => Some(Ready::Flush(promise, Err(error))),
+            Pending::Flush { waiter, .. } => Some(waiter.failed(error)),
             Pending::Close => None,
         }
     }

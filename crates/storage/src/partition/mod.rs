@@ -51,7 +51,7 @@ use self::retention::Blocked;
 use self::tiering::Tiering;
 use self::trim::Tasks;
 use crate::appender::Appender;
-use crate::appender::waiting::Pending;
+use crate::appender::waiting::{Pending, Waiter};
 use crate::batch::{Ack, AdmittedBatch, Answer};
 use crate::config::{LogConfig, Place};
 use crate::consumers::{Consumers, RereadsOffsets, StoresOffsets};
@@ -333,6 +333,11 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     /// is called when `ack` is reached: before this returns where it can be, or in the thread's
     /// next turn where the call has sent a write, which goes first.
     pub fn append(&self, batch: AdmittedBatch, ack: Ack, answer: A) {
+        if !batch.allows_incarnation(|| self.inner.place.incarnation) {
+            return self
+                .inner
+                .submit(Pending::Append { batch, ack, answer }, Some(AppendError::Replaced));
+        }
         if let Some(link) = &self.inner.link
             && let Some(now_us) = self.inner.arrive(link, &batch, ack)
         {
@@ -363,7 +368,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     pub fn flush(&self, ack: Ack) -> impl Future<Output = Result<(), AppendError>> + use<P, A> {
         self.inner.prefetch_all();
         let (promise, done) = Promise::new();
-        self.inner.submit(Pending::Flush { ack, promise }, None);
+        self.inner.submit(Pending::Flush { ack, waiter: Waiter::Flush(promise) }, None);
         // A replica's owner makes every partition durable at each of its checkpoints.
         let is_routine = ack == Ack::Durable && self.inner.shared.has_replicas();
         let automatic =

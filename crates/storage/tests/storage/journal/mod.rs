@@ -3,6 +3,7 @@
 pub(crate) mod bypassed;
 mod damage;
 mod faults;
+mod once;
 mod paths;
 mod polls;
 mod shard;

@@ -69,7 +69,7 @@ pub(super) struct Shard<'a> {
     rng: Rng,
 }
 
-fn incarnation(partition: usize) -> u64 {
+pub(super) fn incarnation(partition: usize) -> u64 {
     10 + partition as u64
 }
 

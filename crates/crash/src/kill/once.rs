@@ -1,0 +1,134 @@
+//! Kills a writer that repeats conditional appends, and checks that each batch is stored once.
+//!
+//! Each process resumes after the last acknowledgement that was read from the one before, so it repeats
+//! the batches that were in flight.
+
+use std::collections::VecDeque;
+use std::error::Error;
+use std::io::{BufRead, BufReader};
+use std::path::PathBuf;
+use std::process::{Command, Stdio};
+use std::time::Duration;
+use std::{env, fs, thread};
+
+use corelog::error::AppendError;
+use corelog::{Ack, BatchBuilder, Engine, Message, PartitionId, Poll, Position, TopicConfig};
+
+use crate::judge::{open_after_crash, small_engine};
+use crate::random::Random;
+use crate::runtime;
+use crate::setup::Setup;
+
+const MESSAGES_PER_BATCH: u64 = 2;
+const IN_FLIGHT: usize = 8;
+
+/// Kill a writer that repeats conditional appends, and verify that each batch is stored once
+#[derive(Debug, clap::Args)]
+pub struct Once {
+    /// Working directory with O_DIRECT support; its `once` is overwritten
+    #[arg(long)]
+    dir: PathBuf,
+    /// Number of kills
+    #[arg(long, default_value_t = 100)]
+    rounds: u64,
+    /// Seed of the moments, shard counts and journals
+    #[arg(long, default_value_t = 0)]
+    seed: u64,
+    /// Be the writer, from this offset
+    #[arg(long, hide = true)]
+    write_from: Option<u64>,
+}
+
+fn payload(offset: u64) -> Vec<u8> {
+    offset.to_le_bytes().repeat(1 + (offset % 97) as usize)
+}
+
+impl Once {
+    /// Runs the campaign and prints its summary.
+    ///
+    /// # Errors
+    /// A lost or duplicated batch, or a failure of the harness.
+    pub fn run(&self) -> Result<(), Box<dyn Error>> {
+        if let Some(offset) = self.write_from {
+            return self.write(offset);
+        }
+        let data = self.dir.join("once");
+        if data.exists() {
+            fs::remove_dir_all(&data)?;
+        }
+        let (mut random, mut next, mut repeated) = (Random::new(self.seed), 0, 0);
+        for _ in 0..self.rounds {
+            let mut writer = Command::new(env::current_exe()?)
+                .args(["once", &runtime::flag(), &format!("--write-from={next}")])
+                .args([&format!("--seed={}", random.draw()), "--dir"])
+                .arg(&self.dir)
+                .stdout(Stdio::piped())
+                .spawn()?;
+            let mut lines = BufReader::new(writer.stdout.take().expect("it is piped")).lines();
+            let mut wanted = random.between(1, 60);
+            while wanted > 0 {
+                match lines.next().ok_or("the writer has failed")??.as_str() {
+                    "repeated" => repeated += 1,
+                    _ => wanted -= 1,
+                }
+                next += MESSAGES_PER_BATCH;
+            }
+            thread::sleep(Duration::from_micros(random.below(500)));
+            writer.kill()?;
+            writer.wait()?;
+        }
+        self.verify(next)?;
+        println!("{} batches stored once, {repeated} of them repeated", next / MESSAGES_PER_BATCH);
+        Ok(fs::remove_dir_all(data)?)
+    }
+
+    fn open(&self) -> corelog::Result<(Engine, PartitionId)> {
+        let setup = Setup::draw(&mut Random::new(self.seed));
+        let engine = open_after_crash(&setup.apply(small_engine(&self.dir.join("once"), 1)))?;
+        let config = TopicConfig { segment_bytes: 1 << 20, ..TopicConfig::default() };
+        let partitions = engine.client().catalog().ensure_topic("once", "once", config).wait()?;
+        Ok((engine, partitions[0]))
+    }
+
+    /// Prints a line per batch until it is killed, or until nobody reads them.
+    fn write(&self, mut offset: u64) -> Result<(), Box<dyn Error>> {
+        let (engine, id) = self.open()?;
+        let (client, mut calls) = (engine.client(), VecDeque::new());
+        let incarnation = client.catalog().incarnation(id).ok_or("the partition is missing")?;
+        loop {
+            while calls.len() < IN_FLIGHT {
+                let payloads: Vec<_> = (offset..offset + MESSAGES_PER_BATCH).map(payload).collect();
+                let batch = BatchBuilder::build(payloads.iter().map(|bytes| Message::new(bytes)))?;
+                calls.push_back((
+                    offset,
+                    client.append_if(id, Position { incarnation, offset }, batch, Ack::Written),
+                ));
+                offset += MESSAGES_PER_BATCH;
+            }
+            let (offset, call) = calls.pop_front().expect("some are in flight");
+            match call.wait() {
+                Err(AppendError::Conflict { end }) if end > offset => println!("repeated"),
+                result => println!("{}", result?.base_offset),
+            }
+        }
+    }
+
+    fn verify(&self, acknowledged: u64) -> Result<(), Box<dyn Error>> {
+        let ((engine, id), mut offset) = (self.open()?, 0);
+        let end = engine.client().watermarks_blocking(id)?.appended();
+        if end < acknowledged {
+            return Err(
+                format!("the log ends at {end}, but {acknowledged} was acknowledged").into()
+            );
+        }
+        while offset < end {
+            for record in engine.client().poll_blocking(id, Poll::offset(offset))? {
+                if record?.payload() != payload(offset) {
+                    return Err(format!("offset {offset} holds another message").into());
+                }
+                offset += 1;
+            }
+        }
+        Ok(())
+    }
+}

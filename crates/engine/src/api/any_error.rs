@@ -1,0 +1,136 @@
+//! The error into which the errors of all operations convert.
+
+use std::error::Error as StdError;
+use std::ops::Deref;
+use std::{fmt, io, iter};
+
+use corelog_io::store::{StoreError, StoreErrorKind};
+
+use crate::error::{self, AppendError, ChangeError, storage};
+
+/// A result whose error defaults to [`Error`].
+pub type Result<T, E = Error> = std::result::Result<T, E>;
+
+/// The error of any operation. Those in [`error`], and `std::io::Error`, convert into it with `?`.
+///
+/// It dereferences to the original error, so `downcast_ref` gives the details:
+///
+/// ```
+/// use corelog::error::AppendError;
+///
+/// let error = corelog::Error::from(AppendError::Busy);
+/// assert!(error.is_retryable() && !error.may_be_stored());
+/// assert!(matches!(error.downcast_ref(), Some(AppendError::Busy)));
+/// ```
+pub struct Error(Box<dyn StdError + Send + Sync>);
+
+/// True if `$error` has the type of one of the patterns, and matches it.
+macro_rules! is {
+    ($error:expr, $($pattern:pat),+ $(,)?) => {
+        $(matches!($error.downcast_ref(), Some($pattern)))||+
+    };
+}
+
+impl Error {
+    /// True if the same call is safe to repeat and may succeed later. The cause is overload, another
+    /// operation in progress, a lack of space or descriptors, or a failed read. It may last, so back off
+    /// and limit the attempts.
+    ///
+    /// False if the caller has to act first: correct the request, or reopen the partition or the engine.
+    /// It is always false if [`Error::may_be_stored`] is true.
+    pub fn is_retryable(&self) -> bool {
+        let took_effect = self.may_be_stored() || is!(self, ChangeError::Partition { .. });
+        let first: &(dyn StdError + 'static) = &*self.0;
+        !took_effect && iter::successors(Some(first), |error| (*error).source()).any(is_transient)
+    }
+
+    /// True if an append has failed, but its batch may be in the log anyway. Repeating it can then store
+    /// it twice, unless it uses [`Client::append_if`](crate::Client::append_if).
+    ///
+    /// False if the failed call has certainly stored no batch. That says nothing about earlier calls, such
+    /// as the appends before a failed flush.
+    pub fn may_be_stored(&self) -> bool {
+        use storage::AppendError::Poisoned;
+        is!(
+            self,
+            AppendError::Closed | AppendError::PartitionFailed(_) | AppendError::OnShard,
+            AppendError::Storage(Poisoned(_)),
+            Poisoned(_),
+        )
+    }
+}
+
+fn is_transient(cause: &(dyn StdError + 'static)) -> bool {
+    use storage::{AppendError as Append, PollError as Poll, TrimError as Trim};
+    is!(
+        cause,
+        AppendError::Busy,
+        ChangeError::Busy | ChangeError::BackupRunning | ChangeError::Outdated,
+        ChangeError::Catalog(error::CatalogError::Io(_) | error::CatalogError::Store(_)),
+        error::AcceptError::Uncertain { .. },
+        error::BackupError::Running,
+        error::ControlError::InUse(_),
+        error::HandOverError::Stalled { .. },
+        error::LockError::Held { .. },
+        error::PollError::Busy,
+        error::RunError::Busy,
+        error::Unavailable::Busy,
+        Append::StorageFull(_) | Append::NoSegment(_) | Append::NoFile(_) | Append::Offsets(_),
+        Poll::Io(_) | Poll::Unreadable { .. } | Poll::Offsets(_) | Poll::Fetching,
+        Trim::BackupRunning | Trim::Manifest(_),
+        storage::LogError::BackupRunning | storage::LogError::NotRecorded(_),
+        storage::OffsetError::Unreadable(_) | storage::OffsetError::Io(_),
+        StoreError { kind: StoreErrorKind::Unavailable, .. },
+    )
+}
+
+impl Deref for Error {
+    type Target = dyn StdError + Send + Sync;
+
+    fn deref(&self) -> &Self::Target {
+        &*self.0
+    }
+}
+
+impl fmt::Display for Error {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(&self.0, f)
+    }
+}
+
+/// Shows the message, because this is what `main` prints. `{:#?}` shows the structure.
+impl fmt::Debug for Error {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if f.alternate() { fmt::Debug::fmt(&self.0, f) } else { fmt::Display::fmt(&self.0, f) }
+    }
+}
+
+impl StdError for Error {
+    fn source(&self) -> Option<&(dyn StdError + 'static)> {
+        self.0.source()
+    }
+}
+
+macro_rules! convert {
+    ($($source:ty),+ $(,)?) => {$(
+        impl From<$source> for Error {
+            fn from(error: $source) -> Error {
+                Error(Box::new(error))
+            }
+        }
+    )+};
+}
+
+convert! {
+    AppendError, ChangeError, StoreError, io::Error, crate::machine::UnknownRuntime,
+    error::AcceptError, error::BackupError, error::BuildError, error::CatalogError,
+    error::ClockError, error::CloseError, error::ConfigError, error::ControlError,
+    error::DirectIoError, error::FormatError, error::GroupError, error::GroupOffsetError,
+    error::GroupPollError, error::HandOverError, error::InvalidLimit, error::IoError,
+    error::LockError, error::OffsetError, error::OpenError, error::OptionError,
+    error::PartitionFailure, error::PollError, error::ReopenError, error::RestoreError,
+    error::RunError, error::StartError, error::TailError, error::TakeOverError, error::TierError,
+    error::Unavailable, error::UringError,
+    storage::AppendError, storage::CloseError, storage::LogError, storage::OffsetError,
+    storage::OpenError, storage::PollError, storage::TrimError,
+}

@@ -1,0 +1,59 @@
+//! Getting or creating a topic in one call.
+
+use std::thread;
+use std::time::Duration;
+
+use corelog::error::{ChangeError, OptionError};
+use corelog::{Ack, TopicConfig};
+
+use crate::support::{batch, builder, fresh_dir, reopened, small_segments};
+
+#[test]
+fn racing_threads_and_later_runs_get_the_same_served_partitions() {
+    let dir = fresh_dir("ensure_race");
+    for run in 1..=2 {
+        let (_engine, client) = reopened(&dir, 2);
+        let (catalog, config) =
+            (client.catalog(), TopicConfig { partitions: 3, ..small_segments() });
+        thread::scope(|scope| {
+            for topic in ["a", "b"].repeat(4) {
+                scope.spawn({
+                    let (client, config) = (&client, config.clone());
+                    move || {
+                        let ids =
+                            client.catalog().ensure_topic("shop", topic, config).wait().unwrap();
+                        client.append_blocking(ids[2], batch(0, 1, 10), Ack::Written).unwrap();
+                    }
+                });
+            }
+        });
+        assert_eq!((catalog.streams().len(), catalog.topics("shop").unwrap().len()), (1, 2));
+        let last = catalog.partition("shop", "b", 2).unwrap();
+        assert_eq!(client.watermarks_blocking(last).unwrap().appended(), 4 * run);
+    }
+}
+
+#[test]
+fn only_create_only_options_must_match_and_a_failure_creates_nothing() {
+    let engine = builder(&fresh_dir("ensure_options"), 1).open().unwrap();
+    let catalog = engine.client().catalog();
+    let ensure = |config: TopicConfig| catalog.ensure_topic("shop", "orders", config).wait();
+    ensure(TopicConfig { segment_bytes: 1, ..small_segments() }).unwrap_err();
+    assert_eq!(catalog.streams(), []);
+    let ids = ensure(small_segments()).unwrap();
+    let (before, message_expiry) = (catalog.topic("shop", "orders"), Some(Duration::from_secs(1)));
+    assert_eq!(
+        ensure(TopicConfig { partitions: 2, message_expiry, ..small_segments() }).unwrap(),
+        ids
+    );
+    for (config, name) in [
+        (TopicConfig::default(), "segment_bytes"),
+        (TopicConfig { enforce_fsync: true, ..small_segments() }, "enforce_fsync"),
+        (TopicConfig { verify_reads: false, ..small_segments() }, "verify_reads"),
+    ] {
+        assert!(
+            matches!(ensure(config), Err(ChangeError::Option(OptionError::Fixed { key })) if key == name)
+        );
+    }
+    assert_eq!(catalog.topic("shop", "orders"), before);
+}

@@ -1,0 +1,39 @@
+//! What `corelog::Error` says about the errors that it wraps.
+
+use std::sync::Arc;
+
+use corelog::Error;
+use corelog::error::{
+    AppendError, ChangeError, ControlError, GroupOffsetError, IoError, IoOp, PollError,
+    ReopenError, TailError, Unavailable, storage,
+};
+
+use crate::support::{P, builder, fresh_dir};
+
+#[test]
+fn an_error_says_whether_to_retry_and_whether_the_batch_may_be_stored() {
+    let dir = fresh_dir("any_error");
+    let _engine = builder(&dir, 1).open().unwrap();
+    let full = Arc::new(IoError::new(IoOp::Write, "log", std::io::ErrorKind::StorageFull.into()));
+    let busy = || ControlError::from(Unavailable::Busy);
+    let cases: [(Error, _, _); _] = [
+        (builder(&dir, 1).open().map(drop).unwrap_err().into(), true, false),
+        (AppendError::from(storage::AppendError::StorageFull(full)).into(), true, false),
+        (TailError::from(PollError::Busy).into(), true, false),
+        (ReopenError::Partition(busy()).into(), true, false),
+        (GroupOffsetError::Offset(Unavailable::Busy.into()).into(), true, false),
+        (ChangeError::Partition { partition: P, why: busy() }.into(), false, false),
+        (AppendError::Conflict { end: 1 }.into(), false, false),
+        (AppendError::from(storage::AppendError::Closed).into(), false, false),
+        (PollError::Closed.into(), false, false),
+        (AppendError::Closed.into(), false, true),
+    ];
+    for (error, is_retryable, may_be_stored) in cases {
+        assert_eq!(
+            (error.is_retryable(), error.may_be_stored()),
+            (is_retryable, may_be_stored),
+            "{error:#?}"
+        );
+        assert_eq!(format!("{error:?}"), error.to_string());
+    }
+}

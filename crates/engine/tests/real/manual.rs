@@ -1,0 +1,87 @@
+//! The Rust blocks of the README and the manual, each copied into a module here.
+
+use std::fs;
+use std::path::Path;
+
+use crate::support::{child, child_dir, fresh_dir};
+
+#[rustfmt::skip]
+mod readme {
+    use corelog::{Ack, BatchBuilder, Engine, Message, Poll, TopicConfig, machine::Runtime};
+
+    fn main() -> corelog::Result<()> {
+        let engine = Engine::builder("log").runtime(Runtime::best_available()).shards(1).open()?;
+        let client = engine.client();
+        let orders = client.catalog().ensure_topic("shop", "orders", TopicConfig::default()).wait()?[0];
+        client.append_blocking(orders, BatchBuilder::build([Message::new(b"hello")])?, Ack::Durable)?;
+        for record in client.poll_blocking(orders, Poll::first())? {
+            println!("{}", String::from_utf8_lossy(record?.payload()));
+        }
+        Ok(engine.close_blocking()?)
+    }
+
+    pub(super) const MAIN: fn() -> corelog::Result<()> = main;
+}
+
+#[rustfmt::skip]
+mod once {
+    use corelog::{Ack, BatchBuilder, Engine, Message, Position, TopicConfig};
+    use corelog::{error::AppendError::Conflict, machine::Runtime};
+
+    fn main() -> corelog::Result<()> {
+        let engine = Engine::builder("log").runtime(Runtime::best_available()).shards(1).open()?;
+        let (client, catalog) = (engine.client(), engine.client().catalog());
+        let bills = catalog.ensure_topic("shop", "bills", TopicConfig::default()).wait()?[0];
+        let incarnation = catalog.incarnation(bills).expect("it exists");
+        for (offset, bill) in (0..).zip(["rent", "water"]) {
+            let batch = BatchBuilder::build([Message::new(bill.as_bytes())])?;
+            match client.append_if(bills, Position { incarnation, offset }, batch, Ack::Durable).wait() {
+                Err(Conflict { end }) if end > offset => println!("{bill} was stored before"),
+                result => println!("{bill} has offset {}", result?.base_offset),
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) const MAIN: fn() -> corelog::Result<()> = main;
+}
+
+#[test]
+fn every_rust_block_is_compiled() {
+    let words = |text: &str| text.split_whitespace().collect::<Vec<_>>().join(" ");
+    let (root, compiled) =
+        (Path::new(env!("CARGO_MANIFEST_DIR")).join("../.."), words(include_str!("manual.rs")));
+    let pages = fs::read_dir(root.join("docs")).unwrap().map(|entry| entry.unwrap().path());
+    let mut blocks = 0;
+    for page in pages
+        .chain([root.join("README.md")])
+        .filter(|page| page.extension().is_some_and(|it| it == "md"))
+    {
+        for rest in fs::read_to_string(&page).unwrap().split("```rust").skip(1) {
+            let block = words(rest.split_once("```").unwrap().0);
+            assert!(compiled.contains(&format!("{{ {block} pub(super)")), "{page:?}: {block}");
+            blocks += 1;
+        }
+    }
+    assert_eq!(blocks, 2);
+}
+
+#[test]
+fn the_programs_run_twice() {
+    if let Some(dir) = child_dir() {
+        std::env::set_current_dir(dir).unwrap();
+        return readme::MAIN().and_then(|()| once::MAIN()).unwrap();
+    }
+    let dir = fresh_dir("manual");
+    fs::create_dir_all(&dir).unwrap();
+    for expected in [
+        "hello\nrent has offset 0\nwater has offset 1\n",
+        "hello\nhello\nrent was stored before\nwater was stored before\n",
+    ] {
+        let output = child("manual::the_programs_run_twice", &[], &dir).output().unwrap();
+        assert!(
+            output.status.success() && String::from_utf8_lossy(&output.stdout).contains(expected),
+            "{output:?}"
+        );
+    }
+}

@@ -1,0 +1,89 @@
+//! Appends that wait for capacity, and joinable tasks.
+
+use std::rc::Rc;
+use std::thread;
+
+use corelog::error::{AppendError, RunError};
+use corelog::{Ack, Engine, Limits, PartitionId, TopicConfig};
+use futures_lite::future::{block_on, poll_once, zip};
+
+use crate::support::{P, batch, builder, create_topic, fresh_dir, small, small_segments};
+
+fn open(name: &str, limits: Limits) -> Engine {
+    let engine = builder(&fresh_dir(name), 2).limits(limits).open().unwrap();
+    create_topic(&engine.client(), TopicConfig { partitions: 4, ..small_segments() });
+    engine
+}
+
+#[test]
+fn sends_keep_their_order_at_every_limit() {
+    for (name, limits) in [
+        ("send_mailbox", Limits { mailbox_requests: 1, ..small() }),
+        ("send_shard", Limits { appends_in_flight: 1, ..small() }),
+        ("send_client", Limits { client_requests_in_flight: 1, ..small() }),
+    ] {
+        let engine = open(name, limits);
+        let clients = [engine.client(), engine.client()];
+        thread::scope(|scope| {
+            for partition in 0..4 {
+                let mut producer =
+                    clients[partition as usize / 3].producer(PartitionId { partition, ..P });
+                scope.spawn(move || {
+                    let send = |_| producer.send_blocking(batch(0, 1, 9), Ack::Written).unwrap();
+                    for (offset, call) in (0..).zip([(); 100].map(send)) {
+                        assert_eq!(call.wait().unwrap().base_offset, offset);
+                    }
+                });
+            }
+        });
+    }
+}
+
+#[test]
+fn waiting_sends_take_turns_and_a_dropped_one_stores_nothing() {
+    let engine = open("send_turns", Limits { appends_in_flight: 1, ..small() });
+    let offsets = engine.run_on_shard(P.owner(2), |shard| async move {
+        let send = || Box::pin(async { shard.send(P, batch(0, 1, 9), Ack::Written).await?.await });
+        let [mut first, mut dropped, mut second, third] = [(); 4].map(|()| send());
+        for waiting in [&mut first, &mut dropped, &mut second] {
+            assert!(poll_once(waiting).await.is_none());
+        }
+        let first = first.await;
+        drop(dropped);
+        let (third, second) = zip(third, second).await;
+        [first, second, third].map(|result| result.unwrap().base_offset)
+    });
+    assert_eq!(block_on(offsets).unwrap(), [0, 1, 2]);
+}
+
+#[test]
+fn a_send_fails_for_an_invalid_batch_and_when_the_engine_closes() {
+    let engine = open("send_closed", Limits { appends_in_flight: 1, ..small() });
+    let mut producer = engine.client().producer(P);
+    assert!(matches!(
+        producer.send_blocking(vec![1; 9], Ack::Written),
+        Err(AppendError::Refused(_))
+    ));
+    let sending = async move {
+        loop {
+            if let Err(error) = producer.send(batch(0, 1, 9), Ack::Durable).await {
+                return error;
+            }
+        }
+    };
+    let sender = thread::spawn(|| block_on(sending));
+    engine.client().flush_blocking(P, Ack::Durable).unwrap();
+    drop(engine);
+    assert!(matches!(sender.join().unwrap(), AppendError::Closed));
+}
+
+#[test]
+fn a_joinable_task_gives_its_value_or_its_panic() {
+    let engine = open("joinable", small());
+    let results = engine.run_on_shard(0, |shard| async move {
+        let panicked = shard.spawn_joinable(async { None::<u8>.into_iter().max().unwrap() });
+        let local = shard.spawn_joinable(async { Rc::new(7) });
+        (*local.await.unwrap(), panicked.await)
+    });
+    assert!(matches!(block_on(results), Ok((7, Err(RunError::Panicked)))));
+}
