@@ -80,6 +80,8 @@ pub(crate) struct Marker {
     is_settled: bool,
     /// The older slot holds an earlier mark.
     is_older_behind: bool,
+    /// This run has stored the last advance durably.
+    is_advance_flushed: bool,
     /// A commit has failed, and the file may hold its bounds.
     needs_rollback: bool,
 }
@@ -93,6 +95,7 @@ impl Marker {
             next: Slot::A,
             is_settled: true,
             is_older_behind: false,
+            is_advance_flushed: false,
             needs_rollback: false,
         }
     }
@@ -148,6 +151,7 @@ impl<P: Platform> PartitionDir<P> {
             next: slot.other(),
             is_settled: older.is_some_and(|older| bounds.follows(older)),
             is_older_behind: older != Some(bounds),
+            is_advance_flushed: false,
             needs_rollback: false,
         }))
     }
@@ -198,12 +202,16 @@ impl<P: Platform> PartitionDir<P> {
         )
         .await?;
         (marker.bounds.mark, marker.is_older_behind) = (mark, true);
+        marker.is_advance_flushed = is_flushed;
         Ok(())
     }
 
     /// Copies the last advance to the other slot, so that damage to one slot cannot move the mark back.
     pub(crate) async fn mirror(&self, marker: &mut Marker) -> Result<(), IoError> {
         if marker.is_older_behind && marker.is_settled {
+            if !marker.is_advance_flushed {
+                return self.rewrite_manifest(marker).await;
+            }
             self.write_next(marker, marker.bounds, WRITE).await?;
             marker.is_older_behind = false;
         }

@@ -29,9 +29,10 @@ pub(crate) fn poll_fetched<P: Platform>(
     batches: &[(BatchHeader, Bytes)],
     (query, reader): (PollQuery, Reader),
     (from, end): (u64, u64),
-) -> Polled<BytesOf<P>> {
+) -> Result<Polled<BytesOf<P>>, PollError> {
     let mut selection = Selection::new(from, end, query.max_messages, query.max_bytes);
     selection.keeps_batches_whole = reader == Reader::Replicator;
+    selection.batch_max = reader.batch_max();
     for (header, batch) in batches {
         match selection.take(header.base_offset, header.message_count, header.batch_length) {
             Take::Whole => selection.copied(Bytes::copy_from_slice(batch)),
@@ -44,5 +45,5 @@ pub(crate) fn poll_fetched<P: Platform>(
             Take::Skip | Take::Stop => break,
         }
     }
-    Polled { served: Served::FromFiles, ..selection.finish() }
+    selection.into_reply(Served::FromFiles)
 }

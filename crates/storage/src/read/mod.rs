@@ -179,7 +179,7 @@ pub(crate) fn poll_memory<P: Platform>(
     }
     selection.batch_max = reader.batch_max();
     serve_memory(view, &mut selection, end);
-    selection.refused().is_none().then(|| selection.finish())
+    selection.into_reply(Served::FromMemory).ok()
 }
 
 /// Serves a poll for as long as its next offset is in the tail or the backlog.
@@ -249,10 +249,7 @@ pub(crate) async fn poll<P: Platform>(
             Err(error) => return Err(error),
         }
     }
-    match selection.refused() {
-        Some(bytes) => Err(PollError::BatchTooLong(bytes)),
-        None => Ok(Polled { served, ..selection.finish() }),
-    }
+    selection.into_reply(served)
 }
 
 /// Who serves `offset` now.

@@ -7,6 +7,7 @@ use corelog_format::Slice;
 use corelog_io::SharedBytes;
 
 use super::{Piece, Polled, Served};
+use crate::error::PollError;
 
 /// With less room than this left, a poll that has something ends rather than read on.
 const WORTH_A_READ: usize = 64 << 10;
@@ -98,9 +99,12 @@ impl<S: SharedBytes> Selection<S> {
         (self.stopped, self.refused) = (true, Some(len));
     }
 
-    /// The length of the batch that has kept this poll from serving anything.
-    pub(crate) fn refused(&self) -> Option<usize> {
-        self.refused.filter(|_| !self.has_any()).map(|len| len as usize)
+    /// The reply, unless a refused batch has kept this poll from serving anything.
+    pub(crate) fn into_reply(self, served: Served) -> Result<Polled<S>, PollError> {
+        match self.refused.filter(|_| !self.has_any()) {
+            Some(len) => Err(PollError::BatchTooLong(len as usize)),
+            None => Ok(Polled { served, ..self.finish() }),
+        }
     }
 
     pub(crate) fn has_any(&self) -> bool {

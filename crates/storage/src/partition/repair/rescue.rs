@@ -76,7 +76,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         if rescued.is_none() && self.published(offset + 1).is_none() && may_be_published {
             Err(PollError::Fetching)
         } else {
-            Ok(rescued)
+            rescued.transpose()
         }
     }
 
