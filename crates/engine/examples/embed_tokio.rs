@@ -49,8 +49,7 @@ async fn produce(
         for message in 0..MESSAGES {
             batch.push(Message::new(format!("message {message} of batch {number}").as_bytes()))?;
         }
-        let appended = client.append(partition, batch.finish()?, Ack::Written).await?;
-        assert_eq!(appended.base_offset, number * MESSAGES);
+        client.append(partition, batch.finish()?, Ack::Written).await?;
     }
     Ok(())
 }

@@ -109,19 +109,12 @@ impl Source {
     }
 }
 
-/// Appends in order, with as much on its way as the engine takes.
+/// Appends in order, with as many batches in flight as the engine allows.
 fn append(client: &Client, batches: &[Bytes]) -> Result<(), AppendError> {
     let mut producer = client.producer(PARTITION);
     let mut flying: VecDeque<Call<Appended, AppendError>> = VecDeque::new();
     for batch in batches {
-        let mut call = producer.append(batch.clone(), Ack::Appended);
-        while matches!(call.refusal(), Some(AppendError::Busy)) {
-            if let Some(oldest) = flying.pop_front() {
-                oldest.wait()?;
-            }
-            call = producer.retry().expect("the refused batch is kept");
-        }
-        flying.push_back(call);
+        flying.push_back(producer.send_blocking(batch.clone(), Ack::Appended)?);
     }
     flying.into_iter().try_for_each(|call| call.wait().map(drop))
 }

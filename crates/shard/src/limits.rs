@@ -122,6 +122,12 @@ impl Budget {
         taken
     }
 
+    fn is_full_for(&self, bytes: usize) -> bool {
+        let (requests, used) = self.in_flight();
+        requests >= self.requests_max
+            || (used > 0 && used.checked_add(bytes).is_none_or(|sum| sum > self.bytes_max))
+    }
+
     /// Gives back what [`Budget::take`] took.
     pub(crate) fn give(&self, bytes: usize) {
         self.requests.fetch_sub(1, Ordering::SeqCst);
@@ -163,11 +169,18 @@ impl Permit {
         client: Option<Caller<'_>>,
         bytes: usize,
     ) -> Option<Self> {
+        // Checked first, so that a waiting send does not wake itself by the rollback below.
+        if shard.is_full_for(bytes) {
+            shard.refused.fetch_add(1, Ordering::Relaxed);
+            return None;
+        }
         let client = match client {
             Some((budget, index)) => Some(budget.take(index, bytes)?),
             None => None,
         };
-        shard.take(bytes).then(|| Permit { shard: Arc::clone(shard), client, bytes: Some(bytes) })
+        let bytes = shard.take(bytes).then_some(bytes);
+        // After a lost race the drop wakes those who found the client's charge in their way.
+        Some(Permit { shard: Arc::clone(shard), client, bytes }).filter(|_| bytes.is_some())
     }
 
     /// Returns the capacity. Waiters are woken only by the drop, so this may be called under a lock.

@@ -12,8 +12,8 @@ use crate::placement::PartitionId;
 use crate::transport::router::Route;
 
 impl Client {
-    /// Queues the batch as soon as it fits. The sends of a client to one shard take turns, so that
-    /// short batches cannot starve a long one. Cancel-safe: nothing is queued before this completes.
+    /// Queues the batch as soon as it fits. The sends of a client to one shard take turns, which keeps
+    /// their order. Cancel-safe: nothing is queued before this completes.
     pub(crate) async fn send_by(
         &self,
         route: &impl Route,
