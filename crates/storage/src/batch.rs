@@ -83,6 +83,9 @@ impl AdmittedBatch {
     /// [`AdmittedBatch::admit`] in memory of `scratch`. It goes back there when the batch is
     /// stamped, and is freed where that never happens.
     pub fn admit_in(bytes: Bytes, scratch: &Scratch) -> Result<Self, FormatError> {
+        if !Admitted::needs_scratch(&bytes) {
+            return AdmittedBatch::admit(bytes);
+        }
         let admitted = admit_with(&bytes, scratch.take())?;
         Ok(AdmittedBatch {
             admitted,

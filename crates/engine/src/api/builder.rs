@@ -170,25 +170,25 @@ impl EngineBuilder {
         self.pinning(if pin { Pinning::Always } else { Pinning::Never })
     }
 
-    /// How long a shard that has nothing to do looks out for work before it sleeps. Default zero.
+    /// How long an idle shard always polls for work before it sleeps. Default zero.
     ///
-    /// For cores that are the shards' own: a sleeping core takes some 20 to 50 us to wake, and each
-    /// small synced write of a lone producer pays for it. With 100 to 200 us, a shard that waits for
-    /// such writes uses its whole core; an idle one looks out as long a few hundred times a second.
-    /// Let fewer shards run than there are CPUs, as the kernel needs one to end the I/O on. No effect
-    /// with [`Pinning::Never`], on a single CPU, or with more shards than CPUs. Use it with pinned shards.
+    /// Use it with pinned shards on dedicated cores, where it saves the 20 to 50 us of a wake-up. With 100
+    /// to 200 us, a shard that waits for small synced writes uses its whole core. Leave one CPU for the
+    /// kernel to complete I/O on. It has no effect with [`Pinning::Never`], on a single CPU, or with more
+    /// shards than CPUs.
     pub fn spin(mut self, spin: Duration) -> Self {
         self.spin = spin.min(FOREVER);
         self
     }
 
-    /// Let a shard that waits for one or two operations of the device wake just before they end, where
-    /// their time is steady and below 500 us, and look out for them: the wake of a sleeping core is
-    /// then over when the device is done. Default true.
+    /// Whether threads poll briefly for an event that they expect, instead of sleeping. Default true.
     ///
-    /// A lone synced write is answered sooner by a sixth for that and takes some 5 us more of a CPU; a
-    /// shard without I/O under way is not woken. The ring runtime has it, on shards that could
-    /// [spin](Self::spin) but do not; no effect elsewhere.
+    /// A thread that blocks on a shard's only append, flush, poll or offset store polls for up to 400 us,
+    /// and so does the shard. A loop of such calls is much faster, but keeps both CPUs busy. They stop
+    /// when responses are slower or other threads need the CPUs, and an idle engine never polls. On the
+    /// ring runtime, a shard also wakes shortly before a lone I/O of steady latency completes.
+    ///
+    /// It has no effect where [`spin`](Self::spin) has none.
     pub fn anticipate(mut self, anticipate: bool) -> Self {
         self.anticipate = anticipate;
         self

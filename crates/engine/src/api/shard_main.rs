@@ -13,7 +13,7 @@ use corelog_storage::{CoordinatorSlot, Ownership, TierConfig};
 use crate::api::context::{Lender, ShardContext};
 use crate::jobs::guests::{Door, Guests};
 use crate::limits::Limits;
-use crate::observe::{Panics, Watcher};
+use crate::observe::{Panics, Watcher, ticks};
 use crate::runtime::{RealPlatform, ShardMain};
 
 /// What kind of partitions the shards have.
@@ -58,7 +58,11 @@ async fn live(
     let lender = Lender { disk: platform.disk().clone() };
     let spawn = platform.spawn().clone();
     let watcher = Rc::new(Watcher::new(Rc::clone(platform.disk().meter()), panics));
+    let anticipates = platform.anticipates;
     let shard = Shard::observed(seat, platform, lender, limits.shared(), watcher);
+    if anticipates {
+        shard.poll_before_sleeping(ticks, std::thread::yield_now);
+    }
     shard.use_coordinator(role.coordinator);
     if role.is_replica {
         shard.open_as_replicas();

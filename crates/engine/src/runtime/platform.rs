@@ -12,11 +12,18 @@ pub(crate) struct RealPlatform {
     disk: RealDisk,
     clock: RealClock,
     spawn: RealSpawn,
+    /// The shard may poll briefly for work that it expects.
+    pub(crate) anticipates: bool,
 }
 
 impl RealPlatform {
-    pub(super) fn new(disk: RealDisk, clock: RealClock, spawn: RealSpawn) -> RealPlatform {
-        RealPlatform { disk, clock, spawn }
+    pub(super) fn new(
+        disk: RealDisk,
+        clock: RealClock,
+        spawn: RealSpawn,
+        anticipates: bool,
+    ) -> RealPlatform {
+        RealPlatform { disk, clock, spawn, anticipates }
     }
 }
 

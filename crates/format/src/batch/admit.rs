@@ -10,6 +10,8 @@ use super::header::COVERED_LEN;
 use super::walk::walk;
 use super::{BATCH_HEADER_LEN, BatchHeader, UnverifiedBatch};
 
+const SUM_LEN: usize = frame_header::CHECKSUM.size;
+
 /// A batch that may be appended: it meets every rule for producers.
 ///
 /// It does not hold the batch's bytes; whoever admitted them keeps the two together.
@@ -17,7 +19,10 @@ use super::{BATCH_HEADER_LEN, BatchHeader, UnverifiedBatch};
 pub struct Admitted {
     header: BatchHeader,
     /// What the batch checksum is computed over: the header's part, then the frames' checksums.
+    /// Empty for a single message.
     sums: Vec<u8>,
+    /// The checksum of a single message.
+    only_sum: [u8; SUM_LEN],
 }
 
 /// Admits the batch that `bytes` is, whole.
@@ -44,17 +49,24 @@ pub fn admit_with(bytes: &[u8], scratch: Vec<u8>) -> Result<Admitted, FormatErro
     let header = *UnverifiedBatch::new(bytes)?.header();
     let mut sums = scratch;
     sums.clear();
-    sums.reserve_exact(COVERED_LEN + frame_header::CHECKSUM.size * header.message_count as usize);
-    sums.extend_from_slice(&header.covered());
+    let (is_single, mut only_sum) = (header.message_count == 1, [0; SUM_LEN]);
+    if !is_single {
+        sums.reserve_exact(COVERED_LEN + SUM_LEN * header.message_count as usize);
+        sums.resize(COVERED_LEN, 0);
+    }
     walk(bytes, header.message_count, |visit| {
         visit.frame.check_checksum(visit.at)?;
         visit.frame.check_offset_delta(visit.at, u64::from(visit.index))?;
         visit.frame.check_user_headers(visit.at)?;
-        sums.extend_from_slice(visit.frame.checksum_bytes());
+        match is_single {
+            true => only_sum.copy_from_slice(visit.frame.checksum_bytes()),
+            false => sums.extend_from_slice(visit.frame.checksum_bytes()),
+        }
         Ok(())
     })?;
-    check_batch_checksum(&header, checksum::xxh3(&sums))?;
-    Ok(Admitted { header, sums })
+    let mut admitted = Admitted { header, sums, only_sum };
+    check_batch_checksum(&header, admitted.checksum())?;
+    Ok(admitted)
 }
 
 /// Compares the stored batch checksum with the one computed from the bytes.
@@ -97,9 +109,24 @@ impl Admitted {
         self.header.partition_id = partition_id;
         self.header.base_offset = base_offset;
         self.header.base_timestamp = base_timestamp;
-        self.sums[..COVERED_LEN].copy_from_slice(&self.header.covered());
-        self.header.batch_checksum = checksum::xxh3(&self.sums);
+        self.header.batch_checksum = self.checksum();
         self.header.encode()
+    }
+
+    /// The batch checksum for the current header.
+    fn checksum(&mut self) -> u64 {
+        let mut single = [0; COVERED_LEN + SUM_LEN];
+        single[COVERED_LEN..].copy_from_slice(&self.only_sum);
+        let sums = if self.sums.is_empty() { &mut single[..] } else { &mut self.sums };
+        sums[..COVERED_LEN].copy_from_slice(&self.header.covered());
+        checksum::xxh3(sums)
+    }
+
+    /// False if `bytes` claims to be a single message, whose admission allocates nothing.
+    #[doc(hidden)]
+    pub fn needs_scratch(bytes: &[u8]) -> bool {
+        let count = batch_header::MESSAGE_COUNT;
+        bytes.get(count.at..count.end()) != Some(&1_u32.to_le_bytes())
     }
 
     /// Gives the memory back for the next [`admit_with`].

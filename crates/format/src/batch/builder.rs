@@ -89,11 +89,13 @@ impl BatchBuilder {
 
     /// Writes a frame whose checksum and time delta are still to come.
     fn put_frame(&mut self, message: &Message<'_>) -> Result<(), BuildError> {
+        let frame_len = FRAME_HEADER_LEN + message.payload.len() + message.block_len();
         if self.message_count == 0 {
+            self.bytes.reserve(BATCH_HEADER_LEN + frame_len);
             self.bytes.resize(BATCH_HEADER_LEN, 0);
         }
         let start = self.bytes.len();
-        self.bytes.reserve(FRAME_HEADER_LEN + message.payload.len() + message.block_len());
+        self.bytes.reserve(frame_len);
         let mut header = [0; FRAME_HEADER_LEN];
         self.bytes.extend_from_slice(&header);
         self.bytes.extend_from_slice(message.payload);

@@ -10,6 +10,7 @@ pub(crate) mod current;
 mod free;
 pub(crate) mod mailbox;
 pub(crate) mod payload;
+pub(crate) mod polling;
 pub(crate) mod records;
 pub(crate) mod remote_wake;
 pub(crate) mod reply;

@@ -19,18 +19,22 @@ use std::future::Future;
 use std::mem;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::task::{Context, Poll};
 
 use crate::error::Unavailable;
 use crate::limits::{Budget, Caller, Permit};
 use crate::thread::{ShardThread, block_on};
 use crate::transport::current::Waiter;
+use crate::transport::polling::Polling;
 use crate::transport::slab::Slab;
 
-/// The slots of one kind of request to one shard.
+/// The slots of one kind of request to one shard. The alignment keeps it apart from its reference count.
+#[repr(align(128))]
 pub(crate) struct Replies<V, E> {
-    slab: Slab<Mutex<State<V, E>>>,
+    slab: Slab<Slot<V, E>>,
+    /// Set if a blocking caller may poll before it sleeps.
+    pub(crate) polling: OnceLock<Arc<Polling>>,
     budget: Arc<Budget>,
     closed: AtomicBool,
     /// Called with the slot when a caller drops a call whose reply is watched.
@@ -42,6 +46,18 @@ pub(crate) type Tell = Box<dyn Fn(u32) + Send + Sync>;
 
 /// The two ends of a slot: who asks and who answers.
 pub(crate) type Ends<V, E> = (Call<V, E>, Reply<V, E>);
+
+struct Slot<V, E> {
+    state: Mutex<State<V, E>>,
+    /// A hint for a caller that polls, so that it does not contend for the lock.
+    is_answered: AtomicBool,
+}
+
+impl<V, E> Default for Slot<V, E> {
+    fn default() -> Self {
+        Slot { state: Mutex::default(), is_answered: AtomicBool::new(false) }
+    }
+}
 
 /// Locked for a move only: no foreign code (a waker's, a value's drop) runs under the lock, so a
 /// shard never waits here for longer than a few instructions.
@@ -71,6 +87,7 @@ impl<V, E: From<Unavailable>> Replies<V, E> {
     pub(crate) fn telling(requests: usize, bytes: usize, tell: Option<Tell>) -> Arc<Self> {
         Arc::new(Replies {
             slab: Slab::new(requests),
+            polling: OnceLock::new(),
             budget: Arc::new(Budget::new(requests, bytes)),
             closed: AtomicBool::new(false),
             tell,
@@ -105,6 +122,7 @@ impl<V, E: From<Unavailable>> Replies<V, E> {
                 return Err(Unavailable::Closed);
             }
             *state = State::Waiting { waiter: None, permit, watched: false };
+            self.slab.get(slot).is_answered.store(false, Ordering::Relaxed);
         }
         let claim = Claim { replies: Arc::clone(self), slot };
         let reply = Reply { replies: Arc::clone(self), slot, sent: false };
@@ -125,7 +143,7 @@ impl<V, E: From<Unavailable>> Replies<V, E> {
     pub(crate) fn fail_all(&self) {
         self.close();
         for slot in self.slab.iter() {
-            let mut state = slot.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut state = slot.state.lock().unwrap_or_else(PoisonError::into_inner);
             match mem::take(&mut *state) {
                 State::Waiting { waiter, permit, .. } => {
                     *state = State::Answered(Err(Unavailable::Closed.into()));
@@ -145,7 +163,7 @@ impl<V, E: From<Unavailable>> Replies<V, E> {
 
 impl<V, E> Replies<V, E> {
     fn lock(&self, slot: u32) -> MutexGuard<'_, State<V, E>> {
-        self.slab.get(slot).lock().unwrap_or_else(PoisonError::into_inner)
+        self.slab.get(slot).state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn answer(&self, slot: u32, result: Result<V, E>) {
@@ -155,6 +173,7 @@ impl<V, E> Replies<V, E> {
                 *state = State::Answered(result);
                 // A caller that sees the answer must find room for its next request.
                 permit.give_back();
+                self.slab.get(slot).is_answered.store(true, Ordering::Relaxed);
                 drop(state);
                 drop(permit);
                 wake(waiter);
@@ -252,6 +271,15 @@ impl<V, E: From<Unavailable>> Call<V, E> {
     pub fn wait(self) -> Result<V, E> {
         if self.refusal().is_none() && ShardThread::is_current() {
             return Err(Unavailable::OnShard.into());
+        }
+        if let Stage::Waiting(Claim { replies, slot }) = &self.state
+            && let Some(polling) = replies.polling.get()
+        {
+            let flag = &replies.slab.get(*slot).is_answered;
+            // With more requests in flight, one wake-up serves many.
+            if !flag.load(Ordering::Relaxed) && replies.budget.in_flight().0 <= 1 {
+                polling.await_response(|| flag.load(Ordering::Relaxed));
+            }
         }
         block_on(self)
     }

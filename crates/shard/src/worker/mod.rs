@@ -9,6 +9,7 @@ mod epoch;
 mod figures;
 mod journal;
 mod lifecycle;
+mod linger;
 mod partitions;
 mod polls;
 mod reopen;

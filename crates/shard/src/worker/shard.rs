@@ -179,6 +179,7 @@ impl<P: Platform, L: Lend<BytesOf<P>>> Shard<P, L> {
         let state = &self.state;
         let entered = current::enter(&state.seat.handle.home, Rc::new(Rc::clone(state)));
         while !state.is_ending() {
+            state.linger().await;
             state.rest().await;
             state.at_once.begin_run();
             // Under load the mailbox is never empty: others get their turn between two runs. After

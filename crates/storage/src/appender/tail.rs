@@ -8,6 +8,9 @@
 
 use corelog_io::{BLOCK, Buf, align_down, align_up};
 
+/// Short copies load the buffer this far ahead into the CPU's cache; the hardware only follows long ones.
+const PREFETCH_BYTES: usize = 1024;
+
 /// The undispatched end of the active segment. Positions are bytes in the segment's file.
 pub(crate) struct Tail<B> {
     window: Option<Window<B>>,
@@ -109,6 +112,10 @@ impl<B: Buf> Tail<B> {
         if let Some(window) = &mut self.window {
             let at = (self.end - window.start) as usize;
             window.buf.as_mut()[at..at + count].copy_from_slice(&bytes[..count]);
+            if count <= PREFETCH_BYTES {
+                let ahead = window.buf.as_ref().as_ptr().wrapping_add(at + PREFETCH_BYTES);
+                corelog_io::prefetch_bytes(ahead, count);
+            }
             self.end += count as u64;
         }
         count

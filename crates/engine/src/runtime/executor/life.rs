@@ -167,6 +167,7 @@ fn serve<E: Executor>(shard: Ready<E>, main: &ShardMain) -> ShardEnd {
         is_direct: seat.direct,
         cpus: affinity::set_of(&seat.allowed),
     };
+    let anticipates = seat.may_spin() && options.anticipate;
     let volumes = Volumes::new(seat.device, seat.ops, writes);
     let io = Rc::new(ShardIo::new(runtime, volumes, adopter, place, options.memory, meter));
     let spawn = RealSpawn::new(runtime, seat.number, Arc::clone(&options.on_panic));
@@ -174,6 +175,7 @@ fn serve<E: Executor>(shard: Ready<E>, main: &ShardMain) -> ShardEnd {
         RealDisk::new(Rc::clone(&io)),
         RealClock::new(runtime, options.floor_us, options.previous_run_us, options.events.clone()),
         spawn.clone(),
+        anticipates,
     );
     let turned = catch_unwind(AssertUnwindSafe(|| {
         executor.run(async {

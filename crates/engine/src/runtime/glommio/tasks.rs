@@ -4,7 +4,7 @@ use std::future::{Future, poll_fn};
 use std::io;
 use std::pin::Pin;
 use std::task::Poll;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use glommio::TaskQueueHandle;
 use glommio::timer::Timer;
@@ -41,6 +41,11 @@ pub(in crate::runtime) async fn turn_to_io() {
             }
             wait *= 2;
             timer.reset(wait);
+        }
+        // With a timer that is not due yet, the thread would sleep for much longer than that.
+        let armed = Instant::now();
+        while !is_armed && armed.elapsed() < wait {
+            std::hint::spin_loop();
         }
         is_armed = true;
         Poll::Pending

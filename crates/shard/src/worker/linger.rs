@@ -1,0 +1,53 @@
+//! The shard's side of [`crate::transport::polling`]: it stays awake for a thread that blocks on it.
+
+use std::sync::Arc;
+
+use corelog_io::{Platform, Spawn};
+
+use crate::timing::Ticks;
+use crate::transport::polling::Polling;
+use crate::transport::records::Lend;
+use crate::worker::shard::{BytesOf, Shard, State};
+
+impl<P: Platform, L: Lend<BytesOf<P>>> Shard<P, L> {
+    /// Lets this shard and a thread that blocks on it poll briefly before they sleep. `yield_cpu` offers
+    /// the calling thread's CPU to other threads.
+    pub fn poll_before_sleeping(&self, ticks: Ticks, yield_cpu: fn()) {
+        let (handle, polling) = (&self.state.seat.handle, Arc::new(Polling::new(ticks, yield_cpu)));
+        for cell in [
+            &handle.appends.polling,
+            &handle.flushes.polling,
+            &handle.polls.polling,
+            &handle.stores.polling,
+        ] {
+            cell.get_or_init(|| Arc::clone(&polling));
+        }
+    }
+}
+
+impl<P: Platform, L> State<P, L> {
+    /// Polls until the next request, if a blocked caller is likely to send one soon. Tasks and I/O go on.
+    pub(super) async fn linger(&self) {
+        let handle = &self.seat.handle;
+        let Some(polling) = handle.appends.polling.get() else { return };
+        let has_work =
+            || !self.seat.inbox.is_empty() || !handle.home.is_empty() || self.is_ending();
+        let awaited =
+            || handle.appends.budget().in_flight().0 + handle.flushes.budget().in_flight().0;
+        while !has_work() {
+            let awaited_before = awaited();
+            if awaited_before > 1 {
+                return;
+            }
+            let is_serving = awaited_before > 0;
+            let Some(mut wait) = polling.on_shard(is_serving) else { return };
+            loop {
+                match wait.step(|| has_work() || (is_serving && awaited() == 0)) {
+                    Some(true) => break,
+                    Some(false) => return polling.forget_caller(),
+                    None => self.platform().spawn().turn_to_io().await,
+                }
+            }
+        }
+    }
+}
