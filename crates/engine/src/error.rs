@@ -44,7 +44,7 @@ pub use corelog_shard::{
 };
 pub use corelog_storage::{ConfigError, TierError};
 
-/// The errors of one partition's log: what [`AppendError::Storage`] and its like hold.
+/// The errors of one partition's log, wrapped by variants such as [`AppendError::Storage`].
 pub mod storage {
     pub use corelog_storage::{
         AppendError, CloseError, Fault, LogError, OffsetError, OpenError, PollError, TrimError,

@@ -18,80 +18,80 @@ pub(crate) const FOREVER: Duration = Duration::from_secs(100 * 365 * 86_400);
 const MAX: usize = 1 << 40;
 const WRITE_BYTES_MIN: usize = 4 * MIB;
 
-/// What the engine may use, fixed when it opens. Where a limit is reached callers are answered
-/// `Busy`, or wait, or get copies instead of views, as each field says; nothing grows beyond.
+/// An engine's resource limits, fixed when it opens. At a limit, a request fails with `Busy`,
+/// waits, or receives copies instead of shared buffers, as each field describes.
 ///
-/// Numbers are for EACH shard, unless they say otherwise. Defaults for buffers and files are scaled
-/// down to the machine: see [`Resources::fit`](crate::machine::Resources::fit).
+/// Limits are **per shard** unless stated otherwise. Defaults for buffers and files are scaled down
+/// to the machine: see [`Resources::fit`](crate::machine::Resources::fit).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Limits {
-    /// The buffer pool in bytes. It grows on demand, as locked memory if that is allowed. A power of
-    /// two from 64 KiB. Buffers beyond it come from the allocator, a little slower. Default 64 MiB.
+    /// The size of the buffer pool in bytes: a power of two, at least 64 KiB. The pool grows on
+    /// demand, as locked memory if allowed. Further buffers come from the allocator and are
+    /// slightly slower. Default 64 MiB.
     pub registered_bytes: usize,
-    /// Buffers with data on its way to the disk or kept for readers, bytes. Appends wait where it
-    /// is used up. From 4 MiB, and `cache_bytes + lease_bytes` must leave 2 MiB of it. Default 64
-    /// MiB.
+    /// Bytes of write buffers, including those cached for readers. Appends wait at this limit. At
+    /// least 4 MiB, and at least 2 MiB more than `cache_bytes + lease_bytes`. Default 64 MiB.
     pub write_bytes: usize,
-    /// Buffers that polls read into, bytes. Polls wait where it is used up. From 128 MiB, which a
-    /// poll of the largest batch needs (or `cache_bytes`, where that is more), and twice
-    /// `lease_bytes`: a consumer that keeps all the records it may can poll that batch, too. It is a
-    /// bound, not an allocation. Default 256 MiB.
+    /// Bytes of read buffers, allocated on demand. Polls wait at this limit. At least
+    /// `max(128 MiB, cache_bytes) + 2 * lease_bytes`, so that a consumer can poll the largest batch
+    /// while it holds earlier records. Default 256 MiB.
     pub read_bytes: usize,
-    /// Buffers kept for readers, bytes: part of `write_bytes` keeps what was written at the end of
-    /// the logs, part of `read_bytes` what was read from files and read ahead of sequential readers,
-    /// each its half at least where both want more. Default 32 MiB.
+    /// Bytes cached for readers. Recently written data counts towards `write_bytes`, and data that
+    /// was read or read ahead towards `read_bytes`. Under contention each kind gets at least half.
+    /// Default 32 MiB.
     pub cache_bytes: usize,
-    /// Buffers that records hold which left the shard, bytes; what goes beyond is copied. A buffer
-    /// counts with at least half of what it occupies. Default 24 MiB.
+    /// Bytes of shard buffers that polled records may hold. Beyond this, polls return copies. Each
+    /// buffer counts as at least half its size. Default 24 MiB.
     pub lease_bytes: usize,
-    /// Views that left the shard, however small; what goes beyond is copied. Default 4,096.
+    /// The number of buffer slices that polled records may hold, regardless of size. Beyond this,
+    /// polls return copies. Default 4,096.
     pub leases: usize,
-    /// Largest single write to the disk, bytes: a power of two from 4 KiB, at most 16 MiB. Default
-    /// 1 MiB.
+    /// The largest disk write in bytes: a power of two from 4 KiB to 16 MiB. Default 1 MiB.
     pub single_write_bytes: usize,
     /// Writes in flight for one partition. Default 8.
     pub writes_in_flight: usize,
     /// Open files for reading segments. Default 256.
     pub open_files: usize,
-    /// Open files for appending, one a partition. Where more partitions are appended to at a time,
-    /// those at rest close theirs, and open it again for their next append. Default 1,024. The
-    /// process must be allowed as many, and `open_files`, on each shard, and 200 more.
+    /// Open files for appending, one per partition. At this limit, idle partitions close their file
+    /// and reopen it for their next append. The process needs `active_files + open_files`
+    /// descriptors per shard, plus 200. Default 1,024.
     pub active_files: usize,
-    /// Requests that wait in a mailbox; `Busy` beyond. Default 4,096.
+    /// Requests queued in the shard's mailbox. Further ones fail with `Busy`. Default 4,096.
     pub mailbox_requests: usize,
-    /// Appends that are not answered yet, of all clients; `Busy` beyond. Default 8,192.
+    /// Unacknowledged appends from all clients. Further ones fail with `Busy`. Default 8,192.
     pub appends_in_flight: usize,
-    /// Bytes of them; `Busy` beyond. One append is always taken. Default 256 MiB.
+    /// Bytes of unacknowledged appends from all clients. Further ones fail with `Busy`, but a
+    /// larger batch is accepted if no other is in flight. Default 256 MiB.
     pub append_bytes_in_flight: usize,
-    /// Polls that are not answered yet, of all clients; `Busy` beyond. Default 8,192.
+    /// Pending polls from all clients. Further ones fail with `Busy`. Default 8,192.
     pub polls_in_flight: usize,
-    /// Most bytes one poll gets, whatever it asks for (one batch may be longer). Default 8 MiB.
+    /// The most bytes that a poll returns, unless its first batch is larger. Default 8 MiB.
     pub poll_bytes: usize,
-    /// Requests of one client (and its clones) that are not answered yet, on ALL shards together;
-    /// `Busy` beyond. The default, 4,096, is multiplied by the number of shards.
+    /// Pending requests of one client and its clones, **across all shards**. Further ones fail with
+    /// `Busy`. The default, 4,096, is multiplied by the number of shards.
     pub client_requests_in_flight: usize,
-    /// Bytes of one client's appends that are not answered yet, on ALL shards together; `Busy`
-    /// beyond. One append is always taken. The default, 128 MiB, is multiplied by the number of shards.
+    /// Bytes of one client's unacknowledged appends, **across all shards**. Further ones fail with
+    /// `Busy`, but a larger batch is accepted if no other is in flight. The default, 128 MiB, is
+    /// multiplied by the number of shards.
     pub client_bytes_in_flight: usize,
-    /// Partitions that are opened or closed side by side. Default 64.
+    /// Partitions that are opened or closed concurrently. Default 64.
     pub openings: usize,
-    /// Threads for file operations that may block (open, allocate, cut, rename), for ALL shards
-    /// together; 1 to 63. Where operations hang and others wait for them more are started, up to
-    /// 64 in all; beyond, polls and rolls that want a file opened are answered with an error.
-    /// The default, 2, grows to one per shard, up to 32.
+    /// Threads for blocking file operations (open, allocate, truncate, rename), **per engine**,
+    /// from 1 to 63. If hung operations delay others, more are started, up to 64 in total. Beyond
+    /// that, polls and segment rolls that need to open a file fail. The default, 2, grows to one
+    /// per shard, up to 32.
     pub file_threads: usize,
-    /// Memberships in consumer groups, of the WHOLE engine; `TooMany` beyond. Each takes some 300
-    /// bytes. Default 16,384.
+    /// Consumer group memberships, **per engine**. Further joins fail with `TooMany`. Each uses
+    /// about 300 bytes. Default 16,384.
     pub group_members: usize,
-    /// Partitions of the topics of all groups that have members, of the WHOLE engine, each group's
-    /// counted apart; `TooMany` beyond. Each takes some 90 bytes, and 300 more once it is polled.
-    /// Default 4,194,304.
+    /// Partitions summed over all groups that have members, **per engine**. Further joins fail with
+    /// `TooMany`. Each uses about 90 bytes, and 300 more once it is polled. Default 4,194,304.
     pub group_partitions: usize,
-    /// How long a member may keep a partition that is to go to another one, since it has polled
-    /// messages there that it has not stored as done. Default 30 s.
+    /// How long the reassignment of a partition waits for its owner to store the offset of the
+    /// messages that it has polled. Default 30 s.
     pub group_patience: Duration,
-    /// How long closing waits for records that are still held somewhere. Their memory is never
-    /// freed then, and they stay readable. Default 2 s.
+    /// How long closing waits for polled records to be dropped. After that they stay readable, but
+    /// their memory is leaked. Default 2 s.
     pub lease_patience: Duration,
 }
 
@@ -133,16 +133,16 @@ pub(crate) fn largest_read() -> usize {
     (BATCH_BYTES_MAX as usize + 2 * BLOCK).next_power_of_two()
 }
 
-/// A limit that cannot be worked with. Nothing was touched.
+/// A limit is out of range or conflicts with another. Nothing was changed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{option} = {value} is not allowed: choose {allowed}")]
 #[non_exhaustive]
 pub struct InvalidLimit {
     /// The option: a field of `Limits`, or "shards".
     pub option: &'static str,
-    /// What was asked for.
+    /// The rejected value.
     pub value: usize,
-    /// What is allowed.
+    /// The allowed values.
     pub allowed: String,
 }
 

@@ -3,7 +3,7 @@
 use crate::layout::{Field, clock_record as at};
 use crate::slots::{self, Record, SLOT_LEN, Slot, SlotError};
 
-/// A durable ceiling for every clock of the engine, raised ahead of use.
+/// A durable upper bound on the engine's timestamps, raised in advance.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ClockRecord {
     /// Raised with every write; the slot with the higher one counts.
@@ -22,7 +22,7 @@ impl ClockRecord {
     /// [`crate::Manifest::pick`].
     ///
     /// # Errors
-    /// As there.
+    /// The errors of `Manifest::pick`.
     pub fn pick(slot_a: &[u8], slot_b: &[u8]) -> Result<Option<(ClockRecord, Slot)>, SlotError> {
         slots::pick(slot_a, slot_b)
     }

@@ -1,6 +1,6 @@
 //! The `compression_algorithm` of a topic, by code and by name.
 
-/// What a topic says about its payloads. Nothing is compressed by it: clients may.
+/// The compression that producers declare for a topic. The engine itself compresses nothing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub enum Compression {
     /// Code 1, `none`.

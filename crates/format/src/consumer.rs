@@ -3,7 +3,7 @@
 use crate::reader::Reader;
 use crate::{FormatError, FormatErrorKind, Identifier};
 
-/// Whether a [`Consumer`] stands for itself or for a group.
+/// Whether a [`Consumer`] is an individual consumer or a group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum ConsumerKind {
     /// Kind 1.
@@ -25,7 +25,7 @@ impl ConsumerKind {
 /// A consumer or a consumer group in message and offset commands.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Consumer<'a> {
-    /// Which of the two.
+    /// Consumer or group.
     pub kind: ConsumerKind,
     /// Its number or name.
     pub id: Identifier<'a>,

@@ -23,7 +23,7 @@ impl FormatError {
         matches!(self.kind, FormatErrorKind::NewerFormat { .. })
     }
 
-    /// The same error seen from an outer input in which this one began at byte `base`.
+    /// Adds `base` to the position, for input that starts at byte `base` of a larger one.
     #[must_use]
     pub const fn inside(mut self, base: u64) -> Self {
         self.at = self.at.saturating_add(base);
@@ -65,7 +65,7 @@ pub enum FormatErrorKind {
         /// The code found.
         found: u64,
     },
-    /// Two statements of the input contradict each other, or the place it stands in.
+    /// A field contradicts another field, or the input's position in the log.
     #[error("expected {expected}, found {found}")]
     Mismatch {
         /// What it should be.
@@ -93,7 +93,7 @@ pub enum FormatErrorKind {
     /// A key without a value.
     #[error("key without a value")]
     KeyWithoutValue,
-    /// A key that stands twice in a block.
+    /// A key occurs twice in a block.
     #[error("duplicate key")]
     DuplicateKey,
     /// A key of a kind other than string.

@@ -1,6 +1,7 @@
 //! The fifteen kinds of typed values that user headers and options hold.
 
-/// A kind with a meaning. Other codes travel too: see [`HeaderValue::Unknown`](crate::HeaderValue).
+/// The type of a header value. Other codes are preserved: see
+/// [`HeaderValue::Unknown`](crate::HeaderValue).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 #[repr(u8)]
 pub enum HeaderKind {

@@ -2,10 +2,10 @@
 
 use crate::{FormatError, FormatErrorKind, HeaderKind, tlv};
 
-/// A value, borrowed where it is bytes or text.
+/// A typed value of a user header or option. Bytes and text are borrowed.
 ///
-/// Every field that the structure allows has a value here, so nothing that a newer or a careless
-/// client sent is lost on the way through: see the last two variants.
+/// `Unknown` and `Invalid` preserve fields that cannot be interpreted, so they can be forwarded
+/// unchanged.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum HeaderValue<'a> {
     /// Kind 1.
@@ -38,16 +38,15 @@ pub enum HeaderValue<'a> {
     Float32(f32),
     /// Kind 15.
     Float64(f64),
-    /// A kind that is not in our table: kept as it came, so that headers survive clusters of mixed
-    /// versions.
+    /// An unrecognised kind. It is preserved, so that headers survive in clusters of mixed versions.
     Unknown {
         /// The code, 16..=255.
         code: u8,
         /// The data, 1..=255 bytes.
         bytes: &'a [u8],
     },
-    /// Data that its kind cannot have: a number of the wrong width, a bool other than 0 and 1,
-    /// text that is not UTF-8. The structure allows it and admission stores it, so readers meet it.
+    /// Data that is invalid for its kind: a number of the wrong width, a bool other than 0 or 1, or
+    /// text that is not UTF-8. Appends accept such data, so readers must expect it.
     Invalid {
         /// The kind that the field names.
         kind: HeaderKind,
@@ -57,7 +56,7 @@ pub enum HeaderValue<'a> {
 }
 
 impl<'a> HeaderValue<'a> {
-    /// The value of a field with this kind code and data. Every input has one.
+    /// Decodes a value from its kind code and data. This cannot fail.
     pub fn from_parts(code: u8, bytes: &'a [u8]) -> Self {
         match HeaderKind::from_code(code) {
             None => HeaderValue::Unknown { code, bytes },
@@ -90,7 +89,7 @@ impl<'a> HeaderValue<'a> {
         })
     }
 
-    /// The kind, unless it is not in our table.
+    /// The kind, or `None` if it is unrecognised.
     pub fn kind(&self) -> Option<HeaderKind> {
         HeaderKind::from_code(self.code())
     }
@@ -119,11 +118,12 @@ impl<'a> HeaderValue<'a> {
         kind.code()
     }
 
-    /// Appends the field `[kind][length][data]` to `out`.
+    /// Appends the field `[kind][length][data]` to `out`. A decoded value, even an `Invalid` one,
+    /// always encodes to its original bytes.
     ///
-    /// Refused, with `out` as it was: data that is not 1..=255 bytes, and an `Unknown` whose code
-    /// has a meaning. What was decoded always encodes, to the same bytes; `Invalid` too, so that a
-    /// block can be forwarded. The error's position is where in `out` the field would begin.
+    /// # Errors
+    /// The data is not 1..=255 bytes long, or an `Unknown` has the code of a known kind. `out` is
+    /// unchanged, and the error's position is where the field would have begun.
     pub fn encode(&self, out: &mut Vec<u8>) -> Result<(), FormatError> {
         let code = self.code();
         let mut put = |data: &[u8]| tlv::put_field(out, code, data, "value length");

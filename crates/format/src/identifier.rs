@@ -11,7 +11,7 @@ const STRING: u8 = 2;
 pub enum Identifier<'a> {
     /// By number: kind 1, four bytes.
     Numeric(u32),
-    /// By name: kind 2, 1..=255 bytes of UTF-8. The bytes behind the kind are those of a [`Name`].
+    /// By name: kind 2, 1..=255 bytes of UTF-8. The bytes after the kind are those of a [`Name`].
     String(Name<'a>),
 }
 

@@ -5,7 +5,7 @@ use crate::layout::index_entry as at;
 /// Bytes of an index entry.
 pub const INDEX_ENTRY_LEN: usize = at::LEN;
 
-/// Says that a batch begins at a place. Used only after the batch there was verified.
+/// The position of a batch in a segment. It is trusted only after that batch is verified.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct IndexEntry {
     /// The batch's `base_offset`.
@@ -26,7 +26,7 @@ impl IndexEntry {
         record
     }
 
-    /// The entry in these bytes. There is nothing in an entry that could be refused.
+    /// Decodes an entry. This cannot fail.
     pub fn decode(record: &[u8; INDEX_ENTRY_LEN]) -> Self {
         IndexEntry {
             base_offset: at::BASE_OFFSET.u64(record),

@@ -1,8 +1,8 @@
 //! Corelog's byte formats: Iggy's wire encodings and batches, metadata records and the segment scan.
 //!
-//! Everything here is pure: bytes in, values or a [`FormatError`] out. Decoding borrows, and no
-//! length is believed before it was checked against the bytes that are there. `docs/format.md`
-//! has the tables; a test renders them from [`layout`] and compares.
+//! Everything here is pure: bytes in, values or a [`FormatError`] out. Decoding borrows, and every
+//! length is checked against the input. `docs/format.md` has the tables; a test renders them from
+//! [`layout`] and compares.
 #![forbid(unsafe_code)]
 
 mod error;

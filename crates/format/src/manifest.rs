@@ -9,7 +9,7 @@ pub type ManifestError = SlotError;
 /// The durable mark: everything below it was synced. It may lag, it never leads.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Mark {
-    /// First offset of the segment that the mark stands in.
+    /// The first offset of the segment that contains the mark.
     pub segment: u64,
     /// Byte position in that segment's `.log`.
     pub position: u64,
@@ -19,18 +19,18 @@ pub struct Mark {
     pub last_timestamp: u64,
 }
 
-/// What a partition knows about itself beside its segments.
+/// A partition's metadata, stored beside its segments.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Manifest {
     /// Raised with every write; the slot with the higher one counts.
     pub sequence: u64,
-    /// Raised by create and by purge, never reused: tells this partition's files from those of an
-    /// earlier one of the same id.
+    /// Raised by create and by purge, never reused: distinguishes this partition's files from those
+    /// of an earlier one of the same id.
     pub incarnation: u64,
     /// First offset that is retained in local files: see [`TieredManifest`].
     pub first_offset: u64,
-    /// Batches below this offset may be another server's: their times may go back. 0 where all are
-    /// ours.
+    /// Batches below this offset may come from another server, and their timestamps may decrease. 0
+    /// if none were adopted.
     pub adopted_end: u64,
     /// The durable mark.
     pub mark: Mark,
@@ -42,13 +42,13 @@ impl Manifest {
         TieredManifest::from(*self).encode()
     }
 
-    /// The valid manifest with the higher sequence, and the slot it stands in (the next write
-    /// goes to the other). `None`: neither slot was ever written, each is empty or zeros. With one
-    /// slot torn the other counts; on equal sequences slot A does.
+    /// The valid manifest with the higher sequence, and its slot (the next write goes to the
+    /// other). `None`: neither slot was ever written, each is empty or zeros. With one slot torn
+    /// the other counts; on equal sequences slot A does.
     ///
     /// # Errors
     /// `BothDamaged` when no slot is valid and one holds anything; `UnknownVersion` when an intact
-    /// slot has a version other than 1 or 2, whatever the other one says: a newer release was here.
+    /// slot has a version other than 1 or 2, regardless of the other slot.
     pub fn pick(slot_a: &[u8], slot_b: &[u8]) -> Result<Option<(Manifest, Slot)>, ManifestError> {
         Ok(TieredManifest::pick(slot_a, slot_b)?.map(|(manifest, slot)| (manifest.local, slot)))
     }
@@ -81,7 +81,7 @@ impl TieredManifest {
     /// As [`Manifest::pick`].
     ///
     /// # Errors
-    /// As there.
+    /// The errors of `Manifest::pick`.
     pub fn pick(slot_a: &[u8], slot_b: &[u8]) -> Result<Option<(Self, Slot)>, ManifestError> {
         slots::pick(slot_a, slot_b)
     }

@@ -73,8 +73,8 @@ fn file_name(first_offset: u64, kind: FileKind) -> String {
     format!("{first_offset:0width$}{}", kind.extension(), width = DIGITS)
 }
 
-/// First offset and kind behind a file name; `None` for every name that the two functions above do
-/// not make: copies, temporary files and whatever else a directory collects.
+/// Parses the name of a segment or index file into its first offset and kind. Returns `None` for
+/// any other name.
 pub fn parse_file_name(name: &str) -> Option<(u64, FileKind)> {
     let (digits, extension) = name.split_at_checked(DIGITS)?;
     let kind =

@@ -16,7 +16,7 @@ pub const OFFSET_ENTRIES_MAX: usize = ((16 << 20) - at::LEN) / entry::LEN;
 pub struct OffsetTable {
     /// Raised with every write; the slot with the higher one counts.
     pub sequence: u64,
-    /// The life of the partition that they belong to.
+    /// The incarnation of the partition.
     pub incarnation: u64,
     /// Ascending by kind (consumers first) and id, each once.
     pub entries: Vec<OffsetEntry>,
@@ -25,9 +25,9 @@ pub struct OffsetTable {
 /// What one consumer or group has stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct OffsetEntry {
-    /// Whose kind.
+    /// Consumer or group.
     pub kind: ConsumerKind,
-    /// Whose id.
+    /// The id of the consumer or group.
     pub id: u32,
     /// The stored offset.
     pub offset: u64,
@@ -49,7 +49,7 @@ impl OffsetTable {
     /// Writes the table into `slot`, all of it.
     ///
     /// # Panics
-    /// When the entries do not fit, or the length is none that [`OffsetTable::slot_len`] answers.
+    /// When the entries do not fit, or the length is not one that [`OffsetTable::slot_len`] returns.
     pub fn encode(&self, slot: &mut [u8]) {
         let (len, need) = (slot.len(), Self::slot_len(self.entries.len()));
         assert!(len >= need && is_slot_len(len), "{len} bytes for {need}");
@@ -77,7 +77,7 @@ impl OffsetTable {
     /// rules of [`crate::Manifest::pick`]. `None`: nothing was ever written.
     ///
     /// # Errors
-    /// As there. A file that is not two slots long is damaged.
+    /// The errors of `Manifest::pick`. A file that is not two slots long is damaged.
     pub fn pick(file: &[u8]) -> Result<Option<(OffsetTable, Slot, usize)>, SlotError> {
         let (a, b) = file.split_at(file.len() / 2);
         let newer = newer(NAME, |table: &OffsetTable| table.sequence, read(a)?, read(b)?)?;

@@ -3,8 +3,8 @@
 use crate::reader::Reader;
 use crate::{FormatError, FormatErrorKind};
 
-/// The partition id, if one was set. Flags other than 0 and 1 are refused, and so is a value
-/// behind flag 0: two encodings of one meaning would be a hiding place.
+/// An optional partition id. Decoding rejects flags other than 0 and 1, and a non-zero value with
+/// flag 0, so each value has one encoding.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct OptionalPartition(pub Option<u32>);
 

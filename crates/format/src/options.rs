@@ -11,7 +11,7 @@ pub const OPTIONS_ENTRIES_MAX: usize = 1024;
 /// The most bytes of an options block.
 pub const OPTIONS_BYTES_MAX: usize = 100_000;
 
-/// An options block that keeps every rule, borrowed. Which keys exist is the catalog's question.
+/// A borrowed, well-formed options block. The catalog decides which keys are valid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct OptionsBlock<'a> {
     bytes: &'a [u8],
@@ -22,7 +22,7 @@ impl<'a> OptionsBlock<'a> {
     /// Decodes the whole of `bytes`, which may be empty.
     ///
     /// Allocates nothing: the keys are sorted in a fixed array (24 KiB of stack), so the search for
-    /// duplicates is bounded by the two limits and by nothing that the input says.
+    /// duplicates is bounded by the two limits for any input.
     pub fn decode(bytes: &'a [u8]) -> Result<Self, FormatError> {
         if bytes.len() > OPTIONS_BYTES_MAX {
             return Err(too_many(0, "options length", bytes.len(), OPTIONS_BYTES_MAX));
@@ -103,9 +103,12 @@ impl OptionsBuilder {
         OptionsBuilder { block: Vec::new(), entries: 0 }
     }
 
-    /// Adds an entry. Refused, with the block as it was: a key that is already there, a key or data
-    /// that is not 1..=255 bytes long, an unknown value under a code that has a meaning, and what
-    /// would pass [`OPTIONS_ENTRIES_MAX`] or [`OPTIONS_BYTES_MAX`].
+    /// Adds an entry.
+    ///
+    /// # Errors
+    /// The key is a duplicate, the key or data is not 1..=255 bytes long, an `Unknown` value has a
+    /// known code, or the block would exceed [`OPTIONS_ENTRIES_MAX`] or [`OPTIONS_BYTES_MAX`]. The
+    /// block is then unchanged.
     pub fn push(&mut self, key: &str, value: HeaderValue<'_>) -> Result<(), FormatError> {
         let at = self.block.len();
         if self.entries == OPTIONS_ENTRIES_MAX {

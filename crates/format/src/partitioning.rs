@@ -10,7 +10,7 @@ const MESSAGES_KEY: u8 = 3;
 /// How `SendMessages` picks the target partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Partitioning<'a> {
-    /// Kind 1, no value: the server goes round.
+    /// Kind 1, no value: round-robin.
     Balanced,
     /// Kind 2: this partition.
     PartitionId(u32),

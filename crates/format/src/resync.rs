@@ -8,9 +8,9 @@ use crate::batch::newer::SECTION_END;
 use crate::scan::first_nonzero;
 use crate::{BATCH_BYTES_MAX, BATCH_HEADER_LEN, BatchHeader, FRAME_HEADER_LEN, FormatError};
 
-/// The first position in `window` at which a whole batch header stands that
-/// [`BatchHeader::parse`] accepts. Batches stand at any byte, so every byte is looked at, but runs
-/// of zeros cost one pass, not 256. A header found so is a candidate, nothing more.
+/// Returns the first position in `window` of a complete header that [`BatchHeader::parse`] accepts.
+/// Batches are unaligned, so every position is tried; runs of zeros are skipped in one pass. The
+/// result is only a candidate, and its batch must be verified.
 pub fn next_header(window: &[u8]) -> Option<usize> {
     find(window, BatchHeader::parse).map(|(at, _)| at)
 }
@@ -38,9 +38,9 @@ fn find(
     }
 }
 
-/// Whether a batch with `base_offset` can be what follows `lost` bytes of damage at whose front
-/// `next_offset` was due, if nothing but batches stood there: they held the offsets in between, one
-/// at least, and no more than fit. A batch in a payload of the lost ones seldom does.
+/// True if a batch with `base_offset` can follow `lost` damaged bytes that began at `next_offset`.
+/// At least one offset must be missing, and no more than those bytes could hold as batches. A batch
+/// embedded in a lost payload rarely passes this test.
 pub fn may_follow(next_offset: u64, lost: u64, base_offset: u64) -> bool {
     match base_offset.checked_sub(next_offset) {
         Some(0) | None => lost == 0 && base_offset == next_offset,
@@ -103,12 +103,11 @@ impl Anchor {
     }
 }
 
-/// Work that searches in one file may spend on candidates that turn out to be no batch, in bytes.
+/// Limits the bytes that searches in one file may verify for false candidates.
 ///
-/// Bytes that look like a header need not be one, and each costs up to a batch of checksums. In
-/// files as they happen the candidates are damaged batches, which do not overlap, so the file's
-/// length is enough; the factor of four and the constant leave room for chance. A file made to
-/// cost more ends the search, and whoever searched has to say so.
+/// Each candidate header costs up to a batch of checksums. Damaged batches do not overlap, so four
+/// times the file's length plus a constant is enough for accidental damage. If a crafted file
+/// exhausts the budget, the caller must stop the search and report that.
 #[derive(Debug, Clone)]
 pub struct SearchBudget {
     left: u64,
@@ -125,7 +124,7 @@ impl SearchBudget {
         self.left = self.left.saturating_sub(bytes.max(BATCH_HEADER_LEN as u64));
     }
 
-    /// True where the search has to end.
+    /// True if the search has to end.
     pub fn is_used_up(&self) -> bool {
         self.left == 0
     }

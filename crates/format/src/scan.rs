@@ -12,7 +12,7 @@ use crate::{BATCH_HEADER_LEN, Batch, BatchHeader, FormatError, FormatErrorKind, 
 
 pub use expect::{Expect, Findings};
 
-/// What the scan says about one place of the file.
+/// The result of one step of a scan.
 #[derive(Clone, Copy, Debug)]
 pub enum Step<'a> {
     /// A batch that verifies and continues the log.
@@ -126,9 +126,9 @@ enum Look<'a> {
 }
 
 impl Scan {
-    /// A scan from byte `start` of a file of `file_len` bytes. Everything below `durable_to` was
-    /// synced: what is missing or wrong there is corruption, and a write that was cut off can only
-    /// stand above. `u64::MAX` means: whatever length the file has, all of it was.
+    /// Creates a scan from byte `start` of a file of `file_len` bytes. Everything below
+    /// `durable_to` was synced, so damage there is corruption and not a torn write. `u64::MAX`
+    /// means that the whole file was synced.
     pub fn new(start: u64, file_len: u64, durable_to: u64, expect: Expect) -> Self {
         Scan {
             position: start,
@@ -140,7 +140,7 @@ impl Scan {
         }
     }
 
-    /// The same scan without comparing checksums: only the layout and the place in the log count.
+    /// Disables checksum verification. Only the layout and the continuity of the log are checked.
     #[must_use]
     pub fn layout_only(mut self) -> Self {
         self.checks = Checks::Layout;
@@ -160,17 +160,17 @@ impl Scan {
         self.position
     }
 
-    /// Goes on at `to` where zeros are being passed over: the file system says that a hole reaches as
-    /// far, so nobody has to read it. Does nothing anywhere else, or backwards.
+    /// Skips to `to`, the end of a file system hole, if the scan is passing over zeros. It has no
+    /// effect otherwise, and never moves backwards.
     pub fn pass_hole(&mut self, to: u64) {
         if let State::Zeros { .. } = self.state {
             self.position = to.clamp(self.position, self.file_len.max(self.position));
         }
     }
 
-    /// The next step, from a window of the file that begins at [`Scan::position`]. Bytes behind
-    /// the file's end are not looked at. Every call either moves on, asks for a longer window than
-    /// it was given, or repeats the last word.
+    /// Returns the next step, given a window of the file that begins at [`Scan::position`]. Bytes
+    /// after the file's end are ignored. Each call advances, requests a longer window, or repeats
+    /// the final result.
     pub fn next<'a>(&mut self, window: &'a [u8]) -> Step<'a> {
         let left = self.file_len.saturating_sub(self.position);
         let window = clip(window, left);

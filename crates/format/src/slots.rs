@@ -14,7 +14,7 @@ pub const SLOT_LEN: usize = 4096;
 /// The format version of a record, unless it says otherwise.
 pub(crate) const VERSION: u32 = 1;
 
-/// One of a record's two places in its file.
+/// One of the two copies of a record in its file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Slot {
     /// Bytes 0..4096.

@@ -78,8 +78,8 @@ impl<'a> IntoIterator for UserHeaders<'a> {
     }
 }
 
-/// Keys and values of a block, in order. A key that is not a string is one error, and the walk
-/// goes on behind it; a broken structure is an error and the end.
+/// Iterates over the keys and values of a block. A non-string key yields an error, and iteration
+/// continues. A malformed block yields an error and ends it.
 #[derive(Debug, Clone)]
 pub struct UserHeadersIter<'a> {
     pairs: Pairs<'a>,
@@ -148,9 +148,11 @@ impl UserHeadersBuilder {
         UserHeadersBuilder { block: Vec::new() }
     }
 
-    /// Adds a header. Refused, with the block as it was: a key or data that is not 1..=255 bytes
-    /// long, an unknown value under a code that has a meaning, and a block that would grow past
-    /// [`USER_HEADERS_BYTES_MAX`]. A key may stand twice: the format allows it.
+    /// Adds a header. Duplicate keys are allowed.
+    ///
+    /// # Errors
+    /// The key or data is not 1..=255 bytes long, an `Unknown` value has a known code, or the block
+    /// would exceed [`USER_HEADERS_BYTES_MAX`]. The block is then unchanged.
     pub fn push(&mut self, key: &str, value: HeaderValue<'_>) -> Result<(), FormatError> {
         put_pair(&mut self.block, USER_HEADERS_BYTES_MAX, key, &value)
     }

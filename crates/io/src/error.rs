@@ -20,7 +20,7 @@ pub enum IoOp {
     Sync,
     /// Reserving space ahead of need.
     Allocate,
-    /// Cutting a file, or asking for its length.
+    /// Truncating a file or reading its length.
     SetLen,
     /// Closing a file.
     Close,
@@ -39,7 +39,7 @@ pub enum IoOp {
 }
 
 impl IoOp {
-    /// What it is called.
+    /// The operation's name.
     pub fn name(self) -> &'static str {
         match self {
             IoOp::Open => "open",
@@ -60,16 +60,16 @@ impl IoOp {
     }
 }
 
-/// A failed disk operation, with the operating system's error kept whole.
+/// A failed disk operation, with the original operating system error.
 #[derive(Debug, thiserror::Error)]
 pub struct IoError {
     /// What was attempted.
     pub op: IoOp,
     /// The file or directory it was attempted on.
     pub path: PathBuf,
-    /// Byte position in the file, where the operation has one.
+    /// Byte position in the file, if the operation has one.
     pub at: Option<u64>,
-    /// The operating system's answer.
+    /// The operating system's error.
     pub source: io::Error,
 }
 
@@ -86,12 +86,12 @@ impl IoError {
         self
     }
 
-    /// True where the disk or a quota is full (ENOSPC, EDQUOT).
+    /// True if the disk or a quota is full (ENOSPC, EDQUOT).
     pub fn is_full(&self) -> bool {
         matches!(self.source.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
     }
 
-    /// True where the process or the system has no descriptor left (EMFILE, ENFILE): nothing was
+    /// True if the process or the system has no descriptor left (EMFILE, ENFILE): nothing was
     /// attempted, and it works again once a file was closed.
     pub fn is_out_of_files(&self) -> bool {
         const ENFILE: i32 = 23;
@@ -113,14 +113,13 @@ impl IoError {
         }
     }
 
-    /// True where the path does not exist.
+    /// True if the path does not exist.
     pub fn is_not_found(&self) -> bool {
         self.source.kind() == io::ErrorKind::NotFound
     }
 
-    /// True where the device did not give back bytes of a file that it holds (EIO, or what the
-    /// block layer makes of a medium or integrity error). Says nothing about those bytes; reading
-    /// again may work. Errors of the process (EMFILE) or of the way to the device are others.
+    /// True if the device failed to read stored bytes (EIO, or a medium or integrity error). The data
+    /// may be intact, and a retry may succeed. False for process errors (EMFILE) and transport errors.
     pub fn is_unreadable(&self) -> bool {
         const EIO: i32 = 5;
         const ENODATA: i32 = 61;
@@ -131,8 +130,8 @@ impl IoError {
         self.op == IoOp::Read && self.source.raw_os_error().is_some_and(|no| medium.contains(&no))
     }
 
-    /// A copy for a second reader of the same failure (`io::Error` itself cannot be cloned): the
-    /// error number survives, a custom payload survives as its text.
+    /// Copies the error, since `io::Error` is not `Clone`. The error number is kept, and a custom
+    /// payload is converted to text.
     #[must_use]
     pub fn duplicate(&self) -> Self {
         let source = match self.source.raw_os_error() {

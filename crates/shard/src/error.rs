@@ -10,17 +10,17 @@ use corelog_format::FormatError;
 
 use crate::placement::PartitionId;
 
-/// Why a request was not served at all, whatever it asked for.
+/// Errors that any request to a shard can return.
 #[derive(Debug, Clone, thiserror::Error)]
 #[non_exhaustive]
 pub enum Unavailable {
     /// A mailbox, or a limit of requests or bytes in flight, is full. Nothing was done.
     #[error("too much is in flight, the request was not started; wait for responses and retry")]
     Busy,
-    /// The shard is closing or gone.
+    /// The shard is closing or has stopped.
     #[error("the shard is closed; requests in flight may or may not have completed")]
     Closed,
-    /// A blocking call on a shard's own thread.
+    /// A blocking call was made on a shard's thread.
     #[error("a blocking call on a shard's own thread would deadlock; await it instead")]
     OnShard,
     /// The shard has no such partition.
@@ -36,7 +36,7 @@ pub enum Unavailable {
 pub struct PartitionFailure {
     /// The partition.
     pub partition: PartitionId,
-    /// Why.
+    /// The cause.
     pub reason: FailureReason,
 }
 
@@ -73,11 +73,11 @@ impl std::error::Error for PartitionFailure {
     }
 }
 
-/// Why a batch was not appended, or a flush did not reach its ack.
+/// Why an append or a flush failed.
 #[derive(Debug, Clone, thiserror::Error)]
 #[non_exhaustive]
 pub enum AppendError {
-    /// The bytes are not one whole, sound batch. Nothing was stored; no shard was asked.
+    /// The bytes are not exactly one valid batch. Nothing was stored.
     #[error("invalid batch, nothing was stored: {0}")]
     Refused(#[source] FormatError),
     /// A mailbox, or a limit of requests or bytes in flight, is full. Nothing was stored.
@@ -91,18 +91,17 @@ pub enum AppendError {
     /// The shard has no such partition. Nothing was stored.
     #[error("{}", Unavailable::UnknownPartition(*.0))]
     UnknownPartition(PartitionId),
-    /// The partition could not be opened, or failed since. A batch that was on its way when it
-    /// failed may or may not be stored.
+    /// The partition failed to open, or failed later. A batch in flight at that time may be stored.
     #[error("{0}")]
     PartitionFailed(#[source] PartitionFailure),
-    /// The shard is closing or gone. A batch that was on its way may or may not be stored.
+    /// The shard is closing or has stopped. A batch in flight may be stored.
     #[error("{}", Unavailable::Closed)]
     Closed,
-    /// A blocking call on a shard's own thread. Where the call was the append itself, nothing was
-    /// stored; where it waited for one that was made before, that goes its way.
+    /// A blocking call was made on a shard's thread. After `append_blocking` or `send_blocking`,
+    /// nothing was stored. After `Call::wait`, the append continues.
     #[error("{}", Unavailable::OnShard)]
     OnShard,
-    /// The partition refused or failed.
+    /// The partition returned an error.
     #[error("{0}")]
     Storage(#[source] corelog_storage::AppendError),
     /// A conditional append would have got another offset. Nothing was stored.
@@ -139,7 +138,7 @@ impl From<Unavailable> for AppendError {
     }
 }
 
-/// Why a poll, or a question for the watermarks, was not served.
+/// Why a poll or a request for watermarks failed.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum PollError {
@@ -152,13 +151,13 @@ pub enum PollError {
     /// The partition could not be opened, or failed since.
     #[error("{0}")]
     PartitionFailed(#[source] PartitionFailure),
-    /// The shard is closing or gone.
+    /// The shard is closing or has stopped.
     #[error("the shard is closed; reopen the engine to poll")]
     Closed,
-    /// A blocking call on a shard's own thread.
+    /// A blocking call was made on a shard's thread.
     #[error("{}", Unavailable::OnShard)]
     OnShard,
-    /// The partition could not serve it.
+    /// The partition returned an error.
     #[error("{0}")]
     Storage(#[from] corelog_storage::PollError),
 }
@@ -185,21 +184,20 @@ impl From<Unavailable> for PollError {
     }
 }
 
-/// Why a partition was not opened, reopened or closed, or a shard did not answer about itself.
+/// Why an administrative request failed, such as reopening, trimming or collecting statistics.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ControlError {
-    /// The shard could not be asked, or has no such partition, or it failed. A failed opening is
-    /// `PartitionFailed`.
+    /// The shard or partition is unavailable. A failure to open is reported as `PartitionFailed`.
     #[error("{0}")]
     Unavailable(#[from] Unavailable),
     /// The partition is open, or being opened or closed.
     #[error("{0} is already open, opening or closing; wait, or close it first")]
     InUse(PartitionId),
-    /// The partition was to be reopened and has had no fault. Nothing was done.
+    /// The partition is healthy and does not need reopening. Nothing was done.
     #[error("{0} was not reopened because it has not failed; keep using it")]
     NotPoisoned(PartitionId),
-    /// The partition is closed, but its end is not in order; the next opening recovers it.
+    /// The partition did not close cleanly. It is recovered when it is next opened.
     #[error("{0}")]
     Close(#[source] corelog_storage::CloseError),
     /// Segments were not deleted.
@@ -213,15 +211,15 @@ pub enum ControlError {
     Journal(Arc<corelog_storage::OpenError>),
 }
 
-/// Why a consumer's offset was not stored, deleted or told.
+/// Why a consumer offset could not be stored, deleted or read.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum OffsetError {
-    /// The shard could not be asked, or has no such partition, or it failed. Where it was asked to
-    /// store, it may have done so if it failed meanwhile, and has not otherwise.
+    /// The shard or partition is unavailable. An update may have taken effect only if it was in
+    /// flight when the failure occurred.
     #[error("{0}")]
     Unavailable(#[from] Unavailable),
-    /// The partition's answer.
+    /// The partition returned an error.
     #[error("{0}")]
     Storage(#[source] corelog_storage::OffsetError),
 }

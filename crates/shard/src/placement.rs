@@ -26,7 +26,7 @@ impl PartitionId {
         PartitionId { stream, topic, partition }
     }
 
-    /// The number of the shard that owns the partition, of `shards` (not zero) in all.
+    /// The index of the shard that owns the partition, in an engine with `shards` shards (at least 1).
     pub fn owner(self, shards: usize) -> usize {
         let mut ids = [0; 8];
         ids[..4].copy_from_slice(&self.stream.to_le_bytes());

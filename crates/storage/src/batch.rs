@@ -7,22 +7,22 @@ use corelog_format::{Admitted, BATCH_HEADER_LEN, BatchHeader, FormatError, admit
 
 use crate::error::AppendError;
 
-/// When an append is answered.
+/// The durability level at which an append is acknowledged.
 ///
 /// | ack | the batch is | survives |
 /// | --- | --- | --- |
-/// | `Appended` | stamped, in the owning shard's memory | nothing yet; sent to the device within `flush_after` |
-/// | `Written` | in the device, as far as the kernel says | the death of the process |
-/// | `Durable` | synced after it was written | power loss |
+/// | `Appended` | in the shard's memory, with its offset assigned | no crash; it is written within `flush_after` |
+/// | `Written` | written to the device, but not synced | a process crash |
+/// | `Durable` | written and synced | power loss |
 ///
 /// A topic with `enforce_fsync` raises every ack to `Durable`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Ack {
-    /// In memory, with its offset.
+    /// The batch is in memory and has its offset. A crash can lose it.
     Appended,
-    /// In the device.
+    /// The batch is written to the device. It survives a process crash, but a power loss can lose it.
     Written,
-    /// Synced.
+    /// The batch is written and synced. It survives a power loss.
     Durable,
 }
 
@@ -169,7 +169,7 @@ impl AdmittedBatch {
     }
 }
 
-/// What an append is answered with.
+/// The acknowledgement of an append.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Appended {
     /// Offset of the batch's first message; message `i` has `base_offset + i`.

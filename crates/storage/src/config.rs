@@ -95,13 +95,13 @@ pub struct Place {
     pub incarnation: u64,
 }
 
-/// An option outside of its limits.
+/// An option is out of range.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{option} = {value} is not allowed: choose a value from {min} to {max}")]
 pub struct ConfigError {
     /// The option's name.
     pub option: &'static str,
-    /// The value that was asked for.
+    /// The rejected value.
     pub value: u64,
     /// The smallest allowed value.
     pub min: u64,

@@ -8,15 +8,15 @@ use corelog_format::{ConsumerKind, Identifier};
 /// A consumer, or a consumer group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct ConsumerKey {
-    /// Which of the two; their ids have nothing to do with each other.
+    /// Consumer or group. The two have separate id spaces.
     pub kind: ConsumerKind,
     /// A consumer's number, or the XXH32 (seed 0) of its name; a group's id.
     pub id: u32,
 }
 
 impl ConsumerKey {
-    /// A consumer by its number, or by its name, which counts as its XXH32 (seed 0), as clients and
-    /// the reference server have it: a number that is equal to it is the same consumer.
+    /// The key of a consumer, by number or name. As in Iggy, a name is hashed with XXH32 (seed 0),
+    /// so a name and the number equal to its hash identify the same consumer.
     pub fn consumer(id: Identifier<'_>) -> Self {
         let id = match id {
             Identifier::Numeric(id) => id,

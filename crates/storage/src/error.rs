@@ -12,7 +12,7 @@ use corelog_io::IoError;
 
 use crate::config::{ACCEPT_LOSS, ConfigError};
 
-/// The first fault of a partition; later operations point back to it.
+/// The I/O error that poisoned a partition. Later operations report the same fault.
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct Fault {
@@ -35,24 +35,23 @@ pub enum AppendError {
     /// No space for the batch. Nothing of it was stored and no offset was used; append again once
     /// space is free.
     StorageFull(Arc<IoError>),
-    /// The next segment's file could not be created, for want of descriptors or rights perhaps.
-    /// Nothing of the batch was stored and no offset was used; append again to retry.
+    /// The next segment's file could not be created, for example for lack of descriptors or
+    /// permissions. Nothing of the batch was stored and no offset was used; append again to retry.
     NoSegment(Arc<IoError>),
-    /// The active segment's file, closed while others needed descriptors, could not be opened again.
-    /// Nothing of the batch was stored and no offset was used; append again to retry. A flush that is
-    /// answered so has made nothing durable.
+    /// The active segment's file was closed to free a descriptor and could not be reopened. Nothing
+    /// was stored and no offset was used, so the append can be retried. A flush that fails with
+    /// this error has made nothing durable.
     NoFile(Arc<IoError>),
-    /// What consumers have stored could not be read when the partition was opened, and one of these
-    /// offsets may lie above the log's end: what was appended now would count as consumed. Nothing of
-    /// the batch was stored and no offset was used. It is read again each second; append again to
-    /// retry.
+    /// The stored consumer offsets were unreadable when the partition was opened. One may be beyond
+    /// the end of the log, so new messages could count as consumed. Nothing was stored and no
+    /// offset was used. The engine rereads the offsets every second, so the append can be retried.
     Offsets(Arc<IoError>),
     /// A write or sync of this partition failed. The batch may or may not be stored. The partition
     /// takes no more appends until it is reopened; what was written before is still served.
     Poisoned(Arc<Fault>),
     /// The partition is closed or closing. Nothing of the batch was stored.
     Closed,
-    /// The partition has no offsets left for so many messages.
+    /// The batch would overflow the partition's offsets. Nothing was stored.
     OffsetsExhausted {
         /// The offset the batch would have started at.
         next_offset: u64,
@@ -169,37 +168,37 @@ impl std::error::Error for AppendError {
     }
 }
 
-/// Why a poll was not served. A read error is never "no such offset".
+/// Why a poll failed. A read error is never reported as a missing offset.
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum PollError {
-    /// Stored bytes are damaged. What stands before them is still served by polls that end there.
+    /// Stored bytes are damaged. The messages before the damage can still be polled.
     Corrupt {
         /// First offset of the segment, which is its file name.
         segment: u64,
         /// Byte position of the damage in the segment file.
         position: u64,
-        /// The next offset that may be readable, for stepping over; `None` where nothing follows.
+        /// The offset at which to resume after the damage, or `None` if nothing follows.
         resume_offset: Option<u64>,
         /// What is wrong there.
         why: FormatError,
     },
-    /// The device does not give back some bytes. Another attempt may read them.
+    /// The device failed to read some bytes. A retry may succeed.
     Unreadable {
         /// First offset of the segment, which is its file name.
         segment: u64,
         /// Byte position of the batch that cannot be read, in the segment file.
         position: u64,
-        /// The next offset that may be readable, for stepping over; `None` where nothing follows.
+        /// The offset at which to resume after the damage, or `None` if nothing follows.
         resume_offset: Option<u64>,
-        /// What the device said.
+        /// The device's error.
         error: IoError,
     },
-    /// The disk could not be read, which says nothing about the bytes.
+    /// A read failed. This does not imply that the data is damaged.
     Io(IoError),
-    /// What the consumer has stored could not be read when the partition was opened.
+    /// The stored consumer offsets were unreadable when the partition was opened.
     Offsets(Arc<IoError>),
-    /// The messages are on their way from the object store, and the poll may not wait for them.
+    /// The messages are being fetched from the object store, and the poll may not wait for them.
     Fetching,
     /// The partition is closed.
     Closed,
@@ -266,15 +265,15 @@ impl From<IoError> for PollError {
     }
 }
 
-/// Why a partition could not be opened. Damage of its data is never a reason: that is reported by
-/// `OpenReport` and by the polls that meet it.
+/// Why a partition could not be opened. Damaged data does not cause this error: it is reported by
+/// `OpenReport` and by the polls that reach it.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum OpenError {
     /// The disk failed.
     #[error("{0}; {remedy} and open again", remedy = .0.remedy())]
     Io(#[source] IoError),
-    /// An option is outside of its limits. Nothing was touched.
+    /// An option is out of range. Nothing was changed.
     #[error("{0}")]
     Config(#[source] ConfigError),
     /// Another handle, perhaps of a dying process, still writes this partition. Try again.
@@ -359,17 +358,17 @@ pub enum ReopenError {
     Open(#[source] OpenError),
 }
 
-/// Why the front of a log was not trimmed, or not all of it is gone.
+/// Why deleting the oldest segments of a log failed or was incomplete.
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum TrimError {
-    /// The manifest could not be stored. Nothing was removed and the log begins where it began; the
-    /// partition goes on. Trim again. If the process crashes before the manifest is stored again, the
-    /// next start may find the log trimmed.
+    /// The manifest could not be stored. Nothing was removed and the partition remains usable. Trim
+    /// again. If the process crashes before the manifest is stored again, the next start may find
+    /// the log trimmed.
     Manifest(IoError),
-    /// The log begins at `start` now, durably, but a file below is still there, or may come back.
-    /// It is never served; the next opening removes it. A failed sync of the directory poisons the
-    /// partition as well.
+    /// The log now durably begins at `start`, but an older file remains or may reappear after a
+    /// crash. It is never served, and is removed when the partition is next opened. A failed
+    /// directory sync also poisons the partition.
     Remove {
         /// First retained offset.
         start: u64,
@@ -482,16 +481,16 @@ pub enum LogError {
     Io(#[from] IoError),
 }
 
-/// Why a close did not leave everything durable and in order. The handles are given back all the
-/// same; the next open recovers.
+/// Why a partition did not close cleanly. Its files are released anyway, and it is recovered when
+/// it is next opened.
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum CloseError {
-    /// The partition had a fault; what was answered before it stands.
+    /// The partition was poisoned. Earlier acknowledgements remain valid.
     Poisoned(Arc<Fault>),
-    /// The last sync, cut or mark failed.
+    /// The final sync, truncation or update of the durable mark failed.
     Io(IoError),
-    /// Someone else closed the partition first.
+    /// The partition was already closed.
     Closed,
 }
 

@@ -9,7 +9,7 @@ use crate::watermarks::Watermarks;
 
 macro_rules! counts {
     ($($(#[$doc:meta])* $name:ident,)*) => {
-        /// What was counted. Each only ever grows.
+        /// Cumulative counters, which never decrease.
         #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
         #[non_exhaustive]
         pub struct Counts {
@@ -32,7 +32,7 @@ macro_rules! counts {
         #[derive(Debug, Clone, Copy, PartialEq, Eq)]
         #[non_exhaustive]
         pub struct PartitionStats {
-            /// Where the log stands.
+            /// The watermarks of the log.
             pub watermarks: Watermarks,
             /// Segments, the active one included.
             pub segments: usize,
@@ -66,7 +66,7 @@ macro_rules! counts {
                 }
             }
 
-            /// What was counted, by itself.
+            /// Returns only the cumulative counters.
             pub fn counts(&self) -> Counts {
                 Counts { $($name: self.$name,)* }
             }
@@ -93,12 +93,12 @@ counts! {
     messages,
     /// Their bytes.
     bytes,
-    /// Appends that were answered with an error, the lost ones of a fault included.
+    /// Appends that failed, including those in flight during a fault.
     append_errors,
-    /// Times an append had to wait for a buffer, or for the time to stamp it with, and was looked at
-    /// again a millisecond later. An appender that waits is counted each time.
+    /// Times an append had to wait for a buffer or a timestamp. A waiting append is retried every
+    /// millisecond, and each retry counts.
     stalls,
-    /// Times a write was ready and waited, as the shard had enough of them in flight.
+    /// Times a write was delayed by the limit on writes in flight.
     room_waits,
     /// Writes of the log given to the device.
     writes,
@@ -111,17 +111,17 @@ counts! {
     bytes_carried,
     /// Syncs of log files begun; with `enforce_fsync` the writes themselves are synced instead.
     syncs,
-    /// Segments sealed, the next one being begun.
+    /// Segments sealed.
     sealed_segments,
     /// Segments dropped: by age, by size, on demand.
     dropped_segments,
     /// Polls begun.
     polls,
-    /// Messages that they were answered with.
+    /// Messages returned by polls.
     polled_messages,
-    /// Bytes of them, batch headers included.
+    /// Bytes returned by polls, batch headers included.
     polled_bytes,
-    /// Polls that were answered with an error.
+    /// Polls that failed.
     poll_errors,
     /// Polls that met damage.
     corrupt_reads,
@@ -133,7 +133,7 @@ counts! {
     faults,
     /// Damaged or missing segments that were rebuilt from another copy.
     repaired_segments,
-    /// Attempts at that which failed.
+    /// Failed attempts to rebuild a segment.
     repair_errors,
 }
 

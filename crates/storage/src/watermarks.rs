@@ -2,8 +2,8 @@
 
 use crate::batch::Ack;
 
-/// `start <= durable <= written <= appended`. Each is the first offset that is NOT yet in the set,
-/// so an empty partition that begins at 0 has four zeros.
+/// The progress of a partition's log: `start <= durable <= written <= appended`. The last three are
+/// exclusive end offsets. In a new partition, all four are 0.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Watermarks {
     start: u64,
@@ -23,17 +23,17 @@ impl Watermarks {
         self.start
     }
 
-    /// Everything below survives power loss.
+    /// Messages below this offset survive a power loss.
     pub fn durable(&self) -> u64 {
         self.durable
     }
 
-    /// Everything below is in the device and survives the death of our process.
+    /// Messages below this offset are written to the device and survive a process crash.
     pub fn written(&self) -> u64 {
         self.written
     }
 
-    /// Everything below has its offset and is in memory. The next batch gets this offset.
+    /// The offset that the next batch gets. Messages below it are in memory or on the device.
     pub fn appended(&self) -> u64 {
         self.appended
     }

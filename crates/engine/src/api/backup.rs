@@ -69,7 +69,7 @@ impl Client {
 }
 
 impl Backup {
-    /// Waits on this thread.
+    /// Blocks until the backup completes.
     ///
     /// # Errors
     /// See [`BackupError`].

@@ -40,7 +40,7 @@ const SLOW_IO: Duration = Duration::from_millis(500);
 /// More shards than this are a mistake.
 const SHARDS_MAX: usize = 1024;
 
-/// How an engine is opened; [`Engine::builder`] makes one.
+/// Configures and opens an engine. Create one with [`Engine::builder`].
 #[derive(Debug, Clone)]
 #[must_use = "`open` opens the engine"]
 pub struct EngineBuilder {
@@ -70,30 +70,29 @@ pub struct EngineBuilder {
     rules: Rules,
 }
 
-/// What opening the engine found.
+/// The recovery results and effective settings of an engine, from [`Engine::opened`].
 #[derive(Debug, Default)]
 #[non_exhaustive]
 pub struct OpenSummary {
-    /// Partitions that are served.
+    /// The number of partitions that are served.
     pub partitions: usize,
-    /// Those of them that were not opened yet: see [`EngineBuilder::open_lazily`] and
-    /// [`EngineBuilder::journal`]. Events report what is found in them.
+    /// How many of them are not opened yet: see [`EngineBuilder::open_lazily`] and
+    /// [`EngineBuilder::journal`]. Their recovery results are logged as events.
     pub deferred: usize,
-    /// Every partition that was not found as a clean close leaves it, that had to be created since
-    /// nothing of it was there, or that could not be opened, by id. Data that is damaged is
-    /// reported by its partition and never stops another.
+    /// The partitions that were not closed cleanly, were missing and had to be created, or failed
+    /// to open, sorted by id. Damage in one partition does not affect the others.
     pub not_clean: Vec<(PartitionId, Result<OpenReport, ControlError>)>,
     /// Directories that hold data the catalog does not list. They are neither served nor deleted:
     /// see [`rebuild_catalog`](crate::streams::rebuild_catalog).
     pub unlisted: Vec<PathBuf>,
     /// The limits in force, after scaling to the machine.
     pub limits: Limits,
-    /// The file system refused O_DIRECT, and [`DirectIo::Preferred`] lets the engine go on
-    /// through the page cache: memory use and speed are the kernel's.
+    /// True if the file system does not support O_DIRECT and the engine uses the page cache, as
+    /// [`DirectIo::Preferred`] allows. Memory use and speed then depend on the kernel.
     pub without_direct_io: bool,
-    /// What drives the shards.
+    /// The runtime of the shards.
     pub runtime: Runtime,
-    /// Of each shard, by number: its CPU (`None`: it runs anywhere) and what its buffers lie on.
+    /// For each shard, by index: its CPU (`None` if not pinned) and the page type of its buffer pool.
     pub shards: Vec<(Option<usize>, PoolPages)>,
 }
 
@@ -137,23 +136,22 @@ impl EngineBuilder {
         }
     }
 
-    /// What drives the shards. Default: [`Runtime::Glommio`]; `docs/operations.md` says when the other
-    /// is the better choice. An engine may be opened with another one every time.
+    /// Selects the runtime of the shards. It may change between runs. Default: [`Runtime::Glommio`],
+    /// which needs io_uring. [`Runtime::best_available`] selects the fastest one that works here.
     pub fn runtime(mut self, runtime: Runtime) -> Self {
         self.runtime = runtime;
         self
     }
 
-    /// How many shards. Default: one per usable CPU, within [`Resources::shards`]. More are fine
-    /// for tests; such shards share the CPUs. An engine may be opened with another number every
-    /// time.
+    /// Sets the number of shards (threads). It may change between runs. Shards that outnumber the
+    /// CPUs share them. Default: one per usable CPU, limited by [`Resources::shards`].
     pub fn shards(mut self, shards: usize) -> Self {
         self.shards = Some(shards);
         self
     }
 
-    /// The CPUs that shards may run on, by number; those that the process may not use do not count.
-    /// Default: all that it may use.
+    /// Restricts the shards to these CPUs. CPUs that the process may not use are ignored. Default:
+    /// all usable CPUs.
     pub fn cpus(mut self, cpus: impl IntoIterator<Item = usize>) -> Self {
         self.cpus = Some(cpus.into_iter().collect());
         self
@@ -207,20 +205,20 @@ impl EngineBuilder {
         self
     }
 
-    /// Put buffers on 2 MiB pages where the kernel allows it, which makes large reads and writes
-    /// faster. Default true; without it a start is a little quicker.
+    /// Allocates buffers on 2 MiB pages if the kernel allows it. This speeds up large reads and
+    /// writes, and slows startup slightly. Default true.
     pub fn huge_pages(mut self, huge_pages: bool) -> Self {
         self.huge_pages = huge_pages;
         self
     }
 
-    /// What to do on a file system that refuses O_DIRECT. Default: refuse to open.
+    /// Sets the behaviour on a file system without O_DIRECT. By default, opening fails.
     pub fn direct_io(mut self, direct_io: DirectIo) -> Self {
         self.direct_io = direct_io;
         self
     }
 
-    /// What the engine may use.
+    /// Sets the limits on memory, open files and requests in flight.
     pub fn limits(mut self, limits: Limits) -> Self {
         self.limits = limits;
         self
@@ -311,19 +309,19 @@ impl EngineBuilder {
         self
     }
 
-    /// File operations that take so long are told as slow (`io_slow`), and as hanging (`io_hangs`)
-    /// when they take ten times as long: see `docs/operations.md`. At least a millisecond. Default
-    /// 500 ms.
+    /// Sets the duration at which a file operation is logged as slow (`io_slow`). At ten times that, it
+    /// is logged as hung (`io_hangs`): see `docs/operations.md`. At least 1 ms. Default 500 ms.
     pub fn slow_io(mut self, slow_io: Duration) -> Self {
         self.slow_io = slow_io.clamp(Duration::from_millis(1), FOREVER);
         self
     }
 
-    /// Calls `listener` about twice a second while partitions are opened: after a crash each is read
-    /// from its last mark on, up to 64 MiB, and with many of them that takes a while. Where it
-    /// answers `Break`, [`EngineBuilder::open`] begins no further ones, closes those that are open
-    /// and answers `Cancelled`; what was recovered needs no recovery the next time. So does one
-    /// that panics. It is called on a thread of its own, which the opening waits for at its end.
+    /// Calls `listener` about twice a second while partitions are opened. This can take a while
+    /// after a crash, because each partition is read from its durable mark on, up to 64 MiB.
+    ///
+    /// If the listener returns `Break` or panics, [`EngineBuilder::open`] opens no more partitions,
+    /// closes the open ones and fails with `Cancelled`. Completed recoveries are kept. The listener
+    /// runs on its own thread, which `open` joins before it returns.
     pub fn on_progress(
         mut self,
         listener: impl Fn(OpenProgress) -> ControlFlow<()> + Send + Sync + 'static,
@@ -332,11 +330,13 @@ impl EngineBuilder {
         self
     }
 
-    /// Opens the engine, creating the data directory where it is missing, and every partition of
-    /// its catalog. Blocks: the time grows with the number of segments, not with their bytes.
+    /// Opens the engine and recovers its partitions. The data directory is created if it is
+    /// missing. This blocks for a time that grows with the number of segments, not with their size.
     ///
     /// # Errors
-    /// See [`OpenError`]; what a partition finds is no error but in [`Engine::opened`].
+    /// `Lock` if another engine has the directory open, `Start` if io_uring or O_DIRECT is required
+    /// but unavailable, and `Limit` for an invalid limit. [`OpenError`] lists the others. A damaged
+    /// partition does not fail this call, so check [`Engine::opened`].
     pub fn open(mut self) -> Result<Engine, OpenError> {
         if ShardThread::is_current() {
             return Err(OpenError::OnShard);

@@ -54,7 +54,7 @@ struct Condition {
     expected: Resolved,
 }
 
-/// A stream, a topic or a consumer group by its id or its name. A name of digits is a name.
+/// The id or name of a stream, topic or consumer group. A string of digits is treated as a name.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum Ident {
     /// By id.

@@ -9,8 +9,8 @@ use crate::catalog::ChangeError;
 
 type Answer<T> = oneshot::Receiver<Result<T, ChangeError>>;
 
-/// A change of the catalog that is on its way: `.await` it under any runtime, or [`Change::wait`]
-/// on a thread that may block. Dropping it gives up the answer, not the change.
+/// A pending catalog change: `.await` it on any runtime, or block with [`Change::wait`]. Dropping
+/// it discards the result but does not cancel the change.
 #[must_use = "the result reports whether the change was applied"]
 pub struct Change<T> {
     asked: Result<Answer<T>, ChangeError>,
@@ -21,10 +21,11 @@ impl<T> Change<T> {
         Change { asked }
     }
 
-    /// Waits on this thread.
+    /// Blocks until the change completes.
     ///
     /// # Errors
-    /// Those of the change. On a shard's own thread `OnShard`; the change goes on.
+    /// The errors of the change, or `OnShard` if called on a shard's thread. `OnShard` does not
+    /// cancel the change.
     pub fn wait(self) -> Result<T, ChangeError> {
         let answer = self.asked?;
         if ShardThread::is_current() {

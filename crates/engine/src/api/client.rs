@@ -33,8 +33,9 @@ use crate::lifecycle::tier::keeper::TierStatus;
 /// # Errors
 /// Any request to a shard can fail with [`Unavailable`]: `UnknownPartition`, `PartitionFailed` (see
 /// [`Client::reopen_partition`]), `Closed`, or `Busy` if a mailbox or an in-flight limit is full. A
-/// request that fails with `Busy` or `OnShard` has no effect. A [`Producer`] waits for capacity
-/// instead.
+/// request that fails with `Busy` has no effect; a [`Producer`] waits for capacity instead. On a
+/// shard's thread, the `*_blocking` methods fail with `OnShard` and have no effect. [`Call::wait`]
+/// also fails there, but its request is already submitted.
 #[derive(Clone)]
 pub struct Client {
     pub(super) shard: corelog_shard::Client,
@@ -48,8 +49,8 @@ impl Client {
         Client { shard, groups: Groups::new(Arc::clone(&control)), control }
     }
 
-    /// The standing with the bucket while the directory [is new](TierStatus::is_new).
-    /// Otherwise `None`, at the cost of one atomic load.
+    /// Returns the tiering status while the directory [is new](TierStatus::is_new). Otherwise
+    /// `None`, at the cost of one atomic load.
     pub fn tier_status_if_new(&self) -> Option<TierStatus> {
         self.control.keeper.as_ref().filter(|keeper| keeper.is_new()).map(|keeper| keeper.status())
     }

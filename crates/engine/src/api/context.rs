@@ -35,20 +35,20 @@ impl Lend<RealBytes> for Lender {
     }
 }
 
-/// Access for code that runs ON a shard, as a broker's connections do. It comes from
-/// [`Engine::run_on_shard`](crate::Engine::run_on_shard), is cheap to clone and stays on its
-/// thread.
+/// The API for code that runs on a shard, such as a broker's connections. Get one from
+/// [`Engine::run_on_shard`](crate::Engine::run_on_shard). It is cheap to clone and is not `Send`.
 ///
-/// Partitions of this shard are called directly, without mailbox and wake; those of others cross.
-/// The calls are those of [`Client`](crate::Client); the same limits hold, for each job apart.
+/// Requests to this shard's partitions are direct calls; others go through the owning shard's
+/// mailbox. The methods and their errors match those of [`Client`](crate::Client). The client
+/// limits apply separately to each `run_on_shard` call.
 ///
-/// What is here works on both runtimes ([`Runtime`](crate::machine::Runtime)), as does any future that is
-/// woken by its waker, such as a channel's. Code that uses glommio itself (its sockets, its timers)
-/// runs on [`Runtime::Glommio`](crate::machine::Runtime::Glommio) only; elsewhere glommio panics, which
-/// ends the task.
+/// These methods work on every [`Runtime`](crate::machine::Runtime), as do runtime-independent
+/// futures such as channels. glommio's own sockets and timers need
+/// [`Runtime::Glommio`](crate::machine::Runtime::Glommio); on other runtimes they panic, which ends
+/// the task.
 ///
-/// Code here must not block: everything on the shard waits for it. Blocking calls of this crate
-/// know that and answer `OnShard`.
+/// Code on a shard must not block, because that stalls the whole shard. This crate's blocking calls
+/// fail with `OnShard` there.
 #[derive(Clone)]
 pub struct ShardContext {
     inner: corelog_shard::ShardContext<RealPlatform, Lender>,
@@ -80,12 +80,12 @@ impl ShardContext {
         ShardContext::new(self.inner.with_batch_limit(bytes), self.guests.clone())
     }
 
-    /// The shard's number.
+    /// The shard's index.
     pub fn index(&self) -> usize {
         self.inner.index()
     }
 
-    /// True where this shard owns `partition`.
+    /// True if this shard owns `partition`.
     pub fn owns(&self, partition: PartitionId) -> bool {
         self.inner.owns(partition)
     }
@@ -160,7 +160,7 @@ impl ShardContext {
         self.inner.offset(partition, who)
     }
 
-    /// As [`Client::poll_as`](crate::Client::poll_as); `groups` is a client's.
+    /// As [`Client::poll_as`](crate::Client::poll_as); `groups` comes from `Client::groups`.
     pub fn poll_as(
         &self,
         groups: &Groups,
@@ -172,7 +172,8 @@ impl ShardContext {
         groups.poll(member, partition, poll, offset, |id, query| self.inner.poll(id, query))
     }
 
-    /// As [`Client::store_offset_as`](crate::Client::store_offset_as); `groups` is a client's.
+    /// As [`Client::store_offset_as`](crate::Client::store_offset_as); `groups` comes from
+    /// `Client::groups`.
     pub fn store_offset_as(
         &self,
         groups: &Groups,
@@ -185,7 +186,8 @@ impl ShardContext {
         groups.store(member, partition, Some(offset), ask)
     }
 
-    /// As [`Client::delete_offset_as`](crate::Client::delete_offset_as); `groups` is a client's.
+    /// As [`Client::delete_offset_as`](crate::Client::delete_offset_as); `groups` comes from
+    /// `Client::groups`.
     pub fn delete_offset_as(
         &self,
         groups: &Groups,
@@ -202,7 +204,7 @@ impl ShardContext {
         self.inner.watermarks(partition)
     }
 
-    /// What the shard's buffers are used for now.
+    /// Returns the shard's current buffer usage.
     pub fn memory(&self) -> MemoryUse {
         self.inner.platform().disk().memory()
     }
@@ -213,8 +215,8 @@ impl ShardContext {
         ShardReport { memory: self.memory(), latencies, io }
     }
 
-    /// Runs `task` on this shard, detached. A panic ends the task and nothing else. The engine's
-    /// close drops tasks that have not ended by then.
+    /// Spawns a detached task on this shard. A panic ends only that task. Closing the engine drops
+    /// unfinished tasks.
     pub fn spawn(&self, task: impl Future<Output = ()> + 'static) {
         self.inner.spawn(self.guests.hosted(task));
     }
@@ -233,29 +235,29 @@ impl ShardContext {
         async move { result.await.unwrap_or(Err(RunError::Closed)) }
     }
 
-    /// Ends after at least `duration`. Cancel-safe, and costs a busy shard nothing meanwhile.
+    /// Completes after at least `duration`. It is cancel-safe and does not slow a busy shard.
     pub fn sleep(&self, duration: Duration) -> impl Future<Output = ()> + 'static {
         self.inner.platform().clock().sleep(duration)
     }
 
-    /// Ends when `fd` has something to read, an end or an error; at once where it has already. For
-    /// whatever can be polled: sockets, pipes, sets of them (epoll). May end without a cause.
+    /// Completes when `fd` is readable, at end of file or in error. It accepts any pollable
+    /// descriptor, such as a socket, a pipe or an epoll instance. Spurious wake-ups are possible.
     ///
-    /// The wait begins at the call, on a descriptor of its own, and ends with the future: cancel-safe.
+    /// The wait starts at the call and uses a duplicate of `fd`. Dropping the future cancels it.
     ///
     /// # Errors
-    /// The process has no descriptor left.
+    /// The process is out of file descriptors.
     pub fn readable(&self, fd: BorrowedFd<'_>) -> io::Result<impl Future<Output = ()> + 'static> {
         self.inner.platform().spawn().readable(fd)
     }
 
-    /// Lets other tasks and I/O run. A loop over many items calls it between slices.
+    /// Yields to other tasks and I/O. Call it periodically in long loops.
     pub fn yield_now(&self) -> impl Future<Output = ()> + 'static {
         self.inner.platform().spawn().yield_now()
     }
 
-    /// Serves a run of what waits in the mailbox, now. A task that keeps the shard busy for long
-    /// calls it, so that other threads' requests do not wait for its end. True where it served any.
+    /// Serves some of the requests in the shard's mailbox immediately, and returns true if there
+    /// were any. Call it in a long-running task so that other threads' requests are not delayed.
     pub fn look(&self) -> bool {
         self.inner.look()
     }

@@ -22,16 +22,16 @@ use crate::runtime::{ShardEnd, ShardThreads};
 /// How long to wait before a full mailbox is asked again to take the request to close.
 const BUSY_WAIT: Duration = Duration::from_millis(1);
 
-/// An open engine: its shards run until it is closed.
+/// An open storage engine. Its shard threads run until it is closed.
 ///
-/// Several engines may be open in a process, on a directory each. [`Engine::client`] gives the ways
-/// in.
+/// Open one with [`Engine::builder`], then append and poll through [`Engine::client`]. A process
+/// may have several engines, each with its own data directory.
 ///
 /// # Closing
-/// [`Engine::close`] and [`Engine::close_blocking`] flush and close every partition and say how it
-/// went. Dropping the engine does the same and tells nobody; dropped on a shard's own thread, which
-/// would wait for itself, it closes in the background. Either way nothing is lost that was answered
-/// as written, and clients that are left are answered `Closed`.
+/// [`Engine::close`] and [`Engine::close_blocking`] flush and close every partition, and return any
+/// errors. Dropping the engine does the same but discards the result. The drop blocks, except on a
+/// shard's thread, where the engine closes in the background. Batches that were acknowledged as
+/// written are kept in either case, and later requests fail with `Closed`.
 #[must_use = "dropping the engine closes it"]
 pub struct Engine {
     /// `None` once closing has begun.
@@ -48,7 +48,7 @@ struct Open {
 }
 
 impl Engine {
-    /// An engine on the data directory `path`, to be configured and opened.
+    /// Returns a builder for an engine with the data directory `path`.
     pub fn builder(path: impl AsRef<Path>) -> EngineBuilder {
         EngineBuilder::new(path.as_ref())
     }
@@ -63,26 +63,25 @@ impl Engine {
         Engine { open: Some(Open { control, runtime, lock }), client_limits, opened }
     }
 
-    /// What opening found.
+    /// Returns the results of startup, including the partitions that were damaged or failed to open.
     pub fn opened(&self) -> &OpenSummary {
         &self.opened
     }
 
-    /// How many shards run.
+    /// Returns the number of shards.
     pub fn shards(&self) -> usize {
         self.open().control.doors.len()
     }
 
-    /// A client with limits of its own; its clones share them.
+    /// Creates a client with its own in-flight limits, which its clones share.
     pub fn client(&self) -> Client {
         let control = &self.open().control;
         Client::new(control.shards.client(&self.client_limits), Arc::clone(control))
     }
 
-    /// Runs `code` on shard `index`: it is called there, and the future it answers runs there to
-    /// its end. The future that this returns answers what that one answered; dropping it gives up
-    /// the answer and does not stop the code. The engine's close drops code that has not ended by
-    /// then.
+    /// Calls `code` on shard `index`, runs the resulting future there, and returns its output.
+    /// Dropping the returned future discards the output but does not stop the task. Closing the
+    /// engine drops an unfinished task.
     ///
     /// ```
     /// # use corelog::{Ack, BatchBuilder, Engine, Message, PartitionId, TopicConfig};
@@ -102,7 +101,8 @@ impl Engine {
     /// ```
     ///
     /// # Errors
-    /// See [`RunError`]. A panic of the code ends the code and nothing else.
+    /// A [`RunError`]: `NoSuchShard`, `Busy` if the shard's task queue is full, `Closed`, or
+    /// `Panicked`. A panic ends only this task.
     pub fn run_on_shard<T, C, F>(
         &self,
         index: usize,
@@ -132,12 +132,13 @@ impl Engine {
         }
     }
 
-    /// Stops taking requests, serves those that are on their way, makes everything durable, closes
-    /// every partition and ends the shards. Starts at the call; dropping the future does not stop
-    /// it.
+    /// Stops accepting requests, completes those in flight, makes all data durable, closes every
+    /// partition and stops the shards. Closing starts at the call and continues if the future is
+    /// dropped.
     ///
     /// # Errors
-    /// See [`CloseError`]: the engine is closed all the same.
+    /// [`CloseError::Incomplete`] if a partition or shard did not close cleanly; the engine is
+    /// closed anyway. After [`CloseError::Thread`] it may still be open.
     pub fn close(mut self) -> impl Future<Output = Result<(), CloseError>> + Send + use<> {
         let begun = self.close_in_background();
         async move {
@@ -148,11 +149,11 @@ impl Engine {
         }
     }
 
-    /// [`Engine::close`], waiting on this thread.
+    /// The blocking form of [`Engine::close`].
     ///
     /// # Errors
-    /// As there. On a shard's own thread the answer is `OnShard` at once, and the engine closes in
-    /// the background.
+    /// The errors of `close`. On a shard's thread it returns `OnShard` immediately, and the engine
+    /// closes in the background.
     pub fn close_blocking(mut self) -> Result<(), CloseError> {
         if ShardThread::is_current() {
             self.close_in_background()?;

@@ -8,14 +8,14 @@ use corelog_shard::{ControlError, PartitionId, Unavailable};
 
 use crate::catalog::CatalogError;
 
-/// A partition was not brought back.
+/// Why a partition was not reopened.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ReopenError {
-    /// The shard's answer: there was no fault, it is being reopened already, or recovery failed.
+    /// The partition is healthy, is already being reopened, or failed to recover.
     #[error("{0}")]
     Partition(#[source] ControlError),
-    /// The catalog could not say where the partition is.
+    /// The partition could not be looked up in the catalog.
     #[error("{0}")]
     Catalog(#[source] CatalogError),
 }
@@ -26,24 +26,23 @@ impl From<Unavailable> for ReopenError {
     }
 }
 
-/// The engine is closed, but not everything is in order. What was answered as durable is durable.
+/// Why a clean close was not confirmed. Batches that were acknowledged as durable remain durable.
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum CloseError {
-    /// Called on a shard's own thread, which would wait for itself. The engine closes in the
-    /// background.
+    /// A blocking close was called on a shard's thread. The engine closes in the background.
     OnShard,
-    /// Partitions or shards did not end in order; opening recovers them.
+    /// Some partitions or shards did not close cleanly. The next startup recovers them.
     Incomplete {
-        /// Partitions whose end is not in order, with the reason.
+        /// The partitions that did not close cleanly, each with its error.
         partitions: Vec<(PartitionId, corelog_storage::CloseError)>,
-        /// Shards that ended by a bug, with what is known.
+        /// The shards that stopped because of a bug, each with a description.
         shards: Vec<(usize, String)>,
         /// Always `None`: closing does not write a clock record.
         clock: Option<IoError>,
     },
-    /// The thread that closes could not be started or ended by a bug. The engine may be open still,
-    /// until the process ends.
+    /// The closing thread failed to start or panicked. The engine may stay open until the process
+    /// exits.
     Thread(io::Error),
 }
 

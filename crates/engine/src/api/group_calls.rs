@@ -18,10 +18,11 @@ pub(super) struct Begun {
     pub(super) turn: Turn,
 }
 
-/// A member's poll on its way: await it under any runtime, or [`MemberPoll::wait`]. As long as it
-/// is there, its partition does not go to another member, within the time that
-/// `Limits::group_patience` gives. Dropping it is the end of it: nothing counts as served, though
-/// a poll with auto-commit may have stored its offset.
+/// A group member's pending poll: `.await` it on any runtime, or block with [`MemberPoll::wait`].
+///
+/// While it is pending, it delays the handover of its partition to another member by up to
+/// `Limits::group_patience`. If it is dropped, no messages count as delivered, but a poll with
+/// auto-commit may have stored its offset.
 #[must_use = "the result contains the messages"]
 pub struct MemberPoll {
     state: Polling,
@@ -63,10 +64,10 @@ impl MemberPoll {
         MemberPoll { state: Polling::Going(Going { poll, stored, running }) }
     }
 
-    /// Waits on this thread.
+    /// Blocks until the poll completes.
     ///
     /// # Errors
-    /// Those of the poll. On a shard's own thread `OnShard`.
+    /// The errors of the poll, or `OnShard` if called on a shard's thread.
     pub fn wait(mut self) -> Result<Records, GroupPollError> {
         match std::mem::replace(&mut self.state, Polling::Done) {
             Polling::Refused(error) => Err(error),
@@ -140,9 +141,11 @@ impl Drop for Running {
     }
 }
 
-/// A member's store on its way: await it under any runtime, or [`MemberStore::wait`]. Dropping it
-/// gives up the answer, not the store; the group does not know then what is stored, and a partition
-/// that is to go to another member goes when its time is up.
+/// A group member's pending offset update: `.await` it on any runtime, or block with
+/// [`MemberStore::wait`].
+///
+/// Dropping it does not cancel the update, but the group does not learn the result. A pending
+/// handover of the partition then waits for `Limits::group_patience`.
 #[must_use = "the result reports whether the offset was stored"]
 pub struct MemberStore {
     state: Storing,
@@ -176,10 +179,10 @@ impl MemberStore {
         MemberStore { state: Storing::Going(call, Telling { begun, offset, is_told }) }
     }
 
-    /// Waits on this thread.
+    /// Blocks until the update completes.
     ///
     /// # Errors
-    /// Those of the store. On a shard's own thread `OnShard`.
+    /// The errors of the update, or `OnShard` if called on a shard's thread.
     pub fn wait(mut self) -> Result<(), GroupOffsetError> {
         match std::mem::replace(&mut self.state, Storing::Done) {
             Storing::Refused(error) => Err(error),

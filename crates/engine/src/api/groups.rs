@@ -13,26 +13,25 @@ use crate::groups::{
     Member, PartitionSlot, Roster, Turn,
 };
 
-/// The members of consumer groups. From [`Client::groups`](crate::Client::groups).
+/// Manages consumer group membership. Get one from [`Client::groups`](crate::Client::groups).
 ///
-/// Each partition of the topic belongs to one member, who polls it with
-/// [`Client::poll_as`](crate::Client::poll_as) and stores how far it is with
-/// [`Client::store_offset_as`](crate::Client::store_offset_as); the group refuses both for
-/// partitions of others. The engine never chooses a partition: a member goes round those that
-/// [`Groups::sync`] tells.
+/// Each partition of the topic is assigned to one member. Only that member can poll it with
+/// [`Client::poll_as`](crate::Client::poll_as) and store its progress with
+/// [`Client::store_offset_as`](crate::Client::store_offset_as). The engine does not choose which
+/// partition to poll: a member iterates over those that [`Groups::sync`] returns.
 ///
-/// - Who joins gets partitions from members with more than their share. One in which messages were
-///   polled that are not stored as done stays with its owner, who may not poll it any more, until
-///   they are stored or `Limits::group_patience` is over. So no message goes to two members while
-///   somebody joins, unless one of them takes too long.
-/// - When somebody leaves, or partitions come or go, all are dealt anew. Messages that were polled
-///   and not stored as done are served again where the partition has got another owner.
-/// - Memberships end with the engine; groups and what they have stored do not.
+/// - A new member takes partitions from members that have more than their share. A partition with
+///   polled but uncommitted messages stays with its owner, who can no longer poll it, until their
+///   offset is stored or `Limits::group_patience` expires. A join therefore delivers a message to
+///   two members only after that timeout.
+/// - When a member leaves, or partitions are added or removed, all partitions are reassigned. If a
+///   partition changes owner, its uncommitted messages are delivered again.
+/// - Memberships end when the engine closes. Groups and their offsets persist.
 ///
-/// Everything here is answered from memory, at once, on any thread, a shard's too. The polls and
-/// stores of [`ConsumerKey::group`] that do not name a member pass the group by.
+/// These methods do no I/O and can be called on any thread, including a shard's. Ordinary polls and
+/// stores with a [`ConsumerKey::group`] bypass the membership checks.
 ///
-/// What a broker answers (codes of the reference protocol):
+/// A broker maps the errors to these Iggy protocol responses:
 ///
 /// | error | join, leave | poll | store, delete of an offset |
 /// | --- | --- | --- | --- |
@@ -71,28 +70,28 @@ impl Groups {
         Groups { control }
     }
 
-    /// Makes a client a member, and tells what it may poll. One that is a member stays what it is.
+    /// Adds a client to the group and returns its assignment. Joining again changes nothing.
     ///
     /// # Errors
-    /// `Unknown`, or `TooMany` where `Limits::group_members` or `Limits::group_partitions` is
-    /// reached.
+    /// `Unknown` for a missing group, or `TooMany` if `Limits::group_members` or
+    /// `Limits::group_partitions` is reached.
     pub fn join(&self, member: Member) -> Result<Assignment, GroupError> {
         self.with(member.group, |roster| roster.join(member.client))
     }
 
-    /// Ends a membership.
+    /// Removes a member from its group.
     ///
     /// # Errors
-    /// `Unknown`, `NotMember`.
+    /// `Unknown` for a missing group, or `NotMember`.
     pub fn leave(&self, member: Member) -> Result<(), GroupError> {
         self.with(member.group, |roster| roster.leave(member.client))
     }
 
-    /// What a member may poll now. Members ask when they have nothing to poll, are refused, and now
-    /// and then: nobody calls them when they get more.
+    /// Returns the member's current assignment. Members are not notified of changes, so call this
+    /// periodically, when there is nothing to poll, and after a poll is rejected.
     ///
     /// # Errors
-    /// `Unknown`, `NotMember`.
+    /// `Unknown` for a missing group, or `NotMember`.
     pub fn sync(&self, member: Member) -> Result<Assignment, GroupError> {
         self.with(member.group, |roster| roster.sync(member.client))
     }
@@ -100,7 +99,7 @@ impl Groups {
     /// All members of a group with their partitions.
     ///
     /// # Errors
-    /// `Unknown`.
+    /// `Unknown` for a missing group.
     pub fn details(&self, group: GroupId) -> Result<GroupDetails, GroupError> {
         self.with(group, |roster| Ok(roster.details()))
     }
@@ -110,7 +109,7 @@ impl Groups {
         self.control.catalog.model().seats().groups_of(client)
     }
 
-    /// Ends all memberships of a client, which is gone. Tells how many those were.
+    /// Removes a client from all its groups, and returns the number of memberships that ended.
     pub fn disconnect(&self, client: ClientId) -> usize {
         let left = |group: &GroupId| self.leave(Member { group: *group, client }).is_ok();
         self.of(client).iter().filter(|group| left(group)).count()

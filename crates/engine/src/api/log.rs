@@ -65,8 +65,8 @@ impl Log {
         self.client.append_stamped(self.id, batch.into(), ack)
     }
 
-    /// The start, visible end, end and last timestamp. Appends that have not been assigned their place
-    /// yet do not count; [`Client::flush`] waits for them.
+    /// The start, visible end, end and last timestamp. Appends that have not been assigned an
+    /// offset yet do not count; [`Client::flush`] waits for them.
     pub fn bounds(&self) -> Call<LogBounds, ControlError> {
         self.set_visible(0)
     }

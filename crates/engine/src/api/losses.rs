@@ -36,13 +36,13 @@ pub enum LossId {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Loss {
-    /// What [`accept_loss`] takes. The partitions of a lost journal share one.
+    /// The id to pass to [`accept_loss`]. The partitions of a lost journal share one.
     pub id: LossId,
     /// The partition, unless the catalog does not list it.
     pub partition: Option<PartitionId>,
     /// The lost offsets. If their end is unknown, it is `u64::MAX`, and they are issued again after acceptance.
     pub offsets: Range<u64>,
-    /// What happened, for people to read.
+    /// A human-readable description of the cause.
     pub cause: String,
     /// The other copies that were tried, each with its result.
     pub tried: Vec<String>,

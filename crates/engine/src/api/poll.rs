@@ -7,10 +7,10 @@ use corelog_storage::{ConsumerKey, From as Start, PollQuery};
 /// Bytes of a poll that does not say.
 const BYTES_DEFAULT: usize = 1 << 20;
 
-/// What a poll asks for: where to begin, and how much at most.
+/// The parameters of a poll: its start position and its limits.
 ///
-/// At least one batch is served where there is one, however large; a batch that is selected in part
-/// is served with a header of its own (message-batches.md).
+/// If messages are available, a poll returns at least one batch, even if that exceeds the byte
+/// limit. A partially selected batch is returned with a new header.
 ///
 /// ```
 /// # use corelog::Poll;
@@ -27,43 +27,42 @@ impl Poll {
         Poll { query: PollQuery::new(from, u32::MAX, BYTES_DEFAULT) }
     }
 
-    /// From the message with this offset on. One that was deleted already is taken for the first
-    /// retained one; one behind the end finds nothing yet.
+    /// Starts at `offset`, or at the first retained message if that offset was deleted. At or
+    /// beyond the end of the log, the result is empty.
     pub fn offset(offset: u64) -> Poll {
         Poll::new(Start::Offset(offset))
     }
 
-    /// From the first batch that was appended at this time or later, microseconds since the Unix
-    /// epoch.
+    /// Starts at the first batch appended at or after `us`, in microseconds since the Unix epoch.
     pub fn timestamp(us: u64) -> Poll {
         Poll::new(Start::Timestamp(us))
     }
 
-    /// From the first retained message on.
+    /// Starts at the first retained message.
     pub fn first() -> Poll {
         Poll::new(Start::First)
     }
 
-    /// From `messages` before the end on.
+    /// Starts this many messages before the end of the log.
     pub fn last(messages: u32) -> Poll {
         Poll::new(Start::Last(messages))
     }
 
-    /// From the message behind the one whose offset `who` has stored on; from the first retained one
-    /// where it has stored nothing.
+    /// Starts after the stored offset of `who`, or at the first retained message if there is none.
+    /// It does not advance the stored offset unless [`Poll::auto_commit`] is set.
     pub fn next(who: ConsumerKey) -> Poll {
         Poll::new(Start::Next(who))
     }
 
-    /// Stores the offset of the last message that is served for `who`, unless it has stored a higher
-    /// one. The poll does not wait for that: it is durable within a second.
+    /// Stores the offset of the last returned message for `who`, unless a higher one is stored. The
+    /// offset becomes durable within a second; the poll does not wait for that.
     pub fn auto_commit(mut self, who: ConsumerKey) -> Poll {
         self.query.commit = Some(who);
         self
     }
 
-    /// Waits so long for messages where there are none, and ends with the first that come. Costs
-    /// one of the polls that may be in flight meanwhile, and nothing else.
+    /// If no messages are available, waits up to `wait` and completes as soon as some arrive. On a
+    /// timeout the result is empty. A waiting poll counts as a request in flight. Default: no wait.
     pub fn max_wait(mut self, wait: Duration) -> Poll {
         self.query.max_wait = wait.min(crate::limits::FOREVER);
         self
@@ -78,14 +77,14 @@ impl Poll {
         self.query
     }
 
-    /// At most so many bytes of batches, headers included. Default 1 MiB; the shard's limit
-    /// (`Limits::poll_bytes`) holds as well.
+    /// Limits the size of the result, including headers. `Limits::poll_bytes` also applies. The
+    /// first batch may exceed both. Default 1 MiB.
     pub fn max_bytes(mut self, bytes: usize) -> Poll {
         self.query.max_bytes = bytes;
         self
     }
 
-    /// At most so many messages. Default: no limit.
+    /// Limits the number of messages. Default: no limit.
     pub fn max_messages(mut self, messages: u32) -> Poll {
         self.query.max_messages = messages;
         self

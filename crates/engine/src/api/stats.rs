@@ -11,36 +11,36 @@ use crate::runtime::{MemoryUse, Runtime};
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct EngineStats {
-    /// One entry for each shard, by number.
+    /// The counters of each shard, by index.
     pub shards: Vec<ShardStats>,
-    /// Buffers of each shard, by number.
+    /// The buffer usage of each shard, by index.
     pub memory: Vec<MemoryUse>,
-    /// How long things took on each shard, by number.
+    /// The latencies of each shard, by index.
     pub latencies: Vec<Latencies>,
-    /// File operations of each shard, by number.
+    /// The file operations of each shard, by index.
     pub io: Vec<IoStats>,
-    /// Files are opened with O_DIRECT. False only where the file system refused it and
-    /// `DirectIo::Preferred` was asked for.
+    /// True if files use O_DIRECT. It is false only with `DirectIo::Preferred` on a file system
+    /// that does not support it.
     pub direct_io: bool,
-    /// What drives the shards.
+    /// The runtime of the shards.
     pub runtime: Runtime,
     /// Always 0: the engine does not write a clock record.
     pub clock_failures: u64,
     /// Always `None`.
     pub clock_failure: Option<String>,
-    /// Tasks on shards that panicked: partitions' (the partition is out of service then) and the
-    /// embedder's.
+    /// The number of panics in tasks on shards, including the embedder's. A panic in a partition's
+    /// task takes that partition out of service.
     pub panics: u64,
-    /// The message of the last one.
+    /// The message of the last panic.
     pub panic: Option<String>,
-    /// The standing with the bucket, if there is one. Each shard has its own counters.
+    /// The tiering status, if tiering is enabled. Each shard has its own counters.
     pub tier: Option<TierStatus>,
     /// The state of the scrubber, if one was started.
     pub scrub: Option<ScrubStatus>,
 }
 
 impl EngineStats {
-    /// How long things took, on all shards together.
+    /// Returns the merged latencies of all shards.
     pub fn latencies_of_all(&self) -> Latencies {
         let mut all = Latencies::new();
         self.latencies.iter().for_each(|shard| all.merge(shard));

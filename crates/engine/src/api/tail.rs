@@ -79,8 +79,8 @@ enum State {
 }
 
 impl Client {
-    /// Follows `partition` from where `start` says; `Poll::last(0)` yields what is appended after
-    /// this call.
+    /// Follows `partition` from the position of `start`; `Poll::last(0)` yields what is appended
+    /// after this call.
     ///
     /// `max_bytes` and `max_messages` limit each of the tail's polls, and `max_wait` is ignored.
     /// [`Poll::auto_commit`] stores offsets per poll, ahead of the messages that are still buffered;

@@ -11,16 +11,16 @@ use corelog_storage::ConfigError;
 use crate::data_dir::partition_path;
 use crate::topic::{InvalidTopic, OptionError};
 
-/// The catalog cannot be read or changed. Where a change was asked for, nothing of it was made. But
-/// where the engine ends while the disk still fails, the change may be found as a whole by the next
-/// opening. Changes work again when the disk does.
+/// The catalog could not be read or written. A requested change was not applied, and can be retried
+/// when the disk works again. If the engine stops before that, the next startup may find the whole
+/// change applied.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum CatalogError {
     /// The disk failed.
     #[error("{0}")]
     Io(#[from] IoError),
-    /// The store below the catalog failed.
+    /// The catalog's database failed.
     #[error("catalog database error: {0}")]
     Store(#[source] Box<dyn std::error::Error + Send + Sync>),
     /// Written by a newer release; nothing was changed.
@@ -48,25 +48,25 @@ pub enum CatalogError {
     /// A rebuild cannot adopt a directory; nothing was changed.
     #[error("cannot adopt {}: {why}", partition_path(*.partition))]
     NotAdopted {
-        /// The partition whose place the directory has.
+        /// The partition that the directory's path refers to.
         partition: PartitionId,
         /// What is wrong, and what to do.
         why: String,
     },
-    /// Not what a catalog holds.
+    /// The catalog's contents are invalid.
     #[error(
         "cannot use {path}: {why}. The logs are untouched: restore a copy of the catalog, or \
          run `corelog-broker --rebuild-catalog` with the same `--data`"
     )]
     Damaged {
-        /// The file, where it is known.
+        /// The file, if known.
         path: PathBuf,
         /// What is wrong.
         why: String,
     },
 }
 
-/// What a change was about.
+/// The kind of item that a catalog error refers to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum CatalogItem {
@@ -103,56 +103,56 @@ impl fmt::Display for CatalogItem {
     }
 }
 
-/// A stream, topic, partition or consumer group was not created, changed or deleted. But for the
-/// last variants nothing was changed.
+/// Why a change to a stream, topic, partition or consumer group failed. Nothing was changed, unless
+/// the variant states otherwise.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ChangeError {
-    /// Not a name: 1 to 255 bytes of UTF-8.
+    /// The name is not 1 to 255 bytes of UTF-8.
     #[error("invalid name: {0}")]
     Name(#[from] FormatError),
     /// There is no such stream, topic or consumer group.
     #[error("there is no {what} {identifier}")]
     Unknown {
-        /// Which of them.
+        /// The kind of item.
         what: CatalogItem,
-        /// As it was asked for: a number, or a name in quotes.
+        /// The requested id, or the name in quotes.
         identifier: String,
     },
-    /// Another one has the name.
+    /// The name is already in use.
     #[error("the name {name:?} is already used by {what} {id}; choose another")]
     NameTaken {
-        /// What it is.
+        /// The kind of item.
         what: CatalogItem,
         /// The name.
         name: String,
-        /// Who has it.
+        /// The id of the item that has the name.
         id: u32,
     },
-    /// There are as many as there can be.
+    /// The maximum number of items is reached.
     #[error("the limit of {max} {} is reached; delete one first", .what.plural())]
     Full {
-        /// Of what.
+        /// The kind of item.
         what: CatalogItem,
-        /// How many there can be.
+        /// The maximum.
         max: u32,
     },
-    /// More partitions than one request may name, or none.
+    /// The partition count is outside the range allowed for one request.
     #[error("invalid partition count {asked}: one request takes {min} to {max}")]
     PartitionsPerRequest {
-        /// What was asked for.
+        /// The requested count.
         asked: u32,
-        /// At least so many.
+        /// The minimum.
         min: u32,
-        /// At most so many.
+        /// The maximum.
         max: u32,
     },
-    /// More partitions should go than there are.
+    /// The request would remove more partitions than the topic has.
     #[error("cannot delete {asked} partitions: the topic has {there}")]
     TooFewPartitions {
-        /// What was asked for.
+        /// The requested count.
         asked: u32,
-        /// How many there are.
+        /// The topic's partition count.
         there: u32,
     },
     /// The directory of a new partition holds data that the catalog does not list.
@@ -165,13 +165,13 @@ pub enum ChangeError {
         /// The partition.
         partition: PartitionId,
     },
-    /// An option of the topic.
+    /// A topic option is invalid or cannot be changed.
     #[error("{0}")]
     Option(#[from] OptionError),
-    /// A log setting that is not a topic option.
+    /// A log setting other than a topic option is out of range.
     #[error("{0}")]
     Config(#[source] ConfigError),
-    /// Too many requests wait for the catalog. Call again later.
+    /// Too many catalog changes are queued. Retry later.
     #[error("the catalog's request queue is full; retry later")]
     Busy,
     /// The change would delete messages that a running backup may still have to copy.
@@ -180,23 +180,23 @@ pub enum ChangeError {
     /// A replicated change was planned before another one that has been applied since. Plan it again.
     #[error("the catalog has changed since this change was planned; retry")]
     Outdated,
-    /// A blocking call on a shard's own thread.
+    /// A blocking wait was called on a shard's thread. The change is not cancelled.
     #[error("a blocking call on a shard thread would deadlock; await it instead")]
     OnShard,
-    /// The engine is closed. What was on its way was done as a whole or not at all.
+    /// The engine is closed. A change in flight was applied completely or not at all.
     #[error("the engine is closed")]
     Closed,
-    /// The catalog failed and nothing was changed: ask again when the disk works. Where the engine
-    /// ends before that, the next opening may find the change made, as a whole.
+    /// The change could not be stored; retry when the disk works again. If the engine stops before
+    /// that, the next startup may find the whole change applied.
     #[error("{0}")]
     Catalog(#[from] CatalogError),
-    /// The change was made, but a partition of it is not served (the first one is named); reopening
-    /// it, or the next opening of the engine, tries again.
+    /// The change was applied, but at least one of its partitions is not served. Reopen the
+    /// partition or the engine to try again.
     #[error("the change was applied, but {partition} is unavailable: {why}")]
     Partition {
-        /// The partition.
+        /// The first partition that failed.
         partition: PartitionId,
-        /// Why.
+        /// The cause.
         #[source]
         why: ControlError,
     },

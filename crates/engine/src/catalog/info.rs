@@ -32,7 +32,7 @@ pub struct TopicInfo {
     pub created_us: u64,
     /// When each of its partitions was created, by number.
     pub partitions: Vec<u64>,
-    /// Its options: those in force, and which of them were asked for.
+    /// Its effective options, and which of them were set explicitly.
     pub options: Arc<TopicOptions>,
 }
 

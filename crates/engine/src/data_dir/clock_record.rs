@@ -11,7 +11,7 @@ use corelog_io::IoError;
 
 use crate::data_dir::read_small;
 
-/// The engine's time could not be found out.
+/// The engine's clock record could not be loaded.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ClockError {

@@ -38,7 +38,7 @@ pub enum LockError {
     Held {
         /// The data directory.
         dir: PathBuf,
-        /// The process that wrote itself into `LOCK`, where one can be read there.
+        /// The process id recorded in `LOCK`, if it is readable.
         pid: Option<u32>,
     },
     /// The directory or its lock file cannot be opened, written or locked.

@@ -4,15 +4,14 @@ use corelog_shard::{OffsetError, PollError};
 
 use super::{GroupId, Member};
 
-/// A client is no member of a group, or may not do with a partition what it asked for. Nothing was
-/// done.
+/// Why a consumer group rejected a request. The request had no effect.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum GroupError {
     /// There is no such consumer group.
     #[error("{0} does not exist; create it first")]
     Unknown(GroupId),
-    /// The client has not joined, or has left, or the engine was opened anew since.
+    /// The client has not joined since the engine was opened, or has left.
     #[error("{} is not a member of {}; join it first", .0.client, .0.group)]
     NotMember(Member),
     /// The partition is another member's, or the topic has no such partition.
@@ -22,46 +21,45 @@ pub enum GroupError {
         .member.client, .member.group
     )]
     NotOwner {
-        /// Who asked.
+        /// The requesting member.
         member: Member,
-        /// For which partition.
+        /// The requested partition.
         partition: u32,
     },
-    /// The partition is the client's, but is to go to another member. It may store offsets in it,
-    /// and poll no more.
+    /// The partition is being reassigned. Its current owner can still store offsets, but cannot poll.
     #[error(
         "partition {partition} is being reassigned from {} to another member of {}; store the \
          offset of the polled messages, then sync",
         .member.client, .member.group
     )]
     Leaving {
-        /// Who asked.
+        /// The requesting member.
         member: Member,
-        /// For which partition.
+        /// The requested partition.
         partition: u32,
     },
-    /// As many as the engine allows.
+    /// `Limits::group_members` or `Limits::group_partitions` is reached.
     #[error(
         "the limit of {max} {what} is reached; remove members, or open the engine with larger \
          `Limits`"
     )]
     TooMany {
-        /// Of what.
+        /// The resource that is exhausted.
         what: &'static str,
-        /// How many there may be.
+        /// The maximum.
         max: usize,
     },
 }
 
-/// A member's poll was not served.
+/// Why a group member's poll failed.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum GroupPollError {
-    /// The group's refusal. Where the partition went to another member while the poll was on its
-    /// way, that one gets the messages.
+    /// The group rejected the poll. If the partition was reassigned during the poll, its new owner
+    /// receives the messages.
     #[error("{0}")]
     Group(#[from] GroupError),
-    /// The partition's.
+    /// The partition returned an error.
     #[error("{0}")]
     Poll(#[source] PollError),
 }
@@ -70,10 +68,10 @@ pub enum GroupPollError {
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum GroupOffsetError {
-    /// The group's refusal.
+    /// The group rejected the request.
     #[error("{0}")]
     Group(#[from] GroupError),
-    /// The partition's.
+    /// The partition returned an error.
     #[error("{0}")]
     Offset(#[source] OffsetError),
 }

@@ -34,11 +34,12 @@ pub struct GroupId {
     pub stream: u32,
     /// Its topic's id.
     pub topic: u32,
-    /// Its own, as [`GroupInfo::id`](crate::streams::GroupInfo::id) has it.
+    /// The group's [`GroupInfo::id`](crate::streams::GroupInfo::id).
     pub group: u32,
 }
 
-/// A client of a broker, as that numbers it; not this crate's [`Client`](crate::Client).
+/// An id that the embedder assigns to a consumer, such as a broker's connection. It is unrelated to
+/// [`Client`](crate::Client).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClientId(pub u128);
 
@@ -51,15 +52,15 @@ pub struct Member {
     pub client: ClientId,
 }
 
-/// What a member may poll.
+/// The partitions that a member may poll.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Assignment {
     /// The member's id in its group: the lowest free one when it joined.
     pub member: u32,
-    /// Higher than before whenever anything changed in the group.
+    /// Increases with every change to the group.
     pub generation: u64,
-    /// The partitions, in the order in which the member got them.
+    /// The partitions, in order of assignment.
     pub partitions: Vec<u32>,
 }
 
@@ -83,8 +84,7 @@ pub struct MemberInfo {
     pub id: u32,
     /// Its client.
     pub client: ClientId,
-    /// Its partitions, those included that are to go to another member and that it may not poll any
-    /// more.
+    /// Its partitions, including those that are being reassigned and that it can no longer poll.
     pub partitions: Vec<u32>,
 }
 
@@ -94,7 +94,7 @@ impl GroupId {
         GroupId { stream, topic, group }
     }
 
-    /// As which consumer its members store offsets.
+    /// The key under which the group's offsets are stored.
     pub const fn consumer(self) -> ConsumerKey {
         ConsumerKey::group(self.group)
     }

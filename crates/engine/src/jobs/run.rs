@@ -6,25 +6,25 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use crate::jobs::guests::Job;
 
-/// Code was not run on a shard, or not to its end.
+/// Why a task did not run to completion on a shard.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum RunError {
     /// There is no such shard.
     #[error("shard {index} does not exist; there are {shards}, numbered from 0")]
     NoSuchShard {
-        /// The number that was asked for.
+        /// The requested index.
         index: usize,
-        /// Shards that there are, numbered from 0.
+        /// The number of shards. Indexes start at 0.
         shards: usize,
     },
-    /// Too much waits to be run there. Nothing was done; call again later.
+    /// The shard's task queue is full. The task was not started; retry later.
     #[error("the shard's job queue is full; retry later")]
     Busy,
-    /// The engine is closed, or was closed before the code had ended.
+    /// The engine was closed before the task finished.
     #[error("the engine was closed before the task finished")]
     Closed,
-    /// The code panicked.
+    /// The task panicked.
     #[error("the task panicked; the shard is still running")]
     Panicked,
 }

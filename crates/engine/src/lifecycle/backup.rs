@@ -85,7 +85,7 @@ pub enum BackupError {
     Partition {
         /// The partition.
         partition: PartitionId,
-        /// Why.
+        /// The cause.
         #[source]
         why: ControlError,
     },

@@ -8,18 +8,18 @@ use crate::data_dir::lock::LockError;
 use crate::limits::InvalidLimit;
 use crate::runtime::StartError;
 
-/// The engine did not open. Nothing of it runs any more; the data is as it was.
+/// Why an engine failed to open. Nothing is left running, and the failure loses no data.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum OpenError {
-    /// A limit cannot be worked with. Nothing was touched.
+    /// A limit is out of range or conflicts with another. Nothing was changed.
     #[error("{0}")]
     Limit(#[from] InvalidLimit),
-    /// Called on a shard's own thread, which would wait for itself.
+    /// A blocking call was made on a shard's thread.
     #[error("cannot open an engine from a shard thread; call from another thread")]
     OnShard,
-    /// The listener of [`EngineBuilder::on_progress`](crate::EngineBuilder::on_progress) asked for
-    /// it. What was opened until then was closed in order.
+    /// The listener of [`EngineBuilder::on_progress`](crate::EngineBuilder::on_progress) cancelled
+    /// the startup. The partitions that were already open were closed cleanly.
     #[error("startup was cancelled by the progress listener")]
     Cancelled,
     /// The data directory cannot be created or listed.
@@ -46,13 +46,13 @@ pub enum OpenError {
     /// The data directory is in use, or cannot be locked.
     #[error("{0}")]
     Lock(#[from] LockError),
-    /// The shards could not be started: io_uring, O_DIRECT, threads.
+    /// The shards could not be started, for example because io_uring or O_DIRECT is unavailable.
     #[error("{0}")]
     Start(#[from] StartError),
-    /// The clock record.
+    /// The clock record could not be loaded.
     #[error("{0}")]
     Clock(#[from] ClockError),
-    /// The catalog.
+    /// The catalog could not be read or written.
     #[error("{0}")]
     Catalog(#[from] CatalogError),
     /// A journal is locked, of a newer release, or cannot be read for a reason other than damage.

@@ -12,15 +12,15 @@ use std::time::{Duration, Instant};
 /// How often it is told: at least once a second, whatever one partition takes.
 const TELL_EVERY: Duration = Duration::from_millis(500);
 
-/// How far an opening has come; see [`EngineBuilder::on_progress`](crate::EngineBuilder::on_progress).
+/// The progress of startup; see [`EngineBuilder::on_progress`](crate::EngineBuilder::on_progress).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct OpenProgress {
-    /// Partitions that were looked at: they are served, or it is known why not.
+    /// The number of partitions that have opened or failed to open.
     pub done: usize,
-    /// Partitions that there are.
+    /// The total number of partitions.
     pub partitions: usize,
-    /// Since the first of them.
+    /// The time since the first partition began to open.
     pub elapsed: Duration,
 }
 

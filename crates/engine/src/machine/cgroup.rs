@@ -36,21 +36,21 @@ fn read(path: impl AsRef<Path>) -> Option<String> {
     (!text.is_empty()).then_some(text)
 }
 
-/// What the groups allow; None where no group with that controller can be seen.
+/// The cgroup limits of a process. A field is `None` if no cgroup with that controller is visible.
 #[derive(Debug, Clone, Default, PartialEq)]
 #[non_exhaustive]
 pub struct Cgroup {
-    /// `v1`, `v2`, or `v1 and v2` where both have a say.
+    /// `v1`, `v2`, or `v1 and v2` if both apply.
     pub version: Option<&'static str>,
     /// The hard limit on memory.
     pub memory_bytes: Option<Quota<u64>>,
     /// Memory above which the group is slowed down; version 2 only.
     pub memory_high_bytes: Option<Quota<u64>>,
-    /// CPUs' worth of time.
+    /// The CPU quota, in CPUs.
     pub cpus: Option<Quota<f64>>,
     /// CPUs that may be used, e.g. `0-3,8`.
     pub cpuset: Option<String>,
-    /// Limits on block I/O, one line a device as the kernel has them; empty for none.
+    /// Block I/O limits in the kernel's format, one line per device; empty if there are none.
     pub io: Option<Vec<String>>,
 }
 
@@ -58,13 +58,14 @@ pub struct Cgroup {
 const V1_MEMORY_MAX: u64 = i64::MAX as u64 - 65_535;
 
 impl Cgroup {
-    /// Of this process, with cgroup file systems below `/sys/fs/cgroup`.
+    /// Reads this process's limits from `/sys/fs/cgroup`.
     pub fn look() -> Cgroup {
         let own = read("/proc/self/cgroup").unwrap_or_default();
         Cgroup::read(Path::new("/sys/fs/cgroup"), &own)
     }
 
-    /// The same from the text of `/proc/self/cgroup` and the directory of the file systems.
+    /// Reads the limits from the cgroup file systems under `root`. `own` is the text of
+    /// `/proc/self/cgroup`.
     pub fn read(root: &Path, own: &str) -> Cgroup {
         let lines: Vec<(&str, &str)> = own
             .lines()

@@ -1,5 +1,4 @@
-//! What the engine takes from the machine: what drives its shards, how files are opened, the pages
-//! under its buffers, and what it asks of io_uring.
+//! Machine resources and platform options: runtimes, direct I/O, huge pages and io_uring requirements.
 
 pub use crate::runtime::{
     DirectIo, HugePageAlloc, Runtime, SyncMethod, URING_OPERATIONS, UnknownRuntime,

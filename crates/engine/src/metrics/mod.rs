@@ -1,8 +1,9 @@
-//! Statistics for the facade of the crate `metrics`, and so for whatever exporter the process has
-//! installed. Feature `metrics`.
+//! Publishes statistics through the `metrics` crate to the process's exporter. Requires the feature
+//! `metrics`.
 //!
-//! The engine measures anyway; a [`Publisher`] hands on what [`Client::totals`](crate::Client::totals)
-//! or [`Client::stats`](crate::Client::stats) answer, whenever its owner likes, on its owner's thread:
+//! The engine always collects statistics. Periodically pass the result of
+//! [`Client::totals`](crate::Client::totals) or [`Client::stats`](crate::Client::stats) to a
+//! [`Publisher`]:
 //!
 //! ```no_run
 //! # fn example(client: &corelog::Client) -> Result<(), Box<dyn std::error::Error>> {
@@ -14,11 +15,10 @@
 //! # }
 //! ```
 //!
-//! Names and units follow the conventions of Prometheus; all of them stand in `docs/operations.md`.
-//! The label `shard` is on everything that a shard has. With ten thousand partitions each metric of
-//! partitions is ten thousand series, so these have to be [asked for](Publisher::partitions).
-//! Only a shard that has or replays a journal has the series `corelog_journal_*`, and only an engine
-//! with an object store has `corelog_tier_*`.
+//! Names and units follow the conventions of Prometheus; they are listed in `docs/operations.md`.
+//! Per-shard metrics have the label `shard`. Per-partition metrics add a series for each partition,
+//! so they are [opt-in](Publisher::partitions). Only a shard that has or replays a journal has the
+//! series `corelog_journal_*`, and only an engine with an object store has `corelog_tier_*`.
 
 mod table;
 
@@ -36,11 +36,11 @@ use table::{
 
 static METADATA: Metadata<'static> = Metadata::new(module_path!(), Level::INFO, None);
 
-/// Gives an engine's statistics to the process's recorder.
+/// Publishes an engine's statistics to the process's recorder. Use one publisher per engine.
 ///
-/// It remembers what it gave: counters and histograms get what is new since. So counters never go
-/// back, several engines in a process (told apart by [`Publisher::label`]) and engines that follow
-/// each other add up, and every publisher belongs to one engine.
+/// Counters and histograms receive the change since the previous call. Counters therefore never
+/// decrease, and those of concurrent or successive engines add up. Use [`Publisher::label`] to
+/// distinguish engines.
 #[derive(Debug, Default)]
 pub struct Publisher {
     labels: Vec<Label>,
@@ -68,29 +68,29 @@ struct Given {
 }
 
 impl Publisher {
-    /// One for an engine that was not published yet.
+    /// Creates a publisher for an engine whose statistics have not been published yet.
     pub fn new() -> Publisher {
         Publisher::default()
     }
 
-    /// Puts the label `key` = `value` on everything.
+    /// Adds the label `key` = `value` to every metric.
     #[must_use]
     pub fn label(mut self, key: &'static str, value: impl Into<String>) -> Publisher {
         self.labels.push(Label::new(key, value.into()));
         self
     }
 
-    /// Publishes what is of single partitions, too, where the statistics hold it
-    /// ([`Client::stats`](crate::Client::stats)). Of a partition that is gone the recorder keeps the
-    /// last values until it forgets what was not set for long.
+    /// Also publishes per-partition metrics, if the statistics come from
+    /// [`Client::stats`](crate::Client::stats). The recorder keeps a deleted partition's last
+    /// values until it expires idle series.
     #[must_use]
     pub fn partitions(mut self) -> Publisher {
         self.with_partitions = true;
         self
     }
 
-    /// Gives what is new in `stats` to the recorder of this thread or process. Without one it does
-    /// nothing, and the next call gives it all.
+    /// Publishes the changes in `stats` to the thread's or process's recorder. Without a recorder
+    /// it does nothing, and a later call includes those changes.
     pub fn publish(&mut self, stats: &EngineStats) {
         with_recorder(|recorder| {
             if !std::mem::replace(&mut self.described, true) {

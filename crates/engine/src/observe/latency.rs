@@ -14,37 +14,36 @@ const LONGEST_NS: u64 = 60_000_000_000;
 /// A figure is at most 1 % beside the truth.
 const DIGITS: u8 = 2;
 
-/// What took its time.
+/// An operation whose latency is measured.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Timed {
-    /// An append with `Ack::Appended`, from its admission to its answer. As all requests, of a
-    /// thread that makes more than 50,000 a second, one in eight is timed and counted eight times.
+    /// An append with `Ack::Appended`, from admission to acknowledgement. If a thread makes more
+    /// than 50,000 requests of any kind per second, one in eight is timed and counted eight times.
     AppendAppended,
-    /// One with `Ack::Written`.
+    /// An append with `Ack::Written`.
     AppendWritten,
-    /// One with `Ack::Durable`.
+    /// An append with `Ack::Durable`.
     AppendDurable,
-    /// A poll that found all it wanted in memory, from the call to its answer.
+    /// A poll served entirely from memory, from the call to its completion.
     PollMemory,
-    /// A poll that had to look into files, or into what was read ahead from them. Polls that waited
-    /// for messages are in neither.
+    /// A poll served from files or read-ahead buffers. Polls that waited for messages are not measured.
     PollFiles,
-    /// The way of an append or a poll through the mailbox.
+    /// The time that an append or poll spends in the shard's mailbox.
     Crossing,
     /// A read of a file.
     DeviceRead,
-    /// A write to a file; with `enforce_fsync` those of logs are synced.
+    /// A write to a file. With `enforce_fsync`, log writes include the sync.
     DeviceWrite,
     /// A sync of a file.
     DeviceSync,
-    /// Another operation on a file or directory: open, allocate, cut, sync a directory, rename,
-    /// remove. The wait for a thread that does it is part of it.
+    /// Any other file operation: open, allocate, truncate, directory sync, rename or remove. It
+    /// includes the wait for a worker thread.
     FileOperation,
 }
 
 impl Timed {
-    /// All of them, in order.
+    /// All variants, in order.
     pub const ALL: [Timed; 10] = [
         Timed::AppendAppended,
         Timed::AppendWritten,
@@ -68,7 +67,7 @@ impl Timed {
     }
 }
 
-/// How long something took, many times.
+/// A latency histogram.
 #[derive(Clone, PartialEq)]
 pub struct Latency {
     histogram: Histogram<u64>,
@@ -84,33 +83,32 @@ impl Latency {
         self.histogram.saturating_record(ns);
     }
 
-    /// How many were timed.
+    /// The number of samples.
     pub fn count(&self) -> u64 {
         self.histogram.len()
     }
 
-    /// The time within which the share `quantile` of them ended: 0.5 is the median, 0.99 the time
-    /// that one in a hundred exceeds. Zero where none was timed.
+    /// The latency at `quantile`, such as 0.5 for the median or 0.99 for p99. Zero without samples.
     pub fn quantile(&self, quantile: f64) -> Duration {
         Duration::from_nanos(self.histogram.value_at_quantile(quantile))
     }
 
-    /// The longest one; zero where none was timed.
+    /// The maximum, or zero without samples.
     pub fn max(&self) -> Duration {
         Duration::from_nanos(self.histogram.max())
     }
 
-    /// The mean; zero where none was timed.
+    /// The mean, or zero without samples.
     pub fn mean(&self) -> Duration {
         Duration::from_nanos(self.histogram.mean() as u64)
     }
 
-    /// Adds what `other` has, of another shard for example.
+    /// Adds the samples of `other`.
     pub fn merge(&mut self, other: &Latency) {
         self.histogram.add(&other.histogram).expect("all have the same bounds");
     }
 
-    /// The times that occurred, ascending, to two digits, and how often each did.
+    /// The recorded latencies in ascending order, to two significant digits, with their counts.
     pub fn each(&self) -> impl Iterator<Item = (Duration, u64)> + '_ {
         let recorded = self.histogram.iter_recorded();
         recorded.map(|step| (Duration::from_nanos(step.value_iterated_to()), step.count_at_value()))
@@ -144,7 +142,7 @@ impl fmt::Debug for Latency {
     }
 }
 
-/// How long everything took on one shard, or on several together.
+/// The latency histograms of one shard, or of several merged.
 #[derive(Clone, PartialEq)]
 pub struct Latencies {
     /// In the order of [`Timed::ALL`].
@@ -160,12 +158,12 @@ impl Latencies {
         self.all[what as usize].record(ns);
     }
 
-    /// Adds what `other` has.
+    /// Adds the samples of `other`.
     pub fn merge(&mut self, other: &Latencies) {
         self.all.iter_mut().zip(&other.all).for_each(|(mine, theirs)| mine.merge(theirs));
     }
 
-    /// All of them, each with what it is of.
+    /// Iterates over the operations and their histograms.
     pub fn iter(&self) -> impl Iterator<Item = (Timed, &Latency)> {
         Timed::ALL.into_iter().zip(&self.all)
     }

@@ -17,13 +17,13 @@ const HANGS: u32 = 10;
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct IoStats {
-    /// Operations under way now: reads, writes, syncs, and all others on files and directories.
+    /// File and directory operations in flight.
     pub under_way: usize,
-    /// Of these, such that take ten times as long as what is slow.
+    /// Those that have been running for ten times the `slow_io` threshold.
     pub hanging: usize,
-    /// Operations that ended and had been slow, since the shard began.
+    /// Completed operations that were slow, since the shard started.
     pub slow: u64,
-    /// Operations that failed. That a file is not there is no failure.
+    /// Failed operations, excluding "file not found".
     pub errors: u64,
 }
 

@@ -31,7 +31,7 @@ pub enum Runtime {
     Epoll,
 }
 
-/// A word that names no [`Runtime`].
+/// The string is not the name of a [`Runtime`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("unknown runtime {word:?}: choose glommio, ring or epoll")]
 pub struct UnknownRuntime {

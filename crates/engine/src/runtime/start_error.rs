@@ -6,23 +6,23 @@ use std::time::Duration;
 use super::executor::uring::UringError;
 use super::fs::direct::DirectIoError;
 
-/// The runtime did not start; nothing of it is left behind.
+/// Why the runtime failed to start. Its resources were released.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum StartError {
     /// io_uring is missing, blocked or limited.
     #[error("{0}")]
     Uring(#[source] UringError),
-    /// The data directory refuses the probe.
+    /// The O_DIRECT probe failed in the data directory.
     #[error("{0}")]
     DirectIo(#[source] DirectIoError),
-    /// The CPUs that the process may use cannot be told.
+    /// The process's CPU affinity could not be read.
     #[error("cannot read the CPU affinity: {0}")]
     Cpus(#[source] io::Error),
     /// A thread could not be started.
     #[error("cannot start a thread: {0}")]
     Thread(#[source] io::Error),
-    /// An executor could not be made.
+    /// An executor could not be created.
     #[error(
         "cannot start a shard's executor: {error}{advice}",
         error = .0, advice = advice(&.0.to_string())
@@ -31,21 +31,21 @@ pub enum StartError {
     /// A shard's thread ended before it was ready.
     #[error("the thread of shard {shard} exited during startup: {why}{}", advice(.why))]
     Lost {
-        /// The shard's number.
+        /// The shard's index.
         shard: usize,
-        /// What is known of its end.
+        /// The cause, as far as it is known.
         why: String,
     },
-    /// A shard's thread did not become ready, nor did those that were started in its place.
+    /// Neither a shard's thread nor its replacements became ready in time.
     #[error(
         "shard {shard} was not ready after {} s: reduce the load on the machine, or use \
          fewer shards or less registered memory per shard",
         .waited.as_secs()
     )]
     NotReady {
-        /// The shard's number.
+        /// The shard's index.
         shard: usize,
-        /// How long it was waited for them.
+        /// How long the engine waited.
         waited: Duration,
     },
 }

@@ -2,11 +2,11 @@
 
 use super::PREALLOCATED_BYTES_MAX;
 
-/// An options block, or a [`TopicConfig`](crate::TopicConfig), that is not allowed.
+/// Why an options block or a [`TopicConfig`](crate::TopicConfig) is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum OptionError {
-    /// A key that is not in the catalog.
+    /// The key is not a topic option.
     #[error("unknown topic option {key:?}; `describe_options` lists the supported ones")]
     Unknown {
         /// The key.
@@ -18,37 +18,37 @@ pub enum OptionError {
         /// The key.
         key: &'static str,
     },
-    /// A value of another kind, of unknown text or outside of its limits.
+    /// The value has the wrong type, cannot be parsed or is out of range.
     #[error("{key} = {found} is not allowed: choose {allowed}")]
     Value {
         /// Its key.
         key: &'static str,
-        /// What was found.
+        /// The rejected value.
         found: String,
-        /// What is allowed.
+        /// The allowed values.
         allowed: &'static str,
     },
-    /// A topic that may not be as large as one segment of it.
+    /// The topic's size limit is smaller than one segment.
     #[error(
         "max_topic_size = {max_topic_size} is less than segment_size = {segment_size}: the \
          active segment is never deleted"
     )]
     TopicSize {
-        /// What was asked for, bytes.
+        /// The requested limit in bytes.
         max_topic_size: u64,
-        /// A segment, bytes.
+        /// The segment size in bytes.
         segment_size: u64,
     },
-    /// More would be allocated ahead than is allowed.
+    /// The topic would preallocate more space than allowed.
     #[error(
         "preallocate_segments with {partitions} partitions of {segment_size} bytes would \
          allocate more than {PREALLOCATED_BYTES_MAX} bytes: choose smaller segments or fewer \
          partitions"
     )]
     Preallocation {
-        /// A segment, bytes.
+        /// The segment size in bytes.
         segment_size: u64,
-        /// How many of them: one a partition.
+        /// The number of partitions, each of which preallocates one segment.
         partitions: u32,
     },
 }

@@ -183,7 +183,7 @@ impl TopicOption {
     }
 }
 
-/// Whose options are asked for.
+/// The kind of item whose options are described.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum OptionScope {
@@ -195,23 +195,23 @@ pub enum OptionScope {
     User,
 }
 
-/// What is to be known about one option.
+/// The description of one option.
 #[derive(Debug, Clone, Copy, PartialEq)]
 #[non_exhaustive]
 pub struct OptionDescription {
     /// The key in an options block.
     pub key: &'static str,
-    /// The kind in which it is stored and told.
+    /// The type in which it is stored and reported.
     pub kind: HeaderKind,
-    /// The value in force where nobody asked for another.
+    /// The default value.
     pub default: HeaderValue<'static>,
-    /// What it does and what it may be, for people.
+    /// A human-readable description of its effect and allowed values.
     pub description: &'static str,
-    /// True where an update of a topic may change it.
+    /// True if an update of a topic may change it.
     pub updatable: bool,
 }
 
-/// The options that `scope` has, in the order in which the reference server tells them.
+/// Returns the options of `scope`, in the order in which the Iggy server lists them.
 pub fn describe_options(scope: OptionScope) -> Vec<OptionDescription> {
     OptionKeys::EnforceFsync.describe(scope)
 }

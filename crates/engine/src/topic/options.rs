@@ -42,13 +42,11 @@ impl TopicOptions {
         TopicOptions { config, explicit: Explicit::new(), legacy: Legacy::default() }
     }
 
-    /// Resolves the options block of a creation of `partitions` partitions. Values are kept in
-    /// their canonical kinds. 0 for a number of bytes or of microseconds is as if its key was not
-    /// there.
+    /// Resolves the options block for a new topic with `partitions` partitions. Values are
+    /// converted to their canonical types. A size or duration of 0 is treated as absent.
     ///
     /// # Errors
-    /// A key that topics do not have, a value that is not allowed, and values that do not go
-    /// together; see [`OptionError`].
+    /// An [`OptionError`] for an unknown key, an invalid value or conflicting values.
     pub fn resolve(partitions: u32, block: &OptionsBlock<'_>) -> Result<Self, OptionError> {
         let config = TopicConfig { partitions, ..TopicConfig::default() };
         let mut options = TopicOptions::bare(config);
@@ -74,9 +72,9 @@ impl TopicOptions {
         Ok(options)
     }
 
-    /// These options after an update. What the block names is kept as it came; what it does not
-    /// name stays. A value that means "the server's default" changes what is told and nothing that
-    /// is in force.
+    /// Returns these options updated with `block`. Its values are stored as given, and other
+    /// options are unchanged. A value that means "the server's default" changes the reported value,
+    /// but not the effective one.
     ///
     /// # Errors
     /// As [`TopicOptions::resolve`], and for a key that is fixed at creation.
@@ -127,12 +125,12 @@ impl TopicOptions {
         differing.map_or(Ok(()), |(key, _)| Err(OptionError::Fixed { key }))
     }
 
-    /// The values in force.
+    /// The effective values.
     pub fn config(&self) -> &TopicConfig {
         &self.config
     }
 
-    /// The values that were asked for, as an encoded options block, sorted by key.
+    /// The values that were set explicitly, as an encoded options block, sorted by key.
     pub fn explicit(&self) -> Vec<u8> {
         let asked = self.explicit.iter();
         encode(asked.map(|(key, (code, bytes))| (*key, HeaderValue::from_parts(*code, bytes))))

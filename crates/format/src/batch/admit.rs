@@ -14,7 +14,7 @@ const SUM_LEN: usize = frame_header::CHECKSUM.size;
 
 /// A batch that may be appended: it meets every rule for producers.
 ///
-/// It does not hold the batch's bytes; whoever admitted them keeps the two together.
+/// It does not hold the batch's bytes; the caller keeps the two together.
 #[derive(Debug, Clone)]
 pub struct Admitted {
     header: BatchHeader,
@@ -25,7 +25,7 @@ pub struct Admitted {
     only_sum: [u8; SUM_LEN],
 }
 
-/// Admits the batch that `bytes` is, whole.
+/// Validates `bytes` as exactly one batch from a producer.
 ///
 /// Checked, in one pass: header structure (see [`BatchHeader::parse`]); the frames tile the batch
 /// exactly; reserved bytes are zero; each `offset_delta` is the frame's index; every frame
@@ -36,7 +36,7 @@ pub struct Admitted {
 /// `bytes.len()`, so at most a sixth of what the caller already holds. [`admit_with`] reuses it.
 ///
 /// # Errors
-/// The first rule that is broken, with its byte in `bytes`.
+/// The first violation, with its byte position in `bytes`.
 pub fn admit(bytes: &[u8]) -> Result<Admitted, FormatError> {
     admit_with(bytes, Vec::new())
 }

@@ -2,15 +2,15 @@
 
 use crate::FormatError;
 
-/// Why a message or a batch was refused. The builder is as it was before the call.
+/// Why a message or batch was rejected. The builder is unchanged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum BuildError {
     /// No message was pushed.
     #[error("a batch needs at least one message")]
     Empty,
-    /// With this message the producer's times would lie further apart than a u32 of microseconds
-    /// says, about 71.6 minutes. Finish the batch and push the message into the next one.
+    /// The batch's origin timestamps would span more than `u32::MAX` microseconds, about 71.6
+    /// minutes. Finish the batch and push the message into the next one.
     #[error(
         "origin timestamps in the batch would span {span_us} us (limit {max_us} us); finish this \
          batch and push the message into the next one"
@@ -32,7 +32,7 @@ pub enum BuildError {
         /// Largest batch.
         max: u64,
     },
-    /// The message fits into no batch.
+    /// The message alone exceeds the maximum batch size.
     #[error("message too large: it needs a batch of {bytes} bytes (limit {max})")]
     MessageTooLong {
         /// Bytes of a batch of this message alone.

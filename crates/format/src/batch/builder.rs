@@ -12,7 +12,8 @@ use super::{
     BATCH_BYTES_MAX, BATCH_HEADER_LEN, BatchHeader, BuildError, FRAME_HEADER_LEN, Frame, Message,
 };
 
-/// Gathers messages into one batch. Reusable: after [`BatchBuilder::finish`] it is empty again.
+/// Encodes messages into a batch, the unit of an append. It can be reused after
+/// [`BatchBuilder::finish`].
 ///
 /// ```
 /// use corelog_format::{BatchBuilder, Message, admit};
@@ -35,12 +36,12 @@ pub struct BatchBuilder {
 }
 
 impl BatchBuilder {
-    /// An empty builder. It allocates with the first message.
+    /// Creates an empty builder, without allocating.
     pub fn new() -> Self {
         BatchBuilder::default()
     }
 
-    /// An empty builder with room for a batch of `bytes` bytes, header included.
+    /// Creates an empty builder with capacity for a batch of `bytes` bytes, including the header.
     pub fn with_capacity(bytes: usize) -> Self {
         let bytes = bytes.min(BATCH_BYTES_MAX as usize);
         BatchBuilder { bytes: Vec::with_capacity(bytes), ..BatchBuilder::default() }
@@ -64,15 +65,16 @@ impl BatchBuilder {
         self.message_count
     }
 
-    /// Bytes that the batch has so far: 0 when empty, else what finishing will give.
+    /// The encoded size of the batch so far in bytes, or 0 if it is empty.
     pub fn batch_length(&self) -> usize {
         self.bytes.len()
     }
 
-    /// Appends a message. Its `offset_delta` is its place in the batch.
+    /// Copies a message into the batch. Its `offset_delta` is its index in the batch.
     ///
     /// # Errors
-    /// See [`BuildError`]; nothing was appended then.
+    /// `BatchFull` or `SpanTooLong` if the message needs a new batch, and `MessageTooLong` or
+    /// `UserHeaders` if it is invalid: see [`BuildError`]. The builder is then unchanged.
     pub fn push(&mut self, message: Message<'_>) -> Result<(), BuildError> {
         let (earliest, latest) = self.span_with(message.origin_timestamp)?;
         // Before a byte is copied: only the length of typed headers is not known yet.
@@ -136,11 +138,11 @@ impl BatchBuilder {
         Ok((earliest, latest))
     }
 
-    /// Ends the batch and returns its bytes; the builder is empty again. The producer's header:
-    /// zero in the three fields that the owner stamps.
+    /// Returns the encoded batch and empties the builder. The header's partition, offset and
+    /// timestamp are zero; the engine sets them on append.
     ///
     /// # Errors
-    /// [`BuildError::Empty`].
+    /// [`BuildError::Empty`] if no message was pushed.
     pub fn finish(&mut self) -> Result<Vec<u8>, BuildError> {
         // The next batch is likely to be as long: one allocation for it, not a series of doublings.
         let mut out = Vec::with_capacity(self.bytes.len());
@@ -148,11 +150,11 @@ impl BatchBuilder {
         Ok(out)
     }
 
-    /// [`BatchBuilder::finish`] into `out`, whose content is dropped and whose memory the next
-    /// batch is built in. A producer that swaps two buffers this way allocates nothing.
+    /// Like [`BatchBuilder::finish`], but replaces `out` with the batch and reuses the old
+    /// allocation of `out` for the next one. Alternating two buffers in this way avoids allocation.
     ///
     /// # Errors
-    /// [`BuildError::Empty`]; `out` is untouched then.
+    /// [`BuildError::Empty`] if no message was pushed. `out` is then unchanged.
     pub fn finish_into(&mut self, out: &mut Vec<u8>) -> Result<(), BuildError> {
         if self.message_count == 0 {
             return Err(BuildError::Empty);
@@ -190,7 +192,7 @@ impl BatchBuilder {
         sums.finish()
     }
 
-    /// Drops what was pushed and keeps the memory.
+    /// Removes all messages and keeps the allocation.
     pub fn clear(&mut self) {
         self.bytes.clear();
         self.message_count = 0;

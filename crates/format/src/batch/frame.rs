@@ -102,16 +102,16 @@ impl<'a> Frame<'a> {
         Frame::split_first(bytes, 0).map(|(frame, _)| frame)
     }
 
-    /// The frame at the front of `bytes`, if one stands there whole: its lengths fit and its
-    /// checksum holds. For searches behind damage, where no batch vouches for the place.
+    /// Returns the frame at the start of `bytes` if it is complete and its checksum matches. Use it
+    /// to search after damage, when batch boundaries are unknown.
     pub fn whole(bytes: &'a [u8]) -> Option<Self> {
         let (frame, _) = Frame::split_first(bytes, 0).ok()?;
         frame.check_checksum(0).ok()?;
         Some(frame)
     }
 
-    /// Which place in its batch, and how many bytes, the frame header at the front of `bytes` states;
-    /// `None` where there is no header. Nothing but its reserved bytes was checked.
+    /// Returns the index in the batch and the length that the frame header at the start of `bytes`
+    /// declares, or `None` if there is no header. Only the reserved bytes are checked.
     pub fn stated(bytes: &[u8]) -> Option<(u32, u64)> {
         let header = bytes.first_chunk::<FRAME_HEADER_LEN>()?;
         let lengths = u64::from(at::PAYLOAD_LENGTH.u32(header))
@@ -147,7 +147,7 @@ impl<'a> Frame<'a> {
         &self.bytes[FRAME_HEADER_LEN..self.payload_end]
     }
 
-    /// The user headers, typed where they are read; empty when the message has none.
+    /// The user headers, which are decoded on iteration. Empty if the message has none.
     pub fn user_headers(&self) -> UserHeaders<'a> {
         UserHeaders::checked(self.user_headers_block())
     }
@@ -157,7 +157,7 @@ impl<'a> Frame<'a> {
         &self.bytes[self.payload_end..]
     }
 
-    /// The whole frame as it stands in the batch.
+    /// The encoded frame.
     pub fn bytes(&self) -> &'a [u8] {
         self.bytes
     }

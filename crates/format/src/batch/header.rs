@@ -42,7 +42,7 @@ impl BatchHeader {
     /// wrong: reserved bytes are zero, at least one message, and
     /// `256 + 48 * message_count <= batch_length <= BATCH_BYTES_MAX`.
     ///
-    /// The result is structure, not truth: no checksum was compared.
+    /// No checksum is verified.
     ///
     /// # Errors
     /// `Truncated` on fewer than 256 bytes, `NotZero` on reserved bytes (the field is
@@ -104,8 +104,7 @@ impl BatchHeader {
         record
     }
 
-    /// One past the batch's last offset, `base_offset + message_count`; `None` when that is more
-    /// than a u64 holds, which no batch of ours ever reaches.
+    /// The offset after the batch's last message, `base_offset + message_count`, or `None` on overflow.
     pub fn end_offset(&self) -> Option<u64> {
         self.base_offset.checked_add(u64::from(self.message_count))
     }

@@ -2,7 +2,7 @@
 
 use crate::{FormatError, FormatErrorKind, HeaderValue, UserHeaders, tlv, user_headers};
 
-/// One message to be sent.
+/// A message to add to a batch. It borrows its payload and user headers.
 #[derive(Debug, Clone, Copy)]
 pub struct Message<'a> {
     pub(super) id: u128,
@@ -23,7 +23,7 @@ impl<'a> Message<'a> {
         Message { id: 0, origin_timestamp: 0, payload, headers: Headers::Block(&[]) }
     }
 
-    /// Sets the id. It is sent as it is: 0 stays 0.
+    /// Sets the id. It is stored unchanged; no id is generated for 0.
     #[must_use]
     pub fn id(mut self, id: u128) -> Self {
         self.id = id;
@@ -37,7 +37,7 @@ impl<'a> Message<'a> {
         self
     }
 
-    /// Sets the user headers. They are encoded straight into the batch; a key may stand twice.
+    /// Sets the user headers, which are encoded directly into the batch. Duplicate keys are allowed.
     #[must_use]
     pub fn headers(mut self, headers: &'a [(&'a str, HeaderValue<'a>)]) -> Self {
         self.headers = Headers::Typed(headers);
@@ -50,7 +50,8 @@ impl<'a> Message<'a> {
         self.user_headers_block(headers.bytes())
     }
 
-    /// Sets the user headers to encoded bytes. Pushing checks the structure that admission demands.
+    /// Sets the user headers from encoded bytes. Their structure is validated when the message is
+    /// pushed.
     #[must_use]
     pub fn user_headers_block(mut self, block: &'a [u8]) -> Self {
         self.headers = Headers::Block(block);

@@ -7,25 +7,23 @@ use crate::checksum::Pieces;
 use super::{BATCH_HEADER_LEN, Batch, BatchHeader, FRAME_HEADER_LEN};
 use crate::layout::frame_header;
 
-/// A header of its own and the frames it goes with; put together they are a batch that verifies.
+/// A range of frames and a new header, which together form a valid batch.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Slice {
     /// The new header: `batch_length`, `message_count` and `batch_checksum` fit the frames, all
     /// else is the stored batch's.
     pub header: [u8; BATCH_HEADER_LEN],
-    /// Where the frames stand in the batch's bytes.
+    /// The byte range of the frames in the original batch.
     pub frames: Range<usize>,
     /// How many frames these are.
     pub message_count: u32,
 }
 
 impl Batch<'_> {
-    /// A view of the frames with these indexes (not offsets); `None` when the range is empty or
-    /// ends behind the last frame.
+    /// Selects frames by index (not offset). Returns `None` if the range is empty or out of bounds.
     ///
-    /// Every frame byte stays as stored, `offset_delta` and checksum included, so nothing but the
-    /// frames' headers is read. Asked for all frames it gives the stored header back, save that a
-    /// caller who wants the whole batch does not need it.
+    /// Only frame headers are read. The frames are unchanged, including `offset_delta` and
+    /// checksum. Selecting all frames yields the original header.
     pub fn slice(&self, frames: Range<u32>) -> Option<Slice> {
         if frames.is_empty() || frames.end > self.header().message_count {
             return None;

@@ -46,7 +46,7 @@ impl<'a> UnverifiedBatch<'a> {
         Ok((UnverifiedBatch { header, bytes }, rest))
     }
 
-    /// The header: its structure holds, its values may be anything.
+    /// The header. It is well-formed, but its values are unverified.
     pub fn header(&self) -> &BatchHeader {
         &self.header
     }
@@ -56,7 +56,7 @@ impl<'a> UnverifiedBatch<'a> {
     /// stored ones), and the structure of user headers.
     ///
     /// # Errors
-    /// The first rule that is broken, with its byte counted from the batch's first.
+    /// The first violation, with its byte position in the batch.
     pub fn verify(self) -> Result<Batch<'a>, FormatError> {
         let mut first_delta = 0;
         self.verified(Found::default(), |visit, found, sums| {
@@ -73,13 +73,12 @@ impl<'a> UnverifiedBatch<'a> {
         })
     }
 
-    /// Verifies a batch that rests in a segment: layout, reserved bytes and both kinds of
-    /// checksums. The reference server stores `offset_delta`s and user headers as it gets them, so
-    /// odd ones are no damage; [`Batch::deltas_are_index`] and [`Batch::user_headers_well_formed`]
-    /// tell.
+    /// Verifies a batch from a segment: layout, reserved bytes and both kinds of checksums. The
+    /// Iggy server does not validate `offset_delta`s or user headers, so irregular ones are
+    /// accepted. [`Batch::deltas_are_index`] and [`Batch::user_headers_well_formed`] report them.
     ///
     /// # Errors
-    /// The first rule that is broken, with its byte counted from the batch's first.
+    /// The first violation, with its byte position in the batch.
     pub fn verify_stored(self) -> Result<Batch<'a>, FormatError> {
         self.verified(Found::default(), |visit, found, sums| {
             visit.frame.check_checksum(visit.at)?;
@@ -93,7 +92,7 @@ impl<'a> UnverifiedBatch<'a> {
     /// but may hold anything.
     ///
     /// # Errors
-    /// The first rule that is broken, with its byte counted from the batch's first.
+    /// The first violation, with its byte position in the batch.
     pub fn verify_layout(self) -> Result<Batch<'a>, FormatError> {
         let mut found = Found::default();
         walk(self.bytes, self.header.message_count, |visit| {
@@ -103,11 +102,11 @@ impl<'a> UnverifiedBatch<'a> {
         Ok(self.batch(found))
     }
 
-    /// [`UnverifiedBatch::verify_stored`] without comparing the frames' checksums: what they state
-    /// is what the producer sent, their bytes may be anything.
+    /// Like [`UnverifiedBatch::verify_stored`], but does not check the frames against their
+    /// checksums, so their contents may be damaged.
     ///
     /// # Errors
-    /// The first rule that is broken, with its byte counted from the batch's first.
+    /// The first violation, with its byte position in the batch.
     pub fn verify_batch_checksum(self) -> Result<Batch<'a>, FormatError> {
         self.verified(Found::default(), |visit, found, sums| {
             found.note(visit);

@@ -5,7 +5,7 @@ use std::iter::FusedIterator;
 use super::unverified::Found;
 use super::{BATCH_HEADER_LEN, BatchHeader, Frame};
 
-/// A batch whose verification [`super::UnverifiedBatch`] did; its frames can be read.
+/// A batch that was verified through [`super::UnverifiedBatch`], and whose frames can be read.
 #[derive(Debug, Clone, Copy)]
 pub struct Batch<'a> {
     header: BatchHeader,
@@ -40,14 +40,14 @@ impl<'a> Batch<'a> {
         self.found.deltas_are_index
     }
 
-    /// Whether every user headers block has the structure that the format requires. Only a
-    /// batch that the reference server stored can say no.
+    /// True if all user headers are well-formed. It can be false only for a batch that an Iggy
+    /// server stored.
     pub fn user_headers_well_formed(&self) -> bool {
         self.found.user_headers_well_formed
     }
 
     /// Offset of the first message: `base_offset` plus the first frame's `offset_delta`, or
-    /// `u64::MAX` where the sum is more than that.
+    /// `u64::MAX` on overflow.
     pub fn first_offset(&self) -> u64 {
         let delta = self.frames().next().map_or(0, |frame| frame.offset_delta());
         self.header.base_offset.saturating_add(u64::from(delta))

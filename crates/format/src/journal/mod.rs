@@ -67,7 +67,7 @@ impl JournalHead {
     /// The newer valid head of two slots, by the rules of [`crate::Manifest::pick`].
     ///
     /// # Errors
-    /// As there.
+    /// The errors of `Manifest::pick`.
     pub fn pick(slot_a: &[u8], slot_b: &[u8]) -> Result<Option<(JournalHead, Slot)>, SlotError> {
         slots::pick(slot_a, slot_b)
     }

@@ -3,12 +3,12 @@
 use crate::layout::{Field, batch_header};
 use crate::{BatchHeader, FormatError, FormatErrorKind};
 
-/// What the place in the log demands of the next batch. The scan carries it on as it goes.
+/// The conditions that the next batch must meet. The scan updates them as it advances.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Expect {
-    /// The partition whose file this is; `None`: whatever the first batch says.
+    /// The partition whose file this is; `None` accepts the first batch's value.
     pub partition_id: Option<u64>,
-    /// `base_offset` of the next batch; `None`: whatever the first batch says.
+    /// `base_offset` of the next batch; `None` accepts the first batch's value.
     pub next_offset: Option<u64>,
     /// `base_timestamp` that the next batch has to be later than, in microseconds.
     pub after_timestamp: Option<u64>,
@@ -17,7 +17,7 @@ pub struct Expect {
     pub time_may_go_back: bool,
 }
 
-/// Oddities of a batch that are no damage.
+/// Irregularities in a batch that do not count as damage.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Findings {
     /// The `offset_delta`s are not 0, 1, 2, ...: stored as the reference server got them.

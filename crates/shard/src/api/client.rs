@@ -18,13 +18,13 @@ use crate::transport::reply::Call;
 use crate::transport::request::{Ask, Reader, Request};
 use crate::transport::router::{ByMailbox, Route, Shards};
 
-/// An append on its way.
+/// The future of an append.
 pub type AppendCall = Call<Appended, AppendError>;
-/// A flush on its way.
+/// The future of a flush.
 pub type FlushCall = Call<(), AppendError>;
-/// A poll on its way.
+/// The future of a poll.
 pub type PollCall = Call<Records, PollError>;
-/// A question for the watermarks on its way.
+/// The future of a request for watermarks.
 pub type WatermarksCall = Call<Watermarks, PollError>;
 
 /// Appends to and polls from the partitions of all shards. Clone + Send + Sync; clones share one

@@ -10,27 +10,27 @@ use corelog_storage::{
 use crate::error::PartitionFailure;
 use crate::placement::PartitionId;
 
-/// Of which partitions figures are asked for.
+/// Selects the partitions whose statistics are requested.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Scope {
-    /// All of them.
+    /// All partitions.
     All,
-    /// Those of a stream.
+    /// The partitions of a stream.
     Stream(u32),
-    /// Those of a topic.
+    /// The partitions of a topic.
     Topic {
-        /// Its stream.
+        /// The stream's id.
         stream: u32,
-        /// Its id in that.
+        /// The topic's id.
         topic: u32,
     },
-    /// This one.
+    /// One partition.
     Partition(PartitionId),
 }
 
 impl Scope {
-    /// True where `id` is meant.
+    /// True if the scope includes `id`.
     pub fn holds(self, id: PartitionId) -> bool {
         match self {
             Scope::All => true,
@@ -53,22 +53,21 @@ pub struct ConsumerLag {
     pub messages: u64,
 }
 
-/// Counters of one shard since it began, and its queues now.
+/// A shard's counters since startup, and the current state of its queues.
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct ShardStats {
-    /// The shard's number.
+    /// The shard's index.
     pub shard: usize,
-    /// What all its partitions have counted since the shard began, those that are closed or deleted
-    /// included: it never goes back.
+    /// The totals of all its partitions, including closed and deleted ones. They never decrease.
     pub counts: Counts,
     /// Partitions that are open, poisoned ones included.
     pub open: usize,
-    /// Partitions that take no appends since a fault.
+    /// Partitions that reject appends after a fault.
     pub poisoned: usize,
     /// Local segments in which damage was found, and neither repaired nor accepted.
     pub damaged_segments: usize,
-    /// Open partitions, by id. None where only totals were asked for.
+    /// Open partitions, sorted by id. Empty if only totals were requested.
     pub partitions: Vec<(PartitionId, PartitionStats)>,
     /// The 1,024 largest consumer lags, in no order. Empty if only totals were requested.
     pub consumers: Vec<ConsumerLag>,
@@ -76,22 +75,22 @@ pub struct ShardStats {
     pub failed: Vec<PartitionFailure>,
     /// Requests served, from the mailbox and from code on the shard.
     pub requests: u64,
-    /// Runs in which the mailbox was drained; `requests / runs` is how well they gather.
+    /// How often the mailbox was drained. `requests / runs` shows how well requests are batched.
     pub runs: u64,
     /// Requests in the mailbox now.
     pub mailbox: usize,
-    /// Appends not answered yet.
+    /// Unacknowledged appends.
     pub appends_in_flight: usize,
     /// Their bytes.
     pub append_bytes_in_flight: usize,
-    /// Polls not answered yet.
+    /// Pending polls.
     pub polls_in_flight: usize,
-    /// Appends and polls that the shard's limits of requests and bytes in flight refused. A full
-    /// mailbox, and a client's own limits, are not in it.
+    /// Appends and polls rejected by the shard's in-flight limits. This excludes rejections by a
+    /// full mailbox or by a client's own limits.
     pub refused: u64,
     /// Requests that found the mailbox full.
     pub mailbox_full: u64,
-    /// Tasks of the shard that run now, without the one that looks at its partitions for this.
+    /// The shard's running tasks, excluding the one that collects these statistics.
     pub tasks: usize,
     /// Bytes of log writes in flight.
     pub write_bytes_in_flight: usize,

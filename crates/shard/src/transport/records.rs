@@ -34,12 +34,11 @@ impl<B: AsRef<[u8]>> Lend<B> for CopyOut {
     }
 }
 
-/// Whole batches in offset order, as a poll found them. Iterating yields their messages.
+/// The result of a poll: whole batches in offset order. Iterating yields their messages.
 ///
-/// The bytes are views of buffers that belong to the shard, pinned and few. Drop the records (and
-/// every slice that was cloned out of them) soon, which sends the buffers home, or detach with
-/// [`Records::to_owned`] to keep them. While they are out the shard can lend less and copies more;
-/// nothing stops.
+/// The bytes reference the shard's buffers, which are released when the records and all slices
+/// cloned from them are dropped. To keep records for long, copy them with [`Records::to_owned`].
+/// Holding them does not block the shard, but at its lease limits later polls have to copy.
 #[must_use = "records hold on to buffers of their shard"]
 pub struct Records {
     slices: Vec<Bytes>,
@@ -73,7 +72,7 @@ impl Records {
         }
     }
 
-    /// True where the poll found nothing; the log may have more later.
+    /// True if the poll found nothing; the log may have more later.
     pub fn is_empty(&self) -> bool {
         self.slices.is_empty()
     }
@@ -88,12 +87,12 @@ impl Records {
         self.messages
     }
 
-    /// Offset of the first message; `None` where there is none.
+    /// The offset of the first message, or `None` if the result is empty.
     pub fn first_offset(&self) -> Option<u64> {
         self.first_offset
     }
 
-    /// Where the next poll continues without a gap.
+    /// The offset at which the next poll should start.
     pub fn next_offset(&self) -> u64 {
         self.next_offset
     }
@@ -116,8 +115,8 @@ impl Records {
         Messages::new(self.slices.clone(), self.first_offset)
     }
 
-    /// The bytes in order, for a vectored send: put together they are batches back to back. A batch
-    /// may straddle slices.
+    /// The bytes, for vectored I/O. Concatenated, they form consecutive batches. A batch may span
+    /// slices.
     pub fn slices(&self) -> &[Bytes] {
         &self.slices
     }
@@ -127,13 +126,13 @@ impl Records {
         self.slices
     }
 
-    /// The batches in order. One that lies in one slice is borrowed; one that straddles slices is
-    /// joined, which copies that batch and no other.
+    /// Iterates over the batches. A batch within one slice is borrowed; one that spans slices is
+    /// copied.
     pub fn batches(&self) -> Batches<'_> {
         Batches { slices: &self.slices, at: 0, position: 0 }
     }
 
-    /// A copy in memory of its own, as one slice: the shard's buffers go home when `self` is
+    /// Copies the records into one owned slice. The shard's buffers are released when `self` is
     /// dropped.
     pub fn to_owned(&self) -> Records {
         let mut all = BytesMut::with_capacity(self.len);
@@ -187,7 +186,7 @@ impl RecordBatch<'_> {
         &self.bytes
     }
 
-    /// True where the batch straddled slices and was copied.
+    /// True if the batch straddled slices and was copied.
     pub fn is_copied(&self) -> bool {
         matches!(self.bytes, Cow::Owned(_))
     }
@@ -219,7 +218,7 @@ impl RecordBatch<'_> {
     }
 }
 
-/// Iterator over the batches of [`Records`]. A header that cannot be read (possible only where
+/// Iterator over the batches of [`Records`]. A header that cannot be read (possible only if
 /// `verify_reads` is off) is an error and the last item; its position counts from the first slice.
 #[derive(Debug, Clone)]
 pub struct Batches<'a> {

@@ -233,11 +233,10 @@ impl<V, E: From<Unavailable>> Drop for Reply<V, E> {
     }
 }
 
-/// A request that is on its way, or was refused at the call: its answer, for any runtime to await
-/// or for a thread to [wait](Call::wait) for.
+/// The future of a request: `.await` it on any runtime, or block with [`wait`](Call::wait).
 ///
-/// The request took its place in the order when the call was made, not when this is first polled.
-/// Dropping it gives up the answer and nothing else: a dropped append may still be stored.
+/// The request was queued, or rejected, when the call was made, not when this is first polled.
+/// Dropping it discards the result but does not cancel the request: an append may still be stored.
 #[must_use = "the request is already queued; await this or call `wait` for its result"]
 pub struct Call<V, E> {
     state: Stage<V, E>,
@@ -255,8 +254,8 @@ impl<V, E> Call<V, E> {
         Call { state: Stage::Refused(error) }
     }
 
-    /// The reason where the call itself was refused: nothing is on its way, and awaiting this
-    /// answers the same at once.
+    /// Returns the error if the request was rejected without being queued. Awaiting the call then
+    /// returns the same error immediately.
     pub fn refusal(&self) -> Option<&E> {
         match &self.state {
             Stage::Refused(error) => Some(error),
@@ -266,8 +265,11 @@ impl<V, E> Call<V, E> {
 }
 
 impl<V, E: From<Unavailable>> Call<V, E> {
-    /// Waits for the answer on this thread. For threads that may block; on a shard's own thread
-    /// the answer is `OnShard` at once, and the request goes its way unobserved.
+    /// Blocks until the request completes.
+    ///
+    /// # Errors
+    /// The errors of the request, or `OnShard` if called on a shard's thread. `OnShard` does not
+    /// cancel the request.
     pub fn wait(self) -> Result<V, E> {
         if self.refusal().is_none() && ShardThread::is_current() {
             return Err(Unavailable::OnShard.into());

@@ -5,34 +5,34 @@ use std::sync::Arc;
 
 use corelog_io::IoError;
 
-/// A consumer's offset was not stored, or cannot be told.
+/// Why a consumer offset could not be stored, deleted or read.
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum OffsetError {
-    /// There is no message with this offset that polls could have served. Nothing was changed.
+    /// The offset is above the last visible message. Nothing was changed.
     OutOfRange {
-        /// What was to be stored.
+        /// The rejected offset.
         offset: u64,
-        /// The offset of the last message; `None` where there never was one.
+        /// The offset of the last message, or `None` if there never was one.
         last: Option<u64>,
     },
-    /// This consumer has stored nothing.
+    /// The consumer has no stored offset.
     NothingStored,
     /// The consumer group was deleted. Nothing was changed.
     GroupIsGone {
         /// Its id.
         id: u32,
     },
-    /// As many consumers have stored an offset as may. Nothing was changed.
+    /// The partition has the maximum number of stored offsets. Nothing was changed.
     TooMany {
-        /// `SharedLimits::consumers`.
+        /// The maximum.
         max: usize,
     },
     /// The stored offsets could not be read when the partition was opened. They are left as they
     /// are; nothing is stored over them. They are read again each second, unless a newer release
     /// wrote them.
     Unreadable(Arc<IoError>),
-    /// The offset is in force, but it could not be made durable. It is tried again.
+    /// The offset is in effect but could not be made durable. The engine retries.
     Io(IoError),
     /// The partition is closed.
     Closed,

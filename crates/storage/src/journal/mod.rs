@@ -98,7 +98,7 @@ pub enum JournalNotice<'a> {
     Resumed,
 }
 
-/// A journal's fill now, and its counts since it was created.
+/// A journal's current usage, and its counters since it was created.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct JournalStats {
@@ -116,7 +116,7 @@ pub struct JournalStats {
     pub backlog_partitions: usize,
     /// Age of the oldest of them, in microseconds.
     pub drain_lag_us: u64,
-    /// Partitions that wait for room.
+    /// Partitions that wait for journal space.
     pub waiting_partitions: usize,
     /// Partitions whose batches from an earlier run are not yet in their segments.
     pub replays: usize,
@@ -130,7 +130,7 @@ pub struct JournalStats {
     pub syncs: u64,
     /// Drains that released batches.
     pub drains: u64,
-    /// Times a partition had to wait for room.
+    /// Times a partition had to wait for journal space.
     pub waits: u64,
     /// Writes and syncs that failed.
     pub faults: u64,

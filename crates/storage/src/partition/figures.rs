@@ -5,18 +5,18 @@ use corelog_io::Platform;
 use super::Partition;
 use crate::batch::Answer;
 
-/// What a log holds now. What retention, a trim or a purge has dropped does not count any more.
+/// The current size of a log, excluding data deleted by retention, trimming or a purge.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Figures {
     /// Segments, the active one included.
     pub segments: usize,
-    /// Bytes of their batches, appended ones included that are not written.
+    /// The bytes of their batches, including those not yet written.
     pub bytes: u64,
     /// Messages that polls can see.
     pub messages: u64,
-    /// Offset of the last of the messages that polls can see, or could before they were dropped;
-    /// `None` where there never was one.
+    /// The offset of the last visible message, even if it was since deleted, or `None` if there
+    /// never was one.
     pub last_offset: Option<u64>,
 }
 

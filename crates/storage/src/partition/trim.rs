@@ -29,13 +29,13 @@ use crate::error::TrimError;
 use crate::notice::Notice;
 use crate::signal::{Promise, Signal};
 
-/// What a trim has come to.
+/// The result of deleting a log's oldest segments.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Trimmed {
-    /// First retained offset now: `up_to`, or the start of the segment that holds it.
+    /// The new first retained offset.
     pub start: u64,
-    /// Segments that were dropped; 0 where nothing lay wholly below.
+    /// The number of segments that were deleted.
     pub segments: usize,
 }
 

@@ -40,10 +40,10 @@ use crate::resources::BytesOf;
 use plan::{Begin, Source};
 use select::Selection;
 
-/// Where a poll starts. All of it is clipped to what is retained and readable.
+/// The start position of a poll. It is clamped to the retained, readable range.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum From {
-    /// The message with this offset; below the first retained one, that one.
+    /// This offset, or the first retained one if that is higher.
     Offset(u64),
     /// The first batch whose `base_timestamp` is at or after this, microseconds since the epoch.
     Timestamp(u64),
@@ -51,8 +51,7 @@ pub enum From {
     First,
     /// This many messages before the end.
     Last(u32),
-    /// The message behind the one whose offset this consumer has stored; the first retained one
-    /// where it has stored nothing.
+    /// After this consumer's stored offset, or the first retained message if there is none.
     Next(ConsumerKey),
 }
 
@@ -66,19 +65,19 @@ impl From {
     }
 }
 
-/// What one poll asks for.
+/// The parameters of a poll.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PollQuery {
     /// Where to start.
     pub from: From,
-    /// Most messages to serve; 0 serves none.
+    /// The maximum number of messages; 0 returns none.
     pub max_messages: u32,
-    /// Most bytes to serve, though at least one batch is served, however long it is.
+    /// The maximum number of bytes. The first batch may exceed it.
     pub max_bytes: usize,
-    /// Stores the offset of the last message that is served for this consumer, unless it has stored
-    /// a higher one. Nobody waits for that: it is durable within a second.
+    /// Stores the offset of the last returned message for this consumer, unless a higher one is
+    /// stored. The offset becomes durable within a second; the poll does not wait for that.
     pub commit: Option<ConsumerKey>,
-    /// How long to wait where nothing is there to be served.
+    /// How long to wait if no messages are available.
     pub max_wait: Duration,
 }
 

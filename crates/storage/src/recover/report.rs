@@ -5,11 +5,11 @@ use std::path::PathBuf;
 
 use corelog_format::FormatError;
 
-/// Damage that was found while opening. It is left in place and named.
+/// Damage found during recovery. It is reported and left in place.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum OpenDamage {
-    /// Bytes that were synced, or that no mark tells from such, are not a batch of this log.
+    /// Bytes that were synced, or may have been, are not a valid batch of this log.
     Corrupt {
         /// First offset of the segment.
         segment: u64,
@@ -18,22 +18,22 @@ pub enum OpenDamage {
         /// What is wrong.
         why: FormatError,
     },
-    /// The device does not give back some bytes of this batch. They are never cut: acknowledged
-    /// batches may stand there, and another opening may be able to read them.
+    /// The device failed to read part of a batch. It is never truncated, because it may have been
+    /// acknowledged and a later recovery may be able to read it.
     Unreadable {
         /// First offset of the segment.
         segment: u64,
         /// First byte of the batch in its file.
         position: u64,
     },
-    /// A segment that the mark or a neighbour speaks of is not there.
+    /// A segment implied by the durable mark or by an adjacent segment is missing.
     MissingSegment {
         /// The first offset that has no segment.
         offset: u64,
     },
     /// Neither slot of the manifest can be used, or a tiered partition has none; the log was read without its mark.
     Manifest,
-    /// What consumers have stored cannot be read: neither slot is sound. They begin again.
+    /// Both copies of the stored consumer offsets are damaged. Consumers restart from the beginning.
     ConsumerOffsets,
     /// Batches that were only in the journal are damaged or missing. Their offsets are not reused.
     JournaledBatches {
@@ -52,20 +52,20 @@ pub enum OpenDamage {
     Directory,
 }
 
-/// What opening found and did.
+/// The result of opening and recovering a partition.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct OpenReport {
-    /// Name of the row that applied, of the table in `docs/durability.md`, section "After a crash".
+    /// The recovery case: a row name from the table "After a crash" in `docs/durability.md`.
     pub row: &'static str,
-    /// The row's reason, in a sentence.
+    /// A one-sentence explanation of that case.
     pub why: &'static str,
-    /// Nothing was there: the partition was created.
+    /// The partition had no files and was created.
     pub created: bool,
-    /// A log without a manifest was taken over (the reference server's files).
+    /// A log without a manifest, such as an Iggy server's, was adopted.
     pub adopted: bool,
-    /// What had to be done could not be, for want of space perhaps. Nothing was cut, everything that verifies is
-    /// served, appends are refused: free space and reopen.
+    /// Recovery could not finish, for example for lack of space. Nothing was truncated and all
+    /// valid batches are served, but appends fail. Fix the cause and reopen the partition.
     pub read_only: bool,
     /// The batches above the durable mark, or those of the journal, are served but could not be made
     /// durable.
@@ -78,9 +78,9 @@ pub struct OpenReport {
     pub replayed_batches: u64,
     /// Bytes above the durable mark that were written again, since a sync may have failed on them.
     pub rewritten_bytes: u64,
-    /// Bytes of an interrupted write that were cut off.
+    /// Bytes of an interrupted write that were truncated.
     pub cut_bytes: u64,
-    /// Copies of what was cut or moved away although it held whole batches.
+    /// Copies of truncated or removed data that contained whole batches.
     pub quarantined: Vec<PathBuf>,
     /// The copy of a truncated tail that no crash explains. It may have held acknowledged batches. Without
     /// one, the copy of damaged batches that were restored from the journal.
@@ -92,9 +92,9 @@ pub struct OpenReport {
     /// Files of trimmed segments that could not be removed. They are not served; the next opening
     /// tries again.
     pub left: Vec<PathBuf>,
-    /// Names in the directory that are none of ours.
+    /// Unrecognised entries in the directory.
     pub ignored: Vec<OsString>,
-    /// Blank files that do not continue the log: made ahead of need, and removed now.
+    /// The number of unused preallocated files that were removed.
     pub blank_removed: u64,
     /// Ids of the consumer groups that have a stored offset.
     pub stored_groups: Vec<u32>,

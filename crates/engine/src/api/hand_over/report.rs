@@ -10,7 +10,7 @@ use corelog_storage::TierError;
 use crate::api::error::CloseError;
 use crate::lifecycle::error::OpenError;
 
-/// How far a hand-over has come.
+/// The progress of a hand-over.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct HandOverProgress {

@@ -30,7 +30,7 @@ const RETRY_MAX: Duration = Duration::from_secs(10);
 /// The operator's marker that a copied or moved directory replaces its original.
 const CONFIRM: &str = "tier-confirm";
 
-/// An engine's standing with its bucket.
+/// An engine's tiering status: whether it owns its bucket, and whether the bucket is up to date.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct TierStatus {

@@ -52,7 +52,7 @@ impl Tier {
     }
 
     /// The sealed bytes that each partition keeps on disk. Older segments are evicted once they are
-    /// published, whoever has not read them. Default 1 GiB.
+    /// published, even if consumers have not read them. Default 1 GiB.
     pub fn local_bytes(mut self, bytes: u64) -> Self {
         self.config.local_bytes = bytes;
         self

@@ -11,9 +11,8 @@ use crate::runtime::choice::Runtime;
 /// Locked memory that glommio asks for before it starts, whatever it then uses.
 const MEMLOCK_MIN: u64 = 512 * 1024;
 
-/// The operations of io_uring without which the engine does not open on its default runtime, by number
-/// and the kernel's name: those that glommio 0.9 refuses to start without (it would exit the process
-/// over them).
+/// The io_uring operations that the default runtime requires, by opcode and kernel name. Opening
+/// fails if one is missing, because glommio 0.9 would exit the process.
 pub const URING_OPERATIONS: [(u8, &str); 23] = [
     (opcode::Nop::CODE, "NOP"),
     (opcode::Readv::CODE, "READV"),
@@ -58,12 +57,12 @@ const WAY_OUT: &str = "or run without io_uring: `Runtime::best_available()` sele
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum UringError {
-    /// The kernel refused a ring.
+    /// The kernel refused to create a ring.
     #[error("io_uring cannot be used ({source}): {}; {WAY_OUT}", remedy(.source, .facts))]
     Refused {
-        /// Its answer.
+        /// The operating system's error.
         source: io::Error,
-        /// What the system says about io_uring, at the time of the refusal.
+        /// The relevant system settings at the time.
         facts: Facts,
     },
     /// The kernel lacks what the chosen runtime needs.
@@ -74,7 +73,7 @@ pub enum UringError {
     Missing {
         /// The runtime.
         runtime: Runtime,
-        /// Names of io_uring operations and abilities.
+        /// The missing io_uring operations and features.
         operations: Vec<&'static str>,
     },
     /// RLIMIT_MEMLOCK is too low.
@@ -105,11 +104,12 @@ impl UringError {
     }
 }
 
-/// What decides whether io_uring is allowed.
+/// The system settings that restrict io_uring.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Facts {
-    /// `kernel.io_uring_disabled`: 0 allowed, 1 for a group only, 2 for nobody. None: no such knob.
+    /// `kernel.io_uring_disabled`: 0 allowed, 1 for a group only, 2 for nobody. `None` if the
+    /// kernel has no such setting.
     pub disabled: Option<u8>,
     /// RLIMIT_MEMLOCK in bytes, None for no limit.
     pub memlock: Option<u64>,

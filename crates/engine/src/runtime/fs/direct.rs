@@ -14,11 +14,11 @@ use crate::data_dir::is_full;
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum DirectIo {
-    /// Refuse to open: the numbers and the memory limits of this engine assume O_DIRECT.
+    /// Fail to open. The engine's performance figures and memory limits assume O_DIRECT.
     #[default]
     Required,
-    /// Go on through the page cache. Everything keeps its meaning (a durable append still is), but
-    /// memory use and speed are the kernel's; statistics say that it is so.
+    /// Fall back to the page cache, and report that in the statistics. Durability guarantees are
+    /// unchanged, but memory use and speed depend on the kernel.
     Preferred,
 }
 
@@ -35,7 +35,7 @@ pub(in crate::runtime) struct Probed {
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum DirectIoError {
-    /// The file system refuses O_DIRECT, and [`DirectIo::Required`] was asked for.
+    /// The file system refuses O_DIRECT, and [`DirectIo::Required`] is set.
     #[error(
         "the file system of {dir} ({file_system}) rejects O_DIRECT on {step} ({source}): move \
          the data directory to one that supports it (ext4, xfs, btrfs), or choose \
@@ -44,21 +44,22 @@ pub enum DirectIoError {
     Refused {
         /// The data directory.
         dir: PathBuf,
-        /// Its file system, by name where the name is known.
+        /// Its file system, by name if known.
         file_system: String,
         /// The step that was refused: "open", "write" or "read".
         step: &'static str,
-        /// The kernel's answer.
+        /// The operating system's error.
         source: io::Error,
     },
-    /// The probe failed for a reason of its own: no such directory, read-only, full, broken.
+    /// The probe failed for another reason, such as a missing directory or a read-only, full or
+    /// failing disk.
     #[error("cannot {step} a probe file in {dir}: {source}")]
     Failed {
         /// The data directory.
         dir: PathBuf,
         /// The step that failed.
         step: &'static str,
-        /// The kernel's answer.
+        /// The operating system's error.
         source: io::Error,
     },
 }

@@ -86,21 +86,21 @@ pub(crate) struct MemoryLimits {
     pub(crate) lease_bytes: usize,
 }
 
-/// What a shard's buffers are used for.
+/// A shard's buffer usage.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct MemoryUse {
-    /// Bytes of buffers with data on its way to the disk or kept for readers.
+    /// Bytes of write buffers, including those cached for readers.
     pub write_bytes: usize,
-    /// Bytes that they may be.
+    /// The limit on `write_bytes`.
     pub write_bytes_max: usize,
-    /// Bytes of buffers that reads fill or have filled.
+    /// Bytes of read buffers.
     pub read_bytes: usize,
-    /// Bytes that they may be.
+    /// The limit on `read_bytes`.
     pub read_bytes_max: usize,
     /// Reads that had to wait for a buffer.
     pub read_waits: u64,
-    /// Views that left the shard and did not come back yet.
+    /// Buffer slices that polled records still hold.
     pub leases: usize,
     /// Bytes of the buffers that they pin.
     pub lease_bytes: usize,

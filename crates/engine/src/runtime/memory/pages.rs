@@ -2,14 +2,14 @@
 
 use std::fs;
 
-/// On what pages a shard's buffer pool lies.
+/// The type of memory pages that back a shard's buffer pool.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum PoolPages {
     /// Huge pages from the start: those of the ring runtime, or given by the host's allocator (such as
     /// [`crate::machine::HugePageAlloc`]) or its system-wide setting.
     Huge,
-    /// Huge pages, collapsed by us.
+    /// Huge pages, into which the engine collapsed the pool after allocating it.
     Collapsed,
     /// Small pages, and why.
     Small(SmallBecause),
@@ -19,7 +19,7 @@ pub enum PoolPages {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum SmallBecause {
-    /// The options say so.
+    /// Huge pages are disabled in the engine's options.
     NotWanted,
     /// The pool is smaller than a huge page or two.
     PoolSize,
