@@ -33,8 +33,8 @@ macro_rules! is {
 
 impl Error {
     /// True if the same call is safe to repeat and may succeed later. The cause is overload, another
-    /// operation in progress, a lack of space or descriptors, or a failed read. It may last, so back off
-    /// and limit the attempts.
+    /// operation in progress, a lack of space or descriptors, or a failed read or object store request.
+    /// It may last, so back off and limit the attempts.
     ///
     /// False if the caller has to act first: correct the request, or reopen the partition or the engine.
     /// It is always false if [`Error::may_be_stored`] is true.
@@ -48,7 +48,8 @@ impl Error {
     /// it twice, unless it uses [`Client::append_if`](crate::Client::append_if).
     ///
     /// False if the failed call has certainly stored no batch. That says nothing about earlier calls, such
-    /// as the appends before a failed flush.
+    /// as the appends before a failed flush. It errs towards true: for every `Closed` and `OnShard` of an
+    /// append, and for an unfinished task on a shard.
     pub fn may_be_stored(&self) -> bool {
         use storage::AppendError::Poisoned;
         is!(
@@ -56,6 +57,7 @@ impl Error {
             AppendError::Closed | AppendError::PartitionFailed(_) | AppendError::OnShard,
             AppendError::Storage(Poisoned(_)),
             Poisoned(_),
+            error::RunError::Closed | error::RunError::Panicked,
         )
     }
 }
@@ -68,6 +70,7 @@ fn is_transient(cause: &(dyn StdError + 'static)) -> bool {
         ChangeError::Busy | ChangeError::BackupRunning | ChangeError::Outdated,
         ChangeError::Catalog(error::CatalogError::Io(_) | error::CatalogError::Store(_)),
         error::AcceptError::Uncertain { .. },
+        error::AcceptError::Partition(error::ControlError::InUse(_)),
         error::BackupError::Running,
         error::ControlError::InUse(_),
         error::HandOverError::Stalled { .. },

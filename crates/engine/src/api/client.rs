@@ -96,8 +96,10 @@ impl Client {
     /// same batch at the same position after any error or crash. `Conflict` with an `end` at or after
     /// the batch's end then means that an earlier attempt is stored. It is reported only when the log
     /// has reached `ack`, so it is as good as an acknowledgement. A lower `end` means that earlier
-    /// batches are missing: repeat from there. Recovery from disk damage can skip offsets, so check
-    /// [`Engine::opened`](crate::Engine::opened) first.
+    /// batches are missing: repeat from there. Save progress only after `Ack::Durable`.
+    ///
+    /// Crashes and power loss keep this true, but lost data does not: recovery from disk damage can skip
+    /// offsets, and a restore can issue them again. After either, read the log to find the position.
     ///
     /// # Errors
     /// `Conflict` with the actual end, `Replaced` if the topic was purged or recreated, and the errors

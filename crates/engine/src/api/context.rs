@@ -74,7 +74,8 @@ impl ShardContext {
     /// If that leaves nothing to return, the poll fails, and
     /// [`PollError::batch_too_long`](crate::error::PollError::batch_too_long) gives the length.
     /// Reserve the memory, and poll again with a higher limit. The search for a timestamp still reads
-    /// the batches that it passes, one at a time.
+    /// the batches that it passes, one at a time, and batches from a bucket or a repair source are measured
+    /// after they are fetched.
     #[must_use]
     pub fn with_batch_limit(&self, bytes: usize) -> ShardContext {
         ShardContext::new(self.inner.with_batch_limit(bytes), self.guests.clone())

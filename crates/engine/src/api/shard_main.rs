@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use corelog_io::store::ObjectStore;
 use corelog_io::{Platform, Spawn};
-use corelog_shard::{Seat, Shard, ShardThread};
+use corelog_shard::{Scheduler, Seat, Shard, ShardThread};
 use corelog_storage::{CoordinatorSlot, Ownership, TierConfig};
 
 use crate::api::context::{Lender, ShardContext};
@@ -61,7 +61,8 @@ async fn live(
     let anticipates = platform.anticipates;
     let shard = Shard::observed(seat, platform, lender, limits.shared(), watcher);
     if anticipates {
-        shard.poll_before_sleeping(ticks, std::thread::yield_now);
+        let (yield_cpu, cpu) = (std::thread::yield_now, rustix::thread::sched_getcpu);
+        shard.poll_before_sleeping(Scheduler { ticks, yield_cpu, cpu });
     }
     shard.use_coordinator(role.coordinator);
     if role.is_replica {

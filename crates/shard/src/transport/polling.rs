@@ -5,7 +5,7 @@
 //! lost more: on a slow device, between rare requests, or on a CPU that another thread wants.
 
 use std::cell::Cell;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 
 use crate::timing::Ticks;
@@ -25,6 +25,8 @@ const CREDIT_MAX_NS: i64 = 10_000_000;
 /// How long a thread does not poll after its credit is used up. This doubles with every failed trial.
 const PAUSE_MIN_NS: u64 = 8_000_000;
 const PAUSE_MAX_NS: u64 = 2_000_000_000;
+/// A pause is at least this many times as long as the overdraft.
+const PAUSE_PER_DEBT: u64 = 100;
 
 thread_local! {
     static ACCOUNT: Cell<Account> = const { Cell::new(Account::NEW) };
@@ -43,9 +45,13 @@ impl Account {
 
     fn after(self, gain_ns: i64, now_ns: u64) -> Account {
         match self.credit_ns.saturating_add(gain_ns) {
-            ..=0 => Account {
+            debt_ns @ ..=0 => Account {
                 credit_ns: TRIAL_NS,
-                paused_until_ns: now_ns + self.next_pause_ns,
+                paused_until_ns: now_ns
+                    + debt_ns
+                        .unsigned_abs()
+                        .saturating_mul(PAUSE_PER_DEBT)
+                        .clamp(self.next_pause_ns, PAUSE_MAX_NS),
                 next_pause_ns: (2 * self.next_pause_ns).min(PAUSE_MAX_NS),
             },
             CREDIT_MAX_NS.. => Account { credit_ns: CREDIT_MAX_NS, ..Account::NEW },
@@ -54,45 +60,71 @@ impl Account {
     }
 }
 
-/// Shared by one shard and its callers.
+/// The calls to the operating system that polling needs. Each applies to the calling thread.
+#[derive(Debug, Clone, Copy)]
+pub struct Scheduler {
+    /// The clock.
+    pub ticks: Ticks,
+    /// Offers the CPU to other threads.
+    pub yield_cpu: fn(),
+    /// The number of the current CPU.
+    pub cpu: fn() -> usize,
+}
+
+const NO_CPU: usize = usize::MAX;
+
+/// Shared by one shard and its callers. On the same CPU neither polls: it would only delay the other.
 #[repr(align(128))]
 pub(crate) struct Polling {
-    ticks: Ticks,
-    yield_cpu: fn(),
-    /// A thread has blocked on the shard since it last polled in vain.
-    has_caller: AtomicBool,
+    scheduler: Scheduler,
+    shard_cpu: AtomicUsize,
+    /// [`NO_CPU`] unless a thread has blocked on the shard since that last polled in vain.
+    caller_cpu: AtomicUsize,
 }
 
 impl Polling {
-    pub(crate) fn new(ticks: Ticks, yield_cpu: fn()) -> Polling {
-        Polling { ticks, yield_cpu, has_caller: AtomicBool::new(false) }
+    pub(crate) fn new(scheduler: Scheduler) -> Polling {
+        Polling { scheduler, shard_cpu: (scheduler.cpu)().into(), caller_cpu: NO_CPU.into() }
     }
 
     /// On a caller's thread: returns when `is_answered`, or when it is better to sleep.
     pub(crate) fn await_response(&self, is_answered: impl Fn() -> bool) {
-        if !self.has_caller.load(Relaxed) {
-            self.has_caller.store(true, Relaxed);
-        }
-        if let Some(mut wait) = self.begin(RESPONSE_NS) {
+        if self.note_cpu(&self.caller_cpu) != self.shard_cpu.load(Relaxed)
+            && let Some(mut wait) = self.begin(RESPONSE_NS)
+        {
             while wait.step(&is_answered).is_none() {}
         }
     }
 
+    /// On the shard: true if a thread on another CPU has recently blocked on it.
+    pub(crate) fn has_remote_caller(&self) -> bool {
+        let caller = self.caller_cpu.load(Relaxed);
+        caller != NO_CPU && caller != self.note_cpu(&self.shard_cpu)
+    }
+
     /// On the shard: a wait for the next request or, if it `is_serving` one, for the end of that.
     pub(crate) fn on_shard(&self, is_serving: bool) -> Option<Wait<'_>> {
-        let limit = if is_serving { RESPONSE_NS } else { REQUEST_NS };
-        if self.has_caller.load(Relaxed) { self.begin(limit) } else { None }
+        self.begin(if is_serving { RESPONSE_NS } else { REQUEST_NS })
     }
 
     /// The shard has polled in vain.
     pub(crate) fn forget_caller(&self) {
-        self.has_caller.store(false, Relaxed);
+        self.caller_cpu.store(NO_CPU, Relaxed);
+    }
+
+    /// Writes only a change, so that both threads keep the cache line.
+    fn note_cpu(&self, noted: &AtomicUsize) -> usize {
+        let cpu = (self.scheduler.cpu)();
+        if noted.load(Relaxed) != cpu {
+            noted.store(cpu, Relaxed);
+        }
+        cpu
     }
 
     fn begin(&self, limit_ns: u64) -> Option<Wait<'_>> {
-        let now_ns = (self.ticks)();
+        let now_ns = (self.scheduler.ticks)();
         (now_ns >= ACCOUNT.get().paused_until_ns).then_some(Wait {
-            polling: self,
+            scheduler: &self.scheduler,
             limit_ns,
             began_ns: now_ns,
             checked_ns: now_ns,
@@ -102,7 +134,7 @@ impl Polling {
 
 /// One period of polling.
 pub(crate) struct Wait<'a> {
-    polling: &'a Polling,
+    scheduler: &'a Scheduler,
     limit_ns: u64,
     began_ns: u64,
     checked_ns: u64,
@@ -113,7 +145,7 @@ impl Wait<'_> {
     pub(crate) fn step(&mut self, is_done: impl Fn() -> bool) -> Option<bool> {
         let mut yield_ns = None;
         loop {
-            let now_ns = (self.polling.ticks)();
+            let now_ns = (self.scheduler.ticks)();
             let pause_ns = now_ns.saturating_sub(std::mem::replace(&mut self.checked_ns, now_ns));
             let gain_ns = if pause_ns > PREEMPTED_NS {
                 -(pause_ns as i64)
@@ -126,7 +158,7 @@ impl Wait<'_> {
                 std::hint::spin_loop();
                 continue;
             } else {
-                (self.polling.yield_cpu)();
+                (self.scheduler.yield_cpu)();
                 return None;
             };
             ACCOUNT.set(ACCOUNT.get().after(gain_ns, now_ns));
@@ -140,6 +172,7 @@ mod tests {
     use super::*;
 
     thread_local! {
+        static CPU: Cell<usize> = const { Cell::new(0) };
         static NOW_NS: Cell<u64> = const { Cell::new(0) };
     }
 
@@ -147,9 +180,15 @@ mod tests {
         NOW_NS.replace(NOW_NS.get() + ns)
     }
 
+    fn with_shard_on_cpu_0(yield_cpu: fn()) -> Polling {
+        CPU.set(0);
+        Polling::new(Scheduler { ticks: || pass(1_000), yield_cpu, cpu: || CPU.get() })
+    }
+
     /// How many of 10,000 calls, one per millisecond, poll for a response that takes `response_ns`.
     fn polled_calls(response_ns: u64, yield_cpu: fn()) -> usize {
-        let polling = Polling::new(|| pass(1_000), yield_cpu);
+        let polling = with_shard_on_cpu_0(yield_cpu);
+        CPU.set(1);
         let polls = |_: &u32| {
             let began_ns = pass(1_000_000) + 1_000_000;
             polling.await_response(|| pass(0) >= began_ns + response_ns);
@@ -167,12 +206,16 @@ mod tests {
     }
 
     #[test]
-    fn a_shard_polls_only_for_a_caller_that_blocks() {
-        let polling = Polling::new(|| pass(1_000), || {});
-        assert!(polling.on_shard(false).is_none());
-        polling.await_response(|| true);
-        assert!(polling.on_shard(false).is_some());
+    fn polling_needs_a_blocked_caller_on_another_cpu() {
+        let polling = with_shard_on_cpu_0(|| {});
+        for cpu in [0, 1] {
+            CPU.set(cpu);
+            let before_ns = pass(0);
+            polling.await_response(|| true);
+            CPU.set(0);
+            assert_eq!([pass(0) > before_ns, polling.has_remote_caller()], [cpu == 1; 2]);
+        }
         polling.forget_caller();
-        assert!(polling.on_shard(true).is_none());
+        assert!(!polling.has_remote_caller());
     }
 }

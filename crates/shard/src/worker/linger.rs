@@ -4,16 +4,14 @@ use std::sync::Arc;
 
 use corelog_io::{Platform, Spawn};
 
-use crate::timing::Ticks;
-use crate::transport::polling::Polling;
+use crate::transport::polling::{Polling, Scheduler};
 use crate::transport::records::Lend;
 use crate::worker::shard::{BytesOf, Shard, State};
 
 impl<P: Platform, L: Lend<BytesOf<P>>> Shard<P, L> {
-    /// Lets this shard and a thread that blocks on it poll briefly before they sleep. `yield_cpu` offers
-    /// the calling thread's CPU to other threads.
-    pub fn poll_before_sleeping(&self, ticks: Ticks, yield_cpu: fn()) {
-        let (handle, polling) = (&self.state.seat.handle, Arc::new(Polling::new(ticks, yield_cpu)));
+    /// Lets this shard and a thread that blocks on it poll briefly before they sleep.
+    pub fn poll_before_sleeping(&self, scheduler: Scheduler) {
+        let (handle, polling) = (&self.state.seat.handle, Arc::new(Polling::new(scheduler)));
         for cell in [
             &handle.appends.polling,
             &handle.flushes.polling,
@@ -34,7 +32,7 @@ impl<P: Platform, L> State<P, L> {
             || !self.seat.inbox.is_empty() || !handle.home.is_empty() || self.is_ending();
         let awaited =
             || handle.appends.budget().in_flight().0 + handle.flushes.budget().in_flight().0;
-        while !has_work() {
+        while polling.has_remote_caller() && !has_work() {
             let awaited_before = awaited();
             if awaited_before > 1 {
                 return;
