@@ -64,7 +64,10 @@ fn configure_and_run(unknown: &mut Vec<UnknownVariable>) -> ExitCode {
 }
 
 fn told(error: &dyn std::error::Error, code: u8) -> ExitCode {
-    eprintln!("corelog-broker: {}", printable(error));
+    // The engine words this remedy for embedders.
+    let text =
+        error.to_string().replace("choose DirectIo::Preferred", "pass --direct-io preferred");
+    eprintln!("corelog-broker: {}", printable(&text));
     ExitCode::from(code)
 }
 

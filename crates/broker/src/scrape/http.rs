@@ -16,8 +16,8 @@ use std::time::{Duration, Instant};
 use corelog::Client;
 use corelog::stats::{EngineStats, OpenProgress};
 
-use super::broker;
 use super::recorder::Published;
+use super::{broker, options};
 use crate::shared::Shared;
 use crate::sync::lock;
 
@@ -204,6 +204,12 @@ fn left(end: Instant) -> io::Result<Duration> {
 
 impl Inner {
     fn respond(&self, path: &str) -> Response {
+        if let Some(scope) = path.strip_prefix("/options/") {
+            return match options::describe(scope) {
+                Some(json) => (OK, "application/json", json),
+                None => (BAD_REQUEST, TEXT, "the scope must be topic, stream or user\n".to_owned()),
+            };
+        }
         match (path, self.started.get()) {
             ("/health", None) => (OK, TEXT, "starting\n".to_owned()),
             ("/metrics" | "/serving" | "/ready" | "/leader", None) => {
@@ -231,7 +237,7 @@ impl Inner {
                 Err(why) => (UNAVAILABLE, TEXT, format!("{why}\n{}", broker.role())),
             },
             _ => {
-                let hint = "try /metrics, /health, /serving, /ready or /leader\n";
+                let hint = "try /metrics, /health, /serving, /ready, /leader or /options/topic\n";
                 ("404 Not Found", TEXT, hint.to_owned())
             }
         }

@@ -7,13 +7,15 @@
 //! | `cluster` | those of a node of a cluster |
 //! | `recorder` | the engine's metrics |
 //! | `text`, `histogram` | rendering |
-//! | `http` | serves `/metrics`, `/health`, `/serving`, `/ready` and `/leader` |
+//! | `options` | the option catalog as JSON |
+//! | `http` | serves the metrics, the probes and the options |
 
 mod broker;
 mod cluster;
 mod counters;
 mod histogram;
 mod http;
+mod options;
 mod recorder;
 mod text;
 

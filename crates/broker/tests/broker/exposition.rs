@@ -209,3 +209,19 @@ fn nothing_but_two_paths_is_there() {
     assert_eq!(get(address, "/health"), (503, "stopping\n".to_owned()));
     assert_eq!(sum(&parsed(&get(address, "/metrics").1), "corelog_broker_stopping", &[]), 1.0);
 }
+
+#[test]
+fn the_option_catalog_is_served_as_json() {
+    let broker = with_metrics();
+    let options = |scope| get(broker.broker().metrics().unwrap(), &format!("/options/{scope}"));
+    let rows: Vec<serde_json::Value> = serde_json::from_str(&options("topic").1).unwrap();
+    let row = |key| rows.iter().find(|row| row["key"] == key).unwrap();
+    assert_eq!(row("segment_size")["default_value"].to_string(), "[0,0,0,64,0,0,0,0]");
+    assert_eq!(
+        ["segment_size", "enforce_fsync", "durability"].map(|key| &row(key)["kind"]),
+        ["uint64", "bool", "string"]
+    );
+    assert!(rows.iter().all(|row| row["description"].is_string()));
+    assert_eq!(["stream", "user"].map(options), [(); 2].map(|()| (200, "[]".to_owned())));
+    assert_eq!(["group", "", "topic/x"].map(|scope| options(scope).0), [400; 3]);
+}

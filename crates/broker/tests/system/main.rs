@@ -5,6 +5,7 @@ mod backup;
 #[path = "../broker/client.rs"]
 mod client;
 mod connections;
+mod direct_io;
 mod full_disk;
 mod full_leader;
 #[path = "../broker/messages.rs"]

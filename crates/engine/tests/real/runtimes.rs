@@ -52,7 +52,7 @@ fn only_the_automatic_choice_falls_back_where_io_uring_is_denied() {
         corelog_testkit::without_io_uring(errno, || {
             for runtime in Runtime::ALL {
                 let error = builder(&dir, 1).runtime(runtime).open().map(drop).unwrap_err();
-                assert!(error.to_string().contains("Runtime::best_available()"), "{error}");
+                assert!(error.to_string().contains("select the epoll runtime"), "{error}");
             }
             let engine = builder(&dir, 1).runtime(Runtime::best_available()).open().unwrap();
             assert_eq!(engine.opened().runtime, Runtime::Epoll);

@@ -50,8 +50,7 @@ const OF_RING: [(u8, &str); 7] = [
     (opcode::AsyncCancel::CODE, "ASYNC_CANCEL"),
 ];
 
-const WAY_OUT: &str = "or run without io_uring: `Runtime::best_available()` selects \
-                       `Runtime::Epoll` (--runtime epoll) where it is denied or missing";
+const WAY_OUT: &str = "or select the epoll runtime (--runtime epoll), which needs no io_uring";
 
 /// io_uring cannot be used here, and why.
 #[derive(Debug, thiserror::Error)]

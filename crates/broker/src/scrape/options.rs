@@ -1,0 +1,29 @@
+//! `GET /options/SCOPE`: the rows that DESCRIBE_OPTIONS gives an unrecognised client, as JSON.
+
+use corelog::streams::{OptionDescription, OptionKeys, OptionScope};
+use serde_json::{Value, json};
+
+/// An encoded value begins with its kind and its length.
+const VALUE_AT: usize = 5;
+
+/// `None` for an unknown scope.
+pub(super) fn describe(scope: &str) -> Option<String> {
+    let scope = match scope {
+        "topic" => OptionScope::Topic,
+        "stream" => OptionScope::Stream,
+        "user" => OptionScope::User,
+        _ => return None,
+    };
+    Some(OptionKeys::Both.describe(scope).iter().map(row).collect::<Value>().to_string())
+}
+
+fn row(option: &OptionDescription) -> Value {
+    let mut encoded = Vec::new();
+    option.default.encode(&mut encoded).expect("a default is a valid value");
+    json!({
+        "key": option.key,
+        "kind": option.kind.name(),
+        "default_value": encoded[VALUE_AT..],
+        "description": option.description,
+    })
+}
