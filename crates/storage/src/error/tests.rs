@@ -34,6 +34,8 @@ fn append_errors() -> Vec<(AppendError, &'static [&'static str])> {
         | AppendError::Poisoned(_)
         | AppendError::Closed
         | AppendError::OffsetsExhausted { .. }
+        | AppendError::Conflict(_)
+        | AppendError::Replaced
         | AppendError::NotStamped
         | AppendError::WrongPartition { .. }
         | AppendError::WrongOffset { .. }
@@ -47,6 +49,8 @@ fn append_errors() -> Vec<(AppendError, &'static [&'static str])> {
         (AppendError::Poisoned(fault()), FAULT),
         (AppendError::Closed, NOWHERE),
         (AppendError::OffsetsExhausted { next_offset: u64::MAX }, &["from 18446744073709551615"]),
+        (AppendError::Conflict(7), &["offset 7"]),
+        (AppendError::Replaced, &["purged"]),
         (AppendError::NotStamped, &["append_stamped"]),
         (AppendError::WrongPartition { expected: 1, found: 2 }, &["partition 2, not 1"]),
         (AppendError::WrongOffset { expected: 1, found: 2 }, &["offset 2", "ends at 1"]),
@@ -60,6 +64,7 @@ fn poll_errors() -> Vec<(PollError, &'static [&'static str])> {
         | PollError::Unreadable { .. }
         | PollError::Io(_)
         | PollError::Offsets(_)
+        | PollError::BatchTooLong(_)
         | PollError::Fetching
         | PollError::Closed => {}
     };
@@ -78,6 +83,7 @@ fn poll_errors() -> Vec<(PollError, &'static [&'static str])> {
     vec![
         (corrupt(Some(77)), place),
         (corrupt(None), place),
+        (PollError::BatchTooLong(9), &["9 bytes"]),
         (unreadable(Some(77)), &[PATH, "byte 8192", "byte 4711", "offset 77"]),
         (unreadable(None), &[PATH, "byte 8192", "byte 4711", "nothing"]),
         (PollError::Io(io_error()), IO),
