@@ -1,12 +1,12 @@
 //! Ctrl-C as a flag: phases look at it between operations, and files are removed on the way out.
 
-use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
+use std::{fs, io};
 
-use signal_hook::consts::{SIGINT, SIGTERM};
+use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::flag;
 
 /// A stop that takes longer is explained.
@@ -20,13 +20,17 @@ const STOP_LOOK: Duration = Duration::from_millis(100);
 pub struct Interrupt(Arc<AtomicBool>);
 
 impl Interrupt {
-    /// A flag that SIGINT and SIGTERM raise; a second signal ends the process at once.
+    /// A flag that SIGINT, SIGTERM and SIGHUP raise. Once it is raised, SIGINT and SIGTERM end the
+    /// process at once; SIGHUP does not, because a closing terminal can send it twice.
     pub fn on_signals() -> io::Result<Interrupt> {
         let raised = Arc::new(AtomicBool::new(false));
         for signal in [SIGINT, SIGTERM] {
             // First registered, first run: it looks at the flag before the next line raises it.
             flag::register_conditional_shutdown(signal, 130, Arc::clone(&raised))?;
             flag::register(signal, Arc::clone(&raised))?;
+        }
+        if !ignores_hangup() {
+            flag::register(SIGHUP, Arc::clone(&raised))?;
         }
         Ok(Interrupt(raised))
     }
@@ -66,6 +70,14 @@ impl Interrupt {
     pub fn raise(&self) {
         self.0.store(true, Ordering::Relaxed);
     }
+}
+
+/// Whether SIGHUP is ignored, as under `nohup`.
+fn ignores_hangup() -> bool {
+    let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
+    let mask = mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok());
+    mask.is_some_and(|mask| mask & (1 << (SIGHUP - 1)) != 0)
 }
 
 /// Somebody looks whether a stop takes long.

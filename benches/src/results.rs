@@ -264,6 +264,13 @@ impl Series {
         slot.operations += 1;
     }
 
+    /// Adds empty intervals up to `end`.
+    pub(crate) fn extend_to(&mut self, end: Instant) {
+        let elapsed = end.saturating_duration_since(self.start);
+        let len = elapsed.as_nanos().div_ceil(INTERVAL.as_nanos()) as usize;
+        self.slots.resize(len.max(self.slots.len()), Slot::default());
+    }
+
     /// Adds another thread's, with the same start (asserted).
     pub(crate) fn merge(&mut self, other: &Series) {
         assert_eq!(self.start, other.start, "series of one phase have one start");

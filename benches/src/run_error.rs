@@ -11,6 +11,7 @@ use crate::ceiling::{CeilingError, Step};
 use crate::check::Mismatch;
 use crate::interrupt::Interrupted;
 use crate::place::PlaceError;
+use crate::stats::significant;
 use crate::subject::EngineError;
 
 /// A run that could not be finished.
@@ -19,15 +20,22 @@ pub(crate) enum RunError {
     /// The messages cannot be made into batches.
     #[error("building batches: {0}")]
     Content(BuildError),
+    /// The schedule's interval is longer than the phase.
+    #[error(
+        "at this --rate, appends are {} s apart, which is longer than --duration; raise one of \
+         them, or lower {lower}",
+        significant(*.interval_s)
+    )]
+    RateTooLow { interval_s: f64, lower: &'static str },
     /// The directory.
     #[error("{0}")]
     Place(PlaceError),
     /// The raw ring.
-    #[error("raw I/O baseline: {0}")]
+    #[error("raw I/O baseline: {0}{advice}", advice = advice(.0))]
     Ceiling(CeilingError),
     /// The engine refused or failed.
     // `r#source` keeps the cause out of `Error::source`: the message already includes it.
-    #[error("{doing}: {source}{}", advice(.source.as_ref()))]
+    #[error("{doing}: {}{}", for_users(.source.as_ref()), advice(.source.as_ref()))]
     Engine { doing: String, r#source: EngineError },
     /// The bytes that came back are not the ones that were sent.
     #[error("data mismatch: {0}")]
@@ -56,6 +64,12 @@ impl RunError {
     }
 }
 
+/// An engine error, with its advice for embedders replaced by this program's flag.
+pub(crate) fn for_users(error: &dyn Error) -> String {
+    let for_embedders = ", or choose DirectIo::Preferred to use the page cache";
+    error.to_string().replace(for_embedders, " with --dir")
+}
+
 /// What to do about a limit of this process, which the engine may meet at any file.
 fn advice(error: &(dyn Error + 'static)) -> &'static str {
     let mut cause = Some(error);
@@ -66,7 +80,7 @@ fn advice(error: &(dyn Error + 'static)) -> &'static str {
     }
     match errno.map(Errno::from_raw_os_error) {
         Some(Errno::MFILE) => "; raise the open file limit (`ulimit -n`) or lower --partitions",
-        Some(Errno::NOSPC) => "; free some disk space, lower --total or use another --dir",
+        Some(Errno::NOSPC) => "; free some disk space, make the run smaller or use another --dir",
         _ => "",
     }
 }
@@ -114,9 +128,21 @@ mod tests {
     }
 
     #[test]
+    fn a_refusal_of_direct_io_names_a_flag() {
+        let refused = corelog::error::DirectIoError::Refused {
+            dir: "/x".into(),
+            file_system: "ramfs".into(),
+            step: "open",
+            source: Errno::INVAL.into(),
+        };
+        let error = RunError::opening(Path::new("/x"), refused.into()).to_string();
+        assert!(error.ends_with("with --dir") && !error.contains("::"), "{error}");
+    }
+
+    #[test]
     fn limits_that_the_engine_met_come_with_what_to_do() {
         for (errno, words) in
-            [(Errno::MFILE, "`ulimit -n`"), (Errno::NOSPC, "lower --total"), (Errno::IO, "")]
+            [(Errno::MFILE, "`ulimit -n`"), (Errno::NOSPC, "another --dir"), (Errno::IO, "")]
         {
             let source: EngineError = io::Error::from(errno).into();
             let error = RunError::Engine { doing: "appending".to_owned(), source }.to_string();

@@ -19,11 +19,11 @@ pub(crate) struct CompareArgs {
     #[arg(value_name = "B")]
     pub(crate) b: Files,
 
-    /// Exit with status 1 if EXPR holds, such as `append.mb_per_s<-5%` or `durable.p99>10%`;
-    /// repeatable
+    /// Exit with status 1 if EXPR holds: a change such as `append.mb_per_s<-5%`, or an absolute
+    /// limit such as `value:append.mb_per_s<1000`; repeatable
     ///
-    /// A percentage is relative to A; a plain number is in the metric's unit. Changes within the
-    /// noise are ignored.
+    /// A change is in percent of A (`durable.p99>10%`) or in the metric's unit (`durable.p99>+50`),
+    /// and is ignored if it is within the noise. `value:` tests B alone, regardless of noise.
     #[arg(long, value_name = "EXPR")]
     pub(crate) fail_if: Vec<Gate>,
 

@@ -5,6 +5,7 @@ mod block;
 mod ceiling;
 mod compare;
 mod crash;
+mod fio;
 mod journal;
 mod log;
 mod output;
@@ -68,7 +69,7 @@ pub(crate) enum Command {
     /// Check that this machine and a directory are suitable, and suggest fixes
     ///
     /// Exit status: 0 suitable (possibly with warnings), 1 the engine cannot run here, 2 usage or
-    /// I/O error.
+    /// I/O error, 130 interrupted.
     Doctor(DoctorArgs),
     /// Render a JSON result as an HTML report
     Report(ReportArgs),

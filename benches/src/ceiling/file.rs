@@ -4,7 +4,8 @@ use std::fs::{self, File};
 use std::io;
 use std::path::Path;
 
-use rustix::fs::{FallocateFlags, Mode, OFlags, fallocate, open};
+use rustix::fs::{FallocateFlags, Mode, OFlags, fallocate, ftruncate, open};
+use rustix::io::Errno;
 
 use super::{CeilingError, Step};
 
@@ -20,9 +21,12 @@ pub(super) fn create(path: &Path, bytes: u64) -> Result<File, CeilingError> {
     Ok(file)
 }
 
-/// Allocates the first `bytes` bytes.
+/// Allocates the first `bytes` bytes. Without `fallocate`, only sets the length.
 pub(super) fn allocate(file: &File, path: &Path, bytes: u64) -> Result<(), CeilingError> {
     fallocate(file, FallocateFlags::empty(), 0, bytes)
+        .or_else(
+            |error| if error == Errno::OPNOTSUPP { ftruncate(file, bytes) } else { Err(error) },
+        )
         .map_err(|error| CeilingError::new(Step::Allocate, path, error.into()))
 }
 

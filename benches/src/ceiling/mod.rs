@@ -228,6 +228,12 @@ pub struct CeilingError {
 }
 
 impl CeilingError {
+    /// Whether the cause is a file system without O_DIRECT.
+    pub(crate) fn rejects_direct_io(&self) -> bool {
+        self.step == Step::OpenDirect
+            && matches!(self.source.raw_os_error(), Some(libc::EINVAL | libc::EOPNOTSUPP))
+    }
+
     fn new(step: Step, path: &Path, source: io::Error) -> CeilingError {
         CeilingError { step, path: path.to_owned(), source }
     }
@@ -238,6 +244,7 @@ impl fmt::Display for CeilingError {
         let CeilingError { step, path, source } = self;
         let path = path.display();
         match step {
+            Step::OpenDirect if !self.rejects_direct_io() => write!(f, "opening {path}: {source}"),
             Step::OpenDirect => write!(
                 f,
                 "opening {path} with O_DIRECT: {source}; choose a directory on a file system that \

@@ -8,7 +8,6 @@ use std::process::ExitCode;
 use std::thread;
 use std::time::SystemTime;
 
-use clap::Parser;
 use corelog::Limits;
 use corelog::machine::{Resources, Runtime, raise_soft_limits};
 
@@ -17,7 +16,7 @@ use crate::args::{
     Block, CeilingArgs, Cli, Command, CrashArgs, OutputArgs, PlaceArgs, RunArgs, VerifyArgs,
 };
 use crate::ceiling::{Ceiling, CeilingError, Step, sweep};
-use crate::cli::outputs::{Outputs, print};
+use crate::cli::outputs::{Outputs, notify, print};
 use crate::crash;
 use crate::interrupt::{Interrupt, Slow};
 use crate::live::Live;
@@ -36,15 +35,15 @@ use crate::subject::engine::Corelog;
 const EXIT_DIFFERENT: u8 = 1;
 /// Wrong usage, or I/O that failed.
 const EXIT_FAILED: u8 = 2;
-/// Stopped by SIGINT or SIGTERM, as shells say it.
+/// Stopped by SIGINT, SIGTERM or SIGHUP.
 const EXIT_STOPPED: u8 = 130;
 
 /// Where there is nothing to report.
-const NOTHING: &str = "corelog-bench: interrupted before anything was measured";
+const NOTHING: &str = "interrupted before anything was measured";
 
 /// Runs what the command line asks for.
 pub fn main() -> ExitCode {
-    let done = match Cli::parse().command {
+    let done = match Cli::parse_with_hints().command {
         Command::Run(args) => match args.preset {
             Preset::Sweep => run_series(&args, html::sweep::page),
             Preset::Scale => run_series(&args, html::scale::page),
@@ -65,7 +64,7 @@ pub fn main() -> ExitCode {
     match done {
         Ok(code) => code,
         Err(error) => {
-            eprintln!("corelog-bench: {error}");
+            notify(&error);
             ExitCode::from(exit_code(error.as_ref()))
         }
     }
@@ -91,12 +90,9 @@ fn run_engine(args: &RunArgs) -> Result<ExitCode, Box<dyn Error>> {
     account::arm();
     // Longer than the place, whose files go at its end.
     let _slow = when_slow(&interrupt);
+    let quiet = args.place.quiet || outputs.json_to_stdout();
     let mut place = take_place(&args.place)?;
     let machine = Machine { load: Load::sample(), ..Machine::look(place.path()) };
-    let quiet = args.place.quiet || outputs.json_to_stdout();
-    if !quiet {
-        warn(&args.place, machine.load.and_then(Load::warning).as_deref());
-    }
     let fitted = run::fit_to_disk(&mut settings, &place, &interrupt)?;
     let progress = Progress::new("round", settings.rounds, quiet);
     let live = Live::default();
@@ -111,7 +107,7 @@ fn run_engine(args: &RunArgs) -> Result<ExitCode, Box<dyn Error>> {
     let report =
         Report { settings: &settings, machine: &machine, outcome: &outcome, started, percentiles };
     match outcome.is_empty() {
-        true => eprintln!("{NOTHING}"),
+        true => notify(NOTHING),
         false if quiet => {}
         false => print(|out| report.print(out))?,
     }
@@ -177,14 +173,14 @@ fn warn_of_blocks<'a>(args: &PlaceArgs, blocks: impl IntoIterator<Item = &'a Blo
 
 fn warn(args: &PlaceArgs, warning: Option<&str>) {
     if let Some(warning) = warning.filter(|_| !args.quiet) {
-        eprintln!("corelog-bench: warning: {warning}");
+        notify(format_args!("warning: {warning}"));
     }
 }
 
 /// Raises the soft limits, and reports that, a fallback runtime and defaults that are scaled down.
 fn fit_machine(runtime: Runtime, shards: u16, quiet: bool) {
     if let Some(notice) = runtime.fallback_notice().filter(|_| !quiet) {
-        eprintln!("corelog-bench: {notice}");
+        notify(notice);
     }
     let mut notes = raise_soft_limits();
     let limits = Resources::detect().fit(Limits::default(), shards.into());
@@ -193,7 +189,7 @@ fn fit_machine(runtime: Runtime, shards: u16, quiet: bool) {
         notes.push(format!("scaled to the machine: {files} open files and {mib} MiB per shard"));
     }
     if !quiet && !notes.is_empty() {
-        eprintln!("corelog-bench: {}", notes.join("; "));
+        notify(notes.join("; "));
     }
 }
 
@@ -265,7 +261,7 @@ fn measure_ceiling(args: &CeilingArgs) -> Result<ExitCode, Box<dyn Error>> {
     drop(progress);
     let sweep = measured?;
     match sweep.is_empty() {
-        true => eprintln!("{NOTHING}"),
+        true => notify(NOTHING),
         false if quiet => {}
         false => print(|out| sweep.print(&machine, out))?,
     }
@@ -284,9 +280,9 @@ fn after(ended: Ended) -> ExitCode {
 /// Says what can be done where a stop takes long.
 fn when_slow(interrupt: &Interrupt) -> Slow {
     interrupt.when_slow(|| {
-        eprintln!(
-            "corelog-bench: stopping after in-flight operations and cleanup; a second signal \
-             exits immediately and leaves the files"
+        notify(
+            "stopping after in-flight operations and cleanup; a second signal \
+             exits immediately and leaves the files",
         );
     })
 }
@@ -295,13 +291,13 @@ fn when_slow(interrupt: &Interrupt) -> Slow {
 fn with_evidence<T>(ran: Result<T, RunError>, place: &mut Place) -> Result<T, RunError> {
     if let Err(RunError::Mismatch(_)) = ran {
         place.keep_evidence();
-        eprintln!("corelog-bench: files kept in {}", place.path().display());
+        tell_kept(place);
     }
     ran
 }
 
 fn tell_kept(place: &Place) {
     if place.keeps() {
-        eprintln!("corelog-bench: files kept in {}", place.path().display());
+        notify(format_args!("files kept in {}", place.path().display()));
     }
 }

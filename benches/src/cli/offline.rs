@@ -8,11 +8,12 @@ use std::process::ExitCode;
 use serde_json::Value;
 
 use crate::args::{CompareArgs, DoctorArgs, Files, MovedArgs, ReportArgs, SchemaArgs};
-use crate::cli::outputs::{print, read_json, write};
+use crate::cli::outputs::{notify, print, read_json, write};
 use crate::compare::{self, Side};
 use crate::doctor;
 use crate::interrupt::Interrupt;
 use crate::report::html;
+use crate::run_error::RunError;
 
 /// A condition holds, or the machine is not fit.
 const EXIT_HOLDS: u8 = 1;
@@ -20,13 +21,17 @@ const EXIT_HOLDS: u8 = 1;
 /// `compare`.
 pub(crate) fn compare(args: &CompareArgs) -> Result<ExitCode, Box<dyn Error>> {
     let (a, b) = (side(&args.a)?, side(&args.b)?);
-    let comparison = compare::compare(&a, &b, args.confidence);
+    let mut comparison = compare::compare(&a, &b, args.confidence);
     if comparison.rows.is_empty() {
         return Err("neither side contains `run` metrics".into());
     }
     let mut held = Vec::new();
     for gate in &args.fail_if {
         held.extend(gate.judge(&comparison)?);
+        if let Some(warning) = gate.warning() {
+            notify(format_args!("warning: {warning}"));
+            comparison.warnings.extend(args.json.then_some(warning));
+        }
     }
     print(|out| match args.json {
         true => writeln!(out, "{:#}", comparison.to_json(&held)),
@@ -98,6 +103,7 @@ pub(crate) fn doctor(args: &DoctorArgs) -> Result<ExitCode, Box<dyn Error>> {
     }
     let interrupt = Interrupt::on_signals()?;
     let diagnosis = doctor::examine(&args.dir, &interrupt)?;
+    interrupt.check().map_err(RunError::from)?;
     print(|out| match args.json {
         true => writeln!(out, "{:#}", diagnosis.to_json()),
         false => diagnosis.print(out),

@@ -1,10 +1,12 @@
 //! Where results go: text or JSON on stdout, and files, which are checked before a run and written
 //! after it.
 
+use std::fmt::Display;
 use std::fs::{self, File};
 use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};
 
+use rustix::fs::{FileType, fstat};
 use serde_json::Value;
 
 use crate::args::OutputArgs;
@@ -95,8 +97,19 @@ impl Outputs {
 pub(crate) fn print(tell: impl FnOnce(&mut dyn Write) -> io::Result<()>) -> io::Result<()> {
     match tell(&mut io::stdout().lock()) {
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
+        Err(error) if error.raw_os_error() == Some(libc::EIO) && stdout_is_device() => Ok(()),
         told => told,
     }
+}
+
+/// Unlike `isatty`, this also recognises a terminal that has hung up.
+fn stdout_is_device() -> bool {
+    fstat(io::stdout()).is_ok_and(|stat| FileType::from_raw_mode(stat.st_mode).is_char_device())
+}
+
+/// Writes a line to standard error. Unlike `eprintln!`, it does not panic after a hangup.
+pub(crate) fn notify(message: impl Display) {
+    let _ = writeln!(io::stderr(), "corelog-bench: {message}");
 }
 
 /// Writes a whole file.

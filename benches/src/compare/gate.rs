@@ -3,16 +3,30 @@
 use std::str::FromStr;
 
 use super::{Comparison, Row};
+use crate::stats::significant;
 
-/// A condition on the change of a figure, such as `append.mb_per_s<-5%`.
+/// The prefix of a condition on the second result's value.
+const VALUE: &str = "value:";
+
+/// A condition on the change of a figure, such as `append.mb_per_s<-5%`, or on its value.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Gate {
     text: String,
     key: String,
     operator: Operator,
     limit: f64,
-    /// The limit is in percent of the first side, else in the figure's own unit.
-    is_percent: bool,
+    quantity: Quantity,
+}
+
+/// What the limit applies to.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Quantity {
+    /// The change in percent of the first result.
+    Percent,
+    /// The change in the metric's unit.
+    Difference { has_sign: bool },
+    /// The value in the second result.
+    Value,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -34,7 +48,8 @@ impl Operator {
     }
 }
 
-const EXAMPLE: &str = "use the form `append.mb_per_s<-5%` or `durable.latency_us.p99>10%`";
+const EXAMPLE: &str =
+    "use the form `append.mb_per_s<-5%`, `durable.p99>10%` or `value:append.mb_per_s<1000`";
 
 impl FromStr for Gate {
     type Err = String;
@@ -49,6 +64,8 @@ impl FromStr for Gate {
             _ => (Operator::Greater, &rest[1..]),
         };
         let (key, limit) = (key.trim(), limit.trim());
+        let of_value = key.strip_prefix(VALUE).map(str::trim_start);
+        let key = of_value.unwrap_or(key);
         if key.is_empty() {
             return Err(format!("missing metric before the operator; {EXAMPLE}"));
         }
@@ -56,12 +73,20 @@ impl FromStr for Gate {
         let parsed = number.unwrap_or(limit).parse::<f64>().ok().filter(|limit| limit.is_finite());
         let limit_value =
             parsed.ok_or_else(|| format!("`{limit}` is not a number or percentage; {EXAMPLE}"))?;
+        let quantity = match (of_value, number) {
+            (Some(_), Some(_)) => {
+                return Err(format!("a `{VALUE}` limit is in the metric's unit; {EXAMPLE}"));
+            }
+            (Some(_), None) => Quantity::Value,
+            (None, Some(_)) => Quantity::Percent,
+            (None, None) => Quantity::Difference { has_sign: limit.starts_with(['+', '-']) },
+        };
         Ok(Gate {
             text: text.to_owned(),
             key: key.to_owned(),
             operator,
             limit: limit_value,
-            is_percent: number.is_some(),
+            quantity,
         })
     }
 }
@@ -82,6 +107,17 @@ pub(crate) struct Held {
 pub(crate) struct Undecided(String);
 
 impl Gate {
+    /// A warning if a limit on the change looks like an absolute limit.
+    pub(crate) fn warning(&self) -> Option<String> {
+        let Gate { text, limit, .. } = self;
+        (self.quantity == Quantity::Difference { has_sign: false }).then(|| {
+            format!(
+                "--fail-if '{text}' tests the change from A to B; write '{VALUE}{text}' for an \
+                 absolute limit on B, or +{limit} if you mean the change"
+            )
+        })
+    }
+
     /// Decides the condition for each figure that it names: one by its whole key, or all whose key
     /// ends with it (`p99` means every phase's).
     pub(crate) fn judge(&self, comparison: &Comparison) -> Result<Vec<Held>, Undecided> {
@@ -107,33 +143,41 @@ impl Gate {
 
     fn judge_row(&self, row: &Row) -> Result<Held, Undecided> {
         let missing = || {
-            let side = if row.a.is_none() { "first" } else { "second" };
+            let side = if row.b.is_none() { "second" } else { "first" };
             let key = &row.key;
             Undecided(format!("--fail-if {}: the {side} result has no {key}", self.text))
         };
+        let held =
+            |holds, why| Held { expression: self.text.clone(), key: row.key.clone(), holds, why };
+        if self.quantity == Quantity::Value {
+            let b = row.b.ok_or_else(missing)?;
+            return Ok(held(
+                self.operator.holds(b, self.limit),
+                format!("B is {}", significant(b)),
+            ));
+        }
+        let is_percent = self.quantity == Quantity::Percent;
         let (Some(a), Some(b)) = (row.a, row.b) else { return Err(missing()) };
-        let change = if self.is_percent { row.change_percent() } else { Some(b - a) };
+        let change = if is_percent { row.change_percent() } else { Some(b - a) };
         let change = change.ok_or_else(|| {
             Undecided(format!(
-                "--fail-if {}: {} was 0, so a percentage change is undefined; use an absolute \
-                 limit",
+                "--fail-if {}: {} was 0, so a percentage change is undefined; use a limit \
+                 without %",
                 self.text, row.key
             ))
         })?;
         let is_beyond = self.operator.holds(change, self.limit);
         // Where there is an interval, a change that may be none is not one.
         let is_noise = row.interval.is_some_and(|(low, high)| low <= 1.0 && 1.0 <= high);
-        let unit = if self.is_percent { " %" } else { "" };
-        let why = match (is_beyond, is_noise, row.interval) {
-            (true, true, _) => format!("{change:+.1}{unit}, which is within the noise"),
-            (_, _, None) => format!("{change:+.1}{unit}, without an interval"),
-            _ => format!("{change:+.1}{unit}"),
+        let change = match is_percent {
+            true => format!("{change:+.1} %"),
+            false => format!("{}{}", if change < 0.0 { "" } else { "+" }, significant(change)),
         };
-        Ok(Held {
-            expression: self.text.clone(),
-            key: row.key.clone(),
-            holds: is_beyond && !is_noise,
-            why,
-        })
+        let why = match (is_beyond, is_noise, row.interval) {
+            (true, true, _) => format!("{change}, which is within the noise"),
+            (_, _, None) => format!("{change}, without an interval"),
+            _ => change,
+        };
+        Ok(held(is_beyond && !is_noise, why))
     }
 }

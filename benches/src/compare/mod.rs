@@ -14,6 +14,7 @@ use serde_json::{Value, json};
 
 use crate::account::STEADY_LAPS;
 use crate::report::SCHEMA;
+use crate::stats::including;
 use crate::stats::shift::shift;
 
 pub(crate) use environment::Difference;
@@ -104,6 +105,8 @@ pub(crate) fn compare(a: &Side, b: &Side, confidence: f64) -> Comparison {
         edited.extend((of_a.is_contradicted || of_b.is_contradicted).then(|| figure.key.clone()));
         let found = shift(&of_a.repeats, &of_b.repeats, confidence);
         let interval = found.and_then(|found| found.interval);
+        let ratio = of_a.value.zip(of_b.value).map(|(a, b)| b / a);
+        let interval = interval.zip(ratio).map(|(interval, ratio)| including(interval, ratio));
         let verdict = verdict(interval, figure.lower_is_better);
         rows.push(Row { key: figure.key, a: of_a.value, b: of_b.value, interval, verdict });
     }
@@ -114,7 +117,10 @@ pub(crate) fn compare(a: &Side, b: &Side, confidence: f64) -> Comparison {
     warnings.extend(disk_changed(&rows));
     for side in [a, b] {
         if side.runs.iter().any(|run| run["program"]["optimised"] == json!(false)) {
-            warnings.push(format!("{} comes from an unoptimised build", side.name));
+            warnings.push(format!(
+                "{} comes from an unoptimised build: use a release build",
+                side.name
+            ));
         }
         if side.runs.iter().any(|run| run["ended"] == json!("interrupted")) {
             warnings.push(format!("{} comes from an interrupted run", side.name));
@@ -123,7 +129,8 @@ pub(crate) fn compare(a: &Side, b: &Side, confidence: f64) -> Comparison {
     }
     let repeats = if are_runs { "runs" } else { "rounds" };
     if rows.iter().all(|row| row.interval.is_none()) {
-        warnings.push(format!("too few {repeats} for intervals: raise --rounds"));
+        let more = if are_runs { "pass more results" } else { "measure with more --rounds" };
+        warnings.push(format!("too few {repeats} for intervals: {more}, or lower --confidence"));
     }
     Comparison {
         a: a.name.clone(),

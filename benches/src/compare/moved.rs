@@ -13,8 +13,8 @@ use serde_json::{Value, json};
 use super::environment::{self, Difference};
 use super::{Verdict, verdict};
 use crate::report::SCHEMA;
-use crate::stats::median;
 use crate::stats::shift::shift;
+use crate::stats::{including, median};
 
 /// Rows by their name: bench, table, what, allocator, runtime.
 type Rows = BTreeMap<String, Measured>;
@@ -167,8 +167,8 @@ impl Moved {
                 (_, None, _) => writeln!(out, "new     {}", row.name)?,
                 (Verdict::Better | Verdict::Worse, Some(a), Some(b)) => {
                     write!(out, "{:<7} {}: {a:.3} to {b:.3}", row.verdict.word(), row.name)?;
-                    if let (Some(change), Some((low, high))) = (row.change, row.interval) {
-                        let [change, low, high] = [change, low, high].map(percent);
+                    if let Some((low, high)) = row.interval.map(|found| including(found, b / a)) {
+                        let [change, low, high] = [b / a, low, high].map(percent);
                         write!(out, ", {change:+.1} % ({low:+.1} to {high:+.1})")?;
                     }
                     writeln!(out)?;

@@ -85,6 +85,7 @@ fn of_phase(name: &str) -> Vec<Figure> {
         figure(format!("{name}.latency_us.{key}"), true, Repeat::Percentile(key))
     };
     let ratio = if name == "durable" { "durable_p50" } else { name };
+    let is_time = matches!(name, "durable" | "open_clean" | "open_killed");
     vec![
         figure(format!("{name}.mb_per_s"), false, Repeat::Median("mb_per_s")),
         figure(format!("{name}.messages_per_s"), false, Repeat::Median("messages_per_s")),
@@ -94,7 +95,7 @@ fn of_phase(name: &str) -> Vec<Figure> {
         latency("p999"),
         latency("max"),
         figure(format!("{name}.usage.cpu_s_per_gb"), true, Repeat::Total("cpu_s_per_gb")),
-        figure(format!("ratio.{ratio}"), name == "durable", Repeat::Ratio),
+        figure(format!("ratio.{ratio}"), is_time, Repeat::Ratio),
     ]
 }
 

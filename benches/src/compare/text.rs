@@ -5,6 +5,7 @@ use std::io::{self, Write};
 use serde_json::Value;
 
 use super::{Comparison, Held, Row};
+use crate::stats::significant;
 
 /// Differences of the environment that are listed; more are counted.
 const DIFFERENCES_SHOWN: usize = 12;
@@ -43,6 +44,7 @@ impl Comparison {
         for row in &self.rows {
             print_row(out, row, width)?;
         }
+        writeln!(out, "A `ratio` is the median of each round's engine / baseline.")?;
         for held in gates {
             let verb = if held.holds { "FAIL" } else { "pass" };
             writeln!(out, "\n{verb}  {}  ({}: {})", held.expression, held.key, held.why)?;
@@ -52,11 +54,7 @@ impl Comparison {
 }
 
 fn print_row(out: &mut dyn Write, row: &Row, width: usize) -> io::Result<()> {
-    let figure = |value: Option<f64>| match value {
-        None => "not run".to_owned(),
-        Some(value) if value.abs() < 10.0 => format!("{value:.3}"),
-        Some(value) => format!("{value:.0}"),
-    };
+    let figure = |value: Option<f64>| value.map_or("not run".to_owned(), significant);
     let change = row.change_percent().map_or(String::new(), |change| format!("{change:+.1} %"));
     let interval = row.interval.map_or(String::new(), |(low, high)| {
         format!("{:+.1} % to {:+.1} %", (low - 1.0) * 100.0, (high - 1.0) * 100.0)

@@ -30,9 +30,6 @@ pub(crate) use self::appender::{Appender, Killed};
 pub(crate) use self::check::check;
 pub(crate) use self::child::{ChildArgs, append_until_killed};
 
-/// Disk space beyond the data.
-const SPACE_SLACK_BYTES: u64 = 256 << 20;
-
 /// What the killed processes left.
 #[derive(Debug)]
 pub(crate) struct Outcome {
@@ -65,7 +62,7 @@ pub(crate) fn run(
     let content = Content::of(settings.seed, &settings.sizes)?;
     let data = batches.saturating_mul(content.batch_len_mean()).saturating_mul(u64::from(lives));
     let lower = Some("--lives, --batches");
-    place.need_space(data.saturating_add(SPACE_SLACK_BYTES + settings.journal_space()), lower)?;
+    place.need_space(data.saturating_add(settings.fixed_space(1)), lower)?;
     let dir = place.round_dir(0);
     let demand = settings.demand(&content, usize::from(settings.in_flight));
     // Creates the topics; the child finds them.

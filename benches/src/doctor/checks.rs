@@ -11,8 +11,10 @@ const MEMLOCK_MIN: u64 = 512 * 1024;
 const MEMLOCK_GOOD: u64 = 8 << 20;
 /// Open files with which thousands of partitions still work at full speed.
 const FILES_GOOD: u64 = 4096;
-/// What a log of its default settings needs to begin.
-const SPACE_MIN: u64 = 2 << 30;
+/// Free space for the catalog and one partition's largest allocation step.
+const SPACE_MIN: u64 = 64 << 20;
+/// Free space for two segments of the default size, so that retention can delete one.
+const SPACE_GOOD: u64 = 2 << 30;
 /// Above this, SSDs and file systems slow down.
 const USED_PERCENT_GOOD: f64 = 90.0;
 /// Memory below which a default engine is short of buffers.
@@ -25,7 +27,7 @@ const BLOCK_BYTES: u64 = 4096;
 /// All checks, in the order in which they are shown.
 pub(super) fn checks(facts: &Facts) -> Vec<Check> {
     let machine = &facts.machine;
-    vec![
+    let mut checks = vec![
         uring(machine),
         operations(machine),
         task_work(machine),
@@ -34,7 +36,7 @@ pub(super) fn checks(facts: &Facts) -> Vec<Check> {
         file_system(machine),
         engine(facts),
         runtime("runtime ring", facts.trial.on_ring.as_ref(), "it needs Linux 5.13 or newer"),
-        runtime("runtime glommio", facts.trial.on_glommio.as_ref(), "use the ring runtime"),
+        runtime("runtime glommio", facts.trial.on_glommio.as_ref(), "use --runtime ring"),
         write_cache(facts),
         sync_methods(facts),
         scheduler(machine),
@@ -46,7 +48,16 @@ pub(super) fn checks(facts: &Facts) -> Vec<Check> {
         cpu(machine),
         governor(machine),
         load(machine),
-    ]
+    ];
+    if let Ring::Failed(error) = &facts.trial.ring {
+        let failed = check("raw I/O", Standing::Unfit, error);
+        checks.push(failed.advise("fix the cause of this error, or choose another --dir"));
+    }
+    if facts.lacks_fallocate {
+        let found = "not supported: the engine reserves space by writing zeros, which is slower";
+        checks.push(check("fallocate", Standing::Poor, found).advise("use ext4 or XFS"));
+    }
+    checks
 }
 
 fn check(name: &'static str, standing: Standing, found: impl Into<String>) -> Check {
@@ -124,9 +135,7 @@ fn direct_io(facts: &Facts) -> Check {
         Ring::NoDirectIo(error) => {
             check(name, Standing::Unfit, error.clone()).advise("choose a directory on ext4 or XFS")
         }
-        Ring::Failed(error) => check(name, Standing::Unfit, error.clone())
-            .advise("see the other failing lines of this report"),
-        Ring::NotTried => check(name, Standing::Unknown, "not tested"),
+        Ring::Failed(_) | Ring::NotTried => check(name, Standing::Unknown, "not tested"),
     }
 }
 
@@ -270,12 +279,18 @@ fn scheduler(machine: &Machine) -> Check {
 
 fn space(machine: &Machine) -> Check {
     let name = "space";
-    let Some(space) = machine.space else { return unknown(name) };
+    let Some(space) = machine.space.filter(|space| space.total_bytes > 0) else {
+        return unknown(name);
+    };
     let used = space.used_percent();
     let found = format!("{} free of {}", human(space.available_bytes), human(space.total_bytes));
     if space.available_bytes < SPACE_MIN {
         return check(name, Standing::Unfit, found)
             .advise(format!("free at least {}", human(SPACE_MIN)));
+    }
+    if space.available_bytes < SPACE_GOOD {
+        return check(name, Standing::Poor, found)
+            .advise("use a larger volume, or segments smaller than the default of 1 GiB");
     }
     if used > USED_PERCENT_GOOD {
         return check(name, Standing::Poor, format!("{found}, {used:.0} % full"))
@@ -355,7 +370,7 @@ fn memory(machine: &Machine) -> Check {
     };
     if bytes < MEMORY_GOOD {
         return check(name, Standing::Poor, found)
-            .advise("lower the engine's Limits or add memory");
+            .advise("add memory, or run fewer shards (--shards)");
     }
     check(name, Standing::Fit, found)
 }
@@ -377,7 +392,7 @@ fn cpu(machine: &Machine) -> Check {
     }
     if cpus == 1 {
         return check(name, Standing::Poor, "1")
-            .advise("producers and the shard share one CPU, so results include the cost of both");
+            .advise("add a CPU: producers and the shard share one, so results include both");
     }
     check(name, Standing::Fit, cpus.to_string())
 }

@@ -25,6 +25,7 @@ use trial::Trial;
 pub(crate) struct Facts {
     machine: Machine,
     trial: Trial,
+    lacks_fallocate: bool,
 }
 
 /// How a thing stands.
@@ -77,7 +78,7 @@ pub(crate) fn examine(dir: &Path, interrupt: &Interrupt) -> Result<Diagnosis, Pl
     let place = Place::take(Some(&own), false)?;
     let machine = Machine { load: Load::sample(), ..Machine::look(place.path()) };
     let trial = Trial::run(&place, interrupt);
-    let facts = Facts { machine, trial };
+    let facts = Facts { machine, trial, lacks_fallocate: place.lacks_fallocate() };
     let checks = checks(&facts);
     Ok(Diagnosis { dir: dir.display().to_string(), checks, machine: facts.machine })
 }

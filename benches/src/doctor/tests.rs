@@ -47,7 +47,7 @@ fn fit() -> Facts {
             rotational: Some(0),
             ..Device::default()
         }),
-        load: Some(Load { cpu_share: 0.02, average: 0.5, host_cpus: 8 }),
+        load: Some(Load { cpu_share: 0.02, average: 0.5 }),
         ..Machine::default()
     };
     let ring = Ring::Works { synced_p50_us: 40.0, registered_buffers: true };
@@ -59,6 +59,7 @@ fn fit() -> Facts {
         .collect();
     Facts {
         machine,
+        lacks_fallocate: false,
         trial: Trial { ring, engine: works(), on_ring: works(), on_glommio: works(), sync_methods },
     }
 }
@@ -93,7 +94,7 @@ fn a_machine_that_says_nothing_is_unknown_and_not_unfit() {
 fn each_fault_is_named_and_nothing_else() {
     type Break = fn(&mut Facts);
     use Standing::{Poor, Unfit};
-    let cases: [(Break, &str, Standing, &str); 26] = [
+    let cases: [(Break, &str, Standing, &str); 27] = [
         (|f| f.machine.load.as_mut().unwrap().cpu_share = 1.0, "load", Poor, "idle"),
         (|f| refuse(f, Some(2)), "io_uring", Poor, "io_uring_disabled=0"),
         (|f| refuse(f, Some(1)), "io_uring", Poor, "io_uring_group"),
@@ -107,7 +108,7 @@ fn each_fault_is_named_and_nothing_else() {
         ),
         (|f| abilities(f).deferred_taskrun = false, "io_uring completions", Poor, "6.1"),
         (|f| f.trial.ring = Ring::NoDirectIo("no".into()), "O_DIRECT", Unfit, "ext4 or XFS"),
-        (|f| f.trial.ring = Ring::Failed("no".into()), "O_DIRECT", Unfit, "lines"),
+        (|f| f.trial.ring = Ring::Failed("no".into()), "raw I/O", Unfit, "--dir"),
         (|f| align(f).offset = 16_384, "alignment", Unfit, "4 KiB"),
         (|f| mount(f).options.push_str(",nobarrier"), "file system", Unfit, "barriers"),
         (|f| mount(f).options.push_str(",data=journal"), "file system", Poor, "ordered"),
@@ -117,7 +118,8 @@ fn each_fault_is_named_and_nothing_else() {
         (|f| mount(f).kind = "nfs4".into(), "file system", Poor, "this machine"),
         (|f| synced(f, 2.0), "syncs", Poor, "cache=unsafe"),
         (|f| device(f).scheduler = Some("bfq".into()), "I/O scheduler", Poor, "echo none"),
-        (|f| space(f).available_bytes = 1 << 30, "space", Unfit, "free at least"),
+        (|f| space(f).available_bytes = 1 << 20, "space", Unfit, "free at least"),
+        (|f| space(f).available_bytes = 1 << 30, "space", Poor, "larger volume"),
         (|f| space(f).available_bytes = 5 << 30, "space", Poor, "nearly full"),
         (|f| f.machine.memory.memlock_bytes = at(65_536), "locked memory", Poor, "ulimit -l"),
         (|f| f.machine.memory.memlock_bytes = at(1 << 20), "locked memory", Poor, "memlock=-1"),
@@ -177,15 +179,15 @@ fn a_flush_for_each_append_is_mentioned_and_is_no_fault() {
 #[test]
 fn the_screen_and_the_json_say_the_same() {
     let mut facts = fit();
-    space(&mut facts).available_bytes = 1 << 30;
+    space(&mut facts).available_bytes = 1 << 20;
     facts.machine.memory.open_files = at(1024);
     let checks = checks(&facts);
     let diagnosis = Diagnosis { dir: "/data".into(), checks, machine: facts.machine };
     let mut text = Vec::new();
     diagnosis.print(&mut text).unwrap();
     let text = String::from_utf8(text).unwrap();
-    assert!(text.contains("UNFIT    space                1.07 GB free of 107.37 GB\n"), "{text}");
-    assert!(text.contains("                              -> free at least 2.15 GB\n"), "{text}");
+    assert!(text.contains("UNFIT    space                1.05 MB free of 107.37 GB\n"), "{text}");
+    assert!(text.contains("                              -> free at least 67.11 MB\n"), "{text}");
     assert!(text.ends_with("/data is NOT suitable: 1 of 20 checks failed.\n"), "{text}");
     assert!(text.lines().count() <= 24, "more than one screen:\n{text}");
 

@@ -11,6 +11,7 @@ use crate::latency::Latency;
 use crate::micro::{self, OneShard};
 use crate::outstanding::Outstanding;
 use crate::place::Place;
+use crate::run_error::for_users;
 use crate::subject::engine::Corelog;
 use crate::subject::{Ack, Demand, Engine, EngineError, LogOptions, Opener, Topic};
 
@@ -51,20 +52,20 @@ impl Trial {
     pub(super) fn run(place: &Place, interrupt: &Interrupt) -> Trial {
         let ring = match try_ring(place, interrupt) {
             Ok(works) => works,
-            Err(error) if error.step == Step::OpenDirect => Ring::NoDirectIo(error.to_string()),
+            Err(error) if error.rejects_direct_io() => Ring::NoDirectIo(error.to_string()),
             Err(error) => Ring::Failed(error.to_string()),
         };
         let works = matches!(ring, Ring::Works { .. });
         let tried = |number, runtime| {
             let engine = || try_engine(place, number, runtime, interrupt);
-            works.then(|| engine().map_err(|error| error.to_string()))
+            works.then(|| engine().map_err(|error| for_users(&*error)))
         };
         let best = Runtime::best_available();
         let timed = |(method, number): (&SyncMethod, u32)| {
             let builder = corelog::Engine::builder(place.round_dir(number))
                 .runtime(best)
                 .sync_method(*method);
-            (*method, durable_p50_us(builder, interrupt).map_err(|error| error.to_string()))
+            (*method, durable_p50_us(builder, interrupt).map_err(|error| for_users(&*error)))
         };
         let sync_methods = SyncMethod::ALL.iter().filter(|_| works).zip(2..).map(timed).collect();
         if best == Runtime::Epoll {

@@ -9,25 +9,25 @@ use super::text;
 
 const SAMPLE: Duration = Duration::from_millis(200);
 const BUSY_SHARE: f64 = 0.3;
-/// High enough that the load average left by a previous run does not reach it.
-const BUSY_TASKS_PER_CPU: f64 = 2.0;
 
 /// The load while this process is idle.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) struct Load {
     /// The used share of the CPUs that this process may run on, including stolen time.
     pub(crate) cpu_share: f64,
-    /// The one-minute load average, which includes tasks that wait for a disk.
+    /// The one-minute load average, for information only: it covers the past and other CPUs.
     pub(crate) average: f64,
-    /// All CPUs of the host, because the load average covers them even in a container.
-    pub(crate) host_cpus: usize,
 }
 
 impl Load {
     pub(crate) const ADVICE: &str = "stop other programs, or measure when the machine is idle";
 
-    /// Watches the machine for a moment.
+    /// Watches the machine for a moment, and once more if it seems busy, to ignore a short spike.
     pub(crate) fn sample() -> Option<Load> {
+        Load::sample_once().filter(|load| !load.is_busy()).or_else(Load::sample_once)
+    }
+
+    fn sample_once() -> Option<Load> {
         let allowed = sched_getaffinity(None).ok()?;
         let before = text::read("/proc/stat")?;
         thread::sleep(SAMPLE);
@@ -50,12 +50,11 @@ impl Load {
         Some(Load {
             cpu_share: last.0.saturating_sub(first.0) as f64 / all as f64,
             average: average.split_whitespace().next()?.parse().ok()?,
-            host_cpus: after.lines().filter_map(ticks).count(),
         })
     }
 
     pub(crate) fn is_busy(self) -> bool {
-        self.cpu_share >= BUSY_SHARE || self.average > BUSY_TASKS_PER_CPU * self.host_cpus as f64
+        self.cpu_share >= BUSY_SHARE
     }
 
     pub(crate) fn warning(self) -> Option<String> {
@@ -85,15 +84,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn busy_means_our_cpus_are_used_or_the_host_is_overloaded() {
+    fn busy_means_our_cpus_are_used() {
         let before = "cpu 2 2 2 2 2 2 2 2\ncpu0 1 1 1 1 1 1 1 1 0\ncpu1 1 1 1 1 1 1 1 1 0\nctxt 9";
         let after = "cpu 7 2 2 22 12 2 2 7\ncpu0 6 1 1 11 1 1 1 6 5\ncpu1 1 1 1 11 11 1 1 1 0";
         let load = |ours, average| Load::parse(before, after, average, |cpu| cpu == ours);
         let used = load(0, "0.25 9 9 1/9 9").unwrap();
-        assert_eq!(used, Load { cpu_share: 0.5, average: 0.25, host_cpus: 2 });
+        assert_eq!(used, Load { cpu_share: 0.5, average: 0.25 });
         assert!(used.is_busy());
-        assert!(!load(1, "3.0").unwrap().is_busy());
-        assert!(load(1, "15.0").unwrap().is_busy());
+        assert!(!load(1, "15.0").unwrap().is_busy());
         assert_eq!(load(2, "1.0"), None);
     }
 }

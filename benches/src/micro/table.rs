@@ -5,7 +5,7 @@ use std::io::{self, Write};
 use serde_json::{Value, json};
 
 use super::Cpu;
-use crate::stats::{median, median_interval};
+use crate::stats::{including, median, median_interval};
 
 /// What a row's figures count.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -199,7 +199,10 @@ impl Row {
 
     fn told_ratio(&self) -> String {
         let ratios = self.ratios();
-        let Some(middle) = median(&ratios) else { return String::new() };
+        let engine = median(&self.each(|sample| Some(sample.engine)));
+        let beside = median(&self.each(|sample| sample.beside)).filter(|_| !ratios.is_empty());
+        let (Some(engine), Some(beside)) = (engine, beside) else { return String::new() };
+        let middle = engine / beside;
         let told = |ratio: f64| match self.ratio {
             Ratio::Percent => format!("{:.0}", ratio * 100.0),
             _ => format!("{ratio:.2}"),
@@ -208,7 +211,7 @@ impl Row {
             Ratio::Percent => "%",
             _ => "x",
         };
-        match median_interval(&ratios) {
+        match median_interval(&ratios).map(|interval| including(interval, middle)) {
             None => format!("{} {sign}", told(middle)),
             Some((low, high)) => {
                 format!("{} {sign} ({} to {})", told(middle), told(low), told(high))

@@ -31,6 +31,8 @@ pub(crate) struct Moved {
     pub(crate) series: Series,
     /// What users feel, by second: response times where there are any, else service times.
     pub(crate) seconds: Seconds,
+    /// A producer sent all batches of its plan.
+    pub(crate) exhausted_plan: bool,
 }
 
 impl Moved {
@@ -45,6 +47,7 @@ impl Moved {
             response: None,
             series: Series::new(start),
             seconds: Seconds::new(start),
+            exhausted_plan: false,
         }
     }
 
@@ -73,9 +76,16 @@ impl Moved {
         self.record(operation, answered);
     }
 
+    /// Counts the idle time up to `end` as part of the phase.
+    pub(crate) fn extend_to(&mut self, end: Instant) {
+        self.end = self.end.max(end);
+        self.series.extend_to(end);
+    }
+
     /// Adds another thread's of the same phase.
     pub(crate) fn merge(&mut self, other: &Moved) {
         self.end = self.end.max(other.end);
+        self.exhausted_plan |= other.exhausted_plan;
         self.bytes += other.bytes;
         self.messages += other.messages;
         self.service.merge(&other.service);
@@ -86,7 +96,7 @@ impl Moved {
         self.seconds.merge(&other.seconds);
     }
 
-    /// From the start to the last answer, never 0.
+    /// From the start to the last response or the end of the schedule, never 0.
     pub(crate) fn elapsed(&self) -> Duration {
         self.end.duration_since(self.start).max(Duration::from_nanos(1))
     }

@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 use rustix::thread::set_current_timer_slack;
 
 use super::moved::{Moved, Operation};
-use super::schedule::{Schedule, Starts};
+use super::schedule::{Arrivals, Schedule, Starts};
 use super::{LOOK, PATIENCE, Stage};
 use crate::content::{BatchId, Outbox};
 use crate::outstanding::Outstanding;
@@ -139,6 +139,16 @@ pub(crate) fn run<E: Engine>(
         all.merge(&moved);
         sent.join(&before, &its_sent);
     }
+    // An even schedule starts with an append, so n appends span only n - 1 intervals.
+    if let Some(Schedule { per_s, arrivals: Arrivals::Even, .. }) = load.schedule
+        && all.service.count() > 0
+    {
+        let end = all.start() + Duration::from_secs_f64(all.service.count() as f64 / per_s);
+        while Instant::now() < end && !stage.interrupt.is_raised() {
+            thread::sleep(end.saturating_duration_since(Instant::now()).min(LOOK));
+        }
+        all.extend_to(end.min(Instant::now()));
+    }
     Ok(all)
 }
 
@@ -207,16 +217,17 @@ impl<'a, E: Engine> Producer<'a, E> {
         while let Some(batch) = deal.next() {
             let intended = starts.as_mut().map(Starts::next);
             let wanted = intended.unwrap_or_else(Instant::now);
-            if end.is_some_and(|end| wanted >= end || Instant::now() >= end + late) {
-                break;
-            }
-            self.wait_until(wanted, moved)?;
-            if self.stage.interrupt.is_raised() {
-                break;
+            let over = end.filter(|end| wanted >= *end || Instant::now() >= *end + late);
+            let until = over.unwrap_or(wanted);
+            self.wait_until(until, moved)?;
+            if over.is_some() || self.stage.interrupt.is_raised() {
+                moved.extend_to(until.min(Instant::now()));
+                return Ok(());
             }
             self.send(outbox, batch, intended, moved)?;
             self.make_room(moved)?;
         }
+        moved.exhausted_plan = true;
         Ok(())
     }
 

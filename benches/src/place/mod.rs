@@ -11,7 +11,7 @@ use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use rustix::fs::{FlockOperation, flock, fstatvfs};
+use rustix::fs::{FallocateFlags, FlockOperation, fallocate, flock, fstatvfs};
 
 use self::removal::remove_tree;
 
@@ -131,7 +131,8 @@ impl Place {
     /// asks for less, where there is one.
     pub fn need_space(&self, bytes: u64, lower: Option<&'static str>) -> Result<(), PlaceError> {
         let available = self.available()?;
-        if available < bytes {
+        // Some file systems, such as ramfs and many FUSE ones, report no size.
+        if available < bytes && fstatvfs(&self.marker).is_ok_and(|stat| stat.f_blocks > 0) {
             let why = Why::NoSpace { needed: bytes, available, lower };
             return Err(PlaceError::new(&self.path, why));
         }
@@ -143,6 +144,11 @@ impl Place {
         let stat = fstatvfs(&self.marker)
             .map_err(|error| PlaceError::new(&self.path, Why::Look(error.into())))?;
         Ok(stat.f_bavail.saturating_mul(stat.f_frsize))
+    }
+
+    /// Whether the file system cannot preallocate.
+    pub(crate) fn lacks_fallocate(&self) -> bool {
+        fallocate(&self.marker, FallocateFlags::empty(), 0, 1) == Err(rustix::io::Errno::OPNOTSUPP)
     }
 
     fn remove_ours(&self) -> io::Result<()> {
@@ -264,7 +270,7 @@ impl fmt::Display for PlaceError {
             Why::Settle(source) => write!(f, "cannot flush the file system of {path}: {source}"),
             Why::NoSpace { needed, available, lower } => write!(
                 f,
-                "{} needed in {path} but only {} available; {}use another --dir",
+                "at least {} needed in {path} but only {} available; {}use another --dir",
                 crate::size::human(*needed),
                 crate::size::human(*available),
                 lower.map_or(String::new(), |flag| format!("lower {flag} or "))

@@ -6,6 +6,7 @@ use super::Report;
 use crate::account::{STEADY_LAPS, Used};
 use crate::machine::{Load, Mount};
 use crate::results::{Figure, PHASE_MIN, Pacing, Phase, Slot};
+use crate::run::Ended;
 use crate::stats::{mb_per_s, median};
 
 /// How far half of the rounds' ceilings may lie from their median, as a share of it.
@@ -31,13 +32,15 @@ impl Report<'_> {
         doubts.extend(self.machine.load.and_then(Load::warning));
         // Rounds share --total, so more rounds alone are shorter rounds.
         let (length, more_rounds) = match self.settings.duration {
+            Some(duration) if self.ran_out_of_space(duration) => ("the free space", "--rounds"),
             Some(_) => ("--duration", "--rounds"),
+            None if self.phase("append").is_none() => ("--durable-time", "--rounds"),
             None => ("--total", "--rounds together with --total"),
         };
         doubts.extend(self.too_short(length));
         let unsteady = |phase| unsteady_ceiling(phase, more_rounds);
         doubts.extend(self.outcome.phases.iter().filter_map(unsteady));
-        doubts.extend(self.outcome.phases.iter().filter_map(unsteady_phase));
+        doubts.extend(self.outcome.phases.iter().filter_map(|phase| unsteady_phase(phase, length)));
         let burst = f64::from(self.settings.burst);
         let behind = |phase| fallen_behind(phase, burst);
         doubts.extend(self.outcome.phases.iter().filter_map(behind));
@@ -45,6 +48,11 @@ impl Report<'_> {
         doubts.extend(self.outcome.phases.iter().filter_map(|phase| few_laps(phase, length)));
         doubts.extend(self.journal_unused());
         doubts
+    }
+
+    fn ran_out_of_space(&self, duration: Duration) -> bool {
+        let is_short = |phase: &Phase| phase.rounds.iter().any(|round| round.elapsed < duration);
+        self.outcome.ended != Ended::Interrupted && self.phase("append").is_some_and(is_short)
     }
 
     fn journal_unused(&self) -> Option<String> {
@@ -106,7 +114,7 @@ fn few_laps(phase: &Phase, length: &str) -> Option<String> {
 }
 
 /// A figure over all of a phase that changes on its way is that of no time in it.
-fn unsteady_phase(phase: &Phase) -> Option<String> {
+fn unsteady_phase(phase: &Phase, length: &str) -> Option<String> {
     let longest = phase.rounds.iter().max_by_key(|round| round.elapsed)?;
     // In an open loop it is the schedule's throughput; see `fallen_behind`.
     let is_closed = matches!(phase.pacing, Pacing::Closed { .. });
@@ -122,10 +130,14 @@ fn unsteady_phase(phase: &Phase) -> Option<String> {
     let in_first = slots.partition_point(|(begin, ..)| *begin < third);
     let before_last = slots.partition_point(|(begin, ..)| *begin < 2 * third);
     let (first, last) = (rate(&slots[..in_first]), rate(&slots[before_last..]));
+    let warm_up = match phase.name {
+        "poll" | "verify" => "",
+        _ => ", or exclude the start with --warm-up",
+    };
     ((first - last).abs() > STEADY_SPREAD * first.max(last)).then(|| {
         format!(
             "{} was not steady: {first:.0} MB/s in the first third of its longest round, \
-             {last:.0} in the last. Exclude the start with --warm-up, or use a longer --duration.",
+             {last:.0} in the last. Raise {length}{warm_up}.",
             phase.name,
         )
     })

@@ -427,12 +427,26 @@ fn the_limit_is_the_saturated_resource() {
 
 #[test]
 fn a_busy_machine_is_doubted() {
-    let doubts = |average| {
-        let load = Some(crate::machine::Load { cpu_share: 0.0, average, host_cpus: 2 });
+    let doubts = |cpu_share| {
+        let load = Some(crate::machine::Load { cpu_share, average: 15.0 });
         let machine = &Machine { load, ..Machine::default() };
         let percentiles = Percentiles::default();
         report(&outcome(), |report| Report { machine, percentiles, ..*report }.doubts())
     };
-    assert!(doubts(15.0).concat().contains("load average 15.0"));
-    assert!(doubts(0.5).is_empty());
+    assert!(doubts(0.5).concat().contains("CPUs 50 % used"));
+    assert!(doubts(0.0).is_empty());
+}
+
+#[test]
+fn a_printed_share_is_the_quotient_of_the_printed_figures() {
+    let mut outcome = outcome();
+    // The median of the ratios is 50 %.
+    let pairs = [(300.0, 600.0), (713.0, 1470.0), (900.0, 739.0)];
+    for (round, (engine, baseline)) in outcome.phases[0].rounds.iter_mut().zip(pairs) {
+        (round.engine, round.ceiling, round.matched) = (engine, Some(baseline), Some(baseline));
+    }
+    let text = written(&outcome, |report, out| report.print(out));
+    assert!(text.contains("713 MB/s, 96.5 % of raw (sequential write: 739 MB/s)"), "{text}");
+    assert!(text.contains("96.5 % of matched (739 MB/s)"), "{text}");
+    assert_eq!(report(&outcome, |report| report.to_json())["ratio"]["append"], 0.5);
 }

@@ -9,6 +9,7 @@ use crate::latency::Latency;
 use crate::results::{Figure, Phase};
 use crate::run::Ended;
 use crate::size;
+use crate::stats::{including, significant};
 
 impl Report<'_> {
     /// The report for people.
@@ -54,38 +55,32 @@ impl Report<'_> {
         let Some(engine) = phase.engine() else {
             return writeln!(out, "{name:<8} not run");
         };
-        let interval = phase.ratio_interval();
         let unit = phase.figure.unit();
-        let digits = if engine < 10.0 { 2 } else { 0 };
-        match (phase.ceiling_figure(), phase.ratio()) {
-            (Some(ceiling), Some(ratio)) if phase.figure.lower_is_better() => writeln!(
-                out,
-                "{name:<8} {engine:.digits$} {unit}, {ratio:.2} x raw ({}: {ceiling:.0} {unit}){}; \
-                 {:.1} % of raw",
-                self.ceiling_words(phase),
-                interval_words(interval, |value| format!("{value:.2}")),
-                ratio.recip() * 100.0,
-            )?,
-            (Some(ceiling), Some(ratio)) => writeln!(
-                out,
-                "{name:<8} {engine:.digits$} {unit}, {:.1} % of raw ({}: {ceiling:.0} {unit}){}",
-                ratio * 100.0,
-                phase.ceiling,
-                interval_words(interval, |value| format!("{:.1} %", value * 100.0)),
-            )?,
-            _ => {
-                writeln!(out, "{name:<8} {engine:.digits$} {unit}, raw I/O baseline not measured")?
+        write!(out, "{name:<8} {} {unit}, ", significant(engine))?;
+        if let Some(ceiling) = phase.ceiling_figure() {
+            let (ratio, interval) = (engine / ceiling, phase.ratio_interval());
+            let raw =
+                format!("raw ({}: {} {unit})", self.ceiling_words(phase), significant(ceiling));
+            if phase.figure.lower_is_better() {
+                let interval = interval_words(interval, ratio, significant);
+                let (times, share) = (significant(ratio), percent(ratio.recip()));
+                writeln!(out, "{times} x {raw}{interval}; {share} of raw")?;
+            } else {
+                let interval = interval_words(interval, ratio, percent);
+                writeln!(out, "{} of {raw}{interval}", percent(ratio))?;
             }
+        } else {
+            writeln!(out, "raw I/O baseline not measured")?;
         }
         if let Some(matched) = phase.matched() {
-            let percent = |ratio: f64| format!("{:.1} %", ratio * 100.0);
+            let ratio = engine / matched.mb_per_s;
             writeln!(
                 out,
-                "{:<8} {} of matched ({:.0} MB/s){}",
+                "{:<8} {} of matched ({} MB/s){}",
                 "",
-                percent(matched.ratio),
-                matched.mb_per_s,
-                interval_words(matched.ratio_interval_95, percent)
+                percent(ratio),
+                significant(matched.mb_per_s),
+                interval_words(matched.ratio_interval_95, ratio, percent)
             )?;
         }
         self.print_latency(out, phase)?;
@@ -179,8 +174,12 @@ fn print_journal(out: &mut dyn Write, phase: &Phase) -> io::Result<()> {
     }
 }
 
-fn interval_words(interval: Option<(f64, f64)>, one: impl Fn(f64) -> String) -> String {
-    match interval {
+fn percent(ratio: f64) -> String {
+    format!("{:.1} %", ratio * 100.0)
+}
+
+fn interval_words(interval: Option<(f64, f64)>, ratio: f64, one: fn(f64) -> String) -> String {
+    match interval.map(|interval| including(interval, ratio)) {
         Some((low, high)) => format!(", 95 % interval {} to {}", one(low), one(high)),
         None => String::new(),
     }

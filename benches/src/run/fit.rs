@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use super::Settings;
 use super::preset::Step;
-use super::{Settings, slack_bytes};
 use crate::ceiling::{Ceiling, CeilingError, Shape};
 use crate::interrupt::Interrupt;
 use crate::place::Place;
@@ -31,35 +31,38 @@ pub(crate) fn fit_to_disk(
         return Ok(None);
     }
     let kept_rounds = if place.keeps() { u64::from(settings.rounds) } else { 1 };
-    let room = place.available()?.saturating_sub(slack_bytes(settings, kept_rounds));
-    if room == 0 {
+    let free = place.available()?.saturating_sub(settings.fixed_space(kept_rounds));
+    let room = settings.capacity(free);
+    if free < 2 * TRIAL_BYTES[0] {
         // The run reports how much space it needs.
         return Ok(None);
     }
     let ceiling = Ceiling::new(place.ceiling_dir()?, interrupt.clone());
-    let bytes_per_s = match write_speed(&ceiling).map_err(RunError::from) {
+    let bytes_per_s = match write_speed(&ceiling, free / 2).map_err(RunError::from) {
         Err(error) if error.is_interrupt() => return Ok(None),
         speed => speed?,
     };
+    // The space of the trial file counts as free only once its removal is committed.
+    place.settle()?;
     let preset = settings.total_bytes;
     (settings.total_bytes, settings.rounds) = size(settings, bytes_per_s, room, kept_rounds);
     Ok((settings.total_bytes < preset).then(|| {
         format!(
-            "The run was reduced from {} to {} to fit this disk (about {:.0} MB/s, {} usable). \
+            "The run was reduced from {} to {} to fit this disk (about {:.0} MB/s, {} free). \
              Set --total to choose the size.",
             human(preset),
             human(settings.total_bytes),
             bytes_per_s / 1e6,
-            human(room),
+            human(free),
         )
     }))
 }
 
 /// Bytes per second.
-fn write_speed(ceiling: &Ceiling) -> Result<f64, CeilingError> {
+fn write_speed(ceiling: &Ceiling, bytes_max: u64) -> Result<f64, CeilingError> {
     let shape = Shape { block: 1 << 20, depth: 4, rings: 1 };
     let mut speed = 0.0;
-    for bytes in TRIAL_BYTES {
+    for bytes in TRIAL_BYTES.into_iter().filter(|bytes| *bytes <= bytes_max) {
         let trial = ceiling.write_durably(bytes, shape)?;
         speed = trial.bytes as f64 / trial.elapsed.as_secs_f64();
         if trial.elapsed >= TRIAL_TIME {
@@ -82,7 +85,8 @@ fn size(settings: &Settings, bytes_per_s: f64, room: u64, kept_rounds: u64) -> (
     });
     let by_time = (bytes_per_s * TRANSFER_S / passes.sum::<f64>()) as u64;
     let rounds = if by_time < settings.total_bytes / 4 { SLOW_ROUNDS } else { settings.rounds };
-    let copies = (kept_rounds.min(rounds.into()) + 1) * (1 + u64::from(has_backlog)) + 1;
+    let logs = 1 + u64::from(has_backlog) + u64::from(settings.has(Step::Opening));
+    let copies = (kept_rounds.min(rounds.into()) + 1) * logs + 1;
     let by_space = (room / copies).saturating_mul(rounds.into());
     let fits = |halvings: &u32| settings.total_bytes >> halvings <= by_time.min(by_space);
     (settings.total_bytes >> (0..HALVINGS_MAX).find(fits).unwrap_or(HALVINGS_MAX), rounds)

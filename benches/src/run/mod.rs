@@ -11,8 +11,10 @@ mod round;
 pub(crate) mod scale;
 pub(crate) mod series;
 mod settings;
+mod space;
 pub(crate) mod sweep;
 
+use std::io::ErrorKind;
 use std::time::{Duration, Instant};
 
 pub(crate) use self::fit::fit_to_disk;
@@ -34,12 +36,6 @@ pub(crate) const DURABLE_PAYLOAD_BYTES: usize = 100;
 
 /// How long the many producers of durable appends go on by default, and the synced writes beside them.
 const MANY_TIME: Duration = Duration::from_secs(1);
-
-/// Disk space beyond the data: what the engine allocates ahead, catalog, journal.
-const SPACE_SLACK_BYTES: u64 = 1 << 30;
-
-/// Beyond that, of each partition: what its file is allocated ahead, and its index.
-const PARTITION_SLACK_BYTES: u64 = 128 << 10;
 
 /// Most bytes that the baseline moves before and after a phase with `--duration`.
 const CEILING_BYTES: u64 = 1_000_000_000;
@@ -106,6 +102,13 @@ pub(crate) fn run<O: Opener>(
     let content = Content::of(settings.seed, &settings.sizes)?;
     let small = Content::new(settings.seed, 1, DURABLE_PAYLOAD_BYTES)?;
     let batches_per_s = settings.rate.map(|rate| rate.batches_per_s(&content));
+    if let Some((per_s, duration)) = batches_per_s.zip(settings.duration) {
+        let interval_s = f64::from(settings.burst) / per_s;
+        if interval_s > duration.as_secs_f64() {
+            let lower = if settings.burst > 1 { "--burst" } else { "--batch-messages" };
+            return Err(RunError::RateTooLow { interval_s, lower });
+        }
+    }
     let Extent { plan, ceiling_bytes, has_room_for_matched } = extent(settings, place, &content)?;
     // A series of runs reports neither the matched baseline nor limits.
     let is_detailed = !matches!(settings.preset, Preset::Sweep | Preset::Scale);
@@ -124,6 +127,11 @@ pub(crate) fn run<O: Opener>(
     };
     if !has_room_for_matched {
         let note = "The matched baseline was skipped: free some disk space to measure it.";
+        outcome.notes.push(note.to_owned());
+    }
+    if place.lacks_fallocate() {
+        let note = "The file system lacks fallocate: the engine reserves space by writing zeros, \
+                    and the baselines do not preallocate. Point --dir at ext4 or XFS.";
         outcome.notes.push(note.to_owned());
     }
     let begun = Instant::now();
@@ -163,6 +171,10 @@ pub(crate) fn run<O: Opener>(
         place.settle()?;
         match Iops::measure(&runner.ceiling, settings.shape.rings).map_err(RunError::from) {
             Err(error) if error.is_interrupt() => outcome.ended = Ended::Interrupted,
+            Err(RunError::Ceiling(error)) if error.source.kind() == ErrorKind::StorageFull => {
+                let note = "The IOPS probe was skipped: free some disk space to measure it.";
+                outcome.notes.push(note.to_owned());
+            }
             iops => outcome.iops = Some(iops?),
         }
     }
@@ -176,25 +188,18 @@ struct Extent {
     has_room_for_matched: bool,
 }
 
-/// Disk space that a run needs beyond its data.
-fn slack_bytes(settings: &Settings, kept_rounds: u64) -> u64 {
-    SPACE_SLACK_BYTES
-        + settings.all_partitions() * PARTITION_SLACK_BYTES
-        + settings.journal_space() * kept_rounds
-}
-
 /// Decides how much a round moves, and refuses a disk that has no room for it.
 fn extent(settings: &Settings, place: &Place, content: &Content) -> Result<Extent, RunError> {
     let batch_bytes = content.batch_len_mean();
     let kept_rounds = if place.keeps() { u64::from(settings.rounds) } else { 1 };
-    let slack = slack_bytes(settings, kept_rounds);
+    let fixed = settings.fixed_space(kept_rounds);
     let Settings { producers, partitions, seed, skew, .. } = *settings;
     let plan = |batches| match settings.shuffle {
         false => Plan::new(producers, partitions, batches),
         true => Plan::skewed(producers, partitions, batches, seed, skew),
     };
     if !settings.has(Step::Append) {
-        place.need_space(slack, None)?;
+        place.need_space(fixed, None)?;
         return Ok(Extent {
             plan: plan(1),
             ceiling_bytes: CEILING_BYTES,
@@ -203,29 +208,36 @@ fn extent(settings: &Settings, place: &Place, content: &Content) -> Result<Exten
     }
     // What consumers catch up with is appended before, by the engine and by the ceiling.
     let times = if settings.catch_up > 0 { 2 } else { 1 };
+    // The process that `recovery` kills appends up to as much again.
+    let logs = times + u64::from(settings.has(Step::Opening));
+    let free = place.available()?.saturating_sub(fixed);
     if let Some(duration) = settings.duration {
         let scaled = (duration.as_secs_f64() * CEILING_BYTES_PER_S) as u64;
-        let ceiling_bytes = scaled.clamp(CEILING_BYTES_MIN, CEILING_BYTES);
+        let fitting = (free / (4 * times)).max(settings.shape.block as u64);
+        let ceiling_bytes = scaled.clamp(CEILING_BYTES_MIN, CEILING_BYTES).min(fitting);
         // As much as the disk has room for; old segments that are deleted make room themselves.
-        let room = place.available()?.saturating_sub(slack + times * ceiling_bytes);
-        let has_room_for_matched = room >= 2 * ceiling_bytes;
+        let room = free.saturating_sub(times * ceiling_bytes);
+        let has_room_for_matched = room >= 2 * ceiling_bytes + settings.headroom(0);
         let room = if has_room_for_matched { room - ceiling_bytes } else { room };
         let batches = match settings.log.max_topic_size {
             Some(_) => u64::from(u32::MAX),
-            None => room / (kept_rounds * times) / batch_bytes,
+            None => settings.capacity(room) / (kept_rounds * logs) / batch_bytes,
         };
         let plan = plan(batches);
-        place.need_space(slack + times * ceiling_bytes + plan.lane_count() * batch_bytes, None)?;
+        place.need_space(fixed + times * ceiling_bytes + plan.lane_count() * batch_bytes, None)?;
         return Ok(Extent { plan, ceiling_bytes, has_room_for_matched });
     }
     let round_bytes = settings.total_bytes.div_ceil(u64::from(settings.rounds));
     let plan = plan(round_bytes.div_ceil(batch_bytes));
     let bytes = plan.batches() * batch_bytes;
-    // The engine's rounds, and the ceiling's files beside the last of them.
-    let data = bytes.saturating_mul(times).saturating_mul(kept_rounds.saturating_add(1));
-    place.need_space(data.saturating_add(slack), Some("--total"))?;
     let ceiling_bytes = plan.timed_batches() * batch_bytes;
-    let has_room_for_matched = place.available()? >= data + slack + ceiling_bytes;
+    // The engine's rounds, and the baseline's files beside the last of them.
+    let data = bytes.saturating_mul(kept_rounds).saturating_add(ceiling_bytes);
+    let lower =
+        if settings.log.preallocate_segments { "--segment-size, --total" } else { "--total" };
+    place.need_space(data.saturating_mul(times).saturating_add(fixed), Some(lower))?;
+    let has_room_for_matched = free.saturating_sub(data.saturating_mul(logs))
+        >= settings.headroom(bytes.saturating_mul(logs)).saturating_add(ceiling_bytes);
     Ok(Extent { plan, ceiling_bytes, has_room_for_matched })
 }
 

@@ -89,8 +89,9 @@ impl fmt::Display for Point {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:6}", self.shards)?;
         [&self.append, &self.poll].into_iter().try_for_each(|phase| {
+            let share = phase.mb_per_s / phase.ceiling_mb_per_s;
             write!(f, "{:13.0}{:11.0}", phase.mb_per_s, phase.mb_per_s_per_shard)?;
-            write!(f, "{:10.0}{:6.0} %", phase.ceiling_mb_per_s, phase.of_ceiling * 100.0)
+            write!(f, "{:10.0}{:6.0} %", phase.ceiling_mb_per_s, share * 100.0)
         })
     }
 }

@@ -32,6 +32,18 @@ pub fn median_interval(values: &[f64]) -> Option<(f64, f64)> {
     (k > 0).then(|| (sorted[k - 1], sorted[sorted.len() - k]))
 }
 
+/// Widens a rank-based interval to include `estimate`, a quotient of two summary values, which can
+/// lie outside it. Widening never lowers the confidence.
+pub(crate) fn including((low, high): (f64, f64), estimate: f64) -> (f64, f64) {
+    (low.min(estimate), high.max(estimate))
+}
+
+/// Formats a value with at least three significant digits, so that readers can check a quotient.
+pub(crate) fn significant(value: f64) -> String {
+    let decimals = if value == 0.0 { 0.0 } else { 2.0 - value.abs().log10().floor() };
+    format!("{value:.*}", decimals.clamp(0.0, 9.0) as usize)
+}
+
 /// The rate of all of it together where as much was done at each of these rates; None when empty.
 pub fn overall_rate(rates: &[f64]) -> Option<f64> {
     let times: f64 = rates.iter().map(|rate| rate.recip()).sum();

@@ -1,8 +1,9 @@
-//! The commands under a seccomp filter that denies io_uring.
+//! The commands under a seccomp filter that denies io_uring or fallocate.
 
-use std::fs;
+use std::{env, fs, thread};
 
 use corelog_testkit::without_io_uring;
+use seccompiler::{BpfProgram, SeccompAction, SeccompFilter};
 use serde_json::Value;
 
 use crate::support::{as_its_schema_says, dir, ran};
@@ -31,4 +32,26 @@ fn the_doctor_accepts_the_machine_with_a_warning() {
     for part in ["slower epoll runtime", "stored a durable batch", "is suitable"] {
         assert!(said.contains(part), "{said}");
     }
+}
+
+#[test]
+fn a_file_system_without_fallocate_works_with_a_warning() {
+    let filter = SeccompFilter::new(
+        [(libc::SYS_fallocate, Vec::new())].into(),
+        SeccompAction::Allow,
+        SeccompAction::Errno(libc::EOPNOTSUPP.cast_unsigned()),
+        env::consts::ARCH.try_into().unwrap(),
+    );
+    let filtered = thread::spawn(|| {
+        seccompiler::apply_filter(&filter.and_then(BpfProgram::try_from).unwrap()).unwrap();
+        let dir = dir("fallback-fallocate");
+        let said = ran(&dir, "doctor", 0);
+        assert!(
+            said.contains("ok       O_DIRECT") && said.contains("poor     fallocate"),
+            "{said}"
+        );
+        let said = ran(&dir, "run --total 20K --rounds 1 --batch-messages 1", 0);
+        assert!(said.contains("lacks fallocate"), "{said}");
+    });
+    filtered.join().unwrap();
 }

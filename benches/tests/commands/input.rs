@@ -112,7 +112,7 @@ fn tmpfs_gets_a_warning() {
         let warnings = printed.each_ref().map(|printed| printed.matches(WARNING).count());
         assert_eq!(warnings, [1, 0, 0], "{printed:?}");
     }
-    // A run needs 1 GiB of free space, and tmpfs supports O_DIRECT only since Linux 6.6.
+    // tmpfs may be full, and supports O_DIRECT only since Linux 6.6.
     if run.status.success() {
         assert!(fs::read_to_string(dir.join("out.html")).unwrap().contains(WARNING));
     } else {
@@ -135,4 +135,22 @@ fn a_typo_gets_a_suggestion() {
         let suggests = |line: &str| line.contains("similar") && line.contains(meant);
         assert!(printed.lines().any(suggests), "{words}: {printed}");
     }
+}
+
+#[test]
+fn an_option_of_fio_gets_its_equivalent() {
+    let dir = dir("input-fio");
+    for (command, flags) in [
+        ("run", ["--total", "--message-size", "--in-flight", "--producers"]),
+        ("crash", ["--batches", "--message-size", "--in-flight", "--producers"]),
+        ("ceiling", ["--total", "--blocks", "--depths", "--rings"]),
+    ] {
+        let help = ran(&dir, &format!("{command} --help"), 0);
+        for (fio, flag) in ["--size=1G", "--bs 4k", "--iodepth=8", "--numjobs 2"].iter().zip(flags)
+        {
+            let said = ran(&dir, &format!("{command} {fio}"), 2);
+            assert!(said.contains(&format!("use '{flag}'")) && help.contains(flag), "{said}");
+        }
+    }
+    assert!(ran(&dir, "run --runtime=60", 2).contains("use '--duration'"));
 }

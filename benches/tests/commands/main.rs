@@ -2,10 +2,12 @@
 
 mod cli;
 mod fallback;
+mod gates;
 mod input;
 mod journal;
 mod page;
 mod presets;
 mod reports;
 mod schema;
+mod signals;
 mod support;

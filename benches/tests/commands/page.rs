@@ -41,8 +41,8 @@ fn a_time_has_one_median() {
         run["durable"]["service_latency_us"]["p50"] = json!(7777);
         run["ceiling"]["sync_write_latency_us"]["p50"] = json!(7777);
     });
-    assert!(page.contains("140 <small>us, median") && page.contains("p50 140,"));
-    assert!(!page.contains("7,777") && !page.contains(">7777<"));
+    assert!(page.contains("140 <small>us, median") && page.contains("p50 140 us,"));
+    assert!(!page.contains("7.78 ms") && !page.contains(">7777<"));
 }
 
 #[test]
@@ -59,5 +59,20 @@ fn a_short_round_is_lengthened_by_the_flag_in_use() {
         });
         let page = pages.find(|page| page.contains("too short")).unwrap();
         assert!(page.contains(advice) && !page.contains("lower --rounds"), "{flags}");
+    }
+}
+
+#[test]
+fn results_come_first_agree_and_have_readable_units() {
+    let page = page("page-readable", |run| {
+        run["doubts"] = json!(["A warning."]);
+        run["append"]["matched"]["ratio"] = json!(0.485);
+        run["append"]["figure"]["of_ceiling"] = json!(0.485);
+        run["ratio_interval_95"]["append"] = json!([0.4, 0.6]);
+    });
+    assert!(page.find("% of matched").unwrap() < page.find("A warning.").unwrap());
+    assert!(!page.contains("48.5 %") && !page.contains(">48.5<"));
+    for words in ["interval: 40 to 90 %", "p50 500 ms", "max 1 s", "<td>990 ms<", ">100 ms<"] {
+        assert!(page.contains(words), "{words}");
     }
 }

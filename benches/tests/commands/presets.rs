@@ -276,3 +276,20 @@ fn a_stopped_run_tells_what_it_measured_and_leaves_nothing() {
     positive(&json, "/append/mb_per_s");
     positive(&json, "/append/latency_us/count");
 }
+
+#[test]
+fn a_sparse_schedule_never_reports_more_than_its_rate() {
+    let dir = dir("sparse-schedule");
+    let run = "run --rate 50msg --batch-messages 10 --producers 1 --partitions 1 --tail 1 \
+               --durable-samples 0 --rounds 1 --json out.json";
+    for length in ["--duration 200ms", "--duration 300ms", "--total 1K"] {
+        let printed = ran(&dir, &format!("{run} {length}"), 0);
+        assert!(!printed.contains("is full") && !printed.contains("stopped early"), "{printed}");
+        assert!(printed.matches("was busy").count() <= 1, "{printed}");
+        let json = json(&dir.join("out.json"));
+        for phase in ["append", "tail"] {
+            assert!(json[phase]["messages_per_s"].as_f64().unwrap() < 50.01, "{printed}");
+        }
+    }
+    assert!(ran(&dir, &format!("{run} --duration 100ms"), 2).contains("0.200 s apart"));
+}

@@ -46,8 +46,12 @@ pub(crate) struct Running {
 impl Running {
     /// Starts it with these words.
     pub(crate) fn start(working_dir: &Path, words: &str) -> Running {
+        Running::spawn(bench(working_dir), working_dir, words)
+    }
+
+    /// Like `start`, with a command that executes the binary.
+    pub(crate) fn spawn(mut command: Command, working_dir: &Path, words: &str) -> Running {
         let path = working_dir.with_extension("stderr");
-        let mut command = bench(working_dir);
         command.args(words.split_whitespace()).stdout(Stdio::null());
         let child = command.stderr(fs::File::create(&path).unwrap()).spawn().unwrap();
         Running { child, stderr: path }
@@ -68,7 +72,12 @@ impl Running {
 
     /// Sends SIGINT and waits for the end: the exit status.
     pub(crate) fn stop(&mut self) -> Option<i32> {
-        kill_process(Pid::from_child(&self.child), Signal::INT).unwrap();
+        self.signal(Signal::INT)
+    }
+
+    /// Sends a signal and waits for the exit status.
+    pub(crate) fn signal(&mut self, signal: Signal) -> Option<i32> {
+        kill_process(Pid::from_child(&self.child), signal).unwrap();
         self.child.wait().unwrap().code()
     }
 }

@@ -188,7 +188,7 @@ pub(super) fn latency(run: &Value, phases: &[Phase<'_>]) -> Option<String> {
         .map(|percent| (nines(percent), format!("{percent} %")))
         .collect();
     let x = Axis::with_ticks("percentile", 0.0, deepest, ticks);
-    let mut plot = Plot::new(x, Axis::logarithmic("microseconds", low, high));
+    let mut plot = Plot::new(x, Axis::logarithmic("latency", low, high));
     for (class, name, points) in &curves {
         let points: Vec<_> =
             points.iter().filter(|point| point.0 < 100.0).map(|p| (nines(p.0), p.1)).collect();

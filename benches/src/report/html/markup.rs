@@ -49,9 +49,22 @@ pub(super) fn figure(value: f64) -> String {
     }
 }
 
-/// The same of a JSON value; a dash where there is no number.
-pub(super) fn figure_of(value: &Value) -> String {
-    value.as_f64().map_or_else(|| "\u{2013}".to_owned(), figure)
+/// A figure and its unit. A time is converted to the unit that suits its size.
+pub(super) fn scaled(value: f64, unit: &str) -> (String, String) {
+    let (value, unit) = match unit {
+        "us" if value >= 999.5 => return scaled(value / 1e3, "ms"),
+        "ms" if value >= 999.5 => (value / 1e3, "s"),
+        "ms" if value < 0.999 => (value * 1e3, "us"),
+        "/s" => (value, "operations/s"),
+        _ => (value, unit),
+    };
+    (figure(value), escape(unit))
+}
+
+/// `scaled` as one unbreakable text; a dash if there is no value.
+pub(super) fn quantity(value: Option<f64>, unit: &str) -> String {
+    let scaled = value.map(|value| scaled(value, unit));
+    scaled.map_or_else(|| figure(f64::NAN), |(value, unit)| format!("{value}\u{a0}{unit}"))
 }
 
 /// A number at a path of keys; None where there is none.
@@ -144,7 +157,7 @@ mod tests {
         ] {
             assert_eq!(figure(value), text, "{value}");
         }
-        assert_eq!(figure_of(&Value::Null), "\u{2013}");
+        assert_eq!(quantity(None, "us"), "\u{2013}");
         assert_eq!(words(&json!(null), "not set"), "<span class=\"unknown\">not set</span>");
         assert_eq!(words(&json!([]), ""), "none");
         assert_eq!(words(&json!([1, "a<b"]), ""), "1, a&lt;b");

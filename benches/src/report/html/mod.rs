@@ -15,16 +15,17 @@ use std::fmt::Write;
 use serde_json::Value;
 
 use charts::{Phase, phases};
-use markup::{escape, facts, figure, number, text};
+use markup::{escape, facts, figure, number, quantity, text};
 
 const STYLE: &str = include_str!("style.css");
 
 /// What the page explains at its end.
 const HOW_TO_READ: &str = "\
 <p>Each engine phase alternates with the same I/O on a raw io_uring (the raw I/O baseline; \
-blocking threads where io_uring is unavailable) on the same disk, so changes in disk speed affect both. The percentage of raw speed is the median of the \
-ratios of the rounds, so it can differ from the ratio of the two medians. For a latency it is the \
-raw time divided by the engine&#39;s. Its 95 % confidence interval needs 6 rounds.</p>
+blocking threads where io_uring is unavailable) on the same disk, so changes in disk speed affect both. The percentage of raw speed is the engine&#39;s \
+median divided by the baseline&#39;s. For a latency it is the \
+raw time divided by the engine&#39;s. Its 95 % confidence interval comes from the ratios of \
+the rounds, and needs 6 of them.</p>
 <p>The matched baseline adds the work that no log can avoid: it uses several files, copies every \
 byte that it writes and checksums every byte that it reads. A resource is named as the limit if \
 the phase used at least 80 % of it.</p>
@@ -40,13 +41,12 @@ include other processes. System call counts exclude operations submitted through
 pub(crate) fn page(run: &Value) -> String {
     let run = &without_duplicates(run);
     let phases = phases(run);
-    let mut body = header(run);
+    let mut body = header(run) + &cards::cards(run, &phases);
     for key in ["notes", "doubts"] {
         for sentence in run[key].as_array().into_iter().flatten().filter_map(Value::as_str) {
             let _ = writeln!(body, "<p class=\"doubt\">{}</p>", escape(sentence));
         }
     }
-    body.push_str(&cards::cards(run, &phases));
     let mut section = |title: &str, content: Option<String>| {
         if let Some(content) = content {
             let _ = writeln!(body, "<section><h2>{title}</h2>\n{content}</section>");
@@ -66,7 +66,8 @@ pub(crate) fn page(run: &Value) -> String {
 }
 
 /// The result with one value per quantity. The JSON has two medians of a time (over the rounds and
-/// over all samples), and in a closed loop its service times repeat the latencies.
+/// over all samples), and in a closed loop its service times repeat the latencies. Its shares are
+/// medians of per-round ratios; the page shows the quotients of the figures beside them.
 fn without_duplicates(run: &Value) -> Value {
     let mut shown = run.clone();
     for Phase { name, json, .. } in phases(run) {
@@ -78,6 +79,15 @@ fn without_duplicates(run: &Value) -> Value {
         };
         if let (Some(median), Some(p50)) = (median_us, phase.pointer_mut("/latency_us/p50")) {
             *p50 = median.into();
+        }
+        for (share, baseline) in
+            [("/figure/of_ceiling", "/figure/ceiling"), ("/matched/ratio", "/matched/mb_per_s")]
+        {
+            let is_time = json["figure"]["lower_is_better"] == true;
+            let pair = number(json, "/figure/engine").zip(number(json, baseline));
+            if let Some(share) = phase.pointer_mut(share) {
+                *share = pair.map(|(own, raw)| if is_time { raw / own } else { own / raw }).into();
+            }
         }
         if json["loop"] == "closed" {
             phase["service_latency_us"] = Value::Null;
@@ -142,19 +152,19 @@ fn date(unix_s: f64) -> String {
 type Row = (&'static str, &'static str);
 
 const FIGURES: [Row; 15] = [
-    ("MB/s", "/mb_per_s"),
-    ("messages per second", "/messages_per_s"),
-    ("operations per second", "/operations_per_s"),
-    ("operations", "/operations"),
-    ("MB transferred", "/bytes"),
-    ("seconds measured", "/elapsed_s"),
-    ("p50, us", "/latency_us/p50"),
-    ("p90, us", "/latency_us/p90"),
-    ("p99, us", "/latency_us/p99"),
-    ("p99.9, us", "/latency_us/p999"),
-    ("max, us", "/latency_us/max"),
-    ("service time p50, us", "/service_latency_us/p50"),
-    ("service time p99, us", "/service_latency_us/p99"),
+    ("MB/s, median round", "/mb_per_s"),
+    ("messages per second, median round", "/messages_per_s"),
+    ("operations per second, median round", "/operations_per_s"),
+    ("operations, all rounds", "/operations"),
+    ("MB transferred, all rounds", "/bytes"),
+    ("seconds measured, all rounds", "/elapsed_s"),
+    ("p50", "/latency_us/p50"),
+    ("p90", "/latency_us/p90"),
+    ("p99", "/latency_us/p99"),
+    ("p99.9", "/latency_us/p999"),
+    ("max", "/latency_us/max"),
+    ("service time p50", "/service_latency_us/p50"),
+    ("service time p99", "/service_latency_us/p99"),
     ("% of raw speed", "/figure/of_ceiling"),
     ("% of matched", "/matched/ratio"),
 ];
@@ -219,8 +229,11 @@ fn table(phases: &[Phase<'_>], rows: &[Row]) -> String {
     for (words, path) in rows.iter().filter(is_known) {
         let _ = write!(table, "<tr><th>{words}</th>");
         for phase in phases {
-            let value = number(phase.json, path).map_or(f64::NAN, |value| value * scale(path));
-            let _ = write!(table, "<td>{}</td>", figure(value));
+            let cell = match number(phase.json, path) {
+                value if path.contains("latency_us") => quantity(value, "us"),
+                value => figure(value.map_or(f64::NAN, |value| value * scale(path))),
+            };
+            let _ = write!(table, "<td>{cell}</td>");
         }
         table.push_str("</tr>");
     }

@@ -3,7 +3,7 @@
 
 use std::fmt::Write;
 
-use super::markup::{escape, figure};
+use super::markup::{escape, figure, quantity};
 
 const WIDTH: f64 = 760.0;
 const HEIGHT: f64 = 300.0;
@@ -46,13 +46,14 @@ impl Axis {
     }
 
     /// Whole decades around `low` to `high`, both above 0.
+    /// The values are microseconds.
     pub(super) fn logarithmic(title: &str, low: f64, high: f64) -> Axis {
         let low = if low > 0.0 && low.is_finite() { low } else { 1.0 };
         let high = if high > low && high.is_finite() { high } else { low * 10.0 };
         let first = low.log10().floor() as i32;
         let last = (high.log10().ceil() as i32).max(first + 1);
         let decades = (first..=last).map(|power| 10_f64.powi(power));
-        let ticks = decades.map(|at| (at, figure(at))).collect();
+        let ticks = decades.map(|at| (at, quantity(Some(at), "us"))).collect();
         let (low, high) = (10_f64.powi(first), 10_f64.powi(last));
         Axis { title: title.to_owned(), low, high, is_log: true, ticks }
     }
@@ -208,9 +209,11 @@ mod tests {
         assert_eq!(words(&Axis::linear("", 1.4)), ["0", "0.5", "1", "1.5"]);
         assert_eq!(words(&Axis::linear("", f64::NAN)).len(), 6);
         assert_eq!(words(&Axis::linear("", 0.0)).len(), 6);
-        assert_eq!(words(&Axis::logarithmic("", 30.0, 2000.0)), ["10", "100", "1,000", "10,000"]);
-        assert_eq!(words(&Axis::logarithmic("", 0.0, f64::INFINITY)), ["1", "10"]);
-        assert_eq!(words(&Axis::logarithmic("", 100.0, 100.0)), ["100", "1,000"]);
+        let ticks =
+            |low, high| words(&Axis::logarithmic("", low, high)).join(", ").replace('\u{a0}', " ");
+        assert_eq!(ticks(30.0, 2000.0), "10 us, 100 us, 1 ms, 10 ms");
+        assert_eq!(ticks(0.0, f64::INFINITY), "1 us, 10 us");
+        assert_eq!(ticks(100.0, 100.0), "100 us, 1 ms");
     }
 
     #[test]

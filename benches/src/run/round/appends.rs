@@ -82,12 +82,17 @@ impl<O: Opener> Runner<'_, O> {
         let read: Vec<_> = reads.map(|one| mb_per_s(one.bytes, one.elapsed)).collect();
         let written = ring_rate("append", &written, &mut outcome.notes);
         let read = ring_rate("catch_up", &read, &mut outcome.notes);
-        let is_short = settings.duration.is_some_and(|time| append.elapsed() < time / 2);
-        if is_short && !self.interrupt.is_raised() {
+        let round = state.number + 1;
+        if settings.duration.is_some() && append.exhausted_plan {
             outcome.notes.push(format!(
-                "round {}: the disk is full, appends stopped after {:.1} s",
-                state.number,
-                append.elapsed().as_secs_f64()
+                "In round {round}, producers stopped early so as not to fill the disk. Free \
+                 some space or use another --dir."
+            ));
+        }
+        if append.service.count() == 0 && !self.interrupt.is_raised() {
+            let length = if settings.duration.is_some() { "--duration" } else { "--total" };
+            outcome.notes.push(format!(
+                "In round {round}, no append was acknowledged after the warm-up. Raise {length}."
             ));
         }
         // The matched writes had the disk to themselves, unlike appends during a catch-up.
@@ -134,7 +139,11 @@ impl<O: Opener> Runner<'_, O> {
                 Some(thread) => thread.join().expect("a consumer panicked"),
                 None => Ok(None),
             });
-            Ok(Appended { append: append?, tail: tail?, catch_up: catch_up? })
+            let (append, mut tail) = (append?, tail?);
+            if let Some(tail) = &mut tail {
+                tail.extend_to(append.start() + append.elapsed());
+            }
+            Ok(Appended { append, tail, catch_up: catch_up? })
         })
     }
 

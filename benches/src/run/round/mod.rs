@@ -316,7 +316,8 @@ fn ring_rate(phase: &str, rates: &[f64], notes: &mut Vec<String>) -> Option<f64>
     {
         notes.push(format!(
             "The raw I/O baseline was {before:.0} MB/s before {phase} and {after:.0} MB/s after \
-             it: the disk's speed changed, so the percentage of raw is unreliable."
+             it: the disk's speed changed, so the percentage of raw is unreliable. Measure when \
+             the disk is idle, or raise --rounds."
         ));
     }
     overall_rate(rates)

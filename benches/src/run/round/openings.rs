@@ -20,13 +20,15 @@ impl<O: Opener> Runner<'_, O> {
         self.close(state)?;
         self.open_timed(state, outcome, "open_clean", false)?;
         self.close(state)?;
+        // With --duration, the plan is as large as the disk.
+        let batches = self.plan.timed_batches().min(state.sent.total());
         let appender = Appender {
             settings: self.settings,
             data: &state.dir,
             round: state.number,
-            batches: self.plan.timed_batches(),
+            batches,
             // In the midst of its appends.
-            kill_after: self.plan.timed_batches().div_ceil(4),
+            kill_after: batches.div_ceil(4),
         };
         let Killed { acked } = appender.run_and_kill(&state.sent, self.interrupt)?;
         self.open_timed(state, outcome, "open_killed", true)?;

@@ -1,0 +1,63 @@
+//! Estimates the disk space that a run takes beyond its data.
+//!
+//! A run is refused only if it lacks the space for its data and fixed files. Where the
+//! benchmark chooses a size itself, it also leaves room for what the engine may preallocate.
+
+use super::Settings;
+use super::preset::Step;
+
+const MIB: u64 = 1 << 20;
+/// A partition's first allocation.
+const PARTITION_BYTES: u64 = 64 << 10;
+/// A partition's largest allocation step, plus what is left of the previous one.
+const AHEAD_MAX: u64 = 37 * MIB;
+/// For the catalog, indexes, durable appends and the file system's metadata.
+const MARGIN_BYTES: u64 = 32 * MIB;
+
+impl Settings {
+    /// Space needed regardless of the amount of data.
+    pub(crate) fn fixed_space(&self, kept_rounds: u64) -> u64 {
+        let synced_baselines = self.steps.iter().map(|step| match step {
+            Step::Durable => 8 * MIB,
+            Step::DurableSpread => u64::from(self.durable_producers) * MIB,
+            _ => 0,
+        });
+        let segment =
+            self.log.segment_bytes.unwrap_or(corelog::TopicConfig::default().segment_bytes);
+        let preallocates = self.log.preallocate_segments && self.has(Step::Append);
+        synced_baselines.sum::<u64>()
+            + if preallocates { u64::from(self.partitions) * segment } else { 0 }
+            + self.all_partitions() * PARTITION_BYTES
+            + self.journal_space() * kept_rounds
+    }
+
+    /// The most that the engine is expected to allocate beyond `data` bytes of appends.
+    pub(super) fn headroom(&self, data: u64) -> u64 {
+        let partitions = u64::from(self.partitions);
+        let each = (data / partitions).min(AHEAD_MAX);
+        // Allocation steps grow fourfold and are taken early.
+        MARGIN_BYTES + partitions * (10 * each).min(5 * each + MIB).min(AHEAD_MAX)
+    }
+
+    /// The most data that fits into `space` together with its headroom.
+    pub(super) fn capacity(&self, space: u64) -> u64 {
+        (0..u64::BITS).rev().fold(0, |fitting: u64, bit| {
+            let data = fitting | 1 << bit;
+            if data.saturating_add(self.headroom(data)) <= space { data } else { fitting }
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_small_volume_is_mostly_usable() {
+        let settings = Settings::sample();
+        assert!(settings.fixed_space(1) < 10 * MIB);
+        assert_eq!(settings.capacity(1024 * MIB), 844 * MIB);
+        assert_eq!(settings.capacity(MIB), 0);
+        assert!(Settings { partitions: 1000, ..settings }.capacity(1024 * MIB) < 100 * MIB);
+    }
+}
