@@ -28,3 +28,8 @@ run "$bin/corelog-bench" run --total 256MiB --partitions 4 \
 run cat "$scratch/bench.json"
 run ls "$scratch/bench"
 run "$bin/corelog-dump" verify "$scratch"/bench/round-*
+for round in "$scratch"/bench/round-*; do
+  run "$bin/corelog-dump" show --reverse --limit 4 "$round"
+  run "$bin/corelog-dump" offsets "$round"
+  run "$bin/corelog-dump" diff "$round" "$round"
+done

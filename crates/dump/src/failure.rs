@@ -53,7 +53,7 @@ pub(crate) enum Failure {
     /// Standard input cannot be read.
     #[error("cannot read standard input: {0}")]
     Input(#[source] io::Error),
-    /// Standard output broke. A closed pipe is success and ends the process quietly.
+    /// Standard output broke. A closed pipe ends the process quietly.
     #[error("cannot write the output: {0}")]
     Stream(#[from] io::Error),
 }

@@ -1,6 +1,6 @@
 //! One run of the program: its output, its messages, and what its exit code will be.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::io::{self, BufWriter, ErrorKind, Write};
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -18,6 +18,9 @@ const DAMAGE: u8 = 1;
 const FAILED: u8 = 2;
 const REFUSED: u8 = 3;
 
+/// Messages that are remembered in order to suppress their repetition.
+const REMEMBERED_MAX: usize = 100_000;
+
 /// The state of a run.
 pub(crate) struct Session {
     /// Standard output, or nowhere.
@@ -33,6 +36,8 @@ pub(crate) struct Session {
     refused: bool,
     /// What failed; `None` where it is said at once.
     failures: Option<Vec<String>>,
+    /// The messages printed since repeats are suppressed.
+    printed: Option<HashSet<String>>,
 }
 
 impl Session {
@@ -51,7 +56,17 @@ impl Session {
         let out = BufWriter::with_capacity(1 << 16, out);
         let (damage, failed, refused) = (false, false, false);
         let journals = HashMap::new();
-        Session { out, access, style, journals, damage, failed, refused, failures: None }
+        Session {
+            out,
+            access,
+            style,
+            journals,
+            damage,
+            failed,
+            refused,
+            failures: None,
+            printed: None,
+        }
     }
 
     /// What failed and was not said.
@@ -60,7 +75,7 @@ impl Session {
     }
 
     /// Runs `work` and gives the exit code: 2 if anything could not be done, else 3 if a change was
-    /// refused, else 1 if damage was found, else 0. A reader that closes the pipe has seen enough: that is success.
+    /// refused, else 1 if damage was found, else 0. A closed pipe does not change it.
     pub(crate) fn run(
         mut self,
         work: impl FnOnce(&mut Session) -> Result<(), Failure>,
@@ -71,7 +86,6 @@ impl Session {
             Err(Failure::Stream(error)) if error.kind() == ErrorKind::BrokenPipe => {
                 // What is left in the buffer has no reader; dropping it would try again.
                 drop(self.out.into_parts());
-                return ExitCode::from(CLEAN);
             }
             Err(failure) => {
                 tell(&failure);
@@ -85,6 +99,26 @@ impl Session {
             (.., true) => DAMAGE,
             _ => CLEAN,
         })
+    }
+
+    /// Lets the command run to its end if the reader closes the pipe. Call it before any output.
+    pub(crate) fn outlive_reader(&mut self) {
+        *self.out.get_mut() = Box::new(DiscardIfClosed(io::stdout().lock()));
+    }
+
+    /// From now on, prints each message only once.
+    pub(crate) fn suppress_repeats(&mut self) {
+        self.printed.get_or_insert_default();
+    }
+
+    /// Whether the exit code is still 0.
+    pub(crate) fn is_clean(&self) -> bool {
+        !(self.failed || self.refused || self.damage)
+    }
+
+    /// Whether something could not be done.
+    pub(crate) fn has_failed(&self) -> bool {
+        self.failed
     }
 
     /// Damage was found.
@@ -103,9 +137,18 @@ impl Session {
 
     /// A message for people, on standard error, behind what was printed before it.
     pub(crate) fn say(&mut self, message: impl std::fmt::Display) -> Result<(), Failure> {
+        if let Some(printed) = &mut self.printed {
+            if printed.len() == REMEMBERED_MAX {
+                printed.clear();
+            }
+            if !printed.insert(message.to_string()) {
+                return Ok(());
+            }
+        }
         if self.failures.is_none() {
-            self.out.flush()?;
+            let flushed = self.out.flush();
             tell(&message);
+            flushed?;
         }
         Ok(())
     }
@@ -129,6 +172,25 @@ impl Session {
             failures.push(failure.to_string());
         }
         self.say(&failure)
+    }
+}
+
+/// Discards what is written after the reader has closed the pipe.
+struct DiscardIfClosed<W>(W);
+
+impl<W: Write> Write for DiscardIfClosed<W> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        match self.0.write(bytes) {
+            Err(error) if error.kind() == ErrorKind::BrokenPipe => Ok(bytes.len()),
+            result => result,
+        }
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        match self.0.flush() {
+            Err(error) if error.kind() == ErrorKind::BrokenPipe => Ok(()),
+            result => result,
+        }
     }
 }
 

@@ -11,6 +11,7 @@ use crate::commands::follow::args::FollowArgs;
 use crate::commands::hex::args::HexArgs;
 use crate::commands::journal::args::JournalArgs;
 use crate::commands::ls::args::LsArgs;
+use crate::commands::offsets::args::OffsetsArgs;
 use crate::commands::repair::args::{IndexArgs, RepairArgs};
 use crate::commands::show::args::ShowArgs;
 use crate::commands::stats::args::StatsArgs;
@@ -53,6 +54,7 @@ pub(crate) enum Command {
     Follow(FollowArgs),
     Hex(HexArgs),
     Stats(StatsArgs),
+    Offsets(OffsetsArgs),
     Diff(DiffArgs),
     Extract(ExtractArgs),
     Verify(VerifyArgs),

@@ -22,10 +22,13 @@ use crate::commands::journal;
 use crate::commands::journal::args::JournalArgs;
 use crate::commands::ls;
 use crate::commands::ls::args::LsArgs;
+use crate::commands::offsets;
+use crate::commands::offsets::args::OffsetsArgs;
 use crate::commands::show;
 use crate::commands::show::Rows;
 use crate::commands::stats;
 use crate::commands::stats::args::StatsArgs;
+use crate::commands::topic_args::TopicArgs;
 use crate::commands::upkeep::Upkeep;
 use crate::failure::Failure;
 use crate::output::rows::Shape;
@@ -52,9 +55,10 @@ enum Task {
     Ls { found: Found, json: bool },
     Show { found: Found, rows: Rows },
     Hex { found: Found, target: Target, look: Look },
-    Follow { path: PathBuf, found: Found, from: From, rows: Rows },
+    Follow { path: PathBuf, topics: TopicArgs, from: From, rows: Rows },
     Stats { found: Found, selection: Selection, output: stats::Output },
-    Diff { a: Found, b: Found, json: bool },
+    Diff(DiffArgs),
+    Offsets(OffsetsArgs),
     Extract { found: Found, selection: Selection, target: extract::Target },
     HexRecord { path: PathBuf, at: u64, look: Look },
     Journal(JournalArgs),
@@ -62,6 +66,21 @@ enum Task {
     Upkeep(Upkeep),
     DecodeOne { wire_type: WireType, hex: String },
     DecodeLines { wire_type: WireType },
+}
+
+impl Task {
+    /// Whether the exit code is a verdict on the whole input, so that the task must not end early.
+    fn is_check(&self) -> bool {
+        match self {
+            Task::Diff(_) | Task::Bucket(_) | Task::DecodeOne { .. } => true,
+            Task::Journal(args) => !args.prints_messages(),
+            Task::Upkeep(upkeep) => matches!(
+                upkeep,
+                Upkeep::Verify { .. } | Upkeep::Index { .. } | Upkeep::Repair { .. }
+            ),
+            _ => false,
+        }
+    }
 }
 
 impl Job {
@@ -101,9 +120,8 @@ impl Job {
                 selection: select.resolve(now_us()),
                 output: stats::Output { json, svg },
             },
-            Command::Diff(DiffArgs { a, b, json }) => {
-                Task::Diff { a: discover::discover(&[a]), b: discover::discover(&[b]), json }
-            }
+            Command::Diff(args) => Task::Diff(args),
+            Command::Offsets(args) => Task::Offsets(args),
             Command::Extract(extract) => extract_task(extract),
             Command::Verify(args) => Task::Upkeep(Upkeep::verify(args)),
             Command::Journal(args) => Task::Journal(args),
@@ -127,6 +145,9 @@ impl Job {
 
     /// Does it.
     pub(crate) fn run(self, session: &mut Session) -> Result<(), Failure> {
+        if self.task.is_check() {
+            session.outlive_reader();
+        }
         for warning in self.warnings {
             session.say(warning)?;
         }
@@ -141,33 +162,23 @@ impl Job {
             }
             Task::Hex { found, target, look } => {
                 let partitions = announced(session, found)?;
-                without_backlogs(session, &partitions, "hex")?;
+                for partition in &partitions {
+                    Backlog::of(session, partition)?.tell_left_out(session, partition, "hex")?;
+                }
                 match partitions[..] {
                     [] => Ok(()),
                     _ => hex::run(session, &partitions, target, look),
                 }
             }
-            Task::Follow { path, found, from, rows } => {
-                follow::run(session, &path, found, from, rows)
+            Task::Follow { path, topics, from, rows } => {
+                follow::run(session, &path, &topics, from, rows)
             }
             Task::Stats { found, selection, output } => {
                 let partitions = announced(session, found)?;
                 stats::run(session, &partitions, &selection, &output)
             }
-            Task::Diff { a, b, json } => {
-                let (a, b) = (announced(session, a)?, announced(session, b)?);
-                match (&a[..], &b[..]) {
-                    ([a], [b]) => {
-                        without_backlogs(session, [a, b], "diff")?;
-                        diff::run(session, a, b, json)
-                    }
-                    ([], _) | (_, []) => Ok(()),
-                    ([_, more, ..], _) | (_, [_, more, ..]) => {
-                        let why = "more than one partition; pass one on each side";
-                        Err(Failure::not_ours(&more.dir, why))
-                    }
-                }
-            }
+            Task::Diff(args) => diff::run(session, &args),
+            Task::Offsets(args) => offsets::run(session, &args),
             Task::Extract { found, selection, target } => {
                 let partitions = announced(session, found)?;
                 extract::run(session, &partitions, &selection, target)
@@ -206,8 +217,7 @@ fn follow_task(follow: FollowArgs) -> Task {
         limit: follow.limit.unwrap_or(u64::MAX),
         list: None,
     };
-    let found = follow.topics.discover(std::slice::from_ref(&follow.path), Accept::InPlace);
-    Task::Follow { path: follow.path, found, from: follow.from, rows }
+    Task::Follow { path: follow.path, topics: follow.topics, from: follow.from, rows }
 }
 
 fn extract_task(extract: ExtractArgs) -> Task {
@@ -221,18 +231,6 @@ fn extract_task(extract: ExtractArgs) -> Task {
     Task::Extract { found: topics.discover(&paths, Accept::Streams), selection, target }
 }
 
-/// Says what `command`, which reads only segments, leaves out of `partitions`.
-fn without_backlogs<'a>(
-    session: &mut Session,
-    partitions: impl IntoIterator<Item = &'a Partition>,
-    command: &str,
-) -> Result<(), Failure> {
-    for partition in partitions {
-        Backlog::of(session, partition)?.tell_left_out(session, partition, command)?;
-    }
-    Ok(())
-}
-
 /// The present, in microseconds: what relative times count from.
 fn now_us() -> u64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
@@ -242,6 +240,10 @@ fn now_us() -> u64 {
 /// Says what was passed over and what does not work; gives the partitions to work on.
 pub(crate) fn announced(session: &mut Session, found: Found) -> Result<Vec<Partition>, Failure> {
     for line in found.ignored {
+        session.say(line)?;
+    }
+    for line in found.missing {
+        session.damage();
         session.say(line)?;
     }
     for failure in found.failures {

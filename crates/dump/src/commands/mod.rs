@@ -14,6 +14,7 @@ pub(crate) mod hex;
 pub(crate) mod job;
 pub(crate) mod journal;
 pub(crate) mod ls;
+pub(crate) mod offsets;
 pub(crate) mod repair;
 pub(crate) mod select_args;
 pub(crate) mod show;

@@ -3,7 +3,8 @@
 use std::ops::Range;
 
 use clap::Args;
-use regex::bytes::Regex;
+use clap::error::ErrorKind;
+use regex::bytes::{Regex, RegexBuilder};
 
 use crate::scan::moments::{self, Moments};
 use crate::scan::ranges;
@@ -32,6 +33,9 @@ pub(crate) struct SelectArgs {
     /// Select messages whose payload does not match this regular expression.
     #[arg(long, value_name = "REGEX")]
     not_grep: Option<Regex>,
+    /// Ignore case in --grep and --not-grep.
+    #[arg(short, long)]
+    ignore_case: bool,
 }
 
 /// The two ids that `text` may stand for. Clients store a UUID either as a little-endian number or byte
@@ -65,13 +69,21 @@ impl SelectArgs {
 
     /// What was selected, `now` being the present in microseconds.
     pub(crate) fn resolve(self, now: u64) -> Selection {
+        let with_case = |regex: Regex| {
+            let built =
+                RegexBuilder::new(regex.as_str()).case_insensitive(self.ignore_case).build();
+            // Case folding can take a valid expression over the size limit.
+            built.unwrap_or_else(|why| {
+                clap::Error::raw(ErrorKind::InvalidValue, format!("--ignore-case: {why}\n")).exit()
+            })
+        };
         Selection {
             offsets: self.offset.unwrap_or(0..u64::MAX),
             times: self.time.map_or(0..u64::MAX, |time| time.resolve(now)),
             ids: self.id.into_iter().flatten().collect(),
             keys: self.key,
-            grep: self.grep,
-            not_grep: self.not_grep,
+            grep: self.grep.map(with_case),
+            not_grep: self.not_grep.map(with_case),
         }
     }
 }

@@ -1,26 +1,26 @@
-//! The flags that select partitions by stream and topic name.
+//! The flags that select partitions by stream, topic and id.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use corelog_format::{ACCEPT_LOSS, JOURNAL_DIR, journal_file_name};
 
-use crate::failure::Failure;
-use crate::output::names::Names;
-use crate::scan::records;
-use crate::scan::topics::Topics;
+use crate::failure::{Failure, Shown};
+use crate::scan::records::{self, IncompleteBackup};
+use crate::scan::topics::{Topics, partition_key};
 use crate::source::discover::{self, Accept, Found, Partition};
 
 const CATALOG_FILE: &str = "catalog.redb";
 
 /// Flags that select partitions.
-#[derive(Debug, Args)]
+#[derive(Debug, Default, Args)]
 pub(crate) struct TopicArgs {
-    /// Select the stream with this name in the data directory's catalog.
-    #[arg(long, value_name = "NAME")]
+    /// Select the stream with this name or, if there is none, with this id.
+    #[arg(long, value_name = "NAME|ID")]
     stream: Option<String>,
-    /// Select topics with this name.
-    #[arg(long, value_name = "NAME")]
+    /// Select topics with this name or, if there are none, with this id.
+    #[arg(long, value_name = "NAME|ID")]
     topic: Option<String>,
     /// Select partitions with this id.
     #[arg(long, value_name = "ID")]
@@ -35,7 +35,7 @@ impl TopicArgs {
     pub(crate) fn discover(&self, paths: &[PathBuf], accept: Accept) -> Found {
         let mut found = discover::accepting(paths, accept);
         let catalogs = add_names(&mut found);
-        if self.stream.is_some() || self.topic.is_some() {
+        if self.selects_topics() {
             self.select_by_name(&mut found, &catalogs);
         }
         if let Some(id) = self.partition.filter(|_| !found.partitions.is_empty()) {
@@ -44,12 +44,74 @@ impl TopicArgs {
                 found.ignored.push(format!("warning: --partition: no directory has the id {id}"));
             }
         }
+        let roots: Vec<PathBuf> = paths.iter().flat_map(|path| path.canonicalize()).collect();
+        for (home, topics) in &catalogs {
+            // Files that were named are read alone.
+            if !found.homes.contains(home) && !found.partitions.iter().any(|it| it.whole) {
+                continue;
+            }
+            found.missing.extend(IncompleteBackup::at(home).map(|it| it.to_string()));
+            let lost =
+                topics.as_ref().map(|it| self.lost_files(&roots, home, it)).unwrap_or_default();
+            // A running engine updates its catalog before it deletes files, so that is read again.
+            if !lost.is_empty()
+                && let Ok(now) = Topics::read(&home.join(CATALOG_FILE))
+            {
+                for path in self.lost_files(&roots, home, &now).intersection(&lost) {
+                    found.missing.push(format!(
+                        "{}: missing, with any messages in it; restore it, or accept its loss with \
+                         `corelog-broker --losses`",
+                        Shown(path)
+                    ));
+                }
+            }
+        }
         found
     }
 
-    fn matches(&self, names: &Names) -> bool {
-        self.stream.as_ref().is_none_or(|stream| *stream == names.stream_name)
-            && self.topic.as_ref().is_none_or(|topic| *topic == names.topic_name)
+    pub(crate) fn selects_topics(&self) -> bool {
+        self.stream.is_some() || self.topic.is_some()
+    }
+
+    pub(crate) fn selects_all(&self) -> bool {
+        !self.selects_topics() && self.partition.is_none()
+    }
+
+    /// The keys of the selected topics. A name takes precedence over an id.
+    fn selected(&self, topics: &Topics) -> BTreeSet<u32> {
+        let mut all: Vec<_> =
+            topics.all().map(|(key, it)| (key, [&it.stream_name, &it.topic_name])).collect();
+        for (level, wanted) in [&self.stream, &self.topic].into_iter().enumerate() {
+            let Some(wanted) = wanted else { continue };
+            match all.iter().any(|(_, names)| names[level] == wanted) {
+                true => all.retain(|(_, names)| names[level] == wanted),
+                false => {
+                    all.retain(|(key, _)| wanted.parse() == Ok([key >> 12, key & 0xfff][level]))
+                }
+            }
+        }
+        all.into_iter().map(|(key, _)| key).collect()
+    }
+
+    /// The selected partition directories under `roots`, and the journals, that `home` has lost.
+    fn lost_files(&self, roots: &[PathBuf], home: &Path, topics: &Topics) -> BTreeSet<PathBuf> {
+        let selected = self.selected(topics);
+        let is_selected = |key: u64| {
+            selected.contains(&((key >> 20) as u32))
+                && self.partition.is_none_or(|id| id == key & 0xf_ffff)
+        };
+        let dirs = topics.catalog.directories().map(|dir| home.join(dir));
+        let mut lost: BTreeSet<PathBuf> = dirs
+            .filter(|dir| roots.iter().any(|root| dir.starts_with(root)))
+            .filter(|dir| records::is_lost(dir) && partition_key(dir).is_some_and(is_selected))
+            .collect();
+        let dir = home.join(JOURNAL_DIR);
+        if !dir.join(ACCEPT_LOSS).exists() {
+            let files =
+                (0..topics.catalog.journals).map(|it| dir.join(journal_file_name(it.into())));
+            lost.extend(files.filter(|file| file.try_exists().is_ok_and(|exists| !exists)));
+        }
+        lost
     }
 
     fn select_by_name(&self, found: &mut Found, catalogs: &Catalogs) {
@@ -57,33 +119,43 @@ impl TopicArgs {
             let remedy = "omit --stream and --topic, and select by path";
             Failure::not_ours(path, format!("{why}, so names are unknown; {remedy}"))
         };
-        let exists = catalogs.values().flatten().flat_map(Topics::all).any(|it| self.matches(it));
-        for (home, topics) in catalogs {
-            match topics {
+        let selected: BTreeMap<_, _> = catalogs
+            .iter()
+            .map(|(home, it)| (home, it.as_ref().map(|it| self.selected(it))))
+            .collect();
+        let exists = selected.values().flatten().any(|keys| !keys.is_empty());
+        for (home, keys) in &selected {
+            match keys {
                 Err(why) => found.failures.push(unnamed(&home.join(CATALOG_FILE), why)),
                 Ok(_) if !exists => found.failures.push(Failure::not_ours(home, self.no_match())),
                 Ok(_) => {}
             }
         }
         for partition in std::mem::take(&mut found.partitions) {
-            let Some(names) = &partition.names else {
-                let dir = &partition.dir;
-                match records::data_dir(own_dir(&partition)).and_then(|home| catalogs.get(&home)) {
-                    None => found.failures.push(unnamed(dir, "is not in a data directory")),
-                    Some(Ok(_)) => found.ignore(dir, "the catalog does not list it"),
-                    Some(Err(_)) => {}
+            let (dir, own) = (&partition.dir, own_dir(&partition));
+            match records::data_dir(own).and_then(|home| selected.get(&home)) {
+                None => found.failures.push(unnamed(dir, "is not in a data directory")),
+                Some(Ok(_)) if partition.names.is_none() => {
+                    found.ignore(dir, "the catalog does not list it")
                 }
-                continue;
-            };
-            if self.matches(names) {
-                found.partitions.push(partition);
+                Some(Ok(keys))
+                    if partition_key(own)
+                        .is_some_and(|key| keys.contains(&((key >> 20) as u32))) =>
+                {
+                    found.partitions.push(partition)
+                }
+                Some(_) => {}
             }
         }
     }
 
     fn no_match(&self) -> String {
-        let topic = self.topic.as_ref().map(|name| format!(" named {name:?}")).unwrap_or_default();
-        let stream = self.stream.as_ref().map(|name| format!(" in a stream named {name:?}"));
+        let described = |text: &String| match text.parse::<u32>() {
+            Ok(_) => format!(" with the name or id {text}"),
+            Err(_) => format!(" named {text:?}"),
+        };
+        let topic = self.topic.as_ref().map(described).unwrap_or_default();
+        let stream = self.stream.as_ref().map(|text| format!(" in a stream{}", described(text)));
         format!(
             "has no topic{topic}{}; corelog-dump ls prints the names as STREAM/TOPIC",
             stream.unwrap_or_default()

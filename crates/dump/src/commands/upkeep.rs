@@ -32,9 +32,19 @@ pub(crate) enum Upkeep {
 impl Upkeep {
     /// `verify` as it was typed.
     pub(crate) fn verify(args: VerifyArgs) -> Upkeep {
-        let VerifyArgs { paths, json, level, jobs: asked } = args;
+        let VerifyArgs { paths, topics, json, level, jobs: asked } = args;
         let how = verify::How { json, level, jobs: jobs(asked), backlogs: true };
-        Upkeep::Verify { found: discover::discover(&paths), how }
+        if topics.selects_all() {
+            return Upkeep::Verify { found: discover::discover(&paths), how };
+        }
+        let mut found = topics.discover(&paths, Accept::Streams);
+        // As if the selected directories had been named.
+        found.homes.clear();
+        if found.partitions.is_empty() && found.failures.is_empty() && found.missing.is_empty() {
+            let why = "no partition directory matches the selection, so nothing was verified";
+            found.failures.push(Failure::not_ours(&paths[0], why));
+        }
+        Upkeep::Verify { found, how }
     }
 
     /// `index check`, `index rebuild` or `index show`.

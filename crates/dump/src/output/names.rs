@@ -1,5 +1,6 @@
 //! The names of a topic and its stream, as text and as JSON fields.
 
+use std::collections::BTreeMap;
 use std::fmt;
 
 use serde::Serialize;
@@ -9,6 +10,9 @@ use serde::Serialize;
 pub(crate) struct Names {
     pub(crate) stream_name: String,
     pub(crate) topic_name: String,
+    /// The names of the topic's consumer groups, by id.
+    #[serde(skip)]
+    pub(crate) groups: BTreeMap<u32, String>,
 }
 
 /// `stream/topic`. A name that is not one plain word is quoted and escaped.

@@ -199,6 +199,7 @@ pub(crate) fn message(
         frame.id(),
     )?;
     shape.topic(out, style)?;
+    write!(out, " {} {}", name("partition"), header.partition_id)?;
     write!(out, " {} {}", name("payload"), style.paint(Colour::Size, frame.payload().len()))?;
     if !frame.user_headers().is_empty() {
         write!(out, " {} {}", name("headers"), HumanHeaders(frame.user_headers()))?;

@@ -81,7 +81,7 @@ pub(super) fn query<T>(
     }
 }
 
-fn check(read: &ReadTransaction) -> Result<Catalog, Box<dyn Error>> {
+pub(super) fn check(read: &ReadTransaction) -> Result<Catalog, Box<dyn Error>> {
     let meta = read.open_table(TableDefinition::<&str, u64>::new("meta"))?;
     let version = meta.get("version")?.ok_or("no format version")?.value();
     if !VERSIONS.contains(&version) {

@@ -2,15 +2,19 @@
 //!
 //! `walk` verifies the batches of one segment and uses `resync` to continue after damage; `seek` and
 //! `reverse` choose where to start and in which direction; `visit` applies a `select`ion across
-//! segments. The other modules read indexes, the manifest, consumer offsets, journals and the catalog.
+//! segments, while `coverage` reports missing offsets; `cursor` and `newest` read partitions side by
+//! side. The other modules read indexes, the manifest, consumer offsets, journals and the catalog.
 
 pub(crate) mod catalog;
+pub(crate) mod coverage;
+pub(crate) mod cursor;
 pub(crate) mod durable;
 pub(crate) mod headers;
 pub(crate) mod index_build;
 pub(crate) mod index_check;
 pub(crate) mod journal;
 pub(crate) mod moments;
+pub(crate) mod newest;
 pub(crate) mod ranges;
 pub(crate) mod records;
 pub(crate) mod resync;

@@ -2,13 +2,13 @@
 //! the data directory. Each is reported slot by slot.
 
 use std::fs::{self, File};
-use std::io::{self, Read};
+use std::io::{self, ErrorKind, Read};
 use std::path::{Path, PathBuf};
 
 use corelog_format::tier::OWNER_FILE;
 use corelog_format::{
-    ClockRecord, INCOMPLETE_BACKUP_FILE, JOURNAL_DIR, Manifest, OFFSET_RECORD_LEN, OffsetRecord,
-    OffsetTable, SLOT_LEN, SlotError,
+    ACCEPT_LOSS, ClockRecord, ConsumerKind, INCOMPLETE_BACKUP_FILE, JOURNAL_DIR, Manifest,
+    OFFSET_RECORD_LEN, OffsetEntry, OffsetRecord, OffsetTable, SLOT_LEN, SlotError,
 };
 
 use crate::failure::{Shown, is_missing};
@@ -153,13 +153,17 @@ pub(crate) fn offset_table(dir: &Path) -> Stored<OffsetTable> {
 pub(crate) struct ReferenceOffsets {
     pub(crate) files: u64,
     pub(crate) highest: Option<u64>,
+    /// Those whose file is named by an id.
+    pub(crate) entries: Vec<OffsetEntry>,
     pub(crate) troubles: Vec<String>,
 }
 
 /// Reads `offsets/consumers` and `offsets/groups`.
 pub(crate) fn reference_offsets(dir: &Path) -> ReferenceOffsets {
     let mut found = ReferenceOffsets::default();
-    for kind in ["consumers", "groups"] {
+    for (kind, owner) in
+        [("consumers", ConsumerKind::Consumer), ("groups", ConsumerKind::ConsumerGroup)]
+    {
         let dir = dir.join("offsets").join(kind);
         let Ok(entries) = fs::read_dir(&dir) else { continue };
         let mut paths: Vec<PathBuf> =
@@ -172,6 +176,8 @@ pub(crate) fn reference_offsets(dir: &Path) -> ReferenceOffsets {
                 Ok(Some(bytes)) => match OffsetRecord::decode(&bytes) {
                     Ok(record) => {
                         found.files += 1;
+                        let entry = |id| OffsetEntry { kind: owner, id, offset: record.offset };
+                        found.entries.extend(name.parse().map(entry));
                         found.highest = found.highest.max(Some(record.offset));
                     }
                     Err(why) => trouble(why.to_string()),
@@ -182,6 +188,16 @@ pub(crate) fn reference_offsets(dir: &Path) -> ReferenceOffsets {
         }
     }
     found
+}
+
+/// True if a partition's directory has neither a manifest nor a segment, and nobody has accepted that.
+pub(crate) fn is_lost(dir: &Path) -> bool {
+    match dir.read_dir() {
+        Ok(entries) => !entries.flatten().map(|entry| entry.file_name()).any(|name| {
+            name == "manifest" || name == ACCEPT_LOSS || name.as_encoded_bytes().ends_with(b".log")
+        }),
+        Err(error) => matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory),
+    }
 }
 
 /// The files of a data directory beside its streams.

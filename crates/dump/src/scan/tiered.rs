@@ -72,7 +72,8 @@ impl Tiered {
     }
 }
 
-fn local_manifest(dir: &Path) -> Option<TieredManifest> {
+/// The manifest in `dir`, if it is readable.
+pub(crate) fn local_manifest(dir: &Path) -> Option<TieredManifest> {
     let bytes = content(&dir.join("manifest"), 1 << 20).ok()??;
     let mut slots = bytes.chunks(SLOT_LEN);
     Some(TieredManifest::pick(slots.next()?, slots.next().unwrap_or_default()).ok()??.0)

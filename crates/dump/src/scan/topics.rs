@@ -1,14 +1,14 @@
 //! Looks up the stream and topic names of partition directories in the catalog.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::error::Error;
 use std::path::Path;
 use std::sync::Arc;
 
-use redb::{ReadTransaction, ReadableTable, TableDefinition};
+use redb::{Key, ReadTransaction, ReadableTable, TableDefinition};
 
 use crate::output::names::Names;
-use crate::scan::catalog;
+use crate::scan::catalog::{self, Catalog};
 use crate::scan::durable::Durable;
 
 /// How often a catalog that keeps changing is read.
@@ -20,6 +20,7 @@ pub(crate) struct Topics {
     /// By `stream << 12 | topic`.
     names: HashMap<u32, Arc<Names>>,
     incarnations: Vec<(u64, u64)>,
+    pub(crate) catalog: Catalog,
 }
 
 impl Topics {
@@ -36,24 +37,32 @@ impl Topics {
     }
 
     fn from_tables(read: &ReadTransaction) -> Result<Topics, Box<dyn Error>> {
-        let streams = names_in(read, "streams", 2, 16)?;
+        let streams = names_in::<u32>(read, "streams", 2, 16)?;
+        let groups = names_in::<u64>(read, "groups", 2, 16)?;
         let mut names = HashMap::new();
-        for (key, topic_name) in names_in(read, "topics", 28, 80)? {
+        for (key, topic_name) in names_in::<u32>(read, "topics", 28, 80)? {
             let stream_name = streams.get(&(key >> 12)).ok_or("a topic has no stream")?.clone();
-            names.insert(key, Arc::new(Names { stream_name, topic_name }));
+            let first = u64::from(key) << 32;
+            let groups = groups.range(first..=first | u64::from(u32::MAX));
+            let groups = groups.map(|(key, name)| (*key as u32, name.clone())).collect();
+            names.insert(key, Arc::new(Names { stream_name, topic_name, groups }));
         }
-        Ok(Topics { names, incarnations: catalog::incarnations(read)? })
+        Ok(Topics {
+            names,
+            incarnations: catalog::incarnations(read)?,
+            catalog: catalog::check(read)?,
+        })
     }
 
-    pub(crate) fn all(&self) -> impl Iterator<Item = &Names> {
-        self.names.values().map(Arc::as_ref)
+    /// Each topic, with the key `stream << 12 | topic`.
+    pub(crate) fn all(&self) -> impl Iterator<Item = (u32, &Names)> {
+        self.names.iter().map(|(key, names)| (*key, names.as_ref()))
     }
 
     /// The names of the partition in `dir`. Ids are reused, so a directory of another incarnation
     /// than the catalog's has none.
     pub(crate) fn of(&self, dir: &Path) -> Option<Arc<Names>> {
-        let spellings = [std::path::absolute(dir), dir.canonicalize()];
-        let key = spellings.into_iter().flatten().find_map(|dir| partition_key(&dir))?;
+        let key = partition_key(dir)?;
         let row = self.incarnations.binary_search_by_key(&key, |(key, _)| *key).ok()?;
         let stored = Durable::read(dir).ok().and_then(|(it, _)| Some(it.manifest()?.incarnation));
         let is_listed = stored.is_none_or(|stored| stored == self.incarnations[row].1);
@@ -62,7 +71,14 @@ impl Topics {
 }
 
 /// The catalog's key for `streams/{id}/topics/{id}/partitions/{id}`.
-fn partition_key(dir: &Path) -> Option<u64> {
+pub(crate) fn partition_key(dir: &Path) -> Option<u64> {
+    [std::path::absolute(dir), dir.canonicalize()]
+        .into_iter()
+        .flatten()
+        .find_map(|dir| key_in(&dir))
+}
+
+fn key_in(dir: &Path) -> Option<u64> {
     let id = |above: usize, bits: u32| {
         let id: u64 = dir.ancestors().nth(above)?.file_name()?.to_str()?.parse().ok()?;
         (id >> bits == 0).then_some(id)
@@ -71,14 +87,14 @@ fn partition_key(dir: &Path) -> Option<u64> {
 }
 
 /// The name in each record of `table`. `docs/format.md` has the positions.
-fn names_in(
+fn names_in<K: Ord + for<'a> Key<SelfType<'a> = K> + 'static>(
     read: &ReadTransaction,
     table: &str,
     length_at: usize,
     name_at: usize,
-) -> Result<HashMap<u32, String>, Box<dyn Error>> {
-    let mut names = HashMap::new();
-    for row in read.open_table(TableDefinition::<u32, &[u8]>::new(table))?.iter()? {
+) -> Result<BTreeMap<K, String>, Box<dyn Error>> {
+    let mut names = BTreeMap::new();
+    for row in read.open_table(TableDefinition::<K, &[u8]>::new(table))?.iter()? {
         let (key, record) = row?;
         let record = record.value();
         let length = record.get(length_at).filter(|_| record.starts_with(&RECORD_VERSION));

@@ -7,6 +7,7 @@ use corelog_format::Batch;
 
 use crate::failure::{Failure, Shown};
 use crate::output::names::Names;
+use crate::scan::coverage::Coverage;
 use crate::scan::durable::{self, Durable};
 use crate::scan::journal::backlog::Backlog;
 use crate::scan::journal::merge::Merge;
@@ -50,8 +51,8 @@ impl<'a> At<'a> {
 pub(crate) type OnBatch<'f> =
     dyn FnMut(&mut Session, At<'_>, Batch<'_>) -> Result<Flow, Failure> + 'f;
 
-/// Calls `on` with every batch that verifies and may hold what is selected. Damage on the way is
-/// said and remembered in the session, and so is a file that cannot be read. Memory does not grow
+/// Calls `on` with every batch that verifies and may hold what is selected. Damage, missing
+/// offsets and unreadable files are reported. `order` applies within a partition. Memory does not grow
 /// with the segments. A partition in a data directory includes its backlog.
 pub(crate) fn each_batch(
     session: &mut Session,
@@ -60,17 +61,14 @@ pub(crate) fn each_batch(
     order: Order,
     on: &mut OnBatch<'_>,
 ) -> Result<(), Failure> {
-    let mut ordered: Vec<&Partition> = partitions.iter().collect();
-    if order == Order::Backwards {
-        ordered.reverse();
-    }
-    for partition in ordered {
+    for partition in partitions {
         let names = partition.names.as_deref();
         let on: &mut OnBatch<'_> = &mut |session, at, batch| on(session, At { names, ..at }, batch);
         let backlog = Backlog::checked(session, partition, &selection.offsets)?;
         // The segment that the backlog continues may have been created since the listing.
         let relisted = backlog.is_live.then(|| discover::relisted(&partition.dir)).flatten();
         let partition = relisted.as_ref().unwrap_or(partition);
+        let coverage = &mut Coverage::new(partition, &backlog, selection, order);
         let mut merge = Merge::new(backlog, selection, order);
         let durable = durable::load(session, &partition.dir)?;
         let mut segments = wanted(partition, selection);
@@ -78,7 +76,8 @@ pub(crate) fn each_batch(
             segments.reverse();
         }
         for segment in segments {
-            let mut visit = Visit { session, partition, segment, durable: &durable, selection };
+            let mut visit =
+                Visit { session, partition, segment, durable: &durable, selection, coverage };
             let visited = visit.segment(order, &mut |session, at, batch| match merge.before(
                 session,
                 Some(batch.header().base_offset),
@@ -95,6 +94,7 @@ pub(crate) fn each_batch(
                 Err(failure) => return Err(failure),
             }
         }
+        coverage.finish(session)?;
         let flow = merge.before(session, None, on)?;
         merge.end(session, partition)?;
         if flow == Flow::Stop {
@@ -123,6 +123,7 @@ struct Visit<'a> {
     segment: &'a Segment,
     durable: &'a Durable,
     selection: &'a Selection,
+    coverage: &'a mut Coverage,
 }
 
 /// How far a segment was shown: where to go on in one that was cut meanwhile.
@@ -173,6 +174,11 @@ impl Visit<'_> {
             Some(index) if narrow => index.before(source, known, selection, times_rise)?,
             _ => None,
         };
+        if way.behind.is_none()
+            && let Some(offset) = start.and_then(|it| it.next_offset)
+        {
+            self.coverage.skip_before(offset);
+        }
         let start = start.unwrap_or(Start::first(known));
         match order {
             Order::Forwards => self.forwards(source, known, start, way, on),
@@ -188,7 +194,7 @@ impl Visit<'_> {
         way: &mut Way,
         on: &mut OnBatch<'_>,
     ) -> Result<Flow, Failure> {
-        let Visit { session, segment, selection, durable, .. } = self;
+        let Visit { session, segment, selection, durable, coverage, .. } = self;
         let times_rise = durable.times_rise_in(segment);
         let mut flow = Flow::Continue;
         walk_from(source, known, start, &mut |event| {
@@ -203,6 +209,7 @@ impl Visit<'_> {
                 }
             };
             let header = *batch.header();
+            coverage.batch(session, &header)?;
             if selection.may_be_in(&header) {
                 flow = on(session, At::in_segment(segment, position), batch)?;
             }
@@ -221,7 +228,7 @@ impl Visit<'_> {
         way: &mut Way,
         on: &mut OnBatch<'_>,
     ) -> Result<Flow, Failure> {
-        let Visit { session, segment, selection, .. } = self;
+        let Visit { session, segment, selection, coverage, .. } = self;
         // Both callbacks speak to the session, one at a time.
         let session = std::cell::RefCell::new(&mut **session);
         let mut reversed = Reversed {
@@ -231,6 +238,7 @@ impl Visit<'_> {
             on_damage: &mut |event| damage(&mut session.borrow_mut(), segment, &event),
             on_batch: &mut |position, batch| {
                 let header = *batch.header();
+                coverage.batch(&mut session.borrow_mut(), &header)?;
                 let flow = match selection.may_be_in(&header) {
                     true => {
                         on(&mut session.borrow_mut(), At::in_segment(segment, position), batch)?

@@ -101,6 +101,8 @@ pub(crate) struct Found {
     pub(crate) ignored: Vec<String>,
     /// The named paths that are an engine's data directory, canonical.
     pub(crate) homes: BTreeSet<PathBuf>,
+    /// Lost partition directories, lost journals and incomplete backups, one line each.
+    pub(crate) missing: Vec<String>,
     /// Paths that do not work.
     pub(crate) failures: Vec<Failure>,
 }

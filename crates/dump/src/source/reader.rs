@@ -32,9 +32,12 @@ impl Reader {
         Reader { buffer: AlignedBuf::new(BLOCK), start: 0, filled: 0, read: 0 }
     }
 
-    /// Forgets what was read: the file has changed.
+    /// Discards what was read and frees a grown buffer.
     pub(super) fn forget(&mut self) {
         self.filled = 0;
+        if self.buffer.as_ref().len() > 2 * BLOCK {
+            self.buffer = AlignedBuf::new(BLOCK);
+        }
     }
 
     /// The bytes from `at` on: up to `end` at least, up to `ahead` when they have to be read

@@ -3,11 +3,12 @@
 use crate::support::dump;
 
 /// Every command, as its words.
-const COMMANDS: [&[&str]; 18] = [
+const COMMANDS: [&[&str]; 19] = [
     &["ls"],
     &["show"],
     &["hex"],
     &["stats"],
+    &["offsets"],
     &["follow"],
     &["diff"],
     &["extract"],

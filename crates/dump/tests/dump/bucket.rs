@@ -41,7 +41,8 @@ fn a_sound_bucket_is_listed_and_verified_as_is_its_data_directory() {
         "{text}"
     );
     verify(&scratch.path().join("closed"), 0);
-    assert_eq!(dump(with_path(&["ls"], &scratch.path().join("closed"))).expect(0).err, "");
+    let err = dump(with_path(&["ls"], &scratch.path().join("closed"))).expect(0).err;
+    assert!(err.lines().all(|line| line.contains("0 to 7 are only in the bucket")), "{err}");
 }
 
 #[test]

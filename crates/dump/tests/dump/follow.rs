@@ -221,8 +221,24 @@ fn a_limit_ends_it_and_so_does_what_is_no_partition() {
     Segment::new(0, 0, &[2, 2]).write(&scratch, "partitions/0");
     let ran = dump(with_path(&["follow", "--from", "1", "--limit", "2", "--messages"], &dir));
     assert_eq!(ran.expect(0).out.lines().count(), 2);
-    Segment::new(1, 0, &[2]).write(&scratch, "partitions/1");
-    dump(with_path(&["follow"], scratch.path())).expect(2);
+    assert_eq!(dump(with_path(&["follow", "--from", "0", "--limit", "0"], &dir)).expect(0).out, "");
     dump(with_path(&["follow", "--from", "soon"], &dir)).expect(2);
     dump(with_path(&["follow"], &scratch.path().join("missing"))).expect(2);
+}
+
+#[test]
+fn a_topic_is_followed_with_the_partitions_that_it_gains() {
+    let scratch = Scratch::new();
+    let write =
+        |id, base| Segment::new(id, base, &[2]).write(&scratch, &format!("partitions/{id}"));
+    write(0, 0);
+    write(1, 10);
+    let mut follower = Follower::start(scratch.path(), &["--from", "start"]);
+    follower.expect(0..2);
+    follower.expect(10..12);
+    for (id, base) in [(1, 12), (2, 20), (0, 2)] {
+        write(id, base);
+        follower.expect(base..base + 2);
+    }
+    assert_eq!(follower.end(), (Some(0), String::new()));
 }

@@ -56,6 +56,7 @@ fn no_command_fails_beside_an_engine_that_rolls() {
         &["ls", dir][..],
         &["show", dir],
         &["show", "--reverse", dir],
+        &["show", "--reverse", dir, dir],
         &["show", "--messages", "--payload", "none", dir],
         &["stats", "--json", dir],
         &["extract", "--format", "ndjson", "--payload", "none", dir],

@@ -8,7 +8,7 @@ use crate::schema::assert_fits;
 use crate::support::{Ran, Scratch, dump, real_partition, with_path};
 
 /// An open engine with one message in each partition, whose payload is the three ids.
-fn written(has_journal: bool) -> (Scratch, Engine) {
+pub(crate) fn written(has_journal: bool) -> (Scratch, Engine) {
     let scratch = Scratch::new();
     let builder = Engine::builder(scratch.path()).shards(1).journal_bytes(256 << 10);
     let engine = builder.journal_above(0).journal(has_journal).open().unwrap();
@@ -28,11 +28,11 @@ fn written(has_journal: bool) -> (Scratch, Engine) {
     (scratch, engine)
 }
 
-fn run(scratch: &Scratch, words: &str) -> Ran {
+pub(crate) fn run(scratch: &Scratch, words: &str) -> Ran {
     dump(with_path(&words.split_whitespace().collect::<Vec<_>>(), scratch.path()))
 }
 
-fn payloads(scratch: &Scratch, filter: &str) -> String {
+pub(crate) fn payloads(scratch: &Scratch, filter: &str) -> String {
     let ran = run(scratch, &format!("show --messages --ndjson --payload text {filter}")).expect(0);
     ran.lines().iter().map(|row| row["payload"].as_str().unwrap()).collect::<Vec<_>>().join(" ")
 }
@@ -100,7 +100,7 @@ fn a_name_that_cannot_be_resolved_is_an_error() {
         assert!(ran.out.is_empty() && ran.err.contains(why), "{ran:?}");
     };
     refused(run(&scratch, "show --stream shop --topic runs"), "no topic named \"runs\" in a");
-    refused(run(&scratch, "follow --topic runs"), "--partition");
+    refused(run(&scratch, "follow --topic walks"), "no topic named");
     refused(dump(with_path(&["ls", "--topic", "t"], &real_partition())), "names are unknown");
     scratch.file("catalog.redb", b"redb, but damaged");
     refused(run(&scratch, "show --topic runs"), "catalog.redb: is damaged");
@@ -120,7 +120,7 @@ fn an_outdated_catalog_does_not_name_the_successor_of_a_topic() {
     client.append_blocking(id, batch.finish().unwrap(), Ack::Durable).unwrap();
     engine.close_blocking().unwrap();
     scratch.file("catalog.redb", &outdated);
-    let ran = run(&scratch, "show --topic runs").expect(0);
+    let ran = run(&scratch, "show --topic runs --partition 0").expect(0);
     assert!(ran.out.is_empty() && ran.err.contains("the catalog does not list it"), "{ran:?}");
 }
 

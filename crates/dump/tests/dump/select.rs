@@ -142,9 +142,8 @@ fn payloads_in_every_shape() {
     )
     .expect(0);
     assert!(text.out.contains(r#" "a\u{1b}"#) && !text.out.contains('\u{1b}'), "{text:?}");
-    // Payloads belong to messages.
-    dump([OsStr::new("show"), OsStr::new("--payload"), OsStr::new("hex"), path.as_os_str()])
-        .expect(2);
+    let implied = ["show", "--payload", "text"].map(OsStr::new).into_iter();
+    assert_eq!(dump(implied.chain([path.as_os_str()])).expect(0).out, text.out);
 }
 
 #[test]

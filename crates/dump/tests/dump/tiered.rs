@@ -97,3 +97,13 @@ fn a_repair_after_an_interrupted_eviction_keeps_the_evicted_offsets() {
     assert_ne!(after.local.mark, before.local.mark);
     assert_eq!((after.log_start, after.local.first_offset), (0, 8));
 }
+
+#[test]
+fn readers_note_the_selected_offsets_that_were_evicted() {
+    let (_scratch, dir) = partition(4, 4);
+    let err = |words: &str| dump(with_path(&Vec::from_iter(words.split(' ')), &dir)).expect(0).err;
+    for command in ["ls", "show --reverse", "stats", "extract", "follow --from start --limit 1"] {
+        assert!(err(command).contains("offsets 0 to 3 are only in the bucket"), "{command}");
+    }
+    assert_eq!(err("show --offset 4.."), "");
+}

@@ -34,6 +34,8 @@ pub(crate) enum Output {
     Ls,
     /// `stats --json`.
     Stats,
+    /// `offsets --json`.
+    Offsets,
     /// `hex --json`.
     Hex,
     /// `diff --json`.

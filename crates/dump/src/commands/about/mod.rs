@@ -39,6 +39,7 @@ fn schema_of(output: Output) -> String {
             return with_journal_defs(include_str!("../../../schemas/ls.json"), &["u64", "extent"]);
         }
         Output::Stats => include_str!("../../../schemas/stats.json"),
+        Output::Offsets => include_str!("../../../schemas/offsets.json"),
         Output::Hex => include_str!("../../../schemas/hex.json"),
         Output::Diff => include_str!("../../../schemas/diff.json"),
         Output::ShowBatch | Output::FollowBatch => include_str!("../../../schemas/show-batch.json"),

@@ -4,18 +4,22 @@ use std::path::PathBuf;
 
 use clap::Args;
 
-/// Compare two segments or partitions byte by byte and report the first difference.
+/// Compare two segments, partitions or data directories. Exits with 1 if the logs differ.
 ///
-/// A partition is compared as the concatenation of its segments, so segment boundaries do not
-/// matter. Zeros after the last batch are ignored. Exits with 1 if the logs differ.
+/// Segments and partitions are compared byte by byte up to the first difference. Segment boundaries
+/// and zeros after the last batch are ignored.
 ///
-/// Example: corelog-dump diff a/streams/0/topics/0/partitions/0 b/streams/0/topics/0/partitions/0
+/// Data directories, streams and topics are compared partition by partition, including journals.
+/// The output lists the offsets that differ or are on one side only. Settings, users, consumer
+/// offsets and messages that either side has only in its bucket are not compared.
+///
+/// Example: corelog-dump diff /var/lib/corelog /srv/corelog/monday
 #[derive(Debug, Args)]
 pub(crate) struct DiffArgs {
-    /// A segment file or partition directory.
+    /// A segment file, or a partition, topic, stream or data directory.
     #[arg(value_name = "A")]
     pub(crate) a: PathBuf,
-    /// The segment file or partition directory to compare it with.
+    /// What to compare it with.
     #[arg(value_name = "B")]
     pub(crate) b: PathBuf,
     /// Print one JSON document instead of text.

@@ -1,23 +1,32 @@
 //! `diff`: two logs compared byte by byte, and the first difference by its name.
 
 pub(crate) mod args;
+mod tree;
 
-use std::io::{self, Write};
+use std::io::Write;
 use std::path::PathBuf;
 
 use corelog_format::{BATCH_HEADER_LEN, Batch, BatchHeader, first_nonzero};
 use serde_json::{Value, json};
 
+use self::args::DiffArgs;
+use crate::commands::job::announced;
+use crate::commands::topic_args::TopicArgs;
 use crate::failure::{Failure, Shown};
 use crate::output::annotate::{self, Part, Piece};
-use crate::output::json::{self, Hex, Out};
+use crate::output::json::{self, Hex};
 use crate::output::style::Colour;
+use crate::scan::coverage::Coverage;
 use crate::scan::durable;
+use crate::scan::headers::each_header;
+use crate::scan::journal::backlog::Backlog;
 use crate::scan::seek::Index;
+use crate::scan::select::Selection;
+use crate::scan::visit::Order;
 use crate::scan::walk::{Event, Flow, Known, Start, walk_from};
 use crate::session::Session;
 use crate::source::Source;
-use crate::source::discover::{Partition, Segment};
+use crate::source::discover::{Accept, Partition, Segment};
 
 /// The version of the document.
 const SCHEMA: u64 = 1;
@@ -28,13 +37,67 @@ const WINDOW: u64 = 1 << 20;
 /// Bytes shown of each side from the first difference on.
 const SHOWN_BYTES: usize = 16;
 
+/// The number of identical bytes, and what follows them on each side if the logs differ.
+type Compared = (u64, Option<(Side, Side)>);
+
 /// Compares; a difference makes the exit code 1.
-pub(crate) fn run(
+pub(crate) fn run(session: &mut Session, args: &DiffArgs) -> Result<(), Failure> {
+    let find = |path| TopicArgs::default().discover(std::slice::from_ref(path), Accept::Streams);
+    let (a, b) = (announced(session, find(&args.a))?, announced(session, find(&args.b))?);
+    if session.has_failed() && (a.is_empty() || b.is_empty()) {
+        return Ok(());
+    }
+    match (&a[..], &b[..], tree::pair([(&args.a, &a), (&args.b, &b)])) {
+        ([a], [b], pairs) if pairs.as_ref().is_none_or(|it| it.len() > 1) => {
+            two_logs(session, a, b, args.json)
+        }
+        (.., Some(pairs)) => tree::run(session, &pairs, args.json),
+        _ => {
+            let why = "does not correspond to the other path; pass two directories of the same \
+                       level or, to compare single logs, one on each side";
+            Err(Failure::not_ours(&args.b, why))
+        }
+    }
+}
+
+fn two_logs(
     session: &mut Session,
     a: &Partition,
     b: &Partition,
     json: bool,
 ) -> Result<(), Failure> {
+    let compared = compare(session, a, b)?;
+    report_omissions(session, a)?;
+    report_omissions(session, b)?;
+    match &compared {
+        _ if json => json::line(&mut session.out, &document(&compared))?,
+        (bytes, None) => writeln!(session.out, "identical, {bytes} bytes")?,
+        (bytes, Some((a, b))) => as_text(session, *bytes, a, b)?,
+    }
+    Ok(())
+}
+
+/// Reports the offsets of a partition that are not in its segments.
+fn report_omissions(session: &mut Session, partition: &Partition) -> Result<(), Failure> {
+    if !partition.whole {
+        return Ok(());
+    }
+    let backlog = Backlog::of(session, partition)?;
+    backlog.tell_left_out(session, partition, "diff")?;
+    let mut coverage =
+        Coverage::new(partition, &backlog, &Selection::everything(), Order::Forwards);
+    for segment in &partition.segments {
+        let mut messages = 0;
+        let walked = segment.open(session.access).and_then(|mut source| {
+            each_header(&mut source, |_, header| messages += u64::from(header.message_count))
+        });
+        let is_counted = walked.is_ok_and(|it| it.broken.is_none());
+        coverage.segment(session, segment, is_counted.then_some(messages))?;
+    }
+    coverage.finish(session)
+}
+
+fn compare(session: &mut Session, a: &Partition, b: &Partition) -> Result<Compared, Failure> {
     let (mut left, mut right) = (Log::new(a), Log::new(b));
     let same = loop {
         let (one, other) = match (left.bytes(session)?, right.bytes(session)?) {
@@ -60,15 +123,10 @@ pub(crate) fn run(
         right.at += holes;
     };
     if same {
-        return equal(session, left.compared, json);
+        return Ok((left.compared, None));
     }
     session.damage();
-    let (one, other) = (left.named(session)?, right.named(session)?);
-    match json {
-        true => as_json(&mut session.out, left.compared, Some((&one, &other)))?,
-        false => as_text(session, left.compared, &one, &other)?,
-    }
-    Ok(())
+    Ok((left.compared, Some((left.named(session)?, right.named(session)?))))
 }
 
 /// What a partition's segments hold, one after the other, without zeros behind their last batches.
@@ -238,14 +296,6 @@ impl Place {
     }
 }
 
-fn equal(session: &mut Session, compared: u64, json: bool) -> Result<(), Failure> {
-    match json {
-        true => as_json(&mut session.out, compared, None)?,
-        false => writeln!(session.out, "identical, {compared} bytes")?,
-    }
-    Ok(())
-}
-
 fn as_text(session: &mut Session, compared: u64, a: &Side, b: &Side) -> Result<(), Failure> {
     let style = session.style;
     let named = [a, b].into_iter().filter_map(|side| side.place.as_ref());
@@ -272,15 +322,15 @@ fn as_text(session: &mut Session, compared: u64, a: &Side, b: &Side) -> Result<(
     Ok(())
 }
 
-fn as_json(out: Out<'_>, compared: u64, sides: Option<(&Side, &Side)>) -> io::Result<()> {
-    let document = json!({
+fn document((compared, sides): &Compared) -> Value {
+    let sides = sides.as_ref();
+    json!({
         "schema": SCHEMA,
         "equal": sides.is_none(),
         "bytes": compared,
         "a": sides.map(|(a, _)| side_json(a)),
         "b": sides.map(|(_, b)| side_json(b)),
-    });
-    json::line(out, &document)
+    })
 }
 
 fn side_json(side: &Side) -> Value {

@@ -9,18 +9,19 @@ use crate::commands::select_args::SelectArgs;
 use crate::commands::show::args::RowArgs;
 use crate::commands::topic_args::TopicArgs;
 
-/// Print new batches or messages as they are appended to a partition. Ctrl-C exits successfully.
+/// Print new batches or messages as they are appended. Ctrl-C exits successfully.
 ///
 /// Every batch is verified before it is printed. Files are read with O_DIRECT and are not locked.
-/// Printed data has been written but may not be durable yet.
+/// Printed data has been written but may not be durable yet. Several partitions are read in turn,
+/// and those that are created later are followed from their start.
 ///
 /// Example: corelog-dump follow --messages --payload text --from 1200 streams/0/topics/0/partitions/0
 #[derive(Debug, Args)]
 pub(crate) struct FollowArgs {
-    /// A partition directory, or a data directory with flags that select one partition.
-    #[arg(required = true, value_name = "PARTITION")]
+    /// A partition, topic, stream or data directory.
+    #[arg(required = true, value_name = "PATH")]
     pub(crate) path: PathBuf,
-    /// Where to start: start, end or an offset.
+    /// Where to start in each partition: start, end or an offset.
     #[arg(long, value_name = "WHERE", default_value = "end", value_parser = From::parse)]
     pub(crate) from: From,
     #[command(flatten)]

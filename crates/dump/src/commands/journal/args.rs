@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use clap::Args;
+use clap::{ArgGroup, Args};
 
 use crate::output::rows::Payload;
 
@@ -15,6 +15,7 @@ use crate::output::rows::Payload;
 ///
 /// Example: corelog-dump journal --records /var/lib/corelog
 #[derive(Debug, Args)]
+#[command(group = ArgGroup::new("rows").multiple(true))]
 pub(crate) struct JournalArgs {
     /// Data directories, journal directories, journal files (plain or gzip), or - for standard
     /// input.
@@ -24,19 +25,31 @@ pub(crate) struct JournalArgs {
     #[arg(long, conflicts_with = "messages")]
     pub(crate) records: bool,
     /// Print the messages of all intact records instead, partition by partition.
-    #[arg(long)]
-    pub(crate) messages: bool,
+    #[arg(long, group = "rows")]
+    messages: bool,
     /// List only the partition with this incarnation. The verdict still covers the whole journal.
     #[arg(long, value_name = "N")]
     pub(crate) incarnation: Option<u64>,
-    /// Print payloads as text, hex, base64 or none.
-    #[arg(long, value_enum, value_name = "AS", default_value = "none", hide_default_value = true)]
-    #[arg(hide_possible_values = true, requires = "messages")]
-    pub(crate) payload: Payload,
+    /// Print payloads as text, hex, base64 or none. Implies --messages.
+    #[arg(
+        long,
+        value_enum,
+        value_name = "AS",
+        hide_possible_values = true,
+        group = "rows",
+        conflicts_with = "records"
+    )]
+    pub(crate) payload: Option<Payload>,
     /// Print one JSON document instead of text.
     #[arg(long, conflicts_with = "ndjson")]
     pub(crate) json: bool,
     /// Print one JSON object per message instead of text.
-    #[arg(long, requires = "messages")]
+    #[arg(long, requires = "rows")]
     pub(crate) ndjson: bool,
+}
+
+impl JournalArgs {
+    pub(crate) fn prints_messages(&self) -> bool {
+        self.messages || self.payload.is_some()
+    }
 }

@@ -14,7 +14,7 @@ use self::args::JournalArgs;
 use self::listing::{Directories, Listing};
 use crate::failure::{Failure, Shown};
 use crate::output::json::{self, List};
-use crate::output::rows::{self, Shape};
+use crate::output::rows::{self, Payload, Shape};
 use crate::scan::journal::file::Journal;
 use crate::scan::journal::set::{Journals, home_of};
 use crate::scan::records;
@@ -30,7 +30,7 @@ type Named = (Vec<Rc<Journal>>, Option<PathBuf>);
 
 /// Reports on the journals behind each path.
 pub(crate) fn run(session: &mut Session, args: &JournalArgs) -> Result<(), Failure> {
-    let name = if args.messages { "messages" } else { "journals" };
+    let name = if args.prints_messages() { "messages" } else { "journals" };
     let mut list = args.json.then(|| List::begin(&mut session.out, name)).transpose()?;
     for path in &args.paths {
         let named = match !input::is_stdin(path) && path.is_dir() {
@@ -53,7 +53,7 @@ pub(crate) fn run(session: &mut Session, args: &JournalArgs) -> Result<(), Failu
                 session.damage();
             }
             let listing = Listing::new(session, journal, directories.as_ref(), args)?;
-            if args.messages {
+            if args.prints_messages() {
                 messages(session, &listing, args, &mut list)?;
             } else if let Some(list) = &mut list {
                 list.before_item(&mut session.out)?;
@@ -129,7 +129,7 @@ fn messages(
             messages: true,
             ndjson: args.json || args.ndjson,
             in_list: args.json,
-            payload: args.payload,
+            payload: args.payload.unwrap_or(Payload::None),
             journal: Some(part.incarnation()),
             names: part.partition.and_then(|partition| partition.names.as_deref()),
         };

@@ -12,9 +12,12 @@ use crate::failure::{Failure, Shown};
 use crate::output::json::{self, Out};
 use crate::output::style::{Colour, Style};
 use crate::output::time::Utc;
+use crate::scan::coverage::Coverage;
 use crate::scan::headers::{Hopped, each_header};
 use crate::scan::index_check::{IndexCheck, IndexState};
 use crate::scan::journal::backlog::{Backlog, Extent};
+use crate::scan::select::Selection;
+use crate::scan::visit::Order;
 use crate::session::Session;
 use crate::source::Source;
 use crate::source::discover::{Partition, Segment};
@@ -56,9 +59,14 @@ pub(crate) fn run(
     let mut backlogs = Vec::new();
     for partition in partitions {
         let backlog = Backlog::checked(session, partition, &(0..u64::MAX))?;
+        let mut coverage =
+            Coverage::new(partition, &backlog, &Selection::everything(), Order::Forwards);
         let topic = column.cell(&or_dash(partition.names.as_ref()));
         for segment in &partition.segments {
-            let listed = match look(session, partition, segment) {
+            let listed = look(session, partition, segment);
+            let counted = listed.as_ref().ok().filter(|it| it.broken.is_none());
+            coverage.segment(session, segment, counted.map(|it| it.messages))?;
+            let listed = match listed {
                 Ok(listed) => listed,
                 Err(failure) => {
                     session.fail_of(segment, failure)?;
@@ -80,6 +88,7 @@ pub(crate) fn run(
                 ))?;
             }
         }
+        coverage.finish(session)?;
         match backlog.extent() {
             Some((journal, extent)) if json => {
                 backlogs.extend_from_slice(if backlogs.is_empty() { b"\n" } else { b",\n" });

@@ -39,7 +39,7 @@ pub(crate) struct ShowArgs {
     /// Skip the first N lines.
     #[arg(long, value_name = "N", default_value = "0", hide_default_value = true)]
     pub(crate) skip: u64,
-    /// Print in reverse order, newest first.
+    /// Print the newest first, merging partitions by timestamp.
     #[arg(long)]
     pub(crate) reverse: bool,
 }
@@ -53,16 +53,16 @@ pub(crate) struct RowArgs {
     /// Print one JSON object per line instead of text.
     #[arg(long)]
     pub(crate) ndjson: bool,
-    /// Print payloads as text, hex, base64 or none.
-    #[arg(long, value_enum, value_name = "AS", default_value = "none", hide_default_value = true)]
-    #[arg(hide_possible_values = true, requires = "messages")]
-    pub(crate) payload: Payload,
+    /// Print payloads as text, hex, base64 or none. Implies --messages.
+    #[arg(long, value_enum, value_name = "AS", hide_possible_values = true)]
+    pub(crate) payload: Option<Payload>,
 }
 
 impl RowArgs {
     /// The shape of a line.
     pub(crate) fn shape(&self) -> Shape<'static> {
         let RowArgs { messages, ndjson, payload } = *self;
+        let (messages, payload) = (messages || payload.is_some(), payload.unwrap_or(Payload::None));
         Shape { messages, ndjson, in_list: false, payload, journal: None, names: None }
     }
 }

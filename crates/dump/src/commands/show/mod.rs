@@ -7,8 +7,9 @@ use corelog_format::{Batch, Frame};
 use crate::failure::Failure;
 use crate::output::json::List;
 use crate::output::rows::{self, Shape};
+use crate::scan::newest::newest_first;
 use crate::scan::select::Selection;
-use crate::scan::visit::{At, Order, each_batch};
+use crate::scan::visit::{At, OnBatch, Order, each_batch};
 use crate::scan::walk::Flow;
 use crate::session::Session;
 use crate::source::discover::Partition;
@@ -43,10 +44,14 @@ pub(crate) fn run(
     if rows.limit > 0 {
         let selection = rows.selection.clone();
         let order = rows.order;
-        each_batch(session, partitions, &selection, order, &mut |session, at, batch| {
+        let on: &mut OnBatch<'_> = &mut |session, at, batch| {
             rows.print(session, at, &batch)?;
             Ok(if rows.limit == 0 { Flow::Stop } else { Flow::Continue })
-        })?;
+        };
+        match order {
+            Order::Forwards => each_batch(session, partitions, &selection, order, on)?,
+            Order::Backwards => newest_first(session, partitions, &selection, on)?,
+        }
     }
     Ok(rows.list.map_or(Ok(()), |list| list.end(&mut session.out))?)
 }

@@ -8,6 +8,7 @@ pub(crate) mod partition_report;
 pub(crate) mod report;
 pub(crate) mod segment_report;
 mod startup;
+mod summary;
 pub(crate) mod verdicts;
 
 use std::collections::BTreeSet;
@@ -20,6 +21,7 @@ use corelog_format::JOURNAL_DIR;
 use self::partition_report::PartitionReport;
 use self::report::Report;
 use self::segment_report::segment_report;
+use self::summary::Summary;
 use crate::commands::journal;
 use crate::failure::{Failure, Shown};
 use crate::output::json;
@@ -80,12 +82,14 @@ pub(crate) fn run(
 ) -> Result<(), Failure> {
     let mut separator = "\n";
     let mut beside: Vec<u8> = Vec::new();
+    let mut summary = Summary::default();
     let mut homes = named_homes.clone();
     if how.json {
         write!(session.out, "{{\"schema\":1,\"files\":[")?;
     }
     let access = session.access;
     each_partition(session, access, partitions, how, &mut |session, reports, about| {
+        summary.add(&reports, &about);
         homes.extend(about.data_dir());
         if about.is_damaged() {
             session.damage();
@@ -152,7 +156,9 @@ pub(crate) fn run(
             }
             json::write(&mut session.out, &object)?;
         }
-        writeln!(session.out, "]}}")?;
+        write!(session.out, "],\n\"summary\":")?;
+        json::write(&mut session.out, &summary)?;
+        writeln!(session.out, "}}")?;
     } else {
         for (home, journals, faults) in checked {
             journals.iter().try_for_each(|one| write!(session.out, "{one}"))?;
@@ -160,6 +166,11 @@ pub(crate) fn run(
             for fault in faults {
                 writeln!(session.out, "corrupt   {}: {fault}", Shown(&home.path))?;
             }
+        }
+        // The verdict on a single file is its own summary.
+        let has_directory = !named_homes.is_empty() || partitions.iter().any(|it| it.whole);
+        if has_directory || partitions.iter().flat_map(|it| &it.segments).count() > 1 {
+            summary.print(session)?;
         }
     }
     Ok(())

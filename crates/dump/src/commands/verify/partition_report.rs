@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 
 use crate::commands::verify::report::Report;
 use crate::failure::Shown;
+use crate::scan::coverage::AcceptedLosses;
 use crate::scan::journal::backlog::{Backlog, Extent};
 use crate::scan::records::{self, Home, ReferenceOffsets, SlotIs, Stored};
 use crate::scan::tiered::Tiered;
@@ -36,15 +37,17 @@ pub(crate) struct PartitionReport {
     ignored: Vec<String>,
     /// Offsets that no readable batch holds although later ones do, or should.
     pub(crate) holes: Vec<Offsets>,
+    /// The holes that were accepted as lost.
+    pub(super) accepted: Vec<Offsets>,
     /// Offsets that two files hold.
     overlaps: Vec<Offsets>,
     findings: Vec<(&'static str, String)>,
     /// The batches that only a journal has, and that journal.
-    backlog: Option<(PathBuf, Extent)>,
+    pub(super) backlog: Option<(PathBuf, Extent)>,
     /// Offsets that were synced to a journal and are lost.
     lost_in_journal: Vec<Offsets>,
     /// Retained offsets that were evicted.
-    bucket_only: Range<u64>,
+    pub(super) bucket_only: Range<u64>,
 }
 
 impl PartitionReport {
@@ -58,6 +61,7 @@ impl PartitionReport {
             id,
             ignored,
             holes: Vec::new(),
+            accepted: Vec::new(),
             overlaps: Vec::new(),
             findings: Vec::new(),
             backlog: None,
@@ -93,6 +97,12 @@ impl PartitionReport {
     /// Draws the conclusions that take all files of the partition.
     pub(crate) fn conclude(&mut self, reports: &[Report]) {
         self.between(reports);
+        if !self.holes.is_empty() {
+            let losses = AcceptedLosses::read(&self.path);
+            let is_accepted =
+                |it: &Offsets| it.to.is_some_and(|to| losses.contains(&(it.from..to)));
+            self.accepted = self.holes.iter().copied().filter(is_accepted).collect();
+        }
         let mut note = |what, troubles: Vec<String>| {
             self.findings.extend(troubles.into_iter().map(|why| (what, why)));
         };
@@ -210,6 +220,9 @@ pub(crate) fn json(report: &PartitionReport) -> Value {
         object["journal"] = json!(journal.to_string_lossy());
         object["journal_only"] = json!(extent);
     }
+    if !report.accepted.is_empty() {
+        object["accepted_losses"] = json!(report.accepted);
+    }
     if !report.bucket_only.is_empty() {
         let Range { start, end } = report.bucket_only;
         object["bucket_only"] = json!(Offsets { from: start, to: Some(end) });
@@ -279,10 +292,11 @@ impl Display for PartitionReport {
         }
         for (what, list) in [("lost or unreadable", &self.holes), ("stored twice", &self.overlaps)]
         {
-            for Offsets { from, to } in list {
+            for range @ Offsets { from, to } in list {
+                let note = if self.accepted.contains(range) { " (accepted loss)" } else { "" };
                 match to {
                     Some(to) => {
-                        writeln!(f, "          {path}: offsets {from} to {} {what}", to - 1)?
+                        writeln!(f, "          {path}: offsets {from} to {} {what}{note}", to - 1)?
                     }
                     None => writeln!(f, "          {path}: offsets {from} and later {what}")?,
                 }

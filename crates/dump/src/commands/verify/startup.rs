@@ -13,11 +13,9 @@ use phc::PasswordHash;
 use serde::Serialize;
 
 use super::verdicts::verdicts;
-use corelog_format::ACCEPT_LOSS;
-
 use crate::failure::{Failure, Shown};
 use crate::scan::journal::file::Journal;
-use crate::scan::records::{self, Home};
+use crate::scan::records::{self, Home, is_lost};
 use crate::scan::walk::Verdict;
 use crate::session::Session;
 use crate::source::discover::INCOMPLETE_RESTORE_FILE;
@@ -140,16 +138,6 @@ pub(super) fn faults(
         fault(ENTRY_LOG, &format!("is damaged; {START_NODE}"));
     }
     Ok(faults)
-}
-
-/// True if a partition's directory has neither a manifest nor a segment, and nobody has accepted that.
-fn is_lost(dir: &Path) -> bool {
-    match dir.read_dir() {
-        Ok(entries) => !entries.flatten().map(|entry| entry.file_name()).any(|name| {
-            name == "manifest" || name == ACCEPT_LOSS || name.as_encoded_bytes().ends_with(b".log")
-        }),
-        Err(error) => matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory),
-    }
 }
 
 fn is_damaged(data: &Path) -> bool {

@@ -1,0 +1,60 @@
+//! The totals that end the output of `verify`.
+
+use std::io::{self, Write};
+
+use serde::Serialize;
+
+use super::partition_report::PartitionReport;
+use super::report::Report;
+use crate::scan::walk::Verdict;
+use crate::session::Session;
+
+#[derive(Default, Serialize)]
+pub(super) struct Summary {
+    partitions: u64,
+    segments: u64,
+    /// Readable messages, in segments and journals.
+    messages: u64,
+    damaged_partitions: u64,
+    accepted_losses: u64,
+    bucket_only_offsets: u64,
+}
+
+impl Summary {
+    pub(super) fn add(&mut self, reports: &[Report], partition: &PartitionReport) {
+        self.partitions += 1;
+        self.segments += reports.len() as u64;
+        self.messages += reports.iter().map(|it| it.messages).sum::<u64>();
+        self.messages += partition.backlog.as_ref().map_or(0, |(_, it)| it.messages);
+        let has_faults = reports.iter().any(|it| it.verdict != Verdict::Clean);
+        self.damaged_partitions += u64::from(has_faults || partition.is_damaged());
+        self.accepted_losses += partition.accepted.len() as u64;
+        let evicted = partition.bucket_only.end.saturating_sub(partition.bucket_only.start);
+        self.bucket_only_offsets = self.bucket_only_offsets.saturating_add(evicted);
+    }
+
+    /// Avoids the words of the verdicts, which scripts search for.
+    pub(super) fn print(&self, session: &mut Session) -> io::Result<()> {
+        let Summary { partitions, segments, messages, .. } = self;
+        let result = match (session.has_failed(), session.is_clean()) {
+            (true, _) => "incomplete",
+            (_, true) => "passed",
+            (_, false) => "failed",
+        };
+        let out = &mut session.out;
+        write!(
+            out,
+            "summary   {result}: {partitions} partitions, {segments} segments, {messages} messages"
+        )?;
+        for (count, what) in [
+            (self.damaged_partitions, "damaged partitions"),
+            (self.accepted_losses, "accepted losses"),
+            (self.bucket_only_offsets, "unchecked offsets in the bucket"),
+        ] {
+            if count > 0 {
+                write!(out, "; {what}: {count}")?;
+            }
+        }
+        writeln!(out)
+    }
+}

@@ -1,0 +1,212 @@
+//! Reports the selected offsets that a partition should have and that a read did not find.
+
+use std::cell::OnceCell;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+
+use corelog_format::{BatchHeader, parse_gap_file_name};
+
+use crate::failure::{Failure, Shown};
+use crate::scan::journal::backlog::Backlog;
+use crate::scan::select::Selection;
+use crate::scan::tiered::local_manifest;
+use crate::scan::visit::Order;
+use crate::session::Session;
+use crate::source::discover::{self, Partition, Segment};
+
+/// One end of a gap.
+#[derive(Clone, Copy)]
+struct Edge {
+    offset: u64,
+    /// The timestamp of the adjacent batch, if it bounds the timestamps in the gap.
+    time: Option<u64>,
+}
+
+/// Tracks one pass over a partition. Create it before opening the segments: the durable mark only
+/// advances, so they then reach at least to the mark that it has read.
+pub(crate) struct Coverage {
+    dir: PathBuf,
+    incarnation: Option<u64>,
+    offsets: Range<u64>,
+    times: Range<u64>,
+    order: Order,
+    /// Timestamps increase from this offset on.
+    ordered_from: u64,
+    /// Offsets that the journal supplies.
+    journaled: Range<u64>,
+    /// How far the pass has come; `None` if that is unknown.
+    reached: Option<Edge>,
+    /// How far it must come.
+    goal: Edge,
+    accepted: OnceCell<AcceptedLosses>,
+}
+
+impl Coverage {
+    pub(crate) fn new(
+        partition: &Partition,
+        backlog: &Backlog,
+        selection: &Selection,
+        order: Order,
+    ) -> Coverage {
+        let Partition { dir, segments, .. } = partition;
+        let manifest = local_manifest(dir);
+        let last = last_base(partition);
+        let start = manifest.map_or(first_base(partition), |it| it.log_start);
+        let ordered_from = manifest.map_or(u64::MAX, |it| it.local.adopted_end);
+        let has_rolled = || discover::relisted(dir).is_some_and(|now| last_base(&now) > last);
+        let mut end = Edge { offset: last.unwrap_or(0), time: None };
+        if let Some(mark) = manifest.map(|it| it.local.mark)
+            && mark.next_offset >= end.offset
+            && (Some(mark.segment) <= last || !has_rolled())
+        {
+            let time = mark.last_timestamp.checked_add(1).filter(|_| ordered_from <= start);
+            end = Edge { offset: mark.next_offset, time };
+        }
+        // Files that were named are a deliberate selection, unless they are all of them, as with `*.log`.
+        let bases = |of: &Partition| Vec::from_iter(of.segments.iter().map(|it| it.named_offset));
+        let is_whole = partition.whole
+            || manifest.is_some()
+                && segments.len() > 1
+                && discover::relisted(dir).is_some_and(|all| bases(&all) == bases(partition));
+        let start = Edge { offset: start, time: None };
+        let (reached, goal) = if order == Order::Forwards { (start, end) } else { (end, start) };
+        Coverage {
+            dir: dir.clone(),
+            incarnation: manifest.map(|it| it.local.incarnation),
+            offsets: if is_whole { selection.offsets.clone() } else { 0..0 },
+            times: selection.times.clone(),
+            order,
+            ordered_from,
+            journaled: backlog.extent().map_or(0..0, |(_, it)| it.first_offset..it.last_offset + 1),
+            reached: Some(reached),
+            goal,
+            accepted: OnceCell::new(),
+        }
+    }
+
+    /// Records a batch that was read, whether or not it is selected.
+    pub(crate) fn batch(
+        &mut self,
+        session: &mut Session,
+        header: &BatchHeader,
+    ) -> Result<(), Failure> {
+        let time = (header.base_offset >= self.ordered_from).then_some(header.base_timestamp);
+        self.advance(session, header.base_offset..header.end_offset().unwrap_or(u64::MAX), time)
+    }
+
+    /// Records a segment in a forward pass, with its number of messages if they could be counted.
+    pub(crate) fn segment(
+        &mut self,
+        session: &mut Session,
+        segment: &Segment,
+        messages: Option<u64>,
+    ) -> Result<(), Failure> {
+        let Some(base) = segment.named_offset else { return Ok(()) };
+        self.advance(session, base..base.saturating_add(messages.unwrap_or(0)), None)?;
+        self.reached = self.reached.filter(|_| messages.is_some());
+        Ok(())
+    }
+
+    /// Excludes the offsets before `offset`, which the pass skips on purpose.
+    pub(crate) fn skip_before(&mut self, offset: u64) {
+        self.offsets.start = self.offsets.start.max(offset);
+    }
+
+    /// Records that there is nothing more to read.
+    pub(crate) fn finish(&mut self, session: &mut Session) -> Result<(), Failure> {
+        let Edge { offset, time } = self.goal;
+        self.advance(session, offset..offset, time)
+    }
+
+    /// Whether the partition was purged or deleted since the pass began.
+    pub(crate) fn is_replaced(&self) -> bool {
+        local_manifest(&self.dir).map(|it| it.local.incarnation) != self.incarnation
+    }
+
+    fn advance(
+        &mut self,
+        session: &mut Session,
+        read: Range<u64>,
+        time: Option<u64>,
+    ) -> Result<(), Failure> {
+        let (start, end) = (Edge { offset: read.start, time }, Edge { offset: read.end, time });
+        let (low, high, offset) = match self.order {
+            Order::Forwards => {
+                let low = self.reached.unwrap_or(start);
+                (low, start, low.offset.max(read.end))
+            }
+            Order::Backwards => {
+                let high = self.reached.unwrap_or(end);
+                (end, high, high.offset.min(read.start))
+            }
+        };
+        self.reached = Some(Edge { offset, time });
+        let gap = overlap(&(low.offset..high.offset), &self.offsets);
+        let is_selected = !gap.is_empty()
+            && low.time.is_none_or(|time| time.saturating_add(1) < self.times.end)
+            && high.time.is_none_or(|time| time > self.times.start);
+        if is_selected && !self.is_replaced() { self.report(session, &gap) } else { Ok(()) }
+    }
+
+    fn report(&self, session: &mut Session, gap: &Range<u64>) -> Result<(), Failure> {
+        // Retention and eviction store the new start before they delete a file, so it is read again.
+        let evicted = match local_manifest(&self.dir) {
+            Some(now) => now.log_start..now.local.first_offset,
+            None => {
+                let start = discover::relisted(&self.dir).map_or(0, |now| first_base(&now));
+                start..start
+            }
+        };
+        let describe = |range: &Range<u64>| {
+            format!("{}: offsets {} to {}", Shown(&self.dir), range.start, range.end - 1)
+        };
+        let remote = overlap(gap, &evicted);
+        if !remote.is_empty() {
+            let remote = describe(&remote);
+            session.say(format_args!("{remote} are only in the bucket and were not read"))?;
+        }
+        let local = gap.start.max(evicted.end)..gap.end;
+        for outside_journal in [0..self.journaled.start, self.journaled.end..u64::MAX] {
+            let lost = overlap(&local, &outside_journal);
+            if !lost.is_empty() {
+                let accepted = self.accepted.get_or_init(|| AcceptedLosses::read(&self.dir));
+                let note = match accepted.contains(&lost) {
+                    true => " (accepted loss)",
+                    false => " or unreadable; run corelog-dump verify for details",
+                };
+                session.damage();
+                session.say(format_args!("{} are missing{note}", describe(&lost)))?;
+            }
+        }
+        Ok(())
+    }
+}
+
+fn first_base(partition: &Partition) -> u64 {
+    partition.segments.first().and_then(|it| it.named_offset).unwrap_or(0)
+}
+
+/// The first offset of the last segment.
+pub(crate) fn last_base(partition: &Partition) -> Option<u64> {
+    partition.segments.last()?.named_offset
+}
+
+fn overlap(a: &Range<u64>, b: &Range<u64>) -> Range<u64> {
+    a.start.max(b.start)..a.end.min(b.end)
+}
+
+/// The offsets that a partition's `.gap` files record, in ascending order.
+pub(crate) struct AcceptedLosses(Vec<Range<u64>>);
+
+impl AcceptedLosses {
+    pub(crate) fn read(dir: &Path) -> AcceptedLosses {
+        let entries = discover::list(dir).unwrap_or_default().into_iter();
+        let gaps = entries.filter_map(|(it, _)| parse_gap_file_name(it.file_name().to_str()?));
+        AcceptedLosses(gaps.collect())
+    }
+
+    pub(crate) fn contains(&self, lost: &Range<u64>) -> bool {
+        let pass = |next, gap: &Range<u64>| if gap.contains(&next) { gap.end } else { next };
+        self.0.iter().fold(lost.start, pass) >= lost.end
+    }
+}

@@ -1,0 +1,102 @@
+//! Merges the batches of several partitions by timestamp, newest first.
+
+use std::collections::{BTreeMap, HashMap};
+use std::path::PathBuf;
+
+use corelog_format::{Batch, UnverifiedBatch};
+
+use crate::failure::Failure;
+use crate::scan::cursor::{Cursor, Entry};
+use crate::scan::select::Selection;
+use crate::scan::visit::{At, OnBatch, Order, each_batch};
+use crate::scan::walk::Flow;
+use crate::session::Session;
+use crate::source::discover::Partition;
+use crate::source::map::Pattern;
+use crate::source::{Access, Source};
+
+const OPEN_FILES_MAX: usize = 128;
+/// An open file keeps a buffer for its largest batch, so all are closed after reading this much.
+const READ_BYTES_MAX: u64 = 32 << 20;
+
+/// Like [`each_batch`]. Within a partition, offsets descend even if its timestamps do not.
+pub(crate) fn newest_first(
+    session: &mut Session,
+    partitions: &[Partition],
+    selection: &Selection,
+    on: &mut OnBatch<'_>,
+) -> Result<(), Failure> {
+    let logs: Vec<Partition> = partitions.iter().flat_map(separate_logs).collect();
+    if logs.len() == 1 {
+        return each_batch(session, &logs, selection, Order::Backwards, on);
+    }
+    let cursor = |log| Cursor::new(log, selection, Order::Backwards, logs.len());
+    let mut cursors: Vec<Cursor<'_>> = logs.iter().map(cursor).collect();
+    let keyed = |log, entry: Entry| ((entry.header.base_timestamp, log), entry);
+    let mut heads = BTreeMap::new();
+    for (log, cursor) in cursors.iter_mut().enumerate() {
+        heads.extend(cursor.next(session)?.map(|entry| keyed(log, entry)));
+    }
+    let (mut files, mut retried) = (OpenFiles::default(), None);
+    while let Some(((_, log), entry)) = heads.pop_last() {
+        let Entry { ref file, position, journal, .. } = entry;
+        let at = At { path: &file.path, position, journal, names: logs[log].names.as_deref() };
+        match files.read(&entry, session.access) {
+            Ok(batch) => {
+                if on(session, at, batch)? == Flow::Stop {
+                    break;
+                }
+            }
+            Err(failure) if retried == Some((log, entry.offsets())) => {
+                session.fail_of(file, failure)?
+            }
+            // An engine may have moved the batch out of the journal, or deleted its segment.
+            Err(_) => {
+                (files, retried) = (OpenFiles::default(), Some((log, entry.offsets())));
+                cursors[log].restart_before(entry.offsets().end);
+            }
+        }
+        heads.extend(cursors[log].next(session)?.map(|entry| keyed(log, entry)));
+    }
+    Ok(())
+}
+
+/// Files without an offset in their name may overlap, so each is a log of its own.
+fn separate_logs(partition: &Partition) -> Vec<Partition> {
+    let mut rest = partition.clone();
+    if rest.segments.iter().all(|it| it.named_offset.is_some()) {
+        return vec![rest];
+    }
+    let segments = std::mem::take(&mut rest.segments).into_iter();
+    segments.map(|it| Partition { segments: vec![it], ..rest.clone() }).collect()
+}
+
+#[derive(Default)]
+struct OpenFiles {
+    sources: HashMap<PathBuf, Source>,
+    read_bytes: u64,
+}
+
+impl OpenFiles {
+    /// Reads and verifies the batch of `entry` again.
+    fn read(&mut self, entry: &Entry, access: Access) -> Result<Batch<'_>, Failure> {
+        let Entry { file, position, header, .. } = entry;
+        if self.sources.len() > OPEN_FILES_MAX || self.read_bytes > READ_BYTES_MAX {
+            *self = OpenFiles::default();
+        }
+        self.read_bytes += header.batch_length;
+        if !self.sources.contains_key(&file.path) {
+            self.sources.insert(file.path.clone(), file.open(Access { map: false, ..access })?);
+        }
+        let source = self.sources.get_mut(&file.path).expect("inserted above");
+        source.expect(Pattern::Sparse);
+        let bytes = source.window(*position, header.batch_length)?;
+        match UnverifiedBatch::split_first(bytes).and_then(|(batch, _)| batch.verify_stored()) {
+            Ok(batch) if batch.header() == header => Ok(batch),
+            _ => Err(Failure::not_ours(
+                &file.path,
+                "changed while being read; run the command again",
+            )),
+        }
+    }
+}

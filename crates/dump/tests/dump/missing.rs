@@ -1,0 +1,111 @@
+//! Incomplete input or a closed pipe never passes for a complete result.
+
+use std::fs;
+use std::path::Path;
+
+use corelog_format::{gap_file_name, segment_file_name};
+use serde_json::json;
+
+use crate::names::{run, written};
+use crate::schema::assert_fits;
+use crate::support::{Scratch, Segment, binary, dump};
+
+/// A partition with the durable offsets 0 to 11 in three segments, without the one at `base`.
+fn without(base: u64) -> Scratch {
+    let scratch = Scratch::new();
+    for segment in [0, 4, 8].map(|base| Segment::new(0, base, &[2, 2])) {
+        segment.write(&scratch, ".");
+        scratch.file("manifest", &segment.manifest_at(segment.bytes.len()));
+    }
+    fs::remove_file(scratch.path().join(segment_file_name(base))).unwrap();
+    scratch
+}
+
+#[test]
+fn every_reader_names_a_missing_segment() {
+    for base in [0, 4, 8] {
+        let (scratch, text) =
+            (without(base), format!("offsets {base} to {} are missing", base + 3));
+        for command in ["ls", "show", "show --reverse", "stats", "extract", "extract --pipe cat"] {
+            let err = run(&scratch, command).expect(1).err;
+            assert_eq!(err.matches(&text).count(), 1, "{command}: {err}");
+        }
+        assert!(
+            dump([Path::new("diff"), scratch.path(), scratch.path()]).expect(1).err.contains(&text)
+        );
+    }
+    let err = run(&without(0), "follow --from start --limit 1").expect(1).err;
+    assert!(err.contains("offsets 0 to 3 are missing"), "{err}");
+}
+
+#[test]
+fn only_selected_offsets_count_as_missing() {
+    let scratch = without(4);
+    for show in ["show", "show --reverse"] {
+        let run = |filter| run(&scratch, &format!("{show} {filter}"));
+        for filter in [
+            "--offset ..4",
+            "--offset 8..99",
+            "--limit 2",
+            "--time ..1700000000000003",
+            "--time 1700000000000009..",
+            "--time 1700000000000010.. --offset ..9",
+        ] {
+            run(filter).expect(0);
+        }
+        assert!(run("--offset 5..7").expect(1).err.contains("offsets 5 to 6 are missing"));
+        run("--time 1700000000000005..1700000000000006").expect(1);
+    }
+}
+
+#[test]
+fn a_missing_partition_or_journal_is_named() {
+    let (scratch, engine) = written(false);
+    engine.close_blocking().unwrap();
+    fs::remove_dir_all(scratch.path().join("streams/0/topics/0/partitions/1")).unwrap();
+    for command in ["extract", "verify --stream shop"] {
+        assert!(run(&scratch, command).expect(1).err.contains("partitions/1: missing"));
+    }
+    run(&scratch, "extract --partition 0").expect(0);
+    run(&scratch, "verify --stream lab").expect(0);
+    let extract = |dir| dump([Path::new("extract"), &scratch.path().join(dir)]);
+    extract("streams/0").expect(1);
+    extract("streams/1").expect(0);
+    scratch.file(corelog_format::INCOMPLETE_BACKUP_FILE, b"");
+    assert!(extract("streams/1").expect(1).err.contains("incomplete backup"));
+    let (scratch, _engine) = written(true);
+    fs::remove_dir_all(scratch.path().join("journal")).unwrap();
+    assert!(run(&scratch, "extract").expect(1).err.contains(".journal: missing"));
+}
+
+#[test]
+fn a_loss_is_labelled_once_all_of_it_is_accepted() {
+    let scratch = without(4);
+    scratch.file(&gap_file_name(&(4..6)), b"");
+    assert!(!run(&scratch, "verify").expect(1).out.contains("accepted"));
+    scratch.file(&gap_file_name(&(6..8)), b"");
+    let out = run(&scratch, "verify").expect(1).out;
+    assert!(out.contains("4 to 7 lost or unreadable (accepted loss)\nsummary   failed"), "{out}");
+    assert!(run(&scratch, "show").expect(1).err.contains("(accepted loss)"));
+    let document = run(&scratch, "verify --json").json();
+    assert_fits(&document, "verify");
+    assert_eq!(document["partitions"][0]["accepted_losses"], json!([{"from": 4, "to": 8}]));
+}
+
+#[test]
+fn a_closed_pipe_does_not_hide_damage() {
+    let scratch = Scratch::new();
+    // The output fills its buffer before the damage is reached.
+    for id in 0..600 {
+        Segment::new(id, 0, &[1]).write(&scratch, &format!("partitions/{id}"));
+    }
+    let log = scratch.file(&format!("partitions/599/{}", segment_file_name(0)), &[1; 999]);
+    let all = scratch.path();
+    for (command, path) in
+        [("verify", all), ("index check", all), ("repair", all), ("stats", all), ("ls", &log)]
+    {
+        let (_, writer) = std::io::pipe().unwrap();
+        let ran = binary().args(command.split(' ')).arg(path).stdout(writer).output().unwrap();
+        assert_eq!(ran.status.code(), Some(1), "{command}: {ran:?}");
+    }
+}

@@ -1,0 +1,101 @@
+//! Commands on several partitions of a data directory.
+
+use std::path::Path;
+
+use corelog::consumers::ConsumerKey;
+use corelog::{Ack, BatchBuilder, Engine, Message, PartitionId};
+use corelog_format::ConsumerKind;
+use corelog_format::checksum::xxh32;
+use serde_json::json;
+
+use crate::names::{payloads, run, written};
+use crate::schema::assert_fits;
+use crate::support::{Scratch, Segment, dump};
+
+fn append(engine: &Engine, partition: u32, payload: &str) {
+    let (mut batch, id) = (BatchBuilder::new(), PartitionId::new(0, 0, partition));
+    batch.push(Message::new(payload.as_bytes())).unwrap();
+    engine.client().append_blocking(id, batch.finish().unwrap(), Ack::Durable).unwrap();
+}
+
+#[test]
+fn reverse_merges_partitions_by_time() {
+    for has_journal in [false, true] {
+        let (scratch, engine) = written(has_journal);
+        (0..40).for_each(|n| append(&engine, n % 3 % 2, &n.to_string()));
+        let newest: String = (0..40).rev().map(|n| format!("{n} ")).collect();
+        assert_eq!(payloads(&scratch, "--reverse"), newest + "111 110 101 100 011 010 001 000");
+        assert_eq!(payloads(&scratch, "--reverse --grep 7 --skip 1 --limit 2"), "27 17");
+    }
+}
+
+#[test]
+fn filters_take_ids_and_ignore_case_and_rows_name_their_partition() {
+    let (scratch, engine) = written(true);
+    append(&engine, 1, "Hello");
+    assert_eq!(payloads(&scratch, "--stream 1 --topic 0"), "100 101");
+    assert_eq!(payloads(&scratch, "--grep hELLO -i"), "Hello");
+    assert_eq!(payloads(&scratch, "--grep Hello --not-grep hELLO -i"), "");
+    run(&scratch, "show --topic 9").expect(2);
+    for command in ["show --payload text", "journal --payload text"] {
+        let out = run(&scratch, command).expect(0).out;
+        assert!(out.contains("shop/orders partition 1 payload 5 \"Hello\""), "{out}");
+    }
+    let out = run(&scratch, "verify --topic runs").expect(0).out;
+    assert!(out.ends_with("summary   passed: 2 partitions, 2 segments, 2 messages\n"), "{out}");
+    assert!(run(&scratch, "verify --partition 9").expect(2).err.contains("nothing was verified"));
+}
+
+#[test]
+fn stored_offsets_are_printed_with_their_lag() {
+    for has_journal in [false, true] {
+        let (scratch, engine) = written(has_journal);
+        let (client, id) = (engine.client(), PartitionId::new(0, 0, 1));
+        (0..4).for_each(|_| append(&engine, 1, "x"));
+        let (.., group) = client.catalog().create_group(0, 0, "a\nb").wait().unwrap();
+        let consumer = ConsumerKey { kind: ConsumerKind::Consumer, id: xxh32(b"app") };
+        client.store_offset(id, consumer, 4, Ack::Durable).wait().unwrap();
+        client.store_offset(id, ConsumerKey::group(group), 1, Ack::Durable).wait().unwrap();
+        let lags = |filter| {
+            let document = run(&scratch, &format!("offsets --json {filter}")).expect(0).json();
+            assert_fits(&document, "offsets");
+            let rows = document["offsets"].as_array().unwrap().iter();
+            Vec::from_iter(rows.map(|it| json!([it["name"], it["lag"]])))
+        };
+        assert_eq!(lags(""), [json!([null, 0]), json!(["a\nb", 3])]);
+        assert_eq!(lags("--consumer app"), [json!(["app", 0])]);
+        assert_eq!(run(&scratch, "offsets").expect(0).out.lines().count(), 3);
+        engine.close_blocking().unwrap();
+        scratch.file("streams/0/topics/0/partitions/1/consumer_offsets", &[1; 8192]);
+        run(&scratch, "offsets").expect(1);
+    }
+}
+
+#[test]
+fn a_data_directory_is_compared_with_its_backup() {
+    for has_journal in [false, true] {
+        let ((scratch, engine), backup) = (written(has_journal), Scratch::new());
+        engine.client().backup(backup.path()).wait().unwrap();
+        let diff = || dump([Path::new("diff"), scratch.path(), backup.path()]);
+        assert_eq!(diff().expect(0).out, "identical logs in 8 partitions; 8 messages match\n");
+        (0..2).for_each(|_| append(&engine, 1, "x"));
+        let out = diff().expect(1).out;
+        assert!(out.contains("partitions/1 (shop/orders): offsets 1 to 2 are only in A"), "{out}");
+    }
+}
+
+#[test]
+fn differences_are_listed_by_offset() {
+    let (a, b) = (Scratch::new(), Scratch::new());
+    Segment::new(0, 0, &[2]).write(&a, "partitions/0");
+    Segment::new(0, 2, &[2, 1, 2]).write(&a, "partitions/0");
+    Segment::new(0, 2, &[2, 5]).write(&b, "partitions/0");
+    Segment::new(1, 0, &[1]).write(&b, "partitions/1");
+    let document =
+        dump([Path::new("diff"), Path::new("--json"), a.path(), b.path()]).expect(1).json();
+    assert_fits(&document, "diff");
+    let range = |kind, from, to| json!({"kind": kind, "from": from, "to": to});
+    let first = [range("only_in_a", 0, 2), range("different", 4, 7), range("only_in_b", 7, 9)];
+    assert_eq!(document["partitions"][0]["differences"], json!(first));
+    assert_eq!(document["partitions"][1]["differences"], json!([range("only_in_b", 0, 1)]));
+}
