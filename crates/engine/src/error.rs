@@ -21,6 +21,8 @@
 //! | `run_on_shard`, `spawn_joinable` | [`RunError`] |
 //! | `close` | [`CloseError`] |
 
+pub(crate) mod any;
+
 pub use crate::api::error::{CloseError, ReopenError};
 pub use crate::api::hand_over::report::HandOverError;
 pub use crate::api::losses::AcceptError;

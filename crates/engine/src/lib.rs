@@ -153,7 +153,6 @@ pub mod streams;
 pub mod tier;
 mod topic;
 
-pub use api::any_error::{Error, Result};
 pub use api::builder::EngineBuilder;
 pub use api::client::Client;
 pub use api::context::ShardContext;
@@ -161,6 +160,7 @@ pub use api::engine::Engine;
 pub use api::poll::Poll;
 #[doc(hidden)]
 pub use data_dir::{quarantine::Quarantine, replace_file};
+pub use error::any::{Error, Result};
 pub use limits::Limits;
 pub use runtime::Pinning;
 pub use topic::{TopicConfig, TopicUpdate};

@@ -51,7 +51,6 @@
 #![forbid(unsafe_code)]
 
 mod api;
-mod client_budget;
 mod error;
 mod limits;
 mod panics;

@@ -7,7 +7,6 @@
 //! | `catalog`, `router` | streams and topics; lock-free routing for one thread |
 //! | `groups`, `group_calls` | consumer group membership; a member's polls and stores |
 //! | `stats`, `error` | engine statistics; errors of closing and reopening |
-//! | `any_error` | the error into which all others convert |
 //! | `poll`, `change` | poll parameters; the result of a catalog change |
 //! | `hand_over` | runs an engine until its bucket has everything |
 //! | `tail` | a partition as a stream of messages |
@@ -16,7 +15,6 @@
 //! | `control` | state shared by all clients of one engine |
 //! | `shard_main` | the main task of each shard thread |
 
-pub(crate) mod any_error;
 pub(crate) mod backup;
 pub(crate) mod builder;
 pub(crate) mod catalog;

@@ -8,7 +8,7 @@ use corelog_storage::{
 };
 
 use crate::api::producer::Producer;
-use crate::client_budget::ClientBudget;
+use crate::transport::client_budget::ClientBudget;
 use crate::error::{AppendError, ControlError, OffsetError, PollError, Unavailable};
 use crate::limits::ClientLimits;
 use crate::placement::PartitionId;

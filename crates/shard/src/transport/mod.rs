@@ -6,6 +6,8 @@
 //! `tests/loom.rs` compiles `free`, `wake` and `remote_wake` against loom's atomics, so these three
 //! import their siblings through `super`.
 
+pub(crate) mod budget;
+pub(crate) mod client_budget;
 pub(crate) mod current;
 mod free;
 pub(crate) mod mailbox;

@@ -23,8 +23,8 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::task::{Context, Poll};
 
 use crate::error::Unavailable;
-use crate::limits::{Budget, Caller, Permit};
 use crate::thread::{ShardThread, block_on};
+use crate::transport::budget::{Budget, Caller, Permit};
 use crate::transport::current::Waiter;
 use crate::transport::polling::Polling;
 use crate::transport::slab::Slab;

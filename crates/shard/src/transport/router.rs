@@ -7,7 +7,7 @@ use corelog_storage::{
     Figures, LogConfig, OpenReport, Place, Policy, Scratch, Trimmed, Watermarks,
 };
 
-use crate::client_budget::ClientBudget;
+use crate::transport::client_budget::ClientBudget;
 use crate::error::{AppendError, ControlError, OffsetError, PollError, Unavailable};
 use crate::limits::ShardLimits;
 use crate::placement::PartitionId;

@@ -69,7 +69,7 @@ fn is_transient(cause: &(dyn StdError + 'static)) -> bool {
         AppendError::Busy,
         ChangeError::Busy | ChangeError::BackupRunning | ChangeError::Outdated,
         ChangeError::Catalog(error::CatalogError::Io(_) | error::CatalogError::Store(_)),
-        error::AcceptError::Uncertain { .. },
+        error::AcceptError::Uncertain,
         error::AcceptError::Partition(error::ControlError::InUse(_)),
         error::BackupError::Running,
         error::ControlError::InUse(_),

@@ -1,0 +1,191 @@
+//! The counters that hold a shard's requests and bytes in flight below its limits.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+
+use crate::transport::client_budget::{Charge, ClientBudget};
+use crate::transport::wait_queue::WaitQueue;
+
+/// Requests and bytes in flight on one shard, below a limit of each. On cache lines of its own.
+#[derive(Debug)]
+#[repr(align(128))]
+pub(crate) struct Budget {
+    requests: AtomicUsize,
+    bytes: AtomicUsize,
+    requests_max: usize,
+    bytes_max: usize,
+    refused: AtomicU64,
+    /// Woken when a request completes, the mailbox gets room, or the shard ends.
+    pub(crate) released: WaitQueue,
+}
+
+impl Budget {
+    pub(crate) fn new(requests_max: usize, bytes_max: usize) -> Self {
+        Budget {
+            requests: AtomicUsize::new(0),
+            bytes: AtomicUsize::new(0),
+            requests_max,
+            bytes_max,
+            refused: AtomicU64::new(0),
+            released: WaitQueue::default(),
+        }
+    }
+
+    /// Takes one request of `bytes` bytes, all of it or nothing.
+    ///
+    /// A request longer than the limit is taken when no bytes are in flight: it would be refused
+    /// for ever otherwise.
+    pub(crate) fn take(&self, bytes: usize) -> bool {
+        let taken = add(&self.requests, |n| (n < self.requests_max).then(|| n + 1)) && {
+            let fits = add(&self.bytes, |n| {
+                let sum = n.checked_add(bytes)?;
+                (sum <= self.bytes_max || n == 0).then_some(sum)
+            });
+            if !fits {
+                self.requests.fetch_sub(1, Ordering::Relaxed);
+            }
+            fits
+        };
+        if !taken {
+            self.refused.fetch_add(1, Ordering::Relaxed);
+        }
+        taken
+    }
+
+    fn is_full_for(&self, bytes: usize) -> bool {
+        let (requests, used) = self.in_flight();
+        requests >= self.requests_max
+            || (used > 0 && used.checked_add(bytes).is_none_or(|sum| sum > self.bytes_max))
+    }
+
+    /// Gives back what [`Budget::take`] took.
+    pub(crate) fn give(&self, bytes: usize) {
+        self.requests.fetch_sub(1, Ordering::SeqCst);
+        self.bytes.fetch_sub(bytes, Ordering::SeqCst);
+    }
+
+    /// Requests and bytes in flight now.
+    pub(crate) fn in_flight(&self) -> (usize, usize) {
+        (self.requests.load(Ordering::Relaxed), self.bytes.load(Ordering::Relaxed))
+    }
+
+    /// Requests that found no room.
+    pub(crate) fn refused(&self) -> u64 {
+        self.refused.load(Ordering::Relaxed)
+    }
+}
+
+/// The counters order nothing but themselves, so relaxed is enough.
+fn add(counter: &AtomicUsize, next: impl FnMut(usize) -> Option<usize>) -> bool {
+    counter.fetch_update(Ordering::Relaxed, Ordering::Relaxed, next).is_ok()
+}
+
+/// A client's budget, and the number of the shard that it calls.
+pub(crate) type Caller<'a> = (&'a ClientBudget, usize);
+
+/// One request's share of two budgets, given back when dropped.
+#[derive(Debug)]
+pub(crate) struct Permit {
+    shard: Arc<Budget>,
+    client: Option<Charge>,
+    /// `None` once the capacity is returned.
+    bytes: Option<usize>,
+}
+
+impl Permit {
+    /// Charges a request of `bytes` bytes to the shard and, if there is one, to the client.
+    pub(crate) fn take(
+        shard: &Arc<Budget>,
+        client: Option<Caller<'_>>,
+        bytes: usize,
+    ) -> Option<Self> {
+        // Checked first, so that a waiting send does not wake itself by the rollback below.
+        if shard.is_full_for(bytes) {
+            shard.refused.fetch_add(1, Ordering::Relaxed);
+            return None;
+        }
+        let client = match client {
+            Some((budget, index)) => Some(budget.take(index, bytes)?),
+            None => None,
+        };
+        let bytes = shard.take(bytes).then_some(bytes);
+        // After a lost race the drop wakes those who found the client's charge in their way.
+        Some(Permit { shard: Arc::clone(shard), client, bytes }).filter(|_| bytes.is_some())
+    }
+
+    /// Returns the capacity. Waiters are woken only by the drop, so this may be called under a lock.
+    pub(crate) fn give_back(&mut self) {
+        self.bytes.take().into_iter().for_each(|bytes| self.shard.give(bytes));
+        self.client.iter_mut().for_each(Charge::give_back);
+    }
+}
+
+impl Drop for Permit {
+    fn drop(&mut self) {
+        self.give_back();
+        self.shard.released.wake_all();
+        self.client.iter().for_each(Charge::wake_waiters);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn both_limits_hold_and_what_is_refused_takes_nothing() {
+        let budget = Budget::new(2, 100);
+        assert!(budget.take(60));
+        assert!(!budget.take(41), "bytes are over");
+        assert_eq!(budget.in_flight(), (1, 60));
+        assert!(budget.take(40));
+        assert!(!budget.take(0), "requests are over");
+        assert_eq!((budget.in_flight(), budget.refused()), ((2, 100), 2));
+        budget.give(60);
+        budget.give(40);
+        assert_eq!(budget.in_flight(), (0, 0));
+    }
+
+    #[test]
+    fn a_request_over_the_limit_passes_alone() {
+        let budget = Budget::new(10, 100);
+        assert!(budget.take(1000));
+        assert!(!budget.take(1));
+        budget.give(1000);
+        assert!(budget.take(1));
+        assert!(!budget.take(1000), "it waits until nothing is in flight");
+        assert!(!budget.take(usize::MAX));
+    }
+
+    #[test]
+    fn a_permit_is_whole_or_not_at_all() {
+        let (shard, client) = (Arc::new(Budget::new(1, 100)), ClientBudget::new(9, 900, 1));
+        let permit = Permit::take(&shard, Some((&client, 0)), 70).unwrap();
+        assert_eq!((shard.in_flight(), client.in_flight()), ((1, 70), (1, 70)));
+        assert!(Permit::take(&shard, Some((&client, 0)), 1).is_none());
+        assert_eq!((shard.in_flight(), client.in_flight()), ((1, 70), (1, 70)));
+        drop(permit);
+        assert_eq!((shard.in_flight(), client.in_flight()), ((0, 0), (0, 0)));
+        drop(Permit::take(&shard, None, 100).unwrap());
+        assert_eq!(shard.in_flight(), (0, 0));
+    }
+
+    #[test]
+    fn threads_never_pass_the_limit() {
+        let budget = Arc::new(Budget::new(3, 30));
+        std::thread::scope(|scope| {
+            for _ in 0..4 {
+                scope.spawn(|| {
+                    for _ in 0..20_000 {
+                        if budget.take(10) {
+                            let (requests, bytes) = budget.in_flight();
+                            assert!(requests <= 3 && bytes <= 30, "{requests} {bytes}");
+                            budget.give(10);
+                        }
+                    }
+                });
+            }
+        });
+        assert_eq!(budget.in_flight(), (0, 0));
+    }
+}
