@@ -38,6 +38,8 @@ struct Set {
 #[derive(Debug, Clone)]
 struct Stored {
     set: Vec<Set>,
+    /// The number of the attempt at `set[0]`. An opening rebuilds `set`, and earlier numbers become void.
+    first_attempt: usize,
     /// In force is one from here on.
     now: usize,
     /// A crash leaves one from here on.
@@ -54,7 +56,15 @@ struct Stored {
 impl Default for Stored {
     fn default() -> Self {
         let set = vec![Set { value: Value::Nothing, at_us: 0 }];
-        Stored { set, now: 0, durable: 0, fresh: false, unread: false, loose: false }
+        Stored {
+            set,
+            first_attempt: 0,
+            now: 0,
+            durable: 0,
+            fresh: false,
+            unread: false,
+            loose: false,
+        }
     }
 }
 
@@ -102,6 +112,7 @@ impl Consumers {
     pub(super) fn opened(&mut self, end: u64, lost: bool, at_us: u64) -> u64 {
         let mut put_down = 0;
         for stored in self.stored.values_mut() {
+            let first_attempt = stored.first_attempt + stored.set.len();
             let mut set: Vec<Set> = stored.set.split_off(stored.durable);
             for one in &mut set {
                 one.at_us = at_us;
@@ -117,7 +128,7 @@ impl Consumers {
                 set.push(Set { value: Value::Anything, at_us: u64::MAX });
             }
             set.dedup_by_key(|one| one.value);
-            *stored = Stored { set, fresh: true, unread: lost, ..Stored::default() };
+            *stored = Stored { set, first_attempt, fresh: true, unread: lost, ..Stored::default() };
         }
         put_down
     }
@@ -162,7 +173,7 @@ impl Oracle {
         let stored = self.consumers.of(who);
         stored.fresh = false;
         stored.set.push(Set { value, at_us });
-        let attempt = stored.set.len() - 1;
+        let attempt = stored.first_attempt + stored.set.len() - 1;
         self.barrier_may_rise();
         attempt
     }
@@ -170,6 +181,7 @@ impl Oracle {
     /// The attempt has changed nothing.
     pub(crate) fn offset_refused(&mut self, who: ConsumerKey, attempt: usize) {
         let stored = self.consumers.of(who);
+        let Some(attempt) = attempt.checked_sub(stored.first_attempt) else { return };
         if attempt < stored.set.len() && stored.now < attempt && !stored.loose {
             stored.set.remove(attempt);
         }
@@ -178,7 +190,7 @@ impl Oracle {
     /// The attempt is in force, or what was stored behind it.
     pub(crate) fn offset_stored(&mut self, who: ConsumerKey, attempt: usize, durable: bool) {
         let stored = self.consumers.of(who);
-        // The attempts of the life before an opening are not counted any more when it is over.
+        let Some(attempt) = attempt.checked_sub(stored.first_attempt) else { return };
         if stored.loose || attempt >= stored.set.len() {
             return;
         }
@@ -210,6 +222,7 @@ impl Oracle {
         may_fail: bool,
     ) {
         let stored = self.consumers.of(who);
+        let Some(attempt) = attempt.checked_sub(stored.first_attempt) else { return };
         let Some(Value::Anything) = stored.set.get(attempt).map(|set| set.value) else { return };
         // What somebody else did meanwhile may have come before it or behind it.
         if stored.loose || stored.set.len() > attempt + 1 {

@@ -384,3 +384,15 @@ fn what_an_opening_finds_is_durable_within_a_second() {
         later(aged_us, true, 1).unwrap();
     }
 }
+
+#[test]
+fn an_attempt_from_before_an_opening_is_not_taken_for_a_later_one() {
+    let mut oracle = answered([Ack::Durable; 3]);
+    let stored = oracle.offset_called(who(1), Value::At(0), 1);
+    oracle.offset_stored(who(1), stored, true);
+    let late = oracle.offset_called(who(1), Value::At(1), 1);
+    oracle.consumers.opened(3, false, 2);
+    oracle.offset_called(who(1), Value::Nothing, 3);
+    oracle.offset_refused(who(1), late);
+    assert!(oracle.may_have_nothing(who(1)));
+}
