@@ -29,8 +29,11 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     ///
     /// Damage behind the first served batch ends the answer early; damage at its start is the
     /// error. Cancel-safe.
-    pub async fn poll(&self, query: PollQuery) -> Result<Polled<BytesOf<P>>, PollError> {
-        self.poll_as(Reader::Consumer, query).await
+    pub fn poll(
+        &self,
+        query: PollQuery,
+    ) -> impl Future<Output = Result<Polled<BytesOf<P>>, PollError>> {
+        self.poll_as(Reader::Consumer, query)
     }
 
     /// As [`Partition::poll`], but ends before a batch of more than `batch_max` bytes. If that is the

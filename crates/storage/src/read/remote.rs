@@ -289,6 +289,14 @@ impl<'a, P: Platform> Reader<'a, P> {
             if self.remote.is_closing.get() {
                 return Err(PollError::Closed);
             }
+            if arrival.is_none() && self.remote.is_awaited() && self.view.life.is_poisoned() {
+                let why = "the partition is poisoned, and reads this only after it is reopened";
+                return Err(unavailable(
+                    self.view,
+                    &manifest_key(self.object.incarnation),
+                    io::Error::other(why),
+                ));
+            }
             if is_over && arrival.is_some() {
                 return Err(self.unavailable(io::ErrorKind::TimedOut.into()));
             }

@@ -5,7 +5,7 @@
 
 use std::ops::Range;
 
-use super::survey::resync::Searched;
+use super::survey::resync::{Later, Searched};
 use super::survey::walk::{Above, Walked};
 use crate::journal::backlog::Entry;
 
@@ -57,4 +57,22 @@ pub(super) fn copies(journaled: &[Entry], walked: &Walked) -> Option<Vec<u8>> {
         next = entry.end_offset();
     }
     (next > stop).then_some(bytes)
+}
+
+/// True if the journal holds every offset and every byte that may be in use after the end of the walk. Then
+/// a truncation loses nothing, whether or not these bytes were synced.
+pub(super) fn is_replayable(journaled: &[Entry], walked: &Walked) -> bool {
+    let (mut next, mut last_us) = (walked.end.next_offset, walked.end.last_timestamp);
+    let mut position = walked.end.position;
+    for entry in journaled.iter().skip_while(|entry| entry.base_offset < walked.end.next_offset) {
+        if entry.base_offset != next || entry.base_timestamp <= last_us || entry.bytes.is_empty() {
+            break;
+        }
+        (next, last_us) = (entry.end_offset(), entry.base_timestamp);
+        position += entry.bytes.len() as u64;
+    }
+    next > walked.end.next_offset
+        && next >= walked.known.and(walked.found).next_offset
+        && position >= walked.rest.used
+        && walked.behind.iter().all(Later::is_blank)
 }

@@ -25,7 +25,7 @@ pub(crate) enum Position {
     Below,
     /// Above the mark, in bytes that the journal proves synced.
     Proven,
-    /// At the mark or above it.
+    /// At the mark or above it. Without a mark: where the journal holds all that follows.
     Above,
     /// There is no manifest: the files are the reference server's.
     NoManifest,

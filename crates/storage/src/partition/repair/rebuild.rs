@@ -35,7 +35,10 @@ pub(super) async fn repair<P: Platform, A: Answer>(
         return Ok(());
     }
     let (began_us, (offsets, bytes)) = (clock.now_us(), inner.extent_of(segment));
-    let audit = inner.audit(IoClass::Repair, (offsets.clone(), bytes), inner.unpaced()).await?;
+    let audit =
+        async || inner.audit(IoClass::Repair, (offsets.clone(), bytes), inner.unpaced()).await;
+    let audit =
+        Audit::confirmed(offsets.clone(), audit).await?.ok_or_else(|| inner.unstable(segment))?;
     *reading = Duration::from_micros(clock.now_us().saturating_sub(began_us));
     let Some(lost) = audit.lost(offsets.clone()).min_by_key(|lost| inner.gaps.covers(lost)) else {
         inner.view.forget_files();

@@ -74,7 +74,8 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         let may_be_published =
             is_sealed && self.tiering.as_ref().is_some_and(|it| it.is_starting());
         if rescued.is_none() && self.published(offset + 1).is_none() && may_be_published {
-            Err(PollError::Fetching)
+            let fault = self.appender.borrow().fault().map(|fault| fault.error.duplicate());
+            Err(fault.map_or(PollError::Fetching, PollError::Io))
         } else {
             rescued.transpose()
         }

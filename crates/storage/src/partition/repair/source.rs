@@ -88,18 +88,28 @@ async fn read_bucket<P: Platform, A: Answer>(
     offset: u64,
 ) -> Result<Bytes, SourceError> {
     let tiering = inner.tiering.as_deref().ok_or(SourceError::Behind)?;
+    // A poisoned partition does not read the bucket's manifest, so nothing waits for that.
+    let may_wait = || {
+        inner
+            .appender
+            .borrow()
+            .fault()
+            .map_or(Ok(()), |fault| Err(SourceError::Unavailable(fault.to_string())))
+    };
     loop {
         if tiering.remote.known.borrow().holding(offset).is_some() {
             match read::read_published(&inner.view, &tiering.remote, offset, FETCH_BYTES).await {
                 Ok(bytes) => return Ok(bytes),
                 Err(PollError::Fetching) => {}
                 // The bucket's manifest may list a later upload.
-                Err(_) if tiering.is_starting() => {}
+                Err(_) if tiering.is_starting() => may_wait()?,
                 Err(PollError::Corrupt { .. }) => return Err(SourceError::Damaged),
                 Err(error) => return Err(SourceError::Unavailable(error.to_string())),
             }
         } else if offset >= inner.view.segments.borrow().active() || !tiering.is_starting() {
             return Err(SourceError::Behind);
+        } else {
+            may_wait()?;
         }
         inner.shared.platform().clock().sleep(PAUSE).await;
     }

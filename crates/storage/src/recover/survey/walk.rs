@@ -122,6 +122,12 @@ pub(in crate::recover) async fn walk<P: Platform>(
         walked.position = Position::Proven;
         walked.above.extend(tail);
     }
+    if matches!(walked.position, Position::NoManifest | Position::ManifestLost)
+        && matches!(walked.stop, Stop::Incomplete | Stop::Damage)
+        && bypassed::is_replayable(journaled, &walked)
+    {
+        walked.position = Position::Above;
+    }
     if walked.row().verdict != Verdict::NewSegment {
         let is_altered = altered::is_altered(&dir.place, config, survey, &walked, file.as_deref());
         walked.is_altered = Box::pin(is_altered).await?;

@@ -7,9 +7,10 @@ use std::time::Duration;
 use corelog_format::JOURNAL_RING_AT;
 use corelog_io::IoOp;
 use corelog_io::sim::{Fault, Sim, errno};
-use corelog_storage::{Ack, AppendError};
+use corelog_storage::{Ack, AppendError, OpenDamage};
 
 use super::shard::{FILE, RING, Sent, Setup, Shard, dir};
+use crate::common::{PARTITION, as_stored};
 
 fn is_poisoned(errors: &[AppendError]) -> bool {
     matches!(errors, [AppendError::Poisoned(_)])
@@ -312,5 +313,22 @@ fn the_sync_of_a_roll_does_not_hide_a_failed_one() {
     shard.sleep(1_500);
     assert_eq!((shard.settle(sent).len(), shard.logs[0].watermarks().durable()), (2, 0));
     shard.reopen(0);
+    shard.assert_survives();
+}
+
+#[test]
+fn a_torn_drain_is_replayed_although_the_manifest_is_lost() {
+    let sim = Sim::new(1);
+    let mut shard = Setup::of(1).start(&sim);
+    shard.rounds(3, 0..1, 1_000);
+    let (bytes, at) = shard.models[0].batches[0].clone();
+    let mut torn = as_stored(&bytes, PARTITION, 0, at.base_timestamp)[..512].to_vec();
+    torn.resize(64 << 10, 0);
+    let shard = shard.restart(|| {
+        sim.disk().process_kill(1);
+        sim.disk().put(dir(0) + "00000000000000000000.log", &torn).unwrap();
+        sim.disk().put(dir(0) + "manifest", &[7; 8192]).unwrap();
+    });
+    assert_eq!(shard.reports[0].damage, [OpenDamage::Manifest]);
     shard.assert_survives();
 }

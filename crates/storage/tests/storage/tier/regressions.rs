@@ -182,3 +182,46 @@ fn a_lookup_by_time_passes_a_damaged_file_and_the_damaged_object_after_it() {
         assert_eq!((got.next, node.log.stats().repaired_segments), (wanted.base_offset + 1, 1));
     });
 }
+
+#[test]
+fn one_bad_read_does_not_replace_a_sound_file() {
+    for nth in 0..4 {
+        let world = World::keeping();
+        world.sim.run(async {
+            world.published().await;
+            let disk = world.sim.disk();
+            disk.put(log_file(10).with_extension("damaged"), b"").unwrap();
+            disk.inject(Fault::flip_read().of(IoOp::Read).on("10.log").from_nth(nth));
+            let node = world.start().await;
+            world.sleep(5).await;
+            assert!(!disk.exists(log_file(10).with_extension("damaged")));
+            assert_eq!(node.log.stats().repaired_segments, 0, "read {nth}");
+        });
+    }
+}
+
+#[test]
+fn a_poisoned_partition_does_not_wait_for_a_manifest_that_it_will_not_read() {
+    let world = World::keeping();
+    world.sim.run(world.published());
+    world.sim.disk().delete(local_copy()).unwrap();
+    world.sim.disk().flip_bit(log_file(10), 1_000, 0).unwrap();
+    poll_fails_at_once_when_poisoned(&world);
+    let (world, _) = evicted();
+    world.remove(&world.key(1, FileKind::Log));
+    poll_fails_at_once_when_poisoned(&world);
+}
+
+fn poll_fails_at_once_when_poisoned(world: &World) {
+    world.sim.run(async {
+        let (disk, clock) = (world.sim.disk(), world.sim.clock());
+        let node = world.open().await;
+        disk.inject(Fault::fail(corelog_io::sim::errno::EIO).of(IoOp::Write).on("30.log"));
+        crate::common::append(&node.log, &batch(1, &[10]), Ack::Written);
+        node.log.flush(Ack::Written).await.unwrap_err();
+        let began = clock.elapsed();
+        let polled = poll(&node.log, From::Offset(10), 1, 1).await.map(drop);
+        assert!(matches!(polled, Err(PollError::Io(_))), "{polled:?}");
+        assert!(clock.elapsed() - began < Duration::from_secs(1));
+    });
+}
