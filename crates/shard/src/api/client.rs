@@ -8,11 +8,11 @@ use corelog_storage::{
 };
 
 use crate::api::producer::Producer;
-use crate::transport::client_budget::ClientBudget;
 use crate::error::{AppendError, ControlError, OffsetError, PollError, Unavailable};
 use crate::limits::ClientLimits;
 use crate::placement::PartitionId;
 use crate::thread::ShardThread;
+use crate::transport::client_budget::ClientBudget;
 use crate::transport::records::Records;
 use crate::transport::reply::Call;
 use crate::transport::request::{Ask, Reader, Request};

@@ -7,11 +7,11 @@ use corelog_storage::{
     Figures, LogConfig, OpenReport, Place, Policy, Scratch, Trimmed, Watermarks,
 };
 
-use crate::transport::client_budget::ClientBudget;
 use crate::error::{AppendError, ControlError, OffsetError, PollError, Unavailable};
 use crate::limits::ShardLimits;
 use crate::placement::PartitionId;
 use crate::timing::{Asked, Ticks, asked};
+use crate::transport::client_budget::ClientBudget;
 use crate::transport::mailbox::{Receiver, Refused, Sender, mailbox};
 use crate::transport::payload::{CloseReport, Scope, ShardStats};
 use crate::transport::records::Records;
