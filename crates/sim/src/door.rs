@@ -60,6 +60,8 @@ pub(crate) enum Outcome<T> {
     Gone,
     /// An opening failed, so the partition is not served.
     Unopened(Cause),
+    /// The directory still holds this other incarnation, so nothing was stored.
+    OtherIncarnation(u64),
     /// Nothing that the world could have caused.
     Bug(String),
 }
@@ -248,6 +250,12 @@ pub(crate) fn crossed<T>(result: Result<T, corelog_shard::AppendError>) -> Outco
         Err(E::OutOfTurn) => Outcome::OutOfTurn,
         Err(E::UnknownPartition(_)) => Outcome::Closed,
         Err(E::Closed) => Outcome::Gone,
+        Err(E::PartitionFailed(failure))
+            if let FailureReason::Open(error) = &failure.reason
+                && let OpenError::OtherIncarnation { found, .. } = **error =>
+        {
+            Outcome::OtherIncarnation(found)
+        }
         Err(E::PartitionFailed(failure)) => match unopened(&failure.reason) {
             Some(cause) => Outcome::Unopened(cause),
             None => Outcome::Bug(failure.to_string()),

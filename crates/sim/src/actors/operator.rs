@@ -62,6 +62,7 @@ async fn flush(world: &World, partition: usize, rng: &mut Rng) {
         | Outcome::NoSegment(_)
         | Outcome::NoOffsets(_)
         | Outcome::OutOfTurn
+        | Outcome::OtherIncarnation(_)
         | Outcome::Bug(_) => false,
     };
     if !fine {

@@ -11,7 +11,7 @@ use corelog_storage::{Ack, Appended};
 use super::Cast;
 use crate::batches::ProducerBatch;
 use crate::door::{Door, Outcome, crossed};
-use crate::opening::now_us;
+use crate::opening::{incarnation, now_us};
 use crate::params::Way;
 use crate::probes::Probe;
 use crate::world::World;
@@ -188,6 +188,10 @@ pub(crate) fn settle(world: &World, partition: usize, call: usize, outcome: Outc
             (Ok(()), world.may_poison(partition, cause))
         }
         Outcome::Unopened(cause) => (Ok(()), allowed.error(cause)),
+        // An injected fault has kept a purge from moving the old directory away.
+        Outcome::OtherIncarnation(found) => {
+            (oracle.refused(call), found < incarnation(world, partition) && allowed.has_causes())
+        }
         Outcome::Gone => (Ok(()), true),
         Outcome::Bug(text) => (Err(text), true),
     };
