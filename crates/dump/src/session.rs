@@ -2,7 +2,8 @@
 
 use std::collections::{HashMap, HashSet};
 use std::io::{self, BufWriter, ErrorKind, Write};
-use std::path::PathBuf;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::rc::Rc;
 
@@ -31,6 +32,8 @@ pub(crate) struct Session {
     pub(crate) style: Style,
     /// The journal directories that were read.
     pub(crate) journals: HashMap<PathBuf, Rc<Journals>>,
+    /// If set, collects the missing offsets of each partition, which then do not count as damage.
+    pub(crate) gaps: Option<HashMap<PathBuf, HashSet<Range<u64>>>>,
     damage: bool,
     failed: bool,
     refused: bool,
@@ -61,6 +64,7 @@ impl Session {
             access,
             style,
             journals,
+            gaps: None,
             damage,
             failed,
             refused,
@@ -124,6 +128,14 @@ impl Session {
     /// Damage was found.
     pub(crate) fn damage(&mut self) {
         self.damage = true;
+    }
+
+    /// The partition in `dir` lacks these offsets.
+    pub(crate) fn gap(&mut self, dir: &Path, offsets: &Range<u64>) {
+        match &mut self.gaps {
+            Some(gaps) => gaps.entry(dir.to_owned()).or_default().extend([offsets.clone()]),
+            None => self.damage(),
+        }
     }
 
     /// A change was refused, for this reason.

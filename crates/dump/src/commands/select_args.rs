@@ -78,6 +78,7 @@ impl SelectArgs {
             })
         };
         Selection {
+            is_range_explicit: self.offset.is_some(),
             offsets: self.offset.unwrap_or(0..u64::MAX),
             times: self.time.map_or(0..u64::MAX, |time| time.resolve(now)),
             ids: self.id.into_iter().flatten().collect(),

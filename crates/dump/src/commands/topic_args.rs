@@ -34,7 +34,7 @@ impl TopicArgs {
     /// Finds the selected partitions under `paths`, with their names if the catalog is readable.
     pub(crate) fn discover(&self, paths: &[PathBuf], accept: Accept) -> Found {
         let mut found = discover::accepting(paths, accept);
-        let catalogs = add_names(&mut found);
+        let mut catalogs = add_names(&mut found);
         if self.selects_topics() {
             self.select_by_name(&mut found, &catalogs);
         }
@@ -45,9 +45,17 @@ impl TopicArgs {
             }
         }
         let roots: Vec<PathBuf> = paths.iter().flat_map(|path| path.canonicalize()).collect();
+        // A stream or topic may have lost all of its partitions.
+        let above: Vec<&Path> = roots.iter().filter_map(|root| home_above(root)).collect();
+        for home in &above {
+            catalogs.entry(home.into()).or_insert_with(|| Topics::read(&home.join(CATALOG_FILE)));
+        }
         for (home, topics) in &catalogs {
             // Files that were named are read alone.
-            if !found.homes.contains(home) && !found.partitions.iter().any(|it| it.whole) {
+            if !found.homes.contains(home)
+                && !above.contains(&home.as_path())
+                && !found.partitions.iter().any(|it| it.whole)
+            {
                 continue;
             }
             found.missing.extend(IncompleteBackup::at(home).map(|it| it.to_string()));
@@ -179,4 +187,10 @@ pub(super) fn add_names(found: &mut Found) -> Catalogs {
 /// The partition's directory, also for files in its quarantine.
 fn own_dir(Partition { dir, .. }: &Partition) -> &Path {
     dir.parent().filter(|_| dir.ends_with(discover::QUARANTINE)).unwrap_or(dir)
+}
+
+/// The data directory of `dir`, if that is at a level from `streams` to `partitions`.
+fn home_above(dir: &Path) -> Option<&Path> {
+    let home = dir.ancestors().take(5).find(|it| it.ends_with("streams"))?.parent()?;
+    (dir.is_dir() && home.join(CATALOG_FILE).exists()).then_some(home)
 }

@@ -35,7 +35,12 @@ impl Upkeep {
         let VerifyArgs { paths, topics, json, level, jobs: asked } = args;
         let how = verify::How { json, level, jobs: jobs(asked), backlogs: true };
         if topics.selects_all() {
-            return Upkeep::Verify { found: discover::discover(&paths), how };
+            // The report on a data directory already lists what is missing from it.
+            let found = match paths.iter().any(|it| it.is_dir() && !discover::is_data_dir(it)) {
+                true => topics.discover(&paths, Accept::Streams),
+                false => discover::discover(&paths),
+            };
+            return Upkeep::Verify { found, how };
         }
         let mut found = topics.discover(&paths, Accept::Streams);
         // As if the selected directories had been named.

@@ -25,6 +25,8 @@ const SCHEMA: u64 = 1;
 pub(crate) struct Shape<'a> {
     /// A line for each message, not for each batch.
     pub(crate) messages: bool,
+    /// A message's line of text names its partition.
+    pub(crate) partition: bool,
     /// JSON objects, not text.
     pub(crate) ndjson: bool,
     /// The objects are items of a list, so no newline follows them.
@@ -199,7 +201,9 @@ pub(crate) fn message(
         frame.id(),
     )?;
     shape.topic(out, style)?;
-    write!(out, " {} {}", name("partition"), header.partition_id)?;
+    if shape.partition {
+        write!(out, " {} {}", name("partition"), header.partition_id)?;
+    }
     write!(out, " {} {}", name("payload"), style.paint(Colour::Size, frame.payload().len()))?;
     if !frame.user_headers().is_empty() {
         write!(out, " {} {}", name("headers"), HumanHeaders(frame.user_headers()))?;

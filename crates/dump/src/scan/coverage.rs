@@ -34,6 +34,8 @@ pub(crate) struct Coverage {
     ordered_from: u64,
     /// Offsets that the journal supplies.
     journaled: Range<u64>,
+    /// Requested offsets before the start of the log, until they are reported.
+    trimmed: Range<u64>,
     /// How far the pass has come; `None` if that is unknown.
     reached: Option<Edge>,
     /// How far it must come.
@@ -68,6 +70,7 @@ impl Coverage {
             || manifest.is_some()
                 && segments.len() > 1
                 && discover::relisted(dir).is_some_and(|all| bases(&all) == bases(partition));
+        let trimmed = if is_whole && selection.is_range_explicit { 0..start } else { 0..0 };
         let start = Edge { offset: start, time: None };
         let (reached, goal) = if order == Order::Forwards { (start, end) } else { (end, start) };
         Coverage {
@@ -78,6 +81,7 @@ impl Coverage {
             order,
             ordered_from,
             journaled: backlog.extent().map_or(0..0, |(_, it)| it.first_offset..it.last_offset + 1),
+            trimmed: overlap(&trimmed, &selection.offsets),
             reached: Some(reached),
             goal,
             accepted: OnceCell::new(),
@@ -129,6 +133,10 @@ impl Coverage {
         read: Range<u64>,
         time: Option<u64>,
     ) -> Result<(), Failure> {
+        if !self.trimmed.is_empty() {
+            let trimmed = std::mem::take(&mut self.trimmed);
+            session.say(format_args!("{} are no longer retained", self.describe(&trimmed)))?;
+        }
         let (start, end) = (Edge { offset: read.start, time }, Edge { offset: read.end, time });
         let (low, high, offset) = match self.order {
             Order::Forwards => {
@@ -148,6 +156,10 @@ impl Coverage {
         if is_selected && !self.is_replaced() { self.report(session, &gap) } else { Ok(()) }
     }
 
+    fn describe(&self, range: &Range<u64>) -> String {
+        format!("{}: offsets {} to {}", Shown(&self.dir), range.start, range.end - 1)
+    }
+
     fn report(&self, session: &mut Session, gap: &Range<u64>) -> Result<(), Failure> {
         // Retention and eviction store the new start before they delete a file, so it is read again.
         let evicted = match local_manifest(&self.dir) {
@@ -157,12 +169,9 @@ impl Coverage {
                 start..start
             }
         };
-        let describe = |range: &Range<u64>| {
-            format!("{}: offsets {} to {}", Shown(&self.dir), range.start, range.end - 1)
-        };
         let remote = overlap(gap, &evicted);
         if !remote.is_empty() {
-            let remote = describe(&remote);
+            let remote = self.describe(&remote);
             session.say(format_args!("{remote} are only in the bucket and were not read"))?;
         }
         let local = gap.start.max(evicted.end)..gap.end;
@@ -172,10 +181,10 @@ impl Coverage {
                 let accepted = self.accepted.get_or_init(|| AcceptedLosses::read(&self.dir));
                 let note = match accepted.contains(&lost) {
                     true => " (accepted loss)",
-                    false => " or unreadable; run corelog-dump verify for details",
+                    false => " or unreadable; run corelog-dump verify on this directory",
                 };
-                session.damage();
-                session.say(format_args!("{} are missing{note}", describe(&lost)))?;
+                session.gap(&self.dir, &lost);
+                session.say(format_args!("{} are missing{note}", self.describe(&lost)))?;
             }
         }
         Ok(())

@@ -12,6 +12,8 @@ use crate::output::render;
 pub(crate) struct Selection {
     /// Offsets of messages; `u64::MAX` as the end leaves nothing out.
     pub(crate) offsets: Range<u64>,
+    /// The user asked for `offsets`.
+    pub(crate) is_range_explicit: bool,
     /// `base_timestamp` of their batch, in microseconds; likewise.
     pub(crate) times: Range<u64>,
     /// Any of these ids, if there is one.
@@ -36,7 +38,15 @@ impl Selection {
     pub(crate) fn everything() -> Selection {
         let (offsets, times) = (0..u64::MAX, 0..u64::MAX);
         let (ids, keys) = (Vec::new(), Vec::new());
-        Selection { offsets, times, ids, keys, grep: None, not_grep: None }
+        Selection {
+            offsets,
+            is_range_explicit: false,
+            times,
+            ids,
+            keys,
+            grep: None,
+            not_grep: None,
+        }
     }
 
     /// Whether a batch with this header may hold what is selected.

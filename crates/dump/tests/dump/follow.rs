@@ -242,3 +242,20 @@ fn a_topic_is_followed_with_the_partitions_that_it_gains() {
     }
     assert_eq!(follower.end(), (Some(0), String::new()));
 }
+
+#[test]
+fn a_segment_may_be_trimmed_before_it_is_opened() {
+    let scratch = Scratch::new();
+    let [first, _] = [0, 2].map(|base| Segment::new(0, base, &[2]).write(&scratch, "."));
+    // The notices about these files fill the pipe, which blocks the program after its listing.
+    for number in 0..600 {
+        scratch.file(&format!("{number:x<250}"), b"");
+    }
+    let mut follower = Follower::start(scratch.path(), &["--from", "start", "--limit", "1"]);
+    let mut notices = BufReader::new(follower.child.stderr.take().unwrap()).lines();
+    notices.next();
+    fs::remove_file(first).unwrap();
+    let notices: Vec<_> = notices.map(Result::unwrap).collect();
+    assert!(follower.child.wait().unwrap().success(), "{:?}", notices.last());
+    assert!(follower.offset() <= 2);
+}

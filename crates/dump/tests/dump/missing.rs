@@ -31,7 +31,7 @@ fn every_reader_names_a_missing_segment() {
             assert_eq!(err.matches(&text).count(), 1, "{command}: {err}");
         }
         assert!(
-            dump([Path::new("diff"), scratch.path(), scratch.path()]).expect(1).err.contains(&text)
+            dump([Path::new("diff"), scratch.path(), scratch.path()]).expect(0).err.contains(&text)
         );
     }
     let err = run(&without(0), "follow --from start --limit 1").expect(1).err;
@@ -108,4 +108,73 @@ fn a_closed_pipe_does_not_hide_damage() {
         let ran = binary().args(command.split(' ')).arg(path).stdout(writer).output().unwrap();
         assert_eq!(ran.status.code(), Some(1), "{command}: {ran:?}");
     }
+}
+
+#[test]
+fn verify_of_a_topic_names_its_missing_partitions() {
+    let (scratch, engine) = written(false);
+    engine.close_blocking().unwrap();
+    let topic = scratch.path().join("streams/0/topics/0");
+    for dir in ["partitions/0", "partitions/1"] {
+        fs::remove_dir_all(topic.join(dir)).unwrap();
+        for command in ["verify", "ls"] {
+            let err = dump([Path::new(command), &topic]).expect(1).err;
+            assert!(err.contains(&format!("{dir}: missing")), "{err}");
+        }
+    }
+}
+
+#[test]
+fn a_gap_between_named_files_refers_to_their_directory() {
+    let scratch = without(4);
+    let [a, b] = [0, 8].map(|base| scratch.path().join(segment_file_name(base)));
+    assert!(dump([Path::new("show"), &a, &b]).expect(1).err.contains("verify on this directory"));
+    run(&scratch, "verify").expect(1);
+}
+
+#[test]
+fn follow_names_the_loss_of_every_segment() {
+    let scratch = without(4);
+    for base in [0, 8] {
+        fs::remove_file(scratch.path().join(segment_file_name(base))).unwrap();
+    }
+    let err = run(&scratch, "follow --from start --limit 0").expect(1).err;
+    assert!(err.contains("offsets 0 to 11 are missing"), "{err}");
+}
+
+#[test]
+fn only_a_shared_gap_is_no_difference() {
+    let (a, b) = (Scratch::new(), Scratch::new());
+    let segments = [0, 4].map(|base| Segment::new(0, base, &[2]));
+    for scratch in [&a, &b] {
+        for segment in &segments {
+            segment.write(scratch, "partitions/0");
+        }
+    }
+    let diff = |dir| dump([Path::new("diff"), &a.path().join(dir), &b.path().join(dir)]);
+    let identical = format!("identical, {} bytes\n", 2 * segments[0].bytes.len());
+    for dir in ["", "partitions/0"] {
+        assert_eq!(diff(dir).expect(0).out, identical);
+    }
+    let lost = Segment::new(0, 6, &[2]);
+    a.file("partitions/0/manifest", &lost.manifest_at(lost.bytes.len()));
+    for dir in ["", "partitions/0"] {
+        assert!(diff(dir).expect(1).out.starts_with("incomplete"));
+    }
+}
+
+#[test]
+fn requested_offsets_that_were_trimmed_get_a_notice() {
+    let scratch = Scratch::new();
+    Segment::new(0, 7, &[2]).write(&scratch, ".");
+    for command in [
+        "extract --offset 0..8",
+        "show --reverse --offset 0..",
+        "stats --offset 0..7",
+        "follow --from 0 --limit 1",
+    ] {
+        let err = run(&scratch, command).expect(0).err;
+        assert_eq!(err.matches("offsets 0 to 6 are no longer retained").count(), 1, "{command}");
+    }
+    assert_eq!(run(&scratch, "show").expect(0).err, "");
 }

@@ -107,3 +107,17 @@ fn readers_note_the_selected_offsets_that_were_evicted() {
     }
     assert_eq!(err("show --offset 4.."), "");
 }
+
+#[test]
+fn diff_does_not_call_evicted_offsets_identical() {
+    let (_scratch, dir) = partition(4, 4);
+    for (dir, at) in [(dir.as_path(), ""), (dir.parent().unwrap(), "/partitions/0")] {
+        let out = dump([Path::new("diff"), dir, dir]).expect(0).out;
+        assert!(out.contains("0 to 3 were not compared") && !out.contains("identical"), "{out}");
+        let document = dump([Path::new("diff"), Path::new("--json"), dir, dir]).expect(0).json();
+        assert_fits(&document, "diff");
+        assert_eq!(document["equal"], false);
+        let evicted = &document.pointer(at).unwrap()["not_compared"];
+        assert_eq!(evicted[0], json!({"side": "A", "from": 0, "to": 4}));
+    }
+}

@@ -2,6 +2,7 @@
 
 pub(crate) mod args;
 mod tree;
+mod unread;
 
 use std::io::Write;
 use std::path::PathBuf;
@@ -10,6 +11,7 @@ use corelog_format::{BATCH_HEADER_LEN, Batch, BatchHeader, first_nonzero};
 use serde_json::{Value, json};
 
 use self::args::DiffArgs;
+use self::unread::{Evicted, compare_gaps};
 use crate::commands::job::announced;
 use crate::commands::topic_args::TopicArgs;
 use crate::failure::{Failure, Shown};
@@ -47,6 +49,7 @@ pub(crate) fn run(session: &mut Session, args: &DiffArgs) -> Result<(), Failure>
     if session.has_failed() && (a.is_empty() || b.is_empty()) {
         return Ok(());
     }
+    session.gaps.get_or_insert_default();
     match (&a[..], &b[..], tree::pair([(&args.a, &a), (&args.b, &b)])) {
         ([a], [b], pairs) if pairs.as_ref().is_none_or(|it| it.len() > 1) => {
             two_logs(session, a, b, args.json)
@@ -69,12 +72,24 @@ fn two_logs(
     let compared = compare(session, a, b)?;
     report_omissions(session, a)?;
     report_omissions(session, b)?;
+    let pair = [Some(a), Some(b)];
+    compare_gaps(session, pair);
+    let not_compared = Evicted::of(pair);
+    let is_equal = session.is_clean() && not_compared.is_empty();
+    if json {
+        let mut document = document(&compared);
+        document["equal"] = json!(is_equal);
+        if !not_compared.is_empty() {
+            document["not_compared"] = json!(not_compared);
+        }
+        return Ok(json::line(&mut session.out, &document)?);
+    }
     match &compared {
-        _ if json => json::line(&mut session.out, &document(&compared))?,
-        (bytes, None) => writeln!(session.out, "identical, {bytes} bytes")?,
+        (bytes, None) if is_equal => writeln!(session.out, "identical, {bytes} bytes")?,
+        (bytes, None) => writeln!(session.out, "incomplete comparison; {bytes} bytes match")?,
         (bytes, Some((a, b))) => as_text(session, *bytes, a, b)?,
     }
-    Ok(())
+    Ok(not_compared.iter().try_for_each(|it| writeln!(session.out, "{it}"))?)
 }
 
 /// Reports the offsets of a partition that are not in its segments.

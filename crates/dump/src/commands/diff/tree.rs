@@ -12,6 +12,7 @@ use std::path::Path;
 use serde::Serialize;
 use serde_json::json;
 
+use super::unread::{Evicted, compare_gaps};
 use crate::failure::{Failure, Shown};
 use crate::output::json;
 use crate::output::names::Names;
@@ -52,6 +53,7 @@ struct Comparison<'a> {
     identical_bytes: u64,
     differences: Vec<Difference>,
     more_differences: bool,
+    not_compared: Vec<Evicted>,
 }
 
 /// Pairs the partitions, if both paths are directories at the same level above them.
@@ -77,23 +79,33 @@ pub(super) fn run(session: &mut Session, pairs: &Pairs<'_>, json: bool) -> Resul
             first = first.or(pair[0].zip(pair[1]));
         }
         if !json {
+            // A single log is reported in the same form at every directory level.
+            if let Some((a, b)) = first.filter(|_| pairs.len() == 1)
+                && let (bytes, Some((a, b))) = super::compare(session, a, b)?
+            {
+                super::as_text(session, bytes, &a, &b)?;
+            }
             comparison.print(session)?;
         }
         all.push(comparison);
     }
+    let is_equal = session.is_clean() && all.iter().all(|it| it.not_compared.is_empty());
+    let bytes = all.iter().map(|it| it.identical_bytes).sum();
     if json {
-        let bytes = all.iter().map(|it| it.identical_bytes).sum();
         let mut document = match first {
             Some((a, b)) => super::document(&super::compare(session, a, b)?),
             None => super::document(&(bytes, None)),
         };
-        document["equal"] = json!(session.is_clean());
+        document["equal"] = json!(is_equal);
         document["partitions"] = json!(all);
         return Ok(json::line(&mut session.out, &document)?);
     }
+    if is_equal && all.len() == 1 {
+        return Ok(writeln!(session.out, "identical, {bytes} bytes")?);
+    }
     let messages: u64 = all.iter().map(|it| it.identical_messages).sum();
     let verdict = match all.iter().filter(|it| !it.differences.is_empty()).count() {
-        0 if session.is_clean() => "identical logs in".to_owned(),
+        0 if is_equal => "identical logs in".to_owned(),
         0 => "incomplete comparison of".to_owned(),
         count => format!("logs differ in {count} of"),
     };
@@ -147,7 +159,8 @@ fn compare<'a>(
             }
         }
     }
-    Ok(result)
+    compare_gaps(session, pair);
+    Ok(Comparison { not_compared: Evicted::of(pair), ..result })
 }
 
 impl Comparison<'_> {
@@ -170,6 +183,9 @@ impl Comparison<'_> {
                 Kind::Different => "differ",
             };
             writeln!(session.out, "{path}{names}: offsets {from} to {} {what}", to - 1)?;
+        }
+        for evicted in &self.not_compared {
+            writeln!(session.out, "{path}{names}: {evicted}")?;
         }
         if self.more_differences {
             writeln!(session.out, "{path}{names}: further differences are not listed")?;

@@ -94,7 +94,15 @@ fn messages(
     let mut line = Vec::new();
     each_batch(session, partitions, selection, Order::Forwards, &mut |session, at, batch| {
         let (header, journal, names) = (batch.header(), at.journal, at.names);
-        let shape = Shape { messages: true, ndjson: true, in_list: false, payload, journal, names };
+        let shape = Shape {
+            messages: true,
+            partition: false,
+            ndjson: true,
+            in_list: false,
+            payload,
+            journal,
+            names,
+        };
         for frame in batch.frames().filter(|frame| selection.takes(header, frame)) {
             line.clear();
             rows::message(&mut line, at.position, header, &frame, shape, Style::default())?;

@@ -21,8 +21,11 @@ use crate::commands::job::announced;
 use crate::commands::show::Rows;
 use crate::commands::topic_args::TopicArgs;
 use crate::failure::{Failure, Shown};
+use crate::scan::coverage::Coverage;
 use crate::scan::journal::backlog::Backlog;
 use crate::scan::ranges;
+use crate::scan::select::Selection;
+use crate::scan::visit::Order;
 use crate::session::Session;
 use crate::source::discover::{Accept, Partition};
 
@@ -67,6 +70,7 @@ pub(crate) fn run(
     let stop = stop_on_signal();
     if let From::Offset(offset) = from {
         rows.selection.offsets.start = rows.selection.offsets.start.max(offset);
+        rows.selection.is_range_explicit = true;
     }
     let search = || topics.discover(&[dir.to_owned()], Accept::InPlace);
     let partitions = announced(session, search())?;
@@ -77,7 +81,8 @@ pub(crate) fn run(
     if partitions.is_empty() && !topics.selects_topics() {
         return Err(Failure::not_ours(dir, "no partition to follow"));
     }
-    report_journals(session, dir, &partitions)?;
+    report_omissions(session, dir, &partitions, &rows.selection)?;
+    rows.shape.partition = partitions.len() > 1;
     // Each partition needs an open file. If the limit stays too low, opening one reports that.
     let limit = getrlimit(Resource::Nofile);
     let _ = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit });
@@ -106,6 +111,7 @@ pub(crate) fn run(
         let began = Instant::now();
         if began >= next_search {
             add(session, &mut tails, search().partitions, From::Start, &rows)?;
+            rows.shape.partition |= tails.len() > 1;
             next_search = Instant::now() + SEARCH_INTERVAL.max(began.elapsed() * BACKOFF);
         }
     }
@@ -131,15 +137,20 @@ fn add(
     Ok(())
 }
 
-fn report_journals(
+/// Reports the messages in journals, and those of partitions that have no segment to follow.
+fn report_omissions(
     session: &mut Session,
     dir: &Path,
     partitions: &[Partition],
+    selection: &Selection,
 ) -> Result<(), Failure> {
     let mut is_live = false;
     for partition in partitions {
         let backlog = Backlog::of(session, partition)?;
         backlog.tell_left_out(session, partition, "follow")?;
+        if partition.segments.is_empty() {
+            Coverage::new(partition, &backlog, selection, Order::Forwards).finish(session)?;
+        }
         is_live |= backlog.is_live;
     }
     if is_live {

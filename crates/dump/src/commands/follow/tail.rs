@@ -73,7 +73,14 @@ impl Tail {
         let Some(segment) = segment.cloned() else {
             return Ok(None);
         };
-        let mut source = open(session, &segment)?;
+        let mut source = match open(session, &segment) {
+            Err(failure) if segment.vanished(&failure) => {
+                let Some(now) = discover::relisted(&partition.dir) else { return Ok(None) };
+                let now = Partition { names: partition.names, ..now };
+                return Tail::open(session, now, from, selection);
+            }
+            source => source?,
+        };
         let known = known(&partition, &segment);
         let mut here = Start::first(known);
         let mut index = Index::open(&segment.path, segment.links, reading(session));

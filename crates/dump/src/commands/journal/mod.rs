@@ -127,6 +127,7 @@ fn messages(
     for part in &listing.parts {
         let shape = Shape {
             messages: true,
+            partition: listing.parts.len() > 1,
             ndjson: args.json || args.ndjson,
             in_list: args.json,
             payload: args.payload.unwrap_or(Payload::None),

@@ -63,6 +63,14 @@ impl RowArgs {
     pub(crate) fn shape(&self) -> Shape<'static> {
         let RowArgs { messages, ndjson, payload } = *self;
         let (messages, payload) = (messages || payload.is_some(), payload.unwrap_or(Payload::None));
-        Shape { messages, ndjson, in_list: false, payload, journal: None, names: None }
+        Shape {
+            messages,
+            partition: false,
+            ndjson,
+            in_list: false,
+            payload,
+            journal: None,
+            names: None,
+        }
     }
 }

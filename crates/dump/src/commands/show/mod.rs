@@ -37,6 +37,7 @@ pub(crate) fn run(
     partitions: &[Partition],
     mut rows: Rows,
 ) -> Result<(), Failure> {
+    rows.shape.partition = partitions.len() > 1;
     if rows.shape.in_list {
         let name = if rows.shape.messages { "messages" } else { "batches" };
         rows.list = Some(List::begin(&mut session.out, name)?);
