@@ -108,7 +108,7 @@ fn run_engine(args: &RunArgs) -> Result<ExitCode, Box<dyn Error>> {
         Report { settings: &settings, machine: &machine, outcome: &outcome, started, percentiles };
     match outcome.is_empty() {
         true => notify(NOTHING),
-        false if quiet => {}
+        false if quiet => report_unmeasured(&outcome),
         false => print(|out| report.print(out))?,
     }
     outputs.write(&report)?;
@@ -152,12 +152,18 @@ fn run_series<R: Row>(
         if ended == Ended::Interrupted {
             break;
         }
+        report_unmeasured(&outcome);
         let point = R::new(settings, &outcome);
         say(&point.to_string())?;
         points.push(point);
     }
     outputs.write_series(&points, page)?;
     Ok(after(ended))
+}
+
+/// Names the rounds that measured no append, even with `--quiet`.
+fn report_unmeasured(outcome: &run::Outcome) {
+    outcome.notes.iter().filter(|note| note.contains(run::NO_APPEND)).for_each(notify);
 }
 
 /// Takes the working directory, and warns if it is not on a disk.

@@ -31,6 +31,9 @@ use crate::results::Phase;
 use crate::run_error::RunError;
 use crate::subject::Opener;
 
+/// Part of the note on a round that measured no append.
+pub(crate) const NO_APPEND: &str = "no append was acknowledged after the warm-up";
+
 /// Payload bytes of the one message in a durable append's batch.
 pub(crate) const DURABLE_PAYLOAD_BYTES: usize = 100;
 

@@ -293,3 +293,10 @@ fn a_sparse_schedule_never_reports_more_than_its_rate() {
     }
     assert!(ran(&dir, &format!("{run} --duration 100ms"), 2).contains("0.200 s apart"));
 }
+
+#[test]
+fn a_quiet_run_that_measures_no_append_says_so() {
+    let flags = "run -q --rounds 1 --total 1M --warm-up 600s --durable-samples 0";
+    let printed = ran(&dir("no-append"), flags, 0);
+    assert!(printed.contains("no append was acknowledged"), "{printed}");
+}

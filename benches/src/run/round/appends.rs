@@ -11,6 +11,7 @@ use crate::phases::moved::Moved;
 use crate::phases::plan::Sent;
 use crate::phases::produce::{self, Go, Load, SendTimes};
 use crate::phases::schedule::Schedule;
+use crate::run::NO_APPEND;
 use crate::run_error::RunError;
 use crate::stats::mb_per_s;
 use crate::subject::{Opener, Topic};
@@ -91,9 +92,7 @@ impl<O: Opener> Runner<'_, O> {
         }
         if append.service.count() == 0 && !self.interrupt.is_raised() {
             let length = if settings.duration.is_some() { "--duration" } else { "--total" };
-            outcome.notes.push(format!(
-                "In round {round}, no append was acknowledged after the warm-up. Raise {length}."
-            ));
+            outcome.notes.push(format!("In round {round}, {NO_APPEND}. Raise {length}."));
         }
         // The matched writes had the disk to themselves, unlike appends during a catch-up.
         let matched = matched.filter(|_| settings.catch_up == 0);
