@@ -66,6 +66,7 @@ CLUSTER = Page("docs/cluster.md")
 
 EXCUSED = {
     "README.md: Corelog, block 1": "compiles; .ci/run runs the benchmark and the tests",
+    "README.md: Corelog, block 2": "Rust; crates/engine/tests/real/manual.rs runs it twice",
     "README.md: `corelog-bench run`": "scripts/test-programs.sh runs the benchmark",
     "README.md: `corelog-bench run --html report.html`": "the benchmark's tests write reports",
     "README.md: Run the broker, block 1": "downloads; scripts/test-install.sh installs the broker",
