@@ -2,6 +2,7 @@
 
 use std::fs::{self, OpenOptions};
 use std::io::Write;
+use std::ops::ControlFlow;
 use std::os::unix::fs::FileExt;
 
 use corelog::consumers::{ConsumerKey, ConsumerKind};
@@ -149,6 +150,32 @@ fn a_partition_that_cannot_be_opened() {
     mounted.disk.end();
     engine.client().reopen_partition_blocking(P).expect("it can be opened now");
     engine.close_blocking().expect("nothing is wrong");
+}
+
+/// A killed process holds its locks until the kernel has completed its I/O.
+#[test]
+fn a_locked_segment_is_reported_only_if_it_stays_locked() {
+    let dir = temp_dir();
+    let data = &dir.path().join("data");
+    with_topic(builder(data)).0.close_blocking().expect("it closes");
+    let lock = || {
+        let file = fs::File::open(log(data, 0)).expect("the segment exists");
+        file.lock().expect("it is not locked");
+        file
+    };
+
+    let held = lock();
+    let release = builder(data).on_progress(move |_| {
+        held.unlock().expect("it unlocks");
+        ControlFlow::Continue(())
+    });
+    release.open().expect("it opens").close_blocking().expect("it closes");
+    assert_eq!(told(data, "partition_not_opened").len(), 0);
+
+    let _held = lock();
+    let _engine = builder(data).open().expect("it opens without the partition");
+    assert!(await_told(data, "partition_not_opened").fields["error"].contains("locked"));
+    assert_eq!(told(data, "partition_not_opened").len(), 1);
 }
 
 /// What consumers stored cannot be read at the opening, and can be a while later.

@@ -182,6 +182,9 @@ impl Opener {
             thread::sleep(LOCKED_WAIT);
             result = wait(begin(), begin);
         }
+        if let Some(error @ OpenError::Locked { .. }) = open_error(&result) {
+            self.events.partition_not_opened(self.shards.owner(id), id, error);
+        }
         let was_created = model.was_created(entry.incarnation);
         if let Some(incarnation) = other_incarnation(&result)
             && self.is_over(entry, incarnation)

@@ -4,7 +4,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use corelog_shard::{FailureReason, Observer, PartitionId, ShardNotice, Took};
-use corelog_storage::{Ack, JournalNotice, Notice};
+use corelog_storage::{Ack, JournalNotice, Notice, OpenError};
 
 use super::panics::Panics;
 use super::{Meter, Timed};
@@ -92,7 +92,10 @@ impl Observer for Watcher {
                     self.panics.note(shard, message);
                     events.partition_panicked(shard, id, message);
                 }
-                reason => events.partition_not_opened(shard, id, reason),
+                // The opener waits for the lock, and reports the failure if it gives up.
+                FailureReason::Open(error) if matches!(**error, OpenError::Locked { .. }) => {}
+                FailureReason::Open(error) => events.partition_not_opened(shard, id, error),
+                _ => {}
             },
             ShardNotice::Damaged(error) => events.damage_read(shard, id, error),
             ShardNotice::NotTrimmed(error) => events.segments_stay(shard, id, error),

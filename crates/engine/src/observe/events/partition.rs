@@ -1,9 +1,9 @@
 //! Events of partitions.
 
 use corelog_io::IoError;
-use corelog_shard::{FailureReason, PartitionId};
+use corelog_shard::PartitionId;
 use corelog_storage::{
-    ConsumerKey, Fault, OpenDamage, OpenReport, PollError, RetentionHold, TrimError,
+    ConsumerKey, Fault, OpenDamage, OpenError, OpenReport, PollError, RetentionHold, TrimError,
 };
 
 use super::{Events, tell, tell_of};
@@ -78,13 +78,7 @@ impl Events {
             { what, segment, position, }, "corruption found while opening a partition");
     }
 
-    pub(crate) fn partition_not_opened(
-        &self,
-        shard: usize,
-        id: PartitionId,
-        reason: &FailureReason,
-    ) {
-        let FailureReason::Open(error) = reason else { return };
+    pub(crate) fn partition_not_opened(&self, shard: usize, id: PartitionId, error: &OpenError) {
         tell_of!(self, shard, id, "partition_not_opened", "corelog::open", ERROR,
             { error = %error, }, "cannot open partition; it is unavailable");
     }
