@@ -8,6 +8,8 @@ use crate::rig::{Condition, Rig};
 
 /// Begins the report of damage that stays although another node has a sound copy.
 pub const UNREPAIRED: &str = "damage was not repaired";
+/// Such a node serves, but keeps deleted objects. Its warning names `--tier-confirm`.
+const UNCONFIRMED: &str = "the node may be a copy";
 
 /// How long a node runs before its advice is followed.
 const REACTION: Duration = Duration::from_secs(4);
@@ -23,6 +25,7 @@ enum Remedy {
 
 /// The phrases that name remedies, in order of preference.
 const PHRASES: &[(&str, Remedy)] = &[
+    (UNCONFIRMED, Remedy::Run("--tier-confirm")),
     ("replace it in the cluster", Remedy::Replace),
     ("--cluster replace", Remedy::Replace),
     ("replace the node", Remedy::Replace),
@@ -68,9 +71,14 @@ fn examine(rig: &mut Rig, node: usize) -> Result<(), String> {
     if process.role().is_none() {
         return Err(format!("/ready says {:?}", process.readiness()));
     }
-    let is_current = |metrics: String| metrics.contains("\ncorelog_tier_catalog_current 1");
-    if rig.buckets[node].is_some() && !process.get("/metrics").is_some_and(is_current) {
-        return Err("the bucket's catalog is not current".to_owned());
+    if rig.buckets[node].is_some() {
+        let metrics = process.get("/metrics").unwrap_or_default();
+        if !metrics.contains("\ncorelog_tier_catalog_current 1") {
+            return Err("the bucket's catalog is not current".to_owned());
+        }
+        if metrics.contains("\ncorelog_tier_unconfirmed 1") {
+            return Err(UNCONFIRMED.to_owned());
+        }
     }
     run(rig.command(node).arg("--scrub")).map(drop)
 }
