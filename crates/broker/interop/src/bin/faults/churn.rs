@@ -4,6 +4,8 @@
 //! only something whose state is already recorded as unknown.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 
 use corelog_interop::{USER, id};
 use iggy::prelude::*;
@@ -96,6 +98,9 @@ pub async fn run(mut session: Session) -> Model {
     let shared = session.shared.clone();
     let mut model = Model::default();
     for number in (0..).take_while(|_| shared.goes_on()) {
+        while shared.is_churn_paused.load(Relaxed) {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
         let name = format!("name-{number:06}");
         // An error leaves the rest undone, and the model knows it.
         let _ = add_topic(&mut session, &mut model, &name).await;

@@ -1,7 +1,10 @@
 //! Waits for a damaged node to repair itself, or follows the remedy that it names.
 
+use std::sync::atomic::Ordering::Relaxed;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
+
+use corelog_interop::wait_for;
 
 use crate::disk::run;
 use crate::rig::{Condition, Rig};
@@ -72,10 +75,13 @@ fn examine(rig: &mut Rig, node: usize) -> Result<(), String> {
         return Err(format!("/ready says {:?}", process.readiness()));
     }
     if rig.buckets[node].is_some() {
-        let metrics = process.get("/metrics").unwrap_or_default();
-        if !metrics.contains("\ncorelog_tier_catalog_current 1") {
-            return Err("the bucket's catalog is not current".to_owned());
-        }
+        // A catalog that changes faster than it is uploaded is never current.
+        rig.shared.is_churn_paused.store(true, Relaxed);
+        let metrics = wait_for("a current catalog", REACTION, || {
+            process.get("/metrics").filter(|it| it.contains("\ncorelog_tier_catalog_current 1"))
+        });
+        rig.shared.is_churn_paused.store(false, Relaxed);
+        let metrics = metrics.map_err(|_| "the bucket's catalog is not current")?;
         if metrics.contains("\ncorelog_tier_unconfirmed 1") {
             return Err(UNCONFIRMED.to_owned());
         }

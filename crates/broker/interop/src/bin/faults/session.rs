@@ -54,6 +54,8 @@ pub struct Shared {
     pub is_ending: AtomicBool,
     /// Whether the slow consumer stands still.
     pub is_holding: AtomicBool,
+    /// Whether changes of topics and users are paused.
+    pub is_churn_paused: AtomicBool,
     /// Root's access token. Frequent logins use it, because a password costs a hash.
     pub token: OnceLock<String>,
     pace: u32,
