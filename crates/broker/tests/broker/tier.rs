@@ -225,7 +225,10 @@ fn polls_that_wait_for_a_silent_store_leave_the_reply_memory_to_the_others() {
         assert!(polls.iter().all(|poll| !poll.is_finished()));
         polls.into_iter().for_each(|poll| assert_eq!(poll.join().unwrap().status(), CANNOT_READ));
     });
-    let log = fs::read_to_string(place.path("log")).unwrap();
+    // Another thread writes the log, so a line may follow the reply.
+    let read_log = || fs::read_to_string(place.path("log")).unwrap();
+    until("logged", || read_log().contains("poll_timed_out"));
+    let log = read_log();
     assert!(
         log.contains("poll_timed_out") && !log.contains("testtest") && !log.contains("hyper"),
         "{log}"
