@@ -315,16 +315,16 @@ impl<'a> Trial<'a> {
 
     /// A loss is reported, and a healthy node reports nothing.
     fn check_reports(&self) {
-        let transcript = fs::read_to_string(self.node.transcript()).unwrap();
-        let is_reported =
-            [" ERROR ", "WARN corelog::damage"].iter().any(|it| transcript.contains(it));
-        assert!(!is_reported || !self.case.faults.is_empty(), "a healthy node reports damage");
+        let is_reported = || {
+            let transcript = fs::read_to_string(self.node.transcript()).unwrap();
+            [" ERROR ", "WARN corelog::damage"].iter().any(|it| transcript.contains(it))
+        };
+        assert!(!is_reported() || !self.case.faults.is_empty(), "a healthy node reports damage");
         let unreported = &self.lost & &self.traceable();
-        assert!(
-            unreported.is_empty() || is_reported || !self.followed.is_empty(),
-            "a loss is not reported: {}",
-            describe(&unreported)
-        );
+        eventually("a loss is not reported", || {
+            let holds = unreported.is_empty() || is_reported() || !self.followed.is_empty();
+            if holds { Ok(()) } else { Err(describe(&unreported)) }
+        });
     }
 
     /// The messages of whose existence a record survives. Without one, the node cannot be told from

@@ -21,5 +21,5 @@ fn a_nearly_full_leader_logs_it_and_hands_over() {
         .unwrap();
     until("another leader", || nodes.leader() != 0);
     send(&mut nodes.log_in(nodes.leader()), &to(0), &["accepted"]).done();
-    assert!(nodes.log(0).contains("nearly full"));
+    until("logged", || nodes.log(0).contains("nearly full"));
 }

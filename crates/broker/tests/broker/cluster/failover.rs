@@ -96,7 +96,7 @@ fn a_single_node_becomes_a_cluster_and_everything_survives_its_loss() {
     nodes.start(0);
     until("rejoined", || nodes.ready(0).0 == 200);
     Client::connect(nodes.address(0)).log_in("changed").done();
-    assert!(nodes.log(0).contains("password_ignored"));
+    until("logged", || nodes.log(0).contains("password_ignored"));
     // The old leader knows of no election unless it was told.
     nodes.stop(leader);
     let next = nodes.leader();

@@ -217,7 +217,7 @@ fn heal_from_a_peers_quarantine(is_checkpointed: bool) {
     }
     nodes.start(1);
     nodes.settle();
-    assert!(nodes.log(1).contains("may have lost acknowledged entries"));
+    until("logged", || nodes.log(1).contains("may have lost acknowledged entries"));
     assert_serves(&nodes, all);
     for node in ["0", "1", "2"] {
         let holds = |path: &PathBuf| {

@@ -61,7 +61,7 @@ fn a_slow_follower_does_not_keep_the_leader_from_purging_its_log() {
         sent += 1;
         snapshots() > before
     });
-    assert!(nodes.log(0).contains("lags too far"));
+    until("logged", || nodes.log(0).contains("lags too far"));
     links.change(|conditions| conditions.throttled = None);
     nodes.settle();
 }

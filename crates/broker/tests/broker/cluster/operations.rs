@@ -75,7 +75,7 @@ fn a_released_cluster_stays_at_level_1_until_it_is_upgraded() {
         let status = nodes.command(0, &["add", &nodes.peer(node)]).unwrap();
         assert!(status.contains("Level 1; run `--cluster upgrade`"), "{status}");
     }
-    assert!(nodes.log(0).contains("run `--cluster upgrade`"));
+    until("logged", || nodes.log(0).contains("run `--cluster upgrade`"));
     let checkpoint = nodes.path("1/cluster/checkpoint");
     assert_eq!(fs::read(&checkpoint).unwrap()[12], 1);
     assert!(nodes.command(1, &["upgrade"]).unwrap().contains("Level 2."));
@@ -94,8 +94,8 @@ fn a_sole_voter_hands_over_before_it_is_replaced() {
     (0..2).for_each(|node| nodes.start(node));
     nodes.command(0, &["init"]).unwrap();
     nodes.command(0, &["replace", &nodes.peer(0), &nodes.peer(1)]).unwrap();
-    assert!(nodes.log(0).contains("it is being removed"));
     assert_eq!((nodes.metric(0, "corelog_broker_cluster_leader"), nodes.leader()), (0, 1));
+    until("logged", || nodes.log(0).contains("it is being removed"));
 }
 
 #[test]

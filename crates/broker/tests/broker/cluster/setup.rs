@@ -8,7 +8,7 @@ use super::failover::{payloads, stored};
 use super::nodes::Nodes;
 use crate::client::{Client, name, named};
 use crate::messages::{ME, create, send, to};
-use crate::observe::get;
+use crate::observe::{get, until};
 use crate::running::Running;
 
 #[test]
@@ -60,7 +60,7 @@ fn strangers_and_nodes_with_data_are_kept_out() {
     assert!(refusal(&["add", &nodes.peer(1)]).contains("another cluster;"));
     assert_eq!(nodes.command(0, &["init"]).unwrap().lines().count(), 3, "it is still alone");
     assert!(!nodes.log_in(1).question(200, &named("precious")).body.is_empty());
-    assert!(nodes.log(2).contains("peer_refused"));
+    until("logged", || nodes.log(2).contains("peer_refused"));
 }
 
 #[test]
