@@ -1,10 +1,12 @@
 //! Trouble under a running engine: a table of what the disk does and what producers and consumers
 //! see of it, while it lasts and when it has ended.
 
+use std::sync::mpsc;
+use std::thread;
 use std::time::Duration;
 
 use corelog::error::{AppendError, storage};
-use corelog::{Ack, PartitionId};
+use corelog::{Ack, BatchBuilder, Limits, Message, PartitionId, TopicConfig};
 use corelog_crash::content::{BatchKey, Content};
 use corelog_crash::hostile::{Answer, Counts, Kind, Op, Rule, When};
 
@@ -244,4 +246,38 @@ fn an_append_whose_sync_fails_is_not_acknowledged() {
     assert!(report.damage.is_empty(), "{report:?}");
     append(4, Ack::Durable).expect("it goes on");
     engine.close_blocking().expect("nothing is wrong");
+}
+
+/// Slow writes make the shard try its other ways to write. None may block it on the file's lock.
+#[test]
+fn a_write_after_a_hung_one_never_blocks_the_shard() {
+    let mounted = mounted();
+    let _watch = mounted.disk.watch(Duration::from_secs(150), "writes after a hung one");
+    let engine = builder(&mounted.point).shards(1).limits(Limits::default()).open().unwrap();
+    let client = engine.client();
+    let config = TopicConfig { partitions: 2, ..TopicConfig::default() };
+    let stream = client.catalog().create_stream("s").wait().unwrap();
+    client.catalog().create_topic(stream.id, "t", config).wait().unwrap();
+    // Whole blocks, so that a write need not wait for the previous one.
+    let append = |partition, blocks: usize| {
+        let mut batch = BatchBuilder::new();
+        batch.push(Message::new(&vec![1; 4096 * blocks - 304])).unwrap();
+        client.append(PartitionId::new(0, 0, partition), batch.finish().unwrap(), Ack::Written)
+    };
+    for round in 0..40 {
+        mounted.disk.begin(&[held(Op::Write, Kind::Log)]);
+        let first = append(0, 1);
+        while mounted.disk.held() == 0 {
+            thread::sleep(Duration::from_millis(1));
+        }
+        let second = append(0, 300);
+        thread::sleep(Duration::from_millis(10));
+        let (other, (done, awaited)) = (append(1, 1), mpsc::channel());
+        thread::spawn(move || done.send(other.wait().is_ok()));
+        let is_written = awaited.recv_timeout(Duration::from_secs(30));
+        mounted.disk.end();
+        assert_eq!(is_written, Ok(true), "round {round}");
+        first.wait().and(second.wait()).unwrap();
+    }
+    engine.close_blocking().unwrap();
 }

@@ -22,7 +22,7 @@ use crate::runtime::fs::file_threads::FileOps;
 use crate::runtime::fs::fileops::panic_text;
 use crate::runtime::fs::handle::Adopter;
 use crate::runtime::fs::near::Near;
-use crate::runtime::fs::volume::Volumes;
+use crate::runtime::fs::volume::{FileSystem, Volumes};
 use crate::runtime::fs::writer::WriteOptions;
 use crate::runtime::glommio::executor::Glommio;
 use crate::runtime::glommio::watch::Heart;
@@ -41,8 +41,8 @@ pub(in crate::runtime) struct Seat {
     /// Of glommio's executors; nobody looks at another's.
     pub(in crate::runtime) heart: Arc<Heart>,
     pub(in crate::runtime) direct: bool,
-    /// The `st_dev` of files in the data directory.
-    pub(in crate::runtime) device: u64,
+    /// The file system of the data directory.
+    pub(in crate::runtime) home: FileSystem,
     /// Weak, because a thread that is given up at startup may never end.
     pub(in crate::runtime) near: Weak<Near>,
     /// The probe file, by a path that leads to a descriptor the starter keeps open.
@@ -165,10 +165,11 @@ fn serve<E: Executor>(shard: Ready<E>, main: &ShardMain) -> ShardEnd {
         runtime,
         method: options.sync_method,
         is_direct: seat.direct,
+        may_use_thread: seat.home.may_use_thread,
         cpus: affinity::set_of(&seat.allowed),
     };
     let anticipates = seat.may_spin() && options.anticipate;
-    let volumes = Volumes::new(seat.device, seat.ops, writes);
+    let volumes = Volumes::new(seat.home.device, seat.ops, writes);
     let io = Rc::new(ShardIo::new(runtime, volumes, adopter, place, options.memory, meter));
     let spawn = RealSpawn::new(runtime, seat.number, Arc::clone(&options.on_panic));
     let platform = RealPlatform::new(

@@ -23,6 +23,7 @@ use crate::runtime::fs::file_threads::FileThreads;
 use crate::runtime::fs::fileops::panic_text;
 use crate::runtime::fs::near::Near;
 use crate::runtime::fs::sync_method::SyncMethod;
+use crate::runtime::fs::volume::FileSystem;
 use crate::runtime::glommio::watch::Watch;
 use crate::runtime::memory::pages::PoolPages;
 use crate::runtime::platform::RealPlatform;
@@ -165,7 +166,7 @@ impl ShardThreads {
             ops: ops.clone(),
             heart: Arc::default(),
             direct: probed.direct,
-            device: rustix::fs::fstat(&probed.file).map_or(0, |stat| stat.st_dev),
+            home: FileSystem::of(&probed.file),
             near: near.as_ref().map(Arc::downgrade).unwrap_or_default(),
             template: template.clone(),
         };

@@ -19,7 +19,7 @@ use super::fileops;
 use super::handle::Adopter;
 use super::inflight::{Flight, InFlight};
 use super::near::Near;
-use super::volume::Volumes;
+use super::volume::{FileSystem, Volumes};
 use super::writer::Syncs;
 use crate::observe::{Meter, Operation};
 use crate::runtime::choice::Runtime;
@@ -304,7 +304,9 @@ impl Disk for RealDisk {
             let open = move |path: &Path| {
                 let opened = fileops::open(path, flags, direct)?;
                 let device = rustix::fs::fstat(&opened.0).map_or(home, |stat| stat.st_dev);
-                Ok((opened, (device != home).then(|| (device, ops.for_device(device)))))
+                let other =
+                    (device != home).then(|| (FileSystem::of(&opened.0), ops.for_device(device)));
+                Ok((opened, other))
             };
             volumes.ops(path).run_or_refuse(IoOp::Open, path, open).await
         };

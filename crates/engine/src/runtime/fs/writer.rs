@@ -44,6 +44,9 @@ pub(in crate::runtime) struct WriteOptions {
     pub(in crate::runtime) method: Option<SyncMethod>,
     /// Files have `O_DIRECT`.
     pub(in crate::runtime) is_direct: bool,
+    /// False on FUSE. A blocking write holds the file's lock there until it completes, and io_uring waits for that
+    /// lock on the shard's thread, so one hung write would stop the shard.
+    pub(in crate::runtime) may_use_thread: bool,
     /// Where threads may run.
     pub(in crate::runtime) cpus: CpuSet,
 }
@@ -63,12 +66,13 @@ impl WriteOptions {
     }
 
     fn methods(&self, syncs: Syncs) -> &'static [SyncMethod] {
-        match (self.method, self.runtime, syncs) {
+        // On epoll every write is on a thread already.
+        let tries_thread = self.may_use_thread && self.runtime != Runtime::Epoll;
+        match (self.method, tries_thread, syncs) {
             (Some(Thread), ..) => &[Thread],
             (Some(WriteThenSync), _, Syncs::PerWrite) => &[WriteThenSync],
-            // On epoll every write is on a thread already.
-            (None, Runtime::Epoll, Syncs::PerWrite) => &[Dsync, WriteThenSync],
-            (Some(_), ..) | (None, Runtime::Epoll, _) => &[Dsync],
+            (None, false, Syncs::PerWrite) => &[Dsync, WriteThenSync],
+            (Some(_), ..) | (None, false, _) => &[Dsync],
             (None, _, Syncs::PerWrite) => SyncMethod::ALL,
             (None, ..) => &[Dsync, Thread],
         }
@@ -156,8 +160,13 @@ mod tests {
         for (is_direct, method) in
             [true, false].into_iter().flat_map(|it| [(it, None), (it, Some(WriteThenSync))])
         {
-            let options =
-                WriteOptions { runtime: Runtime::Ring, method, is_direct, cpus: CpuSet::new() };
+            let options = WriteOptions {
+                runtime: Runtime::Ring,
+                method,
+                is_direct,
+                may_use_thread: true,
+                cpus: CpuSet::new(),
+            };
             let syncs = options.syncs(Open { dsync: true, ..Open::default() });
             assert_eq!(options.methods(syncs).contains(&WriteThenSync), is_direct);
         }
