@@ -118,3 +118,13 @@ fn a_builder_allocates_once_a_batch_and_with_two_buffers_not_at_all() {
         assert!(round < 2 || swapped.count == 0, "round {round}: {swapped:?}");
     }
 }
+
+#[test]
+fn a_builder_that_is_used_once_allocates_only_its_batch() {
+    let once = asked(|| {
+        let mut builder = BatchBuilder::new();
+        fill(&mut builder, 1);
+        black_box(builder.finish().expect("not empty"));
+    });
+    assert_eq!(once.count, 1);
+}

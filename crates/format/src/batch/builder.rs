@@ -33,6 +33,8 @@ pub struct BatchBuilder {
     /// Origin times of the earliest and the latest message; without messages they mean nothing.
     earliest: u64,
     latest: u64,
+    /// The length of the batch that [`BatchBuilder::finish`] has just returned, or 0.
+    previous_len: usize,
 }
 
 impl BatchBuilder {
@@ -93,7 +95,9 @@ impl BatchBuilder {
     fn put_frame(&mut self, message: &Message<'_>) -> Result<(), BuildError> {
         let frame_len = FRAME_HEADER_LEN + message.payload.len() + message.block_len();
         if self.message_count == 0 {
-            self.bytes.reserve(BATCH_HEADER_LEN + frame_len);
+            // This batch is likely to be as long, so one allocation replaces a series of doublings.
+            let expected = std::mem::take(&mut self.previous_len);
+            self.bytes.reserve(expected.max(BATCH_HEADER_LEN + frame_len));
             self.bytes.resize(BATCH_HEADER_LEN, 0);
         }
         let start = self.bytes.len();
@@ -144,9 +148,9 @@ impl BatchBuilder {
     /// # Errors
     /// [`BuildError::Empty`] if no message was pushed.
     pub fn finish(&mut self) -> Result<Vec<u8>, BuildError> {
-        // The next batch is likely to be as long: one allocation for it, not a series of doublings.
-        let mut out = Vec::with_capacity(self.bytes.len());
+        let mut out = Vec::new();
         self.finish_into(&mut out)?;
+        self.previous_len = out.len();
         Ok(out)
     }
 
