@@ -83,6 +83,8 @@ impl Estimate {
                 (2 * idle_us.unwrap_or(0)).clamp(base_us / 2, base_us)
             }
             _ if request.gains_by_waiting() => base_us,
+            // On a slow device, the request that exceeds the budget covers one handover.
+            2 if self.base_budget < BUDGET_INITIAL => base_us,
             active => base_us + (active.min(3) as u64 - 1) * HANDOVER_US,
         };
         let horizon = |us: u64| Horizon { us, by_cost: us * request.cost() as u64 };

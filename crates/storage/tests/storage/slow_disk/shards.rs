@@ -65,6 +65,21 @@ fn bulk_producers_fill_the_device_without_delaying_a_small_append() {
 }
 
 #[test]
+fn a_second_shard_does_not_lengthen_the_queue_of_a_slow_device() {
+    let in_flight = [1, 2].map(|shards| {
+        let server = Server::new(shards, 8);
+        server.bulk(Ack::Appended);
+        server.shards[0].run(600);
+        let sample = |_| {
+            server.shards[0].run(10);
+            server.in_flight()
+        };
+        (0..30).map(sample).sum::<usize>()
+    });
+    assert!(in_flight[1] < in_flight[0] * 5 / 4, "{in_flight:?}");
+}
+
+#[test]
 fn scattered_single_appends_keep_their_rate_and_a_short_queue() {
     for shards in [8, 64] {
         let server = Server::new(shards, 256);
