@@ -116,7 +116,8 @@ fn whole_batches_that_are_cut_off_are_kept_apart() {
     };
     let (data, other) = (written("data", 2), written("other", 5));
     let bytes = fs::read(log(&other, 0)).expect("it is there");
-    let last = &bytes[bytes.len() / 5 * 4..];
+    // With padding, as in a segment that was still being written.
+    let last = &[&bytes[bytes.len() / 5 * 4..], &[0; 512]].concat();
     let mut file = OpenOptions::new().append(true).open(log(&data, 0)).expect("it is there");
     let torn = [0x55; 5_000];
     file.write_all(&torn).and_then(|()| file.write_all(last)).expect("it can be written");

@@ -5,7 +5,7 @@
 
 use std::ops::Range;
 
-use super::survey::resync::{Later, Searched};
+use super::survey::resync::Later;
 use super::survey::walk::{Above, Walked};
 use crate::journal::backlog::Entry;
 
@@ -25,21 +25,7 @@ fn first_gap(journaled: &[Entry], mut next: u64) -> Option<Range<u64>> {
 pub(super) fn sound_tail(journaled: &[Entry], walked: &Walked) -> Option<Vec<Above>> {
     let stop = walked.end;
     let gap = first_gap(journaled, stop.next_offset).filter(|gap| gap.start == stop.next_offset)?;
-    let (mut tail, mut end) = (Vec::new(), None);
-    for file in walked.remains() {
-        let Searched { last_run, sound_end, used, .. } = file.searched;
-        let run = last_run.filter(|_| used <= sound_end);
-        let continues =
-            end == Some(file.segment) && (file.is_blank() || run == Some((0, file.segment)));
-        if !continues {
-            tail.clear();
-        }
-        if let Some((position, next_offset)) = run {
-            let range = position..sound_end;
-            tail.push(Above { segment: file.segment, next_offset, range, len: sound_end });
-        }
-        end = Some(file.reached().next_offset);
-    }
+    let tail = walked.sound_tail();
     gap.contains(&tail.first()?.next_offset).then_some(tail)
 }
 

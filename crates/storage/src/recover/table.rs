@@ -23,7 +23,7 @@ pub(crate) enum Stop {
 pub(crate) enum Position {
     /// Below the durable mark: these bytes were synced.
     Below,
-    /// Above the mark, in bytes that the journal proves synced.
+    /// Above the mark, in bytes that the journal or a closed segment proves synced.
     Proven,
     /// At the mark or above it. Without a mark: where the journal holds all that follows.
     Above,

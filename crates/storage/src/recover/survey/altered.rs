@@ -11,44 +11,50 @@ use super::torn::{SECTOR, STUB, is_torn};
 use super::walk::Walked;
 use crate::config::{LogConfig, Place};
 use crate::dir::read_range;
-use crate::recover::table::Verdict;
+use crate::recover::table::Stop;
 use crate::segment::audit::READ_BYTES;
 
-pub(super) async fn is_altered<F: File>(
+/// What no crash explains in a tail.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Alteration {
+    /// The first invalid batch is not torn.
+    Batch,
+    /// A file is missing, out of place, or has the wrong length.
+    Files,
+}
+
+pub(super) async fn find<F: File>(
     place: &Place,
     config: &LogConfig,
     survey: &Survey,
     walked: &Walked,
     file: Option<&F>,
-) -> Result<bool, IoError> {
+) -> Result<Option<Alteration>, IoError> {
     if survey.mark().is_none() {
-        return Ok(false);
+        return Ok(None);
     }
-    // A segment is durable before the next one is created.
-    if walked.behind.iter().any(|later| !later.is_blank()) {
-        return Ok(true);
-    }
-    // Its name is durable before the mark moves to it, except during a truncation.
-    let Some(file) = file else { return Ok(!survey.has_intent) };
     let (position, is_aligned) = (walked.end.position, walked.len.is_multiple_of(SECTOR as u64));
     let stored = walked.len.saturating_sub(position);
-    // A synced topic's file gets its exact length only after all of its batches are durable.
-    if config.enforce_fsync && !is_aligned && stored > 0 && !survey.has_intent {
-        return Ok(true);
-    }
     // An interrupted rewrite may have added zeros to the stub.
-    let is_stub = walked.rest.used <= position + STUB;
-    if walked.row().verdict != Verdict::Cut || (is_stub && !config.enforce_fsync) {
-        return Ok(false);
+    let is_stub = walked.rest.used <= position + STUB && !config.enforce_fsync;
+    if let Some(file) = file.filter(|_| walked.stop != Stop::End && !is_stub) {
+        let mut bytes = Vec::new();
+        read_sectors(file, position, BATCH_HEADER_LEN as u64, &mut bytes).await?;
+        if let Ok(header) = BatchHeader::parse(&bytes) {
+            read_sectors(file, position, header.batch_length, &mut bytes).await?;
+        }
+        // A synced topic allocates durably before it writes.
+        let may_be_short = is_aligned && !config.enforce_fsync;
+        if !is_torn(bytes, (place.partition_id, walked.end), stored, may_be_short) {
+            return Ok(Some(Alteration::Batch));
+        }
     }
-    let mut bytes = Vec::new();
-    read_sectors(file, position, BATCH_HEADER_LEN as u64, &mut bytes).await?;
-    if let Ok(header) = BatchHeader::parse(&bytes) {
-        read_sectors(file, position, header.batch_length, &mut bytes).await?;
-    }
-    // A synced topic allocates durably before it writes.
-    let may_be_short = is_aligned && !config.enforce_fsync;
-    Ok(!is_torn(bytes, (place.partition_id, walked.end), stored, may_be_short))
+    // A segment is durable before the next one is created.
+    let has_successor = walked.behind.iter().any(|later| !later.is_blank());
+    // Except during a truncation, its name is durable before the mark moves to it, and a synced topic's file gets
+    // its exact length only after all of its batches are durable.
+    let needs_intent = file.is_none() || (config.enforce_fsync && !is_aligned && stored > 0);
+    Ok((has_successor || (needs_intent && !survey.has_intent)).then_some(Alteration::Files))
 }
 
 /// Extends `bytes`, which begin at `start`, to `len` and the end of that sector. What the file lacks

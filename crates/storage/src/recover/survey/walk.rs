@@ -8,6 +8,7 @@ use corelog_format::{
 };
 use corelog_io::{BLOCK, Disk, File, IoError, Platform, align_down};
 
+use super::altered::Alteration;
 use super::resync::{self, Later, Reached, Search, Searched};
 use super::{Survey, altered};
 use crate::canary::{self, Canary};
@@ -129,8 +130,21 @@ pub(in crate::recover) async fn walk<P: Platform>(
         walked.position = Position::Above;
     }
     if walked.row().verdict != Verdict::NewSegment {
-        let is_altered = altered::is_altered(&dir.place, config, survey, &walked, file.as_deref());
-        walked.is_altered = Box::pin(is_altered).await?;
+        let alteration =
+            Box::pin(altered::find(&dir.place, config, survey, &walked, file.as_deref())).await?;
+        // A cluster or the journal refills a truncated log, and an interrupted truncation must be completed.
+        let is_expendable = dir.shared.has_replicas()
+            || journaled.iter().any(|it| it.end_offset() > walked.end.next_offset)
+            || survey.has_intent;
+        if alteration == Some(Alteration::Batch)
+            && !is_expendable
+            && let Some(tail) = walked.tail_of_closed_segment(survey)
+        {
+            walked.position = Position::Proven;
+            walked.above.extend(tail);
+            return Ok((walked, file));
+        }
+        walked.is_altered = alteration.is_some();
         if let Some(file) = file.as_deref() {
             walked.is_linked = file.is_linked().await?;
             let block = align_down(walked.end.position)..walked.end.position;
@@ -197,6 +211,40 @@ impl Walked {
         [Later { segment: self.end.segment, searched: self.rest }]
             .into_iter()
             .chain(self.behind.iter().copied())
+    }
+
+    /// The sound batches after `end` that run without a break to the end of the last file.
+    pub(crate) fn sound_tail(&self) -> Vec<Above> {
+        let (mut tail, mut end) = (Vec::new(), None);
+        for file in self.remains() {
+            let Searched { last_run, sound_end, used, .. } = file.searched;
+            let run = last_run.filter(|_| used <= sound_end);
+            let continues =
+                end == Some(file.segment) && (file.is_blank() || run == Some((0, file.segment)));
+            if !continues {
+                tail.clear();
+            }
+            if let Some((position, next_offset)) = run {
+                let range = position..sound_end;
+                tail.push(Above { segment: file.segment, next_offset, range, len: sound_end });
+            }
+            end = Some(file.reached().next_offset);
+        }
+        tail
+    }
+
+    /// The sound tail, if the damaged segment was closed or sealed: it has neither padding nor reserved space, or it
+    /// has a successor. The mark is then outdated.
+    fn tail_of_closed_segment(&self, survey: &Survey) -> Option<Vec<Above>> {
+        let (tail, stop) = (self.sound_tail(), self.end);
+        let first = tail.first()?;
+        let follows = (first.segment, first.range.start) > (stop.segment, stop.position)
+            && first.next_offset > stop.next_offset;
+        // An interrupted recovery may have padded the file, but only after it recorded the damage.
+        let is_closed = first.segment > stop.segment
+            || first.range.end == self.len
+            || survey.records.damaged.contains(&stop.segment);
+        (follows && is_closed).then_some(tail)
     }
 
     /// The row of the recovery table that applies.

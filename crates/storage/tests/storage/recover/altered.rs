@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use corelog_format::{BatchBuilder, Message};
 use corelog_io::sim::Sim;
-use corelog_storage::{Ack, LogConfig};
+use corelog_storage::{Ack, From, LogConfig, PollError};
 
 use crate::common::*;
 
@@ -145,5 +145,38 @@ fn a_torn_tail_does_not_mix_with_the_batches_that_replace_it() {
         sim.run(async { append_wait(&opening().await, &batch(5, &[6000]), Ack::Written).await });
         sim.disk().power_cut(steps * 8 + seed);
         assert_eq!(killed.recover(&sim), None, "{steps} {seed}");
+    }
+}
+
+#[test]
+fn an_outdated_mark_does_not_cost_the_sound_batches_of_a_closed_segment() {
+    // The bit is in the offset, the length or the payload.
+    for (enforce_fsync, byte, has_rolled) in
+        [(true, 8, false), (false, 32, false), (false, 400, false), (false, 400, true)]
+    {
+        let killed = Killed::new(enforce_fsync, 600, &[b"kept"]);
+        for steps in 1.. {
+            let sim = killed.disk(|log| {
+                log[byte] ^= 4;
+                log.truncate(if has_rolled { killed.start } else { killed.end });
+            });
+            if has_rolled {
+                sim.disk().put(log_file(1), &killed.log[killed.start..]).unwrap();
+            }
+            let opening = || try_open(sim.platform(), killed.config.clone());
+            let is_done = sim.run_until_halt(steps, async { drop(opening().await) }).is_some();
+            sim.disk().power_cut(steps);
+            sim.run(async {
+                let (log, report) = opening().await.unwrap();
+                assert!(report.damage.len() + report.earlier_damage.len() > 0, "{report:?}");
+                let lost = poll(&log, From::Offset(0), 1, 1).await;
+                assert!(matches!(lost, Err(PollError::Corrupt { resume_offset: Some(1), .. })));
+                assert_eq!(poll(&log, From::Offset(1), 1, 1).await.unwrap().messages, 1);
+                assert_eq!(append_wait(&log, &batch(3, &[9]), Ack::Durable).await.base_offset, 2);
+            });
+            if is_done {
+                break;
+            }
+        }
     }
 }
