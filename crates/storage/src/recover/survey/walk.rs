@@ -244,7 +244,9 @@ impl Walked {
         let is_closed = first.segment > stop.segment
             || first.range.end == self.len
             || survey.records.damaged.contains(&stop.segment);
-        (follows && is_closed).then_some(tail)
+        // Polls may not find sound batches between two breaks, so quarantine must hold those.
+        let hides = |file: Later| file.segment < first.segment && file.searched.reached.is_some();
+        (follows && is_closed && !self.remains().any(hides)).then_some(tail)
     }
 
     /// The row of the recovery table that applies.
