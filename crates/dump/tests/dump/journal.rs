@@ -407,3 +407,18 @@ fn only_the_first_faults_are_listed() {
         (1000, &json!(4000))
     );
 }
+
+#[test]
+fn a_recorded_tear_applies_to_its_own_journal() {
+    let mut data = Data::new(3);
+    data.journal.flip(2, 400);
+    data.journal.head.synced = 5 * 4096;
+    data.store();
+    let salt = data.journal.head.salt;
+    for (salt, last) in [(salt + 1, json!(null)), (salt, json!(9))] {
+        let name =
+            format!("{PARTITION}/quarantine/{:020}.log.journal-7-1-torn-{:020}-{salt}.0", 8, 6);
+        data.scratch.file(&name, &data.log.bytes[data.log.batches[4].start..]);
+        assert_eq!(data.report(1)["partitions"][0]["not_replayed"]["last_offset"], last);
+    }
+}

@@ -5,8 +5,10 @@
 //! for a header.
 
 mod scan;
+mod tear;
 
 pub use scan::{JournalRecord, JournalScan, scan_journal};
+pub use tear::JournalTear;
 
 use crate::layout::{Field, journal_group as group, journal_head as at, journal_record as record};
 use crate::slots::{self, Record, SLOT_LEN, Slot, SlotError};

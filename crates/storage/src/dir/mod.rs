@@ -24,6 +24,9 @@ use crate::canary::{self, Canary};
 use crate::config::Place;
 use crate::resources::{FileOf, Shared};
 
+/// Ends the temporary name of a record that replaces another.
+pub(crate) const RECORD_SUFFIX: &str = ".record.tmp";
+
 /// A partition's directory, for one recovery or one open partition. Names are relative to it.
 pub(crate) struct PartitionDir<P: Platform> {
     pub(crate) shared: Shared<P>,
@@ -103,8 +106,19 @@ impl<P: Platform> PartitionDir<P> {
     }
 
     /// Creates an empty file, durably. One from an earlier attempt is replaced, because its sync may have failed.
+    /// The replacement is atomic, because that attempt may also have succeeded and acted on its record.
     pub(crate) async fn record(&self, name: &str) -> Result<(), IoError> {
-        self.recreate(name, Open { short: true, ..Open::default() }).await?.close().await?;
+        self.check()?;
+        let how = Open { create_new: true, short: true, ..Open::default() };
+        match self.shared.open(&self.path(name), how).await {
+            Err(error) if error.source.kind() == ErrorKind::AlreadyExists => {
+                let temporary = format!("{name}{RECORD_SUFFIX}");
+                self.recreate(&temporary, how).await?.close().await?;
+                self.rename(&temporary, name).await?;
+                return self.sync().await;
+            }
+            created => created?.close().await?,
+        }
         let synced = self.sync().await;
         if synced.is_err() {
             self.abandon(name).await;

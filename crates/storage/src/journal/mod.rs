@@ -379,6 +379,11 @@ impl<P: Platform> Journal<P> {
         }
         (entries, doubt)
     }
+
+    /// The salt of the earlier run's journal, if a partition's batches come from there.
+    pub(crate) fn replayed_salt(&self, incarnation: u64) -> Option<u64> {
+        self.core.state.borrow().pins.salt(incarnation)
+    }
 }
 
 /// A batch on its way into the journal.

@@ -21,6 +21,8 @@ struct Slot {
     pin: Option<u64>,
     /// Batches from an earlier run could not be made durable in its journal.
     is_unsynced: bool,
+    /// The salt of that journal.
+    salt: Option<u64>,
 }
 
 /// The backlogs of a shard, by incarnation.
@@ -72,7 +74,8 @@ impl Pins {
         let mut backlog = owner.backlog.borrow_mut();
         if backlog.first().is_none() {
             let (member, pin) = (Some(owner.member), Some(entry.position));
-            let slot = Slot { backlog: Rc::clone(owner.backlog), member, pin, is_unsynced: false };
+            let backlog = Rc::clone(owner.backlog);
+            let slot = Slot { backlog, member, pin, is_unsynced: false, salt: None };
             let earlier = self.slots.insert(owner.incarnation, slot);
             assert!(earlier.is_none(), "two partitions have incarnation {}", owner.incarnation);
             self.pin(entry.position, owner.incarnation);
@@ -147,7 +150,8 @@ impl Pins {
     pub(super) fn restore(&mut self, incarnation: u64, replay: Replay) {
         if !replay.entries.is_empty() {
             let backlog = Rc::new(RefCell::new(Backlog::new(replay.entries)));
-            let slot = Slot { backlog, member: None, pin: None, is_unsynced: replay.is_unsynced };
+            let (is_unsynced, salt) = (replay.is_unsynced, Some(replay.salt));
+            let slot = Slot { backlog, member: None, pin: None, is_unsynced, salt };
             self.slots.entry(incarnation).or_insert(slot);
         }
         self.forked.extend(replay.is_forked.then_some(incarnation));
@@ -168,6 +172,10 @@ impl Pins {
             Some(_) => slot.backlog.borrow().after(0).all(|entry| entry.position < synced),
             None => !slot.is_unsynced,
         })
+    }
+
+    pub(super) fn salt(&self, incarnation: u64) -> Option<u64> {
+        self.slots.get(&incarnation)?.salt
     }
 
     pub(super) fn forget(&mut self, incarnation: u64) {

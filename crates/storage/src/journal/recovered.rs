@@ -29,6 +29,8 @@ pub struct Replay {
     /// Its last batches could not be made durable in the journal.
     pub(super) is_unsynced: bool,
     pub(super) is_forked: bool,
+    /// Identifies the journal.
+    pub(super) salt: u64,
 }
 
 impl Replay {
@@ -153,6 +155,7 @@ async fn read_open<P: Platform>(
         let entries = &mut recovered.replays.entry(incarnation).or_default().entries;
         entries.insert(entries.partition_point(|it| it.position < entry.position), entry);
     }
+    recovered.replays.values_mut().for_each(|replay| replay.salt = head.salt);
     Ok(Some(recovered))
 }
 

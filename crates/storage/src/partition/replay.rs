@@ -43,7 +43,9 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             Self::start(shared, place, config, start, &mut report).await
         } else {
             let is_damaged = !report.damage.is_empty();
-            let plan = Plan::new(entries, start.opened.end, is_damaged);
+            let (salt, tears) =
+                (journal.replayed_salt(place.incarnation), &start.opened.records.tears);
+            let plan = Plan::new(entries, start.opened.end, is_damaged, salt, tears);
             Box::pin(Self::replay(shared, journal, place, config, start, plan, &mut report)).await?
         };
         let (inner, bounds) = (&partition.inner, partition.bounds());
@@ -71,9 +73,9 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         plan: Plan,
         report: &mut OpenReport,
     ) -> Result<Self, OpenError> {
-        let Plan { runs, end, strays, lost, floor_us } = plan;
+        let Plan { runs, end, strays, tear, lost, floor_us } = plan;
         let dir = PartitionDir::new(shared.clone(), place.clone().into());
-        match keep_batches(&dir, &config, &strays, report).await {
+        match keep_batches(&dir, &config, &strays, tear, report).await {
             Err(OpenError::Io(error)) if error.is_full() => {
                 (opened.fault, report.read_only) = (Some(error), true);
             }

@@ -25,7 +25,7 @@ pub(crate) use survey::bucket::published;
 use std::io;
 use std::rc::Rc;
 
-use corelog_format::Mark;
+use corelog_format::{JournalTear, Mark};
 use corelog_io::{Clock, File, IoError, IoOp, Platform};
 
 use self::execute::Executor;
@@ -150,6 +150,9 @@ async fn round<P: Platform>(
     if !context.is_replica && survey.lacks_end(context.place) {
         survey.published = Some(Box::pin(published(&dir.shared, context.place)).await?);
     }
+    if survey.has_quarantine && !context.journaled.is_empty() {
+        survey.read_tears(dir).await?;
+    }
     let steps = plan::directory::prepare(context, &mut survey, executor.report);
     executor.run(steps).await?;
     let mut walked = None;
@@ -202,9 +205,10 @@ pub(crate) async fn keep_batches<P: Platform>(
     dir: &PartitionDir<P>,
     config: &LogConfig,
     batches: &[Entry],
+    tear: Option<JournalTear>,
     report: &mut OpenReport,
 ) -> Result<(), OpenError> {
     Executor::new(dir, config, None, report)
-        .run(plan::replay::keep(batches).into_iter().collect())
+        .run(plan::replay::keep(batches, tear).into_iter().collect())
         .await
 }

@@ -8,7 +8,7 @@ use std::ops::Range;
 use std::path::Path;
 use std::rc::Rc;
 
-use corelog_format::JournalRecord;
+use corelog_format::{JournalRecord, JournalTear, QUARANTINE_DIR};
 use serde::Serialize;
 
 use super::file::Journal;
@@ -57,6 +57,8 @@ pub(crate) struct Replay {
     next: u64,
     /// Offsets that stay taken and are in neither place.
     lost: Vec<Range<u64>>,
+    /// Where earlier replays have ended the log.
+    tears: Vec<JournalTear>,
 }
 
 impl Replay {
@@ -75,7 +77,10 @@ impl Replay {
                 _ => {}
             }
         }
-        Ok(Replay { segments_end: end, next: end, lost: Vec::new() })
+        let kept = std::fs::read_dir(dir.join(QUARANTINE_DIR)).into_iter().flatten().flatten();
+        let tears =
+            kept.filter_map(|file| JournalTear::parse(file.file_name().to_str()?)).collect();
+        Ok(Replay { segments_end: end, next: end, lost: Vec::new(), tears })
     }
 
     /// The state of the partition's next record.
@@ -84,18 +89,27 @@ impl Replay {
         if end <= self.segments_end {
             return State::InSegment;
         }
+        let torn_at =
+            journal.valid_head().and_then(|head| JournalTear::first(&self.tears, head.salt));
+        let hidden_tear = torn_at.filter(|offset| *offset < end && !journal.may_be_torn(record));
+        self.lose_below(hidden_tear.unwrap_or(0));
+        let may_be_torn = hidden_tear.is_some() || journal.may_be_torn(record);
         let continues = record.is_intact && base == self.next;
-        if base < self.next || journal.may_be_torn(record) && !continues {
+        if base < self.next || may_be_torn && !continues {
             return State::NotReplayed;
         }
-        let resumes = if record.is_intact { base } else { end };
-        match self.lost.last_mut() {
-            _ if resumes == self.next => {}
-            Some(last) if last.end == self.next => last.end = resumes,
-            _ => self.lost.push(self.next..resumes),
-        }
+        self.lose_below(if record.is_intact { base } else { end });
         self.next = end;
         if record.is_intact { State::JournalOnly } else { State::Lost }
+    }
+
+    fn lose_below(&mut self, offset: u64) {
+        match self.lost.last_mut() {
+            _ if offset <= self.next => return,
+            Some(last) if last.end == self.next => last.end = offset,
+            _ => self.lost.push(self.next..offset),
+        }
+        self.next = offset;
     }
 }
 

@@ -193,7 +193,7 @@ impl Planner<'_> {
         if context.space != Space::Frozen {
             self.steps.extend(damage.iter().filter_map(OpenDamage::offset).map(Step::RecordDamage));
         }
-        self.steps.extend(replay::keep(&replay::passed_over(context, walked, &damage)?));
+        self.steps.extend(replay::keep(&replay::passed_over(context, walked, &damage)?, None));
         report.add_damage(damage);
         let (blank, staying): (Vec<Later>, Vec<Later>) =
             walked.behind.iter().filter(|it| it.segment != at).partition(|it| it.is_blank());

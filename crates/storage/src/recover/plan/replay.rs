@@ -8,11 +8,13 @@
 //! | after a gap, and possibly after a torn write | quarantined |
 //! | after a gap, and synced | replayed in a new segment: the gap's offsets stay taken |
 //! | synced and damaged | such a gap |
+//! | after a tear that an earlier replay has recorded | possibly after a torn write, whatever the journal says now |
 
 use std::io;
 use std::ops::Range;
 
-use corelog_format::{Mark, segment_file_name};
+use bytes::Bytes;
+use corelog_format::{JournalTear, Mark, segment_file_name};
 use corelog_io::{IoError, IoOp};
 
 use super::Context;
@@ -24,13 +26,14 @@ use crate::recover::table::Position;
 use crate::segment::set::log_path;
 
 /// The step that quarantines `batches`. The same batches get the same name, so a repeat replaces its copy.
-pub(in crate::recover) fn keep(batches: &[Entry]) -> Option<Step> {
+pub(in crate::recover) fn keep(batches: &[Entry], tear: Option<JournalTear>) -> Option<Step> {
     let first = batches.first()?;
     let name = format!(
-        "{}.journal-{}-{}.0",
+        "{}.journal-{}-{}{}.0",
         segment_file_name(first.base_offset),
         first.base_timestamp,
-        batches.len()
+        batches.len(),
+        tear.map(|tear| tear.to_string()).unwrap_or_default()
     );
     Some(Step::KeepBatches(
         name,
@@ -83,6 +86,8 @@ pub(crate) struct Plan {
     pub(crate) end: u64,
     /// Valid batches that are not replayed and may exist nowhere else.
     pub(crate) strays: Vec<Entry>,
+    /// The record that some of them follow a torn write.
+    pub(crate) tear: Option<JournalTear>,
     /// Offsets that are lost.
     pub(crate) lost: Vec<Range<u64>>,
     /// Later timestamps are above this, so that a stray never continues the log at a later replay.
@@ -90,8 +95,17 @@ pub(crate) struct Plan {
 }
 
 impl Plan {
-    /// `is_damaged` says that recovery found damage in the segments, which end at `end`.
-    pub(crate) fn new(entries: Vec<Entry>, end: Mark, is_damaged: bool) -> Plan {
+    /// `is_damaged` says that recovery found damage in the segments, which end at `end`. `salt` is that of the
+    /// earlier run's journal, if `entries` come from there.
+    pub(crate) fn new(
+        mut entries: Vec<Entry>,
+        end: Mark,
+        is_damaged: bool,
+        salt: Option<u64>,
+        tears: &[JournalTear],
+    ) -> Plan {
+        let torn_at = salt.and_then(|salt| JournalTear::first(tears, salt));
+        torn_at.inspect(|offset| tear_at(&mut entries, *offset));
         let (mut runs, mut strays, mut lost) = (Vec::new(), Vec::new(), Vec::<Range<u64>>::new());
         let mut run = Run { start: end.next_offset, entries: Vec::new() };
         let (mut next, mut last_us, mut floor_us) = (run.start, None, end.last_timestamp);
@@ -127,6 +141,22 @@ impl Plan {
             }
         }
         runs.push(run);
-        Plan { runs, end: next, strays, lost, floor_us }
+        let offset = torn_at.map_or(next, |offset| offset.min(next));
+        let salt = salt.filter(|_| strays.iter().any(|stray| stray.may_be_torn));
+        let tear = salt.map(|salt| JournalTear { offset, salt });
+        Plan { runs, end: next, strays, tear, lost, floor_us }
     }
+}
+
+/// Restores a tear that later damage has hidden. That damage may have taken batches below `offset`, so an empty
+/// entry keeps their offsets taken.
+fn tear_at(entries: &mut Vec<Entry>, offset: u64) {
+    let Some(first) = entries.iter().position(|it| it.end_offset() > offset && !it.may_be_torn)
+    else {
+        return;
+    };
+    let torn = entries.split_off(first);
+    entries.push(Entry { bytes: Bytes::new(), base_offset: offset, message_count: 0, ..torn[0] });
+    let intact = torn.into_iter().filter(|entry| !entry.bytes.is_empty());
+    entries.extend(intact.map(|entry| Entry { may_be_torn: true, ..entry }));
 }

@@ -12,8 +12,8 @@ use std::ops::Range;
 
 use corelog_format::tier::{Fork, MANIFEST_COPY_FILE, RemoteManifest};
 use corelog_format::{
-    FileKind, Mark, QUARANTINE_DIR, SegmentNote, gap_file_name, index_file_name, parse_file_name,
-    parse_gap_file_name, segment_file_name,
+    FileKind, JournalTear, Mark, QUARANTINE_DIR, SegmentNote, gap_file_name, index_file_name,
+    parse_file_name, parse_gap_file_name, segment_file_name,
 };
 use corelog_io::{Disk, File, IoError, Open, Platform};
 
@@ -21,7 +21,7 @@ use super::step::{COPY_FILE, COPY_INTENT, CUT_INTENT};
 use crate::config::Place;
 use crate::consumers::{CONSUMERS_FILE, CONSUMERS_TEMPORARY, Listed, REFERENCE_DIR};
 use crate::dir::manifest::{Bounds, Found, MANIFEST_FILE, Marker};
-use crate::dir::{PartitionDir, swap};
+use crate::dir::{PartitionDir, RECORD_SUFFIX, swap};
 use crate::error::OpenError;
 use crate::resources::FileOf;
 use crate::segment::audit::Audit;
@@ -34,6 +34,8 @@ pub(crate) struct Records {
     /// Offsets whose loss an operator has accepted.
     pub(crate) gaps: Vec<Range<u64>>,
     pub(crate) forks: Vec<Fork>,
+    /// Where earlier replays have ended the log. Read only if there is something to replay.
+    pub(crate) tears: Vec<JournalTear>,
     /// Offsets in segments that were found damaged.
     pub(crate) damaged: BTreeSet<u64>,
     /// Evicted segments that have a file: an eviction was interrupted, or an operator has put it back.
@@ -126,6 +128,16 @@ impl Survey {
         Ok((survey, None))
     }
 
+    pub(super) async fn read_tears<P: Platform>(
+        &mut self,
+        dir: &PartitionDir<P>,
+    ) -> Result<(), IoError> {
+        let names = dir.shared.platform().disk().list(&dir.path(QUARANTINE_DIR)).await?;
+        self.records.tears =
+            names.iter().filter_map(|(name, _)| JournalTear::parse(name.to_str()?)).collect();
+        Ok(())
+    }
+
     /// Notes one entry of the directory. False if it is none of ours.
     fn classify(&mut self, name: &str, is_file: bool, indexes: &mut Vec<u64>) -> bool {
         let records = &mut self.records;
@@ -146,6 +158,7 @@ impl Survey {
             CUT_INTENT => self.has_intent = true,
             COPY_INTENT => (self.has_intent, self.has_copy_intent) = (true, true),
             COPY_FILE | swap::TEMPORARY_FILE => self.leftovers.push(name.to_owned()),
+            _ if name.ends_with(RECORD_SUFFIX) => self.leftovers.push(name.to_owned()),
             _ => match parse_file_name(name).ok_or_else(|| SegmentNote::parse(name)) {
                 Ok((segment, FileKind::Log)) => self.logs.push(segment),
                 Ok((segment, FileKind::Index)) => indexes.push(segment),

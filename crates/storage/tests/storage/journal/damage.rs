@@ -52,6 +52,50 @@ fn a_torn_record_ends_its_partition_and_later_batches_are_quarantined() {
 }
 
 #[test]
+fn later_damage_to_the_journal_does_not_bring_quarantined_batches_back() {
+    for appends in 0..2 {
+        let sim = Sim::new(1);
+        let shard = partly_synced(&sim);
+        let (torn, synced) = (shard.payload_byte(0, 3), shard.header_byte(0, 0));
+        let mut shard = flipped(&sim, shard, torn);
+        assert_torn(&sim, &mut shard, 0);
+        shard.rounds(appends, 0..1, 100);
+        let kept = shard.reports[0].quarantined.clone();
+        let mut shard = flipped(&sim, shard, synced);
+        assert!(shard.recovered.loss.is_some());
+        assert_eq!(shard.reports[0].damage, []);
+        assert_eq!(shard.reports[0].quarantined, kept);
+        shard.check();
+        // The decision does not apply to the next journal.
+        shard.renew();
+        shard.rounds(4, 0..2, 100);
+        let byte = shard.payload_byte(0, 4);
+        assert_gap(&sim, &flipped(&sim, shard, byte), 0, 4);
+    }
+}
+
+#[test]
+fn a_loss_before_a_recorded_tear_keeps_its_offsets_taken() {
+    let sim = Sim::new(1);
+    let mut shard = Setup::of(2).start(&sim);
+    shard.rounds(3, 0..2, 100);
+    (0..2).for_each(|_| shard.round(0..2, &[100], Ack::Written));
+    let (torn, synced) = (shard.payload_byte(0, 3), shard.header_byte(0, 2));
+    // The first start records the tear, and cannot write the segment.
+    let segment = format!("/p0/{:020}.log", 0);
+    let fault =
+        sim.disk().inject(Fault::fail(errno::ENOSPC).of(IoOp::Write).on(&segment).for_ever());
+    let mut shard = flipped(&sim, shard, torn).restart(|| {
+        sim.disk().process_kill(1);
+        sim.disk().lift(fault);
+        sim.disk().overwrite(FILE, synced, &[7; 8]).unwrap();
+    });
+    assert_eq!(shard.reports[0].damage, [OpenDamage::JournaledBatches { start: 2, end: 3 }]);
+    shard.models[0].batches.truncate(3);
+    assert_gap(&sim, &shard, 0, 2);
+}
+
+#[test]
 fn a_torn_group_ends_all_its_partitions() {
     let sim = Sim::new(2);
     let shard = partly_synced(&sim);
