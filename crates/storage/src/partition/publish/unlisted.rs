@@ -101,17 +101,28 @@ impl<P: Platform, A: Answer> Round<'_, P, A> {
         listing: &Listing,
         all: &mut RemoteManifest,
     ) -> Result<(), TierError> {
-        let mut longer = all.clone();
-        listing.extend(&*self.tiering.tier.store, &mut longer, 0).await?;
-        let (sealed, forks) = (self.local_segments().await, self.inner.forks());
-        let active = self.inner.view.segments.borrow().active();
+        let (inner, Tiering { tier, remote, .. }) = (self.inner, self.tiering);
+        let (sealed, forks) = (self.local_segments().await, inner.forks());
+        let active = inner.view.segments.borrow().active();
         let local = LocalLog { sealed: &sealed, active, forks: &forks };
-        if longer.end() <= self.inner.marks.stored().segment
-            && merge(&longer, &self.tiering.remote.known.borrow(), &local).is_ok()
-        {
+        let logs = listing.logs_from(all.end(), all.generation);
+        let bases: BTreeSet<u64> = logs.iter().map(|log| log.base).collect();
+        let marked = inner.marks.stored().segment;
+        let last = bases.range(..marked.min(inner.view.visible.get())).next_back();
+        loop {
+            let mut longer = all.clone();
+            listing.extend(&*tier.store, &mut longer, 0).await?;
+            if longer.end() > marked || merge(&longer, &remote.known.borrow(), &local).is_err() {
+                return Ok(());
+            }
             *all = longer;
+            // A file replaces a missing or damaged object if others follow it.
+            let file = sealed.iter().find(|file| file.base >= all.end());
+            let file = file.filter(|file| self.generation.is_some() && Some(&file.end) <= last);
+            let Some(file) = file else { return Ok(()) };
+            let Some(uploaded) = self.upload_in_place(file, &bases).await? else { return Ok(()) };
+            all.segments.push(uploaded);
         }
-        Ok(())
     }
 
     /// The first offset of the last of `logs` that may hold batches which the disk lacks.

@@ -183,3 +183,21 @@ fn a_replaced_manifest_lists_the_objects_of_sound_files() {
         assert_eq!(world.manifest().segments, listed);
     });
 }
+
+#[test]
+fn a_replaced_manifest_lists_the_objects_after_a_bad_one() {
+    for (object, missing) in [(0, None), (1, Some(FileKind::Log)), (1, Some(FileKind::Index))] {
+        let world = World::keeping();
+        world.sim.run(async {
+            let (model, listed) = (world.published().await, world.manifest().segments);
+            match missing {
+                Some(kind) => world.remove(&world.key(object, kind)),
+                None => change(&world, &world.key(object, FileKind::Log), |log| log[3_000] ^= 1),
+            }
+            world.remove(&manifest_key(3));
+            world.delete(MANIFEST_COPY_FILE);
+            world.assert_recovers(&model).await;
+            assert_eq!(world.manifest().segments[object + 1..], listed[object + 1..]);
+        });
+    }
+}
