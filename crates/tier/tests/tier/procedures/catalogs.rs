@@ -1,16 +1,18 @@
 //! A take-over merges the catalogs and the embedder's files.
 
 use std::fs;
+use std::sync::{Once, mpsc};
 use std::time::Duration;
 
 use corelog::error::{HandOverError, TakeOverError};
-use corelog::format::tier::RemoteManifest;
+use corelog::format::tier::{RemoteCatalog, RemoteManifest};
 use corelog::streams::rebuild_catalog;
 use corelog::tier::{Adjustment, hand_over, restore};
 use corelog::{Ack, PartitionId, TopicConfig};
 use corelog_tier::{ObjectStore, Store};
 use futures_lite::future::block_on;
 
+use super::gated::gated;
 use super::{
     Q, add_topic, backed_up, copy, files, keep_local, offline, online, reader, refused, take,
     through_bucket, upload,
@@ -244,4 +246,30 @@ fn a_replicated_directory_takes_over_only_if_it_has_nothing_to_adopt() {
     offline(&place, "old", |client| append(client, P, 6..7, 1));
     upload(&place, "old");
     assert!(matches!(refused(&place, "member"), TakeOverError::OutdatedMember));
+}
+
+/// A take-over ignores the deletions of a catalog that is marked as unconfirmed.
+#[test]
+fn a_confirmation_during_a_publication_is_published_before_objects_are_deleted() {
+    let place = Place::filled();
+    let incarnation = place.incarnations()[0];
+    copy(&place, "data", "copy");
+    offline(&place, "copy", |client| client.catalog().delete_stream("shop").wait().unwrap());
+    let (marker, store, first) =
+        (place.path("copy/tier-confirm"), place.store.clone(), Once::new());
+    let (sender, catalog_at_deletion) = mpsc::channel();
+    let tier = gated(&place, move |key, writes| {
+        if writes && key == "catalog" {
+            first.call_once(|| fs::create_dir(&marker).unwrap());
+            return Ok(Duration::from_millis(500));
+        }
+        if writes && key.contains('/') {
+            let _ = sender.send(block_on(store.get("catalog")).unwrap().0);
+        }
+        Ok(Duration::ZERO)
+    });
+    let _engine = place.builder("copy").tier(tier.delete_after(Duration::ZERO)).open().unwrap();
+    let stored = catalog_at_deletion.recv_timeout(super::TIMEOUT).unwrap();
+    let stored = RemoteCatalog::decode(&stored).unwrap();
+    assert_eq!((stored.ended, stored.files), (vec![incarnation], vec![]));
 }

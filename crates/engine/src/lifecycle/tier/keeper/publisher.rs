@@ -33,6 +33,8 @@ pub(super) struct Publisher<'a> {
     /// The catalog at startup, until it is known not to be behind the bucket's.
     unverified: Option<TierView>,
     at_startup: AtStartup,
+    /// As of the start of the round, so that a confirmation is published before it deletes anything.
+    is_provisional: bool,
     files: Signature,
     checked: Instant,
     /// When the grace period of each ended partition is over.
@@ -56,6 +58,7 @@ impl<'a> Publisher<'a> {
             generation,
             unverified: Some(view),
             at_startup,
+            is_provisional: state.ownership.is_provisional(),
             files: Signature::new(),
             checked: Instant::now(),
             ended: HashMap::new(),
@@ -65,6 +68,7 @@ impl<'a> Publisher<'a> {
     /// Does what is due, and returns the time until the next round.
     pub(super) async fn round(&mut self) -> Result<Duration, TierError> {
         let state = self.state;
+        self.is_provisional = state.ownership.is_provisional();
         if state.signature() != self.files {
             state.invalidate();
         }
@@ -104,13 +108,12 @@ impl<'a> Publisher<'a> {
         }
         let is_saved = saved == stored.0;
         let newest = saved.filter(|_| is_lost).or_else(|| stored.0.clone()).unwrap_or_default();
-        let is_provisional = state.ownership.is_provisional();
         if !state.is_current() {
             self.verify(&mut view, &newest).await?;
             self.schedule(&view.catalog.ended)?;
             view.catalog.files = state.files(newest.files, &mut self.at_startup)?;
             view.catalog.files.retain(|(name, _)| name != UNCONFIRMED);
-            if is_provisional {
+            if self.is_provisional {
                 view.catalog.ended.clear();
                 view.catalog.files.push((UNCONFIRMED.to_owned(), Vec::new()));
             }
@@ -136,7 +139,7 @@ impl<'a> Publisher<'a> {
             .try_for_each(|marker| owner_file::remove(&state.dir, marker))?;
         self.checked = Instant::now();
         // After a confirmation meanwhile, the tombstones remain to be published.
-        if is_provisional == state.ownership.is_provisional() {
+        if self.is_provisional == state.ownership.is_provisional() {
             state.published.store(changes + 1, Ordering::Release);
         }
         Ok(())
@@ -207,7 +210,7 @@ impl<'a> Publisher<'a> {
         let (state, now) = (self.state, Instant::now());
         let due = self.ended.iter().filter(|(_, due)| **due <= now);
         let due: Vec<u64> = due.map(|(ended, _)| *ended).take(BURIALS_AT_ONCE).collect();
-        if due.is_empty() || state.ownership.is_provisional() {
+        if due.is_empty() || self.is_provisional {
             return Ok(false);
         }
         self.bucket.bury(&due).await?;
