@@ -238,7 +238,10 @@ impl Journals {
         let (disk, dir) = (world.platform().disk(), Path::new(DIR));
         world.ledger.catalog.borrow_mut().clear();
         disk.create_dir(dir).await.map_err(failed)?;
-        disk.sync_dir(Path::new("/")).await.map_err(failed)?;
+        if let Err(error) = disk.sync_dir(Path::new("/")).await {
+            let _ = disk.remove_dir(dir).await;
+            return Err(failed(error));
+        }
         for number in files(world) {
             disk.remove(&path(number)).await.map_err(failed)?;
         }

@@ -227,18 +227,23 @@ pub(crate) fn sync_dir(dir: &Path) -> Result<(), IoError> {
 
 /// Creates `dir` and the missing directories above it, each durable in its parent.
 pub(crate) fn create_dirs(dir: &Path) -> Result<(), IoError> {
+    create_dirs_with(dir, sync_dir)
+}
+
+fn create_dirs_with(dir: &Path, sync: fn(&Path) -> Result<(), IoError>) -> Result<(), IoError> {
     if dir.is_dir() {
         return Ok(());
     }
     let parent = dir.parent();
     if let Some(parent) = parent {
-        create_dirs(parent)?;
+        create_dirs_with(parent, sync)?;
     }
     match DirBuilder::new().mode(0o755).create(dir) {
-        // Not a directory, then: opening it says so.
+        // If it is not a directory, opening it reports that.
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
         Err(error) => Err(IoError::new(IoOp::CreateDir, dir, error)),
-        Ok(()) => parent.map_or(Ok(()), sync_dir),
+        // A second sync could falsely succeed, so the next attempt must create the directory again.
+        Ok(()) => parent.map_or(Ok(()), sync).inspect_err(|_| drop(fs::remove_dir(dir))),
     }
 }
 
@@ -251,6 +256,14 @@ mod tests {
         let dir = DataDir { root: PathBuf::from("/data") };
         let path = dir.partition(PartitionId::new(3, 14, 159));
         assert_eq!(path, Path::new("/data/streams/3/topics/14/partitions/159"));
+    }
+
+    #[test]
+    fn a_directory_whose_first_sync_fails_is_removed() {
+        let dir = tempfile::tempdir().unwrap();
+        let fail = |dir: &Path| Err(IoError::new(IoOp::SyncDir, dir, io::Error::other("failed")));
+        create_dirs_with(&dir.path().join("a/b"), fail).unwrap_err();
+        assert!(!dir.path().join("a").exists());
     }
 
     #[test]

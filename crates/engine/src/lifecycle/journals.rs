@@ -375,6 +375,8 @@ impl Journals {
 
     fn create(&self, desk: &Desk, settings: JournalSettings) -> Result<(), Failure> {
         create_dirs(&self.dir.journals())?;
+        // An earlier run may have been killed before it synced the new directory.
+        sync_dir(self.dir.root())?;
         let count = self.shards.count();
         let create = |shard: usize| {
             let salt = RandomState::new().hash_one(shard);
