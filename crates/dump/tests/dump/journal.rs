@@ -422,3 +422,13 @@ fn a_recorded_tear_applies_to_its_own_journal() {
         assert_eq!(data.report(1)["partitions"][0]["not_replayed"]["last_offset"], last);
     }
 }
+
+#[test]
+fn a_quarantine_that_cannot_be_listed_is_reported() {
+    let data = Data::new(3);
+    data.store();
+    let quarantine = data.scratch.path().join(PARTITION).join("quarantine");
+    std::os::unix::fs::symlink(&quarantine, &quarantine).unwrap();
+    let output = dump(with_path(&["journal"], data.scratch.path())).expect(2);
+    assert!(output.err.contains("quarantine"), "{}", output.err);
+}

@@ -13,7 +13,7 @@ use serde::Serialize;
 
 use super::file::Journal;
 use super::set::Journals;
-use crate::failure::{Failure, Shown};
+use crate::failure::{Failure, Shown, is_missing};
 use crate::scan::durable::{self, Durable};
 use crate::scan::walk::{Event, Flow, Start, walk_from};
 use crate::session::Session;
@@ -77,9 +77,14 @@ impl Replay {
                 _ => {}
             }
         }
-        let kept = std::fs::read_dir(dir.join(QUARANTINE_DIR)).into_iter().flatten().flatten();
+        let (quarantine, mut kept) = (dir.join(QUARANTINE_DIR), Vec::new());
+        match quarantine.read_dir().and_then(Iterator::collect) {
+            Ok(files) => kept = files,
+            Err(error) if is_missing(&error) => {}
+            Err(error) => session.fail(Failure::io(&quarantine, "list")(error))?,
+        }
         let tears =
-            kept.filter_map(|file| JournalTear::parse(file.file_name().to_str()?)).collect();
+            kept.iter().filter_map(|file| JournalTear::parse(file.file_name().to_str()?)).collect();
         Ok(Replay { segments_end: end, next: end, lost: Vec::new(), tears })
     }
 
