@@ -30,6 +30,14 @@ impl LocalLog<'_> {
         file.filter(|file| file.base <= offset)
     }
 
+    /// True if a file continues after the last batch of `segment`.
+    pub(crate) fn has_outgrown(&self, segment: &RemoteSegment) -> bool {
+        self.holding(segment.end - 1).is_some_and(|file| {
+            let is_longer = file.base == segment.base && file.bytes > Some(segment.bytes);
+            file.end > segment.end && (!file.is_cut_short || is_longer)
+        })
+    }
+
     /// True if a file has the offsets, the length and the last timestamp of `segment`.
     pub(crate) fn is_same(&self, segment: &RemoteSegment) -> bool {
         self.holding(segment.base).is_some_and(|file| {
@@ -87,15 +95,7 @@ pub(crate) fn merge(
         }
     }
     // Recovery continues a sealed segment if the manifest has lost a slot. It is uploaded again.
-    let has_grown = |last: &mut RemoteSegment| {
-        last.end > local.active
-            || local.holding(last.end - 1).is_some_and(|file| {
-                file.end > last.end
-                    && (!file.is_cut_short
-                        || file.base == last.base && file.bytes > Some(last.bytes))
-            })
-    };
-    while merged.pop_if(has_grown).is_some() {}
+    while merged.pop_if(|last| last.end > local.active || local.has_outgrown(last)).is_some() {}
     Ok(merged)
 }
 

@@ -69,6 +69,11 @@ impl<P: Platform, A: Answer> Round<'_, P, A> {
         let (sealed, forks) = (self.local_segments().await, inner.forks());
         let active = inner.view.segments.borrow().active();
         let local = LocalLog { sealed: &sealed, active, forks: &forks };
+        // Recovery may have continued the last segment that an outdated copy lists.
+        all.segments.pop_if(|last| {
+            let is_ours = self.tiering.remote.known.borrow().holding(last.base) == Some(last);
+            is_ours && !inner.shared.has_replicas() && local.has_outgrown(last)
+        });
         let logs = listing.logs_from(all.end(), all.generation);
         let Some(needed) = self.last_needed(&logs, &local).await? else { return Ok(()) };
         let first = sealed.first().map_or(active, |first| first.base);
@@ -117,7 +122,8 @@ impl<P: Platform, A: Answer> Round<'_, P, A> {
             }
             *all = longer;
             // A file replaces a missing or damaged object if others follow it.
-            let file = sealed.iter().find(|file| file.base >= all.end());
+            let file =
+                sealed.iter().find(|it| it.end > all.end()).filter(|it| it.base >= all.end());
             let file = file.filter(|file| self.generation.is_some() && Some(&file.end) <= last);
             let Some(file) = file else { return Ok(()) };
             let Some(uploaded) = self.upload_in_place(file, &bases).await? else { return Ok(()) };

@@ -98,9 +98,11 @@ impl<P: Platform, A: Answer> Round<'_, P, A> {
         let is_same = inner.view.segments.borrow().facts(segment.base) == Some(facts);
         let is_sound = is_intact && !segment.is_damaged;
         if !(is_sound && is_same) && self.has_files(&segment) {
-            let local = inner.audit_offsets(offsets.clone()).await?;
+            let local = inner.audit_offsets(offsets).await?;
             self.check_history(&local, &segment).await?;
-            if !is_sound {
+            let end = self.end_to_cover(&segment, &local);
+            if !is_sound || end > segment.end {
+                let offsets = segment.base..end;
                 let remote = self.audit_object(segment).await?;
                 match (remote.covers(&local, offsets.clone()), local.covers(&remote, offsets)) {
                     (true, _) => {}
@@ -108,7 +110,7 @@ impl<P: Platform, A: Answer> Round<'_, P, A> {
                     (false, _) if inner.shared.has_replicas() && !is_same => {
                         return self.rewrite(segment.base..segment.end).await;
                     }
-                    (false, true) => return self.replace(segment, &local).await,
+                    (false, true) => return self.replace(segment, end, &local).await,
                     (false, false) => return Err(self.both_damaged(&segment)),
                 }
             }
@@ -118,6 +120,14 @@ impl<P: Platform, A: Answer> Round<'_, P, A> {
             false => suspects.borrow_mut().insert(segment.base, Suspicion::Lost),
         };
         Ok(())
+    }
+
+    /// The end of `segment`, or of the `local` batches after it that no object holds. A replica refills those.
+    fn end_to_cover(&self, segment: &RemoteSegment, local: &Audit) -> u64 {
+        let known = self.tiering.remote.known.borrow();
+        let next = known.from(segment.end).first().map_or(u64::MAX, |next| next.base);
+        let last = local.runs.last().filter(|_| !self.inner.shared.has_replicas());
+        last.map_or(0, |run| run.offsets.end.min(next)).max(segment.end)
     }
 
     /// The sound batches of an object.
@@ -142,15 +152,18 @@ impl<P: Platform, A: Answer> Round<'_, P, A> {
         }
     }
 
-    /// Uploads the local files of `segment` again, and lists them in its place.
-    async fn replace(&mut self, segment: RemoteSegment, local: &Audit) -> Result<(), TierError> {
+    /// Uploads the local files of `segment` again up to offset `end`, and lists them in its place.
+    async fn replace(
+        &mut self,
+        segment: RemoteSegment,
+        end: u64,
+        local: &Audit,
+    ) -> Result<(), TierError> {
         let mut files = self.partition.local_segments().await;
         files.retain(|file| (segment.base..segment.end).contains(&file.first_offset));
-        let last = files
-            .last_mut()
-            .filter(|_| local.runs.iter().all(|run| run.offsets.end <= segment.end));
+        let last = files.last_mut().filter(|_| local.runs.iter().all(|run| run.offsets.end <= end));
         let last = last.ok_or(TierError::Diverged { offset: segment.base })?;
-        last.end_offset = last.end_offset.min(segment.end);
+        last.end_offset = last.end_offset.min(end);
         self.replace_by(segment, &files, local).await
     }
 

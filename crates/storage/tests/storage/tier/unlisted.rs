@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use corelog_format::FileKind;
-use corelog_format::tier::{MANIFEST_COPY_FILE, manifest_key};
+use corelog_format::checksum::xxh3;
+use corelog_format::tier::{MANIFEST_COPY_FILE, RemoteManifest, RemoteSegment, manifest_key};
 use corelog_io::sim::{StoreFault, StoreOp};
 use corelog_storage::From;
 
@@ -14,6 +15,17 @@ use crate::common::{Model, log_file, logs, place, poll, scrub};
 impl World {
     fn delete(&self, name: &str) {
         self.sim.disk().delete(place().dir.join(name)).unwrap();
+    }
+
+    /// The manifest with an earlier, shorter upload of the first segment, as before recovery continued it.
+    fn with_shorter_upload(&self) -> RemoteManifest {
+        let (mut manifest, mut log) = (self.manifest(), self.object(&self.key(0, FileKind::Log)));
+        log.truncate(3 * 2_352);
+        let (bytes, checksum, first) = (log.len() as u64, xxh3(&log), &mut manifest.segments[0]);
+        *first = RemoteSegment { end: 6, attempt: 0, bytes, checksum, ..*first };
+        let key = first.key(3, FileKind::Log);
+        assert!(self.store.with(|objects| objects.insert(key, log.into())).is_none());
+        manifest
     }
 
     /// Starts a node, which must serve `model` and end with two sound copies of it.
@@ -200,4 +212,33 @@ fn a_replaced_manifest_lists_the_objects_after_a_bad_one() {
             assert_eq!(world.manifest().segments[object + 1..], listed[object + 1..]);
         });
     }
+}
+
+#[test]
+fn an_outdated_copy_does_not_shorten_a_segment_in_a_replaced_manifest() {
+    for is_last_file_lost in [false, true] {
+        let world = World::keeping();
+        world.sim.run(async {
+            let (model, mut older) = (world.published().await, world.with_shorter_upload());
+            older.segments.truncate(1);
+            world.sim.disk().put(place().dir.join(MANIFEST_COPY_FILE), &older.encode()).unwrap();
+            world.remove(&manifest_key(3));
+            if is_last_file_lost {
+                world.sim.disk().delete(log_file(20)).unwrap();
+            }
+            world.assert_recovers(&model).await;
+            assert_eq!(world.manifest().segments[0].end, 10);
+        });
+    }
+}
+
+#[test]
+fn a_file_that_is_longer_than_its_object_is_uploaded_before_eviction() {
+    let mut world = World::keeping();
+    let (model, older) = (world.sim.run(world.published()), world.with_shorter_upload().encode());
+    world.sim.disk().put(place().dir.join(MANIFEST_COPY_FILE), &older).unwrap();
+    change(&world, &manifest_key(3), |bytes| *bytes = older);
+    world.config.local_bytes = 0;
+    world.sim.run(world.assert_recovers(&model));
+    assert_eq!(logs(&world.sim), [30]);
 }
