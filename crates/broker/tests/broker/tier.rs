@@ -85,6 +85,13 @@ impl Place {
         );
         run.send(0..messages);
         until("evicted", || run.metric("evicted_segments_total") == (messages - 1) / 4);
+        // The counter rises before the files are removed.
+        let dir = self.path("data/streams/0/topics/0/partitions/0");
+        let files = || dir.read_dir().unwrap().map(|file| file.unwrap().path());
+        until("removed", || {
+            files().filter(|it| it.extension() == Some("log".as_ref())).count() == 1
+        });
+        until("current", || run.metric("catalog_current") == 1);
         run
     }
 
@@ -148,8 +155,8 @@ fn a_lost_node_is_restored_with_its_users_and_the_former_one_turns_unready() {
     let place = Place::new();
     let mut former = place.filled(10);
     create_user(&mut former.client, "alice", &[0]).done();
-    sleep(Duration::from_millis(500));
-    until("current", || former.metric("catalog_current") == 1);
+    let saved = || fs::read(place.path("data/catalog.tier")).unwrap();
+    until("stored", || String::from_utf8_lossy(&saved()).contains("alice"));
     assert_eq!(former.check(0), 10);
     let output = place.restore("new").output().unwrap();
     assert!(output.status.success(), "{}", text(&output));

@@ -15,7 +15,7 @@ use super::{
     Q, add_topic, backed_up, bucket, copy, files, keep_local, offline, online, reader, refused,
     take, through_bucket, tier, upload,
 };
-use crate::support::{P, Place, append, check, until, with_client};
+use crate::support::{P, Place, append, check, until, until_current, with_client};
 
 const PARTITION: &str = "streams/0/topics/0/partitions/0";
 
@@ -92,7 +92,10 @@ fn diverged_logs_are_refused_and_both_ways_out_work() {
     offline(&place, "backup", |client| append(client, P, 6..10, 2));
     assert_eq!(divergence(refused(&place, "backup")), (6, 10, 14));
     restore(place.path("new"), &tier(&place)).unwrap();
-    online(&place, "new", |client| drop(check(client, P, 0..14, 1)));
+    online(&place, "new", |client| {
+        check(client, P, 0..14, 1);
+        until_current(client);
+    });
 
     let before = bucket(&place);
     let changes = keep_local(&place, "backup").changes;
