@@ -1,6 +1,7 @@
 //! Combines the voters' clocks, so that one wrong clock neither expires nor stamps a message. Times are
 //! microseconds since the Unix epoch.
 
+use std::ops::Range;
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 /// Clocks that differ by less than this agree.
@@ -25,11 +26,13 @@ pub(crate) struct Plausible {
 }
 
 impl Plausible {
-    /// From the clocks of the `others` among the `voters`; `None` unless they are a majority.
-    pub(crate) fn new(mut others: Vec<u64>, voters: usize) -> Option<Plausible> {
-        others.sort_unstable();
-        let latest_us = others.get(voters / 2)?.saturating_add(TOLERANCE_US);
-        let earliest_us = reached_by_majority(others, voters)?.saturating_sub(TOLERANCE_US);
+    /// From the bounds of the clocks of the `others` among the `voters`; `None` unless they are a majority.
+    pub(crate) fn new(others: Vec<Range<u64>>, voters: usize) -> Option<Plausible> {
+        let (lower, mut upper): (Vec<u64>, Vec<u64>) =
+            others.into_iter().map(|clock| (clock.start, clock.end)).unzip();
+        upper.sort_unstable();
+        let latest_us = upper.get(voters / 2)?.saturating_add(TOLERANCE_US);
+        let earliest_us = reached_by_majority(lower, voters)?.saturating_sub(TOLERANCE_US);
         Some(Plausible { at: Instant::now(), earliest_us, latest_us })
     }
 
@@ -59,7 +62,8 @@ mod tests {
     #[test]
     fn only_a_majority_corrects_a_clock() {
         let correct = |own: u64, others: &[u64]| {
-            let plausible = Plausible::new(others.iter().map(|hours| hours * HOUR).collect(), 3)?;
+            let exact = others.iter().map(|hours| hours * HOUR..hours * HOUR);
+            let plausible = Plausible::new(exact.collect(), 3)?;
             Some((plausible.correct(own * HOUR) + HOUR / 2) / HOUR)
         };
         assert_eq!([correct(900, &[50, 50]), correct(1, &[50, 50])], [Some(50); 2]);

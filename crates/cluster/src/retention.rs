@@ -81,11 +81,11 @@ async fn plan(
 
 /// The time that the clocks of a majority have reached. Nodes of level 1 report no clock.
 fn agreed_time_us(node: &Running) -> Option<u64> {
-    let status = node.shared.status();
+    let (status, peers) = (node.shared.status(), &node.store.peers);
     let voters = || status.members.iter().filter(|member| member.role != Role::Learner);
     let clocks = voters().filter_map(|voter| match voter.id == status.id {
         true => Some(now_us()),
-        false => node.store.peers.report(voter.id).and(node.store.peers.clock_us(voter.id)),
+        false => peers.report(voter.id).and(peers.clock_us(voter.id)).map(|clock| clock.start),
     });
     reached_by_majority(clocks.collect(), voters().count())
 }

@@ -183,10 +183,13 @@ impl Peers {
         self.report(id).and(reported.flatten()) == Some(true)
     }
 
-    /// What a node's clock shows now, unless it has jumped since its last report.
-    pub(crate) fn clock_us(&self, id: u64) -> Option<u64> {
-        let (report, at) = self.with(id, |known| known.report)??;
-        Some(report.clock_us.saturating_add(at.elapsed().as_micros() as u64))
+    /// Bounds a node's current time, unless its clock has jumped since its last report. The node may have
+    /// read its clock at any moment of that round trip.
+    pub(crate) fn clock_us(&self, id: u64) -> Option<Range<u64>> {
+        let ((report, at), round_trip) =
+            self.with(id, |known| Some((known.report?, known.round_trips[0])))??;
+        let after = |time: Duration| report.clock_us.saturating_add(time.as_micros() as u64);
+        Some(after(at.elapsed())..after(at.elapsed() + round_trip))
     }
 
     /// The round-trip time to the most distant node.
@@ -322,5 +325,29 @@ impl Peers {
                 Err(error) => return Err(error),
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::clock::Plausible;
+
+    #[test]
+    fn reports_that_a_stalled_node_reads_late_do_not_contradict_its_clock() {
+        const HOUR_US: u64 = 3_600_000_000;
+        let secret = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&secret, [b'x'; 16]).unwrap();
+        let peers = Peers::new(Credentials::load(secret.path(), None).unwrap(), Timing::DEFAULT);
+        for id in [1, 2] {
+            let report = Report { clock_us: 5 * HOUR_US, ..Report::default() };
+            let mut known = Known { report: Some((report, Instant::now())), ..Known::default() };
+            known.round_trips[0] = Duration::from_micros(HOUR_US);
+            lock(&peers.nodes).insert(id, known);
+        }
+        let clocks = [1, 2].map(|id| peers.clock_us(id).unwrap());
+        let plausible = Plausible::new(clocks.into(), 3).unwrap();
+        let agrees = |hours| plausible.correct(hours * HOUR_US) == hours * HOUR_US;
+        assert_eq!([4, 6, 7].map(agrees), [false, true, false]);
     }
 }
