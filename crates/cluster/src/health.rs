@@ -14,6 +14,7 @@ use crate::entry::{Entry, Level, LogId, Types, batch_of};
 use crate::net::peers::{Details, Report, Response};
 use crate::shared::Running;
 use crate::space::{FULL, cost, limit};
+use crate::store::Store;
 use crate::timing::Timing;
 
 const REPORT_EVERY: Duration = Duration::from_millis(400);
@@ -125,13 +126,19 @@ pub(crate) fn impairment(node: &Running) -> Option<&'static str> {
 pub(crate) fn slow_network(node: &Running) -> Option<String> {
     let round_trip = node.store.peers.round_trip();
     let needed = Timing::for_round_trip(round_trip);
-    (needed > node.shared.timing()).then(|| {
-        format!(
-            "a round trip to a peer takes {} ms; set cluster_election_timeout to {}s on every node",
-            round_trip.as_millis(),
-            needed.0.as_secs() + 1
-        )
-    })
+    (needed > node.shared.timing()).then(|| advice("a round trip to a peer", round_trip, needed))
+}
+
+/// The same for the disk. It explains a failing election, but one slow vote does not merit a warning.
+pub(crate) fn slow_disk(store: &Store, timing: Timing) -> Option<String> {
+    let storing = store.state().vote_time;
+    let needed = Timing::for_vote(storing);
+    (needed > timing).then(|| advice("storing a vote", storing, needed))
+}
+
+fn advice(what: &str, time: Duration, needed: Timing) -> String {
+    let (millis, seconds) = (time.as_millis(), needed.0.as_secs() + 1);
+    format!("{what} takes {millis} ms; set cluster_election_timeout to {seconds}s on every node")
 }
 
 /// Measures how long a node takes to apply an entry that it knows to be committed.

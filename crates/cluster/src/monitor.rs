@@ -268,7 +268,9 @@ fn status(node: &Running, metrics: &Metrics, catch_up: &mut CatchUp) -> Status {
 fn problem(node: &Running, status: &Status, is_current: bool) -> Option<String> {
     let is_joined = node.store.state().own.cluster.is_some();
     let with_cause = |what: &str| {
-        Some(health::slow_network(node).map_or(what.to_owned(), |why| format!("{what}: {why}")))
+        let cause = health::slow_network(node)
+            .or_else(|| health::slow_disk(&node.store, node.shared.timing()));
+        Some(cause.map_or(what.to_owned(), |why| format!("{what}: {why}")))
     };
     let problem = match status.role {
         _ if node.store.is_suspect() => health::SUSPECT,

@@ -20,6 +20,11 @@ impl Timing {
         Timing(15 * round_trip)
     }
 
+    /// The lowest that suits a disk. A vote must be stored within 0.4 timeouts too.
+    pub(crate) fn for_vote(storing: Duration) -> Timing {
+        Timing(3 * storing)
+    }
+
     pub(crate) fn heartbeat(self) -> Duration {
         self.0 / 6
     }

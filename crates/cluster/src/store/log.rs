@@ -4,6 +4,7 @@
 //! leaves no gap in its partition's offsets. openraft reads entries only through the store.
 
 use std::io;
+use std::time::Instant;
 
 use corelog::format::BATCH_HEADER_LEN;
 use openraft::storage::{IOFlushed, RaftLogStorage};
@@ -31,7 +32,10 @@ impl RaftLogStorage<Types> for Store {
 
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
         self.all_flushed().await;
-        self.save_own(|own| own.vote = Some(*vote)).await.map(drop)
+        let began = Instant::now();
+        self.save_own(|own| own.vote = Some(*vote)).await?;
+        self.state().vote_time = began.elapsed();
+        Ok(())
     }
 
     async fn append<I>(&mut self, entries: I, callback: IOFlushed<Types>) -> io::Result<()>

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use openraft::EntryPayload;
@@ -99,6 +100,8 @@ pub(crate) struct State {
     pub(crate) overdue_below: u64,
     /// Bounds the timestamps that this node gives.
     pub(crate) clock: Option<Plausible>,
+    /// How long it took to store the last vote.
+    pub(crate) vote_time: Duration,
     cached_bytes: usize,
     /// No entry below this index has a body.
     evicted_below: u64,

@@ -9,3 +9,4 @@ mod salvage;
 mod snapshots;
 mod starts;
 mod suite;
+mod votes;
