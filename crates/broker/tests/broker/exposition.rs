@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, HashSet};
 use std::net::{SocketAddr, TcpStream};
 
 use crate::messages::{From, ME, create, poll_body, send, to};
-use crate::observe::{asked, get};
+use crate::observe::{asked, get, scrape};
 use crate::running::Running;
 
 fn with_metrics() -> Running {
@@ -87,7 +87,7 @@ pub(crate) fn metric(broker: &Running, name: &str, labels: &[&str]) -> f64 {
 
 /// The same, of the broker that serves metrics at `address`.
 pub(crate) fn metric_at(address: SocketAddr, name: &str, labels: &[&str]) -> f64 {
-    sum(&parsed(&get(address, "/metrics").1), name, labels)
+    sum(&parsed(&scrape(address)), name, labels)
 }
 
 /// The sum of a metric over its series that have all of `labels`.
@@ -105,7 +105,7 @@ fn sum(samples: &Samples, name: &str, labels: &[&str]) -> f64 {
 fn what_was_done_is_told_by_the_rules_of_the_format() {
     let broker = with_metrics();
     let address = broker.broker().metrics().unwrap();
-    let empty = parsed(&get(address, "/metrics").1);
+    let empty = parsed(&scrape(address));
     assert_eq!(sum(&empty, "corelog_broker_connections", &[]), 0.0);
     let mut client = broker.log_in();
     create(&mut client, 2, &[]);
@@ -163,7 +163,7 @@ fn every_shard_exports_the_commands_that_it_has_not_served() {
         (config.shards, config.metrics) = (Some(12), "127.0.0.1:0".parse().ok());
     });
     (0..60).for_each(|_| assert_eq!(broker.connect().question(1, &[]).status(), 0));
-    let samples = parsed(&get(broker.broker().metrics().unwrap(), "/metrics").1);
+    let samples = parsed(&scrape(broker.broker().metrics().unwrap()));
     let name = "corelog_broker_requests_total";
     assert_eq!(sum(&samples, name, &[]), 60.0);
     assert_eq!(sum(&samples, name, &["SendMessages"]), 0.0);
@@ -207,7 +207,7 @@ fn nothing_but_two_paths_is_there() {
     broker.connect().question(1, &[]);
     broker.drain();
     assert_eq!(get(address, "/health"), (503, "stopping\n".to_owned()));
-    assert_eq!(sum(&parsed(&get(address, "/metrics").1), "corelog_broker_stopping", &[]), 1.0);
+    assert_eq!(sum(&parsed(&scrape(address)), "corelog_broker_stopping", &[]), 1.0);
 }
 
 #[test]

@@ -14,7 +14,7 @@ use tempfile::TempDir;
 use crate::client::{Client, join, name, named};
 use crate::exposition::metric_at;
 use crate::messages::{From, ME, STREAM, TOPIC, block, create, poll_body, polled, send, to, topic};
-use crate::observe::{get, until};
+use crate::observe::{get, scrape, until};
 use crate::program::{Program, signal, started};
 
 const JOURNAL: &str = "--journal --journal-bytes 1MiB";
@@ -67,7 +67,20 @@ impl Run {
     /// Sends, and checks that some of the messages are only in the journal.
     fn journal(&mut self, offsets: std::ops::Range<u64>) {
         until("active", || self.metric("corelog_journal_active") == 1.0);
-        self.send(offsets);
+        // In parallel, because the journal is used only while many partitions are busy.
+        let address = self.client.socket().peer_addr().unwrap();
+        let mut clients: Vec<_> = (0..USED).map(|_| Client::connect(address)).collect();
+        clients.iter_mut().for_each(|client| _ = client.log_in("iggy").done());
+        for offset in offsets {
+            std::thread::scope(|scope| {
+                for (partition, client) in (0..).zip(&mut clients) {
+                    let text = payload(partition, offset);
+                    scope.spawn(move || {
+                        assert_eq!(send(client, &to(partition), &[&text]).status(), 0)
+                    });
+                }
+            });
+        }
         assert!(self.metric("corelog_journal_backlog_bytes") > 0.0);
     }
 
@@ -160,7 +173,7 @@ fn acknowledged_messages_survive_kills_with_the_journal_on_and_off() {
 
     let mut run = Run::start(&data, "");
     run.check(13);
-    assert!(!get(run.http, "/metrics").1.contains("corelog_journal"));
+    assert!(!scrape(run.http).contains("corelog_journal"));
 }
 
 #[test]
@@ -189,11 +202,15 @@ fn a_lost_journal_leaves_partitions_read_only_until_that_is_accepted() {
         status == 503 && why.lines().all(|line| line.contains("--losses"))
     });
     until("logged", || run.log().contains("partition_read_only"));
+    // This opens every partition.
+    run.check(3);
     // Each reopening counts a fault, and the next ones would be due within this time.
-    sleep(Duration::from_millis(300));
-    let faults = run.metric("corelog_faults_total");
-    sleep(Duration::from_millis(2500));
-    assert_eq!(run.metric("corelog_faults_total"), faults);
+    let mut faults = 0.0;
+    until("no more reopenings", || {
+        faults = run.metric("corelog_faults_total");
+        sleep(Duration::from_millis(2500));
+        run.metric("corelog_faults_total") == faults
+    });
     assert!(faults > 0.0 && faults <= f64::from(2 * USED), "{faults}");
     run.check(3);
     assert_eq!(send(&mut run.client, &to(0), &["refused"]).status(), 1);
@@ -277,7 +294,7 @@ fn a_new_directory_gets_a_journal_on_first_need_and_an_older_one_on_request() {
 
         let (mut run, mut rounds) =
             (Run::start(&data, &format!("{second} --journal-bytes 8MiB")), 1);
-        assert!(!get(run.http, "/metrics").1.contains("corelog_journal_active"));
+        assert!(!scrape(run.http).contains("corelog_journal_active"));
         while !run.log().contains("journal_started") {
             assert!(rounds < 990, "no journal was needed");
             run.send(rounds..rounds + 1);

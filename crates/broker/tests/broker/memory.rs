@@ -2,7 +2,9 @@
 
 use std::net::SocketAddr;
 use std::path::Path;
+use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread;
+use std::time::Duration;
 
 use tempfile::TempDir;
 
@@ -181,13 +183,21 @@ fn ordinary_backlogs_are_served_while_other_polls_wait_for_oversized_memory() {
     assert_eq!([0; 4].map(|offset| poll(&mut consumer, 0, offset)), [10; 4]);
 
     stalled.send_raw(&stalled.frame(160, 0, &vec![0; LONG])[..1000]);
+    // A client that is silent for 2 s would lose its memory.
+    let (stop, stopped) = mpsc::channel::<()>();
+    let trickle = thread::spawn(move || {
+        while stopped.recv_timeout(Duration::from_millis(20)) == Err(RecvTimeoutError::Timeout) {
+            stalled.send_raw(&[0]);
+        }
+    });
     until("reserved", || metric(&broker, "corelog_broker_memory_bytes", &["frames"]) > 0.0);
     let waits = || metric(&broker, "corelog_broker_memory_waits_total", &["replies"]);
     let waiter = thread::spawn(move || poll(&mut waiter, 1, 0));
     until("waiting", || waits() > 0.0);
     assert_eq!([10, 20, 30].map(|offset| poll(&mut consumer, 0, offset)), [10; 3]);
     assert_eq!((poll(&mut consumer, 2, 1), waits()), (0, 1.0));
-    drop(stalled);
+    drop(stop);
+    trickle.join().unwrap();
     assert_eq!(waiter.join().unwrap(), 1);
 }
 

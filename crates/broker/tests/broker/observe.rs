@@ -23,6 +23,16 @@ pub(crate) fn get(address: SocketAddr, path: &str) -> (u16, String) {
     (head.split(' ').nth(1).unwrap().parse().unwrap(), body.to_owned())
 }
 
+/// The text of `/metrics`. A scrape that a stalled shard fails is repeated.
+pub(crate) fn scrape(address: SocketAddr) -> String {
+    let mut text = String::new();
+    until("scraped", || {
+        text = get(address, "/metrics").1;
+        !text.starts_with("timed out waiting for shard statistics")
+    });
+    text
+}
+
 pub(crate) fn until(what: &str, mut is_so: impl FnMut() -> bool) {
     let began = Instant::now();
     while !is_so() {

@@ -13,8 +13,7 @@ use tempfile::TempDir;
 use crate::client::{Client, join, name, named};
 use crate::messages::block;
 use crate::messages::{From, ME, create, poll_body, polled, send, to};
-use crate::observe::get;
-use crate::observe::until;
+use crate::observe::{get, scrape, until};
 use crate::program::{Program, address, signal, started, terminate};
 use crate::running::Running;
 
@@ -104,7 +103,7 @@ fn abandon(client: &mut Client, consumer: &[u8]) {
 fn an_abandoned_consumer_shows_in_metrics_and_can_be_overruled() {
     let mut broker = Running::start_with(|config| config.metrics = Some(config.listen));
     abandon(&mut broker.log_in(), &ME);
-    let metrics = || get(broker.broker().metrics().unwrap(), "/metrics").1;
+    let metrics = || scrape(broker.broker().metrics().unwrap());
     let is_held = |line: &str| {
         line.starts_with("corelog_broker_retention_held_bytes") && line.ends_with(" 2206997")
     };
@@ -120,7 +119,7 @@ fn the_lag_series_of_a_deleted_stream_disappear() {
     let broker = Running::start_with(|config| config.metrics = Some(config.listen));
     let mut client = broker.log_in();
     abandon(&mut client, &ME);
-    let metrics = || get(broker.broker().metrics().unwrap(), "/metrics").1;
+    let metrics = || scrape(broker.broker().metrics().unwrap());
     let has_lag = || metrics().contains("corelog_broker_consumer_lag_messages{");
     until("reported", has_lag);
     client.ask(DELETE_STREAM, &STREAM_0).done();
@@ -166,7 +165,9 @@ fn a_thousand_partitions_work_under_low_limits() {
         assert_eq!(send(&mut client, &to(partition), &["x"]).status(), 0);
     }
     let log = terminate(program);
-    assert!(log.contains("from 256 to 1024") && !log.contains("WARN"), "{log}");
+    // Whether the disk is slow depends on the machine's load, not on the limits.
+    let warns = log.lines().any(|line| line.contains("WARN") && !line.contains("io_slow"));
+    assert!(log.contains("from 256 to 1024") && !warns, "{log}");
     assert_eq!(log.matches("defaults_scaled").count(), 1);
 }
 

@@ -53,11 +53,14 @@ fn a_lost_partition_fails_only_the_ready_probe() {
 fn idle_connections_do_not_delay_a_probe() {
     let broker = Running::start_with(|config| config.metrics = "127.0.0.1:0".parse().ok());
     let http = broker.broker().metrics().unwrap();
-    let idle = [(); 6].map(|()| TcpStream::connect(http).unwrap());
-    assert_eq!(get(http, "/health").0, 200);
     let is_open = |socket: &&TcpStream| {
         socket.set_nonblocking(true).unwrap();
         socket.peek(&mut [0]).is_err()
     };
-    assert_eq!(idle.iter().filter(is_open).count(), 6);
+    // A probe that waits for an idle connection to time out fails every attempt.
+    until("answered beside six idle connections", || {
+        let idle = [(); 6].map(|()| TcpStream::connect(http).unwrap());
+        assert_eq!(get(http, "/health").0, 200);
+        idle.iter().filter(is_open).count() == 6
+    });
 }

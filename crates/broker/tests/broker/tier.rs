@@ -19,7 +19,7 @@ use crate::accounts::{SECRET, create_user};
 use crate::client::Client;
 use crate::exposition::metric_at;
 use crate::messages::{From, ME, block, create, poll_body, polled, send, to};
-use crate::observe::{get, until};
+use crate::observe::{get, scrape, until};
 use crate::program::{Program, started};
 
 mod procedures;
@@ -245,7 +245,7 @@ fn polls_that_wait_for_a_silent_store_leave_the_reply_memory_to_the_others() {
 #[test]
 fn the_document_lists_every_metric_of_tiering_and_no_other() {
     let place = Place::new();
-    let scraped = get(place.start("data", "").http, "/metrics").1;
+    let scraped = scrape(place.start("data", "").http);
     let names = |text: &str, before: &str| -> BTreeSet<String> {
         let rests = text
             .lines()

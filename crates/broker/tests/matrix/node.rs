@@ -9,7 +9,7 @@ use std::process::{Child, Command};
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::client::{Client, PASSWORD};
-use crate::observe::{get, until};
+use crate::observe::{get, scrape, until};
 use crate::requests::{Log, TOPICS_PER_STREAM};
 
 pub(crate) const SEAL: &str = "--tier-seal-after 1ms";
@@ -153,7 +153,7 @@ impl Broker {
     }
 
     pub(crate) fn metric(&self, name: &str) -> f64 {
-        let text = get(self.http, "/metrics").1;
+        let text = scrape(self.http);
         let line = text.split_once(&format!("\ncorelog_{name}")).unwrap().1.lines().next();
         line.unwrap().rsplit(' ').next().unwrap().parse().unwrap()
     }

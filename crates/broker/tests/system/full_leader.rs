@@ -20,6 +20,11 @@ fn a_nearly_full_leader_logs_it_and_hands_over() {
     fallocate(taken, FallocateFlags::empty(), 0, space.f_bavail * space.f_frsize - (20 << 20))
         .unwrap();
     until("another leader", || nodes.leader() != 0);
-    send(&mut nodes.log_in(nodes.leader()), &to(0), &["accepted"]).done();
+    // The new leader refuses sends until the follower that has space acknowledges it.
+    until("accepted", || {
+        let status = send(&mut nodes.log_in(nodes.leader()), &to(0), &["accepted"]).status();
+        assert!(matches!(status, 0 | 58), "{status}");
+        status == 0
+    });
     until("logged", || nodes.log(0).contains("nearly full"));
 }

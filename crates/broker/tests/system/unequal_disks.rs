@@ -5,12 +5,14 @@ use std::path::PathBuf;
 
 use corelog_testkit::small_disk::{self, Mounted};
 use rustix::fs::{FallocateFlags, fallocate};
+use rustix::process::{Pid, Signal, WaitOptions, waitpid};
 use tempfile::TempDir;
 
 use crate::client::{Client, join, named};
 use crate::messages::{STREAM, block, create, send, to, topic};
 use crate::nodes::Nodes;
 use crate::observe::until;
+use crate::process::signal;
 
 const DISK_MIB: usize = 64;
 /// Batches that are stored in the entry log too, and batches that are not.
@@ -42,17 +44,18 @@ fn sends_are_refused_while_a_majority_can_still_commit_a_deletion() {
     let (nodes, mut client) = formed(&disks, "1s");
     for (partitions, len) in [(1, LARGE), (16, SMALL)] {
         create(&mut client, partitions, &[]);
-        let (payload, mut sent) = ("x".repeat(len), 0);
-        until("refused for lack of space", || {
-            let status = loop {
-                match send(&mut client, &to(sent % partitions), &[&payload]).status() {
-                    0 => sent += 1,
-                    status => break status,
-                }
-            };
-            assert_eq!(status, 58);
-            sent > 0 && nodes.ready(0).1.contains("no reachable majority has disk space")
-        });
+        let (payload, mut sent, mut is_full) = ("x".repeat(len), 0, false);
+        while !is_full {
+            until("accepted, or refused for lack of space", || {
+                let status = send(&mut client, &to(sent % partitions), &[&payload]).status();
+                assert!(matches!(status, 0 | 58), "{status}");
+                is_full = status == 58
+                    && sent > 0
+                    && nodes.ready(0).1.contains("no reachable majority has disk space");
+                status == 0 || is_full
+            });
+            sent += 1;
+        }
         client.ask(130, &named(STREAM)).done();
         nodes.settle();
     }
@@ -67,12 +70,18 @@ fn a_majority_whose_disks_another_program_has_filled_commits_a_deletion() {
         until("accepted", || send(&mut client, &to(0), &[&"x".repeat(LARGE)]).status() == 0);
     }
     nodes.settle();
-    for ((disk, _), _) in &disks {
+    for (node, ((disk, _), _)) in (1..).zip(&disks) {
         let taken = File::create(disk.join("taken")).unwrap();
+        // ext4 retries a failed allocation, and would take the ballast that a running node frees.
+        signal(nodes.process(node), Signal::STOP);
+        waitpid(Some(Pid::from_child(&nodes.process(node).0)), WaitOptions::UNTRACED).unwrap();
         fallocate(taken, FallocateFlags::empty(), 0, 1 << 30).expect_err("it fills the disk");
+        signal(nodes.process(node), Signal::CONT);
         until("the ballast freed", || {
             rustix::fs::statvfs(disk).is_ok_and(|it| it.f_bavail * it.f_frsize > 1 << 20)
         });
+        // A node pauses if its checkpoint has found the disk full.
+        until("replicating", || nodes.ready(node).1.contains("nearly full"));
     }
     client.ask(130, &named(STREAM)).done();
     nodes.settle();

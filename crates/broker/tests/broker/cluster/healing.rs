@@ -84,7 +84,9 @@ fn a_damaged_entry_log_does_not_outvote_the_sound_one() {
     flip(&nodes.path("1/cluster/log"), 3);
     (1..3).for_each(|node| nodes.start(node));
     until("refused a vote", || nodes.log(2).contains("may have lost entries"));
-    assert!(nodes.ready(1).1.contains("suspect") && nodes.ready(2).1.contains("does not vote"));
+    until("explained", || {
+        nodes.ready(1).1.contains("suspect") && nodes.ready(2).1.contains("does not vote")
+    });
     nodes.start(0);
     assert_serves(&nodes, 0..50);
     nodes.make_leader(1);

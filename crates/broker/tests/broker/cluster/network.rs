@@ -14,6 +14,7 @@ const APPLIED: &str = "corelog_broker_cluster_applied_index";
 #[test]
 fn a_long_round_trip_is_named_and_the_advised_timeout_works() {
     let mut nodes = Nodes::new();
+    nodes.options = vec!["--cluster-election-timeout", "1500ms"];
     let links = Links::form(&mut nodes, 3);
     links.change(|conditions| conditions.delay = Duration::from_millis(150));
     until("advised", || {
@@ -55,9 +56,10 @@ fn a_slow_follower_does_not_keep_the_leader_from_purging_its_log() {
     let (mut client, mut sent) = (nodes.log_in(0), 0);
     create(&mut client, 1, &[]);
     let snapshots = || nodes.log(2).matches("catching up from a snapshot").count();
+    until("the snapshot of its join logged", || snapshots() > 0);
     let before = snapshots();
     until("a snapshot", || {
-        send_all(&mut client, sent..sent + 1, LARGE);
+        send_all(&mut client, sent..sent + 1, 3 * LARGE);
         sent += 1;
         snapshots() > before
     });

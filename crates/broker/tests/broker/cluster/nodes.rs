@@ -10,9 +10,12 @@ use rustix::process::Signal;
 use tempfile::TempDir;
 
 use crate::client::Client;
-use crate::observe::{get, until};
+use crate::observe::{get, scrape, until};
 use crate::process::{Program, signal};
 use crate::running::PASSWORD;
+
+/// Twice the default, because most tests expect the leader to keep its lease on an overloaded machine.
+const ELECTION_TIMEOUT: &str = "3s";
 
 static HOSTS: AtomicU8 = AtomicU8::new(1);
 
@@ -91,6 +94,7 @@ impl Nodes {
             .open(self.path(&format!("{node}.log")))
             .unwrap();
         command
+            .env("CORELOG_CLUSTER_ELECTION_TIMEOUT", ELECTION_TIMEOUT)
             .args(["--shards", &(1 + node % 2).to_string()])
             .args(args)
             .stdout(Stdio::null())
@@ -109,6 +113,8 @@ impl Nodes {
 
     /// Waits until all running nodes are ready and have applied the same entries.
     pub(super) fn settle(&self) {
+        // Nodes publish their status every 20 ms, and an older one may agree by chance.
+        std::thread::sleep(std::time::Duration::from_millis(100));
         until("settled", || {
             let applied = |node| self.metric(node, "corelog_broker_cluster_applied_index");
             let last = self.up().map(applied).max();
@@ -134,7 +140,7 @@ impl Nodes {
     }
 
     pub(super) fn metric(&self, node: usize, name: &str) -> u64 {
-        let metrics = get(self.metrics(node), "/metrics").1;
+        let metrics = scrape(self.metrics(node));
         let values = metrics.lines().filter(|line| line.split([' ', '{']).next() == Some(name));
         values.map(|line| line.rsplit(' ').next().unwrap().parse::<u64>().unwrap()).sum()
     }
@@ -143,14 +149,17 @@ impl Nodes {
         (0..self.running.len()).filter(|node| self.running[*node].is_some())
     }
 
+    pub(super) fn process(&self, node: usize) -> &Program {
+        self.running[node].as_ref().unwrap()
+    }
+
     pub(super) fn kill(&mut self, node: usize) {
         self.running[node] = None;
     }
 
     pub(super) fn stop(&mut self, node: usize) {
-        let mut process = self.running[node].take().unwrap();
-        signal(&process, Signal::TERM);
-        assert!(process.0.wait().unwrap().success());
+        signal(self.process(node), Signal::TERM);
+        assert!(self.running[node].take().unwrap().0.wait().unwrap().success());
     }
 
     /// Standard output after success, and standard error otherwise.

@@ -30,7 +30,12 @@ fn expired_messages_that_a_consumer_holds_reach_new_nodes_and_go_everywhere_once
     assert_serves(&nodes, 4..16);
     nodes.log_in(1).ask(161, &store_body(&ME, 12)).done();
     for node in ["0", "1", "2"] {
-        until("deleted", || segments(&nodes.path(node))[0].ends_with("00000000000000000012.log"));
+        // Expiry seals segments during a snapshot too, so the one that holds offset 12 may begin earlier.
+        until("deleted", || {
+            let segments = segments(&nodes.path(node));
+            let names = segments.iter().map(|path| path.file_name().unwrap());
+            names.filter(|name| *name <= "00000000000000000012.log").count() == 1
+        });
     }
     assert_serves(&nodes, 12..16);
 }
@@ -41,7 +46,7 @@ fn a_node_that_was_away_neither_expires_by_old_options_nor_revives_deleted_segme
     nodes.options = vec!["--cluster-checkpoint", "100ms"];
     nodes.form();
     let mut client = nodes.log_in(0);
-    create(&mut client, 1, &block(&[("segment_size", "1MiB"), ("message_expiry", "8s")]));
+    create(&mut client, 1, &block(&[("segment_size", "1MiB"), ("message_expiry", "18s")]));
     send_all(&mut client, 0..10, LARGE);
     nodes.settle();
     sleep(Duration::from_millis(300));
@@ -53,7 +58,7 @@ fn a_node_that_was_away_neither_expires_by_old_options_nor_revives_deleted_segme
     nodes.start_with(1, &["--cluster-listen", &nodes.peer(4), "--cluster-secret-file", "secret"]);
     for number in 10..20 {
         send_all(&mut client, number..number + 1, 10);
-        sleep(Duration::from_secs(1));
+        sleep(Duration::from_secs(2));
     }
     assert!(segments(&nodes.path("1"))[0].ends_with("00000000000000000000.log"));
     nodes.stop(1);

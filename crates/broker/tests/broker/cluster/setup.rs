@@ -8,7 +8,7 @@ use super::failover::{payloads, stored};
 use super::nodes::Nodes;
 use crate::client::{Client, name, named};
 use crate::messages::{ME, create, send, to};
-use crate::observe::{get, until};
+use crate::observe::{scrape, until};
 use crate::running::Running;
 
 #[test]
@@ -99,7 +99,7 @@ fn a_wiped_node_is_another_node_and_a_survivor_can_begin_anew() {
     nodes.start(1);
     assert_eq!(nodes.command(1, &["force-init"]).unwrap().lines().count(), 3);
     // Longer than a lease.
-    std::thread::sleep(std::time::Duration::from_secs(2));
+    std::thread::sleep(std::time::Duration::from_secs(3));
     let mut client = nodes.log_in(1);
     assert_eq!(send(&mut client, &to(0), &["new"]).status(), 0);
     client.ask(128, &name("other")).done();
@@ -140,7 +140,7 @@ fn format_5_opens_after_a_close_and_after_a_kill_and_the_manual_lists_its_metric
         assert!(!client.question(200, &named("late")).body.is_empty());
 
         let (manual, metrics) =
-            (include_str!("../../../../../docs/cluster.md"), get(nodes.metrics(0), "/metrics").1);
+            (include_str!("../../../../../docs/cluster.md"), scrape(nodes.metrics(0)));
         let names =
             metrics.lines().filter_map(|line| line.strip_prefix("# TYPE corelog_broker_cluster_"));
         let listed: Vec<_> = names

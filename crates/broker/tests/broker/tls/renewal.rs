@@ -160,8 +160,9 @@ fn a_peer_follows_the_authority_that_is_renewed_with_the_certificate() {
     let broker = Mounted::start_with(&first, &flags);
     let [secret, ca] = ["secret", "live/cert.pem"].map(|name| broker.dir.path().join(name));
     let credentials = Credentials::load(&secret, Some(&ca)).unwrap();
-    let dial = || administer(&peer.to_string(), &credentials, &Action::Status, |_| ()).unwrap();
-    dial();
+    let status = || administer(&peer.to_string(), &credentials, &Action::Status, |_| ());
+    let dial = || status().unwrap();
+    until("reachable", || status().is_ok());
     swap(&broker.dir, &second);
     until("swapped", || broker.logged("tls_loaded") == 2);
     dial();
