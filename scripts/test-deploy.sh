@@ -111,12 +111,12 @@ jq -n '{defaultAction: "SCMP_ACT_ERRNO", syscalls: [["io_uring_setup", "swapon"]
 step "one node keeps a message across SIGTERM"
 start single
 "${healthcheck[@]}"
-scrape started '^up.* 1$'
+eventually scrape started '^up.* 1$'
 iggy stream create shop
 iggy topic create shop orders 1 none
 iggy message send --partition-id 0 shop orders first-order
 once single --backup "$volume/backup"
-scrape used '^up.* 1$'
+eventually scrape used '^up.* 1$'
 fires started used
 stop single
 start single
@@ -145,7 +145,7 @@ for days in 90 3; do
     -keyout secrets/key -out secrets/cert
   chmod g+r secrets/key
   start tls --tls-cert /run/secrets/cert --tls-key /run/secrets/key
-  scrape $days-days '^up.* 1$'
+  eventually scrape $days-days '^up.* 1$'
   stop tls
 done
 fires 90-days 90-days
@@ -159,11 +159,14 @@ for n in 0 1 2; do
 done
 cluster() { once node0 --cluster-listen 127.0.0.1:8100 --cluster "$@"; }
 # A scrape stands for 90 minutes, so it must not catch a short wait for the bucket or the lease.
-settled() { scrape "$1" "$2" 9091 9092 && ! grep -q '^corelog_tier_catalog_current.* 0$' "$1.prom"; }
-members_up() {
-  settled "$1" 'cluster_leader.* 1$' && [ "$(grep -c 'cluster_peer_up.* 1$' "$1.prom")" = "$2" ]
+settled() {
+  scrape "$1" "$2" 9091 9092 && [ "$(grep -c '^up{.* 1$' "$1.prom")" = "$3" ] &&
+    ! grep -q '^corelog_tier_catalog_current.* 0$' "$1.prom"
 }
-eventually settled apart 'cluster_leader.* 0$'
+members_up() {
+  settled "$1" 'cluster_leader.* 1$' "$2" && [ "$(grep -c 'cluster_peer_up.* 1$' "$1.prom")" = "$2" ]
+}
+eventually settled apart 'cluster_leader.* 0$' 3
 fires apart apart NoLeader
 cluster init
 cluster add 127.0.0.1:8101

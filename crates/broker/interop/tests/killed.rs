@@ -127,6 +127,9 @@ async fn nothing_that_was_answered_is_lost() {
     client.create_topic(&id("shop"), "orders", &options).await.unwrap();
     drop(client);
     let all: Vec<Arc<Known>> = (0..PARTITIONS).map(|_| Arc::default()).collect();
+    let sum = |of: fn(&Known) -> &AtomicU64| -> u64 {
+        all.iter().map(|known| of(known).load(Ordering::Relaxed)).sum()
+    };
     let mut before = 0;
     for round in 0..ROUNDS {
         let mut tasks = Vec::new();
@@ -135,7 +138,12 @@ async fn nothing_that_was_answered_is_lost() {
             tasks.push(tokio::spawn(produce(producer, partition, Arc::clone(known))));
             tasks.push(tokio::spawn(consume(consumer, partition, Arc::clone(known))));
         }
-        // Each round ends at another place of whatever goes on.
+        let began = std::time::Instant::now();
+        while sum(|known| &known.answered) <= before || sum(|known| &known.stored) == 0 {
+            assert!(began.elapsed() < Duration::from_secs(60), "round {round} did nothing");
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+        // Each round is killed at a different point.
         tokio::time::sleep(Duration::from_millis(150 + 83 * round)).await;
         broker.kill_and_restart();
         for task in tasks {
@@ -147,11 +155,6 @@ async fn nothing_that_was_answered_is_lost() {
         for (partition, known) in (0..).zip(&all) {
             compare(&client, partition, known).await;
         }
-        let sum = |of: fn(&Known) -> &AtomicU64| -> u64 {
-            all.iter().map(|known| of(known).load(Ordering::Relaxed)).sum()
-        };
-        let (messages, offsets) = (sum(|known| &known.answered), sum(|known| &known.stored));
-        assert!(messages > before && offsets > 0, "round {round} did nothing");
-        before = messages;
+        before = sum(|known| &known.answered);
     }
 }

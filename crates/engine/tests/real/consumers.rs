@@ -178,6 +178,7 @@ fn an_updated_expiry_acts_and_waits_for_consumers() {
     let mut patch = OptionsBuilder::new();
     patch.push("message_expiry", HeaderValue::String("1us")).expect("it fits");
     catalog.update_topic(0, 0, &name, &patch.block()).wait().expect("it may be changed");
+    until("rolled by age", || segments(&dir) != before);
     // Two passes at least.
     thread::sleep(Duration::from_millis(2_500));
     assert_eq!(segments(&dir), before + 1, "rolled by age; the group has read one message");

@@ -11,6 +11,7 @@ use corelog::error::{AppendError, PollError, storage};
 use corelog::{Ack, Client, PartitionId, Poll, TopicConfig};
 use corelog_format::BatchHeader;
 
+use crate::ledger::eventually;
 use crate::support::{
     P, batch, batches, builder, fresh_dir, partition_dir, reopened, small_segments, with_topic,
 };
@@ -81,20 +82,28 @@ fn readers_and_waiting_polls_see_nothing_of_what_was_emptied() {
         let readers: Vec<_> = [Duration::ZERO, Duration::ZERO, Duration::from_secs(3_600)]
             .map(|wait| scope.spawn(move || consume(client, round, end, wait)))
             .into();
-        for _ in 0..10 {
-            thread::sleep(Duration::from_millis(150));
-            let stored = client.store_offset(P, CONSUMER, 0, Ack::Durable).wait();
-            assert!(stored.is_ok(), "{stored:?}");
-            client.catalog().purge_topic(0, 0).wait().expect("it is there");
-            // What was appended before has gone. Two rounds may meet in one log, since who appends
-            // may have looked at the number before.
-            round.fetch_add(1, Ordering::SeqCst);
-            let left = client.offset(P, CONSUMER).wait().expect("it is known");
-            assert_eq!(left, None, "what was stored goes with the messages");
-        }
+        // In a thread, so that the others are stopped after a failure too.
+        let rounds = scope.spawn(move || {
+            for _ in 0..10 {
+                eventually(|| {
+                    client.poll_blocking(P, Poll::offset(1)).is_ok_and(|it| !it.is_empty())
+                });
+                thread::sleep(Duration::from_millis(150));
+                let stored = client.store_offset(P, CONSUMER, 0, Ack::Durable).wait();
+                assert!(stored.is_ok(), "{stored:?}");
+                client.catalog().purge_topic(0, 0).wait().expect("it is there");
+                // What was appended before has gone. Two rounds may meet in one log, since who appends
+                // may have looked at the number before.
+                round.fetch_add(1, Ordering::SeqCst);
+                let left = client.offset(P, CONSUMER).wait().expect("it is known");
+                assert_eq!(left, None, "what was stored goes with the messages");
+            }
+        });
+        let rounds = rounds.join();
         client.catalog().delete_topic(0, 0).wait().expect("it is there");
         let begun = Instant::now();
         end.store(true, Ordering::Relaxed);
+        rounds.expect("no panic");
         assert!(producer.join().expect("no panic") > 10);
         let served: Vec<u64> =
             readers.into_iter().map(|reader| reader.join().expect("no panic")).collect();

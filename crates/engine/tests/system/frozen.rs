@@ -39,10 +39,10 @@ fn partitions_on_a_frozen_file_system_stop_no_others() {
             other
                 .append_blocking(PartitionId::new(0, 1, 0), batch(tag, 1, 100_000), Ack::Durable)
                 .unwrap();
+            done.send(()).unwrap();
         }
-        done.send(())
     });
-    let ended = ended.recv_timeout(Duration::from_secs(40));
+    let ended = (0..40).try_for_each(|_| ended.recv_timeout(Duration::from_secs(40)));
     fsfreeze("--unfreeze", &disk);
     ended.expect("the other topic writes, syncs and rolls");
     hung.into_iter().for_each(|call| _ = call.wait().unwrap());

@@ -1,9 +1,10 @@
 """The cluster page, on three hosts with the documented names, ports and paths."""
 
+import re
 from pathlib import Path
 
 from .client import Client
-from .machine import Shell, add_hosts, stop
+from .machine import Shell, add_hosts, stop, wait_for
 from .pages import CLUSTER, ROOT
 
 
@@ -50,6 +51,8 @@ def three_hosts() -> None:
     second.lose_disk()
     third.lose_disk()
     first.client.wait_ready(503)
+    alone = re.compile("no leader is reachable|has no majority")
+    wait_for("the loss of the leader", lambda: alone.search(first.client.get("/ready")[1]))
     first.command("force-init")
     first.client.send("three")
     second.start()

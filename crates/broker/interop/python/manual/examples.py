@@ -14,7 +14,8 @@ def readme() -> None:
     assert f"apache-iggy=={version('apache-iggy')}" in installation.split()
     Path(".venv").symlink_to(sys.prefix)
     output = Shell().run(README.block("Run the broker", 2))
-    assert output.endswith("hello\nworld\n")
+    lines = [line for line in output.splitlines() if not line.startswith("listening on")]
+    assert lines[-2:] == ["hello", "world"]
 
 
 def command_line() -> None:

@@ -43,6 +43,8 @@ def move_and_return(store: str) -> None:
     shell.run(TIERING.block("Planned move"))
     with shell.serving(TIERING.block("Restore")):
         send_to_bucket("moved")
+        # The lag can be outdated, but only a published segment is evicted.
+        client.wait_metric("corelog_tier_evicted_segments_total")
         client.expect("evicted active moved")
 
     shell.run(TIERING.block("Take-over"))

@@ -175,8 +175,14 @@ impl Rig {
     }
 
     pub(super) fn image(&self) -> Image {
-        let image = directory();
-        copy(self.dir.path(), image.path());
+        // Background work, such as a deletion, may change the files during a copy.
+        let is_exact_copy = |image: &TempDir| {
+            [("cp", "-aT"), ("diff", "-rq")].iter().all(|(name, flags)| {
+                let paths = [self.dir.path(), image.path()];
+                Program::new(name).arg(flags).args(paths).output().unwrap().status.success()
+            })
+        };
+        let image = (0..100).map(|_| directory()).find(is_exact_copy).expect("the files settle");
         fs::write(image.path().join("record"), self.record.current()).unwrap();
         Image(image)
     }
