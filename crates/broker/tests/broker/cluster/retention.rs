@@ -1,5 +1,6 @@
 //! Only the leader's committed decisions delete.
 
+use std::path::PathBuf;
 use std::thread::sleep;
 use std::time::Duration;
 
@@ -21,23 +22,25 @@ fn expired_messages_that_a_consumer_holds_reach_new_nodes_and_go_everywhere_once
     let mut client = nodes.log_in(0);
     create(&mut client, 1, &block(&[("segment_size", "1MiB")]));
     send_all(&mut client, 0..16, LARGE);
-    client.ask(161, &store_body(&ME, 5)).done();
+    client.ask(161, &store_body(&ME, 3)).done();
     set_expiry(&mut client, "1s");
     until("expired", || consume(&mut client, 0).0[0] == 4);
     nodes.stop(0);
     nodes.form();
     nodes.make_leader(1);
     assert_serves(&nodes, 4..16);
-    nodes.log_in(1).ask(161, &store_body(&ME, 12)).done();
+    // Expiry seals segments during a snapshot too, so each node may have its own boundaries.
+    let bases_up_to = |node: &str, last: u64| -> Vec<u64> {
+        let base = |path: PathBuf| path.file_stem().unwrap().to_str().unwrap().parse().unwrap();
+        segments(&nodes.path(node)).into_iter().map(base).filter(|base| *base <= last).collect()
+    };
+    let start = bases_up_to("1", 12).pop().unwrap();
+    assert!(start > 8, "a segment holds at most four messages");
+    nodes.log_in(1).ask(161, &store_body(&ME, 11)).done();
     for node in ["0", "1", "2"] {
-        // Expiry seals segments during a snapshot too, so the one that holds offset 12 may begin earlier.
-        until("deleted", || {
-            let segments = segments(&nodes.path(node));
-            let names = segments.iter().map(|path| path.file_name().unwrap());
-            names.filter(|name| *name <= "00000000000000000012.log").count() == 1
-        });
+        until("deleted", || bases_up_to(node, start).len() == 1);
     }
-    assert_serves(&nodes, 12..16);
+    assert_serves(&nodes, start..16);
 }
 
 #[test]
