@@ -13,7 +13,16 @@ use crate::source::live::{self, Held};
 /// Locks that are held until this is dropped.
 #[derive(Debug)]
 pub(crate) struct Locks {
-    _files: Vec<File>,
+    files: Vec<File>,
+}
+
+impl Drop for Locks {
+    /// Closing is not enough, because a forked child shares the locks until it runs another program.
+    fn drop(&mut self) {
+        for file in self.files.iter().rev() {
+            let _ = rustix::fs::flock(file, FlockOperation::Unlock);
+        }
+    }
 }
 
 /// Whether the way is free.
@@ -39,9 +48,9 @@ pub(crate) fn holder(partition: &Partition) -> Option<PathBuf> {
     lockable(partition).into_iter().find(|path| live::held_at(path) != Held::No)
 }
 
-/// Takes the locks. A file that is not there has none: an engine that comes later finds the logs'.
+/// Takes the locks. Missing files are skipped; an engine that starts later finds the segments locked.
 pub(crate) fn take(partition: &Partition) -> Result<Taken, Failure> {
-    let mut files = Vec::new();
+    let mut locks = Locks { files: Vec::new() };
     for path in lockable(partition) {
         let file = match open(&path) {
             Ok(file) => file,
@@ -49,16 +58,31 @@ pub(crate) fn take(partition: &Partition) -> Result<Taken, Failure> {
             Err(error) => return Err(Failure::io(&path, "open")(error)),
         };
         match rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive) {
-            Ok(()) => files.push(file),
+            Ok(()) => locks.files.push(file),
             Err(rustix::io::Errno::WOULDBLOCK) => return Ok(Taken::Others(path)),
             Err(errno) => return Err(Failure::io(&path, "lock")(errno.into())),
         }
     }
-    Ok(Taken::Ours(Locks { _files: files }))
+    Ok(Taken::Ours(locks))
 }
 
 fn open(path: &Path) -> std::io::Result<File> {
     use std::os::unix::fs::OpenOptionsExt;
     let nofollow = rustix::fs::OFlags::NOFOLLOW.bits() as i32;
     File::options().read(true).custom_flags(nofollow).open(path)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn locks_are_released_although_a_child_has_inherited_their_descriptors() {
+        let named = tempfile::NamedTempFile::new().unwrap();
+        let file = named.reopen().unwrap();
+        file.lock().unwrap();
+        let _inherited = file.try_clone().unwrap();
+        drop(Locks { files: vec![file] });
+        named.as_file().try_lock().unwrap();
+    }
 }
