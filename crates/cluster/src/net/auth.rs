@@ -247,6 +247,8 @@ impl Authorities {
     fn load(path: &Path) -> Result<Authorities, String> {
         let pem = read(path)?;
         let connector = connector(&pem)?;
+        // Seeding takes 0.1 s of CPU time, which on a busy machine would make the first handshake time out.
+        aws_lc_rs::rand::fill(&mut [0]).map_err(|_| "cannot seed the random generator for TLS")?;
         Ok(Authorities { path: path.to_owned(), last: Mutex::new((pem, connector)) })
     }
 

@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::io::{BufRead, BufReader};
-use std::net::{SocketAddr, TcpListener};
+use std::net::SocketAddr;
 use std::os::unix::fs::symlink;
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -149,7 +149,8 @@ fn a_malformed_chain_is_refused() {
 
 #[test]
 fn a_peer_follows_the_authority_that_is_renewed_with_the_certificate() {
-    let peer = TcpListener::bind("127.43.0.77:0").unwrap().local_addr().unwrap();
+    let [low, middle, high, _] = std::process::id().to_le_bytes();
+    let peer = SocketAddr::from(([127, 128 | high, middle, low], 19_100));
     let name = |params: &mut CertificateParams| {
         params.subject_alt_names.push(rcgen::SanType::IpAddress(peer.ip()))
     };
@@ -160,9 +161,8 @@ fn a_peer_follows_the_authority_that_is_renewed_with_the_certificate() {
     let broker = Mounted::start_with(&first, &flags);
     let [secret, ca] = ["secret", "live/cert.pem"].map(|name| broker.dir.path().join(name));
     let credentials = Credentials::load(&secret, Some(&ca)).unwrap();
-    let status = || administer(&peer.to_string(), &credentials, &Action::Status, |_| ());
-    let dial = || status().unwrap();
-    until("reachable", || status().is_ok());
+    let dial = || administer(&peer.to_string(), &credentials, &Action::Status, |_| ()).unwrap();
+    dial();
     swap(&broker.dir, &second);
     until("swapped", || broker.logged("tls_loaded") == 2);
     dial();
