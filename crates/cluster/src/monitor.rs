@@ -268,8 +268,12 @@ fn status(node: &Running, metrics: &Metrics, catch_up: &mut CatchUp) -> Status {
 fn problem(node: &Running, status: &Status, is_current: bool) -> Option<String> {
     let is_joined = node.store.state().own.cluster.is_some();
     let with_cause = |what: &str| {
-        let cause = health::slow_network(node)
-            .or_else(|| health::slow_disk(&node.store, node.shared.timing()));
+        // Without a majority there is no election, and the last vote may be old.
+        let voters = || status.members.iter().filter(|it| it.role != Role::Learner);
+        let is_up = |it: &&Member| it.id == status.id || node.store.peers.report(it.id).is_some();
+        let can_elect = voters().filter(is_up).count() > voters().count() / 2;
+        let disk = health::slow_disk(&node.store, node.shared.timing()).filter(|_| can_elect);
+        let cause = health::slow_network(node).or(disk);
         Some(cause.map_or(what.to_owned(), |why| format!("{what}: {why}")))
     };
     let problem = match status.role {
