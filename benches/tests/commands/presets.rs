@@ -265,9 +265,10 @@ fn a_stopped_run_tells_what_it_measured_and_leaves_nothing() {
     let dir = dir("stopped-run");
     let flags = "run --duration 10min --rate 1000msg --batch-messages 1 --dir here --json out.json";
     let mut run = Running::start(&dir, flags);
-    let has_bytes = |log| fs::metadata(log).is_ok_and(|log| log.len() > 0);
-    run.until("it appends", || logs_below(&dir).into_iter().any(has_bytes));
-    // Behind the warm-up: some answers are counted.
+    // The warm-up is one batch per producer and partition. Reserved space reads as zeros.
+    let is_past_warm_up =
+        |log| fs::read(log).is_ok_and(|log| log.iter().skip(64 << 10).any(|byte| *byte != 0));
+    run.until("it appends", || logs_below(&dir).into_iter().any(is_past_warm_up));
     thread::sleep(Duration::from_millis(700));
     assert_eq!(run.stop(), Some(130));
     assert_eq!(names(&dir), ["out.json"]);

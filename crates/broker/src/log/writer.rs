@@ -117,7 +117,7 @@ mod tests {
         drop(writer);
         let lines: Vec<String> = read.iter().collect();
         assert_eq!(lines[0], "0\n");
-        let told = lines.iter().filter(|line| line.parse::<f64>().is_err()).count();
+        let told = lines.iter().filter(|line| line.trim().parse::<f64>().is_err()).count();
         assert!(lines.len() - told <= WAITING_MAX + 2, "{} lines were kept", lines.len());
         assert!(lines.concat().contains("log lines dropped"));
     }

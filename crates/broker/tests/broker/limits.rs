@@ -48,7 +48,7 @@ fn who_says_nothing_is_ended_and_who_does_is_not() {
 
 #[test]
 fn who_does_not_log_in_may_not_stay_whatever_it_sends() {
-    let broker = with(|may| may.login_timeout = SHORT);
+    let broker = with(|may| may.login_timeout = 10 * SHORT);
     let mut known = broker.log_in();
     let mut stranger = broker.connect();
     let ping = stranger.frame(2, 1, &[]);

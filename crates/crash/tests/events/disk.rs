@@ -114,11 +114,13 @@ fn writes_that_are_slow_and_such_that_hang() {
     let slow = Duration::from_millis(100);
     let (engine, client) = with_topic(builder(&mounted.data).slow_io(slow));
     append(&client, 100, Ack::Written).expect("a healthy disk");
+    let earlier = told(&mounted.data, "io_slow").len();
     mounted.disk.begin(&[Rule::new(Op::Write, Kind::Log, Answer::Slow(slow * 2))]);
     append(&client, 100, Ack::Written).expect("slowly");
     mounted.disk.end();
-    let is_log = |told: &crate::subscriber::Told| told.fields["path"].ends_with("0.log");
-    let found = told(&mounted.data, "io_slow").into_iter().find(is_log).expect("it was slow");
+    let mut later = told(&mounted.data, "io_slow").into_iter().skip(earlier);
+    let found = later.find(|it| it.has("path", "0.log") && it.is("op", "write"));
+    let found = found.expect("it was slow");
     assert!(found.is("op", "write") && found.is("hung", "false"), "{found:?}");
     assert!(found.number("took_ms") >= 200 && found.is_a_while(), "{found:?}");
     assert!(found.is("position", "0") && found.is("shard", "0"), "{found:?}");

@@ -119,7 +119,15 @@ fn each_message_goes_to_exactly_one_member() {
                     })
                 })
                 .collect();
-            for _ in 0..100 {
+            for round in 0..100 {
+                // The last messages wait until every member has its share.
+                if round == 99 {
+                    crate::ledger::eventually(|| {
+                        let joined = client.groups().details(G).expect("it is there").members;
+                        joined.len() == members.len()
+                            && joined.iter().all(|it| it.partitions.len() == 6 / members.len())
+                    });
+                }
                 (0..6).for_each(|partition| append(&client, partition, 3));
                 thread::sleep(Duration::from_millis(2));
             }

@@ -71,7 +71,12 @@ fn a_program_that_was_started_inherits_nothing() {
     let dir = fresh_dir("inherited");
     let (engine, client) = with_topic(&dir, 2, TopicConfig::default());
     client.append_blocking(P, batch(1, 1, 5_000), Ack::Written).expect("it fits");
-    let program = Killed(Command::new("sleep").arg("1000").spawn().expect("it can be started"));
+    let mut command = Command::new("sh");
+    command.args(["-c", "echo; read line"]).stdin(Stdio::piped()).stdout(Stdio::piped());
+    let mut program = Killed(command.spawn().expect("it can be started"));
+    // `spawn` may return before the kernel has closed the close-on-exec descriptors.
+    let output = BufReader::new(program.0.stdout.take().expect("it is piped"));
+    output.lines().next().expect("it runs").expect("it can be read");
     let numbers = std::fs::read_dir(format!("/proc/{}/fd", program.0.id())).expect("it runs");
     let targets = numbers.flatten().filter_map(|number| std::fs::read_link(number.path()).ok());
     let ours: Vec<_> = targets

@@ -121,6 +121,11 @@ fn emptied_topics_and_those_that_are_deleted() {
     catalog.delete_stream(0).wait().expect("it is there");
     until_free(&disk.point, full + MUCH, "a stream that was deleted");
     assert!(!disk.data.join("streams/0").exists());
+    // A close stops the removal between two files.
+    let end = Instant::now() + Duration::from_secs(60);
+    while fs::read_dir(disk.data.join("trash")).expect("it is there").count() > 0 {
+        assert!(Instant::now() < end, "the trash is never emptied");
+        thread::sleep(Duration::from_millis(20));
+    }
     engine.close_blocking().expect("nothing is wrong");
-    assert_eq!(fs::read_dir(disk.data.join("trash")).expect("it is there").count(), 0);
 }

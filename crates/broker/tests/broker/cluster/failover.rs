@@ -100,7 +100,11 @@ fn a_single_node_becomes_a_cluster_and_everything_survives_its_loss() {
     // The old leader knows of no election unless it was told.
     nodes.stop(leader);
     let next = nodes.leader();
-    assert!(nodes.log(leader).contains("it is stopping"), "it has handed over");
+    let log = nodes.log(leader);
+    assert!(
+        log.split_once("it is stopping").unwrap().1.contains("role=follower"),
+        "it has handed over"
+    );
     let mut client = Client::connect(nodes.address(next));
     client.log_in("changed").done();
     assert_eq!(payloads(&mut client).len(), 4);

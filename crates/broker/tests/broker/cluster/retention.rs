@@ -34,9 +34,9 @@ fn expired_messages_that_a_consumer_holds_reach_new_nodes_and_go_everywhere_once
         let base = |path: PathBuf| path.file_stem().unwrap().to_str().unwrap().parse().unwrap();
         segments(&nodes.path(node)).into_iter().map(base).filter(|base| *base <= last).collect()
     };
-    let start = bases_up_to("1", 12).pop().unwrap();
-    assert!(start > 8, "a segment holds at most four messages");
-    nodes.log_in(1).ask(161, &store_body(&ME, 11)).done();
+    let start = bases_up_to("1", 13).pop().unwrap();
+    assert!(start > 9, "a segment holds at most four messages");
+    nodes.log_in(1).ask(161, &store_body(&ME, 12)).done();
     for node in ["0", "1", "2"] {
         until("deleted", || bases_up_to(node, start).len() == 1);
     }

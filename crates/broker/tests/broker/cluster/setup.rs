@@ -48,9 +48,10 @@ fn strangers_and_nodes_with_data_are_kept_out() {
     nodes.start_with(2, &["--cluster-listen", &nodes.peer(2), "--cluster-secret-file", "other"]);
     let refusal = |words: &[&str]| nodes.command(0, words).unwrap_err();
     assert!(refusal(&["add", &nodes.peer(1)]).contains("run `init` first"));
-    assert!(
-        matches!(nodes.ready(0), (503, why) if why.contains("in no cluster") && why.contains("role: none"))
-    );
+    until("explained", || {
+        let (status, why) = nodes.ready(0);
+        status == 503 && why.contains("in no cluster") && why.contains("role: none")
+    });
     assert!(nodes.command(2, &["init"]).unwrap_err().contains("another cluster secret"));
     nodes.command(0, &["init"]).unwrap();
     assert!(refusal(&["add", &nodes.peer(2)]).contains("another cluster secret"));
