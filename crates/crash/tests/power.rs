@@ -29,18 +29,31 @@ fn count(summary: &str, what: &str) -> u64 {
     before.and_then(|number| number.parse().ok()).unwrap_or_else(|| panic!("{what}: {summary}"))
 }
 
-fn promises_survive_on(fs: &str, runtime: &str) {
-    let work = work(&format!("{fs}-{runtime}"));
-    let args = ["--runtime", runtime, "run", "--fs", fs, "--rounds", "3", "--cuts", "5"];
-    let done = powercut(&args, &work);
-    let text = text(&done);
-    assert!(done.status.success(), "{text}");
-    for what in
-        ["acknowledgements", "of them cut during", "unflushed writes", "batches read", "recovered"]
-    {
-        let what = if what == "recovered" { "partitions recovered" } else { what };
-        assert!(count(&text, &format!(" {what}")) > 0, "no {what}: this proves nothing: {text}");
+/// Repeats a campaign until one run reaches all `cases`. Recordings last a fixed time, so one on a busy
+/// machine may miss some. Every run must keep the promises.
+fn survive(name: &str, args: &[&str], cases: &[&str]) {
+    for _ in 0..6 {
+        let done = powercut(args, &work(name));
+        let text = text(&done);
+        assert!(done.status.success(), "{text}");
+        println!("{text}");
+        if cases.iter().all(|what| count(&text, &format!(" {what}")) > 0) {
+            return;
+        }
     }
+    panic!("this proves nothing without all of {cases:?}");
+}
+
+fn promises_survive_on(fs: &str, runtime: &str) {
+    let args = ["--runtime", runtime, "run", "--fs", fs, "--rounds", "3", "--cuts", "5"];
+    let cases = [
+        "acknowledgements",
+        "of them cut during",
+        "unflushed writes",
+        "batches read",
+        "partitions recovered",
+    ];
+    survive(&format!("{fs}-{runtime}"), &args, &cases);
 }
 
 #[test]
@@ -66,12 +79,8 @@ fn promises_survive_power_cuts_without_io_uring() {
 fn promises_survive_with_journals_on(fs: &str, runtime: &str, seed: &str) {
     let run = ["--runtime", runtime, "run", "--journal", "--fs", fs, "--seed", seed];
     let args = [&run[..], &["--rounds", "2", "--cuts", "6"]].concat();
-    let done = powercut(&args, &work(&format!("journal-{fs}-{runtime}")));
-    let text = text(&done);
-    assert!(done.status.success(), "{text}");
-    for what in ["unflushed writes", "batches journaled", "laps", "batches replayed"] {
-        assert!(count(&text, &format!(" {what}")) > 0, "no {what}: this proves nothing: {text}");
-    }
+    let cases = ["unflushed writes", "batches journaled", "laps", "batches replayed"];
+    survive(&format!("journal-{fs}-{runtime}"), &args, &cases);
 }
 
 #[test]
@@ -112,12 +121,8 @@ fn lost_flushes_are_noticed(name: &str, options: &[&str]) {
 
 fn a_replica_and_its_backup_survive_on(fs: &str, seed: &str) {
     let args = ["run", "--replica", "--fs", fs, "--seed", seed, "--rounds", "1", "--cuts", "16"];
-    let done = powercut(&args, &work(&format!("replica-{fs}")));
-    let text = text(&done);
-    assert!(done.status.success(), "{text}");
-    for what in ["during truncations", "during resets", "incomplete backups", "complete backups"] {
-        assert!(count(&text, &format!(" {what}")) > 0, "none {what}: this proves nothing: {text}");
-    }
+    let cases = ["during truncations", "during resets", "incomplete backups", "complete backups"];
+    survive(&format!("replica-{fs}"), &args, &cases);
 }
 
 #[test]
