@@ -10,5 +10,6 @@ pub mod machine;
 pub mod process;
 mod seccomp;
 pub mod small_disk;
+pub mod wait;
 
 pub use seccomp::without_io_uring;

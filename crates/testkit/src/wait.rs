@@ -1,0 +1,78 @@
+//! The one way in which a test waits for something that it cannot be notified of.
+
+use std::fmt::Debug;
+use std::thread;
+use std::time::{Duration, Instant};
+
+/// How long [`until`] waits. Only a failing test waits this long, so no test depends on the value.
+pub const LIMIT: Duration = Duration::from_secs(60);
+
+/// The bounds of the pause between two observations, which grows with the time waited.
+const PAUSE_MIN: Duration = Duration::from_millis(1);
+const PAUSE_MAX: Duration = Duration::from_millis(100);
+
+/// Calls `observe` until `accept` holds for its result, and returns that result.
+///
+/// Observe the state itself, such as a log or a counter, and not a verdict on it, so that a failure
+/// shows what was there.
+///
+/// # Panics
+/// After [`LIMIT`], with `what` and the last observation.
+#[track_caller]
+pub fn until<T: Debug>(
+    what: &str,
+    observe: impl FnMut() -> T,
+    accept: impl FnMut(&T) -> bool,
+) -> T {
+    match within(LIMIT, observe, accept) {
+        Ok(seen) => seen,
+        Err(last) => panic!("{}", timed_out(what, &last)),
+    }
+}
+
+/// Like [`until`], for a harness that reports a timeout itself.
+///
+/// # Errors
+/// The last observation, which was begun after `limit` had passed.
+pub fn within<T>(
+    limit: Duration,
+    mut observe: impl FnMut() -> T,
+    mut accept: impl FnMut(&T) -> bool,
+) -> Result<T, T> {
+    let began = Instant::now();
+    loop {
+        // Read first: a process that was suspended must observe once more before it gives up.
+        let waited = began.elapsed();
+        let seen = observe();
+        if accept(&seen) {
+            return Ok(seen);
+        }
+        if waited >= limit {
+            return Err(seen);
+        }
+        thread::sleep((waited / 8).clamp(PAUSE_MIN, PAUSE_MAX));
+    }
+}
+
+/// Line breaks are restored, because most observations are logs.
+fn timed_out(what: &str, last: &dyn Debug) -> String {
+    let last = format!("{last:?}").replace("\\n", "\n");
+    format!("timed out after {LIMIT:?} waiting for: {what}\nlast seen: {last}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_accepted_observation_is_returned() {
+        let mut numbers = 0..;
+        assert_eq!(until("three", || numbers.next().unwrap(), |number| *number >= 3), 3);
+    }
+
+    #[test]
+    fn a_timeout_reports_the_last_observation() {
+        let last = within(Duration::ZERO, || "one\ntwo", |_| false).unwrap_err();
+        assert!(timed_out("three", &last).ends_with("for: three\nlast seen: \"one\ntwo\""));
+    }
+}
