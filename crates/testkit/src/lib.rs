@@ -5,6 +5,7 @@
 
 pub mod archive;
 pub mod block;
+pub mod broker;
 pub mod fuse;
 pub mod machine;
 pub mod process;

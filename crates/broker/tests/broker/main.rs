@@ -1,13 +1,12 @@
 //! The broker over real sockets on real files.
 
-mod accounts;
 mod backup;
-mod client;
 mod cluster;
 mod commands;
 mod configuration;
 #[cfg(target_arch = "x86_64")]
 mod copies;
+mod delivery;
 mod deployment;
 mod exposition;
 mod faults;
@@ -17,7 +16,6 @@ mod hostile;
 mod journal;
 mod limits;
 mod memory;
-mod messages;
 mod moving;
 mod names;
 mod observe;
@@ -30,10 +28,13 @@ mod recorded;
 mod released;
 mod repeats;
 mod replay;
-mod running;
 mod shapes;
 mod stopping;
+#[path = "../support/mod.rs"]
+mod support;
 mod tier;
 mod tls;
 mod tokens;
 mod users;
+
+use support::{accounts, client, launch, messages, running};

@@ -12,7 +12,7 @@
 mod campaign;
 mod case;
 #[expect(dead_code, reason = "shared with the default tier")]
-#[path = "../broker/client.rs"]
+#[path = "../support/client.rs"]
 mod client;
 mod ledger;
 mod node;

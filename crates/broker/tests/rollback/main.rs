@@ -3,7 +3,7 @@
 
 #![expect(dead_code, reason = "the modules are shared with the damage matrix")]
 
-#[path = "../broker/client.rs"]
+#[path = "../support/client.rs"]
 mod client;
 #[path = "../matrix/ledger.rs"]
 mod ledger;

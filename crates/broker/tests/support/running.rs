@@ -1,6 +1,7 @@
 //! A broker of a test's own: a directory, a port that the kernel chose.
 
 use corelog_broker::{Broker, Config, RootPassword};
+use corelog_testkit::broker::Http;
 use tempfile::TempDir;
 
 use crate::client::Client;
@@ -35,6 +36,11 @@ impl Running {
 
     pub(crate) fn broker(&self) -> &Broker {
         self.broker.as_ref().unwrap()
+    }
+
+    /// The endpoint of a broker that was configured with one.
+    pub(crate) fn http(&self) -> Http {
+        Http(self.broker().metrics().unwrap())
     }
 
     /// A client that has connected and not logged in.

@@ -1,0 +1,126 @@
+//! Requests that create a topic, send messages and poll them.
+
+use corelog_format::UnverifiedBatch;
+
+use crate::client::{Client, Reply, join, name, named};
+use corelog::{BatchBuilder, Message};
+
+/// A topic for a test.
+pub(crate) const TOPIC: &str = "orders";
+/// Its stream.
+pub(crate) const STREAM: &str = "shop";
+
+/// Creates the stream and the topic.
+pub(crate) fn create(client: &mut Client, partitions: u32, options: &[u8]) {
+    client.ask(128, &name(STREAM)).done();
+    let body = join([&named(STREAM), &partitions.to_le_bytes(), &name(TOPIC), options]);
+    client.ask(132, &body).done();
+}
+
+/// The topic's path.
+pub(crate) fn topic() -> Vec<u8> {
+    join([&named(STREAM), &named(TOPIC)])
+}
+
+/// A producer's batch.
+pub(crate) fn batch(payloads: &[&str]) -> Vec<u8> {
+    let mut batch = BatchBuilder::new();
+    for payload in payloads {
+        batch.push(Message::new(payload.as_bytes())).unwrap();
+    }
+    batch.finish().unwrap().to_vec()
+}
+
+/// The body of a send; `partitioning` as the wire has it.
+pub(crate) fn send_body(partitioning: &[u8], messages: u32, batch: &[u8]) -> Vec<u8> {
+    let metadata = join([&topic(), partitioning, &messages.to_le_bytes()]);
+    join([&(metadata.len() as u32).to_le_bytes(), &metadata, batch])
+}
+
+/// To partition `partition`.
+pub(crate) fn to(partition: u32) -> Vec<u8> {
+    join([&[2, 4], &partition.to_le_bytes()])
+}
+
+/// Sends `payloads` as one batch.
+pub(crate) fn send(client: &mut Client, partitioning: &[u8], payloads: &[&str]) -> Reply {
+    client.ask(160, &send_body(partitioning, payloads.len() as u32, &batch(payloads)))
+}
+
+/// How a poll begins.
+#[derive(Clone, Copy)]
+pub(crate) enum From {
+    Offset(u64),
+    Timestamp(u64),
+    First,
+    Last,
+    Next,
+}
+
+/// The body of a poll of consumer `consumer` (as the wire has it).
+pub(crate) fn poll_body(
+    consumer: &[u8],
+    partition: Option<u32>,
+    from: From,
+    count: u32,
+    auto_commit: bool,
+) -> Vec<u8> {
+    let (kind, value) = match from {
+        From::Offset(offset) => (1, offset),
+        From::Timestamp(time) => (2, time),
+        From::First => (3, 0),
+        From::Last => (4, 0),
+        From::Next => (5, 0),
+    };
+    let mut flagged = vec![u8::from(partition.is_some())];
+    flagged.extend_from_slice(&partition.unwrap_or(0).to_le_bytes());
+    let strategy = join([&[kind], &value.to_le_bytes()]);
+    let end = join([&count.to_le_bytes(), &[u8::from(auto_commit)]]);
+    join([consumer, &topic(), &flagged, &strategy, &end])
+}
+
+/// Consumer 1.
+pub(crate) const ME: [u8; 7] = [1, 1, 4, 1, 0, 0, 0];
+
+/// What a poll answered.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Polled {
+    pub(crate) partition: u32,
+    pub(crate) last_offset: u64,
+    /// Offset and payload.
+    pub(crate) messages: Vec<(u64, String)>,
+}
+
+/// Takes a poll's reply apart, every checksum looked at.
+pub(crate) fn polled(reply: &Reply) -> Polled {
+    assert_eq!(reply.status(), 0, "{reply:?}");
+    let body = &reply.body;
+    let count = u32::from_le_bytes(body[12..16].try_into().unwrap());
+    let mut messages = Vec::new();
+    let mut rest = &body[16..];
+    while !rest.is_empty() {
+        let (batch, behind) = UnverifiedBatch::split_first(rest).unwrap();
+        let base = batch.header().base_offset;
+        let batch = batch.verify_stored().unwrap();
+        for frame in batch.frames() {
+            let payload = String::from_utf8(frame.payload().to_vec()).unwrap();
+            messages.push((base + u64::from(frame.offset_delta()), payload));
+        }
+        rest = behind;
+    }
+    assert_eq!(messages.len(), count as usize);
+    Polled {
+        partition: u32::from_le_bytes(body[..4].try_into().unwrap()),
+        last_offset: u64::from_le_bytes(body[4..12].try_into().unwrap()),
+        messages,
+    }
+}
+
+/// An options block of text values.
+pub(crate) fn block(options: &[(&str, &str)]) -> Vec<u8> {
+    let mut block = corelog::format::OptionsBuilder::new();
+    for (key, value) in options {
+        block.push(key, corelog::format::HeaderValue::String(value)).unwrap();
+    }
+    block.block().bytes().to_vec()
+}

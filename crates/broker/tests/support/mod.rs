@@ -1,0 +1,9 @@
+//! What the default tier and the system tier share. It holds no tests.
+
+#![allow(dead_code, reason = "each tier uses a part")]
+
+pub(crate) mod accounts;
+pub(crate) mod client;
+pub(crate) mod launch;
+pub(crate) mod messages;
+pub(crate) mod running;

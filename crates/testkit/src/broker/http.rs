@@ -1,0 +1,72 @@
+//! A broker's HTTP endpoint.
+
+use std::io::{self, Read, Write};
+use std::net::{SocketAddr, TcpStream};
+
+use super::Metrics;
+use crate::wait::{LIMIT, until};
+
+/// The address of `--metrics`. A request that fails is a panic, and is never repeated.
+#[derive(Debug, Clone, Copy)]
+pub struct Http(pub SocketAddr);
+
+impl Http {
+    /// Sends `request` unchanged and returns the whole response.
+    ///
+    /// # Errors
+    /// If nothing listens, or the connection breaks.
+    pub fn exchange(self, request: &str) -> io::Result<String> {
+        let mut socket = TcpStream::connect(self.0)?;
+        socket.set_read_timeout(Some(LIMIT))?;
+        socket.write_all(request.as_bytes())?;
+        let mut response = String::new();
+        socket.read_to_string(&mut response)?;
+        Ok(response)
+    }
+
+    /// The status and the body.
+    #[track_caller]
+    pub fn get(self, path: &str) -> (u16, String) {
+        let response = self.exchange(&format!("GET {path} HTTP/1.1\r\nHost: x\r\n\r\n"));
+        let response = response.expect("the endpoint responds");
+        let (head, body) = response.split_once("\r\n\r\n").expect("a response has a head");
+        let length = format!("Content-Length: {}", body.len());
+        assert!(head.lines().any(|line| line == length), "{head}");
+        let status = head.split(' ').nth(1).and_then(|status| status.parse().ok());
+        (status.expect("a response has a status"), body.to_owned())
+    }
+
+    /// Waits until `path` has `status` and a body that contains `text`, and returns the body.
+    #[track_caller]
+    pub fn await_get(self, path: &str, status: u16, text: &str) -> String {
+        let what = format!("status {status} and {text:?} from {path}");
+        until(&what, || self.get(path), |seen| seen.0 == status && seen.1.contains(text)).1
+    }
+
+    /// The text of `/metrics`.
+    #[track_caller]
+    pub fn scrape(self) -> String {
+        let (status, text) = self.get("/metrics");
+        assert_eq!(status, 200, "{text}");
+        text
+    }
+
+    /// The samples of `/metrics`.
+    #[track_caller]
+    pub fn metrics(self) -> Metrics {
+        Metrics::parse(&self.scrape())
+    }
+
+    /// The current [`Metrics::sum`] of `selector`, for a baseline. Assert with [`Http::await_metric`].
+    #[track_caller]
+    pub fn metric(self, selector: &str) -> f64 {
+        self.metrics().sum(selector)
+    }
+
+    /// Waits until `selector` has series and `accept` holds for their sum, and returns the sum.
+    #[track_caller]
+    pub fn await_metric(self, selector: &str, mut accept: impl FnMut(f64) -> bool) -> f64 {
+        let observe = || self.metrics().find(selector);
+        until(selector, observe, |sum| sum.is_some_and(&mut accept)).expect("it was accepted")
+    }
+}

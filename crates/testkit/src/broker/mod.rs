@@ -1,0 +1,164 @@
+//! The one way in which a test runs the broker program and watches it.
+
+mod http;
+mod metrics;
+mod process;
+
+use std::ffi::{OsStr, OsString};
+use std::fs::File;
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+pub use http::Http;
+pub use metrics::Metrics;
+use process::Capture;
+pub use process::{Exit, Process};
+pub use rustix::process::Signal;
+
+/// How to run the program. It inherits no `CORELOG_*` variable, and its output never blocks.
+///
+/// The methods that run it panic if it cannot be executed.
+#[derive(Debug, Clone)]
+#[must_use]
+pub struct Launcher {
+    /// The wrapper, if any, then the program and its arguments.
+    words: Vec<OsString>,
+    /// In order; `None` removes the variable.
+    env: Vec<(OsString, Option<OsString>)>,
+    dir: Option<PathBuf>,
+    user: Option<u32>,
+    log: Option<PathBuf>,
+}
+
+impl Launcher {
+    /// Runs the executable at `program` without arguments.
+    pub fn new(program: impl AsRef<OsStr>) -> Launcher {
+        let names = std::env::vars_os().map(|(name, _)| name);
+        let settings = names.filter(|name| name.as_encoded_bytes().starts_with(b"CORELOG_"));
+        let env = settings.map(|name| (name, None)).collect();
+        Launcher { words: vec![program.as_ref().into()], env, dir: None, user: None, log: None }
+    }
+
+    /// Adds an argument.
+    pub fn arg(self, arg: impl AsRef<OsStr>) -> Launcher {
+        self.args([arg])
+    }
+
+    /// Adds arguments.
+    pub fn args(mut self, args: impl IntoIterator<Item: AsRef<OsStr>>) -> Launcher {
+        self.words.extend(args.into_iter().map(|arg| arg.as_ref().into()));
+        self
+    }
+
+    /// Adds the arguments that white space separates in `flags`.
+    pub fn flags(self, flags: &str) -> Launcher {
+        self.args(flags.split_whitespace())
+    }
+
+    /// Sets an environment variable.
+    pub fn env(mut self, name: &str, value: impl AsRef<OsStr>) -> Launcher {
+        self.env.push((name.into(), Some(value.as_ref().into())));
+        self
+    }
+
+    /// Sets environment variables.
+    pub fn envs(self, variables: &[(&str, &str)]) -> Launcher {
+        variables.iter().fold(self, |launcher, (name, value)| launcher.env(name, value))
+    }
+
+    /// Removes an environment variable.
+    pub fn env_remove(mut self, name: &str) -> Launcher {
+        self.env.push((name.into(), None));
+        self
+    }
+
+    /// Sets the working directory.
+    pub fn dir(self, dir: impl AsRef<Path>) -> Launcher {
+        Launcher { dir: Some(dir.as_ref().into()), ..self }
+    }
+
+    /// Sets the user and group id, which requires root.
+    pub fn user(self, id: u32) -> Launcher {
+        Launcher { user: Some(id), ..self }
+    }
+
+    /// Appends standard error to the file at `path`, which thus holds the log across restarts.
+    pub fn log_to(self, path: impl AsRef<Path>) -> Launcher {
+        Launcher { log: Some(path.as_ref().into()), ..self }
+    }
+
+    /// Puts `wrapper` before the command. It must `exec` the rest, so that signals reach the program.
+    pub fn under(mut self, wrapper: &[&str]) -> Launcher {
+        self.words.splice(..0, wrapper.iter().map(OsString::from));
+        self
+    }
+
+    /// Runs the shell command `script`, such as `ulimit -n 100`, in the process before the program.
+    pub fn after(self, script: &str) -> Launcher {
+        self.under(&["sh", "-c", &format!("{script} && exec \"$@\""), "sh"])
+    }
+
+    /// Starts the program and does not wait.
+    pub fn spawn(&self) -> Process {
+        let log = match &self.log {
+            Some(path) => {
+                let file = File::options().read(true).append(true).create(true).open(path);
+                Capture::at_end_of(file.expect("the log file opens"))
+            }
+            None => Capture::in_memory(),
+        };
+        let stdout = Capture::in_memory();
+        let mut command = Command::new(&self.words[0]);
+        command.args(&self.words[1..]);
+        command.stdin(Stdio::null()).stdout(stdout.writer()).stderr(log.writer());
+        for (name, value) in &self.env {
+            match value {
+                Some(value) => command.env(name, value),
+                None => command.env_remove(name),
+            };
+        }
+        if let Some(dir) = &self.dir {
+            command.current_dir(dir);
+        }
+        if let Some(id) = self.user {
+            command.uid(id).gid(id);
+        }
+        let child = command.spawn().unwrap_or_else(|error| panic!("cannot run {self}: {error}"));
+        Process::new(self.to_string(), child, stdout, log)
+    }
+
+    /// Starts a broker and waits until it listens.
+    ///
+    /// # Panics
+    /// If it exits instead.
+    #[track_caller]
+    pub fn start(&self) -> Process {
+        match self.try_start() {
+            Ok(process) => process,
+            Err(exit) => panic!("the broker did not start: {exit}"),
+        }
+    }
+
+    /// Like [`Launcher::start`], for a broker that may refuse to start.
+    ///
+    /// # Errors
+    /// If it exits before it listens.
+    #[track_caller]
+    pub fn try_start(&self) -> Result<Process, Exit> {
+        let process = self.spawn();
+        if process.await_listening() { Ok(process) } else { Err(process.wait()) }
+    }
+
+    /// Runs a command to its end.
+    #[track_caller]
+    pub fn run(&self) -> Exit {
+        self.spawn().wait()
+    }
+}
+
+impl std::fmt::Display for Launcher {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.words.join(OsStr::new(" ")).display().fmt(f)
+    }
+}

@@ -1,0 +1,199 @@
+//! A running program, its output and its end.
+
+use std::fmt;
+use std::fs::File;
+use std::net::SocketAddr;
+use std::os::unix::fs::FileExt;
+use std::process::{Child, ExitStatus};
+
+use rustix::fs::{MemfdFlags, OFlags, fcntl_setfl, memfd_create};
+use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
+
+use super::Http;
+use crate::wait::until;
+
+/// How much of the log a failed test shows.
+const TAIL_LINES: usize = 200;
+
+/// The part of a file that one process writes.
+#[derive(Debug)]
+pub(super) struct Capture {
+    file: File,
+    start: u64,
+}
+
+impl Capture {
+    pub(super) fn in_memory() -> Capture {
+        let file = memfd_create("output", MemfdFlags::CLOEXEC).expect("a memory file opens");
+        fcntl_setfl(&file, OFlags::APPEND).expect("a memory file can be appended to");
+        Capture::at_end_of(file.into())
+    }
+
+    pub(super) fn at_end_of(file: File) -> Capture {
+        Capture { start: file.metadata().expect("the output has a size").len(), file }
+    }
+
+    pub(super) fn writer(&self) -> File {
+        self.file.try_clone().expect("a descriptor is free")
+    }
+
+    fn text(&self) -> String {
+        let end = self.file.metadata().expect("the output has a size").len();
+        let mut bytes = vec![0; (end - self.start) as usize];
+        self.file.read_exact_at(&mut bytes, self.start).expect("the output is readable");
+        String::from_utf8_lossy(&bytes).into_owned()
+    }
+}
+
+/// A running program. Dropping it kills it, and prints the end of its log if the test has panicked.
+///
+/// Every wait is bounded, and panics with what it last saw.
+#[derive(Debug)]
+pub struct Process {
+    command: String,
+    /// Reaped only on drop, so that its id stays valid for signals.
+    child: Child,
+    stdout: Capture,
+    log: Capture,
+}
+
+impl Process {
+    pub(super) fn new(command: String, child: Child, stdout: Capture, log: Capture) -> Process {
+        Process { command, child, stdout, log }
+    }
+
+    /// The process id.
+    pub fn pid(&self) -> Pid {
+        Pid::from_child(&self.child)
+    }
+
+    /// The address for clients, once the broker has printed it.
+    #[track_caller]
+    pub fn listen(&self) -> SocketAddr {
+        self.await_listening();
+        self.address("listening on ").expect("the broker has started")
+    }
+
+    /// The endpoint of `--metrics`, once the broker has printed it.
+    #[track_caller]
+    pub fn http(&self) -> Http {
+        self.await_listening();
+        Http(self.address("metrics on ").expect("the broker has started with --metrics"))
+    }
+
+    /// Returns false if the program exits without listening.
+    #[track_caller]
+    pub(super) fn await_listening(&self) -> bool {
+        let observe = || (self.has_exited(), self.address("listening on "));
+        let seen = until("the broker listens", observe, |(exited, at)| *exited || at.is_some());
+        seen.1.is_some()
+    }
+
+    fn address(&self, label: &str) -> Option<SocketAddr> {
+        self.stdout.text().split_once(label)?.1.split_once('\n')?.0.parse().ok()
+    }
+
+    /// Standard error so far. A line may follow the reply that it describes, so assert its presence
+    /// with [`Process::await_log`], and its absence on the log of an [`Exit`].
+    pub fn log(&self) -> String {
+        self.log.text()
+    }
+
+    /// Waits until the log contains `text`, and returns the log.
+    #[track_caller]
+    pub fn await_log(&self, text: &str) -> String {
+        let (_, log) = until(
+            &format!("{text:?} in the log"),
+            || (self.has_exited(), self.log()),
+            |(exited, log)| *exited || log.contains(text),
+        );
+        assert!(log.contains(text), "the program exited without logging {text:?}");
+        log
+    }
+
+    /// Sends a signal.
+    pub fn signal(&self, signal: Signal) {
+        kill_process(self.pid(), signal).expect("a child can be signalled");
+    }
+
+    /// Whether the program has ended.
+    pub fn has_exited(&self) -> bool {
+        let options = WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
+        waitid(WaitId::Pid(self.pid()), options).expect("the child is not reaped").is_some()
+    }
+
+    /// Waits for the end of the program.
+    #[track_caller]
+    pub fn wait(mut self) -> Exit {
+        until("the program exits", || self.has_exited(), |exited| *exited);
+        let status = self.child.wait().expect("the child has a status");
+        Exit { command: self.command.clone(), status, stdout: self.stdout.text(), log: self.log() }
+    }
+
+    /// Sends SIGTERM, asserts a successful exit and returns the whole log.
+    #[track_caller]
+    pub fn terminate(self) -> String {
+        self.signal(Signal::TERM);
+        self.wait().success().log
+    }
+
+    /// Sends SIGKILL and waits for the end.
+    #[track_caller]
+    pub fn kill(self) -> Exit {
+        self.signal(Signal::KILL);
+        self.wait()
+    }
+}
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        // Both do nothing after `wait`.
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+        if std::thread::panicking() {
+            let log = self.log();
+            let lines: Vec<_> = log.lines().collect();
+            let tail = lines[lines.len().saturating_sub(TAIL_LINES)..].join("\n");
+            eprintln!("--- end of the log of {}\n{tail}", self.command);
+        }
+    }
+}
+
+/// How a program ended, and all that it wrote.
+#[derive(Debug, Clone)]
+pub struct Exit {
+    command: String,
+    /// The exit code or the signal.
+    pub status: ExitStatus,
+    /// Standard output.
+    pub stdout: String,
+    /// Standard error.
+    pub log: String,
+}
+
+impl Exit {
+    /// Standard output, then standard error.
+    pub fn text(&self) -> String {
+        [&*self.stdout, &self.log].concat()
+    }
+
+    /// Asserts the exit code 0.
+    #[track_caller]
+    pub fn success(self) -> Exit {
+        self.expect(0, "")
+    }
+
+    /// Asserts the exit code, and that [`Exit::text`] contains `part`.
+    #[track_caller]
+    pub fn expect(self, code: i32, part: &str) -> Exit {
+        let is_expected = self.status.code() == Some(code) && self.text().contains(part);
+        assert!(is_expected, "expected exit code {code} and {part:?} from {self}");
+        self
+    }
+}
+
+impl fmt::Display for Exit {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} ({})\n{}", self.command, self.status, self.text())
+    }
+}
