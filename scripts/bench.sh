@@ -31,7 +31,7 @@ if [[ ${#benches[@]} -eq 0 ]]; then
 fi
 
 # Built before anything is measured.
-cargo bench --locked --quiet -p corelog-bench --no-run "${benches[@]/#/--bench=}"
+cargo bench --locked --quiet -p corelog-bench --no-run --bench micro
 cargo build --locked --quiet --release -p corelog-bench
 results=${CARGO_TARGET_DIR:-$PWD/target}/bench-results
 rm -rf "$results"
@@ -46,7 +46,7 @@ for bench in "${benches[@]}"; do
         [[ $variant == system ]] && flags=(--system-alloc)
         [[ $variant == ring ]] && flags=(--runtime ring)
         name=$bench${variant:+-$variant}.json
-        cargo bench --locked --quiet -p corelog-bench --bench "$bench" -- --rounds "$most" \
+        cargo bench --locked --quiet -p corelog-bench --bench micro -- "$bench" --rounds "$most" \
             --json "$results/$name" "${flags[@]}"
         [[ -s $baseline/$name ]] && before+=("$baseline/$name")
     done

@@ -8,14 +8,11 @@ use std::process::ExitCode;
 use bytes::Bytes;
 use corelog::{Ack, Limits, TopicConfig};
 use corelog_bench::micro::{
-    self, BenchAlloc, Blamed, Failed, OneShard, Options, Row, Run, Sample, Table, blame, counted,
-    partition, traced,
+    self, Blamed, Failed, OneShard, Options, Row, Run, Sample, Table, blame, counted, partition,
+    traced,
 };
 
-#[global_allocator]
-static ALLOCATOR: BenchAlloc = BenchAlloc;
-
-fn main() -> ExitCode {
+pub(crate) fn main() -> ExitCode {
     micro::main::<Options>("allocations", env!("CARGO_TARGET_TMPDIR"), measure)
 }
 

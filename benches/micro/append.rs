@@ -17,14 +17,11 @@ use corelog::{Ack, Limits, TopicConfig};
 use corelog_bench::ceiling::{Chores, Shape};
 use corelog_bench::interrupt::Interrupt;
 use corelog_bench::micro::{
-    self, BenchAlloc, Cpu, Failed, HasOptions, OneShard, Options, Ratio, Row, Run, Sample, Table,
-    Unit, partition,
+    self, Cpu, Failed, HasOptions, OneShard, Options, Ratio, Row, Run, Sample, Table, Unit,
+    partition,
 };
 use corelog_bench::outstanding::Outstanding;
 use corelog_bench::stats::mb_per_s;
-
-#[global_allocator]
-static ALLOCATOR: BenchAlloc = BenchAlloc;
 
 #[derive(Debug, Parser)]
 struct Args {
@@ -60,7 +57,7 @@ impl HasOptions for Args {
     }
 }
 
-fn main() -> ExitCode {
+pub(crate) fn main() -> ExitCode {
     micro::main("append", env!("CARGO_TARGET_TMPDIR"), measure)
 }
 

@@ -6,15 +6,11 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use corelog::{Ack, Limits, PartitionId, ShardContext, TopicConfig};
-use corelog_bench::ceiling::{CeilingError, Layout, Many, Method};
+use corelog_bench::ceiling::{CeilingError, Layout, Many};
 use corelog_bench::latency::Latency;
 use corelog_bench::micro::{
-    self, BenchAlloc, Cpu, Failed, OneShard, Options, Ratio, Row, Run, Sample, Table, Unit,
-    partition,
+    self, Cpu, Failed, OneShard, Options, Ratio, Row, Run, Sample, Table, Unit, partition,
 };
-
-#[global_allocator]
-static ALLOCATOR: BenchAlloc = BenchAlloc;
 
 /// Payload bytes of the one message in a batch.
 const PAYLOAD_BYTES: usize = 100;
@@ -31,7 +27,7 @@ const PLAIN: u32 = 1;
 /// As `SYNCED`, with a partition for each of many producers.
 const SPREAD: u32 = 2;
 
-fn main() -> ExitCode {
+pub(crate) fn main() -> ExitCode {
     micro::main::<Options>("durable", env!("CARGO_TARGET_TMPDIR"), measure)
 }
 
@@ -142,7 +138,7 @@ impl Bench<'_> {
             cpu: Some(crowd.cpu),
         });
         let many = |layout| {
-            let (method, depth) = (Method::Dsync, PRODUCERS as usize);
+            let (method, depth) = (self.run.ceiling.sync_methods()[0], PRODUCERS as usize);
             let many = Many { layout, method, block: 4096, depth };
             Ok::<_, CeilingError>(self.run.ceiling.synced_many(many, self.time)?.per_s)
         };

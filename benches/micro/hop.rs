@@ -13,17 +13,12 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use corelog::{Ack, PartitionId, ShardContext, TopicConfig};
 use corelog_bench::latency::Latency;
-use corelog_bench::micro::{
-    self, BenchAlloc, Failed, Options, Row, Run, Sample, Table, Unit, partition,
-};
-
-#[global_allocator]
-static ALLOCATOR: BenchAlloc = BenchAlloc;
+use corelog_bench::micro::{self, Failed, Options, Row, Run, Sample, Table, Unit, partition};
 
 /// Producers on each busy shard, one append at a time each.
 const PRODUCERS: usize = 8;
 
-fn main() -> ExitCode {
+pub(crate) fn main() -> ExitCode {
     micro::main::<Options>("hop", env!("CARGO_TARGET_TMPDIR"), measure)
 }
 

@@ -16,12 +16,9 @@ use clap::{Parser, ValueEnum};
 use corelog::stats::JournalStats;
 use corelog::{Ack, Client, EngineBuilder, Poll, TopicConfig};
 use corelog_bench::micro::{
-    self, BenchAlloc, Failed, HasOptions, JournalUse, Many, OneShard, Options, Ratio, Row, Run,
-    STEADY_LAPS, Sample, Table, Unit, child, mib, ms, partition, process,
+    self, Failed, HasOptions, JournalUse, Many, OneShard, Options, Ratio, Row, Run, STEADY_LAPS,
+    Sample, Table, Unit, child, mib, ms, partition, process,
 };
-
-#[global_allocator]
-static ALLOCATOR: BenchAlloc = BenchAlloc;
 
 const DESCRIPTORS: u64 = 4096;
 /// Producers of the `durable` rows.
@@ -131,7 +128,7 @@ impl Args {
     }
 }
 
-fn main() -> ExitCode {
+pub(crate) fn main() -> ExitCode {
     if let Ok(args @ Args { open: Some(dir), .. }) = &Args::try_parse() {
         let what = format!("{:?} with {} partitions", args.step, args.partitions);
         return child::be_measured(&args.common, what, || be_measured(args, dir));

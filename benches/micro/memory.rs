@@ -5,12 +5,9 @@ use std::time::{Duration, Instant};
 
 use corelog::{Ack, Limits, Poll, Records, TopicConfig};
 use corelog_bench::micro::{
-    self, BenchAlloc, Cpu, Failed, OneShard, Options, Row, Run, Sample, Table, Unit, partition,
+    self, Cpu, Failed, OneShard, Options, Row, Run, Sample, Table, Unit, partition,
 };
 use corelog_bench::outstanding::Outstanding;
-
-#[global_allocator]
-static ALLOCATOR: BenchAlloc = BenchAlloc;
 
 /// Most bytes of a poll; a batch of 15 messages of 4 KiB is a little less.
 const POLL_BYTES: usize = 64 << 10;
@@ -20,7 +17,7 @@ const TURNS: u64 = 64;
 /// Polls that another thread has outstanding.
 const OUTSTANDING: usize = 32;
 
-fn main() -> ExitCode {
+pub(crate) fn main() -> ExitCode {
     micro::main::<Options>("memory", env!("CARGO_TARGET_TMPDIR"), measure)
 }
 

@@ -13,12 +13,9 @@ use clap::{Parser, ValueEnum};
 use corelog::{Ack, Limits, TopicConfig};
 use corelog_bench::interrupt::Interrupt;
 use corelog_bench::micro::{
-    self, BenchAlloc, Failed, HasOptions, OneShard, Options, Ratio, Row, Run, Sample, Table, Unit,
-    child, partition,
+    self, Failed, HasOptions, OneShard, Options, Ratio, Row, Run, Sample, Table, Unit, child,
+    partition,
 };
-
-#[global_allocator]
-static ALLOCATOR: BenchAlloc = BenchAlloc;
 
 /// The smallest segment there is.
 const SEGMENT_BYTES: u64 = 1 << 20;
@@ -63,7 +60,7 @@ impl HasOptions for Args {
     }
 }
 
-fn main() -> ExitCode {
+pub(crate) fn main() -> ExitCode {
     let args = Args::try_parse();
     if let Ok(Args { open: Some(dir), end, make, common }) = args {
         let what = format!("opening {}", dir.display());

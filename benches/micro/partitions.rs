@@ -14,12 +14,9 @@ use clap::{Parser, ValueEnum};
 use corelog::{Client, TopicConfig};
 use corelog_bench::ceiling::Shape;
 use corelog_bench::micro::{
-    self, BenchAlloc, Failed, HasOptions, Many, Options, Ratio, Row, Run, Sample, Table, Unit,
-    child, mib, ms, process,
+    self, Failed, HasOptions, Many, Options, Ratio, Row, Run, Sample, Table, Unit, child, mib, ms,
+    process,
 };
-
-#[global_allocator]
-static ALLOCATOR: BenchAlloc = BenchAlloc;
 
 /// Files that the measured process may have open.
 const DESCRIPTORS: u64 = 4096;
@@ -87,7 +84,7 @@ impl HasOptions for Args {
     }
 }
 
-fn main() -> ExitCode {
+pub(crate) fn main() -> ExitCode {
     let args = Args::try_parse();
     if let Ok(args @ Args { open: Some(_), .. }) = &args {
         let what = format!("{} partitions, {:?}", args.partitions, args.open);

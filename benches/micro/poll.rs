@@ -11,13 +11,10 @@ use clap::Parser;
 use corelog::{Ack, Limits, Poll, TopicConfig};
 use corelog_bench::ceiling::Shape;
 use corelog_bench::micro::{
-    self, BenchAlloc, Cpu, Failed, HasOptions, OneShard, Options, Ratio, Row, Run, Sample, Table,
-    Unit, partition,
+    self, Cpu, Failed, HasOptions, OneShard, Options, Ratio, Row, Run, Sample, Table, Unit,
+    partition,
 };
 use corelog_bench::stats::mb_per_s;
-
-#[global_allocator]
-static ALLOCATOR: BenchAlloc = BenchAlloc;
 
 #[derive(Debug, Parser)]
 struct Args {
@@ -50,7 +47,7 @@ impl HasOptions for Args {
     }
 }
 
-fn main() -> ExitCode {
+pub(crate) fn main() -> ExitCode {
     micro::main("poll", env!("CARGO_TARGET_TMPDIR"), measure)
 }
 

@@ -9,18 +9,15 @@ use corelog::calls::Call;
 use corelog::error::PollError;
 use corelog::{Ack, Client, Poll, Records, TopicConfig};
 use corelog_bench::micro::{
-    self, BenchAlloc, Failed, Options, Ratio, Row, Run, Sample, Table, Unit, partition, process,
+    self, Failed, Options, Ratio, Row, Run, Sample, Table, Unit, partition, process,
 };
-
-#[global_allocator]
-static ALLOCATOR: BenchAlloc = BenchAlloc;
 
 /// Polls that wait.
 const POLLS: u32 = 1000;
 /// Longer than the benchmark takes.
 const WAIT: Duration = Duration::from_secs(3600);
 
-fn main() -> ExitCode {
+pub(crate) fn main() -> ExitCode {
     micro::main::<Options>("waits", env!("CARGO_TARGET_TMPDIR"), measure)
 }
 

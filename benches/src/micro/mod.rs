@@ -3,7 +3,7 @@
 //! A benchmark is a function that fills a [`Table`], in rounds, engine and ceiling in turns:
 //!
 //! ```sh
-//! cargo bench -p corelog-bench --bench durable -- --rounds 15
+//! cargo bench -p corelog-bench --bench micro -- durable --rounds 15
 //! ```
 //!
 //! | file | holds |
@@ -18,8 +18,8 @@
 //! | `blame` | whose code made an allocation |
 //! | `table` | medians with intervals, as Markdown and as JSON |
 //!
-//! Without arguments, and whenever the code is not optimised, everything runs through once on little
-//! data and the figures mean nothing: that is how `cargo test` keeps the benchmarks working.
+//! With `--quick`, and in every build with debug assertions, a benchmark runs once on little data and
+//! its figures mean nothing. `cargo test` runs the benchmarks this way.
 
 mod allocator;
 mod blame;
@@ -82,10 +82,6 @@ pub fn main<O: HasOptions>(
     target: &str,
     bench: impl FnOnce(&Run<'_>, &O) -> Result<Vec<Table>, Failed>,
 ) -> ExitCode {
-    // What a test runner asks before it runs: there are no tests to name.
-    if std::env::args().any(|argument| argument == "--list") {
-        return ExitCode::SUCCESS;
-    }
     let options = O::read();
     let default = Path::new(target).join(format!("micro-{name}"));
     let done = measure(name, &default, &options, bench);

@@ -63,15 +63,11 @@ pub trait HasOptions: Parser {
     /// The common ones, to change.
     fn options_mut(&mut self) -> &mut Options;
 
-    /// The flags of this process. Under `cargo test`, which gives its own arguments or none, the
-    /// benchmark is a quick one.
+    /// The flags of this process. A build with debug assertions always makes a quick run.
     fn read() -> Self {
-        if cfg!(debug_assertions) || std::env::args_os().len() == 1 {
-            let mut quick = Self::try_parse().unwrap_or_else(|_| Self::parse_from([""]));
-            quick.options_mut().quick = true;
-            return quick;
-        }
-        Self::parse()
+        let mut flags = Self::parse();
+        flags.options_mut().quick |= cfg!(debug_assertions);
+        flags
     }
 }
 

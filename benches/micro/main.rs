@@ -1,0 +1,82 @@
+//! The micro-benchmarks in one executable. Each runs in a process of its own.
+//!
+//! `cargo bench -p corelog-bench --bench micro -- [NAME..] [FLAGS..]` measures the named benchmarks, or all. A test runner
+//! gets a quick run of each benchmark that matches its filter.
+
+mod allocations;
+mod append;
+mod durable;
+mod hop;
+mod journal;
+mod memory;
+mod opening;
+mod partitions;
+mod poll;
+mod waits;
+
+use std::env;
+use std::process::{Command, ExitCode};
+
+use corelog_bench::micro::BenchAlloc;
+
+#[global_allocator]
+static ALLOCATOR: BenchAlloc = BenchAlloc;
+
+type Main = fn() -> ExitCode;
+
+const BENCHMARKS: [(&str, Main); 10] = [
+    ("allocations", allocations::main),
+    ("append", append::main),
+    ("durable", durable::main),
+    ("hop", hop::main),
+    ("journal", journal::main),
+    ("memory", memory::main),
+    ("opening", opening::main),
+    ("partitions", partitions::main),
+    ("poll", poll::main),
+    ("waits", waits::main),
+];
+
+/// Names the benchmark of a child process, and of that one's children.
+const CHILD: &str = "CORELOG_MICRO";
+
+fn main() -> ExitCode {
+    let child = env::var(CHILD).unwrap_or_default();
+    if let Some((_, main)) = BENCHMARKS.iter().find(|(name, _)| *name == child) {
+        return main();
+    }
+    let args: Vec<String> = env::args().skip(1).collect();
+    let args: Vec<&str> = args.iter().map(String::as_str).collect();
+    let all = BENCHMARKS.map(|(name, _)| name);
+    if args.contains(&"--list") {
+        if !args.contains(&"--ignored") {
+            println!("{}", all.map(|name| format!("{name}: test")).join("\n"));
+        }
+        return ExitCode::SUCCESS;
+    }
+    if !args.contains(&"--bench") {
+        let filters: Vec<_> = args.iter().filter(|arg| !arg.starts_with('-')).collect();
+        let matches =
+            |name: &&str| filters.is_empty() || filters.iter().any(|it| name.contains(*it));
+        return run(all.into_iter().filter(matches), &["--quick"]);
+    }
+    let (names, flags) = args.split_at(args.iter().take_while(|arg| !arg.starts_with('-')).count());
+    if let Some(unknown) = names.iter().find(|name| !all.contains(name)) {
+        eprintln!("there is no benchmark {unknown:?}; choose from: {}", all.join(", "));
+        return ExitCode::from(2);
+    }
+    run(all.into_iter().filter(|name| names.is_empty() || names.contains(name)), flags)
+}
+
+fn run(names: impl Iterator<Item = &'static str>, flags: &[&str]) -> ExitCode {
+    let mut code = ExitCode::SUCCESS;
+    for name in names {
+        let mut command = Command::new(env::current_exe().expect("the executable has a path"));
+        let status = command.env(CHILD, name).args(flags).status().expect("the executable starts");
+        if !status.success() {
+            eprintln!("{name} failed: {status}");
+            code = ExitCode::FAILURE;
+        }
+    }
+    code
+}
