@@ -146,7 +146,12 @@ impl Ceiling {
         sequential::mixed(self, bytes, shape)
     }
 
-    /// Small synced writes, one at a time, to blocks already written: latencies of both methods.
+    /// The methods that are known to sync here. The first needs the fewest requests.
+    pub fn sync_methods(&self) -> &'static [Method] {
+        Method::safe_at(&self.dir)
+    }
+
+    /// Small synced writes, one at a time, to blocks already written: latencies of each safe method.
     /// Stops at `samples` a method, or once `budget` has passed.
     pub fn synced_once(&self, samples: u32, budget: Duration) -> Result<Synced, CeilingError> {
         synced::measure(self, samples, budget)

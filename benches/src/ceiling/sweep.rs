@@ -81,7 +81,8 @@ pub(crate) fn measure(
     };
     let cells: Vec<Cell> = args.shapes().into_iter().map(cell).collect();
     let many = |many| ManyCell { many, per_s: Vec::new(), latency: Latency::default() };
-    let many: Vec<ManyCell> = args.synced().into_iter().map(many).collect();
+    let is_safe = |many: &Many| ceiling.sync_methods().contains(&many.method);
+    let many: Vec<ManyCell> = args.synced().into_iter().filter(is_safe).map(many).collect();
     let mut sweep = Sweep {
         cells,
         synced: Synced::default(),
@@ -155,11 +156,10 @@ impl Sweep {
                 median(&cell.read_mb_per_s).unwrap_or(0.0),
             )?;
         }
-        if self.synced.dsync.count() > 0 {
+        if self.synced.linked.count() > 0 {
             writeln!(out, "\n4 KiB synced overwrites, one at a time")?;
-            for (name, latency) in
-                [("RWF_DSYNC", &self.synced.dsync), ("write+fdatasync", &self.synced.linked)]
-            {
+            let all = [("RWF_DSYNC", &self.synced.dsync), ("write+fdatasync", &self.synced.linked)];
+            for (name, latency) in all.into_iter().filter(|(_, latency)| latency.count() > 0) {
                 writeln!(
                     out,
                     "{name:>16}  p50 {:.0} us  p99 {:.0} us  max {:.0} us  ({} samples)",

@@ -1,11 +1,14 @@
 //! Small synced writes, one at a time: the floor of a durable append's latency.
 //!
 //! Two ways to make 4 KiB durable: the write with RWF_DSYNC, and a write with fdatasync linked
-//! behind it. Which is faster depends on the device (with FUA the first is one command), so both
-//! are measured, in turns, and the better one is the ceiling.
+//! after it. Which is faster depends on the device (with FUA the first is one command), so both
+//! are measured in turns, and the better one is the baseline. RWF_DSYNC is left out on file systems
+//! that may ignore it.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
+
+use corelog::machine::SyncMethod;
 
 use super::buffers::{BLOCK_BYTES, Slots};
 use super::ring::{Ring, Sync};
@@ -32,6 +35,14 @@ pub enum Method {
 }
 
 impl Method {
+    /// The methods that are known to sync on the file system of `dir`. The first needs the fewest requests.
+    pub(super) fn safe_at(dir: &Path) -> &'static [Method] {
+        match SyncMethod::safe_at(dir).contains(&SyncMethod::Dsync) {
+            true => &[Method::Dsync, Method::LinkedFdatasync],
+            false => &[Method::LinkedFdatasync],
+        }
+    }
+
     /// The word for it in reports.
     pub fn name(self) -> &'static str {
         match self {
@@ -58,9 +69,10 @@ pub struct Synced {
 }
 
 impl Synced {
-    /// The method with the lower median, and its latencies.
+    /// The measured method with the lower median, and its latencies.
     pub fn best(&self) -> (Method, &Latency) {
-        if self.linked.percentile_us(50.0) < self.dsync.percentile_us(50.0) {
+        let is_faster = self.linked.percentile_us(50.0) < self.dsync.percentile_us(50.0);
+        if self.linked.count() > 0 && (is_faster || self.dsync.count() == 0) {
             (Method::LinkedFdatasync, &self.linked)
         } else {
             (Method::Dsync, &self.dsync)
@@ -87,7 +99,7 @@ pub(super) fn measure(
     let mut taken = 0;
     while taken < samples && (taken < SAMPLES_MIN || begun.elapsed() < budget) {
         let turn = TURN.min(samples - taken);
-        for method in [Method::Dsync, Method::LinkedFdatasync] {
+        for &method in ceiling.sync_methods() {
             let into = match method {
                 Method::Dsync => &mut synced.dsync,
                 Method::LinkedFdatasync => &mut synced.linked,
@@ -166,7 +178,8 @@ mod tests {
         let ceiling = Ceiling::new(dir.ceiling_dir().unwrap(), Interrupt::default());
         for samples in [1, 30] {
             let synced = ceiling.synced_once(samples, Duration::from_secs(60)).unwrap();
-            assert_eq!(synced.dsync.count(), u64::from(samples));
+            let has_dsync = ceiling.sync_methods().contains(&Method::Dsync);
+            assert_eq!(synced.dsync.count(), u64::from(samples) * u64::from(has_dsync));
             assert_eq!(synced.linked.count(), u64::from(samples));
         }
         let bytes = fs::read(ceiling.synced_path()).unwrap();
@@ -181,7 +194,7 @@ mod tests {
         let dir = test_dir("synced-budget");
         let ceiling = Ceiling::new(dir.ceiling_dir().unwrap(), Interrupt::default());
         let synced = ceiling.synced_once(1_000_000, Duration::ZERO).unwrap();
-        assert_eq!(synced.dsync.count(), u64::from(TURN));
+        assert_eq!(synced.linked.count(), u64::from(TURN));
     }
 
     #[test]
@@ -196,5 +209,7 @@ mod tests {
             synced.dsync.record(Duration::from_micros(50));
         }
         assert_eq!(synced.best().0, Method::Dsync);
+        synced.dsync = Latency::default();
+        assert_eq!(synced.best().0, Method::LinkedFdatasync);
     }
 }

@@ -257,10 +257,12 @@ fn sync_methods(facts: &Facts) -> Check {
             }
         }
     }
-    match medians.is_empty() {
-        true => check(name, Standing::Unknown, "not tested"),
-        false => check(name, Standing::Fit, format!("a durable append: {}", medians.join(", "))),
-    }
+    let found = match &medians[..] {
+        [] => return check(name, Standing::Unknown, "not tested"),
+        [only] => format!("{only}; no other method is known to be safe on this file system"),
+        several => several.join(", "),
+    };
+    check(name, Standing::Fit, format!("a durable append: {found}"))
 }
 
 fn scheduler(machine: &Machine) -> Check {

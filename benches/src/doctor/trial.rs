@@ -29,7 +29,7 @@ pub(super) struct Trial {
     pub(super) on_ring: Option<Result<(), String>>,
     /// The same on the glommio runtime.
     pub(super) on_glommio: Option<Result<(), String>>,
-    /// The median of a small durable append by each method, in microseconds.
+    /// The median of a small durable append by each method that is safe here, in microseconds.
     pub(super) sync_methods: Vec<(SyncMethod, Result<f64, String>)>,
 }
 
@@ -67,7 +67,8 @@ impl Trial {
                 .sync_method(*method);
             (*method, durable_p50_us(builder, interrupt).map_err(|error| for_users(&*error)))
         };
-        let sync_methods = SyncMethod::ALL.iter().filter(|_| works).zip(2..).map(timed).collect();
+        let safe = SyncMethod::safe_at(place.path());
+        let sync_methods = safe.iter().filter(|_| works).zip(2..).map(timed).collect();
         if best == Runtime::Epoll {
             return Trial { ring, engine: tried(0, best), sync_methods, ..Trial::default() };
         }

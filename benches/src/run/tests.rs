@@ -235,7 +235,7 @@ fn every_phase_of_every_round_is_measured() {
     let syncs = |phase: &Phase| phase.rounds[1].used.engine_syncs;
     assert_eq!((syncs(append), syncs(poll), syncs(durable)), (Some(22), Some(0), Some(3)));
     assert_eq!((durable.messages(), durable.latency().count()), (6, 6));
-    assert_eq!((outcome.synced.dsync.count(), outcome.synced.linked.count()), (6, 6));
+    assert_eq!(outcome.synced.linked.count(), 6);
 }
 
 #[test]
@@ -291,7 +291,7 @@ fn durable_phases_can_be_left_out() {
     let fewer = Settings { steps: vec![Step::Append, Step::Poll], ..settings() };
     let outcome = run_in("run-written", &fewer, Fault::None).unwrap();
     assert!(outcome.phase("durable").is_none());
-    assert_eq!(outcome.synced.dsync.count(), 0);
+    assert_eq!(outcome.synced.linked.count(), 0);
 }
 
 #[test]

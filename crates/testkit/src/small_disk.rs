@@ -4,31 +4,49 @@ use std::fs::{self, File};
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::thread;
-use std::time::{Duration, Instant};
 
 use rustix::mount::UnmountFlags;
 
+use crate::wait::until;
+
 /// Mounts, and the loop device below them, that end with this.
 pub struct Mounted {
-    /// The first was mounted first.
-    points: Vec<PathBuf>,
+    /// Each mount point and the command that mounts it, in the order of mounting.
+    mounts: Vec<(PathBuf, Vec<String>)>,
     device: Option<String>,
 }
 
 impl Mounted {
-    /// Unmounts the file system of a loop device and mounts it again, which replays its journal.
-    /// Waits for files that the kernel has not closed yet.
+    /// Runs `command` with `point` as its last argument.
+    fn mount(&mut self, command: &[&str], point: &Path) {
+        fs::create_dir_all(point).expect("the target is writable");
+        run(Command::new(command[0]).args(&command[1..]).arg(point));
+        self.mounts.push((point.to_owned(), command.iter().map(ToString::to_string).collect()));
+    }
+
+    /// Unmounts everything and mounts it again, which replays the journal. Waits for files that the
+    /// kernel has not closed yet.
     pub fn remount(&self) {
-        let (Some(device), [point]) = (&self.device, self.points.as_slice()) else {
-            panic!("only a single mount of a loop device can be remounted");
-        };
-        let deadline = Instant::now() + Duration::from_secs(20);
-        while let Err(error) = rustix::mount::unmount(point, UnmountFlags::empty()) {
-            assert!(Instant::now() < deadline, "{error}: {:?}", open_files(point));
-            thread::sleep(Duration::from_millis(20));
+        for (point, _) in self.mounts.iter().rev() {
+            let unmount = || rustix::mount::unmount(point, UnmountFlags::empty());
+            until("an unmount", || unmount().map_err(|it| (it, open_files(point))), Result::is_ok);
         }
-        run(Command::new("mount").arg(device).arg(point));
+        for (point, command) in &self.mounts {
+            run(Command::new(&command[0]).args(&command[1..]).arg(point));
+        }
+    }
+
+    /// Shuts the ext4 or XFS on the loop device down without a flush, so that what was not synced is lost.
+    pub fn cut_power(&self) {
+        run(Command::new("xfs_io").args(["-x", "-c", "shutdown"]).arg(&self.mounts[0].0));
+    }
+
+    /// The reads, writes and flushes that the loop device has completed.
+    pub fn requests(&self) -> [u64; 3] {
+        let name = self.device.as_ref().expect("there is a loop device").replace("/dev/", "");
+        let stat = fs::read_to_string(format!("/sys/block/{name}/stat")).expect("there is /sys");
+        let fields: Vec<_> = stat.split_whitespace().collect();
+        [0, 4, 15].map(|field| fields[field].parse().expect("it is a counter"))
     }
 }
 
@@ -42,7 +60,7 @@ fn open_files(point: &Path) -> Vec<PathBuf> {
 impl Drop for Mounted {
     fn drop(&mut self) {
         // Lazily: a test that failed may have files open.
-        for point in self.points.iter().rev() {
+        for (point, _) in self.mounts.iter().rev() {
             let _ = Command::new("umount").arg("-l").arg(point).status();
         }
         if let Some(device) = &self.device {
@@ -75,40 +93,44 @@ pub fn on_sectors(
     sector: u32,
 ) -> (PathBuf, Mounted) {
     let (image, point) = (dir.join("image"), dir.join("disk"));
-    fs::create_dir_all(&point).expect("the target is writable");
+    fs::create_dir_all(dir).expect("the target is writable");
     let file = File::create(&image).expect("the image can be created");
     file.set_len(mib << 20).expect("it is sparse");
     let size = sector.to_string();
     let mut losetup = Command::new("losetup");
     let device = run(losetup.args(["--find", "--show", "--sector-size", &size]).arg(&image));
-    let mut mounted = Mounted { points: Vec::new(), device: Some(device.clone()) };
+    let mut mounted = Mounted { mounts: Vec::new(), device: Some(device.clone()) };
     run(Command::new(format!("mkfs.{kind}")).arg("-q").args(options).arg(&device));
-    run(Command::new("mount").args(["-t", kind, &device]).arg(&point));
-    mounted.points.push(point.clone());
+    mounted.mount(&["mount", "-t", kind, &device], &point);
     (point, mounted)
 }
 
 /// A tmpfs below `dir`: where it is mounted, and its end.
 pub fn tmpfs(dir: &Path, mib: u64) -> (PathBuf, Mounted) {
-    let point = dir.join("disk");
-    fs::create_dir_all(&point).expect("the target is writable");
-    let options = format!("size={mib}m");
-    run(Command::new("mount").args(["-t", "tmpfs", "-o", &options, "tmpfs"]).arg(&point));
-    (point.clone(), Mounted { points: vec![point], device: None })
+    let (point, mut mounted) = (dir.join("disk"), Mounted { mounts: Vec::new(), device: None });
+    mounted.mount(&["mount", "-t", "tmpfs", "-o", &format!("size={mib}m"), "tmpfs"], &point);
+    (point, mounted)
 }
 
-/// An overlay on an ext4 below `dir`: where it is mounted, and the end of both.
+/// The kernel's overlay on an ext4 below `dir`: its mount point and the guard of both.
 pub fn overlay(dir: &Path, mib: u64) -> (PathBuf, Mounted) {
-    let (below, mut mounted) = ext4(dir, mib);
+    on_ext4(dir, mib, &["mount", "-t", "overlay", "overlay"])
+}
+
+/// Like [`overlay`], with fuse-overlayfs.
+pub fn fuse_overlay(dir: &Path, mib: u64) -> (PathBuf, Mounted) {
+    on_ext4(dir, mib, &["fuse-overlayfs"])
+}
+
+fn on_ext4(dir: &Path, mib: u64, command: &[&str]) -> (PathBuf, Mounted) {
+    let (below, mut mounted) = on_sectors(dir, "ext4", &["-m", "0", "-O", "has_journal"], mib, 512);
+    let layers = ["lower", "upper", "work"].map(|name| {
+        fs::create_dir(below.join(name)).expect("it is writable");
+        format!("{name}dir={}", below.join(name).display())
+    });
+    run(Command::new("sync").arg("-f").arg(&below));
     let point = dir.join("overlay");
-    let [lower, upper, work] = ["lower", "upper", "work"].map(|name| below.join(name));
-    for part in [&lower, &upper, &work, &point] {
-        fs::create_dir_all(part).expect("it is writable");
-    }
-    let [lower, upper, work] = [&lower, &upper, &work].map(|path| path.display());
-    let options = format!("lowerdir={lower},upperdir={upper},workdir={work}");
-    run(Command::new("mount").args(["-t", "overlay", "-o", &options, "overlay"]).arg(&point));
-    mounted.points.push(point.clone());
+    mounted.mount(&[command, &["-o", &layers.join(",")]].concat(), &point);
     (point, mounted)
 }
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::{Outcome, Runner, State, uninterrupted};
 use crate::ceiling::pairs::pair;
-use crate::ceiling::{BLOCK_BYTES, CeilingError, Layout, Many, Method};
+use crate::ceiling::{BLOCK_BYTES, CeilingError, Layout, Many};
 use crate::phases::durable;
 use crate::phases::plan::Plan;
 use crate::run::MANY_TIME;
@@ -81,7 +81,7 @@ impl<O: Opener> Runner<'_, O> {
         let time = whole / layouts.len() as u32;
         let ring = || {
             let rates = layouts.iter().map(|layout| {
-                let (layout, method) = (*layout, Method::Dsync);
+                let (layout, method) = (*layout, self.ceiling.sync_methods()[0]);
                 let many = Many { layout, method, block: BLOCK_BYTES, depth };
                 Ok(self.ceiling.synced_many(many, time)?.per_s)
             });

@@ -193,6 +193,7 @@ impl EngineBuilder {
     }
 
     /// Fixes how writes are made durable. By default each shard uses the method that it measures to be fastest.
+    /// On a file system where `method` is not [known to be safe](SyncMethod::safe_at), a sync follows each write instead.
     pub fn sync_method(mut self, method: SyncMethod) -> Self {
         self.sync_method = Some(method);
         self

@@ -3,9 +3,9 @@
 #[path = "../real/chosen.rs"]
 mod chosen;
 mod file_systems;
-mod flushes;
 mod frozen;
 mod full_disk;
+mod idle;
 mod mounts;
 mod no_direct_io;
 #[path = "../real/own_dir.rs"]
@@ -14,3 +14,4 @@ mod space;
 #[expect(dead_code, reason = "shared with the default tier")]
 #[path = "../real/support.rs"]
 mod support;
+mod sync_methods;

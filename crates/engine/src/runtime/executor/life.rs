@@ -18,11 +18,12 @@ use super::threads::{RuntimeOptions, ShardEnd, ShardFacts, ShardMain};
 use crate::observe::Meter;
 use crate::runtime::choice::Runtime;
 use crate::runtime::fs::disk::{Phase, RealDisk, ShardIo};
+use crate::runtime::fs::file_system::FileSystem;
 use crate::runtime::fs::file_threads::FileOps;
 use crate::runtime::fs::fileops::panic_text;
 use crate::runtime::fs::handle::Adopter;
 use crate::runtime::fs::near::Near;
-use crate::runtime::fs::volume::{FileSystem, Volumes};
+use crate::runtime::fs::volume::Volumes;
 use crate::runtime::fs::writer::WriteOptions;
 use crate::runtime::glommio::executor::Glommio;
 use crate::runtime::glommio::watch::Heart;
@@ -161,13 +162,8 @@ fn serve<E: Executor>(shard: Ready<E>, main: &ShardMain) -> ShardEnd {
     let (options, number, main) = (&seat.options, seat.number, Arc::clone(main));
     let meter = Rc::new(Meter::new(number, options.events.clone()));
     let place = (seat.direct, seat.near.upgrade());
-    let writes = WriteOptions {
-        runtime,
-        method: options.sync_method,
-        is_direct: seat.direct,
-        may_use_thread: seat.home.may_use_thread,
-        cpus: affinity::set_of(&seat.allowed),
-    };
+    let cpus = affinity::set_of(&seat.allowed);
+    let writes = WriteOptions::new(runtime, options.sync_method, seat.direct, seat.home.kind, cpus);
     let anticipates = seat.may_spin() && options.anticipate;
     let volumes = Volumes::new(seat.home.device, seat.ops, writes);
     let io = Rc::new(ShardIo::new(runtime, volumes, adopter, place, options.memory, meter));

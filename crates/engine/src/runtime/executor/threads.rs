@@ -23,7 +23,6 @@ use crate::runtime::fs::file_threads::FileThreads;
 use crate::runtime::fs::fileops::panic_text;
 use crate::runtime::fs::near::Near;
 use crate::runtime::fs::sync_method::SyncMethod;
-use crate::runtime::fs::volume::FileSystem;
 use crate::runtime::glommio::watch::Watch;
 use crate::runtime::memory::pages::PoolPages;
 use crate::runtime::platform::RealPlatform;
@@ -166,7 +165,7 @@ impl ShardThreads {
             ops: ops.clone(),
             heart: Arc::default(),
             direct: probed.direct,
-            home: FileSystem::of(&probed.file),
+            home: probed.home,
             near: near.as_ref().map(Arc::downgrade).unwrap_or_default(),
             template: template.clone(),
         };
@@ -309,8 +308,8 @@ mod tests {
     fn one_that_is_never_ready_is_replaced_a_few_times_and_then_told_as_slow() {
         let never = || {
             launched(|say| {
-                thread::sleep(Duration::from_millis(200));
-                drop(say);
+                // The channel stays open, like that of a thread that hangs.
+                std::mem::forget(say);
                 ShardEnd::Clean
             })
         };

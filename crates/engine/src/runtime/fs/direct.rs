@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use corelog_io::BLOCK;
 use rustix::fs::{MemfdFlags, Mode, OFlags};
 
+use super::file_system::{FileSystem, Kind};
 use crate::data_dir::is_full;
 
 /// What to do on a file system that refuses O_DIRECT.
@@ -27,6 +28,8 @@ pub enum DirectIo {
 pub(in crate::runtime) struct Probed {
     /// True where O_DIRECT works.
     pub(in crate::runtime) direct: bool,
+    /// The file system of the data directory.
+    pub(in crate::runtime) home: FileSystem,
     /// A file of one block that glommio can open to learn about the device. It has no name any more.
     pub(in crate::runtime) file: OwnedFd,
 }
@@ -66,24 +69,21 @@ pub enum DirectIoError {
 
 /// Writes and reads one block in `dir`. The file is removed before this returns.
 pub(in crate::runtime) fn probe(dir: &Path, wish: DirectIo) -> Result<Probed, DirectIoError> {
-    match attempt(dir, OFlags::DIRECT) {
-        Ok(file) => Ok(Probed { direct: true, file }),
+    match attempt(dir, true) {
         Err((step, source)) if source.raw_os_error() == Some(libc::EINVAL) => match wish {
             DirectIo::Required => {
-                let file_system = file_system(dir);
+                let file_system = Kind::at(dir).name();
                 Err(DirectIoError::Refused { dir: dir.to_owned(), file_system, step, source })
             }
             DirectIo::Preferred => buffered(dir),
         },
-        Err((step, source)) => Err(failed(dir, step, source)),
+        probed => probed.map_err(|(step, source)| failed(dir, step, source)),
     }
 }
 
 /// The probe of a directory that is to be used through the page cache.
 pub(in crate::runtime) fn buffered(dir: &Path) -> Result<Probed, DirectIoError> {
-    attempt(dir, OFlags::empty()).map_err(|(step, source)| failed(dir, step, source))?;
-    let file = memory_file().map_err(|source| failed(dir, "open", source))?;
-    Ok(Probed { direct: false, file })
+    attempt(dir, false).map_err(|(step, source)| failed(dir, step, source))
 }
 
 fn failed(dir: &Path, step: &'static str, source: io::Error) -> DirectIoError {
@@ -91,17 +91,20 @@ fn failed(dir: &Path, step: &'static str, source: io::Error) -> DirectIoError {
 }
 
 /// The probe. A full disk must still open, so that data can be deleted: then the lock file shows
-/// whether the flag is accepted, and glommio gets a file in memory.
-fn attempt(dir: &Path, direct: OFlags) -> Result<OwnedFd, (&'static str, io::Error)> {
-    match round_trip(dir, direct) {
+/// whether the flag is accepted. There, and without O_DIRECT, glommio gets a file in memory.
+fn attempt(dir: &Path, direct: bool) -> Result<Probed, (&'static str, io::Error)> {
+    let flag = if direct { OFlags::DIRECT } else { OFlags::empty() };
+    let (file, suits_glommio) = match round_trip(dir, flag) {
         Err((_, error)) if is_full(&error) => {
-            let flags = OFlags::RDONLY | OFlags::CLOEXEC | OFlags::NOFOLLOW | direct;
-            rustix::fs::open(dir.join("LOCK"), flags, Mode::empty())
-                .map_err(|e| ("open", e.into()))?;
-            memory_file().map_err(|error| ("open", error))
+            let flags = OFlags::RDONLY | OFlags::CLOEXEC | OFlags::NOFOLLOW | flag;
+            let lock = rustix::fs::open(dir.join("LOCK"), flags, Mode::empty());
+            (lock.map_err(|e| ("open", e.into()))?, false)
         }
-        probed => probed,
-    }
+        file => (file?, direct),
+    };
+    let home = FileSystem::of(&file);
+    let file = if suits_glommio { file } else { memory_file().map_err(|error| ("open", error))? };
+    Ok(Probed { direct, home, file })
 }
 
 /// One block through a file that is removed as soon as it is open.
@@ -134,24 +137,4 @@ fn memory_file() -> io::Result<OwnedFd> {
     let file = rustix::fs::memfd_create("corelog-probe", MemfdFlags::CLOEXEC)?;
     rustix::io::pwrite(file.as_fd(), &[0; BLOCK], 0)?;
     Ok(file)
-}
-
-/// The name of the file system that holds `dir`.
-fn file_system(dir: &Path) -> String {
-    let Ok(stat) = rustix::fs::statfs(dir) else { return "unknown".to_owned() };
-    let name = match stat.f_type as u32 {
-        0x0000_EF53 => "ext4",
-        0x5846_5342 => "xfs",
-        0x9123_683E => "btrfs",
-        0x0102_1994 => "tmpfs",
-        0x794C_7630 => "overlay",
-        0x6573_5546 => "fuse",
-        0x0000_6969 => "nfs",
-        0x2FC1_2FC1 => "zfs",
-        0x0000_F15F => "ecryptfs",
-        0xF2F5_2010 => "f2fs",
-        0x0102_1997 => "9p",
-        other => return format!("type {other:#x}"),
-    };
-    name.to_owned()
 }

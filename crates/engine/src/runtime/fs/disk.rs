@@ -15,11 +15,12 @@ use corelog_io::task::then;
 use corelog_io::{Disk, IoError, IoOp, Open};
 
 use super::file::RealFile;
+use super::file_system::FileSystem;
 use super::fileops;
 use super::handle::Adopter;
 use super::inflight::{Flight, InFlight};
 use super::near::Near;
-use super::volume::{FileSystem, Volumes};
+use super::volume::Volumes;
 use super::writer::Syncs;
 use crate::observe::{Meter, Operation};
 use crate::runtime::choice::Runtime;

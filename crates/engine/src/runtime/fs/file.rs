@@ -15,6 +15,7 @@ use super::fd;
 use super::fileops::{self, retry};
 use super::handle::Handle;
 use super::inflight::{Flight, InFlight};
+use super::shared_sync::SharedSync;
 use super::sync_method::SyncMethod;
 use super::transfer::{Whole, read_all};
 use super::volume::Volume;
@@ -49,6 +50,7 @@ struct OpenFile {
     shard: Rc<ShardIo>,
     volume: Rc<Volume>,
     flights: InFlight,
+    shared_sync: SharedSync,
 }
 
 /// What an operation holds while it runs. The order of the fields is the order of the drops: the
@@ -80,6 +82,7 @@ impl RealFile {
             shard,
             volume,
             flights,
+            shared_sync: SharedSync::default(),
         };
         RealFile { file: Rc::new(file) }
     }
@@ -355,6 +358,10 @@ impl Running {
 
     pub(super) fn volume(&self) -> &Volume {
         &self.file.volume
+    }
+
+    pub(super) fn shared_sync(&self) -> &SharedSync {
+        &self.file.shared_sync
     }
 
     /// Keeps the descriptor open until the result is dropped.

@@ -38,8 +38,13 @@ impl InFlight {
 
     /// Ends when nothing is in flight. Cancel-safe.
     pub(crate) async fn idle(&self) {
+        self.until(|| self.count() == 0).await;
+    }
+
+    /// Ends when `is_done` holds, which is checked each time the count falls to zero. Cancel-safe.
+    pub(crate) async fn until(&self, is_done: impl Fn() -> bool) {
         poll_fn(|cx| {
-            if self.count() == 0 {
+            if is_done() {
                 return Poll::Ready(());
             }
             let mut waiting = self.state.waiting.borrow_mut();

@@ -5,6 +5,8 @@
 //! | `disk`, `file` | the `corelog-io` traits, implemented |
 //! | `handle` | single I/O calls on either runtime |
 //! | `writer`, `sync_method` | the ways to write durably, and the choice between them |
+//! | `shared_sync` | the sync after a write |
+//! | `file_system` | what is safe on each kind of file system |
 //! | `volume` | keeps file systems from delaying each other |
 //! | `transfer` | retries short reads and writes |
 //! | `inflight` | counts operations in flight |
@@ -16,11 +18,13 @@ pub(super) mod direct;
 pub(super) mod disk;
 pub(super) mod fd;
 pub(super) mod file;
+pub(super) mod file_system;
 pub(super) mod file_threads;
 pub(super) mod fileops;
 pub(super) mod handle;
 pub(super) mod inflight;
 pub(super) mod near;
+mod shared_sync;
 pub(super) mod sync_method;
 pub(super) mod transfer;
 pub(super) mod volume;

@@ -19,10 +19,8 @@ use std::path::{Path, PathBuf};
 use corelog_io::{IoError, Open};
 use rustix::fs::{CWD, Mode, OFlags, ResolveFlags};
 
+use super::file_system::Kind;
 use super::fileops;
-
-/// What ext2, ext3 and ext4 call themselves.
-const EXT: u32 = 0xEF53;
 
 /// A directory on a file system on which that is so.
 #[derive(Debug)]
@@ -38,10 +36,8 @@ impl Near {
     pub(in crate::runtime) fn of(path: &Path) -> Option<Near> {
         let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
         let dir = rustix::fs::openat(CWD, path, flags, Mode::empty()).ok()?;
-        let kind = rustix::fs::fstatfs(&dir).ok()?.f_type;
         let device = rustix::fs::fstat(&dir).ok()?.st_dev;
-        let is_ext = u32::try_from(kind) == Ok(EXT);
-        is_ext.then(|| Near { path: path.to_path_buf(), dir, device })
+        Kind::of(&dir).is_ext().then(|| Near { path: path.to_path_buf(), dir, device })
     }
 
     /// As [`fileops::open`] with O_DIRECT, where the kernel can do it at once. `None` leaves

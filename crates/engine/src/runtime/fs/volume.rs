@@ -2,38 +2,18 @@
 
 use std::cell::RefCell;
 use std::collections::HashMap;
-use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
 use corelog_io::BLOCK;
 
+use super::file_system::FileSystem;
 use super::file_threads::FileOps;
 use super::writer::{WriteOptions, Writer};
 use crate::runtime::memory::budget::{Budget, Charge};
 
 /// Writes and syncs in flight on a further file system. Each may block one of the shard's 64 kernel workers.
 const OPERATIONS_MAX: usize = 24;
-const FUSE: rustix::fs::FsWord = 0x6573_5546;
-
-/// What a shard must know about a file system.
-#[derive(Clone, Copy)]
-pub(in crate::runtime) struct FileSystem {
-    /// The `st_dev` of its files.
-    pub(in crate::runtime) device: u64,
-    /// See [`WriteOptions::may_use_thread`].
-    pub(in crate::runtime) may_use_thread: bool,
-}
-
-impl FileSystem {
-    /// The file system of `file`. This may block.
-    pub(in crate::runtime) fn of(file: &OwnedFd) -> FileSystem {
-        FileSystem {
-            device: rustix::fs::fstat(file).map_or(0, |stat| stat.st_dev),
-            may_use_thread: rustix::fs::fstatfs(file).is_ok_and(|stat| stat.f_type != FUSE),
-        }
-    }
-}
 
 pub(super) struct Volume {
     /// As [`corelog_io::File::device`].
@@ -87,14 +67,14 @@ impl Volumes {
     /// on the data directory's file system.
     pub(super) fn opened(&self, path: &Path, other: Option<(FileSystem, FileOps)>) -> Rc<Volume> {
         let (dir, mut directories) = (path.parent().unwrap_or(path), self.directories.borrow_mut());
-        let Some((FileSystem { device, may_use_thread }, ops)) = other else {
+        let Some((FileSystem { device, kind }, ops)) = other else {
             if !directories.is_empty() {
                 directories.remove(dir);
             }
             return Rc::clone(&self.home);
         };
         let mut others = self.others.borrow_mut();
-        let options = WriteOptions { may_use_thread, ..self.options };
+        let options = self.options.also_on(kind);
         let volume = others.entry(device).or_insert_with(|| Volume::new(device, ops, options));
         directories.insert(dir.to_owned(), Rc::clone(volume));
         Rc::clone(volume)

@@ -1,4 +1,4 @@
-//! Performs a shard's writes to one device, each by the [`SyncMethod`] that is currently fastest.
+//! Performs a shard's writes to one device, each by the fastest [`SyncMethod`] that is safe there.
 //!
 //! Writes that need no sync have the choice of a thread too: on newly allocated blocks they also wait for the
 //! kernel's worker.
@@ -11,6 +11,7 @@ use rustix::thread::CpuSet;
 
 use super::fd;
 use super::file::Running;
+use super::file_system::Kind;
 use super::inflight::{Flight, InFlight};
 use super::sync_method::SyncMethod::{Dsync, Thread, WriteThenSync};
 use super::sync_method::{Chooser, SyncMethod};
@@ -39,23 +40,44 @@ pub(super) enum Syncs {
 
 #[derive(Clone, Copy)]
 pub(in crate::runtime) struct WriteOptions {
-    pub(in crate::runtime) runtime: Runtime,
+    runtime: Runtime,
     /// `None` chooses by measurement.
-    pub(in crate::runtime) method: Option<SyncMethod>,
+    method: Option<SyncMethod>,
     /// Files have `O_DIRECT`.
-    pub(in crate::runtime) is_direct: bool,
-    /// False on FUSE. A blocking write holds the file's lock there until it completes, and io_uring waits for that
-    /// lock on the shard's thread, so one hung write would stop the shard.
-    pub(in crate::runtime) may_use_thread: bool,
+    is_direct: bool,
+    /// See [`Kind::honours_dsync`].
+    trusts_dsync: bool,
+    /// See [`Kind::allows_blocking_writes`].
+    may_use_thread: bool,
     /// Where threads may run.
-    pub(in crate::runtime) cpus: CpuSet,
+    cpus: CpuSet,
 }
 
 impl WriteOptions {
+    /// The options for the data directory's file system, which is of `kind`.
+    pub(in crate::runtime) fn new(
+        runtime: Runtime,
+        method: Option<SyncMethod>,
+        is_direct: bool,
+        kind: Kind,
+        cpus: CpuSet,
+    ) -> WriteOptions {
+        let (trusts_dsync, may_use_thread) = (kind.honours_dsync(), kind.allows_blocking_writes());
+        WriteOptions { runtime, method, is_direct, trusts_dsync, may_use_thread, cpus }
+    }
+
+    /// The options for a further file system. A file is opened with `self` before its file system is known, so these
+    /// never rely on a flag that `self` does not set.
+    pub(super) fn also_on(self, kind: Kind) -> WriteOptions {
+        let trusts_dsync = self.trusts_dsync && kind.honours_dsync();
+        WriteOptions { trusts_dsync, may_use_thread: kind.allows_blocking_writes(), ..self }
+    }
+
     pub(super) fn syncs(&self, how: Open) -> Syncs {
         match (self.method, self.runtime) {
             _ if !how.dsync => Syncs::Never,
-            // In the page cache, the sync after one write could consume the error of another.
+            _ if !self.trusts_dsync => Syncs::PerWrite,
+            // In the page cache, a sync of the whole file also waits for later writes.
             _ if !self.is_direct => Syncs::ByDescriptor,
             (Some(WriteThenSync), _) => Syncs::PerWrite,
             // glommio cannot set a write's flags.
@@ -69,6 +91,7 @@ impl WriteOptions {
         // On epoll every write is on a thread already.
         let tries_thread = self.may_use_thread && self.runtime != Runtime::Epoll;
         match (self.method, tries_thread, syncs) {
+            (.., Syncs::PerWrite) if !self.trusts_dsync => &[WriteThenSync],
             (Some(Thread), ..) => &[Thread],
             (Some(WriteThenSync), _, Syncs::PerWrite) => &[WriteThenSync],
             (None, false, Syncs::PerWrite) => &[Dsync, WriteThenSync],
@@ -138,10 +161,12 @@ impl Writer {
             self.idle_threads.borrow_mut().push(thread);
             written
         };
-        write_all(bytes.as_ref().len(), once).await?;
+        let write = write_all(bytes.as_ref().len(), once);
         if plan.method == WriteThenSync {
-            // Never repeated: the kernel reports a lost write once.
-            file.handle().fdatasync().await?;
+            let sync = async || file.handle().fdatasync().await;
+            file.shared_sync().write_then_sync(write, sync).await?;
+        } else {
+            write.await?;
         }
         if let Some(size) = plan.measured {
             let took_us = ticks().saturating_sub(began_ns) / 1_000;
@@ -156,19 +181,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_direct_writes_are_followed_by_a_sync_of_the_whole_file() {
-        for (is_direct, method) in
-            [true, false].into_iter().flat_map(|it| [(it, None), (it, Some(WriteThenSync))])
-        {
-            let options = WriteOptions {
-                runtime: Runtime::Ring,
-                method,
-                is_direct,
-                may_use_thread: true,
-                cpus: CpuSet::new(),
-            };
-            let syncs = options.syncs(Open { dsync: true, ..Open::default() });
-            assert_eq!(options.methods(syncs).contains(&WriteThenSync), is_direct);
+    fn a_write_relies_on_dsync_only_where_that_is_known_to_be_safe() {
+        let methods = || SyncMethod::ALL.iter().copied().map(Some).chain([None]);
+        let unknown = Kind::at("/proc".as_ref());
+        for runtime in [Runtime::Glommio, Runtime::Ring, Runtime::Epoll] {
+            for (method, is_direct) in methods().flat_map(|it| [(it, true), (it, false)]) {
+                let home = WriteOptions::new(runtime, method, is_direct, unknown, CpuSet::new());
+                let trusting = WriteOptions { trusts_dsync: true, ..home };
+                for short in [false, true] {
+                    let how = Open { dsync: true, short, ..Open::default() };
+                    let used = |options: WriteOptions| options.methods(options.syncs(how));
+                    assert_eq!(used(home), [WriteThenSync]);
+                    assert_eq!(used(trusting.also_on(unknown)), [WriteThenSync]);
+                    assert!(is_direct || !used(trusting).contains(&WriteThenSync));
+                }
+            }
         }
     }
 }

@@ -1,0 +1,85 @@
+//! The `fdatasync` after a write, shared by the writes to one file.
+//!
+//! The kernel reports a lost write to one sync only, which may be that of another write. A file therefore has one such
+//! sync in flight at a time, and its failure fails every write that was in flight with it.
+
+use std::cell::Cell;
+use std::io;
+
+use super::inflight::InFlight;
+
+#[derive(Default)]
+pub(super) struct SharedSync {
+    in_flight: InFlight,
+    /// Syncs are numbered from 1, in the order in which they begin.
+    begun: Cell<u64>,
+    completed: Cell<u64>,
+    /// The number of the last sync that failed, and its `errno`.
+    failed: Cell<(u64, i32)>,
+}
+
+impl SharedSync {
+    /// Performs `write`, then waits for a sync that began after it. `sync` is called if no other write has begun one.
+    pub(super) async fn write_then_sync(
+        &self,
+        write: impl Future<Output = io::Result<()>>,
+        sync: impl AsyncFn() -> io::Result<()>,
+    ) -> io::Result<()> {
+        let completed_before = self.completed.get();
+        write.await?;
+        let begun_before = self.begun.get();
+        let is_synced = || self.completed.get() > begun_before;
+        self.in_flight.until(|| is_synced() || self.in_flight.count() == 0).await;
+        if !is_synced() {
+            let (_flight, number) = (self.in_flight.begin(), self.begun.get() + 1);
+            self.begun.set(number);
+            if let Err(error) = sync().await {
+                self.failed.set((number, error.raw_os_error().unwrap_or(libc::EIO)));
+            }
+            self.completed.set(number);
+        }
+        match self.failed.get() {
+            (number, errno) if number > completed_before => {
+                Err(io::Error::from_raw_os_error(errno))
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::{poll_fn, ready};
+    use std::task::{Context, Poll, Waker};
+
+    use super::*;
+
+    #[test]
+    fn a_sync_serves_the_writes_before_it_and_its_failure_fails_all_in_flight() {
+        for errno in [None, Some(libc::ENOSPC)] {
+            let (shared, syncs, outcome) = (SharedSync::default(), Cell::new(0), Cell::new(None));
+            let sync = async || {
+                syncs.set(syncs.get() + 1);
+                poll_fn(|_| outcome.take().map_or(Poll::Pending, Poll::Ready)).await
+            };
+            let mut writes =
+                [(); 4].map(|()| Box::pin(shared.write_then_sync(ready(Ok(())), &sync)));
+            let mut poll = |write: usize| {
+                let polled = writes[write].as_mut().poll(&mut Context::from_waker(Waker::noop()));
+                polled.map(|result| result.err().and_then(|error| error.raw_os_error()))
+            };
+            assert!((0..3).all(|write| poll(write).is_pending()));
+            outcome.set(Some(errno.map(io::Error::from_raw_os_error).map_or(Ok(()), Err)));
+            assert_eq!((poll(0), syncs.get()), (Poll::Ready(errno), 1));
+
+            assert!(poll(1).is_pending() && poll(2).is_pending(), "the first sync began too early");
+            outcome.set(Some(Ok(())));
+            assert_eq!(poll(1), Poll::Ready(errno));
+            assert!(poll(3).is_pending());
+            assert_eq!((poll(2), syncs.get()), (Poll::Ready(errno), 3));
+
+            outcome.set(Some(Ok(())));
+            assert_eq!(poll(3), Poll::Ready(None), "it began after the failure");
+        }
+    }
+}

@@ -1,0 +1,105 @@
+//! Every sync method on every runtime, on each file system that the tests can mount.
+
+use std::ops::Range;
+use std::os::unix::fs::symlink;
+use std::path::{Path, PathBuf};
+
+use corelog::machine::{Runtime, SyncMethod};
+use corelog::{Ack, TopicConfig};
+use corelog_testkit::small_disk::{self, Mounted};
+
+use crate::support::{P, Sent, assert_same, batch, builder, create_topic, fresh_dir, poll_all};
+
+/// Enough for the engine's own choice to complete a trial of all methods.
+const APPENDS: u64 = 400;
+const ONE_FLUSH_EACH: Range<u64> = APPENDS..APPENDS * 5 / 4;
+const ANY_FLUSHES_EACH: Range<u64> = APPENDS..u64::MAX;
+
+/// Checks the `flushes` that durable appends to `data(case)` cause on `disk`, and that all appends survive `crash`.
+fn check(disk: &Mounted, flushes: Range<u64>, crash: fn(&Mounted), data: impl Fn(&str) -> PathBuf) {
+    for runtime in [Runtime::Ring, Runtime::Glommio, Runtime::Epoll] {
+        for method in [None].into_iter().chain(SyncMethod::ALL.iter().copied().map(Some)) {
+            let case = format!("{runtime}-{}", method.map_or("measured", SyncMethod::name));
+            println!("{case}");
+            let dir = data(&case);
+            let open = || {
+                let builder = builder(&dir, 1).runtime(runtime);
+                method
+                    .into_iter()
+                    .fold(builder, |it, method| it.sync_method(method))
+                    .open()
+                    .unwrap()
+            };
+            let engine = open();
+            let client = engine.client();
+            create_topic(&client, TopicConfig { enforce_fsync: true, ..TopicConfig::default() });
+            let [_, _, before] = disk.requests();
+            let append = |tag| {
+                let bytes = batch(tag, 1, 100);
+                let appended = client.append_blocking(P, bytes.clone(), Ack::Durable).unwrap();
+                Sent { bytes, appended }
+            };
+            let sent: Vec<_> = (0..APPENDS).map(append).collect();
+            let flushed = disk.requests()[2] - before;
+            crash(disk);
+            drop((client, engine));
+            disk.remount();
+            assert_same(P, &sent, &poll_all(&open().client(), P, 0, 1 << 20));
+            assert!(flushes.contains(&flushed), "{flushed} flushes for {APPENDS} appends");
+        }
+    }
+}
+
+fn check_journalled(kind: &str, options: &[&str]) {
+    let dir = fresh_dir(&format!("sync_methods_{kind}"));
+    let (point, disk) = small_disk::on_sectors(&dir, kind, options, 400, 512);
+    assert_eq!(SyncMethod::safe_at(&point), SyncMethod::ALL);
+    check(&disk, ONE_FLUSH_EACH, Mounted::cut_power, |case| point.join(case));
+}
+
+fn check_stacked(name: &str, mount: fn(&Path, u64) -> (PathBuf, Mounted)) {
+    let (point, disk) = mount(&fresh_dir(name), 400);
+    check(&disk, ANY_FLUSHES_EACH, Mounted::cut_power, |case| point.join(case));
+    assert_eq!(SyncMethod::safe_at(&point), [SyncMethod::WriteThenSync]);
+}
+
+#[test]
+fn on_ext4_a_durable_append_costs_one_flush() {
+    check_journalled("ext4", &["-O", "has_journal"]);
+}
+
+#[test]
+fn on_xfs_a_durable_append_costs_one_flush() {
+    check_journalled("xfs", &[]);
+}
+
+/// Few kernels can shut a btrfs down, so only the flushes show durability.
+#[test]
+fn on_btrfs_every_durable_append_is_flushed() {
+    let (point, disk) = small_disk::on_sectors(&fresh_dir("sync_btrfs"), "btrfs", &[], 800, 4096);
+    check(&disk, ANY_FLUSHES_EACH, |_| (), |case| point.join(case));
+}
+
+#[test]
+fn on_an_overlay_durable_appends_survive_a_power_cut() {
+    check_stacked("sync_methods_overlay", small_disk::overlay);
+}
+
+#[test]
+fn on_fuse_durable_appends_survive_a_power_cut() {
+    check_stacked("sync_methods_fuse", small_disk::fuse_overlay);
+}
+
+#[test]
+fn on_fuse_below_another_file_system_durable_appends_survive_a_power_cut() {
+    let dir = fresh_dir("sync_methods_linked");
+    let (point, disk) = small_disk::fuse_overlay(&dir, 400);
+    check(&disk, ANY_FLUSHES_EACH, Mounted::cut_power, |case| {
+        let (data, streams) = (dir.join(case), point.join(case));
+        builder(&data, 1).open().unwrap().close_blocking().unwrap();
+        let _ = std::fs::remove_dir(data.join("streams"));
+        std::fs::create_dir(&streams).unwrap();
+        symlink(streams, data.join("streams")).unwrap();
+        data
+    });
+}
