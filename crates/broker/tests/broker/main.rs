@@ -1,7 +1,6 @@
 //! The broker over real sockets on real files.
 
 mod backup;
-mod cluster;
 mod commands;
 mod configuration;
 #[cfg(target_arch = "x86_64")]

@@ -6,4 +6,5 @@ pub(crate) mod accounts;
 pub(crate) mod client;
 pub(crate) mod launch;
 pub(crate) mod messages;
+pub(crate) mod nodes;
 pub(crate) mod running;

@@ -1,7 +1,7 @@
 //! Members that restart at other addresses.
 
 use super::healing::{assert_serves, formed, send_all};
-use super::nodes::Nodes;
+use crate::nodes::Nodes;
 use crate::observe::until;
 
 /// The id that `status` lists with the present addresses of `node`.

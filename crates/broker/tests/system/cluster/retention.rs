@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::failover::store_body;
 use super::healing::{LARGE, assert_serves, consume, segments, send_all};
-use super::nodes::Nodes;
+use crate::nodes::Nodes;
 use crate::client::{Client, join, name};
 use crate::messages::{ME, TOPIC, block, create, topic};
 use crate::observe::until;

@@ -5,7 +5,7 @@ use std::net::TcpStream;
 use std::path::Path;
 
 use super::failover::{payloads, stored};
-use super::nodes::Nodes;
+use crate::nodes::Nodes;
 use crate::client::{Client, name, named};
 use crate::messages::{ME, create, send, to};
 use crate::observe::{scrape, until};

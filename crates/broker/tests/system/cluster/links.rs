@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, mpsc};
 use std::thread::{sleep, spawn};
 use std::time::{Duration, Instant};
 
-use super::nodes::Nodes;
+use crate::nodes::Nodes;
 
 #[derive(Clone, Default)]
 pub(super) struct Conditions {

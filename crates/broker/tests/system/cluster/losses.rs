@@ -3,7 +3,7 @@
 use std::fs;
 
 use super::healing::{LARGE, consume, flip, formed, segments, send_all};
-use super::nodes::Nodes;
+use crate::nodes::Nodes;
 use crate::messages::{block, create};
 use crate::observe::until;
 

@@ -3,7 +3,7 @@
 use std::fs;
 
 use super::healing::{LARGE, assert_serves, formed, send_all};
-use super::nodes::Nodes;
+use crate::nodes::Nodes;
 use crate::accounts::create_user;
 use crate::messages::topic;
 use crate::observe::{get, until};

@@ -1,7 +1,7 @@
 //! Who may change the offsets of a group that has no members, on a single node and in a cluster.
 
 use super::failover::{GROUP, offset_path, store_body, stored};
-use super::nodes::Nodes;
+use crate::nodes::Nodes;
 use crate::accounts::{SECRET, create_user, grant, permit};
 use crate::client::{Client, PASSWORD, join, name, named};
 use crate::messages::{From, create, poll_body, polled, send, to, topic};

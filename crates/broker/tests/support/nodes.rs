@@ -19,19 +19,19 @@ const ELECTION_TIMEOUT: &str = "3s";
 
 static HOSTS: AtomicU8 = AtomicU8::new(1);
 
-pub(super) struct Nodes {
+pub(crate) struct Nodes {
     running: [Option<Program>; 5],
     /// For every node that starts from now on.
-    pub(super) options: Vec<&'static str>,
+    pub(crate) options: Vec<&'static str>,
     /// The offset of each node's client and peer ports.
-    pub(super) ports: [usize; 5],
+    pub(crate) ports: [usize; 5],
     /// A loopback address of its own, so that fixed ports collide with nothing.
     host: String,
     dir: TempDir,
 }
 
 impl Nodes {
-    pub(super) fn new() -> Nodes {
+    pub(crate) fn new() -> Nodes {
         let [low, high, ..] = std::process::id().to_le_bytes();
         let host = format!("127.{}.{low}.{}", high | 1, HOSTS.fetch_add(1, Ordering::Relaxed));
         let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
@@ -48,37 +48,37 @@ impl Nodes {
     }
 
     /// Three voters. Node 0 leads, and has what it had before.
-    pub(super) fn form(&mut self) {
+    pub(crate) fn form(&mut self) {
         (0..3).for_each(|node| self.start(node));
         self.command(0, &["init"]).unwrap();
         self.command(0, &["add", &self.peer(1)]).unwrap();
         self.command(1, &["add", &self.peer(2)]).unwrap();
     }
 
-    pub(super) fn path(&self, name: &str) -> PathBuf {
+    pub(crate) fn path(&self, name: &str) -> PathBuf {
         self.dir.path().join(name)
     }
 
-    pub(super) fn address(&self, node: usize) -> SocketAddr {
+    pub(crate) fn address(&self, node: usize) -> SocketAddr {
         format!("{}:{}", self.host, 18090 + self.ports[node]).parse().unwrap()
     }
 
-    pub(super) fn peer(&self, node: usize) -> String {
+    pub(crate) fn peer(&self, node: usize) -> String {
         format!("{}:{}", self.host, 18100 + self.ports[node])
     }
 
-    pub(super) fn metrics(&self, node: usize) -> SocketAddr {
+    pub(crate) fn metrics(&self, node: usize) -> SocketAddr {
         format!("{}:{}", self.host, 18110 + node).parse().unwrap()
     }
 
-    pub(super) fn program(&self, args: &[&str]) -> Command {
+    pub(crate) fn program(&self, args: &[&str]) -> Command {
         let mut command = Command::new(env!("CARGO_BIN_EXE_corelog-broker"));
         command.current_dir(self.dir.path()).env("CORELOG_ROOT_PASSWORD", PASSWORD).args(args);
         command
     }
 
     /// Starts a broker on the directory that is named after `node`, with only these `args`.
-    pub(super) fn start_with(&mut self, node: usize, args: &[&str]) {
+    pub(crate) fn start_with(&mut self, node: usize, args: &[&str]) {
         let (listen, metrics) = (self.address(node).to_string(), self.metrics(node).to_string());
         let mut command = self.program(&[
             "--data",
@@ -105,14 +105,14 @@ impl Nodes {
         until("started", || get(self.metrics(node), "/serving").0 == 200);
     }
 
-    pub(super) fn start(&mut self, node: usize) {
+    pub(crate) fn start(&mut self, node: usize) {
         let (peer, options) = (self.peer(node), self.options.clone());
         let cluster = ["--cluster-listen", &peer, "--cluster-secret-file", "secret"];
         self.start_with(node, &[&cluster, &options[..]].concat());
     }
 
     /// Waits until all running nodes are ready and have applied the same entries.
-    pub(super) fn settle(&self) {
+    pub(crate) fn settle(&self) {
         // Nodes publish their status every 20 ms, and an older one may agree by chance.
         std::thread::sleep(std::time::Duration::from_millis(100));
         until("settled", || {
@@ -123,7 +123,7 @@ impl Nodes {
     }
 
     /// Restarts leaders until `node` is one.
-    pub(super) fn make_leader(&mut self, node: usize) {
+    pub(crate) fn make_leader(&mut self, node: usize) {
         loop {
             self.settle();
             let leader = self.leader();
@@ -139,7 +139,7 @@ impl Nodes {
         }
     }
 
-    pub(super) fn metric(&self, node: usize, name: &str) -> u64 {
+    pub(crate) fn metric(&self, node: usize, name: &str) -> u64 {
         let metrics = scrape(self.metrics(node));
         let values = metrics.lines().filter(|line| line.split([' ', '{']).next() == Some(name));
         values.map(|line| line.rsplit(' ').next().unwrap().parse::<u64>().unwrap()).sum()
@@ -149,38 +149,38 @@ impl Nodes {
         (0..self.running.len()).filter(|node| self.running[*node].is_some())
     }
 
-    pub(super) fn process(&self, node: usize) -> &Program {
+    pub(crate) fn process(&self, node: usize) -> &Program {
         self.running[node].as_ref().unwrap()
     }
 
-    pub(super) fn kill(&mut self, node: usize) {
+    pub(crate) fn kill(&mut self, node: usize) {
         self.running[node] = None;
     }
 
-    pub(super) fn stop(&mut self, node: usize) {
+    pub(crate) fn stop(&mut self, node: usize) {
         signal(self.process(node), Signal::TERM);
         assert!(self.running[node].take().unwrap().0.wait().unwrap().success());
     }
 
     /// Standard output after success, and standard error otherwise.
-    pub(super) fn run(&self, args: &[&str]) -> Result<String, String> {
+    pub(crate) fn run(&self, args: &[&str]) -> Result<String, String> {
         let output = self.program(args).output().unwrap();
         let text = |bytes| String::from_utf8(bytes).unwrap();
         if output.status.success() { Ok(text(output.stdout)) } else { Err(text(output.stderr)) }
     }
 
-    pub(super) fn command(&self, node: usize, words: &[&str]) -> Result<String, String> {
+    pub(crate) fn command(&self, node: usize, words: &[&str]) -> Result<String, String> {
         let target =
             ["--cluster-listen", &self.peer(node), "--cluster-secret-file", "plain", "--cluster"];
         self.run(&[&target, words].concat())
     }
 
-    pub(super) fn ready(&self, node: usize) -> (u16, String) {
+    pub(crate) fn ready(&self, node: usize) -> (u16, String) {
         get(self.metrics(node), "/ready")
     }
 
     /// Waits until one of the running nodes serves.
-    pub(super) fn leader(&self) -> usize {
+    pub(crate) fn leader(&self) -> usize {
         let mut leader = None;
         until("a leader", || {
             let leads = |node: &usize| matches!(self.ready(*node), (200, body) if body.contains("role: leader"));
@@ -190,13 +190,13 @@ impl Nodes {
         leader.unwrap()
     }
 
-    pub(super) fn log_in(&self, node: usize) -> Client {
+    pub(crate) fn log_in(&self, node: usize) -> Client {
         let mut client = Client::connect(self.address(node));
         client.log_in(PASSWORD).done();
         client
     }
 
-    pub(super) fn log(&self, node: usize) -> String {
+    pub(crate) fn log(&self, node: usize) -> String {
         fs::read_to_string(self.path(&format!("{node}.log"))).unwrap()
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::healing::{LARGE, assert_serves, send_all};
 use super::links::Links;
-use super::nodes::Nodes;
+use crate::nodes::Nodes;
 use crate::messages::create;
 use crate::observe::until;
 

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use super::failover::payloads;
 use super::healing::{assert_serves, send_all};
-use super::nodes::Nodes;
+use crate::nodes::Nodes;
 use crate::client::Client;
 use crate::messages::create;
 use crate::observe::until;

@@ -1,6 +1,6 @@
 //! What clients see of a cluster whose nodes come and go.
 
-use super::nodes::Nodes;
+use crate::nodes::Nodes;
 use crate::accounts::{create_token, create_user, grant, set_active};
 use crate::client::{Client, join, name, named};
 use crate::exposition::metric_at;

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use corelog_testkit::small_disk::run;
 
-use super::nodes::Nodes;
+use crate::nodes::Nodes;
 use crate::client::Client;
 use crate::messages::{From, ME, block, create, poll_body, polled, send, to};
 use crate::observe::until;
