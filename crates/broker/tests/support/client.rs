@@ -1,10 +1,11 @@
 //! A client of the tests: frames by hand, no crate of the broker or of the reference.
 
-use corelog::format::checksum::xxh3;
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
+
+use corelog::format::checksum::xxh3;
+use corelog_testkit::wait::LIMIT;
 
 /// Length of a header.
 pub(crate) const HEADER: usize = 256;
@@ -33,10 +34,16 @@ impl Client {
     pub(crate) fn connect(address: SocketAddr) -> Client {
         let socket = TcpStream::connect(address).unwrap();
         socket.set_nodelay(true).unwrap();
-        // A test that waits for ever says nothing.
-        socket.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
+        socket.set_read_timeout(Some(LIMIT)).unwrap();
         let id = u128::from(CLIENTS.fetch_add(1, Ordering::Relaxed)) | 1 << 100;
         Client { socket, tls: None, id, session: 0, request: 0 }
+    }
+
+    /// Connects and logs in as root.
+    pub(crate) fn root(address: SocketAddr) -> Client {
+        let mut client = Client::connect(address);
+        client.log_in(PASSWORD).done();
+        client
     }
 
     /// Another handle of the connection.
@@ -138,6 +145,14 @@ impl Client {
 
     /// `secret` is a name and a password, or a token.
     pub(crate) fn log_in_with(&mut self, sdk_version: &str, secret: &[&str]) -> Reply {
+        self.try_log_in_with(sdk_version, secret).unwrap()
+    }
+
+    pub(crate) fn try_log_in_with(
+        &mut self,
+        sdk_version: &str,
+        secret: &[&str],
+    ) -> std::io::Result<Reply> {
         let mut body = 11_264_u32.to_le_bytes().to_vec();
         for text in ["test", sdk_version].iter().chain(secret) {
             body.push(text.len() as u8);
@@ -145,11 +160,11 @@ impl Client {
         }
         body.extend_from_slice(&[0; 4]);
         self.request = 0;
-        let reply = self.ask(1, &body);
+        let reply = self.try_ask(1, &body)?;
         if reply.body.len() > 16 {
             self.session = u64::from_le_bytes(reply.body[8..16].try_into().unwrap());
         }
-        reply
+        Ok(reply)
     }
 }
 
