@@ -28,9 +28,16 @@ impl Cluster {
         self.0.serves()
     }
 
-    /// This node's view of the cluster.
+    /// This node's view of the cluster. [`Status::applied`] includes every change that it has acknowledged.
     pub fn status(&self) -> Arc<Status> {
-        self.0.status()
+        let mut status = self.0.status();
+        let finished = self.0.running().map_or(0, |node| node.store.state().finished);
+        if finished > status.applied {
+            let status = Arc::make_mut(&mut status);
+            status.lag = status.lag.saturating_sub(finished - status.applied);
+            status.applied = finished;
+        }
+        status
     }
 
     /// True if a leader has contacted this node after `since`. It does so several times a second.

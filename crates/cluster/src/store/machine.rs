@@ -88,6 +88,7 @@ impl Store {
         drop(disk);
         // Whoever is answered finds its batch with the next poll.
         pending.finish(self).await?;
+        self.state().finished = last.index;
         for ((_, responder), outcome) in run.into_iter().zip(outcomes) {
             responder.into_iter().for_each(|responder| responder.send(outcome));
         }

@@ -74,6 +74,8 @@ pub(crate) struct State {
     pub(crate) tracks: HashMap<Life, Track>,
     /// The last applied entry and membership.
     pub(crate) applied: Meta,
+    /// The index of the last entry that this run has finished applying. It is set before the responses.
+    pub(crate) finished: u64,
     /// The embedder's record, and the index of the entry that set it.
     pub(crate) record: (u64, Bytes),
     /// At the start, the embedder had the record of this entry. Earlier ones must not undo it.
