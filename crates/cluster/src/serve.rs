@@ -172,7 +172,7 @@ async fn answer_queries(
     node: &Running,
 ) -> io::Result<()> {
     loop {
-        let query = reader.receive(IDLE_TIME).await?;
+        let query = reader.receive(*IDLE_TIME).await?;
         let respond = async {
             Ok(match query {
                 Query::Report(applied) => health::report(node, applied),
@@ -189,7 +189,7 @@ async fn answer_queries(
 }
 
 pub(crate) async fn read_append(reader: &mut Reader) -> io::Result<AppendEntriesRequest<Types>> {
-    let Coded::<AppendEntriesRequest<Types>>(mut request) = reader.receive(IDLE_TIME).await?;
+    let Coded::<AppendEntriesRequest<Types>>(mut request) = reader.receive(*IDLE_TIME).await?;
     for batch in request.entries.iter_mut().filter_map(batch_of_mut).filter(|it| !it.is_hollow) {
         batch.body = Some(reader.batch(batch.len).await?);
     }

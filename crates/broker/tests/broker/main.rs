@@ -1,6 +1,7 @@
 //! The broker over real sockets on real files.
 
 mod backup;
+mod cluster;
 mod commands;
 mod configuration;
 #[cfg(target_arch = "x86_64")]
@@ -17,11 +18,9 @@ mod limits;
 mod memory;
 mod moving;
 mod names;
-mod observe;
 mod operating;
 mod permissions;
 mod probes;
-mod process;
 mod program;
 mod recorded;
 mod released;
@@ -36,4 +35,4 @@ mod tls;
 mod tokens;
 mod users;
 
-use support::{accounts, client, launch, messages, running};
+use support::{accounts, client, launch, messages, nodes, running};

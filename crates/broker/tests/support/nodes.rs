@@ -1,211 +1,284 @@
 //! Broker processes that keep their addresses across restarts.
+//!
+//! They have the default election timeout, so on a loaded machine the leader may change at any time.
+//! Only a sole voter is certain to lead. All other requests go through [`leader`].
 
-use std::fs::{self, File};
-use std::net::SocketAddr;
-use std::path::PathBuf;
-use std::process::{Command, Stdio};
-use std::sync::atomic::{AtomicU8, Ordering};
+pub(crate) mod leader;
+pub(crate) mod segments;
 
-use rustix::process::Signal;
+use std::cell::Cell;
+use std::fs;
+use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::path::{Path, PathBuf};
+
+use corelog_testkit::broker::{Http, Launcher, Process, Signal};
+use corelog_testkit::wait::until;
 use tempfile::TempDir;
 
-use crate::client::Client;
-use crate::observe::{get, scrape, until};
-use crate::process::{Program, signal};
-use crate::running::PASSWORD;
-
-/// Twice the default, because most tests expect the leader to keep its lease on an overloaded machine.
-const ELECTION_TIMEOUT: &str = "3s";
-
-static HOSTS: AtomicU8 = AtomicU8::new(1);
+use crate::client::{Client, PASSWORD};
+use crate::launch::{PASSWORD_VARIABLE, directory, program};
 
 pub(crate) struct Nodes {
-    running: [Option<Program>; 5],
+    running: [Option<Process>; 5],
     /// For every node that starts from now on.
     pub(crate) options: Vec<&'static str>,
+    pub(crate) variables: &'static [(&'static str, &'static str)],
     /// The offset of each node's client and peer ports.
     pub(crate) ports: [usize; 5],
-    /// A loopback address of its own, so that fixed ports collide with nothing.
-    host: String,
+    /// The peer addresses that the nodes advertise, if not their own.
+    pub(crate) proxies: Vec<String>,
+    /// Clients log in with this instead of the root password.
+    pub(crate) token: Option<String>,
+    /// The connection that has served the last request to the leader.
+    session: Cell<Option<Client>>,
+    /// Its port names the nodes' loopback address. No other process can have it, so fixed ports are free.
+    reservation: TcpListener,
     dir: TempDir,
 }
 
 impl Nodes {
     pub(crate) fn new() -> Nodes {
-        let [low, high, ..] = std::process::id().to_le_bytes();
-        let host = format!("127.{}.{low}.{}", high | 1, HOSTS.fetch_add(1, Ordering::Relaxed));
-        let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+        let dir = directory();
         // As an editor on Windows saves it. Commands use the other file.
         fs::write(dir.path().join("secret"), "\u{feff}a secret of the tests\r\n").unwrap();
         fs::write(dir.path().join("plain"), "a secret of the tests").unwrap();
         Nodes {
             running: Default::default(),
             options: Vec::new(),
+            variables: &[],
             ports: [0, 1, 2, 3, 4],
-            host,
+            proxies: Vec::new(),
+            token: None,
+            session: Cell::new(None),
+            reservation: TcpListener::bind("127.0.0.1:0").unwrap(),
             dir,
         }
     }
 
-    /// Three voters. Node 0 leads, and has what it had before.
-    pub(crate) fn form(&mut self) {
-        (0..3).for_each(|node| self.start(node));
+    /// Node 0 gets a `directory` of an archive in `tests/fixtures`.
+    pub(crate) fn from_fixture(archive: &str, directory: &str) -> Nodes {
+        let (nodes, root) = (Nodes::new(), Path::new(env!("CARGO_MANIFEST_DIR")));
+        let archive = root.join("tests/fixtures").join(archive);
+        corelog_testkit::archive::extract(&archive, nodes.dir.path());
+        fs::rename(nodes.path(directory), nodes.path("0")).unwrap();
+        nodes
+    }
+
+    /// Starts `count` voters, which have what node 0 had before.
+    pub(crate) fn form(&mut self, count: usize) {
+        self.start_all(0..count);
+        self.join(count);
+    }
+
+    /// Makes a cluster of the first `count` nodes, which must be running.
+    pub(crate) fn join(&self, count: usize) {
         self.command(0, &["init"]).unwrap();
-        self.command(0, &["add", &self.peer(1)]).unwrap();
-        self.command(1, &["add", &self.peer(2)]).unwrap();
+        for node in 1..count {
+            self.command(node - 1, &["add", &self.member(node)]).unwrap();
+        }
+    }
+
+    /// Removes and kills the other members, so that `node` leads and serves its own copy.
+    pub(crate) fn keep_only(&mut self, node: usize) {
+        self.settle();
+        for other in self.others(node) {
+            self.command(node, &["remove", &self.member(other)]).unwrap();
+            self.kill(other);
+        }
     }
 
     pub(crate) fn path(&self, name: &str) -> PathBuf {
         self.dir.path().join(name)
     }
 
+    pub(crate) fn data(&self, node: usize) -> PathBuf {
+        self.path(&node.to_string())
+    }
+
+    fn socket(&self, port: usize) -> SocketAddr {
+        let [low, high] = self.reservation.local_addr().unwrap().port().to_le_bytes();
+        (Ipv4Addr::new(127, high, low, 1), port as u16).into()
+    }
+
     pub(crate) fn address(&self, node: usize) -> SocketAddr {
-        format!("{}:{}", self.host, 18090 + self.ports[node]).parse().unwrap()
+        self.socket(18090 + self.ports[node])
     }
 
+    /// Where `node` listens for peers and commands.
     pub(crate) fn peer(&self, node: usize) -> String {
-        format!("{}:{}", self.host, 18100 + self.ports[node])
+        self.socket(18100 + self.ports[node]).to_string()
     }
 
-    pub(crate) fn metrics(&self, node: usize) -> SocketAddr {
-        format!("{}:{}", self.host, 18110 + node).parse().unwrap()
+    /// The peer address under which the cluster knows `node`.
+    pub(crate) fn member(&self, node: usize) -> String {
+        self.proxies.get(node).cloned().unwrap_or_else(|| self.peer(node))
     }
 
-    pub(crate) fn program(&self, args: &[&str]) -> Command {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_corelog-broker"));
-        command.current_dir(self.dir.path()).env("CORELOG_ROOT_PASSWORD", PASSWORD).args(args);
-        command
+    pub(crate) fn http(&self, node: usize) -> Http {
+        Http(self.socket(18110 + node))
     }
 
-    /// Starts a broker on the directory that is named after `node`, with only these `args`.
+    fn program(&self) -> Launcher {
+        program().dir(self.dir.path()).env(PASSWORD_VARIABLE, PASSWORD)
+    }
+
+    /// Spawns a broker on the directory that is named after `node`, with only these `args`.
+    fn spawn_with(&mut self, node: usize, args: &[&str]) {
+        let (listen, metrics, shards) = (self.address(node), self.http(node).0, 1 + node % 2);
+        let flags =
+            format!("--data {node} --listen {listen} --metrics {metrics} --shards {shards}");
+        let launcher = self.program().flags(&flags).args(args).envs(self.variables);
+        self.running[node] = Some(launcher.log_to(self.path(&format!("{node}.log"))).spawn());
+    }
+
+    /// Spawns a node of a cluster, and does not wait until it listens.
+    pub(crate) fn spawn(&mut self, node: usize) {
+        let (peer, member) = (self.peer(node), self.member(node));
+        let mut args = vec!["--cluster-listen", &peer, "--cluster-secret-file", "secret"];
+        if member != peer {
+            args.extend(["--cluster-advertise", &member]);
+        }
+        args.extend(&self.options);
+        self.spawn_with(node, &args);
+    }
+
+    fn await_serving(&self, node: usize) {
+        self.process(node).http().await_get("/serving", 200, "");
+    }
+
+    /// Starts a broker with only these `args`.
     pub(crate) fn start_with(&mut self, node: usize, args: &[&str]) {
-        let (listen, metrics) = (self.address(node).to_string(), self.metrics(node).to_string());
-        let mut command = self.program(&[
-            "--data",
-            &node.to_string(),
-            "--listen",
-            &listen,
-            "--metrics",
-            &metrics,
-        ]);
-        let log = File::options()
-            .create(true)
-            .append(true)
-            .open(self.path(&format!("{node}.log")))
-            .unwrap();
-        command
-            .env("CORELOG_CLUSTER_ELECTION_TIMEOUT", ELECTION_TIMEOUT)
-            .args(["--shards", &(1 + node % 2).to_string()])
-            .args(args)
-            .stdout(Stdio::null())
-            .stderr(log);
-        self.running[node] = Some(Program(command.spawn().unwrap()));
-        until("bound", || std::net::TcpStream::connect(&metrics).is_ok());
-        assert_eq!(get(self.metrics(node), "/health").0, 200);
-        until("started", || get(self.metrics(node), "/serving").0 == 200);
+        self.spawn_with(node, args);
+        self.await_serving(node);
     }
 
     pub(crate) fn start(&mut self, node: usize) {
-        let (peer, options) = (self.peer(node), self.options.clone());
-        let cluster = ["--cluster-listen", &peer, "--cluster-secret-file", "secret"];
-        self.start_with(node, &[&cluster, &options[..]].concat());
+        self.start_all([node]);
     }
 
-    /// Waits until all running nodes are ready and have applied the same entries.
-    pub(crate) fn settle(&self) {
-        // Nodes publish their status every 20 ms, and an older one may agree by chance.
-        std::thread::sleep(std::time::Duration::from_millis(100));
-        until("settled", || {
-            let applied = |node| self.metric(node, "corelog_broker_cluster_applied_index");
-            let last = self.up().map(applied).max();
-            self.up().all(|node| self.ready(node).0 == 200 && Some(applied(node)) == last)
-        });
-    }
-
-    /// Restarts leaders until `node` is one.
-    pub(crate) fn make_leader(&mut self, node: usize) {
-        loop {
-            self.settle();
-            let leader = self.leader();
-            if leader == node {
-                return;
-            }
-            let other = 3 - leader - node;
-            self.stop(other);
-            self.stop(leader);
-            self.start(other);
-            self.leader();
-            self.start(leader);
-        }
-    }
-
-    pub(crate) fn metric(&self, node: usize, name: &str) -> u64 {
-        let metrics = scrape(self.metrics(node));
-        let values = metrics.lines().filter(|line| line.split([' ', '{']).next() == Some(name));
-        values.map(|line| line.rsplit(' ').next().unwrap().parse::<u64>().unwrap()).sum()
+    pub(crate) fn start_all(&mut self, nodes: impl IntoIterator<Item = usize> + Clone) {
+        nodes.clone().into_iter().for_each(|node| self.spawn(node));
+        nodes.into_iter().for_each(|node| self.await_serving(node));
     }
 
     fn up(&self) -> impl Iterator<Item = usize> {
         (0..self.running.len()).filter(|node| self.running[*node].is_some())
     }
 
-    pub(crate) fn process(&self, node: usize) -> &Program {
+    /// The running nodes except `node`.
+    pub(crate) fn others(&self, node: usize) -> Vec<usize> {
+        self.up().filter(|other| *other != node).collect()
+    }
+
+    pub(crate) fn process(&self, node: usize) -> &Process {
         self.running[node].as_ref().unwrap()
     }
 
-    pub(crate) fn kill(&mut self, node: usize) {
-        self.running[node] = None;
+    fn take(&mut self, node: usize) -> Process {
+        self.session.take();
+        self.running[node].take().unwrap()
     }
 
-    pub(crate) fn stop(&mut self, node: usize) {
-        signal(self.process(node), Signal::TERM);
-        assert!(self.running[node].take().unwrap().0.wait().unwrap().success());
+    pub(crate) fn kill(&mut self, node: usize) {
+        self.take(node).kill();
+    }
+
+    /// Returns the log of this run of the node.
+    pub(crate) fn stop(&mut self, node: usize) -> String {
+        self.take(node).terminate()
+    }
+
+    pub(crate) fn stop_all(&mut self) {
+        self.session.take();
+        let processes = std::mem::take(&mut self.running);
+        processes.iter().flatten().for_each(|process| process.signal(Signal::TERM));
+        processes.into_iter().flatten().for_each(|process| drop(process.wait().success()));
     }
 
     /// Standard output after success, and standard error otherwise.
     pub(crate) fn run(&self, args: &[&str]) -> Result<String, String> {
-        let output = self.program(args).output().unwrap();
-        let text = |bytes| String::from_utf8(bytes).unwrap();
-        if output.status.success() { Ok(text(output.stdout)) } else { Err(text(output.stderr)) }
+        output(&self.program().args(args))
+    }
+
+    /// The program that sends a `--cluster` command to `node`.
+    pub(crate) fn administer(&self, node: usize, words: &[&str]) -> Launcher {
+        let launcher = self.program().args(["--cluster-listen", &self.peer(node)]);
+        launcher.flags("--cluster-secret-file plain --cluster").args(words)
     }
 
     pub(crate) fn command(&self, node: usize, words: &[&str]) -> Result<String, String> {
-        let target =
-            ["--cluster-listen", &self.peer(node), "--cluster-secret-file", "plain", "--cluster"];
-        self.run(&[&target, words].concat())
-    }
-
-    pub(crate) fn ready(&self, node: usize) -> (u16, String) {
-        get(self.metrics(node), "/ready")
+        output(&self.administer(node, words))
     }
 
     /// Waits until one of the running nodes serves.
     pub(crate) fn leader(&self) -> usize {
-        let mut leader = None;
-        until("a leader", || {
-            let leads = |node: &usize| matches!(self.ready(*node), (200, body) if body.contains("role: leader"));
-            leader = self.up().find(leads);
-            leader.is_some()
+        let observe = || {
+            let leader = self.up().find(|node| self.http(*node).get("/leader").0 == 200);
+            leader.ok_or_else(|| self.up().map(|node| (node, self.ready(node))).collect::<Vec<_>>())
+        };
+        until("a leader", observe, Result::is_ok).unwrap()
+    }
+
+    /// Waits until all running nodes are ready and have applied every acknowledged entry.
+    pub(crate) fn settle(&self) {
+        let observe = || {
+            let applied = self.applied(self.leader());
+            let state = |node| (node, self.applied(node), self.ready(node));
+            (applied, self.up().map(state).collect::<Vec<_>>())
+        };
+        until("ready nodes with the leader's entries", observe, |(last, nodes)| {
+            nodes.iter().all(|(_, applied, ready)| applied == last && ready.0 == 200)
         });
-        leader.unwrap()
     }
 
-    pub(crate) fn log_in(&self, node: usize) -> Client {
-        let mut client = Client::connect(self.address(node));
-        client.log_in(PASSWORD).done();
-        client
+    pub(crate) fn applied(&self, node: usize) -> u64 {
+        self.http(node).metric("corelog_broker_cluster_applied_index") as u64
     }
 
+    pub(crate) fn ready(&self, node: usize) -> (u16, String) {
+        self.http(node).get("/ready")
+    }
+
+    /// Waits until `node` is not ready, for a reason that contains `why`.
+    #[track_caller]
+    pub(crate) fn await_unready(&self, node: usize, why: &str) -> String {
+        self.http(node).await_get("/ready", 503, why)
+    }
+
+    /// Makes an entry with `write`, and waits until `node` has stored another checkpoint.
+    pub(crate) fn await_checkpoint(&self, node: usize, write: impl FnOnce()) {
+        let read = || fs::read(self.data(node).join("cluster/checkpoint")).unwrap();
+        let before = read();
+        write();
+        until("another checkpoint", read, |bytes| *bytes != before);
+    }
+
+    /// The log of all runs of `node`.
     pub(crate) fn log(&self, node: usize) -> String {
-        fs::read_to_string(self.path(&format!("{node}.log"))).unwrap()
+        fs::read_to_string(self.path(&format!("{node}.log"))).unwrap_or_default()
+    }
+
+    #[track_caller]
+    pub(crate) fn await_log(&self, node: usize, text: &str) -> String {
+        let what = format!("{text:?} in the log of node {node}");
+        until(&what, || self.log(node), |log| log.contains(text))
     }
 }
 
+fn output(launcher: &Launcher) -> Result<String, String> {
+    let exit = launcher.run();
+    if exit.status.success() { Ok(exit.stdout) } else { Err(exit.log) }
+}
+
 impl Drop for Nodes {
+    /// After a panic, prints the logs of the runs that have ended. A running process prints its own.
     fn drop(&mut self) {
-        for node in (0..self.running.len()).filter(|_| std::thread::panicking()) {
-            let log = fs::read_to_string(self.path(&format!("{node}.log"))).unwrap_or_default();
-            log.lines().for_each(|line| eprintln!("{node}: {line}"));
+        for (node, process) in self.running.iter().enumerate().filter(|_| std::thread::panicking())
+        {
+            let current = process.as_ref().map(Process::log).unwrap_or_default();
+            let log = self.log(node);
+            let earlier = log.rsplit_once(&current).map_or(&*log, |(earlier, _)| earlier);
+            earlier.lines().for_each(|line| eprintln!("{node}: {line}"));
         }
     }
 }

@@ -5,10 +5,7 @@ mod cluster;
 mod connections;
 mod direct_io;
 mod full_disk;
-#[path = "../broker/observe.rs"]
-mod observe;
-#[path = "../broker/process.rs"]
-mod process;
+mod matrix;
 #[path = "../support/mod.rs"]
 mod support;
 

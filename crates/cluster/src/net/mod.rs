@@ -17,6 +17,7 @@ mod lookup;
 pub(crate) mod peers;
 
 use std::io;
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use openraft::raft::{TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse};
@@ -29,10 +30,14 @@ use crate::entry::Types;
 
 /// A connection that makes no progress for this long is given up.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(5);
-/// A node closes a connection without requests after this long.
-pub(crate) const IDLE_TIME: Duration = Duration::from_secs(30);
+/// A node closes a connection without requests after this long. It must be equal on all nodes, so only
+/// tests change it.
+pub(crate) static IDLE_TIME: LazyLock<Duration> = LazyLock::new(|| {
+    let millis = std::env::var("CORELOG_TEST_PEER_IDLE_MS").ok().and_then(|it| it.parse().ok());
+    Duration::from_millis(millis.unwrap_or(30_000))
+});
 /// So the dialler replaces it after this long.
-pub(crate) const REDIAL_AFTER: Duration = Duration::from_secs(20);
+pub(crate) static REDIAL_AFTER: LazyLock<Duration> = LazyLock::new(|| *IDLE_TIME * 2 / 3);
 
 #[derive(Serialize, Deserialize)]
 pub(crate) enum Request {

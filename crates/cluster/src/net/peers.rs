@@ -298,7 +298,7 @@ impl Peers {
         let timeout = 2 * self.timing.silence();
         loop {
             let idle = self.with(id, |known| {
-                known.idle.retain(|(_, since)| since.elapsed() < REDIAL_AFTER);
+                known.idle.retain(|(_, since)| since.elapsed() < *REDIAL_AFTER);
                 known.idle.pop()
             });
             let (address, idle) = self

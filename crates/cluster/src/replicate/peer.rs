@@ -104,7 +104,7 @@ impl Target {
 impl Peer {
     async fn connection(&mut self) -> io::Result<Connection> {
         if let Some((connection, _)) =
-            self.idle.take().filter(|(_, at)| at.elapsed() < REDIAL_AFTER)
+            self.idle.take().filter(|(_, at)| at.elapsed() < *REDIAL_AFTER)
         {
             return Ok(connection);
         }
@@ -127,7 +127,7 @@ impl Peer {
         let send = async {
             let sent = sent;
             while let Ok(turn) = sent.reserve().await {
-                let request = match tokio::time::timeout(REDIAL_AFTER, requests.next()).await {
+                let request = match tokio::time::timeout(*REDIAL_AFTER, requests.next()).await {
                     Ok(Some(request)) => Coded(request),
                     Ok(None) => break,
                     Err(_) => return Ok(Ended::Quiet),

@@ -1,38 +1,20 @@
 //! What clients see of a cluster whose nodes come and go.
 
-use crate::nodes::Nodes;
-use crate::accounts::{create_token, create_user, grant, set_active};
-use crate::client::{Client, join, name, named};
-use crate::exposition::metric_at;
+use std::io::ErrorKind;
+
+use corelog_testkit::wait::until;
+
+use super::links::Links;
+use crate::accounts::create_user;
+use crate::client::{Client, Reply, join, name, named};
 use crate::messages::{From, ME, batch, create, poll_body, polled, send, send_body, to, topic};
-use crate::observe::until;
-
-pub(super) const GROUP: [u8; 4] = [2, 2, 1, b'g'];
-
-pub(super) fn payloads(client: &mut Client) -> Vec<String> {
-    let all = polled(&client.question(100, &poll_body(&ME, Some(0), From::First, 100, false)));
-    all.messages.into_iter().map(|(_, payload)| payload.chars().take(8).collect()).collect()
-}
-
-pub(super) fn offset_path(consumer: &[u8]) -> Vec<u8> {
-    join([consumer, &topic(), &[1, 0, 0, 0, 0]])
-}
-
-pub(super) fn store_body(consumer: &[u8], offset: u64) -> Vec<u8> {
-    join([&offset_path(consumer), &offset.to_le_bytes(), &[1]])
-}
-
-pub(super) fn stored(client: &mut Client, consumer: &[u8]) -> Option<u64> {
-    let reply = client.question(120, &offset_path(consumer));
-    assert_eq!(reply.status(), 0);
-    reply.body.last_chunk().map(|offset| u64::from_le_bytes(*offset))
-}
+use crate::nodes::Nodes;
+use crate::nodes::leader::{GROUP, Refusal, served, store_body, try_change};
 
 /// The TCP port, role and status of each node, by port.
-fn roster(client: &mut Client) -> Vec<(u16, u8, u8)> {
+fn roster(metadata: &Reply) -> Vec<(u16, u8, u8)> {
     let after_text = |bytes: &[u8]| bytes[4 + usize::from(bytes[0])..].to_vec();
-    let (mut rest, mut nodes) =
-        (after_text(&client.question(12, &[]).body)[4..].to_vec(), Vec::new());
+    let (mut rest, mut nodes) = (after_text(&metadata.body)[4..].to_vec(), Vec::new());
     while !rest.is_empty() {
         let node = after_text(&after_text(&rest));
         nodes.push((u16::from_le_bytes([node[0], node[1]]), node[8], node[9]));
@@ -48,143 +30,169 @@ fn a_single_node_becomes_a_cluster_and_everything_survives_its_loss() {
     nodes.start_with(0, &["--journal"]);
     let mut client = nodes.log_in(0);
     create(&mut client, 2, &[]);
-    send(&mut client, &to(0), &["before", &large]);
+    send(&mut client, &to(0), &["before", &large]).done();
     client.ask(161, &store_body(&ME, 1)).done();
     create_user(&mut client, "early", &[0]).done();
     nodes.stop(0);
-    nodes.form();
-
-    let mut follower = nodes.log_in(2);
-    assert_eq!(roster(&mut follower), [(18090, 0, 0), (18091, 1, 0), (18092, 1, 0)]);
-    assert_eq!(send(&mut follower, &to(0), &["refused"]).status(), 58);
-    assert_eq!(
-        (follower.question(201, &[]).status(), follower.ask(128, &name("s")).status()),
-        (58, 58)
-    );
-    assert_eq!(follower.question(1, &[]).status(), 0);
-    until("current", || nodes.ready(2) == (200, "ready\nrole: follower\nlag: 0\n".to_owned()));
-    let metric = |node, name: &str| {
-        metric_at(nodes.metrics(node), &format!("corelog_broker_cluster_{name}"), &[])
-    };
-    assert_eq!(
-        [metric(0, "leader"), metric(2, "leader"), metric(2, "snapshots_total")],
-        [1.0, 0.0, 1.0]
-    );
-
-    let mut client = nodes.log_in(0);
-    assert_eq!(
-        [send(&mut client, &to(0), &["after"]), send(&mut client, &to(0), &[&large])]
-            .map(|it| it.status()),
-        [0, 0]
-    );
+    nodes.form(3);
+    nodes.send(2, "after");
+    nodes.send(3, &large);
     let other = [1, 1, 4, 2, 0, 0, 0];
-    client.ask(161, &store_body(&other, 3)).done();
-    let token = create_token(&mut client, "token", 0);
-    set_active(&mut client, "early", false).done();
-    client.ask(144, &join([&named("iggy"), &name("iggy"), &name("changed")])).done();
-    nodes.kill(0);
+    nodes.change(161, &store_body(&other, 3));
+    let mut names = (0..).map(|number| name(&format!("token-{number}")));
+    let token = nodes
+        .with_client(|client| try_change(client, 146, &join([&names.next().unwrap(), &[0; 8]])));
+    nodes.token = Some(String::from_utf8(token.done()[1..].to_vec()).unwrap());
+    nodes.change(142, &join([&named("early"), &[0, 1, 2]]));
+    nodes.change(144, &join([&named("iggy"), &name("iggy"), &name("changed")]));
+    let lost = nodes.leader();
+    nodes.kill(lost);
 
-    let leader = nodes.leader();
-    let mut client = Client::connect(nodes.address(leader));
-    client.log_in_with("1.0", &[&token]).done();
-    assert_eq!(payloads(&mut client), ["before", "LLLLLLLL", "after", "LLLLLLLL"]);
-    assert_eq!((stored(&mut client, &ME), stored(&mut client, &other)), (Some(1), Some(3)));
-    assert_eq!(client.question(31, &named("early")).body[12], 2, "inactive");
-    assert_eq!(roster(&mut client)[0], (18090, 1, 3));
+    assert_eq!(nodes.payloads(), ["before", "LLLLLLLL", "after", "LLLLLLLL"]);
+    assert_eq!((nodes.stored(&ME), nodes.stored(&other)), (Some(1), Some(3)));
+    assert_eq!(nodes.question(31, &named("early")).body[12], 2, "inactive");
+    let unhealthy = (nodes.address(lost).port(), 1, 3);
+    until("an unhealthy node", || roster(&nodes.question(12, &[])), |all| all[lost] == unhealthy);
 
     // Its environment still has the old password.
-    nodes.start(0);
-    until("rejoined", || nodes.ready(0).0 == 200);
-    Client::connect(nodes.address(0)).log_in("changed").done();
-    until("logged", || nodes.log(0).contains("password_ignored"));
+    nodes.start(lost);
+    nodes.settle();
+    nodes.try_log_in_with(lost, &["iggy", "changed"]).unwrap();
+    nodes.await_log(lost, "password_ignored");
     // The old leader knows of no election unless it was told.
-    nodes.stop(leader);
-    let next = nodes.leader();
-    let log = nodes.log(leader);
-    assert!(
-        log.split_once("it is stopping").unwrap().1.contains("role=follower"),
-        "it has handed over"
-    );
-    let mut client = Client::connect(nodes.address(next));
-    client.log_in("changed").done();
-    assert_eq!(payloads(&mut client).len(), 4);
+    let log = nodes.stop(nodes.leader());
+    let handover = log.split_once("it is stopping");
+    assert!(handover.is_some_and(|(_, after)| after.contains("role=follower")), "{log}");
+    nodes.on_leader(|leader| nodes.try_log_in_with(leader, &["iggy", "changed"]));
+    assert_eq!(nodes.payloads().len(), 4);
+}
+
+#[test]
+fn a_follower_names_the_leader_and_refuses_all_but_pings() {
+    let nodes = super::formed(&[]);
+    nodes.change(139, &join([&topic(), &name("g")]));
+    nodes.settle();
+    let mut clients = [0, 1, 2].map(|node| nodes.log_in(node));
+    let node = nodes.others(nodes.leader())[0];
+    let follower = &mut clients[node];
+    let replies = [
+        send(follower, &to(0), &["refused"]),
+        follower.question(201, &[]),
+        follower.ask(128, &name("s")),
+        follower.ask(161, &store_body(&GROUP, 0)),
+        follower.question(1, &[]),
+    ];
+    assert_eq!(replies.map(|reply| reply.status()), [58, 58, 58, 58, 0]);
+    assert!(nodes.payloads().is_empty());
+
+    let observe = || {
+        let leader = nodes.leader();
+        let follower = nodes.others(leader)[0];
+        let leads = [0, 1, 2].map(|node| nodes.http(node).metric("corelog_broker_cluster_leader"));
+        (leader, leads, nodes.ready(follower).1, roster(&clients[follower].question(12, &[])))
+    };
+    until("one leader in every view", observe, |(leader, leads, ready, roster)| {
+        let row = |node| (nodes.address(node).port(), u8::from(node != *leader), 0);
+        *leads == [0, 1, 2].map(|node| f64::from(node == *leader))
+            && ready == "ready\nrole: follower\nlag: 0\n"
+            && *roster == [0, 1, 2].map(row)
+    });
+    nodes.http(2).await_metric("corelog_broker_cluster_snapshots_total", |count| count == 1.0);
+}
+
+/// Sends a request that cannot be committed, and waits until the followers lack `lag` entries in all.
+fn propose(
+    nodes: &Nodes,
+    leader: usize,
+    (operation, body): (u8, &[u8]),
+    lag: f64,
+) -> Result<Client, Refusal> {
+    let mut client = nodes.try_log_in(leader)?;
+    client.send_raw(&client.frame(operation, 0, body));
+    let socket = client.socket();
+    socket.set_nonblocking(true).unwrap();
+    let observe = || {
+        let lags = nodes.http(leader).metrics().find("corelog_broker_cluster_peer_lag_entries");
+        (lags, socket.peek(&mut [0]).is_err_and(|error| error.kind() == ErrorKind::WouldBlock))
+    };
+    let (_, is_waiting) = until("an entry or a refusal", observe, |(lags, is_waiting)| {
+        *lags >= Some(lag) || !is_waiting
+    });
+    socket.set_nonblocking(false).unwrap();
+    if is_waiting { Ok(client) } else { Err(served(client.try_receive()).unwrap_err()) }
 }
 
 #[test]
 fn what_no_majority_has_is_neither_acknowledged_nor_seen_and_is_taken_back() {
     let mut nodes = Nodes::new();
-    nodes.form();
-    let (mut producer, mut consumer, mut reader) =
-        (nodes.log_in(0), nodes.log_in(0), nodes.log_in(0));
-    create(&mut producer, 1, &[]);
-    send(&mut producer, &to(0), &["one", "two"]);
-    consumer.ask(161, &store_body(&ME, 0)).done();
-    nodes.kill(1);
-    nodes.kill(2);
-    // Within the leader's lease, unless this machine stalls.
-    producer.send_raw(&producer.frame(
-        160,
-        0,
-        &send_body(&to(0), 1, &batch(&[&"X".repeat(100_000)])),
-    ));
-    consumer.send_raw(&consumer.frame(161, 0, &store_body(&ME, 1)));
-    until("refusing", || {
-        let reply = reader.question(100, &poll_body(&ME, Some(0), From::First, 100, false));
-        assert!(reply.status() == 58 || polled(&reply).messages.len() == 2);
-        reply.status() == 58
+    let links = Links::form(&mut nodes, 3);
+    nodes.create(1, &[]);
+    nodes.send(0, "one");
+    nodes.send(1, "two");
+    nodes.change(161, &store_body(&ME, 0));
+    nodes.settle();
+    // Heartbeats pass, so the leader serves, but the batch blocks its entry and all later ones.
+    links.change(|conditions| conditions.drops_batches = true);
+    let large = send_body(&to(0), 1, &batch(&[&"X".repeat(100_000)]));
+    let (old, waiting) = nodes.on_leader(|leader| {
+        let producer = propose(&nodes, leader, (160, &large), 2.0)?;
+        let consumer = propose(&nodes, leader, (161, &store_body(&ME, 1)), 4.0)?;
+        let poll = poll_body(&ME, Some(0), From::First, 100, false);
+        let reply = served(nodes.try_log_in(leader)?.try_question(100, &poll))?;
+        assert_eq!(polled(&reply).messages.len(), 2);
+        Ok((leader, [producer, consumer]))
     });
-    for client in [&mut producer, &mut consumer] {
-        assert!(client.try_receive().map_or(true, |reply| reply.status() == 58));
+    let (others, mut reader) = (nodes.others(old), nodes.log_in(old));
+    others.iter().for_each(|node| nodes.kill(*node));
+    for mut client in waiting {
+        served(client.try_receive()).unwrap_err();
     }
-    until("unready", || matches!(nodes.ready(0), (503, why) if why.contains("no majority")));
-    nodes.stop(0);
+    nodes.await_unready(old, "no majority");
+    let poll = poll_body(&ME, Some(0), From::First, 100, false);
+    assert_eq!(reader.question(100, &poll).status(), 58);
+    nodes.stop(old);
 
-    nodes.start(1);
-    nodes.start(2);
-    let leader = nodes.leader();
-    assert_eq!(send(&mut nodes.log_in(leader), &to(0), &["three"]).status(), 0);
-    nodes.start(0);
-    for other in [3 - leader, leader] {
-        nodes.command(0, &["remove", &nodes.peer(other)]).unwrap();
-    }
-    let mut client = nodes.log_in(0);
-    assert_eq!(
-        (payloads(&mut client), stored(&mut client, &ME)),
-        (vec!["one".into(), "two".into(), "three".into()], Some(0))
-    );
-    assert!(nodes.command(0, &["remove", &nodes.peer(0)]).unwrap_err().contains("last voter"));
+    links.change(|conditions| conditions.drops_batches = false);
+    nodes.start_all(others);
+    nodes.send(2, "three");
+    nodes.start(old);
+    nodes.keep_only(old);
+    assert_eq!(nodes.payloads(), ["one", "two", "three"]);
+    assert_eq!(nodes.stored(&ME), Some(0));
+    let refusal = nodes.command(old, &["remove", &nodes.member(old)]).unwrap_err();
+    assert!(refusal.contains("last voter"), "{refusal}");
+}
+
+/// A cluster with three messages and a group without members.
+fn with_group() -> Nodes {
+    let nodes = super::formed(&[]);
+    nodes.send_all(0..3, 10);
+    nodes.change(139, &join([&topic(), &name("g")]));
+    nodes
 }
 
 #[test]
-fn a_second_connection_polls_for_a_member_and_its_commits_reach_the_next_leader() {
-    let mut nodes = Nodes::new();
-    nodes.form();
-    let (mut member, mut second) = (nodes.log_in(0), nodes.log_in(0));
-    create(&mut member, 1, &[]);
-    send(&mut member, &to(0), &["a", "b", "c"]);
-    member.ask(139, &join([&topic(), &name("g")])).done();
-    member.ask(148, &join([&topic(), &named("g")])).done();
-    let poll = poll_body(&GROUP, Some(0), From::Next, 2, true);
-    assert_eq!(polled(&second.question(104, &poll)).partition, u32::MAX);
-    let route = member.question(103, &poll).body;
-    assert_eq!(
-        (&route[..16], &route[route.len() - 10..][..2]),
-        (&member.id.to_le_bytes()[..], &18090_u16.to_le_bytes()[..])
-    );
-    assert_eq!(member.question(123, &offset_path(&GROUP)).body, route);
+fn the_auto_commits_of_a_second_connection_reach_the_next_leader() {
+    let mut nodes = with_group();
+    let leader = nodes.on_leader(|leader| {
+        let (mut member, mut second) = (nodes.try_log_in(leader)?, nodes.try_log_in(leader)?);
+        try_change(&mut member, 148, &join([&topic(), &named("g")]))?.done();
+        let poll = poll_body(&GROUP, Some(0), From::Offset(0), 2, true);
+        let route = served(member.try_question(103, &poll))?.body;
+        assert_eq!(served(second.try_question(14, &route[..32]))?.status(), 0);
+        assert_eq!(polled(&served(second.try_question(104, &poll))?).messages.len(), 2);
+        // An acknowledged offset takes the earlier auto-commits with it.
+        try_change(&mut second, 161, &store_body(&ME, 0))?.done();
+        Ok(leader)
+    });
+    nodes.kill(leader);
+    assert_eq!(nodes.stored(&GROUP), Some(1));
+}
 
-    let mut other_session = route[..32].to_vec();
-    other_session[16] ^= 64;
-    assert_eq!(second.question(14, &other_session).status(), 58);
-    create_user(&mut member, "other", &grant(&["read_streams"], 0, 0)).done();
-    let mut stranger = Client::connect(nodes.address(0));
-    stranger.log_in_with("1.0", &["other", crate::accounts::SECRET]).done();
-    assert_eq!(stranger.question(14, &route[..32]).status(), 58);
-    assert_eq!(second.question(14, &route[..32]).status(), 0);
-    assert_eq!(polled(&second.question(104, &poll)).messages.len(), 2);
-
-    // An acknowledged offset takes the earlier auto-commits with it.
-    second.ask(161, &store_body(&ME, 0)).done();
-    nodes.kill(0);
-    assert_eq!(stored(&mut nodes.log_in(nodes.leader()), &GROUP), Some(1));
+#[test]
+fn the_offset_of_an_idle_group_reaches_the_next_leader() {
+    let mut nodes = with_group();
+    nodes.change(161, &store_body(&GROUP, 2));
+    nodes.kill(nodes.leader());
+    assert_eq!(nodes.stored(&GROUP), Some(2));
 }

@@ -8,6 +8,9 @@ use std::time::{Duration, Instant};
 
 use crate::nodes::Nodes;
 
+/// No heartbeat or report is longer.
+const CONTROL_BYTES: usize = 4096;
+
 #[derive(Clone, Default)]
 pub(super) struct Conditions {
     /// In each direction.
@@ -16,53 +19,55 @@ pub(super) struct Conditions {
     pub(super) throttled: Option<usize>,
     /// Pairs of nodes that cannot reach each other.
     pub(super) cut: Vec<(usize, usize)>,
+    /// A connection breaks when it carries a large batch.
+    pub(super) drops_batches: bool,
     ids: Vec<u64>,
+    connections: usize,
 }
 
-pub(super) struct Links {
-    conditions: Arc<Mutex<Conditions>>,
-    addresses: Vec<String>,
+impl Conditions {
+    fn is_cut(&self, dialler: u64, to: usize) -> bool {
+        let from = self.ids.iter().position(|id| *id == dialler).unwrap_or(to);
+        self.cut.contains(&(from, to)) || self.cut.contains(&(to, from))
+    }
 }
+
+pub(super) struct Links(Arc<Mutex<Conditions>>);
 
 impl Links {
-    /// Forms a cluster of `count` nodes that node 0 leads.
+    /// Forms a cluster of `count` nodes.
     pub(super) fn form(nodes: &mut Nodes, count: usize) -> Links {
-        let mut links = Links { conditions: Arc::default(), addresses: Vec::new() };
+        let links = Links(Arc::default());
         for node in 0..count {
             let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-            links.addresses.push(listener.local_addr().unwrap().to_string());
-            let (conditions, target) = (Arc::clone(&links.conditions), nodes.peer(node));
+            nodes.proxies.push(listener.local_addr().unwrap().to_string());
+            let (conditions, target) = (Arc::clone(&links.0), nodes.peer(node));
             spawn(move || {
                 for client in listener.incoming().flatten() {
+                    conditions.lock().unwrap().connections += 1;
                     let (conditions, target) = (Arc::clone(&conditions), target.clone());
                     spawn(move || connect(&client, &target, node, &conditions));
                 }
             });
-            links.start(nodes, node);
-            nodes.command(0, &["init"]).unwrap();
-            let status = nodes.command(0, &["add", &links.addresses[node]]).unwrap();
-            let row = status.lines().find(|row| row.contains(&links.addresses[node])).unwrap();
-            links.change(|conditions| conditions.ids.push(row[..12].parse().unwrap()));
         }
+        nodes.form(count);
         nodes.settle();
+        let status = nodes.command(0, &["status"]).unwrap();
+        let id = |proxy: &String| {
+            let row = status.lines().find(|row| row.contains(&format!("{proxy} "))).unwrap();
+            row[..12].trim().parse().unwrap()
+        };
+        links.change(|conditions| conditions.ids = nodes.proxies.iter().map(id).collect());
         links
     }
 
-    pub(super) fn start(&self, nodes: &mut Nodes, node: usize) {
-        let (peer, options) = (nodes.peer(node), nodes.options.clone());
-        let cluster = [
-            "--cluster-listen",
-            &peer,
-            "--cluster-secret-file",
-            "secret",
-            "--cluster-advertise",
-            &self.addresses[node],
-        ];
-        nodes.start_with(node, &[&cluster, &options[..]].concat());
+    pub(super) fn change(&self, change: impl FnOnce(&mut Conditions)) {
+        change(&mut self.0.lock().unwrap());
     }
 
-    pub(super) fn change(&self, change: impl FnOnce(&mut Conditions)) {
-        change(&mut self.conditions.lock().unwrap());
+    /// How many connections have been opened.
+    pub(super) fn connections(&self) -> usize {
+        self.0.lock().unwrap().connections
     }
 }
 
@@ -76,7 +81,6 @@ fn connect(
     let (server, mut hello) = (TcpStream::connect(target)?, [0; 16]);
     client.peek(&mut hello)?;
     let dialler = u64::from_le_bytes(*hello.last_chunk().unwrap());
-    let from = conditions.lock().unwrap().ids.iter().position(|id| *id == dialler).unwrap_or(to);
     std::thread::scope(|scope| {
         for (mut source, mut sink) in [(client, &server), (&server, client)] {
             let (queue, queued) = mpsc::sync_channel::<(Instant, Vec<u8>)>(16);
@@ -91,13 +95,10 @@ fn connect(
                 let _ = sink.set_nodelay(true);
                 for (at, bytes) in queued {
                     let now = conditions.lock().unwrap().clone();
-                    sleep(now.delay.saturating_sub(at.elapsed()));
-                    if now.throttled == Some(to) {
-                        sleep(Duration::from_micros(bytes.len() as u64 / 2));
-                    }
-                    if now.cut.contains(&(from.min(to), from.max(to)))
-                        || sink.write_all(&bytes).is_err()
-                    {
+                    let micros = if now.throttled == Some(to) { bytes.len() as u64 / 2 } else { 0 };
+                    sleep(now.delay.saturating_sub(at.elapsed()) + Duration::from_micros(micros));
+                    let is_dropped = now.drops_batches && bytes.len() > CONTROL_BYTES;
+                    if is_dropped || now.is_cut(dialler, to) || sink.write_all(&bytes).is_err() {
                         break;
                     }
                 }

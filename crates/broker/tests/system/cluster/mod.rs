@@ -1,9 +1,8 @@
-//! Clusters of broker processes.
+//! Clusters of several broker processes. At most two of these tests should run at a time.
 
 mod failover;
 mod full_leader;
 mod healing;
-mod idle_group;
 mod links;
 mod losses;
 mod moves;
@@ -13,3 +12,15 @@ mod restore;
 mod retention;
 mod setup;
 mod unequal_disks;
+
+use crate::messages::block;
+use crate::nodes::Nodes;
+
+/// Three nodes with a topic whose segments have 1 MiB. A leader that stops does not wait for a successor.
+fn formed(options: &[&'static str]) -> Nodes {
+    let mut nodes = Nodes::new();
+    nodes.options = [options, &["--stop-timeout", "0s"]].concat();
+    nodes.form(3);
+    nodes.create(1, &block(&[("segment_size", "1MiB")]));
+    nodes
+}

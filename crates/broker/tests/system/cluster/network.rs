@@ -1,35 +1,30 @@
 //! Links that are distant, slow, partly cut or quiet.
 
-use std::thread::sleep;
 use std::time::Duration;
 
-use super::healing::{LARGE, assert_serves, send_all};
+use corelog_testkit::wait::until;
+
 use super::links::Links;
 use crate::nodes::Nodes;
-use crate::messages::create;
-use crate::observe::until;
-
-const APPLIED: &str = "corelog_broker_cluster_applied_index";
+use crate::nodes::segments::LARGE;
 
 #[test]
 fn a_long_round_trip_is_named_and_the_advised_timeout_works() {
     let mut nodes = Nodes::new();
-    nodes.options = vec!["--cluster-election-timeout", "1500ms"];
     let links = Links::form(&mut nodes, 3);
-    links.change(|conditions| conditions.delay = Duration::from_millis(150));
-    until("advised", || {
-        nodes.ready(0).1.contains("set cluster_election_timeout to 5s on every node")
-    });
-    nodes.options = vec!["--cluster-election-timeout", "5s"];
-    for node in 0..3 {
-        nodes.kill(node);
-        links.start(&mut nodes, node);
-    }
-    let mut client = nodes.log_in(nodes.leader());
-    create(&mut client, 1, &[]);
-    send_all(&mut client, 0..3, 10);
+    links.change(|conditions| conditions.delay = Duration::from_millis(50));
+    let restart = |nodes: &mut Nodes, timeout| {
+        (0..3).for_each(|node| nodes.kill(node));
+        nodes.options = vec!["--cluster-election-timeout", timeout];
+        nodes.start_all(0..3);
+    };
+    restart(&mut nodes, "500ms");
+    nodes.await_unready(0, "set cluster_election_timeout to 2s on every node");
+    restart(&mut nodes, "2s");
+    nodes.create(1, &[]);
+    nodes.send_all(0..3, 10);
     nodes.settle();
-    assert_serves(&nodes, 0..3);
+    nodes.assert_serves(0..3);
 }
 
 #[test]
@@ -37,14 +32,16 @@ fn a_node_is_not_ready_before_it_has_caught_up() {
     let mut nodes = Nodes::new();
     let links = Links::form(&mut nodes, 3);
     nodes.stop(2);
-    let mut client = nodes.log_in(0);
-    create(&mut client, 1, &[]);
-    send_all(&mut client, 0..20, LARGE);
-    links.change(|conditions| conditions.throttled = Some(2));
-    links.start(&mut nodes, 2);
-    until("behind", || nodes.metric(2, "corelog_broker_cluster_lag_bytes") > LARGE as u64);
-    until("ready", || nodes.ready(2).0 == 200);
-    assert_eq!(nodes.metric(2, APPLIED), nodes.metric(0, APPLIED));
+    nodes.create(1, &[]);
+    nodes.send_all(0..6, LARGE);
+    let last = nodes.applied(0).max(nodes.applied(1));
+    links.change(|conditions| conditions.drops_batches = true);
+    nodes.start(2);
+    nodes.http(2).await_metric("corelog_broker_cluster_lag_bytes", |lag| lag > LARGE as f64);
+    assert_eq!(nodes.ready(2).0, 503);
+    links.change(|conditions| (conditions.drops_batches, conditions.throttled) = (false, Some(2)));
+    nodes.http(2).await_get("/ready", 200, "");
+    assert!(nodes.applied(2) >= last);
 }
 
 #[test]
@@ -52,18 +49,19 @@ fn a_slow_follower_does_not_keep_the_leader_from_purging_its_log() {
     let mut nodes = Nodes::new();
     nodes.options = vec!["--cluster-checkpoint", "100ms"];
     let links = Links::form(&mut nodes, 3);
-    links.change(|conditions| conditions.throttled = Some(2));
-    let (mut client, mut sent) = (nodes.log_in(0), 0);
-    create(&mut client, 1, &[]);
-    let snapshots = || nodes.log(2).matches("catching up from a snapshot").count();
-    until("the snapshot of its join logged", || snapshots() > 0);
-    let before = snapshots();
-    until("a snapshot", || {
-        send_all(&mut client, sent..sent + 1, 3 * LARGE);
-        sent += 1;
-        snapshots() > before
+    nodes.create(1, &[]);
+    nodes.settle();
+    let slow = nodes.others(nodes.leader())[1];
+    links.change(|conditions| conditions.throttled = Some(slow));
+    let (starts, mut sent) = ([0, 1, 2].map(|node| nodes.log(node).len()), 0);
+    let send = || {
+        nodes.send_all(sent..sent + 3, LARGE);
+        sent += 3;
+        [0, 1, 2].map(|node| nodes.log(node).split_off(starts[node]))
+    };
+    until("a snapshot instead of the log", send, |logs| {
+        logs[slow].contains("catching up from a snapshot") && logs.concat().contains("lags too far")
     });
-    until("logged", || nodes.log(0).contains("lags too far"));
     links.change(|conditions| conditions.throttled = None);
     nodes.settle();
 }
@@ -72,21 +70,26 @@ fn a_slow_follower_does_not_keep_the_leader_from_purging_its_log() {
 fn a_leader_that_reaches_one_follower_of_four_is_replaced() {
     let mut nodes = Nodes::new();
     let links = Links::form(&mut nodes, 5);
-    nodes.kill(4);
-    links.change(|conditions| conditions.cut = vec![(0, 2), (0, 3)]);
-    until("another leader", || nodes.leader() != 0);
-    create(&mut nodes.log_in(nodes.leader()), 1, &[]);
+    let old = nodes.leader();
+    let others = nodes.others(old);
+    nodes.kill(others[3]);
+    links.change(|conditions| conditions.cut = vec![(old, others[1]), (old, others[2])]);
+    until("another leader", || nodes.leader(), |leader| *leader != old);
+    nodes.create(1, &[]);
 }
 
 #[test]
 fn a_quiet_cluster_keeps_its_connections() {
     let mut nodes = Nodes::new();
-    nodes.form();
-    create(&mut nodes.log_in(0), 1, &[]);
+    nodes.variables = &[("CORELOG_TEST_PEER_IDLE_MS", "3000")];
+    let links = Links::form(&mut nodes, 3);
+    nodes.create(1, &[]);
     nodes.settle();
-    let before = nodes.log(0).len();
-    sleep(Duration::from_secs(32));
-    send_all(&mut nodes.log_in(nodes.leader()), 0..1, 10);
+    let (before, starts) = (links.connections(), [0, 1, 2].map(|node| nodes.log(node).len()));
+    // Two rounds take longer than a follower keeps an idle connection.
+    until("two new connections per follower", || links.connections() - before, |new| *new >= 4);
+    nodes.send_all(0..1, 10);
     nodes.settle();
-    assert!(!nodes.log(0)[before..].contains("a request to another node failed"));
+    let logs = [0, 1, 2].map(|node| nodes.log(node).split_off(starts[node])).concat();
+    assert!(!logs.contains("a request to another node failed"), "{logs}");
 }

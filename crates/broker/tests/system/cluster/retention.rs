@@ -1,71 +1,81 @@
 //! Only the leader's committed decisions delete.
 
-use std::path::PathBuf;
-use std::thread::sleep;
-use std::time::Duration;
+use corelog_testkit::wait::until;
 
-use super::failover::store_body;
-use super::healing::{LARGE, assert_serves, consume, segments, send_all};
+use super::formed;
+use crate::client::{join, name};
+use crate::messages::{ME, TOPIC, block, topic};
 use crate::nodes::Nodes;
-use crate::client::{Client, join, name};
-use crate::messages::{ME, TOPIC, block, create, topic};
-use crate::observe::until;
+use crate::nodes::leader::store_body;
+use crate::nodes::segments::{LARGE, bases};
 
-fn set_expiry(client: &mut Client, expiry: &str) {
-    client.ask(133, &join([&topic(), &name(TOPIC), &block(&[("message_expiry", expiry)])])).done();
+fn set_expiry(nodes: &Nodes, expiry: &str) {
+    nodes.change(133, &join([&topic(), &name(TOPIC), &block(&[("message_expiry", expiry)])]));
 }
 
 #[test]
 fn expired_messages_that_a_consumer_holds_reach_new_nodes_and_go_everywhere_once_read() {
     let mut nodes = Nodes::new();
     nodes.start_with(0, &[]);
-    let mut client = nodes.log_in(0);
-    create(&mut client, 1, &block(&[("segment_size", "1MiB")]));
-    send_all(&mut client, 0..16, LARGE);
-    client.ask(161, &store_body(&ME, 3)).done();
-    set_expiry(&mut client, "1s");
-    until("expired", || consume(&mut client, 0).0[0] == 4);
+    nodes.create(1, &block(&[("segment_size", "1MiB")]));
+    nodes.send_all(0..16, LARGE);
+    nodes.change(161, &store_body(&ME, 3));
+    set_expiry(&nodes, "1s");
+    until("an expired segment", || bases(&nodes.data(0)), |bases| bases[0] == 4);
     nodes.stop(0);
-    nodes.form();
-    nodes.make_leader(1);
-    assert_serves(&nodes, 4..16);
+    nodes.form(3);
+    nodes.settle();
+    nodes.stop(0);
+    nodes.assert_serves(4..16);
+    nodes.start(0);
+
     // Expiry seals segments during a snapshot too, so each node may have its own boundaries.
-    let bases_up_to = |node: &str, last: u64| -> Vec<u64> {
-        let base = |path: PathBuf| path.file_stem().unwrap().to_str().unwrap().parse().unwrap();
-        segments(&nodes.path(node)).into_iter().map(base).filter(|base| *base <= last).collect()
+    let bases_up_to = |node, last| -> Vec<u64> {
+        bases(&nodes.data(node)).into_iter().filter(|base| *base <= last).collect()
     };
-    let start = bases_up_to("1", 13).pop().unwrap();
-    assert!(start > 9, "a segment holds at most four messages");
-    nodes.log_in(1).ask(161, &store_body(&ME, 12)).done();
-    for node in ["0", "1", "2"] {
-        until("deleted", || bases_up_to(node, start).len() == 1);
+    let starts = [0, 1, 2].map(|node| bases_up_to(node, 13).pop().unwrap());
+    nodes.change(161, &store_body(&ME, 12));
+    let start = until("a later start", || nodes.consume(0).0[0], |start| *start > 4);
+    assert!(start > 9 && starts.contains(&start), "{start} with the boundaries {starts:?}");
+    for node in 0..3 {
+        until("deleted segments", || bases_up_to(node, start), |bases| bases.len() == 1);
     }
-    assert_serves(&nodes, start..16);
+    nodes.assert_serves(start..16);
 }
 
 #[test]
 fn a_node_that_was_away_neither_expires_by_old_options_nor_revives_deleted_segments() {
-    let mut nodes = Nodes::new();
-    nodes.options = vec!["--cluster-checkpoint", "100ms"];
-    nodes.form();
-    let mut client = nodes.log_in(0);
-    create(&mut client, 1, &block(&[("segment_size", "1MiB"), ("message_expiry", "18s")]));
-    send_all(&mut client, 0..10, LARGE);
+    let mut nodes = formed(&["--cluster-checkpoint", "100ms"]);
+    nodes.send_all(0..10, LARGE);
     nodes.settle();
-    sleep(Duration::from_millis(300));
-    nodes.stop(1);
-    set_expiry(&mut client, "1000h");
-    client.ask(138, &join([&topic(), &0_u32.to_le_bytes(), &1_u32.to_le_bytes()])).done();
-    assert_eq!(segments(&nodes.path("0")).len(), 2);
-    // No peer knows this port.
-    nodes.start_with(1, &["--cluster-listen", &nodes.peer(4), "--cluster-secret-file", "secret"]);
-    for number in 10..20 {
-        send_all(&mut client, number..number + 1, 10);
-        sleep(Duration::from_secs(2));
+    // The second checkpoint has begun after the sends were applied.
+    for _ in 0..2 {
+        nodes.await_checkpoint(1, || nodes.change(161, &store_body(&ME, 0)));
     }
-    assert!(segments(&nodes.path("1"))[0].ends_with("00000000000000000000.log"));
+    set_expiry(&nodes, "1s");
+    nodes.settle();
     nodes.stop(1);
+    set_expiry(&nodes, "1000h");
+    nodes.change(161, &store_body(&ME, 3));
+    nodes.change(138, &join([&topic(), &0_u32.to_le_bytes(), &1_u32.to_le_bytes()]));
+    for node in [0, 2] {
+        until("a deleted segment", || bases(&nodes.data(node)), |bases| bases[0] == 4);
+    }
+
+    // No peer knows this port. By the node's own options, all of its messages may go.
+    let peer = nodes.peer(4);
+    let alone = ["--cluster-listen", &peer, "--cluster-secret-file", "secret"];
+    nodes.start_with(1, &[&alone[..], &["--retention-ignores-consumers", "true"]].concat());
+    // The entries that it lacks are purged.
+    for offset in 10..14 {
+        nodes.await_checkpoint(nodes.leader(), || nodes.send_all(offset..offset + 1, 10));
+    }
+    // The pass that seals the expired segment would also delete, and a stop waits for its end.
+    until("a pass of retention", || bases(&nodes.data(1)), |bases| bases.contains(&10));
+    nodes.stop(1);
+    assert_eq!(bases(&nodes.data(1))[0], 0);
     nodes.start(1);
-    nodes.make_leader(1);
-    assert_serves(&nodes, 4..20);
+    nodes.keep_only(1);
+    nodes.assert_serves(4..14);
+    nodes.http(1).await_metric("corelog_broker_cluster_snapshots_total", |count| count >= 1.0);
 }

@@ -1,18 +1,24 @@
 //! Clusters whose followers have smaller disks than their leader.
+//!
+//! A leader admits sends against measurements that are up to half a second old, so it refuses some with
+//! status 58 although there is space.
 
 use std::fs::File;
 use std::path::PathBuf;
 
+use corelog_testkit::broker::Signal;
 use corelog_testkit::small_disk::{self, Mounted};
-use rustix::fs::{FallocateFlags, fallocate};
-use rustix::process::{Pid, Signal, WaitOptions, waitpid};
+use corelog_testkit::wait::until;
+use rustix::fs::{FallocateFlags, fallocate, statvfs};
+use rustix::process::{WaitOptions, waitpid};
 use tempfile::TempDir;
 
-use crate::client::{Client, join, named};
-use crate::messages::{STREAM, block, create, send, to, topic};
+use crate::client::{join, named};
+use crate::launch::directory;
+use crate::messages::{STREAM, block, topic};
 use crate::nodes::Nodes;
-use crate::observe::until;
-use crate::process::signal;
+use crate::nodes::leader::{Refusal, try_send};
+use crate::nodes::segments::bases;
 
 const DISK_MIB: usize = 64;
 /// Batches that are stored in the entry log too, and batches that are not.
@@ -22,41 +28,36 @@ const LARGE: usize = 500_000;
 type Disk = ((PathBuf, Mounted), TempDir);
 
 fn disk() -> Disk {
-    let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let dir = directory();
     (small_disk::ext4(dir.path(), DISK_MIB as u64), dir)
 }
 
-/// Node 0 leads, and the next ones have `disks`.
-fn formed(disks: &[Disk], checkpoint: &'static str) -> (Nodes, Client) {
+/// The nodes after node 0 have `disks`.
+fn formed(disks: &[Disk], checkpoint: &'static str) -> Nodes {
     let mut nodes = Nodes::new();
     nodes.options = vec!["--cluster-checkpoint", checkpoint];
-    for (((disk, _), _), node) in disks.iter().zip(["1", "2"]) {
-        std::os::unix::fs::symlink(disk, nodes.path(node)).unwrap();
+    for (((disk, _), _), node) in disks.iter().zip(1..) {
+        std::os::unix::fs::symlink(disk, nodes.data(node)).unwrap();
     }
-    nodes.form();
-    let client = nodes.log_in(0);
-    (nodes, client)
+    nodes.form(3);
+    nodes
 }
 
 #[test]
 fn sends_are_refused_while_a_majority_can_still_commit_a_deletion() {
     let disks = [disk(), disk()];
-    let (nodes, mut client) = formed(&disks, "1s");
+    let nodes = formed(&disks, "1s");
+    let is_full = || nodes.ready(0).1.contains("no reachable majority has disk space");
     for (partitions, len) in [(1, LARGE), (16, SMALL)] {
-        create(&mut client, partitions, &[]);
-        let (payload, mut sent, mut is_full) = ("x".repeat(len), 0, false);
-        while !is_full {
-            until("accepted, or refused for lack of space", || {
-                let status = send(&mut client, &to(sent % partitions), &[&payload]).status();
-                assert!(matches!(status, 0 | 58), "{status}");
-                is_full = status == 58
-                    && sent > 0
-                    && nodes.ready(0).1.contains("no reachable majority has disk space");
-                status == 0 || is_full
-            });
+        nodes.create(partitions, &[]);
+        let (payload, mut sent) = ("x".repeat(len), 0);
+        while nodes.with_client(|client| match try_send(client, sent % partitions, &payload) {
+            Err(Refusal::NotAccepted) if sent > 0 && is_full() => Ok(false),
+            result => result.map(|()| true),
+        }) {
             sent += 1;
         }
-        client.ask(130, &named(STREAM)).done();
+        nodes.change(130, &named(STREAM));
         nodes.settle();
     }
 }
@@ -64,48 +65,45 @@ fn sends_are_refused_while_a_majority_can_still_commit_a_deletion() {
 #[test]
 fn a_majority_whose_disks_another_program_has_filled_commits_a_deletion() {
     let disks = [disk(), disk()];
-    let (nodes, mut client) = formed(&disks, "1s");
-    create(&mut client, 1, &[]);
-    for _ in 0..24 {
-        until("accepted", || send(&mut client, &to(0), &[&"x".repeat(LARGE)]).status() == 0);
-    }
+    let nodes = formed(&disks, "1s");
+    nodes.create(1, &[]);
+    nodes.send_all(0..24, LARGE);
     nodes.settle();
     for (node, ((disk, _), _)) in (1..).zip(&disks) {
-        let taken = File::create(disk.join("taken")).unwrap();
+        let (taken, process) = (File::create(disk.join("taken")).unwrap(), nodes.process(node));
         // ext4 retries a failed allocation, and would take the ballast that a running node frees.
-        signal(nodes.process(node), Signal::STOP);
-        waitpid(Some(Pid::from_child(&nodes.process(node).0)), WaitOptions::UNTRACED).unwrap();
+        process.signal(Signal::STOP);
+        waitpid(Some(process.pid()), WaitOptions::UNTRACED).unwrap();
         fallocate(taken, FallocateFlags::empty(), 0, 1 << 30).expect_err("it fills the disk");
-        signal(nodes.process(node), Signal::CONT);
-        until("the ballast freed", || {
-            rustix::fs::statvfs(disk).is_ok_and(|it| it.f_bavail * it.f_frsize > 1 << 20)
-        });
-        // A node pauses if its checkpoint has found the disk full.
-        until("replicating", || nodes.ready(node).1.contains("nearly full"));
+        process.signal(Signal::CONT);
+        let free = || statvfs(disk).map(|space| space.f_bavail * space.f_frsize).unwrap();
+        until("the space of the ballast", free, |bytes| *bytes > 1 << 20);
+        // A node pauses first if its checkpoint has found the disk full.
+        nodes.await_unready(node, "nearly full");
     }
-    client.ask(130, &named(STREAM)).done();
+    nodes.change(130, &named(STREAM));
+    nodes.settle();
+}
+
+/// Fills the disk of node 1 with batches of `len` bytes, which it stores `copies` times, and deletes them.
+fn resume_after((operation, body): (u8, &[u8]), len: usize, copies: usize) {
+    let disks = [disk()];
+    let nodes = formed(&disks, "1h");
+    nodes.create(1, &block(&[("segment_size", "4MiB")]));
+    nodes.send_all(0..((DISK_MIB << 20) / (len * copies)) as u64, len);
+    nodes.await_unready(1, "full");
+    nodes.change(operation, body);
     nodes.settle();
 }
 
 #[test]
-fn a_full_follower_resumes_in_an_idle_cluster_after_a_deletion() {
-    let delete_segments = join([&topic(), &0_u32.to_le_bytes(), &1000_u32.to_le_bytes()]);
-    let run = |operation, body: &[u8], len: usize, copies: usize| {
-        let disks = [disk()];
-        let (nodes, mut client) = formed(&disks, "1h");
-        create(&mut client, 1, &block(&[("segment_size", "4MiB")]));
-        let payload = "x".repeat(len);
-        for _ in 0..(DISK_MIB << 20) / (len * copies) {
-            until("accepted", || send(&mut client, &to(0), &[&payload]).status() == 0);
-        }
-        until("full", || nodes.ready(1).1.contains("full"));
-        client.ask(operation, body).done();
-        nodes.settle();
-    };
-    std::thread::scope(|scope| {
-        scope.spawn(|| run(134, &topic(), SMALL, 2));
-        run(138, &delete_segments, LARGE, 1);
-    });
+fn a_full_follower_resumes_in_an_idle_cluster_after_a_topic_is_deleted() {
+    resume_after((134, &topic()), SMALL, 2);
+}
+
+#[test]
+fn a_full_follower_resumes_in_an_idle_cluster_after_segments_are_deleted() {
+    resume_after((138, &join([&topic(), &0_u32.to_le_bytes(), &1000_u32.to_le_bytes()])), LARGE, 1);
 }
 
 #[test]
@@ -113,20 +111,15 @@ fn a_tiered_node_evicts_before_it_refuses_sends() {
     let ((disk, _mounted), _dir) = &disk();
     let mut nodes = Nodes::new();
     nodes.options = vec!["--tier", nodes.path("bucket").display().to_string().leak()];
-    std::os::unix::fs::symlink(disk, nodes.path("0")).unwrap();
-    nodes.start(0);
-    nodes.command(0, &["init"]).unwrap();
-    let (mut client, payload) = (nodes.log_in(0), "x".repeat(LARGE));
-    create(&mut client, 1, &block(&[("segment_size", "1MiB")]));
-    for _ in 0..20 {
-        until("accepted", || send(&mut client, &to(0), &[&payload]).status() == 0);
-    }
+    std::os::unix::fs::symlink(disk, nodes.data(0)).unwrap();
+    nodes.form(1);
+    nodes.create(1, &block(&[("segment_size", "1MiB")]));
+    nodes.send_all(0..20, LARGE);
     // Leaves a little less than the reserve of an eighth.
-    let space = rustix::fs::statvfs(disk).unwrap();
+    let space = statvfs(disk).unwrap();
     let bytes = (space.f_bavail - space.f_blocks * 2 / 17) * space.f_frsize;
     fallocate(File::create(disk.join("taken")).unwrap(), FallocateFlags::empty(), 0, bytes)
         .unwrap();
-    let first = disk.join("streams/0/topics/0/partitions/0/00000000000000000000.log");
-    until("evicted", || !first.exists());
-    until("accepted", || send(&mut client, &to(0), &[&payload]).status() == 0);
+    until("an evicted segment", || bases(disk), |bases| !bases.contains(&0));
+    nodes.send_all(20..21, LARGE);
 }

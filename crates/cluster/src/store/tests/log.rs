@@ -1,6 +1,8 @@
 //! Appends, truncations and entries whose batches are gone.
 
 use corelog::TopicConfig;
+use corelog_testkit::wait::until;
+use futures_lite::future::block_on;
 use openraft::storage::RaftLogStorage;
 
 use super::rig::{LARGE, Rig, SMALL, log_id};
@@ -67,11 +69,10 @@ async fn a_follower_continues_after_batches_that_retention_has_deleted() {
             follower.apply().await;
             assert_eq!(follower.visible().await, [5, 6]);
             // Files below the start are removed in the background.
-            let began = std::time::Instant::now();
-            while follower.stored().await != leader.stored().await {
-                assert!(began.elapsed().as_secs() < 20, "the logs differ at {level:?}");
-                tokio::time::sleep(std::time::Duration::from_millis(10)).await;
-            }
+            let expected = leader.stored().await;
+            let count = || block_on(follower.stored()).len();
+            until(&format!("the leader's batches at {level:?}"), count, |it| *it == expected.len());
+            assert!(follower.stored().await == expected);
         }
     }
 }

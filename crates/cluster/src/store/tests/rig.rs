@@ -11,6 +11,7 @@ use bytes::Bytes;
 use corelog::format::admit;
 use corelog::streams::Catalog;
 use corelog::{BatchBuilder, Engine, Limits, Message, PartitionId, Poll, TopicConfig};
+use corelog_testkit::wait::until;
 use openraft::storage::{RaftLogStorage, RaftLogStorageExt, RaftStateMachine};
 use openraft::{EntryPayload, RaftLogReader, RaftSnapshotBuilder};
 use tempfile::TempDir;
@@ -176,13 +177,16 @@ impl Rig {
 
     pub(super) fn image(&self) -> Image {
         // Background work, such as a deletion, may change the files during a copy.
-        let is_exact_copy = |image: &TempDir| {
-            [("cp", "-aT"), ("diff", "-rq")].iter().all(|(name, flags)| {
-                let paths = [self.dir.path(), image.path()];
-                Program::new(name).arg(flags).args(paths).output().unwrap().status.success()
-            })
+        let copy = || {
+            let image = directory();
+            let outputs = [("cp", "-aT"), ("diff", "-rq")].map(|(name, flags)| {
+                Program::new(name).args([flags.as_ref(), self.dir.path(), image.path()]).output()
+            });
+            (image, outputs.map(Result::unwrap))
         };
-        let image = (0..100).map(|_| directory()).find(is_exact_copy).expect("the files settle");
+        let (image, _) = until("an exact copy", copy, |(_, outputs)| {
+            outputs.iter().all(|it| it.status.success())
+        });
         fs::write(image.path().join("record"), self.record.current()).unwrap();
         Image(image)
     }

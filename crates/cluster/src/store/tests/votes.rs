@@ -1,6 +1,6 @@
 //! Votes on a slow disk.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use openraft::storage::RaftLogStorage;
 
@@ -16,10 +16,17 @@ async fn a_vote_that_is_stored_too_late_for_an_election_is_explained() {
     store.all_flushed().await;
     let busy = store.disk.lock().await;
     let delay = async {
-        tokio::time::sleep(Duration::from_millis(600)).await;
+        let began = Instant::now();
+        tokio::task::yield_now().await;
+        let held = began.elapsed();
         drop(busy);
+        held
     };
-    tokio::join!(node.store.save_vote(&vote), delay).0.unwrap();
+    let (saved, held) = tokio::join!(node.store.save_vote(&vote), delay);
+    saved.unwrap();
+    assert!(store.state().vote_time > held, "the wait for the disk counts");
+
+    store.state().vote_time = Duration::from_millis(600);
     let why = slow_disk(&store, Timing::DEFAULT).unwrap();
     let advised = why.split("timeout to ").nth(1).unwrap().strip_suffix("s on every node");
     let advised = Timing(Duration::from_secs(advised.unwrap().parse().unwrap()));

@@ -1,0 +1,107 @@
+//! One broker: the cluster options, released formats and losses.
+
+use std::fs;
+
+use crate::client::named;
+use crate::messages::ME;
+use crate::nodes::Nodes;
+use crate::nodes::segments::LARGE;
+use crate::running::Running;
+
+#[test]
+fn invalid_options_are_named() {
+    let nodes = Nodes::new();
+    fs::write(nodes.path("short"), "too short\n").unwrap();
+    let node = "--cluster-listen 127.0.0.1:1 --cluster-secret-file secret";
+    for (args, hint) in [
+        ("--cluster-listen 127.0.0.1:1".to_owned(), "needs cluster_secret_file"),
+        ("--cluster-secret-file secret".to_owned(), "needs cluster_listen"),
+        (format!("{node} --cluster-secret-file short"), "short: a secret needs at least 16 bytes"),
+        (format!("{node} --cluster-listen 0.0.0.0:1"), "set cluster_advertise"),
+        (format!("{node} --listen 0.0.0.0:2"), "set advertise"),
+        (format!("{node} --listen 127.0.0.1:1"), "different ports"),
+        (format!("{node} --advertise example"), "expected a host and a port"),
+        (format!("{node} --cluster-tls-ca secret"), "needs tls_cert"),
+        (format!("{node} --cluster-checkpoint 1ms"), "at least 100ms"),
+        (format!("{node} --cluster grow"), "expected status, init, add"),
+    ] {
+        let only_check = (!args.contains("grow")).then_some("--print-config");
+        let args: Vec<&str> = args.split(' ').chain(["--data", "d"]).chain(only_check).collect();
+        let error = nodes.run(&args).unwrap_err();
+        assert!(error.contains(hint) && !error.contains("too short"), "{args:?}: {error}");
+    }
+    assert!(!nodes.path("d").exists());
+}
+
+#[test]
+fn a_single_node_does_not_know_the_commands_of_a_cluster() {
+    let broker = Running::start();
+    let mut client = broker.log_in();
+    assert_eq!([14, 103, 104, 123].map(|code| client.question(code, &[]).status()), [3; 4]);
+}
+
+/// `tests/fixtures/README.md` of the engine lists the contents.
+#[test]
+fn format_5_opens_after_a_close_and_after_a_kill_and_the_manual_lists_its_metrics() {
+    for directory in ["closed", "killed"] {
+        let mut nodes = Nodes::from_fixture("format-5.tar.gz", directory);
+        nodes.start(0);
+        assert_eq!(nodes.payloads(), ["before", "small", "LLLLLLLL", "last"], "{directory}");
+        assert_eq!(nodes.stored(&ME), Some(2));
+        assert!(!nodes.question(31, &named("late")).body.is_empty());
+        assert!(!nodes.question(200, &named("late")).body.is_empty());
+
+        let (manual, metrics) =
+            (include_str!("../../../../../docs/cluster.md"), nodes.http(0).scrape());
+        let names =
+            metrics.lines().filter_map(|line| line.strip_prefix("# TYPE corelog_broker_cluster_"));
+        let listed: Vec<_> = names
+            .map(|line| manual.contains(&format!("`{}`", line.split(' ').next().unwrap())))
+            .collect();
+        assert_eq!(listed, [true; 11]);
+    }
+}
+
+#[test]
+fn format_6_keeps_its_starts_and_its_suspect_mark() {
+    for directory in ["closed", "killed", "suspect"] {
+        let mut nodes = Nodes::from_fixture("format-6.tar.gz", directory);
+        nodes.start(0);
+        if directory == "suspect" {
+            nodes.await_unready(0, "suspect");
+            nodes.command(0, &["force-init"]).unwrap();
+        }
+        nodes.assert_serves(8..11);
+        nodes.http(0).await_metric("corelog_broker_cluster_level", |level| level == 2.0);
+    }
+}
+
+#[test]
+fn a_sole_member_gives_up_a_directory_and_reuses_no_offset() {
+    let mut nodes = Nodes::new();
+    nodes.form(1);
+    nodes.create(1, &[]);
+    nodes.send_all(0..3, LARGE);
+    nodes.stop(0);
+    fs::remove_dir_all(nodes.path("0/streams")).unwrap();
+    nodes.start(0);
+    let accept = ["--data", "0", "--losses", "--accept", "all", "--yes"];
+    assert!(nodes.run(&accept).unwrap().contains("Accepted 0/0/0; restart"));
+    nodes.kill(0);
+    nodes.start(0);
+    nodes.send_all(3..4, 10);
+    assert!(nodes.run(&accept).unwrap().contains("Accepted 0/0/0:0-2."));
+    assert_eq!(nodes.consume(0), (vec![3], 0));
+}
+
+#[test]
+fn the_status_includes_every_acknowledged_entry() {
+    let mut nodes = Nodes::new();
+    nodes.form(1);
+    nodes.create(1, &[]);
+    for offset in 0..20 {
+        let before = nodes.applied(0);
+        nodes.send_all(offset..offset + 1, 10);
+        assert!(nodes.applied(0) > before, "message {offset}");
+    }
+}

@@ -1,0 +1,49 @@
+//! The segment files of the first partition in a data directory or an entry log.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use corelog_testkit::wait::until;
+
+use super::leader::label;
+
+pub(crate) const PARTITION: &str = "streams/0/topics/0/partitions/0";
+/// Four messages of this length fill a segment of 1 MiB.
+pub(crate) const LARGE: usize = 300_000;
+
+pub(crate) fn segments(root: &Path) -> Vec<PathBuf> {
+    let files = fs::read_dir(root.join(PARTITION)).unwrap().map(|entry| entry.unwrap().path());
+    let mut logs: Vec<_> =
+        files.filter(|path| path.extension().is_some_and(|it| it == "log")).collect();
+    logs.sort();
+    logs
+}
+
+/// The first offset of each segment.
+pub(crate) fn bases(root: &Path) -> Vec<u64> {
+    let base = |path: PathBuf| path.file_stem().unwrap().to_str().unwrap().parse().unwrap();
+    segments(root).into_iter().map(base).collect()
+}
+
+/// The segment that holds the message at `offset`, and the position of its label.
+fn find(root: &Path, offset: u64) -> Option<(PathBuf, usize)> {
+    segments(root).into_iter().find_map(|path| {
+        let (bytes, label) = (fs::read(&path).ok()?, label(offset));
+        let at = bytes.windows(label.len()).position(|it| it == label.as_bytes())?;
+        Some((path, at))
+    })
+}
+
+/// Waits until a segment has the label of the message at `offset`.
+pub(crate) fn await_stored(root: &Path, offset: u64) {
+    let what = format!("{} in {}", label(offset), root.display());
+    until(&what, || find(root, offset), Option::is_some);
+}
+
+/// Damages the message at `offset`.
+pub(crate) fn flip(root: &Path, offset: u64) {
+    let Some((path, at)) = find(root, offset) else { panic!("{root:?} lacks message {offset}") };
+    let mut bytes = fs::read(&path).unwrap();
+    bytes[at] ^= 1;
+    fs::write(path, bytes).unwrap();
+}
