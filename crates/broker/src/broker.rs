@@ -104,6 +104,8 @@ pub struct Config {
     pub tls_key: Option<PathBuf>,
     /// Tiered storage. Off by default.
     pub tier: TierOptions,
+    /// How long a poll waits for the object store before it fails. Default 10 s.
+    pub tier_poll_timeout: Duration,
     /// How often all data is verified; `None` for only on command. Default one week.
     pub scrub_every: Option<Duration>,
     /// How fast. Default 16 MiB.
@@ -142,6 +144,7 @@ impl Config {
             tls_cert: None,
             tls_key: None,
             tier: TierOptions::default(),
+            tier_poll_timeout: Duration::from_secs(10),
             scrub_every: ScrubOptions::default().every,
             scrub_bytes_per_second: ScrubOptions::default().bytes_per_second as usize,
             cluster: ClusterOptions::default(),
@@ -340,6 +343,7 @@ impl Broker {
         let mut shared = Shared::new(port.address, config.data, security, may, budgets, shards);
         shared.is_tiered = config.tier.location.is_some();
         shared.tier = tier;
+        shared.tier_poll_timeout = config.tier_poll_timeout;
         shared.advertised = config.cluster.client_address;
         shared.cluster = node.as_ref().map(Node::cluster);
         let shared = Arc::new(shared);
@@ -471,7 +475,40 @@ impl Broker {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::mpsc;
+
+    use corelog_testkit::broker::{Http, Metrics};
+
     use super::*;
+
+    #[test]
+    fn a_stuck_shard_costs_a_scrape_only_the_engines_series() {
+        let directory = tempfile::tempdir().unwrap();
+        let listen = "127.0.0.1:0".parse().unwrap();
+        let broker = Broker::start(Config {
+            listen,
+            metrics: Some(listen),
+            shards: Some(1),
+            direct_io: DirectIo::Preferred,
+            ..Config::new(directory.path())
+        })
+        .unwrap();
+        let http = Http(broker.metrics().unwrap());
+        let ((enter, entered), (release, released)) = (mpsc::channel(), mpsc::channel::<()>());
+        let _stuck = broker.engine.run_on_shard(0, move |_| async move {
+            enter.send(()).unwrap();
+            released.recv().unwrap_err();
+        });
+        entered.recv().unwrap();
+        let (status, text) = http.get("/metrics");
+        assert_eq!(status, 200, "{text}");
+        let names =
+            ["corelog_broker_engine_up", "corelog_broker_stopping", "corelog_append_batches_total"];
+        let values = |metrics: Metrics| names.map(|name| metrics.find(name));
+        assert_eq!(values(Metrics::parse(&text)), [Some(0.0), Some(0.0), None]);
+        drop(release);
+        assert_eq!(values(http.metrics()), [Some(1.0), Some(0.0), Some(0.0)]);
+    }
 
     #[test]
     fn the_runtime_is_ring_unless_another_is_chosen() {

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
-use std::time::{Instant, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 
 use corelog::tier::Tier;
 use corelog_cluster::Cluster;
@@ -45,6 +45,7 @@ pub(crate) struct Shared {
     pub(crate) names: Names,
     /// A poll may have to wait for an object store.
     pub(crate) is_tiered: bool,
+    pub(crate) tier_poll_timeout: Duration,
     /// Where a self-contained backup gets the evicted segments.
     pub(crate) tier: Option<Tier>,
     /// `None` on a single node.
@@ -90,6 +91,7 @@ impl Shared {
             health: Health::default(),
             names: Names::default(),
             is_tiered: false,
+            tier_poll_timeout: Duration::ZERO,
             tier: None,
             cluster: None,
             dismissed: Mutex::default(),

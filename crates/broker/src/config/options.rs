@@ -72,7 +72,7 @@ pub(super) const HEADINGS: [(&str, &str); 9] = [
         "cpus pin direct_io runtime journal_ open_ scrub_bytes skip_ tier_cache",
     ),
     ("Tuning: cluster", "cluster_election cluster_checkpoint"),
-    ("Tuning: clients", "connections frame_ reply_ failed_ login_ idle_ stop_"),
+    ("Tuning: clients", "connections frame_ reply_ failed_ login_ idle_ stop_ tier_poll"),
     ("Tuning: engine", "engine_"),
 ];
 
@@ -270,6 +270,8 @@ pub(super) const OPTIONS: &[Opt] = &[
         "Close a connection that takes longer than this to send one frame"),
     option!("reply_timeout", "TIME", Duration, broker.clients.reply_timeout,
         "Close a connection that takes longer than this to read a reply"),
+    option!("tier_poll_timeout", "TIME", Duration, broker.tier_poll_timeout,
+        "Fail a poll that waits longer than this for the object store"),
     option!("engine_registered_bytes", "SIZE", in Size, broker.engine.registered_bytes,
         "Buffers registered with io_uring, per shard; counts as locked memory"),
     option!("engine_write_bytes", "SIZE", in Size, broker.engine.write_bytes,

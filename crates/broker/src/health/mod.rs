@@ -6,6 +6,7 @@ mod refusals;
 mod supervisor;
 
 use std::path::Path;
+use std::sync::atomic::AtomicU64;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -33,6 +34,8 @@ pub(crate) struct Health {
     last_failure: Mutex<Option<(Instant, storage::AppendError)>>,
     refusals: Refusals,
     journal_loss: JournalLoss,
+    /// Rounds that the supervisor has completed.
+    pub(crate) checks: AtomicU64,
 }
 
 impl Health {

@@ -6,6 +6,7 @@ use std::future::Future;
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -54,6 +55,7 @@ impl Supervisor {
                     state.reopen(&client, &stats, &shared.health.journal_loss);
                     state.name_blockers(&client, &shared, &stats);
                     shared.health.expire_refusals(&stats);
+                    shared.health.checks.fetch_add(1, Ordering::Relaxed);
                 }
             }
         })?;

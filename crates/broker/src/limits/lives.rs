@@ -91,6 +91,7 @@ impl Drop for Living {
 
 #[cfg(test)]
 mod tests {
+    use corelog_testkit::wait::until;
     use futures_lite::future::{block_on, poll_once};
 
     use super::*;
@@ -114,9 +115,11 @@ mod tests {
         let one = lives.begin();
         one.life().stranger(false);
         let may = ClientsMay { idle_timeout: Duration::ZERO, ..ClientsMay::default() };
-        std::thread::sleep(Duration::from_millis(1));
-        lives.look(&may, false, false);
-        assert_eq!(block_on(poll_once(one.life().ended())), Some(Ended::Idle));
+        let look = || {
+            lives.look(&may, false, false);
+            block_on(poll_once(one.life().ended()))
+        };
+        assert_eq!(until("the end", look, Option::is_some), Some(Ended::Idle));
         let may = ClientsMay { idle_timeout: Duration::from_millis(1), ..may };
         assert_eq!(Lives::interval(&may), Duration::from_millis(5));
     }

@@ -24,8 +24,7 @@ use crate::wire::status::Status;
 /// and other connections want their turn.
 const IN_ONE_GO: u32 = 16;
 
-/// How long a poll waits for the object store, and its longest pause between two attempts.
-const FETCH_TIMEOUT: Duration = Duration::from_secs(10);
+/// The longest pause between two attempts of a poll that waits for the object store.
 const FETCH_PAUSE_MAX: Duration = Duration::from_millis(250);
 
 /// How long a client of the legacy protocol has to log in and read its refusal.
@@ -235,7 +234,7 @@ async fn answer(
         // Polls that wait for the store must leave the memory to the others.
         drop(room);
         let waited = began.get_or_insert_with(Instant::now).elapsed();
-        if waited >= FETCH_TIMEOUT {
+        if waited >= here.shared.tier_poll_timeout {
             here.shared.events.poll_timed_out(session.peer);
             return (Answer::refused(Status::CANNOT_READ), None);
         }

@@ -56,6 +56,16 @@ const WAITS: Metric = (
 const CONNECTIONS: Metric = ("corelog_broker_connections", Kind::Gauge, "Open connections.");
 const STOPPING: Metric =
     ("corelog_broker_stopping", Kind::Gauge, "1 while the broker is shutting down, otherwise 0.");
+const ENGINE_UP: Metric = (
+    "corelog_broker_engine_up",
+    Kind::Gauge,
+    "1 if every shard responded to this scrape; with 0, the engine's series are missing.",
+);
+const HEALTH_CHECKS: Metric = (
+    "corelog_broker_health_checks_total",
+    Kind::Counter,
+    "Completed rounds of the check that reopens failed partitions.",
+);
 const TLS_EXPIRY: Metric = (
     "corelog_broker_tls_certificate_expiry_timestamp_seconds",
     Kind::Gauge,
@@ -110,9 +120,11 @@ fn put_consumers(families: &Families, stats: &EngineStats) {
 
 /// Renders the broker's and the process's metrics. Every scrape starts with an empty set, so the
 /// series of deleted consumers and partitions disappear.
-pub(super) fn render(shared: &Shared, stats: &EngineStats) -> String {
+pub(super) fn render(shared: &Shared, stats: Option<&EngineStats>) -> String {
     let families = &Families::default();
-    put_consumers(families, stats);
+    stats.into_iter().for_each(|stats| put_consumers(families, stats));
+    families.put(ENGINE_UP, &[], stats.is_some().into());
+    families.put(HEALTH_CHECKS, &[], shared.health.checks.load(Ordering::Relaxed));
     for (number, shard) in shared.counters.iter().enumerate() {
         put_shard(families, number, shard);
     }

@@ -8,7 +8,7 @@ use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::ops::ControlFlow;
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::task::{Context, Poll, Wake, Waker};
 use std::thread::{self, JoinHandle, Thread};
 use std::time::{Duration, Instant};
@@ -30,7 +30,7 @@ const REQUEST_MAX: usize = 8 << 10;
 /// Time for a request to come, and for an answer to be taken.
 const PATIENCE: Duration = Duration::from_secs(2);
 
-/// Time for the shards to tell their figures.
+/// How long a request waits for the shards' statistics.
 const FIGURES_MAX: Duration = Duration::from_secs(2);
 
 /// Serves metrics until it is dropped.
@@ -41,6 +41,7 @@ pub(crate) struct Exporter {
 
 struct Inner {
     listener: TcpListener,
+    patience: Duration,
     began: Instant,
     /// The partitions that are opened, and all that are to be.
     progress: Mutex<Option<(usize, usize)>>,
@@ -64,9 +65,14 @@ impl Exporter {
     /// # Errors
     /// A thread cannot be started.
     pub(crate) fn start(listener: TcpListener) -> io::Result<Exporter> {
+        Exporter::start_with(listener, PATIENCE)
+    }
+
+    fn start_with(listener: TcpListener, patience: Duration) -> io::Result<Exporter> {
         let address = listener.local_addr()?;
         let inner = Arc::new(Inner {
             listener,
+            patience,
             began: Instant::now(),
             progress: Mutex::default(),
             started: OnceLock::new(),
@@ -136,15 +142,15 @@ fn serve(inner: &Arc<Inner>) {
 }
 
 fn answer(mut socket: &TcpStream, inner: &Inner) -> io::Result<()> {
-    let end = Instant::now() + PATIENCE;
+    let end = Instant::now() + inner.patience;
     let (status, kind, body) = match read_path(socket, end)? {
         Ok(path) => inner.respond(&path),
         Err(status) => (status, TEXT, String::new()),
     };
     let mut head = format!("HTTP/1.1 {status}\r\nContent-Type: {kind}\r\n");
     let _ = write!(head, "Content-Length: {}\r\nConnection: close\r\n\r\n", body.len());
-    send(socket, head.as_bytes(), Instant::now() + PATIENCE)?;
-    send(socket, body.as_bytes(), Instant::now() + PATIENCE)?;
+    send(socket, head.as_bytes(), Instant::now() + inner.patience)?;
+    send(socket, body.as_bytes(), Instant::now() + inner.patience)?;
     // Closing with unread input would reset the connection and lose the response.
     socket.shutdown(Shutdown::Write)?;
     while Instant::now() < end && socket.read(&mut [0; 512])? > 0 {}
@@ -215,13 +221,9 @@ impl Inner {
             ("/metrics" | "/serving" | "/ready" | "/leader", None) => {
                 (UNAVAILABLE, TEXT, self.startup())
             }
-            ("/metrics", Some(broker)) => match broker.metrics() {
-                Ok(text) => (OK, "text/plain; version=0.0.4; charset=utf-8", text),
-                Err(why) => {
-                    broker.shared.events.scrape_failed(&why);
-                    (UNAVAILABLE, TEXT, format!("{why}\n"))
-                }
-            },
+            ("/metrics", Some(broker)) => {
+                (OK, "text/plain; version=0.0.4; charset=utf-8", broker.metrics())
+            }
             ("/health" | "/serving", Some(broker)) => match broker.shared.is_stopping() {
                 false => (OK, TEXT, "serving\n".to_owned()),
                 true => (UNAVAILABLE, TEXT, "stopping\n".to_owned()),
@@ -272,10 +274,12 @@ impl Started {
         status.map_or_else(String::new, |it| format!("role: {}\nlag: {}\n", it.role, it.lag))
     }
 
-    fn metrics(&self) -> Result<String, String> {
-        let stats = self.stats()?;
-        let engine = self.published.lock().unwrap_or_else(PoisonError::into_inner).render(&stats);
-        Ok(engine + &broker::render(&self.shared, &stats))
+    /// Without the shards' statistics only the engine's series are missing: the others matter most
+    /// while a shard is stuck, and a failed scrape would report the broker as down.
+    fn metrics(&self) -> String {
+        let stats = self.stats().inspect_err(|why| self.shared.events.scrape_failed(why)).ok();
+        let engine = stats.as_ref().map(|stats| lock(&self.published).render(stats));
+        engine.unwrap_or_default() + &broker::render(&self.shared, stats.as_ref())
     }
 }
 
@@ -299,7 +303,17 @@ fn within<T>(time: Duration, future: impl Future<Output = T>) -> Option<T> {
 
 #[cfg(test)]
 mod tests {
+    use corelog_testkit::broker::Http;
+
     use super::*;
+
+    #[test]
+    fn idle_connections_do_not_delay_a_probe() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let exporter = Exporter::start_with(listener, Duration::from_secs(3600)).unwrap();
+        let _idle = [(); 6].map(|()| TcpStream::connect(exporter.address()).unwrap());
+        assert_eq!(Http(exporter.address()).get("/health").0, 200);
+    }
 
     #[test]
     fn requests_are_read_strictly() {

@@ -43,10 +43,12 @@ impl Http {
         until(&what, || self.get(path), |seen| seen.0 == status && seen.1.contains(text)).1
     }
 
-    /// The text of `/metrics`.
+    /// The text of `/metrics`, which must not fail. It waits while the broker reports that a busy
+    /// shard's series are missing.
     #[track_caller]
     pub fn scrape(self) -> String {
-        let (status, text) = self.get("/metrics");
+        let is_partial = |text: &str| text.lines().any(|it| it == "corelog_broker_engine_up 0");
+        let (status, text) = until("all series", || self.get("/metrics"), |it| !is_partial(&it.1));
         assert_eq!(status, 200, "{text}");
         text
     }
@@ -68,5 +70,19 @@ impl Http {
     pub fn await_metric(self, selector: &str, mut accept: impl FnMut(f64) -> bool) -> f64 {
         let observe = || self.metrics().find(selector);
         until(selector, observe, |sum| sum.is_some_and(&mut accept)).expect("it was accepted")
+    }
+
+    /// Waits until the sum of `selector` is `value`.
+    #[track_caller]
+    pub fn await_value(self, selector: &str, value: f64) {
+        let observe = || self.metrics().find(selector);
+        until(&format!("{selector} {value}"), observe, |sum| *sum == Some(value));
+    }
+
+    /// Waits until the counter `selector` has risen by `steps` from its current value.
+    #[track_caller]
+    pub fn await_rise(self, selector: &str, steps: u32) {
+        let goal = self.metric(selector) + f64::from(steps);
+        self.await_metric(selector, |sum| sum >= goal);
     }
 }
