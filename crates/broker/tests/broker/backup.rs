@@ -8,27 +8,24 @@ use std::net::Shutdown;
 use std::os::unix::fs::MetadataExt;
 use std::os::unix::net::UnixStream;
 use std::path::Path;
-use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 
+use corelog_testkit::broker::{Launcher, Process};
+use corelog_testkit::wait::until;
 use tempfile::TempDir;
 
 use crate::accounts::{SECRET, create_token, create_user};
 use crate::client::{Client, join};
+use crate::launch::{PASSWORD_VARIABLE, broker, directory, program};
 use crate::messages::{From, ME, block, create, poll_body, polled, send, to, topic};
-use crate::observe::until;
-use crate::program::{Program, address, started, terminate};
 
 const PASSWORD: &str = "only-in-the-backup";
 const DELETE_TOPIC: u8 = 134;
 
-fn directory() -> TempDir {
-    tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap()
-}
-
-fn log_in(mut program: Program) -> (Program, Client) {
-    let mut client = Client::connect(address(&mut program));
+fn start(launcher: Launcher) -> (Process, Client) {
+    let program = launcher.start();
+    let mut client = Client::connect(program.listen());
     client.log_in(PASSWORD).done();
     (program, client)
 }
@@ -38,10 +35,8 @@ fn payload(offset: u64) -> String {
 }
 
 /// A broker with one topic and `messages` durable messages.
-fn source(data: &Path, messages: u64) -> (Program, Client) {
-    let (program, mut client) = log_in(started(data, |command| {
-        command.env("CORELOG_ROOT_PASSWORD", PASSWORD);
-    }));
+fn source(data: &Path, messages: u64) -> (Process, Client) {
+    let (program, mut client) = start(broker(data).env(PASSWORD_VARIABLE, PASSWORD));
     create(&mut client, 1, &block(&[("durability", "persisted"), ("segment_size", "1MiB")]));
     for offset in 0..messages {
         assert_eq!(send(&mut client, &to(0), &[&payload(offset)]).status(), 0);
@@ -50,10 +45,8 @@ fn source(data: &Path, messages: u64) -> (Program, Client) {
 }
 
 /// A broker that has only the stored password.
-fn restored(data: &Path) -> (Program, Client) {
-    log_in(started(data, |command| {
-        command.env_remove("CORELOG_ROOT_PASSWORD");
-    }))
+fn restored(data: &Path) -> (Process, Client) {
+    start(broker(data).env_remove(PASSWORD_VARIABLE))
 }
 
 /// Checks every message and returns their number.
@@ -72,26 +65,9 @@ fn count(client: &mut Client) -> u64 {
     }
 }
 
-/// Starts the command in `dir`, which is not the broker's working directory.
-fn backup(dir: &TempDir, data: &str, to: &str) -> Program {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_corelog-broker"));
-    command.current_dir(dir).args(["--data", data, "--backup", to]);
-    Program(command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap())
-}
-
-/// What it printed, which must come with the exit code `code`.
-fn output(mut program: Program, code: i32) -> String {
-    let mut text = String::new();
-    program.0.stderr.as_mut().unwrap().read_to_string(&mut text).unwrap();
-    program.0.stdout.as_mut().unwrap().read_to_string(&mut text).unwrap();
-    assert_eq!(program.0.wait().unwrap().code(), Some(code), "{text}");
-    text
-}
-
-#[track_caller]
-fn fails(program: Program, part: &str) {
-    let text = output(program, 1);
-    assert!(text.contains(part), "{text}");
+/// The command, in `dir`, which is not the broker's working directory.
+fn backup(dir: &TempDir, data: &str, to: &str) -> Launcher {
+    program().dir(dir).args(["--data", data, "--backup", to])
 }
 
 #[test]
@@ -113,18 +89,17 @@ fn a_backup_under_load_restores_messages_offsets_and_users() {
                 sent.store(offset + 1, Ordering::SeqCst);
             }
         });
-        until("two segments", || sent.load(Ordering::SeqCst) > 120);
-        let before = sent.load(Ordering::SeqCst);
-        let report = output(backup(&dir, data.to_str().unwrap(), "copy"), 0);
+        let before = until("two segments", || sent.load(Ordering::SeqCst), |sent| *sent > 120);
+        let report = backup(&dir, data.to_str().unwrap(), "copy").run().success().text();
         is_done.store(true, Ordering::SeqCst);
         (before, report)
     });
     assert!(report.contains("copy, partitions: 1") && !report.contains("linked: 0"), "{report}");
     assert_eq!(fs::metadata(data.join("control.sock")).unwrap().mode() & 0o777, 0o600);
-    fails(backup(&dir, data.to_str().unwrap(), "copy"), "copy is not empty");
+    backup(&dir, data.to_str().unwrap(), "copy").run().expect(1, "copy is not empty");
     assert_eq!(count(&mut client), sent.into_inner());
     client.ask(DELETE_TOPIC, &topic()).done();
-    let log = terminate(program);
+    let log = program.terminate();
     for event in ["backup_started", "backup_completed", "backup_failed"] {
         assert!(log.contains(event), "{event}: {log}");
     }
@@ -135,7 +110,7 @@ fn a_backup_under_load_restores_messages_offsets_and_users() {
     assert_eq!(client.question(120, &consumer).body[12..], 1_u64.to_le_bytes());
     client.log_in_with("1.0", &[&token]).done();
     client.log_in_with("1.0", &["alice", SECRET]).done();
-    assert!(terminate(program).contains("not_clean=0"));
+    assert!(program.terminate().contains("not_clean=0"));
 }
 
 #[test]
@@ -144,19 +119,21 @@ fn a_backup_needs_no_broker_and_a_stale_socket_is_replaced() {
     let data = dir.path().join("data");
     drop(source(&data, 3));
     assert!(data.join("control.sock").exists());
-    output(backup(&dir, "data", "offline"), 0);
+    backup(&dir, "data", "offline").run().success();
     assert_eq!(count(&mut restored(&dir.path().join("offline")).1), 3);
     let (program, _) = restored(&data);
-    output(backup(&dir, "data", "online"), 0);
-    let log = terminate(program);
+    backup(&dir, "data", "online").run().success();
+    let log = program.terminate();
     assert!(log.contains("backup_completed") && log.contains("omitted_messages"), "{log}");
 }
 
 #[test]
 fn a_backup_of_what_is_no_data_directory_creates_nothing() {
     let dir = directory();
-    fails(backup(&dir, "typo", "copy"), "cannot open the data directory typo: No such file");
-    fails(backup(&dir, ".", "copy"), "is not a data directory");
+    backup(&dir, "typo", "copy")
+        .run()
+        .expect(1, "cannot open the data directory typo: No such file");
+    backup(&dir, ".", "copy").run().expect(1, "is not a data directory");
     assert_eq!(fs::read_dir(&dir).unwrap().count(), 0);
 }
 
@@ -168,17 +145,17 @@ fn an_interrupted_backup_is_reported_and_refused() {
         let (program, mut client) = source(&data, 1);
         // A sparse file that keeps the backup running.
         File::create(data.join("ballast")).unwrap().set_len(8 << 30).unwrap();
-        let running = backup(&dir, "data", "copy");
-        until("copying", || copy.join("ballast").exists());
+        let running = backup(&dir, "data", "copy").spawn();
+        until("copying", || copy.join("ballast").exists(), |exists| *exists);
         assert_eq!(client.ask(DELETE_TOPIC, &topic()).result(), 58);
-        fails(backup(&dir, "data", "second"), "another backup is running");
+        backup(&dir, "data", "second").run().expect(1, "another backup is running");
         match is_killed {
             true => drop(program),
-            false => assert!(terminate(program).contains("backup_failed")),
+            false => assert!(program.terminate().contains("backup_failed")),
         }
-        fails(running, "the broker stopped without confirming the backup");
-        fails(started(&copy, |_| ()), "is an incomplete backup");
-        fails(backup(&dir, "copy", "again"), "is an incomplete backup");
+        running.wait().expect(1, "the broker stopped without confirming the backup");
+        broker(&copy).run().expect(1, "is an incomplete backup");
+        backup(&dir, "copy", "again").run().expect(1, "is an incomplete backup");
     }
 }
 
@@ -213,11 +190,10 @@ fn bad_backup_requests_are_refused_and_a_disconnect_does_not_cancel() {
         assert!(reply.starts_with("error ") && reply.contains(why), "{why}: {reply}");
     }
     drop(request(whole.as_bytes()));
-    until("complete", || {
-        copy.join("catalog.redb").exists() && !copy.join("BACKUP-INCOMPLETE").exists()
-    });
-    let log = terminate(program);
-    assert!(log.contains("control_refused") && log.contains("backup_completed"), "{log}");
+    program.await_log("backup_completed");
+    assert!(copy.join("catalog.redb").exists() && !copy.join("BACKUP-INCOMPLETE").exists());
+    let log = program.terminate();
+    assert!(log.contains("control_refused"), "{log}");
 }
 
 #[test]
@@ -225,7 +201,7 @@ fn a_broker_without_its_backup_socket_serves() {
     let dir = directory();
     fs::create_dir_all(dir.path().join("data/control.sock")).unwrap();
     let (program, mut client) = source(&dir.path().join("data"), 1);
-    fails(backup(&dir, "data", "copy"), "nothing listens on its control socket");
+    backup(&dir, "data", "copy").run().expect(1, "nothing listens on its control socket");
     assert_eq!(count(&mut client), 1);
-    assert!(terminate(program).contains("control_unavailable"));
+    assert!(program.terminate().contains("control_unavailable"));
 }

@@ -1,7 +1,7 @@
 //! Nothing but a greeting is answered before a login: every operation and every code there is.
 
-use crate::client::Client;
-use crate::running::{PASSWORD, Running};
+use crate::client::{Client, PASSWORD};
+use crate::running::Running;
 
 /// What a stranger may get.
 #[derive(Debug, PartialEq, Eq)]

@@ -1,19 +1,17 @@
 //! Options as people write them: equivalent forms, and errors that name the cause.
 
 use std::fs;
-use std::process::Command;
 
 use tempfile::TempDir;
 
-use crate::client::Client;
-use crate::program::{address, started, terminate};
+use crate::launch::{broker, directory, log_in, program};
 
 /// The program's working directory, with `HOME` at `me` below it.
 struct Place(TempDir);
 
 impl Place {
     fn new() -> Place {
-        let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+        let dir = directory();
         fs::create_dir(dir.path().join("me")).unwrap();
         Place(dir)
     }
@@ -22,10 +20,9 @@ impl Place {
     fn run(&self, file: &[u8], args: &[&str], env: &[(&str, &str)]) -> (i32, String) {
         let home = self.0.path().join("me");
         fs::write(home.join("b.toml"), file).unwrap();
-        let mut command = Command::new(env!("CARGO_BIN_EXE_corelog-broker"));
-        command.current_dir(&self.0).env("HOME", &home).env("CORELOG_CONFIG", "me/b.toml");
-        let output = command.envs(env.iter().copied()).args(args).output().unwrap();
-        let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+        let launcher = program().dir(&self.0).env("HOME", &home).env("CORELOG_CONFIG", "me/b.toml");
+        let output = launcher.envs(env).args(args).run();
+        let text = output.text();
         let lines: Vec<_> = text.lines().map(|line| line.split(" # ").next().unwrap()).collect();
         (output.status.code().unwrap(), lines.join("\n"))
     }
@@ -144,12 +141,10 @@ fn a_tilde_is_the_home_directory_in_every_source() {
         let (_, text) = place.run(file.as_bytes(), args, env);
         assert!(text.contains(&expected), "{file} {args:?} {env:?}: {text}");
     }
-    let mut program = started("~/x".as_ref(), |command| {
-        command.current_dir(&place.0).env("HOME", place.0.path().join("me"));
-        command.args(["--listen", "localhost:0"]);
-    });
-    Client::connect(address(&mut program)).log_in("iggy").done();
-    terminate(program);
+    let launcher = broker("~/x").dir(&place.0).env("HOME", place.0.path().join("me"));
+    let process = launcher.flags("--listen localhost:0").start();
+    log_in(&process);
+    process.terminate();
     assert_eq!(place.run(b"data = '~/x'", &["--backup=~/y"], &[]).0, 0);
     assert!(place.0.path().join("me/y/catalog.redb").exists());
     assert!(!place.0.path().join("~").exists());

@@ -1,43 +1,37 @@
 //! The program as it is deployed: mounted secrets, inherited variables, directory modes and other clients.
 
 use std::fs::{self, Permissions};
-use std::io::{self, Read};
+use std::io::Read;
 use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt;
-use std::process::Command;
 
+use corelog_testkit::broker::{Launcher, Process};
+use corelog_testkit::wait::until;
 use rustix::process::Pid;
 use rustix::thread::sched_getaffinity;
 use tempfile::TempDir;
 
 use crate::client::{Client, PASSWORD, join};
+use crate::launch::{PASSWORD_VARIABLE, broker, directory, log_in};
 use crate::messages::create;
-use crate::observe::until;
-use crate::program::{Program, address, started, terminate};
 
-fn directory() -> TempDir {
-    tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap()
+/// The program in `dir`. Each of the `words` is an argument, or a variable if it has `=`.
+fn launcher(dir: &TempDir, words: &str) -> Launcher {
+    let launcher = broker("data").dir(dir).env_remove(PASSWORD_VARIABLE);
+    words.split_whitespace().fold(launcher, |launcher, word| match word.split_once('=') {
+        Some((name, value)) => launcher.env(name, value),
+        None => launcher.arg(word),
+    })
 }
 
-/// Starts the program in `dir`. Each of the `words` is an argument, or a variable if it has `=`.
-fn start(dir: &TempDir, words: &str) -> Program {
-    started("data".as_ref(), |command: &mut Command| {
-        command.current_dir(dir).env_clear();
-        for word in words.split_whitespace() {
-            match word.split_once('=') {
-                Some((name, value)) => command.env(name, value),
-                None => command.arg(word),
-            };
-        }
-    })
+fn start(dir: &TempDir, words: &str) -> Process {
+    launcher(dir, words).start()
 }
 
 /// The output of a command that succeeded or failed.
 fn run(dir: &TempDir, words: &str) -> Result<String, String> {
-    let child = &mut start(dir, words).0;
-    let both = child.stdout.take().unwrap().chain(child.stderr.take().unwrap());
-    let text = io::read_to_string(both).unwrap();
-    if child.wait().unwrap().success() { Ok(text) } else { Err(text) }
+    let exit = launcher(dir, words).run();
+    if exit.status.success() { Ok(exit.text()) } else { Err(exit.text()) }
 }
 
 #[test]
@@ -51,9 +45,9 @@ fn the_root_password_comes_from_a_file_by_the_usual_precedence() {
         ("key", "CORELOG_ROOT_PASSWORD=variable --config toml", "variable"),
     ] {
         fs::write(dir.path().join("secret"), contents).unwrap();
-        let mut program = start(&dir, words);
-        Client::connect(address(&mut program)).log_in(password).done();
-        terminate(program);
+        let program = start(&dir, words);
+        Client::connect(program.listen()).log_in(password).done();
+        program.terminate();
     }
     run(&dir, "--root-password-file absent --backup copy").unwrap();
 }
@@ -90,14 +84,13 @@ fn unknown_variables_get_a_warning_and_a_suggestion() {
         let text = run(&dir, &format!("--print-config {name}=hunter2")).unwrap();
         assert!(text.contains(expected) && !text.contains("hunter2"), "{text}");
     }
-    let mut program = start(
+    let program = start(
         &dir,
         "CORELOG_TLS_CERT_FILE=x CORELOG_ROOT_PASSWORD=iggy CORELOG_LOG_FORMAT=json CORELOG_TEST_DIR=x \
          CORELOG_SERVICE_HOST=x CORELOG_SERVICE_PORT_TCP=x CORELOG_PORT=x CORELOG_0_SERVICE_HOST=x \
          CORELOG_0_PORT_8090_TCP_ADDR=x",
     );
-    address(&mut program);
-    let log = terminate(program);
+    let log = program.terminate();
     assert_eq!(log.matches("variable_unknown").count(), 1, "{log}");
     assert!(log.contains(r#""suggestion":"CORELOG_TLS_CERT""#), "{log}");
     assert!(log.lines().all(|line| line.starts_with('{')), "{log}");
@@ -110,9 +103,8 @@ fn new_directories_are_private_and_existing_ones_keep_their_mode() {
     let set = |name, mode| {
         fs::set_permissions(dir.path().join(name), Permissions::from_mode(mode)).unwrap()
     };
-    let mut program = start(&dir, "--tier ./bucket CORELOG_ROOT_PASSWORD=iggy");
-    let mut client = Client::connect(address(&mut program));
-    client.log_in(PASSWORD).done();
+    let program = start(&dir, "--tier ./bucket CORELOG_ROOT_PASSWORD=iggy");
+    let mut client = log_in(&program);
     create(&mut client, 1, &[]);
     drop(client);
     assert_eq!(mode("data") & 0o007, 0);
@@ -122,7 +114,7 @@ fn new_directories_are_private_and_existing_ones_keep_their_mode() {
     run(&dir, "--backup backups/online").unwrap();
     run(&dir, "--backup data/streams/a/b").unwrap_err();
     assert!(!dir.path().join("data/streams/a").exists());
-    terminate(program);
+    program.terminate();
     fs::create_dir(dir.path().join("existing")).unwrap();
     set("existing", 0o755);
     for words in
@@ -134,7 +126,7 @@ fn new_directories_are_private_and_existing_ones_keep_their_mode() {
         ["bucket", "backups/online", "offline", "restored"].map(|it| mode(it) & 0o007),
         [0; 4]
     );
-    address(&mut start(&dir, "--tier ./bucket"));
+    start(&dir, "--tier ./bucket");
     assert_eq!(["data", "existing", "strict"].map(mode), [0o755, 0o755, 0o700]);
 }
 
@@ -146,9 +138,9 @@ fn a_single_node_advertises_the_configured_address_or_the_one_reached() {
         ("--advertise broker.example:9", "broker.example", Some(9)),
         ("--advertise [::1]:9", "::1", Some(9)),
     ] {
-        let mut program =
+        let program =
             start(&dir, &format!("CORELOG_ROOT_PASSWORD=iggy --listen 0.0.0.0:0 {words}"));
-        let bound = address(&mut program).port();
+        let bound = program.listen().port();
         let mut client = Client::connect(SocketAddr::from(([127, 0, 0, 1], bound)));
         client.log_in(PASSWORD).done();
         let expected = join([
@@ -159,7 +151,7 @@ fn a_single_node_advertises_the_configured_address_or_the_one_reached() {
         let body = client.question(12, &[]).body;
         assert!(body.windows(expected.len()).any(|it| it == expected), "{}", body.escape_ascii());
         drop(client);
-        terminate(program);
+        program.terminate();
     }
     assert!(run(&dir, "--advertise 0.0.0.0:9 --print-config").unwrap_err().contains("to dial"));
 }
@@ -167,11 +159,8 @@ fn a_single_node_advertises_the_configured_address_or_the_one_reached() {
 #[test]
 fn other_protocols_are_closed_without_a_timeout_and_named() {
     let dir = directory();
-    let log = dir.path().join("log");
-    let mut program = started(&dir.path().join("data"), |command| {
-        command.stderr(fs::File::create(&log).unwrap());
-    });
-    let address = address(&mut program);
+    let program = broker(&dir).start();
+    let address = program.listen();
     // Recorded from Python's apache-iggy 0.8.0.
     let ping = b"\x04\0\0\0\x01\0\0\0";
     let login = b"\x1c\0\0\0&\0\0\0\x04iggy\x04iggy\x06\0\0\x000.10.0\0\0\0\0";
@@ -189,7 +178,7 @@ fn other_protocols_are_closed_without_a_timeout_and_named() {
         assert_eq!(reply, 7_u64.to_le_bytes().repeat(refusals));
         drop(client);
         let is_logged = |line: &str| line.contains(&peer) && line.contains(cause);
-        until(cause, || fs::read_to_string(&log).unwrap().lines().any(is_logged));
+        until(cause, || program.log(), |log| log.lines().any(is_logged));
     }
 }
 
@@ -198,9 +187,9 @@ fn without_io_uring_it_falls_back_and_logs_that_once_unless_a_runtime_is_chosen(
     let dir = directory();
     corelog_testkit::without_io_uring(rustix::io::Errno::PERM.raw_os_error(), || {
         for (words, warnings) in [("", 1), ("--runtime epoll", 0)] {
-            let mut program = start(&dir, &format!("CORELOG_ROOT_PASSWORD={PASSWORD} {words}"));
-            Client::connect(address(&mut program)).log_in(PASSWORD).done();
-            let log = terminate(program);
+            let program = start(&dir, &format!("CORELOG_ROOT_PASSWORD={PASSWORD} {words}"));
+            log_in(&program);
+            let log = program.terminate();
             assert_eq!(log.matches("allow io_uring_setup").count(), warnings, "{log}");
         }
         run(&dir, "--backup copy").unwrap();
@@ -221,13 +210,12 @@ fn a_lone_shard_is_pinned_only_on_request() {
         ("--cpus 0-1023", 1),
         ("--cpus 0-1023 CORELOG_PIN=never", allowed),
     ] {
-        let mut program = start(&dir, words);
-        address(&mut program);
-        let threads = fs::read_dir(format!("/proc/{}/task", program.0.id())).unwrap();
+        let program = start(&dir, words);
+        let threads = fs::read_dir(format!("/proc/{}/task", program.pid())).unwrap();
         let ids = threads.filter_map(|it| it.ok()?.file_name().to_str()?.parse().ok());
         let sets = ids.filter_map(|id| sched_getaffinity(Pid::from_raw(id)).ok());
         assert_eq!(sets.map(|set| set.count()).min(), Some(expected), "{words}");
-        terminate(program);
+        program.terminate();
     }
     assert!(run(&dir, "--pin yes").unwrap_err().contains("auto, always, never"));
 }

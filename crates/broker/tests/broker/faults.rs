@@ -3,7 +3,7 @@
 use std::io::Write;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use crate::client::{Client, Reply, join, name, named};
+use crate::client::{Client, PASSWORD, Reply, join, name, named};
 use crate::messages::{
     From, ME, STREAM, batch, create, poll_body, polled, send, send_body, to, topic,
 };
@@ -23,7 +23,7 @@ fn nobody_is_served_before_a_login() {
     }
     assert_eq!(client.log_in("wrong").eviction(), 9);
     assert_eq!(client.question(201, &[]).status(), 40, "still");
-    client.log_in(crate::running::PASSWORD).done();
+    client.log_in(PASSWORD).done();
     assert_eq!(client.question(201, &[]).status(), 0);
     assert_eq!(client.ask(3, &[]).status(), 0);
     assert_eq!(client.question(201, &[]).status(), 40, "logged out");
@@ -189,7 +189,7 @@ fn who_logs_in_elsewhere_is_fenced_here() {
     let mut fenced = |ask: &dyn Fn(&mut Client) -> Reply| {
         let mut old = broker.connect();
         old.id = new.id;
-        old.log_in(crate::running::PASSWORD).done();
+        old.log_in(PASSWORD).done();
         new.log_out_and_in();
         assert_eq!(old.question(1, &[]).status(), 0, "a ping");
         assert_eq!(ask(&mut old).eviction(), 7);

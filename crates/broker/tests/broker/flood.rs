@@ -5,29 +5,23 @@ use std::io::Write;
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
+use corelog_testkit::broker::Process;
+use corelog_testkit::wait::until;
 use tempfile::TempDir;
 
 use crate::client::Client;
+use crate::launch::{broker, descriptors, directory, kib};
 use crate::messages::{create, send, to};
-use crate::program::{Program, address, resident, started, terminate};
 
 /// A process, where it listens, and one who works on it.
-fn broker(flags: &[&str]) -> (TempDir, Program, SocketAddr, Client) {
-    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-    let mut process = started(directory.path(), |command| {
-        command.args(["--log-level", "error"]).args(flags);
-    });
-    let address = address(&mut process);
-    let mut owner = Client::connect(address);
-    owner.log_in("iggy").done();
+fn start() -> (TempDir, Process, SocketAddr, Client) {
+    let directory = directory();
+    let process = broker(&directory).flags("--log-level error --metrics 127.0.0.1:0").start();
+    let address = process.listen();
+    let mut owner = Client::root(address);
     create(&mut owner, 2, &[]);
     assert_eq!(send(&mut owner, &to(0), &["x"]).status(), 0);
     (directory, process, address, owner)
-}
-
-/// Descriptors that the process has.
-fn descriptors(process: &Program) -> usize {
-    std::fs::read_dir(format!("/proc/{}/fd", process.0.id())).unwrap().count()
 }
 
 /// Sends the frame until the sockets are full, or this many bytes are on their way.
@@ -49,12 +43,11 @@ fn flood(client: &Client, frame: &[u8], most: usize) -> usize {
 fn who_asks_without_end_and_takes_no_answer_is_not_listened_to() {
     /// Sockets hold some megabytes each way, whatever the kernel's limits are.
     const MOST: usize = 200 << 20;
-    let (_directory, process, address, mut owner) = broker(&[]);
-    let before = resident(&process);
+    let (_directory, process, address, mut owner) = start();
+    let before = kib(&process, "VmRSS");
     let floods: Vec<_> = (0..6)
         .map(|number| {
-            let mut client = Client::connect(address);
-            client.log_in("iggy").done();
+            let client = Client::root(address);
             // Pings, and questions whose answers are longer than they.
             let frame = client.frame(2, if number % 2 == 0 { 1 } else { 10 }, &[]);
             std::thread::spawn(move || (flood(&client, &frame, MOST), client))
@@ -67,18 +60,19 @@ fn who_asks_without_end_and_takes_no_answer_is_not_listened_to() {
         let (sent, _client) = flood.join().unwrap();
         assert!(sent > 0 && sent < MOST, "{sent} bytes were taken");
     }
-    let grown = resident(&process).saturating_sub(before);
+    let grown = kib(&process, "VmRSS").saturating_sub(before);
     assert!(grown < 64 << 10, "{grown} KiB more than before");
     assert_eq!(owner.question(1, &[]).status(), 0);
-    let said = terminate(process);
+    let said = process.terminate();
     assert!(!said.contains("panicked"), "{said}");
 }
 
 #[test]
 fn connections_that_come_and_go_leave_nothing() {
     const CONNECTIONS: usize = 3000;
-    let (_directory, process, address, mut owner) = broker(&[]);
-    let come_and_go = |connections: usize| {
+    let (_directory, process, address, mut owner) = start();
+    let mut ended = 0.0;
+    let mut come_and_go = |connections: usize| {
         for number in 0..connections {
             let mut client = Client::connect(address);
             match number % 4 {
@@ -89,17 +83,21 @@ fn connections_that_come_and_go_leave_nothing() {
                 _ => assert_eq!(client.question(1, &[]).status(), 0),
             }
         }
-        // Ends are noticed a little later.
-        std::thread::sleep(Duration::from_millis(500));
+        ended += connections as f64;
+        process.http().await_value("corelog_broker_connections_ended_total", ended);
     };
     come_and_go(200);
-    let (memory, files) = (resident(&process), descriptors(&process));
+    let (memory, files) = (kib(&process, "VmRSS"), descriptors(&process));
     come_and_go(CONNECTIONS);
-    let (grown, more) = (resident(&process).saturating_sub(memory), descriptors(&process));
+    let grown = kib(&process, "VmRSS").saturating_sub(memory);
     assert!(grown < 16 << 10, "{grown} KiB more than before");
-    assert!(more <= files + 8, "{more} descriptors, {files} before");
+    until(
+        &format!("about {files} descriptors"),
+        || descriptors(&process),
+        |open| *open <= files + 8,
+    );
     assert_eq!(owner.question(1, &[]).status(), 0);
     assert!(TcpStream::connect(address).is_ok());
-    let said = terminate(process);
+    let said = process.terminate();
     assert!(!said.contains("panicked"), "{said}");
 }

@@ -1,8 +1,8 @@
 //! Consumer groups over sockets: joins, the partitions that go round, leaving by whatever way.
 
-use std::time::{Duration, Instant};
+use corelog_testkit::wait::until;
 
-use crate::client::{Client, join, name, named};
+use crate::client::{Client, PASSWORD, join, name, named};
 use crate::messages::{From, create, poll_body, polled, send, to, topic};
 use crate::running::Running;
 
@@ -45,14 +45,10 @@ fn members_share_the_partitions_as_they_come_and_go() {
     assert_eq!((synced(&mut b), synced(&mut c)), (Some(vec![0, 2]), Some(vec![1, 3])));
     // One that is cut off leaves as well.
     drop(b);
-    let end = Instant::now() + Duration::from_secs(30);
-    while synced(&mut c) != Some(vec![0, 1, 2, 3]) {
-        assert!(Instant::now() < end, "the other member is still there");
-        std::thread::yield_now();
-    }
+    until("all partitions", || synced(&mut c), |own| *own == Some(vec![0, 1, 2, 3]));
     // And one that logs out.
     c.ask(3, &[]);
-    c.log_in(crate::running::PASSWORD).done();
+    c.log_in(PASSWORD).done();
     assert_eq!(synced(&mut c), None);
     let details = c.question(600, &path()).body;
     assert_eq!(details[8..12], [0; 4], "nobody is left");

@@ -3,13 +3,12 @@
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
-use std::process::Command;
 
 use fastrand::Rng;
 
 use crate::client::{Client, HEADER, join, name, named};
+use crate::launch::{broker, directory, kib};
 use crate::messages::{From, ME, batch, create, poll_body, send_body, to, topic};
-use crate::program::{Program, address, resident, started, terminate};
 
 /// Frames of each of the clients.
 const FRAMES: usize = 25_000;
@@ -149,40 +148,35 @@ fn attack(client: &mut Client, seed: u64) {
 
 #[test]
 fn a_hundred_thousand_frames_of_anything_are_answered_or_passed_over() {
-    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-    let quiet = |command: &mut Command| {
-        command.args(["--log-level", "error"]);
-    };
-    let mut process: Program = started(directory.path(), quiet);
-    let address = address(&mut process);
-    let mut owner = Client::connect(address);
-    owner.log_in("iggy").done();
+    let directory = directory();
+    let process = broker(&directory).flags("--log-level error").start();
+    let address = process.listen();
+    let mut owner = Client::root(address);
     create(&mut owner, 2, &[]);
-    let before = resident(&process);
+    let before = kib(&process, "VmRSS");
     std::thread::scope(|scope| {
         for seed in 1..=CLIENTS {
             scope.spawn(move || {
-                let mut client = Client::connect(address);
-                client.log_in("iggy").done();
+                let mut client = Client::root(address);
                 attack(&mut client, seed);
             });
         }
     });
-    let grown = resident(&process).saturating_sub(before);
+    let grown = kib(&process, "VmRSS").saturating_sub(before);
     assert!(grown < 256 << 10, "{grown} KiB more than before");
     assert_eq!(owner.question(1, &[]).status(), 0);
     owner.log_in("iggy").done();
     assert_eq!(owner.question(10, &[]).status(), 0);
-    let said = terminate(process);
+    let said = process.terminate();
     assert!(!said.contains("panicked"), "{said}");
 }
 
 /// Rubbish instead of frames, from many: each connection is ended or waits, and that is all.
 #[test]
 fn rubbish_ends_its_own_connection() {
-    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-    let mut process: Program = started(directory.path(), |_| ());
-    let address = address(&mut process);
+    let directory = directory();
+    let process = broker(&directory).start();
+    let address = process.listen();
     let mut random = Rng::with_seed(7);
     for _ in 0..300 {
         let mut socket = TcpStream::connect(address).unwrap();
@@ -202,8 +196,7 @@ fn rubbish_ends_its_own_connection() {
             Err(error) => assert_eq!(error.kind(), ErrorKind::ConnectionReset),
         }
     }
-    let mut client = Client::connect(address);
-    client.log_in("iggy").done();
-    let said = terminate(process);
+    Client::root(address);
+    let said = process.terminate();
     assert!(!said.contains("panicked"), "{said}");
 }

@@ -1,21 +1,16 @@
 //! `--journal` and `--open-lazily` with the program: kills, a lost journal, backups and rebuilds.
 
-use std::fs::{self, File};
-use std::io::{BufRead, BufReader};
-use std::net::SocketAddr;
+use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::Command;
-use std::thread::sleep;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use rustix::process::Signal;
+use corelog_testkit::broker::{Http, Process};
+use corelog_testkit::wait::{LIMIT, until};
 use tempfile::TempDir;
 
 use crate::client::{Client, join, name, named};
-use crate::exposition::metric_at;
+use crate::launch::{self, broker, log_in, program};
 use crate::messages::{From, ME, STREAM, TOPIC, block, create, poll_body, polled, send, to, topic};
-use crate::observe::{get, scrape, until};
-use crate::program::{Program, signal, started};
 
 const JOURNAL: &str = "--journal --journal-bytes 1MiB";
 /// Partitions that get messages: enough for a shard to use its journal. Two more stay unused.
@@ -25,26 +20,15 @@ const PURGE_TOPIC: u8 = 135;
 
 /// A broker process. Dropping it sends SIGKILL.
 struct Run {
-    program: Program,
+    program: Process,
     client: Client,
-    http: SocketAddr,
-    log: PathBuf,
+    http: Http,
 }
 
 impl Run {
     fn start(data: &Path, flags: &str) -> Run {
-        let log = data.with_extension("log");
-        let mut program = started(data, |command| {
-            command.args(["--metrics", "127.0.0.1:0"]).args(flags.split_whitespace());
-            command.stderr(File::create(&log).unwrap());
-        });
-        let lines = BufReader::new(program.0.stdout.as_mut().unwrap()).lines().take(2);
-        let address = |line: String| line.rsplit(' ').next().unwrap().parse().unwrap();
-        let addresses: Vec<SocketAddr> = lines.map(Result::unwrap).map(address).collect();
-        let [http, listen] = addresses[..] else { panic!("{}", fs::read_to_string(log).unwrap()) };
-        let mut client = Client::connect(listen);
-        client.log_in("iggy").done();
-        Run { program, client, http, log }
+        let program = broker(data).flags("--metrics 127.0.0.1:0").flags(flags).start();
+        Run { client: log_in(&program), http: program.http(), program }
     }
 
     /// A new broker with the journal, and `rounds` messages in each used partition.
@@ -59,18 +43,16 @@ impl Run {
         for offset in offsets {
             for partition in 0..USED {
                 let reply = send(&mut self.client, &to(partition), &[&payload(partition, offset)]);
-                assert_eq!(reply.status(), 0, "{}", self.log());
+                assert_eq!(reply.status(), 0);
             }
         }
     }
 
     /// Sends, and checks that some of the messages are only in the journal.
     fn journal(&mut self, offsets: std::ops::Range<u64>) {
-        until("active", || self.metric("corelog_journal_active") == 1.0);
+        self.http.await_value("corelog_journal_active", 1.0);
         // In parallel, because the journal is used only while many partitions are busy.
-        let address = self.client.socket().peer_addr().unwrap();
-        let mut clients: Vec<_> = (0..USED).map(|_| Client::connect(address)).collect();
-        clients.iter_mut().for_each(|client| _ = client.log_in("iggy").done());
+        let mut clients: Vec<_> = (0..USED).map(|_| log_in(&self.program)).collect();
         for offset in offsets {
             std::thread::scope(|scope| {
                 for (partition, client) in (0..).zip(&mut clients) {
@@ -81,31 +63,26 @@ impl Run {
                 }
             });
         }
-        assert!(self.metric("corelog_journal_backlog_bytes") > 0.0);
+        self.http.await_metric("corelog_journal_backlog_bytes", |bytes| bytes > 0.0);
     }
 
     /// Every used partition has exactly `rounds` messages.
     fn check(&mut self, rounds: u64) {
         for partition in 0..USED {
-            let body = poll_body(&ME, Some(partition), From::First, 1000, false);
+            let body = poll_body(&ME, Some(partition), From::First, rounds as u32 + 1, false);
             let sent: Vec<_> = (0..rounds).map(|at| (at, payload(partition, at))).collect();
             assert_eq!(polled(&self.client.question(100, &body)).messages, sent);
         }
     }
 
-    fn metric(&self, name: &str) -> f64 {
-        metric_at(self.http, name, &[])
-    }
-
-    fn log(&self) -> String {
-        fs::read_to_string(&self.log).unwrap()
+    /// Waits until the lines of `event` have a `field` above 0.
+    fn await_some(&self, event: &str, field: &str) {
+        until(field, || self.program.log(), |log| total(log, event, field) > 0);
     }
 
     /// Stops it cleanly and returns its log.
-    fn stop(mut self) -> String {
-        signal(&self.program, Signal::TERM);
-        assert!(self.program.0.wait().unwrap().success(), "{}", self.log());
-        self.log()
+    fn stop(self) -> String {
+        self.program.terminate()
     }
 }
 
@@ -114,7 +91,7 @@ fn payload(partition: u32, offset: u64) -> String {
 }
 
 fn directory() -> (TempDir, PathBuf) {
-    let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let dir = launch::directory();
     let data = dir.path().join("data");
     (dir, data)
 }
@@ -132,37 +109,36 @@ fn total(log: &str, event: &str, field: &str) -> u64 {
 
 /// Runs a command of the program on `data`, and returns all that it printed.
 fn command(data: &Path, args: &[&str]) -> String {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_corelog-broker"));
-    command.current_dir(data.parent().unwrap()).arg("--data").arg(data).args(args);
-    let output = command.output().unwrap();
-    let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
-    assert!(output.status.success(), "{text}");
-    text
+    program().dir(data.parent().unwrap()).arg("--data").arg(data).args(args).run().success().text()
 }
 
 #[test]
 fn acknowledged_messages_survive_kills_with_the_journal_on_and_off() {
     let (_dir, data) = directory();
     let mut run = Run::with_messages(&data, 4);
-    assert_eq!(run.metric("corelog_journal_capacity_bytes"), f64::from(1 << 20));
+    run.http.await_value("corelog_journal_capacity_bytes", f64::from(1 << 20));
     let described = run.client.question(GET_TOPIC, &topic()).body;
-    assert_eq!(run.metric("corelog_partitions_deferred"), 2.0);
+    run.http.await_value("corelog_partitions_deferred", 2.0);
     assert!(!partition(&data, USED).exists());
-    assert_eq!(get(run.http, "/ready").0, 200);
+    run.http.await_get("/ready", 200, "");
     drop(run);
 
     let mut run = Run::start(&data, JOURNAL);
     assert_eq!(run.client.question(GET_TOPIC, &topic()).body, described);
     run.check(4);
     run.journal(4..8);
-    until("logged", || total(&run.log(), "partition_recovered", "replayed_batches") > 0);
-    assert_eq!(total(&run.log(), "engine_opened", "not_clean"), 0, "it opens lazily");
+    run.await_some("partition_recovered", "replayed_batches");
+    assert_eq!(
+        total(&run.program.await_log("engine_opened"), "engine_opened", "not_clean"),
+        0,
+        "it opens lazily"
+    );
     drop(run);
 
     let mut run = Run::start(&data, &format!("{JOURNAL} --open-lazily false"));
     run.check(8);
     run.journal(8..12);
-    until("logged", || total(&run.log(), "engine_opened", "not_clean") > 0);
+    run.await_some("engine_opened", "not_clean");
     drop(run);
 
     let mut run = Run::start(&data, "--shards 2");
@@ -173,7 +149,7 @@ fn acknowledged_messages_survive_kills_with_the_journal_on_and_off() {
 
     let mut run = Run::start(&data, "");
     run.check(13);
-    assert!(!scrape(run.http).contains("corelog_journal"));
+    assert!(!run.http.scrape().contains("corelog_journal"));
 }
 
 #[test]
@@ -185,7 +161,7 @@ fn lazy_opening_without_the_journal_finds_a_missing_directory_unasked() {
     run.stop();
     fs::remove_dir_all(partition(&data, USED)).unwrap();
     let mut run = Run::start(&data, "--open-lazily");
-    until("unready", || get(run.http, "/ready").1.contains(&format!("partitions/{USED}")));
+    run.http.await_get("/ready", 503, &format!("partitions/{USED}"));
     run.check(1);
     assert_eq!(total(&run.stop(), "engine_opened", "not_clean"), 0);
     assert!(!data.join("journal").exists());
@@ -197,27 +173,20 @@ fn a_lost_journal_leaves_partitions_read_only_until_that_is_accepted() {
     Run::with_messages(&data, 3).stop();
     fs::remove_file(data.join("journal/0.journal")).unwrap();
     let mut run = Run::start(&data, JOURNAL);
-    until("explained", || {
-        let (status, why) = get(run.http, "/ready");
-        status == 503 && why.lines().all(|line| line.contains("--losses"))
-    });
-    until("logged", || run.log().contains("partition_read_only"));
+    let names_the_remedy = |why: &str| why.lines().all(|line| line.contains("--losses"));
+    until("explained", || run.http.get("/ready"), |it| it.0 == 503 && names_the_remedy(&it.1));
+    run.program.await_log("partition_read_only");
     // This opens every partition.
     run.check(3);
-    // Each reopening counts a fault, and the next ones would be due within this time.
-    let mut faults = 0.0;
-    until("no more reopenings", || {
-        faults = run.metric("corelog_faults_total");
-        sleep(Duration::from_millis(2500));
-        run.metric("corelog_faults_total") == faults
-    });
-    assert!(faults > 0.0 && faults <= f64::from(2 * USED), "{faults}");
+    // The opening and one reopening each count a fault. The next would be due after a second.
+    run.http.await_value("corelog_faults_total", f64::from(2 * USED));
+    run.http.await_rise("corelog_broker_health_checks_total", 4);
+    assert_eq!(run.http.metric("corelog_faults_total"), f64::from(2 * USED));
     run.check(3);
     assert_eq!(send(&mut run.client, &to(0), &["refused"]).status(), 1);
     assert_eq!(send(&mut run.client, &to(USED), &["unaffected"]).status(), 0);
-    let mut accept = std::process::Command::new(env!("CARGO_BIN_EXE_corelog-broker"));
-    accept.arg("--data").arg(&data).args(["--losses", "--accept", "journal", "--yes"]);
-    let said = String::from_utf8(accept.output().unwrap().stdout).unwrap();
+    let accept = program().flags("--losses --accept journal --yes --data").arg(&data);
+    let said = accept.run().success().stdout;
     assert_eq!(said.matches("any from 3 on").count(), USED as usize, "{said}");
     assert!(said.ends_with("Accepted journal; restart the broker to apply it.\n"), "{said}");
     drop(run);
@@ -225,7 +194,7 @@ fn a_lost_journal_leaves_partitions_read_only_until_that_is_accepted() {
     let mut run = Run::start(&data, JOURNAL);
     run.journal(3..6);
     run.check(6);
-    assert_eq!(get(run.http, "/ready").0, 200);
+    run.http.await_get("/ready", 200, "");
     assert!(run.stop().contains("journal_loss_accepted"));
     assert!(!data.join("journal/accept-loss").exists());
 }
@@ -236,11 +205,11 @@ fn purging_makes_a_topic_writable_after_a_journal_loss() {
     drop(Run::with_messages(&data, 3));
     fs::remove_file(data.join("journal/0.journal")).unwrap();
     let mut run = Run::start(&data, JOURNAL);
-    until("logged", || run.log().contains("partition_read_only"));
+    run.program.await_log("partition_read_only");
     run.client.ask(PURGE_TOPIC, &topic()).done();
     run.send(0..1);
     run.check(1);
-    until("ready", || get(run.http, "/ready").0 == 200);
+    run.http.await_get("/ready", 200, "");
 }
 
 #[test]
@@ -294,20 +263,24 @@ fn a_new_directory_gets_a_journal_on_first_need_and_an_older_one_on_request() {
 
         let (mut run, mut rounds) =
             (Run::start(&data, &format!("{second} --journal-bytes 8MiB")), 1);
-        assert!(!scrape(run.http).contains("corelog_journal_active"));
-        while !run.log().contains("journal_started") {
-            assert!(rounds < 990, "no journal was needed");
+        assert!(!run.http.scrape().contains("corelog_journal_active"));
+        // The need is a rate of writes, so the load is steady.
+        let began = Instant::now();
+        while !run.program.log().contains("journal_started") {
+            assert!(began.elapsed() < LIMIT, "no journal was needed");
             run.send(rounds..rounds + 1);
             rounds += 1;
-            std::thread::sleep(std::time::Duration::from_millis(10));
+            std::thread::sleep(Duration::from_millis(10));
         }
+        run.http.await_value("corelog_journal_active", 1.0);
         run.send(rounds..rounds + 2);
         let is_in_its_segment = |number| {
             let file = fs::read(partition(&data, number).join(format!("{:020}.log", 0))).unwrap();
             String::from_utf8_lossy(&file).contains(&payload(number, rounds + 1))
         };
-        (0..USED).for_each(|number| until("drained", || is_in_its_segment(number)));
-        assert!(run.metric("corelog_journal_batches_total") > 0.0);
+        let undrained = || (0..USED).filter(|number| !is_in_its_segment(*number)).collect();
+        until("every partition drained", undrained, Vec::<u32>::is_empty);
+        run.http.await_metric("corelog_journal_batches_total", |batches| batches > 0.0);
         drop(run);
         Run::start(&data, second).check(rounds + 2);
         assert!(!data.join("journal").exists());

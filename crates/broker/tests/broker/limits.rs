@@ -1,17 +1,25 @@
 //! Clients that are slow, silent or many: they are ended or wait, and the others are served.
 
 use std::io::ErrorKind;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use corelog_broker::{ClientsMay, Config};
+use corelog_testkit::wait::until;
 
-use crate::client::Client;
-use crate::exposition::metric;
+use crate::client::{Client, PASSWORD};
 use crate::messages::{From, ME, batch, create, poll_body, polled, send, send_body, to};
 use crate::running::Running;
 
 /// Short, where a test waits for it.
 const SHORT: Duration = Duration::from_millis(300);
+const HOUR: Duration = Duration::from_secs(3600);
+
+const FRAME_BYTES: &str = r#"corelog_broker_memory_bytes{what="frames"}"#;
+const FRAME_WAITS: &str = r#"corelog_broker_memory_waits_total{what="frames"}"#;
+const REPLY_BYTES: &str = r#"corelog_broker_memory_bytes{what="replies"}"#;
+const REPLY_WAITS: &str = r#"corelog_broker_memory_waits_total{what="replies"}"#;
+const SLOW_FRAMES: &str = r#"corelog_broker_connections_ended_total{why="slow_frame"}"#;
+const SLOW_REPLIES: &str = r#"corelog_broker_connections_ended_total{why="slow_reply"}"#;
 
 fn with(change: impl Fn(&mut ClientsMay) + 'static) -> Running {
     Running::start_with(move |config: &mut Config| {
@@ -30,20 +38,22 @@ fn is_ended(client: &mut Client) {
 #[test]
 fn who_says_nothing_is_ended_and_who_does_is_not() {
     let broker = with(|may| may.idle_timeout = 4 * SHORT);
-    let mut silent = broker.log_in();
-    let mut talks = broker.log_in();
-    let stop = std::sync::atomic::AtomicBool::new(false);
-    std::thread::scope(|scope| {
-        scope.spawn(|| {
-            while !stop.load(std::sync::atomic::Ordering::Relaxed) {
-                assert_eq!(talks.question(1, &[]).status(), 0);
-                std::thread::sleep(SHORT / 10);
-            }
-        });
-        is_ended(&mut silent);
-        stop.store(true, std::sync::atomic::Ordering::Relaxed);
-    });
-    assert_eq!(talks.question(201, &[]).status(), 0);
+    // Without its requests, the older connection would be ended first.
+    let (mut spoke, mut talks, mut silent) = (Instant::now(), broker.log_in(), broker.log_in());
+    let mut talk = || {
+        let previous = std::mem::replace(&mut spoke, Instant::now());
+        if talks.try_question(201, &[]).is_err() {
+            assert!(previous.elapsed() >= 4 * SHORT, "it was ended although it talks");
+            talks = broker.log_in();
+        }
+    };
+    silent.socket().set_nonblocking(true).unwrap();
+    let observe = || {
+        talk();
+        silent.try_receive().unwrap_err().kind()
+    };
+    until("the silent one is ended", observe, |kind| *kind != ErrorKind::WouldBlock);
+    talk();
 }
 
 #[test]
@@ -51,18 +61,10 @@ fn who_does_not_log_in_may_not_stay_whatever_it_sends() {
     let broker = with(|may| may.login_timeout = 10 * SHORT);
     let mut known = broker.log_in();
     let mut stranger = broker.connect();
-    let ping = stranger.frame(2, 1, &[]);
-    let mut pongs = 0;
-    let error = loop {
-        stranger.send_raw_or_end(&ping);
-        match stranger.try_receive() {
-            Ok(_) => pongs += 1,
-            Err(error) => break error.kind(),
-        }
-        std::thread::sleep(SHORT / 20);
-    };
-    assert!(pongs > 0 && error != ErrorKind::WouldBlock, "{pongs} {error}");
-    std::thread::sleep(2 * SHORT);
+    assert_eq!(stranger.question(1, &[]).status(), 0);
+    let ended = until("the stranger is ended", || stranger.try_question(1, &[]), Result::is_err);
+    assert_ne!(ended.unwrap_err().kind(), ErrorKind::WouldBlock);
+    // It connected before the stranger, so its time has passed too.
     assert_eq!(known.question(201, &[]).status(), 0, "one that has may stay");
 }
 
@@ -79,12 +81,12 @@ fn a_frame_that_is_not_whole_in_time_is_the_last_one() {
     let mut drips = broker.log_in();
     let frame = drips.frame(160, 0, &[7; 60_000]);
     let mut other = broker.log_in();
-    let ended = frame.chunks(1).any(|byte| {
-        std::thread::sleep(SHORT / 50);
+    let mut bytes = frame.chunks(1);
+    let drip = || {
         assert_eq!(other.question(1, &[]).status(), 0);
-        !drips.send_raw_or_end(byte)
-    });
-    assert!(ended, "it was let go on");
+        drips.send_raw_or_end(bytes.next().unwrap())
+    };
+    until("the dripping one is ended", drip, |is_open| !is_open);
 }
 
 #[test]
@@ -98,13 +100,11 @@ fn who_does_not_take_a_reply_is_ended() {
     }
     let mut slow = broker.log_in();
     let poll = slow.frame(2, 100, &poll_body(&ME, Some(0), From::First, 8, false));
-    // More than sockets hold, at any rate.
-    let ended = (0..1000).any(|_| {
-        std::thread::sleep(SHORT / 10);
+    let ask = || {
         assert_eq!(client.question(1, &[]).status(), 0, "others are served");
-        !slow.send_raw_or_end(&poll)
-    });
-    assert!(ended, "it was never ended");
+        slow.send_raw_or_end(&poll)
+    };
+    until("the slow one is ended", ask, |is_open| !is_open);
 }
 
 #[test]
@@ -118,7 +118,7 @@ fn there_are_as_many_connections_as_there_may_be() {
         assert!(three.iter_mut().all(|client| client.question(1, &[]).status() == 0));
         drop(three);
         // One that goes makes room, a little later.
-        while broker.connect().try_question(1, &[]).is_err() {}
+        until("room", || broker.connect().try_question(1, &[]), Result::is_ok).unwrap();
     }
 }
 
@@ -146,7 +146,7 @@ fn large_frames_wait_for_memory_and_small_ones_do_not() {
     let (mut first, mut second) = (broker.log_in(), broker.log_in());
     let frame = first.frame(160, 0, &body);
     first.send_raw(&frame[..frame.len() - 1]);
-    while metric(&broker, "corelog_broker_memory_bytes", FRAMES) == 0.0 {}
+    broker.http().await_metric(FRAME_BYTES, |bytes| bytes > 0.0);
     let other = second.frame(160, 0, &body);
     std::thread::scope(|scope| {
         let sent = scope.spawn(move || {
@@ -159,13 +159,9 @@ fn large_frames_wait_for_memory_and_small_ones_do_not() {
         assert_eq!(sent.join().unwrap(), 0, "in the end it has its turn");
     });
     is_ended(&mut first);
-    assert_eq!(metric(&broker, "corelog_broker_memory_waits_total", FRAMES), 1.0);
-    assert_eq!(metric(&broker, ENDED, &["why=\"slow_frame\""]), 1.0);
+    broker.http().await_value(FRAME_WAITS, 1.0);
+    broker.http().await_value(SLOW_FRAMES, 1.0);
 }
-
-const ENDED: &str = "corelog_broker_connections_ended_total";
-const FRAMES: &[&str] = &["what=\"frames\""];
-const HOUR: Duration = Duration::from_secs(3600);
 
 /// Frames of the usual size have an end, too, however many clients begin one each; what comes in a
 /// connection's own memory goes on, and so do large frames.
@@ -180,8 +176,8 @@ fn frames_that_are_begun_by_many_have_an_end() {
         let frame = client.frame(160, 0, &body);
         client.send_raw(&frame[..frame.len() - 1]);
     }
-    let in_use = || metric(&broker, "corelog_broker_memory_bytes", FRAMES);
-    while in_use() < 4.0 * 60_000.0 {}
+    let http = broker.http();
+    http.await_metric(FRAME_BYTES, |bytes| bytes >= 4.0 * 60_000.0);
     // The fifth one would be beyond a quarter of the memory.
     let mut waits = broker.log_in();
     let frame = waits.frame(160, 0, &body);
@@ -190,8 +186,9 @@ fn frames_that_are_begun_by_many_have_an_end() {
             waits.send_raw(&frame);
             waits.receive().status()
         });
-        while metric(&broker, "corelog_broker_memory_waits_total", FRAMES) == 0.0 {}
-        assert!(in_use() <= f64::from(256 << 10), "{}", in_use());
+        http.await_metric(FRAME_WAITS, |waits| waits > 0.0);
+        let in_use = http.metric(FRAME_BYTES);
+        assert!(in_use <= f64::from(256 << 10), "{in_use}");
         for _ in 0..100 {
             assert_eq!(send(&mut other, &to(0), &["y"]).status(), 0);
         }
@@ -200,7 +197,7 @@ fn frames_that_are_begun_by_many_have_an_end() {
         assert_eq!(sent.join().unwrap(), 0, "in the end it has its turn");
     });
     // Those that stood still in its way were ended.
-    assert!(metric(&broker, ENDED, &["why=\"slow_frame\""]) >= 1.0);
+    http.await_metric(SLOW_FRAMES, |ended| ended >= 1.0);
 }
 
 /// What polls may get is taken before they begin, so that all replies together stay below their
@@ -221,12 +218,14 @@ fn replies_never_take_more_than_their_memory() {
         let polls = client.frame(2, 100, &body).repeat(16);
         client.send_raw(&polls);
     }
-    let mut most = 0.0_f64;
-    for _ in 0..200 {
-        most = most.max(metric(&broker, "corelog_broker_memory_bytes", &["what=\"replies\""]));
+    let (http, mut samples) = (broker.http(), 0);
+    http.await_metric(REPLY_WAITS, |waits| waits > 0.0);
+    http.await_metric(REPLY_BYTES, |bytes| {
+        assert!(bytes <= f64::from(1 << 20), "{bytes}");
         assert_eq!(client.question(1, &[]).status(), 0, "others are served");
-    }
-    assert!((500_000.0..=f64::from(1 << 20)).contains(&most), "{most}");
+        samples += usize::from(bytes >= 500_000.0);
+        samples == 20
+    });
 }
 
 #[test]
@@ -237,10 +236,10 @@ fn an_address_that_guesses_passwords_is_not_heard() {
         assert_eq!(broker.connect().log_in(&format!("guess {number}")).eviction(), 9);
     }
     // Whether it is right or wrong: nobody looks, and the client may try again later.
-    for password in ["guess", crate::running::PASSWORD] {
+    for password in ["guess", PASSWORD] {
         assert_eq!(broker.connect().log_in(password).result(), 58, "{password}");
     }
-    assert_eq!(metric(&broker, "corelog_broker_logins_total", &["result=\"busy\""]), 2.0);
+    broker.http().await_value(r#"corelog_broker_logins_total{result="busy"}"#, 2.0);
     assert_eq!(known.question(201, &[]).status(), 0, "who is in stays in");
 }
 
@@ -255,17 +254,18 @@ fn polls_wait_while_replies_are_not_taken() {
         assert_eq!(send(&mut client, &to(0), &[&payload]).status(), 0);
     }
     let body = poll_body(&ME, Some(0), From::First, 8, false);
-    let mut slow: Vec<Client> = (0..4).map(|_| broker.log_in()).collect();
+    let mut slow: Vec<Client> = (0..2).map(|_| broker.log_in()).collect();
     for client in &mut slow {
-        let poll = client.frame(2, 100, &body).repeat(4);
+        // More than sockets hold.
+        let poll = client.frame(2, 100, &body).repeat(64);
         client.send_raw(&poll);
     }
+    broker.http().await_metric(REPLY_WAITS, |waits| waits >= 1.0);
     // What is no poll goes on; and a poll in the end, as those that stand still are ended for it.
     for _ in 0..100 {
         assert_eq!(send(&mut client, &to(0), &["y"]).status(), 0);
     }
     let poll = client.question(100, &poll_body(&ME, Some(0), From::First, 1, false));
     assert_eq!(polled(&poll).messages.len(), 1);
-    assert!(metric(&broker, "corelog_broker_memory_waits_total", &["what=\"replies\""]) >= 1.0);
-    assert!(metric(&broker, ENDED, &["why=\"slow_reply\""]) >= 1.0);
+    broker.http().await_metric(SLOW_REPLIES, |ended| ended >= 1.0);
 }

@@ -4,10 +4,10 @@
 use std::io::Write;
 
 use crate::client::Client;
-use crate::exposition::metric;
 use crate::messages::{From, ME, batch, create, poll_body, polled, send, send_body, to};
 use crate::running::Running;
 
+const MOVES: &str = "corelog_broker_connections_moved_total";
 /// More requests than it takes.
 const RUN: usize = 70;
 
@@ -21,10 +21,6 @@ fn started(connections_per_shard: usize) -> (Running, Client) {
     (broker, client)
 }
 
-fn moves(broker: &Running) -> f64 {
-    metric(broker, "corelog_broker_connections_moved_total", &[])
-}
-
 fn keep_sending(client: &mut Client, partition: u32) {
     (0..RUN).for_each(|_| assert_eq!(send(client, &to(partition), &["x"]).status(), 0));
 }
@@ -33,7 +29,7 @@ fn keep_sending(client: &mut Client, partition: u32) {
 fn requests_that_were_sent_ahead_move_along_and_keep_their_order() {
     let (broker, mut client) = started(usize::MAX);
     keep_sending(&mut client, 3);
-    let (before, count) = (moves(&broker), 20 * RUN);
+    let (before, count) = (broker.http().metric(MOVES), 20 * RUN);
     let partition_of = |number: usize| (number / RUN % 2) as u32;
     let body =
         |number: usize| send_body(&to(partition_of(number)), 1, &batch(&[&number.to_string()]));
@@ -43,25 +39,25 @@ fn requests_that_were_sent_ahead_move_along_and_keep_their_order() {
     let sender = std::thread::spawn(move || socket.write_all(&frames).unwrap());
     (0..count).for_each(|_| assert_eq!(client.receive().status(), 0));
     sender.join().unwrap();
-    assert_eq!(moves(&broker) - before, 20.0);
+    broker.http().await_value(MOVES, before + 20.0);
     for partition in 0..2 {
         let body = poll_body(&ME, Some(partition), From::First, 10_000, false);
         let stored = polled(&client.question(100, &body)).messages.into_iter();
         let sent = (0..count).filter(|number| partition_of(*number) == partition);
         assert!(stored.map(|(_, text)| text).eq(sent.map(|number| number.to_string())));
     }
-    assert_eq!(metric(&broker, "corelog_broker_connections", &[]), 1.0);
-    assert_eq!(metric(&broker, "corelog_broker_connections_ended_total", &[]), 0.0);
+    broker.http().await_value("corelog_broker_connections", 1.0);
+    broker.http().await_value("corelog_broker_connections_ended_total", 0.0);
 }
 
 #[test]
 fn a_consumer_moves_too_and_a_stop_finds_it_there() {
     let (mut broker, mut client) = started(usize::MAX);
     keep_sending(&mut client, 0);
-    let before = moves(&broker);
+    let before = broker.http().metric(MOVES);
     let body = poll_body(&ME, Some(1), From::First, 1, false);
     (0..RUN).for_each(|_| assert_eq!(client.question(100, &body).status(), 0));
-    assert_eq!(moves(&broker) - before, 1.0);
+    broker.http().await_value(MOVES, before + 1.0);
     broker.drain();
     assert_eq!(client.try_receive().unwrap_err().kind(), std::io::ErrorKind::UnexpectedEof);
 }
@@ -80,13 +76,13 @@ fn one_that_moves_while_the_broker_stops_gets_its_answer_and_is_ended_in_order()
     // One on the shard that it will move to: its end shows that the stop has arrived there.
     let mut idle = broker.log_in();
     keep_sending(&mut idle, 3);
-    let before = moves(&broker);
+    let before = broker.http().metric(MOVES);
     broker.drain();
     assert!(idle.try_receive().is_err());
     client.send_raw(rest);
     assert_eq!(client.receive().status(), 0);
     assert_eq!(client.try_receive().unwrap_err().kind(), std::io::ErrorKind::UnexpectedEof);
-    assert_eq!(moves(&broker) - before, 1.0);
+    broker.http().await_value(MOVES, before + 1.0);
     drop(client);
     broker.restart();
     let body = poll_body(&ME, Some(1), From::First, 100, false);
@@ -98,14 +94,14 @@ fn a_partition_that_all_use_does_not_draw_all_to_its_shard() {
     let (broker, _) = started(usize::MAX);
     let mut clients: Vec<Client> = (0..7).map(|_| broker.log_in()).collect();
     clients.iter_mut().zip(0..).for_each(|(client, number)| keep_sending(client, 2 * number));
-    let before = moves(&broker);
+    let before = broker.http().metric(MOVES);
     clients.iter_mut().for_each(|client| keep_sending(client, 1));
-    assert_eq!(moves(&broker) - before, 4.0);
+    broker.http().await_value(MOVES, before + 4.0);
 }
 
 #[test]
 fn nobody_moves_where_a_shard_may_be_full() {
     let (broker, mut client) = started(1);
     (0..2).for_each(|partition| keep_sending(&mut client, partition));
-    assert_eq!(moves(&broker), 0.0);
+    broker.http().await_value(MOVES, 0.0);
 }

@@ -1,39 +1,20 @@
 //! Restarts, low limits, damage and abandoned consumers, as an operator meets them.
 
 use std::fs;
-use std::io::{BufRead, BufReader, Read};
 use std::path::Path;
-use std::process::{Command, Stdio};
-use std::thread::sleep;
-use std::time::Duration;
+use std::process::Command;
 
-use rustix::process::Signal;
-use tempfile::TempDir;
+use corelog_testkit::broker::{Process, Signal};
+use corelog_testkit::wait::until;
+use redb::{ReadableDatabase, ReadableTableMetadata, TableDefinition};
 
 use crate::client::{Client, join, name, named};
-use crate::messages::block;
-use crate::messages::{From, ME, create, poll_body, polled, send, to};
-use crate::observe::{get, scrape, until};
-use crate::program::{Program, address, signal, started, terminate};
+use crate::launch::{PASSWORD_VARIABLE, broker, directory, log_in, own_address, program};
+use crate::messages::{From, ME, block, create, poll_body, polled, send, to};
 use crate::running::Running;
 
 const PARTITION: &str = "streams/0/topics/0/partitions/0";
-
-fn directory() -> TempDir {
-    tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap()
-}
-
-fn with_flags(data: &Path, flags: &[&str]) -> Program {
-    started(data, |command| {
-        command.args(flags);
-    })
-}
-
-fn log_in(program: &mut Program) -> Client {
-    let mut client = Client::connect(address(program));
-    client.log_in("iggy").done();
-    client
-}
+const LAG: &str = "corelog_broker_consumer_lag_messages";
 
 /// 40 messages, 11 per segment of 1 MiB.
 fn send_forty(client: &mut Client) {
@@ -84,10 +65,9 @@ fn a_gap_is_an_error_until_it_is_repaired_or_skipped() {
 fn a_partition_that_is_not_served_fails_polls_and_readiness() {
     let mut broker = Running::start_with(|config| config.metrics = Some(config.listen));
     create(&mut broker.log_in(), 1, &[]);
-    assert_eq!(get(broker.broker().metrics().unwrap(), "/ready"), (200, "ready\n".to_owned()));
+    assert_eq!(broker.http().await_get("/ready", 200, ""), "ready\n");
     broker.restart_with(|config| fs::remove_dir_all(config.data.join(PARTITION)).unwrap());
-    let (status, why) = get(broker.broker().metrics().unwrap(), "/ready");
-    assert!(status == 503 && why.contains(PARTITION), "{why}");
+    broker.http().await_get("/ready", 503, PARTITION);
     assert_eq!(consume(&broker, "a"), (Vec::new(), 4011));
 }
 
@@ -103,15 +83,11 @@ fn abandon(client: &mut Client, consumer: &[u8]) {
 fn an_abandoned_consumer_shows_in_metrics_and_can_be_overruled() {
     let mut broker = Running::start_with(|config| config.metrics = Some(config.listen));
     abandon(&mut broker.log_in(), &ME);
-    let metrics = || scrape(broker.broker().metrics().unwrap());
-    let is_held = |line: &str| {
-        line.starts_with("corelog_broker_retention_held_bytes") && line.ends_with(" 2206997")
-    };
-    until("held", || metrics().lines().any(is_held));
-    assert!(metrics().contains(r#"partition="0",kind="consumer",id="1"} 40"#));
+    broker.http().await_value("corelog_broker_retention_held_bytes", 2_206_997.0);
+    broker.http().await_value(&format!(r#"{LAG}{{partition="0",kind="consumer",id="1"}}"#), 40.0);
     broker.restart_with(|config| config.retention_ignores_consumers = true);
     let (mut client, next) = (broker.log_in(), poll_body(&ME, Some(0), From::Next, 1, false));
-    until("deleted", || polled(&client.question(100, &next)).messages[0].0 == 23);
+    until("deleted", || polled(&client.question(100, &next)).messages[0].0, |first| *first == 23);
 }
 
 #[test]
@@ -119,52 +95,44 @@ fn the_lag_series_of_a_deleted_stream_disappear() {
     let broker = Running::start_with(|config| config.metrics = Some(config.listen));
     let mut client = broker.log_in();
     abandon(&mut client, &ME);
-    let metrics = || scrape(broker.broker().metrics().unwrap());
-    let has_lag = || metrics().contains("corelog_broker_consumer_lag_messages{");
-    until("reported", has_lag);
+    broker.http().await_metric(LAG, |lag| lag > 0.0);
     client.ask(DELETE_STREAM, &STREAM_0).done();
-    until("gone", || !has_lag());
+    until("no lag series", || broker.http().metrics().find(LAG), Option::is_none);
 }
 
 #[test]
 fn an_abandoned_consumer_is_named_in_the_log() {
     let data = directory();
-    let log = data.path().join("log");
-    let mut program = started(data.path(), |command| {
-        command.stderr(fs::File::create(&log).unwrap());
-    });
-    abandon(&mut log_in(&mut program), &join([&[1], &named("nightly-export")]));
-    until("named", || fs::read_to_string(&log).unwrap().contains("nightly-export"));
+    let program = broker(&data).start();
+    abandon(&mut log_in(&program), &join([&[1], &named("nightly-export")]));
+    program.await_log("nightly-export");
 }
 
 #[test]
 fn the_port_is_free_at_once_after_a_stop_with_a_client_connected() {
-    let (data, mut listen) = (directory(), "127.0.0.1:0".to_owned());
+    let (data, listen) = (directory(), own_address(19_091).to_string());
     let mut clients = Vec::new();
     for stop in [Signal::TERM, Signal::KILL, Signal::TERM] {
-        let mut program = with_flags(data.path(), &["--listen", &listen, "--shards", "2"]);
-        clients.push(log_in(&mut program));
-        listen = clients[clients.len() - 1].socket().peer_addr().unwrap().to_string();
-        signal(&program, stop);
-        assert_eq!(program.0.wait().unwrap().success(), stop == Signal::TERM);
+        let program = broker(&data).args(["--listen", &listen, "--shards", "2"]).start();
+        clients.push(log_in(&program));
+        program.signal(stop);
+        assert_eq!(program.wait().status.success(), stop == Signal::TERM);
     }
 }
 
 #[test]
 fn a_thousand_partitions_work_under_low_limits() {
     let data = directory();
-    let mut command = Command::new("sh");
-    let script =
-        r#"ulimit -n 1024 && ulimit -Sn 256 && exec "$0" --listen 127.0.0.1:0 --data "$1""#;
-    command.args(["-c", script, env!("CARGO_BIN_EXE_corelog-broker")]).arg(data.path());
-    command.env("CORELOG_ROOT_PASSWORD", "iggy").stdout(Stdio::piped()).stderr(Stdio::piped());
-    let mut program = Program(command.spawn().unwrap());
-    let mut client = log_in(&mut program);
+    // As many shards as the machine has CPUs.
+    let launcher = program().flags("--listen 127.0.0.1:0 --data").arg(data.path());
+    let launcher = launcher.env(PASSWORD_VARIABLE, "iggy");
+    let program = launcher.after("ulimit -n 1024 && ulimit -Sn 256").start();
+    let mut client = log_in(&program);
     create(&mut client, 1000, &[]);
     for partition in 0..1000 {
         assert_eq!(send(&mut client, &to(partition), &["x"]).status(), 0);
     }
-    let log = terminate(program);
+    let log = program.terminate();
     // Whether the disk is slow depends on the machine's load, not on the limits.
     let warns = log.lines().any(|line| line.contains("WARN") && !line.contains("io_slow"));
     assert!(log.contains("from 256 to 1024") && !warns, "{log}");
@@ -173,8 +141,7 @@ fn a_thousand_partitions_work_under_low_limits() {
 
 #[test]
 fn no_extreme_value_of_any_option_panics() {
-    let help = Command::new(env!("CARGO_BIN_EXE_corelog-broker")).arg("--help").output().unwrap();
-    let help = String::from_utf8(help.stdout).unwrap();
+    let help = program().arg("--help").run().success().stdout;
     let mut served = 0;
     for (flag, kind) in help.lines().filter_map(|line| line.trim().split_once(' ')) {
         let values: &[&str] = match kind {
@@ -184,21 +151,20 @@ fn no_extreme_value_of_any_option_panics() {
         };
         for value in values {
             let data = directory();
-            let mut program = with_flags(data.path(), &[flag, value]);
-            let (mut line, mut log) = (String::new(), String::new());
-            BufReader::new(program.0.stdout.as_mut().unwrap()).read_line(&mut line).unwrap();
-            if let Some(address) = line.trim().strip_prefix("listening on ") {
-                let mut client = Client::connect(address.parse().unwrap());
-                client.log_in("iggy").done();
+            let exit = broker(&data).args([flag, value]).try_start().map(|program| {
+                let mut client = log_in(&program);
                 create(&mut client, 1, &[]);
                 send(&mut client, &to(0), &[&".".repeat(100_000)]);
                 client.question(100, &poll_body(&ME, Some(0), From::Next, 1, true));
-                signal(&program, Signal::TERM);
+                program.signal(Signal::TERM);
                 served += 1;
-            }
-            program.0.stderr.as_mut().unwrap().read_to_string(&mut log).unwrap();
-            let code = program.0.wait().unwrap().code();
-            assert!(matches!(code, Some(0..=2)) && !log.contains("panic"), "{flag} {value}: {log}");
+                program.wait()
+            });
+            let (Ok(exit) | Err(exit)) = exit;
+            assert!(
+                matches!(exit.status.code(), Some(0..=2)) && !exit.log.contains("panic"),
+                "{exit}"
+            );
         }
     }
     assert!(served > 20, "{served}");
@@ -209,9 +175,9 @@ fn copy(from: &Path, to: &Path) {
 }
 
 /// Starts the broker on `data` and creates a topic with one message.
-fn with_one_message(data: &Path) -> (Program, Client) {
-    let mut program = with_flags(data, &[]);
-    let mut client = log_in(&mut program);
+fn with_one_message(data: &Path) -> (Process, Client) {
+    let program = broker(data).start();
+    let mut client = log_in(&program);
     create(&mut client, 1, &block(&[("durability", "persisted")]));
     assert_eq!(send(&mut client, &to(0), &["x"]).status(), 0);
     (program, client)
@@ -220,10 +186,16 @@ fn with_one_message(data: &Path) -> (Program, Client) {
 const DELETE_STREAM: u8 = 130;
 const STREAM_0: [u8; 6] = [1, 4, 0, 0, 0, 0];
 
-fn start_and_stop(data: &Path) -> String {
-    let mut program = with_flags(data, &[]);
-    address(&mut program);
-    terminate(program)
+/// The number of deletions that a running broker's catalog records as incomplete.
+fn tombstones(data: &Path) -> Result<u64, Box<dyn std::error::Error>> {
+    let dir = directory();
+    let copy = dir.path().join("catalog.redb");
+    fs::write(&copy, fs::read(data.join("catalog.redb"))?)?;
+    let catalog = redb::Database::open(copy)?;
+    Ok(catalog
+        .begin_read()?
+        .open_table(TableDefinition::<(u64, u64), ()>::new("deleted"))?
+        .len()?)
 }
 
 #[test]
@@ -232,11 +204,10 @@ fn a_backup_that_is_restored_after_a_kill_is_kept() {
     let (program, mut client) = with_one_message(data.path());
     copy(&data.path().join("streams"), backup.path());
     client.ask(DELETE_STREAM, &STREAM_0).done();
-    until("removed", || fs::read_dir(data.path().join("trash")).unwrap().next().is_none());
-    sleep(Duration::from_secs(2));
+    until("no tombstone", || tombstones(data.path()), |left| matches!(left, Ok(0))).unwrap();
     drop(program);
     copy(backup.path(), &data.path().join("streams"));
-    let log = start_and_stop(data.path());
+    let log = broker(&data).start().terminate();
     assert!(data.path().join(PARTITION).is_dir() && log.contains("directory_unlisted"), "{log}");
 }
 
@@ -249,7 +220,7 @@ fn a_deletion_that_a_start_completes_is_logged() {
     client.ask(DELETE_STREAM, &STREAM_0);
     drop(program);
     fs::remove_file(data.path().join("trash")).unwrap();
-    let log = start_and_stop(data.path());
+    let log = broker(&data).start().terminate();
     assert!(!data.path().join(PARTITION).exists());
     assert!(log.lines().any(|line| line.contains("deletion_resumed") && line.contains(PARTITION)));
 }
@@ -257,13 +228,13 @@ fn a_deletion_that_a_start_completes_is_logged() {
 #[test]
 fn linked_data_that_a_deletion_leaves_is_logged() {
     let (data, elsewhere) = (directory(), directory());
-    terminate(with_one_message(data.path()).0);
+    with_one_message(data.path()).0.terminate();
     let (link, target) = (data.path().join(PARTITION), elsewhere.path().join("moved-log"));
     fs::rename(&link, &target).unwrap();
     std::os::unix::fs::symlink(&target, &link).unwrap();
-    let mut program = with_flags(data.path(), &[]);
-    log_in(&mut program).ask(DELETE_STREAM, &STREAM_0).done();
-    let log = terminate(program);
+    let program = broker(&data).start();
+    log_in(&program).ask(DELETE_STREAM, &STREAM_0).done();
+    let log = program.terminate();
     assert!(log.lines().any(|line| line.contains("directory_left") && line.contains("moved-log")));
 }
 
@@ -271,19 +242,15 @@ fn linked_data_that_a_deletion_leaves_is_logged() {
 fn a_rebuild_reports_renamed_streams_and_missing_directories() {
     let data = directory();
     let catalog = data.path().join("catalog.redb");
-    let rebuild = || {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_corelog-broker"));
-        let output = command.arg("--rebuild-catalog").arg("--data").arg(data.path()).output();
-        String::from_utf8(output.unwrap().stdout).unwrap()
-    };
+    let rebuild = || program().flags("--rebuild-catalog --data").arg(data.path()).run().stdout;
     let (program, mut client) = with_one_message(data.path());
     client.ask(129, &join([&STREAM_0, &name("alice")])).done();
-    terminate(program);
+    program.terminate();
     let saved = fs::read(&catalog).unwrap();
-    let mut program = with_flags(data.path(), &[]);
-    log_in(&mut program).ask(DELETE_STREAM, &STREAM_0).done();
-    terminate(program);
-    terminate(with_one_message(data.path()).0);
+    let program = broker(&data).start();
+    log_in(&program).ask(DELETE_STREAM, &STREAM_0).done();
+    program.terminate();
+    with_one_message(data.path()).0.terminate();
     fs::write(&catalog, saved).unwrap();
     let said = rebuild();
     assert!(said.contains(r#"renamed from "alice" to "stream-0""#), "{said}");
@@ -295,21 +262,20 @@ fn a_rebuild_reports_renamed_streams_and_missing_directories() {
 #[test]
 fn readiness_returns_only_when_a_segment_can_be_created_again() {
     let broker = Running::start_with(|config| config.metrics = Some(config.listen));
-    let ready = || get(broker.broker().metrics().unwrap(), "/ready");
+    let http = broker.http();
     let mut client = broker.log_in();
     create(&mut client, 1, &block(&[("segment_size", "1MiB")]));
     assert_eq!(send(&mut client, &to(0), &["first"]).status(), 0);
     // Unlike a change of mode, this also stops root.
     let partition = broker.directory().join("data").join(PARTITION);
     fs::rename(&partition, partition.with_extension("away")).unwrap();
-    until("refused", || send(&mut client, &to(0), &[&".".repeat(100_000)]).status() != 0);
-    sleep(Duration::from_secs(4));
-    let (status, why) = ready();
-    assert!(
-        status == 503 && why.contains("appends are failing") && why.contains(PARTITION),
-        "{why}"
-    );
+    let large = ".".repeat(100_000);
+    until("a refusal", || send(&mut client, &to(0), &[&large]).status(), |status| *status != 0);
+    // Checks are a second apart, and the refusal itself counts for three seconds.
+    http.await_rise("corelog_broker_health_checks_total", 4);
+    let why = http.await_get("/ready", 503, "appends are failing");
+    assert!(why.contains(PARTITION), "{why}");
     fs::rename(partition.with_extension("away"), &partition).unwrap();
-    until("ready without a send", || ready().0 == 200);
+    http.await_get("/ready", 200, "");
     assert_eq!(send(&mut client, &to(0), &["last"]).status(), 0);
 }

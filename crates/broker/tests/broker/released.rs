@@ -2,9 +2,9 @@
 
 use corelog::format::{HeaderValue, OptionsBuilder};
 
-use crate::client::{join, name, named};
+use crate::client::{PASSWORD, join, name, named};
 use crate::messages::{STREAM, block, create, topic};
-use crate::running::{PASSWORD, Running};
+use crate::running::Running;
 use crate::shapes::fields;
 
 fn login(version: u32, sdk_version: &str) -> Vec<u8> {

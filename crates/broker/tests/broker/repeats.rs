@@ -1,8 +1,8 @@
 //! Sends and offset writes that a client repeats under one request number.
 
-use crate::client::{Client, Reply, join};
+use crate::client::{Client, PASSWORD, Reply, join};
 use crate::messages::{From, ME, batch, create, poll_body, polled, send_body, to, topic};
-use crate::running::{PASSWORD, Running};
+use crate::running::Running;
 
 fn client(broker: &Running, sdk_version: &str) -> Client {
     let mut client = broker.connect();

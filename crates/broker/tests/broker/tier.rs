@@ -2,27 +2,24 @@
 
 mod credentials;
 mod losses;
+mod procedures;
 mod repair;
 
 use std::collections::BTreeSet;
-use std::fs::{self, File};
-use std::io::{BufRead, BufReader};
+use std::fs;
 use std::net::{SocketAddr, TcpListener};
 use std::path::PathBuf;
-use std::process::{Command, Output, Stdio};
 use std::thread::sleep;
 use std::time::Duration;
 
+use corelog_testkit::broker::{Http, Launcher, Process};
+use corelog_testkit::wait::until;
 use tempfile::TempDir;
 
 use crate::accounts::{SECRET, create_user};
 use crate::client::Client;
-use crate::exposition::metric_at;
+use crate::launch::{broker, directory, log_in, program};
 use crate::messages::{From, ME, block, create, poll_body, polled, send, to};
-use crate::observe::{get, scrape, until};
-use crate::program::{Program, started};
-
-mod procedures;
 
 const KEYS: [(&str, &str); 2] =
     [("AWS_ACCESS_KEY_ID", "test"), ("AWS_SECRET_ACCESS_KEY", "testtest")];
@@ -35,15 +32,15 @@ struct Place {
 
 /// A broker process. Dropping it sends SIGKILL.
 struct Run {
-    _program: Program,
+    program: Process,
     client: Client,
     listen: SocketAddr,
-    http: SocketAddr,
+    http: Http,
 }
 
 impl Place {
     fn new() -> Place {
-        let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+        let dir = directory();
         let url = match std::env::var("CORELOG_TEST_S3") {
             Ok(endpoint) => format!("s3://test/{:x}?endpoint={endpoint}", fastrand::u64(..)),
             Err(_) => format!("{}/cold", dir.path().display()),
@@ -56,23 +53,22 @@ impl Place {
     }
 
     fn start(&self, data: &str, flags: &str) -> Run {
-        let log = self.path("log");
-        let mut program = started(&self.path(data), |command| {
-            command.args([
-                "--metrics",
-                "127.0.0.1:0",
-                "--tier-local-bytes",
-                "0",
-                "--tier",
-                &self.url,
-            ]);
-            command.args(flags.split_whitespace()).envs(KEYS).stderr(File::create(&log).unwrap());
-        });
-        let lines = BufReader::new(program.0.stdout.as_mut().unwrap()).lines().take(2);
-        let address = |line: String| line.rsplit(' ').next().unwrap().parse().unwrap();
-        let addresses: Vec<SocketAddr> = lines.map(Result::unwrap).map(address).collect();
-        let [http, listen] = addresses[..] else { panic!("{}", fs::read_to_string(log).unwrap()) };
-        Run { _program: program, client: log_in(listen), listen, http }
+        let launcher = broker(self.path(data)).flags("--metrics 127.0.0.1:0 --tier-local-bytes 0");
+        let program = launcher.args(["--tier", &self.url]).flags(flags).envs(&KEYS).start();
+        Run { client: log_in(&program), listen: program.listen(), http: program.http(), program }
+    }
+
+    /// The names of the local segments.
+    fn segments(&self) -> Vec<String> {
+        let files = fs::read_dir(self.path("data/streams/0/topics/0/partitions/0")).unwrap();
+        let names = files.map(|file| file.unwrap().file_name().into_string().unwrap());
+        names.filter(|name| name.ends_with(".log")).collect()
+    }
+
+    /// Waits until the local copy of the bucket's catalog names `user`.
+    fn await_published(&self, user: &str) {
+        let read = || fs::read(self.path("data/catalog.tier")).unwrap_or_default();
+        until(user, || read().escape_ascii().to_string(), |catalog| catalog.contains(user));
     }
 
     /// A broker with `messages` messages, of which it has evicted all but those of the last segment.
@@ -84,32 +80,17 @@ impl Place {
             &block(&[("segment_size", "1MiB"), ("durability", "persisted")]),
         );
         run.send(0..messages);
-        until("evicted", || run.metric("evicted_segments_total") == (messages - 1) / 4);
+        run.await_value("evicted_segments_total", (messages - 1) / 4);
         // The counter rises before the files are removed.
-        let dir = self.path("data/streams/0/topics/0/partitions/0");
-        let files = || dir.read_dir().unwrap().map(|file| file.unwrap().path());
-        until("removed", || {
-            files().filter(|it| it.extension() == Some("log".as_ref())).count() == 1
-        });
-        until("current", || run.metric("catalog_current") == 1);
+        until("one local segment", || self.segments(), |names| names.len() == 1);
+        run.await_value("catalog_current", 1);
         run
     }
 
-    fn restore(&self, data: &str) -> Command {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_corelog-broker"));
-        command
-            .arg("--data")
-            .arg(self.path(data))
-            .args(["--restore", "--tier", &self.url])
-            .envs(KEYS);
-        command
+    fn restore(&self, data: &str) -> Launcher {
+        let launcher = program().arg("--data").arg(self.path(data));
+        launcher.args(["--restore", "--tier", &self.url]).envs(&KEYS)
     }
-}
-
-fn log_in(address: SocketAddr) -> Client {
-    let mut client = Client::connect(address);
-    client.log_in("iggy").done();
-    client
 }
 
 /// A quarter of a segment.
@@ -119,10 +100,6 @@ fn payload(offset: u64) -> String {
 
 fn poll(offset: u64) -> Vec<u8> {
     poll_body(&ME, Some(0), From::Offset(offset), 100, false)
-}
-
-fn text(output: &Output) -> String {
-    String::from_utf8([&output.stdout[..], &output.stderr].concat()).unwrap()
 }
 
 impl Run {
@@ -145,8 +122,15 @@ impl Run {
         }
     }
 
-    fn metric(&self, name: &str) -> u64 {
-        metric_at(self.http, &format!("corelog_tier_{name}"), &[]) as u64
+    /// Waits for a value of a tiering metric.
+    #[track_caller]
+    fn await_value(&self, name: &str, value: u64) {
+        self.http.await_value(&format!("corelog_tier_{name}"), value as f64);
+    }
+
+    #[track_caller]
+    fn await_above(&self, name: &str, bound: u64) {
+        self.http.await_metric(&format!("corelog_tier_{name}"), |value| value > bound as f64);
     }
 }
 
@@ -155,20 +139,14 @@ fn a_lost_node_is_restored_with_its_users_and_the_former_one_turns_unready() {
     let place = Place::new();
     let mut former = place.filled(10);
     create_user(&mut former.client, "alice", &[0]).done();
-    let saved = || fs::read(place.path("data/catalog.tier")).unwrap();
-    until("stored", || String::from_utf8_lossy(&saved()).contains("alice"));
+    place.await_published("alice");
     assert_eq!(former.check(0), 10);
-    let output = place.restore("new").output().unwrap();
-    assert!(output.status.success(), "{}", text(&output));
-    assert!(
-        text(&output).contains("first offset 0, next offset 8, 2 segments"),
-        "{}",
-        text(&output)
-    );
+    place.restore("new").run().expect(0, "first offset 0, next offset 8, 2 segments");
     assert!(place.path("new/root-password").exists());
-    assert!(text(&place.restore("new").output().unwrap()).contains("is not empty"));
+    place.restore("new").run().expect(1, "is not empty");
     former.send(10..13);
-    until("unready", || get(former.http, "/ready").1.contains("owns the bucket"));
+    former.http.await_get("/ready", 503, "owns the bucket");
+    drop(former);
     let mut restored = place.start("new", "");
     Client::connect(restored.listen).log_in_with("1.0", &["alice", SECRET]).done();
     restored.send(8..9);
@@ -181,29 +159,24 @@ fn kills_during_uploads_evictions_and_restores_lose_nothing() {
     let (mut end, mut run) = (5, place.filled(5));
     for _ in 0..8 {
         run.send(end..end + 24);
+        // The delay selects the step that the kill interrupts. Any outcome must pass.
         sleep(Duration::from_millis(rng.u64(..60)));
         drop(run);
         run = place.start("data", "");
         end += 24;
         assert_eq!(run.check(end - 25), end);
-        until("current", || run.metric("catalog_current") == 1);
+        run.await_value("catalog_current", 1);
     }
     drop(run);
     let run = place.start("data", "--tier-seal-after 1ms");
-    let files =
-        || fs::read_dir(place.path("data/streams/0/topics/0/partitions/0")).unwrap().flatten();
     let last = format!("{end:020}.log");
-    until("evicted", || {
-        files()
-            .filter_map(|file| file.file_name().into_string().ok())
-            .all(|name| name == last || !name.ends_with(".log"))
-    });
+    until("all evicted", || place.segments(), |names| names.iter().all(|name| *name == last));
     drop(run);
-    for delay_ms in (0..).step_by(3) {
-        let mut restore = Program(place.restore("new").stdout(Stdio::null()).spawn().unwrap());
+    for delay_ms in std::iter::successors(Some(0), |ms| Some(ms + 3 + ms / 16)) {
+        assert!(delay_ms < 30_000, "no restore completes");
+        let restore = place.restore("new").spawn();
         sleep(Duration::from_millis(delay_ms));
-        let _ = restore.0.kill();
-        restore.0.wait().unwrap();
+        restore.kill();
         if place.path("new/catalog.redb").exists() && !place.path("new/RESTORE-INCOMPLETE").exists()
         {
             break;
@@ -212,40 +185,44 @@ fn kills_during_uploads_evictions_and_restores_lose_nothing() {
     assert_eq!(place.start("new", "").check(0), end);
 }
 
-#[test]
-fn polls_that_wait_for_a_silent_store_leave_the_reply_memory_to_the_others() {
+/// A place whose first segment is evicted, and whose store then accepts requests and never responds.
+fn with_silent_store() -> (Place, TcpListener) {
     let mut place = Place::new();
     drop(place.filled(6));
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
     place.url = format!("s3://test?endpoint=http://{}", silent.local_addr().unwrap());
+    (place, silent)
+}
+
+#[test]
+fn polls_that_wait_for_a_silent_store_leave_the_reply_memory_to_the_others() {
+    let (place, _silent) = with_silent_store();
     // Room for one poll.
-    let mut run = place.start("data", "--reply-memory 8MiB --log-level trace");
-    let mut waiting: Vec<Client> = (0..4).map(|_| log_in(run.listen)).collect();
-    std::thread::scope(|scope| {
-        let polls: Vec<_> = waiting
-            .iter_mut()
-            .map(|client| scope.spawn(|| client.question(100, &poll(0))))
-            .collect();
-        until("fetching", || run.metric("fetches_total") == 1);
-        run.send(6..12);
-        assert_eq!(run.check(4), 12);
-        assert!(polls.iter().all(|poll| !poll.is_finished()));
-        polls.into_iter().for_each(|poll| assert_eq!(poll.join().unwrap().status(), CANNOT_READ));
-    });
-    // Another thread writes the log, so a line may follow the reply.
-    let read_log = || fs::read_to_string(place.path("log")).unwrap();
-    until("logged", || read_log().contains("poll_timed_out"));
-    let log = read_log();
-    assert!(
-        log.contains("poll_timed_out") && !log.contains("testtest") && !log.contains("hyper"),
-        "{log}"
-    );
+    let mut run = place.start("data", "--reply-memory 8MiB --tier-poll-timeout 1h");
+    let mut waiting: Vec<Client> = (0..4).map(|_| Client::root(run.listen)).collect();
+    waiting.iter_mut().for_each(|client| client.send_raw(&client.frame(2, 100, &poll(0))));
+    run.await_value("fetches_total", 1);
+    run.send(6..12);
+    assert_eq!(run.check(4), 12);
+    for socket in waiting.iter().map(Client::socket) {
+        socket.set_nonblocking(true).unwrap();
+        assert_eq!(socket.peek(&mut [0]).unwrap_err().kind(), std::io::ErrorKind::WouldBlock);
+    }
+}
+
+#[test]
+fn a_poll_of_a_silent_store_times_out_and_no_key_is_logged() {
+    let (place, _silent) = with_silent_store();
+    let mut run = place.start("data", "--tier-poll-timeout 300ms --log-level trace");
+    assert_eq!(run.client.question(100, &poll(0)).status(), CANNOT_READ);
+    let log = run.program.await_log("poll_timed_out");
+    assert!(!log.contains("testtest") && !log.contains("hyper"), "{log}");
 }
 
 #[test]
 fn the_document_lists_every_metric_of_tiering_and_no_other() {
     let place = Place::new();
-    let scraped = scrape(place.start("data", "").http);
+    let scraped = place.start("data", "").http.scrape();
     let names = |text: &str, before: &str| -> BTreeSet<String> {
         let rests = text
             .lines()
@@ -275,19 +252,9 @@ fn a_bad_url_or_missing_keys_stop_the_start_and_no_secret_is_printed() {
             "tier_seal_after = \"off\"",
         ),
     ] {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_corelog-broker"));
-        command
-            .arg("--data")
-            .arg(place.path("data"))
-            .args(args)
-            .envs([secret, ("AWS_ACCESS_KEY_ID", id)]);
-        let output = command.output().unwrap();
-        assert_eq!(output.status.code(), Some(code), "{}", text(&output));
-        assert!(
-            text(&output).contains(said) && !text(&output).contains("hunter2"),
-            "{}",
-            text(&output)
-        );
+        let launcher = program().arg("--data").arg(place.path("data")).args(args);
+        let exit = launcher.envs(&[secret, ("AWS_ACCESS_KEY_ID", id)]).run().expect(code, said);
+        assert!(!exit.text().contains("hunter2"), "{exit}");
         assert!(!place.path("data").exists());
     }
 }

@@ -12,19 +12,17 @@ use std::time::Duration;
 
 use corelog::machine::Runtime;
 use corelog_broker::{Broker, Config};
+use corelog_testkit::broker::Signal;
+use corelog_testkit::wait::{LIMIT, until};
 use rcgen::{BasicConstraints, CertificateParams, IsCa, KeyPair, date_time_ymd};
-use rustix::process::Signal;
 use rustls::pki_types::CertificateDer;
 use rustls::version::{TLS12, TLS13};
 use rustls::{ClientConfig, ClientConnection, RootCertStore, SupportedProtocolVersion};
-use tempfile::TempDir;
 
-use crate::client::Client;
-use crate::exposition::metric;
+use crate::client::{Client, PASSWORD};
+use crate::launch::{broker, directory};
 use crate::messages::{From, ME, batch, create, poll_body, polled, send, send_body, to};
-use crate::observe::until;
-use crate::program::{address, signal, started, terminate};
-use crate::running::{PASSWORD, Running};
+use crate::running::Running;
 
 /// A self-signed certificate for localhost, and its key.
 struct Identity {
@@ -66,10 +64,6 @@ impl Identity {
     }
 }
 
-fn directory() -> TempDir {
-    tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap()
-}
-
 fn start(change: impl Fn(&mut Config) + 'static) -> (Running, Identity) {
     let (identity, dir) = (Identity::new(|_| ()), directory());
     identity.write(dir.path());
@@ -98,7 +92,7 @@ fn frames_of_every_size_pass_on_both_runtimes_and_versions() {
         create(&mut client, 1, &[]);
         let sizes = [1, 3400, 3500, 4096, 16_000, 16_384, 65_536, 300_000, 9_000_000];
         for (offset, size) in (0..).zip(sizes) {
-            let text: String = (0..size).map(|at| char::from(b'a' + (at % 23) as u8)).collect();
+            let text = "abcdefghijklmnopqrstuvw".repeat(size / 23 + 1)[..size].to_owned();
             assert_eq!(send(&mut client, &to(0), &[&text]).status(), 0);
             let poll = poll_body(&ME, Some(0), From::Offset(offset), 1, false);
             assert!(polled(&client.question(100, &poll)).messages == [(offset, text)], "{size}");
@@ -121,7 +115,7 @@ fn requests_that_share_records_survive_a_move_to_another_shard() {
         let stored = polled(&client.question(100, &poll)).messages;
         assert!(stored.into_iter().eq((0..100).map(|it| (it, it.to_string()))));
     }
-    assert!(metric(&broker, "corelog_broker_connections_moved_total", &[]) >= 1.0);
+    broker.http().await_metric("corelog_broker_connections_moved_total", |moves| moves >= 1.0);
     broker.drain();
     assert!(client.try_receive().is_err());
 }
@@ -134,7 +128,7 @@ fn stalled_and_failed_handshakes_end_and_hold_up_nobody() {
     let beginnings: [&[u8]; 4] = [&[], &[22, 3, 1, 2, 0, 1], &endless, b"GET / HTTP/1.1\r\n\r\n"];
     let sockets = beginnings.map(|bytes| {
         let mut socket = TcpStream::connect(address).unwrap();
-        socket.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
+        socket.set_read_timeout(Some(LIMIT)).unwrap();
         socket.write_all(bytes).unwrap();
         socket
     });
@@ -145,9 +139,8 @@ fn stalled_and_failed_handshakes_end_and_hold_up_nobody() {
         let ended = socket.read_to_end(&mut Vec::new());
         assert!(ended.is_ok() || ended.unwrap_err().kind() == std::io::ErrorKind::ConnectionReset);
     }
-    until("closed", || metric(&broker, "corelog_broker_connections_ended_total", &[]) == 7.0);
-    let why = ["handshake"];
-    assert_eq!(metric(&broker, "corelog_broker_connections_ended_total", &why), 5.0);
+    broker.http().await_value("corelog_broker_connections_ended_total", 7.0);
+    broker.http().await_value(r#"corelog_broker_connections_ended_total{why="handshake"}"#, 5.0);
 }
 
 #[test]
@@ -191,45 +184,38 @@ fn a_bad_certificate_or_key_is_named_before_anything_is_created() {
 fn sighup_replaces_the_certificate_unless_the_new_one_is_bad() {
     let (first, second, dir) = (Identity::new(|_| ()), Identity::new(|_| ()), directory());
     first.write(dir.path());
-    let log = dir.path().join("log");
-    let mut program = started(&dir.path().join("data"), |command| {
-        command.current_dir(&dir).args(["--tls-cert", "cert.pem", "--tls-key", "key.pem"]);
-        command.stderr(fs::File::create(&log).unwrap());
-    });
-    let address = address(&mut program);
-    let logged = |text| until(text, || fs::read_to_string(&log).unwrap().contains(text));
+    let program = broker("data").dir(&dir).flags("--tls-cert cert.pem --tls-key key.pem").start();
+    let address = program.listen();
     let mut open = first.client(address, &TLS13);
     open.log_in(PASSWORD).done();
     fs::write(dir.path().join("cert.pem"), &second.cert).unwrap();
-    signal(&program, Signal::HUP);
-    logged("tls_not_reloaded");
+    program.signal(Signal::HUP);
+    program.await_log("tls_not_reloaded");
     assert!(first.is_served(address));
     second.write(dir.path());
-    signal(&program, Signal::HUP);
-    until("reloaded", || second.is_served(address));
+    program.signal(Signal::HUP);
+    until("reloaded", || second.is_served(address), |is_served| *is_served);
     assert!(!first.is_served(address));
     assert_eq!(open.question(201, &[]).status(), 0);
-    logged("the client rejects the certificate");
+    program.await_log("the client rejects the certificate");
     assert!(Client::connect(address).try_question(1, &[]).is_err());
-    logged("the client does not seem to use TLS");
+    program.await_log("the client does not seem to use TLS");
     Identity::new(|params| params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained))
         .write(dir.path());
-    signal(&program, Signal::HUP);
-    logged("tls_ca_certificate");
+    program.signal(Signal::HUP);
+    program.await_log("tls_ca_certificate");
 }
 
 #[test]
 fn without_tls_the_broker_warns_beyond_loopback_and_names_a_tls_client() {
     for (listen, is_warned) in [("127.0.0.1:0", false), ("0.0.0.0:0", true)] {
         let dir = directory();
-        let mut program = started(dir.path(), |command| {
-            command.args(["--listen", listen]);
-        });
-        let address = SocketAddr::from(([127, 0, 0, 1], address(&mut program).port()));
-        signal(&program, Signal::HUP);
+        let program = broker(&dir).args(["--listen", listen]).start();
+        let address = SocketAddr::from(([127, 0, 0, 1], program.listen().port()));
+        program.signal(Signal::HUP);
         assert!(!Identity::new(|_| ()).is_served(address));
-        let log = terminate(program);
-        assert!(log.contains("the client uses TLS, which is off"), "{log}");
+        program.await_log("the client uses TLS, which is off");
+        let log = program.terminate();
         assert_eq!(log.contains("traffic_unencrypted"), is_warned, "{log}");
     }
 }

@@ -1,8 +1,9 @@
 //! Personal access tokens.
 
+use corelog_testkit::wait::until;
+
 use crate::accounts::{create_token, grant, log_in_as, new_user, set_active};
 use crate::client::{join, name};
-use crate::observe::until;
 use crate::running::Running;
 
 #[test]
@@ -32,10 +33,17 @@ fn a_token_acts_as_its_user_until_it_is_deleted() {
 fn expiry_ends_a_token_and_its_connections_and_frees_its_name() {
     let broker = Running::start();
     let mut root = broker.log_in();
-    let token = create_token(&mut root, "short", 3_000_000);
-    let mut client = log_in_as(&broker, &[&token]);
-    assert_ne!(root.question(41, &[]).body[6..], [0; 8]);
-    until("expired", || client.question(201, &[]).status() == 41);
+    create_token(&mut root, "long", 3_600_000_000);
+    assert_ne!(root.question(41, &[]).body[5..], [0; 8]);
+    root.ask(147, &name("long")).done();
+    // A token that expires before its first use frees its name for the next one.
+    let mut client = broker.connect();
+    let log_in = || {
+        let token = create_token(&mut root, "short", 500_000);
+        (client.log_in_with("1.0", &[&token]).command(), token)
+    };
+    let (_, token) = until("a login before the expiry", log_in, |(command, _)| *command == 8);
+    until("expired", || client.question(201, &[]).status(), |status| *status == 41);
     assert_eq!(broker.connect().log_in_with("1.0", &[&token]).eviction(), 10);
     assert!(root.question(41, &[]).body.is_empty());
     create_token(&mut root, "short", u64::MAX);

@@ -4,16 +4,16 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 
 use corelog_broker::{Broker, Config, RootPassword};
-use rustix::process::Signal;
+use corelog_testkit::broker::Signal;
 
 use crate::accounts::{
     SECRET, create_token, create_user, grant, log_in_as, new_user, permissions_of, permit,
     set_active,
 };
-use crate::client::{Client, join, name, named};
+use crate::client::{Client, PASSWORD, join, name, named};
+use crate::launch::{broker, directory, log_in};
 use crate::messages::block;
-use crate::program::{address, signal, started, terminate};
-use crate::running::{PASSWORD, Running};
+use crate::running::Running;
 
 fn change_password(client: &mut Client, user: &str, current: &str, new: &str) -> u32 {
     client.ask(144, &join([&named(user), &name(current), &name(new)])).result()
@@ -141,11 +141,16 @@ fn a_waiting_change_cannot_undo_its_authors_revocation() {
 
 #[test]
 fn one_user_cannot_fill_the_queue_that_logins_wait_in() {
-    let broker = Running::start();
-    create_user(&mut broker.log_in(), "mallory", &[0]).done();
-    let mut clients: Vec<_> = (0..60).map(|_| log_in_as(&broker, &["mallory", SECRET])).collect();
+    let data = directory();
+    let program = broker(&data).start();
+    create_user(&mut log_in(&program), "mallory", &[0]).done();
+    let mut clients: Vec<_> = (0..60).map(|_| Client::connect(program.listen())).collect();
+    clients.iter_mut().for_each(|it| _ = it.log_in_with("1.0", &["mallory", SECRET]).done());
     let body = join([&named("mallory"), &name(SECRET), &name(SECRET)]);
+    // All requests arrive at once.
+    program.signal(Signal::STOP);
     clients.iter_mut().for_each(|client| client.send_raw(&client.frame(144, 0, &body)));
+    program.signal(Signal::CONT);
     let busy = clients.iter_mut().map(|client| client.receive().result()).filter(|it| *it == 58);
     assert!(busy.count() >= 30);
 }
@@ -190,17 +195,17 @@ fn a_change_that_cannot_be_stored_is_not_in_force() {
 
 #[test]
 fn acknowledged_changes_survive_kills_and_no_secret_is_stored_or_logged() {
-    let data = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let data = directory();
     let mut tokens: Vec<String> = Vec::new();
     for round in 0..6 {
-        let mut program = started(data.path(), |_| ());
-        let mut client = Client::connect(address(&mut program));
+        let program = broker(&data).start();
+        let mut client = Client::connect(program.listen());
         tokens.iter().for_each(|it| assert_eq!(client.log_in_with("1.0", &[it]).result(), 0));
         client.log_in(PASSWORD).done();
         create_user(&mut client, &format!("user\n{round}"), &[0]).done();
         tokens.push(create_token(&mut client, &round.to_string(), 0));
         if round == 5 {
-            let (log, file) = (terminate(program), data.path().join("users"));
+            let (log, file) = (program.terminate(), data.path().join("users"));
             assert!(log.contains(r#"by=iggy user=user\n5 change=created"#), "{log}");
             assert_eq!(fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600);
             let text = log + &fs::read_to_string(file).unwrap();
@@ -214,13 +219,13 @@ fn acknowledged_changes_survive_kills_and_no_secret_is_stored_or_logged() {
             client.send_raw(&client.frame(146, 0, &body));
         }
         tokens.push(String::from_utf8(client.receive().done()[1..].to_vec()).unwrap());
-        signal(&program, Signal::KILL);
+        program.kill();
     }
 }
 
 #[test]
 fn a_corrupt_or_newer_file_stops_the_start_and_is_left_alone() {
-    let data = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let data = directory();
     let (file, good) = (data.path().join("users"), include_str!("../fixtures/users-1"));
     for (text, expected) in [
         (good.replace("alice", "alicf"), "corrupt (wrong checksum); restore it"),

@@ -5,28 +5,29 @@
 
 #[path = "../support/client.rs"]
 mod client;
-#[path = "../matrix/ledger.rs"]
+#[path = "../support/launch.rs"]
+mod launch;
+#[path = "../system/matrix/ledger.rs"]
 mod ledger;
-#[path = "../matrix/node.rs"]
+#[path = "../system/matrix/node.rs"]
 mod node;
-#[path = "../broker/observe.rs"]
-mod observe;
-#[path = "../matrix/requests.rs"]
+#[path = "../system/matrix/requests.rs"]
 mod requests;
-#[path = "../matrix/settings.rs"]
+#[path = "../system/matrix/settings.rs"]
 mod settings;
-#[path = "../matrix/snapshot.rs"]
+#[path = "../system/matrix/snapshot.rs"]
 mod snapshot;
-#[path = "../matrix/specimen.rs"]
+#[path = "../system/matrix/specimen.rs"]
 mod specimen;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
+use corelog_testkit::wait::until;
+
 use crate::client::Client;
 use crate::ledger::Reading;
 use crate::node::{EVICT, JOURNAL, Node, SEAL};
-use crate::observe::until;
 use crate::settings::{scratch, setting};
 use crate::specimen::{OFFSET, SUBJECT, Specimen, publish};
 
@@ -67,10 +68,11 @@ fn a_change_that_the_previous_release_has_not_published_survives_the_upgrade() {
     let run = |node: &Node, change: fn(&mut Client)| {
         let broker = node.start(&[]).unwrap();
         change(&mut broker.root().unwrap());
-        until("published", || {
-            assert!(!broker.output().contains("tier_catalog_outdated"));
-            node.root != new.root || broker.ready().is_ok()
-        });
+        let observe = || {
+            assert!(!broker.process.log().contains("tier_catalog_outdated"));
+            broker.ready()
+        };
+        _ = until("published", observe, |ready| node.root != new.root || ready.is_ok());
         broker.stop().unwrap();
     };
     run(&new, Client::create_stream);
@@ -83,7 +85,7 @@ fn a_change_that_the_previous_release_has_not_published_survives_the_upgrade() {
 fn serve_and_extend(node: &Node, specimen: &mut Specimen, step: u32, is_new: bool) {
     let ledger = &mut specimen.ledger;
     let broker = node.start(&[]).unwrap();
-    until("ready", || broker.ready().is_ok());
+    broker.await_ready();
     let mut client = broker.root().unwrap();
     assert_eq!(ledger.read(&mut client, &ledger.all()), Reading::default());
     assert_eq!(client.stored_offset(SUBJECT), Some(OFFSET));
@@ -95,7 +97,7 @@ fn serve_and_extend(node: &Node, specimen: &mut Specimen, step: u32, is_new: boo
     if is_new {
         node.run("--scrub").unwrap();
     }
-    let log = broker.output();
+    let log = broker.process.log();
     // The previous release reports that it ignores the fork records of a restore.
     let lines = log.lines().filter(|line| is_new || !line.ends_with(".fork"));
     let log = lines.collect::<Vec<_>>().join("\n");

@@ -1,5 +1,6 @@
 //! This build's broker program, with the settings that most tests want.
 
+use std::net::SocketAddr;
 use std::path::Path;
 
 use corelog_testkit::broker::{Launcher, Process};
@@ -23,12 +24,29 @@ pub(crate) fn broker(data: impl AsRef<Path>) -> Launcher {
 
 /// A client that is logged in as root.
 pub(crate) fn log_in(broker: &Process) -> Client {
-    let mut client = Client::connect(broker.listen());
-    client.log_in(PASSWORD).done();
-    client
+    Client::root(broker.listen())
 }
 
 /// A temporary directory beside the build, because direct I/O needs a real file system.
 pub(crate) fn directory() -> TempDir {
     tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap()
+}
+
+/// An address that is known before the broker starts. The host belongs to this process, and each test
+/// passes a `port` of its own, below the kernel's ephemeral range.
+pub(crate) fn own_address(port: u16) -> SocketAddr {
+    let [low, middle, high, _] = std::process::id().to_le_bytes();
+    SocketAddr::from(([127, 128 | high, middle, low], port))
+}
+
+/// A size from the process's status file, such as `VmRSS`, in KiB.
+pub(crate) fn kib(broker: &Process, field: &str) -> u64 {
+    let status = std::fs::read_to_string(format!("/proc/{}/status", broker.pid())).unwrap();
+    let line = status.lines().find(|line| line.starts_with(field)).unwrap();
+    line.split_whitespace().nth(1).unwrap().parse().unwrap()
+}
+
+/// The number of descriptors that the process has open.
+pub(crate) fn descriptors(broker: &Process) -> u64 {
+    std::fs::read_dir(format!("/proc/{}/fd", broker.pid())).unwrap().count() as u64
 }

@@ -4,8 +4,7 @@ use corelog_broker::{Broker, Config, RootPassword};
 use corelog_testkit::broker::Http;
 use tempfile::TempDir;
 
-use crate::client::Client;
-pub(crate) use crate::client::PASSWORD;
+use crate::client::{Client, PASSWORD};
 
 /// A broker that runs on a directory which goes with it.
 pub(crate) struct Running {
@@ -50,9 +49,7 @@ impl Running {
 
     /// A client that has logged in.
     pub(crate) fn log_in(&self) -> Client {
-        let mut client = self.connect();
-        client.log_in(PASSWORD).done();
-        client
+        Client::root(self.broker().listen())
     }
 
     /// Where its files are.

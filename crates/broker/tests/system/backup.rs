@@ -2,11 +2,12 @@
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
-use std::os::unix::process::CommandExt;
 use std::process::Command;
 
+use corelog_testkit::broker::Launcher;
 use corelog_testkit::small_disk::run;
 
+use crate::launch::PROGRAM;
 use crate::messages::{create, send, to};
 use crate::running::Running;
 
@@ -21,12 +22,12 @@ fn root_leaves_no_files_of_its_own_and_other_users_are_refused() {
     });
     let dir = broker.directory();
     fs::set_permissions(dir, Permissions::from_mode(0o777)).unwrap();
-    run(Command::new("cp").arg(env!("CARGO_BIN_EXE_corelog-broker")).arg(dir));
+    run(Command::new("cp").arg(PROGRAM).arg(dir));
     let back_up = |user: u32, data: &str, to: &str| {
-        let mut command = Command::new(dir.join("corelog-broker"));
-        command.args(["--direct-io", "preferred", "--data", data, "--backup", to]);
-        let output = command.current_dir(dir).uid(user).gid(user).output().unwrap();
-        (output.status.success(), String::from_utf8(output.stderr).unwrap())
+        let launcher = Launcher::new(dir.join("corelog-broker")).dir(dir).user(user);
+        let exit =
+            launcher.args(["--direct-io", "preferred", "--data", data, "--backup", to]).run();
+        (exit.status.success(), exit.log)
     };
     let mut client = broker.log_in();
     create(&mut client, 1, &[]);

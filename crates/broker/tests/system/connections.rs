@@ -2,9 +2,9 @@
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-use crate::client::{Client, join, name};
+use crate::client::{Client, PASSWORD, join, name};
 use crate::messages::{From, ME, create, poll_body, polled, send, to};
-use crate::running::{PASSWORD, Running};
+use crate::running::Running;
 
 /// Both ends of the connections are in this process, and half of the files is the engine's.
 fn raise_file_limit() {

@@ -3,15 +3,15 @@
 
 use std::fs;
 use std::process::Command;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use corelog::{Ack, BatchBuilder, Engine, Message, PartitionId, TopicConfig};
 use corelog_testkit::small_disk::{self, run};
+use corelog_testkit::wait::until;
 
 use crate::client::Client;
+use crate::launch::directory;
 use crate::messages::{From, ME, STREAM, TOPIC, batch, create, poll_body, polled, send_body, to};
-use crate::observe::get;
-use crate::observe::until;
 use crate::running::Running;
 
 /// What the disk has, bytes; and what of it somebody else takes.
@@ -21,9 +21,6 @@ const TAKEN_BYTES: u64 = 48 << 20;
 /// Messages of a batch, and their payload.
 const MESSAGES: u32 = 64;
 const PAYLOAD: usize = 4000;
-
-/// Until when space that has come back is used.
-const PATIENCE: Duration = Duration::from_secs(20);
 
 fn payload(number: u64) -> String {
     format!("{number:0PAYLOAD$}")
@@ -55,7 +52,7 @@ fn check(client: &mut Client) -> u64 {
 #[test]
 fn a_full_disk_refuses_sends_and_nothing_else() {
     // Longer than the broker, which is dropped first.
-    let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let dir = directory();
     let (disk, _mounted) = small_disk::ext4(dir.path(), DISK_BYTES >> 20);
     let taken = disk.join("taken");
     run(Command::new("fallocate").arg("-l").arg(TAKEN_BYTES.to_string()).arg(&taken));
@@ -77,16 +74,10 @@ fn a_full_disk_refuses_sends_and_nothing_else() {
     assert!(sent > 0, "there was no space from the start");
     assert_eq!(check(&mut client), sent, "polls go on");
     assert_eq!(send(&mut client, sent), 58, "it is full still");
-    let http = broker.broker().metrics().unwrap();
-    let (status, why) = get(http, "/ready");
-    assert!(status == 503 && why.contains("is full"), "{why}");
+    broker.http().await_get("/ready", 503, "is full");
     fs::remove_file(&taken).unwrap();
-    until("ready without traffic", || get(http, "/ready").0 == 200);
-    let since = Instant::now();
-    while send(&mut client, sent) != 0 {
-        assert!(since.elapsed() < PATIENCE, "space has come back, and is not used");
-        std::thread::sleep(Duration::from_millis(20));
-    }
+    broker.http().await_get("/ready", 200, "");
+    until("accepted", || send(&mut client, sent), |status| *status == 0);
     sent += u64::from(MESSAGES);
     for _ in 0..16 {
         assert_eq!(send(&mut client, sent), 0);
@@ -98,7 +89,7 @@ fn a_full_disk_refuses_sends_and_nothing_else() {
 /// Rewriting the tail block needs new space on btrfs, so a full disk fails a write.
 #[test]
 fn a_partition_that_a_full_btrfs_poisoned_comes_back() {
-    let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let dir = directory();
     let (disk, _mounted) = small_disk::on_sectors(dir.path(), "btrfs", &[], 160, 512);
     let broker =
         Running::start_in(&disk, |config| config.metrics = Some(([127, 0, 0, 1], 0).into()));
@@ -108,14 +99,15 @@ fn a_partition_that_a_full_btrfs_poisoned_comes_back() {
     let taken = disk.join("taken");
     fs::write(&taken, vec![1; 160 << 20]).expect_err("it fills the disk");
     let mut sent = u64::from(MESSAGES);
-    until("poisoned", || {
+    let send_one = || {
         let status = crate::messages::send(&mut client, &to(0), &[&payload(sent)]).status();
         sent += u64::from(status == 0);
-        status == 1
-    });
+        status
+    };
+    until("poisoned", send_one, |status| *status == 1);
     fs::remove_file(&taken).unwrap();
     run(Command::new("sync").arg("-f").arg(&disk));
-    until("ready", || get(broker.broker().metrics().unwrap(), "/ready").0 == 200);
+    broker.http().await_get("/ready", 200, "");
     let stored = check(&mut client);
     assert!(stored >= sent);
     assert_eq!(send(&mut client, stored), 0);
@@ -124,7 +116,7 @@ fn a_partition_that_a_full_btrfs_poisoned_comes_back() {
 /// With the journal, the first send to a partition creates its directory.
 #[test]
 fn a_first_send_to_a_full_disk_is_refused_until_there_is_space() {
-    let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let dir = directory();
     let (disk, _mounted) = small_disk::ext4(dir.path(), DISK_BYTES >> 20);
     let broker = Running::start_in(&disk, |config| {
         (config.journal, config.journal_bytes) = (true, Some(1 << 20));
@@ -140,7 +132,7 @@ fn a_first_send_to_a_full_disk_is_refused_until_there_is_space() {
     assert_eq!(send(&mut client, 0), 58);
     assert_eq!(send(&mut client, 0), 58);
     fs::remove_dir_all(&taken).unwrap();
-    until("accepted", || send(&mut client, 0) == 0);
+    until("accepted", || send(&mut client, 0), |status| *status == 0);
     assert_eq!(check(&mut client), u64::from(MESSAGES));
 }
 
@@ -148,7 +140,7 @@ fn a_first_send_to_a_full_disk_is_refused_until_there_is_space() {
 #[test]
 fn a_full_disk_is_backed_up_elsewhere_running_and_stopped() {
     for (kind, mib, journal) in [("ext4", 32, false), ("ext4", 32, true), ("btrfs", 160, true)] {
-        let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+        let dir = directory();
         let (disk, _mounted) = small_disk::on_sectors(dir.path(), kind, &[], mib, 512);
         let data = disk.join("data");
         let source = data.clone();
@@ -185,7 +177,7 @@ fn a_full_disk_is_backed_up_elsewhere_running_and_stopped() {
 
 #[test]
 fn batches_that_a_full_disk_keeps_in_the_journal_are_backed_up() {
-    let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let dir = directory();
     let (disk, _mounted) = small_disk::ext4(dir.path(), 32);
     let (data, path) = (disk.join("data"), |name| dir.path().join(name));
     let builder = Engine::builder(&data).runtime(corelog::machine::Runtime::best_available());

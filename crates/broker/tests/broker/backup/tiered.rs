@@ -1,10 +1,11 @@
 //! Backups of a broker that has evicted segments.
 
 use corelog_broker::{Config, back_up, back_up_self_contained};
+use corelog_testkit::wait::until;
 
-use super::{directory, payload};
+use super::payload;
+use crate::launch::directory;
 use crate::messages::{From, ME, block, create, poll_body, polled, send, to};
-use crate::observe::until;
 use crate::running::Running;
 
 #[test]
@@ -27,18 +28,12 @@ fn evicted_messages_are_reported_or_downloaded_by_a_running_and_a_stopped_broker
         assert_eq!(send(&mut client, &to(0), &[&payload(offset)]).status(), 0);
     }
     let first = path("data/streams/0/topics/0/partitions/0/00000000000000000000.log");
-    until("evicted", || !first.exists());
+    until("evicted", || first.exists(), |exists| !exists);
     let check = |config: &Config, name: &str| {
         let plain = back_up(config, &path(&format!("{name}-plain"))).unwrap();
         assert!(plain.to_string().contains("not included: 52 evicted messages"), "{plain}");
         let whole = back_up_self_contained(config, &path(name)).unwrap().to_string();
         assert!(whole.ends_with(&format!("bytes downloaded: {}", plain.omitted_bytes)), "{whole}");
-        let copy = start(Config::new(path(name)));
-        let mut client = copy.log_in();
-        for offset in 0..60 {
-            let body = poll_body(&ME, Some(0), From::Offset(offset), 1, false);
-            assert!(polled(&client.question(100, &body)).messages == [(offset, payload(offset))]);
-        }
     };
     check(&untiered, "running");
     drop((client, broker));
@@ -47,4 +42,12 @@ fn evicted_messages_are_reported_or_downloaded_by_a_running_and_a_stopped_broker
     assert_eq!(std::fs::read(path("cold/catalog")).unwrap(), catalog);
     let error = back_up_self_contained(&untiered, &path("refused")).unwrap_err().to_string();
     assert!(error.contains("retry with --tier"), "{error}");
+    for name in ["running", "stopped"] {
+        let copy = start(Config::new(path(name)));
+        let mut client = copy.log_in();
+        for offset in 0..60 {
+            let body = poll_body(&ME, Some(0), From::Offset(offset), 1, false);
+            assert!(polled(&client.question(100, &body)).messages == [(offset, payload(offset))]);
+        }
+    }
 }

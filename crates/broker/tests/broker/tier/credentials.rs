@@ -2,30 +2,30 @@
 
 use std::fs;
 
+use corelog_testkit::wait::until;
+
 use super::Place;
 use crate::accounts::{SECRET, create_user};
 use crate::client::Client;
-use crate::observe::{get, until};
 
 #[test]
 fn lost_or_damaged_credentials_are_reported_and_come_back_at_the_next_start() {
     let place = Place::new();
     let mut run = place.start("data", "");
     let copy = place.path("data/catalog.tier");
-    until("saved", || copy.exists());
+    until("saved", || copy.exists(), |exists| *exists);
     let older = fs::read(&copy).unwrap();
     create_user(&mut run.client, "alice", &[0]).done();
-    until("stored", || {
-        String::from_utf8_lossy(&fs::read(&copy).unwrap_or_default()).contains("alice")
-    });
+    place.await_published("alice");
     let paths = ["data/users", "data/root-password"].map(|name| place.path(name));
     let contents = || paths.each_ref().map(|path| fs::read(path).unwrap());
     let before = contents();
     for (lost, damaged, state) in [(0, 1, "current"), (1, 0, "lost"), (0, 1, "older")] {
         fs::remove_file(&paths[lost]).unwrap();
         fs::write(&paths[damaged], b"\xffjunk").unwrap();
-        until("reported", || run.metric("lost_files") == 2 && run.metric("catalog_current") == 1);
-        assert!(get(run.http, "/ready").1.contains("credential file"));
+        run.await_value("lost_files", 2);
+        run.await_value("catalog_current", 1);
+        run.http.await_get("/ready", 503, "credential file");
         drop(run);
         match state {
             "lost" => fs::remove_file(&copy).unwrap(),
@@ -45,12 +45,11 @@ fn a_lost_catalog_fails_readiness_with_its_remedies() {
     fs::remove_file(place.path("data/catalog.redb")).unwrap();
     fs::remove_dir_all(place.path("data/streams")).unwrap();
     let run = place.start("data", "");
-    until("reported", || run.metric("catalog_outdated") == 1);
-    assert!(get(run.http, "/ready").1.contains("--restore"));
-    until("logged", || {
-        fs::read_to_string(place.path("log")).unwrap().contains("tier_catalog_outdated")
-    });
-    assert!(place.restore("new").output().unwrap().status.success());
+    run.await_value("catalog_outdated", 1);
+    run.http.await_get("/ready", 503, "--restore");
+    run.program.await_log("tier_catalog_outdated");
+    place.restore("new").run().success();
+    drop(run);
     assert_eq!(place.start("new", "").check(0), 4);
 }
 
@@ -60,10 +59,8 @@ fn a_confirmation_before_the_start_is_not_requested_again() {
     drop(place.filled(5));
     fs::write(place.path("data/tier-owner.origin"), "junk").unwrap();
     fs::create_dir(place.path("data/tier-confirm")).unwrap();
-    let _run = place.start("data", "");
-    let log = || fs::read_to_string(place.path("log")).unwrap();
-    until("logged", || log().contains("tier_confirmed"));
-    assert!(!log().contains("tier_unconfirmed"), "{}", log());
+    let log = place.start("data", "").program.await_log("tier_confirmed");
+    assert!(!log.contains("tier_unconfirmed"), "{log}");
 }
 
 #[test]
@@ -77,9 +74,9 @@ fn a_deletion_survives_kills_before_and_after_its_publication() {
     place.url = url;
     for (grace, pending) in [("1h", 1), ("1h", 1), ("1s", 0), ("1h", 0)] {
         let run = place.start("data", &format!("--tier-delete-after {grace}"));
-        until("published", || run.metric("catalog_current") == 1);
-        until("counted", || run.metric("ended_partitions") == pending);
-        until("published", || run.metric("catalog_current") == 1);
-        assert_eq!(run.metric("catalog_errors_total"), 0);
+        run.await_value("catalog_current", 1);
+        run.await_value("ended_partitions", pending);
+        run.await_value("catalog_current", 1);
+        run.await_value("catalog_errors_total", 0);
     }
 }

@@ -4,11 +4,11 @@ use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
+use corelog_testkit::wait::until;
+
 use super::procedures::run;
 use super::{CANNOT_READ, Place, Run, poll};
-use crate::exposition::metric_at;
 use crate::messages::{From, ME, block, create, poll_body, polled};
-use crate::observe::{get, until};
 
 const PARTITION: &str = "data/streams/0/topics/0/partitions/0";
 
@@ -56,10 +56,6 @@ fn consume(broker: &mut Run) -> (Vec<u64>, u32) {
     }
 }
 
-fn await_no_damage(broker: &Run) {
-    until("no damage counted", || metric_at(broker.http, "corelog_damaged_segments", &[]) == 0.0);
-}
-
 #[test]
 fn only_confirmed_and_chosen_losses_are_skipped_and_no_file_changes() {
     let place = untiered();
@@ -89,7 +85,7 @@ fn only_confirmed_and_chosen_losses_are_skipped_and_no_file_changes() {
         let by_time =
             broker.client.question(100, &poll_body(&ME, Some(0), From::Timestamp(1), 1, false));
         assert_eq!(polled(&by_time).messages[0].0, 1);
-        await_no_damage(&broker);
+        broker.http.await_value("corelog_damaged_segments", 0.0);
         run(&place, "data", "--scrub", 0, "damaged: 0");
         drop(broker);
         broker = place.start("data", "");
@@ -108,7 +104,7 @@ fn a_running_broker_gives_up_a_directory() {
     run(&place, "data", "--losses", 1, "any from 0 on");
     assert!(!place.path(PARTITION).exists());
     let mut broker = place.start("data", "");
-    assert!(get(broker.http, "/ready").1.contains("--losses"));
+    broker.http.await_get("/ready", 503, "--losses");
     run(&place, "data", "--losses --accept 0/0/0 --yes", 0, "Accepted 0/0/0.");
     broker.send(0..1);
     assert_eq!(broker.check(0), 1);
@@ -137,9 +133,8 @@ fn accepted_losses_of_evicted_objects_reach_backups_and_restores() {
     assert_eq!(consume(&mut broker), (vec![0, 2, 3], CANNOT_READ));
     run(&place, "data", "--losses --accept all --yes", 0, "Accepted 0/0/0:4-7.");
     assert_eq!(consume(&mut broker), rest);
-    until("recorded", || {
-        objects(&place, "gap").len() == 2 && broker.metric("damaged_objects") == 0
-    });
+    until("two gaps", || objects(&place, "gap"), |gaps| gaps.len() == 2);
+    broker.await_value("damaged_objects", 0);
     run(&place, "data", "--backup whole --self-contained", 0, "backup complete");
     drop(broker);
     assert_eq!(consume(&mut place.start("whole", "--tier off")), rest);
@@ -148,9 +143,9 @@ fn accepted_losses_of_evicted_objects_reach_backups_and_restores() {
     run(&place, "new", "--restore", 0, "Restored 1");
     let mut broker = place.start("new", "");
     assert_eq!(consume(&mut broker), rest);
-    until("owner", || broker.metric("catalog_current") == 1);
+    broker.await_value("catalog_current", 1);
     run(&place, "new", "--scrub", 0, "damaged: 0");
-    assert!(!fs::read_to_string(place.path("log")).unwrap().contains("object_lost"));
+    assert!(!broker.program.terminate().contains("object_lost"));
 }
 
 #[test]
@@ -159,7 +154,7 @@ fn damage_that_the_bucket_can_repair_is_no_loss() {
     drop(place.filled(5));
     let mut broker = place.start("data", "--tier-local-bytes 1GiB");
     broker.send(5..10);
-    until("published", || broker.metric("remote_bytes") > 2 << 20);
+    broker.await_above("remote_bytes", 2 << 20);
     damage(&segment(&place, 4), 1);
     damage(&segment(&place, 4), 2);
     damage(&objects(&place, "log")[1], 2);
@@ -173,14 +168,14 @@ fn damage_that_the_bucket_can_repair_is_no_loss() {
 fn a_command_claims_an_empty_bucket() {
     let place = place();
     let broker = place.filled(1);
-    until("published", || broker.metric("catalog_current") == 1);
+    broker.await_value("catalog_current", 1);
     drop(broker);
     fs::remove_dir_all(place.path("cold")).unwrap();
     run(&place, "data", "--tier-discard", 1, "add --yes");
     run(&place, "typo", "--tier-claim", 1, "typo");
     run(&place, "data", "--tier-claim", 0, "Restart the broker");
     let broker = place.start("data", "");
-    until("claimed", || broker.metric("catalog_current") == 1);
+    broker.await_value("catalog_current", 1);
 }
 
 #[test]
@@ -191,10 +186,10 @@ fn an_acceptance_ends_when_the_messages_are_back() {
     let sound = fs::read(&object).unwrap();
     fs::remove_file(&object).unwrap();
     run(&place, "data", "--losses --full --accept all --yes", 0, "Accepted 0/0/0:0-3.");
-    until("recorded", || objects(&place, "gap").len() == 1);
+    until("recorded", || objects(&place, "gap"), |gaps| gaps.len() == 1);
     fs::write(&object, sound).unwrap();
     run(&place, "data", "--scrub", 0, "damaged: 0");
-    until("withdrawn", || objects(&place, "gap").is_empty());
+    until("withdrawn", || objects(&place, "gap"), Vec::is_empty);
     drop(broker);
     damage(&object, 1);
     assert_eq!(consume(&mut place.start("data", "")), (vec![0], CANNOT_READ));

@@ -1,27 +1,19 @@
 //! `--take-over`, `--hand-over` and `--restore --read-only` with the program.
 
 use std::fs;
-use std::process::Command;
 
-use super::{KEYS, Place, text};
+use super::{KEYS, Place};
 use crate::accounts::{SECRET, create_user};
 use crate::client::Client;
+use crate::launch::program;
 use crate::messages::{block, create, send, to};
-use crate::observe::{get, until};
 
 /// Runs a command on the directory `data`, and checks its exit status and part of its output.
+#[track_caller]
 pub(super) fn run(place: &Place, data: &str, flags: &str, status: i32, expected: &str) {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_corelog-broker"));
-    command
-        .current_dir(place.path(""))
-        .args(["--data", data, "--shards", "1", "--tier", &place.url]);
-    let output = command.args(flags.split(' ')).envs(KEYS).output().unwrap();
-    assert!(
-        output.status.code() == Some(status) && text(&output).contains(expected),
-        "{flags}: {}",
-        text(&output)
-    );
-    assert!(!text(&output).contains("tier_not_configured"), "{flags}");
+    let launcher = program().dir(&place.dir).args(["--data", data, "--tier", &place.url]);
+    let exit = launcher.flags("--shards 1").flags(flags).envs(&KEYS).run().expect(status, expected);
+    assert!(!exit.text().contains("tier_not_configured"), "{exit}");
 }
 
 #[test]
@@ -46,8 +38,8 @@ fn a_killed_broker_is_handed_over_to_a_drill_and_to_its_backup() {
     let mut owner = place.start("backup", "");
     Client::connect(owner.listen).log_in_with("1.0", &["alice", SECRET]).done();
     owner.send(10..15);
-    until("uploaded", || owner.metric("uploaded_segments_total") > 0);
-    until("ready", || get(owner.http, "/ready").0 == 200);
+    owner.await_above("uploaded_segments_total", 0);
+    owner.http.await_get("/ready", 200, "");
     assert_eq!(owner.check(0), 15);
     drop(owner);
 
@@ -91,8 +83,6 @@ fn a_new_volume_refuses_sends_until_it_is_restored() {
     const NOT_ACCEPTED: u32 = 58;
     let mut place = Place::new();
     drop(place.filled(6));
-    let is_logged =
-        |place: &Place, text| fs::read_to_string(place.path("log")).unwrap().contains(text);
     // A store whose catalog cannot be read.
     fs::create_dir(place.path("broken")).unwrap();
     fs::write(place.path("broken/catalog"), "junk").unwrap();
@@ -107,8 +97,8 @@ fn a_new_volume_refuses_sends_until_it_is_restored() {
     place.url = url;
     let mut new = place.start("new", "--journal");
     assert_eq!(send(&mut new.client, &to(0), &["early"]).status(), NOT_ACCEPTED);
-    until("advised", || is_logged(&place, "run --restore with the same --data"));
-    until("unready", || get(new.http, "/ready").1.contains("--restore"));
+    new.program.await_log("run --restore with the same --data");
+    new.http.await_get("/ready", 503, "--restore");
     drop(new);
     run(&place, "new", "--restore", 0, "next offset 4");
     assert!(!place.path("new/users").exists() && place.path("new/users.old-1").exists());

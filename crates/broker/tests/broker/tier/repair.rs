@@ -5,9 +5,7 @@ use std::os::unix::fs::FileExt;
 
 use super::Place;
 use super::procedures::run;
-use crate::exposition::metric_at;
 use crate::messages::{send, to};
-use crate::observe::{get, until};
 
 const PARTITION: &str = "data/streams/0/topics/0/partitions/0";
 
@@ -18,7 +16,7 @@ fn a_scrub_repairs_a_published_segment_and_fails_on_one_without_a_copy() {
     run(&place, "data", "--scrub", 1, "no broker is running");
     let mut broker = place.start("data", "--tier-local-bytes 1GiB");
     broker.send(5..10);
-    until("published", || broker.metric("remote_bytes") > 2 << 20);
+    broker.await_above("remote_bytes", 2 << 20);
     run(&place, "data", "--scrub", 0, "damaged: 0");
     let damage = |segment: u64| {
         let path = place.path(&format!("{PARTITION}/{segment:020}.log"));
@@ -29,10 +27,8 @@ fn a_scrub_repairs_a_published_segment_and_fails_on_one_without_a_copy() {
     assert_eq!(broker.check(0), 10);
     damage(8);
     run(&place, "data", "--scrub", 1, "damaged: 1, repaired: 0");
-    let metric = |name| metric_at(broker.http, name, &[]) as u64;
-    until("counted", || {
-        metric("corelog_scrub_damaged_total") == 2 && metric("corelog_damaged_segments") == 1
-    });
+    broker.http.await_value("corelog_scrub_damaged_total", 2.0);
+    broker.http.await_value("corelog_damaged_segments", 1.0);
 }
 
 #[test]
@@ -45,7 +41,7 @@ fn a_lost_directory_is_served_from_the_bucket_and_readiness_names_the_way_on() {
         assert_eq!(broker.check(0), 8);
         assert_ne!(send(&mut broker.client, &to(0), &["refused"]).status(), 0);
         let advice = "--losses` to continue at offset 8";
-        until("advised", || get(broker.http, "/ready").1.contains(advice));
+        broker.http.await_get("/ready", 503, advice);
         run(&place, "data", "--losses", 1, "any from 8 on");
         assert!(!place.path(PARTITION).exists());
 
@@ -53,7 +49,7 @@ fn a_lost_directory_is_served_from_the_bucket_and_readiness_names_the_way_on() {
         drop(broker);
         let mut broker = place.start("data", flags);
         broker.send(8..13);
-        until("evicted", || broker.metric("evicted_segments_total") == 1);
+        broker.await_value("evicted_segments_total", 1);
         assert_eq!(broker.check(0), 13);
     }
 }

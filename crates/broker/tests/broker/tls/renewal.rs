@@ -1,26 +1,28 @@
 //! Certificates that are renewed without a signal, that expire, or whose chain is damaged.
 
 use std::fs;
-use std::io::{BufRead, BufReader};
 use std::net::SocketAddr;
 use std::os::unix::fs::symlink;
 use std::time::{Duration, UNIX_EPOCH};
 
 use corelog_cluster::{Action, Credentials, administer};
+use corelog_testkit::broker::{Http, Process, Signal};
+use corelog_testkit::wait::until;
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, date_time_ymd};
 use tempfile::TempDir;
 
-use super::{Identity, directory};
-use crate::exposition::metric_at;
-use crate::observe::{get, until};
-use crate::program::{Program, started};
+use super::Identity;
+use crate::launch::{broker, directory, own_address};
+
+const TLS: &str = "--tls-cert live/cert.pem --tls-key live/key.pem";
+const EXPIRY: &str = "corelog_broker_tls_certificate_expiry_timestamp_seconds";
 
 /// A broker whose certificate is mounted as Kubernetes does it, behind a link to a directory.
 struct Mounted {
-    _program: Program,
+    program: Process,
     dir: TempDir,
     address: SocketAddr,
-    http: SocketAddr,
+    http: Http,
 }
 
 impl Mounted {
@@ -32,26 +34,14 @@ impl Mounted {
         let dir = directory();
         fs::write(dir.path().join("secret"), [b's'; 32]).unwrap();
         swap(&dir, identity);
-        let mut program = started(&dir.path().join("data"), |command| {
-            command.args(["--tls-cert", "live/cert.pem", "--tls-key", "live/key.pem"]);
-            command
-                .current_dir(&dir)
-                .args(["--metrics", "127.0.0.1:0"])
-                .args(flags.split_whitespace());
-            command.stderr(fs::File::create(dir.path().join("log")).unwrap());
-        });
-        let mut lines = BufReader::new(program.0.stdout.as_mut().unwrap()).lines();
-        let [http, address] = [(); 2]
-            .map(|()| lines.next().unwrap().unwrap().rsplit(' ').next().unwrap().parse().unwrap());
-        Mounted { _program: program, dir, address, http }
+        let launcher = broker("data").dir(&dir).flags(TLS).flags("--metrics 127.0.0.1:0");
+        let program = launcher.flags(flags).start();
+        Mounted { address: program.listen(), http: program.http(), program, dir }
     }
 
-    fn logged(&self, text: &str) -> usize {
-        fs::read_to_string(self.dir.path().join("log")).unwrap().matches(text).count()
-    }
-
-    fn expiry(&self) -> u64 {
-        metric_at(self.http, "corelog_broker_tls_certificate_expiry_timestamp_seconds", &[]) as u64
+    /// Waits until `text` has been logged `times` times.
+    fn await_logged(&self, text: &str, times: usize) {
+        until(text, || self.program.log(), |log| log.matches(text).count() == times);
     }
 }
 
@@ -88,14 +78,14 @@ fn changed_files_are_loaded_unless_they_are_unusable() {
     let [first, second, third] = [(); 3].map(|()| Identity::new(|_| ()));
     let broker = Mounted::start(&first);
     swap(&broker.dir, &second);
-    until("swapped", || second.is_served(broker.address));
+    until("swapped", || second.is_served(broker.address), |is_served| *is_served);
     swap(&broker.dir, &with_issuer_until(1_000_000_000));
-    until("refused", || broker.logged("its issuer expired at 2001") > 0);
+    broker.program.await_log("its issuer expired at 2001");
     assert!(second.is_served(broker.address));
     third.write(&broker.dir.path().join("live"));
-    until("overwritten", || broker.logged("tls_loaded") == 3);
+    broker.await_logged("tls_loaded", 3);
     assert!(third.is_served(broker.address));
-    assert_eq!(broker.logged("tls_expir"), 0);
+    assert!(!broker.program.terminate().contains("tls_expir"));
 }
 
 #[test]
@@ -106,21 +96,22 @@ fn an_expiry_is_announced_and_fails_readiness_until_the_renewal() {
     // No client needs this one.
     first.cert += &Identity::new(|params| expire_at(params, 1_000_000_000)).cert;
     let broker = Mounted::start(&first);
-    until("warned", || broker.logged("tls_expiring") == 1);
-    assert_eq!((broker.expiry(), get(broker.http, "/ready").0), (tomorrow, 200));
-    // On a busy machine, a certificate may expire before it is loaded.
-    until("loaded", || {
-        let soon = now() + 5;
+    broker.await_logged("tls_expiring", 1);
+    broker.http.await_value(EXPIRY, tomorrow as f64);
+    broker.http.await_get("/ready", 200, "");
+    // A certificate is loaded only while it is valid, so one that expires too early is replaced.
+    let load = || {
+        let soon = now() + 2;
         swap(&broker.dir, &Identity::new(|params| expire_at(params, soon)));
-        until("expired", || now() >= soon);
-        broker.expiry() == soon
-    });
-    until("reported", || broker.logged("tls_expired") == 1);
-    let (status, reason) = get(broker.http, "/ready");
-    assert!(status == 503 && reason.contains("expired at"), "{reason}");
-    assert_eq!(get(broker.http, "/health").0, 200);
+        broker.program.signal(Signal::HUP);
+        broker.http.await_metric(EXPIRY, |expiry| expiry != tomorrow as f64 || now() > soon)
+    };
+    until("a short-lived certificate", load, |expiry| *expiry != tomorrow as f64);
+    broker.await_logged("tls_expired", 1);
+    broker.http.await_get("/ready", 503, "expired at");
+    assert_eq!(broker.http.get("/health").0, 200);
     swap(&broker.dir, &first);
-    until("ready", || get(broker.http, "/ready").0 == 200);
+    broker.http.await_get("/ready", 200, "");
 }
 
 #[test]
@@ -133,24 +124,14 @@ fn a_malformed_chain_is_refused() {
         (format!("{}{other}", good.cert.trim_end()), "on a line of its own"),
     ] {
         fs::write(dir.path().join("cert.pem"), chain).unwrap();
-        let mut program = started("data".as_ref(), |command| {
-            command.current_dir(&dir).args([
-                "--tls-cert",
-                "cert.pem",
-                "--tls-key",
-                "key.pem",
-                "--print-config",
-            ]);
-        });
-        let error = std::io::read_to_string(program.0.stderr.take().unwrap()).unwrap();
-        assert!(!program.0.wait().unwrap().success() && error.contains(expected), "{error}");
+        let launcher = broker("data").dir(&dir).flags("--tls-cert cert.pem --tls-key key.pem");
+        launcher.arg("--print-config").run().expect(1, expected);
     }
 }
 
 #[test]
 fn a_peer_follows_the_authority_that_is_renewed_with_the_certificate() {
-    let [low, middle, high, _] = std::process::id().to_le_bytes();
-    let peer = SocketAddr::from(([127, 128 | high, middle, low], 19_100));
+    let peer = own_address(19_100);
     let name = |params: &mut CertificateParams| {
         params.subject_alt_names.push(rcgen::SanType::IpAddress(peer.ip()))
     };
@@ -164,7 +145,7 @@ fn a_peer_follows_the_authority_that_is_renewed_with_the_certificate() {
     let dial = || administer(&peer.to_string(), &credentials, &Action::Status, |_| ()).unwrap();
     dial();
     swap(&broker.dir, &second);
-    until("swapped", || broker.logged("tls_loaded") == 2);
+    broker.await_logged("tls_loaded", 2);
     dial();
     fs::write(&ca, "half written").unwrap();
     dial();

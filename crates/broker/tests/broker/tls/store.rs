@@ -33,7 +33,7 @@ fn a_ca_bundle_is_trusted() {
             }
         }
     });
-    let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let dir = crate::launch::directory();
     let bundle = dir.path().join("bündel.pem");
     let open = || {
         let variables = KEYS.into_iter().chain([("AWS_CA_BUNDLE", bundle.to_str().unwrap())]);

@@ -4,8 +4,8 @@
 use std::fs;
 use std::path::Path;
 
-use crate::node::Node;
-use crate::snapshot::{Snapshot, clear};
+use super::node::Node;
+use super::snapshot::{Snapshot, clear};
 
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) enum Remedy {

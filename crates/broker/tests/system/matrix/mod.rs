@@ -11,13 +11,8 @@
 
 mod campaign;
 mod case;
-#[expect(dead_code, reason = "shared with the default tier")]
-#[path = "../support/client.rs"]
-mod client;
 mod ledger;
 mod node;
-#[path = "../broker/observe.rs"]
-mod observe;
 mod remedy;
 mod requests;
 mod settings;

@@ -7,13 +7,15 @@ use std::path::PathBuf;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use crate::case::{Case, Damage, Mode, path_of};
+use corelog_testkit::wait::within;
+
+use super::case::{Case, Damage, Mode, path_of};
+use super::ledger::{Ledger, Messages, describe};
+use super::node::{Broker, EVICT, JOURNAL, Node, SEAL};
+use super::remedy::Remedy;
+use super::snapshot::{Snapshot, segments};
+use super::specimen::{OFFSET, OLD_OFFSET, SPARE, SUBJECT, Specimen, published_end};
 use crate::client::Client;
-use crate::ledger::{Ledger, Messages, describe};
-use crate::node::{Broker, EVICT, JOURNAL, Node, SEAL};
-use crate::remedy::Remedy;
-use crate::snapshot::{Snapshot, segments};
-use crate::specimen::{OFFSET, OLD_OFFSET, SPARE, SUBJECT, Specimen, published_end};
 
 const GRACE: &str = "--tier-delete-after 100ms";
 /// How long a broker runs before its advice is followed: many grace periods.
@@ -146,20 +148,20 @@ impl<'a> Trial<'a> {
     fn watch(&mut self, broker: &Broker) -> Result<Client, Problem> {
         let mut client = self.log_in(broker);
         let began = Instant::now();
-        loop {
-            let waited = began.elapsed();
+        let observe = || {
+            let has_reacted = began.elapsed() > REACTION;
             let Err(mut problem) = self.probe(broker, client.as_mut()) else {
-                return Ok(client.unwrap());
+                return (true, Ok(()));
             };
-            problem.output = broker.output();
+            problem.output = broker.process.log();
             let is_new =
                 |remedy: &Remedy| *remedy != Remedy::Remount && !self.followed.contains(remedy);
             let can_act = !self.must_heal_itself() && self.remedies(&problem).iter().any(is_new);
-            if waited > if can_act { REACTION } else { TIMEOUT } {
-                return Err(problem);
-            }
-            back_off(began);
-        }
+            (can_act && has_reacted, Err(problem))
+        };
+        let (Ok((_, health)) | Err((_, health))) =
+            within(TIMEOUT, observe, |(is_final, _)| *is_final);
+        health.map(|()| client.unwrap())
     }
 
     fn probe(&mut self, broker: &Broker, client: Option<&mut Client>) -> Result<(), Problem> {
@@ -172,11 +174,11 @@ impl<'a> Trial<'a> {
         broker.ready()?;
         if !reading.missing.is_empty() {
             let symptom = format!("not served: {}", describe(&reading.missing));
-            let is_corrupt = broker.output().contains("corelog::damage");
+            let is_corrupt = broker.process.log().contains("corelog::damage");
             let documented: &[Remedy] = if is_corrupt { &[Remedy::Repair] } else { &[] };
             return Err(Problem { documented, ..symptom.into() });
         }
-        if broker.output().contains("tier_unconfirmed") {
+        if broker.process.log().contains("tier_unconfirmed") {
             return Err("the directory is not confirmed".to_owned().into());
         }
         let last = self.required.iter().rfind(|(log, _)| *log == SUBJECT);
@@ -245,7 +247,7 @@ impl<'a> Trial<'a> {
                     local.range((log, offset)..(log, u64::MAX)).next().is_none()
                         && segments(&self.node.partition(log)).iter().all(|base| *base <= offset)
                 });
-                let beyond: crate::ledger::Messages = beyond.collect();
+                let beyond: super::ledger::Messages = beyond.collect();
                 let kept = self.ledger.copies(&Snapshot::take(&self.node.bucket()));
                 assert!(!must_choose || beyond.is_subset(&kept), "the other history was not kept");
                 self.give_up(beyond);
@@ -375,6 +377,7 @@ impl<'a> Trial<'a> {
     /// Deletes a topic and waits for its objects to go, which also shows that this node deletes.
     fn pass_grace_period(&mut self, client: &mut Client) {
         if !self.required.remove(&(SPARE, 0)) {
+            // Nothing can be deleted to show it, so the node only gets the time to do harm.
             return sleep(REACTION);
         }
         client.delete_topic(SPARE.0);
@@ -425,16 +428,9 @@ impl<'a> Trial<'a> {
     }
 }
 
-fn eventually(violation: &str, mut check: impl FnMut() -> Result<(), String>) {
-    let began = Instant::now();
-    loop {
-        let is_last = began.elapsed() > TIMEOUT;
-        let Err(detail) = check() else { return };
-        assert!(!is_last, "{violation}: {detail}");
-        back_off(began);
+/// A short message, because the campaign prints one line for each failed case.
+fn eventually(violation: &str, check: impl FnMut() -> Result<(), String>) {
+    if let Err(Err(detail)) = within(TIMEOUT, check, Result::is_ok) {
+        panic!("{violation}: {detail}");
     }
-}
-
-fn back_off(began: Instant) {
-    sleep(Duration::from_millis(100) + began.elapsed() / 2);
 }

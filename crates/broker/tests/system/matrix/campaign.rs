@@ -7,14 +7,13 @@ use std::path::PathBuf;
 use std::sync::Mutex;
 use std::thread;
 
-use crate::case::{Case, Mode};
-use crate::node::{JOURNAL, Node};
-use crate::observe::until;
-use crate::remedy::Remedy;
-use crate::settings::{scratch, setting};
-use crate::snapshot::{Snapshot, clear};
-use crate::specimen::Specimen;
-use crate::trial::Trial;
+use super::case::{Case, Mode};
+use super::node::{JOURNAL, Node};
+use super::remedy::Remedy;
+use super::settings::{scratch, setting};
+use super::snapshot::{Snapshot, clear};
+use super::specimen::Specimen;
+use super::trial::Trial;
 
 const FAILED: &str = "failed";
 /// Pairs that every sample includes.
@@ -90,7 +89,7 @@ impl Campaign {
         let node = Node::new(root);
         // A copied directory deletes nothing, so every case gets this directory's inode and origin.
         let broker = node.start(&[]).unwrap();
-        until("ready", || broker.ready().is_ok());
+        broker.await_ready();
         broker.stop().unwrap();
         let origin = Snapshot::take(&node.root).part("data/tier-owner.origin");
         let next = || self.queue.lock().unwrap().pop();

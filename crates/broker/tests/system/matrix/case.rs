@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 
 use corelog_format::checksum::xxh3;
 
-use crate::snapshot::{Snapshot, first_offset};
-use crate::specimen::{SUBJECT, Specimen};
+use super::snapshot::{Snapshot, first_offset};
+use super::specimen::{SUBJECT, Specimen};
 use Damage::{Flipped, Lost, Older, Truncated};
 use Location::{Node, Object, Partition, Prefix};
 

@@ -6,17 +6,17 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::thread::sleep;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::UNIX_EPOCH;
 
 use corelog_format::tier::{MANIFEST_COPY_FILE, RemoteCatalog, RemoteManifest};
+use corelog_format::{JOURNAL_RING_AT, JournalHead, scan_journal};
+use corelog_testkit::wait::until;
 
+use super::ledger::Ledger;
+use super::node::{Broker, EVICT, JOURNAL, Node, SEAL};
+use super::requests::{Log, TOPICS_PER_STREAM};
+use super::snapshot::{Snapshot, segments};
 use crate::client::Client;
-use crate::ledger::Ledger;
-use crate::node::{Broker, EVICT, JOURNAL, Node, SEAL};
-use crate::observe::until;
-use crate::requests::{Log, TOPICS_PER_STREAM};
-use crate::snapshot::{Snapshot, segments};
 
 /// The partition whose files are damaged.
 pub(crate) const SUBJECT: Log = (0, 0);
@@ -76,22 +76,25 @@ impl Specimen {
         }
 
         let (broker, mut client) = it.begin_segment(node);
-        until("journaling", || !has_journal || broker.metric("journal_active") == 1.0);
+        if has_journal {
+            broker.process.http().await_value("corelog_journal_active", 1.0);
+        }
         let late: Vec<Log> = (0..late_partitions).map(|partition| (LATE.0, partition)).collect();
         // A poll creates the directory, which would slow the sends down.
         late.iter().for_each(|log| assert!(client.poll(*log, 0).is_ok()));
         // The journal counts active partitions per second of the wall clock, and is then used until
         // the end of the next second.
         let second = || UNIX_EPOCH.elapsed().unwrap().as_secs();
-        until("sent within one second of the clock", || {
+        let send = || {
             let began = second();
             it.append(&mut client, &late);
-            !has_journal || second() == began
-        });
+            second() - began
+        };
+        until("sent within one second of the clock", send, |passed| !has_journal || *passed == 0);
         it.append(&mut client, &[SUBJECT]);
         if has_journal {
             // Until the journal's head covers a record, damage to it looks like a torn write.
-            sleep(Duration::from_millis(2500));
+            until("no record beyond the head", || uncovered_records(node), |count| *count == 0);
             drop(broker);
         } else {
             stop(broker);
@@ -131,7 +134,7 @@ impl Specimen {
 
     fn start_and_append(&mut self, node: &Node) -> (Broker, Client) {
         let broker = node.start(&[]).unwrap();
-        until("ready", || broker.ready().is_ok());
+        broker.await_ready();
         let mut client = broker.log_in(&[&self.root_token]).unwrap();
         self.append(&mut client, &[SUBJECT]);
         (broker, client)
@@ -145,8 +148,18 @@ impl Specimen {
 }
 
 fn stop(broker: Broker) {
-    until("ready", || broker.ready().is_ok());
+    broker.await_ready();
     broker.stop().unwrap();
+}
+
+/// The number of journal records beyond the position that the head records as synced.
+fn uncovered_records(node: &Node) -> usize {
+    let file = fs::read(node.data.join("journal/0.journal")).unwrap();
+    let (slots, ring) = file.split_at(JOURNAL_RING_AT as usize);
+    let (first, second) = slots.split_at(slots.len() / 2);
+    let (head, _) = JournalHead::pick(first, second).unwrap().unwrap();
+    let records = scan_journal(&head, ring, &[]).records;
+    records.iter().filter(|record| record.position >= head.synced).count()
 }
 
 fn incarnations(catalog: &[u8]) -> BTreeMap<Log, u64> {
@@ -167,8 +180,10 @@ pub(crate) fn published_end(node: &Node, log: Log) -> Option<u64> {
 pub(crate) fn publish(node: &Node, flags: &[&str], ends: &[(Log, u64)]) {
     let broker = node.start(flags).unwrap();
     for &(log, end) in ends {
-        until("published", || published_end(node, log) == Some(end));
-        until("evicted", || !flags.contains(&EVICT) || segments(&node.partition(log)) == [end]);
+        until("published", || published_end(node, log), |published| *published == Some(end));
+        if flags.contains(&EVICT) {
+            until("evicted", || segments(&node.partition(log)), |local| *local == [end]);
+        }
     }
     stop(broker);
 }

@@ -2,10 +2,11 @@
 //! not depend on the product's recovery or checksums.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io::BufRead;
 
+use super::requests::Log;
+use super::snapshot::Snapshot;
 use crate::client::Client;
-use crate::requests::Log;
-use crate::snapshot::Snapshot;
 
 /// Messages by log and offset.
 pub(crate) type Messages = BTreeSet<(Log, u64)>;
@@ -53,8 +54,10 @@ impl Ledger {
     pub(crate) fn copies(&self, files: &Snapshot) -> Messages {
         let mut found = Messages::new();
         for content in files.0.values() {
-            for end in (0..content.bytes.len()).filter(|at| content.bytes[*at] == END) {
-                let here = self.0.iter().find(|(_, batch)| content.bytes[..=end].ends_with(batch));
+            let mut rest = &content.bytes[..];
+            while rest.skip_until(END).unwrap() > 0 {
+                let passed = &content.bytes[..content.bytes.len() - rest.len()];
+                let here = self.0.iter().find(|(_, batch)| passed.ends_with(batch));
                 found.extend(here.map(|(message, _)| *message));
             }
         }

@@ -1,0 +1,138 @@
+//! Runs the programs on one data directory and bucket, and keeps a transcript of their output.
+
+use std::fs::{self, File};
+use std::io::Write;
+use std::path::{Path, PathBuf};
+
+use corelog_testkit::broker::{Exit, Launcher, Process, Signal};
+use corelog_testkit::wait::until;
+
+use super::requests::{Log, TOPICS_PER_STREAM};
+use crate::client::{Client, PASSWORD};
+use crate::launch::{PASSWORD_VARIABLE, PROGRAM};
+
+pub(crate) const SEAL: &str = "--tier-seal-after 1ms";
+pub(crate) const EVICT: &str = "--tier-local-bytes 0";
+pub(crate) const JOURNAL: &str = "--journal --journal-bytes 256KiB";
+
+const COMMON: &str = "--listen 127.0.0.1:0 --metrics 127.0.0.1:0 --shards 1 \
+                      --failed-logins 10000 --engine-registered-bytes 64KiB";
+
+#[derive(Clone)]
+pub(crate) struct Node {
+    /// The directory of the programs.
+    pub(crate) bin: PathBuf,
+    /// The parent of the data directory and the bucket.
+    pub(crate) root: PathBuf,
+    pub(crate) data: PathBuf,
+    /// Options of every broker command.
+    pub(crate) flags: Vec<&'static str>,
+    pub(crate) sets_password: bool,
+}
+
+pub(crate) struct Broker {
+    pub(crate) process: Process,
+    node: Node,
+}
+
+impl Node {
+    pub(crate) fn new(root: PathBuf) -> Node {
+        let built = Path::new(PROGRAM).parent().unwrap();
+        let bin = super::settings::setting("CORELOG_BIN").unwrap_or(built.to_owned());
+        fs::create_dir_all(&root).unwrap();
+        Node { bin, data: root.join("data"), root, flags: Vec::new(), sets_password: false }
+    }
+
+    pub(crate) fn bucket(&self) -> PathBuf {
+        self.root.join("bucket")
+    }
+
+    pub(crate) fn partition(&self, (topic, partition): Log) -> PathBuf {
+        let (stream, topic) = (topic / TOPICS_PER_STREAM, topic % TOPICS_PER_STREAM);
+        self.data.join(format!("streams/{stream}/topics/{topic}/partitions/{partition}"))
+    }
+
+    pub(crate) fn transcript(&self) -> PathBuf {
+        self.root.with_extension("txt")
+    }
+
+    /// Adds a line to the transcript.
+    pub(crate) fn note(&self, line: &str) {
+        let mut file = File::options().append(true).create(true).open(self.transcript()).unwrap();
+        file.write_all(format!("# {line}\n").as_bytes()).unwrap();
+    }
+
+    /// Starts the broker. Returns its output if it refuses to start.
+    pub(crate) fn start(&self, flags: &[&str]) -> Result<Broker, String> {
+        match self.broker(flags).try_start() {
+            Ok(process) => Ok(Broker { process, node: self.clone() }),
+            Err(exit) => Err(self.judge(&exit).unwrap_err()),
+        }
+    }
+
+    /// Runs a command of the broker. Returns its output if it fails.
+    pub(crate) fn run(&self, flags: &str) -> Result<(), String> {
+        self.judge(&self.broker(&[flags]).run())
+    }
+
+    /// Runs a command of the inspector. Returns its output if it fails.
+    pub(crate) fn dump(&self, args: &str, path: &Path) -> Result<(), String> {
+        let launcher = Launcher::new(self.bin.join("corelog-dump")).flags(args).arg(path);
+        self.judge(&self.recorded(launcher).run())
+    }
+
+    fn broker(&self, flags: &[&str]) -> Launcher {
+        let launcher = Launcher::new(self.bin.join("corelog-broker"))
+            .envs(self.sets_password.then_some((PASSWORD_VARIABLE, PASSWORD)).as_slice())
+            .arg("--data")
+            .arg(&self.data)
+            .arg("--tier")
+            .arg(self.bucket());
+        self.recorded(launcher.flags(&[&[COMMON], &self.flags[..], flags].concat().join(" ")))
+    }
+
+    fn recorded(&self, launcher: Launcher) -> Launcher {
+        self.note(&launcher.to_string());
+        launcher.log_to(self.transcript())
+    }
+
+    /// Completes the transcript, and returns the output of a program that has failed.
+    fn judge(&self, exit: &Exit) -> Result<(), String> {
+        self.note(&format!("{}\n{}", exit.status, exit.stdout));
+        assert!(matches!(exit.status.code(), Some(0..=3)), "a program crashed: {}", exit.status);
+        assert!(!exit.log.contains("_panicked"), "a task panicked");
+        if exit.status.success() { Ok(()) } else { Err(exit.text()) }
+    }
+}
+
+impl Broker {
+    pub(crate) fn log_in(&self, secret: &[&str]) -> Option<Client> {
+        let mut client = Client::connect(self.process.listen());
+        client.accepts(secret).then_some(client)
+    }
+
+    pub(crate) fn root(&self) -> Option<Client> {
+        self.log_in(&["iggy", PASSWORD])
+    }
+
+    /// Checks that the broker is ready and owns its bucket.
+    pub(crate) fn ready(&self) -> Result<(), String> {
+        let http = self.process.http();
+        match http.get("/ready") {
+            (200, _) if http.metric("corelog_tier_catalog_current") == 1.0 => Ok(()),
+            (200, _) => Err("the bucket's catalog is not current".to_owned()),
+            (_, reasons) => Err(format!("/ready: {reasons}")),
+        }
+    }
+
+    #[track_caller]
+    pub(crate) fn await_ready(&self) {
+        until("ready", || self.ready(), Result::is_ok).unwrap();
+    }
+
+    /// Stops the broker. Returns its output if it exits with an error.
+    pub(crate) fn stop(self) -> Result<(), String> {
+        self.process.signal(Signal::TERM);
+        self.node.judge(&self.process.wait())
+    }
+}
