@@ -6,7 +6,7 @@ mod chosen;
 mod process;
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread;
@@ -18,6 +18,7 @@ use corelog::{
     Ack, BatchBuilder, Client, Engine, EngineBuilder, Limits, Message, PartitionId, Poll,
     TopicConfig,
 };
+use corelog_testkit::wait::until;
 use process::resident;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
@@ -123,13 +124,9 @@ fn flood(client: &Client, topic: u32, partitions: u32, rounds: u32) -> usize {
 
 /// A poll, again while the places of those that were given up a moment ago are on their way back.
 fn poll(client: &Client, id: PartitionId) -> corelog::Records {
-    for _ in 0..5_000 {
-        match client.poll_blocking(id, Poll::first()) {
-            Err(PollError::Busy) => thread::sleep(Duration::from_millis(1)),
-            polled => return polled.expect("it is there"),
-        }
-    }
-    panic!("places of polls that were given up are not given back");
+    let is_taken = |polled: &_| !matches!(polled, Err(PollError::Busy));
+    let poll = || client.poll_blocking(id, Poll::first());
+    until("room for a poll", poll, is_taken).expect("it is there")
 }
 
 /// Reads everything back.
@@ -166,9 +163,8 @@ fn topic(client: &Client, name: &str, partitions: u32) {
 
 #[test]
 fn two_thousand_partitions_stay_within_the_limits() {
-    let dir = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join("engine").join("bounds");
-    let _ = fs::remove_dir_all(&dir);
-    fs::create_dir_all(dir.parent().expect("it has one")).expect("the target is writable");
+    let parent = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("the target is writable");
+    let dir = parent.path().join("bounds");
     // Handles for appending and reading, and as many more as openings, closings and the runtime use:
     // a file that is opened or closed counts twice for a moment.
     let others = descriptors() + 64;
@@ -215,5 +211,4 @@ fn two_thousand_partitions_stay_within_the_limits() {
     engine.close_blocking().expect("nothing was in the way");
     let seen = watch.end();
     assert!(seen <= most, "{seen} descriptors, {most} allowed");
-    fs::remove_dir_all(&dir).expect("nobody uses it");
 }

@@ -12,8 +12,8 @@ use corelog::{Ack, BatchBuilder, Engine, Limits, Message, PartitionId, TopicConf
 
 #[test]
 fn memory_does_not_grow_with_the_partitions_that_once_were_busy() {
-    let dir = std::path::Path::new(env!("CARGO_TARGET_TMPDIR")).join("bursts");
-    let _ = std::fs::remove_dir_all(&dir);
+    let parent = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("the target is writable");
+    let dir = parent.path().join("bursts");
     let limits = Limits { active_files: 4, cache_bytes: 4 << 20, ..Limits::default() };
     let builder = Engine::builder(&dir).runtime(chosen::runtime()).shards(1);
     let engine = builder.limits(limits).open().expect("it is new");
@@ -35,7 +35,6 @@ fn memory_does_not_grow_with_the_partitions_that_once_were_busy() {
     let warm = bursts(0..100);
     let grown = bursts(100..500).saturating_sub(warm);
     engine.close_blocking().expect("nothing failed");
-    std::fs::remove_dir_all(&dir).expect("it is closed");
     // The places of the batches alone would be 14 MiB.
     assert!(grown < 8 << 10, "{grown} KiB more behind bursts to 400 partitions");
 }

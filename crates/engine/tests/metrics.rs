@@ -4,10 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use corelog::metrics::Publisher;
 use corelog::{Ack, BatchBuilder, Client, Engine, Limits, Message, PartitionId, Poll, TopicConfig};
+use corelog_testkit::wait::until;
 use metrics::{
     Counter, CounterFn, Gauge, GaugeFn, Histogram, HistogramFn, Key, KeyName, Metadata, Recorder,
     SharedString, Unit,
@@ -231,11 +232,13 @@ fn a_journal_shows_its_fill_and_its_drain_lag() {
     assert_eq!(keeps.gauge("corelog_journal_drain_lag_seconds"), 0.0);
     let began = Instant::now();
     let bytes = append(&client, 3) + append(&client, 2);
-    std::thread::sleep(Duration::from_millis(20));
+    let lag = || {
+        publish();
+        keeps.gauge("corelog_journal_drain_lag_seconds")
+    };
+    let lag = until("the lag grows", lag, |lag| *lag >= 0.01);
     publish();
-    publish();
-    let lag = keeps.gauge("corelog_journal_drain_lag_seconds");
-    assert!((0.01..began.elapsed().as_secs_f64() + 1.0).contains(&lag), "{lag}");
+    assert!(lag < began.elapsed().as_secs_f64() + 1.0, "{lag}");
     assert_eq!(keeps.gauge("corelog_partitions_deferred"), 0.0);
     assert_eq!(keeps.gauge("corelog_journal_backlog_bytes"), bytes as f64);
     assert_eq!(keeps.gauge("corelog_journal_backlog_partitions"), 1.0);

@@ -106,6 +106,8 @@ impl Meter {
 mod tests {
     use std::sync::Mutex;
 
+    use corelog_testkit::wait::until;
+
     use super::*;
 
     #[test]
@@ -115,14 +117,12 @@ mod tests {
         let notes = Arc::clone(&heard);
         let listener = Listener::new(move |progress| {
             let mut notes = notes.lock().unwrap();
-            notes.push((progress.done, progress.partitions));
+            notes.extend((progress.done > 0).then_some((progress.done, progress.partitions)));
             if notes.len() == 2 { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
         });
         let work = || {
             meter.count();
-            while !meter.is_stopped() {
-                thread::sleep(Duration::from_millis(1));
-            }
+            until("the listener stops it", || &meter, |meter| meter.is_stopped());
             7
         };
         assert_eq!(meter.watch(Some(&listener), work), 7);
@@ -134,11 +134,14 @@ mod tests {
         let meter = Meter::default();
         let listener = Listener::new(|_| panic!("in a listener"));
         let work = || {
-            while !meter.is_stopped() {
-                thread::sleep(Duration::from_millis(1));
-            }
+            until("the listener stops it", || &meter, |meter| meter.is_stopped());
         };
         meter.watch(Some(&listener), work);
+    }
+
+    #[test]
+    fn progress_is_reported_at_least_once_a_second() {
+        assert!(TELL_EVERY < Duration::from_secs(1));
     }
 
     #[test]

@@ -203,7 +203,7 @@ impl Drop for Operation {
 
 #[cfg(test)]
 mod tests {
-    use std::thread::sleep;
+    use corelog_testkit::wait::until;
 
     use super::*;
 
@@ -213,7 +213,7 @@ mod tests {
 
     #[test]
     fn operations_are_timed_by_their_kind_and_counted_while_they_last() {
-        let (meter, path) = meter(Duration::from_secs(1));
+        let (meter, path) = meter(Duration::from_secs(3600));
         let (read, write) =
             (meter.begin(IoOp::Read, &path, Some(0)), meter.begin(IoOp::Write, &path, None));
         assert_eq!(meter.report().1.under_way, 2);
@@ -238,9 +238,11 @@ mod tests {
     fn what_hangs_is_told_once_and_counted_as_slow_when_it_ends() {
         let (meter, path) = meter(Duration::from_micros(100));
         let hangs = meter.begin(IoOp::Sync, &path, None);
-        assert!(meter.look());
-        sleep(Duration::from_millis(2));
-        assert!(meter.look());
+        let look = || {
+            assert!(meter.look());
+            meter.report().1
+        };
+        until("the operation hangs", look, |stats| stats.hanging > 0);
         assert_eq!((meter.report().1.hanging, meter.report().1.slow), (1, 0));
         let mut place = 0;
         assert!(meter.next_hanging(&mut place, u64::MAX, Duration::ZERO).is_none());

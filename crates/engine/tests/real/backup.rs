@@ -9,6 +9,7 @@ use corelog::consumers::ConsumerKey;
 use corelog::error::{BackupError, ChangeError, OpenError};
 use corelog::streams::rebuild_catalog;
 use corelog::{Ack, PartitionId, TopicConfig};
+use corelog_testkit::wait::until;
 
 use crate::replication::{replica, segments, stamped};
 use crate::support::*;
@@ -34,9 +35,7 @@ fn backups_during_appends_open_clean_and_hold_what_was_durable() {
                 }
             });
         }
-        while durable[0].load(Ordering::Acquire) < 20 {
-            thread::yield_now();
-        }
+        until("a sealed segment", || durable[0].load(Ordering::Acquire), |batches| *batches >= 20);
         for round in 0..3 {
             let before = [0, 1].map(|at| durable[at].load(Ordering::Acquire));
             client.store_offset(P, ConsumerKey::group(0), round, Ack::Appended).wait().unwrap();

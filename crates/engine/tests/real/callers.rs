@@ -7,6 +7,7 @@ use std::task::Poll as Polled;
 
 use corelog::error::{AppendError, ControlError, OffsetError, PollError, RunError, Unavailable};
 use corelog::{Ack, Poll, TopicConfig};
+use corelog_testkit::wait::{LIMIT, until};
 
 use crate::support::{P, Sent, assert_same, batch, fresh_dir, poll_all, with_topic};
 
@@ -151,10 +152,8 @@ fn code_that_panics_ends_alone() {
         });
     });
     block_on(spawner).expect("it runs to its end");
-    while client.stats_blocking().expect("the shard lives").panics == 0 {
-        std::thread::yield_now();
-    }
-    let stats = client.stats_blocking().expect("the shard lives");
+    let stats = || client.stats_blocking().expect("the shard lives");
+    let stats = until("the task panics", stats, |stats| stats.panics > 0);
     assert!(stats.panic.as_ref().is_some_and(|text| text.contains("with records")), "{stats:?}");
     assert_eq!(poll_all(&client, P, 0, 1 << 20).len(), 1);
     assert!(matches!(
@@ -178,8 +177,7 @@ fn closing_ends_code_that_does_not_end() {
     });
     assert_eq!(has_started.recv(), Ok("started"));
     engine.close_blocking().expect("nothing is wrong");
-    let patience = std::time::Duration::from_secs(20);
-    assert_eq!(has_started.recv_timeout(patience), Ok("dropped"));
+    assert_eq!(has_started.recv_timeout(LIMIT), Ok("dropped"));
     assert!(matches!(block_on(run), Err(RunError::Closed)));
 }
 

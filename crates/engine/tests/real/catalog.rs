@@ -1,15 +1,15 @@
 //! Streams and topics that come and go, with messages in them.
 
 use std::fs;
-use std::path::Path;
-use std::time::{Duration, Instant};
 
 use corelog::error::{AppendError, ChangeError, PollError};
 use corelog::stats::Scope;
 use corelog::streams::Ident;
 use corelog::{Ack, Client, PartitionId, Poll, TopicConfig};
 
-use crate::support::{P, batch, builder, fresh_dir, names, poll_all, reopened, small_segments};
+use crate::support::{
+    P, batch, builder, fresh_dir, names, poll_all, reopened, small_segments, until_trash_has,
+};
 
 fn topic(partitions: u32) -> TopicConfig {
     TopicConfig { partitions, ..small_segments() }
@@ -22,21 +22,6 @@ fn append(client: &Client, id: PartitionId, tag: u64) -> u64 {
 
 fn served(client: &Client, id: PartitionId) -> usize {
     poll_all(client, id, 0, 1 << 20).len()
-}
-
-/// Waits until the trash is empty, as it must become.
-fn emptied(dir: &Path) {
-    emptied_but_for(dir, 0);
-}
-
-/// Waits until the trash has so many entries left, or fewer. Its thread stops when the engine closes.
-fn emptied_but_for(dir: &Path, left: usize) {
-    let end = Instant::now() + Duration::from_secs(60);
-    let trash = dir.join("trash");
-    while fs::read_dir(&trash).is_ok_and(|entries| entries.count() > left) {
-        assert!(Instant::now() < end, "the trash is never emptied");
-        std::thread::sleep(Duration::from_millis(5));
-    }
 }
 
 /// The figures of a broker's answers, topic by topic, as messages come and go.
@@ -100,7 +85,7 @@ fn a_deleted_topic_is_gone_at_once_and_its_successor_begins_empty() {
     assert!(matches!(error, AppendError::UnknownPartition(_)), "{error}");
     let error = client.poll_blocking(P, Poll::first()).unwrap_err();
     assert!(matches!(error, PollError::UnknownPartition(_)), "{error}");
-    emptied(&dir);
+    until_trash_has(&dir, 0);
     assert!(!dir.join("streams/0/topics").exists(), "nothing of it is left");
 
     let made = catalog.create_topic("s", "another", topic(1)).wait().expect("it is new");
@@ -137,7 +122,7 @@ fn a_purge_empties_and_keeps_the_rest() {
     assert_eq!([P, last, other].map(|id| served(&client, id)), [0, 0, 5]);
     assert_eq!(append(&client, P, 9), 0, "offsets begin again");
     drop(out);
-    emptied(&dir);
+    until_trash_has(&dir, 0);
     engine.close_blocking().expect("nothing is wrong");
     let (engine, client) = reopened(&dir, 1);
     assert_eq!([P, last, other].map(|id| served(&client, id)), [1, 0, 5]);
@@ -254,7 +239,7 @@ fn copies_and_files_of_others_are_reported_and_stay() {
     assert_eq!(engine.opened().partitions, 2);
     assert_eq!(served(&client, P), 1);
     assert_eq!(engine.opened().unlisted, ["7", "8"].map(|name| partitions.join(name)));
-    emptied(&dir);
+    until_trash_has(&dir, 0);
     assert_eq!(names(&partitions, ""), ["0", "1", "7", "8", "notes"]);
     engine.close_blocking().expect("nothing is wrong");
 
@@ -286,7 +271,7 @@ fn the_data_of_another_catalog_is_never_removed() {
     client.catalog().purge_topic("s", "t").wait().expect("it is there");
     engine.close_blocking().expect("nothing is wrong");
     let (engine, _) = reopened(&dir, 1);
-    emptied_but_for(&dir, 1);
+    until_trash_has(&dir, 1);
     engine.close_blocking().expect("nothing is wrong");
     let kept = names(&dir.join("trash"), "");
     assert_eq!(kept.len(), 1, "{kept:?}");

@@ -2,15 +2,16 @@
 
 use std::path::Path;
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use corelog::consumers::{ConsumerKey, ConsumerKind};
 use corelog::error::{OffsetError, storage};
 use corelog::{Ack, Client, PartitionId, Poll, TopicConfig};
 use corelog_format::{HeaderValue, OptionsBuilder};
+use corelog_testkit::wait::until;
 
 use crate::support::{P, batch, fresh_dir, names, partition_dir, reopened, small_segments};
-use crate::support::{builder, create_topic, with_topic};
+use crate::support::{builder, create_topic, until_retention_has_run, until_segments, with_topic};
 
 fn consumer(id: u32) -> ConsumerKey {
     ConsumerKey { kind: ConsumerKind::Consumer, id }
@@ -22,15 +23,6 @@ fn group(id: u32) -> ConsumerKey {
 
 fn append(client: &Client, id: PartitionId, tag: u64, len: usize) {
     client.append_blocking(id, batch(tag, 1, len), Ack::Written).expect("it fits");
-}
-
-/// Waits for what must come about.
-fn until(what: &str, mut is: impl FnMut() -> bool) {
-    let end = Instant::now() + Duration::from_secs(60);
-    while !is() {
-        assert!(Instant::now() < end, "{what}");
-        thread::sleep(Duration::from_millis(10));
-    }
 }
 
 fn segments(dir: &Path) -> usize {
@@ -135,14 +127,13 @@ fn code_on_the_shard_has_the_same_calls() {
 fn a_waiting_poll_is_woken_by_the_append_and_holds_up_no_close() {
     let dir = fresh_dir("consumers_wait");
     let (engine, client) = with_topic(&dir, 1, TopicConfig::default());
+    let polls = || client.stats_blocking().expect("it is open").shards[0].polls_in_flight;
     let waiter = client.clone();
     let waiting = thread::spawn(move || {
         let poll = Poll::offset(0).max_wait(Duration::from_secs(3_600));
         waiter.poll_blocking(P, poll).expect("it is served").messages()
     });
-    until("the poll waits", || {
-        client.stats_blocking().expect("it is open").shards[0].polls_in_flight == 1
-    });
+    until("the poll waits", polls, |polls| *polls == 1);
     append(&client, P, 1, 10);
     assert_eq!(waiting.join().expect("it was answered"), 1);
 
@@ -151,9 +142,7 @@ fn a_waiting_poll_is_woken_by_the_append_and_holds_up_no_close() {
         let poll = Poll::offset(1).max_wait(Duration::from_secs(3_600));
         waiter.poll_blocking(P, poll).map(|records| records.messages())
     });
-    until("the poll waits", || {
-        client.stats_blocking().expect("it is open").shards[0].polls_in_flight == 1
-    });
+    until("the poll waits", polls, |polls| *polls == 1);
     engine.close_blocking().expect("nothing is wrong");
     // It was told to end, not given up with the shard.
     assert_eq!(waiting.join().expect("it was answered").expect("it is served"), 0);
@@ -178,12 +167,11 @@ fn an_updated_expiry_acts_and_waits_for_consumers() {
     let mut patch = OptionsBuilder::new();
     patch.push("message_expiry", HeaderValue::String("1us")).expect("it fits");
     catalog.update_topic(0, 0, &name, &patch.block()).wait().expect("it may be changed");
-    until("rolled by age", || segments(&dir) != before);
-    // Two passes at least.
-    thread::sleep(Duration::from_millis(2_500));
+    until_segments(&dir, P, |count| count != before);
+    until_retention_has_run(&client);
     assert_eq!(segments(&dir), before + 1, "rolled by age; the group has read one message");
     catalog.delete_group(0, 0, "readers").wait().expect("it is there");
-    until("all sealed segments go", || segments(&dir) == 1);
+    until_segments(&dir, P, |count| count == 1);
     assert!(client.poll_blocking(P, Poll::first()).expect("it is served").is_empty());
     engine.close_blocking().expect("nothing is wrong");
 
@@ -192,7 +180,7 @@ fn an_updated_expiry_acts_and_waits_for_consumers() {
     for tag in 0..40 {
         append(&client, P, tag, 60_000);
     }
-    until("they go again", || segments(&dir) == 1);
+    until_segments(&dir, P, |count| count == 1);
     engine.close_blocking().expect("nothing is wrong");
 }
 
@@ -201,11 +189,11 @@ fn an_updated_expiry_acts_and_waits_for_consumers() {
 fn an_updated_size_acts() {
     let dir = fresh_dir("consumers_size");
     let (engine, client) = with_topic(&dir, 1, TopicConfig { partitions: 2, ..small_segments() });
-    for tag in 0..90 {
+    for tag in 0..30 {
         append(&client, P, tag, 1 << 20);
     }
     let before = segments(&dir);
-    thread::sleep(Duration::from_millis(2_500));
+    until_retention_has_run(&client);
     assert_eq!(segments(&dir), before, "a new topic has no limit");
     let catalog = client.catalog();
     let update = |size| {
@@ -214,16 +202,16 @@ fn an_updated_size_acts() {
         patch.push("max_topic_size", HeaderValue::String(size)).expect("it fits");
         catalog.update_topic(0, 0, &name, &patch.block()).wait().expect("it may be changed");
     };
-    update("150 MiB");
-    until("the oldest segments go", || segments(&dir) <= 77);
-    thread::sleep(Duration::from_millis(2_500));
-    assert!(segments(&dir) >= 73, "and no others: {}", segments(&dir));
+    update("30 MiB");
+    until_segments(&dir, P, |count| count <= 17);
+    until_retention_has_run(&client);
+    assert!(segments(&dir) >= 13, "and no others: {}", segments(&dir));
     update("unlimited");
     let left = segments(&dir);
-    for tag in 90..100 {
+    for tag in 30..40 {
         append(&client, P, tag, 1 << 20);
     }
-    thread::sleep(Duration::from_millis(2_500));
+    until_retention_has_run(&client);
     assert!(segments(&dir) >= left + 9, "without a limit nothing goes");
     engine.close_blocking().expect("nothing is wrong");
     let _ = std::fs::remove_dir_all(dir);
@@ -260,9 +248,8 @@ fn what_a_deleted_group_or_topic_had_stored_is_gone_with_it() {
     catalog.delete_group(0, 0, "g").wait().expect("it is there");
     let new = group(catalog.create_group(0, 0, "g").wait().expect("it is new").2);
     assert_ne!(old, new, "no group's number comes again");
-    until("the old one's offset goes", || {
-        client.offset(P, old).wait().expect("it is known").is_none()
-    });
+    let stored = || client.offset(P, old).wait().expect("it is known");
+    until("the old group's offset is deleted", stored, Option::is_none);
     for who in [old, new] {
         begins(&client, P, who);
     }

@@ -6,10 +6,10 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Mutex, mpsc};
 use std::thread;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, SystemTime};
 
 use corelog::consumers::{ConsumerKey, ConsumerKind};
 use corelog::error::OpenError;
@@ -197,11 +197,9 @@ fn who_only_reads_sees_what_is_durable_and_changes_nothing() {
     engine.close_blocking().expect("nothing is wrong");
 }
 
-/// An opening that takes long, here since a dying process still holds a segment, tells how far it is
-/// at least once a second, and whoever listens can end it; the next one opens all the same.
-#[test]
-fn an_opening_that_takes_long_says_so_and_can_be_cancelled() {
-    let dir = fresh_dir("progress");
+/// A closed directory with three partitions, and a lock on a segment as a dying process holds it.
+fn locked(name: &str) -> (PathBuf, fs::File) {
+    let dir = fresh_dir(name);
     let config = TopicConfig { partitions: 3, ..TopicConfig::default() };
     let (engine, client) = with_topic(&dir, 1, config);
     append(&client, 1, 100);
@@ -209,27 +207,33 @@ fn an_opening_that_takes_long_says_so_and_can_be_cancelled() {
     let log = partition_dir(&dir, P).join("00000000000000000000.log");
     let held = fs::File::open(log).expect("it is there");
     flock(&held, FlockOperation::LockExclusive).expect("nobody has it");
+    (dir, held)
+}
 
-    let begun = Instant::now();
-    let cancelled = builder(&dir, 1).on_progress(|_| ControlFlow::Break(())).open().map(drop);
-    assert!(matches!(cancelled, Err(OpenError::Cancelled)), "{cancelled:?}");
-    assert!(begun.elapsed() < Duration::from_secs(9), "not only when its patience had ended");
-
-    static CALLS: AtomicUsize = AtomicUsize::new(0);
-    static LAST: Mutex<Option<(usize, usize)>> = Mutex::new(None);
-    let held = Mutex::new(Some(held));
+/// An opening that waits for a lock reports its progress repeatedly, and the listener can cancel it;
+/// the next one opens all the same.
+#[test]
+fn an_opening_that_takes_long_says_so_and_can_be_cancelled() {
+    let ((dir, held), (other, other_held)) = (locked("progress"), locked("progress_cancelled"));
+    let (calls, locks) = (AtomicUsize::new(0), Mutex::new(Some([held, other_held])));
+    let ((report, reported), cancelled_dir) = (mpsc::channel(), other.clone());
+    // The cancelled opening runs inside the other. If it waited until its lock timed out, the lock of
+    // the outer one would time out first.
     let listener = move |progress: corelog::stats::OpenProgress| {
-        *LAST.lock().expect("no panic") = Some((progress.done, progress.partitions));
-        if CALLS.fetch_add(1, Ordering::Relaxed) == 2 {
-            assert!(progress.elapsed < Duration::from_secs(3), "{progress:?}");
-            // The last descriptor of the file: the lock goes with it.
-            drop(held.lock().expect("no panic").take());
+        if calls.fetch_add(1, Ordering::Relaxed) == 1 {
+            let cancelling = builder(&cancelled_dir, 1).on_progress(|_| ControlFlow::Break(()));
+            report.send((progress, cancelling.open().map(drop))).expect("the test listens");
+            drop(locks.lock().expect("no panic").take());
         }
         ControlFlow::Continue(())
     };
     let engine = builder(&dir, 1).on_progress(listener).open().expect("the lock went");
-    assert_eq!(*LAST.lock().expect("no panic"), Some((0, 3)), "the first one held all up");
-    assert!(engine.opened().not_clean.is_empty(), "{:?}", engine.opened());
-    assert_eq!(poll_all(&engine.client(), P, 0, 1 << 20).len(), 1);
-    engine.close_blocking().expect("nothing is wrong");
+    let (progress, cancelled) = reported.try_recv().expect("it reported twice");
+    assert!(matches!(cancelled, Err(OpenError::Cancelled)), "{cancelled:?}");
+    assert_eq!((progress.done, progress.partitions), (0, 3), "the first one held all up");
+    for engine in [engine, builder(&other, 1).open().expect("the lock went")] {
+        assert!(engine.opened().not_clean.is_empty(), "{:?}", engine.opened());
+        assert_eq!(poll_all(&engine.client(), P, 0, 1 << 20).len(), 1);
+        engine.close_blocking().expect("nothing is wrong");
+    }
 }

@@ -4,14 +4,14 @@
 use std::fs;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use corelog::consumers::{ConsumerKey, ConsumerKind};
 use corelog::error::{AppendError, PollError, storage};
 use corelog::{Ack, Client, PartitionId, Poll, TopicConfig};
 use corelog_format::BatchHeader;
+use corelog_testkit::wait::until;
 
-use crate::ledger::eventually;
 use crate::support::{
     P, batch, batches, builder, fresh_dir, partition_dir, reopened, small_segments, with_topic,
 };
@@ -42,8 +42,14 @@ fn produce(client: &Client, round: &AtomicU64, end: &AtomicBool) -> u64 {
 
 /// Reads from the front again and again: what is served is whole, in order, and not older than the
 /// last round that had ended before the poll.
-fn consume(client: &Client, round: &AtomicU64, end: &AtomicBool, wait: Duration) -> u64 {
-    let (mut next, mut served) = (0, 0);
+fn consume(
+    client: &Client,
+    round: &AtomicU64,
+    end: &AtomicBool,
+    wait: Duration,
+    served: &AtomicU64,
+) {
+    let mut next = 0;
     while !end.load(Ordering::Relaxed) {
         let over = round.load(Ordering::SeqCst).saturating_sub(1);
         let poll = Poll::offset(next).max_bytes(200_000).max_wait(wait);
@@ -64,11 +70,10 @@ fn consume(client: &Client, round: &AtomicU64, end: &AtomicBool, wait: Duration)
             let text = std::str::from_utf8(&payload[..20]).expect("it is text");
             let tag: u64 = text.split('/').next().expect("a tag").parse().expect("a number");
             assert!(tag >= over, "round {tag} is served after the end of round {over}");
-            served += 1;
+            served.fetch_add(1, Ordering::Relaxed);
         }
         next = if records.is_empty() { 0 } else { records.next_offset() };
     }
-    served
 }
 
 #[test]
@@ -76,19 +81,25 @@ fn readers_and_waiting_polls_see_nothing_of_what_was_emptied() {
     let dir = fresh_dir("emptying_meanwhile");
     let (engine, client) = with_topic(&dir, 2, small_segments());
     let (round, end) = (AtomicU64::new(1), AtomicBool::new(false));
+    let served = [0; 3].map(AtomicU64::new);
     thread::scope(|scope| {
-        let (round, end, client) = (&round, &end, &client);
+        let (round, end, client, served) = (&round, &end, &client, &served);
         let producer = scope.spawn(move || produce(client, round, end));
-        let readers: Vec<_> = [Duration::ZERO, Duration::ZERO, Duration::from_secs(3_600)]
-            .map(|wait| scope.spawn(move || consume(client, round, end, wait)))
-            .into();
+        for (wait, served) in [0, 0, 3_600].map(Duration::from_secs).into_iter().zip(served) {
+            scope.spawn(move || consume(client, round, end, wait, served));
+        }
         // In a thread, so that the others are stopped after a failure too.
         let rounds = scope.spawn(move || {
             for _ in 0..10 {
-                eventually(|| {
-                    client.poll_blocking(P, Poll::offset(1)).is_ok_and(|it| !it.is_empty())
-                });
-                thread::sleep(Duration::from_millis(150));
+                let progress = || {
+                    let appended = client.watermarks_blocking(P).map(|marks| marks.appended());
+                    (appended.ok(), served.each_ref().map(|count| count.load(Ordering::Relaxed)))
+                };
+                until(
+                    "sealed segments, and batches for every reader",
+                    progress,
+                    |(appended, served)| *appended > Some(110) && !served.contains(&0),
+                );
                 let stored = client.store_offset(P, CONSUMER, 0, Ack::Durable).wait();
                 assert!(stored.is_ok(), "{stored:?}");
                 client.catalog().purge_topic(0, 0).wait().expect("it is there");
@@ -101,15 +112,10 @@ fn readers_and_waiting_polls_see_nothing_of_what_was_emptied() {
         });
         let rounds = rounds.join();
         client.catalog().delete_topic(0, 0).wait().expect("it is there");
-        let begun = Instant::now();
         end.store(true, Ordering::Relaxed);
         rounds.expect("no panic");
         assert!(producer.join().expect("no panic") > 10);
-        let served: Vec<u64> =
-            readers.into_iter().map(|reader| reader.join().expect("no panic")).collect();
-        assert!(served.iter().all(|served| *served > 0), "{served:?}");
-        // The one who waits an hour was answered by the end of the topic.
-        assert!(begun.elapsed() < Duration::from_secs(600));
+        // The scope ends only if the end of the topic answers the reader that waits an hour.
     });
     assert!(client.poll_blocking(P, Poll::first()).is_err());
     engine.close_blocking().expect("nothing is wrong");

@@ -5,6 +5,7 @@ use std::path::Path;
 
 use corelog::machine::Runtime;
 use corelog::{Ack, Engine, Limits, TopicConfig};
+use corelog_testkit::wait::until;
 
 use crate::support::{P, Sent, assert_same, batch, create_topic, in_child, poll_all};
 
@@ -52,11 +53,12 @@ fn starts_small_and_grows(dir: &Path, shards: usize) {
         assert!(grown <= 8 + 8 * shards, "{runtime}: {grown} MiB");
         let at_first = registered();
         sent.extend((0..24).map(|tag| send(tag, 100_000 << (tag % 6))));
-        assert!(at_first == 0 || registered() >= 2 * at_first, "{runtime}: after writes");
+        until(&format!("{runtime}: growth by writes"), registered, |now| *now >= 2 * at_first);
         engine.close_blocking().unwrap();
         let engine = builder.open().unwrap();
         assert_same(P, &sent, &poll_all(&engine.client(), P, 0, 4 << 20));
-        assert!(at_first == 0 || registered() > at_first, "{runtime}: after reads");
+        let has_grown = |now: &usize| at_first == 0 || *now > at_first;
+        until(&format!("{runtime}: growth by reads"), registered, has_grown);
         engine.close_blocking().unwrap();
     }
 }

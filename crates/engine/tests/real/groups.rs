@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicI64, Ordering};
-use std::sync::mpsc;
+use std::sync::{Mutex, mpsc};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -10,6 +10,7 @@ use corelog::consumers::{ClientId, GroupId, Member};
 use corelog::error::{GroupError, GroupOffsetError, GroupPollError, OffsetError, PollError};
 use corelog::error::{Unavailable, storage};
 use corelog::{Ack, Client, Engine, Limits, PartitionId, Poll, Records, TopicConfig};
+use corelog_testkit::wait::until;
 
 use crate::support::{P, batch, builder, fresh_dir, reopened, small, with_topic};
 
@@ -64,38 +65,55 @@ fn assert_not_stored(answer: Result<(), GroupOffsetError>, want: GroupError) {
     }
 }
 
-/// A member that consumes until all messages are consumed, by whomever: goes round its partitions,
-/// and syncs when it is refused or finds nothing. Answers what it got.
-fn consume(client: &Client, me: Member, auto_commit: bool, left: &AtomicI64) -> Vec<(u32, u64)> {
+/// What the members of [`each_message_goes_to_exactly_one_member`] share.
+struct Work {
+    auto_commit: bool,
+    /// Messages that nobody has consumed yet.
+    left: AtomicI64,
+    /// Members that have yet to join, the next one last, each with the value of `left` at which it does.
+    joining: Mutex<Vec<(i64, Member)>>,
+}
+
+/// Polls each partition of `me` once, and returns the messages.
+fn consume_once(client: &Client, me: Member, work: &Work) -> Vec<(u32, u64)> {
     let mut got = Vec::new();
-    let end = Instant::now() + Duration::from_secs(60);
-    client.groups().join(me).expect("there is room");
-    while left.load(Ordering::SeqCst) > 0 {
-        assert!(Instant::now() < end, "messages were lost, or another member failed");
-        let mut found = false;
-        for partition in partitions(client, me) {
-            let poll = next().max_messages(7);
-            let poll = if auto_commit { poll.auto_commit(G.consumer()) } else { poll };
-            let offsets = match client.poll_as(me, partition, poll).wait() {
-                Ok(records) => offsets(&records),
-                Err(GroupPollError::Group(
-                    GroupError::NotOwner { .. } | GroupError::Leaving { .. },
-                )) => break,
-                Err(error) => panic!("{error}"),
-            };
-            let Some(last) = offsets.last() else { continue };
-            found = true;
-            got.extend(offsets.iter().map(|offset| (partition, *offset)));
-            if !auto_commit {
-                // Some time to do it in, in which others join.
-                thread::sleep(Duration::from_micros(500));
-                client.store_offset_as(me, partition, *last, Ack::Appended).wait().expect("mine");
-            }
-            left.fetch_sub(offsets.len() as i64, Ordering::SeqCst);
+    let partitions = match client.groups().sync(me) {
+        Err(GroupError::NotMember(_)) => Vec::new(),
+        assigned => assigned.expect("the group exists").partitions,
+    };
+    for partition in partitions {
+        let poll = next().max_messages(7);
+        let poll = if work.auto_commit { poll.auto_commit(G.consumer()) } else { poll };
+        let offsets = match client.poll_as(me, partition, poll).wait() {
+            Ok(records) => offsets(&records),
+            Err(GroupPollError::Group(
+                GroupError::NotOwner { .. } | GroupError::Leaving { .. },
+            )) => break,
+            Err(error) => panic!("{error}"),
+        };
+        let Some(last) = offsets.last() else { continue };
+        got.extend(offsets.iter().map(|offset| (partition, *offset)));
+        // Others join between a poll and the storing of its offset.
+        let is_due = |(at, _): &mut (i64, Member)| work.left.load(Ordering::SeqCst) <= *at;
+        if let Some((_, member)) = work.joining.lock().expect("no panic").pop_if(is_due) {
+            client.groups().join(member).expect("there is room");
         }
-        if !found {
-            thread::sleep(Duration::from_millis(1));
+        if !work.auto_commit {
+            client.store_offset_as(me, partition, *last, Ack::Appended).wait().expect("mine");
         }
+        work.left.fetch_sub(offsets.len() as i64, Ordering::SeqCst);
+    }
+    got
+}
+
+/// Consumes until all messages are consumed, by whomever, and returns those of `me`.
+fn consume(client: &Client, me: Member, work: &Work) -> Vec<(u32, u64)> {
+    let (mut got, left) = (Vec::new(), || work.left.load(Ordering::SeqCst));
+    while left() > 0 {
+        let poll = || (consume_once(client, me, work), left());
+        got.extend(
+            until("messages, or the end", poll, |(new, left)| !new.is_empty() || *left <= 0).0,
+        );
     }
     got
 }
@@ -107,29 +125,27 @@ fn each_message_goes_to_exactly_one_member() {
     for (members, auto_commit) in [(2_u64, false), (3, true), (6, false)] {
         let (engine, client) = with_group(&format!("groups_once_{members}"), 2, 6);
         let total = 6 * 300;
-        let left = AtomicI64::new(total);
+        let member = |number| Member { group: G, client: ClientId(u128::from(number)) };
+        let joining =
+            (1..members).rev().map(|number| (total - 150 * number as i64, member(number)));
+        let work = Work { auto_commit, left: total.into(), joining: Mutex::new(joining.collect()) };
+        client.groups().join(member(0)).expect("there is room");
         let got: Vec<Vec<_>> = thread::scope(|scope| {
-            let members: Vec<_> = (1..=members)
-                .map(|number| {
-                    let (client, left) = (client.clone(), &left);
-                    scope.spawn(move || {
-                        let me = Member { group: G, client: ClientId(u128::from(number)) };
-                        thread::sleep(Duration::from_millis(100 / members * (number - 1)));
-                        consume(&client, me, auto_commit, left)
-                    })
-                })
+            let (client, work) = (&client, &work);
+            let members: Vec<_> = (0..members)
+                .map(member)
+                .map(|me| scope.spawn(move || consume(client, me, work)))
                 .collect();
             for round in 0..100 {
                 // The last messages wait until every member has its share.
                 if round == 99 {
-                    crate::ledger::eventually(|| {
-                        let joined = client.groups().details(G).expect("it is there").members;
+                    let joined = || client.groups().details(G).expect("it is there").members;
+                    until("equal shares", joined, |joined| {
                         joined.len() == members.len()
                             && joined.iter().all(|it| it.partitions.len() == 6 / members.len())
                     });
                 }
-                (0..6).for_each(|partition| append(&client, partition, 3));
-                thread::sleep(Duration::from_millis(2));
+                (0..6).for_each(|partition| append(client, partition, 3));
             }
             members.into_iter().map(|member| member.join().expect("it consumes")).collect()
         });
@@ -250,11 +266,7 @@ fn who_never_stores_loses_the_partition_when_the_patience_is_over() {
     let third = Member { client: ClientId(3), ..A };
     let error = groups.join(third).expect_err("two are the limit");
     assert!(matches!(error, GroupError::TooMany { max: 2, .. }), "{error}");
-    let end = begun + Duration::from_secs(60);
-    while partitions(&client, B).is_empty() {
-        assert!(Instant::now() < end, "it never goes");
-        thread::sleep(Duration::from_millis(5));
-    }
+    until("the partition moves", || partitions(&client, B), |owned| !owned.is_empty());
     assert!(begun.elapsed() >= patience, "{:?}", begun.elapsed());
     let (member, partition) = (A, 1);
     let late = client.store_offset_as(A, 1, 0, Ack::Durable).wait();

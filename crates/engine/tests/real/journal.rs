@@ -1,8 +1,7 @@
 //! The journal: turned on and off, replayed, lost, backed up, and outliving its partitions.
 
+use std::fs;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
-use std::{fs, thread};
 
 use corelog::error::{AppendError, OpenError, PollError, storage};
 use corelog::machine::Runtime;
@@ -10,6 +9,7 @@ use corelog::stats::OpenDamage;
 use corelog::streams::rebuild_catalog;
 use corelog::{Ack, Client, PartitionId, Poll, TopicConfig};
 use corelog_format::{BATCH_HEADER_LEN, JOURNAL_RING_AT};
+use corelog_testkit::wait::until;
 
 use crate::chosen;
 use crate::ledger::*;
@@ -104,17 +104,14 @@ fn disabling_after_a_crash_replays_and_restores_version_3() {
 fn another_shard_count_and_a_smaller_journal_replay_everything() {
     let (mut dir, mut ledger) = crashed("journal_shards");
     let mut pending = 12;
-    // The batches of the second run would not fit into the journal of the third.
-    for (shards, bytes, len) in [(3, 1 << 20, 100), (1, 4 << 20, 30_000), (2, 256 << 10, 100)] {
+    // The batches of the second run would not fit into the journal of the third, yet three of them
+    // are less than the burst of 64 KiB that would bypass the journal.
+    for (shards, bytes, len) in [(3, 1 << 20, 100), (1, 4 << 20, 21_500), (2, 256 << 10, 100)] {
         let (engine, client) = open(journaled(&dir, shards).journal_bytes(bytes + 100));
         assert_eq!((replayed(&engine), journal_files(&dir).len()), (pending, shards));
         let len_on_disk = fs::metadata(dir.join("journal/0.journal")).unwrap().len();
         assert_eq!(len_on_disk, JOURNAL_RING_AT + bytes as u64);
-        for _ in 0..3 {
-            ledger.append(&client, &parts(4), 1, len);
-            // Not a burst, which would bypass the journal.
-            thread::sleep(Duration::from_millis(6));
-        }
+        ledger.append(&client, &parts(4), 3, len);
         ledger.check(&client);
         pending = journals(&client, |stats| stats.batches);
         assert_eq!(pending, 12);
@@ -239,7 +236,7 @@ fn a_catalog_older_than_the_journal_is_refused_until_it_is_rebuilt() {
         ledger.append(&client, &[P, newer], 2, 100);
         if is_deleted {
             client.catalog().delete_topic(0, 1).wait().unwrap();
-            eventually(|| names(&dir.join("trash"), "").is_empty());
+            until_trash_has(&dir, 0);
             ledger.0.remove(&newer);
         }
         let dir = crash_image(&client, &dir, "crashed");
@@ -305,7 +302,7 @@ fn purged_and_deleted_backlogs_are_released_and_never_replayed() {
     ledger.0.remove(&deleted);
     ledger.0.extend(parts(2).into_iter().map(|id| (id, Vec::new())));
     ledger.append(&client, &[P], 1, 100);
-    eventually(|| names(&dir.join("trash"), "").is_empty());
+    until_trash_has(&dir, 0);
     let dir = crash_image(&client, &dir, "crashed");
     let (engine, client) = open(journaled(&dir, 1).strict_directories(true));
     assert_eq!((replayed(&engine), engine.opened().partitions), (4, 3));
@@ -365,10 +362,10 @@ fn no_thread_or_descriptor_outlives_the_engine() {
             _ => drop(engine),
         }
         assert_eq!(files(), 0, "round {round}");
-        eventually(|| threads(false) == 0);
+        until("the other threads end", || threads(false), |threads| *threads == 0);
     }
     // On a busy machine a glommio executor may sleep through its start. It is replaced, and its two
     // threads stay: see `leaks`. This allows that for 4 of the 14 starts.
     let abandoned = if chosen::runtime() == Runtime::Glommio { 2 * 4 } else { 0 };
-    eventually(|| threads(true) <= abandoned);
+    until("the shards' threads end", || threads(true), |threads| *threads <= abandoned);
 }

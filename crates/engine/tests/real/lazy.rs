@@ -10,6 +10,7 @@ use corelog::format::Identifier;
 use corelog::stats::Scope;
 use corelog::streams::rebuild_catalog;
 use corelog::{Ack, Client, Poll, TopicConfig};
+use corelog_testkit::wait::until;
 
 use crate::callers::block_on;
 use crate::ledger::*;
@@ -169,7 +170,7 @@ fn a_first_use_that_cannot_create_the_directory_is_retried_by_the_next() {
     fs::write(dir.join("streams"), "in the way").unwrap();
     let refused = client.append(P, batch(0, 1, 100), Ack::Durable).wait();
     assert!(matches!(refused, Err(AppendError::PartitionFailed(_))), "{refused:?}");
-    eventually(|| deferred(&client) == 1);
+    until("it is deferred again", || deferred(&client), |deferred| *deferred == 1);
     fs::remove_file(dir.join("streams")).unwrap();
     ledger.append(&client, &[P], 1, 100);
     ledger.check(&client);
@@ -243,7 +244,8 @@ fn open_lazily_recovers_each_partition_before_its_first_request() {
 fn open_lazily_sweeps_without_requests_and_then_starts_the_journal() {
     let (dir, mut ledger) = crashed("lazily_sweep", true);
     let (_engine, client) = open(journaled(&dir, 2).open_lazily(true));
-    eventually(|| journals(&client, |stats| stats.is_active.into()) == 2);
+    let active = || journals(&client, |stats| stats.is_active.into());
+    until("every journal is active", active, |active| *active == 2);
     assert_eq!(deferred(&client), 0);
     ledger.append(&client, &parts(8), 1, 100);
     let (engine, client) = open(builder(&crash_image(&client, &dir, "again"), 1));
@@ -259,7 +261,8 @@ fn the_journal_starts_when_requests_have_overtaken_the_sweep() {
     let (_engine, client) =
         open(journaled(&crash_image(&client, &dir, "crashed"), 1).open_lazily(true));
     ledger.append(&client, &parts(140), 1, 100);
-    eventually(|| journals(&client, |stats| stats.is_active.into()) == 1);
+    let active = || journals(&client, |stats| stats.is_active.into());
+    until("every journal is active", active, |active| *active == 1);
 }
 
 #[test]

@@ -1,21 +1,20 @@
 //! What lives of the engine, and requests that nobody waits for, leave behind in the process.
 
+use std::fs;
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::task::Poll as Polled;
-use std::time::{Duration, Instant};
-use std::{fs, thread};
+use std::time::Duration;
 
 use corelog::consumers::{ConsumerKey, ConsumerKind};
-use corelog::error::{ControlError, Unavailable};
 use corelog::machine::Runtime;
-use corelog::stats::EngineStats;
 use corelog::{Ack, Client, Poll, TopicConfig};
 
 use crate::callers::block_on;
 use crate::chosen;
 use crate::support::{
-    P, batch, builder, create_topic, in_child, poll_all, small, small_segments, with_topic,
+    P, batch, builder, create_topic, in_child, poll_all, small, small_segments, until_idle,
+    with_topic,
 };
 
 /// Open descriptors of this process.
@@ -67,29 +66,6 @@ fn a_hundred_lives_leave_one_descriptor_a_shard_and_little_memory() {
     assert!(memory <= bound as u64, "{memory} KiB");
 }
 
-/// Waits until nothing is under way on the only shard, and nothing is lent.
-fn quiet(client: &Client) -> EngineStats {
-    let end = Instant::now() + Duration::from_secs(60);
-    loop {
-        let stats = match client.stats_blocking() {
-            Ok(stats) => stats,
-            // So many that were dropped are under way still; asking at once takes their CPU.
-            Err(ControlError::Unavailable(Unavailable::Busy)) if Instant::now() < end => {
-                thread::sleep(Duration::from_millis(5));
-                continue;
-            }
-            Err(error) => panic!("the shard lives: {error}"),
-        };
-        let shard = &stats.shards[0];
-        let works = shard.appends_in_flight + shard.polls_in_flight + shard.tasks + shard.mailbox;
-        if works == 0 && stats.memory[0].leases == 0 {
-            return stats;
-        }
-        assert!(Instant::now() < end, "{stats:?}");
-        thread::sleep(Duration::from_millis(5));
-    }
-}
-
 /// Looks at `future` once, and drops it.
 fn look_once(mut future: impl Future + Unpin) {
     block_on(poll_fn(|cx| {
@@ -134,7 +110,7 @@ fn thousands_of_futures_that_nobody_awaits_leave_nothing() {
     }
     let round = |number: u64| {
         give_up(&client, number * 1_000);
-        quiet(&client)
+        until_idle(&client, 0)
     };
     // What the allocator keeps of the most that is in flight is not what stays behind.
     (1..9).for_each(|number| drop(round(number)));

@@ -1,10 +1,9 @@
 //! For the tests of the journal and of lazy opening: acknowledged batches, and images of a crash.
 
 use std::collections::BTreeMap;
+use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::{Duration, Instant};
-use std::{fs, thread};
 
 use corelog::stats::JournalStats;
 use corelog::{Ack, Client, Engine, EngineBuilder, PartitionId, TopicConfig};
@@ -97,13 +96,4 @@ pub(crate) fn catalog_version(dir: &Path) -> u64 {
     let meta = TableDefinition::<&str, u64>::new("meta");
     let meta = database.begin_read().unwrap().open_table(meta).unwrap();
     meta.get("version").unwrap().unwrap().value()
-}
-
-#[track_caller]
-pub(crate) fn eventually(is_reached: impl Fn() -> bool) {
-    let began = Instant::now();
-    while !is_reached() {
-        assert!(began.elapsed() < Duration::from_secs(30), "not reached in 30 s");
-        thread::sleep(Duration::from_millis(5));
-    }
 }

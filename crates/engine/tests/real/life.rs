@@ -3,13 +3,14 @@
 use std::fs;
 use std::os::unix::fs::FileExt;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use corelog::error::{
     AppendError, ChangeError, CloseError, ControlError, LockError, OpenError, PollError, RunError,
 };
 use corelog::{Ack, Engine, PartitionId, Poll, TopicConfig};
 use corelog_format::{ClockRecord, SLOT_LEN};
+use corelog_testkit::wait::{LIMIT, within};
 
 use crate::callers::block_on;
 use crate::support::{
@@ -86,15 +87,9 @@ fn appends_on_their_way_are_stored_or_refused_by_a_close() {
 
 /// Opens what another engine may still be closing in the background.
 fn open_when_free(dir: &std::path::Path) -> Engine {
-    for _ in 0..2_000 {
-        match builder(dir, 1).open() {
-            Err(OpenError::Lock(LockError::Held { .. })) => {
-                std::thread::sleep(Duration::from_millis(5));
-            }
-            other => return other.expect("it was closed in order"),
-        }
-    }
-    panic!("the engine in the background never let go");
+    let is_free = |opened: &_| !matches!(opened, Err(OpenError::Lock(LockError::Held { .. })));
+    let (Ok(last) | Err(last)) = within(LIMIT, || builder(dir, 1).open(), is_free);
+    last.expect("it was closed in order")
 }
 
 #[test]

@@ -288,7 +288,7 @@ fn the_largest_batch_is_served_to_who_keeps_all_leases() {
     let (done, answer) = std::sync::mpsc::channel();
     let poll = client.poll(P, Poll::offset(last));
     std::thread::spawn(move || drop(done.send(poll.wait())));
-    let served = answer.recv_timeout(std::time::Duration::from_secs(60));
+    let served = answer.recv_timeout(corelog_testkit::wait::LIMIT);
     let records = served.expect("it waits for nobody's leases").expect("it is there");
     let stored = crate::support::batches(&records);
     assert!(stored[0][256..] == largest[256..], "the largest batch came back");

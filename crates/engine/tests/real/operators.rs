@@ -4,15 +4,17 @@
 use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::Path;
-use std::thread::sleep;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, SystemTime};
 
 use corelog::consumers::ConsumerKey;
 use corelog::error::ChangeError;
 use corelog::streams::rebuild_catalog;
-use corelog::{Ack, Client, Engine, PartitionId, TopicConfig};
+use corelog::{Ack, Client, Engine, PartitionId, TopicConfig, TopicUpdate};
 
-use crate::support::{P, batch, builder, fresh_dir, names, partition_dir, poll_all, with_topic};
+use crate::support::{
+    P, batch, builder, fresh_dir, names, partition_dir, poll_all, until_retention_has_run,
+    with_topic,
+};
 
 fn open(dir: &Path) -> Engine {
     builder(dir, 2).strict_directories(true).open().unwrap()
@@ -323,21 +325,20 @@ fn an_interrupted_creation_is_completed_in_an_empty_directory() {
 #[test]
 fn expiry_waits_after_a_start_with_the_clock_far_ahead() {
     let dir = fresh_dir("clock_ahead_at_start");
-    let expiry = Duration::from_secs(2);
-    let config = TopicConfig { message_expiry: Some(expiry), ..TopicConfig::default() };
-    let (engine, client) = with_topic(&dir, 1, config);
+    let (engine, client) = with_topic(&dir, 1, TopicConfig::default());
     client.append_blocking(P, batch(0, 1, 10), Ack::Written).unwrap();
     drop(engine);
     let catalog = fs::File::open(dir.join("catalog.redb")).unwrap();
     catalog.set_modified(SystemTime::now() - Duration::from_secs(365 * 86_400)).unwrap();
     let start = |engine: &Engine| engine.client().watermarks_blocking(P).unwrap().start();
-    let engine = open(&dir);
-    sleep(2 * expiry);
+    let engine = builder(&dir, 1).open().unwrap();
+    let expiry = TopicUpdate::default().message_expiry(Some(Duration::from_micros(1)));
+    engine.client().catalog().alter_topic(0, 0, expiry).wait().unwrap();
+    until_retention_has_run(&engine.client());
     assert_eq!(start(&engine), 0);
     drop(engine);
-    let (engine, began) = (open(&dir), Instant::now());
-    while start(&engine) == 0 {
-        assert!(began.elapsed() < Duration::from_secs(20), "a normal restart does not wait");
-        sleep(Duration::from_millis(20));
-    }
+    let engine = builder(&dir, 1).open().unwrap();
+    // One pass may only seal the message, and the next deletes it.
+    (0..2).for_each(|_| until_retention_has_run(&engine.client()));
+    assert_eq!(start(&engine), 1, "a normal restart does not wait");
 }

@@ -1,35 +1,13 @@
 //! A user's task that panics on a shard in the middle of everything.
 
-use std::time::{Duration, Instant};
-
 use corelog::error::RunError;
-use corelog::stats::EngineStats;
-use corelog::{Ack, Client, PartitionId, Poll, ShardContext};
+use corelog::{Ack, PartitionId, Poll, ShardContext};
 
 use crate::callers::block_on;
 use crate::support::{P, Sent, assert_same, batch, in_child, poll_all, reopened, small_segments};
-use crate::support::{batches, with_topic};
+use crate::support::{batches, until_idle, with_topic};
 
 const OTHER: PartitionId = PartitionId { partition: 1, ..P };
-
-/// Waits until so many tasks have panicked, nothing of anybody is under way on the shards, and nothing is
-/// lent.
-fn quiet(client: &Client, panics: u64) -> EngineStats {
-    let end = Instant::now() + Duration::from_secs(60);
-    loop {
-        // Whoever counts takes back what came home.
-        let stats = client.stats_blocking().expect("the shards live");
-        let works = stats.shards.iter().any(|shard| {
-            shard.appends_in_flight + shard.polls_in_flight + shard.tasks + shard.mailbox > 0
-        });
-        let lent: usize = stats.memory.iter().map(|memory| memory.leases).sum();
-        if !works && lent == 0 && stats.panics >= panics {
-            return stats;
-        }
-        assert!(Instant::now() < end, "{lent} leases are out: {stats:?}");
-        std::thread::sleep(Duration::from_millis(5));
-    }
-}
 
 /// Panics when it is dropped, unless that is because of another panic.
 struct Bomb;
@@ -100,7 +78,7 @@ fn a_panic_with_leases_out_and_io_in_flight_is_the_codes_alone() {
         assert_same(P, &first[..batches(&held).len()], &batches(&held));
     }
     // Those of tasks of tasks are counted; who runs code on a shard is told of its own.
-    let stats = quiet(&client, 8);
+    let stats = until_idle(&client, 8);
     assert!(stats.shards.iter().all(|shard| shard.failed.is_empty()), "no partition was hurt");
     let stored = [P, OTHER].map(|id| poll_all(&client, id, 0, 1 << 20));
     // Dropped appends may be stored, each once, whole and in order: `poll_all` verifies them.

@@ -5,13 +5,14 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
 
 use corelog::error::ChangeError;
 use corelog::{Ack, Client, PartitionId, Poll, TopicConfig};
 use corelog_format::Manifest;
 
-use crate::support::{batch, batches, builder, fresh_dir, reopened, small_segments};
+use crate::support::{
+    batch, batches, builder, fresh_dir, reopened, small_segments, until_trash_has,
+};
 
 type Change = fn(&Client) -> Result<(), ChangeError>;
 
@@ -138,12 +139,7 @@ fn take(step: &Step, data: &Path, after: &Path) {
 
 /// Waits until nothing is in the trash and no partition has a directory that it should not have.
 fn cleared(data: &Path, wanted: &BTreeMap<PathBuf, u64>, what: &str) {
-    let end = Instant::now() + Duration::from_secs(60);
-    let trash = data.join("trash");
-    while fs::read_dir(&trash).is_ok_and(|mut entries| entries.next().is_some()) {
-        assert!(Instant::now() < end, "{what}: the trash is never emptied");
-        std::thread::sleep(Duration::from_millis(5));
-    }
+    until_trash_has(data, 0);
     assert_eq!(&lives(data), wanted, "{what}: directories and their lives");
 }
 

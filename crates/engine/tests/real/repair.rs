@@ -3,11 +3,12 @@
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use corelog::repair::{ScrubOptions, ScrubStatus, Scrubber};
 use corelog::{Ack, Client, Poll};
 use corelog_format::segment_file_name;
+use corelog_testkit::wait::until;
 
 use crate::support::{
     P, batch, fresh_dir, partition_dir, poll_all, reopened, small_segments, with_topic,
@@ -20,16 +21,9 @@ fn fill(client: &Client) -> Vec<Vec<u8>> {
     poll_all(client, P, 0, 1 << 20)
 }
 
+#[track_caller]
 fn status_when(client: &Client, is_reached: impl Fn(&ScrubStatus) -> bool) -> ScrubStatus {
-    let began = Instant::now();
-    loop {
-        let status = client.stats_blocking().unwrap().scrub.unwrap();
-        if is_reached(&status) {
-            return status;
-        }
-        assert!(began.elapsed() < Duration::from_secs(60), "{status:?}");
-        std::thread::sleep(Duration::from_millis(10));
-    }
+    until("the scrubber's progress", || client.stats_blocking().unwrap().scrub.unwrap(), is_reached)
 }
 
 #[test]

@@ -13,6 +13,11 @@ fn stats(client: &Client) -> EngineStats {
     client.stats_blocking().expect("it is open")
 }
 
+/// Keeps this thread below 50,000 requests a second, above which only a sample is timed.
+fn be_slow() {
+    std::thread::sleep(Duration::from_micros(50));
+}
+
 fn counts(client: &Client) -> Counts {
     client.totals_blocking().expect("it is open").shards[0].counts
 }
@@ -27,8 +32,7 @@ fn appends_and_polls_are_counted_exactly_and_all_of_a_slow_caller_are_timed() {
         let batch = batch(tag, 3, 1000);
         bytes += batch.len() as u64;
         client.append_blocking(P, batch, Ack::Durable).expect("it fits");
-        // Fewer than 50,000 a second.
-        std::thread::sleep(Duration::from_micros(50));
+        be_slow();
     }
     assert!(client.append_blocking(P, vec![0; 300], Ack::Written).is_err());
     let records = client.poll_blocking(P, Poll::first()).expect("it is there");
@@ -85,8 +89,7 @@ fn an_append_is_timed_by_what_was_asked_for() {
     let timed = || kinds.map(|kind| stats(&client).latencies[0][kind].count());
     for (tag, ack) in [(0, Ack::Appended), (1, Ack::Written), (2, Ack::Durable)] {
         let before = timed();
-        // Fewer than 50,000 a second.
-        std::thread::sleep(Duration::from_micros(50));
+        be_slow();
         client.append_blocking(P, batch(tag, 1, 10), ack).expect("it fits");
         let mut wanted = before;
         wanted[tag as usize] += 1;

@@ -3,13 +3,18 @@
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::Duration;
 
 use bytes::Bytes;
+use corelog::consumers::ConsumerKey;
+use corelog::error::{ControlError, Unavailable};
+use corelog::stats::EngineStats;
 use corelog::{
-    Appended, BatchBuilder, Client, Engine, EngineBuilder, Limits, Message, PartitionId, Poll,
+    Ack, Appended, BatchBuilder, Client, Engine, EngineBuilder, Limits, Message, PartitionId, Poll,
     Records, TopicConfig,
 };
 use corelog_format::{BATCH_HEADER_LEN, BatchHeader};
+use corelog_testkit::wait::until;
 
 use crate::{chosen, own_dir};
 
@@ -189,4 +194,58 @@ pub(crate) fn names(dir: &Path, ending: &str) -> Vec<String> {
 pub(crate) fn partition_dir(dir: &Path, id: PartitionId) -> PathBuf {
     let PartitionId { stream, topic, partition } = id;
     dir.join(format!("streams/{stream}/topics/{topic}/partitions/{partition}"))
+}
+
+/// Waits until the trash of `dir` has at most `left` entries. Its thread stops when the engine closes.
+#[track_caller]
+pub(crate) fn until_trash_has(dir: &Path, left: usize) {
+    let trash = dir.join("trash");
+    let entries = || if trash.exists() { names(&trash, "") } else { Vec::new() };
+    until("the trash is emptied", entries, |entries| entries.len() <= left);
+}
+
+/// Waits until `accept` holds for the number of segments of `id`.
+#[track_caller]
+pub(crate) fn until_segments(dir: &Path, id: PartitionId, accept: impl Fn(usize) -> bool) {
+    let logs = || names(&partition_dir(dir, id), ".log");
+    until("a number of segments", logs, |logs| accept(logs.len()));
+}
+
+/// Waits until `panics` tasks have panicked, no request or task is left and nothing is lent.
+#[track_caller]
+pub(crate) fn until_idle(client: &Client, panics: u64) -> EngineStats {
+    let is_idle = |stats: &Result<EngineStats, ControlError>| match stats {
+        Ok(stats) => {
+            let works = stats.shards.iter().any(|shard| {
+                shard.appends_in_flight + shard.polls_in_flight + shard.tasks + shard.mailbox > 0
+            });
+            !works && stats.memory.iter().all(|memory| memory.leases == 0) && stats.panics >= panics
+        }
+        Err(ControlError::Unavailable(Unavailable::Busy)) => false,
+        Err(error) => panic!("the shards live: {error}"),
+    };
+    until("idle shards", || client.stats_blocking(), is_idle).expect("it was accepted")
+}
+
+/// Waits until a retention pass of the only shard has finished with every topic of stream 0.
+///
+/// A pass visits partitions in the order of their ids. This adds a last one that is too large and has
+/// an unread message, which only a pass reports.
+#[track_caller]
+pub(crate) fn until_retention_has_run(client: &Client) {
+    let last =
+        PartitionId::new(0, client.catalog().topics(0).expect("it is there").len() as u32, 0);
+    let (message_expiry, max_topic_size) = (Some(Duration::from_secs(3_600)), Some(1 << 20));
+    create_topic(client, TopicConfig { message_expiry, max_topic_size, ..small_segments() });
+    let append =
+        |len| client.append_blocking(last, batch(0, 1, len), Ack::Written).expect("it fits");
+    append(10);
+    let reader = ConsumerKey::consumer(corelog::format::Identifier::Numeric(1));
+    client.store_offset(last, reader, 0, Ack::Appended).wait().expect("it is there");
+    (0..3).for_each(|_| _ = append(1 << 20));
+    let stats = || {
+        let partitions = client.stats_blocking().expect("it is open").shards.remove(0).partitions;
+        partitions.into_iter().find(|(id, _)| *id == last).expect("it is on the only shard").1
+    };
+    until("a retention pass", stats, |stats| stats.retention_hold.is_some());
 }

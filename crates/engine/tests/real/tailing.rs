@@ -10,6 +10,7 @@ use corelog::calls::{BlockingTail, Stream, Tail};
 use corelog::error::{PollError, TailError, storage};
 use corelog::stats::ShardStats;
 use corelog::{Ack, Client, Engine, Limits, PartitionId, Poll, TopicConfig};
+use corelog_testkit::wait::until;
 use futures_lite::future::block_on;
 
 use crate::support::{
@@ -32,14 +33,6 @@ fn shard(client: &Client) -> ShardStats {
     client.totals_blocking().unwrap().shards.remove(0)
 }
 
-fn until(what: &str, condition: impl Fn() -> bool) {
-    let start = Instant::now();
-    while !condition() {
-        assert!(start.elapsed() < Duration::from_secs(20), "timed out until {what}");
-        thread::sleep(Duration::from_millis(2));
-    }
-}
-
 fn offsets(tail: &mut BlockingTail, count: usize) -> Vec<u64> {
     tail.take(count).map(|record| record.unwrap().offset()).collect()
 }
@@ -53,7 +46,7 @@ fn waiting(client: &Client) -> JoinHandle<Items> {
     let mut tail = client.tail_blocking(P, Poll::last(1));
     assert_eq!(offsets(&mut tail, 1), [4]);
     let thread = thread::spawn(move || rest(tail));
-    until("the tail waits", || shard(client).polls_in_flight == 1);
+    until("the tail waits", || shard(client).polls_in_flight, |polls| *polls == 1);
     thread
 }
 
@@ -90,13 +83,7 @@ fn a_timestamp_in_the_future_skips_earlier_appends() {
     let start = append(&client, 1) + 300_000;
     let mut tail = client.tail_blocking(P, Poll::timestamp(start));
     let reader = thread::spawn(move || tail.next().unwrap().unwrap());
-    let first = loop {
-        thread::sleep(Duration::from_millis(20));
-        let time = append(&client, 1);
-        if time >= start {
-            break time;
-        }
-    };
+    let first = until("an append after the start", || append(&client, 1), |time| *time >= start);
     assert_eq!(reader.join().unwrap().timestamp(), first);
 }
 
@@ -105,18 +92,19 @@ fn a_tail_polls_only_on_demand_and_waits_in_one_long_poll() {
     let (_engine, client) = open("tail_demand");
     let mut tail = client.tail(P, Poll::first().max_messages(2));
     block_on(tail.next()).unwrap().unwrap();
-    thread::sleep(Duration::from_millis(50));
-    assert_eq!(shard(&client).counts.polled_messages, 2);
+    // The shard handles this request after any poll that the tail has sent.
+    let now = shard(&client);
+    assert_eq!((now.counts.polled_messages, now.polls_in_flight), (2, 0));
     (1..5).for_each(|offset| assert_eq!(block_on(tail.next()).unwrap().unwrap().offset(), offset));
 
     let polls = shard(&client).counts.polls;
     for _ in 0..20 {
         assert!(is_pending(&mut tail));
-        thread::sleep(Duration::from_millis(2));
+        until("a poll waits", || shard(&client).polls_in_flight, |polls| *polls == 1);
     }
-    until("one poll has begun", || shard(&client).counts.polls == polls + 1);
+    until("one poll has begun", || shard(&client).counts.polls, |now| *now == polls + 1);
     drop(tail);
-    until("the long poll ends", || shard(&client).polls_in_flight == 0);
+    until("the long poll ends", || shard(&client).polls_in_flight, |polls| *polls == 0);
 }
 
 #[test]
@@ -129,7 +117,7 @@ fn a_busy_tail_backs_off_and_recovers() {
     let blocker = client.poll(P, Poll::offset(99).max_wait(Duration::from_secs(600)));
     let (start, mut tail) = (Instant::now(), client.tail_blocking(P, Poll::first()));
     let reader = thread::spawn(move || offsets(&mut tail, 2));
-    until("it was refused repeatedly", || shard(&client).refused >= 9);
+    until("it was refused repeatedly", || shard(&client).refused, |refused| *refused >= 9);
     assert!(start.elapsed() >= Duration::from_millis(200), "eight pauses take 227 ms");
     drop(blocker);
     assert_eq!(reader.join().unwrap(), [0, 1]);

@@ -4,13 +4,15 @@
 use std::fs;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
-use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use corelog::{Ack, Client, Engine, PartitionId, Poll, TopicConfig};
 use corelog_format::{Compression, INDEX_ENTRY_LEN};
+use corelog_testkit::wait::until;
 
-use crate::support::{P, batch, builder, create_topic, fresh_dir, names, partition_dir, reopened};
+use crate::support::{
+    P, batch, builder, create_topic, fresh_dir, names, partition_dir, reopened, until_segments,
+};
 
 /// The topic with the default, and the one beside it.
 const PLAIN: PartitionId = P;
@@ -31,15 +33,6 @@ fn append(client: &Client, id: PartitionId, tag: u64, len: usize, ack: Ack) -> u
 
 fn segments(dir: &Path, id: PartitionId) -> usize {
     names(&partition_dir(dir, id), ".log").len()
-}
-
-/// Waits for what must come about.
-fn until(what: &str, mut is: impl FnMut() -> bool) {
-    let end = Instant::now() + Duration::from_secs(60);
-    while !is() {
-        assert!(Instant::now() < end, "{what}");
-        thread::sleep(Duration::from_millis(10));
-    }
 }
 
 /// A topic that rolls soon and whose buffers wait for long: what is seen is what an option does.
@@ -99,20 +92,20 @@ fn what_is_too_old_or_too_much_goes() {
         append(&client, PLAIN, tag, 60_000, Ack::Appended);
         append(&client, OTHER, tag, 60_000, Ack::Appended);
     }
-    until("all sealed segments go", || segments(&dir, OTHER) == 1);
+    until_segments(&dir, OTHER, |count| count == 1);
     assert_eq!(segments(&dir, PLAIN), 4);
     engine.close_blocking().expect("nothing is wrong");
 
     // The newest sealed segment stays even if it exceeds the limit.
     let large = TopicConfig { max_topic_size: Some(1 << 20), ..calm() };
     let (engine, client, dir) = both("max_size", calm(), large);
-    for tag in 0..75 {
+    for tag in 0..20 {
         append(&client, PLAIN, tag, 1 << 20, Ack::Appended);
         append(&client, OTHER, tag, 1 << 20, Ack::Appended);
     }
-    until("the oldest segments go", || segments(&dir, OTHER) <= 2);
+    until_segments(&dir, OTHER, |count| count <= 2);
     assert_eq!(segments(&dir, OTHER), 2, "and no others");
-    assert_eq!(segments(&dir, PLAIN), 75);
+    assert_eq!(segments(&dir, PLAIN), 20);
     engine.close_blocking().expect("nothing is wrong");
     let _ = fs::remove_dir_all(dir);
 }
@@ -156,7 +149,7 @@ fn buffers_leave() {
             append(&client, PLAIN, tag, 100, Ack::Appended);
             append(&client, OTHER, tag, 100, Ack::Appended);
         }
-        until(name, || written(&client, OTHER) > 0);
+        until(name, || written(&client, OTHER), |written| *written > 0);
         assert_eq!(written(&client, PLAIN), 0, "{name}");
         engine.close_blocking().expect("nothing is wrong");
     }

@@ -2,14 +2,16 @@
 //! contents.
 
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
 
 use corelog::consumers::ConsumerKey;
 use corelog::format::{HeaderValue, Identifier, OptionsBuilder};
 use corelog::{Ack, Client, PartitionId};
+use corelog_testkit::wait::until;
 
 use crate::ledger::{catalog_version, journaled, open, replayed};
-use crate::support::{P, batch, builder, fresh_dir, partition_dir, poll_all};
+use crate::support::{
+    P, batch, builder, fresh_dir, partition_dir, poll_all, until_retention_has_run,
+};
 
 const EXPIRING: PartitionId = PartitionId::new(0, 1, 0);
 const CAPPED: PartitionId = PartitionId::new(0, 2, 0);
@@ -85,13 +87,10 @@ fn old_retention_options_delete_nothing_new_until_each_is_updated() {
     engine.close_blocking().unwrap();
     let engine = builder(&dir, 1).open().unwrap();
     let client = engine.client();
-    std::thread::sleep(Duration::from_secs(3));
+    until_retention_has_run(&client);
     assert_eq!([EXPIRING, CAPPED].map(|id| poll_all(&client, id, 0, 1 << 20).len()), [10, 40]);
     update(&client, "expiring", "message_expiry", "1s");
     update(&client, "capped", "max_topic_size", "1MiB");
-    let began = Instant::now();
-    while (start(&client, EXPIRING), start(&client, CAPPED)) != (10, 22) {
-        assert!(began.elapsed() < Duration::from_secs(30), "the updates have no effect");
-        std::thread::sleep(Duration::from_millis(50));
-    }
+    let starts = || [EXPIRING, CAPPED].map(|id| start(&client, id));
+    until("the updates take effect", starts, |starts| *starts == [10, 22]);
 }

@@ -1,8 +1,7 @@
 //! Records that are copied out of a shard's buffers: the buffers go home, the bytes stay.
 
-use std::time::{Duration, Instant};
-
 use corelog::{Ack, Client, Limits, Poll, Records, TopicConfig};
+use corelog_testkit::wait::until;
 
 use crate::support::{P, batch, batches, builder, fresh_dir, reopened, small, with_topic};
 
@@ -91,10 +90,7 @@ fn above_the_budget_views_are_copies_and_later_polls_get_views_again() {
     assert!((more.0, more.1) == (out.0, out.1) && more.2 > out.2, "{more:?} after {out:?}");
     assert!(kept.iter().all(|records| all(records) == one), "a copy or not");
     drop(kept);
-    let end = Instant::now() + Duration::from_secs(10);
-    while lent(&client).0 > 0 {
-        assert!(Instant::now() < end, "they come home: {:?}", lent(&client));
-    }
+    until("the leases come back", || lent(&client), |(leases, ..)| *leases == 0);
     let view = poll();
     assert_eq!((lent(&client).0 > 0, lent(&client).2), (true, more.2), "lent again");
     drop(view);

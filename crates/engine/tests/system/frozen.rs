@@ -5,10 +5,10 @@ use std::os::unix::fs::symlink;
 use std::path::Path;
 use std::process::Command;
 use std::sync::mpsc;
-use std::time::Duration;
 
 use corelog::{Ack, Limits, PartitionId, TopicConfig};
 use corelog_testkit::small_disk;
+use corelog_testkit::wait::LIMIT;
 
 use crate::support::{batch, builder, create_topic, fresh_dir, small, small_segments};
 
@@ -42,7 +42,7 @@ fn partitions_on_a_frozen_file_system_stop_no_others() {
             done.send(()).unwrap();
         }
     });
-    let ended = (0..40).try_for_each(|_| ended.recv_timeout(Duration::from_secs(40)));
+    let ended = (0..40).try_for_each(|_| ended.recv_timeout(LIMIT));
     fsfreeze("--unfreeze", &disk);
     ended.expect("the other topic writes, syncs and rolls");
     hung.into_iter().for_each(|call| _ = call.wait().unwrap());

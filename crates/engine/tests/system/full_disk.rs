@@ -5,6 +5,7 @@ use std::fs;
 use corelog::error::{AppendError, ControlError, ReopenError, storage};
 use corelog::{Ack, Client, TopicConfig};
 use corelog_testkit::small_disk::{self, fill};
+use corelog_testkit::wait::until;
 
 use crate::support::{
     P, Sent, assert_same, batch, fresh_dir, partition_dir, poll_all, reopened, with_topic,
@@ -134,10 +135,8 @@ fn an_engine_starts_reads_and_deletes_on_a_full_disk() {
             .delete_topic(0, 0)
             .wait()
             .unwrap_or_else(|error| panic!("{kind}: {error}"));
-        let began = std::time::Instant::now();
-        while fs::write(disk.join("freed"), vec![1; 12 << 20]).is_err() {
-            assert!(began.elapsed().as_secs() < 60, "{kind}: no space came back");
-        }
+        let write = || fs::write(disk.join("freed"), vec![1; 12 << 20]).err();
+        until(&format!("{kind}: space comes back"), write, Option::is_none);
         engine.close_blocking().unwrap();
     }
 }

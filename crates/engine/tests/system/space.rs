@@ -3,14 +3,13 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::thread;
-use std::time::{Duration, Instant};
 
 use corelog::{Ack, Client, Engine, PartitionId, Poll, Records, TopicConfig};
 use corelog_format::{HeaderValue, OptionsBuilder};
 use corelog_testkit::small_disk::{self, Mounted};
+use corelog_testkit::wait::until;
 
-use crate::support::{P, batch, batches, fresh_dir, small_segments, with_topic};
+use crate::support::{P, batch, batches, fresh_dir, small_segments, until_trash_has, with_topic};
 
 /// Appended to each partition: ten segments and more.
 const BATCHES: u64 = 180;
@@ -35,12 +34,9 @@ fn free(point: &Path) -> u64 {
 }
 
 /// Waits until so much is free.
+#[track_caller]
 fn until_free(point: &Path, bytes: u64, what: &str) {
-    let end = Instant::now() + Duration::from_secs(60);
-    while free(point) < bytes {
-        assert!(Instant::now() < end, "{what}: {} of {bytes} bytes are free", free(point));
-        thread::sleep(Duration::from_millis(20));
-    }
+    until(&format!("{what}: {bytes} free bytes"), || free(point), |free| *free >= bytes);
 }
 
 fn fill(client: &Client, id: PartitionId) {
@@ -122,10 +118,6 @@ fn emptied_topics_and_those_that_are_deleted() {
     until_free(&disk.point, full + MUCH, "a stream that was deleted");
     assert!(!disk.data.join("streams/0").exists());
     // A close stops the removal between two files.
-    let end = Instant::now() + Duration::from_secs(60);
-    while fs::read_dir(disk.data.join("trash")).expect("it is there").count() > 0 {
-        assert!(Instant::now() < end, "the trash is never emptied");
-        thread::sleep(Duration::from_millis(20));
-    }
+    until_trash_has(&disk.data, 0);
     engine.close_blocking().expect("nothing is wrong");
 }

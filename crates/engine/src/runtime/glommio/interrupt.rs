@@ -68,9 +68,11 @@ fn cancel(ring: RawFd, fd: RawFd) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::mpsc::channel;
+    use std::sync::mpsc::{TryRecvError, channel};
     use std::time::Duration;
     use std::{fs, thread};
+
+    use corelog_testkit::wait::until;
 
     use super::*;
 
@@ -79,26 +81,22 @@ mod tests {
         let executor = glommio::LocalExecutorBuilder::default().io_memory(0).make().unwrap();
         let (waker, (stop, stopped)) = (this_thread(), channel::<()>());
         let watch = thread::spawn(move || {
-            while stopped.recv_timeout(Duration::from_millis(1)).is_err() {
+            while stopped.try_recv() == Err(TryRecvError::Empty) {
                 waker.wake_by_ref();
+                thread::yield_now();
             }
         });
         // Left alone, the executor takes a few turns per sleep.
-        let turns = executor.run(async {
-            let mut turns = 0;
-            for _ in 0..50 {
+        let turns = || {
+            executor.run(async {
                 glommio::timer::sleep(Duration::from_millis(200)).await;
                 // Reading the statistics resets them.
-                turns = glommio::executor().executor_stats().scheduler_runs();
-                if turns > 10 {
-                    break;
-                }
-            }
-            turns
-        });
+                glommio::executor().executor_stats().scheduler_runs()
+            })
+        };
+        until("many turns during one sleep", turns, |turns| *turns > 10);
         stop.send(()).unwrap();
         watch.join().unwrap();
-        assert!(turns > 10, "{turns} turns");
         let status = fs::read_to_string("/proc/self/status").unwrap();
         let caught = status.lines().find_map(|line| line.strip_prefix("SigCgt:")).unwrap();
         let caught = u64::from_str_radix(caught.trim(), 16).unwrap();

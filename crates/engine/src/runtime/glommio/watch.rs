@@ -153,6 +153,8 @@ mod tests {
     use std::sync::atomic::AtomicU32;
     use std::task::Wake;
 
+    use corelog_testkit::wait::until;
+
     use super::*;
 
     #[derive(Default)]
@@ -212,9 +214,7 @@ mod tests {
         let watch = Watch::start().unwrap();
         let (heart, woken) = (watch.heart(), Arc::new(Woken::default()));
         heart.enter(&Waker::from(Arc::clone(&woken)));
-        while woken.0.load(Ordering::Relaxed) == 0 {
-            thread::yield_now();
-        }
+        until("a wake", || woken.0.load(Ordering::Relaxed), |wakes| *wakes > 0);
         drop(watch);
         assert_eq!(Arc::strong_count(&heart), 1);
     }

@@ -2,15 +2,12 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Wake, Waker};
-use std::time::Instant;
+
+use corelog_testkit::wait::until;
 
 use super::*;
 use crate::runtime::glommio::counts::counts;
 use crate::{Engine, Limits, PartitionId, ShardContext, TopicConfig};
-
-/// Time for one question to be answered while its shard is busy: another turn of the executor may come
-/// first each time, and always does while the machine gives the other shard no core.
-const PATIENCE: Duration = Duration::from_secs(60);
 
 #[derive(Default)]
 struct Flag(AtomicBool);
@@ -46,20 +43,19 @@ fn an_answer_comes_home_within_a_turn() {
     catalog.create_stream("s").wait().expect("it is new");
     let config = TopicConfig { partitions: 2, ..TopicConfig::default() };
     catalog.create_topic(0, "t", config).wait().expect("it is new");
-    let asked = engine.run_on_shard(0, |shard| async move {
+    // A turn may come first by chance, and always does while the other shard gets no core.
+    let ask = |shard: ShardContext| async move {
         let ids = (0..2).map(|partition| PartitionId::new(0, 0, partition));
         let other =
             ids.into_iter().find(|id| !shard.owns(*id)).expect("neighbours have owners in turn");
-        let begun = Instant::now();
-        while begun.elapsed() < PATIENCE {
-            if woken_within_a_turn(&shard, other).await {
-                return true;
-            }
+        let mut within = 0;
+        for _ in 0..100 {
+            within += usize::from(woken_within_a_turn(&shard, other).await);
         }
-        false
-    });
+        within
+    };
     let runtime = tokio::runtime::Builder::new_current_thread().build().expect("it starts");
-    let within = runtime.block_on(asked).expect("it does not panic");
-    assert!(within, "each answer waited for the executor to turn to its I/O");
+    let answers = || runtime.block_on(engine.run_on_shard(0, ask)).expect("it does not panic");
+    until("an answer that does not wait for a turn to I/O", answers, |within| *within > 0);
     engine.close_blocking().expect("nothing is wrong");
 }

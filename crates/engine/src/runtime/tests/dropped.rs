@@ -4,7 +4,7 @@ use std::future::Future;
 use std::pin::pin;
 use std::task::{Context, Poll, Waker};
 
-use corelog_io::{Clock, File, Open, Spawn};
+use corelog_io::{File, Open, Spawn};
 
 use super::*;
 
@@ -111,12 +111,10 @@ fn nothing_begins_on_a_shard_that_ends() {
                 file.write_at(pattern(&disk, BLOCK, 1), 0).await.expect("write");
                 // A lease keeps the shard a while after the main future has ended.
                 let lent = disk.lend(&pattern(&disk, BLOCK, 2), 0..BLOCK);
-                let clock = platform.clock().clone();
                 platform.spawn().spawn(async move {
                     let error = loop {
-                        match file.read_at(0, BLOCK).await {
-                            Ok(_) => clock.sleep(Duration::from_millis(1)).await,
-                            Err(error) => break error,
+                        if let Err(error) = file.read_at(0, BLOCK).await {
+                            break error;
                         }
                     };
                     *answer.lock().expect("no panic") = Some(error.to_string());

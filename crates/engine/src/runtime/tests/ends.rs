@@ -4,7 +4,7 @@ use std::sync::mpsc;
 use std::thread;
 
 use bytes::Bytes;
-use corelog_io::{Clock, File, Open, Spawn};
+use corelog_io::{File, Open, Spawn};
 
 use super::*;
 
@@ -23,7 +23,7 @@ fn a_panic_in_a_task_is_reported_and_the_shard_lives() {
         };
         let main = main_of(|_, platform| async move {
             platform.spawn().spawn(async { panic!("task {}", 1) });
-            platform.clock().sleep(Duration::from_millis(1)).await;
+            platform.spawn().turn_to_io().await;
             platform.spawn().spawn(async { panic!("task {}", 2) });
             platform.spawn().yield_now().await;
         });
@@ -106,12 +106,11 @@ fn a_read_waits_for_leases_of_others() {
         let file = disk.open(&dir.join("file"), how).await.expect("create");
         file.write_at(pattern(disk, 4 * MIB, 1), 0).await.expect("write");
         let lent = disk.lend(&file.read_at(0, 4 * MIB).await.expect("all of it"), 0..1);
-        let reader = thread::spawn(move || {
-            thread::sleep(Duration::from_millis(20));
-            drop(lent);
-        });
         assert_eq!(disk.bytes_held().1, 4 * MIB, "nothing is left for another read");
-        file.read_at(0, 4 * MIB).await.expect("after the lease has come back");
+        let mut read = Box::pin(file.read_at(0, 4 * MIB));
+        assert!(is_pending(&mut read).await);
+        let reader = thread::spawn(move || drop(lent));
+        read.await.expect("after the lease has come back");
         reader.join().expect("it does not panic");
         assert_eq!(disk.reclaim(), 0);
         file.close().await.expect("close");

@@ -14,9 +14,11 @@ mod readable;
 mod start;
 mod timers;
 
-use std::future::Future;
+use std::future::{Future, poll_fn};
 use std::path::{Path, PathBuf};
+use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::Context;
 use std::time::Duration;
 
 use corelog_io::{BLOCK, Buf, Disk, Platform};
@@ -122,6 +124,12 @@ where
     let threads = ShardThreads::start(options(runtime, &dir, 1), main).expect("the shard starts");
     assert_eq!(threads.join(), [ShardEnd::Clean]);
     dir
+}
+
+/// Polls `future` once.
+async fn is_pending(future: &mut (impl Future + Unpin)) -> bool {
+    let poll = |cx: &mut Context<'_>| Pin::new(&mut *future).poll(cx).is_pending().into();
+    poll_fn(poll).await
 }
 
 /// A frozen buffer of `len` bytes that differ by place and by `seed`.

@@ -1,19 +1,13 @@
 //! Waits for descriptors that are none of the engine's files.
 
 use std::os::fd::{AsFd, OwnedFd};
-use std::task::Poll;
-use std::time::Instant;
 
-use corelog_io::Clock;
+use corelog_io::Spawn;
+use corelog_testkit::wait::until;
 use rustix::event::{PollFd, PollFlags};
 use rustix::pipe::pipe;
 
 use super::*;
-
-async fn is_pending(wait: &mut (impl Future<Output = ()> + Unpin)) -> bool {
-    std::future::poll_fn(|cx| Poll::Ready(std::pin::Pin::new(&mut *wait).poll(cx).is_pending()))
-        .await
-}
 
 /// Whether no descriptor of the pipe's other end is left.
 fn is_alone(write: &OwnedFd) -> bool {
@@ -29,7 +23,7 @@ fn a_wait_ends_when_there_is_something_to_read_and_not_before() {
         let mut wait = Box::pin(platform.spawn().readable(read.as_fd()).unwrap());
         for _ in 0..10 {
             assert!(is_pending(&mut wait).await);
-            platform.clock().sleep(Duration::from_millis(1)).await;
+            platform.spawn().turn_to_io().await;
         }
         let writer = std::thread::spawn(move || {
             rustix::io::write(&write, b"x").unwrap();
@@ -55,15 +49,16 @@ fn waits_that_are_dropped_keep_no_descriptor() {
                 assert!(is_pending(&mut waits[number]).await);
             }
         }
-        platform.clock().sleep(Duration::from_millis(1)).await;
+        platform.spawn().turn_to_io().await;
         drop(read);
         assert!(!is_alone(&write), "the waits have descriptors of their own");
         waits.truncate(150);
         drop(waits);
-        let begun = Instant::now();
-        while !is_alone(&write) {
-            assert!(begun.elapsed() < Duration::from_secs(60), "a descriptor is kept");
-            platform.clock().sleep(Duration::from_millis(1)).await;
-        }
+        let (end, ended) = oneshot::channel();
+        std::thread::spawn(move || {
+            until("every descriptor is closed", || is_alone(&write), |is_alone| *is_alone);
+            end.send(()).expect("the shard waits");
+        });
+        ended.await.expect("no descriptor is kept");
     });
 }

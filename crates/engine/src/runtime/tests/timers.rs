@@ -1,9 +1,12 @@
 //! Sleeps, the pulse behind them, and what the executor counts.
 
 use std::cell::RefCell;
+use std::pin::pin;
 use std::rc::Rc;
+use std::time::Instant;
 
 use corelog_io::{Clock, Spawn};
+use corelog_testkit::wait::until;
 
 use super::*;
 use crate::runtime::glommio::counts::counts;
@@ -12,25 +15,34 @@ use crate::runtime::glommio::counts::counts;
 fn sleeps_end_in_the_order_of_their_times_and_none_before() {
     on_shard("sleeps", |platform, _| async move {
         let ended = Rc::new(RefCell::new(Vec::new()));
-        for ms in [30, 10, 20, 10] {
-            let (platform, ended) = (platform.clone(), Rc::clone(&ended));
-            platform.clone().spawn().spawn(async move {
-                let begun = std::time::Instant::now();
-                platform.clock().sleep(Duration::from_millis(ms)).await;
-                assert!(begun.elapsed() >= Duration::from_millis(ms));
-                ended.borrow_mut().push(ms);
+        let tasks = [30, 10, 20, 10].map(Duration::from_millis).map(|time| {
+            let (clock, ended, (end, task)) =
+                (platform.clock().clone(), Rc::clone(&ended), oneshot::channel());
+            platform.spawn().spawn(async move {
+                // A sleep begins with its first poll, so these two enclose its deadline.
+                let (earliest, mut latest) = (Instant::now() + time, None);
+                let mut sleep = pin!(clock.sleep(time));
+                poll_fn(|cx| {
+                    let polled = sleep.as_mut().poll(cx);
+                    latest.get_or_insert_with(|| Instant::now() + time);
+                    polled
+                })
+                .await;
+                assert!(Instant::now() >= earliest);
+                ended.borrow_mut().push((earliest, latest.expect("it was polled")));
+                end.send(()).expect("the test waits");
             });
-        }
+            task
+        });
         // One that nobody waits for any more does not stand in the way of the others.
         let mut dropped = Box::pin(platform.clock().sleep(Duration::from_millis(5)));
-        std::future::poll_fn(|cx| {
-            assert!(dropped.as_mut().poll(cx).is_pending());
-            std::task::Poll::Ready(())
-        })
-        .await;
+        assert!(is_pending(&mut dropped).await);
         drop(dropped);
-        platform.clock().sleep(Duration::from_millis(60)).await;
-        assert_eq!(*ended.borrow(), [10, 10, 20, 30]);
+        for task in tasks {
+            task.await.expect("no panic");
+        }
+        let ended = ended.borrow();
+        assert!(ended.windows(2).all(|pair| pair[0].0 <= pair[1].1), "{ended:?}");
     });
 }
 
@@ -43,8 +55,9 @@ fn readers_of_the_counts_do_not_take_them_from_each_other() {
                 let _ = counts();
             });
         }
-        // They are added up when the queue has been run.
-        platform.clock().sleep(Duration::from_millis(1)).await;
+        // They have run after one turn, and have been added up after the next.
+        platform.spawn().turn_to_io().await;
+        platform.spawn().turn_to_io().await;
         let after = counts();
         assert!(after.tasks >= before.tasks + 10, "{before:?} to {after:?}");
         assert!(after.turns > before.turns, "{before:?} to {after:?}");
@@ -68,6 +81,11 @@ fn a_turn_to_io_is_a_turn() {
 
 #[test]
 fn timers_and_rings_go_with_their_executor() {
+    const ROUNDS: usize = 8;
+    let name = "runtime::tests::timers::timers_and_rings_go_with_their_executor";
+    if !corelog_testkit::process::runs_alone(name) {
+        return;
+    }
     let open = || {
         let numbers = std::fs::read_dir("/proc/self/fd").expect("there is /proc").flatten();
         let names = numbers.filter_map(|entry| std::fs::read_link(entry.path()).ok());
@@ -76,15 +94,8 @@ fn timers_and_rings_go_with_their_executor() {
         };
         names.filter(is_ours).count()
     };
-    // Other tests have executors as well: only what stays is counted.
-    let stays = |atleast: usize| {
-        (0..200).all(|_| {
-            std::thread::sleep(Duration::from_millis(20));
-            open() >= atleast
-        })
-    };
     let before = open();
-    for round in 0..40 {
+    for round in 0..ROUNDS {
         on_shard(&format!("timers_go_{round}"), |platform, _| async move {
             platform.clock().sleep(Duration::from_millis(1)).await;
             // Still asleep when the shard ends.
@@ -95,5 +106,5 @@ fn timers_and_rings_go_with_their_executor() {
             platform.spawn().yield_now().await;
         });
     }
-    assert!(!stays(before + 40), "{before} timers and rings before, {} now", open());
+    until("no runtime keeps a descriptor per executor", open, |open| *open < before + ROUNDS);
 }

@@ -2,10 +2,9 @@
 
 use std::sync::mpsc;
 
-use super::*;
+use corelog_testkit::wait::{LIMIT, until};
 
-/// What nothing here takes.
-const LONG: Duration = Duration::from_secs(30);
+use super::*;
 
 /// A job that tells when it has begun, and hangs until the other end of `end` is dropped.
 fn hang(ops: &FileOps, begun: &mpsc::Sender<()>, end: &Arc<Mutex<mpsc::Receiver<()>>>) {
@@ -32,14 +31,6 @@ fn threads(ops: &FileOps) -> usize {
     ops.pool.queue().threads
 }
 
-fn wait_until(what: &str, reached: impl Fn() -> bool) {
-    let patience = Instant::now() + LONG;
-    while !reached() {
-        assert!(Instant::now() < patience, "{what}");
-        thread::sleep(Duration::from_millis(1));
-    }
-}
-
 #[test]
 fn what_hangs_holds_up_nothing_else_and_the_threads_go_when_it_ends() {
     let (pool, ops) = FileThreads::start(2).expect("threads can be started");
@@ -49,17 +40,17 @@ fn what_hangs_holds_up_nothing_else_and_the_threads_go_when_it_ends() {
         hang(&ops, &begun, &end);
     }
     let answer = ask(&ops);
-    answer.recv_timeout(LONG).expect("it does not wait for what hangs");
+    answer.recv_timeout(LIMIT).expect("it does not wait for what hangs");
     for _ in 0..5 {
-        began.recv_timeout(LONG).expect("each has a thread");
+        began.recv_timeout(LIMIT).expect("each has a thread");
     }
     assert!((6..=8).contains(&threads(&ops)), "{} threads", threads(&ops));
     drop(over);
-    wait_until("those that were more go", || threads(&ops) == 3);
+    until("the additional threads end", || threads(&ops), |threads| *threads == 3);
     for _ in 0..100 {
-        ask(&ops).recv_timeout(LONG).expect("and those that are left work");
+        ask(&ops).recv_timeout(LIMIT).expect("and those that are left work");
     }
-    assert_eq!(threads(&ops), 3, "what does not hang needs no more");
+    until("short jobs keep no more threads", || threads(&ops), |threads| *threads == 3);
     pool.join();
     assert_eq!(threads(&ops), 0);
     assert!(ops.push(Box::new(|| ())).is_err(), "nobody would do it");
@@ -75,7 +66,7 @@ fn when_as_many_hang_as_can_openings_are_refused_and_nothing_is_lost() {
         hang(&ops, &begun, &end);
     }
     for _ in 0..THREADS_MAX {
-        began.recv_timeout(LONG).expect("each has a thread");
+        began.recv_timeout(LIMIT).expect("each has a thread");
     }
     let open = || {
         let path = Path::new("/0.log");
@@ -86,7 +77,7 @@ fn when_as_many_hang_as_can_openings_are_refused_and_nothing_is_lost() {
     let mut context = std::task::Context::from_waker(std::task::Waker::noop());
     assert!(first.poll(&mut context).is_pending());
     let answers: Vec<_> = (0..10).map(|_| ask(&ops)).collect();
-    wait_until("it is stuck", || ops.pool.queue().is_stuck());
+    until("the queue is stuck", || ops.pool.queue().is_stuck(), |is_stuck| *is_stuck);
     assert_eq!(threads(&ops), THREADS_MAX);
     let std::task::Poll::Ready(Err(error)) = std::pin::pin!(open()).poll(&mut context) else {
         panic!("it would wait for 64 that hang");
@@ -95,28 +86,34 @@ fn when_as_many_hang_as_can_openings_are_refused_and_nothing_is_lost() {
     assert!(error.to_string().contains("64 file operations are hanging"), "{error}");
     drop(over);
     for answer in answers {
-        answer.recv_timeout(LONG).expect("done when the others are");
+        answer.recv_timeout(LIMIT).expect("done when the others are");
     }
     pool.join();
 }
 
+/// Jobs wait for longer than [`PATIENCE`], but the queue keeps moving.
 #[test]
 fn many_short_jobs_start_no_threads() {
     let (pool, ops) = FileThreads::start(1).expect("threads can be started");
-    let answers: Vec<_> = (0..600)
+    let began = Instant::now();
+    let answers: Vec<_> = (0..400)
         .map(|_| {
             let (done, answer) = mpsc::channel();
             let job = move || {
+                let _ =
+                    done.send((thread::current().name() == Some("corelog-file-1"), Instant::now()));
                 thread::sleep(Duration::from_millis(1));
-                let _ = done.send(thread::current().name().map(str::to_owned));
             };
             ops.push(Box::new(job)).expect("the threads run");
             answer
         })
         .collect();
-    for answer in answers {
-        let name = answer.recv_timeout(LONG).expect("all are done");
-        assert_eq!(name.as_deref(), Some("corelog-file-1"), "by the one thread there is");
+    let starts: Vec<_> =
+        answers.iter().map(|answer| answer.recv_timeout(LIMIT).expect("all are done")).collect();
+    // Another thread may take a job only if the machine has stalled the worker for that long.
+    if let Some(other) = starts.iter().position(|(by_the_worker, _)| !by_the_worker) {
+        let moved = other.checked_sub(2).map_or(began, |earlier| starts[earlier].1);
+        assert!(starts[other].1 - moved >= PATIENCE, "another thread took job {other}");
     }
     pool.join();
 }

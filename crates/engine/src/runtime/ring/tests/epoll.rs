@@ -4,18 +4,22 @@ use std::cell::Cell;
 use std::fs;
 use std::os::fd::AsFd;
 use std::rc::Rc;
-use std::time::Duration;
 
 use corelog_io::BLOCK;
+use corelog_testkit::wait::until;
 
 use super::io::{dir, filled, open, read, round_trip};
-use super::{in_time, poll_once, reached, wait_until};
+use super::{in_time, poll_once, reached, woken_while_parked};
 use crate::runtime::ring::io_threads::THREADS_MAX;
-use crate::runtime::ring::{Executor, File, Options, readable, sleep, spawn, turns};
+use crate::runtime::ring::{Executor, File, Options, readable, spawn, turns};
+
+fn executor() -> Executor {
+    let io_threads = Some(rustix::thread::sched_getaffinity(None).unwrap());
+    Executor::new(Options { io_threads, ..Options::default() }).unwrap()
+}
 
 fn run(main: impl Future<Output = ()>) {
-    let io_threads = Some(rustix::thread::sched_getaffinity(None).unwrap());
-    Executor::new(Options { io_threads, ..Options::default() }).unwrap().run(in_time(main));
+    executor().run(in_time(main));
 }
 
 #[test]
@@ -44,8 +48,9 @@ fn a_burst_uses_a_bounded_number_of_threads_that_end_when_idle_or_with_the_execu
     };
     let dir = dir();
     let burst = || {
-        run(async {
-            let file = File::adopt(open(&dir.path().join("a"))).unwrap();
+        let executor = executor();
+        let file = executor.run(async { File::adopt(open(&dir.path().join("a"))).unwrap() });
+        executor.run(in_time(async {
             let blocks: Vec<_> = (0..1_000).map(|number| filled(BLOCK, number as u8)).collect();
             let mut writes: Vec<_> = blocks
                 .iter()
@@ -59,15 +64,20 @@ fn a_burst_uses_a_bounded_number_of_threads_that_end_when_idle_or_with_the_execu
                 assert_eq!(write.await.unwrap(), BLOCK);
             }
             assert!((2..=THREADS_MAX).contains(&threads()), "{} threads", threads());
-            while threads() > 1 {
-                assert_eq!(file.write_at(&blocks[0], 0, 0).await.unwrap(), BLOCK);
-                sleep(Duration::from_millis(20)).await;
-            }
+        }));
+        let trickle = || {
+            let write = async { file.write_at(&filled(BLOCK, 0), 0, 0).await };
+            assert_eq!(executor.run(in_time(write)).unwrap(), BLOCK);
+            threads()
+        };
+        until("one thread is left for a light load", trickle, |threads| *threads <= 1);
+        executor.run(in_time(async {
             for number in 0..1_000 {
                 assert_eq!(read(&file, number * 4096, BLOCK).await, [number as u8; BLOCK]);
             }
-        });
-        wait_until(|| threads() == 0);
+        }));
+        drop((file, executor));
+        until("the last thread ends", threads, |threads| *threads == 0);
     };
     use corelog_testkit::without_io_uring;
     without_io_uring(libc::EPERM, || without_io_uring(libc::EPERM, burst));
@@ -105,7 +115,7 @@ fn each_of_many_waits_ends_for_its_own_descriptor_and_then_costs_nothing() {
             assert_eq!(ended.get(), expected);
         }
         let before = turns();
-        sleep(Duration::from_millis(50)).await;
+        woken_while_parked().await;
         assert!(turns() - before < 10, "the loop spins");
     });
 }

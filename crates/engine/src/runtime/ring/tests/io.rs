@@ -7,13 +7,12 @@ use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
-use std::time::{Duration, Instant};
 
 use corelog_io::BLOCK;
 use tempfile::TempDir;
 
-use super::{poll_once, reached, registered, run, tiny};
-use crate::runtime::ring::{Buffer, Executor, File, Options, sleep, spawn, turn_to_io};
+use super::{in_time, poll_once, reached, registered, run, spawned, tiny, until_reader_is_closed};
+use crate::runtime::ring::{Buffer, Executor, File, Options, spawn, turn_to_io};
 
 pub(super) fn dir() -> TempDir {
     let base = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../target/tmp/ring");
@@ -110,17 +109,15 @@ fn more_operations_than_the_ring_has_room_for_all_end() {
         let (dir, executor) = (dir(), tiny(pool));
         executor.run(async {
             let file = Rc::new(File::adopt(open(&dir.path().join("a"))).expect("adopted"));
-            let ended = Rc::new(Cell::new(0));
-            for block in 0..1_000_u64 {
-                let (file, ended) = (Rc::clone(&file), Rc::clone(&ended));
-                spawn(async move {
+            let write = |block: u64| {
+                let file = Rc::clone(&file);
+                spawned(async move {
                     let written = file.write_at(&filled(BLOCK, block as u8), 0, block * 4096).await;
                     assert_eq!(written.expect("it writes"), BLOCK);
-                    ended.set(ended.get() + 1);
-                });
-            }
-            while ended.get() < 1_000 {
-                sleep(Duration::from_millis(1)).await;
+                })
+            };
+            for ended in (0..1_000).map(write).collect::<Vec<_>>() {
+                ended.await.expect("no panic");
             }
             for block in 0..1_000_u64 {
                 assert_eq!(read(&file, block * 4096, BLOCK).await, [block as u8; BLOCK]);
@@ -144,7 +141,7 @@ fn pipe() -> Pipe {
 fn a_dropped_read_keeps_its_buffer_until_the_kernel_is_done() {
     let executor =
         registered(Options { entries: 2, pool: 16 * BLOCK, files: 1, ..Options::default() });
-    executor.run(async {
+    executor.run(in_time(async {
         let Pipe { reader, mut writer } = pipe();
         let reader = Rc::new(reader);
         let mut reads: Vec<_> = (0..16)
@@ -165,25 +162,22 @@ fn a_dropped_read_keeps_its_buffer_until_the_kernel_is_done() {
         assert!(others.iter().all(|buffer| buffer.memory().registered().is_none()));
         others.iter_mut().for_each(|buffer| buffer.as_bytes_mut().fill(7));
         writer.write_all(&[1; 16 * BLOCK]).expect("it takes that much");
-        let start = Instant::now();
         loop {
             turn_to_io().await;
             let free: Vec<_> = (0..16).map(|_| Buffer::alloc(BLOCK)).collect();
             if free.iter().all(|buffer| buffer.memory().registered().is_some()) {
                 break;
             }
-            assert!(start.elapsed() < Duration::from_secs(60), "the buffers do not come back");
         }
         assert!(others.iter().all(|buffer| buffer.as_bytes() == [7; BLOCK]));
-        let error = writer.write_all(&[1]).expect_err("the last read closed the reader");
-        assert_eq!(error.kind(), std::io::ErrorKind::BrokenPipe);
-    });
+        until_reader_is_closed(&writer);
+    }));
 }
 
 #[test]
 fn a_read_that_never_ends_is_cancelled_with_the_executor() {
     let executor = tiny(1 << 20);
-    let (writer, start) = executor.run(async {
+    let writer = executor.run(async {
         let Pipe { reader, writer } = pipe();
         let reader = Rc::new(reader);
         // Some of them wait for room in the ring.
@@ -195,12 +189,11 @@ fn a_read_that_never_ends_is_cancelled_with_the_executor() {
             });
         }
         turn_to_io().await;
-        (writer, Instant::now())
+        writer
     });
     drop(executor);
-    assert!(start.elapsed() < Duration::from_secs(8), "cancelled, not waited for");
-    let error = (&writer).write_all(&[1]).expect_err("the reader was closed");
-    assert_eq!(error.kind(), std::io::ErrorKind::BrokenPipe);
+    // A read that was not cancelled would be leaked, and its file with it.
+    until_reader_is_closed(&writer);
 }
 
 #[test]
@@ -233,14 +226,13 @@ fn a_file_is_closed_once_by_whoever_is_last() {
         drop(write);
         file.close().expect("the write closes it");
         let path = format!("/proc/self/fd/{number}");
-        assert!(fs::symlink_metadata(&path).is_ok(), "open as long as the write");
+        let target = fs::read_link(&path).expect("open as long as the write");
         let ended = Cell::new(false);
         while !ended.get() {
             turn_to_io().await;
             ended.set(Rc::strong_count(&bytes) == 1);
         }
-        let target = fs::read_link(&path).ok();
-        assert!(target.is_none_or(|target| !target.ends_with("a")), "it is open still");
+        assert_ne!(fs::read_link(&path).ok(), Some(target), "it is open still");
     });
 }
 

@@ -9,9 +9,13 @@ mod wakes;
 
 use std::cell::Cell;
 use std::future::{Future, poll_fn};
+use std::io::{ErrorKind, Write};
 use std::rc::Rc;
-use std::task::Poll;
-use std::time::{Duration, Instant};
+use std::sync::mpsc;
+use std::task::{Poll, Waker};
+use std::{fs, mem, thread};
+
+use corelog_testkit::wait::{LIMIT, until, within};
 
 use super::{Executor, Options};
 
@@ -29,18 +33,12 @@ fn tiny(pool: usize) -> Executor {
 /// to RLIMIT_MEMLOCK, which all rings of the user share and which the kernel refunds some time after
 /// a ring is closed. So the pool must be small, and a refusal is retried for up to a minute.
 fn registered(options: Options) -> Executor {
-    let start = Instant::now();
-    loop {
-        let refusal = match Executor::new(options) {
-            Ok(executor) => match executor.unregistered() {
-                None => return executor,
-                Some(error) => error.to_string(),
-            },
-            Err(error) => error.to_string(),
-        };
-        assert!(start.elapsed() < Duration::from_secs(60), "the pool is not registered: {refusal}");
-        std::thread::sleep(Duration::from_millis(20));
-    }
+    let attempt = || {
+        let executor = Executor::new(options).map_err(|error| error.to_string())?;
+        executor.unregistered().map(|error| error.to_string()).map_or(Ok(executor), Err)
+    };
+    let last = within(LIMIT, attempt, Result::is_ok).unwrap_or_else(|last| last);
+    last.expect("the pool is registered")
 }
 
 /// Runs `main`, which is to end within a minute.
@@ -50,7 +48,7 @@ fn run<T>(main: impl Future<Output = T>) -> T {
 
 async fn in_time<T>(main: impl Future<Output = T>) -> T {
     let mut main = std::pin::pin!(main);
-    let mut patience = std::pin::pin!(super::sleep(Duration::from_secs(60)));
+    let mut patience = std::pin::pin!(super::sleep(LIMIT));
     poll_fn(|cx| {
         assert!(patience.as_mut().poll(cx).is_pending(), "it takes more than a minute");
         main.as_mut().poll(cx)
@@ -70,11 +68,46 @@ async fn poll_once<F: Future + Unpin>(future: &mut F) -> bool {
     poll_fn(|cx| Poll::Ready(std::pin::Pin::new(&mut *future).poll(cx).is_ready())).await
 }
 
-/// Until `until`, or for a while: whatever another thread is to do.
-fn wait_until(until: impl Fn() -> bool) {
-    let start = Instant::now();
-    while !until() {
-        assert!(start.elapsed() < Duration::from_secs(60), "it takes more than a minute");
-        std::thread::yield_now();
-    }
+/// Spawns `task`, and returns a future that waits for its end without keeping the loop busy.
+fn spawned(task: impl Future<Output = ()> + 'static) -> oneshot::Receiver<()> {
+    let (end, ended) = oneshot::channel();
+    super::spawn(async move {
+        task.await;
+        end.send(()).expect("the test waits");
+    });
+    ended
+}
+
+/// Pends until another thread has seen this one blocked in the kernel, and has woken it.
+async fn woken_while_parked() {
+    let stat = fs::File::open("/proc/thread-self/stat").expect("there is /proc");
+    let (give, waker) = mpsc::channel::<Waker>();
+    let thread = thread::spawn(move || {
+        let waker = waker.recv().expect("it is given");
+        let state = || {
+            let mut line = [0; 64];
+            let len = rustix::io::pread(&stat, &mut line, 0).expect("the thread lives");
+            String::from_utf8_lossy(&line[..len]).into_owned()
+        };
+        let parked = within(LIMIT, state, |line| line.contains(") S "));
+        waker.wake();
+        parked
+    });
+    let mut was_polled = false;
+    poll_fn(|cx| {
+        if mem::replace(&mut was_polled, true) {
+            return Poll::Ready(());
+        }
+        give.send(cx.waker().clone()).expect("the thread waits");
+        Poll::Pending
+    })
+    .await;
+    thread.join().expect("no panic").expect("the loop parks");
+}
+
+/// Waits, because a process that another test starts briefly holds a copy of every descriptor.
+#[track_caller]
+fn until_reader_is_closed(mut writer: &fs::File) {
+    let write = || writer.write(&[1]).err().map(|error| error.kind());
+    until("the reader is closed", write, |error| *error == Some(ErrorKind::BrokenPipe));
 }

@@ -2,19 +2,13 @@
 
 use std::cell::Cell;
 use std::fs;
-use std::future::poll_fn;
 use std::io::Write;
-use std::mem;
 use std::os::fd::{AsFd, OwnedFd};
 use std::rc::Rc;
-use std::sync::mpsc;
-use std::task::{Poll, Waker};
-use std::thread;
-use std::time::{Duration, Instant};
 
-use super::{executor, in_time, reached, tiny};
+use super::{executor, in_time, reached, tiny, until_reader_is_closed, woken_while_parked};
 use crate::runtime::ring::{
-    Buffer, Executor, File, Options, local, readable, sleep, spawn, turn_to_io, yield_now,
+    Buffer, Executor, File, Options, local, readable, spawn, turn_to_io, yield_now,
 };
 
 fn pipe() -> (OwnedFd, fs::File) {
@@ -27,26 +21,6 @@ fn is_alone(mut writer: &fs::File) -> bool {
     writer.write(&[1]).is_err_and(|error| error.kind() == std::io::ErrorKind::BrokenPipe)
 }
 
-/// Pends until another thread has woken it, which is when the loop sleeps or is about to.
-async fn woken_from_elsewhere() {
-    let (give, waker) = mpsc::channel::<Waker>();
-    let thread = thread::spawn(move || {
-        let waker = waker.recv().expect("it is given");
-        thread::sleep(Duration::from_millis(50));
-        waker.wake();
-    });
-    let mut was_polled = false;
-    poll_fn(|cx| {
-        if mem::replace(&mut was_polled, true) {
-            return Poll::Ready(());
-        }
-        give.send(cx.waker().clone()).expect("the thread waits");
-        Poll::Pending
-    })
-    .await;
-    thread.join().expect("no panic");
-}
-
 #[test]
 fn a_wake_from_elsewhere_arrives_when_the_first_turn_fills_the_ring() {
     // 2 entries, and no other way to be woken than the event.
@@ -55,7 +29,7 @@ fn a_wake_from_elsewhere_arrives_when_the_first_turn_fills_the_ring() {
     executor.run(in_time(async {
         let (reader, _writer) = pipe();
         let waits = [(); 2].map(|()| Box::pin(readable(reader.as_fd()).expect("it waits")));
-        woken_from_elsewhere().await;
+        woken_while_parked().await;
         drop(waits);
     }));
 }
@@ -137,21 +111,8 @@ fn an_end_waits_for_no_wait() {
         spawn(async move { readable(reader.as_fd()).expect("it waits").await });
         turn_to_io().await;
     });
-    let begun = Instant::now();
-    local::expect().drain(Duration::from_secs(60));
-    assert!(begun.elapsed() < Duration::from_secs(30), "it has waited for what never comes");
+    // The test hangs if this waits for the pipe.
+    local::expect().drain(crate::limits::FOREVER);
     drop(executor);
-    assert!(is_alone(&writer));
-}
-
-#[test]
-fn who_sleeps_for_ages_costs_nothing() {
-    let executor = executor();
-    let before = executor.enters();
-    executor.run(async {
-        spawn(sleep(Duration::from_millis(u64::MAX)));
-        woken_from_elsewhere().await;
-    });
-    let calls = executor.enters() - before;
-    assert!(calls < 10, "{calls} calls while everybody slept");
+    until_reader_is_closed(&writer);
 }

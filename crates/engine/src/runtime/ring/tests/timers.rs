@@ -1,47 +1,27 @@
 //! Sleeps: their order, their end, and what becomes of those that nobody waits for.
 
-use std::cell::{Cell, RefCell};
+use std::cell::Cell;
+use std::pin::pin;
 use std::rc::Rc;
-use std::time::{Duration, Instant};
+use std::sync::Arc;
+use std::task::{Context, Wake, Waker};
+use std::time::Duration;
 
-use super::{executor, poll_once, reached, run};
+use super::{executor, poll_once, reached, run, spawned, woken_while_parked};
 use crate::runtime::ring::{Executor, Options, local, sleep, spawn, yield_now};
 
+/// `runtime::tests::timers` checks the order of longer ones, on every runtime.
 #[test]
-fn sleeps_end_in_their_order_and_not_before_their_time() {
-    let seen = Rc::new(RefCell::new(Vec::new()));
-    let ended = Rc::new(Cell::new(0));
-    run(async {
-        for ms in [30_u64, 10, 20, 0, 10] {
-            let (seen, ended) = (Rc::clone(&seen), Rc::clone(&ended));
-            spawn(async move {
-                let start = Instant::now();
-                sleep(Duration::from_millis(ms)).await;
-                assert!(start.elapsed() >= Duration::from_millis(ms));
-                seen.borrow_mut().push(ms);
-                ended.set(ended.get() + 1);
-            });
-        }
-        while ended.get() < 5 {
-            sleep(Duration::from_millis(1)).await;
-        }
-    });
-    assert_eq!(*seen.borrow(), [0, 10, 10, 20, 30]);
+fn a_sleep_of_no_time_ends_at_once() {
+    run(async { assert!(poll_once(&mut Box::pin(sleep(Duration::ZERO))).await) });
 }
 
 #[test]
 fn thousands_of_sleeps_end() {
-    let ended = Rc::new(Cell::new(0));
     run(async {
-        for number in 0..10_000_u64 {
-            let ended = Rc::clone(&ended);
-            spawn(async move {
-                sleep(Duration::from_micros(number * 7919 % 50_000)).await;
-                ended.set(ended.get() + 1);
-            });
-        }
-        while ended.get() < 10_000 {
-            sleep(Duration::from_millis(5)).await;
+        let start = |number: u64| spawned(sleep(Duration::from_micros(number * 7919 % 50_000)));
+        for ended in (0..10_000).map(start).collect::<Vec<_>>() {
+            ended.await.expect("no panic");
         }
         assert_eq!(local::expect().timers.len(), 1, "the test's own");
     });
@@ -99,4 +79,33 @@ fn sleeps_end_in_time_beside_busy_tasks_and_while_the_loop_spins() {
             sleep(Duration::from_millis(5)).await;
         });
     }
+}
+
+#[test]
+fn who_sleeps_for_ages_costs_nothing() {
+    let executor = executor();
+    let before = executor.enters();
+    executor.run(async {
+        spawn(sleep(Duration::from_millis(u64::MAX)));
+        woken_while_parked().await;
+    });
+    let calls = executor.enters() - before;
+    assert!(calls < 10, "{calls} calls while everybody slept");
+}
+
+#[test]
+fn a_waker_that_panics_ends_nothing() {
+    struct Panics;
+    impl Wake for Panics {
+        fn wake(self: Arc<Self>) {
+            panic!("from a waker, on purpose");
+        }
+    }
+    run(async {
+        let waker = Waker::from(Arc::new(Panics));
+        let mut slept = pin!(sleep(Duration::from_millis(1)));
+        assert!(slept.as_mut().poll(&mut Context::from_waker(&waker)).is_pending());
+        sleep(Duration::from_millis(5)).await;
+        assert!(slept.as_mut().poll(&mut Context::from_waker(&waker)).is_ready());
+    });
 }

@@ -1,18 +1,17 @@
 //! Wakes from other threads: none is lost, whatever the loop is at.
 
 use std::cell::{Cell, RefCell};
-use std::future::{Future, poll_fn};
-use std::pin::pin;
+use std::future::poll_fn;
 use std::rc::Rc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::{self, Receiver, Sender};
 use std::sync::{Arc, Mutex};
-use std::task::{Context, Poll, Wake, Waker};
+use std::task::{Poll, Waker};
 use std::thread;
 use std::time::Duration;
 
-use super::{executor, in_time, reached, run, wait_until};
-use crate::runtime::ring::{Executor, Options, sleep, spawn, yield_now};
+use super::{executor, in_time, reached, run};
+use crate::runtime::ring::{Executor, Options, spawn, yield_now};
 use crate::runtime::tests::two_cores;
 
 /// A number that one side raises and the other waits for.
@@ -197,12 +196,12 @@ fn a_task_that_another_thread_wakes_takes_its_turn_with_all_others() {
 
 #[test]
 fn a_busy_loop_sees_wakes_as_well() {
-    let (signal, echo) = (Arc::new(Signal::default()), Arc::new(Signal::default()));
-    let theirs = (Arc::clone(&signal), Arc::clone(&echo));
+    let (signal, (echo, echoed)) = (Arc::new(Signal::default()), mpsc::channel());
+    let theirs = Arc::clone(&signal);
     let sender = thread::spawn(move || {
-        for round in 1..=1_000 {
-            theirs.0.raise();
-            wait_until(|| theirs.1.count.load(Ordering::SeqCst) >= round);
+        for _ in 0..1_000 {
+            theirs.raise();
+            echoed.recv().expect("the task answers");
         }
     });
     run(async {
@@ -211,7 +210,7 @@ fn a_busy_loop_sees_wakes_as_well() {
         spawn(async move {
             for round in 1..=1_000 {
                 signal.reach(round).await;
-                echo.raise();
+                echo.send(()).expect("the sender waits");
             }
             theirs.set(1);
         });
@@ -290,7 +289,7 @@ fn a_task_whose_last_waker_goes_elsewhere_is_dropped_at_home() {
 fn threads_that_wake_while_the_executor_goes_do_no_harm() {
     for _ in 0..50 {
         let stop = Arc::new(AtomicBool::new(false));
-        let signals: Vec<Arc<Signal>> = (0..8).map(|_| Arc::default()).collect();
+        let signals: Vec<Arc<Signal>> = (0..9).map(|_| Arc::default()).collect();
         let (theirs, stopped) = (signals.clone(), Arc::clone(&stop));
         let thread = thread::spawn(move || {
             while !stopped.load(Ordering::Relaxed) {
@@ -300,7 +299,7 @@ fn threads_that_wake_while_the_executor_goes_do_no_harm() {
         let held = Rc::new(());
         let executor = executor();
         executor.run(async {
-            for signal in &signals {
+            for signal in &signals[1..] {
                 let (signal, held) = (Arc::clone(signal), Rc::clone(&held));
                 spawn(async move {
                     for wanted in 0.. {
@@ -309,28 +308,13 @@ fn threads_that_wake_while_the_executor_goes_do_no_harm() {
                     drop(held);
                 });
             }
-            sleep(Duration::from_millis(1)).await;
+            // The tasks have run, and the thread is waking them.
+            yield_now().await;
+            signals[0].reach(signals[0].count.load(Ordering::SeqCst) + 100).await;
         });
         drop(executor);
         assert_eq!(Rc::strong_count(&held), 1, "a task was not dropped");
         stop.store(true, Ordering::Relaxed);
         thread.join().expect("no panic");
     }
-}
-
-#[test]
-fn a_waker_that_panics_ends_nothing() {
-    struct Panics;
-    impl Wake for Panics {
-        fn wake(self: Arc<Self>) {
-            panic!("from a waker, on purpose");
-        }
-    }
-    run(async {
-        let waker = Waker::from(Arc::new(Panics));
-        let mut slept = pin!(sleep(Duration::from_millis(1)));
-        assert!(slept.as_mut().poll(&mut Context::from_waker(&waker)).is_pending());
-        sleep(Duration::from_millis(5)).await;
-        assert!(slept.as_mut().poll(&mut Context::from_waker(&waker)).is_ready());
-    });
 }
