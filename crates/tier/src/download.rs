@@ -98,3 +98,13 @@ impl Downloader {
 fn stalled() -> Error {
     other(format!("timed out: no data for {STALL_MAX:?}"))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_dead_connection_and_a_stalled_body_fit_into_the_default_timeout_of_a_poll() {
+        assert!(2 * STALL < Duration::from_secs(10));
+    }
+}

@@ -5,11 +5,10 @@
 mod support;
 
 use corelog_testkit::small_disk;
+use corelog_testkit::wait::until;
 use corelog_tier::Store;
 
-use support::{
-    P, Place, append, check, create, status, until, until_current, until_evicted, with_client,
-};
+use support::{P, Place, append, check, create, status, until_current, until_evicted, with_client};
 
 #[test]
 fn tiering_can_be_enabled_on_a_full_disk_and_frees_it_without_an_append() {
@@ -26,9 +25,8 @@ fn tiering_can_be_enabled_on_a_full_disk_and_frees_it_without_an_append() {
     until_evicted(&client, 3);
     check(&client, P, 0..13, 1);
     client.catalog().create_stream("more").wait().unwrap();
-    until("recorded", || {
-        ["tier-owner", "catalog.tier"].iter().all(|it| disk.join("data").join(it).exists())
-    });
+    let exist = || ["tier-owner", "catalog.tier"].map(|it| disk.join("data").join(it).exists());
+    until("the owner and the catalog are recorded", exist, |exist| *exist == [true; 2]);
 }
 
 #[test]
@@ -48,7 +46,7 @@ fn deleting_a_topic_frees_a_full_tier_directory() {
             (engine, client) = place.open("data");
         }
         client.catalog().delete_topic("shop", "orders").wait().unwrap();
-        until("deleted", || place.objects(incarnation).len() == 1);
+        place.until_objects(incarnation, 1);
         until_current(&client);
         assert!(place.incarnations().is_empty() && status(&client).errors > 0);
         engine.close_blocking().unwrap();

@@ -10,10 +10,12 @@ use std::time::Duration;
 use corelog::error::{OpenError, PollError, storage};
 use corelog::tier::Tier;
 use corelog::{Ack, BatchBuilder, Message, PartitionId, Poll, TopicConfig};
+use corelog_testkit::wait::until;
 use corelog_tier::Store;
 
 use crate::support::{
-    KEYS, P, Place, append, check, create, total, until, until_current, until_evicted, with_client,
+    KEYS, P, Place, append, check, create, total, until_current, until_evicted, until_status,
+    with_client,
 };
 
 #[test]
@@ -59,18 +61,18 @@ fn retention_purge_and_deletion_reach_the_bucket() {
     until_evicted(&client, 4);
     let first = place.incarnations();
     assert_eq!(client.trim_to(P, 9).wait().unwrap().start, 8);
-    until("trimmed", || place.objects(first[0]).len() == 3);
+    place.until_objects(first[0], 3);
     check(&client, P, 8..13, 1);
     client.catalog().purge_topic("shop", "orders").wait().unwrap();
-    until("purged", || {
-        first.iter().all(|ended| place.objects(*ended) == [format!("{ended}/manifest")])
-    });
+    for ended in first {
+        until("purged", || place.objects(ended), |keys| *keys == [format!("{ended}/manifest")]);
+    }
     append(&client, P, 0..5, 2);
     until_evicted(&client, 5);
     check(&client, P, 0..5, 2);
     let second = place.incarnations()[0];
     client.catalog().delete_stream("shop").wait().unwrap();
-    until("deleted", || place.objects(second).len() == 1);
+    place.until_objects(second, 1);
     assert!(place.incarnations().is_empty());
 }
 
@@ -90,7 +92,8 @@ fn a_size_limit_counts_both_tiers() {
         until_evicted(&client, segment);
     }
     let start = || client.watermarks_blocking(P).unwrap().start();
-    until("retained", || start() >= 16 && place.objects(place.incarnations()[0]).len() <= 7);
+    let retained = || (start(), place.objects(place.incarnations()[0]));
+    until("retention", retained, |(start, keys)| *start >= 16 && keys.len() <= 7);
     check(&client, P, start()..32, 1);
 }
 
@@ -128,10 +131,10 @@ fn with_a_silent_server_the_engine_opens_serves_and_closes() {
         Tier::new(Store::open_with(&url, KEYS).unwrap()).read_timeout(Duration::from_secs(3600));
     let (engine, client) = with_client(place.builder("data").tier(tier));
     let waiting = client.poll(P, Poll::first());
-    until("waiting", || total(&client, |tier| tier.waiting_polls) == 1);
+    until("waiting", || total(&client, |tier| tier.waiting_polls), |polls| *polls == 1);
     append(&client, P, 5..20, 1);
     check(&client, P, 4..20, 1);
-    until("lagging", || total(&client, |tier| tier.lag_segments) == 3);
+    until("lagging", || total(&client, |tier| tier.lag_segments), |lag| *lag == 3);
     engine.close_blocking().unwrap();
     assert!(matches!(waiting.wait(), Err(PollError::Storage(storage::PollError::Closed))));
 }
@@ -146,10 +149,10 @@ fn a_backup_reads_the_bucket_and_leaves_it_to_its_owner() {
     client.backup(place.path("copy")).wait().unwrap();
     let elsewhere = Place::new();
     let (misdirected, copied) = with_client(place.builder("copy").tier(elsewhere.tier()));
-    until("refused", || copied.totals_blocking().unwrap().tier.unwrap().errors > 0);
+    until_status(&copied, "refused", |it| it.errors > 0);
     misdirected.close_blocking().unwrap();
     let (_copy, copied) = place.open("copy");
-    until("fenced", || copied.totals_blocking().unwrap().tier.unwrap().is_fenced);
+    until_status(&copied, "fenced", |it| it.is_fenced);
     check(&copied, P, 0..10, 1);
     copied.catalog().delete_stream("shop").wait().unwrap();
     client.catalog().create_stream("more").wait().unwrap();

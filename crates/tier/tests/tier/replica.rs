@@ -5,7 +5,7 @@ use std::ops::Range;
 use corelog::replication::stamp;
 use corelog::{Ack, BatchBuilder, Client, Message};
 
-use crate::support::{P, Place, check, create, payload, total, until, until_evicted, with_client};
+use crate::support::{P, Place, check, create, payload, total, until_evicted, with_client};
 
 fn append(client: &Client, offsets: Range<u64>, term: u64) {
     for offset in offsets {
@@ -39,7 +39,7 @@ fn only_visible_segments_are_uploaded_and_a_reset_passes_them() {
     append(&client, 100..105, 2);
     client.log(P).set_visible(105).wait().unwrap();
     until_evicted(&client, 4);
-    until("collected", || place.objects(place.incarnations()[0]).len() == 3);
+    place.until_objects(place.incarnations()[0], 3);
     engine.close_blocking().unwrap();
     let (_engine, client) = open();
     assert_eq!(client.log(P).set_visible(105).wait().unwrap().start, 100);

@@ -11,11 +11,12 @@ use corelog::format::tier::RemoteManifest;
 use corelog::tier::store::{Request, Upload, Version};
 use corelog::tier::{Tier, restore};
 use corelog::{Ack, Bytes, PartitionId};
+use corelog_testkit::wait::until;
 use corelog_tier::{ObjectStore, Store, StoreError, StoreErrorKind};
 use futures_lite::future::block_on;
 
 use crate::support::{
-    P, Place, append, check, create, until, until_current, until_evicted, with_client,
+    P, Place, append, check, create, until_current, until_evicted, until_status, with_client,
 };
 
 const IDLE: PartitionId = PartitionId::new(0, 0, 1);
@@ -34,14 +35,13 @@ fn a_restored_node_continues_each_log_and_the_former_owner_is_fenced() {
     until_evicted(&old, 2);
     let incarnation = place.incarnations()[0];
     let manifest = || block_on(place.store.get(&format!("{incarnation}/manifest"))).unwrap().0;
-    until("published", || {
-        RemoteManifest::decode(&manifest(), incarnation).unwrap().offsets.len() == 2
-    });
-    until("stored", || {
-        // One publication may have the file and an earlier state of the catalog.
-        let catalog = block_on(place.store.get("catalog")).unwrap().0;
+    let offsets = || RemoteManifest::decode(&manifest(), incarnation).unwrap().offsets;
+    until("published", offsets, |offsets| offsets.len() == 2);
+    // One publication may have the file and an earlier state of the catalog.
+    let is_whole = |catalog: &Bytes| {
         catalog.ends_with(b"alice") && catalog.windows(7).any(|name| name == b"billing")
-    });
+    };
+    until("stored", || place.catalog().unwrap(), is_whole);
 
     let restored = restore(place.path("new"), &place.tier()).unwrap();
     let ends: Vec<_> =
@@ -53,7 +53,7 @@ fn a_restored_node_continues_each_log_and_the_former_owner_is_fenced() {
     append(&old, P, 10..20, 1);
     append(&old, IDLE, 0..5, 1);
     old.catalog().delete_stream("shop").wait().unwrap();
-    until("fenced", || old.totals_blocking().unwrap().tier.unwrap().is_fenced);
+    until_status(&old, "fenced", |it| it.is_fenced);
 
     let (engine, new) = place.open("new");
     assert!(engine.opened().not_clean.is_empty(), "{:?}", engine.opened());
@@ -66,7 +66,7 @@ fn a_restored_node_continues_each_log_and_the_former_owner_is_fenced() {
     assert!(times.is_sorted_by(|a, b| a < b));
     check(&new, IDLE, 0..5, 2);
     // Four logs, their indexes, the manifest and the record of the restore.
-    until("swept", || place.objects(incarnation).len() == 10);
+    place.until_objects(incarnation, 10);
 }
 
 /// Fails every request after the first few, and every read of a segment.

@@ -2,13 +2,14 @@
 
 use std::ops::Range;
 use std::path::PathBuf;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use corelog::machine::Runtime;
 use corelog::tier::{Tier, TierStats, TierStatus};
 use corelog::{
     Ack, BatchBuilder, Client, Engine, EngineBuilder, Message, PartitionId, Poll, TopicConfig,
 };
+use corelog_testkit::wait::until;
 use corelog_tier::{ObjectStore, Store};
 use futures_lite::future::block_on;
 use tempfile::TempDir;
@@ -95,6 +96,15 @@ impl Place {
         keys
     }
 
+    #[track_caller]
+    pub(crate) fn until_objects(&self, incarnation: u64, count: usize) {
+        until(
+            &format!("{count} objects"),
+            || self.objects(incarnation),
+            |keys| keys.len() == count,
+        );
+    }
+
     /// The incarnations in the bucket's catalog.
     pub(crate) fn incarnations(&self) -> Vec<u64> {
         let bytes = block_on(self.store.get("catalog")).unwrap().0;
@@ -154,25 +164,29 @@ pub(crate) fn check(
     times
 }
 
-pub(crate) fn until(what: &str, mut is_so: impl FnMut() -> bool) {
-    let began = Instant::now();
-    while !is_so() {
-        assert!(began.elapsed() < Duration::from_secs(90), "never {what}");
-        std::thread::sleep(Duration::from_millis(20));
-    }
-}
-
 /// The sum of a counter over the shards.
 pub(crate) fn total(client: &Client, counter: impl Fn(TierStats) -> u64) -> u64 {
     client.totals_blocking().unwrap().shards.iter().map(|shard| counter(shard.tier.unwrap())).sum()
 }
 
+#[track_caller]
 pub(crate) fn until_evicted(client: &Client, segments: u64) {
-    until("evicted", || total(client, |tier| tier.evicted_segments) >= segments);
+    let evicted = || total(client, |tier| tier.evicted_segments);
+    until(&format!("{segments} evicted segments"), evicted, |evicted| *evicted >= segments);
 }
 
+#[track_caller]
+pub(crate) fn until_status(
+    client: &Client,
+    what: &str,
+    accept: impl Fn(&TierStatus) -> bool,
+) -> TierStatus {
+    until(what, || status(client), accept)
+}
+
+#[track_caller]
 pub(crate) fn until_current(client: &Client) {
-    until("current", || status(client).is_current);
+    until_status(client, "current", |status| status.is_current);
 }
 
 pub(crate) fn status(client: &Client) -> TierStatus {

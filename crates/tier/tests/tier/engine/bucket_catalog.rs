@@ -5,11 +5,12 @@ use std::fs;
 use corelog::Bytes;
 use corelog::format::tier::RemoteCatalog;
 use corelog::tier::restore;
+use corelog_testkit::wait::until;
 use corelog_tier::ObjectStore;
 use futures_lite::future::block_on;
 
 use crate::support::{
-    P, Place, append, check, status, until, until_current, until_evicted, with_client,
+    P, Place, append, check, until_current, until_evicted, until_status, with_client,
 };
 
 fn set_catalog(place: &Place, bytes: Option<Bytes>) {
@@ -23,11 +24,7 @@ fn set_catalog(place: &Place, bytes: Option<Bytes>) {
 /// Runs the engine of `name`, and returns whether it could publish its catalog.
 fn publishes(place: &Place, name: &str) -> bool {
     let (_engine, client) = place.open(name);
-    until("decided", || {
-        let status = status(&client);
-        status.is_current || status.is_fenced || status.errors > 0
-    });
-    status(&client).is_current
+    until_status(&client, "decided", |it| it.is_current || it.is_fenced || it.errors > 0).is_current
 }
 
 #[test]
@@ -75,7 +72,7 @@ fn an_empty_prefix_gets_no_write_until_the_operator_claims_it() {
     fs::remove_file(place.path("data/tier-owner")).unwrap();
     let (_engine, client) = with_client(place.builder("data").tier(empty.tier()));
     append(&client, P, 9..13, 1);
-    until("refused", || status(&client).errors > 1);
+    until_status(&client, "refused", |it| it.errors > 1);
     assert!(empty.catalog().is_none() && !empty.path("cold store").exists());
     fs::create_dir(place.path("data/tier-claim")).unwrap();
     until_current(&client);
@@ -106,10 +103,11 @@ fn the_owner_of_another_prefix_with_the_same_partitions_is_fenced() {
     client.backup_self_contained(other.path("data"), Some(&place.tier())).wait().unwrap();
     engine.close_blocking().unwrap();
     let generation = |of: &Place| RemoteCatalog::decode(&of.catalog().unwrap()).unwrap().generation;
-    until("later", || publishes(&other, "data") && generation(&other) > generation(&place));
+    let publish = || (publishes(&other, "data"), generation(&other));
+    until("a later generation", publish, |now| now.0 && now.1 > generation(&place));
     let before = place.catalog();
     let (engine, client) = with_client(other.builder("data").tier(place.tier()));
-    until("decided", || status(&client).is_current || status(&client).is_fenced);
+    until_status(&client, "decided", |it| it.is_current || it.is_fenced);
     engine.close_blocking().unwrap();
     assert!(place.catalog() == before, "the catalog was replaced");
     assert!(publishes(&place, "data") && publishes(&other, "data"));

@@ -10,9 +10,10 @@ use std::time::{Duration, Instant};
 use corelog::Bytes;
 use corelog::tier::Tier;
 use corelog::tier::store::{Request, Upload, Version};
+use corelog_testkit::wait::until;
 use corelog_tier::{ObjectStore, Store, StoreError, StoreErrorKind};
 
-use crate::support::{Place, status, until, until_current, with_client};
+use crate::support::{Place, status, until_current, until_status, with_client};
 
 #[derive(Debug)]
 struct Limited {
@@ -84,8 +85,8 @@ fn one_write_per_key_per_second_suffices_for_the_probe_and_the_catalog() {
     let (_engine, client) = with_client(place.builder("data").tier(tier));
     for name in ["first", "second"] {
         client.catalog().create_stream(name).wait().unwrap();
-        until("tried", || status(&client).is_current || status(&client).errors > 0);
-        assert_eq!(status(&client).errors, 0);
+        let tried = until_status(&client, "tried", |it| it.is_current || it.errors > 0);
+        assert_eq!(tried.errors, 0);
     }
 }
 
@@ -95,12 +96,12 @@ fn a_file_that_was_lost_and_recreated_during_an_outage_does_not_replace_its_copy
     let open = |tier: Tier| {
         with_client(place.builder("data").tier(tier.checked_file("users", |it| it.ends_with(b"."))))
     };
-    let (path, is_stored) =
-        (place.path("data/users"), || place.catalog().unwrap().ends_with(b"alice."));
+    let path = place.path("data/users");
+    let is_stored = |catalog: &Bytes| catalog.ends_with(b"alice.");
     let (engine, client) = open(place.tier());
     until_current(&client);
     fs::write(&path, "alice.").unwrap();
-    until("stored", is_stored);
+    until("stored", || place.catalog().unwrap(), is_stored);
     engine.close_blocking().unwrap();
     fs::remove_file(&path).unwrap();
     fs::remove_file(place.path("data/catalog.tier")).unwrap();
@@ -112,7 +113,7 @@ fn a_file_that_was_lost_and_recreated_during_an_outage_does_not_replace_its_copy
     fs::write(&path, "nobody.").unwrap();
     fails_reads.store(false, Ordering::Relaxed);
     until_current(&client);
-    assert!(is_stored() && status(&client).lost_files == 1);
+    assert!(is_stored(&place.catalog().unwrap()) && status(&client).lost_files == 1);
     engine.close_blocking().unwrap();
     fs::remove_file(&path).unwrap();
     let _running = open(place.tier());

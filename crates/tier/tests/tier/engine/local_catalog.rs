@@ -7,9 +7,11 @@ use corelog::format::tier::RemoteCatalog;
 use corelog::streams::rebuild_catalog;
 use corelog::tier::restore;
 use corelog::{PartitionId, TopicConfig, TopicUpdate};
+use corelog_testkit::wait::until;
 
 use crate::support::{
-    P, Place, append, check, create, status, until, until_current, until_evicted, with_client,
+    P, Place, append, check, create, status, until_current, until_evicted, until_status,
+    with_client,
 };
 
 fn lose_catalog_and_streams(place: &Place) {
@@ -25,8 +27,8 @@ fn rebuild(place: &Place) -> bool {
 fn assert_outdated(place: &Place) {
     let before = place.catalog();
     let (engine, client) = place.open("data");
-    until("compared", || status(&client).errors > 1 || status(&client).is_current);
-    assert!(status(&client).is_outdated && status(&client).ended_partitions == 0);
+    let compared = until_status(&client, "compared", |it| it.errors > 1 || it.is_current);
+    assert!(compared.is_outdated && compared.ended_partitions == 0, "{compared:?}");
     engine.close_blocking().unwrap();
     assert_eq!(place.catalog(), before);
 }
@@ -50,9 +52,9 @@ fn the_operator_can_discard_what_only_the_bucket_has() {
     let incarnation = place.incarnations()[0];
     lose_catalog_and_streams(&place);
     let (_engine, client) = place.open("data");
-    until("outdated", || status(&client).is_outdated);
+    until_status(&client, "outdated", |it| it.is_outdated);
     fs::create_dir(place.path("data/tier-discard")).unwrap();
-    until("deleted", || place.objects(incarnation).len() == 1);
+    place.until_objects(incarnation, 1);
     until_current(&client);
     assert!(!status(&client).is_outdated && !place.path("data/tier-discard").exists());
 }
@@ -113,7 +115,7 @@ fn an_older_catalog_applies_no_retention_and_reuses_no_id() {
     client.catalog().create_topic("shop", "new", limited).wait().unwrap();
     let new = PartitionId { topic: 2, ..P };
     append(&client, new, 0..13, 1);
-    until("retention ran", || client.watermarks_blocking(new).unwrap().start() > 0);
+    until("retention ran", || client.watermarks_blocking(new).unwrap().start(), |start| *start > 0);
     check(&client, P, 0..13, 1);
 }
 
@@ -162,10 +164,10 @@ fn a_deletion_outlasts_runs_without_the_store() {
     client.catalog().delete_stream("shop").wait().unwrap();
     engine.close_blocking().unwrap();
     let (engine, client) = with_client(place.builder("data").tier(elsewhere.tier()));
-    until("refused", || status(&client).errors > 1);
+    until_status(&client, "refused", |it| it.errors > 1);
     engine.close_blocking().unwrap();
     let (_engine, client) = place.open("data");
-    until("deleted", || place.objects(incarnation).len() == 1);
+    place.until_objects(incarnation, 1);
     assert_eq!(status(&client).errors, 0);
 }
 
@@ -185,13 +187,13 @@ fn a_copy_deletes_nothing_until_it_is_confirmed() {
     let stored = || RemoteCatalog::decode(&place.catalog().unwrap()).unwrap();
     assert!(stored().ended.is_empty() && stored().files[0].0 == "tier-owner.unconfirmed");
     let (_original, original) = place.open("data");
-    until("fenced", || status(&original).is_fenced);
+    until_status(&original, "fenced", |it| it.is_fenced);
     check(&original, P, 0..9, 1);
 
     let (engine, client) = place.open("copy");
     assert!(status(&client).is_provisional && !status(&original).is_provisional);
     fs::create_dir(place.path("copy/tier-confirm")).unwrap();
-    until("deleted", || place.objects(incarnation).len() == 1);
+    place.until_objects(incarnation, 1);
     engine.close_blocking().unwrap();
     assert!(stored().files.is_empty());
     fs::rename(place.path("copy"), place.path("renamed")).unwrap();
@@ -207,7 +209,7 @@ fn a_rebuild_keeps_a_catalog_that_is_newer_than_the_copy_of_the_buckets() {
     let (engine, client) = place.open("data");
     client.catalog().delete_stream("shop").wait().unwrap();
     until_current(&client);
-    until("deleted", || status(&client).ended_partitions == 0);
+    until_status(&client, "deleted", |it| it.ended_partitions == 0);
     engine.close_blocking().unwrap();
     fs::write(place.path("data/catalog.tier"), stale).unwrap();
     assert!(!rebuild(&place));

@@ -9,6 +9,7 @@ use corelog::format::tier::{RemoteCatalog, RemoteManifest};
 use corelog::streams::rebuild_catalog;
 use corelog::tier::{Adjustment, hand_over, restore};
 use corelog::{Ack, PartitionId, TopicConfig};
+use corelog_testkit::wait::until;
 use corelog_tier::{ObjectStore, Store};
 use futures_lite::future::block_on;
 
@@ -17,7 +18,7 @@ use super::{
     Q, add_topic, backed_up, copy, files, keep_local, offline, online, reader, refused, take,
     through_bucket, upload,
 };
-use crate::support::{P, Place, append, check, until, until_current, until_evicted, with_client};
+use crate::support::{P, Place, append, check, until_current, until_evicted, with_client};
 
 #[test]
 fn what_either_side_has_created_is_kept() {
@@ -62,7 +63,7 @@ fn the_original_takes_the_bucket_back_and_the_copys_deletions_have_no_effect() {
         let key = format!("{}/manifest", place.incarnations()[0]);
         let manifest = || block_on(place.store.get(&key)).unwrap().0;
         let decoded = || RemoteManifest::decode(&manifest(), place.incarnations()[0]).unwrap();
-        until("published", || !decoded().offsets.is_empty());
+        until("published", || decoded().offsets, |offsets| !offsets.is_empty());
         client.catalog().delete_topic("shop", "orders").wait().unwrap();
         client.catalog().purge_topic("shop", "returns").wait().unwrap();
         client.catalog().delete_group("shop", "returns", "billing").wait().unwrap();
@@ -86,7 +87,9 @@ fn a_topic_that_was_deleted_after_the_backup_returns_with_what_is_left_of_it() {
             with_client(place.builder("old").tier(place.tier().delete_after(grace)));
         client.catalog().delete_topic("shop", "orders").wait().unwrap();
         until_current(&client);
-        until("deleted", || start == 0 || place.objects(incarnation).len() == 1);
+        if start > 0 {
+            place.until_objects(incarnation, 1);
+        }
         drop(engine);
         let changes = take(&place, "backup").unwrap().changes;
         assert!(

@@ -10,6 +10,7 @@ use corelog::error::RestoreError;
 use corelog::format::{gap_file_name, segment_file_name};
 use corelog::tier::{restore, restore_read_only};
 use corelog::{Ack, PartitionId, Poll};
+use corelog_testkit::wait::until;
 use corelog_tier::ObjectStore;
 use futures_lite::future::block_on;
 
@@ -136,7 +137,7 @@ fn a_new_directory_with_a_message_is_not_restored_over() {
     let place = backed_up();
     let builder = place.builder("new").journal(true).journal_bytes(1 << 20).journal_above(0);
     let (engine, client) = with_client(builder.tier(tier(&place)));
-    crate::support::until("refused", || client.tier_status_if_new().unwrap().needs_restore);
+    until("refused", || client.tier_status_if_new().unwrap(), |it| it.needs_restore);
     create(&client, 1, 1 << 20);
     let batch = corelog::BatchBuilder::build([corelog::Message::new(b"kept")]).unwrap();
     client.append_blocking(P, batch, Ack::Durable).unwrap();

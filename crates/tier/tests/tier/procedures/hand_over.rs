@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use corelog::error::HandOverError;
 use corelog::tier::{hand_over, restore};
 use corelog::{Ack, BatchBuilder, Message, PartitionId, Poll};
+use corelog_testkit::wait::until;
 use corelog_tier::{ObjectStore, StoreError, StoreErrorKind};
 use futures_lite::future::block_on;
 
@@ -62,11 +63,13 @@ fn it_fails_with_the_cause_while_the_bucket_lacks_anything() {
     let place = backed_up();
     // Under load, a short timeout may pass before the fault is reached.
     let stalls = |tier, cause: &str| {
-        crate::support::until(cause, || {
-            let error =
-                hand_over(place.builder("old"), &tier, Duration::from_secs(1), |_| {}).unwrap_err();
-            matches!(error, HandOverError::Stalled { why, .. } if why.contains(cause))
-        });
+        let error =
+            || hand_over(place.builder("old"), &tier, Duration::from_secs(1), |_| {}).unwrap_err();
+        until(
+            cause,
+            error,
+            |it| matches!(it, HandOverError::Stalled { why, .. } if why.contains(cause)),
+        );
     };
     let denying = |suffix| {
         gated(&place, move |key, is_write| match is_write && key.ends_with::<&str>(suffix) {

@@ -15,7 +15,7 @@ use super::{
     Q, add_topic, backed_up, bucket, copy, files, keep_local, offline, online, reader, refused,
     take, through_bucket, tier, upload,
 };
-use crate::support::{P, Place, append, check, until, until_current, with_client};
+use crate::support::{P, Place, append, check, until_current, until_status, with_client};
 
 const PARTITION: &str = "streams/0/topics/0/partitions/0";
 
@@ -50,7 +50,7 @@ fn a_backup_adopts_segments_trims_and_offsets_and_fences_the_running_owner() {
             "{changes:?}"
         );
         append(old, P, 14..20, 1);
-        until("fenced", || old.totals_blocking().unwrap().tier.unwrap().is_fenced);
+        until_status(old, "fenced", |it| it.is_fenced);
     });
     online(&place, "backup", |client| {
         assert_eq!(client.log(P).bounds().wait().unwrap().start, 4);

@@ -4,10 +4,11 @@ use std::fs;
 
 use corelog::Poll;
 use corelog::error::BackupError;
+use corelog_testkit::wait::until;
 use corelog_tier::ObjectStore;
 use futures_lite::future::block_on;
 
-use crate::support::{P, Place, append, check, create, until, until_evicted, with_client};
+use crate::support::{P, Place, append, check, create, until_evicted, until_status, with_client};
 
 const PARTITION: &str = "data/streams/0/topics/0/partitions/0";
 
@@ -43,7 +44,7 @@ fn a_self_contained_backup_serves_what_a_plain_one_reports_as_omitted() {
     engine.close_blocking().unwrap();
 
     let (engine, copy) = place.open("whole");
-    until("fenced", || copy.totals_blocking().unwrap().tier.unwrap().is_fenced);
+    until_status(&copy, "fenced", |it| it.is_fenced);
     engine.close_blocking().unwrap();
     let elsewhere = Place::new();
     let (_engine, copy) = with_client(place.builder("whole").tier(elsewhere.tier()));
@@ -70,7 +71,7 @@ fn a_damaged_local_segment_is_taken_from_the_bucket() {
     append(&client, P, 0..6, 1);
     let listed = || fs::read(place.path(PARTITION).join("tier-manifest")).unwrap_or_default();
     let empty = corelog::format::tier::RemoteManifest::default().encode();
-    until("published", || listed().len() > empty.len());
+    until("published", listed, |now| now.len() > empty.len());
     engine.close_blocking().unwrap();
     let path = place.path(PARTITION).join(corelog::format::segment_file_name(0));
     let mut bytes = fs::read(&path).unwrap();

@@ -58,6 +58,9 @@ pub(super) fn object(head: &str, content: &str) -> String {
 
 /// A store whose server calls `reply` with the connection's number and the request's head.
 pub(super) fn store(reply: impl Fn(usize, &str) -> String + Send + Sync + 'static) -> Store {
-    let address = listen(move |number, socket| respond(socket, |head| reply(number, head)));
+    store_at(listen(move |number, socket| respond(socket, |head| reply(number, head))))
+}
+
+pub(super) fn store_at(address: SocketAddr) -> Store {
     Store::open_with(&format!("s3://test?endpoint=http://{address}"), KEYS).unwrap()
 }

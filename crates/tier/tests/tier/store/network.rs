@@ -2,22 +2,17 @@
 
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::sync::{Arc, Barrier};
-use std::thread::sleep;
-use std::time::{Duration, Instant};
 
 use corelog::Bytes;
 use corelog_io::task::join_all;
+use corelog_testkit::wait::until;
 use corelog_tier::{ObjectStore, StoreErrorKind};
 use futures_lite::future::block_on;
 
 use super::mock::{self, object};
-use crate::support::until;
-
-/// The default timeout of a poll.
-const POLL_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[test]
-fn a_read_succeeds_in_time_when_every_pooled_connection_is_dead() {
+fn a_read_succeeds_when_every_pooled_connection_is_dead() {
     let all_connected = Barrier::new(6);
     let store = mock::store(move |connection, head| match (connection, head.starts_with("put")) {
         (_, true) => {
@@ -30,15 +25,13 @@ fn a_read_succeeds_in_time_when_every_pooled_connection_is_dead() {
     assert!(
         block_on(join_all((0..6).map(|_| store.put("a", "x".into())))).iter().all(Result::is_ok)
     );
-    let (began, range, whole) = (Instant::now(), store.get_range("a", 1..4), store.get("a"));
+    let (range, whole) = (store.get_range("a", 1..4), store.get("a"));
     assert_eq!(block_on(range).unwrap(), "bcd");
     assert_eq!(block_on(whole).unwrap().0, "abcdef");
-    assert!(began.elapsed() < POLL_TIMEOUT);
 }
 
 #[test]
 fn a_stalled_read_resumes_unless_the_object_has_changed() {
-    let began = Instant::now();
     let [same, changed] = ["abcdef", "ABCDEF"].map(|later| {
         let store = mock::store(move |_, head| match head.contains("bytes=1-") {
             true => object(head, "abcdef").trim_end_matches("ef").to_owned(),
@@ -48,18 +41,22 @@ fn a_stalled_read_resumes_unless_the_object_has_changed() {
     });
     assert_eq!(block_on(same).unwrap(), "bcdef");
     assert_eq!(block_on(changed).unwrap_err().kind, StoreErrorKind::Unavailable);
-    assert!(began.elapsed() < POLL_TIMEOUT);
 }
 
 #[test]
 fn a_slow_reply_counts_although_the_second_request_fails() {
-    let store = mock::store(|connection, head| match connection {
-        0 => {
-            sleep(Duration::from_millis(2500));
-            object(head, "abcdef")
+    let has_failed = Barrier::new(2);
+    let store = mock::store_at(mock::listen(move |connection, socket| {
+        if connection == 0 {
+            return mock::respond(socket, |head| {
+                has_failed.wait();
+                object(head, "abcdef")
+            });
         }
-        _ => "HTTP/1.1 403 Forbidden\r\ncontent-length: 0\r\n\r\n".to_owned(),
-    });
+        // This returns when the client has read the reply and closed the connection.
+        mock::respond(socket, |_| "HTTP/1.1 403 Forbidden\r\ncontent-length: 0\r\n\r\n".to_owned());
+        has_failed.wait();
+    }));
     assert_eq!(block_on(store.get_range("a", 0..2)).unwrap(), "ab");
 }
 
@@ -70,17 +67,17 @@ fn parts_wait_until_the_link_has_proved_fast_and_manifests_do_not() {
     let store = mock::store(move |_, head| {
         if head.contains("partnumber") {
             let number = count.fetch_add(1, SeqCst);
-            until("released", || number < limit.load(SeqCst));
+            until("released", || limit.load(SeqCst), |limit| number < *limit);
         }
         object(head, "<Result><UploadId>1</UploadId></Result>")
     });
     let (mut upload, part) = (block_on(store.upload("a")).unwrap(), Bytes::from(vec![0; 8 << 20]));
     let parts: Vec<_> = (0..12).map(|_| upload.part(part.clone())).collect();
-    until("four parts", || arrived.load(SeqCst) >= 4);
+    until("four parts", || arrived.load(SeqCst), |parts| *parts >= 4);
     block_on(store.put_if("manifest", part, None)).unwrap();
     assert_eq!(arrived.load(SeqCst), 4);
     released.store(6, SeqCst);
-    until("six parts at once", || arrived.load(SeqCst) == 12);
+    until("six parts at once", || arrived.load(SeqCst), |parts| *parts == 12);
     released.store(12, SeqCst);
     assert!(block_on(join_all(parts)).iter().all(Result::is_ok));
 }
