@@ -4,6 +4,8 @@
 use std::path::Path;
 use std::process::Command;
 
+use crate::count;
+
 /// Rounds of each campaign in a normal test run; `scripts/kill.sh` runs more.
 const ROUNDS: u64 = 100;
 /// The same with journals: four directories, one for each size of batches.
@@ -67,12 +69,6 @@ fn what_was_answered_outlives_a_hundred_kills_on_one_shard_with_more_producers()
     campaign("one", 2_000, &["--shards=1", "--producers=2", "--partitions=1"]);
 }
 
-/// The number before `what` in a summary.
-fn count(summary: &str, what: &str) -> u64 {
-    let before = summary.split_once(what).and_then(|(text, _)| text.split_whitespace().next_back());
-    before.and_then(|number| number.parse().ok()).unwrap_or_else(|| panic!("{what}: {summary}"))
-}
-
 fn campaign_with_journals(runtime: &str, seed: u64) {
     let options = ["--journal", "--runtime", runtime];
     let said = run(&format!("journal-{runtime}"), seed, JOURNAL_ROUNDS, &options);
@@ -94,7 +90,8 @@ fn acknowledged_appends_survive_kills_with_journals_on_the_ring_runtime() {
 
 #[test]
 fn conditional_appends_store_each_batch_once_across_kills() {
-    let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join("kills");
+    let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join("kills").join("once");
+    std::fs::create_dir_all(&dir).expect("the target is writable");
     let output = Command::new(env!("CARGO_BIN_EXE_corelog-kill"))
         .args(["once", "--rounds=40", "--dir"])
         .arg(dir)

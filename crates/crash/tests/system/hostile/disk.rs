@@ -4,11 +4,12 @@ use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use corelog_crash::hostile::{Answer, Kind, Op, Rule, When};
+use corelog_testkit::wait::until;
 
-use crate::support::mounted;
+use super::support::mounted;
 
 const BLOCK: usize = 4096;
 
@@ -178,13 +179,10 @@ fn what_is_held_or_slow_holds_up_nothing_else_and_ends_with_the_trouble() {
         for number in 0..3 {
             let path = mounted.point.join(format!("{number}.held.log"));
             waiting.push(scope.spawn(move || direct(&path).sync_data()));
-            let patience = Instant::now() + Duration::from_secs(20);
-            while mounted.disk.hits().iter().map(|(_, hits)| hits).sum::<u64>() <= number {
-                assert!(Instant::now() < patience, "it never arrived");
-                std::thread::sleep(Duration::from_millis(1));
-            }
+            let hits = || mounted.disk.hits().iter().map(|(_, hits)| hits).sum::<u64>();
+            until("the sync arrives", hits, |hits| *hits > number);
         }
-        assert_eq!(mounted.disk.held(), 2);
+        until("two syncs are held", || mounted.disk.held(), |held| *held == 2);
         held.sync_data().expect("no rule is left for it");
         free.set_len(BLOCK as u64).expect("nothing is in its way");
         assert!(waiting.iter().all(|one| !one.is_finished()));

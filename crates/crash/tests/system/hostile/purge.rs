@@ -7,7 +7,7 @@ use corelog::{Ack, Client, PartitionId, Poll};
 use corelog_crash::content::{BatchKey, Content};
 use corelog_crash::hostile::{Answer, Op, Rule};
 
-use crate::support::{builder, create_topics, mounted, unmet};
+use super::support::{builder, create_topics, mounted, unmet};
 
 /// A purge whose directories the disk does not keep is an error, and from then on nobody sees what
 /// was stored before: neither messages nor offsets come back, now or after an opening.

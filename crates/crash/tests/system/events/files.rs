@@ -9,8 +9,8 @@ use corelog::consumers::{ConsumerKey, ConsumerKind};
 use corelog::{Ack, Engine, Poll};
 use corelog_crash::hostile::{Answer, Kind, Op, Rule};
 
-use crate::subscriber::{Told, await_told, told};
-use crate::support::{P, batch, builder, log, mounted, partition, temp_dir, with_topic};
+use super::subscriber::{Told, await_told, told};
+use super::support::{P, batch, builder, log, mounted, partition, temp_dir, with_topic};
 
 /// Everything that the engine's report of its only partition says.
 fn is_as_reported(recovered: &Told, engine: &Engine) {

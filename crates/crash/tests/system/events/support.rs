@@ -10,7 +10,7 @@ use corelog_crash::hostile::{Disk, limits};
 use corelog_crash::runtime;
 use tempfile::TempDir;
 
-use crate::subscriber;
+use super::subscriber;
 
 /// The partition of all tests.
 pub(crate) const P: PartitionId = PartitionId::new(0, 0, 0);

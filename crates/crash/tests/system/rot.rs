@@ -5,6 +5,8 @@ use std::process::Command;
 
 use corelog_crash::rot::{Campaign, Case, Ending, Specimen};
 
+use crate::count;
+
 /// Rounds of drawn cases for each way the data came to rest: eight cases each, or one of the engine's
 /// own files.
 const ROUNDS: u64 = 24;
@@ -82,12 +84,6 @@ fn rot_after_a_clean_close_is_named_and_the_rest_works() {
 #[test]
 fn rot_after_a_kill_is_named_and_the_rest_works() {
     campaign(Ending::Killed, "killed");
-}
-
-/// The number before `what` in a summary.
-fn count(summary: &str, what: &str) -> u64 {
-    let before = summary.split_once(what).and_then(|(text, _)| text.split_whitespace().next_back());
-    before.and_then(|number| number.parse().ok()).unwrap_or_else(|| panic!("{what}: {summary}"))
 }
 
 /// Runs the program with journals. Three rounds in five damage a journal, each in the next of 15 ways.

@@ -3,6 +3,8 @@
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
+use crate::count;
+
 /// A directory of the test's own for what is temporary: devices are in memory.
 fn work(name: &str) -> PathBuf {
     let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join("powercut").join(name);
@@ -23,25 +25,21 @@ fn text(output: &Output) -> String {
     format!("{status}\n{stdout}{stderr}")
 }
 
-/// The number before `what` in a summary.
-fn count(summary: &str, what: &str) -> u64 {
-    let before = summary.split(what).next().and_then(|text| text.split_whitespace().next_back());
-    before.and_then(|number| number.parse().ok()).unwrap_or_else(|| panic!("{what}: {summary}"))
-}
-
-/// Repeats a campaign until one run reaches all `cases`. Recordings last a fixed time, so one on a busy
-/// machine may miss some. Every run must keep the promises.
+/// Extends a campaign until it has met each of `cases`, which depend on where its cuts fall. Every cut
+/// must keep the promises: a violation fails the test at once.
 fn survive(name: &str, args: &[&str], cases: &[&str]) {
+    let mut missing = cases.to_vec();
     for _ in 0..6 {
         let done = powercut(args, &work(name));
         let text = text(&done);
         assert!(done.status.success(), "{text}");
         println!("{text}");
-        if cases.iter().all(|what| count(&text, &format!(" {what}")) > 0) {
+        missing.retain(|what| count(&text, &format!(" {what}")) == 0);
+        if missing.is_empty() {
             return;
         }
     }
-    panic!("this proves nothing without all of {cases:?}");
+    panic!("this proves nothing without {missing:?}");
 }
 
 fn promises_survive_on(fs: &str, runtime: &str) {

@@ -5,15 +5,11 @@ use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::path::Path;
 use std::sync::{Mutex, MutexGuard, Once, PoisonError};
-use std::thread;
-use std::time::{Duration, Instant};
 
+use corelog_testkit::wait::{LIMIT, until};
 use tracing::field::{Field, Visit};
 use tracing::span::{Attributes, Id, Record};
 use tracing::{Event, Metadata, Subscriber};
-
-/// What nothing here takes.
-const PATIENCE: Duration = Duration::from_secs(30);
 
 /// An event as it was told. Fields that have no value are not in it.
 #[derive(Debug, Clone)]
@@ -50,7 +46,7 @@ impl Told {
 
     /// How long something took: a test's while.
     pub(crate) fn is_a_while(&self) -> bool {
-        self.number("took_ms") < PATIENCE.as_millis() as u64 * 4
+        self.number("took_ms") < LIMIT.as_millis() as u64 * 2
     }
 
     pub(crate) fn number(&self, field: &str) -> u64 {
@@ -61,22 +57,28 @@ impl Told {
 
 /// The events called `name` of the engine on `dir`.
 pub(crate) fn told(dir: &Path, name: &str) -> Vec<Told> {
+    of_engine(dir).into_iter().filter(|told| told.name == name).collect()
+}
+
+fn of_engine(dir: &Path) -> Vec<Told> {
     let wrong = WRONG.lock().unwrap_or_else(PoisonError::into_inner);
     assert!(wrong.is_empty(), "docs/operations.md says otherwise: {wrong:?}");
     let engine = dir.display().to_string();
-    all().iter().filter(|told| told.name == name && told.is("engine", &engine)).cloned().collect()
+    all().iter().filter(|told| told.is("engine", &engine)).cloned().collect()
 }
 
 /// The first event called `name` of the engine on `dir`, waited for.
+#[track_caller]
 pub(crate) fn await_told(dir: &Path, name: &str) -> Told {
-    let patience = Instant::now() + PATIENCE;
-    loop {
-        if let Some(first) = told(dir, name).into_iter().next() {
-            return first;
-        }
-        assert!(Instant::now() < patience, "no {name} among {:#?}", all());
-        thread::sleep(Duration::from_millis(2));
-    }
+    await_told_that(dir, name, |_| true)
+}
+
+/// The first such event for which `accept` holds, waited for.
+#[track_caller]
+pub(crate) fn await_told_that(dir: &Path, name: &str, accept: impl Fn(&Told) -> bool) -> Told {
+    let is_meant = |told: &Told| told.name == name && accept(told);
+    let events = until(name, || of_engine(dir), |events| events.iter().any(is_meant));
+    events.into_iter().find(is_meant).expect("it was seen")
 }
 
 struct Keeps;
@@ -122,7 +124,7 @@ impl Visit for Fields {
 fn is_listed(metadata: &Metadata<'_>) -> Result<(), String> {
     let name =
         format!("| `{}` | `{}` | {} |", metadata.name(), metadata.target(), metadata.level());
-    let document = include_str!("../../../../docs/operations.md");
+    let document = include_str!("../../../../../docs/operations.md");
     let row = document.lines().find_map(|line| line.strip_prefix(&name));
     let row = row.ok_or_else(|| format!("no row {name}"))?;
     let cell = row.split('|').next().unwrap_or_default();

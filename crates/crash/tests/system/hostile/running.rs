@@ -9,8 +9,9 @@ use corelog::error::{AppendError, storage};
 use corelog::{Ack, BatchBuilder, Limits, Message, PartitionId, TopicConfig};
 use corelog_crash::content::{BatchKey, Content};
 use corelog_crash::hostile::{Answer, Counts, Kind, Op, Rule, When};
+use corelog_testkit::wait::{LIMIT, until};
 
-use crate::support::{FSYNC, PLAIN, Running, builder, create_topics, mounted, unhurt, unmet};
+use super::support::{FSYNC, PLAIN, Running, builder, create_topics, mounted, unhurt, unmet};
 
 /// What the trouble does to a partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -267,16 +268,16 @@ fn a_write_after_a_hung_one_never_blocks_the_shard() {
     for round in 0..40 {
         mounted.disk.begin(&[held(Op::Write, Kind::Log)]);
         let first = append(0, 1);
-        while mounted.disk.held() == 0 {
-            thread::sleep(Duration::from_millis(1));
-        }
+        until("the write is held", || mounted.disk.held(), |held| *held > 0);
         let second = append(0, 300);
-        thread::sleep(Duration::from_millis(10));
-        let (other, (done, awaited)) = (append(1, 1), mpsc::channel());
-        thread::spawn(move || done.send(other.wait().is_ok()));
-        let is_written = awaited.recv_timeout(Duration::from_secs(30));
+        // During the first of these round trips, the shard starts the second write.
+        let is_written = (0..3).try_for_each(|_| {
+            let (other, (done, awaited)) = (append(1, 1), mpsc::channel());
+            thread::spawn(move || done.send(other.wait().unwrap()));
+            awaited.recv_timeout(LIMIT).map(drop)
+        });
         mounted.disk.end();
-        assert_eq!(is_written, Ok(true), "round {round}");
+        assert_eq!(is_written, Ok(()), "round {round}");
         first.wait().and(second.wait()).unwrap();
     }
     engine.close_blocking().unwrap();

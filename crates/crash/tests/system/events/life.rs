@@ -5,9 +5,10 @@ use std::fs;
 use corelog::error::RunError;
 use corelog::{Ack, TopicConfig};
 use corelog_crash::runtime;
+use corelog_testkit::wait::until;
 
-use crate::subscriber::{Told, await_told, told};
-use crate::support::{P, batch, builder, log, temp_dir, with_topic};
+use super::subscriber::{Told, await_told, told};
+use super::support::{P, batch, builder, log, temp_dir, with_topic};
 
 #[test]
 fn a_life_without_trouble() {
@@ -85,7 +86,11 @@ fn code_that_panics_on_a_shard() {
     ended.expect("the panic is the other task's");
     let panicked = await_told(&data, "task_panicked");
     assert!(panicked.is("shard", "1") && panicked.has("panic", "a guest"), "{panicked:?}");
-    assert_eq!(client.totals_blocking().expect("it lives").panics, 1);
+    until(
+        "one panic",
+        || client.totals_blocking().expect("it lives").panics,
+        |panics| *panics == 1,
+    );
     assert_eq!(told(&data, "task_panicked").len(), 1);
     engine.close_blocking().expect("the shard lives");
 }

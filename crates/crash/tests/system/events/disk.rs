@@ -1,6 +1,5 @@
 //! Events of disks that fail, fill up, are slow or hang.
 
-use std::thread;
 use std::time::Duration;
 
 use corelog::error::{AppendError, CloseError, storage};
@@ -8,9 +7,10 @@ use corelog::{Ack, Client, TopicConfig};
 use corelog_crash::hostile::{Answer, Kind, Op, Rule};
 use corelog_crash::ledger;
 use corelog_format::{HeaderValue, OptionsBuilder};
+use corelog_testkit::wait::until;
 
-use crate::subscriber::{await_told, told};
-use crate::support::{P, batch, builder, log, mounted, with_topic};
+use super::subscriber::{await_told, await_told_that, told};
+use super::support::{P, batch, builder, log, mounted, with_topic};
 
 fn fails(op: Op, kind: Kind, errno: i32) -> Rule {
     Rule::new(op, kind, Answer::Errno(errno))
@@ -75,12 +75,13 @@ fn a_disk_that_fills_up_is_told_once_and_so_is_its_end() {
             "{refused}"
         );
     }
-    assert_eq!(told(&mounted.data, "storage_full").len(), 1);
     let full = await_told(&mounted.data, "storage_full");
+    assert_eq!(told(&mounted.data, "storage_full").len(), 1);
     assert!(full.has("path", "streams") && full.has("error", "os error 28"), "{full:?}");
     assert!(told(&mounted.data, "storage_back").is_empty());
     mounted.disk.end();
     append(&client, 900_000, Ack::Written).expect("there is room again");
+    await_told(&mounted.data, "storage_back");
     assert_eq!(told(&mounted.data, "storage_back").len(), 1);
     let totals = client.totals_blocking().expect("it lives");
     let counts = totals.shards[0].counts;
@@ -114,15 +115,15 @@ fn writes_that_are_slow_and_such_that_hang() {
     let slow = Duration::from_millis(100);
     let (engine, client) = with_topic(builder(&mounted.data).slow_io(slow));
     append(&client, 100, Ack::Written).expect("a healthy disk");
-    let earlier = told(&mounted.data, "io_slow").len();
     mounted.disk.begin(&[Rule::new(Op::Write, Kind::Log, Answer::Slow(slow * 2))]);
     append(&client, 100, Ack::Written).expect("slowly");
     mounted.disk.end();
-    let mut later = told(&mounted.data, "io_slow").into_iter().skip(earlier);
-    let found = later.find(|it| it.has("path", "0.log") && it.is("op", "write"));
-    let found = found.expect("it was slow");
-    assert!(found.is("op", "write") && found.is("hung", "false"), "{found:?}");
-    assert!(found.number("took_ms") >= 200 && found.is_a_while(), "{found:?}");
+    // On a busy machine, other operations are slow too.
+    let found = await_told_that(&mounted.data, "io_slow", |it| {
+        it.has("path", "0.log") && it.is("op", "write") && it.number("took_ms") >= 200
+    });
+    assert!(found.is("hung", "false"), "{found:?}");
+    assert!(found.is_a_while(), "{found:?}");
     assert!(found.is("position", "0") && found.is("shard", "0"), "{found:?}");
     assert!(client.totals_blocking().expect("it lives").io[0].slow >= 1);
 
@@ -132,13 +133,13 @@ fn writes_that_are_slow_and_such_that_hang() {
     assert!(hangs.is("op", "write") && hangs.has("path", "0.log"), "{hangs:?}");
     assert!((1000..60_000).contains(&hangs.number("since_ms")), "{hangs:?}");
     assert!(hangs.is("position", "0") && hangs.is("shard", "0"), "{hangs:?}");
-    let io = client.totals_blocking().expect("it lives").io[0];
-    assert_eq!((io.hanging, io.under_way), (1, 1));
+    let io = || client.totals_blocking().expect("it lives").io[0];
+    until("only the held write is in flight", io, |io| (io.hanging, io.under_way) == (1, 1));
     mounted.disk.end();
     held.wait().expect("it was held only");
-    let ended = told(&mounted.data, "io_slow").into_iter().find(|told| told.is("hung", "true"));
-    assert!(ended.expect("it took long").number("took_ms") >= 1000);
-    assert_eq!(client.totals_blocking().expect("it lives").io[0].hanging, 0);
+    let ended = await_told_that(&mounted.data, "io_slow", |told| told.is("hung", "true"));
+    assert!(ended.number("took_ms") >= 1000, "{ended:?}");
+    until("nothing hangs", io, |io| io.hanging == 0);
     engine.close_blocking().expect("nothing is wrong");
 }
 
@@ -191,6 +192,5 @@ fn a_mark_that_cannot_be_stored_and_segments_that_cannot_be_deleted() {
     client.catalog().update_topic(0, 0, "topic", &patch.block()).wait().expect("it may be changed");
     assert!(await_told(&mounted.data, "segments_stay").has("error", "os error 5"));
     mounted.disk.end();
-    thread::sleep(Duration::from_millis(1));
     engine.close_blocking().expect("the mark is stored by now");
 }

@@ -2,18 +2,14 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::thread;
-use std::time::{Duration, Instant};
 
 use corelog::{Client, Engine, Limits, PartitionId};
 use corelog_crash::history::{Crash, History};
 use corelog_crash::hostile::{Counts, Disk, Rule, Seen, Traffic, read_all};
+use corelog_testkit::wait::{LIMIT, within};
 use tempfile::TempDir;
 
 pub(crate) use corelog_crash::hostile::{FSYNC, PLAIN, builder};
-
-/// What nothing here takes.
-const PATIENCE: Duration = Duration::from_secs(30);
 
 /// A disk that misbehaves on demand, with directories of its own.
 pub(crate) struct Mounted {
@@ -50,7 +46,7 @@ pub(crate) fn small() -> Limits {
 
 /// Histories of empty partitions.
 pub(crate) fn histories(seed: u64) -> Vec<(PartitionId, History)> {
-    corelog_crash::hostile::histories(seed, "cargo test -p corelog-crash --test hostile")
+    corelog_crash::hostile::histories(seed, "cargo test -p corelog-crash --test system hostile::")
 }
 
 /// Both topics, with the smallest segments.
@@ -86,25 +82,19 @@ impl Running {
         since: &[Counts],
         reached: impl Fn(PartitionId, &Counts) -> bool,
     ) -> Result<(), String> {
-        let patience = Instant::now() + PATIENCE;
-        loop {
+        let behind = || -> Vec<_> {
             let now = self.counts();
             let new = now.iter().zip(since).map(|(now, then)| now.since(then));
-            let behind: Vec<_> = self
-                .seen
+            self.seen
                 .iter()
                 .zip(new)
                 .filter(|((id, _), new)| !reached(*id, new))
                 .map(|((id, seen), new)| format!("{id}: {new:?} {:?}", seen.messages()))
-                .collect();
-            if behind.is_empty() {
-                return Ok(());
-            }
-            if Instant::now() > patience || !self.traffic.goes_on() {
-                return Err(behind.join("\n"));
-            }
-            thread::sleep(Duration::from_millis(1));
-        }
+                .collect()
+        };
+        let (Ok(behind) | Err(behind)) =
+            within(LIMIT, behind, |behind| behind.is_empty() || !self.traffic.goes_on());
+        if behind.is_empty() { Ok(()) } else { Err(behind.join("\n")) }
     }
 
     /// Ends the traffic, closes the engine, opens it again and reads everything. `clean`: the close
