@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
 use std::process::Stdio;
-use std::time::Duration;
 
 use corelog_format::{BatchBuilder, HeaderValue, Message, UserHeadersBuilder};
+use corelog_testkit::wait::LIMIT;
 use serde_json::{Value, json};
 
 use crate::support::{Ran, binary, dump, dump_with_input, vectors};
@@ -94,7 +94,7 @@ fn each_line_is_answered_before_the_next_is_sent() {
     });
     for value in 0..20_u64 {
         writeln!(stdin, "01{}", hex(&value.to_le_bytes())).expect("sent");
-        let answer = receiver.recv_timeout(Duration::from_secs(60)).expect("an answer");
+        let answer = receiver.recv_timeout(LIMIT).expect("an answer");
         let answer: Value = serde_json::from_str(&answer).expect("JSON");
         assert_eq!(answer, json!({"kind": "offset", "value": value}));
     }

@@ -6,14 +6,14 @@ use std::io::{BufRead, BufReader};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdout, Stdio};
-use std::time::{Duration, Instant};
 
+use corelog_testkit::wait::until;
 use rustix::fs::{FlockOperation, flock};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
 use crate::schema::assert_fits;
-use crate::support::{Scratch, Segment, binary, dump, reads_around_the_cache, with_path};
+use crate::support::{Scratch, Segment, binary, dump, logs_are_direct, with_path};
 
 /// A program that follows; it ends with the test.
 struct Follower {
@@ -48,6 +48,20 @@ impl Follower {
         for offset in offsets {
             assert_eq!(self.offset(), offset);
         }
+    }
+
+    /// Waits until it has its log open with O_DIRECT, and has then polled it at least twice. A poll
+    /// blocks at most three times.
+    fn until_it_has_polled(&self) {
+        until("a direct read", || logs_are_direct(&self.child), |logs| logs.contains(&true));
+        let blocks = || {
+            let status = fs::read_to_string(format!("/proc/{}/status", self.child.id()));
+            let status = status.expect("it is not reaped");
+            let count = status.lines().find_map(|it| it.strip_prefix("voluntary_ctxt_switches:"));
+            count.expect("a line").trim().parse::<u64>().expect("a number")
+        };
+        let before = blocks();
+        until("two polls", blocks, |now| *now > before + 6);
     }
 
     /// Ends it as Ctrl-C does; gives its exit code and what it said.
@@ -111,10 +125,9 @@ fn what_comes_is_printed_over_rolls() {
     let mut all = Follower::start(&dir, &["--from", "start"]);
     let mut from_four = Follower::start(&dir, &["--from", "4"]);
     all.expect(0..2);
-    assert!(reads_around_the_cache(&all.child));
     // Half a batch is none, and none is lost.
     active.write(&first, first.batches[1].start + 100);
-    std::thread::sleep(Duration::from_millis(200));
+    all.until_it_has_polled();
     active.write(&first, first.batches[1].end);
     all.expect(2..5);
     from_four.expect(4..5);
@@ -127,7 +140,7 @@ fn what_comes_is_printed_over_rolls() {
     from_four.expect(5..10);
     let mut tail = Follower::start(&dir, &[]);
     // Everybody follows; what is behind is no matter to the one who begins at the end.
-    std::thread::sleep(Duration::from_millis(300));
+    tail.until_it_has_polled();
     fs::remove_file(sealed).expect("retention took it");
     let third = Segment::new(0, 10, &[2]);
     let sealed = active.seal();
@@ -186,18 +199,11 @@ fn a_closed_pipe_ends_it_although_nothing_comes() {
     active.write(&segment, segment.bytes.len());
     let mut follower = Follower::start(&dir, &["--from", "start"]);
     follower.expect(0..2);
-    std::thread::sleep(Duration::from_millis(200));
+    follower.until_it_has_polled();
     assert!(follower.child.try_wait().expect("asked").is_none(), "an open pipe does not end it");
     drop(follower.lines.take());
-    let began = Instant::now();
-    let status = loop {
-        match follower.child.try_wait().expect("asked") {
-            Some(status) => break status,
-            None => assert!(began.elapsed() < Duration::from_secs(20), "it goes on for nobody"),
-        }
-        std::thread::sleep(Duration::from_millis(5));
-    };
-    assert_eq!(status.code(), Some(0));
+    let status = until("it ends", || follower.child.try_wait().expect("asked"), Option::is_some);
+    assert_eq!(status.and_then(|status| status.code()), Some(0));
 }
 
 /// Lines of `follow` are as their schemas say.

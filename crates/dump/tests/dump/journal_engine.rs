@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use corelog::consumers::ConsumerKey;
 use corelog::{Ack, BatchBuilder, Client, Engine, Message, PartitionId, TopicConfig};
+use corelog_testkit::wait::until;
 use serde_json::json;
 
 use crate::journal::report;
@@ -122,15 +123,17 @@ fn a_ring_that_is_reused_during_the_read_is_not_damaged() {
                 append(&client, Ack::Written);
             }
         });
-        let has_lapped = (0..2000).any(|look| {
+        let mut looks = 0;
+        let look = || {
+            looks += 1;
             let report = report(&scratch.path().join("journal"), 0);
             assert_eq!(report["faults"], json!([]));
-            if look < 5 {
+            if looks <= 5 {
                 let offsets = shown(&scratch);
                 assert!(offsets.iter().copied().eq(0..offsets.len() as u64), "{offsets:?}");
             }
-            look >= 20 && report["head"]["start"].as_u64() > Some(5 * RING_BYTES as u64)
-        });
-        assert!(has_lapped);
+            (looks, report["head"]["start"].as_u64())
+        };
+        until("five laps", look, |(looks, at)| *looks > 20 && *at > Some(5 * RING_BYTES as u64));
     });
 }

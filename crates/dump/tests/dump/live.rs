@@ -1,20 +1,20 @@
 //! Files that a process holds: read, not mapped, and said so.
 
 use std::fs::File;
+use std::io::Read;
 use std::path::Path;
 use std::process::{Child, Stdio};
-use std::time::{Duration, Instant};
 
-use rustix::fs::{FlockOperation, OFlags, flock};
+use corelog_testkit::wait::until;
+use rustix::fs::{FlockOperation, flock};
 
-use crate::support::{Scratch, Segment, binary, log_flags, reads_around_the_cache, verify_one};
+use crate::support::{Scratch, Segment, binary, logs_are_direct, verify_one};
 
 /// A child that another test starts just now has this process's files until it runs its program.
 fn wait_until_free(path: &Path) {
     let other = File::open(path).expect("opened");
-    while flock(&other, FlockOperation::NonBlockingLockExclusive).is_err() {
-        std::thread::sleep(std::time::Duration::from_millis(1));
-    }
+    let lock = || flock(&other, FlockOperation::NonBlockingLockExclusive).err();
+    until("the lock is free", lock, Option::is_none);
 }
 
 #[test]
@@ -30,8 +30,7 @@ fn a_held_file_is_verified_and_said_to_be_in_motion() {
     drop(engine);
     wait_until_free(&path);
     assert_eq!(verify_one(&path, 0)["findings"], serde_json::json!([]));
-    let engine = File::open(&path).expect("opened");
-    flock(&engine, FlockOperation::NonBlockingLockExclusive).expect("free");
+    wait_until_free(&path);
 }
 
 /// The second look at a tail that an engine may be writing begins in the middle of the log: it must
@@ -60,20 +59,20 @@ fn a_held_file_is_read_around_the_cache() {
     let scratch = Scratch::new();
     // More than a pipe and a buffer hold: nobody reads, so it waits with the file open.
     let path = Segment::new(0, 0, &[100; 40]).write(&scratch, "p");
-    let flags_while_held = |is_held: bool, args: &[&str]| {
+    let is_direct = |is_held: bool, args: &[&str]| {
         let engine = is_held.then(|| File::open(&path).expect("opened"));
         if let Some(engine) = &engine {
             flock(engine, FlockOperation::LockExclusive).expect("locked");
         }
-        let mut child = Waiting::start(args, &path);
-        let begun = reads_around_the_cache_if(&mut child, is_held);
-        drop(engine);
-        begun
+        let Waiting(child) = &mut Waiting::start(args, &path);
+        // Once it prints, it has chosen how to read.
+        child.stdout.as_mut().expect("a pipe").read_exact(&mut [0]).expect("it prints");
+        until("the log is open", || logs_are_direct(child), |logs| !logs.is_empty()).contains(&true)
     };
     for args in [&["show", "--messages"][..], &["extract", "--format", "ndjson"]] {
-        assert!(flags_while_held(true, args), "{args:?}");
+        assert!(is_direct(true, args), "{args:?}");
         wait_until_free(&path);
-        assert!(flags_while_held(false, args), "{args:?}: mapped where nobody holds it");
+        assert!(!is_direct(false, args), "{args:?}: mapped where nobody holds it");
     }
 }
 
@@ -92,18 +91,4 @@ impl Drop for Waiting {
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
-}
-
-/// Whether it has come to read its log so, with O_DIRECT or without.
-fn reads_around_the_cache_if(waiting: &mut Waiting, direct: bool) -> bool {
-    if direct {
-        return reads_around_the_cache(&waiting.0);
-    }
-    let began = Instant::now();
-    while log_flags(&waiting.0).is_empty() {
-        assert!(began.elapsed() < Duration::from_secs(5), "it opens its log");
-    }
-    // It has had the time to change its mind.
-    std::thread::sleep(Duration::from_millis(100));
-    log_flags(&waiting.0).iter().all(|flags| flags & OFlags::DIRECT.bits() == 0)
 }

@@ -7,6 +7,7 @@ mod damage;
 mod data_dir;
 mod decode;
 mod diff;
+mod dissectors;
 mod extract;
 mod files;
 mod flags;

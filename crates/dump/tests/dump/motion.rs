@@ -6,6 +6,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use corelog::{Ack, BatchBuilder, Client, Engine, Message, PartitionId, TopicConfig};
+use corelog_testkit::wait::until;
 
 use crate::support::{Scratch, dump};
 
@@ -73,7 +74,7 @@ fn no_command_fails_beside_an_engine_that_rolls() {
         let appender = scope.spawn(|| append(&client, &stop));
         // A segment's name is the number of its first message.
         let rolls = || dump(["ls", dir]).out.matches(".log").count() as u64;
-        while rolls() < 3 {}
+        until("three segments", rolls, |segments| *segments >= 3);
         let first = newest(dir);
         while newest(dir) < first + ROLLS * SEGMENT_BYTES / PAYLOAD_BYTES as u64 {
             for command in commands {

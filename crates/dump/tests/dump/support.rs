@@ -6,8 +6,6 @@ use std::io::Write;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::sync::atomic::{AtomicU32, Ordering};
-use std::time::{Duration, Instant};
 
 use corelog_format::{
     BatchBuilder, IndexEntry, Manifest, Mark, Message, admit, index_file_name, segment_file_name,
@@ -15,34 +13,24 @@ use corelog_format::{
 use serde_json::Value;
 
 /// A directory of one test, removed with it.
-pub(crate) struct Scratch(PathBuf);
+pub(crate) struct Scratch(tempfile::TempDir);
 
 impl Scratch {
     pub(crate) fn new() -> Scratch {
-        static NEXT: AtomicU32 = AtomicU32::new(0);
-        let number = NEXT.fetch_add(1, Ordering::Relaxed);
-        let name = format!("dump-{}-{number}", std::process::id());
-        let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);
-        fs::create_dir_all(&dir).expect("a directory for the test");
-        Scratch(dir)
+        let dir = tempfile::Builder::new().prefix("dump-").tempdir_in(env!("CARGO_TARGET_TMPDIR"));
+        Scratch(dir.expect("a directory for the test"))
     }
 
     pub(crate) fn path(&self) -> &Path {
-        &self.0
+        self.0.path()
     }
 
     /// Writes a file, and the directories above it.
     pub(crate) fn file(&self, name: &str, bytes: &[u8]) -> PathBuf {
-        let path = self.0.join(name);
+        let path = self.path().join(name);
         fs::create_dir_all(path.parent().expect("a parent")).expect("directories");
         fs::write(&path, bytes).expect("written");
         path
-    }
-}
-
-impl Drop for Scratch {
-    fn drop(&mut self) {
-        let _ = fs::remove_dir_all(&self.0);
     }
 }
 
@@ -115,19 +103,8 @@ pub(crate) fn dump_with_input<A: AsRef<OsStr>>(
     }
 }
 
-/// Waits until a running program has a log open with O_DIRECT; false where it does not come to that.
-pub(crate) fn reads_around_the_cache(child: &Child) -> bool {
-    let began = Instant::now();
-    while began.elapsed() < Duration::from_secs(5) {
-        if log_flags(child).iter().any(|flags| flags & rustix::fs::OFlags::DIRECT.bits() != 0) {
-            return true;
-        }
-    }
-    false
-}
-
-/// The flags of the logs that a running program has open.
-pub(crate) fn log_flags(child: &Child) -> Vec<u32> {
+/// For each log that a running program has open, whether it is open with O_DIRECT.
+pub(crate) fn logs_are_direct(child: &Child) -> Vec<bool> {
     let proc = PathBuf::from(format!("/proc/{}", child.id()));
     let mut all = Vec::new();
     for fd in fs::read_dir(proc.join("fd")).into_iter().flatten().flatten() {
@@ -136,7 +113,8 @@ pub(crate) fn log_flags(child: &Child) -> Vec<u32> {
         if let (true, Ok(info)) = (fs::read_link(fd.path()).is_ok_and(is_log), info) {
             let flags = info.lines().find_map(|line| line.strip_prefix("flags:"));
             let flags = flags.expect("flags").trim();
-            all.push(u32::from_str_radix(flags, 8).expect("octal"));
+            let flags = u32::from_str_radix(flags, 8).expect("octal");
+            all.push(flags & rustix::fs::OFlags::DIRECT.bits() != 0);
         }
     }
     all
