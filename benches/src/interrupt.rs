@@ -111,9 +111,10 @@ mod tests {
         };
         drop(ended);
         let _slow = interrupt.when_slow(move || tell.send("slow").unwrap());
-        assert!(told.recv_timeout(2 * STOP_LOOK).is_err(), "nobody stopped");
+        let raised = Instant::now();
         interrupt.raise();
         // Both senders are gone once both threads have ended.
         assert_eq!(told.iter().collect::<Vec<_>>(), ["slow"]);
+        assert!(raised.elapsed() > STOP_IS_SLOW, "it was not slow yet");
     }
 }

@@ -300,6 +300,8 @@ fn told(step: &str, error: &io::Error) -> io::Error {
 mod tests {
     use std::fs;
 
+    use corelog_testkit::wait::{LIMIT, within};
+
     use super::*;
     use crate::ceiling::BLOCK_BYTES;
     use crate::ceiling::file;
@@ -329,17 +331,10 @@ mod tests {
         for register_buffers in [true, false] {
             // Without root, concurrent tests share one budget of locked memory: wait for a turn.
             let attempt = || ring(&format!("ring-{register_buffers}"), register_buffers);
-            let (mut ring, _place) = (0..1200)
-                .find_map(|_| {
-                    let made = attempt();
-                    if made.0.granted().registered_buffers == register_buffers {
-                        return Some(made);
-                    }
-                    drop(made);
-                    std::thread::sleep(std::time::Duration::from_millis(100));
-                    None
-                })
-                .unwrap_or_else(attempt);
+            let is_granted =
+                |(ring, _): &(Ring, _)| ring.granted().registered_buffers == register_buffers;
+            let (Ok((mut ring, _place)) | Err((mut ring, _place))) =
+                within(LIMIT, attempt, is_granted);
             assert_eq!(ring.granted().registered_buffers, register_buffers);
             for (number, sync) in [Sync::No, Sync::Dsync, Sync::LinkedFdatasync].iter().enumerate()
             {

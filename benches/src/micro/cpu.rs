@@ -55,12 +55,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_thread_that_works_is_charged_and_one_that_sleeps_is_not() {
+    fn a_thread_that_works_is_charged_and_one_that_waits_is_not() {
         let before = of_thread();
-        std::thread::sleep(Duration::from_millis(30));
-        let slept = of_thread();
-        while of_thread() < slept + Duration::from_millis(20) {}
-        assert!(slept - before < Duration::from_millis(20));
+        let work = || while of_thread() < Duration::from_millis(30) {};
+        std::thread::spawn(work).join().unwrap();
+        assert!(of_thread() - before < Duration::from_millis(20));
         let begin = Begun { wall: Instant::now(), process: Duration::ZERO, shard: before };
         let end = Begun {
             wall: begin.wall + Duration::from_secs(1),

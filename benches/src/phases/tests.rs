@@ -1,6 +1,7 @@
 //! Producers against a log that stalls: what the histograms must show of it.
 
 use std::sync::Mutex;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -18,9 +19,12 @@ use crate::subject::{Engine, EngineError, Records, Topic};
 
 const STALL: Duration = Duration::from_millis(400);
 
-/// Answers at once, but for one stall: appends block from `stall_at` on, once, for [`STALL`].
+/// Answers at once, but for one append, which blocks for [`STALL`].
+#[derive(Default)]
 struct Stalling {
-    stall_at: Mutex<Option<Instant>>,
+    /// The number of that append, counted from 0 with those of the warm-up.
+    stall_at: Option<u32>,
+    appends: AtomicU32,
     fails: bool,
 }
 
@@ -40,9 +44,7 @@ impl Engine for Stalling {
     type Records = Nothing;
 
     async fn append(&self, _: Topic, _: u32, _: Bytes) -> Result<(), EngineError> {
-        let mut stall_at = self.stall_at.lock().unwrap();
-        if stall_at.is_some_and(|at| Instant::now() >= at) {
-            *stall_at = None;
+        if self.stall_at == Some(self.appends.fetch_add(1, Ordering::Relaxed)) {
             std::thread::sleep(STALL);
         }
         if self.fails { Err("no".into()) } else { Ok(()) }
@@ -100,15 +102,8 @@ fn every_ms(ms: u32) -> Schedule {
 /// 1000 appends a second for a second, with a stall in the middle.
 fn stalled(schedule: Option<Schedule>) -> Moved {
     let plan = Plan::new(1, 1, 1000);
-    let engine = Stalling { stall_at: Mutex::new(None), fails: false };
-    // Timed from the start of the phase, so that a slow setup cannot use up the stall.
-    let arm =
-        || *engine.stall_at.lock().unwrap() = Some(Instant::now() + Duration::from_millis(300));
-    // In a closed loop a thousand appends would be over before the stall.
-    let time = schedule.is_none().then_some(Duration::from_secs(1));
-    let endless = plan.clone().endless();
-    let plan = if time.is_some() { &endless } else { &plan };
-    produce(&engine, plan, Load { schedule, time, on_begin: Some(&arm), ..load(plan) }).unwrap().0
+    let engine = Stalling { stall_at: Some(300), ..Stalling::default() };
+    produce(&engine, &plan, Load { schedule, ..load(&plan) }).unwrap().0
 }
 
 #[test]
@@ -138,24 +133,26 @@ fn a_closed_loop_has_service_times_only() {
 #[test]
 fn a_phase_that_ends_by_time_stops_sending_and_takes_all_answers() {
     let plan = Plan::new(2, 3, 1).endless();
-    let engine = Stalling { stall_at: Mutex::new(None), fails: false };
+    let engine = Stalling::default();
     let times = Load { time: Some(Duration::from_millis(60)), ..load(&plan) };
     let (moved, sent) = produce(&engine, &plan, times).unwrap();
     // Warm-up batches were sent and are not counted.
     assert_eq!(moved.messages + 3, sent.total());
+}
 
-    // Long enough for a producer thread to be scheduled on a busy machine.
-    let warm_up = Duration::from_millis(300);
-    let (moved, sent) = produce(&engine, &plan, Load { warm_up, ..times }).unwrap();
-    assert!(moved.messages + 3 < sent.total());
-    assert!(moved.elapsed() <= Duration::from_secs(60));
+#[test]
+fn answers_during_the_warm_up_are_not_counted() {
+    let plan = Plan::new(2, 3, 10);
+    let load = Load { warm_up: Duration::from_secs(3_600), ..load(&plan) };
+    let (moved, sent) = produce(&Stalling::default(), &plan, load).unwrap();
+    assert!(moved.messages == 0 && sent.total() > 3, "{} of {}", moved.messages, sent.total());
 }
 
 #[test]
 fn what_counts_begins_once_and_not_before_the_warm_up_is_over() {
     let plan = Plan::new(2, 3, 1).endless();
     for warm_up in [Duration::ZERO, Duration::from_millis(40)] {
-        let engine = Stalling { stall_at: Mutex::new(None), fails: false };
+        let engine = Stalling::default();
         let begun = Mutex::new(Vec::new());
         let begin = || begun.lock().unwrap().push(Instant::now());
         let time = Some(Duration::from_millis(80));
@@ -178,7 +175,7 @@ fn a_warm_up_can_be_stopped() {
     interrupt.raise();
     let stage =
         Stage { content: &content, round: 0, poll_bytes: 1, interrupt: &interrupt, live: &live };
-    let engine = Stalling { stall_at: Mutex::new(None), fails: false };
+    let engine = Stalling::default();
     let (load, mut sent) = (load(&plan), Sent::nothing(1, 1000));
     produce::run(&engine, stage, load, &Go::new(&load), None, &mut sent).unwrap();
     assert_eq!(sent.total(), 0);
@@ -189,12 +186,10 @@ fn a_schedule_ends_with_its_time_and_not_with_the_answers() {
     // 20 starts of 5 ms lie in 100 ms, and the first of them is stalled for longer than that.
     let answered = |late| {
         let plan = Plan::new(1, 1, 1).endless();
-        let engine = Stalling { stall_at: Mutex::new(None), fails: false };
-        let stall = || *engine.stall_at.lock().unwrap() = Some(Instant::now());
+        let engine = Stalling { stall_at: Some(1), ..Stalling::default() };
         let load = Load {
             schedule: Some(Schedule { late, ..every_ms(5) }),
             time: Some(Duration::from_millis(100)),
-            on_begin: Some(&stall),
             ..load(&plan)
         };
         produce(&engine, &plan, load).unwrap().0.response.unwrap().count()
@@ -207,7 +202,7 @@ fn a_schedule_ends_with_its_time_and_not_with_the_answers() {
 #[test]
 fn a_failed_append_ends_the_phase_with_its_error() {
     let plan = Plan::new(3, 3, 10);
-    let engine = Stalling { stall_at: Mutex::new(None), fails: true };
+    let engine = Stalling { fails: true, ..Stalling::default() };
     let error = produce(&engine, &plan, load(&plan)).unwrap_err();
     assert_eq!(error.to_string(), "appending: no");
 }

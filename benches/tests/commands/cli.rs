@@ -1,9 +1,9 @@
 //! The binary as scripts see it: exit statuses, files it leaves and does not leave, JSON keys.
 
-use std::time::{Duration, Instant};
-use std::{fs, thread};
+use std::fs;
 
 use crate::support::{Running, as_its_schema_says, bench, dir, json, logs_below, names, ran, text};
+use corelog_testkit::wait::until;
 use serde_json::Value;
 
 #[test]
@@ -137,7 +137,7 @@ fn a_signal_ends_a_run_and_its_files_go() {
         // Behind the sequential writes and reads of the first round.
         places.any(|place| dir.join(place).join("ceiling/synced").exists())
     };
-    sweep.until("it syncs", is_working);
+    sweep.until("it syncs", is_working, |is_working| *is_working);
     assert_eq!(sweep.stop(), Some(130));
     // What was measured until then is told, and nothing else is left.
     assert_eq!(names(&dir), ["out.json"]);
@@ -169,15 +169,9 @@ fn a_run_scales_down_to_low_hard_limits() {
     command.args(["-c", script, env!("CARGO_BIN_EXE_corelog-bench")]);
     command.current_dir(dir("low-limits"));
     // Some kernels charge rings to the user's locked memory, which concurrent tests also use.
-    let deadline = Instant::now() + Duration::from_secs(240);
-    let output = loop {
-        let output = command.output().unwrap();
-        let is_starved = !output.status.success() && text(&output).contains("ulimit -l");
-        if !is_starved || Instant::now() > deadline {
-            break output;
-        }
-        thread::sleep(Duration::from_millis(500));
-    };
+    let is_starved = |output: &_| text(output).contains("ulimit -l");
+    let run = || command.output().unwrap();
+    let output = until("locked memory", run, |it| it.status.success() || !is_starved(it));
     assert!(output.status.success(), "{}", text(&output));
     assert_eq!(text(&output).matches("scaled to the machine").count(), 1);
 }

@@ -1,10 +1,9 @@
 //! Every workload, small, on the real engine and a real disk; damage that must be found; kills.
 
 use std::fs;
-use std::thread;
-use std::time::{Duration, Instant};
 
 use crate::support::{Running, as_its_schema_says, dir, json, logs_below, names, ran};
+use corelog_testkit::wait::until;
 use serde_json::Value;
 
 /// What makes every preset small.
@@ -75,13 +74,13 @@ fn a_short_duration_bounds_the_backlog_and_the_baseline() {
     let flags = format!("run mixed --duration 100ms {SMALL_BATCHES} --dir here --json out.json");
     let mut run = Running::start(&dir, &flags);
     let size = |path| fs::metadata(path).map_or(0, |file| file.len());
-    run.until("the result is written", || {
+    let result = || {
         let logs: u64 = logs_below(&dir).into_iter().map(size).sum();
         let baseline = size(dir.join("here/ceiling/sequential-0"));
         assert!(logs < 2 << 30 && baseline < 100 << 20, "logs {logs}, baseline {baseline}");
-        let result = fs::read(dir.join("out.json")).unwrap_or_default();
-        serde_json::from_slice::<Value>(&result).is_ok()
-    });
+        fs::read_to_string(dir.join("out.json")).unwrap_or_default()
+    };
+    run.until("the result is written", result, |it| serde_json::from_str::<Value>(it).is_ok());
     positive(&json(&dir.join("out.json")), "/ratio/catch_up");
 }
 
@@ -175,11 +174,7 @@ fn topic_options_and_retention_reach_the_topic() {
 
     // The engine deletes when it comes to it: it is given the time that it takes.
     let engine = corelog::Engine::builder(dir.join("here/round-0")).open().unwrap();
-    let deadline = Instant::now() + Duration::from_secs(60);
-    while kept().iter().sum::<u64>() >= appended {
-        assert!(Instant::now() < deadline, "nothing is deleted of {appended} bytes: {:?}", kept());
-        thread::sleep(Duration::from_millis(20));
-    }
+    until("a deletion", kept, |kept| kept.iter().sum::<u64>() < appended);
     engine.close_blocking().unwrap();
     ran(&dir, "verify here", 0);
     fs::remove_dir_all(dir).unwrap();
@@ -252,7 +247,7 @@ fn a_run_is_stopped_while_its_partitions_are_made() {
     let mut run = Running::start(&dir, flags);
     let partitions = dir.join("here/round-0/streams/0/topics/0/partitions");
     let made = || fs::read_dir(&partitions).map_or(0, Iterator::count);
-    run.until("a partition is made", || made() > 0);
+    run.until("a partition is made", made, |made| *made > 0);
     assert_eq!(run.stop(), Some(130));
     // Some at a time, and no more once it is stopped.
     assert!(made() < 1000, "all of them were made");
@@ -266,10 +261,9 @@ fn a_stopped_run_tells_what_it_measured_and_leaves_nothing() {
     let flags = "run --duration 10min --rate 1000msg --batch-messages 1 --dir here --json out.json";
     let mut run = Running::start(&dir, flags);
     // The warm-up is one batch per producer and partition. Reserved space reads as zeros.
-    let is_past_warm_up =
-        |log| fs::read(log).is_ok_and(|log| log.iter().skip(64 << 10).any(|byte| *byte != 0));
-    run.until("it appends", || logs_below(&dir).into_iter().any(is_past_warm_up));
-    thread::sleep(Duration::from_millis(700));
+    let written = |log| fs::read(log).ok()?.iter().rposition(|byte| *byte != 0);
+    let longest = || logs_below(&dir).into_iter().filter_map(written).max();
+    run.until("it appends", longest, |bytes| *bytes > Some(128 << 10));
     assert_eq!(run.stop(), Some(130));
     assert_eq!(names(&dir), ["out.json"]);
     let json = json(&dir.join("out.json"));

@@ -1,11 +1,11 @@
 //! The binary, run in a directory of the test's own.
 
+use std::fmt::Debug;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
-use std::thread;
-use std::time::{Duration, Instant};
 
+use corelog_testkit::wait;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
@@ -57,17 +57,29 @@ impl Running {
         Running { child, stderr: path }
     }
 
-    /// Waits until `is_so`. Fails, with what the binary said, as soon as that has ended instead.
-    pub(crate) fn until(&mut self, what: &str, is_so: impl Fn() -> bool) {
-        let deadline = Instant::now() + Duration::from_secs(240);
-        while !is_so() {
-            let ended = self.child.try_wait().unwrap();
-            if (ended.is_some() && !is_so()) || Instant::now() > deadline {
-                let said = fs::read_to_string(&self.stderr).unwrap();
-                panic!("waited in vain until {what}; its end: {ended:?}; it said: {said}");
-            }
-            thread::sleep(Duration::from_millis(1));
-        }
+    /// Like [`wait::until`], but fails with the binary's errors as soon as it has ended instead.
+    #[track_caller]
+    pub(crate) fn until<T: Debug>(
+        &mut self,
+        what: &str,
+        observe: impl Fn() -> T,
+        accept: impl Fn(&T) -> bool,
+    ) {
+        let state = || (self.child.try_wait().unwrap(), observe());
+        let (ended, seen) =
+            wait::until(what, state, |(ended, seen)| ended.is_some() || accept(seen));
+        let said = fs::read_to_string(&self.stderr).unwrap();
+        assert!(
+            accept(&seen),
+            "it ended with {ended:?} before {what}; last seen: {seen:?}\n{said}"
+        );
+    }
+
+    /// Whether the kernel discards this signal when it is sent to the binary.
+    pub(crate) fn ignores(&self, signal: Signal) -> bool {
+        let status = fs::read_to_string(format!("/proc/{}/status", self.child.id())).unwrap();
+        let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:")).unwrap();
+        u64::from_str_radix(mask.trim(), 16).unwrap() >> (signal.as_raw() - 1) & 1 == 1
     }
 
     /// Sends SIGINT and waits for the end: the exit status.

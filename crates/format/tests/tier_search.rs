@@ -125,14 +125,22 @@ fn batches_inside_a_payload_that_pass_the_last_offset_do_not_end_the_search() {
     assert_skips(4..8, &[]);
 }
 
+/// The time that this thread has computed. Unlike elapsed time, it does not depend on other processes.
+fn cpu_seconds() -> u64 {
+    let stat = std::fs::read_to_string("/proc/thread-self/stat").unwrap();
+    let ticks = stat.rsplit_once(") ").unwrap().1.split(' ').nth(11).unwrap();
+    ticks.parse::<u64>().unwrap() / 100
+}
+
 /// Each false batch has a frame of 8 MiB to hash. Checking all of them would hash half a tebibyte.
 #[test]
 fn many_false_headers_do_not_stall_the_search() {
     let mut log = stamped(1, &vec![7; 8 << 20])[..HEADERS].repeat(100_000);
     let hint = IndexEntry { base_offset: 2, base_timestamp: 3, position: log.len() as u64 };
     log.extend(batches(2..6));
-    let began = std::time::Instant::now();
+    let before = cpu_seconds();
     assert_eq!(lost(&walk(&log, 6, &[hint], &[4_096])), [(0, 2)]);
     walk(&log, 6, &[], &[]);
-    assert!(began.elapsed().as_secs() < 30, "{:?}", began.elapsed());
+    let used = cpu_seconds() - before;
+    assert!(used < 30, "{used} s of CPU time");
 }

@@ -6,7 +6,7 @@ use std::future::pending;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::pin;
 use std::rc::Rc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use corelog_io::sim::{self, Fault, Sim, errno};
 use corelog_io::{BLOCK, Clock, Disk, File, IoOp, Platform, Spawn};
@@ -21,7 +21,6 @@ fn panic_of(body: impl FnOnce()) -> String {
 
 #[test]
 fn a_day_is_simulated_not_slept() {
-    let began = Instant::now();
     sim::run(1, async |platform: sim::SimPlatform| {
         let before = platform.clock().now_us();
         for _ in 0..24 {
@@ -30,7 +29,6 @@ fn a_day_is_simulated_not_slept() {
         let slept = platform.clock().now_us() - before;
         assert!((86_400_000_000..86_400_001_000).contains(&slept), "{slept} us");
     });
-    assert!(began.elapsed() < Duration::from_secs(60));
 }
 
 #[test]

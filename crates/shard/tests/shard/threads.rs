@@ -138,12 +138,14 @@ fn producers_on_threads_keep_their_order_through_busy_mailboxes() {
 /// answered with an offset has one of its own.
 #[test]
 fn calls_that_race_with_the_end_are_all_answered() {
-    for _ in 0..20 {
+    for round in 0..20 {
         let (shards, threads) = start(1, 1, &ShardLimits::default());
+        let (answered, answers) = mpsc::channel();
         thread::scope(|scope| {
             let callers: Vec<_> = (0..3)
                 .map(|who| {
-                    let client = shards.client(&ClientLimits::default());
+                    let (client, answered) =
+                        (shards.client(&ClientLimits::default()), answered.clone());
                     scope.spawn(move || {
                         let mut offsets = Vec::new();
                         loop {
@@ -152,6 +154,7 @@ fn calls_that_race_with_the_end_are_all_answered() {
                                 Err(AppendError::Closed) => break,
                                 Err(error) => panic!("{error}"),
                             }
+                            answered.send(()).unwrap();
                             match client.poll_blocking(id(0), from(offsets.len() as u64)) {
                                 Ok(_) | Err(PollError::Closed) => {}
                                 Err(error) => panic!("{error}"),
@@ -162,7 +165,9 @@ fn calls_that_race_with_the_end_are_all_answered() {
                     })
                 })
                 .collect();
-            thread::sleep(std::time::Duration::from_millis(10));
+            // The end comes at another point in each round.
+            drop(answered);
+            answers.iter().take(10 + 7 * round).for_each(drop);
             stop(&shards, threads);
             let mut offsets: Vec<u64> =
                 callers.into_iter().flat_map(|caller| caller.join().unwrap()).collect();

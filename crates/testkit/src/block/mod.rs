@@ -8,7 +8,6 @@ mod file;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::{Duration, Instant};
 
 use fuser::{BackgroundSession, Config};
 use rustix::io::Errno;
@@ -17,9 +16,7 @@ use rustix::mount::{UnmountFlags, unmount};
 pub use self::file::{Completion, Medium};
 use self::file::{FILE, OneFile};
 use crate::machine::{Trouble, run};
-
-/// An io_uring releases its files a while after its process has ended.
-const UNMOUNT_TIMEOUT: Duration = Duration::from_secs(20);
+use crate::wait;
 
 /// An attached loop device, and the file system that is mounted from it.
 #[derive(Debug)]
@@ -128,14 +125,7 @@ impl Drop for BlockDevice {
 
 /// Unmounts `point` as soon as nothing uses it.
 fn until_free(point: &Path) -> Result<(), Trouble> {
-    let began = Instant::now();
-    loop {
-        match unmount(point, UnmountFlags::empty()) {
-            Ok(()) => return Ok(()),
-            Err(Errno::BUSY) if began.elapsed() < UNMOUNT_TIMEOUT => {
-                std::thread::sleep(Duration::from_millis(2));
-            }
-            Err(error) => return Err(Trouble::new("unmount", point, &error)),
-        }
-    }
+    let attempt = || unmount(point, UnmountFlags::empty());
+    let (Ok(last) | Err(last)) = wait::within(wait::LIMIT, attempt, |it| *it != Err(Errno::BUSY));
+    last.map_err(|error| Trouble::new("unmount", point, &error))
 }
