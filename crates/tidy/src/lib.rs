@@ -15,6 +15,7 @@ mod markdown;
 mod source;
 mod tree;
 mod unsafe_list;
+mod waiting;
 
 use finding::{Finding, none};
 use source::Source;
@@ -87,6 +88,16 @@ fn source_files_are_short_and_have_a_header() {
 #[test]
 fn no_test_is_ignored() {
     every_source(hygiene::ignored_tests);
+}
+
+#[test]
+fn tests_sleep_only_where_it_is_listed() {
+    none(waiting::sleeps(&TREE.sources, waiting::SLEEPS));
+}
+
+#[test]
+fn tests_start_the_broker_in_one_way() {
+    every_source(waiting::broker_starts);
 }
 
 #[test]

@@ -54,7 +54,7 @@ const HEAVY: &[(&str, &[&str])] = &[
     ("object_store", &["corelog-tier"]),
     ("openraft", &["corelog-cluster"]),
     ("pin-project-lite", &["corelog", "corelog-io"]),
-    ("redb", &["corelog", "corelog-dump"]),
+    ("redb", &["corelog", "corelog-broker", "corelog-dump"]),
     ("regex", &["corelog-dump"]),
     ("rustc-hash", &["corelog-shard"]),
     ("rustls", &["corelog-broker", "corelog-cluster", "corelog-interop"]),

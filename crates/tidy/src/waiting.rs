@@ -1,0 +1,150 @@
+//! Tests wait with `corelog_testkit::wait` and start the broker through one launcher.
+
+use crate::finding::Finding;
+use crate::source::{Source, Token, begins};
+
+/// The test files that may pause in real time, how often, and why.
+pub(crate) const SLEEPS: &[(&str, usize, &str)] = &[
+    ("crates/testkit/src/wait.rs", 1, "the pause between two observations"),
+    // Timers or idle time are the subject.
+    ("crates/engine/src/runtime/glommio/interrupt.rs", 1, "the executor must be parked on a timer"),
+    ("crates/engine/src/runtime/ring/tests/mod.rs", 1, "the time limit of an async test"),
+    ("crates/engine/src/runtime/ring/tests/timers.rs", 11, "tests of timers"),
+    ("crates/engine/src/runtime/tests/timers.rs", 4, "tests of timers"),
+    ("crates/engine/tests/system/idle.rs", 1, "counts what happens in an idle interval"),
+    ("crates/tier/tests/tier/procedures/outages.rs", 1, "a grace period passes with no engine"),
+    ("crates/broker/interop/tests/scene/mod.rs", 5, "measures pauses that the SDK's timers set"),
+    ("crates/broker/interop/tests/upgrade.rs", 2, "a paced client, and a node's downtime"),
+    // Slowness is the input.
+    ("benches/src/phases/tests.rs", 1, "a log that stalls"),
+    ("crates/broker/tests/system/cluster/links.rs", 1, "the delay and bandwidth of a link"),
+    ("crates/engine/src/runtime/fs/file_threads/tests.rs", 1, "jobs that take a little time"),
+    ("crates/engine/tests/real/statistics.rs", 1, "a caller below the sampling rate"),
+    ("crates/tier/tests/tier/procedures/gated.rs", 1, "a slow object store"),
+    // No check depends on the interval.
+    ("crates/engine/tests/bounds.rs", 1, "samples the number of descriptors"),
+];
+
+/// Calls that pause in real time, as token patterns. A timeout of less than a second is a pause too.
+const PAUSES: &[&str] = &[
+    "sleep (",
+    "sleep_until (",
+    "park_timeout (",
+    "Timer : : new (",
+    "Delay : : new (",
+    "recv_timeout ( Duration : : from_millis",
+    "recv_timeout ( Duration : : from_micros",
+];
+
+/// The tests of these crates run on the simulator, where only `thread::sleep` takes real time.
+const SIMULATED: &[&str] = &["crates/io/", "crates/shard/", "crates/sim/", "crates/storage/"];
+
+/// The only file that may name the broker's executable.
+const LAUNCHER: &str = "crates/broker/tests/support/launch.rs";
+
+/// Test code pauses exactly as often as `allowed` says.
+pub(crate) fn sleeps(sources: &[Source], allowed: &[(&str, usize, &str)]) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    for source in sources.iter().filter(|source| allowed.iter().all(|it| it.0 != source.path)) {
+        let what = format!("a test sleeps; use corelog_testkit::wait::until, or see {}", file!());
+        findings.extend(pauses(source).iter().map(|line| Finding::new(&source.path, *line, &what)));
+    }
+    for (path, count, _) in allowed {
+        let source = sources.iter().find(|source| source.path == *path);
+        let lines = source.map(pauses).unwrap_or_default();
+        if lines.len() != *count {
+            let what = format!("{} allows {count} sleep(s), found on lines {lines:?}", file!());
+            findings.push(Finding::new(path, 1, what));
+        }
+    }
+    findings
+}
+
+/// The lines on which the test code of `source` pauses.
+fn pauses(source: &Source) -> Vec<usize> {
+    let path = &source.path;
+    let is_all_test = path.contains("/tests/")
+        || path.ends_with("/tests.rs")
+        || path.starts_with("crates/testkit/");
+    let (tokens, shipped) = (source.tokens(), source.shipped());
+    let is_test = |token: &Token<'_>| is_all_test || shipped.code.as_bytes()[token.at] == b' ';
+    let is_simulated = SIMULATED.iter().any(|folder| path.starts_with(folder));
+    let is_pause = |i: &usize| {
+        let rest = &tokens[*i..];
+        if is_simulated {
+            return begins(rest, "thread : : sleep") || imports_sleep(rest);
+        }
+        let is_definition = *i > 0 && tokens[i - 1].text == "fn";
+        !is_definition && PAUSES.iter().any(|pattern| begins(rest, pattern))
+    };
+    let found = (0..tokens.len()).filter(is_pause).map(|i| tokens[i]).filter(is_test);
+    found.map(|token| source.line(token.at)).collect()
+}
+
+/// Whether the tokens begin with `thread::{..}` and that group has `sleep`.
+fn imports_sleep(tokens: &[Token<'_>]) -> bool {
+    let mut group = tokens.iter().take_while(|token| token.text != "}");
+    begins(tokens, "thread : : {") && group.any(|token| token.text == "sleep")
+}
+
+/// Only [`LAUNCHER`] knows the path of the broker's executable, and names it once.
+pub(crate) fn broker_starts(source: &Source) -> Vec<Finding> {
+    // In halves, so that this file does not find itself.
+    let uses = source.text.match_indices(concat!("CARGO_BIN_EXE_", "corelog-broker"));
+    let what = format!("start the broker through {LAUNCHER}");
+    let others = uses.skip(usize::from(source.path == LAUNCHER));
+    others.map(|(at, _)| Finding::new(&source.path, source.line(at), &what)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::finding::lines;
+
+    fn found(path: &str, text: &str) -> Vec<usize> {
+        lines(&sleeps(&[Source::new(path, text)], &[]))
+    }
+
+    #[test]
+    fn a_pause_in_test_code_is_reported() {
+        for pause in [
+            "std::thread::sleep(d);",
+            "sleep(d);",
+            "tokio::time::sleep(d).await;",
+            "platform.clock().sleep(d).await;",
+            "Timer::new(d).await;",
+            "done.recv_timeout(Duration::from_millis(5));",
+        ] {
+            let text = format!("fn f() {{ {pause} }}\n#[cfg(test)]\nmod tests {{ {pause} }}");
+            for path in ["crates/a/tests/b.rs", "crates/a/src/tests.rs", "crates/testkit/src/a.rs"]
+            {
+                assert_eq!(found(path, &text), [1, 3], "{pause} in {path}");
+            }
+            assert_eq!(found("crates/a/src/b.rs", &text), [3], "{pause}");
+        }
+        let harmless = "// sleep(d)\nfn sleep(d: D) { f(\"sleep(1)\"); done.recv_timeout(LIMIT); }";
+        assert!(found("crates/a/tests/b.rs", harmless).is_empty());
+    }
+
+    #[test]
+    fn virtual_time_may_pass() {
+        let text = "sim.clock().sleep(d).await; sleep(&sim, d).await;\nthread::sleep(d);\n\
+            use std::thread::{self, sleep};";
+        assert_eq!(found("crates/storage/tests/a.rs", text), [2, 3]);
+    }
+
+    #[test]
+    fn an_exception_must_match_exactly() {
+        let sources = [Source::new("a/tests/b.rs", "sleep(d); sleep(d);")];
+        let findings = |path, count| sleeps(&sources, &[(path, count, "a reason")]).len();
+        assert_eq!([1, 2, 3].map(|count| findings("a/tests/b.rs", count)), [1, 0, 1]);
+        assert_eq!(findings("a/tests/gone.rs", 1), 3);
+    }
+
+    #[test]
+    fn a_second_way_to_start_the_broker_is_reported() {
+        let text = concat!("env!(\"CARGO_BIN_EXE_", "corelog-broker\")\n").repeat(2);
+        assert_eq!(lines(&broker_starts(&Source::new(LAUNCHER, &text))), [2]);
+        assert_eq!(lines(&broker_starts(&Source::new("crates/broker/tests/a.rs", &text))), [1, 2]);
+    }
+}
