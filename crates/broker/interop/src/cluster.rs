@@ -2,15 +2,12 @@
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use crate::{Certificate, Endpoint, Node, Transport};
+use crate::{Certificate, Endpoint, Node, Transport, wait_for};
 
 /// The longest that healthy nodes may take to elect a leader and catch up.
 const PATIENCE: Duration = Duration::from_secs(60);
-
-/// The shortest pause of [`wait_for`].
-const PAUSE: Duration = Duration::from_millis(20);
 
 /// A line of `--cluster status`.
 #[derive(Debug)]
@@ -155,26 +152,5 @@ impl Cluster {
     /// How clients reach a node.
     pub fn endpoint(&self, node: usize) -> Endpoint {
         Endpoint { address: self.nodes[node].client.address(), ca: self.ca.clone() }
-    }
-}
-
-/// Calls `look` until it finds something.
-///
-/// # Errors
-/// It found nothing within `limit`.
-pub fn wait_for<T>(
-    what: &str,
-    limit: Duration,
-    mut look: impl FnMut() -> Option<T>,
-) -> Result<T, String> {
-    let begin = Instant::now();
-    loop {
-        if let Some(found) = look() {
-            return Ok(found);
-        }
-        if begin.elapsed() > limit {
-            return Err(format!("waited {limit:?} for {what}"));
-        }
-        std::thread::sleep((begin.elapsed() / 8).clamp(PAUSE, 10 * PAUSE));
     }
 }

@@ -8,6 +8,7 @@ mod cluster;
 mod endpoint;
 mod node;
 mod port;
+mod wait;
 
 use std::io::{BufRead, BufReader};
 use std::path::Path;
@@ -17,10 +18,11 @@ use iggy::prelude::*;
 use tempfile::TempDir;
 
 pub use certificate::Certificate;
-pub use cluster::{Cluster, Member, wait_for};
+pub use cluster::{Cluster, Member};
 pub use endpoint::{Endpoint, Transport, connect_once};
 pub use node::Node;
 pub use port::Port;
+pub use wait::{until_async, wait_for};
 
 /// User and password of every broker here.
 pub const USER: &str = "iggy";

@@ -1,12 +1,13 @@
 //! Released clients against a cluster: they find the leader, and the next one after a kill.
 
+use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::process::Command;
 use std::time::Duration;
 
 use corelog_interop::{
     Cluster, Endpoint, PASSWORD, Transport, USER, directory_for_data, id, messages,
-    over_tcp_and_tls, program, texts,
+    over_tcp_and_tls, program, texts, until_async,
 };
 use futures_util::StreamExt;
 use iggy::prelude::*;
@@ -91,10 +92,13 @@ async fn a_producer_and_a_group_survive_a_kill(transport: Transport) {
         .batch_length(10)
         .build();
     consumer.init().await.unwrap();
+    let consumed = Cell::new(0);
     let produce = async {
         for number in 0..ALL {
             producer.send(messages(&[&number.to_string()])).await.unwrap();
-            tokio::time::sleep(Duration::from_millis(5)).await;
+            // The producer stays close to the consumer, so that the kill interrupts both.
+            until_async("the consumer", async || consumed.get(), |count| number < count + ALL / 4)
+                .await;
         }
     };
     let mut seen = BTreeSet::<usize>::new();
@@ -106,6 +110,7 @@ async fn a_producer_and_a_group_survive_a_kill(transport: Transport) {
             if seen.insert(number) && seen.len() == ALL / 4 {
                 shop.kill_leader();
             }
+            consumed.set(seen.len());
         }
     };
     let both = timeout(Duration::from_secs(90), async { tokio::join!(produce, consume) }).await;

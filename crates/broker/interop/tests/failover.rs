@@ -2,9 +2,7 @@
 
 mod scene;
 
-use std::time::Duration;
-
-use corelog_interop::wait_for;
+use corelog_testkit::wait::until;
 use scene::{Route, Scene};
 
 #[tokio::test]
@@ -31,7 +29,7 @@ async fn clients_leave_a_leader_that_became_a_follower() {
         scene.cluster.nodes[node].get("/leader").is_some_and(|it| it.contains(" 200 "))
     };
     let successor = || (0..3).find(|node| *node != scene.leader && leads(*node));
-    wait_for("a successor", Duration::from_secs(30), successor).unwrap();
+    until("a successor", successor, Option::is_some);
     assert!(!leads(scene.leader));
     scene.isolated.lock().unwrap().take();
     scene.cluster.ready().unwrap();

@@ -1,9 +1,8 @@
 //! Groups of real clients: three members, one that leaves, nothing lost and nothing twice.
 
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
 
-use corelog_interop::{Broker, Transport, id, messages, over_tcp_and_tls};
+use corelog_interop::{Broker, Transport, id, messages, over_tcp_and_tls, until_async};
 use iggy::prelude::*;
 
 over_tcp_and_tls!(nothing_is_lost_or_seen_twice_when_a_member_leaves);
@@ -60,21 +59,21 @@ async fn nothing_is_lost_or_seen_twice_when_a_member_leaves(transport: Transport
     }
     let mut seen: BTreeMap<u32, Vec<u64>> = BTreeMap::new();
     let mut members = vec![&a, &b, &c];
-    let begin = Instant::now();
-    // Members ask which partitions are theirs with their heartbeat, every five seconds.
-    while seen.values().map(Vec::len).sum::<usize>() < 3 * EACH as usize {
-        assert!(begin.elapsed() < Duration::from_secs(60), "messages are missing: {seen:?}");
+    let count = |seen: &BTreeMap<u32, Vec<u64>>| seen.values().map(Vec::len).sum::<usize>();
+    let poll = async || {
         for client in &members {
             let polled = next(client).await;
             let offsets = polled.messages.iter().map(|message| message.header.offset);
             seen.entry(polled.partition_id).or_default().extend(offsets);
         }
-        if members.len() == 3 && seen.values().map(Vec::len).sum::<usize>() >= 30 {
+        if members.len() == 3 && count(&seen) >= 30 {
             c.leave_consumer_group(&id("shop"), &id("orders"), &id("g")).await.unwrap();
             members.pop();
         }
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
+        seen.clone()
+    };
+    // Members ask which partitions are theirs with their heartbeat, every five seconds.
+    let seen = until_async("all messages", poll, |seen| count(seen) >= 3 * EACH as usize).await;
     let all: Vec<u64> = (0..EACH).collect();
     for partition in 0..3 {
         assert_eq!(seen[&partition], all, "partition {partition}");

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
 
 use corelog_interop::{Broker, id};
+use corelog_testkit::wait::until;
 use iggy::prelude::*;
 
 const ROUNDS: u64 = 5;
@@ -138,13 +138,12 @@ async fn nothing_that_was_answered_is_lost() {
             tasks.push(tokio::spawn(produce(producer, partition, Arc::clone(known))));
             tasks.push(tokio::spawn(consume(consumer, partition, Arc::clone(known))));
         }
-        let began = std::time::Instant::now();
-        while sum(|known| &known.answered) <= before || sum(|known| &known.stored) == 0 {
-            assert!(began.elapsed() < Duration::from_secs(60), "round {round} did nothing");
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
-        // Each round is killed at a different point.
-        tokio::time::sleep(Duration::from_millis(150 + 83 * round)).await;
+        // Each round is killed at a different point. The tasks run on other threads than this wait.
+        let goal = before + 3_000 + 1_700 * round;
+        let progress = || (sum(|known| &known.answered), sum(|known| &known.stored));
+        until("sends and stored offsets", progress, |(sent, stored)| {
+            *sent > goal && *stored > before
+        });
         broker.kill_and_restart();
         for task in tasks {
             // The SDK would reconnect to the old port for ever.

@@ -2,14 +2,16 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
+use std::fmt::Debug;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc;
 use std::time::Duration;
 
 use corelog_interop::{
-    Cluster, Endpoint, Transport, directory_for_data, id, messages, program, texts, wait_for,
+    Cluster, Endpoint, Transport, directory_for_data, id, messages, program, texts, until_async,
 };
+use corelog_testkit::wait::until;
 use iggy::prelude::*;
 use tokio::time::{sleep, timeout};
 
@@ -26,18 +28,9 @@ fn payload(number: u64) -> String {
 }
 
 /// Repeats a request until it is acknowledged.
-async fn retry<T>(request: impl AsyncFn() -> Result<T, IggyError>) -> T {
-    let mut last = None;
-    let attempts = async {
-        loop {
-            match request().await {
-                Ok(reply) => return reply,
-                Err(error) => last = Some(error),
-            }
-            sleep(Duration::from_millis(50)).await;
-        }
-    };
-    timeout(TIMEOUT, attempts).await.unwrap_or_else(|_| panic!("no service: {last:?}"))
+async fn retry<T: Debug>(request: impl AsyncFn() -> Result<T, IggyError>) -> T {
+    let reply = until_async("service", request, Result::is_ok);
+    timeout(TIMEOUT, reply).await.expect("a request hangs").unwrap()
 }
 
 /// A client, and what it has had acknowledged.
@@ -203,8 +196,7 @@ impl Mixed {
         self.cluster.nodes[node].listening().unwrap();
         let applied = |node: usize| self.cluster.nodes[node].metric("applied_index");
         let goal = applied(self.audit());
-        wait_for("the node to catch up", TIMEOUT, || (applied(node) >= goal).then_some(()))
-            .unwrap();
+        until("the node to catch up", || applied(node), |index| *index >= goal);
     }
 
     /// Keeps the node away until it needs a snapshot, which only the other release can send.
@@ -275,8 +267,7 @@ fn a_cluster_is_upgraded_one_node_at_a_time() {
     mixed.cluster.nodes[leader].spawn(&OPTIONS);
     if is_level_one {
         let node = &mut mixed.cluster.nodes[leader];
-        let refusal = || node.output().contains("use a newer release").then_some(());
-        wait_for("the old release to refuse the directory", TIMEOUT, refusal).unwrap();
+        until("a refusal", || node.output(), |log| log.contains("use a newer release"));
         assert!(node.role().is_none() && !node.output().contains("damaged"));
     } else {
         mixed.releases[leader] = OLD;

@@ -10,8 +10,8 @@ use std::time::{Duration, Instant};
 
 use corelog_interop::{
     Cluster, Endpoint, PASSWORD, Port, Transport, USER, directory_for_data, id, messages, program,
-    wait_for,
 };
+use corelog_testkit::wait::until;
 use futures_util::future::join_all;
 use iggy::prelude::*;
 use tempfile::TempDir;
@@ -185,9 +185,8 @@ impl Scene {
         command.args(["-db", "-f"]).arg(path).stdout(Stdio::null());
         command.stderr(std::fs::File::create(&log).unwrap());
         self.proxy = Some(command.spawn().expect("please install haproxy"));
-        let has_checked =
-            || std::fs::read_to_string(&log).unwrap().matches("is DOWN").nth(1).map(drop);
-        wait_for("the first health checks", Duration::from_secs(30), has_checked).unwrap();
+        let log = || std::fs::read_to_string(&log).unwrap();
+        until("the first health checks", log, |log| log.matches("is DOWN").count() >= 2);
     }
 
     pub fn isolate_leader(&self) {

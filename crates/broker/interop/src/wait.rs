@@ -1,0 +1,39 @@
+//! Adapters of [`corelog_testkit::wait`] for async tests, and for programs that report a timeout.
+
+use std::fmt::Debug;
+use std::time::{Duration, Instant};
+
+use corelog_testkit::wait::{LIMIT, within};
+
+/// [`corelog_testkit::wait::until`] for a test whose runtime must keep running.
+///
+/// # Panics
+/// After [`LIMIT`], with `what` and the last observation.
+pub async fn until_async<T: Debug>(
+    what: &str,
+    mut observe: impl AsyncFnMut() -> T,
+    accept: impl Fn(&T) -> bool,
+) -> T {
+    let began = Instant::now();
+    loop {
+        let (waited, seen) = (began.elapsed(), observe().await);
+        if accept(&seen) {
+            return seen;
+        }
+        assert!(waited < LIMIT, "timed out waiting for: {what}\nlast seen: {seen:?}");
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+}
+
+/// Calls `look` until it finds something.
+///
+/// # Errors
+/// It found nothing within `limit`.
+pub fn wait_for<T>(
+    what: &str,
+    limit: Duration,
+    look: impl FnMut() -> Option<T>,
+) -> Result<T, String> {
+    let found = within(limit, look, Option::is_some).ok().flatten();
+    found.ok_or_else(|| format!("waited {limit:?} for {what}"))
+}
