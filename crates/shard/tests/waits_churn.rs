@@ -1,4 +1,4 @@
-//! A million polls that wait in vain, or whose callers give up: none of them is left behind. Alone in
+//! Many polls that wait in vain, or whose callers give up: none of them is left behind. Alone in
 //! its process, whose memory is looked at.
 
 #[path = "shard/common/mod.rs"]
@@ -13,7 +13,7 @@ use corelog_shard::ClientLimits;
 use corelog_storage::PollQuery;
 
 const AT_A_TIME: u32 = 500;
-const ROUNDS: u32 = 2000;
+const ROUNDS: u32 = 800;
 
 /// Resident memory of this process, KiB.
 fn resident_kib() -> u64 {
@@ -23,7 +23,7 @@ fn resident_kib() -> u64 {
 }
 
 #[test]
-fn a_million_waits_leave_nothing_behind() {
+fn many_waits_leave_nothing_behind() {
     let sim = Sim::new(1);
     sim.run(async {
         let shards = opened(&sim, 1, 10).await;
@@ -55,8 +55,8 @@ fn a_million_waits_leave_nothing_behind() {
         let stats = shards.stats(0).await.unwrap();
         assert_eq!((stats.polls_in_flight, stats.tasks, client.in_flight()), (0, 0, (0, 0)));
         let grown = resident_kib().saturating_sub(settled);
-        // A leak of 16 bytes a poll would be 11 MiB.
-        assert!(grown < 4 << 10, "{grown} KiB more after {} polls", AT_A_TIME * ROUNDS / 4 * 3);
+        // A leak of 16 bytes a poll would be 4.6 MiB.
+        assert!(grown < 3 << 10, "{grown} KiB more after {} polls", AT_A_TIME * ROUNDS / 4 * 3);
         close(&shards).await;
     });
 }

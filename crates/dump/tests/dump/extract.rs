@@ -99,7 +99,7 @@ fn a_command_is_fed_as_it_reads() {
         segment.push(0, &vec![vec![b'x'; 60_000]; 8]);
     }
     let path = segment.write(&scratch, "p");
-    let script = "ulimit -v 32768 && exec \"$@\"";
+    let script = "ulimit -d 24576 && exec \"$@\"";
     let run = |command: &str| {
         let args = ["-c", script, "sh", env!("CARGO_BIN_EXE_corelog-dump"), "extract", "--no-mmap"];
         let mut sh = std::process::Command::new("sh");

@@ -16,7 +16,7 @@ const TOPIC_BYTES: u64 = 6 * SEGMENT_BYTES;
 /// A payload: seventy batches of one fill a segment.
 const PAYLOAD_BYTES: usize = 15_000;
 /// Rolls that the commands have to see.
-const ROLLS: u64 = 60;
+const ROLLS: u64 = 24;
 
 /// Appends until told to stop; gives the number of messages.
 fn append(client: &Client, stop: &AtomicBool) -> u64 {

@@ -88,9 +88,9 @@ fn memory_does_not_grow_with_the_file() {
     }
     let path = segment.write(&scratch, "p");
     for verb in ["show", "verify", "ls"] {
-        // Of virtual memory, the program's own included; verify's threads have stacks as well.
-        let limit = if verb == "verify" { 65_536 } else { 32_768 };
-        let script = format!("ulimit -v {limit} && exec \"$@\"");
+        // Of writable memory, which leaves out the program's code; verify's threads have stacks as well.
+        let limit = if verb == "verify" { 57_344 } else { 24_576 };
+        let script = format!("ulimit -d {limit} && exec \"$@\"");
         let output = Command::new("sh")
             .args(["-c", &script, "sh", env!("CARGO_BIN_EXE_corelog-dump"), verb])
             .arg(&path)

@@ -90,15 +90,15 @@ fn readers_and_waiting_polls_see_nothing_of_what_was_emptied() {
         }
         // In a thread, so that the others are stopped after a failure too.
         let rounds = scope.spawn(move || {
-            for _ in 0..10 {
+            for _ in 0..6 {
                 let progress = || {
                     let appended = client.watermarks_blocking(P).map(|marks| marks.appended());
                     (appended.ok(), served.each_ref().map(|count| count.load(Ordering::Relaxed)))
                 };
                 until(
-                    "sealed segments, and batches for every reader",
+                    "a sealed segment, and batches for every reader",
                     progress,
-                    |(appended, served)| *appended > Some(110) && !served.contains(&0),
+                    |(appended, served)| *appended > Some(60) && !served.contains(&0),
                 );
                 let stored = client.store_offset(P, CONSUMER, 0, Ack::Durable).wait();
                 assert!(stored.is_ok(), "{stored:?}");

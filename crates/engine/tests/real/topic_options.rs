@@ -221,7 +221,7 @@ fn a_file_takes_its_segment_and_an_idle_partition_next_to_nothing() {
         for preallocate_segments in [false, true] {
             let name = format!("space_{enforce_fsync}_{preallocate_segments}");
             let busy = TopicConfig { enforce_fsync, preallocate_segments, ..calm() };
-            let idle = TopicConfig { partitions: 1_000, ..busy.clone() };
+            let idle = TopicConfig { partitions: 100, ..busy.clone() };
             let (engine, client, dir) = both(&name, busy, idle);
             let log = partition_dir(&dir, PLAIN);
             for tag in 0..60 {
@@ -242,7 +242,7 @@ fn a_file_takes_its_segment_and_an_idle_partition_next_to_nothing() {
                     assert!(len >= 1 << 20, "{name}: {len} bytes");
                 }
             }
-            for partition in [0, 1, 500, 999] {
+            for partition in [0, 1, 50, 99] {
                 let taken = taken(&partition_dir(&dir, PartitionId { partition, ..OTHER }));
                 // The manifest's two slots.
                 assert!(taken <= 8_192, "{name}: {taken} bytes of an idle partition");

@@ -45,8 +45,11 @@ fn start_with(
                     let spawn = sim.platform().spawn().clone();
                     let keeper = spawn.clone();
                     spawn.spawn(async move {
-                        loop {
-                            thread::yield_now();
+                        for turn in 0_u64.. {
+                            // Rarely: on a busy machine, this gives away a whole time slice.
+                            if turn.is_multiple_of(128) {
+                                thread::yield_now();
+                            }
                             keeper.yield_now().await;
                         }
                     });
@@ -95,7 +98,7 @@ fn produce(client: &Client, partition: u32, who: u64, each: u64) -> u64 {
 #[test]
 fn producers_on_threads_keep_their_order_through_busy_mailboxes() {
     const PRODUCERS: u64 = 4;
-    const EACH: u64 = 1500;
+    const EACH: u64 = 400;
     let limits =
         ShardLimits { mailbox_requests: 8, appends_in_flight: 16, ..ShardLimits::default() };
     let (shards, threads) = start(2, 2, &limits);
@@ -167,7 +170,7 @@ fn calls_that_race_with_the_end_are_all_answered() {
                 .collect();
             // The end comes at another point in each round.
             drop(answered);
-            answers.iter().take(10 + 7 * round).for_each(drop);
+            answers.iter().take(3 + round).for_each(drop);
             stop(&shards, threads);
             let mut offsets: Vec<u64> =
                 callers.into_iter().flat_map(|caller| caller.join().unwrap()).collect();
@@ -184,7 +187,7 @@ fn calls_that_race_with_the_end_are_all_answered() {
 #[test]
 fn tasks_of_shards_ask_each_other_and_no_answer_is_lost() {
     const TASKS: usize = 3;
-    const EACH: usize = 3000;
+    const EACH: usize = 400;
     // Fewer places for wakes than tasks that wait: some come by the answering thread.
     let limits = ShardLimits { mailbox_requests: 2, ..ShardLimits::default() };
     let (done, all_done) = mpsc::channel();

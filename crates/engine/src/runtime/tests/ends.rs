@@ -161,12 +161,15 @@ fn nothing_in_the_directory_stays_open() {
 /// the answer (`glommio/timers.rs`): without the pulse this stood still for ever on a busy machine.
 #[test]
 fn answers_of_file_threads_are_not_slept_over() {
-    on_shard("hops", |platform, dir| async move {
-        let how = Open { create_new: true, ..Open::default() };
-        let file = platform.disk().open(&dir.join("file"), how).await.expect("create");
-        for _ in 0..20_000 {
-            assert_eq!(file.len().await.expect("length"), 0);
-        }
-        file.close().await.expect("close");
+    on_each(|runtime| {
+        let trips = if runtime == Runtime::Glommio { 20_000 } else { 2_000 };
+        on_shard_of(runtime, "hops", move |platform, dir| async move {
+            let how = Open { create_new: true, ..Open::default() };
+            let file = platform.disk().open(&dir.join("file"), how).await.expect("create");
+            for _ in 0..trips {
+                assert_eq!(file.len().await.expect("length"), 0);
+            }
+            file.close().await.expect("close");
+        });
     });
 }

@@ -12,8 +12,11 @@ use corelog_io::{File, Open, Spawn};
 use super::*;
 
 /// Tasks in a row. The moment that matters is a few instructions long: only the script
-/// `scripts/foreign-wakes.sh`, which makes it longer, meets it for certain.
-const TASKS: usize = 5_000;
+/// `scripts/foreign-wakes.sh`, which makes it longer and runs more tasks, meets it for certain.
+fn tasks() -> usize {
+    std::env::var("CORELOG_TEST_TASKS").map_or(200, |count| count.parse().expect("a number"))
+}
+
 /// The waking thread lets go so many turns of a spin after the task's last poll, at most.
 const LATER: usize = 2048;
 
@@ -35,12 +38,12 @@ fn a_task_ends_while_another_thread_lets_go_of_it() {
                 while seen.load(Ordering::Acquire) < at {
                     thread::yield_now();
                 }
-                (0..at % LATER).for_each(|turn| _ = std::hint::black_box(turn));
+                (0..at * 61 % LATER).for_each(|turn| _ = std::hint::black_box(turn));
                 drop(waker);
                 let_go.store(at, Ordering::Release);
             }
         });
-        for at in 1..=TASKS {
+        for at in 1..=tasks() {
             let (hand, ending) = (hand.clone(), Arc::clone(&ending));
             let mut handed = false;
             let task = poll_fn(move |cx| {

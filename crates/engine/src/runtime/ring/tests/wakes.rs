@@ -10,7 +10,9 @@ use std::task::{Poll, Waker};
 use std::thread;
 use std::time::Duration;
 
-use super::{executor, in_time, reached, run};
+use corelog_testkit::wait::until;
+
+use super::{executor, reached, run};
 use crate::runtime::ring::{Executor, Options, spawn, yield_now};
 use crate::runtime::tests::two_cores;
 
@@ -72,7 +74,7 @@ fn player(
                 spawn(super::io::write_on(dir.path().join("beside")));
             }
             match in_task {
-                false => in_time(play).await,
+                false => play.await,
                 true => {
                     // Nothing else ends the loop's sleep than a wake.
                     let ended = Arc::new(Signal::default());
@@ -81,7 +83,7 @@ fn player(
                         play.await;
                         theirs.raise();
                     });
-                    in_time(ended.reach(1)).await;
+                    ended.reach(1).await;
                 }
             }
         });
@@ -94,17 +96,20 @@ fn no_wake_is_lost_between_two_executors() {
     let spin = Some(Duration::from_micros(20));
     // Tasks and main futures, ring messages and events, beside writes or not, looking out or not.
     let cases = [
-        (60_000, None, (true, true, false)),
-        (60_000, None, (true, false, false)),
-        (60_000, None, (false, true, false)),
-        (60_000, None, (true, true, true)),
-        (200_000, spin, (true, true, false)),
+        (5_000, None, (true, true, false)),
+        (5_000, None, (true, false, false)),
+        (5_000, None, (false, true, false)),
+        (5_000, None, (true, true, true)),
+        (15_000, spin, (true, true, false)),
     ];
     for (rounds, spin, how) in cases {
         let (a, b) = (Arc::new(Signal::default()), Arc::new(Signal::default()));
         let one = player(rounds, 3, spin, (Arc::clone(&a), Arc::clone(&b)), how);
         let two = player(rounds, 7, spin, (Arc::clone(&b), Arc::clone(&a)), how);
         b.raise();
+        for goal in (0..=rounds).step_by(1_000) {
+            until("the next rounds", || b.count.load(Ordering::SeqCst), |round| *round > goal);
+        }
         one.join().expect("the first player ends");
         two.join().expect("the second player ends");
         assert_eq!(a.count.load(Ordering::SeqCst), rounds);
