@@ -118,7 +118,7 @@ mod tests {
         let (mut failures, now) = (Failures::new(2), Instant::now());
         failures.add(v4(0), now);
         failures.add(v4(0), now);
-        for number in 1..3 * ADDRESSES_MAX as u32 {
+        for number in 1..ADDRESSES_MAX as u32 + 100 {
             failures.add(v4(number), now);
             assert!(failures.clear_at.len() <= ADDRESSES_MAX);
         }

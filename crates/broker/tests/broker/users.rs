@@ -3,6 +3,7 @@
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 
+use corelog::format::broker::{decode_users, encode_users};
 use corelog_broker::{Broker, Config, RootPassword};
 use corelog_testkit::broker::Signal;
 
@@ -159,18 +160,19 @@ fn one_user_cannot_fill_the_queue_that_logins_wait_in() {
 fn a_full_file_refuses_growth_and_still_takes_revocations() {
     let mut broker = Running::start();
     let mut root = broker.log_in();
-    let topics =
-        (4_000_000_000..4_000_016_000_u32).map(|id| join([&[1], &id.to_le_bytes(), &[1; 4]]));
-    let block =
-        join([&[0; 10], &[1, 0, 0, 0, 0], &[0; 6], &topics.collect::<Vec<_>>().concat(), &[0, 0]]);
-    let many = join([&[1], &(block.len() as u32).to_le_bytes(), &block]);
-    let mut codes = (0..30).map(|it| create_user(&mut root, &format!("user{it}"), &many).result());
-    assert_eq!(codes.find(|code| *code != 0), Some(55));
-    broker.restart();
+    create_user(&mut root, "alice", &[0]).done();
+    // A padded hash brings the file to exactly its limit.
+    broker.restart_with(|config| {
+        let bytes = fs::read(config.data.join("users")).unwrap();
+        let (before, hash) = decode_users(&bytes).unwrap().split_once("$argon2").unwrap();
+        let json = [before, &"x".repeat((16 << 20) - bytes.len()), "$argon2", hash].concat();
+        fs::write(config.data.join("users"), encode_users(&json)).unwrap();
+    });
     let mut root = broker.log_in();
-    set_active(&mut root, "user0", false).done();
-    root.ask(143, &named("user1")).done();
-    create_user(&mut root, "next", &many).done();
+    assert_eq!(create_user(&mut root, "next", &[0]).result(), 55);
+    set_active(&mut root, "alice", false).done();
+    root.ask(143, &named("alice")).done();
+    create_user(&mut root, "next", &[0]).done();
 }
 
 #[test]

@@ -118,8 +118,10 @@ impl Broker {
     /// Checks that the broker is ready and owns its bucket.
     pub(crate) fn ready(&self) -> Result<(), String> {
         let http = self.process.http();
+        // Parsing every series would dominate the campaign's time.
+        let is_current = || http.scrape().contains("\ncorelog_tier_catalog_current 1\n");
         match http.get("/ready") {
-            (200, _) if http.metric("corelog_tier_catalog_current") == 1.0 => Ok(()),
+            (200, _) if is_current() => Ok(()),
             (200, _) => Err("the bucket's catalog is not current".to_owned()),
             (_, reasons) => Err(format!("/ready: {reasons}")),
         }

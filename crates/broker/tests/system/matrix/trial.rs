@@ -4,7 +4,6 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::PathBuf;
-use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use corelog_testkit::wait::within;
@@ -148,19 +147,25 @@ impl<'a> Trial<'a> {
     fn watch(&mut self, broker: &Broker) -> Result<Client, Problem> {
         let mut client = self.log_in(broker);
         let began = Instant::now();
-        let observe = || {
-            let has_reacted = began.elapsed() > REACTION;
+        let mut observe = || {
             let Err(mut problem) = self.probe(broker, client.as_mut()) else {
-                return (true, Ok(()));
+                return (false, Ok(()));
             };
             problem.output = broker.process.log();
             let is_new =
                 |remedy: &Remedy| *remedy != Remedy::Remount && !self.followed.contains(remedy);
-            let can_act = !self.must_heal_itself() && self.remedies(&problem).iter().any(is_new);
-            (can_act && has_reacted, Err(problem))
+            (!self.must_heal_itself() && self.remedies(&problem).iter().any(is_new), Err(problem))
         };
-        let (Ok((_, health)) | Err((_, health))) =
-            within(TIMEOUT, observe, |(is_final, _)| *is_final);
+        let mut settle = || {
+            let seen =
+                within(TIMEOUT, &mut observe, |(can_act, health)| *can_act || health.is_ok());
+            seen.unwrap_or_else(|last| last)
+        };
+        let (can_act, mut health) = settle();
+        if can_act {
+            expose(began);
+            health = settle().1;
+        }
         health.map(|()| client.unwrap())
     }
 
@@ -377,8 +382,7 @@ impl<'a> Trial<'a> {
     /// Deletes a topic and waits for its objects to go, which also shows that this node deletes.
     fn pass_grace_period(&mut self, client: &mut Client) {
         if !self.required.remove(&(SPARE, 0)) {
-            // Nothing can be deleted to show it, so the node only gets the time to do harm.
-            return sleep(REACTION);
+            return expose(Instant::now());
         }
         client.delete_topic(SPARE.0);
         let prefix = self.node.root.join(self.specimen.prefix(SPARE));
@@ -433,4 +437,9 @@ fn eventually(violation: &str, check: impl FnMut() -> Result<(), String>) {
     if let Err(Err(detail)) = within(TIMEOUT, check, Result::is_ok) {
         panic!("{violation}: {detail}");
     }
+}
+
+/// Gives a damaged node the time to do harm.
+fn expose(since: Instant) {
+    std::thread::sleep(REACTION.saturating_sub(since.elapsed()));
 }
