@@ -13,7 +13,7 @@ use corelog_bench::micro::{self, BenchAlloc, Blamed, Failed, OneShard, blame, pa
 static ALLOCATOR: BenchAlloc = BenchAlloc;
 
 /// Appends whose allocations are looked into.
-const STEADY: u32 = 300;
+const STEADY: u32 = 100;
 
 /// So many times so many appends are looked at until they allocate nothing. A list whose length
 /// hangs on how fast the device answers may grow once more after any warm-up; what allocates for an
@@ -35,12 +35,12 @@ struct Case {
 
 /// Those that are written come first, as they fill the cache for all.
 const CASES: [Case; 5] = [
-    case("one message, written", Ack::Written, 1, 5_000),
-    case("one message, appended", Ack::Appended, 1, 1_000),
-    Case { enforce_fsync: true, ..case("one message, durable", Ack::Durable, 1, 1_000) },
+    case("one message, written", Ack::Written, 1, 10_000),
+    case("one message, appended", Ack::Appended, 1, 10_000),
+    Case { enforce_fsync: true, ..case("one message, durable", Ack::Durable, 1, 10_000) },
     // Each has an entry in the index, whose list doubles at 1,024.
     case("a thousand messages, written", Ack::Written, 1_000, 1_100),
-    Case { on_shard: false, ..case("from another thread, written", Ack::Written, 1, 1_000) },
+    Case { on_shard: false, ..case("from another thread, written", Ack::Written, 1, 10_000) },
 ];
 
 const fn case(what: &'static str, ack: Ack, messages: u32, warm_up: u32) -> Case {

@@ -17,11 +17,21 @@ pub(crate) const SLEEPS: &[(&str, usize, &str)] = &[
     ("crates/broker/interop/tests/upgrade.rs", 2, "a paced client, and a node's downtime"),
     // Slowness is the input.
     ("benches/src/phases/tests.rs", 1, "a log that stalls"),
+    (
+        "crates/broker/tests/broker/journal.rs",
+        1,
+        "a paced client, whose rate the journal reacts to",
+    ),
+    ("crates/broker/tests/broker/memory.rs", 1, "a client that trickles a frame"),
+    ("crates/broker/tests/system/full_disk.rs", 1, "a paced client: a burst bypasses the journal"),
     ("crates/broker/tests/system/cluster/links.rs", 1, "the delay and bandwidth of a link"),
+    ("crates/crash/tests/system/hostile/running.rs", 1, "a write that is held for a while"),
     ("crates/engine/src/runtime/fs/file_threads/tests.rs", 1, "jobs that take a little time"),
     ("crates/engine/tests/real/statistics.rs", 1, "a caller below the sampling rate"),
     ("crates/tier/tests/tier/procedures/gated.rs", 1, "a slow object store"),
     // No check depends on the interval.
+    ("crates/broker/tests/broker/tier.rs", 2, "selects the step that a kill interrupts"),
+    ("crates/broker/tests/system/matrix/trial.rs", 1, "a damaged node runs for many grace periods"),
     ("crates/engine/tests/bounds.rs", 1, "samples the number of descriptors"),
 ];
 
@@ -62,6 +72,10 @@ pub(crate) fn sleeps(sources: &[Source], allowed: &[(&str, usize, &str)]) -> Vec
 
 /// The lines on which the test code of `source` pauses.
 fn pauses(source: &Source) -> Vec<usize> {
+    let first_word = |pattern: &&'static str| pattern.split(' ').next().unwrap_or(pattern);
+    if !PAUSES.iter().map(first_word).any(|word| source.code.contains(word)) {
+        return vec![];
+    }
     let path = &source.path;
     let is_all_test = path.contains("/tests/")
         || path.ends_with("/tests.rs")

@@ -6,6 +6,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use corelog::{Ack, BatchBuilder, Client, Engine, Message, PartitionId, TopicConfig};
+use corelog_testkit::campaign_size;
 use corelog_testkit::wait::until;
 
 use crate::support::{Scratch, dump};
@@ -15,8 +16,6 @@ const SEGMENT_BYTES: u64 = 1 << 20;
 const TOPIC_BYTES: u64 = 6 * SEGMENT_BYTES;
 /// A payload: seventy batches of one fill a segment.
 const PAYLOAD_BYTES: usize = 15_000;
-/// Rolls that the commands have to see.
-const ROLLS: u64 = 24;
 
 /// Appends until told to stop; gives the number of messages.
 fn append(client: &Client, stop: &AtomicBool) -> u64 {
@@ -76,7 +75,8 @@ fn no_command_fails_beside_an_engine_that_rolls() {
         let rolls = || dump(["ls", dir]).out.matches(".log").count() as u64;
         until("three segments", rolls, |segments| *segments >= 3);
         let first = newest(dir);
-        while newest(dir) < first + ROLLS * SEGMENT_BYTES / PAYLOAD_BYTES as u64 {
+        let rolls = campaign_size(24, 60);
+        while newest(dir) < first + rolls * SEGMENT_BYTES / PAYLOAD_BYTES as u64 {
             for command in commands {
                 let ran = dump(command);
                 runs += 1;

@@ -10,6 +10,7 @@ use corelog::consumers::{ConsumerKey, ConsumerKind};
 use corelog::error::{AppendError, PollError, storage};
 use corelog::{Ack, Client, PartitionId, Poll, TopicConfig};
 use corelog_format::BatchHeader;
+use corelog_testkit::campaign_size;
 use corelog_testkit::wait::until;
 
 use crate::support::{
@@ -90,7 +91,7 @@ fn readers_and_waiting_polls_see_nothing_of_what_was_emptied() {
         }
         // In a thread, so that the others are stopped after a failure too.
         let rounds = scope.spawn(move || {
-            for _ in 0..6 {
+            for _ in 0..campaign_size(6, 20) {
                 let progress = || {
                     let appended = client.watermarks_blocking(P).map(|marks| marks.appended());
                     (appended.ok(), served.each_ref().map(|count| count.load(Ordering::Relaxed)))

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use corelog::{Ack, Client, Engine, PartitionId, Poll, TopicConfig};
 use corelog_format::{Compression, INDEX_ENTRY_LEN};
+use corelog_testkit::campaign_size;
 use corelog_testkit::wait::until;
 
 use crate::support::{
@@ -221,7 +222,7 @@ fn a_file_takes_its_segment_and_an_idle_partition_next_to_nothing() {
         for preallocate_segments in [false, true] {
             let name = format!("space_{enforce_fsync}_{preallocate_segments}");
             let busy = TopicConfig { enforce_fsync, preallocate_segments, ..calm() };
-            let idle = TopicConfig { partitions: 100, ..busy.clone() };
+            let idle = TopicConfig { partitions: campaign_size(100, 1_000), ..busy.clone() };
             let (engine, client, dir) = both(&name, busy, idle);
             let log = partition_dir(&dir, PLAIN);
             for tag in 0..60 {

@@ -1,7 +1,6 @@
 //! What is deleted gives its space back to the file system, a small ext4 that says how much is free:
 //! a file that somebody keeps open would not.
 
-use std::fs;
 use std::path::{Path, PathBuf};
 
 use corelog::{Ack, Client, Engine, PartitionId, Poll, Records, TopicConfig};

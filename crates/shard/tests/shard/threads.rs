@@ -15,6 +15,7 @@ use corelog_shard::{
     AppendError, Client, ClientLimits, CopyOut, PollError, ShardContext, ShardLimits, Shards,
 };
 use corelog_storage::Ack;
+use corelog_testkit::campaign_size;
 
 /// Shards on threads; each has `partitions` of the test's topic that are its own.
 fn start(count: usize, partitions: u32, limits: &ShardLimits) -> (Shards, Vec<JoinHandle<()>>) {
@@ -98,7 +99,7 @@ fn produce(client: &Client, partition: u32, who: u64, each: u64) -> u64 {
 #[test]
 fn producers_on_threads_keep_their_order_through_busy_mailboxes() {
     const PRODUCERS: u64 = 4;
-    const EACH: u64 = 400;
+    let each: u64 = campaign_size(400, 1_500);
     let limits =
         ShardLimits { mailbox_requests: 8, appends_in_flight: 16, ..ShardLimits::default() };
     let (shards, threads) = start(2, 2, &limits);
@@ -106,7 +107,7 @@ fn producers_on_threads_keep_their_order_through_busy_mailboxes() {
         let producers: Vec<_> = (0..PRODUCERS)
             .map(|who| {
                 let client = shards.client(&ClientLimits::default());
-                scope.spawn(move || produce(&client, (who % 2) as u32, who, EACH))
+                scope.spawn(move || produce(&client, (who % 2) as u32, who, each))
             })
             .collect();
         producers.into_iter().map(|producer| producer.join().unwrap()).sum()
@@ -130,9 +131,9 @@ fn producers_on_threads_keep_their_order_through_busy_mailboxes() {
                 next[who] += 1;
             }
         }
-        assert_eq!(offset, PRODUCERS / 2 * EACH);
+        assert_eq!(offset, PRODUCERS / 2 * each);
     }
-    assert_eq!(next, [EACH; PRODUCERS as usize]);
+    assert_eq!(next, [each; PRODUCERS as usize]);
     assert_eq!(client.in_flight(), (0, 0));
     stop(&shards, threads);
 }
@@ -187,7 +188,7 @@ fn calls_that_race_with_the_end_are_all_answered() {
 #[test]
 fn tasks_of_shards_ask_each_other_and_no_answer_is_lost() {
     const TASKS: usize = 3;
-    const EACH: usize = 400;
+    let each = campaign_size(400, 3_000);
     // Fewer places for wakes than tasks that wait: some come by the answering thread.
     let limits = ShardLimits { mailbox_requests: 2, ..ShardLimits::default() };
     let (done, all_done) = mpsc::channel();
@@ -197,7 +198,7 @@ fn tasks_of_shards_ask_each_other_and_no_answer_is_lost() {
             here.spawn(async move {
                 let other = (0..2).map(id).find(|id| !task.owns(*id)).unwrap();
                 let mut answered = 0;
-                while answered < EACH {
+                while answered < each {
                     match task.watermarks(other).await {
                         Ok(_) => answered += 1,
                         // Its mailbox is full, or it is still opening.

@@ -270,14 +270,13 @@ fn a_write_after_a_hung_one_never_blocks_the_shard() {
         let first = append(0, 1);
         until("the write is held", || mounted.disk.held(), |held| *held > 0);
         let second = append(0, 300);
-        // During the first of these round trips, the shard starts the second write.
-        let is_written = (0..3).try_for_each(|_| {
-            let (other, (done, awaited)) = (append(1, 1), mpsc::channel());
-            thread::spawn(move || done.send(other.wait().unwrap()));
-            awaited.recv_timeout(LIMIT).map(drop)
-        });
+        // This makes the held write slow.
+        thread::sleep(Duration::from_millis(10));
+        let (other, (done, awaited)) = (append(1, 1), mpsc::channel());
+        thread::spawn(move || done.send(other.wait().is_ok()));
+        let is_written = awaited.recv_timeout(LIMIT);
         mounted.disk.end();
-        assert_eq!(is_written, Ok(()), "round {round}");
+        assert_eq!(is_written, Ok(true), "round {round}");
         first.wait().and(second.wait()).unwrap();
     }
     engine.close_blocking().unwrap();

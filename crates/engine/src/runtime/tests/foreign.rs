@@ -14,7 +14,7 @@ use super::*;
 /// Tasks in a row. The moment that matters is a few instructions long: only the script
 /// `scripts/foreign-wakes.sh`, which makes it longer and runs more tasks, meets it for certain.
 fn tasks() -> usize {
-    std::env::var("CORELOG_TEST_TASKS").map_or(200, |count| count.parse().expect("a number"))
+    corelog_testkit::campaign_size(200, 5_000)
 }
 
 /// The waking thread lets go so many turns of a spin after the task's last poll, at most.

@@ -7,6 +7,7 @@ use std::sync::mpsc;
 use std::thread;
 
 use super::*;
+use corelog_testkit::campaign_size;
 
 /// Counts the buffers that are alive, on the thread that may drop them.
 #[derive(Clone)]
@@ -125,7 +126,7 @@ fn what_is_out_when_the_shard_ends_is_leaked_never_freed() {
 /// twice, and no byte is seen to change while it is lent.
 #[test]
 fn returns_from_many_threads() {
-    let rounds: u32 = if cfg!(miri) { 200 } else { 100_000 };
+    let rounds: u32 = if cfg!(miri) { 200 } else { campaign_size(100_000, 1_000_000) };
     let alive = Rc::new(Cell::new(0));
     let leases = Leases::new(256, 1 << 20);
     let homes: Vec<_> = (0..16).map(|n| buffer(&alive, vec![n as u8; 64])).collect();

@@ -10,6 +10,7 @@ use std::task::{Poll, Waker};
 use std::thread;
 use std::time::Duration;
 
+use corelog_testkit::campaign_size;
 use corelog_testkit::wait::until;
 
 use super::{executor, reached, run};
@@ -103,6 +104,7 @@ fn no_wake_is_lost_between_two_executors() {
         (15_000, spin, (true, true, false)),
     ];
     for (rounds, spin, how) in cases {
+        let rounds = rounds * campaign_size(1, 14);
         let (a, b) = (Arc::new(Signal::default()), Arc::new(Signal::default()));
         let one = player(rounds, 3, spin, (Arc::clone(&a), Arc::clone(&b)), how);
         let two = player(rounds, 7, spin, (Arc::clone(&b), Arc::clone(&a)), how);
