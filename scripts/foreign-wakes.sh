@@ -43,7 +43,7 @@ lock="$(mktemp)"
 cp Cargo.lock "$lock"
 trap 'mv "$lock" Cargo.lock' EXIT
 for ((round = 1; round <= rounds; round++)); do
-    CORELOG_TEST_TASKS=5000 CARGO_TARGET_DIR="$target" cargo test --quiet \
+    CORELOG_TEST_FULL=1 CARGO_TARGET_DIR="$target" cargo test --quiet \
         --config "patch.crates-io.glommio.path=\"$target/glommio\"" \
         -p corelog --lib runtime::tests::foreign -- --test-threads=1
 done

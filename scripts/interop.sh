@@ -8,7 +8,7 @@ target=$PWD/target/interop
 manifest=(--locked --manifest-path crates/broker/interop/Cargo.toml --target-dir "$target")
 
 cargo build --quiet "${manifest[@]}" -p iggy-cli -p corelog-interop --bins
-cargo test --quiet "${manifest[@]}" --no-run
+cargo test --quiet "${manifest[@]}" --no-run --all-targets --test '*'
 
 # The copy of the requirements marks a complete installation.
 venv=$target/venv

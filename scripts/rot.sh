@@ -4,7 +4,7 @@
 # (tens of thousands, some hours). Stops at the first broken promise, with the case that replays it;
 # the data is then left in target/rot.
 #
-# "matrix" runs the damage matrix of a tiered broker instead (crates/broker/tests/matrix). CASES is "all"
+# "matrix" runs the damage matrix of a tiered broker instead (crates/broker/tests/system/matrix). CASES is "all"
 # (the default), "singles", "pairs", a sample size or a case's name. CORELOG_BIN names a directory with
 # the programs to test; by default they are built with the release profile.
 set -eu
@@ -14,7 +14,7 @@ if [ "${1:-}" = matrix ] && [ $# -le 3 ]; then
     export CORELOG_BIN="${CORELOG_BIN:-$PWD/target/release}"
     export CORELOG_MATRIX="${2:-all}" CORELOG_MATRIX_SEED="${3:-$(date +%s)}"
     export CORELOG_MATRIX_JOBS="${CORELOG_MATRIX_JOBS:-32}"
-    exec cargo test --workspace --locked --test matrix -- --nocapture
+    exec cargo test --workspace --locked --test system matrix:: -- --nocapture
 fi
 if [ $# -lt 1 ] || [ $# -gt 2 ]; then
     echo "usage: $0 MINUTES|every [SEED]" >&2

@@ -12,6 +12,9 @@ step() {
   [ -z "$current" ] || printf '\n== %s\n' "$current"
 }
 run() { printf '+ %s\n' "$*"; "$@"; }
+# Like `run`, but a failure is reported by `summary`, so that one run shows all of them.
+failures=()
+check() { run "$@" || failures+=("$current: $*"); }
 fail() { printf '%s: %s\n' "$0" "$*" >&2; exit 1; }
 
 summary() {
@@ -20,4 +23,5 @@ summary() {
   printf '%s\n' "${times[@]}" "$(printf '%5d s  total' "$SECONDS")"
   # User and system CPU time of the shell, then of its children. Half of that is the floor on two cores.
   builtin times
+  ((${#failures[@]} == 0)) || fail "$(printf '\nFAILED %s' "${failures[@]}")"
 }

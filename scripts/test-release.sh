@@ -22,6 +22,10 @@ once() {
 step "new seeds in every mode of the simulator"
 once scripts/sim.sh "${1:-10}"
 
+step "the README's test command, with full campaigns"
+once env CORELOG_TEST_FULL=1 cargo test --workspace --locked --no-fail-fast
+once env CORELOG_TEST_FULL=1 scripts/test-system.sh --profile full
+
 step "build the release profile"
 # Never skipped: the programs may have been replaced since.
 # The simulator would enable its invariant checks in the programs.

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Runs the tiering tests, or COMMAND, against a SeaweedFS server that it starts on loopback.
 # Usage: scripts/test-s3.sh [COMMAND..]
-# Needs curl, and `weed` on the PATH or micromamba to install it. Uses the ports 19400 to 19413.
+# Needs curl, cargo-nextest, and `weed` on the PATH or micromamba to install it. Uses the ports 19400 to 19413.
 # CORELOG_TEST_S3_PORT and CORELOG_TEST_S3_BUCKET give COMMAND another client port and bucket.
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -43,6 +43,5 @@ if (($#)); then
     "$@"
 else
     # With --workspace, this reuses the build of the default tier.
-    cargo test --workspace --locked --test tier
-    cargo test --workspace --locked --test broker tier::
+    cargo nextest run --workspace --locked --test tier --test broker -E 'binary(=tier) | test(/tier::/)'
 fi

@@ -39,6 +39,7 @@ mod oracle;
 mod params;
 mod probes;
 mod purge;
+pub mod regressions;
 mod replica;
 mod run;
 mod stored;

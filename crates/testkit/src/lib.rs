@@ -14,3 +14,9 @@ pub mod small_disk;
 pub mod wait;
 
 pub use seccomp::without_io_uring;
+
+/// The size of a randomised or exhaustive test: `sample` by default, and `full` in the release tier, which sets
+/// `CORELOG_TEST_FULL`.
+pub fn campaign_size<T>(sample: T, full: T) -> T {
+    if std::env::var_os("CORELOG_TEST_FULL").is_some() { full } else { sample }
+}

@@ -29,7 +29,8 @@ impl Mounted {
     pub fn remount(&self) {
         for (point, _) in self.mounts.iter().rev() {
             let unmount = || rustix::mount::unmount(point, UnmountFlags::empty());
-            until("an unmount", || unmount().map_err(|it| (it, open_files(point))), Result::is_ok);
+            let obstacle = || unmount().err().map(|error| (error, open_files(point)));
+            until("an unmount", obstacle, Option::is_none);
         }
         for (point, command) in &self.mounts {
             run(Command::new(&command[0]).args(&command[1..]).arg(point));

@@ -5,6 +5,7 @@ use std::fs;
 use std::path::Path;
 
 use corelog_format::{IndexEntry, segment_file_name};
+use corelog_testkit::campaign_size;
 use serde_json::Value;
 
 use crate::support::{Ran, Scratch, Segment, batch, dump, real_partition};
@@ -283,10 +284,12 @@ fn a_lying_index_hides_nothing() {
     fs::write(log.with_extension("index"), b"").expect("written");
     let answers: Vec<String> = questions.iter().map(|q| ask(&log, q)).collect();
     assert!(answers.iter().any(|answer| answer.is_empty()) && answers[0].lines().count() > 60);
-    for (lie, entries) in lies {
+    let stride = campaign_size(3, 1);
+    for (turn, (lie, entries)) in lies.into_iter().enumerate() {
         let bytes: Vec<u8> = entries.iter().flat_map(IndexEntry::encode).collect();
         fs::write(log.with_extension("index"), bytes).expect("written");
-        for (question, answer) in questions.iter().zip(&answers) {
+        let asked = questions.iter().zip(&answers).skip(turn % stride).step_by(stride);
+        for (question, answer) in asked {
             assert_eq!(&ask(&log, question), answer, "{lie}: {question:?}");
         }
     }

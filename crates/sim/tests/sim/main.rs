@@ -1,4 +1,4 @@
-//! The simulator's default tests. `canaries.rs` is a binary of its own because it needs a feature.
+//! The simulator's default tests.
 
 mod canaries;
 #[path = "../../../storage/tests/storage/common/mod.rs"]

@@ -28,3 +28,8 @@ fn the_same_seed_is_the_same_run() {
     let (one, other) = (run(1, 0).unwrap(), run(2, 0).unwrap());
     assert_ne!(one.hash, other.hash, "the hash sees what happens");
 }
+
+#[test]
+fn a_crash_may_interrupt_the_final_retention_pass() {
+    corelog_sim::regressions::a_crash_may_interrupt_the_final_retention_pass();
+}

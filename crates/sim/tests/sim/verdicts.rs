@@ -11,12 +11,13 @@ use corelog_dump::{FileVerdict, Verdict, Verdicts, repair, verdicts};
 use corelog_format::{IndexEntry, Manifest, Mark, SLOT_LEN, index_file_name, segment_file_name};
 use corelog_io::sim::{Rng, Sim};
 use corelog_storage::{Ack, From, LogConfig, OpenReport, PollError};
+use corelog_testkit::campaign_size;
 
 use crate::common::{
     Log, PARTITION, append_wait, as_stored, batch, index_file, log_file, place, poll, try_open,
 };
 
-/// Seeds of each kind, where `CORELOG_SEEDS` names no others.
+/// Seeds of each kind in the full campaign.
 const ROUNDS: u64 = 6_000;
 const REPAIRS: u64 = 1_500;
 /// The mark's and every batch's time: below what the simulated clock allows.
@@ -415,7 +416,7 @@ fn case(seed: u64) -> (Case, Vec<(u64, Harm)>) {
 #[test]
 fn verify_and_recovery_never_disagree() {
     let (mut met, mut excused, mut failures) = ([0_u32; 3], Vec::new(), Vec::new());
-    let seeds = seeds(ROUNDS);
+    let seeds = seeds(campaign_size(600, ROUNDS));
     for seed in seeds.clone() {
         let (case, harms) = case(seed);
         let Case { said, report, read, .. } = &case;
@@ -473,9 +474,10 @@ async fn live(sim: &Sim, rng: &mut Rng, rolls: bool) {
 
 /// TOOL-1: what an engine has written is clean, and there is nothing to say about it.
 #[test]
-fn a_thousand_healthy_logs_are_clean() {
+fn healthy_logs_are_clean() {
     let mut rolled = 0;
-    for seed in 0..1_000 {
+    let seeds = campaign_size(200, 1_000);
+    for seed in 0..seeds {
         let mut rng = Rng::new(seed);
         let sim = Sim::new(seed);
         for _ in 0..rng.between(1, 3) {
@@ -498,7 +500,7 @@ fn a_thousand_healthy_logs_are_clean() {
         assert!(lost.is_empty() && unread.is_empty() && ignored.is_empty(), "seed {seed}");
         rolled += usize::from(files.len() > 1);
     }
-    assert!(rolled >= 10, "{rolled}");
+    assert!(rolled as u64 >= seeds / 100, "{rolled}");
 }
 
 /// What stands in the directory goes to the simulated disk, where recovery opens it.
@@ -514,7 +516,7 @@ fn carry(dir: &Path, sim: &Sim) {
 #[test]
 fn what_a_repair_leaves_is_served_as_it_said() {
     let mut repaired = 0;
-    let seeds = seeds(REPAIRS);
+    let seeds = seeds(campaign_size(200, REPAIRS));
     for seed in seeds.clone() {
         let mut rng = Rng::new(!seed);
         let mut files = files(&mut rng);
@@ -558,7 +560,7 @@ fn what_a_repair_leaves_is_served_as_it_said() {
         }
     }
     let rounds = seeds.end - seeds.start;
-    assert!(rounds < REPAIRS || u64::from(repaired) > rounds / 2, "{repaired}");
+    assert!(rounds < 200 || u64::from(repaired) > rounds / 2, "{repaired}");
 }
 
 fn mark_of(files: &Files) -> u64 {

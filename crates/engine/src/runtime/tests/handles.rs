@@ -23,7 +23,7 @@ fn flags_of(path: &Path) -> Vec<libc::c_int> {
 }
 
 /// The runtime uses the one descriptor that we opened, without O_NONBLOCK, on which io_uring returns EAGAIN. Only a
-/// short file has O_DSYNC on every runtime; `tests/system/flushes.rs` counts the flushes of the others.
+/// short file has O_DSYNC on every runtime; `tests/system/sync_methods.rs` counts the flushes of the others.
 #[test]
 fn flags_reach_the_descriptor_that_does_the_io() {
     on_shard("flags", |platform, dir| async move {

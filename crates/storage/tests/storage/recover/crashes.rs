@@ -13,6 +13,7 @@ use corelog_format::BatchHeader;
 use corelog_io::sim::{Rng, Sim, SimPlatform};
 use corelog_io::{Clock, Platform};
 use corelog_storage::{Ack, Appended, From, LogConfig, SharedLimits};
+use corelog_testkit::campaign_size;
 
 /// What the world knows after some lives of one partition.
 #[derive(Default)]
@@ -202,7 +203,10 @@ fn lives(seed: u64, count: usize) {
 
 /// Seeds in one run; more through `CORELOG_SEEDS`, which long campaigns set.
 fn seeds() -> u64 {
-    std::env::var("CORELOG_SEEDS").ok().and_then(|n| n.parse().ok()).unwrap_or(150)
+    std::env::var("CORELOG_SEEDS")
+        .ok()
+        .and_then(|n| n.parse().ok())
+        .unwrap_or(campaign_size(50, 150))
 }
 
 #[test]

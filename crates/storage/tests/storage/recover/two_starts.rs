@@ -1,7 +1,7 @@
 //! Fails and crashes every step of every kind of plan, and then every step of the next start. The third start must
 //! reach the log, the damage and the evidence of an undisturbed one, and keep them through a power cut.
 //!
-//! The second start gets each kind of fault in turn. `CORELOG_SEEDS=4` gives it all of them at every step.
+//! Each pair of steps gets one pair of faults. The full campaign gives it all of them.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -14,6 +14,7 @@ use corelog_storage::canary::{self, Canary};
 use corelog_storage::{
     Ack, AdmittedBatch, From, Journal, MANIFEST_FILE, Place, Shared, SharedLimits,
 };
+use corelog_testkit::campaign_size;
 
 use super::plan_kinds::{Start, build};
 use crate::common::*;
@@ -181,11 +182,10 @@ impl Case {
     }
 }
 
-fn enumerate(kind: &str) -> Result<(), String> {
+/// Gives each pair of steps `pairs` of the 16 pairs of faults: 1, 4 or 16.
+fn enumerate(kind: &str, pairs: usize) -> Result<(), String> {
     let case = Case::new(kind);
     let expected = case.outcome(&case.after(&[])?, 0).expect("an undisturbed start succeeds");
-    let rounds =
-        std::env::var("CORELOG_SEEDS").map_or(1, |count| count.parse().unwrap()).min(HITS.len());
     let mut seed = 0;
     let mut check = |hits: &[(u64, Hit)]| {
         seed += 1;
@@ -199,17 +199,19 @@ fn enumerate(kind: &str) -> Result<(), String> {
     for (turn, first) in steps.iter().flat_map(|nth| HITS.map(|hit| (*nth, hit))).enumerate() {
         check(&[first])?;
         for (step, nth) in case.steps(&[first])?.into_iter().enumerate() {
-            (0..rounds).try_for_each(|round| {
-                check(&[first, (nth, HITS[(turn / 4 + step + round) % 4])])
-            })?;
+            let is_chosen = pairs > 1 || turn % 4 == (turn / 16 + step / 4) % 4;
+            for round in (0..pairs.div_ceil(4)).filter(|_| is_chosen) {
+                check(&[first, (nth, HITS[(turn / 4 + step + round) % 4])])?;
+            }
         }
     }
     Ok(())
 }
 
 fn assert_converge(kinds: &[&str]) {
-    let failed =
-        kinds.iter().filter_map(|kind| Some(format!("{kind}: {}\n", enumerate(kind).err()?)));
+    let failed = kinds.iter().filter_map(|kind| {
+        Some(format!("{kind}: {}\n", enumerate(kind, campaign_size(1, 16)).err()?))
+    });
     let failed: String = failed.collect();
     assert!(failed.is_empty(), "{failed}");
 }
@@ -273,7 +275,7 @@ fn each_safeguard_is_missed_when_it_is_removed() {
         (Canary::LateEvidence, "flipped"),
     ] {
         canary::set(Some(removed));
-        assert!(enumerate(kind).is_err(), "{removed:?} is not caught by {kind}");
+        assert!(enumerate(kind, 4).is_err(), "{removed:?} is not caught by {kind}");
     }
     canary::set(None);
 }

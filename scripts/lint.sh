@@ -1,0 +1,25 @@
+#!/usr/bin/env bash
+# Runs clippy and rustdoc on the workspace, and clippy and rustfmt on the packages outside it. .ci/run lints
+# crates/broker/interop while it builds it.
+set -euo pipefail
+cd "$(dirname "$0")/.."
+. scripts/steps.sh
+# Its own build lock, so that tests can run meanwhile. The same settings everywhere let the packages share dependencies.
+export CARGO_TARGET_DIR=$PWD/target/lint
+export CARGO_PROFILE_DEV_DEBUG=false CARGO_PROFILE_DEV_STRIP=debuginfo CARGO_PROFILE_DEV_LTO=off
+
+step "the workspace"
+# Targets with `test = false` are not among all targets.
+check cargo clippy --quiet --locked --workspace --all-targets --test '*' -- -D warnings
+check env RUSTDOCFLAGS="-D warnings" cargo doc --quiet --locked --workspace --no-deps
+
+step "the packages outside it"
+check cargo fmt --manifest-path crates/broker/interop/Cargo.toml --check
+# Nothing is linked, so libFuzzer need not be compiled.
+export CUSTOM_LIBFUZZER_PATH=/nonexistent/libfuzzer.a
+for package in benches/peers crates/broker/fuzz crates/format/fuzz; do
+  check cargo fmt --manifest-path "$package/Cargo.toml" --check
+  check cargo clippy --quiet --locked --manifest-path "$package/Cargo.toml" \
+    --config 'profile.dev.package."*".opt-level=0' --all-targets -- -D warnings
+done
+summary
