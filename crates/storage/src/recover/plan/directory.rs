@@ -29,13 +29,14 @@ pub(in crate::recover) fn prepare(
             || !survey.records.returned.is_empty()
             || (mark.position == 0 && mark.segment > local_start)
     });
-    if (survey.is_unsettled || may_follow_commit) && context.space == Space::Available {
+    let mut is_in_doubt = survey.is_unsettled || may_follow_commit;
+    if is_in_doubt && context.space == Space::Available {
         steps.push(Step::SettleManifest);
-        survey.is_unsettled = false;
+        (survey.is_unsettled, is_in_doubt) = (false, false);
     }
     steps.extend(finish_repairs(survey));
     survey.repaired.clear();
-    if survey.is_unsettled {
+    if is_in_doubt {
         // The old start may come back, and needs its files.
         report.left = survey.leftovers.iter().map(|name| context.place.dir.join(name)).collect();
     } else if !survey.leftovers.is_empty() {

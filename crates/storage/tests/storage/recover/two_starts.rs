@@ -197,7 +197,8 @@ fn enumerate(kind: &str, pairs: usize) -> Result<(), String> {
     let steps = case.steps(&[])?;
     assert!(steps.len() > 3, "{kind} changes nothing");
     for (turn, first) in steps.iter().flat_map(|nth| HITS.map(|hit| (*nth, hit))).enumerate() {
-        check(&[first])?;
+        // Three seeds in a row damage no slot, and each of the two.
+        (0..3).try_for_each(|_| check(&[first]))?;
         for (step, nth) in case.steps(&[first])?.into_iter().enumerate() {
             let is_chosen = pairs > 1 || turn % 4 == (turn / 16 + step / 4) % 4;
             for round in (0..pairs.div_ceil(4)).filter(|_| is_chosen) {
