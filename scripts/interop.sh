@@ -8,7 +8,8 @@ target=$PWD/target/interop
 manifest=(--locked --manifest-path crates/broker/interop/Cargo.toml --target-dir "$target")
 
 cargo build --quiet "${manifest[@]}" -p iggy-cli -p corelog-interop --bins
-cargo test --quiet "${manifest[@]}" --no-run --all-targets --test '*'
+cargo test --quiet "${manifest[@]}" --no-run
+cargo test --quiet "${manifest[@]}" --no-run --test '*' # also those that run only on request
 
 # The copy of the requirements marks a complete installation.
 venv=$target/venv

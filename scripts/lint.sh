@@ -9,8 +9,9 @@ export CARGO_TARGET_DIR=$PWD/target/lint
 export CARGO_PROFILE_DEV_DEBUG=false CARGO_PROFILE_DEV_STRIP=debuginfo CARGO_PROFILE_DEV_LTO=off
 
 step "the workspace"
+check cargo clippy --quiet --locked --workspace --all-targets -- -D warnings
 # Targets with `test = false` are not among all targets.
-check cargo clippy --quiet --locked --workspace --all-targets --test '*' -- -D warnings
+check cargo clippy --quiet --locked --workspace --test '*' -- -D warnings
 check env RUSTDOCFLAGS="-D warnings" cargo doc --quiet --locked --workspace --no-deps
 
 step "the packages outside it"

@@ -8,6 +8,12 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: The broker does not answer scrapes. Read its log.
+      - alert: CorelogShardStuck
+        expr: corelog_broker_engine_up == 0
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: A shard does not report its statistics, so the engine's metrics are missing. Read the log.
       - alert: CorelogPartitionUnavailable
         expr: corelog_partitions_poisoned + corelog_partitions_failed > 0
         for: 1m

@@ -118,8 +118,8 @@ mod tests {
     fn one_that_fails_or_mumbles_is_an_error() {
         for (script, words) in [
             ("echo a 1; exit 3", "exit status: 3"),
-            ("echo nonsense; sleep 100", "`nonsense`"),
-            ("echo a b; sleep 100", "invalid float"),
+            ("echo nonsense; read never", "`nonsense`"),
+            ("echo a b; read never", "invalid float"),
         ] {
             let error = shell(script).unwrap_err().to_string();
             assert!(error.contains(words), "{script}: {error}");

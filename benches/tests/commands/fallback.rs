@@ -1,9 +1,8 @@
 //! The commands under a seccomp filter that denies io_uring or fallocate.
 
-use std::{env, fs, thread};
+use std::{fs, thread};
 
-use corelog_testkit::without_io_uring;
-use seccompiler::{BpfProgram, SeccompAction, SeccompFilter};
+use corelog_testkit::{deny_on_this_thread, without_io_uring};
 use serde_json::Value;
 
 use crate::support::{as_its_schema_says, dir, ran};
@@ -36,14 +35,8 @@ fn the_doctor_accepts_the_machine_with_a_warning() {
 
 #[test]
 fn a_file_system_without_fallocate_works_with_a_warning() {
-    let filter = SeccompFilter::new(
-        [(libc::SYS_fallocate, Vec::new())].into(),
-        SeccompAction::Allow,
-        SeccompAction::Errno(libc::EOPNOTSUPP.cast_unsigned()),
-        env::consts::ARCH.try_into().unwrap(),
-    );
     let filtered = thread::spawn(|| {
-        seccompiler::apply_filter(&filter.and_then(BpfProgram::try_from).unwrap()).unwrap();
+        deny_on_this_thread(&[libc::SYS_fallocate], libc::EOPNOTSUPP);
         let dir = dir("fallback-fallocate");
         let said = ran(&dir, "doctor", 0);
         assert!(

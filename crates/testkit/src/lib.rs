@@ -13,7 +13,7 @@ mod seccomp;
 pub mod small_disk;
 pub mod wait;
 
-pub use seccomp::without_io_uring;
+pub use seccomp::{deny_on_this_thread, without_io_uring};
 
 /// The size of a randomised or exhaustive test: `sample` by default, and `full` in the release tier, which sets
 /// `CORELOG_TEST_FULL`.

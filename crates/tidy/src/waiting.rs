@@ -11,6 +11,7 @@ pub(crate) const SLEEPS: &[(&str, usize, &str)] = &[
     ("crates/engine/src/runtime/ring/tests/mod.rs", 1, "the time limit of an async test"),
     ("crates/engine/src/runtime/ring/tests/timers.rs", 11, "tests of timers"),
     ("crates/engine/src/runtime/tests/timers.rs", 4, "tests of timers"),
+    ("crates/engine/tests/real/busy_shard.rs", 1, "a due timer shows a turn of the executor"),
     ("crates/engine/tests/system/idle.rs", 1, "counts what happens in an idle interval"),
     ("crates/tier/tests/tier/procedures/outages.rs", 1, "a grace period passes with no engine"),
     ("crates/broker/interop/tests/scene/mod.rs", 5, "measures pauses that the SDK's timers set"),

@@ -3,6 +3,7 @@
 
 mod adopt;
 mod backup;
+mod busy_shard;
 mod callers;
 mod catalog;
 mod chosen;
@@ -25,6 +26,7 @@ mod ledger;
 mod life;
 mod limits;
 mod log;
+mod lost_executor;
 mod manual;
 mod messages;
 mod operators;

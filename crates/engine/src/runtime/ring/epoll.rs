@@ -183,9 +183,4 @@ impl Epoll {
         keys.into_iter().for_each(|key| self.cancel_wait(key));
         self.pools.values_mut().for_each(IoThreads::cancel_queued);
     }
-
-    #[cfg(test)]
-    pub(super) fn descriptor(&self) -> RawFd {
-        std::os::fd::AsRawFd::as_raw_fd(&self.set)
-    }
 }

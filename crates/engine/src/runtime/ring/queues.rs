@@ -85,14 +85,4 @@ impl Queues {
     pub(super) fn cancel_all(&mut self) {
         either!(self, it => it.cancel_all());
     }
-
-    /// Makes the kernel refuse every further call, by replacing the descriptor with another file.
-    #[cfg(test)]
-    pub(super) fn refuse(&self) {
-        use std::os::fd::AsRawFd;
-        let other = std::fs::File::open("/dev/null").expect("it opens");
-        // SAFETY: both descriptors are open. The kernel keeps a ring until its requests complete.
-        let new = unsafe { libc::dup2(other.as_raw_fd(), either!(self, it => it.descriptor())) };
-        assert!(new >= 0);
-    }
 }

@@ -304,11 +304,6 @@ impl Uring {
     pub(super) fn enters(&self) -> u64 {
         self.enters
     }
-
-    #[cfg(test)]
-    pub(super) fn descriptor(&self) -> RawFd {
-        self.ring.as_raw_fd()
-    }
 }
 
 impl Drop for Uring {

@@ -1,13 +1,11 @@
 //! The runtime on real files: directories under the target directory, O_DIRECT, no mocks.
 
-mod busy;
 mod contract;
 mod dropped;
 mod ends;
 mod files;
 mod foreign;
 mod handles;
-mod lost;
 #[path = "../../../tests/real/own_dir.rs"]
 mod own_dir;
 mod readable;

@@ -1,16 +1,30 @@
 //! A shard that is busy sees what comes from other threads without turning to its I/O.
 
+use std::pin::Pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Wake, Waker};
+use std::time::{Duration, Instant};
 
+use corelog::machine::Runtime;
+use corelog::{PartitionId, ShardContext, TopicConfig};
 use corelog_testkit::wait::until;
 
-use super::*;
-use crate::runtime::glommio::counts::counts;
-use crate::{Engine, Limits, PartitionId, ShardContext, TopicConfig};
+use crate::support::{builder, fresh_dir};
+
+/// Long enough to poll a timer before it is due.
+const ARMING: Duration = Duration::from_micros(10);
 
 #[derive(Default)]
 struct Flag(AtomicBool);
+
+impl Flag {
+    /// Polls `future` with this flag as its waker, and returns whether it is pending.
+    fn awaits(self: &Arc<Self>, future: &mut (impl Future + Unpin)) -> bool {
+        let waker = Waker::from(Arc::clone(self));
+        Pin::new(future).poll(&mut Context::from_waker(&waker)).is_pending()
+    }
+}
 
 impl Wake for Flag {
     fn wake(self: Arc<Self>) {
@@ -18,26 +32,26 @@ impl Wake for Flag {
     }
 }
 
-/// Asks for the watermarks of another shard's partition, keeps this shard busy until whoever waits for
-/// the answer was woken, and tells whether that took no turn of the executor: the wakes of other
-/// threads that glommio takes in, it takes in there.
+/// Requests the watermarks of another shard's partition, and keeps this shard busy until the caller is woken. Returns
+/// whether that took no turn of the executor. glommio takes in foreign wakes, and fires due timers, only in a turn.
 async fn woken_within_a_turn(shard: &ShardContext, of: PartitionId) -> bool {
-    let flag = Arc::new(Flag::default());
-    let waker = Waker::from(Arc::clone(&flag));
+    let (answered, turned) = (Arc::new(Flag::default()), Arc::new(Flag::default()));
+    let (mut timer, due) = (glommio::timer::Timer::new(ARMING), Instant::now() + ARMING);
+    let is_armed = turned.awaits(&mut timer);
+    while Instant::now() <= due {
+        std::hint::spin_loop();
+    }
     let mut call = shard.watermarks(of);
-    let turns = counts().turns;
-    let asked = std::pin::Pin::new(&mut call).poll(&mut Context::from_waker(&waker));
-    while asked.is_pending() && !flag.0.load(Ordering::Relaxed) {
+    let is_pending = answered.awaits(&mut call);
+    while is_pending && !answered.0.load(Ordering::Relaxed) {
         shard.yield_now().await;
     }
-    asked.is_pending() && counts().turns == turns
+    is_armed && is_pending && !turned.0.load(Ordering::Relaxed)
 }
 
 #[test]
 fn an_answer_comes_home_within_a_turn() {
-    let dir = fresh_dir(Runtime::Glommio, "busy");
-    let limits = Limits { registered_bytes: MIB, ..Limits::default() };
-    let builder = Engine::builder(&dir).shards(2).pin(false).limits(limits);
+    let builder = builder(&fresh_dir("busy_shard"), 2).runtime(Runtime::Glommio);
     let engine = builder.open().expect("a fresh directory opens");
     let catalog = engine.client().catalog();
     catalog.create_stream("s").wait().expect("it is new");

@@ -1,29 +1,29 @@
-//! An executor that dies all the same, by a task that was spawned past the engine, or with its ring:
-//! seen by those who use the engine.
+//! What users of the engine see when an executor dies: by a task that was spawned past the engine, or by a failed system call.
 
 use std::fs;
+use std::path::Path;
+use std::time::Duration;
 
-use corelog_format::{BatchBuilder, Message};
-use corelog_shard::PartitionId;
+use corelog::error::{AppendError, CloseError, PollError, RunError};
+use corelog::machine::Runtime;
+use corelog::{
+    Ack, BatchBuilder, Client, EngineBuilder, Message, PartitionId, Poll, Records, TopicConfig,
+};
 use glommio::TaskQueueHandle;
 
-use super::*;
-use crate::error::{AppendError, CloseError, PollError, RunError};
-use crate::runtime::ring;
-use crate::{Ack, Client, Engine, EngineBuilder, Limits, Poll, TopicConfig};
+use crate::support::fresh_dir;
 
 const PARTITIONS: [PartitionId; 2] = [PartitionId::new(0, 0, 0), PartitionId::new(0, 0, 1)];
 
+const EPOLL_WAITS: &[libc::c_long] = &[
+    #[cfg(target_arch = "x86_64")]
+    libc::SYS_epoll_wait,
+    libc::SYS_epoll_pwait,
+    libc::SYS_epoll_pwait2,
+];
+
 fn builder(runtime: Runtime, dir: &Path) -> EngineBuilder {
-    let limits = Limits {
-        registered_bytes: MIB,
-        write_bytes: 16 * MIB,
-        read_bytes: 136 * MIB,
-        cache_bytes: 4 * MIB,
-        lease_bytes: 4 * MIB,
-        ..Limits::default()
-    };
-    Engine::builder(dir).runtime(runtime).shards(2).pin(false).limits(limits)
+    crate::support::builder(dir, 2).runtime(runtime)
 }
 
 fn batch(tag: u64) -> Vec<u8> {
@@ -42,7 +42,7 @@ fn stored(client: &Client, id: PartitionId) -> Vec<u8> {
     tags(&records)
 }
 
-fn tags(records: &crate::Records) -> Vec<u8> {
+fn tags(records: &Records) -> Vec<u8> {
     let tag = |batch: corelog_shard::RecordBatch<'_>| {
         batch.verify().expect("whole").frames().map(|frame| frame.payload()[0]).collect::<Vec<_>>()
     };
@@ -71,7 +71,10 @@ fn kill(runtime: Runtime) {
             let queued = glommio::spawn_local_into(dies_there(), TaskQueueHandle::default());
             queued.expect("the default queue is there").detach();
         }
-        Runtime::Ring | Runtime::Epoll => ring::refuse(),
+        Runtime::Ring => {
+            corelog_testkit::deny_on_this_thread(&[libc::SYS_io_uring_enter], libc::EBADF)
+        }
+        Runtime::Epoll => corelog_testkit::deny_on_this_thread(EPOLL_WAITS, libc::EBADF),
     }
 }
 
@@ -81,11 +84,13 @@ fn kill(runtime: Runtime) {
 /// still write for it.
 #[test]
 fn an_executor_that_dies_takes_down_nobody_else() {
-    on_each(dies_alone);
+    dies_alone(Runtime::Glommio);
+    dies_alone(Runtime::Ring);
+    corelog_testkit::without_io_uring(libc::EPERM, || dies_alone(Runtime::Epoll));
 }
 
 fn dies_alone(runtime: Runtime) {
-    let dir = fresh_dir(runtime, "executor_lost");
+    let dir = fresh_dir(&format!("executor_lost_{runtime}"));
     let data = dir.join("data");
     let engine = builder(runtime, &data).open().expect("a fresh directory opens");
     let client = engine.client();
