@@ -74,7 +74,7 @@ fn kill(runtime: Runtime) {
         Runtime::Ring => {
             corelog_testkit::deny_on_this_thread(&[libc::SYS_io_uring_enter], libc::EBADF)
         }
-        Runtime::Epoll => corelog_testkit::deny_on_this_thread(EPOLL_WAITS, libc::EBADF),
+        _ => corelog_testkit::deny_on_this_thread(EPOLL_WAITS, libc::EBADF),
     }
 }
 
@@ -141,7 +141,7 @@ fn dies_alone(runtime: Runtime) {
             let why = match runtime {
                 Runtime::Glommio => "past the engine",
                 Runtime::Ring => "io_uring_enter failed",
-                Runtime::Epoll => "epoll_wait failed",
+                _ => "epoll_wait failed",
             };
             assert!(text.contains(why), "{text}");
         }
