@@ -27,6 +27,7 @@ pub(super) fn open(dir: &Path, class: Class, work: Work) -> Result<Box<dyn Log>,
     let (path, is_durable) = (dir.join("file"), class.is_durable());
     let mut file = File::create_new(&path)?;
     if is_durable {
+        super::require_dsync(dir)?;
         let record = vec![0; work.record_bytes];
         let step = batch(&vec![&record[..]; work.records as usize])?.len().next_multiple_of(BLOCK);
         let bytes = step as u64 * work.batches * u64::from(work.producers);

@@ -162,3 +162,12 @@ pub(crate) fn read(
 
 /// Takes records in the order of the log.
 type Sink<'a> = &'a mut dyn FnMut(&[u8]) -> Result<(), Fault>;
+
+/// Fails where O_DSYNC may do nothing, so that no time is reported for a sync that did not happen.
+fn require_dsync(dir: &Path) -> Result<(), Fault> {
+    use ::corelog::machine::SyncMethod;
+    match SyncMethod::safe_at(dir).contains(&SyncMethod::Dsync) {
+        true => Ok(()),
+        false => Err("the durable baselines need ext4, XFS or btrfs".into()),
+    }
+}

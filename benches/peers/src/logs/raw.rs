@@ -38,6 +38,9 @@ pub(super) fn open(
     work: Work,
     is_direct: bool,
 ) -> Result<Box<dyn Log>, Fault> {
+    if class == Class::Durable {
+        super::require_dsync(dir)?;
+    }
     let flags = if is_direct { OFlags::DIRECT } else { OFlags::empty() };
     let file = OpenOptions::new()
         .write(true)

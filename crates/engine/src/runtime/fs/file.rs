@@ -254,7 +254,12 @@ impl File for RealFile {
         let operation = running.timed(IoOp::Sync, None);
         let sync = async move {
             let _entered = running.volume().enter().await;
-            let synced = running.handle().fdatasync().await;
+            let sync = async || running.handle().fdatasync().await;
+            let synced = match running.file.how.dsync {
+                // It must not consume the error of a write that waits for its own sync.
+                true => running.shared_sync().write_then_sync(async { Ok(()) }, sync).await,
+                false => sync().await,
+            };
             operation.ended(synced.is_err());
             synced
         };

@@ -84,11 +84,11 @@ impl<'a, P: Platform> Executor<'a, P> {
             Step::Rename(from, to) => dir.rename(&from, &to).await?,
             Step::Remove(name) => dir.remove(&name).await?,
             Step::RemoveLeftovers(names) => {
-                self.report.left.clear();
+                let needed = self.report.left.len();
                 for name in &names {
                     self.report.left.extend(dir.remove(name).await.err().map(|_| dir.path(name)));
                 }
-                if self.report.left.len() < names.len() {
+                if self.report.left.len() - needed < names.len() {
                     dir.sync().await?;
                 }
             }

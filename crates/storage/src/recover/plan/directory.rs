@@ -36,12 +36,15 @@ pub(in crate::recover) fn prepare(
     }
     steps.extend(finish_repairs(survey));
     survey.repaired.clear();
-    if is_in_doubt {
-        // The old start may come back, and needs its files.
-        report.left = survey.leftovers.iter().map(|name| context.place.dir.join(name)).collect();
-    } else if !survey.leftovers.is_empty() {
-        steps.push(Step::RemoveLeftovers(std::mem::take(&mut survey.leftovers)));
+    // The old start may come back, and needs its segments. No start needs a temporary file.
+    let is_needed = |name: &String| survey.is_unsettled || (is_in_doubt && !name.ends_with(".tmp"));
+    let (needed, removable): (Vec<_>, Vec<_>) =
+        survey.leftovers.iter().cloned().partition(is_needed);
+    if !survey.leftovers.is_empty() {
+        report.left = needed.iter().map(|name| context.place.dir.join(name)).collect();
     }
+    steps.extend((!removable.is_empty()).then_some(Step::RemoveLeftovers(removable)));
+    survey.leftovers = needed;
     // On a full disk, the mark passes damage without a record and without the new segment.
     if let (Some(mark), Some(&last)) = (survey.mark(), survey.logs.last())
         && (mark.position == 0 && last < mark.segment && !survey.has_intent)
