@@ -5,10 +5,9 @@ use std::path::Path;
 use std::process::Command;
 
 use crate::count;
+use corelog_testkit::campaign_size;
 
-/// Rounds of each campaign in a normal test run; `scripts/kill.sh` runs more.
-const ROUNDS: u64 = 100;
-/// The same with journals: four directories, one for each size of batches.
+/// Rounds of a campaign with journals: four directories, one for each size of batches.
 const JOURNAL_ROUNDS: u64 = 32;
 
 /// Another seed would be as good; these stay, so that a failure is not gone the next time.
@@ -31,7 +30,7 @@ fn run(name: &str, seed: u64, rounds: u64, options: &[&str]) -> String {
 }
 
 fn campaign(name: &str, seed: u64, options: &[&str]) {
-    let said = run(name, seed, ROUNDS, options);
+    let said = run(name, seed, campaign_size(32, 100), options);
     // A rig that kills nobody, or finds nothing to recover, proves nothing.
     for reached in [
         "runs ended after an acknowledgement",
@@ -50,12 +49,12 @@ fn campaign(name: &str, seed: u64, options: &[&str]) {
 }
 
 #[test]
-fn what_was_answered_outlives_a_hundred_kills_on_two_shards() {
+fn acknowledged_appends_survive_kills_on_two_shards() {
     campaign("two", 1_000, &["--shards=2"]);
 }
 
 #[test]
-fn what_was_answered_outlives_a_hundred_kills_on_the_ring_runtime() {
+fn acknowledged_appends_survive_kills_on_the_ring_runtime() {
     campaign("ring", 3_000, &["--shards=2", "--runtime=ring"]);
 }
 
@@ -65,7 +64,7 @@ fn acknowledged_data_survives_kills_without_io_uring() {
 }
 
 #[test]
-fn what_was_answered_outlives_a_hundred_kills_on_one_shard_with_more_producers() {
+fn acknowledged_appends_survive_kills_on_one_shard_with_more_producers() {
     campaign("one", 2_000, &["--shards=1", "--producers=2", "--partitions=1"]);
 }
 

@@ -4,12 +4,9 @@ use std::path::Path;
 use std::process::Command;
 
 use corelog_crash::rot::{Campaign, Case, Ending, Specimen};
+use corelog_testkit::campaign_size;
 
 use crate::count;
-
-/// Rounds of drawn cases for each way the data came to rest: eight cases each, or one of the engine's
-/// own files.
-const ROUNDS: u64 = 24;
 
 /// Cases that found something once, or that a drawn sample may miss.
 const ALWAYS: &[&str] = &[
@@ -45,12 +42,14 @@ fn campaign(ending: Ending, name: &str) {
     for case in ALWAYS {
         campaign.one(case.parse::<Case>().expect("it is a case's name"));
     }
-    campaign.drawn(ROUNDS, None).expect("the specimen can be read");
+    // A round has eight cases, or damages one of the engine's own files.
+    let rounds = campaign_size(10, 24);
+    campaign.drawn(rounds, None).expect("the specimen can be read");
     let failures: Vec<String> = campaign.failures().iter().map(ToString::to_string).collect();
     assert!(failures.is_empty(), "{name}: {}", failures.join("\n"));
     // A rig that judges little proves little.
     let outcome = campaign.outcome();
-    assert!(outcome.cases > ALWAYS.len() as u64 + 5 * ROUNDS, "{outcome:?}");
+    assert!(outcome.cases > ALWAYS.len() as u64 + 5 * rounds, "{outcome:?}");
     let _ = std::fs::remove_dir_all(&dir);
 }
 

@@ -14,6 +14,7 @@ use super::settings::{scratch, setting};
 use super::snapshot::{Snapshot, clear};
 use super::specimen::Specimen;
 use super::trial::Trial;
+use corelog_testkit::campaign_size;
 
 const FAILED: &str = "failed";
 /// Pairs that every sample includes.
@@ -37,7 +38,8 @@ struct Campaign {
 #[test]
 fn every_message_with_a_sound_copy_survives_damage_and_its_remedies() {
     let seed = setting("CORELOG_MATRIX_SEED").unwrap_or(1);
-    let cases = select(&setting("CORELOG_MATRIX").unwrap_or("60".to_owned()), seed);
+    let cases =
+        select(&setting("CORELOG_MATRIX").unwrap_or(campaign_size("24", "60").to_owned()), seed);
     // A case mostly waits for the broker's timers.
     let jobs = setting("CORELOG_MATRIX_JOBS").unwrap_or(16).clamp(1, cases.len());
     println!("{} cases, seed {seed}", cases.len());
