@@ -5,9 +5,10 @@ use std::path::Path;
 use std::process::Command;
 
 use crate::count;
-use corelog_testkit::campaign_size;
 
-/// Rounds of a campaign with journals: four directories, one for each size of batches.
+/// Rounds of a campaign. Fewer do not reach every kind of ending; `scripts/kill.sh` runs more.
+const ROUNDS: u64 = 100;
+/// The same with journals: four directories, one for each size of batches.
 const JOURNAL_ROUNDS: u64 = 32;
 
 /// Another seed would be as good; these stay, so that a failure is not gone the next time.
@@ -30,7 +31,7 @@ fn run(name: &str, seed: u64, rounds: u64, options: &[&str]) -> String {
 }
 
 fn campaign(name: &str, seed: u64, options: &[&str]) {
-    let said = run(name, seed, campaign_size(32, 100), options);
+    let said = run(name, seed, ROUNDS, options);
     // A rig that kills nobody, or finds nothing to recover, proves nothing.
     for reached in [
         "runs ended after an acknowledgement",
