@@ -13,8 +13,22 @@ step() {
 }
 run() { printf '+ %s\n' "$*"; "$@"; }
 # Like `run`, but a failure is reported by `summary`, so that one run shows all of them.
-failures=()
-check() { run "$@" || failures+=("$current: $*"); }
+failures=() logs=()
+check() {
+  local log
+  log=$(mktemp)
+  if run "$@" > >(tee "$log") 2>&1; then
+    rm "$log"
+  else
+    failures+=("$current: $*") logs+=("$log")
+  fi
+}
+# The lines of a log that say which tests failed and why, or else its last lines.
+causes() {
+  { grep -a -A2 --no-group-separator 'panicked at' "$1" | head -12 || true; } | grep . ||
+    tail -5 "$1"
+  grep -aE '^test .* FAILED$|^ +(FAIL|TIMEOUT|SIG[A-Z]+) \[|^timeout: ' "$1" | sort -u | head -10 || true
+}
 fail() { printf '%s: %s\n' "$0" "$*" >&2; exit 1; }
 
 summary() {
@@ -23,5 +37,11 @@ summary() {
   printf '%s\n' "${times[@]}" "$(printf '%5d s  total' "$SECONDS")"
   # User and system CPU time of the shell, then of its children. Half of that is the floor on two cores.
   builtin times
-  ((${#failures[@]} == 0)) || fail "$(printf '\nFAILED %s' "${failures[@]}")"
+  # The causes come last, because often only the end of a log is kept.
+  for i in "${!failures[@]}"; do
+    printf '\nFAILED %s\n' "${failures[i]}"
+    causes "${logs[i]}" | cut -c-400
+    rm "${logs[i]}"
+  done
+  ((${#failures[@]} == 0)) || fail "${#failures[@]} check(s) failed"
 }

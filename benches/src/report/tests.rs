@@ -230,6 +230,24 @@ fn phases_that_are_too_short_are_doubted() {
 }
 
 #[test]
+fn a_short_round_is_lengthened_by_the_flag_in_use() {
+    let mut outcome = outcome();
+    outcome.phases[1].rounds[2].elapsed = Duration::from_millis(49);
+    for (duration, advice) in [
+        (None, "Raise --total."),
+        (Some(Duration::from_millis(1)), "Raise --duration."),
+        (Some(Duration::from_secs(60)), "Raise the free space."),
+    ] {
+        let settings = Settings { duration, ..Settings::sample() };
+        let doubts = report(&outcome, |report| {
+            let percentiles = Percentiles::default();
+            Report { settings: &settings, percentiles, ..*report }.doubts()
+        });
+        assert!(doubts[0].ends_with(advice), "{doubts:?}");
+    }
+}
+
+#[test]
 fn a_ceiling_that_swings_is_doubted() {
     let doubts = |ceilings: [f64; 5]| {
         let mut outcome = outcome();

@@ -265,6 +265,17 @@ mod tests {
     use crate::run::Settings;
 
     #[test]
+    fn an_interrupt_stops_the_creation_of_partitions() {
+        let (place, interrupt) = (test_dir("subject-interrupt"), Interrupt::default());
+        let demand = Settings::sample().demand(&Content::new(1, 1, 100).unwrap(), 1);
+        let demand = Demand { shards: 1, partitions: 1_000, ..demand };
+        interrupt.raise();
+        assert!(Corelog.open(&place.round_dir(0), demand, &interrupt).is_err());
+        let made = std::fs::read_dir(place.round_dir(0).join("streams/0/topics/0/partitions"));
+        assert_eq!(made.unwrap().count(), CREATED_AT_ONCE as usize);
+    }
+
+    #[test]
     fn calls_wait_while_too_much_is_in_flight() {
         let (place, interrupt) = (test_dir("subject-busy"), Interrupt::default());
         let content = Content::new(1, 1, 100).unwrap();

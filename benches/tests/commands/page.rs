@@ -46,23 +46,6 @@ fn a_time_has_one_median() {
 }
 
 #[test]
-fn a_short_round_is_lengthened_by_the_flag_in_use() {
-    let dir = dir("page-advice");
-    for (flags, advice) in
-        [("--total 20K --rounds 1", "Raise --total."), ("--duration 1ms", "Raise --duration.")]
-    {
-        let words = format!("run {flags} --batch-messages 1 --durable-samples 0 --html run.html");
-        // On a busy machine even these rounds can be long enough.
-        let mut pages = (0..20).map(|_| {
-            ran(&dir, &words, 0);
-            fs::read_to_string(dir.join("run.html")).unwrap()
-        });
-        let page = pages.find(|page| page.contains("too short")).unwrap();
-        assert!(page.contains(advice) && !page.contains("lower --rounds"), "{flags}");
-    }
-}
-
-#[test]
 fn results_come_first_agree_and_have_readable_units() {
     let page = page("page-readable", |run| {
         run["doubts"] = json!(["A warning."]);

@@ -3,6 +3,7 @@
 mod events;
 mod hostile;
 mod kill;
+mod mounted;
 mod power;
 mod rot;
 

@@ -10,7 +10,8 @@ use corelog_format::{HeaderValue, OptionsBuilder};
 use corelog_testkit::wait::until;
 
 use super::subscriber::{await_told, await_told_that, told};
-use super::support::{P, batch, builder, log, mounted, with_topic};
+use super::support::{P, batch, builder, log, with_topic};
+use crate::mounted::mounted;
 
 fn fails(op: Op, kind: Kind, errno: i32) -> Rule {
     Rule::new(op, kind, Answer::Errno(errno))

@@ -10,7 +10,8 @@ use corelog::{Ack, Engine, Poll};
 use corelog_crash::hostile::{Answer, Kind, Op, Rule};
 
 use super::subscriber::{Told, await_told, told};
-use super::support::{P, batch, builder, log, mounted, partition, temp_dir, with_topic};
+use super::support::{P, batch, builder, log, partition, with_topic};
+use crate::mounted::{mounted, temp_dir};
 
 /// Everything that the engine's report of its only partition says.
 fn is_as_reported(recovered: &Told, engine: &Engine) {

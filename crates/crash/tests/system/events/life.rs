@@ -8,7 +8,8 @@ use corelog_crash::runtime;
 use corelog_testkit::wait::until;
 
 use super::subscriber::{Told, await_told, told};
-use super::support::{P, batch, builder, log, temp_dir, with_topic};
+use super::support::{P, batch, builder, log, with_topic};
+use crate::mounted::temp_dir;
 
 #[test]
 fn a_life_without_trouble() {

@@ -1,44 +1,17 @@
-//! What the tests here share: a disk that misbehaves on demand, an engine of one shard on it with one
-//! topic, and batches.
+//! An engine with one shard and one topic, and batches for it.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bytes::Bytes;
 use corelog::{BatchBuilder, Client, Engine, EngineBuilder, Message, PartitionId, TopicConfig};
-use corelog_crash::hostile::{Disk, limits};
+use corelog_crash::hostile::limits;
 use corelog_crash::runtime;
-use tempfile::TempDir;
 
 use super::subscriber;
 
 /// The partition of all tests.
 pub(crate) const P: PartitionId = PartitionId::new(0, 0, 0);
-
-/// A mounted disk with the directory of an engine.
-pub(crate) struct Mounted {
-    /// First, so that it is unmounted before the directories go.
-    pub(crate) disk: Disk,
-    /// Where the engine is.
-    pub(crate) data: PathBuf,
-    _dir: TempDir,
-}
-
-/// A directory below the target directory that goes when dropped.
-pub(crate) fn temp_dir() -> TempDir {
-    let target = env!("CARGO_TARGET_TMPDIR");
-    tempfile::Builder::new().prefix("events-").tempdir_in(target).expect("it is writable")
-}
-
-pub(crate) fn mounted() -> Mounted {
-    let dir = temp_dir();
-    let (backing, point) = (dir.path().join("backing"), dir.path().join("point"));
-    for dir in [&backing, &point] {
-        std::fs::create_dir(dir).expect("the directory is new");
-    }
-    let disk = Disk::mount(&backing, &point).unwrap_or_else(|error| panic!("{error}"));
-    Mounted { disk, data: point.join("data"), _dir: dir }
-}
 
 /// One shard. What takes a minute is slow: other tests use the machine.
 pub(crate) fn builder(data: &Path) -> EngineBuilder {

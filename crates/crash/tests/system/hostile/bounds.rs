@@ -9,7 +9,8 @@ use corelog::{Ack, Client, Limits, PartitionId, TopicConfig};
 use corelog_crash::content::{BatchKey, Content};
 use corelog_crash::hostile::{Answer, Kind, Op, Rule, When};
 
-use super::support::{Running, builder, create_topics, mounted, small, unhurt};
+use super::support::{Running, builder, create_topics, small, unhurt};
+use crate::mounted::mounted;
 
 /// Appends without end to a partition whose writes hang: `Busy` at the limits, and no more memory.
 /// The neighbour on the same shard goes on till then, and with the trouble gone everything is

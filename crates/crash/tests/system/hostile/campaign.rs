@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use super::support::temp_dir;
+use crate::mounted::temp_dir;
 
 #[test]
 fn nothing_acknowledged_is_lost_and_everything_goes_on_behind_random_trouble() {

@@ -8,7 +8,8 @@ use corelog_crash::history::Crash;
 use corelog_crash::hostile::read_all;
 use corelog_testkit::small_disk::{on_sectors, run};
 
-use super::support::{Running, builder, temp_dir, unhurt};
+use super::support::{Running, builder, unhurt};
+use crate::mounted::temp_dir;
 
 /// Takes all space there is, to the last block.
 fn fill(path: &Path) {

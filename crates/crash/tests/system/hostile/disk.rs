@@ -9,7 +9,7 @@ use std::time::Duration;
 use corelog_crash::hostile::{Answer, Kind, Op, Rule, When};
 use corelog_testkit::wait::until;
 
-use super::support::mounted;
+use crate::mounted::mounted;
 
 const BLOCK: usize = 4096;
 

@@ -11,7 +11,8 @@ use corelog::{Client, Engine, PartitionId, Poll};
 use corelog_crash::history::{Crash, History};
 use corelog_crash::hostile::{Answer, Kind, Op, Rule, When};
 
-use super::support::{Mounted, Running, builder, mounted, temp_dir, unhurt, unmet};
+use super::support::{Running, builder, unhurt, unmet};
+use crate::mounted::{Mounted, mounted, temp_dir};
 
 /// What a killed engine has left, and what is known about it.
 struct Left {

@@ -7,7 +7,8 @@ use corelog::{Ack, Client, PartitionId, Poll};
 use corelog_crash::content::{BatchKey, Content};
 use corelog_crash::hostile::{Answer, Op, Rule};
 
-use super::support::{builder, create_topics, mounted, unmet};
+use super::support::{builder, create_topics, unmet};
+use crate::mounted::mounted;
 
 /// A purge whose directories the disk does not keep is an error, and from then on nobody sees what
 /// was stored before: neither messages nor offsets come back, now or after an opening.

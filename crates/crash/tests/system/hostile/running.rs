@@ -11,7 +11,8 @@ use corelog_crash::content::{BatchKey, Content};
 use corelog_crash::hostile::{Answer, Counts, Kind, Op, Rule, When};
 use corelog_testkit::wait::{LIMIT, until};
 
-use super::support::{FSYNC, PLAIN, Running, builder, create_topics, mounted, unhurt, unmet};
+use super::support::{FSYNC, PLAIN, Running, builder, create_topics, unhurt, unmet};
+use crate::mounted::mounted;
 
 /// What the trouble does to a partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -1,43 +1,13 @@
-//! What the tests here share: directories, mounted disks, and an engine with traffic on one.
+//! An engine with traffic, and checks of what it kept.
 
-use std::path::PathBuf;
 use std::sync::Arc;
 
 use corelog::{Client, Engine, Limits, PartitionId};
 use corelog_crash::history::{Crash, History};
 use corelog_crash::hostile::{Counts, Disk, Rule, Seen, Traffic, read_all};
 use corelog_testkit::wait::{LIMIT, within};
-use tempfile::TempDir;
 
 pub(crate) use corelog_crash::hostile::{FSYNC, PLAIN, builder};
-
-/// A disk that misbehaves on demand, with directories of its own.
-pub(crate) struct Mounted {
-    /// First, so that it is unmounted before the directories go.
-    pub(crate) disk: Disk,
-    /// Where the files really are.
-    pub(crate) backing: PathBuf,
-    /// Where they are seen.
-    pub(crate) point: PathBuf,
-    _dir: TempDir,
-}
-
-/// A directory below the target directory that goes when dropped.
-pub(crate) fn temp_dir() -> TempDir {
-    let target = env!("CARGO_TARGET_TMPDIR");
-    tempfile::Builder::new().prefix("hostile-").tempdir_in(target).expect("it is writable")
-}
-
-/// An empty one.
-pub(crate) fn mounted() -> Mounted {
-    let dir = temp_dir();
-    let (backing, point) = (dir.path().join("backing"), dir.path().join("point"));
-    for dir in [&backing, &point] {
-        std::fs::create_dir(dir).expect("the directory is new");
-    }
-    let disk = Disk::mount(&backing, &point).unwrap_or_else(|error| panic!("{error}"));
-    Mounted { disk, backing, point, _dir: dir }
-}
 
 /// Limits of which many fit on a machine.
 pub(crate) fn small() -> Limits {

@@ -1,0 +1,35 @@
+//! Temporary directories, and a mounted disk that misbehaves on demand.
+
+use std::path::PathBuf;
+
+use corelog_crash::hostile::Disk;
+use tempfile::TempDir;
+
+pub(crate) struct Mounted {
+    /// First, so that it is unmounted before the directories are removed.
+    pub(crate) disk: Disk,
+    /// The directory that holds the files.
+    pub(crate) backing: PathBuf,
+    /// The mount point.
+    pub(crate) point: PathBuf,
+    /// A path below the mount point that does not exist yet.
+    pub(crate) data: PathBuf,
+    _dir: TempDir,
+}
+
+/// A directory below the target directory that is removed when dropped.
+pub(crate) fn temp_dir() -> TempDir {
+    let target = env!("CARGO_TARGET_TMPDIR");
+    tempfile::Builder::new().prefix("crash-").tempdir_in(target).expect("it is writable")
+}
+
+/// Mounts an empty disk.
+pub(crate) fn mounted() -> Mounted {
+    let dir = temp_dir();
+    let (backing, point) = (dir.path().join("backing"), dir.path().join("point"));
+    for dir in [&backing, &point] {
+        std::fs::create_dir(dir).expect("the directory is new");
+    }
+    let disk = Disk::mount(&backing, &point).unwrap_or_else(|error| panic!("{error}"));
+    Mounted { disk, backing, data: point.join("data"), point, _dir: dir }
+}
