@@ -27,9 +27,9 @@ fn the_ceiling_is_measured_and_nothing_is_left() {
         assert!(cell["read_mb_per_s"].as_f64().unwrap() > 0.0, "{cell}");
         assert_eq!(cell["rounds"]["read_mb_per_s"].as_array().unwrap().len(), 2);
     }
-    // Two sizes at two depths by two methods.
+    // Two sizes at two depths by each method.
     let synced = json["synced_sweep"].as_array().unwrap();
-    assert_eq!(synced.len(), 8);
+    assert_eq!(synced.len(), 4 * crate::support::sync_methods(&dir));
     for cell in synced {
         assert!(cell["writes_per_s"].as_f64().unwrap() > 0.0, "{cell}");
         assert!(cell["latency_us"]["p50"].as_f64().unwrap() > 0.0, "{cell}");

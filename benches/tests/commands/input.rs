@@ -59,7 +59,7 @@ fn block_sizes_are_read_as_in_fio_unless_the_decimal_size_is_valid() {
         result[key].as_array().unwrap().iter().map(|cell| cell["block_bytes"].clone()).collect()
     };
     assert_eq!(blocks("sweep"), json!([4096, 65_536, 1 << 20, 512_000, 8192]));
-    assert_eq!(blocks("synced_sweep"), json!([8192, 8192]));
+    assert_eq!(blocks("synced_sweep"), json!(vec![8192; support::sync_methods(&dir)]));
     assert_eq!(printed.matches("warning: block size").count(), 1, "{printed}");
     assert!(printed.contains("512k is 512000 bytes; write 512KiB for 524288"), "{printed}");
 

@@ -5,6 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 
+use corelog::machine::SyncMethod;
 use corelog_testkit::wait;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
@@ -17,6 +18,11 @@ pub(crate) fn dir(name: &str) -> PathBuf {
     let _ = fs::remove_dir_all(&path);
     fs::create_dir_all(&path).unwrap();
     path
+}
+
+/// How many sync methods the baseline measures in `dir`, which depends on its file system.
+pub(crate) fn sync_methods(dir: &Path) -> usize {
+    1 + usize::from(SyncMethod::safe_at(dir).contains(&SyncMethod::Dsync))
 }
 
 /// The binary, started in `working_dir`.
