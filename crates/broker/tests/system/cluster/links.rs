@@ -6,6 +6,8 @@ use std::sync::{Arc, Mutex, mpsc};
 use std::thread::{sleep, spawn};
 use std::time::{Duration, Instant};
 
+use corelog_testkit::wait::until;
+
 use crate::nodes::Nodes;
 
 /// No heartbeat or report is longer.
@@ -17,6 +19,8 @@ pub(super) struct Conditions {
     pub(super) delay: Duration,
     /// Each connection to this node carries about 2 MB/s.
     pub(super) throttled: Option<usize>,
+    /// If set, batches to the throttled node also use up this many bytes, and then wait for more.
+    pub(super) credit: Option<usize>,
     /// Pairs of nodes that cannot reach each other.
     pub(super) cut: Vec<(usize, usize)>,
     /// A connection breaks when it carries a large batch.
@@ -26,6 +30,16 @@ pub(super) struct Conditions {
 }
 
 impl Conditions {
+    /// Whether `len` bytes may pass to node `to` now.
+    fn take_credit(&mut self, to: usize, len: usize) -> bool {
+        match &mut self.credit {
+            Some(credit) if self.throttled == Some(to) && len > CONTROL_BYTES => {
+                credit.checked_sub(len).map(|rest| *credit = rest).is_some()
+            }
+            _ => true,
+        }
+    }
+
     fn is_cut(&self, dialler: u64, to: usize) -> bool {
         let from = self.ids.iter().position(|id| *id == dialler).unwrap_or(to);
         self.cut.contains(&(from, to)) || self.cut.contains(&(to, from))
@@ -94,6 +108,8 @@ fn connect(
             scope.spawn(move || {
                 let _ = sink.set_nodelay(true);
                 for (at, bytes) in queued {
+                    let take_credit = || conditions.lock().unwrap().take_credit(to, bytes.len());
+                    until("credit", take_credit, |is_taken| *is_taken);
                     let now = conditions.lock().unwrap().clone();
                     let micros = if now.throttled == Some(to) { bytes.len() as u64 / 2 } else { 0 };
                     sleep(now.delay.saturating_sub(at.elapsed()) + Duration::from_micros(micros));

@@ -55,6 +55,8 @@ fn a_slow_follower_does_not_keep_the_leader_from_purging_its_log() {
     links.change(|conditions| conditions.throttled = Some(slow));
     let (starts, mut sent) = ([0, 1, 2].map(|node| nodes.log(node).len()), 0);
     let send = || {
+        // The follower receives at most a third of what is sent, however slow the machine is.
+        links.change(|conditions| conditions.credit = Some(LARGE));
         nodes.send_all(sent..sent + 3, LARGE);
         sent += 3;
         [0, 1, 2].map(|node| nodes.log(node).split_off(starts[node]))
