@@ -1,6 +1,7 @@
 //! In steady state our own append path allocates nothing: counted over real appends, by whose code
 //! asked. What glommio allocates for its timers, requests and tasks is outside of the promise.
 
+use std::backtrace::Backtrace;
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -17,8 +18,7 @@ const STEADY: u32 = 100;
 
 /// So many times so many appends are looked at until they allocate nothing. A list whose length
 /// hangs on how fast the device answers may grow once more after any warm-up; what allocates for an
-/// append does it every time. On a busy disk a window can also last a second, and then includes the
-/// periodic store of the durable mark.
+/// append does it every time.
 const WINDOWS: u32 = 12;
 
 /// A way to append, on a topic of its own.
@@ -94,14 +94,26 @@ fn ours(
 ) -> Result<BTreeMap<Blamed, u32>, Failed> {
     append(engine, interrupt, case, count, true)?;
     let traces = engine.on_shard(|_| async { Ok(traced(false)) })?;
-    let mut ours: BTreeMap<Blamed, u32> = BTreeMap::new();
-    for author in traces.iter().filter_map(blame) {
+    // A timer stores a checkpoint once per second, so on a slow machine every window has one. Its
+    // allocations count only if there is one per append.
+    let (checkpoint, rest): (Vec<_>, Vec<_>) =
+        traces.iter().partition(|trace| trace.to_string().contains("src/partition/checkpoint.rs:"));
+    let mut ours = authors(&checkpoint);
+    ours.retain(|_, allocations| *allocations >= count);
+    ours.extend(authors(&rest));
+    Ok(ours)
+}
+
+/// How many of these allocations each line of our code made.
+fn authors(traces: &[&Backtrace]) -> BTreeMap<Blamed, u32> {
+    let mut ours = BTreeMap::new();
+    for author in traces.iter().copied().filter_map(blame) {
         // Space for 64 MiB of log at a time is asked of the file threads, off the append's path.
         if author.is_ours() && !author.place.starts_with("runtime/fs/file_threads.rs:") {
             *ours.entry(author).or_default() += 1;
         }
     }
-    Ok(ours)
+    ours
 }
 
 #[test]
