@@ -46,6 +46,12 @@ fn a_time_has_one_median() {
 }
 
 #[test]
+fn a_doubt_reaches_the_page_with_its_advice() {
+    let doubt = "A round of append took 1.0 ms: too short for reliable MB/s. Raise --total.";
+    assert!(page("page-advice", |run| run["doubts"] = json!([doubt])).contains(doubt));
+}
+
+#[test]
 fn results_come_first_agree_and_have_readable_units() {
     let page = page("page-readable", |run| {
         run["doubts"] = json!(["A warning."]);

@@ -146,6 +146,7 @@ fn a_full_disk_is_backed_up_elsewhere_running_and_stopped() {
         let source = data.clone();
         let broker = Running::start_with(move |config| {
             config.data.clone_from(&source);
+            config.metrics = Some(([127, 0, 0, 1], 0).into());
             (config.journal, config.journal_bytes) = (journal, journal.then_some(4 << 20));
         });
         let mut client = broker.log_in();
@@ -170,6 +171,10 @@ fn a_full_disk_is_backed_up_elsewhere_running_and_stopped() {
             }
         };
         back_up("running");
+        // On btrfs a write has failed, and these checks reopen the poisoned partition.
+        broker.http().await_rise("corelog_broker_health_checks_total", 4);
+        back_up("reopened");
+        assert!(check(&mut client) >= sent, "{kind}, journal {journal}");
         drop((client, broker));
         back_up("stopped");
     }

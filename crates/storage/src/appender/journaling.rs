@@ -57,7 +57,6 @@ impl<D: Disk, A> Appender<D, A> {
         let last_timestamp = backlog.borrow().after(0).last().map_or(0, |last| last.base_timestamp);
         if end > 0 {
             self.watermarks.set_appended(end);
-            self.watermarks.set_written(end);
         }
         self.journaling = Some(Journaling {
             mode: if is_replay { Mode::Replay } else { Mode::Queued },

@@ -41,6 +41,7 @@ use std::path::{Path, PathBuf};
 use std::pin::Pin;
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
+use std::task::Poll;
 
 use corelog_format::{BATCH_HEADER_LEN, BatchHeader};
 use corelog_io::{IoError, Platform};
@@ -347,12 +348,13 @@ impl<P: Platform> Journal<P> {
         Rc::clone(&self.core.state.borrow().progress)
     }
 
-    /// Makes a partition's batches durable in the journal. False if that has failed.
-    pub(crate) async fn secure(&self, incarnation: u64) -> bool {
+    /// Tries to make a partition's batches durable in the journal, and returns how far they have come.
+    /// `None` if that is unknown, so that any of them may have been acknowledged.
+    pub(crate) async fn secure(&self, incarnation: u64) -> Option<Reached> {
         self.hurry(Ack::Durable);
         loop {
-            if let Some(is_durable) = self.core.state.borrow().is_durable(incarnation) {
-                return is_durable;
+            if let Poll::Ready(reached) = self.core.state.borrow().reached(incarnation) {
+                return reached;
             }
             self.core.rested.wait().await;
         }
@@ -383,6 +385,22 @@ impl<P: Platform> Journal<P> {
     /// The salt of the earlier run's journal, if a partition's batches come from there.
     pub(crate) fn replayed_salt(&self, incarnation: u64) -> Option<u64> {
         self.core.state.borrow().pins.salt(incarnation)
+    }
+}
+
+/// The offsets below which a partition's journaled batches are written and durable.
+#[derive(Clone, Copy)]
+pub(crate) struct Reached {
+    pub(crate) written: u64,
+    pub(crate) durable: u64,
+    /// Where the batches end.
+    end: u64,
+}
+
+impl Reached {
+    /// Every batch below `end` is durable.
+    pub(crate) fn all(end: u64) -> Reached {
+        Reached { written: end, durable: end, end }
     }
 }
 

@@ -10,8 +10,8 @@ use std::sync::Arc;
 use corelog_io::IoError;
 
 use super::backlog::{Backlog, Entry};
-use super::ring::Receipt;
-use super::{Member, Owner, Replay};
+use super::ring::{Receipt, Ring};
+use super::{Member, Owner, Reached, Replay};
 
 /// A backlog that is not empty.
 struct Slot {
@@ -166,11 +166,19 @@ impl Pins {
         (entries, slot.member.take().and_then(|member| member.upgrade()), doubt)
     }
 
-    /// True if a partition's batches are durable in their journal. This run's is synced below `synced`.
-    pub(super) fn is_durable(&self, incarnation: u64, synced: u64) -> bool {
-        self.slots.get(&incarnation).is_none_or(|slot| match slot.pin {
-            Some(_) => slot.backlog.borrow().after(0).all(|entry| entry.position < synced),
-            None => !slot.is_unsynced,
+    /// How far a partition's batches have come in their journal; `ring` is this run's. `None` if that is
+    /// unknown, because an earlier run's journal could not be synced.
+    pub(super) fn reached(&self, incarnation: u64, ring: Option<&Ring>) -> Option<Reached> {
+        let Some(slot) = self.slots.get(&incarnation) else { return Some(Reached::all(0)) };
+        let backlog = slot.backlog.borrow();
+        if slot.pin.is_none() {
+            let end = backlog.after(0).map(Entry::end_offset).max();
+            return end.filter(|_| !slot.is_unsynced).map(Reached::all);
+        }
+        ring.map(|ring| Reached {
+            written: backlog.end_below(ring.written),
+            durable: backlog.end_below(ring.synced),
+            end: backlog.end_offset(),
         })
     }
 

@@ -12,6 +12,7 @@
 use std::collections::VecDeque;
 use std::ops::Range;
 use std::rc::{Rc, Weak};
+use std::task::Poll;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -23,7 +24,7 @@ use super::cost::RARE_US;
 use super::overlap::Overlap;
 use super::pins::Pins;
 use super::ring::{Group, Receipt, Ring, Urgency};
-use super::{JournalStats, Member, Progress};
+use super::{JournalStats, Member, Progress, Reached};
 use crate::batch::Ack;
 use crate::canary::{self, Canary};
 
@@ -483,11 +484,13 @@ impl State {
         }
     }
 
-    /// Whether a partition's batches are durable in their journal; `None` while a sync may decide it.
-    pub(super) fn is_durable(&self, incarnation: u64) -> Option<bool> {
-        let (synced, end) = self.ring.as_ref().map_or((0, 0), |ring| (ring.synced, ring.end()));
-        let is_durable = self.pins.is_durable(incarnation, synced);
-        (is_durable || self.fault.is_some() || synced == end).then_some(is_durable)
+    /// As [`Pins::reached`]; pending while a sync may still raise it.
+    pub(super) fn reached(&self, incarnation: u64) -> Poll<Option<Reached>> {
+        let reached = self.pins.reached(incarnation, self.ring.as_ref());
+        let is_synced = self.ring.as_ref().is_none_or(|ring| ring.synced == ring.end());
+        let is_final =
+            reached.is_none_or(|it| it.durable == it.end) || self.fault.is_some() || is_synced;
+        if is_final { Poll::Ready(reached) } else { Poll::Pending }
     }
 
     /// True if nothing is in flight, and nothing more will be synced.

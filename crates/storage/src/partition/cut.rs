@@ -143,7 +143,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         }
         let dir = PartitionDir::new(inner.shared.clone(), Rc::clone(&inner.place));
         recover::change(&dir, &inner.config, plan.plan).await?;
-        self.successor().await
+        self.successor(None).await
     }
 
     /// True once [`Partition::cut`] has begun: a poll that fails with `Closed` belongs to the successor.

@@ -40,6 +40,7 @@ use std::future::Future;
 use std::rc::Rc;
 use std::sync::{Arc, Weak};
 
+use corelog_format::Mark;
 use corelog_format::tier::RemoteManifest;
 use corelog_io::{Clock, File, Platform};
 
@@ -58,6 +59,7 @@ use crate::consumers::{Consumers, RereadsOffsets, StoresOffsets};
 use crate::dir::PartitionDir;
 use crate::dir::manifest::Bounds;
 use crate::error::{AppendError, CloseError, Fault, OpenError};
+use crate::journal::Journal;
 use crate::journal::backlog::Entry;
 use crate::policy::Policy;
 use crate::read::{Foreign, Gaps, LogView, Reader, Slices};
@@ -154,10 +156,11 @@ async fn recover<P: Platform>(
     place: &Place,
     config: &LogConfig,
     journaled: &[Entry],
+    synced: Option<Mark>,
 ) -> Result<(Opened<P>, OpenReport), OpenError> {
-    match crate::recover::open(shared, place, config, journaled).await {
+    match crate::recover::open(shared, place, config, journaled, synced).await {
         Err(OpenError::Io(error)) if shared.gave_back(&error).await => {
-            crate::recover::open(shared, place, config, journaled).await
+            crate::recover::open(shared, place, config, journaled, synced).await
         }
         recovered => recovered,
     }
@@ -171,11 +174,25 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         place: Place,
         config: LogConfig,
     ) -> Result<(Self, OpenReport), OpenError> {
+        Self::open_with(shared, None, place, config, None).await
+    }
+
+    /// Every opening. `synced` is how far a predecessor that had a fault has synced the segments.
+    async fn open_with(
+        shared: Shared<P>,
+        journal: Option<Journal<P>>,
+        place: Place,
+        config: LogConfig,
+        synced: Option<Mark>,
+    ) -> Result<(Self, OpenReport), OpenError> {
         config.validate().map_err(OpenError::Config)?;
         if lost::is_lost(&place) {
             return Box::pin(Self::open_lost(shared, place, config)).await;
         }
-        let (opened, mut report) = recover(&shared, &place, &config, &[]).await?;
+        if let Some(journal) = journal {
+            return Self::take_over(shared, journal, place, config, synced).await;
+        }
+        let (opened, mut report) = recover(&shared, &place, &config, &[], synced).await?;
         let partition = Self::start(shared, place, config, Start::new(opened), &mut report).await;
         Ok((partition, report))
     }

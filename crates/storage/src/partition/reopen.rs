@@ -5,6 +5,7 @@
 //! everything above the durable mark is read, verified and written again (`recover/execute/rewrite`), and
 //! what does not verify is cut. What was answered as `written` or `durable` is there afterwards.
 
+use corelog_format::Mark;
 use corelog_io::Platform;
 
 use super::Partition;
@@ -38,18 +39,20 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             // That it was closed after a fault is what is wanted here.
             _ => {}
         }
-        self.successor().await.map_err(ReopenError::Open)
+        let synced = self.inner.appender.borrow().durable();
+        self.successor(Some(synced)).await.map_err(ReopenError::Open)
     }
 
     /// Opens this closed partition again, with the state that is not in its files.
-    pub(super) async fn successor(&self) -> Result<(Self, OpenReport), OpenError> {
+    pub(super) async fn successor(
+        &self,
+        synced: Option<Mark>,
+    ) -> Result<(Self, OpenReport), OpenError> {
         let inner = &self.inner;
         let (place, config) = (inner.place.as_ref().clone(), inner.config.as_ref().clone());
-        let shared = inner.shared.clone();
-        let (partition, report) = match &inner.link {
-            Some(link) => Self::open_journaled(shared, link.journal.clone(), place, config).await?,
-            None => Self::open(shared, place, config).await?,
-        };
+        let journal = inner.link.as_ref().map(|link| link.journal.clone());
+        let (partition, report) =
+            Self::open_with(inner.shared.clone(), journal, place, config, synced).await?;
         partition.set_repair_source(inner.repair_source());
         partition.set_policy(inner.policy.get());
         partition.inner.view.visible.set(inner.view.visible.get());

@@ -1,5 +1,6 @@
 //! Opens a partition that uses a journal: after recovery, its journaled batches are drained.
 
+use corelog_format::Mark;
 use corelog_format::tier::Fork;
 use corelog_io::{IoError, Platform};
 
@@ -11,7 +12,7 @@ use crate::config::{LogConfig, Place};
 use crate::dir::PartitionDir;
 use crate::dir::manifest::empty_at;
 use crate::error::{AppendError, CloseError, OpenError};
-use crate::journal::Journal;
+use crate::journal::{Journal, Reached};
 use crate::recover::plan::change::Change;
 use crate::recover::plan::replay::{Plan, Run};
 use crate::recover::{OpenDamage, OpenReport, change, keep_batches};
@@ -23,20 +24,27 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     /// and appends are refused until there is some.
     ///
     /// # Errors
-    /// As there, or the batches are durable neither in the journal nor in the segment. The journal keeps
-    /// them for the next attempt.
+    /// As there, or an earlier run's batches can be made durable neither in the journal nor in the segment.
+    /// The journal keeps them for the next attempt.
     pub async fn open_journaled(
         shared: Shared<P>,
         journal: Journal<P>,
         place: Place,
         config: LogConfig,
     ) -> Result<(Self, OpenReport), OpenError> {
-        config.validate().map_err(OpenError::Config)?;
-        if super::lost::is_lost(&place) {
-            return Box::pin(Self::open_lost(shared, place, config)).await;
-        }
+        Self::open_with(shared, Some(journal), place, config, None).await
+    }
+
+    /// Recovers the segments, and replays what `journal` holds for them.
+    pub(super) async fn take_over(
+        shared: Shared<P>,
+        journal: Journal<P>,
+        place: Place,
+        config: LogConfig,
+        synced: Option<Mark>,
+    ) -> Result<(Self, OpenReport), OpenError> {
         let (entries, doubt) = journal.take_over(place.incarnation);
-        let (opened, mut report) = recover(&shared, &place, &config, &entries).await?;
+        let (opened, mut report) = recover(&shared, &place, &config, &entries, synced).await?;
         let start = Start { is_in_doubt: doubt.is_some(), ..Start::new(opened) };
         let partition = if entries.is_empty() {
             let start = Start { link: Some(Link::new(journal, place.incarnation, None)), ..start };
@@ -93,7 +101,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
                 opened.close_file().await?;
                 let before_us = first_us.map_or(floor_us, |first| first.saturating_sub(1));
                 change(&dir, &config, Change::SkipTo(empty_at(start, before_us))).await?;
-                opened = recover(&shared, &place, &config, &[]).await?.0;
+                opened = recover(&shared, &place, &config, &[], None).await?.0;
                 if opened.end.next_offset != start {
                     return Err(changed(&place).into());
                 }
@@ -108,8 +116,13 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             let partition =
                 Self::start(shared.clone(), place.clone(), config.clone(), begin, report).await;
             let drained = drain(&partition.inner).await.map_err(|why| undrained(&place, &why));
-            if run_end == end && (drained.is_ok() || journal.secure(place.incarnation).await) {
-                partition.replayed(drained.is_ok(), report);
+            let reached = match drained {
+                _ if run_end != end => None,
+                Ok(()) => Some(Reached::all(end)),
+                Err(_) => journal.secure(place.incarnation).await,
+            };
+            if let Some(reached) = reached {
+                partition.replayed(drained.is_ok(), reached, report);
                 report.replay_errno = drained.err().and_then(|error| error.source.raw_os_error());
                 return Ok(partition);
             }
@@ -120,7 +133,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
                 CloseError::Poisoned(fault) => fault.error.duplicate(),
                 CloseError::Closed => changed(&place),
             })?;
-            opened = recover(&shared, &place, &config, &[]).await?.0;
+            opened = recover(&shared, &place, &config, &[], None).await?.0;
             if opened.end.next_offset != run_end {
                 return Err(changed(&place).into());
             }
@@ -128,14 +141,16 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         unreachable!("the last run ends the log")
     }
 
-    fn replayed(&self, is_drained: bool, report: &mut OpenReport) {
+    fn replayed(&self, is_drained: bool, reached: Reached, report: &mut OpenReport) {
         let end = self.watermarks().appended();
         let is_anchored = !report.unsynced;
         report.read_only |= self.fault().is_some();
         report.unsynced |= !is_drained && self.watermarks().durable() < end;
-        // What is not drained is durable in the journal, but says nothing about its predecessors.
+        let raise = |ack, to| self.inner.record(|it| it.journal_reached(ack, end.min(to)));
+        raise(Ack::Written, reached.written);
+        // A batch that is durable in the journal says nothing about its predecessors in the segment.
         if self.inner.config.enforce_fsync || is_anchored {
-            self.inner.record(|appender| appender.journal_reached(Ack::Durable, end));
+            raise(Ack::Durable, reached.durable);
         }
     }
 }

@@ -72,12 +72,14 @@ async fn close<F: File>(file: Option<Rc<F>>) -> Result<(), IoError> {
     file.close().await
 }
 
-/// Recovers or creates the log. `journaled` is what the journal holds of it.
+/// Recovers or creates the log. `journaled` is what the journal holds of it, and `synced` how far the
+/// segments were durable when the partition was closed after a fault.
 pub(crate) async fn open<P: Platform>(
     shared: &Shared<P>,
     place: &Place,
     config: &LogConfig,
     journaled: &[Entry],
+    synced: Option<Mark>,
 ) -> Result<(Opened<P>, OpenReport), OpenError> {
     let (dir, clock) =
         (PartitionDir::new(shared.clone(), Rc::new(place.clone())), shared.platform().clock());
@@ -85,6 +87,7 @@ pub(crate) async fn open<P: Platform>(
         place,
         config,
         journaled,
+        synced,
         is_replica: shared.has_replicas(),
         is_tiered: shared.tier().is_some(),
         now_us: clock.now_us(),

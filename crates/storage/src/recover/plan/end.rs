@@ -121,9 +121,13 @@ impl Planner<'_> {
         );
         let mut outcome = self.outcome(walked.kept.clone(), end);
         if !self.has_space {
-            // Polls of a synced topic would end at the mark, and hide acknowledged batches.
-            outcome.unsynced_from =
-                mark.filter(|_| context.space == Space::Frozen && !context.config.enforce_fsync);
+            let unstored = mark.map(|mark| mark.next_offset..=end.next_offset);
+            let synced = context
+                .synced
+                .filter(|it| unstored.is_some_and(|all| all.contains(&it.next_offset)));
+            // With only the stored mark, polls of a synced topic would end there and hide acknowledged batches.
+            let durable = synced.or(mark.filter(|_| !context.config.enforce_fsync));
+            outcome.unsynced_from = durable.filter(|_| context.space == Space::Frozen);
             if outcome.unsynced_from.is_none() {
                 self.make_durable();
             }

@@ -16,6 +16,8 @@ pub(super) struct Context<'a> {
     pub(super) place: &'a Place,
     pub(super) config: &'a LogConfig,
     pub(super) journaled: &'a [Entry],
+    /// After a fault: how far this process has synced the segments. The stored mark may lag behind it.
+    pub(super) synced: Option<Mark>,
     pub(super) is_replica: bool,
     pub(super) is_tiered: bool,
     pub(super) now_us: u64,

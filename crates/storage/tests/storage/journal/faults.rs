@@ -104,24 +104,46 @@ fn a_poisoned_partition_announces_a_batch_that_the_journal_writes_afterwards() {
     assert_eq!(shard.logs[0].readable_end(), 1);
 }
 
-#[test]
-fn reopening_on_a_full_disk_does_not_call_an_unwritten_batch_durable() {
-    let sim = Sim::new(8);
+/// Two batches are durable in the journal, and the write of a third has failed.
+fn reopened_on_a_full_disk(sim: &Sim, enforce_fsync: bool) -> Shard<'_> {
     let mut setup = Setup::of(1);
-    setup.config.enforce_fsync = true;
-    let mut shard = setup.start(&sim);
+    setup.config.enforce_fsync = enforce_fsync;
+    let mut shard = setup.start(sim);
     shard.rounds(2, 0..1, 100);
     sim.disk().inject(failing_group().on(FILE));
     assert!(is_poisoned(&shard.try_round(0..1, 20_000)));
     sim.disk().set_capacity(sim.disk().used());
-    let reopened = sim.run(shard.logs[0].reopen());
-    let promised =
-        reopened.map_or(2, |(log, _)| log.readable_end().max(log.watermarks().durable()));
-    let shard = shard.restart(|| {
-        sim.disk().power_cut(1);
-        sim.disk().set_capacity(u64::MAX);
-    });
-    assert!(shard.logs[0].watermarks().appended() >= promised);
+    shard.reopen(0);
+    shard
+}
+
+#[test]
+fn reopening_on_a_full_disk_serves_what_was_acknowledged_and_acknowledges_no_more() {
+    for enforce_fsync in [true, false] {
+        let sim = Sim::new(8);
+        let shard = reopened_on_a_full_disk(&sim, enforce_fsync);
+        let (log, marks) = (&shard.logs[0], shard.logs[0].watermarks());
+        assert_eq!((marks.durable(), marks.written(), marks.appended()), (2, 2, 3));
+        assert_eq!(log.readable_end(), if enforce_fsync { 2 } else { 3 });
+        assert!([Ack::Written, Ack::Durable].iter().all(|ack| sim.run(log.flush(*ack)).is_err()));
+        assert_eq!(sim.run(log.snapshot()).unwrap().journaled().count(), 2);
+        let shard = shard.restart(|| {
+            sim.disk().power_cut(1);
+            sim.disk().set_capacity(u64::MAX);
+        });
+        shard.check();
+    }
+}
+
+#[test]
+fn a_partition_that_was_reopened_on_a_full_disk_drains_when_there_is_space() {
+    let sim = Sim::new(8);
+    let mut shard = reopened_on_a_full_disk(&sim, true);
+    sim.disk().set_capacity(u64::MAX);
+    shard.sleep(10_000);
+    assert_eq!(shard.logs[0].watermarks().durable(), 3);
+    sim.run(shard.models[0].take_in(&shard.logs[0]));
+    assert_resumed(shard);
 }
 
 #[test]

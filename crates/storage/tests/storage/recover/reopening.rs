@@ -320,3 +320,41 @@ fn damage_below_what_was_durable_is_told_and_not_cut() {
         assert_eq!(append_wait(&log, &batch(9, &[10]), Ack::Durable).await.base_offset, 6);
     });
 }
+
+/// On a full copy-on-write file system, neither the mark can be stored nor the batches above it rewritten.
+#[test]
+fn a_partition_that_is_reopened_while_no_write_succeeds_serves_what_was_durable() {
+    for scene in SCENES.into_iter().filter(|scene| scene.enforce_fsync) {
+        let mut unsynced = 0;
+        for seed in 0..20 {
+            let sim = Sim::new(seed);
+            sim.run(async {
+                let Some((mut log, told, fault)) = poisoned(&sim, scene, seed).await else {
+                    return;
+                };
+                sim.disk().lift(fault);
+                let full = sim.disk().inject(Fault::fail(errno::ENOSPC).of(IoOp::Write).for_ever());
+                let _ = log.close().await;
+                let (durable, what) =
+                    (log.watermarks().durable(), format!("{scene:?}, seed {seed}"));
+                let promised = told.promised(Ack::Durable);
+                for _ in 0..2 {
+                    let report;
+                    (log, report) = log.reopen().await.expect(&what);
+                    assert_holds(&log, &promised, &what).await;
+                    if !report.unsynced {
+                        return;
+                    }
+                    assert_eq!(log.readable_end(), durable, "{what}");
+                    assert_eq!(log.snapshot().await.unwrap().end().next_offset, durable, "{what}");
+                }
+                unsynced += 1;
+                sim.disk().lift(full);
+                let (log, report) = log.reopen().await.expect(&what);
+                assert!(!report.read_only && !report.unsynced, "{what}");
+                assert_holds(&log, &promised, &what).await;
+            });
+        }
+        assert!(unsynced > 5, "{scene:?}: {unsynced}");
+    }
+}
