@@ -55,9 +55,7 @@ impl<D: Disk, A> Appender<D, A> {
     ) {
         let (end, uncopied) = (backlog.borrow().end_offset(), backlog.borrow().bytes());
         let last_timestamp = backlog.borrow().after(0).last().map_or(0, |last| last.base_timestamp);
-        if end > 0 {
-            self.watermarks.set_appended(end);
-        }
+        self.watermarks.set_appended(end.max(self.watermarks.appended()));
         self.journaling = Some(Journaling {
             mode: if is_replay { Mode::Replay } else { Mode::Queued },
             is_used: false,

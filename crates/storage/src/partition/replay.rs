@@ -12,6 +12,7 @@ use crate::config::{LogConfig, Place};
 use crate::dir::PartitionDir;
 use crate::dir::manifest::empty_at;
 use crate::error::{AppendError, CloseError, OpenError};
+use crate::journal::backlog::Entry;
 use crate::journal::{Journal, Reached};
 use crate::recover::plan::change::Change;
 use crate::recover::plan::replay::{Plan, Run};
@@ -53,7 +54,8 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             let is_damaged = !report.damage.is_empty();
             let (salt, tears) =
                 (journal.replayed_salt(place.incarnation), &start.opened.records.tears);
-            let plan = Plan::new(entries, start.opened.end, is_damaged, salt, tears);
+            let marks = (start.opened.end, start.opened.unsynced_from);
+            let plan = Plan::new(entries, marks, is_damaged, salt, tears);
             Box::pin(Self::replay(shared, journal, place, config, start, plan, &mut report)).await?
         };
         let (inner, bounds) = (&partition.inner, partition.bounds());
@@ -81,7 +83,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         plan: Plan,
         report: &mut OpenReport,
     ) -> Result<Self, OpenError> {
-        let Plan { runs, end, strays, tear, lost, floor_us } = plan;
+        let Plan { runs, end, mut copies, strays, tear, lost, floor_us } = plan;
         let dir = PartitionDir::new(shared.clone(), place.clone().into());
         match keep_batches(&dir, &config, &strays, tear, report).await {
             Err(OpenError::Io(error)) if error.is_full() => {
@@ -111,6 +113,18 @@ impl<P: Platform, A: Answer> Partition<P, A> {
                 entries.pop();
             }
             report.replayed_batches += entries.len() as u64;
+            // The journal makes a batch durable only if no unsynced batch lies before it in the segment.
+            let synced = opened.unsynced_from.unwrap_or(opened.end).next_offset;
+            let copied = copies.last().map_or(synced, Entry::end_offset);
+            let anchored = match (copied == start, entries.is_empty()) {
+                (true, _) => end,
+                (false, true) => copied,
+                (false, false) => synced,
+            };
+            if anchored > synced {
+                // A snapshot takes what is durable above the segment's mark from the backlog.
+                entries.splice(..0, std::mem::take(&mut copies));
+            }
             let link = Some(Link::new(journal.clone(), place.incarnation, Some((entries, end))));
             let begin = Start { opened, link, end, floor_us, is_in_doubt };
             let partition =
@@ -122,7 +136,8 @@ impl<P: Platform, A: Answer> Partition<P, A> {
                 Err(_) => journal.secure(place.incarnation).await,
             };
             if let Some(reached) = reached {
-                partition.replayed(drained.is_ok(), reached, report);
+                let durable = reached.durable.min(anchored);
+                partition.replayed(drained.is_ok(), reached.written, durable, report);
                 report.replay_errno = drained.err().and_then(|error| error.source.raw_os_error());
                 return Ok(partition);
             }
@@ -141,16 +156,14 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         unreachable!("the last run ends the log")
     }
 
-    fn replayed(&self, is_drained: bool, reached: Reached, report: &mut OpenReport) {
-        let end = self.watermarks().appended();
-        let is_anchored = !report.unsynced;
+    /// The journal holds the replayed batches below `written` and `durable` at those levels.
+    fn replayed(&self, is_drained: bool, written: u64, durable: u64, report: &mut OpenReport) {
+        let marks = self.watermarks();
         report.read_only |= self.fault().is_some();
-        report.unsynced |= !is_drained && self.watermarks().durable() < end;
-        let raise = |ack, to| self.inner.record(|it| it.journal_reached(ack, end.min(to)));
-        raise(Ack::Written, reached.written);
-        // A batch that is durable in the journal says nothing about its predecessors in the segment.
-        if self.inner.config.enforce_fsync || is_anchored {
-            raise(Ack::Durable, reached.durable);
+        report.unsynced |= !is_drained && marks.durable() < marks.appended();
+        for (level, end) in [(Ack::Written, written), (Ack::Durable, durable)] {
+            self.inner
+                .record(|appender| appender.journal_reached(level, end.min(marks.appended())));
         }
     }
 }

@@ -79,11 +79,25 @@ pub(crate) struct Run {
     pub(crate) entries: Vec<Entry>,
 }
 
+/// The journaled batches that continue the segments' durable part, from `from` up to their `end`.
+fn unsynced_copies(entries: &[Entry], from: Mark, end: Mark) -> Vec<Entry> {
+    let (mut next, mut last_us) = (from.next_offset, from.last_timestamp);
+    let continues = |entry: &&Entry| {
+        let is_next = entry.base_offset == next && entry.base_timestamp > last_us;
+        (next, last_us) = (entry.end_offset(), entry.base_timestamp);
+        is_next && next <= end.next_offset && !entry.bytes.is_empty() && !entry.may_be_torn
+    };
+    let above = entries.iter().skip_while(|entry| entry.end_offset() <= from.next_offset);
+    above.take_while(continues).cloned().collect()
+}
+
 pub(crate) struct Plan {
     /// At least one; only the last may be empty.
     pub(crate) runs: Vec<Run>,
     /// Where the log ends afterwards.
     pub(crate) end: u64,
+    /// Batches that the segments hold too, but could not make durable.
+    pub(crate) copies: Vec<Entry>,
     /// Valid batches that are not replayed and may exist nowhere else.
     pub(crate) strays: Vec<Entry>,
     /// The record that some of them follow a torn write.
@@ -95,17 +109,19 @@ pub(crate) struct Plan {
 }
 
 impl Plan {
-    /// `is_damaged` says that recovery found damage in the segments, which end at `end`. `salt` is that of the
-    /// earlier run's journal, if `entries` come from there.
+    /// `is_damaged` says that recovery found damage in the segments, which end at `end` and are durable
+    /// below `unsynced_from`. `salt` is that of the earlier run's journal, if `entries` come from there.
     pub(crate) fn new(
         mut entries: Vec<Entry>,
-        end: Mark,
+        (end, unsynced_from): (Mark, Option<Mark>),
         is_damaged: bool,
         salt: Option<u64>,
         tears: &[JournalTear],
     ) -> Plan {
         let torn_at = salt.and_then(|salt| JournalTear::first(tears, salt));
         torn_at.inspect(|offset| tear_at(&mut entries, *offset));
+        let copies =
+            unsynced_from.map_or_else(Vec::new, |from| unsynced_copies(&entries, from, end));
         let (mut runs, mut strays, mut lost) = (Vec::new(), Vec::new(), Vec::<Range<u64>>::new());
         let mut run = Run { start: end.next_offset, entries: Vec::new() };
         let (mut next, mut last_us, mut floor_us) = (run.start, None, end.last_timestamp);
@@ -144,7 +160,7 @@ impl Plan {
         let offset = torn_at.map_or(next, |offset| offset.min(next));
         let salt = salt.filter(|_| strays.iter().any(|stray| stray.may_be_torn));
         let tear = salt.map(|salt| JournalTear { offset, salt });
-        Plan { runs, end: next, strays, tear, lost, floor_us }
+        Plan { runs, end: next, copies, strays, tear, lost, floor_us }
     }
 }
 

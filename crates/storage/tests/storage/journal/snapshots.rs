@@ -3,6 +3,7 @@
 use corelog_format::UnverifiedBatch;
 use corelog_io::IoOp;
 use corelog_io::sim::{Fault, Sim, errno};
+use corelog_storage::MANIFEST_FILE;
 
 use super::shard::Setup;
 use crate::common::assert_same;
@@ -23,6 +24,35 @@ fn a_snapshot_holds_the_durable_batches_that_a_poisoned_partition_could_not_drai
                 let (batch, _) = UnverifiedBatch::split_first(held).unwrap();
                 assert_same(&batch.verify().unwrap(), sent, *appended);
             }
+        }
+    }
+}
+
+/// The first batch is durable in the segment, above the stored mark. After a failed sync, the segment also
+/// holds the three journaled ones, and cannot make them durable.
+#[test]
+fn a_snapshot_holds_every_durable_batch_after_a_reopening_in_which_no_write_succeeds() {
+    for (op, enforce_fsync) in [(IoOp::Write, false), (IoOp::Write, true), (IoOp::Sync, false)] {
+        let (sim, mut setup) = (Sim::new(1), Setup::of(1));
+        setup.config.enforce_fsync = enforce_fsync;
+        let mut shard = setup.start(&sim);
+        let full = || Fault::fail(errno::ENOSPC).of(IoOp::Write).for_ever();
+        sim.disk().inject(full().on(MANIFEST_FILE));
+        shard.rounds(1, 0..1, 100);
+        drop(sim.run(async { shard.logs[0].snapshot().await }));
+        shard.rounds(3, 0..1, 100);
+        assert_eq!(shard.stats().batches, 4);
+        let drain = sim.disk().inject(Fault::fail(errno::EIO).of(op).on(".log").for_ever());
+        drop(sim.run(async { shard.logs[0].snapshot().await }));
+        assert!(shard.logs[0].fault().is_some(), "{op:?}, enforce_fsync {enforce_fsync}");
+        sim.disk().lift(drain);
+        sim.disk().inject(full());
+        for _ in 0..2 {
+            shard.reopen(0);
+            shard.check();
+            let snapshot = sim.run(async { shard.logs[0].snapshot().await }).unwrap();
+            let held = (snapshot.end().next_offset, snapshot.journaled().count());
+            assert_eq!(held, (1, 3), "{op:?}, enforce_fsync {enforce_fsync}");
         }
     }
 }
