@@ -7,16 +7,25 @@ pub mod archive;
 pub mod block;
 pub mod broker;
 pub mod fuse;
+mod image;
 pub mod machine;
 pub mod process;
 mod seccomp;
 pub mod small_disk;
 pub mod wait;
 
+pub use image::copy_at_one_moment;
 pub use seccomp::{deny_on_this_thread, without_io_uring};
 
 /// The size of a randomised or exhaustive test: `sample` by default, and `full` in the release tier, which sets
 /// `CORELOG_TEST_FULL`.
 pub fn campaign_size<T>(sample: T, full: T) -> T {
     if std::env::var_os("CORELOG_TEST_FULL").is_some() { full } else { sample }
+}
+
+/// The name of the runtime for tests that work on any: `CORELOG_TEST_RUNTIME`, or ring.
+///
+/// glommio leaks a descriptor per shard that it starts, so it needs a process per test, which cargo-nextest provides.
+pub fn runtime_name() -> String {
+    std::env::var("CORELOG_TEST_RUNTIME").unwrap_or_else(|_| "ring".to_owned())
 }

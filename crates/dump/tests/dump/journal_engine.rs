@@ -1,7 +1,6 @@
 //! Journals that an engine writes: closed, copied as a crash leaves them, and in use.
 
 use std::fs;
-use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use corelog::consumers::ConsumerKey;
@@ -54,8 +53,7 @@ fn a_crash_leaves_a_backlog_that_opening_and_closing_removes() {
     assert!(
         dump(with_path(&["repair"], scratch.path())).expect(3).err.contains("close the engine")
     );
-    let copied = Command::new("cp").arg("-rT").args([scratch.path(), crashed.path()]).status();
-    assert!(copied.unwrap().success());
+    corelog_testkit::copy_at_one_moment(scratch.path(), crashed.path());
 
     let verified = dump(with_path(&["verify", "--json"], crashed.path())).expect(0).json();
     assert_fits(&verified, "verify");
@@ -79,8 +77,7 @@ fn a_catalog_that_is_older_than_the_journal_is_a_fault() {
     let older = fs::read(scratch.path().join("catalog.redb")).unwrap();
     let engine = created(&scratch);
     append(&engine.client(), Ack::Durable);
-    let copied = Command::new("cp").arg("-rT").args([scratch.path(), crashed.path()]).status();
-    assert!(copied.unwrap().success());
+    corelog_testkit::copy_at_one_moment(scratch.path(), crashed.path());
     crashed.file("catalog.redb", &older);
     let out = dump(with_path(&["verify"], crashed.path())).expect(1).out;
     assert!(out.contains("older than the journals"), "{out}");

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 use corelog::stats::JournalStats;
 use corelog::{Ack, Client, Engine, EngineBuilder, PartitionId, TopicConfig};
@@ -79,12 +78,12 @@ pub(crate) fn replayed(engine: &Engine) -> u64 {
     reports.map(|report| report.replayed_batches).sum()
 }
 
-/// Copies the directory of an idle engine, which gives what a kill would leave.
+/// Copies the directory of a running engine, which gives what a kill would leave.
 pub(crate) fn crash_image(client: &Client, dir: &Path, name: &str) -> PathBuf {
     // The catalog's thread has finished its earlier work when it answers.
     client.catalog().create_stream(&format!("before {name}")).wait().unwrap();
     let image = dir.with_file_name(name);
-    assert!(Command::new("cp").arg("-a").args([dir, &image]).status().unwrap().success());
+    corelog_testkit::copy_at_one_moment(dir, &image);
     image
 }
 

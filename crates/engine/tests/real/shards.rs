@@ -39,7 +39,7 @@ fn assert_all(client: &Client, all: &All) {
 
 #[test]
 fn partitions_are_independent_and_any_number_of_shards_opens_them() {
-    // glommio leaks a descriptor per shard, so this process has few of its 1,024 left.
+    // In a process of its own, because 16 shards need many descriptors.
     let name = "shards::partitions_are_independent_and_any_number_of_shards_opens_them";
     let Some(dir) = crate::support::in_child(name, &[]) else { return };
     let (engine, client) =

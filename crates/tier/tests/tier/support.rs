@@ -49,8 +49,7 @@ impl Place {
     }
 
     pub(crate) fn builder(&self, name: &str) -> EngineBuilder {
-        let runtime = std::env::var("CORELOG_TEST_RUNTIME")
-            .map_or(Runtime::default(), |name| name.parse().unwrap());
+        let runtime: Runtime = corelog_testkit::runtime_name().parse().unwrap();
         Engine::builder(self.path(name))
             .shards(2)
             .pin(false)

@@ -11,7 +11,6 @@ use bytes::Bytes;
 use corelog::format::admit;
 use corelog::streams::Catalog;
 use corelog::{BatchBuilder, Engine, Limits, Message, PartitionId, Poll, TopicConfig};
-use corelog_testkit::wait::until;
 use openraft::storage::{RaftLogStorage, RaftLogStorageExt, RaftStateMachine};
 use openraft::{EntryPayload, RaftLogReader, RaftSnapshotBuilder};
 use tempfile::TempDir;
@@ -176,17 +175,8 @@ impl Rig {
     }
 
     pub(super) fn image(&self) -> Image {
-        // Background work, such as a deletion, may change the files during a copy.
-        let copy = || {
-            let image = directory();
-            let outputs = [("cp", "-aT"), ("diff", "-rq")].map(|(name, flags)| {
-                Program::new(name).args([flags.as_ref(), self.dir.path(), image.path()]).output()
-            });
-            (image, outputs.map(Result::unwrap))
-        };
-        let (image, _) = until("an exact copy", copy, |(_, outputs)| {
-            outputs.iter().all(|it| it.status.success())
-        });
+        let image = directory();
+        corelog_testkit::copy_at_one_moment(self.dir.path(), image.path());
         fs::write(image.path().join("record"), self.record.current()).unwrap();
         Image(image)
     }

@@ -1,0 +1,21 @@
+//! Copies of a directory that is in use.
+
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+
+use crate::wait::until;
+
+/// Replaces `to` by what a kill at one moment would leave of `from`.
+///
+/// Background work, such as a drain, may move data from a file that is not copied yet to one that is. A copy
+/// therefore counts only if the source still equals it afterwards.
+pub fn copy_at_one_moment(from: &Path, to: &Path) {
+    let copy = || {
+        let _ = fs::remove_dir_all(to);
+        [("cp", "-aT"), ("diff", "-rq")].map(|(program, flags)| {
+            Command::new(program).arg(flags).args([from, to]).output().expect("it is installed")
+        })
+    };
+    until("an exact copy", copy, |outputs| outputs.iter().all(|output| output.status.success()));
+}
