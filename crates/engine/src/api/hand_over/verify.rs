@@ -69,6 +69,16 @@ pub(super) async fn catalog(client: &Client, tier: &Tier) -> Result<(), Unverifi
     Ok(())
 }
 
+/// The offset below which the partition has sealed its segments and counts them as published.
+///
+/// The bucket's manifest may list more: after a take-over, a segment that is still active here. The partition
+/// withdraws that one and uploads it again, so the bucket would lack it if the engine were closed in between.
+async fn settled_end(client: &Client, id: PartitionId) -> Result<u64, Unverified> {
+    let snapshot =
+        client.shard.snapshot(id).await.map_err(|why| Unverified::Pending(why.to_string()))?;
+    Ok(snapshot.remote().map_or(0, |known| known.end()).min(snapshot.end().segment))
+}
+
 /// Checks a partition's bounds, consumer offsets, objects and last batch. Returns the number of its
 /// segments that are flagged as damaged.
 pub(super) async fn partition(
@@ -95,9 +105,13 @@ pub(super) async fn partition(
     if bounds.end == 0 {
         return Ok(0);
     }
+    let settled = settled_end(client, id).await?;
     let manifest = read_manifest(tier, incarnation).await?.value.unwrap_or_default();
     let (ours, theirs) = (bounds.start..bounds.end, manifest.start..manifest.end());
     require(ours == theirs, || format!("{id} has the offsets {ours:?}, the bucket {theirs:?}"))?;
+    require(ours.is_empty() || settled >= bounds.end, || {
+        format!("{id} has not sealed and published the offsets from {settled} on")
+    })?;
     let published =
         manifest.offsets.iter().map(|it| (ConsumerKey { kind: it.kind, id: it.id }, it.offset));
     let is_published = published.collect::<HashSet<_>>() == offsets.into_iter().collect();
