@@ -1,10 +1,10 @@
 //! Creates data and backup directories that other users cannot enter.
 
-use std::fs::{self, DirBuilder, File};
-use std::io::ErrorKind;
-use std::os::unix::fs::{DirBuilderExt, MetadataExt};
+use std::fs;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use corelog::durable;
 use corelog::error::{IoError, IoOp};
 
 /// The mode of a new data directory, before the umask.
@@ -35,13 +35,7 @@ pub(crate) fn create_for<T, E>(
 fn create(dir: &Path, mode: u32, created: &mut Vec<PathBuf>) -> Result<(), IoError> {
     let (Some(parent), Ok(false)) = (dir.parent(), dir.try_exists()) else { return Ok(()) };
     create(parent, 0o755, created)?;
-    match DirBuilder::new().mode(mode).create(dir) {
-        Err(error) if error.kind() == ErrorKind::AlreadyExists => Ok(()),
-        Err(error) => Err(IoError::new(IoOp::CreateDir, dir, error)),
-        Ok(()) => {
-            created.push(dir.to_owned());
-            let synced = File::open(parent).and_then(|parent| parent.sync_all());
-            synced.map_err(|error| IoError::new(IoOp::SyncDir, parent, error))
-        }
-    }
+    durable::create_dir(dir, mode)?;
+    created.push(dir.to_owned());
+    Ok(())
 }

@@ -1,9 +1,7 @@
 //! A node's thread. It recovers, runs openraft, and after an error pauses and starts again.
 
-use std::fs::{self, File};
 use std::io;
 use std::net::TcpListener;
-use std::os::unix::fs::DirBuilderExt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -13,7 +11,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use corelog::error::ChangeError;
 use corelog::replication::Proposal;
-use corelog::{Client, Engine};
+use corelog::{Client, Engine, durable};
 use tokio::sync::{mpsc, watch};
 
 use crate::coordinator::NodeCoordinator;
@@ -83,8 +81,7 @@ impl Node {
         listener.set_nonblocking(true)?;
         let dir = options.data.join(DIRECTORY);
         // The entry log holds the embedder's record.
-        fs::DirBuilder::new().recursive(true).mode(0o700).create(&dir)?;
-        File::open(&options.data)?.sync_all()?;
+        durable::create_dir(&dir, 0o700)?;
         let wal = open_wal(&dir, &options)?;
         let ((propose, proposals), (phase, phases)) =
             (mpsc::channel(PROPOSALS_MAX), watch::channel(Phase::Run));

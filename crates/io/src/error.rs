@@ -142,6 +142,13 @@ impl IoError {
     }
 }
 
+/// Keeps the kind, and adds the operation and the path to the message.
+impl From<IoError> for io::Error {
+    fn from(error: IoError) -> Self {
+        io::Error::new(error.source.kind(), error)
+    }
+}
+
 impl fmt::Display for IoError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "cannot {} {}", self.op.name(), self.path.display())?;

@@ -3,9 +3,10 @@
 
 use std::fs::File;
 use std::io;
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
+use corelog::durable;
 use corelog::format::checksum::xxh3;
 use serde::{Deserialize, Serialize};
 
@@ -57,23 +58,7 @@ impl Identity {
         postcard::to_slice(self, &mut body).map_err(io::Error::other)?;
         let bytes = [&MAGIC[..], &xxh3(&body).to_le_bytes(), &body].concat();
         for path in paths(dir) {
-            let write = || {
-                let is_new = !path.exists();
-                let file = File::options()
-                    .write(true)
-                    .create(true)
-                    .truncate(false)
-                    .mode(0o600)
-                    .open(&path)?;
-                file.write_all_at(&bytes, 0)?;
-                file.sync_data()?;
-                path.parent()
-                    .filter(|_| is_new)
-                    .map_or(Ok(()), |parent| File::open(parent)?.sync_all())
-            };
-            write().map_err(|error| {
-                io::Error::other(format!("cannot write {}: {error}", path.display()))
-            })?;
+            durable::overwrite(&path, &bytes, 0o600).map_err(io::Error::other)?;
         }
         Ok(())
     }

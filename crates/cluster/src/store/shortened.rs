@@ -1,11 +1,11 @@
 //! Records which partitions have lost committed batches, until recovery has extended them to their last
 //! entries. After an interrupted start, their ends no longer show the damage. All of it blocks.
 
-use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 
-use super::wal_files::remove;
+use corelog::durable;
+
 use crate::entry::Life;
 
 const NAME: &str = "shortened";
@@ -29,14 +29,11 @@ fn path(dir: &Path, incarnation: u64, committed: u64) -> PathBuf {
 }
 
 fn mark(dir: &Path, incarnation: u64, committed: u64) -> io::Result<()> {
-    fs::create_dir_all(dir.join(NAME))?;
-    File::create(path(dir, incarnation, committed))?.sync_all()?;
-    File::open(dir.join(NAME))?.sync_all()?;
-    File::open(dir)?.sync_all()
+    durable::create_dir(&dir.join(NAME), 0o755)?;
+    Ok(durable::create_marker(&path(dir, incarnation, committed), "")?)
 }
 
 /// Durable, so that a later torn write is not taken for damage.
 pub(super) fn clear(dir: &Path) -> io::Result<()> {
-    remove(&dir.join(NAME))?;
-    File::open(dir)?.sync_all()
+    Ok(durable::remove_matching(dir, |name| name == NAME)?)
 }

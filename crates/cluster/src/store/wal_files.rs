@@ -1,13 +1,13 @@
 //! The files of the entry log: opens their engine, and reads what its recovery has set aside. All of it blocks.
 
-use std::fs::{self, File};
+use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
 use corelog::error::{CatalogError, OpenError};
 use corelog::format::{FRAME_HEADER_LEN, QUARANTINE_DIR};
 use corelog::streams::rebuild_catalog;
-use corelog::{Engine, Limits, Quarantine, TopicConfig};
+use corelog::{Engine, Limits, Quarantine, TopicConfig, durable};
 
 use super::wal::{LOG, MIB, Record, SEGMENT_BYTES};
 use crate::{Options, events};
@@ -106,9 +106,7 @@ pub(super) fn keep_damaged(dir: &Path) -> io::Result<()> {
 
 /// Deletes what recovery has set aside, so that a later start does not take it as evidence.
 pub(super) fn clear_quarantine(dir: &Path) -> io::Result<()> {
-    let root = dir.join(NAME);
-    remove(&partition_dir(&root).join(QUARANTINE_DIR))?;
-    File::open(partition_dir(&root))?.sync_all()
+    Ok(durable::remove_matching(&partition_dir(&dir.join(NAME)), |name| name == QUARANTINE_DIR)?)
 }
 
 fn files(dir: &Path) -> io::Result<Vec<PathBuf>> {
@@ -119,7 +117,7 @@ fn files(dir: &Path) -> io::Result<Vec<PathBuf>> {
     Ok(entries.iter().map(fs::DirEntry::path).filter(|path| !path.is_dir()).collect())
 }
 
-pub(super) fn remove(dir: &Path) -> io::Result<()> {
+fn remove(dir: &Path) -> io::Result<()> {
     match fs::remove_dir_all(dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         result => result,

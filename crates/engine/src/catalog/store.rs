@@ -21,7 +21,7 @@ use redb::{
 use super::record::{GroupRecord, PartitionRecord, StreamRecord, TopicRecord};
 use super::row::Row;
 use super::{CatalogError, Claim, Ended, headroom, key};
-use crate::data_dir::sync_dir;
+use crate::data_dir::durable;
 use crate::observe::Events;
 
 /// The catalog's version: which tables there are and what their keys mean.
@@ -398,12 +398,7 @@ pub(super) fn create(path: &Path, rows: &[Row]) -> Result<(), CatalogError> {
     }
     let made = fill(&temporary, rows).map_err(|error| failed(&temporary, error));
     made?;
-    let synced = fs::File::open(&temporary).and_then(|file| file.sync_all());
-    synced.map_err(|source| IoError::new(IoOp::Sync, &temporary, source))?;
-    let renamed = fs::rename(&temporary, path);
-    renamed.map_err(|source| IoError::new(IoOp::Rename, &temporary, source))?;
-    path.parent().map_or(Ok(()), sync_dir)?;
-    Ok(())
+    Ok(durable::install(&temporary, path)?)
 }
 
 /// The rows of an empty catalog.

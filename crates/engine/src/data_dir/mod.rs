@@ -10,12 +10,15 @@
 //! ```
 
 pub(crate) mod clock_record;
+pub mod durable;
 pub(crate) mod lock;
 pub(crate) mod quarantine;
 
-use std::fs::{self, DirBuilder, File};
-use std::io::{self, Read, Write};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+pub(crate) use durable::{create_dirs, sync_dir};
+
+use std::fs::{self, File};
+use std::io::{self, Read};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
@@ -148,24 +151,12 @@ pub(crate) fn partition_path(id: PartitionId) -> String {
     format!("streams/{stream}/topics/{topic}/partitions/{partition}")
 }
 
-/// Makes `bytes` the contents of `path`, durably, through the file `temporary` beside it. After a crash or
-/// an error the file has its old contents or its new ones. For Corelog's own crates; not a stable API.
+/// [`durable::replace`] with the operating system's error. For Corelog's own crates; not a stable API.
 ///
 /// # Errors
 /// Those of the file system.
 pub fn replace_file(path: &Path, temporary: &str, bytes: &[u8], mode: u32) -> io::Result<()> {
-    let temporary = path.with_file_name(temporary);
-    match fs::remove_file(&temporary) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-        _ => {}
-    }
-    // Before the rename, so that a lack of descriptors cannot keep it from being synced.
-    let directory = File::open(path.with_file_name("."))?;
-    let mut file = File::options().write(true).create_new(true).mode(mode).open(&temporary)?;
-    file.write_all(bytes)?;
-    file.sync_all()?;
-    fs::rename(&temporary, path)?;
-    directory.sync_all()
+    durable::replace(path, temporary, bytes, mode).map_err(|error| error.source)
 }
 
 /// True for a full disk or an exhausted quota.
@@ -219,34 +210,6 @@ fn numbers_in(dir: &Path) -> Result<Vec<u32>, IoError> {
     Ok(numbers)
 }
 
-/// Makes the entries of `dir` durable.
-pub(crate) fn sync_dir(dir: &Path) -> Result<(), IoError> {
-    let synced = File::open(dir).and_then(|dir| dir.sync_all());
-    synced.map_err(|source| IoError::new(IoOp::SyncDir, dir, source))
-}
-
-/// Creates `dir` and the missing directories above it, each durable in its parent.
-pub(crate) fn create_dirs(dir: &Path) -> Result<(), IoError> {
-    create_dirs_with(dir, sync_dir)
-}
-
-fn create_dirs_with(dir: &Path, sync: fn(&Path) -> Result<(), IoError>) -> Result<(), IoError> {
-    if dir.is_dir() {
-        return Ok(());
-    }
-    let parent = dir.parent();
-    if let Some(parent) = parent {
-        create_dirs_with(parent, sync)?;
-    }
-    match DirBuilder::new().mode(0o755).create(dir) {
-        // If it is not a directory, opening it reports that.
-        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
-        Err(error) => Err(IoError::new(IoOp::CreateDir, dir, error)),
-        // A second sync could falsely succeed, so the next attempt must create the directory again.
-        Ok(()) => parent.map_or(Ok(()), sync).inspect_err(|_| drop(fs::remove_dir(dir))),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -256,14 +219,6 @@ mod tests {
         let dir = DataDir { root: PathBuf::from("/data") };
         let path = dir.partition(PartitionId::new(3, 14, 159));
         assert_eq!(path, Path::new("/data/streams/3/topics/14/partitions/159"));
-    }
-
-    #[test]
-    fn a_directory_whose_first_sync_fails_is_removed() {
-        let dir = tempfile::tempdir().unwrap();
-        let fail = |dir: &Path| Err(IoError::new(IoOp::SyncDir, dir, io::Error::other("failed")));
-        create_dirs_with(&dir.path().join("a/b"), fail).unwrap_err();
-        assert!(!dir.path().join("a").exists());
     }
 
     #[test]

@@ -25,7 +25,7 @@ use super::error::OpenError;
 use super::tier::owner_file;
 use super::tier::settings::Tier;
 use crate::catalog::{CatalogCopy, CatalogError, Entry, Jobs, Model, NotTaken};
-use crate::data_dir::{DataDir, create_dirs, list, sync_dir};
+use crate::data_dir::{DataDir, create_dirs, durable, list, sync_dir};
 use crate::lifecycle::reconcile::Works;
 
 /// Partitions that flush at a time.
@@ -178,9 +178,7 @@ pub(crate) fn back_up(
         owner_file::disown(from, &to)?;
     }
     catalog.write(&to.catalog())?;
-    let marker = to.root().join(INCOMPLETE_BACKUP_FILE);
-    fs::remove_file(&marker).map_err(failed(IoOp::Remove, &marker))?;
-    sync_dir(to.root())?;
+    durable::remove(&to.root().join(INCOMPLETE_BACKUP_FILE))?;
     Ok(BackupReport {
         path: to.root().to_owned(),
         partitions: catalog.partitions.len(),
@@ -213,8 +211,7 @@ fn prepare(from: &DataDir, to: &Path) -> Result<DataDir, BackupError> {
         let _ = fs::set_permissions(to.root(), source.permissions());
     }
     sync_dir(to.root())?;
-    write(&to.catalog(), MARKER_TEXT.as_bytes())?;
-    sync_dir(to.root())?;
+    durable::create_marker(&to.catalog(), MARKER_TEXT)?;
     Ok(to)
 }
 

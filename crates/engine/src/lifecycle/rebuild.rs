@@ -17,7 +17,7 @@ use crate::catalog::{
     create_from_saved,
 };
 use crate::data_dir::lock::DirLock;
-use crate::data_dir::{Contents, DataDir, list, read_small, sync_dir};
+use crate::data_dir::{Contents, DataDir, durable, list, read_small};
 use crate::groups::{GroupId, GroupLimits};
 use crate::lifecycle::error::OpenError;
 use crate::lifecycle::tier::keeper::saved;
@@ -113,8 +113,7 @@ pub fn rebuild_catalog(
     give(&draft)?;
     if journals.is_some() {
         let marker = dir.journals().join(super::journals::REBUILT);
-        fs::write(&marker, []).map_err(failed(IoOp::Write, &marker))?;
-        sync_dir(&dir.journals()).map_err(OpenError::Directory)?;
+        durable::create_marker(&marker, "").map_err(OpenError::Directory)?;
     }
     let mut names = (1_u64..).map(|copy| catalog.with_extension(format!("redb.old-{copy}")));
     let previous = names.find(|name| !name.exists()).filter(|_| catalog.is_file());
@@ -122,8 +121,7 @@ pub fn rebuild_catalog(
         let kept = fs::hard_link(&catalog, previous).or_else(|_| fs::rename(&catalog, previous));
         kept.map_err(failed(IoOp::Rename, previous))?;
     }
-    fs::rename(&draft, &catalog).map_err(failed(IoOp::Rename, &catalog))?;
-    sync_dir(dir.root()).map_err(OpenError::Directory)?;
+    durable::install(&draft, &catalog).map_err(OpenError::Directory)?;
     Ok(Rebuilt { previous, ..rebuilt })
 }
 

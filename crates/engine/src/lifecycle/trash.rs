@@ -21,7 +21,7 @@ use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
 
 use crate::catalog::{Ended, Jobs, Model, NotTaken};
-use crate::data_dir::{Contents, DataDir, create_dirs, list, sync_dir};
+use crate::data_dir::{Contents, DataDir, create_dirs, durable, list, sync_dir};
 use crate::observe::Events;
 
 /// What a partition's directory holds besides segments, gap records and the manifest.
@@ -115,8 +115,7 @@ impl Trash {
             return Ok(target);
         }
         let to = unused_sibling(&from, "deleted", incarnation);
-        fs::rename(&from, &to).map_err(|source| IoError::new(IoOp::Rename, &from, source))?;
-        from.parent().map_or(Ok(()), sync_dir)?;
+        durable::rename(&from, &to)?;
         Ok(to.canonicalize().unwrap_or(to))
     }
 
@@ -139,16 +138,11 @@ impl Trash {
     }
 
     fn rename(&self, from: &Path, to: &Path) -> Result<(), IoError> {
-        let trash = self.dir.trash();
-        create_dirs(&trash)?;
-        match fs::rename(from, to) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound && !from.exists() => {
-                return Ok(());
-            }
-            renamed => renamed.map_err(|source| IoError::new(IoOp::Rename, from, source))?,
+        create_dirs(&self.dir.trash())?;
+        match durable::rename(from, to) {
+            Err(error) if error.is_not_found() && !from.exists() => Ok(()),
+            renamed => renamed,
         }
-        sync_dir(&trash)?;
-        from.parent().map_or(Ok(()), sync_dir)
     }
 
     /// Starts to remove `discarded` from the trash. The next startup retries what fails.
@@ -264,7 +258,8 @@ fn remove_tree(dir: &Path, stop: &AtomicBool) -> bool {
         }
         let _ = fs::remove_file(file.path());
     }
-    remove(dir).is_ok()
+    let removed = if dir.is_dir() { fs::remove_dir_all(dir) } else { fs::remove_file(dir) };
+    removed.err().is_none_or(|error| error.kind() == io::ErrorKind::NotFound)
 }
 
 /// Removes a partition's own files. The manifest goes last: after a crash it identifies the rest.
@@ -276,25 +271,9 @@ fn empty_in_place(dir: &Path) -> Result<(), IoError> {
             || name.ends_with(".fork")
             || OWN_NAMES.contains(&name)
     };
-    for entry in list(dir)? {
-        if entry.file_name().to_str().is_some_and(is_own) {
-            remove(&entry.path())?;
-        }
-    }
-    sync_dir(dir)?;
-    remove(&dir.join(MANIFEST_FILE))?;
-    sync_dir(dir)?;
+    durable::remove_matching(dir, is_own)?;
+    durable::remove_matching(dir, |name| name == MANIFEST_FILE)?;
     // A link or a mount point stays, so that a purged partition keeps its device.
     let _ = fs::remove_dir(dir);
     Ok(())
-}
-
-fn remove(path: &Path) -> Result<(), IoError> {
-    let removed = if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) };
-    match removed {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => {
-            Err(IoError::new(IoOp::Remove, path, error))
-        }
-        _ => Ok(()),
-    }
 }

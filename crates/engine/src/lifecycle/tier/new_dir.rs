@@ -2,19 +2,17 @@
 //!
 //! It may be the replacement of a lost volume, so a restore accepts it as if it were empty.
 
-use std::fs;
 use std::path::Path;
 
 use corelog_format::tier::OWNER_FILE;
-use corelog_io::{IoError, IoOp};
+use corelog_io::IoError;
 
 use super::local_log::journaled;
 use super::owner_file;
 use super::settings::Tier;
 use super::take_over::files::keep_previous;
 use crate::catalog::Model;
-use crate::data_dir::{DataDir, list, sync_dir};
-use crate::lifecycle::copy::{failed, write};
+use crate::data_dir::{DataDir, durable, list};
 
 const MARKER: &str = "tier-owner.new";
 
@@ -24,8 +22,7 @@ pub(super) fn mark(dir: &DataDir, model: &Model) -> bool {
         return false;
     }
     if model.stream_infos().is_empty() {
-        // It may exist already.
-        let _ = write(&dir.root().join(MARKER), &[]).and_then(|()| sync_dir(dir.root()));
+        let _ = durable::create_marker(&dir.root().join(MARKER), "");
     }
     is_new(dir).unwrap_or(false)
 }
@@ -51,10 +48,7 @@ pub(super) fn clear(dir: &DataDir, tier: &Tier) -> Result<(), IoError> {
             keep_previous(&dir.root().join(name))?;
             owner_file::remove(dir, name)?;
         }
-        if dir.journals().exists() {
-            fs::remove_dir_all(dir.journals()).map_err(failed(IoOp::Remove, &dir.journals()))?;
-            sync_dir(dir.root())?;
-        }
+        durable::remove_matching(dir.root(), |name| name == corelog_format::JOURNAL_DIR)?;
     }
     unmark(dir)
 }

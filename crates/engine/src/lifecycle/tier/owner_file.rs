@@ -1,7 +1,7 @@
 //! The files that record whether this data directory may write to its bucket and delete from it.
 
-use std::fs::{self, File};
-use std::io::{self, Write};
+use std::fs;
+use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::time::UNIX_EPOCH;
 
@@ -12,7 +12,7 @@ use corelog_format::tier::{
 use corelog_io::{IoError, IoOp};
 use rustix::rand::{GetRandomFlags, getrandom};
 
-use crate::data_dir::{DataDir, read_small, sync_dir};
+use crate::data_dir::{DataDir, durable, read_small, sync_dir};
 use crate::lifecycle::copy::failed;
 
 /// Listed among the files of a bucket's catalog that an unconfirmed copy wrote. No restore creates it.
@@ -100,31 +100,13 @@ fn origin(dir: &DataDir) -> Result<Origin, IoError> {
 
 /// Durably removes a file or an empty directory, if it exists.
 pub(super) fn remove(dir: &DataDir, name: &str) -> Result<(), IoError> {
-    let path = dir.root().join(name);
-    match fs::remove_dir(&path).or_else(|_| fs::remove_file(&path)) {
-        Ok(()) => sync_dir(dir.root()),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        Err(error) => Err(IoError::new(IoOp::Remove, path, error)),
-    }
+    durable::remove(&dir.root().join(name)).map(drop)
 }
 
-/// Stores a record durably. An existing file is overwritten within its one sector, which is atomic and
-/// works on a full disk.
+/// Stores a record atomically and durably. Replacing one works on a full disk.
 fn write_record(dir: &DataDir, name: &str, bytes: &[u8]) -> Result<(), IoError> {
-    let path = dir.root().join(name);
-    let write = |mut file: File| -> io::Result<()> {
-        file.write_all(bytes)?;
-        file.set_len(bytes.len() as u64)?;
-        file.sync_data()
-    };
-    match File::options().write(true).open(&path) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            let temporary = path.with_extension("tmp");
-            File::create(&temporary).and_then(write).map_err(failed(IoOp::Write, &temporary))?;
-            fs::rename(&temporary, &path).map_err(failed(IoOp::Rename, &temporary))?;
-        }
-        file => file.and_then(write).map_err(failed(IoOp::Write, &path))?,
-    }
+    durable::overwrite(&dir.root().join(name), bytes, durable::FILE_MODE)?;
+    // An earlier run may have been killed before it synced the new file's entry.
     sync_dir(dir.root())
 }
 

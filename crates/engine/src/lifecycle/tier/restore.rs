@@ -24,7 +24,7 @@ use super::settings::{Tier, is_embedders};
 use super::{lost_catalog, owner_file};
 use crate::catalog::{CatalogCopy, CatalogError, Entry, Model, Side, now_us};
 use crate::data_dir::lock::{DirLock, LockError};
-use crate::data_dir::{DataDir, list, sync_dir};
+use crate::data_dir::{DataDir, durable, list};
 use crate::lifecycle::copy::{failed, write};
 use crate::lifecycle::error::OpenError;
 use crate::topic::STREAMS_MAX;
@@ -203,11 +203,7 @@ fn begin(
         |remote: &RemoteCatalog| Ok::<_, RestoreError>(CatalogCopy::from_remote(&remote.rows)?);
     accept(&remote)?;
     // The former owner is only displaced by a directory that can be written.
-    let marker = dir.root().join(MARKER);
-    if !marker.exists() {
-        write(&marker, MARKER_TEXT.as_bytes())?;
-    }
-    sync_dir(dir.root())?;
+    durable::create_marker(&dir.root().join(MARKER), MARKER_TEXT)?;
     if access == Access::Owner {
         let store = &*tier.store;
         if is_catalog_rebuilt || !placeholder_streams.is_empty() {

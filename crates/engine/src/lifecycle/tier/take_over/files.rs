@@ -13,7 +13,8 @@ use corelog_io::{IoError, IoOp};
 use corelog_shard::PartitionId;
 
 use crate::catalog::Entry;
-use crate::data_dir::{DataDir, create_dirs, list, read_small, replace_file, sync_dir};
+use crate::data_dir::durable::{self, rename};
+use crate::data_dir::{DataDir, create_dirs, list, read_small, sync_dir};
 use crate::lifecycle::copy::{failed, write};
 use crate::lifecycle::tier::compare::Verdict;
 use crate::lifecycle::tier::local_log::LocalLog;
@@ -22,12 +23,7 @@ use crate::lifecycle::tier::restore::partition_files;
 const OFFSETS_FILE: &str = "consumer_offsets";
 
 pub(super) fn replace(path: &Path, bytes: &[u8], mode: u32) -> Result<(), IoError> {
-    replace_file(path, "take-over.tmp", bytes, mode).map_err(failed(IoOp::Write, path))
-}
-
-fn rename(from: &Path, to: &Path) -> Result<(), IoError> {
-    fs::rename(from, to).map_err(failed(IoOp::Rename, from))?;
-    to.parent().map_or(Ok(()), sync_dir)
+    durable::replace(path, "take-over.tmp", bytes, mode)
 }
 
 /// `path` followed by `.{label}-N`, for the first N that is free.
@@ -71,7 +67,7 @@ pub(super) fn set_aside(
         }
         moved => moved?,
     }
-    from.parent().map_or(Ok(()), sync_dir).map(|()| to)
+    Ok(to)
 }
 
 /// Where [`create`] prepares a partition's directory.
@@ -133,9 +129,7 @@ pub(super) fn adopt(
             _ => (log.end..manifest.end()).contains(&fork.offset),
         };
         if is_disproved {
-            let path = log.path.join(fork.file_name());
-            fs::remove_file(&path).map_err(failed(IoOp::Remove, &path))?;
-            sync_dir(&log.path)?;
+            durable::remove(&log.path.join(fork.file_name()))?;
         }
     }
     if manifest.segments != log.known.segments || manifest.start > log.start {

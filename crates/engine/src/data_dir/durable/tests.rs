@@ -1,0 +1,78 @@
+//! A retry after a failed directory sync makes its change again.
+
+use std::cell::Cell;
+use std::os::unix::fs::MetadataExt;
+use std::time::UNIX_EPOCH;
+
+use super::*;
+
+thread_local! {
+    /// The number of this thread's directory syncs that succeed before one fails.
+    static SYNCS_LEFT: Cell<Option<u32>> = const { Cell::new(None) };
+}
+
+pub(super) fn injected_failure() -> io::Result<()> {
+    match SYNCS_LEFT.replace(SYNCS_LEFT.get().and_then(|left| left.checked_sub(1))) {
+        Some(0) => Err(io::Error::from_raw_os_error(libc::EIO)),
+        _ => Ok(()),
+    }
+}
+
+fn fail_sync(after: u32, operation: impl FnOnce() -> Result<(), IoError>) {
+    SYNCS_LEFT.set(Some(after));
+    assert_eq!(operation().unwrap_err().op, IoOp::SyncDir);
+}
+
+fn changes_entries(dir: &Path, operation: impl FnOnce() -> Result<(), IoError>) -> bool {
+    File::open(dir).unwrap().set_modified(UNIX_EPOCH).unwrap();
+    operation().unwrap();
+    dir.metadata().unwrap().mtime() != 0
+}
+
+#[test]
+fn a_change_is_repeated_until_its_sync_succeeds() {
+    type Operation = fn(&Path) -> Result<(), IoError>;
+    let cases: [(Operation, &[&str]); 5] = [
+        (|dir| overwrite(&dir.join("new"), b"record", FILE_MODE), &["new", "old"]),
+        (|dir| create_marker(&dir.join("new"), ""), &["new", "old"]),
+        (|dir| create_dirs(&dir.join("new/below")), &["new", "old"]),
+        (|dir| remove(&dir.join("old")).map(drop), &[]),
+        (|dir| remove_matching(dir, |name| name == "old"), &[]),
+    ];
+    for (case, (operation, expected)) in cases.into_iter().enumerate() {
+        let temporary = tempfile::tempdir().unwrap();
+        let dir = temporary.path();
+        fs::write(dir.join("old"), b"old").unwrap();
+        fail_sync(0, || operation(dir));
+        fail_sync(0, || operation(dir));
+        assert!(changes_entries(dir, || operation(dir)), "case {case}");
+        assert!(!changes_entries(dir, || operation(dir)), "case {case}");
+        let mut names: Vec<_> = list(dir).unwrap().iter().map(fs::DirEntry::file_name).collect();
+        names.sort();
+        assert_eq!(names, expected, "case {case}");
+    }
+}
+
+#[test]
+fn a_failed_sync_removes_a_new_entry_but_not_an_existing_one() {
+    let dir = tempfile::tempdir().unwrap();
+    fail_sync(0, || create_dirs(&dir.path().join("a/b")));
+    assert!(!dir.path().join("a").exists());
+    let marker = dir.path().join("marker");
+    create_marker(&marker, "").unwrap();
+    fail_sync(0, || create_marker(&marker, ""));
+    assert!(marker.exists());
+}
+
+#[test]
+fn a_rename_is_undone_if_either_sync_fails() {
+    let (source, target) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let (from, to) = (source.path().join("a"), target.path().join("b"));
+    fs::write(&from, b"data").unwrap();
+    for after in [0, 1] {
+        fail_sync(after, || rename(&from, &to));
+        assert!(from.exists() && !to.exists());
+    }
+    rename(&from, &to).unwrap();
+    assert_eq!(fs::read(to).unwrap(), b"data");
+}
