@@ -29,6 +29,8 @@ const LOSSES_MAX: usize = 1000;
 const MANIFEST_TIMEOUT: Duration = Duration::from_secs(5);
 const PAUSE: Duration = Duration::from_millis(10);
 
+type Searched = Result<(), TierError>;
+
 /// What [`Partition::losses`] does.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
@@ -39,6 +41,8 @@ pub enum LossQuery {
     All,
     /// Verifies these offsets, and accepts the losses among them unless one is uncertain.
     Accept(Range<u64>),
+    /// As `Accept` for each range, but verifies each segment only once.
+    AcceptEach(Vec<Range<u64>>),
     /// Returns the offsets of the accepted losses, without any I/O.
     Accepted,
 }
@@ -55,6 +59,19 @@ pub struct LostRange {
     pub tried: Vec<String>,
     /// A copy could not be read, so the messages may still exist.
     pub is_uncertain: bool,
+    /// If their file is missing or evicted, the lowest offset at which it can begin.
+    pub absent_from: Option<u64>,
+}
+
+/// The input and the results of one search.
+#[derive(Default)]
+struct Search {
+    wanted: Vec<Range<u64>>,
+    /// Also verifies the segments that are not suspected.
+    reads_all: bool,
+    losses: Vec<LostRange>,
+    /// The audit of each damaged segment, with its offsets and, if it is evicted, its object.
+    damaged: Vec<(Audit, Range<u64>, Option<RemoteSegment>)>,
 }
 
 impl<P: Platform, A: Answer> Partition<P, A> {
@@ -67,90 +84,85 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         let (start, end) =
             inner.view.readable(Reader::Consumer).map_err(|_| AppendError::Closed)?;
         let bare = |offsets| LostRange { offsets, ..LostRange::default() };
-        let within = match &query {
+        let (wanted, accepts) = match &query {
             LossQuery::Accepted => {
                 return Ok(inner.gaps.repaired().into_iter().map(bare).collect());
             }
             _ if crate::partition::lost::is_lost(&inner.place) => {
                 return Ok(vec![bare(end..u64::MAX)]);
             }
-            LossQuery::Accept(offsets) => offsets.start.max(start)..offsets.end.min(end),
-            LossQuery::Known | LossQuery::All => start..end,
+            LossQuery::Accept(offsets) => (std::slice::from_ref(offsets), true),
+            LossQuery::AcceptEach(ranges) => (&ranges[..], true),
+            LossQuery::Known | LossQuery::All => (std::slice::from_ref(&(0..u64::MAX)), false),
         };
+        let (wanted, reads_all) = (clip(wanted, start..end).collect(), query != LossQuery::Known);
+        let mut search = Search { wanted, reads_all, ..Search::default() };
         // This measures the sealed files, which reveals those that end early.
         self.local_segments().await;
-        let mut losses = inner.find_losses(within.clone(), query != LossQuery::Known).await;
-        losses.iter_mut().for_each(|loss| loss.offsets = overlap(&loss.offsets, &within));
-        losses.retain(|loss| !loss.offsets.is_empty());
-        if matches!(query, LossQuery::Accept(_))
-            && losses.iter().all(|loss| !loss.is_uncertain)
-            && let Some(last) = losses.last()
-        {
+        inner.find_losses(&mut search, end).await;
+        let Search { mut wanted, losses, damaged, .. } = search;
+        for loss in losses.iter().filter(|loss| loss.is_uncertain) {
+            wanted.retain(|offsets| !offsets.contains(&loss.offsets.start));
+        }
+        let gaps = Vec::from_iter(losses.iter().flat_map(|it| clip(&wanted, it.offsets.clone())));
+        if accepts && !gaps.is_empty() {
             // Recovery must not truncate the log at the damage, and issue the accepted offsets again.
-            if last.offsets.end > inner.view.segments.borrow().active() {
+            if gaps.iter().any(|gap| gap.end > inner.view.segments.borrow().active()) {
                 self.roll_if_expired(Duration::ZERO).await;
             }
             checkpoint::now(inner).await;
-            for loss in &losses {
-                inner.record_gap(loss.offsets.clone()).await?;
+            for gap in gaps {
+                inner.record_gap(gap).await?;
             }
-            // The second search forgets the damage that is now accepted.
-            inner.find_losses(within, true).await;
+            for (audit, offsets, object) in damaged {
+                if let Some(object) = object {
+                    inner.judge_object(&object, &audit);
+                } else if inner.is_accepted(&audit, offsets.clone()) {
+                    inner.forget_damage(offsets.start);
+                }
+            }
         }
         inner.record_damage().await;
         Ok(losses)
     }
 }
 
-fn unverified(offsets: Range<u64>, error: &TierError) -> LostRange {
-    LostRange {
-        offsets,
-        cause: format!("not verified: {error}"),
-        tried: Vec::new(),
-        is_uncertain: true,
-    }
-}
-
-fn overlap(one: &Range<u64>, other: &Range<u64>) -> Range<u64> {
-    one.start.max(other.start)..one.end.min(other.end)
+/// The non-empty parts of `ranges` within `to`.
+fn clip(ranges: &[Range<u64>], to: Range<u64>) -> impl Iterator<Item = Range<u64>> {
+    ranges
+        .iter()
+        .map(move |it| it.start.max(to.start)..it.end.min(to.end))
+        .filter(|it| !it.is_empty())
 }
 
 impl<P: Platform, A: Answer> Inner<P, A> {
-    /// Searches the segments that hold `within`: all of them, or only the suspected ones.
-    async fn find_losses(self: &Rc<Self>, mut within: Range<u64>, all: bool) -> Vec<LostRange> {
-        let mut losses = Vec::new();
-        let published_end = self
-            .view
-            .remote
-            .as_ref()
-            .map_or(0, |it| it.known.borrow().end())
-            .max(self.local_start());
-        if within.start < published_end
-            && (self.tiering.is_some() || within.start < self.local_start())
-            && let Err(error) = self.check_bucket().await
-        {
-            losses.push(unverified(within.start..published_end, &error));
-            within.start = published_end;
+    /// Searches each segment that holds a wanted offset.
+    async fn find_losses(self: &Rc<Self>, search: &mut Search, end: u64) {
+        let published = self.view.remote.as_ref().map_or(0, |it| it.known.borrow().end());
+        let published = if self.tiering.is_some() { published } else { 0 };
+        let (mut unchecked_end, mut next) = (published.max(self.local_start()), 0);
+        while search.losses.len() < LOSSES_MAX {
+            let rest = next.max(self.appender.borrow().start())..end;
+            let Some(at) = clip(&search.wanted, rest).map(|it| it.start).min() else { break };
+            let bucket_end = std::mem::take(&mut unchecked_end);
+            let mut result = if at < bucket_end { self.check_bucket().await } else { Ok(()) };
+            if result.is_err() {
+                next = bucket_end;
+            } else if let Some(segment) = self.segment_of(at) {
+                next = self.extent_of(segment).0.end;
+                result = Box::pin(self.local_losses(segment, search)).await;
+            } else {
+                result = Box::pin(self.evicted_losses(at, search)).await;
+                // After a failure of the store, its other objects are not waited for.
+                next = if result.is_ok() { self.evicted_at(at).0.end } else { self.local_start() };
+            }
+            if let Err(cause) = result.map_err(|error| format!("not verified: {error}")) {
+                let loss = LostRange { cause, is_uncertain: true, ..LostRange::default() };
+                let parts = clip(&search.wanted, at..next);
+                search.losses.extend(parts.map(|offsets| LostRange { offsets, ..loss.clone() }));
+            }
+            next = if next > at { next } else { end };
         }
-        while !within.is_empty() && losses.len() < LOSSES_MAX {
-            let at = within.start.max(self.appender.borrow().start());
-            let (offsets, result) = match self.segment_of(at) {
-                Some(segment) => {
-                    (self.extent_of(segment).0, Box::pin(self.local_losses(segment, all)).await)
-                }
-                None => {
-                    let result = Box::pin(self.evicted_losses(at, all)).await;
-                    // After a failure of the store, its other objects are not waited for.
-                    (
-                        if result.is_ok() { self.evicted_at(at).0 } else { at..self.local_start() },
-                        result,
-                    )
-                }
-            };
-            within.start = if offsets.end > at { offsets.end } else { within.end };
-            losses.extend(result.unwrap_or_else(|error| vec![unverified(offsets, &error)]));
-        }
-        losses
     }
 
     /// An unmounted or foreign bucket must not pass for one that has lost its objects.
@@ -169,24 +181,19 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         self.tiering.as_deref().ok_or_else(|| TierError::unavailable("no bucket is configured"))
     }
 
-    async fn local_losses(
-        self: &Rc<Self>,
-        segment: u64,
-        all: bool,
-    ) -> Result<Vec<LostRange>, TierError> {
+    async fn local_losses(self: &Rc<Self>, segment: u64, search: &mut Search) -> Searched {
         let (offsets, bytes) = self.extent_of(segment);
         let ends_early = bytes == u64::MAX && self.view.segments.borrow().facts(segment).is_none();
         let is_reported =
             self.repairs.get().is_some_and(|it| it.reported.borrow().contains_key(&segment));
-        if !(all || ends_early || is_reported || self.gaps.touches(&offsets)) {
-            return Ok(Vec::new());
+        if !(search.reads_all || ends_early || is_reported || self.gaps.touches(&offsets)) {
+            return Ok(());
         }
         let audit =
             async || self.audit(IoClass::Scrub, (offsets.clone(), bytes), self.unpaced()).await;
         let audit = Audit::confirmed(offsets.clone(), audit)
             .await?
             .ok_or_else(|| self.unstable(segment))?;
-        let mut losses = Vec::new();
         for lost in audit.lost(offsets.clone()).filter(|_| self.segment_of(segment).is_some()) {
             let is_missing = audit.runs.last().map_or(audit.bytes == 0, |last| {
                 last.offsets.end == lost.start && last.positions.end == audit.bytes
@@ -196,14 +203,16 @@ impl<P: Platform, A: Answer> Inner<P, A> {
             } else {
                 "corrupt or unreadable on the disk"
             };
-            self.try_copies(lost, cause, true, &mut losses).await;
+            self.try_copies(lost.clone(), cause, is_missing.then_some(lost.start), search).await;
         }
         self.withdraw_gaps(&audit).await?;
-        match self.is_accepted(&audit, offsets) {
-            true => self.forget_damage(segment),
-            false => self.report_damage(segment),
+        if self.is_accepted(&audit, offsets.clone()) {
+            self.forget_damage(segment);
+        } else {
+            self.report_damage(segment);
+            search.damaged.push((audit, offsets, None));
         }
-        Ok(losses)
+        Ok(())
     }
 
     /// The published segment that holds the evicted offset `at`, or else the hole between two.
@@ -214,21 +223,16 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         (at..end.min(self.local_start()), next.filter(|next| next.base <= at))
     }
 
-    async fn evicted_losses(
-        self: &Rc<Self>,
-        at: u64,
-        all: bool,
-    ) -> Result<Vec<LostRange>, TierError> {
+    async fn evicted_losses(self: &Rc<Self>, at: u64, search: &mut Search) -> Searched {
         let tiering = self.bucket()?;
         let (remote, listed) = (&tiering.remote, self.evicted_at(at).1);
-        if !all
-            && listed.is_some_and(|it| {
-                !it.is_damaged
-                    && !self.gaps.touches(&(it.base..it.end))
-                    && !remote.suspects.borrow().contains_key(&it.base)
-            })
-        {
-            return Ok(Vec::new());
+        let is_suspect = |it: RemoteSegment| {
+            it.is_damaged
+                || self.gaps.touches(&(it.base..it.end))
+                || remote.suspects.borrow().contains_key(&it.base)
+        };
+        if !(search.reads_all || listed.is_none_or(is_suspect)) {
+            return Ok(());
         }
         let mut waited = Duration::ZERO;
         while !remote.confirms_loss(listed.map_or(at, |it| it.base), false) {
@@ -238,48 +242,46 @@ impl<P: Platform, A: Answer> Inner<P, A> {
             self.shared.platform().clock().sleep(PAUSE).await;
             waited += PAUSE;
         }
-        let ((offsets, listed), mut losses) = (self.evicted_at(at), Vec::new());
+        let ((offsets, listed), earlier) = (self.evicted_at(at), search.losses.len());
         let Some(segment) = listed else {
-            self.try_copies(offsets, "evicted, and not listed in the bucket", false, &mut losses)
-                .await;
-            return Ok(losses);
+            let cause = "evicted, and not listed in the bucket";
+            self.try_copies(offsets, cause, Some(at), search).await;
+            return Ok(());
         };
         let audit = self.audit_object(tiering, segment).await?;
         audit.newer.map_or(Ok(()), |why| Err(TierError::unavailable(why.to_string())))?;
-        for lost in audit.lost(offsets).filter(|_| self.evicted_at(at).1 == listed) {
-            self.try_copies(
-                lost,
-                "evicted, and corrupt or missing in the bucket",
-                false,
-                &mut losses,
-            )
-            .await;
+        for lost in audit.lost(offsets.clone()).filter(|_| self.evicted_at(at).1 == listed) {
+            let cause = "evicted, and corrupt or missing in the bucket";
+            self.try_copies(lost, cause, Some(segment.base), search).await;
         }
         self.withdraw_gaps(&audit).await?;
-        if !self.judge_object(&segment, &audit)
-            && !losses.is_empty()
-            && remote.suspects.borrow_mut().insert(segment.base, Suspicion::Lost)
-                != Some(Suspicion::Lost)
-        {
-            self.shared.tell(&Notice::ObjectDamaged { segment: segment.base, is_evicted: true });
+        if !self.judge_object(&segment, &audit) && search.losses.len() > earlier {
+            search.damaged.push((audit, offsets, listed));
+            let known = remote.suspects.borrow_mut().insert(segment.base, Suspicion::Lost);
+            if known != Some(Suspicion::Lost) {
+                self.shared
+                    .tell(&Notice::ObjectDamaged { segment: segment.base, is_evicted: true });
+            }
         }
-        Ok(losses)
+        Ok(())
     }
 
-    /// Adds the parts of `lost` that are neither accepted nor in another copy.
+    /// Adds the wanted parts of `lost` that are neither accepted nor in another copy.
     async fn try_copies(
         self: &Rc<Self>,
         lost: Range<u64>,
         cause: &str,
-        with_bucket: bool,
-        losses: &mut Vec<LostRange>,
+        absent_from: Option<u64>,
+        Search { wanted, losses, .. }: &mut Search,
     ) {
-        let mut gap = Gap::new(self, lost.clone()).await;
-        if !with_bucket {
+        let (mut gap, mut next) = (Gap::new(self, lost.clone()).await, lost.start);
+        if absent_from.is_some() && self.segment_of(lost.start).is_none() {
             gap.skip_bucket();
         }
-        let mut next = lost.start;
-        while let Some(open) = self.gaps.first_uncovered(next..lost.end) {
+        while let Some(open) = clip(wanted, next..lost.end)
+            .filter_map(|part| self.gaps.first_uncovered(part))
+            .min_by_key(|open| open.start)
+        {
             let mut tried = match gap.try_each(self, open.start).await {
                 Ok(end) => {
                     next = end;
@@ -294,27 +296,20 @@ impl<P: Platform, A: Answer> Inner<P, A> {
             }
             tried.dedup();
             next = gap.resume_after(self, open.start).await.min(open.end);
-            losses.push(LostRange {
-                offsets: open.start..next,
-                cause: cause.to_owned(),
-                is_uncertain: tried
-                    .iter()
-                    .any(|(_, why)| matches!(why, SourceError::Unavailable(_))),
-                tried: tried
-                    .iter()
-                    .map(|(copy, why)| format!("{copy} ({})", describe(why)))
-                    .collect(),
-            });
+            let is_uncertain = tried.iter().any(|it| matches!(it.1, SourceError::Unavailable(_)));
+            let (offsets, cause) = (open.start..next, cause.to_owned());
+            let tried = tried.iter().map(describe).collect();
+            losses.push(LostRange { offsets, cause, tried, is_uncertain, absent_from });
         }
     }
 }
 
-fn describe(why: &SourceError) -> String {
+fn describe((copy, why): &(&str, SourceError)) -> String {
     match why {
-        SourceError::Deleted => "already deleted".to_owned(),
-        SourceError::Damaged => "damaged too".to_owned(),
-        SourceError::Behind => "not stored there".to_owned(),
-        SourceError::Diverged => "other messages at these offsets".to_owned(),
-        SourceError::Unavailable(why) => format!("unavailable: {why}"),
+        SourceError::Deleted => format!("{copy} (already deleted)"),
+        SourceError::Damaged => format!("{copy} (damaged too)"),
+        SourceError::Behind => format!("{copy} (not stored there)"),
+        SourceError::Diverged => format!("{copy} (other messages at these offsets)"),
+        SourceError::Unavailable(why) => format!("{copy} (unavailable: {why})"),
     }
 }

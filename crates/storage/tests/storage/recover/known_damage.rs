@@ -80,3 +80,30 @@ fn an_accepted_loss_survives_a_power_cut_and_lookups_by_time_pass_it() {
     });
     assert_eq!(damaged, 0);
 }
+
+#[test]
+fn accepting_many_losses_reads_no_more_than_listing_them() {
+    let sim = Sim::new(1);
+    segment(&sim, 0..600);
+    segment(&sim, 600..601);
+    manifest(&sim, [0, 0], 600, 601);
+    let lost: Vec<_> = (0..300).map(|nth| 2 * nth..2 * nth + 1).collect();
+    for offsets in &lost {
+        sim.disk().flip_bit(log_file(0), offsets.start * LEN + 900, 1).unwrap();
+    }
+    let damaged = run(&sim, async |log| {
+        let search = async |query| {
+            let before = sim.disk().count(IoOp::Read);
+            let found = log.losses(query).await.unwrap().into_iter().map(|loss| loss.offsets);
+            (found.collect::<Vec<_>>(), sim.disk().count(IoOp::Read) - before)
+        };
+        let (listed, listing) = search(LossQuery::All).await;
+        let (accepted, accepting) = search(LossQuery::AcceptEach(lost[1..].to_vec())).await;
+        assert!(listed == lost && accepted == lost[1..]);
+        assert!(accepting <= listing && listing < 30, "{listing} and {accepting} reads");
+        assert_eq!(search(LossQuery::Known).await.0, lost[..1]);
+        assert!(search(LossQuery::Accept(0..1)).await.1 <= listing);
+        assert_eq!(search(LossQuery::Known).await.0, []);
+    });
+    assert_eq!([damaged, run(&sim, async |_| {})], [0, 0]);
+}
