@@ -1,10 +1,12 @@
 //! Lists the losses that wait for an operator's decision, and accepts them.
 
+mod id;
+
+pub use id::LossId;
+
 use std::collections::VecDeque;
-use std::fmt;
 use std::ops::Range;
 use std::path::Path;
-use std::str::FromStr;
 
 use corelog_io::IoError;
 use corelog_shard::{ClientLimits, ControlError, FailureReason, PartitionId, Unavailable};
@@ -19,18 +21,6 @@ use crate::lifecycle::opening::{call, wait};
 const AT_ONCE: usize = 8;
 /// A search ends with the partition in which it has found this many.
 const LOSSES_MAX: usize = 10_000;
-
-/// Names a loss. As text, it is `journal`, `STREAM/TOPIC/PARTITION` or `STREAM/TOPIC/PARTITION:FIRST-LAST`, with ids.
-#[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum LossId {
-    /// The last batches of all partitions that used a lost journal.
-    Journal,
-    /// A partition's directory.
-    Directory(PartitionId),
-    /// Messages of a partition.
-    Messages(PartitionId, Range<u64>),
-}
 
 /// Data that no reachable copy holds.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -194,39 +184,5 @@ fn of_partition(
             }])
         }
         Err(error) => Err(error),
-    }
-}
-
-impl fmt::Display for LossId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            LossId::Journal => f.write_str("journal"),
-            LossId::Directory(id) => write!(f, "{}/{}/{}", id.stream, id.topic, id.partition),
-            LossId::Messages(id, Range { start, end }) => {
-                write!(f, "{}:{start}-{}", LossId::Directory(*id), end.saturating_sub(1))
-            }
-        }
-    }
-}
-
-impl FromStr for LossId {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<LossId, String> {
-        let partition = |path: &str| {
-            let ids = path.split('/').map(|id| id.parse().ok()).collect::<Option<Vec<u32>>>()?;
-            let [stream, topic, partition] = ids.try_into().ok()?;
-            Some(PartitionId::new(stream, topic, partition))
-        };
-        let parse = || match text.split_once(':') {
-            None if text == "journal" => Some(LossId::Journal),
-            None => partition(text).map(LossId::Directory),
-            Some((path, offsets)) => {
-                let (first, last) = offsets.split_once('-')?;
-                let offsets = first.parse().ok()?..last.parse::<u64>().ok()?.checked_add(1)?;
-                Some(LossId::Messages(partition(path)?, offsets))
-            }
-        };
-        parse().ok_or_else(|| format!("{text:?} is not the id of a loss, such as 0/1/2:100-199"))
     }
 }
