@@ -84,10 +84,9 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         let (start, end) =
             inner.view.readable(Reader::Consumer).map_err(|_| AppendError::Closed)?;
         let bare = |offsets| LostRange { offsets, ..LostRange::default() };
+        let accepted = || inner.gaps.repaired().into_iter().map(bare).collect();
         let (wanted, accepts) = match &query {
-            LossQuery::Accepted => {
-                return Ok(inner.gaps.repaired().into_iter().map(bare).collect());
-            }
+            LossQuery::Accepted => return Ok(accepted()),
             _ if crate::partition::lost::is_lost(&inner.place) => {
                 return Ok(vec![bare(end..u64::MAX)]);
             }
@@ -129,17 +128,14 @@ impl<P: Platform, A: Answer> Partition<P, A> {
 
 /// The non-empty parts of `ranges` within `to`.
 fn clip(ranges: &[Range<u64>], to: Range<u64>) -> impl Iterator<Item = Range<u64>> {
-    ranges
-        .iter()
-        .map(move |it| it.start.max(to.start)..it.end.min(to.end))
-        .filter(|it| !it.is_empty())
+    let parts = ranges.iter().map(move |it| it.start.max(to.start)..it.end.min(to.end));
+    parts.filter(|part| !part.is_empty())
 }
 
 impl<P: Platform, A: Answer> Inner<P, A> {
     /// Searches each segment that holds a wanted offset.
     async fn find_losses(self: &Rc<Self>, search: &mut Search, end: u64) {
-        let published = self.view.remote.as_ref().map_or(0, |it| it.known.borrow().end());
-        let published = if self.tiering.is_some() { published } else { 0 };
+        let published = self.tiering.as_ref().map_or(0, |it| it.remote.known.borrow().end());
         let (mut unchecked_end, mut next) = (published.max(self.local_start()), 0);
         while search.losses.len() < LOSSES_MAX {
             let rest = next.max(self.appender.borrow().start())..end;
@@ -182,7 +178,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
     }
 
     async fn local_losses(self: &Rc<Self>, segment: u64, search: &mut Search) -> Searched {
-        let (offsets, bytes) = self.extent_of(segment);
+        let ((offsets, bytes), earlier) = (self.extent_of(segment), search.losses.len());
         let ends_early = bytes == u64::MAX && self.view.segments.borrow().facts(segment).is_none();
         let is_reported =
             self.repairs.get().is_some_and(|it| it.reported.borrow().contains_key(&segment));
@@ -198,20 +194,16 @@ impl<P: Platform, A: Answer> Inner<P, A> {
             let is_missing = audit.runs.last().map_or(audit.bytes == 0, |last| {
                 last.offsets.end == lost.start && last.positions.end == audit.bytes
             });
-            let cause = if is_missing {
-                "missing on the disk"
-            } else {
-                "corrupt or unreadable on the disk"
-            };
+            let cause = if is_missing { "missing" } else { "corrupt or unreadable" };
+            let cause = &format!("{cause} on the disk");
             self.try_copies(lost.clone(), cause, is_missing.then_some(lost.start), search).await;
         }
         self.withdraw_gaps(&audit).await?;
-        if self.is_accepted(&audit, offsets.clone()) {
-            self.forget_damage(segment);
-        } else {
-            self.report_damage(segment);
-            search.damaged.push((audit, offsets, None));
+        match self.is_accepted(&audit, offsets.clone()) {
+            true => self.forget_damage(segment),
+            false => self.report_damage(segment),
         }
+        search.damaged.extend((search.losses.len() > earlier).then_some((audit, offsets, None)));
         Ok(())
     }
 
@@ -258,9 +250,9 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         if !self.judge_object(&segment, &audit) && search.losses.len() > earlier {
             search.damaged.push((audit, offsets, listed));
             let known = remote.suspects.borrow_mut().insert(segment.base, Suspicion::Lost);
+            let notice = Notice::ObjectDamaged { segment: segment.base, is_evicted: true };
             if known != Some(Suspicion::Lost) {
-                self.shared
-                    .tell(&Notice::ObjectDamaged { segment: segment.base, is_evicted: true });
+                self.shared.tell(&notice);
             }
         }
         Ok(())
@@ -274,7 +266,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         absent_from: Option<u64>,
         Search { wanted, losses, .. }: &mut Search,
     ) {
-        let (mut gap, mut next) = (Gap::new(self, lost.clone()).await, lost.start);
+        let (mut gap, mut next) = (Gap::lazy(self, lost.clone()), lost.start);
         if absent_from.is_some() && self.segment_of(lost.start).is_none() {
             gap.skip_bucket();
         }

@@ -26,6 +26,8 @@ const PAUSE: Duration = Duration::from_millis(5);
 
 /// At least one verified batch, without gaps.
 pub(in crate::partition) type Batches = Vec<(BatchHeader, Bytes)>;
+/// The batches after and before a gap.
+type Neighbours = [Option<BatchHeader>; 2];
 
 #[derive(Clone)]
 pub(in crate::partition) enum Source {
@@ -118,8 +120,7 @@ async fn read_bucket<P: Platform, A: Answer>(
 /// Damaged offsets, and the sound local batches next to them.
 pub(in crate::partition) struct Gap {
     offsets: Range<u64>,
-    previous: Option<BatchHeader>,
-    next: Option<BatchHeader>,
+    neighbours: Option<Neighbours>,
     /// The sources, and for each whether its history was checked.
     sources: Vec<(Source, bool)>,
 }
@@ -129,10 +130,18 @@ impl Gap {
         inner: &Rc<Inner<P, A>>,
         offsets: Range<u64>,
     ) -> Gap {
-        let previous = local_batch(inner, offsets.start.wrapping_sub(1)).await;
-        let next = local_batch(inner, offsets.end).await;
-        let sources = inner.sources().map(|source| (source, false)).collect();
-        Gap { offsets, previous, next, sources }
+        let gap = Gap::lazy(inner, offsets);
+        Gap { neighbours: Some(gap.neighbours(inner).await), ..gap }
+    }
+
+    /// Reads the neighbours only when a source has batches to check against them.
+    pub(super) fn lazy<P: Platform, A: Answer>(inner: &Inner<P, A>, offsets: Range<u64>) -> Gap {
+        Gap { offsets, neighbours: None, sources: inner.sources().map(|it| (it, false)).collect() }
+    }
+
+    async fn neighbours<P: Platform, A: Answer>(&self, inner: &Inner<P, A>) -> Neighbours {
+        let previous = local_batch(inner, self.offsets.start.wrapping_sub(1)).await;
+        [local_batch(inner, self.offsets.end).await, previous]
     }
 
     pub(super) fn use_only_bucket(&mut self) {
@@ -211,13 +220,17 @@ impl Gap {
     ) -> Result<Batches, SourceError> {
         let (source, is_checked) = self.sources[at].clone();
         let mut batches = source.fetch(inner, offset).await?;
+        let [next, previous] = match self.neighbours {
+            Some(read) => read,
+            None => *self.neighbours.insert(Box::pin(self.neighbours(inner)).await),
+        };
         if !is_checked {
             self.check_history(inner, &source).await?;
             self.sources[at].1 = true;
         }
         batches.retain(|(batch, _)| batch.base_offset < self.offsets.end);
-        let earliest = self.previous.map_or(0, |previous| previous.base_timestamp);
-        let latest = self.next.map_or(u64::MAX, |next| next.base_timestamp);
+        let earliest = previous.map_or(0, |previous| previous.base_timestamp);
+        let latest = next.map_or(u64::MAX, |next| next.base_timestamp);
         // Another server's timestamps may go back.
         let is_foreign =
             self.offsets.start <= inner.view.foreign.end() && inner.view.foreign.end() > 0;
@@ -236,7 +249,7 @@ impl Gap {
         source: &Source,
     ) -> Result<(), SourceError> {
         let mut agreed = 0;
-        for neighbour in [self.next, self.previous].into_iter().flatten() {
+        for neighbour in self.neighbours.into_iter().flatten().flatten() {
             match source.has(inner, &neighbour).await {
                 Ok(()) => {
                     agreed = offsets_of(&neighbour).end;
