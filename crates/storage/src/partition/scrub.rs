@@ -9,7 +9,7 @@ use corelog_format::FileKind;
 use corelog_io::store::found;
 use corelog_io::{Clock, IoError, Platform};
 
-use super::tiering::Tiering;
+use super::publish::Tiering;
 use super::{Inner, Partition};
 use crate::batch::Answer;
 use crate::consumers::StoresOffsets;

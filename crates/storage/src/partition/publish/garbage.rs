@@ -15,7 +15,7 @@ use corelog_io::Platform;
 use corelog_io::store::found;
 use corelog_io::task::join_all;
 
-use super::Round;
+use super::round::Round;
 use crate::batch::Answer;
 use crate::tier::salvage::{Listing, identity};
 use crate::tier::{DELETES_AT_ONCE, TierError, is_over};

@@ -1,371 +1,358 @@
-//! A partition's writes to the bucket, one round at a time.
-//!
-//! | step | a crash or lost reply after it leaves |
-//! | --- | --- |
-//! | the manifest is read and compared with the local log | |
-//! | an empty manifest is created | a partition without segments |
-//! | sealed segments and their indexes are uploaded | garbage |
-//! | the manifest lists them, by a conditional write | segments that the next read of it adopts |
-//! | objects are verified before eviction, and replaced if they are damaged | garbage |
-//! | objects that it does not list are deleted after a grace period | garbage |
+//! A partition's tiering: when its jobs are due, and the local ones, sealing and eviction.
 
 mod garbage;
 mod reconcile;
 mod refill;
 mod returned;
+mod round;
 mod unlisted;
 mod verify;
 
-use std::ops::Range;
-use std::path::Path;
+use std::cell::{Cell, RefCell};
+use std::future::Future;
+use std::pin::Pin;
 use std::rc::Rc;
+use std::time::Duration;
 
-use corelog_format::OffsetEntry;
-use corelog_format::checksum::xxh3;
-use corelog_format::tier::{Garbage, RemoteManifest, RemoteSegment, manifest_key};
-use corelog_io::store::{StoreErrorKind, Version};
-use corelog_io::task::join_all;
-use corelog_io::{IoError, IoOp, Open, Platform};
+use corelog_format::tier::{MANIFEST_COPY_FILE, RemoteSegment};
+use corelog_io::{Clock, IoError, Platform};
 
-use super::tiering::Tiering;
-use super::{Inner, Partition, SealedSegment, checkpoint};
+use self::round::Publisher;
+use super::driver::Watch;
+use super::{Inner, Partition, trim};
 use crate::batch::Answer;
+use crate::canary::{self, Canary};
+use crate::dir::Content;
+use crate::dir::manifest::Bounds;
 use crate::notice::Notice;
-use crate::resources::scheduler::IoClass;
-use crate::segment::index;
-use crate::segment::set::index_path;
-use crate::tier::remote::Suspicion;
-use crate::tier::upload::Local;
-use crate::tier::{TierError, is_over};
+use crate::tier::fetch::Object;
+use crate::tier::remote::Remote;
+use crate::tier::schedule::{Job, Member};
+use crate::tier::{Tier, TierError, TierStats, is_over};
 
-/// A round uploads up to this many segments, and stops adding more at this many bytes.
-const ROUND_SEGMENTS: usize = 32;
-const ROUND_BYTES: u64 = 256 << 20;
+const START_WITHIN: Duration = Duration::from_secs(5);
+const RETRY_MIN: Duration = Duration::from_millis(200);
+const RETRY_MAX: Duration = Duration::from_secs(10);
 
-/// What a partition remembers between rounds.
-#[derive(Default)]
-pub(super) struct Publisher {
-    /// `None` until the manifest was read, and after a write with an unknown result.
-    stored: Option<Stored>,
-    /// Uploaded and not known to be published.
-    pending: Vec<RemoteSegment>,
-    /// Nothing has become garbage since the last listing.
-    is_swept: bool,
-    /// That listing had objects that the next upload may turn into garbage.
-    has_strays: bool,
-    /// The accepted losses that the last sweep has stored; `None` until one succeeds.
-    gaps: Option<Vec<Range<u64>>>,
-    garbage: Garbage,
-    refills: refill::Backoff,
+/// The tiering of one open partition.
+pub(super) struct Tiering<P: Platform> {
+    pub(super) tier: Rc<Tier<P>>,
+    pub(super) remote: Rc<Remote>,
+    publisher: RefCell<Publisher>,
+    /// The bucket's manifest has listed the segments below this, in this run. No others are evicted.
+    pub(super) confirmed_end: Cell<u64>,
+    /// The objects below this were just verified. The next local job evicts their files, or resets this.
+    pub(super) cleared_end: Cell<u64>,
+    pub(super) is_copy_outdated: Cell<bool>,
+    /// The local manifest was lost, so only the bucket knows where the log begins.
+    pub(super) is_start_unknown: Cell<bool>,
+    /// No consumer offsets were found on the disk, so the bucket's count.
+    pub(super) lacks_offsets: Cell<bool>,
+    /// A scrub wants the bucket's manifest to be read again.
+    pub(super) is_check_wanted: Cell<bool>,
+    /// The sealed segments were measured.
+    is_measured: Cell<bool>,
+    /// The remote jobs that have ended.
+    pub(super) remote_rounds: Cell<u64>,
+    /// The length of the active segment, as the demand for space counts it.
+    active_bytes: Cell<u64>,
+    opened_us: u64,
+    jobs: [JobState; 2],
 }
 
-/// The manifest in the bucket.
 #[derive(Default)]
-struct Stored {
-    /// `None` if there is none.
-    version: Option<Version>,
-    sequence: u64,
-    start: u64,
-    offsets_checksum: u64,
-    at_us: u64,
-    /// It lacks segments, or has some that are not wanted.
-    is_outdated: bool,
-    /// The last write of this run made it.
-    is_ours: bool,
-    /// While ownership is provisional, its segments. They stay listed whatever retention decides.
-    inherited: Option<Vec<RemoteSegment>>,
+struct JobState {
+    /// It waits or runs.
+    is_queued: Cell<bool>,
+    failures: Cell<u32>,
+    failed_us: Cell<u64>,
+    is_diverged: Cell<bool>,
+    has_disk_error: Cell<bool>,
 }
 
-pub(super) fn is_due<P: Platform, A: Answer>(
-    inner: &Inner<P, A>,
-    tiering: &Tiering<P>,
-    now_us: u64,
-) -> bool {
-    let (publisher, config) = (tiering.publisher.borrow(), &tiering.tier.config);
-    if tiering.tier.ownership.generation(inner.place.incarnation).is_none() {
-        return tiering.remote.is_awaited();
+impl<P: Platform> Tiering<P> {
+    pub(super) fn new(tier: Rc<Tier<P>>, remote: Rc<Remote>, is_start_unknown: bool) -> Self {
+        Tiering {
+            opened_us: tier.now_us(),
+            tier,
+            remote,
+            publisher: RefCell::default(),
+            confirmed_end: Cell::new(0),
+            is_copy_outdated: Cell::new(false),
+            cleared_end: Cell::new(0),
+            remote_rounds: Cell::new(0),
+            is_start_unknown: Cell::new(is_start_unknown),
+            lacks_offsets: Cell::new(false),
+            is_check_wanted: Cell::new(false),
+            is_measured: Cell::new(false),
+            active_bytes: Cell::new(0),
+            jobs: Default::default(),
+        }
     }
-    let (known, segments) = (tiering.remote.known.borrow(), inner.view.segments.borrow());
-    let Some(stored) = &publisher.stored else {
-        return segments.active() > 0 || tiering.is_check_wanted.get();
-    };
-    // The segment before the last one that begins within the visible log is sealed and visible.
-    let mut visible = segments.all().rev().skip_while(|base| *base > inner.view.visible.get());
-    visible.nth(1).is_some_and(|last| last >= known.end())
-        || must_publish(inner, tiering, stored, now_us)
-        || tiering.is_check_wanted.get()
-        || !tiering.remote.returned.borrow().is_empty()
-        || tiering.remote.suspects.borrow().values().any(|known| *known != Suspicion::Lost)
-        || inner.evictable(tiering, u64::MAX).is_some_and(|due| due > tiering.cleared_end.get())
-        || !publisher.refills.due(inner, tiering).is_empty()
-        || publisher.gaps != Some(inner.gaps.repaired())
-        || match publisher.garbage.keys.is_empty() {
-            true => !publisher.is_swept,
-            false => is_over(config.delete_after, publisher.garbage.since_us, now_us),
+
+    fn count_active(&self, bytes: u64) {
+        self.tier.ownership.pressure.count_active(self.active_bytes.replace(bytes), bytes);
+    }
+
+    /// True while the first comparison with the bucket is expected to succeed. A slow or failing local disk only
+    /// delays it, and says nothing about what the bucket holds.
+    pub(super) fn is_starting(&self) -> bool {
+        let job = &self.jobs[Job::Remote as usize];
+        let is_expected = match job.failures.get() {
+            0 => job.is_queued.get() || !is_over(START_WITHIN, self.opened_us, self.tier.now_us()),
+            _ => job.has_disk_error.get(),
+        };
+        is_expected
+            && !self.remote.is_known()
+            && !self.remote.is_closing.get()
+            && !self.tier.ownership.is_fenced()
+    }
+}
+
+impl<P: Platform> Drop for Tiering<P> {
+    fn drop(&mut self) {
+        self.count_active(0);
+    }
+}
+
+impl<P: Platform, A: Answer> Member for Inner<P, A> {
+    fn look(self: Rc<Self>, stats: &mut TierStats) -> bool {
+        let Some(tiering) = self.tiering.as_ref().filter(|t| !t.remote.is_closing.get()) else {
+            return false;
+        };
+        let now_us = tiering.tier.now_us();
+        {
+            let (known, segments) = (tiering.remote.known.borrow(), self.view.segments.borrow());
+            stats.remote_bytes += known.segments.iter().map(|segment| segment.bytes).sum::<u64>();
+            stats.damaged_objects += self.damaged_objects(&tiering.remote);
+            for base in segments.all().rev().skip(1).take_while(|base| *base >= known.end()) {
+                stats.lag_segments += 1;
+                let Some(facts) = segments.facts(base) else { continue };
+                stats.lag_bytes += facts.bytes;
+                stats.lag_us = stats.lag_us.max(now_us.saturating_sub(facts.last_timestamp));
+            }
         }
+        tiering.count_active(self.appender.borrow().appended().position);
+        let is_failing = tiering.jobs.iter().any(|job| job.failures.get() > 0);
+        stats.diverged_partitions +=
+            u64::from(tiering.jobs[Job::Remote as usize].is_diverged.get());
+        stats.failing_partitions += u64::from(is_failing);
+        self.tend_tier();
+        true
+    }
+
+    fn work(self: Rc<Self>, job: Job) -> Pin<Box<dyn Future<Output = ()>>> {
+        Box::pin(async move {
+            let _watch = Watch::new(Rc::clone(&self), |_| {});
+            let partition = Partition { inner: self };
+            let inner = &partition.inner;
+            let Some(tiering) = inner.tiering.as_deref() else { return };
+            let result = match job {
+                Job::Remote => self::round::round(&partition, tiering).await,
+                Job::Local => local_round(&partition, tiering).await,
+            };
+            let state = &tiering.jobs[job as usize];
+            state.is_diverged.set(matches!(result, Err(TierError::Diverged { .. })));
+            state.has_disk_error.set(matches!(result, Err(TierError::Io(_))));
+            match &result {
+                Ok(()) => state.failures.set(0),
+                Err(TierError::Closed) => {}
+                Err(_) if !inner.is_tended() => {}
+                Err(error) => {
+                    state.failures.update(|count| count.saturating_add(1));
+                    state.failed_us.set(tiering.tier.now_us());
+                    tiering.tier.count(|stats| stats.errors += 1);
+                    inner.shared.tell(&Notice::TierFailed(error));
+                }
+            }
+            inner.record_damage_soon();
+            state.is_queued.set(false);
+            tiering.remote_rounds.update(|count| count + u64::from(job == Job::Remote));
+            if job == Job::Remote && !matches!(result, Err(TierError::Closed)) {
+                inner.tend_tier();
+            }
+        })
+    }
 }
 
-fn must_publish<P: Platform, A: Answer>(
-    inner: &Inner<P, A>,
-    tiering: &Tiering<P>,
-    stored: &Stored,
-    now_us: u64,
-) -> bool {
-    stored.is_outdated
-        || match stored.inherited {
-            Some(_) => !tiering.tier.ownership.is_provisional(),
-            None => stored.start < tiering.remote.known.borrow().start,
+impl<P: Platform, A: Answer> Inner<P, A> {
+    /// Queues the jobs that are due.
+    pub(super) fn tend_tier(self: &Rc<Self>) {
+        if let Some(tiering) = self.tiering.as_deref() {
+            self.tend_job(tiering, Job::Remote);
+            self.tend_job(tiering, Job::Local);
         }
-        || (is_over(tiering.tier.config.offsets_every, stored.at_us, now_us)
-            && inner.consumers.unread().is_none()
-            && stored.offsets_checksum != checksum_of(&inner.consumers.entries()))
+    }
+
+    /// Queues `job` if it is due.
+    pub(super) fn tend_job(self: &Rc<Self>, tiering: &Tiering<P>, job: Job) {
+        let (state, now_us) = (&tiering.jobs[job as usize], tiering.tier.now_us());
+        let pause = (RETRY_MIN * (1 << state.failures.get().min(8)) / 2).min(RETRY_MAX);
+        let rests = state.failures.get() > 0 && !is_over(pause, state.failed_us.get(), now_us);
+        let is_due = || match job {
+            Job::Remote => self::round::is_due(self, tiering, now_us),
+            Job::Local => {
+                let local_start = tiering.remote.local_start.get();
+                (!tiering.is_measured.get() && self.view.segments.borrow().active() > local_start)
+                    || tiering.is_copy_outdated.get()
+                    || self.is_due_to_seal(tiering)
+                    || self.seal_frees_space(tiering)
+                    || tiering.cleared_end.get() > local_start
+            }
+        };
+        if self.is_tended() && !state.is_queued.get() && !rests && is_due() {
+            state.is_queued.set(true);
+            tiering.tier.queue(job, Rc::<Self>::downgrade(self));
+        }
+    }
+
+    /// Runs the remote job while `is_pending`, unless it fails or the partition may not write.
+    pub(super) async fn await_remote_job(
+        self: &Rc<Self>,
+        tiering: &Tiering<P>,
+        is_pending: impl Fn() -> bool,
+    ) {
+        let failures = &tiering.jobs[Job::Remote as usize].failures;
+        let may_write = || tiering.tier.ownership.generation(self.place.incarnation).is_some();
+        while is_pending() && failures.get() < 2 && may_write() && self.is_tended() {
+            self.tend_job(tiering, Job::Remote);
+            self.shared.platform().clock().sleep(Duration::from_millis(5)).await;
+        }
+    }
+
+    pub(super) fn object(&self, segment: RemoteSegment) -> Object {
+        Object {
+            incarnation: self.place.incarnation,
+            partition_id: self.place.partition_id,
+            segment,
+        }
+    }
+
+    /// False once the partition is closing or poisoned.
+    pub(super) fn is_tended(&self) -> bool {
+        !self.waits_end.get() && self.appender.borrow().fault().is_none()
+    }
+
+    /// True if the active segment's space is needed, and it would be uploaded and evicted next.
+    fn seal_frees_space(&self, tiering: &Tiering<P>) -> bool {
+        let (ownership, active) = (&tiering.tier.ownership, self.appender.borrow().appended());
+        ownership.pressure.seals(active.position, tiering.tier.now_us())
+            && ownership.generation(self.place.incarnation).is_some()
+            && tiering.remote.known.borrow().end() >= active.segment
+            && !self.is_pinned()
+    }
+
+    fn is_due_to_seal(&self, tiering: &Tiering<P>) -> bool {
+        let Some(age) = tiering.tier.config.seal_after else { return false };
+        let journaled = self.view.in_backlog(|all| all.first().map(|first| first.base_timestamp));
+        let appended = self.appender.borrow().appended();
+        let first = self.view.index.borrow().entries().first().map(|first| first.base_timestamp);
+        let first = first.or((appended.position > 0).then_some(appended.last_timestamp));
+        let now_us = self.shared.platform().clock().settled_us();
+        first
+            .or(journaled)
+            .is_some_and(|at_us| Duration::from_micros(now_us.saturating_sub(at_us)) >= age)
+    }
+
+    /// The local segment that becomes the first if those that are due and end by `limit` are evicted.
+    pub(super) fn evictable(&self, tiering: &Tiering<P>, limit: u64) -> Option<u64> {
+        tiering.tier.ownership.generation(self.place.incarnation).filter(|_| !self.is_pinned())?;
+        self.beyond_local_retention(tiering, limit.min(tiering.confirmed_end.get()))
+    }
+
+    /// The offset, up to `limit`, below which local retention keeps no published segment.
+    pub(super) fn beyond_local_retention(&self, tiering: &Tiering<P>, limit: u64) -> Option<u64> {
+        let tier = &tiering.tier;
+        let (known, segments) = (tiering.remote.known.borrow(), self.view.segments.borrow());
+        // Missing files count too, because a repair would bring them back.
+        let missing = Some(tiering.remote.local_start.get()).filter(|at| *at < segments.first());
+        let bases = || missing.into_iter().chain(segments.all());
+        let spans = || bases().zip(bases().skip(1));
+        let bytes = |(base, end)| match segments.facts(base) {
+            Some(facts) => facts.bytes,
+            None => known.from(base).iter().take_while(|s| s.base < end).map(|s| s.bytes).sum(),
+        };
+        let mut local: u64 = spans().map(bytes).sum();
+        let is_full = tier.ownership.pressure.evicts(tier.now_us());
+        let (now_us, mut first) = (self.shared.platform().clock().settled_us(), None);
+        for (base, end) in spans() {
+            let is_missing = missing == Some(base);
+            let remote = known.from(base).first().filter(|remote| {
+                // Then a gap may follow it: a file that has grown is uploaded again before this.
+                let is_same_file = remote.base == base;
+                let is_covered = if self.shared.has_replicas() {
+                    // Its files need not begin or end with the objects.
+                    let mut parts = known.from(base).iter().take_while(|part| part.base < end);
+                    parts.try_fold(base, |next, part| (part.base <= next).then_some(part.end))
+                        >= Some(end)
+                } else {
+                    remote.base <= base
+                        && (remote.end >= end || is_same_file || segments.facts(base).is_none())
+                };
+                end <= limit && (is_missing || (is_covered && remote.end <= limit))
+            });
+            let age = remote.map(|remote| now_us.saturating_sub(remote.last_timestamp));
+            let is_old = age
+                .zip(tier.config.local_age)
+                .is_some_and(|(age, max)| Duration::from_micros(age) >= max);
+            let is_safe = remote.is_some() || canary::is(Canary::EarlyEviction);
+            if !is_safe || !(is_full || is_old || local > tier.config.local_bytes) {
+                break;
+            }
+            local -= bytes((base, end));
+            // A repair may have split the segment. Its parts go together.
+            if known.holding(end).is_none_or(|next| next.base == end) {
+                first = Some(end);
+            }
+        }
+        first
+    }
 }
 
-fn checksum_of(offsets: &[OffsetEntry]) -> u64 {
-    xxh3(&RemoteManifest { offsets: offsets.to_vec(), ..RemoteManifest::default() }.encode())
-}
-
-fn unmeasured(path: &Path) -> TierError {
-    IoError::new(IoOp::Read, path, std::io::Error::other("the segment cannot be measured")).into()
-}
-
-pub(super) async fn round<P: Platform, A: Answer>(
+async fn local_round<P: Platform, A: Answer>(
     partition: &Partition<P, A>,
     tiering: &Tiering<P>,
 ) -> Result<(), TierError> {
     let inner = &partition.inner;
-    let generation = tiering.tier.ownership.generation(inner.place.incarnation);
-    let mut round =
-        Round { partition, inner, tiering, generation, state: tiering.publisher.take() };
-    let result = round.run().await;
-    tiering.publisher.replace(round.state);
-    result
+    if !tiering.is_measured.replace(true) {
+        partition.find_missing_files().await;
+    }
+    if inner.seal_frees_space(tiering) {
+        partition.roll_if_expired(Duration::ZERO).await;
+    } else if let Some(age) =
+        tiering.tier.config.seal_after.filter(|_| inner.is_due_to_seal(tiering))
+    {
+        partition.roll_if_expired(age).await;
+    }
+    // A close waits for the marker, so no file changes after it.
+    let mut taken =
+        inner.marks.take().await.filter(|_| inner.is_tended()).ok_or(TierError::Closed)?;
+    let copied = store_copy(inner, tiering).await;
+    if let Some(first) = inner.evictable(tiering, tiering.cleared_end.get()) {
+        let durable = inner.appender.borrow().durable();
+        let bounds = Bounds { local_start: first, mark: durable, ..taken.marker().bounds() };
+        inner.dir.commit(taken.marker(), bounds).await?;
+        tiering.remote.local_start.set(first);
+        let evicted = trim::forget_local(inner, first);
+        tiering.tier.count(|stats| stats.evicted_segments += evicted.len() as u64);
+        inner.shared.tell(&Notice::Evicted { local_start: first, segments: evicted.len() });
+        trim::unlink(inner, &evicted).await?;
+    } else if !tiering.jobs[Job::Remote as usize].is_queued.get()
+        && inner.evictable(tiering, u64::MAX).is_none()
+    {
+        tiering.cleared_end.set(0);
+    }
+    Ok(copied?)
 }
 
-struct Round<'a, P: Platform, A: Answer> {
-    partition: &'a Partition<P, A>,
-    inner: &'a Rc<Inner<P, A>>,
-    tiering: &'a Tiering<P>,
-    /// `None` while the partition may only read.
-    generation: Option<u64>,
-    state: Publisher,
-}
-
-impl<P: Platform, A: Answer> Round<'_, P, A> {
-    async fn run(&mut self) -> Result<(), TierError> {
-        if self.generation.is_none() && !self.tiering.remote.is_awaited() {
-            return Ok(());
-        }
-        if self.tiering.is_check_wanted.replace(false) {
-            self.state.stored = None;
-        }
-        if self.state.stored.is_none() {
-            self.reconcile().await?;
-        }
-        let Some(stored) = &self.state.stored else { return Ok(()) };
-        // Nothing is evicted before the bucket's manifest lists it.
-        if stored.is_outdated {
-            self.publish().await?;
-        }
-        let returned = Box::pin(self.settle_returned()).await;
-        // A full disk must not wait for an upload.
-        let cleared = self.clear_for_eviction(u64::MAX).await;
-        let fresh = self.next_upload();
-        let uploaded = self.upload().await;
-        let now_us = self.tiering.tier.now_us();
-        let is_due = |stored| must_publish(self.inner, self.tiering, stored, now_us);
-        if !self.state.pending.is_empty() || self.state.stored.as_ref().is_some_and(is_due) {
-            self.publish().await?;
-        }
-        let cleared = if cleared.is_ok() { self.clear_for_eviction(fresh).await } else { cleared };
-        self.inner.forget_disproved_forks().await;
-        let collected = self.collect_garbage().await;
-        // The remaining steps read evicted objects, which waits for the returned files.
-        returned?;
-        let verified = self.verify_suspects().await;
-        uploaded.and(cleared).and(collected).and(verified).and(self.refill().await)
+async fn store_copy<P: Platform, A: Answer>(
+    inner: &Inner<P, A>,
+    tiering: &Tiering<P>,
+) -> Result<(), IoError> {
+    if !tiering.is_copy_outdated.replace(false) {
+        return Ok(());
     }
-
-    /// The offset from which segments are not uploaded.
-    fn next_upload(&self) -> u64 {
-        let published = self.tiering.remote.known.borrow().end();
-        self.state.pending.last().map_or(published, |last| last.end)
-    }
-
-    /// The generation, if the partition may still write.
-    fn may_write(&self) -> Result<u64, TierError> {
-        let is_fenced = self.tiering.tier.ownership.is_fenced();
-        self.generation.filter(|_| self.inner.is_tended() && !is_fenced).ok_or(TierError::Closed)
-    }
-
-    /// These segments are in the bucket. Retention may have passed some of them meanwhile.
-    fn adopt(&self, segments: Vec<RemoteSegment>, last_timestamp: u64) {
-        let mut known = self.tiering.remote.known.borrow_mut();
-        if known.segments != segments {
-            self.tiering.is_copy_outdated.set(true);
-        }
-        if segments.iter().any(|new| known.holding(new.base).is_some_and(|old| old != new)) {
-            self.tiering.tier.cache.forget(self.inner.place.incarnation);
-            self.inner.count_replacement();
-        }
-        known.segments = segments;
-        known.last_timestamp = known.last_timestamp.max(last_timestamp);
-        let start = known.start;
-        known.trim(start);
-        self.tiering.confirmed_end.set(known.end());
-    }
-
-    /// Uploads the next sealed segments. Those before the first failure become pending.
-    async fn upload(&mut self) -> Result<(), TierError> {
-        let (inner, generation) = (self.inner, self.may_write()?);
-        let next = self.next_upload();
-        let (mut sealed, mut bytes) = (self.partition.local_segments().await, 0);
-        // A replica's hidden batches may yet be truncated.
-        let visible = inner.view.visible.get();
-        sealed.retain(|segment| segment.first_offset >= next && segment.end_offset <= visible);
-        match sealed.iter().position(|segment| inner.expects_repair(segment.first_offset)) {
-            // The next look at the partition tries again.
-            Some(0) => return Err(TierError::Closed),
-            Some(sound) => sealed.truncate(sound),
-            None => {}
-        }
-        sealed.truncate(ROUND_SEGMENTS.saturating_sub(self.state.pending.len()));
-        sealed.retain(|segment| {
-            let has_room = bytes < ROUND_BYTES;
-            bytes += segment.bytes.unwrap_or(0);
-            has_room
-        });
-        let Some(last) = sealed.last() else { return Ok(()) };
-        // Until the mark is stored beyond a segment, recovery may continue it.
-        if inner.marks.stored().segment < last.end_offset {
-            checkpoint::now(inner).await;
-            sealed.retain(|segment| segment.end_offset <= inner.marks.stored().segment);
-            if sealed.is_empty() {
-                return Err(TierError::Closed);
-            }
-        }
-        let results =
-            join_all(sealed.iter().map(|segment| self.upload_one(segment, generation))).await;
-        for (segment, result) in sealed.iter().zip(results) {
-            self.state.is_swept &= result.is_ok();
-            match result {
-                Ok(uploaded) => self.state.pending.push(uploaded),
-                // Retention has deleted it.
-                Err(_) if segment.first_offset < inner.view.segments.borrow().first() => {}
-                Err(error) => return Err(error),
-            }
-        }
-        Ok(())
-    }
-
-    async fn upload_one(
-        &self,
-        sealed: &SealedSegment,
-        generation: u64,
-    ) -> Result<RemoteSegment, TierError> {
-        let (inner, tier, base) = (self.inner, &self.tiering.tier, sealed.first_offset);
-        let _turn = tier.upload_turn().await;
-        let is_returned = self.tiering.remote.returned.borrow().contains(&base);
-        let is_wanted = || {
-            self.may_write().is_ok()
-                && (is_returned || base >= inner.view.segments.borrow().first())
-        };
-        let opened = inner.shared.open(&index_path(&inner.place.dir, base), Open::default()).await;
-        let hints = index::load(opened, inner.config.index_step).await.unwrap_or_default();
-        let path = inner.view.log_path(base);
-        let file = inner.shared.open(&path, Open::default()).await?;
-        let bytes = sealed.bytes.ok_or_else(|| unmeasured(&path))?;
-        let (end, last_timestamp) = (sealed.end_offset, sealed.last_timestamp);
-        let local = Local {
-            file: inner.shared.scheduled(IoClass::Upload, file),
-            path: &path,
-            incarnation: inner.place.incarnation,
-            partition_id: inner.place.partition_id,
-            segment: RemoteSegment {
-                base,
-                end,
-                generation,
-                bytes,
-                last_timestamp,
-                ..Default::default()
-            },
-            hints: hints.entries().to_vec(),
-            is_wanted: &is_wanted,
-        };
-        is_wanted().then_some(()).ok_or(TierError::Closed)?;
-        let uploaded = tier.upload(&local).await?;
-        tier.count(|stats| {
-            stats.uploaded_segments += 1;
-            stats.uploaded_bytes += bytes;
-            stats.damaged_uploads += u64::from(uploaded.is_damaged);
-        });
-        if uploaded.is_damaged {
-            inner.shared.tell(&Notice::UploadedDamaged { segment: base });
-            inner.report_damage(base);
-        }
-        Ok(uploaded)
-    }
-
-    /// Writes the manifest with the pending segments, the log's start and the consumer offsets.
-    async fn publish(&mut self) -> Result<(), TierError> {
-        self.publish_with(|_| {}).await
-    }
-
-    /// As [`Round::publish`], after a `change` of the published segments.
-    async fn publish_with(
-        &mut self,
-        change: impl FnOnce(&mut Vec<RemoteSegment>),
-    ) -> Result<(), TierError> {
-        let (inner, tier, generation) = (self.inner, &self.tiering.tier, self.may_write()?);
-        let unread = || TierError::unavailable("the last write of the manifest has failed");
-        let stored = self.state.stored.take().ok_or_else(unread)?;
-        let mut manifest = self.tiering.remote.known.borrow().clone();
-        change(&mut manifest.segments);
-        manifest.segments.extend(&self.state.pending);
-        let listed = manifest.segments.len();
-        manifest.trim(manifest.start.max(stored.start));
-        let is_provisional = stored.inherited.is_some() && tier.ownership.is_provisional();
-        if let Some(inherited) = stored.inherited.as_ref().filter(|_| is_provisional) {
-            let trimmed = inherited.partition_point(|segment| segment.end <= manifest.start);
-            manifest.segments.splice(..0, inherited[..trimmed].iter().copied());
-            manifest.start = stored.start;
-        }
-        (manifest.generation, manifest.sequence) = (generation, stored.sequence + 1);
-        // The log's last stamp bounds every batch, including those that retention has dropped.
-        manifest.last_timestamp =
-            manifest.last_timestamp.max(inner.appender.borrow().last_timestamp());
-        if inner.consumers.unread().is_none() {
-            manifest.offsets = inner.consumers.entries();
-        }
-        let has_dropped = manifest.start > stored.start || manifest.segments.len() < listed;
-        let is_confirmed = stored.inherited.is_some() && !is_provisional;
-        self.state.is_swept &= !has_dropped && !is_confirmed && !self.state.has_strays;
-        let key = manifest_key(manifest.incarnation);
-        let version = match tier
-            .store
-            .put_if(&key, manifest.encode().into(), stored.version.as_ref())
-            .await
-        {
-            // A read tells whose write won.
-            Err(error) if error.kind == StoreErrorKind::Conflict => {
-                self.reconcile().await?;
-                return Err(error.into());
-            }
-            written => written?,
-        };
-        self.state.pending.clear();
-        self.state.stored = Some(Stored {
-            version: Some(version),
-            sequence: manifest.sequence,
-            start: manifest.start,
-            offsets_checksum: checksum_of(&manifest.offsets),
-            at_us: tier.now_us(),
-            is_outdated: false,
-            is_ours: true,
-            inherited: is_provisional.then(|| manifest.segments.clone()),
-        });
-        self.tiering.is_copy_outdated.update(|is_outdated| is_outdated || has_dropped);
-        self.adopt(manifest.segments, manifest.last_timestamp);
-        Ok(())
-    }
+    let bytes = tiering.remote.known.borrow().encode();
+    let stored = inner.dir.install(MANIFEST_COPY_FILE, Content::Bytes(&bytes)).await;
+    stored.inspect_err(|_| tiering.is_copy_outdated.set(true))
 }

@@ -4,7 +4,7 @@ use corelog_format::tier::{CATALOG_KEY, Fork, RemoteManifest, RemoteSegment, man
 use corelog_io::Platform;
 use corelog_io::store::found;
 
-use super::{Round, Stored, checksum_of, unmeasured};
+use super::round::{Round, Stored, checksum_of, unmeasured};
 use crate::batch::Answer;
 use crate::canary::{self, Canary};
 use crate::consumer_key::ConsumerKey;
@@ -12,7 +12,7 @@ use crate::consumers::StoresOffsets;
 use crate::dir::manifest::{Bounds, Marker};
 use crate::notice::Notice;
 use crate::partition::SealedSegment;
-use crate::partition::tiering::Tiering;
+use crate::partition::publish::Tiering;
 use crate::read::Reader;
 use crate::tier::TierError;
 use crate::tier::merge::{LocalLog, LocalSegment, merge, union};

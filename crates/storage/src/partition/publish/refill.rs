@@ -11,13 +11,13 @@ use corelog_format::FileKind;
 use corelog_format::tier::RemoteSegment;
 use corelog_io::{Clock, Platform};
 
-use super::{ROUND_SEGMENTS, Round};
+use super::round::{ROUND_SEGMENTS, Round};
 use crate::batch::Answer;
 use crate::error::PollError;
 use crate::notice::Notice;
 use crate::partition::Inner;
+use crate::partition::publish::Tiering;
 use crate::partition::repair::{Batches, Gap, verified};
-use crate::partition::tiering::Tiering;
 use crate::read::{self, From, PollQuery, Reader};
 use crate::segment::audit::offsets_of;
 use crate::tier::remote::Suspicion;

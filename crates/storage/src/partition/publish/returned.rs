@@ -9,7 +9,7 @@ use std::ops::Range;
 use corelog_format::tier::RemoteSegment;
 use corelog_io::{IoError, Platform};
 
-use super::Round;
+use super::round::Round;
 use crate::batch::Answer;
 use crate::notice::Notice;
 use crate::partition::{SealedSegment, trim};

@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 use corelog_format::tier::{RemoteManifest, RemoteSegment};
 use corelog_io::Platform;
 
-use super::Round;
+use super::round::Round;
 use crate::batch::Answer;
 use crate::partition::SealedSegment;
-use crate::partition::tiering::Tiering;
+use crate::partition::publish::Tiering;
 use crate::tier::TierError;
 use crate::tier::merge::{LocalLog, LocalSegment, merge, union};
 use crate::tier::salvage::{Listing, identity};

@@ -4,7 +4,7 @@ use corelog_format::FileKind;
 use corelog_format::tier::RemoteSegment;
 use corelog_io::Platform;
 
-use super::{ROUND_BYTES, ROUND_SEGMENTS, Round};
+use super::round::{ROUND_BYTES, ROUND_SEGMENTS, Round};
 use crate::batch::Answer;
 use crate::canary::{self, Canary};
 use crate::notice::Notice;

@@ -14,7 +14,7 @@ use super::source::Gap;
 use crate::batch::Answer;
 use crate::error::{AppendError, LogError};
 use crate::notice::Notice;
-use crate::partition::tiering::Tiering;
+use crate::partition::publish::Tiering;
 use crate::partition::{Inner, Partition, checkpoint};
 use crate::read::Reader;
 use crate::repair_source::SourceError;

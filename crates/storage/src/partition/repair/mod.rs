@@ -5,8 +5,7 @@
 //! read from the source meanwhile.
 
 mod accepted;
-mod audit;
-mod forks;
+use super::files::audit;
 mod holes;
 mod losses;
 mod rebuild;
@@ -43,7 +42,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(600);
 #[derive(Default)]
 pub(super) struct Repairs {
     source: RefCell<Option<Arc<dyn RepairSource>>>,
-    forks: RefCell<Vec<Fork>>,
+    pub(super) forks: RefCell<Vec<Fork>>,
     /// By first offset. A segment extends to the next file, so it includes missing ones.
     reported: RefCell<BTreeMap<u64, Report>>,
     /// The offsets that have a `.damaged` file, and whether a task is about to update those.
@@ -100,7 +99,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
 }
 
 impl<P: Platform, A: Answer> Inner<P, A> {
-    fn repairs(&self) -> &Repairs {
+    pub(super) fn repairs(&self) -> &Repairs {
         self.repairs.get_or_init(Box::default)
     }
 

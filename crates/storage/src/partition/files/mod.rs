@@ -1,0 +1,4 @@
+//! The stored part of an open log.
+
+pub(super) mod audit;
+mod forks;

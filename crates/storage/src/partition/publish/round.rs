@@ -1,0 +1,364 @@
+//! A partition's writes to the bucket, one round at a time.
+//!
+//! | step | a crash or lost reply after it leaves |
+//! | --- | --- |
+//! | the manifest is read and compared with the local log | |
+//! | an empty manifest is created | a partition without segments |
+//! | sealed segments and their indexes are uploaded | garbage |
+//! | the manifest lists them, by a conditional write | segments that the next read of it adopts |
+//! | objects are verified before eviction, and replaced if they are damaged | garbage |
+//! | objects that it does not list are deleted after a grace period | garbage |
+
+use std::ops::Range;
+use std::path::Path;
+use std::rc::Rc;
+
+use corelog_format::OffsetEntry;
+use corelog_format::checksum::xxh3;
+use corelog_format::tier::{Garbage, RemoteManifest, RemoteSegment, manifest_key};
+use corelog_io::store::{StoreErrorKind, Version};
+use corelog_io::task::join_all;
+use corelog_io::{IoError, IoOp, Open, Platform};
+
+use super::{Tiering, refill};
+use crate::batch::Answer;
+use crate::notice::Notice;
+use crate::partition::{Inner, Partition, SealedSegment, checkpoint};
+use crate::resources::scheduler::IoClass;
+use crate::segment::index;
+use crate::segment::set::index_path;
+use crate::tier::remote::Suspicion;
+use crate::tier::upload::Local;
+use crate::tier::{TierError, is_over};
+
+/// A round uploads up to this many segments, and stops adding more at this many bytes.
+pub(super) const ROUND_SEGMENTS: usize = 32;
+pub(super) const ROUND_BYTES: u64 = 256 << 20;
+
+/// What a partition remembers between rounds.
+#[derive(Default)]
+pub(super) struct Publisher {
+    /// `None` until the manifest was read, and after a write with an unknown result.
+    pub(super) stored: Option<Stored>,
+    /// Uploaded and not known to be published.
+    pub(super) pending: Vec<RemoteSegment>,
+    /// Nothing has become garbage since the last listing.
+    pub(super) is_swept: bool,
+    /// That listing had objects that the next upload may turn into garbage.
+    pub(super) has_strays: bool,
+    /// The accepted losses that the last sweep has stored; `None` until one succeeds.
+    pub(super) gaps: Option<Vec<Range<u64>>>,
+    pub(super) garbage: Garbage,
+    pub(super) refills: refill::Backoff,
+}
+
+/// The manifest in the bucket.
+#[derive(Default)]
+pub(super) struct Stored {
+    /// `None` if there is none.
+    pub(super) version: Option<Version>,
+    pub(super) sequence: u64,
+    pub(super) start: u64,
+    pub(super) offsets_checksum: u64,
+    pub(super) at_us: u64,
+    /// It lacks segments, or has some that are not wanted.
+    pub(super) is_outdated: bool,
+    /// The last write of this run made it.
+    pub(super) is_ours: bool,
+    /// While ownership is provisional, its segments. They stay listed whatever retention decides.
+    pub(super) inherited: Option<Vec<RemoteSegment>>,
+}
+
+pub(super) fn is_due<P: Platform, A: Answer>(
+    inner: &Inner<P, A>,
+    tiering: &Tiering<P>,
+    now_us: u64,
+) -> bool {
+    let (publisher, config) = (tiering.publisher.borrow(), &tiering.tier.config);
+    if tiering.tier.ownership.generation(inner.place.incarnation).is_none() {
+        return tiering.remote.is_awaited();
+    }
+    let (known, segments) = (tiering.remote.known.borrow(), inner.view.segments.borrow());
+    let Some(stored) = &publisher.stored else {
+        return segments.active() > 0 || tiering.is_check_wanted.get();
+    };
+    // The segment before the last one that begins within the visible log is sealed and visible.
+    let mut visible = segments.all().rev().skip_while(|base| *base > inner.view.visible.get());
+    visible.nth(1).is_some_and(|last| last >= known.end())
+        || must_publish(inner, tiering, stored, now_us)
+        || tiering.is_check_wanted.get()
+        || !tiering.remote.returned.borrow().is_empty()
+        || tiering.remote.suspects.borrow().values().any(|known| *known != Suspicion::Lost)
+        || inner.evictable(tiering, u64::MAX).is_some_and(|due| due > tiering.cleared_end.get())
+        || !publisher.refills.due(inner, tiering).is_empty()
+        || publisher.gaps != Some(inner.gaps.repaired())
+        || match publisher.garbage.keys.is_empty() {
+            true => !publisher.is_swept,
+            false => is_over(config.delete_after, publisher.garbage.since_us, now_us),
+        }
+}
+
+fn must_publish<P: Platform, A: Answer>(
+    inner: &Inner<P, A>,
+    tiering: &Tiering<P>,
+    stored: &Stored,
+    now_us: u64,
+) -> bool {
+    stored.is_outdated
+        || match stored.inherited {
+            Some(_) => !tiering.tier.ownership.is_provisional(),
+            None => stored.start < tiering.remote.known.borrow().start,
+        }
+        || (is_over(tiering.tier.config.offsets_every, stored.at_us, now_us)
+            && inner.consumers.unread().is_none()
+            && stored.offsets_checksum != checksum_of(&inner.consumers.entries()))
+}
+
+pub(super) fn checksum_of(offsets: &[OffsetEntry]) -> u64 {
+    xxh3(&RemoteManifest { offsets: offsets.to_vec(), ..RemoteManifest::default() }.encode())
+}
+
+pub(super) fn unmeasured(path: &Path) -> TierError {
+    IoError::new(IoOp::Read, path, std::io::Error::other("the segment cannot be measured")).into()
+}
+
+pub(super) async fn round<P: Platform, A: Answer>(
+    partition: &Partition<P, A>,
+    tiering: &Tiering<P>,
+) -> Result<(), TierError> {
+    let inner = &partition.inner;
+    let generation = tiering.tier.ownership.generation(inner.place.incarnation);
+    let mut round =
+        Round { partition, inner, tiering, generation, state: tiering.publisher.take() };
+    let result = round.run().await;
+    tiering.publisher.replace(round.state);
+    result
+}
+
+pub(super) struct Round<'a, P: Platform, A: Answer> {
+    pub(super) partition: &'a Partition<P, A>,
+    pub(super) inner: &'a Rc<Inner<P, A>>,
+    pub(super) tiering: &'a Tiering<P>,
+    /// `None` while the partition may only read.
+    pub(super) generation: Option<u64>,
+    pub(super) state: Publisher,
+}
+
+impl<P: Platform, A: Answer> Round<'_, P, A> {
+    pub(super) async fn run(&mut self) -> Result<(), TierError> {
+        if self.generation.is_none() && !self.tiering.remote.is_awaited() {
+            return Ok(());
+        }
+        if self.tiering.is_check_wanted.replace(false) {
+            self.state.stored = None;
+        }
+        if self.state.stored.is_none() {
+            self.reconcile().await?;
+        }
+        let Some(stored) = &self.state.stored else { return Ok(()) };
+        // Nothing is evicted before the bucket's manifest lists it.
+        if stored.is_outdated {
+            self.publish().await?;
+        }
+        let returned = Box::pin(self.settle_returned()).await;
+        // A full disk must not wait for an upload.
+        let cleared = self.clear_for_eviction(u64::MAX).await;
+        let fresh = self.next_upload();
+        let uploaded = self.upload().await;
+        let now_us = self.tiering.tier.now_us();
+        let is_due = |stored| must_publish(self.inner, self.tiering, stored, now_us);
+        if !self.state.pending.is_empty() || self.state.stored.as_ref().is_some_and(is_due) {
+            self.publish().await?;
+        }
+        let cleared = if cleared.is_ok() { self.clear_for_eviction(fresh).await } else { cleared };
+        self.inner.forget_disproved_forks().await;
+        let collected = self.collect_garbage().await;
+        // The remaining steps read evicted objects, which waits for the returned files.
+        returned?;
+        let verified = self.verify_suspects().await;
+        uploaded.and(cleared).and(collected).and(verified).and(self.refill().await)
+    }
+
+    /// The offset from which segments are not uploaded.
+    pub(super) fn next_upload(&self) -> u64 {
+        let published = self.tiering.remote.known.borrow().end();
+        self.state.pending.last().map_or(published, |last| last.end)
+    }
+
+    /// The generation, if the partition may still write.
+    pub(super) fn may_write(&self) -> Result<u64, TierError> {
+        let is_fenced = self.tiering.tier.ownership.is_fenced();
+        self.generation.filter(|_| self.inner.is_tended() && !is_fenced).ok_or(TierError::Closed)
+    }
+
+    /// These segments are in the bucket. Retention may have passed some of them meanwhile.
+    pub(super) fn adopt(&self, segments: Vec<RemoteSegment>, last_timestamp: u64) {
+        let mut known = self.tiering.remote.known.borrow_mut();
+        if known.segments != segments {
+            self.tiering.is_copy_outdated.set(true);
+        }
+        if segments.iter().any(|new| known.holding(new.base).is_some_and(|old| old != new)) {
+            self.tiering.tier.cache.forget(self.inner.place.incarnation);
+            self.inner.count_replacement();
+        }
+        known.segments = segments;
+        known.last_timestamp = known.last_timestamp.max(last_timestamp);
+        let start = known.start;
+        known.trim(start);
+        self.tiering.confirmed_end.set(known.end());
+    }
+
+    /// Uploads the next sealed segments. Those before the first failure become pending.
+    pub(super) async fn upload(&mut self) -> Result<(), TierError> {
+        let (inner, generation) = (self.inner, self.may_write()?);
+        let next = self.next_upload();
+        let (mut sealed, mut bytes) = (self.partition.local_segments().await, 0);
+        // A replica's hidden batches may yet be truncated.
+        let visible = inner.view.visible.get();
+        sealed.retain(|segment| segment.first_offset >= next && segment.end_offset <= visible);
+        match sealed.iter().position(|segment| inner.expects_repair(segment.first_offset)) {
+            // The next look at the partition tries again.
+            Some(0) => return Err(TierError::Closed),
+            Some(sound) => sealed.truncate(sound),
+            None => {}
+        }
+        sealed.truncate(ROUND_SEGMENTS.saturating_sub(self.state.pending.len()));
+        sealed.retain(|segment| {
+            let has_room = bytes < ROUND_BYTES;
+            bytes += segment.bytes.unwrap_or(0);
+            has_room
+        });
+        let Some(last) = sealed.last() else { return Ok(()) };
+        // Until the mark is stored beyond a segment, recovery may continue it.
+        if inner.marks.stored().segment < last.end_offset {
+            checkpoint::now(inner).await;
+            sealed.retain(|segment| segment.end_offset <= inner.marks.stored().segment);
+            if sealed.is_empty() {
+                return Err(TierError::Closed);
+            }
+        }
+        let results =
+            join_all(sealed.iter().map(|segment| self.upload_one(segment, generation))).await;
+        for (segment, result) in sealed.iter().zip(results) {
+            self.state.is_swept &= result.is_ok();
+            match result {
+                Ok(uploaded) => self.state.pending.push(uploaded),
+                // Retention has deleted it.
+                Err(_) if segment.first_offset < inner.view.segments.borrow().first() => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) async fn upload_one(
+        &self,
+        sealed: &SealedSegment,
+        generation: u64,
+    ) -> Result<RemoteSegment, TierError> {
+        let (inner, tier, base) = (self.inner, &self.tiering.tier, sealed.first_offset);
+        let _turn = tier.upload_turn().await;
+        let is_returned = self.tiering.remote.returned.borrow().contains(&base);
+        let is_wanted = || {
+            self.may_write().is_ok()
+                && (is_returned || base >= inner.view.segments.borrow().first())
+        };
+        let opened = inner.shared.open(&index_path(&inner.place.dir, base), Open::default()).await;
+        let hints = index::load(opened, inner.config.index_step).await.unwrap_or_default();
+        let path = inner.view.log_path(base);
+        let file = inner.shared.open(&path, Open::default()).await?;
+        let bytes = sealed.bytes.ok_or_else(|| unmeasured(&path))?;
+        let (end, last_timestamp) = (sealed.end_offset, sealed.last_timestamp);
+        let local = Local {
+            file: inner.shared.scheduled(IoClass::Upload, file),
+            path: &path,
+            incarnation: inner.place.incarnation,
+            partition_id: inner.place.partition_id,
+            segment: RemoteSegment {
+                base,
+                end,
+                generation,
+                bytes,
+                last_timestamp,
+                ..Default::default()
+            },
+            hints: hints.entries().to_vec(),
+            is_wanted: &is_wanted,
+        };
+        is_wanted().then_some(()).ok_or(TierError::Closed)?;
+        let uploaded = tier.upload(&local).await?;
+        tier.count(|stats| {
+            stats.uploaded_segments += 1;
+            stats.uploaded_bytes += bytes;
+            stats.damaged_uploads += u64::from(uploaded.is_damaged);
+        });
+        if uploaded.is_damaged {
+            inner.shared.tell(&Notice::UploadedDamaged { segment: base });
+            inner.report_damage(base);
+        }
+        Ok(uploaded)
+    }
+
+    /// Writes the manifest with the pending segments, the log's start and the consumer offsets.
+    pub(super) async fn publish(&mut self) -> Result<(), TierError> {
+        self.publish_with(|_| {}).await
+    }
+
+    /// As [`Round::publish`], after a `change` of the published segments.
+    pub(super) async fn publish_with(
+        &mut self,
+        change: impl FnOnce(&mut Vec<RemoteSegment>),
+    ) -> Result<(), TierError> {
+        let (inner, tier, generation) = (self.inner, &self.tiering.tier, self.may_write()?);
+        let unread = || TierError::unavailable("the last write of the manifest has failed");
+        let stored = self.state.stored.take().ok_or_else(unread)?;
+        let mut manifest = self.tiering.remote.known.borrow().clone();
+        change(&mut manifest.segments);
+        manifest.segments.extend(&self.state.pending);
+        let listed = manifest.segments.len();
+        manifest.trim(manifest.start.max(stored.start));
+        let is_provisional = stored.inherited.is_some() && tier.ownership.is_provisional();
+        if let Some(inherited) = stored.inherited.as_ref().filter(|_| is_provisional) {
+            let trimmed = inherited.partition_point(|segment| segment.end <= manifest.start);
+            manifest.segments.splice(..0, inherited[..trimmed].iter().copied());
+            manifest.start = stored.start;
+        }
+        (manifest.generation, manifest.sequence) = (generation, stored.sequence + 1);
+        // The log's last stamp bounds every batch, including those that retention has dropped.
+        manifest.last_timestamp =
+            manifest.last_timestamp.max(inner.appender.borrow().last_timestamp());
+        if inner.consumers.unread().is_none() {
+            manifest.offsets = inner.consumers.entries();
+        }
+        let has_dropped = manifest.start > stored.start || manifest.segments.len() < listed;
+        let is_confirmed = stored.inherited.is_some() && !is_provisional;
+        self.state.is_swept &= !has_dropped && !is_confirmed && !self.state.has_strays;
+        let key = manifest_key(manifest.incarnation);
+        let version = match tier
+            .store
+            .put_if(&key, manifest.encode().into(), stored.version.as_ref())
+            .await
+        {
+            // A read tells whose write won.
+            Err(error) if error.kind == StoreErrorKind::Conflict => {
+                self.reconcile().await?;
+                return Err(error.into());
+            }
+            written => written?,
+        };
+        self.state.pending.clear();
+        self.state.stored = Some(Stored {
+            version: Some(version),
+            sequence: manifest.sequence,
+            start: manifest.start,
+            offsets_checksum: checksum_of(&manifest.offsets),
+            at_us: tier.now_us(),
+            is_outdated: false,
+            is_ours: true,
+            inherited: is_provisional.then(|| manifest.segments.clone()),
+        });
+        self.tiering.is_copy_outdated.update(|is_outdated| is_outdated || has_dropped);
+        self.adopt(manifest.segments, manifest.last_timestamp);
+        Ok(())
+    }
+}
