@@ -1,4 +1,4 @@
-//! Statistics: counters, latencies, memory use and recovery reports.
+//! Statistics: counters, latencies, memory use, partitions' conditions and recovery reports.
 
 pub use crate::api::builder::OpenSummary;
 pub use crate::api::stats::EngineStats;
@@ -7,6 +7,6 @@ pub use crate::observe::{IoStats, Latencies, Latency, Timed};
 pub use crate::runtime::{MemoryUse, PoolPages, SmallBecause};
 pub use corelog_shard::{ConsumerLag, Scope, ShardStats};
 pub use corelog_storage::{
-    Counts, Figures, IoClass, IoQueueStats, JournalStats, OpenDamage, OpenReport, PartitionStats,
-    RetentionHold, Trimmed, Watermarks,
+    Condition, Counts, Event, Figures, IoClass, IoQueueStats, JournalStats, OpenDamage, OpenReport,
+    Operation, PartitionStats, Remedy, RetentionHold, Trimmed, Verdict, Watermarks,
 };

@@ -9,7 +9,7 @@ pub const SEGMENT_BYTES_MIN: u64 = 1 << 20;
 pub const SEGMENT_BYTES_MAX: u64 = 1 << 30;
 
 /// An entry of this name in a partition's empty directory lets it continue without its files, once.
-/// Opened at that entry instead of its directory, the partition only serves what the bucket holds.
+/// Opening that entry instead of the directory is the same as `Partition::open_lost`.
 pub const ACCEPT_LOSS: &str = corelog_format::ACCEPT_LOSS;
 
 /// How one partition's log behaves. Fixed while the partition is open.

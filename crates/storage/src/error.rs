@@ -10,7 +10,8 @@ use std::sync::Arc;
 use corelog_format::{FormatError, ManifestError};
 use corelog_io::IoError;
 
-use crate::config::{ACCEPT_LOSS, ConfigError};
+use crate::condition::{Condition, Remedy};
+use crate::config::ConfigError;
 
 /// The I/O error that poisoned a partition. Later operations report the same fault.
 #[derive(Debug)]
@@ -20,6 +21,15 @@ pub struct Fault {
     pub since_us: u64,
     /// What failed.
     pub error: IoError,
+    /// `Poisoned`, or the loss that a reopening cannot undo.
+    pub condition: Condition,
+}
+
+impl Fault {
+    /// True if reopening does not help, and the error says what does.
+    fn names_remedy(&self) -> bool {
+        self.condition.remedy() == Remedy::Operator
+    }
 }
 
 impl fmt::Display for Fault {
@@ -85,6 +95,8 @@ pub enum AppendError {
     /// A conditional append names another incarnation. A shard reports its own variant.
     #[doc(hidden)]
     Replaced,
+    /// The partition's condition refuses the request. Nothing was stored.
+    OutOfService(Condition),
 }
 
 impl fmt::Display for AppendError {
@@ -115,8 +127,9 @@ impl fmt::Display for AppendError {
                     error.remedy()
                 )
             }
-            AppendError::Poisoned(fault) => {
-                write!(f, "the partition refuses appends after a fault; reopen it: {fault}")
+            AppendError::OutOfService(condition) => condition.fmt(f),
+AppendError::Poisoned(fault) if fault.names_remedy() => fault.error.fmt(f),
+AppendError::Poisoned(fault) => { write!(f, "the partition refuses appends after a fault; reopen it: {fault}")
             }
             AppendError::Closed => {
                 f.write_str("the partition is closed, nothing stored; open it again and retry")
@@ -206,6 +219,14 @@ pub enum PollError {
     BatchTooLong(usize),
 }
 
+impl PollError {
+    /// The partition's condition, if that is the cause of an `Io` error.
+    pub fn condition(&self) -> Option<Condition> {
+        let PollError::Io(error) = self else { return None };
+        error.source.get_ref()?.downcast_ref().copied()
+    }
+}
+
 impl fmt::Display for PollError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -231,6 +252,7 @@ impl fmt::Display for PollError {
             PollError::BatchTooLong(bytes) => {
                 write!(f, "the next batch has {bytes} bytes; poll again with a higher batch limit")
             }
+            PollError::Io(error) if self.condition().is_some() => error.fmt(f),
             PollError::Io(error) => {
                 let remedy = error.remedy();
                 write!(f, "cannot read the log; {remedy} and poll again: {error}")
@@ -303,10 +325,10 @@ pub enum OpenError {
     /// The directory must exist and does not.
     #[error(
         "{} is missing or empty: put back the directory, or accept its loss with `corelog-broker --losses`",
-        dir.parent().filter(|_| dir.ends_with(ACCEPT_LOSS)).unwrap_or(dir).display()
+        dir.display()
     )]
     Missing {
-        /// The partition's directory, or the marker in it that accepts its loss.
+        /// The partition's directory.
         dir: PathBuf,
     },
     /// The directory belongs to an earlier or later partition of the same id.
@@ -393,6 +415,7 @@ impl fmt::Display for TrimError {
                 f,
                 "the log begins at {start} now; the next startup removes the remaining files: {error}"
             ),
+            TrimError::Poisoned(fault) if fault.names_remedy() => fault.error.fmt(f),
             TrimError::Poisoned(fault) => {
                 write!(f, "cannot delete segments after a fault; reopen the partition: {fault}")
             }
@@ -473,7 +496,7 @@ pub enum LogError {
         /// The requested offset.
         offset: u64,
     },
-    /// The partition is poisoned or closed, or its consumer offsets are unreadable.
+    /// The partition's condition refuses the request.
     #[error("{0}")]
     Unusable(#[from] AppendError),
     /// The log could not be read.

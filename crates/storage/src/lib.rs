@@ -25,6 +25,7 @@ mod batch;
 pub mod canary;
 #[cfg(not(feature = "canary"))]
 mod canary;
+mod condition;
 mod config;
 mod consumer_key;
 mod consumers;
@@ -48,6 +49,7 @@ mod turns;
 mod watermarks;
 
 pub use batch::{Ack, AdmittedBatch, Answer, Appended, Position, Scratch};
+pub use condition::{Condition, Event, Operation, Remedy, Verdict};
 pub use config::{
     ACCEPT_LOSS, ConfigError, LogConfig, Place, SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN, SharedLimits,
 };

@@ -4,6 +4,7 @@
 use std::cell::Cell;
 use std::rc::Rc;
 
+use crate::condition::Condition;
 use crate::policy::RetentionHold;
 use crate::watermarks::Watermarks;
 
@@ -41,6 +42,8 @@ macro_rules! counts {
             pub writes_in_flight: usize,
             /// Appends that are not stamped yet: no space, no buffer, or a segment is being sealed.
             pub waiting_appends: usize,
+            /// The most severe condition that holds.
+            pub condition: Condition,
             /// The partition takes no more appends.
             pub poisoned: bool,
             /// The partition's directory is missing or empty, so it only serves what the bucket holds.
@@ -59,8 +62,9 @@ macro_rules! counts {
                     $($name: counts.$name,)*
                     writes_in_flight: now.writes_in_flight,
                     waiting_appends: now.waiting_appends,
-                    poisoned: now.poisoned,
-                    files_missing: now.files_missing,
+                    condition: now.condition,
+                    poisoned: now.condition >= Condition::Poisoned,
+                    files_missing: now.condition == Condition::DirectoryLost,
                     storage_full: now.storage_full,
                     retention_hold: now.retention_hold,
                 }
@@ -80,8 +84,7 @@ pub(crate) struct Now {
     pub(crate) segments: usize,
     pub(crate) writes_in_flight: usize,
     pub(crate) waiting_appends: usize,
-    pub(crate) poisoned: bool,
-    pub(crate) files_missing: bool,
+    pub(crate) condition: Condition,
     pub(crate) storage_full: bool,
     pub(crate) retention_hold: Option<RetentionHold>,
 }

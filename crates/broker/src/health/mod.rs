@@ -1,6 +1,5 @@
 //! Whether the broker can do its work (`/ready`), and the supervisor that restores it.
 
-mod journal_loss;
 mod names;
 mod refusals;
 mod supervisor;
@@ -12,9 +11,8 @@ use std::time::{Duration, Instant};
 
 use corelog::PartitionId;
 use corelog::error::{AppendError, TierError, storage};
-use corelog::stats::EngineStats;
+use corelog::stats::{Condition, EngineStats, Operation, Verdict};
 
-use journal_loss::JournalLoss;
 pub(crate) use names::Names;
 use refusals::Refusals;
 pub(crate) use supervisor::Supervisor;
@@ -33,7 +31,6 @@ const REASONS_MAX: usize = 20;
 pub(crate) struct Health {
     last_failure: Mutex<Option<(Instant, storage::AppendError)>>,
     refusals: Refusals,
-    journal_loss: JournalLoss,
     /// Rounds that the supervisor has completed.
     pub(crate) checks: AtomicU64,
 }
@@ -92,39 +89,23 @@ impl Health {
         };
         reasons.extend(tier.ownership_error().filter(blocks).map(|why| why.to_string()));
         reasons.extend(tier.is_outdated.then(|| TierError::Outdated.to_string()));
-        if stats.shards.iter().filter_map(|shard| shard.tier).any(|t| t.diverged_partitions > 0) {
-            let remedy = match corelog_cluster::is_member(data) {
-                true => {
-                    "start this node on an empty directory and tier prefix, and replace it in the cluster"
-                }
-                false => "stop the broker and run it with --take-over",
-            };
-            reasons.push(format!(
-                "the bucket holds later or other messages of a partition, which the event tier_failed \
-                 names; {remedy}"
-            ));
-        }
         if tier.lost_files > 0 {
             let reason = "only the bucket has a sound copy of a credential file; remove the file that \
                           the event tier_file_lost names, if it exists, and restart";
             reasons.push(reason.to_owned());
         }
         let failed = stats.shards.iter().flat_map(|shard| &shard.failed).map(ToString::to_string);
-        let poisoned = partitions().filter(|(_, partition)| partition.poisoned);
-        let poisoned = poisoned.map(|(id, partition)| match self.journal_loss.affects(*id) {
-            _ if partition.files_missing => format!(
-                "{id} has lost its files, and only serves what the bucket holds; put back {} and restart, \
-                 or accept the loss with `corelog-broker --losses` to continue at offset {}",
-                directory(id).display(),
-                partition.watermarks.appended()
-            ),
-            true => format!(
-                "{id} is read-only because part of its journal is lost; restore the journal and restart, or \
-                 accept the loss with `corelog-broker --losses`"
-            ),
-            false => format!("{id} rejects appends after an I/O error"),
-        });
-        reasons.extend(failed.chain(poisoned).take(REASONS_MAX));
+        let blocked = partitions().filter_map(|(id, it)| match it.condition.verdict(Operation::Ready) {
+        Verdict::Proceed | Verdict::Wait(_) => None,
+        Verdict::Fail(Condition::Diverged) if corelog_cluster::is_member(data) => Some(format!(
+            "{id}: the bucket holds other messages; start this node on an empty directory and \
+                     tier prefix, and replace it in the cluster")),
+        Verdict::Fail(why) => {
+            let (dir, end) = (directory(id), it.watermarks.appended());
+            Some(format!("{id} in {}, at offset {end}: {why}", dir.display()))
+        }
+    });
+        reasons.extend(failed.chain(blocked).take(REASONS_MAX));
         reasons
     }
 }

@@ -3,7 +3,7 @@
 
 use std::collections::HashMap;
 use std::fs::File;
-use std::io::{self, Read};
+use std::io;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, PoisonError};
@@ -24,8 +24,7 @@ pub(super) struct Refusals {
 
 impl Refusals {
     pub(super) fn record(&self, partition: PartitionId, error: &AppendError) {
-        use AppendError::{NoFile, NoSegment, Offsets};
-        if matches!(error, NoSegment(_) | NoFile(_) | Offsets(_)) {
+        if matches!(error, AppendError::NoSegment(_) | AppendError::NoFile(_)) {
             self.with(|errors| errors.insert(partition, error.clone()));
         }
     }
@@ -85,10 +84,6 @@ fn probe(error: &AppendError, in_log: impl Fn(u64) -> bool) -> io::Result<()> {
             can_create_in(error.path.parent().unwrap_or(&error.path))
         }
         AppendError::NoSegment(error) | AppendError::NoFile(error) => open(&error.path).map(drop),
-        AppendError::Offsets(error) if error.path.is_dir() => error.path.read_dir().map(drop),
-        AppendError::Offsets(error) if error.path.try_exists()? => {
-            File::open(&error.path)?.read(&mut [0]).map(drop)
-        }
         _ => Ok(()),
     }
 }

@@ -1,7 +1,7 @@
 //! A thread that reopens partitions after I/O errors, with backoff, and names the consumers that
 //! block retention.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::future::Future;
 use std::io;
 use std::pin::Pin;
@@ -13,11 +13,11 @@ use std::time::{Duration, Instant};
 
 use corelog::consumers::ConsumerKey;
 use corelog::error::{FailureReason, ReopenError, storage};
-use corelog::stats::{EngineStats, OpenDamage, OpenReport};
+use corelog::format::{ACCEPT_LOSS, JOURNAL_DIR};
+use corelog::stats::{Condition, EngineStats, OpenReport, Remedy};
 use corelog::{Client, PartitionId};
 use futures_lite::future::{block_on, poll_once};
 
-use super::journal_loss::{self, JournalLoss};
 use crate::shared::Shared;
 
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -41,6 +41,8 @@ struct State {
     /// Polled and never waited for: one that hangs must not hold up the others.
     reopenings: HashMap<PartitionId, Reopening>,
     named: HashMap<(u32, u32, ConsumerKey), Instant>,
+    /// The partitions whose lost journal was logged.
+    read_only: HashSet<PartitionId>,
 }
 
 impl Supervisor {
@@ -49,10 +51,11 @@ impl Supervisor {
         thread::Builder::new().name("broker-health".to_owned()).spawn(move || {
             let mut state = State::default();
             while stopped.recv_timeout(state.interval()) == Err(RecvTimeoutError::Timeout) {
-                state.collect(&shared);
+                // The engine logs the outcome of each reopening.
+                state.reopenings.retain(|_, reopening| block_on(poll_once(reopening)).is_none());
                 if let Ok(stats) = client.stats_blocking() {
-                    shared.health.journal_loss.expire(&stats);
-                    state.reopen(&client, &stats, &shared.health.journal_loss);
+                    state.log_lost_journals(&shared, &stats);
+                    state.reopen(&client, &stats);
                     state.name_blockers(&client, &shared, &stats);
                     shared.health.expire_refusals(&stats);
                     shared.health.checks.fetch_add(1, Ordering::Relaxed);
@@ -68,26 +71,24 @@ impl State {
         if self.reopenings.is_empty() { INTERVAL } else { INTERVAL / 10 }
     }
 
-    /// Drops the reopenings that have ended. The engine logs the outcome of each.
-    fn collect(&mut self, shared: &Shared) {
-        self.reopenings.retain(|id, reopening| {
-            let Some(outcome) = block_on(poll_once(reopening)) else { return true };
-            if outcome.is_ok_and(|report| report.damage.contains(&OpenDamage::Journal)) {
-                shared.health.journal_loss.record(*id);
-                shared.events.partition_read_only(*id, &journal_loss::marker(&shared.data));
-            }
-            false
-        });
+    fn log_lost_journals(&mut self, shared: &Shared, stats: &EngineStats) {
+        let all = stats.shards.iter().flat_map(|shard| &shard.partitions);
+        let lost = all.filter(|(_, partition)| partition.condition == Condition::JournalLost);
+        let logged = std::mem::replace(&mut self.read_only, lost.map(|(id, _)| *id).collect());
+        for id in self.read_only.difference(&logged) {
+            shared
+                .events
+                .partition_read_only(*id, &shared.data.join(JOURNAL_DIR).join(ACCEPT_LOSS));
+        }
     }
 
-    fn reopen(&mut self, client: &Client, stats: &EngineStats, loss: &JournalLoss) {
+    fn reopen(&mut self, client: &Client, stats: &EngineStats) {
         let now = Instant::now();
         // Kept for a while after a success: on a full disk the next write fails again.
         self.backoff.retain(|_, (due, _)| now < *due + 2 * BACKOFF_MAX);
         for shard in &stats.shards {
             let poisoned = shard.partitions.iter().filter(|(_, partition)| partition.poisoned);
-            let poisoned =
-                poisoned.filter(|(id, partition)| !partition.files_missing && !loss.affects(*id));
+            let poisoned = poisoned.filter(|(_, it)| it.condition.remedy() == Remedy::Reopen);
             let failed = shard.failed.iter().filter(|failure| may_pass(&failure.reason));
             for id in poisoned.map(|(id, _)| *id).chain(failed.map(|failure| failure.partition)) {
                 let (due, delay) = self.backoff.entry(id).or_insert((now, INTERVAL / 2));

@@ -178,10 +178,10 @@ fn a_lost_journal_leaves_partitions_read_only_until_that_is_accepted() {
     run.program.await_log("partition_read_only");
     // This opens every partition.
     run.check(3);
-    // The opening and one reopening each count a fault. The next would be due after a second.
-    run.http.await_value("corelog_faults_total", f64::from(2 * USED));
+    // A reopening cannot help. It would count another fault, and be due after a second.
+    run.http.await_value("corelog_faults_total", f64::from(USED));
     run.http.await_rise("corelog_broker_health_checks_total", 4);
-    assert_eq!(run.http.metric("corelog_faults_total"), f64::from(2 * USED));
+    assert_eq!(run.http.metric("corelog_faults_total"), f64::from(USED));
     run.check(3);
     assert_eq!(send(&mut run.client, &to(0), &["refused"]).status(), 1);
     assert_eq!(send(&mut run.client, &to(USED), &["unaffected"]).status(), 0);

@@ -1,5 +1,6 @@
 //! `--tier` and `--restore` with the program, on a directory or, under `scripts/test-s3.sh`, on S3.
 
+mod conditions;
 mod credentials;
 mod losses;
 mod procedures;

@@ -7,6 +7,7 @@ use std::{fmt, io, iter};
 use corelog_io::store::{StoreError, StoreErrorKind};
 
 use crate::error::{self, AppendError, ChangeError, storage};
+use crate::stats::Remedy;
 
 /// A result whose error defaults to [`Error`].
 pub type Result<T, E = Error> = std::result::Result<T, E>;
@@ -36,7 +37,8 @@ impl Error {
     /// operation in progress, a lack of space or descriptors, or a failed read or object store request.
     /// It may last, so back off and limit the attempts.
     ///
-    /// False if the caller has to act first: correct the request, or reopen the partition or the engine.
+    /// False if the caller has to act first: correct the request, reopen the partition or the engine,
+    /// or follow the remedy of the partition's [`Condition`](crate::stats::Condition).
     /// It is always false if [`Error::may_be_stored`] is true.
     pub fn is_retryable(&self) -> bool {
         let took_effect = self.may_be_stored() || is!(self, ChangeError::Partition { .. });
@@ -63,6 +65,23 @@ impl Error {
 }
 
 fn is_transient(cause: &(dyn StdError + 'static)) -> bool {
+    use storage::{AppendError as Append, PollError as Poll};
+    let read = match (cause.downcast_ref(), cause.downcast_ref(), cause.downcast_ref()) {
+        (Some(Append::OutOfService(condition)), ..) => return condition.remedy() == Remedy::Retry,
+        (_, Some(poll), _) if let Some(condition) = Poll::condition(poll) => {
+            return condition.remedy() == Remedy::Retry;
+        }
+        (_, Some(Poll::Io(error)), _) => error,
+        (Some(Append::Offsets(error)), ..)
+        | (_, Some(Poll::Offsets(error)), _)
+        | (.., Some(storage::OffsetError::Unreadable(error))) => error,
+        _ => return is_always_transient(cause),
+    };
+    // Waiting neither brings a file back nor makes a newer format readable.
+    !matches!(read.source.kind(), io::ErrorKind::NotFound | io::ErrorKind::Unsupported)
+}
+
+fn is_always_transient(cause: &(dyn StdError + 'static)) -> bool {
     use storage::{AppendError as Append, PollError as Poll, TrimError as Trim};
     is!(
         cause,
@@ -78,11 +97,11 @@ fn is_transient(cause: &(dyn StdError + 'static)) -> bool {
         error::PollError::Busy,
         error::RunError::Busy,
         error::Unavailable::Busy,
-        Append::StorageFull(_) | Append::NoSegment(_) | Append::NoFile(_) | Append::Offsets(_),
-        Poll::Io(_) | Poll::Unreadable { .. } | Poll::Offsets(_) | Poll::Fetching,
+        Append::StorageFull(_) | Append::NoSegment(_) | Append::NoFile(_),
+        Poll::Unreadable { .. } | Poll::Fetching,
         Trim::BackupRunning | Trim::Manifest(_),
         storage::LogError::BackupRunning | storage::LogError::NotRecorded(_),
-        storage::OffsetError::Unreadable(_) | storage::OffsetError::Io(_),
+        storage::OffsetError::Io(_),
         StoreError { kind: StoreErrorKind::Unavailable, .. },
     )
 }

@@ -125,18 +125,16 @@ impl Opener {
     }
 
     fn begin(&self, model: &Model, entry: &Entry) -> Call<OpenReport, ControlError> {
-        let mut dir = self.dir.partition(entry.id);
+        let dir = self.dir.partition(entry.id);
         // Storage creates only the directories below the root.
         let was_created = model.was_created(entry.incarnation);
         let mut must_exist = self.rules.strict && was_created;
+        let is_lost = must_exist && self.is_lost(entry.id);
         if !self.rules.strict && self.rules.tiered && was_created && self.is_lost(entry.id) {
             // In an empty root, storage continues after what the bucket holds.
             must_exist = create_dirs(&dir).is_ok();
-        } else if must_exist && self.is_lost(entry.id) {
+        } else if is_lost {
             self.events.partition_unavailable(&dir);
-            // Storage would initialise an empty directory. Given the absent marker instead, it serves
-            // what the bucket holds, or fails with `Missing`.
-            dir.push(ACCEPT_LOSS);
         }
         let place = Place {
             root: if must_exist { dir.clone() } else { self.dir.root().to_owned() },
@@ -147,7 +145,7 @@ impl Opener {
         let mut config = entry.config.clone();
         config.enforce_fsync &= !self.rules.state_machine;
         loop {
-            let call = self.shards.open(entry.id, place.clone(), config.clone());
+            let call = self.shards.open_as(entry.id, place.clone(), config.clone(), is_lost);
             match call.refusal() {
                 Some(ControlError::Unavailable(Unavailable::Busy)) => thread::sleep(BUSY_WAIT),
                 _ => return call,

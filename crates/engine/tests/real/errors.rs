@@ -1,5 +1,6 @@
 //! What `corelog::Error` says about the errors that it wraps.
 
+use std::io;
 use std::sync::Arc;
 
 use corelog::Error;
@@ -7,6 +8,7 @@ use corelog::error::{
     AppendError, ChangeError, ControlError, GroupOffsetError, IoError, IoOp, PollError,
     ReopenError, TailError, Unavailable, storage,
 };
+use corelog::stats::Condition;
 
 use crate::support::{P, builder, fresh_dir};
 
@@ -16,6 +18,7 @@ fn an_error_says_whether_to_retry_and_whether_the_batch_may_be_stored() {
     let _engine = builder(&dir, 1).open().unwrap();
     let full = Arc::new(IoError::new(IoOp::Write, "log", std::io::ErrorKind::StorageFull.into()));
     let busy = || ControlError::from(Unavailable::Busy);
+    let poll = |why| PollError::Storage(IoError::new(IoOp::Fetch, "log", why).into()).into();
     let cases: [(Error, _, _); _] = [
         (builder(&dir, 1).open().map(drop).unwrap_err().into(), true, false),
         (AppendError::from(storage::AppendError::StorageFull(full)).into(), true, false),
@@ -26,6 +29,11 @@ fn an_error_says_whether_to_retry_and_whether_the_batch_may_be_stored() {
         (AppendError::Conflict { end: 1 }.into(), false, false),
         (AppendError::from(storage::AppendError::Closed).into(), false, false),
         (PollError::Closed.into(), false, false),
+        (poll(io::ErrorKind::TimedOut.into()), true, false),
+        (poll(io::ErrorKind::NotFound.into()), false, false),
+        (poll(io::Error::other(Condition::NoStore)), false, false),
+        (poll(io::Error::other(Condition::Poisoned)), false, false),
+        (storage::AppendError::OutOfService(Condition::BehindBucket).into(), false, false),
         (AppendError::Closed.into(), false, true),
     ];
     for (error, is_retryable, may_be_stored) in cases {

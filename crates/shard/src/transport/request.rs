@@ -175,6 +175,8 @@ pub(crate) struct Opening {
     pub(crate) partition: PartitionId,
     pub(crate) place: Place,
     pub(crate) config: LogConfig,
+    /// Its directory is missing or empty.
+    pub(crate) is_lost: bool,
     pub(crate) reply: Reply<OpenReport, ControlError>,
 }
 

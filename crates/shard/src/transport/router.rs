@@ -126,9 +126,20 @@ impl Shards {
         place: Place,
         config: LogConfig,
     ) -> Call<OpenReport, ControlError> {
+        self.open_as(partition, place, config, false)
+    }
+
+    /// As [`Shards::open`], or with `is_lost` as [`corelog_storage::Partition::open_lost`].
+    pub fn open_as(
+        &self,
+        partition: PartitionId,
+        place: Place,
+        config: LogConfig,
+        is_lost: bool,
+    ) -> Call<OpenReport, ControlError> {
         let handle = self.owner_of(partition);
         handle.call(&handle.opens, None, &ByMailbox, |reply| {
-            Request::Open(Box::new(Opening { partition, place, config, reply }))
+            Request::Open(Box::new(Opening { partition, place, config, is_lost, reply }))
         })
     }
 

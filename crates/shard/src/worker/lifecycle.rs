@@ -49,8 +49,8 @@ impl<P: Platform, L: Lend<BytesOf<P>>> State<P, L> {
         let state = Rc::clone(self);
         self.spawn(async move {
             let mut next = Some(opening);
-            while let Some(Opening { partition, place, config, reply }) = next {
-                reply.send(state.open_one(partition, place, config).await);
+            while let Some(Opening { partition, place, config, is_lost, reply }) = next {
+                reply.send(state.open_one(partition, place, config, is_lost).await);
                 next = state.openings.borrow_mut().pop_front();
             }
             state.opening.set(state.opening.get() - 1);
@@ -70,7 +70,7 @@ impl<P: Platform, L: Lend<BytesOf<P>>> State<P, L> {
                 let (id, place, config) = opening;
                 let begun = state.partitions.borrow_mut().begin_opening(id);
                 let result = match begun {
-                    Ok(()) => state.open_one(id, place, config).await,
+                    Ok(()) => state.open_one(id, place, config, false).await,
                     Err(error) => Err(error),
                 };
                 results.borrow_mut().push((number, (id, result)));
@@ -113,6 +113,7 @@ impl<P: Platform, L: Lend<BytesOf<P>>> State<P, L> {
         id: PartitionId,
         place: Place,
         config: LogConfig,
+        is_lost: bool,
     ) -> Result<OpenReport, ControlError> {
         self.forget_retention(id);
         let shared = match self.watch.of_log(id) {
@@ -120,6 +121,7 @@ impl<P: Platform, L: Lend<BytesOf<P>>> State<P, L> {
             None => self.shared.clone(),
         };
         let opened = match self.journal.get().cloned() {
+            _ if is_lost => caught(Box::pin(Partition::open_lost(shared, place, config))).await,
             Some(journal) => {
                 caught(Box::pin(Partition::open_journaled(shared, journal, place, config))).await
             }

@@ -12,16 +12,35 @@ pub(crate) type Open<P> = Partition<P, AppendReply>;
 
 /// What a shard knows of one partition. An id that is not in the map is unknown.
 enum Entry<P: Platform> {
-    /// What it was asked meanwhile waits here, in order, and is bounded by the limits of what is in
-    /// flight. Answering `Busy` instead would let a later request overtake the refused one.
-    Opening(Vec<Ask>),
+    /// Requests wait here in order, bounded by the limits on what is in flight. Returning `Busy`
+    /// instead would let a later request overtake the refused one. The failure of the last attempt
+    /// is reported until this one succeeds.
+    Opening(Vec<Ask>, Option<FailureReason>),
     Open(Open<P>),
-    /// It is being truncated or reset. Requests wait as for an opening; statistics are the old one's.
+    /// It is being truncated, reset or recovered. Requests wait as for an opening, and the statistics
+    /// and the condition remain those of the old instance.
     Paused(Open<P>, Vec<Ask>),
     /// It had a fault, and its I/O has to end before it is recovered. It serves polls until then.
     Ending(Open<P>),
     Closing,
     Failed(FailureReason),
+}
+
+impl<P: Platform> Entry<P> {
+    fn instance(&self) -> Option<&Open<P>> {
+        match self {
+            Entry::Open(it) | Entry::Ending(it) | Entry::Paused(it, _) => Some(it),
+            Entry::Opening(..) | Entry::Closing | Entry::Failed(_) => None,
+        }
+    }
+
+    fn failure(&self, id: PartitionId) -> Option<PartitionFailure> {
+        match self {
+            Entry::Failed(reason) => Some(failure(id, reason)),
+            Entry::Opening(_, earlier) => earlier.as_ref().map(|reason| failure(id, reason)),
+            Entry::Open(_) | Entry::Ending(_) | Entry::Paused(..) | Entry::Closing => None,
+        }
+    }
 }
 
 /// Where a partition's request goes. Refusals are answered by the caller, outside of every borrow.
@@ -48,7 +67,7 @@ impl<P: Platform> Partitions<P> {
             Some(Entry::Open(partition) | Entry::Ending(partition)) => {
                 Routed::To(partition.clone(), ask)
             }
-            Some(Entry::Opening(waiting) | Entry::Paused(_, waiting)) => {
+            Some(Entry::Opening(waiting, _) | Entry::Paused(_, waiting)) => {
                 waiting.push(ask);
                 Routed::Later
             }
@@ -61,19 +80,13 @@ impl<P: Platform> Partitions<P> {
 
     /// Reserves the id for an opening. Unknown ids and failed partitions may be opened.
     pub(crate) fn begin_opening(&mut self, id: PartitionId) -> Result<(), ControlError> {
-        match self.entries.get(&id) {
-            None | Some(Entry::Failed(_)) => {
-                self.entries.insert(id, Entry::Opening(Vec::new()));
-                Ok(())
-            }
-            Some(
-                Entry::Opening(_)
-                | Entry::Paused(..)
-                | Entry::Open(_)
-                | Entry::Ending(_)
-                | Entry::Closing,
-            ) => Err(ControlError::InUse(id)),
-        }
+        let failed = match self.entries.get(&id) {
+            None => None,
+            Some(Entry::Failed(reason)) => Some(reason.clone()),
+            Some(_) => return Err(ControlError::InUse(id)),
+        };
+        self.entries.insert(id, Entry::Opening(Vec::new(), failed));
+        Ok(())
     }
 
     /// Makes requests to an open partition wait, until [`Partitions::opened`] is called.
@@ -91,7 +104,7 @@ impl<P: Platform> Partitions<P> {
     ) -> Vec<Ask> {
         let entry = opened.map_or_else(Entry::Failed, Entry::Open);
         match self.entries.insert(id, entry) {
-            Some(Entry::Opening(waiting) | Entry::Paused(_, waiting)) => waiting,
+            Some(Entry::Opening(waiting, _) | Entry::Paused(_, waiting)) => waiting,
             _ => panic!("{id} was opened without being reserved"),
         }
     }
@@ -106,21 +119,23 @@ impl<P: Platform> Partitions<P> {
 
     /// The partition, where it is open or about to be recovered.
     pub(crate) fn any(&self, id: PartitionId) -> Option<&Open<P>> {
-        match self.entries.get(&id) {
-            Some(
-                Entry::Open(partition) | Entry::Ending(partition) | Entry::Paused(partition, _),
-            ) => Some(partition),
-            _ => None,
-        }
+        self.entries.get(&id)?.instance()
     }
 
-    /// Open partitions, in order.
-    pub(crate) fn open_ids(&self) -> Vec<PartitionId> {
-        let is_open = |entry: &Entry<P>| {
-            matches!(entry, Entry::Open(_) | Entry::Ending(_) | Entry::Paused(..))
-        };
-        let mut ids: Vec<_> =
-            self.entries.iter().filter(|(_, entry)| is_open(entry)).map(|(id, _)| *id).collect();
+    /// Why the partition is not served, if it has failed.
+    pub(crate) fn failure(&self, id: PartitionId) -> Option<PartitionFailure> {
+        self.entries.get(&id)?.failure(id)
+    }
+
+    /// The number of partitions that are poisoned, including those that are being reopened.
+    pub(crate) fn poisoned(&self) -> usize {
+        let open = self.entries.values().filter_map(Entry::instance);
+        open.filter(|partition| partition.fault().is_some()).count()
+    }
+
+    /// All known partitions, in order.
+    pub(crate) fn ids(&self) -> Vec<PartitionId> {
+        let mut ids: Vec<_> = self.entries.keys().copied().collect();
         ids.sort_unstable();
         ids
     }
@@ -150,7 +165,7 @@ impl<P: Platform> Partitions<P> {
                 self.entries.remove(&id);
                 Ok(None)
             }
-            Some(Entry::Opening(_) | Entry::Paused(..) | Entry::Ending(_) | Entry::Closing) => {
+            Some(Entry::Opening(..) | Entry::Paused(..) | Entry::Ending(_) | Entry::Closing) => {
                 Err(ControlError::InUse(id))
             }
             None => Err(Unavailable::UnknownPartition(id).into()),
@@ -173,19 +188,19 @@ impl<P: Platform> Partitions<P> {
             Some(Entry::Failed(reason)) => {
                 Err(Unavailable::PartitionFailed(failure(id, reason)).into())
             }
-            Some(Entry::Opening(_) | Entry::Paused(..) | Entry::Ending(_) | Entry::Closing) => {
+            Some(Entry::Opening(..) | Entry::Paused(..) | Entry::Ending(_) | Entry::Closing) => {
                 Err(ControlError::InUse(id))
             }
             None => Err(Unavailable::UnknownPartition(id).into()),
         }
     }
 
-    /// The old life has ended: what is asked from now on waits for the recovery. None comes where a
-    /// poll's panic has taken the partition out of service meanwhile.
+    /// Makes requests wait for the recovery, unless a panic has taken the partition out of service.
     pub(crate) fn begin_recovery(&mut self, id: PartitionId) -> Result<(), ControlError> {
         match self.entries.get_mut(&id) {
-            Some(entry @ Entry::Ending(_)) => {
-                *entry = Entry::Opening(Vec::new());
+            Some(Entry::Ending(old)) => {
+                let paused = Entry::Paused(old.clone(), Vec::new());
+                self.entries.insert(id, paused);
                 Ok(())
             }
             Some(Entry::Failed(reason)) => {
@@ -204,30 +219,16 @@ impl<P: Platform> Partitions<P> {
 
     /// Open partitions, by id.
     pub(crate) fn open(&self) -> Vec<(PartitionId, &Open<P>)> {
-        let mut open: Vec<_> = self
-            .entries
-            .iter()
-            .filter_map(|(id, entry)| match entry {
-                Entry::Open(partition) | Entry::Ending(partition) | Entry::Paused(partition, _) => {
-                    Some((*id, partition))
-                }
-                _ => None,
-            })
-            .collect();
+        let mut open: Vec<_> =
+            self.entries.iter().filter_map(|(id, entry)| Some((*id, entry.instance()?))).collect();
         open.sort_unstable_by_key(|(id, _)| *id);
         open
     }
 
     /// Partitions that failed, in order.
     pub(crate) fn failures(&self) -> Vec<PartitionFailure> {
-        let mut failures: Vec<_> = self
-            .entries
-            .iter()
-            .filter_map(|(id, entry)| match entry {
-                Entry::Failed(reason) => Some(failure(*id, reason)),
-                _ => None,
-            })
-            .collect();
+        let mut failures: Vec<_> =
+            self.entries.iter().filter_map(|(id, entry)| entry.failure(*id)).collect();
         failures.sort_unstable_by_key(|failure| failure.partition);
         failures
     }

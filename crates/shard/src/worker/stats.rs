@@ -27,13 +27,15 @@ impl<P: Platform, L: Lend<BytesOf<P>>> State<P, L> {
         }
         let state = Rc::clone(self);
         self.spawn(async move {
-            let ids = state.partitions.borrow().open_ids();
+            let ids = state.partitions.borrow().ids();
             state.yield_now().await;
             let mut all = Vec::with_capacity(ids.len());
-            let mut consumers = Vec::new();
+            let (mut consumers, mut failed) = (Vec::new(), Vec::new());
             for run in ids.chunks(RUN) {
                 {
                     let partitions = state.partitions.borrow();
+                    // At the same moment, so that a partition cannot be missing from both lists.
+                    failed.extend(run.iter().filter_map(|id| partitions.failure(*id)));
                     let known = run.iter().filter_map(|id| Some((*id, partitions.any(*id)?)));
                     for (id, partition) in known {
                         all.push((id, partition.stats()));
@@ -53,7 +55,7 @@ impl<P: Platform, L: Lend<BytesOf<P>>> State<P, L> {
             }
             let totals = state.totals();
             let tasks = totals.tasks - 1;
-            reply.send(Ok(ShardStats { partitions: all, consumers, tasks, ..totals }));
+            reply.send(Ok(ShardStats { partitions: all, consumers, failed, tasks, ..totals }));
         });
     }
 
@@ -64,7 +66,7 @@ impl<P: Platform, L: Lend<BytesOf<P>>> State<P, L> {
             shard: self.index(),
             counts: shared.counts(),
             open: shared.open_partitions(),
-            poisoned: shared.poisoned_partitions(),
+            poisoned: self.partitions.borrow().poisoned(),
             damaged_segments: shared.damaged_segments(),
             partitions: Vec::new(),
             consumers: Vec::new(),

@@ -168,3 +168,27 @@ fn io_that_hangs_keeps_no_other_partition_from_its_close() {
         assert_eq!(sim.disk().open_files(), 0);
     });
 }
+
+#[test]
+fn statistics_show_the_fault_throughout_attempts_that_fail() {
+    let sim = Sim::new(1);
+    sim.run(async {
+        let (shards, _client) = one_is_poisoned(&sim).await;
+        let faults = async || {
+            let stats = shards.stats(0).await.unwrap();
+            let listed = stats.partitions.iter().filter(|(_, it)| it.poisoned).count();
+            (listed, stats.poisoned, stats.failed.len())
+        };
+        sim.disk().inject(Fault::delay(Duration::from_secs(5)).of(IoOp::List).for_ever());
+        sim.disk().inject(Fault::fail(errno::EMFILE).of(IoOp::Open).on("/2-0/").for_ever());
+        let reopening = shards.reopen(id(0));
+        sim.clock().sleep(Duration::from_secs(1)).await;
+        assert_eq!(faults().await, (1, 1, 0));
+        reopening.await.unwrap_err();
+        let opening = shards.open(id(0), place(id(0)), Default::default());
+        assert_eq!(faults().await, (0, 0, 1));
+        sim.disk().lift_all();
+        opening.await.unwrap();
+        assert_eq!(faults().await, (0, 0, 0));
+    });
+}

@@ -118,7 +118,7 @@ async fn load_once<D: Disk>(
         // Of another life: nobody's here.
         Ok(Some(_)) | Err(SlotError::BothDamaged { .. }) => (Found::Nothing, table, true),
         Err(newer) => {
-            let source = std::io::Error::other(newer.to_string());
+            let source = std::io::Error::new(std::io::ErrorKind::Unsupported, newer.to_string());
             (Found::Newer(IoError::new(IoOp::Read, &path, source)), table, false)
         }
     }

@@ -27,6 +27,8 @@ pub(crate) trait Owner: Sized + 'static {
     fn has_durable_offsets(&self) -> bool;
     /// Runs a task whose panic poisons the partition.
     fn spawn_guarded(self: &Rc<Self>, task: impl Future<Output = ()> + 'static);
+    /// Reports whether the stored offsets are unreadable.
+    fn set_unread(&self, is_unread: bool);
     fn dir(&self) -> &PartitionDir<Self::Platform>;
 }
 

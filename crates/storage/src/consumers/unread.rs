@@ -37,6 +37,7 @@ pub(crate) trait RereadsOffsets: Owner {
     /// Tells of offsets that could not be read, and sees that they are read again.
     fn offsets_unread(self: &Rc<Self>) {
         let Some(why) = self.consumers().unread() else { return };
+        self.set_unread(true);
         self.dir().shared.tell(&Notice::OffsetsUnread(&why));
         self.read_offsets_later();
     }
@@ -91,6 +92,7 @@ pub(crate) trait RereadsOffsets: Owner {
             state.unread = None;
             state.drop_groups();
         }
+        self.set_unread(false);
         self.store_offsets_soon();
         self.dir().shared.tell(&Notice::OffsetsRead { damaged });
     }

@@ -15,7 +15,11 @@ fn io_error() -> IoError {
 }
 
 fn fault() -> Arc<Fault> {
-    Arc::new(Fault { since_us: 1_700_000_000_000_000, error: io_error() })
+    Arc::new(Fault {
+        since_us: 1_700_000_000_000_000,
+        error: io_error(),
+        condition: Condition::Poisoned,
+    })
 }
 
 /// What must stand in a message beside the action: the system's error with path and position, or
@@ -36,6 +40,7 @@ fn append_errors() -> Vec<(AppendError, &'static [&'static str])> {
         | AppendError::OffsetsExhausted { .. }
         | AppendError::Conflict(_)
         | AppendError::Replaced
+        | AppendError::OutOfService(_)
         | AppendError::NotStamped
         | AppendError::WrongPartition { .. }
         | AppendError::WrongOffset { .. }
@@ -48,6 +53,7 @@ fn append_errors() -> Vec<(AppendError, &'static [&'static str])> {
         (AppendError::Offsets(Arc::new(io_error())), IO),
         (AppendError::Poisoned(fault()), FAULT),
         (AppendError::Closed, NOWHERE),
+        (AppendError::OutOfService(Condition::BehindBucket), &["--take-over"]),
         (AppendError::OffsetsExhausted { next_offset: u64::MAX }, &["from 18446744073709551615"]),
         (AppendError::Conflict(7), &["offset 7"]),
         (AppendError::Replaced, &["purged"]),

@@ -8,6 +8,7 @@ use corelog_format::{Mark, index_file_name};
 use corelog_io::{Clock, File, IoError, Open, Platform};
 
 use super::Inner;
+use super::files::LogFiles;
 use crate::batch::Answer;
 use crate::dir::manifest::Marker;
 use crate::notice::Notice;
@@ -121,7 +122,7 @@ pub(super) fn durable_moved<P: Platform, A: Answer>(inner: &Rc<Inner<P, A>>) {
         return;
     }
     let durable = inner.appender.borrow().durable();
-    let marks = &inner.marks;
+    let marks = &inner.files.marks;
     let stored = marks.stored.get();
     let far = durable.segment != stored.segment
         || durable.position.saturating_sub(stored.position) >= LAG_BYTES_MAX;
@@ -134,8 +135,8 @@ pub(super) fn durable_moved<P: Platform, A: Answer>(inner: &Rc<Inner<P, A>>) {
     let this = Rc::clone(inner);
     inner.spawn(async move {
         sleep.await;
-        let taken = this.marks.take().await;
-        this.marks.awaited(now).set(false);
+        let taken = this.files.marks.take().await;
+        this.files.marks.awaited(now).set(false);
         let durable = this.appender.borrow().durable();
         let ends_in_journal = this.appender.borrow().ends_in_journal();
         if let Some(taken) = taken {
@@ -154,8 +155,8 @@ pub(super) async fn rolled<P: Platform, A: Answer>(
     sealed: u64,
     index: &SparseIndex,
 ) {
-    let Some(taken) = inner.marks.take().await else { return };
-    save_sealed(inner, sealed, index, true).await;
+    let Some(taken) = inner.files.marks.take().await else { return };
+    save_sealed(&inner.files, sealed, index, true).await;
     let mark = inner.appender.borrow().durable();
     // The mark lags until the next sync tries again: that is always allowed.
     let _ = store(inner, taken, mark, false).await;
@@ -163,7 +164,7 @@ pub(super) async fn rolled<P: Platform, A: Answer>(
 
 /// Stores the mark and the active index now, and returns the mark. `None` if the partition is closed.
 pub(super) async fn now<P: Platform, A: Answer>(inner: &Rc<Inner<P, A>>) -> Option<Mark> {
-    let taken = inner.marks.take().await?;
+    let taken = inner.files.marks.take().await?;
     let mark = inner.appender.borrow().durable();
     // A lagging mark is always allowed.
     let _ = store(inner, taken, mark, false).await;
@@ -172,7 +173,7 @@ pub(super) async fn now<P: Platform, A: Answer>(inner: &Rc<Inner<P, A>>) -> Opti
 
 /// A drain has synced the segment: stores the mark, and the index if enough of it is new.
 pub(super) async fn drained<P: Platform, A: Answer>(inner: &Rc<Inner<P, A>>) {
-    let Some(taken) = inner.marks.take().await else { return };
+    let Some(taken) = inner.files.marks.take().await else { return };
     let mark = inner.appender.borrow().durable();
     if is_index_due(inner) {
         let _ = save_index(inner, false).await;
@@ -186,27 +187,23 @@ fn is_index_due<P: Platform, A: Answer>(inner: &Inner<P, A>) -> bool {
 }
 
 /// The index of a sealed segment was made again: stores it.
-pub(super) async fn reindexed<P: Platform, A: Answer>(
-    inner: &Rc<Inner<P, A>>,
-    sealed: u64,
-    index: &SparseIndex,
-) {
-    let Some(taken) = inner.marks.take().await else { return };
-    save_sealed(inner, sealed, index, false).await;
+pub(super) async fn reindexed<P: Platform>(log: &LogFiles<P>, sealed: u64, index: &SparseIndex) {
+    let Some(taken) = log.marks.take().await else { return };
+    save_sealed(log, sealed, index, false).await;
     drop(taken);
 }
 
 /// Stores the index of a sealed segment. A hint: where it cannot be stored it is rebuilt.
-async fn save_sealed<P: Platform, A: Answer>(
-    inner: &Rc<Inner<P, A>>,
+async fn save_sealed<P: Platform>(
+    log: &LogFiles<P>,
     sealed: u64,
     index: &SparseIndex,
     durable: bool,
 ) {
     // It may have been trimmed away meanwhile: an index without its log would stay for good.
-    let is_kept = inner.view.segments.borrow().first() <= sealed;
-    if is_kept && let Some(write) = index.save(|len| inner.shared.alloc(len)) {
-        let _ = write_index(inner, sealed, write, durable).await;
+    let is_kept = log.segments.borrow().first() <= sealed;
+    if is_kept && let Some(write) = index.save(|len| log.shared.alloc(len)) {
+        let _ = write_index(log, sealed, write, durable).await;
     }
 }
 
@@ -216,7 +213,7 @@ pub(super) async fn close<P: Platform, A: Answer>(
     inner: &Rc<Inner<P, A>>,
     end: Option<Mark>,
 ) -> Result<(), IoError> {
-    let Some(taken) = inner.marks.take().await else { return Ok(()) };
+    let Some(taken) = inner.files.marks.take().await else { return Ok(()) };
     let result = match end {
         Some(end) => store(inner, taken, end, true).await,
         None => {
@@ -225,14 +222,14 @@ pub(super) async fn close<P: Platform, A: Answer>(
             Ok(())
         }
     };
-    if !inner.marks.is_frozen
-        && !inner.marks.failed.get()
-        && let Some(mut taken) = inner.marks.take().await
-        && let Err(error) = inner.dir.mirror(taken.marker()).await
+    if !inner.files.marks.is_frozen
+        && !inner.files.marks.failed.get()
+        && let Some(mut taken) = inner.files.marks.take().await
+        && let Err(error) = inner.files.dir.mirror(taken.marker()).await
     {
         inner.shared.tell(&Notice::MarkLags(&error));
     }
-    inner.marks.end();
+    inner.files.marks.end();
     result
 }
 
@@ -258,12 +255,12 @@ async fn store_mark<P: Platform, A: Answer>(
     let before = marker.bounds().mark;
     let ahead = (mark.next_offset, mark.segment, mark.position)
         > (before.next_offset, before.segment, before.position);
-    let result = match (inner.marks.is_frozen, ahead) {
+    let result = match (inner.files.marks.is_frozen, ahead) {
         (true, _) => Ok(()),
-        (false, true) => inner.dir.advance(marker, mark, is_flushed).await,
-        (false, false) => inner.dir.roll_back(marker).await,
+        (false, true) => inner.files.dir.advance(marker, mark, is_flushed).await,
+        (false, false) => inner.files.dir.roll_back(marker).await,
     };
-    inner.marks.failed.set(result.is_err());
+    inner.files.marks.failed.set(result.is_err());
     if let Err(error) = &result {
         inner.shared.tell(&Notice::MarkLags(error));
     }
@@ -279,7 +276,7 @@ async fn save_index<P: Platform, A: Answer>(
     let active = inner.view.segments.borrow().active();
     let write = inner.view.index.borrow().save(|len| inner.shared.alloc(len));
     let Some(write) = write else { return Ok(()) };
-    let entries = write_index(inner, active, write, durable).await?;
+    let entries = write_index(&inner.files, active, write, durable).await?;
     // A roll may have put the next segment's index in its place.
     if inner.view.segments.borrow().active() == active {
         inner.view.index.borrow_mut().mark_saved(entries);
@@ -288,18 +285,18 @@ async fn save_index<P: Platform, A: Answer>(
 }
 
 /// Writes what is new to the index file of `segment`; says how many entries it has then.
-async fn write_index<P: Platform, A: Answer>(
-    inner: &Rc<Inner<P, A>>,
+async fn write_index<P: Platform>(
+    log: &LogFiles<P>,
     segment: u64,
     write: IndexWrite<BytesOf<P>>,
     durable: bool,
 ) -> Result<usize, IoError> {
-    let shared = &inner.shared;
-    let path = index_path(&inner.place.dir, segment);
+    let shared = &log.shared;
+    let path = index_path(&log.place.dir, segment);
     let how = Open { write: true, ..index::OPEN };
     let file = match shared.open(&path, how).await {
         Err(error) if error.is_not_found() => {
-            inner.dir.create(&index_file_name(segment), how).await?
+            log.dir.create(&index_file_name(segment), how).await?
         }
         opened => opened?,
     };

@@ -7,7 +7,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use corelog_format::{IndexEntry, Mark};
-use corelog_io::{Disk, Open, Platform};
+use corelog_io::{Open, Platform};
 
 use super::Partition;
 use crate::batch::{Ack, Answer};
@@ -18,9 +18,7 @@ use crate::recover::plan::change::Change;
 use crate::recover::{self, OpenReport};
 use crate::resources::scheduler::IoClass;
 use crate::segment::audit::Audit;
-use crate::segment::index;
 use crate::segment::scanner::{ReadFault, Walker, expect_at};
-use crate::segment::set::index_path;
 
 /// Bytes read at once between an index entry and the cut.
 const READ_BYTES: usize = 64 << 10;
@@ -57,7 +55,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         let (start, end) = (self.watermarks().start(), last.next_offset);
         let visible = self.inner.view.visible.get().clamp(start, end);
         // Evicted batches were visible before the log was opened.
-        let visible = visible.max(self.inner.local_start());
+        let visible = visible.max(self.inner.files.local_start());
         let plan = match cut {
             _ if offset < visible => return Err(LogError::Visible { offset, visible }),
             // Beyond the end it is like a trim, which the bucket's manifest can follow.
@@ -93,8 +91,9 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         }
         self.flush(Ack::Written).await?;
         self.inner.trims.idle().await;
-        let is_guessed = self.inner.tiering.as_ref().is_some_and(|t| t.is_start_unknown.get());
-        let start = if is_guessed { self.inner.local_start() } else { self.watermarks().start() };
+        let is_guessed = self.inner.tiering.as_ref().is_some_and(|t| t.state().is_start_unknown);
+        let start =
+            if is_guessed { self.inner.files.local_start() } else { self.watermarks().start() };
         if start <= offsets.start && offsets.end <= self.watermarks().appended() {
             return Ok(None);
         }
@@ -112,8 +111,8 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             super::drain::drain(&self.inner).await?;
         }
         self.inner.trims.idle().await;
-        let hold = self.inner.hold_repairs().await;
-        if self.inner.is_pinned() { Err(LogError::BackupRunning) } else { Ok(hold) }
+        let hold = self.inner.repairer().hold().await;
+        if self.inner.files.is_pinned() { Err(LogError::BackupRunning) } else { Ok(hold) }
     }
 
     fn skips_ahead(&self, offset: u64, end: u64) -> bool {
@@ -134,14 +133,14 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             Err(CloseError::Io(error)) => return Err(error.into()),
             Err(CloseError::Poisoned(fault)) => return Err(fault.error.duplicate().into()),
             Err(CloseError::Closed) => {
-                return Err(OpenError::Locked { path: inner.place.dir.clone() });
+                return Err(OpenError::Locked { path: inner.view.place.dir.clone() });
             }
         }
         // Cached ranges of trimmed objects would overlap those of the new ones.
         if let (Change::Widen(..), Some(tier)) = (&plan.plan, inner.shared.tier()) {
-            tier.cache.forget(inner.place.incarnation);
+            tier.cache.forget(inner.view.place.incarnation);
         }
-        let dir = PartitionDir::new(inner.shared.clone(), Rc::clone(&inner.place));
+        let dir = PartitionDir::new(inner.shared.clone(), Rc::clone(&inner.view.place));
         recover::change(&dir, &inner.config, plan.plan).await?;
         self.successor(None).await
     }
@@ -168,10 +167,12 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         let Some(segment) = inner.view.segments.borrow().holding(offset - 1) else {
             return Ok(None);
         };
-        let extent = inner.extent_of(segment);
-        let audit = async || inner.audit(IoClass::Repair, extent.clone(), inner.unpaced()).await;
+        let extent = inner.files.extent_of(segment);
+        let audit = async || {
+            inner.files.audit(IoClass::Repair, extent.clone(), inner.files.unpaced()).await
+        };
         let audit = Audit::confirmed(segment..offset, audit).await?;
-        let audit = audit.ok_or_else(|| inner.unstable(segment))?;
+        let audit = audit.ok_or_else(|| inner.files.unstable(segment))?;
         let Some(run) = audit.runs.iter().rfind(|run| run.offsets.start < offset) else {
             let path = inner.view.log_path(segment);
             return match inner.shared.open(&path, Open::default()).await {
@@ -185,21 +186,18 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             position: run.positions.start,
         };
         let found = self.walk_to(segment, from, offset.min(run.offsets.end)).await?;
-        Ok(Some(found.ok_or_else(|| inner.unstable(segment))?))
+        Ok(Some(found.ok_or_else(|| inner.files.unstable(segment))?))
     }
 
     async fn batch_ending_at(&self, offset: u64) -> Result<Mark, LogError> {
         let inner = &self.inner;
-        let disk = inner.shared.platform().disk();
         let segment = inner.view.segments.borrow().holding(offset - 1);
         let segment = segment.ok_or(LogError::Damaged { offset })?;
         let is_active = segment == inner.view.segments.borrow().active();
         let entry = if is_active {
             inner.view.index.borrow().at_offset(offset - 1)
         } else {
-            let opened = disk.open(&index_path(&inner.place.dir, segment), index::OPEN).await;
-            let index = index::load(opened, inner.config.index_step).await;
-            index.and_then(|index| index.at_offset(offset - 1))
+            inner.files.stored_index(segment).await.and_then(|index| index.at_offset(offset - 1))
         };
         let origin = IndexEntry { base_offset: segment, base_timestamp: 0, position: 0 };
         // If the index is wrong, the whole segment is walked.
@@ -223,7 +221,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             Err(error) if error.is_not_found() => return Ok(None),
             opened => Rc::new(opened?),
         };
-        let expect = expect_at(inner.place.partition_id, from.base_offset);
+        let expect = expect_at(inner.view.place.partition_id, from.base_offset);
         let mut walker = Walker::new(file, from.position, u64::MAX, u64::MAX, expect, READ_BYTES);
         loop {
             let header = match walker.next().await {

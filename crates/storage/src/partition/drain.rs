@@ -181,7 +181,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
     /// Lets the journal go of what is below the mark that is stored, at `next_offset`.
     pub(super) fn mark_stored(&self, next_offset: u64) {
         let Some(link) = &self.link else { return };
-        let incarnation = self.place.incarnation;
+        let incarnation = self.view.place.incarnation;
         // After a fault, what could not be replayed may not be in quarantine.
         let is_sound = self.appender.borrow().fault().is_none();
         let is_replayed = link.replay_end.get().is_some_and(|end| end <= next_offset && is_sound);
@@ -245,7 +245,7 @@ fn drain_or_retry<P: Platform, A: Answer>(
             checkpoint::drained(&inner).await;
         }
         drop(draining);
-        let stored = inner.marks.stored();
+        let stored = inner.files.marks.stored();
         let is_over = matches!(result, Err(AppendError::Closed | AppendError::Poisoned(_)));
         if stored.next_offset < end && !is_over {
             inner.retry_drain(retry_after);

@@ -24,7 +24,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     /// What the log holds. Costs what [`Partition::sealed_segments`] does, which is I/O at the first
     /// time only. Cancel-safe.
     pub async fn figures(&self) -> Figures {
-        let looked = self.local_segments().await;
+        let looked = self.inner.files.local_segments().await;
         // From here on nothing waits: all of it is of one moment.
         let (segments, appender) =
             (self.inner.view.segments.borrow(), self.inner.appender.borrow());
@@ -42,7 +42,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             self.inner.view.remote.as_ref().map(|remote| remote.evicted(segments.first()));
         let bytes =
             bytes.chain(evicted.iter().flat_map(|all| all.iter().map(|evicted| evicted.bytes)));
-        let end = self.inner.readable_end();
+        let end = self.inner.view.visible_end();
         Figures {
             segments: self.inner.segment_count(),
             bytes: bytes.sum::<u64>() + appender.appended().position + appender.uncopied() as u64,

@@ -6,7 +6,8 @@ use corelog_io::{IoError, IoOp, Platform};
 
 use super::{Partition, Start};
 use crate::batch::Answer;
-use crate::config::{ACCEPT_LOSS, LogConfig, Place};
+use crate::condition::Condition;
+use crate::config::{LogConfig, Place};
 use crate::consumers::{self, Consumers, Found, Listed};
 use crate::dir::manifest::{Bounds, Marker, empty_at};
 use crate::error::OpenError;
@@ -14,12 +15,12 @@ use crate::recover::{OpenDamage, OpenReport, Opened, Records, published};
 use crate::resources::Shared;
 use crate::tier::recorded_gaps;
 
-pub(super) fn is_lost(place: &Place) -> bool {
-    place.dir.ends_with(ACCEPT_LOSS) && place.dir == place.root
-}
-
 impl<P: Platform, A: Answer> Partition<P, A> {
-    pub(super) async fn open_lost(
+    /// Opens a partition whose directory is missing or empty, in [`Condition::DirectoryLost`].
+    ///
+    /// # Errors
+    /// [`OpenError::Missing`] if the bucket holds nothing of it, or the store cannot be read.
+    pub async fn open_lost(
         shared: Shared<P>,
         place: Place,
         config: LogConfig,
@@ -37,11 +38,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
              or accept their loss with `corelog-broker --losses` to continue at offset {}",
             end.next_offset
         );
-        let fault = IoError::new(
-            IoOp::Open,
-            place.dir.parent().unwrap_or(&place.dir),
-            std::io::Error::other(why),
-        );
+        let fault = IoError::new(IoOp::Open, &place.dir, std::io::Error::other(why));
         let gaps = recorded_gaps(&*tier.store, place.incarnation).await.unwrap_or_default();
         let opened = Opened {
             segments: vec![end.segment],
@@ -54,10 +51,11 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             fault: Some(fault.duplicate()),
             unsynced_from: None,
         };
-        let inner = Self::assemble(shared, place, config, Start::new(opened), consumers);
+        let start = Start { condition: Condition::DirectoryLost, ..Start::new(opened) };
+        let inner = Self::assemble(shared, place, config, start, consumers);
         // Consumer offsets are kept in memory only.
-        inner.dir.latch(&fault);
-        inner.marks.end();
+        inner.files.dir.latch(&fault);
+        inner.files.marks.end();
         inner.view.remote.iter().for_each(|remote| remote.reconciled(false));
         let report = OpenReport {
             row: "missing segment",

@@ -2,12 +2,14 @@
 //!
 //! Everything lives on one thread. The appender decides what happens next; `driver` does it.
 
+mod admission;
 mod checkpoint;
 mod cut;
 mod drain;
 mod driver;
 mod figures;
 mod files;
+mod host;
 mod lost;
 mod offsets;
 mod parking;
@@ -36,9 +38,10 @@ pub use snapshot::Snapshot;
 pub use trim::Trimmed;
 
 use std::cell::{Cell, OnceCell, RefCell};
+use std::collections::VecDeque;
 use std::future::Future;
-use std::rc::Rc;
-use std::sync::{Arc, Weak};
+use std::rc::{Rc, Weak};
+use std::sync::Arc;
 
 use corelog_format::Mark;
 use corelog_format::tier::RemoteManifest;
@@ -47,30 +50,33 @@ use corelog_io::{Clock, File, Platform};
 use self::checkpoint::Marks;
 use self::drain::Link;
 use self::driver::Driven;
+use self::files::LogFiles;
 use self::publish::Tiering;
-use self::reindex::Reindexed;
+use self::repair::Repairer;
 use self::retention::Blocked;
 use self::trim::Tasks;
 use crate::appender::Appender;
 use crate::appender::waiting::{Pending, Waiter};
 use crate::batch::{Ack, AdmittedBatch, Answer};
-use crate::config::{LogConfig, Place};
+use crate::condition::{Condition, Operation};
+use crate::config::{ACCEPT_LOSS, LogConfig, Place};
 use crate::consumers::{Consumers, RereadsOffsets, StoresOffsets};
 use crate::dir::PartitionDir;
 use crate::dir::manifest::Bounds;
-use crate::error::{AppendError, CloseError, Fault, OpenError};
+use crate::error::{AppendError, CloseError, Fault, LogError, OpenError};
 use crate::journal::Journal;
 use crate::journal::backlog::Entry;
 use crate::policy::Policy;
-use crate::read::{Foreign, Gaps, LogView, Reader, Slices};
+use crate::read::{Foreign, Gaps, LogView, Slices};
 use crate::recover::{OpenDamage, OpenReport, Opened};
+use crate::repair_source::RepairSource;
 use crate::resources::open_files::Active;
 use crate::resources::scheduler::WriterState;
 use crate::resources::tail_cache::Memory;
 use crate::resources::{FileOf, Shared};
 use crate::segment::set::{Segment, Segments};
 use crate::signal::{Promise, Signal};
-use crate::stats::{Now, PartitionStats, Tally};
+use crate::stats::{Now, PartitionStats};
 use crate::tier::remote::Remote;
 use crate::watermarks::Watermarks;
 
@@ -85,7 +91,7 @@ impl<P: Platform, A: Answer> Clone for Partition<P, A> {
     }
 }
 
-/// A journaled append uses only the fields before `place`, which are together for the CPU's cache.
+/// A journaled append uses only the fields before `view`, which are together for the CPU's cache.
 #[repr(C)]
 struct Inner<P: Platform, A: Answer> {
     shared: Shared<P>,
@@ -98,36 +104,32 @@ struct Inner<P: Platform, A: Answer> {
     answering: Cell<bool>,
     /// The last stamp was ahead of the wall clock, which was reported.
     stamps_ahead: Cell<bool>,
+    /// The condition allows appends, and no request is delayed.
+    admits: Cell<bool>,
     link: Option<Link<P>>,
-    place: Rc<Place>,
-    dir: PartitionDir<P>,
+    view: Rc<LogView<P>>,
+    files: Rc<LogFiles<P>>,
+    /// Requests that wait for the condition to change. The limits on requests in flight bound them.
+    delayed: RefCell<VecDeque<Pending<A>>>,
     /// The active segment's file; `None` while parked, with a fault at the opening, once closed.
     file: RefCell<Option<Active<FileOf<P>>>>,
     /// The file was used since others have asked for it last.
     used: Cell<bool>,
     writer: WriterState,
-    marks: Marks,
-    gaps: Gaps,
     policy: Cell<Policy>,
     blocked: Blocked,
-    reindexed: Reindexed,
     consumers: Consumers,
-    /// No poll waits any more: the partition is about to close.
-    waits_end: Cell<bool>,
     closing: RefCell<Option<Promise<Result<(), CloseError>>>>,
     /// Number of the first chunk that is not under the cache's budget yet.
     cached: Cell<u64>,
-    tally: Tally,
     /// Appends are refused for want of space: that was told.
     full: Cell<bool>,
-    /// Alive while a [`Snapshot`] needs the files to stay.
-    pin: RefCell<Weak<()>>,
     /// Closed for a truncation or reset: a new [`Partition`] takes its place.
     is_replaced: Cell<bool>,
     trims: Rc<Tasks>,
-    view: Rc<LogView<P>>,
-    tiering: Option<Box<Tiering<P>>>,
-    repairs: OnceCell<Box<repair::Repairs>>,
+    tiering: Option<Rc<Tiering<P>>>,
+    /// Created on first use.
+    repairer: OnceCell<Rc<Repairer<P>>>,
 }
 
 /// What a partition begins with.
@@ -138,14 +140,14 @@ struct Start<P: Platform> {
     end: u64,
     /// New timestamps are above this.
     floor_us: u64,
-    /// The log may continue in a journal that is missing.
-    is_in_doubt: bool,
+    /// `Serving`, unless the journal or the directory is lost.
+    condition: Condition,
 }
 
 impl<P: Platform> Start<P> {
     fn new(opened: Opened<P>) -> Self {
         let end = opened.end.next_offset;
-        Start { end, opened, link: None, floor_us: 0, is_in_doubt: false }
+        Start { end, opened, link: None, floor_us: 0, condition: Condition::Serving }
     }
 }
 
@@ -181,12 +183,12 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     async fn open_with(
         shared: Shared<P>,
         journal: Option<Journal<P>>,
-        place: Place,
+        mut place: Place,
         config: LogConfig,
         synced: Option<Mark>,
     ) -> Result<(Self, OpenReport), OpenError> {
         config.validate().map_err(OpenError::Config)?;
-        if lost::is_lost(&place) {
+        if place.dir.ends_with(ACCEPT_LOSS) && place.dir == place.root && place.dir.pop() {
             return Box::pin(Self::open_lost(shared, place, config)).await;
         }
         if let Some(journal) = journal {
@@ -211,8 +213,8 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         if damaged {
             report.damage.push(OpenDamage::ConsumerOffsets);
         }
-        // The batches of a partition in doubt may come back, so its offsets are not lowered.
-        let end = if start.is_in_doubt { u64::MAX } else { start.end };
+        // A lost journal may come back, so the consumer offsets are not lowered.
+        let end = if start.condition == Condition::JournalLost { u64::MAX } else { start.end };
         let (consumers, must_store) = Consumers::new(found, table, end);
         report.stored_groups = consumers.group_ids();
         let recorded = std::mem::take(&mut start.opened.records.damaged);
@@ -230,9 +232,11 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         }
         inner.offsets_unread();
         if let Some(tiering) = &inner.tiering {
-            tiering.lacks_offsets.set((damaged || !listed.own) && !inner.shared.has_replicas());
+            tiering.start(report.created, damaged || !listed.own);
         }
-        inner.report_recovery(&report.damage, recorded);
+        if !report.damage.is_empty() || !recorded.is_empty() {
+            inner.repairer().report_recovery(&report.damage, recorded);
+        }
         Partition { inner }
     }
 
@@ -243,7 +247,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         start: Start<P>,
         consumers: Consumers,
     ) -> Rc<Inner<P, A>> {
-        let Start { opened, link, floor_us, .. } = start;
+        let Start { opened, link, floor_us, condition, .. } = start;
         let Bounds { start, local_start, adopted_end, .. } = opened.marker.bounds();
         // A manifest that was rebuilt from the files begins with the first of them.
         let is_start_unknown = shared.tier().is_some()
@@ -272,8 +276,8 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             let known = opened.records.remote.map_or_else(empty, |known| *known);
             Rc::new(Remote::new(known, start, local_start, opened.records.returned))
         });
-        let tiering = shared.tier().cloned().zip(remote.clone());
-        let view = LogView {
+        let view = Rc::new(LogView {
+            status: Default::default(),
             shared: shared.clone(),
             place: Rc::clone(&place),
             config: Rc::clone(&config),
@@ -293,56 +297,60 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             visible_start: Cell::new(0),
             visible: Cell::new(if shared.has_replicas() { 0 } else { u64::MAX }),
             life,
-        };
-        let inner = Inner {
-            appender: Driven::new(appender),
-            file: RefCell::new(None),
-            used: Cell::new(false),
-            writer: shared.new_writer(),
-            marks: Marks::new(opened.marker, opened.fault.is_some()),
-            gaps: Gaps::new(opened.records.gaps),
-            policy: Cell::default(),
-            blocked: Blocked::default(),
-            stamps_ahead: Cell::new(false),
-            reindexed: Reindexed::default(),
-            consumers,
-            waits_end: Cell::new(false),
-            changed: Rc::default(),
-            announced: Cell::new(opened.end.next_offset),
-            answering: Cell::new(false),
-            closing: RefCell::default(),
-            cached: Cell::new(0),
-            tally: view.tally.clone(),
-            full: Cell::new(false),
-            pin: RefCell::default(),
-            is_replaced: Cell::new(false),
-            trims: Rc::default(),
-            view: Rc::new(view),
-            link,
-            tiering: tiering
-                .map(|(tier, remote)| Box::new(Tiering::new(tier, remote, is_start_unknown))),
-            repairs: OnceCell::new(),
-            dir: PartitionDir::new(shared.clone(), Rc::clone(&place)),
-            shared,
-            place,
-            config,
-        };
-        if let Some(error) = opened.fault {
-            inner.poison(error);
-        }
-        let inner = Rc::new(inner);
+        });
+        let inner = Rc::new_cyclic(|host: &Weak<Inner<P, A>>| {
+            let files = Rc::new(LogFiles {
+                view: Rc::clone(&view),
+                host: host.clone(),
+                dir: PartitionDir::new(shared.clone(), place),
+                marks: Marks::new(opened.marker, opened.fault.is_some()),
+                gaps: Gaps::new(opened.records.gaps),
+                forks: RefCell::new(opened.records.forks),
+                pin: RefCell::default(),
+                replaced: Cell::new(0),
+                reindexed: RefCell::default(),
+            });
+            let repairer = OnceCell::new();
+            let shared_repairer = || Rc::clone(repairer.get_or_init(|| Repairer::new(&files)));
+            Inner {
+                appender: Driven::new(appender),
+                file: RefCell::new(None),
+                used: Cell::new(false),
+                writer: shared.new_writer(),
+                policy: Cell::default(),
+                blocked: Blocked::default(),
+                stamps_ahead: Cell::new(false),
+                consumers,
+                admits: Cell::new(true),
+                delayed: RefCell::default(),
+                changed: Rc::default(),
+                announced: Cell::new(opened.end.next_offset),
+                answering: Cell::new(false),
+                closing: RefCell::default(),
+                cached: Cell::new(0),
+                full: Cell::new(false),
+                is_replaced: Cell::new(false),
+                trims: Rc::default(),
+                tiering: Tiering::new(&files, shared_repairer, is_start_unknown),
+                repairer,
+                view,
+                files,
+                link,
+                shared,
+                config,
+            }
+        });
+        inner.set_condition(condition, condition != Condition::Serving);
+        inner.set_condition(Condition::NoStore, start < local_start && inner.tiering.is_none());
+        opened.fault.into_iter().for_each(|error| inner.poison(error));
         let weak = Rc::downgrade(&inner);
-        inner.dir.on_failure(move |error| {
+        inner.files.dir.on_failure(move |error| {
             if let Some(inner) = weak.upgrade() {
                 inner.poison(error);
                 inner.pump();
             }
         });
-        opened.records.forks.into_iter().for_each(|fork| inner.add_fork(fork));
         opened.file.into_iter().for_each(|file| inner.enter(file));
-        if let Some(tiering) = &inner.tiering {
-            tiering.tier.schedule.join(Rc::<Inner<P, A>>::downgrade(&inner));
-        }
         inner
     }
 
@@ -350,26 +358,24 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     /// is called when `ack` is reached: before this returns where it can be, or in the thread's
     /// next turn where the call has sent a write, which goes first.
     pub fn append(&self, batch: AdmittedBatch, ack: Ack, answer: A) {
-        if !batch.allows_incarnation(|| self.inner.place.incarnation) {
+        if !batch.allows_incarnation(|| self.inner.view.place.incarnation) {
             return self
                 .inner
                 .submit(Pending::Append { batch, ack, answer }, Some(AppendError::Replaced));
         }
-        if let Some(link) = &self.inner.link
+        if let Some(link) = self.inner.link.as_ref().filter(|_| self.inner.admits.get())
             && let Some(now_us) = self.inner.arrive(link, &batch, ack)
         {
             return self.inner.append_journaled(batch, ack, answer, now_us);
         }
         self.inner.prefetch_all();
         self.inner.used.set(true);
-        let refusal = match self.inner.consumers.unread() {
-            Some(why) => Some(AppendError::Offsets(why)),
-            None if self.inner.shared.has_replicas() && batch.kept_header().is_none() => {
-                Some(AppendError::NotStamped)
-            }
-            None => None,
-        };
-        self.inner.submit(Pending::Append { batch, ack, answer }, refusal);
+        let is_unstamped = self.inner.shared.has_replicas() && batch.kept_header().is_none();
+        let request = Pending::Append { batch, ack, answer };
+        match is_unstamped {
+            true => self.inner.submit(request, Some(AppendError::NotStamped)),
+            false => self.inner.admit(request),
+        }
     }
 
     /// A hint that `partitions` are about to receive small batches: loads their state into the CPU's cache
@@ -385,7 +391,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     pub fn flush(&self, ack: Ack) -> impl Future<Output = Result<(), AppendError>> + use<P, A> {
         self.inner.prefetch_all();
         let (promise, done) = Promise::new();
-        self.inner.submit(Pending::Flush { ack, waiter: Waiter::Flush(promise) }, None);
+        self.inner.admit(Pending::Flush { ack, waiter: Waiter::Flush(promise) });
         // A replica's owner makes every partition durable at each of its checkpoints.
         let is_routine = ack == Ack::Durable && self.inner.shared.has_replicas();
         let automatic =
@@ -407,7 +413,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
 
     /// The offset at which polls end now: nothing at or above it is served.
     pub fn readable_end(&self) -> u64 {
-        self.inner.readable_end()
+        self.inner.view.visible_end()
     }
 
     /// Ends when polls may see more than at the time of the call. Cancel-safe.
@@ -417,10 +423,30 @@ impl<P: Platform, A: Answer> Partition<P, A> {
 
     /// Polls that wait for messages are answered with what is there, from now on.
     pub fn end_waits(&self) {
-        self.inner.waits_end.set(true);
-        self.inner.forget_damage_below(u64::MAX);
-        self.inner.view.remote.iter().for_each(|remote| remote.close());
+        self.inner.set_condition(Condition::Stopping, true);
         self.inner.changed.raise();
+    }
+
+    /// The most severe condition that holds.
+    pub fn condition(&self) -> Condition {
+        self.inner.view.status.condition()
+    }
+
+    /// Repairs damaged batches from `source`, if the bucket lacks them. It survives [`Partition::reopen`].
+    pub fn set_repair_source(&self, source: Option<Arc<dyn RepairSource>>) {
+        self.inner.repairer().set_source(source);
+    }
+
+    /// The losses that were not accepted before this call, by offset; about a thousand at most.
+    ///
+    /// # Errors
+    /// The partition's condition refuses the query, or the decision cannot be stored.
+    pub async fn losses(&self, query: LossQuery) -> Result<Vec<LostRange>, LogError> {
+        self.inner.check(match query {
+            LossQuery::Accept(_) | LossQuery::AcceptEach(_) => Operation::AcceptLoss,
+            LossQuery::Known | LossQuery::All | LossQuery::Accepted => Operation::Poll,
+        })?;
+        self.inner.repairer().losses(query).await
     }
 
     /// The fault after which the partition takes no more appends.
@@ -440,7 +466,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             *closing = Some(promise);
         }
         self.end_waits();
-        self.inner.drive(|appender| appender.push(Pending::Close));
+        self.inner.admit(Pending::Close);
         match (done.await, self.fault()) {
             (Some(result), _) => result,
             // A panic ended it.
@@ -458,19 +484,17 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             segments: inner.segment_count(),
             writes_in_flight: appender.writes_in_flight(),
             waiting_appends: appender.waiting_appends(),
-            poisoned: appender.fault().is_some(),
-            files_missing: lost::is_lost(&inner.place),
+            condition: self.condition(),
             storage_full: inner.full.get(),
             retention_hold: inner.blocked.hold(),
         };
-        PartitionStats::new(now, inner.tally.read())
+        PartitionStats::new(now, inner.view.tally.read())
     }
 }
 
 impl<P: Platform, A: Answer> Inner<P, A> {
-    fn readable_end(&self) -> u64 {
-        let extent = self.view.end.extent();
-        self.view.readable_end(extent).min(self.view.limit(Reader::Consumer, extent.start))
+    fn repairer(&self) -> &Rc<Repairer<P>> {
+        self.repairer.get_or_init(|| Repairer::new(&self.files))
     }
 
     /// The segments of both tiers.

@@ -7,6 +7,7 @@ use corelog_io::Platform;
 
 use super::{Inner, Partition};
 use crate::batch::{Ack, Answer};
+use crate::condition::Condition;
 use crate::consumer_key::ConsumerKey;
 use crate::consumers::{Consumers, OffsetError, Owner, StoresOffsets};
 use crate::dir::PartitionDir;
@@ -76,7 +77,7 @@ impl<P: Platform, A: Answer> Owner for Inner<P, A> {
     }
 
     fn end_offset(&self) -> u64 {
-        self.readable_end()
+        self.view.visible_end()
     }
 
     fn has_durable_offsets(&self) -> bool {
@@ -87,7 +88,11 @@ impl<P: Platform, A: Answer> Owner for Inner<P, A> {
         self.spawn(task);
     }
 
+    fn set_unread(&self, is_unread: bool) {
+        self.set_condition(Condition::OffsetsUnread, is_unread);
+    }
+
     fn dir(&self) -> &PartitionDir<P> {
-        &self.dir
+        &self.files.dir
     }
 }

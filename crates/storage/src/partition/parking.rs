@@ -76,14 +76,14 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         let appender = self.appender.borrow();
         appender.reserved() == end.position
             && appender.durable() == end
-            && self.marks.stored() == end
+            && self.files.marks.stored() == end
             && !self.view.index.borrow().is_unsaved()
     }
 
     /// The active file, opened anew and locked.
     pub(super) async fn open_active(&self) -> Result<FileOf<P>, IoError> {
         let active = self.view.segments.borrow().active();
-        self.dir.lock_segment(active, self.config.enforce_fsync).await
+        self.files.dir.lock_segment(active, self.config.enforce_fsync).await
     }
 
     /// `file` is the active segment's, open since the opening of the partition.

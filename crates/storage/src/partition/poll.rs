@@ -7,12 +7,15 @@ use std::ops::{ControlFlow, Range};
 use std::pin::pin;
 use std::rc::Rc;
 
+use corelog_format::Mark;
 use corelog_io::{Clock, Disk, Platform};
 
-use super::repair::{local_batch, missing_segment};
+use super::files::missing_segment;
+use super::repair::local_batch;
 use super::{Inner, Partition};
 use crate::appender::Appender;
 use crate::batch::Answer;
+use crate::condition::Operation;
 use crate::consumers::StoresOffsets;
 use crate::error::PollError;
 use crate::notice::Notice;
@@ -57,7 +60,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         reader: Reader,
         query: PollQuery,
     ) -> Result<Polled<BytesOf<P>>, PollError> {
-        let tally = &self.inner.tally;
+        let tally = &self.inner.view.tally;
         tally.add(|c| &c.polls, 1);
         let polled = self.inner.poll(reader, query).await;
         match &polled {
@@ -83,14 +86,14 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         let resolved = self.inner.resolved(query).ok()?;
         let polled = read::poll_memory(&self.inner.view, resolved, Reader::within(batch_max))?;
         self.inner.commit(query, &polled);
-        self.inner.tally.add(|c| &c.polls, 1);
+        self.inner.view.tally.add(|c| &c.polls, 1);
         self.count_served(&polled);
         Some(polled)
     }
 
     fn count_served(&self, polled: &Polled<BytesOf<P>>) {
-        self.inner.tally.add(|c| &c.polled_messages, polled.messages.into());
-        self.inner.tally.add(|c| &c.polled_bytes, polled.len() as u64);
+        self.inner.view.tally.add(|c| &c.polled_messages, polled.messages.into());
+        self.inner.view.tally.add(|c| &c.polled_bytes, polled.len() as u64);
     }
 }
 
@@ -138,7 +141,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
                 polled.served = Served::Waited;
             }
             // A waiting poll must not hold up a close.
-            if polled.messages > 0 || is_over || self.waits_end.get() {
+            if polled.messages > 0 || is_over || !self.view.status.allows(Operation::LongRead) {
                 return Ok(polled);
             }
             first_of(changed, async {
@@ -158,18 +161,18 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         let mut query = self.resolved(query)?;
         loop {
             let (start, end) = self.view.readable(reader)?;
-            let files = self.files();
+            let files = self.file_versions();
             // Boxed, and apart from the result, so that the future of a poll stays small.
             let failed = {
                 let polled = read::poll(&self.view, query, reader, start, end).await;
                 if let Some(segment) = self.view.poor_index.take() {
-                    super::reindex::begin(self, segment);
+                    super::reindex::begin(&self.files, segment);
                 }
                 if self.is_replaced.get() {
                     // Once it is closed, its files may already hold the batches of its successor.
                     self.view.readable(reader)?;
                 }
-                if self.replaced_files() != files.1 {
+                if self.files.replaced.get() != files.1 {
                     // It may have cached the file that a repair has replaced meanwhile.
                     self.view.forget_files();
                     continue;
@@ -189,10 +192,10 @@ impl<P: Platform, A: Answer> Inner<P, A> {
 
     /// A number that grows when segments are evicted or evicted ones become known, and the count of
     /// repairs.
-    fn files(&self) -> (u64, u64) {
+    fn file_versions(&self) -> (u64, u64) {
         let first = self.view.segments.borrow().first();
         let published = self.view.remote.as_ref().map_or(0, |remote| remote.known.borrow().end());
-        (first.wrapping_add(published.min(first)), self.replaced_files())
+        (first.wrapping_add(published.min(first)), self.files.replaced.get())
     }
 
     /// Serves a failed poll from another copy, or returns where to repeat it. `files` are from when it
@@ -205,23 +208,27 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         mut error: PollError,
     ) -> Result<ControlFlow<Polled<BytesOf<P>>, From>, PollError> {
         // What it was about to read was deleted, evicted or repaired meanwhile.
-        let has_changed =
-            || self.view.readable(reader).map(|(first, _)| first > start || self.files() != files);
-        let wanted = query.from.offset(start, end);
+        let has_changed = || {
+            self.view
+                .readable(reader)
+                .map(|(first, _)| first > start || self.file_versions() != files)
+        };
+        let (wanted, repairer) = (query.from.offset(start, end), self.repairer());
         if !has_changed()?
-            && let Some(polled) = self.rescue((query, reader), (wanted, end), &error).await?
+            && let Some(polled) = repairer.rescue((query, reader), (wanted, end), &error).await?
         {
             return Ok(ControlFlow::Break(polled));
         }
         if let From::Timestamp(time) = query.from
             && !has_changed()?
-            && let Some(offset) = self.look_up_published(time, &error).await?
+            && let Some(offset) = repairer.look_up_published(time, &error).await?
         {
             return Ok(ControlFlow::Continue(From::Offset(offset)));
         }
         if let Some(wanted) = wanted {
-            self.narrow(wanted, reader, &mut error).await;
+            repairer.narrow(wanted, reader, &mut error).await;
         }
+        repairer.await_records().await;
         if has_changed()? {
             return Ok(ControlFlow::Continue(query.from));
         }
@@ -238,17 +245,18 @@ impl<P: Platform, A: Answer> Inner<P, A> {
             }
             _ => return Err(error),
         };
-        if self.gaps.resume(rule, wanted, resume, end).is_none() {
-            let _ = self.learn_gap(wanted.unwrap_or(resume.unwrap_or(end).saturating_sub(1))).await;
+        if self.files.gaps.resume(rule, wanted, resume, end).is_none() {
+            let _ =
+                repairer.learn_gap(wanted.unwrap_or(resume.unwrap_or(end).saturating_sub(1))).await;
         }
-        let mut resume = self.gaps.resume(rule, wanted, resume, end).ok_or(error)?;
-        if self.gaps.is_new(resume) {
+        let mut resume = self.files.gaps.resume(rule, wanted, resume, end).ok_or(error)?;
+        if self.files.gaps.is_new(resume) {
             self.shared.tell(&Notice::GapSkipped { from: wanted, resume });
         }
         // The damage may have stopped a lookup by time before its target.
         while let From::Timestamp(time) = query.from
             && let Some(older) =
-                local_batch(self, resume).await.filter(|it| it.base_timestamp < time)
+                local_batch(&self.files, resume).await.filter(|it| it.base_timestamp < time)
         {
             resume = offsets_of(&older).end;
         }
@@ -264,8 +272,15 @@ impl<D: Disk, A> LogEnd for RefCell<Appender<D, A>> {
             visible: appender.readable_end(),
             written: appender.written(),
             last_timestamp: appender.last_timestamp(),
-            is_closed: appender.is_closed(),
         }
+    }
+
+    fn appended(&self) -> Mark {
+        self.borrow().appended()
+    }
+
+    fn durable(&self) -> Mark {
+        self.borrow().durable()
     }
 
     fn unsent(&self, positions: Range<u64>) -> Ref<'_, [u8]> {

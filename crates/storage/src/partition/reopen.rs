@@ -10,6 +10,7 @@ use corelog_io::Platform;
 
 use super::Partition;
 use crate::batch::Answer;
+use crate::condition::Condition;
 use crate::error::{CloseError, OpenError, ReopenError};
 use crate::recover::OpenReport;
 
@@ -49,16 +50,23 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         synced: Option<Mark>,
     ) -> Result<(Self, OpenReport), OpenError> {
         let inner = &self.inner;
-        let (place, config) = (inner.place.as_ref().clone(), inner.config.as_ref().clone());
+        let (place, config) = (inner.view.place.as_ref().clone(), inner.config.as_ref().clone());
+        if inner.view.status.holds(Condition::DirectoryLost) {
+            return Box::pin(Self::open_lost(inner.shared.clone(), place, config)).await;
+        }
         let journal = inner.link.as_ref().map(|link| link.journal.clone());
         let (partition, report) =
             Self::open_with(inner.shared.clone(), journal, place, config, synced).await?;
-        partition.set_repair_source(inner.repair_source());
+        if let Some((new, old)) = partition.inner.tiering.as_ref().zip(inner.tiering.as_ref()) {
+            new.inherit(old);
+        }
         partition.set_policy(inner.policy.get());
         partition.inner.view.visible.set(inner.view.visible.get());
         partition.inner.view.visible_start.set(inner.view.visible_start.get());
-        partition.inner.pin.replace(inner.pin.borrow().clone());
-        partition.inner.tend_holes();
+        partition.inner.files.pin.replace(inner.files.pin.borrow().clone());
+        if let Some(repairer) = inner.repairer.get() {
+            partition.set_repair_source(repairer.source());
+        }
         Ok((partition, report))
     }
 

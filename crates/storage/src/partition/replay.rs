@@ -8,6 +8,7 @@ use super::drain::{Link, drain};
 use super::{Partition, Start, recover};
 use crate::batch::{Ack, Answer};
 use crate::canary::{self, Canary};
+use crate::condition::Condition;
 use crate::config::{LogConfig, Place};
 use crate::dir::PartitionDir;
 use crate::dir::manifest::empty_at;
@@ -46,7 +47,8 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     ) -> Result<(Self, OpenReport), OpenError> {
         let (entries, doubt) = journal.take_over(place.incarnation);
         let (opened, mut report) = recover(&shared, &place, &config, &entries, synced).await?;
-        let start = Start { is_in_doubt: doubt.is_some(), ..Start::new(opened) };
+        let condition = if doubt.is_some() { Condition::JournalLost } else { Condition::Serving };
+        let start = Start { condition, ..Start::new(opened) };
         let partition = if entries.is_empty() {
             let start = Start { link: Some(Link::new(journal, place.incarnation, None)), ..start };
             Self::start(shared, place, config, start, &mut report).await
@@ -59,9 +61,11 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             Box::pin(Self::replay(shared, journal, place, config, start, plan, &mut report)).await?
         };
         let (inner, bounds) = (&partition.inner, partition.bounds());
-        if inner.link().journal.take_fork(inner.place.incarnation) && !inner.shared.has_replicas() {
+        if inner.link().journal.take_fork(inner.view.place.incarnation)
+            && !inner.shared.has_replicas()
+        {
             let fork = Fork { offset: bounds.end, epoch: bounds.last_timestamp.saturating_add(1) };
-            if let Err(error) = inner.record_fork(fork).await {
+            if let Err(error) = inner.files.record_fork(fork).await {
                 inner.poison(error);
                 report.read_only = true;
             }
@@ -79,7 +83,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         journal: Journal<P>,
         place: Place,
         config: LogConfig,
-        Start { mut opened, is_in_doubt, .. }: Start<P>,
+        Start { mut opened, condition, .. }: Start<P>,
         plan: Plan,
         report: &mut OpenReport,
     ) -> Result<Self, OpenError> {
@@ -126,7 +130,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
                 entries.splice(..0, std::mem::take(&mut copies));
             }
             let link = Some(Link::new(journal.clone(), place.incarnation, Some((entries, end))));
-            let begin = Start { opened, link, end, floor_us, is_in_doubt };
+            let begin = Start { opened, link, end, floor_us, condition };
             let partition =
                 Self::start(shared.clone(), place.clone(), config.clone(), begin, report).await;
             let drained = drain(&partition.inner).await.map_err(|why| undrained(&place, &why));

@@ -52,7 +52,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         self.inner.spawn(async move {
             let inner = &partition.inner;
             // The retention pass repeats and reports other failures.
-            while inner.is_tended()
+            while inner.files.may_maintain()
                 && inner.view.visible_start.get() == start
                 && matches!(partition.trim(start).await, Err(TrimError::BackupRunning))
             {
@@ -66,7 +66,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     pub fn set_visible(&self, end: u64) {
         if end > self.inner.view.visible.get() {
             self.inner.view.visible.set(end);
-            self.inner.tend_holes();
+            self.inner.repairer().fill_holes();
             self.inner.changed.raise();
         }
     }

@@ -91,7 +91,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         let due = self.due(rule, u64::MAX).await;
         if let Some(coordinator) = self.inner.shared.coordinator() {
             if self.start_without(&due, !policy.ignore_consumers).is_some() {
-                coordinator.retention_due(self.inner.place.incarnation);
+                coordinator.retention_due(self.inner.view.place.incarnation);
             }
             // A segment below the start may have been sealed since it was set.
             let start = self.inner.view.visible_start.get();

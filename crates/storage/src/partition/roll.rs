@@ -14,6 +14,7 @@ use corelog_io::{Clock, File, IoError, Platform};
 
 use super::{Inner, Partition, Retention};
 use crate::batch::Answer;
+use crate::condition::Condition;
 use crate::consumers::StoresOffsets;
 use crate::dir::Create;
 use crate::error::{AppendError, CloseError};
@@ -30,7 +31,7 @@ pub(super) async fn seal<P: Platform, A: Answer>(inner: &Rc<Inner<P, A>>) {
     if let Some(index) = seal_and_begin(inner, end).await {
         inner.pump();
         super::checkpoint::rolled(inner, end.segment, &index).await;
-        inner.tend_tier();
+        inner.tiering.iter().for_each(|tiering| tiering.schedule_all());
         if inner.policy.get().sealed_bytes.is_some() {
             // The next seal waits for this. The periodic pass retries and reports a failure.
             let _ = Partition { inner: Rc::clone(inner) }.retain(Retention::default()).await;
@@ -49,7 +50,7 @@ async fn seal_and_begin<P: Platform, A: Answer>(
         return None;
     }
     inner.drive(|appender| appender.sealed(end));
-    let next = || inner.dir.create_segment(end.next_offset, inner.config.enforce_fsync);
+    let next = || inner.files.dir.create_segment(end.next_offset, inner.config.enforce_fsync);
     let created = match next().await {
         Err(Create::NotNow(error)) if inner.shared.gave_back(&error).await => next().await,
         created => created,
@@ -85,7 +86,7 @@ async fn finish_file<P: Platform, A: Answer>(
         }
     };
     file.set_len(end.position).await?;
-    inner.tally.add(|c| &c.syncs, 1);
+    inner.view.tally.add(|c| &c.syncs, 1);
     file.sync().await
 }
 
@@ -108,7 +109,7 @@ fn begin<P: Platform, A: Answer>(
         active.file = Rc::new(file);
     }
     inner.record(|appender| appender.rolled(mark, 0));
-    inner.tally.add(|c| &c.sealed_segments, 1);
+    inner.view.tally.add(|c| &c.sealed_segments, 1);
     inner.has_space();
     let (segment, bytes, next) = (sealed.segment, sealed.position, mark.segment);
     inner.shared.tell(&Notice::Sealed { segment, bytes, next });
@@ -119,14 +120,14 @@ fn begin<P: Platform, A: Answer>(
 pub(super) async fn close<P: Platform, A: Answer>(
     inner: &Rc<Inner<P, A>>,
 ) -> Result<(), CloseError> {
-    if let Some(repairs) = inner.repairs.get() {
-        repairs.checks.idle().await;
+    if let Some(repairer) = inner.repairer.get() {
+        Box::pin(repairer.close()).await;
     }
     let offsets = inner.close_offsets().await;
     let fault = inner.appender.borrow().fault().cloned();
     let mut result = match fault {
         // It has accepted nothing.
-        Some(_) if super::lost::is_lost(&inner.place) => Ok(()),
+        Some(_) if inner.view.status.holds(Condition::DirectoryLost) => Ok(()),
         Some(fault) => {
             // Whoever stores the mark does so before the next life does. Where it cannot be stored
             // it lags, which is always allowed.
@@ -156,7 +157,7 @@ pub(super) async fn close<P: Platform, A: Answer>(
     // above the ceiling is none of ours.
     let stamped = inner.appender.borrow().last_timestamp();
     if stamped <= inner.shared.platform().clock().ceiling_us() {
-        inner.shared.lost_time(&inner.place, stamped);
+        inner.shared.lost_time(&inner.view.place, stamped);
     }
     inner.view.life.end();
     result
@@ -173,6 +174,6 @@ async fn close_in_order<P: Platform, A: Answer>(inner: &Rc<Inner<P, A>>) -> Resu
     }
     inner.record(|appender| appender.sealed(end));
     super::checkpoint::close(inner, Some(end)).await?;
-    inner.dir.sync().await?;
+    inner.files.dir.sync().await?;
     Ok(())
 }

@@ -6,18 +6,21 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use corelog_format::FileKind;
+use corelog_format::tier::RemoteSegment;
 use corelog_io::store::found;
 use corelog_io::{Clock, IoError, Platform};
 
 use super::publish::Tiering;
+use super::repair::Repairer;
 use super::{Inner, Partition};
 use crate::batch::Answer;
+use crate::condition::{Condition, Operation};
 use crate::consumers::StoresOffsets;
 use crate::dir::manifest::Found;
 use crate::error::{AppendError, LogError};
 use crate::notice::Notice;
+use crate::tier::TierError;
 use crate::tier::remote::Suspicion;
-use crate::tier::{TierError, copy};
 
 /// Shorter pauses are added up, and longer ones are split so that a close need not wait.
 const PAUSE_MIN: Duration = Duration::from_millis(2);
@@ -49,29 +52,29 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     /// # Errors
     /// The partition was closed.
     pub async fn scrub(&self, offset: u64, bytes_per_second: u64) -> Result<Scrubbed, LogError> {
-        let inner = &self.inner;
-        let scrub =
-            Scrub { inner, bytes_per_second, owed: Cell::default(), result: Cell::default() };
+        let (inner, repairer) = (&self.inner, self.inner.repairer());
+        let (owed, result) = Default::default();
+        let scrub = Scrub { inner, repairer, bytes_per_second, owed, result };
         let offset = offset.max(self.watermarks().start());
-        let next = match inner.segment_of(offset) {
+        let next = match inner.files.segment_of(offset) {
             Some(segment) => scrub.local(segment).await,
             None => {
                 let remote = inner.view.remote.as_ref().filter(|_| inner.tiering.is_some());
                 let end =
                     remote.and_then(|remote| Some(remote.known.borrow().from(offset).first()?.end));
-                Some(end.unwrap_or(u64::MAX).min(inner.local_start()))
+                Some(end.unwrap_or(u64::MAX).min(inner.files.local_start()))
             }
         };
-        match (next, inner.tiering.as_deref()) {
+        match (next, &inner.tiering) {
             (Some(next), Some(tiering)) => {
                 scrub.checked(scrub.objects(tiering, offset..next).await)
             }
             (Some(_), None) => {}
             (None, _) => scrub.checked(scrub.manifests().await),
         }
-        inner.record_damage().await;
+        repairer.record_damage().await;
         scrub.pause(SEGMENT_COST).await.map_err(|_| AppendError::Closed)?;
-        if next.is_none() && super::lost::is_lost(&inner.place) {
+        if next.is_none() && inner.view.status.holds(Condition::DirectoryLost) {
             scrub.found(false);
         }
         Ok(Scrubbed { next, ..scrub.result.get() })
@@ -80,6 +83,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
 
 struct Scrub<'a, P: Platform, A: Answer> {
     inner: &'a Rc<Inner<P, A>>,
+    repairer: &'a Rc<Repairer<P>>,
     bytes_per_second: u64,
     /// The pause that is due.
     owed: Cell<Duration>,
@@ -96,12 +100,12 @@ impl<P: Platform, A: Answer> Scrub<'_, P, A> {
         self.owed.update(|owed| {
             owed + Duration::from_micros(bytes * 1_000_000 / self.bytes_per_second.max(1))
         });
-        while self.owed.get() >= PAUSE_MIN && !self.inner.waits_end.get() {
+        while self.owed.get() >= PAUSE_MIN && self.inner.view.status.allows(Operation::LongRead) {
             let pause = self.owed.get().min(PAUSE_MAX);
             self.inner.shared.platform().clock().sleep(pause).await;
             self.owed.update(|owed| owed - pause);
         }
-        self.inner.unpaced()(bytes).await
+        self.inner.files.unpaced()(bytes).await
     }
 
     fn found(&self, is_repaired: bool) {
@@ -114,7 +118,9 @@ impl<P: Platform, A: Answer> Scrub<'_, P, A> {
     }
 
     fn checked(&self, outcome: Result<(), TierError>) {
-        if let Some(error) = outcome.err().filter(|_| !self.inner.waits_end.get()) {
+        if let Some(error) =
+            outcome.err().filter(|_| self.inner.view.status.allows(Operation::LongRead))
+        {
             self.result.update(|result| Scrubbed { unchecked: result.unchecked + 1, ..result });
             self.inner.shared.tell(&Notice::ScrubFailed(&error));
         }
@@ -122,14 +128,14 @@ impl<P: Platform, A: Answer> Scrub<'_, P, A> {
 
     /// Returns the end of `segment`, unless it is active.
     async fn local(&self, segment: u64) -> Option<u64> {
-        let (offsets, bytes) = self.inner.extent_of(segment);
+        let (offsets, bytes) = self.inner.files.extent_of(segment);
         self.checked(self.file(segment).await);
         (bytes == u64::MAX).then_some(offsets.end)
     }
 
     async fn file(&self, segment: u64) -> Result<(), TierError> {
-        if self.inner.verify(segment, &async |len| self.pace(len).await).await? {
-            self.found(self.inner.repair_attempted(segment).await);
+        if self.repairer.verify(segment, &async |len| self.pace(len).await).await? {
+            self.found(self.repairer.await_attempt(segment).await);
         }
         Ok(())
     }
@@ -137,49 +143,45 @@ impl<P: Platform, A: Answer> Scrub<'_, P, A> {
     /// Checks the published segments that begin within `offsets`.
     async fn objects(
         &self,
-        tiering: &Tiering<P>,
+        tiering: &Rc<Tiering<P>>,
         mut offsets: Range<u64>,
     ) -> Result<(), TierError> {
-        let (inner, Tiering { tier, remote, .. }) = (self.inner, tiering);
+        let (inner, Tiering { tier, remote, .. }) = (self.inner, &**tiering);
         loop {
-            let segment = remote
-                .known
-                .borrow()
-                .from(offsets.start)
-                .iter()
-                .find(|s| s.base >= offsets.start)
-                .copied();
+            let is_next = |it: &&RemoteSegment| it.base >= offsets.start;
+            let segment = remote.known.borrow().from(offsets.start).iter().find(is_next).copied();
             let Some(segment) = segment.filter(|segment| segment.base < offsets.end) else {
                 return Ok(());
             };
             offsets.start = segment.end;
             let suspicion = || remote.suspects.borrow().get(&segment.base).copied();
-            let object = inner.object(segment);
-            if inner.gaps.touches(&(segment.base..segment.end)) {
+            let object = inner.files.object(segment);
+            if inner.files.gaps.touches(&(segment.base..segment.end)) {
                 let audit = tier.audit(object, &async |len| self.pace(len).await).await?;
-                inner.withdraw_gaps(&audit).await?;
-                inner.judge_object(&segment, &audit);
+                self.repairer.withdraw_gaps(&audit).await?;
+                self.repairer.judge_object(&segment, &audit);
             }
-            let has_log =
-                if segment.end > inner.local_start() || suspicion().is_some() || segment.bytes == 0
-                {
-                    tier.is_intact(object, &async |len| self.pace(len).await).await?
-                } else {
-                    let key = segment.key(object.incarnation, FileKind::Log);
-                    let last = tier.store.get_range(&key, segment.bytes - 1..segment.bytes).await;
-                    found(last)?.is_some_and(|last| !last.is_empty())
-                };
+            let has_log = if segment.end > inner.files.local_start()
+                || suspicion().is_some()
+                || segment.bytes == 0
+            {
+                tier.is_intact(object, &async |len| self.pace(len).await).await?
+            } else {
+                let key = segment.key(object.incarnation, FileKind::Log);
+                let last = tier.store.get_range(&key, segment.bytes - 1..segment.bytes).await;
+                found(last)?.is_some_and(|last| !last.is_empty())
+            };
             if has_log && tier.stored_index(object).await?.is_some() {
                 remote.suspects.borrow_mut().remove(&segment.base);
                 // The local file may have been put back from a backup.
-                if segment.is_damaged && segment.end > inner.local_start() {
+                if segment.is_damaged && segment.end > inner.files.local_start() {
                     remote.suspect(segment.base);
                 }
             } else if remote.known.borrow().holding(segment.base) == Some(&segment) {
                 remote.suspects.borrow_mut().insert(segment.base, Suspicion::Unchecked);
                 let is_pending = || suspicion().is_some_and(|known| known != Suspicion::Lost);
-                inner.await_remote_job(tiering, is_pending).await;
-                if !inner.is_object_accepted(segment.base) {
+                tiering.await_rounds(is_pending).await;
+                if !self.repairer.is_object_accepted(segment.base) {
                     self.found(suspicion().is_none());
                 }
             }
@@ -187,35 +189,25 @@ impl<P: Platform, A: Answer> Scrub<'_, P, A> {
     }
 
     async fn manifests(&self) -> Result<(), TierError> {
-        let (inner, disk) = (self.inner, self.inner.shared.platform().disk());
-        let Some(mut taken) = inner.marks.take().await.filter(|_| inner.is_tended()) else {
+        let inner = self.inner;
+        let Some(mut taken) = inner.files.marks.take().await.filter(|_| inner.files.may_maintain())
+        else {
             return Ok(());
         };
-        if let Ok(Found::None | Found::Damaged) = inner.dir.load_manifest().await {
+        if let Ok(Found::None | Found::Damaged) = inner.files.dir.load_manifest().await {
             let marker = taken.marker();
-            inner.dir.commit(marker, marker.bounds()).await?;
+            inner.files.dir.commit(marker, marker.bounds()).await?;
             self.found(true);
         }
         drop(taken);
         // A damaged file is the evidence that the bucket's offsets count.
-        let is_awaited = inner.tiering.as_ref().is_some_and(|tiering| tiering.lacks_offsets.get());
+        let is_awaited = inner.tiering.as_ref().is_some_and(|it| it.state().lacks_offsets);
         if !is_awaited && inner.scrub_offsets().await? {
             self.found(true);
         }
-        let Some(tiering) = inner.tiering.as_deref().filter(|t| t.confirmed_end.get() > 0) else {
-            return Ok(());
-        };
-        if !matches!(copy::load(disk, &inner.place.dir, inner.place.incarnation).await, Ok(Some(_)))
-        {
-            tiering.is_copy_outdated.set(true);
+        if let Some(tiering) = &inner.tiering {
+            tiering.scrub_manifests().await;
         }
-        tiering.is_check_wanted.set(true);
-        let rounds = tiering.remote_rounds.get();
-        inner
-            .await_remote_job(tiering, || {
-                tiering.is_check_wanted.get() || tiering.remote_rounds.get() == rounds
-            })
-            .await;
         Ok(())
     }
 }

@@ -6,12 +6,12 @@ use std::rc::Rc;
 use corelog_format::IndexEntry;
 use corelog_io::{Disk, File, IoError, Open, Platform};
 
-use super::{Inner, Partition};
+use super::Partition;
+use super::files::LogFiles;
 use crate::batch::Answer;
 use crate::resources::FileOf;
-use crate::segment::index;
 use crate::segment::scanner::{ReadFault, Walker, expect_at};
-use crate::segment::set::{Facts, index_path};
+use crate::segment::set::Facts;
 
 /// Bytes read at once on the way from the last index entry to the segment's end.
 const READ_BYTES: usize = 64 << 10;
@@ -38,7 +38,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     /// opening, at its first use (its index and the last step of its log), and no I/O later.
     /// Those that are only in the object store are included. Cancel-safe.
     pub async fn sealed_segments(&self) -> Vec<SealedSegment> {
-        let local = self.local_segments().await;
+        let local = self.inner.files.local_segments().await;
         let Some(remote) = &self.inner.view.remote else { return local };
         let first = self.inner.view.segments.borrow().first();
         let evicted = remote.evicted(first);
@@ -50,28 +50,29 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         });
         evicted.chain(local.into_iter().filter(|segment| segment.first_offset >= first)).collect()
     }
+}
 
+impl<P: Platform> LogFiles<P> {
     /// The sealed segments that have local files.
     pub(super) async fn local_segments(&self) -> Vec<SealedSegment> {
-        let inner = &self.inner;
-        let firsts: Vec<u64> = inner.view.segments.borrow().all().collect();
+        let firsts: Vec<u64> = self.segments.borrow().all().collect();
         let mut sealed = Vec::with_capacity(firsts.len());
         for pair in firsts.windows(2) {
             let (first_offset, end_offset) = (pair[0], pair[1]);
-            let known = inner.view.segments.borrow().facts(first_offset);
+            let known = self.segments.borrow().facts(first_offset);
             let (bytes, last_timestamp) = match known {
                 Some(facts) => (Some(facts.bytes), Some(facts.last_timestamp)),
-                None => look(inner, first_offset, end_offset).await.unwrap_or((None, None)),
+                None => look(self, first_offset, end_offset).await.unwrap_or((None, None)),
             };
             // It may have been trimmed away while others were looked at.
-            if first_offset < inner.view.segments.borrow().first() {
+            if first_offset < self.segments.borrow().first() {
                 continue;
             }
             if let (Some(bytes), Some(last_timestamp)) = (bytes, last_timestamp) {
                 let facts = Facts { bytes, last_timestamp };
-                inner.view.segments.borrow_mut().set_facts(first_offset, facts);
+                self.segments.borrow_mut().set_facts(first_offset, facts);
             }
-            let youngest = inner.appender.borrow().appended().last_timestamp;
+            let youngest = self.end.appended().last_timestamp;
             let last_timestamp = last_timestamp.unwrap_or(youngest);
             sealed.push(SealedSegment { first_offset, end_offset, bytes, last_timestamp });
         }
@@ -80,37 +81,33 @@ impl<P: Platform, A: Answer> Partition<P, A> {
 }
 
 /// A new handle of a segment's log, and the file's length. Only a sealed segment ends there.
-pub(super) async fn open_log<P: Platform, A: Answer>(
-    inner: &Inner<P, A>,
+pub(super) async fn open_log<P: Platform>(
+    log: &LogFiles<P>,
     segment: u64,
 ) -> Result<(Rc<FileOf<P>>, u64), IoError> {
-    let file =
-        inner.shared.platform().disk().open(&inner.view.log_path(segment), Open::default()).await?;
+    let file = log.shared.platform().disk().open(&log.log_path(segment), Open::default()).await?;
     let len = file.len().await?;
     Ok((Rc::new(file), len))
 }
 
 /// Length and last time of a segment from its files. No time where its end is damaged.
-async fn look<P: Platform, A: Answer>(
-    inner: &Rc<Inner<P, A>>,
+async fn look<P: Platform>(
+    log: &LogFiles<P>,
     first: u64,
     end: u64,
 ) -> Result<(Option<u64>, Option<u64>), IoError> {
-    let disk = inner.shared.platform().disk();
-    let (file, len) = match open_log(inner, first).await {
-        Err(error) if error.is_not_found() && inner.tiering.is_some() => {
+    let (file, len) = match open_log(log, first).await {
+        Err(error) if error.is_not_found() && log.bucket().is_some() => {
             return Ok((Some(0), None));
         }
         opened => opened?,
     };
-    let path = index_path(&inner.place.dir, first);
-    let opened = disk.open(&path, index::OPEN).await;
-    let index = index::load(opened, inner.config.index_step).await;
+    let index = log.stored_index(first).await;
     let origin = IndexEntry { base_offset: first, base_timestamp: 0, position: 0 };
     let last = index.and_then(|index| index.entries().last().copied());
     // The index may lie: then the whole segment is walked.
     for from in last.into_iter().chain([origin]) {
-        let expect = expect_at(inner.place.partition_id, from.base_offset);
+        let expect = expect_at(log.place.partition_id, from.base_offset);
         let mut walker = Walker::new(Rc::clone(&file), from.position, len, len, expect, READ_BYTES);
         let mut youngest = 0;
         loop {

@@ -15,6 +15,7 @@ use corelog_io::Platform;
 
 use super::{Inner, Partition, checkpoint};
 use crate::batch::{Ack, Answer};
+use crate::condition::Operation;
 use crate::consumers::CONSUMERS_FILE;
 use crate::dir::manifest::MANIFEST_FILE;
 use crate::error::{AppendError, LogError};
@@ -158,16 +159,16 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     /// as on a poisoned partition, that is what was durable before.
     ///
     /// # Errors
-    /// The partition is closed, or its consumer offsets are unreadable.
+    /// The partition's condition refuses [`Operation::Backup`].
     pub fn snapshot(&self) -> impl Future<Output = Result<Snapshot, LogError>> + use<P, A> {
         let inner = Rc::clone(&self.inner);
-        let pin = inner.pin.borrow().upgrade().unwrap_or_default();
-        inner.pin.replace(Arc::downgrade(&pin));
+        let pin = inner.files.pin.borrow().upgrade().unwrap_or_default();
+        inner.files.pin.replace(Arc::downgrade(&pin));
         // Taken before the flush, so that none is beyond the prefix.
-        let offsets = inner.consumers.unread().map_or_else(|| Ok(inner.consumers.entries()), Err);
+        let offsets = inner.check(Operation::Backup).map(|()| inner.consumers.entries());
         let flushed = self.flush(Ack::Durable);
         async move {
-            let offsets = offsets.map_err(AppendError::Offsets)?;
+            let offsets = offsets?;
             let _ = flushed.await;
             let has_backlog = inner.view.in_backlog(|backlog| backlog.first().is_some());
             let drained = if has_backlog { super::drain::drain(&inner).await } else { Ok(()) };
@@ -183,13 +184,13 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             let remote = remote.map(|remote| remote.known.borrow().clone());
             let manifest = Manifest {
                 sequence: 0,
-                incarnation: inner.place.incarnation,
+                incarnation: inner.view.place.incarnation,
                 first_offset,
                 adopted_end: inner.view.foreign.end(),
                 mark,
             };
             let sealed = inner.view.segments.borrow().all().filter(|s| *s < mark.segment).collect();
-            let gaps = inner.gaps.repaired().into_iter().filter(|gap| gap.end > log_start);
+            let gaps = inner.files.gaps.repaired().into_iter().filter(|gap| gap.end > log_start);
             Ok(Snapshot {
                 manifest,
                 log_start,
@@ -199,8 +200,8 @@ impl<P: Platform, A: Answer> Partition<P, A> {
                 sealed,
                 offsets,
                 gaps: gaps.collect(),
-                forks: inner.forks(),
-                damaged: inner.damage_records().0,
+                forks: inner.files.forks(),
+                damaged: inner.repairer.get().map(|it| it.damage_records().0).unwrap_or_default(),
                 _pin: pin,
             })
         }
@@ -216,10 +217,5 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         });
         let follow = |next, e: &Entry| (e.base_offset == next).then(|| e.end_offset());
         (entries.iter().try_fold(offset, follow)? == durable).then_some(entries)
-    }
-
-    /// True while a [`Snapshot`] exists.
-    pub(super) fn is_pinned(&self) -> bool {
-        self.pin.borrow().strong_count() > 0
     }
 }

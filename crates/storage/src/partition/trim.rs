@@ -18,14 +18,15 @@ use std::cell::Cell;
 use std::future::Future;
 use std::rc::Rc;
 
-use corelog_io::{IoError, Platform};
+use corelog_io::Platform;
 
 use super::{Inner, Partition};
 use crate::batch::Answer;
 use crate::canary::{self, Canary};
+use crate::condition::Operation;
 use crate::consumers::StoresOffsets;
-use crate::dir::manifest::{Bounds, Marker};
-use crate::error::TrimError;
+use crate::dir::manifest::Bounds;
+use crate::error::{AppendError, TrimError};
 use crate::notice::Notice;
 use crate::signal::{Promise, Signal};
 
@@ -130,55 +131,48 @@ async fn trim<P: Platform, A: Answer>(
             inner.offsets_stored().await;
         }
     }
-    match inner.marks.take().await {
-        Some(mut taken) => {
-            // As late as can be: who stored a lower offset while this waited for its turn counts.
-            let lowest = if spares { inner.consumers.lowest_for_good() } else { None };
-            trim_with(inner, taken.marker(), up_to.min(read_to(lowest))).await
-        }
-        None => Err(TrimError::Closed),
-    }
-}
-
-async fn trim_with<P: Platform, A: Answer>(
-    inner: &Rc<Inner<P, A>>,
-    marker: &mut Marker,
-    up_to: u64,
-) -> Result<Trimmed, TrimError> {
-    let (fault, durable, start) = {
-        let appender = inner.appender.borrow();
-        (appender.fault().cloned(), appender.durable(), appender.watermarks().start())
-    };
-    if let Some(fault) = fault {
+    let mut taken = inner.files.marks.take().await;
+    if let Err(AppendError::Poisoned(fault)) = inner.check(Operation::Trim) {
         return Err(TrimError::Poisoned(fault));
     }
+    // A close waits for a trim that has got the marker.
+    let marker = taken.as_mut().ok_or(TrimError::Closed)?.marker();
+    // A consumer may have stored a lower offset while this waited for the marker.
+    let up_to = up_to.min(read_to(inner.consumers.lowest_for_good().filter(|_| spares)));
+    let (durable, start) = (inner.appender.borrow().durable(), inner.appender.borrow().start());
     // A segment that is not durable to its end is not sealed, whatever stands behind it.
     let up_to = up_to.min(durable.segment).min(inner.view.visible.get());
     let Some(first) = first_kept(inner, up_to) else { return Ok(Trimmed { start, segments: 0 }) };
-    if inner.is_pinned() {
+    if inner.files.is_pinned() {
         return Err(TrimError::BackupRunning);
     }
     if canary::is(Canary::EarlyUnlink) {
         let early: Vec<u64> =
             inner.view.segments.borrow().all().take_while(|s| *s < first).collect();
-        let _ = inner.dir.remove_segments(&early).await;
+        let _ = inner.files.dir.remove_segments(&early).await;
     }
     let stored = inner
+        .files
         .dir
         .commit(marker, Bounds { mark: durable, ..marker.bounds() }.starting_at(first))
         .await;
     stored.map_err(TrimError::Manifest)?;
     inner.record(|appender| appender.trimmed(first));
     let before = inner.segment_count();
-    let dropped = forget_local(inner, first);
+    let dropped = inner.files.forget_below(first);
     if let Some(remote) = &inner.view.remote {
         remote.known.borrow_mut().trim(first);
         remote.local_start.set(marker.bounds().local_start);
     }
     let segments = before - inner.segment_count();
-    inner.tally.add(|c| &c.dropped_segments, segments as u64);
+    inner.view.tally.add(|c| &c.dropped_segments, segments as u64);
     inner.shared.tell(&Notice::Dropped { start: first, segments });
-    unlink(inner, &dropped).await.map_err(|error| TrimError::Remove { start: first, error })?;
+    inner.repairer.get().inspect(|repairer| repairer.forget_removed());
+    inner
+        .files
+        .unlink(&dropped)
+        .await
+        .map_err(|error| TrimError::Remove { start: first, error })?;
     Ok(Trimmed { start: first, segments })
 }
 
@@ -191,25 +185,4 @@ pub(super) fn first_kept<P: Platform, A: Answer>(inner: &Inner<P, A>, up_to: u64
     let first =
         if up_to < local.first() { remote.first_kept(up_to) } else { local.first_kept(up_to) };
     (first > remote.known.borrow().start).then_some(first)
-}
-
-/// Stops serving the local segments below `first`, and names them.
-pub(super) fn forget_local<P: Platform, A: Answer>(inner: &Inner<P, A>, first: u64) -> Vec<u64> {
-    let first = first.max(inner.view.segments.borrow().first());
-    let dropped = inner.view.segments.borrow_mut().trim(first);
-    inner.view.hints.borrow_mut().trim(first);
-    inner.view.foreign.trim(first);
-    inner.view.life.trim(first);
-    inner.forget_damage_below(first);
-    dropped
-}
-
-/// Removes the files of `dropped`, durably.
-pub(super) async fn unlink<P: Platform, A: Answer>(
-    inner: &Rc<Inner<P, A>>,
-    dropped: &[u64],
-) -> Result<(), IoError> {
-    inner.record_damage_soon();
-    let removed = inner.dir.remove_segments(dropped).await;
-    inner.dir.sync().await.and(removed)
 }

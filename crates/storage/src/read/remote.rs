@@ -14,13 +14,14 @@ use corelog_io::{Clock, IoError, IoOp, Platform, Spawn};
 use super::LogView;
 use super::damage::hole;
 use super::select::{Selection, Take};
+use crate::condition::Operation;
 use crate::error::PollError;
 use crate::resources::BytesOf;
 use crate::signal::first_of;
 use crate::tier::Tier;
 use crate::tier::cache::Batches;
 use crate::tier::fetch::{Miss, Object};
-use crate::tier::remote::Remote;
+use crate::tier::remote::{Remote, Suspicion};
 
 /// Polls of a shard that may wait for the store, so that the others keep their places.
 const WAITING_MAX: u64 = 512;
@@ -44,11 +45,7 @@ pub(super) async fn serve<P: Platform>(
     let segment = match segment {
         Some(segment) if segment.base <= offset => segment,
         None if remote.unknown().contains(&offset) => return learn(view, remote).await,
-        // A poisoned partition does not read the manifest.
-        _ if offset < remote.local_start.get()
-            && !view.life.is_poisoned()
-            && !remote.confirms_loss(offset, false) =>
-        {
+        _ if offset < remote.local_start.get() && !remote.confirms_loss(offset, false) => {
             return wait_for_manifest(view, remote, || remote.confirms_loss(offset, false)).await;
         }
         next => return Err(hole(offset, next.map_or(first, |next| next.base.min(first)))),
@@ -187,23 +184,11 @@ async fn wait_for_manifest<P: Platform>(
     let attempt = || is_read().then_some(()).ok_or(Miss::Later);
     match reader.patiently(true, attempt).await {
         Err(PollError::Fetching) if !reader.tier.config.read_timeout.is_zero() => {
-            Err(unknown(view))
+            let why = "the local copy of this manifest is outdated, and the bucket's has not been read yet";
+            Err(reader.failed(&manifest_key(view.place.incarnation), io::Error::other(why)))
         }
         result => result,
     }
-}
-
-fn unknown<P: Platform>(view: &LogView<P>) -> PollError {
-    let why = "the local copy of this manifest is outdated, and the bucket's has not been read yet";
-    unavailable(view, &manifest_key(view.place.incarnation), io::Error::other(why))
-}
-
-fn unavailable<P: Platform>(view: &LogView<P>, key: &str, why: io::Error) -> PollError {
-    let Some(tier) = view.shared.tier() else {
-        let why = io::Error::other("these messages are in an object store, and none is configured");
-        return PollError::Io(IoError::new(IoOp::Fetch, &view.place.dir, why));
-    };
-    PollError::Io(IoError::new(IoOp::Fetch, format!("{}/{key}", tier.store.location()), why))
 }
 
 /// A poll's access to one remote segment.
@@ -229,7 +214,8 @@ impl<'a, P: Platform> Reader<'a, P> {
         remote: &'a Remote,
         segment: RemoteSegment,
     ) -> Result<Self, PollError> {
-        let tier = view.shared.tier().ok_or_else(|| unknown(view))?;
+        view.check(Operation::Fetch)?;
+        let tier = view.shared.tier().expect("a log without a store refuses to fetch");
         let (incarnation, partition_id) = (view.place.incarnation, view.place.partition_id);
         Ok(Reader { view, remote, tier, object: Object { incarnation, partition_id, segment } })
     }
@@ -286,16 +272,9 @@ impl<'a, P: Platform> Reader<'a, P> {
                 }
                 Err(Miss::Failed(error)) => return Err(self.unavailable(io::Error::other(error))),
             };
-            if self.remote.is_closing.get() {
-                return Err(PollError::Closed);
-            }
-            if arrival.is_none() && self.remote.is_awaited() && self.view.life.is_poisoned() {
-                let why = "the partition is poisoned, and reads this only after it is reopened";
-                return Err(unavailable(
-                    self.view,
-                    &manifest_key(self.object.incarnation),
-                    io::Error::other(why),
-                ));
+            self.view.check(Operation::LongRead)?;
+            if arrival.is_none() && self.remote.awaits_round(segment.base) {
+                self.view.check(Operation::Maintain)?;
             }
             if is_over && arrival.is_some() {
                 return Err(self.unavailable(io::ErrorKind::TimedOut.into()));
@@ -319,16 +298,17 @@ impl<'a, P: Platform> Reader<'a, P> {
                 over.as_mut().await;
                 is_over = true;
             };
-            first_of(first_of(changed, self.remote.closing.wait()), expired).await;
+            first_of(first_of(changed, self.view.status.refused(Operation::LongRead)), expired)
+                .await;
         }
     }
 
     fn unavailable(&self, why: io::Error) -> PollError {
-        unavailable(
-            self.view,
-            &self.object.segment.key(self.object.incarnation, FileKind::Log),
-            why,
-        )
+        self.failed(&self.object.segment.key(self.object.incarnation, FileKind::Log), why)
+    }
+
+    fn failed(&self, key: &str, why: io::Error) -> PollError {
+        IoError::new(IoOp::Fetch, format!("{}/{key}", self.tier.store.location()), why).into()
     }
 
     fn missing(&self) -> PollError {
@@ -344,7 +324,7 @@ impl<'a, P: Platform> Reader<'a, P> {
         }
         self.view.tally.add(|c| &c.corrupt_reads, 1);
         if !self.object.segment.is_damaged {
-            self.remote.suspect(self.object.segment.base);
+            self.remote.raise_suspicion(self.object.segment.base, Suspicion::Polled);
         }
         let (segment, resume_offset) = (self.object.segment.base, Some(lost.offsets.end));
         PollError::Corrupt { segment, position: lost.position, resume_offset, why: lost.why }

@@ -6,9 +6,10 @@ use std::path::PathBuf;
 use std::rc::Rc;
 
 use corelog_format::Mark;
-use corelog_io::Platform;
+use corelog_io::{IoError, IoOp, Platform};
 
 use super::{Foreign, Hints, Slices};
+use crate::condition::{Condition, Operation, Status, Verdict};
 use crate::config::{LogConfig, Place};
 use crate::error::PollError;
 use crate::journal::backlog::Backlog;
@@ -17,12 +18,17 @@ use crate::resources::{BytesOf, Life, Shared};
 use crate::segment::index::SparseIndex;
 use crate::segment::set::{Segments, log_path};
 use crate::stats::Tally;
+use crate::tier::Tier;
 use crate::tier::remote::Remote;
 
 /// Read-only access to the write side of a log.
 pub(crate) trait LogEnd {
     /// The bounds of the log now.
     fn extent(&self) -> Extent;
+
+    /// The ends of what the segments hold, and of what they hold durably.
+    fn appended(&self) -> Mark;
+    fn durable(&self) -> Mark;
 
     /// Bytes of the active segment that no write covers yet. Do not hold them across an await.
     fn unsent(&self, positions: Range<u64>) -> Ref<'_, [u8]>;
@@ -64,7 +70,6 @@ pub(crate) struct Extent {
     pub(crate) written: Mark,
     /// Timestamp of the last appended batch.
     pub(crate) last_timestamp: u64,
-    pub(crate) is_closed: bool,
 }
 
 /// A log as its readers see it. Nothing reachable from here can append.
@@ -73,6 +78,7 @@ pub(crate) struct LogView<P: Platform> {
     pub(crate) place: Rc<Place>,
     pub(crate) config: Rc<LogConfig>,
     pub(crate) tally: Tally,
+    pub(crate) status: Status,
     pub(crate) end: Rc<dyn LogEnd>,
     pub(crate) segments: RefCell<Segments>,
     /// Index of the active segment.
@@ -98,7 +104,7 @@ impl<P: Platform> LogView<P> {
     /// First retained offset and the end of what may be read.
     pub(crate) fn readable(&self, reader: Reader) -> Result<(u64, u64), PollError> {
         let extent = self.end.extent();
-        if extent.is_closed {
+        if !self.status.allows(Operation::Poll) {
             return Err(PollError::Closed);
         }
         let end = self.readable_end(extent).min(self.limit(reader, extent.start));
@@ -108,6 +114,36 @@ impl<P: Platform> LogView<P> {
             }
             Reader::Replicator => (extent.start, end),
         })
+    }
+
+    /// The offset at which consumers' polls end.
+    pub(crate) fn visible_end(&self) -> u64 {
+        let extent = self.end.extent();
+        self.readable_end(extent).min(self.limit(Reader::Consumer, extent.start))
+    }
+
+    /// The object store and this log's part of it, if one is configured.
+    pub(crate) fn bucket(&self) -> Option<(&Rc<Tier<P>>, &Remote)> {
+        self.shared.tier().zip(self.remote.as_deref())
+    }
+
+    /// Fails with a poll's error if the condition refuses `operation`.
+    pub(crate) fn check(&self, operation: Operation) -> Result<(), PollError> {
+        self.status.check(operation).map_err(|condition| match condition {
+            Condition::Stopping | Condition::Closed => PollError::Closed,
+            _ => {
+                IoError::new(IoOp::Fetch, &self.place.dir, std::io::Error::other(condition)).into()
+            }
+        })
+    }
+
+    /// Fails while the bucket's manifest may still reveal a copy of damaged messages. The error is
+    /// `Fetching` if the partition is going to read that manifest.
+    pub(crate) fn confirm_loss(&self) -> Result<(), PollError> {
+        match self.status.verdict(Operation::ConfirmLoss) {
+            Verdict::Wait(_) => self.check(Operation::Maintain).and(Err(PollError::Fetching)),
+            Verdict::Proceed | Verdict::Fail(_) => self.check(Operation::ConfirmLoss),
+        }
     }
 
     /// The offset from which a log that begins at `start` is hidden from `reader`.

@@ -448,10 +448,6 @@ impl<P: Platform> Life<P> {
         &self.tally
     }
 
-    pub(crate) fn is_poisoned(&self) -> bool {
-        self.poisoned.get()
-    }
-
     /// The partition has a fault, until its end.
     pub(crate) fn poisoned(&self) {
         if !self.poisoned.replace(true) {

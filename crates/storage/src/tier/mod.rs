@@ -27,8 +27,8 @@ mod takeover;
 pub(crate) mod upload;
 
 pub(crate) use crate::tier_error::TierError;
-pub(crate) use owner::DELETES_AT_ONCE;
 pub use owner::{Bucket, Ownership};
+pub(crate) use owner::{DELETES_AT_ONCE, Role};
 pub use salvage::recorded_gaps;
 pub use takeover::{claim_partition, probe_store, take_over};
 
@@ -168,6 +168,8 @@ pub(crate) struct Tier<P: Platform> {
     read_backs: Rc<Turns>,
     /// When the store last failed a partition that needed it to open.
     pub(crate) failed_opening_us: Cell<u64>,
+    /// When a probe last timed out.
+    pub(crate) failed_probe_us: Cell<u64>,
     attempts: Cell<u64>,
 }
 
@@ -187,6 +189,7 @@ impl<P: Platform> Tier<P> {
             parts: Turns::new(config.upload_bytes()),
             read_backs: Turns::new(config.verified_pieces()),
             failed_opening_us: Cell::new(0),
+            failed_probe_us: Cell::new(0),
             attempts: Cell::new(0),
             platform,
             store,

@@ -35,10 +35,32 @@ pub struct Ownership {
     named_below: AtomicU64,
     is_fenced: AtomicBool,
     is_provisional: AtomicBool,
+    is_read_only: AtomicBool,
     pub(crate) pressure: Pressure,
 }
 
+/// What a partition may do in the bucket.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Role {
+    Undecided,
+    Owner,
+    Reader,
+}
+
 impl Ownership {
+    pub(crate) fn role(&self, incarnation: u64) -> Role {
+        match self.generation(incarnation) {
+            Some(_) => Role::Owner,
+            None if self.is_fenced() || self.is_read_only.load(Ordering::Acquire) => Role::Reader,
+            None => Role::Undecided,
+        }
+    }
+
+    /// Declares that this run will not claim the bucket.
+    pub fn set_read_only(&self) {
+        self.is_read_only.store(true, Ordering::Release);
+    }
+
     /// The generation with which `incarnation` writes, if it may.
     pub(crate) fn generation(&self, incarnation: u64) -> Option<u64> {
         let is_named = incarnation < self.named_below.load(Ordering::Acquire);

@@ -3,11 +3,8 @@
 use std::cell::{Cell, Ref, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
-use std::rc::Rc;
 
 use corelog_format::tier::{RemoteManifest, RemoteSegment};
-
-use crate::signal::Signal;
 
 /// The remote part of one log.
 pub(crate) struct Remote {
@@ -23,9 +20,6 @@ pub(crate) struct Remote {
     /// A time, and an offset below which no batch is as late. A poll that may not wait resumes its
     /// search through unordered timestamps there.
     pub(crate) searched: Cell<(u64, u64)>,
-    /// The partition is about to close, so no poll waits for the store.
-    pub(crate) is_closing: Cell<bool>,
-    pub(crate) closing: Rc<Signal>,
 }
 
 /// How far `known` can be trusted.
@@ -42,9 +36,11 @@ enum View {
 }
 
 /// What is known of a segment whose objects may be missing or damaged.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Suspicion {
     Unchecked,
+    /// A poll has found damage in the log.
+    Polled,
     /// The log is damaged, and is about to be replaced from the disk.
     Damaged,
     /// The log is damaged, and the disk has nothing better.
@@ -67,8 +63,6 @@ impl Remote {
             returned: RefCell::new(returned),
             suspects: RefCell::default(),
             searched: Cell::default(),
-            is_closing: Cell::new(false),
-            closing: Rc::default(),
         }
     }
 
@@ -105,9 +99,18 @@ impl Remote {
         self.view.get() == View::Reconciling || !self.unknown().is_empty()
     }
 
+    /// True if polls of `segment` wait for that, or for the upload of its returned file.
+    pub(crate) fn awaits_round(&self, segment: u64) -> bool {
+        self.is_awaited() || self.returned.borrow().contains(&segment)
+    }
+
     /// Has the objects of the segment at `base` verified, unless they are known to be damaged.
     pub(crate) fn suspect(&self, base: u64) {
-        self.suspects.borrow_mut().entry(base).or_insert(Suspicion::Unchecked);
+        self.raise_suspicion(base, Suspicion::Unchecked);
+    }
+
+    pub(crate) fn raise_suspicion(&self, base: u64, to: Suspicion) {
+        self.suspects.borrow_mut().entry(base).and_modify(|it| *it = to.max(*it)).or_insert(to);
     }
 
     /// The local copy of `offset` has improved, and may now replace a damaged object.
@@ -133,10 +136,5 @@ impl Remote {
         let dropped = self.evicted(up_to).last().map_or(known.start, |last| last.end);
         // The segments before this one may be listed no longer.
         known.holding(up_to).map_or(dropped, |kept| kept.base.max(dropped))
-    }
-
-    pub(crate) fn close(&self) {
-        self.is_closing.set(true);
-        self.closing.raise();
     }
 }

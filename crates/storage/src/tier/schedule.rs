@@ -24,6 +24,12 @@ pub(crate) enum Job {
     Remote,
     /// Seal early, evict.
     Local,
+    /// Read where the bucket's log ends, while appends wait.
+    Probe,
+}
+
+impl Job {
+    pub(crate) const ALL: [Job; 3] = [Job::Remote, Job::Local, Job::Probe];
 }
 
 /// An open partition.
@@ -38,7 +44,7 @@ pub(crate) trait Member {
 #[derive(Default)]
 pub(crate) struct Schedule {
     members: RefCell<Vec<Weak<dyn Member>>>,
-    queues: [Queue; 2],
+    queues: [Queue; Job::ALL.len()],
 }
 
 #[derive(Default)]

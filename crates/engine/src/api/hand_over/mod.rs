@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 
 use corelog_io::task::join_all;
 use corelog_shard::PartitionId;
+use corelog_storage::{Operation, Verdict};
 use futures_lite::future::{block_on, or};
 use futures_timer::Delay;
 
@@ -90,6 +91,7 @@ impl Run {
     }
 
     async fn verify(&self, mut pending: VecDeque<(PartitionId, u64)>) -> Result<(), HandOverError> {
+        self.check_conditions().await?;
         self.await_catalog().await?;
         while !pending.is_empty() {
             let due: Vec<_> = pending.drain(..PARTITIONS_AT_ONCE.min(pending.len())).collect();
@@ -110,10 +112,24 @@ impl Run {
                 if self.client.control.keeper.as_ref().is_some_and(|it| it.status().is_fenced) {
                     return Err(HandOverError::NotOwner);
                 }
+                self.check_conditions().await?;
                 Delay::new(CHECK_EVERY).await;
             }
         }
+        self.check_conditions().await?;
         self.await_catalog().await
+    }
+
+    /// Fails if a partition's condition keeps its log from reaching the bucket.
+    async fn check_conditions(&self) -> Result<(), HandOverError> {
+        let Ok(stats) = self.client.stats().await else { return Ok(()) };
+        let mut partitions = stats.shards.iter().flat_map(|shard| &shard.partitions);
+        partitions.try_for_each(|(id, it)| match it.condition.verdict(Operation::HandOver) {
+            Verdict::Proceed | Verdict::Wait(_) => Ok(()),
+            Verdict::Fail(why) => {
+                Err(HandOverError::Partition { partition: *id, why: why.to_string() })
+            }
+        })
     }
 
     async fn await_catalog(&self) -> Result<(), HandOverError> {

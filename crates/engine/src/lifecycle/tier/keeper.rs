@@ -126,6 +126,7 @@ impl Keeper {
         });
         if is_paused || state.has(READ_ONLY_FILE) {
             state.status().is_read_only = true;
+            state.ownership.set_read_only();
             return Ok(Some(Keeper { state, thread: Mutex::default() }));
         }
         state.confirm_if_marked();

@@ -8,6 +8,7 @@ use corelog_io::{Disk, Platform};
 use crate::appender::Appender;
 use crate::appender::waiting::Pending;
 use crate::batch::Answer;
+use crate::condition::Operation;
 use crate::error::AppendError;
 use crate::partition::Inner;
 
@@ -63,10 +64,9 @@ impl<P: Platform, A: Answer> Inner<P, A> {
     /// Only in tests and in the simulator.
     pub(super) fn check_invariants(&self) {
         if cfg!(any(debug_assertions, feature = "canary")) {
-            let appender = self.appender.borrow();
-            appender.check_invariants();
-            let is_refusing = self.consumers.unread().is_some();
-            assert!(!(appender.has_shortcut() && is_refusing), "the fast path skips a refusal");
+            self.appender.borrow().check_invariants();
+            let is_allowed = self.view.status.allows(Operation::Append);
+            assert!(is_allowed || !self.admits.get(), "the fast path skips a refusal");
         }
     }
 }

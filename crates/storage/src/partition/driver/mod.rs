@@ -24,6 +24,7 @@ use super::Inner;
 use crate::appender::{Action, Appender, Lent, Scheduling};
 use crate::batch::Answer;
 use crate::canary::{self, Canary};
+use crate::condition::Condition;
 use crate::error::Fault;
 use crate::notice::Notice;
 use crate::read::LogEnd;
@@ -52,7 +53,7 @@ impl<P: Platform, A: Answer> Scheduling for Rc<Inner<P, A>> {
     fn may_write(&self, request: Request, unwritten: usize) -> bool {
         let may_write = self.shared.may_write(&self.writer, request);
         if !may_write && self.shared.await_write(self, request, unwritten) {
-            self.tally.add(|c| &c.room_waits, 1);
+            self.view.tally.add(|c| &c.room_waits, 1);
         }
         may_write
     }
@@ -122,7 +123,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
             let next = self.appender.borrow_mut().ready.pop_front();
             let Some(answer) = next else { return };
             if answer.is_refused_append() {
-                self.tally.add(|c| &c.append_errors, 1);
+                self.view.tally.add(|c| &c.append_errors, 1);
             }
             answer.give();
         }
@@ -132,7 +133,10 @@ impl<P: Platform, A: Answer> Inner<P, A> {
     /// which may be that of a thread that takes its whole executor down.
     pub(super) fn pump_apart(self: &Rc<Self>) {
         let inner = Rc::clone(self);
-        self.spawn(async move { inner.pump() });
+        self.spawn(async move {
+            inner.admit_delayed();
+            inner.pump();
+        });
     }
 
     /// Gives the answers that are due after the thread has turned to its I/O. One task at a time
@@ -228,6 +232,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
                 });
             }
             Action::Close => {
+                self.set_condition(Condition::Closed, true);
                 let closing = Closing::new(inner);
                 self.spawn(async move {
                     let result = super::roll::close(closing.partition()).await;
@@ -251,7 +256,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
                 });
             }
             Action::Retry => {
-                self.tally.add(|c| &c.stalls, 1);
+                self.view.tally.add(|c| &c.stalls, 1);
                 let sleep = clock.sleep(RETRY_AFTER);
                 self.spawn(async move {
                     sleep.await;
@@ -264,8 +269,8 @@ impl<P: Platform, A: Answer> Inner<P, A> {
 
     fn write(self: &Rc<Self>, id: u64, bytes: BytesOf<P>, at: u64, request: Request) {
         let Some(file) = self.active_file() else { return };
-        self.tally.add(|c| &c.writes, 1);
-        self.tally.add(|c| &c.bytes_written, bytes.as_ref().len() as u64);
+        self.view.tally.add(|c| &c.writes, 1);
+        self.view.tally.add(|c| &c.bytes_written, bytes.as_ref().len() as u64);
         let ticket = self.shared.start_write(&self.writer, request);
         let watch = Watch::new(Rc::clone(self), |_| {});
         file.write_then(self.shared.platform().spawn(), bytes, at, move |outcome| {
@@ -315,7 +320,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
 
     async fn sync(self: &Rc<Self>, mark: Mark) {
         let Some(file) = self.active_file() else { return };
-        self.tally.add(|c| &c.syncs, 1);
+        self.view.tally.add(|c| &c.syncs, 1);
         let synced = match canary::is(Canary::SkippedSync) {
             true => Ok(()),
             false => file.sync().await,
@@ -375,7 +380,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
             self.shared
                 .write_at((IoClass::Awaited, Transfer::SyncedWrite), file, buf.freeze(len), at)
                 .await?;
-            self.tally.add(|c| &c.bytes_zeroed, len as u64);
+            self.view.tally.add(|c| &c.bytes_zeroed, len as u64);
             at += len as u64;
         }
         debug_assert!(to.is_multiple_of(BLOCK as u64));
@@ -385,15 +390,18 @@ impl<P: Platform, A: Answer> Inner<P, A> {
     /// The first fault latches: the partition takes no more appends until it is reopened.
     pub(super) fn poison(&self, error: IoError) {
         let since_us = self.shared.platform().clock().now_us();
-        self.shared.lost_time(&self.place, self.appender.borrow().last_timestamp());
+        self.shared.lost_time(&self.view.place, self.appender.borrow().last_timestamp());
         let is_first = self.appender.borrow().fault().is_none();
-        let fault = Arc::new(Fault { since_us, error });
+        // A lost journal or directory stays the cause.
+        let condition = self.view.status.condition().max(Condition::Poisoned);
+        self.set_condition(condition, true);
+        let fault = Arc::new(Fault { since_us, error, condition });
         self.appender.borrow_mut().poison(Arc::clone(&fault));
         self.give_up_unwritten();
         if is_first {
             // Polls now end at what is written, so those that wait must hear when that moves.
             if let Some(link) = &self.link {
-                link.journal.tell_when_written(self.place.incarnation);
+                link.journal.tell_when_written(self.view.place.incarnation);
             }
             self.view.life.poisoned();
             self.shared.tell(&Notice::Poisoned(&fault));

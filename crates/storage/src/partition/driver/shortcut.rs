@@ -19,7 +19,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
     #[inline]
     pub(in crate::partition) fn prefetch(&self, depth: usize) {
         match (depth, &self.link) {
-            (0, _) => prefetch_bytes(self, offset_of!(Self, place)),
+            (0, _) => prefetch_bytes(self, offset_of!(Self, view)),
             (1, Some(link)) => {
                 Appender::prefetch(&self.appender.0);
                 prefetch(Rc::as_ptr(&link.backlog));

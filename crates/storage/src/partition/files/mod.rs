@@ -1,4 +1,110 @@
-//! The stored part of an open log.
+//! The stored part of an open log, which the partition shares with tiering and repair.
 
-pub(super) mod audit;
+mod audit;
 mod forks;
+
+pub(super) use audit::missing_segment;
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
+use std::ops::Deref;
+use std::rc::{Rc, Weak};
+
+use corelog_format::tier::{Fork, RemoteSegment};
+use corelog_io::{IoError, Platform, Spawn};
+
+use super::checkpoint::Marks;
+use super::host::Host;
+use crate::condition::Operation;
+use crate::dir::PartitionDir;
+use crate::read::{Gaps, LogView};
+use crate::tier::fetch::Object;
+
+/// A [`LogView`], with access to the directory and its records. Nothing here can append.
+pub(super) struct LogFiles<P: Platform> {
+    pub(super) view: Rc<LogView<P>>,
+    pub(super) host: Weak<dyn Host>,
+    pub(super) dir: PartitionDir<P>,
+    pub(super) marks: Marks,
+    pub(super) gaps: Gaps,
+    pub(super) forks: RefCell<Vec<Fork>>,
+    /// Alive while a snapshot needs the files to stay.
+    pub(super) pin: RefCell<std::sync::Weak<()>>,
+    /// The number of files and objects that were replaced. A read starts again if it changes.
+    pub(super) replaced: Cell<u64>,
+    /// The segments whose index was rebuilt, or could not be.
+    pub(super) reindexed: RefCell<BTreeSet<u64>>,
+}
+
+impl<P: Platform> Deref for LogFiles<P> {
+    type Target = LogView<P>;
+
+    fn deref(&self) -> &LogView<P> {
+        &self.view
+    }
+}
+
+impl<P: Platform> LogFiles<P> {
+    pub(super) fn host(&self) -> Rc<dyn Host> {
+        self.host.upgrade().expect("every caller and every task holds the partition")
+    }
+
+    pub(super) fn spawn(&self, task: impl Future<Output = ()> + 'static) {
+        self.shared.platform().spawn().spawn(self.host().guard(Box::pin(task)));
+    }
+
+    pub(super) fn may_maintain(&self) -> bool {
+        self.status.allows(Operation::Maintain)
+    }
+
+    pub(super) fn is_pinned(&self) -> bool {
+        self.pin.borrow().strong_count() > 0
+    }
+
+    /// The first offset that should have a local file.
+    pub(super) fn local_start(&self) -> u64 {
+        let evicted = self.remote.as_ref().map_or(0, |remote| remote.local_start.get());
+        evicted.max(self.end.extent().start)
+    }
+
+    /// The first offset of the local segment that should hold `offset`.
+    pub(super) fn segment_of(&self, offset: u64) -> Option<u64> {
+        let first = Some(self.local_start()).filter(|first| *first <= offset);
+        self.segments.borrow().holding(offset).or(first)
+    }
+
+    /// The published segment that holds `offset`.
+    pub(super) fn listed(&self, offset: u64) -> Option<RemoteSegment> {
+        self.remote.as_ref()?.known.borrow().holding(offset).copied()
+    }
+
+    pub(super) fn object(&self, segment: RemoteSegment) -> Object {
+        let (incarnation, partition_id) = (self.place.incarnation, self.place.partition_id);
+        Object { incarnation, partition_id, segment }
+    }
+
+    /// Returns the offset below which segments are final, after trying to raise it to `end`. Until
+    /// the mark is stored beyond a segment, recovery may continue that segment.
+    pub(super) async fn finalize(&self, end: u64) -> u64 {
+        if self.marks.stored().segment < end {
+            self.host().checkpoint().await;
+        }
+        self.marks.stored().segment
+    }
+
+    /// Stops serving the local segments below `first`, and returns them.
+    pub(super) fn forget_below(&self, first: u64) -> Vec<u64> {
+        let first = first.max(self.segments.borrow().first());
+        let dropped = self.segments.borrow_mut().trim(first);
+        self.hints.borrow_mut().trim(first);
+        self.foreign.trim(first);
+        self.life.trim(first);
+        dropped
+    }
+
+    /// Removes the files of `segments`, durably.
+    pub(super) async fn unlink(&self, segments: &[u64]) -> Result<(), IoError> {
+        let removed = self.dir.remove_segments(segments).await;
+        self.dir.sync().await.and(removed)
+    }
+}

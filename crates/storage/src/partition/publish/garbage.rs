@@ -16,24 +16,23 @@ use corelog_io::store::found;
 use corelog_io::task::join_all;
 
 use super::round::Round;
-use crate::batch::Answer;
 use crate::tier::salvage::{Listing, identity};
 use crate::tier::{DELETES_AT_ONCE, TierError, is_over};
 
 /// Objects that a round deletes.
 const ROUND_DELETES: usize = 256;
 
-impl<P: Platform, A: Answer> Round<'_, P, A> {
+impl<P: Platform> Round<'_, P> {
     async fn sweep(&mut self) -> Result<(), TierError> {
-        let (inner, tier, remote) = (self.inner, &self.tiering.tier, &self.tiering.remote);
-        let (generation, incarnation) = (self.may_write()?, inner.place.incarnation);
+        let (log, tier, remote) = (self.log, self.tier, self.remote);
+        let (generation, incarnation) = (self.may_write()?, log.place.incarnation);
         self.state.gaps = None;
         let listing = Listing::take(&*tier.store, incarnation).await?;
         let known = remote.known.borrow().clone();
         let missing =
             known.segments.iter().filter(|s| !listing.has_log(s) || !listing.has_index(s));
         missing.for_each(|segment| remote.suspect(segment.base));
-        let gaps = inner.gaps.repaired();
+        let gaps = log.gaps.repaired();
         for gap in gaps.iter().filter(|gap| gap.end > known.start) {
             if listing.gaps().all(|(_, stored)| stored != *gap) {
                 tier.store
@@ -45,7 +44,7 @@ impl<P: Platform, A: Answer> Round<'_, P, A> {
             self.state.stored.as_ref().is_none_or(|stored| stored.inherited.is_some());
         for (key, gap) in listing.gaps().filter(|(_, gap)| gap.end > known.start && !is_inherited) {
             // The first comparison adopted all of them, so this one was withdrawn.
-            if !inner.gaps.covers(&gap) {
+            if !log.gaps.covers(&gap) {
                 tier.store.delete(key).await?;
             }
         }
@@ -79,7 +78,7 @@ impl<P: Platform, A: Answer> Round<'_, P, A> {
 
     /// Continues the grace period that some of `keys` are in, or starts one for all. False if any are left out.
     async fn schedule(&mut self, keys: Vec<String>, is_recorded: bool) -> Result<bool, TierError> {
-        let (tier, key) = (&self.tiering.tier, garbage_key(self.inner.place.incarnation));
+        let (tier, key) = (self.tier, garbage_key(self.log.place.incarnation));
         let stored = if is_recorded { found(tier.store.get(&key).await)? } else { None };
         let stored = stored.and_then(|(bytes, _)| Garbage::decode(&bytes).ok());
         self.may_write()?;
@@ -105,13 +104,13 @@ impl<P: Platform, A: Answer> Round<'_, P, A> {
 
     pub(super) async fn collect_garbage(&mut self) -> Result<(), TierError> {
         let is_due = (self.state.garbage.keys.is_empty() && !self.state.is_swept)
-            || self.state.gaps != Some(self.inner.gaps.repaired());
+            || self.state.gaps != Some(self.log.gaps.repaired());
         let swept = if is_due { self.sweep().await } else { Ok(()) };
         self.delete_expired().await.and(swept)
     }
 
     async fn delete_expired(&mut self) -> Result<(), TierError> {
-        let (tier, garbage) = (&self.tiering.tier, &self.state.garbage);
+        let (tier, garbage) = (self.tier, &self.state.garbage);
         let grace = tier.config.delete_after;
         // Without `stored`, a write has failed, and the manifest must be read again first.
         if garbage.keys.is_empty()

@@ -5,25 +5,21 @@ use corelog_io::Platform;
 use corelog_io::store::found;
 
 use super::round::{Round, Stored, checksum_of, unmeasured};
-use crate::batch::Answer;
 use crate::canary::{self, Canary};
-use crate::consumer_key::ConsumerKey;
-use crate::consumers::StoresOffsets;
 use crate::dir::manifest::{Bounds, Marker};
 use crate::notice::Notice;
 use crate::partition::SealedSegment;
-use crate::partition::publish::Tiering;
 use crate::read::Reader;
 use crate::tier::TierError;
 use crate::tier::merge::{LocalLog, LocalSegment, merge, union};
 use crate::tier::salvage::{Fetched, fetch, identity};
 
-impl<P: Platform, A: Answer> Round<'_, P, A> {
+impl<P: Platform> Round<'_, P> {
     /// Reads the manifest and adopts the segments that continue the log.
     pub(super) async fn reconcile(&mut self) -> Result<(), TierError> {
-        let (inner, Tiering { tier, remote, .. }) = (self.inner, self.tiering);
+        let Round { log, tier, remote, .. } = *self;
         let Fetched { manifest: mut stored, version, is_lost } =
-            fetch(&*tier.store, inner.place.incarnation).await?;
+            fetch(&*tier.store, log.place.incarnation).await?;
         let is_superseded = self.generation.is_some_and(|ours| stored.generation > ours);
         if is_superseded && !canary::is(Canary::IgnoredGeneration) {
             return Err(tier.ownership.fence());
@@ -37,8 +33,8 @@ impl<P: Platform, A: Answer> Round<'_, P, A> {
             return Err(TierError::NoCatalog);
         }
         // A replica's start is decided elsewhere, and may have been lowered.
-        let is_lowered = inner.shared.has_replicas()
-            && !self.tiering.is_start_unknown.get()
+        let is_lowered = log.shared.has_replicas()
+            && !self.tiering.state().is_start_unknown
             && remote.known.borrow().start < stored.start;
         if is_lowered {
             stored.start = remote.known.borrow().start;
@@ -46,13 +42,16 @@ impl<P: Platform, A: Answer> Round<'_, P, A> {
         let listed = stored.segments.clone();
         self.salvage(&mut stored, is_lost).await?;
         // Nothing is evicted, trimmed or repaired while the marker is held.
-        let mut marker = inner.marks.take().await.ok_or(TierError::Closed)?;
-        let merged =
-            self.merged(&stored).await.inspect_err(|_| remote.reconciled(remote.is_known()))?;
-        if is_lost && (version.is_some() || !merged.is_empty()) {
-            inner.shared.tell(&Notice::RemoteManifestReplaced);
+        let mut marker = log.marks.take().await.ok_or(TierError::Closed)?;
+        let merged = self.merged(&stored).await;
+        if self.generation.is_some() {
+            self.tiering.compare_end(if merged.is_ok() { 0 } else { stored.end() });
         }
-        if self.tiering.is_start_unknown.get() {
+        let merged = merged.inspect_err(|_| remote.reconciled(remote.is_known()))?;
+        if is_lost && (version.is_some() || !merged.is_empty()) {
+            log.shared.tell(&Notice::RemoteManifestReplaced);
+        }
+        if self.tiering.state().is_start_unknown {
             let first = merged.first().map(|first| if is_lost { first.base } else { stored.start });
             self.learn_start(marker.marker(), first).await?;
         }
@@ -72,22 +71,17 @@ impl<P: Platform, A: Answer> Round<'_, P, A> {
         if self.state.pending.first().is_some_and(|first| first.base != end) {
             self.state.pending.clear();
         }
-        self.adopt(merged, stored.last_timestamp);
         remote.reconciled(self.generation.is_some());
+        self.adopt(merged, stored.last_timestamp);
         drop(marker);
         // Another owner's trim is no decision about this log.
         if stored.start > start && self.generation.is_some() {
             // The local manifest has lost a trim with a damaged slot.
-            let _ = self.partition.trim(stored.start).await;
+            log.host().trim(stored.start).await;
         }
-        if self.tiering.lacks_offsets.replace(false) {
-            for entry in &stored.offsets {
-                let last = inner.readable_end().saturating_sub(1);
-                inner.commit_offset(
-                    ConsumerKey { kind: entry.kind, id: entry.id },
-                    entry.offset.min(last),
-                );
-            }
+        if self.tiering.state().lacks_offsets {
+            stored.offsets.iter().for_each(|entry| log.host().raise_offset(*entry));
+            self.tiering.update(|state| state.lacks_offsets = false);
         }
         self.state.is_swept = false;
         // An older manifest may have come back.
@@ -102,17 +96,17 @@ impl<P: Platform, A: Answer> Round<'_, P, A> {
             ..Stored::default()
         });
         remote.known.borrow_mut().offsets =
-            if inner.consumers.unread().is_some() { stored.offsets } else { Vec::new() };
-        self.partition.find_missing_files().await;
+            if log.host().offsets().is_none() { stored.offsets } else { Vec::new() };
+        self.repairer.find_missing_files().await;
         Ok(())
     }
 
     /// The segments that count as published. The caller holds the marker.
     async fn merged(&self, stored: &RemoteManifest) -> Result<Vec<RemoteSegment>, TierError> {
-        let (inner, remote) = (self.inner, &self.tiering.remote);
-        let (sealed, forks) = (self.local_segments().await, inner.forks());
+        let (log, remote) = (self.log, self.remote);
+        let (sealed, forks) = (self.local_segments().await, log.forks());
         if self.generation.is_none() {
-            let (known, first) = (remote.known.borrow(), inner.view.segments.borrow().first());
+            let (known, first) = (remote.known.borrow(), log.segments.borrow().first());
             let mut merged = union(stored, &known);
             // The owner may have another history: only a new upload of the same bytes replaces a segment.
             merged.retain(|s| s.base >= known.end() && s.end <= first);
@@ -128,15 +122,12 @@ impl<P: Platform, A: Answer> Round<'_, P, A> {
         }
         // A failed read is no evidence about a file.
         if let Some(file) = sealed.iter().find(|file| file.bytes.is_none()) {
-            return Err(unmeasured(&inner.view.log_path(file.base)));
+            return Err(unmeasured(&log.log_path(file.base)));
         }
-        let local = LocalLog {
-            sealed: &sealed,
-            active: inner.view.segments.borrow().active(),
-            forks: &forks,
-        };
+        let local =
+            LocalLog { sealed: &sealed, active: log.segments.borrow().active(), forks: &forks };
         let merged = merge(stored, &remote.known.borrow(), &local);
-        if inner.shared.has_replicas() && (merged.is_ok() || self.is_same_history(stored).await?) {
+        if log.shared.has_replicas() && (merged.is_ok() || self.is_same_history(stored).await?) {
             // Published batches are committed, whatever has become of the files since.
             return Ok(union(stored, &remote.known.borrow()));
         }
@@ -146,9 +137,7 @@ impl<P: Platform, A: Answer> Round<'_, P, A> {
         };
         // Recorded, because retention will remove the files that show it.
         if let Some(other) = stored.segments.last() {
-            inner
-                .record_fork(Fork { offset, epoch: other.last_timestamp.saturating_add(1) })
-                .await?;
+            log.record_fork(Fork { offset, epoch: other.last_timestamp.saturating_add(1) }).await?;
         }
         Err(TierError::Diverged { offset })
     }
@@ -156,9 +145,9 @@ impl<P: Platform, A: Answer> Round<'_, P, A> {
     /// Compares the last published batch with a replica whose files differ from the published segments,
     /// as they do after it has lost them and caught up.
     async fn is_same_history(&self, stored: &RemoteManifest) -> Result<bool, TierError> {
-        let inner = self.inner;
+        let log = self.log;
         let is_excluded = |s: &RemoteSegment| {
-            inner.forks().iter().any(|fork| fork.excludes(s.end, s.last_timestamp))
+            log.forks().iter().any(|fork| fork.excludes(s.end, s.last_timestamp))
         };
         if stored.is_ended || stored.segments.iter().any(is_excluded) {
             return Ok(false);
@@ -167,18 +156,18 @@ impl<P: Platform, A: Answer> Round<'_, P, A> {
             "the bucket is ahead of this replica; uploads continue once it has caught up",
         );
         // Hidden batches count: after a restart, the replicator reads before it reveals them.
-        let (_, end) = inner.view.readable(Reader::Replicator).map_err(|_| TierError::Closed)?;
+        let (_, end) = log.readable(Reader::Replicator).map_err(|_| TierError::Closed)?;
         if stored.end() > end {
             return Err(behind);
         }
         let Some(last) = stored.segments.iter().rfind(|s| s.bytes > 0) else { return Ok(true) };
-        let audit = self.tiering.tier.audit(inner.object(*last), &inner.unpaced()).await?;
+        let audit = self.tier.audit(log.object(*last), &log.unpaced()).await?;
         let Some(theirs) = audit.runs.last().map(|run| run.last) else { return Ok(true) };
-        if theirs.base_offset < inner.view.segments.borrow().first() {
+        if theirs.base_offset < log.segments.borrow().first() {
             // No file will ever hold it, and reads of the bucket wait for this comparison.
             return Ok(true);
         }
-        let is_visible = stored.end() <= inner.readable_end();
+        let is_visible = stored.end() <= log.visible_end();
         match self.local_batches(theirs.base_offset).await? {
             Ok(ours) if ours[0].0 == theirs => Ok(true),
             // A hidden batch may still be truncated.
@@ -189,26 +178,24 @@ impl<P: Platform, A: Answer> Round<'_, P, A> {
 
     /// Records the start of a log whose manifest was lost: `remote`, or else its first local offset.
     async fn learn_start(&self, marker: &mut Marker, remote: Option<u64>) -> Result<(), TierError> {
-        let (inner, tiering) = (self.inner, self.tiering);
-        let (trimmed, durable) =
-            (inner.appender.borrow().start(), inner.appender.borrow().durable());
+        let (log, tiering) = (self.log, self.tiering);
+        let (trimmed, durable) = (log.end.extent().start, log.end.durable());
         let start = remote.unwrap_or(u64::MAX).min(marker.bounds().local_start).max(trimmed);
-        inner
-            .dir
+        log.dir
             .commit(marker, Bounds { mark: durable, ..marker.bounds() }.starting_at(start))
             .await?;
-        inner.record(|appender| appender.trimmed(start));
+        log.host().raise_start(start);
         tiering.remote.known.borrow_mut().trim(start);
-        tiering.is_start_unknown.set(false);
-        tiering.is_copy_outdated.set(true);
+        tiering.update(|state| state.is_start_unknown = false);
+        tiering.update(|state| state.copies.made += 1);
         Ok(())
     }
 
     pub(super) async fn local_segments(&self) -> Vec<LocalSegment> {
-        let (view, mut sealed) = (&self.inner.view, self.partition.local_segments().await);
+        let (view, mut sealed) = (&self.log.view, self.log.local_segments().await);
         // A segment may have been sealed meanwhile.
         while sealed.last().is_some_and(|last| last.end_offset < view.segments.borrow().active()) {
-            sealed = self.partition.local_segments().await;
+            sealed = self.log.local_segments().await;
         }
         let segments = view.segments.borrow();
         let describe = |sealed: &SealedSegment| {

@@ -11,12 +11,10 @@ use corelog_format::FileKind;
 use corelog_format::tier::RemoteSegment;
 use corelog_io::{Clock, Platform};
 
+use super::Tiering;
 use super::round::{ROUND_SEGMENTS, Round};
-use crate::batch::Answer;
 use crate::error::PollError;
 use crate::notice::Notice;
-use crate::partition::Inner;
-use crate::partition::publish::Tiering;
 use crate::partition::repair::{Batches, Gap, verified};
 use crate::read::{self, From, PollQuery, Reader};
 use crate::segment::audit::offsets_of;
@@ -41,18 +39,13 @@ pub(super) struct Backoff {
 
 impl Backoff {
     /// The visible offsets that are due: damaged segments, and the ranges between segments.
-    pub(super) fn due<P: Platform, A: Answer>(
-        &self,
-        inner: &Inner<P, A>,
-        tiering: &Tiering<P>,
-    ) -> Vec<Range<u64>> {
-        if !inner.shared.has_replicas()
-            || !is_over(self.pause, self.since_us, tiering.tier.now_us())
-        {
+    pub(super) fn due<P: Platform>(&self, tiering: &Tiering<P>) -> Vec<Range<u64>> {
+        let Tiering { log, repairer, tier, remote, .. } = tiering;
+        if !log.shared.has_replicas() || !is_over(self.pause, self.since_us, tier.now_us()) {
             return Vec::new();
         }
-        let (known, suspects) = (tiering.remote.known.borrow(), tiering.remote.suspects.borrow());
-        let (mut due, mut next, has_peers) = (Vec::new(), known.start, inner.has_peers());
+        let (known, suspects) = (remote.known.borrow(), remote.suspects.borrow());
+        let (mut due, mut next, has_peers) = (Vec::new(), known.start, repairer.has_peers());
         for segment in &known.segments {
             due.extend((next < segment.base).then_some(next..segment.base));
             if has_peers
@@ -62,29 +55,29 @@ impl Backoff {
             }
             next = segment.end;
         }
-        let files = inner.view.segments.borrow();
+        let files = log.segments.borrow();
         due.extend(files.all().find(|base| *base >= next).map(|base| next..base));
-        let limit = inner.view.visible.get().min(inner.marks.stored().segment);
+        let limit = log.visible.get().min(log.marks.stored().segment);
         due.retain(|it| !it.is_empty() && it.end <= limit && (has_peers || it.end > files.first()));
         due
     }
 }
 
-impl<P: Platform, A: Answer> Round<'_, P, A> {
+impl<P: Platform> Round<'_, P> {
     /// Rewrites the ranges that are due, unless that would add nothing.
     pub(super) async fn refill(&mut self) -> Result<(), TierError> {
-        let due = self.state.refills.due(self.inner, self.tiering);
+        let due = self.state.refills.due(self.tiering);
         if due.is_empty() {
             return Ok(());
         }
-        let (began_us, mut rewritten) = (self.tiering.tier.now_us(), 0);
+        let (began_us, mut rewritten) = (self.tier.now_us(), 0);
         for offsets in due {
             if rewritten < ROUND_SEGMENTS && self.can_improve(&offsets).await? {
                 self.rewrite(offsets).await?;
                 rewritten += 1;
             }
         }
-        let since_us = self.tiering.tier.now_us();
+        let since_us = self.tier.now_us();
         let rest =
             REST_MAX.min(Duration::from_micros(since_us.saturating_sub(began_us)) * DUTY_DIVISOR);
         let pause = (2 * self.state.refills.pause).clamp(PAUSE_MIN, PAUSE_MAX).max(rest);
@@ -95,14 +88,12 @@ impl<P: Platform, A: Answer> Round<'_, P, A> {
 
     /// True if a rewrite of `offsets` would add something.
     pub(super) async fn can_improve(&self, offsets: &Range<u64>) -> Result<bool, TierError> {
-        let inner = self.inner;
-        let listed = self.tiering.remote.known.borrow().holding(offsets.start).copied();
-        let Some(listed) = listed else { return Ok(true) };
-        let audit = self.tiering.tier.audit(inner.object(listed), &inner.unpaced()).await?;
+        let log = self.log;
+        let Some(listed) = log.listed(offsets.start) else { return Ok(true) };
+        let audit = self.tier.audit(log.object(listed), &log.unpaced()).await?;
         for lost in audit.lost(offsets.clone()) {
-            let mut gap = Gap::new(inner, lost.clone()).await;
-            if gap.fetch(inner, lost.start).await.is_ok()
-                || gap.resume_after(inner, lost.start).await < lost.end
+            let mut gap = Gap::new(self.repairer, lost.clone());
+            if gap.fetch(lost.start).await.is_ok() || gap.resume_after(lost.start).await < lost.end
             {
                 return Ok(true);
             }
@@ -113,20 +104,20 @@ impl<P: Platform, A: Answer> Round<'_, P, A> {
     /// Lists new objects for `offsets`, which are one published segment or have none. They hold every
     /// batch that is sound on the disk or in the bucket, and what other replicas supply.
     pub(super) async fn rewrite(&mut self, offsets: Range<u64>) -> Result<(), TierError> {
-        let (tier, mut objects) = (&self.tiering.tier, Vec::new());
+        let (tier, mut objects) = (self.tier, Vec::new());
         self.state.is_swept = false;
         if let Err(error) = Box::pin(self.upload_range(offsets.clone(), &mut objects)).await {
             // They would not count as garbage while the range is damaged.
             let keys = objects.iter().flat_map(|it| {
                 [FileKind::Log, FileKind::Index]
-                    .map(|kind| it.key(self.inner.place.incarnation, kind))
+                    .map(|kind| it.key(self.log.place.incarnation, kind))
             });
             for key in keys {
                 tier.store.delete(&key).await?;
             }
             return Err(error);
         }
-        let start = self.inner.view.visible_start.get();
+        let start = self.log.visible_start.get();
         let lost = objects.iter().find(|it| it.is_damaged && it.end > start).map(|it| it.base);
         self.publish_with(|segments| {
             let first = segments.partition_point(|listed| listed.end <= offsets.start);
@@ -134,9 +125,9 @@ impl<P: Platform, A: Answer> Round<'_, P, A> {
             segments.splice(first..end, objects);
         })
         .await?;
-        self.tiering.remote.suspects.borrow_mut().remove(&offsets.start);
+        self.remote.suspects.borrow_mut().remove(&offsets.start);
         match lost {
-            Some(segment) => self.inner.shared.tell(&Notice::UploadedDamaged { segment }),
+            Some(segment) => self.log.shared.tell(&Notice::UploadedDamaged { segment }),
             None => self.object_repaired(offsets.start),
         }
         Ok(())
@@ -147,24 +138,24 @@ impl<P: Platform, A: Answer> Round<'_, P, A> {
         offsets: Range<u64>,
         objects: &mut Vec<RemoteSegment>,
     ) -> Result<(), TierError> {
-        let (inner, tier, mut next) = (self.inner, &self.tiering.tier, offsets.start);
-        let mut gap = Gap::new(inner, offsets.clone()).await;
+        let (log, tier, mut next) = (self.log, self.tier, offsets.start);
+        let mut gap = Gap::new(self.repairer, offsets.clone());
         while next < offsets.end {
             let _turn = tier.buffer_turn(OBJECT_BYTES).await;
             // Only a file that ends with an object can be evicted.
-            let end = inner.view.segments.borrow().after(next).unwrap_or(u64::MAX).min(offsets.end);
-            let (base, mut log, mut last_timestamp) = (next, Vec::new(), 0);
-            while next < end && log.len() < OBJECT_BYTES {
+            let end = log.segments.borrow().after(next).unwrap_or(u64::MAX).min(offsets.end);
+            let (base, mut bytes, mut last_timestamp) = (next, Vec::new(), 0);
+            while next < end && bytes.len() < OBJECT_BYTES {
                 self.may_write()?;
                 let batches = match self.own_batches(next).await? {
                     Ok(batches) => batches,
-                    Err(_) if let Ok(batches) = gap.fetch(inner, next).await => batches,
+                    Err(_) if let Ok(batches) = gap.fetch(next).await => batches,
                     Err(_) if next > base => break,
                     Err(resume) => {
-                        next = gap.resume_after(inner, next).await.min(resume).min(end);
+                        next = gap.resume_after(next).await.min(resume).min(end);
                         last_timestamp = match self.own_batches(next).await? {
                             Ok(later) => later[0].0.base_timestamp,
-                            Err(_) => inner.appender.borrow().last_timestamp(),
+                            Err(_) => log.end.extent().last_timestamp,
                         };
                         break;
                     }
@@ -173,7 +164,7 @@ impl<P: Platform, A: Answer> Round<'_, P, A> {
                     if header.base_offset != next || offsets_of(header).end > end {
                         return Err(TierError::Diverged { offset: next });
                     }
-                    log.extend_from_slice(batch);
+                    bytes.extend_from_slice(batch);
                     next = offsets_of(header).end;
                 }
             }
@@ -184,7 +175,7 @@ impl<P: Platform, A: Answer> Round<'_, P, A> {
                 last_timestamp,
                 ..Default::default()
             };
-            objects.push(tier.upload_bytes(inner.object(segment), log.into()).await?);
+            objects.push(tier.upload_bytes(log.object(segment), bytes.into()).await?);
         }
         Ok(())
     }
@@ -196,11 +187,9 @@ impl<P: Platform, A: Answer> Round<'_, P, A> {
             Err(resume) => resume,
         };
         let read = loop {
-            match read::read_published(&self.inner.view, &self.tiering.remote, offset, READ_BYTES)
-                .await
-            {
+            match read::read_published(self.log, self.remote, offset, READ_BYTES).await {
                 Err(PollError::Fetching) => {
-                    self.tiering.tier.platform.clock().sleep(Duration::from_millis(5)).await
+                    self.tier.platform.clock().sleep(Duration::from_millis(5)).await
                 }
                 read => break read,
             }
@@ -214,16 +203,16 @@ impl<P: Platform, A: Answer> Round<'_, P, A> {
         &self,
         offset: u64,
     ) -> Result<Result<Batches, u64>, TierError> {
-        let view = &self.inner.view;
+        let view = &self.log.view;
         let (start, end) = view.readable(Reader::Replicator).map_err(|_| TierError::Closed)?;
         let first = view.segments.borrow().first().max(start);
         if !(first..end).contains(&offset) {
             return Ok(Err(if offset < first { first } else { u64::MAX }));
         }
         let query = PollQuery::new(From::Offset(offset), u32::MAX, READ_BYTES);
-        let replaced = self.inner.replaced_files();
+        let replaced = self.log.replaced.get();
         let read = Box::pin(read::poll(view, query, Reader::Replicator, start, end)).await;
-        if self.inner.replaced_files() != replaced {
+        if self.log.replaced.get() != replaced {
             // It may have cached the file that a repair has replaced meanwhile.
             view.forget_files();
             return Err(TierError::Closed);
@@ -243,7 +232,7 @@ impl<P: Platform, A: Answer> Round<'_, P, A> {
     ) -> Result<Result<Batches, u64>, TierError> {
         match read {
             Ok(bytes) => {
-                Ok(verified(self.inner.place.partition_id, &bytes, offset).map_err(|_| offset + 1))
+                Ok(verified(self.log.place.partition_id, &bytes, offset).map_err(|_| offset + 1))
             }
             Err(
                 PollError::Corrupt { resume_offset, .. }

@@ -4,23 +4,20 @@
 //! download has shown that the bucket holds all of its batches.
 
 use std::io::ErrorKind;
-use std::ops::Range;
 
 use corelog_format::tier::RemoteSegment;
-use corelog_io::{IoError, Platform};
+use corelog_io::Platform;
 
 use super::round::Round;
-use crate::batch::Answer;
 use crate::notice::Notice;
-use crate::partition::{SealedSegment, trim};
-use crate::resources::scheduler::IoClass;
+use crate::partition::SealedSegment;
 use crate::segment::audit::Audit;
 use crate::tier::TierError;
 
-impl<P: Platform, A: Answer> Round<'_, P, A> {
+impl<P: Platform> Round<'_, P> {
     /// Tries every file, and returns the first error.
     pub(super) async fn settle_returned(&mut self) -> Result<(), TierError> {
-        let (returned, mut result) = (self.tiering.remote.returned.borrow().clone(), Ok(()));
+        let (returned, mut result) = (self.remote.returned.borrow().clone(), Ok(()));
         for base in returned {
             result = result.and(self.settle(base).await);
         }
@@ -28,13 +25,13 @@ impl<P: Platform, A: Answer> Round<'_, P, A> {
     }
 
     async fn settle(&mut self, base: u64) -> Result<(), TierError> {
-        let (inner, remote) = (self.inner, &self.tiering.remote);
+        let (log, remote) = (self.log, self.remote);
         let audited = async {
             // The search after damage needs the exact end, but a replica's file may span several objects.
-            let wide = self.audit_file(base..remote.local_start.get()).await?;
+            let wide = self.log.audit_sealed(base..remote.local_start.get()).await?;
             let is_longer = |end| wide.runs.last().is_some_and(|run| run.offsets.end >= end);
-            match self.listed(base).filter(|segment| !is_longer(segment.end)) {
-                Some(segment) => self.audit_file(base..segment.end).await,
+            match self.log.listed(base).filter(|segment| !is_longer(segment.end)) {
+                Some(segment) => self.log.audit_sealed(base..segment.end).await,
                 None => Ok(wide),
             }
         };
@@ -48,40 +45,21 @@ impl<P: Platform, A: Answer> Round<'_, P, A> {
         };
         remote.returned.borrow_mut().remove(&base);
         if !is_redundant {
-            inner.shared.tell(&Notice::EvictedFileKept(&inner.view.log_path(base)));
+            log.shared.tell(&Notice::EvictedFileKept(&log.log_path(base)));
             return Ok(());
         }
-        let _marker = inner.marks.take().await.ok_or(TierError::Closed)?;
-        Ok(trim::unlink(inner, &[base]).await?)
-    }
-
-    async fn audit_file(&self, offsets: Range<u64>) -> Result<Audit, IoError> {
-        let audit = async || {
-            self.inner
-                .audit(IoClass::Repair, (offsets.clone(), u64::MAX), self.inner.unpaced())
-                .await
-        };
-        Audit::confirmed(offsets.clone(), audit)
-            .await?
-            .ok_or_else(|| self.inner.unstable(offsets.start))
-    }
-
-    fn listed(&self, offset: u64) -> Option<RemoteSegment> {
-        self.tiering.remote.known.borrow().holding(offset).copied()
+        let _marker = log.marks.take().await.ok_or(TierError::Closed)?;
+        Ok(log.unlink(&[base]).await?)
     }
 
     /// True if intact objects serve every retained batch of the `file` at `base`.
     async fn is_in_bucket(&self, base: u64, file: &Audit) -> Result<bool, TierError> {
-        let mut next = base.max(self.tiering.remote.known.borrow().start);
+        let mut next = base.max(self.remote.known.borrow().start);
         while next < file.runs.last().map_or(base + 1, |run| run.offsets.end) {
-            let Some(segment) = self.listed(next) else { return Ok(false) };
-            if !self
-                .tiering
-                .tier
-                .is_intact(self.inner.object(segment), &self.inner.unpaced())
-                .await?
+            let Some(segment) = self.log.listed(next) else { return Ok(false) };
+            if !self.tier.is_intact(self.log.object(segment), &self.log.unpaced()).await?
                 || (segment.is_damaged
-                    && !self.audit_object(segment).await?.covers(file, next..segment.end))
+                    && !self.log.audit_object(segment).await?.covers(file, next..segment.end))
             {
                 return Ok(false);
             }
@@ -92,19 +70,20 @@ impl<P: Platform, A: Answer> Round<'_, P, A> {
 
     /// Uploads the `file` at `base` if it is a better copy of the listed segment. True if it did.
     async fn restore(&mut self, base: u64, file: &Audit) -> Result<bool, TierError> {
-        let (Some(segment), Some(run)) = (self.listed(base), file.runs.last()) else {
+        let (Some(segment), Some(run)) = (self.log.listed(base), file.runs.last()) else {
             return Ok(false);
         };
         let RemoteSegment { end, last_timestamp, .. } = segment;
         if segment.base != base || run.offsets.end > end {
             return Ok(false);
         }
-        let object = self.audit_object(segment).await?;
+        let object = self.log.audit_object(segment).await?;
         // Logs that agree on a batch agree on all earlier ones.
         let is_same_history = match object.runs.last() {
             _ if (run.offsets.end, run.last.base_timestamp) == (end, last_timestamp) => true,
             Some(theirs) => self
-                .audit_file(base..theirs.offsets.end)
+                .log
+                .audit_sealed(base..theirs.offsets.end)
                 .await?
                 .runs
                 .last()

@@ -20,16 +20,16 @@ use corelog_io::store::{StoreErrorKind, Version};
 use corelog_io::task::join_all;
 use corelog_io::{IoError, IoOp, Open, Platform};
 
+use super::state::BucketEnd;
 use super::{Tiering, refill};
-use crate::batch::Answer;
 use crate::notice::Notice;
-use crate::partition::{Inner, Partition, SealedSegment, checkpoint};
+use crate::partition::SealedSegment;
+use crate::partition::files::LogFiles;
+use crate::partition::repair::Repairer;
 use crate::resources::scheduler::IoClass;
-use crate::segment::index;
-use crate::segment::set::index_path;
-use crate::tier::remote::Suspicion;
+use crate::tier::remote::{Remote, Suspicion};
 use crate::tier::upload::Local;
-use crate::tier::{TierError, is_over};
+use crate::tier::{Tier, TierError, is_over};
 
 /// A round uploads up to this many segments, and stops adding more at this many bytes.
 pub(super) const ROUND_SEGMENTS: usize = 32;
@@ -69,49 +69,66 @@ pub(super) struct Stored {
     pub(super) inherited: Option<Vec<RemoteSegment>>,
 }
 
-pub(super) fn is_due<P: Platform, A: Answer>(
-    inner: &Inner<P, A>,
-    tiering: &Tiering<P>,
-    now_us: u64,
-) -> bool {
-    let (publisher, config) = (tiering.publisher.borrow(), &tiering.tier.config);
-    if tiering.tier.ownership.generation(inner.place.incarnation).is_none() {
-        return tiering.remote.is_awaited();
+impl<P: Platform> Tiering<P> {
+    pub(super) fn is_round_due(&self) -> bool {
+        let Tiering { log, tier, remote, .. } = self;
+        let (publisher, state) = (self.publisher.borrow(), self.state());
+        if self.generation().is_none() {
+            return remote.is_awaited();
+        }
+        let (known, segments) = (remote.known.borrow(), log.segments.borrow());
+        let Some(stored) = &publisher.stored else {
+            return segments.active() > 0
+                || state.checks.is_pending()
+                || state.bucket_end == BucketEnd::Ahead;
+        };
+        // The segment before the last one that begins within the visible log is sealed and visible.
+        let mut visible = segments.all().rev().skip_while(|base| *base > log.visible.get());
+        visible.nth(1).is_some_and(|last| last >= known.end())
+            || self.must_publish(stored)
+            || state.checks.is_pending()
+            || state.is_diverged
+            || !remote.returned.borrow().is_empty()
+            || remote.suspects.borrow().values().any(|known| *known != Suspicion::Lost)
+            || self.evictable(u64::MAX).is_some_and(|due| due > state.cleared_end)
+            || !publisher.refills.due(self).is_empty()
+            || publisher.gaps != Some(log.gaps.repaired())
+            || match publisher.garbage.keys.is_empty() {
+                true => !publisher.is_swept,
+                false => {
+                    is_over(tier.config.delete_after, publisher.garbage.since_us, tier.now_us())
+                }
+            }
     }
-    let (known, segments) = (tiering.remote.known.borrow(), inner.view.segments.borrow());
-    let Some(stored) = &publisher.stored else {
-        return segments.active() > 0 || tiering.is_check_wanted.get();
-    };
-    // The segment before the last one that begins within the visible log is sealed and visible.
-    let mut visible = segments.all().rev().skip_while(|base| *base > inner.view.visible.get());
-    visible.nth(1).is_some_and(|last| last >= known.end())
-        || must_publish(inner, tiering, stored, now_us)
-        || tiering.is_check_wanted.get()
-        || !tiering.remote.returned.borrow().is_empty()
-        || tiering.remote.suspects.borrow().values().any(|known| *known != Suspicion::Lost)
-        || inner.evictable(tiering, u64::MAX).is_some_and(|due| due > tiering.cleared_end.get())
-        || !publisher.refills.due(inner, tiering).is_empty()
-        || publisher.gaps != Some(inner.gaps.repaired())
-        || match publisher.garbage.keys.is_empty() {
-            true => !publisher.is_swept,
-            false => is_over(config.delete_after, publisher.garbage.since_us, now_us),
-        }
-}
 
-fn must_publish<P: Platform, A: Answer>(
-    inner: &Inner<P, A>,
-    tiering: &Tiering<P>,
-    stored: &Stored,
-    now_us: u64,
-) -> bool {
-    stored.is_outdated
-        || match stored.inherited {
-            Some(_) => !tiering.tier.ownership.is_provisional(),
-            None => stored.start < tiering.remote.known.borrow().start,
+    fn must_publish(&self, stored: &Stored) -> bool {
+        stored.is_outdated
+            || match stored.inherited {
+                Some(_) => !self.tier.ownership.is_provisional(),
+                None => stored.start < self.remote.known.borrow().start,
+            }
+            || (is_over(self.tier.config.offsets_every, stored.at_us, self.tier.now_us())
+                && self
+                    .log
+                    .host()
+                    .offsets()
+                    .is_some_and(|it| stored.offsets_checksum != checksum_of(&it)))
+    }
+
+    pub(super) async fn round(self: &Rc<Self>) -> Result<(), TierError> {
+        let Tiering { log, repairer, tier, remote, .. } = &**self;
+        let (generation, checks) = (self.generation(), self.state().checks);
+        if generation.is_none() && !remote.is_awaited() {
+            return Ok(());
         }
-        || (is_over(tiering.tier.config.offsets_every, stored.at_us, now_us)
-            && inner.consumers.unread().is_none()
-            && stored.offsets_checksum != checksum_of(&inner.consumers.entries()))
+        let mut state = self.publisher.take();
+        state.stored.take_if(|_| checks.is_pending());
+        let mut round = Round { log, repairer, tiering: self, tier, remote, generation, state };
+        let result = round.run().await;
+        self.publisher.replace(round.state);
+        self.update(|state| state.checks.served = checks.made);
+        result
+    }
 }
 
 pub(super) fn checksum_of(offsets: &[OffsetEntry]) -> u64 {
@@ -122,36 +139,19 @@ pub(super) fn unmeasured(path: &Path) -> TierError {
     IoError::new(IoOp::Read, path, std::io::Error::other("the segment cannot be measured")).into()
 }
 
-pub(super) async fn round<P: Platform, A: Answer>(
-    partition: &Partition<P, A>,
-    tiering: &Tiering<P>,
-) -> Result<(), TierError> {
-    let inner = &partition.inner;
-    let generation = tiering.tier.ownership.generation(inner.place.incarnation);
-    let mut round =
-        Round { partition, inner, tiering, generation, state: tiering.publisher.take() };
-    let result = round.run().await;
-    tiering.publisher.replace(round.state);
-    result
-}
-
-pub(super) struct Round<'a, P: Platform, A: Answer> {
-    pub(super) partition: &'a Partition<P, A>,
-    pub(super) inner: &'a Rc<Inner<P, A>>,
-    pub(super) tiering: &'a Tiering<P>,
+pub(super) struct Round<'a, P: Platform> {
+    pub(super) log: &'a LogFiles<P>,
+    pub(super) repairer: &'a Rc<Repairer<P>>,
+    pub(super) tiering: &'a Rc<Tiering<P>>,
+    pub(super) tier: &'a Rc<Tier<P>>,
+    pub(super) remote: &'a Remote,
     /// `None` while the partition may only read.
     pub(super) generation: Option<u64>,
     pub(super) state: Publisher,
 }
 
-impl<P: Platform, A: Answer> Round<'_, P, A> {
-    pub(super) async fn run(&mut self) -> Result<(), TierError> {
-        if self.generation.is_none() && !self.tiering.remote.is_awaited() {
-            return Ok(());
-        }
-        if self.tiering.is_check_wanted.replace(false) {
-            self.state.stored = None;
-        }
+impl<P: Platform> Round<'_, P> {
+    async fn run(&mut self) -> Result<(), TierError> {
         if self.state.stored.is_none() {
             self.reconcile().await?;
         }
@@ -165,13 +165,12 @@ impl<P: Platform, A: Answer> Round<'_, P, A> {
         let cleared = self.clear_for_eviction(u64::MAX).await;
         let fresh = self.next_upload();
         let uploaded = self.upload().await;
-        let now_us = self.tiering.tier.now_us();
-        let is_due = |stored| must_publish(self.inner, self.tiering, stored, now_us);
+        let is_due = |stored| self.tiering.must_publish(stored);
         if !self.state.pending.is_empty() || self.state.stored.as_ref().is_some_and(is_due) {
             self.publish().await?;
         }
         let cleared = if cleared.is_ok() { self.clear_for_eviction(fresh).await } else { cleared };
-        self.inner.forget_disproved_forks().await;
+        self.log.forget_disproved_forks().await;
         let collected = self.collect_garbage().await;
         // The remaining steps read evicted objects, which waits for the returned files.
         returned?;
@@ -180,43 +179,44 @@ impl<P: Platform, A: Answer> Round<'_, P, A> {
     }
 
     /// The offset from which segments are not uploaded.
-    pub(super) fn next_upload(&self) -> u64 {
-        let published = self.tiering.remote.known.borrow().end();
+    fn next_upload(&self) -> u64 {
+        let published = self.remote.known.borrow().end();
         self.state.pending.last().map_or(published, |last| last.end)
     }
 
     /// The generation, if the partition may still write.
     pub(super) fn may_write(&self) -> Result<u64, TierError> {
-        let is_fenced = self.tiering.tier.ownership.is_fenced();
-        self.generation.filter(|_| self.inner.is_tended() && !is_fenced).ok_or(TierError::Closed)
+        let is_fenced = self.tier.ownership.is_fenced();
+        self.generation.filter(|_| self.log.may_maintain() && !is_fenced).ok_or(TierError::Closed)
     }
 
     /// These segments are in the bucket. Retention may have passed some of them meanwhile.
     pub(super) fn adopt(&self, segments: Vec<RemoteSegment>, last_timestamp: u64) {
-        let mut known = self.tiering.remote.known.borrow_mut();
-        if known.segments != segments {
-            self.tiering.is_copy_outdated.set(true);
-        }
+        let mut known = self.remote.known.borrow_mut();
+        let has_changed = known.segments != segments;
         if segments.iter().any(|new| known.holding(new.base).is_some_and(|old| old != new)) {
-            self.tiering.tier.cache.forget(self.inner.place.incarnation);
-            self.inner.count_replacement();
+            self.tier.cache.forget(self.log.place.incarnation);
+            self.log.replaced.update(|count| count + 1);
         }
         known.segments = segments;
         known.last_timestamp = known.last_timestamp.max(last_timestamp);
         let start = known.start;
         known.trim(start);
-        self.tiering.confirmed_end.set(known.end());
+        let end = known.end();
+        drop(known);
+        self.tiering.update(|state| state.confirmed_end = end);
+        self.tiering.update(|state| state.copies.made += u64::from(has_changed));
     }
 
     /// Uploads the next sealed segments. Those before the first failure become pending.
-    pub(super) async fn upload(&mut self) -> Result<(), TierError> {
-        let (inner, generation) = (self.inner, self.may_write()?);
+    async fn upload(&mut self) -> Result<(), TierError> {
+        let (log, generation) = (self.log, self.may_write()?);
         let next = self.next_upload();
-        let (mut sealed, mut bytes) = (self.partition.local_segments().await, 0);
+        let (mut sealed, mut bytes) = (self.log.local_segments().await, 0);
         // A replica's hidden batches may yet be truncated.
-        let visible = inner.view.visible.get();
+        let visible = log.visible.get();
         sealed.retain(|segment| segment.first_offset >= next && segment.end_offset <= visible);
-        match sealed.iter().position(|segment| inner.expects_repair(segment.first_offset)) {
+        match sealed.iter().position(|segment| self.repairer.expects_repair(segment.first_offset)) {
             // The next look at the partition tries again.
             Some(0) => return Err(TierError::Closed),
             Some(sound) => sealed.truncate(sound),
@@ -229,13 +229,10 @@ impl<P: Platform, A: Answer> Round<'_, P, A> {
             has_room
         });
         let Some(last) = sealed.last() else { return Ok(()) };
-        // Until the mark is stored beyond a segment, recovery may continue it.
-        if inner.marks.stored().segment < last.end_offset {
-            checkpoint::now(inner).await;
-            sealed.retain(|segment| segment.end_offset <= inner.marks.stored().segment);
-            if sealed.is_empty() {
-                return Err(TierError::Closed);
-            }
+        let final_end = log.finalize(last.end_offset).await;
+        sealed.retain(|segment| segment.end_offset <= final_end);
+        if sealed.is_empty() {
+            return Err(TierError::Closed);
         }
         let results =
             join_all(sealed.iter().map(|segment| self.upload_one(segment, generation))).await;
@@ -244,7 +241,7 @@ impl<P: Platform, A: Answer> Round<'_, P, A> {
             match result {
                 Ok(uploaded) => self.state.pending.push(uploaded),
                 // Retention has deleted it.
-                Err(_) if segment.first_offset < inner.view.segments.borrow().first() => {}
+                Err(_) if segment.first_offset < log.segments.borrow().first() => {}
                 Err(error) => return Err(error),
             }
         }
@@ -256,24 +253,21 @@ impl<P: Platform, A: Answer> Round<'_, P, A> {
         sealed: &SealedSegment,
         generation: u64,
     ) -> Result<RemoteSegment, TierError> {
-        let (inner, tier, base) = (self.inner, &self.tiering.tier, sealed.first_offset);
+        let (log, tier, base) = (self.log, self.tier, sealed.first_offset);
         let _turn = tier.upload_turn().await;
-        let is_returned = self.tiering.remote.returned.borrow().contains(&base);
-        let is_wanted = || {
-            self.may_write().is_ok()
-                && (is_returned || base >= inner.view.segments.borrow().first())
-        };
-        let opened = inner.shared.open(&index_path(&inner.place.dir, base), Open::default()).await;
-        let hints = index::load(opened, inner.config.index_step).await.unwrap_or_default();
-        let path = inner.view.log_path(base);
-        let file = inner.shared.open(&path, Open::default()).await?;
+        let is_returned = self.remote.returned.borrow().contains(&base);
+        let is_wanted =
+            || self.may_write().is_ok() && (is_returned || base >= log.segments.borrow().first());
+        let hints = log.stored_index(base).await.unwrap_or_default();
+        let path = log.log_path(base);
+        let file = log.shared.open(&path, Open::default()).await?;
         let bytes = sealed.bytes.ok_or_else(|| unmeasured(&path))?;
         let (end, last_timestamp) = (sealed.end_offset, sealed.last_timestamp);
         let local = Local {
-            file: inner.shared.scheduled(IoClass::Upload, file),
+            file: log.shared.scheduled(IoClass::Upload, file),
             path: &path,
-            incarnation: inner.place.incarnation,
-            partition_id: inner.place.partition_id,
+            incarnation: log.place.incarnation,
+            partition_id: log.place.partition_id,
             segment: RemoteSegment {
                 base,
                 end,
@@ -293,8 +287,8 @@ impl<P: Platform, A: Answer> Round<'_, P, A> {
             stats.damaged_uploads += u64::from(uploaded.is_damaged);
         });
         if uploaded.is_damaged {
-            inner.shared.tell(&Notice::UploadedDamaged { segment: base });
-            inner.report_damage(base);
+            log.shared.tell(&Notice::UploadedDamaged { segment: base });
+            self.repairer.report_damage(base);
         }
         Ok(uploaded)
     }
@@ -309,10 +303,10 @@ impl<P: Platform, A: Answer> Round<'_, P, A> {
         &mut self,
         change: impl FnOnce(&mut Vec<RemoteSegment>),
     ) -> Result<(), TierError> {
-        let (inner, tier, generation) = (self.inner, &self.tiering.tier, self.may_write()?);
+        let (log, tier, generation) = (self.log, self.tier, self.may_write()?);
         let unread = || TierError::unavailable("the last write of the manifest has failed");
         let stored = self.state.stored.take().ok_or_else(unread)?;
-        let mut manifest = self.tiering.remote.known.borrow().clone();
+        let mut manifest = self.remote.known.borrow().clone();
         change(&mut manifest.segments);
         manifest.segments.extend(&self.state.pending);
         let listed = manifest.segments.len();
@@ -325,11 +319,8 @@ impl<P: Platform, A: Answer> Round<'_, P, A> {
         }
         (manifest.generation, manifest.sequence) = (generation, stored.sequence + 1);
         // The log's last stamp bounds every batch, including those that retention has dropped.
-        manifest.last_timestamp =
-            manifest.last_timestamp.max(inner.appender.borrow().last_timestamp());
-        if inner.consumers.unread().is_none() {
-            manifest.offsets = inner.consumers.entries();
-        }
+        manifest.last_timestamp = manifest.last_timestamp.max(log.end.extent().last_timestamp);
+        manifest.offsets = log.host().offsets().unwrap_or(manifest.offsets);
         let has_dropped = manifest.start > stored.start || manifest.segments.len() < listed;
         let is_confirmed = stored.inherited.is_some() && !is_provisional;
         self.state.is_swept &= !has_dropped && !is_confirmed && !self.state.has_strays;
@@ -357,7 +348,7 @@ impl<P: Platform, A: Answer> Round<'_, P, A> {
             is_ours: true,
             inherited: is_provisional.then(|| manifest.segments.clone()),
         });
-        self.tiering.is_copy_outdated.update(|is_outdated| is_outdated || has_dropped);
+        self.tiering.update(|state| state.copies.made += u64::from(has_dropped));
         self.adopt(manifest.segments, manifest.last_timestamp);
         Ok(())
     }

@@ -6,27 +6,25 @@ use corelog_format::tier::{RemoteManifest, RemoteSegment};
 use corelog_io::Platform;
 
 use super::round::Round;
-use crate::batch::Answer;
 use crate::partition::SealedSegment;
-use crate::partition::publish::Tiering;
 use crate::tier::TierError;
 use crate::tier::merge::{LocalLog, LocalSegment, merge, union};
 use crate::tier::salvage::{Listing, identity};
 
-impl<P: Platform, A: Answer> Round<'_, P, A> {
+impl<P: Platform> Round<'_, P> {
     /// Adds those objects to `stored`.
     pub(super) async fn salvage(
         &self,
         stored: &mut RemoteManifest,
         is_lost: bool,
     ) -> Result<(), TierError> {
-        let (inner, Tiering { tier, remote, .. }) = (self.inner, self.tiering);
+        let Round { log, tier, remote, .. } = *self;
         if stored.is_ended || remote.is_known() {
             return Ok(());
         }
         let mut listing = Listing::take(&*tier.store, stored.incarnation).await?;
         listing.evicted_end = remote.local_start.get();
-        listing.gaps().for_each(|(_, gap)| inner.gaps.record(gap));
+        listing.gaps().for_each(|(_, gap)| log.gaps.record(gap));
         let mut all =
             RemoteManifest { segments: union(stored, &remote.known.borrow()), ..stored.clone() };
         all.trim(remote.known.borrow().start);
@@ -54,30 +52,31 @@ impl<P: Platform, A: Answer> Round<'_, P, A> {
         missing: &RemoteSegment,
         earlier: RemoteSegment,
     ) {
-        let mut known = self.tiering.remote.known.borrow_mut();
+        let mut known = self.remote.known.borrow_mut();
         let segments = stored.segments.iter_mut().chain(&mut known.segments);
         segments.filter(|segment| *segment == missing).for_each(|segment| *segment = earlier);
-        self.tiering.is_copy_outdated.set(true);
-        self.tiering.tier.cache.forget(stored.incarnation);
-        self.inner.count_replacement();
+        drop(known);
+        self.tiering.update(|state| state.copies.made += 1);
+        self.tier.cache.forget(stored.incarnation);
+        self.log.replaced.update(|count| count + 1);
     }
 
     /// Continues `all` at least up to the last object that the disk needs. Local files replace the
     /// missing or damaged objects before that one.
     async fn extend(&self, listing: &Listing, all: &mut RemoteManifest) -> Result<(), TierError> {
-        let (inner, store) = (self.inner, &*self.tiering.tier.store);
-        let (sealed, forks) = (self.local_segments().await, inner.forks());
-        let active = inner.view.segments.borrow().active();
+        let (log, store) = (self.log, &*self.tier.store);
+        let (sealed, forks) = (self.local_segments().await, log.forks());
+        let active = log.segments.borrow().active();
         let local = LocalLog { sealed: &sealed, active, forks: &forks };
         // Recovery may have continued the last segment that an outdated copy lists.
         all.segments.pop_if(|last| {
-            let is_ours = self.tiering.remote.known.borrow().holding(last.base) == Some(last);
-            is_ours && !inner.shared.has_replicas() && local.has_outgrown(last)
+            let is_ours = self.remote.known.borrow().holding(last.base) == Some(last);
+            is_ours && !log.shared.has_replicas() && local.has_outgrown(last)
         });
         let logs = listing.logs_from(all.end(), all.generation);
         let Some(needed) = self.last_needed(&logs, &local).await? else { return Ok(()) };
         let first = sealed.first().map_or(active, |first| first.base);
-        let bases: BTreeSet<u64> = logs.iter().map(|log| log.base).collect();
+        let bases: BTreeSet<u64> = logs.iter().map(|object| object.base).collect();
         let last = bases.range(..active.min(needed + 1)).next_back();
         let mut end = last.map_or(first, |last| first.max(last + 1));
         for file in &sealed {
@@ -88,8 +87,7 @@ impl<P: Platform, A: Answer> Round<'_, P, A> {
                 continue;
             }
             // An upload would pass for proof that the segments before it belong to this log.
-            if self.generation.is_none()
-                || merge(all, &self.tiering.remote.known.borrow(), &local).is_err()
+            if self.generation.is_none() || merge(all, &self.remote.known.borrow(), &local).is_err()
             {
                 end = file.base;
                 break;
@@ -106,14 +104,14 @@ impl<P: Platform, A: Answer> Round<'_, P, A> {
         listing: &Listing,
         all: &mut RemoteManifest,
     ) -> Result<(), TierError> {
-        let (inner, Tiering { tier, remote, .. }) = (self.inner, self.tiering);
-        let (sealed, forks) = (self.local_segments().await, inner.forks());
-        let active = inner.view.segments.borrow().active();
+        let Round { log, tier, remote, .. } = *self;
+        let (sealed, forks) = (self.local_segments().await, log.forks());
+        let active = log.segments.borrow().active();
         let local = LocalLog { sealed: &sealed, active, forks: &forks };
         let logs = listing.logs_from(all.end(), all.generation);
-        let bases: BTreeSet<u64> = logs.iter().map(|log| log.base).collect();
-        let marked = inner.marks.stored().segment;
-        let last = bases.range(..marked.min(inner.view.visible.get())).next_back();
+        let bases: BTreeSet<u64> = logs.iter().map(|object| object.base).collect();
+        let marked = log.marks.stored().segment;
+        let last = bases.range(..marked.min(log.visible.get())).next_back();
         loop {
             let mut longer = all.clone();
             listing.extend(&*tier.store, &mut longer, 0).await?;
@@ -137,21 +135,21 @@ impl<P: Platform, A: Answer> Round<'_, P, A> {
         logs: &[RemoteSegment],
         local: &LocalLog<'_>,
     ) -> Result<Option<u64>, TierError> {
-        let end = self.inner.appender.borrow().appended();
-        for log in logs.iter().rev() {
-            let is_needed = match local.holding(log.base) {
-                Some(file) if file.base == log.base => {
-                    !self.inner.is_sound(file.base..file.end).await?
+        let end = self.log.end.appended();
+        for object in logs.iter().rev() {
+            let is_needed = match local.holding(object.base) {
+                Some(file) if file.base == object.base => {
+                    !self.log.is_sound(file.base..file.end).await?
                 }
                 Some(file) => file.is_cut_short,
                 None => {
-                    log.base < end.segment
-                        || log.base >= end.next_offset
-                        || (log.base == end.segment && log.bytes > end.position)
+                    object.base < end.segment
+                        || object.base >= end.next_offset
+                        || (object.base == end.segment && object.bytes > end.position)
                 }
             };
             if is_needed {
-                return Ok(Some(log.base));
+                return Ok(Some(object.base));
             }
         }
         Ok(None)
@@ -166,11 +164,10 @@ impl<P: Platform, A: Answer> Round<'_, P, A> {
         // The file after it may be missing.
         let next = objects.range(file.base + 1..file.end).next().filter(|_| file.is_cut_short);
         let end_offset = next.copied().unwrap_or(file.end);
-        if objects.contains(&file.base) && !self.inner.is_sound(file.base..end_offset).await? {
+        if objects.contains(&file.base) && !self.log.is_sound(file.base..end_offset).await? {
             return Ok(None);
         }
-        let last_timestamp =
-            file.last_timestamp.unwrap_or(self.inner.appender.borrow().last_timestamp());
+        let last_timestamp = file.last_timestamp.unwrap_or(self.log.end.extent().last_timestamp);
         let sealed = SealedSegment {
             first_offset: file.base,
             end_offset,

@@ -5,7 +5,6 @@ use corelog_format::tier::RemoteSegment;
 use corelog_io::Platform;
 
 use super::round::{ROUND_BYTES, ROUND_SEGMENTS, Round};
-use crate::batch::Answer;
 use crate::canary::{self, Canary};
 use crate::notice::Notice;
 use crate::partition::SealedSegment;
@@ -17,36 +16,36 @@ use crate::tier::TierError;
 use crate::tier::remote::Suspicion;
 use crate::tier::schedule::Job;
 
-impl<P: Platform, A: Answer> Round<'_, P, A> {
+impl<P: Platform> Round<'_, P> {
     /// Verifies the objects of the segments that are due for eviction, and lets their files go. Those from
     /// offset `fresh` on were uploaded in this round, and are not read back.
     pub(super) async fn clear_for_eviction(&mut self, fresh: u64) -> Result<(), TierError> {
-        let (inner, tiering) = (self.inner, self.tiering);
+        let tiering = self.tiering;
         let fresh = if canary::is(Canary::UncheckedEviction) { 0 } else { fresh };
-        let Some(due) = inner.evictable(tiering, u64::MAX) else { return Ok(()) };
+        let Some(due) = tiering.evictable(u64::MAX) else { return Ok(()) };
         let (mut next, mut bytes) =
-            (tiering.cleared_end.get().max(tiering.remote.local_start.get()), 0);
+            (tiering.state().cleared_end.max(tiering.remote.local_start.get()), 0);
         while next < due && bytes < ROUND_BYTES {
             let segment = tiering.remote.known.borrow().from(next).first().copied();
             let segment = segment.filter(|segment| segment.base < due);
             // A repair may have filled a hole during its upload.
             let is_unchecked =
-                |s: &RemoteSegment| s.base < fresh || (s.is_damaged && inner.has_peers());
+                |s: &RemoteSegment| s.base < fresh || (s.is_damaged && self.repairer.has_peers());
             if let Some(segment) = segment.filter(|s| is_unchecked(s) && self.has_files(s)) {
                 self.verify(segment).await?;
                 bytes += segment.bytes;
             }
             next = segment.map_or(due, |segment| segment.end);
-            tiering.cleared_end.set(next);
-            inner.tend_job(tiering, Job::Local);
+            tiering.update(|state| state.cleared_end = next);
+            tiering.schedule(Job::Local);
         }
         Ok(())
     }
 
     /// Verifies the objects that a listing, a poll or a scrub has found fault with.
     pub(super) async fn verify_suspects(&mut self) -> Result<(), TierError> {
-        let remote = &self.tiering.remote;
-        let listed = |base| remote.known.borrow().holding(base).copied().filter(|s| s.base == base);
+        let remote = self.remote;
+        let listed = |base| self.log.listed(base).filter(|s| s.base == base);
         remote.suspects.borrow_mut().retain(|base, _| listed(*base).is_some());
         let suspects = remote.suspects.borrow().clone().into_iter();
         let suspects = suspects.filter(|(_, suspicion)| *suspicion != Suspicion::Lost);
@@ -60,54 +59,53 @@ impl<P: Platform, A: Answer> Round<'_, P, A> {
 
     /// True if a local file may hold batches of `segment`.
     fn has_files(&self, segment: &RemoteSegment) -> bool {
-        let local = self.inner.view.segments.borrow();
+        let local = self.log.segments.borrow();
         // A file without facts ends before the next one begins.
         local.holding(segment.end - 1).is_some_and(|file| {
-            file >= segment.base || local.facts(file).is_some() || self.inner.shared.has_replicas()
+            file >= segment.base || local.facts(file).is_some() || self.log.shared.has_replicas()
         })
     }
 
     /// Ensures that the bucket holds every batch of `segment` that is sound on the disk.
     async fn verify(&mut self, segment: RemoteSegment) -> Result<(), TierError> {
-        let (inner, tier, suspects) =
-            (self.inner, &self.tiering.tier, &self.tiering.remote.suspects);
-        let (object, offsets) = (inner.object(segment), segment.base..segment.end);
-        let is_intact = tier.is_intact(object, &inner.unpaced()).await?;
-        if is_intact && tier.repair_index(object, &inner.unpaced()).await? {
+        let (log, tier, suspects) = (self.log, self.tier, &self.remote.suspects);
+        let (object, offsets) = (log.object(segment), segment.base..segment.end);
+        let is_intact = tier.is_intact(object, &log.unpaced()).await?;
+        if is_intact && tier.repair_index(object, &log.unpaced()).await? {
             self.object_repaired(segment.base);
         }
         let is_restorable = !is_intact
-            && inner.has_peers()
+            && self.repairer.has_peers()
             && !self.has_files(&segment)
             && self.can_improve(&offsets).await?;
         let is_accepted = !is_intact
-            && inner.gaps.touches(&offsets)
-            && inner.judge_object(&segment, &self.audit_object(segment).await?);
+            && log.gaps.touches(&offsets)
+            && self.repairer.judge_object(&segment, &self.log.audit_object(segment).await?);
         if !is_intact
             && !is_accepted
             && suspects.borrow_mut().insert(segment.base, Suspicion::Damaged)
                 != Some(Suspicion::Damaged)
         {
             let is_evicted = !self.has_files(&segment) && !is_restorable;
-            inner.shared.tell(&Notice::ObjectDamaged { segment: segment.base, is_evicted });
+            log.shared.tell(&Notice::ObjectDamaged { segment: segment.base, is_evicted });
         }
         if is_restorable {
             return self.rewrite(offsets).await;
         }
         let facts = Facts { bytes: segment.bytes, last_timestamp: segment.last_timestamp };
-        let is_same = inner.view.segments.borrow().facts(segment.base) == Some(facts);
+        let is_same = log.segments.borrow().facts(segment.base) == Some(facts);
         let is_sound = is_intact && !segment.is_damaged;
         if !(is_sound && is_same) && self.has_files(&segment) {
-            let local = inner.audit_offsets(offsets).await?;
+            let local = log.audit_offsets(offsets).await?;
             self.check_history(&local, &segment).await?;
             let end = self.end_to_cover(&segment, &local);
             if !is_sound || end > segment.end {
                 let offsets = segment.base..end;
-                let remote = self.audit_object(segment).await?;
+                let remote = self.log.audit_object(segment).await?;
                 match (remote.covers(&local, offsets.clone()), local.covers(&remote, offsets)) {
                     (true, _) => {}
                     // Its files need not begin or end with the segment.
-                    (false, _) if inner.shared.has_replicas() && !is_same => {
+                    (false, _) if log.shared.has_replicas() && !is_same => {
                         return self.rewrite(segment.base..segment.end).await;
                     }
                     (false, true) => return self.replace(segment, end, &local).await,
@@ -124,28 +122,23 @@ impl<P: Platform, A: Answer> Round<'_, P, A> {
 
     /// The end of `segment`, or of the `local` batches after it that no object holds. A replica refills those.
     fn end_to_cover(&self, segment: &RemoteSegment, local: &Audit) -> u64 {
-        let known = self.tiering.remote.known.borrow();
+        let known = self.remote.known.borrow();
         let next = known.from(segment.end).first().map_or(u64::MAX, |next| next.base);
-        let last = local.runs.last().filter(|_| !self.inner.shared.has_replicas());
+        let last = local.runs.last().filter(|_| !self.log.shared.has_replicas());
         last.map_or(0, |run| run.offsets.end.min(next)).max(segment.end)
-    }
-
-    /// The sound batches of an object.
-    pub(super) async fn audit_object(&self, segment: RemoteSegment) -> Result<Audit, TierError> {
-        self.inner.audit_object(self.tiering, segment).await
     }
 
     /// Fails if the last sound local batch of `segment` is not the bucket's.
     async fn check_history(&self, local: &Audit, segment: &RemoteSegment) -> Result<(), TierError> {
         let mut last =
             local.runs.iter().rfind(|run| run.offsets.end <= segment.end).map(|run| run.last);
-        if self.inner.shared.has_replicas()
+        if self.log.shared.has_replicas()
             && let Ok(batches) = self.local_batches(segment.end - 1).await?
         {
             last = Some(batches[0].0);
         }
         let Some(last) = last else { return Ok(()) };
-        match Source::Bucket.has(self.inner, &last).await {
+        match Source::Bucket.has(self.log, &last).await {
             Err(SourceError::Diverged) => Err(TierError::Diverged { offset: segment.base }),
             Err(SourceError::Unavailable(why)) => Err(TierError::unavailable(why)),
             _ => Ok(()),
@@ -159,7 +152,7 @@ impl<P: Platform, A: Answer> Round<'_, P, A> {
         end: u64,
         local: &Audit,
     ) -> Result<(), TierError> {
-        let mut files = self.partition.local_segments().await;
+        let mut files = self.log.local_segments().await;
         files.retain(|file| (segment.base..segment.end).contains(&file.first_offset));
         let last = files.last_mut().filter(|_| local.runs.iter().all(|run| run.offsets.end <= end));
         let last = last.ok_or(TierError::Diverged { offset: segment.base })?;
@@ -189,19 +182,19 @@ impl<P: Platform, A: Answer> Round<'_, P, A> {
             }
         })
         .await?;
-        self.tiering.remote.suspects.borrow_mut().remove(&segment.base);
+        self.remote.suspects.borrow_mut().remove(&segment.base);
         self.object_repaired(segment.base);
         Ok(())
     }
 
     pub(super) fn object_repaired(&self, segment: u64) {
-        self.tiering.tier.count(|stats| stats.repaired_objects += 1);
-        self.inner.shared.tell(&Notice::ObjectRepaired { segment });
+        self.tier.count(|stats| stats.repaired_objects += 1);
+        self.log.shared.tell(&Notice::ObjectRepaired { segment });
     }
 
     /// Starts the repair of the local file, after which it can replace the object.
     fn both_damaged(&self, segment: &RemoteSegment) -> TierError {
-        self.inner.report_damage(segment.base);
-        TierError::BothDamaged { key: segment.key(self.inner.place.incarnation, FileKind::Log) }
+        self.repairer.report_damage(segment.base);
+        TierError::BothDamaged { key: segment.key(self.log.place.incarnation, FileKind::Log) }
     }
 }

@@ -10,18 +10,17 @@ use corelog_format::tier::{RemoteSegment, manifest_key};
 use corelog_io::store::found;
 use corelog_io::{Clock, Platform};
 
+use super::Repairer;
 use super::source::Gap;
-use crate::batch::Answer;
+use crate::condition::Condition;
 use crate::error::{AppendError, LogError};
 use crate::notice::Notice;
-use crate::partition::publish::Tiering;
-use crate::partition::{Inner, Partition, checkpoint};
 use crate::read::Reader;
 use crate::repair_source::SourceError;
 use crate::resources::scheduler::IoClass;
 use crate::segment::audit::Audit;
-use crate::tier::TierError;
-use crate::tier::remote::Suspicion;
+use crate::tier::remote::{Remote, Suspicion};
+use crate::tier::{Tier, TierError};
 
 /// A search ends with the segment in which it has found this many.
 const LOSSES_MAX: usize = 1000;
@@ -31,7 +30,7 @@ const PAUSE: Duration = Duration::from_millis(10);
 
 type Searched = Result<(), TierError>;
 
-/// What [`Partition::losses`] does.
+/// What [`Partition::losses`](crate::Partition::losses) does.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum LossQuery {
@@ -74,20 +73,17 @@ struct Search {
     damaged: Vec<(Audit, Range<u64>, Option<RemoteSegment>)>,
 }
 
-impl<P: Platform, A: Answer> Partition<P, A> {
-    /// The losses that were not accepted before this call, by offset; about a thousand at most.
-    ///
-    /// # Errors
-    /// The partition was closed, or the decision cannot be stored.
-    pub async fn losses(&self, query: LossQuery) -> Result<Vec<LostRange>, LogError> {
-        let inner = &self.inner;
-        let (start, end) =
-            inner.view.readable(Reader::Consumer).map_err(|_| AppendError::Closed)?;
+impl<P: Platform> Repairer<P> {
+    pub(crate) async fn losses(
+        self: &Rc<Self>,
+        query: LossQuery,
+    ) -> Result<Vec<LostRange>, LogError> {
+        let (start, end) = self.log.readable(Reader::Consumer).map_err(|_| AppendError::Closed)?;
         let bare = |offsets| LostRange { offsets, ..LostRange::default() };
-        let accepted = || inner.gaps.repaired().into_iter().map(bare).collect();
+        let accepted = || self.log.gaps.repaired().into_iter().map(bare).collect();
         let (wanted, accepts) = match &query {
             LossQuery::Accepted => return Ok(accepted()),
-            _ if crate::partition::lost::is_lost(&inner.place) => {
+            _ if self.log.status.holds(Condition::DirectoryLost) => {
                 return Ok(vec![bare(end..u64::MAX)]);
             }
             LossQuery::Accept(offsets) => (std::slice::from_ref(offsets), true),
@@ -97,8 +93,8 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         let (wanted, reads_all) = (clip(wanted, start..end).collect(), query != LossQuery::Known);
         let mut search = Search { wanted, reads_all, ..Search::default() };
         // This measures the sealed files, which reveals those that end early.
-        self.local_segments().await;
-        inner.find_losses(&mut search, end).await;
+        self.log.local_segments().await;
+        self.find_losses(&mut search, end).await;
         let Search { mut wanted, losses, damaged, .. } = search;
         for loss in losses.iter().filter(|loss| loss.is_uncertain) {
             wanted.retain(|offsets| !offsets.contains(&loss.offsets.start));
@@ -106,22 +102,22 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         let gaps = Vec::from_iter(losses.iter().flat_map(|it| clip(&wanted, it.offsets.clone())));
         if accepts && !gaps.is_empty() {
             // Recovery must not truncate the log at the damage, and issue the accepted offsets again.
-            if gaps.iter().any(|gap| gap.end > inner.view.segments.borrow().active()) {
-                self.roll_if_expired(Duration::ZERO).await;
+            if gaps.iter().any(|gap| gap.end > self.log.segments.borrow().active()) {
+                self.log.host().seal(Duration::ZERO).await;
             }
-            checkpoint::now(inner).await;
+            self.log.host().checkpoint().await;
             for gap in gaps {
-                inner.record_gap(gap).await?;
+                self.record_gap(gap).await?;
             }
             for (audit, offsets, object) in damaged {
                 if let Some(object) = object {
-                    inner.judge_object(&object, &audit);
-                } else if inner.is_accepted(&audit, offsets.clone()) {
-                    inner.forget_damage(offsets.start);
+                    self.judge_object(&object, &audit);
+                } else if self.is_accepted(&audit, offsets.clone()) {
+                    self.forget_damage(offsets.start);
                 }
             }
         }
-        inner.record_damage().await;
+        self.record_damage().await;
         Ok(losses)
     }
 }
@@ -132,25 +128,26 @@ fn clip(ranges: &[Range<u64>], to: Range<u64>) -> impl Iterator<Item = Range<u64
     parts.filter(|part| !part.is_empty())
 }
 
-impl<P: Platform, A: Answer> Inner<P, A> {
+impl<P: Platform> Repairer<P> {
     /// Searches each segment that holds a wanted offset.
     async fn find_losses(self: &Rc<Self>, search: &mut Search, end: u64) {
-        let published = self.tiering.as_ref().map_or(0, |it| it.remote.known.borrow().end());
-        let (mut unchecked_end, mut next) = (published.max(self.local_start()), 0);
+        let published = self.log.bucket().map_or(0, |(_, remote)| remote.known.borrow().end());
+        let (mut unchecked_end, mut next) = (published.max(self.log.local_start()), 0);
         while search.losses.len() < LOSSES_MAX {
-            let rest = next.max(self.appender.borrow().start())..end;
+            let rest = next.max(self.log.end.extent().start)..end;
             let Some(at) = clip(&search.wanted, rest).map(|it| it.start).min() else { break };
             let bucket_end = std::mem::take(&mut unchecked_end);
             let mut result = if at < bucket_end { self.check_bucket().await } else { Ok(()) };
             if result.is_err() {
                 next = bucket_end;
-            } else if let Some(segment) = self.segment_of(at) {
-                next = self.extent_of(segment).0.end;
+            } else if let Some(segment) = self.log.segment_of(at) {
+                next = self.log.extent_of(segment).0.end;
                 result = Box::pin(self.local_losses(segment, search)).await;
             } else {
                 result = Box::pin(self.evicted_losses(at, search)).await;
                 // After a failure of the store, its other objects are not waited for.
-                next = if result.is_ok() { self.evicted_at(at).0.end } else { self.local_start() };
+                next =
+                    if result.is_ok() { self.evicted_at(at).0.end } else { self.log.local_start() };
             }
             if let Err(cause) = result.map_err(|error| format!("not verified: {error}")) {
                 let loss = LostRange { cause, is_uncertain: true, ..LostRange::default() };
@@ -163,34 +160,29 @@ impl<P: Platform, A: Answer> Inner<P, A> {
 
     /// An unmounted or foreign bucket must not pass for one that has lost its objects.
     async fn check_bucket(&self) -> Result<(), TierError> {
-        let Tiering { tier, remote, .. } = self.bucket()?;
+        let (tier, remote) = self.bucket()?;
         let manifest =
-            found(tier.store.get_range(&manifest_key(self.place.incarnation), 0..1).await)?;
+            found(tier.store.get_range(&manifest_key(self.log.place.incarnation), 0..1).await)?;
         // The buckets of all replicas have a manifest of that name.
-        let is_ours = manifest.is_some() && (remote.is_known() || !self.shared.has_replicas());
+        let is_ours = manifest.is_some() && (remote.is_known() || !self.log.shared.has_replicas());
         let why =
             "the bucket has no manifest of this partition; check --tier, and see the broker's log";
         is_ours.then_some(()).ok_or_else(|| TierError::unavailable(why))
     }
 
-    fn bucket(&self) -> Result<&Tiering<P>, TierError> {
-        self.tiering.as_deref().ok_or_else(|| TierError::unavailable("no bucket is configured"))
+    fn bucket(&self) -> Result<(&Rc<Tier<P>>, &Remote), TierError> {
+        self.log.bucket().ok_or_else(|| TierError::unavailable("no bucket is configured"))
     }
 
     async fn local_losses(self: &Rc<Self>, segment: u64, search: &mut Search) -> Searched {
-        let ((offsets, bytes), earlier) = (self.extent_of(segment), search.losses.len());
-        let ends_early = bytes == u64::MAX && self.view.segments.borrow().facts(segment).is_none();
-        let is_reported =
-            self.repairs.get().is_some_and(|it| it.reported.borrow().contains_key(&segment));
-        if !(search.reads_all || ends_early || is_reported || self.gaps.touches(&offsets)) {
+        let ((offsets, bytes), earlier) = (self.log.extent_of(segment), search.losses.len());
+        let ends_early = bytes == u64::MAX && self.log.segments.borrow().facts(segment).is_none();
+        let is_reported = self.state.borrow().reported.contains_key(&segment);
+        if !(search.reads_all || ends_early || is_reported || self.log.gaps.touches(&offsets)) {
             return Ok(());
         }
-        let audit =
-            async || self.audit(IoClass::Scrub, (offsets.clone(), bytes), self.unpaced()).await;
-        let audit = Audit::confirmed(offsets.clone(), audit)
-            .await?
-            .ok_or_else(|| self.unstable(segment))?;
-        for lost in audit.lost(offsets.clone()).filter(|_| self.segment_of(segment).is_some()) {
+        let audit = self.log.audit_twice(IoClass::Scrub, (offsets.clone(), bytes)).await?;
+        for lost in audit.lost(offsets.clone()).filter(|_| self.log.segment_of(segment).is_some()) {
             let is_missing = audit.runs.last().map_or(audit.bytes == 0, |last| {
                 last.offsets.end == lost.start && last.positions.end == audit.bytes
             });
@@ -210,17 +202,16 @@ impl<P: Platform, A: Answer> Inner<P, A> {
     /// The published segment that holds the evicted offset `at`, or else the hole between two.
     fn evicted_at(&self, at: u64) -> (Range<u64>, Option<RemoteSegment>) {
         let next =
-            self.view.remote.as_ref().and_then(|it| it.known.borrow().from(at).first().copied());
+            self.log.remote.as_ref().and_then(|it| it.known.borrow().from(at).first().copied());
         let end = next.map_or(u64::MAX, |next| if next.base <= at { next.end } else { next.base });
-        (at..end.min(self.local_start()), next.filter(|next| next.base <= at))
+        (at..end.min(self.log.local_start()), next.filter(|next| next.base <= at))
     }
 
     async fn evicted_losses(self: &Rc<Self>, at: u64, search: &mut Search) -> Searched {
-        let tiering = self.bucket()?;
-        let (remote, listed) = (&tiering.remote, self.evicted_at(at).1);
+        let (remote, listed) = (self.bucket()?.1, self.evicted_at(at).1);
         let is_suspect = |it: RemoteSegment| {
             it.is_damaged
-                || self.gaps.touches(&(it.base..it.end))
+                || self.log.gaps.touches(&(it.base..it.end))
                 || remote.suspects.borrow().contains_key(&it.base)
         };
         if !(search.reads_all || listed.is_none_or(is_suspect)) {
@@ -228,10 +219,10 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         }
         let mut waited = Duration::ZERO;
         while !remote.confirms_loss(listed.map_or(at, |it| it.base), false) {
-            if waited >= MANIFEST_TIMEOUT || !self.is_tended() {
+            if waited >= MANIFEST_TIMEOUT || !self.log.may_maintain() {
                 return Err(TierError::unavailable("the bucket's manifest has not been read"));
             }
-            self.shared.platform().clock().sleep(PAUSE).await;
+            self.log.shared.platform().clock().sleep(PAUSE).await;
             waited += PAUSE;
         }
         let ((offsets, listed), earlier) = (self.evicted_at(at), search.losses.len());
@@ -240,7 +231,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
             self.try_copies(offsets, cause, Some(at), search).await;
             return Ok(());
         };
-        let audit = self.audit_object(tiering, segment).await?;
+        let audit = self.log.audit_object(segment).await?;
         audit.newer.map_or(Ok(()), |why| Err(TierError::unavailable(why.to_string())))?;
         for lost in audit.lost(offsets.clone()).filter(|_| self.evicted_at(at).1 == listed) {
             let cause = "evicted, and corrupt or missing in the bucket";
@@ -252,7 +243,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
             let known = remote.suspects.borrow_mut().insert(segment.base, Suspicion::Lost);
             let notice = Notice::ObjectDamaged { segment: segment.base, is_evicted: true };
             if known != Some(Suspicion::Lost) {
-                self.shared.tell(&notice);
+                self.log.shared.tell(&notice);
             }
         }
         Ok(())
@@ -266,15 +257,15 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         absent_from: Option<u64>,
         Search { wanted, losses, .. }: &mut Search,
     ) {
-        let (mut gap, mut next) = (Gap::lazy(self, lost.clone()), lost.start);
-        if absent_from.is_some() && self.segment_of(lost.start).is_none() {
+        let (mut gap, mut next) = (Gap::new(self, lost.clone()), lost.start);
+        if absent_from.is_some() && self.log.segment_of(lost.start).is_none() {
             gap.skip_bucket();
         }
         while let Some(open) = clip(wanted, next..lost.end)
-            .filter_map(|part| self.gaps.first_uncovered(part))
+            .filter_map(|part| self.log.gaps.first_uncovered(part))
             .min_by_key(|open| open.start)
         {
-            let mut tried = match gap.try_each(self, open.start).await {
+            let mut tried = match gap.try_each(open.start).await {
                 Ok(end) => {
                     next = end;
                     continue;
@@ -287,7 +278,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
                 Err(why) => tried.push(("peers", why)),
             }
             tried.dedup();
-            next = gap.resume_after(self, open.start).await.min(open.end);
+            next = gap.resume_after(open.start).await.min(open.end);
             let is_uncertain = tried.iter().any(|it| matches!(it.1, SourceError::Unavailable(_)));
             let (offsets, cause) = (open.start..next, cause.to_owned());
             let tried = tried.iter().map(describe).collect();

@@ -1,7 +1,6 @@
 //! Fetches verified batches from another copy, and checks that it has the same history.
 
 use std::ops::Range;
-use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,9 +9,9 @@ use corelog_format::tier::{Found, Walk};
 use corelog_format::{BATCH_HEADER_LEN, BatchHeader};
 use corelog_io::{Clock, Platform};
 
-use crate::batch::Answer;
+use super::Repairer;
 use crate::error::PollError;
-use crate::partition::Inner;
+use crate::partition::files::LogFiles;
 use crate::read::{self, From, PollQuery, Reader};
 use crate::repair_source::{RepairSource, SourceError};
 use crate::segment::audit::offsets_of;
@@ -26,8 +25,6 @@ const PAUSE: Duration = Duration::from_millis(5);
 
 /// At least one verified batch, without gaps.
 pub(in crate::partition) type Batches = Vec<(BatchHeader, Bytes)>;
-/// The batches after and before a gap.
-type Neighbours = [Option<BatchHeader>; 2];
 
 #[derive(Clone)]
 pub(in crate::partition) enum Source {
@@ -37,30 +34,30 @@ pub(in crate::partition) enum Source {
 
 impl Source {
     /// The batches from the one that holds `offset`.
-    async fn fetch<P: Platform, A: Answer>(
+    async fn fetch<P: Platform>(
         &self,
-        inner: &Inner<P, A>,
+        log: &LogFiles<P>,
         offset: u64,
     ) -> Result<Batches, SourceError> {
         let read = async {
             match self {
-                Source::Bucket => read_bucket(inner, offset).await,
+                Source::Bucket => read_bucket(log, offset).await,
                 Source::Embedder(source) => source.read(offset).await,
             }
         };
-        let bytes = before(inner.shared.platform().clock().sleep(TIMEOUT), read).await;
+        let bytes = before(log.shared.platform().clock().sleep(TIMEOUT), read).await;
         let bytes =
             bytes.ok_or_else(|| SourceError::Unavailable("it does not respond".to_owned()))??;
-        verified(inner.place.partition_id, &bytes, offset)
+        verified(log.place.partition_id, &bytes, offset)
     }
 
     /// Succeeds if the source holds this very batch.
-    pub(in crate::partition) async fn has<P: Platform, A: Answer>(
+    pub(in crate::partition) async fn has<P: Platform>(
         &self,
-        inner: &Inner<P, A>,
+        log: &LogFiles<P>,
         batch: &BatchHeader,
     ) -> Result<(), SourceError> {
-        let theirs = self.fetch(inner, batch.base_offset).await?[0].0;
+        let theirs = self.fetch(log, batch.base_offset).await?[0].0;
         (theirs == *batch).then_some(()).ok_or(SourceError::Diverged)
     }
 }
@@ -85,63 +82,43 @@ pub(in crate::partition) fn verified(
     Some(sound.collect::<Batches>()).filter(|sound| !sound.is_empty()).ok_or(SourceError::Damaged)
 }
 
-async fn read_bucket<P: Platform, A: Answer>(
-    inner: &Inner<P, A>,
-    offset: u64,
-) -> Result<Bytes, SourceError> {
-    let tiering = inner.tiering.as_deref().ok_or(SourceError::Behind)?;
-    // A poisoned partition does not read the bucket's manifest, so nothing waits for that.
-    let may_wait = || {
-        inner
-            .appender
-            .borrow()
-            .fault()
-            .map_or(Ok(()), |fault| Err(SourceError::Unavailable(fault.to_string())))
-    };
+async fn read_bucket<P: Platform>(log: &LogFiles<P>, offset: u64) -> Result<Bytes, SourceError> {
+    let (_, remote) = log.bucket().ok_or(SourceError::Behind)?;
+    let unavailable = |error: PollError| SourceError::Unavailable(error.to_string());
     loop {
-        if tiering.remote.known.borrow().holding(offset).is_some() {
-            match read::read_published(&inner.view, &tiering.remote, offset, FETCH_BYTES).await {
+        let failure = match log.listed(offset) {
+            Some(_) => match read::read_published(log, remote, offset, FETCH_BYTES).await {
                 Ok(bytes) => return Ok(bytes),
-                Err(PollError::Fetching) => {}
-                // The bucket's manifest may list a later upload.
-                Err(_) if tiering.is_starting() => may_wait()?,
-                Err(PollError::Corrupt { .. }) => return Err(SourceError::Damaged),
-                Err(error) => return Err(SourceError::Unavailable(error.to_string())),
-            }
-        } else if offset >= inner.view.segments.borrow().active() || !tiering.is_starting() {
-            return Err(SourceError::Behind);
-        } else {
-            may_wait()?;
+                Err(PollError::Fetching) => None,
+                Err(PollError::Corrupt { .. }) => Some(SourceError::Damaged),
+                Err(error) => Some(unavailable(error)),
+            },
+            None if offset >= log.segments.borrow().active() => return Err(SourceError::Behind),
+            None => Some(SourceError::Behind),
+        };
+        match (failure, log.confirm_loss()) {
+            (None, _) | (_, Err(PollError::Fetching)) => {}
+            (Some(failure), Ok(())) => return Err(failure),
+            (Some(_), Err(error)) => return Err(unavailable(error)),
         }
-        inner.shared.platform().clock().sleep(PAUSE).await;
+        log.shared.platform().clock().sleep(PAUSE).await;
     }
 }
 
 /// Damaged offsets, and the sound local batches next to them.
-pub(in crate::partition) struct Gap {
+pub(in crate::partition) struct Gap<'a, P: Platform> {
+    log: &'a LogFiles<P>,
     offsets: Range<u64>,
-    neighbours: Option<Neighbours>,
+    /// The batches after and before it, once a source has had batches to check against them.
+    neighbours: Option<[Option<BatchHeader>; 2]>,
     /// The sources, and for each whether its history was checked.
     sources: Vec<(Source, bool)>,
 }
 
-impl Gap {
-    pub(in crate::partition) async fn new<P: Platform, A: Answer>(
-        inner: &Rc<Inner<P, A>>,
-        offsets: Range<u64>,
-    ) -> Gap {
-        let gap = Gap::lazy(inner, offsets);
-        Gap { neighbours: Some(gap.neighbours(inner).await), ..gap }
-    }
-
-    /// Reads the neighbours only when a source has batches to check against them.
-    pub(super) fn lazy<P: Platform, A: Answer>(inner: &Inner<P, A>, offsets: Range<u64>) -> Gap {
-        Gap { offsets, neighbours: None, sources: inner.sources().map(|it| (it, false)).collect() }
-    }
-
-    async fn neighbours<P: Platform, A: Answer>(&self, inner: &Inner<P, A>) -> Neighbours {
-        let previous = local_batch(inner, self.offsets.start.wrapping_sub(1)).await;
-        [local_batch(inner, self.offsets.end).await, previous]
+impl<'a, P: Platform> Gap<'a, P> {
+    pub(crate) fn new(repairer: &'a Repairer<P>, offsets: Range<u64>) -> Self {
+        let sources = repairer.sources().map(|source| (source, false)).collect();
+        Gap { log: &repairer.log, offsets, neighbours: None, sources }
     }
 
     pub(super) fn use_only_bucket(&mut self) {
@@ -153,16 +130,16 @@ impl Gap {
     }
 
     /// The end of the batches that a source has from `offset` on, or else each source's name and reason.
-    pub(super) async fn try_each<P: Platform, A: Answer>(
+    pub(super) async fn try_each(
         &mut self,
-        inner: &Inner<P, A>,
+
         offset: u64,
     ) -> Result<u64, Vec<(&'static str, SourceError)>> {
         let mut tried = Vec::new();
         for at in 0..self.sources.len() {
             let name =
                 if matches!(self.sources[at].0, Source::Bucket) { "bucket" } else { "peers" };
-            match self.fetch_from(inner, at, offset).await {
+            match self.fetch_from(at, offset).await {
                 Ok(batches) => return Ok(offsets_of(&batches[batches.len() - 1].0).end),
                 Err(why) => tried.push((name, why)),
             }
@@ -171,14 +148,10 @@ impl Gap {
     }
 
     /// Batches within the gap, from the one that holds `offset`, out of the first source that has them.
-    pub(in crate::partition) async fn fetch<P: Platform, A: Answer>(
-        &mut self,
-        inner: &Inner<P, A>,
-        offset: u64,
-    ) -> Result<Batches, SourceError> {
+    pub(crate) async fn fetch(&mut self, offset: u64) -> Result<Batches, SourceError> {
         let mut why = SourceError::Behind;
         for at in 0..self.sources.len() {
-            match self.fetch_from(inner, at, offset).await {
+            match self.fetch_from(at, offset).await {
                 Ok(batches) => {
                     // A source that hangs is not waited for again.
                     self.sources.swap(0, at);
@@ -193,17 +166,13 @@ impl Gap {
 
     /// The first offset after `lost` at which a source has a batch, or else the end of the gap. Sources do
     /// not say where a loss ends, so this samples and bisects: it can miss a short run between two losses.
-    pub(in crate::partition) async fn resume_after<P: Platform, A: Answer>(
-        &mut self,
-        inner: &Inner<P, A>,
-        mut lost: u64,
-    ) -> u64 {
+    pub(crate) async fn resume_after(&mut self, mut lost: u64) -> u64 {
         let (end, mut step) = (self.offsets.end, 1);
         let (mut found, step_max) = (end, end.saturating_sub(lost).div_ceil(SAMPLES));
-        while lost + 1 < found && inner.is_tended() {
+        while lost + 1 < found && self.log.may_maintain() {
             let offset =
                 if found < end { lost.midpoint(found) } else { (end - 1).min(lost + step) };
-            match self.fetch(inner, offset).await {
+            match self.fetch(offset).await {
                 Ok(batches) if batches[0].0.base_offset > lost => found = batches[0].0.base_offset,
                 Err(SourceError::Unavailable(_)) => break,
                 _ => (lost, step) = (offset, step_max.min(2 * step)),
@@ -212,28 +181,23 @@ impl Gap {
         found
     }
 
-    async fn fetch_from<P: Platform, A: Answer>(
-        &mut self,
-        inner: &Inner<P, A>,
-        at: usize,
-        offset: u64,
-    ) -> Result<Batches, SourceError> {
+    async fn fetch_from(&mut self, at: usize, offset: u64) -> Result<Batches, SourceError> {
         let (source, is_checked) = self.sources[at].clone();
-        let mut batches = source.fetch(inner, offset).await?;
-        let [next, previous] = match self.neighbours {
-            Some(read) => read,
-            None => *self.neighbours.insert(Box::pin(self.neighbours(inner)).await),
-        };
+        let mut batches = source.fetch(self.log, offset).await?;
+        if self.neighbours.is_none() {
+            let previous = local_batch(self.log, self.offsets.start.wrapping_sub(1)).await;
+            self.neighbours = Some([local_batch(self.log, self.offsets.end).await, previous]);
+        }
+        let [next, previous] = self.neighbours.unwrap_or_default();
         if !is_checked {
-            self.check_history(inner, &source).await?;
+            self.check_history(&source).await?;
             self.sources[at].1 = true;
         }
         batches.retain(|(batch, _)| batch.base_offset < self.offsets.end);
         let earliest = previous.map_or(0, |previous| previous.base_timestamp);
         let latest = next.map_or(u64::MAX, |next| next.base_timestamp);
         // Another server's timestamps may go back.
-        let is_foreign =
-            self.offsets.start <= inner.view.foreign.end() && inner.view.foreign.end() > 0;
+        let is_foreign = self.offsets.start <= self.log.foreign.end() && self.log.foreign.end() > 0;
         let fits = |(batch, _): &(BatchHeader, Bytes)| {
             offsets_of(batch).end <= self.offsets.end
                 && (is_foreign || (earliest..=latest).contains(&batch.base_timestamp))
@@ -243,14 +207,10 @@ impl Gap {
 
     /// Logs that agree on a batch agree on all earlier ones. Without the next batch as proof, they must
     /// agree on the previous one, and no fork may follow that.
-    async fn check_history<P: Platform, A: Answer>(
-        &self,
-        inner: &Inner<P, A>,
-        source: &Source,
-    ) -> Result<(), SourceError> {
+    async fn check_history(&self, source: &Source) -> Result<(), SourceError> {
         let mut agreed = 0;
-        for neighbour in self.neighbours.into_iter().flatten().flatten() {
-            match source.has(inner, &neighbour).await {
+        for neighbour in self.neighbours.unwrap_or_default().into_iter().flatten() {
+            match source.has(self.log, &neighbour).await {
                 Ok(()) => {
                     agreed = offsets_of(&neighbour).end;
                     break;
@@ -265,23 +225,27 @@ impl Gap {
         }
         // The bucket's segments were checked against the forks when they were adopted, and
         // replicas share one committed history.
-        let is_forked = !inner.shared.has_replicas()
+        let is_forked = !self.log.shared.has_replicas()
             && matches!(source, Source::Embedder(_))
-            && inner.forks().iter().any(|fork| (agreed..self.offsets.end).contains(&fork.offset));
+            && self
+                .log
+                .forks()
+                .iter()
+                .any(|fork| (agreed..self.offsets.end).contains(&fork.offset));
         if is_forked { Err(SourceError::Diverged) } else { Ok(()) }
     }
 }
 
 /// The header of the batch that holds `offset`, if that is sound, local and visible.
-pub(in crate::partition) async fn local_batch<P: Platform, A: Answer>(
-    inner: &Inner<P, A>,
+pub(in crate::partition) async fn local_batch<P: Platform>(
+    log: &LogFiles<P>,
     offset: u64,
 ) -> Option<BatchHeader> {
-    let (start, end) = inner.view.readable(Reader::Consumer).ok()?;
-    (start.max(inner.view.segments.borrow().first())..end).contains(&offset).then_some(())?;
+    let (start, end) = log.readable(Reader::Consumer).ok()?;
+    (start.max(log.segments.borrow().first())..end).contains(&offset).then_some(())?;
     let query = PollQuery::new(From::Offset(offset), 1, 1);
     let polled =
-        Box::pin(read::poll(&inner.view, query, Reader::Replicator, start, end)).await.ok()?;
+        Box::pin(read::poll(&log.view, query, Reader::Replicator, start, end)).await.ok()?;
     let bytes = polled.pieces.iter().flat_map(AsRef::as_ref).copied();
     BatchHeader::parse(&bytes.take(BATCH_HEADER_LEN).collect::<Vec<u8>>()).ok()
 }

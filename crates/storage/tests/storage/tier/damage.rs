@@ -223,14 +223,15 @@ fn a_partition_that_restarted_empty_does_not_overwrite_the_bucket() {
     world.sim.run(async {
         world.with_segments(2).await.0.log.close().await.unwrap();
         world.sim.disk().files().iter().for_each(|file| world.sim.disk().delete(file).unwrap());
-        let (before, node) = (world.manifest(), world.start().await);
-        world.segment(&node, &mut Model::default(), 5, 1_000).await;
+        let (before, node) = (world.manifest(), world.open().await);
+        world.segment(&node, &mut Model::default(), 10, 1_000).await;
+        world.claim(&node).await.unwrap();
         world.sleep(60).await;
         assert_eq!((world.manifest(), world.objects()), (before, 4));
-        assert_eq!((logs(&world.sim), node.stats().failing_partitions), (vec![0, 10], 1));
+        assert_eq!((logs(&world.sim), node.stats().failing_partitions), (vec![0, 20], 1));
         assert_eq!(node.stats().diverged_partitions, 1);
         // Nor once its retention has passed the bucket's offsets.
-        world.segment(&node, &mut Model::default(), 10, 1_000).await;
+        world.segment(&node, &mut Model::default(), 5, 1_000).await;
         assert_eq!(node.log.trim(30).await.unwrap().start, 30);
         node.log.close().await.unwrap();
         let _node = world.start().await;

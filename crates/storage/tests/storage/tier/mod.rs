@@ -1,5 +1,6 @@
 //! Tiered storage on the simulated disk and store.
 
+mod conditions;
 mod crashes;
 mod damage;
 mod failures;

@@ -1,0 +1,215 @@
+//! A partition's condition, and the table of what each condition allows.
+
+use std::cell::Cell;
+use std::rc::Rc;
+
+use crate::signal::Signal;
+
+/// What limits an open partition, in ascending order of severity. Its message names the remedy.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
+pub enum Condition {
+    /// Nothing limits it.
+    #[error("the partition is serving")]
+    Serving,
+    /// It has evicted segments, and was opened without an object store.
+    #[error("messages are in an object store, and none is configured; restart with --tier")]
+    NoStore,
+    /// Its first comparison with the bucket is expected to succeed soon.
+    #[error("the partition is comparing its files with the bucket; retry")]
+    Reconciling,
+    /// It does not know yet whether the bucket holds later offsets.
+    #[error("the partition is reading the bucket's manifest; retry")]
+    Starting,
+    /// It is about to close, and completes only the requests that do not wait.
+    #[error("the partition is closing; open it again")]
+    Stopping,
+    /// It is closed.
+    #[error("the partition is closed; open it again")]
+    Closed,
+    /// Its consumer offsets could not be read. It tries again every second.
+    #[error(
+        "the consumer offsets cannot be read; make the file consumer_offsets readable, or upgrade \
+         if a newer release wrote it"
+    )]
+    OffsetsUnread,
+    /// The bucket holds other messages at its offsets.
+    #[error("the bucket holds other messages; stop the broker and run it with --take-over")]
+    Diverged,
+    /// The bucket holds the offsets that it would assign next.
+    #[error("the bucket holds later messages; stop the broker and run it with --take-over")]
+    BehindBucket,
+    /// A write or a sync has failed.
+    #[error(
+        "the partition rejects appends after an I/O error; check the disk and reopen it, which a \
+         running broker does by itself"
+    )]
+    Poisoned,
+    /// Its last batches may have been in a journal that is missing or damaged.
+    #[error(
+        "the partition is read-only because part of its journal is lost; restore the journal and \
+         restart, or accept the loss with `corelog-broker --losses`"
+    )]
+    JournalLost,
+    /// Its directory is missing or empty.
+    #[error(
+        "the partition has lost its files, and only serves what the bucket holds; put back its \
+         directory and restart, or accept the loss with `corelog-broker --losses`"
+    )]
+    DirectoryLost,
+}
+
+/// What a [`Condition`] allows, delays or refuses.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
+pub enum Operation {
+    /// Append a batch.
+    Append,
+    /// Poll local messages.
+    Poll,
+    /// Poll evicted messages.
+    Fetch,
+    /// Continue a scrub, or a poll that waits.
+    LongRead,
+    /// Conclude that the bucket lacks damaged messages too.
+    ConfirmLoss,
+    /// Record that a loss is accepted.
+    AcceptLoss,
+    /// Delete the oldest segments.
+    Trim,
+    /// Read the bucket's manifest, upload, evict and repair.
+    Maintain,
+    /// Take a snapshot for a backup.
+    Backup,
+    /// Rely on the bucket to receive the whole log.
+    HandOver,
+    /// Report the node as ready.
+    Ready,
+}
+
+/// The event that ends a wait. None needs an operator.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub enum Event {
+    /// The store responds, fails or times out.
+    BucketRead,
+    /// The shard removes the partition, or replaces it with a reopened one.
+    Replaced,
+}
+
+/// The outcome of an [`Operation`] in a [`Condition`], in ascending order of strictness.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Verdict {
+    /// The operation runs.
+    Proceed,
+    /// It is decided after the event.
+    Wait(Event),
+    /// It fails at once.
+    Fail(Condition),
+}
+
+/// What ends a [`Condition`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Remedy {
+    /// The partition ends it by itself, so a refused call can be repeated.
+    Retry,
+    /// A program opens the partition again.
+    Reopen,
+    /// An operator follows its message.
+    Operator,
+}
+
+impl Condition {
+    /// Every condition, in order.
+    #[rustfmt::skip]
+    pub const ALL: &[Condition] = &[
+        Self::Serving, Self::NoStore, Self::Reconciling, Self::Starting, Self::Stopping,
+        Self::Closed, Self::OffsetsUnread, Self::Diverged, Self::BehindBucket, Self::Poisoned,
+        Self::JournalLost, Self::DirectoryLost,
+    ];
+
+    #[rustfmt::skip]
+    fn row(self) -> ([Verdict; Operation::Ready as usize + 1], Remedy) {
+        use Remedy::{Operator, Reopen, Retry};
+        let (ok, no) = (Verdict::Proceed, Verdict::Fail(self));
+        let (read, next) = (Verdict::Wait(Event::BucketRead), Verdict::Wait(Event::Replaced));
+        match self {
+            //                                       Long Confirm Accept     Main-        Hand
+            //                     Append Poll Fetch Read Loss    Loss  Trim tain  Backup Over  Ready
+            Self::Serving       => ([ok,   ok,  ok,   ok,  ok,    ok,   ok,  ok,   ok,    ok,   ok],   Retry),
+            Self::NoStore       => ([ok,   ok,  no,   ok,  ok,    ok,   ok,  ok,   ok,    no,   ok],   Operator),
+            Self::Reconciling   => ([ok,   ok,  ok,   ok,  read,  read, ok,  ok,   ok,    read, ok],   Retry),
+            Self::Starting      => ([read, ok,  ok,   ok,  read,  read, ok,  ok,   ok,    read, ok],   Retry),
+            Self::Stopping      => ([ok,   ok,  no,   no,  no,    no,   ok,  no,   ok,    next, next], Reopen),
+            Self::Closed        => ([no,   no,  no,   no,  no,    no,   no,  no,   no,    next, next], Reopen),
+            Self::OffsetsUnread => ([no,   ok,  ok,   ok,  ok,    ok,   ok,  ok,   no,    no,   no],   Retry),
+            Self::Diverged      => ([ok,   ok,  ok,   ok,  ok,    no,   ok,  ok,   ok,    no,   no],   Operator),
+            Self::BehindBucket  => ([no,   ok,  ok,   ok,  ok,    no,   ok,  ok,   ok,    no,   no],   Operator),
+            Self::Poisoned      => ([no,   ok,  ok,   ok,  ok,    no,   no,  no,   ok,    no,   no],   Reopen),
+            Self::JournalLost   => ([no,   ok,  ok,   ok,  ok,    ok,   no,  no,   ok,    no,   no],   Operator),
+            Self::DirectoryLost => ([no,   ok,  ok,   ok,  ok,    ok,   no,  no,   no,    no,   no],   Operator),
+        }
+    }
+
+    /// Whether `operation` runs, waits or fails in this condition.
+    pub fn verdict(self, operation: Operation) -> Verdict {
+        self.row().0[operation as usize]
+    }
+
+    /// What ends this condition.
+    pub fn remedy(self) -> Remedy {
+        self.row().1
+    }
+}
+
+/// The conditions that hold for one partition. Their causes are independent, so several can hold at
+/// once, and the strictest verdict counts.
+#[derive(Default)]
+pub(crate) struct Status {
+    bits: Cell<u16>,
+    changed: Rc<Signal>,
+}
+
+impl Status {
+    /// Only `Inner::set_condition` calls this.
+    pub(crate) fn set(&self, condition: Condition, holds: bool) {
+        if self.holds(condition) != holds {
+            self.bits.update(|bits| bits ^ 1 << condition as u16);
+            self.changed.raise();
+        }
+    }
+
+    pub(crate) fn holds(&self, condition: Condition) -> bool {
+        self.bits.get() & 1 << condition as u16 != 0
+    }
+
+    /// The most severe condition.
+    pub(crate) fn condition(&self) -> Condition {
+        Condition::ALL[(self.bits.get() | 1).ilog2() as usize]
+    }
+
+    pub(crate) fn verdict(&self, operation: Operation) -> Verdict {
+        let held = Condition::ALL.iter().filter(|it| self.holds(**it));
+        held.map(|it| it.verdict(operation)).max().unwrap_or(Verdict::Proceed)
+    }
+
+    #[inline]
+    pub(crate) fn allows(&self, operation: Operation) -> bool {
+        self.bits.get() == 0 || self.verdict(operation) == Verdict::Proceed
+    }
+
+    /// Returns the condition that refuses `operation` as an error.
+    pub(crate) fn check(&self, operation: Operation) -> Result<(), Condition> {
+        match self.verdict(operation) {
+            Verdict::Proceed | Verdict::Wait(_) => Ok(()),
+            Verdict::Fail(condition) => Err(condition),
+        }
+    }
+
+    /// Ends once `operation` is refused.
+    pub(crate) async fn refused(&self, operation: Operation) {
+        while self.check(operation).is_ok() {
+            self.changed.wait().await;
+        }
+    }
+}

@@ -1,0 +1,69 @@
+//! Changes a partition's condition, and admits, delays or refuses requests according to it.
+
+use std::rc::Rc;
+
+use corelog_io::Platform;
+
+use super::Inner;
+use crate::appender::waiting::Pending;
+use crate::batch::Answer;
+use crate::condition::{Condition, Operation, Verdict};
+use crate::error::AppendError;
+
+impl<P: Platform, A: Answer> Inner<P, A> {
+    /// The only place where the condition changes.
+    pub(super) fn set_condition(&self, condition: Condition, holds: bool) {
+        self.view.status.set(condition, holds);
+        self.admits.set(self.is_admitting());
+    }
+
+    fn is_admitting(&self) -> bool {
+        self.view.status.allows(Operation::Append) && self.delayed.borrow().is_empty()
+    }
+
+    /// Fails if the condition refuses `operation`.
+    pub(super) fn check(&self, operation: Operation) -> Result<(), AppendError> {
+        self.view.status.check(operation).map_err(|condition| self.refusal(condition))
+    }
+
+    /// The error of `condition`, with the I/O error that caused it.
+    fn refusal(&self, condition: Condition) -> AppendError {
+        use Condition::*;
+        let detailed = match condition {
+            Stopping | Closed => Some(AppendError::Closed),
+            OffsetsUnread => self.consumers.unread().map(AppendError::Offsets),
+            Poisoned | JournalLost | DirectoryLost => {
+                self.appender.borrow().fault().cloned().map(AppendError::Poisoned)
+            }
+            Serving | NoStore | Reconciling | Starting | Diverged | BehindBucket => None,
+        };
+        detailed.unwrap_or(AppendError::OutOfService(condition))
+    }
+
+    /// Passes a request to the appender. A flush or a close never overtakes a delayed append.
+    pub(super) fn admit(self: &Rc<Self>, request: Pending<A>) {
+        if self.admits.get() {
+            return self.submit(request, None);
+        }
+        self.delayed.borrow_mut().push_back(request);
+        self.admit_delayed();
+    }
+
+    /// Submits or refuses the delayed requests, up to the first that has to wait.
+    pub(super) fn admit_delayed(self: &Rc<Self>) {
+        loop {
+            let Some(request) = self.delayed.borrow_mut().pop_front() else { break };
+            let verdict = match request {
+                Pending::Append { .. } => self.view.status.verdict(Operation::Append),
+                Pending::Flush { .. } | Pending::Close => Verdict::Proceed,
+            };
+            match verdict {
+                Verdict::Proceed => self.submit(request, None),
+                Verdict::Wait(_) => return self.delayed.borrow_mut().push_front(request),
+                Verdict::Fail(condition) => self.submit(request, Some(self.refusal(condition))),
+            }
+        }
+        self.delayed.borrow_mut().shrink_to_fit();
+        self.admits.set(self.is_admitting());
+    }
+}

@@ -1,0 +1,81 @@
+//! What tiering and repair may ask of their partition.
+
+use std::pin::Pin;
+use std::rc::Rc;
+use std::time::Duration;
+
+use corelog_format::OffsetEntry;
+use corelog_io::Platform;
+use corelog_io::task::then;
+
+use super::driver::Watch;
+use super::{Inner, Partition, checkpoint};
+use crate::batch::Answer;
+use crate::condition::Condition;
+use crate::consumer_key::ConsumerKey;
+use crate::consumers::StoresOffsets;
+
+pub(super) type Task = Pin<Box<dyn Future<Output = ()>>>;
+
+/// The write side of a partition. Its tasks report no errors: the caller checks their effect.
+pub(super) trait Host {
+    /// Sets whether each of the conditions holds.
+    fn set_conditions(self: Rc<Self>, conditions: &[(Condition, bool)]);
+    /// Keeps the partition alive while `task` runs, and poisons it if the task panics.
+    fn guard(self: Rc<Self>, task: Task) -> Task;
+    /// Seals the active segment if its first batch has this age.
+    fn seal(self: Rc<Self>, age: Duration) -> Task;
+    /// Stores the durable mark.
+    fn checkpoint(self: Rc<Self>) -> Task;
+    /// Deletes the segments below `start`.
+    fn trim(self: Rc<Self>, start: u64) -> Task;
+    /// Applies a `start` that the manifest has recorded.
+    fn raise_start(&self, start: u64);
+    /// Keeps new timestamps above that of a repaired batch.
+    fn raise_timestamp(&self, timestamp: u64);
+    /// The consumer offsets, unless they are unreadable.
+    fn offsets(&self) -> Option<Vec<OffsetEntry>>;
+    /// Raises a consumer's offset.
+    fn raise_offset(self: Rc<Self>, entry: OffsetEntry);
+}
+
+impl<P: Platform, A: Answer> Host for Inner<P, A> {
+    fn set_conditions(self: Rc<Self>, conditions: &[(Condition, bool)]) {
+        conditions.iter().for_each(|(condition, holds)| self.set_condition(*condition, *holds));
+        Watch::new(self, |_| {}).inner.admit_delayed();
+    }
+
+    fn guard(self: Rc<Self>, task: Task) -> Task {
+        let watch = Watch::new(self, |_| {});
+        Box::pin(then(task, move |()| watch.ended()))
+    }
+
+    fn seal(self: Rc<Self>, age: Duration) -> Task {
+        Box::pin(async move { Partition { inner: self }.roll_if_expired(age).await })
+    }
+
+    fn checkpoint(self: Rc<Self>) -> Task {
+        Box::pin(async move { _ = checkpoint::now(&self).await })
+    }
+
+    fn trim(self: Rc<Self>, start: u64) -> Task {
+        Box::pin(then(Partition { inner: self }.trim(start), drop))
+    }
+
+    fn raise_start(&self, start: u64) {
+        self.record(|appender| appender.trimmed(start));
+    }
+
+    fn raise_timestamp(&self, timestamp: u64) {
+        self.record(|appender| appender.holds_timestamp(timestamp));
+    }
+
+    fn offsets(&self) -> Option<Vec<OffsetEntry>> {
+        self.consumers.unread().is_none().then(|| self.consumers.entries())
+    }
+
+    fn raise_offset(self: Rc<Self>, OffsetEntry { kind, id, offset }: OffsetEntry) {
+        let last = self.view.visible_end().saturating_sub(1);
+        self.commit_offset(ConsumerKey { kind, id }, offset.min(last));
+    }
+}

@@ -1,0 +1,138 @@
+//! Tiering's work on the local disk: early seals, the copy of the bucket's manifest, and eviction.
+
+use std::time::Duration;
+
+use corelog_format::tier::MANIFEST_COPY_FILE;
+use corelog_io::{Clock, IoError, Platform};
+
+use super::Tiering;
+use crate::canary::{self, Canary};
+use crate::dir::Content;
+use crate::dir::manifest::Bounds;
+use crate::notice::Notice;
+use crate::partition::files::LogFiles;
+use crate::tier::TierError;
+use crate::tier::schedule::Job;
+
+impl<P: Platform> Tiering<P> {
+    pub(super) fn is_local_job_due(&self) -> bool {
+        let (state, local_start) = (self.state(), self.remote.local_start.get());
+        (!state.are_files_measured && self.log.segments.borrow().active() > local_start)
+            || state.copies.is_pending()
+            || self.seal_age().is_some()
+            || state.cleared_end > local_start
+    }
+
+    pub(super) async fn local_job(&self) -> Result<(), TierError> {
+        let log = &self.log;
+        if !self.state().are_files_measured {
+            self.update(|state| state.are_files_measured = true);
+            self.repairer.find_missing_files().await;
+        }
+        if let Some(age) = self.seal_age() {
+            log.host().seal(age).await;
+        }
+        // A close waits for the marker, so no file changes after it.
+        let mut taken =
+            log.marks.take().await.filter(|_| log.may_maintain()).ok_or(TierError::Closed)?;
+        let copied = self.store_copy().await;
+        if let Some(local_start) = self.evictable(self.state().cleared_end) {
+            let bounds = Bounds { local_start, mark: log.end.durable(), ..taken.marker().bounds() };
+            log.dir.commit(taken.marker(), bounds).await?;
+            self.remote.local_start.set(local_start);
+            let evicted = log.forget_below(local_start);
+            self.repairer.forget_removed();
+            self.tier.count(|stats| stats.evicted_segments += evicted.len() as u64);
+            log.shared.tell(&Notice::Evicted { local_start, segments: evicted.len() });
+            log.unlink(&evicted).await?;
+        } else if !self.state().job(Job::Remote).is_queued && self.evictable(u64::MAX).is_none() {
+            self.update(|state| state.cleared_end = 0);
+        }
+        Ok(copied?)
+    }
+
+    async fn store_copy(&self) -> Result<(), IoError> {
+        let requests = self.state().copies;
+        if requests.is_pending() {
+            let bytes = self.remote.known.borrow().encode();
+            self.log.dir.install(MANIFEST_COPY_FILE, Content::Bytes(&bytes)).await?;
+            self.update(|state| state.copies.served = requests.made);
+        }
+        Ok(())
+    }
+
+    /// The age limit that the active segment has reached, if it is due to be sealed. The limit is zero
+    /// if the segment's space is needed, and it would be uploaded and evicted next.
+    fn seal_age(&self) -> Option<Duration> {
+        let (log, active) = (&self.log, self.log.end.appended());
+        if self.tier.ownership.pressure.seals(active.position, self.tier.now_us())
+            && self.generation().is_some()
+            && self.remote.known.borrow().end() >= active.segment
+            && !log.is_pinned()
+        {
+            return Some(Duration::ZERO);
+        }
+        let journaled = log.in_backlog(|all| all.first().map(|first| first.base_timestamp));
+        let first = log.index.borrow().entries().first().map(|first| first.base_timestamp);
+        let first =
+            first.or((active.position > 0).then_some(active.last_timestamp)).or(journaled)?;
+        let age_us = self.tier.platform.clock().settled_us().saturating_sub(first);
+        self.tier.config.seal_after.filter(|limit| Duration::from_micros(age_us) >= *limit)
+    }
+
+    /// The local segment that becomes the first if those that are due and end by `limit` are evicted.
+    pub(super) fn evictable(&self, limit: u64) -> Option<u64> {
+        self.generation().filter(|_| !self.log.is_pinned())?;
+        self.log.beyond_local_retention(limit.min(self.state().confirmed_end))
+    }
+}
+
+impl<P: Platform> LogFiles<P> {
+    /// The offset, up to `limit`, below which local retention keeps no published segment.
+    pub(crate) fn beyond_local_retention(&self, limit: u64) -> Option<u64> {
+        let (tier, remote) = self.bucket()?;
+        let (known, segments) = (remote.known.borrow(), self.segments.borrow());
+        // Missing files count too, because a repair would bring them back.
+        let missing = Some(remote.local_start.get()).filter(|at| *at < segments.first());
+        let bases = || missing.into_iter().chain(segments.all());
+        let spans = || bases().zip(bases().skip(1));
+        let bytes = |(base, end)| match segments.facts(base) {
+            Some(facts) => facts.bytes,
+            None => known.from(base).iter().take_while(|s| s.base < end).map(|s| s.bytes).sum(),
+        };
+        let mut local: u64 = spans().map(bytes).sum();
+        let is_full = tier.ownership.pressure.evicts(tier.now_us());
+        let (now_us, mut first) = (self.shared.platform().clock().settled_us(), None);
+        for (base, end) in spans() {
+            let is_missing = missing == Some(base);
+            let remote = known.from(base).first().filter(|remote| {
+                // Then a gap may follow it: a file that has grown is uploaded again before this.
+                let is_same_file = remote.base == base;
+                let is_covered = if self.shared.has_replicas() {
+                    // Its files need not begin or end with the objects.
+                    let mut parts = known.from(base).iter().take_while(|part| part.base < end);
+                    parts.try_fold(base, |next, part| (part.base <= next).then_some(part.end))
+                        >= Some(end)
+                } else {
+                    remote.base <= base
+                        && (remote.end >= end || is_same_file || segments.facts(base).is_none())
+                };
+                end <= limit && (is_missing || (is_covered && remote.end <= limit))
+            });
+            let age = remote.map(|remote| now_us.saturating_sub(remote.last_timestamp));
+            let is_old = age
+                .zip(tier.config.local_age)
+                .is_some_and(|(age, max)| Duration::from_micros(age) >= max);
+            let is_safe = remote.is_some() || canary::is(Canary::EarlyEviction);
+            if !is_safe || !(is_full || is_old || local > tier.config.local_bytes) {
+                break;
+            }
+            local -= bytes((base, end));
+            // A repair may have split the segment. Its parts go together.
+            if known.holding(end).is_none_or(|next| next.base == end) {
+                first = Some(end);
+            }
+        }
+        first
+    }
+}

@@ -1,0 +1,132 @@
+//! The decisions of a partition's tiering: which job may run, and which conditions hold. No I/O.
+
+use std::time::Duration;
+
+use crate::condition::Condition;
+use crate::tier::schedule::Job;
+use crate::tier::{Role, TierError, is_over};
+
+/// How long a partition that was just opened waits for the store, and for the claim of the bucket.
+pub(super) const START_TIMEOUT: Duration = Duration::from_secs(5);
+const RETRY_MIN: Duration = Duration::from_millis(200);
+const RETRY_MAX: Duration = Duration::from_secs(10);
+
+#[derive(Default, Clone, Copy)]
+pub(in crate::partition) struct State {
+    opened_us: u64,
+    pub(super) bucket_end: BucketEnd,
+    pub(super) is_diverged: bool,
+    /// The bucket's manifest has listed the segments below this, in this run. No others are evicted.
+    pub(super) confirmed_end: u64,
+    /// The objects below this were just verified. The next local job evicts their files, or resets this.
+    pub(super) cleared_end: u64,
+    /// Requests to store the local copy of the bucket's manifest.
+    pub(super) copies: Requests,
+    /// Requests to read the bucket's manifest again.
+    pub(super) checks: Requests,
+    /// The local manifest was lost, so only the bucket knows where the log begins.
+    pub(in crate::partition) is_start_unknown: bool,
+    /// No consumer offsets were found on the disk, so the bucket's count.
+    pub(in crate::partition) lacks_offsets: bool,
+    pub(super) are_files_measured: bool,
+    jobs: [JobState; Job::ALL.len()],
+}
+
+/// Where the bucket's log ends, compared with the local one.
+#[derive(Default, Clone, Copy, PartialEq, Eq)]
+pub(super) enum BucketEnd {
+    Unread,
+    Ahead,
+    /// Also if the store is unavailable, because an outage must not stop appends.
+    #[default]
+    NotAhead,
+}
+
+/// Counts requests, so that one which arrives while the work is in flight stays pending.
+#[derive(Default, Clone, Copy)]
+pub(super) struct Requests {
+    pub(super) made: u64,
+    pub(super) served: u64,
+}
+
+impl Requests {
+    pub(super) fn is_pending(self) -> bool {
+        self.served < self.made
+    }
+}
+
+#[derive(Default, Clone, Copy)]
+pub(super) struct JobState {
+    /// It waits or runs.
+    pub(super) is_queued: bool,
+    /// Consecutive failures.
+    pub(super) failures: u32,
+    failed_us: u64,
+    has_disk_error: bool,
+}
+
+impl State {
+    pub(super) fn new(opened_us: u64, is_start_unknown: bool) -> State {
+        State { opened_us, is_start_unknown, ..State::default() }
+    }
+
+    pub(super) fn job(&self, job: Job) -> JobState {
+        self.jobs[job as usize]
+    }
+
+    /// False while `job` is queued, or backs off after a failure.
+    pub(super) fn may_queue(&self, job: Job, now_us: u64) -> bool {
+        let JobState { is_queued, failures, failed_us, .. } = self.job(job);
+        let pause = (RETRY_MIN * (1 << failures.min(8)) / 2).min(RETRY_MAX);
+        !is_queued && (failures == 0 || is_over(pause, failed_us, now_us))
+    }
+
+    pub(super) fn queued(&mut self, job: Job) {
+        self.jobs[job as usize].is_queued = true;
+    }
+
+    /// A divergence lasts until a round succeeds: other failures do not disprove it.
+    pub(super) fn ended(&mut self, job: Job, result: &Result<(), TierError>, now_us: u64) {
+        let state = &mut self.jobs[job as usize];
+        (state.is_queued, state.has_disk_error) = (false, matches!(result, Err(TierError::Io(_))));
+        match result {
+            Ok(()) => {
+                state.failures = 0;
+                self.is_diverged &= job != Job::Remote;
+            }
+            Err(TierError::Closed) => {}
+            Err(error) => {
+                (state.failures, state.failed_us) = (state.failures.saturating_add(1), now_us);
+                self.is_diverged |= matches!(error, TierError::Diverged { .. });
+            }
+        }
+    }
+
+    /// The conditions that depend on the bucket. `is_known` is true after the owner's first comparison.
+    pub(super) fn conditions(
+        &self,
+        role: Role,
+        is_known: bool,
+        now_us: u64,
+    ) -> [(Condition, bool); 4] {
+        let (job, is_early) =
+            (self.job(Job::Remote), !is_over(START_TIMEOUT, self.opened_us, now_us));
+        // A slow or failing local disk only delays the comparison.
+        let is_expected =
+            if job.failures == 0 { job.is_queued || is_early } else { job.has_disk_error };
+        let (is_starting, is_behind) = match (self.bucket_end, role) {
+            // A reader's appends never reach the bucket.
+            (BucketEnd::NotAhead, _) | (_, Role::Reader) => (false, false),
+            (BucketEnd::Unread, _) => (true, false),
+            (BucketEnd::Ahead, Role::Undecided) => (is_early, !is_early),
+            (BucketEnd::Ahead, Role::Owner) => (false, true),
+        };
+        let may_compare = role != Role::Reader || job.is_queued;
+        [
+            (Condition::BehindBucket, is_behind),
+            (Condition::Diverged, self.is_diverged),
+            (Condition::Starting, is_starting),
+            (Condition::Reconciling, is_expected && may_compare && !is_known),
+        ]
+    }
+}

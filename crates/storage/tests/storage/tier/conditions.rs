@@ -1,0 +1,255 @@
+//! Every operation in every condition does what the table says, and succeeds after the remedy.
+//! The broker's `tier/conditions.rs` does the same for the commands.
+
+use std::path::PathBuf;
+use std::pin::pin;
+
+use corelog_io::sim::{Fault, errno};
+use corelog_io::{IoError, IoOp};
+use corelog_storage::{
+    Condition, Event, From, Journal, LossQuery, Operation, PollError, Remedy, Replay, Verdict,
+};
+
+use super::*;
+use crate::common::{append, consumer, log_file, poll};
+
+/// The damaged batch, in a sealed segment that is not uploaded at first.
+const DAMAGED: u64 = 22;
+
+type Files = Vec<(Vec<u8>, PathBuf)>;
+
+impl World {
+    fn files(&self) -> Files {
+        let disk = self.sim.disk();
+        disk.files().into_iter().map(|file| (disk.contents(&file).unwrap(), file)).collect()
+    }
+
+    fn put_back(&self, files: &Files) {
+        let disk = self.sim.disk();
+        disk.files().iter().for_each(|file| disk.delete(file).unwrap());
+        files.iter().for_each(|(bytes, file)| disk.put(file, bytes).unwrap());
+    }
+
+    /// A closed log with two evicted segments and a damaged local one.
+    async fn prepare(&self) {
+        let (node, mut model) = self.with_segments(2).await;
+        node.log.store_offset(consumer(1), 5, Ack::Durable).await.unwrap();
+        self.take_down(Duration::ZERO);
+        self.segment(&node, &mut model, 5, 1_000).await;
+        node.log.close().await.unwrap();
+        self.bring_up();
+        self.sim.disk().overwrite(log_file(20), 3_000, b"damage").unwrap();
+    }
+
+    /// Returns a node in `condition`, and the files that an operator would put back.
+    async fn enter(&self, condition: Condition) -> (Node, Files) {
+        let (older, config) = (self.files(), LogConfig::default());
+        if let Condition::Reconciling | Condition::Starting = condition {
+            let delay = Duration::from_secs((condition == Condition::Starting).into());
+            self.store.set_rule(move |_, key| {
+                key.ends_with("manifest").then_some(StoreFault::Fail(delay))
+            });
+            let node = self.open().await;
+            self.sleep(1).await;
+            return (node, older);
+        }
+        let mut node = self.start().await;
+        self.segment(&node, &mut Model::default(), 1, 100).await;
+        node.log.close().await.unwrap();
+        let (files, shared) = (self.files(), node.shared.clone());
+        let inject = |op, file| {
+            self.sim.disk().inject(Fault::fail(errno::EMFILE).of(op).on(file).for_ever());
+        };
+        match condition {
+            Condition::Reconciling | Condition::Starting | Condition::Closed => {}
+            Condition::Serving => node = self.start().await,
+            Condition::NoStore => node.log = crate::common::open(self.sim.platform(), config).await,
+            Condition::Stopping => {
+                node = self.start().await;
+                node.log.end_waits();
+            }
+            Condition::OffsetsUnread => {
+                inject(IoOp::Open, "consumer_offsets");
+                node = self.start().await;
+            }
+            Condition::BehindBucket => {
+                self.put_back(&older);
+                node = self.start().await;
+            }
+            Condition::Diverged => {
+                self.put_back(&older);
+                self.take_down(Duration::ZERO);
+                node = self.open().await;
+                self.segment(&node, &mut Model::default(), 3, 200).await;
+                self.bring_up();
+                self.claim(&node).await.unwrap();
+            }
+            Condition::Poisoned => {
+                node = self.start().await;
+                self.sleep(1).await;
+                inject(IoOp::Write, ".log");
+                append(&node.log, &batch(0, &[1]), Ack::Written);
+            }
+            Condition::JournalLost => {
+                let journal = Journal::new(shared.clone(), |_| {});
+                let why =
+                    IoError::new(IoOp::Read, "journal", std::io::Error::other("see --losses"));
+                journal.restore(place().incarnation, Replay::default().in_doubt(why.into()));
+                node.log = Log::open_journaled(shared, journal, place(), config).await.unwrap().0;
+            }
+            Condition::DirectoryLost => {
+                self.put_back(&Files::new());
+                node.log = Log::open_lost(shared, place(), config).await.unwrap().0;
+            }
+        }
+        self.sleep(10).await;
+        (node, files)
+    }
+
+    async fn run(&self, log: &Log, operation: Operation) -> Result<(), String> {
+        fn text<T>(result: Result<T, impl ToString>) -> Result<(), String> {
+            result.map(drop).map_err(|error| error.to_string())
+        }
+        match operation {
+            Operation::Append => {
+                let reply = append(log, &batch(0, &[1]), Ack::Durable);
+                let _ = log.flush(Ack::Durable).await;
+                text(reply.get().expect("a flush does not overtake an append"))
+            }
+            Operation::Poll => text(poll(log, From::Offset(20), 1, 1).await),
+            Operation::Fetch => text(poll(log, From::Offset(0), 1, 1).await),
+            Operation::LongRead => text(log.scrub(0, u64::MAX).await),
+            Operation::ConfirmLoss => match poll(log, From::Offset(DAMAGED), 1, 1).await {
+                Err(PollError::Corrupt { .. }) => Ok(()),
+                Ok(_) => panic!("damage was served"),
+                other => text(other),
+            },
+            Operation::AcceptLoss => text(log.losses(LossQuery::Accept(DAMAGED..24)).await),
+            Operation::Trim => text(log.trim(10).await),
+            Operation::Backup => text(log.snapshot().await),
+            Operation::Maintain | Operation::HandOver | Operation::Ready => {
+                unreachable!("no call of a partition; the broker's test has them")
+            }
+        }
+    }
+
+    /// The result of `work`, unless it takes half a second.
+    async fn at_once<T>(&self, work: impl Future<Output = T>) -> Option<T> {
+        let mut work = pin!(work);
+        let mut timeout = pin!(self.sim.clock().sleep(Duration::from_millis(500)));
+        std::future::poll_fn(|cx| match work.as_mut().poll(cx).map(Some) {
+            std::task::Poll::Pending => timeout.as_mut().poll(cx).map(|()| None),
+            ready => ready,
+        })
+        .await
+    }
+}
+
+/// Returns what differs from the table.
+async fn check(world: &World, condition: Condition, operation: Operation) -> Result<(), String> {
+    let (node, files) = world.enter(condition).await;
+    assert_eq!(node.log.stats().condition, condition);
+    let mut call = pin!(world.run(&node.log, operation));
+    let outcome = world.at_once(call.as_mut()).await;
+    world.bring_up();
+    world.sim.disk().lift_all();
+    let error = match (condition.verdict(operation), outcome) {
+        (Verdict::Proceed, Some(Ok(()))) => return Ok(()),
+        (Verdict::Wait(Event::BucketRead), None) => {
+            world.claim(&node).await.unwrap();
+            return call.await;
+        }
+        (Verdict::Fail(_), Some(Err(error))) => error,
+        unexpected => return Err(format!("{unexpected:?}")),
+    };
+    let (advice, log) = match condition.remedy() {
+        Remedy::Retry => ("retry", node.log.clone()),
+        Remedy::Reopen if node.log.fault().is_some() => {
+            ("reopen", node.log.reopen().await.unwrap().0)
+        }
+        remedy @ (Remedy::Reopen | Remedy::Operator) => {
+            let _ = node.log.close().await;
+            world.put_back(&files);
+            (
+                if remedy == Remedy::Reopen { "open it again" } else { " --" },
+                world.start().await.log,
+            )
+        }
+    };
+    world.sleep(2).await;
+    assert_eq!(log.condition(), Condition::Serving, "after {condition:?}");
+    if error.contains(advice) { world.run(&log, operation).await } else { Err(error) }
+}
+
+#[test]
+fn every_operation_follows_the_table_in_every_condition() {
+    use Operation::*;
+    let mut wrong = Vec::new();
+    for (position, &condition) in Condition::ALL.iter().enumerate() {
+        assert_eq!(condition as usize, position);
+        for operation in [Append, Poll, Fetch, LongRead, ConfirmLoss, AcceptLoss, Trim, Backup] {
+            let mut world = World::new();
+            world.sim.run(world.prepare());
+            world.config.local_bytes = u64::MAX;
+            let result = world.sim.run(check(&world, condition, operation));
+            wrong.extend(result.err().map(|why| format!("{condition:?}, {operation:?}: {why}")));
+        }
+    }
+    assert!(wrong.is_empty(), "{wrong:#?}");
+}
+
+#[test]
+fn an_older_directory_assigns_no_offset_that_the_bucket_holds() {
+    for segments in [0, 1] {
+        let world = World::new();
+        world.sim.run(async {
+            let (node, mut model) = world.with_segments(segments).await;
+            let older = world.files();
+            world.segment(&node, &mut model, 5, 1_000).await;
+            node.log.close().await.unwrap();
+            world.put_back(&older);
+            let node = world.open().await;
+            let first = append(&node.log, &batch(0, &[1]), Ack::Appended);
+            world.sleep(1).await;
+            world.claim(&node).await.unwrap();
+            world.sleep(1).await;
+            assert!(first.get().unwrap().unwrap_err().to_string().contains("--take-over"));
+            world.take_down(Duration::ZERO);
+            world.sleep(60).await;
+            assert_eq!(node.log.condition(), Condition::BehindBucket, "an outage proves nothing");
+        });
+    }
+}
+
+#[test]
+fn a_silent_store_delays_a_shards_appends_once_and_a_close_stores_them() {
+    let world = World::new();
+    world.sim.run(async {
+        let node = world.with_segments(1).await.0;
+        node.log.close().await.unwrap();
+        world.take_down(Duration::from_secs(600));
+        for (offset, seconds) in [(10, 5), (11, 0)] {
+            let (began, shared) = (world.sim.clock().elapsed(), node.shared.clone());
+            let log = Log::open(shared, place(), LogConfig::default()).await.unwrap().0;
+            let reply = append(&log, &batch(0, &[1]), Ack::Appended);
+            log.close().await.unwrap();
+            let waited = (world.sim.clock().elapsed() - began).as_secs();
+            assert_eq!((reply.ok().unwrap().base_offset, waited), (offset, seconds));
+        }
+    });
+}
+
+#[test]
+fn a_poisoned_partition_does_not_let_a_poll_wait_for_the_buckets_manifest() {
+    let world = World::new();
+    world.sim.run(async {
+        world.with_segments(1).await.0.log.close().await.unwrap();
+        world.sim.disk().delete(place().dir.join("tier-manifest")).unwrap();
+        let log = world.open().await.log;
+        world.sim.disk().inject(Fault::fail(errno::EIO).of(IoOp::Write).on(".log"));
+        world.run(&log, Operation::Append).await.unwrap_err();
+        let error = world.at_once(poll(&log, From::First, 1, 1)).await.unwrap().err().unwrap();
+        assert_eq!(error.condition(), Some(Condition::Poisoned));
+        world.run(&log.reopen().await.unwrap().0, Operation::Fetch).await.unwrap();
+    });
+}
