@@ -103,33 +103,28 @@ impl<P: Platform> Repairer<P> {
         let Some(resume) = resume.filter(|resume| *resume > self.log.local_start()) else {
             return Ok(None);
         };
-        let Some(remote) = self
-            .published(resume)
-            .filter(|remote| remote.known.borrow().holding(resume - 1).is_some())
+        let Some((remote, damaged)) = self.published(resume).zip(self.log.listed(resume - 1))
         else {
             return Ok(None);
         };
-        match read::first_published_at(&self.log, remote, time, || u64::MAX).await {
-            Ok(None) if remote.known.borrow().end() == resume => {
-                // The failed search may not have seen the batch after the damage.
-                let is_next = resume >= self.log.visible_end()
-                    || local_batch(&self.log, resume)
-                        .await
-                        .is_some_and(|it| it.base_timestamp >= time);
-                Ok(is_next.then_some(resume))
-            }
-            Ok(found) => Ok(found),
-            Err(PollError::Fetching) => Err(PollError::Fetching),
-            // A later object may be the damaged one. Then the lookup succeeds on the repaired file.
-            Err(PollError::Corrupt { .. })
-                if let Some(segment) = self.log.segment_of(resume - 1) =>
-            {
-                let deadline = self.log.shared.platform().clock().sleep(TIMEOUT);
-                before(deadline, self.await_attempt(segment)).await.ok_or(PollError::Fetching)?;
-                Ok(None)
-            }
-            Err(_) => Ok(None),
-        }
+        // If the batch after the damage is late enough, the lookup does not depend on later objects.
+        let is_next = resume >= self.log.visible_end()
+            || local_batch(&self.log, resume).await.is_some_and(|it| it.base_timestamp >= time);
+        let limit = if is_next { damaged.end } else { u64::MAX };
+        let failure = match read::first_published_at(&self.log, remote, time, || limit).await {
+            Ok(None) if !is_next => None,
+            Ok(found) => return Ok(found.or(Some(resume))),
+            Err(PollError::Fetching) => return Err(PollError::Fetching),
+            Err(PollError::Corrupt { .. }) => None,
+            // A bucket that could not be read is no evidence that the messages are lost.
+            Err(error) => Some(error),
+        };
+        // The caller repeats the lookup on a repaired file.
+        let Some(segment) = self.log.segment_of(resume - 1) else { return Ok(None) };
+        let deadline = self.log.shared.platform().clock().sleep(TIMEOUT);
+        let is_repaired =
+            before(deadline, self.await_attempt(segment)).await.ok_or(PollError::Fetching)?;
+        failure.filter(|_| !is_repaired).map_or(Ok(None), Err)
     }
 
     /// Lowers the offset at which `error` resumes to the next one after `wanted` that a source can serve.
