@@ -5,7 +5,7 @@
 
 use std::io::ErrorKind;
 
-use corelog_format::tier::RemoteSegment;
+use corelog_format::tier::{Fork, RemoteSegment};
 use corelog_io::Platform;
 
 use super::round::Round;
@@ -68,6 +68,21 @@ impl<P: Platform> Round<'_, P> {
         Ok(true)
     }
 
+    /// True if the last batch of a `segment` that was uploaded damaged may have `timestamp`. The manifest
+    /// has only bounds for it, and they prove nothing where offsets were issued twice.
+    fn may_end_at(&self, segment: &RemoteSegment, timestamp: u64) -> bool {
+        let known = self.remote.known.borrow();
+        let mut sound = known.segments.iter().filter(|it| !it.is_damaged);
+        let is_forked = |fork: &Fork| {
+            (segment.base..segment.end).contains(&fork.offset)
+                || fork.excludes(segment.end, timestamp)
+        };
+        segment.is_damaged
+            && timestamp <= segment.last_timestamp
+            && sound.all(|it| (it.base < segment.base) == (it.last_timestamp < timestamp))
+            && !self.log.forks().iter().any(is_forked)
+    }
+
     /// Uploads the `file` at `base` if it is a better copy of the listed segment. True if it did.
     async fn restore(&mut self, base: u64, file: &Audit) -> Result<bool, TierError> {
         let (Some(segment), Some(run)) = (self.log.listed(base), file.runs.last()) else {
@@ -81,14 +96,11 @@ impl<P: Platform> Round<'_, P> {
         // Logs that agree on a batch agree on all earlier ones.
         let is_same_history = match object.runs.last() {
             _ if (run.offsets.end, run.last.base_timestamp) == (end, last_timestamp) => true,
-            Some(theirs) => self
-                .log
-                .audit_sealed(base..theirs.offsets.end)
-                .await?
-                .runs
-                .last()
-                .is_some_and(|it| it.last == theirs.last),
-            None => false,
+            Some(theirs) => {
+                let ours = self.log.audit_sealed(base..theirs.offsets.end).await?;
+                ours.runs.last().is_some_and(|it| it.last == theirs.last)
+            }
+            None => run.offsets.end == end && self.may_end_at(&segment, run.last.base_timestamp),
         };
         if !is_same_history || !file.covers(&object, base..end) {
             return Ok(false);

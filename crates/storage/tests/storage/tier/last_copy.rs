@@ -146,3 +146,65 @@ fn a_disk_that_delays_the_comparison_with_the_bucket_makes_no_poll_report_a_loss
         });
     }
 }
+
+#[test]
+fn a_file_that_was_empty_at_its_upload_can_be_put_back() {
+    for stamped_us in [None, Some(77), Some(u64::MAX / 4)] {
+        let world = World::new();
+        world.sim.run(async {
+            let (node, mut model, disk) = (world.open().await, Model::default(), world.sim.disk());
+            for _ in 0..3 {
+                world.segment(&node, &mut model, 5, 1_000).await;
+            }
+            node.log.close().await.unwrap();
+            let other = stamped_us.map(|us| as_stored(&batch(1, &[5; 10]), PARTITION, 10, us));
+            let returned = other.unwrap_or(disk.contents(log_file(10)).unwrap().into());
+            disk.put(log_file(10), &[]).unwrap();
+            let node = world.start().await;
+            world.sleep(10).await;
+            assert_eq!((logs(&world.sim), served(&node).await.len()), (vec![30], 20));
+            node.log.close().await.unwrap();
+            disk.put(log_file(10), &returned).unwrap();
+            let node = world.start().await;
+            world.sleep(10).await;
+            let expected = if stamped_us.is_none() { (vec![30], 30) } else { (vec![10, 30], 20) };
+            assert_eq!((logs(&world.sim), served(&node).await.len()), expected);
+        });
+    }
+}
+
+#[test]
+fn damage_is_recorded_before_a_poll_reports_it() {
+    for (world, is_local) in [(World::new(), false), (World::keeping(), true)] {
+        world.sim.run(async {
+            world.published().await;
+            let (node, disk) = (world.start().await, world.sim.disk());
+            world.sleep(2).await;
+            flip(&world, &world.key(1, FileKind::Log));
+            is_local.then(|| disk.overwrite(log_file(10), 3_000, b"damage").unwrap());
+            disk.inject(Fault::delay(Duration::from_millis(500)).of(IoOp::Open).on(".damaged"));
+            let polled = poll(&node.log, From::Offset(12), 1, 1).await;
+            assert!(matches!(polled, Err(PollError::Corrupt { .. })));
+            assert!(disk.exists(log_file(10).with_extension("damaged")), "local: {is_local}");
+        });
+    }
+}
+
+/// Reduced from a seed of the simulator. The object after the damaged file fails with a conflict,
+/// because it is missing while the bucket's manifest is damaged.
+#[test]
+fn a_lookup_by_time_after_a_damaged_file_needs_no_later_object() {
+    let world = World::keeping();
+    world.sim.run(async {
+        let model = world.published().await;
+        let (node, disk) = (world.start().await, world.sim.disk());
+        world.sleep(2).await;
+        disk.put(log_file(10), &[]).unwrap();
+        // No repair hides the fault.
+        disk.inject(Fault::fail(errno::ENOSPC).on("repair.tmp").for_ever());
+        world.remove(&world.key(2, FileKind::Log));
+        world.store.with(|objects| objects.insert(manifest_key(3), "damaged".into()));
+        let time = From::Timestamp(model.batches[10].1.base_timestamp);
+        assert_eq!(poll(&node.log, time, 1, 1).await.unwrap().next, 21);
+    });
+}
