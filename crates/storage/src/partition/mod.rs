@@ -126,6 +126,8 @@ struct Inner<P: Platform, A: Answer> {
     full: Cell<bool>,
     /// Closed for a truncation or reset: a new [`Partition`] takes its place.
     is_replaced: Cell<bool>,
+    /// Recovery after a restart could not sync the log, so any of it may have been acknowledged as durable.
+    is_durable_end_unknown: Cell<bool>,
     trims: Rc<Tasks>,
     tiering: Option<Rc<Tiering<P>>>,
     /// Created on first use.
@@ -330,6 +332,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
                 cached: Cell::new(0),
                 full: Cell::new(false),
                 is_replaced: Cell::new(false),
+                is_durable_end_unknown: Cell::new(opened.unsynced_from.is_some()),
                 trims: Rc::default(),
                 tiering: Tiering::new(&files, shared_repairer, is_start_unknown),
                 repairer,

@@ -60,6 +60,10 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         if let Some((new, old)) = partition.inner.tiering.as_ref().zip(inner.tiering.as_ref()) {
             new.inherit(old);
         }
+        partition
+            .inner
+            .is_durable_end_unknown
+            .update(|it| it && inner.is_durable_end_unknown.get());
         partition.set_policy(inner.policy.get());
         partition.inner.view.visible.set(inner.view.visible.get());
         partition.inner.view.visible_start.set(inner.view.visible_start.get());

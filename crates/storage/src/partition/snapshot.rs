@@ -174,9 +174,15 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             let drained = if has_backlog { super::drain::drain(&inner).await } else { Ok(()) };
             // With the mark stored, no recovery rewrites the sealed segments.
             let mark = checkpoint::now(&inner).await.ok_or(AppendError::Closed)?;
+            let ends = inner.appender.borrow().watermarks();
+            let (mark, end) =
+                match inner.is_durable_end_unknown.get() && ends.written() > ends.durable() {
+                    true => (inner.appender.borrow().written(), ends.written()),
+                    false => (mark, ends.durable()),
+                };
             let journaled = match drained {
                 Ok(()) => Vec::new(),
-                Err(error) => inner.journaled_from(mark.next_offset).ok_or(error)?,
+                Err(error) => inner.journaled(mark.next_offset, end).ok_or(error)?,
             };
             let log_start = inner.appender.borrow().watermarks().start();
             let remote = inner.view.remote.as_ref();
@@ -209,13 +215,12 @@ impl<P: Platform, A: Answer> Partition<P, A> {
 }
 
 impl<P: Platform, A: Answer> Inner<P, A> {
-    /// The durable batches from `offset` on, if the backlog has them all.
-    fn journaled_from(&self, offset: u64) -> Option<Vec<Entry>> {
-        let durable = self.appender.borrow().watermarks().durable();
+    /// The batches from `offset` to `end`, if the backlog has them all.
+    fn journaled(&self, offset: u64, end: u64) -> Option<Vec<Entry>> {
         let entries: Vec<Entry> = self.view.in_backlog(|backlog| {
-            backlog.after(offset).take_while(|e| e.end_offset() <= durable).cloned().collect()
+            backlog.after(offset).take_while(|e| e.end_offset() <= end).cloned().collect()
         });
         let follow = |next, e: &Entry| (e.base_offset == next).then(|| e.end_offset());
-        (entries.iter().try_fold(offset, follow)? == durable).then_some(entries)
+        (entries.iter().try_fold(offset, follow)? == end).then_some(entries)
     }
 }

@@ -3,10 +3,10 @@
 use corelog_format::UnverifiedBatch;
 use corelog_io::IoOp;
 use corelog_io::sim::{Fault, Sim, errno};
-use corelog_storage::MANIFEST_FILE;
+use corelog_storage::{LogConfig, MANIFEST_FILE};
 
 use super::shard::Setup;
-use crate::common::assert_same;
+use crate::common::{assert_same, filled_and_killed, open};
 
 #[test]
 fn a_snapshot_holds_the_durable_batches_that_a_poisoned_partition_could_not_drain() {
@@ -55,4 +55,17 @@ fn a_snapshot_holds_every_durable_batch_after_a_reopening_in_which_no_write_succ
             assert_eq!(held, (1, 3), "{op:?}, enforce_fsync {enforce_fsync}");
         }
     }
+}
+
+/// Recovery cannot tell which batches above the stored mark were acknowledged as durable.
+#[test]
+fn a_snapshot_holds_every_recovered_batch_after_a_restart_in_which_no_write_succeeds() {
+    let (sim, config) = (Sim::new(1), LogConfig { enforce_fsync: true, ..LogConfig::default() });
+    let model = filled_and_killed(&sim, config, &[100; 3]);
+    sim.disk().inject(Fault::fail(errno::ENOSPC).of(IoOp::Write).for_ever());
+    sim.run(async {
+        let log = open(sim.platform(), LogConfig::default()).await;
+        assert!(log.fault().is_some() && log.watermarks().durable() < model.end());
+        assert_eq!(log.snapshot().await.unwrap().end().next_offset, model.end());
+    });
 }
