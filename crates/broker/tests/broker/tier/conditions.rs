@@ -114,6 +114,8 @@ fn check(place: &Place, tier: &str, failing: &[Command], remedy: &str) -> Vec<St
                 cli("--hand-over")
             }
         };
+        let remedy =
+            if (command, remedy) == (Losses, "--losses") { "--accept all" } else { remedy };
         let lacks_remedy = |text: &String| !text.contains(remedy) || text.contains("no progress");
         if has_succeeded == must_fail || (must_fail && text.as_ref().is_some_and(lacks_remedy)) {
             wrong.push(format!("{command:?} succeeded: {has_succeeded}, {text:?}"));

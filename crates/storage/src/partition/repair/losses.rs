@@ -171,7 +171,7 @@ impl<P: Platform> Repairer<P> {
     }
 
     fn bucket(&self) -> Result<(&Rc<Tier<P>>, &Remote), TierError> {
-        self.log.bucket().ok_or_else(|| TierError::unavailable("no bucket is configured"))
+        self.log.bucket().ok_or_else(|| TierError::unavailable(Condition::NoStore.to_string()))
     }
 
     async fn local_losses(self: &Rc<Self>, segment: u64, search: &mut Search) -> Searched {

@@ -72,10 +72,12 @@ impl<P: Platform> Repairer<P> {
             .ok_or(PollError::Closed)?
             .ok_or(PollError::Fetching)?;
         let is_sealed = offset < self.log.segments.borrow().active();
-        if rescued.is_none() && is_sealed && self.published(offset + 1).is_none() {
-            self.log.confirm_loss()?;
+        match rescued {
+            Some(polled) => return polled.map(Some),
+            None if is_sealed && self.published(offset + 1).is_none() => self.log.confirm_loss()?,
+            None => self.log.check(Operation::ConfirmLoss)?,
         }
-        rescued.transpose()
+        Ok(None)
     }
 
     /// Waits until the damage that a poll is about to return would outlive a crash.
