@@ -12,8 +12,7 @@ use corelog::streams::{AdoptedTopic, rebuild_catalog};
 use corelog::tier::{Adjustment, HandOverProgress, OnDivergence, RestoredLog};
 use corelog_broker::config::{self, ConfigError, Settings, UnknownVariable};
 use corelog_broker::{
-    Broker, Config, PASSWORD_VARIABLE, TierDecision, administer, back_up, back_up_self_contained,
-    log_to_stderr,
+    Broker, Config, PASSWORD_VARIABLE, administer, back_up, back_up_self_contained, log_to_stderr,
 };
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
@@ -313,11 +312,8 @@ fn run(
         return Ok(corelog_broker::resolve_losses(&settings.broker, options, report, confirm)?);
     }
     if let Some(decision) = settings.tier_decision {
-        let effect = "--tier-discard deletes every topic and partition that only the bucket has, even while the broker runs.";
-        if decision == TierDecision::Discard && !settings.yes && !confirm(effect) {
-            return Err(format!("{effect} To confirm, type yes at a terminal, or add --yes").into());
-        }
-        return Ok(decision.record(&settings.broker).map(report)?);
+        let confirm = |effect: &str| settings.yes || confirm(effect);
+        return Ok(decision.record_confirmed(&settings.broker, confirm).map(report)?);
     }
     if let Some(on_divergence) = settings.take_over {
         return take_over(&settings.broker, on_divergence);

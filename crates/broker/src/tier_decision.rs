@@ -1,10 +1,10 @@
 //! The commands that record an operator's decision about the bucket, as a marker that the engine consumes.
 
-use std::fs::{self, File};
 use std::io;
 use std::path::Path;
 
 use corelog::format::tier::{OWNER_FILE, SAVED_CATALOG_FILE};
+use corelog::tier::CatalogConflict;
 
 use crate::Config;
 use crate::backup::offline;
@@ -37,9 +37,32 @@ impl TierDecision {
     /// Stores the decision in `config.data`, whether or not a broker runs. Returns what happens next.
     ///
     /// # Errors
-    /// That is no tiered data directory, or it cannot be written.
+    /// That is no tiered data directory, it cannot be written, or there is nothing to discard.
     pub fn record(self, config: &Config) -> io::Result<&'static str> {
+        self.record_confirmed(config, |_| true)
+    }
+
+    /// As [`TierDecision::record`], but passes the effect of a decision that deletes data to `confirm` first.
+    ///
+    /// # Errors
+    /// Those of `record`, or `confirm` returned false.
+    pub fn record_confirmed(
+        self,
+        config: &Config,
+        confirm: impl FnOnce(&str) -> bool,
+    ) -> io::Result<&'static str> {
         let data: &Path = &config.data;
+        let conflict = CatalogConflict::reported(data);
+        let found =
+            conflict.as_ref().map_or(String::new(), |it| format!(" The broker has reported {it}."));
+        let effect = format!(
+            "--tier-discard deletes every topic and partition that only the bucket has, even while the broker runs.{found}"
+        );
+        if self == TierDecision::Discard && !confirm(&effect) {
+            return Err(io::Error::other(format!(
+                "{effect} To confirm, type yes at a terminal, or add --yes"
+            )));
+        }
         let store = || {
             let is_tiered =
                 [OWNER_FILE, SAVED_CATALOG_FILE].iter().any(|name| data.join(name).exists());
@@ -48,8 +71,14 @@ impl TierDecision {
                     "it has no record of a bucket; check --data, or add --tier",
                 ));
             }
-            fs::create_dir_all(data.join(self.name()))?;
-            File::open(data)?.sync_all()
+            if self == TierDecision::Discard {
+                let why = "nothing to discard; run this after the broker has logged tier_catalog_outdated";
+                return conflict
+                    .ok_or_else(|| io::Error::other(why))?
+                    .discard()
+                    .map_err(io::Error::other);
+            }
+            corelog::durable::create_dir(&data.join(self.name()), 0o755).map_err(|it| it.source)
         };
         let stored = offline::as_owner(config, store).map_err(io::Error::other)?;
         stored.map_err(|error| {

@@ -31,6 +31,7 @@
 pub use crate::api::hand_over::hand_over;
 pub use crate::api::hand_over::report::HandOverProgress;
 pub use crate::lifecycle::tier::keeper::TierStatus;
+pub use crate::lifecycle::tier::keeper::discard::CatalogConflict;
 pub use crate::lifecycle::tier::restore::{Restored, RestoredLog, restore, restore_read_only};
 pub use crate::lifecycle::tier::settings::Tier;
 pub use crate::lifecycle::tier::take_over::report::{Adjustment, Divergence, TakenOver};

@@ -25,7 +25,7 @@ use crate::lifecycle::journals::Journals;
 use crate::lifecycle::opening::{Opened, Rules};
 use crate::lifecycle::progress::{Listener, Meter, OpenProgress};
 use crate::lifecycle::reconcile::{Startup, Works};
-use crate::lifecycle::tier::keeper::{Keeper, saved};
+use crate::lifecycle::tier::keeper::{Keeper, discard, saved};
 use crate::lifecycle::tier::restore;
 use crate::lifecycle::tier::settings::Tier;
 use crate::limits::{FOREVER, InvalidLimit, Limits};
@@ -374,6 +374,7 @@ impl EngineBuilder {
         // From here on an error closes what runs: see `Starting`.
         let starting = Starting { shards: &shards, runtime: Some(runtime) };
         refuse_if_lost(&dir, self.rules.strict)?;
+        discard::expire(&dir).map_err(OpenError::Directory)?;
         let catalog = CatalogKeeper::open(&dir.catalog(), self.limits.groups(), &events)?;
         if (self.tier.is_some() || self.is_tier_paused)
             && let Some(saved) = saved::load(&dir)

@@ -6,6 +6,7 @@
 //! | `opening`, `progress` | opens partitions concurrently and reports progress |
 //! | `deferred` | opens partitions on first use or in the background |
 //! | `journals` | replays, removes and creates the journal files |
+//! | `decision` | stores an operator's decision until it is applied |
 //! | `trash` | removes the directories of deleted partitions |
 //! | `rebuild` | rebuilds the catalog from the partition directories |
 //! | `replica` | restores a replica's catalog and directories |
@@ -15,6 +16,7 @@
 
 pub(crate) mod backup;
 mod copy;
+pub(crate) mod decision;
 mod deferred;
 pub(crate) mod error;
 pub(crate) mod journals;

@@ -1,6 +1,7 @@
 //! A thread that keeps the bucket's catalog current, and deletes the objects of ended partitions.
 
 mod claim;
+pub(crate) mod discard;
 mod files;
 mod publisher;
 pub(crate) mod saved;

@@ -5,7 +5,7 @@ use std::process::Command;
 
 use corelog::format::tier::RemoteCatalog;
 use corelog::streams::rebuild_catalog;
-use corelog::tier::restore;
+use corelog::tier::{CatalogConflict, restore};
 use corelog::{PartitionId, TopicConfig, TopicUpdate};
 use corelog_testkit::wait::until;
 
@@ -57,6 +57,37 @@ fn the_operator_can_discard_what_only_the_bucket_has() {
     place.until_objects(incarnation, 1);
     until_current(&client);
     assert!(!status(&client).is_outdated && !place.path("data/tier-discard").exists());
+}
+
+#[test]
+fn a_discard_marker_does_not_cover_a_later_loss_of_the_catalog() {
+    let place = Place::filled();
+    let marker = place.path("data/tier-discard");
+    lose_catalog_and_streams(&place);
+    // The catalog is missing at first, and then newer than the marker.
+    for _ in 0..2 {
+        fs::File::create(&marker).unwrap().set_modified(std::time::UNIX_EPOCH).unwrap();
+        assert_outdated(&place);
+        assert!(!marker.exists());
+    }
+    fs::create_dir(&marker).unwrap();
+    until_current(&place.open("data").1);
+}
+
+#[test]
+fn a_discard_covers_only_the_conflict_that_was_reported() {
+    let place = Place::filled();
+    let older = fs::read(place.path("data/catalog.redb")).unwrap();
+    let (engine, client) = place.open("data");
+    client.catalog().create_stream("later").wait().unwrap();
+    until_current(&client);
+    engine.close_blocking().unwrap();
+    fs::write(place.path("data/catalog.redb"), older).unwrap();
+    assert_outdated(&place);
+    CatalogConflict::reported(&place.path("data")).unwrap().discard().unwrap();
+    lose_catalog_and_streams(&place);
+    assert_outdated(&place);
+    assert!(!place.path("data/tier-discard").exists());
 }
 
 #[test]

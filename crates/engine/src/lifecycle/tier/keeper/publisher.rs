@@ -10,6 +10,7 @@ use corelog_format::tier::{
 };
 use corelog_storage::{Bucket, TierError};
 
+use super::discard::{self, CatalogConflict};
 use super::files::{AtStartup, Signature};
 use super::{LOOK_EVERY, State, saved};
 use crate::catalog::{TierView, now_us};
@@ -22,8 +23,6 @@ const CHECK_EVERY: Duration = Duration::from_secs(30);
 const BURIALS_AT_ONCE: usize = 16;
 /// The operator's marker that allows a catalog to be written to a bucket without a sound one.
 const CLAIM: &str = "tier-claim";
-/// The operator's marker that deletes what only the bucket's catalog lists.
-const DISCARD: &str = "tier-discard";
 
 pub(super) struct Publisher<'a> {
     state: &'a State,
@@ -134,9 +133,8 @@ impl<'a> Publisher<'a> {
         }
         state.store_owner(&self.bucket.owner(), self.generation)?;
         // A marker must not cover a later loss.
-        [CLAIM, DISCARD]
-            .into_iter()
-            .try_for_each(|marker| owner_file::remove(&state.dir, marker))?;
+        owner_file::remove(&state.dir, CLAIM)?;
+        discard::clear(&state.dir)?;
         self.checked = Instant::now();
         // After a confirmation meanwhile, the tombstones remain to be published.
         if self.is_provisional == state.ownership.is_provisional() {
@@ -154,7 +152,9 @@ impl<'a> Publisher<'a> {
         let (state, unknown) = (self.state, view.unknown(stored));
         let is_behind = |first: &TierView| first.is_behind(stored, state.has(SAVED_CATALOG_FILE));
         if self.unverified.as_ref().is_some_and(is_behind) || self.has_segments(&unknown).await? {
-            if !state.has(DISCARD) {
+            let conflict = CatalogConflict::between(&state.dir, view, stored);
+            if !conflict.is_decided() {
+                conflict.report().unwrap_or_else(|error| state.events.tier_not_saved(&error));
                 if saved::load(&state.dir).is_none_or(|saved| saved.catalog != *stored) {
                     self.save(stored.clone(), view.unmade.clone());
                 }
@@ -168,7 +168,8 @@ impl<'a> Publisher<'a> {
         }
         self.unverified = None;
         state.status().is_outdated = false;
-        Ok(())
+        // The decision ends here, even if the store then refuses the catalog.
+        Ok(discard::clear(&state.dir)?)
     }
 
     async fn has_segments(&self, incarnations: &[u64]) -> Result<bool, TierError> {

@@ -1,10 +1,10 @@
 //! The local copy of the bucket's catalog. It restores a lost catalog or file without the store.
 
 use corelog_format::tier::{SAVED_CATALOG_FILE, SavedCatalog};
+use corelog_io::IoError;
 use corelog_io::store::WHOLE_OBJECT_BYTES_MAX;
-use corelog_io::{IoError, IoOp};
 
-use crate::data_dir::{DataDir, read_small, replace_file};
+use crate::data_dir::{DataDir, durable, read_small};
 use crate::lifecycle::tier::owner_file;
 
 /// `None` if it is missing, unreadable or damaged.
@@ -25,7 +25,5 @@ pub(super) fn discard(dir: &DataDir) {
 
 /// Atomically and durably replaces a file that may hold credentials.
 pub(super) fn replace_private(dir: &DataDir, name: &str, bytes: &[u8]) -> Result<(), IoError> {
-    let path = dir.root().join(name);
-    replace_file(&path, "catalog.tier.tmp", bytes, 0o600)
-        .map_err(|error| IoError::new(IoOp::Write, &path, error))
+    durable::replace(&dir.root().join(name), "catalog.tier.tmp", bytes, 0o600)
 }
