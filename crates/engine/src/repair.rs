@@ -17,7 +17,10 @@
 //! # }
 //! ```
 
-pub use crate::api::losses::{Effective, Loss, LossId, accept_loss, find_losses};
+pub use crate::api::losses::{
+    Decision, Effective, Loss, LossId, LossState, accept_loss, accept_losses, find_losses,
+    survey_losses,
+};
 pub use crate::api::scrubber::{ScrubOptions, Scrubber};
 pub use crate::lifecycle::scrub_record::{ScrubReport, ScrubStatus};
 pub use corelog_storage::{AcceptedLoss, RepairSource, SourceError};

@@ -395,8 +395,15 @@ impl EngineBuilder {
 
         let meter = Arc::new(Meter::default());
         let (jobs, journal_dir) = (catalog.jobs(), dir.journals());
-        let works =
-            Works::new(dir, shards.clone(), self.rules, jobs.clone(), journals, events.clone());
+        let works = Works::new(
+            dir,
+            shards.clone(),
+            self.rules,
+            self.tier.as_ref(),
+            jobs.clone(),
+            journals,
+            events.clone(),
+        );
         let works = Arc::new(works);
         let Startup { opened, deferred, unlisted } = meter.watch(self.listener.as_ref(), || {
             let (works, meter) = (Arc::clone(&works), Arc::clone(&meter));

@@ -13,6 +13,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fs;
 use std::hash::{BuildHasher, RandomState};
 use std::io;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -25,11 +26,11 @@ use corelog_io::{IoError, IoOp};
 use corelog_shard::{Bell, ControlError, PartitionId, Shards};
 use corelog_storage::{JournalConfig, OpenError as StorageError, Recovered, Replay};
 
-use super::copy::failed;
+use super::decision::Marker;
 use super::error::OpenError;
-use super::opening::{ACCEPT_LOSS, LOCKED_PATIENCE, LOCKED_WAIT, call, until_accepted, wait};
+use super::opening::{LOCKED_PATIENCE, LOCKED_WAIT, call, until_accepted, wait};
 use crate::catalog::{Desk, Ended, Model, now_us};
-use crate::data_dir::{DataDir, create_dirs, list, sync_dir};
+use crate::data_dir::{DataDir, create_dirs, durable, list};
 use crate::observe::Events;
 
 /// How soon it looks again whether the old journals are replayed.
@@ -66,6 +67,37 @@ enum Stage {
     Done,
 }
 
+/// Journaled batches that startup could not replay.
+#[derive(Default)]
+pub(crate) struct JournalLoss {
+    pub(crate) cause: String,
+    /// Its line in the marker.
+    pub(crate) evidence: String,
+    /// The partitions that may have lost batches, with their incarnations.
+    pub(crate) victims: Vec<(PartitionId, u64)>,
+    /// It was accepted before this run.
+    pub(crate) is_applied: bool,
+    /// The lost file, and its version at startup.
+    file: Option<(PathBuf, Option<FileVersion>)>,
+}
+
+/// Length, inode and modification time.
+type FileVersion = (u64, u64, i64, i64);
+
+/// `None` if the file is missing or empty.
+fn version_of(path: &Path) -> Option<FileVersion> {
+    let file = fs::metadata(path).ok().filter(|file| file.len() > 0)?;
+    Some((file.len(), file.ino(), file.mtime(), file.mtime_nsec()))
+}
+
+impl JournalLoss {
+    /// True if a file was put back since startup.
+    pub(crate) fn is_replaced(&self) -> bool {
+        let Some((path, at_startup)) = &self.file else { return false };
+        version_of(path).is_some_and(|now| Some(now) != *at_startup)
+    }
+}
+
 pub(crate) struct Journals {
     dir: DataDir,
     shards: Shards,
@@ -79,8 +111,7 @@ pub(crate) struct Journals {
     damaged: BTreeSet<u32>,
     /// Partitions that have batches to replay.
     pub(super) replaying: BTreeSet<PartitionId>,
-    /// The losses that wait for the operator: each cause, with the partitions that it makes read-only.
-    pub(crate) doubts: Vec<(String, Vec<PartitionId>)>,
+    pub(crate) losses: Vec<JournalLoss>,
     is_needed: Arc<AtomicBool>,
     stage: Mutex<Stage>,
 }
@@ -113,7 +144,7 @@ impl Journals {
             accepts_loss,
             damaged,
             replaying,
-            doubts: Vec::new(),
+            losses: Vec::new(),
             is_needed: Arc::default(),
             stage,
         };
@@ -156,21 +187,35 @@ impl Journals {
             }
         }
         // The bucket's catalog may list them, and nothing replays a quarantined journal.
-        let accept = self.dir.journals().join(ACCEPT_LOSS);
         let is_tiered =
             [OWNER_FILE, SAVED_CATALOG_FILE].iter().any(|it| self.dir.root().join(it).exists());
-        if unlisted > 0 && is_tiered && !self.accepts_loss && !accept.exists() {
-            self.events.journal_unlisted(unlisted);
+        if unlisted > 0 && is_tiered {
             let cause =
                 format!("{unlisted} partitions have journaled batches, but are not in the catalog");
-            self.doubts.push((cause, Vec::new()));
-            self.stage = Mutex::new(Stage::InDoubt);
+            if !self.add_loss(JournalLoss { evidence: cause.clone(), cause, ..Default::default() })
+            {
+                self.events.journal_unlisted(unlisted);
+            }
         }
         for (shard, replays) in replays.into_iter().enumerate() {
             call(|| self.shards.restore_journal(shard, replays.clone()))
                 .map_err(OpenError::Journal)?;
         }
         Ok(())
+    }
+
+    /// Returns whether the loss is accepted. If not, the files stay.
+    fn add_loss(&mut self, loss: JournalLoss) -> bool {
+        let is_applied = self.accepts_loss || self.marker().covers(&loss.evidence);
+        if !is_applied {
+            self.stage = Mutex::new(Stage::InDoubt);
+        }
+        self.losses.push(JournalLoss { is_applied, ..loss });
+        is_applied
+    }
+
+    fn marker(&self) -> Marker {
+        Marker::of_loss(&self.dir.journals())
     }
 
     /// Reports a journal's damage, and returns its replays with those of possible victims marked.
@@ -193,7 +238,6 @@ impl Journals {
             self.events.journal_damaged(&path, recovered.damaged_batches);
         }
         let Some(loss) = recovered.loss.clone() else { return recovered.replays };
-        let accept = self.dir.journals().join(ACCEPT_LOSS);
         let shards = recovered.shards.unwrap_or(model.journals()) as usize;
         let is_victim = |(incarnation, id): &(&u64, &PartitionId)| {
             (shards == 0 || id.owner(shards) == number as usize)
@@ -205,7 +249,17 @@ impl Journals {
             self.events.journal_incomplete(&loss);
             return recovered.replays;
         }
-        if self.accepts_loss || accept.exists() {
+        let mut ids: Vec<_> = victims.iter().map(|victim| (live[victim], *victim)).collect();
+        ids.sort_unstable();
+        let version = version_of(&path);
+        let bytes = version.map_or(0, |(len, ..)| len);
+        if self.add_loss(JournalLoss {
+            cause: loss.to_string(),
+            evidence: format!("{} has {bytes} bytes: {}", journal_file_name(number), loss.source),
+            victims: ids,
+            file: Some((path.clone(), version)),
+            is_applied: false,
+        }) {
             self.events.journal_loss_accepted(&loss, victims.len());
             for victim in victims {
                 let replay = recovered.replays.entry(victim).or_default();
@@ -215,11 +269,7 @@ impl Journals {
         }
         // So that the marker can be created.
         let _ = create_dirs(&self.dir.journals());
-        self.events.journal_lost(&loss, victims.len(), &accept);
-        let mut ids: Vec<_> = victims.iter().map(|victim| live[victim]).collect();
-        ids.sort_unstable();
-        self.doubts.push((loss.to_string(), ids));
-        self.stage = Mutex::new(Stage::InDoubt);
+        self.events.journal_lost(&loss, victims.len(), self.marker().path());
         let why = format!(
             "{}, so this partition's last batches may be lost; restore the file and restart, or \
              accept the loss with `corelog-broker --losses`",
@@ -340,22 +390,15 @@ impl Journals {
         let dir = self.dir.journals();
         for number in files(&self.dir)? {
             let path = self.path(number);
-            match self.damaged.contains(&number)
-                && fs::metadata(&path).is_ok_and(|file| file.len() > 0)
-            {
-                true => self.quarantine(&path, number)?,
-                false => fs::remove_file(&path).map_err(failed(IoOp::Remove, &path))?,
+            if self.damaged.contains(&number) && version_of(&path).is_some() {
+                self.quarantine(&path, number)?;
             }
         }
-        // So that they do not apply to later journals.
-        for marker in
-            [ACCEPT_LOSS, REBUILT].map(|name| dir.join(name)).iter().filter(|it| it.exists())
-        {
-            let removed = fs::remove_dir(marker).or_else(|_| fs::remove_file(marker));
-            removed.map_err(failed(IoOp::Remove, marker))?;
-        }
-        if dir.exists() {
-            sync_dir(&dir)?;
+        if dir.is_dir() {
+            durable::remove_matching(&dir, |name| parse_journal_file_name(name).is_some())?;
+            // So that they do not apply to later journals.
+            self.marker().remove()?;
+            durable::remove(&dir.join(REBUILT))?;
         }
         if !self.defers_directories() {
             // It stays if it is a mount point or holds a quarantine.
@@ -368,15 +411,13 @@ impl Journals {
         let dir = self.dir.journals().join("quarantine");
         create_dirs(&dir)?;
         let to = dir.join(format!("{}.{}", journal_file_name(number), now_us()));
-        fs::rename(path, &to).map_err(failed(IoOp::Rename, path))?;
+        durable::rename(path, &to)?;
         self.events.journal_quarantined(&to);
-        sync_dir(&dir)
+        Ok(())
     }
 
     fn create(&self, desk: &Desk, settings: JournalSettings) -> Result<(), Failure> {
-        create_dirs(&self.dir.journals())?;
-        // An earlier run may have been killed before it synced the new directory.
-        sync_dir(self.dir.root())?;
+        durable::create_dir(&self.dir.journals(), 0o755)?;
         let count = self.shards.count();
         let create = |shard: usize| {
             let salt = RandomState::new().hash_one(shard);

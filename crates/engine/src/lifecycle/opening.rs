@@ -3,7 +3,6 @@
 
 use std::collections::{BTreeSet, HashSet, VecDeque};
 use std::fs;
-use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -12,13 +11,15 @@ use corelog_io::IoError;
 use corelog_shard::{
     Call, ControlError, FailureReason, Follow, PartitionFailure, PartitionId, Shards, Unavailable,
 };
-pub(super) use corelog_storage::ACCEPT_LOSS;
-use corelog_storage::{MANIFEST_FILE, OpenError, OpenReport, Place, Policy};
+use corelog_storage::{ACCEPT_LOSS, MANIFEST_FILE, OpenError, OpenReport, Place, Policy};
 
-use crate::catalog::{Ended, Entry, Model};
-use crate::data_dir::{Contents, DataDir, create_dirs, sync_dir};
+use crate::catalog::{Ended, Entry, Model, now_us};
+use crate::data_dir::{Contents, DataDir, create_dirs};
 use crate::groups::GroupId;
+use crate::lifecycle::decision::Marker;
 use crate::lifecycle::progress::Meter;
+use crate::lifecycle::tier::bucket_check::{BucketCheck, STORE_TIMEOUT, Unread};
+use crate::lifecycle::tier::settings::Tier;
 use crate::lifecycle::trash::Trash;
 use crate::observe::Events;
 
@@ -36,7 +37,10 @@ pub(super) const LOCKED_WAIT: Duration = Duration::from_millis(5);
 pub(crate) struct Opener {
     dir: DataDir,
     shards: Shards,
-    rules: Rules,
+    pub(crate) rules: Rules,
+    pub(crate) bucket: BucketCheck,
+    /// No partition was opened before this time.
+    pub(crate) started_us: u64,
     events: Events,
     known: Mutex<Known>,
 }
@@ -68,14 +72,23 @@ struct Known {
     made: Vec<u64>,
     /// Groups that have stored offsets and are newer than the catalog.
     groups: BTreeSet<GroupId>,
+    /// When the store last failed to respond. The next partitions do not wait for it again.
+    store_timed_out: Option<Instant>,
 }
 
 /// How the opening of one partition went.
 pub(crate) type Opened = (PartitionId, Result<OpenReport, ControlError>);
 
 impl Opener {
-    pub(crate) fn new(dir: DataDir, shards: Shards, rules: Rules, events: Events) -> Opener {
-        Opener { dir, shards, rules, events, known: Mutex::default() }
+    pub(crate) fn new(
+        dir: DataDir,
+        shards: Shards,
+        rules: Rules,
+        tier: Option<&Tier>,
+        events: Events,
+    ) -> Opener {
+        let (bucket, started_us) = (BucketCheck::new(dir.clone(), tier), now_us());
+        Opener { dir, shards, rules, bucket, started_us, events, known: Mutex::default() }
     }
 
     /// Opens `entries` side by side, and tells how each went, in the order given. A partition that
@@ -129,8 +142,8 @@ impl Opener {
         // Storage creates only the directories below the root.
         let was_created = model.was_created(entry.incarnation);
         let mut must_exist = self.rules.strict && was_created;
-        let is_lost = must_exist && self.is_lost(entry.id);
-        if !self.rules.strict && self.rules.tiered && was_created && self.is_lost(entry.id) {
+        let is_lost = must_exist && self.is_lost(entry);
+        if !self.rules.strict && self.rules.tiered && was_created && self.is_lost(entry) {
             // In an empty root, storage continues after what the bucket holds.
             must_exist = create_dirs(&dir).is_ok();
         } else if is_lost {
@@ -154,12 +167,24 @@ impl Opener {
     }
 
     /// True if the partition's directory holds no log and the operator has not accepted that.
-    fn is_lost(&self, id: PartitionId) -> bool {
-        let dir = self.dir.partition(id);
+    fn is_lost(&self, entry: &Entry) -> bool {
+        let dir = self.dir.partition(entry.id);
         // Checked first, so that a normal start reads no manifest twice.
         !fs::metadata(dir.join(MANIFEST_FILE)).is_ok_and(|manifest| manifest.len() > 0)
-            && matches!(self.dir.contents(id), Ok(Contents::Nothing))
-            && !dir.join(ACCEPT_LOSS).exists()
+            && matches!(self.dir.contents(entry.id), Ok(Contents::Nothing))
+            && !self.is_accepted(&Marker::of_loss(&dir), entry.incarnation)
+    }
+
+    /// True if `marker` names the loss as it is now. This run may have another store than the one that
+    /// the operator checked, or none.
+    fn is_accepted(&self, marker: &Marker, incarnation: u64) -> bool {
+        let is_silent = self.known().store_timed_out.is_some_and(|at| at.elapsed() < STORE_TIMEOUT);
+        if is_silent || marker.evidence().is_none() {
+            return marker.is_unconditional();
+        }
+        let found = self.bucket.lost_directory(incarnation, Instant::now() + STORE_TIMEOUT);
+        self.known().store_timed_out = (found == Err(Unread::Silent)).then(Instant::now);
+        found.is_ok_and(|(_, evidence)| marker.covers(&evidence))
     }
 
     fn land(
@@ -201,7 +226,9 @@ impl Opener {
         }
         if let Ok(report) = &mut result {
             let dir = self.dir.partition(id);
-            report.ignored.retain(|name| name != ACCEPT_LOSS || !remove_marker(&dir));
+            report
+                .ignored
+                .retain(|name| name != ACCEPT_LOSS || Marker::of_loss(&dir).remove().is_err());
             let is_unknown = model.creations_unknown() && !model.is_unmade(entry.incarnation);
             if report.created && (was_created || is_unknown) {
                 self.events.partition_lost(&dir);
@@ -269,12 +296,6 @@ impl Opener {
     fn known(&self) -> MutexGuard<'_, Known> {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
-}
-
-/// Removes the [`ACCEPT_LOSS`] marker of `dir`, so that it does not cover a later loss.
-fn remove_marker(dir: &Path) -> bool {
-    let marker = dir.join(ACCEPT_LOSS);
-    fs::remove_dir(&marker).or_else(|_| fs::remove_file(&marker)).is_ok() && sync_dir(dir).is_ok()
 }
 
 /// Repeats a notification while the shard's mailbox is full.

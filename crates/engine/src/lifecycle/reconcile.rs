@@ -19,6 +19,7 @@ use crate::lifecycle::opening::{
     Opened, Opener, Rules, is_io_error, other_incarnation, unopened, until_accepted,
 };
 use crate::lifecycle::progress::Meter;
+use crate::lifecycle::tier::settings::Tier;
 use crate::lifecycle::trash::Trash;
 use crate::observe::Events;
 
@@ -64,11 +65,12 @@ impl Works {
         dir: DataDir,
         shards: Shards,
         rules: Rules,
+        tier: Option<&Tier>,
         jobs: Jobs,
         journals: Journals,
         events: Events,
     ) -> Works {
-        let opener = Opener::new(dir.clone(), shards.clone(), rules, events.clone());
+        let opener = Opener::new(dir.clone(), shards.clone(), rules, tier, events.clone());
         Works {
             trash: Trash::new(dir.clone(), jobs, events.clone()),
             deferrals: Deferrals::new(shards.clone()),
@@ -186,6 +188,10 @@ impl Works {
     /// Ends that thread, after the catalog was closed.
     pub(crate) fn stop_tending(&self) {
         self.deferrals.stop();
+    }
+
+    pub(crate) fn opener(&self) -> &Opener {
+        &self.opener
     }
 
     pub(crate) fn journals(&self) -> &Journals {

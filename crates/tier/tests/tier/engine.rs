@@ -3,6 +3,7 @@
 mod bucket_catalog;
 mod limited;
 mod local_catalog;
+mod losses;
 
 use std::net::TcpListener;
 use std::time::Duration;

@@ -6,7 +6,8 @@ use std::str::FromStr;
 
 use corelog_shard::PartitionId;
 
-/// Names a loss. As text, it is `journal`, `STREAM/TOPIC/PARTITION` or `STREAM/TOPIC/PARTITION:FIRST-LAST`, with ids.
+/// Names a loss. As text, it is `journal`, `STREAM/TOPIC/PARTITION`, `STREAM/TOPIC/PARTITION:FIRST-LAST` or
+/// `STREAM/TOPIC/PARTITION:FIRST-end`, with ids.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum LossId {
@@ -16,6 +17,8 @@ pub enum LossId {
     Directory(PartitionId),
     /// Messages of a partition.
     Messages(PartitionId, Range<u64>),
+    /// The end of a log, which recovery has truncated at this offset although no crash explains its damage.
+    Tail(PartitionId, u64),
 }
 
 impl fmt::Display for LossId {
@@ -23,6 +26,7 @@ impl fmt::Display for LossId {
         match self {
             LossId::Journal => f.write_str("journal"),
             LossId::Directory(id) => write!(f, "{}/{}/{}", id.stream, id.topic, id.partition),
+            LossId::Tail(id, start) => write!(f, "{}:{start}-end", LossId::Directory(*id)),
             LossId::Messages(id, Range { start, end }) => {
                 write!(f, "{}:{start}-{}", LossId::Directory(*id), end.saturating_sub(1))
             }
@@ -44,6 +48,9 @@ impl FromStr for LossId {
             None => partition(text).map(LossId::Directory),
             Some((path, offsets)) => {
                 let (first, last) = offsets.split_once('-')?;
+                if last == "end" {
+                    return Some(LossId::Tail(partition(path)?, first.parse().ok()?));
+                }
                 let offsets = first.parse().ok()?..last.parse::<u64>().ok()?.checked_add(1)?;
                 Some(LossId::Messages(partition(path)?, offsets))
             }

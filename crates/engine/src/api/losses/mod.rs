@@ -1,26 +1,32 @@
 //! Lists the losses that wait for an operator's decision, and accepts them.
+//!
+//! Every kind takes the same steps: collect evidence, check each known copy, record a decision that names
+//! the evidence, apply it, and remove it.
+//!
+//! | kind | evidence | decision | it ends when |
+//! | --- | --- | --- | --- |
+//! | messages | offsets that no copy can read | a `.gap` file | they are readable or deleted |
+//! | tail | its copy in quarantine | the copy's new name | it is recorded |
+//! | directory | the incarnation, and its end in the bucket | a marker | the partition opens |
+//! | journal | each file's length and damage | a marker | the journals are replaced |
 
+mod accept;
 mod id;
+mod survey;
+mod tail;
 
 pub use id::LossId;
 
-use std::collections::VecDeque;
 use std::ops::Range;
-use std::path::Path;
+use std::time::Duration;
+use std::{fmt, io};
 
 use corelog_io::IoError;
-use corelog_shard::{ClientLimits, ControlError, FailureReason, PartitionId, Unavailable};
-use corelog_storage::{ACCEPT_LOSS, LossQuery, LostRange, OpenError};
+use corelog_shard::{ControlError, PartitionId};
 
+use self::survey::Survey;
 use crate::api::client::Client;
 use crate::api::error::ReopenError;
-use crate::data_dir::{create_dirs, sync_dir};
-use crate::lifecycle::opening::{call, wait};
-
-/// Partitions that are searched at a time.
-const AT_ONCE: usize = 8;
-/// A search ends with the partition in which it has found this many.
-const LOSSES_MAX: usize = 10_000;
 
 /// Data that no reachable copy holds.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -38,6 +44,53 @@ pub struct Loss {
     pub tried: Vec<String>,
     /// A copy could not be read, so the loss cannot be accepted yet.
     pub is_uncertain: bool,
+    /// Whether it needs a decision.
+    pub state: LossState,
+    /// Identifies what was found, for [`Decision::evidence`]. Its format is not stable.
+    pub evidence: String,
+}
+
+/// Whether a [`Loss`] needs a decision.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum LossState {
+    /// The data is damaged or missing here.
+    Lost,
+    /// The data could not be checked, and may be sound.
+    Unverified,
+    /// Files were put back. The engine reads them when it is opened again.
+    Returned,
+    /// The loss was accepted. That takes effect when the engine is opened again.
+    Accepted,
+}
+
+/// The decision to give up a loss.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Decision {
+    /// The loss.
+    pub id: LossId,
+    /// The [`Loss::evidence`] that the operator saw. `None` accepts whatever has this id now.
+    pub evidence: Option<String>,
+}
+
+impl Loss {
+    /// A loss whose end is unknown.
+    fn from_offset(id: LossId, start: u64, cause: &str) -> Loss {
+        let partition = match id {
+            LossId::Journal => None,
+            LossId::Directory(id) | LossId::Messages(id, _) | LossId::Tail(id, _) => Some(id),
+        };
+        let (offsets, cause, state) = (start..u64::MAX, cause.to_owned(), LossState::Lost);
+        let (tried, evidence) = Default::default();
+        Loss { id, partition, offsets, cause, tried, is_uncertain: false, state, evidence }
+    }
+
+    /// Notes that `copy` could not be read, in place of any other result for it.
+    fn with_unread(mut self, copy: &str, why: &dyn fmt::Display) -> Loss {
+        self.tried.retain(|tried| !tried.starts_with(copy));
+        self.tried.push(format!("{copy} (unavailable: {why})"));
+        Loss { is_uncertain: true, ..self }
+    }
 }
 
 /// When an accepted loss stops blocking consumers or producers.
@@ -70,6 +123,15 @@ pub enum AcceptError {
     /// The decision is stored, but the partition did not open.
     #[error(transparent)]
     Reopen(#[from] ReopenError),
+    /// The loss is not the one that the decision names.
+    #[error("it has changed since it was listed; list the losses again")]
+    Changed,
+    /// The timeout has passed. The decision may still be stored.
+    #[error("the time ran out, and it may or may not be accepted; raise --timeout")]
+    TimedOut,
+    /// The partition failed with the error of an earlier decision. This one may be stored.
+    #[error("an earlier error of this partition interrupted it")]
+    Interrupted,
 }
 
 /// Lists the losses that were not accepted, up to about 1,000 per partition and 10,000 in all.
@@ -79,110 +141,47 @@ pub enum AcceptError {
 /// # Errors
 /// The engine is closed, or this is a shard's thread.
 pub fn find_losses(client: &Client, reads_all: bool) -> Result<Vec<Loss>, ControlError> {
-    let mut losses = Vec::new();
-    for (cause, victims) in &client.control.works.journals().doubts {
-        let unlisted = victims.is_empty().then_some(None);
-        for partition in victims.iter().copied().map(Some).chain(unlisted) {
-            let bounds = partition.and_then(|id| call(|| client.log(id).bounds()).ok());
-            losses.push(open_ended(
-                LossId::Journal,
-                partition,
-                bounds.map_or(0, |it| it.end),
-                cause.to_string(),
-            ));
-        }
-    }
-    let shards = client.control.shards.client(&ClientLimits::default());
-    let ask = |id| shards.losses(id, if reads_all { LossQuery::All } else { LossQuery::Known });
-    let (mut waiting, mut asked) = (client.control.used_partitions().into_iter(), VecDeque::new());
-    while losses.len() < LOSSES_MAX {
-        asked.extend(waiting.by_ref().take(AT_ONCE - asked.len()).map(|id| (id, ask(id))));
-        let Some((id, reply)) = asked.pop_front() else { break };
-        losses.extend(of_partition(id, wait(reply, || ask(id)))?);
-    }
+    let mut losses = survey_losses(client, reads_all, None)?;
+    losses.retain(|loss| matches!(loss.state, LossState::Lost | LossState::Unverified));
     Ok(losses)
 }
 
-/// Checks a loss again and records that it is accepted. No file is changed or deleted. Polls skip accepted messages
+/// As [`find_losses`], but includes what only waits for a restart. Partitions that have not responded within
+/// `timeout` are [`LossState::Unverified`].
+///
+/// # Errors
+/// The engine is closed, or this is a shard's thread.
+pub fn survey_losses(
+    client: &Client,
+    reads_all: bool,
+    timeout: Option<Duration>,
+) -> Result<Vec<Loss>, ControlError> {
+    Survey::begin(client, timeout)?.all(reads_all)
+}
+
+/// Checks a loss again and records that it is accepted. No data is changed or deleted. Polls skip accepted messages
 /// unless [`EngineBuilder::on_gap`](crate::EngineBuilder::on_gap) is `Fail`. Blocks.
 ///
 /// # Errors
 /// See [`AcceptError`].
 pub fn accept_loss(client: &Client, loss: &LossId) -> Result<Effective, AcceptError> {
-    let works = &client.control.works;
-    let (id, offsets) = match loss {
-        LossId::Journal if works.journals().doubts.is_empty() => return Err(AcceptError::NotLost),
-        LossId::Journal => return Ok(mark(&works.dir().journals())?),
-        LossId::Directory(id) => (*id, 0..0),
-        LossId::Messages(id, offsets) => (*id, offsets.clone()),
-    };
-    let reply = call(|| client.shard.losses(id, LossQuery::Accept(offsets.clone())));
-    let (is_served, found) = (reply.is_ok(), of_partition(id, reply)?);
-    match (loss, found.first().map(|first| &first.id)) {
-        _ if found.iter().any(|loss| loss.is_uncertain) => Err(AcceptError::Uncertain),
-        (LossId::Messages(..), Some(LossId::Messages(..))) => Ok(Effective::Now),
-        (LossId::Directory(_), Some(LossId::Directory(_))) => {
-            let effective = mark(&works.dir().partition(id))?;
-            if is_served {
-                return Ok(effective);
-            }
-            client.reopen_partition_blocking(id)?;
-            Ok(Effective::Now)
-        }
-        _ => Err(AcceptError::NotLost),
-    }
+    let decision = Decision { id: loss.clone(), evidence: None };
+    accept_losses(client, &[decision], None, |_| Ok(()))?.remove(0)
 }
 
-/// Creates the marker that the next opening of `dir` consumes.
-fn mark(dir: &Path) -> Result<Effective, IoError> {
-    create_dirs(&dir.join(ACCEPT_LOSS))?;
-    sync_dir(dir).map(|()| Effective::AfterRestart)
-}
-
-fn open_ended(id: LossId, partition: Option<PartitionId>, start: u64, cause: String) -> Loss {
-    Loss { id, partition, offsets: start..u64::MAX, cause, tried: Vec::new(), is_uncertain: false }
-}
-
-fn of_partition(
-    id: PartitionId,
-    reply: Result<Vec<LostRange>, ControlError>,
-) -> Result<Vec<Loss>, ControlError> {
-    let directory = |start| {
-        open_ended(
-            LossId::Directory(id),
-            Some(id),
-            start,
-            "the directory is missing or empty".to_owned(),
-        )
-    };
-    let loss = |LostRange { offsets, cause, tried, is_uncertain, .. }| match offsets.end {
-        u64::MAX => {
-            Loss { tried: vec!["bucket (not stored there)".to_owned()], ..directory(offsets.start) }
-        }
-        _ => Loss {
-            id: LossId::Messages(id, offsets.clone()),
-            partition: Some(id),
-            offsets,
-            cause,
-            tried,
-            is_uncertain,
-        },
-    };
-    match reply {
-        Ok(ranges) => Ok(ranges.into_iter().map(loss).collect()),
-        Err(ControlError::Unavailable(Unavailable::UnknownPartition(_))) => Ok(Vec::new()),
-        Err(ControlError::Unavailable(Unavailable::PartitionFailed(failure))) => {
-            Ok(vec![match &failure.reason {
-                FailureReason::Open(error) if matches!(**error, OpenError::Missing { .. }) => {
-                    directory(0)
-                }
-                _ => Loss {
-                    cause: format!("not verified: {failure}"),
-                    is_uncertain: true,
-                    ..directory(0)
-                },
-            }])
-        }
-        Err(error) => Err(error),
-    }
+/// As [`accept_loss`] for each decision, within one `timeout`. Adjacent decisions about the messages of one
+/// partition share their reads.
+///
+/// `before_recreating` is called after the loss of a directory is confirmed and before it is recorded, so that a
+/// replication layer can store its own record first.
+///
+/// # Errors
+/// This is a shard's thread. Otherwise each decision has a result, in order.
+pub fn accept_losses(
+    client: &Client,
+    decisions: &[Decision],
+    timeout: Option<Duration>,
+    before_recreating: impl Fn(PartitionId) -> io::Result<()>,
+) -> Result<Vec<Result<Effective, AcceptError>>, ControlError> {
+    Ok(Survey::begin(client, timeout)?.accept(decisions, &before_recreating))
 }

@@ -4,12 +4,14 @@
 //! | --- | --- |
 //! | `settings`, `keeper`, `owner_file` | a running engine's rules, its bucket's catalog, and its claim |
 //! | `restore`, `take_over` | make a new or an existing directory the owner of a bucket |
+//! | `bucket_check` | whether the configured store is this directory's bucket |
 //! | `new_dir` | a started directory that a restore still accepts |
 //! | `download` | reads whole objects, and finds the messages that they lack |
 //! | `read_only`, `lost_catalog` | read a bucket, with or without its catalog |
 //! | `local_log`, `batches`, `compare` | whether a stopped log and the bucket's have one history |
 
 mod batches;
+pub(crate) mod bucket_check;
 pub(crate) mod compare;
 pub(crate) mod download;
 pub(crate) mod keeper;

@@ -1,0 +1,272 @@
+//! Collects the evidence of each kind of loss, and checks the other copies, within one deadline.
+
+use std::collections::VecDeque;
+use std::fs;
+use std::ops::Range;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use corelog_format::{FileKind, parse_file_name};
+use corelog_shard::{
+    Call, ClientLimits, ControlError, FailureReason, PartitionId, ShardThread, Unavailable,
+};
+use corelog_storage::{LossQuery, LostRange, OpenError};
+use futures_timer::Delay;
+
+use super::{Loss, LossId, LossState};
+use crate::api::client::Client;
+use crate::catalog::now_us;
+use crate::data_dir::{Contents, DataDir, list};
+use crate::lifecycle::decision::Marker;
+use crate::lifecycle::tier::bucket_check::{Unread, before};
+use crate::limits::FOREVER;
+
+/// Partitions that are searched at a time.
+const AT_ONCE: usize = 8;
+/// A search ends with the partition in which it has found this many.
+const LOSSES_MAX: usize = 10_000;
+/// The pause before a request that got `Busy` is repeated.
+pub(super) const BUSY_WAIT: Duration = Duration::from_millis(1);
+
+/// A partition's response. `None` if the deadline has passed.
+pub(super) type Response<T> = Option<Result<T, ControlError>>;
+
+/// The context of one listing or acceptance.
+pub(super) struct Survey<'a> {
+    pub(super) client: &'a Client,
+    pub(super) dir: &'a DataDir,
+    pub(super) deadline: Instant,
+    /// While the bucket cannot be read, no loss of any kind is certain.
+    pub(super) bucket: Result<(), Unread>,
+    shards: corelog_shard::Client,
+}
+
+impl<'a> Survey<'a> {
+    pub(super) fn begin(
+        client: &'a Client,
+        timeout: Option<Duration>,
+    ) -> Result<Self, ControlError> {
+        if ShardThread::is_current() {
+            return Err(Unavailable::OnShard.into());
+        }
+        let control = &*client.control;
+        let deadline = Instant::now() + timeout.unwrap_or(FOREVER).min(FOREVER);
+        // Pinned, so that no request reaches a later partition with the same id.
+        let shards = control.shards.client(&ClientLimits::default()).pinned();
+        let mut incarnations = Vec::from_iter(control.catalog.model().incarnations().into_keys());
+        incarnations.sort_unstable();
+        let bucket = control.works.opener().bucket.verify(&incarnations, deadline);
+        Ok(Survey { client, dir: control.works.dir(), deadline, bucket, shards })
+    }
+
+    pub(super) fn all(&self, reads_all: bool) -> Result<Vec<Loss>, ControlError> {
+        let (mut losses, partitions) = (self.journals(), self.client.control.used_partitions());
+        if self.bucket == Err(Unread::Silent) {
+            // Each partition would wait for the store again.
+            losses.extend(partitions.into_iter().map(|id| unverified(id, &Unread::Silent)));
+            return Ok(losses);
+        }
+        let query = if reads_all { LossQuery::All } else { LossQuery::Known };
+        let (mut waiting, mut sent) = (partitions.into_iter(), VecDeque::new());
+        while losses.len() < LOSSES_MAX {
+            let next = waiting.by_ref().take(AT_ONCE - sent.len());
+            sent.extend(next.map(|id| (id, self.send(|| self.shards.losses(id, query.clone())))));
+            let Some((id, call)) = sent.pop_front() else { break };
+            let response = self.wait(call, || self.shards.losses(id, query.clone()));
+            losses.extend(self.partition(id, response)?);
+        }
+        Ok(losses)
+    }
+
+    /// Makes no request after the deadline.
+    fn send<T>(&self, make: impl Fn() -> T) -> Option<T> {
+        (Instant::now() < self.deadline).then(make)
+    }
+
+    fn wait<T>(
+        &self,
+        call: Option<Call<T, ControlError>>,
+        again: impl Fn() -> Call<T, ControlError>,
+    ) -> Response<T> {
+        let call = call?;
+        before(self.deadline, async {
+            let mut result = call.await;
+            while let Err(ControlError::Unavailable(Unavailable::Busy)) = result {
+                Delay::new(BUSY_WAIT).await;
+                result = again().await;
+            }
+            result
+        })
+    }
+
+    pub(super) fn call<T>(&self, make: impl Fn() -> Call<T, ControlError>) -> Response<T> {
+        self.wait(self.send(&make), make)
+    }
+
+    pub(super) fn query(&self, id: PartitionId, query: &LossQuery) -> Response<Vec<LostRange>> {
+        self.call(|| self.shards.losses(id, query.clone()))
+    }
+
+    pub(super) fn incarnation(&self, id: PartitionId) -> Option<u64> {
+        self.client.control.catalog.model().incarnation(id)
+    }
+
+    /// Adds the copies that every kind of loss depends on: the bucket, and the volume that holds `dir`.
+    fn check_copies(&self, mut loss: Loss, dir: &Path) -> Loss {
+        if let Err(why) = &self.bucket {
+            loss = loss.with_unread("bucket", why);
+        }
+        let is_dangling = |path: &&Path| path.is_symlink() && !path.exists();
+        if let Some(link) = dir.ancestors().find(is_dangling) {
+            let why = format!(
+                "{} does not exist; mount it and restart, or if it is lost, remove the link {}",
+                fs::read_link(link).unwrap_or_default().display(),
+                link.display()
+            );
+            loss = loss.with_unread("linked directory", &why);
+        }
+        loss
+    }
+
+    /// One entry for each partition that a lost journal makes read-only.
+    pub(super) fn journals(&self) -> Vec<Loss> {
+        let (all, dir) = (&self.client.control.works.journals().losses, self.dir.journals());
+        let evidence = Vec::from_iter(all.iter().map(|it| &*it.evidence)).join("\n");
+        let is_back = all.iter().any(|journal| journal.is_replaced());
+        let mut losses = Vec::new();
+        for journal in all.iter().filter(|journal| !journal.is_applied) {
+            let state = match Marker::of_loss(&dir).covers(&journal.evidence) {
+                _ if is_back => LossState::Returned,
+                true => LossState::Accepted,
+                false => LossState::Lost,
+            };
+            let live = journal.victims.iter().filter(|it| self.incarnation(it.0) == Some(it.1));
+            let mut partitions = Vec::from_iter(live.map(|it| Some(it.0)));
+            partitions.extend(partitions.is_empty().then_some(None));
+            for partition in partitions {
+                let bounds =
+                    partition.and_then(|id| self.call(|| self.client.log(id).bounds())?.ok());
+                let loss = Loss::from_offset(
+                    LossId::Journal,
+                    bounds.map_or(0, |it| it.end),
+                    &journal.cause,
+                );
+                let loss = Loss { partition, state, evidence: evidence.clone(), ..loss };
+                losses.push(self.check_copies(loss, &dir));
+            }
+        }
+        losses
+    }
+
+    /// The losses of a partition, given its response to a query.
+    pub(super) fn partition(
+        &self,
+        id: PartitionId,
+        response: Response<Vec<LostRange>>,
+    ) -> Result<Vec<Loss>, ControlError> {
+        let Some(incarnation) = self.incarnation(id) else { return Ok(Vec::new()) };
+        let losses = match response {
+            None => vec![unverified(id, &"the time ran out; raise --timeout")],
+            Some(Ok(ranges)) => match ranges.first() {
+                Some(lost) if lost.offsets.end == u64::MAX => {
+                    vec![self.directory(id, incarnation, Some(lost.offsets.start))]
+                }
+                _ => [self.messages(id, ranges), self.tails(id, incarnation)].concat(),
+            },
+            Some(Err(ControlError::Unavailable(Unavailable::UnknownPartition(_)))) => Vec::new(),
+            Some(Err(ControlError::Unavailable(Unavailable::PartitionFailed(failure)))) => {
+                match &failure.reason {
+                    FailureReason::Open(error) if matches!(**error, OpenError::Missing { .. }) => {
+                        vec![self.directory(id, incarnation, None)]
+                    }
+                    _ => vec![unverified(id, &failure)],
+                }
+            }
+            Some(Err(error)) => return Err(error),
+        };
+        let dir = self.dir.partition(id);
+        Ok(losses.into_iter().map(|loss| self.check_copies(loss, &dir)).collect())
+    }
+
+    /// `served_end` is the end of the log, if the partition serves the bucket's messages.
+    fn directory(&self, id: PartitionId, incarnation: u64, served_end: Option<u64>) -> Loss {
+        let cause = "the directory is missing or empty";
+        let mut loss = Loss::from_offset(LossId::Directory(id), served_end.unwrap_or(0), cause);
+        match self.dir.contents(id) {
+            Ok(Contents::Nothing) => {}
+            Ok(_) => return Loss { state: LossState::Returned, ..loss },
+            Err(error) => return unverified(id, &error),
+        }
+        let bucket = &self.client.control.works.opener().bucket;
+        match self.bucket.clone().and_then(|()| bucket.lost_directory(incarnation, self.deadline)) {
+            Ok((end, evidence)) => {
+                (loss.offsets.start, loss.evidence) = (end.max(loss.offsets.start), evidence);
+            }
+            Err(why) => return loss.with_unread("bucket", &why),
+        }
+        loss.tried.extend(bucket.has_bucket().then(|| "bucket (not stored there)".to_owned()));
+        // An unserved partition stays listed, so that another acceptance retries opening it.
+        if served_end.is_some() && Marker::of_loss(&self.dir.partition(id)).covers(&loss.evidence) {
+            loss.state = LossState::Accepted;
+        }
+        loss
+    }
+
+    fn messages(&self, id: PartitionId, ranges: Vec<LostRange>) -> Vec<Loss> {
+        if ranges.is_empty() {
+            return Vec::new();
+        }
+        let files = self.segment_files(id);
+        let loss = |LostRange { offsets, cause, tried, is_uncertain, absent_from, .. }| {
+            let is_back = |from| files.has_new(from..offsets.end);
+            let state = match absent_from.is_some_and(is_back) {
+                true => LossState::Returned,
+                false if is_uncertain && tried.is_empty() => LossState::Unverified,
+                false => LossState::Lost,
+            };
+            let (evidence, partition) = (files.evidence(&offsets), Some(id));
+            let id = LossId::Messages(id, offsets.clone());
+            Loss { id, partition, offsets, cause, tried, is_uncertain, state, evidence }
+        };
+        ranges.into_iter().map(loss).collect()
+    }
+
+    pub(super) fn segment_files(&self, id: PartitionId) -> SegmentFiles {
+        let started_us = self.client.control.works.opener().started_us;
+        let segment = |entry: &fs::DirEntry| {
+            let (base, kind) = parse_file_name(entry.file_name().to_str()?)?;
+            let file = entry.metadata().ok().filter(|it| kind == FileKind::Log && it.len() > 0)?;
+            let changed_us = file.ctime() * 1_000_000 + file.ctime_nsec() / 1000;
+            Some((base, (started_us..=now_us()).contains(&(changed_us as u64))))
+        };
+        let entries = list(&self.dir.partition(id)).unwrap_or_default();
+        let files = entries.iter().filter_map(segment).collect();
+        SegmentFiles { incarnation: self.incarnation(id).unwrap_or(0), files }
+    }
+}
+
+/// The segment files of a partition that are not empty.
+pub(super) struct SegmentFiles {
+    incarnation: u64,
+    /// The first offset of each, and whether the file has changed since the engine started.
+    files: Vec<(u64, bool)>,
+}
+
+impl SegmentFiles {
+    /// The evidence for lost messages. It changes if the partition is replaced, or a file is put back.
+    pub(super) fn evidence(&self, offsets: &Range<u64>) -> String {
+        let files = self.files.iter().filter(|(base, _)| offsets.contains(base)).count();
+        format!("incarnation {} has {files} files there", self.incarnation)
+    }
+
+    /// True if a file that startup has not seen begins within `offsets`.
+    fn has_new(&self, offsets: Range<u64>) -> bool {
+        self.files.iter().any(|(base, is_new)| *is_new && offsets.contains(base))
+    }
+}
+
+pub(super) fn unverified(id: PartitionId, why: &dyn std::fmt::Display) -> Loss {
+    let loss = Loss::from_offset(LossId::Directory(id), 0, &format!("not verified: {why}"));
+    Loss { state: LossState::Unverified, is_uncertain: true, ..loss }
+}

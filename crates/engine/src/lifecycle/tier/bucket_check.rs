@@ -1,0 +1,113 @@
+//! Checks that the configured store is this directory's bucket, before a loss is accepted or applied.
+//!
+//! A mistyped or unmounted store reports every object as missing, which proves nothing.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use corelog_format::tier::{
+    CATALOG_KEY, OWNER_FILE, RemoteCatalog, RemoteManifest, SAVED_CATALOG_FILE, manifest_key,
+};
+use corelog_io::store::{ObjectStore, found};
+use futures_lite::future::{block_on, or};
+use futures_timer::Delay;
+
+use super::owner_file;
+use super::settings::Tier;
+use crate::data_dir::DataDir;
+
+/// A store that takes longer for one small object counts as silent.
+pub(crate) const STORE_TIMEOUT: Duration = Duration::from_secs(10);
+/// The manifests that are tried if the bucket has no sound catalog.
+const MANIFESTS_MAX: usize = 16;
+
+/// Why the contents of the bucket are unknown.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum Unread {
+    #[error("this directory is tiered, but no bucket is configured; restart with --tier")]
+    NotConfigured,
+    #[error(
+        "{0} is not this directory's bucket; check --tier and that the store is mounted, or if the \
+         bucket is lost, run --tier-claim and restart the broker"
+    )]
+    Foreign(String),
+    #[error("the store does not respond")]
+    Silent,
+    #[error("{0}")]
+    Failed(String),
+}
+
+/// Blocks until `work` completes. `None` if the deadline passes first.
+pub(crate) fn before<T>(deadline: Instant, work: impl Future<Output = T>) -> Option<T> {
+    block_on(or(async { Some(work.await) }, async {
+        Delay::new(deadline.checked_duration_since(Instant::now())?).await;
+        None
+    }))
+}
+
+/// Reads the bucket of a data directory. All methods block.
+pub(crate) struct BucketCheck {
+    dir: DataDir,
+    store: Option<Arc<dyn ObjectStore + Send + Sync>>,
+}
+
+impl BucketCheck {
+    pub(crate) fn new(dir: DataDir, tier: Option<&Tier>) -> BucketCheck {
+        BucketCheck { dir, store: tier.map(|tier| Arc::clone(&tier.store)) }
+    }
+
+    /// True if a bucket may hold messages of this directory.
+    pub(crate) fn has_bucket(&self) -> bool {
+        let has = |name| self.dir.root().join(name).exists();
+        let owner = owner_file::read(&self.dir).ok().flatten();
+        has(SAVED_CATALOG_FILE) || owner.map_or_else(|| has(OWNER_FILE), |it| it.is_claimed)
+    }
+
+    /// Succeeds if the directory has no bucket, or the store knows the directory or one of its `incarnations`.
+    pub(crate) fn verify(&self, incarnations: &[u64], deadline: Instant) -> Result<(), Unread> {
+        if !self.has_bucket() {
+            return Ok(());
+        }
+        let store = self.store.as_ref().ok_or(Unread::NotConfigured)?;
+        let owner = owner_file::read(&self.dir).ok().flatten().map(|it| it.id);
+        let catalog =
+            self.get(CATALOG_KEY, deadline)?.and_then(|it| RemoteCatalog::decode(&it).ok());
+        if let Some(catalog) = catalog {
+            let mut listed = catalog.partitions.iter().map(|it| it.incarnation);
+            if Some(catalog.owner) == owner || listed.any(|it| incarnations.contains(&it)) {
+                return Ok(());
+            }
+        }
+        for incarnation in incarnations.iter().take(MANIFESTS_MAX) {
+            if self.published_end(*incarnation, deadline)?.is_some() {
+                return Ok(());
+            }
+        }
+        Err(Unread::Foreign(store.location().to_owned()))
+    }
+
+    /// The offset at which the bucket's copy of a lost directory ends, and the evidence of that loss.
+    pub(crate) fn lost_directory(
+        &self,
+        incarnation: u64,
+        deadline: Instant,
+    ) -> Result<(u64, String), Unread> {
+        let end = match self.published_end(incarnation, deadline)? {
+            Some(end) => end,
+            None => self.verify(&[incarnation], deadline).map(|()| 0)?,
+        };
+        Ok((end, format!("incarnation {incarnation} is lost from offset {end}")))
+    }
+
+    fn published_end(&self, incarnation: u64, deadline: Instant) -> Result<Option<u64>, Unread> {
+        let bytes = self.get(&manifest_key(incarnation), deadline)?;
+        Ok(bytes.and_then(|it| Some(RemoteManifest::decode(&it, incarnation).ok()?.end())))
+    }
+
+    fn get(&self, key: &str, deadline: Instant) -> Result<Option<bytes::Bytes>, Unread> {
+        let Some(store) = &self.store else { return Ok(None) };
+        let deadline = deadline.min(Instant::now() + STORE_TIMEOUT);
+        let object = found(before(deadline, store.get(key)).ok_or(Unread::Silent)?);
+        Ok(object.map_err(|error| Unread::Failed(error.to_string()))?.map(|(bytes, _)| bytes))
+    }
+}
