@@ -31,6 +31,8 @@ const BACKUP: &[u8] = b"backup\0";
 const SELF_CONTAINED: &[u8] = b"self-contained\0";
 /// Linux's limit, including the final NUL.
 const PATH_MAX: usize = 4096;
+/// Enough to accept the longest list of losses.
+const LOSSES_BYTES_MAX: usize = 4 << 20;
 const REPLY_MAX: u64 = 64 << 20;
 /// Time to send a whole request.
 const TIMEOUT: Duration = Duration::from_secs(2);
@@ -140,7 +142,11 @@ pub(super) fn read_request(mut peer: &UnixStream) -> io::Result<Command> {
             Err(e) if matches!(e.kind(), ErrorKind::Interrupted | ErrorKind::WouldBlock) => {}
             Err(error) => return Err(error),
         }
-        if request.len() > SELF_CONTAINED.len() + PATH_MAX {
+        if request.starts_with(LOSSES) {
+            if request.len() > LOSSES_BYTES_MAX {
+                return Err(io::Error::other("too many losses; accept fewer at a time"));
+            }
+        } else if request.len() > SELF_CONTAINED.len() + PATH_MAX {
             return Err(io::Error::other(format!("the path is longer than {PATH_MAX} bytes")));
         }
     }

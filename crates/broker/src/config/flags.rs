@@ -94,7 +94,8 @@ impl Flags {
     pub(super) fn losses(&self) -> Option<LossOptions> {
         let ids = self.matches.get_many::<String>("accept").into_iter().flatten();
         let accept = ids.map(|id| id.trim().to_ascii_lowercase()).collect();
-        self.has("losses").then(|| LossOptions { full: self.has("full"), accept })
+        let timeout = self.matches.get_one("timeout").copied();
+        self.has("losses").then(|| LossOptions { full: self.has("full"), accept, timeout })
     }
 
     pub(super) fn tier_decision(&self) -> Option<TierDecision> {
@@ -201,7 +202,7 @@ fn switch(name: &'static str, of: &'static str, help: &'static str) -> Arg {
 }
 
 #[rustfmt::skip]
-fn commands() -> [Arg; 9] {
+fn commands() -> [Arg; 10] {
     [
         flag("backup", "backup",
             "Write a consistent copy of the data directory to this new or empty directory. A running broker keeps \
@@ -217,6 +218,8 @@ fn commands() -> [Arg; 9] {
             "With --losses: verify every message, including the evicted ones, not only known damage"),
         flag("accept", "losses", "With --losses: give up these losses, or `all`, after a confirmation")
             .value_name("ID").num_args(1..).value_delimiter(',').action(ArgAction::Append),
+        flag("timeout", "losses", "With --losses: stop after this long (1min if omitted, or no limit with --full)")
+            .value_name("DURATION").value_parser(<std::time::Duration as super::kinds::Kind>::parse),
         Arg::new("yes").long("yes").action(ArgAction::SetTrue).requires("confirmed")
             .help("With --accept or --tier-discard: confirm without a prompt"),
         flag("rebuild-catalog", "rebuild-catalog",

@@ -1,15 +1,21 @@
 //! The `--losses` command: lists what no copy holds, and accepts the chosen losses after a confirmation.
 
+mod recovery;
 pub(crate) mod service;
 
-use corelog::format::tier::{OWNER_FILE, READ_ONLY_FILE};
+use std::time::{Duration, Instant};
 
-use self::service::{Reply, Request, Row};
+use corelog::format::tier::{OWNER_FILE, READ_ONLY_FILE};
+use corelog::repair::LossId;
+
+use self::service::{Kind, Reply, Request, Row};
 use crate::Config;
 use crate::backup::{offline, socket};
 
 /// The engine cuts no list that is shorter than this.
 const LISTED_MIN: usize = 1000;
+const RETRY: &str = "Run this again once the causes above are resolved";
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// What `--losses` does.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -19,6 +25,14 @@ pub struct LossOptions {
     pub full: bool,
     /// The ids of the losses to accept, or `all`.
     pub accept: Vec<String>,
+    /// The time for listing and accepting together. The default is a minute, or no limit with `full`.
+    pub timeout: Option<Duration>,
+}
+
+impl LossOptions {
+    fn time_limit(&self) -> Option<Duration> {
+        self.timeout.or((!self.full).then_some(DEFAULT_TIMEOUT))
+    }
 }
 
 /// The command failed, or a loss remains.
@@ -62,9 +76,15 @@ pub fn resolve_losses(
     }
     let work = || {
         let engine = offline::open(config, config.tier.open().map_err(failed)?).map_err(failed)?;
+        recovery::describe(engine.opened()).iter().for_each(|line| print(line));
         let ask = |request: Request| service::execute(&engine.client(), data, &request);
         // The decisions are durable, so a partition that does not close cleanly is no failure of this command.
-        run(options, ask, &print, &confirm, "")
+        let (began, result) = (Instant::now(), run(options, ask, &print, &confirm, ""));
+        if result.is_err() && options.time_limit().is_some_and(|limit| began.elapsed() >= limit) {
+            // A blocking close would wait for the requests that have timed out.
+            drop(engine.close());
+        }
+        result
     };
     offline::as_owner(config, work).map_err(failed)?
 }
@@ -76,59 +96,99 @@ fn run(
     confirm: &dyn Fn() -> bool,
     restart_advice: &str,
 ) -> Result<(), LossError> {
-    let mut rows = match ask(Request::List { reads_all: options.full }) {
+    let (began, timeout) = (Instant::now(), options.time_limit());
+    let mut rows = match ask(Request::List { reads_all: options.full, timeout }) {
         Reply::Listed(rows) => rows,
         other => return Err(failed(reason(other))),
     };
+    // The time at the prompt does not count.
+    let timeout = timeout.map(|timeout| timeout.saturating_sub(began.elapsed()));
+    rows.dedup_by(|one, other| one.text == other.text);
     let is_listed = |id: &String| id == "all" || rows.iter().any(|row| row.id == *id);
     if let Some(id) = options.accept.iter().find(|id| !is_listed(id)) {
+        rows.iter().filter(|row| row.kind == Kind::Unverified).for_each(|row| print(&row.text));
         return Err(failed(format!(
             "no loss has the id {id:?}, so nothing was accepted; list them without --accept"
         )));
     }
-    if rows.is_empty() {
+    let is_chosen = |row: &Row| options.accept.iter().any(|id| id == "all" || *id == row.id);
+    let is_complete = options.accept.is_empty() || rows.iter().all(is_chosen);
+    rows.retain(|row| is_complete || is_chosen(row));
+    rows.iter().for_each(|row| print(&row.text));
+    let unverified = rows.iter().filter(|row| row.kind == Kind::Unverified).count();
+    rows.retain(|row| row.kind == Kind::Lost);
+    rows.dedup_by(|one, other| one.id == other.id);
+    if !rows.is_empty() {
+        if options.accept.is_empty() {
+            return Err(failed(format!("unresolved losses: {}. {}", rows.len(), advice(&rows))));
+        }
+        if !confirm() {
+            return Err(failed("nothing was accepted; type yes at a terminal, or add --yes"));
+        }
+        report(&rows, accept(&rows, timeout, ask)?, print, restart_advice)?;
+    }
+    if unverified > 0 {
+        return Err(failed(format!("not verified: {unverified}. {RETRY}")));
+    }
+    if rows.is_empty() && is_complete {
         print(match options.full {
             true => "No unresolved loss.",
             false => "No unresolved loss is known. Add --full to verify every message.",
         });
-        return Ok(());
     }
-    let is_chosen = |row: &Row| options.accept.iter().any(|id| id == "all" || *id == row.id);
-    rows.retain(|row| options.accept.is_empty() || is_chosen(row));
-    rows.iter().for_each(|row| print(&row.text));
-    rows.dedup_by(|one, other| one.id == other.id);
-    if options.accept.is_empty() {
-        let advice = match rows.iter().find(|row| !row.is_uncertain) {
-            Some(Row { id, .. }) => format!(
-                "Put back the files and restart, or give them up: add `--accept {id}` or `--accept all`"
-            ),
-            None => "Make every copy readable, then run this again".to_owned(),
-        };
-        return Err(failed(format!("unresolved losses: {}. {advice}", rows.len())));
+    Ok(())
+}
+
+fn advice(rows: &[Row]) -> String {
+    let Some(Row { id, .. }) = rows.iter().find(|row| !row.is_uncertain) else {
+        return "Make every copy readable, then run this again".to_owned();
+    };
+    let rescue = match id.parse() {
+        Ok(LossId::Tail(..)) => {
+            "Read the truncated messages from their copy with corelog-dump, then"
+        }
+        _ => "Put back the files and restart, or",
+    };
+    format!("{rescue} give them up: add `--accept {id}` or `--accept all`")
+}
+
+/// Returns one reply for each row.
+fn accept(
+    rows: &[Row],
+    timeout: Option<Duration>,
+    mut ask: impl FnMut(Request) -> Reply,
+) -> Result<Vec<Reply>, LossError> {
+    // A broker of an earlier release takes one loss per request.
+    if rows.iter().any(|row| row.evidence.is_none()) {
+        return Ok(rows.iter().map(|row| ask(Request::Accept(row.id.clone()))).collect());
     }
-    if !confirm() {
-        return Err(failed("nothing was accepted; type yes at a terminal, or add --yes"));
+    let losses = rows.iter().map(|row| (row.id.clone(), row.evidence.clone())).collect();
+    match ask(Request::AcceptEach { losses, timeout }) {
+        Reply::Each(replies) => Ok(replies),
+        other => Err(failed(reason(other))),
     }
-    let (mut refused, may_be_cut) = (0, rows.len() >= LISTED_MIN);
-    for Row { id, .. } in rows {
-        match ask(Request::Accept(id.clone())) {
-            Reply::Accepted { needs_restart } => {
-                print(&format!(
-                    "Accepted {id}{}.",
-                    if needs_restart { restart_advice } else { "" }
-                ));
-            }
+}
+
+fn report(
+    rows: &[Row],
+    replies: Vec<Reply>,
+    print: &dyn Fn(&str),
+    restart_advice: &str,
+) -> Result<(), LossError> {
+    let mut refused = 0;
+    for (Row { id, .. }, reply) in rows.iter().zip(replies) {
+        print(&match reply {
+            Reply::Accepted { needs_restart: true } => format!("Accepted {id}{restart_advice}."),
+            Reply::Accepted { needs_restart: false } => format!("Accepted {id}."),
             other => {
                 refused += 1;
-                print(&format!("Did not accept {id}: {}.", reason(other)));
+                format!("Did not accept {id}: {}.", reason(other))
             }
-        }
+        });
     }
     if refused > 0 {
-        Err(failed(format!(
-            "losses not accepted: {refused}. Run this again once the broker is running and ready"
-        )))
-    } else if may_be_cut {
+        Err(failed(format!("losses not accepted: {refused}. {RETRY}")))
+    } else if rows.len() >= LISTED_MIN {
         Err(failed("the list was at its limit, so more losses may remain; run this again"))
     } else {
         Ok(())

@@ -1,22 +1,35 @@
 //! The requests of the `--losses` command, and their execution on an open engine.
 
+use std::error::Error;
+use std::io;
 use std::path::Path;
+use std::time::Duration;
 
-use corelog::Client;
-use corelog::repair::{Effective, Loss, LossId, accept_loss, find_losses};
+use corelog::repair::{Decision, Effective, Loss, LossId, LossState, accept_losses, survey_losses};
+use corelog::{Client, PartitionId};
 use corelog_cluster::{expect_empty_partition, is_member};
 use serde::{Deserialize, Serialize};
 
 #[derive(Serialize, Deserialize)]
 pub(crate) enum Request {
-    List { reads_all: bool },
+    List {
+        reads_all: bool,
+        timeout: Option<Duration>,
+    },
+    /// Sent by earlier releases.
     Accept(String),
+    /// The id and the evidence of each loss.
+    AcceptEach {
+        losses: Vec<(String, Option<String>)>,
+        timeout: Option<Duration>,
+    },
 }
 
 #[derive(Serialize, Deserialize)]
 pub(crate) enum Reply {
     Listed(Vec<Row>),
     Accepted { needs_restart: bool },
+    Each(Vec<Reply>),
     Failed(String),
 }
 
@@ -26,37 +39,90 @@ pub(crate) struct Row {
     pub(super) id: String,
     pub(super) text: String,
     pub(super) is_uncertain: bool,
+    #[serde(default)]
+    pub(super) kind: Kind,
+    /// `None` from an earlier release.
+    pub(super) evidence: Option<String>,
+}
+
+#[derive(Serialize, Deserialize, Default, Clone, Copy, PartialEq)]
+pub(super) enum Kind {
+    #[default]
+    Lost,
+    /// It cannot be checked now, and may be sound.
+    Unverified,
+    /// It only waits for a restart.
+    Accepted,
 }
 
 pub(crate) fn execute(client: &Client, data: &Path, request: &Request) -> Reply {
-    let run = || -> Result<Reply, Box<dyn std::error::Error>> {
+    let run = || -> Result<Reply, Box<dyn Error>> {
         Ok(match request {
-            Request::List { reads_all } => Reply::Listed(
-                find_losses(client, *reads_all)?
-                    .iter()
-                    .map(|loss| row(client, loss, is_member(data)))
-                    .collect(),
-            ),
-            Request::Accept(id) => {
-                let (id, mut needs_restart) = (id.parse()?, false);
-                if let LossId::Directory(id) = id
-                    && is_member(data)
-                {
-                    let topic = client.catalog().topic(id.stream, id.topic);
-                    let incarnation =
-                        topic.and_then(|it| it.partitions.get(id.partition as usize).copied());
-                    expect_empty_partition(data, incarnation.ok_or("it was deleted")?)?;
-                    needs_restart = true;
-                }
-                needs_restart |= accept_loss(client, &id)? == Effective::AfterRestart;
-                Reply::Accepted { needs_restart }
+            Request::List { reads_all, timeout } => {
+                let losses = survey_losses(client, *reads_all, *timeout)?;
+                Reply::Listed(losses.iter().map(|it| row(client, it, is_member(data))).collect())
+            }
+            Request::Accept(id) => accept(client, data, &[(id.clone(), None)], None)?.remove(0),
+            Request::AcceptEach { losses, timeout } => {
+                Reply::Each(accept(client, data, losses, *timeout)?)
             }
         })
     };
     run().unwrap_or_else(|error| Reply::Failed(error.to_string()))
 }
 
+fn accept(
+    client: &Client,
+    data: &Path,
+    losses: &[(String, Option<String>)],
+    timeout: Option<Duration>,
+) -> Result<Vec<Reply>, Box<dyn Error>> {
+    let (is_member, mut decisions) = (is_member(data), Vec::new());
+    for (id, evidence) in losses {
+        decisions.push(Decision { id: id.parse()?, evidence: evidence.clone() });
+    }
+    let notify_cluster = |id: PartitionId| {
+        let topic = client.catalog().topic(id.stream, id.topic);
+        let incarnation = topic.and_then(|it| it.partitions.get(id.partition as usize).copied());
+        let incarnation = incarnation.ok_or_else(|| io::Error::other("it was deleted"))?;
+        if is_member { expect_empty_partition(data, incarnation) } else { Ok(()) }
+    };
+    let outcomes = accept_losses(client, &decisions, timeout, notify_cluster)?;
+    let replies = decisions.iter().zip(outcomes).map(|(decision, outcome)| match outcome {
+        Ok(effective) => Reply::Accepted {
+            needs_restart: effective == Effective::AfterRestart
+                || (is_member && matches!(decision.id, LossId::Directory(_))),
+        },
+        Err(error) => Reply::Failed(error.to_string()),
+    });
+    Ok(replies.collect())
+}
+
 fn row(client: &Client, loss: &Loss, is_member: bool) -> Row {
+    let Loss { id, cause, tried, .. } = loss;
+    let (kind, text) = match loss.state {
+        LossState::Lost => (Kind::Lost, describe(client, loss, is_member)),
+        LossState::Accepted => {
+            (Kind::Accepted, format!("{id}  accepted; restart the broker to apply it"))
+        }
+        LossState::Returned => {
+            (Kind::Unverified, format!("{id}  files are back; restart the broker to use them"))
+        }
+        _ if tried.is_empty() && matches!(id, LossId::Directory(_)) => {
+            (Kind::Unverified, format!("{id}  {cause}"))
+        }
+        _ if tried.is_empty() => {
+            (Kind::Unverified, format!("{id}  {cause}\n  restore access to it first"))
+        }
+        _ => {
+            (Kind::Unverified, format!("{id}  {cause}\n  restore access to: {}", tried.join(", ")))
+        }
+    };
+    let evidence = Some(loss.evidence.clone());
+    Row { id: id.to_string(), text, is_uncertain: loss.is_uncertain, kind, evidence }
+}
+
+fn describe(client: &Client, loss: &Loss, is_member: bool) -> String {
     let Loss { id, offsets, cause, tried, .. } = loss;
     let (catalog, is_open_ended) = (client.catalog(), offsets.end == u64::MAX);
     let place = loss.partition.and_then(|id| {
@@ -79,6 +145,9 @@ fn row(client: &Client, loss: &Loss, is_member: bool) -> Row {
     let tried = if tried.is_empty() { "none".to_owned() } else { tried.join(", ") };
     let effect = match () {
         () if loss.is_uncertain => "refused until every copy can be read",
+        () if matches!(id, LossId::Tail(..)) => {
+            "ends this report and keeps the copy; sends reuse these offsets either way"
+        }
         () if is_open_ended && is_member => {
             "creates it again; messages that no peer holds are then listed as lost"
         }
@@ -86,8 +155,7 @@ fn row(client: &Client, loss: &Loss, is_member: bool) -> Row {
         () if is_open_ended => "lets sends resume, which reuse these offsets",
         () => "lets consumers skip these offsets",
     };
-    let text = format!(
+    format!(
         "{id}  {place}\n  offsets:      {offsets}\n  cause:        {cause}\n  other copies: {tried}\n  accepting:    {effect}"
-    );
-    Row { id: id.to_string(), text, is_uncertain: loss.is_uncertain }
+    )
 }

@@ -200,6 +200,25 @@ fn a_lost_journal_leaves_partitions_read_only_until_that_is_accepted() {
 }
 
 #[test]
+fn a_decision_about_journal_losses_covers_only_the_files_that_were_listed() {
+    let (_dir, data) = directory();
+    Run::with_messages(&data, 3).stop();
+    let (file, losses) =
+        (data.join("journal/0.journal"), program().flags("--losses --data").arg(&data));
+    let accept = program().flags("--losses --accept all --yes --data").arg(&data);
+    fs::remove_file(&file).unwrap();
+    let run = Run::start(&data, JOURNAL);
+    accept.run().success();
+    losses.run().expect(0, "journal  accepted; restart");
+    fs::write(&file, vec![1; 1 << 20]).unwrap();
+    accept.run().expect(1, "journal  files are back; restart");
+    drop(run);
+    losses.run().expect(1, "head is damaged");
+    accept.run().success();
+    Run::start(&data, JOURNAL).send(3..4);
+}
+
+#[test]
 fn purging_makes_a_topic_writable_after_a_journal_loss() {
     let (_dir, data) = directory();
     drop(Run::with_messages(&data, 3));

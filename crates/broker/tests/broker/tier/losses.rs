@@ -8,7 +8,7 @@ use corelog_testkit::wait::until;
 
 use super::procedures::run;
 use super::{CANNOT_READ, Place, Run, poll};
-use crate::messages::{From, ME, block, create, poll_body, polled};
+use crate::messages::{From, ME, block, create, poll_body, polled, send, to};
 
 const PARTITION: &str = "data/streams/0/topics/0/partitions/0";
 
@@ -193,4 +193,154 @@ fn an_acceptance_ends_when_the_messages_are_back() {
     drop(broker);
     damage(&object, 1);
     assert_eq!(consume(&mut place.start("data", "")), (vec![0], CANNOT_READ));
+}
+
+const ACCEPT: &str = "--losses --accept all --yes";
+
+fn rename(place: &Place, from: &str, to: &str) {
+    fs::rename(place.path(from), place.path(to)).unwrap();
+}
+
+/// A stopped directory without a bucket.
+fn with_messages(segment_size: &str, messages: u64) -> Place {
+    let place = untiered();
+    let mut broker = place.start("data", "");
+    let options = [("segment_size", segment_size), ("durability", "persisted")];
+    create(&mut broker.client, 1, &block(&options));
+    broker.send(0..messages);
+    broker.program.terminate();
+    place
+}
+
+#[test]
+fn a_lost_directory_is_accepted_only_after_its_own_bucket_was_read() {
+    let place = place();
+    drop(place.filled(9));
+    fs::remove_dir_all(place.path(PARTITION)).unwrap();
+    fs::create_dir(place.path("typo")).unwrap();
+    run(&place, "data", &format!("{ACCEPT} --tier ./typo"), 1, "not this directory's bucket");
+    let broker = place.start("data", "--tier off");
+    run(&place, "data", ACCEPT, 1, "restart with --tier");
+    drop(broker);
+    rename(&place, "cold", "unmounted");
+    fs::create_dir(place.path("cold")).unwrap();
+    let mut broker = place.start("data", "");
+    run(&place, "data", ACCEPT, 1, "the store is mounted");
+    assert!(!place.path(PARTITION).exists());
+
+    rename(&place, "unmounted", "cold");
+    run(&place, "data", ACCEPT, 0, "any from 8 on");
+    broker.send(8..9);
+    assert_eq!(broker.check(0), 9);
+}
+
+#[test]
+fn a_directory_that_is_lost_with_its_bucket_is_accepted_after_a_claim() {
+    let place = place();
+    drop(place.filled(5));
+    [PARTITION, "cold"].iter().for_each(|it| fs::remove_dir_all(place.path(it)).unwrap());
+    run(&place, "data", ACCEPT, 1, "run --tier-claim and restart");
+    run(&place, "data", "--tier-claim", 0, "Restart");
+    let mut broker = place.start("data", "");
+    broker.await_value("catalog_current", 1);
+    run(&place, "data", ACCEPT, 0, "Accepted 0/0/0.");
+    broker.send(0..1);
+}
+
+#[test]
+fn an_accepted_directory_is_created_only_with_the_bucket_that_was_read() {
+    let place = place();
+    drop(place.filled(9));
+    fs::remove_dir_all(place.path(PARTITION)).unwrap();
+    run(&place, "data", ACCEPT, 0, "any from 8 on");
+    for tier in ["off".to_owned(), place.path("typo").display().to_string()] {
+        let mut broker = place.start("data", &format!("--tier {tier}"));
+        assert_ne!(send(&mut broker.client, &to(0), &["refused"]).status(), 0);
+    }
+    let mut broker = place.start("data", "");
+    broker.send(8..9);
+    assert_eq!(broker.check(0), 9);
+    assert!(!place.path(PARTITION).join("accept-loss").exists());
+}
+
+#[test]
+fn a_truncated_tail_is_listed_until_it_is_accepted() {
+    let place = with_messages("16MiB", 2);
+    let manifest = place.path(PARTITION).join("manifest");
+    let earlier_mark = fs::read(&manifest).unwrap();
+    for first in ["--losses --full", "--backup backup"] {
+        place.start("data", "").send(2..6);
+        fs::write(&manifest, &earlier_mark).unwrap();
+        damage(&segment(&place, 0), 2);
+        match first {
+            "--losses --full" => run(&place, "data", first, 1, ": truncated"),
+            _ => run(&place, "data", first, 0, "tail_altered"),
+        }
+        run(&place, "data", "--losses", 1, "truncated 4 or more messages");
+        let _broker = place.start("data", "");
+        run(&place, "data", "--losses --accept 0/0/0:2-end --yes", 0, "Accepted 0/0/0:2-end.");
+        run(&place, "data", "--losses", 0, "No unresolved loss");
+    }
+    // Recovery leaves such a copy when it restores a batch from the journal.
+    let copy = place.path(&format!("{PARTITION}/quarantine/{:020}.altered", 0));
+    assert!(copy.with_file_name(format!("{:020}.log.accepted.1", 2)).exists());
+    fs::copy(segment(&place, 0), &copy).unwrap();
+    damage(&copy, 0);
+    run(&place, "data", "--losses", 0, "No unresolved loss");
+}
+
+#[test]
+fn files_that_are_back_are_no_loss() {
+    let place = with_messages("1MiB", 13);
+    for lost in [segment(&place, 4), place.path(PARTITION)] {
+        fs::rename(&lost, place.path("away")).unwrap();
+        let broker = place.start("data", "");
+        run(&place, "data", "--losses --full", 1, "unresolved losses: 1");
+        fs::rename(place.path("away"), &lost).unwrap();
+        run(&place, "data", ACCEPT, 1, "files are back; restart the broker");
+        drop(broker);
+        assert_eq!(place.start("data", "").check(0), 13);
+        run(&place, "data", "--losses", 0, "No unresolved loss");
+    }
+}
+
+#[test]
+fn a_link_without_its_target_is_named_in_the_remedy() {
+    for link in [PARTITION, "data/streams/0"] {
+        let place = with_messages("1MiB", 1);
+        let link = place.path(link);
+        fs::remove_dir_all(&link).unwrap();
+        std::os::unix::fs::symlink(place.path("volume/gone"), &link).unwrap();
+        let mut broker = place.start("data", "");
+        run(&place, "data", ACCEPT, 1, &format!("remove the link {})", link.display()));
+        fs::remove_file(&link).unwrap();
+        run(&place, "data", ACCEPT, 0, "Accepted 0/0/0.");
+        broker.send(0..1);
+    }
+}
+
+#[test]
+fn a_silent_store_ends_the_command_at_its_deadline() {
+    let (place, _silent) = super::with_silent_store();
+    let command = format!("{ACCEPT} --full --timeout 200ms");
+    run(&place, "data", &command, 1, "not verified: the store does not respond");
+    let _broker = place.start("data", "");
+    run(&place, "data", &command, 1, "not verified: 1");
+}
+
+#[test]
+fn a_discard_needs_a_reported_conflict() {
+    let place = place();
+    drop(place.filled(1));
+    run(&place, "data", "--tier-discard --yes", 1, "nothing to discard");
+    assert!(!place.path("data/tier-discard").exists());
+    fs::remove_file(place.path("data/catalog.redb")).unwrap();
+    fs::remove_dir_all(place.path("data/streams")).unwrap();
+    let broker = place.start("data", "");
+    broker.program.await_log("tier_catalog_outdated");
+    drop(broker);
+    run(&place, "data", "--tier-discard", 1, "only the bucket has: 1");
+    run(&place, "data", "--tier-discard --yes", 0, "Recorded");
+    place.start("data", "").await_value("catalog_current", 1);
+    run(&place, "data", "--tier-discard --yes", 1, "nothing to discard");
 }

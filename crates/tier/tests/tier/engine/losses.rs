@@ -13,16 +13,17 @@ use corelog::tier::Tier;
 use corelog::tier::store::{ObjectStore, Request, Upload, Version};
 use corelog::{Bytes, Client, Engine, PartitionId};
 use corelog_tier::Store;
-use futures_lite::future::{block_on, pending};
+use futures_lite::future::block_on;
+use tokio::sync::Semaphore;
 
 use crate::support::{P, Place, append, create, until_current, until_evicted, with_client};
 
-/// Counts the reads of ranges, and never completes them if it is silent.
+/// Counts the reads of ranges, and completes them only while `gate` has a permit.
 #[derive(Debug)]
 struct Counting {
     store: Store,
     reads: Arc<AtomicU64>,
-    is_silent: bool,
+    gate: Arc<Semaphore>,
 }
 
 impl ObjectStore for Counting {
@@ -34,7 +35,11 @@ impl ObjectStore for Counting {
     }
     fn get_range(&self, key: &str, range: Range<u64>) -> Request<Bytes> {
         self.reads.fetch_add(1, Relaxed);
-        if self.is_silent { Box::pin(pending()) } else { self.store.get_range(key, range) }
+        let (gate, read) = (Arc::clone(&self.gate), self.store.get_range(key, range));
+        Box::pin(async move {
+            drop(gate.acquire().await);
+            read.await
+        })
     }
     fn put(&self, key: &str, bytes: Bytes) -> Request<()> {
         self.store.put(key, bytes)
@@ -54,9 +59,9 @@ impl ObjectStore for Counting {
 }
 
 /// Opens the directory as a command does.
-fn open_counting(place: &Place, is_silent: bool) -> (Engine, Client, Arc<AtomicU64>) {
+fn open_counting(place: &Place, gate: Arc<Semaphore>) -> (Engine, Client, Arc<AtomicU64>) {
     let reads = Arc::default();
-    let store = Counting { store: place.store.clone(), reads: Arc::clone(&reads), is_silent };
+    let store = Counting { store: place.store.clone(), reads: Arc::clone(&reads), gate };
     let (engine, client) = with_client(place.builder("data").tier(Tier::new(store)).pause_tier());
     (engine, client, reads)
 }
@@ -85,7 +90,7 @@ fn the_losses_of_a_partition_share_their_reads() {
     let mut bytes = block_on(place.store.get(key)).unwrap().0.to_vec();
     (0..8).for_each(|nth| bytes[(nth << 19) + 100_000] ^= 1);
     block_on(place.store.put(key, bytes.into())).unwrap();
-    let (_engine, client, reads) = open_counting(&place, false);
+    let (_engine, client, reads) = open_counting(&place, Arc::new(Semaphore::new(1)));
     let chosen = decisions(find_losses(&client, true).unwrap());
     let listing = reads.swap(0, Relaxed);
     let outcomes = accept_losses(&client, &chosen, None, |_| Ok(())).unwrap();
@@ -96,11 +101,13 @@ fn the_losses_of_a_partition_share_their_reads() {
 
 #[test]
 fn no_partition_is_searched_after_the_deadline() {
-    let place = evicted(12, 4);
-    let (_engine, client, reads) = open_counting(&place, true);
+    let (place, gate) = (evicted(12, 4), Arc::new(Semaphore::new(0)));
+    let (_engine, client, reads) = open_counting(&place, Arc::clone(&gate));
     let found = survey_losses(&client, true, Some(Duration::from_millis(300))).unwrap();
+    let reads = reads.load(Relaxed);
+    gate.add_permits(1);
     assert_eq!(Vec::from_iter(found.iter().map(|it| it.state)), [LossState::Unverified; 12]);
-    assert!(reads.load(Relaxed) <= 8, "{reads:?}");
+    assert!(reads <= 8, "{reads:?}");
 }
 
 #[test]

@@ -1,0 +1,30 @@
+//! Describes what opening a stopped directory has changed and found. The command writes no log.
+
+use corelog::stats::{OpenDamage, OpenReport, OpenSummary};
+
+/// One line for each partition whose recovery did more than keep sound batches.
+pub(super) fn describe(opened: &OpenSummary) -> Vec<String> {
+    let mut lines =
+        vec!["No broker is running, so this command runs recovery and retention.".to_owned()];
+    for (id, report) in &opened.not_clean {
+        let findings = report.as_ref().map(findings).unwrap_or_default();
+        if !findings.is_empty() {
+            lines.push(format!("Recovery of {id}: {}.", findings.join("; ")));
+        }
+    }
+    lines
+}
+
+fn findings(report: &OpenReport) -> Vec<String> {
+    let truncated = (report.cut_bytes > 0).then(|| format!("truncated {} bytes", report.cut_bytes));
+    let copies = report.altered.iter().chain(&report.quarantined);
+    let copies = copies.map(|path| format!("kept removed bytes in {}", path.display()));
+    // The list of losses has the other kinds of damage.
+    let damage = report.damage.iter().filter_map(|damage| match damage {
+        OpenDamage::Manifest => Some("its manifest was lost or damaged"),
+        OpenDamage::ConsumerOffsets => Some("its consumer offsets were lost or damaged"),
+        OpenDamage::RemoteManifestCopy => Some("its copy of the bucket's manifest was damaged"),
+        _ => None,
+    });
+    truncated.into_iter().chain(copies).chain(damage.map(str::to_owned)).collect()
+}
