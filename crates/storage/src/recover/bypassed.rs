@@ -6,7 +6,7 @@
 use std::ops::Range;
 
 use super::survey::resync::Later;
-use super::survey::walk::{Above, Walked};
+use super::survey::walk::Walked;
 use crate::journal::backlog::Entry;
 
 /// The first offsets from `next` on that bypassed the journal and are proven synced.
@@ -20,13 +20,12 @@ fn first_gap(journaled: &[Entry], mut next: u64) -> Option<Range<u64>> {
     None
 }
 
-/// The sound batches that end the log, if they begin in the same gap as the damage. Leaving the
+/// True if sound batches end the log, and begin in the same gap as the damage. Leaving the
 /// damage in place then neither hides a journaled batch nor keeps a torn write.
-pub(super) fn sound_tail(journaled: &[Entry], walked: &Walked) -> Option<Vec<Above>> {
-    let stop = walked.end;
-    let gap = first_gap(journaled, stop.next_offset).filter(|gap| gap.start == stop.next_offset)?;
-    let tail = walked.sound_tail();
-    gap.contains(&tail.first()?.next_offset).then_some(tail)
+pub(super) fn proves_sync(journaled: &[Entry], walked: &Walked) -> bool {
+    let (stop, tail) = (walked.end.next_offset, walked.sound_tail());
+    let gap = first_gap(journaled, stop).filter(|gap| gap.start == stop);
+    gap.zip(tail.first()).is_some_and(|(gap, first)| gap.contains(&first.next_offset))
 }
 
 /// The journal's copies of the damaged batches, if they precede a gap: a truncation would remove that too.

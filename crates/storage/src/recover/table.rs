@@ -4,9 +4,10 @@
 //! `docs/durability.md` shows the same table, written from the rows; a test compares the two.
 
 /// How the walk over the log's end stopped.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) enum Stop {
     /// Behind the last batch of a file.
+    #[default]
     End,
     /// Inside a batch that the end of the file cuts short.
     Incomplete,
@@ -19,18 +20,28 @@ pub(crate) enum Stop {
 }
 
 /// Where the walk stopped, by what the manifest says.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) enum Position {
     /// Below the durable mark: these bytes were synced.
     Below,
-    /// Above the mark, in bytes that the journal or a closed segment proves synced.
-    Proven,
-    /// At the mark or above it. Without a mark: where the journal holds all that follows.
+    /// At the mark or above it.
+    #[default]
     Above,
     /// There is no manifest: the files are the reference server's.
     NoManifest,
     /// Neither slot of the manifest can be used.
     ManifestLost,
+}
+
+/// What sources other than the mark prove about the bytes where the walk stopped.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum Proof {
+    #[default]
+    None,
+    /// A gap in the journal or a closed segment shows that they were synced, and sound batches end the log.
+    Synced,
+    /// The journal holds them and all that follows.
+    Journaled,
 }
 
 /// What stands behind the place where the walk stopped, in the same file or in files behind it.
@@ -47,7 +58,8 @@ pub(crate) enum Behind {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Facts {
     pub(crate) stop: Stop,
-    pub(crate) place: Position,
+    pub(crate) position: Position,
+    pub(crate) proof: Proof,
     pub(crate) behind: Behind,
 }
 
@@ -69,22 +81,27 @@ pub(crate) enum Verdict {
 pub(crate) struct Row {
     pub(crate) name: &'static str,
     stop: &'static [Stop],
-    place: &'static [Position],
+    position: &'static [Case],
     behind: &'static [Behind],
     pub(crate) verdict: Verdict,
     /// Why it is done, for people.
     pub(crate) why: &'static str,
 }
 
-const ANY_PLACE: &[Position] = &[
-    Position::Below,
-    Position::Proven,
-    Position::Above,
-    Position::NoManifest,
-    Position::ManifestLost,
-];
-const SYNCED: &[Position] = &[Position::Below, Position::Proven];
-const NO_MARK: &[Position] = &[Position::NoManifest, Position::ManifestLost];
+/// A position with any of these proofs.
+type Case = (Position, &'static [Proof]);
+
+const ANY_PROOF: &[Proof] = &[Proof::None, Proof::Synced, Proof::Journaled];
+const BELOW: Case = (Position::Below, ANY_PROOF);
+const PROVEN: Case = (Position::Above, &[Proof::Synced]);
+const ABOVE: Case = (Position::Above, &[Proof::None, Proof::Journaled]);
+const ABSENT: Case = (Position::NoManifest, ANY_PROOF);
+const LOST: Case = (Position::ManifestLost, ANY_PROOF);
+const ANY_POSITION: &[Case] = &[BELOW, PROVEN, ABOVE, ABSENT, LOST];
+const JOURNALED: &[Proof] = &[Proof::Journaled];
+const UNJOURNALED: &[Proof] = &[Proof::None, Proof::Synced];
+const NO_MARK_OR_COPY: &[Case] =
+    &[(Position::NoManifest, UNJOURNALED), (Position::ManifestLost, UNJOURNALED)];
 const ANY: &[Behind] = &[Behind::Nothing, Behind::Blank, Behind::Bytes];
 
 /// Every combination of facts has exactly one row.
@@ -92,7 +109,7 @@ pub(crate) const TABLE: &[Row] = &[
     Row {
         name: "new",
         stop: &[Stop::Missing],
-        place: &[Position::NoManifest],
+        position: &[ABSENT],
         behind: ANY,
         verdict: Verdict::Create,
         why: "no data exists; files left by an interrupted creation are reused",
@@ -100,7 +117,7 @@ pub(crate) const TABLE: &[Row] = &[
     Row {
         name: "whole",
         stop: &[Stop::End],
-        place: &[Position::Above],
+        position: &[ABOVE],
         behind: &[Behind::Nothing, Behind::Blank],
         verdict: Verdict::Keep,
         why: "the log is intact; preallocated empty files are removed",
@@ -108,7 +125,7 @@ pub(crate) const TABLE: &[Row] = &[
     Row {
         name: "adopted",
         stop: &[Stop::End],
-        place: NO_MARK,
+        position: &[ABSENT, LOST],
         behind: &[Behind::Nothing],
         verdict: Verdict::Keep,
         why: "the log is intact and has no manifest; one is created",
@@ -116,7 +133,7 @@ pub(crate) const TABLE: &[Row] = &[
     Row {
         name: "torn tail",
         stop: &[Stop::Incomplete, Stop::Damage],
-        place: &[Position::Above],
+        position: &[ABOVE, (Position::NoManifest, JOURNALED), (Position::ManifestLost, JOURNALED)],
         behind: ANY,
         verdict: Verdict::Cut,
         why: "a write was interrupted; its remains must not reappear after new batches",
@@ -124,7 +141,7 @@ pub(crate) const TABLE: &[Row] = &[
     Row {
         name: "stray segment",
         stop: &[Stop::End],
-        place: &[Position::Above],
+        position: &[ABOVE],
         behind: &[Behind::Bytes],
         verdict: Verdict::Cut,
         why: "a later file does not continue the log, so it is treated like a torn tail",
@@ -132,7 +149,7 @@ pub(crate) const TABLE: &[Row] = &[
     Row {
         name: "begun again",
         stop: &[Stop::Missing],
-        place: &[Position::Above],
+        position: &[ABOVE],
         behind: ANY,
         verdict: Verdict::Cut,
         why: "the mark is at the start of the missing file, so it held no synced data",
@@ -140,7 +157,7 @@ pub(crate) const TABLE: &[Row] = &[
     Row {
         name: "corrupt",
         stop: &[Stop::Incomplete, Stop::Damage],
-        place: SYNCED,
+        position: &[BELOW, PROVEN],
         behind: ANY,
         verdict: Verdict::NewSegment,
         why: "synced bytes changed, which no crash causes; nothing is truncated or repaired",
@@ -148,7 +165,7 @@ pub(crate) const TABLE: &[Row] = &[
     Row {
         name: "cut short",
         stop: &[Stop::End],
-        place: SYNCED,
+        position: &[BELOW, PROVEN],
         behind: ANY,
         verdict: Verdict::NewSegment,
         why: "the log ends before the mark: synced batches are lost and their offsets are not reused",
@@ -156,7 +173,7 @@ pub(crate) const TABLE: &[Row] = &[
     Row {
         name: "missing segment",
         stop: &[Stop::Missing],
-        place: SYNCED,
+        position: &[BELOW, PROVEN],
         behind: ANY,
         verdict: Verdict::NewSegment,
         why: "the file that holds the mark is missing; its offsets are not reused",
@@ -164,7 +181,7 @@ pub(crate) const TABLE: &[Row] = &[
     Row {
         name: "unreadable",
         stop: &[Stop::Unreadable],
-        place: ANY_PLACE,
+        position: ANY_POSITION,
         behind: ANY,
         verdict: Verdict::NewSegment,
         why: "a read error does not prove a torn write: acknowledged batches may be there",
@@ -172,7 +189,7 @@ pub(crate) const TABLE: &[Row] = &[
     Row {
         name: "incomplete batch",
         stop: &[Stop::Incomplete],
-        place: NO_MARK,
+        position: NO_MARK_OR_COPY,
         behind: &[Behind::Nothing],
         verdict: Verdict::Cut,
         why: "without a mark, only an incomplete last batch may be truncated",
@@ -180,7 +197,7 @@ pub(crate) const TABLE: &[Row] = &[
     Row {
         name: "incomplete batch inside",
         stop: &[Stop::Incomplete],
-        place: NO_MARK,
+        position: NO_MARK_OR_COPY,
         behind: &[Behind::Blank, Behind::Bytes],
         verdict: Verdict::NewSegment,
         why: "data follows it, so its length is damaged rather than torn",
@@ -188,7 +205,7 @@ pub(crate) const TABLE: &[Row] = &[
     Row {
         name: "damage without a mark",
         stop: &[Stop::Damage],
-        place: NO_MARK,
+        position: NO_MARK_OR_COPY,
         behind: ANY,
         verdict: Verdict::NewSegment,
         why: "without a mark, a torn write cannot be told from damage, so it counts as damage",
@@ -196,7 +213,7 @@ pub(crate) const TABLE: &[Row] = &[
     Row {
         name: "gap without a mark",
         stop: &[Stop::End],
-        place: NO_MARK,
+        position: &[ABSENT, LOST],
         behind: &[Behind::Blank, Behind::Bytes],
         verdict: Verdict::NewSegment,
         why: "a later file's name shows that stored batches are missing",
@@ -204,7 +221,7 @@ pub(crate) const TABLE: &[Row] = &[
     Row {
         name: "no log left",
         stop: &[Stop::Missing],
-        place: &[Position::ManifestLost],
+        position: &[LOST],
         behind: ANY,
         verdict: Verdict::NewSegment,
         why: "a manifest exists without a log: the log restarts, and this is reported",
@@ -214,7 +231,10 @@ pub(crate) const TABLE: &[Row] = &[
 impl Row {
     fn fits(&self, facts: Facts) -> bool {
         self.stop.contains(&facts.stop)
-            && self.place.contains(&facts.place)
+            && self
+                .position
+                .iter()
+                .any(|(at, proofs)| *at == facts.position && proofs.contains(&facts.proof))
             && self.behind.contains(&facts.behind)
     }
 }
@@ -232,39 +252,41 @@ mod tests {
     const STOPS: &[Stop] =
         &[Stop::End, Stop::Incomplete, Stop::Damage, Stop::Unreadable, Stop::Missing];
 
-    #[test]
-    fn every_combination_of_facts_has_exactly_one_row() {
-        let mut met = vec![0; TABLE.len()];
+    fn all_facts() -> Vec<Facts> {
+        let mut all = Vec::new();
         for &stop in STOPS {
-            for &place in ANY_PLACE {
-                for &behind in ANY {
-                    let facts = Facts { stop, place, behind };
-                    let rows: Vec<usize> =
-                        (0..TABLE.len()).filter(|row| TABLE[*row].fits(facts)).collect();
-                    let names: Vec<&str> = rows.iter().map(|row| TABLE[*row].name).collect();
-                    assert_eq!(rows.len(), 1, "{facts:?}: {names:?}");
-                    assert_eq!(decide(facts).name, names[0]);
-                    met[rows[0]] += 1;
+            for &(position, proofs) in ANY_POSITION {
+                for &proof in proofs {
+                    all.extend(ANY.iter().map(|&behind| Facts { stop, position, proof, behind }));
                 }
             }
         }
-        assert_eq!(met.iter().sum::<i32>(), 75, "all lists above are complete");
-        assert!(met.iter().all(|count| *count > 0), "a row that nothing can reach");
+        assert_eq!(all.len(), 5 * 4 * 3 * 3, "all lists above are complete");
+        all
+    }
+
+    #[test]
+    fn every_combination_of_facts_has_exactly_one_row() {
+        for facts in all_facts() {
+            let rows = TABLE.iter().filter(|row| row.fits(facts)).map(|row| row.name);
+            assert_eq!(Vec::from_iter(rows), [decide(facts).name], "{facts:?}");
+        }
+        for row in TABLE {
+            assert!(all_facts().into_iter().any(|it| row.fits(it)), "{} is unreachable", row.name);
+        }
     }
 
     #[test]
     fn synced_bytes_are_never_cut_and_nothing_unreadable_is() {
-        for row in TABLE.iter().filter(|row| matches!(row.verdict, Verdict::Cut | Verdict::Keep)) {
-            assert!(!row.place.iter().any(|place| SYNCED.contains(place)), "{}", row.name);
-            assert!(!row.stop.contains(&Stop::Unreadable), "{}", row.name);
+        for facts in all_facts() {
+            let is_proven = facts.position == Position::Above && facts.proof == Proof::Synced;
+            if is_proven || facts.position == Position::Below || facts.stop == Stop::Unreadable {
+                assert_eq!(decide(facts).verdict, Verdict::NewSegment, "{facts:?}");
+            }
         }
     }
 
-    fn words<T: Copy + PartialEq>(
-        of: &[T],
-        all: usize,
-        word: impl Fn(T) -> &'static str,
-    ) -> String {
+    fn words<T: Copy>(of: &[T], all: usize, word: impl Fn(T) -> &'static str) -> String {
         if of.len() == all {
             return "any".into();
         }
@@ -285,12 +307,17 @@ mod tests {
                 Stop::Unreadable => "at an unreadable sector",
                 Stop::Missing => "before it begins: no file",
             });
-            let place = words(row.place, ANY_PLACE.len(), |place| match place {
-                Position::Below => "below the mark",
-                Position::Proven => "proven",
-                Position::Above => "above the mark",
-                Position::NoManifest => "absent",
-                Position::ManifestLost => "lost",
+            let place = words(row.position, ANY_POSITION.len(), |case| match case {
+                BELOW => "below the mark",
+                PROVEN => "proven",
+                ABOVE => "above the mark",
+                ABSENT => "absent",
+                LOST => "lost",
+                (Position::NoManifest, JOURNALED) => "absent (journaled)",
+                (Position::ManifestLost, JOURNALED) => "lost (journaled)",
+                (Position::NoManifest, UNJOURNALED) => "absent (not journaled)",
+                (Position::ManifestLost, UNJOURNALED) => "lost (not journaled)",
+                _ => panic!("{case:?} has no description"),
             });
             let behind = words(row.behind, ANY.len(), |behind| match behind {
                 Behind::Nothing => "nothing",

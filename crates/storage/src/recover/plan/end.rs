@@ -10,7 +10,7 @@ use crate::recover::survey::Survey;
 use crate::recover::survey::resync::Later;
 use crate::recover::survey::torn::{SECTOR, STUB};
 use crate::recover::survey::walk::Walked;
-use crate::recover::table::{Behind, Facts, Position, Stop, Verdict, decide};
+use crate::recover::table::{Behind, Facts, Position, Proof, Stop, Verdict, decide};
 use crate::recover::{OpenDamage, OpenReport, bypassed};
 use crate::segment::set::log_path;
 
@@ -21,8 +21,8 @@ const CLOCK_STEP_MAX_US: u64 = 86_400_000_000;
 /// Creates the log. The manifest stays empty until the names of both files are durable.
 pub(in crate::recover) fn create(survey: &Survey, report: &mut OpenReport) -> (Vec<Step>, Outcome) {
     assert!(survey.bounds.is_none() && survey.logs.len() <= 1, "a new log replaces nothing");
-    let row =
-        decide(Facts { stop: Stop::Missing, place: Position::NoManifest, behind: Behind::Nothing });
+    let (stop, position) = (Stop::Missing, Position::NoManifest);
+    let row = decide(Facts { stop, position, proof: Proof::None, behind: Behind::Nothing });
     (report.row, report.why, report.created) = (row.name, row.why, true);
     let bounds = Bounds::empty(empty_at(0, 0));
     // A sync does not cover the names of an earlier attempt whose own sync failed.
@@ -260,7 +260,8 @@ impl Planner<'_> {
     /// Rewrites what is in doubt, and syncs whatever else the mark will pass. Returns the active file's length then.
     fn make_durable(&mut self) -> u64 {
         let (walked, mut active_len) = (self.walked, self.walked.len);
-        for above in &walked.above {
+        let tail = if walked.is_proven() { walked.sound_tail() } else { Vec::new() };
+        for above in walked.above.iter().chain(&tail) {
             let is_active = above.segment == walked.end.segment;
             // Zeros after the last batch go now, unless the length is still needed as evidence.
             let keeps_len = is_active

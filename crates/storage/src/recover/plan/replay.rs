@@ -22,7 +22,6 @@ use crate::journal::backlog::Entry;
 use crate::recover::OpenDamage;
 use crate::recover::step::Step;
 use crate::recover::survey::walk::Walked;
-use crate::recover::table::Position;
 use crate::segment::set::log_path;
 
 /// The step that quarantines `batches`. The same batches get the same name, so a repeat replaces its copy.
@@ -51,7 +50,7 @@ pub(super) fn passed_over(
     damage: &[OpenDamage],
 ) -> Result<Vec<Entry>, IoError> {
     let Context { place, journaled, .. } = context;
-    if walked.position == Position::Proven {
+    if walked.is_proven() {
         return Ok(Vec::new());
     }
     let (from, to) = (walked.end.next_offset, walked.known.and(walked.found).next_offset);

@@ -18,7 +18,7 @@ use crate::dir::{PartitionDir, read_range};
 use crate::error::OpenError;
 use crate::journal::backlog::Entry;
 use crate::recover::bypassed;
-use crate::recover::table::{Behind, Facts, Position, Row, Stop, Verdict, decide};
+use crate::recover::table::{Behind, Facts, Position, Proof, Row, Stop, Verdict, decide};
 use crate::resources::FileOf;
 use crate::segment::index::{self, SparseIndex};
 use crate::segment::scanner::{Damage, ReadFault, Walker};
@@ -28,11 +28,13 @@ use crate::segment::set::index_path;
 const READ_BYTES: usize = 1 << 20;
 
 /// The facts about the log's end.
+#[derive(Default)]
 pub(crate) struct Walked {
     /// The end of the last batch that continues the log.
     pub(crate) end: Mark,
     pub(crate) stop: Stop,
-    pub(crate) position: Position,
+    position: Position,
+    proof: Proof,
     /// What is wrong at `end`; `None` at the end of the file and at unreadable bytes.
     pub(crate) why: Option<FormatError>,
     /// The index and the file length of the segment that holds `end`.
@@ -116,18 +118,10 @@ pub(in crate::recover) async fn walk<P: Platform>(
         .map(Later::reached)
         .chain(walked.rest.reached)
         .fold(walked.found, Reached::and);
-    if walked.position == Position::Above
-        && walked.stop != Stop::Unreadable
-        && let Some(tail) = bypassed::sound_tail(journaled, &walked)
-    {
-        walked.position = Position::Proven;
-        walked.above.extend(tail);
-    }
-    if matches!(walked.position, Position::NoManifest | Position::ManifestLost)
-        && matches!(walked.stop, Stop::Incomplete | Stop::Damage)
-        && bypassed::is_replayable(journaled, &walked)
-    {
-        walked.position = Position::Above;
+    if walked.stop != Stop::Unreadable && bypassed::proves_sync(journaled, &walked) {
+        walked.proof = Proof::Synced;
+    } else if bypassed::is_replayable(journaled, &walked) {
+        walked.proof = Proof::Journaled;
     }
     if walked.row().verdict != Verdict::NewSegment {
         let alteration =
@@ -136,12 +130,8 @@ pub(in crate::recover) async fn walk<P: Platform>(
         let is_expendable = dir.shared.has_replicas()
             || journaled.iter().any(|it| it.end_offset() > walked.end.next_offset)
             || survey.has_intent;
-        if alteration == Some(Alteration::Batch)
-            && !is_expendable
-            && let Some(tail) = walked.tail_of_closed_segment(survey)
-        {
-            walked.position = Position::Proven;
-            walked.above.extend(tail);
+        if alteration == Some(Alteration::Batch) && !is_expendable && walked.was_closed(survey) {
+            walked.proof = Proof::Synced;
             return Ok((walked, file));
         }
         walked.is_altered = alteration.is_some();
@@ -185,21 +175,15 @@ impl Walked {
                 None if survey.is_manifest_damaged => Position::ManifestLost,
                 None => Position::NoManifest,
             },
-            why: None,
-            index: SparseIndex::default(),
-            len: 0,
             kept: survey.logs.iter().copied().take_while(|log| *log < end.segment).collect(),
-            above: Vec::new(),
-            batches: 0,
-            rest: Searched::default(),
-            behind: Vec::new(),
             known: survey.mark().map(Reached::at).unwrap_or_default(),
-            found: Reached::default(),
-            bytes_read: 0,
-            is_altered: false,
-            is_linked: false,
-            last_block: Vec::new(),
+            ..Walked::default()
         }
+    }
+
+    /// True if the walk stopped above the mark, in bytes that were synced.
+    pub(crate) fn is_proven(&self) -> bool {
+        self.position == Position::Above && self.proof == Proof::Synced
     }
 
     fn is_whole(&self) -> bool {
@@ -233,11 +217,11 @@ impl Walked {
         tail
     }
 
-    /// The sound tail, if the damaged segment was closed or sealed: it has neither padding nor reserved space, or it
-    /// has a successor. The mark is then outdated.
-    fn tail_of_closed_segment(&self, survey: &Survey) -> Option<Vec<Above>> {
+    /// True if there is a sound tail and the damaged segment was closed or sealed: it has neither padding nor reserved
+    /// space, or it has a successor. The mark is then outdated.
+    fn was_closed(&self, survey: &Survey) -> bool {
         let (tail, stop) = (self.sound_tail(), self.end);
-        let first = tail.first()?;
+        let Some(first) = tail.first() else { return false };
         let follows = (first.segment, first.range.start) > (stop.segment, stop.position)
             && first.next_offset > stop.next_offset;
         // An interrupted recovery may have padded the file, but only after it recorded the damage.
@@ -246,7 +230,7 @@ impl Walked {
             || survey.records.damaged.contains(&stop.segment);
         // Polls may not find sound batches between two breaks, so quarantine must hold those.
         let hides = |file: Later| file.segment < first.segment && file.searched.reached.is_some();
-        (follows && is_closed && !self.remains().any(hides)).then_some(tail)
+        follows && is_closed && !self.remains().any(hides)
     }
 
     /// The row of the recovery table that applies.
@@ -259,11 +243,8 @@ impl Walked {
             [] => Behind::Nothing,
             _ => Behind::Blank,
         };
-        decide(Facts {
-            stop: if is_unreadable { Stop::Unreadable } else { self.stop },
-            place: self.position,
-            behind,
-        })
+        let stop = if is_unreadable { Stop::Unreadable } else { self.stop };
+        decide(Facts { stop, position: self.position, proof: self.proof, behind })
     }
 
     /// Walks one segment to its end, or to what does not continue the log.
